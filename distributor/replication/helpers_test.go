@@ -273,7 +273,7 @@ func (c *cluster) store(r *Replicator, b *ingesterapi.Batch, res *ingesterapi.Pu
 		again.Add(0, series(i), b.Floats[f:s.FloatsEnd], b.Histograms[h:s.HistogramsEnd], b.Exemplars[x:s.ExemplarsEnd])
 	}
 	require.NoError(c.t, r.Push(c.t.Context(), "t", again, &second))
-	require.Empty(c.t, second.Stale, "series that come with labels are known")
+	require.Empty(c.t, second.Stale, "series with labels must not be stale")
 	res.Floats += second.Floats
 	for j, i := range res.Stale {
 		res.Refs[i] = second.Refs[j]

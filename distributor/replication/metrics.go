@@ -44,31 +44,27 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 	gauge := func(name, help string, value func() float64) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_replication_" + name, Help: help}, value)
 	}
-	gauge("inflight_bytes", "Memory of what is on its way to ingesters. Near the limit, writes are answered with 503.",
+	gauge("inflight_bytes", "Memory in bytes used by subrequests that await a response from an ingester. Near the limit, writes are rejected with 503.",
 		func() float64 { return float64(r.inflight.Load()) })
-	gauge("series_cache_bytes", "Memory of the replicator's series caches. It rises with the number of active series.",
+	gauge("series_cache_bytes", "Memory in bytes used by the replicator's series caches. It grows with the number of active series.",
 		func() float64 { return float64(r.caches.Bytes()) })
-	gauge("series_cache_entries", "Series in the tables of all tenants. A rise is a rise in active series, and takes memory.",
+	gauge("series_cache_entries", "Number of series in the replicator's caches, across all tenants. It grows with the number of active series.",
 		func() float64 {
 			_, series := r.caches.Count()
 			return float64(series)
 		})
 	return &metrics{
 		noQuorum: counter("no_quorum_total",
-			"Batches with samples that no quorum of replicas took. A rise means that ingesters of two zones do not answer."),
-		late: vec("late_answers_total", "Answers that came after their request was answered, by what they said. A rise of "+
-			"failed or stale, of a reference that the ingester did not know, means that replicas lack samples which others have.", "result"),
-		retries: vec("retries_total", "Subrequests that failed and were sent again for want of a quorum (failed), and batches that "+
-			"were routed anew by a newer ring (moved). A rise means that ingesters do not answer.", "why"),
-		unaccounted: counter("unaccounted_replies_total", "Verdicts of ingesters that did not account for every sample once. "+
-			"Any rise is a bug; the sections count as failed."),
-		staleRing: counter("stale_ring_responses_total", "Ingester responses that were not counted because this process still "+
-			"routed writes to a forgotten ingester. A steady rise means that gossip does not reach this process."),
-		sends: vec("subrequests_total", "Sections sent to each ingester. A fall of one means that it gets fewer series.", "member"),
+			"Total number of batches that failed because some samples did not reach a quorum of replicas. An increase usually means that ingesters in two zones are unavailable."),
+		late:        vec("late_answers_total", "Total number of ingester responses that arrived after the write request had completed, by result. The results failed and stale (unknown series reference) mean that the replica is missing samples.", "result"),
+		retries:     vec("retries_total", "Total number of retries, by cause. The value failed counts subrequests that were resent to reach a quorum, and moved counts batches that were rerouted after a ring change. An increase means that ingesters are unavailable.", "why"),
+		unaccounted: counter("unaccounted_replies_total", "Total number of ingester responses that did not account for every sample exactly once. Any increase is a bug. The subrequest is treated as failed."),
+		staleRing:   counter("stale_ring_responses_total", "Total number of ingester responses that were ignored because this process still routed writes to a forgotten ingester. A steady increase means that gossip does not reach this process."),
+		sends:       vec("subrequests_total", "Total number of subrequests sent, by ingester. A subrequest is the part of a write request that goes to one ingester.", "member"),
 		fails: vec("subrequest_failures_total",
-			"Sections that an ingester did not answer for. A rise means that it is down, slow or unreachable.", "member"),
+			"Total number of failed subrequests, by ingester. An increase means that the ingester is down, slow or unreachable.", "member"),
 		evictions: counter("series_cache_evictions_total",
-			"Inactive series evicted from the replicator's caches. A rise means that the budget was full."),
+			"Total number of inactive series evicted from the replicator's series caches. An increase means that the caches reached their memory limit."),
 	}
 }
 

@@ -22,7 +22,7 @@ type push struct {
 	b        *ingesterapi.Batch // owned by the caller; nil after the attempt has ended
 	minute   uint32
 	deadline time.Time
-	ctx      context.Context //nolint:containedctx // It outlives the request, for the subrequests that are late.
+	ctx      context.Context //nolint:containedctx // It outlives the request, so that late subrequests can finish.
 	cancel   context.CancelFunc
 	timer    *time.Timer
 	signal   chan struct{} // wakes the goroutine that runs wait
@@ -58,7 +58,9 @@ func (r *Replicator) attempt(
 	if p == nil {
 		p = &push{signal: make(chan struct{}, 1)}
 	}
-	p.r, p.id, p.b, p.deadline, p.open = r, tenantID, b, deadline, 1
+	p.r, p.id, p.b = r, tenantID, b
+	p.deadline = deadline
+	p.open = 1
 	p.minute = uint32(r.now().Unix() / 60)
 	p.ctx, p.cancel = context.WithTimeout(context.WithoutCancel(ctx), lateTimeout)
 	defer func() {
@@ -140,7 +142,8 @@ func (p *push) answered(s *subrequest, res *ingesterapi.PushResult, err error) {
 		s.attempts++
 		p.tracker.failed(s.items)
 	}
-	if err != nil || p.tracker.undecided == 0 || p.open == 2 { // this one's, and that of Push
+	lastInflight := p.open == 2 // Only this subrequest and the attempt itself hold references.
+	if err != nil || p.tracker.undecided == 0 || lastInflight {
 		select {
 		case p.signal <- struct{}{}:
 		default:

@@ -134,12 +134,12 @@ func TestStaleReferencesOfOneMember(t *testing.T) {
 		require.Equal(t, 50, res.Floats)
 		waitIdle(t, r)
 		for i := range 50 {
-			require.GreaterOrEqual(t, c.holders(series(i), round), 2, "a member that is asked last may lack a sample")
+			require.GreaterOrEqual(t, c.holders(series(i), round), 2, "only the last member to respond may miss a sample")
 		}
 	}
 	before := c.peers["ing-b-0"].byReference
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
-	require.EqualValues(t, 3+3, res.Restarts, "each was met, and began anew three times in all")
+	require.EqualValues(t, 3+3, res.Restarts, "3 initial epochs and 3 reopens")
 	waitIdle(t, r)
 	require.Equal(t, before+50, c.peers["ing-b-0"].byReference)
 	c.nothingWrong()
@@ -243,9 +243,9 @@ func TestNoQuorumIsUnavailableAndSaysWho(t *testing.T) {
 		err := r.Push(t.Context(), "t", batch(0, 10, 1), &res)
 		require.Equal(t, http.StatusServiceUnavailable, errkind.Of(err).HTTPStatus())
 		require.Equal(t, 2*time.Second, time.Since(began))
-		require.EqualError(t, err, "no quorum for 10 of 10 samples: 1 of 3 replicas answered where 2 are needed; "+
-			"ing-b-0 in zone b: connection refused; ing-c-0 in zone c: no answer within 2s")
-		require.Greater(t, c.peers["ing-b-0"].sent.Load(), int64(15), "it is to be asked again and again")
+		require.EqualError(t, err, "no quorum for 10 of 10 samples: 1 of 3 replicas responded, 2 required; "+
+			"ing-b-0 in zone b: connection refused; ing-c-0 in zone c: no response within 2s")
+		require.Greater(t, c.peers["ing-b-0"].sent.Load(), int64(15), "the failed member must be retried repeatedly")
 		require.Len(t, r.StaleRing(), 1, "another ingester may be ACTIVE by now")
 		require.NoError(t, r.Close())
 
@@ -432,7 +432,7 @@ func TestMetadataAlone(t *testing.T) {
 		down(c.peers["ing-b-0"])
 		require.NoError(t, r.Push(t.Context(), "t", b, &res))
 		down(c.peers["ing-c-0"])
-		require.ErrorContains(t, r.Push(t.Context(), "t", b, &res), "no replica answered")
+		require.ErrorContains(t, r.Push(t.Context(), "t", b, &res), "no replica responded")
 		require.NoError(t, r.Close())
 	})
 }
@@ -488,13 +488,13 @@ func TestVerdictsThatDoNotAddUp(t *testing.T) {
 		"too many":             func(r *ingesterapi.PushResult) { r.Floats++ },
 		"stale with labels":    func(r *ingesterapi.PushResult) { r.Stale, r.Floats = []int{0}, r.Floats-1 },
 		"stale beyond the end": func(r *ingesterapi.PushResult) { r.Stale = []int{99} },
-		"unnamed": func(r *ingesterapi.PushResult) {
+		"rejected sample not listed": func(r *ingesterapi.PushResult) {
 			r.Floats, r.Refused = r.Floats-1, []ingesterapi.Refusal{{Series: 1, Floats: 1}}
 		},
-		"named twice": func(r *ingesterapi.PushResult) {
+		"rejected sample listed twice": func(r *ingesterapi.PushResult) {
 			r.Floats, r.Refused = r.Floats-2, []ingesterapi.Refusal{{Series: 1, Floats: 2, Samples: []int32{1, 1}}}
 		},
-		"named under another series": func(r *ingesterapi.PushResult) {
+		"rejected sample listed under another series": func(r *ingesterapi.PushResult) {
 			r.Floats, r.Refused = r.Floats-1, []ingesterapi.Refusal{{Series: 1, Floats: 1, Samples: []int32{2}}}
 		},
 		"no such series": func(r *ingesterapi.PushResult) {
@@ -533,7 +533,7 @@ func TestImpossibleSections(t *testing.T) {
 			r := newTest(t, c, testConfig())
 			for _, p := range c.peers {
 				p.serve = func(_ context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
-					done(nil, errkind.New(kind, "not now and not later"))
+					done(nil, errkind.New(kind, "permanent failure"))
 				}
 			}
 			var res ingesterapi.PushResult

@@ -62,7 +62,8 @@ func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
 // updateRefs updates the cache from a member's response to s. It records the member's TSDB epoch,
 // stores the references of series that were sent with labels, and clears stale references.
 func (t *seriesCache) learn(s *subrequest, res *ingesterapi.PushResult) {
-	if res.TSDBEpoch == 0 || !s.learns && len(res.Stale) == 0 && res.TSDBEpoch == s.tsdbEpoch.epoch {
+	unchanged := !s.learns && len(res.Stale) == 0 && res.TSDBEpoch == s.tsdbEpoch.epoch
+	if res.TSDBEpoch == 0 || unchanged {
 		return
 	}
 

@@ -37,9 +37,9 @@ var (
 	errClosed = errors.New("distributor is shutting down")
 	// errBehind means that a subrequest was not sent, because memory is low and the ingester has
 	// more in-flight bytes than the average member.
-	errBehind = errors.New("too many bytes are unanswered")
+	errBehind = errors.New("ingester has too many bytes in flight")
 	// errInflight means that the in-flight subrequests have reached Config.MaxInflightBytes.
-	errInflight = errors.New("too many bytes are on their way to ingesters")
+	errInflight = errors.New("too many bytes in flight to ingesters")
 	// errReroute means that the batch must be routed again, because the ring has changed or the
 	// series cache was reset. Push never returns this error.
 	errAgain = errors.New("the ring has changed")

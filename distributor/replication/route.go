@@ -92,7 +92,8 @@ func (s *subrequest) send() {
 	total, owed := r.inflight.Add(s.bytes), s.to.inflight.Add(s.bytes)
 	// If more than half of the in-flight limit is used, skip members that have more in-flight bytes
 	// than the average until they catch up.
-	if total > r.cfg.MaxInflightBytes/2 && owed > s.bytes && owed*int64(len(p.placement.snapshot.numbers)) > total {
+	aboveAverage := owed*int64(len(p.placement.snapshot.numbers)) > total
+	if total > r.cfg.MaxInflightBytes/2 && owed > s.bytes && aboveAverage {
 		s.answer(nil, unavailable(errBehind))
 		return
 	}

@@ -207,7 +207,7 @@ func (w *world) contents(id string, b *ingesterapi.Batch) (out []occurrence) {
 		o := occurrence{name: s.Labels.String()}
 		if s.Ref != 0 {
 			o.name = w.names[refOf{id, b.TSDBEpoch, s.Ref}]
-			require.NotEmpty(w.t, o.name, "a reference that nobody gave")
+			require.NotEmpty(w.t, o.name, "reference was never issued")
 		}
 		for ; f < s.FloatsEnd; f++ {
 			o.at = b.Floats[f].T
@@ -293,7 +293,7 @@ func (p *naive) answered(w *world, id string, series []occurrence, res *ingester
 		w.sum.stale++
 	}
 	for i := range res.Refused {
-		fate[res.Refused[i].Series] = "refused"
+		fate[res.Refused[i].Series] = "rejected"
 	}
 	for j, o := range series {
 		s := p.state(w, id, o)
@@ -301,7 +301,7 @@ func (p *naive) answered(w *world, id string, series []occurrence, res *ingester
 		switch fate[j] {
 		case "stale":
 			p.stale[o.name] = p.stale[o.name] || p.decided.IsZero()
-		case "refused":
+		case "rejected":
 			s.refused = true
 		default:
 			s.stored = true
@@ -499,7 +499,7 @@ func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.M
 	if resent {
 		w.sum.resent++
 	} else if len(res.Stale) < len(b.Series) {
-		require.Equal(t, now, model.decided, "the answer is to come when the last sample is decided\n%s", model)
+		require.Equal(t, now, model.decided, "Push must return when the last sample is decided\n%s", model)
 	}
 	w.judge(b, names, model, &res)
 	sending.Lock()
@@ -530,7 +530,7 @@ func (w *world) judge(b *ingesterapi.Batch, names []string, model *naive, res *i
 		s := &b.Series[i]
 		floats, histograms := s.FloatsEnd-f, s.HistogramsEnd-h
 		f, h = s.FloatsEnd, s.HistogramsEnd
-		require.True(t, stale[i] || !model.stale[name], "stale, and not said to be: %s", name)
+		require.True(t, stale[i] || !model.stale[name], "stale series not reported: %s", name)
 		if stale[i] {
 			continue
 		}
@@ -554,7 +554,7 @@ func (w *world) judge(b *ingesterapi.Batch, names []string, model *naive, res *i
 				zones[w.zoneOf(id)] = true
 			}
 		}
-		require.GreaterOrEqual(t, len(zones), w.quorum, "acknowledged, and on less than a quorum: %s", name)
+		require.GreaterOrEqual(t, len(zones), w.quorum, "acknowledged sample is on fewer than a quorum of replicas: %s", name)
 	}
 	require.Equal(t, wantFloats, res.Floats)
 	require.Equal(t, wantHistograms, res.Histograms)
@@ -570,5 +570,5 @@ func (w *world) judge(b *ingesterapi.Batch, names []string, model *naive, res *i
 		require.Contains(t, r.Detail, fmt.Sprintf("stored_replicas: %d of ", ok))
 		delete(refused, r.Series)
 	}
-	require.Empty(t, refused, "refused by the rules, and not by the verdict")
+	require.Empty(t, refused, "rejected by the model but not in the result")
 }

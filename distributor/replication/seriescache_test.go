@@ -357,7 +357,7 @@ func TestHitsDoNotAllocate(t *testing.T) {
 	})
 	// A push makes 5 allocations. It makes more under the race detector, which drops pooled objects
 	// on purpose.
-	require.Less(t, perPush, 100.0, "that is per push of 2000 samples, none per sample")
+	require.Less(t, perPush, 100.0, "allocations must be per push of 2000 samples, not per sample")
 }
 
 // accept returns a serve function that reports success without reading the subrequest. The

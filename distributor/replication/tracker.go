@@ -11,7 +11,7 @@ import (
 
 // errUndecided means that the result of a push was requested before all samples were decided. It
 // indicates a bug.
-var errUndecided = errors.New("verdict on a sample that is not decided")
+var errUndecided = errors.New("internal error: replication result requested for an undecided sample")
 
 // item is the unit for which the tracker counts replica responses. It is one occurrence of a series
 // in a batch with its samples, or a part of a series that has very many samples. Each metadata
@@ -25,7 +25,9 @@ type item struct {
 	floats, floatsEnd         int32 // range of the item's samples in the batch
 	histograms, histogramsEnd int32
 	exemplars, exemplarsEnd   int32
-	replicas, answers, failed uint8 // of the replicas those that answered, and those that failed and may be asked again
+	replicas                  uint8 // total number of replicas
+	answers                   uint8 // replicas that have responded
+	failed                    uint8 // replicas whose subrequest failed and may be retried
 	exemplarReplicas          uint8 // replicas that stored all of the item's exemplars
 
 	decided       bool

@@ -136,9 +136,9 @@ func (p *push) outcome() error {
 		return err
 	}
 
-	text := "no replica answered"
+	text := "no replica responded"
 	if worst != nil {
-		text = fmt.Sprintf("no quorum for %d of %d samples: %d of %d replicas answered where %d are needed", samples,
+		text = fmt.Sprintf("no quorum for %d of %d samples: %d of %d replicas responded, %d required", samples,
 			len(p.b.Floats)+len(p.b.Histograms), worst.answers, worst.replicas, p.tracker.quorum)
 	}
 	return errkind.New(errkind.Unavailable, "%s; %s", text, strings.Join(p.failedMembers(), "; "))
@@ -163,7 +163,8 @@ func (p *push) permanentError() (err error) {
 // and error.
 func (p *push) failedMembers() (out []string) {
 	for _, s := range p.subrequests {
-		if s.err == nil && !s.inflight || p.tracker.undecided > 0 && !p.tracker.anyUndecided(s.items) {
+		succeeded := s.err == nil && !s.inflight
+		if succeeded || p.tracker.undecided > 0 && !p.tracker.anyUndecided(s.items) {
 			continue
 		}
 
@@ -174,7 +175,7 @@ func (p *push) failedMembers() (out []string) {
 		if s.err != nil {
 			text += ": " + s.err.Error()
 		} else {
-			text += ": no answer within " + p.r.cfg.PushTimeout.String()
+			text += ": no response within " + p.r.cfg.PushTimeout.String()
 		}
 		if len(text) > maxReason {
 			text = strings.ToValidUTF8(text[:maxReason], "") + "…"
