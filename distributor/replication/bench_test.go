@@ -15,7 +15,7 @@ const perBatch = 2000
 
 func benchmarkReplicate(b *testing.B, series, each int) {
 	c := newCluster(b, 3, each, "a", "b", "c")
-	r := newTest(b, c, testConfig())
+	r := newTestReplicator(b, c, testConfig())
 	for _, p := range c.peers {
 		p.serve = nil
 	}
@@ -31,7 +31,7 @@ func benchmarkReplicate(b *testing.B, series, each int) {
 		batches = append(batches, in)
 	}
 	for _, p := range c.peers {
-		p.serve = count(p.incarnation)
+		p.serve = decodeAndAccept(p.incarnation)
 	}
 	var res ingesterapi.PushResult
 	b.ReportAllocs()
@@ -53,7 +53,7 @@ func benchmarkReplicate(b *testing.B, series, each int) {
 
 // decodeAndAccept returns a serve function that encodes and decodes each subrequest, as the
 // transport would, and then reports success.
-func count(incarnation uint64) func(context.Context, *ingesterapi.Batch, func(*ingesterapi.PushResult, error)) {
+func decodeAndAccept(incarnation uint64) func(context.Context, *ingesterapi.Batch, func(*ingesterapi.PushResult, error)) {
 	var e ingesterapi.SectionEncoder
 	var section []byte
 	var d ingesterapi.SectionDecoder

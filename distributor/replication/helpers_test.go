@@ -40,26 +40,26 @@ type store struct {
 	byReference int
 	exemplars   int
 
-	refuses func(series string, t int64) bool
+	rejects func(series string, t int64) bool
 }
 
-func newStore(life uint64) *store {
+func newStore(epoch uint64) *store {
 	s := &store{held: map[string]map[int64]int{}, metadata: map[string]bool{}}
-	s.reopen(life)
+	s.reopen(epoch)
 	return s
 }
 
 // reopen starts a new TSDB epoch. All references become invalid, and are reused for other series.
-func (s *store) reopen(life uint64) {
+func (s *store) reopen(epoch uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.incarnation, s.nextRef = life, life%7+1
+	s.incarnation, s.nextRef = epoch, epoch%7+1
 	s.byRef, s.byLabels = map[uint64]string{}, map[string]uint64{}
 }
 
 // dropSeries drops every series whose reference is a multiple of n, to simulate head garbage
 // collection.
-func (s *store) forget(n uint64) {
+func (s *store) dropSeries(n uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for ref, l := range s.byRef {
@@ -96,32 +96,32 @@ func (s *store) push(b *ingesterapi.Batch) (*ingesterapi.PushResult, error) {
 			s.nextRef++
 		}
 		r.Refs[i] = s.byLabels[name]
-		var refused ingesterapi.Refusal
+		var rejected ingesterapi.Refusal
 		for ; f < in.FloatsEnd; f++ {
 			if want := valueOf(name); want != b.Floats[f].V {
 				s.wrong = append(s.wrong, fmt.Sprintf("%s got %g", name, b.Floats[f].V))
 			}
-			if s.take(name, b.Floats[f].T) {
+			if s.append(name, b.Floats[f].T) {
 				r.Floats++
 				continue
 			}
-			refused.Floats++
-			refused.Samples = append(refused.Samples, int32(f))
+			rejected.Floats++
+			rejected.Samples = append(rejected.Samples, int32(f))
 		}
 		for ; h < in.HistogramsEnd; h++ {
 			if want := valueOf(name); want != b.Histograms[h].H.Sum {
 				s.wrong = append(s.wrong, fmt.Sprintf("%s got a histogram of %g", name, b.Histograms[h].H.Sum))
 			}
-			if s.take(name, b.Histograms[h].T) {
+			if s.append(name, b.Histograms[h].T) {
 				r.Histograms++
 				continue
 			}
-			refused.Histograms++
-			refused.Samples = append(refused.Samples, ^int32(h))
+			rejected.Histograms++
+			rejected.Samples = append(rejected.Samples, ^int32(h))
 		}
-		if len(refused.Samples) > 0 {
-			refused.Series, refused.Reason, refused.Detail = i, ingesterapi.ReasonTooOld, "too old by chance"
-			r.Refused = append(r.Refused, refused)
+		if len(rejected.Samples) > 0 {
+			rejected.Series, rejected.Reason, rejected.Detail = i, ingesterapi.ReasonTooOld, "too old by chance"
+			r.Refused = append(r.Refused, rejected)
 		}
 	}
 	r.Exemplars = len(b.Exemplars)
@@ -132,8 +132,8 @@ func (s *store) push(b *ingesterapi.Batch) (*ingesterapi.PushResult, error) {
 	return r, nil
 }
 
-func (s *store) take(series string, t int64) bool {
-	if s.refuses != nil && s.refuses(series, t) {
+func (s *store) append(series string, t int64) bool {
+	if s.rejects != nil && s.rejects(series, t) {
 		return false
 	}
 	if s.held[series] == nil {
@@ -176,18 +176,18 @@ type cluster struct {
 	peers   map[string]*peer
 	members []ring.Member
 	rf      int
-	now     atomic.Pointer[ring.Ring]
+	current atomic.Pointer[ring.Ring]
 }
 
 // newCluster returns a cluster with replication factor rf and perZone members in each zone.
-func newCluster(t testing.TB, rf, each int, zones ...string) *cluster {
+func newCluster(t testing.TB, rf, perZone int, zones ...string) *cluster {
 	c := &cluster{t: t, peers: map[string]*peer{}, rf: rf}
 	for _, zone := range zones {
-		for n := range each {
+		for n := range perZone {
 			c.add(zone, n)
 		}
 	}
-	c.turn()
+	c.rebuildRing()
 	return c
 }
 
@@ -206,15 +206,15 @@ func (c *cluster) add(zone string, ordinal int) *ring.Member {
 }
 
 // rebuildRing publishes a new ring that contains c.members.
-func (c *cluster) turn() {
+func (c *cluster) rebuildRing() {
 	var entries []ring.Entry
 	for _, m := range c.members {
 		entries = append(entries, ring.MemberEntry(m))
 	}
-	c.now.Store(ring.New(ring.Config{ReplicationFactor: c.rf, HeartbeatTimeout: time.Hour}, entries, time.Now()))
+	c.current.Store(ring.New(ring.Config{ReplicationFactor: c.rf, HeartbeatTimeout: time.Hour}, entries, time.Now()))
 }
 
-func (c *cluster) Ring() *ring.Ring { return c.now.Load() }
+func (c *cluster) Ring() *ring.Ring { return c.current.Load() }
 
 func (c *cluster) Peer(m ring.Member) Peer {
 	c.adding.RLock()
@@ -234,7 +234,7 @@ func testConfig() Config {
 	}
 }
 
-func newTest(t testing.TB, c *cluster, cfg Config) *Replicator {
+func newTestReplicator(t testing.TB, c *cluster, cfg Config) *Replicator {
 	t.Helper()
 	return New(cfg, c, c, shards(1000), time.Now, prometheus.NewRegistry())
 }

@@ -19,22 +19,22 @@ func TestHungMemberIsBounded(t *testing.T) {
 		c := newCluster(t, 3, 1, "a", "b", "c")
 		cfg := testConfig()
 		cfg.MaxInflightBytes = 200 << 10
-		r := newTest(t, c, cfg)
+		r := newTestReplicator(t, c, cfg)
 		hung := c.peers["ing-b-0"]
 		hang(hung)
 		var res ingesterapi.PushResult
-		most, began := int64(0), time.Now()
+		peak, began := int64(0), time.Now()
 		for n := range 200 {
 			require.NoError(t, r.Push(t.Context(), "t", batch(0, 100, int64(n)), &res))
-			most = max(most, r.inflight.Load())
+			peak = max(peak, r.inflight.Load())
 		}
 		require.Zero(t, time.Since(began))
-		require.LessOrEqual(t, most, cfg.MaxInflightBytes/2)
-		require.Greater(t, most, cfg.MaxInflightBytes/4)
+		require.LessOrEqual(t, peak, cfg.MaxInflightBytes/2)
+		require.Greater(t, peak, cfg.MaxInflightBytes/4)
 		require.Less(t, hung.sent.Load(), int64(50))
 
 		hung.serve = nil
-		rest(lateTimeout)
+		advanceClock(lateTimeout)
 		synctest.Wait()
 		require.Zero(t, r.inflight.Load())
 		require.NoError(t, r.Push(t.Context(), "t", batch(0, 100, 500), &res))
@@ -50,7 +50,7 @@ func TestTwoHungMembersAreBounded(t *testing.T) {
 		c := newCluster(t, 3, 1, "a", "b", "c")
 		cfg := testConfig()
 		cfg.MaxInflightBytes = 200 << 10
-		r := newTest(t, c, cfg)
+		r := newTestReplicator(t, c, cfg)
 		hang(c.peers["ing-b-0"])
 		hang(c.peers["ing-c-0"])
 		var res ingesterapi.PushResult
@@ -68,7 +68,7 @@ func TestInflightIsBounded(t *testing.T) {
 		c := newCluster(t, 3, 1, "a", "b", "c")
 		cfg := testConfig()
 		cfg.MaxInflightBytes = 20 << 10
-		r := newTest(t, c, cfg)
+		r := newTestReplicator(t, c, cfg)
 		for _, p := range c.peers {
 			hang(p)
 		}
@@ -85,7 +85,7 @@ func TestInflightIsBounded(t *testing.T) {
 			require.ErrorIs(t, r.Push(t.Context(), "t", batch(0, 100, 1), &res), errInflight)
 		}
 		waiting.Wait()
-		rest(lateTimeout)
+		advanceClock(lateTimeout)
 		synctest.Wait()
 		require.NotErrorIs(t, r.Push(t.Context(), "t", batch(0, 100, 1), &res), errInflight)
 		require.NoError(t, r.Close())
@@ -93,7 +93,7 @@ func TestInflightIsBounded(t *testing.T) {
 }
 
 // advanceClock waits for d, which advances the fake clock of synctest.
-func rest(d time.Duration) {
+func advanceClock(d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
 	<-timer.C

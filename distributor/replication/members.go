@@ -72,30 +72,30 @@ func (r *Replicator) snapshot() *snapshot {
 
 	r.snapshotMu.Lock()
 	defer r.snapshotMu.Unlock()
-	if old, now := r.current.Load(), r.rings.Ring(); old == nil || old.ring.Version() != now.Version() {
-		r.current.Store(r.newSnapshot(old, now))
+	if old, latest := r.current.Load(), r.rings.Ring(); old == nil || old.ring.Version() != latest.Version() {
+		r.current.Store(r.newSnapshot(old, latest))
 	}
 	return r.current.Load()
 }
 
 // newSnapshot builds the snapshot of the ring latest. Members keep the numbers that they had in
 // old, which is nil for the first snapshot. The caller must hold r.snapshotMu.
-func (r *Replicator) newSnapshot(old *snapshot, now *ring.Ring) *snapshot {
-	v, ingesters := &snapshot{ring: now}, now.Ingesters()
+func (r *Replicator) newSnapshot(old *snapshot, latest *ring.Ring) *snapshot {
+	v, ingesters := &snapshot{ring: latest}, latest.Ingesters()
 	if old != nil {
 		v.members = slices.Clone(old.members)
 	}
-	for number, was := range v.members {
-		if was != nil && !slices.ContainsFunc(ingesters, func(m ring.Member) bool { return m.ID == was.id }) {
+	for number, previous := range v.members {
+		if previous != nil && !slices.ContainsFunc(ingesters, func(m ring.Member) bool { return m.ID == previous.id }) {
 			v.members[number] = nil
-			r.metrics.sends.DeleteLabelValues(was.id)
-			r.metrics.fails.DeleteLabelValues(was.id)
+			r.metrics.sends.DeleteLabelValues(previous.id)
+			r.metrics.fails.DeleteLabelValues(previous.id)
 		}
 	}
 
 	for _, m := range ingesters {
 		next := &member{
-			id: m.ID, epoch: m.Epoch, zone: now.ZoneOf(m), address: m.Address, identity: m.Identity(),
+			id: m.ID, epoch: m.Epoch, zone: latest.ZoneOf(m), address: m.Address, identity: m.Identity(),
 			sends: r.metrics.sends.WithLabelValues(m.ID), fails: r.metrics.fails.WithLabelValues(m.ID),
 		}
 		number := slices.IndexFunc(v.members, func(was *member) bool { return was != nil && was.id == m.ID })

@@ -10,10 +10,10 @@ import (
 
 // Label values of the metrics for late responses and for retries.
 const (
-	lateStored  = "stored"
-	lateRefused = "refused"
-	lateStale   = "stale"
-	lateFailed  = "failed"
+	lateStored   = "stored"
+	lateRejected = "refused"
+	lateStale    = "stale"
+	lateFailed   = "failed"
 
 	retryFailed = "failed"
 	retryMoved  = "moved"
@@ -77,7 +77,7 @@ func (m *metrics) countLate(res *ingesterapi.PushResult, err error) {
 	case len(res.Stale) > 0:
 		result = lateStale
 	case len(res.Refused) > 0:
-		result = lateRefused
+		result = lateRejected
 	}
 	m.late.WithLabelValues(result).Inc()
 }

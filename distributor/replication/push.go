@@ -18,7 +18,7 @@ const maxPooledItems = 32 << 10
 // subrequest completes, which may be after Replicator.Push has returned.
 type push struct {
 	r        *Replicator
-	id       string
+	tenantID string
 	b        *ingesterapi.Batch // owned by the caller; nil after the attempt has ended
 	minute   uint32
 	deadline time.Time
@@ -32,17 +32,17 @@ type push struct {
 	placement  *placement
 	handles    []handle // one for each series of the batch
 	created    []handle // entries that this push has added to the cache
-	labelled   []labelledSeries
+	labeled    []labeledSeries
 	unplaced   []int32       // indexes of series whose cache entries have an outdated placement
 	tsdbs      []tsdbEpoch   // TSDB state at the start of routing, indexed by member number
-	writing    []*subrequest // subrequests that are being filled, indexed by member number
+	filling    []*subrequest // subrequests that are being filled, indexed by member number
 	prefetched uint32
 
 	mu          sync.Mutex
 	tracker     tracker
 	subrequests []*subrequest
-	open        int // number of in-flight subrequests, plus one until the attempt ends
-	over        bool
+	refCount    int // number of in-flight subrequests, plus one until the attempt ends
+	ended       bool
 }
 
 // attempt routes a batch, sends the subrequests, and waits for a quorum. It returns errReroute if
@@ -58,9 +58,9 @@ func (r *Replicator) attempt(
 	if p == nil {
 		p = &push{signal: make(chan struct{}, 1)}
 	}
-	p.r, p.id, p.b = r, tenantID, b
+	p.r, p.tenantID, p.b = r, tenantID, b
 	p.deadline = deadline
-	p.open = 1
+	p.refCount = 1
 	p.minute = uint32(r.now().Unix() / 60)
 	p.ctx, p.cancel = context.WithTimeout(context.WithoutCancel(ctx), lateTimeout)
 	defer func() {
@@ -76,8 +76,8 @@ func (r *Replicator) attempt(
 		return unavailable(errInflight)
 	}
 	if err := p.route(); err != nil {
-		if errors.Is(err, errAgain) || p.waitForRing(ctx) {
-			return errAgain
+		if errors.Is(err, errReroute) || p.waitForRing(ctx) {
+			return errReroute
 		}
 		return err
 	}
@@ -90,7 +90,7 @@ func (r *Replicator) attempt(
 	if err := p.wait(ctx); err != nil {
 		return err
 	}
-	return p.verdict(res)
+	return p.fillResult(res)
 }
 
 // ringPoll is how often a push checks for a ring update while the ring has too few writable zones.
@@ -122,7 +122,7 @@ func (p *push) waitForRing(ctx context.Context) bool {
 // response may arrive before send returns.
 func (p *push) send(subrequests []*subrequest) {
 	p.mu.Lock()
-	p.open += len(subrequests)
+	p.refCount += len(subrequests)
 	for _, s := range subrequests {
 		s.inflight = true
 	}
@@ -134,15 +134,15 @@ func (p *push) send(subrequests []*subrequest) {
 
 // recordResponse records the result of a subrequest, and wakes the goroutine in wait if it has to
 // act. The caller must hold p.mu.
-func (p *push) answered(s *subrequest, res *ingesterapi.PushResult, err error) {
+func (p *push) recordResponse(s *subrequest, res *ingesterapi.PushResult, err error) {
 	if s.err = err; err == nil {
-		p.tracker.answered(s.items, &s.batch, res)
+		p.tracker.recordResponse(s.items, &s.batch, res)
 	} else {
 		s.retryAt = time.Now().Add(backoff(s.attempts))
 		s.attempts++
-		p.tracker.failed(s.items)
+		p.tracker.recordFailure(s.items)
 	}
-	lastInflight := p.open == 2 // Only this subrequest and the attempt itself hold references.
+	lastInflight := p.refCount == 2 // Only this subrequest and the attempt itself hold references.
 	if err != nil || p.tracker.undecided == 0 || lastInflight {
 		select {
 		case p.signal <- struct{}{}:
@@ -152,10 +152,10 @@ func (p *push) answered(s *subrequest, res *ingesterapi.PushResult, err error) {
 }
 
 // fillResult writes the outcome of the push to res. All samples must be decided.
-func (p *push) verdict(res *ingesterapi.PushResult) error {
+func (p *push) fillResult(res *ingesterapi.PushResult) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if err := p.tracker.verdict(p.b, res); err != nil {
+	if err := p.tracker.fillResult(p.b, res); err != nil {
 		return errkind.Wrap(errkind.Internal, err)
 	}
 	res.TSDBEpoch, res.Restarts = p.cacheEpoch, p.cache.restarts.Load()
@@ -172,7 +172,7 @@ func (p *push) verdict(res *ingesterapi.PushResult) error {
 // subrequests continue in the background.
 func (p *push) end() {
 	p.mu.Lock()
-	p.over, p.b = true, nil
+	p.ended, p.b = true, nil
 	for _, s := range p.subrequests {
 		if !s.inflight {
 			s.release()
@@ -181,15 +181,15 @@ func (p *push) end() {
 	clear(p.subrequests)
 	p.subrequests = p.subrequests[:0]
 	p.mu.Unlock()
-	p.leave()
+	p.unref()
 }
 
 // unref drops one reference to the push. The last call cancels the push's context and returns the
 // push to the pool.
-func (p *push) leave() {
+func (p *push) unref() {
 	p.mu.Lock()
-	p.open--
-	last := p.open == 0
+	p.refCount--
+	last := p.refCount == 0
 	p.mu.Unlock()
 	if !last {
 		return
@@ -197,7 +197,7 @@ func (p *push) leave() {
 
 	p.cancel()
 	r := p.r
-	defer r.working.Done()
+	defer r.active.Done()
 	if cap(p.tracker.items) > maxPooledItems || cap(p.handles) > maxPooledItems {
 		return
 	}
@@ -206,10 +206,10 @@ func (p *push) leave() {
 	case <-p.signal:
 	default:
 	}
-	clear(p.writing)
+	clear(p.filling)
 	p.tracker.reset()
-	p.r, p.ctx, p.cancel, p.cache, p.placement, p.over = nil, nil, nil, nil, nil, false
+	p.r, p.ctx, p.cancel, p.cache, p.placement, p.ended = nil, nil, nil, nil, nil, false
 	p.handles, p.unplaced = p.handles[:0], p.unplaced[:0]
-	p.created, p.labelled = p.created[:0], p.labelled[:0]
+	p.created, p.labeled = p.created[:0], p.labeled[:0]
 	r.pushes.Put(p)
 }

@@ -27,7 +27,7 @@ func (c *cluster) holders(l labels.Labels, t int64) (n int) {
 	return n
 }
 
-func (c *cluster) nothingWrong() {
+func (c *cluster) requireNoMisroutedSamples() {
 	for id, p := range c.peers {
 		require.Empty(c.t, p.wrong, id)
 	}
@@ -35,7 +35,7 @@ func (c *cluster) nothingWrong() {
 
 func TestPushGoesToEachZone(t *testing.T) {
 	c := newCluster(t, 3, 3, "a", "b", "c")
-	r := newTest(t, c, testConfig())
+	r := newTestReplicator(t, c, testConfig())
 	var res ingesterapi.PushResult
 	b := batch(0, 200, 1000)
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
@@ -69,7 +69,7 @@ func TestPushGoesToEachZone(t *testing.T) {
 		references += p.byReference
 	}
 	require.Equal(t, 600, references)
-	c.nothingWrong()
+	c.requireNoMisroutedSamples()
 	require.NoError(t, r.Close())
 	require.Zero(t, r.inflight.Load())
 	require.ErrorIs(t, r.Push(t.Context(), "t", b, &res), errClosed)
@@ -77,7 +77,7 @@ func TestPushGoesToEachZone(t *testing.T) {
 
 func TestHandlesOfAnotherEpochAreStale(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
-	r := newTest(t, c, testConfig())
+	r := newTestReplicator(t, c, testConfig())
 	var res ingesterapi.PushResult
 	b := batch(0, 4, 1)
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
@@ -103,14 +103,14 @@ func TestHandlesOfAnotherEpochAreStale(t *testing.T) {
 	require.NoError(t, r.Push(t.Context(), "t", batch(100, 3, 3), &res))
 	require.Equal(t, 3, res.Floats)
 	require.NotEqual(t, b.TSDBEpoch-1, tab.epoch)
-	c.nothingWrong()
+	c.requireNoMisroutedSamples()
 }
 
 // A series whose reference is unknown to a member is reported as stale and resent with labels.
 // Later pushes use the new reference.
 func TestStaleReferencesOfOneMember(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
-	r := newTest(t, c, testConfig())
+	r := newTestReplicator(t, c, testConfig())
 	var res ingesterapi.PushResult
 	b := batch(0, 50, 1)
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
@@ -120,7 +120,7 @@ func TestStaleReferencesOfOneMember(t *testing.T) {
 		case 2:
 			c.peers["ing-b-0"].reopen(4711)
 		case 3:
-			c.peers["ing-a-0"].forget(2)
+			c.peers["ing-a-0"].dropSeries(2)
 		case 4:
 			c.peers["ing-b-0"].reopen(4712)
 			c.peers["ing-c-0"].reopen(4713)
@@ -142,7 +142,7 @@ func TestStaleReferencesOfOneMember(t *testing.T) {
 	require.EqualValues(t, 3+3, res.Restarts, "3 initial epochs and 3 reopens")
 	waitIdle(t, r)
 	require.Equal(t, before+50, c.peers["ing-b-0"].byReference)
-	c.nothingWrong()
+	c.requireNoMisroutedSamples()
 }
 
 // waitIdle waits until no subrequest is in flight. It closes the Replicator and then reopens it.
@@ -151,16 +151,16 @@ func waitIdle(t *testing.T, r *Replicator) {
 	r.closed = false
 }
 
-func TestRefusedByName(t *testing.T) {
+func TestRejectedSamplesAreReported(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
-	r := newTest(t, c, testConfig())
+	r := newTestReplicator(t, c, testConfig())
 	var res ingesterapi.PushResult
-	refuse := func(zones ...string) {
+	rejectIn := func(zones ...string) {
 		for _, z := range []string{"a", "b", "c"} {
-			c.peers["ing-"+z+"-0"].refuses = nil
+			c.peers["ing-"+z+"-0"].rejects = nil
 		}
 		for _, z := range zones {
-			c.peers["ing-"+z+"-0"].refuses = func(s string, at int64) bool { return s == series(1).String() && at == 1 }
+			c.peers["ing-"+z+"-0"].rejects = func(s string, at int64) bool { return s == series(1).String() && at == 1 }
 		}
 	}
 	push := func() {
@@ -170,11 +170,11 @@ func TestRefusedByName(t *testing.T) {
 		require.NoError(t, r.Push(t.Context(), "t", b, &res))
 		require.Equal(t, 1, res.Histograms)
 	}
-	refuse("a")
+	rejectIn("a")
 	push()
 	require.Equal(t, 3, res.Floats)
 	require.Empty(t, res.Refused)
-	refuse("a", "c")
+	rejectIn("a", "c")
 	push()
 	require.Equal(t, 2, res.Floats)
 	require.Len(t, res.Refused, 1)
@@ -182,12 +182,12 @@ func TestRefusedByName(t *testing.T) {
 		Series: 1, Reason: ingesterapi.ReasonTooOld, Floats: 1, Timestamp: 1, Samples: []int32{1},
 		Detail: "too old by chance; stored_replicas: 1 of 3",
 	}, res.Refused[0])
-	refuse("a")
+	rejectIn("a")
 	down(c.peers["ing-c-0"]) // One replica rejects and one is down. The two final responses form a quorum.
 	push()
 	require.Len(t, res.Refused, 1)
 	require.Equal(t, "too old by chance; stored_replicas: 1 of 3", res.Refused[0].Detail)
-	refuse("a", "b", "c")
+	rejectIn("a", "b", "c")
 	push()
 	require.Equal(t, "too old by chance; stored_replicas: 0 of 3", res.Refused[0].Detail)
 }
@@ -212,12 +212,12 @@ func hang(p *peer) {
 	}
 }
 
-func TestOneDeadMemberDelaysNothing(t *testing.T) {
+func TestOneDeadMemberDoesNotDelayPush(t *testing.T) {
 	for name, fault := range map[string]func(*peer){"down": down, "hangs": hang} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, 3, 1, "a", "b", "c")
-				r := newTest(t, c, testConfig())
+				r := newTestReplicator(t, c, testConfig())
 				fault(c.peers["ing-b-0"])
 				var res ingesterapi.PushResult
 				began := time.Now()
@@ -232,10 +232,10 @@ func TestOneDeadMemberDelaysNothing(t *testing.T) {
 	}
 }
 
-func TestNoQuorumIsUnavailableAndSaysWho(t *testing.T) {
+func TestNoQuorumErrorListsFailedMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, "a", "b", "c")
-		r := newTest(t, c, testConfig())
+		r := newTestReplicator(t, c, testConfig())
 		down(c.peers["ing-b-0"])
 		hang(c.peers["ing-c-0"])
 		var res ingesterapi.PushResult
@@ -260,10 +260,10 @@ func TestNoQuorumIsUnavailableAndSaysWho(t *testing.T) {
 
 // Two members restart one after the other. A push that lacks a quorum in between waits briefly
 // instead of failing.
-func TestRestartsAreWaitedFor(t *testing.T) {
+func TestPushWaitsForRestartingMember(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, "a", "b", "c")
-		r := newTest(t, c, testConfig())
+		r := newTestReplicator(t, c, testConfig())
 		down(c.peers["ing-a-0"])
 		b := c.peers["ing-b-0"]
 		back := time.Now().Add(700 * time.Millisecond)
@@ -288,7 +288,7 @@ func TestRestartsAreWaitedFor(t *testing.T) {
 func TestNewerRingIsUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 2, "a", "b", "c")
-		r := newTest(t, c, testConfig())
+		r := newTestReplicator(t, c, testConfig())
 		for _, id := range []string{"ing-a-0", "ing-b-0"} {
 			p := c.peers[id]
 			p.serve = func(_ context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
@@ -297,7 +297,7 @@ func TestNewerRingIsUsed(t *testing.T) {
 						c.members[i].State = ring.ReadOnly
 					}
 				}
-				c.turn()
+				c.rebuildRing()
 				done(nil, errkind.New(errkind.Unavailable, "read only"))
 			}
 		}
@@ -319,14 +319,14 @@ func TestNewerRingIsUsed(t *testing.T) {
 		for i := range 100 {
 			require.Equal(t, 3, c.holders(series(i), 2))
 		}
-		c.nothingWrong()
+		c.requireNoMisroutedSamples()
 	})
 }
 
 func TestTooFewZones(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, "a")
-		r := newTest(t, c, testConfig())
+		r := newTestReplicator(t, c, testConfig())
 		var res ingesterapi.PushResult
 		began := time.Now()
 		err := r.Push(t.Context(), "t", batch(0, 1, 1), &res)
@@ -340,7 +340,7 @@ func TestTooFewZones(t *testing.T) {
 		// A second zone joins before the deadline.
 		timer := time.AfterFunc(time.Second, func() {
 			c.add("b", 0)
-			c.turn()
+			c.rebuildRing()
 		})
 		defer timer.Stop()
 		require.NoError(t, r.Push(t.Context(), "t", batch(0, 10, 2), &res))
@@ -355,9 +355,9 @@ func TestTooFewZones(t *testing.T) {
 	})
 }
 
-func TestMoreZonesThanCopies(t *testing.T) {
+func TestMoreZonesThanReplicas(t *testing.T) {
 	c := newCluster(t, 3, 2, "a", "b", "c", "d", "e")
-	r := newTest(t, c, testConfig())
+	r := newTestReplicator(t, c, testConfig())
 	var res ingesterapi.PushResult
 	b := batch(0, 300, 1)
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
@@ -372,7 +372,7 @@ func TestMoreZonesThanCopies(t *testing.T) {
 	}
 	// After a ring change, each series is placed again when it is next written.
 	c.add("f", 0)
-	c.turn()
+	c.rebuildRing()
 	byRefs(b, &res)
 	for i := range b.Floats {
 		b.Floats[i].T = 2
@@ -388,12 +388,12 @@ func TestMoreZonesThanCopies(t *testing.T) {
 	}
 	require.InDelta(t, 150, moved, 60)
 	require.Equal(t, moved, stale, "only series with a new replica are resent")
-	c.nothingWrong()
+	c.requireNoMisroutedSamples()
 }
 
-func TestOccurrencesOfOneSeries(t *testing.T) {
+func TestRepeatedSeriesInOneBatch(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
-	r := newTest(t, c, testConfig())
+	r := newTestReplicator(t, c, testConfig())
 	v := valueOf(series(7).String())
 	b := &ingesterapi.Batch{
 		Series: []ingesterapi.Series{
@@ -422,10 +422,10 @@ func TestOccurrencesOfOneSeries(t *testing.T) {
 }
 
 // A push with only metadata succeeds if at least one replica responds.
-func TestMetadataAlone(t *testing.T) {
+func TestMetadataOnlyPush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, 3, 1, "a", "b", "c")
-		r := newTest(t, c, testConfig())
+		r := newTestReplicator(t, c, testConfig())
 		b := &ingesterapi.Batch{Metadata: []ingesterapi.Metadata{{Family: "x", Type: "gauge"}}}
 		var res ingesterapi.PushResult
 		down(c.peers["ing-a-0"])
@@ -439,9 +439,9 @@ func TestMetadataAlone(t *testing.T) {
 
 // A push has only exemplars, and all members have lost the references of its series. The stale
 // result counts as a response.
-func TestStaleExemplarsAlone(t *testing.T) {
+func TestExemplarOnlyPushWithStaleReferences(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
-	r := newTest(t, c, testConfig())
+	r := newTestReplicator(t, c, testConfig())
 	var res ingesterapi.PushResult
 	b := batch(0, 2, 1)
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
@@ -464,7 +464,7 @@ func TestStaleExemplarsAlone(t *testing.T) {
 // for.
 func TestLongSeries(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
-	r := newTest(t, c, testConfig())
+	r := newTestReplicator(t, c, testConfig())
 	b := &ingesterapi.Batch{}
 	v := valueOf(series(1).String())
 	for i := range 200_000 {
@@ -472,7 +472,7 @@ func TestLongSeries(t *testing.T) {
 	}
 	b.Series = []ingesterapi.Series{{Labels: series(1), FloatsEnd: len(b.Floats)}}
 	for _, p := range c.peers {
-		p.refuses = func(_ string, at int64) bool { return at == 50_001<<40 }
+		p.rejects = func(_ string, at int64) bool { return at == 50_001<<40 }
 	}
 	var res ingesterapi.PushResult
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
@@ -482,8 +482,8 @@ func TestLongSeries(t *testing.T) {
 }
 
 // A response that does not account for every sample counts as a failure.
-func TestVerdictsThatDoNotAddUp(t *testing.T) {
-	for name, spoil := range map[string]func(r *ingesterapi.PushResult){
+func TestInconsistentResponsesAreFailures(t *testing.T) {
+	for name, corrupt := range map[string]func(r *ingesterapi.PushResult){
 		"too few":              func(r *ingesterapi.PushResult) { r.Floats-- },
 		"too many":             func(r *ingesterapi.PushResult) { r.Floats++ },
 		"stale with labels":    func(r *ingesterapi.PushResult) { r.Stale, r.Floats = []int{0}, r.Floats-1 },
@@ -507,12 +507,12 @@ func TestVerdictsThatDoNotAddUp(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t, 3, 1, "a", "b", "c")
-				r := newTest(t, c, testConfig())
+				r := newTestReplicator(t, c, testConfig())
 				for _, id := range []string{"ing-a-0", "ing-b-0"} {
 					p := c.peers[id]
 					p.serve = func(_ context.Context, in *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 						res, err := p.push(in)
-						spoil(res)
+						corrupt(res)
 						done(res, err)
 					}
 				}
@@ -526,11 +526,11 @@ func TestVerdictsThatDoNotAddUp(t *testing.T) {
 }
 
 // A subrequest that fails with a permanent error is not retried.
-func TestImpossibleSections(t *testing.T) {
+func TestPermanentErrorsAreNotRetried(t *testing.T) {
 	for _, kind := range []errkind.Kind{errkind.TooLarge, errkind.Gone} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, 3, 1, "a", "b", "c")
-			r := newTest(t, c, testConfig())
+			r := newTestReplicator(t, c, testConfig())
 			for _, p := range c.peers {
 				p.serve = func(_ context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 					done(nil, errkind.New(kind, "permanent failure"))

@@ -61,8 +61,8 @@ func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
 
 // updateRefs updates the cache from a member's response to s. It records the member's TSDB epoch,
 // stores the references of series that were sent with labels, and clears stale references.
-func (t *seriesCache) learn(s *subrequest, res *ingesterapi.PushResult) {
-	unchanged := !s.learns && len(res.Stale) == 0 && res.TSDBEpoch == s.tsdbEpoch.epoch
+func (t *seriesCache) updateRefs(s *subrequest, res *ingesterapi.PushResult) {
+	unchanged := !s.needsRefs && len(res.Stale) == 0 && res.TSDBEpoch == s.tsdbEpoch.epoch
 	if res.TSDBEpoch == 0 || unchanged {
 		return
 	}
@@ -126,7 +126,7 @@ func (p *push) dropCreated() {
 // removes their handles from res. Series above the series limit therefore use no cache memory, and
 // are not reported as stale in every request.
 func (p *push) dropRejected(res *ingesterapi.PushResult) {
-	if len(res.Refused) == 0 || len(p.labelled) == 0 {
+	if len(res.Refused) == 0 || len(p.labeled) == 0 {
 		return
 	}
 	t := p.cache

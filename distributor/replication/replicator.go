@@ -42,7 +42,7 @@ var (
 	errInflight = errors.New("too many bytes in flight to ingesters")
 	// errReroute means that the batch must be routed again, because the ring has changed or the
 	// series cache was reset. Push never returns this error.
-	errAgain = errors.New("the ring has changed")
+	errReroute = errors.New("the ring has changed")
 )
 
 // Config holds the memory and time limits of a Replicator. The values are chosen to work together
@@ -86,9 +86,9 @@ type Replicator struct {
 	snapshotMu sync.Mutex // serializes changes of current and lastRun
 	lastRun    uint32     // highest member.run assigned so far
 
-	mu      sync.RWMutex // held for reading while a push begins
-	closed  bool
-	working sync.WaitGroup // counts pushes until their last subrequest completes
+	mu     sync.RWMutex // held for reading while a push begins
+	closed bool
+	active sync.WaitGroup // counts pushes until their last subrequest completes
 }
 
 // New returns a Replicator that writes to the ingesters in the ring. reg may be nil.
@@ -123,8 +123,8 @@ func (r *Replicator) SeriesCacheBudget() *tenantcache.Budget { return r.budget }
 func (r *Replicator) Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, res *ingesterapi.PushResult) error {
 	ctx, span := tracing.Start(ctx, "replication.push")
 	deadline := time.Now().Add(r.cfg.PushTimeout)
-	err := errAgain
-	for errors.Is(err, errAgain) {
+	err := errReroute
+	for errors.Is(err, errReroute) {
 		res.Reset()
 		err = r.attempt(ctx, tenantID, b, deadline, res)
 	}
@@ -138,7 +138,7 @@ func (r *Replicator) Close() error {
 	r.mu.Lock()
 	r.closed = true
 	r.mu.Unlock()
-	r.working.Wait()
+	r.active.Wait()
 	return nil
 }
 
@@ -147,7 +147,7 @@ func (r *Replicator) begin() bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if !r.closed {
-		r.working.Add(1)
+		r.active.Add(1)
 	}
 	return !r.closed
 }
@@ -158,15 +158,15 @@ func endSpan(span tracing.Span, tenantID string, b *ingesterapi.Batch, res *inge
 	if !span.Recording() {
 		return
 	}
-	labelled := 0
+	labeled := 0
 	for i := range b.Series {
 		if b.Series[i].Ref == 0 {
-			labelled++
+			labeled++
 		}
 	}
 	span.String("tenant", tenantID)
 	span.Int("series", int64(len(b.Series)))
-	span.Int("series.labelled", int64(labelled))
+	span.Int("series.labelled", int64(labeled))
 	span.Int("samples", int64(len(b.Floats)+len(b.Histograms)))
 	span.Int("samples.stored", int64(res.Floats+res.Histograms))
 	span.Fail(err)

@@ -28,8 +28,8 @@ type subrequest struct {
 	batch     ingesterapi.Batch
 	items     []int32   // indexes of tracker items: one per series of batch, in order, then one per metadata entry
 	tsdbEpoch tsdbEpoch // the TSDB that the references in batch belong to
-	labelled  bool      // true if any series is sent with labels
-	learns    bool      // true if such a series has a cache entry that needs the member's reference
+	hasLabels bool      // true if any series is sent with labels
+	needsRefs bool      // true if such a series has a cache entry that needs the member's reference
 	bytes     int64
 
 	inflight bool // true while the subrequest awaits a response
@@ -43,20 +43,20 @@ type subrequest struct {
 // subrequestFor returns the subrequest that is being filled for the member with the given number.
 // It starts a new subrequest if there is none or the current one is full.
 func (p *push) subrequestFor(number uint32) *subrequest {
-	if s := p.writing[number]; s != nil && s.bytes < fullSubrequest {
+	if s := p.filling[number]; s != nil && s.bytes < fullSubrequest {
 		return s
 	}
 
 	s, _ := p.r.subrequests.Get().(*subrequest)
 	if s == nil {
 		s = &subrequest{}
-		s.done = s.answer
+		s.done = s.handleResponse
 	}
 
 	s.push, s.to = p, p.placement.snapshot.members[number]
 	s.tsdbEpoch = p.tsdbs[number]
 	s.batch.TSDBEpoch, s.batch.InOrderOnly = s.tsdbEpoch.epoch, p.b.InOrderOnly
-	p.writing[number] = s
+	p.filling[number] = s
 	p.subrequests = append(p.subrequests, s)
 	return s
 }
@@ -69,8 +69,8 @@ func (s *subrequest) add(i int32, it *item, b *ingesterapi.Batch, ref uint64) {
 	s.bytes += seriesBytes + floatBytes*int64(it.floatsEnd-it.floats)
 	if ref == 0 {
 		lset = b.Series[it.series].Labels
-		s.labelled = true
-		s.learns = s.learns || s.push.handles[it.series] != 0
+		s.hasLabels = true
+		s.needsRefs = s.needsRefs || s.push.handles[it.series] != 0
 		s.bytes += int64(lset.ByteSize())
 	}
 	for n := it.histograms; n < it.histogramsEnd; n++ {
@@ -89,20 +89,20 @@ func (s *subrequest) add(i int32, it *item, b *ingesterapi.Batch, ref uint64) {
 func (s *subrequest) send() {
 	r, p := s.push.r, s.push
 	s.to.sends.Inc()
-	total, owed := r.inflight.Add(s.bytes), s.to.inflight.Add(s.bytes)
+	total, memberBytes := r.inflight.Add(s.bytes), s.to.inflight.Add(s.bytes)
 	// If more than half of the in-flight limit is used, skip members that have more in-flight bytes
 	// than the average until they catch up.
-	aboveAverage := owed*int64(len(p.placement.snapshot.numbers)) > total
-	if total > r.cfg.MaxInflightBytes/2 && owed > s.bytes && aboveAverage {
-		s.answer(nil, unavailable(errBehind))
+	aboveAverage := memberBytes*int64(len(p.placement.snapshot.numbers)) > total
+	if total > r.cfg.MaxInflightBytes/2 && memberBytes > s.bytes && aboveAverage {
+		s.handleResponse(nil, unavailable(errBehind))
 		return
 	}
-	s.to.peer.Send(p.ctx, p.id, &s.batch, s.done)
+	s.to.peer.Send(p.ctx, p.tenantID, &s.batch, s.done)
 }
 
 // handleResponse processes the response or error of a subrequest. It validates the response,
 // updates the series cache, and passes the result to the push.
-func (s *subrequest) answer(res *ingesterapi.PushResult, err error) {
+func (s *subrequest) handleResponse(res *ingesterapi.PushResult, err error) {
 	p, r := s.push, s.push.r
 	r.inflight.Add(-s.bytes)
 	s.to.inflight.Add(-s.bytes)
@@ -118,7 +118,7 @@ func (s *subrequest) answer(res *ingesterapi.PushResult, err error) {
 	}
 
 	if err == nil {
-		p.cache.learn(s, res)
+		p.cache.updateRefs(s, res)
 		p.cache.setFailedIn(s, 0)
 	} else {
 		s.to.fails.Inc()
@@ -129,14 +129,14 @@ func (s *subrequest) answer(res *ingesterapi.PushResult, err error) {
 
 	p.mu.Lock()
 	s.inflight = false
-	if p.over {
+	if p.ended {
 		r.metrics.countLate(res, err)
 		s.release()
 	} else {
-		p.answered(s, res, err)
+		p.recordResponse(s, res, err)
 	}
 	p.mu.Unlock()
-	p.leave()
+	p.unref()
 }
 
 // release returns the subrequest to the pool. It must not be used afterwards.
@@ -145,7 +145,7 @@ func (s *subrequest) release() {
 	if cap(s.batch.Floats) > maxPooledFloats || cap(s.batch.Series) > maxPooledFloats {
 		return
 	}
-	if !s.labelled {
+	if !s.hasLabels {
 		s.batch.Series = s.batch.Series[:0] // The series hold no labels, so Reset does not need to clear them.
 	}
 	s.batch.Reset()
@@ -165,7 +165,7 @@ const (
 )
 
 // labeledSeries is a series of the batch that has labels instead of a cache handle.
-type labelledSeries struct {
+type labeledSeries struct {
 	series    int32
 	partition uint16
 }
@@ -176,23 +176,23 @@ type labelledSeries struct {
 func (p *push) route() error {
 	r := p.r
 	v := r.snapshot()
-	p.cache = r.caches.Get(p.id, p.minute)
-	p.placement = p.cache.placementFor(v, r.limits.IngestionTenantShardSize(p.id))
+	p.cache = r.caches.Get(p.tenantID, p.minute)
+	p.placement = p.cache.placementFor(v, r.limits.IngestionTenantShardSize(p.tenantID))
 
-	if n := len(v.members); len(p.writing) < n {
-		p.writing = append(p.writing, make([]*subrequest, n-len(p.writing))...)
+	if n := len(v.members); len(p.filling) < n {
+		p.filling = append(p.filling, make([]*subrequest, n-len(p.filling))...)
 	}
 
 	p.routeKnown()
-	if len(p.unplaced)+len(p.labelled) > 0 {
-		for i := range p.labelled {
-			l := &p.labelled[i]
+	if len(p.unplaced)+len(p.labeled) > 0 {
+		for i := range p.labeled {
+			l := &p.labeled[i]
 			l.partition = p.placement.ring.Partition(labels.StableHash(p.b.Series[l.series].Labels))
 		}
 		if err := p.updateCache(); err != nil {
 			return err
 		}
-		if err := p.routeLabelled(); err != nil {
+		if err := p.routeLabeled(); err != nil {
 			return err
 		}
 	}
@@ -224,7 +224,7 @@ func (p *push) routeKnown() {
 		}
 		for i := int32(from); i < int32(to); i++ {
 			if series[i].Ref == 0 {
-				p.labelled = append(p.labelled, labelledSeries{series: i})
+				p.labeled = append(p.labeled, labeledSeries{series: i})
 				continue
 			}
 			var e *entry
@@ -254,7 +254,7 @@ func (p *push) updateCache() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.epoch != p.cacheEpoch {
-		return errAgain // The cache was reset, so the handles may belong to other series by now.
+		return errReroute // The cache was reset, so the handles may belong to other series by now.
 	}
 	for _, i := range p.unplaced {
 		e, replicas := t.find(p.handles[i])
@@ -268,10 +268,10 @@ func (p *push) updateCache() error {
 		e.seen.Store(p.minute)
 		p.addByRef(i, replicas[:e.replicas])
 	}
-	for _, l := range p.labelled {
+	for _, l := range p.labeled {
 		h := p.entryFor(l)
 		if t.epoch != p.cacheEpoch {
-			return errAgain
+			return errReroute
 		}
 		p.handles[l.series] = h
 		if e, replicas := t.find(h); e != nil {
@@ -285,7 +285,7 @@ func (p *push) updateCache() error {
 
 // entryFor returns the cache handle of a labeled series, or 0 if the cache has no room. A series
 // that is resent after it was stale keeps its entry. The caller must hold the cache's write lock.
-func (p *push) entryFor(l labelledSeries) handle {
+func (p *push) entryFor(l labeledSeries) handle {
 	t := p.cache
 	if previous := &p.b.Previous; previous.TSDBEpoch == t.epoch && len(previous.Refs) == len(p.b.Series) {
 		h := handle(previous.Refs[l.series])
@@ -304,10 +304,10 @@ func (p *push) entryFor(l labelledSeries) handle {
 // routeLabeled routes the series that have labels. The labels are sent to all replicas, even to
 // replicas with a cached reference. That reference may be stale too, and the distributor resends a
 // series only once.
-func (p *push) routeLabelled() error {
+func (p *push) routeLabeled() error {
 	var numbers [maxReplicas]uint32
 	var replicas [maxReplicas]replica
-	for _, l := range p.labelled {
+	for _, l := range p.labeled {
 		found, err := p.placement.replicas(numbers[:0], l.partition)
 		if err != nil {
 			return err

@@ -35,7 +35,7 @@ func TestSchedules(t *testing.T) {
 	t.Logf("%+v", sum)
 	if testseed.Rounds(30) >= 300 { // Check that the simulations covered all scenarios.
 		require.Greater(t, sum.stored, 10_000)
-		require.Greater(t, sum.refused, 300)
+		require.Greater(t, sum.rejected, 300)
 		require.Greater(t, sum.unavailable, 50)
 		require.Greater(t, sum.retried, 300)
 		require.Greater(t, sum.moved, 10)
@@ -46,10 +46,10 @@ func TestSchedules(t *testing.T) {
 }
 
 // summary counts the events of all simulations.
-type summary struct{ stored, refused, unavailable, retried, moved, byReference, stale, resent int }
+type summary struct{ stored, rejected, unavailable, retried, moved, byReference, stale, resent int }
 
 // simulation is a cluster with randomly injected faults, and a model of the expected push results.
-type world struct {
+type simulation struct {
 	*cluster
 	t      *testing.T
 	rnd    *rand.Rand // guarded by mu
@@ -57,38 +57,38 @@ type world struct {
 	began  time.Time
 	quorum int
 
-	mu      sync.Mutex
-	unique  time.Duration // added to each delay, so that no two responses arrive at the same instant
-	modes   map[string]mode
-	names   map[refOf]string
-	pushes  map[int64]*naive // last attempt of each push, keyed by the timestamp of its samples
-	begun   map[context.Context]*naive
-	refuses uint64
-	sum     *summary
+	mu          sync.Mutex
+	unique      time.Duration // added to each delay, so that no two responses arrive at the same instant
+	modes       map[string]mode
+	names       map[issuedRef]string
+	pushes      map[int64]*pushModel // last attempt of each push, keyed by the timestamp of its samples
+	begun       map[context.Context]*pushModel
+	rejectEvery uint64
+	sum         *summary
 }
 
 // mode describes the behavior of a member. Each field is a percentage of its subrequests.
 type mode struct{ fails, appliedButFails, hangs, slow, atOnce int }
 
 // issuedRef identifies a series reference that a member has issued.
-type refOf struct {
+type issuedRef struct {
 	member           string
 	incarnation, ref uint64
 }
 
 // pushModel computes the expected result of one push attempt from the quorum rules.
-type naive struct {
+type pushModel struct {
 	stale   map[string]bool                     // series whose reference a replica did not know
 	samples map[string]map[string]*replicaState // by series, then zone
-	verdict map[string]ring.Outcome
+	outcome map[string]ring.Outcome
 	decided time.Time // time at which all samples were decided; zero until then
 }
 
 // String lists the undecided series.
-func (p *naive) String() string {
+func (p *pushModel) String() string {
 	var b strings.Builder
 	for name, zones := range p.samples {
-		if p.verdict[name] == ring.Undecided {
+		if p.outcome[name] == ring.Undecided {
 			b.WriteString(name)
 			for zone, s := range zones {
 				fmt.Fprintf(&b, " %s %+v", zone, *s)
@@ -101,11 +101,11 @@ func (p *naive) String() string {
 
 // replicaState is the state of one sample in one zone.
 type replicaState struct {
-	flying          int // number of in-flight subrequests
-	stored, refused bool
+	inflight         int // number of in-flight subrequests
+	stored, rejected bool
 }
 
-func newWorld(t *testing.T, seed uint64, sum *summary) *world {
+func newSimulation(t *testing.T, seed uint64, sum *summary) *simulation {
 	rnd := rand.New(rand.NewPCG(seed, 5))
 	rf := 3
 	if rnd.IntN(8) == 0 {
@@ -113,12 +113,12 @@ func newWorld(t *testing.T, seed uint64, sum *summary) *world {
 	}
 	zones := []string{"a", "b", "c", "d", "e"}[:[]int{2, 3, 3, 3, 3, 4, 5}[rnd.IntN(7)]]
 	c := newCluster(t, rf, rnd.IntN(3)+1, zones...)
-	w := &world{
-		cluster: c, t: t, rnd: rnd, r: newTest(t, c, testConfig()), began: time.Now(), quorum: rf/2 + 1,
-		modes: map[string]mode{}, names: map[refOf]string{}, pushes: map[int64]*naive{}, begun: map[context.Context]*naive{}, sum: sum,
+	w := &simulation{
+		cluster: c, t: t, rnd: rnd, r: newTestReplicator(t, c, testConfig()), began: time.Now(), quorum: rf/2 + 1,
+		modes: map[string]mode{}, names: map[issuedRef]string{}, pushes: map[int64]*pushModel{}, begun: map[context.Context]*pushModel{}, sum: sum,
 	}
 	if rnd.IntN(3) > 0 {
-		w.refuses = uint64(rnd.IntN(30) + 4)
+		w.rejectEvery = uint64(rnd.IntN(30) + 4)
 	}
 	for id, p := range c.peers {
 		w.connect(id, p)
@@ -126,23 +126,23 @@ func newWorld(t *testing.T, seed uint64, sum *summary) *world {
 	return w
 }
 
-func (w *world) connect(id string, p *peer) {
+func (w *simulation) connect(id string, p *peer) {
 	p.serve = func(ctx context.Context, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 		w.serve(ctx, id, p, b, done)
 	}
-	if every := w.refuses; every > 0 {
-		p.refuses = func(s string, at int64) bool {
+	if every := w.rejectEvery; every > 0 {
+		p.rejects = func(s string, at int64) bool {
 			return uint64(valueOf(fmt.Sprint(id[4:5], s, at/2)))%every == 0
 		}
 	}
 }
 
 // serve responds to a subrequest according to the member's mode, and updates the model.
-func (w *world) serve(ctx context.Context, id string, p *peer, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
+func (w *simulation) serve(ctx context.Context, id string, p *peer, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 	series := w.contents(id, b)
 	w.mu.Lock()
 	push := w.attempt(ctx, series)
-	push.sendsOut(w, id, series)
+	push.recordSend(w, id, series)
 	m := w.modes[id]
 	n := w.rnd.IntN(100)
 	w.unique++
@@ -152,42 +152,42 @@ func (w *world) serve(ctx context.Context, id string, p *peer, b *ingesterapi.Ba
 	}
 	atOnce := w.rnd.IntN(100) < m.atOnce
 	w.mu.Unlock()
-	answer := func() {
+	respond := func() {
 		switch {
 		case n < m.fails:
-			push.failed(w, id, series)
+			push.recordFailure(w, id, series)
 			done(nil, errkind.New(errkind.Unavailable, "connection refused"))
 		case n < m.fails+m.appliedButFails:
 			res, err := p.push(b)
 			require.NoError(w.t, err)
-			w.remember(id, series, res)
-			push.failed(w, id, series)
+			w.recordRefs(id, series, res)
+			push.recordFailure(w, id, series)
 			done(nil, errkind.New(errkind.Unavailable, "connection reset"))
 		default:
 			res, err := p.push(b)
 			require.NoError(w.t, err)
-			w.remember(id, series, res)
-			push.answered(w, id, series, res)
+			w.recordRefs(id, series, res)
+			push.recordResponse(w, id, series, res)
 			done(res, nil)
 		}
 	}
 	if n >= 100-m.hangs {
 		at, _ := ctx.Deadline()
 		delay = time.Until(at)
-		answer = func() {
-			push.failed(w, id, series)
+		respond = func() {
+			push.recordFailure(w, id, series)
 			done(nil, errkind.Wrap(errkind.Unavailable, context.DeadlineExceeded))
 		}
 	}
 	if atOnce && n < 100-m.hangs {
-		answer()
+		respond()
 		return
 	}
 	go func() {
 		timer := time.NewTimer(delay)
 		defer timer.Stop()
 		<-timer.C
-		answer()
+		respond()
 	}()
 }
 
@@ -199,14 +199,14 @@ type occurrence struct {
 
 // contents returns the series in a subrequest. It resolves references through w.names, which holds
 // every reference ever issued.
-func (w *world) contents(id string, b *ingesterapi.Batch) (out []occurrence) {
+func (w *simulation) contents(id string, b *ingesterapi.Batch) (out []occurrence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f, h := 0, 0
 	for _, s := range b.Series {
 		o := occurrence{name: s.Labels.String()}
 		if s.Ref != 0 {
-			o.name = w.names[refOf{id, b.TSDBEpoch, s.Ref}]
+			o.name = w.names[issuedRef{id, b.TSDBEpoch, s.Ref}]
 			require.NotEmpty(w.t, o.name, "reference was never issued")
 		}
 		for ; f < s.FloatsEnd; f++ {
@@ -220,38 +220,38 @@ func (w *world) contents(id string, b *ingesterapi.Batch) (out []occurrence) {
 	return out
 }
 
-func (w *world) remember(id string, series []occurrence, res *ingesterapi.PushResult) {
+func (w *simulation) recordRefs(id string, series []occurrence, res *ingesterapi.PushResult) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for j, ref := range res.Refs {
 		if ref != 0 {
-			w.names[refOf{id, res.TSDBEpoch, ref}] = series[j].name
+			w.names[issuedRef{id, res.TSDBEpoch, ref}] = series[j].name
 		}
 	}
 }
 
-func (w *world) zoneOf(id string) string { return strings.Split(id, "-")[1] }
+func (w *simulation) zoneOf(id string) string { return strings.Split(id, "-")[1] }
 
 // attempt returns the model of the push attempt that a subrequest belongs to. Attempts are
 // identified by their context. The caller must hold w.mu.
-func (w *world) attempt(ctx context.Context, series []occurrence) *naive {
+func (w *simulation) attempt(ctx context.Context, series []occurrence) *pushModel {
 	if len(series) == 0 {
-		return newNaive() // An empty probe of a failing member does not affect any sample.
+		return newPushModel() // An empty probe of a failing member does not affect any sample.
 	}
 	p := w.begun[ctx]
 	if p == nil {
-		p = newNaive()
+		p = newPushModel()
 		w.begun[ctx], w.pushes[series[0].at] = p, p
 	}
 	return p
 }
 
-func newNaive() *naive {
-	return &naive{stale: map[string]bool{}, samples: map[string]map[string]*replicaState{}, verdict: map[string]ring.Outcome{}}
+func newPushModel() *pushModel {
+	return &pushModel{stale: map[string]bool{}, samples: map[string]map[string]*replicaState{}, outcome: map[string]ring.Outcome{}}
 }
 
 // state returns the state of a sample in the zone of member id. The caller must hold w.mu.
-func (p *naive) state(w *world, id string, o occurrence) *replicaState {
+func (p *pushModel) state(w *simulation, id string, o occurrence) *replicaState {
 	zones := p.samples[o.name]
 	if zones == nil {
 		zones = map[string]*replicaState{}
@@ -263,46 +263,46 @@ func (p *naive) state(w *world, id string, o occurrence) *replicaState {
 		// this replica must be recomputed.
 		s = &replicaState{}
 		zones[w.zoneOf(id)] = s
-		p.verdict[o.name], p.decided = ring.Undecided, time.Time{}
+		p.outcome[o.name], p.decided = ring.Undecided, time.Time{}
 	}
 	return s
 }
 
-func (p *naive) sendsOut(w *world, id string, series []occurrence) {
+func (p *pushModel) recordSend(w *simulation, id string, series []occurrence) {
 	for _, o := range series {
-		p.state(w, id, o).flying++
+		p.state(w, id, o).inflight++
 	}
 	p.decide(w.quorum)
 }
 
-func (p *naive) failed(w *world, id string, series []occurrence) {
+func (p *pushModel) recordFailure(w *simulation, id string, series []occurrence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, o := range series {
-		p.state(w, id, o).flying--
+		p.state(w, id, o).inflight--
 	}
 	p.decide(w.quorum)
 }
 
-func (p *naive) answered(w *world, id string, series []occurrence, res *ingesterapi.PushResult) {
+func (p *pushModel) recordResponse(w *simulation, id string, series []occurrence, res *ingesterapi.PushResult) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	fate := make([]string, len(series))
+	results := make([]string, len(series))
 	for _, j := range res.Stale {
-		fate[j] = "stale"
+		results[j] = "stale"
 		w.sum.stale++
 	}
 	for i := range res.Refused {
-		fate[res.Refused[i].Series] = "rejected"
+		results[res.Refused[i].Series] = "rejected"
 	}
 	for j, o := range series {
 		s := p.state(w, id, o)
-		s.flying--
-		switch fate[j] {
+		s.inflight--
+		switch results[j] {
 		case "stale":
 			p.stale[o.name] = p.stale[o.name] || p.decided.IsZero()
 		case "rejected":
-			s.refused = true
+			s.rejected = true
 		default:
 			s.stored = true
 		}
@@ -312,29 +312,29 @@ func (p *naive) answered(w *world, id string, series []occurrence, res *ingester
 
 // decide applies the quorum rules to each sample of a push. A rejected sample can later become
 // stored. No other outcome changes once it is decided.
-func (p *naive) decide(quorum int) {
+func (p *pushModel) decide(quorum int) {
 	if !p.decided.IsZero() {
 		return
 	}
 	all := true
 	for name, zones := range p.samples {
-		ok, refused, maybe := 0, 0, 0
+		ok, rejected, pending := 0, 0, 0
 		for _, s := range zones {
 			switch {
 			case s.stored:
 				ok++
-			case s.refused:
-				refused++
-			case s.flying > 0:
-				maybe++
+			case s.rejected:
+				rejected++
+			case s.inflight > 0:
+				pending++
 			}
 		}
 		switch {
 		case ok >= quorum:
-			p.verdict[name] = ring.Stored
-		case ok+maybe < quorum && ok+refused >= quorum:
-			p.verdict[name] = ring.Refused
-		case p.verdict[name] == ring.Undecided && !p.stale[name]:
+			p.outcome[name] = ring.Stored
+		case ok+pending < quorum && ok+rejected >= quorum:
+			p.outcome[name] = ring.Refused
+		case p.outcome[name] == ring.Undecided && !p.stale[name]:
 			all = false
 		}
 	}
@@ -344,14 +344,14 @@ func (p *naive) decide(quorum int) {
 }
 
 // refCache holds the series references that the distributor would have cached.
-type sender struct {
+type refCache struct {
 	incarnation uint64
 	refs        map[string]uint64
 }
 
 func runSchedule(t *testing.T, seed uint64, sum *summary) {
-	w := newWorld(t, seed, sum)
-	known := &sender{refs: map[string]uint64{}}
+	w := newSimulation(t, seed, sum)
+	known := &refCache{refs: map[string]uint64{}}
 	var (
 		wg      sync.WaitGroup
 		sending sync.Mutex
@@ -372,7 +372,7 @@ func runSchedule(t *testing.T, seed uint64, sum *summary) {
 	require.NoError(t, w.r.Close())
 	synctest.Wait()
 	require.Zero(t, w.r.inflight.Load())
-	w.nothingWrong()
+	w.requireNoMisroutedSamples()
 	for _, p := range w.peers {
 		sum.byReference += p.byReference
 	}
@@ -382,7 +382,7 @@ func runSchedule(t *testing.T, seed uint64, sum *summary) {
 
 // change randomly changes the behavior of members and the ring membership. The caller must hold
 // w.mu.
-func (w *world) change() {
+func (w *simulation) change() {
 	for id, p := range w.peers {
 		if w.rnd.IntN(3) == 0 {
 			w.modes[id] = mode{}
@@ -403,7 +403,7 @@ func (w *world) change() {
 		case 0:
 			p.reopen(w.rnd.Uint64() | 1)
 		case 1:
-			p.forget(uint64(w.rnd.IntN(3) + 1))
+			p.dropSeries(uint64(w.rnd.IntN(3) + 1))
 		}
 	}
 	if w.rnd.IntN(4) > 0 {
@@ -427,23 +427,23 @@ func (w *world) change() {
 		w.connect(added.ID, w.peers[added.ID])
 		w.members = slices.Delete(w.members, at, at+1)
 	}
-	w.turn()
+	w.rebuildRing()
 }
 
 // pushOne pushes a random batch and verifies the result. All samples have the timestamp at, which
 // identifies the push.
-func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.Mutex) {
+func (w *simulation) pushOne(rnd *rand.Rand, at int64, known *refCache, sending *sync.Mutex) {
 	t := w.t
 	b := &ingesterapi.Batch{}
 	var names []string
-	labelled := rnd.IntN(10) // selects the cached series that are sent with labels anyway
+	labeled := rnd.IntN(10) // selects the cached series that are sent with labels anyway
 	sending.Lock()
 	b.TSDBEpoch = known.incarnation
 	for range rnd.IntN(25) + 1 {
 		n := rnd.IntN(30)
 		l := series(n)
 		s := ingesterapi.Series{Labels: l}
-		if ref := known.refs[l.String()]; ref != 0 && n%10 != labelled {
+		if ref := known.refs[l.String()]; ref != 0 && n%10 != labeled {
 			s = ingesterapi.Series{Ref: ref, Labels: labels.EmptyLabels()}
 		}
 		v := valueOf(l.String())
@@ -459,7 +459,7 @@ func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.M
 	}
 	sending.Unlock()
 	w.mu.Lock()
-	w.pushes[at] = newNaive()
+	w.pushes[at] = newPushModel()
 	w.mu.Unlock()
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -501,7 +501,7 @@ func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.M
 	} else if len(res.Stale) < len(b.Series) {
 		require.Equal(t, now, model.decided, "Push must return when the last sample is decided\n%s", model)
 	}
-	w.judge(b, names, model, &res)
+	w.verify(b, names, model, &res)
 	sending.Lock()
 	defer sending.Unlock()
 	if known.incarnation != res.TSDBEpoch {
@@ -517,7 +517,7 @@ func (w *world) pushOne(rnd *rand.Rand, at int64, known *sender, sending *sync.M
 }
 
 // verify compares a push result with the model, and with the samples that the members hold.
-func (w *world) judge(b *ingesterapi.Batch, names []string, model *naive, res *ingesterapi.PushResult) {
+func (w *simulation) verify(b *ingesterapi.Batch, names []string, model *pushModel, res *ingesterapi.PushResult) {
 	t := w.t
 	stale := map[int]bool{}
 	for _, j := range res.Stale {
@@ -525,7 +525,7 @@ func (w *world) judge(b *ingesterapi.Batch, names []string, model *naive, res *i
 		stale[j] = true
 	}
 	wantFloats, wantHistograms, f, h := 0, 0, 0, 0
-	refused := map[int]ingesterapi.Refusal{}
+	rejected := map[int]ingesterapi.Refusal{}
 	for i, name := range names {
 		s := &b.Series[i]
 		floats, histograms := s.FloatsEnd-f, s.HistogramsEnd-h
@@ -534,13 +534,13 @@ func (w *world) judge(b *ingesterapi.Batch, names []string, model *naive, res *i
 		if stale[i] {
 			continue
 		}
-		verdict := model.verdict[name]
-		if verdict == ring.Refused {
-			refused[i] = ingesterapi.Refusal{Floats: floats, Histograms: histograms}
-			w.sum.refused += floats + histograms
+		outcome := model.outcome[name]
+		if outcome == ring.Refused {
+			rejected[i] = ingesterapi.Refusal{Floats: floats, Histograms: histograms}
+			w.sum.rejected += floats + histograms
 			continue
 		}
-		require.Equal(t, ring.Stored, verdict)
+		require.Equal(t, ring.Stored, outcome)
 		wantFloats += floats
 		wantHistograms += histograms
 		w.sum.stored += floats + histograms
@@ -559,8 +559,8 @@ func (w *world) judge(b *ingesterapi.Batch, names []string, model *naive, res *i
 	require.Equal(t, wantFloats, res.Floats)
 	require.Equal(t, wantHistograms, res.Histograms)
 	for _, r := range res.Refused {
-		require.Equal(t, refused[r.Series].Floats, r.Floats)
-		require.Equal(t, refused[r.Series].Histograms, r.Histograms)
+		require.Equal(t, rejected[r.Series].Floats, r.Floats)
+		require.Equal(t, rejected[r.Series].Histograms, r.Histograms)
 		ok := 0
 		for _, zone := range model.samples[names[r.Series]] {
 			if zone.stored {
@@ -568,7 +568,7 @@ func (w *world) judge(b *ingesterapi.Batch, names []string, model *naive, res *i
 			}
 		}
 		require.Contains(t, r.Detail, fmt.Sprintf("stored_replicas: %d of ", ok))
-		delete(refused, r.Series)
+		delete(rejected, r.Series)
 	}
-	require.Empty(t, refused, "rejected by the model but not in the result")
+	require.Empty(t, rejected, "rejected by the model but not in the result")
 }

@@ -116,7 +116,7 @@ func (t *seriesCache) find(h handle) (*entry, []replica) {
 	if e.epoch != h.entryEpoch() || e.epoch == 0 {
 		return nil, nil
 	}
-	return e, s.of(entryIndex, t.rf)
+	return e, s.replicasOf(entryIndex, t.rf)
 }
 
 // prefetch loads the memory that find reads for h into the CPU cache. Prefetching a group of
@@ -130,7 +130,7 @@ func (t *seriesCache) prefetch(h handle) uint32 {
 	return 0
 }
 
-func (s *slab) of(entryIndex uint32, rf int) []replica {
+func (s *slab) replicasOf(entryIndex uint32, rf int) []replica {
 	from := int(entryIndex%slabSize) * rf
 	return s.replicas[from : from+rf : from+rf]
 }
@@ -199,7 +199,7 @@ func (t *seriesCache) drop(entryIndex uint32) {
 	if s.used == fullSlab {
 		t.partial = append(t.partial, at)
 	}
-	clear(s.of(entryIndex, t.rf))
+	clear(s.replicasOf(entryIndex, t.rf))
 	s.entries[slot] = entry{}
 	t.used--
 	if s.used &^= 1 << slot; s.used == 0 {

@@ -82,7 +82,7 @@ func TestSeriesCacheModel(t *testing.T) {
 	}
 }
 
-func TestGrowthDropsLongUnseenSeries(t *testing.T) {
+func TestGrowthDropsExpiredSeries(t *testing.T) {
 	tab := newSeriesCache("t", 3, tenantcache.NewBudget(1<<30).NewAccount())
 	for _, minute := range []uint32{10, 30, 50, 50, 50} {
 		for range 1000 {
@@ -120,7 +120,7 @@ func TestPushWorksWithoutCache(t *testing.T) {
 	cfg := testConfig()
 	cfg.SeriesCacheBytes = 0
 	var res ingesterapi.PushResult
-	require.NoError(t, newTest(t, c, cfg).Push(t.Context(), "t", batch(0, 50, 2), &res))
+	require.NoError(t, newTestReplicator(t, c, cfg).Push(t.Context(), "t", batch(0, 50, 2), &res))
 	require.Equal(t, 50, res.Floats)
 	require.Equal(t, make([]uint64, 50), res.Refs)
 	require.Equal(t, 3, c.holders(series(7), 2))
@@ -199,7 +199,7 @@ func TestSeriesCacheConcurrently(t *testing.T) {
 	c := newCluster(t, 3, 2, "a", "b", "c")
 	cfg := testConfig()
 	cfg.SeriesCacheBytes = 50 << 10
-	r := newTest(t, c, cfg)
+	r := newTestReplicator(t, c, cfg)
 	var wg sync.WaitGroup
 	for g := range 4 {
 		wg.Go(func() {
@@ -240,14 +240,14 @@ func TestSeriesCacheConcurrently(t *testing.T) {
 	}
 	wg.Wait()
 	require.NoError(t, r.Close())
-	c.nothingWrong()
+	c.requireNoMisroutedSamples()
 }
 
 // A late response from an earlier TSDB epoch of a member must not make the references of that epoch
 // valid again.
-func TestLateAnswerOfAnEarlierEpoch(t *testing.T) {
+func TestLateResponseFromEarlierEpochIsIgnored(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
-	r := newTest(t, c, testConfig())
+	r := newTestReplicator(t, c, testConfig())
 	b := c.peers["ing-b-0"]
 	var late []func()
 	b.serve = func(_ context.Context, in *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
@@ -269,14 +269,14 @@ func TestLateAnswerOfAnEarlierEpoch(t *testing.T) {
 	waitIdle(t, r)
 	require.Equal(t, 10, b.byReference)
 	require.Equal(t, sent+1, b.sent.Load(), "nothing was stale")
-	c.nothingWrong()
+	c.requireNoMisroutedSamples()
 }
 
 // Per-member state must not grow when members restart or are replaced, and references of a previous
 // member must not be used.
-func TestMembersThatComeAndGo(t *testing.T) {
+func TestMemberRestartsAndReplacements(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
-	r := newTest(t, c, testConfig())
+	r := newTestReplicator(t, c, testConfig())
 	var res ingesterapi.PushResult
 	in := batch(0, 10, 1)
 	require.NoError(t, r.Push(t.Context(), "t", in, &res))
@@ -292,14 +292,14 @@ func TestMembersThatComeAndGo(t *testing.T) {
 			m.Epoch++
 			c.peers[m.ID].reopen(uint64(1000 + n))
 		}
-		c.turn()
+		c.rebuildRing()
 		for _, stale := range []int{10, 0} {
 			require.Equal(t, stale, c.store(r, in, &res), "a new member needs the labels once")
 			require.Equal(t, 10, res.Floats)
 			waitIdle(t, r)
 		}
 	}
-	c.nothingWrong()
+	c.requireNoMisroutedSamples()
 	for _, m := range c.members {
 		require.NotZero(t, c.peers[m.ID].byReference)
 	}
@@ -311,17 +311,17 @@ func TestMembersThatComeAndGo(t *testing.T) {
 type countingPeers struct {
 	*cluster
 
-	asked map[string]int
+	calls map[string]int
 }
 
 func (p countingPeers) Peer(m ring.Member) Peer {
-	p.asked[m.ID]++
+	p.calls[m.ID]++
 	return p.cluster.Peer(m)
 }
 
 // A member keeps its peer across ring changes, because the peer's stream preserves the order of
 // batches. Only a new address or identity creates a new peer.
-func TestPeersOutliveTheRing(t *testing.T) {
+func TestPeersAreReusedAcrossRingChanges(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
 	peers := countingPeers{c, map[string]int{}}
 	r := New(testConfig(), c, peers, shards(0), time.Now, prometheus.NewRegistry())
@@ -333,16 +333,16 @@ func TestPeersOutliveTheRing(t *testing.T) {
 	} {
 		before := r.snapshot()
 		change(&c.members[0])
-		c.turn()
+		c.rebuildRing()
 		require.NotSame(t, before, r.snapshot())
 	}
-	require.Equal(t, map[string]int{"ing-a-0": 3, "ing-b-0": 1, "ing-c-0": 1}, peers.asked)
+	require.Equal(t, map[string]int{"ing-a-0": 3, "ing-b-0": 1, "ing-c-0": 1}, peers.calls)
 }
 
 // A cache hit must not allocate.
 func TestHitsDoNotAllocate(t *testing.T) {
 	c := newCluster(t, 3, 1, "a", "b", "c")
-	r := newTest(t, c, testConfig())
+	r := newTestReplicator(t, c, testConfig())
 	for _, p := range c.peers {
 		p.serve = accept(p.incarnation)
 	}

@@ -32,7 +32,7 @@ type item struct {
 
 	decided       bool
 	skipsReplica  bool // true if a failing replica was skipped; it counts as failed
-	partlyRefused bool // true if any replica rejected any of the samples
+	hasRejections bool // true if any replica rejected any of the samples
 }
 
 // samples returns the number of float and histogram samples in the item.
@@ -42,7 +42,7 @@ func (it *item) samples() int {
 
 // rejection records how many replicas rejected a sample, and the reason that the first of them
 // gave.
-type refusal struct {
+type rejection struct {
 	replicas uint8
 	reason   ingesterapi.Reason
 	detail   string
@@ -59,7 +59,7 @@ type tracker struct {
 	undecided int
 	// Keyed by index into Batch.Floats, or by the bitwise complement of an index into
 	// Batch.Histograms.
-	refused map[int32]*refusal
+	rejected map[int32]*rejection
 	// stale holds the indexes of series whose reference is unknown to the cache or to a replica. It
 	// is unordered and may contain duplicates. Stale series count as decided, because the
 	// distributor resends them to all replicas with labels.
@@ -72,15 +72,15 @@ func (l *tracker) begin(quorum int) { l.quorum, l.undecided = quorum, len(l.item
 // reset empties the tracker and keeps its memory.
 func (l *tracker) reset() {
 	l.items, l.stale = l.items[:0], l.stale[:0]
-	clear(l.refused)
+	clear(l.rejected)
 }
 
 // recordResponse records one replica's response to the subrequest batch b. items holds the item
 // indexes of b's series, in order, followed by the item indexes of its metadata. res must account
 // for every sample of b. recordResponse is on the hot path.
-func (l *tracker) answered(items []int32, b *ingesterapi.Batch, res *ingesterapi.PushResult) {
+func (l *tracker) recordResponse(items []int32, b *ingesterapi.Batch, res *ingesterapi.PushResult) {
 	for n := range res.Refused {
-		l.refuse(items[res.Refused[n].Series], b, &res.Refused[n])
+		l.recordRejection(items[res.Refused[n].Series], b, &res.Refused[n])
 	}
 
 	exemplars := len(b.Exemplars)
@@ -104,9 +104,9 @@ func (l *tracker) answered(items []int32, b *ingesterapi.Batch, res *ingesterapi
 		}
 		switch {
 		case it.decided:
-		case int(it.answers) >= l.quorum && !it.partlyRefused:
+		case int(it.answers) >= l.quorum && !it.hasRejections:
 			l.settle(it)
-		case it.partlyRefused || it.samples() == 0:
+		case it.hasRejections || it.samples() == 0:
 			l.decide(it)
 		}
 	}
@@ -136,22 +136,22 @@ func (l *tracker) resendSkipping() {
 
 // recordRejection records the samples of item i that one replica rejected. The sample indexes in r
 // refer to the subrequest batch b.
-func (l *tracker) refuse(i int32, b *ingesterapi.Batch, r *ingesterapi.Refusal) {
-	if l.refused == nil {
-		l.refused = map[int32]*refusal{}
+func (l *tracker) recordRejection(i int32, b *ingesterapi.Batch, r *ingesterapi.Refusal) {
+	if l.rejected == nil {
+		l.rejected = map[int32]*rejection{}
 	}
 	it := &l.items[i]
-	it.partlyRefused = true
+	it.hasRejections = true
 	floats, histograms, _ := b.Start(r.Series)
 	for _, n := range r.Samples {
 		sample := it.floats + n - int32(floats)
 		if n < 0 {
 			sample = ^(it.histograms + ^n - int32(histograms))
 		}
-		f := l.refused[sample]
+		f := l.rejected[sample]
 		if f == nil {
-			f = &refusal{reason: r.Reason, detail: r.Detail}
-			l.refused[sample] = f
+			f = &rejection{reason: r.Reason, detail: r.Detail}
+			l.rejected[sample] = f
 		}
 		f.replicas++
 	}
@@ -159,21 +159,21 @@ func (l *tracker) refuse(i int32, b *ingesterapi.Batch, r *ingesterapi.Refusal) 
 
 // recordFailure records that the subrequest with the given items failed on one replica. The
 // subrequest may be retried.
-func (l *tracker) failed(items []int32) {
+func (l *tracker) recordFailure(items []int32) {
 	for _, i := range items {
 		it := &l.items[i]
 		it.failed++
 		if it.skipsReplica && !it.decided {
 			l.markStale(it) // As in resendSkipping, but without waiting for the deadline.
 		}
-		if !it.decided && (it.partlyRefused || it.samples() == 0) {
+		if !it.decided && (it.hasRejections || it.samples() == 0) {
 			l.decide(it)
 		}
 	}
 }
 
 // recordRetry records that a failed subrequest with the given items is being sent again.
-func (l *tracker) retried(items []int32) {
+func (l *tracker) recordRetry(items []int32) {
 	for _, i := range items {
 		l.items[i].failed--
 	}
@@ -188,8 +188,8 @@ func (l *tracker) decide(it *item) {
 		done = int(it.answers) >= l.quorum || it.answers+it.failed == it.replicas
 	} else {
 		pending := int(it.replicas) - int(it.answers) - int(it.failed)
-		l.each(it, func(_ int32, stored, refused int, _ *refusal) {
-			switch ring.Verdict(stored, refused, int(it.failed), pending, int(it.replicas), l.quorum) {
+		l.forEachSample(it, func(_ int32, stored, rejected int, _ *rejection) {
+			switch ring.Verdict(stored, rejected, int(it.failed), pending, int(it.replicas), l.quorum) {
 			case ring.Stored, ring.Refused:
 			default:
 				done = false
@@ -203,25 +203,25 @@ func (l *tracker) decide(it *item) {
 
 // forEachSample calls f for each sample of an item, with the numbers of replicas that stored and
 // rejected the sample.
-func (l *tracker) each(it *item, f func(sample int32, stored, refused int, r *refusal)) {
-	one := func(sample int32) {
-		r, refused := l.refused[sample], 0
+func (l *tracker) forEachSample(it *item, f func(sample int32, stored, rejected int, r *rejection)) {
+	visit := func(sample int32) {
+		r, rejected := l.rejected[sample], 0
 		if r != nil {
-			refused = int(r.replicas)
+			rejected = int(r.replicas)
 		}
-		f(sample, int(it.answers)-refused, refused, r)
+		f(sample, int(it.answers)-rejected, rejected, r)
 	}
 	for n := it.floats; n < it.floatsEnd; n++ {
-		one(n)
+		visit(n)
 	}
 	for n := it.histograms; n < it.histogramsEnd; n++ {
-		one(^n)
+		visit(^n)
 	}
 }
 
 // worstUndecided returns the undecided item with the fewest responses, and the total number of
 // samples in undecided items.
-func (l *tracker) leastAnswered() (worst *item, samples int) {
+func (l *tracker) worstUndecided() (worst *item, samples int) {
 	for i := range l.items {
 		it := &l.items[i]
 		if it.decided {
@@ -247,7 +247,7 @@ func (l *tracker) anyUndecided(items []int32) bool {
 
 // fillResult adds the stored, rejected and stale samples of b to res. It returns errUndecided
 // unless all items are settled.
-func (l *tracker) verdict(b *ingesterapi.Batch, res *ingesterapi.PushResult) error {
+func (l *tracker) fillResult(b *ingesterapi.Batch, res *ingesterapi.PushResult) error {
 	if l.undecided != 0 {
 		return errUndecided
 	}
@@ -257,7 +257,7 @@ func (l *tracker) verdict(b *ingesterapi.Batch, res *ingesterapi.PushResult) err
 		res.Stale = append(res.Stale, int(i))
 	}
 
-	var refused map[refusalKey]int
+	var rejected map[rejectionKey]int
 	for i := range l.items {
 		it := &l.items[i]
 		if _, ok := slices.BinarySearch(l.stale, it.series); ok {
@@ -268,15 +268,15 @@ func (l *tracker) verdict(b *ingesterapi.Batch, res *ingesterapi.PushResult) err
 		} else if it.exemplarReplicas > 0 || int(it.answers) < l.quorum {
 			res.UnconfirmedExemplars += exemplars
 		}
-		if !it.partlyRefused {
+		if !it.hasRejections {
 			res.Floats += int(it.floatsEnd - it.floats)
 			res.Histograms += int(it.histogramsEnd - it.histograms)
 			continue
 		}
-		if refused == nil {
-			refused = map[refusalKey]int{}
+		if rejected == nil {
+			rejected = map[rejectionKey]int{}
 		}
-		if err := l.verdictBySample(it, b, res, refused); err != nil {
+		if err := l.fillResultBySample(it, b, res, rejected); err != nil {
 			return err
 		}
 	}
@@ -285,7 +285,7 @@ func (l *tracker) verdict(b *ingesterapi.Batch, res *ingesterapi.PushResult) err
 
 // rejectionKey identifies one entry of PushResult.Rejected, which groups samples by series and
 // reason.
-type refusalKey struct {
+type rejectionKey struct {
 	series int32
 	reason ingesterapi.Reason
 }
@@ -293,10 +293,10 @@ type refusalKey struct {
 // fillResultBySample adds the outcome of each sample to res, for an item in which a replica
 // rejected samples. indexes maps a series and reason to their entry in res.Rejected. Responses that
 // arrived after the item was settled can only change a sample's outcome to stored.
-func (l *tracker) verdictBySample(it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, known map[refusalKey]int) (err error) {
-	l.each(it, func(sample int32, stored, refused int, r *refusal) {
+func (l *tracker) fillResultBySample(it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, indexes map[rejectionKey]int) (err error) {
+	l.forEachSample(it, func(sample int32, stored, rejected int, r *rejection) {
 		replicas := int(it.replicas)
-		switch ring.Verdict(stored, refused, replicas-stored-refused, 0, replicas, l.quorum) {
+		switch ring.Verdict(stored, rejected, replicas-stored-rejected, 0, replicas, l.quorum) {
 		case ring.Stored:
 			if sample >= 0 {
 				res.Floats++
@@ -304,17 +304,17 @@ func (l *tracker) verdictBySample(it *item, b *ingesterapi.Batch, res *ingestera
 				res.Histograms++
 			}
 		case ring.Refused:
-			key := refusalKey{it.series, r.reason}
-			at, ok := known[key]
+			key := rejectionKey{it.series, r.reason}
+			at, ok := indexes[key]
 			if !ok {
 				at = len(res.Refused)
-				known[key] = at
+				indexes[key] = at
 				res.Refused = append(res.Refused, ingesterapi.Refusal{
 					Series: int(it.series), Reason: r.reason, Timestamp: timeOf(b, sample),
 					Detail: fmt.Sprintf("%s; stored_replicas: %d of %d", r.detail, stored, replicas),
 				})
 			}
-			addRefused(&res.Refused[at], b, sample)
+			addRejected(&res.Refused[at], b, sample)
 		default:
 			err = errUndecided
 		}
@@ -322,7 +322,7 @@ func (l *tracker) verdictBySample(it *item, b *ingesterapi.Batch, res *ingestera
 	return err
 }
 
-func addRefused(r *ingesterapi.Refusal, b *ingesterapi.Batch, sample int32) {
+func addRejected(r *ingesterapi.Refusal, b *ingesterapi.Batch, sample int32) {
 	if sample >= 0 {
 		r.Floats++
 	} else {

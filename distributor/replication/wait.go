@@ -42,13 +42,13 @@ func (p *push) wait(ctx context.Context) error {
 	}
 	defer p.timer.Stop()
 	for {
-		due, next, over := p.todo(time.Now())
+		due, next, finished := p.dueRetries(time.Now())
 		switch {
-		case over:
+		case finished:
 			return p.outcome()
 		case len(due) > 0 && p.r.snapshot() != p.placement.snapshot:
 			p.r.metrics.retries.WithLabelValues(retryMoved).Inc()
-			return errAgain
+			return errReroute
 		case len(due) > 0:
 			p.r.metrics.retries.WithLabelValues(retryFailed).Add(float64(len(due)))
 			p.r.signalStaleRing() // Another ingester may have become ACTIVE unnoticed.
@@ -70,31 +70,31 @@ func (p *push) wait(ctx context.Context) error {
 
 // dueRetries returns the failed subrequests that must be retried now, and the latest time at which
 // to call it again. finished is true if all samples are decided or can no longer be decided.
-func (p *push) todo(now time.Time) (due []*subrequest, next time.Time, over bool) {
+func (p *push) dueRetries(now time.Time) (due []*subrequest, next time.Time, finished bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.tracker.undecided == 0 || !now.Before(p.deadline) {
 		return nil, next, true
 	}
 
-	next, over = p.deadline, true
+	next, finished = p.deadline, true
 	for _, s := range p.subrequests {
 		switch {
 		case s.inflight:
-			over = false
+			finished = false
 		case s.err == nil || permanent(s.err) || !p.tracker.anyUndecided(s.items):
 		case !s.retryAt.After(now):
-			over = false
+			finished = false
 			due = append(due, s)
-			p.tracker.retried(s.items)
+			p.tracker.recordRetry(s.items)
 		default:
-			over = false
+			finished = false
 			if s.retryAt.Before(next) {
 				next = s.retryAt
 			}
 		}
 	}
-	return due, next, over
+	return due, next, finished
 }
 
 // permanent reports whether err means that retrying the same subrequest can never succeed.
@@ -106,16 +106,16 @@ func permanent(err error) bool {
 // anyResponse reports whether the push has samples, received a response, or had only stale series.
 // It is false if a push of only metadata or exemplars reached no replica. Such a push needs no
 // quorum, but the client should retry if no replica received it.
-func (p *push) anyAnswer() bool {
-	bare := true
+func (p *push) anyResponse() bool {
+	empty := true
 	for i := range p.tracker.items {
 		it := &p.tracker.items[i]
 		if it.samples() > 0 || it.answers > 0 {
 			return true
 		}
-		bare = false
+		empty = false
 	}
-	return bare // no items, because all series were stale
+	return empty // no items, because all series were stale
 }
 
 // outcome returns nil if all samples are decided. Otherwise it returns an error that states how
@@ -126,12 +126,12 @@ func (p *push) outcome() error {
 	if p.tracker.undecided > 0 {
 		p.tracker.resendSkipping()
 	}
-	if p.tracker.undecided == 0 && p.anyAnswer() {
+	if p.tracker.undecided == 0 && p.anyResponse() {
 		return nil
 	}
 
 	p.r.metrics.noQuorum.Inc()
-	worst, samples := p.tracker.leastAnswered()
+	worst, samples := p.tracker.worstUndecided()
 	if err := p.permanentError(); err != nil {
 		return err
 	}
