@@ -1,5 +1,8 @@
-// Package tenant owns who a request is for: tenant IDs, their place in a context and in HTTP, and the limits of each
-// tenant. It refuses IDs that could be mistaken for a path. Read package distributor next to see limits at work.
+// Package tenant identifies the tenant of a request and provides per-tenant limits. ValidateID
+// checks tenant IDs, and rejects IDs that are unsafe as a directory name. Middleware and
+// StreamInterceptor copy the ID from an HTTP header or gRPC metadata into the context, where
+// FromContext reads it. Limits combines default values with an overrides file that is reloaded at
+// runtime.
 package tenant
 
 import (
@@ -18,26 +21,32 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// HeaderName is the HTTP header that names the tenant, and MetadataKey the same in gRPC.
+// HeaderName is the HTTP header that carries the tenant ID. MetadataKey is the equivalent gRPC
+// metadata key.
 const (
 	HeaderName  = "X-Scope-OrgID"
 	MetadataKey = "x-scope-orgid"
 )
 
-// Anonymous is the tenant of requests without a header where a header is not demanded and the settings name no other.
+// Anonymous is the default tenant ID for requests without a tenant header. It applies if the header
+// is optional and no other default tenant is configured.
 const Anonymous = "anonymous"
 
-// MaxIDLength is the longest tenant ID in bytes, as in Cortex and Mimir.
+// MaxIDLength is the maximum length of a tenant ID in bytes, as in Cortex and Mimir.
 const MaxIDLength = 150
 
-// ErrMissingID means that a request names no tenant though it must. The caller adds the header.
+// ErrMissingID means that a request has no tenant ID although one is required. The client must set
+// the X-Scope-OrgID header.
 var ErrMissingID = errors.New("no tenant: set the header " + HeaderName)
 
-// ValidateID says whether id may name a tenant: 1 to 150 bytes of letters, digits and !-_.*'() as in Cortex, but neither
-// with a dot at the beginning, nor the name of something that an ingester, Cortex or Mimir keeps beside the folders of tenants.
+// ValidateID returns an error if id is not a valid tenant ID. As in Cortex, an ID has 1 to 150
+// bytes and consists of ASCII letters, digits and the characters !-_.*'(). In addition, it must not
+// start with a dot or equal a name that an ingester, Cortex or Mimir stores next to the tenant
+// directories.
 //
-// An ID is the name of a folder in the bucket and on the ingester's disk, and this function alone decides which folders there
-// are tenants'. The others, such as lost+found, @eaDir, .snapshot and .Trash-1000, are those of volumes and desktops.
+// A tenant ID is used as a directory name in the bucket and on the ingester's disk. ValidateID
+// alone decides which of these directories belong to tenants. It excludes directories that file
+// systems and desktops create, such as lost+found, @eaDir, .snapshot and .Trash-1000.
 func ValidateID(id string) error {
 	switch {
 	case id == "":
@@ -49,6 +58,7 @@ func ValidateID(id string) error {
 	case id == "__mimir_cluster" || id == "__markers__" || id == "user-index.json.gz" || id == "born.json":
 		return errkind.New(errkind.Invalid, "tenant ID %q is reserved; choose another name", id)
 	}
+
 	for i, c := range id {
 		if c > unicode.MaxASCII || !unicode.IsLetter(c) && !unicode.IsDigit(c) && !strings.ContainsRune("!-_.*'()", c) {
 			return errkind.New(errkind.Invalid, "tenant ID %q has %q at byte %d; letters, digits and !-_.*'() are allowed", id, c, i)
@@ -64,7 +74,8 @@ func WithID(ctx context.Context, id string) context.Context {
 	return context.WithValue(ctx, contextKey{}, id)
 }
 
-// FromContext returns the tenant ID that the middleware put into ctx, or ErrMissingID of kind Unauthenticated.
+// FromContext returns the tenant ID in ctx. If there is none, it returns an error of kind
+// Unauthenticated that wraps ErrMissingID.
 func FromContext(ctx context.Context) (string, error) {
 	if id, ok := ctx.Value(contextKey{}).(string); ok {
 		return id, nil
@@ -72,16 +83,20 @@ func FromContext(ctx context.Context) (string, error) {
 	return "", errkind.Wrap(errkind.Unauthenticated, ErrMissingID)
 }
 
-// Middleware puts the tenant named by X-Scope-OrgID into the request's context before next sees it. Without the header it is
-// defaultID; where that is empty, the answer is 401. A header with several tenants is 400.
+// Middleware reads the tenant ID from the X-Scope-OrgID header, adds it to the request context, and
+// calls next. If the header is missing, Middleware uses defaultID, or responds with 401 if
+// defaultID is empty. It responds with 400 if the ID is invalid or the request names several
+// tenants.
 func Middleware(defaultID string, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// A proxy that adds the header beside a sender's own would let the sender choose. Some make one line of both.
+		// Reject multiple values. If a proxy adds its header without removing the client's, the
+		// client could otherwise choose the tenant. Some proxies join both values with a comma.
 		if names := strings.Join(r.Header.Values(HeaderName), ", "); strings.Contains(names, ",") {
 			http.Error(w, fmt.Sprintf("%s is given more than once, or names several tenants: %.400q; send it once, with one tenant",
 				HeaderName, names), http.StatusBadRequest)
 			return
 		}
+
 		id := cmp.Or(r.Header.Get(HeaderName), defaultID)
 		if err := ValidateID(id); err != nil {
 			http.Error(w, err.Error(), errkind.Of(err).HTTPStatus())
@@ -91,8 +106,9 @@ func Middleware(defaultID string, next http.Handler) http.Handler {
 	})
 }
 
-// StreamInterceptor puts the tenant that the call's metadata names into its context. A call between processes of ours
-// always names one: without it, or with more than one, it is refused.
+// StreamInterceptor is a gRPC server interceptor that copies the tenant ID from the call's metadata
+// into the stream's context. Calls between Duramen processes always carry exactly one ID, so it
+// rejects calls with a missing, invalid or repeated ID.
 func StreamInterceptor(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	id, err := fromMetadata(stream.Context())
 	if err != nil {
@@ -113,7 +129,7 @@ func fromMetadata(ctx context.Context) (string, error) {
 	return id, ValidateID(id)
 }
 
-// WithStreamContext returns a stream with another context.
+// WithStreamContext returns a wrapper of stream whose Context method returns ctx.
 func WithStreamContext(ctx context.Context, stream grpc.ServerStream) grpc.ServerStream {
 	return &contextStream{stream, ctx}
 }

@@ -22,7 +22,8 @@ import (
 	"github.com/duramendb/duramen/internal/settings"
 )
 
-// LimitsConfig holds the limits of every tenant that the overrides file does not name, and where that file is.
+// LimitsConfig holds the default limits of all tenants and the settings for the per-tenant
+// overrides file.
 type LimitsConfig struct {
 	Values        `yaml:",inline"`
 	OverridesFile string        `yaml:"overrides_file"`
@@ -39,7 +40,8 @@ func (c *LimitsConfig) RegisterFlags(f *flag.FlagSet) {
 		"How often the overrides file is read again.")
 }
 
-// Validate returns all faults, each with the field, the value and what would be right.
+// Validate returns the joined errors for all invalid settings. Each error names the setting, its
+// value and the allowed range.
 func (c *LimitsConfig) Validate() error {
 	err := c.Values.Validate()
 	if c.ReloadPeriod <= 0 {
@@ -48,7 +50,8 @@ func (c *LimitsConfig) Validate() error {
 	return err
 }
 
-// Limits answers what a tenant may do. All methods are safe for concurrent use.
+// Limits provides the current limits of each tenant, based on the defaults and the overrides file.
+// All methods are safe for concurrent use.
 type Limits struct {
 	limitsByTenant
 
@@ -57,17 +60,19 @@ type Limits struct {
 	metrics *limitsMetrics
 
 	mu      sync.Mutex // held by Reload
-	loaded  []byte     // the file in force; nil before the first load
-	lastErr error      // of the last Reload
+	loaded  []byte     // contents of the overrides file in effect; nil before the first load
+	lastErr error      // result of the last Reload
 }
 
-// limitsState is immutable. A tenant that never was in the file has the defaults and the first epoch.
+// limitsState is an immutable snapshot of the limits of all tenants. A tenant that has never been
+// in the overrides file has the default limits and epoch 1.
 type limitsState struct {
 	defaults *tenantLimits
 	tenants  map[string]*tenantLimits
-	epoch    uint64 // the highest given out
+	epoch    uint64 // highest epoch assigned so far
 }
 
+// tenantLimits holds the limits of one tenant, and the epoch that identifies this version of them.
 type tenantLimits struct {
 	Values
 	epoch uint64
@@ -77,7 +82,7 @@ type tenantLimits struct {
 	alertRelabeling []*relabel.Config
 }
 
-// newTenantLimits requires values that have passed Validate.
+// newTenantLimits parses the structured settings in v, which must have passed Validate.
 func newTenantLimits(v Values, epoch uint64) *tenantLimits {
 	t := &tenantLimits{Values: v, epoch: epoch}
 	t.externalLabels, _ = v.ExternalLabels.parse()
@@ -85,8 +90,8 @@ func newTenantLimits(v Values, epoch uint64) *tenantLimits {
 	return t
 }
 
-// NewLimits returns limits that answer with the defaults until the overrides file is loaded, by the start of Service
-// or by Reload.
+// NewLimits validates cfg and returns Limits with the default values. The overrides file takes
+// effect when Service starts or Reload is called.
 func NewLimits(cfg LimitsConfig, log *slog.Logger, reg prometheus.Registerer) (*Limits, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, fmt.Errorf("limits: %w", err)
@@ -105,7 +110,8 @@ func newLimits(cfg LimitsConfig, log *slog.Logger, reg prometheus.Registerer) *L
 	return l
 }
 
-// Service loads the overrides file, and fails to start when it cannot, then follows it.
+// Service returns a service that loads the overrides file and then reloads it periodically. The
+// service fails to start if the first load fails.
 func (l *Limits) Service() *service.Service {
 	return service.NewService("limits", service.Phases{
 		Starting: func(context.Context) error { return l.Reload() },
@@ -113,7 +119,8 @@ func (l *Limits) Service() *service.Service {
 	})
 }
 
-// Run reads the overrides file again every ReloadPeriod until ctx ends. A failure keeps the limits in force.
+// Run reloads the overrides file every ReloadPeriod until ctx ends. If a reload fails, the previous
+// limits stay in effect.
 func (l *Limits) Run(ctx context.Context) error {
 	if l.cfg.OverridesFile == "" {
 		<-ctx.Done()
@@ -127,14 +134,16 @@ func (l *Limits) Run(ctx context.Context) error {
 			return ctx.Err()
 		case <-tick.C:
 			before := l.Check(ctx)
-			if err := l.Reload(); err != nil && (before == nil || before.Error() != err.Error()) { // met again each period
+			// The same error recurs in every period, so log only new errors.
+			if err := l.Reload(); err != nil && (before == nil || before.Error() != err.Error()) {
 				l.log.Error("limits not reloaded, keeping the previous ones", "err", err)
 			}
 		}
 	}
 }
 
-// Reload reads the overrides file now. On an error nothing changes.
+// Reload reads the overrides file and applies it. If Reload returns an error, the previous limits
+// stay in effect.
 func (l *Limits) Reload() error {
 	if l.cfg.OverridesFile == "" {
 		return nil
@@ -150,7 +159,8 @@ func (l *Limits) Reload() error {
 	return nil
 }
 
-// Check returns why the overrides file in force is not the one on disk, nil when it is.
+// Check is the health check for the overrides file. It returns the error of the last reload, or nil
+// if that reload succeeded.
 func (l *Limits) Check(context.Context) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -165,13 +175,15 @@ func (l *Limits) reload() error {
 	if l.loaded != nil && string(data) == string(l.loaded) {
 		return nil
 	}
-	if len(data) == 0 && len(l.loaded) > 0 { // as some disks leave a file after a power cut
+	if len(data) == 0 && len(l.loaded) > 0 { // Some file systems leave an empty file after a power failure.
 		return errors.New("it is empty, and the limits before stay; write {} if no tenant has limits of its own")
 	}
+
 	overrides, err := parseOverrides(data, l.cfg.Values)
 	if err != nil {
 		return err
 	}
+
 	next := l.state.Load().with(overrides)
 	l.state.Store(next)
 	l.loaded = append([]byte{}, data...)
@@ -181,17 +193,19 @@ func (l *Limits) reload() error {
 	return nil
 }
 
-// overridesFile is the file of the limits of single tenants.
+// overridesFile is the YAML structure of the file with per-tenant limits.
 type overridesFile struct {
 	Overrides map[string]yaml.Node `yaml:"overrides"`
 }
 
-// parseOverrides returns the full limits of each tenant that the file names: the defaults, changed by the file.
+// parseOverrides parses an overrides file and returns the complete limits of each tenant in it.
+// Settings that the file omits are taken from defaults.
 func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
 	var file overridesFile
 	if err := settings.Decode(data, &file); err != nil {
 		return nil, err
 	}
+
 	var v Values
 	flags := flag.NewFlagSet("limits", flag.ContinueOnError)
 	v.RegisterFlags(flags)
@@ -216,8 +230,9 @@ func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
 	return overrides, errors.Join(errs...)
 }
 
-// with returns the state after a load. Tenants whose limits are what they were keep their epoch. One that left the file
-// stays in the map with the defaults under a new epoch, so that no epoch ever stands for two sets of limits.
+// with returns a new state in which the given overrides apply. A tenant keeps its epoch if its
+// limits are unchanged. A tenant that was removed from the file stays in the map, with the default
+// limits and a new epoch. This ensures that an epoch never identifies two different sets of limits.
 func (s *limitsState) with(overrides map[string]Values) *limitsState {
 	next := &limitsState{defaults: s.defaults, tenants: make(map[string]*tenantLimits, len(overrides)), epoch: s.epoch}
 	put := func(id string, v Values) {
@@ -228,6 +243,7 @@ func (s *limitsState) with(overrides map[string]Values) *limitsState {
 		}
 		next.tenants[id] = now
 	}
+
 	for id := range s.tenants {
 		if _, ok := overrides[id]; !ok {
 			put(id, s.defaults.Values)

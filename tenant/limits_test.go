@@ -106,7 +106,7 @@ func TestRunFollowsTheFile(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
 		go func() { ended <- l.Run(ctx) }()
-		time.Sleep(11 * time.Second) // the bubble's clock
+		time.Sleep(11 * time.Second) // advances the fake clock of synctest
 		synctest.Wait()
 		require.Equal(t, 7, l.MaxSeries("a"))
 		write("overrides: {a: {max_series: x}}")

@@ -12,12 +12,13 @@ import (
 	"github.com/duramendb/duramen/internal/secret"
 )
 
-// MaxFutureTolerance bounds FutureTolerance: a sample from far ahead moves the head's newest time and with it makes all
-// real samples too old, so half an hour of clock skew is the most that any tenant may be allowed. Whoever
-// has to know which times a member can have held relies on it.
+// MaxFutureTolerance is the highest allowed value of Values.FutureTolerance. A sample from the far
+// future advances the maximum time of the TSDB head, after which current samples are rejected as
+// too old. Other packages rely on this constant to bound the timestamps that an ingester can hold.
 const MaxFutureTolerance = 30 * time.Minute
 
-// Values are the limits of one tenant as an operator writes them. Zero means "no limit" where the help text says so.
+// Values holds the limits of one tenant, as configured by flags or YAML. The flag help describes
+// each field, including whether 0 means no limit.
 type Values struct {
 	IngestionRate       float64       `yaml:"ingestion_rate"`
 	IngestionBurst      int           `yaml:"ingestion_burst"`
@@ -146,7 +147,8 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 		"Alertmanagers that get the alerts of a tenant, in place of those of ruler.alertmanager-urls and written as these. Empty: those.")
 }
 
-// Validate returns an error for each value out of range, joined: the field, the value and what would be right.
+// Validate returns the joined errors for all values that are out of range. Each error names the
+// setting, its value and the allowed range.
 func (v *Values) Validate() error {
 	var errs []error
 	refuse := func(bad bool, field string, value any, right string) {
@@ -186,6 +188,7 @@ func (v *Values) Validate() error {
 	refuse(v.MaxRulesPerGroup < 0, "max_rules_per_group", v.MaxRulesPerGroup, "use a number of rules"+none)
 	refuse(v.MaxAlertsPerRule < 0, "max_alerts_per_rule", v.MaxAlertsPerRule, "use a number of alerts"+none)
 	refuse(v.RuleQueryOffset < 0, "rule_query_offset", duration.Text(v.RuleQueryOffset), "use a duration such as 1m, or 0s for none")
+
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s; %w", v.AlertmanagerURLs, err))
 	}
@@ -198,27 +201,31 @@ func (v *Values) Validate() error {
 	return errors.Join(errs...)
 }
 
-// DefaultValues returns what a tenant gets when nobody says otherwise.
+// DefaultValues returns the limits that apply if no flag or override changes them.
 func DefaultValues() Values {
 	var v Values
 	v.RegisterFlags(flag.NewFlagSet("defaults", flag.ContinueOnError))
 	return v
 }
 
-// limitsByTenant answers what each tenant's Values are, by the names of their fields; the help of the flags says what they mean. A
-// limit is asked for when it is needed and never copied, since it may change while the process runs. Reads take no lock.
+// limitsByTenant implements the per-tenant getters of Limits. Each getter is named after its field
+// in Values, and the flag help describes the meaning. Limits can change at runtime, so callers must
+// read a limit when they need it and not keep a copy. Reads do not take a lock.
 type limitsByTenant struct{ state atomic.Pointer[limitsState] }
 
 func (l *limitsByTenant) of(tenant string) *tenantLimits { return l.state.Load().of(tenant) }
 
-// Epoch changes whenever one of the tenant's limits changed, and only then. What was derived from the limits under one
-// epoch, such as "this label set is valid", holds as long as the epoch is the same.
+// Epoch returns a number that changes if and only if one of the tenant's limits changes. Results
+// that depend on the limits, such as the validity of a label set, can be cached while the epoch
+// stays the same.
 func (l *limitsByTenant) Epoch(tenant string) uint64 { return l.of(tenant).epoch }
 
-// Values returns all limits of the tenant, to show them. To apply a limit, ask for it.
+// Values returns a copy of all of the tenant's limits, for display. To enforce a limit, use its
+// getter instead.
 func (l *limitsByTenant) Values(tenant string) Values { return l.of(tenant).Values }
 
-// IngestionBurst is in samples, at least 1 when a rate is set; 0 when there is no rate.
+// IngestionBurst returns the tenant's burst size in samples. The result is 0 if the tenant has no
+// rate limit, and at least 1 otherwise.
 func (l *limitsByTenant) IngestionBurst(tenant string) int {
 	v := l.of(tenant)
 	switch {
@@ -271,5 +278,6 @@ func (l *limitsByTenant) MaxAlertsPerRule(id string) int { return l.of(id).MaxAl
 
 func (l *limitsByTenant) RuleQueryOffset(id string) time.Duration { return l.of(id).RuleQueryOffset }
 
-// AlertmanagerURLs is empty for a tenant whose alerts go where those of all go.
+// AlertmanagerURLs returns the tenant's own Alertmanager URLs. The result is empty if the tenant
+// uses the ruler's default Alertmanagers.
 func (l *limitsByTenant) AlertmanagerURLs(id string) secret.URLs { return l.of(id).AlertmanagerURLs }

@@ -1,6 +1,10 @@
-// Package ownmetrics owns the history of a single node's own metrics: it gathers them as a Prometheus would that scrapes the process,
-// and writes them to a tenant of their own. It asks nobody else for metrics, and a failure of it is no failure of the process.
-// Read package distributor next for the way that the samples take.
+// Package ownmetrics implements self-monitoring for a single node. It gathers the metrics of the
+// local process, converts them to the series that a Prometheus scrape would produce, and writes
+// them to a dedicated tenant through the distributor. It does not scrape other processes, and its
+// failures do not stop the process.
+//
+// New creates the service that writes the metrics. Recent keeps a short history in memory for the
+// built-in alerts. CommitGate keeps a stalled write path from blocking these alerts.
 package ownmetrics
 
 import (
@@ -19,19 +23,23 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 )
 
-// Tenant has the metrics, with the label job="duramen".
+// Tenant is the ID of the tenant that stores the self-monitoring metrics. It is also the value of
+// their job label.
 const Tenant = "duramen"
 
 const (
-	// interval is the time between samples, as most Prometheus servers scrape. Timestamps are multiples of it.
+	// interval is the time between scrapes, and equals the most common Prometheus scrape interval.
+	// Sample timestamps are aligned to multiples of it.
 	interval = 15 * time.Second
-	// tolerance is how late a sample may be taken and still bear the time at which it was due.
+	// tolerance is how far a scrape may deviate from its scheduled time and still use that time as
+	// its timestamp.
 	tolerance = interval / 10
-	// endTimeout bounds what the last write adds to an orderly stop.
+	// endTimeout limits how long the final write of staleness markers can delay a graceful
+	// shutdown.
 	endTimeout = 5 * time.Second
 )
 
-// writer writes the metrics that gatherer has.
+// writer periodically gathers the process's metrics and writes them through the distributor.
 type writer struct {
 	gatherer    prometheus.Gatherer
 	distributor *distributor.Distributor
@@ -40,11 +48,13 @@ type writer struct {
 	failures    prometheus.Counter
 
 	series  *series
-	failing bool // the failure has been logged
+	failing bool // true if the last scrape failed; suppresses repeated log messages
 }
 
-// New returns the service that writes what gatherer has, through d: at its start, and then every 15 seconds. When it is stopped it
-// says that its series have ended, so d must stop later. instance is asked for the label of that name once the service runs.
+// New returns a service that writes the metrics from gatherer through d, once at startup and then
+// every 15 seconds. When the service stops, it writes staleness markers for all its series, so the
+// write path behind d must stop later. instance returns the value of the instance label. It is
+// called once, when the service starts running.
 func New(
 	gatherer prometheus.Gatherer, d *distributor.Distributor, instance func() string, log *slog.Logger, reg prometheus.Registerer,
 ) *service.Service {
@@ -59,9 +69,10 @@ func New(
 
 func (w *writer) running(ctx context.Context) error {
 	w.series = newSeries(Tenant, w.instance())
-	for at := time.Now(); ; { // at once, so that there is something to see
+	for at := time.Now(); ; { // The first scrape runs immediately, so that data is available right after startup.
 		w.scrape(ctx, at)
-		// The clock may be set back a little while we wait: the same multiple must not come twice.
+		// The added quarter interval prevents a repeated timestamp if the clock was set back
+		// slightly during the previous wait.
 		next := time.Now().Add(interval / 4).Truncate(interval).Add(interval)
 		select {
 		case <-ctx.Done():
@@ -69,17 +80,20 @@ func (w *writer) running(ctx context.Context) error {
 			return nil
 		case <-time.After(time.Until(next)):
 		}
-		if at = next; time.Since(next).Abs() > tolerance { // the machine has slept, or its clock was set
+		if at = next; time.Since(next).Abs() > tolerance { // The machine was suspended, or its clock was changed.
 			at = time.Now()
 		}
 	}
 }
 
+// scrape gathers the metrics and writes them with the timestamp at. It logs only the first of
+// consecutive failures.
 func (w *writer) scrape(ctx context.Context, at time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, interval)
 	defer cancel()
+
 	begin := time.Now()
-	families, err := w.gatherer.Gather() // what it could gather is right also when there is an error
+	families, err := w.gatherer.Gather() // Partial results are valid even if there is an error.
 	took := time.Since(begin)
 	err = errors.Join(err, w.write(ctx, at, func() {
 		for _, f := range families {
@@ -90,8 +104,9 @@ func (w *writer) scrape(ctx context.Context, at time.Time) {
 		w.series.add(gauge("scrape_duration_seconds", "Time it took to gather the metrics.", took.Seconds()))
 		w.series.add(gauge("scrape_samples_scraped", "Samples that were gathered.", float64(scraped)))
 	}))
+
 	switch {
-	case errors.Is(ctx.Err(), context.Canceled): // asked to stop
+	case errors.Is(ctx.Err(), context.Canceled): // The service is stopping.
 	case err == nil && w.failing:
 		w.log.Info("own metrics are written again")
 		w.failing = false
@@ -104,7 +119,8 @@ func (w *writer) scrape(ctx context.Context, at time.Time) {
 	}
 }
 
-// end marks all series as ended, so that queries do not show their last samples for another five minutes.
+// markAllStale writes a staleness marker for every series, so that queries do not return the last
+// samples for another five minutes. last is the timestamp of the last scrape.
 func (w *writer) end(ctx context.Context, last time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, endTimeout)
 	defer cancel()
@@ -117,7 +133,8 @@ func (w *writer) end(ctx context.Context, last time.Time) {
 	}
 }
 
-// write writes the series that add adds, and the end of those that it does not add any more.
+// write sends one request with the samples that the add callback produces. The request also has
+// staleness markers for the series that were written before and are now missing.
 func (w *writer) write(ctx context.Context, at time.Time, add func()) error {
 	verdict, err := w.distributor.Write(ctx, Tenant, "own", func(r *remotewrite.Request) error {
 		w.series.begin(r, at.UnixMilli())

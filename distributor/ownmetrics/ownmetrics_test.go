@@ -32,7 +32,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// store keeps what is written, by the series' labels.
+// store is a fake Pusher that records samples by series labels.
 type store struct {
 	byRef    []string
 	samples  map[string][]ingesterapi.Float
@@ -64,7 +64,8 @@ func (s *store) Push(_ context.Context, id string, b *ingesterapi.Batch, r *inge
 	return nil
 }
 
-// newTest returns the service over gatherer, not started, and where it writes to.
+// newTest returns a fake store and an unstarted service that writes the metrics from gatherer to
+// it.
 func newTest(t *testing.T, gatherer prometheus.Gatherer, log io.Writer, reg prometheus.Registerer) (*store, *service.Service) {
 	t.Helper()
 	var cfg tenant.LimitsConfig
@@ -78,7 +79,8 @@ func newTest(t *testing.T, gatherer prometheus.Gatherer, log io.Writer, reg prom
 	return s, New(gatherer, d, func() string { return "node:9009" }, slog.New(slog.NewTextHandler(log, nil)), reg)
 }
 
-// TestSameAsAScrape: the series are those that a Prometheus makes of the same metrics.
+// The written series must equal the series that Prometheus' text parser produces from the same
+// metrics.
 func TestSameAsAScrape(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(collectors.NewGoCollector())
@@ -151,8 +153,9 @@ func TestSameAsAScrape(t *testing.T) {
 	require.Len(t, s.metadata, len(types))
 }
 
-// TestTimes: a sample at the start, then one each quarter of a minute; what is gone ends at once, all else at the stop. A failure
-// is counted and said once, and the next time is as if nothing had been.
+// The service scrapes at startup and then every 15 seconds. A series that disappears becomes stale
+// at the next scrape, and all other series become stale at shutdown. Every failure is counted, only
+// the first is logged, and later scrapes are not affected.
 func TestTimes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		reg, own := prometheus.NewRegistry(), prometheus.NewRegistry()
@@ -162,7 +165,7 @@ func TestTimes(t *testing.T) {
 		vec.WithLabelValues("goes").Set(2)
 		var log strings.Builder
 		s, service := newTest(t, reg, &log, own)
-		begin := time.Now() // at midnight, in a bubble
+		begin := time.Now() // The fake clock of synctest starts at midnight.
 		time.Sleep(4 * time.Second)
 		require.NoError(t, service.Start(t.Context()))
 		time.Sleep(12 * time.Second) // at 16

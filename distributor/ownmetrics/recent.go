@@ -34,13 +34,13 @@ const (
 	maxQuerySamples = 50_000_000
 )
 
-// Recent keeps the metrics that the built-in alerts select in memory, and evaluates those alerts.
-// It uses neither the disk, the bucket nor the write path, because the alerts must fire when these
-// fail. It supports counters and gauges. Recent is safe for concurrent use.
+// Recent keeps the metrics that the built-in alerts select in memory, and evaluates the expressions
+// of these alerts. It does not use the disk, the bucket or the write path, because the alerts must
+// fire when these fail. It supports counters and gauges. Recent is safe for concurrent use.
 type Recent struct {
 	engine      *promql.Engine
 	expressions map[string]bool // as printed by the parser
-	names       map[string]bool // of the metrics that the expressions select
+	names       map[string]bool // names of the metrics that the expressions select
 
 	mu     sync.Mutex
 	series map[string]*promql.Series // by labels; points are only appended, so readers can share them
@@ -70,7 +70,8 @@ func NewRecent(groups []rulefmt.RuleGroup) (*Recent, error) {
 	return r, nil
 }
 
-// selectorCollector records the metric names in an expression. It rejects what Recent cannot evaluate.
+// selectorCollector is a parser.Visitor that records the metric names in an expression. It returns
+// an error for expressions that Recent cannot evaluate.
 type selectorCollector map[string]bool
 
 func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.Visitor, error) {
@@ -90,8 +91,9 @@ func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.
 	return names, nil
 }
 
-// Service returns the service that scrapes all every 15 seconds. If a collector hangs, as in a deadlock,
-// it scrapes fallback instead, which must never block. instance returns the value of the instance label.
+// Service returns a service that records the metrics from the gatherer all every 15 seconds. If a
+// collector hangs, as in a deadlock, the service gathers from fallback instead, which must never
+// block. instance returns the value of the instance label.
 func (r *Recent) Service(all, fallback prometheus.Gatherer, instance func() string, log *slog.Logger) *service.Service {
 	return service.NewService("recent metrics", service.Phases{Running: func(ctx context.Context) error {
 		target := labels.FromStrings(model.JobLabel, Tenant, model.InstanceLabel, instance())
@@ -166,7 +168,7 @@ func (r *Recent) Record(at time.Time, target labels.Labels, families []*dto.Metr
 	}
 }
 
-// append adds a point to a series. The caller holds r.mu.
+// append adds a point to a series. The caller must hold r.mu.
 func (r *Recent) append(lset labels.Labels, p promql.FPoint) {
 	key := lset.String()
 	s := r.series[key]

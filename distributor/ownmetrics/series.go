@@ -13,17 +13,20 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// series turns metric families into the series that a Prometheus makes of their text, and remembers them to tell which have
-// ended. The order of calls is begin, add for each family, end and, once the request is stored, forgetEnded.
+// converter converts metric families to the series that Prometheus would produce by scraping them.
+// It remembers the series of earlier scrapes in order to write staleness markers.
+//
+// For each scrape, the caller must call begin, then add for each family, then end. After the
+// request is stored, it must call dropStale.
 type series struct {
-	target []byte // the labels that all have, job and instance
-	// known has for each series, by its labels as they are written, when it was there last.
+	target []byte // the encoded job and instance labels, which all series have
+	// lastSeen maps the encoded labels of each series to the timestamp of its last sample.
 	known map[string]*int64
 
 	r       *remotewrite.Request
-	at      int64 // in milliseconds since the Unix epoch
-	samples int   // that were added since begin
-	err     error // the first one since begin
+	at      int64 // scrape timestamp in milliseconds since the Unix epoch
+	samples int   // number of samples added since begin
+	err     error // first error since begin
 
 	buffer []byte
 }
@@ -35,7 +38,8 @@ func newSeries(job, instance string) *series {
 
 func (s *series) begin(r *remotewrite.Request, at int64) { s.r, s.at, s.samples, s.err = r, at, 0, nil }
 
-// add adds a family with its metadata. Of a histogram these are the classic buckets.
+// add adds the samples and metadata of a metric family to the request. For histograms, it adds only
+// the classic buckets, sum and count.
 func (s *series) add(f *dto.MetricFamily) {
 	name := f.GetName()
 	s.describe(f)
@@ -68,7 +72,7 @@ func (s *series) histogram(name string, m *dto.Metric) {
 	for _, b := range h.GetBucket() {
 		bucket(b.GetUpperBound(), b.GetCumulativeCount())
 	}
-	if !math.IsInf(last, 1) { // the library leaves it out
+	if !math.IsInf(last, 1) { // The client library omits the +Inf bucket.
 		bucket(math.Inf(1), h.GetSampleCount())
 	}
 	s.total(name, m, h.GetSampleSum(), h.GetSampleCount())
@@ -79,7 +83,8 @@ func (s *series) total(name string, m *dto.Metric, sum float64, count uint64) {
 	s.sample(name+"_count", m, float64(count))
 }
 
-// sample adds a sample of the series with a name, the labels of m and further ones, names and values in turn.
+// sample adds one sample with the value v. Its series has the given metric name, the labels of m,
+// and the labels in extra, which holds alternating names and values.
 func (s *series) sample(name string, m *dto.Metric, v float64, more ...string) {
 	b := remotewrite.AppendLabel(s.buffer[:0], model.MetricNameLabel, name)
 	for _, l := range m.GetLabel() {
@@ -90,6 +95,7 @@ func (s *series) sample(name string, m *dto.Metric, v float64, more ...string) {
 	}
 	b = append(b, s.target...)
 	s.buffer = b
+
 	if last := s.known[string(b)]; last != nil {
 		*last = s.at
 	} else {
@@ -99,7 +105,8 @@ func (s *series) sample(name string, m *dto.Metric, v float64, more ...string) {
 	write(s, b, v)
 }
 
-// end adds a stale marker to each series that was there before and is not now.
+// end adds a staleness marker for each known series that is missing from this scrape. It returns
+// the first error since begin.
 func (s *series) end() error {
 	for lset, last := range s.known {
 		if *last != s.at {
@@ -128,7 +135,7 @@ func write[T string | []byte](s *series, lset T, v float64) {
 	s.err = err
 }
 
-// types are the numbers that remote write has for the types of families.
+// types maps the metric types of the client library to their numbers in remote write.
 var types = map[dto.MetricType]int32{
 	dto.MetricType_COUNTER: 1, dto.MetricType_GAUGE: 2, dto.MetricType_HISTOGRAM: 3, dto.MetricType_GAUGE_HISTOGRAM: 4,
 	dto.MetricType_SUMMARY: 5,

@@ -7,10 +7,12 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// What decoders of other protocols fill a Request with, in the form of format 1.0.
+// The functions in this file build a Request from data that does not arrive through remote write.
+// The Request gets the same layout as a decoded remote write 1.0 body.
 
-// AppendLabel appends a label to dst as a series or an exemplar has it in format 1.0. Series are recognised by these bytes: whoever
-// writes a series again should write its labels in the same order. It does not matter which.
+// AppendLabel appends one label to dst, encoded as a label field of a remote write 1.0 series or
+// exemplar. The distributor's series cache identifies a series by these bytes. Labels may be in any
+// order, but callers should always use the same order for a series.
 func AppendLabel(dst []byte, name, value string) []byte {
 	size := 2 + lengthSize(name) + len(name) + lengthSize(value) + len(value)
 	dst = binary.AppendUvarint(append(dst, tagLabelOf1), uint64(size))
@@ -18,10 +20,11 @@ func AppendLabel(dst []byte, name, value string) []byte {
 	return append(binary.AppendUvarint(append(dst, 2<<3|wireBytes), uint64(len(value))), value...)
 }
 
-// lengthSize is the number of bytes of the varint that says how long s is.
+// lengthSize returns the size in bytes of the varint that encodes the length of s.
 func lengthSize(s string) int { return (bits.Len(uint(len(s))|1) + 6) / 7 }
 
-// Keep copies labels or a text into Buf and returns where they lie.
+// CopyToBuf appends encoded labels or a string to r.Buf, charges their memory, and returns their
+// span.
 func Keep[T string | []byte](r *Request, b T) (Span, error) {
 	from := len(r.Buf)
 	if len(b) > MaxBody-from {
@@ -34,25 +37,30 @@ func Keep[T string | []byte](r *Request, b T) (Span, error) {
 	return Span{uint32(from), uint32(len(r.Buf))}, nil
 }
 
-// AddFloat appends a sample to the series that EndSeries ends.
+// AddFloat appends a float sample to the current series, which the next call of EndSeries
+// completes.
 func (r *Request) AddFloat(s ingesterapi.Float) error {
 	r.Batch.Floats = append(r.Batch.Floats, s)
 	return r.Charge(costFloat)
 }
 
-// AddHistogram appends a histogram to the series that EndSeries ends. It is the receiver's from then on.
+// AddHistogram appends a native histogram to the current series, which the next call of EndSeries
+// completes. The request takes ownership of the histogram, so the caller must not modify it
+// afterwards.
 func (r *Request) AddHistogram(h ingesterapi.Histogram) error {
 	r.Batch.Histograms = append(r.Batch.Histograms, h)
 	return r.Charge(h.Bytes())
 }
 
-// AddExemplar appends an exemplar to the series that EndSeries ends.
+// AddExemplar appends an exemplar to the current series, which the next call of EndSeries
+// completes.
 func (r *Request) AddExemplar(e Exemplar) error {
 	r.Exemplars = append(r.Exemplars, e)
 	return r.Charge(costExemplar)
 }
 
-// EndSeries appends a series with the samples and exemplars that were added since the one before it.
+// EndSeries completes a series with the labels in lset. The series contains the samples and
+// exemplars that were added since the previous call.
 func (r *Request) EndSeries(lset Span) error {
 	r.Labels = append(r.Labels, lset)
 	r.Batch.Series = append(r.Batch.Series, ingesterapi.Series{
@@ -63,7 +71,7 @@ func (r *Request) EndSeries(lset Span) error {
 	return r.Charge(costSeries)
 }
 
-// AddMetadata appends the metadata of a family.
+// AddMetadata appends the metadata of a metric family.
 func (r *Request) AddMetadata(m Metadata) error {
 	r.Metadata = append(r.Metadata, m)
 	return r.Charge(costMetadata)

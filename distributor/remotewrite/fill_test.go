@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestAppendLabel: a label is written as senders of remote write do, whatever its length.
+// AppendLabel must produce the same bytes as Prometheus' encoder, for labels of any length.
 func TestAppendLabel(t *testing.T) {
 	for _, n := range []int{0, 1, 63, 64, 120, 127, 128, 129, 1 << 14} {
 		l := prompb.Label{Name: "n" + strings.Repeat("a", n), Value: "v" + strings.Repeat("b", n)}

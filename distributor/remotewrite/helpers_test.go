@@ -12,8 +12,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// randomHistogram returns a random histogram of format 1.0 with little regard for sense. The message of 2.0 has the same
-// fields and one more.
+// randomHistogram returns a random remote write 1.0 histogram, which is usually not valid. The 2.0
+// message has the same fields and a start timestamp.
 func randomHistogram(rnd *rand.Rand) prompb.Histogram {
 	value := func() float64 { return math.Float64frombits(rnd.Uint64() * uint64(rnd.IntN(2))) }
 	h := prompb.Histogram{
@@ -54,7 +54,7 @@ func randomHistogram(rnd *rand.Rand) prompb.Histogram {
 	return h
 }
 
-// equalFloats requires equal bits.
+// equalFloats asserts that two float samples are bitwise equal.
 func equalFloats(t *testing.T, want, got ingesterapi.Float) {
 	t.Helper()
 	require.Equal(t, want.T, got.T)
@@ -62,7 +62,8 @@ func equalFloats(t *testing.T, want, got ingesterapi.Float) {
 	require.Equal(t, math.Float64bits(want.V), math.Float64bits(got.V))
 }
 
-// equalHistograms requires equal bits; an empty list equals none.
+// equalHistograms asserts that two histograms are bitwise equal. Empty and nil span and bucket
+// lists count as equal.
 func equalHistograms(t *testing.T, want, got ingesterapi.Histogram) {
 	t.Helper()
 	require.Equal(t, want.T, got.T)

@@ -5,7 +5,7 @@ import (
 	"fmt"
 )
 
-// Wire types of protobuf.
+// Protobuf wire types.
 const (
 	wireVarint     = 0
 	wireFixed64    = 1
@@ -14,36 +14,40 @@ const (
 	wireEndGroup   = 4
 	wireFixed32    = 5
 
-	// undeclared stands in a list of types for a number that the message does not have, packed for a list of varints that
-	// comes as bytes or one by one.
+	// undeclared and packed are pseudo wire types for the field tables of messages. undeclared
+	// marks a field number that the message does not define. packed marks a repeated varint field,
+	// which may be encoded packed or unpacked.
 	undeclared = -1
 	packed     = -2
 )
 
-// Error says what is wrong with a message and at which byte of the body.
+// Error describes a protobuf encoding error and its byte offset in the request body.
 type Error struct {
 	Offset int
 	What   string
 }
 
-// Error returns the sentence for the sender.
+// Error returns a message that is suitable for the response to the client.
 func (e *Error) Error() string { return fmt.Sprintf("byte %d: %s", e.Offset, e.What) }
 
-// malformed returns an Error. It is apart from the scanners so that they stay small enough to be inlined.
+// malformed returns an *Error. It is not inlined, so that its callers stay small enough to be
+// inlined.
 //
 //go:noinline
 func malformed(offset int, what string) error { return &Error{Offset: offset, What: what} }
 
 const (
-	// packedCut is what is wrong with a packed list whose last element reaches beyond the list. Generated decoders read on
-	// into the next field there; nobody sends it.
+	// packedOverrun is the error text for a packed list whose last element extends past the end of
+	// the list. Generated decoders continue to read into the next field instead, but no known
+	// client sends such a list.
 	packedCut = "element of a packed list beyond its end"
 	badVarint = "cut or overlong varint"
 	badLength = "length beyond the end of the message"
 )
 
-// uvarint reads a varint at b[i] and returns it with the index behind it, or -1 when it is cut or has more than ten
-// bytes. Bits beyond the 64th are dropped without a word, as every protobuf decoder does.
+// uvarint reads the varint at b[i] and returns its value and the index after it. The index is -1 if
+// the varint is truncated or longer than 10 bytes. As in other protobuf decoders, bits beyond the
+// 64th are ignored.
 func uvarint(b []byte, i int) (v uint64, next int) {
 	for shift := uint(0); shift < 64; shift += 7 {
 		if uint(i) >= uint(len(b)) {
@@ -59,7 +63,8 @@ func uvarint(b []byte, i int) (v uint64, next int) {
 	return 0, -1
 }
 
-// delimited reads a length at b[i] and returns where the bytes begin and end; b must end where the message ends.
+// delimited reads the length prefix at b[i] and returns the range of the bytes that it describes. b
+// must end at the end of the enclosing message.
 func delimited(b []byte, i int) (from, to int, err error) {
 	n, from := uvarint(b, i)
 	if from < 0 {
@@ -71,18 +76,21 @@ func delimited(b []byte, i int) (from, to int, err error) {
 	return from, from + int(n), nil
 }
 
-// field is a field of a message: a number by its bits, or bytes with where they begin and end.
+// field is a decoded protobuf field. A numeric value is stored in bits. A length-delimited value is
+// located by Span.
 type field struct {
-	number int32 // 0 for one that has no meaning here
+	number int32 // 0 for an unknown field
 	typ    int
-	start  int // of the tag
+	start  int // offset of the tag
 	bits   uint64
 	Span
 }
 
-// readField reads the field at b[i] and returns the index behind it. declared has the types of the message's fields by their
-// numbers from 1 on; others are skipped. Like the generated code it refuses numbers below one, judged on the lower 32 bits,
-// and the end of a group that never began.
+// readField reads the protobuf field at b[i] and returns it with the index after it. declared holds
+// the wire types of the message's fields, starting with field 1. Undeclared fields are skipped.
+//
+// Like the generated decoders, readField rejects an unmatched end-group tag, and a field number
+// whose lower 32 bits are less than 1.
 func readField(b []byte, i int, declared []int) (f field, next int, err error) {
 	tag, next := uvarint(b, i)
 	f = field{number: int32(tag >> 3), typ: int(tag & 7), start: i}
@@ -99,6 +107,7 @@ func readField(b []byte, i int, declared []int) (f field, next int, err error) {
 	case f.typ != declared[f.number-1] && (declared[f.number-1] != packed || f.typ != wireBytes && f.typ != wireVarint):
 		return f, 0, malformed(i, fmt.Sprintf("field %d has wire type %d", f.number, f.typ))
 	}
+
 	from, to := next, 0
 	switch f.typ {
 	case wireVarint:
@@ -117,7 +126,8 @@ func readField(b []byte, i int, declared []int) (f field, next int, err error) {
 	return f, to, err
 }
 
-// readMessage is readField for a message all of whose declared fields are bytes. It is hot.
+// readMessage is a faster readField for messages whose declared fields are all length-delimited. It
+// returns the field number and the range of the value. It is on the hot path.
 func readMessage(b []byte, i int, declared []int) (number int32, from, to int, err error) {
 	if n := int(b[i] >> 3); b[i] < 0x80 && b[i]&7 == wireBytes && n > 0 && n <= len(declared) && declared[n-1] == wireBytes {
 		from, to, err = delimited(b, i+1)
@@ -127,8 +137,8 @@ func readMessage(b []byte, i int, declared []int) (number int32, from, to int, e
 	return f.number, int(f.From), next, err
 }
 
-// skipField returns the index behind the field whose tag begins at b[i]. Groups are skipped whole; what is in them has no
-// meaning here, yet it has to be well-formed.
+// skipField returns the index after the field whose tag starts at b[i]. A group is skipped as a
+// whole. Its contents are ignored, but must be well-formed.
 func skipField(b []byte, i int) (int, error) {
 	for depth := 0; i < len(b); {
 		start := i

@@ -1,6 +1,11 @@
-// Package remotewrite decodes remote write 1.0 and 2.0 in one pass over the body, without trusting it, into a flat Request. It
-// validates the encoding only, never labels or samples, and allocates nothing but histograms once its slices have grown. Read
-// package distributor next for what becomes of a Request.
+// Package remotewrite decodes Prometheus remote write 1.0 and 2.0 request bodies. It reads an
+// untrusted body in one pass into a flat, reusable Request. It validates only the protobuf
+// encoding, and leaves the validation of labels and samples to package distributor. Once the slices
+// of a Request have grown, decoding allocates only for native histograms.
+//
+// Decode1 and Decode2 decode a body. AppendLabels1 and AppendLabels2 parse the labels of a series
+// on demand. In-process writers build a Request with methods such as Request.AddFloat and
+// Request.EndSeries.
 package remotewrite
 
 import (
@@ -12,12 +17,12 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// MaxBody is the largest body in bytes that can be decoded: spans hold 32-bit offsets, and label spans that had to be
-// put together may double a body.
+// MaxBody is the size in bytes of the largest body that can be decoded. Spans hold 32-bit offsets,
+// and copying non-contiguous label fields can double the size of the buffer.
 const MaxBody = math.MaxInt32
 
-// Bytes of memory that one element of a Request costs, keys and symbol hashes of the distributor included. They only
-// bound memory, so they are rounded up.
+// Estimated memory in bytes per element of a Request, including the distributor's cache keys and
+// symbol hashes. The values are only used to limit memory, so they are rounded up.
 const (
 	costSeries   = 128
 	costFloat    = 24
@@ -27,53 +32,60 @@ const (
 	costMetadata = 128
 )
 
-// Span is a part of something: bytes of Request.Buf, or references in Request.Refs.
+// Span is the half-open index range [From, To) in Request.Buf or Request.Refs.
 type Span struct{ From, To uint32 }
 
-// Len is the number of bytes or references.
+// Len returns the number of bytes or references in s.
 func (s Span) Len() int { return int(s.To - s.From) }
 
-// Exemplar is an exemplar whose labels are not built yet.
+// Exemplar is a decoded exemplar whose labels have not been parsed yet.
 type Exemplar struct {
 	T      int64
 	V      float64
 	Labels Span
 }
 
-// Metadata is the metadata of one family in format 1.0; the spans lie in Request.Buf.
+// Metadata is the metadata of one metric family in remote write 1.0. Its spans refer to
+// Request.Buf.
 type Metadata struct {
 	Type               int32
 	Family, Help, Unit Span
 }
 
-// SeriesMetadata is the metadata of one series in format 2.0; Help and Unit are references to symbols.
+// SeriesMetadata is the metadata of one series in remote write 2.0. Help and Unit are indexes into
+// the symbol table.
 type SeriesMetadata struct {
 	Type       int32
 	Help, Unit uint32
 }
 
-// Memory grants memory to a decoder.
+// Memory limits the memory that a Request may use.
 type Memory interface {
-	// Grant is asked for n more bytes and answers with the bytes granted, at least n, or says why not.
+	// Grant requests n more bytes. It returns the number of bytes granted, which is at least n, or
+	// an error if a limit is exceeded.
 	Grant(n int) (int, error)
 }
 
-// Request is a decoded body. Its spans and references point into Buf and Refs, so it is valid as long as they are.
+// Request is a decoded remote-write request. Its spans and references point into Buf and Refs, and
+// are valid as long as these slices are unchanged.
 //
-// A Request is made to be used again: Reset keeps the memory of its slices.
+// A Request is meant to be reused. Reset keeps the capacity of its slices.
 type Request struct {
-	// Buf begins with the body. Behind it stand label spans whose fields did not follow one another in the body.
+	// Buf holds the request body, followed by copies of label fields that were not contiguous in
+	// the body.
 	Buf []byte
-	// Series, Floats and Histograms stand where the push needs them. Refs and labels of the series are not set.
+	// Batch holds the series, floats and histograms in the form that is pushed to ingesters. The
+	// decoder does not set the references and labels of the series.
 	Batch ingesterapi.Batch
-	// Labels has one span for each series: of Buf in format 1.0, of Refs in 2.0.
+	// Labels has one span per series. It refers to Buf in remote write 1.0, and to Refs in 2.0.
 	Labels    []Span
 	Exemplars []Exemplar
 
-	// Metadata is filled by format 1.0 only.
+	// Metadata is only used for remote write 1.0.
 	Metadata []Metadata
-	// Symbols, Refs and SeriesMetadata are filled by format 2.0 only. Symbols are spans of Buf, references are
-	// indexes into Symbols that nobody has checked; SeriesMetadata has one entry for each series.
+	// Symbols, Refs and SeriesMetadata are only used for remote write 2.0. Symbols holds spans of
+	// Buf. Refs holds indexes into Symbols, which have not been checked against its length.
+	// SeriesMetadata has one entry per series.
 	Symbols        []Span
 	Refs           []uint32
 	SeriesMetadata []SeriesMetadata
@@ -82,7 +94,8 @@ type Request struct {
 	left   int
 }
 
-// Reset makes r ready to decode body, with left bytes granted; memory is asked for more.
+// Reset prepares r to decode body. The request may use remaining bytes of memory before it requests
+// more from memory.
 func (r *Request) Reset(body []byte, left int, memory Memory) {
 	r.Batch.Reset()
 	*r = Request{
@@ -93,7 +106,8 @@ func (r *Request) Reset(body []byte, left int, memory Memory) {
 	}
 }
 
-// Charge pays for n bytes. It is small enough to be inlined.
+// Charge accounts for n bytes of memory that the request uses. It returns an error if the request's
+// Memory does not grant them. Charge is kept small enough to be inlined.
 func (r *Request) Charge(n int) error {
 	if r.left -= n; r.left < 0 {
 		return r.more()
@@ -110,22 +124,25 @@ func (r *Request) more() error {
 	return nil
 }
 
-// Types of the fields of a Sample message, and the tags, field<<3 | wire type, of those that nearly every sample has. Only
-// 2.0 has the last one, the start timestamp.
+// sampleTypes holds the wire types of the fields of a Sample message. The last field, the start
+// timestamp, exists only in remote write 2.0.
 var sampleTypes = []int{wireFixed64, wireVarint, wireVarint}
 
+// Tags (field number<<3 | wire type) of the fields that nearly every sample has.
 const (
 	tagValue     = 1<<3 | wireFixed64
 	tagTimestamp = 2<<3 | wireVarint
 )
 
-// decodeFloat decodes a Sample message whose length begins at b[i], appends it to the series being decoded, and returns the index
-// behind it. declared are sampleTypes, as far as the format has them. Hot.
+// decodeFloat decodes the Sample message whose length prefix starts at b[i], and appends it to the
+// current series. It returns the index after the message. declared is the prefix of sampleTypes
+// that the protocol version defines. decodeFloat is on the hot path.
 func (r *Request) decodeFloat(b []byte, i int, declared []int) (int, error) {
 	i, end, err := delimited(b, i)
 	if err != nil {
 		return 0, err
 	}
+
 	b = b[:end]
 	var s ingesterapi.Float
 	for i < len(b) {
@@ -140,6 +157,7 @@ func (r *Request) decodeFloat(b []byte, i int, declared []int) (int, error) {
 				continue
 			}
 		}
+
 		var f field
 		if f, i, err = readField(b, i, declared); err != nil {
 			return 0, err
@@ -153,11 +171,13 @@ func (r *Request) decodeFloat(b []byte, i int, declared []int) (int, error) {
 			s.ST = int64(f.bits)
 		}
 	}
-	r.Batch.Floats = append(r.Batch.Floats, s) // AddFloat, which is not inlined
+
+	r.Batch.Floats = append(r.Batch.Floats, s) // same as AddFloat, which the compiler does not inline
 	return i, r.Charge(costFloat)
 }
 
-// histogramMessage is a histogram of either format as Prometheus' generated code decodes it.
+// histogramMessage is implemented by Prometheus' generated histogram types for remote write 1.0 and
+// 2.0.
 type histogramMessage interface {
 	Unmarshal(b []byte) error
 	GetTimestamp() int64
@@ -166,14 +186,15 @@ type histogramMessage interface {
 	ToFloatHistogram() *histogram.FloatHistogram
 }
 
-// decodeHistogram decodes a histogram, b[from:], into m, and appends it to the series being decoded.
+// decodeHistogram decodes the histogram in b[from:] into m, and appends it to the current series.
 func (r *Request) decodeHistogram(b []byte, from int, m histogramMessage) error {
-	const maxUnpaid = 64 << 10 // what is decoded before its memory is granted
+	const maxUnpaid = 64 << 10 // larger messages are charged before they are decoded
 	if n := len(b) - from; n > maxUnpaid {
-		if err := r.Charge(8 * n); err != nil { // one byte can stand for a bucket of eight
+		if err := r.Charge(8 * n); err != nil { // One encoded byte can expand to an 8-byte bucket.
 			return err
 		}
 	}
+
 	if err := m.Unmarshal(b[from:]); err != nil {
 		return malformed(from, "histogram: "+err.Error())
 	}
@@ -186,8 +207,9 @@ func (r *Request) decodeHistogram(b []byte, from int, m histogramMessage) error 
 	return r.AddHistogram(h)
 }
 
-// gather adds a field, bytes of Buf, to a span. When it does not follow the span it is copied behind it, and a span that is
-// not the last thing in Buf is moved there first.
+// extendSpan returns a span that holds the bytes of s followed by the field r.Buf[from:to]. If the
+// field is not adjacent to s, it is copied to the end of r.Buf. The bytes of s are copied there
+// first, unless they are already at the end.
 func (r *Request) gather(s Span, from, to int) (Span, error) {
 	if s.Len() == 0 {
 		return Span{uint32(from), uint32(to)}, nil
@@ -195,6 +217,7 @@ func (r *Request) gather(s Span, from, to int) (Span, error) {
 	if int(s.To) == from {
 		return Span{s.From, uint32(to)}, nil
 	}
+
 	if err := r.Charge(s.Len() + to - from); err != nil {
 		return s, err
 	}

@@ -8,10 +8,10 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 )
 
-// Message1 is the name of the format in a Content-Type.
+// Message1 is the value of the proto parameter in the Content-Type header of remote write 1.0.
 const Message1 = "prometheus.WriteRequest"
 
-// Types of the fields of each message by their numbers from 1 on.
+// Wire types of the fields of each remote write 1.0 message, starting with field 1.
 var (
 	requestTypes1  = []int{wireBytes, undeclared, wireBytes}
 	seriesTypes1   = []int{wireBytes, wireBytes, wireBytes, wireBytes}
@@ -20,17 +20,21 @@ var (
 	labelTypes1    = []int{wireBytes, wireBytes}
 )
 
-// Tags, field<<3 | wire type, of what nearly every byte of a request belongs to.
+// Tags (field number<<3 | wire type) of the fields that make up most of a request.
 const (
 	tagLabelOf1  = 1<<3 | wireBytes // TimeSeries.labels
 	tagSampleOf1 = 2<<3 | wireBytes // TimeSeries.samples
 )
 
-// Decode1 reads r.Buf into r, which must have been reset with the body. The labels of a series are only delimited here:
-// Request.Labels has the span of their fields, whose inside AppendLabels1 checks. A caller that skips AppendLabels1 for
-// a span it has seen before loses nothing, since equal bytes have an equal meaning.
+// Decode1 decodes the remote write 1.0 body in r.Buf into r. The caller must first call r.Reset
+// with the body. Decode1 is on the hot path.
 //
-// An error means that the body is no such message; r then holds a part of it. Decode1 is hot.
+// Decode1 does not parse labels. It stores the span of each series' label fields in r.Labels, and
+// AppendLabels1 parses and checks them. A caller can skip AppendLabels1 for bytes that it has
+// parsed before, because equal bytes encode equal labels.
+//
+// Decode1 returns an error if the body is malformed or needs too much memory. r is then partially
+// filled.
 func Decode1(r *Request) error {
 	b := r.Buf
 	for i := 0; i < len(b); {
@@ -48,8 +52,9 @@ func Decode1(r *Request) error {
 	return nil
 }
 
-// series1 decodes a TimeSeries that ends where b ends. Every known sender writes labels first, then samples; whatever
-// else the format allows goes through otherField1.
+// decodeSeries1 decodes the remote write 1.0 TimeSeries message in b[i:]. The fast path expects
+// labels followed by samples, which is the order that all known clients use. decodeOtherField1
+// handles all other fields and orders.
 func series1(r *Request, b []byte, i int) error {
 	lset := Span{From: uint32(i)}
 	for i+1 < len(b) && b[i] == tagLabelOf1 {
@@ -68,6 +73,7 @@ func series1(r *Request, b []byte, i int) error {
 		}
 	}
 	lset.To = uint32(i)
+
 	for i < len(b) {
 		var err error
 		if b[i] == tagSampleOf1 {
@@ -82,7 +88,8 @@ func series1(r *Request, b []byte, i int) error {
 	return r.EndSeries(lset)
 }
 
-// otherField1 decodes any field of a TimeSeries at b[i] and returns the index behind it.
+// decodeOtherField1 decodes any field of a remote write 1.0 TimeSeries at b[i], and returns the
+// index after it.
 func otherField1(r *Request, lset *Span, b []byte, i int) (int, error) {
 	f, next, err := readField(b, i, seriesTypes1)
 	if err != nil {
@@ -146,8 +153,9 @@ func metadata1(r *Request, b []byte, i int) error {
 	return r.AddMetadata(m)
 }
 
-// AppendLabels1 appends the labels in buf[s.From:s.To], label fields of a series or an exemplar, as they were sent: not
-// sorted, not validated. The strings are views of buf and must not be retained.
+// AppendLabels1 parses the remote write 1.0 label fields in buf[s.From:s.To] and appends the labels
+// to dst. The labels are neither sorted nor validated. Their strings point into buf and must not be
+// retained.
 func AppendLabels1(dst []labels.Label, buf []byte, s Span) ([]labels.Label, error) {
 	b := buf[:s.To]
 	for i := int(s.From); i < len(b); {
@@ -173,5 +181,6 @@ func AppendLabels1(dst []labels.Label, buf []byte, s Span) ([]labels.Label, erro
 	return dst, nil
 }
 
-// view returns a part of b as a string, valid as long as b is.
+// view returns span s of b as a string without copying. The string is valid as long as b is not
+// modified.
 func view(b []byte, s Span) string { return unsafe.String(unsafe.SliceData(b[s.From:s.To]), s.Len()) }

@@ -115,8 +115,8 @@ func oracle1(body []byte) (*decoded1, error) {
 	return out, nil
 }
 
-// compare1 requires that body means the same to Decode and to the generated decoder. The one deliberate exception is a
-// packed list whose last element reaches beyond the list.
+// compare1 asserts that Decode1 and the generated decoder agree on body. The only intended
+// difference is a packed list whose last element extends past the end of the list.
 func compare1(t *testing.T, body []byte) {
 	t.Helper()
 	got, err := ours1(body)
@@ -193,7 +193,7 @@ func TestDecodeMeansWhatTheGeneratedDecoderMeans1(t *testing.T) {
 		body, err := randomRequest1(rnd).Marshal()
 		require.NoError(t, err)
 		compare1(t, body)
-		for range 5 { // Damage it a little.
+		for range 5 { // Also compare slightly corrupted bodies.
 			damaged := append([]byte(nil), body...)
 			if len(damaged) == 0 {
 				break
@@ -235,7 +235,7 @@ func seeds1() (out [][]byte) {
 		inSeries(label, []byte{0x4a, 1, 0}, label,
 			sample), // unknown field between
 		inSeries(label, []byte{0x4b, 0x08, 1, 0x4c}, sample),                                    // group
-		inSeries(label, []byte{0x4b, 0x08, 1}, sample),                                          // group without an end
+		inSeries(label, []byte{0x4b, 0x08, 1}, sample),                                          // unterminated group
 		inSeries(label, []byte{0x12, 11, 0x10, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1}), // negative timestamp
 		inSeries(label, []byte{0x12, 12, 0x10, 255, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1}),
 		[]byte{0x0a, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x01}, // negative length

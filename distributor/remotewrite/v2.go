@@ -9,13 +9,14 @@ import (
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 )
 
-// Message2 is the name of the format in a Content-Type.
+// Message2 is the value of the proto parameter in the Content-Type header of remote write 2.0.
 const Message2 = "io.prometheus.write.v2.Request"
 
-// FirstSymbol is what is wrong with a symbol table that does not begin as the specification says.
+// FirstSymbolNotEmpty is the error text for a symbol table that does not start with the empty
+// string, as the remote write 2.0 specification requires.
 const FirstSymbol = "the first symbol is not the empty string"
 
-// Types of the fields of each message by their numbers from 1 on.
+// Wire types of the fields of each remote write 2.0 message, starting with field 1.
 var (
 	requestTypes2  = []int{undeclared, undeclared, undeclared, wireBytes, wireBytes}
 	seriesTypes2   = []int{packed, wireBytes, wireBytes, wireBytes, wireBytes}
@@ -23,16 +24,20 @@ var (
 	metadataTypes2 = []int{wireVarint, undeclared, wireVarint, wireVarint}
 )
 
-// Tags, field<<3 | wire type, of what nearly every byte of a series belongs to.
+// Tags (field number<<3 | wire type) of the fields that make up most of a series.
 const (
 	tagLabelsRefs = 1<<3 | wireBytes
 	tagSampleOf2  = 2<<3 | wireBytes
 )
 
-// Decode2 reads r.Buf into r, which must have been reset with the body. Symbols may stand behind the series that use
-// them, so references are not resolved and not checked here: see AppendLabels2.
+// Decode2 decodes the remote write 2.0 body in r.Buf into r. The caller must first call r.Reset
+// with the body. Decode2 is on the hot path.
 //
-// An error means that the body is no such message; r then holds a part of it. Decode2 is hot.
+// Symbols may follow the series that use them, so Decode2 neither resolves nor checks symbol
+// references. AppendLabels2 does both.
+//
+// Decode2 returns an error if the body is malformed or needs too much memory. r is then partially
+// filled.
 func Decode2(r *Request) error {
 	b := r.Buf
 	for i := 0; i < len(b); {
@@ -48,14 +53,16 @@ func Decode2(r *Request) error {
 		}
 		i = to
 	}
+
 	if len(r.Symbols) > 0 && r.Symbols[0].Len() > 0 {
 		return malformed(int(r.Symbols[0].From), FirstSymbol)
 	}
 	return nil
 }
 
-// series2 decodes a TimeSeries that ends where b ends. Repeated references need not follow one another: all of them up
-// to the end of the series belong to it, and those of its exemplars stand behind them.
+// decodeSeries2 decodes the remote write 2.0 TimeSeries message in b[i:]. The label references of a
+// series can be spread over several fields. To keep them contiguous in r.Refs, the references of
+// exemplars are collected separately and appended last.
 func series2(r *Request, b []byte, i int) error {
 	lset, exemplars := Span{From: uint32(len(r.Refs))}, len(r.Exemplars)
 	var exemplarRefs []uint32
@@ -74,8 +81,10 @@ func series2(r *Request, b []byte, i int) error {
 			return err
 		}
 	}
+
 	lset.To = uint32(len(r.Refs))
-	for j := exemplars; j < len(r.Exemplars); j++ { // their spans are of exemplarRefs so far
+	// Convert the spans from offsets in exemplarRefs to offsets in r.Refs.
+	for j := exemplars; j < len(r.Exemplars); j++ {
 		r.Exemplars[j].Labels.From += lset.To
 		r.Exemplars[j].Labels.To += lset.To
 	}
@@ -84,7 +93,8 @@ func series2(r *Request, b []byte, i int) error {
 	return r.EndSeries(lset)
 }
 
-// packedRefs decodes a packed list of references whose length begins at b[i].
+// decodePackedRefs appends a packed list of symbol references to r.Refs. The length prefix of the
+// list starts at b[i]. It returns the index after the list.
 func packedRefs(r *Request, b []byte, i int) (int, error) {
 	i, end, err := delimited(b, i)
 	if err == nil {
@@ -93,10 +103,11 @@ func packedRefs(r *Request, b []byte, i int) (int, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	b, refs := b[:end], slices.Grow(r.Refs, end-i)
 	room, n := refs[len(refs):len(refs)+end-i], 0
 	for i < len(b) && n < len(room) {
-		// References of one and two bytes are nearly all.
+		// Fast paths: nearly all references take one or two bytes.
 		c := uint32(b[i])
 		if c < 0x80 {
 			room[n] = c
@@ -119,7 +130,8 @@ func packedRefs(r *Request, b []byte, i int) (int, error) {
 	return end, nil
 }
 
-// otherField2 decodes any field of a TimeSeries at b[i] and returns the index behind it.
+// decodeOtherField2 decodes any field of a remote write 2.0 TimeSeries at b[i]. It returns the
+// index after the field, and exemplarRefs extended by any references of an exemplar.
 func otherField2(r *Request, exemplarRefs []uint32, meta *SeriesMetadata, b []byte, i int) (int, []uint32, error) {
 	f, next, err := readField(b, i, seriesTypes2)
 	if err != nil {
@@ -148,7 +160,8 @@ func otherField2(r *Request, exemplarRefs []uint32, meta *SeriesMetadata, b []by
 	return next, exemplarRefs, err
 }
 
-// appendRefs appends the references of a field that is packed or has one.
+// appendRefs appends the symbol references in f to refs. f is either a packed list or a single
+// varint.
 func appendRefs(refs []uint32, b []byte, f field) ([]uint32, error) {
 	if f.typ == wireVarint {
 		return append(refs, uint32(f.bits)), nil
@@ -189,7 +202,8 @@ func exemplar2(r *Request, refs []uint32, b []byte, i int) ([]uint32, error) {
 	return refs, r.AddExemplar(e)
 }
 
-// metadata2 decodes a Metadata message over what an earlier occurrence in the same series set.
+// decodeMetadata2 decodes a remote write 2.0 Metadata message into m. Fields that the message omits
+// keep their values, because protobuf merges repeated occurrences of a message.
 func metadata2(m *SeriesMetadata, b []byte, i int) error {
 	for i < len(b) {
 		f, next, err := readField(b, i, metadataTypes2)
@@ -209,14 +223,15 @@ func metadata2(m *SeriesMetadata, b []byte, i int) error {
 	return nil
 }
 
-// BadRefError says that references of a series or an exemplar name no labels. It concerns that series alone.
+// BadRefError reports invalid label references in a series or exemplar. The error affects only that
+// series or exemplar, not the whole request.
 type BadRefError struct {
-	Ref     uint32 // meaningless when Odd
+	Ref     uint32 // the out-of-range reference; unset if Odd is true
 	Symbols int
 	Odd     bool
 }
 
-// Error returns the sentence for the sender.
+// Error returns a message that is suitable for the response to the client.
 func (e *BadRefError) Error() string {
 	if e.Odd {
 		return "odd number of label references: a name has no value"
@@ -224,8 +239,9 @@ func (e *BadRefError) Error() string {
 	return fmt.Sprintf("label reference %d lies outside the table of %d symbols", e.Ref, e.Symbols)
 }
 
-// AppendLabels2 appends the labels that r.Refs[s.From:s.To] name, as they were sent: not sorted, not validated. The
-// strings are views of r.Buf and must not be retained.
+// AppendLabels2 resolves the symbol references in r.Refs[s.From:s.To] and appends the labels to
+// dst. It returns a *BadRefError if the references are invalid. The labels are neither sorted nor
+// validated. Their strings point into r.Buf and must not be retained.
 func AppendLabels2(dst []labels.Label, r *Request, s Span) ([]labels.Label, error) {
 	refs := r.Refs[s.From:s.To]
 	if len(refs)%2 != 0 {
@@ -242,5 +258,5 @@ func AppendLabels2(dst []labels.Label, r *Request, s Span) ([]labels.Label, erro
 	return dst, nil
 }
 
-// Symbol returns a symbol as a view of r.Buf; ref must lie in the table.
+// Symbol returns the symbol with index ref, which must be in range. The string points into r.Buf.
 func Symbol(r *Request, ref uint32) string { return view(r.Buf, r.Symbols[ref]) }

@@ -95,9 +95,9 @@ func oracle2(body []byte) (*decoded2, *writev2.Request, error) {
 	return out, &w, nil
 }
 
-// compare2 requires that body means the same to Decode and to the generated decoder. Deliberate exceptions: a packed
-// list whose last element reaches beyond the list, and a first symbol that is not empty, which the specification
-// forbids and Prometheus overlooks.
+// compare2 asserts that Decode2 and the generated decoder agree on body. There are two intended
+// differences. Decode2 rejects a packed list whose last element extends past the end of the list.
+// It also rejects a nonempty first symbol, which the specification forbids but Prometheus accepts.
 func compare2(t *testing.T, body []byte) {
 	t.Helper()
 	got, err := ours2(body)
@@ -133,7 +133,8 @@ func compare2(t *testing.T, body []byte) {
 	compareLabels(t, body, message)
 }
 
-// compareLabels requires that references resolve as they do in Prometheus, which also sorts.
+// compareLabels asserts that AppendLabels2 resolves references to the same labels as Prometheus,
+// apart from sorting.
 func compareLabels(t *testing.T, body []byte, message *writev2.Request) {
 	t.Helper()
 	var r Request
@@ -215,7 +216,8 @@ func randomRequest2(rnd *rand.Rand) *writev2.Request {
 	return w
 }
 
-// histogramOf2 goes through the bytes of the message of 1.0, whose fields are numbered alike.
+// histogramOf2 returns a random remote write 2.0 histogram. It decodes an encoded 1.0 histogram,
+// which has the same field numbers.
 func histogramOf2(rnd *rand.Rand) (h writev2.Histogram) {
 	one := randomHistogram(rnd)
 	b, err := one.Marshal()
@@ -239,7 +241,7 @@ func TestDecodeMeansWhatTheGeneratedDecoderMeans2(t *testing.T) {
 		}
 		require.NoError(t, err)
 		compare2(t, body)
-		for range 5 { // Damage it a little.
+		for range 5 { // Also compare slightly corrupted bodies.
 			damaged := append([]byte(nil), body...)
 			if len(damaged) == 0 {
 				break
@@ -279,11 +281,11 @@ func seeds2() (out [][]byte) {
 		inSeries([]byte{0x08, 1, 0x08, 2}, sample),                                   // not packed
 		inSeries(refs, []byte{0x22, 4, 0x08, 1, 0x08, 2}),                            // not packed, exemplar
 		inSeries([]byte{0x0a, 3, 1, 0x82, 0x00}, sample),                             // overlong reference
-		inSeries([]byte{0x0a, 2, 1, 0x82}, sample),                                   // cut reference
+		inSeries([]byte{0x0a, 2, 1, 0x82}, sample),                                   // truncated reference
 		inSeries([]byte{0x2a, 2, 0x08, 1, 0x2a, 2, 0x18, 1, 0x2a, 2, 0x08, 3}, refs), // metadata in parts
 		inSeries(refs, []byte{0x12, 11, 0x10, 255, 255, 255, 255, 255, 255, 255, 255, 255, 1}),
 		inSeries(refs, []byte{0x33, 0x08, 1, 0x34}, sample), // group
-		append(inSeries(refs, sample), 0x22, 1, 'z'),        // symbols behind the series
+		append(inSeries(refs, sample), 0x22, 1, 'z'),        // symbols after the series
 		[]byte{0x22, 1, 'a'}, []byte{0x2c}, []byte{0x00},
 	)
 }

@@ -14,10 +14,10 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// errNoResult means that something is appended that no rule results in.
+// errUnsupported is returned for data that rules never produce, such as exemplars and metadata.
 var errNoResult = errors.New("rules result in floats and histograms only")
 
-// appender collects the results of one rule until Commit.
+// appender implements storage.Appender. It buffers the results of one rule evaluation until Commit.
 type appender struct {
 	appendable
 
@@ -25,7 +25,8 @@ type appender struct {
 	results []result
 }
 
-// result is a histogram when it has one, else a float.
+// result is one sample that a rule produced. It is a histogram sample if histogram.H or
+// histogram.FH is set, and a float sample otherwise.
 type result struct {
 	labels    labels.Labels
 	float     ingesterapi.Float
@@ -37,12 +38,12 @@ func (a *appender) add(r result) (storage.SeriesRef, error) {
 	return 0, nil
 }
 
-// Append implements storage.Appender. Errors are only known at Commit.
+// Append implements storage.Appender. It only buffers the sample, so errors are reported by Commit.
 func (a *appender) Append(_ storage.SeriesRef, l labels.Labels, t int64, v float64) (storage.SeriesRef, error) {
 	return a.add(result{labels: l, float: ingesterapi.Float{T: t, V: v}})
 }
 
-// AppendHistogram is Append for histograms. They are copied.
+// AppendHistogram implements storage.Appender. It buffers a copy of the histogram.
 func (a *appender) AppendHistogram(
 	_ storage.SeriesRef, l labels.Labels, t int64, h *histogram.Histogram, fh *histogram.FloatHistogram,
 ) (storage.SeriesRef, error) {
@@ -55,7 +56,8 @@ func (a *appender) AppendHistogram(
 	return a.add(r)
 }
 
-// Commit implements storage.Appender as Results.Appendable says.
+// Commit implements storage.Appender. It writes all buffered samples in one request. See
+// Writer.Appendable for the errors.
 func (a *appender) Commit() error {
 	if len(a.results) == 0 {
 		return nil
@@ -69,36 +71,42 @@ func (a *appender) Rollback() error {
 	return nil
 }
 
-// SetOptions implements storage.Appender. All is written in order only.
+// SetOptions implements storage.Appender. It ignores the options, because out-of-order rule results
+// are always rejected.
 func (a *appender) SetOptions(*storage.AppendOptions) {}
 
-// AppendExemplar implements storage.Appender, as do those below: rules do not call them.
+// AppendExemplar implements storage.Appender. It always returns an error, because rules produce no
+// exemplars.
 func (a *appender) AppendExemplar(storage.SeriesRef, labels.Labels, exemplar.Exemplar) (storage.SeriesRef, error) {
 	return 0, errNoResult
 }
 
-// AppendHistogramSTZeroSample implements storage.Appender.
+// AppendHistogramSTZeroSample implements storage.Appender. Rules do not call it, and it always
+// returns an error.
 func (a *appender) AppendHistogramSTZeroSample(
 	storage.SeriesRef, labels.Labels, int64, int64, *histogram.Histogram, *histogram.FloatHistogram,
 ) (storage.SeriesRef, error) {
 	return 0, errNoResult
 }
 
-// AppendSTZeroSample implements storage.Appender.
+// AppendSTZeroSample implements storage.Appender. Rules do not call it, and it always returns an
+// error.
 func (a *appender) AppendSTZeroSample(storage.SeriesRef, labels.Labels, int64, int64) (storage.SeriesRef, error) {
 	return 0, errNoResult
 }
 
-// UpdateMetadata implements storage.Appender.
+// UpdateMetadata implements storage.Appender. Rules do not call it, and it always returns an error.
 func (a *appender) UpdateMetadata(storage.SeriesRef, labels.Labels, metadata.Metadata) (storage.SeriesRef, error) {
 	return 0, errNoResult
 }
 
-// addTo adds the result to a request. The buffer is used again.
+// addTo adds the result to a write request as a series with one sample. buffer is scratch space
+// that is reused across calls.
 func (r *result) addTo(to *remotewrite.Request, buffer *[]byte) error {
 	b := (*buffer)[:0]
 	r.labels.Range(func(l labels.Label) { b = remotewrite.AppendLabel(b, l.Name, l.Value) })
 	*buffer = b
+
 	lset, err := remotewrite.Keep(to, b)
 	switch {
 	case err != nil:

@@ -1,6 +1,8 @@
-// Package ruleresults owns how results of rules get into the store: it is what the ruler appends to, and writes through
-// the distributor. It evaluates nothing and keeps no samples. Read package ruler next for who evaluates, and package distributor for
-// the way that the samples take.
+// Package ruleresults writes the results of rule evaluations through the distributor. It adapts the
+// distributor to Prometheus' storage.Appendable interface, which the rule groups of package ruler
+// append to. It neither evaluates rules nor keeps samples after a commit.
+//
+// New creates a Writer, and Writer.Appendable returns the storage for one tenant.
 package ruleresults
 
 import (
@@ -13,18 +15,20 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Results writes the results of rules. It is safe for concurrent use.
+// Writer writes rule results through a distributor. It is safe for concurrent use.
 type Results struct{ distributor *distributor.Distributor }
 
-// New returns Results that are written through d.
+// New returns a Writer that writes through d.
 func New(d *distributor.Distributor) *Results { return &Results{d} }
 
-// Appendable returns the storage for a tenant's results. Each Appender collects samples and writes them
-// in one request at Commit. A sample never replaces or precedes a stored sample of its series.
+// Appendable returns the storage for a tenant's rule results. Each Appender buffers samples and
+// writes them in one request on Commit. A sample never replaces or precedes a stored sample of its
+// series.
 //
-// Commit returns nil once a quorum has the results. A retryable error means that they may not be
-// stored. Any other error means that some were discarded and the rest is stored. That error wraps
-// storage.ErrOutOfOrderSample if the only reason is that the series have later or other samples.
+// Commit returns nil once a quorum of replicas has stored the results. A retryable error means that
+// the results may not be stored. Any other error means that some or all results were discarded and
+// the rest were stored. That error wraps storage.ErrOutOfOrderSample if the only cause is that the
+// series already have a later sample, or a different sample at the same time.
 func (r *Results) Appendable(tenantID string) storage.Appendable { return appendable{r, tenantID} }
 
 type appendable struct {
@@ -37,7 +41,8 @@ func (a appendable) Appender(ctx context.Context) storage.Appender {
 	return &appender{appendable: a, ctx: ctx}
 }
 
-// write writes the results of a rule.
+// write sends the results of one rule evaluation to the distributor, and converts rejections to an
+// error.
 func (a appendable) write(ctx context.Context, results []result) error {
 	var buffer []byte
 	v, err := a.results.distributor.WriteRuleResults(ctx, a.tenant, func(r *remotewrite.Request) error {
@@ -52,7 +57,7 @@ func (a appendable) write(ctx context.Context, results []result) error {
 	case err == nil:
 	case kind.Retry():
 		return err
-	case kind == errkind.Internal: // nobody knows whether they are stored
+	case kind == errkind.Internal: // It is unknown whether the results were stored, so the caller must retry.
 		return errkind.Wrap(errkind.Unavailable, err)
 	default:
 		return errkind.New(errkind.Unprocessable, "results were discarded: %w", err)

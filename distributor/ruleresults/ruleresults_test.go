@@ -29,7 +29,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// store keeps what is pushed, by the series' labels. It refuses the series that full names.
+// store is a fake Pusher that records samples by series labels. It rejects series whose labels
+// contain rejectMatch.
 type store struct {
 	t          *testing.T
 	pushes     int
@@ -71,7 +72,7 @@ func newTest(t *testing.T, values tenant.Values) (*store, *Results, *prometheus.
 	return s, New(d), reg
 }
 
-// newGroup returns a group of one recording rule that results in what query returns.
+// newGroup returns a group with one recording rule, whose result is the return value of query.
 func newGroup(t *testing.T, r *Results, query func() promql.Vector) (*rules.Group, rules.Rule) {
 	t.Helper()
 	expr, err := parser.NewParser(parser.Options{}).ParseExpr("x")
@@ -96,7 +97,7 @@ func of(name string, v float64) promql.Sample {
 	return promql.Sample{Metric: labels.FromStrings("__name__", "x", "of", name), F: v}
 }
 
-// TestRuleWrites: one push for a rule, with histograms and the ends of series.
+// Each rule evaluation causes one push, which includes histograms and staleness markers.
 func TestRuleWrites(t *testing.T) {
 	s, r, reg := newTest(t, tenant.DefaultValues())
 	h := &histogram.FloatHistogram{Count: 3, ZeroCount: 3}
@@ -142,7 +143,8 @@ func TestCommitReportsDiscardedResults(t *testing.T) {
 	}
 }
 
-// TestRefusedLabels are told as what the ingester refuses is, and so is a result that is too large as a whole.
+// Label validation errors and oversized results are reported as rule errors, like rejections by the
+// ingester.
 func TestRefusedLabels(t *testing.T) {
 	values := tenant.DefaultValues()
 	values.MaxLabelValueLength, values.MaxRequestBytes = 10, 1<<20
@@ -171,7 +173,8 @@ func TestCommitErrorKinds(t *testing.T) {
 	}
 }
 
-// TestRateOfRules: who sends too much does not lose results, and these are bounded too.
+// Rule results are rate-limited, but their rejections are not reported as rate-limited client
+// requests.
 func TestRateOfRules(t *testing.T) {
 	values := tenant.DefaultValues()
 	values.IngestionRate, values.IngestionBurst = 1, 1

@@ -5,11 +5,11 @@ import (
 	"sync/atomic"
 )
 
-// EvictMinutes is how long a series must be unseen before a full budget evicts it.
+// EvictMinutes is how long a series must be unused before it can be evicted from a full cache.
 //
-// Scrapes are cyclic, so the least recently used series is the next one to be needed. Evicting it to
-// admit another series would turn every lookup into a miss. A full cache therefore keeps its active
-// series, and new series are sent with labels until there is room.
+// Scrapes are cyclic, so the least recently used series is the next one to be needed. Evicting it
+// to admit another series would turn every lookup into a miss. A full cache therefore keeps its
+// active series, and new series are sent with labels until there is room.
 const EvictMinutes = 5
 
 // Budget is the memory limit that all series caches of a process share. It is safe for concurrent use.
@@ -36,9 +36,9 @@ func (b *Budget) Used() int64 { return b.used.Load() }
 // Full reports whether caches must stop growing.
 func (b *Budget) Full() bool { return b.used.Load() >= b.limit }
 
-// Reclaim evicts the series that were unseen for EvictMinutes from all caches, if the budget is full.
-// A pass reads every entry, so at most one runs per minute. Reclaim reports whether it ran a pass.
-// The caller must not hold the lock of a cache.
+// Reclaim evicts the series that were unused for EvictMinutes from all caches, if the budget is
+// full. An eviction pass reads every entry, so at most one pass runs per minute. Reclaim reports
+// whether it ran a pass. The caller must not hold the lock of any cache.
 func (b *Budget) Reclaim(minute uint32) bool {
 	if !b.Full() || !firstInMinute(&b.reclaimed, minute) {
 		return false

@@ -1,6 +1,9 @@
-// Package tenantcache manages the lifetime of per-tenant series caches. It creates them, closes those
-// of idle tenants, and keeps them within one memory budget. Packages distributor and
-// distributor/replication define what the caches hold.
+// Package tenantcache manages the lifetime and memory of per-tenant series caches. Caches creates
+// the cache of each tenant on demand and closes the caches of idle tenants. Budget keeps all caches
+// within one memory limit. Packages distributor and distributor/replication define the contents of
+// the caches.
+//
+// Times in this package are minutes since the Unix epoch.
 package tenantcache
 
 import (
@@ -8,21 +11,22 @@ import (
 	"sync/atomic"
 )
 
-// UnseenMinutes is how long an unseen series or tenant is kept while there is room. A target that
-// returns after half an hour costs one pass with labels.
+// UnseenMinutes is how long an unused series or an idle tenant stays cached while the budget is not
+// full. A series that returns later is sent with labels once.
 const UnseenMinutes = 30
 
 // Cache is the cache of one tenant. It records its memory in the Account that it was created with.
 type Cache interface {
 	// Len returns the number of entries.
 	Len() int
-	// Evict drops the entries that were unseen for more than EvictMinutes and returns their number.
+	// Evict drops the entries that were unused for more than EvictMinutes and returns their number.
 	Evict(minute uint32) int
-	// Close frees the cache. A request that still holds the cache may use it, but adds nothing.
+	// Close frees the cache. Requests that still reference the cache may keep using it, but it
+	// stores no new entries.
 	Close()
 }
 
-// Caches holds the cache of each tenant. Safe for concurrent use.
+// Caches holds one series cache per tenant. It is safe for concurrent use.
 type Caches[C Cache] struct {
 	account *Account
 	create  func(tenantID string, account *Account) C
@@ -32,10 +36,10 @@ type Caches[C Cache] struct {
 	byTenant map[string]*cached[C]
 }
 
-// cached is the slot of one tenant. Caches.mu guards seen and closing.
+// cached is the slot for one tenant's cache in Caches. Caches.mu guards seen and closing.
 //
-// Creating and closing a cache run the owner's code, which takes other locks, such as those of metric
-// vectors. Caches.mu is therefore never held during either.
+// Creating and closing a cache call code in other packages, which takes other locks, such as the
+// locks of metric vectors. Caches.mu is therefore never held during either operation.
 type cached[C Cache] struct {
 	create sync.Once
 	ready  atomic.Bool // true once cache is set
@@ -113,7 +117,7 @@ func (c *Caches[C]) closeIdle(minute uint32) {
 	}
 }
 
-// All returns the cache of each tenant, in no order.
+// All returns the caches of all tenants in unspecified order.
 func (c *Caches[C]) All() (caches []C) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -125,10 +129,10 @@ func (c *Caches[C]) All() (caches []C) {
 	return caches
 }
 
-// Bytes is the size of all caches.
+// Bytes returns the total memory of the caches in c.
 func (c *Caches[C]) Bytes() int64 { return c.account.Used() }
 
-// Count returns the number of tenants and of all entries.
+// Count returns the number of tenants and the total number of entries in their caches.
 func (c *Caches[C]) Count() (tenants, entries int) {
 	caches := c.All()
 	for _, cache := range caches {

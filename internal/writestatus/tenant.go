@@ -10,8 +10,9 @@ const (
 	// minOutage is how long all writes of a tenant must fail to count as an outage. Clients recover
 	// from shorter failures well within the query offset of rules.
 	minOutage = 5_000
-	// window is the period over which Tenant.DeliveredUpTo is measured; the value covers one to two
-	// windows. Each shard of a Prometheus sends at least every 5 seconds while it has samples.
+	// window is the period over which Tenant.DeliveredUpTo is measured. The value covers one to two
+	// windows. Each remote-write shard of a Prometheus server sends at least every 5 seconds while
+	// it has samples.
 	window = 10_000
 )
 
@@ -84,6 +85,7 @@ func (t *Tracker) Status(now time.Time) Tenant {
 	return t.status
 }
 
+// rotate advances the measurement windows to the time ms. The caller must hold t.mu.
 func (t *Tracker) rotate(ms int64) {
 	switch n := ms / window; n - t.window {
 	case 0, -1: // Concurrent requests can finish slightly out of order.

@@ -1,6 +1,7 @@
 // Package writestatus records when a distributor could not accept writes, and how far clients have
-// resent their backlog since. Distributors produce the reports. Rulers merge them to decide when the
-// samples for an evaluation have arrived. See docs/decisions/0030-rules-wait-for-ingestion.md.
+// resent their backlog since. Distributors use Tracker and Uptime to produce a Report. Rulers
+// combine the reports with Merge to decide when the samples for an evaluation have arrived. See
+// docs/decisions/0030-rules-wait-for-ingestion.md.
 package writestatus
 
 import (
@@ -49,7 +50,8 @@ func (u *Uptime) Observe(now time.Time) {
 	u.last = now
 }
 
-// At returns the value for Report.Uptime.
+// At returns how long the process has been able to accept writes at the time now. It returns 0 if
+// there was no recent observation.
 func (u *Uptime) At(now time.Time) time.Duration {
 	u.mu.Lock()
 	defer u.mu.Unlock()
