@@ -37,7 +37,7 @@ const MaxIDLength = 150
 
 // ErrMissingID means that a request has no tenant ID although one is required. The client must set
 // the X-Scope-OrgID header.
-var ErrMissingID = errors.New("no tenant: set the header " + HeaderName)
+var ErrMissingID = errors.New("missing tenant ID: set the header " + HeaderName)
 
 // ValidateID returns an error if id is not a valid tenant ID. As in Cortex, an ID has 1 to 150
 // bytes and consists of ASCII letters, digits and the characters !-_.*'(). In addition, it must not
@@ -54,14 +54,15 @@ func ValidateID(id string) error {
 	case len(id) > MaxIDLength:
 		return errkind.New(errkind.Invalid, "tenant ID has %d bytes; at most %d are allowed", len(id), MaxIDLength)
 	case id[0] == '.':
-		return errkind.New(errkind.Invalid, "tenant ID %q begins with a dot, as hidden folders do; choose another name", id)
+		return errkind.New(errkind.Invalid, "tenant ID %q must not start with a dot", id)
 	case id == "__mimir_cluster" || id == "__markers__" || id == "user-index.json.gz" || id == "born.json":
 		return errkind.New(errkind.Invalid, "tenant ID %q is reserved; choose another name", id)
 	}
 
 	for i, c := range id {
-		if c > unicode.MaxASCII || !unicode.IsLetter(c) && !unicode.IsDigit(c) && !strings.ContainsRune("!-_.*'()", c) {
-			return errkind.New(errkind.Invalid, "tenant ID %q has %q at byte %d; letters, digits and !-_.*'() are allowed", id, c, i)
+		allowed := unicode.IsLetter(c) || unicode.IsDigit(c) || strings.ContainsRune("!-_.*'()", c)
+		if c > unicode.MaxASCII || !allowed {
+			return errkind.New(errkind.Invalid, "tenant ID %q has invalid character %q at byte %d; only ASCII letters, digits and !-_.*'() are allowed", id, c, i)
 		}
 	}
 	return nil
@@ -92,7 +93,7 @@ func Middleware(defaultID string, next http.Handler) http.Handler {
 		// Reject multiple values. If a proxy adds its header without removing the client's, the
 		// client could otherwise choose the tenant. Some proxies join both values with a comma.
 		if names := strings.Join(r.Header.Values(HeaderName), ", "); strings.Contains(names, ",") {
-			http.Error(w, fmt.Sprintf("%s is given more than once, or names several tenants: %.400q; send it once, with one tenant",
+			http.Error(w, fmt.Sprintf("header %s is set more than once or lists several tenants: %.400q; set it once, with one tenant ID",
 				HeaderName, names), http.StatusBadRequest)
 			return
 		}
@@ -120,7 +121,7 @@ func StreamInterceptor(srv any, stream grpc.ServerStream, _ *grpc.StreamServerIn
 func fromMetadata(ctx context.Context) (string, error) {
 	names := metadata.ValueFromIncomingContext(ctx, MetadataKey)
 	if len(names) > 1 {
-		return "", errkind.New(errkind.Invalid, "%s is given more than once; send it once", MetadataKey)
+		return "", errkind.New(errkind.Invalid, "gRPC metadata %s must not be set more than once", MetadataKey)
 	}
 	var id string
 	if len(names) == 1 {
@@ -137,7 +138,7 @@ func WithStreamContext(ctx context.Context, stream grpc.ServerStream) grpc.Serve
 type contextStream struct {
 	grpc.ServerStream
 
-	ctx context.Context //nolint:containedctx // gRPC has no other place for it
+	ctx context.Context //nolint:containedctx // A gRPC stream carries its own context.
 }
 
 func (s *contextStream) Context() context.Context { return s.ctx }

@@ -38,7 +38,7 @@ func TestMiddleware(t *testing.T) {
 	}{
 		{"named", "team-1", "", http.StatusOK, "team-1"},
 		{"default", "", "fake", http.StatusOK, "fake"},
-		{"demanded", "", "", http.StatusUnauthorized, HeaderName},
+		{"required", "", "", http.StatusUnauthorized, HeaderName},
 		{"a path", "a/../../etc", Anonymous, http.StatusBadRequest, "allowed"},
 		{"joined by a proxy", "team-a, team-b", Anonymous, http.StatusBadRequest, "several tenants: \"team-a, team-b\""},
 	} {
@@ -61,10 +61,10 @@ func TestMiddlewareRefusesTwoTenants(t *testing.T) {
 	r.Header.Add(HeaderName, "b")
 	w := httptest.NewRecorder()
 	Middleware(Anonymous, http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
-		require.Fail(t, "the request went on")
+		require.Fail(t, "the request must not reach the handler")
 	})).ServeHTTP(w, r)
 	require.Equal(t, http.StatusBadRequest, w.Code)
-	require.Contains(t, w.Body.String(), "given more than once")
+	require.Contains(t, w.Body.String(), "set more than once")
 }
 
 func TestFromContextWithoutTenant(t *testing.T) {

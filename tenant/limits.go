@@ -34,10 +34,9 @@ type LimitsConfig struct {
 func (c *LimitsConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Values.RegisterFlags(f)
 	f.StringVar(&c.OverridesFile, "limits.overrides-file", "",
-		"YAML file with limits of single tenants, \"overrides: {<tenant>: {max_series: 100000}}\". It is read again "+
-			"while running; a file with a fault is refused whole and the limits before it stay in force.")
+		`Path of a YAML file with per-tenant limits, such as "overrides: {<tenant>: {max_series: 100000}}". The file is reloaded at runtime. An invalid file is rejected as a whole, and the previous limits stay in effect.`)
 	duration.Var(f, &c.ReloadPeriod, "limits.reload-period", 10*time.Second,
-		"How often the overrides file is read again.")
+		"Interval between reloads of the overrides file.")
 }
 
 // Validate returns the joined errors for all invalid settings. Each error names the setting, its
@@ -45,7 +44,7 @@ func (c *LimitsConfig) RegisterFlags(f *flag.FlagSet) {
 func (c *LimitsConfig) Validate() error {
 	err := c.Values.Validate()
 	if c.ReloadPeriod <= 0 {
-		err = errors.Join(err, fmt.Errorf("reload_period is %v; use a positive duration such as 10s", duration.Text(c.ReloadPeriod)))
+		err = errors.Join(err, fmt.Errorf("reload_period is %v; must be positive, such as 10s", duration.Text(c.ReloadPeriod)))
 	}
 	return err
 }
@@ -136,7 +135,7 @@ func (l *Limits) Run(ctx context.Context) error {
 			before := l.Check(ctx)
 			// The same error recurs in every period, so log only new errors.
 			if err := l.Reload(); err != nil && (before == nil || before.Error() != err.Error()) {
-				l.log.Error("limits not reloaded, keeping the previous ones", "err", err)
+				l.log.Error("overrides file reload failed, keeping the previous limits", "err", err)
 			}
 		}
 	}
@@ -176,7 +175,7 @@ func (l *Limits) reload() error {
 		return nil
 	}
 	if len(data) == 0 && len(l.loaded) > 0 { // Some file systems leave an empty file after a power failure.
-		return errors.New("it is empty, and the limits before stay; write {} if no tenant has limits of its own")
+		return errors.New("file is empty, keeping the previous limits; write {} to the file to remove all overrides")
 	}
 
 	overrides, err := parseOverrides(data, l.cfg.Values)
@@ -272,12 +271,11 @@ func newLimitsMetrics(reg prometheus.Registerer) *limitsMetrics {
 	return &limitsMetrics{
 		reloadFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_limits_reload_failures_total",
-			Help: "Times that the overrides file could not be loaded. A rise means that it has a fault, named in the " +
-				"log, and that older limits are in force.",
+			Help: "Total number of failed reloads of the overrides file. After a failure, the previous limits stay in effect and the log has the cause.",
 		}),
 		hash: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_limits_overrides_hash",
-			Help: "Hash of the overrides file in force. Instances with different values apply different limits.",
+			Help: "Hash of the overrides file in effect. Instances with different values may apply different limits.",
 		}),
 	}
 }

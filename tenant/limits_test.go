@@ -37,7 +37,7 @@ func TestOverridesChangeOneTenant(t *testing.T) {
 	require.NoError(t, l.Reload())
 	require.Equal(t, 7, l.MaxSeries("a"))
 	require.Equal(t, 30*time.Minute, l.OutOfOrderWindow("a"))
-	require.Equal(t, DefaultValues().MaxLabelNames, l.MaxLabelNames("a"), "what the file leaves out is the default")
+	require.Equal(t, DefaultValues().MaxLabelNames, l.MaxLabelNames("a"), "omitted settings must have the default value")
 	require.Equal(t, DefaultValues(), l.Values("b"))
 }
 
@@ -58,13 +58,13 @@ func TestEpochChangesWithTheTenantsLimitsOnly(t *testing.T) {
 	for _, file := range []string{"{}", "overrides: {a: {max_series: 1}}", "{}", "overrides: {a: {max_series: 7}}"} {
 		write(file)
 		require.NoError(t, l.Reload())
-		require.False(t, seen[l.Epoch("a")], "an epoch came back after %q", file)
+		require.False(t, seen[l.Epoch("a")], "epoch was reused after %q", file)
 		seen[l.Epoch("a")] = true
 	}
 	require.Equal(t, 7, l.MaxSeries("a"))
 	write("{}")
 	require.NoError(t, l.Reload())
-	require.Equal(t, DefaultValues(), l.Values("a"), "a tenant that leaves the file has the defaults again")
+	require.Equal(t, DefaultValues(), l.Values("a"), "a tenant that is removed from the file must get the defaults")
 }
 
 func TestBadOverridesKeepTheLastGoodOnes(t *testing.T) {
@@ -75,11 +75,11 @@ func TestBadOverridesKeepTheLastGoodOnes(t *testing.T) {
 		{"unknown limit", "overrides: {a: {max_serie: 1}}", `overrides.a.max_serie: unknown setting; did you mean max_series?`},
 		{"unknown section", "override: {a: {max_series: 1}}", "line 1: field override not found"},
 		{"wrong type", "overrides: {a: {max_series: many}}", `overrides.a.max_series is "many"; use a whole number`},
-		{"out of range", "overrides: {a: {max_series: -1}}", "overrides.a: max_series is -1; use a number of series, or 0"},
-		{"future", "overrides: {a: {future_tolerance: 2h}}", "future_tolerance is 2h; use 0s to 30m"},
+		{"out of range", "overrides: {a: {max_series: -1}}", "overrides.a: max_series is -1; must be positive, or 0"},
+		{"future", "overrides: {a: {future_tolerance: 2h}}", "future_tolerance is 2h; must be between 0s and 30m"},
 		{"not a tenant", "overrides: {../a: {max_series: 1}}", "tenant ID"},
 		{"one bad among good", "overrides: {a: {max_series: 1}, b: {max_series: -1}}", "overrides.b"},
-		{"emptied", "", "it is empty"},
+		{"emptied", "", "file is empty"},
 		{"not YAML", "overrides: {", "parse YAML"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -170,7 +170,7 @@ func TestValidateNamesFieldValueAndWhatIsRight(t *testing.T) {
 	require.NoError(t, e)
 	require.NoError(t, yaml.Unmarshal(text, &fields))
 	for field := range fields {
-		require.ErrorContains(t, err, field+" is ", "no range is checked")
+		require.ErrorContains(t, err, field+" is ", "field is not validated")
 	}
 	cfg := LimitsConfig{Values: defaults}
 	require.ErrorContains(t, cfg.Validate(), "reload_period is 0s")

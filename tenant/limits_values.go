@@ -57,57 +57,44 @@ type Values struct {
 // RegisterFlags registers one flag for each value and sets v to the defaults.
 func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.Float64Var(&v.IngestionRate, "limits.ingestion-rate", 0,
-		"Samples per second that a tenant may send; 0 means no limit. More is answered with 429 and Retry-After. In a cluster "+
-			"each distributor allows its part of it: spread the senders over them. Results of rules are counted by themselves: they may "+
-			"be as many again, and are written later when they are more.")
+		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are rejected with 429 and Retry-After. In a cluster, each distributor enforces its fraction of the limit, so balance clients across distributors. Rule results have a separate limit of the same size, and are written later if they exceed it.")
 	f.IntVar(&v.IngestionBurst, "limits.ingestion-burst", 0,
-		"Samples that a tenant may send at once after a pause; 0 means ten seconds' worth of the rate. No request is too "+
-			"large by itself: one that takes more than is left passes, and those after it wait.")
+		"Ingestion burst size per tenant, in samples. 0 means 10 seconds of the ingestion rate. A request that is larger than the remaining burst is still accepted, and later requests are rejected until the rate has made up for it.")
 	bytesize.Var(f, &v.MaxRequestBytes, "limits.max-request-bytes", 100<<20,
-		"Bytes of a write request after decompression. A larger one is answered with 413 before memory is spent on it.")
+		"Maximum size in bytes of a write request after decompression. Larger requests are rejected with 413 before they are decompressed.")
 	f.IntVar(&v.MaxSeries, "limits.max-series", 0,
-		"Series that a tenant may have in memory, copies not counted; 0 means no limit. Samples of further series are "+
-			"refused with 400, reason series_limit; series that exist go on. In a cluster each ingester allows its part of it.")
+		"Maximum number of active series per tenant, before replication. 0 means no limit. Samples of additional series are rejected with 400 and reason series_limit. Existing series are not affected. In a cluster, each ingester enforces its fraction of the limit.")
 	f.IntVar(&v.MaxLabelNames, "limits.max-label-names", 100,
-		"Labels of a series, the metric name included. A series with more is refused with 400, reason too_many_labels.")
+		"Maximum number of labels per series, including the metric name. Series with more labels are rejected with 400 and reason too_many_labels.")
 	f.IntVar(&v.MaxLabelNameLength, "limits.max-label-name-length", 1024,
-		"Bytes of a label name. A series with a longer one is refused with 400, reason label_name_too_long.")
+		"Maximum length of a label name in bytes. Series with a longer name are rejected with 400 and reason label_name_too_long.")
 	f.IntVar(&v.MaxLabelValueLength, "limits.max-label-value-length", 4096,
-		"Bytes of a label value. A series with a longer one is refused with 400, reason label_value_too_long.")
+		"Maximum length of a label value in bytes. Series with a longer value are rejected with 400 and reason label_value_too_long.")
 	f.IntVar(&v.MaxHistogramBuckets, "limits.max-histogram-buckets", 1000,
-		"Buckets of a native histogram, negative, positive and custom ones together; 0 means no limit. A larger "+
-			"histogram is refused with 400, reason histogram_too_many_buckets.")
+		"Maximum number of buckets per native histogram, counting negative, positive and custom buckets. 0 means no limit. Larger histograms are rejected with 400 and reason histogram_too_many_buckets.")
 	duration.Var(f, &v.OutOfOrderWindow, "limits.out-of-order-window", 3*time.Hour,
-		"How much older than a tenant's newest sample another sample may be; 0 accepts samples in order only. An older "+
-			"one is refused with 400, reason too_old.")
+		"Maximum age of an out-of-order sample, relative to the tenant's newest sample. 0 disables out-of-order ingestion. Older samples are rejected with 400 and reason too_old.")
 	duration.Var(f, &v.FutureTolerance, "limits.future-tolerance", 10*time.Minute,
-		"How far ahead of the server's clock a sample may be, 30m at most. A sample further ahead is refused with 400, "+
-			"reason too_far_in_future, or with 503 while the server's clock is in doubt.")
+		"Maximum time that a sample timestamp may be ahead of the server clock. Must be at most 30m. Later samples are rejected with 400 and reason too_far_in_future, or with 503 if the server clock may be wrong.")
 	f.IntVar(&v.MaxMetadata, "limits.max-metadata", 10_000,
-		"Metric families of a tenant whose metadata (type, help, unit) is kept in memory; 0 keeps none. Beyond it the "+
-			"metadata of new families is dropped and counted; samples are not affected.")
+		"Maximum number of metric families per tenant whose metadata (type, help, unit) is kept in memory. 0 disables metadata storage. Above the limit, the metadata of new families is dropped and counted. Samples are not affected.")
 	f.IntVar(&v.MaxExemplars, "limits.max-exemplars", 500,
-		"Exemplars of a tenant kept in memory, about 100 bytes each; 0 keeps none. Beyond it the oldest is forgotten; "+
-			"nothing is refused.")
+		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables exemplar storage. At the limit, new exemplars replace the oldest and are not rejected.")
 	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", 0,
-		"Ingesters of a cluster that share a tenant's series, over all zones; 0 means all of them. A small tenant is cheaper on "+
-			"few, and one that overloads its ingesters leaves the others alone. Rounded up to as many in each zone.")
+		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all ingesters. The value is rounded up to an equal number per zone. A smaller shard makes a small tenant cheaper, and keeps an overloaded tenant from affecting the other ingesters.")
 	v.registerQueryFlags(f)
 	v.registerRuleFlags(f)
 }
 
 func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxRuleGroups, "limits.max-rule-groups", 10_000,
-		"Groups of recording and alerting rules that a tenant may store; 0 means no limit. A further one is refused with 422. Rule "+
-			"files are not subject to it.")
+		"Maximum number of rule groups that a tenant can store. 0 means no limit. Additional groups are rejected with 422. The limit does not apply to rule files.")
 	f.IntVar(&v.MaxRulesPerGroup, "limits.max-rules-per-group", 5_000,
-		"Rules of one group that a tenant may store; 0 means no limit. They are evaluated one after the other within the group's "+
-			"interval. A larger group is refused with 422.")
+		"Maximum number of rules in a stored rule group. 0 means no limit. Larger groups are rejected with 422. The rules of a group are evaluated sequentially within the group's interval.")
 	f.IntVar(&v.MaxAlertsPerRule, "limits.max-alerts-per-rule", 10_000,
-		"Alerts that one rule may have at a time; 0 means no limit. A rule whose expression gives more fails, and keeps those that it had.")
+		"Maximum number of active alerts per alerting rule. 0 means no limit. If the expression returns more series, the evaluation fails and the rule keeps its previous alerts.")
 	duration.Var(f, &v.RuleQueryOffset, "limits.rule-query-offset", time.Minute,
-		"How far in the past rules are evaluated, so that samples that arrive late are there: alerts come later by as much. A group's "+
-			"query_offset comes first.")
+		"Offset into the past at which rules are evaluated, so that delayed samples have arrived. Alerts are delayed by the same duration. The query_offset of a rule group overrides this setting.")
 	f.Var(&v.ExternalLabels, "limits.external-labels",
 		"Labels that are added to alerts that lack them when they are sent to Alertmanager, like Prometheus' "+
 			"external_labels. Templates read them as $externalLabels. They are not added to stored series. "+
@@ -120,31 +107,21 @@ func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 
 func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxFetchedSeriesPerQuery, "limits.max-fetched-series-per-query", 1_000_000,
-		"Series that one query may select, all its selectors together; 0 means no limit. A query over it is refused with "+
-			"422, over blocks in the bucket before their samples are read.")
+		"Maximum number of series that one query can select, across all its selectors. 0 means no limit. Larger queries are rejected with 422. For blocks in object storage, the limit is checked before samples are read.")
 	bytesize.Var(f, &v.MaxFetchedChunkBytesPerQuery, "limits.max-fetched-chunk-bytes-per-query", 16<<30,
-		"Bytes of chunks in the bucket that one query may need; 0 means no limit. A query over it is refused with 422 "+
-			"before they are read.")
+		"Maximum size in bytes of the chunks that one query can fetch from object storage. 0 means no limit. Larger queries are rejected with 422 before the chunks are read.")
 	duration.Var(f, &v.MaxQueryLength, "limits.max-query-length", 0,
-		"The longest time that a selector of a query may reach over, from the oldest to the newest sample that it asks for; "+
-			"0 means no limit. querier.lookback_delta comes on top. A query over it is refused with 422. Lists of series "+
-			"and labels are not subject to it.")
+		"Maximum time range that a selector in a query can cover, not counting querier.lookback_delta. 0 means no limit. Longer queries are rejected with 422. The limit does not apply to series and label requests.")
 	f.IntVar(&v.MaxQueuedQueries, "limits.max-queued-queries", 200,
-		"Queries of a tenant that may wait for their turn, and as many remote reads; 0 means no limit. A further one is "+
-			"refused with 429 and Retry-After. Tenants have their turns in a fair order, however many wait of each.")
+		"Maximum number of queued queries per tenant. The same limit applies separately to remote reads. 0 means no limit. Additional requests are rejected with 429 and Retry-After. Tenants are scheduled fairly, regardless of their queue lengths.")
 	duration.Var(f, &v.RetentionPeriod, "limits.retention-period", 0,
-		"How old a sample may be that queries show, to the millisecond; 0 means that all are kept for ever. Blocks of which all "+
-			"samples are older are deleted from the bucket by the compactor, after limits.expiry-grace. A longer period shows again "+
-			"what has not been deleted yet.")
+		"Retention period of samples. 0 means that samples are kept forever. Queries do not return older samples, with millisecond precision. The compactor deletes blocks that contain only older samples after limits.expiry-grace. Increasing the period makes samples visible again if they have not been deleted yet.")
 	duration.Var(f, &v.ExpiryGrace, "limits.expiry-grace", 72*time.Hour,
-		"How long blocks beyond limits.retention-period stay in the bucket, so that a wrong period or a wrong clock can be set "+
-			"right without a loss; 0 means not at all. Only time in which a compactor runs counts. It ends early when a bucket on the "+
-			"local filesystem is nearly full.")
+		"Grace period before blocks beyond limits.retention-period are deleted from object storage. It allows a wrong retention period or clock to be corrected without data loss. 0 means no grace period. Only time during which a compactor is running counts. The grace period ends early if a bucket on the local filesystem is nearly full.")
 	f.IntVar(&v.MaxDeletions, "limits.max-deletions", 1000,
-		"Deletions of series that a tenant may have: those not carried out in all blocks yet, and those of the last 30 days; "+
-			"0 means no limit. Each costs every query a comparison of series. A further one is refused with 422.")
+		"Maximum number of series deletion requests per tenant. Requests count if they are not yet applied to all blocks, or are from the last 30 days. 0 means no limit. Additional requests are rejected with 422. Every query must match its series against each deletion request.")
 	f.Var(&v.AlertmanagerURLs, "limits.alertmanager-urls",
-		"Alertmanagers that get the alerts of a tenant, in place of those of ruler.alertmanager-urls and written as these. Empty: those.")
+		"Alertmanager URLs for a tenant's alerts, in the same format as ruler.alertmanager-urls. If empty, ruler.alertmanager-urls is used.")
 }
 
 // Validate returns the joined errors for all values that are out of range. Each error names the
@@ -156,38 +133,38 @@ func (v *Values) Validate() error {
 			errs = append(errs, fmt.Errorf("%s is %v; %s", field, value, right))
 		}
 	}
-	const none = ", or 0 for no limit"
-	refuse(!(v.IngestionRate >= 0), "ingestion_rate", v.IngestionRate, "use samples per second"+none)
+	const nonNegative = "must be positive, or 0 for no limit"
+	refuse(!(v.IngestionRate >= 0), "ingestion_rate", v.IngestionRate, nonNegative)
 	refuse(v.IngestionBurst < 0, "ingestion_burst", v.IngestionBurst,
-		"use a number of samples, or 0 for ten seconds' worth of the rate")
-	refuse(v.MaxRequestBytes < 1024, "max_request_bytes", v.MaxRequestBytes, "use 1024 bytes or more, such as 104857600")
-	refuse(v.MaxSeries < 0, "max_series", v.MaxSeries, "use a number of series"+none)
-	refuse(v.MaxLabelNames < 1, "max_label_names", v.MaxLabelNames, "use 1 or more")
+		"must be positive, or 0 for 10 seconds of the ingestion rate")
+	refuse(v.MaxRequestBytes < 1024, "max_request_bytes", v.MaxRequestBytes, "must be at least 1024, such as 104857600")
+	refuse(v.MaxSeries < 0, "max_series", v.MaxSeries, nonNegative)
+	refuse(v.MaxLabelNames < 1, "max_label_names", v.MaxLabelNames, "must be at least 1")
 	refuse(v.MaxLabelNameLength < 8, "max_label_name_length", v.MaxLabelNameLength,
-		"use 8 bytes or more, for __name__ must fit")
-	refuse(v.MaxLabelValueLength < 1, "max_label_value_length", v.MaxLabelValueLength, "use 1 byte or more")
-	refuse(v.MaxHistogramBuckets < 0, "max_histogram_buckets", v.MaxHistogramBuckets, "use a number of buckets"+none)
+		"must be at least 8, the length of __name__")
+	refuse(v.MaxLabelValueLength < 1, "max_label_value_length", v.MaxLabelValueLength, "must be at least 1")
+	refuse(v.MaxHistogramBuckets < 0, "max_histogram_buckets", v.MaxHistogramBuckets, nonNegative)
 	refuse(v.OutOfOrderWindow < 0, "out_of_order_window", duration.Text(v.OutOfOrderWindow),
-		"use a duration such as 3h, or 0 for samples in order only")
+		"must be positive, such as 3h, or 0 to disable out-of-order ingestion")
 	refuse(v.FutureTolerance < 0 || v.FutureTolerance > MaxFutureTolerance, "future_tolerance",
-		duration.Text(v.FutureTolerance), "use 0s to 30m, for one sample from far ahead would make all real ones too old")
-	refuse(v.MaxMetadata < 0, "max_metadata", v.MaxMetadata, "use a number of metric families, or 0 to keep none")
-	refuse(v.MaxExemplars < 0, "max_exemplars", v.MaxExemplars, "use a number of exemplars, or 0 to keep none")
+		duration.Text(v.FutureTolerance), "must be between 0s and 30m, because a sample from the far future makes current samples too old")
+	refuse(v.MaxMetadata < 0, "max_metadata", v.MaxMetadata, "must be positive, or 0 to disable metadata storage")
+	refuse(v.MaxExemplars < 0, "max_exemplars", v.MaxExemplars, "must be positive, or 0 to disable exemplar storage")
 	refuse(v.IngestionTenantShardSize < 0, "ingestion_tenant_shard_size", v.IngestionTenantShardSize,
-		"use a number of ingesters, or 0 for all")
+		"must be positive, or 0 for all ingesters")
 	refuse(v.MaxFetchedSeriesPerQuery < 0, "max_fetched_series_per_query", v.MaxFetchedSeriesPerQuery,
-		"use a number of series"+none)
+		nonNegative)
 	refuse(v.MaxFetchedChunkBytesPerQuery < 0, "max_fetched_chunk_bytes_per_query", v.MaxFetchedChunkBytesPerQuery,
-		"use a number of bytes"+none)
-	refuse(v.MaxQueryLength < 0, "max_query_length", duration.Text(v.MaxQueryLength), "use a duration such as 400d"+none)
-	refuse(v.MaxQueuedQueries < 0, "max_queued_queries", v.MaxQueuedQueries, "use a number of queries"+none)
-	refuse(v.RetentionPeriod < 0, "retention_period", duration.Text(v.RetentionPeriod), "use a duration such as 400d, or 0 for ever")
-	refuse(v.ExpiryGrace < 0, "expiry_grace", duration.Text(v.ExpiryGrace), "use a duration such as 72h, or 0 for none")
-	refuse(v.MaxDeletions < 0, "max_deletions", v.MaxDeletions, "use a number of deletions"+none)
-	refuse(v.MaxRuleGroups < 0, "max_rule_groups", v.MaxRuleGroups, "use a number of groups"+none)
-	refuse(v.MaxRulesPerGroup < 0, "max_rules_per_group", v.MaxRulesPerGroup, "use a number of rules"+none)
-	refuse(v.MaxAlertsPerRule < 0, "max_alerts_per_rule", v.MaxAlertsPerRule, "use a number of alerts"+none)
-	refuse(v.RuleQueryOffset < 0, "rule_query_offset", duration.Text(v.RuleQueryOffset), "use a duration such as 1m, or 0s for none")
+		nonNegative)
+	refuse(v.MaxQueryLength < 0, "max_query_length", duration.Text(v.MaxQueryLength), nonNegative)
+	refuse(v.MaxQueuedQueries < 0, "max_queued_queries", v.MaxQueuedQueries, nonNegative)
+	refuse(v.RetentionPeriod < 0, "retention_period", duration.Text(v.RetentionPeriod), "must be positive, such as 400d, or 0 to keep samples forever")
+	refuse(v.ExpiryGrace < 0, "expiry_grace", duration.Text(v.ExpiryGrace), "must be positive, such as 72h, or 0 for no grace period")
+	refuse(v.MaxDeletions < 0, "max_deletions", v.MaxDeletions, nonNegative)
+	refuse(v.MaxRuleGroups < 0, "max_rule_groups", v.MaxRuleGroups, nonNegative)
+	refuse(v.MaxRulesPerGroup < 0, "max_rules_per_group", v.MaxRulesPerGroup, nonNegative)
+	refuse(v.MaxAlertsPerRule < 0, "max_alerts_per_rule", v.MaxAlertsPerRule, nonNegative)
+	refuse(v.RuleQueryOffset < 0, "rule_query_offset", duration.Text(v.RuleQueryOffset), "must be positive, such as 1m, or 0s for no offset")
 
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s; %w", v.AlertmanagerURLs, err))

@@ -61,8 +61,7 @@ func New(
 	w := &writer{gatherer: gatherer, distributor: d, instance: instance, log: log}
 	w.failures = promauto.With(reg).NewCounter(prometheus.CounterOpts{
 		Name: "duramen_own_metrics_failures_total",
-		Help: "Times that the process could not gather or write its own metrics. A rise means gaps in its history, nothing else; " +
-			"the log says why.",
+		Help: "Total number of self-monitoring scrapes that could not be gathered or written completely. An increase only means gaps in the self-monitoring data. The log has the cause.",
 	})
 	return service.NewService("own metrics", service.Phases{Running: w.running})
 }
@@ -100,20 +99,20 @@ func (w *writer) scrape(ctx context.Context, at time.Time) {
 			w.series.add(f)
 		}
 		scraped := w.series.samples
-		w.series.add(gauge("up", "1 while the process runs.", 1))
-		w.series.add(gauge("scrape_duration_seconds", "Time it took to gather the metrics.", took.Seconds()))
-		w.series.add(gauge("scrape_samples_scraped", "Samples that were gathered.", float64(scraped)))
+		w.series.add(gauge("up", "1 while the process is running.", 1))
+		w.series.add(gauge("scrape_duration_seconds", "Time in seconds that it took to gather the metrics.", took.Seconds()))
+		w.series.add(gauge("scrape_samples_scraped", "Number of samples gathered.", float64(scraped)))
 	}))
 
 	switch {
 	case errors.Is(ctx.Err(), context.Canceled): // The service is stopping.
 	case err == nil && w.failing:
-		w.log.Info("own metrics are written again")
+		w.log.Info("self-monitoring writes recovered")
 		w.failing = false
 	case err != nil:
 		w.failures.Inc()
 		if !w.failing {
-			w.log.Warn("own metrics are not all written; this is said once", "err", err)
+			w.log.Warn("self-monitoring write failed; further failures are not logged until it recovers", "err", err)
 		}
 		w.failing = true
 	}
@@ -129,7 +128,7 @@ func (w *writer) end(ctx context.Context, last time.Time) {
 		at = last.Add(time.Millisecond)
 	}
 	if err := w.write(ctx, at, func() {}); err != nil {
-		w.log.Debug("the end of own metrics is not written", "err", err)
+		w.log.Debug("writing self-monitoring staleness markers failed", "err", err)
 	}
 }
 
@@ -142,7 +141,7 @@ func (w *writer) write(ctx context.Context, at time.Time, add func()) error {
 		return w.series.end()
 	})
 	if err != nil {
-		return fmt.Errorf("write: %w", err)
+		return fmt.Errorf("write metrics: %w", err)
 	}
 	w.series.forgetEnded()
 	if refused := verdict.Explain(); refused != "" {

@@ -133,7 +133,7 @@ func TestSameAsAScrape(t *testing.T) {
 	got := map[string]float64{}
 	for series, samples := range s.samples {
 		require.Len(t, samples, 2, series)
-		require.True(t, value.IsStaleNaN(samples[1].V), "it has ended")
+		require.True(t, value.IsStaleNaN(samples[1].V), "the series must end with a staleness marker")
 		got[series] = samples[0].V
 	}
 	report := func(name string) string { return `{__name__="` + name + `", instance="node:9009", job="duramen"}` }
@@ -190,7 +190,7 @@ func TestTimes(t *testing.T) {
 		require.Equal(t, []float64{4, 15, 30, 75, -76}, seconds("stays"))
 		require.Equal(t, []float64{4, 15, -30}, seconds("goes"))
 		require.Equal(t, 1, strings.Count(log.String(), "no room"), log.String())
-		require.Contains(t, log.String(), "written again")
+		require.Contains(t, log.String(), "writes recovered")
 		families, err := own.Gather()
 		require.NoError(t, err)
 		require.InDelta(t, 2, families[0].GetMetric()[0].GetCounter().GetValue(), 0)

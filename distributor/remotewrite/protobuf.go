@@ -40,9 +40,9 @@ const (
 	// packedOverrun is the error text for a packed list whose last element extends past the end of
 	// the list. Generated decoders continue to read into the next field instead, but no known
 	// client sends such a list.
-	packedCut = "element of a packed list beyond its end"
-	badVarint = "cut or overlong varint"
-	badLength = "length beyond the end of the message"
+	packedCut = "element extends past the end of a packed list"
+	badVarint = "truncated or overlong varint"
+	badLength = "length extends past the end of the message"
 )
 
 // uvarint reads the varint at b[i] and returns its value and the index after it. The index is -1 if
@@ -98,14 +98,14 @@ func readField(b []byte, i int, declared []int) (f field, next int, err error) {
 	case next < 0:
 		return f, 0, malformed(i, badVarint)
 	case f.typ == wireEndGroup:
-		return f, 0, malformed(i, "end of a group that never began")
+		return f, 0, malformed(i, "unmatched end-group tag")
 	case f.number <= 0:
-		return f, 0, malformed(i, "field number below 1")
+		return f, 0, malformed(i, "field number must be at least 1")
 	case int(f.number) > len(declared) || declared[f.number-1] == undeclared:
 		next, err = skipField(b, i)
 		return field{}, next, err
 	case f.typ != declared[f.number-1] && (declared[f.number-1] != packed || f.typ != wireBytes && f.typ != wireVarint):
-		return f, 0, malformed(i, fmt.Sprintf("field %d has wire type %d", f.number, f.typ))
+		return f, 0, malformed(i, fmt.Sprintf("field %d has unexpected wire type %d", f.number, f.typ))
 	}
 
 	from, to := next, 0
@@ -161,7 +161,7 @@ func skipField(b []byte, i int) (int, error) {
 			depth++
 		case wireEndGroup:
 			if depth--; depth < 0 {
-				err = malformed(start, "end of a group that never began")
+				err = malformed(start, "unmatched end-group tag")
 			}
 		case wireFixed32:
 			i += 4
@@ -175,5 +175,5 @@ func skipField(b []byte, i int) (int, error) {
 			return i, err
 		}
 	}
-	return 0, malformed(i, "group without an end")
+	return 0, malformed(i, "unterminated group")
 }

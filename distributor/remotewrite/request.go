@@ -222,7 +222,7 @@ func (r *Request) gather(s Span, from, to int) (Span, error) {
 		return s, err
 	}
 	if len(r.Buf)+s.Len()+to-from > math.MaxUint32 {
-		return s, malformed(from, "too many scattered fields")
+		return s, malformed(from, "too many non-contiguous label fields")
 	}
 	if int(s.To) != len(r.Buf) {
 		begin := uint32(len(r.Buf))

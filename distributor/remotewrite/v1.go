@@ -69,7 +69,7 @@ func series1(r *Request, b []byte, i int) error {
 			continue
 		}
 		if i += n; i > len(b) {
-			return malformed(i-n-1, "label beyond the end of its series")
+			return malformed(i-n-1, "label extends past the end of its series")
 		}
 	}
 	lset.To = uint32(i)

@@ -14,7 +14,7 @@ const Message2 = "io.prometheus.write.v2.Request"
 
 // FirstSymbolNotEmpty is the error text for a symbol table that does not start with the empty
 // string, as the remote write 2.0 specification requires.
-const FirstSymbol = "the first symbol is not the empty string"
+const FirstSymbol = "first symbol must be the empty string"
 
 // Wire types of the fields of each remote write 2.0 message, starting with field 1.
 var (
@@ -236,7 +236,7 @@ func (e *BadRefError) Error() string {
 	if e.Odd {
 		return "odd number of label references: a name has no value"
 	}
-	return fmt.Sprintf("label reference %d lies outside the table of %d symbols", e.Ref, e.Symbols)
+	return fmt.Sprintf("label reference %d is outside the table of %d symbols", e.Ref, e.Symbols)
 }
 
 // AppendLabels2 resolves the symbol references in r.Refs[s.From:s.To] and appends the labels to

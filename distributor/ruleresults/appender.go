@@ -15,13 +15,13 @@ import (
 )
 
 // errUnsupported is returned for data that rules never produce, such as exemplars and metadata.
-var errNoResult = errors.New("rules result in floats and histograms only")
+var errNoResult = errors.New("rule results can only be float or histogram samples")
 
 // appender implements storage.Appender. It buffers the results of one rule evaluation until Commit.
 type appender struct {
 	appendable
 
-	ctx     context.Context //nolint:containedctx // Commit takes none.
+	ctx     context.Context //nolint:containedctx // Commit takes no context.
 	results []result
 }
 

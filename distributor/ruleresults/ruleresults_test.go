@@ -116,7 +116,7 @@ func TestRuleWrites(t *testing.T) {
 	require.True(t, value.IsStaleNaN(a[1].V))
 	require.Equal(t, []ingesterapi.Histogram{{T: now.UnixMilli(), FH: h}}, s.histograms[`{__name__="r", of="h"}`])
 	require.NoError(t, testutil.GatherAndCompare(reg, strings.NewReader(`
-# HELP duramen_distributor_requests_total Write requests by format and how they ended. A rise of anything but ok is a sender's or our trouble.
+# HELP duramen_distributor_requests_total Total number of write requests by format and result. A result other than ok means that some or all samples of the request were not stored.
 # TYPE duramen_distributor_requests_total counter
 duramen_distributor_requests_total{format="rules",result="ok"} 2
 `), "duramen_distributor_requests_total"))
@@ -164,7 +164,7 @@ func TestCommitErrorKinds(t *testing.T) {
 		errkind.Invalid: errkind.Unprocessable,
 	} {
 		s, r, _ := newTest(t, tenant.DefaultValues())
-		s.err = errkind.Wrap(kind, errors.New("of a test"))
+		s.err = errkind.Wrap(kind, errors.New("injected failure"))
 		app := r.Appendable("team").Appender(t.Context())
 		_, err := app.Append(0, labels.FromStrings("__name__", "x"), time.Now().UnixMilli(), 1)
 		require.NoError(t, err)
@@ -191,5 +191,5 @@ func TestRateOfRules(t *testing.T) {
 	err := commit()
 	require.Equal(t, errkind.Limited, errkind.Of(err))
 	require.Positive(t, errkind.RetryAfter(err))
-	require.Empty(t, r.distributor.Refusals(), "no sender is told to wait")
+	require.Empty(t, r.distributor.Refusals(), "no client request was rate-limited")
 }
