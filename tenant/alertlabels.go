@@ -106,10 +106,12 @@ func (c RelabelConfigs) parse() ([]*relabel.Config, error) {
 }
 
 // ExternalLabels returns the labels that are added to the tenant's alert notifications.
-func (l *limitsByTenant) ExternalLabels(id string) labels.Labels { return l.of(id).externalLabels }
+func (l *limitsByTenant) ExternalLabels(id string) labels.Labels {
+	return l.forTenant(id).externalLabels
+}
 
 // AlertRelabelConfigs returns the relabeling rules for the tenant's alert notifications. The caller
 // must not modify them.
 func (l *limitsByTenant) AlertRelabelConfigs(id string) []*relabel.Config {
-	return l.of(id).alertRelabeling
+	return l.forTenant(id).alertRelabeling
 }

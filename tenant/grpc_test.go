@@ -19,7 +19,7 @@ type callStream struct {
 
 func (s callStream) Context() context.Context { return s.ctx }
 
-func TestAStreamKnowsItsTenant(t *testing.T) {
+func TestStreamInterceptorValidatesTenant(t *testing.T) {
 	for name, c := range map[string]struct {
 		values []string
 		want   codes.Code

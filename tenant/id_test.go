@@ -55,7 +55,7 @@ func TestMiddleware(t *testing.T) {
 	}
 }
 
-func TestMiddlewareRefusesTwoTenants(t *testing.T) {
+func TestMiddlewareRejectsRepeatedHeader(t *testing.T) {
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/", nil)
 	r.Header.Add(HeaderName, "a")
 	r.Header.Add(HeaderName, "b")

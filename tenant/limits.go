@@ -235,12 +235,12 @@ func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
 func (s *limitsState) with(overrides map[string]Values) *limitsState {
 	next := &limitsState{defaults: s.defaults, tenants: make(map[string]*tenantLimits, len(overrides)), epoch: s.epoch}
 	put := func(id string, v Values) {
-		now := s.of(id)
-		if now.Values != v {
+		current := s.forTenant(id)
+		if current.Values != v {
 			next.epoch++
-			now = newTenantLimits(v, next.epoch)
+			current = newTenantLimits(v, next.epoch)
 		}
-		next.tenants[id] = now
+		next.tenants[id] = current
 	}
 
 	for id := range s.tenants {
@@ -254,7 +254,7 @@ func (s *limitsState) with(overrides map[string]Values) *limitsState {
 	return next
 }
 
-func (s *limitsState) of(id string) *tenantLimits {
+func (s *limitsState) forTenant(id string) *tenantLimits {
 	if t, ok := s.tenants[id]; ok {
 		return t
 	}

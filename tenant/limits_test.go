@@ -67,7 +67,7 @@ func TestEpochChangesWithTheTenantsLimitsOnly(t *testing.T) {
 	require.Equal(t, DefaultValues(), l.Values("a"), "a tenant that is removed from the file must get the defaults")
 }
 
-func TestBadOverridesKeepTheLastGoodOnes(t *testing.T) {
+func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
 	l, write := newTestLimits(t, "overrides: {a: {max_series: 7}}")
 	require.NoError(t, l.Reload())
 	epoch := l.Epoch("a")
@@ -100,7 +100,7 @@ func TestBadOverridesKeepTheLastGoodOnes(t *testing.T) {
 	require.Equal(t, 7, l.MaxSeries("a"))
 }
 
-func TestRunFollowsTheFile(t *testing.T) {
+func TestRunReloadsOverridesFile(t *testing.T) {
 	l, write := newTestLimits(t, "overrides: {a: {max_series: 7}}")
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -123,7 +123,7 @@ func TestRunFollowsTheFile(t *testing.T) {
 	})
 }
 
-func TestServiceRefusesToStartOnABadFile(t *testing.T) {
+func TestServiceFailsToStartWithInvalidFile(t *testing.T) {
 	l, _ := newTestLimits(t, "overrides: {a: {max_series: -1}}")
 	s := l.Service()
 	require.ErrorContains(t, s.Start(t.Context()), "max_series is -1")
@@ -135,7 +135,7 @@ func TestServiceRefusesToStartOnABadFile(t *testing.T) {
 	require.NoError(t, s.Stop())
 }
 
-func TestReadersSeeOneStateOrTheOther(t *testing.T) {
+func TestConcurrentReadsSeeOldOrNewLimits(t *testing.T) {
 	l, write := newTestLimits(t, "overrides: {a: {max_series: 7}}")
 	require.NoError(t, l.Reload())
 	var wg sync.WaitGroup
@@ -153,7 +153,7 @@ func TestReadersSeeOneStateOrTheOther(t *testing.T) {
 	wg.Wait()
 }
 
-func TestValidateNamesFieldValueAndWhatIsRight(t *testing.T) {
+func TestValidateChecksEveryField(t *testing.T) {
 	defaults := DefaultValues()
 	require.NoError(t, defaults.Validate())
 	bad := Values{
@@ -200,7 +200,7 @@ func TestFlagsSetTheDefaults(t *testing.T) {
 	require.NoError(t, cfg.Validate())
 }
 
-func TestAskingAllocatesNothing(t *testing.T) {
+func TestGettersDoNotAllocate(t *testing.T) {
 	l, _ := newTestLimits(t, "overrides: {a: {max_series: 7}}")
 	require.NoError(t, l.Reload())
 	require.Zero(t, testing.AllocsPerRun(100, func() { _ = l.MaxSeries("a") + l.MaxLabelNames("b") }))

@@ -128,43 +128,43 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 // setting, its value and the allowed range.
 func (v *Values) Validate() error {
 	var errs []error
-	refuse := func(bad bool, field string, value any, right string) {
-		if bad {
-			errs = append(errs, fmt.Errorf("%s is %v; %s", field, value, right))
+	rejectIf := func(invalid bool, field string, value any, requirement string) {
+		if invalid {
+			errs = append(errs, fmt.Errorf("%s is %v; %s", field, value, requirement))
 		}
 	}
 	const nonNegative = "must be positive, or 0 for no limit"
-	refuse(!(v.IngestionRate >= 0), "ingestion_rate", v.IngestionRate, nonNegative)
-	refuse(v.IngestionBurst < 0, "ingestion_burst", v.IngestionBurst,
+	rejectIf(!(v.IngestionRate >= 0), "ingestion_rate", v.IngestionRate, nonNegative)
+	rejectIf(v.IngestionBurst < 0, "ingestion_burst", v.IngestionBurst,
 		"must be positive, or 0 for 10 seconds of the ingestion rate")
-	refuse(v.MaxRequestBytes < 1024, "max_request_bytes", v.MaxRequestBytes, "must be at least 1024, such as 104857600")
-	refuse(v.MaxSeries < 0, "max_series", v.MaxSeries, nonNegative)
-	refuse(v.MaxLabelNames < 1, "max_label_names", v.MaxLabelNames, "must be at least 1")
-	refuse(v.MaxLabelNameLength < 8, "max_label_name_length", v.MaxLabelNameLength,
+	rejectIf(v.MaxRequestBytes < 1024, "max_request_bytes", v.MaxRequestBytes, "must be at least 1024, such as 104857600")
+	rejectIf(v.MaxSeries < 0, "max_series", v.MaxSeries, nonNegative)
+	rejectIf(v.MaxLabelNames < 1, "max_label_names", v.MaxLabelNames, "must be at least 1")
+	rejectIf(v.MaxLabelNameLength < 8, "max_label_name_length", v.MaxLabelNameLength,
 		"must be at least 8, the length of __name__")
-	refuse(v.MaxLabelValueLength < 1, "max_label_value_length", v.MaxLabelValueLength, "must be at least 1")
-	refuse(v.MaxHistogramBuckets < 0, "max_histogram_buckets", v.MaxHistogramBuckets, nonNegative)
-	refuse(v.OutOfOrderWindow < 0, "out_of_order_window", duration.Text(v.OutOfOrderWindow),
+	rejectIf(v.MaxLabelValueLength < 1, "max_label_value_length", v.MaxLabelValueLength, "must be at least 1")
+	rejectIf(v.MaxHistogramBuckets < 0, "max_histogram_buckets", v.MaxHistogramBuckets, nonNegative)
+	rejectIf(v.OutOfOrderWindow < 0, "out_of_order_window", duration.Text(v.OutOfOrderWindow),
 		"must be positive, such as 3h, or 0 to disable out-of-order ingestion")
-	refuse(v.FutureTolerance < 0 || v.FutureTolerance > MaxFutureTolerance, "future_tolerance",
+	rejectIf(v.FutureTolerance < 0 || v.FutureTolerance > MaxFutureTolerance, "future_tolerance",
 		duration.Text(v.FutureTolerance), "must be between 0s and 30m, because a sample from the far future makes current samples too old")
-	refuse(v.MaxMetadata < 0, "max_metadata", v.MaxMetadata, "must be positive, or 0 to disable metadata storage")
-	refuse(v.MaxExemplars < 0, "max_exemplars", v.MaxExemplars, "must be positive, or 0 to disable exemplar storage")
-	refuse(v.IngestionTenantShardSize < 0, "ingestion_tenant_shard_size", v.IngestionTenantShardSize,
+	rejectIf(v.MaxMetadata < 0, "max_metadata", v.MaxMetadata, "must be positive, or 0 to disable metadata storage")
+	rejectIf(v.MaxExemplars < 0, "max_exemplars", v.MaxExemplars, "must be positive, or 0 to disable exemplar storage")
+	rejectIf(v.IngestionTenantShardSize < 0, "ingestion_tenant_shard_size", v.IngestionTenantShardSize,
 		"must be positive, or 0 for all ingesters")
-	refuse(v.MaxFetchedSeriesPerQuery < 0, "max_fetched_series_per_query", v.MaxFetchedSeriesPerQuery,
+	rejectIf(v.MaxFetchedSeriesPerQuery < 0, "max_fetched_series_per_query", v.MaxFetchedSeriesPerQuery,
 		nonNegative)
-	refuse(v.MaxFetchedChunkBytesPerQuery < 0, "max_fetched_chunk_bytes_per_query", v.MaxFetchedChunkBytesPerQuery,
+	rejectIf(v.MaxFetchedChunkBytesPerQuery < 0, "max_fetched_chunk_bytes_per_query", v.MaxFetchedChunkBytesPerQuery,
 		nonNegative)
-	refuse(v.MaxQueryLength < 0, "max_query_length", duration.Text(v.MaxQueryLength), nonNegative)
-	refuse(v.MaxQueuedQueries < 0, "max_queued_queries", v.MaxQueuedQueries, nonNegative)
-	refuse(v.RetentionPeriod < 0, "retention_period", duration.Text(v.RetentionPeriod), "must be positive, such as 400d, or 0 to keep samples forever")
-	refuse(v.ExpiryGrace < 0, "expiry_grace", duration.Text(v.ExpiryGrace), "must be positive, such as 72h, or 0 for no grace period")
-	refuse(v.MaxDeletions < 0, "max_deletions", v.MaxDeletions, nonNegative)
-	refuse(v.MaxRuleGroups < 0, "max_rule_groups", v.MaxRuleGroups, nonNegative)
-	refuse(v.MaxRulesPerGroup < 0, "max_rules_per_group", v.MaxRulesPerGroup, nonNegative)
-	refuse(v.MaxAlertsPerRule < 0, "max_alerts_per_rule", v.MaxAlertsPerRule, nonNegative)
-	refuse(v.RuleQueryOffset < 0, "rule_query_offset", duration.Text(v.RuleQueryOffset), "must be positive, such as 1m, or 0s for no offset")
+	rejectIf(v.MaxQueryLength < 0, "max_query_length", duration.Text(v.MaxQueryLength), nonNegative)
+	rejectIf(v.MaxQueuedQueries < 0, "max_queued_queries", v.MaxQueuedQueries, nonNegative)
+	rejectIf(v.RetentionPeriod < 0, "retention_period", duration.Text(v.RetentionPeriod), "must be positive, such as 400d, or 0 to keep samples forever")
+	rejectIf(v.ExpiryGrace < 0, "expiry_grace", duration.Text(v.ExpiryGrace), "must be positive, such as 72h, or 0 for no grace period")
+	rejectIf(v.MaxDeletions < 0, "max_deletions", v.MaxDeletions, nonNegative)
+	rejectIf(v.MaxRuleGroups < 0, "max_rule_groups", v.MaxRuleGroups, nonNegative)
+	rejectIf(v.MaxRulesPerGroup < 0, "max_rules_per_group", v.MaxRulesPerGroup, nonNegative)
+	rejectIf(v.MaxAlertsPerRule < 0, "max_alerts_per_rule", v.MaxAlertsPerRule, nonNegative)
+	rejectIf(v.RuleQueryOffset < 0, "rule_query_offset", duration.Text(v.RuleQueryOffset), "must be positive, such as 1m, or 0s for no offset")
 
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s; %w", v.AlertmanagerURLs, err))
@@ -190,21 +190,23 @@ func DefaultValues() Values {
 // read a limit when they need it and not keep a copy. Reads do not take a lock.
 type limitsByTenant struct{ state atomic.Pointer[limitsState] }
 
-func (l *limitsByTenant) of(tenant string) *tenantLimits { return l.state.Load().of(tenant) }
+func (l *limitsByTenant) forTenant(tenant string) *tenantLimits {
+	return l.state.Load().forTenant(tenant)
+}
 
 // Epoch returns a number that changes if and only if one of the tenant's limits changes. Results
 // that depend on the limits, such as the validity of a label set, can be cached while the epoch
 // stays the same.
-func (l *limitsByTenant) Epoch(tenant string) uint64 { return l.of(tenant).epoch }
+func (l *limitsByTenant) Epoch(tenant string) uint64 { return l.forTenant(tenant).epoch }
 
 // Values returns a copy of all of the tenant's limits, for display. To enforce a limit, use its
 // getter instead.
-func (l *limitsByTenant) Values(tenant string) Values { return l.of(tenant).Values }
+func (l *limitsByTenant) Values(tenant string) Values { return l.forTenant(tenant).Values }
 
 // IngestionBurst returns the tenant's burst size in samples. The result is 0 if the tenant has no
 // rate limit, and at least 1 otherwise.
 func (l *limitsByTenant) IngestionBurst(tenant string) int {
-	v := l.of(tenant)
+	v := l.forTenant(tenant)
 	switch {
 	case v.IngestionRate == 0:
 		return 0
@@ -215,46 +217,62 @@ func (l *limitsByTenant) IngestionBurst(tenant string) int {
 	}
 }
 
-func (l *limitsByTenant) IngestionRate(id string) float64  { return l.of(id).IngestionRate }
-func (l *limitsByTenant) MaxRequestBytes(id string) int    { return l.of(id).MaxRequestBytes }
-func (l *limitsByTenant) MaxSeries(id string) int          { return l.of(id).MaxSeries }
-func (l *limitsByTenant) MaxLabelNames(id string) int      { return l.of(id).MaxLabelNames }
-func (l *limitsByTenant) MaxLabelNameLength(id string) int { return l.of(id).MaxLabelNameLength }
+func (l *limitsByTenant) IngestionRate(id string) float64  { return l.forTenant(id).IngestionRate }
+func (l *limitsByTenant) MaxRequestBytes(id string) int    { return l.forTenant(id).MaxRequestBytes }
+func (l *limitsByTenant) MaxSeries(id string) int          { return l.forTenant(id).MaxSeries }
+func (l *limitsByTenant) MaxLabelNames(id string) int      { return l.forTenant(id).MaxLabelNames }
+func (l *limitsByTenant) MaxLabelNameLength(id string) int { return l.forTenant(id).MaxLabelNameLength }
 
-func (l *limitsByTenant) MaxLabelValueLength(id string) int { return l.of(id).MaxLabelValueLength }
+func (l *limitsByTenant) MaxLabelValueLength(id string) int {
+	return l.forTenant(id).MaxLabelValueLength
+}
 
-func (l *limitsByTenant) MaxHistogramBuckets(id string) int { return l.of(id).MaxHistogramBuckets }
+func (l *limitsByTenant) MaxHistogramBuckets(id string) int {
+	return l.forTenant(id).MaxHistogramBuckets
+}
 
-func (l *limitsByTenant) OutOfOrderWindow(id string) time.Duration { return l.of(id).OutOfOrderWindow }
+func (l *limitsByTenant) OutOfOrderWindow(id string) time.Duration {
+	return l.forTenant(id).OutOfOrderWindow
+}
 
-func (l *limitsByTenant) FutureTolerance(id string) time.Duration { return l.of(id).FutureTolerance }
-func (l *limitsByTenant) MaxMetadata(id string) int               { return l.of(id).MaxMetadata }
-func (l *limitsByTenant) MaxExemplars(id string) int              { return l.of(id).MaxExemplars }
+func (l *limitsByTenant) FutureTolerance(id string) time.Duration {
+	return l.forTenant(id).FutureTolerance
+}
+func (l *limitsByTenant) MaxMetadata(id string) int  { return l.forTenant(id).MaxMetadata }
+func (l *limitsByTenant) MaxExemplars(id string) int { return l.forTenant(id).MaxExemplars }
 func (l *limitsByTenant) IngestionTenantShardSize(id string) int {
-	return l.of(id).IngestionTenantShardSize
+	return l.forTenant(id).IngestionTenantShardSize
 }
 
 func (l *limitsByTenant) MaxFetchedSeriesPerQuery(id string) int {
-	return l.of(id).MaxFetchedSeriesPerQuery
+	return l.forTenant(id).MaxFetchedSeriesPerQuery
 }
 
 func (l *limitsByTenant) MaxFetchedChunkBytesPerQuery(id string) int64 {
-	return l.of(id).MaxFetchedChunkBytesPerQuery
+	return l.forTenant(id).MaxFetchedChunkBytesPerQuery
 }
-func (l *limitsByTenant) MaxQueryLength(id string) time.Duration { return l.of(id).MaxQueryLength }
-func (l *limitsByTenant) MaxQueuedQueries(id string) int         { return l.of(id).MaxQueuedQueries }
+func (l *limitsByTenant) MaxQueryLength(id string) time.Duration {
+	return l.forTenant(id).MaxQueryLength
+}
+func (l *limitsByTenant) MaxQueuedQueries(id string) int { return l.forTenant(id).MaxQueuedQueries }
 
-func (l *limitsByTenant) RetentionPeriod(id string) time.Duration { return l.of(id).RetentionPeriod }
-func (l *limitsByTenant) ExpiryGrace(id string) time.Duration     { return l.of(id).ExpiryGrace }
-func (l *limitsByTenant) MaxDeletions(id string) int              { return l.of(id).MaxDeletions }
+func (l *limitsByTenant) RetentionPeriod(id string) time.Duration {
+	return l.forTenant(id).RetentionPeriod
+}
+func (l *limitsByTenant) ExpiryGrace(id string) time.Duration { return l.forTenant(id).ExpiryGrace }
+func (l *limitsByTenant) MaxDeletions(id string) int          { return l.forTenant(id).MaxDeletions }
 
-func (l *limitsByTenant) MaxRuleGroups(id string) int    { return l.of(id).MaxRuleGroups }
-func (l *limitsByTenant) MaxRulesPerGroup(id string) int { return l.of(id).MaxRulesPerGroup }
+func (l *limitsByTenant) MaxRuleGroups(id string) int    { return l.forTenant(id).MaxRuleGroups }
+func (l *limitsByTenant) MaxRulesPerGroup(id string) int { return l.forTenant(id).MaxRulesPerGroup }
 
-func (l *limitsByTenant) MaxAlertsPerRule(id string) int { return l.of(id).MaxAlertsPerRule }
+func (l *limitsByTenant) MaxAlertsPerRule(id string) int { return l.forTenant(id).MaxAlertsPerRule }
 
-func (l *limitsByTenant) RuleQueryOffset(id string) time.Duration { return l.of(id).RuleQueryOffset }
+func (l *limitsByTenant) RuleQueryOffset(id string) time.Duration {
+	return l.forTenant(id).RuleQueryOffset
+}
 
 // AlertmanagerURLs returns the tenant's own Alertmanager URLs. The result is empty if the tenant
 // uses the ruler's default Alertmanagers.
-func (l *limitsByTenant) AlertmanagerURLs(id string) secret.URLs { return l.of(id).AlertmanagerURLs }
+func (l *limitsByTenant) AlertmanagerURLs(id string) secret.URLs {
+	return l.forTenant(id).AlertmanagerURLs
+}

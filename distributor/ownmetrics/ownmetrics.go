@@ -47,7 +47,7 @@ type writer struct {
 	log         *slog.Logger
 	failures    prometheus.Counter
 
-	series  *series
+	series  *converter
 	failing bool // true if the last scrape failed; suppresses repeated log messages
 }
 
@@ -67,7 +67,7 @@ func New(
 }
 
 func (w *writer) running(ctx context.Context) error {
-	w.series = newSeries(Tenant, w.instance())
+	w.series = newConverter(Tenant, w.instance())
 	for at := time.Now(); ; { // The first scrape runs immediately, so that data is available right after startup.
 		w.scrape(ctx, at)
 		// The added quarter interval prevents a repeated timestamp if the clock was set back
@@ -75,7 +75,7 @@ func (w *writer) running(ctx context.Context) error {
 		next := time.Now().Add(interval / 4).Truncate(interval).Add(interval)
 		select {
 		case <-ctx.Done():
-			w.end(context.WithoutCancel(ctx), at)
+			w.markAllStale(context.WithoutCancel(ctx), at)
 			return nil
 		case <-time.After(time.Until(next)):
 		}
@@ -120,7 +120,7 @@ func (w *writer) scrape(ctx context.Context, at time.Time) {
 
 // markAllStale writes a staleness marker for every series, so that queries do not return the last
 // samples for another five minutes. last is the timestamp of the last scrape.
-func (w *writer) end(ctx context.Context, last time.Time) {
+func (w *writer) markAllStale(ctx context.Context, last time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, endTimeout)
 	defer cancel()
 	at := time.Now()
@@ -135,7 +135,7 @@ func (w *writer) end(ctx context.Context, last time.Time) {
 // write sends one request with the samples that the add callback produces. The request also has
 // staleness markers for the series that were written before and are now missing.
 func (w *writer) write(ctx context.Context, at time.Time, add func()) error {
-	verdict, err := w.distributor.Write(ctx, Tenant, "own", func(r *remotewrite.Request) error {
+	result, err := w.distributor.Write(ctx, Tenant, "own", func(r *remotewrite.Request) error {
 		w.series.begin(r, at.UnixMilli())
 		add()
 		return w.series.end()
@@ -143,9 +143,9 @@ func (w *writer) write(ctx context.Context, at time.Time, add func()) error {
 	if err != nil {
 		return fmt.Errorf("write metrics: %w", err)
 	}
-	w.series.forgetEnded()
-	if refused := verdict.Explain(); refused != "" {
-		return errors.New(refused)
+	w.series.dropStale()
+	if rejected := result.Explain(); rejected != "" {
+		return errors.New(rejected)
 	}
 	return nil
 }

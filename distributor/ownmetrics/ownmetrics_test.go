@@ -81,7 +81,7 @@ func newTest(t *testing.T, gatherer prometheus.Gatherer, log io.Writer, reg prom
 
 // The written series must equal the series that Prometheus' text parser produces from the same
 // metrics.
-func TestSameAsAScrape(t *testing.T) {
+func TestSeriesMatchPrometheusScrape(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(collectors.NewGoCollector())
 	requests := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "requests_total", Help: "Requests."}, []string{"path", "a"})
@@ -156,7 +156,7 @@ func TestSameAsAScrape(t *testing.T) {
 // The service scrapes at startup and then every 15 seconds. A series that disappears becomes stale
 // at the next scrape, and all other series become stale at shutdown. Every failure is counted, only
 // the first is logged, and later scrapes are not affected.
-func TestTimes(t *testing.T) {
+func TestScrapeTimestampsAndStaleness(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		reg, own := prometheus.NewRegistry(), prometheus.NewRegistry()
 		vec := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "g"}, []string{"l"})

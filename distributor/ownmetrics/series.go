@@ -18,10 +18,10 @@ import (
 //
 // For each scrape, the caller must call begin, then add for each family, then end. After the
 // request is stored, it must call dropStale.
-type series struct {
+type converter struct {
 	target []byte // the encoded job and instance labels, which all series have
 	// lastSeen maps the encoded labels of each series to the timestamp of its last sample.
-	known map[string]*int64
+	lastSeen map[string]*int64
 
 	r       *remotewrite.Request
 	at      int64 // scrape timestamp in milliseconds since the Unix epoch
@@ -31,18 +31,20 @@ type series struct {
 	buffer []byte
 }
 
-func newSeries(job, instance string) *series {
+func newConverter(job, instance string) *converter {
 	target := remotewrite.AppendLabel(nil, model.JobLabel, job)
-	return &series{target: remotewrite.AppendLabel(target, model.InstanceLabel, instance), known: map[string]*int64{}}
+	return &converter{target: remotewrite.AppendLabel(target, model.InstanceLabel, instance), lastSeen: map[string]*int64{}}
 }
 
-func (s *series) begin(r *remotewrite.Request, at int64) { s.r, s.at, s.samples, s.err = r, at, 0, nil }
+func (s *converter) begin(r *remotewrite.Request, at int64) {
+	s.r, s.at, s.samples, s.err = r, at, 0, nil
+}
 
 // add adds the samples and metadata of a metric family to the request. For histograms, it adds only
 // the classic buckets, sum and count.
-func (s *series) add(f *dto.MetricFamily) {
+func (s *converter) add(f *dto.MetricFamily) {
 	name := f.GetName()
-	s.describe(f)
+	s.addMetadata(f)
 	for _, m := range f.GetMetric() {
 		switch f.GetType() {
 		case dto.MetricType_COUNTER:
@@ -54,7 +56,7 @@ func (s *series) add(f *dto.MetricFamily) {
 			for _, q := range summary.GetQuantile() {
 				s.sample(name, m, q.GetValue(), model.QuantileLabel, labels.FormatOpenMetricsFloat(q.GetQuantile()))
 			}
-			s.total(name, m, summary.GetSampleSum(), summary.GetSampleCount())
+			s.sumAndCount(name, m, summary.GetSampleSum(), summary.GetSampleCount())
 		case dto.MetricType_HISTOGRAM, dto.MetricType_GAUGE_HISTOGRAM:
 			s.histogram(name, m)
 		default:
@@ -63,7 +65,7 @@ func (s *series) add(f *dto.MetricFamily) {
 	}
 }
 
-func (s *series) histogram(name string, m *dto.Metric) {
+func (s *converter) histogram(name string, m *dto.Metric) {
 	h, last := m.GetHistogram(), 0.0
 	bucket := func(bound float64, count uint64) {
 		s.sample(name+"_bucket", m, float64(count), model.BucketLabel, labels.FormatOpenMetricsFloat(bound))
@@ -75,31 +77,31 @@ func (s *series) histogram(name string, m *dto.Metric) {
 	if !math.IsInf(last, 1) { // The client library omits the +Inf bucket.
 		bucket(math.Inf(1), h.GetSampleCount())
 	}
-	s.total(name, m, h.GetSampleSum(), h.GetSampleCount())
+	s.sumAndCount(name, m, h.GetSampleSum(), h.GetSampleCount())
 }
 
-func (s *series) total(name string, m *dto.Metric, sum float64, count uint64) {
+func (s *converter) sumAndCount(name string, m *dto.Metric, sum float64, count uint64) {
 	s.sample(name+"_sum", m, sum)
 	s.sample(name+"_count", m, float64(count))
 }
 
 // sample adds one sample with the value v. Its series has the given metric name, the labels of m,
 // and the labels in extra, which holds alternating names and values.
-func (s *series) sample(name string, m *dto.Metric, v float64, more ...string) {
+func (s *converter) sample(name string, m *dto.Metric, v float64, extra ...string) {
 	b := remotewrite.AppendLabel(s.buffer[:0], model.MetricNameLabel, name)
 	for _, l := range m.GetLabel() {
 		b = remotewrite.AppendLabel(b, l.GetName(), l.GetValue())
 	}
-	for i := 0; i < len(more); i += 2 {
-		b = remotewrite.AppendLabel(b, more[i], more[i+1])
+	for i := 0; i < len(extra); i += 2 {
+		b = remotewrite.AppendLabel(b, extra[i], extra[i+1])
 	}
 	b = append(b, s.target...)
 	s.buffer = b
 
-	if last := s.known[string(b)]; last != nil {
+	if last := s.lastSeen[string(b)]; last != nil {
 		*last = s.at
 	} else {
-		s.known[string(b)] = new(s.at)
+		s.lastSeen[string(b)] = new(s.at)
 	}
 	s.samples++
 	write(s, b, v)
@@ -107,8 +109,8 @@ func (s *series) sample(name string, m *dto.Metric, v float64, more ...string) {
 
 // end adds a staleness marker for each known series that is missing from this scrape. It returns
 // the first error since begin.
-func (s *series) end() error {
-	for lset, last := range s.known {
+func (s *converter) end() error {
+	for lset, last := range s.lastSeen {
 		if *last != s.at {
 			write(s, lset, math.Float64frombits(value.StaleNaN))
 		}
@@ -116,12 +118,12 @@ func (s *series) end() error {
 	return s.err
 }
 
-func (s *series) forgetEnded() {
-	maps.DeleteFunc(s.known, func(_ string, last *int64) bool { return *last != s.at })
+func (s *converter) dropStale() {
+	maps.DeleteFunc(s.lastSeen, func(_ string, last *int64) bool { return *last != s.at })
 }
 
 // write appends a series with one sample to the request.
-func write[T string | []byte](s *series, lset T, v float64) {
+func write[T string | []byte](s *converter, lset T, v float64) {
 	if s.err != nil {
 		return
 	}
@@ -141,7 +143,7 @@ var types = map[dto.MetricType]int32{
 	dto.MetricType_SUMMARY: 5,
 }
 
-func (s *series) describe(f *dto.MetricFamily) {
+func (s *converter) addMetadata(f *dto.MetricFamily) {
 	m := remotewrite.Metadata{Type: types[f.GetType()]}
 	for _, text := range []struct {
 		to   *remotewrite.Span

@@ -34,15 +34,15 @@ func (e *Error) Error() string { return fmt.Sprintf("byte %d: %s", e.Offset, e.W
 // inlined.
 //
 //go:noinline
-func malformed(offset int, what string) error { return &Error{Offset: offset, What: what} }
+func malformed(offset int, problem string) error { return &Error{Offset: offset, What: problem} }
 
 const (
 	// packedOverrun is the error text for a packed list whose last element extends past the end of
 	// the list. Generated decoders continue to read into the next field instead, but no known
 	// client sends such a list.
-	packedCut = "element extends past the end of a packed list"
-	badVarint = "truncated or overlong varint"
-	badLength = "length extends past the end of the message"
+	packedOverrun = "element extends past the end of a packed list"
+	badVarint     = "truncated or overlong varint"
+	badLength     = "length extends past the end of the message"
 )
 
 // uvarint reads the varint at b[i] and returns its value and the index after it. The index is -1 if

@@ -90,37 +90,37 @@ type Request struct {
 	Refs           []uint32
 	SeriesMetadata []SeriesMetadata
 
-	memory Memory
-	left   int
+	memory    Memory
+	remaining int
 }
 
 // Reset prepares r to decode body. The request may use remaining bytes of memory before it requests
 // more from memory.
-func (r *Request) Reset(body []byte, left int, memory Memory) {
+func (r *Request) Reset(body []byte, remaining int, memory Memory) {
 	r.Batch.Reset()
 	*r = Request{
 		Buf: body, Batch: r.Batch,
 		Labels: r.Labels[:0], Exemplars: r.Exemplars[:0], Metadata: r.Metadata[:0], Symbols: r.Symbols[:0],
 		Refs: r.Refs[:0], SeriesMetadata: r.SeriesMetadata[:0],
-		left: left, memory: memory,
+		remaining: remaining, memory: memory,
 	}
 }
 
 // Charge accounts for n bytes of memory that the request uses. It returns an error if the request's
 // Memory does not grant them. Charge is kept small enough to be inlined.
 func (r *Request) Charge(n int) error {
-	if r.left -= n; r.left < 0 {
-		return r.more()
+	if r.remaining -= n; r.remaining < 0 {
+		return r.requestMemory()
 	}
 	return nil
 }
 
-func (r *Request) more() error {
-	granted, err := r.memory.Grant(-r.left)
+func (r *Request) requestMemory() error {
+	granted, err := r.memory.Grant(-r.remaining)
 	if err != nil {
 		return err
 	}
-	r.left += granted
+	r.remaining += granted
 	return nil
 }
 
@@ -188,8 +188,8 @@ type histogramMessage interface {
 
 // decodeHistogram decodes the histogram in b[from:] into m, and appends it to the current series.
 func (r *Request) decodeHistogram(b []byte, from int, m histogramMessage) error {
-	const maxUnpaid = 64 << 10 // larger messages are charged before they are decoded
-	if n := len(b) - from; n > maxUnpaid {
+	const maxUncharged = 64 << 10 // larger messages are charged before they are decoded
+	if n := len(b) - from; n > maxUncharged {
 		if err := r.Charge(8 * n); err != nil { // One encoded byte can expand to an 8-byte bucket.
 			return err
 		}
@@ -210,7 +210,7 @@ func (r *Request) decodeHistogram(b []byte, from int, m histogramMessage) error 
 // extendSpan returns a span that holds the bytes of s followed by the field r.Buf[from:to]. If the
 // field is not adjacent to s, it is copied to the end of r.Buf. The bytes of s are copied there
 // first, unless they are already at the end.
-func (r *Request) gather(s Span, from, to int) (Span, error) {
+func (r *Request) extendSpan(s Span, from, to int) (Span, error) {
 	if s.Len() == 0 {
 		return Span{uint32(from), uint32(to)}, nil
 	}

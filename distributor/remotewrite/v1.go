@@ -40,9 +40,9 @@ func Decode1(r *Request) error {
 	for i := 0; i < len(b); {
 		number, from, to, err := readMessage(b, i, requestTypes1)
 		if err == nil && number == 1 {
-			err = series1(r, b[:to], from)
+			err = decodeSeries1(r, b[:to], from)
 		} else if err == nil && number == 3 {
-			err = metadata1(r, b[:to], from)
+			err = decodeMetadata1(r, b[:to], from)
 		}
 		if err != nil {
 			return err
@@ -55,7 +55,7 @@ func Decode1(r *Request) error {
 // decodeSeries1 decodes the remote write 1.0 TimeSeries message in b[i:]. The fast path expects
 // labels followed by samples, which is the order that all known clients use. decodeOtherField1
 // handles all other fields and orders.
-func series1(r *Request, b []byte, i int) error {
+func decodeSeries1(r *Request, b []byte, i int) error {
 	lset := Span{From: uint32(i)}
 	for i+1 < len(b) && b[i] == tagLabelOf1 {
 		n := int(b[i+1])
@@ -79,7 +79,7 @@ func series1(r *Request, b []byte, i int) error {
 		if b[i] == tagSampleOf1 {
 			i, err = r.decodeFloat(b, i+1, sampleTypes[:2])
 		} else {
-			i, err = otherField1(r, &lset, b, i)
+			i, err = decodeOtherField1(r, &lset, b, i)
 		}
 		if err != nil {
 			return err
@@ -90,33 +90,33 @@ func series1(r *Request, b []byte, i int) error {
 
 // decodeOtherField1 decodes any field of a remote write 1.0 TimeSeries at b[i], and returns the
 // index after it.
-func otherField1(r *Request, lset *Span, b []byte, i int) (int, error) {
+func decodeOtherField1(r *Request, lset *Span, b []byte, i int) (int, error) {
 	f, next, err := readField(b, i, seriesTypes1)
 	if err != nil {
 		return 0, err
 	}
 	switch f.number {
 	case 1:
-		*lset, err = r.gather(*lset, f.start, next)
+		*lset, err = r.extendSpan(*lset, f.start, next)
 	case 2:
 		_, tag := uvarint(b, i)
 		_, err = r.decodeFloat(b, tag, sampleTypes[:2])
 	case 3:
-		err = exemplar1(r, b[:next], int(f.From))
+		err = decodeExemplar1(r, b[:next], int(f.From))
 	case 4:
 		err = r.decodeHistogram(b[:next], int(f.From), &prompb.Histogram{})
 	}
 	return next, err
 }
 
-func exemplar1(r *Request, b []byte, i int) error {
+func decodeExemplar1(r *Request, b []byte, i int) error {
 	var e Exemplar
 	for i < len(b) {
 		f, next, err := readField(b, i, exemplarTypes1)
 		switch f.number {
 		case 1:
 			if err == nil {
-				e.Labels, err = r.gather(e.Labels, f.start, next)
+				e.Labels, err = r.extendSpan(e.Labels, f.start, next)
 			}
 		case 2:
 			e.V = math.Float64frombits(f.bits)
@@ -131,7 +131,7 @@ func exemplar1(r *Request, b []byte, i int) error {
 	return r.AddExemplar(e)
 }
 
-func metadata1(r *Request, b []byte, i int) error {
+func decodeMetadata1(r *Request, b []byte, i int) error {
 	var m Metadata
 	for i < len(b) {
 		f, next, err := readField(b, i, metadataTypes1)

@@ -13,9 +13,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-type plenty1 struct{}
+type unlimitedMemory1 struct{}
 
-func (plenty1) Grant(n int) (int, error) { return n + 1<<20, nil }
+func (unlimitedMemory1) Grant(n int) (int, error) { return n + 1<<20, nil }
 
 // decoded1 is a request in a form that can be compared with the generated decoder's.
 type decoded1 struct {
@@ -36,9 +36,9 @@ type decodedExemplar1 struct {
 	V      uint64
 }
 
-func ours1(body []byte) (*decoded1, error) {
+func decodeActual1(body []byte) (*decoded1, error) {
 	var r Request
-	r.Reset(append([]byte(nil), body...), 0, plenty1{})
+	r.Reset(append([]byte(nil), body...), 0, unlimitedMemory1{})
 	if err := Decode1(&r); err != nil {
 		return nil, err
 	}
@@ -73,7 +73,7 @@ func ours1(body []byte) (*decoded1, error) {
 	return out, nil
 }
 
-func oracle1(body []byte) (*decoded1, error) {
+func decodeReference1(body []byte) (*decoded1, error) {
 	var w prompb.WriteRequest
 	if err := w.Unmarshal(body); err != nil {
 		return nil, err
@@ -119,10 +119,10 @@ func oracle1(body []byte) (*decoded1, error) {
 // difference is a packed list whose last element extends past the end of the list.
 func compare1(t *testing.T, body []byte) {
 	t.Helper()
-	got, err := ours1(body)
-	want, wantErr := oracle1(body)
+	got, err := decodeActual1(body)
+	want, wantErr := decodeReference1(body)
 	var bad *Error
-	if errors.As(err, &bad) && bad.What == packedCut {
+	if errors.As(err, &bad) && bad.What == packedOverrun {
 		return
 	}
 	require.Equal(t, wantErr == nil, err == nil, "ours: %v, generated: %v, body %x", err, wantErr, body)
@@ -187,28 +187,28 @@ func randomRequest1(rnd *rand.Rand) *prompb.WriteRequest {
 	return w
 }
 
-func TestDecodeMeansWhatTheGeneratedDecoderMeans1(t *testing.T) {
+func TestDecode1MatchesGeneratedDecoder(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 2))
 	for range 3000 {
 		body, err := randomRequest1(rnd).Marshal()
 		require.NoError(t, err)
 		compare1(t, body)
 		for range 5 { // Also compare slightly corrupted bodies.
-			damaged := append([]byte(nil), body...)
-			if len(damaged) == 0 {
+			corrupted := append([]byte(nil), body...)
+			if len(corrupted) == 0 {
 				break
 			}
-			switch at := rnd.IntN(len(damaged)); rnd.IntN(4) {
+			switch at := rnd.IntN(len(corrupted)); rnd.IntN(4) {
 			case 0:
-				damaged[at] ^= 1 << rnd.IntN(8)
+				corrupted[at] ^= 1 << rnd.IntN(8)
 			case 1:
-				damaged[at] = byte(rnd.IntN(256))
+				corrupted[at] = byte(rnd.IntN(256))
 			case 2:
-				damaged = damaged[:at]
+				corrupted = corrupted[:at]
 			default:
-				damaged = append(damaged[:at], damaged[min(len(damaged), at+1+rnd.IntN(4)):]...)
+				corrupted = append(corrupted[:at], corrupted[min(len(corrupted), at+1+rnd.IntN(4)):]...)
 			}
-			compare1(t, damaged)
+			compare1(t, corrupted)
 		}
 	}
 }
@@ -257,25 +257,25 @@ func FuzzDecode1(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) { compare1(t, body) })
 }
 
-func TestScatteredLabelsHaveTheSpanOfLabelsInARow1(t *testing.T) {
+func TestDecode1JoinsNonContiguousLabels(t *testing.T) {
 	a, b := []byte{0x0a, 6, 0x0a, 1, 'a', 0x12, 1, 'b'}, []byte{0x0a, 6, 0x0a, 1, 'c', 0x12, 1, 'd'}
 	sample := []byte{0x12, 2, 0x10, 5}
 	body := append([]byte{0x0a, 20}, a...)
 	body = append(append(body, sample...), b...)
 	var r Request
-	r.Reset(body, 1<<20, plenty1{})
+	r.Reset(body, 1<<20, unlimitedMemory1{})
 	require.NoError(t, Decode1(&r))
 	require.Len(t, r.Labels, 1)
 	require.Equal(t, append(append([]byte(nil), a...), b...), r.Buf[r.Labels[0].From:r.Labels[0].To])
 }
 
-type scarce1 struct{ asked int }
+type exhaustedMemory1 struct{ requested int }
 
-var errScarce1 = errors.New("no more memory")
+var errNoMemory1 = errors.New("no more memory")
 
-func (s *scarce1) Grant(n int) (int, error) { s.asked += n; return 0, errScarce1 }
+func (s *exhaustedMemory1) Grant(n int) (int, error) { s.requested += n; return 0, errNoMemory1 }
 
-func TestDecodeAsksForMemoryBeforeAHostileBodyTakesIt1(t *testing.T) {
+func TestDecode1EnforcesMemoryLimit(t *testing.T) {
 	bodies := map[string][]byte{
 		"series":    {0x0a, 0},
 		"samples":   {0x0a, 2, 0x12, 0},
@@ -288,8 +288,8 @@ func TestDecodeAsksForMemoryBeforeAHostileBodyTakesIt1(t *testing.T) {
 			body = append(body, unit...)
 		}
 		var r Request
-		r.Reset(body, len(body), &scarce1{})
-		require.ErrorIs(t, Decode1(&r), errScarce1, name)
+		r.Reset(body, len(body), &exhaustedMemory1{})
+		require.ErrorIs(t, Decode1(&r), errNoMemory1, name)
 		require.Less(t, len(r.Labels)+len(r.Exemplars)+len(r.Metadata), 1<<16, name)
 	}
 }

@@ -46,7 +46,7 @@ func Decode2(r *Request) error {
 			r.Symbols = append(r.Symbols, Span{uint32(from), uint32(to)})
 			err = r.Charge(costSymbol)
 		} else if err == nil && number == 5 {
-			err = series2(r, b[:to], from)
+			err = decodeSeries2(r, b[:to], from)
 		}
 		if err != nil {
 			return err
@@ -63,7 +63,7 @@ func Decode2(r *Request) error {
 // decodeSeries2 decodes the remote write 2.0 TimeSeries message in b[i:]. The label references of a
 // series can be spread over several fields. To keep them contiguous in r.Refs, the references of
 // exemplars are collected separately and appended last.
-func series2(r *Request, b []byte, i int) error {
+func decodeSeries2(r *Request, b []byte, i int) error {
 	lset, exemplars := Span{From: uint32(len(r.Refs))}, len(r.Exemplars)
 	var exemplarRefs []uint32
 	var meta SeriesMetadata
@@ -71,11 +71,11 @@ func series2(r *Request, b []byte, i int) error {
 		var err error
 		switch b[i] {
 		case tagLabelsRefs:
-			i, err = packedRefs(r, b, i+1)
+			i, err = decodePackedRefs(r, b, i+1)
 		case tagSampleOf2:
 			i, err = r.decodeFloat(b, i+1, sampleTypes)
 		default:
-			i, exemplarRefs, err = otherField2(r, exemplarRefs, &meta, b, i)
+			i, exemplarRefs, err = decodeOtherField2(r, exemplarRefs, &meta, b, i)
 		}
 		if err != nil {
 			return err
@@ -95,7 +95,7 @@ func series2(r *Request, b []byte, i int) error {
 
 // decodePackedRefs appends a packed list of symbol references to r.Refs. The length prefix of the
 // list starts at b[i]. It returns the index after the list.
-func packedRefs(r *Request, b []byte, i int) (int, error) {
+func decodePackedRefs(r *Request, b []byte, i int) (int, error) {
 	i, end, err := delimited(b, i)
 	if err == nil {
 		err = r.Charge((end - i) * costElement)
@@ -105,25 +105,25 @@ func packedRefs(r *Request, b []byte, i int) (int, error) {
 	}
 
 	b, refs := b[:end], slices.Grow(r.Refs, end-i)
-	room, n := refs[len(refs):len(refs)+end-i], 0
-	for i < len(b) && n < len(room) {
+	out, n := refs[len(refs):len(refs)+end-i], 0
+	for i < len(b) && n < len(out) {
 		// Fast paths: nearly all references take one or two bytes.
 		c := uint32(b[i])
 		if c < 0x80 {
-			room[n] = c
+			out[n] = c
 			n, i = n+1, i+1
 			continue
 		}
 		if i+1 < len(b) && b[i+1] < 0x80 {
-			room[n] = c&0x7f | uint32(b[i+1])<<7
+			out[n] = c&0x7f | uint32(b[i+1])<<7
 			n, i = n+1, i+2
 			continue
 		}
 		v, next := uvarint(b, i)
 		if next < 0 {
-			return 0, malformed(i, packedCut)
+			return 0, malformed(i, packedOverrun)
 		}
-		room[n] = uint32(v)
+		out[n] = uint32(v)
 		n, i = n+1, next
 	}
 	r.Refs = refs[:len(refs)+n]
@@ -132,7 +132,7 @@ func packedRefs(r *Request, b []byte, i int) (int, error) {
 
 // decodeOtherField2 decodes any field of a remote write 2.0 TimeSeries at b[i]. It returns the
 // index after the field, and exemplarRefs extended by any references of an exemplar.
-func otherField2(r *Request, exemplarRefs []uint32, meta *SeriesMetadata, b []byte, i int) (int, []uint32, error) {
+func decodeOtherField2(r *Request, exemplarRefs []uint32, meta *SeriesMetadata, b []byte, i int) (int, []uint32, error) {
 	f, next, err := readField(b, i, seriesTypes2)
 	if err != nil {
 		return 0, nil, err
@@ -153,9 +153,9 @@ func otherField2(r *Request, exemplarRefs []uint32, meta *SeriesMetadata, b []by
 			r.Batch.Histograms[len(r.Batch.Histograms)-1].ST = h.StartTimestamp
 		}
 	case 4:
-		exemplarRefs, err = exemplar2(r, exemplarRefs, b[:next], int(f.From))
+		exemplarRefs, err = decodeExemplar2(r, exemplarRefs, b[:next], int(f.From))
 	case 5:
-		err = metadata2(meta, b[:next], int(f.From))
+		err = decodeMetadata2(meta, b[:next], int(f.From))
 	}
 	return next, exemplarRefs, err
 }
@@ -169,14 +169,14 @@ func appendRefs(refs []uint32, b []byte, f field) ([]uint32, error) {
 	for i := int(f.From); i < int(f.To); {
 		v, next := uvarint(b[:f.To], i)
 		if next < 0 {
-			return refs, malformed(i, packedCut)
+			return refs, malformed(i, packedOverrun)
 		}
 		refs, i = append(refs, uint32(v)), next
 	}
 	return refs, nil
 }
 
-func exemplar2(r *Request, refs []uint32, b []byte, i int) ([]uint32, error) {
+func decodeExemplar2(r *Request, refs []uint32, b []byte, i int) ([]uint32, error) {
 	e := Exemplar{Labels: Span{From: uint32(len(refs))}}
 	for i < len(b) {
 		f, next, err := readField(b, i, exemplarTypes2)
@@ -204,7 +204,7 @@ func exemplar2(r *Request, refs []uint32, b []byte, i int) ([]uint32, error) {
 
 // decodeMetadata2 decodes a remote write 2.0 Metadata message into m. Fields that the message omits
 // keep their values, because protobuf merges repeated occurrences of a message.
-func metadata2(m *SeriesMetadata, b []byte, i int) error {
+func decodeMetadata2(m *SeriesMetadata, b []byte, i int) error {
 	for i < len(b) {
 		f, next, err := readField(b, i, metadataTypes2)
 		if err != nil {

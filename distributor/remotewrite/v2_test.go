@@ -13,9 +13,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-type plenty2 struct{}
+type unlimitedMemory2 struct{}
 
-func (plenty2) Grant(n int) (int, error) { return n + 1<<20, nil }
+func (unlimitedMemory2) Grant(n int) (int, error) { return n + 1<<20, nil }
 
 // decoded2 is a request in a form that can be compared with the generated decoder's.
 type decoded2 struct {
@@ -37,9 +37,9 @@ type decodedExemplar2 struct {
 	V    uint64
 }
 
-func ours2(body []byte) (*decoded2, error) {
+func decodeActual2(body []byte) (*decoded2, error) {
 	var r Request
-	r.Reset(append([]byte(nil), body...), 0, plenty2{})
+	r.Reset(append([]byte(nil), body...), 0, unlimitedMemory2{})
 	if err := Decode2(&r); err != nil {
 		return nil, err
 	}
@@ -63,7 +63,7 @@ func ours2(body []byte) (*decoded2, error) {
 	return out, nil
 }
 
-func oracle2(body []byte) (*decoded2, *writev2.Request, error) {
+func decodeReference2(body []byte) (*decoded2, *writev2.Request, error) {
 	var w writev2.Request
 	if err := w.Unmarshal(body); err != nil {
 		return nil, nil, err
@@ -100,10 +100,10 @@ func oracle2(body []byte) (*decoded2, *writev2.Request, error) {
 // It also rejects a nonempty first symbol, which the specification forbids but Prometheus accepts.
 func compare2(t *testing.T, body []byte) {
 	t.Helper()
-	got, err := ours2(body)
-	want, message, wantErr := oracle2(body)
+	got, err := decodeActual2(body)
+	want, message, wantErr := decodeReference2(body)
 	var bad *Error
-	if errors.As(err, &bad) && bad.What == packedCut {
+	if errors.As(err, &bad) && bad.What == packedOverrun {
 		return
 	}
 	if wantErr == nil && len(message.Symbols) > 0 && message.Symbols[0] != "" {
@@ -138,7 +138,7 @@ func compare2(t *testing.T, body []byte) {
 func compareLabels(t *testing.T, body []byte, message *writev2.Request) {
 	t.Helper()
 	var r Request
-	r.Reset(append([]byte(nil), body...), 0, plenty2{})
+	r.Reset(append([]byte(nil), body...), 0, unlimitedMemory2{})
 	require.NoError(t, Decode2(&r))
 	for i, ts := range message.Timeseries {
 		got, err := AppendLabels2(nil, &r, r.Labels[i])
@@ -231,7 +231,7 @@ func histogramOf2(rnd *rand.Rand) (h writev2.Histogram) {
 	return h
 }
 
-func TestDecodeMeansWhatTheGeneratedDecoderMeans2(t *testing.T) {
+func TestDecode2MatchesGeneratedDecoder(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 2))
 	for n := range 3000 {
 		w := randomRequest2(rnd)
@@ -242,21 +242,21 @@ func TestDecodeMeansWhatTheGeneratedDecoderMeans2(t *testing.T) {
 		require.NoError(t, err)
 		compare2(t, body)
 		for range 5 { // Also compare slightly corrupted bodies.
-			damaged := append([]byte(nil), body...)
-			if len(damaged) == 0 {
+			corrupted := append([]byte(nil), body...)
+			if len(corrupted) == 0 {
 				break
 			}
-			switch at := rnd.IntN(len(damaged)); rnd.IntN(4) {
+			switch at := rnd.IntN(len(corrupted)); rnd.IntN(4) {
 			case 0:
-				damaged[at] ^= 1 << rnd.IntN(8)
+				corrupted[at] ^= 1 << rnd.IntN(8)
 			case 1:
-				damaged[at] = byte(rnd.IntN(256))
+				corrupted[at] = byte(rnd.IntN(256))
 			case 2:
-				damaged = damaged[:at]
+				corrupted = corrupted[:at]
 			default:
-				damaged = append(damaged[:at], damaged[min(len(damaged), at+1+rnd.IntN(4)):]...)
+				corrupted = append(corrupted[:at], corrupted[min(len(corrupted), at+1+rnd.IntN(4)):]...)
 			}
-			compare2(t, damaged)
+			compare2(t, corrupted)
 		}
 	}
 }
@@ -303,19 +303,19 @@ func FuzzDecode2(f *testing.F) {
 	f.Fuzz(func(t *testing.T, body []byte) { compare2(t, body) })
 }
 
-func TestFirstSymbolHasToBeEmpty2(t *testing.T) {
+func TestDecode2RequiresEmptyFirstSymbol(t *testing.T) {
 	var r Request
-	r.Reset([]byte{0x22, 1, 'a'}, 1<<20, plenty2{})
+	r.Reset([]byte{0x22, 1, 'a'}, 1<<20, unlimitedMemory2{})
 	require.ErrorContains(t, Decode2(&r), FirstSymbol)
 }
 
-type scarce2 struct{}
+type exhaustedMemory2 struct{}
 
-var errScarce2 = errors.New("no more memory")
+var errNoMemory2 = errors.New("no more memory")
 
-func (scarce2) Grant(int) (int, error) { return 0, errScarce2 }
+func (exhaustedMemory2) Grant(int) (int, error) { return 0, errNoMemory2 }
 
-func TestDecodeAsksForMemoryBeforeAHostileBodyTakesIt2(t *testing.T) {
+func TestDecode2EnforcesMemoryLimit(t *testing.T) {
 	bodies := map[string][]byte{
 		"series":     {0x2a, 0},
 		"samples":    {0x2a, 2, 0x12, 0},
@@ -330,7 +330,7 @@ func TestDecodeAsksForMemoryBeforeAHostileBodyTakesIt2(t *testing.T) {
 			body = append(body, unit...)
 		}
 		var r Request
-		r.Reset(body, len(body), scarce2{})
-		require.ErrorIs(t, Decode2(&r), errScarce2, name)
+		r.Reset(body, len(body), exhaustedMemory2{})
+		require.ErrorIs(t, Decode2(&r), errNoMemory2, name)
 	}
 }

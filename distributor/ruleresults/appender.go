@@ -15,7 +15,7 @@ import (
 )
 
 // errUnsupported is returned for data that rules never produce, such as exemplars and metadata.
-var errNoResult = errors.New("rule results can only be float or histogram samples")
+var errUnsupported = errors.New("rule results can only be float or histogram samples")
 
 // appender implements storage.Appender. It buffers the results of one rule evaluation until Commit.
 type appender struct {
@@ -78,7 +78,7 @@ func (a *appender) SetOptions(*storage.AppendOptions) {}
 // AppendExemplar implements storage.Appender. It always returns an error, because rules produce no
 // exemplars.
 func (a *appender) AppendExemplar(storage.SeriesRef, labels.Labels, exemplar.Exemplar) (storage.SeriesRef, error) {
-	return 0, errNoResult
+	return 0, errUnsupported
 }
 
 // AppendHistogramSTZeroSample implements storage.Appender. Rules do not call it, and it always
@@ -86,18 +86,18 @@ func (a *appender) AppendExemplar(storage.SeriesRef, labels.Labels, exemplar.Exe
 func (a *appender) AppendHistogramSTZeroSample(
 	storage.SeriesRef, labels.Labels, int64, int64, *histogram.Histogram, *histogram.FloatHistogram,
 ) (storage.SeriesRef, error) {
-	return 0, errNoResult
+	return 0, errUnsupported
 }
 
 // AppendSTZeroSample implements storage.Appender. Rules do not call it, and it always returns an
 // error.
 func (a *appender) AppendSTZeroSample(storage.SeriesRef, labels.Labels, int64, int64) (storage.SeriesRef, error) {
-	return 0, errNoResult
+	return 0, errUnsupported
 }
 
 // UpdateMetadata implements storage.Appender. Rules do not call it, and it always returns an error.
 func (a *appender) UpdateMetadata(storage.SeriesRef, labels.Labels, metadata.Metadata) (storage.SeriesRef, error) {
-	return 0, errNoResult
+	return 0, errUnsupported
 }
 
 // addTo adds the result to a write request as a series with one sample. buffer is scratch space

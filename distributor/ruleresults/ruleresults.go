@@ -32,8 +32,8 @@ func New(d *distributor.Distributor) *Results { return &Results{d} }
 func (r *Results) Appendable(tenantID string) storage.Appendable { return appendable{r, tenantID} }
 
 type appendable struct {
-	results *Results
-	tenant  string
+	writer *Results
+	tenant string
 }
 
 // Appender implements storage.Appendable.
@@ -45,7 +45,7 @@ func (a appendable) Appender(ctx context.Context) storage.Appender {
 // error.
 func (a appendable) write(ctx context.Context, results []result) error {
 	var buffer []byte
-	v, err := a.results.distributor.WriteRuleResults(ctx, a.tenant, func(r *remotewrite.Request) error {
+	v, err := a.writer.distributor.WriteRuleResults(ctx, a.tenant, func(r *remotewrite.Request) error {
 		for i := range results {
 			if err := results[i].addTo(r, &buffer); err != nil {
 				return err

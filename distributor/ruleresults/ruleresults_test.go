@@ -32,13 +32,13 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // store is a fake Pusher that records samples by series labels. It rejects series whose labels
 // contain rejectMatch.
 type store struct {
-	t          *testing.T
-	pushes     int
-	floats     map[string][]ingesterapi.Float
-	histograms map[string][]ingesterapi.Histogram
-	full       string
-	reason     ingesterapi.Reason
-	err        error
+	t           *testing.T
+	pushes      int
+	floats      map[string][]ingesterapi.Float
+	histograms  map[string][]ingesterapi.Histogram
+	rejectMatch string
+	reason      ingesterapi.Reason
+	err         error
 }
 
 func (s *store) Push(_ context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
@@ -49,7 +49,7 @@ func (s *store) Push(_ context.Context, id string, b *ingesterapi.Batch, r *inge
 	for i, series := range b.Series {
 		name := series.Labels.String()
 		f, h, _ := b.Start(i)
-		if s.full != "" && strings.Contains(name, s.full) {
+		if s.rejectMatch != "" && strings.Contains(name, s.rejectMatch) {
 			r.Refused = append(r.Refused, ingesterapi.Refusal{
 				Series: i, Reason: s.reason, Floats: 1, Samples: []int32{int32(f)}, Detail: "series limit is 2",
 			})
@@ -93,7 +93,7 @@ func newGroup(t *testing.T, r *Results, query func() promql.Vector) (*rules.Grou
 	}), rule
 }
 
-func of(name string, v float64) promql.Sample {
+func sample(name string, v float64) promql.Sample {
 	return promql.Sample{Metric: labels.FromStrings("__name__", "x", "of", name), F: v}
 }
 
@@ -101,11 +101,11 @@ func of(name string, v float64) promql.Sample {
 func TestRuleWrites(t *testing.T) {
 	s, r, reg := newTest(t, tenant.DefaultValues())
 	h := &histogram.FloatHistogram{Count: 3, ZeroCount: 3}
-	results := promql.Vector{of("a", 1), {Metric: labels.FromStrings("of", "h"), H: h}}
+	results := promql.Vector{sample("a", 1), {Metric: labels.FromStrings("of", "h"), H: h}}
 	g, rule := newGroup(t, r, func() promql.Vector { return results })
 	now := time.Now()
 	g.Eval(t.Context(), now)
-	results = promql.Vector{of("b", 2)}
+	results = promql.Vector{sample("b", 2)}
 	g.Eval(t.Context(), now.Add(time.Minute))
 	require.Equal(t, rules.HealthGood, rule.Health())
 	require.Equal(t, 2, s.pushes)
@@ -128,8 +128,8 @@ func TestCommitReportsDiscardedResults(t *testing.T) {
 		ingesterapi.ReasonOutOfOrder: true,
 	} {
 		s, r, _ := newTest(t, tenant.DefaultValues())
-		s.full, s.reason = `of="b"`, reason
-		g, rule := newGroup(t, r, func() promql.Vector { return promql.Vector{of("a", 1), of("b", 2)} })
+		s.rejectMatch, s.reason = `of="b"`, reason
+		g, rule := newGroup(t, r, func() promql.Vector { return promql.Vector{sample("a", 1), sample("b", 2)} })
 		g.Eval(t.Context(), time.Now())
 
 		err := rule.LastError()
@@ -145,12 +145,12 @@ func TestCommitReportsDiscardedResults(t *testing.T) {
 
 // Label validation errors and oversized results are reported as rule errors, like rejections by the
 // ingester.
-func TestRefusedLabels(t *testing.T) {
+func TestLimitViolationsAreRuleErrors(t *testing.T) {
 	values := tenant.DefaultValues()
 	values.MaxLabelValueLength, values.MaxRequestBytes = 10, 1<<20
 	for want, length := range map[string]int{"label_value_too_long": 11, "max_request_bytes": 4 << 20} {
 		_, r, _ := newTest(t, values)
-		results := promql.Vector{of("a", 1), of(strings.Repeat("b", length), 1)}
+		results := promql.Vector{sample("a", 1), sample(strings.Repeat("b", length), 1)}
 		g, rule := newGroup(t, r, func() promql.Vector { return results })
 		g.Eval(t.Context(), time.Now())
 		require.ErrorContains(t, rule.LastError(), want)
@@ -175,7 +175,7 @@ func TestCommitErrorKinds(t *testing.T) {
 
 // Rule results are rate-limited, but their rejections are not reported as rate-limited client
 // requests.
-func TestRateOfRules(t *testing.T) {
+func TestRuleResultsAreRateLimited(t *testing.T) {
 	values := tenant.DefaultValues()
 	values.IngestionRate, values.IngestionBurst = 1, 1
 	_, r, _ := newTest(t, values)
