@@ -31,11 +31,11 @@ const (
 	recoveryTime = 10 * time.Second
 )
 
-// WriteTracker detects a write path that fails persistently or makes no progress, whatever the cause.
-// The zero value is ready to use, and it is safe for concurrent use.
+// WriteTracker detects a write path that fails persistently or makes no progress, regardless of the
+// cause. The zero value is ready to use, and it is safe for concurrent use.
 //
-// Successful writes of other tenants do not hide a fault: one tenant that cannot write fails the check.
-// While no write fails, tracking takes no lock and does not allocate.
+// Successful writes of other tenants do not hide a fault: one tenant that cannot write fails the
+// check. While no write fails, tracking takes no lock and does not allocate.
 type WriteTracker struct {
 	// Writes in flight are counted in two generations. New writes join the current one. Check switches
 	// generations once the other one is empty, so a generation that does not empty holds a stalled write.
