@@ -19,7 +19,7 @@ import (
 // TestUnavailableSaysWhenToSendAgain: also through Prometheus' API, and not when the query's own time is up.
 func TestUnavailableSaysWhenToSendAgain(t *testing.T) {
 	away := func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return nil, ingesterapi.Held{}, errkind.New(errkind.Unavailable, "too few ingesters answer")
+		return nil, ingesterapi.Held{}, errkind.New(errkind.Unavailable, "no quorum of ingesters")
 	}
 	q := newQuerier(t, &querytest.Recent{TB: t, Answer: away}, querytest.BrokenStore{}, &querytest.Manifests{})
 	h := q.Handler("/prometheus")

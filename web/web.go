@@ -41,7 +41,7 @@ func Page() http.Handler { return newFile("index.html", read("index.html"), poli
 // StartPage serves the HTML document at the root.
 //
 // A proxy that strips the prefix /duramen forwards both /duramen and /duramen/ as /, but relative
-// links work only from the second URL. Only the browser can tell the two apart, so the document has
+// links work only from the second URL. Only the browser can distinguish them, so the document has
 // a script that adds the slash. The script is inline because the assets cannot be loaded yet.
 func StartPage() http.Handler {
 	document := bytes.Replace(read("index.html"), []byte("<title>"), []byte("<script>"+addSlash+"</script>\n<title>"), 1)

@@ -39,7 +39,7 @@ func TestErrorsOfRulesHaveAKind(t *testing.T) {
 		{name: "memory", expr: `m`, want: errkind.Unprocessable, change: func(c *Config, _ *tenant.Values) { c.MemoryBytes = 400 }},
 		{name: "length", expr: `m[2d]`, want: errkind.Invalid},
 		{name: "length of a rate", expr: `rate(m[2d])`, want: errkind.Unprocessable, change: func(_ *Config, v *tenant.Values) { v.MaxQueryLength = time.Hour }},
-		{name: "no quorum", expr: `m`, recent: errkind.New(errkind.Unavailable, "too few ingesters answer"), want: errkind.Unavailable},
+		{name: "no quorum", expr: `m`, recent: errkind.New(errkind.Unavailable, "no quorum of ingesters"), want: errkind.Unavailable},
 		{name: "overload", expr: `m`, recent: errkind.New(errkind.Limited, "too many reads"), want: errkind.Limited},
 		{name: "damage", expr: `m`, recent: errkind.New(errkind.Corrupt, "damaged"), want: errkind.Corrupt},
 		{name: "a disk", expr: `m`, recent: errors.New("read: input/output error"), want: errkind.Unavailable},
