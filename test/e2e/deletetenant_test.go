@@ -17,14 +17,15 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// deletion is how far the deletion of a tenant is.
+// deletionStatus is the JSON response of the tenant deletion endpoints.
 type deletion struct {
 	State         string `json:"state"`
 	BlocksDeleted bool   `json:"blocks_deleted"`
 	DeletedBlocks int    `json:"deleted_blocks"`
 }
 
-// askDeletion sends one request about the deletion of a tenant.
+// requestDeletionAPI sends a request to a tenant deletion endpoint. It returns the HTTP status code
+// and, if the code is 200, the decoded response.
 func askDeletion(ctx context.Context, t *testing.T, n *node, tenant, method, path string) (status int, d deletion) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(ctx, method, n.URL+"/compactor/"+path, http.NoBody)
@@ -42,7 +43,8 @@ func askDeletion(ctx context.Context, t *testing.T, n *node, tenant, method, pat
 	return resp.StatusCode, d
 }
 
-// objects returns the tenant's files in the bucket, below its folder.
+// tenantObjects returns the paths of the tenant's objects in the node's bucket, relative to the
+// tenant's directory.
 func objects(t *testing.T, n *node, tenant string) []string {
 	t.Helper()
 	var found []string
@@ -56,11 +58,12 @@ func objects(t *testing.T, n *node, tenant string) []string {
 	return found
 }
 
-// TestTenantIsDeleted: a tenant that is to be deleted is refused everywhere and comes back whole when that is taken back;
-// then it is deleted in earnest over a kill, a receipt is left, its name is free, and the tenant with the longer name has
-// lost nothing.
+// TestTenantDeletion checks the life cycle of a tenant deletion. During the grace period, writes
+// and queries are rejected, and canceling the deletion restores all data. A second deletion
+// completes even though the node is killed. Only a deletion receipt remains, and the tenant ID can
+// be used again. Tenant "ab", whose ID starts with the deleted ID "a", loses no data.
 func TestTenantIsDeleted(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	n := startNode(t, t.TempDir(), "-manifest.tenant-deletion-grace=10s", "-manifest.reconcile-interval=1s")
 	now := client.Now()
 	push := func(tenant string, at int64) int {
@@ -87,7 +90,7 @@ func TestTenantIsDeleted(t *testing.T) {
 		c := client.Duramen(n.URL, tenant)
 		require.True(t, flush(t.Context(), c))
 		c.CloseIdle()
-		require.Less(t, push(tenant, now-1000), 300) // in memory
+		require.Less(t, push(tenant, now-1000), 300) // This sample stays in the head.
 		require.Equal(t, both, read(tenant))
 	}
 	gone := func() bool { return push("a", now-1000) == http.StatusGone }
@@ -106,7 +109,8 @@ func TestTenantIsDeleted(t *testing.T) {
 	status, d = askDeletion(t.Context(), t, n, "a", http.MethodPost, "undelete_tenant")
 	require.Equal(t, http.StatusOK, status)
 	require.Equal(t, "none", d.State)
-	within("accepted again", func() bool { return push("a", now-1000) < 300 }) // one that it has
+	// Resends a sample that is already stored.
+	within("accepted again", func() bool { return push("a", now-1000) < 300 })
 	require.Equal(t, both, read("a"), "nothing was lost")
 
 	status, _ = askDeletion(t.Context(), t, n, "a", http.MethodPost, "delete_tenant")

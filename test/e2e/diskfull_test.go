@@ -16,23 +16,26 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// reserve is the default of -ingester.min-free-bytes. The small disk of 160 MiB holds it and what the stories write.
+// defaultMinFreeBytes is the default of -ingester.min-free-bytes. The 160 MiB test disk has room
+// for this reserve and for the data that the tests write.
 const reserve = 64 << 20
 
-// TestDiskNearlyFull: while the disk has less than the reserve, writes are answered 503 and reads go on; once there is
-// room, writes go on by themselves. Nothing acknowledged is lost, then or at a kill.
+// TestDiskNearlyFull checks that writes fail with 503 and reads succeed while free disk space is
+// below -ingester.min-free-bytes. Writes resume without intervention once space is freed. No
+// acknowledged sample is lost, even after a kill.
 func TestDiskNearlyFull(t *testing.T) {
 	fullDisk(t, reserve+(6<<20), nil)
 }
 
-// TestDiskFull is the same without a reserve: the log meets ENOSPC in the middle of a record, and replay, too, has no room.
-// Reads may then be refused, with 503, and are never wrong.
+// TestDiskFull is like TestDiskNearlyFull, but without a reserve of free space. The WAL hits ENOSPC
+// in the middle of a record, and WAL replay has no space either. Reads may fail with 503 in this
+// state, but must never return wrong results.
 func TestDiskFull(t *testing.T) {
 	fullDisk(t, 0, []string{"-ingester.min-free-bytes=1"})
 }
 
-// fullDisk writes to a node on a small disk, fills the disk until keep bytes are left, writes until it is refused, frees
-// the disk and writes on.
+// testFullDisk starts a node on a small disk and fills the disk until only keep bytes are free. It
+// writes until a request is rejected, frees the space, and checks that writes resume.
 func fullDisk(t *testing.T, keep int64, args []string) {
 	disk := mountSmallDisk(t)
 	n := startNode(t, filepath.Join(disk, "node"), args...)
@@ -78,7 +81,8 @@ func fullDisk(t *testing.T, keep int64, args []string) {
 	l.verify(t, c, 4)
 }
 
-// mountSmallDisk mounts a tmpfs, or skips the story where nobody may.
+// mountSmallDisk mounts a 160 MiB tmpfs and returns its path. It skips the test if the process
+// lacks the permission to mount.
 func mountSmallDisk(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -91,7 +95,8 @@ func mountSmallDisk(t *testing.T) string {
 	return dir
 }
 
-// fill writes a file that leaves keep bytes of the disk, and returns its path.
+// fillDisk writes a file until at most keep bytes are free on the disk, and returns the path of the
+// file.
 func fill(t *testing.T, disk string, keep int64) string {
 	t.Helper()
 	path := filepath.Join(disk, "ballast")

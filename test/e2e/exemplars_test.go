@@ -27,11 +27,12 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// TestExemplarsAndMetadata: a real Prometheus scrapes targets with exemplars, by OpenMetrics and by protobuf, and sends
-// exemplars and metadata in remote write 1.0 and 2.0. The tenants then answer as that Prometheus does, exemplars also
-// after the node was killed.
+// TestExemplarsAndMetadata runs a real Prometheus that scrapes exemplars in the OpenMetrics and
+// protobuf formats. Exemplars and metadata are sent to two tenants, with remote write 1.0 and 2.0.
+// Both tenants must return the same results as Prometheus. Exemplars must survive a kill of the
+// node.
 func TestExemplarsAndMetadata(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	n := startNode(t, t.TempDir(), "-limits.max-exemplars=10000")
 	var frozen atomic.Bool
 	prom := startExemplarPrometheus(t, n.URL, startExemplarTarget(t, &frozen, "One version."),
@@ -64,7 +65,8 @@ func exemplarsOf(query string) string {
 	return "/api/v1/query_exemplars?query=" + url.QueryEscape(query)
 }
 
-// ask returns what stands under "data" in an answer, or why there is none.
+// fetchData requests an API path and returns the "data" field of the response. If the request
+// fails, it returns the error text instead.
 func ask(t *testing.T, c *client.Client, path string) string {
 	t.Helper()
 	var data json.RawMessage
@@ -74,7 +76,7 @@ func ask(t *testing.T, c *client.Client, path string) string {
 	return string(data)
 }
 
-// awaitExemplars waits until the tenants answer as Prometheus, byte for byte.
+// awaitExemplars waits until every tenant returns the same exemplars as Prometheus, byte for byte.
 func awaitExemplars(t *testing.T, own *client.Client, tenants map[string]*client.Client) {
 	t.Helper()
 	for _, query := range []string{
@@ -90,12 +92,13 @@ func awaitExemplars(t *testing.T, own *client.Client, tenants map[string]*client
 	}
 }
 
-// awaitMetadata waits until the tenant has the metadata that Prometheus has, in any order within a family, as there.
+// awaitMetadata waits until the tenant returns the same metric metadata as Prometheus. The order
+// within a metric family is ignored, because Prometheus does not define it.
 func awaitMetadata(t *testing.T, own, c *client.Client) {
 	t.Helper()
 	var want, got map[string][]metadata.Metadata
 	require.Eventually(t, func() bool {
-		want, got = readMetadata(t, own), readMetadata(t, c) // nil when there is no answer
+		want, got = readMetadata(t, own), readMetadata(t, c) // Each is nil if the request fails.
 		return len(want["target_text_seconds"]) == 2 && reflect.DeepEqual(want, got)
 	}, startTimeout, 200*time.Millisecond, "%s", c.Tenant)
 	for _, params := range []string{"metric=target_text_seconds", "metric=nothing", "limit=2", "limit_per_metric=1"} {
@@ -115,8 +118,10 @@ func readMetadata(t *testing.T, c *client.Client) (all map[string][]metadata.Met
 	return all
 }
 
-// pushMetadata2 pushes the metadata that Prometheus has in remote write 2.0, where it comes with every series of a family.
-// This version of Prometheus sends none there: it does not tell its storage to log what it has scraped.
+// pushMetadataV2 reads the metadata from Prometheus and pushes it with remote write 2.0, which
+// attaches metadata to every series of a metric family. The test has to do this itself: this
+// version of Prometheus does not write scraped metadata to its WAL, so it sends none with remote
+// write 2.0.
 func pushMetadata2(t *testing.T, own, c *client.Client) {
 	t.Helper()
 	var (

@@ -20,7 +20,8 @@ import (
 	"github.com/duramendb/duramen/test/s3test"
 )
 
-// s3Store is an S3 server with a bucket for one node, and a proxy between the two.
+// s3Store is an S3 server with a bucket for one node. A fault-injecting proxy sits between the node
+// and the server.
 type s3Store struct {
 	*s3test.Server
 	proxy  *faultproxy.Proxy
@@ -33,7 +34,7 @@ func startStore(t *testing.T) *s3Store {
 	return &s3Store{server, faultproxy.Start(t, server.Address(), nil), server.NewBucket(t)}
 }
 
-// args are a node's, for the bucket behind the proxy.
+// args returns the flags that make a node use the bucket through the proxy, followed by more.
 func (s *s3Store) args(more ...string) []string {
 	return append([]string{
 		"-bucket.backend=s3", "-bucket.s3.endpoint=" + s.proxy.Address(), "-bucket.s3.bucket-name=" + s.bucket,
@@ -42,7 +43,8 @@ func (s *s3Store) args(more ...string) []string {
 	}, more...)
 }
 
-// check judges what the bucket holds of a tenant, past the server: its objects are files.
+// check verifies the consistency of a tenant's objects in the bucket. It bypasses the S3 server and
+// reads the files in which the server stores the objects.
 func (s *s3Store) check(t *testing.T, tenant string) bucketcheck.Report {
 	t.Helper()
 	b, err := bucket.NewFilesystem(s.BucketDir(s.bucket))
@@ -53,17 +55,19 @@ func (s *s3Store) check(t *testing.T, tenant string) bucketcheck.Report {
 	return r
 }
 
-// TestStoreWithFaults: a node writes, cuts, ships and answers while every fifth request to the S3 server goes wrong, in
-// every way there is, and both the node and the server are killed. No answer is ever short, and at the end all that was
-// acknowledged is there exactly once, from memory and from the bucket.
+// TestObjectStorageFaults runs writes, head compactions, uploads and queries while 20% of the S3
+// requests fail with a mix of all fault types. Both the node and the S3 server are killed
+// repeatedly. No query may return incomplete results. At the end, every acknowledged sample must be
+// returned exactly once, both from the head and from the bucket.
 func TestStoreWithFaults(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	rnd := random(t)
 	store := startStore(t)
 	store.proxy.SetPlan(faultproxy.Seeded(rnd.Uint64(), 0.2, 0.3))
 	n := startNode(t, t.TempDir(), store.args("-bucket.s3.stall-timeout=300ms", "-bucket.s3.part-size-bytes=5242880",
 		"-querier.timeout=20s", "-chunkstore.disk-cache.max-bytes=0", "-chunkstore.memory.directories-share=0.0001",
-		"-limits.out-of-order-window=3h", "-compactor.interval=0")...) // every version of the manifest adds a block
+		// Without compaction, every manifest version adds a block.
+		"-limits.out-of-order-window=3h", "-compactor.interval=0")...)
 	c := client.Duramen(n.URL, "faults")
 	defer c.CloseIdle()
 	l := virtualLedger(t, rnd, 400, 16)
@@ -131,10 +135,12 @@ func TestStoreWithFaults(t *testing.T) {
 	checkBlocks(t, store.BucketDir(store.bucket)+"/faults", l)
 }
 
-// tally counts queries.
+// requestCounts counts attempted and successful requests.
 type tally struct{ asked, answered int }
 
-// checkSomePod asks for everything of one pod. No answer and one that says "not now" are counted; a wrong one is an error.
+// checkRandomPod queries all samples of a random pod and records the attempt in n. It returns an
+// error if the result contradicts the ledger or if the query fails with an unexpected status.
+// Transport errors, 503 responses and corrupt objects are tolerated.
 func (l *ledger) checkSomePod(ctx context.Context, c *client.Client, rnd *rand.Rand, n *tally) error {
 	pod := rnd.IntN(l.pods())
 	err := l.checkPod(ctx, c, pod, 0, l.scrapes-1, l.lowerFates(pod))
@@ -147,13 +153,14 @@ func (l *ledger) checkSomePod(ctx context.Context, c *client.Client, rnd *rand.R
 	case errors.As(err, &wrong):
 		return err
 	case errors.As(err, &failed) && failed.Status != http.StatusServiceUnavailable &&
-		!strings.Contains(failed.Text, "object is corrupt"): // twice in a row
+		!strings.Contains(failed.Text, "object is corrupt"): // The proxy corrupted both the read and its retry.
 		return err
 	}
 	return nil
 }
 
-// lowerFates is podFates for a query while samples are on their way: what is not sent yet may be there when it is answered.
+// inFlightOutcomes is like podOutcomes, but for queries that run concurrently with writes. It
+// reports unsent scrapes as unknown, because they may be stored by the time the query runs.
 func (l *ledger) lowerFates(pod int) []fate {
 	fates := l.podFates(pod)
 	for i, f := range fates {

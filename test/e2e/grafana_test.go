@@ -27,19 +27,20 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// grafanaCall is one entry of testdata/grafana.txt.
+// grafanaCall is an HTTP request of the kind that Grafana sends, parsed from testdata/grafana.txt.
 type grafanaCall struct {
 	line         int
 	method, path string
 	form         url.Values
 	header       http.Header
-	differs      []string // paths in the JSON
+	differs      []string // JSON fields of the response that may differ from Prometheus.
 }
 
-// TestGrafanasCallsAnswerAsPrometheus sends a dashboard's worth of calls to a Prometheus and to a node with equal samples,
-// and /federate besides.
+// TestGrafanaRequestsMatchPrometheus writes the same samples to a Prometheus and to a node. It
+// sends both the requests of a Grafana dashboard and /federate requests, and compares the
+// responses.
 func TestGrafanasCallsAnswerAsPrometheus(t *testing.T) {
-	n := startNode(t, t.TempDir(), "-server.cors-origin=.*") // as it is with Prometheus
+	n := startNode(t, t.TempDir(), "-server.cors-origin=.*") // Matches the Prometheus default.
 	prom := startReceiver(t)
 	end := client.Now() / 15_000 * 15_000
 	for _, c := range []*client.Client{client.Duramen(n.URL, "grafana"), client.Prometheus(prom.URL)} {
@@ -48,7 +49,7 @@ func TestGrafanasCallsAnswerAsPrometheus(t *testing.T) {
 	}
 	web := &http.Client{Transport: &http.Transport{DisableCompression: true}}
 	defer web.CloseIdleConnections()
-	t.Run("federate", func(t *testing.T) { // first: it looks at the last minutes
+	t.Run("federate", func(t *testing.T) { // Runs first because federation only returns recent samples.
 		federatesEqually(t, web, prom.URL, n.URL)
 	})
 	calls := readCalls(t, "testdata/grafana.txt", end/1000)
@@ -63,9 +64,12 @@ func TestGrafanasCallsAnswerAsPrometheus(t *testing.T) {
 	}
 }
 
-// placeholder is {end}, {end-3600}, {end:rfc3339} or {end-3600:rfc3339}.
+// placeholder matches the time placeholders in the request file: {end}, {end-3600}, {end:rfc3339}
+// or {end-3600:rfc3339}.
 var placeholder = regexp.MustCompile(`\{end(-\d+)?(:rfc3339)?\}`)
 
+// readCalls parses the requests in file. It resolves time placeholders relative to end, which is in
+// Unix seconds.
 func readCalls(t *testing.T, file string, end int64) (calls []grafanaCall) {
 	t.Helper()
 	text, err := os.ReadFile(file)
@@ -74,7 +78,7 @@ func readCalls(t *testing.T, file string, end int64) (calls []grafanaCall) {
 	for i, line := range strings.Split(string(text), "\n") {
 		line = placeholder.ReplaceAllStringFunc(line, func(p string) string {
 			m := placeholder.FindStringSubmatch(p)
-			ago, _ := strconv.ParseInt(m[1], 10, 64) // 0 when there is none
+			ago, _ := strconv.ParseInt(m[1], 10, 64) // 0 if the placeholder has no offset.
 			if m[2] != "" {
 				return time.Unix(end+ago, 0).UTC().Format(time.RFC3339)
 			}
@@ -109,7 +113,8 @@ type grafanaAnswer struct {
 	body   string
 }
 
-// send asks like Grafana: parameters of POST as a form, compression allowed.
+// send sends the request to the server at base as Grafana would. POST parameters are form-encoded,
+// and gzip responses are accepted.
 func (c grafanaCall) send(t *testing.T, web *http.Client, base string) grafanaAnswer {
 	t.Helper()
 	target, body := base+c.path, ""
@@ -136,7 +141,7 @@ func (c grafanaCall) send(t *testing.T, web *http.Client, base string) grafanaAn
 	} {
 		a.header[name] = strings.Join(resp.Header.Values(name), "; ")
 	}
-	methods := strings.Split(a.header["Allow"], ", ") // in any order
+	methods := strings.Split(a.header["Allow"], ", ") // The order of the methods is undefined.
 	slices.Sort(methods)
 	a.header["Allow"] = strings.Join(methods, ", ")
 	raw, err := io.ReadAll(resp.Body)
@@ -151,7 +156,8 @@ func (c grafanaCall) send(t *testing.T, web *http.Client, base string) grafanaAn
 	return a
 }
 
-// normalised is a body without what may differ.
+// normalizeBody returns a response body in a comparable form. It masks timings and the fields that
+// may differ from Prometheus, and sorts lists whose order is undefined.
 func normalised(t *testing.T, c grafanaCall, body string) string {
 	t.Helper()
 	var v map[string]any
@@ -187,7 +193,8 @@ func normalised(t *testing.T, c grafanaCall, body string) string {
 	return string(out)
 }
 
-// federatesEqually compares what a Prometheus that scrapes /federate gets, in text and in protobuf.
+// requireEqualFederation checks that Duramen and Prometheus return the same /federate responses, in
+// the text and protobuf formats.
 func federatesEqually(t *testing.T, web *http.Client, promURL, duramenURL string) {
 	t.Helper()
 	const proto = "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited"
@@ -213,7 +220,8 @@ func federatesEqually(t *testing.T, web *http.Client, promURL, duramenURL string
 	}
 }
 
-// exposition returns the metrics of an answer, sorted: within a name Prometheus promises no order.
+// sortedMetrics returns the metrics in a /federate response. They are sorted because Prometheus
+// does not define the order within a metric name.
 func exposition(t *testing.T, a grafanaAnswer) (out []string) {
 	t.Helper()
 	if a.status != http.StatusOK {
@@ -239,7 +247,8 @@ func exposition(t *testing.T, a grafanaAnswer) (out []string) {
 	}
 }
 
-// pushDashboard writes two hours of what a dashboard looks at.
+// pushDashboard writes the series that the dashboard requests query, covering the two hours up to
+// end.
 func pushDashboard(t *testing.T, c *client.Client, end int64) {
 	t.Helper()
 	lset := func(name string, kv ...string) []prompb.Label {
@@ -289,7 +298,7 @@ func pushDashboard(t *testing.T, c *client.Client, end int64) {
 	}
 }
 
-// startReceiver starts a Prometheus that scrapes nothing and takes remote write.
+// startReceiver starts a Prometheus that accepts remote write and has no scrape targets.
 func startReceiver(t *testing.T) *process.Process {
 	t.Helper()
 	return processtest.Prometheus(t, t.TempDir(), "global: {}\n", "--web.enable-remote-write-receiver",

@@ -17,10 +17,12 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// virtual is the time that the scrapes of the stories with killing cover. It reaches below the cut at which queries turn
-// from the ingester to the store (11 h), and over many borders of blocks.
+// historySpan is the time range covered by the generated samples in tests that kill the node. It
+// crosses several block boundaries. It also exceeds 11 h, the age at which queries switch from the
+// ingester to object storage.
 const virtual = 14 * time.Hour
 
+// newHistoryLedger returns a ledger whose scrapes are spread evenly over the last historySpan.
 func virtualLedger(t *testing.T, rnd *rand.Rand, scrapes, pods int) *ledger {
 	t.Helper()
 	return newLedger(t, seriesgen.Config{
@@ -29,10 +31,11 @@ func virtualLedger(t *testing.T, rnd *rand.Rand, scrapes, pods int) *ledger {
 	}, scrapes, 8)
 }
 
-// TestKilledInMidLoad: a sender with a ledger writes while the node is killed at random moments and flushed in between.
-// Acknowledged samples are visible to the next query whenever the node answers, and all there at the end.
+// TestKillUnderLoad writes samples while the node is killed and flushed at random times. Whenever
+// the node is up, an acknowledged sample must be visible to the next query. All acknowledged
+// samples must be present at the end.
 func TestKilledInMidLoad(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	rnd := random(t)
 	n := startNode(t, t.TempDir(), "-limits.out-of-order-window=3h")
 	c := client.Duramen(n.URL, "killed")
@@ -44,7 +47,7 @@ func TestKilledInMidLoad(t *testing.T) {
 	t.Logf("%d kills, %d flushes", kills, flushes)
 	l.verify(t, c, 1)
 
-	// Once more with everything in the bucket, and once more after a kill.
+	// Verify again with all samples in the bucket, and again after a kill.
 	require.True(t, flush(t.Context(), c), "the last flush")
 	l.verify(t, c, 3)
 	n.crash()
@@ -52,9 +55,10 @@ func TestKilledInMidLoad(t *testing.T) {
 	checkBlocks(t, n.bucketDir("killed"), l)
 }
 
-// TestTerminatedInMidLoad: SIGTERM lets requests that run end, exits with 0 and loses nothing.
+// TestSIGTERMUnderLoad checks that on SIGTERM a node finishes in-flight requests, exits with code
+// 0, and loses no samples.
 func TestTerminatedInMidLoad(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	rnd := random(t)
 	n := startNode(t, t.TempDir())
 	c := client.Duramen(n.URL, "terminated")
@@ -71,8 +75,9 @@ func TestTerminatedInMidLoad(t *testing.T) {
 	l.verify(t, c, 1)
 }
 
-// disturb sends the whole ledger over the story's duration, and meanwhile ends the node and starts it again, and flushes
-// it, at random moments. It returns how often.
+// sendWithRestarts sends all requests of the ledger, spread over -e2e.duration. Meanwhile it stops,
+// restarts and flushes the node at random times. It returns the number of stops and of successful
+// flushes.
 func disturb(
 	t *testing.T, l *ledger, c *client.Client, rnd *rand.Rand, end func(), start func() error,
 ) (ends, flushes int) {
@@ -114,9 +119,12 @@ func between(rnd *rand.Rand, low, high time.Duration) time.Duration {
 	return low + time.Duration(rnd.Int64N(int64(high-low)))
 }
 
+// promtoolBlockLine matches one block in the output of "promtool tsdb list". The first group is the
+// number of samples.
 var listed = regexp.MustCompile(`(?m)^[0-9A-Z]{26} +\d+ +\d+ +\S+ +(\d+) +(\d+) +(\d+)`)
 
-// checkBlocks lets promtool read the tenant's blocks in the bucket.
+// checkBlocks checks that promtool can read the blocks in dir, and that they contain at least as
+// many samples as were acknowledged.
 func checkBlocks(t *testing.T, dir string, l *ledger) {
 	t.Helper()
 	promtool := tool(t, "promtool")

@@ -11,12 +11,13 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// TestLedgerSeesFaults holds the judge to account: each kind of wrong answer has to be seen as one.
+// TestLedgerDetectsWrongResults tests the ledger itself. It must detect every kind of wrong query
+// result.
 func TestLedgerSeesFaults(t *testing.T) {
 	l := newLedger(t, seriesgen.Config{
 		Seed: 1, Series: seriesgen.SeriesPerPod, Start: 1_790_000_000_000, Interval: time.Minute, Histograms: true,
 	}, 4, 1)
-	const series = 3 // a counter
+	const series = 3 // The index of a counter series.
 	l.set(0, 0, acknowledged)
 	l.set(1, 0, unknown)
 	l.set(2, 0, acknowledged)

@@ -19,25 +19,29 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// fate is what is known of the samples of one request.
+// outcome is the result of a write request as the client observed it. It determines whether queries
+// must, may or must not return the request's samples.
 type fate uint8
 
 const (
 	neverSent fate = iota
-	// unknown: no answer came, or one that says "not now". The samples may be there or not.
+	// unknown means that the request got no response or a retryable error. Its samples may or may
+	// not be stored.
 	unknown
-	// acknowledged: the samples are there, once.
+	// acknowledged means that the request succeeded. Its samples must be stored exactly once.
 	acknowledged
 )
 
-// ledger remembers the fate of every request: one scrape of one chunk of series.
+// ledger generates write requests and records the outcome of each, so that query results can be
+// verified. A request contains one scrape of one chunk. Here a chunk is a group of simulated pods,
+// not a TSDB chunk.
 type ledger struct {
 	gen       *seriesgen.Generator
 	scrapes   int
-	chunkPods int // pods in one request
+	chunkPods int // Number of pods per request.
 
 	mu    sync.Mutex
-	fates [][]fate // by scrape, by chunk
+	fates [][]fate // Indexed by scrape, then by chunk.
 }
 
 func newLedger(t *testing.T, cfg seriesgen.Config, scrapes, chunkPods int) *ledger {
@@ -61,7 +65,7 @@ func (l *ledger) set(scrape, chunk int, f fate) {
 	l.fates[scrape][chunk] = f
 }
 
-// podFates returns the fate of each scrape of a pod.
+// podOutcomes returns the outcomes of all scrapes of a pod, indexed by scrape.
 func (l *ledger) podFates(pod int) []fate {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -72,7 +76,7 @@ func (l *ledger) podFates(pod int) []fate {
 	return fates
 }
 
-// count returns how many requests have the fate.
+// count returns the number of requests that have outcome f.
 func (l *ledger) count(f fate) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -87,7 +91,8 @@ func (l *ledger) count(f fate) int {
 	return n
 }
 
-// raw returns the request for a chunk, in either version by turns.
+// encodeRequest returns the write request for one scrape of a chunk. It alternates between remote
+// write 1.0 and 2.0.
 func (l *ledger) raw(scrape, chunk int) (client.Version, []byte) {
 	from := chunk * l.chunkPods * seriesgen.SeriesPerPod
 	to := min(from+l.chunkPods*seriesgen.SeriesPerPod, l.gen.Series())
@@ -97,7 +102,8 @@ func (l *ledger) raw(scrape, chunk int) (client.Version, []byte) {
 	return client.V2, l.gen.AppendRequest2(nil, scrape, from, to)
 }
 
-// pushOnce sends one request and notes its fate. Permanent refusals are errors: the ledger sends nothing wrong.
+// pushOnce sends one write request, records its outcome, and reports whether it was acknowledged. A
+// non-retryable rejection is returned as an error, because the ledger only sends valid samples.
 func (l *ledger) pushOnce(ctx context.Context, c *client.Client, scrape, chunk int) (bool, error) {
 	l.set(scrape, chunk, unknown)
 	version, raw := l.raw(scrape, chunk)
@@ -115,12 +121,13 @@ func (l *ledger) pushOnce(ctx context.Context, c *client.Client, scrape, chunk i
 	}
 }
 
-// retryEvery is how long the sender waits after an attempt that was not acknowledged.
+// retryInterval is the delay before an unacknowledged request is retried.
 const retryEvery = 30 * time.Millisecond
 
-// sendAll sends every scrape, all chunks of one at the same time, evenly over the given time or as fast as it goes. One
-// in eight requests without an acknowledgement is given up, the others are sent again until they are acknowledged. After
-// some acknowledgements it asks at once for what was acknowledged.
+// sendAll sends all scrapes, spread evenly over the given duration, or as fast as possible if it is
+// zero. The chunks of one scrape are sent concurrently. A failed request is dropped with
+// probability 1/8 and retried otherwise. One in 20 acknowledged requests is queried immediately to
+// check that its samples are visible.
 func (l *ledger) sendAll(ctx context.Context, c *client.Client, rnd *rand.Rand, over time.Duration) error {
 	begin := time.Now()
 	for scrape := range l.scrapes {
@@ -165,11 +172,12 @@ func (l *ledger) send(ctx context.Context, c *client.Client, rnd *rand.Rand, scr
 	return nil
 }
 
-// checkVisible asks for the last scrapes of a pod, of which the newest was acknowledged just now. A node that is down or
-// says so is no fault; an answer that lacks something acknowledged is.
+// checkVisible queries the most recent scrapes of a pod, up to a scrape that was just acknowledged.
+// It returns an error if the result contradicts the ledger. A failed query is not an error, because
+// the node may be down.
 func (l *ledger) checkVisible(ctx context.Context, c *client.Client, pod, scrape int) error {
 	from := max(0, scrape-20)
-	fates := l.podFates(pod) // before the query: what is acknowledged later need not be seen
+	fates := l.podFates(pod) // Read before the query, which may miss samples acknowledged later.
 	err := l.checkPod(ctx, c, pod, from, scrape, fates)
 	if _, wrong := err.(*wrongError); wrong { //nolint:errorlint // made by checkPod, never wrapped
 		return fmt.Errorf("right after the acknowledgement of scrape %d: %w", scrape, err)
@@ -177,14 +185,15 @@ func (l *ledger) checkVisible(ctx context.Context, c *client.Client, pod, scrape
 	return nil
 }
 
-// wrongError is an answer that contradicts the ledger.
+// mismatchError reports a query result that contradicts the ledger.
 type wrongError struct{ text string }
 
 func (e *wrongError) Error() string { return e.text }
 
 func wrongf(format string, args ...any) error { return &wrongError{fmt.Sprintf(format, args...)} }
 
-// checkPod compares what the server returns for the scrapes [from, to] of a pod with what must and may be there.
+// checkPod queries the scrapes [from, to] of a pod and compares the result with the given outcomes.
+// It returns a *mismatchError if the result is wrong, and the query's error if the query fails.
 func (l *ledger) checkPod(ctx context.Context, c *client.Client, pod, from, to int, fates []fate) error {
 	first := pod * seriesgen.SeriesPerPod
 	mint, maxt := l.gen.Time(first, from), l.gen.Time(first, to)
@@ -235,7 +244,8 @@ func (l *ledger) checkSeries(series, from, to int, fates []fate, got client.Seri
 		case !found && fates[scrape] == acknowledged:
 			return wrongf("%s lacks the acknowledged sample at %d (scrape %d)", l.gen.Labels(series), want.T, scrape)
 		case found && fates[scrape] == neverSent:
-			// The fates may be older than the answer; the caller that wants this check passes final ones.
+			// The outcomes may predate the query result. A caller that relies on this check must
+			// pass final outcomes.
 			return wrongf("%s has a sample at %d (scrape %d) that was never sent", l.gen.Labels(series), want.T, scrape)
 		case found:
 			if err := equal(want, p); err != nil {
@@ -249,7 +259,8 @@ func (l *ledger) checkSeries(series, from, to int, fates []fate, got client.Seri
 	return nil
 }
 
-// equal compares a sample with what the API shows of it.
+// compareSample returns an error if a point returned by the query API differs from the generated
+// sample.
 func equal(want seriesgen.Sample, got client.Point) error {
 	fh := want.FH
 	if want.H != nil {
@@ -282,7 +293,8 @@ func equal(want seriesgen.Sample, got client.Point) error {
 	return nil
 }
 
-// verify checks every sample of every pod, or of every n-th, against the final ledger.
+// verify checks all samples of a subset of pods against the ledger. It checks every pod if every is
+// 1, every second pod if every is 2, and so on. No writes may be in flight.
 func (l *ledger) verify(t *testing.T, c *client.Client, every int) {
 	t.Helper()
 	begin := time.Now()
@@ -293,7 +305,8 @@ func (l *ledger) verify(t *testing.T, c *client.Client, every int) {
 		l.count(unknown), l.count(neverSent), l.gen.Series()/every*l.scrapes, time.Since(begin).Round(time.Millisecond))
 }
 
-// flush asks for everything to be in the bucket. It reports whether the node said yes.
+// flush makes the node upload all of the tenant's samples to the bucket, and waits for the upload.
+// It reports whether the flush succeeded.
 func flush(ctx context.Context, c *client.Client) bool {
 	a, err := c.Post(ctx, "/ingester/flush?wait=true&tenant="+c.Tenant)
 	return err == nil && a.Status == http.StatusOK

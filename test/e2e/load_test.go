@@ -30,20 +30,20 @@ var (
 	kills   = flag.Int("e2e.kills", 2, "how often the server is killed while they are sent")
 )
 
-// The exit codes of duramenctl.
+// Exit codes of duramenctl.
 const (
 	exitDone  = 0
 	exitWrong = 3
 )
 
-// ctl is a duramenctl that was started.
+// ctlProcess is a started duramenctl process.
 type ctl struct {
 	cmd  *exec.Cmd
-	out  bytes.Buffer // both outputs
+	out  bytes.Buffer // Combined stdout and stderr.
 	done chan struct{}
 }
 
-// startCtl starts duramenctl. At the end of the story it is killed if it still runs.
+// startCtl starts duramenctl. The process is killed at the end of the test if it is still running.
 func startCtl(t *testing.T, binary string, args ...string) *ctl {
 	t.Helper()
 	c := &ctl{cmd: exec.CommandContext(t.Context(), binary, args...), done: make(chan struct{})}
@@ -63,13 +63,14 @@ func (c *ctl) kill() {
 	<-c.done
 }
 
-// wait returns the exit code and what was printed.
+// wait waits for duramenctl to exit, and returns its exit code and output.
 func (c *ctl) wait() (int, string) {
 	<-c.done
 	return c.cmd.ProcessState.ExitCode(), c.out.String()
 }
 
-// loadStory is a node, and what its lives took.
+// loadScenario holds the node that TestLoadAndVerify loads, and the node's resource usage across
+// restarts.
 type loadStory struct {
 	*node
 	t              *testing.T
@@ -81,7 +82,8 @@ type loadStory struct {
 
 func (s *loadStory) path(name string) string { return filepath.Join(s.dir, name) }
 
-// measure adds what the present life of the node took; it is about to end.
+// recordUsage adds the CPU time and peak memory of the current node process to the totals. It must
+// be called before the process is stopped.
 func (s *loadStory) measure() {
 	used, err := s.Usage()
 	require.NoError(s.t, err)
@@ -93,7 +95,8 @@ func (s *loadStory) load(ledger string, args ...string) *ctl {
 	return startCtl(s.t, s.binary, append([]string{"load", "-url=" + s.URL, "-ledger=" + s.path(ledger)}, args...)...)
 }
 
-// ctl runs duramenctl and requires its exit code.
+// runCtl runs duramenctl against the node and returns its output. It fails the test if the exit
+// code is not want.
 func (s *loadStory) ctl(want int, args ...string) string {
 	s.t.Helper()
 	code, out := startCtl(s.t, s.binary, append(args, "-url="+s.URL)...).wait()
@@ -101,17 +104,19 @@ func (s *loadStory) ctl(want int, args ...string) string {
 	return out
 }
 
-// noted returns how many requests a ledger knows the fate of.
+// recordedRequests returns the number of requests whose outcome is recorded in the named ledger
+// file.
 func (s *loadStory) noted(ledger string) int {
 	l, err := loadledger.Read(s.path(ledger))
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, loadledger.ErrDamaged) {
-		return 0 // it is only being created
+		return 0 // The ledger file is still being created.
 	}
 	require.NoError(s.t, err)
 	return l.Noted()
 }
 
-// untilNoted waits until a ledger knows that many requests, or the load has ended.
+// awaitRecorded waits until the named ledger file records n requests, or until the load process
+// exits.
 func (s *loadStory) untilNoted(c *ctl, ledger string, n int) {
 	for s.noted(ledger) < n {
 		select {
@@ -122,8 +127,9 @@ func (s *loadStory) untilNoted(c *ctl, ledger string, n int) {
 	}
 }
 
-// giveUp sends a small load that gives up at once while the node is killed: what it had under way is unknown, what it sent
-// afterwards was never stored.
+// killDuringLoadWithoutRetries starts a small load that does not retry, and kills and restarts the
+// node while the load runs. Requests in flight during the kill have an unknown outcome. Requests
+// sent while the node is down are never stored. It returns the name of the load's ledger file.
 func (s *loadStory) giveUp(n int) string {
 	ledger := fmt.Sprintf("given-up-%d", n)
 	l := s.load(ledger, "-tenant=given-up", "-seed="+strconv.Itoa(1000+n), "-samples=40000", "-series=2000", "-attempts=1",
@@ -148,11 +154,12 @@ func (s *loadStory) flush(tenants ...string) {
 	}
 }
 
-// TestLoadAndVerify is what an operator would do to believe us: duramenctl loads a node that is killed with SIGKILL again
-// and again and flushed in between, the load itself is killed once and goes on, and duramenctl verify finds every
-// acknowledged sample once, with its exact bits, and nothing that was not sent.
+// TestLoadAndVerify runs the durability check that an operator would run. "duramenctl load" writes
+// to a node that is repeatedly flushed and killed with SIGKILL. The load process is also killed
+// once and resumed. "duramenctl verify" must then find every acknowledged sample exactly once and
+// bit for bit, and no sample that was not sent.
 func TestLoadAndVerify(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	t.Logf("-e2e.samples=%d -e2e.kills=%d", *samples, *kills)
 	rnd := random(t)
 	binary, err := process.BuildCommand(t.Context(), "duramenctl", false)
@@ -161,7 +168,8 @@ func TestLoadAndVerify(t *testing.T) {
 	s := &loadStory{node: startNode(t, filepath.Join(dir, "node")), t: t, binary: binary, dir: dir}
 	tenants := []string{"load-0", "load-1", "load-2"}
 
-	// As many scrapes as there are series in a tenant, divided by ten; over 14 hours, so that both tiers answer.
+	// Use about one scrape for every ten series of a tenant. The scrapes span 14 hours, so queries
+	// read from both the ingester and the bucket.
 	series := 500
 	for int64(series)*int64(series)/10*int64(len(tenants)) < *samples {
 		series += 500
@@ -218,7 +226,7 @@ func TestLoadAndVerify(t *testing.T) {
 	require.Positive(t, unknown, "no load was hit by a kill")
 	t.Logf("%d samples of unknown fate in %d loads", unknown, len(givenUp))
 
-	// Once more with everything in the bucket, from another life.
+	// Verify again after a restart, with all samples in the bucket.
 	s.flush(tenants...)
 	s.crash()
 	s.ctl(exitDone, "verify", "-ledger="+s.path("ledger"), "-via=remote-read")
@@ -226,7 +234,7 @@ func TestLoadAndVerify(t *testing.T) {
 	s.verifyCanFail(ledger.Config())
 }
 
-// verify requires that everything is right, and says what that took.
+// verify runs "duramenctl verify", requires it to succeed, and logs its resource usage.
 func (s *loadStory) verify() {
 	before, err := s.Usage()
 	require.NoError(s.t, err)
@@ -243,7 +251,8 @@ func (s *loadStory) verify() {
 		after.CPU-before.CPU, after.Peak>>20, c.cmd.ProcessState.UserTime()+c.cmd.ProcessState.SystemTime(), usage.Maxrss>>10, out)
 }
 
-// verifyCanFail adds one sample that the load never sent, and asks for a run that never was.
+// verifyCanFail checks that "duramenctl verify" detects errors. It first writes a sample that the
+// load never sent, and then verifies a load that never ran.
 func (s *loadStory) verifyCanFail(cfg loadplan.Config) {
 	plan, err := loadplan.New(cfg)
 	require.NoError(s.t, err)

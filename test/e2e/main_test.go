@@ -24,7 +24,7 @@ var (
 	race     = flag.Bool("e2e.race", false, "run a server that was built with the race detector")
 )
 
-// The server, built once for all stories.
+// duramenBinary is the path of the server binary, which TestMain builds once for all tests.
 var duramenBinary string
 
 func TestMain(m *testing.M) {
@@ -34,7 +34,7 @@ func TestMain(m *testing.M) {
 		return
 	}
 	if *duration < time.Minute {
-		// The short stories wait most of the time.
+		// With a short duration the tests mostly wait, so more of them can run in parallel.
 		if err := flag.Set("test.parallel", "3"); err != nil {
 			panic("BUG: go test has no such flag: " + err.Error())
 		}
@@ -48,7 +48,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// random returns a source of its own for each story, so that stories do not change one another's course.
+// newRand returns a random source derived from -e2e.seed and the test name. Each test has a
+// separate source, so that tests do not affect each other's random choices.
 func random(t *testing.T) *rand.Rand {
 	var h uint64
 	for _, b := range []byte(t.Name()) {
@@ -57,14 +58,16 @@ func random(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(*seedFlag, h))
 }
 
-// node is a Duramen process that the story starts, kills and starts again on the same address and directory.
+// node is a Duramen process that a test can kill and restart with the same address and data
+// directory.
 type node struct {
 	*process.Process
 	spec process.Spec
 	t    *testing.T
 }
 
-// startNode starts a node with its data below dir, which ends with the story.
+// startNode starts a node that stores its data under dir. The node is stopped at the end of the
+// test.
 func startNode(t *testing.T, dir string, args ...string) *node {
 	t.Helper()
 	spec, err := process.Duramen(duramenBinary, dir, args...)
@@ -87,14 +90,14 @@ func (n *node) start() error {
 	return err
 }
 
-// crash kills the node with SIGKILL and starts it again.
+// killAndRestart kills the node with SIGKILL and starts it again.
 func (n *node) crash() {
 	n.t.Helper()
 	n.Kill()
 	require.NoError(n.t, n.start())
 }
 
-// bucketDir is where the node keeps its bucket.
+// bucketDir returns the tenant's directory in the node's filesystem bucket.
 func (n *node) bucketDir(tenant string) string { return filepath.Join(n.Dir, "data", "bucket", tenant) }
 
 func tool(t *testing.T, name string) string {

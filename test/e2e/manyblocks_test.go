@@ -23,16 +23,18 @@ var (
 	blocksFlag  = flag.Int("e2e.blocks", 50, "blocks that each of them has")
 )
 
-// limitBytes is the memory limit of the story's processes, budgetShare the part of it that caches and buffers may take by
-// default.
+// limitBytes is the memory limit of the store-gateway in TestManyBlocks. budgetFraction is the
+// fraction of that limit that caches and buffers may use by default.
 const (
 	limitBytes  = 1 << 30
 	budgetShare = 0.05 + 0.10 + 0.25
 )
 
-// TestManyBlocks: a store-gateway over many blocks of many tenants is ready without asking the bucket anything, again after
-// SIGKILL, answers queries over all of them, and keeps within its memory. Each block is real: all tenants share the bytes
-// of those of the first. With -e2e.tenants=1000 -e2e.blocks=100, `make manyblocks`, times count, too.
+// TestManyBlocks runs a store-gateway on a bucket with many tenants and blocks. The store-gateway
+// must become ready without any bucket request, also after SIGKILL. It must serve queries over all
+// blocks and stay within its memory budget. The blocks are real, but all tenants share the files of
+// the first tenant. At full size (-e2e.tenants=1000 -e2e.blocks=100, as in "make manyblocks") the
+// test also checks the startup time.
 func TestManyBlocks(t *testing.T) {
 	tenants, days := *tenantsFlag, *blocksFlag
 	dir := filepath.Join(t.TempDir(), "bucket")
@@ -70,7 +72,8 @@ func TestManyBlocks(t *testing.T) {
 	}
 	c := client.Duramen(gateway.URL, "")
 	defer c.CloseIdle()
-	// Metrics of operations have the kind of object: a gateway never looks at a manifest.
+	// The "kind" label of the operations metric is the object type. A store-gateway must never read
+	// a manifest.
 	_, err := c.Metric(t.Context(), "duramen_bucket_operations_total", `kind="manifest"`)
 	require.ErrorContains(t, err, "no metric")
 	used, err := gateway.Usage()
@@ -81,8 +84,8 @@ func TestManyBlocks(t *testing.T) {
 	require.Less(t, used.Peak, budgets+budgets/5)
 }
 
-// fillBucket makes the blocks of the first tenant and lists them in the manifests of all. The folders of the others are
-// links.
+// fillBucket writes blocks for the first tenant and adds them to the manifests of all tenants. The
+// block directories of the other tenants are symbolic links to the first tenant's.
 func fillBucket(t *testing.T, dir string, grid blockgen.Grid, tenants, days int) {
 	t.Helper()
 	first := filepath.Join(dir, tenantName(0))
@@ -118,7 +121,8 @@ func fillBucket(t *testing.T, dir string, grid blockgen.Grid, tenants, days int)
 
 func tenantName(i int) string { return fmt.Sprintf("tenant-%04d", i) }
 
-// requireNothingAsked: since its start the process has sent no operation to the bucket.
+// requireNoBucketOperations fails the test if the process has performed any bucket operation since
+// it started.
 func requireNothingAsked(t *testing.T, n *node) {
 	t.Helper()
 	c := client.Duramen(n.URL, "")
@@ -127,7 +131,8 @@ func requireNothingAsked(t *testing.T, n *node) {
 	require.ErrorContains(t, err, "no metric")
 }
 
-// askTenants counts all samples of one metric of each tenant.
+// queryTenants counts the samples of one metric for each tenant in [from, to), and checks the
+// counts.
 func askTenants(t *testing.T, n *node, grid blockgen.Grid, days, from, to int) {
 	t.Helper()
 	_, end := grid.Range(days - 1)

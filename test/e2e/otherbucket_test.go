@@ -12,8 +12,10 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// TestTheBucketIsAnotherOne: a node does not start over an empty folder in the place of its bucket. One that runs meanwhile
-// answers queries of older samples with 503 and ships nothing, and goes on with recent ones. Put back, all is there.
+// TestBucketIdentityMismatch replaces a node's bucket with an empty directory. The node must fail
+// to start in that state. If the bucket is replaced while the node runs, queries for old samples
+// fail with 503 and no blocks are uploaded, but recent samples are still accepted and served. All
+// data is available again once the bucket is restored.
 func TestTheBucketIsAnotherOne(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	c := client.Duramen(n.URL, "team-a")
@@ -43,7 +45,7 @@ func TestTheBucketIsAnotherOne(t *testing.T) {
 	require.NoError(t, os.Rename(aside, bucket))
 	require.NoError(t, n.start())
 
-	// All objects go while it runs, before it has read anything.
+	// Remove all objects while the node is running, before it has read any of them.
 	move(t, bucket, aside)
 	requireHealth(t, c, http.StatusServiceUnavailable, "found no identity")
 	var result []any
@@ -55,7 +57,8 @@ func TestTheBucketIsAnotherOne(t *testing.T) {
 	recent := client.Now()
 	push("recent", recent)
 	require.False(t, flush(t.Context(), c))
-	if got, err := c.Samples(t.Context(), "recent", recent, 1); err != nil { // it had not read the bucket since its start
+	// The node has not read the bucket since it started.
+	if got, err := c.Samples(t.Context(), "recent", recent, 1); err != nil {
 		require.ErrorContains(t, err, "answered 200, warnings: samples that were deleted may be shown")
 	} else {
 		require.Len(t, got, 1)
@@ -73,7 +76,8 @@ func TestTheBucketIsAnotherOne(t *testing.T) {
 	require.True(t, flush(t.Context(), c))
 }
 
-// move brings all that is in one folder to another.
+// moveContents moves all entries of a directory to another directory, except for the bucket's
+// directory for temporary files.
 func move(t *testing.T, from, to string) {
 	t.Helper()
 	require.NoError(t, os.MkdirAll(to, 0o755))

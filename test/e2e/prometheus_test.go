@@ -17,11 +17,12 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// TestPrometheusCatchesUp: a real Prometheus scrapes a target and itself, and writes to two tenants, in remote write 1.0
-// and 2.0, while the node is killed again and again. It retries by itself, and afterwards both tenants hold exactly what
-// Prometheus' own storage holds.
+// TestPrometheusCatchesUp runs a real Prometheus that scrapes a target and itself. Prometheus
+// writes to two tenants, with remote write 1.0 and 2.0, while the node is killed repeatedly. After
+// Prometheus has retried the failed requests, both tenants must contain exactly the samples in its
+// local storage.
 func TestPrometheusCatchesUp(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	rnd := random(t)
 	n := startNode(t, t.TempDir())
 	target := startTarget(t)
@@ -31,7 +32,8 @@ func TestPrometheusCatchesUp(t *testing.T) {
 	versions := map[string]*client.Client{"rw1": client.Duramen(n.URL, "rw1"), "rw2": client.Duramen(n.URL, "rw2")}
 	begin := client.Now()
 
-	// The first samples arrive before the first kill, so that nothing is a matter of who came first.
+	// Wait for the first samples before the first kill, so that the result does not depend on
+	// startup timing.
 	for tenant, c := range versions {
 		defer c.CloseIdle()
 		require.Eventually(t, func() bool {
@@ -49,7 +51,7 @@ func TestPrometheusCatchesUp(t *testing.T) {
 		}
 	}
 
-	end := client.Now() - 1500 // scrapes are complete by then
+	end := client.Now() - 1500 // All scrapes up to this time have completed.
 	for _, selector := range []string{`{job="target"}`, `{job="prometheus"}`} {
 		want, err := own.Samples(t.Context(), selector, end, end-begin)
 		require.NoError(t, err)
@@ -66,7 +68,8 @@ func TestPrometheusCatchesUp(t *testing.T) {
 	checkSender(t, own)
 }
 
-// awaitEqual waits until a tenant holds what Prometheus holds, and says what differs when it never does.
+// awaitEqual waits until the tenant returns the series in want. On timeout, it fails the test and
+// reports the difference.
 func awaitEqual(t *testing.T, c *client.Client, tenant, selector string, want []client.Series, end, back int64) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
@@ -95,7 +98,8 @@ func countPoints(series []client.Series) (n int) {
 	return n
 }
 
-// checkSender: Prometheus has dropped nothing, and waits for nothing.
+// checkRemoteWriteQueue checks that Prometheus retried samples, dropped none, and has drained its
+// remote-write queue.
 func checkSender(t *testing.T, own *client.Client) {
 	t.Helper()
 	for _, name := range []string{
@@ -108,14 +112,15 @@ func checkSender(t *testing.T, own *client.Client) {
 	retried, err := own.Metric(t.Context(), "prometheus_remote_storage_samples_retried_total")
 	require.NoError(t, err)
 	require.Positive(t, retried, "the kills were not felt")
-	// New scrapes come in every second; at some moment between two nothing is pending.
+	// Prometheus scrapes every second, so the queue is only empty between two scrapes.
 	require.Eventually(t, func() bool {
 		pending, err := own.Metric(t.Context(), "prometheus_remote_storage_samples_pending")
 		return err == nil && pending == 0
 	}, startTimeout, 20*time.Millisecond)
 }
 
-// startTarget serves counters, gauges, a classic and a native histogram that change with every scrape.
+// startTarget starts a scrape target with counters, gauges, a classic histogram and native
+// histograms. The values change with every scrape.
 func startTarget(t *testing.T) *httptest.Server {
 	t.Helper()
 	reg := prometheus.NewRegistry()

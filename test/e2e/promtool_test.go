@@ -11,7 +11,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// TestPromtool: Prometheus' own tool takes the node for a Prometheus.
+// TestPromtool checks that promtool's health checks and queries work against a node.
 func TestPromtool(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	c := client.Duramen(n.URL, "anonymous")

@@ -14,15 +14,17 @@ import (
 )
 
 const (
-	// longSamples random floats take 1.3 MB in chunks, which is more than Prometheus would put into one frame.
+	// longSamples is the number of samples in the long series. That many random floats take 1.3 MB
+	// in chunks, which is more than Prometheus puts into one remote-read frame.
 	longSamples = 150_000
-	longStep    = 1000 // milliseconds; the series spans 41 h and so both tiers
+	longStep    = 1000 // Milliseconds. The series spans 41 h, so queries read the ingester and the bucket.
 )
 
-// TestPrometheusReads: a real Prometheus without data answers queries with what a tenant of Duramen holds, in the bucket
-// and in memory, through streamed remote read with and without recent samples.
+// TestPrometheusRemoteRead checks that a real Prometheus without local data can query a tenant
+// through streamed remote read. The samples are both in the bucket and in the head. The test runs
+// with read_recent enabled and disabled.
 func TestPrometheusReads(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	n := startNode(t, t.TempDir())
 	c := client.Duramen(n.URL, "reader")
 	defer c.CloseIdle()
@@ -54,7 +56,7 @@ func TestPrometheusReads(t *testing.T) {
 	}
 }
 
-// compareReads asks both servers the same.
+// compareReads runs the same queries against Duramen and Prometheus, and requires equal results.
 func compareReads(t *testing.T, c, prom *client.Client, begin, end int64) {
 	t.Helper()
 	for _, expr := range []string{
@@ -89,7 +91,8 @@ type instantSeries struct {
 	Histogram any
 }
 
-// pushLong writes one long series of random floats, and beside it counters and native histograms every minute.
+// pushLong writes a series of random floats with one sample per second. It also writes a counter
+// and a native histogram with one sample per minute.
 func pushLong(t *testing.T, c *client.Client, rnd *rand.Rand, begin, end int64) {
 	t.Helper()
 	name := func(n string) []prompb.Label { return []prompb.Label{{Name: "__name__", Value: n}} }

@@ -25,7 +25,8 @@ import (
 	"github.com/duramendb/duramen/test/s3test"
 )
 
-// s3Args name a bucket of a server, or of a proxy in front of it, that speaks plain HTTP.
+// s3Args returns the flags that make a node use an S3 bucket over plain HTTP, followed by more. The
+// address may be that of a server or of a proxy.
 func s3Args(address, bucket string, more ...string) []string {
 	return append([]string{
 		"-bucket.backend=s3", "-bucket.s3.endpoint=" + address, "-bucket.s3.bucket-name=" + bucket, "-bucket.s3.insecure",
@@ -34,9 +35,10 @@ func s3Args(address, bucket string, more ...string) []string {
 	}, more...)
 }
 
-// TestANewNodeOverABucketOnS3: what a node has shipped, a node without any data answers, sample by sample. The server
-// speaks TLS under an authority of its own; the one node has its settings from flags and its keys from the environment as
-// AWS names it, the other all from a file and the secret from the environment as we name it.
+// TestNewNodeServesShippedBlocksOnS3 checks that a node with an empty disk returns every sample
+// that another node uploaded. The S3 server uses TLS with a private CA. The first node is
+// configured with flags and reads its credentials from the AWS environment variables. The second
+// node is configured with a file and reads its secret key from a DURAMEN_ environment variable.
 func TestANewNodeOverABucketOnS3(t *testing.T) {
 	rnd := random(t)
 	ca := certtest.New(t)
@@ -71,7 +73,7 @@ func TestANewNodeOverABucketOnS3(t *testing.T) {
 	defer c2.CloseIdle()
 	l.verify(t, c2, 1)
 
-	// It goes on where the other ended.
+	// The new node can add blocks to the same tenant.
 	now := client.Now()
 	a, err := c2.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "afterwards"}, now, 42))
 	require.NoError(t, err)
@@ -86,10 +88,11 @@ func TestANewNodeOverABucketOnS3(t *testing.T) {
 	}
 }
 
-// noise is a set of series whose values do not compress: blocks of it take several parts.
+// noise describes a set of series with incompressible values. Their blocks are large enough to need
+// a multipart upload.
 type noise struct {
 	series, samples int
-	begin           int64 // milliseconds; one sample a second follows
+	begin           int64 // Timestamp of the first sample in milliseconds. Samples are one second apart.
 }
 
 func (n noise) at(sample int) int64 { return n.begin + int64(sample)*1000 }
@@ -138,11 +141,12 @@ func (n noise) verify(t *testing.T, c *client.Client) {
 	require.Len(t, seen, n.series)
 }
 
-// TestTheServerIsKilledInMidUpload: the S3 server dies by SIGKILL in the middle of a part of a block, stays away for a
-// while and comes back. Until then nothing of the block is to be seen in the bucket and all of it in answers; afterwards
-// the upload is done without anybody asking for it.
+// TestS3ServerKilledDuringUpload kills the S3 server with SIGKILL while it receives a part of a
+// multipart block upload, and restarts it later. While the server is down, no file of the block may
+// be visible in the bucket. After the restart, the node must complete the upload without another
+// flush, and queries must return all samples.
 func TestTheServerIsKilledInMidUpload(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	server := s3test.Start(t, s3test.Options{})
 	bucket := server.NewBucket(t)
 	p := faultproxy.Start(t, server.Address(), nil)
@@ -151,7 +155,8 @@ func TestTheServerIsKilledInMidUpload(t *testing.T) {
 	c := client.Duramen(n.URL, "noisy")
 	defer c.CloseIdle()
 	hour := time.Hour.Milliseconds()
-	data := noise{series: 300, samples: 3000, begin: (client.Now()/(2*hour)-7)*2*hour + 600_000} // below the cut of queries
+	// Old enough to be queried from the bucket.
+	data := noise{series: 300, samples: 3000, begin: (client.Now()/(2*hour)-7)*2*hour + 600_000}
 	data.push(t, c)
 
 	killed := make(chan struct{})
@@ -186,7 +191,7 @@ func TestTheServerIsKilledInMidUpload(t *testing.T) {
 	data.verify(t, c2)
 }
 
-// tripwire calls trip once so many bytes have been read.
+// tripwire is a reader that calls trip once, after a given number of bytes has been read.
 type tripwire struct {
 	io.ReadCloser
 
@@ -206,10 +211,11 @@ func (r *tripwire) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// TestTheServerIsAwayAtTheStart: a node starts, takes writes and answers them while its bucket is away, says so where it
-// should, and ships when the bucket is there.
+// TestS3UnavailableAtStartup checks that a node starts, accepts writes and serves recent samples
+// while its bucket is unavailable. The node must report the outage in its health check, log and
+// query responses. It must upload its blocks once the bucket is available.
 func TestTheServerIsAwayAtTheStart(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	server := s3test.Start(t, s3test.Options{})
 	bucket := server.NewBucket(t)
 	server.Kill()
@@ -248,7 +254,8 @@ func TestTheServerIsAwayAtTheStart(t *testing.T) {
 	requireHealth(t, c, http.StatusServiceUnavailable, "S3 bucket "+bucket)
 	require.Contains(t, n.LogTail(1<<20), "bucket unavailable, starting without it")
 
-	// What may be in the bucket alone is not answered without it, and the answer says why.
+	// A query fails if some of its samples may exist only in the bucket. The error names the
+	// bucket.
 	var refused *client.QueryError
 	_, err := c.Samples(t.Context(), "x", first, 24*time.Hour.Milliseconds())
 	require.ErrorAs(t, err, &refused)
@@ -257,7 +264,7 @@ func TestTheServerIsAwayAtTheStart(t *testing.T) {
 	a, err := c.Post(t.Context(), "/ingester/flush?wait=true&tenant=early")
 	require.NoError(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, a.Status, a.Body)
-	requirePoints(c, 2, first, first+1) // they are in a block of the local disk
+	requirePoints(c, 2, first, first+1) // The samples are now in a block on the local disk.
 
 	require.NoError(t, server.Restart())
 	eventually(t, "the block is listed", func() bool {
@@ -275,10 +282,10 @@ func TestTheServerIsAwayAtTheStart(t *testing.T) {
 	requirePoints(c2, 24*time.Hour.Milliseconds(), first, first+1)
 }
 
-// TestAServerThatHangs: a server that takes requests and never answers holds up neither the start, nor what needs no
-// bucket, nor the end of the process.
+// TestS3ServerHangs uses an S3 server that accepts requests but never responds. The server must not
+// block startup, shutdown, or requests that do not need the bucket.
 func TestAServerThatHangs(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	server := s3test.Start(t, s3test.Options{})
 	bucket := server.NewBucket(t)
 	p := faultproxy.Start(t, server.Address(), nil)
@@ -293,7 +300,7 @@ func TestAServerThatHangs(t *testing.T) {
 	requireReady(t, c)
 	requireHealth(t, c, http.StatusServiceUnavailable, `"name": "bucket",`)
 
-	// A query, and behind it a flush, wait for the server. The process ends all the same, in good order.
+	// The node shuts down cleanly even though a query and a flush are waiting for the server.
 	var waiting sync.WaitGroup
 	defer waiting.Wait()
 	waiting.Go(func() { _, _ = c.Samples(t.Context(), "x", client.Now(), 24*time.Hour.Milliseconds()) })
@@ -309,8 +316,9 @@ func TestAServerThatHangs(t *testing.T) {
 	data.verify(t, c)
 }
 
-// createTenant writes a first sample and returns a time behind it. What is older than the tenant's first write on a disk
-// may be in the bucket alone, and is not answered without it.
+// createTenant writes the tenant's first sample and returns a later timestamp. Queries from that
+// timestamp on succeed without the bucket. Samples older than the tenant's first write to the local
+// disk may exist only in the bucket, so queries for them need it.
 func createTenant(t *testing.T, c *client.Client) int64 {
 	t.Helper()
 	a, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "first"}, client.Now(), 1))
@@ -340,14 +348,15 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	require.Eventually(t, ok, startTimeout, 20*time.Millisecond, what)
 }
 
-// find returns the files below dir in whose path, from dir on, one of the names is an element. What the server keeps of
-// uploads that have not ended lies in a folder of its own and is not seen by clients.
+// findFiles returns the files under dir whose relative path contains one of names as an element. It
+// skips the directory in which the S3 server keeps incomplete uploads, because S3 clients cannot
+// see them.
 func find(t *testing.T, dir string, names ...string) []string {
 	t.Helper()
 	var found []string
 	require.NoError(t, filepath.WalkDir(dir, func(path string, e os.DirEntry, err error) error {
 		if os.IsNotExist(err) {
-			return nil // removed meanwhile
+			return nil // Removed during the walk.
 		}
 		if err != nil {
 			return err

@@ -14,13 +14,14 @@ import (
 	"github.com/duramendb/duramen/test/faultproxy"
 )
 
-// mostRSS bounds the memory of a node while a crowd of queries waits for a bad store. 70 to 175 MiB were measured, and 315
-// while something else took the machine's cores.
+// maxRSS is the memory that a node may use while many queries wait for faulty object storage.
+// Measured peaks were 70 to 175 MiB, and 315 MiB on an overloaded machine.
 const mostRSS = 512 << 20
 
-// TestBadStoreTakesNoMemory: 64 queries at once over blocks that no cache holds, while the store stops in the middle of
-// answers, drips, or sends large pages. The node's memory stays bounded, every query is answered in full or says 503, and
-// afterwards all is well.
+// TestSlowObjectStorageKeepsMemoryBounded runs 64 concurrent queries over uncached blocks.
+// Meanwhile the S3 server stalls in the middle of responses, responds very slowly, or returns large
+// error pages. The node's memory must stay bounded, and every query must return a complete result
+// or 503. Queries must succeed again once the faults stop.
 func TestBadStoreTakesNoMemory(t *testing.T) {
 	store := startStore(t)
 	n := startNode(t, t.TempDir(), store.args("-querier.timeout=3s", "-querier.max-concurrent=64",
@@ -37,7 +38,7 @@ func TestBadStoreTakesNoMemory(t *testing.T) {
 		}
 	}
 	require.True(t, flush(t.Context(), c))
-	n.crash() // what writing took is not of interest
+	n.crash() // Restart so that the peak RSS excludes ingestion.
 
 	for name, plan := range map[string]faultproxy.Plan{
 		"stops in every answer": faultproxy.Always(faultproxy.Cut(0.9, faultproxy.Stall(nil))),
@@ -66,7 +67,8 @@ func TestBadStoreTakesNoMemory(t *testing.T) {
 	l.verify(t, c, 8)
 }
 
-// askAll asks for all samples of as many pods at the same time, and returns how many got an answer.
+// queryConcurrently runs concurrentQueries queries at once, each for all samples of one pod, and
+// returns the number that succeeded. Any error other than a 503 response fails the test.
 func askAll(t *testing.T, l *ledger, c *client.Client) (answered int) {
 	t.Helper()
 	answers := make(chan error, crowd)

@@ -20,27 +20,33 @@ import (
 )
 
 const (
-	// stalledTimeout is the timeout of queries in the story of a store that stands still, stalledShutdown that of a stop.
+	// stalledTimeout is the query timeout in TestStalledObjectStorage, and stalledShutdown is the
+	// shutdown timeout.
 	stalledTimeout  = 2 * time.Second
 	stalledShutdown = 2 * time.Second
-	// crowd is how many queries need the store at the same time.
+	// concurrentQueries is the number of queries that need object storage at the same time.
 	crowd = 64
-	// presentEvery is the pause between writes, and the interval of their samples, so that none lies in the future.
+	// writeInterval is both the delay between writes and the interval between their samples, so
+	// that no sample is in the future.
 	presentEvery = 20 * time.Millisecond
 )
 
-// stalledPhase is how long the story lives with a store that stands still, three times.
+// stalledPhase returns the duration of each of the three phases in which TestStalledObjectStorage
+// runs traffic while the S3 server is stalled.
 func stalledPhase() time.Duration { return max(20*time.Second, *duration) / 8 }
 
-// TestStoreStandsStill: no request to the S3 server gets an answer. Writes and queries over recent samples go on beside a
-// crowd of queries that need the store, each of which is answered 503 with the bucket's name within its timeout. Nothing
-// piles up; SIGTERM ends the node in its time; a start needs no store; and when the store is back, so is everything.
+// TestStalledObjectStorage uses an S3 server that stops responding. Writes and queries for recent
+// samples must keep working while many other queries wait for the bucket. Each waiting query must
+// fail within its timeout, with a 503 that names the bucket. Goroutines must not accumulate,
+// SIGTERM must stop the node within the shutdown timeout, and the node must start without the
+// bucket. All data must be available once the server recovers.
 func TestStoreStandsStill(t *testing.T) {
 	store := startStore(t)
 	n := startNode(t, t.TempDir(), store.args("-querier.timeout="+stalledTimeout.String(),
 		"-server.shutdown-timeout="+stalledShutdown.String(), "-bucket.s3.stall-timeout=5s", "-chunkstore.disk-cache.max-bytes=0",
 		"-chunkstore.memory.directories-share=0", "-chunkstore.memory.pages-share=0",
-		"-compactor.interval=0")...) // every version of the manifest adds a block, also when yesterday is old enough to be merged
+		// Disable compaction, so that every manifest version adds a block at any time of day.
+		"-compactor.interval=0")...)
 	c := client.Duramen(n.URL, "stalled")
 	defer c.CloseIdle()
 	s := newStalledStory(t, store, c)
@@ -65,7 +71,7 @@ func TestStoreStandsStill(t *testing.T) {
 		return err == nil && after < before+10
 	}, startTimeout, retryEvery, "goroutines pile up")
 
-	// A stop, while queries and a flush wait for the store.
+	// Stop the node while queries and a flush are waiting for the S3 server.
 	var waiting errgroup.Group
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -96,15 +102,17 @@ func TestStoreStandsStill(t *testing.T) {
 	store.check(t, c.Tenant)
 }
 
-// stalledStory is a node with samples in the bucket and in memory. What lies before the tenant's folder was made is always
-// read from the bucket, for a lost disk may have held it: all of the past is there, and the present is written now.
+// stalledScenario writes to and queries a node that has old samples in the bucket and recent
+// samples in the head. Samples older than the tenant's local directory are always read from the
+// bucket, because they may have been written to a disk that was lost. The past ledger lies entirely
+// in that range. The present ledger is written during the test.
 type stalledStory struct {
 	past, present *ledger
 	c             *client.Client
 	store         *s3Store
-	next          int          // scrape of the present to send
-	failed        atomic.Int64 // queries that named the bucket
-	slotless      atomic.Int64 // queries that ran out of time before they ran
+	next          int          // Next scrape of the present ledger to send.
+	failed        atomic.Int64 // Queries whose error named the bucket.
+	slotless      atomic.Int64 // Queries that timed out while waiting for a concurrency slot.
 }
 
 func newStalledStory(t *testing.T, store *s3Store, c *client.Client) *stalledStory {
@@ -117,7 +125,7 @@ func newStalledStory(t *testing.T, store *s3Store, c *client.Client) *stalledSto
 		require.True(t, ok)
 	}
 	require.True(t, flush(t.Context(), c))
-	require.Eventually(t, func() bool { // on a busy machine a query may not be done in its short time
+	require.Eventually(t, func() bool { // On a busy machine, a query may exceed the short timeout.
 		return s.past.checkPod(t.Context(), c, 0, 0, s.past.scrapes-1, s.past.podFates(0)) == nil
 	}, startTimeout, retryEvery)
 	s.present = newLedger(t, seriesgen.Config{
@@ -126,7 +134,8 @@ func newStalledStory(t *testing.T, store *s3Store, c *client.Client) *stalledSto
 	return s
 }
 
-// write sends a scrape of now and asks for the last ones.
+// writeAndQuery sends the next scrape of the present ledger and queries the most recent scrapes. It
+// returns an error if the two together take longer than the query timeout.
 func (s *stalledStory) write(ctx context.Context) error {
 	begin, scrape := time.Now(), s.next
 	s.next++
@@ -144,8 +153,9 @@ func (s *stalledStory) write(ctx context.Context) error {
 	return nil
 }
 
-// live writes, and asks for what was written, for a part of the story's duration, beside a crowd that asks for the past or
-// beside a single such query. Each write and recent query has to be done sooner than a query is given up.
+// runPhase writes and queries recent samples for the duration of one phase. Meanwhile it runs
+// queries for old samples, which need the bucket: concurrentQueries at a time if concurrent is
+// true, and one at a time otherwise.
 func (s *stalledStory) live(t *testing.T, crowded bool) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), stalledPhase())
@@ -171,7 +181,8 @@ func (s *stalledStory) live(t *testing.T, crowded bool) error {
 	return group.Wait()
 }
 
-// old asks for the past of a pod, which needs the store. An answer other than that it is away is an error.
+// queryOld queries old samples, which requires the bucket. It returns an error unless the query
+// fails in time with 503.
 func (s *stalledStory) old(ctx context.Context) error {
 	begin := time.Now()
 	err := s.past.checkPod(ctx, s.c, 1, 0, s.past.scrapes-1, s.past.podFates(1))
@@ -179,7 +190,7 @@ func (s *stalledStory) old(ctx context.Context) error {
 	switch took := time.Since(begin); {
 	case !errors.As(err, &failed) || failed.Status != http.StatusServiceUnavailable:
 		return fmt.Errorf("a query of the past: %w", err)
-	case took > stalledTimeout+5*time.Second: // the machine may be busy
+	case took > stalledTimeout+5*time.Second: // Allow for a busy machine.
 		return fmt.Errorf("a query was given up after %s", took)
 	}
 	if strings.Contains(failed.Text, s.store.bucket) {

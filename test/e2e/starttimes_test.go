@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// vector is the answer to an instant query.
+// vector is the result of an instant query.
 type vector []struct {
 	Metric map[string]string `json:"metric"`
 	Value  client.Point      `json:"value"`
@@ -33,11 +33,12 @@ func instant(t *testing.T, c *client.Client, expr string, at int64) (vector, err
 	return v, err
 }
 
-// TestStartTimestampsOfAPrometheus: a Prometheus that stores start timestamps writes them in remote write 2.0; with the
-// switch on, the node answers what that Prometheus answers, from memory, after a kill and from the bucket. A node
-// without it, which is the default, takes the same samples and knows of none.
+// TestStartTimestampsFromPrometheus runs a Prometheus that stores start timestamps and sends them
+// with remote write 2.0. With -ingester.start-timestamps, the node must return the same results as
+// Prometheus: from the head, after a kill, and from the bucket. Without the flag, which is the
+// default, the node accepts the samples and drops their start timestamps.
 func TestStartTimestampsOfAPrometheus(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	const experimental = "-querier.enable-promql-experimental-functions"
 	n := startNode(t, t.TempDir(), "-ingester.start-timestamps", experimental)
 	target := startTarget(t)
@@ -48,14 +49,16 @@ func TestStartTimestampsOfAPrometheus(t *testing.T) {
 		defer c.CloseIdle()
 	}
 
-	// Names are dropped, so the metrics are chosen to differ in their labels.
+	// start_timestamp drops the metric name, so the selected metrics must differ in their other
+	// labels.
 	const starts = `start_timestamp({__name__=~"target_native_seconds|target_scrapes_total"}) > 0`
 	require.Eventually(t, func() bool {
 		got, err := instant(t, c, starts, client.Now())
 		return err == nil && len(got) >= 3
 	}, startTimeout, 100*time.Millisecond, "start timestamps arrive")
 	at := client.Now()
-	require.NoError(t, service.Wait(t.Context(), 2*time.Second)) // what is scraped by then is sent soon
+	// Give Prometheus time to send the samples scraped so far.
+	require.NoError(t, service.Wait(t.Context(), 2*time.Second))
 	same := func(when string) {
 		t.Helper()
 		for _, expr := range []string{

@@ -20,7 +20,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// startGateway starts a store-gateway over a bucket and returns it with the address at which queriers reach it.
+// startGateway starts a store-gateway on a filesystem bucket. It returns the process and its gRPC
+// address.
 func startGateway(t *testing.T, bucket string, args ...string) (*node, string) {
 	t.Helper()
 	port, err := process.FreePort()
@@ -32,23 +33,27 @@ func startGateway(t *testing.T, bucket string, args ...string) (*node, string) {
 	return startNode(t, t.TempDir(), args...), address
 }
 
-// TestStoreGateways: a node has its blocks read by two gateways, of which one and then both are killed in the middle of
-// queries. Every answer is right or says 503 and which gateways are away; what comes back is used again.
+// TestStoreGateways runs a node that reads blocks through two store-gateways. First one and then
+// both are killed while queries run. Every query must return the correct result or fail with 503. A
+// restarted store-gateway must be used again.
 func TestStoreGateways(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	bucket := filepath.Join(t.TempDir(), "bucket")
 	a, addressA := startGateway(t, bucket)
 	b, addressB := startGateway(t, bucket)
-	unmerged := "-compactor.interval=0" // each gateway has some of the blocks, also when these days are old enough to be merged
+	// Compaction is disabled so that there are enough blocks for both store-gateways at any time of
+	// day.
+	unmerged := "-compactor.interval=0"
 	n := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+bucket, unmerged,
 		"-querier.store-gateway-addresses="+addressA+","+addressB)
-	alone := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+bucket, unmerged) // reads the same blocks itself
+	// Reads the same blocks without store-gateways.
+	alone := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+bucket, unmerged)
 	c, direct := client.Duramen(n.URL, "far"), client.Duramen(alone.URL, "far")
 	defer c.CloseIdle()
 	defer direct.CloseIdle()
 
 	const scrapes, pods = 100, 16
-	start := time.Now().Add(-30 * time.Hour) // all of it is older than what ingesters answer
+	start := time.Now().Add(-30 * time.Hour) // All samples are too old to be queried from ingesters.
 	l := newLedger(t, seriesgen.Config{
 		Seed: random(t).Uint64(), Series: pods * seriesgen.SeriesPerPod, Histograms: true,
 		Start: start.UnixMilli(), Interval: 17 * time.Hour / scrapes,
@@ -69,7 +74,7 @@ func TestStoreGateways(t *testing.T) {
 	far := startCrowd(t, l, c)
 	far.await(12)
 	a.Kill()
-	far.await(12) // of b alone
+	far.await(12) // Only b serves these queries.
 	require.NoError(t, a.start())
 	far.await(12)
 	require.Zero(t, far.away.Load(), "one that is left suffices, also for what had begun")
@@ -98,7 +103,7 @@ func sentSeries(t *testing.T, gateway *node) float64 {
 	return v
 }
 
-// sameAnswers asks two nodes the same.
+// requireSameResponses sends the same API requests to two nodes and requires equal responses.
 func sameAnswers(t *testing.T, one, other *client.Client, mint, maxt time.Time) {
 	t.Helper()
 	span := fmt.Sprintf("start=%d&end=%d", mint.Unix(), maxt.Unix())
@@ -118,7 +123,8 @@ func sameAnswers(t *testing.T, one, other *client.Client, mint, maxt time.Time) 
 	}
 }
 
-// queries asks for all samples of one pod after another, several at a time, until it is ended.
+// queryLoad runs concurrent queries, each for all samples of one pod, until it is stopped. It
+// counts correct results and 503 responses.
 type queries struct {
 	t           *testing.T
 	cancel      context.CancelFunc
@@ -154,10 +160,10 @@ func startCrowd(t *testing.T, l *ledger, c *client.Client) *queries {
 	return q
 }
 
-// await returns when n more answers were right.
+// awaitSuccesses waits until n more queries have returned the correct result.
 func (q *queries) await(n int64) { q.awaitMore(&q.right, n) }
 
-// awaitFailure returns when some more queries got no answer.
+// awaitFailures waits until four more queries have failed with 503.
 func (q *queries) awaitFailure() { q.awaitMore(&q.away, 4) }
 
 func (q *queries) awaitMore(count *atomic.Int64, n int64) {

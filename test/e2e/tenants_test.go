@@ -14,8 +14,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// TestTenantsDoNotMeet: two tenants write the same series with different values and see their own only, from memory, from
-// the bucket, and after a kill. Without the header, where it is demanded, nobody sees anything.
+// TestTenantIsolation writes the same series with different values to two tenants. Each tenant must
+// see only its own samples: from the head, from the bucket, and after a kill.
 func TestTenantsDoNotMeet(t *testing.T) {
 	n := startNode(t, t.TempDir(), "-tenancy.header-required")
 	now := client.Now()
@@ -77,7 +77,8 @@ func TestTenantHeaderIsDemanded(t *testing.T) {
 	}
 }
 
-// TestAnonymousByDefault: a node without any setting serves requests without the header.
+// TestAnonymousByDefault checks that with default settings, a request without a tenant header
+// belongs to the tenant "anonymous".
 func TestAnonymousByDefault(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	c := client.Duramen(n.URL, "")
@@ -92,7 +93,7 @@ func TestAnonymousByDefault(t *testing.T) {
 	require.Equal(t, []client.Point{{T: now, V: 42}}, got[0].Values)
 }
 
-// request is a remote write 1.0 request with one sample.
+// singleSampleRequest returns an encoded remote write 1.0 request that contains one sample.
 func request(t *testing.T, lset map[string]string, at int64, v float64) []byte {
 	t.Helper()
 	ts := prompb.TimeSeries{Samples: []prompb.Sample{{Timestamp: at, Value: v}}}

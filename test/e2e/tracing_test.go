@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/test/tracecollector"
 )
 
-// caller sends each request as a span of one trace, as an instrumented Grafana does.
+// tracingTransport adds a traceparent header with a fixed trace ID and parent span ID to every
+// request, like a Grafana with tracing enabled.
 type caller struct {
 	http.RoundTripper
 	trace, span string
@@ -28,7 +29,8 @@ func (c caller) RoundTrip(r *http.Request) (*http.Response, error) {
 	return c.RoundTripper.RoundTrip(r)
 }
 
-// tracedClient returns a client whose requests belong to a trace of that number.
+// tracedClient returns a client whose requests all belong to one trace, and the client's transport.
+// The trace ID is derived from number.
 func tracedClient(t *testing.T, url string, number int) (*client.Client, caller) {
 	c := client.Duramen(url, "team-a")
 	as := caller{c.HTTP.Transport, fmt.Sprintf("%032x", number), fmt.Sprintf("%016x", 7000+number)}
@@ -38,7 +40,8 @@ func tracedClient(t *testing.T, url string, number int) (*client.Client, caller)
 	return c, as
 }
 
-// traceOf waits for the caller's trace until its root, the request's span, has arrived, which is the last to end.
+// awaitTrace waits until the collector has received the request's root span, which is the last span
+// to end. It returns the root span and all spans of the trace.
 func traceOf(t *testing.T, c *tracecollector.Collector, as caller) (root tracecollector.Span, all []tracecollector.Span) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -55,7 +58,8 @@ func traceOf(t *testing.T, c *tracecollector.Collector, as caller) (root traceco
 	return root, all
 }
 
-// paths returns the distinct names of the spans, each with those above it.
+// spanPaths returns the sorted, distinct paths of the spans. A path consists of the names of a
+// span's ancestors and of the span itself, such as "parent > child".
 func paths(spans []tracecollector.Span) []string {
 	byID := map[string]tracecollector.Span{}
 	for _, s := range spans {
@@ -80,16 +84,18 @@ func spanNamed(t *testing.T, spans []tracecollector.Span, name string) tracecoll
 	return spans[i]
 }
 
-// TestTracesOfWritesAndQueries: whoever names a trace in a write, a flush or a query finds in it what the node did, step by
-// step, and its ID in the log; whoever does not, and is not sampled, leaves nothing.
+// TestTracesOfWritesAndQueries checks that a write, flush or query with a traceparent header
+// produces a span for each step, and that log lines carry the trace ID. Requests that have no such
+// header and are not sampled must produce no spans.
 func TestTracesOfWritesAndQueries(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	spans, err := tracecollector.Start(nil)
 	require.NoError(t, err)
 	t.Cleanup(spans.Stop)
 	n := startNode(t, t.TempDir(), "-tracing.otlp-endpoint="+spans.Address(), "-tracing.otlp-insecure",
 		"-tracing.sample-ratio=0", "-ingester.wal-sync=commit", "-log.level=debug")
-	old := client.Now()/60_000*60_000 - 20*time.Hour.Milliseconds() // no border of blocks lies within a minute
+	// Aligned to a minute, so that no block boundary separates the samples.
+	old := client.Now()/60_000*60_000 - 20*time.Hour.Milliseconds()
 	lset := map[string]string{"__name__": "up", "job": "x"}
 
 	t.Run("a tenant's first write", func(t *testing.T) {
@@ -184,7 +190,7 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 		require.Contains(t, spanNamed(t, all, "querier.eval").Attributes["query"], "sum by (job)")
 		require.Equal(t, "1", spanNamed(t, all, "querier.select_store").Attributes["series"])
 		require.Contains(t, spanNamed(t, all, "querier.select_store").Attributes["matchers"], `job="x"`)
-		var read []string // what is read of the block: its series index, and the chunks that it points to
+		var read []string // The block files that were read. Expect the series index and the chunks.
 		for _, s := range all {
 			if s.Name == "bucket.get_range" {
 				_, name, _ := strings.Cut(strings.TrimPrefix(s.Attributes["key"], "team-a/"), "/")
@@ -213,7 +219,8 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 	}
 }
 
-// TestACollectorThatIsAwayCostsNothingButSpans: writes and queries are answered as ever, and a stop is bounded.
+// TestUnreachableCollectorOnlyDropsSpans checks that writes and queries succeed while the trace
+// collector is unreachable, and that shutdown does not wait for the collector.
 func TestACollectorThatIsAwayCostsNothingButSpans(t *testing.T) {
 	port, err := process.FreePort()
 	require.NoError(t, err)
@@ -222,7 +229,7 @@ func TestACollectorThatIsAwayCostsNothingButSpans(t *testing.T) {
 	c := client.Duramen(n.URL, "team-a")
 	defer c.CloseIdle()
 	now := client.Now()
-	for i := range int64(3000) { // more spans than the queue takes
+	for i := range int64(3000) { // More spans than the export queue holds.
 		a, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "x"}, now-3000+i, 1))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)

@@ -13,8 +13,8 @@ import (
 	"github.com/duramendb/duramen/test/tracecollector"
 )
 
-// TestTracesOfWritesCrossACluster: below the push of a distributor are the spans of each ingester that stores a replica, of
-// those in other processes, too.
+// TestWriteTraceSpansAllReplicas checks that the trace of a write contains spans from every
+// ingester that stores a replica, including ingesters in other processes.
 func TestTracesOfWritesCrossACluster(t *testing.T) {
 	spans, err := tracecollector.Start(nil)
 	require.NoError(t, err)
@@ -37,7 +37,7 @@ func TestTracesOfWritesCrossACluster(t *testing.T) {
 	defer cancel()
 	require.NoError(t, c.Start(ctx, c.Nodes...))
 
-	// The first writes find the others. They belong to no trace.
+	// Send untraced writes until the first node has discovered the other two.
 	front := client.Duramen(c.Nodes[0].URL(), "team-a")
 	defer front.CloseIdle()
 	others := []*client.Client{client.Duramen(c.Nodes[1].URL(), ""), client.Duramen(c.Nodes[2].URL(), "")}
@@ -59,7 +59,7 @@ func TestTracesOfWritesCrossACluster(t *testing.T) {
 				return false
 			}
 		}
-		return err == nil && open == 0 // both have answered
+		return err == nil && open == 0 // Both peers have responded.
 	}, time.Minute, 50*time.Millisecond)
 
 	traced, as := tracedClient(t, c.Nodes[0].URL(), 31)
@@ -84,7 +84,7 @@ func TestTracesOfWritesCrossACluster(t *testing.T) {
 	require.Len(t, processes(all, "replication.push"), 1)
 }
 
-// processes returns which processes the spans of a name come from.
+// instancesWithSpan returns the IDs of the instances that emitted a span with the given name.
 func processes(spans []tracecollector.Span, name string) (ids []string) {
 	for _, s := range spans {
 		if s.Name == name && !slices.Contains(ids, s.Resource["service.instance.id"]) {
