@@ -99,7 +99,7 @@ func TestTenantIsDeleted(t *testing.T) {
 	status, d := askDeletion(t.Context(), t, n, "a", http.MethodPost, "delete_tenant")
 	require.Equal(t, http.StatusOK, status)
 	require.Equal(t, "grace", d.State)
-	within("refused", gone)
+	within("writes are rejected", gone)
 	c := client.Duramen(n.URL, "a")
 	defer c.CloseIdle()
 	var queryErr *client.QueryError
@@ -110,21 +110,21 @@ func TestTenantIsDeleted(t *testing.T) {
 	require.Equal(t, http.StatusOK, status)
 	require.Equal(t, "none", d.State)
 	// Resends a sample that is already stored.
-	within("accepted again", func() bool { return push("a", now-1000) < 300 })
-	require.Equal(t, both, read("a"), "nothing was lost")
+	within("writes are accepted again", func() bool { return push("a", now-1000) < 300 })
+	require.Equal(t, both, read("a"), "canceling the deletion must restore all samples")
 
 	status, _ = askDeletion(t.Context(), t, n, "a", http.MethodPost, "delete_tenant")
 	require.Equal(t, http.StatusOK, status)
-	within("refused", gone)
+	within("writes are rejected", gone)
 	n.crash()
-	within("refused after a kill, too", gone)
-	within("deleted", func() bool {
+	within("writes are still rejected after a kill", gone)
+	within("the tenant is deleted", func() bool {
 		status, d := askDeletion(t.Context(), t, n, "a", http.MethodGet, "delete_tenant_status")
 		return status == http.StatusOK && d.State == "deleted" && d.BlocksDeleted && d.DeletedBlocks > 0
 	})
 	status, _ = askDeletion(t.Context(), t, n, "a", http.MethodPost, "undelete_tenant")
 	require.Equal(t, http.StatusGone, status)
-	within("the receipt alone", func() bool {
+	within("only the deletion receipt remains", func() bool {
 		left := objects(t, n, "a")
 		return len(left) == 1 && strings.HasPrefix(left[0], "duramen")
 	})
@@ -132,7 +132,7 @@ func TestTenantIsDeleted(t *testing.T) {
 	require.NoError(t, err)
 	require.Contains(t, string(mark), `"finished_time"`)
 
-	within("a new life", func() bool { return push("a", now) < 300 })
+	within("the tenant ID can be reused", func() bool { return push("a", now) < 300 })
 	require.Equal(t, []client.Point{{T: now, V: float64(now % 1000)}}, read("a"))
 	require.Equal(t, both, read("ab"))
 }

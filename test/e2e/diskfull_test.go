@@ -59,9 +59,9 @@ func fullDisk(t *testing.T, keep int64, args []string) {
 	}
 	ballast := fill(t, disk, keep)
 	for send() {
-		require.Less(t, next, l.scrapes-200, "the disk is full, and writes are still acknowledged")
+		require.Less(t, next, l.scrapes-200, "writes are still acknowledged although the disk is full")
 	}
-	t.Logf("refused after %d of %d requests", next, l.scrapes)
+	t.Logf("first rejection after %d of %d requests", next, l.scrapes)
 	refused, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "x"}, client.Now(), 1))
 	require.NoError(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, refused.Status, refused.Body)
@@ -76,7 +76,7 @@ func fullDisk(t *testing.T, keep int64, args []string) {
 		require.Eventually(t, send, startTimeout, retryEvery, "writes after the disk was freed")
 	}
 	l.verify(t, c, 4)
-	require.True(t, flush(t.Context(), c), "a block is cut in the room that is left")
+	require.True(t, flush(t.Context(), c), "head compaction must succeed with the remaining disk space")
 	n.crash()
 	l.verify(t, c, 4)
 }
@@ -88,7 +88,7 @@ func mountSmallDisk(t *testing.T) string {
 	dir := t.TempDir()
 	err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=160m")
 	if errors.Is(err, syscall.EPERM) {
-		t.Skip("mounting a small disk takes root")
+		t.Skip("mounting a tmpfs requires root")
 	}
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })

@@ -58,7 +58,7 @@ func TestExemplarsAndMetadata(t *testing.T) {
 	awaitMetadata(t, own, tenants["rw2"])
 	failed, err := own.Metric(t.Context(), "prometheus_remote_storage_exemplars_failed_total")
 	require.NoError(t, err)
-	require.Zero(t, failed, "every exemplar was confirmed as written")
+	require.Zero(t, failed, "Prometheus must not count any exemplar as failed")
 }
 
 func exemplarsOf(query string) string {

@@ -120,7 +120,7 @@ func TestStoreWithFaults(t *testing.T) {
 		return nil
 	})
 	require.NoError(t, group.Wait())
-	t.Logf("%d kills, %d of %d flushes done, %d of %d queries answered, %d requests to the store; faults: %v", kills,
+	t.Logf("%d kills, %d of %d flushes succeeded, %d of %d queries succeeded, %d S3 requests; faults: %v", kills,
 		flushes.answered, flushes.asked, queries.answered, queries.asked, store.proxy.Total(), store.proxy.Faults())
 	require.Positive(t, queries.answered)
 

@@ -168,7 +168,7 @@ func normalised(t *testing.T, c grafanaCall, body string) string {
 		return body
 	}
 	for _, path := range c.differs {
-		require.Contains(t, v, path, "what may differ is not there: %s", body)
+		require.Contains(t, v, path, "the response lacks a field that is marked as differing: %s", body)
 		v[path] = "differs"
 	}
 	text := func(a, b any) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) }
@@ -236,7 +236,7 @@ func exposition(t *testing.T, a grafanaAnswer) (out []string) {
 	for {
 		var family dto.MetricFamily
 		err := dec.Decode(&family)
-		if err == io.EOF { //nolint:errorlint // the decoder returns it as it is
+		if err == io.EOF { //nolint:errorlint // The decoder does not wrap io.EOF.
 			slices.Sort(out)
 			return out
 		}

@@ -48,7 +48,7 @@ func TestKilledInMidLoad(t *testing.T) {
 	l.verify(t, c, 1)
 
 	// Verify again with all samples in the bucket, and again after a kill.
-	require.True(t, flush(t.Context(), c), "the last flush")
+	require.True(t, flush(t.Context(), c), "final flush")
 	l.verify(t, c, 3)
 	n.crash()
 	l.verify(t, c, 3)
@@ -70,7 +70,7 @@ func TestTerminatedInMidLoad(t *testing.T) {
 	require.Positive(t, stops)
 	t.Logf("%d stops, %d flushes", stops, flushes)
 	for _, err := range exits {
-		require.NoError(t, err, "the exit after SIGTERM")
+		require.NoError(t, err, "exit status after SIGTERM")
 	}
 	l.verify(t, c, 1)
 }
@@ -139,7 +139,7 @@ func checkBlocks(t *testing.T, dir string, l *ledger) {
 		samples += n
 	}
 	chunkSeries := l.chunkPods * seriesgen.SeriesPerPod
-	require.GreaterOrEqual(t, samples, l.count(acknowledged)*chunkSeries, "promtool sees fewer samples than were acknowledged")
+	require.GreaterOrEqual(t, samples, l.count(acknowledged)*chunkSeries, "promtool reports fewer samples than were acknowledged")
 
 	out, err = exec.Command(promtool, "tsdb", "analyze", dir).CombinedOutput()
 	require.NoError(t, err, string(out))

@@ -33,14 +33,14 @@ func TestLedgerSeesFaults(t *testing.T) {
 		points []client.Point
 		fine   bool
 	}{
-		"all that was sent":        {[]client.Point{point(0), point(1), point(2)}, true},
-		"without the unknown":      {[]client.Point{point(0), point(2)}, true},
-		"lost":                     {[]client.Point{point(0), point(1)}, false},
-		"invented":                 {[]client.Point{point(0), point(2), point(3)}, false},
-		"twice":                    {[]client.Point{point(0), point(2), point(2)}, false},
-		"another value":            {[]client.Point{point(0), wrong}, false},
-		"another time":             {[]client.Point{point(0), point(2), astray}, false},
-		"a histogram, not a float": {[]client.Point{point(0), {T: point(2).T, H: &model.SampleHistogram{}}}, false},
+		"all sent samples":              {[]client.Point{point(0), point(1), point(2)}, true},
+		"unacknowledged sample missing": {[]client.Point{point(0), point(2)}, true},
+		"acknowledged sample missing":   {[]client.Point{point(0), point(1)}, false},
+		"sample that was never sent":    {[]client.Point{point(0), point(2), point(3)}, false},
+		"duplicate sample":              {[]client.Point{point(0), point(2), point(2)}, false},
+		"wrong value":                   {[]client.Point{point(0), wrong}, false},
+		"wrong timestamp":               {[]client.Point{point(0), point(2), astray}, false},
+		"histogram instead of float":    {[]client.Point{point(0), {T: point(2).T, H: &model.SampleHistogram{}}}, false},
 	} {
 		err := l.checkSeries(series, 0, 3, l.podFates(0), client.Series{Values: tc.points})
 		require.Equal(t, tc.fine, err == nil, "%s: %v", name, err)

@@ -110,14 +110,14 @@ func (l *ledger) pushOnce(ctx context.Context, c *client.Client, scrape, chunk i
 	a, err := c.Push(ctx, version, raw)
 	switch {
 	case err != nil:
-		return false, nil //nolint:nilerr // no answer is a fate of the ledger, not a fault of the story
+		return false, nil //nolint:nilerr // A transport error is an unknown outcome, not a test failure.
 	case a.OK():
 		l.set(scrape, chunk, acknowledged)
 		return true, nil
 	case a.Retry():
 		return false, nil
 	default:
-		return false, fmt.Errorf("scrape %d, chunk %d: answered %d: %s", scrape, chunk, a.Status, a.Body)
+		return false, fmt.Errorf("scrape %d, chunk %d: unexpected status %d: %s", scrape, chunk, a.Status, a.Body)
 	}
 }
 
@@ -179,7 +179,7 @@ func (l *ledger) checkVisible(ctx context.Context, c *client.Client, pod, scrape
 	from := max(0, scrape-20)
 	fates := l.podFates(pod) // Read before the query, which may miss samples acknowledged later.
 	err := l.checkPod(ctx, c, pod, from, scrape, fates)
-	if _, wrong := err.(*wrongError); wrong { //nolint:errorlint // made by checkPod, never wrapped
+	if _, wrong := err.(*wrongError); wrong { //nolint:errorlint // checkPod never wraps this error.
 		return fmt.Errorf("right after the acknowledgement of scrape %d: %w", scrape, err)
 	}
 	return nil
@@ -205,7 +205,7 @@ func (l *ledger) checkPod(ctx context.Context, c *client.Client, pod, from, to i
 	for _, s := range got {
 		key := labels.FromMap(s.Metric).String()
 		if _, twice := byLabels[key]; twice {
-			return wrongf("the answer has the series %s twice", key)
+			return wrongf("result contains series %s twice", key)
 		}
 		byLabels[key] = s
 	}
@@ -217,7 +217,7 @@ func (l *ledger) checkPod(ctx context.Context, c *client.Client, pod, from, to i
 		delete(byLabels, key)
 	}
 	for key := range byLabels {
-		return wrongf("the answer has the series %s, which was never sent", key)
+		return wrongf("result contains series %s, which was never sent", key)
 	}
 	return nil
 }
@@ -254,7 +254,7 @@ func (l *ledger) checkSeries(series, from, to int, fates []fate, got client.Seri
 		}
 	}
 	for t := range points {
-		return wrongf("%s has a sample at %d, where none was scraped", l.gen.Labels(series), t)
+		return wrongf("%s has a sample at %d, which is not a scrape time", l.gen.Labels(series), t)
 	}
 	return nil
 }
@@ -288,7 +288,7 @@ func equal(want seriesgen.Sample, got client.Point) error {
 		rest = rest[1:]
 	}
 	if len(rest) > 0 {
-		return fmt.Errorf("buckets too many: %+v", rest)
+		return fmt.Errorf("unexpected buckets: %+v", rest)
 	}
 	return nil
 }

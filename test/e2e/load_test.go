@@ -26,8 +26,8 @@ import (
 )
 
 var (
-	samples = flag.Int64("e2e.samples", 300_000, "how many samples the story of duramenctl load and verify has")
-	kills   = flag.Int("e2e.kills", 2, "how often the server is killed while they are sent")
+	samples = flag.Int64("e2e.samples", 300_000, "Number of samples that TestLoadAndVerify writes.")
+	kills   = flag.Int("e2e.kills", 2, "Number of times that TestLoadAndVerify kills the server.")
 )
 
 // Exit codes of duramenctl.
@@ -223,8 +223,8 @@ func TestLoadAndVerify(t *testing.T) {
 		require.NoError(t, err)
 		unknown += n
 	}
-	require.Positive(t, unknown, "no load was hit by a kill")
-	t.Logf("%d samples of unknown fate in %d loads", unknown, len(givenUp))
+	require.Positive(t, unknown, "no load was interrupted by a kill")
+	t.Logf("%d samples with unknown outcome in %d loads", unknown, len(givenUp))
 
 	// Verify again after a restart, with all samples in the bucket.
 	s.flush(tenants...)
@@ -247,7 +247,7 @@ func (s *loadStory) verify() {
 	require.NoError(s.t, err)
 	usage, ok := c.cmd.ProcessState.SysUsage().(*syscall.Rusage)
 	require.True(s.t, ok)
-	s.t.Logf("verified in %s, server CPU %s, peak RSS %d MiB, own CPU %s, peak RSS %d MiB:\n%s", took.Round(time.Millisecond),
+	s.t.Logf("verified in %s, server CPU %s, peak RSS %d MiB, duramenctl CPU %s, peak RSS %d MiB:\n%s", took.Round(time.Millisecond),
 		after.CPU-before.CPU, after.Peak>>20, c.cmd.ProcessState.UserTime()+c.cmd.ProcessState.SystemTime(), usage.Maxrss>>10, out)
 }
 

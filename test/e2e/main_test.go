@@ -19,9 +19,9 @@ import (
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "seed of all that is random")
-	duration = flag.Duration("e2e.duration", 8*time.Second, "how long each story with killing goes on")
-	race     = flag.Bool("e2e.race", false, "run a server that was built with the race detector")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "Seed for all random choices.")
+	duration = flag.Duration("e2e.duration", 8*time.Second, "Duration of each test that repeatedly kills the server.")
+	race     = flag.Bool("e2e.race", false, "Build the server with the race detector.")
 )
 
 // duramenBinary is the path of the server binary, which TestMain builds once for all tests.
@@ -30,13 +30,13 @@ var duramenBinary string
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if testing.Short() {
-		fmt.Println("e2e: skipped, for these stories are not short")
+		fmt.Println("e2e: skipped in short mode")
 		return
 	}
 	if *duration < time.Minute {
 		// With a short duration the tests mostly wait, so more of them can run in parallel.
 		if err := flag.Set("test.parallel", "3"); err != nil {
-			panic("BUG: go test has no such flag: " + err.Error())
+			panic("BUG: set flag test.parallel: " + err.Error())
 		}
 	}
 	fmt.Printf("e2e: go test ./test/e2e -args -e2e.seed=%d -e2e.duration=%s -e2e.race=%t\n", *seedFlag, *duration, *race)

@@ -19,8 +19,8 @@ import (
 )
 
 var (
-	tenantsFlag = flag.Int("e2e.tenants", 10, "tenants of the story with many blocks")
-	blocksFlag  = flag.Int("e2e.blocks", 50, "blocks that each of them has")
+	tenantsFlag = flag.Int("e2e.tenants", 10, "Number of tenants in TestManyBlocks.")
+	blocksFlag  = flag.Int("e2e.blocks", 50, "Number of blocks per tenant in TestManyBlocks.")
 )
 
 // limitBytes is the memory limit of the store-gateway in TestManyBlocks. budgetFraction is the
@@ -44,7 +44,7 @@ func TestManyBlocks(t *testing.T) {
 	}
 	begin := time.Now()
 	fillBucket(t, dir, grid, tenants, days)
-	t.Logf("%d blocks of %d tenants made in %s", tenants*days, tenants, time.Since(begin).Round(time.Millisecond))
+	t.Logf("created %d blocks for %d tenants in %s", tenants*days, tenants, time.Since(begin).Round(time.Millisecond))
 
 	memory := fmt.Sprintf("-chunkstore.memory.limit-bytes=%d", limitBytes)
 	gateway, address := startGateway(t, dir, memory)
@@ -80,7 +80,7 @@ func TestManyBlocks(t *testing.T) {
 	require.NoError(t, err)
 	limit := float64(limitBytes)
 	budgets := int64(limit * budgetShare)
-	t.Logf("at most %d MiB resident, budgets of %d MiB", used.Peak>>20, budgets>>20)
+	t.Logf("peak RSS %d MiB, memory budgets %d MiB", used.Peak>>20, budgets>>20)
 	require.Less(t, used.Peak, budgets+budgets/5)
 }
 

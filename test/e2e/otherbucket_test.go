@@ -66,7 +66,7 @@ func TestTheBucketIsAnotherOne(t *testing.T) {
 	entries, err := os.ReadDir(bucket)
 	require.NoError(t, err)
 	for _, e := range entries {
-		require.Equal(t, ".temp~", e.Name(), "nothing is written into it")
+		require.Equal(t, ".temp~", e.Name(), "the node must not write to the empty bucket")
 	}
 	requireReady(t, c)
 

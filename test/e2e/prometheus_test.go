@@ -64,7 +64,7 @@ func TestPrometheusCatchesUp(t *testing.T) {
 	natives, err := own.Samples(t.Context(), "target_native_seconds", end, end-begin)
 	require.NoError(t, err)
 	require.NotEmpty(t, natives)
-	require.NotEmpty(t, natives[0].Histograms, "the target's native histograms are part of the story")
+	require.NotEmpty(t, natives[0].Histograms, "the target must expose native histograms")
 	checkSender(t, own)
 }
 
@@ -111,7 +111,7 @@ func checkSender(t *testing.T, own *client.Client) {
 	}
 	retried, err := own.Metric(t.Context(), "prometheus_remote_storage_samples_retried_total")
 	require.NoError(t, err)
-	require.Positive(t, retried, "the kills were not felt")
+	require.Positive(t, retried, "the kills caused no retries")
 	// Prometheus scrapes every second, so the queue is only empty between two scrapes.
 	require.Eventually(t, func() bool {
 		pending, err := own.Metric(t.Context(), "prometheus_remote_storage_samples_pending")

@@ -40,8 +40,8 @@ func TestPrometheusReads(t *testing.T) {
 	require.True(t, a.OK(), a)
 
 	for name, settings := range map[string]string{
-		"recent as well":   "read_recent: true",
-		"older than local": "read_recent: false",
+		"read_recent enabled":  "read_recent: true",
+		"read_recent disabled": "read_recent: false",
 	} {
 		t.Run(name, func(t *testing.T) {
 			config := fmt.Sprintf("remote_read:\n  - url: %s/prometheus/api/v1/read\n    headers: {X-Scope-OrgID: reader}\n    %s\n",
@@ -51,7 +51,7 @@ func TestPrometheusReads(t *testing.T) {
 			compareReads(t, c, prom, begin, end)
 			chunked, err := prom.Metric(t.Context(), "prometheus_remote_read_client_queries_total", `response_type="chunked"`)
 			require.NoError(t, err)
-			require.Positive(t, chunked, "nothing was streamed")
+			require.Positive(t, chunked, "Prometheus did not use streamed remote read")
 		})
 	}
 }

@@ -172,16 +172,16 @@ func TestTheServerIsKilledInMidUpload(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, a.Status, a.Body)
 	<-killed
-	require.Empty(t, find(t, server.BucketDir(bucket), "chunks", "index", "meta.json", "manifest"), "a part of a block is visible")
+	require.Empty(t, find(t, server.BucketDir(bucket), "chunks", "index", "meta.json", "manifest"), "a partially uploaded block is visible")
 	requireHealth(t, c, http.StatusServiceUnavailable, "S3 bucket "+bucket)
 	requireReady(t, c)
 
 	require.NoError(t, server.Restart())
-	eventually(t, "the block is listed", func() bool {
+	eventually(t, "the block is in the manifest", func() bool {
 		return len(find(t, server.BucketDir(bucket), "manifest")) > 0
 	})
 	meta := find(t, server.BucketDir(bucket), "meta.json")
-	require.Len(t, meta, 1, "the one block")
+	require.Len(t, meta, 1, "expected exactly one block")
 	data.verify(t, c)
 	n.Kill()
 
@@ -267,10 +267,10 @@ func TestTheServerIsAwayAtTheStart(t *testing.T) {
 	requirePoints(c, 2, first, first+1) // The samples are now in a block on the local disk.
 
 	require.NoError(t, server.Restart())
-	eventually(t, "the block is listed", func() bool {
+	eventually(t, "the block is in the manifest", func() bool {
 		return len(find(t, server.BucketDir(bucket), "manifest")) > 0
 	})
-	eventually(t, "health", func() bool {
+	eventually(t, "the node is healthy", func() bool {
 		a, err := c.Get(t.Context(), "/healthz")
 		return err == nil && a.Status == http.StatusOK
 	})
@@ -305,7 +305,7 @@ func TestAServerThatHangs(t *testing.T) {
 	defer waiting.Wait()
 	waiting.Go(func() { _, _ = c.Samples(t.Context(), "x", client.Now(), 24*time.Hour.Milliseconds()) })
 	waiting.Go(func() { flush(t.Context(), c) })
-	eventually(t, "requests are on their way", func() bool { return p.Active() > 0 })
+	eventually(t, "S3 requests are in flight", func() bool { return p.Active() > 0 })
 	data.verify(t, c)
 	requireReady(t, c)
 	require.NoError(t, n.Terminate(15*time.Second))

@@ -41,29 +41,29 @@ func TestBadStoreTakesNoMemory(t *testing.T) {
 	n.crash() // Restart so that the peak RSS excludes ingestion.
 
 	for name, plan := range map[string]faultproxy.Plan{
-		"stops in every answer": faultproxy.Always(faultproxy.Cut(0.9, faultproxy.Stall(nil))),
-		"drips":                 faultproxy.Always(faultproxy.Drip(4<<10, 20*time.Millisecond)),
-		"stops in chunks": func(r faultproxy.Request) faultproxy.Fault {
+		"stalls in every response": faultproxy.Always(faultproxy.Cut(0.9, faultproxy.Stall(nil))),
+		"responds slowly":          faultproxy.Always(faultproxy.Drip(4<<10, 20*time.Millisecond)),
+		"stalls in chunk reads": func(r faultproxy.Request) faultproxy.Fault {
 			if strings.Contains(r.Key, "/chunks/") {
 				return faultproxy.Cut(0.5, faultproxy.Stall(nil))
 			}
 			return faultproxy.Pass()
 		},
-		"sends pages": faultproxy.Always(faultproxy.Answer(503, strings.Repeat("<p>Overload</p>\n", 1<<18))),
+		"returns large error pages": faultproxy.Always(faultproxy.Answer(503, strings.Repeat("<p>Overload</p>\n", 1<<18))),
 	} {
 		store.proxy.ClearFaults()
 		store.proxy.SetPlan(plan)
 		answered := askAll(t, l, c)
 		used, err := n.Usage()
 		require.NoError(t, err)
-		t.Logf("a store that %s: %d of %d queries answered, %d requests, %d MiB at most so far", name, answered, crowd,
+		t.Logf("S3 server %s: %d of %d queries succeeded, %d S3 requests, peak RSS so far %d MiB", name, answered, crowd,
 			store.proxy.Total(), used.Peak>>20)
 		if !*race { // The race detector multiplies memory use. `make test` checks the bound without it.
 			require.Less(t, used.Peak, int64(mostRSS))
 		}
 	}
 	store.proxy.SetPlan(nil)
-	require.Eventually(t, func() bool { return store.proxy.Active() == 0 }, startTimeout, retryEvery, "requests are given up")
+	require.Eventually(t, func() bool { return store.proxy.Active() == 0 }, startTimeout, retryEvery, "the node must cancel its S3 requests")
 	l.verify(t, c, 8)
 }
 

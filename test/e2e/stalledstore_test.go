@@ -59,17 +59,17 @@ func TestStoreStandsStill(t *testing.T) {
 		s.failed.Store(0)
 		s.slotless.Store(0)
 		require.NoError(t, s.live(t, crowded))
-		t.Logf("%d writes and as many queries over recent samples; %d queries named the bucket, %d got no slot",
+		t.Logf("%d writes, each followed by a query for recent samples; %d query errors named the bucket, %d queries timed out in the queue",
 			s.next-n, s.failed.Load(), s.slotless.Load())
 		require.Greater(t, s.next, n+1)
 		require.Positive(t, s.failed.Load())
-		require.True(t, crowded || s.slotless.Load() == 0, "a query with a slot does not name the bucket")
+		require.True(t, crowded || s.slotless.Load() == 0, "the error of a query that was not queued does not name the bucket")
 	}
 	require.Eventually(t, func() bool {
 		c.CloseIdle()
 		after, err := c.Metric(t.Context(), "go_goroutines")
 		return err == nil && after < before+10
-	}, startTimeout, retryEvery, "goroutines pile up")
+	}, startTimeout, retryEvery, "goroutines leaked")
 
 	// Stop the node while queries and a flush are waiting for the S3 server.
 	var waiting errgroup.Group
@@ -87,7 +87,7 @@ func TestStoreStandsStill(t *testing.T) {
 	cancel()
 	require.NoError(t, waiting.Wait())
 
-	require.NoError(t, n.start(), "a start needs no store")
+	require.NoError(t, n.start(), "the node must start without the bucket")
 	c.Warned = func(text string) {
 		if !strings.Contains(text, "samples that were deleted may be shown") {
 			t.Error(text)
@@ -148,7 +148,7 @@ func (s *stalledStory) write(ctx context.Context) error {
 		return err
 	}
 	if d := time.Since(begin); d > stalledTimeout {
-		return fmt.Errorf("a write and a query of what is recent took %s", d)
+		return fmt.Errorf("write and query for recent samples took %s", d)
 	}
 	return nil
 }
@@ -189,9 +189,9 @@ func (s *stalledStory) old(ctx context.Context) error {
 	var failed *client.QueryError
 	switch took := time.Since(begin); {
 	case !errors.As(err, &failed) || failed.Status != http.StatusServiceUnavailable:
-		return fmt.Errorf("a query of the past: %w", err)
+		return fmt.Errorf("query for old samples: %w", err)
 	case took > stalledTimeout+5*time.Second: // Allow for a busy machine.
-		return fmt.Errorf("a query was given up after %s", took)
+		return fmt.Errorf("query failed only after %s", took)
 	}
 	if strings.Contains(failed.Text, s.store.bucket) {
 		s.failed.Add(1)

@@ -101,5 +101,5 @@ func TestStartTimestampsOfAPrometheus(t *testing.T) {
 	require.Empty(t, none)
 	dropped, err := plain.Metric(t.Context(), "duramen_ingester_start_timestamps_dropped_total")
 	require.NoError(t, err)
-	require.Positive(t, dropped, "they are counted")
+	require.Positive(t, dropped, "dropped start timestamps must be counted")
 }

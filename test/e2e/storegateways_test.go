@@ -77,7 +77,7 @@ func TestStoreGateways(t *testing.T) {
 	far.await(12) // Only b serves these queries.
 	require.NoError(t, a.start())
 	far.await(12)
-	require.Zero(t, far.away.Load(), "one that is left suffices, also for what had begun")
+	require.Zero(t, far.away.Load(), "one store-gateway must be enough, even for queries in flight")
 	b.Kill()
 	a.Kill()
 	far.awaitFailure()
@@ -85,12 +85,12 @@ func TestStoreGateways(t *testing.T) {
 	far.await(12)
 	require.NoError(t, a.start())
 	far.end()
-	t.Logf("%d right answers, %d said that gateways are away", far.right.Load(), far.away.Load())
+	t.Logf("%d queries returned correct results, %d failed with 503", far.right.Load(), far.away.Load())
 
 	require.Eventually(t, func() bool {
 		sameAnswers(t, c, direct, start, start.Add(17*time.Hour))
 		return sentSeries(t, a) > 0 && sentSeries(t, b) > 0
-	}, startTimeout, retryEvery, "both are used again")
+	}, startTimeout, retryEvery, "both store-gateways must be used again")
 	l.verify(t, c, 2)
 }
 

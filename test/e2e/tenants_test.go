@@ -53,7 +53,7 @@ func TestTenantsDoNotMeet(t *testing.T) {
 		require.True(t, flush(t.Context(), c))
 		blocks, err := filepath.Glob(filepath.Join(n.bucketDir(tenant), "*", "meta.json"))
 		require.NoError(t, err)
-		require.Len(t, blocks, 1, "a block of %s", tenant)
+		require.Len(t, blocks, 1, "expected one block for tenant %s", tenant)
 	}
 	t.Run("from the bucket", check)
 	n.crash()

@@ -137,14 +137,14 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 		}
 	})
 
-	t.Run("refused write", func(t *testing.T) {
+	t.Run("rejected write", func(t *testing.T) {
 		c, as := tracedClient(t, n.URL, 2)
 		a, err := c.Push(t.Context(), client.V1, request(t, lset, client.Now()+time.Hour.Milliseconds(), 2))
 		require.NoError(t, err)
 		require.Equal(t, http.StatusBadRequest, a.Status)
 		root, all := traceOf(t, spans, as)
 		require.Equal(t, "400", root.Attributes["http.response.status_code"])
-		require.False(t, root.Failed, "a client's fault is none of ours")
+		require.False(t, root.Failed, "a client error must not mark the span as failed")
 		require.Equal(t, "1", spanNamed(t, all, "distributor.push").Attributes["samples.refused"])
 	})
 
@@ -202,7 +202,7 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 		require.Contains(t, read, "chunks/000001")
 	})
 
-	t.Run("query with a fault", func(t *testing.T) {
+	t.Run("failing query", func(t *testing.T) {
 		c, as := tracedClient(t, n.URL, 6)
 		var result []client.Series
 		require.Error(t, c.Query(t.Context(), `label_replace(up, "a", "$1", "job", "(")`, old+2000, &result))
@@ -215,7 +215,7 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 
 	require.NoError(t, n.Terminate(startTimeout))
 	for _, s := range spans.Spans() {
-		require.True(t, strings.HasPrefix(s.TraceID, "0000"), "only who named a trace is traced: %+v", s)
+		require.True(t, strings.HasPrefix(s.TraceID, "0000"), "only requests with a traceparent header may be traced: %+v", s)
 	}
 }
 
@@ -240,6 +240,6 @@ func TestACollectorThatIsAwayCostsNothingButSpans(t *testing.T) {
 	dropped, err := c.Metric(t.Context(), "duramen_tracing_dropped_spans_total", `reason="queue_full"`)
 	require.NoError(t, err)
 	require.Positive(t, dropped)
-	require.NoError(t, n.Terminate(30*time.Second), "the stop does not wait for a collector")
+	require.NoError(t, n.Terminate(30*time.Second), "shutdown must not wait for the collector")
 	require.Equal(t, 1, strings.Count(n.LogTail(1<<20), "span export failed"), n.LogTail(3000))
 }
