@@ -18,7 +18,7 @@ import (
 )
 
 // deletionStatus is the JSON response of the tenant deletion endpoints.
-type deletion struct {
+type deletionStatus struct {
 	State         string `json:"state"`
 	BlocksDeleted bool   `json:"blocks_deleted"`
 	DeletedBlocks int    `json:"deleted_blocks"`
@@ -26,7 +26,7 @@ type deletion struct {
 
 // requestDeletionAPI sends a request to a tenant deletion endpoint. It returns the HTTP status code
 // and, if the code is 200, the decoded response.
-func askDeletion(ctx context.Context, t *testing.T, n *node, tenant, method, path string) (status int, d deletion) {
+func requestDeletionAPI(ctx context.Context, t *testing.T, n *node, tenant, method, path string) (status int, d deletionStatus) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(ctx, method, n.URL+"/compactor/"+path, http.NoBody)
 	require.NoError(t, err)
@@ -45,7 +45,7 @@ func askDeletion(ctx context.Context, t *testing.T, n *node, tenant, method, pat
 
 // tenantObjects returns the paths of the tenant's objects in the node's bucket, relative to the
 // tenant's directory.
-func objects(t *testing.T, n *node, tenant string) []string {
+func tenantObjects(t *testing.T, n *node, tenant string) []string {
 	t.Helper()
 	var found []string
 	root := n.bucketDir(tenant)
@@ -62,14 +62,14 @@ func objects(t *testing.T, n *node, tenant string) []string {
 // and queries are rejected, and canceling the deletion restores all data. A second deletion
 // completes even though the node is killed. Only a deletion receipt remains, and the tenant ID can
 // be used again. Tenant "ab", whose ID starts with the deleted ID "a", loses no data.
-func TestTenantIsDeleted(t *testing.T) {
+func TestTenantDeletion(t *testing.T) {
 	t.Parallel() // The test mostly waits.
 	n := startNode(t, t.TempDir(), "-manifest.tenant-deletion-grace=10s", "-manifest.reconcile-interval=1s")
 	now := client.Now()
 	push := func(tenant string, at int64) int {
 		c := client.Duramen(n.URL, tenant)
 		defer c.CloseIdle()
-		a, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "kept", "of": tenant}, at, float64(at%1000)))
+		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "kept", "of": tenant}, at, float64(at%1000)))
 		require.NoError(t, err)
 		return a.Status
 	}
@@ -94,9 +94,11 @@ func TestTenantIsDeleted(t *testing.T) {
 		require.Equal(t, both, read(tenant))
 	}
 	gone := func() bool { return push("a", now-1000) == http.StatusGone }
-	within := func(what string, f func() bool) { require.Eventually(t, f, 40*time.Second, 50*time.Millisecond, what) }
+	within := func(condition string, f func() bool) {
+		require.Eventually(t, f, 40*time.Second, 50*time.Millisecond, condition)
+	}
 
-	status, d := askDeletion(t.Context(), t, n, "a", http.MethodPost, "delete_tenant")
+	status, d := requestDeletionAPI(t.Context(), t, n, "a", http.MethodPost, "delete_tenant")
 	require.Equal(t, http.StatusOK, status)
 	require.Equal(t, "grace", d.State)
 	within("writes are rejected", gone)
@@ -106,26 +108,26 @@ func TestTenantIsDeleted(t *testing.T) {
 	require.ErrorAs(t, c.Query(t.Context(), "kept", now, &struct{}{}), &queryErr)
 	require.Equal(t, http.StatusGone, queryErr.Status, queryErr.Text)
 	require.Equal(t, both, read("ab"))
-	status, d = askDeletion(t.Context(), t, n, "a", http.MethodPost, "undelete_tenant")
+	status, d = requestDeletionAPI(t.Context(), t, n, "a", http.MethodPost, "undelete_tenant")
 	require.Equal(t, http.StatusOK, status)
 	require.Equal(t, "none", d.State)
 	// Resends a sample that is already stored.
 	within("writes are accepted again", func() bool { return push("a", now-1000) < 300 })
 	require.Equal(t, both, read("a"), "canceling the deletion must restore all samples")
 
-	status, _ = askDeletion(t.Context(), t, n, "a", http.MethodPost, "delete_tenant")
+	status, _ = requestDeletionAPI(t.Context(), t, n, "a", http.MethodPost, "delete_tenant")
 	require.Equal(t, http.StatusOK, status)
 	within("writes are rejected", gone)
-	n.crash()
+	n.killAndRestart()
 	within("writes are still rejected after a kill", gone)
 	within("the tenant is deleted", func() bool {
-		status, d := askDeletion(t.Context(), t, n, "a", http.MethodGet, "delete_tenant_status")
+		status, d := requestDeletionAPI(t.Context(), t, n, "a", http.MethodGet, "delete_tenant_status")
 		return status == http.StatusOK && d.State == "deleted" && d.BlocksDeleted && d.DeletedBlocks > 0
 	})
-	status, _ = askDeletion(t.Context(), t, n, "a", http.MethodPost, "undelete_tenant")
+	status, _ = requestDeletionAPI(t.Context(), t, n, "a", http.MethodPost, "undelete_tenant")
 	require.Equal(t, http.StatusGone, status)
 	within("only the deletion receipt remains", func() bool {
-		left := objects(t, n, "a")
+		left := tenantObjects(t, n, "a")
 		return len(left) == 1 && strings.HasPrefix(left[0], "duramen")
 	})
 	mark, err := os.ReadFile(filepath.Join(n.bucketDir("__markers__"), "a", "tenant-deletion-mark.json"))

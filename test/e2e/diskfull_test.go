@@ -18,31 +18,31 @@ import (
 
 // defaultMinFreeBytes is the default of -ingester.min-free-bytes. The 160 MiB test disk has room
 // for this reserve and for the data that the tests write.
-const reserve = 64 << 20
+const defaultMinFreeBytes = 64 << 20
 
 // TestDiskNearlyFull checks that writes fail with 503 and reads succeed while free disk space is
 // below -ingester.min-free-bytes. Writes resume without intervention once space is freed. No
 // acknowledged sample is lost, even after a kill.
 func TestDiskNearlyFull(t *testing.T) {
-	fullDisk(t, reserve+(6<<20), nil)
+	testFullDisk(t, defaultMinFreeBytes+(6<<20), nil)
 }
 
 // TestDiskFull is like TestDiskNearlyFull, but without a reserve of free space. The WAL hits ENOSPC
 // in the middle of a record, and WAL replay has no space either. Reads may fail with 503 in this
 // state, but must never return wrong results.
 func TestDiskFull(t *testing.T) {
-	fullDisk(t, 0, []string{"-ingester.min-free-bytes=1"})
+	testFullDisk(t, 0, []string{"-ingester.min-free-bytes=1"})
 }
 
 // testFullDisk starts a node on a small disk and fills the disk until only keep bytes are free. It
 // writes until a request is rejected, frees the space, and checks that writes resume.
-func fullDisk(t *testing.T, keep int64, args []string) {
+func testFullDisk(t *testing.T, keep int64, args []string) {
 	disk := mountSmallDisk(t)
 	n := startNode(t, filepath.Join(disk, "node"), args...)
 	c := client.Duramen(n.URL, "full")
 	defer c.CloseIdle()
 	l := newLedger(t, seriesgen.Config{
-		Seed: random(t).Uint64(), Series: 40 * seriesgen.SeriesPerPod, Start: client.Now() - 3_600_000, Interval: time.Second,
+		Seed: newRand(t).Uint64(), Series: 40 * seriesgen.SeriesPerPod, Start: client.Now() - 3_600_000, Interval: time.Second,
 	}, 3000, 40)
 
 	next := 0
@@ -55,29 +55,29 @@ func fullDisk(t *testing.T, keep int64, args []string) {
 		return ok
 	}
 	for range 50 {
-		require.Eventually(t, send, startTimeout, retryEvery)
+		require.Eventually(t, send, startTimeout, retryInterval)
 	}
-	ballast := fill(t, disk, keep)
+	ballast := fillDisk(t, disk, keep)
 	for send() {
 		require.Less(t, next, l.scrapes-200, "writes are still acknowledged although the disk is full")
 	}
 	t.Logf("first rejection after %d of %d requests", next, l.scrapes)
-	refused, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "x"}, client.Now(), 1))
+	rejected, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "x"}, client.Now(), 1))
 	require.NoError(t, err)
-	require.Equal(t, http.StatusServiceUnavailable, refused.Status, refused.Body)
-	require.NotEmpty(t, refused.Header.Get("Retry-After"))
-	err = l.checkPod(t.Context(), c, 0, 0, l.scrapes-1, l.podFates(0))
+	require.Equal(t, http.StatusServiceUnavailable, rejected.Status, rejected.Body)
+	require.NotEmpty(t, rejected.Header.Get("Retry-After"))
+	err = l.checkPod(t.Context(), c, 0, 0, l.scrapes-1, l.podOutcomes(0))
 	if queryErr := (*client.QueryError)(nil); keep > 0 || !errors.As(err, &queryErr) || queryErr.Status != http.StatusServiceUnavailable {
 		require.NoError(t, err, "reads while the disk is full")
 	}
 
 	require.NoError(t, os.Remove(ballast))
 	for range 50 {
-		require.Eventually(t, send, startTimeout, retryEvery, "writes after the disk was freed")
+		require.Eventually(t, send, startTimeout, retryInterval, "writes after the disk was freed")
 	}
 	l.verify(t, c, 4)
 	require.True(t, flush(t.Context(), c), "head compaction must succeed with the remaining disk space")
-	n.crash()
+	n.killAndRestart()
 	l.verify(t, c, 4)
 }
 
@@ -97,7 +97,7 @@ func mountSmallDisk(t *testing.T) string {
 
 // fillDisk writes a file until at most keep bytes are free on the disk, and returns the path of the
 // file.
-func fill(t *testing.T, disk string, keep int64) string {
+func fillDisk(t *testing.T, disk string, keep int64) string {
 	t.Helper()
 	path := filepath.Join(disk, "ballast")
 	f, err := os.Create(path)

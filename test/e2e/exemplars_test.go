@@ -37,37 +37,37 @@ func TestExemplarsAndMetadata(t *testing.T) {
 	var frozen atomic.Bool
 	prom := startExemplarPrometheus(t, n.URL, startExemplarTarget(t, &frozen, "One version."),
 		startExemplarTarget(t, &frozen, "Another version."))
-	own := client.Prometheus(prom.URL)
-	defer own.CloseIdle()
+	promClient := client.Prometheus(prom.URL)
+	defer promClient.CloseIdle()
 	tenants := map[string]*client.Client{"rw1": client.Duramen(n.URL, "rw1"), "rw2": client.Duramen(n.URL, "rw2")}
 	for _, c := range tenants {
 		defer c.CloseIdle()
 	}
 	require.Eventually(t, func() bool {
-		return strings.Count(ask(t, own, exemplarsOf(`{job=~".+"}`)), "trace_id") > 300
+		return strings.Count(fetchData(t, promClient, exemplarQueryPath(`{job=~".+"}`)), "trace_id") > 300
 	}, startTimeout, 100*time.Millisecond)
 	frozen.Store(true)
 
-	awaitExemplars(t, own, tenants)
-	awaitMetadata(t, own, tenants["rw1"])
-	require.Contains(t, ask(t, tenants["rw1"], "/api/v1/status/tsdb"), `"name":"target_text_seconds_bucket"`)
-	n.crash()
-	awaitExemplars(t, own, tenants)
-	awaitMetadata(t, own, tenants["rw1"])
-	pushMetadata2(t, own, tenants["rw2"])
-	awaitMetadata(t, own, tenants["rw2"])
-	failed, err := own.Metric(t.Context(), "prometheus_remote_storage_exemplars_failed_total")
+	awaitExemplars(t, promClient, tenants)
+	awaitMetadata(t, promClient, tenants["rw1"])
+	require.Contains(t, fetchData(t, tenants["rw1"], "/api/v1/status/tsdb"), `"name":"target_text_seconds_bucket"`)
+	n.killAndRestart()
+	awaitExemplars(t, promClient, tenants)
+	awaitMetadata(t, promClient, tenants["rw1"])
+	pushMetadataV2(t, promClient, tenants["rw2"])
+	awaitMetadata(t, promClient, tenants["rw2"])
+	failed, err := promClient.Metric(t.Context(), "prometheus_remote_storage_exemplars_failed_total")
 	require.NoError(t, err)
 	require.Zero(t, failed, "Prometheus must not count any exemplar as failed")
 }
 
-func exemplarsOf(query string) string {
+func exemplarQueryPath(query string) string {
 	return "/api/v1/query_exemplars?query=" + url.QueryEscape(query)
 }
 
 // fetchData requests an API path and returns the "data" field of the response. If the request
 // fails, it returns the error text instead.
-func ask(t *testing.T, c *client.Client, path string) string {
+func fetchData(t *testing.T, c *client.Client, path string) string {
 	t.Helper()
 	var data json.RawMessage
 	if err := c.Ask(t.Context(), path, &data); err != nil {
@@ -77,7 +77,7 @@ func ask(t *testing.T, c *client.Client, path string) string {
 }
 
 // awaitExemplars waits until every tenant returns the same exemplars as Prometheus, byte for byte.
-func awaitExemplars(t *testing.T, own *client.Client, tenants map[string]*client.Client) {
+func awaitExemplars(t *testing.T, promClient *client.Client, tenants map[string]*client.Client) {
 	t.Helper()
 	for _, query := range []string{
 		`{job=~".+"}`, `rate(target_text_seconds_bucket{le="0.5"}[1m])`, `histogram_quantile(0.9, target_native_seconds)`,
@@ -85,8 +85,8 @@ func awaitExemplars(t *testing.T, own *client.Client, tenants map[string]*client
 	} {
 		for tenant, c := range tenants {
 			require.Eventually(t, func() bool {
-				want := ask(t, own, exemplarsOf(query))
-				return want != "[]" && want == ask(t, c, exemplarsOf(query))
+				want := fetchData(t, promClient, exemplarQueryPath(query))
+				return want != "[]" && want == fetchData(t, c, exemplarQueryPath(query))
 			}, startTimeout, 200*time.Millisecond, "%s %s", tenant, query)
 		}
 	}
@@ -94,15 +94,15 @@ func awaitExemplars(t *testing.T, own *client.Client, tenants map[string]*client
 
 // awaitMetadata waits until the tenant returns the same metric metadata as Prometheus. The order
 // within a metric family is ignored, because Prometheus does not define it.
-func awaitMetadata(t *testing.T, own, c *client.Client) {
+func awaitMetadata(t *testing.T, promClient, c *client.Client) {
 	t.Helper()
 	var want, got map[string][]metadata.Metadata
 	require.Eventually(t, func() bool {
-		want, got = readMetadata(t, own), readMetadata(t, c) // Each is nil if the request fails.
+		want, got = readMetadata(t, promClient), readMetadata(t, c) // Each is nil if the request fails.
 		return len(want["target_text_seconds"]) == 2 && reflect.DeepEqual(want, got)
 	}, startTimeout, 200*time.Millisecond, "%s", c.Tenant)
 	for _, params := range []string{"metric=target_text_seconds", "metric=nothing", "limit=2", "limit_per_metric=1"} {
-		want, got := ask(t, own, "/api/v1/metadata?"+params), ask(t, c, "/api/v1/metadata?"+params)
+		want, got := fetchData(t, promClient, "/api/v1/metadata?"+params), fetchData(t, c, "/api/v1/metadata?"+params)
 		require.Equal(t, strings.Count(want, `"help"`) > 0, strings.Count(got, `"help"`) > 0, params)
 	}
 }
@@ -122,7 +122,7 @@ func readMetadata(t *testing.T, c *client.Client) (all map[string][]metadata.Met
 // attaches metadata to every series of a metric family. The test has to do this itself: this
 // version of Prometheus does not write scraped metadata to its WAL, so it sends none with remote
 // write 2.0.
-func pushMetadata2(t *testing.T, own, c *client.Client) {
+func pushMetadataV2(t *testing.T, promClient, c *client.Client) {
 	t.Helper()
 	var (
 		w       writev2.Request
@@ -131,7 +131,7 @@ func pushMetadata2(t *testing.T, own, c *client.Client) {
 			model.MetricTypeHistogram: {"", "_bucket", "_count", "_sum"}, model.MetricTypeSummary: {"", "_count", "_sum"},
 		}
 	)
-	for family, all := range readMetadata(t, own) {
+	for family, all := range readMetadata(t, promClient) {
 		for i, m := range all {
 			suffixes := []string{""}
 			if parts, ok := parts[m.Type]; ok {
@@ -152,9 +152,9 @@ func pushMetadata2(t *testing.T, own, c *client.Client) {
 	w.Symbols = symbols.Symbols()
 	raw, err := w.Marshal()
 	require.NoError(t, err)
-	answer, err := c.Push(t.Context(), client.V2, raw)
+	resp, err := c.Push(t.Context(), client.V2, raw)
 	require.NoError(t, err)
-	require.True(t, answer.OK(), answer.Body)
+	require.True(t, resp.OK(), resp.Body)
 }
 
 func startExemplarTarget(t *testing.T, frozen *atomic.Bool, help string) *httptest.Server {
@@ -194,7 +194,7 @@ func startExemplarTarget(t *testing.T, frozen *atomic.Bool, help string) *httpte
 	return server
 }
 
-func startExemplarPrometheus(t *testing.T, duramenURL string, one, other *httptest.Server) *process.Process {
+func startExemplarPrometheus(t *testing.T, duramenURL string, target1, target2 *httptest.Server) *process.Process {
 	t.Helper()
 	config := fmt.Sprintf(`
 global:
@@ -221,6 +221,6 @@ scrape_configs:
     scrape_native_histograms: true
     scrape_protocols: [PrometheusProto]
     static_configs: [{targets: ['%[2]s', '%[3]s']}]
-`, duramenURL, one.Listener.Addr(), other.Listener.Addr())
+`, duramenURL, target1.Listener.Addr(), target2.Listener.Addr())
 	return processtest.Prometheus(t, t.TempDir(), config, "--enable-feature=exemplar-storage,metadata-wal-records")
 }

@@ -59,9 +59,9 @@ func (s *s3Store) check(t *testing.T, tenant string) bucketcheck.Report {
 // requests fail with a mix of all fault types. Both the node and the S3 server are killed
 // repeatedly. No query may return incomplete results. At the end, every acknowledged sample must be
 // returned exactly once, both from the head and from the bucket.
-func TestStoreWithFaults(t *testing.T) {
+func TestObjectStorageFaults(t *testing.T) {
 	t.Parallel() // The test mostly waits.
-	rnd := random(t)
+	rnd := newRand(t)
 	store := startStore(t)
 	store.proxy.SetPlan(faultproxy.Seeded(rnd.Uint64(), 0.2, 0.3))
 	n := startNode(t, t.TempDir(), store.args("-bucket.s3.stall-timeout=300ms", "-bucket.s3.part-size-bytes=5242880",
@@ -70,37 +70,37 @@ func TestStoreWithFaults(t *testing.T) {
 		"-limits.out-of-order-window=3h", "-compactor.interval=0")...)
 	c := client.Duramen(n.URL, "faults")
 	defer c.CloseIdle()
-	l := virtualLedger(t, rnd, 400, 16)
+	l := newHistoryLedger(t, rnd, 400, 16)
 
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var group errgroup.Group
-	var queries, flushes tally
+	var queries, flushes requestCounts
 	kills := 0
-	sendRnd, queryRnd, flushRnd, killRnd, storeRnd := fork(rnd), fork(rnd), fork(rnd), fork(rnd), fork(rnd)
+	sendRnd, queryRnd, flushRnd, killRnd, storeRnd := forkRand(rnd), forkRand(rnd), forkRand(rnd), forkRand(rnd), forkRand(rnd)
 	group.Go(func() error {
 		defer cancel()
 		return l.sendAll(ctx, c, sendRnd, *duration*3/4)
 	})
 	group.Go(func() error {
-		for service.Wait(ctx, retryEvery) == nil {
-			if err := l.checkSomePod(ctx, c, queryRnd, &queries); err != nil {
+		for service.Wait(ctx, retryInterval) == nil {
+			if err := l.checkRandomPod(ctx, c, queryRnd, &queries); err != nil {
 				return err
 			}
 		}
 		return nil
 	})
 	group.Go(func() error {
-		for service.Wait(ctx, between(flushRnd, 0, time.Second)) == nil {
-			flushes.asked++
+		for service.Wait(ctx, randomDuration(flushRnd, 0, time.Second)) == nil {
+			flushes.attempted++
 			if flush(ctx, c) {
-				flushes.answered++
+				flushes.succeeded++
 			}
 		}
 		return nil
 	})
 	group.Go(func() error {
-		for service.Wait(ctx, between(killRnd, 2*time.Second, 8*time.Second)) == nil {
+		for service.Wait(ctx, randomDuration(killRnd, 2*time.Second, 8*time.Second)) == nil {
 			n.Kill()
 			kills++
 			if err := n.start(); err != nil {
@@ -110,9 +110,9 @@ func TestStoreWithFaults(t *testing.T) {
 		return nil
 	})
 	group.Go(func() error {
-		for service.Wait(ctx, between(storeRnd, 2*time.Second, 8*time.Second)) == nil {
+		for service.Wait(ctx, randomDuration(storeRnd, 2*time.Second, 8*time.Second)) == nil {
 			store.Kill()
-			_ = service.Wait(ctx, between(storeRnd, 0, time.Second))
+			_ = service.Wait(ctx, randomDuration(storeRnd, 0, time.Second))
 			if err := store.Restart(); err != nil {
 				return err
 			}
@@ -121,14 +121,14 @@ func TestStoreWithFaults(t *testing.T) {
 	})
 	require.NoError(t, group.Wait())
 	t.Logf("%d kills, %d of %d flushes succeeded, %d of %d queries succeeded, %d S3 requests; faults: %v", kills,
-		flushes.answered, flushes.asked, queries.answered, queries.asked, store.proxy.Total(), store.proxy.Faults())
-	require.Positive(t, queries.answered)
+		flushes.succeeded, flushes.attempted, queries.succeeded, queries.attempted, store.proxy.Total(), store.proxy.Faults())
+	require.Positive(t, queries.succeeded)
 
 	store.proxy.SetPlan(nil)
 	l.verify(t, c, 1)
-	require.Eventually(t, func() bool { return flush(t.Context(), c) }, startTimeout, retryEvery)
+	require.Eventually(t, func() bool { return flush(t.Context(), c) }, startTimeout, retryInterval)
 	l.verify(t, c, 3)
-	n.crash()
+	n.killAndRestart()
 	l.verify(t, c, 3)
 	r := store.check(t, "faults")
 	require.LessOrEqual(t, len(r.Unlisted), kills, "each kill may leave one block behind: %v", r.Unlisted)
@@ -136,20 +136,20 @@ func TestStoreWithFaults(t *testing.T) {
 }
 
 // requestCounts counts attempted and successful requests.
-type tally struct{ asked, answered int }
+type requestCounts struct{ attempted, succeeded int }
 
 // checkRandomPod queries all samples of a random pod and records the attempt in n. It returns an
 // error if the result contradicts the ledger or if the query fails with an unexpected status.
 // Transport errors, 503 responses and corrupt objects are tolerated.
-func (l *ledger) checkSomePod(ctx context.Context, c *client.Client, rnd *rand.Rand, n *tally) error {
+func (l *ledger) checkRandomPod(ctx context.Context, c *client.Client, rnd *rand.Rand, n *requestCounts) error {
 	pod := rnd.IntN(l.pods())
-	err := l.checkPod(ctx, c, pod, 0, l.scrapes-1, l.lowerFates(pod))
-	n.asked++
-	var wrong *wrongError
+	err := l.checkPod(ctx, c, pod, 0, l.scrapes-1, l.inFlightOutcomes(pod))
+	n.attempted++
+	var wrong *mismatchError
 	var failed *client.QueryError
 	switch {
 	case err == nil:
-		n.answered++
+		n.succeeded++
 	case errors.As(err, &wrong):
 		return err
 	case errors.As(err, &failed) && failed.Status != http.StatusServiceUnavailable &&
@@ -161,12 +161,12 @@ func (l *ledger) checkSomePod(ctx context.Context, c *client.Client, rnd *rand.R
 
 // inFlightOutcomes is like podOutcomes, but for queries that run concurrently with writes. It
 // reports unsent scrapes as unknown, because they may be stored by the time the query runs.
-func (l *ledger) lowerFates(pod int) []fate {
-	fates := l.podFates(pod)
-	for i, f := range fates {
+func (l *ledger) inFlightOutcomes(pod int) []outcome {
+	outcomes := l.podOutcomes(pod)
+	for i, f := range outcomes {
 		if f == neverSent {
-			fates[i] = unknown
+			outcomes[i] = unknown
 		}
 	}
-	return fates
+	return outcomes
 }

@@ -39,7 +39,7 @@ type grafanaCall struct {
 // TestGrafanaRequestsMatchPrometheus writes the same samples to a Prometheus and to a node. It
 // sends both the requests of a Grafana dashboard and /federate requests, and compares the
 // responses.
-func TestGrafanasCallsAnswerAsPrometheus(t *testing.T) {
+func TestGrafanaRequestsMatchPrometheus(t *testing.T) {
 	n := startNode(t, t.TempDir(), "-server.cors-origin=.*") // Matches the Prometheus default.
 	prom := startReceiver(t)
 	end := client.Now() / 15_000 * 15_000
@@ -50,7 +50,7 @@ func TestGrafanasCallsAnswerAsPrometheus(t *testing.T) {
 	web := &http.Client{Transport: &http.Transport{DisableCompression: true}}
 	defer web.CloseIdleConnections()
 	t.Run("federate", func(t *testing.T) { // Runs first because federation only returns recent samples.
-		federatesEqually(t, web, prom.URL, n.URL)
+		requireEqualFederation(t, web, prom.URL, n.URL)
 	})
 	calls := readCalls(t, "testdata/grafana.txt", end/1000)
 	require.Greater(t, len(calls), 70)
@@ -59,7 +59,7 @@ func TestGrafanasCallsAnswerAsPrometheus(t *testing.T) {
 			want, got := c.send(t, web, prom.URL), c.send(t, web, n.URL+"/prometheus")
 			require.Equal(t, want.status, got.status, got.body)
 			require.Equal(t, want.header, got.header)
-			require.Equal(t, normalised(t, c, want.body), normalised(t, c, got.body))
+			require.Equal(t, normalizeBody(t, c, want.body), normalizeBody(t, c, got.body))
 		})
 	}
 }
@@ -107,7 +107,7 @@ func readCalls(t *testing.T, file string, end int64) (calls []grafanaCall) {
 	return calls
 }
 
-type grafanaAnswer struct {
+type grafanaResponse struct {
 	status int
 	header map[string]string
 	body   string
@@ -115,7 +115,7 @@ type grafanaAnswer struct {
 
 // send sends the request to the server at base as Grafana would. POST parameters are form-encoded,
 // and gzip responses are accepted.
-func (c grafanaCall) send(t *testing.T, web *http.Client, base string) grafanaAnswer {
+func (c grafanaCall) send(t *testing.T, web *http.Client, base string) grafanaResponse {
 	t.Helper()
 	target, body := base+c.path, ""
 	if c.method == http.MethodPost {
@@ -134,7 +134,7 @@ func (c grafanaCall) send(t *testing.T, web *http.Client, base string) grafanaAn
 	resp, err := web.Do(req)
 	require.NoError(t, err)
 	defer resp.Body.Close()
-	a := grafanaAnswer{status: resp.StatusCode, header: map[string]string{}}
+	a := grafanaResponse{status: resp.StatusCode, header: map[string]string{}}
 	for _, name := range []string{
 		"Content-Type", "Content-Encoding", "Vary", "Allow", "Access-Control-Allow-Origin", "Access-Control-Allow-Methods",
 		"Access-Control-Allow-Headers", "Access-Control-Expose-Headers",
@@ -158,7 +158,7 @@ func (c grafanaCall) send(t *testing.T, web *http.Client, base string) grafanaAn
 
 // normalizeBody returns a response body in a comparable form. It masks timings and the fields that
 // may differ from Prometheus, and sorts lists whose order is undefined.
-func normalised(t *testing.T, c grafanaCall, body string) string {
+func normalizeBody(t *testing.T, c grafanaCall, body string) string {
 	t.Helper()
 	var v map[string]any
 	if json.Unmarshal([]byte(body), &v) != nil {
@@ -195,7 +195,7 @@ func normalised(t *testing.T, c grafanaCall, body string) string {
 
 // requireEqualFederation checks that Duramen and Prometheus return the same /federate responses, in
 // the text and protobuf formats.
-func federatesEqually(t *testing.T, web *http.Client, promURL, duramenURL string) {
+func requireEqualFederation(t *testing.T, web *http.Client, promURL, duramenURL string) {
 	t.Helper()
 	const proto = "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited"
 	for _, accept := range []string{"", "text/plain;version=0.0.4", proto, "application/openmetrics-text;version=1.0.0", "*/*"} {
@@ -214,7 +214,7 @@ func federatesEqually(t *testing.T, web *http.Client, promURL, duramenURL string
 				got := c.send(t, web, base)
 				require.Equal(t, want.status, got.status, "%s %v: %s", accept, match, got.body)
 				require.Equal(t, want.header, got.header, "%s %v", accept, match)
-				require.Equal(t, exposition(t, want), exposition(t, got), "%s %v", accept, match)
+				require.Equal(t, sortedMetrics(t, want), sortedMetrics(t, got), "%s %v", accept, match)
 			}
 		}
 	}
@@ -222,7 +222,7 @@ func federatesEqually(t *testing.T, web *http.Client, promURL, duramenURL string
 
 // sortedMetrics returns the metrics in a /federate response. They are sorted because Prometheus
 // does not define the order within a metric name.
-func exposition(t *testing.T, a grafanaAnswer) (out []string) {
+func sortedMetrics(t *testing.T, a grafanaResponse) (out []string) {
 	t.Helper()
 	if a.status != http.StatusOK {
 		return []string{a.body}

@@ -20,29 +20,29 @@ import (
 // historySpan is the time range covered by the generated samples in tests that kill the node. It
 // crosses several block boundaries. It also exceeds 11 h, the age at which queries switch from the
 // ingester to object storage.
-const virtual = 14 * time.Hour
+const historySpan = 14 * time.Hour
 
 // newHistoryLedger returns a ledger whose scrapes are spread evenly over the last historySpan.
-func virtualLedger(t *testing.T, rnd *rand.Rand, scrapes, pods int) *ledger {
+func newHistoryLedger(t *testing.T, rnd *rand.Rand, scrapes, pods int) *ledger {
 	t.Helper()
 	return newLedger(t, seriesgen.Config{
 		Seed: rnd.Uint64(), Series: pods * seriesgen.SeriesPerPod, Histograms: true,
-		Start: time.Now().Add(-virtual).UnixMilli(), Interval: virtual / time.Duration(scrapes),
+		Start: time.Now().Add(-historySpan).UnixMilli(), Interval: historySpan / time.Duration(scrapes),
 	}, scrapes, 8)
 }
 
 // TestKillUnderLoad writes samples while the node is killed and flushed at random times. Whenever
 // the node is up, an acknowledged sample must be visible to the next query. All acknowledged
 // samples must be present at the end.
-func TestKilledInMidLoad(t *testing.T) {
+func TestKillUnderLoad(t *testing.T) {
 	t.Parallel() // The test mostly waits.
-	rnd := random(t)
+	rnd := newRand(t)
 	n := startNode(t, t.TempDir(), "-limits.out-of-order-window=3h")
 	c := client.Duramen(n.URL, "killed")
 	defer c.CloseIdle()
-	l := virtualLedger(t, rnd, 600, 32)
+	l := newHistoryLedger(t, rnd, 600, 32)
 
-	kills, flushes := disturb(t, l, c, rnd, func() { n.Kill() }, n.start)
+	kills, flushes := sendWithRestarts(t, l, c, rnd, func() { n.Kill() }, n.start)
 	require.Positive(t, kills)
 	t.Logf("%d kills, %d flushes", kills, flushes)
 	l.verify(t, c, 1)
@@ -50,23 +50,23 @@ func TestKilledInMidLoad(t *testing.T) {
 	// Verify again with all samples in the bucket, and again after a kill.
 	require.True(t, flush(t.Context(), c), "final flush")
 	l.verify(t, c, 3)
-	n.crash()
+	n.killAndRestart()
 	l.verify(t, c, 3)
 	checkBlocks(t, n.bucketDir("killed"), l)
 }
 
 // TestSIGTERMUnderLoad checks that on SIGTERM a node finishes in-flight requests, exits with code
 // 0, and loses no samples.
-func TestTerminatedInMidLoad(t *testing.T) {
+func TestSIGTERMUnderLoad(t *testing.T) {
 	t.Parallel() // The test mostly waits.
-	rnd := random(t)
+	rnd := newRand(t)
 	n := startNode(t, t.TempDir())
 	c := client.Duramen(n.URL, "terminated")
 	defer c.CloseIdle()
-	l := virtualLedger(t, rnd, 300, 16)
+	l := newHistoryLedger(t, rnd, 300, 16)
 
 	var exits []error
-	stops, flushes := disturb(t, l, c, rnd, func() { exits = append(exits, n.Terminate(startTimeout)) }, n.start)
+	stops, flushes := sendWithRestarts(t, l, c, rnd, func() { exits = append(exits, n.Terminate(startTimeout)) }, n.start)
 	require.Positive(t, stops)
 	t.Logf("%d stops, %d flushes", stops, flushes)
 	for _, err := range exits {
@@ -78,23 +78,23 @@ func TestTerminatedInMidLoad(t *testing.T) {
 // sendWithRestarts sends all requests of the ledger, spread over -e2e.duration. Meanwhile it stops,
 // restarts and flushes the node at random times. It returns the number of stops and of successful
 // flushes.
-func disturb(
-	t *testing.T, l *ledger, c *client.Client, rnd *rand.Rand, end func(), start func() error,
-) (ends, flushes int) {
+func sendWithRestarts(
+	t *testing.T, l *ledger, c *client.Client, rnd *rand.Rand, stop func(), start func() error,
+) (stops, flushes int) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	sendRnd, endRnd, flushRnd := fork(rnd), fork(rnd), fork(rnd)
+	sendRnd, stopRnd, flushRnd := forkRand(rnd), forkRand(rnd), forkRand(rnd)
 	var group errgroup.Group
 	group.Go(func() error {
 		defer cancel()
 		return l.sendAll(ctx, c, sendRnd, *duration)
 	})
 	group.Go(func() error {
-		for service.Wait(ctx, between(endRnd, 500*time.Millisecond, 4*time.Second)) == nil {
-			end()
-			ends++
-			_ = service.Wait(ctx, between(endRnd, 0, 300*time.Millisecond))
+		for service.Wait(ctx, randomDuration(stopRnd, 500*time.Millisecond, 4*time.Second)) == nil {
+			stop()
+			stops++
+			_ = service.Wait(ctx, randomDuration(stopRnd, 0, 300*time.Millisecond))
 			if err := start(); err != nil {
 				return err
 			}
@@ -102,7 +102,7 @@ func disturb(
 		return nil
 	})
 	group.Go(func() error {
-		for service.Wait(ctx, between(flushRnd, 0, 2*time.Second)) == nil {
+		for service.Wait(ctx, randomDuration(flushRnd, 0, 2*time.Second)) == nil {
 			if flush(ctx, c) {
 				flushes++
 			}
@@ -110,27 +110,27 @@ func disturb(
 		return nil
 	})
 	require.NoError(t, group.Wait())
-	return ends, flushes
+	return stops, flushes
 }
 
-func fork(rnd *rand.Rand) *rand.Rand { return rand.New(rand.NewPCG(rnd.Uint64(), rnd.Uint64())) }
+func forkRand(rnd *rand.Rand) *rand.Rand { return rand.New(rand.NewPCG(rnd.Uint64(), rnd.Uint64())) }
 
-func between(rnd *rand.Rand, low, high time.Duration) time.Duration {
+func randomDuration(rnd *rand.Rand, low, high time.Duration) time.Duration {
 	return low + time.Duration(rnd.Int64N(int64(high-low)))
 }
 
 // promtoolBlockLine matches one block in the output of "promtool tsdb list". The first group is the
 // number of samples.
-var listed = regexp.MustCompile(`(?m)^[0-9A-Z]{26} +\d+ +\d+ +\S+ +(\d+) +(\d+) +(\d+)`)
+var promtoolBlockLine = regexp.MustCompile(`(?m)^[0-9A-Z]{26} +\d+ +\d+ +\S+ +(\d+) +(\d+) +(\d+)`)
 
 // checkBlocks checks that promtool can read the blocks in dir, and that they contain at least as
 // many samples as were acknowledged.
 func checkBlocks(t *testing.T, dir string, l *ledger) {
 	t.Helper()
-	promtool := tool(t, "promtool")
+	promtool := toolPath(t, "promtool")
 	out, err := exec.Command(promtool, "tsdb", "list", dir).CombinedOutput()
 	require.NoError(t, err, string(out))
-	blocks := listed.FindAllStringSubmatch(string(out), -1)
+	blocks := promtoolBlockLine.FindAllStringSubmatch(string(out), -1)
 	require.NotEmpty(t, blocks, string(out))
 	samples := 0
 	for _, b := range blocks {

@@ -13,7 +13,7 @@ import (
 
 // TestLedgerDetectsWrongResults tests the ledger itself. It must detect every kind of wrong query
 // result.
-func TestLedgerSeesFaults(t *testing.T) {
+func TestLedgerDetectsWrongResults(t *testing.T) {
 	l := newLedger(t, seriesgen.Config{
 		Seed: 1, Series: seriesgen.SeriesPerPod, Start: 1_790_000_000_000, Interval: time.Minute, Histograms: true,
 	}, 4, 1)
@@ -27,11 +27,11 @@ func TestLedgerSeesFaults(t *testing.T) {
 	}
 	wrong := point(2)
 	wrong.V++
-	astray := point(2)
-	astray.T++
+	shifted := point(2)
+	shifted.T++
 	for name, tc := range map[string]struct {
 		points []client.Point
-		fine   bool
+		valid  bool
 	}{
 		"all sent samples":              {[]client.Point{point(0), point(1), point(2)}, true},
 		"unacknowledged sample missing": {[]client.Point{point(0), point(2)}, true},
@@ -39,10 +39,10 @@ func TestLedgerSeesFaults(t *testing.T) {
 		"sample that was never sent":    {[]client.Point{point(0), point(2), point(3)}, false},
 		"duplicate sample":              {[]client.Point{point(0), point(2), point(2)}, false},
 		"wrong value":                   {[]client.Point{point(0), wrong}, false},
-		"wrong timestamp":               {[]client.Point{point(0), point(2), astray}, false},
+		"wrong timestamp":               {[]client.Point{point(0), point(2), shifted}, false},
 		"histogram instead of float":    {[]client.Point{point(0), {T: point(2).T, H: &model.SampleHistogram{}}}, false},
 	} {
-		err := l.checkSeries(series, 0, 3, l.podFates(0), client.Series{Values: tc.points})
-		require.Equal(t, tc.fine, err == nil, "%s: %v", name, err)
+		err := l.checkSeries(series, 0, 3, l.podOutcomes(0), client.Series{Values: tc.points})
+		require.Equal(t, tc.valid, err == nil, "%s: %v", name, err)
 	}
 }

@@ -21,10 +21,10 @@ import (
 
 // outcome is the result of a write request as the client observed it. It determines whether queries
 // must, may or must not return the request's samples.
-type fate uint8
+type outcome uint8
 
 const (
-	neverSent fate = iota
+	neverSent outcome = iota
 	// unknown means that the request got no response or a retryable error. Its samples may or may
 	// not be stored.
 	unknown
@@ -40,17 +40,17 @@ type ledger struct {
 	scrapes   int
 	chunkPods int // Number of pods per request.
 
-	mu    sync.Mutex
-	fates [][]fate // Indexed by scrape, then by chunk.
+	mu       sync.Mutex
+	outcomes [][]outcome // Indexed by scrape, then by chunk.
 }
 
 func newLedger(t *testing.T, cfg seriesgen.Config, scrapes, chunkPods int) *ledger {
 	t.Helper()
 	gen, err := seriesgen.New(cfg)
 	require.NoError(t, err)
-	l := &ledger{gen: gen, scrapes: scrapes, chunkPods: chunkPods, fates: make([][]fate, scrapes)}
-	for i := range l.fates {
-		l.fates[i] = make([]fate, l.chunks())
+	l := &ledger{gen: gen, scrapes: scrapes, chunkPods: chunkPods, outcomes: make([][]outcome, scrapes)}
+	for i := range l.outcomes {
+		l.outcomes[i] = make([]outcome, l.chunks())
 	}
 	return l
 }
@@ -59,29 +59,29 @@ func (l *ledger) pods() int { return l.gen.Series() / seriesgen.SeriesPerPod }
 
 func (l *ledger) chunks() int { return (l.pods() + l.chunkPods - 1) / l.chunkPods }
 
-func (l *ledger) set(scrape, chunk int, f fate) {
+func (l *ledger) set(scrape, chunk int, f outcome) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.fates[scrape][chunk] = f
+	l.outcomes[scrape][chunk] = f
 }
 
 // podOutcomes returns the outcomes of all scrapes of a pod, indexed by scrape.
-func (l *ledger) podFates(pod int) []fate {
+func (l *ledger) podOutcomes(pod int) []outcome {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	fates := make([]fate, l.scrapes)
-	for s := range fates {
-		fates[s] = l.fates[s][pod/l.chunkPods]
+	outcomes := make([]outcome, l.scrapes)
+	for s := range outcomes {
+		outcomes[s] = l.outcomes[s][pod/l.chunkPods]
 	}
-	return fates
+	return outcomes
 }
 
 // count returns the number of requests that have outcome f.
-func (l *ledger) count(f fate) int {
+func (l *ledger) count(f outcome) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	n := 0
-	for _, chunks := range l.fates {
+	for _, chunks := range l.outcomes {
 		for _, got := range chunks {
 			if got == f {
 				n++
@@ -93,7 +93,7 @@ func (l *ledger) count(f fate) int {
 
 // encodeRequest returns the write request for one scrape of a chunk. It alternates between remote
 // write 1.0 and 2.0.
-func (l *ledger) raw(scrape, chunk int) (client.Version, []byte) {
+func (l *ledger) encodeRequest(scrape, chunk int) (client.Version, []byte) {
 	from := chunk * l.chunkPods * seriesgen.SeriesPerPod
 	to := min(from+l.chunkPods*seriesgen.SeriesPerPod, l.gen.Series())
 	if (scrape+chunk)%2 == 0 {
@@ -106,7 +106,7 @@ func (l *ledger) raw(scrape, chunk int) (client.Version, []byte) {
 // non-retryable rejection is returned as an error, because the ledger only sends valid samples.
 func (l *ledger) pushOnce(ctx context.Context, c *client.Client, scrape, chunk int) (bool, error) {
 	l.set(scrape, chunk, unknown)
-	version, raw := l.raw(scrape, chunk)
+	version, raw := l.encodeRequest(scrape, chunk)
 	a, err := c.Push(ctx, version, raw)
 	switch {
 	case err != nil:
@@ -122,7 +122,7 @@ func (l *ledger) pushOnce(ctx context.Context, c *client.Client, scrape, chunk i
 }
 
 // retryInterval is the delay before an unacknowledged request is retried.
-const retryEvery = 30 * time.Millisecond
+const retryInterval = 30 * time.Millisecond
 
 // sendAll sends all scrapes, spread evenly over the given duration, or as fast as possible if it is
 // zero. The chunks of one scrape are sent concurrently. A failed request is dropped with
@@ -138,8 +138,8 @@ func (l *ledger) sendAll(ctx context.Context, c *client.Client, rnd *rand.Rand, 
 		for chunk := range l.chunks() {
 			seed := rnd.Uint64()
 			group.Go(func() error {
-				own := rand.New(rand.NewPCG(seed, 1))
-				return l.send(ctx, c, own, scrape, chunk)
+				chunkRnd := rand.New(rand.NewPCG(seed, 1))
+				return l.send(ctx, c, chunkRnd, scrape, chunk)
 			})
 		}
 		if err := group.Wait(); err != nil {
@@ -161,7 +161,7 @@ func (l *ledger) send(ctx context.Context, c *client.Client, rnd *rand.Rand, scr
 		if rnd.IntN(8) == 0 {
 			return nil
 		}
-		if err := service.Wait(ctx, retryEvery); err != nil {
+		if err := service.Wait(ctx, retryInterval); err != nil {
 			return err
 		}
 	}
@@ -177,24 +177,24 @@ func (l *ledger) send(ctx context.Context, c *client.Client, rnd *rand.Rand, scr
 // the node may be down.
 func (l *ledger) checkVisible(ctx context.Context, c *client.Client, pod, scrape int) error {
 	from := max(0, scrape-20)
-	fates := l.podFates(pod) // Read before the query, which may miss samples acknowledged later.
-	err := l.checkPod(ctx, c, pod, from, scrape, fates)
-	if _, wrong := err.(*wrongError); wrong { //nolint:errorlint // checkPod never wraps this error.
+	outcomes := l.podOutcomes(pod) // Read before the query, which may miss samples acknowledged later.
+	err := l.checkPod(ctx, c, pod, from, scrape, outcomes)
+	if _, wrong := err.(*mismatchError); wrong { //nolint:errorlint // checkPod never wraps this error.
 		return fmt.Errorf("right after the acknowledgement of scrape %d: %w", scrape, err)
 	}
 	return nil
 }
 
 // mismatchError reports a query result that contradicts the ledger.
-type wrongError struct{ text string }
+type mismatchError struct{ text string }
 
-func (e *wrongError) Error() string { return e.text }
+func (e *mismatchError) Error() string { return e.text }
 
-func wrongf(format string, args ...any) error { return &wrongError{fmt.Sprintf(format, args...)} }
+func mismatchf(format string, args ...any) error { return &mismatchError{fmt.Sprintf(format, args...)} }
 
 // checkPod queries the scrapes [from, to] of a pod and compares the result with the given outcomes.
 // It returns a *mismatchError if the result is wrong, and the query's error if the query fails.
-func (l *ledger) checkPod(ctx context.Context, c *client.Client, pod, from, to int, fates []fate) error {
+func (l *ledger) checkPod(ctx context.Context, c *client.Client, pod, from, to int, outcomes []outcome) error {
 	first := pod * seriesgen.SeriesPerPod
 	mint, maxt := l.gen.Time(first, from), l.gen.Time(first, to)
 	got, err := c.Samples(ctx, fmt.Sprintf(`{pod=%q}`, l.gen.Pod(first)), maxt, maxt-mint+1)
@@ -205,29 +205,29 @@ func (l *ledger) checkPod(ctx context.Context, c *client.Client, pod, from, to i
 	for _, s := range got {
 		key := labels.FromMap(s.Metric).String()
 		if _, twice := byLabels[key]; twice {
-			return wrongf("result contains series %s twice", key)
+			return mismatchf("result contains series %s twice", key)
 		}
 		byLabels[key] = s
 	}
 	for i := range seriesgen.SeriesPerPod {
 		key := l.gen.Labels(first + i).String()
-		if err := l.checkSeries(first+i, from, to, fates, byLabels[key]); err != nil {
+		if err := l.checkSeries(first+i, from, to, outcomes, byLabels[key]); err != nil {
 			return err
 		}
 		delete(byLabels, key)
 	}
 	for key := range byLabels {
-		return wrongf("result contains series %s, which was never sent", key)
+		return mismatchf("result contains series %s, which was never sent", key)
 	}
 	return nil
 }
 
-func (l *ledger) checkSeries(series, from, to int, fates []fate, got client.Series) error {
+func (l *ledger) checkSeries(series, from, to int, outcomes []outcome, got client.Series) error {
 	points := map[int64]client.Point{}
 	for _, list := range [][]client.Point{got.Values, got.Histograms} {
 		for _, p := range list {
 			if _, twice := points[p.T]; twice {
-				return wrongf("%s has two samples at %d", l.gen.Labels(series), p.T)
+				return mismatchf("%s has two samples at %d", l.gen.Labels(series), p.T)
 			}
 			points[p.T] = p
 		}
@@ -239,29 +239,29 @@ func (l *ledger) checkSeries(series, from, to int, fates []fate, got client.Seri
 		switch {
 		case want.Stale():
 			if found {
-				return wrongf("%s returns a stale marker at %d", l.gen.Labels(series), want.T)
+				return mismatchf("%s returns a stale marker at %d", l.gen.Labels(series), want.T)
 			}
-		case !found && fates[scrape] == acknowledged:
-			return wrongf("%s lacks the acknowledged sample at %d (scrape %d)", l.gen.Labels(series), want.T, scrape)
-		case found && fates[scrape] == neverSent:
+		case !found && outcomes[scrape] == acknowledged:
+			return mismatchf("%s lacks the acknowledged sample at %d (scrape %d)", l.gen.Labels(series), want.T, scrape)
+		case found && outcomes[scrape] == neverSent:
 			// The outcomes may predate the query result. A caller that relies on this check must
 			// pass final outcomes.
-			return wrongf("%s has a sample at %d (scrape %d) that was never sent", l.gen.Labels(series), want.T, scrape)
+			return mismatchf("%s has a sample at %d (scrape %d) that was never sent", l.gen.Labels(series), want.T, scrape)
 		case found:
-			if err := equal(want, p); err != nil {
-				return wrongf("%s at %d (scrape %d): %v", l.gen.Labels(series), want.T, scrape, err)
+			if err := compareSample(want, p); err != nil {
+				return mismatchf("%s at %d (scrape %d): %v", l.gen.Labels(series), want.T, scrape, err)
 			}
 		}
 	}
 	for t := range points {
-		return wrongf("%s has a sample at %d, which is not a scrape time", l.gen.Labels(series), t)
+		return mismatchf("%s has a sample at %d, which is not a scrape time", l.gen.Labels(series), t)
 	}
 	return nil
 }
 
 // compareSample returns an error if a point returned by the query API differs from the generated
 // sample.
-func equal(want seriesgen.Sample, got client.Point) error {
+func compareSample(want seriesgen.Sample, got client.Point) error {
 	fh := want.FH
 	if want.H != nil {
 		fh = want.H.ToFloat(nil)
@@ -299,7 +299,7 @@ func (l *ledger) verify(t *testing.T, c *client.Client, every int) {
 	t.Helper()
 	begin := time.Now()
 	for pod := 0; pod < l.pods(); pod += every {
-		require.NoError(t, l.checkPod(t.Context(), c, pod, 0, l.scrapes-1, l.podFates(pod)), "pod %d", pod)
+		require.NoError(t, l.checkPod(t.Context(), c, pod, 0, l.scrapes-1, l.podOutcomes(pod)), "pod %d", pod)
 	}
 	t.Logf("%d requests acknowledged, %d unknown, %d never sent; %d samples checked in %s", l.count(acknowledged),
 		l.count(unknown), l.count(neverSent), l.gen.Series()/every*l.scrapes, time.Since(begin).Round(time.Millisecond))

@@ -32,21 +32,21 @@ var (
 
 // Exit codes of duramenctl.
 const (
-	exitDone  = 0
-	exitWrong = 3
+	exitOK          = 0
+	exitCheckFailed = 3
 )
 
 // ctlProcess is a started duramenctl process.
-type ctl struct {
+type ctlProcess struct {
 	cmd  *exec.Cmd
 	out  bytes.Buffer // Combined stdout and stderr.
 	done chan struct{}
 }
 
 // startCtl starts duramenctl. The process is killed at the end of the test if it is still running.
-func startCtl(t *testing.T, binary string, args ...string) *ctl {
+func startCtl(t *testing.T, binary string, args ...string) *ctlProcess {
 	t.Helper()
-	c := &ctl{cmd: exec.CommandContext(t.Context(), binary, args...), done: make(chan struct{})}
+	c := &ctlProcess{cmd: exec.CommandContext(t.Context(), binary, args...), done: make(chan struct{})}
 	c.cmd.Stdout, c.cmd.Stderr = &c.out, &c.out
 	c.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	require.NoError(t, c.cmd.Start())
@@ -58,20 +58,20 @@ func startCtl(t *testing.T, binary string, args ...string) *ctl {
 	return c
 }
 
-func (c *ctl) kill() {
+func (c *ctlProcess) kill() {
 	_ = c.cmd.Process.Kill()
 	<-c.done
 }
 
 // wait waits for duramenctl to exit, and returns its exit code and output.
-func (c *ctl) wait() (int, string) {
+func (c *ctlProcess) wait() (int, string) {
 	<-c.done
 	return c.cmd.ProcessState.ExitCode(), c.out.String()
 }
 
 // loadScenario holds the node that TestLoadAndVerify loads, and the node's resource usage across
 // restarts.
-type loadStory struct {
+type loadScenario struct {
 	*node
 	t              *testing.T
 	binary, dir    string
@@ -80,24 +80,24 @@ type loadStory struct {
 	kills, flushes int
 }
 
-func (s *loadStory) path(name string) string { return filepath.Join(s.dir, name) }
+func (s *loadScenario) path(name string) string { return filepath.Join(s.dir, name) }
 
 // recordUsage adds the CPU time and peak memory of the current node process to the totals. It must
 // be called before the process is stopped.
-func (s *loadStory) measure() {
+func (s *loadScenario) recordUsage() {
 	used, err := s.Usage()
 	require.NoError(s.t, err)
 	s.cpu += used.CPU
 	s.peak = max(s.peak, used.Peak)
 }
 
-func (s *loadStory) load(ledger string, args ...string) *ctl {
+func (s *loadScenario) load(ledger string, args ...string) *ctlProcess {
 	return startCtl(s.t, s.binary, append([]string{"load", "-url=" + s.URL, "-ledger=" + s.path(ledger)}, args...)...)
 }
 
 // runCtl runs duramenctl against the node and returns its output. It fails the test if the exit
 // code is not want.
-func (s *loadStory) ctl(want int, args ...string) string {
+func (s *loadScenario) runCtl(want int, args ...string) string {
 	s.t.Helper()
 	code, out := startCtl(s.t, s.binary, append(args, "-url="+s.URL)...).wait()
 	require.Equal(s.t, want, code, "%v:\n%s", args, out)
@@ -106,7 +106,7 @@ func (s *loadStory) ctl(want int, args ...string) string {
 
 // recordedRequests returns the number of requests whose outcome is recorded in the named ledger
 // file.
-func (s *loadStory) noted(ledger string) int {
+func (s *loadScenario) recordedRequests(ledger string) int {
 	l, err := loadledger.Read(s.path(ledger))
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, loadledger.ErrDamaged) {
 		return 0 // The ledger file is still being created.
@@ -117,8 +117,8 @@ func (s *loadStory) noted(ledger string) int {
 
 // awaitRecorded waits until the named ledger file records n requests, or until the load process
 // exits.
-func (s *loadStory) untilNoted(c *ctl, ledger string, n int) {
-	for s.noted(ledger) < n {
+func (s *loadScenario) awaitRecorded(c *ctlProcess, ledger string, n int) {
+	for s.recordedRequests(ledger) < n {
 		select {
 		case <-c.done:
 			return
@@ -130,21 +130,21 @@ func (s *loadStory) untilNoted(c *ctl, ledger string, n int) {
 // killDuringLoadWithoutRetries starts a small load that does not retry, and kills and restarts the
 // node while the load runs. Requests in flight during the kill have an unknown outcome. Requests
 // sent while the node is down are never stored. It returns the name of the load's ledger file.
-func (s *loadStory) giveUp(n int) string {
+func (s *loadScenario) killDuringLoadWithoutRetries(n int) string {
 	ledger := fmt.Sprintf("given-up-%d", n)
 	l := s.load(ledger, "-tenant=given-up", "-seed="+strconv.Itoa(1000+n), "-samples=40000", "-series=2000", "-attempts=1",
 		"-connections=4", "-request=500", "-rate=20000")
-	s.untilNoted(l, ledger, 20)
-	s.measure()
+	s.awaitRecorded(l, ledger, 20)
+	s.recordUsage()
 	s.Kill()
 	s.kills++
 	require.NoError(s.t, s.start())
 	code, out := l.wait()
-	require.Contains(s.t, []int{exitDone, exitWrong}, code, out)
+	require.Contains(s.t, []int{exitOK, exitCheckFailed}, code, out)
 	return ledger
 }
 
-func (s *loadStory) flush(tenants ...string) {
+func (s *loadScenario) flush(tenants ...string) {
 	for _, tenant := range tenants {
 		c := client.Duramen(s.URL, tenant)
 		if flush(s.t.Context(), c) {
@@ -161,11 +161,11 @@ func (s *loadStory) flush(tenants ...string) {
 func TestLoadAndVerify(t *testing.T) {
 	t.Parallel() // The test mostly waits.
 	t.Logf("-e2e.samples=%d -e2e.kills=%d", *samples, *kills)
-	rnd := random(t)
+	rnd := newRand(t)
 	binary, err := process.BuildCommand(t.Context(), "duramenctl", false)
 	require.NoError(t, err)
 	dir := t.TempDir()
-	s := &loadStory{node: startNode(t, filepath.Join(dir, "node")), t: t, binary: binary, dir: dir}
+	s := &loadScenario{node: startNode(t, filepath.Join(dir, "node")), t: t, binary: binary, dir: dir}
 	tenants := []string{"load-0", "load-1", "load-2"}
 
 	// Use about one scrape for every ten series of a tenant. The scrapes span 14 hours, so queries
@@ -177,34 +177,34 @@ func TestLoadAndVerify(t *testing.T) {
 	scrapes := int(*samples)/series/len(tenants) + 1
 	args := []string{
 		"-tenants=" + strconv.Itoa(len(tenants)), "-series=" + strconv.Itoa(series), "-samples=" + strconv.FormatInt(*samples, 10),
-		"-interval=" + (virtual / time.Duration(scrapes)).Truncate(time.Millisecond).String(), "-churn=0.1",
+		"-interval=" + (historySpan / time.Duration(scrapes)).Truncate(time.Millisecond).String(), "-churn=0.1",
 		"-seed=" + strconv.FormatUint(rnd.Uint64N(1<<30), 10),
 	}
 	begin := time.Now()
 	l := s.load("ledger", args...)
-	s.untilNoted(l, "ledger", 1)
+	s.awaitRecorded(l, "ledger", 1)
 	ledger, err := loadledger.Read(s.path("ledger"))
 	require.NoError(t, err)
 	layout, err := loadplan.New(ledger.Config())
 	require.NoError(t, err)
 
-	var givenUp []string
+	var interruptedLedgers []string
 	steps := 2**kills + 1
 	for step := 1; step <= steps; step++ {
-		s.untilNoted(l, "ledger", layout.Requests()*step/(steps+1))
+		s.awaitRecorded(l, "ledger", layout.Requests()*step/(steps+1))
 		switch {
 		case step == steps/2+1:
 			l.kill()
 			l = s.load("ledger", "-resume")
 		case step%2 == 1:
-			givenUp = append(givenUp, s.giveUp(step))
+			interruptedLedgers = append(interruptedLedgers, s.killDuringLoadWithoutRetries(step))
 		default:
 			s.flush(tenants...)
 		}
 	}
 	code, out := l.wait()
-	require.Equal(t, exitDone, code, out)
-	s.measure()
+	require.Equal(t, exitOK, code, out)
+	s.recordUsage()
 	loaded := time.Since(begin)
 	require.GreaterOrEqual(t, s.kills, *kills)
 	require.Positive(t, s.flushes)
@@ -215,8 +215,8 @@ func TestLoadAndVerify(t *testing.T) {
 	s.verify()
 
 	unknown := 0
-	for _, ledger := range givenUp {
-		out := s.ctl(exitDone, "verify", "-ledger="+s.path(ledger))
+	for _, ledger := range interruptedLedgers {
+		out := s.runCtl(exitOK, "verify", "-ledger="+s.path(ledger))
 		m := regexp.MustCompile(`refused or unknown +(\d+) +(\d+)`).FindStringSubmatch(out)
 		require.NotNil(t, m, out)
 		n, err := strconv.Atoi(m[1])
@@ -224,24 +224,24 @@ func TestLoadAndVerify(t *testing.T) {
 		unknown += n
 	}
 	require.Positive(t, unknown, "no load was interrupted by a kill")
-	t.Logf("%d samples with unknown outcome in %d loads", unknown, len(givenUp))
+	t.Logf("%d samples with unknown outcome in %d loads", unknown, len(interruptedLedgers))
 
 	// Verify again after a restart, with all samples in the bucket.
 	s.flush(tenants...)
-	s.crash()
-	s.ctl(exitDone, "verify", "-ledger="+s.path("ledger"), "-via=remote-read")
+	s.killAndRestart()
+	s.runCtl(exitOK, "verify", "-ledger="+s.path("ledger"), "-via=remote-read")
 
 	s.verifyCanFail(ledger.Config())
 }
 
 // verify runs "duramenctl verify", requires it to succeed, and logs its resource usage.
-func (s *loadStory) verify() {
+func (s *loadScenario) verify() {
 	before, err := s.Usage()
 	require.NoError(s.t, err)
 	begin := time.Now()
 	c := startCtl(s.t, s.binary, "verify", "-ledger="+s.path("ledger"), "-url="+s.URL)
 	code, out := c.wait()
-	require.Equal(s.t, exitDone, code, out)
+	require.Equal(s.t, exitOK, code, out)
 	took := time.Since(begin)
 	after, err := s.Usage()
 	require.NoError(s.t, err)
@@ -253,7 +253,7 @@ func (s *loadStory) verify() {
 
 // verifyCanFail checks that "duramenctl verify" detects errors. It first writes a sample that the
 // load never sent, and then verifies a load that never ran.
-func (s *loadStory) verifyCanFail(cfg loadplan.Config) {
+func (s *loadScenario) verifyCanFail(cfg loadplan.Config) {
 	plan, err := loadplan.New(cfg)
 	require.NoError(s.t, err)
 	series := prompb.TimeSeries{Samples: []prompb.Sample{{Timestamp: client.Now(), Value: 1}}}
@@ -267,10 +267,10 @@ func (s *loadStory) verifyCanFail(cfg loadplan.Config) {
 	a, err := c.Push(s.t.Context(), client.V1, raw)
 	require.NoError(s.t, err)
 	require.True(s.t, a.OK(), a.Body)
-	out := s.ctl(exitWrong, "verify", "-ledger="+s.path("ledger"))
+	out := s.runCtl(exitCheckFailed, "verify", "-ledger="+s.path("ledger"))
 	require.Contains(s.t, out, "invented, never sent, by query")
 	require.Contains(s.t, out, "invented, never sent, by remote-read")
 
-	out = s.ctl(exitWrong, "verify", "-seed=424242", "-tenant=load-0", "-series=500", "-samples=5000")
+	out = s.runCtl(exitCheckFailed, "verify", "-seed=424242", "-tenant=load-0", "-series=500", "-samples=5000")
 	require.Contains(s.t, out, "missing, acknowledged, by query")
 }

@@ -50,7 +50,7 @@ func TestMain(m *testing.M) {
 
 // newRand returns a random source derived from -e2e.seed and the test name. Each test has a
 // separate source, so that tests do not affect each other's random choices.
-func random(t *testing.T) *rand.Rand {
+func newRand(t *testing.T) *rand.Rand {
 	var h uint64
 	for _, b := range []byte(t.Name()) {
 		h = h*31 + uint64(b)
@@ -91,7 +91,7 @@ func (n *node) start() error {
 }
 
 // killAndRestart kills the node with SIGKILL and starts it again.
-func (n *node) crash() {
+func (n *node) killAndRestart() {
 	n.t.Helper()
 	n.Kill()
 	require.NoError(n.t, n.start())
@@ -100,7 +100,7 @@ func (n *node) crash() {
 // bucketDir returns the tenant's directory in the node's filesystem bucket.
 func (n *node) bucketDir(tenant string) string { return filepath.Join(n.Dir, "data", "bucket", tenant) }
 
-func tool(t *testing.T, name string) string {
+func toolPath(t *testing.T, name string) string {
 	t.Helper()
 	path, err := process.Tool(name)
 	require.NoError(t, err)

@@ -26,8 +26,8 @@ var (
 // limitBytes is the memory limit of the store-gateway in TestManyBlocks. budgetFraction is the
 // fraction of that limit that caches and buffers may use by default.
 const (
-	limitBytes  = 1 << 30
-	budgetShare = 0.05 + 0.10 + 0.25
+	limitBytes     = 1 << 30
+	budgetFraction = 0.05 + 0.10 + 0.25
 )
 
 // TestManyBlocks runs a store-gateway on a bucket with many tenants and blocks. The store-gateway
@@ -39,7 +39,7 @@ func TestManyBlocks(t *testing.T) {
 	tenants, days := *tenantsFlag, *blocksFlag
 	dir := filepath.Join(t.TempDir(), "bucket")
 	grid := blockgen.Grid{
-		Seed: random(t).Uint64(), Metrics: 3, Series: 20, Interval: 3_600_000,
+		Seed: newRand(t).Uint64(), Metrics: 3, Series: 20, Interval: 3_600_000,
 		Start: time.Now().Add(-time.Duration(days+2) * 24 * time.Hour).Truncate(24 * time.Hour).UnixMilli(),
 	}
 	begin := time.Now()
@@ -48,11 +48,11 @@ func TestManyBlocks(t *testing.T) {
 
 	memory := fmt.Sprintf("-chunkstore.memory.limit-bytes=%d", limitBytes)
 	gateway, address := startGateway(t, dir, memory)
-	requireNothingAsked(t, gateway)
+	requireNoBucketOperations(t, gateway)
 	n := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+dir, "-querier.store-gateway-addresses="+address)
 
 	half := tenants / 2
-	askTenants(t, n, grid, days, 0, half)
+	queryTenants(t, n, grid, days, 0, half)
 	gateway.Kill()
 	begin = time.Now()
 	require.NoError(t, gateway.start())
@@ -61,11 +61,11 @@ func TestManyBlocks(t *testing.T) {
 	if tenants >= 1000 {
 		require.Less(t, ready, time.Second)
 	}
-	requireNothingAsked(t, gateway)
+	requireNoBucketOperations(t, gateway)
 
 	for from := 0; from < tenants; from += max(half, 1) {
 		begin = time.Now()
-		askTenants(t, n, grid, days, from, min(from+max(half, 1), tenants))
+		queryTenants(t, n, grid, days, from, min(from+max(half, 1), tenants))
 		used, err := gateway.Usage()
 		require.NoError(t, err)
 		t.Logf("queries up to tenant %d in %s, resident memory %d MiB", from+half, time.Since(begin).Round(time.Millisecond), used.RSS>>20)
@@ -79,7 +79,7 @@ func TestManyBlocks(t *testing.T) {
 	used, err := gateway.Usage()
 	require.NoError(t, err)
 	limit := float64(limitBytes)
-	budgets := int64(limit * budgetShare)
+	budgets := int64(limit * budgetFraction)
 	t.Logf("peak RSS %d MiB, memory budgets %d MiB", used.Peak>>20, budgets>>20)
 	require.Less(t, used.Peak, budgets+budgets/5)
 }
@@ -123,7 +123,7 @@ func tenantName(i int) string { return fmt.Sprintf("tenant-%04d", i) }
 
 // requireNoBucketOperations fails the test if the process has performed any bucket operation since
 // it started.
-func requireNothingAsked(t *testing.T, n *node) {
+func requireNoBucketOperations(t *testing.T, n *node) {
 	t.Helper()
 	c := client.Duramen(n.URL, "")
 	defer c.CloseIdle()
@@ -133,7 +133,7 @@ func requireNothingAsked(t *testing.T, n *node) {
 
 // queryTenants counts the samples of one metric for each tenant in [from, to), and checks the
 // counts.
-func askTenants(t *testing.T, n *node, grid blockgen.Grid, days, from, to int) {
+func queryTenants(t *testing.T, n *node, grid blockgen.Grid, days, from, to int) {
 	t.Helper()
 	_, end := grid.Range(days - 1)
 	var group errgroup.Group

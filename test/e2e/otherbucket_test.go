@@ -16,14 +16,14 @@ import (
 // to start in that state. If the bucket is replaced while the node runs, queries for old samples
 // fail with 503 and no blocks are uploaded, but recent samples are still accepted and served. All
 // data is available again once the bucket is restored.
-func TestTheBucketIsAnotherOne(t *testing.T) {
+func TestBucketIdentityMismatch(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	c := client.Duramen(n.URL, "team-a")
 	defer c.CloseIdle()
 	now := client.Now()
 	old := now - (20 * time.Hour).Milliseconds()
 	push := func(name string, at int64) {
-		a, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": name}, at, 42))
+		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": name}, at, 42))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
 	}
@@ -35,25 +35,25 @@ func TestTheBucketIsAnotherOne(t *testing.T) {
 	require.True(t, flush(t.Context(), c))
 	require.True(t, serves())
 
-	bucket, aside := n.bucketDir(""), filepath.Join(n.Dir, "aside")
+	bucket, backup := n.bucketDir(""), filepath.Join(n.Dir, "aside")
 	require.NoError(t, n.Terminate(startTimeout))
-	require.NoError(t, os.Rename(bucket, aside))
+	require.NoError(t, os.Rename(bucket, backup))
 	require.Error(t, n.start())
 	require.Contains(t, n.LogTail(3000), "bucket.accept_new_identity=")
 	require.Contains(t, n.LogTail(3000), "bucket.filesystem.directory")
 	require.NoError(t, os.RemoveAll(bucket))
-	require.NoError(t, os.Rename(aside, bucket))
+	require.NoError(t, os.Rename(backup, bucket))
 	require.NoError(t, n.start())
 
 	// Remove all objects while the node is running, before it has read any of them.
-	move(t, bucket, aside)
+	moveContents(t, bucket, backup)
 	requireHealth(t, c, http.StatusServiceUnavailable, "found no identity")
 	var result []any
 	err := c.Query(t.Context(), "old", old, &result)
-	var answer *client.QueryError
-	require.ErrorAs(t, err, &answer)
-	require.Equal(t, http.StatusServiceUnavailable, answer.Status)
-	require.Contains(t, answer.Text, "bucket.filesystem.directory")
+	var queryErr *client.QueryError
+	require.ErrorAs(t, err, &queryErr)
+	require.Equal(t, http.StatusServiceUnavailable, queryErr.Status)
+	require.Contains(t, queryErr.Text, "bucket.filesystem.directory")
 	recent := client.Now()
 	push("recent", recent)
 	require.False(t, flush(t.Context(), c))
@@ -70,7 +70,7 @@ func TestTheBucketIsAnotherOne(t *testing.T) {
 	}
 	requireReady(t, c)
 
-	move(t, aside, bucket)
+	moveContents(t, backup, bucket)
 	requireHealth(t, c, http.StatusOK, "bucket")
 	require.True(t, serves())
 	require.True(t, flush(t.Context(), c))
@@ -78,7 +78,7 @@ func TestTheBucketIsAnotherOne(t *testing.T) {
 
 // moveContents moves all entries of a directory to another directory, except for the bucket's
 // directory for temporary files.
-func move(t *testing.T, from, to string) {
+func moveContents(t *testing.T, from, to string) {
 	t.Helper()
 	require.NoError(t, os.MkdirAll(to, 0o755))
 	entries, err := os.ReadDir(from)

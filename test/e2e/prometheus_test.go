@@ -23,12 +23,12 @@ import (
 // local storage.
 func TestPrometheusCatchesUp(t *testing.T) {
 	t.Parallel() // The test mostly waits.
-	rnd := random(t)
+	rnd := newRand(t)
 	n := startNode(t, t.TempDir())
 	target := startTarget(t)
 	prom := startPrometheus(t, n.URL, target)
-	own := client.Prometheus(prom.URL)
-	defer own.CloseIdle()
+	promClient := client.Prometheus(prom.URL)
+	defer promClient.CloseIdle()
 	versions := map[string]*client.Client{"rw1": client.Duramen(n.URL, "rw1"), "rw2": client.Duramen(n.URL, "rw2")}
 	begin := client.Now()
 
@@ -42,9 +42,9 @@ func TestPrometheusCatchesUp(t *testing.T) {
 		}, startTimeout, 100*time.Millisecond, "first samples of %s", tenant)
 	}
 	for until := time.Now().Add(*duration); time.Now().Before(until); {
-		require.NoError(t, service.Wait(t.Context(), between(rnd, time.Second, 5*time.Second)))
+		require.NoError(t, service.Wait(t.Context(), randomDuration(rnd, time.Second, 5*time.Second)))
 		n.Kill()
-		require.NoError(t, service.Wait(t.Context(), between(rnd, 0, 1500*time.Millisecond)))
+		require.NoError(t, service.Wait(t.Context(), randomDuration(rnd, 0, 1500*time.Millisecond)))
 		require.NoError(t, n.start())
 		if rnd.IntN(3) == 0 {
 			require.True(t, flush(t.Context(), versions["rw1"]))
@@ -53,7 +53,7 @@ func TestPrometheusCatchesUp(t *testing.T) {
 
 	end := client.Now() - 1500 // All scrapes up to this time have completed.
 	for _, selector := range []string{`{job="target"}`, `{job="prometheus"}`} {
-		want, err := own.Samples(t.Context(), selector, end, end-begin)
+		want, err := promClient.Samples(t.Context(), selector, end, end-begin)
 		require.NoError(t, err)
 		require.NotEmpty(t, want)
 		client.Sort(want)
@@ -61,11 +61,11 @@ func TestPrometheusCatchesUp(t *testing.T) {
 			awaitEqual(t, c, tenant, selector, want, end, end-begin)
 		}
 	}
-	natives, err := own.Samples(t.Context(), "target_native_seconds", end, end-begin)
+	natives, err := promClient.Samples(t.Context(), "target_native_seconds", end, end-begin)
 	require.NoError(t, err)
 	require.NotEmpty(t, natives)
 	require.NotEmpty(t, natives[0].Histograms, "the target must expose native histograms")
-	checkSender(t, own)
+	checkRemoteWriteQueue(t, promClient)
 }
 
 // awaitEqual waits until the tenant returns the series in want. On timeout, it fails the test and
@@ -100,21 +100,21 @@ func countPoints(series []client.Series) (n int) {
 
 // checkRemoteWriteQueue checks that Prometheus retried samples, dropped none, and has drained its
 // remote-write queue.
-func checkSender(t *testing.T, own *client.Client) {
+func checkRemoteWriteQueue(t *testing.T, promClient *client.Client) {
 	t.Helper()
 	for _, name := range []string{
 		"prometheus_remote_storage_samples_failed_total", "prometheus_remote_storage_histograms_failed_total",
 	} {
-		v, err := own.Metric(t.Context(), name)
+		v, err := promClient.Metric(t.Context(), name)
 		require.NoError(t, err)
 		require.Zero(t, v, name)
 	}
-	retried, err := own.Metric(t.Context(), "prometheus_remote_storage_samples_retried_total")
+	retried, err := promClient.Metric(t.Context(), "prometheus_remote_storage_samples_retried_total")
 	require.NoError(t, err)
 	require.Positive(t, retried, "the kills caused no retries")
 	// Prometheus scrapes every second, so the queue is only empty between two scrapes.
 	require.Eventually(t, func() bool {
-		pending, err := own.Metric(t.Context(), "prometheus_remote_storage_samples_pending")
+		pending, err := promClient.Metric(t.Context(), "prometheus_remote_storage_samples_pending")
 		return err == nil && pending == 0
 	}, startTimeout, 20*time.Millisecond)
 }

@@ -24,9 +24,9 @@ func TestPromtool(t *testing.T) {
 	w.Symbols = symbols.Symbols()
 	raw, err := w.Marshal()
 	require.NoError(t, err)
-	answer, err := c.Push(t.Context(), client.V2, raw)
+	resp, err := c.Push(t.Context(), client.V2, raw)
 	require.NoError(t, err)
-	require.True(t, answer.OK(), answer.Body)
+	require.True(t, resp.OK(), resp.Body)
 
 	url := n.URL + "/prometheus"
 	for _, tc := range []struct {
@@ -40,7 +40,7 @@ func TestPromtool(t *testing.T) {
 		{`job="deep_thought"`, []string{"query", "series", "--match=answer", url}},
 		{"deep_thought", []string{"query", "labels", url, "job"}},
 	} {
-		out, err := exec.CommandContext(t.Context(), tool(t, "promtool"), tc.args...).CombinedOutput()
+		out, err := exec.CommandContext(t.Context(), toolPath(t, "promtool"), tc.args...).CombinedOutput()
 		require.NoError(t, err, "%v: %s", tc.args, out)
 		require.Contains(t, string(out), tc.want, "%v", tc.args)
 	}

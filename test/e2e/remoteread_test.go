@@ -23,19 +23,19 @@ const (
 // TestPrometheusRemoteRead checks that a real Prometheus without local data can query a tenant
 // through streamed remote read. The samples are both in the bucket and in the head. The test runs
 // with read_recent enabled and disabled.
-func TestPrometheusReads(t *testing.T) {
+func TestPrometheusRemoteRead(t *testing.T) {
 	t.Parallel() // The test mostly waits.
 	n := startNode(t, t.TempDir())
 	c := client.Duramen(n.URL, "reader")
 	defer c.CloseIdle()
 	end := client.Now() / longStep * longStep
 	begin := end - (longSamples-1)*longStep
-	pushLong(t, c, random(t), begin, end-20*60*longStep)
+	pushLong(t, c, newRand(t), begin, end-20*60*longStep)
 	require.True(t, flush(t.Context(), c))
-	pushLong(t, c, random(t), end-20*60*longStep+longStep, end)
+	pushLong(t, c, newRand(t), end-20*60*longStep+longStep, end)
 	other := client.Duramen(n.URL, "other")
 	defer other.CloseIdle()
-	a, err := other.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "theirs"}, end, 1))
+	a, err := other.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "theirs"}, end, 1))
 	require.NoError(t, err)
 	require.True(t, a.OK(), a)
 

@@ -39,8 +39,8 @@ func s3Args(address, bucket string, more ...string) []string {
 // that another node uploaded. The S3 server uses TLS with a private CA. The first node is
 // configured with flags and reads its credentials from the AWS environment variables. The second
 // node is configured with a file and reads its secret key from a DURAMEN_ environment variable.
-func TestANewNodeOverABucketOnS3(t *testing.T) {
-	rnd := random(t)
+func TestNewNodeServesShippedBlocksOnS3(t *testing.T) {
+	rnd := newRand(t)
 	ca := certtest.New(t)
 	server := s3test.Start(t, s3test.Options{TLS: ca})
 	bucket := server.NewBucket(t)
@@ -51,7 +51,7 @@ func TestANewNodeOverABucketOnS3(t *testing.T) {
 		"-bucket.s3.tls-ca-file="+ca.File)
 	c := client.Duramen(old.URL, "team-a")
 	defer c.CloseIdle()
-	l := virtualLedger(t, rnd, 300, 16)
+	l := newHistoryLedger(t, rnd, 300, 16)
 	require.NoError(t, l.sendAll(t.Context(), c, rnd, 0))
 	require.True(t, flush(t.Context(), c))
 	l.verify(t, c, 2)
@@ -75,7 +75,7 @@ func TestANewNodeOverABucketOnS3(t *testing.T) {
 
 	// The new node can add blocks to the same tenant.
 	now := client.Now()
-	a, err := c2.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "afterwards"}, now, 42))
+	a, err := c2.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "afterwards"}, now, 42))
 	require.NoError(t, err)
 	require.True(t, a.OK(), a)
 	require.True(t, flush(t.Context(), c2))
@@ -145,7 +145,7 @@ func (n noise) verify(t *testing.T, c *client.Client) {
 // multipart block upload, and restarts it later. While the server is down, no file of the block may
 // be visible in the bucket. After the restart, the node must complete the upload without another
 // flush, and queries must return all samples.
-func TestTheServerIsKilledInMidUpload(t *testing.T) {
+func TestS3ServerKilledDuringUpload(t *testing.T) {
 	t.Parallel() // The test mostly waits.
 	server := s3test.Start(t, s3test.Options{})
 	bucket := server.NewBucket(t)
@@ -172,15 +172,15 @@ func TestTheServerIsKilledInMidUpload(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, a.Status, a.Body)
 	<-killed
-	require.Empty(t, find(t, server.BucketDir(bucket), "chunks", "index", "meta.json", "manifest"), "a partially uploaded block is visible")
+	require.Empty(t, findFiles(t, server.BucketDir(bucket), "chunks", "index", "meta.json", "manifest"), "a partially uploaded block is visible")
 	requireHealth(t, c, http.StatusServiceUnavailable, "S3 bucket "+bucket)
 	requireReady(t, c)
 
 	require.NoError(t, server.Restart())
 	eventually(t, "the block is in the manifest", func() bool {
-		return len(find(t, server.BucketDir(bucket), "manifest")) > 0
+		return len(findFiles(t, server.BucketDir(bucket), "manifest")) > 0
 	})
-	meta := find(t, server.BucketDir(bucket), "meta.json")
+	meta := findFiles(t, server.BucketDir(bucket), "meta.json")
 	require.Len(t, meta, 1, "expected exactly one block")
 	data.verify(t, c)
 	n.Kill()
@@ -214,7 +214,7 @@ func (r *tripwire) Read(p []byte) (int, error) {
 // TestS3UnavailableAtStartup checks that a node starts, accepts writes and serves recent samples
 // while its bucket is unavailable. The node must report the outage in its health check, log and
 // query responses. It must upload its blocks once the bucket is available.
-func TestTheServerIsAwayAtTheStart(t *testing.T) {
+func TestS3UnavailableAtStartup(t *testing.T) {
 	t.Parallel() // The test mostly waits.
 	server := s3test.Start(t, s3test.Options{})
 	bucket := server.NewBucket(t)
@@ -225,7 +225,7 @@ func TestTheServerIsAwayAtTheStart(t *testing.T) {
 	first := createTenant(t, c)
 	push := func(at int64) {
 		t.Helper()
-		a, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "x"}, at, float64(at)))
+		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "x"}, at, float64(at)))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
 	}
@@ -256,11 +256,11 @@ func TestTheServerIsAwayAtTheStart(t *testing.T) {
 
 	// A query fails if some of its samples may exist only in the bucket. The error names the
 	// bucket.
-	var refused *client.QueryError
+	var queryErr *client.QueryError
 	_, err := c.Samples(t.Context(), "x", first, 24*time.Hour.Milliseconds())
-	require.ErrorAs(t, err, &refused)
-	require.Equal(t, http.StatusServiceUnavailable, refused.Status)
-	require.Contains(t, refused.Text, "S3 bucket "+bucket)
+	require.ErrorAs(t, err, &queryErr)
+	require.Equal(t, http.StatusServiceUnavailable, queryErr.Status)
+	require.Contains(t, queryErr.Text, "S3 bucket "+bucket)
 	a, err := c.Post(t.Context(), "/ingester/flush?wait=true&tenant=early")
 	require.NoError(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, a.Status, a.Body)
@@ -268,7 +268,7 @@ func TestTheServerIsAwayAtTheStart(t *testing.T) {
 
 	require.NoError(t, server.Restart())
 	eventually(t, "the block is in the manifest", func() bool {
-		return len(find(t, server.BucketDir(bucket), "manifest")) > 0
+		return len(findFiles(t, server.BucketDir(bucket), "manifest")) > 0
 	})
 	eventually(t, "the node is healthy", func() bool {
 		a, err := c.Get(t.Context(), "/healthz")
@@ -284,7 +284,7 @@ func TestTheServerIsAwayAtTheStart(t *testing.T) {
 
 // TestS3ServerHangs uses an S3 server that accepts requests but never responds. The server must not
 // block startup, shutdown, or requests that do not need the bucket.
-func TestAServerThatHangs(t *testing.T) {
+func TestS3ServerHangs(t *testing.T) {
 	t.Parallel() // The test mostly waits.
 	server := s3test.Start(t, s3test.Options{})
 	bucket := server.NewBucket(t)
@@ -321,7 +321,7 @@ func TestAServerThatHangs(t *testing.T) {
 // disk may exist only in the bucket, so queries for them need it.
 func createTenant(t *testing.T, c *client.Client) int64 {
 	t.Helper()
-	a, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "first"}, client.Now(), 1))
+	a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "first"}, client.Now(), 1))
 	require.NoError(t, err)
 	require.True(t, a.OK(), a)
 	return client.Now() + 1
@@ -343,15 +343,15 @@ func requireReady(t *testing.T, c *client.Client) {
 	require.Equal(t, http.StatusOK, a.Status, a.Body)
 }
 
-func eventually(t *testing.T, what string, ok func() bool) {
+func eventually(t *testing.T, condition string, ok func() bool) {
 	t.Helper()
-	require.Eventually(t, ok, startTimeout, 20*time.Millisecond, what)
+	require.Eventually(t, ok, startTimeout, 20*time.Millisecond, condition)
 }
 
 // findFiles returns the files under dir whose relative path contains one of names as an element. It
 // skips the directory in which the S3 server keeps incomplete uploads, because S3 clients cannot
 // see them.
-func find(t *testing.T, dir string, names ...string) []string {
+func findFiles(t *testing.T, dir string, names ...string) []string {
 	t.Helper()
 	var found []string
 	require.NoError(t, filepath.WalkDir(dir, func(path string, e os.DirEntry, err error) error {

@@ -16,20 +16,20 @@ import (
 
 // maxRSS is the memory that a node may use while many queries wait for faulty object storage.
 // Measured peaks were 70 to 175 MiB, and 315 MiB on an overloaded machine.
-const mostRSS = 512 << 20
+const maxRSS = 512 << 20
 
 // TestSlowObjectStorageKeepsMemoryBounded runs 64 concurrent queries over uncached blocks.
 // Meanwhile the S3 server stalls in the middle of responses, responds very slowly, or returns large
 // error pages. The node's memory must stay bounded, and every query must return a complete result
 // or 503. Queries must succeed again once the faults stop.
-func TestBadStoreTakesNoMemory(t *testing.T) {
+func TestSlowObjectStorageKeepsMemoryBounded(t *testing.T) {
 	store := startStore(t)
 	n := startNode(t, t.TempDir(), store.args("-querier.timeout=3s", "-querier.max-concurrent=64",
 		"-bucket.s3.stall-timeout=2s", "-chunkstore.disk-cache.max-bytes=0",
 		"-chunkstore.memory.directories-share=0", "-chunkstore.memory.pages-share=0")...)
 	c := client.Duramen(n.URL, "slow")
 	defer c.CloseIdle()
-	l := virtualLedger(t, random(t), 150, crowd)
+	l := newHistoryLedger(t, newRand(t), 150, concurrentQueries)
 	for scrape := range l.scrapes {
 		for chunk := range l.chunks() {
 			ok, err := l.pushOnce(t.Context(), c, scrape, chunk)
@@ -38,7 +38,7 @@ func TestBadStoreTakesNoMemory(t *testing.T) {
 		}
 	}
 	require.True(t, flush(t.Context(), c))
-	n.crash() // Restart so that the peak RSS excludes ingestion.
+	n.killAndRestart() // Restart so that the peak RSS excludes ingestion.
 
 	for name, plan := range map[string]faultproxy.Plan{
 		"stalls in every response": faultproxy.Always(faultproxy.Cut(0.9, faultproxy.Stall(nil))),
@@ -53,30 +53,30 @@ func TestBadStoreTakesNoMemory(t *testing.T) {
 	} {
 		store.proxy.ClearFaults()
 		store.proxy.SetPlan(plan)
-		answered := askAll(t, l, c)
+		succeeded := queryConcurrently(t, l, c)
 		used, err := n.Usage()
 		require.NoError(t, err)
-		t.Logf("S3 server %s: %d of %d queries succeeded, %d S3 requests, peak RSS so far %d MiB", name, answered, crowd,
+		t.Logf("S3 server %s: %d of %d queries succeeded, %d S3 requests, peak RSS so far %d MiB", name, succeeded, concurrentQueries,
 			store.proxy.Total(), used.Peak>>20)
 		if !*race { // The race detector multiplies memory use. `make test` checks the bound without it.
-			require.Less(t, used.Peak, int64(mostRSS))
+			require.Less(t, used.Peak, int64(maxRSS))
 		}
 	}
 	store.proxy.SetPlan(nil)
-	require.Eventually(t, func() bool { return store.proxy.Active() == 0 }, startTimeout, retryEvery, "the node must cancel its S3 requests")
+	require.Eventually(t, func() bool { return store.proxy.Active() == 0 }, startTimeout, retryInterval, "the node must cancel its S3 requests")
 	l.verify(t, c, 8)
 }
 
 // queryConcurrently runs concurrentQueries queries at once, each for all samples of one pod, and
 // returns the number that succeeded. Any error other than a 503 response fails the test.
-func askAll(t *testing.T, l *ledger, c *client.Client) (answered int) {
+func queryConcurrently(t *testing.T, l *ledger, c *client.Client) (succeeded int) {
 	t.Helper()
-	answers := make(chan error, crowd)
+	results := make(chan error, concurrentQueries)
 	var group errgroup.Group
-	for i := range crowd {
+	for i := range concurrentQueries {
 		group.Go(func() error {
-			err := l.checkPod(t.Context(), c, i%l.pods(), 0, l.scrapes-1, l.podFates(i%l.pods()))
-			answers <- err
+			err := l.checkPod(t.Context(), c, i%l.pods(), 0, l.scrapes-1, l.podOutcomes(i%l.pods()))
+			results <- err
 			var failed *client.QueryError
 			if errors.As(err, &failed) && failed.Status == http.StatusServiceUnavailable {
 				return nil
@@ -85,11 +85,11 @@ func askAll(t *testing.T, l *ledger, c *client.Client) (answered int) {
 		})
 	}
 	require.NoError(t, group.Wait())
-	close(answers)
-	for err := range answers {
+	close(results)
+	for err := range results {
 		if err == nil {
-			answered++
+			succeeded++
 		}
 	}
-	return answered
+	return succeeded
 }

@@ -25,10 +25,10 @@ const (
 	stalledTimeout  = 2 * time.Second
 	stalledShutdown = 2 * time.Second
 	// concurrentQueries is the number of queries that need object storage at the same time.
-	crowd = 64
+	concurrentQueries = 64
 	// writeInterval is both the delay between writes and the interval between their samples, so
 	// that no sample is in the future.
-	presentEvery = 20 * time.Millisecond
+	writeInterval = 20 * time.Millisecond
 )
 
 // stalledPhase returns the duration of each of the three phases in which TestStalledObjectStorage
@@ -40,7 +40,7 @@ func stalledPhase() time.Duration { return max(20*time.Second, *duration) / 8 }
 // fail within its timeout, with a 503 that names the bucket. Goroutines must not accumulate,
 // SIGTERM must stop the node within the shutdown timeout, and the node must start without the
 // bucket. All data must be available once the server recovers.
-func TestStoreStandsStill(t *testing.T) {
+func TestStalledObjectStorage(t *testing.T) {
 	store := startStore(t)
 	n := startNode(t, t.TempDir(), store.args("-querier.timeout="+stalledTimeout.String(),
 		"-server.shutdown-timeout="+stalledShutdown.String(), "-bucket.s3.stall-timeout=5s", "-chunkstore.disk-cache.max-bytes=0",
@@ -49,37 +49,37 @@ func TestStoreStandsStill(t *testing.T) {
 		"-compactor.interval=0")...)
 	c := client.Duramen(n.URL, "stalled")
 	defer c.CloseIdle()
-	s := newStalledStory(t, store, c)
+	s := newStalledScenario(t, store, c)
 	before, err := c.Metric(t.Context(), "go_goroutines")
 	require.NoError(t, err)
 
 	store.proxy.SetPlan(faultproxy.Always(faultproxy.Stall(nil)))
-	for _, crowded := range []bool{true, false} {
+	for _, concurrent := range []bool{true, false} {
 		n := s.next
-		s.failed.Store(0)
-		s.slotless.Store(0)
-		require.NoError(t, s.live(t, crowded))
+		s.bucketErrors.Store(0)
+		s.queueTimeouts.Store(0)
+		require.NoError(t, s.runPhase(t, concurrent))
 		t.Logf("%d writes, each followed by a query for recent samples; %d query errors named the bucket, %d queries timed out in the queue",
-			s.next-n, s.failed.Load(), s.slotless.Load())
+			s.next-n, s.bucketErrors.Load(), s.queueTimeouts.Load())
 		require.Greater(t, s.next, n+1)
-		require.Positive(t, s.failed.Load())
-		require.True(t, crowded || s.slotless.Load() == 0, "the error of a query that was not queued does not name the bucket")
+		require.Positive(t, s.bucketErrors.Load())
+		require.True(t, concurrent || s.queueTimeouts.Load() == 0, "the error of a query that was not queued does not name the bucket")
 	}
 	require.Eventually(t, func() bool {
 		c.CloseIdle()
 		after, err := c.Metric(t.Context(), "go_goroutines")
 		return err == nil && after < before+10
-	}, startTimeout, retryEvery, "goroutines leaked")
+	}, startTimeout, retryInterval, "goroutines leaked")
 
 	// Stop the node while queries and a flush are waiting for the S3 server.
 	var waiting errgroup.Group
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	for range crowd {
-		waiting.Go(func() error { _ = s.old(ctx); return nil })
+	for range concurrentQueries {
+		waiting.Go(func() error { _ = s.queryOld(ctx); return nil })
 	}
 	waiting.Go(func() error { flush(ctx, c); return nil })
-	require.Eventually(t, func() bool { return store.proxy.Active() > 1 }, startTimeout, retryEvery)
+	require.Eventually(t, func() bool { return store.proxy.Active() > 1 }, startTimeout, retryInterval)
 	begin := time.Now()
 	require.NoError(t, n.Terminate(startTimeout))
 	t.Logf("stopped within %s", time.Since(begin))
@@ -93,9 +93,9 @@ func TestStoreStandsStill(t *testing.T) {
 			t.Error(text)
 		}
 	}
-	require.NoError(t, s.live(t, false))
+	require.NoError(t, s.runPhase(t, false))
 	store.proxy.SetPlan(nil)
-	require.Eventually(t, func() bool { return flush(t.Context(), c) }, startTimeout, retryEvery)
+	require.Eventually(t, func() bool { return flush(t.Context(), c) }, startTimeout, retryInterval)
 	c.Warned = nil
 	s.past.verify(t, c, 1)
 	s.present.verify(t, c, 1)
@@ -106,19 +106,19 @@ func TestStoreStandsStill(t *testing.T) {
 // samples in the head. Samples older than the tenant's local directory are always read from the
 // bucket, because they may have been written to a disk that was lost. The past ledger lies entirely
 // in that range. The present ledger is written during the test.
-type stalledStory struct {
+type stalledScenario struct {
 	past, present *ledger
 	c             *client.Client
 	store         *s3Store
 	next          int          // Next scrape of the present ledger to send.
-	failed        atomic.Int64 // Queries whose error named the bucket.
-	slotless      atomic.Int64 // Queries that timed out while waiting for a concurrency slot.
+	bucketErrors  atomic.Int64 // Queries whose error named the bucket.
+	queueTimeouts atomic.Int64 // Queries that timed out while waiting for a concurrency slot.
 }
 
-func newStalledStory(t *testing.T, store *s3Store, c *client.Client) *stalledStory {
+func newStalledScenario(t *testing.T, store *s3Store, c *client.Client) *stalledScenario {
 	t.Helper()
-	rnd := random(t)
-	s := &stalledStory{past: virtualLedger(t, rnd, 100, 8), c: c, store: store}
+	rnd := newRand(t)
+	s := &stalledScenario{past: newHistoryLedger(t, rnd, 100, 8), c: c, store: store}
 	for scrape := range s.past.scrapes {
 		ok, err := s.past.pushOnce(t.Context(), c, scrape, 0)
 		require.NoError(t, err)
@@ -126,17 +126,17 @@ func newStalledStory(t *testing.T, store *s3Store, c *client.Client) *stalledSto
 	}
 	require.True(t, flush(t.Context(), c))
 	require.Eventually(t, func() bool { // On a busy machine, a query may exceed the short timeout.
-		return s.past.checkPod(t.Context(), c, 0, 0, s.past.scrapes-1, s.past.podFates(0)) == nil
-	}, startTimeout, retryEvery)
+		return s.past.checkPod(t.Context(), c, 0, 0, s.past.scrapes-1, s.past.podOutcomes(0)) == nil
+	}, startTimeout, retryInterval)
 	s.present = newLedger(t, seriesgen.Config{
-		Seed: rnd.Uint64(), Series: 8 * seriesgen.SeriesPerPod, Start: client.Now(), Interval: presentEvery,
-	}, 100+int(3*stalledPhase()/presentEvery), 8)
+		Seed: rnd.Uint64(), Series: 8 * seriesgen.SeriesPerPod, Start: client.Now(), Interval: writeInterval,
+	}, 100+int(3*stalledPhase()/writeInterval), 8)
 	return s
 }
 
 // writeAndQuery sends the next scrape of the present ledger and queries the most recent scrapes. It
 // returns an error if the two together take longer than the query timeout.
-func (s *stalledStory) write(ctx context.Context) error {
+func (s *stalledScenario) writeAndQuery(ctx context.Context) error {
 	begin, scrape := time.Now(), s.next
 	s.next++
 	ok, err := s.present.pushOnce(ctx, s.c, scrape, 0)
@@ -144,7 +144,7 @@ func (s *stalledStory) write(ctx context.Context) error {
 		return errors.Join(err, fmt.Errorf("scrape %d was not acknowledged", scrape))
 	}
 	pod := scrape % s.present.pods()
-	if err := s.present.checkPod(ctx, s.c, pod, max(0, scrape-10), scrape, s.present.podFates(pod)); err != nil {
+	if err := s.present.checkPod(ctx, s.c, pod, max(0, scrape-10), scrape, s.present.podOutcomes(pod)); err != nil {
 		return err
 	}
 	if d := time.Since(begin); d > stalledTimeout {
@@ -156,23 +156,23 @@ func (s *stalledStory) write(ctx context.Context) error {
 // runPhase writes and queries recent samples for the duration of one phase. Meanwhile it runs
 // queries for old samples, which need the bucket: concurrentQueries at a time if concurrent is
 // true, and one at a time otherwise.
-func (s *stalledStory) live(t *testing.T, crowded bool) error {
+func (s *stalledScenario) runPhase(t *testing.T, concurrent bool) error {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), stalledPhase())
 	defer cancel()
 	var group errgroup.Group
-	for range map[bool]int{true: crowd, false: 1}[crowded] {
+	for range map[bool]int{true: concurrentQueries, false: 1}[concurrent] {
 		group.Go(func() error {
 			for {
-				if err := s.old(t.Context()); err != nil || ctx.Err() != nil {
+				if err := s.queryOld(t.Context()); err != nil || ctx.Err() != nil {
 					return err
 				}
 			}
 		})
 	}
 	group.Go(func() error {
-		for service.Wait(ctx, presentEvery) == nil {
-			if err := s.write(t.Context()); err != nil {
+		for service.Wait(ctx, writeInterval) == nil {
+			if err := s.writeAndQuery(t.Context()); err != nil {
 				return err
 			}
 		}
@@ -183,9 +183,9 @@ func (s *stalledStory) live(t *testing.T, crowded bool) error {
 
 // queryOld queries old samples, which requires the bucket. It returns an error unless the query
 // fails in time with 503.
-func (s *stalledStory) old(ctx context.Context) error {
+func (s *stalledScenario) queryOld(ctx context.Context) error {
 	begin := time.Now()
-	err := s.past.checkPod(ctx, s.c, 1, 0, s.past.scrapes-1, s.past.podFates(1))
+	err := s.past.checkPod(ctx, s.c, 1, 0, s.past.scrapes-1, s.past.podOutcomes(1))
 	var failed *client.QueryError
 	switch took := time.Since(begin); {
 	case !errors.As(err, &failed) || failed.Status != http.StatusServiceUnavailable:
@@ -194,9 +194,9 @@ func (s *stalledStory) old(ctx context.Context) error {
 		return fmt.Errorf("query failed only after %s", took)
 	}
 	if strings.Contains(failed.Text, s.store.bucket) {
-		s.failed.Add(1)
+		s.bucketErrors.Add(1)
 	} else {
-		s.slotless.Add(1)
+		s.queueTimeouts.Add(1)
 	}
 	return nil
 }

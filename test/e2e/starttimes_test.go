@@ -19,7 +19,7 @@ type vector []struct {
 	Value  client.Point      `json:"value"`
 }
 
-func instant(t *testing.T, c *client.Client, expr string, at int64) (vector, error) {
+func instantQuery(t *testing.T, c *client.Client, expr string, at int64) (vector, error) {
 	t.Helper()
 	var v vector
 	err := c.Query(t.Context(), expr, at, &v)
@@ -37,15 +37,15 @@ func instant(t *testing.T, c *client.Client, expr string, at int64) (vector, err
 // with remote write 2.0. With -ingester.start-timestamps, the node must return the same results as
 // Prometheus: from the head, after a kill, and from the bucket. Without the flag, which is the
 // default, the node accepts the samples and drops their start timestamps.
-func TestStartTimestampsOfAPrometheus(t *testing.T) {
+func TestStartTimestampsFromPrometheus(t *testing.T) {
 	t.Parallel() // The test mostly waits.
 	const experimental = "-querier.enable-promql-experimental-functions"
 	n := startNode(t, t.TempDir(), "-ingester.start-timestamps", experimental)
 	target := startTarget(t)
 	prom := startPrometheus(t, n.URL, target,
 		"--enable-feature=st-storage,use-start-timestamps,promql-experimental-functions")
-	own, c, old := client.Prometheus(prom.URL), client.Duramen(n.URL, "rw2"), client.Duramen(n.URL, "rw1")
-	for _, c := range []*client.Client{own, c, old} {
+	promClient, c, v1Client := client.Prometheus(prom.URL), client.Duramen(n.URL, "rw2"), client.Duramen(n.URL, "rw1")
+	for _, c := range []*client.Client{promClient, c, v1Client} {
 		defer c.CloseIdle()
 	}
 
@@ -53,37 +53,37 @@ func TestStartTimestampsOfAPrometheus(t *testing.T) {
 	// labels.
 	const starts = `start_timestamp({__name__=~"target_native_seconds|target_scrapes_total"}) > 0`
 	require.Eventually(t, func() bool {
-		got, err := instant(t, c, starts, client.Now())
+		got, err := instantQuery(t, c, starts, client.Now())
 		return err == nil && len(got) >= 3
 	}, startTimeout, 100*time.Millisecond, "start timestamps arrive")
 	at := client.Now()
 	// Give Prometheus time to send the samples scraped so far.
 	require.NoError(t, service.Wait(t.Context(), 2*time.Second))
-	same := func(when string) {
+	requireSameResults := func(when string) {
 		t.Helper()
 		for _, expr := range []string{
 			starts, `start_timestamp(target_classic_seconds_bucket)`, `increase(target_scrapes_total[10s])`,
 			`resets({__name__=~"target_scrapes_total|target_native_seconds"}[10s])`,
 			`histogram_count(rate(target_native_seconds[10s]))`,
 		} {
-			want, err := instant(t, own, expr, at)
+			want, err := instantQuery(t, promClient, expr, at)
 			require.NoError(t, err)
 			require.NotEmpty(t, want, expr)
 			var got vector
 			require.Eventually(t, func() bool {
-				got, err = instant(t, c, expr, at)
+				got, err = instantQuery(t, c, expr, at)
 				return err == nil && len(got) == len(want)
 			}, startTimeout, 100*time.Millisecond, "%s: %s", when, expr)
 			require.Equal(t, want, got, "%s: %s", when, expr)
 		}
 	}
-	same("in memory")
-	n.crash()
-	same("after a kill")
+	requireSameResults("in memory")
+	n.killAndRestart()
+	requireSameResults("after a kill")
 	require.True(t, flush(t.Context(), c))
-	same("from the bucket")
+	requireSameResults("from the bucket")
 
-	none, err := instant(t, old, starts, at)
+	none, err := instantQuery(t, v1Client, starts, at)
 	require.NoError(t, err)
 	require.Empty(t, none, "remote write 1.0 has no start timestamps")
 	prom.Kill()
@@ -93,10 +93,10 @@ func TestStartTimestampsOfAPrometheus(t *testing.T) {
 	plain := client.Duramen(off.URL, "rw2")
 	defer plain.CloseIdle()
 	require.Eventually(t, func() bool {
-		got, err := instant(t, plain, "target_scrapes_total", client.Now())
+		got, err := instantQuery(t, plain, "target_scrapes_total", client.Now())
 		return err == nil && len(got) == 1
 	}, startTimeout, 100*time.Millisecond)
-	none, err = instant(t, plain, starts, client.Now())
+	none, err = instantQuery(t, plain, starts, client.Now())
 	require.NoError(t, err)
 	require.Empty(t, none)
 	dropped, err := plain.Metric(t.Context(), "duramen_ingester_start_timestamps_dropped_total")

@@ -43,19 +43,19 @@ func TestStoreGateways(t *testing.T) {
 	b, addressB := startGateway(t, bucket)
 	// Compaction is disabled so that there are enough blocks for both store-gateways at any time of
 	// day.
-	unmerged := "-compactor.interval=0"
-	n := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+bucket, unmerged,
+	noCompaction := "-compactor.interval=0"
+	n := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+bucket, noCompaction,
 		"-querier.store-gateway-addresses="+addressA+","+addressB)
 	// Reads the same blocks without store-gateways.
-	alone := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+bucket, unmerged)
-	c, direct := client.Duramen(n.URL, "far"), client.Duramen(alone.URL, "far")
+	standalone := startNode(t, t.TempDir(), "-bucket.filesystem.directory="+bucket, noCompaction)
+	c, direct := client.Duramen(n.URL, "far"), client.Duramen(standalone.URL, "far")
 	defer c.CloseIdle()
 	defer direct.CloseIdle()
 
 	const scrapes, pods = 100, 16
 	start := time.Now().Add(-30 * time.Hour) // All samples are too old to be queried from ingesters.
 	l := newLedger(t, seriesgen.Config{
-		Seed: random(t).Uint64(), Series: pods * seriesgen.SeriesPerPod, Histograms: true,
+		Seed: newRand(t).Uint64(), Series: pods * seriesgen.SeriesPerPod, Histograms: true,
 		Start: start.UnixMilli(), Interval: 17 * time.Hour / scrapes,
 	}, scrapes, 8)
 	for scrape := range l.scrapes {
@@ -67,30 +67,30 @@ func TestStoreGateways(t *testing.T) {
 	}
 	require.True(t, flush(t.Context(), c))
 	l.verify(t, c, 1)
-	sameAnswers(t, c, direct, start, start.Add(17*time.Hour))
+	requireSameResponses(t, c, direct, start, start.Add(17*time.Hour))
 	require.Positive(t, sentSeries(t, a))
 	require.Positive(t, sentSeries(t, b))
 
-	far := startCrowd(t, l, c)
-	far.await(12)
+	load := startQueryLoad(t, l, c)
+	load.awaitSuccesses(12)
 	a.Kill()
-	far.await(12) // Only b serves these queries.
+	load.awaitSuccesses(12) // Only b serves these queries.
 	require.NoError(t, a.start())
-	far.await(12)
-	require.Zero(t, far.away.Load(), "one store-gateway must be enough, even for queries in flight")
+	load.awaitSuccesses(12)
+	require.Zero(t, load.unavailable.Load(), "one store-gateway must be enough, even for queries in flight")
 	b.Kill()
 	a.Kill()
-	far.awaitFailure()
+	load.awaitFailures()
 	require.NoError(t, b.start())
-	far.await(12)
+	load.awaitSuccesses(12)
 	require.NoError(t, a.start())
-	far.end()
-	t.Logf("%d queries returned correct results, %d failed with 503", far.right.Load(), far.away.Load())
+	load.stop()
+	t.Logf("%d queries returned correct results, %d failed with 503", load.succeeded.Load(), load.unavailable.Load())
 
 	require.Eventually(t, func() bool {
-		sameAnswers(t, c, direct, start, start.Add(17*time.Hour))
+		requireSameResponses(t, c, direct, start, start.Add(17*time.Hour))
 		return sentSeries(t, a) > 0 && sentSeries(t, b) > 0
-	}, startTimeout, retryEvery, "both store-gateways must be used again")
+	}, startTimeout, retryInterval, "both store-gateways must be used again")
 	l.verify(t, c, 2)
 }
 
@@ -104,7 +104,7 @@ func sentSeries(t *testing.T, gateway *node) float64 {
 }
 
 // requireSameResponses sends the same API requests to two nodes and requires equal responses.
-func sameAnswers(t *testing.T, one, other *client.Client, mint, maxt time.Time) {
+func requireSameResponses(t *testing.T, actual, reference *client.Client, mint, maxt time.Time) {
 	t.Helper()
 	span := fmt.Sprintf("start=%d&end=%d", mint.Unix(), maxt.Unix())
 	for _, path := range []string{
@@ -116,8 +116,8 @@ func sameAnswers(t *testing.T, one, other *client.Client, mint, maxt time.Time) 
 		"/api/v1/label/__name__/values?match[]={pod=~\".*[02468]\"}&" + span,
 	} {
 		var want, got json.RawMessage
-		require.NoError(t, other.Ask(t.Context(), path, &want), path)
-		require.NoError(t, one.Ask(t.Context(), path, &got), path)
+		require.NoError(t, reference.Ask(t.Context(), path, &want), path)
+		require.NoError(t, actual.Ask(t.Context(), path, &got), path)
 		require.JSONEq(t, string(want), string(got), path)
 		require.Greater(t, len(got), 50, path)
 	}
@@ -125,31 +125,31 @@ func sameAnswers(t *testing.T, one, other *client.Client, mint, maxt time.Time) 
 
 // queryLoad runs concurrent queries, each for all samples of one pod, until it is stopped. It
 // counts correct results and 503 responses.
-type queries struct {
-	t           *testing.T
-	cancel      context.CancelFunc
-	group       *errgroup.Group
-	ctx         context.Context
-	right, away atomic.Int64
+type queryLoad struct {
+	t                      *testing.T
+	cancel                 context.CancelFunc
+	group                  *errgroup.Group
+	ctx                    context.Context
+	succeeded, unavailable atomic.Int64
 }
 
-func startCrowd(t *testing.T, l *ledger, c *client.Client) *queries {
+func startQueryLoad(t *testing.T, l *ledger, c *client.Client) *queryLoad {
 	ctx, cancel := context.WithCancel(t.Context())
 	group, ctx := errgroup.WithContext(ctx)
-	q := &queries{t: t, cancel: cancel, group: group, ctx: ctx}
+	q := &queryLoad{t: t, cancel: cancel, group: group, ctx: ctx}
 	t.Cleanup(cancel)
 	for i := range 4 {
 		group.Go(func() error {
 			for n := i; ctx.Err() == nil; n++ {
 				pod := n % l.pods()
-				err := l.checkPod(ctx, c, pod, 0, l.scrapes-1, l.podFates(pod))
+				err := l.checkPod(ctx, c, pod, 0, l.scrapes-1, l.podOutcomes(pod))
 				var failed *client.QueryError
 				switch {
 				case err == nil:
-					q.right.Add(1)
+					q.succeeded.Add(1)
 				case ctx.Err() != nil:
 				case errors.As(err, &failed) && failed.Status == http.StatusServiceUnavailable:
-					q.away.Add(1)
+					q.unavailable.Add(1)
 				default:
 					return err
 				}
@@ -161,19 +161,19 @@ func startCrowd(t *testing.T, l *ledger, c *client.Client) *queries {
 }
 
 // awaitSuccesses waits until n more queries have returned the correct result.
-func (q *queries) await(n int64) { q.awaitMore(&q.right, n) }
+func (q *queryLoad) awaitSuccesses(n int64) { q.awaitMore(&q.succeeded, n) }
 
 // awaitFailures waits until four more queries have failed with 503.
-func (q *queries) awaitFailure() { q.awaitMore(&q.away, 4) }
+func (q *queryLoad) awaitFailures() { q.awaitMore(&q.unavailable, 4) }
 
-func (q *queries) awaitMore(count *atomic.Int64, n int64) {
+func (q *queryLoad) awaitMore(count *atomic.Int64, n int64) {
 	q.t.Helper()
 	want := count.Load() + n
 	require.Eventually(q.t, func() bool { return count.Load() >= want || q.ctx.Err() != nil }, startTimeout, time.Millisecond)
 	require.NoError(q.t, context.Cause(q.ctx))
 }
 
-func (q *queries) end() {
+func (q *queryLoad) stop() {
 	q.t.Helper()
 	q.cancel()
 	require.NoError(q.t, q.group.Wait())

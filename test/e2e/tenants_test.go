@@ -16,17 +16,17 @@ import (
 
 // TestTenantIsolation writes the same series with different values to two tenants. Each tenant must
 // see only its own samples: from the head, from the bucket, and after a kill.
-func TestTenantsDoNotMeet(t *testing.T) {
+func TestTenantIsolation(t *testing.T) {
 	n := startNode(t, t.TempDir(), "-tenancy.header-required")
 	now := client.Now()
 	values := map[string]float64{"team-a": 1, "team-b": 2}
 	for tenant, v := range values {
 		c := client.Duramen(n.URL, tenant)
 		defer c.CloseIdle()
-		a, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "shared", "job": "x"}, now, v))
+		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "shared", "job": "x"}, now, v))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
-		a, err = c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "own", "of": tenant}, now, v))
+		a, err = c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "own", "of": tenant}, now, v))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
 	}
@@ -56,18 +56,18 @@ func TestTenantsDoNotMeet(t *testing.T) {
 		require.Len(t, blocks, 1, "expected one block for tenant %s", tenant)
 	}
 	t.Run("from the bucket", check)
-	n.crash()
+	n.killAndRestart()
 	t.Run("after a kill", check)
 }
 
-func TestTenantHeaderIsDemanded(t *testing.T) {
+func TestTenantHeaderIsRequired(t *testing.T) {
 	n := startNode(t, t.TempDir(), "-tenancy.header-required")
 	for tenant, status := range map[string]int{
 		"": http.StatusUnauthorized, "../../etc": http.StatusBadRequest, "..": http.StatusBadRequest, "a/b": http.StatusBadRequest,
 	} {
 		c := client.Duramen(n.URL, tenant)
 		defer c.CloseIdle()
-		a, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "x"}, client.Now(), 1))
+		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "x"}, client.Now(), 1))
 		require.NoError(t, err)
 		require.Equal(t, status, a.Status, "write as %q: %s", tenant, a.Body)
 
@@ -84,7 +84,7 @@ func TestAnonymousByDefault(t *testing.T) {
 	c := client.Duramen(n.URL, "")
 	defer c.CloseIdle()
 	now := client.Now()
-	a, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "x"}, now, 42))
+	a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "x"}, now, 42))
 	require.NoError(t, err)
 	require.True(t, a.OK(), a)
 	got, err := client.Duramen(n.URL, "anonymous").Samples(t.Context(), "x", now, 1000)
@@ -94,7 +94,7 @@ func TestAnonymousByDefault(t *testing.T) {
 }
 
 // singleSampleRequest returns an encoded remote write 1.0 request that contains one sample.
-func request(t *testing.T, lset map[string]string, at int64, v float64) []byte {
+func singleSampleRequest(t *testing.T, lset map[string]string, at int64, v float64) []byte {
 	t.Helper()
 	ts := prompb.TimeSeries{Samples: []prompb.Sample{{Timestamp: at, Value: v}}}
 	for _, name := range slices.Sorted(maps.Keys(lset)) {

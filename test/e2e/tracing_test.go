@@ -18,12 +18,12 @@ import (
 
 // tracingTransport adds a traceparent header with a fixed trace ID and parent span ID to every
 // request, like a Grafana with tracing enabled.
-type caller struct {
+type tracingTransport struct {
 	http.RoundTripper
 	trace, span string
 }
 
-func (c caller) RoundTrip(r *http.Request) (*http.Response, error) {
+func (c tracingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.Header.Set("Traceparent", "00-"+c.trace+"-"+c.span+"-01")
 	return c.RoundTripper.RoundTrip(r)
@@ -31,27 +31,27 @@ func (c caller) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // tracedClient returns a client whose requests all belong to one trace, and the client's transport.
 // The trace ID is derived from number.
-func tracedClient(t *testing.T, url string, number int) (*client.Client, caller) {
+func tracedClient(t *testing.T, url string, number int) (*client.Client, tracingTransport) {
 	c := client.Duramen(url, "team-a")
-	as := caller{c.HTTP.Transport, fmt.Sprintf("%032x", number), fmt.Sprintf("%016x", 7000+number)}
+	parent := tracingTransport{c.HTTP.Transport, fmt.Sprintf("%032x", number), fmt.Sprintf("%016x", 7000+number)}
 	transport := c.HTTP.Transport.(*http.Transport)
 	t.Cleanup(transport.CloseIdleConnections)
-	c.HTTP.Transport = as
-	return c, as
+	c.HTTP.Transport = parent
+	return c, parent
 }
 
 // awaitTrace waits until the collector has received the request's root span, which is the last span
 // to end. It returns the root span and all spans of the trace.
-func traceOf(t *testing.T, c *tracecollector.Collector, as caller) (root tracecollector.Span, all []tracecollector.Span) {
+func awaitTrace(t *testing.T, c *tracecollector.Collector, parent tracingTransport) (root tracecollector.Span, all []tracecollector.Span) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	all, err := c.Trace(ctx, as.trace, func(spans []tracecollector.Span) bool {
-		return slices.ContainsFunc(spans, func(s tracecollector.Span) bool { return s.Parent == as.span })
+	all, err := c.Trace(ctx, parent.trace, func(spans []tracecollector.Span) bool {
+		return slices.ContainsFunc(spans, func(s tracecollector.Span) bool { return s.Parent == parent.span })
 	})
 	require.NoError(t, err, "%d spans", len(all))
 	for _, s := range all {
-		if s.Parent == as.span {
+		if s.Parent == parent.span {
 			root = s
 		}
 	}
@@ -60,7 +60,7 @@ func traceOf(t *testing.T, c *tracecollector.Collector, as caller) (root traceco
 
 // spanPaths returns the sorted, distinct paths of the spans. A path consists of the names of a
 // span's ancestors and of the span itself, such as "parent > child".
-func paths(spans []tracecollector.Span) []string {
+func spanPaths(spans []tracecollector.Span) []string {
 	byID := map[string]tracecollector.Span{}
 	for _, s := range spans {
 		byID[s.ID] = s
@@ -80,7 +80,7 @@ func paths(spans []tracecollector.Span) []string {
 func spanNamed(t *testing.T, spans []tracecollector.Span, name string) tracecollector.Span {
 	t.Helper()
 	i := slices.IndexFunc(spans, func(s tracecollector.Span) bool { return s.Name == name })
-	require.GreaterOrEqual(t, i, 0, "no span %s among %v", name, paths(spans))
+	require.GreaterOrEqual(t, i, 0, "no span %s among %v", name, spanPaths(spans))
 	return spans[i]
 }
 
@@ -99,30 +99,30 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 	lset := map[string]string{"__name__": "up", "job": "x"}
 
 	t.Run("a tenant's first write", func(t *testing.T) {
-		c, as := tracedClient(t, n.URL, 9)
-		a, err := c.Push(t.Context(), client.V1, request(t, lset, old, 1))
+		c, parent := tracedClient(t, n.URL, 9)
+		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, lset, old, 1))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
-		_, all := traceOf(t, spans, as)
-		require.Contains(t, paths(all), "POST /api/v1/push > distributor.push > ingester.push > ingester.wait_for_tenant")
+		_, all := awaitTrace(t, spans, parent)
+		require.Contains(t, spanPaths(all), "POST /api/v1/push > distributor.push > ingester.push > ingester.wait_for_tenant")
 		untraced := client.Duramen(n.URL, "team-a")
 		defer untraced.CloseIdle()
 		require.NoError(t, untraced.Query(t.Context(), "up", old, &[]client.Series{}))
 	})
 
 	t.Run("write", func(t *testing.T) {
-		c, as := tracedClient(t, n.URL, 1)
-		a, err := c.Push(t.Context(), client.V1, request(t, lset, old+1000, 2))
+		c, parent := tracedClient(t, n.URL, 1)
+		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, lset, old+1000, 2))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
-		root, all := traceOf(t, spans, as)
+		root, all := awaitTrace(t, spans, parent)
 		require.Equal(t, []string{
 			"POST /api/v1/push",
 			"POST /api/v1/push > distributor.push",
 			"POST /api/v1/push > distributor.push > ingester.push",
 			"POST /api/v1/push > distributor.push > ingester.push > ingester.append",
 			"POST /api/v1/push > distributor.push > ingester.push > ingester.wal_sync",
-		}, paths(all))
+		}, spanPaths(all))
 		require.Equal(t, "server", root.Kind)
 		require.Equal(t, "team-a", root.Attributes["tenant"])
 		require.Equal(t, "/api/v1/push", root.Attributes["http.route"])
@@ -138,34 +138,34 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 	})
 
 	t.Run("rejected write", func(t *testing.T) {
-		c, as := tracedClient(t, n.URL, 2)
-		a, err := c.Push(t.Context(), client.V1, request(t, lset, client.Now()+time.Hour.Milliseconds(), 2))
+		c, parent := tracedClient(t, n.URL, 2)
+		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, lset, client.Now()+time.Hour.Milliseconds(), 2))
 		require.NoError(t, err)
 		require.Equal(t, http.StatusBadRequest, a.Status)
-		root, all := traceOf(t, spans, as)
+		root, all := awaitTrace(t, spans, parent)
 		require.Equal(t, "400", root.Attributes["http.response.status_code"])
 		require.False(t, root.Failed, "a client error must not mark the span as failed")
 		require.Equal(t, "1", spanNamed(t, all, "distributor.push").Attributes["samples.refused"])
 	})
 
 	t.Run("malformed write", func(t *testing.T) {
-		c, as := tracedClient(t, n.URL, 3)
+		c, parent := tracedClient(t, n.URL, 3)
 		a, err := c.Push(t.Context(), client.V1, []byte("nonsense"))
 		require.NoError(t, err)
 		require.Equal(t, http.StatusBadRequest, a.Status)
-		_, all := traceOf(t, spans, as)
+		_, all := awaitTrace(t, spans, parent)
 		push := spanNamed(t, all, "distributor.push")
 		require.True(t, push.Failed)
 		require.Equal(t, "invalid", push.Attributes["error.type"])
-		require.Contains(t, n.LogTail(1<<20), "trace_id="+as.trace)
+		require.Contains(t, n.LogTail(1<<20), "trace_id="+parent.trace)
 	})
 
 	t.Run("flush", func(t *testing.T) {
-		c, as := tracedClient(t, n.URL, 4)
+		c, parent := tracedClient(t, n.URL, 4)
 		require.True(t, flush(t.Context(), c))
-		_, all := traceOf(t, spans, as)
+		_, all := awaitTrace(t, spans, parent)
 		const top = "POST /ingester/flush"
-		require.Subset(t, paths(all), []string{
+		require.Subset(t, spanPaths(all), []string{
 			top + " > ingester.compact_head",
 			top + " > ingester.ship > bucket.put",
 			top + " > ingester.ship > manifest.add > bucket.put_if_absent",
@@ -175,12 +175,12 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 	})
 
 	t.Run("query", func(t *testing.T) {
-		c, as := tracedClient(t, n.URL, 5)
+		c, parent := tracedClient(t, n.URL, 5)
 		var result []client.Series
 		require.NoError(t, c.Query(t.Context(), `sum by (job) (last_over_time(up{job="x"}[1m]))`, old+2000, &result))
-		root, all := traceOf(t, spans, as)
+		root, all := awaitTrace(t, spans, parent)
 		const eval = "POST /prometheus/api/v1/query > querier.eval"
-		require.Subset(t, paths(all), []string{
+		require.Subset(t, spanPaths(all), []string{
 			eval + " > querier.plan",
 			eval + " > querier.select_recent",
 			eval + " > querier.select_store > bucket.get_range",
@@ -203,10 +203,10 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 	})
 
 	t.Run("failing query", func(t *testing.T) {
-		c, as := tracedClient(t, n.URL, 6)
+		c, parent := tracedClient(t, n.URL, 6)
 		var result []client.Series
 		require.Error(t, c.Query(t.Context(), `label_replace(up, "a", "$1", "job", "(")`, old+2000, &result))
-		root, all := traceOf(t, spans, as)
+		root, all := awaitTrace(t, spans, parent)
 		require.Equal(t, "422", root.Attributes["http.response.status_code"])
 		eval := spanNamed(t, all, "querier.eval")
 		require.True(t, eval.Failed)
@@ -221,7 +221,7 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 
 // TestUnreachableCollectorOnlyDropsSpans checks that writes and queries succeed while the trace
 // collector is unreachable, and that shutdown does not wait for the collector.
-func TestACollectorThatIsAwayCostsNothingButSpans(t *testing.T) {
+func TestUnreachableCollectorOnlyDropsSpans(t *testing.T) {
 	port, err := process.FreePort()
 	require.NoError(t, err)
 	n := startNode(t, t.TempDir(), fmt.Sprintf("-tracing.otlp-endpoint=127.0.0.1:%d", port), "-tracing.otlp-insecure",
@@ -230,7 +230,7 @@ func TestACollectorThatIsAwayCostsNothingButSpans(t *testing.T) {
 	defer c.CloseIdle()
 	now := client.Now()
 	for i := range int64(3000) { // More spans than the export queue holds.
-		a, err := c.Push(t.Context(), client.V1, request(t, map[string]string{"__name__": "x"}, now-3000+i, 1))
+		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "x"}, now-3000+i, 1))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
 	}

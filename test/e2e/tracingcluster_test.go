@@ -15,7 +15,7 @@ import (
 
 // TestWriteTraceSpansAllReplicas checks that the trace of a write contains spans from every
 // ingester that stores a replica, including ingesters in other processes.
-func TestTracesOfWritesCrossACluster(t *testing.T) {
+func TestWriteTraceSpansAllReplicas(t *testing.T) {
 	spans, err := tracecollector.Start(nil)
 	require.NoError(t, err)
 	t.Cleanup(spans.Stop)
@@ -40,20 +40,20 @@ func TestTracesOfWritesCrossACluster(t *testing.T) {
 	// Send untraced writes until the first node has discovered the other two.
 	front := client.Duramen(c.Nodes[0].URL(), "team-a")
 	defer front.CloseIdle()
-	others := []*client.Client{client.Duramen(c.Nodes[1].URL(), ""), client.Duramen(c.Nodes[2].URL(), "")}
-	for _, other := range others {
+	peers := []*client.Client{client.Duramen(c.Nodes[1].URL(), ""), client.Duramen(c.Nodes[2].URL(), "")}
+	for _, other := range peers {
 		defer other.CloseIdle()
 	}
 	lset := map[string]string{"__name__": "up", "job": "x"}
 	at := client.Now()
 	require.Eventually(t, func() bool {
 		at++
-		a, err := front.Push(ctx, client.V1, request(t, lset, at, 1))
+		a, err := front.Push(ctx, client.V1, singleSampleRequest(t, lset, at, 1))
 		if err != nil || !a.OK() {
 			return false
 		}
 		open, err := front.Metric(ctx, "duramen_replication_inflight_bytes")
-		for _, other := range others {
+		for _, other := range peers {
 			stored, err := other.Metric(ctx, "duramen_ingester_samples_total")
 			if err != nil || stored == 0 {
 				return false
@@ -62,30 +62,30 @@ func TestTracesOfWritesCrossACluster(t *testing.T) {
 		return err == nil && open == 0 // Both peers have responded.
 	}, time.Minute, 50*time.Millisecond)
 
-	traced, as := tracedClient(t, c.Nodes[0].URL(), 31)
-	a, err := traced.Push(ctx, client.V1, request(t, lset, at+1, 2))
+	traced, parent := tracedClient(t, c.Nodes[0].URL(), 31)
+	a, err := traced.Push(ctx, client.V1, singleSampleRequest(t, lset, at+1, 2))
 	require.NoError(t, err)
 	require.True(t, a.OK(), a)
 	const section = "POST /api/v1/push > distributor.push > replication.push > ingester.section"
 	var all []tracecollector.Span
-	all, err = spans.Trace(ctx, as.trace, func(got []tracecollector.Span) bool {
-		return len(processes(got, "ingester.section")) == 3 && slices.ContainsFunc(got, func(s tracecollector.Span) bool { return s.Parent == as.span })
+	all, err = spans.Trace(ctx, parent.trace, func(got []tracecollector.Span) bool {
+		return len(instancesWithSpan(got, "ingester.section")) == 3 && slices.ContainsFunc(got, func(s tracecollector.Span) bool { return s.Parent == parent.span })
 	})
-	require.NoError(t, err, paths(all))
-	require.Subset(t, paths(all), []string{
+	require.NoError(t, err, spanPaths(all))
+	require.Subset(t, spanPaths(all), []string{
 		"POST /api/v1/push > distributor.push > replication.push",
 		section,
 		section + " > ingester.push",
 		section + " > ingester.push > ingester.append",
 		section + " > ingester.push > ingester.wal_sync",
 	})
-	require.Len(t, processes(all, "ingester.append"), 3)
-	require.Len(t, processes(all, "ingester.wal_sync"), 3)
-	require.Len(t, processes(all, "replication.push"), 1)
+	require.Len(t, instancesWithSpan(all, "ingester.append"), 3)
+	require.Len(t, instancesWithSpan(all, "ingester.wal_sync"), 3)
+	require.Len(t, instancesWithSpan(all, "replication.push"), 1)
 }
 
 // instancesWithSpan returns the IDs of the instances that emitted a span with the given name.
-func processes(spans []tracecollector.Span, name string) (ids []string) {
+func instancesWithSpan(spans []tracecollector.Span, name string) (ids []string) {
 	for _, s := range spans {
 		if s.Name == name && !slices.Contains(ids, s.Resource["service.instance.id"]) {
 			ids = append(ids, s.Resource["service.instance.id"])
