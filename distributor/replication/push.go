@@ -41,8 +41,8 @@ type push struct {
 	mu          sync.Mutex
 	tracker     tracker
 	subrequests []*subrequest
-	refCount    int // number of in-flight subrequests, plus one until the attempt ends
-	ended       bool
+	refCount    int  // number of in-flight subrequests, plus one until the attempt ends
+	ended       bool // true after the attempt has ended
 }
 
 // attempt routes a batch, sends the subrequests, and waits for a quorum. It returns errReroute if

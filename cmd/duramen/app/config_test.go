@@ -202,7 +202,7 @@ func TestWrongSettings(t *testing.T) {
 		},
 		{
 			name: "future", args: []string{"-limits.future-tolerance=31m"},
-			want: []string{"limits.future_tolerance is 31m; use 0s to 30m"},
+			want: []string{"limits.future_tolerance is 31m; must be between 0s and 30m"},
 		},
 		{
 			name: "two sections", args: []string{"-limits.max-series=-1", "-log.level=loud", "-log.format=xml"},

@@ -121,7 +121,7 @@ func TestFaultDrill(t *testing.T) {
 		},
 		{
 			name: "broken overrides file", inject: overrides("overrides: ["),
-			check: "limits", logged: "limits not reloaded", alerts: []string{"DuramenOverridesNotLoaded"},
+			check: "limits", logged: "overrides file reload failed", alerts: []string{"DuramenOverridesNotLoaded"},
 			healthz: http.StatusServiceUnavailable, level: ring.LevelWarn,
 		},
 	} {

@@ -44,8 +44,8 @@ func TestOwnMetrics(t *testing.T) {
 		described := metadata.Data["duramen_distributor_push_seconds"]
 		require.Len(t, described, 1)
 		require.Equal(t, "histogram", described[0].Type)
-		require.Contains(t, described[0].Help, "Time from a received body")
+		require.Contains(t, described[0].Help, "Time to process a write request")
 		n.stop()
-		require.NotContains(t, n.log.String(), "own metrics are not")
+		require.NotContains(t, n.log.String(), "self-monitoring write failed")
 	}
 }

@@ -179,7 +179,7 @@ func TestTwoAtATime(t *testing.T) {
 	})
 	require.NotEmpty(t, l.failed)
 	for _, text := range l.failed {
-		require.Regexp(t, `^503 no quorum for \d+ of 100 samples: [01] of 3 replicas answered where 2 are needed; ingester-`, text)
+		require.Regexp(t, `^503 no quorum for \d+ of 100 samples: [01] of 3 replicas responded, 2 required; ingester-`, text)
 	}
 }
 
@@ -221,7 +221,7 @@ func TestRefusedByName(t *testing.T) {
 	require.Equal(t, http.StatusOK, code)
 	code, text := write(now+1, now-10*3600_000)
 	require.Equal(t, http.StatusBadRequest, code)
-	require.Contains(t, text, "1 of 2 samples are refused for good, the rest is stored\ntoo_old: 1 samples, for example {")
+	require.Contains(t, text, "1 of 2 samples were discarded, the rest were stored\ntoo_old: 1 samples, for example {")
 	require.Contains(t, text, "stored_replicas: 0 of 3")
 	for _, n := range c.nodes { // Late answers are waited for, so that the second sample of series 0 is everywhere.
 		require.Eventually(t, func() bool { return n.holds()[seriesName(0).String()][now+1] }, 5*time.Second, time.Millisecond)
