@@ -26,7 +26,7 @@ type item struct {
 	histograms, histogramsEnd int32
 	exemplars, exemplarsEnd   int32
 	replicas                  uint8 // total number of replicas
-	answers                   uint8 // replicas that have responded
+	responses                 uint8 // replicas that have responded
 	failed                    uint8 // replicas whose subrequest failed and may be retried
 	exemplarReplicas          uint8 // replicas that stored all of the item's exemplars
 
@@ -93,7 +93,7 @@ func (l *tracker) recordResponse(items []int32, b *ingesterapi.Batch, res *inges
 	stale := res.Stale
 	for j, i := range items {
 		it := &l.items[i]
-		it.answers++
+		it.responses++
 		if len(stale) > 0 && stale[0] == j {
 			stale = stale[1:]
 			l.markStale(it)
@@ -104,7 +104,7 @@ func (l *tracker) recordResponse(items []int32, b *ingesterapi.Batch, res *inges
 		}
 		switch {
 		case it.decided:
-		case int(it.answers) >= l.quorum && !it.hasRejections:
+		case int(it.responses) >= l.quorum && !it.hasRejections:
 			l.settle(it)
 		case it.hasRejections || it.samples() == 0:
 			l.decide(it)
@@ -185,9 +185,9 @@ func (l *tracker) recordRetry(items []int32) {
 func (l *tracker) decide(it *item) {
 	done := true
 	if it.samples() == 0 {
-		done = int(it.answers) >= l.quorum || it.answers+it.failed == it.replicas
+		done = int(it.responses) >= l.quorum || it.responses+it.failed == it.replicas
 	} else {
-		pending := int(it.replicas) - int(it.answers) - int(it.failed)
+		pending := int(it.replicas) - int(it.responses) - int(it.failed)
 		l.forEachSample(it, func(_ int32, stored, rejected int, _ *rejection) {
 			switch ring.Verdict(stored, rejected, int(it.failed), pending, int(it.replicas), l.quorum) {
 			case ring.Stored, ring.Refused:
@@ -209,7 +209,7 @@ func (l *tracker) forEachSample(it *item, f func(sample int32, stored, rejected 
 		if r != nil {
 			rejected = int(r.replicas)
 		}
-		f(sample, int(it.answers)-rejected, rejected, r)
+		f(sample, int(it.responses)-rejected, rejected, r)
 	}
 	for n := it.floats; n < it.floatsEnd; n++ {
 		visit(n)
@@ -228,7 +228,7 @@ func (l *tracker) worstUndecided() (worst *item, samples int) {
 			continue
 		}
 		samples += it.samples()
-		if worst == nil || it.answers < worst.answers {
+		if worst == nil || it.responses < worst.responses {
 			worst = it
 		}
 	}
@@ -265,7 +265,7 @@ func (l *tracker) fillResult(b *ingesterapi.Batch, res *ingesterapi.PushResult) 
 		}
 		if exemplars := int(it.exemplarsEnd - it.exemplars); int(it.exemplarReplicas) >= l.quorum {
 			res.Exemplars += exemplars
-		} else if it.exemplarReplicas > 0 || int(it.answers) < l.quorum {
+		} else if it.exemplarReplicas > 0 || int(it.responses) < l.quorum {
 			res.UnconfirmedExemplars += exemplars
 		}
 		if !it.hasRejections {

@@ -110,7 +110,7 @@ func (p *push) anyResponse() bool {
 	empty := true
 	for i := range p.tracker.items {
 		it := &p.tracker.items[i]
-		if it.samples() > 0 || it.answers > 0 {
+		if it.samples() > 0 || it.responses > 0 {
 			return true
 		}
 		empty = false
@@ -139,7 +139,7 @@ func (p *push) outcome() error {
 	text := "no replica responded"
 	if worst != nil {
 		text = fmt.Sprintf("no quorum for %d of %d samples: %d of %d replicas responded, %d required", samples,
-			len(p.b.Floats)+len(p.b.Histograms), worst.answers, worst.replicas, p.tracker.quorum)
+			len(p.b.Floats)+len(p.b.Histograms), worst.responses, worst.replicas, p.tracker.quorum)
 	}
 	return errkind.New(errkind.Unavailable, "%s; %s", text, strings.Join(p.failedMembers(), "; "))
 }
