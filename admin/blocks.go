@@ -77,16 +77,16 @@ func (a *API) inventory(r *http.Request) (*Inventory, error) {
 // collectBlockState requests a tenant's state from all ingesters and compactors, and also returns
 // the members that did not respond. Only one compactor owns the tenant. If that compactor
 // responded, unreachable compactors are not reported.
-func (a *API) collectBlockState(ctx context.Context, id string) (compactor.Known, []memberrpc.Unreachable) {
+func (a *API) collectBlockState(ctx context.Context, id string) (compactor.InventoryInput, []memberrpc.Unreachable) {
 	cluster, params := a.proc.Cluster, url.Values{"tenant": {id}}
-	known := compactor.Known{DeleteDelay: a.proc.DeleteDelay, Limits: plan.Limits{
+	known := compactor.InventoryInput{DeleteDelay: a.proc.DeleteDelay, Limits: plan.Limits{
 		ShippedUpTo: cluster.ShippedUpTo(), OutOfOrderWindow: a.proc.Limits.OutOfOrderWindow(id), Retention: a.proc.Limits.RetentionPeriod(id),
 		ExpiryGrace: a.proc.Limits.ExpiryGrace(id), Replicas: cluster.Replicas(), RewriteDelay: plan.DefaultRewriteDelay,
 	}}
 
 	unshipped, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, params, ring.RoleIngester)
 	for _, h := range unshipped {
-		known.Unshipped = append(known.Unshipped, compactor.Holding{Member: h.Member, Unshipped: h.Value})
+		known.Unshipped = append(known.Unshipped, compactor.IngesterData{Member: h.Member, Unshipped: h.Value})
 	}
 
 	views, missingCompactors := memberrpc.CallAll(ctx, a.proc.Members, compactionMethod, params, ring.RoleCompactor)

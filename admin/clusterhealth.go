@@ -175,13 +175,13 @@ func conditionOf(members []ClusterMember) func(ring.Member) ring.Condition {
 		i := slices.IndexFunc(members, func(c ClusterMember) bool { return c.Member == m.ID })
 		switch {
 		case i < 0, members[i].unreachable():
-			return ring.Silent
+			return ring.Unreachable
 		case members[i].Health == nil, m.State == ring.Joining && members[i].Health.failure(CheckIngester) != "":
 			return ring.Starting
 		case members[i].Health.RefusesWrites != "":
-			return ring.RefusesWrites
+			return ring.RejectsWrites
 		default:
-			return ring.Answers
+			return ring.Healthy
 		}
 	}
 }

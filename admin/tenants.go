@@ -33,11 +33,11 @@ func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Rep
 
 	var report usage.Report
 	if a.proc.Ingester != nil {
-		since, written := a.proc.Ingester.Use(lookback)
+		since, written := a.proc.Ingester.Usage(lookback)
 		report.Since, report.Written = since.UnixMilli(), written
 	}
 	if a.proc.Distributor != nil {
-		report.Refused = a.proc.Distributor.Refusals()
+		report.Refused = a.proc.Distributor.Rejections()
 	}
 	if a.proc.Compactor != nil {
 		report.Stored = a.proc.Compactor.Sizes()
@@ -47,8 +47,8 @@ func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Rep
 	}
 
 	if tenantID := params.Get("tenant"); tenantID != "" {
-		report.Written = slices.DeleteFunc(report.Written, func(u ingester.TenantUse) bool { return u.Tenant != tenantID })
-		report.Refused = slices.DeleteFunc(report.Refused, func(r distributor.TenantRefusals) bool { return r.Tenant != tenantID })
+		report.Written = slices.DeleteFunc(report.Written, func(u ingester.TenantUsage) bool { return u.Tenant != tenantID })
+		report.Refused = slices.DeleteFunc(report.Refused, func(r distributor.TenantRejections) bool { return r.Tenant != tenantID })
 		report.Stored = slices.DeleteFunc(report.Stored, func(s compactor.TenantSize) bool { return s.Tenant != tenantID })
 	}
 	return report, nil
@@ -118,7 +118,7 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 	if tenantID != "" {
 		named = []string{tenantID}
 	}
-	all, since := usage.Add(snapshot, reports, a.proc.Limits, named...)
+	all, since := usage.Aggregate(snapshot, reports, a.proc.Limits, named...)
 	found := usage.Find(all, r.FormValue("find"))
 	usage.Sort(found, order)
 	return TenantList{

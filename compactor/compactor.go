@@ -235,7 +235,7 @@ type Config struct {
 	// BucketMinFreeBytes is the space that must stay free on the volume of BucketDir.
 	// ObjectDeleteDelay is the maximum time until the objects of a dropped block are deleted.
 	BucketMinFreeBytes int64         `yaml:"-"`
-	ObjectsStay        time.Duration `yaml:"-"`
+	ObjectDeleteDelay  time.Duration `yaml:"-"`
 	// ClockCheck detects clock skew. It is consulted before any block or deletion is removed
 	// because of its age. The application sets it.
 	ClockCheck wallclock.Check `yaml:"-"`

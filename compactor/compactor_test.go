@@ -70,7 +70,7 @@ func TestFailingRangeDoesNotBlockOtherRanges(t *testing.T) {
 			func(merge.Job) error { return errkind.New(errkind.Unavailable, "no route to host") }, outcomeUnavailable, 30, time.Hour, "",
 		},
 		"too large": {
-			func(merge.Job) error { return &merge.TooLarge{What: "symbols", Bytes: 2, Max: 1} }, outcomeTooLarge, 1, time.Hour, "refused",
+			func(merge.Job) error { return &merge.TooLarge{Subject: "symbols", Bytes: 2, Max: 1} }, outcomeTooLarge, 1, time.Hour, "refused",
 		},
 		"samples are lost": {
 			func(merge.Job) error { return &merge.OutputMismatch{Reasons: []string{"one sample"}} }, outcomeFault, 3, 130 * time.Minute, "refused",
@@ -83,17 +83,17 @@ func TestFailingRangeDoesNotBlockOtherRanges(t *testing.T) {
 		},
 		"a corrupt input": {
 			func(job merge.Job) error {
-				return &merge.DamagedInput{ULID: job.Inputs[0].ULID, File: "index", Err: errors.New("checksum")}
+				return &merge.CorruptInput{ULID: job.Inputs[0].ULID, File: "index", Err: errors.New("checksum")}
 			}, outcomeCorrupt, 1, 30 * time.Minute, "excluded",
 		},
 		"unconfirmed corruption": {
 			func(job merge.Job) error {
-				return &merge.DamagedInput{ULID: job.Inputs[0].ULID, File: "index", Err: errors.New("checksum"), Unconfirmed: true}
+				return &merge.CorruptInput{ULID: job.Inputs[0].ULID, File: "index", Err: errors.New("checksum"), Unconfirmed: true}
 			}, outcomeUnavailable, maxUnconfirmed, 30 * time.Minute, "excluded",
 		},
 		"a missing input": {
 			func(job merge.Job) error {
-				return &merge.DamagedInput{ULID: job.Inputs[0].ULID, Err: errors.New("gone")}
+				return &merge.CorruptInput{ULID: job.Inputs[0].ULID, Err: errors.New("gone")}
 			}, outcomeCorrupt, 1, 30 * time.Minute, "excluded",
 		},
 	} {
@@ -325,7 +325,7 @@ func TestRunEndpoint(t *testing.T) {
 		require.Contains(t, body, "compactor-2 at 10.0.0.2:9009")
 		w.fakeCluster.move("acme", false)
 
-		w.merger.setFault(func(context.Context, string, merge.Job) error { return &merge.TooLarge{What: "index"} })
+		w.merger.setFault(func(context.Context, string, merge.Job) error { return &merge.TooLarge{Subject: "index"} })
 		code, body = post("tenant=acme&wait=true")
 		require.Equal(t, http.StatusOK, code, body)
 		require.Contains(t, body, "output is too large")

@@ -34,8 +34,8 @@ type Inventory struct {
 	All Totals `json:"all"`
 	// Lost lists all time ranges with known sample loss. Warnings lists reasons why more data may
 	// be lost. No data is lost if both are empty, all ingesters responded, and Compared is true.
-	Lost   []manifest.LostRange `json:"lost"`
-	Doubts []string             `json:"doubts"`
+	Lost     []manifest.LostRange `json:"lost"`
+	Warnings []string             `json:"doubts"`
 	// Compared is true once the compactor has checked that the bucket has all objects of the
 	// blocks. The check runs a few seconds after startup, and within one reconciler interval for a
 	// new tenant.
@@ -51,11 +51,11 @@ type Inventory struct {
 	Omitted *Totals       `json:"omitted,omitempty"`
 	// Running lists the running jobs that overlap the range. Jobs lists the first waiting jobs, and
 	// JobsTotal counts all waiting jobs.
-	Running   []RunningJob `json:"running"`
-	Jobs      []JobStatus  `json:"jobs"`
-	JobsTotal int          `json:"jobs_total"`
-	Removed   []Removal    `json:"removed"`
-	Unshipped []Holding    `json:"unshipped"`
+	Running   []RunningJob   `json:"running"`
+	Jobs      []JobStatus    `json:"jobs"`
+	JobsTotal int            `json:"jobs_total"`
+	Removed   []Removal      `json:"removed"`
+	Unshipped []IngesterData `json:"unshipped"`
 	// Gaps are the periods between two samples of the tenant for which no data exists. As far as is
 	// known, no samples were sent, or all of them were deleted.
 	Gaps []ingesterapi.TimeRange `json:"gaps"`
@@ -79,11 +79,11 @@ func (t *Totals) add(b *manifest.Block) {
 }
 
 // DispositionCorrupt is the state of a block with missing or unreadable objects.
-const FateDamaged plan.FateState = "damaged"
+const DispositionCorrupt plan.DispositionState = "damaged"
 
 // ListedBlock describes one block of the manifest and its compaction state.
 type ListedBlock struct {
-	plan.Fate
+	plan.Disposition
 	ingesterapi.TimeRange
 
 	ULID    ulid.ULID `json:"ulid"`
@@ -126,14 +126,14 @@ type Removal struct {
 }
 
 // IngesterData describes the data that one ingester holds and has not uploaded to the bucket.
-type Holding struct {
+type IngesterData struct {
 	Member string `json:"member,omitempty"`
 
 	ingesterapi.Unshipped
 }
 
 // InventoryInput holds the information from which NewInventory builds an Inventory.
-type Known struct {
+type InventoryInput struct {
 	// Manifest must be read after the ingesters and the compactor were queried. A block uploaded in
 	// between then appears in both and is counted once.
 	Manifest *manifest.Manifest
@@ -145,11 +145,11 @@ type Known struct {
 	// DeleteDelay is how long the objects of a removed block stay in the bucket.
 	DeleteDelay time.Duration
 	// Unshipped holds the reports of the ingesters that responded.
-	Unshipped []Holding
+	Unshipped []IngesterData
 }
 
 // NewInventory returns the inventory of a tenant for the time range [from, to).
-func NewInventory(k Known, from, to int64) *Inventory {
+func NewInventory(k InventoryInput, from, to int64) *Inventory {
 	if k.View != nil {
 		k.Limits = k.View.Limits
 	} else {
@@ -161,12 +161,12 @@ func NewInventory(k Known, from, to int64) *Inventory {
 		Tenant: m.Tenant, Version: m.Version, Now: k.Now.UnixMilli(), Deleting: m.Deleting(),
 		Retention: k.Limits.Retention.Milliseconds(), ExpiryGrace: k.Limits.ExpiryGrace.Milliseconds(),
 		Lost: append([]manifest.LostRange{}, m.Lost...), Blocks: []ListedBlock{}, Running: []RunningJob{}, Jobs: []JobStatus{},
-		Unshipped: []Holding{},
+		Unshipped: []IngesterData{},
 	}
 
 	in := func(r ingesterapi.TimeRange) bool { return r.MinTime < to && from < r.MaxTime }
 	p := plan.Make(m, k.Now, k.Limits)
-	for i, fate := range p.Fates(m, k.Limits) {
+	for i, fate := range p.Dispositions(m, k.Limits) {
 		b := &m.Blocks[i]
 		v.All.add(b)
 		if in(rangeOf(b)) {
@@ -176,11 +176,11 @@ func NewInventory(k Known, from, to int64) *Inventory {
 
 	for _, h := range k.Unshipped {
 		h.Blocks = slices.DeleteFunc(h.Blocks, func(b ingesterapi.LocalBlock) bool { return m.Knows(b.ULID) })
-		h.Damaged = slices.DeleteFunc(h.Damaged, func(b ingesterapi.LocalBlock) bool { return m.Knows(b.ULID) })
+		h.Corrupt = slices.DeleteFunc(h.Corrupt, func(b ingesterapi.LocalBlock) bool { return m.Knows(b.ULID) })
 		v.Unshipped = append(v.Unshipped, h)
 	}
 
-	v.Doubts, v.Compared = k.warnings(v.Unshipped), k.View.Damaged != nil || len(m.Blocks) == 0
+	v.Warnings, v.Compared = k.warnings(v.Unshipped), k.View.Incomplete != nil || len(m.Blocks) == 0
 	v.Gaps = slices.DeleteFunc(gaps(m, v.Unshipped), func(g ingesterapi.TimeRange) bool { return !in(g) })
 	v.Removed = slices.DeleteFunc(k.removed(), func(r Removal) bool { return r.ReplacedBy != nil && !in(r.TimeRange) })
 	v.addJobs(p, k.View, in)
@@ -194,18 +194,18 @@ func rangeOf(b *manifest.Block) ingesterapi.TimeRange {
 
 // listed builds the ListedBlock for b. Failures and corruption reported by the compactor take
 // precedence over the plan.
-func (k *Known) listed(b *manifest.Block, fate plan.Fate) ListedBlock {
+func (k *InventoryInput) listed(b *manifest.Block, fate plan.Disposition) ListedBlock {
 	if f := k.View.Failures[fate.Job]; f.LastError != "" {
-		fate.Why += "; the job failed and will be retried: " + f.LastError
+		fate.Reason += "; the job failed and will be retried: " + f.LastError
 	}
 	if why := k.Limits.Excluded[b.ULID]; why != "" {
-		fate = plan.Fate{State: FateDamaged, Why: why}
-	} else if why := k.View.Damaged[b.ULID]; why != "" {
-		fate = plan.Fate{State: FateDamaged, Why: "objects of the block are missing: " + why}
+		fate = plan.Disposition{State: DispositionCorrupt, Reason: why}
+	} else if why := k.View.Incomplete[b.ULID]; why != "" {
+		fate = plan.Disposition{State: DispositionCorrupt, Reason: "objects of the block are missing: " + why}
 	}
 
 	l := ListedBlock{
-		Fate: fate, TimeRange: rangeOf(b), ULID: b.ULID, Level: b.Level, Series: b.Series, Samples: b.Samples,
+		Disposition: fate, TimeRange: rangeOf(b), ULID: b.ULID, Level: b.Level, Series: b.Series, Samples: b.Samples,
 		Bytes: b.SizeBytes, Sources: len(b.Sources), Writer: b.Writer, AddedAt: b.AddedAt, OutOfOrder: b.OutOfOrder, Labels: b.Labels,
 		Shard: b.Shard, Deletions: len(k.Manifest.DeletionsOf(b)),
 	}
@@ -216,10 +216,10 @@ func (k *Known) listed(b *manifest.Block, fate plan.Fate) ListedBlock {
 }
 
 // warnings returns the reasons why more data may be lost than the manifest records.
-func (k *Known) warnings(held []Holding) []string {
+func (k *InventoryInput) warnings(held []IngesterData) []string {
 	warnings := []string{}
 	for _, h := range held {
-		for _, b := range h.Damaged {
+		for _, b := range h.Corrupt {
 			warnings = append(warnings, fmt.Sprintf("block %s could not be read on the disk of %s and is not in the bucket: %s", b.ULID,
 				cmp.Or(h.Member, "this ingester"), b.Reason))
 		}
@@ -228,7 +228,7 @@ func (k *Known) warnings(held []Holding) []string {
 	corrupt := 0
 	for i := range k.Manifest.Blocks {
 		id := k.Manifest.Blocks[i].ULID
-		if k.View.Damaged[id]+k.Limits.Excluded[id] != "" {
+		if k.View.Incomplete[id]+k.Limits.Excluded[id] != "" {
 			corrupt++
 		}
 	}
@@ -239,7 +239,7 @@ func (k *Known) warnings(held []Holding) []string {
 }
 
 // removed groups the removed blocks of the manifest into Removals, the most recent first.
-func (k *Known) removed() []Removal {
+func (k *InventoryInput) removed() []Removal {
 	sources, swaps := map[ulid.ULID]*manifest.Block{}, map[int64]*manifest.Block{}
 	for i := range k.Manifest.Blocks {
 		b := &k.Manifest.Blocks[i]
@@ -285,7 +285,7 @@ func (k *Known) removed() []Removal {
 
 // gaps returns the periods between two samples for which neither the bucket nor any ingester has
 // data.
-func gaps(m *manifest.Manifest, held []Holding) []ingesterapi.TimeRange {
+func gaps(m *manifest.Manifest, held []IngesterData) []ingesterapi.TimeRange {
 	var covered []ingesterapi.TimeRange
 	for i := range m.Blocks {
 		covered = append(covered, rangeOf(&m.Blocks[i]))

@@ -37,14 +37,14 @@ func TestInventoryFromCompactorView(t *testing.T) {
 		var view *View
 		require.NoError(t, json.Unmarshal(text, &view))
 		require.Equal(t, w.View("acme"), view)
-		v := NewInventory(Known{Manifest: w.manifest("acme"), Now: time.Now(), View: view}, math.MinInt64, math.MaxInt64)
+		v := NewInventory(InventoryInput{Manifest: w.manifest("acme"), Now: time.Now(), View: view}, math.MinInt64, math.MaxInt64)
 		require.Len(t, v.Blocks, 4)
 		require.Len(t, v.Jobs, 1)
 		require.Equal(t, w.status("acme").Jobs, v.Jobs)
 		for _, b := range v.Blocks {
-			require.Equal(t, plan.FatePlanned, b.State)
+			require.Equal(t, plan.DispositionPlanned, b.State)
 			require.Equal(t, v.Jobs[0].ID, b.Job)
-			require.Contains(t, b.Why, "disk full")
+			require.Contains(t, b.Reason, "disk full")
 		}
 	})
 }
@@ -73,9 +73,9 @@ func TestInventory(t *testing.T) {
 			{ULID: ulid.ULID{15: 8}, RemovedAt: 5, Dropped: true},
 		},
 	}
-	k := Known{
-		Manifest: m, Now: time.UnixMilli(31 * slotMillis), DeleteDelay: 2 * time.Hour, View: &View{Damaged: map[ulid.ULID]string{}},
-		Unshipped: []Holding{{Member: "a-0", Unshipped: ingesterapi.Unshipped{
+	k := InventoryInput{
+		Manifest: m, Now: time.UnixMilli(31 * slotMillis), DeleteDelay: 2 * time.Hour, View: &View{Incomplete: map[ulid.ULID]string{}},
+		Unshipped: []IngesterData{{Member: "a-0", Unshipped: ingesterapi.Unshipped{
 			Memory: slots(30, 31),
 			Blocks: []ingesterapi.LocalBlock{{ULID: ulid.ULID{15: 4}}, {ULID: ulid.ULID{15: 5}, TimeRange: slots(25, 30)}},
 		}}},
@@ -92,7 +92,7 @@ func TestInventory(t *testing.T) {
 		{RemovedAt: 5, ObjectsUntil: 5 + slotMillis, Dropped: true, Total: 1, Blocks: []ulid.ULID{{15: 8}}},
 	}, v.Removed)
 	require.Empty(t, v.Lost)
-	require.Empty(t, v.Doubts)
+	require.Empty(t, v.Warnings)
 	require.True(t, v.Compared, "nothing is lost")
 
 	v = NewInventory(k, 6*slotMillis, 24*slotMillis)
@@ -100,15 +100,15 @@ func TestInventory(t *testing.T) {
 	require.Equal(t, merged.ULID, v.Blocks[0].ULID)
 	require.Equal(t, 3, v.All.Blocks)
 
-	k.View.Damaged[merged.ULID] = "index"
+	k.View.Incomplete[merged.ULID] = "index"
 	v = NewInventory(k, math.MinInt64, math.MaxInt64)
-	require.Equal(t, plan.Fate{State: FateDamaged, Why: "objects of the block are missing: index"}, v.Blocks[1].Fate)
-	require.Equal(t, []string{"corrupt blocks in the bucket: 1"}, v.Doubts)
+	require.Equal(t, plan.Disposition{State: DispositionCorrupt, Reason: "objects of the block are missing: index"}, v.Blocks[1].Disposition)
+	require.Equal(t, []string{"corrupt blocks in the bucket: 1"}, v.Warnings)
 
 	k.View = nil
-	k.Unshipped[0].Damaged = []ingesterapi.LocalBlock{{ULID: ulid.ULID{15: 6}, Reason: "bad index"}}
+	k.Unshipped[0].Corrupt = []ingesterapi.LocalBlock{{ULID: ulid.ULID{15: 6}, Reason: "bad index"}}
 	v = NewInventory(k, 0, 1)
-	require.Equal(t, []string{"block 00000000000000000000000006 could not be read on the disk of a-0 and is not in the bucket: bad index"}, v.Doubts)
+	require.Equal(t, []string{"block 00000000000000000000000006 could not be read on the disk of a-0 and is not in the bucket: bad index"}, v.Warnings)
 	require.False(t, v.Compared, "the bucket has not been checked yet")
 }
 
@@ -121,7 +121,7 @@ func TestInventoryIsBounded(t *testing.T) {
 		b.ULID = newULID(i)
 		m.Blocks = append(m.Blocks, b)
 	}
-	v := NewInventory(Known{Manifest: m, Now: time.Now()}, math.MinInt64, math.MaxInt64)
+	v := NewInventory(InventoryInput{Manifest: m, Now: time.Now()}, math.MinInt64, math.MaxInt64)
 	require.Len(t, v.Blocks, maxListed)
 	require.Equal(t, &Totals{TimeRange: slots(0, 3), Blocks: 3, Samples: 30, Bytes: 300}, v.Omitted)
 	require.LessOrEqual(t, len(v.Jobs), maxJobs)

@@ -36,7 +36,7 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corru
 
 	cfg := repair.Config{Merge: c.cfg.mergeConfig(), Keep: c.cfg.Repair.Keep}
 	res, err := repair.Run(ctx, cfg, c.bkt, repair.Request{
-		Tenant: m.Tenant, Damaged: corrupt, Parents: parents, Writer: c.cfg.Writer, ULID: id, Cause: cause.Error(), Now: now,
+		Tenant: m.Tenant, Corrupt: corrupt, Parents: parents, Writer: c.cfg.Writer, ULID: id, Cause: cause.Error(), Now: now,
 	})
 	if err == nil {
 		err = repair.Commit(ctx, cfg, c.bkt, swapper{c.manifests, c}, res)
@@ -174,13 +174,13 @@ func (c *Compactor) restore(ctx context.Context, m *manifest.Manifest, job *plan
 	if err == nil && len(parents.Inputs) == 0 {
 		err = errStale
 	}
-	return cmp.Or[error](err, &merge.DamagedInput{ULID: b.ULID, Offset: -1, Err: errors.New(job.Reason)})
+	return cmp.Or[error](err, &merge.CorruptInput{ULID: b.ULID, Offset: -1, Err: errors.New(job.Reason)})
 }
 
 // handleFailure repairs an input block if the job failed because the block is corrupt or missing.
 // It returns the final error of the job.
 func (c *Compactor) handleFailure(ctx context.Context, t *tenantState, err error) error {
-	var corrupt *merge.DamagedInput
+	var corrupt *merge.CorruptInput
 	switch {
 	case !errors.As(err, &corrupt):
 		return err
@@ -192,7 +192,7 @@ func (c *Compactor) handleFailure(ctx context.Context, t *tenantState, err error
 
 	c.exclude(t, corrupt.ULID, confirmCorruption, exclusionTime,
 		fmt.Sprintf("%v (%d times); this is a bug or a hardware fault, please report it", corrupt, maxUnconfirmed))
-	return &merge.DamagedInput{ULID: corrupt.ULID, File: corrupt.File, Offset: corrupt.Offset, Err: corrupt.Err}
+	return &merge.CorruptInput{ULID: corrupt.ULID, File: corrupt.File, Offset: corrupt.Offset, Err: corrupt.Err}
 }
 
 // countAttempt records one attempt of an action on a block and returns the total number of
@@ -240,7 +240,7 @@ func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULI
 		return c.repair(ctx, m, *b, cause)
 	}()
 	transient := ctx.Err() != nil || errkind.Of(err) == errkind.Unavailable
-	gone := errors.Is(err, repair.ErrNothingThere)
+	gone := errors.Is(err, repair.ErrBlockMissing)
 	if err != nil && (transient || gone) { // These errors do not count toward maxRepairs.
 		c.mu.Lock()
 		if f := t.failures[failureKey{block: id, action: repairBlock}]; f != nil { // Run may have cleared the entry.
@@ -370,7 +370,7 @@ var outcomes = []outcome{
 }
 
 func classify(ctx context.Context, err error) outcome {
-	var corrupt *merge.DamagedInput
+	var corrupt *merge.CorruptInput
 	var large *merge.TooLarge
 	switch {
 	case err == nil:

@@ -131,7 +131,7 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 		return cmp.Or(cmp.Compare(b.ExpiredFor, a.ExpiredFor), cmp.Compare(a.MaxTime, b.MaxTime))
 	})
 	for i := range m.Removed {
-		if r := &m.Removed[i]; c.freedBytes == 0 && r.Dropped && now.Sub(time.UnixMilli(r.RemovedAt)) < c.cfg.ObjectsStay {
+		if r := &m.Removed[i]; c.freedBytes == 0 && r.Dropped && now.Sub(time.UnixMilli(r.RemovedAt)) < c.cfg.ObjectDeleteDelay {
 			missing -= early[0].SizeBytes
 		}
 	}
@@ -139,7 +139,7 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 	n := 0
 	for ; n < len(early) && missing > c.freedBytes; n++ {
 		c.freedBytes += early[n].SizeBytes
-		c.freedUntil = now.Add(c.cfg.ObjectsStay)
+		c.freedUntil = now.Add(c.cfg.ObjectDeleteDelay)
 	}
 	return early[:n]
 }

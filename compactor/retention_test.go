@@ -154,7 +154,7 @@ func TestFullDiskEndsGracePeriod(t *testing.T) {
 func TestFullDiskDropsOnlyRequiredBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := withGrace(t, 72*time.Hour)
-		w.cfg.ObjectsStay = 3 * time.Hour
+		w.cfg.ObjectDeleteDelay = 3 * time.Hour
 		m := &manifest.Manifest{Removed: []manifest.RemovedBlock{{Dropped: true, RemovedAt: time.Now().UnixMilli()}}}
 		blocks := func() []*manifest.Block {
 			return []*manifest.Block{
@@ -173,7 +173,7 @@ func TestFullDiskDropsOnlyRequiredBlocks(t *testing.T) {
 		require.Equal(t, []int64{20, 30}, sizes(21))
 		require.Empty(t, sizes(50), "enough space is already being freed")
 		require.Equal(t, []int64{20}, sizes(51), "of another tenant")
-		time.Sleep(w.cfg.ObjectsStay + time.Second)
+		time.Sleep(w.cfg.ObjectDeleteDelay + time.Second)
 		require.Equal(t, []int64{20}, sizes(1))
 	})
 }

@@ -31,7 +31,7 @@ func TestTenantDeletionCancelsJobs(t *testing.T) {
 			return ctx.Err()
 		},
 		"repair": func(_ context.Context, job merge.Job) error {
-			return &merge.DamagedInput{ULID: job.Inputs[0].ULID, File: "index", Err: context.DeadlineExceeded}
+			return &merge.CorruptInput{ULID: job.Inputs[0].ULID, File: "index", Err: context.DeadlineExceeded}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -12,7 +12,7 @@ type View struct {
 	Limits plan.Limits `json:"limits"`
 	// Incomplete maps each block with missing objects to a description of the missing objects. It
 	// is nil until the bucket has been compared with the manifest.
-	Damaged map[ulid.ULID]string `json:"damaged"`
+	Incomplete map[ulid.ULID]string `json:"damaged"`
 	// Failures holds the failure state of jobs, by job ID.
 	Failures map[string]JobFailure `json:"failures"`
 	Running  []RunningJob          `json:"running"`
@@ -29,7 +29,7 @@ func (c *Compactor) View(tenantID string) *View {
 	}
 	v := &View{Limits: c.planLimits(t), Failures: map[string]JobFailure{}}
 	if c.damageSource != nil {
-		v.Damaged = c.damageSource.DamagedBlocks(tenantID)
+		v.Incomplete = c.damageSource.DamagedBlocks(tenantID)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -57,7 +57,7 @@ func (d *Distributor) recordRateLimited(t *tenantState, samples int) {
 
 // recordDiscarded counts discarded samples by reason. It also logs the samples that exceeded the
 // series limit.
-func (d *Distributor) recordDiscarded(t *tenantState, discarded []Refusal) {
+func (d *Distributor) recordDiscarded(t *tenantState, discarded []Rejection) {
 	now := d.now()
 	t.rejections.record(discarded, now)
 	for _, f := range discarded {

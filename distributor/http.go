@@ -46,7 +46,7 @@ func (d *Distributor) serve(w http.ResponseWriter, req *http.Request) {
 	begin := d.now()
 	r := d.newRequest(f)
 	defer r.release()
-	var result Verdict
+	var result WriteResult
 	if err = r.receive(req, begin); err == nil {
 		result, err = r.write(ctx, r.decode)
 		d.observeClientClock(r, req, begin)
@@ -128,7 +128,7 @@ func negotiate(h http.Header) (format, error) {
 // respond writes the HTTP response to a remote-write request. Every 2.0 response, including an
 // error, has headers with the number of samples written. Only samples that are known to be stored
 // count as written.
-func (d *Distributor) respond(ctx context.Context, w http.ResponseWriter, f format, result *Verdict, err error) {
+func (d *Distributor) respond(ctx context.Context, w http.ResponseWriter, f format, result *WriteResult, err error) {
 	if f == format2 {
 		h := w.Header()
 		h.Set(headerSamples, strconv.Itoa(result.Stored.Floats))
@@ -139,7 +139,7 @@ func (d *Distributor) respond(ctx context.Context, w http.ResponseWriter, f form
 	switch {
 	case err != nil:
 		d.respondError(ctx, w, f.String(), err)
-	case len(result.Refused) > 0:
+	case len(result.Rejected) > 0:
 		http.Error(w, result.Explain(), errkind.Invalid.HTTPStatus())
 	case f == format2 && result.DroppedExemplars: // Remote write 2.0 forbids a 2xx if data was not written.
 		http.Error(w, "some exemplars were not stored: their series has no recent sample, or they are out of order; "+

@@ -327,7 +327,7 @@ func TestRateLimit(t *testing.T) {
 	require.InDelta(t, 12, after, 5, "800 excess samples at 100 per second, plus jitter")
 
 	require.Equal(t, http.StatusTooManyRequests, post(t, d, scrape(7, 0)).Code)
-	require.Equal(t, []TenantRefusals{{Tenant: "t", LimitedPerMinute: 2}}, d.Refusals())
+	require.Equal(t, []TenantRejections{{Tenant: "t", LimitedPerMinute: 2}}, d.Rejections())
 	at = at.Add(9 * time.Second)
 	require.Equal(t, http.StatusOK, post(t, d, scrape(10, 0)).Code)
 	l.rate = 0

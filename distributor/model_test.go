@@ -91,11 +91,11 @@ func (m *modelIngester) Push(_ context.Context, _ string, b *ingesterapi.Batch, 
 		}
 		if m.rnd.IntN(40) == 0 && len(floats) > 0 {
 			n := m.rnd.IntN(len(floats)) + 1
-			rejection := ingesterapi.Refusal{Series: i, Reason: ingesterapi.ReasonTooOld, Floats: n, Detail: "random rejection"}
+			rejection := ingesterapi.Rejection{Series: i, Reason: ingesterapi.ReasonTooOld, Floats: n, Detail: "random rejection"}
 			for at := range n {
 				rejection.Samples = append(rejection.Samples, int32(f-len(floats)+at))
 			}
-			r.Refused = append(r.Refused, rejection)
+			r.Rejected = append(r.Rejected, rejection)
 			m.rejected += n
 			r.Floats -= n
 		}
@@ -288,7 +288,7 @@ func TestInconsistentPushResultIsInternalError(t *testing.T) {
 		"stale without a ref":  func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) { r.Stale = []int{0} },
 		"stale beyond the end": func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) { r.Stale = []int{9} },
 		"rejected beyond the end": func(_ *ingesterapi.Batch, r *ingesterapi.PushResult) {
-			r.Refused = []ingesterapi.Refusal{{Series: 5, Floats: 1}}
+			r.Rejected = []ingesterapi.Rejection{{Series: 5, Floats: 1}}
 		},
 	} {
 		d, _ := newTestDistributor(t, pusherFunc(func(_ context.Context, _ string, b *ingesterapi.Batch,

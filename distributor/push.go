@@ -233,7 +233,7 @@ func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *inge
 	if err := res.Check(b); err != nil {
 		r.d.metrics.unaccounted.Inc()
 		r.d.log.ErrorContext(ctx, "push result does not account for every sample", "tenant", r.tenant.id, "floats", len(b.Floats),
-			"stored", res.Floats, "histograms", len(b.Histograms), "stored_histograms", res.Histograms, "refusals", len(res.Refused))
+			"stored", res.Floats, "histograms", len(b.Histograms), "stored_histograms", res.Histograms, "refusals", len(res.Rejected))
 		return errkind.Wrap(errkind.Internal, err)
 	}
 
@@ -247,8 +247,8 @@ func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *inge
 	r.stored.Histograms += res.Histograms
 	r.stored.Exemplars += res.Exemplars
 	r.unconfirmedExemplars += res.UnconfirmedExemplars
-	for i := range res.Refused {
-		f := &res.Refused[i]
+	for i := range res.Rejected {
+		f := &res.Rejected[i]
 		r.rejected.add(f.Reason, f.Floats+f.Histograms, series(f.Series), func() string {
 			return r.describe(series(f.Series)) + " at " + formatTimestamp(f.Timestamp) + ": " + f.Detail
 		})

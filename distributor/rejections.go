@@ -13,18 +13,18 @@ import (
 const maxKeptExample = 300
 
 // TenantRejections summarizes the recently rejected requests and samples of one tenant.
-type TenantRefusals struct {
+type TenantRejections struct {
 	Tenant string `json:"tenant"`
 	// LimitedPerMinute is the number of requests that were rejected with 429 in the last full
 	// minute.
 	LimitedPerMinute int `json:"limited_per_minute,omitempty"`
 	// Reasons has one entry for each reason for which samples were discarded since the tenant
 	// became active on this distributor. The order is unspecified.
-	Reasons []RefusedReason `json:"reasons,omitempty"`
+	Reasons []RejectionSummary `json:"reasons,omitempty"`
 }
 
 // RejectionSummary summarizes the samples of a tenant that were discarded for one reason.
-type RefusedReason struct {
+type RejectionSummary struct {
 	Reason ingesterapi.Reason `json:"reason"`
 	// PerMinute is the number of samples that were discarded in the last full minute.
 	PerMinute int `json:"per_minute"`
@@ -50,7 +50,7 @@ type reasonStats struct {
 }
 
 // record adds the rejections of one request to the log.
-func (l *rejectionLog) record(rejected []Refusal, now time.Time) {
+func (l *rejectionLog) record(rejected []Rejection, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.reasons == nil {
@@ -67,21 +67,21 @@ func (l *rejectionLog) record(rejected []Refusal, now time.Time) {
 	}
 }
 
-func (l *rejectionLog) read(tenantID string, now time.Time) TenantRefusals {
+func (l *rejectionLog) read(tenantID string, now time.Time) TenantRejections {
 	limited, _ := l.limited.Minute(now)
-	out := TenantRefusals{Tenant: tenantID, LimitedPerMinute: limited}
+	out := TenantRejections{Tenant: tenantID, LimitedPerMinute: limited}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for reason, r := range l.reasons {
 		n, last := r.samples.Minute(now)
-		out.Reasons = append(out.Reasons, RefusedReason{reason, n, last.UnixMilli(), r.example})
+		out.Reasons = append(out.Reasons, RejectionSummary{reason, n, last.UnixMilli(), r.example})
 	}
 	return out
 }
 
 // Rejections returns a summary for each tenant that had requests or samples rejected by this
 // distributor. A tenant's history is dropped after 30 minutes without writes.
-func (d *Distributor) Refusals() (all []TenantRefusals) {
+func (d *Distributor) Rejections() (all []TenantRejections) {
 	now := d.now()
 	for _, t := range d.tenants.All() {
 		if r := t.rejections.read(t.id, now); r.LimitedPerMinute > 0 || len(r.Reasons) > 0 {

@@ -19,16 +19,16 @@ func TestRejectionsAreRecordedByReason(t *testing.T) {
 		return prompb.TimeSeries{Labels: lset("a", value), Samples: []prompb.Sample{{Timestamp: at.UnixMilli()}}}
 	}
 	post(t, d, scrape(10, 0))
-	require.Empty(t, d.Refusals())
+	require.Empty(t, d.Rejections())
 	post(t, d, &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{nameless("x"), nameless("y")}})
 	post(t, d, &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{nameless("z")}})
 	last := at.UnixMilli()
 	at = at.Add(time.Minute)
-	all := d.Refusals()
+	all := d.Rejections()
 	require.Len(t, all, 1)
 	require.Len(t, all[0].Reasons, 1)
 	got := all[0].Reasons[0]
 	require.Contains(t, got.Example, `{a="z"}`)
 	got.Example = ""
-	require.Equal(t, RefusedReason{Reason: ingesterapi.ReasonMissingName, PerMinute: 3, Last: last}, got)
+	require.Equal(t, RejectionSummary{Reason: ingesterapi.ReasonMissingName, PerMinute: 3, Last: last}, got)
 }

@@ -157,7 +157,7 @@ var labelReasons = []ingesterapi.Reason{
 const maxExample = 1024
 
 // rejections holds the rejected samples of one request, with one entry per reason.
-type rejections []Refusal
+type rejections []Rejection
 
 // add records that samples of a series were rejected for reason. It calls example only for the
 // first rejection with that reason.
@@ -165,11 +165,11 @@ func (r *rejections) add(reason ingesterapi.Reason, samples, series int, example
 	if samples == 0 {
 		return
 	}
-	if i := slices.IndexFunc(*r, func(f Refusal) bool { return f.Reason == reason }); i >= 0 {
+	if i := slices.IndexFunc(*r, func(f Rejection) bool { return f.Reason == reason }); i >= 0 {
 		(*r)[i].Samples += samples
 		return
 	}
-	*r = append(*r, Refusal{reason, samples, shorten(example(), maxExample), series})
+	*r = append(*r, Rejection{reason, samples, shorten(example(), maxExample), series})
 }
 
 func (r rejections) samples() (n int) {

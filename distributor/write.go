@@ -20,19 +20,19 @@ type Counts struct{ Floats, Histograms, Exemplars int }
 func (c Counts) Samples() int { return c.Floats + c.Histograms }
 
 // WriteResult reports how many samples of a write request were stored and which were rejected.
-type Verdict struct {
+type WriteResult struct {
 	// Sent counts the contents of the request. Stored counts the part that is known to be stored,
 	// even if the write returned an error.
 	Sent, Stored Counts
 	// Rejected lists the permanently rejected samples, with one entry per reason.
-	Refused []Refusal
+	Rejected []Rejection
 	// DroppedExemplars means that the ingesters did not store some valid exemplars. It is set only if the
 	// request has exemplars without samples and exemplar storage is enabled.
 	DroppedExemplars bool
 }
 
 // Rejection counts the samples of a request that were permanently rejected for one reason.
-type Refusal struct {
+type Rejection struct {
 	Reason  ingesterapi.Reason
 	Samples int
 	// Example describes one affected series and why it was rejected.
@@ -43,14 +43,14 @@ type Refusal struct {
 
 // Superseded reports whether the samples were rejected because their series has another sample at the
 // same time or later.
-func (f Refusal) Superseded() bool {
+func (f Rejection) Superseded() bool {
 	return f.Reason == ingesterapi.ReasonDuplicate || f.Reason == ingesterapi.ReasonOutOfOrder
 }
 
 // Explain returns an error message with the number of rejected samples and one example for each
 // reason. It returns an empty string if no sample was rejected.
-func (v *Verdict) Explain() string {
-	rejected := rejections(v.Refused).samples()
+func (v *WriteResult) Explain() string {
+	rejected := rejections(v.Rejected).samples()
 	if rejected == 0 {
 		return ""
 	}
@@ -60,7 +60,7 @@ func (v *Verdict) Explain() string {
 	} else {
 		fmt.Fprintf(&b, "%d of %d samples were discarded, the rest were stored\n", rejected, v.Sent.Samples())
 	}
-	for _, f := range v.Refused {
+	for _, f := range v.Rejected {
 		fmt.Fprintf(&b, "%s: %d samples, for example %s\n", f.Reason, f.Samples, f.Example)
 	}
 	return b.String()
@@ -79,7 +79,7 @@ func (v *Verdict) Explain() string {
 // error from fill is returned unchanged.
 func (d *Distributor) Write(
 	ctx context.Context, tenantID, format string, fill func(*remotewrite.Request) error,
-) (v Verdict, err error) {
+) (v WriteResult, err error) {
 	return d.writeAs(ctx, tenantID, format, false, fill)
 }
 
@@ -88,13 +88,13 @@ func (d *Distributor) Write(
 //
 // Rule results have a separate rate limiter with the same rate as other writes. A tenant that
 // exceeds its ingestion rate therefore does not lose its alerts.
-func (d *Distributor) WriteRuleResults(ctx context.Context, tenantID string, fill func(*remotewrite.Request) error) (Verdict, error) {
+func (d *Distributor) WriteRuleResults(ctx context.Context, tenantID string, fill func(*remotewrite.Request) error) (WriteResult, error) {
 	return d.writeAs(ctx, tenantID, "rules", true, fill)
 }
 
 func (d *Distributor) writeAs(
 	ctx context.Context, tenantID, format string, fromRules bool, fill func(*remotewrite.Request) error,
-) (v Verdict, err error) {
+) (v WriteResult, err error) {
 	r := d.newRequest(format1)
 	defer r.release()
 	r.fromRules = fromRules
@@ -110,7 +110,7 @@ func (d *Distributor) writeAs(
 }
 
 // recordResult updates the metrics and the tenant's rejection log for a finished request.
-func (r *request) recordResult(format string, v *Verdict, err error) {
+func (r *request) recordResult(format string, v *WriteResult, err error) {
 	result := "ok"
 	switch {
 	case err != nil:
@@ -118,13 +118,13 @@ func (r *request) recordResult(format string, v *Verdict, err error) {
 		if r.tenant != nil && errkind.Of(err) == errkind.Limited && !r.fromRules {
 			r.d.recordRateLimited(r.tenant, v.Sent.Samples())
 		}
-	case len(v.Refused) > 0:
+	case len(v.Rejected) > 0:
 		result = "refused"
-		rejected := v.Refused
+		rejected := v.Rejected
 		// The results of a repeated evaluation are not lost samples. Only the ruler can recognize
 		// repetitions, so it counts the remaining superseded results itself.
 		if r.fromRules {
-			rejected = slices.DeleteFunc(slices.Clone(rejected), Refusal.Superseded)
+			rejected = slices.DeleteFunc(slices.Clone(rejected), Rejection.Superseded)
 		}
 		r.d.recordDiscarded(r.tenant, rejected)
 	}
@@ -135,7 +135,7 @@ func (r *request) recordResult(format string, v *Verdict, err error) {
 // in-process writes share this method.
 //
 // write is on the hot path. If all series are cached, it does not allocate or parse labels.
-func (r *request) write(ctx context.Context, decode func() error) (Verdict, error) {
+func (r *request) write(ctx context.Context, decode func() error) (WriteResult, error) {
 	ctx, span := tracing.Start(ctx, "distributor.push")
 	now := r.d.now()
 	err := decode()
@@ -147,7 +147,7 @@ func (r *request) write(ctx context.Context, decode func() error) (Verdict, erro
 	r.d.metrics.seconds.Observe(r.d.now().Sub(now).Seconds())
 	r.endSpan(span, err)
 
-	v := Verdict{Sent: r.sent, Stored: r.stored, Refused: slices.Clone(r.rejected)}
+	v := WriteResult{Sent: r.sent, Stored: r.stored, Rejected: slices.Clone(r.rejected)}
 	if err == nil && r.bareExemplars && r.d.limits.MaxExemplars(r.tenant.id) > 0 {
 		v.DroppedExemplars = r.stored.Exemplars+r.unconfirmedExemplars < len(r.Batch.Exemplars)
 	}

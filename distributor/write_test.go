@@ -25,7 +25,7 @@ type filler struct {
 }
 
 func (f filler) text(s string) remotewrite.Span {
-	span, err := remotewrite.Keep(f.r, s)
+	span, err := remotewrite.CopyToBuf(f.r, s)
 	require.NoError(f.t, err)
 	return span
 }
@@ -72,10 +72,10 @@ func TestWrite(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, Counts{many + 2, 1, 1}, v.Sent)
 		require.Equal(t, Counts{many, 1, 1}, v.Stored)
-		require.Len(t, v.Refused, 2)
-		require.Equal(t, []any{ingesterapi.ReasonMissingName, 1}, []any{v.Refused[0].Reason, v.Refused[0].Samples})
-		require.Contains(t, v.Refused[0].Example, `{no="name"}`)
-		require.Equal(t, []any{ingesterapi.ReasonTooFarInFuture, 1}, []any{v.Refused[1].Reason, v.Refused[1].Samples})
+		require.Len(t, v.Rejected, 2)
+		require.Equal(t, []any{ingesterapi.ReasonMissingName, 1}, []any{v.Rejected[0].Reason, v.Rejected[0].Samples})
+		require.Contains(t, v.Rejected[0].Example, `{no="name"}`)
+		require.Equal(t, []any{ingesterapi.ReasonTooFarInFuture, 1}, []any{v.Rejected[1].Reason, v.Rejected[1].Samples})
 		require.Contains(t, v.Explain(), fmt.Sprintf("2 of %d samples were discarded", many+3))
 		require.Equal(t, []ingesterapi.Metadata{{Family: "h", Type: "histogram", Help: "Sizes.", Unit: "bytes"}}, got.Metadata)
 		require.Equal(t, labels.FromStrings("trace_id", "abc"), got.Exemplars[0].Labels)
@@ -95,7 +95,7 @@ func TestWriteErrorKinds(t *testing.T) {
 	limits := permissiveLimits()
 	limits.rate, limits.burst = 1, 1
 	d, _ := newTestDistributor(t, pusherFunc(acceptAll), limits)
-	write := func() (Verdict, error) {
+	write := func() (WriteResult, error) {
 		return d.Write(t.Context(), "team-a", "other", func(r *remotewrite.Request) error {
 			for range 10 {
 				require.NoError(t, r.AddFloat(ingesterapi.Float{T: time.Now().UnixMilli()}))
@@ -109,7 +109,7 @@ func TestWriteErrorKinds(t *testing.T) {
 	v, err := write()
 	require.Equal(t, errkind.Limited, errkind.Of(err))
 	require.Greater(t, errkind.RetryAfter(err), 5*time.Second)
-	require.Equal(t, Verdict{Sent: Counts{Floats: 10}}, v)
+	require.Equal(t, WriteResult{Sent: Counts{Floats: 10}}, v)
 
 	broken := errors.New("half a line")
 	_, err = d.Write(t.Context(), "team-b", "other", func(*remotewrite.Request) error { return broken })

@@ -138,8 +138,8 @@ func (m *metrics) observePush(b *ingesterapi.Batch, r *ingesterapi.PushResult, s
 	m.samples.WithLabelValues("float").Add(float64(r.Floats))
 	m.samples.WithLabelValues("histogram").Add(float64(r.Histograms))
 	m.exemplars.Add(float64(r.Exemplars))
-	for i := range r.Refused {
-		m.rejected.WithLabelValues(string(r.Refused[i].Reason)).Add(float64(r.Refused[i].Floats + r.Refused[i].Histograms))
+	for i := range r.Rejected {
+		m.rejected.WithLabelValues(string(r.Rejected[i].Reason)).Add(float64(r.Rejected[i].Floats + r.Rejected[i].Histograms))
 	}
 
 	if storesST {
@@ -496,14 +496,14 @@ func (p *pusher) reject(at sampleIndex, reason ingesterapi.Reason, detail string
 		if p.rejections == nil {
 			p.rejections = map[rejectionKey]int{}
 		}
-		i = len(p.r.Refused)
+		i = len(p.r.Rejected)
 		p.rejections[key] = i
-		p.r.Refused = append(p.r.Refused, ingesterapi.Refusal{
+		p.r.Rejected = append(p.r.Rejected, ingesterapi.Rejection{
 			Series: int(at.series), Reason: reason, Timestamp: t, Detail: detail,
 		})
 	}
 
-	entry := &p.r.Refused[i]
+	entry := &p.r.Rejected[i]
 	entry.Timestamp = min(entry.Timestamp, t)
 	if at.histogram {
 		entry.Histograms++
@@ -517,9 +517,9 @@ func (p *pusher) reject(at sampleIndex, reason ingesterapi.Reason, detail string
 // undoRejections removes the rejections of the series that is being appended. They are the last
 // entries of the push result.
 func (p *pusher) undoRejections(series int) {
-	for n := len(p.r.Refused); n > 0 && p.r.Refused[n-1].Series == series; n-- {
-		delete(p.rejections, rejectionKey{int32(series), p.r.Refused[n-1].Reason})
-		p.r.Refused = p.r.Refused[:n-1]
+	for n := len(p.r.Rejected); n > 0 && p.r.Rejected[n-1].Series == series; n-- {
+		delete(p.rejections, rejectionKey{int32(series), p.r.Rejected[n-1].Reason})
+		p.r.Rejected = p.r.Rejected[:n-1]
 	}
 }
 

@@ -22,7 +22,7 @@ func TestPushAndRead(t *testing.T) {
 	t0 := ms(testStart)
 	r := f.push(new(batch).floats(named("x"), 1, t0, t0+1000).floats(named("y"), 2, t0))
 	require.Equal(t, 3, r.Floats)
-	require.Empty(t, r.Refused)
+	require.Empty(t, r.Rejected)
 	require.NotZero(t, r.TSDBEpoch)
 	require.NotZero(t, r.Refs[0])
 
@@ -60,10 +60,10 @@ func TestRepeatedSeriesInOneBatch(t *testing.T) {
 	r := f.push(new(batch).floats(named("x"), 1, t0+1000).floats(named("x"), 1, t0).floats(named("x"), 5, t0+1000).
 		floats(named("x"), 1, t0+1000, t0+2000, t0+1500))
 	require.Equal(t, 5, r.Floats)
-	require.Equal(t, []ingesterapi.Refusal{{
+	require.Equal(t, []ingesterapi.Rejection{{
 		Series: 2, Reason: ingesterapi.ReasonDuplicate, Floats: 1, Timestamp: t0 + 1000, Detail: detailDuplicate,
 		Samples: []int32{2},
-	}}, r.Refused)
+	}}, r.Rejected)
 	require.Equal(t, map[string][]sample{`{__name__="x"}`: floatsOf(1, t0, t0+1000, t0+1500, t0+2000)}, f.read())
 }
 
@@ -78,7 +78,7 @@ func TestDuplicateSamplesCountAsStored(t *testing.T) {
 	resend := func(when string) {
 		r := f.push(b)
 		require.Equal(t, 20, r.Floats, when)
-		require.Empty(t, r.Refused, when)
+		require.Empty(t, r.Rejected, when)
 		require.Len(t, f.read()[`{__name__="x"}`], 20, when)
 	}
 	resend("in the head")
@@ -87,7 +87,7 @@ func TestDuplicateSamplesCountAsStored(t *testing.T) {
 	require.NoError(t, err)
 	resend("in a block")
 	other := new(batch).floats(named("x"), 77, t0+60_000)
-	require.Equal(t, ingesterapi.ReasonDuplicate, f.push(other).Refused[0].Reason)
+	require.Equal(t, ingesterapi.ReasonDuplicate, f.push(other).Rejected[0].Reason)
 	f.restart()
 	resend("after a restart")
 }
@@ -99,12 +99,12 @@ func TestTooOldRejectionReportsAgeAndWindow(t *testing.T) {
 	old := t0 - (4 * time.Hour).Milliseconds()
 	r := f.push(new(batch).floats(named("x"), 1, old, old+1).floats(named("new"), 1, old))
 	require.Zero(t, r.Floats)
-	require.Len(t, r.Refused, 2)
-	require.Equal(t, ingesterapi.ReasonTooOld, r.Refused[0].Reason)
-	require.Equal(t, 2, r.Refused[0].Floats)
-	require.Equal(t, old, r.Refused[0].Timestamp)
-	require.Contains(t, r.Refused[0].Detail, "4h older")
-	require.Contains(t, r.Refused[0].Detail, "window is 3h")
+	require.Len(t, r.Rejected, 2)
+	require.Equal(t, ingesterapi.ReasonTooOld, r.Rejected[0].Reason)
+	require.Equal(t, 2, r.Rejected[0].Floats)
+	require.Equal(t, old, r.Rejected[0].Timestamp)
+	require.Contains(t, r.Rejected[0].Detail, "4h older")
+	require.Contains(t, r.Rejected[0].Detail, "window is 3h")
 }
 
 func TestInvalidHistogramDoesNotRejectOtherSamples(t *testing.T) {
@@ -118,11 +118,11 @@ func TestInvalidHistogramDoesNotRejectOtherSamples(t *testing.T) {
 	b.end(ingesterapi.Series{Labels: named("x")})
 	r := f.push(b)
 	require.Equal(t, 2, r.Histograms)
-	require.Len(t, r.Refused, 1)
-	require.Equal(t, ingesterapi.ReasonInvalidHistogram, r.Refused[0].Reason)
-	require.Equal(t, 1, r.Refused[0].Histograms)
-	require.Equal(t, t0+1, r.Refused[0].Timestamp)
-	require.Equal(t, []int32{^1}, r.Refused[0].Samples)
+	require.Len(t, r.Rejected, 1)
+	require.Equal(t, ingesterapi.ReasonInvalidHistogram, r.Rejected[0].Reason)
+	require.Equal(t, 1, r.Rejected[0].Histograms)
+	require.Equal(t, t0+1, r.Rejected[0].Timestamp)
+	require.Equal(t, []int32{^1}, r.Rejected[0].Samples)
 }
 
 func TestDuplicateHistogramsMatchAfterChunkLayoutGrows(t *testing.T) {
@@ -136,7 +136,7 @@ func TestDuplicateHistogramsMatchAfterChunkLayoutGrows(t *testing.T) {
 	require.Equal(t, 3, f.push(b).Histograms)
 	r := f.push(b)
 	require.Equal(t, 3, r.Histograms)
-	require.Empty(t, r.Refused)
+	require.Empty(t, r.Rejected)
 }
 
 func TestSeriesLimit(t *testing.T) {
@@ -146,10 +146,10 @@ func TestSeriesLimit(t *testing.T) {
 	f.limits.change(func(l *testLimits) { l.series = 2 })
 	r := f.push(new(batch).floats(named("c"), 1, t0, t0+1).floats(named("a"), 1, t0+1))
 	require.Equal(t, 1, r.Floats)
-	require.Equal(t, []ingesterapi.Refusal{{
+	require.Equal(t, []ingesterapi.Rejection{{
 		Series: 0, Reason: ingesterapi.ReasonSeriesLimit, Floats: 2, Timestamp: t0, Samples: []int32{0, 1},
 		Detail: "series limit exceeded: limit is 2, tenant has 2 active series",
-	}}, r.Refused)
+	}}, r.Rejected)
 	require.Zero(t, r.Refs[0])
 	f.limits.change(func(l *testLimits) { l.series = 1 })
 	f.restart()

@@ -127,7 +127,7 @@ func TestExemplarsAreIndependentOfSamples(t *testing.T) {
 	b.Exemplars = append(b.Exemplars, exemplarAt(t0))
 	b.floats(named("over the limit"), 1, t0)
 	r := f.push(b)
-	require.Len(t, r.Refused, 2)
+	require.Len(t, r.Rejected, 2)
 	require.Equal(t, 1, r.Exemplars)
 	require.Equal(t, 1.0, f.dropped(dropUnknownSeries))
 

@@ -45,7 +45,7 @@ func TestFlushUnderLoad(t *testing.T) {
 				}
 				err := f.send(b, r)
 				if err != nil || r.Floats != series {
-					t.Errorf("push: %v, %d stored, rejected %v", err, r.Floats, r.Refused)
+					t.Errorf("push: %v, %d stored, rejected %v", err, r.Floats, r.Rejected)
 					return
 				}
 				sent[client].Add(1)
@@ -126,7 +126,7 @@ func TestFlushKeepsFutureSamplesInHead(t *testing.T) {
 	// Samples for the flushed time range are stored out of order.
 	r := f.push(new(batch).floats(named("x"), 2, t0-500).floats(named("y"), 2, t0-500, t0-400))
 	require.Equal(t, 3, r.Floats)
-	require.Empty(t, r.Refused)
+	require.Empty(t, r.Rejected)
 	require.Len(t, f.read()[`{__name__="x"}`], 5)
 	require.Len(t, f.read()[`{__name__="y"}`], 2)
 	f.restart()
@@ -238,11 +238,11 @@ func TestStaleMarkerBeforeHistogramInOneBatch(t *testing.T) {
 	b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t0 + 2, H: testHistogram(2, 0)})
 	b.end(ingesterapi.Series{Labels: named("x")})
 	r := f.push(b)
-	require.Empty(t, r.Refused)
+	require.Empty(t, r.Rejected)
 	require.Equal(t, 2, r.Floats+r.Histograms)
 	require.Len(t, f.read()[`{__name__="x"}`], 3, "Commit converts the stale marker to a histogram, and must not drop it as out of order")
 	r = f.push(b)
-	require.Empty(t, r.Refused, "stale markers of different types must be equal")
+	require.Empty(t, r.Rejected, "stale markers of different types must be equal")
 }
 
 func TestFlushHandler(t *testing.T) {

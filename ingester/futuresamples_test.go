@@ -82,7 +82,7 @@ func TestFarFutureSamplesDoNotBlockTenant(t *testing.T) {
 				act(f)
 				now := ms(f.clock.now())
 				r := f.push(new(batch).floats(x, 3, now-15_000, now))
-				require.Empty(t, r.Refused)
+				require.Empty(t, r.Rejected)
 				require.Equal(t, 2, r.Floats)
 				f.push(new(batch).floats(x, 3, now+15_000))
 				want := append(floatsOf(1, ms(testStart)-30_000), floatsOf(3, now-15_000, now, now+15_000)...)

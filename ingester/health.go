@@ -45,7 +45,7 @@ func (i *Ingester) CheckBlocks() error {
 		if !inst.blocks.NextShip().IsZero() {
 			unshipped++
 		}
-		if inst.report.Damaged() {
+		if inst.report.HasCorruption() {
 			corrupt++
 		}
 	}

@@ -41,7 +41,7 @@ func TestInOrderOnlyKeepsExistingSamples(t *testing.T) {
 		r := f.push(late.inOrder())
 		require.Equal(t, []int{5, 0}, []int{r.Floats, r.Histograms}, "only the stale markers count as stored %s", when)
 		rejected := map[ingesterapi.Reason]int{}
-		for _, x := range r.Refused {
+		for _, x := range r.Rejected {
 			rejected[x.Reason] += x.Floats + x.Histograms
 		}
 		require.Equal(t, map[ingesterapi.Reason]int{ingesterapi.ReasonDuplicate: 6, ingesterapi.ReasonOutOfOrder: 4},
@@ -78,7 +78,7 @@ func TestInOrderOnlyAppendsToLaggingSeries(t *testing.T) {
 	}
 	require.Equal(t, []int64{-6, -5, -4, -3}, got)
 	r := f.push(new(batch).floats(named("new"), 1, now-4*hour).inOrder())
-	require.Equal(t, ingesterapi.ReasonTooOld, r.Refused[0].Reason)
+	require.Equal(t, ingesterapi.ReasonTooOld, r.Rejected[0].Reason)
 }
 
 // TestInOrderOnlyMatchesModel mixes normal and InOrderOnly batches with flushes and restarts, and
@@ -98,7 +98,7 @@ func TestInOrderOnlyMatchesModel(t *testing.T) {
 			}
 			r := f.push(b)
 			rejected := map[int32]ingesterapi.Reason{}
-			for _, x := range r.Refused {
+			for _, x := range r.Rejected {
 				for _, n := range x.Samples {
 					rejected[n] = x.Reason
 				}

@@ -60,7 +60,7 @@ func (f *fixture) remove(names ...string) {
 	require.NoError(f.t, os.RemoveAll(filepath.Join(append([]string{f.dir}, names...)...)))
 }
 
-func (f *fixture) plan(mint, maxt int64) (ingesterapi.Held, error) {
+func (f *fixture) plan(mint, maxt int64) (ingesterapi.Coverage, error) {
 	return f.Plan(f.t.Context(), "a", noManifest, mint, maxt)
 }
 

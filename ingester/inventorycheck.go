@@ -36,7 +36,7 @@ func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 // corrupt WAL, which recovery.Open then returns.
 func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	r, err := t.inventory.read()
-	if errors.Is(err, fsutil.ErrDamaged) {
+	if errors.Is(err, fsutil.ErrCorrupt) {
 		t.ing.log.Warn("inventory record is corrupt, skipping the check for lost samples", "tenant", t.id, "err", err)
 		return nil, nil
 	}
@@ -80,7 +80,7 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 
 // findLosses returns the logs that end before their recorded position, and the missing blocks that
 // were not uploaded.
-func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Damage, err error) {
+func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Corruption, err error) {
 	// The record lags, so a lost log may also have held any sample that was accepted later.
 	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.OutOfOrderWindow(t.id)).Milliseconds())
 	newest := t.ing.now().Add(tenant.MaxFutureTolerance).UnixMilli()
@@ -94,7 +94,7 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Da
 		recorded := r.Logs[name]
 		replaced := name == wal.DirName && otherWAL
 		if end.before(recorded) || replaced || t.hasShrunkSegment(r, name) {
-			losses = append(losses, wal.Damage{
+			losses = append(losses, wal.Corruption{
 				Log: name, Segment: recorded.Segment, MinTime: oldest, MaxTime: newest + 1,
 				Reason: fmt.Sprintf("directory %s was removed or replaced by an older copy", name),
 			})
@@ -102,7 +102,7 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Da
 	}
 	for _, b := range r.Blocks {
 		if !b.Shipped && t.lacksBlock(b) {
-			losses = append(losses, wal.Damage{
+			losses = append(losses, wal.Corruption{
 				MinTime: b.MinTime, MaxTime: b.MaxTime,
 				Reason: fmt.Sprintf("block %s was removed before it was uploaded", b.ULID),
 			})
@@ -142,7 +142,7 @@ func (t *tenantDB) rescueHead(inst *tsdbInstance) {
 
 // writeLossReport creates a permanent backup of the tenant's logs that contains a report of the
 // losses.
-func (t *tenantDB) writeLossReport(losses []wal.Damage) error {
+func (t *tenantDB) writeLossReport(losses []wal.Corruption) error {
 	backup, err := wal.NewBackup(t.dir)
 	if err != nil {
 		return err

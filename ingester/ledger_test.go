@@ -61,9 +61,9 @@ func (l *ledger) recordResult(t *testing.T, b *ingesterapi.Batch, names []string
 	t.Helper()
 	entries := entriesOf(b, names)
 	sum := r.Floats + r.Histograms
-	rejected := map[int32]*ingesterapi.Refusal{}
-	for i := range r.Refused {
-		x := &r.Refused[i]
+	rejected := map[int32]*ingesterapi.Rejection{}
+	for i := range r.Rejected {
+		x := &r.Rejected[i]
 		require.Positive(t, x.Floats+x.Histograms)
 		require.NotEmpty(t, x.Detail)
 		sum += x.Floats + x.Histograms

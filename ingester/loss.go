@@ -104,7 +104,7 @@ func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 // backup as recorded, and skips backups that are already marked. window is the out-of-order window.
 // mint and maxt are the inclusive bounds of the head, and mint exceeds maxt if the head is empty.
 func recordLoss(
-	ctx context.Context, catalog Catalog, tenantID string, corruptions []wal.Damage, window time.Duration, mint, maxt int64,
+	ctx context.Context, catalog Catalog, tenantID string, corruptions []wal.Corruption, window time.Duration, mint, maxt int64,
 ) error {
 	var errs []error
 	backups := map[string]error{}
@@ -136,7 +136,7 @@ func recordLoss(
 // It covers all timestamps that were acceptable while the segment was written, given the
 // out-of-order window. It also covers the head's current range from mint to maxt, because a client
 // may have been sending old samples.
-func lostRange(d *wal.Damage, window time.Duration, mint, maxt int64) (manifest.LostRange, error) {
+func lostRange(d *wal.Corruption, window time.Duration, mint, maxt int64) (manifest.LostRange, error) {
 	if d.MaxTime != 0 {
 		return manifest.LostRange{MinTime: d.MinTime, MaxTime: d.MaxTime, Reason: d.Reason}, nil
 	}

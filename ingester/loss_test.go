@@ -74,21 +74,21 @@ func TestLostRangeOfCheckpointOrMissingSegment(t *testing.T) {
 	backupTime := at.Add(5 * time.Hour)
 	require.NoError(t, os.Chtimes(backup, backupTime, backupTime))
 	for _, c := range []struct {
-		corruption wal.Damage
+		corruption wal.Corruption
 		at         time.Time
 	}{
-		{wal.Damage{Log: "wal/checkpoint.00000003", Backup: backup}, at},
-		{wal.Damage{Log: wal.DirName, Segment: 7, Backup: backup}, backupTime},
+		{wal.Corruption{Log: "wal/checkpoint.00000003", Backup: backup}, at},
+		{wal.Corruption{Log: wal.DirName, Segment: 7, Backup: backup}, backupTime},
 	} {
 		l, err := lostRange(&c.corruption, time.Hour, 1, 0)
 		require.NoError(t, err)
 		require.Equal(t, c.at.Add(-4*time.Hour).UnixMilli(), l.MinTime)
 		require.Equal(t, c.at.Add(tenant.MaxFutureTolerance).UnixMilli()+1, l.MaxTime)
 	}
-	_, err := lostRange(&wal.Damage{Log: wal.DirName, Backup: filepath.Join(backup, "gone")}, 0, 1, 0)
+	_, err := lostRange(&wal.Corruption{Log: wal.DirName, Backup: filepath.Join(backup, "gone")}, 0, 1, 0)
 	require.ErrorIs(t, err, os.ErrNotExist)
 	require.ErrorContains(t, recordLoss(t.Context(), &testCatalog{}, "acme",
-		[]wal.Damage{{Backup: filepath.Join(backup, "gone")}}, 0, 1, 0), "record lost samples in the manifest")
+		[]wal.Corruption{{Backup: filepath.Join(backup, "gone")}}, 0, 1, 0), "record lost samples in the manifest")
 }
 
 var _ Catalog = (*manifest.Owner)(nil)

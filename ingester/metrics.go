@@ -80,8 +80,8 @@ func endPushSpan(span tracing.Span, tenantID string, r *ingesterapi.PushResult, 
 		return
 	}
 	rejected := 0
-	for i := range r.Refused {
-		rejected += r.Refused[i].Floats + r.Refused[i].Histograms
+	for i := range r.Rejected {
+		rejected += r.Rejected[i].Floats + r.Rejected[i].Histograms
 	}
 	span.String("tenant", tenantID)
 	span.Int("samples.stored", int64(r.Floats+r.Histograms))

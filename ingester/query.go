@@ -29,7 +29,7 @@ import (
 // tenant. It is of kind Gone for a tenant that is marked for deletion. It is of kind Corrupt if the
 // time range overlaps a quarantined block that is not known to be in the bucket.
 func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterapi.Held, error) {
+) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	empty := storage.NoopChunkedQuerier()
 	inst, mint, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)
 	if err != nil || inst == nil {
@@ -66,7 +66,7 @@ func (q *releasingQuerier) Close() error { return q.closeOnce() }
 // Plan returns the same description of the local data as ChunkQuerier, without opening a querier.
 // It returns the same errors.
 func (i *Ingester) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
-	ingesterapi.Held, error,
+	ingesterapi.Coverage, error,
 ) {
 	inst, _, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)
 	if inst != nil {
@@ -89,14 +89,14 @@ func (i *Ingester) acquireForRead(ctx context.Context, tenantID string) (*tsdbIn
 // ingester must serve for the pinned manifest. The instance is nil for an unknown tenant and after
 // an error.
 func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
-	inst *tsdbInstance, from int64, held ingesterapi.Held, err error,
+	inst *tsdbInstance, from int64, held ingesterapi.Coverage, err error,
 ) {
 	held.Floor = math.MinInt64
 	if err := i.checkServing(); err != nil {
 		return nil, 0, held, err
 	}
 
-	held.Floor, held.Stored = i.tenants.firstUse, []ingesterapi.Stored{}
+	held.Floor, held.Stored = i.tenants.firstUse, []ingesterapi.CommitCounts{}
 	if inst, err = i.acquireForRead(ctx, tenantID); err != nil || inst == nil {
 		return nil, 0, held, err
 	}
@@ -140,9 +140,9 @@ func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
 
 // localState returns the current floor and manifest versions, which a querier needs to validate its
 // pinned manifest.
-func (inst *tsdbInstance) localState() ingesterapi.Held {
+func (inst *tsdbInstance) localState() ingesterapi.Coverage {
 	deleted := inst.blocks.Deleted()
-	return ingesterapi.Held{
+	return ingesterapi.Coverage{
 		Floor: deleted.Floor, DeletedVersion: deleted.DeletedVersion,
 		NewestVersion: inst.tenant.ing.catalog.NewestVersion(inst.tenant.id),
 	}

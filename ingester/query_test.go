@@ -22,7 +22,7 @@ import (
 
 // count returns the number of samples that a query with the given pinned manifest receives, and the
 // ingester's description of its local data.
-func (f *fixture) count(pinned ingesterapi.PinnedManifest, mint, maxt int64) (int, ingesterapi.Held) {
+func (f *fixture) count(pinned ingesterapi.PinnedManifest, mint, maxt int64) (int, ingesterapi.Coverage) {
 	f.t.Helper()
 	q, held, err := f.ChunkQuerier(context.Background(), "a", pinned, mint, maxt)
 	require.NoError(f.t, err)
@@ -98,7 +98,7 @@ func TestQuerierReturnsSamplesMissingFromPinnedManifest(t *testing.T) {
 	}
 	n, held := f.count(noManifest, math.MinInt64, math.MaxInt64)
 	require.Zero(t, n, "an unknown tenant has no data")
-	require.Equal(t, ingesterapi.Held{Floor: t0, Stored: []ingesterapi.Stored{}}, held, "on a new disk, all earlier samples must be read from the bucket")
+	require.Equal(t, ingesterapi.Coverage{Floor: t0, Stored: []ingesterapi.CommitCounts{}}, held, "on a new disk, all earlier samples must be read from the bucket")
 
 	f.push(new(batch).floats(named("x"), 1, t0-2000, t0-1000))
 	n, _ = f.count(pin(7, t0+5000), math.MinInt64, math.MaxInt64)

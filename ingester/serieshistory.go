@@ -80,7 +80,7 @@ func (h *seriesHistory) countsAgo(now time.Time, ago time.Duration) (at time.Tim
 }
 
 // TenantUsage describes the write load of one tenant on this ingester.
-type TenantUse struct {
+type TenantUsage struct {
 	Tenant string `json:"tenant"`
 	// Series is the current number of active series. SeriesBefore is the number at the time that
 	// Usage returns.
@@ -96,16 +96,16 @@ type TenantUse struct {
 // Usage returns the write load of each tenant, and the time to which TenantUsage.SeriesBefore
 // refers. That time lies between ago and ago plus HistoryStep in the past, or is more recent
 // shortly after startup. Usage opens no tenant. It omits tenants for which all values are zero.
-func (i *Ingester) Use(ago time.Duration) (since time.Time, all []TenantUse) {
+func (i *Ingester) Usage(ago time.Duration) (since time.Time, all []TenantUsage) {
 	now := i.now()
 	since, before := i.history.countsAgo(now, ago)
 	for _, t := range i.tenants.all() {
-		usage := TenantUse{Tenant: t.id, Series: t.activeSeries(), SeriesBefore: uint64(before[t.id])}
+		usage := TenantUsage{Tenant: t.id, Series: t.activeSeries(), SeriesBefore: uint64(before[t.id])}
 		rate, last := t.rate.Add(0, now)
 		if !last.IsZero() {
 			usage.SamplesPerSecond, usage.LastWrite = rate, last.UnixMilli()
 		}
-		if usage != (TenantUse{Tenant: t.id}) {
+		if usage != (TenantUsage{Tenant: t.id}) {
 			all = append(all, usage)
 		}
 	}

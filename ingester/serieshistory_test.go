@@ -60,7 +60,7 @@ func TestUsageReportsGrowthAfterRestart(t *testing.T) {
 	grow(0, 10)
 	f.restart()
 	grow(10, 20)
-	since, all := f.Use(time.Hour)
+	since, all := f.Usage(time.Hour)
 	require.Equal(t, f.clock.now(), since)
 	require.Len(t, all, 1)
 	require.EqualValues(t, 20, all[0].Series)

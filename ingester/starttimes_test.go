@@ -105,11 +105,11 @@ func TestStartTimestampsAreKept(t *testing.T) {
 	b, want := batchWithStartTimestamps(t0)
 	r := f.push(b)
 	require.Equal(t, 33, r.Floats+r.Histograms)
-	require.Empty(t, r.Refused)
+	require.Empty(t, r.Rejected)
 	f.requireStarts(want, "in the head")
 
 	late, more := batchWithStartTimestamps(t0 - time.Hour.Milliseconds())
-	require.Empty(t, f.push(late).Refused)
+	require.Empty(t, f.push(late).Rejected)
 	for series, of := range more {
 		maps.Copy(want[series], of)
 	}
@@ -143,7 +143,7 @@ func TestStartTimestampsAreDroppedByDefault(t *testing.T) {
 	t0 := ms(testStart.Add(-time.Hour))
 	for _, at := range []int64{t0, t0 - time.Hour.Milliseconds()} {
 		b, _ := batchWithStartTimestamps(at)
-		require.Empty(t, f.push(b).Refused)
+		require.Empty(t, f.push(b).Rejected)
 	}
 	require.InDelta(t, 60, testutil.ToFloat64(f.metrics.startTimestampsDropped), 0)
 	requireNoStarts := func(when string) {
@@ -191,7 +191,7 @@ func TestTogglingStartTimestampsLosesNoSamples(t *testing.T) {
 		f.startTimestamps = starts
 		f.restart()
 		b, _ := batchWithStartTimestamps(t0 + int64(i)*60_000)
-		require.Empty(t, f.push(b).Refused)
+		require.Empty(t, f.push(b).Rejected)
 		f.kill()
 		samples, withStart := count()
 		require.Equal(t, 33*(i+1), samples)

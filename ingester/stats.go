@@ -23,7 +23,7 @@ type TenantStats struct {
 	State string `json:"state"`
 	// Corrupt is true if the tenant has a corrupt WAL or a quarantined block. The log and the
 	// tenant's directory have the details.
-	Damaged bool `json:"damaged"`
+	Corrupt bool `json:"damaged"`
 	// Series is the number of active series.
 	Series uint64 `json:"series"`
 	// SamplesPerSecond is the ingestion rate during the last full minute, excluding rule results.
@@ -82,7 +82,7 @@ func (t *tenantDB) stats(now time.Time) TenantStats {
 	if oldest := inst.oldestInMemory(); oldest != everythingShipped {
 		s.OldestInMemory = time.UnixMilli(oldest).UTC()
 	}
-	s.Damaged = inst.report.Damaged()
+	s.Corrupt = inst.report.HasCorruption()
 	if ms := inst.lastFlush.Load(); ms != 0 {
 		s.LastFlush = time.UnixMilli(ms)
 	}

@@ -39,15 +39,15 @@ func (p *pusher) countCommit() {
 }
 
 // commitCounts returns the commit counts for the intervals from mint to maxt, inclusive.
-func (inst *tsdbInstance) commitCounts(mint, maxt int64) []ingesterapi.Stored {
+func (inst *tsdbInstance) commitCounts(mint, maxt int64) []ingesterapi.CommitCounts {
 	if mint > maxt {
-		return []ingesterapi.Stored{}
+		return []ingesterapi.CommitCounts{}
 	}
 
-	s := ingesterapi.Stored{Life: inst.tsdbEpoch, From: ingesterapi.StoredInterval(mint)}
+	s := ingesterapi.CommitCounts{Life: inst.tsdbEpoch, From: ingesterapi.StoredInterval(mint)}
 	s.Counts = make([]uint32, min(ingesterapi.StoredInterval(maxt)-s.From+1, int64(len(inst.storedCounts))))
 	for i := range s.Counts {
 		s.Counts[i] = inst.storedCounts.counter(s.From + int64(i)).Load()
 	}
-	return []ingesterapi.Stored{s}
+	return []ingesterapi.CommitCounts{s}
 }

@@ -44,7 +44,7 @@ func TestStoredCounts(t *testing.T) {
 			b.floats(benchLabels(i), 1, at)
 			changed = append(changed, ingesterapi.StoredInterval(at))
 		}
-		require.Empty(t, f.push(b).Refused)
+		require.Empty(t, f.push(b).Rejected)
 		for _, at := range times {
 			n := ingesterapi.StoredInterval(at)
 			require.Equal(t, slices.Contains(changed, n), before[n] != f.storedAt(at), "interval %d, changed %v", n, changed)

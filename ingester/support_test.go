@@ -92,11 +92,11 @@ func (c *testCatalog) Current(_ context.Context, tenant string) (*manifest.Manif
 
 func (c *testCatalog) NewestVersion(string) uint64 { return 0 }
 
-func (c *testCatalog) Add(_ context.Context, tenant string, b manifest.Block) (manifest.Added, error) {
+func (c *testCatalog) Add(_ context.Context, tenant string, b manifest.Block) (manifest.AddResult, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err != nil {
-		return manifest.Added{}, c.err
+		return manifest.AddResult{}, c.err
 	}
 	next := &manifest.Manifest{Tenant: tenant, Version: 1}
 	if m := c.manifests[tenant]; m != nil {
@@ -105,7 +105,7 @@ func (c *testCatalog) Add(_ context.Context, tenant string, b manifest.Block) (m
 	b.AddedVersion = next.Version
 	next.Blocks = append(next.Blocks, b)
 	c.manifests[tenant] = next
-	return manifest.Added{Version: next.Version}, nil
+	return manifest.AddResult{Version: next.Version}, nil
 }
 
 // testClock is a clock that moves only when the test advances it.

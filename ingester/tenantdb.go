@@ -347,7 +347,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 
 	ing.metrics.openTenants.Inc()
-	if inst.report.Damaged() {
+	if inst.report.HasCorruption() {
 		ing.metrics.corruptTenants.Inc()
 	}
 	return inst, nil
@@ -469,7 +469,7 @@ func (inst *tsdbInstance) close() error {
 	inst.tenant.inventory.detach()
 	inst.beginClose()
 	inst.tenant.ing.metrics.openTenants.Dec()
-	if inst.report.Damaged() {
+	if inst.report.HasCorruption() {
 		inst.tenant.ing.metrics.corruptTenants.Dec()
 	}
 	return inst.db.Close()

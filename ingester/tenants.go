@@ -218,7 +218,7 @@ func (s *tenantSet) readFirstUse() (int64, error) {
 	switch {
 	case err == nil && state.BornMs != 0:
 		return state.BornMs, nil
-	case err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrDamaged):
+	case err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrCorrupt):
 		return 0, fmt.Errorf("read first-use time of the ingester directory: %w", err)
 	case !errors.Is(err, fs.ErrNotExist):
 		s.ing.log.Warn("first-use time of the ingester directory is corrupt, resetting it to the current time", "file", path, "err", err)

@@ -238,7 +238,7 @@ func TestExpiredBlocksOfIdleTenantAreDeleted(t *testing.T) {
 	n, held := f.count(ingesterapi.PinnedManifest{Version: 1, Cut: t0 + 1}, math.MinInt64, math.MaxInt64)
 	require.Zero(t, n)
 	held.Stored = nil
-	require.Equal(t, ingesterapi.Held{Floor: t0 + 1, DeletedVersion: 1}, held)
+	require.Equal(t, ingesterapi.Coverage{Floor: t0 + 1, DeletedVersion: 1}, held)
 	require.False(t, held.Fits(ingesterapi.PinnedManifest{Version: 0, Cut: t0 + 1}, 0))
 }
 
@@ -248,13 +248,13 @@ func TestOutOfOrderWindowChangesAtRunTime(t *testing.T) {
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0))
 	old := new(batch).floats(named("x"), 1, t0-1000)
-	require.Equal(t, ingesterapi.ReasonOutOfOrder, f.push(old).Refused[0].Reason)
+	require.Equal(t, ingesterapi.ReasonOutOfOrder, f.push(old).Rejected[0].Reason)
 	f.limits.change(func(l *testLimits) { l.window = time.Minute })
 	require.Equal(t, 1, f.push(old).Floats)
 	f.restart()
 	require.Len(t, f.read()[`{__name__="x"}`], 2)
 	f.limits.change(func(l *testLimits) { l.window = 0 })
-	require.Equal(t, ingesterapi.ReasonOutOfOrder, f.push(new(batch).floats(named("x"), 1, t0-500)).Refused[0].Reason)
+	require.Equal(t, ingesterapi.ReasonOutOfOrder, f.push(new(batch).floats(named("x"), 1, t0-500)).Rejected[0].Reason)
 	require.Equal(t, 1, f.push(old).Floats, "a duplicate must count as stored with any window")
 }
 

@@ -15,7 +15,7 @@ import (
 // The error is of kind Unavailable while the ingester is starting or stopping, or while the tenant
 // is being opened. It is of kind Gone for a tenant that is marked for deletion.
 func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, error) {
-	u := ingesterapi.Unshipped{Blocks: []ingesterapi.LocalBlock{}, Damaged: []ingesterapi.LocalBlock{}}
+	u := ingesterapi.Unshipped{Blocks: []ingesterapi.LocalBlock{}, Corrupt: []ingesterapi.LocalBlock{}}
 	t, err := i.tenantForRead(tenantID)
 	if err != nil || t == nil {
 		return u, err
@@ -49,7 +49,7 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 	})
 
 	for _, q := range inst.blocks.Lost() {
-		u.Damaged = append(u.Damaged, ingesterapi.LocalBlock{
+		u.Corrupt = append(u.Corrupt, ingesterapi.LocalBlock{
 			TimeRange: ingesterapi.TimeRange{MinTime: q.MinTime, MaxTime: q.MaxTime}, ULID: q.ULID, Reason: q.Reason,
 		})
 	}

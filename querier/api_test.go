@@ -358,12 +358,12 @@ func TestQueryThatGetsNoSlotMayBeSentAgain(t *testing.T) {
 	q, err := newStack(cfg, recent, nil, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		// The only permit is taken by the query that asks this.
 		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute), "timeout=0.001"))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 		require.Contains(t, w.Body.String(), "waiting for other queries")
-		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
+		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute)))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)

@@ -18,12 +18,12 @@ import (
 func breaking(t *testing.T, times int) (*stack, *querytest.Recent) {
 	t.Helper()
 	rec := &querytest.Recent{TB: t}
-	rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+	rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		q := &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)}
 		if len(rec.Views) <= times {
 			q.Err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", tiered.ErrRetry)
 		}
-		return q, ingesterapi.Held{}, nil
+		return q, ingesterapi.Coverage{}, nil
 	}
 	m := &manifest.Manifest{Version: 1}
 	return newQuerier(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m}), rec
@@ -35,7 +35,7 @@ func TestAnswerThatBreaksOffIsAskedForAgain(t *testing.T) {
 	times := 0
 	q, rec := breaking(t, 0)
 	answer := rec.Answer
-	rec.Answer = func(v ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+	rec.Answer = func(v ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		list, held, err := answer(v, mint, maxt)
 		if len(rec.Views) <= times {
 			list.Err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", tiered.ErrRetry)

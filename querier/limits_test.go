@@ -16,8 +16,8 @@ import (
 // limited is the API over three recent series of the tenant, with these limits.
 func limited(t *testing.T, v tenant.Values) (*stack, http.Handler) {
 	t.Helper()
-	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: querytest.RecentPoints(3, 5)}, ingesterapi.Held{}, nil
+	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: querytest.RecentPoints(3, 5)}, ingesterapi.Coverage{}, nil
 	}}
 	q, err := newStack(testConfig(t), recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, tenant.StaticLimits(v), clock, nopLog)
 	require.NoError(t, err)

@@ -22,8 +22,8 @@ import (
 // withMemory is the API over recent series of 60 samples, with four permits and one large one.
 func withMemory(t *testing.T, series int, bytes int64) (*stack, http.Handler) {
 	t.Helper()
-	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: querytest.RecentPoints(series, 60)}, ingesterapi.Held{}, nil
+	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: querytest.RecentPoints(series, 60)}, ingesterapi.Coverage{}, nil
 	}}
 	cfg := testConfig(t)
 	cfg.MemoryBytes = bytes
@@ -140,7 +140,7 @@ type oneAtATime struct {
 
 func (r *oneAtATime) ChunkQuerier(
 	ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterapi.Held, error) {
+) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.Recent.ChunkQuerier(ctx, id, v, mint, maxt)

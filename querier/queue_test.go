@@ -18,8 +18,8 @@ import (
 
 // TestUnavailableSaysWhenToSendAgain: also through Prometheus' API, and not when the query's own time is up.
 func TestUnavailableSaysWhenToSendAgain(t *testing.T) {
-	away := func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return nil, ingesterapi.Held{}, errkind.New(errkind.Unavailable, "no quorum of ingesters")
+	away := func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return nil, ingesterapi.Coverage{}, errkind.New(errkind.Unavailable, "no quorum of ingesters")
 	}
 	q := newQuerier(t, &querytest.Recent{TB: t, Answer: away}, querytest.BrokenStore{}, &querytest.Manifests{})
 	h := q.Handler("/prometheus")
@@ -48,8 +48,8 @@ func TestQueueOfATenantIsBounded(t *testing.T) {
 		tenant.StaticLimits(tenant.Values{MaxQueuedQueries: 2}), clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
+	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	for i, acquire := range []func(context.Context, string) (func(), error){q.takeSlot, q.takeRemoteReadSlot} {
 		release, err := acquire(t.Context(), tenantID)

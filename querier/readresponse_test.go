@@ -40,8 +40,8 @@ type scriptedRecent struct {
 
 func (r *scriptedRecent) ChunkQuerier(
 	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
-) (storage.ChunkQuerier, ingesterapi.Held, error) {
-	return &scriptedQuerier{r: r}, ingesterapi.Held{}, nil
+) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
+	return &scriptedQuerier{r: r}, ingesterapi.Coverage{}, nil
 }
 
 type scriptedQuerier struct {

@@ -351,8 +351,8 @@ func withReads(t testing.TB, points []querytest.Point, change func(*Config)) *st
 	t.Helper()
 	cfg := testConfig(t)
 	change(&cfg)
-	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: points}, ingesterapi.Held{}, nil
+	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: points}, ingesterapi.Coverage{}, nil
 	}}
 	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
@@ -388,18 +388,18 @@ func TestRemoteReadThatGetsNoTurnMayBeSentAgain(t *testing.T) {
 	body := readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything))
 	late, cancel := context.WithTimeout(tenant.WithID(t.Context(), tenantID), 0)
 	defer cancel()
-	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		// The only turn is taken by the read that asks this.
 		r := httptest.NewRequestWithContext(late, http.MethodPost, "/prometheus/api/v1/read", bytes.NewReader(body))
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, r)
 		require.Equal(t, http.StatusServiceUnavailable, w.Code)
 		require.Contains(t, w.Body.String(), "waiting for other remote reads to end")
-		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
+		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	require.Equal(t, http.StatusOK, read(t, h, body).Code)
-	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
+	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	require.Equal(t, http.StatusOK, read(t, h, body).Code, "the turn was not given back")
 }

@@ -95,8 +95,8 @@ func swept(t *testing.T, late, unchanged bool) (*stack, *querytest.Manifests, *q
 	if unchanged {
 		manifests.Fresh = nil
 	}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: querytest.Points(usualCut, usualCut+hour, hour/60)}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: querytest.Points(usualCut, usualCut+hour, hour/60)}, ingesterapi.Coverage{}, nil
 	}}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{merged.ULID: pts, left.ULID: pts}}
 	q := newQuerier(t, rec, sweptStore{store, map[ulid.ULID]bool{left.ULID: true}, late}, manifests)
@@ -181,8 +181,8 @@ func TestFederationPlansAgainToo(t *testing.T) {
 		Latest: &manifest.Manifest{Version: 1, Blocks: []manifest.Block{left}},
 		Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{merged}},
 	}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Held{Floor: now.UnixMilli()}, nil // an ingester with a new disk
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Coverage{Floor: now.UnixMilli()}, nil // an ingester with a new disk
 	}}
 	q := newQuerier(t, rec, store, manifests)
 	// The first request teaches the querier the floor. The second one starts with the old manifest.
@@ -206,8 +206,8 @@ func TestStreamOfSeveralQueriesPlansTheNextOneAgain(t *testing.T) {
 			Latest: &manifest.Manifest{Version: 1},
 			Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 		}
-		rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-			return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: usualCut - 2*hour, DeletedVersion: deleted}, nil
+		rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: usualCut - 2*hour, DeletedVersion: deleted}, nil
 		}}
 		h := newQuerier(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, manifests).Handler("/prometheus")
 		if deleted == 3 {

@@ -15,8 +15,8 @@ import (
 // TestDeletedTenantIsRefused: by the manifest, in both tiers, until nothing is left; then there is nothing, which is no
 // error.
 func TestDeletedTenantIsRefused(t *testing.T) {
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}}
 	for _, c := range []struct {
 		doomed *manifest.TenantDeletion

@@ -22,8 +22,8 @@ func TestLostRangesAreSaid(t *testing.T) {
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}, Lost: []manifest.LostRange{{
 		MinTime: usualCut - 4*hour, MaxTime: usualCut - 2*hour, Reason: "block 01ABC was damaged",
 	}}}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}}
 	var log bytes.Buffer
 	q, err := newStack(testConfig(t), rec, nil, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: pts}}, &querytest.Manifests{Latest: m},
@@ -66,8 +66,8 @@ func TestLostRangesAreSaid(t *testing.T) {
 
 // TestDeletionsWithoutTheBucket: where nothing is known of deletions the answer says so.
 func TestDeletionsWithoutTheBucket(t *testing.T) {
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-hour, now.UnixMilli(), hour/60)}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-hour, now.UnixMilli(), hour/60)}, ingesterapi.Coverage{}, nil
 	}}
 	away := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")}
 	w := querytest.Do(t, newQuerier(t, rec, querytest.BrokenStore{}, away).Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=count(m)"))
@@ -80,8 +80,8 @@ func TestLossOfRecentSamples(t *testing.T) {
 	m := &manifest.Manifest{Version: 1, Lost: []manifest.LostRange{{
 		MinTime: now.UnixMilli() - 3*hour, MaxTime: now.UnixMilli() - 2*hour, Reason: "the write log was damaged",
 	}}}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}}
 	manifests := &querytest.Manifests{Latest: m}
 	q := newQuerier(t, rec, &querytest.Store{TB: t}, manifests)
@@ -98,8 +98,8 @@ func TestLossOfRecentSamples(t *testing.T) {
 
 // TestBlocksWithoutAManifest: what nobody has compared with a manifest yet is not left out in silence.
 func TestBlocksWithoutAManifest(t *testing.T) {
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}}
 	manifests := &querytest.Manifests{Latest: &manifest.Manifest{}, UnlistedBlock: querytest.BlockID(7)}
 	q := newQuerier(t, rec, &querytest.Store{TB: t}, manifests)

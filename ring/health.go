@@ -17,11 +17,11 @@ type Condition uint8
 // The conditions of a member.
 const (
 	// Healthy means that the member responds and works normally.
-	Answers Condition = iota
+	Healthy Condition = iota
 	// RejectsWrites means that the member serves queries but has no capacity for new samples.
-	RefusesWrites
+	RejectsWrites
 	// Unreachable means that the member does not respond.
-	Silent
+	Unreachable
 	// Starting is a JOINING member that does not serve queries yet, for example while it replays its WAL.
 	Starting
 )
@@ -110,7 +110,7 @@ func (v *healthEvaluator) checkReads() {
 		for _, m := range z.Members {
 			// A new ingester serves queries while it is still JOINING: it must introduce itself to all
 			// members before it accepts writes. During a scale-up, every zone has such an ingester.
-			if m.State == Joining && v.condition(m) != Silent && v.condition(m) != Starting {
+			if m.State == Joining && v.condition(m) != Unreachable && v.condition(m) != Starting {
 				v.otherProblems = append(v.otherProblems, m.ID+" "+v.unavailableReason(m))
 			} else if why := v.unavailableReason(m); why != "" {
 				unavailable = append(unavailable, m.ID+" "+why)
@@ -151,7 +151,7 @@ func (v *healthEvaluator) checkReads() {
 // It returns "" if m is available.
 func (v *healthEvaluator) unavailableReason(m Member) string {
 	switch {
-	case v.condition(m) == Silent:
+	case v.condition(m) == Unreachable:
 		return "is unreachable"
 	case m.State == Joining:
 		return "is starting"
@@ -171,9 +171,9 @@ func (v *healthEvaluator) checkWrites() {
 		allAccept := true
 		for _, m := range z.members {
 			c := v.condition(l.ingesters[m.slot])
-			accepting[m.slot] = c == Answers
-			allAccept = allAccept && c == Answers
-			if c == RefusesWrites {
+			accepting[m.slot] = c == Healthy
+			allAccept = allAccept && c == Healthy
+			if c == RejectsWrites {
 				v.reasons = append(v.reasons, l.ingesters[m.slot].ID+" rejects writes")
 			}
 		}

@@ -191,13 +191,13 @@ func TestHealth(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			conditions := map[string]Condition{}
 			for _, id := range c.unreachable {
-				conditions[id] = Silent
+				conditions[id] = Unreachable
 			}
 			for _, id := range c.starting {
 				conditions[id] = Starting
 			}
 			for _, id := range c.full {
-				conditions[id] = RefusesWrites
+				conditions[id] = RejectsWrites
 			}
 			members := slices.Clone(c.members)
 			// Add healthy instances of the roles that the case does not define.
@@ -240,7 +240,7 @@ func TestSpareZonesCanFail(t *testing.T) {
 			gone := slices.Concat(zones, zones)[i : i+min(before.Spare, len(zones))]
 			after := r.Health(func(m Member) Condition {
 				if slices.Contains(gone, m.Zone) {
-					return Silent
+					return Unreachable
 				}
 				return conditions[m.ID]
 			})

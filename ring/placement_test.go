@@ -178,9 +178,9 @@ func TestTwoZonesWithReplicationFactorThree(t *testing.T) {
 				require.NotEqual(t, r.Ingesters()[replicas.Members[0]].Zone, r.Ingesters()[replicas.Members[1]].Zone)
 			}
 		}
-		require.Equal(t, Stored, Verdict(2, 0, 0, 0, 2, r.Quorum()))
-		require.Equal(t, Undecided, Verdict(1, 0, 0, 1, 2, r.Quorum()))
-		require.Equal(t, NoQuorum, Verdict(1, 0, 1, 0, 2, r.Quorum()))
+		require.Equal(t, Stored, QuorumOutcome(2, 0, 0, 0, 2, r.Quorum()))
+		require.Equal(t, Undecided, QuorumOutcome(1, 0, 0, 1, 2, r.Quorum()))
+		require.Equal(t, NoQuorum, QuorumOutcome(1, 0, 1, 0, 2, r.Quorum()))
 	}
 	one := ringOf(3, cluster(5, "a")...)
 	require.ErrorContains(t, one.Placement("t", 0).Replicas(0).Err, "replication factor 3 requires 2", "one zone must not hold two replicas")

@@ -11,7 +11,7 @@ const (
 	Stored
 	// Rejected means that a quorum of replicas responded, and too many of them permanently rejected
 	// the sample.
-	Refused
+	Rejected
 	// NoQuorum means that too few replicas responded. The client must retry.
 	NoQuorum
 )
@@ -25,7 +25,7 @@ const (
 // result, an invalid sample does not block the client until a failed zone recovers, and a missing
 // response is never treated as a rejection. The outcome is decided as soon as no further response
 // can change it.
-func Verdict(stored, rejected, transient, pending, replicas, quorum int) Outcome {
+func QuorumOutcome(stored, rejected, transient, pending, replicas, quorum int) Outcome {
 	pending = min(max(pending, 0), replicas-stored-rejected-transient)
 	switch {
 	case stored >= quorum:
@@ -35,7 +35,7 @@ func Verdict(stored, rejected, transient, pending, replicas, quorum int) Outcome
 	case stored+pending >= quorum:
 		return Undecided // The pending replicas can still complete a quorum.
 	case stored+rejected >= quorum:
-		return Refused
+		return Rejected
 	default:
 		return Undecided
 	}

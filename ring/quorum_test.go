@@ -12,7 +12,7 @@ func TestQuorumOutcomeMatchesReference(t *testing.T) {
 	for replicas := 1; replicas <= 9; replicas++ {
 		quorum := replicas/2 + 1
 		forEachResponseMix(replicas, func(stored, rejected, transient, pending int) {
-			got := Verdict(stored, rejected, transient, pending, replicas, quorum)
+			got := QuorumOutcome(stored, rejected, transient, pending, replicas, quorum)
 			require.Equal(t, referenceOutcome(stored, rejected, transient, pending, quorum), got,
 				"stored %d rejected %d transient %d pending %d of %d", stored, rejected, transient, pending, replicas)
 		})
@@ -37,7 +37,7 @@ func referenceOutcome(stored, rejected, transient, pending, quorum int) Outcome 
 	}
 	if pending == 0 {
 		if transient == 0 || stored+rejected >= quorum {
-			return Refused
+			return Rejected
 		}
 		return NoQuorum
 	}
@@ -60,21 +60,21 @@ func TestQuorumOutcomeExamples(t *testing.T) {
 		{2, 0, 0, 1, Stored},
 		{2, 1, 0, 0, Stored},
 		{2, 0, 1, 0, Stored},
-		{1, 2, 0, 0, Refused},
-		{0, 3, 0, 0, Refused},
-		{1, 1, 1, 0, Refused},   // The rejection does not wait for the unreachable replica.
-		{0, 2, 1, 0, Refused},   // Likewise.
-		{0, 2, 0, 1, Refused},   // Two rejections decide regardless of the third response.
+		{1, 2, 0, 0, Rejected},
+		{0, 3, 0, 0, Rejected},
+		{1, 1, 1, 0, Rejected},  // The rejection does not wait for the unreachable replica.
+		{0, 2, 1, 0, Rejected},  // Likewise.
+		{0, 2, 0, 1, Rejected},  // Two rejections decide regardless of the third response.
 		{1, 1, 0, 1, Undecided}, // The third replica may still store the sample.
 		{1, 0, 2, 0, NoQuorum},
 		{0, 1, 2, 0, NoQuorum}, // One rejection is no quorum. Other replicas may accept the sample.
 		{0, 0, 2, 1, NoQuorum}, // Decided before the last response.
 		{0, 0, 3, 0, NoQuorum},
 	} {
-		require.Equal(t, c.want, Verdict(c.stored, c.rejected, c.transient, c.pending, 3, 2), "%+v", c)
+		require.Equal(t, c.want, QuorumOutcome(c.stored, c.rejected, c.transient, c.pending, 3, 2), "%+v", c)
 	}
-	require.Equal(t, NoQuorum, Verdict(1, 0, 0, 0, 1, 2), "a replica set below quorum acknowledges nothing")
-	require.Equal(t, NoQuorum, Verdict(1, 0, 0, 0, 3, 2), "replicas that are not counted must be treated as failed")
-	require.Equal(t, Stored, Verdict(1, 0, 0, 0, 1, 1))
-	require.Equal(t, Refused, Verdict(0, 1, 0, 0, 1, 1))
+	require.Equal(t, NoQuorum, QuorumOutcome(1, 0, 0, 0, 1, 2), "a replica set below quorum acknowledges nothing")
+	require.Equal(t, NoQuorum, QuorumOutcome(1, 0, 0, 0, 3, 2), "replicas that are not counted must be treated as failed")
+	require.Equal(t, Stored, QuorumOutcome(1, 0, 0, 0, 1, 1))
+	require.Equal(t, Rejected, QuorumOutcome(0, 1, 0, 0, 1, 1))
 }

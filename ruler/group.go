@@ -263,9 +263,9 @@ func (g *group) recordSkipped(from, to time.Time, reason string) {
 	}
 
 	g.metrics.missed.Add(float64(n))
-	entry := Missed{From: from, To: to.Add(-g.schedule.interval), Slots: n, Reason: cmp.Or(reason, reasonNotRun)}
+	entry := Missed{From: from, To: to.Add(-g.schedule.interval), Evaluations: n, Reason: cmp.Or(reason, reasonNotRun)}
 	if last := len(g.missed) - 1; last >= 0 && g.skippedUpTo.Equal(from) {
-		entry.From, entry.Slots = g.missed[last].From, g.missed[last].Slots+n
+		entry.From, entry.Evaluations = g.missed[last].From, g.missed[last].Evaluations+n
 		g.missed[last] = entry
 	} else {
 		g.missed = append(g.missed[max(0, len(g.missed)-maxMissedEntries+1):], entry)
@@ -286,5 +286,5 @@ func (g *group) logSkipped(now time.Time) {
 	g.mu.Unlock()
 
 	g.log.Warn("rule group evaluations skipped", "tenant", g.tenant, "namespace", def.Namespace,
-		"group", def.Name, "from", m.From, "to", m.To, "slots", m.Slots, "reason", m.Reason)
+		"group", def.Name, "from", m.From, "to", m.To, "slots", m.Evaluations, "reason", m.Reason)
 }

@@ -59,7 +59,7 @@ func TestAlertsKeepFiringWhileStoreIsUnavailable(t *testing.T) {
 		require.Contains(t, state.Rules[0].LastError, "no quorum")
 		require.Len(t, state.Missed, 1)
 		require.Contains(t, state.Missed[0].Reason, "no quorum")
-		require.InDelta(t, 15, state.Missed[0].Slots, 1)
+		require.InDelta(t, 15, state.Missed[0].Evaluations, 1)
 
 		w.setStoreDown(false)
 		w.sleep(5 * time.Minute)

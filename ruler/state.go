@@ -35,10 +35,10 @@ type GroupState struct {
 // Missed is a range of consecutive evaluations of a rule group that were skipped because they could
 // not run in time.
 type Missed struct {
-	From   time.Time `json:"from"`
-	To     time.Time `json:"to"` // last skipped evaluation time, inclusive
-	Slots  int       `json:"slots"`
-	Reason string    `json:"reason"`
+	From        time.Time `json:"from"`
+	To          time.Time `json:"to"` // last skipped evaluation time, inclusive
+	Evaluations int       `json:"slots"`
+	Reason      string    `json:"reason"`
 }
 
 // RuleState is the evaluation state of one rule. Its index in GroupState.Rules equals the rule's

@@ -21,10 +21,10 @@ import (
 type Report struct {
 	// Since is the time at which the SeriesBefore values in Written were counted, in milliseconds
 	// since the Unix epoch.
-	Since   int64                        `json:"since,omitempty"`
-	Written []ingester.TenantUse         `json:"written,omitempty"`
-	Refused []distributor.TenantRefusals `json:"refused,omitempty"`
-	Stored  []compactor.TenantSize       `json:"stored,omitempty"`
+	Since   int64                          `json:"since,omitempty"`
+	Written []ingester.TenantUsage         `json:"written,omitempty"`
+	Refused []distributor.TenantRejections `json:"refused,omitempty"`
+	Stored  []compactor.TenantSize         `json:"stored,omitempty"`
 	// Queries holds the query statistics of the last hour, by tenant ID.
 	Queries map[string]activity.TenantUse `json:"queries,omitempty"`
 }
@@ -45,9 +45,9 @@ type Tenant struct {
 	IngestionRate    float64 `json:"ingestion_rate"`
 	// RefusedPerMinute counts discarded samples. LimitedPerMinute counts requests that were
 	// rejected with status 429.
-	RefusedPerMinute int                         `json:"refused_per_minute"`
-	LimitedPerMinute int                         `json:"limited_per_minute"`
-	Refusals         []distributor.RefusedReason `json:"refusals,omitempty"`
+	RefusedPerMinute int                            `json:"refused_per_minute"`
+	LimitedPerMinute int                            `json:"limited_per_minute"`
+	Refusals         []distributor.RejectionSummary `json:"refusals,omitempty"`
 	// Blocks and SizeBytes describe the tenant's data in the bucket.
 	Blocks    int   `json:"blocks"`
 	SizeBytes int64 `json:"size_bytes"`
@@ -70,7 +70,7 @@ const minGrowthBase = 100
 // mentions them.
 //
 // since is the time to which SeriesBefore refers, in milliseconds since the Unix epoch.
-func Add(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named ...string) (_ []*Tenant, since int64) {
+func Aggregate(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named ...string) (_ []*Tenant, since int64) {
 	byID, all := map[string]*Tenant{}, []*Tenant{}
 	entry := func(id string) *Tenant {
 		t := byID[id]
@@ -98,13 +98,13 @@ func Add(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named .
 
 	series, before := map[*Tenant]float64{}, map[*Tenant]float64{}
 	current, earlier := selectZones(r, reports)
-	current.each(func(u ingester.TenantUse, weight float64) {
+	current.each(func(u ingester.TenantUsage, weight float64) {
 		t := entry(u.Tenant)
 		series[t] += float64(u.Series) * weight
 		t.SamplesPerSecond += u.SamplesPerSecond * weight
 		t.LastWrite = max(t.LastWrite, u.LastWrite)
 	})
-	earlier.each(func(u ingester.TenantUse, weight float64) {
+	earlier.each(func(u ingester.TenantUsage, weight float64) {
 		before[entry(u.Tenant)] += float64(u.SeriesBefore) * weight
 	})
 
@@ -128,11 +128,11 @@ func Add(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named .
 
 // addRejections merges one distributor's rejection counts into t. For each reason it keeps the most
 // recent example.
-func (t *Tenant) addRejections(rejected distributor.TenantRefusals) {
+func (t *Tenant) addRejections(rejected distributor.TenantRejections) {
 	t.LimitedPerMinute += rejected.LimitedPerMinute
 	for _, r := range rejected.Reasons {
 		t.RefusedPerMinute += r.PerMinute
-		i := slices.IndexFunc(t.Refusals, func(known distributor.RefusedReason) bool { return known.Reason == r.Reason })
+		i := slices.IndexFunc(t.Refusals, func(known distributor.RejectionSummary) bool { return known.Reason == r.Reason })
 		if i < 0 {
 			t.Refusals = append(t.Refusals, r)
 			continue
@@ -144,7 +144,7 @@ func (t *Tenant) addRejections(rejected distributor.TenantRefusals) {
 		}
 	}
 
-	slices.SortFunc(t.Refusals, func(a, b distributor.RefusedReason) int {
+	slices.SortFunc(t.Refusals, func(a, b distributor.RejectionSummary) int {
 		return cmp.Or(cmp.Compare(b.PerMinute, a.PerMinute), cmp.Compare(b.Last, a.Last), cmp.Compare(a.Reason, b.Reason))
 	})
 }

@@ -44,14 +44,14 @@ func TestSeriesCountOnce(t *testing.T) {
 					if id := fmt.Sprintf("%d-%d", z, i); id != unreachable {
 						// The replicas of 1200 series are spread evenly.
 						n := uint64(1200 * replicas / zones / 2)
-						reports[id] = Report{Since: 5, Written: []ingester.TenantUse{{
+						reports[id] = Report{Since: 5, Written: []ingester.TenantUsage{{
 							Tenant: "a", Series: 2 * n, SeriesBefore: n, SamplesPerSecond: float64(n), LastWrite: int64(z),
 						}}}
 					}
 				}
 			}
 			name := fmt.Sprintf("%d zones without %q", zones, unreachable)
-			all, since := Add(r, reports, limits)
+			all, since := Aggregate(r, reports, limits)
 			require.Len(t, all, 1, name)
 			require.EqualValues(t, 5, since, name)
 			require.EqualValues(t, 3, all[0].Queries, name)
@@ -72,10 +72,10 @@ func TestSeriesCountOnce(t *testing.T) {
 // not restart.
 func TestIngesterRestartIsNotGrowth(t *testing.T) {
 	hour := time.Hour.Milliseconds()
-	use := func(before uint64) []ingester.TenantUse {
-		return []ingester.TenantUse{{Tenant: "a", Series: 1000, SeriesBefore: before}}
+	use := func(before uint64) []ingester.TenantUsage {
+		return []ingester.TenantUsage{{Tenant: "a", Series: 1000, SeriesBefore: before}}
 	}
-	all, since := Add(ringOf(3, 1), map[string]Report{
+	all, since := Aggregate(ringOf(3, 1), map[string]Report{
 		"0-0": {Since: hour, Written: use(1000)}, "1-0": {Since: 2 * hour, Written: use(0)}, "2-0": {Since: hour + 1, Written: use(1000)},
 	}, tenant.StaticLimits(tenant.DefaultValues()))
 	require.Equal(t, hour+1, since)
@@ -84,19 +84,19 @@ func TestIngesterRestartIsNotGrowth(t *testing.T) {
 }
 
 func TestAggregateMergesRejectionsAndSizes(t *testing.T) {
-	rejected := func(perMinute int, last int64) []distributor.TenantRefusals {
-		return []distributor.TenantRefusals{{Tenant: "a", LimitedPerMinute: 1, Reasons: []distributor.RefusedReason{
+	rejected := func(perMinute int, last int64) []distributor.TenantRejections {
+		return []distributor.TenantRejections{{Tenant: "a", LimitedPerMinute: 1, Reasons: []distributor.RejectionSummary{
 			{Reason: "too_old", PerMinute: perMinute, Last: last, Example: fmt.Sprint(last)},
 		}}}
 	}
 	size := func(version uint64, blocks int) []compactor.TenantSize {
 		return []compactor.TenantSize{{Tenant: "a", Version: version, Blocks: blocks, Bytes: int64(blocks)}}
 	}
-	all, _ := Add(ringOf(1, 1), map[string]Report{
+	all, _ := Aggregate(ringOf(1, 1), map[string]Report{
 		"x": {Refused: rejected(2, 9), Stored: size(7, 70)}, "y": {Refused: rejected(3, 8), Stored: size(6, 60)},
 	}, tenant.StaticLimits(tenant.DefaultValues()), "a", "b")
 	require.Len(t, all, 2)
-	require.Equal(t, []distributor.RefusedReason{{Reason: "too_old", PerMinute: 5, Last: 9, Example: "9"}}, all[0].Refusals)
+	require.Equal(t, []distributor.RejectionSummary{{Reason: "too_old", PerMinute: 5, Last: 9, Example: "9"}}, all[0].Refusals)
 	require.Equal(t, 5, all[0].RefusedPerMinute)
 	require.Equal(t, 2, all[0].LimitedPerMinute)
 	require.Equal(t, 70, all[0].Blocks)
@@ -127,15 +127,15 @@ func TestOrders(t *testing.T) {
 func BenchmarkTenants(b *testing.B) {
 	reports, limits := map[string]Report{}, tenant.StaticLimits(tenant.DefaultValues())
 	for z := range 3 {
-		var written []ingester.TenantUse
+		var written []ingester.TenantUsage
 		for i := range 10_000 {
-			written = append(written, ingester.TenantUse{Tenant: fmt.Sprint("team-", i), Series: uint64(i)})
+			written = append(written, ingester.TenantUsage{Tenant: fmt.Sprint("team-", i), Series: uint64(i)})
 		}
 		reports[fmt.Sprintf("%d-0", z)] = Report{Written: written}
 	}
 	r := ringOf(3, 1)
 	for b.Loop() {
-		all, _ := Add(r, reports, limits)
+		all, _ := Aggregate(r, reports, limits)
 		Sort(Find(all, "team"), "growth")
 	}
 }

@@ -26,7 +26,7 @@ type weightedZones struct {
 	weight float64
 }
 
-func (c weightedZones) each(fn func(u ingester.TenantUse, weight float64)) {
+func (c weightedZones) each(fn func(u ingester.TenantUsage, weight float64)) {
 	for _, report := range slices.Concat(c.zones...) {
 		for _, u := range report.Written {
 			fn(u, c.weight)

@@ -74,7 +74,7 @@ func openSeriesIndex(
 			return data, ReadRange(ctx, bkt, key, data, off)
 		})
 	}
-	if err != nil && !errors.Is(err, bucket.ErrNotFound) && !errors.Is(err, seriesindex.ErrDamaged) {
+	if err != nil && !errors.Is(err, bucket.ErrNotFound) && !errors.Is(err, seriesindex.ErrCorrupt) {
 		return s, d, errkind.Transient(err)
 	}
 
@@ -105,7 +105,7 @@ func ReadDirectory(
 		return nil, 0, err
 	}
 	if directoryBytes > size-int64(len(seriesindex.Magic)) {
-		return nil, 0, fmt.Errorf("%w: file of %d bytes is too small for its directory of %d bytes", seriesindex.ErrDamaged, size, directoryBytes)
+		return nil, 0, fmt.Errorf("%w: file of %d bytes is too small for its directory of %d bytes", seriesindex.ErrCorrupt, size, directoryBytes)
 	}
 
 	if directoryBytes > first {

@@ -38,7 +38,7 @@ import (
 // Upload returns ErrDiffers if the bucket has a different block with the same ULID. A bucket
 // failure is an errkind.Unavailable error, and a corrupt local block is an errkind.Corrupt error.
 func Upload(ctx context.Context, bkt bucket.Bucket, tenantID, dir, writer string) (manifest.Block, error) {
-	return UploadAs(ctx, bkt, tenantID, dir, Options{Writer: writer})
+	return UploadWithOptions(ctx, bkt, tenantID, dir, Options{Writer: writer})
 }
 
 // Options configures a block upload.
@@ -50,12 +50,12 @@ type Options struct {
 	Labels map[string]string
 	// OnSent, if not nil, is called repeatedly with the number of additional chunk and index bytes
 	// uploaded.
-	Sent func(n int64)
+	OnSent func(n int64)
 }
 
 // UploadWithOptions is like Upload but takes Options. It returns ErrDiffers if the block is already
 // in the bucket with different external labels.
-func UploadAs(ctx context.Context, bkt bucket.Bucket, tenantID, dir string, o Options) (manifest.Block, error) {
+func UploadWithOptions(ctx context.Context, bkt bucket.Bucket, tenantID, dir string, o Options) (manifest.Block, error) {
 	u, err := newUpload(bkt, tenantID, dir, o)
 	if err == nil {
 		err = u.run(ctx)
@@ -108,7 +108,7 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	if _, complete := meta.Files(); !complete {
 		return nil, errkind.New(errkind.Corrupt, "block directory has no index or no chunks")
 	}
-	return &upload{bkt: bkt, tenant: tenantID, dir: dir, sent: o.Sent, createTemp: createUnlinkedTemp, meta: meta}, nil
+	return &upload{bkt: bkt, tenant: tenantID, dir: dir, sent: o.OnSent, createTemp: createUnlinkedTemp, meta: meta}, nil
 }
 
 // localFiles returns the chunk segments and the index of a local block, in upload order. It ignores
@@ -235,19 +235,19 @@ func (u *upload) send(ctx context.Context, key string, f File) error {
 	}
 	var body io.Reader = local
 	if u.sent != nil {
-		body = &CountedReader{local, u.sent}
+		body = &CountingReader{local, u.sent}
 	}
 	return errors.Join(Put(ctx, u.bkt, key, body, f.SizeBytes), local.Close())
 }
 
 // CountingReader is an io.Reader that calls Count with the number of bytes returned by each Read.
-type CountedReader struct {
+type CountingReader struct {
 	Reader io.Reader
 	Count  func(n int64)
 }
 
 // Read implements io.Reader.
-func (c *CountedReader) Read(p []byte) (int, error) {
+func (c *CountingReader) Read(p []byte) (int, error) {
 	n, err := c.Reader.Read(p)
 	c.Count(int64(n))
 	return n, err

@@ -171,15 +171,15 @@ func changeMeta(t *testing.T, dir string, change func(*Meta)) {
 func TestUploadWithExternalLabels(t *testing.T) {
 	dir, bkt := createBlock(t), bucket.NewInMemory()
 	labels, sent := map[string]string{"cluster": "eu", "replica": "0"}, int64(0)
-	o := Options{Writer: testWriter, Labels: labels, Sent: func(n int64) { sent += n }}
-	first, err := UploadAs(t.Context(), bkt, testTenant, dir, o)
+	o := Options{Writer: testWriter, Labels: labels, OnSent: func(n int64) { sent += n }}
+	first, err := UploadWithOptions(t.Context(), bkt, testTenant, dir, o)
 	require.NoError(t, err)
 	meta, err := FetchMeta(t.Context(), bkt, testTenant, blockID(t, dir))
 	require.NoError(t, err)
 	require.Equal(t, labels, meta.Thanos.Labels)
 	require.Equal(t, first.SizeBytes-int64(len(buckettest.Get(t, bkt, Key(testTenant, meta.ULID, MetaName)))), sent)
 
-	again, err := UploadAs(t.Context(), bkt, testTenant, dir, o)
+	again, err := UploadWithOptions(t.Context(), bkt, testTenant, dir, o)
 	require.NoError(t, err)
 	require.Equal(t, first, again)
 	_, err = Upload(t.Context(), bkt, testTenant, dir, testWriter)

@@ -14,7 +14,7 @@ func BenchmarkCheck(b *testing.B) {
 	id := ulid.MustParse(filepath.Base(dir))
 	samples := uint64(0)
 	for b.Loop() {
-		faults, sum, err := Gather(b.Context(), InDirectory(dir), id, 1)
+		faults, sum, err := CollectFaults(b.Context(), InDirectory(dir), id, 1)
 		require.NoError(b, err)
 		require.Empty(b, faults)
 		b.SetBytes(sum.Bytes)

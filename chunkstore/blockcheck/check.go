@@ -32,8 +32,8 @@ type Summary struct {
 	MetaBytes, Bytes int64
 	// Files maps every file in the block directory to its size. ExtraFiles lists the files that are
 	// not part of the block format.
-	Files  map[string]int64
-	Others []string
+	Files      map[string]int64
+	ExtraFiles []string
 
 	// DirectoryBytes is the size of the series index directory, or 0 if it is missing or
 	// unreadable.
@@ -151,7 +151,7 @@ func (c *checker) classifyFiles() (segments int) {
 		if n, ok := block.ParseSegmentName(name); ok {
 			segments = max(segments, n)
 		} else if name != block.MetaName && name != block.IndexName && name != block.SeriesIndexName {
-			c.sum.Others = append(c.sum.Others, name)
+			c.sum.ExtraFiles = append(c.sum.ExtraFiles, name)
 		}
 	}
 	return segments
@@ -259,7 +259,7 @@ func (c *checker) checkCounts() {
 }
 
 // CollectFaults runs Check and returns up to limit faults as a slice.
-func Gather(ctx context.Context, src Source, id ulid.ULID, limit int) (faults []Fault, sum *Summary, err error) {
+func CollectFaults(ctx context.Context, src Source, id ulid.ULID, limit int) (faults []Fault, sum *Summary, err error) {
 	sum, err = Check(ctx, src, id, Options{}, func(f Fault) {
 		if len(faults) < limit {
 			faults = append(faults, f)

@@ -70,7 +70,7 @@ func TestCheckAcceptsCompactedBlock(t *testing.T) {
 	require.NoError(t, err)
 	out := filepath.Join(dir, ids[0].String())
 	require.FileExists(t, filepath.Join(out, "chunks", "000003"))
-	faults, sum, err := Gather(t.Context(), InDirectory(out), ids[0], 10)
+	faults, sum, err := CollectFaults(t.Context(), InDirectory(out), ids[0], 10)
 	require.NoError(t, err)
 	require.Empty(t, faults)
 	require.EqualValues(t, 50, sum.Series)
@@ -106,7 +106,7 @@ func TestCheckDetectsBitFlips(t *testing.T) {
 		data := f[name]
 		for i := range testseed.Every(7, seed, len(data)) {
 			data[i] ^= 1 << (i % 8)
-			faults, _, err := Gather(t.Context(), memorySource(f), id, 10)
+			faults, _, err := CollectFaults(t.Context(), memorySource(f), id, 10)
 			require.NoError(t, err, "byte %d of %s", i, name)
 			require.NotEmpty(t, faults, "byte %d of %s, %d bytes", i, name, len(data))
 			require.True(t, slices.ContainsFunc(faults, func(f Fault) bool { return f.File == name }), "%v", faults)
@@ -434,12 +434,12 @@ func TestBucketFailureIsNotReportedAsFault(t *testing.T) {
 	inner, id := upload(t, writeBlock(t, t.TempDir(), blockSpec{series: 5, samples: 5, step: 1000}))
 	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.Truncate} {
 		bkt := faultbucket.New(inner, faultbucket.On("GetRange", fault))
-		faults, _, err := Gather(t.Context(), InBucket(bkt, tenantID, id), id, 10)
+		faults, _, err := CollectFaults(t.Context(), InBucket(bkt, tenantID, id), id, 10)
 		require.Error(t, err, fault)
 		require.Empty(t, faults)
 		for n := range 8 {
 			bkt := faultbucket.New(inner, faultbucket.At(n, fault))
-			faults, _, err := Gather(t.Context(), InBucket(bkt, tenantID, id), id, 10)
+			faults, _, err := CollectFaults(t.Context(), InBucket(bkt, tenantID, id), id, 10)
 			require.Empty(t, faults)
 			if n > 0 { // Operation 0 is the listing, which is not retried.
 				require.NoError(t, err, "a single failed read must be retried")
@@ -448,7 +448,7 @@ func TestBucketFailureIsNotReportedAsFault(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	_, _, err := Gather(ctx, InBucket(inner, tenantID, id), id, 10)
+	_, _, err := CollectFaults(ctx, InBucket(inner, tenantID, id), id, 10)
 	require.ErrorIs(t, err, context.Canceled)
 }
 

@@ -120,7 +120,7 @@ func (c *checker) checkTOC(f *blockreader.File) (t blockreader.TOC, ok bool, err
 // reportCorruption reports err as a fault and returns nil if err describes corrupt data. It returns
 // any other error, which is a read failure that ends the check.
 func (c *checker) reportCorruption(f *blockreader.File, off int64, part string, err error) error {
-	var d blockreader.Damage
+	var d blockreader.CorruptionError
 	if !errors.As(err, &d) {
 		return err
 	}
@@ -159,7 +159,7 @@ func (c *checker) checkSections(f *blockreader.File, part string, from, to int64
 		if err != nil {
 			return c.reportCorruption(f, at, part, err)
 		}
-		from = s.Behind()
+		from = s.NextOffset()
 	}
 	return nil
 }
@@ -247,7 +247,7 @@ func (c *checker) checkPostings(f, lists *blockreader.File, t blockreader.TOC) (
 			return nil, false, err
 		}
 	}
-	if end := table.Behind(); end != t.End {
+	if end := table.NextOffset(); end != t.End {
 		c.fault(f.Name, end, "", "%d unexpected bytes after the postings table", t.End-end)
 	}
 	return w.sums, true, c.checkPadding(lists, w.at, w.end, 4)
@@ -316,7 +316,7 @@ func (w *postingsWalk) checkList(off, at int64) error {
 	if err != nil {
 		return w.c.reportCorruption(w.lists, at, "postings of "+label, err)
 	}
-	w.at = s.Behind()
+	w.at = s.NextOffset()
 	if err := w.checkRefs(s, label); err != nil {
 		return w.c.reportCorruption(w.lists, at, "postings of "+label, err)
 	}

@@ -23,7 +23,7 @@ type Inventory struct {
 	Blocks map[ulid.ULID]*Objects
 	// OtherObjects holds the objects that belong to neither a block nor the manifest, sorted by
 	// key.
-	Others []bucket.Object
+	OtherObjects []bucket.Object
 }
 
 // Objects summarizes the objects of one block in the bucket.
@@ -70,7 +70,7 @@ func (inv *Inventory) add(tenantID string, o bucket.Object) {
 	_, id, name, ok := block.ParseKey(o.Key)
 	if !ok {
 		if !strings.HasPrefix(o.Key, manifest.Prefix(tenantID)) {
-			inv.Others = append(inv.Others, o)
+			inv.OtherObjects = append(inv.OtherObjects, o)
 		}
 		return
 	}

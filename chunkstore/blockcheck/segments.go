@@ -195,7 +195,7 @@ func (s *segmentWalk) checkChunk(f *blockreader.File, m blockreader.Chunk, serie
 	if err == nil && !r.Intact() {
 		err = blockreader.ErrChecksum
 	}
-	var d blockreader.Damage
+	var d blockreader.CorruptionError
 	switch {
 	case errors.As(err, &d):
 		if series != nil && d == blockreader.ErrChecksum {

@@ -54,7 +54,7 @@ func (c *checker) checkAllSeries(f *blockreader.File, table *symbols, segs *segm
 // checkSeries checks the series entry at off and returns the offset at which to continue.
 func (w *seriesWalk) checkSeries(off, limit int64) (end int64, err error) {
 	content, end, err := w.f.Series(off, limit)
-	var d blockreader.Damage
+	var d blockreader.CorruptionError
 	if errors.As(err, &d) {
 		end, err = w.f.Resync(off, limit)
 		w.c.incomplete = true
@@ -292,7 +292,7 @@ func (s *symbols) scan(t blockreader.TOC) (at int64, err error) {
 			return t.Symbols, err
 		}
 	}
-	return 0, c.checkPadding(f, section.Behind(), t.Series, blockreader.SeriesAlign)
+	return 0, c.checkPadding(f, section.NextOffset(), t.Series, blockreader.SeriesAlign)
 }
 
 func (s *symbols) get(number uint64) (string, error) {

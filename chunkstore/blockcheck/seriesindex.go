@@ -73,7 +73,7 @@ func (c *checker) checkSeriesIndex(indexValid bool) error {
 	f := c.open(block.SeriesIndexName, size)
 	fault := func(off int64, format string, args ...any) { c.fault(f.Name, off, "", format, args...) }
 	d, directory, err := block.ReadDirectory(size, int64(seriesindex.FooterSize), c.openUncounted(f.Name, size).At)
-	if errors.Is(err, seriesindex.ErrDamaged) {
+	if errors.Is(err, seriesindex.ErrCorrupt) {
 		fault(-1, "%v", err)
 		return nil
 	}

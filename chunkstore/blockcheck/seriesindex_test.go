@@ -108,9 +108,9 @@ func TestCorruptIndexIsNotReportedAsSeriesIndexFault(t *testing.T) {
 
 func TestCompareSeriesIndex(t *testing.T) {
 	f, id := smallBlock(t)
-	_, sum, err := Gather(t.Context(), memorySource(f), id, 1)
+	_, sum, err := CollectFaults(t.Context(), memorySource(f), id, 1)
 	require.NoError(t, err)
-	require.Empty(t, sum.Others)
+	require.Empty(t, sum.ExtraFiles)
 	size := int64(len(f[block.SeriesIndexName]))
 	require.Positive(t, sum.DirectoryBytes)
 	require.Empty(t, CompareSeriesIndex(sum, manifest.Block{SeriesIndexBytes: size, DirectoryBytes: sum.DirectoryBytes}))

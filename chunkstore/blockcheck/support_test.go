@@ -101,7 +101,7 @@ func (f files) clone() files {
 // check runs Check on the block and returns one line per fault.
 func (f files) check(t testing.TB, id ulid.ULID) []string {
 	t.Helper()
-	faults, sum, err := Gather(t.Context(), memorySource(f), id, 1000)
+	faults, sum, err := CollectFaults(t.Context(), memorySource(f), id, 1000)
 	require.NoError(t, err)
 	lines := make([]string, len(faults))
 	for i, fault := range faults {

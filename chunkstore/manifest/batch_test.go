@@ -54,7 +54,7 @@ func TestConcurrentAddsAreBatched(t *testing.T) {
 	o := newTestOwner(g, time.Now)
 	const followers = 20
 	var done sync.WaitGroup
-	add := func(n int, want Added) {
+	add := func(n int, want AddResult) {
 		done.Go(func() {
 			added, err := o.Add(t.Context(), "acme", testBlock(n))
 			if err != nil || added != want {
@@ -62,10 +62,10 @@ func TestConcurrentAddsAreBatched(t *testing.T) {
 			}
 		})
 	}
-	add(0, Added{Version: 1})
+	add(0, AddResult{Version: 1})
 	<-g.reached
 	for n := range followers {
-		add(1+n, Added{Version: 2})
+		add(1+n, AddResult{Version: 2})
 	}
 	require.Eventually(t, func() bool { return queuedEdits(o) == followers }, time.Minute, time.Millisecond)
 	close(g.open)
@@ -96,7 +96,7 @@ func TestCancelledBatchWriterDoesNotFailOtherEdits(t *testing.T) {
 		})
 	}
 	require.Eventually(t, func() bool { return queuedEdits(o) == followers }, time.Minute, time.Millisecond)
-	r := &request{edit: addEdit(testBlock(0), &Added{}), done: make(chan error, 1)}
+	r := &request{edit: addEdit(testBlock(0), &AddResult{}), done: make(chan error, 1)}
 	c.queue.push(r)
 	go func() {
 		err := o.writeBatch(ctx, c, r)
@@ -155,7 +155,7 @@ func TestAbandonedEditIsNotRequeued(t *testing.T) {
 		follower <- err
 	}()
 	require.Eventually(t, func() bool { return queuedEdits(o) == 1 }, time.Minute, time.Millisecond)
-	r := &request{edit: addEdit(testBlock(0), &Added{}), done: make(chan error, 1)}
+	r := &request{edit: addEdit(testBlock(0), &AddResult{}), done: make(chan error, 1)}
 	c.queue.push(r)
 	leader := make(chan error, 1)
 	go func() {
@@ -233,7 +233,7 @@ func TestMemoryForManifestsIsBounded(t *testing.T) {
 	require.Len(t, m.Blocks, 2, "an evicted manifest must be reloaded")
 	added, err := o.Add(t.Context(), "tenant-30", testBlock(2))
 	require.NoError(t, err)
-	require.Equal(t, Added{Version: 3}, added)
+	require.Equal(t, AddResult{Version: 3}, added)
 
 	before := o.weight
 	o.maxWeight *= 2

@@ -72,7 +72,7 @@ func (d *draft) recordErased(ids []uint64, inputs []Block) {
 		}
 		erased := slices.Clone(deletion.Erased)
 		for i := range inputs {
-			if b := &inputs[i]; deletion.Concerns(b) {
+			if b := &inputs[i]; deletion.Affects(b) {
 				erased = append(erased, Interval{max(b.MinTime, deletion.MinTime), min(b.MaxTime-1, deletion.MaxTime)})
 			}
 		}

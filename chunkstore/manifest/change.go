@@ -314,13 +314,13 @@ func (d *draft) recordRemoved(r RemovedBlock, k *blockIndex) {
 // checkDeletion returns a conflict if replacing inputs by output would reveal samples that d hides,
 // or would hide samples that d does not cover.
 func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) error {
-	applied, concerned := slices.Contains(e.Applied, d.ID), d.Concerns(output)
+	applied, concerned := slices.Contains(e.Applied, d.ID), d.Affects(output)
 	for i := range inputs {
 		input := &inputs[i]
 		if !input.Overlaps(max(d.MinTime, output.MinTime), min(d.MaxTime, output.MaxTime-1)) {
 			continue
 		}
-		switch before := d.Concerns(input); {
+		switch before := d.Affects(input); {
 		case before && !concerned && !applied:
 			return conflict("deletion %d affects input block %s, but would not affect output block %s", d.ID, input.ULID, output.ULID)
 		case !before && concerned && input.DeletedThrough < d.ID:
@@ -344,7 +344,7 @@ func (m *Manifest) deletedThrough(output *Block, inputs []Block) uint64 {
 		if d.ID <= through {
 			continue
 		}
-		if slices.ContainsFunc(inputs, func(b Block) bool { return d.Concerns(&b) }) {
+		if slices.ContainsFunc(inputs, func(b Block) bool { return d.Affects(&b) }) {
 			return d.ID - 1
 		}
 	}

@@ -50,7 +50,7 @@ type Deletion struct {
 // The time ranges must overlap, and d must not have been applied to b yet. A block that Duramen did
 // not write is affected only if one of its sources was created no later than d. The remainder of a
 // cancelled deletion affects only blocks that ingesters upload after the cancellation.
-func (d *Deletion) Concerns(b *Block) bool {
+func (d *Deletion) Affects(b *Block) bool {
 	if d.RemainderOf != 0 && !(b.FromIngester() && b.AddedVersion >= d.CancelledIn) {
 		return false
 	}
@@ -92,7 +92,7 @@ func (m *Manifest) DeletionsOf(blocks ...*Block) (found []Deletion) {
 	for _, b := range blocks {
 		first, _ := slices.BinarySearchFunc(m.Deletions, b.DeletedThrough+1, compareID)
 		for i := first; i < len(affected); i++ {
-			affected[i] = affected[i] || m.Deletions[i].Concerns(b)
+			affected[i] = affected[i] || m.Deletions[i].Affects(b)
 		}
 	}
 
@@ -120,7 +120,7 @@ func (m *Manifest) PendingDeletions() []Deletion {
 func (m *Manifest) PendingBlocks(id uint64) (blocks []ulid.ULID) {
 	if d := m.findDeletion(id); d != nil {
 		for i := range m.Blocks {
-			if d.Concerns(&m.Blocks[i]) {
+			if d.Affects(&m.Blocks[i]) {
 				blocks = append(blocks, m.Blocks[i].ULID)
 			}
 		}

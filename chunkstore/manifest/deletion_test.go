@@ -30,7 +30,7 @@ func TestDeletionAffects(t *testing.T) {
 	} {
 		b := testBlock(1)
 		c.change(&b)
-		require.Equal(t, c.want, d.Concerns(&b), name)
+		require.Equal(t, c.want, d.Affects(&b), name)
 	}
 }
 

@@ -11,10 +11,10 @@ import (
 
 // withBlocks returns the version that results from adding the blocks to m, and the result for each
 // block.
-func (m *Manifest) withBlocks(blocks []Block, addedAt int64, swapID string) (*Manifest, []Added) {
+func (m *Manifest) withBlocks(blocks []Block, addedAt int64, swapID string) (*Manifest, []AddResult) {
 	d := m.draft(addedAt, swapID)
 	var edits []edit
-	results := make([]Added, len(blocks))
+	results := make([]AddResult, len(blocks))
 	for i, b := range blocks {
 		edits = append(edits, addEdit(b, &results[i]))
 	}
@@ -25,7 +25,7 @@ func (m *Manifest) withBlocks(blocks []Block, addedAt int64, swapID string) (*Ma
 func TestWithBlocks(t *testing.T) {
 	empty := &Manifest{Tenant: "acme"}
 	m1, results := empty.withBlocks([]Block{testBlock(3), testBlock(1), testBlock(3)}, 1000, "id-1")
-	require.Equal(t, []Added{{Version: 1}, {Version: 1}, {Version: 1}}, results)
+	require.Equal(t, []AddResult{{Version: 1}, {Version: 1}, {Version: 1}}, results)
 	require.Equal(t, "acme", m1.Tenant)
 	require.EqualValues(t, 1, m1.Version)
 	require.Equal(t, "id-1", m1.SwapID)
@@ -36,13 +36,13 @@ func TestWithBlocks(t *testing.T) {
 	require.Empty(t, empty.Blocks, "the base version must not be modified")
 
 	m2, results := m1.withBlocks([]Block{testBlock(2), testBlock(1)}, 2000, "id-2")
-	require.Equal(t, []Added{{Version: 2}, {Version: 1}}, results)
+	require.Equal(t, []AddResult{{Version: 2}, {Version: 1}}, results)
 	require.Len(t, m2.Blocks, 3)
 	require.Len(t, m1.Blocks, 2)
 
 	same, results := m2.withBlocks([]Block{testBlock(2)}, 3000, "id-3")
 	require.Same(t, m2, same, "adding a known block must not create a version")
-	require.Equal(t, []Added{{Version: 2}}, results)
+	require.Equal(t, []AddResult{{Version: 2}}, results)
 }
 
 func TestCoveredBlocksAreNotAddedAgain(t *testing.T) {
@@ -55,7 +55,7 @@ func TestCoveredBlocksAreNotAddedAgain(t *testing.T) {
 	}
 	same, results := m.withBlocks([]Block{testBlock(1), testBlock(2), testBlock(3)}, 1, "y")
 	require.Same(t, m, same)
-	require.Equal(t, []Added{{5, true}, {5, true}, {9, true}}, results)
+	require.Equal(t, []AddResult{{5, true}, {5, true}, {9, true}}, results)
 
 	next, results := m.withBlocks([]Block{testBlock(3), testBlock(4), testBlock(3)}, 1, "y")
 	require.EqualValues(t, 10, next.Version)

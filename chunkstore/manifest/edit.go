@@ -90,7 +90,7 @@ func (o *Owner) edit(ctx context.Context, tenantID, operation string, e edit) er
 }
 
 // AddResult is the result of adding a block to a manifest with Owner.Add.
-type Added struct {
+type AddResult struct {
 	// Version is the first manifest version that lists the block, or that lists the compacted block
 	// that contains it. For a removed block, it is a version that records the removal.
 	Version uint64
@@ -106,31 +106,31 @@ type Added struct {
 //
 // After an error, the block may or may not be listed, and the caller must retry. An invalid block
 // is an error of kind Invalid. Other errors are as for Current.
-func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (Added, error) {
+func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (AddResult, error) {
 	b, err := b.normalized()
 	if err != nil {
-		return Added{}, err
+		return AddResult{}, err
 	}
-	var added Added
+	var added AddResult
 	if err := o.edit(ctx, tenantID, "add block "+b.ULID.String(), addEdit(b, &added)); err != nil {
-		return Added{}, err
+		return AddResult{}, err
 	}
 	return added, nil
 }
 
 // addEdit returns an edit that lists b and stores the result in added. The edit does not list a
 // block that is already listed, covered or removed, or that belongs to a deleted tenant.
-func addEdit(b Block, added *Added) edit {
+func addEdit(b Block, added *AddResult) edit {
 	return func(d *draft) error {
 		status, known := d.next.blockStatus(b.ULID)
 		switch {
 		case known:
-			*added = Added{min(status.Version, d.version()), status.Covered}
-		case d.next.BeforeDeletion(&b):
-			*added = Added{d.version(), true}
+			*added = AddResult{min(status.Version, d.version()), status.Covered}
+		case d.next.PredatesTenantDeletion(&b):
+			*added = AddResult{d.version(), true}
 		default:
 			d.addBlock(b)
-			*added = Added{Version: d.next.Version}
+			*added = AddResult{Version: d.next.Version}
 		}
 		return nil
 	}

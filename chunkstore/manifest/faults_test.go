@@ -33,7 +33,7 @@ func TestAddRecoversFromLostPutResponse(t *testing.T) {
 	for n := range 3 {
 		added, err := o.Add(t.Context(), "acme", testBlock(n))
 		require.NoError(t, err)
-		require.Equal(t, Added{Version: uint64(n) + 1}, added)
+		require.Equal(t, AddResult{Version: uint64(n) + 1}, added)
 	}
 	require.Equal(t, 3, swaps(o, swapRecovered))
 	require.Len(t, buckettest.Keys(t, bkt, Prefix("acme"), true), 3, "no version was written twice")
@@ -54,7 +54,7 @@ func TestAddRecoversFromConflictWithOwnPut(t *testing.T) {
 	o := newTestOwner(retryingBucket{bucket.NewInMemory()}, time.Now)
 	added, err := o.Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
-	require.Equal(t, Added{Version: 1}, added)
+	require.Equal(t, AddResult{Version: 1}, added)
 }
 
 func TestAddRetriesAfterConcurrentWrite(t *testing.T) {
@@ -68,11 +68,11 @@ func TestAddRetriesAfterConcurrentWrite(t *testing.T) {
 	require.NoError(t, err)
 	added, err := b.Add(t.Context(), "acme", testBlock(2))
 	require.NoError(t, err)
-	require.Equal(t, Added{Version: 2}, added, "the loser builds on the winner's version")
+	require.Equal(t, AddResult{Version: 2}, added, "the loser builds on the winner's version")
 	require.Equal(t, 1, swaps(b, swapLost))
 	added, err = b.Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
-	require.Equal(t, Added{Version: 1}, added)
+	require.Equal(t, AddResult{Version: 1}, added)
 
 	m, err := a.Current(t.Context(), "acme")
 	require.NoError(t, err)
@@ -229,7 +229,7 @@ func TestAddCanBeRetriedAfterAnyBucketFailure(t *testing.T) {
 			cancel()
 			added, err := o.Add(t.Context(), "acme", testBlock(1))
 			require.NoError(t, err, "%s at operation %d", fault, k)
-			require.Equal(t, Added{Version: 2}, added)
+			require.Equal(t, AddResult{Version: 2}, added)
 			requireHistory(t, inner, "acme", 2)
 		}
 	}

@@ -254,7 +254,7 @@ var errFound = errors.New("found")
 //
 // FindUnlistedBlock lists the directory. After MarkCompared has been called for the tenant, it
 // returns the zero ULID without a request. A bucket failure is an error of kind Unavailable.
-func (o *Owner) Unlisted(ctx context.Context, tenantID string) (ulid.ULID, error) {
+func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.ULID, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return ulid.ULID{}, err
 	}

@@ -256,18 +256,18 @@ func (m *Manifest) Knows(id ulid.ULID) bool {
 
 // blockStatus returns the result that Owner.Add reports for a block that is listed, covered by a
 // listed block, or removed. known is false if the block is new to m.
-func (m *Manifest) blockStatus(id ulid.ULID) (status Added, known bool) {
+func (m *Manifest) blockStatus(id ulid.ULID) (status AddResult, known bool) {
 	if b, ok := m.Find(id); ok {
-		return Added{Version: b.AddedVersion}, true
+		return AddResult{Version: b.AddedVersion}, true
 	}
 	for i := range m.Blocks {
 		// A shard has only some of the series of its sources, so it does not cover them.
 		if m.Blocks[i].Shard == "" && slices.Contains(m.Blocks[i].Sources, id) {
-			return Added{Version: m.Blocks[i].AddedVersion, Covered: true}, true
+			return AddResult{Version: m.Blocks[i].AddedVersion, Covered: true}, true
 		}
 	}
 	removed := slices.ContainsFunc(m.Removed, func(r RemovedBlock) bool { return r.ULID == id })
-	return Added{Version: m.Version, Covered: removed}, removed
+	return AddResult{Version: m.Version, Covered: removed}, removed
 }
 
 // blockIndex indexes the listed blocks, sources and removed blocks of a manifest by ULID. It avoids

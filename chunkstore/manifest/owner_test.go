@@ -50,13 +50,13 @@ func TestAddAndReload(t *testing.T) {
 
 	added, err := o.Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
-	require.Equal(t, Added{Version: 1}, added)
+	require.Equal(t, AddResult{Version: 1}, added)
 	added, err = o.Add(t.Context(), "acme", testBlock(0))
 	require.NoError(t, err)
-	require.Equal(t, Added{Version: 2}, added)
+	require.Equal(t, AddResult{Version: 2}, added)
 	added, err = o.Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
-	require.Equal(t, Added{Version: 1}, added, "adding a block again must return the same result")
+	require.Equal(t, AddResult{Version: 1}, added, "adding a block again must return the same result")
 
 	want := []Block{testBlock(0), testBlock(1)}
 	want[0].AddedAt, want[0].AddedVersion = clock.t.UnixMilli(), 2

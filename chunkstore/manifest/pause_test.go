@@ -115,7 +115,7 @@ func TestAddByPausedOwnerDoesNotForkHistory(t *testing.T) {
 		require.NotContains(t, listedVersions(t, bkt), uint64(known+1))
 		added, err := paused.Add(t.Context(), "acme", testBlock(99))
 		require.NoError(t, err)
-		require.Equal(t, Added{Version: uint64(known) + 11}, added)
+		require.Equal(t, AddResult{Version: uint64(known) + 11}, added)
 		require.Equal(t, 1, swaps(paused, swapForked))
 		require.NotContains(t, listedVersions(t, bkt), uint64(known+1), "the forked version must be deleted")
 
@@ -146,7 +146,7 @@ func TestForkIsDetectedAfterListingFailure(t *testing.T) {
 	bkt.SetPlan(nil)
 	added, err := paused.Add(t.Context(), "acme", testBlock(99))
 	require.NoError(t, err)
-	require.Equal(t, Added{Version: 13}, added)
+	require.Equal(t, AddResult{Version: 13}, added)
 	m, err := paused.Refresh(t.Context(), "acme")
 	require.NoError(t, err)
 	require.Len(t, m.Blocks, 13)

@@ -23,7 +23,7 @@ func (m *Manifest) tenantDeletionFinished() bool {
 // PredatesTenantDeletion reports whether b holds data of a deleted tenant, as opposed to a new
 // tenant that reuses the ID. This is the case if b was created before the deletion finished and has
 // no samples after the end of the grace period.
-func (m *Manifest) BeforeDeletion(b *Block) bool {
+func (m *Manifest) PredatesTenantDeletion(b *Block) bool {
 	return m.tenantDeletionFinished() &&
 		ulid.Time(b.ULID.Time()).UnixMilli() < m.TenantDeletion.FinishedAt && b.MaxTime <= m.TenantDeletion.GraceUntil
 }

@@ -34,7 +34,7 @@ func TestFindUnlistedBlock(t *testing.T) {
 	require.Zero(t, unlistedBlock(t, o, "acm"), "blocks of another tenant must be ignored")
 
 	bkt.SetPlan(func(faultbucket.Op) faultbucket.Fault { return faultbucket.Before })
-	_, err := o.Unlisted(t.Context(), "acme")
+	_, err := o.FindUnlistedBlock(t.Context(), "acme")
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	o.MarkCompared("acme")
 	require.Zero(t, unlistedBlock(t, o, "acme"), "no bucket request is expected after MarkCompared")
@@ -43,7 +43,7 @@ func TestFindUnlistedBlock(t *testing.T) {
 
 func unlistedBlock(t *testing.T, o *Owner, tenantID string) ulid.ULID {
 	t.Helper()
-	id, err := o.Unlisted(t.Context(), tenantID)
+	id, err := o.FindUnlistedBlock(t.Context(), tenantID)
 	require.NoError(t, err)
 	return id
 }

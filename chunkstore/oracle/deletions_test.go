@@ -93,7 +93,7 @@ func (w *fixture) deleteSome(t testing.TB, r *rand.Rand) *tombstone.Set {
 		b.Writer = []string{"", "", manifest.IngesterWriter + "a", manifest.CompactorWriter + "b"}[r.IntN(4)]
 		b.DeletedThrough = uint64(r.IntN(2))
 		for j := range ds {
-			if !ds[j].Concerns(b) {
+			if !ds[j].Affects(b) {
 				continue
 			}
 			selectors, err := parser.NewParser(parser.Options{}).ParseMetricSelectors(ds[j].Selectors)

@@ -149,7 +149,7 @@ func (c *blockChunks) Next() bool {
 		return true
 	}
 	if err := c.Iterator.Err(); err != nil && c.err == nil {
-		c.err = objectError(c.s.b.pages.tenant, c.s.b.pages.id, "chunks", fmt.Errorf("%w: %w", ErrDamaged, err))
+		c.err = objectError(c.s.b.pages.tenant, c.s.b.pages.id, "chunks", fmt.Errorf("%w: %w", ErrCorrupt, err))
 	}
 	return false
 }
@@ -209,16 +209,16 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 func decodeRecord(buf []byte) (data []byte, enc chunkenc.Encoding, err error) {
 	length, n := binary.Uvarint(buf[:min(len(buf), chunks.MaxChunkLengthFieldSize)])
 	if n <= 0 || length > uint64(len(buf)) {
-		return nil, 0, fmt.Errorf("%w: invalid chunk length", ErrDamaged)
+		return nil, 0, fmt.Errorf("%w: invalid chunk length", ErrCorrupt)
 	}
 
 	dataStart := n + chunks.ChunkEncodingSize
 	dataEnd := dataStart + int(length)
 	if len(buf) < dataEnd+crc32.Size {
-		return nil, 0, fmt.Errorf("%w: chunk record is truncated", ErrDamaged)
+		return nil, 0, fmt.Errorf("%w: chunk record is truncated", ErrCorrupt)
 	}
 	if crc32.Checksum(buf[n:dataEnd], castagnoli) != binary.BigEndian.Uint32(buf[dataEnd:]) {
-		return nil, 0, fmt.Errorf("%w: chunk checksum mismatch", ErrDamaged)
+		return nil, 0, fmt.Errorf("%w: chunk checksum mismatch", ErrCorrupt)
 	}
 	return buf[dataStart:dataEnd:dataEnd], chunkenc.Encoding(buf[n]), nil
 }
@@ -228,7 +228,7 @@ func decodeRecord(buf []byte) (data []byte, enc chunkenc.Encoding, err error) {
 func newChunk(enc chunkenc.Encoding, data []byte) (c chunkenc.Chunk, err error) {
 	defer recoverDecodePanic(&err)
 	if c, err = chunkenc.FromData(enc, data); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
+		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	_ = c.NumSamples() // Panics if the header is truncated.
 	return c, nil

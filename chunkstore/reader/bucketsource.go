@@ -125,7 +125,7 @@ func (l *BucketSource) classifyShortRead(ctx context.Context, obj cache.Object, 
 	case statErr != nil:
 		return fmt.Errorf("%w (and %w)", err, statErr)
 	case info.Size != obj.Size:
-		return fmt.Errorf("%w: size is %d bytes, expected %d: %w", ErrDamaged, info.Size, obj.Size, err)
+		return fmt.Errorf("%w: size is %d bytes, expected %d: %w", ErrCorrupt, info.Size, obj.Size, err)
 	default:
 		return err
 	}
@@ -171,7 +171,7 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 			b.SeriesIndexBytes, b.DirectoryBytes = known.Bytes, known.DirectoryBytes
 		} else if known.DirectoryBytes > 0 {
 			d, err := l.readDirectory(ctx, tenant, b, known, false)
-			if err == nil || !errors.Is(err, ErrGone) && !errors.Is(err, ErrDamaged) {
+			if err == nil || !errors.Is(err, ErrGone) && !errors.Is(err, ErrCorrupt) {
 				return d, err
 			}
 			l.log.Warn("series index is missing or corrupt, rebuilding it", "tenant", tenant, "block", b.ULID, "err", err)
@@ -220,7 +220,7 @@ func (l *BucketSource) readDirectory(
 	return readChecked(ctx, p, obj, span, nil, fresh, func(data []byte) (*directory, error) {
 		size, err := seriesindex.DirectorySize(data)
 		if err == nil && size != int64(len(data)) {
-			err = fmt.Errorf("%w: directory size is %d bytes, expected %d", ErrDamaged, size, len(data))
+			err = fmt.Errorf("%w: directory size is %d bytes, expected %d", ErrCorrupt, size, len(data))
 		}
 		if err != nil {
 			return nil, err

@@ -26,18 +26,18 @@ func TestDecodeRecord(t *testing.T) {
 	require.Equal(t, chunkenc.EncXOR, enc)
 	for cut := range whole {
 		_, _, err := decodeRecord(whole[:cut])
-		require.ErrorIs(t, err, ErrDamaged, "truncated at %d", cut)
+		require.ErrorIs(t, err, ErrCorrupt, "truncated at %d", cut)
 	}
 	whole[10] ^= 1
 	_, _, err = decodeRecord(whole)
-	require.ErrorIs(t, err, ErrDamaged)
+	require.ErrorIs(t, err, ErrCorrupt)
 	_, _, err = decodeRecord([]byte{0xff, 0xff, 0xff, 0xff, 0x7f, 1, 2, 3})
-	require.ErrorIs(t, err, ErrDamaged, "a length of 34 GiB")
+	require.ErrorIs(t, err, ErrCorrupt, "a length of 34 GiB")
 	_, err = newChunk(chunkenc.Encoding(200), data)
-	require.ErrorIs(t, err, ErrDamaged)
+	require.ErrorIs(t, err, ErrCorrupt)
 	for _, enc := range []chunkenc.Encoding{chunkenc.EncXOR, chunkenc.EncHistogram, chunkenc.EncFloatHistogram} {
 		_, err = newChunk(enc, nil)
-		require.ErrorIs(t, err, ErrDamaged, "encoding %s without a header", enc)
+		require.ErrorIs(t, err, ErrCorrupt, "encoding %s without a header", enc)
 	}
 }
 

@@ -152,7 +152,7 @@ func (v *querier) chunkErrorWrapper(number int) func(chunks.Meta, error) error {
 			segment, offset := chunks.BlockChunkRef(meta.Ref).Unpack()
 			key := block.Key(v.tenant, v.blocks[number].ULID, block.SegmentName(segment+1))
 			err = errkind.New(errkind.Corrupt, "read block %s of tenant %s: object %s: chunk at byte %d: %w: %w",
-				v.blocks[number].ULID, v.tenant, key, offset, ErrDamaged, err)
+				v.blocks[number].ULID, v.tenant, key, offset, ErrCorrupt, err)
 		}
 		return err
 	}
@@ -228,7 +228,7 @@ type Limits interface {
 
 // ErrCorrupt is returned if an object of a block exists but is invalid, or is inconsistent with the
 // block's other objects.
-var ErrDamaged = errors.New("object is corrupt")
+var ErrCorrupt = errors.New("object is corrupt")
 
 // errNoSeriesIndex is returned if a series index was deleted after its directory had been read.
 var errNoSeriesIndex = errors.New("series index no longer exists")
@@ -238,7 +238,7 @@ var ErrClosed = errors.New("querier is closed")
 
 // isCorruption reports whether err indicates corrupt data.
 func isCorruption(err error) bool {
-	return errors.Is(err, ErrDamaged) || errors.Is(err, seriesindex.ErrDamaged) || errors.Is(err, cache.ErrSpan)
+	return errors.Is(err, ErrCorrupt) || errors.Is(err, seriesindex.ErrCorrupt) || errors.Is(err, cache.ErrSpan)
 }
 
 // objectError adds the tenant, block, object key and an error kind to a read error. It returns an
@@ -253,7 +253,7 @@ func objectError(tenant string, id ulid.ULID, key string, err error) error {
 	case gone:
 		err = fmt.Errorf("%w: %w", ErrGone, err)
 	case isCorruption(err):
-		err, kind = fmt.Errorf("%w: %w", ErrDamaged, err), errkind.Corrupt
+		err, kind = fmt.Errorf("%w: %w", ErrCorrupt, err), errkind.Corrupt
 	}
 
 	err = fmt.Errorf("read block %s of tenant %s: object %s: %w", id, tenant, key, err)
@@ -271,7 +271,7 @@ func recoverDecodePanic(err *error) {
 	}
 }
 
-func panicError(p any) error { return fmt.Errorf("%w: decoder panicked: %v", ErrDamaged, p) }
+func panicError(p any) error { return fmt.Errorf("%w: decoder panicked: %v", ErrCorrupt, p) }
 
 func isContextError(err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)

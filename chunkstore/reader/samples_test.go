@@ -43,7 +43,7 @@ func TestUndecodableChunkReturnsError(t *testing.T) {
 			require.True(t, set.Next())
 			it := set.At().Iterator(nil)
 			read(it)
-			require.ErrorIs(t, it.Err(), ErrDamaged)
+			require.ErrorIs(t, it.Err(), ErrCorrupt)
 			require.Equal(t, errkind.Corrupt, errkind.Of(it.Err()))
 		})
 	}

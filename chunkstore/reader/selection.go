@@ -131,7 +131,7 @@ func (sel *selection) run() error {
 // isIndexError reports whether err indicates a corrupt or missing series index. After such an
 // error, the next load of the block's directory rebuilds the index.
 func isIndexError(err error) bool {
-	return errors.Is(err, ErrDamaged) || errors.Is(err, errNoSeriesIndex)
+	return errors.Is(err, ErrCorrupt) || errors.Is(err, errNoSeriesIndex)
 }
 
 // retryWithNewIndex calls fn and retries it once if it fails because of a corrupt or missing series

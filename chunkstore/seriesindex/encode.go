@@ -19,7 +19,7 @@ import (
 
 // ErrCorrupt is returned if a series index fails a checksum or cannot be decoded. A corrupt series
 // index can be rebuilt from its block.
-var ErrDamaged = errors.New("series index is corrupt")
+var ErrCorrupt = errors.New("series index is corrupt")
 
 // version is the format version of the series index. Readers accept only this version, so an older
 // or newer series index is rebuilt.
@@ -99,7 +99,7 @@ func (d *Decoder) unpack(name string, packed []byte, raw uint64, sum uint32) ([]
 
 	out, err := d.z.DecodeAll(packed, make([]byte, 0, raw))
 	if err != nil {
-		return nil, fmt.Errorf("%w: %s: %w", ErrDamaged, name, err)
+		return nil, fmt.Errorf("%w: %s: %w", ErrCorrupt, name, err)
 	}
 	if uint64(len(out)) != raw {
 		return nil, corruptf("%s has %d bytes instead of %d", name, len(out), raw)
@@ -108,7 +108,7 @@ func (d *Decoder) unpack(name string, packed []byte, raw uint64, sum uint32) ([]
 }
 
 func corruptf(format string, args ...any) error {
-	return fmt.Errorf("%w: %s", ErrDamaged, fmt.Sprintf(format, args...))
+	return fmt.Errorf("%w: %s", ErrCorrupt, fmt.Sprintf(format, args...))
 }
 
 func appendString(b []byte, s string) []byte {

@@ -357,7 +357,7 @@ func TestEveryByteIsChecked(t *testing.T) {
 			return err
 		}
 		if n > int64(len(object)) {
-			return ErrDamaged
+			return ErrCorrupt
 		}
 		d, err := ParseDirectory(f.dec, object[int64(len(object))-n:])
 		if err != nil {
@@ -384,12 +384,12 @@ func TestEveryByteIsChecked(t *testing.T) {
 		if err := read(corrupt); err == nil {
 			unnoticed = append(unnoticed, i)
 		} else {
-			require.ErrorIs(t, err, ErrDamaged, "byte %d", i)
+			require.ErrorIs(t, err, ErrCorrupt, "byte %d", i)
 		}
 	}
 	require.Equal(t, []int{0, 1, 2, 3, 4, 5, 6, 7}, unnoticed, "only the leading magic is unchecked")
 	for n := range f.object {
-		require.ErrorIs(t, read(f.object[:n]), ErrDamaged, "truncated to %d bytes", n)
+		require.ErrorIs(t, read(f.object[:n]), ErrCorrupt, "truncated to %d bytes", n)
 	}
 }
 
@@ -413,7 +413,7 @@ func FuzzParseDirectory(f *testing.F) {
 		dir = appendFooter(dir, uint32(len(packed)), uint32(len(core)), crc32.Checksum(packed, castagnoli), uint32(len(dir)+FooterSize))
 		d, err := ParseDirectory(fix.dec, dir)
 		if err != nil {
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 			return
 		}
 		_, _ = d.Candidates(fix.dec, 0, 1<<40, matcher)
@@ -435,7 +435,7 @@ func FuzzDecodePage(f *testing.F) {
 	f.Fuzz(func(t *testing.T, raw []byte, series int) {
 		p, err := decodePage(raw, 0, series, fix.segments)
 		if err != nil {
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 			return
 		}
 		var b labels.ScratchBuilder

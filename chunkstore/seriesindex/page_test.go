@@ -17,7 +17,7 @@ func TestDecodePageRejectsTooManySeries(t *testing.T) {
 		if n == maxDecodedSeries {
 			require.NoError(t, err)
 		} else {
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 		}
 	}
 }
@@ -37,7 +37,7 @@ func TestDecodePageRejectsInvalidChunkCounts(t *testing.T) {
 			raw = append(raw, 1, 0, 0, 1, 0, 0)
 
 			_, err := decodePage(raw, 0, 2, []int64{100})
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 		})
 	}
 }

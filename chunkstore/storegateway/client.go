@@ -158,7 +158,7 @@ func (s *session) LabelValues(
 		}
 
 		var values []string
-		if err := call.Value(&values); err != nil {
+		if err := call.ReadValue(&values); err != nil {
 			return err
 		}
 

@@ -105,7 +105,7 @@ func (s *Server) Wait() { s.rpc.Wait() }
 func (s *Server) Register(r grpc.ServiceRegistrar) {
 	s.rpc.Register(r, map[string]seriesrpc.Handler{
 		methodSelect: s.newHandler(methodSelect, func(
-			ctx context.Context, a *seriesrpc.Answer, r *request, session reader.Session, matchers []*labels.Matcher,
+			ctx context.Context, a *seriesrpc.ServerCall, r *request, session reader.Session, matchers []*labels.Matcher,
 		) error {
 			sets, err := session.Select(ctx, r.SelectHints, matchers...)
 			if err != nil {
@@ -115,10 +115,10 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 			if y, ok := session.(Yielder); ok {
 				yield = y.Yield
 			}
-			return a.Series(ctx, seriesrpc.Opened{}, sets, yield)
+			return a.SendSeries(ctx, seriesrpc.Opened{}, sets, yield)
 		}),
 		methodLabels: s.newHandler(methodLabels, func(
-			ctx context.Context, a *seriesrpc.Answer, r *request, session reader.Session, matchers []*labels.Matcher,
+			ctx context.Context, a *seriesrpc.ServerCall, r *request, session reader.Session, matchers []*labels.Matcher,
 		) (err error) {
 			var found []string
 			if len(r.LabelName) > 0 {
@@ -129,7 +129,7 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 			if err != nil {
 				return err
 			}
-			return a.Value(seriesrpc.Opened{}, found)
+			return a.SendValue(seriesrpc.Opened{}, found)
 		}),
 	})
 }
@@ -137,16 +137,16 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 // newHandler returns a handler that validates the request, opens a session for its blocks and calls
 // respond.
 func (s *Server) newHandler(
-	method string, respond func(context.Context, *seriesrpc.Answer, *request, reader.Session, []*labels.Matcher) error,
+	method string, respond func(context.Context, *seriesrpc.ServerCall, *request, reader.Session, []*labels.Matcher) error,
 ) seriesrpc.Handler {
-	return func(ctx context.Context, a *seriesrpc.Answer) error {
+	return func(ctx context.Context, a *seriesrpc.ServerCall) error {
 		id, err := tenant.FromContext(ctx)
 		if err != nil {
 			return err
 		}
 
 		var r request
-		if err := a.Request(&r); err != nil {
+		if err := a.DecodeRequest(&r); err != nil {
 			return err
 		}
 		matchers, err := r.validate()

@@ -56,14 +56,14 @@ type Mark struct {
 	DeletionTime int64 `json:"deletion_time"`
 	FinishedTime int64 `json:"finished_time,omitempty"`
 	// Duramen holds additional fields. It is nil if another system wrote the mark.
-	Duramen *Section `json:"duramen,omitempty"`
+	Duramen *MarkDetails `json:"duramen,omitempty"`
 
 	object bucket.Object // The listing entry from which a MarkCache read the mark.
 }
 
 // MarkDetails holds the Duramen-specific fields of a Mark, which mirror manifest.TenantDeletion.
 // Times are in milliseconds since the Unix epoch.
-type Section struct {
+type MarkDetails struct {
 	GraceUntil int64 `json:"grace_until"`
 	FinishedAt int64 `json:"finished_at,omitempty"`
 	Blocks     int   `json:"blocks,omitempty"`
@@ -74,7 +74,7 @@ type Section struct {
 func NewMark(d manifest.TenantDeletion) Mark {
 	return Mark{
 		DeletionTime: d.RequestedAt / 1000, FinishedTime: (d.FinishedAt + 999) / 1000,
-		Duramen: &Section{GraceUntil: d.GraceUntil, FinishedAt: d.FinishedAt, Blocks: d.Blocks, Bytes: d.Bytes},
+		Duramen: &MarkDetails{GraceUntil: d.GraceUntil, FinishedAt: d.FinishedAt, Blocks: d.Blocks, Bytes: d.Bytes},
 	}
 }
 
@@ -147,7 +147,7 @@ func Gone(tenantID string, since time.Time) error {
 
 // CheckNotDeleting returns an error of kind Gone if the tenant has an unfinished deletion mark. It
 // sends one request to the bucket. If that fails, the error is of kind Unavailable.
-func Refuse(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
+func CheckNotDeleting(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
 	mark, found, err := readMark(ctx, bkt, MarkKey(tenantID))
 	if err == nil && found && !mark.Finished() {
 		err = Gone(tenantID, time.Unix(mark.DeletionTime, 0))

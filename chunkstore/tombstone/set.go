@@ -109,7 +109,7 @@ func requiredLabel(matchers []*labels.Matcher) (name string, values []string) {
 
 // ForBlock returns the subset of deletions that affect block b, or nil if there are none.
 func (s *Set) ForBlock(b *manifest.Block) *Set {
-	return s.filter(func(d *manifest.Deletion) bool { return d.Concerns(b) })
+	return s.filter(func(d *manifest.Deletion) bool { return d.Affects(b) })
 }
 
 // InRange returns the subset of deletions that overlap the closed interval [mint, maxt], or nil if

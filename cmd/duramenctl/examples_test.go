@@ -52,7 +52,7 @@ func TestDocumentedExamplesParse(t *testing.T) {
 			ran := false
 			var errs strings.Builder
 			code := cli.Main(t.Context(), withStubbedRun(root(), &ran), args, cli.Env{Stdout: io.Discard, Stderr: &errs})
-			require.Equal(t, cli.ExitDone, code, "%s: %s", line, errs.String())
+			require.Equal(t, cli.ExitOK, code, "%s: %s", line, errs.String())
 			require.True(t, ran, line)
 			n++
 		}

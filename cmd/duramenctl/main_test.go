@@ -38,7 +38,7 @@ func runProcess(t *testing.T, args ...string) (code int, stdout, stderr string) 
 
 func TestVersion(t *testing.T) {
 	code, out, errs := runProcess(t, "version")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "duramenctl ")
 	code, _, errs = runProcess(t, "version", "please")
 	require.Equal(t, cli.ExitUsage, code)
@@ -57,7 +57,7 @@ func TestEveryCommandHasHelp(t *testing.T) {
 		require.NotEqual(t, c.Run == nil, len(c.Commands) == 0, "%q must be either a group or a runnable command", path)
 		var out bytes.Buffer
 		args := append([]string{"help"}, path...)
-		require.Equal(t, cli.ExitDone, cli.Main(t.Context(), root(), args, cli.Env{Stdout: &out, Stderr: &out}))
+		require.Equal(t, cli.ExitOK, cli.Main(t.Context(), root(), args, cli.Env{Stdout: &out, Stderr: &out}))
 		require.Contains(t, out.String(), "Example:\n", path)
 		for _, next := range c.Commands {
 			walk(next, append(slices.Clip(path), next.Name))

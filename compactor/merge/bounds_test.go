@@ -48,7 +48,7 @@ func TestInspectionCountsAsProgress(t *testing.T) {
 	require.NoError(t, bkt.Put(t.Context(), key, bytes.NewReader(data), int64(len(data))))
 	var p Progress
 	_, err = Run(t.Context(), Config{Scratch: t.TempDir()}, bkt, tenantID, j, &p)
-	var corrupt *DamagedInput
+	var corrupt *CorruptInput
 	require.ErrorAs(t, err, &corrupt)
 	require.Equal(t, j.Inputs[0].ULID, corrupt.ULID)
 	require.GreaterOrEqual(t, p.Snapshot().BytesVerified, int64(len(data)/2))

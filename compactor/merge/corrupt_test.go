@@ -37,7 +37,7 @@ func TestCorruptByteIsDetectedOrHarmless(t *testing.T) {
 					require.Equal(t, want, dump(t, bkt, j, r), "%s at %d", f.Name, at)
 					continue
 				}
-				var d *DamagedInput
+				var d *CorruptInput
 				require.ErrorAs(t, err, &d, "%s at %d", f.Name, at)
 				require.Equal(t, b.Entry.ULID, d.ULID, "%s at %d: %v", f.Name, at, err)
 				require.Equal(t, errkind.Corrupt, errkind.Of(err))
@@ -58,7 +58,7 @@ func TestMissingObjects(t *testing.T) {
 		id := w.blocks[1].Entry.ULID
 		require.NoError(t, bkt.Delete(t.Context(), block.Key(tenantID, id, name)))
 		_, err := Run(t.Context(), cfg, bkt, tenantID, j, nil)
-		var d *DamagedInput
+		var d *CorruptInput
 		require.ErrorAs(t, err, &d, name)
 		require.Equal(t, id, d.ULID)
 		require.Equal(t, name, d.File)
@@ -68,7 +68,7 @@ func TestMissingObjects(t *testing.T) {
 	bkt, j, cfg := w.put(t), w.job(1), Config{Scratch: t.TempDir()}
 	require.NoError(t, block.Delete(t.Context(), bkt, tenantID, w.blocks[0].Entry.ULID))
 	_, err := Run(t.Context(), cfg, bkt, tenantID, j, nil)
-	var d *DamagedInput
+	var d *CorruptInput
 	require.ErrorAs(t, err, &d)
 	require.Equal(t, w.blocks[0].Entry.ULID, d.ULID)
 	require.Empty(t, d.File)
@@ -111,7 +111,7 @@ func TestEachOperationFails(t *testing.T) {
 				continue
 			}
 			failed++
-			var d *DamagedInput
+			var d *CorruptInput
 			if errors.As(err, &d) && d.Unconfirmed {
 				unconfirmed++
 				require.NotEmpty(t, d.ULID)
@@ -140,9 +140,9 @@ func TestEachOperationFails(t *testing.T) {
 // an error and is not mapped to a different symbol.
 func TestSalvagedSeriesWithUnknownSymbol(t *testing.T) {
 	for _, value := range []string{"b", "d"} {
-		in := &input{salvage: &Remains{Symbols: []string{"a", "c"}}, table: []uint32{0, 1}}
-		in.next = func() (RemainingSeries, error, bool) {
-			return RemainingSeries{Labels: labels.FromStrings("a", value)}, nil, true
+		in := &input{salvage: &Salvage{Symbols: []string{"a", "c"}}, table: []uint32{0, 1}}
+		in.next = func() (SalvagedSeries, error, bool) {
+			return SalvagedSeries{Labels: labels.FromStrings("a", value)}, nil, true
 		}
 		require.Equal(t, errkind.Unavailable, errkind.Of(in.advance()), value)
 	}

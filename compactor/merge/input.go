@@ -68,8 +68,8 @@ type input struct {
 	chunks *blockreader.Stream // one file per segment, indexed from 0
 	toc    blockreader.TOC
 
-	salvage *Remains // nil unless the block is corrupt
-	next    func() (RemainingSeries, error, bool)
+	salvage *Salvage // nil unless the block is corrupt
+	next    func() (SalvagedSeries, error, bool)
 	stop    func()
 	records []blockreader.Record // salvaged chunk data for list; replaces chunks
 
@@ -94,13 +94,13 @@ type input struct {
 }
 
 func (in *input) corruption(file string, off int64, format string, args ...any) error {
-	return &DamagedInput{ULID: in.ULID, File: file, Offset: off, Err: fmt.Errorf(format, args...)}
+	return &CorruptInput{ULID: in.ULID, File: file, Offset: off, Err: fmt.Errorf(format, args...)}
 }
 
 // readError converts err to a CorruptInput if it indicates corrupt data or a missing object. It
 // returns other errors unchanged.
 func (in *input) readError(file string, off int64, err error) error {
-	var d blockreader.Damage
+	var d blockreader.CorruptionError
 	switch {
 	case errors.As(err, &d):
 		return in.corruption(file, off, "%w", err)

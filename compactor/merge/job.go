@@ -36,7 +36,7 @@ type Job struct {
 	// rewritten.
 	Inputs []manifest.Block
 	// Salvage, if not nil, is read instead of the first input, which is corrupt.
-	Remains *Remains
+	Salvage *Salvage
 	// Deletions are the series deletions to apply. Each is applied only to the inputs that it
 	// affects. A series is matched once for all inputs, and only against deletions that could match
 	// it.
@@ -52,16 +52,16 @@ type Job struct {
 }
 
 // Salvage provides the readable data of a corrupt block as an input for a merge.
-type Remains struct {
+type Salvage struct {
 	// Symbols holds all label names and values, sorted.
 	Symbols []string
 	// Series yields the readable series in label order. Iteration stops after an error.
-	Series iter.Seq2[RemainingSeries, error]
+	Series iter.Seq2[SalvagedSeries, error]
 }
 
 // SalvagedSeries is a series of a corrupt block with its intact chunks. It is valid until the
 // iterator yields the next series.
-type RemainingSeries struct {
+type SalvagedSeries struct {
 	Labels labels.Labels
 	// Chunks holds the time range of each element of Records.
 	Chunks  []blockreader.Chunk
@@ -203,7 +203,7 @@ func (p *Progress) addVerified(n int64)   { p.update(func(s *Snapshot) { s.Bytes
 // CorruptInput is the error for an input block that has invalid data or missing objects. The merge
 // reads the data twice before it returns this error. The caller should repair or exclude the block.
 // The error kind is Corrupt, unless Unconfirmed is set.
-type DamagedInput struct {
+type CorruptInput struct {
 	ULID ulid.ULID
 	// File is the object name relative to the block, such as chunks/000001. It is empty if the
 	// block has no objects in the bucket.
@@ -217,7 +217,7 @@ type DamagedInput struct {
 	Unconfirmed bool
 }
 
-func (e *DamagedInput) Error() string {
+func (e *CorruptInput) Error() string {
 	text := fmt.Sprintf("block %s is corrupt: %s", e.ULID, e.File)
 	if e.Offset >= 0 {
 		text += fmt.Sprintf(" at byte %d", e.Offset)
@@ -229,7 +229,7 @@ func (e *DamagedInput) Error() string {
 }
 
 // Unwrap returns the cause, wrapped with the error kind.
-func (e *DamagedInput) Unwrap() error {
+func (e *CorruptInput) Unwrap() error {
 	kind := errkind.Corrupt
 	if e.Unconfirmed {
 		kind = errkind.Unavailable
@@ -242,15 +242,15 @@ func (e *DamagedInput) Unwrap() error {
 type TooLarge struct {
 	// Subject describes the item that is too large. Bytes is its size and Max is the limit, both in
 	// bytes. Max is 0 if the index format imposes the limit.
-	What       string
+	Subject    string
 	Bytes, Max int64
 }
 
 func (e *TooLarge) Error() string {
 	if e.Max == 0 {
-		return "output is too large: " + e.What
+		return "output is too large: " + e.Subject
 	}
-	return fmt.Sprintf("output is too large: %s takes %d bytes, the limit is %d", e.What, e.Bytes, e.Max)
+	return fmt.Sprintf("output is too large: %s takes %d bytes, the limit is %d", e.Subject, e.Bytes, e.Max)
 }
 
 // Unwrap returns an error that carries the error kind.

@@ -148,7 +148,7 @@ func TestManifestCountMismatch(t *testing.T) {
 	bkt, j, cfg := w.put(t), w.job(1), Config{Scratch: t.TempDir()}
 	j.Inputs[1].Samples++
 	_, err := Run(t.Context(), cfg, bkt, tenantID, j, nil)
-	var d *DamagedInput
+	var d *CorruptInput
 	require.ErrorAs(t, err, &d)
 	require.Equal(t, w.blocks[1].Entry.ULID, d.ULID)
 	requireNoOutput(t, bkt, j, cfg)

@@ -100,7 +100,7 @@ func (o *output) indexError(err error) error {
 		return errors.Join(o.ctx.Err())
 	case errors.Is(err, tsdbindex.ErrIndexExceeds64GiB), errors.Is(err, tsdbindex.ErrSymbolTableTooLarge),
 		errors.Is(err, tsdbindex.ErrPostingsOffsetTableTooLarge):
-		return &TooLarge{What: err.Error()}
+		return &TooLarge{Subject: err.Error()}
 	}
 	var onDisk *fs.PathError
 	if errors.As(err, &onDisk) {
@@ -157,7 +157,7 @@ func (o *output) series(lset labels.Labels) error {
 func (o *output) indexSize() (int64, error) {
 	size := fileBytes(filepath.Join(o.dir, block.IndexName))
 	if limit := o.cfg.MaxIndexBytes; limit > 0 && size > limit {
-		return size, &TooLarge{What: "the index", Bytes: size, Max: limit}
+		return size, &TooLarge{Subject: "the index", Bytes: size, Max: limit}
 	}
 	return size, nil
 }
@@ -265,7 +265,7 @@ func (o *output) putFile(name string) error {
 	sum := xxhash.New()
 	err = o.put(name, func() io.Reader {
 		sum.Reset()
-		return &block.CountedReader{Reader: io.TeeReader(io.NewSectionReader(f, 0, size), sum), Count: o.progress.addWritten}
+		return &block.CountingReader{Reader: io.TeeReader(io.NewSectionReader(f, 0, size), sum), Count: o.progress.addWritten}
 	}, size)
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
@@ -347,7 +347,7 @@ func (j *run) compareUploaded() error {
 			return errkind.Transient(fmt.Errorf("read %s: %w", key, err))
 		}
 		sum := xxhash.New()
-		n, err := io.Copy(sum, &block.CountedReader{Reader: body, Count: j.progress.addVerified})
+		n, err := io.Copy(sum, &block.CountingReader{Reader: body, Count: j.progress.addVerified})
 		if err := errors.Join(err, body.Close()); err != nil {
 			return errkind.Transient(fmt.Errorf("read %s: %w", key, err))
 		}

@@ -77,7 +77,7 @@ func (j *run) prepare() error {
 		j.mint, j.maxt = min(j.mint, b.MinTime), max(j.maxt, b.MaxTime)
 		j.inputs = append(j.inputs, &input{Block: b, number: i})
 	}
-	j.inputs[0].salvage = j.job.Remains
+	j.inputs[0].salvage = j.job.Salvage
 	return nil
 }
 
@@ -308,7 +308,7 @@ func (j *run) describe(m *merger) block.MetaOptions {
 // confirmCorruption re-reads the inputs that err implicates, because the data may have been
 // corrupted in transit. It returns the error that the job should fail with.
 func (j *run) confirmCorruption(err error) error {
-	var d *DamagedInput
+	var d *CorruptInput
 	var mismatch *OutputMismatch
 	switch {
 	case j.ctx.Err() != nil:

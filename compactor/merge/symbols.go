@@ -106,10 +106,10 @@ func mergeSymbols(inputs []*input, limit int64) (symbols []string, err error) {
 		case !found:
 			return symbols, nil
 		case number > 1<<32-1:
-			return nil, &TooLarge{What: "the number of symbols exceeds the limit of the index format"}
+			return nil, &TooLarge{Subject: "the number of symbols exceeds the limit of the index format"}
 		}
 		if held += symbolBytes + 2*int64(len(smallest)); held > limit {
-			return nil, &TooLarge{What: "the in-memory table of label names and values", Bytes: held, Max: limit}
+			return nil, &TooLarge{Subject: "the in-memory table of label names and values", Bytes: held, Max: limit}
 		}
 
 		symbol := string(smallest)
@@ -135,7 +135,7 @@ func (j *run) prepareDeletions(m *merger) (some bool, err error) {
 	for _, in := range j.inputs {
 		in.unapplied = make([]bool, len(m.deletions))
 		for i := range m.deletions {
-			in.unapplied[i] = m.deletions[i].Concerns(&in.Block)
+			in.unapplied[i] = m.deletions[i].Affects(&in.Block)
 			some = some || in.unapplied[i]
 		}
 	}

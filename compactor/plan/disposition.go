@@ -7,26 +7,26 @@ import (
 )
 
 // DispositionState summarizes how the compactor will treat a block.
-type FateState string
+type DispositionState string
 
 const (
 	// DispositionPlanned means that the block is an input of a planned job.
-	FatePlanned FateState = "planned"
+	DispositionPlanned DispositionState = "planned"
 	// DispositionSkipped means that the block is not compacted, although other blocks of its age
 	// are.
-	FateLeft FateState = "left_alone"
+	DispositionSkipped DispositionState = "left_alone"
 	// DispositionWaiting means that the block will be compacted later, when its time range is due.
-	FateWaiting FateState = "waiting"
+	DispositionWaiting DispositionState = "waiting"
 	// DispositionDone means that the block stays unchanged because there is no other block to merge
 	// it with.
-	FateDone FateState = "done"
+	DispositionDone DispositionState = "done"
 )
 
 // Disposition describes how the compactor will treat one block of the manifest, and why.
-type Fate struct {
-	State FateState `json:"state"`
+type Disposition struct {
+	State DispositionState `json:"state"`
 	// Reason is a human-readable explanation of State.
-	Why string `json:"why"`
+	Reason string `json:"why"`
 	// Job is the ID of the job that has the block as an input. It is empty if there is no such job.
 	Job string `json:"job,omitempty"`
 	// By is the latest time at which the block is expected to be compacted, in milliseconds since
@@ -36,8 +36,8 @@ type Fate struct {
 
 // Dispositions returns the disposition of each block, in the order of m.Blocks. The manifest and
 // the limits must be the ones that the plan was made from.
-func (p *Plan) Fates(m *manifest.Manifest, l Limits) []Fate {
-	known := make(map[ulid.ULID]Fate, len(m.Blocks))
+func (p *Plan) Dispositions(m *manifest.Manifest, l Limits) []Disposition {
+	known := make(map[ulid.ULID]Disposition, len(m.Blocks))
 	paused := "" // the reason why all compaction is paused, if it is
 	for i := range p.Skips {
 		if p.Skips[i].Reason == SkipForeignCompactor {
@@ -45,33 +45,33 @@ func (p *Plan) Fates(m *manifest.Manifest, l Limits) []Fate {
 		}
 		for _, id := range p.Skips[i].Blocks {
 			if _, worse := known[id]; !worse {
-				known[id] = Fate{State: FateLeft, Why: p.Skips[i].Detail}
+				known[id] = Disposition{State: DispositionSkipped, Reason: p.Skips[i].Detail}
 			}
 		}
 	}
 	for i := range p.Jobs { // A job overrides a skip: the two-hour ranges of a skipped day may still be compacted.
 		for _, id := range p.Jobs[i].Blocks {
-			known[id] = Fate{State: FatePlanned, Why: p.Jobs[i].Reason, Job: p.Jobs[i].ID}
+			known[id] = Disposition{State: DispositionPlanned, Reason: p.Jobs[i].Reason, Job: p.Jobs[i].ID}
 		}
 	}
 
 	days := map[dayKey]int{} // number of compactable blocks in each group
 	for i := range m.Blocks {
-		if b := &m.Blocks[i]; known[b.ULID].State != FateLeft {
+		if b := &m.Blocks[i]; known[b.ULID].State != DispositionSkipped {
 			days[dayOf(b)]++
 		}
 	}
 
 	at := planner{now: p.Now, limits: l}
-	dispositions := make([]Fate, len(m.Blocks))
+	dispositions := make([]Disposition, len(m.Blocks))
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
 		disposition, ok := known[b.ULID]
 		if !ok {
 			disposition = at.pending(b, days[dayOf(b)])
 		}
-		if disposition.State == FateWaiting && paused != "" {
-			disposition = Fate{State: FateLeft, Why: paused}
+		if disposition.State == DispositionWaiting && paused != "" {
+			disposition = Disposition{State: DispositionSkipped, Reason: paused}
 		}
 		dispositions[i] = disposition
 	}
@@ -90,22 +90,22 @@ func dayOf(b *manifest.Block) dayKey {
 
 // pending returns the disposition of a block that is neither skipped nor an input of a job. ofDay
 // is the number of compactable blocks in the block's group.
-func (p *planner) pending(b *manifest.Block, ofDay int) Fate {
+func (p *planner) pending(b *manifest.Block, ofDay int) Disposition {
 	slot, day := aligned(b.MinTime, rangeLength), aligned(b.MinTime, dayLength)
 	window := p.limits.OutOfOrderWindow
 	switch {
 	case p.complete(day, window) && ofDay == 1:
-		return Fate{State: FateDone, Why: "the day has no other block to compact this block with"}
+		return Disposition{State: DispositionDone, Reason: "the day has no other block to compact this block with"}
 	case p.complete(day, window):
-		return Fate{State: FateWaiting, Why: "the day received late samples; compacted once no more have arrived for a while or, if they are few, at the latest a week after the day ended"}
+		return Disposition{State: DispositionWaiting, Reason: "the day received late samples; compacted once no more have arrived for a while or, if they are few, at the latest a week after the day ended"}
 	case p.limits.Replicas > 1 && slot.contains(b.MinTime, b.MaxTime) && !p.complete(slot, 0):
-		return Fate{
-			State: FateWaiting, Why: "compacted once all ingesters have uploaded this two-hour range",
+		return Disposition{
+			State: DispositionWaiting, Reason: "compacted once all ingesters have uploaded this two-hour range",
 			By: saturatingAdd(slot.maxt, shipGrace.Milliseconds()),
 		}
 	default:
-		return Fate{
-			State: FateWaiting, Why: "compacted with the other blocks of the day after the day has ended",
+		return Disposition{
+			State: DispositionWaiting, Reason: "compacted with the other blocks of the day after the day has ended",
 			By: saturatingAdd(day.maxt, (window + shipGrace).Milliseconds()),
 		}
 	}

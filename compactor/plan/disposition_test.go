@@ -25,25 +25,25 @@ func TestDispositions(t *testing.T) {
 
 	var limits Limits
 	p := w.at(30, 28, func(l *Limits) { limits = *l })
-	fates := map[string]Fate{}
-	for i, f := range p.Fates(&w.m, limits) {
+	fates := map[string]Disposition{}
+	for i, f := range p.Dispositions(&w.m, limits) {
 		fates[w.m.Blocks[i].ULID.String()] = f
 	}
-	require.Equal(t, FateDone, fates[done.String()].State)
-	require.Equal(t, FateLeft, fates[marked.String()].State)
-	require.Contains(t, fates[marked.String()].Why, "by hand")
-	require.Equal(t, FateDone, fates[beside.String()].State, "a skipped block is not a merge candidate")
-	require.Equal(t, FateWaiting, fates[base.String()].State)
-	require.Contains(t, fates[late.String()].Why, "late samples")
-	require.Equal(t, FateWaiting, fates[forDay.String()].State)
+	require.Equal(t, DispositionDone, fates[done.String()].State)
+	require.Equal(t, DispositionSkipped, fates[marked.String()].State)
+	require.Contains(t, fates[marked.String()].Reason, "by hand")
+	require.Equal(t, DispositionDone, fates[beside.String()].State, "a skipped block is not a merge candidate")
+	require.Equal(t, DispositionWaiting, fates[base.String()].State)
+	require.Contains(t, fates[late.String()].Reason, "late samples")
+	require.Equal(t, DispositionWaiting, fates[forDay.String()].State)
 	require.Equal(t, t0.Add((48+3+2)*time.Hour).UnixMilli(), fates[forDay.String()].By, "end of the day, plus out-of-order window, plus two hours for uploads")
 	require.Len(t, p.Jobs, 1)
-	require.Equal(t, Fate{State: FatePlanned, Why: p.Jobs[0].Reason, Job: p.Jobs[0].ID}, fates[first.String()])
+	require.Equal(t, Disposition{State: DispositionPlanned, Reason: p.Jobs[0].Reason, Job: p.Jobs[0].ID}, fates[first.String()])
 	require.Equal(t, fates[first.String()], fates[second.String()])
 	require.Equal(t, t0.Add(32*time.Hour).UnixMilli(), fates[open.String()].By)
 
 	limits.Replicas = 1
-	alone := p.Fates(&w.m, limits)[len(w.m.Blocks)-1]
+	alone := p.Dispositions(&w.m, limits)[len(w.m.Blocks)-1]
 	require.Equal(t, fates[forDay.String()], alone, "with one replica, no more blocks are expected for the range")
 }
 
@@ -61,10 +61,10 @@ func TestDispositionsWithForeignCompactor(t *testing.T) {
 		limits = *l
 	})
 	require.Empty(t, p.Jobs)
-	fates := p.Fates(&w.m, limits)
-	require.Equal(t, FateDone, fates[0].State)
+	fates := p.Dispositions(&w.m, limits)
+	require.Equal(t, DispositionDone, fates[0].State)
 	for _, f := range fates[1:] {
-		require.Equal(t, FateLeft, f.State)
-		require.Contains(t, f.Why, "another program deletes")
+		require.Equal(t, DispositionSkipped, f.State)
+		require.Contains(t, f.Reason, "another program deletes")
 	}
 }

@@ -120,15 +120,15 @@ func (j *job) write(ctx context.Context, res *Result) error {
 		for i := range parents {
 			held.Add(&parents[i])
 		}
-		whole := held.HoldsAll(&j.Damaged)
+		whole := held.HoldsAll(&j.Corrupt)
 		if !whole && !j.report.Lossless && !mayLose {
-			return ErrNothingThere // Otherwise every retry would upload a partial block and then discard it.
+			return ErrBlockMissing // Otherwise every retry would upload a partial block and then discard it.
 		}
 
 		made, err := j.merge(ctx, id, parents)
-		var corrupt *merge.DamagedInput
+		var corrupt *merge.CorruptInput
 		switch {
-		case errors.As(err, &corrupt) && !corrupt.Unconfirmed && corrupt.ULID != j.Damaged.ULID:
+		case errors.As(err, &corrupt) && !corrupt.Unconfirmed && corrupt.ULID != j.Corrupt.ULID:
 			parents = slices.DeleteFunc(slices.Clone(parents), func(b manifest.Block) bool { return b.ULID == corrupt.ULID })
 			continue
 		case err != nil && len(parents) > 0 && j.AcceptLoss && ctx.Err() == nil && errkind.Of(err) != errkind.Unavailable:
@@ -142,27 +142,27 @@ func (j *job) write(ctx context.Context, res *Result) error {
 
 		res.Block, res.Empty = made.Block, made.Empty
 		if !made.Empty {
-			res.Block.NoCompact = j.Damaged.NoCompact
+			res.Block.NoCompact = j.Corrupt.NoCompact
 			j.report.NewBlock = made.Block.ULID.String()
 		}
 		if made.OutputSamples > j.read.Samples {
 			j.reportParents(parents, &made.Block, whole)
 		}
 		if !j.report.Lossless && !mayLose {
-			return ErrNothingThere
+			return ErrBlockMissing
 		}
 		return nil
 	}
 }
 
 func (j *job) merge(ctx context.Context, id ulid.ULID, parents []manifest.Block) (*merge.Result, error) {
-	d := &j.Damaged
+	d := &j.Corrupt
 	// The corrupt block is an input even if none of its data is readable, so that the output
 	// inherits all its sources. Lost samples of these sources then stay lost, and no older block
 	// can bring back some of them.
 	return merge.Run(ctx, j.cfg.Merge, j.bkt, j.Tenant, merge.Job{
 		ULID: id, Writer: j.Writer, Level: d.Level, Inputs: append([]manifest.Block{*d}, parents...),
-		Remains: &merge.Remains{Symbols: j.salvager.symbols, Series: j.remaining}, Deletions: j.Parents.Deletions,
+		Salvage: &merge.Salvage{Symbols: j.salvager.symbols, Series: j.remaining}, Deletions: j.Parents.Deletions,
 		DeletedThrough: d.DeletedThrough, Labels: d.Labels, Shard: d.Shard,
 	}, nil)
 }

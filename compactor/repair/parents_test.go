@@ -129,7 +129,7 @@ func (w *mergedFixture) request() Request {
 	origins, err := FindParents(w.t.Context(), w.bkt, w.manifest(), &w.block, w.now.UnixMilli())
 	require.NoError(w.t, err)
 	return Request{
-		Tenant: tenant, Damaged: w.block, Parents: origins, Writer: manifest.CompactorWriter + "test", ULID: w.ulid(), Now: w.now,
+		Tenant: tenant, Corrupt: w.block, Parents: origins, Writer: manifest.CompactorWriter + "test", ULID: w.ulid(), Now: w.now,
 	}
 }
 
@@ -243,11 +243,11 @@ func TestMissingBlockRequiresAcceptLoss(t *testing.T) {
 	w.deleteBlock(w.block.ULID)
 	before := w.keys()
 	_, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: t.TempDir()}}, w.bkt, w.request())
-	require.ErrorIs(t, err, ErrNothingThere)
+	require.ErrorIs(t, err, ErrBlockMissing)
 	require.Equal(t, before, w.keys(), "no partial block may be uploaded")
 
 	r := w.request()
-	r.Dry = true
+	r.DryRun = true
 	res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: t.TempDir()}}, w.bkt, r)
 	require.NoError(t, err, "a dry run reports the potential loss")
 	require.Equal(t, w.block.Samples, res.Report.Lost.Samples)
@@ -266,7 +266,7 @@ func TestMissingBlockRequiresAcceptLoss(t *testing.T) {
 	w.deleteBlock(b.ULID)
 	w.block = b
 	_, err = Run(t.Context(), Config{Merge: merge.Config{Scratch: t.TempDir()}}, w.bkt, w.request())
-	require.ErrorIs(t, err, ErrNothingThere)
+	require.ErrorIs(t, err, ErrBlockMissing)
 	r = w.request()
 	r.AcceptLoss = true
 	res, err = Run(t.Context(), Config{Merge: merge.Config{Scratch: t.TempDir()}}, w.bkt, r)
@@ -285,7 +285,7 @@ func TestFailedMergeLosesNoData(t *testing.T) {
 	_, err := Run(t.Context(), cfg, w.bkt, w.request())
 	var large *merge.TooLarge
 	require.ErrorAs(t, err, &large)
-	require.NotErrorIs(t, err, ErrNothingThere)
+	require.NotErrorIs(t, err, ErrBlockMissing)
 	require.NotEqual(t, errkind.Unavailable, errkind.Of(err))
 
 	r := w.request()
@@ -304,7 +304,7 @@ func TestCorruptParentIsSkipped(t *testing.T) {
 	r := w.request()
 	require.Len(t, r.Parents.Inputs, 2, "a listing does not reveal the corruption")
 	_, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: t.TempDir()}}, w.bkt, r)
-	require.ErrorIs(t, err, ErrNothingThere)
+	require.ErrorIs(t, err, ErrBlockMissing)
 	r = w.request()
 	r.AcceptLoss = true
 	res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: t.TempDir()}}, w.bkt, r)

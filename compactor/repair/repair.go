@@ -43,7 +43,7 @@ const (
 // ErrBlockMissing means that a block in the manifest has no data in the bucket and that its parent
 // blocks cannot restore all of it. The error kind is NotFound. Restore the objects from a backup,
 // or retry with Request.AcceptLoss.
-var ErrNothingThere = errkind.New(errkind.NotFound, "neither index nor chunks are in the bucket")
+var ErrBlockMissing = errkind.New(errkind.NotFound, "neither index nor chunks are in the bucket")
 
 // Config holds the settings for repairing corrupt blocks.
 type Config struct {
@@ -72,7 +72,7 @@ func (c *Config) Validate() error {
 type Request struct {
 	Tenant string
 	// Corrupt is the manifest entry of the block to repair.
-	Damaged manifest.Block
+	Corrupt manifest.Block
 	// Parents are the blocks from which the corrupt block was compacted, as returned by
 	// FindParents. They supply the samples that are unreadable.
 	Parents Parents
@@ -86,7 +86,7 @@ type Request struct {
 	// Cause describes how the corruption was detected. It is copied to the report.
 	Cause string
 	// DryRun makes Run produce the report without writing to the bucket.
-	Dry bool
+	DryRun bool
 	// Now is the timestamp of the report.
 	Now time.Time
 }
@@ -116,7 +116,7 @@ func Run(ctx context.Context, cfg Config, bkt bucket.Bucket, r Request) (*Result
 	j := newJob(cfg, bkt, r)
 	res := &Result{Report: j.report}
 	if err := j.run(ctx, res); err != nil {
-		return nil, fmt.Errorf("repair block %s: %w", r.Damaged.ULID, errkind.Transient(err))
+		return nil, fmt.Errorf("repair block %s: %w", r.Corrupt.ULID, errkind.Transient(err))
 	}
 	return res, nil
 }
@@ -141,7 +141,7 @@ type job struct {
 func newJob(cfg Config, bkt bucket.Bucket, r Request) *job {
 	cfg.Merge.MaxSymbolBytes = cmp.Or(cfg.Merge.MaxSymbolBytes, merge.DefaultSymbolBytes)
 	return &job{Request: r, cfg: cfg, bkt: bkt, report: &Report{
-		Version: reportVersion, Tenant: r.Tenant, Block: r.Damaged, Cause: r.Cause, Writer: r.Writer, WrittenAt: r.Now.UnixMilli(),
+		Version: reportVersion, Tenant: r.Tenant, Block: r.Corrupt, Cause: r.Cause, Writer: r.Writer, WrittenAt: r.Now.UnixMilli(),
 	}}
 }
 
@@ -153,11 +153,11 @@ func (j *job) run(ctx context.Context, res *Result) error {
 	switch {
 	case !res.Empty && j.onlyMeta():
 		res.OnlyMeta = true
-		if j.Dry {
+		if j.DryRun {
 			return nil
 		}
-		return putMeta(ctx, j.bkt, j.Tenant, &j.Damaged, j.sum.Files)
-	case !j.Dry:
+		return putMeta(ctx, j.bkt, j.Tenant, &j.Corrupt, j.sum.Files)
+	case !j.DryRun:
 		return j.write(ctx, res)
 	}
 
@@ -172,7 +172,7 @@ func (j *job) run(ctx context.Context, res *Result) error {
 
 // check runs a full check of the block and records the faults in the report.
 func (j *job) check(ctx context.Context) (err error) {
-	d, r := &j.Damaged, j.report
+	d, r := &j.Corrupt, j.report
 	src := blockcheck.InBucket(j.bkt, j.Tenant, d.ULID)
 	if j.sum, err = blockcheck.Check(ctx, src, d.ULID, blockcheck.Options{}, r.addFault); err != nil {
 		return err
@@ -198,7 +198,7 @@ func (j *job) readAll(ctx context.Context) error {
 	}
 
 	j.salvager = &salvager{
-		ctx: ctx, bkt: j.bkt, tenant: j.Tenant, entry: &j.Damaged, files: j.sum.Files,
+		ctx: ctx, bkt: j.bkt, tenant: j.Tenant, entry: &j.Corrupt, files: j.sum.Files,
 		indexIntact: !j.report.hasFaults(block.IndexName), maxMemory: j.cfg.Merge.MaxSymbolBytes,
 	}
 	indexed, err := j.salvager.readSymbols()
@@ -243,7 +243,7 @@ var errChanged = errkind.New(errkind.Unavailable, "readable data of the block ch
 
 // remaining yields the readable series for the merge. It ends with errChanged if their counts
 // differ from the pass that produced the report.
-func (j *job) remaining(yield func(merge.RemainingSeries, error) bool) {
+func (j *job) remaining(yield func(merge.SalvagedSeries, error) bool) {
 	var secondPass Count
 	for s, err := range j.salvager.readable(func(_ series, _ []Range, read Count) { secondPass.add(read) }) {
 		if !yield(s, err) || err != nil {
@@ -251,14 +251,14 @@ func (j *job) remaining(yield func(merge.RemainingSeries, error) bool) {
 		}
 	}
 	if secondPass != j.read {
-		yield(merge.RemainingSeries{}, errChanged)
+		yield(merge.SalvagedSeries{}, errChanged)
 	}
 }
 
 // onlyMeta reports whether meta.json is the only faulty object, so that rewriting it repairs the
 // block.
 func (j *job) onlyMeta() bool {
-	r, d, e := j.report, &j.Damaged, &j.expected
+	r, d, e := j.report, &j.Corrupt, &j.expected
 	counted := d.Series+d.Chunks+d.Samples == 0 || d.Series == e.Series && d.Chunks == e.Chunks && d.Samples == e.Samples
 	return counted && r.Lossless && len(r.Files) == 1 && r.hasFaults(block.MetaName)
 }

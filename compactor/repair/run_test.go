@@ -76,7 +76,7 @@ func TestRunWritesABlock(t *testing.T) {
 	require.Positive(t, res.Report.Lost.Chunks)
 	require.Positive(t, b.SeriesIndexBytes)
 
-	faults, sum, err := blockcheck.Gather(t.Context(), blockcheck.InBucket(w.bkt, tenant, b.ULID), b.ULID, 10)
+	faults, sum, err := blockcheck.CollectFaults(t.Context(), blockcheck.InBucket(w.bkt, tenant, b.ULID), b.ULID, 10)
 	require.NoError(t, err)
 	require.Empty(t, faults)
 	require.Empty(t, blockcheck.CompareEntry(sum.Meta, sum.MetaBytes, b))
@@ -105,7 +105,7 @@ func TestDryRunWritesNothing(t *testing.T) {
 	w.corrupt(t)
 	before := keys(t, w.bkt)
 	r := w.request()
-	r.Dry = true
+	r.DryRun = true
 	res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, r)
 	require.NoError(t, err)
 	require.Positive(t, res.Report.Lost.Chunks)
@@ -140,7 +140,7 @@ func TestNothingReadable(t *testing.T) {
 	}
 	r := w.request()
 	_, err = Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, r)
-	require.ErrorIs(t, err, ErrNothingThere)
+	require.ErrorIs(t, err, ErrBlockMissing)
 	r.AcceptLoss = true
 	res, err = Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, r)
 	require.NoError(t, err)
@@ -157,7 +157,7 @@ func TestOnlyMetaIsRewrittenInPlace(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, res.OnlyMeta, "%+v", res.Report)
 		require.NoError(t, block.Verify(t.Context(), w.bkt, tenant, w.block.Entry.ULID))
-		faults, sum, err := blockcheck.Gather(
+		faults, sum, err := blockcheck.CollectFaults(
 			t.Context(), blockcheck.InBucket(w.bkt, tenant, w.block.Entry.ULID), w.block.Entry.ULID, 10)
 		require.NoError(t, err)
 		require.Empty(t, faults)
@@ -220,7 +220,7 @@ func TestCorruptionInTransit(t *testing.T) {
 			return faultbucket.None
 		})
 		r := w.request()
-		r.Dry = true
+		r.DryRun = true
 		res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, bkt, r)
 		if err != nil {
 			require.Equal(t, errkind.Unavailable, errkind.Of(err), "operation %d: %v", n, err)
@@ -254,7 +254,7 @@ func TestMiscountedEntry(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := newFixture(t, 5)
 			truth, r := w.block.Entry, w.request()
-			miscount(&r.Damaged)
+			miscount(&r.Corrupt)
 			res, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, r)
 			require.NoError(t, err)
 			require.True(t, res.Report.Lossless, "%+v", res.Report)

@@ -67,7 +67,7 @@ func (b *salvager) open(name string) *blockreader.File {
 
 // isCorruption reports whether err indicates corrupt block data, as opposed to a bucket failure.
 func isCorruption(err error) bool {
-	var d blockreader.Damage
+	var d blockreader.CorruptionError
 	return errors.As(err, &d)
 }
 
@@ -100,7 +100,7 @@ func (b *salvager) readSymbols() (total Count, _ error) {
 // checkMemory returns an error if bytes exceeds the memory limit or the context is done.
 func (b *salvager) checkMemory(bytes int64) error {
 	if bytes > b.maxMemory {
-		return &merge.TooLarge{What: "the in-memory data of the corrupt block", Bytes: bytes, Max: b.maxMemory}
+		return &merge.TooLarge{Subject: "the in-memory data of the corrupt block", Bytes: bytes, Max: b.maxMemory}
 	}
 	return b.ctx.Err()
 }
@@ -108,11 +108,11 @@ func (b *salvager) checkMemory(bytes int64) error {
 // readable yields each series that has intact chunks, with these chunks. It first calls observe for
 // every series, including series without intact chunks. observe receives the time ranges of the
 // lost chunks and the counts of the readable data.
-func (b *salvager) readable(observe func(s series, lost []Range, read Count)) iter.Seq2[merge.RemainingSeries, error] {
-	return func(yield func(merge.RemainingSeries, error) bool) {
+func (b *salvager) readable(observe func(s series, lost []Range, read Count)) iter.Seq2[merge.SalvagedSeries, error] {
+	return func(yield func(merge.SalvagedSeries, error) bool) {
 		b.segments, b.rereads = nil, 0 // A Stream only moves forward, and every pass must produce the same result.
 		for s, err := range b.each {
-			out := merge.RemainingSeries{Labels: s.lset}
+			out := merge.SalvagedSeries{Labels: s.lset}
 			var lost []Range
 			var read Count
 			gap := false // true if the previous chunk is lost

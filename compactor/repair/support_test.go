@@ -89,7 +89,7 @@ func (w *fixture) replaceFiles(t testing.TB, files map[string][]byte) {
 
 func (w *fixture) request() Request {
 	return Request{
-		Tenant: tenant, Damaged: w.block.Entry, Writer: manifest.CompactorWriter + "test", ULID: blockgen.ULID(1e12, 77),
+		Tenant: tenant, Corrupt: w.block.Entry, Writer: manifest.CompactorWriter + "test", ULID: blockgen.ULID(1e12, 77),
 		Now: time.UnixMilli(1_700_000_000_000),
 	}
 }

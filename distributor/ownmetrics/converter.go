@@ -127,7 +127,7 @@ func write[T string | []byte](s *converter, lset T, v float64) {
 	if s.err != nil {
 		return
 	}
-	span, err := remotewrite.Keep(s.r, lset)
+	span, err := remotewrite.CopyToBuf(s.r, lset)
 	if err == nil {
 		err = s.r.AddFloat(ingesterapi.Float{T: s.at, V: v})
 	}
@@ -150,7 +150,7 @@ func (s *converter) addMetadata(f *dto.MetricFamily) {
 		text string
 	}{{&m.Family, f.GetName()}, {&m.Help, f.GetHelp()}, {&m.Unit, f.GetUnit()}} {
 		if s.err == nil {
-			*text.to, s.err = remotewrite.Keep(s.r, text.text)
+			*text.to, s.err = remotewrite.CopyToBuf(s.r, text.text)
 		}
 	}
 	if s.err == nil {

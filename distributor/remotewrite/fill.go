@@ -25,7 +25,7 @@ func lengthSize(s string) int { return (bits.Len(uint(len(s))|1) + 6) / 7 }
 
 // CopyToBuf appends encoded labels or a string to r.Buf, charges their memory, and returns their
 // span.
-func Keep[T string | []byte](r *Request, b T) (Span, error) {
+func CopyToBuf[T string | []byte](r *Request, b T) (Span, error) {
 	from := len(r.Buf)
 	if len(b) > MaxBody-from {
 		return Span{}, malformed(from, "request exceeds the maximum addressable size")

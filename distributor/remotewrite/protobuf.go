@@ -23,18 +23,18 @@ const (
 
 // Error describes a protobuf encoding error and its byte offset in the request body.
 type Error struct {
-	Offset int
-	What   string
+	Offset  int
+	Problem string
 }
 
 // Error returns a message that is suitable for the response to the client.
-func (e *Error) Error() string { return fmt.Sprintf("byte %d: %s", e.Offset, e.What) }
+func (e *Error) Error() string { return fmt.Sprintf("byte %d: %s", e.Offset, e.Problem) }
 
 // malformed returns an *Error. It is not inlined, so that its callers stay small enough to be
 // inlined.
 //
 //go:noinline
-func malformed(offset int, problem string) error { return &Error{Offset: offset, What: problem} }
+func malformed(offset int, problem string) error { return &Error{Offset: offset, Problem: problem} }
 
 const (
 	// packedOverrun is the error text for a packed list whose last element extends past the end of

@@ -122,7 +122,7 @@ func compare1(t *testing.T, body []byte) {
 	got, err := decodeActual1(body)
 	want, wantErr := decodeReference1(body)
 	var bad *Error
-	if errors.As(err, &bad) && bad.What == packedOverrun {
+	if errors.As(err, &bad) && bad.Problem == packedOverrun {
 		return
 	}
 	require.Equal(t, wantErr == nil, err == nil, "ours: %v, generated: %v, body %x", err, wantErr, body)

@@ -14,7 +14,7 @@ const Message2 = "io.prometheus.write.v2.Request"
 
 // FirstSymbolNotEmpty is the error text for a symbol table that does not start with the empty
 // string, as the remote write 2.0 specification requires.
-const FirstSymbol = "first symbol must be the empty string"
+const FirstSymbolNotEmpty = "first symbol must be the empty string"
 
 // Wire types of the fields of each remote write 2.0 message, starting with field 1.
 var (
@@ -55,7 +55,7 @@ func Decode2(r *Request) error {
 	}
 
 	if len(r.Symbols) > 0 && r.Symbols[0].Len() > 0 {
-		return malformed(int(r.Symbols[0].From), FirstSymbol)
+		return malformed(int(r.Symbols[0].From), FirstSymbolNotEmpty)
 	}
 	return nil
 }

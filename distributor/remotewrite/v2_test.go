@@ -103,7 +103,7 @@ func compare2(t *testing.T, body []byte) {
 	got, err := decodeActual2(body)
 	want, message, wantErr := decodeReference2(body)
 	var bad *Error
-	if errors.As(err, &bad) && bad.What == packedOverrun {
+	if errors.As(err, &bad) && bad.Problem == packedOverrun {
 		return
 	}
 	if wantErr == nil && len(message.Symbols) > 0 && message.Symbols[0] != "" {
@@ -306,7 +306,7 @@ func FuzzDecode2(f *testing.F) {
 func TestDecode2RequiresEmptyFirstSymbol(t *testing.T) {
 	var r Request
 	r.Reset([]byte{0x22, 1, 'a'}, 1<<20, unlimitedMemory2{})
-	require.ErrorContains(t, Decode2(&r), FirstSymbol)
+	require.ErrorContains(t, Decode2(&r), FirstSymbolNotEmpty)
 }
 
 type exhaustedMemory2 struct{}

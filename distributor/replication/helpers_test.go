@@ -96,7 +96,7 @@ func (s *store) push(b *ingesterapi.Batch) (*ingesterapi.PushResult, error) {
 			s.nextRef++
 		}
 		r.Refs[i] = s.byLabels[name]
-		var rejected ingesterapi.Refusal
+		var rejected ingesterapi.Rejection
 		for ; f < in.FloatsEnd; f++ {
 			if want := valueOf(name); want != b.Floats[f].V {
 				s.wrong = append(s.wrong, fmt.Sprintf("%s got %g", name, b.Floats[f].V))
@@ -121,7 +121,7 @@ func (s *store) push(b *ingesterapi.Batch) (*ingesterapi.PushResult, error) {
 		}
 		if len(rejected.Samples) > 0 {
 			rejected.Series, rejected.Reason, rejected.Detail = i, ingesterapi.ReasonTooOld, "too old by chance"
-			r.Refused = append(r.Refused, rejected)
+			r.Rejected = append(r.Rejected, rejected)
 		}
 	}
 	r.Exemplars = len(b.Exemplars)

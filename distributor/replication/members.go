@@ -12,11 +12,11 @@ import (
 )
 
 // RingProvider provides the current ring. Its Ring method never returns nil.
-type Rings interface{ Ring() *ring.Ring }
+type RingProvider interface{ Ring() *ring.Ring }
 
 // PeerProvider returns the client for a ring member. The Replicator reuses a client until the
 // member's address or identity changes.
-type Peers interface{ Peer(m ring.Member) Peer }
+type PeerProvider interface{ Peer(m ring.Member) Peer }
 
 // Peer is a client for a local or remote ingester.
 type Peer interface {

@@ -76,7 +76,7 @@ func (m *metrics) countLate(res *ingesterapi.PushResult, err error) {
 		result = lateFailed
 	case len(res.Stale) > 0:
 		result = lateStale
-	case len(res.Refused) > 0:
+	case len(res.Rejected) > 0:
 		result = lateRejected
 	}
 	m.late.WithLabelValues(result).Inc()

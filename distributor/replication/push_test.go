@@ -173,23 +173,23 @@ func TestRejectedSamplesAreReported(t *testing.T) {
 	rejectIn("a")
 	push()
 	require.Equal(t, 3, res.Floats)
-	require.Empty(t, res.Refused)
+	require.Empty(t, res.Rejected)
 	rejectIn("a", "c")
 	push()
 	require.Equal(t, 2, res.Floats)
-	require.Len(t, res.Refused, 1)
-	require.Equal(t, ingesterapi.Refusal{
+	require.Len(t, res.Rejected, 1)
+	require.Equal(t, ingesterapi.Rejection{
 		Series: 1, Reason: ingesterapi.ReasonTooOld, Floats: 1, Timestamp: 1, Samples: []int32{1},
 		Detail: "too old by chance; stored_replicas: 1 of 3",
-	}, res.Refused[0])
+	}, res.Rejected[0])
 	rejectIn("a")
 	down(c.peers["ing-c-0"]) // One replica rejects and one is down. The two final responses form a quorum.
 	push()
-	require.Len(t, res.Refused, 1)
-	require.Equal(t, "too old by chance; stored_replicas: 1 of 3", res.Refused[0].Detail)
+	require.Len(t, res.Rejected, 1)
+	require.Equal(t, "too old by chance; stored_replicas: 1 of 3", res.Rejected[0].Detail)
 	rejectIn("a", "b", "c")
 	push()
-	require.Equal(t, "too old by chance; stored_replicas: 0 of 3", res.Refused[0].Detail)
+	require.Equal(t, "too old by chance; stored_replicas: 0 of 3", res.Rejected[0].Detail)
 }
 
 // down makes a peer fail all subrequests with a connection error.
@@ -477,7 +477,7 @@ func TestLongSeries(t *testing.T) {
 	var res ingesterapi.PushResult
 	require.NoError(t, r.Push(t.Context(), "t", b, &res))
 	require.Equal(t, 199_999, res.Floats)
-	require.Equal(t, []int32{50_001}, res.Refused[0].Samples)
+	require.Equal(t, []int32{50_001}, res.Rejected[0].Samples)
 	require.Greater(t, c.peers["ing-a-0"].sent.Load(), int64(1))
 }
 
@@ -489,19 +489,19 @@ func TestInconsistentResponsesAreFailures(t *testing.T) {
 		"stale with labels":    func(r *ingesterapi.PushResult) { r.Stale, r.Floats = []int{0}, r.Floats-1 },
 		"stale beyond the end": func(r *ingesterapi.PushResult) { r.Stale = []int{99} },
 		"rejected sample not listed": func(r *ingesterapi.PushResult) {
-			r.Floats, r.Refused = r.Floats-1, []ingesterapi.Refusal{{Series: 1, Floats: 1}}
+			r.Floats, r.Rejected = r.Floats-1, []ingesterapi.Rejection{{Series: 1, Floats: 1}}
 		},
 		"rejected sample listed twice": func(r *ingesterapi.PushResult) {
-			r.Floats, r.Refused = r.Floats-2, []ingesterapi.Refusal{{Series: 1, Floats: 2, Samples: []int32{1, 1}}}
+			r.Floats, r.Rejected = r.Floats-2, []ingesterapi.Rejection{{Series: 1, Floats: 2, Samples: []int32{1, 1}}}
 		},
 		"rejected sample listed under another series": func(r *ingesterapi.PushResult) {
-			r.Floats, r.Refused = r.Floats-1, []ingesterapi.Refusal{{Series: 1, Floats: 1, Samples: []int32{2}}}
+			r.Floats, r.Rejected = r.Floats-1, []ingesterapi.Rejection{{Series: 1, Floats: 1, Samples: []int32{2}}}
 		},
 		"no such series": func(r *ingesterapi.PushResult) {
-			r.Floats, r.Refused = r.Floats-1, []ingesterapi.Refusal{{Series: 9, Floats: 1, Samples: []int32{2}}}
+			r.Floats, r.Rejected = r.Floats-1, []ingesterapi.Rejection{{Series: 9, Floats: 1, Samples: []int32{2}}}
 		},
 		"floats as histograms": func(r *ingesterapi.PushResult) {
-			r.Floats, r.Refused = r.Floats-1, []ingesterapi.Refusal{{Series: 1, Histograms: 1, Samples: []int32{1}}}
+			r.Floats, r.Rejected = r.Floats-1, []ingesterapi.Rejection{{Series: 1, Histograms: 1, Samples: []int32{1}}}
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

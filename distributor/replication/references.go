@@ -126,14 +126,14 @@ func (p *push) dropCreated() {
 // removes their handles from res. Series above the series limit therefore use no cache memory, and
 // are not reported as stale in every request.
 func (p *push) dropRejected(res *ingesterapi.PushResult) {
-	if len(res.Refused) == 0 || len(p.labeled) == 0 {
+	if len(res.Rejected) == 0 || len(p.labeled) == 0 {
 		return
 	}
 	t := p.cache
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i := range res.Refused {
-		series := res.Refused[i].Series
+	for i := range res.Rejected {
+		series := res.Rejected[i].Series
 		h := p.handles[series]
 		e, replicas := t.find(h)
 		held := slices.ContainsFunc(replicas, func(r replica) bool { return r.ref != 0 })

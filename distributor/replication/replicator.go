@@ -68,8 +68,8 @@ func DefaultConfig() Config {
 // Replicator is safe for concurrent use and starts no goroutines.
 type Replicator struct {
 	cfg    Config
-	rings  Rings
-	peers  Peers
+	rings  RingProvider
+	peers  PeerProvider
 	limits Limits
 	now    func() time.Time
 
@@ -92,7 +92,7 @@ type Replicator struct {
 }
 
 // New returns a Replicator that writes to the ingesters in the ring. reg may be nil.
-func New(cfg Config, rings Rings, peers Peers, limits Limits, now func() time.Time, reg prometheus.Registerer) *Replicator {
+func New(cfg Config, rings RingProvider, peers PeerProvider, limits Limits, now func() time.Time, reg prometheus.Registerer) *Replicator {
 	r := &Replicator{cfg: cfg, rings: rings, peers: peers, limits: limits, now: now, staleRing: make(chan struct{}, 1)}
 	r.budget = tenantcache.NewBudget(cfg.SeriesCacheBytes)
 	r.metrics = newMetrics(reg, r)

@@ -292,8 +292,8 @@ func (p *pushModel) recordResponse(w *simulation, id string, series []occurrence
 		results[j] = "stale"
 		w.sum.stale++
 	}
-	for i := range res.Refused {
-		results[res.Refused[i].Series] = "rejected"
+	for i := range res.Rejected {
+		results[res.Rejected[i].Series] = "rejected"
 	}
 	for j, o := range series {
 		s := p.state(w, id, o)
@@ -333,7 +333,7 @@ func (p *pushModel) decide(quorum int) {
 		case ok >= quorum:
 			p.outcome[name] = ring.Stored
 		case ok+pending < quorum && ok+rejected >= quorum:
-			p.outcome[name] = ring.Refused
+			p.outcome[name] = ring.Rejected
 		case p.outcome[name] == ring.Undecided && !p.stale[name]:
 			all = false
 		}
@@ -525,7 +525,7 @@ func (w *simulation) verify(b *ingesterapi.Batch, names []string, model *pushMod
 		stale[j] = true
 	}
 	wantFloats, wantHistograms, f, h := 0, 0, 0, 0
-	rejected := map[int]ingesterapi.Refusal{}
+	rejected := map[int]ingesterapi.Rejection{}
 	for i, name := range names {
 		s := &b.Series[i]
 		floats, histograms := s.FloatsEnd-f, s.HistogramsEnd-h
@@ -535,8 +535,8 @@ func (w *simulation) verify(b *ingesterapi.Batch, names []string, model *pushMod
 			continue
 		}
 		outcome := model.outcome[name]
-		if outcome == ring.Refused {
-			rejected[i] = ingesterapi.Refusal{Floats: floats, Histograms: histograms}
+		if outcome == ring.Rejected {
+			rejected[i] = ingesterapi.Rejection{Floats: floats, Histograms: histograms}
 			w.sum.rejected += floats + histograms
 			continue
 		}
@@ -558,7 +558,7 @@ func (w *simulation) verify(b *ingesterapi.Batch, names []string, model *pushMod
 	}
 	require.Equal(t, wantFloats, res.Floats)
 	require.Equal(t, wantHistograms, res.Histograms)
-	for _, r := range res.Refused {
+	for _, r := range res.Rejected {
 		require.Equal(t, rejected[r.Series].Floats, r.Floats)
 		require.Equal(t, rejected[r.Series].Histograms, r.Histograms)
 		ok := 0

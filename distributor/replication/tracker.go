@@ -79,8 +79,8 @@ func (l *tracker) reset() {
 // indexes of b's series, in order, followed by the item indexes of its metadata. res must account
 // for every sample of b. recordResponse is on the hot path.
 func (l *tracker) recordResponse(items []int32, b *ingesterapi.Batch, res *ingesterapi.PushResult) {
-	for n := range res.Refused {
-		l.recordRejection(items[res.Refused[n].Series], b, &res.Refused[n])
+	for n := range res.Rejected {
+		l.recordRejection(items[res.Rejected[n].Series], b, &res.Rejected[n])
 	}
 
 	exemplars := len(b.Exemplars)
@@ -136,7 +136,7 @@ func (l *tracker) resendSkipping() {
 
 // recordRejection records the samples of item i that one replica rejected. The sample indexes in r
 // refer to the subrequest batch b.
-func (l *tracker) recordRejection(i int32, b *ingesterapi.Batch, r *ingesterapi.Refusal) {
+func (l *tracker) recordRejection(i int32, b *ingesterapi.Batch, r *ingesterapi.Rejection) {
 	if l.rejected == nil {
 		l.rejected = map[int32]*rejection{}
 	}
@@ -189,8 +189,8 @@ func (l *tracker) decide(it *item) {
 	} else {
 		pending := int(it.replicas) - int(it.responses) - int(it.failed)
 		l.forEachSample(it, func(_ int32, stored, rejected int, _ *rejection) {
-			switch ring.Verdict(stored, rejected, int(it.failed), pending, int(it.replicas), l.quorum) {
-			case ring.Stored, ring.Refused:
+			switch ring.QuorumOutcome(stored, rejected, int(it.failed), pending, int(it.replicas), l.quorum) {
+			case ring.Stored, ring.Rejected:
 			default:
 				done = false
 			}
@@ -296,25 +296,25 @@ type rejectionKey struct {
 func (l *tracker) fillResultBySample(it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, indexes map[rejectionKey]int) (err error) {
 	l.forEachSample(it, func(sample int32, stored, rejected int, r *rejection) {
 		replicas := int(it.replicas)
-		switch ring.Verdict(stored, rejected, replicas-stored-rejected, 0, replicas, l.quorum) {
+		switch ring.QuorumOutcome(stored, rejected, replicas-stored-rejected, 0, replicas, l.quorum) {
 		case ring.Stored:
 			if sample >= 0 {
 				res.Floats++
 			} else {
 				res.Histograms++
 			}
-		case ring.Refused:
+		case ring.Rejected:
 			key := rejectionKey{it.series, r.reason}
 			at, ok := indexes[key]
 			if !ok {
-				at = len(res.Refused)
+				at = len(res.Rejected)
 				indexes[key] = at
-				res.Refused = append(res.Refused, ingesterapi.Refusal{
+				res.Rejected = append(res.Rejected, ingesterapi.Rejection{
 					Series: int(it.series), Reason: r.reason, Timestamp: timeOf(b, sample),
 					Detail: fmt.Sprintf("%s; stored_replicas: %d of %d", r.detail, stored, replicas),
 				})
 			}
-			addRejected(&res.Refused[at], b, sample)
+			addRejected(&res.Rejected[at], b, sample)
 		default:
 			err = errUndecided
 		}
@@ -322,7 +322,7 @@ func (l *tracker) fillResultBySample(it *item, b *ingesterapi.Batch, res *ingest
 	return err
 }
 
-func addRejected(r *ingesterapi.Refusal, b *ingesterapi.Batch, sample int32) {
+func addRejected(r *ingesterapi.Rejection, b *ingesterapi.Batch, sample int32) {
 	if sample >= 0 {
 		r.Floats++
 	} else {

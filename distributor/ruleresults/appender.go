@@ -107,7 +107,7 @@ func (r *result) addTo(to *remotewrite.Request, buffer *[]byte) error {
 	r.labels.Range(func(l labels.Label) { b = remotewrite.AppendLabel(b, l.Name, l.Value) })
 	*buffer = b
 
-	lset, err := remotewrite.Keep(to, b)
+	lset, err := remotewrite.CopyToBuf(to, b)
 	switch {
 	case err != nil:
 		return err

@@ -16,10 +16,10 @@ import (
 )
 
 // Writer writes rule results through a distributor. It is safe for concurrent use.
-type Results struct{ distributor *distributor.Distributor }
+type Writer struct{ distributor *distributor.Distributor }
 
 // New returns a Writer that writes through d.
-func New(d *distributor.Distributor) *Results { return &Results{d} }
+func New(d *distributor.Distributor) *Writer { return &Writer{d} }
 
 // Appendable returns the storage for a tenant's rule results. Each Appender buffers samples and
 // writes them in one request on Commit. A sample never replaces or precedes a stored sample of its
@@ -29,10 +29,10 @@ func New(d *distributor.Distributor) *Results { return &Results{d} }
 // the results may not be stored. Any other error means that some or all results were discarded and
 // the rest were stored. That error wraps storage.ErrOutOfOrderSample if the only cause is that the
 // series already have a later sample, or a different sample at the same time.
-func (r *Results) Appendable(tenantID string) storage.Appendable { return appendable{r, tenantID} }
+func (r *Writer) Appendable(tenantID string) storage.Appendable { return appendable{r, tenantID} }
 
 type appendable struct {
-	writer *Results
+	writer *Writer
 	tenant string
 }
 
@@ -63,14 +63,14 @@ func (a appendable) write(ctx context.Context, results []result) error {
 		return errkind.New(errkind.Unprocessable, "results were discarded: %w", err)
 	}
 
-	for _, f := range v.Refused {
+	for _, f := range v.Rejected {
 		if !f.Superseded() {
 			return errkind.New(errkind.Unprocessable, "%d of %d results were discarded, %s: %s", f.Samples,
 				len(results), f.Reason, f.Example)
 		}
 	}
-	if len(v.Refused) > 0 {
-		f := v.Refused[0]
+	if len(v.Rejected) > 0 {
+		f := v.Rejected[0]
 		return errkind.New(errkind.Unprocessable, "%d of %d results were discarded: %w: %s",
 			f.Samples, len(results), storage.ErrOutOfOrderSample, f.Example)
 	}

@@ -50,7 +50,7 @@ func (s *store) Push(_ context.Context, id string, b *ingesterapi.Batch, r *inge
 		name := series.Labels.String()
 		f, h, _ := b.Start(i)
 		if s.rejectMatch != "" && strings.Contains(name, s.rejectMatch) {
-			r.Refused = append(r.Refused, ingesterapi.Refusal{
+			r.Rejected = append(r.Rejected, ingesterapi.Rejection{
 				Series: i, Reason: s.reason, Floats: 1, Samples: []int32{int32(f)}, Detail: "series limit is 2",
 			})
 			continue
@@ -63,7 +63,7 @@ func (s *store) Push(_ context.Context, id string, b *ingesterapi.Batch, r *inge
 	return s.err
 }
 
-func newTest(t *testing.T, values tenant.Values) (*store, *Results, *prometheus.Registry) {
+func newTest(t *testing.T, values tenant.Values) (*store, *Writer, *prometheus.Registry) {
 	t.Helper()
 	s := &store{t: t, floats: map[string][]ingesterapi.Float{}, histograms: map[string][]ingesterapi.Histogram{}}
 	reg := prometheus.NewRegistry()
@@ -73,7 +73,7 @@ func newTest(t *testing.T, values tenant.Values) (*store, *Results, *prometheus.
 }
 
 // newGroup returns a group with one recording rule, whose result is the return value of query.
-func newGroup(t *testing.T, r *Results, query func() promql.Vector) (*rules.Group, rules.Rule) {
+func newGroup(t *testing.T, r *Writer, query func() promql.Vector) (*rules.Group, rules.Rule) {
 	t.Helper()
 	expr, err := parser.NewParser(parser.Options{}).ParseExpr("x")
 	require.NoError(t, err)
@@ -137,7 +137,7 @@ func TestCommitReportsDiscardedResults(t *testing.T) {
 		require.ErrorContains(t, err, `{__name__="r", of="b"}`)
 		require.False(t, errkind.Of(err).Retry())
 		require.Equal(t, superseded, errors.Is(err, storage.ErrOutOfOrderSample), reason)
-		require.Equal(t, superseded, len(r.distributor.Refusals()) == 0,
+		require.Equal(t, superseded, len(r.distributor.Rejections()) == 0,
 			"repeated evaluations are not the tenant's discarded samples")
 		require.Len(t, s.floats[`{__name__="r", of="a"}`], 1)
 	}
@@ -191,5 +191,5 @@ func TestRuleResultsAreRateLimited(t *testing.T) {
 	err := commit()
 	require.Equal(t, errkind.Limited, errkind.Of(err))
 	require.Positive(t, errkind.RetryAfter(err))
-	require.Empty(t, r.distributor.Refusals(), "no client request was rate-limited")
+	require.Empty(t, r.distributor.Rejections(), "no client request was rate-limited")
 }

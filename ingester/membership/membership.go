@@ -250,7 +250,7 @@ func (m *Membership) LoadPrepared() error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err != nil && !errors.Is(err, fsutil.ErrDamaged) { // A corrupt file still marks a prepared shutdown.
+	if err != nil && !errors.Is(err, fsutil.ErrCorrupt) { // A corrupt file still marks a prepared shutdown.
 		return fmt.Errorf("read shutdown marker %s: %w; remove the file to start as an ACTIVE member", m.markerPath, err)
 	}
 

@@ -61,11 +61,11 @@ type Report struct {
 	Unclean bool
 	// TornTails are incomplete records at the end of a log, which are normal after a crash. They
 	// held no acknowledged samples.
-	TornTails []wal.Damage
+	TornTails []wal.Corruption
 	// LostWAL is WAL corruption that a crash cannot explain, so acknowledged samples may be lost.
 	// The replica must be treated as if it had lost its disk until an operator removes the Backup
 	// directory. LostWAL includes the findings of earlier opens whose backups still exist.
-	LostWAL []wal.Damage
+	LostWAL []wal.Corruption
 	// Quarantined lists all blocks in quarantine, including blocks from earlier opens. A query over
 	// the time range of such a block must fail, unless the manifest lists the block.
 	Quarantined []QuarantinedBlock
@@ -73,7 +73,7 @@ type Report struct {
 
 // HasCorruption reports whether the tenant has a corrupt WAL or a quarantined block. Both need the
 // attention of an operator.
-func (r *Report) Damaged() bool { return len(r.LostWAL) > 0 || len(r.Quarantined) > 0 }
+func (r *Report) HasCorruption() bool { return len(r.LostWAL) > 0 || len(r.Quarantined) > 0 }
 
 // Open repairs a tenant's directory, opens the TSDB in it, and reports any corruption.
 //
@@ -154,7 +154,7 @@ func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 		case attempt > 1:
 			err = errkind.New(errkind.Corrupt, "WAL replay failed after a repair")
 		default:
-			err = logs.RecordLoss(wal.Damage{
+			err = logs.RecordLoss(wal.Corruption{
 				Log: wal.DirName, Reason: "Prometheus repaired the WAL during replay and deleted unreadable data",
 			})
 		}

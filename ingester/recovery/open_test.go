@@ -155,7 +155,7 @@ func TestFlippedBitInEarlierSegment(t *testing.T) {
 			got := b.Report.LostWAL[0]
 			backups := tsdbtest.Backups(t, dir)
 			require.Len(t, backups, 1)
-			require.Equal(t, wal.Damage{
+			require.Equal(t, wal.Corruption{
 				Log: wal.DirName, Segment: segment, Offset: begin, Bytes: next - begin, Reason: got.Reason, Backup: backups[0],
 			}, got)
 			lost := ledger.Missing(t, tsdbtest.ReadAll(t, b.DB))

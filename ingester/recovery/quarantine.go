@@ -139,12 +139,12 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 
 	name := filepath.Join(blockDir, block.MetaName)
 	metaErr := fsutil.ReadJSON(name, &tsdb.BlockMeta{})
-	if !errors.Is(metaErr, fs.ErrNotExist) && !errors.Is(metaErr, fsutil.ErrDamaged) {
+	if !errors.Is(metaErr, fs.ErrNotExist) && !errors.Is(metaErr, fsutil.ErrCorrupt) {
 		metaErr = nil // The file is valid, or OpenBlock will report the I/O error below.
 	}
 
 	if deep || metaErr != nil {
-		faults, sum, err := blockcheck.Gather(ctx, blockcheck.InDirectory(blockDir), id, 2)
+		faults, sum, err := blockcheck.CollectFaults(ctx, blockcheck.InDirectory(blockDir), id, 2)
 		switch {
 		case err != nil:
 			return err
@@ -202,7 +202,7 @@ func readBlockRange(ctx context.Context, blockDir string, id ulid.ULID, blockRan
 		return meta.MinTime, meta.MaxTime
 	}
 
-	_, sum, err := blockcheck.Gather(ctx, blockcheck.InDirectory(blockDir), id, 0)
+	_, sum, err := blockcheck.CollectFaults(ctx, blockcheck.InDirectory(blockDir), id, 0)
 	if err != nil || sum.Samples() == 0 {
 		return math.MinInt64, math.MaxInt64
 	}

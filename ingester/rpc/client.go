@@ -435,7 +435,7 @@ func (s *clientStream) complete(number uint64, r *ingesterapi.PushResult, err er
 	s.peer.mu.Unlock()
 	if sent != nil {
 		sent.stop()
-		s.conn.Answered()
+		s.conn.Received()
 		sent.done(r, err)
 		s.peer.client.working.Done()
 	}

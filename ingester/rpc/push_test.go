@@ -85,9 +85,9 @@ func TestSendMatchesDirectPush(t *testing.T) {
 			require.NoError(t, err)
 			require.Equal(t, []int{want.Floats, want.Histograms}, []int{got.Floats, got.Histograms})
 			require.Len(t, got.Stale, len(want.Stale))
-			require.Len(t, got.Refused, len(want.Refused))
-			for i := range want.Refused {
-				require.Equal(t, want.Refused[i], got.Refused[i])
+			require.Len(t, got.Rejected, len(want.Rejected))
+			for i := range want.Rejected {
+				require.Equal(t, want.Rejected[i], got.Rejected[i])
 			}
 			epoch, epochDirect = got.TSDBEpoch, want.TSDBEpoch
 			for i := range b.Series {
@@ -170,12 +170,12 @@ func TestQueuedSectionsAreCombined(t *testing.T) {
 				require.Zero(t, r.Floats)
 			case n%2 == 1:
 				require.Equal(t, 3, r.Floats, n)
-				require.Len(t, r.Refused, 1)
-				require.Equal(t, []int32{2}, r.Refused[0].Samples)
-				require.Equal(t, 2, r.Refused[0].Series)
+				require.Len(t, r.Rejected, 1)
+				require.Equal(t, []int32{2}, r.Rejected[0].Samples)
+				require.Equal(t, 2, r.Rejected[0].Series)
 			default:
 				require.Equal(t, 4, r.Floats)
-				require.Empty(t, r.Refused)
+				require.Empty(t, r.Rejected)
 			}
 			require.Equal(t, first.TSDBEpoch, r.TSDBEpoch)
 		}

@@ -72,7 +72,7 @@ func TestUnresponsivePeerIsDetected(t *testing.T) {
 	_, err := sendBatch(t.Context(), p, "a", labeledBatch("m", 1, at)).wait(t)
 	require.NoError(t, err)
 
-	cable.Silence()
+	cable.Pause()
 	ctx, cancel := context.WithTimeout(t.Context(), 150*time.Millisecond)
 	defer cancel()
 	began := time.Now()

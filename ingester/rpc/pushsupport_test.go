@@ -197,7 +197,7 @@ func (v *sendResult) done(r *ingesterapi.PushResult, err error) {
 		v.result = *r
 		v.result.Refs = append([]uint64(nil), r.Refs...)
 		v.result.Stale = append([]int(nil), r.Stale...)
-		v.result.Refused = append([]ingesterapi.Refusal(nil), r.Refused...)
+		v.result.Rejected = append([]ingesterapi.Rejection(nil), r.Rejected...)
 	}
 	if v.calls == 1 {
 		close(v.completed)

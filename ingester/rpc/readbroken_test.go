@@ -351,14 +351,14 @@ type failingIngester struct {
 	err error
 }
 
-func (f *failingIngester) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Held, error) {
-	return ingesterapi.Held{}, f.err
+func (f *failingIngester) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Coverage, error) {
+	return ingesterapi.Coverage{}, f.err
 }
 
 func (f *failingIngester) ChunkQuerier(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (
-	storage.ChunkQuerier, ingesterapi.Held, error,
+	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
-	return nil, ingesterapi.Held{}, f.err
+	return nil, ingesterapi.Coverage{}, f.err
 }
 
 func (f *failingIngester) Exemplars(context.Context, string, int64, int64, ...[]*labels.Matcher) (
@@ -402,7 +402,7 @@ func TestMidStreamErrorFailsSelect(t *testing.T) {
 type brokenChunks struct{ *ingester.Ingester }
 
 func (b *brokenChunks) ChunkQuerier(ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterapi.Held, error,
+	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
 	q, held, err := b.Ingester.ChunkQuerier(ctx, id, view, mint, maxt)
 	return &brokenQuerier{q}, held, err

@@ -65,15 +65,15 @@ func (r *Reader) outgoing(ctx context.Context, tenantID string) context.Context 
 
 // fetch calls a read method whose response is a single value of type T.
 func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, request *readRequest) (
-	v T, held ingesterapi.Held, err error,
+	v T, held ingesterapi.Coverage, err error,
 ) {
 	call, err := r.rpc.Open(r.outgoing(ctx, tenantID), r.address, method, request)
 	if err == nil {
-		held, err = call.Held, call.Value(&v)
+		held, err = call.Held, call.ReadValue(&v)
 	}
 	if err != nil {
 		var none T
-		return none, ingesterapi.Held{}, err
+		return none, ingesterapi.Coverage{}, err
 	}
 	return v, held, nil
 }
@@ -81,14 +81,14 @@ func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, reque
 // Plan returns the coverage that the ingester has for a query, without reading series. It leaves no
 // querier open on the ingester.
 func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
-	ingesterapi.Held, error,
+	ingesterapi.Coverage, error,
 ) {
 	call, err := r.rpc.Open(r.outgoing(ctx, tenantID), r.address, methodPlan, newReadRequest(pinned, mint, maxt))
 	if err == nil {
-		err = call.Value(nil)
+		err = call.ReadValue(nil)
 	}
 	if err != nil {
-		return ingesterapi.Held{}, err
+		return ingesterapi.Coverage{}, err
 	}
 	return call.Held, nil
 }
@@ -124,7 +124,7 @@ func (r *Reader) Select(
 func (r *Reader) LabelValues(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, name string, hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
-) ([]string, ingesterapi.Held, error) {
+) ([]string, ingesterapi.Coverage, error) {
 	request := newReadRequest(pinned, mint, maxt, matchers)
 	request.Name, request.LabelHints = []byte(name), hints
 	return fetch[[]string](ctx, r, methodLabelValues, tenantID, request)
@@ -135,7 +135,7 @@ func (r *Reader) LabelValues(
 func (r *Reader) LabelNames(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
-) ([]string, ingesterapi.Held, error) {
+) ([]string, ingesterapi.Coverage, error) {
 	request := newReadRequest(pinned, mint, maxt, matchers)
 	request.LabelHints = hints
 	return fetch[[]string](ctx, r, methodLabelNames, tenantID, request)
@@ -186,9 +186,9 @@ func (r *Reader) Cardinality(ctx context.Context, tenantID string, names []strin
 
 // Readable is the query interface of an ingester. It is implemented by *ingester.Ingester.
 type Readable interface {
-	Plan(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Held, error)
+	Plan(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Coverage, error)
 	ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
-		storage.ChunkQuerier, ingesterapi.Held, error)
+		storage.ChunkQuerier, ingesterapi.Coverage, error)
 	Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher) (
 		[]exemplar.QueryResult, error)
 	Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error)
@@ -231,7 +231,7 @@ func (l *LocalReader) Select(
 func (l *LocalReader) LabelValues(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, name string, hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
-) ([]string, ingesterapi.Held, error) {
+) ([]string, ingesterapi.Coverage, error) {
 	return l.labels(ctx, tenantID, pinned, mint, maxt, func(q storage.ChunkQuerier) ([]string, error) {
 		values, _, err := q.LabelValues(ctx, name, hints, slices.Clone(matchers)...)
 		return values, err
@@ -242,7 +242,7 @@ func (l *LocalReader) LabelValues(
 func (l *LocalReader) LabelNames(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
-) ([]string, ingesterapi.Held, error) {
+) ([]string, ingesterapi.Coverage, error) {
 	return l.labels(ctx, tenantID, pinned, mint, maxt, func(q storage.ChunkQuerier) ([]string, error) {
 		names, _, err := q.LabelNames(ctx, hints, slices.Clone(matchers)...)
 		return names, err
@@ -254,7 +254,7 @@ func (l *LocalReader) LabelNames(
 func (l *LocalReader) labels(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 	query func(q storage.ChunkQuerier) ([]string, error),
-) (values []string, held ingesterapi.Held, err error) {
+) (values []string, held ingesterapi.Coverage, err error) {
 	q, held, err := l.ChunkQuerier(ctx, tenantID, pinned, mint, maxt)
 	if err != nil {
 		return nil, held, err

@@ -68,7 +68,7 @@ func (c *countedIngester) read() int {
 }
 
 func (c *countedIngester) ChunkQuerier(ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterapi.Held, error,
+	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
 	q, held, err := c.Ingester.ChunkQuerier(ctx, id, view, mint, maxt)
 	c.mu.Lock()
@@ -188,7 +188,7 @@ func TestConcurrentReadsAreLimited(t *testing.T) {
 // client unchanged.
 func TestCoverageIsReturnedByAllReads(t *testing.T) {
 	i := newIngester(t, false)
-	want := ingesterapi.Held{Floor: -17, DeletedVersion: math.MaxUint64}
+	want := ingesterapi.Coverage{Floor: -17, DeletedVersion: math.MaxUint64}
 	w := startWire(t, &fixedCoverageIngester{i, want}, nil)
 	view := ingesterapi.PinnedManifest{Version: 5, Cut: 9}
 	held, err := w.Plan(t.Context(), "a", view, 0, 10)
@@ -209,15 +209,15 @@ func TestCoverageIsReturnedByAllReads(t *testing.T) {
 
 type fixedCoverageIngester struct {
 	*ingester.Ingester
-	held ingesterapi.Held
+	held ingesterapi.Coverage
 }
 
-func (h *fixedCoverageIngester) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Held, error) {
+func (h *fixedCoverageIngester) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Coverage, error) {
 	return h.held, nil
 }
 
 func (h *fixedCoverageIngester) ChunkQuerier(_ context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterapi.Held, error,
+	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
 	if view != (ingesterapi.PinnedManifest{Version: 5, Cut: 9}) || mint != 0 || maxt != 10 {
 		return nil, h.held, errors.New("unexpected pinned manifest or time range")

@@ -77,7 +77,7 @@ func (s *ReadServer) Wait() { s.rpc.Wait() }
 
 // readCall holds the state of a read call that is being served.
 type readCall struct {
-	*seriesrpc.Answer
+	*seriesrpc.ServerCall
 	readRequest
 
 	tenant string
@@ -99,7 +99,7 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 				return err
 			}
 			defer found.Close()
-			return r.Series(ctx, s.opened(found.Held), []storage.ChunkSeriesSet{found.Series}, nil)
+			return r.SendSeries(ctx, s.opened(found.Held), []storage.ChunkSeriesSet{found.Series}, nil)
 		}),
 		methodLabelValues: s.handler(func(ctx context.Context, r *readCall) error {
 			values, held, err := l.LabelValues(
@@ -112,26 +112,26 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 		}),
 		methodExemplars: s.handler(func(ctx context.Context, r *readCall) error {
 			found, err := l.Exemplars(ctx, r.tenant, r.MinTime, r.MaxTime, r.sets...)
-			return s.reply(r, ingesterapi.Held{}, exemplarsToWire(found), err)
+			return s.reply(r, ingesterapi.Coverage{}, exemplarsToWire(found), err)
 		}),
 		methodMetadata: s.handler(func(ctx context.Context, r *readCall) error {
 			found, err := l.Metadata(ctx, r.tenant, string(r.Name))
-			return s.reply(r, ingesterapi.Held{}, found, err)
+			return s.reply(r, ingesterapi.Coverage{}, found, err)
 		}),
 		methodHeadStats: s.handler(func(ctx context.Context, r *readCall) error {
 			if r.Limit < 0 {
 				return errkind.New(errkind.Invalid, "invalid head stats limit %d: must not be negative", r.Limit)
 			}
 			stats, err := l.HeadStats(ctx, r.tenant, r.Limit)
-			return s.reply(r, ingesterapi.Held{}, stats, err)
+			return s.reply(r, ingesterapi.Coverage{}, stats, err)
 		}),
 		methodUserStats: s.handler(func(ctx context.Context, r *readCall) error {
 			stats, err := l.UserStats(ctx, r.tenant)
-			return s.reply(r, ingesterapi.Held{}, stats, err)
+			return s.reply(r, ingesterapi.Coverage{}, stats, err)
 		}),
 		methodCardinality: s.handler(func(ctx context.Context, r *readCall) error {
 			found, err := l.Cardinality(ctx, r.tenant, r.Names, r.Limit, r.first...)
-			return s.reply(r, ingesterapi.Held{}, found, err)
+			return s.reply(r, ingesterapi.Coverage{}, found, err)
 		}),
 	})
 }
@@ -139,8 +139,8 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 // handler wraps work with the steps common to all read methods. It checks the tenant and the target
 // identity, acquires a concurrency slot, and decodes the request.
 func (s *ReadServer) handler(work func(context.Context, *readCall) error) seriesrpc.Handler {
-	return func(ctx context.Context, a *seriesrpc.Answer) (err error) {
-		r := &readCall{Answer: a}
+	return func(ctx context.Context, a *seriesrpc.ServerCall) (err error) {
+		r := &readCall{ServerCall: a}
 		if r.tenant, err = tenant.FromContext(ctx); err != nil {
 			return err
 		}
@@ -155,7 +155,7 @@ func (s *ReadServer) handler(work func(context.Context, *readCall) error) series
 		}
 		defer release()
 
-		if err := a.Request(&r.readRequest); err != nil {
+		if err := a.DecodeRequest(&r.readRequest); err != nil {
 			return err
 		}
 		if r.sets, r.first, err = r.matchers(); err != nil {
@@ -166,7 +166,7 @@ func (s *ReadServer) handler(work func(context.Context, *readCall) error) series
 }
 
 // opened returns the response header for the given coverage, with this member's ring digest added.
-func (s *ReadServer) opened(held ingesterapi.Held) seriesrpc.Opened {
+func (s *ReadServer) opened(held ingesterapi.Coverage) seriesrpc.Opened {
 	if s.self != nil {
 		held.RingDigest = s.self.Digest()
 	}
@@ -174,9 +174,9 @@ func (s *ReadServer) opened(held ingesterapi.Held) seriesrpc.Opened {
 }
 
 // reply sends value as the response if err is nil. Otherwise it returns err.
-func (s *ReadServer) reply(r *readCall, held ingesterapi.Held, value any, err error) error {
+func (s *ReadServer) reply(r *readCall, held ingesterapi.Coverage, value any, err error) error {
 	if err != nil {
 		return err
 	}
-	return r.Value(s.opened(held), value)
+	return r.SendValue(s.opened(held), value)
 }

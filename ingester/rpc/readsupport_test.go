@@ -53,7 +53,7 @@ func (c *memoryManifests) Current(_ context.Context, tenant string) (*manifest.M
 
 func (*memoryManifests) NewestVersion(string) uint64 { return 0 }
 
-func (c *memoryManifests) Add(_ context.Context, tenant string, b manifest.Block) (manifest.Added, error) {
+func (c *memoryManifests) Add(_ context.Context, tenant string, b manifest.Block) (manifest.AddResult, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	next := &manifest.Manifest{Tenant: tenant, Version: 1}
@@ -63,7 +63,7 @@ func (c *memoryManifests) Add(_ context.Context, tenant string, b manifest.Block
 	b.AddedVersion = next.Version
 	next.Blocks = append(next.Blocks, b)
 	c.m[tenant] = next
-	return manifest.Added{Version: next.Version}, nil
+	return manifest.AddResult{Version: next.Version}, nil
 }
 
 // testStart is aligned to the start of a two-hour block.

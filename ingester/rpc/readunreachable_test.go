@@ -59,7 +59,7 @@ func TestUnresponsiveIngesterIsUnreachable(t *testing.T) {
 	require.NoError(t, err)
 	defer s.Close()
 	require.True(t, s.Series.Next())
-	cable.Silence()
+	cable.Pause()
 	for s.Series.Next() {
 	}
 	requireUnreachable(t, s.Series.Err())
@@ -106,7 +106,7 @@ type blockingIngester struct {
 }
 
 func (h *blockingIngester) Plan(ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64) (
-	ingesterapi.Held, error,
+	ingesterapi.Coverage, error,
 ) {
 	h.enter <- struct{}{}
 	<-h.leave

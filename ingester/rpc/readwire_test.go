@@ -154,7 +154,7 @@ func selectAll(ctx context.Context, r interface {
 	Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
 		matchers ...*labels.Matcher) (ingesterapi.Selection, error)
 }, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
-) (receivedSet, ingesterapi.Held, error) {
+) (receivedSet, ingesterapi.Coverage, error) {
 	s, err := r.Select(ctx, "a", view, mint, maxt, nil, matchers...)
 	if err != nil {
 		return nil, s.Held, err
@@ -239,7 +239,7 @@ func (r receivedSet) mergedSamples(t testing.TB, mint, maxt int64) map[string][]
 
 // direct returns the samples from the ingester's own querier, by series.
 func direct(t testing.TB, i *ingester.Ingester, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher) (
-	map[string][]point, ingesterapi.Held,
+	map[string][]point, ingesterapi.Coverage,
 ) {
 	t.Helper()
 	q, held, err := i.ChunkQuerier(t.Context(), "a", view, mint, maxt)

@@ -98,7 +98,7 @@ func OpenLocalBlocks(dir string, now func() time.Time, clock wallclock.Check, re
 		return l, nil
 	}
 
-	if errors.Is(err, fsutil.ErrDamaged) {
+	if errors.Is(err, fsutil.ErrCorrupt) {
 		l.corruption = err
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err

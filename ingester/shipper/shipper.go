@@ -34,7 +34,7 @@ const (
 // Catalog reads the manifests of tenants and adds blocks to them. *manifest.Owner implements it.
 type Catalog interface {
 	Current(ctx context.Context, tenant string) (*manifest.Manifest, error)
-	Add(ctx context.Context, tenant string, b manifest.Block) (manifest.Added, error)
+	Add(ctx context.Context, tenant string, b manifest.Block) (manifest.AddResult, error)
 }
 
 // Shipper uploads local blocks to the bucket and adds them to the manifest. It stores no state on

@@ -40,7 +40,7 @@ func NewBackup(dir string) (backup string, err error) {
 
 // KeepBackup makes a backup permanent by durably writing a report of the corruption into it. Every
 // later call of Repair returns this corruption until an operator removes the backup.
-func KeepBackup(backup string, corruptions []Damage) error {
+func KeepBackup(backup string, corruptions []Corruption) error {
 	return errors.Join(fsutil.WriteJSON(filepath.Join(backup, reportName), corruptions), SyncVolume(backup))
 }
 
@@ -73,7 +73,7 @@ func linkTree(from, to string) error {
 // A backup without a report stems from an interrupted open, and loadBackups removes it. There is
 // one exception: if the backup has a segment that the logs no longer have, Prometheus was repairing
 // the logs when the open was interrupted. Such a backup gets a report and becomes permanent.
-func loadBackups(dir string) (out []Damage, err error) {
+func loadBackups(dir string) (out []Corruption, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
@@ -86,7 +86,7 @@ func loadBackups(dir string) (out []Damage, err error) {
 
 		backup := filepath.Join(dir, e.Name())
 		report := filepath.Join(backup, reportName)
-		var corruptions []Damage
+		var corruptions []Corruption
 		err := fsutil.ReadJSON(report, &corruptions)
 		if errors.Is(err, fs.ErrNotExist) {
 			if corruptions, err = findDeletedSegments(dir, backup); err != nil {
@@ -101,7 +101,7 @@ func loadBackups(dir string) (out []Damage, err error) {
 				return nil, err
 			}
 		} else if err != nil {
-			corruptions = []Damage{{Reason: err.Error()}}
+			corruptions = []Corruption{{Reason: err.Error()}}
 		}
 
 		for i := range corruptions {
@@ -114,7 +114,7 @@ func loadBackups(dir string) (out []Damage, err error) {
 
 // findDeletedSegments returns, for each log, the first segment that exists in the backup but no
 // longer in the tenant's directory.
-func findDeletedSegments(dir, backup string) (lost []Damage, err error) {
+func findDeletedSegments(dir, backup string) (lost []Corruption, err error) {
 	for _, log := range []string{DirName, wlog.WblDirName} {
 		numbers, err := SegmentNumbers(filepath.Join(backup, log))
 		if err != nil {
@@ -122,7 +122,7 @@ func findDeletedSegments(dir, backup string) (lost []Damage, err error) {
 		}
 		for _, n := range numbers {
 			if !fsutil.Exists(wlog.SegmentName(filepath.Join(dir, log), n)) {
-				lost = append(lost, Damage{Log: log, Segment: n, Reason: "segment was deleted during an interrupted open"})
+				lost = append(lost, Corruption{Log: log, Segment: n, Reason: "segment was deleted during an interrupted open"})
 				break
 			}
 		}

@@ -11,7 +11,7 @@ import (
 
 // Corruption describes an unreadable byte range in a WAL segment, or other missing data of a
 // tenant. It is stored as JSON in the report of a backup.
-type Damage struct {
+type Corruption struct {
 	// Log is the log's directory, relative to the tenant's directory: "wal", "wbl" or, for example,
 	// "wal/checkpoint.00000012".
 	Log string `json:"log"`
@@ -38,7 +38,7 @@ type Damage struct {
 //
 // If the corrupt segment is missing, the period ends when the backup was made. If there is no
 // previous segment, begin equals end.
-func (d *Damage) WritePeriod() (begin, end time.Time, err error) {
+func (d *Corruption) WritePeriod() (begin, end time.Time, err error) {
 	backup, err := os.Stat(d.Backup)
 	if err != nil {
 		return begin, end, err

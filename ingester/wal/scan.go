@@ -159,10 +159,10 @@ func (t *tenantLogs) size() (n int64) {
 // classify divides the corrupt ranges into two groups. torn holds incomplete records at the end of
 // the WAL or the WBL, which are normal after a crash. lost holds all other corruption, which may
 // have destroyed acknowledged samples.
-func (t *tenantLogs) classify() (torn, lost []Damage) {
+func (t *tenantLogs) classify() (torn, lost []Corruption) {
 	for i, s := range t.segments {
 		for _, b := range s.corrupt {
-			d := Damage{Log: s.log, Segment: s.index, Offset: b.off, Bytes: b.end - b.off, Reason: b.reason.Error()}
+			d := Corruption{Log: s.log, Segment: s.index, Offset: b.off, Bytes: b.end - b.off, Reason: b.reason.Error()}
 			// A crash during an open leaves empty segments after the newest one, so these are
 			// ignored. A crash cannot tear a checkpoint, because Prometheus syncs it before it
 			// renames it.

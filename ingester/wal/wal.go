@@ -41,10 +41,10 @@ type Result struct {
 	// it to ReleaseBackup after a successful replay.
 	Backup string
 	// TornTails are incomplete records at the end of a log. They held no acknowledged samples.
-	TornTails []Damage
+	TornTails []Corruption
 	// Lost is the corruption that may have destroyed acknowledged samples. It includes the reports
 	// of all permanent backups.
-	Lost []Damage
+	Lost []Corruption
 	// HasExemplars is true if the logs contain exemplars.
 	HasExemplars bool
 
@@ -110,7 +110,7 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 
 // RecordLoss logs the given corruption, adds it to r.Lost, and makes the backup permanent. It does
 // nothing if lost is empty.
-func (r *Result) RecordLoss(lost ...Damage) error {
+func (r *Result) RecordLoss(lost ...Corruption) error {
 	if len(lost) == 0 {
 		return nil
 	}

@@ -63,10 +63,10 @@ type Config struct {
 
 // QueueFullError is returned by Acquire if the tenant already has as many queued requests as
 // Config.MaxWaiting allows.
-type QueueFullError struct{ Waiting, Most int }
+type QueueFullError struct{ Waiting, Limit int }
 
 func (e *QueueFullError) Error() string {
-	return fmt.Sprintf("queue is full: the tenant has %d queued requests (limit: %d)", e.Waiting, e.Most)
+	return fmt.Sprintf("queue is full: the tenant has %d queued requests (limit: %d)", e.Waiting, e.Limit)
 }
 
 // Request describes the capacity that a caller wants to acquire from a Semaphore.
@@ -234,7 +234,7 @@ func (s *Semaphore) acquireOrEnqueue(tenantID string, class int, weight int64) (
 
 	if n := t.queued(); limit > 0 && n > limit {
 		s.remove(t, class, w)
-		return nil, &QueueFullError{Waiting: n - 1, Most: limit}
+		return nil, &QueueFullError{Waiting: n - 1, Limit: limit}
 	}
 	return w, nil
 }

@@ -374,7 +374,7 @@ func TestTenantQueueIsBounded(t *testing.T) {
 		_, err = s.Acquire(t.Context(), Request{Tenant: "a"})
 		var full *QueueFullError
 		require.ErrorAs(t, err, &full)
-		require.Equal(t, QueueFullError{Waiting: 2, Most: 2}, *full)
+		require.Equal(t, QueueFullError{Waiting: 2, Limit: 2}, *full)
 		wait(Request{Tenant: "b"})
 		require.InDelta(t, 3, testutil.ToFloat64(waiting), 0)
 		release()

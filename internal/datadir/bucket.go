@@ -33,7 +33,7 @@ func (d *Dir) initBucketFile() error {
 func (d *Dir) BucketID(log *slog.Logger) (id string, lost bool, _ error) {
 	var b bucketFile
 	err := fsutil.ReadJSON(filepath.Join(d.path, bucketFileName), &b)
-	if errors.Is(err, fsutil.ErrDamaged) {
+	if errors.Is(err, fsutil.ErrCorrupt) {
 		log.Warn("bucket identity file is corrupt, reading the identity from the bucket", "err", err)
 	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return "", false, fmt.Errorf("read bucket identity file: %w", err)

@@ -38,7 +38,7 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 		if err := d.initBucketFile(); err != nil {
 			return err
 		}
-	case err != nil && !errors.Is(err, fsutil.ErrDamaged):
+	case err != nil && !errors.Is(err, fsutil.ErrCorrupt):
 		return fmt.Errorf("read instance identity file: %w", err)
 	default:
 		*i = instance{}

@@ -51,7 +51,7 @@ func WriteJSON(name string, v any) error {
 
 // ErrCorrupt is wrapped by ReadJSON if a file is not valid JSON. For example, some disks leave an
 // empty file after a power failure.
-var ErrDamaged = errors.New("corrupt file")
+var ErrCorrupt = errors.New("corrupt file")
 
 // ReadJSON decodes a small JSON file into v. The error wraps fs.ErrNotExist if the file is missing,
 // and ErrCorrupt if it is not valid JSON. In the latter case, v may be partially modified.
@@ -61,7 +61,7 @@ func ReadJSON(name string, v any) error {
 		return err
 	}
 	if err := json.Unmarshal(data, v); err != nil {
-		return fmt.Errorf("%w: %s (%d bytes): %w", ErrDamaged, name, len(data), err)
+		return fmt.Errorf("%w: %s (%d bytes): %w", ErrCorrupt, name, len(data), err)
 	}
 	return nil
 }

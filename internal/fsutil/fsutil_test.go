@@ -34,7 +34,7 @@ func TestJSON(t *testing.T) {
 	require.NoError(t, ReadJSON(name, &got))
 	require.Equal(t, []int{1, 2}, got)
 	require.NoError(t, WriteFile(name, nil))
-	require.ErrorIs(t, ReadJSON(name, &got), ErrDamaged)
+	require.ErrorIs(t, ReadJSON(name, &got), ErrCorrupt)
 	require.Error(t, WriteJSON(name, make(chan int)))
 }
 

@@ -113,7 +113,7 @@ func (p *Pool) Get(address string) (*Conn, error) {
 	}
 	c.Expect()
 	c.release = func() {
-		c.Answered()
+		c.Received()
 		p.release(c.shared)
 	}
 	return c, nil
@@ -175,7 +175,7 @@ func (c *Conn) Expect() {
 }
 
 // Received records that a response announced with Expect is no longer pending.
-func (c *Conn) Answered() { c.shared.pending.Add(-1) }
+func (c *Conn) Received() { c.shared.pending.Add(-1) }
 
 // Failing reports whether the peer of this connection is unreachable or unresponsive.
 func (c *Conn) Failing() bool { return c.shared.failing.Load() }

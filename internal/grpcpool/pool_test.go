@@ -172,14 +172,14 @@ func TestUnresponsivePeerFailsOpenCalls(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, exchange(stream))
 
-	cable.Silence()
+	cable.Pause()
 	c.Expect()
 	began := time.Now()
 	require.Error(t, exchange(stream), "the call must fail instead of blocking forever")
 	require.Less(t, time.Since(began), 5*p.cfg.SilenceTimeout)
 	require.GreaterOrEqual(t, time.Since(began), p.cfg.SilenceTimeout)
 	require.True(t, c.Failing())
-	c.Answered()
+	c.Received()
 	require.Equal(t, 1.0, testutil.ToFloat64(p.metrics.silences))
 	require.True(t, p.Failing(address), "the peer must stay failing while it is unresponsive")
 
@@ -200,10 +200,10 @@ func TestSlowResponseDoesNotTimeOut(t *testing.T) {
 	stream, err := open(t.Context(), c)
 	require.NoError(t, err)
 	require.NoError(t, exchange(stream))
-	passed := cable.Passed()
+	passed := cable.BytesForwarded()
 	began := time.Now()
 	eventually(t, "probes pass", func() bool {
-		return cable.Passed() > passed+100 && time.Since(began) > 3*p.cfg.SilenceTimeout
+		return cable.BytesForwarded() > passed+100 && time.Since(began) > 3*p.cfg.SilenceTimeout
 	})
 	require.NoError(t, exchange(stream))
 	require.False(t, c.Failing())
@@ -217,7 +217,7 @@ func TestIdlePeerIsProbedOnlyAfterReset(t *testing.T) {
 	cable := faultproxy.StartCable(t, e.address)
 	p := newPool(t, Config{SilenceTimeout: 100 * time.Millisecond})
 	require.NoError(t, call(p, cable.Address()))
-	cable.Silence()
+	cable.Pause()
 	began := time.Now()
 	eventually(t, "time passes", func() bool { return time.Since(began) > 4*p.cfg.SilenceTimeout })
 	require.False(t, p.Failing(cable.Address()))

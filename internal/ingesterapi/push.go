@@ -166,7 +166,7 @@ type PushResult struct {
 	Stale []int
 	// Rejected lists the permanently rejected samples, with at most one entry per series and
 	// reason.
-	Refused []Refusal
+	Rejected []Rejection
 	// Floats, Histograms and Exemplars are the numbers stored, including exact duplicates that the
 	// ingester already had.
 	Floats, Histograms, Exemplars int
@@ -180,7 +180,7 @@ type PushResult struct {
 
 // Reset empties r and keeps its allocated slices for reuse.
 func (r *PushResult) Reset() {
-	*r = PushResult{Refs: r.Refs[:0], Stale: r.Stale[:0], Refused: r.Refused[:0]}
+	*r = PushResult{Refs: r.Refs[:0], Stale: r.Stale[:0], Rejected: r.Rejected[:0]}
 }
 
 // ErrUnaccounted means that a PushResult does not report exactly one outcome for each sample of its
@@ -204,15 +204,15 @@ func (r *PushResult) Check(b *Batch) error {
 	}
 
 	var seen map[int32]struct{} // rejected samples
-	if len(r.Refused) > 0 {
+	if len(r.Rejected) > 0 {
 		seen = map[int32]struct{}{}
 	}
-	for i := range r.Refused {
-		if !r.Refused[i].check(b, r.Stale, seen) {
+	for i := range r.Rejected {
+		if !r.Rejected[i].check(b, r.Stale, seen) {
 			return ErrUnaccounted
 		}
-		floats += r.Refused[i].Floats
-		histograms += r.Refused[i].Histograms
+		floats += r.Rejected[i].Floats
+		histograms += r.Rejected[i].Histograms
 	}
 
 	if floats != len(b.Floats) || histograms != len(b.Histograms) {
@@ -223,7 +223,7 @@ func (r *PushResult) Check(b *Batch) error {
 
 // check reports whether f lists only samples of its own series, the series is not stale, and none
 // of the samples is in seen. It adds the samples to seen.
-func (f *Refusal) check(b *Batch, stale []int, seen map[int32]struct{}) bool {
+func (f *Rejection) check(b *Batch, stale []int, seen map[int32]struct{}) bool {
 	if f.Series < 0 || f.Series >= len(b.Series) || len(f.Samples) != f.Floats+f.Histograms {
 		return false
 	}
@@ -249,7 +249,7 @@ func (f *Refusal) check(b *Batch, stale []int, seen map[int32]struct{}) bool {
 }
 
 // Rejection describes samples of one series that were permanently rejected for the same reason.
-type Refusal struct {
+type Rejection struct {
 	// Series is the index of the series in Batch.Series.
 	Series int
 	Reason Reason

@@ -29,7 +29,7 @@ type PinnedManifest struct {
 // Coverage describes which data an ingester still has. It accompanies each read response, so that
 // the querier can check with Fits that no samples are missing from both its PinnedManifest and the
 // ingester.
-type Held struct {
+type Coverage struct {
 	// Floor is the time, in milliseconds since the Unix epoch, from which the ingester still has
 	// every sample that it accepted.
 	Floor int64
@@ -48,13 +48,13 @@ type Held struct {
 	Departures uint64
 	// Stored has the commit counts of each TSDB that contributes to the response. It is nil if
 	// counts are not available, for example from an ingester of an earlier version.
-	Stored []Stored
+	Stored []CommitCounts
 }
 
 // CommitCounts counts the commits to an ingester's TSDB per time interval of the committed samples.
 // If two responses have the same count for an interval, the TSDB's samples in that interval did not
 // change in between. The TSDB contributes no samples before interval From.
-type Stored struct {
+type CommitCounts struct {
 	// Life is the TSDB's epoch, a random number that changes at every start.
 	Life uint64
 	// From is the number of the first interval, as returned by StoredInterval. Counts has one
@@ -78,7 +78,7 @@ const storedBits = 18
 // Fits reports whether an ingester response with coverage h, together with the pinned manifest, has
 // all samples for a query that starts at mint. If not, the query must be planned again with a newer
 // manifest and a later cut.
-func (h Held) Fits(pinned PinnedManifest, mint int64) bool {
+func (h Coverage) Fits(pinned PinnedManifest, mint int64) bool {
 	if mint >= pinned.Cut {
 		return h.Floor <= mint
 	}
@@ -93,7 +93,7 @@ func (h Held) Fits(pinned PinnedManifest, mint int64) bool {
 type Selection struct {
 	// Held is the ingester's coverage. It was read after the querier was opened, so it applies to
 	// all of Series.
-	Held Held
+	Held Coverage
 	// Series yields each series once, sorted by labels. Chunks are sorted by time, do not overlap,
 	// and may contain samples outside the requested range. Err returns nil only if the response is
 	// complete.

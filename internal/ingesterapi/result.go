@@ -45,7 +45,7 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 		}
 	}
 
-	for _, f := range r.Refused {
+	for _, f := range r.Rejected {
 		if f.Series < from || f.Series >= to {
 			continue
 		}
@@ -60,7 +60,7 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 				f.Samples[n] += int32(histograms)
 			}
 		}
-		p.Refused = append(p.Refused, f)
+		p.Rejected = append(p.Rejected, f)
 	}
 	return p
 }
@@ -83,11 +83,11 @@ func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
 	dst = append(dst, 0) // Terminate the list of references.
 
 	dst = appendList(dst, r.Stale, func(dst []byte, i int) []byte { return binary.AppendUvarint(dst, uint64(i)) })
-	if len(r.Refused) == 0 {
+	if len(r.Rejected) == 0 {
 		return dst, nil
 	}
 	w := bytes.NewBuffer(dst)
-	err := gob.NewEncoder(w).Encode(r.Refused)
+	err := gob.NewEncoder(w).Encode(r.Rejected)
 	return w.Bytes(), err
 }
 
@@ -119,8 +119,8 @@ func DecodeResult(data []byte, r *PushResult) error {
 
 	err := d.Err()
 	if err == nil && d.More() {
-		r.Refused = nil // gob does not reset fields that are absent from the input.
-		err = gob.NewDecoder(bytes.NewReader(d.Rest())).Decode(&r.Refused)
+		r.Rejected = nil // gob does not reset fields that are absent from the input.
+		err = gob.NewDecoder(bytes.NewReader(d.Rest())).Decode(&r.Rejected)
 	}
 	if err != nil {
 		r.Reset()

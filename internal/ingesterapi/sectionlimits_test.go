@@ -132,7 +132,7 @@ func TestDecodeRejectsMalformedSection(t *testing.T) {
 		"truncated metadata":           {entryMetadata, 0, 1, 'f', 0, 1},
 		"truncated histogram":          {entryRef, 2, entryHistogram | flagFloat, 0, 0, 1, 1},
 	} {
-		require.ErrorIs(t, new(SectionDecoder).Decode(section, &Batch{}), rpcframe.ErrCut, name)
+		require.ErrorIs(t, new(SectionDecoder).Decode(section, &Batch{}), rpcframe.ErrMalformed, name)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestDecodeLimitsSymbolExpansion(t *testing.T) {
 		b.Add(0, labels.FromStrings("a", strings.Repeat("x", 4<<20)), nil, nil, nil)
 	}
 	var d SectionDecoder
-	require.ErrorIs(t, d.Decode(e.Append(nil, b), &Batch{}), rpcframe.ErrCut)
+	require.ErrorIs(t, d.Decode(e.Append(nil, b), &Batch{}), rpcframe.ErrMalformed)
 }
 
 // TestResultIsSplitBySection checks that Part returns each section's result with indexes relative
@@ -201,13 +201,13 @@ func TestResultIsSplitBySection(t *testing.T) {
 					whole.Stale = append(whole.Stale, i)
 					continue
 				case floats > 0 && histograms > 0 && r.IntN(2) == 0:
-					f := Refusal{
+					f := Rejection{
 						Series: i, Reason: ReasonTooOld, Floats: 1, Histograms: 1, Timestamp: -5, Detail: fmt.Sprint("detail ", r.IntN(2)),
 						Samples: []int32{int32(f + floats - 1), ^int32(h)},
 					}
-					whole.Refused = append(whole.Refused, f)
+					whole.Rejected = append(whole.Rejected, f)
 					f.Series, f.Samples = own, []int32{f.Samples[0] - int32(firstFloat), ^int32(h - firstHistogram)}
-					w.Refused = append(w.Refused, f)
+					w.Rejected = append(w.Rejected, f)
 					floats--
 					histograms--
 				}
@@ -224,7 +224,7 @@ func TestResultIsSplitBySection(t *testing.T) {
 			require.Equal(t, fmt.Sprintf("%+v", *want[n]), fmt.Sprintf("%+v", got))
 			for cut := range len(data) - 6 {
 				if err := DecodeResult(data[6:6+cut], &got); err == nil {
-					require.Empty(t, got.Refused, "a truncated result may decode only without its rejections")
+					require.Empty(t, got.Rejected, "a truncated result may decode only without its rejections")
 				}
 			}
 		}
@@ -253,7 +253,7 @@ func FuzzSection(f *testing.F) {
 
 func FuzzResult(f *testing.F) {
 	for _, r := range []PushResult{
-		{TSDBEpoch: 5, Refs: []uint64{1, 0, 9}, Refused: []Refusal{
+		{TSDBEpoch: 5, Refs: []uint64{1, 0, 9}, Rejected: []Rejection{
 			{Series: 1, Reason: ReasonSeriesLimit, Floats: 1, Samples: []int32{1}, Detail: "x"},
 		}},
 		{Floats: 2, Stale: []int{1}},
@@ -265,7 +265,7 @@ func FuzzResult(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		var r PushResult
 		if err := DecodeResult(data, &r); err != nil {
-			require.Equal(t, PushResult{Refs: r.Refs[:0], Stale: r.Stale[:0], Refused: r.Refused[:0]}, r)
+			require.Equal(t, PushResult{Refs: r.Refs[:0], Stale: r.Stale[:0], Rejected: r.Rejected[:0]}, r)
 		}
 	})
 }

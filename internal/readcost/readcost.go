@@ -13,33 +13,33 @@ import (
 )
 
 // Counter identifies one of the quantities that a Cost counts.
-type Figure int
+type Counter int
 
 // The counters of a Cost.
 const (
-	Series         Figure = iota // Series selected.
-	Samples                      // Samples decoded.
-	Blocks                       // Blocks that the query's selectors must read.
-	BlocksRead                   // Blocks whose matching series have been determined.
-	BucketRequests               // Bucket requests by this process, including failed ones.
-	BucketBytes                  // Bytes received from the bucket.
-	CachedBytes                  // Bytes read from the disk cache instead of the bucket.
-	CachedPages                  // Series index pages found in the memory cache.
-	ReceivedBytes                // Bytes received from ingesters and store-gateways.
+	Series         Counter = iota // Series selected.
+	Samples                       // Samples decoded.
+	Blocks                        // Blocks that the query's selectors must read.
+	BlocksRead                    // Blocks whose matching series have been determined.
+	BucketRequests                // Bucket requests by this process, including failed ones.
+	BucketBytes                   // Bytes received from the bucket.
+	CachedBytes                   // Bytes read from the disk cache instead of the bucket.
+	CachedPages                   // Series index pages found in the memory cache.
+	ReceivedBytes                 // Bytes received from ingesters and store-gateways.
 	numCounters
 )
 
 // WaitReason identifies the resource or component that a query is waiting for.
-type Wait int
+type WaitReason int
 
 // The reasons for which a query can wait.
 const (
-	Nothing     Wait = iota
-	Permit           // A query concurrency slot.
-	Ingesters        // Ingesters in other processes.
-	BlocksReady      // Series and chunks from blocks.
-	Evaluation       // Evaluation by other goroutines of the same query.
-	Client           // The client that reads the response.
+	NotWaiting      WaitReason = iota
+	ConcurrencySlot            // A query concurrency slot.
+	Ingesters                  // Ingesters in other processes.
+	BlocksReady                // Series and chunks from blocks.
+	Evaluation                 // Evaluation by other goroutines of the same query.
+	Client                     // The client that reads the response.
 	numWaitReasons
 )
 
@@ -49,7 +49,7 @@ type Cost struct {
 	counts [numCounters]atomic.Int64
 
 	mu      sync.Mutex
-	waiting Wait
+	waiting WaitReason
 	since   time.Time                     // Start of the current wait.
 	waited  [numWaitReasons]time.Duration // Total duration of finished waits, by reason.
 	workers int
@@ -75,14 +75,14 @@ func Of(ctx context.Context) *Cost {
 }
 
 // Add increases a counter by n.
-func (c *Cost) Add(f Figure, n int64) {
+func (c *Cost) Add(f Counter, n int64) {
 	if c != nil {
 		c.counts[f].Add(n)
 	}
 }
 
 // Count returns the current value of a counter.
-func (c *Cost) Count(f Figure) int64 {
+func (c *Cost) Count(f Counter) int64 {
 	if c == nil {
 		return 0
 	}
@@ -92,14 +92,14 @@ func (c *Cost) Count(f Figure) int64 {
 // Wait records that the query's main goroutine waits for the given reason until end is called. That
 // time does not count as its work time. Calls to Wait during an ongoing wait are ignored and count
 // as part of that wait.
-func (c *Cost) Wait(on Wait) (end func()) {
+func (c *Cost) Wait(on WaitReason) (end func()) {
 	if c == nil {
 		return func() {}
 	}
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.waiting != Nothing {
+	if c.waiting != NotWaiting {
 		return func() {}
 	}
 
@@ -114,7 +114,7 @@ func (c *Cost) Wait(on Wait) (end func()) {
 		defer c.mu.Unlock()
 		now := time.Now()
 		c.waited[on] += now.Sub(c.since)
-		c.waiting = Nothing
+		c.waiting = NotWaiting
 		if works {
 			c.addWorkers(1, now)
 		}
@@ -145,7 +145,7 @@ func (c *Cost) addWorkers(delta int, now time.Time) {
 // and working.
 type Times struct {
 	Total   time.Duration // Time since New was called.
-	Waiting Wait
+	Waiting WaitReason
 	Waited  [numWaitReasons]time.Duration
 	// Worked is the sum of the time that all goroutines worked for the query. It equals CPU time if
 	// each goroutine had its own core.
@@ -162,7 +162,7 @@ func (c *Cost) Times() (t Times) {
 	defer c.mu.Unlock()
 	now := time.Now()
 	t = Times{now.Sub(c.began), c.waiting, c.waited, c.worked + time.Duration(c.workers)*now.Sub(c.began)}
-	if c.waiting != Nothing {
+	if c.waiting != NotWaiting {
 		t.Waited[c.waiting] += now.Sub(c.since)
 	}
 	return t

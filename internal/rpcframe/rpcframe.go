@@ -56,7 +56,7 @@ func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 }
 
 // ErrMalformed is returned if a frame ends in the middle of a field or contains an invalid value.
-var ErrCut = errors.New("frame is truncated or malformed")
+var ErrMalformed = errors.New("frame is truncated or malformed")
 
 // Decoder reads the fields of a frame in sequence. After an error, all reads return zero values, so
 // callers only need to check Err before they use the fields.
@@ -79,7 +79,7 @@ func (d *Decoder) Rest() []byte { return d.rest }
 func (d *Decoder) More() bool { return d.err == nil && len(d.rest) > 0 }
 
 // Fail marks the frame as malformed. Callers use it if a decoded value is invalid.
-func (d *Decoder) Fail() { d.err, d.rest = ErrCut, nil }
+func (d *Decoder) Fail() { d.err, d.rest = ErrMalformed, nil }
 
 // Byte reads one byte.
 func (d *Decoder) Byte() byte {

@@ -55,13 +55,13 @@ func TestDecoderReadsAppendedFields(t *testing.T) {
 	require.Equal(t, []any{byte(7), uint64(math.MaxUint64), int64(math.MinInt64), 9, "copy", "view", "ab", "c"},
 		read(NewDecoder(frame)))
 	for n := range len(frame) - 1 {
-		require.Equal(t, []any{ErrCut, []byte(nil), false, 0, "", "", byte(0)}, read(NewDecoder(frame[:n])), "truncated at %d", n)
+		require.Equal(t, []any{ErrMalformed, []byte(nil), false, 0, "", "", byte(0)}, read(NewDecoder(frame[:n])), "truncated at %d", n)
 	}
 }
 
 func TestNumberRejectsValueAboveLimit(t *testing.T) {
 	d := NewDecoder(binary.AppendUvarint(nil, 10))
 	require.Zero(t, d.Number(9))
-	require.ErrorIs(t, d.Err(), ErrCut)
+	require.ErrorIs(t, d.Err(), ErrMalformed)
 	require.False(t, d.More())
 }

@@ -29,7 +29,7 @@ type Run struct {
 }
 
 // ChunkBytes returns the total size in bytes of the chunks that the Run references.
-func (r *Run) Held() int {
+func (r *Run) ChunkBytes() int {
 	if r.Chunk != nil {
 		return len(r.Chunk.Bytes())
 	}
@@ -118,7 +118,7 @@ func (l *runSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 // Cost returns one source and the total size of the series' chunks. See the function Cost.
 func (l *runSeries) Cost() (sources, held int) {
 	for i := range l.runs {
-		held += l.runs[i].Held()
+		held += l.runs[i].ChunkBytes()
 	}
 	return 1, held
 }
@@ -275,7 +275,7 @@ func (m merger) run() Run {
 	for _, s := range m {
 		taken := slices.Clone(s.runs[:s.taken])
 		for _, t := range taken {
-			r.MinTime, r.MaxTime, r.bytes = min(r.MinTime, t.MinTime), max(r.MaxTime, t.MaxTime), r.bytes+t.Held()
+			r.MinTime, r.MaxTime, r.bytes = min(r.MinTime, t.MinTime), max(r.MaxTime, t.MaxTime), r.bytes+t.ChunkBytes()
 			r.samples += t.samplesRead()
 		}
 		r.sources = appendDecoders(r.sources, taken)
@@ -353,7 +353,7 @@ func (r Run) trim(mint, maxt int64) Run {
 		return &runIterator{runs: []Run{r}, mint: mint, maxt: maxt}
 	}}
 	return Run{
-		Meta: chunks.Meta{MinTime: max(mint, r.MinTime), MaxTime: min(maxt, r.MaxTime)}, sources: []storage.Series{part}, bytes: r.Held(),
+		Meta: chunks.Meta{MinTime: max(mint, r.MinTime), MaxTime: min(maxt, r.MaxTime)}, sources: []storage.Series{part}, bytes: r.ChunkBytes(),
 		samples: r.samplesRead(),
 	}
 }

@@ -41,7 +41,7 @@ func (u URLs) String() string {
 
 	shown := make([]string, len(parsed))
 	for i, p := range parsed {
-		shown[i] = Bare(p).String()
+		shown[i] = WithoutCredentials(p).String()
 		if p.User != nil {
 			shown[i] = strings.Replace(shown[i], "://", "://"+Masked+"@", 1)
 		}
@@ -50,7 +50,7 @@ func (u URLs) String() string {
 }
 
 // WithoutCredentials returns a copy of u without the user name and password.
-func Bare(u *url.URL) *url.URL {
+func WithoutCredentials(u *url.URL) *url.URL {
 	bare := *u
 	bare.User = nil
 	return &bare

@@ -138,7 +138,7 @@ func (c *Call) receive() ([]byte, error) {
 	c.client.metrics.received.Add(float64(len(frame)))
 	readcost.Of(c.caller).Add(readcost.ReceivedBytes, int64(len(frame)))
 	if len(frame) == 0 {
-		return nil, rpcframe.ErrCut
+		return nil, rpcframe.ErrMalformed
 	}
 
 	if frame[0] != frameError {
@@ -201,7 +201,7 @@ func (c *Call) close() {
 
 // ReadValue decodes the response into v and closes the call. v must be a pointer, or nil if the
 // response consists only of the Opened header.
-func (c *Call) Value(v any) error {
+func (c *Call) ReadValue(v any) error {
 	defer c.close()
 	var data []byte
 	for kind := byte(frameValue); v != nil && kind == frameValue; {
@@ -223,7 +223,7 @@ func (c *Call) Value(v any) error {
 		}
 		if err != nil {
 			// Do not wrap err, because fail would treat io.EOF as the end of the stream.
-			return c.fail(fmt.Errorf("%w: %s", rpcframe.ErrCut, err.Error()))
+			return c.fail(fmt.Errorf("%w: %s", rpcframe.ErrMalformed, err.Error()))
 		}
 	}
 

@@ -38,7 +38,7 @@ var (
 // were already received are compared with the new stream, because all servers must return the same
 // series.
 type Select struct {
-	chunks Chunks
+	chunks ChunkMode
 	sets   []*Set
 	err    error // Error that terminated the whole Select.
 	cancel context.CancelFunc
@@ -46,7 +46,7 @@ type Select struct {
 
 // NewSelect returns a Select with the given number of series sets. It also returns the context to
 // use for its calls, which Close cancels.
-func NewSelect(ctx context.Context, sets int, chunks Chunks) (*Select, context.Context) {
+func NewSelect(ctx context.Context, sets int, chunks ChunkMode) (*Select, context.Context) {
 	s := &Select{chunks: chunks, sets: make([]*Set, sets)}
 	for i := range s.sets {
 		s.sets[i] = &Set{sel: s}

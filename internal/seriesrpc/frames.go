@@ -36,7 +36,7 @@ type Service struct {
 	// it, the client error wraps it too.
 	Sentinel error
 	// Tier is the wait reason that is recorded while a query waits for this service.
-	Tier readcost.Wait
+	Tier readcost.WaitReason
 }
 
 // Frame types, stored in the first byte of each frame from the server. The client's frames have no
@@ -77,11 +77,11 @@ type Opened struct {
 	// Sets is the number of series sets in the response.
 	Sets int `json:"sets,omitempty"`
 	// Held describes the data that an ingester holds. Only ingesters set it.
-	Held ingesterapi.Held `json:"held"`
+	Held ingesterapi.Coverage `json:"held"`
 }
 
 // ChunkMode specifies whether and when a server sends the chunks of the selected series.
-type Chunks int
+type ChunkMode int
 
 // Chunk modes.
 //   - NoChunks sends only labels, for listing series.
@@ -90,7 +90,7 @@ type Chunks int
 //   - ChunksLater sends chunks when the client reads them. Any order works, but merge order is the
 //     most efficient.
 const (
-	NoChunks Chunks = iota
+	NoChunks ChunkMode = iota
 	ChunksAtOnce
 	ChunksLater
 )
@@ -99,9 +99,9 @@ const (
 // ChunksLater, each further command makes the chunk stream seek to the given series of the given
 // set.
 type command struct {
-	Chunks Chunks `json:"chunks,omitempty"`
-	Set    int    `json:"set,omitempty"`
-	Series int    `json:"series,omitempty"`
+	Chunks ChunkMode `json:"chunks,omitempty"`
+	Set    int       `json:"set,omitempty"`
+	Series int       `json:"series,omitempty"`
 }
 
 // wireError is the JSON encoding of a server error.

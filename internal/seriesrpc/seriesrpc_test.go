@@ -82,7 +82,7 @@ func opened(sets string) []byte { return append([]byte{frameOpened}, `{"sets":`+
 
 // readAll reads the sets of a Select round-robin, including all chunks. It returns the number of
 // series and chunks.
-func readAll(ctx context.Context, c *Client, address string, which Chunks, sets ...int) (series, count int, err error) {
+func readAll(ctx context.Context, c *Client, address string, which ChunkMode, sets ...int) (series, count int, err error) {
 	sel, ctx := NewSelect(ctx, len(sets), which)
 	defer sel.Close()
 	if _, err := sel.Open(ctx, c, address, "Select", nil, sets, func(err error) error { return err }); err != nil {
@@ -137,7 +137,7 @@ func TestIncompleteSeriesResponseIsError(t *testing.T) {
 		"an unknown item":       {opened("2"), series(9)},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for _, which := range []Chunks{ChunksLater, ChunksAtOnce} {
+			for _, which := range []ChunkMode{ChunksLater, ChunksAtOnce} {
 				c, address := serveFrames(t, frames...)
 				_, _, err := readAll(t.Context(), c, address, which, 0, 1)
 				require.ErrorIs(t, err, errUnreachable)
@@ -179,7 +179,7 @@ func TestIncompleteChunksAreError(t *testing.T) {
 		"of another series":     slices.Concat([]byte{itemChunks, 0, 1}, one, []byte{itemChunksEnd, 1}),
 	} {
 		t.Run(name, func(t *testing.T) {
-			for _, which := range []Chunks{ChunksLater, ChunksAtOnce} {
+			for _, which := range []ChunkMode{ChunksLater, ChunksAtOnce} {
 				c, address := serveFrames(t, opened("1"), all, append([]byte{frameSeries, itemReading}, items...))
 				series, count, err := readAll(t.Context(), c, address, which, 0)
 				if name == "whole" {
@@ -207,7 +207,7 @@ func TestIncompleteValueIsError(t *testing.T) {
 			call, err := c.Open(t.Context(), address, "Value", nil)
 			require.NoError(t, err)
 			var v int
-			require.ErrorIs(t, call.Value(&v), errUnreachable)
+			require.ErrorIs(t, call.ReadValue(&v), errUnreachable)
 		})
 	}
 }
@@ -228,18 +228,18 @@ func TestValueRoundTrip(t *testing.T) {
 		Floats []float64
 	}
 	want := value{Texts: []string{strings.Repeat("\xff", 1<<19), "", "x"}, Floats: []float64{math.Inf(1), -0.5}}
-	c, address := serve(t, func(_ context.Context, a *Answer) error {
+	c, address := serve(t, func(_ context.Context, a *ServerCall) error {
 		var request string
-		if err := a.Request(&request); err != nil {
+		if err := a.DecodeRequest(&request); err != nil {
 			return err
 		}
-		return a.Value(Opened{Sets: len(request)}, want)
+		return a.SendValue(Opened{Sets: len(request)}, want)
 	})
 	call, err := c.Open(t.Context(), address, "Value", "four")
 	require.NoError(t, err)
 	require.Equal(t, 4, call.Opened.Sets)
 	var got value
-	require.NoError(t, call.Value(&got))
+	require.NoError(t, call.ReadValue(&got))
 	require.Equal(t, want, got)
 	_, err = c.Open(t.Context(), address, "Value", 4)
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
@@ -252,7 +252,7 @@ func TestErrorsKeepTheirKind(t *testing.T) {
 		errors.New("x"), errkind.New(errkind.Corrupt, "block"),
 		&errkind.Error{Kind: errkind.Limited, RetryAfter: 2 * time.Second, Err: errors.Join(errors.New("a"), errGone)},
 	} {
-		c, address := serve(t, func(context.Context, *Answer) error { return want })
+		c, address := serve(t, func(context.Context, *ServerCall) error { return want })
 		_, err := c.Open(t.Context(), address, "Value", nil)
 		require.EqualError(t, err, want.Error())
 		require.Equal(t, errkind.Of(want), errkind.Of(err))
@@ -292,8 +292,8 @@ func TestSeekToUnconsumedHead(t *testing.T) {
 	for i := range many {
 		many[i] = labels.FromStrings("a", strconv.Itoa(before+i)+strings.Repeat("x", 1<<10))
 	}
-	c, address := serve(t, func(ctx context.Context, a *Answer) error {
-		return a.Series(ctx, Opened{}, []storage.ChunkSeriesSet{
+	c, address := serve(t, func(ctx context.Context, a *ServerCall) error {
+		return a.SendSeries(ctx, Opened{}, []storage.ChunkSeriesSet{
 			&listSet{storage.EmptyChunkSeriesSet(), many, labels.EmptyLabels(), chunkOf(t, 1)},
 			&listSet{storage.EmptyChunkSeriesSet(), []labels.Labels{labels.FromStrings("b", "")}, labels.EmptyLabels(), chunkOf(t, 2)},
 		}, nil)
@@ -317,9 +317,9 @@ func TestMissingChunksTriggerFailover(t *testing.T) {
 	bad, badAddress := serveFrames(t, opened("1"),
 		[]byte{frameSeries, itemSeries, 1, labelNew, 1, 'a', 1, 'b', 1, 0, itemSeries, 1, labelNewValue, 1, 'c', 0, itemEnd, 0, 2, 0},
 		[]byte{frameSeries, itemReading, itemChunks, 0, 1, itemChunksEnd, 0})
-	good, goodAddress := serve(t, func(ctx context.Context, a *Answer) error {
+	good, goodAddress := serve(t, func(ctx context.Context, a *ServerCall) error {
 		set := &listSet{storage.EmptyChunkSeriesSet(), lsets, labels.EmptyLabels(), chunkOf(t, 1)}
-		return a.Series(ctx, Opened{}, []storage.ChunkSeriesSet{set}, nil)
+		return a.SendSeries(ctx, Opened{}, []storage.ChunkSeriesSet{set}, nil)
 	})
 	sel, ctx := NewSelect(t.Context(), 1, ChunksLater)
 	defer sel.Close()
@@ -342,8 +342,8 @@ func TestFailoverRejectsDifferentSeries(t *testing.T) {
 		many[i] = labels.FromStrings("a", strconv.Itoa(len(many)+i)+strings.Repeat("x", 1<<10))
 	}
 	serveAll := func(many []labels.Labels) (*Client, string) {
-		return serve(t, func(ctx context.Context, a *Answer) error {
-			return a.Series(ctx, Opened{}, []storage.ChunkSeriesSet{
+		return serve(t, func(ctx context.Context, a *ServerCall) error {
+			return a.SendSeries(ctx, Opened{}, []storage.ChunkSeriesSet{
 				&listSet{storage.EmptyChunkSeriesSet(), []labels.Labels{first}, labels.EmptyLabels(), chunkOf(t, 1)},
 				&listSet{storage.EmptyChunkSeriesSet(), many, labels.EmptyLabels(), chunkOf(t, 1)},
 			}, nil)
@@ -380,7 +380,7 @@ func TestFailoverRejectsDifferentSeries(t *testing.T) {
 func TestEmptyChunksAreSkipped(t *testing.T) {
 	all := []chunks.Meta{chunkOf(t, 0), chunkOf(t, 1), chunkOf(t, 0), chunkOf(t, 2), chunkOf(t, 3)}
 	w := &seriesWriter{
-		call: &Answer{server: &Server{FrameBytes: 1 << 10}},
+		call: &ServerCall{server: &Server{FrameBytes: 1 << 10}},
 		order: []consumedSeries{{series: &storage.ChunkSeriesEntry{ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
 			return storage.NewListChunkSeriesIterator(all...)
 		}}}},
@@ -433,7 +433,7 @@ func TestLabelsDeltaEncoding(t *testing.T) {
 		decoder := newLabelsDecoder()
 		d := rpcframe.NewDecoder(frame)
 		require.True(t, decoder.decode(&d).IsEmpty(), name)
-		require.ErrorIs(t, d.Err(), rpcframe.ErrCut, name)
+		require.ErrorIs(t, d.Err(), rpcframe.ErrMalformed, name)
 	}
 }
 

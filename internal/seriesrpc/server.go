@@ -53,7 +53,7 @@ func NewServer(service Service, log *slog.Logger, prefix string, reg prometheus.
 // Handler serves one call. If it returns a gRPC status error, the server cannot serve this client
 // at all, and the client treats the server as unreachable. Any other error is sent to the client
 // together with its kind.
-type Handler func(ctx context.Context, a *Answer) error
+type Handler func(ctx context.Context, a *ServerCall) error
 
 // Register registers the service and the given methods with r.
 func (s *Server) Register(r grpc.ServiceRegistrar, methods map[string]Handler) {
@@ -73,7 +73,7 @@ func (s *Server) Wait() { s.working.Wait() }
 
 func (s *Server) handle(stream grpc.ServerStream, handler Handler) error {
 	ctx := stream.Context()
-	a := &Answer{server: s, stream: stream}
+	a := &ServerCall{server: s, stream: stream}
 	err := stream.RecvMsg(&a.request)
 	if err == nil {
 		err = handler(ctx, a)
@@ -92,27 +92,27 @@ func (s *Server) handle(stream grpc.ServerStream, handler Handler) error {
 
 // ServerCall is the server side of one call. A Handler uses it to decode the request and send the
 // response. It is not safe for concurrent use.
-type Answer struct {
+type ServerCall struct {
 	server  *Server
 	stream  grpc.ServerStream
 	request rpcframe.Frame
 }
 
 // DecodeRequest decodes the JSON request into v.
-func (a *Answer) Request(v any) error {
+func (a *ServerCall) DecodeRequest(v any) error {
 	if err := json.Unmarshal(a.request, v); err != nil {
 		return errkind.New(errkind.Invalid, "decode request: %w", err)
 	}
 	return nil
 }
 
-func (a *Answer) send(frame []byte) error {
+func (a *ServerCall) send(frame []byte) error {
 	a.server.metrics.sent.Add(float64(len(frame)))
 	f := rpcframe.Frame(frame)
 	return a.stream.SendMsg(&f)
 }
 
-func (a *Answer) sendJSON(kind byte, v any) error {
+func (a *ServerCall) sendJSON(kind byte, v any) error {
 	data, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode response: %w", err)
@@ -122,7 +122,7 @@ func (a *Answer) sendJSON(kind byte, v any) error {
 
 // SendValue sends a response that consists of the header opened and the gob encoding of v. If v is
 // nil, it sends only the header.
-func (a *Answer) Value(opened Opened, v any) error {
+func (a *ServerCall) SendValue(opened Opened, v any) error {
 	if err := a.sendJSON(frameOpened, opened); err != nil || v == nil {
 		return err
 	}

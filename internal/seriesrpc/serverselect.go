@@ -26,7 +26,7 @@ var errStalled = errors.New("client stopped reading the response")
 // requests. Each set must be sorted by labels. If yield is not nil, it is called when the client
 // has not read for Server.YieldTimeout, and should release the memory that the sets have
 // prefetched.
-func (a *Answer) Series(ctx context.Context, opened Opened, sets []storage.ChunkSeriesSet, yield func()) error {
+func (a *ServerCall) SendSeries(ctx context.Context, opened Opened, sets []storage.ChunkSeriesSet, yield func()) error {
 	opened.Sets = len(sets)
 	if err := a.sendJSON(frameOpened, opened); err != nil {
 		return err
@@ -65,7 +65,7 @@ func (a *Answer) Series(ctx context.Context, opened Opened, sets []storage.Chunk
 }
 
 // receiveCommand waits for the next command from the client. It returns gRPC status errors.
-func (a *Answer) receiveCommand() (c command, err error) {
+func (a *ServerCall) receiveCommand() (c command, err error) {
 	var frame rpcframe.Frame
 	if err := a.stream.RecvMsg(&frame); err != nil {
 		return c, status.Errorf(codes.Canceled, "receive from the client: %v", err)
@@ -83,10 +83,10 @@ func (a *Answer) receiveCommand() (c command, err error) {
 // series of these sets. Neither side therefore buffers more than one series per set. Chunks are
 // sent in the order in which their series were consumed, and take priority over further series.
 type seriesWriter struct {
-	call     *Answer
+	call     *ServerCall
 	sets     []storage.ChunkSeriesSet
 	yield    func()
-	chunks   Chunks
+	chunks   ChunkMode
 	commands chan command
 
 	heads  []head // Most recently sent series of each set.

@@ -294,7 +294,7 @@ func TestUnreachableCollectorDoesNotBlockRequests(t *testing.T) {
 func TestStopCancelsHangingExport(t *testing.T) {
 	c := startCollector(t, nil)
 	hang, received := make(chan struct{}), make(chan struct{}, 100)
-	c.Answer(func() error {
+	c.SetExportHook(func() error {
 		received <- struct{}{}
 		<-hang
 		return nil
@@ -325,7 +325,7 @@ func TestQueuedSpansAreExportedAfterCollectorStarts(t *testing.T) {
 
 func TestRejectedExportsAreCountedAndLogIsRateLimited(t *testing.T) {
 	c := startCollector(t, nil)
-	c.Answer(func() error { return status.Error(codes.PermissionDenied, "no such key") })
+	c.SetExportHook(func() error { return status.Error(codes.PermissionDenied, "no such key") })
 	now := time.Unix(0, 0)
 	log := &bytes.Buffer{}
 	p, err := New(defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure"), Identity{},
@@ -347,7 +347,7 @@ func TestRejectedExportsAreCountedAndLogIsRateLimited(t *testing.T) {
 	now = now.Add(logPeriod)
 	export()
 	require.Equal(t, 2, strings.Count(log.String(), "span export failed"))
-	c.Answer(nil)
+	c.SetExportHook(nil)
 	export()
 	export()
 	require.Equal(t, 11, int(testutil.ToFloat64(p.metrics.dropped.WithLabelValues(droppedExport))))

@@ -158,7 +158,7 @@ func (n *running) matches(tenant, id string) bool {
 // queryState returns the value of Running.Doing for a query with the given cost.
 func queryState(c *readcost.Cost) string {
 	switch c.Times().Waiting {
-	case readcost.Permit:
+	case readcost.ConcurrencySlot:
 		return "permit"
 	case readcost.Ingesters:
 		return "ingesters"

@@ -35,7 +35,7 @@ type Use struct {
 func UseOf(c *readcost.Cost) Use {
 	t := c.Times()
 	u := Use{
-		Seconds: t.Total.Seconds(), CPUSeconds: t.Worked.Seconds(), PermitSeconds: t.Waited[readcost.Permit].Seconds(),
+		Seconds: t.Total.Seconds(), CPUSeconds: t.Worked.Seconds(), PermitSeconds: t.Waited[readcost.ConcurrencySlot].Seconds(),
 		IngestersSeconds: t.Waited[readcost.Ingesters].Seconds(), BlocksSeconds: t.Waited[readcost.BlocksReady].Seconds(),
 		Series: c.Count(readcost.Series), Samples: c.Count(readcost.Samples),
 		Blocks: c.Count(readcost.Blocks), BlocksRead: c.Count(readcost.BlocksRead),

@@ -57,7 +57,7 @@ func TestAnswersAreWrittenAsPrometheusWritesThem(t *testing.T) {
 		}
 		want, err := v1.JSONCodec{}.Encode(response)
 		require.NoError(t, err)
-		if texts := resultcache.EncodePoints(matrix, &resultcache.Answer{}); texts != nil {
+		if texts := resultcache.EncodePoints(matrix, &resultcache.Result{}); texts != nil {
 			written++
 			data.Result = resultcache.EncodedMatrix{Matrix: matrix, Texts: texts}
 		}
@@ -88,7 +88,7 @@ func BenchmarkEncode(b *testing.B) {
 			encode(b)
 		}
 	})
-	old := &resultcache.Answer{}
+	old := &resultcache.Result{}
 	b.Run("first", func(b *testing.B) {
 		for b.Loop() {
 			data.Result = resultcache.EncodedMatrix{Matrix: matrix, Texts: resultcache.EncodePoints(matrix, old)}

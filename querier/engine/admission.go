@@ -31,7 +31,7 @@ type permits struct {
 func (p *permits) acquire(ctx context.Context, tenantID string, slow bool) (release func(), err error) {
 	_, span := tracing.Start(ctx, "querier.wait_for_permit")
 	defer span.End()
-	defer readcost.Of(ctx).Wait(readcost.Permit)()
+	defer readcost.Of(ctx).Wait(readcost.ConcurrencySlot)()
 	release, err = p.Acquire(ctx, admission.Request{Tenant: tenantID, Slow: slow})
 	var full *admission.QueueFullError
 	switch {
@@ -41,7 +41,7 @@ func (p *permits) acquire(ctx context.Context, tenantID string, slow bool) (rele
 		p.refused.Inc()
 		return nil, &errkind.Error{Kind: errkind.Limited, RetryAfter: retryQueued, Err: fmt.Errorf(
 			"tenant %s has %d %s waiting for their turn; the limit max_queued_queries is %d",
-			tenantID, full.Waiting, p.what, full.Most)}
+			tenantID, full.Waiting, p.what, full.Limit)}
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, errkind.New(errkind.Unavailable, "timed out while waiting for other %s to end: %w", p.what, err)
 	default:

@@ -42,7 +42,7 @@ func forEngineAlone(err error) (reason string, alone bool) {
 	if err == nil {
 		return "", false
 	}
-	if reason, alone = leaf.Anew(Cause(err)); alone {
+	if reason, alone = leaf.FallbackReason(Cause(err)); alone {
 		return reason, true
 	}
 	final := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || tooLarge(err) ||
@@ -72,7 +72,7 @@ func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSe
 			worked := readcost.Of(ctx).Work()
 			return func() { worked(); free() }, nil
 		}
-		rows, err := l.Evaluate(ctx, leaf.Source{Select: selected, Hold: q.use.holdRow, Spend: q.use.spend, Turn: turn})
+		rows, err := l.Evaluate(ctx, leaf.Source{Select: selected, Hold: q.use.holdRow, Spend: q.use.spend, AcquireCPU: turn})
 		if err == context.DeadlineExceeded { //nolint:errorlint // what a source waited for says more
 			err = promql.ErrQueryTimeout("expression evaluation") // as the engine says it
 		}

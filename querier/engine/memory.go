@@ -67,7 +67,7 @@ func (e errMemory) Error() string {
 func (e *Engine) mostSamples(l *lane) int { return samplesIn(l.memoryClasses.large, e.cfg.MaxSamples) }
 
 // mayUse reports whether so much is within all limits of a tenant's queries.
-func (e *Engine) mayUse(tenantID string, u resultcache.Use) bool {
+func (e *Engine) mayUse(tenantID string, u resultcache.Usage) bool {
 	series, bytes := e.limits.MaxFetchedSeriesPerQuery(tenantID), e.memoryClasses.large
 	return (series <= 0 || u.Series <= series) && (bytes == 0 || u.Bytes <= bytes) && u.Samples <= e.mostSamples(&e.lane) && u.Matched <= maxVisits
 }
@@ -191,8 +191,8 @@ func (u *memoryUse) LimitLabelHints(hints *storage.LabelHints) *storage.LabelHin
 }
 
 // used is what has been counted.
-func (u *memoryUse) used() resultcache.Use {
-	return resultcache.Use{Series: u.series, Bytes: u.bytes + u.growth.bytes(), Matched: u.growth.matched()}
+func (u *memoryUse) used() resultcache.Usage {
+	return resultcache.Usage{Series: u.series, Bytes: u.bytes + u.growth.bytes(), Matched: u.growth.matched()}
 }
 
 // spend counts so many bytes. The error is errMemory.

@@ -77,7 +77,7 @@ func (r *rangeQuery) Exec(ctx context.Context) *promql.Result {
 	result := s.evaluate(ctx, r.Query)
 	r.state.engine.metrics.steps.WithLabelValues(stepEvaluated).Add(float64(r.steps.Count()))
 	if matrix, ok := result.Value.(promql.Matrix); ok && result.Err == nil && r.mayKeep(s, matrix) {
-		none := &resultcache.Answer{}
+		none := &resultcache.Result{}
 		notes := maps.Clone(result.Warnings)
 		if dated, ok := r.takeDated(notes); ok {
 			matrix = none.Join(r.steps, []resultcache.Piece{{Steps: r.steps, Matrix: matrix}})
@@ -89,7 +89,7 @@ func (r *rangeQuery) Exec(ctx context.Context) *promql.Result {
 
 // renew evaluates what has changed of an answer. It returns nil when the whole query has to be evaluated: because that is no more
 // work, or because something is wrong, which is for the whole query to say.
-func (r *rangeQuery) renew(ctx context.Context, s *cacheInputs, old *resultcache.Answer) *promql.Result {
+func (r *rangeQuery) renew(ctx context.Context, s *cacheInputs, old *resultcache.Result) *promql.Result {
 	mint, maxt := r.steps.Start-r.back, r.steps.End+r.ahead
 	if most := r.state.engine.limits.MaxQueryLength(r.key.Tenant); most > 0 && maxt-mint > (most+r.state.engine.cfg.LookbackDelta).Milliseconds() {
 		return nil // a part may be within the limit that the whole is not
@@ -105,7 +105,7 @@ func (r *rangeQuery) renew(ctx context.Context, s *cacheInputs, old *resultcache
 		evaluated += run.Count()
 		used.Add(old.Used)
 	}
-	if evaluated > r.steps.Count()/2 && !(old.InParts(r.steps) && r.state.engine.mayUse(r.key.Tenant, used)) {
+	if evaluated > r.steps.Count()/2 && !(old.SplitsLongRanges(r.steps) && r.state.engine.mayUse(r.key.Tenant, used)) {
 		return nil
 	}
 	n := &renewal{of: r, inputs: s, dated: dated}
@@ -140,7 +140,7 @@ type renewal struct {
 	parts  []promql.Query // their matrices are valid until close
 	pieces []resultcache.Piece
 	notes  annotations.Annotations // but for the dated ones
-	dated  []resultcache.Dated
+	dated  []resultcache.TimedAnnotation
 	merged annotations.Annotations // the dated ones, as the whole query has them
 }
 
@@ -152,7 +152,7 @@ func (n *renewal) add(ctx context.Context, run resultcache.Steps) bool {
 	}
 	for _, d := range found {
 		d.AddTo(&n.merged, run.End, n.of.steps)
-		if d.LacksFirst(n.of.steps, n.dated) {
+		if d.NeedsFirstStep(n.of.steps, n.dated) {
 			first, again := n.evaluate(ctx, d.Mint, d.Mint)
 			if first == nil {
 				return false
@@ -171,7 +171,7 @@ func (n *renewal) add(ctx context.Context, run resultcache.Steps) bool {
 
 // evaluate returns the result at the steps from start to end, and the dated notes, which are not among its warnings. The result is nil
 // when there is an error, or when the notes cannot be put together with those of other steps.
-func (n *renewal) evaluate(ctx context.Context, start, end int64) (*promql.Result, []resultcache.Dated) {
+func (n *renewal) evaluate(ctx context.Context, start, end int64) (*promql.Result, []resultcache.TimedAnnotation) {
 	part, err := n.of.part(time.UnixMilli(start), time.UnixMilli(end))
 	if err != nil {
 		return nil, nil
@@ -193,8 +193,8 @@ func (n *renewal) close() {
 
 // takeDated takes those out of notes that say at which steps they were. It returns false when there are such, and they cannot be put
 // together with those of other steps.
-func (r *rangeQuery) takeDated(notes annotations.Annotations) ([]resultcache.Dated, bool) {
-	dated, ok := resultcache.TakeDated(notes)
+func (r *rangeQuery) takeDated(notes annotations.Annotations) ([]resultcache.TimedAnnotation, bool) {
+	dated, ok := resultcache.ExtractTimedAnnotations(notes)
 	return dated, ok && (r.dated || len(dated) == 0)
 }
 
@@ -212,14 +212,14 @@ func (r *rangeQuery) mayKeep(s *cacheInputs, matrix promql.Matrix) bool {
 // keep puts an answer into the cache if it may be kept, and returns it, written when there is use for that. What the old one has of it is
 // not written again.
 func (r *rangeQuery) keep(
-	s *cacheInputs, old *resultcache.Answer, matrix promql.Matrix, notes annotations.Annotations, dated []resultcache.Dated,
+	s *cacheInputs, old *resultcache.Result, matrix promql.Matrix, notes annotations.Annotations, dated []resultcache.TimedAnnotation,
 ) parser.Value {
 	if !r.mayKeep(s, matrix) {
 		return matrix
 	}
-	answer := &resultcache.Answer{
+	answer := &resultcache.Result{
 		Steps: r.steps, Back: r.back, Ahead: r.ahead, Matrix: matrix, Used: s.used, Content: s.content, Changed: s.changed,
-		Dated: dated,
+		TimedAnnotations: dated,
 	}
 	for text, note := range notes {
 		if !errors.Is(note, annotations.PromQLInfo) {
@@ -242,7 +242,7 @@ type cacheInputs struct {
 	content    resultcache.Content // of the first plan; nil until then
 	changed    []resultcache.Times // where the content of a later plan differed
 	incomplete bool                // true if samples may be missing, or content does not describe them
-	used       resultcache.Use     // by all evaluations, including failed attempts
+	used       resultcache.Usage   // by all evaluations, including failed attempts
 }
 
 // addPlan records the latest plan of a querier that covers times.

@@ -36,12 +36,12 @@ type counting struct {
 
 func newCounting(t *testing.T) *counting {
 	c := &counting{}
-	c.Recent = querytest.Recent{TB: t, Answer: func(_ ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		s := ingesterapi.Stored{Life: 1, From: ingesterapi.StoredInterval(mint)}
+	c.Recent = querytest.Recent{TB: t, Answer: func(_ ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		s := ingesterapi.CommitCounts{Life: 1, From: ingesterapi.StoredInterval(mint)}
 		for n := s.From; n <= ingesterapi.StoredInterval(maxt) && len(s.Counts) < len(c.counts); n++ {
 			s.Counts = append(s.Counts, c.counts[uint64(n)%256])
 		}
-		return &querytest.ListQuerier{Points: c.points}, ingesterapi.Held{Floor: math.MinInt64, Stored: []ingesterapi.Stored{s}}, nil
+		return &querytest.ListQuerier{Points: c.points}, ingesterapi.Coverage{Floor: math.MinInt64, Stored: []ingesterapi.CommitCounts{s}}, nil
 	}}
 	return c
 }
@@ -63,7 +63,7 @@ func ranged(t *testing.T, q *Engine, query string, start, end time.Time) *promql
 
 func copied(r *promql.Result) promql.Matrix {
 	m, _ := r.Value.(promql.Matrix)
-	return (&resultcache.Answer{}).Join(resultcache.Steps{Start: math.MinInt64 / 4, End: math.MaxInt64 / 4, Step: 1},
+	return (&resultcache.Result{}).Join(resultcache.Steps{Start: math.MinInt64 / 4, End: math.MaxInt64 / 4, Step: 1},
 		[]resultcache.Piece{{Steps: resultcache.Steps{Start: math.MinInt64 / 4, End: math.MaxInt64 / 4, Step: 1}, Matrix: m}})
 }
 
@@ -215,7 +215,7 @@ func TestResultsThatNobodyKeeps(t *testing.T) {
 type doubting struct{ *counting }
 
 func (d doubting) StableChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
-	tiered.StableQuerier, ingesterapi.Held, error,
+	tiered.StableQuerier, ingesterapi.Coverage, error,
 ) {
 	q, held, err := d.ChunkQuerier(ctx, id, v, mint, maxt)
 	return uncacheableQuerier{q}, held, err

@@ -23,8 +23,8 @@ func TestBrokenAnswersOfOneQuerierAreEachAskedForAgain(t *testing.T) {
 	require.NoError(t, err)
 	for range 3 {
 		last := len(rec.Views)
-		rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-			return &querytest.ListQuerier{Points: querytest.Points(0, 10, 1)}, ingesterapi.Held{}, nil
+		rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: querytest.Points(0, 10, 1)}, ingesterapi.Coverage{}, nil
 		}
 		if len(rec.Opened) > 0 {
 			rec.Opened[len(rec.Opened)-1].Err = tiered.ErrRetry
@@ -87,8 +87,8 @@ func TestStreamThatHasBegunIsNotBegunAgain(t *testing.T) {
 func newEngineWithRecentSamples(t *testing.T) (*Engine, *querytest.Recent) {
 	t.Helper()
 	rec := &querytest.Recent{TB: t}
-	rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)}, ingesterapi.Held{}, nil
+	rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)}, ingesterapi.Coverage{}, nil
 	}
 	m := &manifest.Manifest{Version: 1}
 	return newEngine(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m}), rec

@@ -53,8 +53,8 @@ func TestErrorsOfRulesHaveAKind(t *testing.T) {
 				if c.change != nil {
 					c.change(&cfg, &limits)
 				}
-				recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-					return &querytest.ListQuerier{Points: []querytest.Point{{Series: 0, Time: now.UnixMilli(), Value: 1}, {Series: 1, Time: now.UnixMilli(), Value: 2}}}, ingesterapi.Held{}, c.recent
+				recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+					return &querytest.ListQuerier{Points: []querytest.Point{{Series: 0, Time: now.UnixMilli(), Value: 1}, {Series: 1, Time: now.UnixMilli(), Value: 2}}}, ingesterapi.Coverage{}, c.recent
 				}}
 				manifests := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "the bucket is away")}
 				q := newEngineWith(cfg, recent, querytest.BrokenStore{}, manifests, tenant.StaticLimits(limits))
@@ -107,7 +107,7 @@ func TestRulesAndDashboardsDoNotWaitForEachOther(t *testing.T) {
 func TestRunningRules(t *testing.T) {
 	recent := &querytest.Recent{TB: t}
 	q := newEngine(t, recent, querytest.BrokenStore{}, &querytest.Manifests{})
-	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		running := q.Activity().Running(tenantID, "")
 		require.Len(t, running, 1)
 		require.Equal(t, "rule", running[0].Kind)
@@ -115,7 +115,7 @@ func TestRunningRules(t *testing.T) {
 		require.Equal(t, activity.From{RuleGroup: "team/a/latency"}, running[0].From)
 		require.Equal(t, 1.0, testutil.ToFloat64(q.metrics.rules))
 		require.Equal(t, 1, q.Activity().Stop(tenantID, running[0].ID))
-		return nil, ingesterapi.Held{}, context.Canceled
+		return nil, ingesterapi.Coverage{}, context.Canceled
 	}
 	ctx := promql.NewOriginContext(t.Context(), map[string]any{"ruleGroup": map[string]string{"file": "team/a", "name": "latency"}})
 	_, err := q.QueryRule(ctx, tenantID, "up", now)

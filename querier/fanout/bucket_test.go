@@ -39,7 +39,9 @@ func (*cluster) NoteVersion(string, uint64)                                   {}
 func (*cluster) CancelDeletion(context.Context, string, uint64) error         { return nil }
 func (*cluster) MarkDeletionsUrgent(context.Context, string, ...uint64) error { return nil }
 
-func (w *cluster) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
+func (w *cluster) FindUnlistedBlock(context.Context, string) (ulid.ULID, error) {
+	return ulid.ULID{}, nil
+}
 
 func (w *cluster) Current(context.Context, string) (*manifest.Manifest, error) { return w.known, nil }
 

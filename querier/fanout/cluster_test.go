@@ -109,7 +109,7 @@ type node struct {
 	data samples
 	// listed maps each uploaded sample to the manifest version that added its block.
 	listed   map[key]uint64
-	held     ingesterapi.Held
+	held     ingesterapi.Coverage
 	stored   map[int64]uint32 // number of stored samples per interval
 	fault    fault
 	since    time.Time // when the fault began
@@ -154,7 +154,7 @@ func newCluster(t testing.TB, seed uint64, rf, zones, each int) *cluster {
 	for z := range zones {
 		for o := range each {
 			w.nodes = append(w.nodes, &node{
-				w: w, data: samples{}, listed: map[key]uint64{}, held: ingesterapi.Held{Floor: math.MinInt64}, stored: map[int64]uint32{},
+				w: w, data: samples{}, listed: map[key]uint64{}, held: ingesterapi.Coverage{Floor: math.MinInt64}, stored: map[int64]uint32{},
 				delay: func() time.Duration { return time.Millisecond },
 				m: ring.Member{
 					ID: fmt.Sprintf("%c%d", 'a'+z, o), Zone: fmt.Sprintf("zone-%c", 'a'+z), Ordinal: o, State: ring.Active,
@@ -321,7 +321,7 @@ func (n *node) loseDisk() {
 			lost = true
 		}
 	}
-	n.data, n.listed, n.held, n.stored = samples{}, map[key]uint64{}, ingesterapi.Held{Floor: now}, map[int64]uint32{}
+	n.data, n.listed, n.held, n.stored = samples{}, map[key]uint64{}, ingesterapi.Coverage{Floor: now}, map[int64]uint32{}
 	if lost {
 		n.m.LostBefore = now
 	}
@@ -367,21 +367,21 @@ func (n *node) enter(ctx context.Context, heavy bool) error {
 	return nil
 }
 
-func (n *node) Plan(ctx context.Context, id string, _ ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Held, error) {
+func (n *node) Plan(ctx context.Context, id string, _ ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Coverage, error) {
 	require.Equal(n.w.t, tenantID, id)
 	if err := n.enter(ctx, false); err != nil {
-		return ingesterapi.Held{}, err
+		return ingesterapi.Coverage{}, err
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
 	held := n.held
-	held.Stored = []ingesterapi.Stored{}
+	held.Stored = []ingesterapi.CommitCounts{}
 	if len(n.stored) > 0 {
-		s := ingesterapi.Stored{Life: xxhash.Sum64String(fmt.Sprint(n.m.ID, " ", n.m.Epoch)), From: ingesterapi.StoredInterval(mint)}
+		s := ingesterapi.CommitCounts{Life: xxhash.Sum64String(fmt.Sprint(n.m.ID, " ", n.m.Epoch)), From: ingesterapi.StoredInterval(mint)}
 		for i := s.From; i <= ingesterapi.StoredInterval(maxt); i++ {
 			s.Counts = append(s.Counts, n.stored[i])
 		}
-		held.Stored = []ingesterapi.Stored{s}
+		held.Stored = []ingesterapi.CommitCounts{s}
 	}
 	return held, nil
 }
@@ -517,9 +517,9 @@ func (s brokenSamples) Err() error { return s.err }
 func (n *node) LabelValues(
 	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, name string, _ *storage.LabelHints,
 	_ ...*labels.Matcher,
-) ([]string, ingesterapi.Held, error) {
+) ([]string, ingesterapi.Coverage, error) {
 	if err := n.enter(ctx, true); err != nil {
-		return nil, ingesterapi.Held{}, err
+		return nil, ingesterapi.Coverage{}, err
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()
@@ -533,9 +533,9 @@ func (n *node) LabelValues(
 
 func (n *node) LabelNames(
 	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, _ *storage.LabelHints, _ ...*labels.Matcher,
-) ([]string, ingesterapi.Held, error) {
+) ([]string, ingesterapi.Coverage, error) {
 	if err := n.enter(ctx, true); err != nil {
-		return nil, ingesterapi.Held{}, err
+		return nil, ingesterapi.Coverage{}, err
 	}
 	n.w.mu.Lock()
 	defer n.w.mu.Unlock()

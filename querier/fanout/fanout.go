@@ -69,15 +69,15 @@ type Members interface {
 type Member interface {
 	// Plan reports which data the ingester still has for the time range. It returns the same
 	// information that accompanies a Select response, but is cheap because it reads no series.
-	Plan(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Held, error)
+	Plan(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Coverage, error)
 	// Select opens a stream of matching series. The stream ends when ctx is done or when the caller
 	// closes it.
 	Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
 		matchers ...*labels.Matcher) (ingesterapi.Selection, error)
 	LabelValues(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, name string,
-		hints *storage.LabelHints, matchers ...*labels.Matcher) ([]string, ingesterapi.Held, error)
+		hints *storage.LabelHints, matchers ...*labels.Matcher) ([]string, ingesterapi.Coverage, error)
 	LabelNames(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.LabelHints,
-		matchers ...*labels.Matcher) ([]string, ingesterapi.Held, error)
+		matchers ...*labels.Matcher) ([]string, ingesterapi.Coverage, error)
 	Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher) (
 		[]exemplar.QueryResult, error)
 	Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error)
@@ -139,8 +139,8 @@ func (f *Fanout) Close() error {
 
 // combineHeld merges the ingesters' reports of which data they still have. It also includes the
 // floor of ingesters that have left the ring, whose samples are now only in the bucket.
-func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Held) ingesterapi.Held {
-	all := ingesterapi.Held{Floor: r.Floor(f.now()), Departures: departures(r)}
+func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Coverage) ingesterapi.Coverage {
+	all := ingesterapi.Coverage{Floor: r.Floor(f.now()), Departures: departures(r)}
 	for _, held := range replies {
 		all.Floor = max(all.Floor, held.Floor)
 		all.DeletedVersion = max(all.DeletedVersion, held.DeletedVersion)
@@ -154,14 +154,14 @@ func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Held) ingestera
 // for the time range, and returns a querier over these zones. It repeats the request if the ring
 // changes in the meantime, for example because an ingester knows additional members.
 func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterapi.Held, error,
+	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
 	return f.open(ctx, tenantID, view, mint, maxt, 0)
 }
 
 // StableChunkQuerier implements tiered.ReplicatedRecent. The tenant ID determines the preferred zones.
 func (f *Fanout) StableChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
-	tiered.StableQuerier, ingesterapi.Held, error,
+	tiered.StableQuerier, ingesterapi.Coverage, error,
 ) {
 	return f.open(ctx, tenantID, view, mint, maxt, xxhash.Sum64String(tenantID))
 }
@@ -169,15 +169,15 @@ func (f *Fanout) StableChunkQuerier(ctx context.Context, tenantID string, view i
 // open plans a query with a quorum of ingesters and returns its session. A nonzero rotation fixes
 // the order of the zones.
 func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, rotation uint64) (
-	tiered.StableQuerier, ingesterapi.Held, error,
+	tiered.StableQuerier, ingesterapi.Coverage, error,
 ) {
 	began := time.Now()
 	defer func() { f.metrics.openSeconds.Observe(time.Since(began).Seconds()) }()
 
 	for range maxPlans {
-		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Held]{
+		got, err := gatherWithRetry(ctx, f, request[ingesterapi.Coverage]{
 			op: "plan", mint: mint, lightweight: true, rotation: rotation,
-			call: func(ctx context.Context, m member) (ingesterapi.Held, error) {
+			call: func(ctx context.Context, m member) (ingesterapi.Coverage, error) {
 				held, err := m.Plan(ctx, tenantID, view, mint, maxt)
 				if err == nil {
 					err = f.syncRing(ctx, m.entry, held.RingDigest)
@@ -186,11 +186,11 @@ func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.Pin
 			},
 		})
 		if err != nil {
-			return nil, ingesterapi.Held{Floor: math.MinInt64}, fmt.Errorf("plan with ingesters: %w", err)
+			return nil, ingesterapi.Coverage{Floor: math.MinInt64}, fmt.Errorf("plan with ingesters: %w", err)
 		}
 
 		if f.rings.Ring().Digest() == got.ring.Digest() {
-			uncounted := slices.ContainsFunc(got.responses, func(h ingesterapi.Held) bool { return h.Stored == nil })
+			uncounted := slices.ContainsFunc(got.responses, func(h ingesterapi.Coverage) bool { return h.Stored == nil })
 			digests := []uint64{0, got.ring.Digest()} // the in-process ingester reports the digest 0
 			for _, held := range got.responses {
 				digests = append(digests, held.RingDigest)
@@ -202,7 +202,7 @@ func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.Pin
 		}
 	}
 
-	return nil, ingesterapi.Held{Floor: math.MinInt64}, &errkind.Error{
+	return nil, ingesterapi.Coverage{Floor: math.MinInt64}, &errkind.Error{
 		Kind: errkind.Unavailable, RetryAfter: retryAfter,
 		Err: fmt.Errorf("plan with ingesters: ring membership changed %d times during planning", maxPlans),
 	}

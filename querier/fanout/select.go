@@ -56,7 +56,7 @@ func (s *session) Close() error {
 func (s *session) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	return s.list(ctx, "label values", func(ctx context.Context, m member) ([]string, ingesterapi.Held, error) {
+	return s.list(ctx, "label values", func(ctx context.Context, m member) ([]string, ingesterapi.Coverage, error) {
 		return m.LabelValues(ctx, s.tenantID, s.view, s.mint, s.maxt, name, hints, matchers...)
 	})
 }
@@ -64,7 +64,7 @@ func (s *session) LabelValues(
 func (s *session) LabelNames(
 	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	return s.list(ctx, "label names", func(ctx context.Context, m member) ([]string, ingesterapi.Held, error) {
+	return s.list(ctx, "label names", func(ctx context.Context, m member) ([]string, ingesterapi.Coverage, error) {
 		return m.LabelNames(ctx, s.tenantID, s.view, s.mint, s.maxt, hints, matchers...)
 	})
 }
@@ -72,7 +72,7 @@ func (s *session) LabelNames(
 // list returns the sorted, distinct label names or values from a quorum of zones. If the hints set
 // a limit, each ingester returns an arbitrary subset of that size, like a Prometheus head.
 func (s *session) list(
-	ctx context.Context, op string, call func(context.Context, member) ([]string, ingesterapi.Held, error),
+	ctx context.Context, op string, call func(context.Context, member) ([]string, ingesterapi.Coverage, error),
 ) ([]string, annotations.Annotations, error) {
 	got, err := gatherInSession(ctx, s, request[[]string]{op: op, call: func(ctx context.Context, m member) ([]string, error) {
 		values, held, err := call(ctx, m)
@@ -108,7 +108,7 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 // check returns an error if an ingester's response no longer matches the query plan. That is the
 // case if the ingester has since deleted blocks that the plan relies on. It is also the case if its
 // ring digest is new, because it may have restarted from an older copy of its disk.
-func (s *session) check(held ingesterapi.Held) error {
+func (s *session) check(held ingesterapi.Coverage) error {
 	if !slices.Contains(s.digests, held.RingDigest) {
 		return errkind.New(errkind.Unavailable, "the ingester's ring changed after the query was planned")
 	}

@@ -49,7 +49,7 @@ func TestCancellationInterruptsLongWindows(t *testing.T) {
 		require.NoError(t, err)
 		ctx, cancel := context.WithCancel(t.Context())
 		source := sourceOf(t.Context(), chunks, func(labels.Labels, int64) error { return nil })
-		source.Turn = func(context.Context) (func(), error) { cancel(); return func() {}, nil }
+		source.AcquireCPU = func(context.Context) (func(), error) { cancel(); return func() {}, nil }
 		_, err = l.Evaluate(ctx, source)
 		require.ErrorIs(t, err, context.Canceled, function)
 		require.NoError(t, chunks.Close())
@@ -84,7 +84,7 @@ func TestWorkersFinishBeforePanicPropagates(t *testing.T) {
 		set, first := selected(mint, maxt, ms)
 		return &panicking{ChunkSeriesSet: set, before: func() { reading.Store(2); close(panics) }}, first
 	}
-	source.Turn = func(context.Context) (func(), error) {
+	source.AcquireCPU = func(context.Context) (func(), error) {
 		<-panics
 		return func() { reading.Add(-1) }, nil
 	}

@@ -73,7 +73,7 @@ func (q testQuery) runWithLeaves(e promql.QueryEngine, from db) (text, fallback 
 	if plan == nil {
 		return q.format(r), "", 0
 	}
-	reason, again := Anew(r.Err)
+	reason, again := FallbackReason(r.Err)
 	if !again && r.Err != nil {
 		reason = "error"
 	}
@@ -211,7 +211,7 @@ func (q *plannedQuerier) Select(ctx context.Context, sorted bool, hints *storage
 func sourceOf(ctx context.Context, q storage.ChunkQuerier, hold func(labels.Labels, int64) error) Source {
 	acquireCPU := func(context.Context) (func(), error) { return func() {}, nil }
 	spend := func(int64) error { return nil }
-	return Source{Hold: hold, Spend: spend, Turn: acquireCPU, Select: func(mint, maxt int64, ms []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
+	return Source{Hold: hold, Spend: spend, AcquireCPU: acquireCPU, Select: func(mint, maxt int64, ms []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
 		return q.Select(ctx, false, &storage.SelectHints{Start: mint, End: maxt, DisableTrimming: true}, ms...), math.MinInt64
 	}}
 }

@@ -28,7 +28,7 @@ func (a fallbackError) Unwrap() error { return a.cause }
 
 // FallbackReason reports whether err means that the query must be evaluated again by Prometheus'
 // engine alone. If so, it also returns the reason, which is suitable as a metric label value.
-func Anew(err error) (reason string, ok bool) {
+func FallbackReason(err error) (reason string, ok bool) {
 	var a fallbackError
 	ok = errors.As(err, &a)
 	return a.reason, ok
@@ -58,7 +58,7 @@ type Source struct {
 	Spend func(bytes int64) error
 	// AcquireCPU blocks until a batch of series may be evaluated, which takes a few milliseconds.
 	// It returns a function that releases the CPU slot. It must be safe for concurrent use.
-	Turn func(context.Context) (end func(), err error)
+	AcquireCPU func(context.Context) (end func(), err error)
 }
 
 // Evaluate computes the result of the leaf expression from the series in source. Other leaves of
@@ -81,7 +81,7 @@ func (l *Leaf) Evaluate(ctx context.Context, source Source) (*Rows, error) {
 // evaluate reads the series of l once and stores the result of each leaf in l.shared.
 func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 	e := &evaluation{
-		leaf: l, hold: source.Hold, acquireCPU: source.Turn, cost: readcost.Of(ctx), steps: l.grid.steps(),
+		leaf: l, hold: source.Hold, acquireCPU: source.AcquireCPU, cost: readcost.Of(ctx), steps: l.grid.steps(),
 		idle: make(chan *evaluator, runtime.GOMAXPROCS(0)),
 	}
 	for range cap(e.idle) {
@@ -144,7 +144,7 @@ func (e *evaluation) run(ctx context.Context, set storage.ChunkSeriesSet) error 
 			bytes *= histogramBytes / 8
 		}
 		for i := range b.runs[first:] {
-			bytes += b.runs[first+i].Held()
+			bytes += b.runs[first+i].ChunkBytes()
 		}
 		if b.bytes += bytes; b.bytes+bytes <= batchBytes && len(b.ends) < batchSeries {
 			continue

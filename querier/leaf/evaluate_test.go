@@ -57,10 +57,10 @@ func onlyLeaf(t *testing.T, q testQuery) *Leaf {
 // evaluate evaluates a leaf over the set.
 func (s *sameSet) evaluate(ctx context.Context, l *Leaf, onAcquire func()) error {
 	_, err := l.Evaluate(ctx, Source{
-		Select: func(int64, int64, []*labels.Matcher) (storage.ChunkSeriesSet, int64) { return s, math.MinInt64 },
-		Hold:   func(labels.Labels, int64) error { return nil },
-		Spend:  func(int64) error { return nil },
-		Turn:   func(context.Context) (func(), error) { onAcquire(); return func() {}, nil },
+		Select:     func(int64, int64, []*labels.Matcher) (storage.ChunkSeriesSet, int64) { return s, math.MinInt64 },
+		Hold:       func(labels.Labels, int64) error { return nil },
+		Spend:      func(int64) error { return nil },
+		AcquireCPU: func(context.Context) (func(), error) { onAcquire(); return func() {}, nil },
 	})
 	return err
 }
@@ -124,7 +124,7 @@ func TestLongWindowsFallBackToEngine(t *testing.T) {
 			set := set
 			leaf := onlyLeaf(t, testQuery{text: fmt.Sprintf("count_over_time(x[%dms])", (end-begin)/divisor), start: end, end: end})
 			err := set.evaluate(t.Context(), leaf, func() {})
-			reason, _ := Anew(err)
+			reason, _ := FallbackReason(err)
 			require.Equal(t, wantFallback, reason == "long window", "%d: %v", divisor, err)
 			require.Equal(t, wantFallback, err != nil)
 		}

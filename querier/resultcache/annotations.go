@@ -11,7 +11,7 @@ import (
 // TimedAnnotation is a PromQL annotation that records the first and last step that it applies to.
 // The only such annotation reports that histogram_quantile had to fix non-monotonic buckets. It
 // also includes the affected buckets, the size of the fix, and a count of affected steps.
-type Dated struct {
+type TimedAnnotation struct {
 	Times
 
 	annotation error // never modified
@@ -28,7 +28,7 @@ const countedSteps = 64
 
 // ExtractTimedAnnotations removes the annotations that record step times from annos and returns
 // them. ok is false if the times of such an annotation cannot be read.
-func TakeDated(annos annotations.Annotations) (timed []Dated, ok bool) {
+func ExtractTimedAnnotations(annos annotations.Annotations) (timed []TimedAnnotation, ok bool) {
 	for text, anno := range annos {
 		if !errors.Is(anno, annotations.HistogramQuantileForcedMonotonicityInfo) {
 			continue
@@ -38,7 +38,7 @@ func TakeDated(annos annotations.Annotations) (timed []Dated, ok bool) {
 		if !first || !last {
 			return nil, false
 		}
-		timed = append(timed, Dated{Times{mint, maxt}, cloneAnnotation(anno)})
+		timed = append(timed, TimedAnnotation{Times{mint, maxt}, cloneAnnotation(anno)})
 		delete(annos, text)
 	}
 	return timed, true
@@ -47,7 +47,7 @@ func TakeDated(annos annotations.Annotations) (timed []Dated, ok bool) {
 // AddTo merges d into annos, the annotations of the whole query over s. d must come from the
 // evaluation of a sub-range that ended at upTo. AddTo repeats the merge once per later step, so
 // that the count in the annotation matches an uncached evaluation.
-func (d Dated) AddTo(annos *annotations.Annotations, upTo int64, s Steps) {
+func (d TimedAnnotation) AddTo(annos *annotations.Annotations, upTo int64, s Steps) {
 	var alone annotations.Annotations
 	anno := cloneAnnotation(d.annotation) // merging modifies the annotation
 	for range 1 + min((s.End-upTo)/s.Step, countedSteps) {
@@ -59,14 +59,14 @@ func (d Dated) AddTo(annos *annotations.Annotations, upTo int64, s Steps) {
 // NeedsFirstStep reports whether the first step of d must be evaluated and merged once more to get
 // the count of an uncached evaluation. Prometheus' engine counts the first affected step half as
 // much as later steps. That is wrong for d if an annotation in existing starts earlier.
-func (d Dated) LacksFirst(s Steps, existing []Dated) bool {
-	return d.Mint+countedSteps*s.Step > s.End && slices.ContainsFunc(existing, func(o Dated) bool { return o.Mint < d.Mint })
+func (d TimedAnnotation) NeedsFirstStep(s Steps, existing []TimedAnnotation) bool {
+	return d.Mint+countedSteps*s.Step > s.End && slices.ContainsFunc(existing, func(o TimedAnnotation) bool { return o.Mint < d.Mint })
 }
 
 // stillValid reports whether the cached annotation can be reused for a query over s in which runs
 // are evaluated again. All steps of d must lie within s, outside every run, and before the last
 // countedSteps steps.
-func (d Dated) stillValid(s Steps, runs []Steps) bool {
+func (d TimedAnnotation) stillValid(s Steps, runs []Steps) bool {
 	return s.Start <= d.Mint && d.Maxt+countedSteps*s.Step <= s.End &&
 		!slices.ContainsFunc(runs, func(run Steps) bool { return run.Start <= d.Maxt && d.Mint <= run.End })
 }

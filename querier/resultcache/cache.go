@@ -40,7 +40,7 @@ type tenantCache struct {
 
 type entry struct {
 	key    Key
-	result *Answer
+	result *Result
 	bytes  int64
 }
 
@@ -52,7 +52,7 @@ func New(maxBytes int64, evicted prometheus.Counter) *Cache {
 
 // Get returns the cached result for key and marks it as recently used. It returns nil if there is
 // none.
-func (c *Cache) Get(key Key) *Answer {
+func (c *Cache) Get(key Key) *Result {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	t := c.tenants[key.Tenant]
@@ -65,7 +65,7 @@ func (c *Cache) Get(key Key) *Answer {
 
 // Put stores a result and removes any earlier result for key. One result may use at most 10% of the
 // cache. A larger result is stored without its Texts, or is not stored if it is still too large.
-func (c *Cache) Put(key Key, a *Answer) {
+func (c *Cache) Put(key Key, a *Result) {
 	e := &entry{key, a, a.bytes() + 2*int64(len(key.Query))}
 	if e.bytes > c.maxBytes/10 && a.Texts != nil {
 		without := *a

@@ -42,7 +42,7 @@ func manyFloats(matrix promql.Matrix) bool {
 // EncodePoints returns the JSON encoding of the points of each series. It copies the text of points
 // that the earlier result old has already encoded. It returns nil if the matrix contains histograms
 // or has too few points per series to benefit.
-func EncodePoints(matrix promql.Matrix, old *Answer) [][]byte {
+func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 	if !manyFloats(matrix) {
 		return nil
 	}

@@ -43,9 +43,9 @@ func TestEncodePointsWithReuseMatchesFreshEncoding(t *testing.T) {
 			}
 			return m
 		}
-		old := &Answer{Matrix: subset(rnd.IntN(50), 60+rnd.IntN(50))}
-		old.Texts = EncodePoints(old.Matrix, &Answer{})
+		old := &Result{Matrix: subset(rnd.IntN(50), 60+rnd.IntN(50))}
+		old.Texts = EncodePoints(old.Matrix, &Result{})
 		matrix := subset(rnd.IntN(120), 140+rnd.IntN(20))
-		require.Equal(t, EncodePoints(matrix, &Answer{}), EncodePoints(matrix, old), "TEST_SEED=%d", seed)
+		require.Equal(t, EncodePoints(matrix, &Result{}), EncodePoints(matrix, old), "TEST_SEED=%d", seed)
 	}
 }

@@ -30,7 +30,7 @@ func (s Steps) within(mint, maxt int64) Steps {
 
 // Result is the cached result of a range query, together with a fingerprint of the data that it was
 // computed from. It must not be modified once it is in the cache.
-type Answer struct {
+type Result struct {
 	Steps
 	// Back and Ahead are how far before and after its timestamp each step reads samples, in
 	// milliseconds.
@@ -42,11 +42,11 @@ type Answer struct {
 	// encoded or the encoding did not fit into the cache.
 	Texts [][]byte
 	// Used is the amount of limited resources that the evaluation consumed.
-	Used Use
+	Used Usage
 	// Notes holds the texts of the PromQL annotations that do not identify their steps.
 	// TimedAnnotations holds the annotations that do.
-	Notes []string
-	Dated []Dated
+	Notes            []string
+	TimedAnnotations []TimedAnnotation
 	// Content is the fingerprint of the stored data before the query read anything. Changed lists
 	// the time ranges whose data changed during the evaluation.
 	Content Content
@@ -56,7 +56,7 @@ type Answer struct {
 // Usage is a query's consumption of the resources that per-query limits apply to. The sum over the
 // sub-ranges of a query is normally at least the usage of the whole query. It can be less if series
 // churn, because the whole query allocates space for every series at every step.
-type Use struct {
+type Usage struct {
 	Series  int     // number of selected series
 	Bytes   int64   // memory for the selected series and for function results
 	Samples int     // peak number of samples held by the engine
@@ -64,7 +64,7 @@ type Use struct {
 }
 
 // Add adds the usage of another sub-range to u.
-func (u *Use) Add(v Use) {
+func (u *Usage) Add(v Usage) {
 	u.Series += v.Series
 	u.Bytes += v.Bytes
 	u.Samples += v.Samples
@@ -80,7 +80,7 @@ const maxMergeGap = int64(time.Hour / time.Millisecond)
 // or because their samples differ in now. The sub-ranges are sorted and aligned with the steps of
 // a. There are gaps between them, except where a long sub-range was split (see SplitsLongRanges).
 // valid lists the cached timed annotations that still apply to the remaining steps.
-func (a *Answer) Outdated(s Steps, now Content) (runs []Steps, valid []Dated) {
+func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnnotation) {
 	add := func(mint, maxt int64) {
 		if run := s.within(mint, maxt); run.Start <= run.End {
 			runs = append(runs, run)
@@ -97,7 +97,7 @@ func (a *Answer) Outdated(s Steps, now Content) (runs []Steps, valid []Dated) {
 	}
 
 	// An invalid timed annotation makes its steps outdated, which can invalidate more annotations.
-	for before := a.Dated; ; before = valid {
+	for before := a.TimedAnnotations; ; before = valid {
 		runs, valid = s.mergeNearby(runs), nil
 		for _, d := range before {
 			if d.stillValid(s, runs) {
@@ -113,7 +113,7 @@ func (a *Answer) Outdated(s Steps, now Content) (runs []Steps, valid []Dated) {
 
 	var parts []Steps
 	for _, run := range runs {
-		for n := int64(3); n > 1 && a.InParts(s) && run.End-run.Start > n*s.minSplitLength(); n-- {
+		for n := int64(3); n > 1 && a.SplitsLongRanges(s) && run.End-run.Start > n*s.minSplitLength(); n-- {
 			first := run.within(run.Start, run.Start+(run.End-run.Start)/n)
 			parts = append(parts, first)
 			run.Start = first.End + run.Step
@@ -126,8 +126,8 @@ func (a *Answer) Outdated(s Steps, now Content) (runs []Steps, valid []Dated) {
 // SplitsLongRanges reports whether Outdated splits a long sub-range of s into up to three parts.
 // Each timed annotation then covers fewer steps, so the annotation of the middle part stays valid
 // when the query range moves forward. At first, such a sub-range may cover the whole query range.
-func (a *Answer) InParts(s Steps) bool {
-	return len(a.Dated) > 0 && s.End-s.Start > 6*s.minSplitLength()
+func (a *Result) SplitsLongRanges(s Steps) bool {
+	return len(a.TimedAnnotations) > 0 && s.End-s.Start > 6*s.minSplitLength()
 }
 
 // minSplitLength returns the minimum length, in milliseconds, of the parts into which a sub-range
@@ -160,7 +160,7 @@ type Piece struct {
 // Join builds the result for all steps of s. It takes the points from pieces, which must be in time
 // order, and fills the remaining steps from a. The returned matrix shares only labels and
 // histograms with its inputs.
-func (a *Answer) Join(s Steps, pieces []Piece) promql.Matrix {
+func (a *Result) Join(s Steps, pieces []Piece) promql.Matrix {
 	var all []Piece // in time order
 	for _, p := range pieces {
 		all = append(all, Piece{s.within(s.Start, p.Start-1), a.Matrix}, p)
@@ -211,9 +211,9 @@ func pointsOf[P any](s Steps, points []P, at func(P) int64) []P {
 }
 
 // bytes returns the approximate memory size of the result.
-func (a *Answer) bytes() int64 {
+func (a *Result) bytes() int64 {
 	const result, annotation, series, point, histogram, bucket = 500, 200, 150, 16, 250, 8
-	n := result + 16*(len(a.Content)+len(a.Changed)) + annotation*len(a.Dated)
+	n := result + 16*(len(a.Content)+len(a.Changed)) + annotation*len(a.TimedAnnotations)
 	for _, s := range a.Matrix {
 		n += series + int(s.Metric.ByteSize()) + point*(len(s.Floats)+len(s.Histograms))
 		for _, p := range s.Histograms {

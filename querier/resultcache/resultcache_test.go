@@ -117,9 +117,9 @@ func TestCachedEvaluationMatchesFullEvaluation(t *testing.T) {
 		s.End = s.Start + s.Step*rnd.Int64N(500)
 		back, ahead = rnd.Int64N(3_000_000), rnd.Int64N(3)*rnd.Int64N(500_000)
 		m, notes := evaluate(s)
-		dated, ok := TakeDated(notes)
+		dated, ok := ExtractTimedAnnotations(notes)
 		require.True(t, ok)
-		a := &Answer{Steps: s, Back: back, Ahead: ahead, Matrix: m, Dated: dated, Content: content()}
+		a := &Result{Steps: s, Back: back, Ahead: ahead, Matrix: m, TimedAnnotations: dated, Content: content()}
 		for range 20 {
 			s.Start += s.Step * (rnd.Int64N(10) - 3)
 			s.End = max(s.Start, s.End+s.Step*(rnd.Int64N(10)-3))
@@ -141,7 +141,7 @@ func TestCachedEvaluationMatchesFullEvaluation(t *testing.T) {
 				require.True(t, i == 0 || runs[i-1].End < run.Start)
 				m, more := evaluate(run)
 				pieces = append(pieces, Piece{run, m})
-				found, _ := TakeDated(more)
+				found, _ := ExtractTimedAnnotations(more)
 				for _, d := range found {
 					d.AddTo(&notes, s.End, s)
 					dated = append(dated, d)
@@ -149,7 +149,7 @@ func TestCachedEvaluationMatchesFullEvaluation(t *testing.T) {
 				computed += run.Count()
 			}
 			requested += s.Count()
-			a = &Answer{Steps: s, Back: back, Ahead: ahead, Matrix: a.Join(s, pieces), Dated: dated, Content: content()}
+			a = &Result{Steps: s, Back: back, Ahead: ahead, Matrix: a.Join(s, pieces), TimedAnnotations: dated, Content: content()}
 			want, wantNotes := evaluate(s)
 			require.Equal(t, want, a.Matrix)
 			require.Equal(t, text(wantNotes), text(notes))
@@ -183,7 +183,7 @@ func TestExtractTimedAnnotationsRejectsUnknownTypes(t *testing.T) {
 		text, &text, &asPointer{"1", "2"}, (*asPointer)(nil), &embedded{nil}, annotations.HistogramQuantileForcedMonotonicityInfo,
 		fmt.Errorf("wrapped: %w", annotations.NewHistogramQuantileForcedMonotonicityInfo("", posrange.PositionRange{}, 1, 2, 3, 4)),
 	} {
-		_, ok := TakeDated(annotations.Annotations{"note": note})
+		_, ok := ExtractTimedAnnotations(annotations.Annotations{"note": note})
 		require.False(t, ok, "%T", note)
 	}
 }
@@ -191,7 +191,7 @@ func TestExtractTimedAnnotationsRejectsUnknownTypes(t *testing.T) {
 // A tenant with many results evicts its own results, not the results of other tenants.
 func TestEvictionIsFairAcrossTenants(t *testing.T) {
 	evicted := prometheus.NewCounter(prometheus.CounterOpts{})
-	result := &Answer{Matrix: promql.Matrix{{Floats: make([]promql.FPoint, 100)}}}
+	result := &Result{Matrix: promql.Matrix{{Floats: make([]promql.FPoint, 100)}}}
 	c := New(20*result.bytes(), evicted)
 	key := func(tenant string, n int) Key { return Key{Tenant: tenant, Step: int64(n)} }
 	for i := range 5 {
@@ -209,6 +209,6 @@ func TestEvictionIsFairAcrossTenants(t *testing.T) {
 	require.Equal(t, 1000-15.0, testutil.ToFloat64(evicted))
 	require.Equal(t, 20*result.bytes(), c.bytes)
 
-	c.Put(key("small", 0), &Answer{Matrix: promql.Matrix{{Floats: make([]promql.FPoint, 1000)}}})
+	c.Put(key("small", 0), &Result{Matrix: promql.Matrix{{Floats: make([]promql.FPoint, 1000)}}})
 	require.Nil(t, c.Get(key("small", 0)), "an oversized result must not be stored, and must remove the old result")
 }

@@ -19,7 +19,7 @@ import (
 type departureFixture struct {
 	*Storage
 	manifests *querytest.Manifests
-	held      ingesterapi.Held
+	held      ingesterapi.Coverage
 	all       []querytest.Point
 }
 
@@ -32,9 +32,9 @@ func newDepartureFixture(t *testing.T) *departureFixture {
 			Latest: &manifest.Manifest{Version: 1},
 			Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 		},
-		held: ingesterapi.Held{Floor: defaultCut - hour}, all: append(old, recent...),
+		held: ingesterapi.Coverage{Floor: defaultCut - hour}, all: append(old, recent...),
 	}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: recent}, l.held, nil
 	}}
 	l.Storage = newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, l.manifests)

@@ -131,7 +131,7 @@ func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departur
 
 // recordHeld records the floor and the departures that ingesters reported when they could not serve
 // a plan.
-func (v *manifestTracker) recordHeld(tenantID string, held ingesterapi.Held) {
+func (v *manifestTracker) recordHeld(tenantID string, held ingesterapi.Coverage) {
 	now := v.nextSequence()
 	v.update(tenantID, func(k *manifestState) {
 		if held.Floor > k.floor {
@@ -291,7 +291,7 @@ func (v *manifestTracker) checkUnlisted(ctx context.Context, tenantID string) er
 		return nil
 	}
 
-	id, err := v.source.Unlisted(ctx, tenantID)
+	id, err := v.source.FindUnlistedBlock(ctx, tenantID)
 	switch {
 	case err != nil:
 		return err

@@ -45,7 +45,9 @@ func (m *flakyManifests) set(change func(*flakyManifests)) {
 	change(m)
 }
 
-func (*flakyManifests) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
+func (*flakyManifests) FindUnlistedBlock(context.Context, string) (ulid.ULID, error) {
+	return ulid.ULID{}, nil
+}
 
 func (m *flakyManifests) Known(string) *manifest.Manifest {
 	if m.announced == 0 {
@@ -357,8 +359,8 @@ func (s *recordingStore) has(id ulid.ULID) bool {
 // must apply the known deletions without a bucket request.
 func TestRecentQueriesApplyDeletions(t *testing.T) {
 	recent := querytest.Points(defaultCut, now.UnixMilli(), hour/4)
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{}, nil
 	}}
 	manifests := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
 	q := newStorage(t, rec, &querytest.Store{TB: t}, manifests)

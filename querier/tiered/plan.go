@@ -75,7 +75,7 @@ type tiers struct {
 	// retentionStart is the oldest timestamp that the query may return, or math.MinInt64.
 	retentionStart int64
 	// stored holds the write counts that the ingesters reported.
-	stored []ingesterapi.Stored
+	stored []ingesterapi.CommitCounts
 }
 
 func (t tiers) Close() error {
@@ -109,7 +109,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 		return out, err
 	}
 
-	var held ingesterapi.Held
+	var held ingesterapi.Coverage
 	if out.recent, held, err = q.openRecent(ctx, tenantID, out.view, mint, maxt); err != nil {
 		return out, fmt.Errorf("query ingesters for tenant %s: %w", tenantID, err)
 	}
@@ -141,7 +141,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 // openRecent opens the querier of the recent tier.
 func (q *Querier) openRecent(
 	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterapi.Held, error) {
+) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	replicated, ok := q.storage.recent.(ReplicatedRecent)
 	if !ok || !q.cacheable {
 		return q.storage.recent.ChunkQuerier(ctx, tenantID, view, mint, maxt)

@@ -46,8 +46,8 @@ func TestBlockDeletedAfterPlanningCausesReplan(t *testing.T) {
 		Latest: &manifest.Manifest{Version: 1},
 		Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 	}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: defaultCut - 2*hour, DeletedVersion: 2}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: defaultCut - 2*hour, DeletedVersion: 2}, nil
 	}}
 	q := newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, manifests)
 
@@ -63,8 +63,8 @@ func TestFloorAboveTheCutRaisesTheCut(t *testing.T) {
 	old, recent := querytest.Points(defaultCut-4*hour, floor, hour/4), querytest.Points(floor, now.UnixMilli(), hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), old)
 	m := &manifest.Manifest{Version: 7, Blocks: []manifest.Block{b}}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: floor, DeletedVersion: 7}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: floor, DeletedVersion: 7}, nil
 	}}
 	q := newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}},
 		&querytest.Manifests{Latest: m, Fresh: m})
@@ -83,8 +83,8 @@ func TestFloorAboveTheCutRaisesTheCut(t *testing.T) {
 
 func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 	recent := querytest.Points(defaultCut-hour, now.UnixMilli(), hour/4)
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: recent}, ingesterapi.Held{Floor: defaultCut - hour, DeletedVersion: 99}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: defaultCut - hour, DeletedVersion: 99}, nil
 	}}
 	manifests := &querytest.Manifests{Err: errors.New("bucket: connection refused")}
 	q := newStorage(t, rec, &querytest.Store{TB: t}, manifests)
@@ -104,8 +104,8 @@ func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 }
 
 func TestPlanningFailsAfterMaxAttempts(t *testing.T) {
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: querytest.Points(defaultCut, now.UnixMilli(), hour)}, ingesterapi.Held{DeletedVersion: 5}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: querytest.Points(defaultCut, now.UnixMilli(), hour)}, ingesterapi.Coverage{DeletedVersion: 5}, nil
 	}}
 	m := &manifest.Manifest{Version: 4}
 	q := newStorage(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m})
@@ -121,8 +121,8 @@ func TestStoreIsReadOnlyBeforeCut(t *testing.T) {
 	block := querytest.Points(defaultCut-hour, defaultCut+hour, hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), block)
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return &querytest.ListQuerier{Points: block}, ingesterapi.Held{}, nil // Both tiers hold the same samples.
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return &querytest.ListQuerier{Points: block}, ingesterapi.Coverage{}, nil // Both tiers hold the same samples.
 	}}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: block}}
 	q := newStorage(t, rec, store, &querytest.Manifests{Latest: m})
@@ -149,7 +149,7 @@ type blockLifecycle struct {
 	versions []*manifest.Manifest
 	known    int // index of the version that Current returns; Refresh returns the newest
 	steps    int // changes left in the current query; fewer than MaxAttempts
-	held     ingesterapi.Held
+	held     ingesterapi.Coverage
 }
 
 // step makes one random valid change: it uploads a block, deletes a local block, or changes the
@@ -191,7 +191,9 @@ func (l *blockLifecycle) step() {
 	}
 }
 
-func (*blockLifecycle) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
+func (*blockLifecycle) FindUnlistedBlock(context.Context, string) (ulid.ULID, error) {
+	return ulid.ULID{}, nil
+}
 
 func (l *blockLifecycle) Known(string) *manifest.Manifest { return l.versions[l.known] }
 
@@ -208,7 +210,7 @@ func (l *blockLifecycle) Refresh(context.Context, string) (*manifest.Manifest, e
 
 // recent returns only the samples that the Recent contract requires: samples at or after view.Cut,
 // and samples that view.Version does not list.
-func (l *blockLifecycle) recent(view ingesterapi.PinnedManifest, _, _ int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
+func (l *blockLifecycle) recent(view ingesterapi.PinnedManifest, _, _ int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 	l.step()
 	q := &querytest.ListQuerier{Points: slices.Clone(l.head)}
 	for id, pts := range l.local {
@@ -231,7 +233,7 @@ func TestQueriesSeeAllSamplesWhileBlocksMove(t *testing.T) {
 		l := &blockLifecycle{
 			t: t, r: r, local: map[ulid.ULID][]querytest.Point{}, store: &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{}},
 			versions: []*manifest.Manifest{{Version: 1}},
-			held:     ingesterapi.Held{Floor: -1 << 62},
+			held:     ingesterapi.Coverage{Floor: -1 << 62},
 		}
 		for n := range uint64(10) { // 20 hours of blocks, some with an out-of-order sample
 			from := now.UnixMilli() - int64(22-2*n)*hour
@@ -286,8 +288,8 @@ func TestMakePlan(t *testing.T) {
 
 func TestHighestFloorRaisesCutUntilCutPassesIt(t *testing.T) {
 	q := newStorage(t, nil, nil, nil)
-	q.manifests.recordHeld(tenantID, ingesterapi.Held{Floor: defaultCut + 1})
-	q.manifests.recordHeld(tenantID, ingesterapi.Held{Floor: defaultCut - 5, Departures: 2})
+	q.manifests.recordHeld(tenantID, ingesterapi.Coverage{Floor: defaultCut + 1})
+	q.manifests.recordHeld(tenantID, ingesterapi.Coverage{Floor: defaultCut - 5, Departures: 2})
 	cut, departures, since := q.manifests.cut(tenantID, false)
 	require.Equal(t, defaultCut+1, cut)
 	require.EqualValues(t, 2, departures)

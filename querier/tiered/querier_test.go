@@ -26,8 +26,8 @@ import (
 func twoTiers(t testing.TB, recent *querytest.ListQuerier, stored []querytest.Point) (*Storage, *querytest.Recent, *querytest.Store) {
 	t.Helper()
 	b := querytest.BlockOf(querytest.BlockID(1), stored)
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Held, error) {
-		return recent, ingesterapi.Held{}, nil
+	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		return recent, ingesterapi.Coverage{}, nil
 	}}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: stored}}
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}}
@@ -178,8 +178,8 @@ type mmapRecent struct{}
 
 func (mmapRecent) ChunkQuerier(
 	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
-) (storage.ChunkQuerier, ingesterapi.Held, error) {
-	return &mmapQuerier{&querytest.ListQuerier{}, []byte("abcde")}, ingesterapi.Held{}, nil
+) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
+	return &mmapQuerier{&querytest.ListQuerier{}, []byte("abcde")}, ingesterapi.Coverage{}, nil
 }
 
 func TestSelectChunksMergesBothTiers(t *testing.T) {

@@ -29,7 +29,7 @@ import (
 // ingesters still hold all samples that the view requires.
 type Recent interface {
 	ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
-		storage.ChunkQuerier, ingesterapi.Held, error)
+		storage.ChunkQuerier, ingesterapi.Coverage, error)
 }
 
 // ReplicatedRecent is an optional interface of a Recent that can choose between replicas. Storage
@@ -38,7 +38,7 @@ type ReplicatedRecent interface {
 	// StableChunkQuerier is like Recent.ChunkQuerier, but prefers the same replicas for every query of
 	// a tenant. A cached result stays valid only while the same replicas report the same write counts.
 	StableChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
-		StableQuerier, ingesterapi.Held, error)
+		StableQuerier, ingesterapi.Coverage, error)
 }
 
 // StableQuerier is the querier of a ReplicatedRecent.
@@ -65,7 +65,7 @@ type Manifests interface {
 	Known(tenant string) *manifest.Manifest
 	// Unlisted returns the ID of a complete block of a tenant that has no manifest and has not been
 	// reconciled yet. It returns the zero ULID if there is no such block.
-	Unlisted(ctx context.Context, tenant string) (ulid.ULID, error)
+	FindUnlistedBlock(ctx context.Context, tenant string) (ulid.ULID, error)
 	// Current returns the newest known manifest. It reads from the bucket only if no manifest is in
 	// memory.
 	Current(ctx context.Context, tenant string) (*manifest.Manifest, error)

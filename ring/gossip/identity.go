@@ -90,7 +90,7 @@ type heartbeat struct {
 func readFile[T any](n *Node, name string) (v T, err error) {
 	path := filepath.Join(n.dir, name)
 	err = fsutil.ReadJSON(path, &v)
-	if errors.Is(err, fsutil.ErrDamaged) {
+	if errors.Is(err, fsutil.ErrCorrupt) {
 		n.log.Error("corrupt ring state file quarantined, recovering the state from other members", "err", err)
 		v, err = *new(T), os.Rename(path, path+".damaged")
 	}

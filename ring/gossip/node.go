@@ -280,7 +280,7 @@ const staleHeartbeatAge = 5 * time.Minute
 // The caller must try to exchange the ring with them. An ingester that is cut off only from gossip
 // still accepts writes. The cluster would otherwise forget it, on the assumption that it has
 // accepted nothing since its last heartbeat.
-func (n *Node) LongSilent() (stale []ring.Member) {
+func (n *Node) StaleIngesters() (stale []ring.Member) {
 	since := n.now().Add(-staleHeartbeatAge).UnixMilli()
 	for _, m := range n.Ring().Ingesters() {
 		if m.ID != n.instance.ID && m.Writable() && m.Seen < since {

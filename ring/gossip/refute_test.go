@@ -386,14 +386,14 @@ func TestStaleIngesters(t *testing.T) {
 		a, b := w.at("a-0"), w.at("b-0")
 		w.partition(1, "a-0")
 		w.advance(staleHeartbeatAge - time.Minute)
-		require.Empty(t, b.LongSilent())
+		require.Empty(t, b.StaleIngesters())
 
 		w.advance(2 * time.Minute)
-		require.Len(t, b.LongSilent(), 1)
-		require.Equal(t, "a-0", b.LongSilent()[0].ID)
+		require.Len(t, b.StaleIngesters(), 1)
+		require.Equal(t, "a-0", b.StaleIngesters()[0].ID)
 
 		b.MergeRemoteState(a.LocalState())
-		require.Empty(t, b.LongSilent())
+		require.Empty(t, b.StaleIngesters())
 	})
 }
 

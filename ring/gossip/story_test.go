@@ -315,17 +315,17 @@ func (m *member) store(series []ingesterapi.Series) {
 	}
 }
 
-func (c call) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Held, error) {
+func (c call) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Coverage, error) {
 	other, err := c.target()
 	if err != nil {
-		return ingesterapi.Held{}, err
+		return ingesterapi.Coverage{}, err
 	}
-	return ingesterapi.Held{Floor: math.MinInt64, RingDigest: other.Digest()}, nil
+	return ingesterapi.Coverage{Floor: math.MinInt64, RingDigest: other.Digest()}, nil
 }
 
 func (c call) LabelValues(
 	_ context.Context, _ string, _ ingesterapi.PinnedManifest, mint, _ int64, _ string, _ *storage.LabelHints, _ ...*labels.Matcher,
-) (values []string, held ingesterapi.Held, err error) {
+) (values []string, held ingesterapi.Coverage, err error) {
 	other, err := c.target()
 	if err != nil {
 		return nil, held, err
@@ -337,7 +337,7 @@ func (c call) LabelValues(
 			values = append(values, strconv.Itoa(i))
 		}
 	}
-	return values, ingesterapi.Held{Floor: math.MinInt64, RingDigest: other.Digest()}, nil
+	return values, ingesterapi.Coverage{Floor: math.MinInt64, RingDigest: other.Digest()}, nil
 }
 
 // write sends a sample through a member of each cluster.

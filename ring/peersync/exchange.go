@@ -56,7 +56,7 @@ func (s *Syncer) refreshMembers(ctx context.Context, misdirected, stale <-chan s
 		case <-misdirected:
 		case <-stale:
 		case <-gossipCheck.C:
-			s.exchangeWith(ctx, s.node.LongSilent())
+			s.exchangeWith(ctx, s.node.StaleIngesters())
 			if !s.node.Isolated() {
 				continue
 			}

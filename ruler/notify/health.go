@@ -62,7 +62,7 @@ func (n *Notifier) probe(ctx context.Context) error {
 	for _, u := range urls {
 		p := newEndpoint(u, "")
 		if err := n.post(ctx, queueKey{tenant.Anonymous, p}, nil); errors.Is(err, errUnreachable) {
-			errs = append(errs, fmt.Errorf("%s: %w", secret.Bare(u), err))
+			errs = append(errs, fmt.Errorf("%s: %w", secret.WithoutCredentials(u), err))
 		}
 		p.close()
 	}

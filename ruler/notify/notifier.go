@@ -142,7 +142,7 @@ func (n *Notifier) ExternalURL() string {
 func (n *Notifier) Alertmanagers(tenantID string) []*url.URL {
 	urls := n.alertmanagerURLs(tenantID)
 	for i, u := range urls {
-		urls[i] = secret.Bare(u).JoinPath(alertsPath)
+		urls[i] = secret.WithoutCredentials(u).JoinPath(alertsPath)
 	}
 	return urls
 }

@@ -144,7 +144,7 @@ func (n *Notifier) post(ctx context.Context, k queueKey, batch []*notification) 
 
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeout)
 	defer cancel()
-	postURL := secret.Bare(k.endpoint.url).JoinPath(alertsPath).String()
+	postURL := secret.WithoutCredentials(k.endpoint.url).JoinPath(alertsPath).String()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, postURL, strings.NewReader("["+strings.Join(texts, ",")+"]"))
 	if err != nil {
 		return err
@@ -205,7 +205,7 @@ func (n *Notifier) warn(k queueKey, err error) {
 		return
 	}
 	p.warnedAt = time.Now()
-	n.log.Warn("failed to send alerts to alertmanager", "alertmanager", secret.Bare(p.url), "address", p.address, "tenant", k.tenant, "err", err)
+	n.log.Warn("failed to send alerts to alertmanager", "alertmanager", secret.WithoutCredentials(p.url), "address", p.address, "tenant", k.tenant, "err", err)
 }
 
 func (p *endpoint) httpClient(connect func(*url.URL, string) (*http.Client, error)) (_ *http.Client, err error) {

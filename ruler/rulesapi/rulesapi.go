@@ -30,12 +30,12 @@ type Definitions interface {
 
 // StateFetcher requests the state of a tenant's rule groups from all rulers. It returns the states,
 // with GroupState.Ruler set, and the names of the rulers that did not respond in time.
-type AskRulers func(ctx context.Context, tenantID string) (states []ruler.GroupState, unreachable []string)
+type StateFetcher func(ctx context.Context, tenantID string) (states []ruler.GroupState, unreachable []string)
 
 // API serves the read-only rules endpoints for all tenants. It is safe for concurrent use.
 type API struct {
 	definitions   Definitions
-	fetchStates   AskRulers
+	fetchStates   StateFetcher
 	alertmanagers func(tenantID string) []string
 	interval      time.Duration
 	parser        parser.Parser
@@ -43,7 +43,7 @@ type API struct {
 
 // New returns an API. alertmanagers returns the URLs to which a tenant's alerts are sent. interval
 // is the default evaluation interval of rule groups.
-func New(definitions Definitions, fetchStates AskRulers, alertmanagers func(tenantID string) []string, interval time.Duration) *API {
+func New(definitions Definitions, fetchStates StateFetcher, alertmanagers func(tenantID string) []string, interval time.Duration) *API {
 	// Enable all optional syntax that a stored rule may use.
 	return &API{definitions, fetchStates, alertmanagers, interval, parser.NewParser(parser.Options{
 		EnableExperimentalFunctions: true, EnableExtendedRangeSelectors: true, EnableBinopFillModifiers: true, ExperimentalDurationExpr: true,
@@ -52,7 +52,7 @@ func New(definitions Definitions, fetchStates AskRulers, alertmanagers func(tena
 
 // Endpoints returns the handlers of the Prometheus-compatible endpoints, keyed by the last element
 // of the URL path. The request's form must be parsed before a handler is called.
-func (a *API) Answers() map[string]func(r *http.Request, tenantID string) (v1.Response, error) {
+func (a *API) Endpoints() map[string]func(r *http.Request, tenantID string) (v1.Response, error) {
 	return map[string]func(r *http.Request, tenantID string) (v1.Response, error){
 		"rules": a.rules, "alerts": a.alerts, "alertmanagers": a.listAlertmanagers,
 	}
@@ -87,9 +87,9 @@ func (a *API) listAlertmanagers(_ *http.Request, tenantID string) (v1.Response, 
 
 // groupsResponse is the response body of GET /api/v1/rule_groups.
 type groupsResponse struct {
-	Groups   []groupProgress `json:"groups"`
-	Silent   []string        `json:"silent,omitempty"` // rulers that did not respond
-	Warnings []string        `json:"warnings,omitempty"`
+	Groups      []groupProgress `json:"groups"`
+	Unreachable []string        `json:"silent,omitempty"` // rulers that did not respond
+	Warnings    []string        `json:"warnings,omitempty"`
 }
 
 // groupProgress describes which ruler evaluates a rule group and how far the evaluation has
@@ -122,7 +122,7 @@ func (a *API) ServeGroups(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	resp := groupsResponse{Groups: make([]groupProgress, len(v.groups)), Silent: v.unreachable, Warnings: v.warnings}
+	resp := groupsResponse{Groups: make([]groupProgress, len(v.groups)), Unreachable: v.unreachable, Warnings: v.warnings}
 	for i := range v.groups {
 		resp.Groups[i] = v.groups[i].progress(a.interval)
 	}

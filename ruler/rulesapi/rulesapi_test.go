@@ -206,7 +206,7 @@ func get(t testing.TB, a *API, path string, form url.Values) (int, string) {
 	t.Helper()
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/"+path+"?"+form.Encode(), nil)
 	require.NoError(t, r.ParseForm())
-	response, err := a.Answers()[path](r, "a")
+	response, err := a.Endpoints()[path](r, "a")
 	status := http.StatusOK
 	if err != nil {
 		status = errkind.Of(err).HTTPStatus()
@@ -415,7 +415,7 @@ func TestGroups(t *testing.T) {
 	set := testSet()
 	states := evaluated(t, set).states(t, set.Version)[:2]
 	states[1].BehindSeconds = 90
-	states[1].Missed = []ruler.Missed{{From: evalTime, To: evalTime.Add(time.Minute), Slots: 2, Reason: "no quorum"}}
+	states[1].Missed = []ruler.Missed{{From: evalTime, To: evalTime.Add(time.Minute), Evaluations: 2, Reason: "no quorum"}}
 	older := states[1]
 	older.Ruler, older.EvaluatedUpTo = "ruler-0", evalTime.Add(-time.Minute)
 	w := httptest.NewRecorder()
@@ -424,7 +424,7 @@ func TestGroups(t *testing.T) {
 	require.Equal(t, http.StatusOK, w.Code)
 	var resp groupsResponse
 	require.NoError(t, json.Unmarshal(w.Body.Bytes(), &resp))
-	require.Equal(t, []string{"ruler-2"}, resp.Silent)
+	require.Equal(t, []string{"ruler-2"}, resp.Unreachable)
 	require.Len(t, resp.Groups, 4)
 	got := resp.Groups[1]
 	require.Equal(t, "ruler-1", got.Ruler)

@@ -22,7 +22,7 @@ import (
 //
 // If a group uses an unsupported feature, fn receives the fields that could be decoded and an error
 // that names the feature. If fn returns an error, the iteration stops.
-func ReadPeerGroups(ctx context.Context, bkt bucket.Bucket, prefix string, fn func(tenantID string, g Group, err error) error) error {
+func ReadMimirGroups(ctx context.Context, bkt bucket.Bucket, prefix string, fn func(tenantID string, g Group, err error) error) error {
 	return bkt.List(ctx, prefix, true, func(o bucket.Object) error {
 		parts := strings.Split(strings.TrimPrefix(o.Key, prefix), "/")
 		if len(parts) != 3 {

@@ -84,13 +84,13 @@ func TestReadMimirGroups(t *testing.T) {
 				require.ErrorContains(t, err, c.err)
 				return nil
 			}
-			require.NoError(t, ReadPeerGroups(t.Context(), bkt, "rules/", collect))
+			require.NoError(t, ReadMimirGroups(t.Context(), bkt, "rules/", collect))
 			require.Equal(t, 1, calls)
 			bkt.SetPlan(faultbucket.On("Get", faultbucket.Before))
-			require.ErrorIs(t, ReadPeerGroups(t.Context(), bkt, "rules/", collect), faultbucket.ErrInjected)
+			require.ErrorIs(t, ReadMimirGroups(t.Context(), bkt, "rules/", collect), faultbucket.ErrInjected)
 			bkt.SetPlan(nil)
 			stop := errors.New("stop")
-			require.ErrorIs(t, ReadPeerGroups(t.Context(), bkt, "rules/", func(string, Group, error) error { return stop }), stop)
+			require.ErrorIs(t, ReadMimirGroups(t.Context(), bkt, "rules/", func(string, Group, error) error { return stop }), stop)
 		})
 	}
 }

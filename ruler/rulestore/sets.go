@@ -37,7 +37,7 @@ type pollState struct {
 // EnableLocalCache makes Sets save the latest rules in the directory dir. After a restart, Sets
 // returns the saved rules while the bucket is unavailable. EnableLocalCache must be called before
 // any other method.
-func (s *Store) KeepCopies(dir string) { s.polls.cachePath = filepath.Join(dir, "rules.zst") }
+func (s *Store) EnableLocalCache(dir string) { s.polls.cachePath = filepath.Join(dir, "rules.zst") }
 
 // Sets returns the latest rules of all tenants, as specified by ruler.Source. If all rules of a
 // tenant were removed, or the tenant is being deleted, its Set has no groups.

@@ -351,7 +351,7 @@ func TestDeletedTenant(t *testing.T) {
 func TestSets(t *testing.T) {
 	bkt, dir := faultbucket.New(bucket.NewInMemory(), nil), t.TempDir()
 	writer, s := newStore(bkt), newStore(bkt)
-	s.KeepCopies(filepath.Join(dir, "ruler"))
+	s.EnableLocalCache(filepath.Join(dir, "ruler"))
 	sets, err := s.Sets(t.Context())
 	require.NoError(t, err)
 	require.Empty(t, sets)
@@ -386,7 +386,7 @@ func TestSets(t *testing.T) {
 	require.Equal(t, third, fourth)
 
 	restarted := newStore(bkt)
-	restarted.KeepCopies(filepath.Join(dir, "ruler"))
+	restarted.EnableLocalCache(filepath.Join(dir, "ruler"))
 	cached, err := restarted.Sets(t.Context())
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.Len(t, cached, 3)
@@ -401,7 +401,7 @@ func TestSets(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "ruler", "rules.zst"), []byte("x"), 0o600))
 	bkt.SetPlan(func(faultbucket.Op) faultbucket.Fault { return faultbucket.Before })
 	restarted = newStore(bkt)
-	restarted.KeepCopies(filepath.Join(dir, "ruler"))
+	restarted.EnableLocalCache(filepath.Join(dir, "ruler"))
 	cached, err = restarted.Sets(t.Context())
 	require.Error(t, err)
 	require.Empty(t, cached)

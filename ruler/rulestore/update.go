@@ -68,7 +68,7 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 	for {
 		old, err := s.newest(ctx, tenantID)
 		if err == nil {
-			err = tenantdeletion.Refuse(ctx, s.bkt, tenantID)
+			err = tenantdeletion.CheckNotDeleting(ctx, s.bkt, tenantID)
 		}
 		if err != nil {
 			return fmt.Errorf("change rules of tenant %s: %w", tenantID, err)

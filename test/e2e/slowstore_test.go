@@ -49,7 +49,7 @@ func TestSlowObjectStorageKeepsMemoryBounded(t *testing.T) {
 			}
 			return faultproxy.Pass()
 		},
-		"returns large error pages": faultproxy.Always(faultproxy.Answer(503, strings.Repeat("<p>Overload</p>\n", 1<<18))),
+		"returns large error pages": faultproxy.Always(faultproxy.Respond(503, strings.Repeat("<p>Overload</p>\n", 1<<18))),
 	} {
 		store.proxy.ClearFaults()
 		store.proxy.SetPlan(plan)

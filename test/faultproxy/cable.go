@@ -51,14 +51,14 @@ func StartCable(t testing.TB, target string) *Cable {
 func (c *Cable) Address() string { return c.listener.Addr().String() }
 
 // BytesForwarded returns the number of bytes forwarded so far, summed over both directions.
-func (c *Cable) Passed() int64 {
+func (c *Cable) BytesForwarded() int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.forwarded
 }
 
 // Pause stops forwarding bytes until Resume is called. Neither side of a connection is notified.
-func (c *Cable) Silence() { c.setPaused(true) }
+func (c *Cable) Pause() { c.setPaused(true) }
 
 // Resume forwards the bytes that were held back since Pause, and continues normal forwarding.
 func (c *Cable) Resume() { c.setPaused(false) }

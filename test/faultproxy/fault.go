@@ -37,7 +37,7 @@ func Times(n int, f Fault) []Fault { return slices.Repeat([]Fault{f}, n) }
 
 // Respond returns a fault that responds with the given status and body. The backend does not
 // receive the request.
-func Answer(status int, body string) Fault {
+func Respond(status int, body string) Fault {
 	return Fault{fmt.Sprint("answer ", status), func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 		w.WriteHeader(status)
 		_, _ = io.WriteString(w, body)
@@ -47,7 +47,7 @@ func Answer(status int, body string) Fault {
 // S3Error returns a fault that responds with an S3 error document, such as 503 SlowDown. The
 // backend does not receive the request.
 func S3Error(status int, code string) Fault {
-	f := Answer(status, `<?xml version="1.0" encoding="UTF-8"?>
+	f := Respond(status, `<?xml version="1.0" encoding="UTF-8"?>
 		<Error><Code>`+code+`</Code><Message>Injected.</Message></Error>`)
 	f.Name = fmt.Sprintf("answer %d %s", status, code)
 	return f

@@ -53,12 +53,12 @@ const (
 // client disconnects.
 func Any(op Operation, rnd *rand.Rand) []Fault {
 	failures := []Fault{
-		Answer(500, ""), S3Error(500, "InternalError"), S3Error(503, "SlowDown"), Answer(503, ""), Answer(504, ""),
+		Respond(500, ""), S3Error(500, "InternalError"), S3Error(503, "SlowDown"), Respond(503, ""), Respond(504, ""),
 		Reset(), Close(), Stall(nil),
 	}
 	faults := append([]Fault{
 		// HTML pages, as an intermediate proxy would return them.
-		Answer(200, "<html><body>Maintenance</body></html>"), Answer(404, "<html><body>Not found</body></html>"),
+		Respond(200, "<html><body>Maintenance</body></html>"), Respond(404, "<html><body>Not found</body></html>"),
 	}, failures...)
 
 	switch op {

@@ -213,7 +213,7 @@ func (p *Proxy) Header(op Operation) (last http.Header) {
 }
 
 // PeakInFlight returns the maximum number of concurrent requests for op since the last ClearFaults.
-func (p *Proxy) MostAtOnce(op Operation) int {
+func (p *Proxy) PeakInFlight(op Operation) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.peak[op]

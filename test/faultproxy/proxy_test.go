@@ -80,12 +80,12 @@ func TestFaults(t *testing.T) {
 		applied int64
 	}{
 		{faultproxy.Pass(), 200, content, false, 1},
-		{faultproxy.Answer(503, "down"), 503, "down", false, 0},
+		{faultproxy.Respond(503, "down"), 503, "down", false, 0},
 		{faultproxy.Reset(), 0, "", true, 0},
 		{faultproxy.ResetUpload(), 0, "", true, 0},
 		{faultproxy.Close(), 0, "", true, 0},
 		{faultproxy.Late(time.Millisecond), 0, "", true, 1},
-		{faultproxy.Applied(faultproxy.Answer(500, "")), 500, "", false, 1},
+		{faultproxy.Applied(faultproxy.Respond(500, "")), 500, "", false, 1},
 		{faultproxy.Applied(faultproxy.Reset()), 0, "", true, 1},
 		{faultproxy.Cut(0.5, faultproxy.Reset()), 200, "", true, 1}, // Data sent before the RST may be lost.
 		{faultproxy.Cut(0.5, faultproxy.Close()), 200, content[:10], true, 1},

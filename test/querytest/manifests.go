@@ -37,7 +37,7 @@ func (f *Manifests) known() *manifest.Manifest {
 }
 
 // Unlisted implements querier.Manifests.
-func (f *Manifests) Unlisted(context.Context, string) (ulid.ULID, error) {
+func (f *Manifests) FindUnlistedBlock(context.Context, string) (ulid.ULID, error) {
 	return f.UnlistedBlock, f.Err
 }
 
@@ -130,7 +130,9 @@ type FixedManifest struct {
 }
 
 // Unlisted implements querier.Manifests.
-func (FixedManifest) Unlisted(context.Context, string) (ulid.ULID, error) { return ulid.ULID{}, nil }
+func (FixedManifest) FindUnlistedBlock(context.Context, string) (ulid.ULID, error) {
+	return ulid.ULID{}, nil
+}
 
 // Known implements querier.Manifests.
 func (f FixedManifest) Known(string) *manifest.Manifest { return f.Manifest }

@@ -18,7 +18,7 @@ import (
 // queriers that it returns.
 type Recent struct {
 	TB     testing.TB
-	Answer func(view ingesterapi.PinnedManifest, mint, maxt int64) (*ListQuerier, ingesterapi.Held, error)
+	Answer func(view ingesterapi.PinnedManifest, mint, maxt int64) (*ListQuerier, ingesterapi.Coverage, error)
 	Views  []ingesterapi.PinnedManifest
 	Opened []*ListQuerier
 }
@@ -26,7 +26,7 @@ type Recent struct {
 // ChunkQuerier implements tiered.Recent.
 func (f *Recent) ChunkQuerier(
 	_ context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterapi.Held, error) {
+) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	require.Equal(f.TB, TenantID, id)
 	f.Views = append(f.Views, view)
 	q, held, err := f.Answer(view, mint, maxt)
@@ -44,8 +44,8 @@ type EmptyRecent struct{ TB testing.TB }
 // ChunkQuerier implements tiered.Recent.
 func (r EmptyRecent) ChunkQuerier(
 	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
-) (storage.ChunkQuerier, ingesterapi.Held, error) {
-	return &ListQuerier{TB: r.TB}, ingesterapi.Held{}, nil
+) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
+	return &ListQuerier{TB: r.TB}, ingesterapi.Coverage{}, nil
 }
 
 // TSDBRecent is a fake ingester backed by a real TSDB. It reports Floor as its floor.
@@ -58,12 +58,12 @@ type TSDBRecent struct {
 // ChunkQuerier implements tiered.Recent.
 func (r *TSDBRecent) ChunkQuerier(
 	_ context.Context, _ string, _ ingesterapi.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterapi.Held, error) {
+) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	if r.Err != nil {
-		return nil, ingesterapi.Held{}, r.Err
+		return nil, ingesterapi.Coverage{}, r.Err
 	}
 	q, err := r.DB.ChunkQuerier(mint, maxt)
-	return q, ingesterapi.Held{Floor: r.Floor, DeletedVersion: 1}, err
+	return q, ingesterapi.Coverage{Floor: r.Floor, DeletedVersion: 1}, err
 }
 
 // OpenDB opens an empty TSDB that is closed when the test ends.
@@ -88,9 +88,9 @@ type UnchangedRecent struct{ TSDBRecent }
 
 // ChunkQuerier implements tiered.Recent.
 func (u *UnchangedRecent) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterapi.Held, error,
+	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
 	q, held, err := u.TSDBRecent.ChunkQuerier(ctx, id, v, mint, maxt)
-	held.Stored = []ingesterapi.Stored{{Life: 1, From: ingesterapi.StoredInterval(mint), Counts: []uint32{1}}}
+	held.Stored = []ingesterapi.CommitCounts{{Life: 1, From: ingesterapi.StoredInterval(mint), Counts: []uint32{1}}}
 	return q, held, err
 }

@@ -89,7 +89,7 @@ func (c *Collector) Stop() {
 
 // SetExportHook sets a function that is called at the start of each subsequent export. The export
 // waits for the hook, and fails if the hook returns an error. A nil hook accepts all exports.
-func (c *Collector) Answer(hook func() error) {
+func (c *Collector) SetExportHook(hook func() error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.exportHook = hook

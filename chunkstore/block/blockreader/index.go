@@ -68,7 +68,7 @@ func (f *File) TOC() (t TOC, err error) {
 		HeaderBytes, t.Symbols, t.Series, t.LabelIndices, t.Postings, t.LabelIndicesTable, t.PostingsTable, t.End,
 	}
 	if !slices.IsSorted(offsets) {
-		return t, Damage(fmt.Sprintf("section offsets %v are out of order", offsets))
+		return t, CorruptionError(fmt.Sprintf("section offsets %v are out of order", offsets))
 	}
 	return t, nil
 }
@@ -91,14 +91,14 @@ func (f *File) Section(off, limit int64) (*Section, error) {
 	}
 	s := &Section{f: f, Off: off + LengthBytes}
 	s.End = s.Off + int64(binary.BigEndian.Uint32(b))
-	if s.Behind() > limit {
+	if s.NextOffset() > limit {
 		return nil, ErrEnd
 	}
 	return s, nil
 }
 
 // NextOffset returns the file offset just after the section's checksum.
-func (s *Section) Behind() int64 { return s.End + crc32.Size }
+func (s *Section) NextOffset() int64 { return s.End + crc32.Size }
 
 // Bytes returns the next n bytes.
 func (s *Section) Bytes(n int64) ([]byte, error) {
@@ -188,7 +188,7 @@ func (f *File) series(off, limit int64, maxBytes uint64) (content []byte, end in
 	n, used := binary.Uvarint(head)
 	end = off + int64(used) + int64(n) + crc32.Size //nolint:gosec // n is bounded below
 	if used <= 0 || n == 0 || n > maxBytes || end > limit {
-		return nil, 0, Damage("invalid length")
+		return nil, 0, CorruptionError("invalid length")
 	}
 	b, err := f.At(off+int64(used), int64(n)+crc32.Size) //nolint:gosec // bounded above
 	if err != nil {
@@ -204,7 +204,7 @@ func (f *File) series(off, limit int64, maxBytes uint64) (content []byte, end in
 // a valid checksum, or limit if there is none.
 func (f *File) Resync(off, limit int64) (int64, error) {
 	for off += SeriesAlign; off < limit; off += SeriesAlign {
-		var d Damage
+		var d CorruptionError
 		if _, _, err := f.series(off, limit, maxResyncBytes); !errors.As(err, &d) {
 			return off, err
 		}

@@ -157,7 +157,7 @@ func (r Record) Samples() (Samples, error) {
 	}
 	found, err := decodeChunk(r.Encoding(), r.Data())
 	if err != nil {
-		return found, Damage(err.Error())
+		return found, CorruptionError(err.Error())
 	}
 	return found, nil
 }

@@ -13,16 +13,16 @@ import (
 )
 
 // CorruptionError reports invalid data in a block file, as opposed to a failure to read the file.
-type Damage string
+type CorruptionError string
 
 // Error implements error.
-func (d Damage) Error() string { return string(d) }
+func (d CorruptionError) Error() string { return string(d) }
 
 const (
 	// ErrEnd indicates that the requested data extends past the end of a file or section.
-	ErrEnd = Damage("unexpected end of data")
+	ErrEnd = CorruptionError("unexpected end of data")
 	// ErrChecksum indicates that data does not match its stored checksum.
-	ErrChecksum = Damage("checksum mismatch")
+	ErrChecksum = CorruptionError("checksum mismatch")
 )
 
 // Source reads ranges of the files of one block.

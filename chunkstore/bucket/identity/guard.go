@@ -39,7 +39,7 @@ const checkTimeout = 10 * time.Second
 // ErrMismatch indicates that the bucket is not the one that this process or its cluster has used
 // before. The rejected operation had no effect. The error that wraps ErrMismatch describes how to
 // resolve the problem.
-var ErrRefused = errors.New("bucket identity mismatch")
+var ErrMismatch = errors.New("bucket identity mismatch")
 
 // Config provides a Guard with the expected bucket identity and the means to store and share it.
 type Config struct {
@@ -413,11 +413,11 @@ func (g *Guard) forget() {
 func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
 	if clusterID != "" {
-		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses identity %s; "+causes, ErrRefused, g.Name(), found,
+		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses identity %s; "+causes, ErrMismatch, g.Name(), found,
 			by, clusterID, g.cfg.Setting)
 	}
 	return errkind.New(errkind.Unavailable, "%w: %s: %s, but the previously used identity is %s; "+causes+
-		" and restore the previous bucket, or accept this bucket with bucket.accept_new_identity=%s", ErrRefused, g.Name(), found,
+		" and restore the previous bucket, or accept this bucket with bucket.accept_new_identity=%s", ErrMismatch, g.Name(), found,
 		g.known, g.cfg.Setting, g.known)
 }
 

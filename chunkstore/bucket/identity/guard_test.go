@@ -46,7 +46,7 @@ func (p *process) guard(b bucket.Bucket, now func() time.Time) *Guard {
 
 func requireMismatch(t *testing.T, err error, texts ...string) {
 	t.Helper()
-	require.ErrorIs(t, err, ErrRefused)
+	require.ErrorIs(t, err, ErrMismatch)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
 	require.NotErrorIs(t, err, bucket.ErrNotFound)
 	for _, text := range texts {
@@ -270,7 +270,7 @@ func TestCorruptReadIsNotMismatch(t *testing.T) {
 		g := p.guard(&corruptingBucket{Bucket: inner, from: id, to: id[:25] + "-"}, time.Now)
 		err := g.Verify(t.Context())
 		require.ErrorContains(t, err, "returned different identities")
-		require.NotErrorIs(t, err, ErrRefused)
+		require.NotErrorIs(t, err, ErrMismatch)
 		require.NoError(t, g.Verify(t.Context()))
 		require.Equal(t, id, p.storedID)
 	}

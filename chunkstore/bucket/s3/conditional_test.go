@@ -28,23 +28,23 @@ func TestPutIfAbsentIsSentOnce(t *testing.T) {
 		exists  bool // the error is ErrExists
 		is      error
 	}{
-		{name: "503", fault: faultproxy.Answer(503, "")},
+		{name: "503", fault: faultproxy.Respond(503, "")},
 		{name: "SlowDown", fault: faultproxy.S3Error(503, "SlowDown")},
 		{name: "500", fault: faultproxy.S3Error(500, "InternalError")},
 		{name: "408", fault: faultproxy.S3Error(408, "RequestTimeout")},
-		{name: "429", fault: faultproxy.Answer(429, "")},
+		{name: "429", fault: faultproxy.Respond(429, "")},
 		{name: "reset", fault: faultproxy.Reset()},
-		{name: "HTML page", fault: faultproxy.Answer(200, "<html></html>"), is: ErrNotS3},
+		{name: "HTML page", fault: faultproxy.Respond(200, "<html></html>"), is: ErrNotS3},
 		{name: "denied", fault: faultproxy.S3Error(403, "AccessDenied"), is: ErrDenied},
 		{name: "not supported", fault: faultproxy.S3Error(501, "NotImplemented"), is: bucket.ErrUnconditional},
 		{name: "another conflict", fault: faultproxy.S3Error(409, "InvalidBucketState")},
 		{name: "concurrent delete", fault: faultproxy.S3Error(409, "ExistingObjectIsDirectory")},
 		{name: "concurrent put", fault: faultproxy.S3Error(409, "ConditionalRequestConflict"), exists: true},
 		{name: "key exists", fault: faultproxy.S3Error(412, "PreconditionFailed"), exists: true},
-		{name: "applied but 500", fault: faultproxy.Applied(faultproxy.Answer(500, "")), applied: true},
+		{name: "applied but 500", fault: faultproxy.Applied(faultproxy.Respond(500, "")), applied: true},
 		{name: "applied but reset", fault: faultproxy.Applied(faultproxy.Reset()), applied: true},
-		{name: "applied but invalid response", fault: faultproxy.Applied(faultproxy.Answer(200, "")), applied: true, is: ErrNotS3},
-		{name: "applied but 404", fault: faultproxy.Applied(faultproxy.Answer(404, "")), applied: true, is: ErrNotS3},
+		{name: "applied but invalid response", fault: faultproxy.Applied(faultproxy.Respond(200, "")), applied: true, is: ErrNotS3},
+		{name: "applied but 404", fault: faultproxy.Applied(faultproxy.Respond(404, "")), applied: true, is: ErrNotS3},
 	} {
 		for _, data := range []string{"mine", ""} { // net/http may retry a request without a body on its own.
 			t.Run(fmt.Sprintf("%s/%d bytes", c.name, len(data)), func(t *testing.T) {

@@ -43,17 +43,17 @@ func TestReadsUnderFaults(t *testing.T) {
 		is     error
 		text   string
 	}{
-		{"transient 503", get, faultproxy.Times(maxAttempts-1, faultproxy.Answer(503, "")), content, nil, ""},
-		{"persistent 503", get, faultproxy.Times(maxAttempts, faultproxy.Answer(503, "down")), "", nil, ": 503 Service Unavailable: down"},
+		{"transient 503", get, faultproxy.Times(maxAttempts-1, faultproxy.Respond(503, "")), content, nil, ""},
+		{"persistent 503", get, faultproxy.Times(maxAttempts, faultproxy.Respond(503, "down")), "", nil, ": 503 Service Unavailable: down"},
 		{"transient SlowDown", get, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(503, "SlowDown")), content, nil, ""},
 		{"transient 500 for a range", getRange, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(500, "InternalError")), content[5:50_005], nil, ""},
 		{"transient reset", get, faultproxy.Times(maxAttempts-1, faultproxy.Reset()), content, nil, ""},
 		{"persistent reset", get, faultproxy.Times(2*maxAttempts, faultproxy.Reset()), "", nil, b.Name()},
-		{"a proxy's 404", get, faultproxy.Times(maxAttempts, faultproxy.Answer(404, notFoundPage)), "", ErrNotS3, "404"},
-		{"an empty 404", get, faultproxy.Times(maxAttempts, faultproxy.Answer(404, "")), "", ErrNotS3, "404"},
-		{"a proxy's 404 for a range", getRange, faultproxy.Times(maxAttempts, faultproxy.Answer(404, notFoundPage)), "", ErrNotS3, "404"},
-		{"HTML page instead of the object", get, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "<html></html>")), "", ErrNotS3, b.Name()},
-		{"no content", get, faultproxy.Times(maxAttempts, faultproxy.Answer(204, "")), "", ErrNotS3, "204"},
+		{"a proxy's 404", get, faultproxy.Times(maxAttempts, faultproxy.Respond(404, notFoundPage)), "", ErrNotS3, "404"},
+		{"an empty 404", get, faultproxy.Times(maxAttempts, faultproxy.Respond(404, "")), "", ErrNotS3, "404"},
+		{"a proxy's 404 for a range", getRange, faultproxy.Times(maxAttempts, faultproxy.Respond(404, notFoundPage)), "", ErrNotS3, "404"},
+		{"HTML page instead of the object", get, faultproxy.Times(maxAttempts, faultproxy.Respond(200, "<html></html>")), "", ErrNotS3, b.Name()},
+		{"no content", get, faultproxy.Times(maxAttempts, faultproxy.Respond(204, "")), "", ErrNotS3, "204"},
 		{"denied", get, faultproxy.Times(1, faultproxy.S3Error(403, "AccessDenied")), "", ErrDenied, "403 AccessDenied: Injected."},
 		{"signature rejected", get, faultproxy.Times(1, faultproxy.S3Error(403, "SignatureDoesNotMatch")), "", ErrDenied, b.Name()},
 		{"a bad request", get, faultproxy.Times(1, faultproxy.S3Error(400, "Strange")), "", nil, "400 Strange: Injected."},
@@ -248,13 +248,13 @@ func TestStatDistinguishesProxy404FromMissingObject(t *testing.T) {
 	b := p.open(t, s)
 	buckettest.Put(t, b, "t/object", "x")
 	p.ClearFaults()
-	p.FailNext(faultproxy.HeadObject, faultproxy.Times(maxAttempts-1, faultproxy.Answer(404, ""))...)
+	p.FailNext(faultproxy.HeadObject, faultproxy.Times(maxAttempts-1, faultproxy.Respond(404, ""))...)
 	o, err := b.Stat(t.Context(), "t/object")
 	require.NoError(t, err, "Stat must find the object despite the 404 responses")
 	require.EqualValues(t, 1, o.Size)
 
-	p.FailNext(faultproxy.HeadObject, faultproxy.Times(maxAttempts, faultproxy.Answer(404, ""))...)
-	p.FailNext(faultproxy.GetObject, faultproxy.Times(maxAttempts, faultproxy.Answer(404, notFoundPage))...)
+	p.FailNext(faultproxy.HeadObject, faultproxy.Times(maxAttempts, faultproxy.Respond(404, ""))...)
+	p.FailNext(faultproxy.GetObject, faultproxy.Times(maxAttempts, faultproxy.Respond(404, notFoundPage))...)
 	_, err = b.Stat(t.Context(), "t/object")
 	require.ErrorIs(t, err, ErrNotS3)
 	require.NotErrorIs(t, err, bucket.ErrNotFound)
@@ -399,7 +399,7 @@ func TestContextDeadlineInterruptsBackoff(t *testing.T) {
 	s := startServer(t)
 	p := startProxy(t, s)
 	b := p.open(t, s, func(c *Config) { c.FirstBackoff = time.Hour })
-	p.FailNext(faultproxy.GetObject, faultproxy.Answer(503, "down"))
+	p.FailNext(faultproxy.GetObject, faultproxy.Respond(503, "down"))
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	_, err := b.Get(ctx, "t/object")

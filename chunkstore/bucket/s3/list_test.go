@@ -61,16 +61,16 @@ func TestListPages(t *testing.T) {
 	})
 	tried := 0
 	for name, f := range map[string]faultproxy.Fault{
-		"503":                 faultproxy.Answer(503, ""),
+		"503":                 faultproxy.Respond(503, ""),
 		"SlowDown":            faultproxy.S3Error(503, "SlowDown"),
 		"reset":               faultproxy.Reset(),
 		"cut off":             faultproxy.CutAfter(20_000, faultproxy.Reset()),
 		"short":               faultproxy.ShortAfter(20_000, func(http.Header) {}),
-		"HTML page":           faultproxy.Answer(200, "<html><body>maintenance</body></html>"),
+		"HTML page":           faultproxy.Respond(200, "<html><body>maintenance</body></html>"),
 		"another document":    faultproxy.S3Error(200, "InternalError"),
-		"empty body":          faultproxy.Answer(200, ""),
-		"a proxy's 404":       faultproxy.Answer(404, notFoundPage),
-		"an empty no content": faultproxy.Answer(204, ""),
+		"empty body":          faultproxy.Respond(200, ""),
+		"a proxy's 404":       faultproxy.Respond(404, notFoundPage),
+		"an empty no content": faultproxy.Respond(204, ""),
 	} {
 		if tried++; tried > 3 && !testseed.Long() {
 			break // Listings are slow. Map iteration order selects different faults in each run.
@@ -125,7 +125,7 @@ func TestListPages(t *testing.T) {
 	t.Run("unsorted keys", func(t *testing.T) {
 		p.ClearFaults()
 		page := func(token, key string) faultproxy.Fault {
-			return faultproxy.Answer(200, `<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>`+token+
+			return faultproxy.Respond(200, `<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>`+token+
 				`</NextContinuationToken><Contents><Key>`+key+`</Key><Size>1</Size></Contents></ListBucketResult>`)
 		}
 		p.FailNext(faultproxy.ListObjects, append([]faultproxy.Fault{page("1", "t/b")}, faultproxy.Times(50, page("2", "t/a"))...)...)
@@ -140,7 +140,7 @@ func TestListSkipsDirectoryMarkers(t *testing.T) {
 	s := startServer(t)
 	p := startProxy(t, s)
 	b := p.open(t, s)
-	listing := faultproxy.Answer(200, `<ListBucketResult>
+	listing := faultproxy.Respond(200, `<ListBucketResult>
 		<Contents><Key>t/</Key></Contents><Contents><Key>t/a</Key><Size>1</Size></Contents>
 		<Contents><Key>t/b/</Key></Contents><Contents><Key>t//c</Key></Contents><Contents><Key>t/d%20%2B</Key></Contents>
 		<CommonPrefixes><Prefix>t/b/</Prefix></CommonPrefixes><CommonPrefixes><Prefix>t//</Prefix></CommonPrefixes>
@@ -168,9 +168,9 @@ func TestDelete(t *testing.T) {
 	t.Run("transient failures", func(t *testing.T) {
 		p.ClearFaults()
 		writeObjects(t, s, b, keys...)
-		p.FailNext(faultproxy.DeleteObjects, faultproxy.Answer(503, ""),
+		p.FailNext(faultproxy.DeleteObjects, faultproxy.Respond(503, ""),
 			faultproxy.Applied(faultproxy.Reset()), faultproxy.Pass(),
-			faultproxy.Applied(faultproxy.Answer(500, "")), faultproxy.Applied(faultproxy.Answer(200, "")))
+			faultproxy.Applied(faultproxy.Respond(500, "")), faultproxy.Applied(faultproxy.Respond(200, "")))
 		require.NoError(t, remove())
 		require.Empty(t, buckettest.Keys(t, b, "", true))
 	})
@@ -179,21 +179,21 @@ func TestDelete(t *testing.T) {
 		is   error
 		text string
 	}{
-		"503":              {faultproxy.Answer(503, ""), nil, "503"},
+		"503":              {faultproxy.Respond(503, ""), nil, "503"},
 		"denied":           {faultproxy.S3Error(403, "AccessDenied"), ErrDenied, "AccessDenied"},
-		"HTML page":        {faultproxy.Answer(200, "<html></html>"), ErrNotS3, "<html>"},
-		"empty body":       {faultproxy.Answer(200, ""), ErrNotS3, "not XML"},
-		"no key confirmed": {faultproxy.Answer(200, "<DeleteResult></DeleteResult>"), ErrNotS3, "deletion was not confirmed"},
+		"HTML page":        {faultproxy.Respond(200, "<html></html>"), ErrNotS3, "<html>"},
+		"empty body":       {faultproxy.Respond(200, ""), ErrNotS3, "not XML"},
+		"no key confirmed": {faultproxy.Respond(200, "<DeleteResult></DeleteResult>"), ErrNotS3, "deletion was not confirmed"},
 		"too few": {
-			faultproxy.Answer(200, "<DeleteResult><Deleted><Key>t/0000</Key></Deleted></DeleteResult>"), ErrNotS3, "and 994 more",
+			faultproxy.Respond(200, "<DeleteResult><Deleted><Key>t/0000</Key></Deleted></DeleteResult>"), ErrNotS3, "and 994 more",
 		},
-		"a proxy's 404": {faultproxy.Answer(404, notFoundPage), ErrNotS3, "404"},
+		"a proxy's 404": {faultproxy.Respond(404, notFoundPage), ErrNotS3, "404"},
 		"one key denied": {
-			faultproxy.Answer(200, "<DeleteResult><Error><Key>t/0000</Key><Code>AccessDenied</Code></Error></DeleteResult>"),
+			faultproxy.Respond(200, "<DeleteResult><Error><Key>t/0000</Key><Code>AccessDenied</Code></Error></DeleteResult>"),
 			ErrDenied, "t/0000: AccessDenied",
 		},
 		"one key rejected as invalid": {
-			faultproxy.Answer(200, "<DeleteResult><Error><Key>t/0000</Key><Code>InvalidArgument</Code></Error></DeleteResult>"),
+			faultproxy.Respond(200, "<DeleteResult><Error><Key>t/0000</Key><Code>InvalidArgument</Code></Error></DeleteResult>"),
 			nil, "deletion was not confirmed",
 		},
 	} {
@@ -213,7 +213,7 @@ func TestDelete(t *testing.T) {
 	t.Run("missing key", func(t *testing.T) {
 		p.ClearFaults()
 		p.FailNext(faultproxy.DeleteObjects,
-			faultproxy.Answer(200, "<DeleteResult><Error><Key>t/a</Key><Code>NoSuchKey</Code></Error></DeleteResult>"))
+			faultproxy.Respond(200, "<DeleteResult><Error><Key>t/a</Key><Code>NoSuchKey</Code></Error></DeleteResult>"))
 		require.NoError(t, b.Delete(t.Context(), "t/a"))
 	})
 	t.Run("context canceled", func(t *testing.T) {

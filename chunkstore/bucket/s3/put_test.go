@@ -122,29 +122,29 @@ func TestPutsUnderFaults(t *testing.T) {
 		faults []faultproxy.Fault
 		ok     bool
 	}{
-		{"transient 503", small, faultproxy.PutObject, faultproxy.Times(maxAttempts-1, faultproxy.Answer(503, "")), true},
-		{"persistent 503", small, faultproxy.PutObject, faultproxy.Times(maxAttempts, faultproxy.Answer(503, "")), false},
+		{"transient 503", small, faultproxy.PutObject, faultproxy.Times(maxAttempts-1, faultproxy.Respond(503, "")), true},
+		{"persistent 503", small, faultproxy.PutObject, faultproxy.Times(maxAttempts, faultproxy.Respond(503, "")), false},
 		{"transient reset", small, faultproxy.PutObject, faultproxy.Times(maxAttempts-1, faultproxy.Reset()), true},
 		{"applied but reset", small, faultproxy.PutObject, faultproxy.Times(1, faultproxy.Applied(faultproxy.Reset())), true},
-		{"applied but 500", small, faultproxy.PutObject, faultproxy.Times(1, faultproxy.Applied(faultproxy.Answer(500, ""))), true},
+		{"applied but 500", small, faultproxy.PutObject, faultproxy.Times(1, faultproxy.Applied(faultproxy.Respond(500, ""))), true},
 		{
 			"concurrent delete", small, faultproxy.PutObject,
 			faultproxy.Times(maxAttempts-1, faultproxy.S3Error(409, "ExistingObjectIsDirectory")), true,
 		},
 		{"denied", small, faultproxy.PutObject, faultproxy.Times(1, faultproxy.S3Error(403, "AccessDenied")), false},
-		{"HTML page", small, faultproxy.PutObject, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "<html></html>")), false},
-		{"create fails permanently", large, faultproxy.CreateUpload, faultproxy.Times(maxAttempts, faultproxy.Answer(500, "")), false},
-		{"create fails transiently", large, faultproxy.CreateUpload, faultproxy.Times(maxAttempts-1, faultproxy.Answer(500, "")), true},
-		{"parts fail transiently", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Answer(503, "")), true},
+		{"HTML page", small, faultproxy.PutObject, faultproxy.Times(maxAttempts, faultproxy.Respond(200, "<html></html>")), false},
+		{"create fails permanently", large, faultproxy.CreateUpload, faultproxy.Times(maxAttempts, faultproxy.Respond(500, "")), false},
+		{"create fails transiently", large, faultproxy.CreateUpload, faultproxy.Times(maxAttempts-1, faultproxy.Respond(500, "")), true},
+		{"parts fail transiently", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Respond(503, "")), true},
 		{"parts reset transiently", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Reset()), true},
 		{"parts applied but reset", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Applied(faultproxy.Reset())), true},
 		{"a part is rejected", large, faultproxy.UploadPart, []faultproxy.Fault{faultproxy.Pass(), faultproxy.S3Error(403, "AccessDenied")}, false},
-		{"parts fail permanently", large, faultproxy.UploadPart, faultproxy.Times(100, faultproxy.Answer(500, "")), false},
-		{"parts get invalid responses", large, faultproxy.UploadPart, faultproxy.Times(100, faultproxy.Answer(200, "")), false},
+		{"parts fail permanently", large, faultproxy.UploadPart, faultproxy.Times(100, faultproxy.Respond(500, "")), false},
+		{"parts get invalid responses", large, faultproxy.UploadPart, faultproxy.Times(100, faultproxy.Respond(200, "")), false},
 		{"complete fails transiently", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(200, "InternalError")), true},
 		{"complete fails permanently", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.S3Error(200, "InternalError")), false},
-		{"complete gets an HTML page", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "<html></html>")), false},
-		{"complete gets an empty body", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.Answer(200, "")), false},
+		{"complete gets an HTML page", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.Respond(200, "<html></html>")), false},
+		{"complete gets an empty body", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.Respond(200, "")), false},
 	}
 	for i := range testseed.Every(3, testseed.New(t), len(cases)) {
 		c := cases[i]
@@ -193,7 +193,7 @@ func TestFailedAbortIsCounted(t *testing.T) {
 	s := startServer(t)
 	p := startProxy(t, s)
 	b := p.open(t, s, smallParts)
-	p.FailNext(faultproxy.AbortUpload, faultproxy.Times(maxAttempts, faultproxy.Answer(500, ""))...)
+	p.FailNext(faultproxy.AbortUpload, faultproxy.Times(maxAttempts, faultproxy.Respond(500, ""))...)
 	require.Error(t, b.Put(t.Context(), "t/object", zeros(minPartSize), minPartSize+1))
 	require.EqualValues(t, 1, testutil.ToFloat64(b.m.unabortedUploads))
 	requireMissing(t, b, "t/object")
@@ -251,7 +251,7 @@ func TestUploadMemory(t *testing.T) {
 	}
 	done.Wait()
 	require.Equal(t, 18, p.Count(faultproxy.UploadPart))
-	require.Equal(t, 2, p.MostAtOnce(faultproxy.UploadPart), "concurrent parts")
+	require.Equal(t, 2, p.PeakInFlight(faultproxy.UploadPart), "concurrent parts")
 	require.EqualValues(t, 2*minPartSize, peak)
 }
 
@@ -272,8 +272,8 @@ func TestPutRequestsServerSideEncryption(t *testing.T) {
 		sse, keyID, wantAlgorithm string
 	}{{sseNone, "", ""}, {sseS3, "", "AES256"}, {sseKMS, "", "aws:kms"}, {sseKMS, "key-1", "aws:kms"}} {
 		b := p.open(t, s, smallParts, func(cfg *Config) { cfg.SSE, cfg.SSEKMSKeyID = c.sse, c.keyID })
-		p.FailNext(faultproxy.PutObject, faultproxy.Answer(400, ""), faultproxy.Answer(400, ""))
-		p.FailNext(faultproxy.CreateUpload, faultproxy.Answer(400, ""))
+		p.FailNext(faultproxy.PutObject, faultproxy.Respond(400, ""), faultproxy.Respond(400, ""))
+		p.FailNext(faultproxy.CreateUpload, faultproxy.Respond(400, ""))
 		for kind, put := range map[faultproxy.Operation]func() error{
 			putObject:    func() error { return b.Put(t.Context(), "t/object", zeros(1), 1) },
 			createUpload: func() error { return b.Put(t.Context(), "t/object", zeros(minPartSize+1), minPartSize+1) },
@@ -298,7 +298,7 @@ func TestPutRetriesAfterEarlyResponse(t *testing.T) {
 	b := p.open(t, s, smallParts)
 	data := pattern(minPartSize)
 	for range 3 {
-		p.FailNext(faultproxy.PutObject, faultproxy.Times(2, faultproxy.Answer(503, ""))...)
+		p.FailNext(faultproxy.PutObject, faultproxy.Times(2, faultproxy.Respond(503, ""))...)
 		require.NoError(t, b.Put(t.Context(), "t/object", bytes.NewReader(data), minPartSize))
 		got, err := drain(b.Get(t.Context(), "t/object"))
 		require.NoError(t, err)

@@ -285,7 +285,7 @@ func (p *plan) exclusionReason(c *candidate, f *blockDir, covered coverage) stri
 	switch {
 	case c.verdict != verdictComplete:
 		return string(c.verdict)
-	case p.manifest.BeforeDeletion(&c.block):
+	case p.manifest.PredatesTenantDeletion(&c.block):
 		return excludedCovered
 	case c.block.FromCompactor() && covered.covers(&c.block):
 		return excludedLostOutput
@@ -318,7 +318,7 @@ func (p *plan) sweep() {
 			orphan = c.block.FromCompactor() && p.manifest.Version > 0 && live.covers(&c.block)
 			// A late upload for a deleted tenant. Owner.Add reports it as covered, so its writer
 			// does not need it.
-			if p.manifest.BeforeDeletion(&c.block) {
+			if p.manifest.PredatesTenantDeletion(&c.block) {
 				orphan, age = true, settleTime
 			}
 		}

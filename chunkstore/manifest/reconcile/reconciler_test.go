@@ -49,7 +49,7 @@ func TestServiceScansPeriodically(t *testing.T) {
 func isCompared(t *testing.T, f *fixture) bool {
 	t.Helper()
 	before := len(f.bkt.Ops())
-	_, err := f.r.owner.Unlisted(t.Context(), testTenant)
+	_, err := f.r.owner.FindUnlistedBlock(t.Context(), testTenant)
 	require.NoError(t, err)
 	return len(f.bkt.Ops()) == before
 }

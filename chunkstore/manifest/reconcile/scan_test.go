@@ -98,7 +98,7 @@ func TestScanAdoptsUnlistedIngesterBlock(t *testing.T) {
 	require.Equal(t, b, m.Blocks[1], "the entry must equal the one that the ingester would add")
 	added, err := newOwner(f.bkt, f.clock).Add(t.Context(), testTenant, b)
 	require.NoError(t, err)
-	require.Equal(t, manifest.Added{Version: 2}, added, "a late Add must return the version that adopted the block")
+	require.Equal(t, manifest.AddResult{Version: 2}, added, "a late Add must return the version that adopted the block")
 	require.EqualValues(t, 2, f.scan().Version, "a scan without changes must not write a version")
 	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.adopted.WithLabelValues("own")))
 }

@@ -33,12 +33,12 @@ func TestInventory(t *testing.T) {
 	v = blocks(fmt.Sprintf("?from=%d&to=%d", at.UnixMilli(), at.UnixMilli()+1))
 	require.Len(t, v.Blocks, 1)
 	require.EqualValues(t, 1, v.Blocks[0].Samples)
-	require.NotEmpty(t, v.Blocks[0].Why)
+	require.NotEmpty(t, v.Blocks[0].Reason)
 	require.Zero(t, v.Unshipped[0].Memory)
 	require.Empty(t, blocks(fmt.Sprintf("?to=%d", at.Add(-24*time.Hour).UnixMilli())).Blocks)
 	require.Eventually(t, func() bool { return blocks("").Compared }, 30*time.Second, 20*time.Millisecond)
 
-	require.Empty(t, blocks("").Doubts)
+	require.Empty(t, blocks("").Warnings)
 
 	res := n.do("GET", "/api/v1/blocks?from=yesterday", nil)
 	require.Equal(t, http.StatusBadRequest, res.status)

@@ -51,7 +51,7 @@ func (a *App) probeBucket(ctx context.Context) error {
 	probe, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	err := a.verifyBucket(probe)
-	if err == nil || errors.Is(err, bucket.ErrUnconditional) || errors.Is(err, identity.ErrRefused) || ctx.Err() != nil {
+	if err == nil || errors.Is(err, bucket.ErrUnconditional) || errors.Is(err, identity.ErrMismatch) || ctx.Err() != nil {
 		return err
 	}
 	a.logger("bucket").Error("bucket unavailable, starting without it: blocks stay local until it is back",

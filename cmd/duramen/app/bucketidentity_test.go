@@ -32,7 +32,7 @@ func TestAnotherBucketIsAccepted(t *testing.T) {
 	refused := func(args ...string) {
 		a, err := New(testConfig(dir, args...), &logBuffer{})
 		require.NoError(t, err)
-		require.ErrorIs(t, a.Run(t.Context()), identity.ErrRefused)
+		require.ErrorIs(t, a.Run(t.Context()), identity.ErrMismatch)
 	}
 	refused(other)
 	accept := "-bucket.accept-new-identity=" + kept.ID
@@ -85,8 +85,8 @@ func TestAnUpgradeWithoutTheVolume(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(bucketDir, "~duramen", "probe"), nil, 0o600))
 	a, err := New(testConfig(dir), &logBuffer{})
 	require.NoError(t, err)
-	require.ErrorIs(t, a.checkBucket(t.Context()), identity.ErrRefused)
-	require.ErrorIs(t, a.Run(t.Context()), identity.ErrRefused)
+	require.ErrorIs(t, a.checkBucket(t.Context()), identity.ErrMismatch)
+	require.ErrorIs(t, a.Run(t.Context()), identity.ErrMismatch)
 }
 
 // TestAMemberOnAnotherBucketThanItsCluster: who keeps nothing on its disk learns from the ingesters that its bucket, which is

@@ -147,7 +147,7 @@ func (r *replicas) push(t testing.TB, ts int64, series int, skip func(replica, s
 		}
 		var result ingesterapi.PushResult
 		require.NoError(t, i.Push(context.Background(), "t", b, &result))
-		require.Empty(t, result.Refused)
+		require.Empty(t, result.Rejected)
 	}
 	send(r.all, -1)
 	for n, i := range r.three {

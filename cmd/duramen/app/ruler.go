@@ -35,7 +35,7 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 // rulerStore is where rules read and write: as a querier and a distributor do.
 type rulerStore struct {
 	*querier.Querier
-	*ruleresults.Results
+	*ruleresults.Writer
 
 	recent     *ownmetrics.Recent // nil without self-monitoring
 	ownCommits *ownmetrics.CommitGate
@@ -53,9 +53,9 @@ func (s rulerStore) QueryRule(ctx context.Context, tenantID, expr string, at tim
 // Appendable implements ruler.Store. A stalled write path must not block the built-in alerts.
 func (s rulerStore) Appendable(tenantID string) storage.Appendable {
 	if s.recent != nil && tenantID == ownmetrics.Tenant {
-		return s.ownCommits.Wrap(s.Results.Appendable(tenantID))
+		return s.ownCommits.Wrap(s.Writer.Appendable(tenantID))
 	}
-	return s.Results.Appendable(tenantID)
+	return s.Writer.Appendable(tenantID)
 }
 
 // Queryable implements ruler.Store.

@@ -35,7 +35,7 @@ func buildRules(a *App) (*service.Service, error) {
 		wakeRuler()
 	})
 	if a.cfg.hasRole(roleRuler) {
-		a.ruleStore.KeepCopies(filepath.Join(a.dataDir.Path(), "ruler"))
+		a.ruleStore.EnableLocalCache(filepath.Join(a.dataDir.Path(), "ruler"))
 	}
 	sources := []rulestore.Source{a.ruleStore}
 	var life *service.Service
@@ -81,7 +81,7 @@ func (a *App) ruleAnswers() map[string]func(r *http.Request, tenantID string) (v
 	answers := map[string]func(r *http.Request, tenantID string) (v1.Response, error){}
 	for _, name := range []string{"rules", "alerts", "alertmanagers"} {
 		answers[name] = func(r *http.Request, tenantID string) (v1.Response, error) {
-			return a.rulesAPI.Answers()[name](r, tenantID)
+			return a.rulesAPI.Endpoints()[name](r, tenantID)
 		}
 	}
 	return answers
@@ -100,7 +100,7 @@ func (a *App) ruleRoutes(showsAll string) (table []httpserver.Route) {
 	}
 	if !a.cfg.hasRole(roleQuerier) {
 		answers := a.querier.Handler(apiPrefix)
-		for name := range a.rulesAPI.Answers() {
+		for name := range a.rulesAPI.Endpoints() {
 			methods := []string{http.MethodGet, http.MethodOptions}
 			table = append(table, httpserver.Route{Path: apiPrefix + "/api/v1/" + name, Methods: methods, Tenanted: true, ReadOnly: true, Handler: answers})
 		}

@@ -103,7 +103,7 @@ func (s *uploadFlags) run(ctx context.Context, env cli.Env, dirs []string) error
 			return err
 		}
 	}
-	return s.bucket.With(env, func(b *target.Bucket) error { return s.upload(ctx, b, dirs) })
+	return s.bucket.WithBucket(env, func(b *target.Bucket) error { return s.upload(ctx, b, dirs) })
 }
 
 func (s *uploadFlags) upload(ctx context.Context, b *target.Bucket, dirs []string) error {
@@ -129,7 +129,7 @@ func Upload(ctx context.Context, b *target.Bucket, server *cli.Server, wait time
 
 // QueryableBefore returns the time before which uploaded samples are visible to queries. Queries
 // read newer samples only from ingesters, not from the bucket.
-func Seen(now time.Time) time.Time { return now.Add(-ingesterWindow) }
+func QueryableBefore(now time.Time) time.Time { return now.Add(-ingesterWindow) }
 
 // longBlockRange is the block duration above which the command prints a notice. Longer blocks are
 // still uploaded.

@@ -97,12 +97,12 @@ func TestUploadDirectoryIsIdempotent(t *testing.T) {
 	require.NoError(t, os.Mkdir(filepath.Join(w.local, "wal"), 0o755))
 
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-dry-run", w.local)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "2 blocks would be uploaded")
 	require.Empty(t, w.manifest().Blocks)
 
 	code, out, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu", "-external-label=n=1", w.local)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Less(t, strings.Index(out, first.String()), strings.Index(out, second.String()), "blocks are uploaded in time order")
 	require.Contains(t, out, first.String()+": 2025-03-01 00:00:00 to 2025-03-01 00:09:00, 3 series, 30 samples, ")
 	require.Contains(t, out, "manifest version 2 lists all 2")
@@ -118,13 +118,13 @@ func TestUploadDirectoryIsIdempotent(t *testing.T) {
 	_, third := w.add(longAgo.Add(4*time.Hour), time.Minute)
 	code, out, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu", "-external-label=n=1", w.local,
 		filepath.Join(w.local, third.String()))
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, 2, strings.Count(out, ": already uploaded\n"))
 	require.Contains(t, out, "1 blocks uploaded")
 	require.Len(t, w.manifest().Blocks, 3)
 
 	code, _, errs = invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "the block in the bucket has external labels map[cluster:eu n:1]")
 }
 
@@ -164,7 +164,7 @@ func TestUploadSkipsInvalidBlocks(t *testing.T) {
 			_, good := w.add(longAgo.Add(2*time.Hour), time.Minute)
 			tt.modify(t, bad)
 			code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
-			require.Equal(t, cli.ExitWrong, code, out)
+			require.Equal(t, cli.ExitCheckFailed, code, out)
 			require.Contains(t, errs, tt.want)
 			require.Contains(t, errs, badID.String())
 			require.Contains(t, out, "1 failed")
@@ -191,13 +191,13 @@ func TestUploadSkipsCompactedParents(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, block.MetaName), data, 0o600))
 
 	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, errs, "skipping block "+parent.String())
 	require.Len(t, w.manifest().Blocks, 1)
 	require.Equal(t, child, w.manifest().Blocks[0].ULID)
 
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", filepath.Join(w.local, parent.String()))
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "already compacted into another block")
 	require.Contains(t, out, "1 contained in other blocks")
 	require.Len(t, w.manifest().Blocks, 1)
@@ -215,14 +215,14 @@ func TestUploadAcceptsSampleAtMaxTime(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, block.MetaName), data, 0o600))
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
-	require.Equal(t, cli.ExitDone, code, out+errs)
+	require.Equal(t, cli.ExitOK, code, out+errs)
 }
 
 func TestUploadAcceptsLongBlock(t *testing.T) {
 	w := newFixture(t)
 	_, id := w.add(longAgo, 10*24*time.Hour)
 	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, errs, "block "+id.String()+" covers 2160h0m0s")
 }
 
@@ -236,7 +236,7 @@ func TestUploadRejectsRemovedBlock(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, w.bkt.PutIfAbsent(t.Context(), manifest.Key("team-a", 1), data))
 	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, id.String()+" was removed from the tenant on 2025-03-01 00:00:00")
 	require.Empty(t, w.manifest().Blocks)
 }
@@ -257,7 +257,7 @@ func TestUploadSkipsBlockCompactedInBucket(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, w.bkt.PutIfAbsent(t.Context(), manifest.Key("team-a", 1), data))
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "already compacted into another block")
 	require.Contains(t, out, "1 contained in other blocks")
 }
@@ -322,7 +322,7 @@ func TestUploadWaitsUntilQueryable(t *testing.T) {
 		return []int{503, 200, 200}[n-1], []string{"later", empty, full}[n-1]
 	})
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=i=external", "-external-label=x y=z", "-url="+s.URL+"/", w.local)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "queryable now: "+s.URL+" returned a sample from each of 1 blocks")
 	require.Equal(t, 3, s.requests)
 	require.Equal(t, "team-a", s.tenant)
@@ -337,7 +337,7 @@ func TestNotQueryableInTime(t *testing.T) {
 	_, id := w.add(longAgo, time.Minute)
 	s := newServer(t, func(int) (int, string) { return 200, empty })
 	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, "-wait=1ms", w.local)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, id.String()+": not queryable")
 
 	s = newServer(t, func(int) (int, string) { return 500, "broken" })
@@ -353,7 +353,7 @@ func TestRecentSamplesAreNotPolled(t *testing.T) {
 	w.add(time.Now().Add(-time.Hour), time.Minute)
 	s := newServer(t, func(int) (int, string) { return 200, empty })
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-url="+s.URL, w.local)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "1 blocks become queryable once their samples are 11 hours old")
 	require.Zero(t, s.requests)
 }
@@ -367,7 +367,7 @@ func TestUploadResumesAfterInterruption(t *testing.T) {
 	code := cli.Main(ctx, Command(), []string{w.bucketFlag, "-tenant=team-a", w.local}, cli.Env{Stdout: &out, Stderr: &errs})
 	require.Equal(t, cli.ExitFailed, code, errs.String())
 	code, _, stderr := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
-	require.Equal(t, cli.ExitDone, code, stderr)
+	require.Equal(t, cli.ExitOK, code, stderr)
 	require.Len(t, w.manifest().Blocks, 1)
 }
 
@@ -377,7 +377,7 @@ func TestUploadCompactedBlockAfterItsParents(t *testing.T) {
 	w := newFixture(t)
 	parent, parentID := w.add(longAgo, time.Minute)
 	code, _, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	dir, child := w.add(longAgo, time.Minute)
 	meta, err := block.ReadMeta(dir)
 	require.NoError(t, err)
@@ -388,7 +388,7 @@ func TestUploadCompactedBlockAfterItsParents(t *testing.T) {
 	require.NoError(t, os.RemoveAll(parent))
 
 	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, child.String())
 	m := w.manifest()
 	_, listed := m.Find(child)

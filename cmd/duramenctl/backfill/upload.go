@@ -67,8 +67,8 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 		u.progress.Clear()
 		switch {
 		case err == nil:
-			_, err = fmt.Fprintf(u.Env.Stdout, "%s: %s to %s, %d series, %d samples, %s: %s\n", l.ULID, target.Date(l.MinTime),
-				target.Date(l.MaxTime), l.Stats.NumSeries, l.Stats.NumSamples, unitfmt.Bytes(l.bytes), outcome)
+			_, err = fmt.Fprintf(u.Env.Stdout, "%s: %s to %s, %d series, %d samples, %s: %s\n", l.ULID, target.FormatTime(l.MinTime),
+				target.FormatTime(l.MaxTime), l.Stats.NumSeries, l.Stats.NumSamples, unitfmt.Bytes(l.bytes), outcome)
 			if err != nil {
 				return err
 			}
@@ -95,7 +95,7 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 			return "already compacted into another block", nil
 		}
 		if i := slices.IndexFunc(m.Removed, func(r manifest.RemovedBlock) bool { return r.ULID == l.ULID }); i >= 0 {
-			return "", fmt.Errorf("block %s was removed from the tenant on %s and cannot be uploaded again under the same ULID; use promtool to create a new block from its samples", l.ULID, target.Date(m.Removed[i].RemovedAt))
+			return "", fmt.Errorf("block %s was removed from the tenant on %s and cannot be uploaded again under the same ULID; use promtool to create a new block from its samples", l.ULID, target.FormatTime(m.Removed[i].RemovedAt))
 		}
 		if err := u.check(ctx, l); err != nil {
 			return "", err
@@ -108,7 +108,7 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 		return "would be uploaded", nil
 	}
 	if !u.dryRun {
-		b, err := block.UploadAs(ctx, u, u.server.Tenant, l.dir, block.Options{Writer: writer, Labels: u.labels, Sent: u.progress.Add})
+		b, err := block.UploadWithOptions(ctx, u, u.server.Tenant, l.dir, block.Options{Writer: writer, Labels: u.labels, OnSent: u.progress.Add})
 		if errors.Is(err, block.ErrDiffers) {
 			err = fmt.Errorf("%w: an existing block with the same ULID is never overwritten", err)
 		}
@@ -191,7 +191,7 @@ func (u *uploader) finish(ctx context.Context) error {
 			u.problems = append(u.problems, err)
 		}
 	}
-	return cli.Wrong(errors.Join(u.problems...))
+	return cli.CheckFailed(errors.Join(u.problems...))
 }
 
 const (
@@ -295,14 +295,14 @@ func (u *uploader) querySample(ctx context.Context, series labels.Labels, at int
 	var body struct {
 		Data struct{ Result []json.RawMessage }
 	}
-	err := u.server.AskJSON(ctx, "/prometheus/api/v1/query", url.Values{
+	err := u.server.RequestJSON(ctx, "/prometheus/api/v1/query", url.Values{
 		"query": {"{" + strings.Join(matchers, ",") + "}[1ms]"}, "time": {strconv.FormatFloat(float64(at)/1000, 'f', 3, 64)},
 	}, &body)
 	if err != nil {
 		return err
 	}
 	if len(body.Data.Result) == 0 {
-		return fmt.Errorf("%w: %s returned no sample for %s at %s", errNotQueryable, u.server.URL, series, target.Date(at))
+		return fmt.Errorf("%w: %s returned no sample for %s at %s", errNotQueryable, u.server.URL, series, target.FormatTime(at))
 	}
 	return nil
 }

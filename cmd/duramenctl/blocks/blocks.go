@@ -51,11 +51,11 @@ duramenctl blocks list -config=duramen.yaml -format=json team-a`,
 			if len(args) > 1 {
 				return cli.Usagef("expected at most one tenant ID as argument")
 			}
-			tenantID, _, err := target.Blocks(args)
+			tenantID, _, err := target.ParseBlockArgs(args)
 			if err != nil {
 				return err
 			}
-			return s.With(env, func(b *target.Bucket) error { return list(ctx, b, tenantID) })
+			return s.WithBucket(env, func(b *target.Bucket) error { return list(ctx, b, tenantID) })
 		},
 	}
 }
@@ -70,7 +70,7 @@ const (
 
 // Status describes one block as seen in the tenant's manifest and in the bucket. If the manifest
 // does not list the block, ULID is the only field of Block that is set.
-type Found struct {
+type Status struct {
 	Tenant string `json:"tenant"`
 	State  string `json:"state"`
 	// Note explains any state other than Listed, for example by naming the missing objects.
@@ -84,9 +84,9 @@ type Found struct {
 // Compare compares a tenant's manifest with the objects in the bucket and returns the status of
 // each block. The blocks in the manifest come first, in manifest order. The remaining blocks
 // follow, sorted by ULID.
-func Compare(inv *blockcheck.Inventory) (found []Found) {
+func Compare(inv *blockcheck.Inventory) (found []Status) {
 	add := func(state, note string, b manifest.Block) {
-		r := Found{Tenant: inv.Manifest.Tenant, State: state, Note: note, Block: b}
+		r := Status{Tenant: inv.Manifest.Tenant, State: state, Note: note, Block: b}
 		if o := inv.Blocks[b.ULID]; o != nil {
 			r.Objects, r.ObjectBytes = len(o.Files), o.Bytes
 		}
@@ -139,7 +139,7 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 	}
 
 	// others holds the sizes of the objects that belong to neither a block nor a manifest.
-	blocks, others, problems := []Found{}, map[string]int64{}, []error(nil)
+	blocks, others, problems := []Status{}, map[string]int64{}, []error(nil)
 	for _, id := range tenants {
 		inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, id)
 		if inv == nil {
@@ -155,7 +155,7 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 			}
 		}
 		blocks = slices.Concat(blocks, found)
-		for _, o := range inv.Others {
+		for _, o := range inv.OtherObjects {
 			others[o.Key] = o.Size
 		}
 	}
@@ -166,7 +166,7 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 			if b := &blocks[i]; b.State == Unlisted || b.State == Removed {
 				w.Row(b.Tenant, b.ULID, "–", "–", "–", "–", unitfmt.Bytes(b.ObjectBytes), "–", "–", "–", b.State)
 			} else {
-				w.Row(b.Tenant, b.ULID, target.Date(b.MinTime), target.Date(b.MaxTime), b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), b.Level,
+				w.Row(b.Tenant, b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime), b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), b.Level,
 					len(b.Sources), cmp.Or(b.Writer, "another program"), b.State)
 			}
 		}

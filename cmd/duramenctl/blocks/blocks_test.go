@@ -91,7 +91,7 @@ func flipBit(t *testing.T, dir, tenant string, id ulid.ULID, name string, at int
 func TestListAndCheckHealthyBucket(t *testing.T) {
 	dir, ids := newBucket(t, 2, "a", "b")
 	code, out, errs := invoke(t, "list", "-bucket="+dir)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Regexp(t, `TENANT +BLOCK +FROM +TO +SERIES +SAMPLES +SIZE +LEVEL +SOURCES +WRITER +STATE`, out)
 	require.Regexp(t, `a +`+ids["a"][1].String()+` +1970-01-01 02:00:00 +1970-01-01 02:02:15 +3 +30 +\S+ KiB +1 +1 +ingester-0 +listed`, out)
 	require.Equal(t, 5, strings.Count(out, "\n"))
@@ -99,17 +99,17 @@ func TestListAndCheckHealthyBucket(t *testing.T) {
 	require.NotContains(t, out, ids["a"][0].String())
 
 	code, out, errs = invoke(t, "check", "-bucket="+dir)
-	require.Equal(t, cli.ExitDone, code, out)
+	require.Equal(t, cli.ExitOK, code, out)
 	require.Contains(t, out, "b/"+ids["b"][0].String()+": OK, 3 series, 30 samples, ")
 	require.Contains(t, out, "4 blocks of 2 tenants, ")
 	require.Contains(t, out, ": 0 faults in 0 blocks\n")
 	require.Contains(t, errs, "check: ")
 	require.Contains(t, errs, "(100%)")
 	code, out, _ = invoke(t, "check", "-bucket="+dir, "a", ids["a"][0].String())
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	require.Contains(t, out, "1 blocks of 1 tenants")
 	code, out, _ = invoke(t, "check", "-shallow", "-bucket="+dir)
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	require.Contains(t, out, "OK, ")
 	require.Contains(t, out, "contents not read")
 }
@@ -120,7 +120,7 @@ func TestCheckSeriesIndex(t *testing.T) {
 	dir, ids := newBucket(t, 3, "a")
 	require.NoError(t, os.Remove(filepath.Join(dir, "a", ids["a"][0].String(), block.SeriesIndexName)))
 	code, out, errs := invoke(t, "check", "-bucket="+dir)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, ids["a"][0].String()+": OK, no series index yet, 3 series")
 	require.Contains(t, out, ids["a"][1].String()+": OK, 3 series")
 
@@ -130,10 +130,10 @@ func TestCheckSeriesIndex(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, os.WriteFile(name, append(data, 0), 0o600))
 	code, out, _ = invoke(t, "check", "-shallow", "-bucket="+dir)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, fmt.Sprintf("%s/duramen.idx: file size is %d bytes in the block but %d in the manifest", ids["a"][2], len(data)+1, len(data)))
 	code, out, _ = invoke(t, "check", "-bucket="+dir)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, ids["a"][1].String()+"/duramen.idx at byte 8: page 0: series index is corrupt")
 }
 
@@ -142,7 +142,7 @@ func TestCheckReportsFaults(t *testing.T) {
 	flipBit(t, dir, "a", ids["a"][0], block.SegmentName(1), 20)
 	flipBit(t, dir, "a", ids["a"][2], block.IndexName, -60)
 	code, out, errs := invoke(t, "check", "-bucket="+dir)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, "a/"+ids["a"][0].String()+`/chunks/000001 at byte 8, series {__name__="m", i="0"}: chunk checksum mismatch`+"\n")
 	require.Contains(t, out, "a/"+ids["a"][0].String()+": 1 faults, 3 series, ")
 	require.Contains(t, out, "a/"+ids["a"][1].String()+": OK")
@@ -150,7 +150,7 @@ func TestCheckReportsFaults(t *testing.T) {
 	require.Contains(t, errs, "2 of 3 blocks have faults")
 
 	code, out, _ = invoke(t, "check", "-bucket="+dir, "-format=json", "-show=0")
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	d := json.NewDecoder(strings.NewReader(out))
 	for range 3 {
 		var r report
@@ -159,9 +159,9 @@ func TestCheckReportsFaults(t *testing.T) {
 		require.Equal(t, r.Block != ids["a"][1], r.Count > 0)
 	}
 	code, _, _ = invoke(t, "check", "-shallow", "-bucket="+dir)
-	require.Equal(t, cli.ExitDone, code, "the object sizes are unchanged")
+	require.Equal(t, cli.ExitOK, code, "the object sizes are unchanged")
 	code, _, _ = invoke(t, "check", "-bucket="+dir, "a", ids["a"][1].String())
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 }
 
 func TestManifestAndObjectsAreCompared(t *testing.T) {
@@ -175,7 +175,7 @@ func TestManifestAndObjectsAreCompared(t *testing.T) {
 	unlisted := addBlock(t, bkt, "a", 5).ULID
 
 	code, out, errs := invoke(t, "list", "-bucket="+dir)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Equal(t, 2, strings.Count(out, "incomplete"), out)
 	require.Regexp(t, unlisted.String()+` .* unlisted`, out)
 	require.Contains(t, out, "object outside any block: a/notes.txt, 1 B")
@@ -183,7 +183,7 @@ func TestManifestAndObjectsAreCompared(t *testing.T) {
 
 	for _, args := range [][]string{{"check", "-bucket=" + dir}, {"check", "-shallow", "-bucket=" + dir}} {
 		code, out, _ = invoke(t, args...)
-		require.Equal(t, cli.ExitWrong, code)
+		require.Equal(t, cli.ExitCheckFailed, code)
 		require.Contains(t, out, "a/"+ids["a"][0].String()+"/block: no objects found in the bucket")
 		require.Contains(t, out, "a/"+ids["a"][1].String()+"/index: file is missing; meta.json lists it")
 		require.Regexp(t, `a/`+unlisted.String()+`: not in the manifest, not checked, \S+ (Ki)?B\n`, out)
@@ -200,7 +200,7 @@ func TestManifestAndObjectsAreCompared(t *testing.T) {
 	require.NoError(t, bkt.PutIfAbsent(t.Context(), manifest.Key("a", 3), []byte("broken")))
 	for _, name := range []string{"list", "check"} {
 		code, _, errs = invoke(t, name, "-bucket="+dir)
-		require.Equal(t, cli.ExitWrong, code)
+		require.Equal(t, cli.ExitCheckFailed, code)
 		require.Contains(t, errs, "decode manifest")
 	}
 }
@@ -224,11 +224,11 @@ func TestCheckFailsWithoutManifest(t *testing.T) {
 	dir = filepath.Join(data, "bucket")
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", "duramen")))
 	code, out, errs := invoke(t, "check", "-bucket="+dir)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "tenant a has 1 blocks in the bucket but no manifest")
 	require.Contains(t, out, "b/"+ids["b"][0].String()+": OK")
 	code, _, errs = invoke(t, "check", "-bucket="+dir, "b")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 }
 
 func TestUsageAndNotFoundErrors(t *testing.T) {

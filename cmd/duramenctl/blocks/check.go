@@ -19,7 +19,7 @@ import (
 )
 
 // CheckOptions holds the flags of the "blocks check" and "verify TENANT" commands.
-type Check struct {
+type CheckOptions struct {
 	target.Flags
 
 	Shallow  bool // skip reading the index and chunks
@@ -28,7 +28,7 @@ type Check struct {
 }
 
 func checkCommand() cli.Command {
-	var o Check
+	var o CheckOptions
 	return cli.Command{
 		Name: "check", Args: "[flags] [TENANT [ULID...]]", Summary: "check blocks for corruption",
 		Long: `Reads every block in the manifests completely. Verifies all checksums, decodes all samples, and
@@ -46,11 +46,11 @@ duramenctl blocks check -bucket=./data/bucket team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`
 			f.IntVar(&o.Show, "show", 20, "Maximum number of faults to print per block. All faults are counted.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			tenantID, ids, err := target.Blocks(args)
+			tenantID, ids, err := target.ParseBlockArgs(args)
 			if err != nil {
 				return err
 			}
-			return o.With(env, func(b *target.Bucket) error { return (&checker{Bucket: b, o: &o}).run(ctx, tenantID, ids) })
+			return o.WithBucket(env, func(b *target.Bucket) error { return (&checker{Bucket: b, o: &o}).run(ctx, tenantID, ids) })
 		},
 	}
 }
@@ -59,7 +59,7 @@ duramenctl blocks check -bucket=./data/bucket team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`
 type checker struct {
 	*target.Bucket
 
-	o        *Check
+	o        *CheckOptions
 	progress *cli.Progress
 
 	blocks, bad, faults, unchecked int
@@ -113,7 +113,7 @@ func (c *checker) run(ctx context.Context, tenantID string, ids []ulid.ULID) err
 	case !found && tenantID != "":
 		return fmt.Errorf("tenant %s has neither a manifest nor blocks in %s", tenantID, c.Name())
 	case !found:
-		return target.NoBucket(c.Name())
+		return target.NoBucketError(c.Name())
 	}
 
 	c.progress = cli.NewProgress(c.Env, "check", total, "bytes")
@@ -139,7 +139,7 @@ func (c *checker) run(ctx context.Context, tenantID string, ids []ulid.ULID) err
 	if c.bad > 0 {
 		c.problems = append(c.problems, fmt.Errorf("%d of %d blocks have faults", c.bad, c.blocks))
 	}
-	return cli.Wrong(errors.Join(c.problems...))
+	return cli.CheckFailed(errors.Join(c.problems...))
 }
 
 // job is one block to check. If read is false, the block is only reported as not checked.
@@ -152,16 +152,16 @@ type job struct {
 
 // report is the result of checking one block. It is also the JSON output.
 type report struct {
-	Tenant  string             `json:"tenant"`
-	Block   ulid.ULID          `json:"block"`
-	Listed  bool               `json:"listed"`
-	Left    bool               `json:"not_checked,omitempty"`
-	Faults  []blockcheck.Fault `json:"faults"`
-	Count   int                `json:"fault_count"`
-	Series  uint64             `json:"series"`
-	Samples uint64             `json:"samples"`
-	Bytes   int64              `json:"bytes"`
-	Others  []string           `json:"other_files,omitempty"`
+	Tenant     string             `json:"tenant"`
+	Block      ulid.ULID          `json:"block"`
+	Listed     bool               `json:"listed"`
+	NotChecked bool               `json:"not_checked,omitempty"`
+	Faults     []blockcheck.Fault `json:"faults"`
+	Count      int                `json:"fault_count"`
+	Series     uint64             `json:"series"`
+	Samples    uint64             `json:"samples"`
+	Bytes      int64              `json:"bytes"`
+	Others     []string           `json:"other_files,omitempty"`
 	// NoSeriesIndex is true if the block has no series index file. This is not a fault, because the
 	// first query triggers a build of the file.
 	NoSeriesIndex bool `json:"no_series_index,omitempty"`
@@ -171,8 +171,8 @@ type report struct {
 // not returned as errors.
 func (c *checker) checkBlock(ctx context.Context, j job) error {
 	entry, isListed := j.inv.Manifest.Find(j.id)
-	r := &report{Tenant: j.tenant, Block: j.id, Listed: isListed, Left: !j.read, Faults: []blockcheck.Fault{}}
-	if r.Left {
+	r := &report{Tenant: j.tenant, Block: j.id, Listed: isListed, NotChecked: !j.read, Faults: []blockcheck.Fault{}}
+	if r.NotChecked {
 		r.Bytes = j.inv.Blocks[j.id].Bytes
 		c.unchecked++
 		return c.write(r)
@@ -216,7 +216,7 @@ func (c *checker) checkBlock(ctx context.Context, j job) error {
 	}
 	_, hasSeriesIndex := sum.Files[block.SeriesIndexName]
 	r.NoSeriesIndex = !hasSeriesIndex && j.inv.Blocks[j.id] != nil
-	r.Series, r.Samples, r.Bytes, r.Others = sum.Series, sum.Samples(), sum.Bytes, sum.Others
+	r.Series, r.Samples, r.Bytes, r.Others = sum.Series, sum.Samples(), sum.Bytes, sum.ExtraFiles
 	slices.Sort(r.Others)
 
 	c.blocks++
@@ -251,7 +251,7 @@ func (c *checker) write(r *report) error {
 			verdict += ", no series index yet"
 		}
 		switch {
-		case r.Left:
+		case r.NotChecked:
 			w.Linef("%s: not in the manifest, not checked, %s", name, unitfmt.Bytes(r.Bytes))
 		case c.o.Shallow:
 			w.Linef("%s: %s, %s, contents not read", name, verdict, unitfmt.Bytes(r.Bytes))
@@ -269,14 +269,14 @@ const uploadGracePeriod = time.Hour
 // Verify checks all blocks of the tenant named by arg. It also checks that the samples of each
 // block outside the manifest are either contained in a listed block or were deleted on purpose. If
 // Verify finds a problem, the error matches cli.ErrCheckFailed.
-func (o *Check) Verify(ctx context.Context, env cli.Env, arg string, now time.Time) error {
-	tenantID, err := target.OneTenant([]string{arg})
+func (o *CheckOptions) Verify(ctx context.Context, env cli.Env, arg string, now time.Time) error {
+	tenantID, err := target.ParseTenantArg([]string{arg})
 	if err != nil {
 		return err
 	}
-	return o.With(env, func(b *target.Bucket) error {
+	return o.WithBucket(env, func(b *target.Bucket) error {
 		checkErr := (&checker{Bucket: b, o: o}).run(ctx, tenantID, nil)
-		if checkErr != nil && !errors.Is(checkErr, cli.ErrWrong) {
+		if checkErr != nil && !errors.Is(checkErr, cli.ErrCheckFailed) {
 			return checkErr
 		}
 

@@ -22,7 +22,7 @@ func verifyTenant(t *testing.T, dir, tenantID, format string, now time.Time) (ou
 	t.Helper()
 	var b bytes.Buffer
 	env := cli.Env{Stdout: &b, Stderr: &bytes.Buffer{}}
-	v := Check{Flags: target.Flags{Bucket: dir, Output: target.Output{JSON: format == "json"}}, Show: 20}
+	v := CheckOptions{Flags: target.Flags{Bucket: dir, Output: target.Output{JSON: format == "json"}}, Show: 20}
 	err := v.Verify(t.Context(), env, tenantID, now)
 	return b.String(), err
 }
@@ -63,7 +63,7 @@ func TestVerifyAccountsForSamples(t *testing.T) {
 	require.Contains(t, out, ", not yet added to the manifest\n")
 	out, err = verifyTenant(t, dir, "a", "table", now.Add(2*time.Hour))
 	require.ErrorContains(t, err, "1 blocks in the bucket have samples that are not in any listed block")
-	require.ErrorIs(t, err, cli.ErrWrong)
+	require.ErrorIs(t, err, cli.ErrCheckFailed)
 	require.Contains(t, out, "a/"+stray.String()+": not in the manifest, and 1 of its source blocks are not in any listed block\n")
 
 	// Another system marked a block for deletion, so the block was unlisted, but its compacted

@@ -87,7 +87,7 @@ func (s *copyFlags) validate(tenants []string) error {
 	}
 
 	for _, id := range tenants {
-		if _, err := target.OneTenant([]string{id}); err != nil {
+		if _, err := target.ParseTenantArg([]string{id}); err != nil {
 			return err
 		}
 	}
@@ -213,12 +213,12 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 	}
 
 	if !named && !found {
-		missing = append(missing, target.NoBucket(c.src.Name()))
+		missing = append(missing, target.NoBucketError(c.src.Name()))
 	}
 	if len(missing) > 0 { // A missing tenant takes precedence, so the exit code is 1 instead of 3.
 		return errors.Join(slices.Concat(problems, missing)...)
 	}
-	return cli.Wrong(errors.Join(problems...))
+	return cli.CheckFailed(errors.Join(problems...))
 }
 
 // copyTenant copies one tenant and prints the progress.

@@ -58,18 +58,18 @@ func TestCopy(t *testing.T) {
 	id := addBlock(t, from, "a")
 	addBlock(t, from, "b")
 	code, out, errs := invoke(t, "-from="+from, "-to="+to, "-dry-run")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Regexp(t, `^a: would copy version 1 with 1 blocks: 3 objects, \d+ B; 0 objects, 0 B, already present\nb: would`, out)
 	require.NoDirExists(t, to)
 	code, out, errs = invoke(t, "-from="+from, "-to="+to, "a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "a: copied version 1 with 1 blocks: 3 objects")
 	require.Contains(t, errs, "copy a: ")
 	require.FileExists(t, filepath.Join(to, "a", id.String(), "meta.json"))
 	require.NoDirExists(t, filepath.Join(to, "b"))
 	for _, verify := range []string{"sent", "all", "sizes"} {
 		code, out, errs = invoke(t, "-from="+from, "-to="+to, "-verify="+verify)
-		require.Equal(t, cli.ExitDone, code, errs)
+		require.Equal(t, cli.ExitOK, code, errs)
 		require.Contains(t, out, "a: copied version 1 with 1 blocks: 0 objects, 0 B; 3 objects")
 	}
 	require.DirExists(t, filepath.Join(to, "b"))
@@ -78,19 +78,19 @@ func TestCopy(t *testing.T) {
 	addBlock(t, to, "a")
 	addBlock(t, from, "b")
 	code, out, errs = invoke(t, "-from="+from, "-to="+to)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "copy tenant a: the destination manifest has diverged from the source")
 	require.Contains(t, out, "b: copied version 2")
 	code, _, _ = invoke(t, "-from="+from, "-to="+to, "-replace-diverged")
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 
 	incomplete := addBlock(t, from, "c")
 	require.NoError(t, os.Remove(filepath.Join(from, "c", incomplete.String(), "meta.json")))
 	code, _, errs = invoke(t, "-from="+from, "-to="+to, "c")
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "block "+incomplete.String()+": block is incomplete in the source")
 	code, _, errs = invoke(t, "-from="+from, "-to="+to, "-accept-incomplete", "c")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 }
 
 // TestNewIdentity checks that a copy gets the bucket identity of its source unless -new-identity is
@@ -105,7 +105,7 @@ func TestNewIdentity(t *testing.T) {
 	require.NoError(t, source.Close())
 	for dir, args := range map[string][]string{same: nil, other: {"-new-identity"}} {
 		code, _, errs := invoke(t, append(args, "-from="+from, "-to="+dir)...)
-		require.Equal(t, cli.ExitDone, code, errs)
+		require.Equal(t, cli.ExitOK, code, errs)
 		copied, err := objects.NewFilesystem(dir)
 		require.NoError(t, err)
 		found, err := identity.Find(t.Context(), copied)
@@ -128,7 +128,7 @@ func TestCorruptManifestDoesNotBlockOtherTenants(t *testing.T) {
 		require.NoError(t, os.WriteFile(name, []byte("broken"), 0o600))
 	}
 	code, out, errs := invoke(t, "-from="+from, "-to="+to)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "copy tenant b: source: corrupt manifest: refresh manifest of tenant b: read "+manifest.Key("b", 1)+": decode manifest: ")
 	require.Contains(t, errs, "copy tenant c: destination: corrupt manifest: refresh manifest of tenant c: read "+manifest.Key("c", 1)+": decode manifest: ")
 	require.NotContains(t, errs, "run the command again")
@@ -171,7 +171,7 @@ func TestNothingToCopy(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(from, "a", "duramen")))
 	for _, named := range [][]string{nil, {"a", "b"}} {
 		code, out, errs = invoke(t, append([]string{"-from=" + from, "-to=" + to}, named...)...)
-		require.Equal(t, cli.ExitWrong, code)
+		require.Equal(t, cli.ExitCheckFailed, code)
 		require.Contains(t, errs, "tenant a has 1 blocks but no manifest in filesystem "+from)
 		require.Contains(t, out, "b: copied version 1")
 	}
@@ -222,5 +222,5 @@ func TestNestedBucketsAreRejected(t *testing.T) {
 	}
 	require.NoDirExists(t, inside)
 	code, _, errs := invoke(t, "-from="+dir, "-to="+dir+"-copy") // The paths share only a name prefix.
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 }

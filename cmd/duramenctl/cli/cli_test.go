@@ -69,14 +69,14 @@ func TestFlagsMayFollowArguments(t *testing.T) {
 	} {
 		var c calls
 		code, out, errs := invoke(t, &c, args...)
-		require.Equal(t, ExitDone, code, errs)
+		require.Equal(t, ExitOK, code, errs)
 		require.Equal(t, calls{color: "red", args: []string{"wall", "door"}, ran: 1}, c)
 		require.Equal(t, "painted", out)
 		require.Empty(t, errs)
 	}
 	var c calls
 	code, _, _ := invoke(t, &c, "paint", "wall", "--", "-colour=red", "--")
-	require.Equal(t, ExitDone, code)
+	require.Equal(t, ExitOK, code)
 	require.Equal(t, calls{color: "white", args: []string{"wall", "-colour=red", "--"}, ran: 1}, c)
 }
 
@@ -87,20 +87,20 @@ func TestExitCodes(t *testing.T) {
 		code   int
 		stderr string
 	}{
-		{nil, ExitDone, ""},
+		{nil, ExitOK, ""},
 		{cause, ExitFailed, "tool paint: no paint\n"},
 		{context.Canceled, ExitFailed, "tool paint: context canceled\n"},
 		{Usagef("-colour: %w", cause), ExitUsage, "tool paint: -colour: no paint\nRun \"tool paint -h\" for help.\n"},
-		{Wrong(cause), ExitWrong, "tool paint: no paint\n"},
-		{fmt.Errorf("wall: %w", Wrong(cause)), ExitWrong, "tool paint: wall: no paint\n"},
+		{CheckFailed(cause), ExitCheckFailed, "tool paint: no paint\n"},
+		{fmt.Errorf("wall: %w", CheckFailed(cause)), ExitCheckFailed, "tool paint: wall: no paint\n"},
 	} {
 		code, _, errs := invoke(t, &calls{err: tt.err}, "paint")
 		require.Equal(t, tt.code, code, "%v", tt.err)
 		require.Equal(t, tt.stderr, errs)
 	}
-	require.NoError(t, Wrong(nil))
-	require.ErrorIs(t, Wrong(cause), ErrWrong)
-	require.ErrorIs(t, Wrong(cause), cause)
+	require.NoError(t, CheckFailed(nil))
+	require.ErrorIs(t, CheckFailed(cause), ErrCheckFailed)
+	require.ErrorIs(t, CheckFailed(cause), cause)
 	require.ErrorIs(t, Usagef("x: %w", cause), cause)
 }
 
@@ -146,20 +146,20 @@ Flags:
 	for _, args := range [][]string{{"paint", "-h"}, {"paint", "--help"}, {"paint", "wall", "-help"}, {"help", "paint"}, {"-h", "paint"}} {
 		var c calls
 		code, out, errs := invoke(t, &c, args...)
-		require.Equal(t, ExitDone, code)
+		require.Equal(t, ExitOK, code)
 		require.Equal(t, paint, out, "%q", args)
 		require.Empty(t, errs)
 		require.Zero(t, c.ran)
 	}
 	for _, args := range [][]string{{"-h"}, {"help"}, {"--help"}} {
 		code, out, _ := invoke(t, &calls{}, args...)
-		require.Equal(t, ExitDone, code)
+		require.Equal(t, ExitOK, code)
 		require.Contains(t, out, "  paint  paints things\n  wall   walls\n")
 		require.Contains(t, out, "Example:\n  tool paint -colour=red wall\n")
 	}
 	for _, args := range [][]string{{"wall", "help", "list"}, {"help", "wall", "list"}, {"wall", "list", "-h"}} {
 		code, out, _ := invoke(t, &calls{}, args...)
-		require.Equal(t, ExitDone, code)
+		require.Equal(t, ExitOK, code)
 		require.Contains(t, out, "tool wall list: lists walls\n")
 	}
 }

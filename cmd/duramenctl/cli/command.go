@@ -171,7 +171,7 @@ func writeHelp(w io.Writer, c Command, path string, f *flag.FlagSet) {
 // Exit codes shared by all commands.
 const (
 	// ExitOK means that the command succeeded and found no problems.
-	ExitDone = 0
+	ExitOK = 0
 	// ExitFailed means that the command could not complete, for example because a server is
 	// unreachable, a file is unreadable or the user interrupted it.
 	ExitFailed = 1
@@ -179,12 +179,12 @@ const (
 	ExitUsage = 2
 	// ExitCheckFailed means that the command completed and found a problem in the data, such as
 	// missing samples or a corrupt block.
-	ExitWrong = 3
+	ExitCheckFailed = 3
 )
 
 // ErrCheckFailed marks the error of a command that completed and found a problem in the data. Main
 // maps it to ExitCheckFailed.
-var ErrWrong = errors.New("check failed")
+var ErrCheckFailed = errors.New("check failed")
 
 // ErrUsage marks an error caused by an invalid command line. Main maps it to ExitUsage and prints
 // how to get help.
@@ -198,11 +198,11 @@ func (m markedError) Error() string   { return m.err.Error() }
 func (m markedError) Unwrap() []error { return []error{m.err, m.mark} }
 
 // CheckFailed wraps err so that it matches ErrCheckFailed. It returns nil if err is nil.
-func Wrong(err error) error {
+func CheckFailed(err error) error {
 	if err == nil {
 		return nil
 	}
-	return markedError{err, ErrWrong}
+	return markedError{err, ErrCheckFailed}
 }
 
 // Usagef formats an error like fmt.Errorf and makes it match ErrUsage.
@@ -214,11 +214,11 @@ func Usagef(format string, args ...any) error {
 func exitCode(err error) int {
 	switch {
 	case err == nil:
-		return ExitDone
+		return ExitOK
 	case errors.Is(err, ErrUsage):
 		return ExitUsage
-	case errors.Is(err, ErrWrong):
-		return ExitWrong
+	case errors.Is(err, ErrCheckFailed):
+		return ExitCheckFailed
 	default:
 		return ExitFailed
 	}

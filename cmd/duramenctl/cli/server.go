@@ -139,7 +139,7 @@ type Response struct {
 
 // Request sends form to path in a POST request, which avoids URL length limits. If form is nil,
 // Request sends a GET request.
-func (s *Server) Ask(ctx context.Context, path string, form url.Values) (Response, error) {
+func (s *Server) Request(ctx context.Context, path string, form url.Values) (Response, error) {
 	if form == nil {
 		return s.Send(ctx, http.MethodGet, path, "", nil)
 	}
@@ -180,8 +180,8 @@ func (s *Server) Send(ctx context.Context, method, path, contentType string, bod
 
 // RequestJSON calls Request and decodes the JSON response into v. It returns an error if the status
 // is not 200.
-func (s *Server) AskJSON(ctx context.Context, path string, form url.Values, v any) error {
-	res, err := s.Ask(ctx, path, form)
+func (s *Server) RequestJSON(ctx context.Context, path string, form url.Values, v any) error {
+	res, err := s.Request(ctx, path, form)
 	if err != nil {
 		return err
 	}

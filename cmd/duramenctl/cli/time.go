@@ -17,7 +17,7 @@ const maxSeconds = 253_402_300_799
 // ParseTime parses a time given on the command line. It accepts "now", an offset from now such as
 // "-1h30m" or "now-1d", a Unix timestamp in seconds, or a date with an optional time of day. A date
 // without a time zone is in UTC.
-func Instant(text string, now time.Time) (time.Time, error) {
+func ParseTime(text string, now time.Time) (time.Time, error) {
 	if text == "now" {
 		return now, nil
 	}

@@ -27,12 +27,12 @@ func TestParseTime(t *testing.T) {
 		"2026-07-30 12:00":          now,
 		"2026-07-30":                now.Add(-12 * time.Hour),
 	} {
-		got, err := Instant(text, now)
+		got, err := ParseTime(text, now)
 		require.NoError(t, err, text)
 		require.Equal(t, want, got, text)
 	}
 	for _, text := range []string{"", "yesterday", "1h", "nowish", "-", "now-", "-1x", "NaN", "1e300", "2026-13-01"} {
-		_, err := Instant(text, now)
+		_, err := ParseTime(text, now)
 		require.ErrorContains(t, err, "invalid time", text)
 	}
 }

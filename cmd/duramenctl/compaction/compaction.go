@@ -54,31 +54,31 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 func (s *settings) withPlan(
 	ctx context.Context, env cli.Env, args []string, do func(b *target.Bucket, m *manifest.Manifest, p *plan.Plan) error,
 ) error {
-	tenantID, err := target.OneTenant(args)
+	tenantID, err := target.ParseTenantArg(args)
 	if err != nil {
 		return err
 	}
 
 	now := time.Now()
-	at, err := cli.Instant(s.at, now)
+	at, err := cli.ParseTime(s.at, now)
 	if err != nil {
 		return cli.Usagef("-at: %w", err)
 	}
 
 	s.limits.ShippedUpTo, s.limits.RewriteDelay = plan.ShippedUnknown, plan.DefaultRewriteDelay
 	if s.shipped != "" {
-		shipped, err := cli.Instant(s.shipped, now)
+		shipped, err := cli.ParseTime(s.shipped, now)
 		if err != nil {
 			return cli.Usagef("-shipped-up-to: %w", err)
 		}
 		s.limits.ShippedUpTo = shipped.UnixMilli()
 	}
 
-	return s.With(env, func(b *target.Bucket) error {
+	return s.WithBucket(env, func(b *target.Bucket) error {
 		m, err := b.Manifests.Refresh(ctx, tenantID)
 		switch {
 		case errkind.Of(err) == errkind.Corrupt:
-			return cli.Wrong(err)
+			return cli.CheckFailed(err)
 		case err != nil:
 			return err
 		case m.Version == 0:
@@ -125,8 +125,8 @@ func writePlan(w cli.Text, p *plan.Plan) {
 
 // planOfServer queries a running compactor and prints its jobs for the tenant.
 func (s *settings) planOfServer(ctx context.Context, env cli.Env, server cli.Server, args []string) error {
-	tenantID, err := target.OneTenant(args)
-	if err == nil && s.Given() {
+	tenantID, err := target.ParseTenantArg(args)
+	if err == nil && s.HasBucket() {
 		err = cli.Usagef("-url cannot be combined with -bucket or -config")
 	}
 	if err != nil {
@@ -134,7 +134,7 @@ func (s *settings) planOfServer(ctx context.Context, env cli.Env, server cli.Ser
 	}
 
 	var page compactor.Status
-	if err := server.AskJSON(ctx, "/compactor?tenant="+url.QueryEscape(tenantID), nil, &page); err != nil {
+	if err := server.RequestJSON(ctx, "/compactor?tenant="+url.QueryEscape(tenantID), nil, &page); err != nil {
 		return err
 	}
 	if len(page.Tenants) == 0 {
@@ -146,7 +146,7 @@ func (s *settings) planOfServer(ctx context.Context, env cli.Env, server cli.Ser
 
 // writeTenant prints the tenant status reported by a compactor in human-readable form.
 func writeTenant(w cli.Text, t *compactor.TenantStatus) {
-	w.Linef("tenant %s, manifest version %d: %d blocks, last scanned at %s", t.Tenant, t.Version, t.Blocks, target.Minute(t.LastScan))
+	w.Linef("tenant %s, manifest version %d: %d blocks, last scanned at %s", t.Tenant, t.Version, t.Blocks, target.FormatMinute(t.LastScan))
 	if t.UncompactedRanges == 0 {
 		w.Linef("no ranges are due for compaction")
 	} else {
@@ -173,15 +173,15 @@ func writeTenant(w cli.Text, t *compactor.TenantStatus) {
 	w.Linef("\njobs, in execution order, %d of %d:", len(t.Jobs), t.JobsTotal)
 	for i := range t.Jobs {
 		j := &t.Jobs[i]
-		w.Linef("  %s, %s to %s, %d blocks, %s: %s", j.Kind, target.Minute(j.MinTime), target.Minute(j.MaxTime), j.Inputs,
+		w.Linef("  %s, %s to %s, %d blocks, %s: %s", j.Kind, target.FormatMinute(j.MinTime), target.FormatMinute(j.MaxTime), j.Inputs,
 			unitfmt.Bytes(j.Bytes), j.Reason)
 		if i := slices.IndexFunc(t.Running, func(r compactor.RunningJob) bool { return r.ID == j.ID }); i >= 0 {
 			r := &t.Running[i]
-			w.Linef("    running since %s, %s: %s of %s read, %s written", target.Minute(r.Began), r.Progress.Phase,
+			w.Linef("    running since %s, %s: %s of %s read, %s written", target.FormatMinute(r.Began), r.Progress.Phase,
 				unitfmt.Bytes(r.Progress.BytesRead), unitfmt.Bytes(r.Progress.BytesTotal), unitfmt.Bytes(r.Progress.BytesWritten))
 		}
 		if j.Failures > 0 {
-			w.Linef("    failed %d times, retry at %s: %s", j.Failures, target.Minute(j.RetryAt), j.LastError)
+			w.Linef("    failed %d times, retry at %s: %s", j.Failures, target.FormatMinute(j.RetryAt), j.LastError)
 		}
 	}
 }
@@ -240,7 +240,7 @@ type deletion struct {
 
 func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, made *plan.Plan) (*status, error) {
 	st := &status{
-		Summary: target.Summarise(m), Plan: made, TenantDeletion: m.TenantDeletion,
+		Summary: target.Summarize(m), Plan: made, TenantDeletion: m.TenantDeletion,
 		Deletions: []deletion{}, Kept: []manifest.RemovedBlock{}, Reports: []string{}, Lost: append([]manifest.LostRange{}, m.Lost...),
 	}
 	for _, d := range m.Deletions {
@@ -278,16 +278,16 @@ func (st *status) problems(maxAge time.Duration) (wrong []error) {
 // write prints the status in human-readable form.
 func (st *status) write(w cli.Text) {
 	if d := st.TenantDeletion; d != nil && d.FinishedAt != 0 {
-		w.Linef("the tenant was deleted: %d blocks, %s, completed at %s", d.Blocks, unitfmt.Bytes(d.Bytes), target.Minute(d.FinishedAt))
+		w.Linef("the tenant was deleted: %d blocks, %s, completed at %s", d.Blocks, unitfmt.Bytes(d.Bytes), target.FormatMinute(d.FinishedAt))
 	} else if d != nil {
 		w.Linef("the tenant was marked for deletion at %s; the deletion can be canceled without data loss until %s",
-			target.Minute(d.RequestedAt), target.Minute(d.GraceUntil))
+			target.FormatMinute(d.RequestedAt), target.FormatMinute(d.GraceUntil))
 	}
 
 	writePlan(w, st.Plan)
 	reach := ""
 	if st.Blocks > 0 {
-		reach = fmt.Sprintf(", from %s to %s", target.Minute(st.MinTime), target.Minute(st.MaxTime))
+		reach = fmt.Sprintf(", from %s to %s", target.FormatMinute(st.MinTime), target.FormatMinute(st.MaxTime))
 	}
 	w.Linef("\ntotal: %s in %d blocks, %s samples%s", unitfmt.Bytes(st.SizeBytes), st.Blocks, unitfmt.Count(int64(st.Samples)), reach) //nolint:gosec // a count
 
@@ -298,19 +298,19 @@ func (st *status) write(w cli.Text) {
 			continue
 		}
 		w.Linef("deletion %d of %s from %s to %s: hidden since %s, %d blocks still to be rewritten", d.ID,
-			strings.Join(d.Selectors, ", "), target.Minute(d.MinTime), target.Minute(d.MaxTime), target.Minute(d.CreatedAt), len(d.Pending))
+			strings.Join(d.Selectors, ", "), target.FormatMinute(d.MinTime), target.FormatMinute(d.MaxTime), target.FormatMinute(d.CreatedAt), len(d.Pending))
 	}
 	if done > 0 {
 		w.Linef("deletions applied to all blocks: %d", done)
 	}
 
 	for _, k := range st.Kept {
-		w.Linef("quarantined corrupt block: %s, kept until %s", k.ULID, target.Minute(k.KeepUntil))
+		w.Linef("quarantined corrupt block: %s, kept until %s", k.ULID, target.FormatMinute(k.KeepUntil))
 	}
 	for _, key := range st.Reports {
 		w.Linef("repair report of block %s: %s", strings.TrimSuffix(path.Base(key), ".json"), key)
 	}
 	for _, l := range st.Lost {
-		w.Linef("lost: samples from %s to %s: %s", target.Minute(l.MinTime), target.Minute(l.MaxTime), l.Reason)
+		w.Linef("lost: samples from %s to %s: %s", target.FormatMinute(l.MinTime), target.FormatMinute(l.MaxTime), l.Reason)
 	}
 }

@@ -80,7 +80,7 @@ const at = "-at=2026-07-07T13:00:00Z"
 func TestPlanMatchesREADME(t *testing.T) {
 	dir, _ := newBucket(t)
 	code, out, errs := invoke(t, PlanCommand(), "-bucket="+dir, at, "-replicas=3", "team-a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	readme, err := os.ReadFile(filepath.Join("..", "README.md"))
 	require.NoError(t, err)
 	var shown strings.Builder
@@ -95,7 +95,7 @@ func TestPlanMatchesREADME(t *testing.T) {
 	}
 
 	code, out, errs = invoke(t, PlanCommand(), "-bucket="+dir, at, "-format=json", "-shipped-up-to=2026-07-07T12:00:00Z", "team-a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	var p plan.Plan
 	require.NoError(t, json.Unmarshal([]byte(out), &p))
 	require.Len(t, p.Jobs, 3, "the last range is complete now")
@@ -105,13 +105,13 @@ func TestPlanMatchesREADME(t *testing.T) {
 func TestStatus(t *testing.T) {
 	dir, owner := newBucket(t)
 	code, out, errs := invoke(t, StatusCommand(), "-bucket="+dir, at, "team-a")
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, "! oversized, 2026-07-07 08:00 - 10:00, 3 blocks: ")
 	require.Contains(t, out, "total: 300 GiB in 24 blocks, 11.5M samples, from 2026-07-06 00:00 to 2026-07-07 12:00\n")
 	require.Contains(t, errs, "a range of tenant team-a has been due for compaction for 13h0m0s")
 	require.Contains(t, errs, "compaction skips 3 blocks of tenant team-a: oversized")
 	code, _, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "-max-age=24h", "-max-index-bytes=1000000000000", "team-a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 
 	m, err := owner.Refresh(t.Context(), "team-a")
 	require.NoError(t, err)
@@ -134,7 +134,7 @@ func TestStatus(t *testing.T) {
 	require.NoError(t, os.WriteFile(report, []byte("{}"), 0o600))
 
 	code, out, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "team-a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	for _, line := range []string{
 		"the tenant was marked for deletion at 2026-07-07 00:00; the deletion can be canceled without data loss until 2026-07-08 00:00",
 		`deletion 1 of up{job="x"} from 1970-01-01 00:00 to 2026-07-07 00:00: hidden since 2026-07-07 00:00, 13 blocks still to be rewritten`,
@@ -146,7 +146,7 @@ func TestStatus(t *testing.T) {
 		require.Contains(t, out, line+"\n")
 	}
 	code, out, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "-format=json", "team-a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	var st status
 	require.NoError(t, json.Unmarshal([]byte(out), &st))
 	require.Len(t, st.Deletions[0].Pending, 13)
@@ -154,7 +154,7 @@ func TestStatus(t *testing.T) {
 
 	require.NoError(t, os.WriteFile(filepath.Join(dir, filepath.FromSlash(manifest.Key("team-a", changed.Version))), data[1:], 0o600))
 	code, _, errs = invoke(t, StatusCommand(), "-bucket="+dir, "team-a")
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "decode manifest")
 }
 
@@ -186,7 +186,7 @@ func TestPlanOfServer(t *testing.T) {
 	}))
 	defer server.Close()
 	code, out, errs := invoke(t, PlanCommand(), "-url="+server.URL, "team-a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, "/compactor?tenant=team-a", requested)
 	require.Equal(t, `tenant team-a, manifest version 7: 9 blocks, last scanned at 2026-07-07 04:00
 ranges due for compaction: 2, the oldest for 1h30m0s
@@ -203,7 +203,7 @@ jobs, in execution order, 2 of 4:
     running since 2026-07-07 04:00, merging: 1.00 MiB of 2.00 MiB read, 1.00 KiB written
 `, out)
 	code, out, _ = invoke(t, PlanCommand(), "-url="+server.URL, "-format=json", "team-a")
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	want, err := json.Marshal(response.Tenants[0])
 	require.NoError(t, err)
 	require.JSONEq(t, string(want), out)

@@ -127,7 +127,7 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 	}
 	fmt.Fprintf(env.Stdout, "verify it with\n  duramenctl verify %s\n", args)
 	if report.Refused+report.Unknown > 0 {
-		return cli.Wrong(fmt.Errorf("%d samples were refused and %d given up", report.Refused, report.Unknown))
+		return cli.CheckFailed(fmt.Errorf("%d samples were refused and %d given up", report.Refused, report.Unknown))
 	}
 	return nil
 }

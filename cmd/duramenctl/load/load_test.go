@@ -63,7 +63,7 @@ func small(more ...string) []string {
 func TestLoad(t *testing.T) {
 	r := newReceiver(t, nil)
 	code, out, errs := run(t.Context(), t, r.URL, small("-pid="+strconv.Itoa(os.Getpid()), "-connections=2")...)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.EqualValues(t, 20, r.requests.Load())
 	for _, want := range []string{
 		"1 tenants × 200 series × 10 scrapes = 2.00k samples", "2000 acknowledged, 0 refused, 0 unknown", "204 × 20", "p99 ",
@@ -81,7 +81,7 @@ func TestRefusedSamplesAreWrong(t *testing.T) {
 		return http.StatusNoContent
 	})
 	code, out, errs := run(t.Context(), t, r.URL, small()...)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "100 samples were refused and 0 given up")
 	require.Contains(t, out, "refusal    refused: answered 400")
 }
@@ -89,7 +89,7 @@ func TestRefusedSamplesAreWrong(t *testing.T) {
 func TestAttempts(t *testing.T) {
 	r := newReceiver(t, func(int64) int { return http.StatusServiceUnavailable })
 	code, _, errs := run(t.Context(), t, r.URL, small("-attempts=1")...)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "0 samples were refused and 2000 given up")
 	require.Equal(t, 1, strings.Count(errs, "answered 503"), "not more often than every few seconds: %s", errs)
 }
@@ -111,7 +111,7 @@ func TestNobodyAnswers(t *testing.T) {
 		return http.StatusNoContent
 	})
 	code, _, errs = run(t.Context(), t, r.URL, small("-attempts=1")...)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "1900 given up")
 }
 
@@ -175,7 +175,7 @@ func TestResume(t *testing.T) {
 	require.Less(t, first, int64(20))
 
 	code, out, errs = run(t.Context(), t, r.URL, "-resume", "-ledger="+file)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "duramenctl verify -url="+r.URL+" -ledger="+file)
 	require.Less(t, r.requests.Load(), 20+first)
 	ledger, err := loadledger.Read(file)
@@ -187,6 +187,6 @@ func TestResume(t *testing.T) {
 		}
 	}
 	code, out, _ = run(t.Context(), t, r.URL, "-resume", "-ledger="+file)
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	require.NotContains(t, out, "took", "nothing was left to send")
 }

@@ -96,7 +96,7 @@ func (r *runFlags) config(tenantID string, now time.Time) (loadplan.Config, erro
 
 // times sets the start and the number of scrapes.
 func (r *runFlags) times(cfg *loadplan.Config, now time.Time) error {
-	to, err := cli.Instant(r.to, now)
+	to, err := cli.ParseTime(r.to, now)
 	if err != nil {
 		return cli.Usagef("-to: %w", err)
 	}
@@ -115,7 +115,7 @@ func (r *runFlags) times(cfg *loadplan.Config, now time.Time) error {
 		cfg.Start = to.Add(-time.Duration(cfg.Scrapes) * cfg.Interval).UnixMilli()
 		return nil
 	}
-	from, err := cli.Instant(r.from, now)
+	from, err := cli.ParseTime(r.from, now)
 	if err != nil {
 		return cli.Usagef("-from: %w", err)
 	}

@@ -26,7 +26,7 @@ type verification struct {
 	via    string
 	read   loadverify.Config
 	show   int
-	blocks blocks.Check
+	blocks blocks.CheckOptions
 }
 
 func (s *verification) registerFlags(f *flag.FlagSet) {
@@ -68,7 +68,7 @@ duramenctl verify -seed=1 -series=10000 -from=2026-07-30T11:50:00Z -to=2026-07-3
 			case len(args) == 1:
 				s.blocks.Show = s.show
 				return s.blocks.Verify(ctx, env, args[0], time.Now())
-			case s.blocks.Given():
+			case s.blocks.HasBucket():
 				return cli.Usagef("which tenant's blocks?")
 			}
 			return s.do(ctx, env, time.Now())
@@ -116,7 +116,7 @@ func (s *verification) do(ctx context.Context, env cli.Env, now time.Time) error
 		return fmt.Errorf("not everything could be verified: %w", err)
 	}
 	if !report.OK() {
-		return cli.Wrong(verdict(report))
+		return cli.CheckFailed(verdict(report))
 	}
 	fmt.Fprintln(env.Stdout, "all is there, once and unchanged, and nothing else")
 	return nil

@@ -69,7 +69,7 @@ func TestMissingSamplesAreWrong(t *testing.T) {
 	url := empty(t)
 	file := newLedger(t, true, loadledger.Acknowledged, loadledger.Refused, loadledger.Unknown, loadledger.Acknowledged)
 	code, out, errs := verify(t, "-url="+url, "-ledger="+file, "-show=2")
-	require.Equal(t, cli.ExitWrong, code, out)
+	require.Equal(t, cli.ExitCheckFailed, code, out)
 	require.Contains(t, errs, "does not have what it must have")
 	require.Regexp(t, `query +acknowledged +100 +0 +(99|100) +0 +0`, out)
 	require.Regexp(t, `remote-read +acknowledged +100 +0 +100 +0 +0`, out)
@@ -98,19 +98,19 @@ func TestVerdict(t *testing.T) {
 func TestNothingHasToBeThere(t *testing.T) {
 	url := empty(t)
 	code, out, errs := verify(t, "-url="+url, "-ledger="+newLedger(t, true, loadledger.Refused), "-via=query")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "all is there")
 	require.NotContains(t, out, "remote-read")
 
 	code, _, errs = verify(t, "-url="+url, "-ledger="+newLedger(t, false))
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	require.Contains(t, errs, "not closed")
 }
 
 // TestWithoutLedger: all of the run counts as acknowledged.
 func TestWithoutLedger(t *testing.T) {
 	code, out, _ := verify(t, "-url="+empty(t), "-series=100", "-samples=1000", "-via=remote-read", "-show=0")
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Regexp(t, `remote-read +acknowledged +1000 +0 +1000 `, out)
 	require.NotContains(t, out, "expected")
 }

@@ -37,7 +37,7 @@ duramenctl manifest diff -bucket=./data/bucket -format=json team-a 7 9`,
 			if len(args) == 0 || len(args) > 3 {
 				return cli.Usagef("expected a tenant ID and at most two manifest versions as arguments")
 			}
-			tenantID, err := target.OneTenant(args[:1])
+			tenantID, err := target.ParseTenantArg(args[:1])
 			if err != nil {
 				return err
 			}
@@ -47,7 +47,7 @@ duramenctl manifest diff -bucket=./data/bucket -format=json team-a 7 9`,
 					return cli.Usagef("invalid manifest version %q: must be a positive integer", arg)
 				}
 			}
-			return s.With(env, func(b *target.Bucket) error { return diff(ctx, b, tenantID, numbers) })
+			return s.WithBucket(env, func(b *target.Bucket) error { return diff(ctx, b, tenantID, numbers) })
 		},
 	}
 }
@@ -74,7 +74,7 @@ func diff(ctx context.Context, b *target.Bucket, tenantID string, numbers [2]uin
 	c := compare(from, to)
 	return b.Write(c, func(w cli.Text) {
 		w.Linef("tenant %s, from version %d to %d: %d blocks added, %d removed, %d changed", c.Tenant, c.From, c.To,
-			len(c.Entered), len(c.Left), len(c.Changed))
+			len(c.Added), len(c.Removed), len(c.Changed))
 		c.write(w)
 	})
 }
@@ -86,15 +86,15 @@ type versionDiff struct {
 	To     uint64 `json:"to"`
 	// Added holds the blocks that only version To lists. Removed holds the blocks that only version
 	// From lists.
-	Entered []manifest.Block `json:"entered"`
-	Left    []removedBlock   `json:"left"`
+	Added   []manifest.Block `json:"entered"`
+	Removed []removedBlock   `json:"left"`
 	// Changed holds the old and new value of each changed field, by block and JSON field name. A
 	// value is null if the field is absent in that version.
 	Changed map[ulid.ULID]map[string][2]json.RawMessage `json:"changed"`
 	// RemovalsAdded holds the block removal records that only version To has. RemovalsDropped holds
 	// the records that only version From has.
-	Remembered []ulid.ULID `json:"remembered"`
-	Forgotten  []ulid.ULID `json:"forgotten"`
+	RemovalsAdded   []ulid.ULID `json:"remembered"`
+	RemovalsDropped []ulid.ULID `json:"forgotten"`
 	// Lost holds the time ranges of lost samples that only version To records.
 	Lost []manifest.LostRange `json:"lost"`
 }
@@ -112,8 +112,8 @@ type removedBlock struct {
 func compare(a, b *manifest.Manifest) versionDiff {
 	c := versionDiff{
 		Tenant: a.Tenant, From: a.Version, To: b.Version,
-		Entered: []manifest.Block{}, Left: []removedBlock{}, Changed: map[ulid.ULID]map[string][2]json.RawMessage{},
-		Remembered: removedOnlyIn(b, a), Forgotten: removedOnlyIn(a, b), Lost: []manifest.LostRange{},
+		Added: []manifest.Block{}, Removed: []removedBlock{}, Changed: map[ulid.ULID]map[string][2]json.RawMessage{},
+		RemovalsAdded: removedOnlyIn(b, a), RemovalsDropped: removedOnlyIn(a, b), Lost: []manifest.LostRange{},
 	}
 	for _, l := range b.Lost {
 		if !slices.Contains(a.Lost, l) {
@@ -130,7 +130,7 @@ func compare(a, b *manifest.Manifest) versionDiff {
 			compactedInto[source] = append(compactedInto[source], current.ULID)
 		}
 		if previous, ok := a.Find(current.ULID); !ok {
-			c.Entered = append(c.Entered, *current)
+			c.Added = append(c.Added, *current)
 		} else if fields := changedFields(previous, current); len(fields) > 0 {
 			c.Changed[current.ULID] = fields
 		}
@@ -148,7 +148,7 @@ func compare(a, b *manifest.Manifest) versionDiff {
 			by = nil
 		}
 		slices.SortFunc(by, ulid.ULID.Compare)
-		c.Left = append(c.Left, removedBlock{previous, slices.Compact(by)})
+		c.Removed = append(c.Removed, removedBlock{previous, slices.Compact(by)})
 	}
 	return c
 }
@@ -188,21 +188,21 @@ func changedFields(a, b *manifest.Block) map[string][2]json.RawMessage {
 // write prints one line for each change.
 func (c *versionDiff) write(w cli.Text) {
 	describe := func(b *manifest.Block) string {
-		return fmt.Sprintf("%s %s to %s, level %d, %d series, %d samples, %s, %s", b.ULID, target.Date(b.MinTime), target.Date(b.MaxTime),
+		return fmt.Sprintf("%s %s to %s, level %d, %d series, %d samples, %s, %s", b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime),
 			b.Level, b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), writerName(b))
 	}
 
-	for i := range c.Entered {
-		w.Linef("+ %s", describe(&c.Entered[i]))
+	for i := range c.Added {
+		w.Linef("+ %s", describe(&c.Added[i]))
 	}
-	for i := range c.Left {
+	for i := range c.Removed {
 		where := "its samples are gone"
 		if c.From > c.To {
 			where = fmt.Sprintf("it was added after version %d", c.To)
-		} else if by := c.Left[i].CoveredBy; len(by) > 0 {
+		} else if by := c.Removed[i].CoveredBy; len(by) > 0 {
 			where = "its samples are in " + strings.Trim(strings.ReplaceAll(fmt.Sprint(by), " ", ", "), "[]")
 		}
-		w.Linef("- %s; %s", describe(&c.Left[i].Block), where)
+		w.Linef("- %s; %s", describe(&c.Removed[i].Block), where)
 	}
 
 	for _, id := range slices.SortedFunc(maps.Keys(c.Changed), ulid.ULID.Compare) {
@@ -214,10 +214,10 @@ func (c *versionDiff) write(w cli.Text) {
 		w.Linef("~ %s: %s", id, strings.Join(fields, ", "))
 	}
 
-	for _, id := range c.Remembered {
+	for _, id := range c.RemovalsAdded {
 		w.Linef("removal record added: %s", id)
 	}
-	for _, id := range c.Forgotten {
+	for _, id := range c.RemovalsDropped {
 		w.Linef("removal record dropped: %s", id)
 	}
 	writeLost(w, c.Lost)
@@ -231,7 +231,7 @@ func diffBucket(ctx context.Context, b *target.Bucket, tenantID string) error {
 		return err
 	}
 
-	found := slices.DeleteFunc(blocks.Compare(inv), func(f blocks.Found) bool { return f.State == blocks.Listed })
+	found := slices.DeleteFunc(blocks.Compare(inv), func(f blocks.Status) bool { return f.State == blocks.Listed })
 	var problems []error
 	for i := range found {
 		if f := &found[i]; f.State == blocks.Incomplete {

@@ -49,7 +49,7 @@ func readVersion(ctx context.Context, b *target.Bucket, tenantID string, number 
 	wanted := number
 	if number == 0 {
 		if len(versions) == 0 {
-			return nil, nil, cli.Wrong(fmt.Errorf("tenant %s has no manifest in %s", tenantID, b.Name()))
+			return nil, nil, cli.CheckFailed(fmt.Errorf("tenant %s has no manifest in %s", tenantID, b.Name()))
 		}
 		wanted = versions[len(versions)-1].Number
 	}
@@ -71,7 +71,7 @@ func readVersion(ctx context.Context, b *target.Bucket, tenantID string, number 
 			err = fmt.Errorf("%w; the latest readable version is %d", err, older.Version)
 		}
 	}
-	return nil, versions, cli.Wrong(err)
+	return nil, versions, cli.CheckFailed(err)
 }
 
 func showCommand() cli.Command {
@@ -94,18 +94,18 @@ duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 			f.Uint64Var(&number, "version", 0, "Manifest version to show. 0 means the latest version.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			tenantID, more, err := target.Blocks(args)
+			tenantID, more, err := target.ParseBlockArgs(args)
 			switch {
 			case err != nil:
 				return err
 			case len(more) > 0:
 				return cli.Usagef("expected at most one tenant ID as argument")
 			case tenantID != "":
-				return s.With(env, func(b *target.Bucket) error { return show(ctx, b, tenantID, number, grace) })
+				return s.WithBucket(env, func(b *target.Bucket) error { return show(ctx, b, tenantID, number, grace) })
 			case number != 0:
 				return cli.Usagef("-version requires a tenant ID as argument")
 			}
-			return s.With(env, func(b *target.Bucket) error { return Overview(ctx, b) })
+			return s.WithBucket(env, func(b *target.Bucket) error { return PrintOverview(ctx, b) })
 		},
 	}
 }
@@ -137,15 +137,15 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 
 	return b.Write(out, func(w cli.Text) {
 		w.Linef("tenant %s, version %d, written %s, %s\nversions in the bucket: %s", m.Tenant, m.Version,
-			target.Date(out.Written.UnixMilli()), unitfmt.Bytes(out.Bytes), strings.Trim(fmt.Sprint(out.Versions), "[]"))
+			target.FormatTime(out.Written.UnixMilli()), unitfmt.Bytes(out.Bytes), strings.Trim(fmt.Sprint(out.Versions), "[]"))
 		w.Row("BLOCK", "FROM", "TO", "LEVEL", "SOURCES", "SERIES", "SAMPLES", "SIZE", "SERIES INDEX", "WRITER", "ADDED", "IN VERSION", "NOTES")
 		for i := range m.Blocks {
 			b := &m.Blocks[i]
-			w.Row(b.ULID, target.Date(b.MinTime), target.Date(b.MaxTime), b.Level, len(b.Sources), b.Series, b.Samples,
-				unitfmt.Bytes(b.SizeBytes), unitfmt.Bytes(b.SeriesIndexBytes), writerName(b), target.Date(b.AddedAt), b.AddedVersion, blockNotes(b, out.Written, grace))
+			w.Row(b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime), b.Level, len(b.Sources), b.Series, b.Samples,
+				unitfmt.Bytes(b.SizeBytes), unitfmt.Bytes(b.SeriesIndexBytes), writerName(b), target.FormatTime(b.AddedAt), b.AddedVersion, blockNotes(b, out.Written, grace))
 		}
 		for _, r := range m.Removed {
-			w.Linef("removed: %s at %s", r.ULID, target.Date(r.RemovedAt))
+			w.Linef("removed: %s at %s", r.ULID, target.FormatTime(r.RemovedAt))
 		}
 		writeLost(w, m.Lost)
 	})
@@ -157,7 +157,7 @@ func writerName(b *manifest.Block) string { return cmp.Or(b.Writer, "another pro
 
 func writeLost(w cli.Text, lost []manifest.LostRange) {
 	for _, l := range lost {
-		w.Linef("lost: samples from %s to %s: %s", target.Date(l.MinTime), target.Date(l.MaxTime), l.Reason)
+		w.Linef("lost: samples from %s to %s: %s", target.FormatTime(l.MinTime), target.FormatTime(l.MaxTime), l.Reason)
 	}
 }
 
@@ -168,7 +168,7 @@ func blockNotes(b *manifest.Block, written time.Time, grace time.Duration) strin
 	var parts []string
 	if b.ExpiredFor > 0 {
 		removeAt := written.UnixMilli() + max(0, grace.Milliseconds()-b.ExpiredFor)
-		parts = append(parts, "past retention, kept until "+target.Date(removeAt))
+		parts = append(parts, "past retention, kept until "+target.FormatTime(removeAt))
 	}
 	if b.OutOfOrder {
 		parts = append(parts, "out of order")
@@ -197,13 +197,13 @@ type tenantSummary struct {
 // PrintOverview prints a summary line for each tenant in the bucket. If a tenant's manifest is
 // missing or corrupt, PrintOverview still prints all tenants and then returns an error that matches
 // cli.ErrCheckFailed.
-func Overview(ctx context.Context, b *target.Bucket) error {
+func PrintOverview(ctx context.Context, b *target.Bucket) error {
 	ids, err := b.Tenants(ctx, "")
 	if err != nil {
 		return err
 	}
 	if len(ids) == 0 {
-		return target.NoBucket(b.Name())
+		return target.NoBucketError(b.Name())
 	}
 
 	rows, problems := []tenantSummary{}, []error(nil)
@@ -211,7 +211,7 @@ func Overview(ctx context.Context, b *target.Bucket) error {
 		row := tenantSummary{Summary: target.Summary{Tenant: id}}
 		m, versions, err := readVersion(ctx, b, id, 0)
 		switch {
-		case errors.Is(err, cli.ErrWrong):
+		case errors.Is(err, cli.ErrCheckFailed):
 			if len(versions) > 0 {
 				row.Version = versions[len(versions)-1].Number
 			}
@@ -220,7 +220,7 @@ func Overview(ctx context.Context, b *target.Bucket) error {
 		case err != nil:
 			return err
 		default:
-			row.Summary, row.Removed, row.Lost = target.Summarise(m), len(m.Removed), len(m.Lost)
+			row.Summary, row.Removed, row.Lost = target.Summarize(m), len(m.Removed), len(m.Lost)
 		}
 		rows = append(rows, row)
 	}
@@ -230,7 +230,7 @@ func Overview(ctx context.Context, b *target.Bucket) error {
 		for _, r := range rows {
 			switch {
 			case r.Error == "":
-				w.Row(r.Tenant, r.Version, r.Blocks, r.Samples, unitfmt.Bytes(r.SizeBytes), target.Minute(r.MinTime), target.Minute(r.MaxTime),
+				w.Row(r.Tenant, r.Version, r.Blocks, r.Samples, unitfmt.Bytes(r.SizeBytes), target.FormatMinute(r.MinTime), target.FormatMinute(r.MaxTime),
 					r.Removed, r.Lost, "readable")
 			case r.Version == 0:
 				w.Row(r.Tenant, "–", "–", "–", "–", "–", "–", "–", "–", "no manifest")

@@ -97,18 +97,18 @@ func newTestBucket(t *testing.T) (dir string) {
 func TestShow(t *testing.T) {
 	dir := newTestBucket(t)
 	code, out, errs := invoke(t, "show", "-bucket="+dir, "a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Regexp(t, `^tenant a, version 4, written 2\d{3}-.*, \d+ B\nversions in the bucket: 1 3 4\nBLOCK +FROM `, out)
 	require.Regexp(t, id(4).String()+` +1970-01-01 08:00:00 +1970-01-01 10:00:00 +2 +2 +10 +1000 +4.00 KiB +1.00 KiB +ingester-0 +1970-01-01 00:00:01 +1 +{replica="x"}\n`, out)
 	require.Contains(t, out, "removed: "+id(3).String()+" at 1970-01-01 00:00:01\n")
 	require.Contains(t, out, "lost: samples from 1970-01-01 00:00:00 to 1970-01-01 01:00:00: segment 7 of block x was damaged\n")
 	code, out, _ = invoke(t, "show", "-bucket="+dir, "-version=1", "a")
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	require.Contains(t, out, id(1).String())
 	require.NotContains(t, out, id(4).String())
 
 	code, out, _ = invoke(t, "show", "-bucket="+dir, "-format=json", "a")
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	var s showOutput
 	require.NoError(t, json.Unmarshal([]byte(out), &s))
 	require.Equal(t, []uint64{1, 3, 4}, s.Versions)
@@ -116,7 +116,7 @@ func TestShow(t *testing.T) {
 	require.Positive(t, s.Bytes)
 
 	code, out, _ = invoke(t, "show", "-bucket="+dir)
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	require.Regexp(t, `(?m)^a +4 +1 +1000 +4.00 KiB +1970-01-01 08:00 +1970-01-01 10:00 +1 +1 +readable\nb +1 +1 +1000 +2.00 KiB .* 0 +0 +readable$`, out)
 }
 
@@ -129,7 +129,7 @@ func TestShowPrintsRemovalTimeOfExpiredBlocks(t *testing.T) {
 	require.NoError(t, os.Chtimes(name, written, written))
 	for grace, until := range map[string]string{"72h": "2026-05-03 23:00:00", "0s": "2026-05-01 00:00:00"} {
 		code, out, errs := invoke(t, "show", "-bucket="+dir, "-expiry-grace="+grace, "a")
-		require.Equal(t, cli.ExitDone, code, errs)
+		require.Equal(t, cli.ExitOK, code, errs)
 		require.Contains(t, out, "past retention, kept until "+until)
 	}
 }
@@ -151,23 +151,23 @@ func TestShowReportsCorruptManifest(t *testing.T) {
 		require.NoError(t, os.WriteFile(newest, data, 0o600))
 		for _, args := range [][]string{{"show", "a"}, {"diff", "a"}, {"diff", "a", "1"}} {
 			code, out, errs := invoke(t, append(args, "-bucket="+dir)...)
-			require.Equal(t, cli.ExitWrong, code, args)
+			require.Equal(t, cli.ExitCheckFailed, code, args)
 			require.Contains(t, errs, manifest.Key("a", 4))
 			require.Contains(t, errs, text)
 			require.Contains(t, errs, "the latest readable version is 3")
 			require.Empty(t, out)
 		}
 		code, _, _ := invoke(t, "show", "-bucket="+dir, "-version=3", "a")
-		require.Equal(t, cli.ExitDone, code)
+		require.Equal(t, cli.ExitOK, code)
 		code, out, errs := invoke(t, "show", "-bucket="+dir)
-		require.Equal(t, cli.ExitWrong, code)
+		require.Equal(t, cli.ExitCheckFailed, code)
 		require.Regexp(t, `(?m)^a +4 .* unreadable\nb .* readable$`, out)
 		require.Contains(t, errs, text)
 	}
 	putBlock(t, dir, 1, block.MetaName)
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", "duramen")))
 	code, out, errs := invoke(t, "show", "-bucket="+dir)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Regexp(t, `(?m)^a .* no manifest$`, out)
 	require.Contains(t, errs, "tenant a has no manifest in ")
 }
@@ -175,7 +175,7 @@ func TestShowReportsCorruptManifest(t *testing.T) {
 func TestDiffBetweenVersions(t *testing.T) {
 	dir := newTestBucket(t)
 	code, out, errs := invoke(t, "diff", "-bucket="+dir, "a", "1", "3")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "tenant a, from version 1 to 3: 1 blocks added, 2 removed, 0 changed\n")
 	require.Contains(t, out, "+ "+id(4).String()+" 1970-01-01 08:00:00 to 1970-01-01 10:00:00, level 2, 10 series, 1000 samples, 2.00 KiB, ingester-0\n")
 	require.Regexp(t, `(?m)^- `+id(1).String()+` .*; its samples are in `+id(4).String()+`$`, out)
@@ -184,31 +184,31 @@ func TestDiffBetweenVersions(t *testing.T) {
 
 	// A diff from a newer to an older version must not report samples as gone.
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "a", "3", "1")
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	require.Regexp(t, `(?m)^- `+id(4).String()+` .*; it was added after version 1$`, out)
 	require.NotContains(t, out, "are gone")
 
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "a", "3")
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	require.Regexp(t, `(?m)^- `+id(3).String()+` .*; its samples are gone$`, out)
 	require.Contains(t, out, "~ "+id(4).String()+`: directory_bytes – → 100, labels – → {"replica":"x"}, sidecar_bytes – → 1024, size_bytes 2048 → 4096`+"\n")
 	require.Contains(t, out, "lost: samples from 1970-01-01 00:00:00 to 1970-01-01 01:00:00: ")
 	require.Contains(t, out, "removal record added: "+id(3).String()+"\nremoval record dropped: "+id(9).String()+"\n")
 
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "-format=json", "a", "4", "1")
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	var c versionDiff
 	require.NoError(t, json.Unmarshal([]byte(out), &c))
-	require.Len(t, c.Entered, 3)
-	require.Equal(t, id(4), c.Left[0].ULID)
-	require.Equal(t, []ulid.ULID{id(1), id(2)}, c.Left[0].CoveredBy)
+	require.Len(t, c.Added, 3)
+	require.Equal(t, id(4), c.Removed[0].ULID)
+	require.Equal(t, []ulid.ULID{id(1), id(2)}, c.Removed[0].CoveredBy)
 }
 
 func TestDiffAgainstBucket(t *testing.T) {
 	dir := newTestBucket(t)
 	putBlock(t, dir, 4, block.MetaName, block.IndexName, block.SegmentName(1))
 	code, out, errs := invoke(t, "diff", "-bucket="+dir, "a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, "tenant a, version 4: 1 blocks in the manifest, 0 incomplete, 0 in the bucket but not in the manifest\n", out)
 
 	require.NoError(t, os.Remove(filepath.Join(dir, "a", id(4).String(), "index")))
@@ -217,7 +217,7 @@ func TestDiffAgainstBucket(t *testing.T) {
 	putBlock(t, dir, 7, block.MetaName)
 	putBlock(t, dir, 8, block.IndexName)
 	code, out, errs = invoke(t, "diff", "-bucket="+dir, "a")
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "block "+id(4).String()+" is in the manifest but is missing index")
 	require.Contains(t, out, "- "+id(4).String()+" missing index\n")
 	require.Contains(t, out, "+ "+id(1).String()+" 1 objects, 1 B; compacted into a block in the manifest\n")
@@ -225,8 +225,8 @@ func TestDiffAgainstBucket(t *testing.T) {
 	require.Contains(t, out, "+ "+id(7).String()+" 1 objects, 1 B; not in the manifest\n")
 	require.Contains(t, out, "+ "+id(8).String()+" 1 objects, 1 B; not in the manifest, no meta.json (upload in progress or aborted)\n")
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "-format=json", "a")
-	require.Equal(t, cli.ExitWrong, code)
-	var d struct{ Blocks []blocks.Found }
+	require.Equal(t, cli.ExitCheckFailed, code)
+	var d struct{ Blocks []blocks.Status }
 	require.NoError(t, json.Unmarshal([]byte(out), &d))
 	require.Len(t, d.Blocks, 5)
 	require.Equal(t, "missing index", d.Blocks[0].Note)
@@ -304,33 +304,33 @@ func TestRebuild(t *testing.T) {
 	newest := filepath.Join(dir, filepath.FromSlash(manifest.Key("a", 3)))
 	require.NoError(t, os.WriteFile(newest, []byte("damaged"), 0o600))
 	code, out, errs := invoke(t, "rebuild", "-bucket="+dir, "a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "manifest version 3 is unreadable; changes since the readable version 2:\n+ "+ids[2].String()+" ")
 	require.Contains(t, out, "dry run: use -accept-lost-tombstones to write manifest version 4 with 3 blocks\n")
 	code, _, _ = invoke(t, "show", "-bucket="+dir, "a")
-	require.Equal(t, cli.ExitWrong, code, "a dry run writes nothing")
+	require.Equal(t, cli.ExitCheckFailed, code, "a dry run writes nothing")
 
 	require.NoError(t, os.Remove(filepath.Join(dir, "a", ids[2].String(), "index")))
 	code, out, errs = invoke(t, "rebuild", "-bucket="+dir, "-accept-lost-tombstones", "-format=json", "a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	var r rebuildOutput
 	require.NoError(t, json.Unmarshal([]byte(out), &r))
 	require.EqualValues(t, 4, r.Manifest.Version)
 	require.Len(t, r.Manifest.Blocks, 2)
 	require.Equal(t, ids[2], r.Excluded[0].ULID)
 	code, out, _ = invoke(t, "show", "-bucket="+dir, "a")
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	require.Contains(t, out, "tenant a, version 4, ")
 
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", ids[0].String())))
 	code, out, errs = invoke(t, "rebuild", "-bucket="+dir, "-accept-lost-tombstones", "-force", "a")
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, "lost: "+ids[0].String()+": listed in version 4, but not in the bucket\n")
 	require.Contains(t, out, "wrote manifest version 5 with 1 blocks\n")
 	require.Contains(t, errs, "block "+ids[0].String())
 
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "a", "duramen")))
 	code, out, errs = invoke(t, "rebuild", "-bucket="+dir, "a")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "tenant a has no manifest\n+ "+ids[1].String())
 }

@@ -33,11 +33,11 @@ duramenctl manifest rebuild -bucket=./data/bucket -accept-lost-tombstones team-a
 			f.BoolVar(&o.Force, "force", false, "Rebuild the manifest even if its latest version is readable.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
-			tenantID, err := target.OneTenant(args)
+			tenantID, err := target.ParseTenantArg(args)
 			if err != nil {
 				return err
 			}
-			return s.With(env, func(b *target.Bucket) error { return rebuild(ctx, b, tenantID, o) })
+			return s.WithBucket(env, func(b *target.Bucket) error { return rebuild(ctx, b, tenantID, o) })
 		},
 	}
 }

@@ -86,7 +86,7 @@ func run(ctx context.Context, env cli.Env, s settings, args []string, now time.T
 	// A little more than the server's own limit, so that it is the server that says so.
 	ctx, cancel := context.WithTimeout(ctx, s.timeout+5*time.Second)
 	defer cancel()
-	answer, err := s.server.Ask(ctx, path, form)
+	answer, err := s.server.Request(ctx, path, form)
 	if err != nil {
 		return err
 	}
@@ -107,7 +107,7 @@ func run(ctx context.Context, env cli.Env, s settings, args []string, now time.T
 	empty := true
 	eachSample(value, func(model.Metric, model.Time, string) { empty = false })
 	if err == nil && s.failEmpty && empty {
-		err = cli.Wrong(errors.New("the answer has no series"))
+		err = cli.CheckFailed(errors.New("the answer has no series"))
 	}
 	return err
 }
@@ -168,7 +168,7 @@ func (s *settings) request(expr string, now time.Time) (path string, form url.Va
 	form = url.Values{"query": {expr}, "timeout": {s.timeout.String()}}
 	instant := func(flag, text string) (t time.Time) {
 		if err == nil {
-			if t, err = cli.Instant(text, now); err != nil {
+			if t, err = cli.ParseTime(text, now); err != nil {
 				err = cli.Usagef("%s: %w", flag, err)
 			}
 		}

@@ -63,7 +63,7 @@ const vector = `{"status":"success","data":{"resultType":"vector","result":[
 func TestInstantAsATable(t *testing.T) {
 	s := newServer(t, vector)
 	code, out, errs := invoke(t, "-url="+s.URL+"/", "-tenant=team-a", "-time=1785412800.5", "-timeout=5s", "up")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, `at 2026-07-30T12:00:00Z
 up{job="a"}                   1
 up{job="a, \"b\"", zone="z"}  1e-300
@@ -73,7 +73,7 @@ up{job="a, \"b\"", zone="z"}  1e-300
 	require.Equal(t, url.Values{"query": {"up"}, "time": {"1785412800.500"}, "timeout": {"5s"}}, s.form)
 	require.Equal(t, []string{"team-a"}, s.tenant)
 	code, _, _ = invoke(t, "-url="+s.URL, "up")
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 	require.Empty(t, s.tenant, "no header without -tenant")
 }
 
@@ -95,7 +95,7 @@ const matrix = `{"status":"success","data":{"resultType":"matrix","result":[
 func TestRangeAsATable(t *testing.T) {
 	s := newServer(t, matrix)
 	code, out, errs := invoke(t, "-url="+s.URL, "-start=1785412800", "-end=1785416400", "h")
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, `h
   2026-07-30T12:00:00Z      {count:12, sum:18.5, [-0.001,0.001]:2, (0.5,1]:8, [-1,-0.5):2}
   2026-07-30T12:01:00Z      NaN
@@ -145,15 +145,15 @@ func TestEmptyAnswers(t *testing.T) {
 	} {
 		s := newServer(t, body)
 		code, out, _ := invoke(t, "-url="+s.URL, "up")
-		require.Equal(t, cli.ExitDone, code)
+		require.Equal(t, cli.ExitOK, code)
 		require.Equal(t, "no series\n", out)
 		code, _, errs := invoke(t, "-url="+s.URL, "-fail-empty", "up")
-		require.Equal(t, cli.ExitWrong, code)
+		require.Equal(t, cli.ExitCheckFailed, code)
 		require.Contains(t, errs, "no series")
 	}
 	s := newServer(t, vector)
 	code, _, _ := invoke(t, "-url="+s.URL, "-fail-empty", "up")
-	require.Equal(t, cli.ExitDone, code)
+	require.Equal(t, cli.ExitOK, code)
 }
 
 func TestErrorsAreTheServers(t *testing.T) {

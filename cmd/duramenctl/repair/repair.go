@@ -68,11 +68,11 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 			case s.accept && (!s.apply || len(args) == 1):
 				return cli.Usagef("-accept-loss requires -apply and the ULIDs of the blocks")
 			}
-			tenantID, ids, err := target.Blocks(args)
+			tenantID, ids, err := target.ParseBlockArgs(args)
 			if err != nil {
 				return err
 			}
-			return s.With(env, func(b *target.Bucket) error {
+			return s.WithBucket(env, func(b *target.Bucket) error {
 				return (&command{Bucket: b, settings: s, tenant: tenantID}).run(ctx, ids)
 			})
 		},
@@ -137,14 +137,14 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 		}
 	}
 	if c.lossy > 0 {
-		return cli.Wrong(fmt.Errorf("samples of %d blocks are lost", c.lossy))
+		return cli.CheckFailed(fmt.Errorf("samples of %d blocks are lost", c.lossy))
 	}
 	return nil
 }
 
 // fault returns a description of the block's first fault, or "" if the block is intact.
 func (c *command) fault(ctx context.Context, b *manifest.Block) (string, error) {
-	faults, sum, err := blockcheck.Gather(ctx, blockcheck.InBucket(c, c.tenant, b.ULID), b.ULID, 1)
+	faults, sum, err := blockcheck.CollectFaults(ctx, blockcheck.InBucket(c, c.tenant, b.ULID), b.ULID, 1)
 	if err != nil {
 		return "", err
 	}
@@ -167,10 +167,10 @@ func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *mani
 	}
 
 	res, err := repair.Run(ctx, cfg, c, repair.Request{
-		Tenant: c.tenant, Damaged: *b, Parents: parents, AcceptLoss: c.settings.accept,
-		Writer: manifest.CompactorWriter + "duramenctl", ULID: ulid.Make(), Cause: cause, Dry: !c.settings.apply, Now: now,
+		Tenant: c.tenant, Corrupt: *b, Parents: parents, AcceptLoss: c.settings.accept,
+		Writer: manifest.CompactorWriter + "duramenctl", ULID: ulid.Make(), Cause: cause, DryRun: !c.settings.apply, Now: now,
 	})
-	if errors.Is(err, repair.ErrNothingThere) {
+	if errors.Is(err, repair.ErrBlockMissing) {
 		c.lossy++
 		_, err := fmt.Fprintf(c.Env.Stderr, "%s/%s: the block is missing from the bucket: restore it from a backup, or drop it with -accept-loss and its ULID\n", c.tenant, b.ULID)
 		return err

@@ -55,7 +55,7 @@ func TestRepair(t *testing.T) {
 	dir, b, owner := newBucket(t)
 	args := []string{"-bucket=" + dir, "-scratch=" + t.TempDir()}
 	code, stdout, stderr := invoke(t, append(args, "team-a")...)
-	require.Equal(t, cli.ExitDone, code, stderr)
+	require.Equal(t, cli.ExitOK, code, stderr)
 	require.Equal(t, "0 of 1 blocks are corrupt\n", stdout)
 
 	name := filepath.Join(dir, "team-a", b.Entry.ULID.String(), "chunks", "000001")
@@ -65,7 +65,7 @@ func TestRepair(t *testing.T) {
 	require.NoError(t, os.WriteFile(name, data, 0o666))
 
 	code, stdout, _ = invoke(t, append(args, "team-a")...)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, stdout, "nothing was written")
 	require.Regexp(t, `in 1 chunks; \d+ series are lost entirely`, stdout)
 	m, err := owner.Refresh(t.Context(), "team-a")
@@ -73,7 +73,7 @@ func TestRepair(t *testing.T) {
 	require.EqualValues(t, 1, m.Version, "a dry run changes nothing")
 
 	code, stdout, _ = invoke(t, append(args, "-apply", "-format=json", "team-a", b.Entry.ULID.String())...)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	var report repair.Report
 	require.NoError(t, json.Unmarshal([]byte(stdout), &report))
 	require.EqualValues(t, 1, report.Lost.Chunks)
@@ -84,7 +84,7 @@ func TestRepair(t *testing.T) {
 	require.NotEmpty(t, m.Lost)
 
 	code, stdout, stderr = invoke(t, append(args, "team-a")...)
-	require.Equal(t, cli.ExitDone, code, stderr)
+	require.Equal(t, cli.ExitOK, code, stderr)
 	require.Equal(t, "0 of 1 blocks are corrupt\n", stdout)
 }
 
@@ -94,18 +94,18 @@ func TestAcceptLoss(t *testing.T) {
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "team-a", b.Entry.ULID.String())))
 	args := []string{"-bucket=" + dir, "-scratch=" + t.TempDir()}
 	code, stdout, _ := invoke(t, append(args, "team-a")...)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, stdout, "with -accept-loss and its ULID", "-apply alone does nothing")
 	args = append(args, "-apply")
 	code, _, stderr := invoke(t, append(args, "team-a")...)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, stderr, "-accept-loss")
 	m, err := owner.Refresh(t.Context(), "team-a")
 	require.NoError(t, err)
 	require.Len(t, m.Blocks, 1)
 
 	code, stdout, _ = invoke(t, append(args, "-accept-loss", "team-a", b.Entry.ULID.String())...)
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, stdout, "the block was removed from the manifest")
 	m, err = owner.Refresh(t.Context(), "team-a")
 	require.NoError(t, err)

@@ -74,7 +74,7 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 			if err != nil {
 				return err
 			}
-			return bucket.With(env, func(b *target.Bucket) error {
+			return bucket.WithBucket(env, func(b *target.Bucket) error {
 				p := &past{server: &server, only: args[2:]}
 				if err := p.load(ctx, args[0], args[1]); err != nil {
 					return err
@@ -84,7 +84,7 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 						return fmt.Errorf("%s: %w", r.Rules()[0].Name(), err)
 					}
 				}
-				return cli.Wrong(errors.Join(p.wrong...))
+				return cli.CheckFailed(errors.Join(p.wrong...))
 			})
 		},
 	}
@@ -92,11 +92,11 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 
 // period reads -from and -to.
 func period(from, to string, now time.Time) (begin, end time.Time, err error) {
-	begin, err = cli.Instant(from, now)
+	begin, err = cli.ParseTime(from, now)
 	if err == nil {
-		end, err = cli.Instant(to, now)
+		end, err = cli.ParseTime(to, now)
 	}
-	if latest := backfill.Seen(now); err == nil && (end.After(latest) || !begin.Before(end)) {
+	if latest := backfill.QueryableBefore(now); err == nil && (end.After(latest) || !begin.Before(end)) {
 		err = fmt.Errorf("results can be filled in up to %s, and -from is before -to: queries ask ingesters alone for the last 11 hours, and "+
 			"those take no blocks", latest.UTC().Format(time.DateTime))
 	}
@@ -140,7 +140,7 @@ func (p *past) load(ctx context.Context, namespace, name string) error {
 	var limits struct {
 		Offset int64 `json:"rule_query_offset_seconds"`
 	}
-	err = cmp.Or(p.server.AskJSON(ctx, "/api/v1/rule_groups", nil, &state), p.server.AskJSON(ctx, "/api/v1/user_limits", nil, &limits))
+	err = cmp.Or(p.server.RequestJSON(ctx, "/api/v1/rule_groups", nil, &state), p.server.RequestJSON(ctx, "/api/v1/user_limits", nil, &limits))
 	if err != nil {
 		return err
 	}
@@ -291,7 +291,7 @@ type series struct {
 
 func (p *past) ask(ctx context.Context, path string, form url.Values) ([]series, error) {
 	var answer struct{ Data struct{ Result []series } }
-	err := p.server.AskJSON(ctx, "/prometheus/api/v1/"+path, form, &answer)
+	err := p.server.RequestJSON(ctx, "/prometheus/api/v1/"+path, form, &answer)
 	return answer.Data.Result, err
 }
 

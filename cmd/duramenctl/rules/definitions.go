@@ -26,7 +26,7 @@ const definitionsPath = "/prometheus/config/v1/rules"
 
 // definitions returns the rule groups of the server's tenant, by namespace.
 func definitions(ctx context.Context, server *cli.Server) (all []rulestore.Group, _ error) {
-	res, err := server.Ask(ctx, definitionsPath, nil)
+	res, err := server.Request(ctx, definitionsPath, nil)
 	switch {
 	case err != nil:
 		return nil, err
@@ -47,7 +47,7 @@ func definitions(ctx context.Context, server *cli.Server) (all []rulestore.Group
 	return all, nil
 }
 
-// send sends a request that changes what the names say. An error marked as cli.ErrWrong is about this change alone.
+// send sends a request that changes what the names say. An error marked as cli.ErrCheckFailed is about this change alone.
 func send(ctx context.Context, server *cli.Server, method, body string, names ...string) error {
 	path := []string{definitionsPath}
 	for _, name := range names {
@@ -58,7 +58,7 @@ func send(ctx context.Context, server *cli.Server, method, body string, names ..
 	case err != nil || res.Status == http.StatusAccepted:
 		return err
 	case res.Status/100 == 4 && res.Status != http.StatusTooManyRequests:
-		return cli.Wrong(res.Error())
+		return cli.CheckFailed(res.Error())
 	default:
 		return res.Error()
 	}
@@ -101,7 +101,7 @@ func plan(have, want []rulestore.Group, prune, pruneAll bool) (changes []change)
 	return changes
 }
 
-// show writes changes for people. The error is marked as cli.ErrWrong when there are any.
+// show writes changes for people. The error is marked as cli.ErrCheckFailed when there are any.
 func show(w io.Writer, changes []change) error {
 	var wrong error
 	for _, c := range changes {
@@ -118,7 +118,7 @@ func show(w io.Writer, changes []change) error {
 			showOnly(w, "+", c.new, c.old)
 		}
 	}
-	return cli.Wrong(wrong)
+	return cli.CheckFailed(wrong)
 }
 
 // showOnly writes the rules that another group does not have, and what stands before them.
@@ -149,7 +149,7 @@ func apply(ctx context.Context, w io.Writer, server *cli.Server, changes []chang
 		for _, c := range part {
 			g.Go(func() error {
 				err := c.apply(ctx, server)
-				if errors.Is(err, cli.ErrWrong) {
+				if errors.Is(err, cli.ErrCheckFailed) {
 					mu.Lock()
 					defer mu.Unlock()
 					wrong, err = append(wrong, err), nil
@@ -162,7 +162,7 @@ func apply(ctx context.Context, w io.Writer, server *cli.Server, changes []chang
 		}
 	}
 	_, err := fmt.Fprintf(w, "%d groups changed, %d refused\n", len(changes)-len(wrong), len(wrong))
-	return cmp.Or(err, cli.Wrong(errors.Join(wrong...)))
+	return cmp.Or(err, cli.CheckFailed(errors.Join(wrong...)))
 }
 
 func (c change) apply(ctx context.Context, server *cli.Server) error {

@@ -27,7 +27,7 @@ func expressions() parser.Parser {
 	})
 }
 
-// read returns the groups of rule files. What is wrong with them is one error, marked as cli.ErrWrong.
+// read returns the groups of rule files. What is wrong with them is one error, marked as cli.ErrCheckFailed.
 func read(names []string) (all []rulestore.Group, _ error) {
 	if len(names) == 0 {
 		return nil, cli.Usagef("give at least one file")
@@ -50,7 +50,7 @@ func read(names []string) (all []rulestore.Group, _ error) {
 			all = append(all, g)
 		}
 	}
-	return all, cli.Wrong(errors.Join(wrong...))
+	return all, cli.CheckFailed(errors.Join(wrong...))
 }
 
 func checkCommand() cli.Command {
@@ -76,7 +76,7 @@ other's series. The files together are taken for those of one tenant.`,
 				}
 			}
 			_, err = fmt.Fprintf(env.Stdout, "%d groups, %d different rules\n", len(all), len(first))
-			return cmp.Or(err, cli.Wrong(errors.Join(wrong...)))
+			return cmp.Or(err, cli.CheckFailed(errors.Join(wrong...)))
 		},
 	}
 }
@@ -99,8 +99,8 @@ place of those with the same names. What Duramen would not evaluate as its autho
 		Run: func(ctx context.Context, env cli.Env, tenants []string) error {
 			var wrong []error
 			found := map[string][]rulestore.Group{}
-			err := bucket.With(env, func(b *target.Bucket) error {
-				return rulestore.ReadPeerGroups(ctx, b, prefix, func(id string, g rulestore.Group, err error) error {
+			err := bucket.WithBucket(env, func(b *target.Bucket) error {
+				return rulestore.ReadMimirGroups(ctx, b, prefix, func(id string, g rulestore.Group, err error) error {
 					if len(tenants) > 0 && !slices.Contains(tenants, id) {
 						return nil
 					}
@@ -121,11 +121,11 @@ place of those with the same names. What Duramen would not evaluate as its autho
 				}
 				fmt.Fprintf(env.Stdout, "tenant %s:\n", id)
 				l.server.Tenant = id
-				if err = l.bring(ctx, env, found[id]); errors.Is(err, cli.ErrWrong) {
+				if err = l.bring(ctx, env, found[id]); errors.Is(err, cli.ErrCheckFailed) {
 					wrong, err = append(wrong, fmt.Errorf("tenant %s: %w", id, err)), nil
 				}
 			}
-			return cmp.Or(err, cli.Wrong(errors.Join(wrong...)))
+			return cmp.Or(err, cli.CheckFailed(errors.Join(wrong...)))
 		},
 	}
 }

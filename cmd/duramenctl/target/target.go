@@ -59,7 +59,7 @@ func (s *Flags) RegisterBucket(f *flag.FlagSet) {
 }
 
 // HasBucket reports whether -bucket or -config is set.
-func (s *Flags) Given() bool { return s.Bucket != "" || s.Config != "" }
+func (s *Flags) HasBucket() bool { return s.Bucket != "" || s.Config != "" }
 
 // Output selects the output format of a command: human-readable text or JSON.
 type Output struct{ JSON bool }
@@ -80,7 +80,7 @@ func (o *Output) Write(env cli.Env, v any, text func(w cli.Text), problems ...er
 	if err == nil {
 		_, err = b.WriteTo(env.Stdout)
 	}
-	return cmp.Or(err, cli.Wrong(errors.Join(problems...)))
+	return cmp.Or(err, cli.CheckFailed(errors.Join(problems...)))
 }
 
 // Bucket bundles an open bucket with access to its manifests and the output settings of the running
@@ -94,7 +94,7 @@ type Bucket struct {
 }
 
 // WithBucket opens the bucket given by -bucket or -config, calls do with it, and closes it.
-func (s *Flags) With(env cli.Env, do func(b *Bucket) error) (err error) {
+func (s *Flags) WithBucket(env cli.Env, do func(b *Bucket) error) (err error) {
 	bkt, err := s.open(env)
 	if err != nil {
 		return err
@@ -198,7 +198,7 @@ type Summary struct {
 }
 
 // Summarize returns the totals of all blocks in m.
-func Summarise(m *manifest.Manifest) Summary {
+func Summarize(m *manifest.Manifest) Summary {
 	s := Summary{Tenant: m.Tenant, Version: m.Version, Blocks: len(m.Blocks)}
 	for i := range m.Blocks { // Blocks are sorted by MinTime.
 		b := &m.Blocks[i]
@@ -211,22 +211,22 @@ func Summarise(m *manifest.Manifest) Summary {
 
 // NoBucketError returns the error for a location in which no tenant has a manifest. The usual cause
 // is that the user passed the wrong directory.
-func NoBucket(name string) error {
+func NoBucketError(name string) error {
 	return fmt.Errorf(`%s does not look like a bucket: no tenant in it has a manifest (for a data directory, use its "bucket" subdirectory)`, name)
 }
 
 // ParseTenantArg checks that args consists of exactly one valid tenant ID and returns that ID.
-func OneTenant(args []string) (string, error) {
+func ParseTenantArg(args []string) (string, error) {
 	if len(args) != 1 {
 		return "", cli.Usagef("expected exactly one tenant ID as argument")
 	}
-	id, _, err := Blocks(args)
+	id, _, err := ParseBlockArgs(args)
 	return id, err
 }
 
 // ParseBlockArgs parses command-line arguments of the form "[TENANT [ULID...]]". It returns an
 // empty tenant ID if there are no arguments.
-func Blocks(args []string) (tenantID string, ids []ulid.ULID, err error) {
+func ParseBlockArgs(args []string) (tenantID string, ids []ulid.ULID, err error) {
 	if len(args) == 0 {
 		return "", nil, nil
 	}
@@ -245,7 +245,7 @@ func Blocks(args []string) (tenantID string, ids []ulid.ULID, err error) {
 
 // FormatTime formats a timestamp, given in milliseconds since the Unix epoch, as a UTC date and
 // time.
-func Date(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.DateTime) }
+func FormatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.DateTime) }
 
 // FormatMinute is like FormatTime but omits the seconds.
-func Minute(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04") }
+func FormatMinute(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04") }

@@ -35,8 +35,8 @@ duramenctl tenants -bucket=./data/bucket -format=json`,
 			switch {
 			case len(args) > 0:
 				return cli.Usagef("this command takes no arguments")
-			case bucket.Given():
-				return bucket.With(env, func(b *target.Bucket) error { return manifest.Overview(ctx, b) })
+			case bucket.HasBucket():
+				return bucket.WithBucket(env, func(b *target.Bucket) error { return manifest.PrintOverview(ctx, b) })
 			default:
 				return listServerTenants(ctx, env, server, bucket.Output)
 			}
@@ -49,7 +49,7 @@ func listServerTenants(ctx context.Context, env cli.Env, server cli.Server, out 
 	var list struct {
 		Tenants []ingester.TenantStats `json:"tenants"`
 	}
-	if err := server.AskJSON(ctx, "/ingester/tenants", nil, &list); err != nil {
+	if err := server.RequestJSON(ctx, "/ingester/tenants", nil, &list); err != nil {
 		return err
 	}
 	if list.Tenants == nil {
@@ -58,7 +58,7 @@ func listServerTenants(ctx context.Context, env cli.Env, server cli.Server, out 
 
 	var problems []error
 	for _, t := range list.Tenants {
-		if t.Damaged {
+		if t.Corrupt {
 			problems = append(problems, fmt.Errorf("tenant %s: corrupt WAL data or a corrupt block was quarantined; see the server log", t.Tenant))
 		}
 	}
@@ -68,7 +68,7 @@ func listServerTenants(ctx context.Context, env cli.Env, server cli.Server, out 
 		w.Row("TENANT", "STATE", "SERIES", "SAMPLES/S", "LAST WRITE", "LAST FLUSH", "OLDEST IN MEMORY", "LOCAL BLOCKS", "NOT UPLOADED")
 		for _, t := range list.Tenants {
 			state := t.State
-			if t.Damaged {
+			if t.Corrupt {
 				state += ", corrupt"
 			}
 			w.Row(t.Tenant, state, t.Series, fmt.Sprintf("%.1f", t.SamplesPerSecond), formatAge(t.LastAppend, now), formatAge(t.LastFlush, now),

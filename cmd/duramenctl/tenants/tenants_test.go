@@ -47,7 +47,7 @@ func TestListServerTenants(t *testing.T) {
  {"tenant":"a","state":"open","damaged":false,"series":12,"samples_per_second":0.25,"local_blocks":3,"unshipped_blocks":1},
  {"tenant":"b","state":"closed","damaged":false,"series":0,"samples_per_second":0,"local_blocks":0,"unshipped_blocks":0}]}`
 	code, out, errs := invoke(t, "-url="+startServer(t, 200, body))
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, ""+
 		"TENANT  STATE   SERIES  SAMPLES/S  LAST WRITE  LAST FLUSH  OLDEST IN MEMORY  LOCAL BLOCKS  NOT UPLOADED\n"+
 		"a       open    12      0.2        –           –           –                 3             1\n"+
@@ -55,7 +55,7 @@ func TestListServerTenants(t *testing.T) {
 	_, out, _ = invoke(t, "-url="+startServer(t, 200, body), "-format=json")
 	require.JSONEq(t, body, out)
 	code, out, errs = invoke(t, "-url="+startServer(t, 200, `{"tenants":[{"tenant":"a","state":"open","damaged":true}]}`))
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, "open, corrupt")
 	require.Contains(t, errs, "tenant a:")
 	for _, url := range []string{startServer(t, 200, "<html>"), startServer(t, 200, "{}"), startServer(t, 503, "starting"), "http://127.0.0.1:1"} {
@@ -84,14 +84,14 @@ func TestListBucketTenants(t *testing.T) {
 		require.NoError(t, err)
 	}
 	code, out, errs := invoke(t, "-bucket="+dir)
-	require.Equal(t, cli.ExitDone, code, errs)
+	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, ""+
 		"TENANT  VERSION  BLOCKS  SAMPLES  SIZE      FROM              TO                REMOVED  LOST RANGES  STATE\n"+
 		"a       2        2       3000     2.00 MiB  1970-01-01 00:00  1970-01-01 04:00  0        0            readable\n", out)
 
 	require.NoError(t, bkt.PutIfAbsent(t.Context(), manifest.Key("b", 1), []byte("broken")))
 	code, out, errs = invoke(t, "-bucket="+dir, "-format=json")
-	require.Equal(t, cli.ExitWrong, code)
+	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, manifest.Key("b", 1))
 	var response struct {
 		Tenants []struct {

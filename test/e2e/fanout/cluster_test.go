@@ -73,12 +73,12 @@ func (c *listing) Current(context.Context, string) (*manifest.Manifest, error) {
 
 func (*listing) NewestVersion(string) uint64 { return 0 }
 
-func (c *listing) Add(_ context.Context, _ string, b manifest.Block) (manifest.Added, error) {
+func (c *listing) Add(_ context.Context, _ string, b manifest.Block) (manifest.AddResult, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	b.AddedVersion = c.m.Version + 1
 	c.m = &manifest.Manifest{Tenant: tenantID, Version: b.AddedVersion, Blocks: append(slices.Clone(c.m.Blocks), b)}
-	return manifest.Added{Version: b.AddedVersion}, nil
+	return manifest.AddResult{Version: b.AddedVersion}, nil
 }
 
 // newIngester returns one whose disk is a day old: what it holds is all there is.
@@ -247,7 +247,7 @@ func (c *cluster) write(t *testing.T, entries []entry, metadata ...ingesterapi.M
 		b.Metadata = metadata
 		var r ingesterapi.PushResult
 		require.NoError(t, i.Push(context.Background(), tenantID, &b, &r))
-		require.Empty(t, r.Refused)
+		require.Empty(t, r.Rejected)
 	}
 	for _, n := range c.nodes {
 		push(n.Ingester, func(e *entry) bool { return e.skip != n.zone && n.owns(e.lset) })

@@ -98,7 +98,7 @@ type hookedRecent struct {
 }
 
 func (r hookedRecent) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64,
-) (storage.ChunkQuerier, ingesterapi.Held, error) {
+) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	r.hooks.take(func(h *hooks) *func() { return &h.planned })()
 	q, held, err := r.Recent.ChunkQuerier(ctx, id, v, mint, maxt)
 	r.hooks.take(func(h *hooks) *func() { return &h.opened })()

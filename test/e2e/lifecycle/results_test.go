@@ -43,7 +43,7 @@ type dashboard struct {
 
 // ChunkQuerier implements tiered.Recent by the node that there is now.
 func (d *dashboard) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
-	storage.ChunkQuerier, ingesterapi.Held, error,
+	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
 	if d.pushes {
 		d.w.pushNew() // late samples may have to wait for a querier

@@ -112,7 +112,7 @@ func (w *world) push(ps []point) {
 		return
 	}
 	refused := map[int]bool{}
-	for _, ref := range r.Refused {
+	for _, ref := range r.Rejected {
 		refused[ref.Series] = true
 	}
 	acked := ps[:0:0]
@@ -217,7 +217,7 @@ func (w *world) loseDisk() {
 }
 
 // held asks the ingester for its floor.
-func (w *world) held() ingesterapi.Held {
+func (w *world) held() ingesterapi.Coverage {
 	q, held, err := w.node.ingester.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MaxInt64}, 0, 0)
 	require.NoError(w.t, err)
 	require.NoError(w.t, q.Close())

@@ -140,7 +140,7 @@ type cluster struct {
 	client      *rpc.Client
 	replicator  *replication.Replicator
 	distributor http.Handler
-	results     *ruleresults.Results
+	results     *ruleresults.Writer
 }
 
 func newCluster(t testing.TB, change func(*replication.Config)) *cluster {
