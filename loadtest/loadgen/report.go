@@ -7,25 +7,27 @@ import (
 	"github.com/duramendb/duramen/loadtest/loadledger"
 )
 
-// Report is how a run went.
+// Report holds the statistics of a load run.
 type Report struct {
-	// Acknowledged, Refused and Unknown are samples by what became of their requests.
+	// Acknowledged, Rejected and Unknown count samples by the outcome of their request.
 	Acknowledged, Refused, Unknown int64
-	// Requests were settled; Retries is how many attempts they took beyond the first.
+	// Requests counts distinct requests. Retries counts the additional attempts.
 	Requests, Retries int64
-	// Statuses counts attempts by the status that answered them, 0 for none.
+	// Statuses counts attempts by HTTP status code. The key 0 counts attempts without a response.
 	Statuses map[int]int64
-	// Refusal is the answer to the first request that was refused.
+	// FirstRejection is the error message of the first rejected request, or empty if there was
+	// none.
 	Refusal string
-	// Took is the time from the first request to the last answer.
+	// Took is the time from the first request to the last response.
 	Took time.Duration
-	// Latency is that of acknowledged requests, their last attempts.
+	// Latency holds the duration of the final attempt of each acknowledged request.
 	Latency Latency
 }
 
-// PerSecond returns the acknowledged samples a second.
+// PerSecond returns the average number of acknowledged samples per second.
 func (r *Report) PerSecond() float64 { return float64(r.Acknowledged) / max(r.Took.Seconds(), 1e-9) }
 
+// record adds the final outcome of one request to the report.
 func (r *Report) settle(f loadledger.Fate, samples int, took time.Duration, err error) {
 	switch f {
 	case loadledger.Acknowledged:
@@ -59,13 +61,14 @@ func (r *Report) add(o *Report) {
 	r.Latency.max = max(r.Latency.max, o.Latency.max)
 }
 
-// Latency counts durations in buckets of 1.1 % width each, so that its size does not depend on their number.
+// Latency is a fixed-size histogram of durations. Its buckets grow exponentially, by about 1.1%
+// each.
 type Latency struct {
 	counts [63*perDouble + 1]int64
 	max    time.Duration
 }
 
-// perDouble is how many buckets there are from a duration to its double.
+// bucketsPerDoubling is the number of Latency buckets between a duration and twice that duration.
 const perDouble = 64
 
 func (l *Latency) add(d time.Duration) {
@@ -73,7 +76,8 @@ func (l *Latency) add(d time.Duration) {
 	l.max = max(l.max, d)
 }
 
-// Quantile returns the duration that a share q of all do not exceed, at most 1.1 % too high; q 1 is the exact maximum.
+// Quantile returns the q-quantile of the recorded durations. The result is at most 1.1% too high.
+// Quantile(1) returns the exact maximum.
 func (l *Latency) Quantile(q float64) time.Duration {
 	var total, seen int64
 	for _, n := range l.counts {

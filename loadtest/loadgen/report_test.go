@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestQuantiles compares the buckets with sorting.
+// TestQuantiles compares the estimated quantiles with the exact quantiles of a sorted slice.
 func TestQuantiles(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(1, 2))
 	var l Latency

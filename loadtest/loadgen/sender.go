@@ -1,7 +1,10 @@
-// Package loadgen sends the samples of a plan by remote write: in the order of each series, at a rate or as fast as the
-// server takes them, again and again until an answer settles them, and says how that went. It decides nothing about the
-// samples, checks nothing that was stored, and starts nothing before Run. Read package loadplan next for what is sent,
-// loadledger for what is remembered of it, and cmd/duramenctl/load for the command.
+// Package loadgen sends the samples of a load test by remote write. New creates a Sender for a
+// loadplan.Plan, and Sender.Run sends the plan and returns a Report. The samples of each series are
+// sent in order, either at a fixed rate or as fast as the server accepts them. Requests are retried
+// after recoverable errors.
+//
+// Package loadplan defines the samples, loadledger records the outcome of each request, and
+// loadverify checks the stored data.
 package loadgen
 
 import (
@@ -23,16 +26,20 @@ import (
 	"github.com/duramendb/duramen/loadtest/writeclient"
 )
 
-// Config says how a plan is sent.
+// Config controls the concurrency, rate and retries of a Sender.
 type Config struct {
-	// Connections is how many requests are under way at a time. Each series belongs to one, so that it arrives in order.
+	// Connections is the number of concurrent requests. Each series is assigned to one connection,
+	// so that its samples arrive in order.
 	Connections int
-	// Rate is the samples a second to aim for; 0 is as fast as the server takes them. What a pause left behind is caught up.
+	// Rate is the target rate in samples per second. 0 means no limit. After a stall, the Sender
+	// exceeds the rate until it has caught up.
 	Rate float64
-	// Attempts is how often a request is sent at most; 0 is until it is answered for good. Sending again is safe.
+	// Attempts is the maximum number of attempts per request. 0 means no limit. Retries are safe,
+	// because they resend identical samples.
 	Attempts int
-	// Spread is how far connections may be apart in the time of the samples: what falls behind further than a server's
-	// out-of-order window would be refused.
+	// Spread is the maximum difference in sample time between the fastest and the slowest
+	// connection. Without this limit, a slow connection could fall behind the server's out-of-order
+	// window, and its samples would be rejected.
 	Spread time.Duration
 }
 
@@ -51,51 +58,59 @@ func (c *Config) Validate() error {
 	return nil
 }
 
-// Pusher sends one compressed request; writeclient.Client is one. An error means that no answer came, and
-// writeclient.ErrRequest that none ever will.
+// Pusher sends one snappy-compressed remote write request. An error means that no response was
+// received. If the error matches writeclient.ErrInvalidRequest, retrying cannot help.
+// writeclient.Client implements Pusher.
 type Pusher interface {
 	Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Answer, error)
 }
 
-// Notes remembers what became of requests; loadledger.Journal does. Claim is called before a scrape's requests are sent,
-// Note for each of them in the order of scrapes of its chunk.
+// Recorder stores the outcomes of requests. The Sender calls Claim before it sends any request of a
+// scrape. It calls Record after each request, in scrape order within each chunk of series.
+// loadledger.Journal implements Recorder.
 type Notes interface {
 	Claim(scrape int) error
 	Note(tenant, chunk, scrape int, f loadledger.Fate) error
 }
 
-// Options are what a run may be given beside its plan. The zero value has none.
+// Options holds the optional dependencies and callbacks of a Sender. All fields may be nil.
 type Options struct {
-	// Notes is told every fate.
+	// Recorder receives the outcome of every request.
 	Notes Notes
-	// Ledger is that of an earlier run of the plan, which this one continues.
+	// Ledger holds the outcomes of an earlier, interrupted run of the same plan. If set, the Sender
+	// resumes that run.
 	Ledger *loadledger.Ledger
-	// OnSamples is called with the number of samples whenever a request is settled, from all connections.
+	// OnSamples is called with the number of samples of each request that has reached its final
+	// outcome. It is called concurrently.
 	OnSamples func(n int)
-	// OnTrouble is called with a text, from all connections, when a request is refused or has to be sent again.
+	// OnError is called with an error message whenever an attempt fails or is rejected. It is
+	// called concurrently.
 	OnTrouble func(text string)
 }
 
 var (
-	// ErrNotStored means that the server does not speak the version of remote write, whatever status it answered.
+	// ErrUnsupportedVersion means that the server does not support remote write 2.0. The server
+	// either returned status 415, or reported success without confirming that it wrote all samples.
 	ErrNotStored = errors.New("the server does not store this version of remote write")
-	// ErrTurnedAway means an answer that no repetition changes and that is not about the samples, such as 401 or 404.
+	// ErrPermanent means that the server returned a non-retryable status that is unrelated to the
+	// samples, such as 401 or 404. It stops the run.
 	ErrTurnedAway = errors.New("the server turns requests away")
 )
 
-// Sender sends one plan.
+// Sender sends all requests of one loadplan.Plan by remote write.
 type Sender struct {
 	cfg  Config
 	plan *loadplan.Plan
-	to   []Pusher // by tenant
+	to   []Pusher // indexed by tenant
 	opts Options
 
 	begin time.Time
-	first int // the scrape at which the earliest chunk begins
+	first int // earliest scrape that any chunk still has to send
 	steps *lockstep
 }
 
-// New checks cfg. There is one Pusher for each tenant of the plan.
+// New validates cfg and returns a Sender for plan. to must hold one Pusher per tenant, in the order
+// of plan.Tenants.
 func New(cfg Config, plan *loadplan.Plan, to []Pusher, opts Options) (*Sender, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -112,8 +127,9 @@ func New(cfg Config, plan *loadplan.Plan, to []Pusher, opts Options) (*Sender, e
 	return &Sender{cfg: cfg, plan: plan, to: to, opts: opts}, nil
 }
 
-// Run sends the plan and returns how that went, also when it ends early: because ctx is over, the notes cannot be written,
-// no request can be built, or the server turns requests away. It is called once.
+// Run sends the plan and returns its statistics. It stops early if ctx is canceled, the Recorder
+// fails, a request cannot be built, or the server returns a permanent error. The report is valid
+// even then. Run must be called only once.
 func (s *Sender) Run(ctx context.Context) (Report, error) {
 	s.first = s.plan.Config().Scrapes
 	for tenant := range s.plan.Tenants() {
@@ -121,6 +137,7 @@ func (s *Sender) Run(ctx context.Context) (Report, error) {
 			s.first = min(s.first, s.next(tenant, chunk))
 		}
 	}
+
 	s.begin = time.Now()
 	workers := make([]*worker, s.cfg.Connections)
 	group, ctx := errgroup.WithContext(ctx)
@@ -135,6 +152,7 @@ func (s *Sender) Run(ctx context.Context) (Report, error) {
 			return w.run(ctx)
 		})
 	}
+
 	err := group.Wait()
 	total := Report{Statuses: map[int]int64{}, Took: time.Since(s.begin)}
 	for _, w := range workers {
@@ -143,7 +161,8 @@ func (s *Sender) Run(ctx context.Context) (Report, error) {
 	return total, err
 }
 
-// next returns the scrape that a chunk has to go on with.
+// next returns the first scrape to send for a tenant's chunk of series. It is 0 unless the run is
+// resumed.
 func (s *Sender) next(tenant, chunk int) int {
 	if s.opts.Ledger == nil {
 		return 0
@@ -151,7 +170,7 @@ func (s *Sender) next(tenant, chunk int) int {
 	return s.opts.Ledger.Next(tenant, chunk)
 }
 
-// worker is one connection.
+// worker sends the requests of one connection, one at a time.
 type worker struct {
 	*Sender
 	number    int
@@ -159,13 +178,14 @@ type worker struct {
 	report    Report
 }
 
-// run sends every scrape of the chunks that are the worker's.
+// run sends all scrapes of the chunks that are assigned to this worker.
 func (w *worker) run(ctx context.Context) error {
 	tenants, forgotten := len(w.plan.Tenants()), 0
 	for scrape := w.first; scrape < w.plan.Config().Scrapes; scrape++ {
 		if err := w.enter(ctx, scrape); err != nil {
 			return err
 		}
+
 		from, to := w.plan.AliveChunks(scrape)
 		for ; forgotten < from; forgotten++ {
 			for tenant := range tenants {
@@ -174,6 +194,7 @@ func (w *worker) run(ctx context.Context) error {
 				}
 			}
 		}
+
 		for chunk := from; chunk < to; chunk++ {
 			for tenant := range tenants {
 				if !w.mine(tenant, chunk) || scrape < w.next(tenant, chunk) {
@@ -192,12 +213,13 @@ func (w *worker) run(ctx context.Context) error {
 	return nil
 }
 
+// owns reports whether a tenant's chunk of series is assigned to this worker.
 func (w *worker) mine(tenant, chunk int) bool {
 	return (chunk*len(w.plan.Tenants())+tenant)%w.cfg.Connections == w.number
 }
 
-// enter waits until a scrape may begin: the slowest connection is near, its samples are not of the future, and the notes
-// know of it.
+// enter blocks until the worker may send a scrape. The slowest worker must be within Config.Spread,
+// and the scrape's samples must not lie in the future. It then claims the scrape with the Recorder.
 func (w *worker) enter(ctx context.Context, scrape int) error {
 	if err := w.steps.enter(ctx, w.number, scrape); err != nil {
 		return err
@@ -211,7 +233,8 @@ func (w *worker) enter(ctx context.Context, scrape int) error {
 	return w.opts.Notes.Claim(scrape)
 }
 
-// pace waits until it is the turn of a request. All connections share one schedule, so that they stay together.
+// pace blocks until the target rate allows the request at the given sample position within a
+// scrape. All workers follow the same schedule, which keeps them close together.
 func (w *worker) pace(ctx context.Context, scrape, position int) error {
 	if w.cfg.Rate == 0 {
 		return ctx.Err()
@@ -221,30 +244,33 @@ func (w *worker) pace(ctx context.Context, scrape, position int) error {
 	return service.Wait(ctx, time.Until(w.begin.Add(time.Duration(before/w.cfg.Rate*float64(time.Second)))))
 }
 
-// request names one request: one scrape of a chunk of a tenant.
+// request identifies a remote write request. Each request carries one scrape of one chunk of a
+// tenant's series.
 type request struct{ tenant, chunk, scrape int }
 
-// The pause after an attempt that has to be repeated doubles from the first to the last: short enough to find a server that
-// starts again, long enough not to hinder it. A server may ask for up to maxRetryAfter.
+// The retry delay doubles from minBackoff to maxBackoff. It is short enough to detect a restarted
+// server quickly, and long enough not to overload it. A Retry-After header can extend the delay up
+// to maxRetryAfter.
 const (
 	minPause      = 50 * time.Millisecond
 	maxPause      = 2 * time.Second
 	maxRetryAfter = time.Minute
 )
 
-// send sends a request until its fate is settled, and notes it.
+// send sends one request, retries it as needed, and records its final outcome.
 func (w *worker) send(ctx context.Context, r request) error {
 	from, to := w.plan.Span(r.chunk, r.scrape)
 	version := w.plan.Version(r.chunk, r.scrape)
 	w.raw = w.plan.AppendRequest(w.raw[:0], r.tenant, r.chunk, r.scrape)
 	w.body = s2.EncodeSnappy(w.body[:cap(w.body)], w.raw)
 	w.report.Requests++
+
 	pause := minPause
 	for attempt := 1; ; attempt++ {
 		begin := time.Now()
 		a, err := w.to[r.tenant].Push(ctx, version, w.body)
 		took := time.Since(begin)
-		w.report.Statuses[a.Status]++ // 0 without an answer
+		w.report.Statuses[a.Status]++ // The status is 0 if there was no response.
 		fate, err := judge(a, err, version, to-from)
 		retry := errors.Is(err, errRetry) && ctx.Err() == nil && (w.cfg.Attempts == 0 || attempt < w.cfg.Attempts)
 		if err != nil && ctx.Err() == nil {
@@ -255,6 +281,7 @@ func (w *worker) send(ctx context.Context, r request) error {
 			w.opts.OnSamples(to - from)
 			return w.settled(ctx, r, fate, err)
 		}
+
 		w.report.Retries++
 		if service.Wait(ctx, max(pause, min(a.RetryAfter(time.Now()), maxRetryAfter))) != nil {
 			w.report.settle(fate, to-from, took, err)
@@ -264,7 +291,8 @@ func (w *worker) send(ctx context.Context, r request) error {
 	}
 }
 
-// settled notes a fate and returns an error when the worker has to stop.
+// finish passes the outcome of a request to the Recorder. It returns an error if the worker must
+// stop.
 func (w *worker) settled(ctx context.Context, r request, fate loadledger.Fate, err error) error {
 	if w.opts.Notes != nil {
 		if err := w.opts.Notes.Note(r.tenant, r.chunk, r.scrape, fate); err != nil {
@@ -277,13 +305,15 @@ func (w *worker) settled(ctx context.Context, r request, fate loadledger.Fate, e
 	return ctx.Err()
 }
 
-// errRetry means that a request has to be sent again, errRefused that it must not.
+// errRetry marks a failed request that should be retried. errRejected marks a request whose samples
+// were rejected, which must not be retried.
 var (
 	errRetry   = errors.New("not now")
 	errRefused = errors.New("refused")
 )
 
-// judge says what an answer to a request of n samples means for them.
+// classify maps the result of a request with n samples to an outcome. The returned error is nil
+// only if the samples were acknowledged.
 func judge(a writeclient.Answer, err error, v writeclient.Version, n int) (loadledger.Fate, error) {
 	switch {
 	case errors.Is(err, writeclient.ErrRequest):
@@ -309,12 +339,14 @@ func judge(a writeclient.Answer, err error, v writeclient.Version, n int) (loadl
 	}
 }
 
-// refusesSamples reports whether a status is about the samples of the request, so that others may fare better.
+// rejectsSamples reports whether status indicates a problem with the samples of this request only,
+// so that later requests may still succeed.
 func refusesSamples(status int) bool {
 	return status == http.StatusBadRequest || status == http.StatusRequestEntityTooLarge ||
 		status == http.StatusUnprocessableEntity
 }
 
+// describeResponse formats the status and the start of the body of a response for an error message.
 func text(a writeclient.Answer) string {
 	const most = 300
 	body := a.Body
@@ -324,14 +356,14 @@ func text(a writeclient.Answer) string {
 	return fmt.Sprintf("answered %d: %s", a.Status, body)
 }
 
-// lockstep keeps connections from running away from one another: none begins a step more than ahead steps before the
-// slowest has finished.
+// lockstep keeps a group of workers close together. It blocks a worker that would get more than
+// ahead steps in front of the slowest worker.
 type lockstep struct {
 	ahead int
 
 	mu    sync.Mutex
 	moved *sync.Cond
-	at    []int // the step that each member is at
+	at    []int // current step of each member
 }
 
 func newLockstep(members, ahead int) *lockstep {
@@ -340,7 +372,8 @@ func newLockstep(members, ahead int) *lockstep {
 	return l
 }
 
-// enter waits until a member may be at a step. Whoever cancels ctx calls wake.
+// enter blocks until member may start step, or until ctx is canceled. The caller must arrange for
+// wake to be called when ctx is canceled.
 func (l *lockstep) enter(ctx context.Context, member, step int) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -352,7 +385,7 @@ func (l *lockstep) enter(ctx context.Context, member, step int) error {
 	return ctx.Err()
 }
 
-// leave says that a member has no further steps.
+// leave marks member as finished, so that it no longer holds back the remaining members.
 func (l *lockstep) leave(member int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -360,7 +393,7 @@ func (l *lockstep) leave(member int) {
 	l.moved.Broadcast()
 }
 
-// wake lets all members look at their contexts.
+// wake wakes all blocked members, so that they recheck their contexts.
 func (l *lockstep) wake() {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -30,16 +30,17 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// server is a receiver in memory: it notes what it takes, and answers as it is told.
+// fakeServer is an in-memory Pusher that records the samples it accepts.
 type server struct {
-	// answer decides about the n-th request, from 0; nil takes everything.
+	// respond returns the response to the n-th request, counted from 0. If it is nil, all requests
+	// succeed.
 	answer func(n int) (writeclient.Answer, error)
 	takes  time.Duration
 
 	mu       sync.Mutex
 	requests int
-	series   map[string][]int64 // times by labels, in order of arrival
-	at       []time.Time        // when requests arrived
+	series   map[string][]int64 // timestamps by label set, in arrival order
+	at       []time.Time        // arrival time of each request
 }
 
 func (s *server) Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Answer, error) {
@@ -98,7 +99,8 @@ func (s *server) take(v writeclient.Version, raw []byte) (int, error) {
 
 func newServer() *server { return &server{series: map[string][]int64{}} }
 
-// notes is a ledger in memory that holds the sender to its promises.
+// fakeRecorder is an in-memory Recorder. It fails the test if a request is recorded for an
+// unclaimed scrape.
 type notes struct {
 	t       *testing.T
 	mu      sync.Mutex
@@ -164,7 +166,8 @@ func newSender(t *testing.T, cfg Config, p *loadplan.Plan, opts Options, to ...*
 	return s
 }
 
-// requireAll checks that each server has each sample of its tenant once, each series in order.
+// requireAll checks that each server received every sample of its tenant exactly once, and each
+// series in order.
 func requireAll(t *testing.T, p *loadplan.Plan, to ...*server) {
 	t.Helper()
 	for tenant, srv := range to {
@@ -187,7 +190,8 @@ func requireAll(t *testing.T, p *loadplan.Plan, to ...*server) {
 	}
 }
 
-// TestEverySampleOnceInOrder: with any number of connections, churn and tenants.
+// TestEverySampleOnceInOrder covers two tenants with different numbers of connections, with and
+// without churn.
 func TestEverySampleOnceInOrder(t *testing.T) {
 	for _, connections := range []int{1, 5} {
 		for _, churn := range []float64{0, 60} {
@@ -213,7 +217,8 @@ func TestEverySampleOnceInOrder(t *testing.T) {
 	}
 }
 
-// TestUntilItIsTold: requests without a final answer come again for as long as it takes, with growing pauses.
+// TestRetriesUntilFinalResponse checks that recoverable errors are retried indefinitely, with
+// exponential backoff.
 func TestUntilItIsTold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newServer(), newServer()
@@ -304,7 +309,7 @@ func TestFates(t *testing.T) {
 	}
 }
 
-// TestRate: requests keep to the schedule, and a pause is caught up.
+// TestRate checks that requests are spread evenly at the target rate.
 func TestRate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newServer(), newServer()
@@ -324,7 +329,7 @@ func TestRate(t *testing.T) {
 	})
 }
 
-// TestNothingFromTheFuture: samples after now are sent when their time has come.
+// TestFutureSamplesAreDelayed checks that samples with future timestamps are sent in real time.
 func TestNothingFromTheFuture(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newServer(), newServer()
@@ -336,7 +341,7 @@ func TestNothingFromTheFuture(t *testing.T) {
 	})
 }
 
-// TestSpread: a connection that is held up holds up the others before samples become too old.
+// TestSpread checks that a slow connection holds back the faster connection within Config.Spread.
 func TestSpread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newServer(), newServer()
@@ -357,7 +362,8 @@ func TestSpread(t *testing.T) {
 	})
 }
 
-// TestCancelled: whatever ends a run, what was under way is unknown, and a second run completes the first.
+// TestCancelAndResume checks that requests in flight at cancellation count as unknown, and that a
+// resumed run completes the plan.
 func TestCancelledAndResumed(t *testing.T) {
 	path := t.TempDir() + "/ledger"
 	synctest.Test(t, func(t *testing.T) {
@@ -393,7 +399,7 @@ func TestCancelledAndResumed(t *testing.T) {
 	})
 }
 
-// TestNotesThatFailStopTheRun: a run that cannot be remembered must not go on.
+// TestRecorderErrorStopsRun checks that no request is sent if its outcome cannot be recorded.
 func TestNotesThatFailStopTheRun(t *testing.T) {
 	p := newPlan(t, nil)
 	j, err := loadledger.Create(t.TempDir()+"/ledger", p.Config())

@@ -16,43 +16,50 @@ import (
 	"github.com/duramendb/duramen/loadtest/loadplan"
 )
 
-// record is a line of a journal: the CRC-32C of its JSON in hexadecimal digits, a blank, the JSON. One of the fields is set. The
-// first line is the run. A last line that is short or fails its CRC is what a crash tore and counts as not written.
+// record is one line of a journal. A line consists of the hexadecimal CRC-32C of the JSON encoding,
+// a space, and the JSON encoding. Exactly one field is set, and the first record must set Run. If
+// the last line is truncated or has a wrong checksum, it is treated as a torn write and ignored.
 type record struct {
 	Run *loadplan.Config `json:"run,omitempty"`
-	// Claim: requests of scrapes below it may be under way from now on.
+	// Claim declares that requests for all scrapes below this number may be sent from now on.
 	Claim int `json:"claim,omitempty"`
-	// Note is what became of a request: tenant, chunk, scrape and fate.
+	// Note holds the result of one request as four numbers: tenant, chunk, scrape and outcome.
 	Note []int `json:"note,omitempty"`
-	// End: nothing is under way, claims are void.
+	// End marks a clean shutdown. No request is in flight, and all earlier claims are released.
 	End bool `json:"end,omitempty"`
 }
 
-// claimAhead is how many scrapes are claimed at once: a claim is an fsync.
+// claimAhead is the number of scrapes that one claim covers. Claims are batched because each needs
+// an fsync.
 const claimAhead = 64
 
-// syncEvery is how often notes reach the disk. Those lost in a power cut are unknown, because their scrapes were claimed.
+// syncInterval is how often recorded outcomes are synced to disk. An outcome lost in a power
+// failure reads as Unknown, because its scrape was claimed.
 const syncEvery = time.Second
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// ErrDamaged means that a journal is no journal, or damaged elsewhere than at its end. Nothing can be concluded from it.
+// ErrCorrupt means that a file is not a journal, or is corrupt before its last record. The file
+// cannot be used for verification.
 var ErrDamaged = errors.New("not a ledger, or damaged")
 
-// Journal appends to a ledger on disk. It is safe for concurrent use. A write that fails fails all that follow.
+// Journal appends request outcomes to a ledger file. It is safe for concurrent use. After a failed
+// write, all later writes fail.
 type Journal struct {
 	mu      sync.Mutex
 	file    *os.File
 	claimed int
-	limit   int // scrapes of the run
-	// owed is set while an earlier sender, which did not end in order, may have sent what nobody has noted.
+	limit   int // total number of scrapes in the run
+	// unsettled is true while an earlier sender that did not shut down cleanly may have sent
+	// requests that are not recorded.
 	owed   bool
 	synced time.Time
 	err    error
 	now    func() time.Time
 }
 
-// Create begins the journal of a run in a new file.
+// Create creates a ledger file for the run cfg and returns its Journal. It fails if the file
+// already exists.
 func Create(path string, cfg loadplan.Config) (*Journal, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -68,7 +75,8 @@ func Create(path string, cfg loadplan.Config) (*Journal, error) {
 	return j, nil
 }
 
-// Resume opens an existing journal to go on with its run. A torn tail is cut off.
+// Resume reopens a ledger file to continue its run, and returns its Journal and current contents.
+// It truncates a torn last record.
 func Resume(path string) (*Journal, *Ledger, error) {
 	ledger, size, err := read(path)
 	if err != nil {
@@ -78,6 +86,7 @@ func Resume(path string) (*Journal, *Ledger, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("resume ledger: %w", err)
 	}
+
 	j := &Journal{file: file, claimed: ledger.claimed, limit: ledger.Config().Scrapes, now: time.Now}
 	j.owed = ledger.claimed > 0
 	_, err = file.Seek(size, io.SeekStart)
@@ -87,13 +96,15 @@ func Resume(path string) (*Journal, *Ledger, error) {
 	return j, ledger, nil
 }
 
-// Claim has to be called before a request of the scrape is sent: the disk then knows that it may have been.
+// Claim durably records that requests for the given scrape may be sent. The caller must call Claim
+// before sending any such request.
 func (j *Journal) Claim(scrape int) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if scrape < j.claimed || j.err != nil {
 		return j.err
 	}
+
 	to := max(j.claimed, min(scrape+claimAhead, j.limit), scrape+1)
 	if err := j.append(record{Claim: to}); err != nil {
 		return err
@@ -102,7 +113,9 @@ func (j *Journal) Claim(scrape int) error {
 	return j.sync()
 }
 
-// Note records what became of a request. It survives the end of this process at once, and a power cut a second later.
+// Record appends the outcome of a request to the journal. The record immediately survives a crash
+// of the process. Records are synced to disk at most once per syncInterval, so a power failure can
+// lose the latest ones.
 func (j *Journal) Note(tenant, chunk, scrape int, f Fate) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -115,21 +128,24 @@ func (j *Journal) Note(tenant, chunk, scrape int, f Fate) error {
 	return j.sync()
 }
 
-// Settle tells that the run has been sent to its end: whatever an earlier sender left open has been sent again and noted.
+// Settle declares that the run was sent to its end. All requests that an earlier, crashed sender
+// left unrecorded have then been resent and recorded.
 func (j *Journal) Settle() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.owed = false
 }
 
-// Close ends the journal in order: all that was sent has been noted. Behind a sender that did not end in order that is so
-// only after Settle; without it the claims stand.
+// Close marks the ledger as cleanly closed, which asserts that every sent request is recorded, and
+// closes the file. If the journal was resumed after a crash and Settle was not called, Close omits
+// the mark, so the earlier claims remain in force.
 func (j *Journal) Close() error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if j.file == nil {
 		return nil
 	}
+
 	var err error
 	if !j.owed {
 		err = j.append(record{End: true})
@@ -166,13 +182,13 @@ func (j *Journal) sync() error {
 	return j.err
 }
 
-// Read returns the content of a journal. A torn tail is left out.
+// Read loads the ledger file at path. It ignores a torn last record.
 func Read(path string) (*Ledger, error) {
 	ledger, _, err := read(path)
 	return ledger, err
 }
 
-// read also returns the size without the torn tail.
+// read is like Read but also returns the file size without the torn last record.
 func read(path string) (*Ledger, int64, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -185,7 +201,8 @@ func read(path string) (*Ledger, int64, error) {
 	return ledger, int64(size), nil
 }
 
-// decode also returns where the torn tail begins.
+// decode parses the contents of a ledger file. It also returns the length of the valid prefix,
+// which excludes a torn last record.
 func decode(data []byte) (l *Ledger, size int, err error) {
 	for size < len(data) {
 		line, rest, whole := bytes.Cut(data[size:], []byte("\n"))
@@ -195,7 +212,7 @@ func decode(data []byte) (l *Ledger, size int, err error) {
 			l, err = newLedger(*r.Run)
 		case err == nil && whole && l != nil:
 			err = l.apply(r)
-		case l != nil && len(bytes.Trim(rest, "\x00")) == 0: // a power cut may leave zeros where data was to come
+		case l != nil && len(bytes.Trim(rest, "\x00")) == 0: // A power failure can leave zeros at the end of the file.
 			return l, size, nil
 		case err == nil:
 			err = errors.New("the run has to come first")

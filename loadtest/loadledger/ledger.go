@@ -1,7 +1,9 @@
-// Package loadledger keeps on disk what became of every request of a run of load: stored, refused, or not known. It
-// outlives the sender, whatever ends it, and never claims more than is certain: what may have been sent is not called
-// "never sent", and what is not certainly acknowledged is not called so. Read package loadverify next for who relies
-// on it.
+// Package loadledger stores the outcome of every request of a load test in a file, the ledger.
+// Create and Resume return a Journal that appends to the file, and Read loads it for verification
+// by package loadverify.
+//
+// The ledger stays correct if the sender crashes. A request that may have been sent is never
+// reported as NeverSent, and a request is reported as Acknowledged only if that is certain.
 package loadledger
 
 import (
@@ -10,38 +12,43 @@ import (
 	"github.com/duramendb/duramen/loadtest/loadplan"
 )
 
-// Fate is what is known of the samples of one request.
+// Outcome is the known result of a remote write request. It determines whether the request's
+// samples must be stored.
 type Fate uint8
 
-// The fates.
+// The possible outcomes of a request.
 const (
-	// NeverSent: the samples must not be there.
+	// NeverSent means that the request was not sent. Its samples must not be stored.
 	NeverSent Fate = iota
-	// Unknown: no answer came, or one that says "not now". The samples may be there or not.
+	// Unknown means that the request got no response or a retryable error. Its samples may or may
+	// not be stored.
 	Unknown
-	// Refused: an answer refused at least one of the samples for ever. Each may be there or not.
+	// Rejected means that the server permanently rejected at least one sample of the request. Each
+	// sample may or may not be stored.
 	Refused
-	// Acknowledged: the samples must be there, each once.
+	// Acknowledged means that the server accepted the request. Each of its samples must be stored
+	// exactly once.
 	Acknowledged
 )
 
-// String returns the fate in words.
+// String returns a human-readable name of the outcome.
 func (f Fate) String() string {
 	return [...]string{"never sent", "unknown", "refused", "acknowledged"}[f&3]
 }
 
-// Ledger is the content of a journal: the fate of each request of one run.
+// Ledger holds the outcome of each request of one load run, as read from a ledger file.
 type Ledger struct {
 	plan    *loadplan.Plan
 	rows    map[chunkKey]*row
-	claimed int // scrapes below it may have been sent though nothing was noted
+	claimed int // requests for scrapes below this number may have been sent without being recorded
 	closed  bool
 }
 
-// chunkKey names a chunk of a tenant.
+// chunkKey identifies a chunk, the group of a tenant's series that share a request.
 type chunkKey struct{ tenant, chunk int }
 
-// row is what was noted of a chunk: one fate for each scrape from the first on, without gaps.
+// row holds the recorded outcomes of one chunk of series, for consecutive scrapes starting at
+// first.
 type row struct {
 	first int
 	fates []Fate
@@ -55,13 +62,14 @@ func newLedger(cfg loadplan.Config) (*Ledger, error) {
 	return &Ledger{plan: plan, rows: map[chunkKey]*row{}}, nil
 }
 
-// Config returns which run this is.
+// Config returns the configuration of the recorded run.
 func (l *Ledger) Config() loadplan.Config { return l.plan.Config() }
 
-// Closed reports whether the sender ended in order. If not, the fate of its last requests is Unknown at best.
+// Closed reports whether the sender shut down cleanly. If it did not, requests that were claimed
+// but not recorded have the outcome Unknown.
 func (l *Ledger) Closed() bool { return l.closed }
 
-// Noted returns how many requests have a fate of their own.
+// Recorded returns the number of requests that have a recorded outcome.
 func (l *Ledger) Noted() int {
 	n := 0
 	for _, r := range l.rows {
@@ -70,7 +78,7 @@ func (l *Ledger) Noted() int {
 	return n
 }
 
-// Fate returns the fate of a request.
+// Outcome returns the outcome of the request for the given tenant, chunk of series and scrape.
 func (l *Ledger) Fate(tenant, chunk, scrape int) Fate {
 	if r := l.rows[chunkKey{tenant, chunk}]; r != nil && scrape >= r.first && scrape < r.first+len(r.fates) {
 		return r.fates[scrape-r.first]
@@ -81,8 +89,9 @@ func (l *Ledger) Fate(tenant, chunk, scrape int) Fate {
 	return NeverSent
 }
 
-// Next returns the scrape at which a sender that goes on has to begin with a chunk: behind the last one that was noted, or
-// at it when its fate is unknown, because sending again is safe and may settle it.
+// Next returns the first scrape that a resumed run must send for a chunk of series. This is
+// normally the scrape after the last recorded one. If the last outcome is Unknown, that scrape is
+// repeated, because resending is safe and may resolve it.
 func (l *Ledger) Next(tenant, chunk int) int {
 	r := l.rows[chunkKey{tenant, chunk}]
 	if r == nil {
@@ -95,8 +104,9 @@ func (l *Ledger) Next(tenant, chunk int) int {
 	return next
 }
 
-// note sets a fate. The later one counts, but nothing takes an acknowledgement back. Each chunk is sent in the order of its
-// scrapes, so that a gap is a fault of the journal.
+// set stores the outcome of a request. A later outcome replaces an earlier one, except that
+// Acknowledged is final. A gap in the scrapes is an error, because each chunk is sent in scrape
+// order.
 func (l *Ledger) note(tenant, chunk, scrape int, f Fate) error {
 	r := l.rows[chunkKey{tenant, chunk}]
 	if r == nil {

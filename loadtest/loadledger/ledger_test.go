@@ -36,7 +36,7 @@ func readFile(t *testing.T, path string) *Ledger {
 	return l
 }
 
-// fates returns the first six fates of a chunk.
+// outcomes returns the outcomes of the first six scrapes of a chunk.
 func fates(l *Ledger, tenant, chunk int) []Fate {
 	var all []Fate
 	for s := range 6 {
@@ -45,7 +45,8 @@ func fates(l *Ledger, tenant, chunk int) []Fate {
 	return all
 }
 
-// TestWhatIsCertain: at every moment the file says what somebody who finds it may rely on.
+// TestLedgerIsValidAfterEveryWrite reads the file after each step of a run and checks the reported
+// outcomes.
 func TestWhatIsCertain(t *testing.T) {
 	j, path := newJournal(t)
 	l := readFile(t, path)
@@ -103,8 +104,8 @@ func TestResume(t *testing.T) {
 	require.ErrorIs(t, err, os.ErrExist, "a ledger is never overwritten")
 }
 
-// TestResumedAndStoppedEarly: a sender that was killed leaves requests of which nobody knows. One that goes on and ends in
-// order before it has come to them must not say that they were never sent.
+// TestResumeAfterCrashKeepsUnknownOutcomes covers a resumed run that stops before it has resent the
+// requests of a crashed sender. These requests must stay Unknown and must not become NeverSent.
 func TestResumedAndStoppedEarly(t *testing.T) {
 	killed, path := newJournal(t)
 	require.NoError(t, killed.Claim(0))
@@ -130,7 +131,8 @@ func TestResumedAndStoppedEarly(t *testing.T) {
 	require.Equal(t, []Fate{Acknowledged, Acknowledged, NeverSent}, fates(l, 0, 0)[:3])
 }
 
-// TestTornAtEveryByte: whatever a crash leaves of the file, what remains is right, and a sender can go on with it.
+// TestTornAtEveryByte checks that a file truncated at any byte reports only correct outcomes and
+// can be resumed.
 func TestTornAtEveryByte(t *testing.T) {
 	j, path := newJournal(t)
 	start, err := os.ReadFile(path)
@@ -183,7 +185,8 @@ func TestTornAtEveryByte(t *testing.T) {
 	}
 }
 
-// TestDamageIsSaid: a flipped bit anywhere but in the last record makes the journal worthless.
+// TestCorruptionIsDetected checks that a flipped bit before the last record never yields a valid,
+// closed ledger.
 func TestDamageIsSaid(t *testing.T) {
 	j, path := newJournal(t)
 	require.NoError(t, j.Claim(0))
@@ -199,7 +202,8 @@ func TestDamageIsSaid(t *testing.T) {
 		if err != nil {
 			require.ErrorIs(t, err, ErrDamaged)
 		} else {
-			// A length that reaches beyond the end looks like a torn tail: less is certain then, never something else.
+			// Some corruption looks like a torn last record. The ledger is then less complete, but
+			// not wrong.
 			require.False(t, l.Closed())
 		}
 		data[at] ^= 0x10
@@ -229,7 +233,7 @@ func TestJournalRefusesNonsense(t *testing.T) {
 	require.NoFileExists(t, path+"2")
 }
 
-// TestSyncs: claims reach the disk before anything is sent, notes within a second.
+// TestSyncs checks that claims are synced immediately, and outcomes once per syncInterval.
 func TestSyncs(t *testing.T) {
 	j, _ := newJournal(t)
 	now := time.Unix(1000, 0)
@@ -254,7 +258,7 @@ func TestSyncs(t *testing.T) {
 	require.Greater(t, size(), before)
 }
 
-// TestFailedWriteFailsAll: after a write that failed nothing more can be relied on.
+// TestWriteErrorIsSticky checks that all writes fail after the first failed write.
 func TestFailedWriteFailsAll(t *testing.T) {
 	j, _ := newJournal(t)
 	require.NoError(t, j.file.Close())

@@ -1,6 +1,10 @@
-// Package loadplan says which samples a run of load consists of: the tenants, the pods that are alive at each scrape, and
-// the requests that carry them. It is pure: whoever knows a Config knows every sample of the run, and nothing here sends,
-// remembers or asks. Read package loadgen next for the sender, and loadverify for the proof that it was kept.
+// Package loadplan defines the samples of a load test run. A Config determines the tenants, the
+// simulated pods that are alive at each scrape, and the requests that carry their samples. New
+// turns a Config into a Plan. The package is deterministic and does no I/O, so the sender (loadgen)
+// and the verifier (loadverify) compute the same samples independently.
+//
+// A chunk, in this package, is a fixed group of consecutive pods whose samples share a request. It
+// is unrelated to a TSDB chunk.
 package loadplan
 
 import (
@@ -18,35 +22,40 @@ import (
 	"github.com/duramendb/duramen/loadtest/writeclient"
 )
 
-// RunLabel is the label that all series of a run bear, with the run's name as value. What bears it and was not sent was
-// invented.
+// RunLabel is the label that every series of a load run carries. Its value is the name of the run.
+// Verification reports any sample with this label that was not sent.
 const RunLabel = "load_run"
 
-// maxPods bounds the table of pods of a tenant: 10 million are 500 million series and 80 MB of table.
+// maxPods limits the total number of pods per tenant. 10 million pods have 500 million series and
+// need an 80 MB pod table.
 const maxPods = 10_000_000
 
-// Config identifies a run. Two runs of one Config are the same samples.
+// Config defines a load run. Equal configurations produce identical samples.
 type Config struct {
-	// Seed decides names and values.
+	// Seed determines the generated label values and sample values.
 	Seed uint64 `json:"seed"`
-	// Tenants write series of their own each. The one tenant "" is for servers without tenants.
+	// Tenants lists the tenant IDs. Each tenant gets different series. Use a single empty ID for a
+	// server without multi-tenancy.
 	Tenants []string `json:"tenants"`
-	// Series is how many series each tenant has alive at a time, whole pods of seriesgen.SeriesPerPod.
+	// Series is the number of active series per tenant. It must be a multiple of
+	// seriesgen.SeriesPerPod.
 	Series int `json:"series"`
-	// Start is the begin of the first scrape in milliseconds since the Unix epoch, Interval the time between two scrapes
-	// and Scrapes their number.
+	// Start is the time of the first scrape in milliseconds since the Unix epoch. Interval is the
+	// time between scrapes, and Scrapes is their number.
 	Start    int64         `json:"start"`
 	Interval time.Duration `json:"interval_ns"`
 	Scrapes  int           `json:"scrapes"`
 	// Histograms turns four series of each pod into native histograms.
 	Histograms bool `json:"histograms"`
-	// Churn is the share of pods that are replaced by new ones in an hour, one after another.
+	// Churn is the fraction of pods that are replaced per hour. Pods are replaced one at a time.
 	Churn float64 `json:"churn"`
-	// PerRequest is the number of samples in a request, whole pods.
+	// PerRequest is the number of samples per request. It must be a multiple of
+	// seriesgen.SeriesPerPod.
 	PerRequest int `json:"per_request"`
-	// Protocols are the versions of remote write that requests use by turns.
+	// Protocols lists the remote write versions. Requests rotate through them.
 	Protocols []writeclient.Version `json:"protocols"`
-	// Unnamed leaves RunLabel off, for measurements that are compared with others. Such a run cannot be verified.
+	// Unnamed omits RunLabel, so that benchmark results stay comparable with other measurements.
+	// Such a run cannot be verified.
 	Unnamed bool `json:"unnamed,omitempty"`
 }
 
@@ -80,30 +89,31 @@ func (c *Config) Validate() error {
 	return nil
 }
 
-// Run returns the name of the run, the value of RunLabel. It is made of everything that decides which samples there are,
-// so that two runs share a name only if they are the same.
+// Run returns the name of the run, which is the value of RunLabel. The name includes a hash of all
+// settings that determine the samples, so runs with different samples get different names.
 func (c *Config) Run() string {
 	same := *c
 	same.Tenants, same.PerRequest, same.Protocols = nil, 0, nil
 	data, err := json.Marshal(same)
 	if err != nil {
-		panic("BUG: own config does not marshal: " + err.Error()) // no NaN passes Validate
+		panic("BUG: own config does not marshal: " + err.Error()) // Validate rejects NaN, the only value that can fail.
 	}
 	sum := sha256.Sum256(data)
 	return strconv.FormatUint(c.Seed, 10) + "-" + hex.EncodeToString(sum[:4])
 }
 
-// Plan says where each sample of a run has its place: in which scrape, pod and request, and makes it. It is safe for concurrent use.
+// Plan maps the samples of a load run to scrapes, pods and requests, and builds those requests. It
+// is safe for concurrent use.
 type Plan struct {
 	cfg         Config
-	pods        int                    // alive at a time
-	allPods     int                    // that ever live
-	perRequest  int                    // pods
-	replacement int64                  // nanoseconds between two pods that are replaced, 0 for never
-	gens        []*seriesgen.Generator // by tenant
+	pods        int                    // number of pods alive at any time
+	allPods     int                    // number of pods over the whole run
+	perRequest  int                    // number of pods per request
+	replacement int64                  // nanoseconds between two pod replacements, or 0 without churn
+	gens        []*seriesgen.Generator // indexed by tenant
 }
 
-// New checks cfg. It builds no series yet.
+// New validates cfg and returns its Plan. The series are built lazily.
 func New(cfg Config) (*Plan, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -117,13 +127,15 @@ func New(cfg Config) (*Plan, error) {
 		return nil, fmt.Errorf("%d series for each tenant in the whole run: %d are the most", p.allPods*seriesgen.SeriesPerPod,
 			maxPods*seriesgen.SeriesPerPod)
 	}
+
 	extra := map[string]string{RunLabel: cfg.Run()}
 	if cfg.Unnamed {
 		extra = nil
 	}
 	for i := range cfg.Tenants {
 		gen, err := seriesgen.New(seriesgen.Config{
-			// Each tenant has its own names and values, so that a sample in the wrong tenant is seen.
+			// Use a different seed per tenant, so that a sample stored for the wrong tenant is
+			// detected.
 			Seed: cfg.Seed + uint64(i)*0x9e3779b97f4a7c15, Series: p.allPods * seriesgen.SeriesPerPod,
 			Start: cfg.Start, Interval: cfg.Interval, Histograms: cfg.Histograms, Extra: extra,
 		})
@@ -135,19 +147,21 @@ func New(cfg Config) (*Plan, error) {
 	return p, nil
 }
 
-// Config returns what it was made of.
+// Config returns the configuration of the plan.
 func (p *Plan) Config() Config { return p.cfg }
 
-// Tenants returns the names of the tenants; a tenant's place in them is its number everywhere else.
+// Tenants returns the tenant IDs. All other methods identify a tenant by its index in this slice.
 func (p *Plan) Tenants() []string { return p.cfg.Tenants }
 
-// Pods returns how many pods of a tenant ever live.
+// Pods returns the number of pods per tenant over the whole run, including replaced pods.
 func (p *Plan) Pods() int { return p.allPods }
 
-// Chunks returns how many chunks the series of a tenant are cut into. A request carries one scrape of one chunk.
+// Chunks returns the number of chunks per tenant. A chunk is a group of pods whose samples of one
+// scrape are sent in one request.
 func (p *Plan) Chunks() int { return (p.allPods + p.perRequest - 1) / p.perRequest }
 
-// Chunk returns the chunk that a pod belongs to.
+// Chunk returns the index of the chunk, the group of pods that share a request, to which pod
+// belongs.
 func (p *Plan) Chunk(pod int) int { return pod / p.perRequest }
 
 // firstPod returns the oldest pod that is alive at a scrape. Pods are replaced in the order of their numbers.
@@ -165,7 +179,8 @@ func (p *Plan) Alive(pod int) (from, to int) {
 	return from, to
 }
 
-// AliveChunks returns the chunks [from, to) of which series are alive at a scrape.
+// AliveChunks returns the range [from, to) of chunks that have at least one live pod at the given
+// scrape.
 func (p *Plan) AliveChunks(scrape int) (from, to int) {
 	first := p.firstPod(scrape)
 	return p.Chunk(first), p.Chunk(first+p.pods-1) + 1
@@ -179,21 +194,21 @@ func (p *Plan) Span(chunk, scrape int) (from, to int) {
 	return from * seriesgen.SeriesPerPod, to * seriesgen.SeriesPerPod
 }
 
-// Version returns the protocol of a request.
+// Version returns the remote write version of the request for the given chunk and scrape.
 func (p *Plan) Version(chunk, scrape int) writeclient.Version {
 	return p.cfg.Protocols[(chunk+scrape)%len(p.cfg.Protocols)]
 }
 
-// Begin returns when a scrape begins, in milliseconds since the Unix epoch. Its samples lie in [Begin(scrape),
-// Begin(scrape+1)).
+// Begin returns the start time of a scrape in milliseconds since the Unix epoch. The samples of the
+// scrape lie in [Begin(scrape), Begin(scrape+1)).
 func (p *Plan) Begin(scrape int) int64 {
 	return p.cfg.Start + int64(scrape)*p.cfg.Interval.Milliseconds()
 }
 
-// PerScrape returns the samples of one scrape of one tenant.
+// PerScrape returns the number of samples per scrape and tenant.
 func (p *Plan) PerScrape() int { return p.pods * seriesgen.SeriesPerPod }
 
-// Requests returns how many requests carry the whole run.
+// Requests returns the total number of requests in the run.
 func (p *Plan) Requests() int {
 	n := 0
 	for scrape := range p.cfg.Scrapes {
@@ -203,15 +218,16 @@ func (p *Plan) Requests() int {
 	return n
 }
 
-// Samples returns the samples of the whole run.
+// Samples returns the total number of samples in the run.
 func (p *Plan) Samples() int64 {
 	return int64(p.PerScrape()) * int64(p.cfg.Scrapes) * int64(len(p.cfg.Tenants))
 }
 
-// Generator makes the series of a tenant.
+// Generator returns the series generator of the tenant with the given index.
 func (p *Plan) Generator(tenant int) *seriesgen.Generator { return p.gens[tenant] }
 
-// AppendRequest appends the request for a chunk at a scrape, not yet compressed.
+// AppendRequest appends the uncompressed remote write request for a tenant's chunk and scrape to
+// dst.
 func (p *Plan) AppendRequest(dst []byte, tenant, chunk, scrape int) []byte {
 	from, to := p.Span(chunk, scrape)
 	if p.Version(chunk, scrape) == writeclient.V1 {
@@ -220,7 +236,8 @@ func (p *Plan) AppendRequest(dst []byte, tenant, chunk, scrape int) []byte {
 	return p.gens[tenant].AppendRequest2(dst, scrape, from, to)
 }
 
-// Forget drops the series of a chunk after its last request. They are built again when somebody asks.
+// Forget frees the cached series of a chunk. Call it after the chunk's last request. The series are
+// rebuilt if they are needed again.
 func (p *Plan) Forget(tenant, chunk int) { p.gens[tenant].Forget(p.chunkSeries(chunk)) }
 
 func (p *Plan) chunkSeries(chunk int) (from, to int) {

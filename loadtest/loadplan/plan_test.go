@@ -29,8 +29,8 @@ func newPlan(t *testing.T, change func(*Config)) *Plan {
 	return p
 }
 
-// TestEverySampleIsInOneRequest: the chunks of all scrapes are the living series of all scrapes, each once, and Alive says
-// the same from the pod's side.
+// TestEverySampleIsInOneRequest checks that the requests of each scrape cover every live series
+// exactly once, and that Alive agrees with Span.
 func TestEverySampleIsInOneRequest(t *testing.T) {
 	for name, churn := range map[string]float64{"none": 0, "slow": 0.3, "fast": 50, "all in a scrape": 100} {
 		t.Run(name, func(t *testing.T) {
@@ -69,7 +69,7 @@ func TestEverySampleIsInOneRequest(t *testing.T) {
 				}
 			}
 			if churn == 0.3 {
-				// 239 minutes, 10 pods: 30 % of them in an hour.
+				// 10 pods at 30% churn per hour give 11 replacements in 239 minutes.
 				require.Equal(t, 10+11, p.Pods())
 			}
 		})
@@ -121,7 +121,7 @@ func TestTenantsAndRunsDiffer(t *testing.T) {
 	} {
 		require.NotEqual(t, p.cfg.Run(), newPlan(t, change).cfg.Run(), name)
 	}
-	// How the samples travel does not change what they are.
+	// The request size, protocols and tenant list do not affect the samples.
 	again := newPlan(t, func(c *Config) { c.PerRequest, c.Protocols = 500, c.Protocols[:1]; c.Tenants = c.Tenants[:1] })
 	require.Equal(t, p.cfg.Run(), again.cfg.Run())
 	require.Equal(t, a.Labels(3), again.Generator(0).Labels(3))

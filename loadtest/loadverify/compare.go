@@ -16,54 +16,59 @@ import (
 	"github.com/duramendb/duramen/loadtest/seriesgen"
 )
 
-// Fates knows what became of each request of a run; loadledger.Ledger does.
+// Outcomes reports the outcome of each request of a load run. loadledger.Ledger implements it.
 type Fates interface {
 	Fate(tenant, chunk, scrape int) loadledger.Fate
 }
 
-// Acknowledged is the fate of every request of a run of which no ledger was kept.
+// AllAcknowledged is an Outcomes implementation that reports every request as acknowledged. It is
+// used for a run without a ledger.
 type Acknowledged struct{}
 
-// Fate returns Acknowledged.
+// Outcome always returns loadledger.Acknowledged.
 func (Acknowledged) Fate(int, int, int) loadledger.Fate { return loadledger.Acknowledged }
 
-// Kind is what is wrong with a sample.
+// Kind classifies a difference between the samples that were sent and the samples that were read
+// back.
 type Kind string
 
 // The kinds of differences.
 const (
-	Missing  Kind = "missing"      // acknowledged, and not there
-	Wrong    Kind = "wrong value"  // there with another value
-	Doubled  Kind = "doubled"      // there more than once
-	Invented Kind = "invented"     // there, and never sent
-	Disorder Kind = "out of order" // there, behind a later one of its series
+	Missing  Kind = "missing"      // acknowledged but not returned
+	Wrong    Kind = "wrong value"  // returned with a different value
+	Doubled  Kind = "doubled"      // returned more than once
+	Invented Kind = "invented"     // returned but never sent
+	Disorder Kind = "out of order" // returned after a later sample of the same series
 )
 
-// Difference is one sample that is not as it has to be.
+// Difference describes one sample that failed verification.
 type Difference struct {
 	Kind   Kind
-	Way    string // how it was read
+	Way    string // read method that found the difference
 	Tenant string
 	Series string
-	// T is the time of the sample in milliseconds since the Unix epoch, 0 for a series as a whole.
+	// T is the timestamp of the sample in milliseconds since the Unix epoch, or 0 if the difference
+	// concerns a whole series.
 	T int64
-	// Fate is what is known of it.
+	// Outcome is the outcome of the request that carried the sample.
 	Fate loadledger.Fate
-	// Expected and Found are what was sent and what was read, empty for nothing.
+	// Expected is the value that was sent, and Found is the value that was read. Each is empty if
+	// there is no such value.
 	Expected, Found string
 }
 
-// Tally counts samples.
+// Tally holds the sample counts of a verification for one read method.
 type Tally struct {
-	// Expected counts the samples of each fate that were looked for, Found those that were there as they were sent.
+	// Expected counts the checked samples by request outcome. Found counts the subset that was
+	// returned with the correct value.
 	Expected, Found [loadledger.Acknowledged + 1]int64
-	// Hidden counts acknowledged stale markers, which queries do not show.
+	// Hidden counts acknowledged stale markers, which the query API does not return.
 	Hidden int64
-	// Differences counts what is not as it has to be.
+	// Differences counts the failed samples by kind.
 	Differences map[Kind]int64
-	// byFate counts the same by the fate of the samples as well.
+	// byOutcome counts the failed samples by kind and request outcome.
 	byFate map[difference]int64
-	// Series counts the label sets that the server lists for the run.
+	// Series is the number of series of the run that the series API returned.
 	Series int64
 }
 
@@ -72,7 +77,8 @@ type difference struct {
 	fate loadledger.Fate
 }
 
-// Of returns the differences of a kind among the samples of some fates.
+// Count returns the number of differences of the given kind among samples with any of the given
+// outcomes.
 func (t *Tally) Of(kind Kind, fates ...loadledger.Fate) int64 {
 	n := int64(0)
 	for _, f := range fates {
@@ -104,8 +110,8 @@ func (t *Tally) count(d difference, n int64) {
 	t.byFate[d] += n
 }
 
-// window is a part of a tenant's run: the scrapes [from, to) of the pods [firstPod, lastPod), and the times that are read
-// for it, both inclusive, in milliseconds.
+// window is the part of a tenant's run that one read request covers: the scrapes [from, to) of the
+// pods [firstPod, lastPod). mint and maxt are the inclusive bounds of the request in milliseconds.
 type window struct {
 	tenant            int
 	firstPod, lastPod int
@@ -113,24 +119,26 @@ type window struct {
 	mint, maxt        int64
 }
 
-// maxKept is how many differences of a window are kept with their values, maxOfSeries how many of one series.
+// Limits on the number of differences that are kept with details, per window and per series. All
+// differences are counted.
 const (
 	maxKept     = 100
 	maxOfSeries = 3
 )
 
-// comparison holds an answer about a window against what was sent. It belongs to one goroutine.
+// comparison compares the response for one window with the samples that were sent. It is not safe
+// for concurrent use.
 type comparison struct {
 	plan  *loadplan.Plan
 	fates Fates
 	way   string
-	exact bool // whether the answer shows bits, or what the query API makes of them
+	exact bool // true if the response has exact bits, false for the query API
 	window
 
 	tally    Tally
 	kept     []Difference
-	ofSeries int    // kept of the present series
-	seen     []bool // by series of the window
+	ofSeries int    // number of differences kept for the current series
+	seen     []bool // indexed by series within the window
 }
 
 func newComparison(plan *loadplan.Plan, fates Fates, way string, exact bool, w window) *comparison {
@@ -140,7 +148,7 @@ func newComparison(plan *loadplan.Plan, fates Fates, way string, exact bool, w w
 	}
 }
 
-// series takes one series of the answer.
+// compareSeries checks one series of the response.
 func (c *comparison) series(lset labels.Labels, got []sample) {
 	c.ofSeries = 0
 	series, ok := c.plan.Generator(c.tenant).Find(lset)
@@ -164,7 +172,8 @@ func (c *comparison) series(lset labels.Labels, got []sample) {
 	c.samples(series, got)
 }
 
-// finish takes note of the series that the answer lacks.
+// finish checks the expected series that the response did not contain. It must be called after the
+// last compareSeries.
 func (c *comparison) finish() {
 	for at, seen := range c.seen {
 		if !seen {
@@ -174,7 +183,7 @@ func (c *comparison) finish() {
 	}
 }
 
-// samples compares the samples of one series with what was sent.
+// compareSamples compares the returned samples of one series with the samples that were sent.
 func (c *comparison) samples(series int, got []sample) {
 	gen := c.plan.Generator(c.tenant)
 	pod := series / seriesgen.SeriesPerPod
@@ -184,6 +193,7 @@ func (c *comparison) samples(series int, got []sample) {
 		got = slices.Clone(got)
 		slices.SortStableFunc(got, func(a, b sample) int { return int(a.t - b.t) })
 	}
+
 	from, to := c.plan.Alive(pod)
 	for scrape := max(from, c.from); scrape < min(to, c.to); scrape++ {
 		want := gen.Expected(series, scrape)
@@ -207,6 +217,7 @@ func (c *comparison) samples(series int, got []sample) {
 	}
 }
 
+// absent handles an expected sample that the response does not contain.
 func (c *comparison) absent(name func() string, want seriesgen.Sample, fate loadledger.Fate) {
 	switch {
 	case fate != loadledger.Acknowledged:
@@ -217,6 +228,7 @@ func (c *comparison) absent(name func() string, want seriesgen.Sample, fate load
 	}
 }
 
+// present handles an expected sample for which the response has a sample with the same timestamp.
 func (c *comparison) present(name func() string, want seriesgen.Sample, fate loadledger.Fate, got *sample) {
 	same := sameShown
 	if c.exact {
@@ -232,7 +244,8 @@ func (c *comparison) present(name func() string, want seriesgen.Sample, fate loa
 	}
 }
 
-// fateAt returns the fate of the sample of a series at a time.
+// outcomeAt returns the outcome of the request that carried the sample of series at time t. It
+// returns NeverSent if the run has no such sample.
 func (c *comparison) fateAt(series int, t int64) loadledger.Fate {
 	gen := c.plan.Generator(c.tenant)
 	scrape := int((t - c.plan.Begin(0)) / c.plan.Config().Interval.Milliseconds())
@@ -242,7 +255,8 @@ func (c *comparison) fateAt(series int, t int64) loadledger.Fate {
 	return c.fates.Fate(c.tenant, c.plan.Chunk(series/seriesgen.SeriesPerPod), scrape)
 }
 
-// differ counts a difference and keeps it if there is room.
+// addDifference counts a difference. It also keeps the details unless maxKept or maxKeptPerSeries
+// is reached.
 func (c *comparison) differ(kind Kind, series func() string, t int64, fate loadledger.Fate, expected string, found *sample) {
 	c.tally.count(difference{kind, fate}, 1)
 	if len(c.kept) >= maxKept || c.ofSeries >= maxOfSeries {
@@ -258,17 +272,19 @@ func (c *comparison) differ(kind Kind, series func() string, t int64, fate loadl
 	c.kept = append(c.kept, d)
 }
 
-// sample is a sample as an answer shows it: a float V, or one of the histograms.
+// sample is a sample read from the server. It is a float v unless one of the histogram fields is
+// set.
 type sample struct {
 	t        int64 // milliseconds since the Unix epoch
 	v        float64
 	h        *histogram.Histogram
 	fh       *histogram.FloatHistogram
-	rendered *model.SampleHistogram // as the query API shows one: neither its schema nor the type of its counts can be told
+	rendered *model.SampleHistogram // histogram from the query API, which exposes neither schema nor count type
 }
 
-// sameBits compares a sample with what was sent, bit by bit: floats with the payload of their NaN, histograms with type,
-// schema and buckets. Counter reset hints are not part of what was sent; the TSDB makes them.
+// sameBits reports whether got is bit-for-bit equal to the sent sample. This includes the NaN
+// payload of a float, and the type, schema and buckets of a histogram. Counter reset hints are
+// ignored, because the TSDB sets them.
 func sameBits(want seriesgen.Sample, got *sample) bool {
 	switch {
 	case got.rendered != nil:
@@ -282,8 +298,8 @@ func sameBits(want seriesgen.Sample, got *sample) bool {
 	}
 }
 
-// sameShown compares a sample with what the query API shows of what was sent. All NaN look alike there, and stale markers
-// are not shown at all.
+// sameQueryValue reports whether got equals the sent sample as the query API would return it. That
+// API does not distinguish NaN values and never returns stale markers.
 func sameShown(want seriesgen.Sample, got *sample) bool {
 	fh := want.FH
 	if want.H != nil {
@@ -296,7 +312,7 @@ func sameShown(want seriesgen.Sample, got *sample) bool {
 	return got.rendered != nil && got.rendered.Equal(render(fh))
 }
 
-// render does what the query API does with a histogram.
+// render converts a histogram to its representation in the query API.
 func render(fh *histogram.FloatHistogram) *model.SampleHistogram {
 	r := &model.SampleHistogram{Count: model.FloatString(fh.Count), Sum: model.FloatString(fh.Sum)}
 	for it := fh.AllBucketIterator(); it.Next(); {
@@ -304,7 +320,7 @@ func render(fh *histogram.FloatHistogram) *model.SampleHistogram {
 		if b.Count == 0 {
 			continue
 		}
-		bounds := int32(2) // which of them belong to the bucket, as the API numbers it: 0 the upper, 1 the lower, 2 none, 3 both
+		bounds := int32(2) // The API encodes the inclusive bounds as 0 (upper), 1 (lower), 2 (neither) or 3 (both).
 		switch {
 		case b.LowerInclusive && b.UpperInclusive:
 			bounds = 3
@@ -320,7 +336,7 @@ func render(fh *histogram.FloatHistogram) *model.SampleHistogram {
 	return r
 }
 
-// String returns the value, with the bits of a NaN.
+// String formats the sample's value. For a NaN, it includes the bit pattern.
 func (s *sample) String() string {
 	switch {
 	case s.rendered != nil:
@@ -338,7 +354,7 @@ func (s *sample) String() string {
 	}
 }
 
-// wanted returns what was sent, for messages.
+// formatExpected formats the value of a sent sample for a Difference.
 func wanted(s seriesgen.Sample) string {
 	return (&sample{v: s.V, h: s.H, fh: s.FH}).String()
 }

@@ -55,7 +55,7 @@ func TestMatrix(t *testing.T) {
 	}
 }
 
-// frame appends one message of a streamed answer.
+// frame appends one frame of a streamed remote read response to dst.
 func frame(t testing.TB, dst []byte, series ...*prompb.ChunkedSeries) []byte {
 	t.Helper()
 	raw, err := (&prompb.ChunkedReadResponse{ChunkedSeries: series}).Marshal()

@@ -25,54 +25,59 @@ import (
 	"github.com/duramendb/duramen/loadtest/loadplan"
 )
 
-// selection names the samples to read: of the pods of a run, at the times [mint, maxt] in milliseconds.
+// selection identifies the samples to read: the series of some pods of a run, within [mint, maxt]
+// in milliseconds.
 type selection struct {
 	tenant, run string
-	pods        []string // their names are regular expressions that match nothing else
+	pods        []string // pod names, which contain no regular expression metacharacters
 	mint, maxt  int64
 }
 
-// maxBody bounds an answer in memory. A window of the usual size takes some 10 MB.
+// maxBody is the maximum size of a response body in bytes. The response for a typical window is
+// about 10 MB.
 const maxBody = 512 << 20
 
-// Server is what a run is read from.
+// Server is a client for the Prometheus-compatible read APIs of the server under test.
 type Server struct {
-	// URL is what /api/v1/… is appended to, such as http://localhost:9009/prometheus.
+	// URL is the base URL to which /api/v1/... is appended, such as
+	// http://localhost:9009/prometheus.
 	URL  string
 	HTTP *http.Client
 }
 
-// NewServer returns a server whose answers are not compressed: they would cost more than the way of bytes to a server
-// nearby saves. An answer may take five minutes.
+// NewServer returns a client for the server at url, with a request timeout of 5 minutes. Response
+// compression is disabled, because it costs more time than it saves for a nearby server.
 func NewServer(url string) *Server {
 	return &Server{URL: url, HTTP: &http.Client{Timeout: 5 * time.Minute, Transport: Transport()}}
 }
 
-// Transport is a new one of those that NewServer's servers have, to which passwords and certificates can be added.
+// Transport returns a new HTTP transport with the settings that NewServer uses. Callers can add TLS
+// or authentication to it.
 func Transport() *http.Transport {
 	return &http.Transport{DisableCompression: true, Proxy: http.ProxyFromEnvironment}
 }
 
-// Close closes the connections that are not in use.
+// Close closes idle connections.
 func (s *Server) Close() { s.HTTP.CloseIdleConnections() }
 
-// errRetry means that the question may be answered later.
+// errRetry marks a failed request that may succeed if it is retried.
 var errRetry = errors.New("no answer")
 
-// AnswerError is an answer other than 200.
+// StatusError reports an HTTP response with a status other than 200.
 type AnswerError struct {
 	Path   string
 	Status int
-	// Text is the begin of the answer's body.
+	// Text is the start of the response body.
 	Text string
 }
 
-// Error returns what the server said.
+// Error returns the request path, the status code and the start of the response body.
 func (e *AnswerError) Error() string {
 	return fmt.Sprintf("%s answered %d: %s", e.Path, e.Status, e.Text)
 }
 
-// post sends a request and returns the media type and the whole body of the answer if its status is 200.
+// post sends a POST request and returns the media type and body of the response. A status other
+// than 200 results in a StatusError.
 func (s *Server) post(ctx context.Context, tenant, path string, header http.Header, body []byte) (media string, answer []byte, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.URL+path, bytes.NewReader(body))
 	if err != nil {
@@ -83,6 +88,7 @@ func (s *Server) post(ctx context.Context, tenant, path string, header http.Head
 	if tenant != "" {
 		req.Header.Set("X-Scope-OrgID", tenant)
 	}
+
 	resp, err := s.HTTP.Do(req)
 	if err != nil {
 		return "", nil, fmt.Errorf("%w: %w", errRetry, err)
@@ -96,6 +102,7 @@ func (s *Server) post(ctx context.Context, tenant, path string, header http.Head
 		}
 		return "", nil, err
 	}
+
 	answer, err = io.ReadAll(io.LimitReader(resp.Body, maxBody+1))
 	switch {
 	case err != nil:
@@ -107,13 +114,15 @@ func (s *Server) post(ctx context.Context, tenant, path string, header http.Head
 	return media, answer, nil
 }
 
-// ask calls a path of the query API with a form and decodes the data of the answer.
+// callAPI posts form to a query API endpoint and decodes the data field of the response into data.
+// It returns the response's warnings.
 func (s *Server) ask(ctx context.Context, tenant, path string, form url.Values, data any) (warnings []string, err error) {
 	header := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}}
 	_, body, err := s.post(ctx, tenant, path, header, []byte(form.Encode()))
 	if err != nil {
 		return nil, err
 	}
+
 	answer := struct {
 		Status, ErrorType, Error string
 		Warnings                 []string
@@ -130,9 +139,10 @@ func (s *Server) ask(ctx context.Context, tenant, path string, form url.Values, 
 
 func seconds(ms int64) string { return strconv.FormatFloat(float64(ms)/1000, 'f', 3, 64) }
 
-// query reads through a range selector.
+// query reads the selected samples with a range selector and calls each for every series. It
+// returns the response's warnings.
 func (s *Server) query(ctx context.Context, sel selection, each func(labels.Labels, []sample)) ([]string, error) {
-	// A range selector excludes its left border.
+	// Add 1 ms, because the start of a range selector is exclusive.
 	expr := fmt.Sprintf(`{%s=%q,pod=~%q}[%dms]`, loadplan.RunLabel, sel.run, strings.Join(sel.pods, "|"), sel.maxt-sel.mint+1)
 	var data struct {
 		ResultType string
@@ -160,8 +170,8 @@ func fromMetric(m model.Metric) labels.Labels {
 	return b.Labels()
 }
 
-// samplesOf returns the samples as they were answered. Floats and histograms come as two lists and are merged by time; a list
-// that is not in order by itself stays so.
+// samplesOf merges the float and histogram samples of a series by time. It does not sort them, so
+// that the caller can still detect out-of-order samples.
 func samplesOf(series *model.SampleStream) []sample {
 	samples := make([]sample, 0, len(series.Values)+len(series.Histograms))
 	histograms := series.Histograms
@@ -185,14 +195,15 @@ func (s *Server) list(ctx context.Context, tenant, selector string, mint, maxt i
 	return series, warnings, err
 }
 
-// attempts is how often a question is asked that the server cannot answer now, pause how long it waits before the second
-// time; it doubles. Together they outlast a restart.
+// A read request is attempted up to maxAttempts times. The delay starts at firstBackoff and
+// doubles, so that the retries outlast a server restart.
 const (
 	attempts = 7
 	pause    = 500 * time.Millisecond
 )
 
-// retry calls question until it has an answer that does not ask to come again.
+// retry calls request until it returns nil or an error other than errRetry, at most maxAttempts
+// times.
 func retry(ctx context.Context, question func() error) error {
 	for n, wait := 1, pause; ; n, wait = n+1, 2*wait {
 		err := question()
@@ -207,13 +218,15 @@ func retry(ctx context.Context, question func() error) error {
 	}
 }
 
-// The media types of answers to remote reads.
+// Media types of remote read responses.
 const (
 	streamedType = "application/x-streamed-protobuf"
 	sampledType  = "application/x-protobuf"
 )
 
-// remoteRead reads as a Prometheus does, by its own code: streamed chunks if the server can, else samples.
+// remoteRead reads the selected samples by remote read and calls each for every series. Like
+// Prometheus, it prefers streamed chunks and falls back to samples. It uses the Prometheus
+// decoders.
 func (s *Server) remoteRead(ctx context.Context, sel selection, each func(labels.Labels, []sample)) ([]string, error) {
 	question := prompb.ReadRequest{
 		Queries: []*prompb.Query{{
@@ -237,6 +250,7 @@ func (s *Server) remoteRead(ctx context.Context, sel selection, each func(labels
 	if err != nil {
 		return nil, err
 	}
+
 	set, err := decodeRead(media, body, sel.mint, sel.maxt)
 	if err != nil {
 		return nil, fmt.Errorf("remote read: %w", err)
@@ -270,7 +284,8 @@ func decodeRead(media string, body []byte, mint, maxt int64) (storage.SeriesSet,
 	}
 }
 
-// eachSeries calls fn for each series of an answer. One that goes on in the next frame is one series.
+// eachSeries calls fn for each series in set. It merges consecutive entries with equal labels,
+// because a series can span several frames of a streamed response.
 func eachSeries(set storage.SeriesSet, fn func(labels.Labels, []sample)) error {
 	lset, samples, open := labels.EmptyLabels(), []sample(nil), false
 	flush := func() {

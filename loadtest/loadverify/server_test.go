@@ -45,13 +45,13 @@ func newPlan(t testing.TB, change func(*loadplan.Config)) *loadplan.Plan {
 	return p
 }
 
-// stored is what a server has of one series.
+// storedSeries holds the samples of one series on the test server.
 type stored struct {
 	lset    labels.Labels
 	samples map[int64]seriesgen.Sample
 }
 
-// content is what a server has, by tenant and series.
+// content holds the data of the test server, by tenant and label set.
 type content map[string]map[string]*stored
 
 func (c content) put(tenant string, lset labels.Labels, s seriesgen.Sample) {
@@ -66,12 +66,12 @@ func (c content) put(tenant string, lset labels.Labels, s seriesgen.Sample) {
 	of.samples[s.T] = s
 }
 
-// of returns a series of the content.
+// series returns the stored series with the given tenant and series index.
 func (c content) of(p *loadplan.Plan, tenant, series int) *stored {
 	return c[p.Tenants()[tenant]][p.Generator(tenant).Labels(series).String()]
 }
 
-// everything is what a server has that kept all of a plan.
+// fullContent returns the data of a server that has stored every sample of p.
 func everything(p *loadplan.Plan) content {
 	c := content{}
 	for tenant, name := range p.Tenants() {
@@ -85,8 +85,8 @@ func everything(p *loadplan.Plan) content {
 	return c
 }
 
-// serve puts the content into a TSDB for each tenant and serves it by Prometheus' own API, with an optional handler around
-// it that spoils answers.
+// serve loads c into one TSDB per tenant and serves it with the Prometheus API. The optional
+// middleware can modify responses.
 func serve(t testing.TB, c content, around func(http.Handler) http.Handler) *Server {
 	t.Helper()
 	apis := map[string]http.Handler{}
@@ -116,16 +116,18 @@ func serveAPIs(t testing.TB, apis map[string]http.Handler, around func(http.Hand
 	return s
 }
 
-// dbs are the TSDBs that the API of each tenant asks, one test after another.
+// dbs holds the storage behind each tenant's API. Consecutive tests reuse the entries.
 var dbs = map[string]*swap{}
 
-// swap is a TSDB that is replaced from test to test. Building Prometheus' API takes longer than a test.
+// swappableDB lets tests replace the TSDB behind a Prometheus API, because building the API takes
+// longer than a test.
 type swap struct {
 	storage.SampleAndChunkQueryable
 	api http.Handler
 }
 
-// api returns the API of a tenant over a TSDB with the given content. It answers until the next one of the same tenant.
+// api returns the tenant's API handler, backed by a new TSDB with the given series. The next call
+// for the same tenant replaces that TSDB.
 func api(t testing.TB, tenant string, series map[string]*stored) http.Handler {
 	t.Helper()
 	s := dbs[tenant]
@@ -192,7 +194,7 @@ func copyOfFloat(h *histogram.FloatHistogram) *histogram.FloatHistogram {
 	return h.Copy()
 }
 
-// verify reads a run back by both ways.
+// verify verifies a run with both read methods.
 func verify(t *testing.T, p *loadplan.Plan, fates Fates, s *Server) (*Report, error) {
 	t.Helper()
 	v, err := New(Config{Ways: []string{Query, RemoteRead}, Connections: 2, PerQuery: 1500, Margin: time.Hour}, p, fates, s)

@@ -10,7 +10,7 @@ import (
 	"github.com/duramendb/duramen/loadtest/seriesgen"
 )
 
-// behindAnswer does something when an answer has come and before it is read.
+// hookTransport calls do after a response has arrived and before the caller reads it.
 type behindAnswer struct {
 	next http.RoundTripper
 	do   func()
@@ -22,11 +22,11 @@ func (b *behindAnswer) RoundTrip(r *http.Request) (*http.Response, error) {
 	return resp, err
 }
 
-// CloseIdleConnections lets Close reach the connections.
+// CloseIdleConnections forwards the call from Server.Close to the wrapped transport.
 func (b *behindAnswer) CloseIdleConnections() { b.next.(*http.Transport).CloseIdleConnections() }
 
-// TestLookWhileARunIsSent: what was acknowledged before the question must be there, what is acknowledged meanwhile may be,
-// and what is not claimed behind it must not be.
+// TestSpotCheckDuringRun checks that samples acknowledged before the query are required, samples
+// acknowledged during the query are optional, and samples that were never sent are reported.
 func TestLookWhileARunIsSent(t *testing.T) {
 	p := newPlan(t, nil)
 	part := Part{Tenant: 1, FirstPod: 0, LastPod: 1, From: 5, To: 10}

@@ -1,8 +1,11 @@
-// Package loadverify proves that a server kept a run of load: it computes every sample again and reads it back, through
-// queries, through remote read, or both. Acknowledged samples have to be there once with their exact bits, refused and
-// unknown ones once or not at all, and nothing else may bear the run's label. It sends nothing, and an answer that cannot
-// be had is an error, never a verdict. Read package loadledger next for what is known of each sample, and
-// cmd/duramenctl/load for the command.
+// Package loadverify checks that a server has stored the samples of a load run. It recomputes every
+// sample from the plan and reads it back through the query API, remote read, or both. Verifier.Run
+// checks a finished run, and SpotCheck checks part of a run that is still in progress.
+//
+// An acknowledged sample must be stored exactly once, with the same bits. A sample that was
+// rejected or has an unknown outcome may be stored at most once. No other sample may have the run's
+// label. The package never writes to the server. A failed read is returned as an error and is never
+// counted as a difference.
 package loadverify
 
 import (
@@ -22,23 +25,26 @@ import (
 	"github.com/duramendb/duramen/loadtest/seriesgen"
 )
 
-// The ways to read a run back.
+// Read methods for Config.Methods.
 const (
-	// Query reads with range selectors. It shows values as PromQL sees them: no stale markers, all NaN alike.
+	// Query reads samples with PromQL range selectors. This method does not return stale markers
+	// and does not distinguish NaN values.
 	Query = "query"
-	// RemoteRead reads every bit.
+	// RemoteRead reads samples with the remote read API, which returns their exact bits.
 	RemoteRead = "remote-read"
 )
 
-// Config says how a run is verified.
+// Config controls how a Verifier reads a run back.
 type Config struct {
-	// Ways are Query, RemoteRead or both.
+	// Methods lists the read methods to use: Query, RemoteRead or both.
 	Ways []string
-	// Connections is how many windows are read at a time.
+	// Connections is the number of concurrent read requests.
 	Connections int
-	// PerQuery is about how many samples one window has; it bounds the memory of both sides.
+	// PerQuery is the approximate number of samples per read request. It limits memory use in both
+	// client and server.
 	PerQuery int
-	// Margin is how far before and after the run the server is searched for samples that were never sent.
+	// Margin is the time before and after the run that is searched for samples that were never
+	// sent.
 	Margin time.Duration
 }
 
@@ -62,19 +68,20 @@ func (c *Config) Validate() error {
 	return nil
 }
 
-// Report is what was found.
+// Report holds the result of verifying a load run.
 type Report struct {
-	// Ways holds a tally for each way.
+	// Methods holds the sample counts for each read method.
 	Ways map[string]*Tally
-	// First are the first differences in the order of tenants, series and times, a few of each series.
+	// First holds the first differences found, at most a few per series, sorted by tenant, series
+	// and time.
 	First []Difference
-	// Warnings are what the server said beside its answers, each once.
+	// Warnings holds the distinct warnings that the server returned.
 	Warnings []string
-	// Took is the time from the first question to the last answer.
+	// Took is the time from the first request to the last response.
 	Took time.Duration
 }
 
-// OK reports whether the server has what it must have and nothing else.
+// OK reports whether the verification found no differences.
 func (r *Report) OK() bool {
 	for _, t := range r.Ways {
 		if !t.OK() {
@@ -84,20 +91,21 @@ func (r *Report) OK() bool {
 	return true
 }
 
-// Verifier verifies one run.
+// Verifier reads the samples of one load run back from a server and compares them with the plan.
 type Verifier struct {
 	cfg    Config
 	plan   *loadplan.Plan
 	fates  Fates
 	server *Server
-	// OnSamples, if set, is called with the number of samples of the run that were looked for, from all connections.
+	// OnSamples is called with the number of samples checked after each read request. It is called
+	// concurrently.
 	OnSamples func(n int)
 
 	mu     sync.Mutex
 	report Report
 }
 
-// New checks cfg.
+// New validates cfg and returns a Verifier for the run that plan describes.
 func New(cfg Config, plan *loadplan.Plan, fates Fates, server *Server) (*Verifier, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -108,14 +116,15 @@ func New(cfg Config, plan *loadplan.Plan, fates Fates, server *Server) (*Verifie
 	return &Verifier{cfg: cfg, plan: plan, fates: fates, server: server, OnSamples: func(int) {}}, nil
 }
 
-// Run reads everything back. An error means that something could not be read; what the report says until then is right. It
-// is called once.
+// Run reads back and checks the whole run. If a read fails, Run returns an error together with a
+// valid report of the samples checked so far. Run must be called only once.
 func (v *Verifier) Run(ctx context.Context) (*Report, error) {
 	begin := time.Now()
 	v.report.Ways = map[string]*Tally{}
 	for _, way := range v.cfg.Ways {
 		v.report.Ways[way] = &Tally{}
 	}
+
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(v.cfg.Connections)
 	for tenant := range v.plan.Tenants() {
@@ -128,6 +137,7 @@ func (v *Verifier) Run(ctx context.Context) (*Report, error) {
 		}
 	}
 	err := group.Wait()
+
 	v.report.Took = time.Since(begin)
 	slices.SortStableFunc(v.report.First, func(a, b Difference) int {
 		return cmp.Or(cmp.Compare(a.Tenant, b.Tenant), cmp.Compare(a.Series, b.Series), cmp.Compare(a.T, b.T))
@@ -168,7 +178,7 @@ func (v *Verifier) windows(tenant int) func(yield func(window) bool) {
 	}
 }
 
-// window reads one window by every way.
+// verifyWindow reads one window with each configured method and adds the results to the report.
 func (v *Verifier) window(ctx context.Context, w window) error {
 	gen := v.plan.Generator(w.tenant)
 	cfg := v.plan.Config()
@@ -176,6 +186,7 @@ func (v *Verifier) window(ctx context.Context, w window) error {
 	for pod := w.firstPod; pod < w.lastPod; pod++ {
 		sel.pods = append(sel.pods, gen.Pod(pod*seriesgen.SeriesPerPod))
 	}
+
 	for _, way := range v.cfg.Ways {
 		read := v.server.query
 		if way == RemoteRead {
@@ -192,6 +203,7 @@ func (v *Verifier) window(ctx context.Context, w window) error {
 			return fmt.Errorf("read tenant %q, pods %d to %d, %d to %d: %w",
 				sel.tenant, w.firstPod, w.lastPod-1, w.mint, w.maxt, err)
 		}
+
 		c.finish()
 		v.add(way, &c.tally, c.kept, warnings)
 		n := int64(0)
@@ -206,7 +218,7 @@ func (v *Verifier) window(ctx context.Context, w window) error {
 	return nil
 }
 
-// add adds to the report.
+// add merges the results of one comparison into the report.
 func (v *Verifier) add(way string, t *Tally, kept []Difference, warnings []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -219,11 +231,12 @@ func (v *Verifier) add(way string, t *Tally, kept []Difference, warnings []strin
 	}
 }
 
-// seriesPerList is how many series are listed at once, about: some 10 MB of JSON.
+// seriesPerList is the approximate number of series per series API request. It yields about 10 MB
+// of JSON.
 const seriesPerList = 20_000
 
-// listing checks that the server lists no series of the run that the run does not have. Samples of series that it has are
-// checked by the windows; here only names count.
+// verifySeriesList checks that the series API returns no unexpected series for the run. It compares
+// only label sets, because verifyWindow checks the samples.
 func (v *Verifier) listing(ctx context.Context, tenant int) error {
 	cfg := v.plan.Config()
 	name, run, margin := cfg.Tenants[tenant], cfg.Run(), v.cfg.Margin.Milliseconds()
@@ -249,8 +262,8 @@ func (v *Verifier) listing(ctx context.Context, tenant int) error {
 	return nil
 }
 
-// parts returns matchers that divide the series of a run by the ends of their pods, so that no list becomes too long. Together
-// they match everything.
+// shardMatchers returns matchers that split the series of a run by the last digits of the pod name,
+// to keep each series API response small. Every possible series matches exactly one of them.
 func parts(pods int) []string {
 	digits, n := 0, 1
 	for ; n*seriesPerList < pods*seriesgen.SeriesPerPod; n *= 10 {
@@ -266,7 +279,7 @@ func parts(pods int) []string {
 	return all
 }
 
-// listed takes a series that the server lists.
+// compareListed checks one label set that the series API returned.
 func (c *comparison) listed(lset labels.Labels) {
 	c.tally.Series++
 	if _, ok := c.plan.Generator(c.tenant).Find(lset); !ok {
@@ -275,14 +288,15 @@ func (c *comparison) listed(lset labels.Labels) {
 	}
 }
 
-// Part is a part of a run: the scrapes [From, To) of the pods [FirstPod, LastPod) of a tenant.
+// Part selects the scrapes [From, To) of the pods [FirstPod, LastPod) of one tenant in a load run.
 type Part struct {
 	Tenant, FirstPod, LastPod, From, To int
 }
 
-// SpotCheck asks once for a part of a run, by a query, while the run may still be sent, and returns what is wrong with the
-// answer. What was acknowledged before the question has to be there; what is not even claimed when the answer has come must
-// not be. An AnswerError means that the server answered with another status than 200. Warnings are what it said beside.
+// SpotCheck verifies part of a run with a single query and returns the differences and the server's
+// warnings. The run may still be in progress. Samples acknowledged before the query must be
+// present, and samples that are still NeverSent when the response arrives must be absent. If the
+// HTTP status is not 200, the error matches StatusError.
 func SpotCheck(
 	ctx context.Context, plan *loadplan.Plan, fates Fates, server *Server, part Part,
 ) (differences []Difference, warnings []string, err error) {
@@ -295,6 +309,7 @@ func SpotCheck(
 	for pod := w.firstPod; pod < w.lastPod; pod++ {
 		sel.pods = append(sel.pods, plan.Generator(w.tenant).Pod(pod*seriesgen.SeriesPerPod))
 	}
+
 	c := newComparison(plan, newAcknowledgedBefore(plan, fates, w), Query, false, w)
 	if warnings, err = server.query(ctx, sel, c.series); err != nil {
 		return nil, nil, err
@@ -303,10 +318,12 @@ func SpotCheck(
 	return c.kept, warnings, nil
 }
 
-// acknowledgedBefore knows which requests of a window were acknowledged at a moment; of all others it tells what is known now.
+// acknowledgedBefore implements Outcomes for a run in progress. It reports a request as
+// acknowledged only if that was already the case when the snapshot was taken. Requests acknowledged
+// later are Unknown, and all other requests have their current outcome.
 type acknowledgedBefore struct {
 	fates        Fates
-	acknowledged map[[2]int]bool // by chunk and scrape
+	acknowledged map[[2]int]bool // keyed by chunk and scrape
 }
 
 func newAcknowledgedBefore(plan *loadplan.Plan, fates Fates, w window) *acknowledgedBefore {
@@ -321,7 +338,7 @@ func newAcknowledgedBefore(plan *loadplan.Plan, fates Fates, w window) *acknowle
 	return b
 }
 
-// Fate implements Fates.
+// Outcome implements Outcomes.
 func (b *acknowledgedBefore) Fate(tenant, chunk, scrape int) loadledger.Fate {
 	if b.acknowledged[[2]int{chunk, scrape}] {
 		return loadledger.Acknowledged

@@ -23,11 +23,11 @@ import (
 	"github.com/duramendb/duramen/loadtest/seriesgen"
 )
 
-// The series that tests tamper with, by what they are in the generator's catalogue.
+// Indexes in the generator's catalog of the series that the tests modify.
 const (
 	counterSeries = 11
-	ratioSeries   = 44 // NaN at times
-	flakySeries   = 45 // stale at times
+	ratioSeries   = 44 // sometimes NaN
+	flakySeries   = 45 // sometimes stale
 	intSeries     = 46 // integer histogram
 	floatSeries   = 47
 )
@@ -62,7 +62,7 @@ func TestKeptRun(t *testing.T) {
 	}
 }
 
-// fates of single requests; all others are acknowledged.
+// outcomeMap overrides the outcomes of individual requests. All other requests are acknowledged.
 type fates map[[3]int]loadledger.Fate
 
 func (f fates) Fate(tenant, chunk, scrape int) loadledger.Fate {
@@ -72,12 +72,13 @@ func (f fates) Fate(tenant, chunk, scrape int) loadledger.Fate {
 	return loadledger.Acknowledged
 }
 
-// TestEveryFaultIsSeen: whatever a server lost, changed or added is found, by the ways that can see it, and nothing else.
+// TestEveryFaultIsDetected checks that each lost, changed or added sample is reported by the read
+// methods that can detect it, and that there are no false reports.
 func TestEveryFaultIsSeen(t *testing.T) {
 	p := newPlan(t, nil)
 	gen := p.Generator(1)
 	expected := func(series, scrape int) seriesgen.Sample { return gen.Expected(series, scrape) }
-	// scrapeOf returns the first scrape at which the value of a series is as asked for.
+	// scrapeOf returns the first scrape at which the sample of series satisfies the predicate.
 	scrapeOf := func(series int, is func(seriesgen.Sample) bool) int {
 		for scrape := range scrapes {
 			if is(expected(series, scrape)) {
@@ -227,14 +228,14 @@ func TestEveryFaultIsSeen(t *testing.T) {
 			tamper: func(c content) {
 				c.put("b", p.Generator(0).Labels(3), p.Generator(0).Expected(3, 7))
 			},
-			want: map[string]map[Kind]int64{Query: {Invented: 1}}, // by the list of all series
+			want: map[string]map[Kind]int64{Query: {Invented: 1}}, // found by the series API
 		},
 		"a metric that there is not": {
 			tamper: func(c content) {
 				lset := labels.NewBuilder(gen.Labels(3)).Set(labels.MetricName, "made_up").Labels()
 				c.put("b", lset, expected(3, 7))
 			},
-			// By the query itself, and by the list of all series.
+			// Found by both the query and the series API.
 			want: map[string]map[Kind]int64{Query: {Invented: 2}, RemoteRead: {Invented: 1}},
 		},
 		"a label more": {
@@ -281,7 +282,7 @@ func staleIn(p *loadplan.Plan, tenant, pod, scrape int) int64 {
 	return n
 }
 
-// TestSpoiledAnswers: what a TSDB cannot hold but an answer can say.
+// TestCorruptResponses covers faults that can occur in a response but cannot be stored in a TSDB.
 func TestSpoiledAnswers(t *testing.T) {
 	p := newPlan(t, nil)
 	s := p.Generator(0).Expected(counterSeries, 7)
@@ -337,13 +338,14 @@ func TestSpoiledAnswers(t *testing.T) {
 	}
 }
 
-// TestTrouble: an answer that cannot be had is an error, one that comes late is an answer.
+// TestReadErrors checks that a permanent read failure is returned as an error and that a transient
+// failure is retried.
 func TestTrouble(t *testing.T) {
 	p := newPlan(t, func(c *loadplan.Config) { c.Tenants, c.Series = []string{"a"}, 50 })
 	c := everything(p)
 	var n atomic.Int64
 	for name, tc := range map[string]struct {
-		serve http.HandlerFunc // nil for the answer itself
+		serve http.HandlerFunc // handles the first query
 		want  string
 	}{
 		"unavailable for a while": {func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(503) }, ""},
@@ -403,7 +405,7 @@ func TestWarningsAreReported(t *testing.T) {
 	require.Equal(t, []string{"lost a block"}, r.Warnings)
 }
 
-// TestSampledAnswers: a server that streams no chunks is read as well.
+// TestSampledRemoteRead covers a server that returns samples instead of streamed chunks.
 func TestSampledAnswers(t *testing.T) {
 	p := newPlan(t, nil)
 	c := everything(p)
@@ -453,7 +455,7 @@ func TestConfig(t *testing.T) {
 	require.ErrorContains(t, err, "has no name")
 }
 
-// TestPartsCoverEverything: whatever a series is called, exactly one part lists it.
+// TestShardMatchersCoverAllSeries checks that every series matches exactly one of the matchers.
 func TestPartsCoverEverything(t *testing.T) {
 	require.Equal(t, []string{""}, parts(400))
 	p := parser.NewParser(parser.Options{})

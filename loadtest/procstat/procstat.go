@@ -1,5 +1,5 @@
-// Package procstat says what a process has taken, as the kernel knows it. It starts and signals nothing, and works on Linux. Read
-// cmd/duramenctl/load or test/e2e/process next for who asks.
+// Package procstat reads the CPU and memory usage of a process from the Linux kernel. Read returns
+// the usage for a process ID. Load tests and benchmarks use it to measure the server under test.
 package procstat
 
 import (
@@ -9,15 +9,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Usage is what a process has taken since its start.
+// Usage is the resource usage of a process since it started.
 type Usage struct {
-	// CPU is user and system time.
+	// CPU is the sum of user and system CPU time.
 	CPU time.Duration
-	// RSS is the resident memory and Peak the most there has ever been, in bytes.
+	// RSS is the current resident set size and Peak is its maximum so far, both in bytes.
 	RSS, Peak int64
 }
 
-// Of returns the usage of a process by its number.
+// Read returns the resource usage of the process with the given ID.
 func Of(pid int) (Usage, error) {
 	p, err := procfs.NewProc(pid)
 	if err != nil {
@@ -27,7 +27,9 @@ func Of(pid int) (Usage, error) {
 	if err != nil {
 		return Usage{}, err
 	}
-	// The clock that clock_getcpuclockid(3) names: it counts nanoseconds, /proc/PID/stat steps of 10 ms.
+
+	// Read the process's CPU clock, with the ID that clock_getcpuclockid(3) would return. It has
+	// nanosecond resolution, whereas /proc/PID/stat counts in steps of 10 ms.
 	var cpu unix.Timespec
 	err = unix.ClockGettime(int32(^pid<<3|2), &cpu)
 	return Usage{time.Duration(cpu.Nano()), int64(status.VmRSS), int64(status.VmHWM)}, err

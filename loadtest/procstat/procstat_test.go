@@ -11,7 +11,7 @@ func TestOwnProcess(t *testing.T) {
 	before, err := Of(os.Getpid())
 	require.NoError(t, err)
 	after := before
-	for after.CPU <= before.CPU { // spends CPU until the clock of 10 ms moves
+	for after.CPU <= before.CPU { // Use CPU until the clock advances.
 		after, err = Of(os.Getpid())
 		require.NoError(t, err)
 	}

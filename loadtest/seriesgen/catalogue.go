@@ -4,31 +4,31 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// kind is the law that the values of a metric follow.
+// kind determines how the values of a generated metric change over time.
 type kind uint8
 
 const (
-	counter         kind = iota // whole numbers that grow and start again at 0
-	seconds                     // a counter of fractions
-	gauge                       // whole numbers around a base
-	ratio                       // a fraction between 0 and 1, at times NaN
-	flag                        // mostly 1
-	flaky                       // a gauge that goes stale now and then
+	counter         kind = iota // integer counter that sometimes resets to 0
+	seconds                     // counter with fractional values
+	gauge                       // integers that vary around a base value
+	ratio                       // value between 0 and 1, sometimes NaN
+	flag                        // constant that is occasionally 0
+	flaky                       // gauge that is occasionally a stale marker
 	hist                        // native histogram with integer counts
 	floatHist                   // native histogram with float counts
 	customHist                  // native histogram with custom buckets
-	customFloatHist             // the same with float counts
+	customFloatHist             // native histogram with custom buckets and float counts
 )
 
-// metric is one series of a pod.
+// metric describes one of the series that every simulated pod exposes.
 type metric struct {
 	name  string
 	kind  kind
-	scale float64 // of the value: growth per scrape of a counter, base of a gauge
+	scale float64 // increase per scrape for a counter, base value for a gauge
 	extra []labels.Label
 }
 
-// one and its siblings keep the catalogue below readable.
+// one and the following helpers build the extra labels for the catalog.
 func one(k, v string) []labels.Label { return []labels.Label{{Name: k, Value: v}} }
 
 func two(k, v, k2, v2 string) []labels.Label { return append(one(k, v), one(k2, v2)...) }
@@ -39,9 +39,9 @@ func http(code, handler string) []labels.Label {
 
 func bucket(le string) []labels.Label { return append(http("200", "/api/v1/orders"), one("le", le)...) }
 
-// catalogue is what every pod exposes, in the order of its series. The share of kinds and the 1.5 labels that the average
-// metric adds to the 11 of its target are those of a cluster with kubelet, cAdvisor and an HTTP service in each pod.
-// Native histograms, when asked for, replace the values of the last four.
+// catalog lists the series that every simulated pod exposes, in series order. The mix of metric
+// types and labels models a cluster with kubelet, cAdvisor and an HTTP service in each pod. The
+// last four entries are native histograms if Config.Histograms is set, and counters otherwise.
 var catalogue = [50]metric{
 	{"up", flag, 1, nil},
 	{"scrape_duration_seconds", ratio, 1, nil},

@@ -9,19 +9,21 @@ import (
 	writev2 "github.com/prometheus/prometheus/prompb/io/prometheus/write/v2"
 )
 
-// The fields of requests that hold a series, as protobuf writes them: number << 3 | wire type.
+// Protobuf tags of the timeseries field in remote write 1.0 and 2.0 requests. A tag is the field
+// number << 3 | wire type.
 const (
 	timeseries1 = 1<<3 | 2
 	timeseries2 = 5<<3 | 2
 )
 
-// message is what Prometheus' types of remote write are.
+// message is the marshaling interface of the Prometheus remote write protobuf types.
 type message interface {
 	Size() int
 	MarshalToSizedBuffer(dst []byte) (int, error)
 }
 
-// appendMessage appends a message that was built here.
+// appendMessage appends the protobuf encoding of m to dst. It panics if marshaling fails, which
+// indicates a bug in this package.
 func appendMessage(dst []byte, m message) []byte {
 	begin, n := len(dst), m.Size()
 	dst = slices.Grow(dst, n)[:begin+n]
@@ -31,15 +33,15 @@ func appendMessage(dst []byte, m message) []byte {
 	return dst
 }
 
-// appendSeries appends a series to a request in two parts: its labels, which are encoded once, and its sample. In protobuf a
-// message is the sum of its parts.
+// appendSeries appends one time series to a request, from its pre-encoded labels and a message that
+// holds its sample. This works because protobuf merges concatenated encodings of a message.
 func appendSeries(dst []byte, field byte, encodedLabels []byte, sample message) []byte {
 	dst = binary.AppendUvarint(append(dst, field), uint64(len(encodedLabels)+sample.Size()))
 	return appendMessage(append(dst, encodedLabels...), sample)
 }
 
-// AppendRequest1 appends a prometheus.WriteRequest (remote write 1.0) with one scrape of the series [from, to), one sample
-// each, not yet compressed.
+// AppendRequest1 appends an uncompressed remote write 1.0 request (prometheus.WriteRequest) to dst.
+// The request holds one sample for each series in [from, to) at the given scrape.
 func (g *Generator) AppendRequest1(dst []byte, scrape, from, to int) []byte {
 	float := prompb.TimeSeries{Samples: make([]prompb.Sample, 1)}
 	hist := prompb.TimeSeries{Histograms: make([]prompb.Histogram, 1)}
@@ -62,9 +64,9 @@ func encodeLabels1(lset labels.Labels) []byte {
 	return appendMessage(nil, &prompb.TimeSeries{Labels: prompb.FromLabels(lset, nil)})
 }
 
-// AppendRequest2 appends an io.prometheus.write.v2.Request (remote write 2.0) with one scrape of the series [from, to), one
-// sample each, not yet compressed. The symbol table of each span is built once and kept, so callers should cut their series
-// into the same spans every time.
+// AppendRequest2 appends an uncompressed remote write 2.0 request (io.prometheus.write.v2.Request)
+// to dst. The request holds one sample for each series in [from, to) at the given scrape. The
+// symbol table is cached per range, so callers should use the same ranges for every scrape.
 func (g *Generator) AppendRequest2(dst []byte, scrape, from, to int) []byte {
 	f := g.frame(from, to)
 	dst = append(dst, f.symbols...)
@@ -85,20 +87,22 @@ func (g *Generator) AppendRequest2(dst []byte, scrape, from, to int) []byte {
 	return dst
 }
 
-// frame is what the 2.0 requests of one span of series have in common.
+// frame caches the encoded parts that all remote write 2.0 requests for one range of series share.
 type frame struct {
-	to      int      // the end of the span
-	symbols []byte   // a request that has the symbols only
-	refs    [][]byte // of each series of the span: a series that has the references of its labels only
+	to      int      // exclusive end of the range
+	symbols []byte   // encoded request that holds only the symbol table
+	refs    [][]byte // for each series, an encoded TimeSeries that holds only the label references
 }
 
-// frame returns the frame of the series [from, to). Of the spans that begin at one series only the last is kept.
+// frame returns the cached frame for the series [from, to) and builds it if needed. The cache keeps
+// only the latest frame for each value of from.
 func (g *Generator) frame(from, to int) *frame {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if f := g.frames[from]; f != nil && f.to == to {
 		return f
 	}
+
 	f, table := &frame{to: to}, writev2.NewSymbolTable()
 	for s := from; s < to; s++ {
 		f.refs = append(f.refs, appendMessage(nil, &writev2.TimeSeries{LabelsRefs: table.SymbolizeLabels(g.Labels(s), nil)}))

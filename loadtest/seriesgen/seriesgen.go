@@ -1,7 +1,8 @@
-// Package seriesgen makes seeded series that look like those of a Kubernetes cluster, and the remote write requests that
-// carry them. Every sample is a pure function of seed, series and scrape, so that whoever sent it can say years later
-// what must be there; nothing is remembered and nothing is random twice. Read package e2e next for the ledgers built on
-// it, and test/bench/ingest for the load.
+// Package seriesgen generates synthetic series that resemble those of a Kubernetes cluster. New
+// returns a Generator, whose Expected method computes a sample and whose AppendRequest1 and
+// AppendRequest2 methods encode remote write requests. Every sample is a pure function of the
+// configuration, the series index and the scrape number. Tests can therefore recompute the expected
+// data instead of storing it.
 package seriesgen
 
 import (
@@ -19,39 +20,44 @@ import (
 // SeriesPerPod is the number of series that one pod exposes; series i belongs to pod i / SeriesPerPod.
 const SeriesPerPod = len(catalogue)
 
-// Config says which series there are and when they are scraped.
+// Config defines the generated series and their scrape times.
 type Config struct {
-	// Seed decides every name and value. Two generators of one Config are equal.
+	// Seed determines all label values and sample values. Generators with equal configurations
+	// produce identical data.
 	Seed uint64
-	// Series is how many series there are, a multiple of SeriesPerPod for whole pods.
+	// Series is the number of series. If it is not a multiple of SeriesPerPod, the last pod is
+	// incomplete.
 	Series int
-	// Start is the begin of scrape 0 in milliseconds since the Unix epoch.
+	// Start is the start time of scrape 0 in milliseconds since the Unix epoch.
 	Start int64
-	// Interval is the time between two scrapes; each pod has its own fixed offset within it.
+	// Interval is the time between two scrapes. Each pod is scraped at its own fixed offset within
+	// the interval.
 	Interval time.Duration
-	// Histograms turns four series of each pod into native histograms: integer, float, custom buckets of both kinds.
+	// Histograms turns four series of each pod into native histograms: with integer and float
+	// counts, and with exponential and custom buckets.
 	Histograms bool
 	// Extra labels are added to every series, so that several generators can share a tenant.
 	Extra map[string]string
 }
 
-// Generator makes the series of one Config. It is immutable but for caches and safe for concurrent use.
+// Generator produces the labels, samples and remote write requests for one Config. It is safe for
+// concurrent use.
 type Generator struct {
 	cfg  Config
-	pods []atomic.Pointer[pod] // built when they are first needed
+	pods []atomic.Pointer[pod] // built lazily
 
 	mu     sync.Mutex
-	frames map[int]*frame // what all 2.0 requests of one span share, by its first series, see AppendRequest2
+	frames map[int]*frame // cache for AppendRequest2, keyed by the first series of the range
 }
 
-// pod is what the series of one pod share.
+// pod caches the scrape offset and the label sets of one simulated pod.
 type pod struct {
-	offset  int64 // milliseconds after the scrape's begin
+	offset  int64 // milliseconds after the start of each scrape
 	labels  [SeriesPerPod]labels.Labels
-	encoded [SeriesPerPod][]byte // the labels as a series of remote write 1.0
+	encoded [SeriesPerPod][]byte // labels encoded as a remote write 1.0 TimeSeries
 }
 
-// New checks cfg. The labels of a pod are built when they are first asked for.
+// New validates cfg and returns a Generator. The labels of each pod are built on first use.
 func New(cfg Config) (*Generator, error) {
 	if cfg.Series <= 0 || cfg.Interval < time.Millisecond {
 		return nil, fmt.Errorf("seriesgen: %d series every %s; both must be positive", cfg.Series, cfg.Interval)
@@ -62,7 +68,8 @@ func New(cfg Config) (*Generator, error) {
 	}, nil
 }
 
-// pod returns the pod of a series. Two callers may build it at the same time: the results are equal.
+// pod returns the pod of a series and builds it if needed. Concurrent callers may both build it,
+// which is harmless because the results are equal.
 func (g *Generator) pod(series int) *pod {
 	at := &g.pods[series/SeriesPerPod]
 	p := at.Load()
@@ -73,8 +80,9 @@ func (g *Generator) pod(series int) *pod {
 	return p
 }
 
-// Forget drops what is kept for the series [from, to), of pods that lie in it whole; it is built again when somebody
-// asks. Callers that pass over many series once keep their memory bounded with it.
+// Forget frees the cached data for the series [from, to). Pods that lie only partly in the range
+// stay cached. Freed data is rebuilt on demand. Callers that iterate over many series use Forget to
+// bound memory use.
 func (g *Generator) Forget(from, to int) {
 	for p := (from + SeriesPerPod - 1) / SeriesPerPod; (p+1)*SeriesPerPod <= to; p++ {
 		g.pods[p].Store(nil)
@@ -100,7 +108,7 @@ func newPod(cfg Config, p int) *pod {
 	return made
 }
 
-// Series returns how many series there are.
+// Series returns the number of series.
 func (g *Generator) Series() int { return g.cfg.Series }
 
 // Labels returns the label set of a series.
@@ -108,16 +116,18 @@ func (g *Generator) Labels(series int) labels.Labels {
 	return g.pod(series).labels[series%SeriesPerPod]
 }
 
-// Pod returns the value of the label "pod" that the series bears, unique to its SeriesPerPod series.
+// Pod returns the value of the "pod" label of a series. The value is unique to the pod.
 func (g *Generator) Pod(series int) string { return g.Labels(series).Get("pod") }
 
-// Find returns the series that bears exactly these labels.
+// Find returns the index of the series with exactly the labels lset. It returns false if there is
+// no such series.
 func (g *Generator) Find(lset labels.Labels) (series int, ok bool) {
 	name := lset.Get("pod")
 	p, err := strconv.Atoi(name[strings.LastIndexByte(name, '-')+1:])
 	if err != nil || p < 0 || p >= len(g.pods) {
 		return 0, false
 	}
+
 	metric := lset.Get(labels.MetricName)
 	for slot := range catalogue {
 		series := p*SeriesPerPod + slot
@@ -128,12 +138,14 @@ func (g *Generator) Find(lset labels.Labels) (series int, ok bool) {
 	return 0, false
 }
 
-// Time returns when the series is scraped for the scrape-th time, in milliseconds since the Unix epoch.
+// Time returns the timestamp of a series' sample at the given scrape, in milliseconds since the
+// Unix epoch.
 func (g *Generator) Time(series, scrape int) int64 {
 	return g.cfg.Start + int64(scrape)*g.cfg.Interval.Milliseconds() + g.pod(series).offset
 }
 
-// targetLabels returns what every series of pod p bears: the labels of a scrape by the Prometheus operator.
+// targetLabels returns the labels shared by all series of pod p. They resemble the target labels
+// that the Prometheus Operator sets.
 func targetLabels(h uint64, p int) []labels.Label {
 	app := apps[h%uint64(len(apps))]
 	node := mix(h, 1) % 250
@@ -152,7 +164,8 @@ func targetLabels(h uint64, p int) []labels.Label {
 	}
 }
 
-// mix is a step of splitmix64: cheap, and good enough that neighbouring inputs share nothing.
+// mix hashes a and b with one step of splitmix64. It is fast and gives unrelated results for
+// adjacent inputs.
 func mix(a, b uint64) uint64 {
 	z := a + (b+1)*0x9e3779b97f4a7c15
 	z = (z ^ z>>30) * 0xbf58476d1ce4e5b9

@@ -79,7 +79,7 @@ func TestFind(t *testing.T) {
 		require.Equal(t, s, found)
 	}
 	one := g.Labels(3)
-	last := newGenerator(t, 150, true).Labels(130) // of a pod that is cut short here
+	last := newGenerator(t, 150, true).Labels(130) // In g, the last pod ends before this series.
 	for name, lset := range map[string]labels.Labels{
 		"no labels":          labels.EmptyLabels(),
 		"one label more":     labels.NewBuilder(one).Set("more", "1").Labels(),
@@ -95,7 +95,8 @@ func TestFind(t *testing.T) {
 	}
 }
 
-// TestForgottenSeriesComeBackEqual: what was forgotten, or asked for by other spans, is made again as it was.
+// TestCacheRebuildIsIdentical checks that cached data is rebuilt identically after Forget or after
+// a request for a different range.
 func TestForgottenSeriesComeBackEqual(t *testing.T) {
 	g := newGenerator(t, 400, true)
 	g.Labels(70)
@@ -119,7 +120,8 @@ func TestForgottenSeriesComeBackEqual(t *testing.T) {
 	require.Equal(t, two, g.AppendRequest2(nil, 5, 50, 250))
 }
 
-// TestLawsOfValues holds each kind of series to its law over a thousand scrapes.
+// TestValuePatterns checks the timestamps, counter resets, NaN values and stale markers over 1000
+// scrapes.
 func TestLawsOfValues(t *testing.T) {
 	g := newGenerator(t, 500, false)
 	resets, nans, stale := 0, 0, 0
@@ -146,7 +148,8 @@ func TestLawsOfValues(t *testing.T) {
 	require.Positive(t, stale)
 }
 
-// TestShapeOfLoad keeps the load comparable between versions: label counts and bytes are what figures are quoted for.
+// TestLoadSizeIsStable pins the number of labels and bytes per sample, so that benchmark results
+// stay comparable between versions.
 func TestShapeOfLoad(t *testing.T) {
 	g := newGenerator(t, 2000, false)
 	count := 0
@@ -166,7 +169,7 @@ func BenchmarkRequest1(b *testing.B) { benchmark(b, (*Generator).AppendRequest1)
 
 func BenchmarkRequest2(b *testing.B) { benchmark(b, (*Generator).AppendRequest2) }
 
-// benchmark reports the client's cost of a sample, compression included.
+// benchmark reports the client-side cost per sample, including compression.
 func benchmark(b *testing.B, encode func(*Generator, []byte, int, int, int) []byte) {
 	g := newGenerator(b, 20000, false)
 	var raw, wire []byte

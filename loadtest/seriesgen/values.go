@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/prometheus/model/value"
 )
 
-// Sample is one sample: a float V, or one of the histograms.
+// Sample is a generated sample. It is the float V unless H or FH is set.
 type Sample struct {
 	// T is in milliseconds since the Unix epoch.
 	T  int64
@@ -21,7 +21,8 @@ func (s Sample) Stale() bool {
 	return s.H == nil && s.FH == nil && value.IsStaleNaN(s.V)
 }
 
-// Expected returns the sample of a series at a scrape, bit for bit as the requests carry it.
+// Expected returns the sample of a series at the given scrape. The value is bit-for-bit equal to
+// the one in the generated requests.
 func (g *Generator) Expected(series, scrape int) Sample {
 	t := g.Time(series, scrape)
 	switch m := &catalogue[series%SeriesPerPod]; {
@@ -38,7 +39,7 @@ func (g *Generator) Expected(series, scrape int) Sample {
 	}
 }
 
-// float returns the value of a series that is no histogram.
+// float returns the value of a float series at the given scrape.
 func (g *Generator) float(series, scrape int) float64 {
 	m := &catalogue[series%SeriesPerPod]
 	id := mix(g.cfg.Seed, uint64(series))
@@ -47,7 +48,7 @@ func (g *Generator) float(series, scrape int) float64 {
 	case seconds:
 		return math.Floor(1e6*m.scale*(float64(g.age(series, scrape))+fraction(noise))) / 1e6
 	case gauge:
-		// The level holds for a few scrapes, as most gauges do, and moves by a fifth.
+		// Like most real gauges, the value stays constant for a few scrapes. It varies by 20%.
 		level := fraction(mix(id, uint64(scrape)/(1+id%6)))
 		return math.Floor(m.scale * (0.9 + 0.2*level))
 	case ratio:
@@ -70,8 +71,8 @@ func (g *Generator) float(series, scrape int) float64 {
 	}
 }
 
-// age returns the scrapes since the pod last began anew, at which its counters start from 0. Pods live for 300 to 811
-// scrapes and do not begin together.
+// age returns the number of scrapes since the series' pod last restarted, which resets its counters
+// to 0. Pods restart every 300 to 811 scrapes, at different times.
 func (g *Generator) age(series, scrape int) int {
 	h := mix(g.cfg.Seed, uint64(series/SeriesPerPod)^0xa9e)
 	life := 300 + int(h%512)
@@ -81,7 +82,8 @@ func (g *Generator) age(series, scrape int) int {
 // fraction maps a hash to [0, 1).
 func fraction(h uint64) float64 { return float64(h>>11) / (1 << 53) }
 
-// histogram returns an exponential histogram whose buckets only grow between two lives of the pod.
+// histogram returns a native histogram with exponential buckets. Its counts grow until the pod
+// restarts.
 func (g *Generator) histogram(series, scrape int) *histogram.Histogram {
 	n := int64(g.age(series, scrape)) + 1
 	h := &histogram.Histogram{
@@ -96,7 +98,8 @@ func (g *Generator) histogram(series, scrape int) *histogram.Histogram {
 	return h
 }
 
-// custom returns a histogram with custom buckets, growing likewise.
+// customHistogram returns a native histogram with custom buckets. Its counts grow until the pod
+// restarts.
 func (g *Generator) custom(series, scrape int) *histogram.Histogram {
 	n := int64(g.age(series, scrape)) + 1
 	return &histogram.Histogram{

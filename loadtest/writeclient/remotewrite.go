@@ -1,6 +1,7 @@
-// Package writeclient sends remote write requests, version 1.0 or 2.0, as Prometheus does. It builds no request, retries
-// nothing and hides no answer: an error means that none came and nothing is known. Read package loadgen next for a sender
-// that goes on until it is told.
+// Package writeclient is a minimal client for remote write 1.0 and 2.0. Client.Push sends an
+// already encoded request with the same headers as Prometheus. It never retries, and it returns
+// every HTTP response to the caller, including error responses. Package loadgen adds retries on top
+// of it.
 package writeclient
 
 import (
@@ -15,44 +16,47 @@ import (
 	"time"
 )
 
-// Version is a version of remote write.
+// Version is a version of the remote write protocol.
 type Version int
 
-// The versions.
+// The supported remote write versions.
 const (
 	V1 Version = 1
 	V2 Version = 2
 )
 
-// maxAnswer bounds what is read of an answer: texts of errors are a few lines.
+// maxResponseBytes limits how much of a response body is read. Error responses are normally only a
+// few lines long.
 const maxAnswer = 1 << 20
 
-// Client sends to one URL for one tenant. It is safe for concurrent use.
+// Client sends remote write requests to one URL for one tenant. It is safe for concurrent use.
 type Client struct {
-	// URL is where writes go.
+	// URL is the remote write endpoint.
 	URL string
 	// Tenant is sent as X-Scope-OrgID unless empty.
 	Tenant string
-	// UserAgent names the sender.
+	// UserAgent is sent in the User-Agent header.
 	UserAgent string
 	HTTP      *http.Client
 }
 
-// Answer is what a write was answered.
+// Response is the HTTP response to a remote write request.
 type Answer struct {
 	Status int
 	Body   string
 	Header http.Header
 }
 
-// OK reports whether everything was stored.
+// OK reports whether the response has a 2xx status, which means that the request was accepted.
 func (a Answer) OK() bool { return a.Status/100 == 2 }
 
-// Retry reports whether a sender has to try again.
+// Retryable reports whether the client should retry the request, which is the case for status 5xx
+// and 429.
 func (a Answer) Retry() bool { return a.Status/100 == 5 || a.Status == http.StatusTooManyRequests }
 
-// Written returns how many samples, histograms included, the receiver says it has written. Receivers of 2.0 have to say
-// it; ok is false when this one did not, which means that it took the request for one of 1.0.
+// Written returns the number of float and histogram samples that the response headers report as
+// written. Remote write 2.0 receivers must set these headers. If they are absent, ok is false,
+// which means that the receiver treated the request as version 1.0.
 func (a Answer) Written() (n int, ok bool) {
 	for _, kind := range []string{"Samples", "Histograms"} {
 		written, err := strconv.Atoi(a.Header.Get("X-Prometheus-Remote-Write-" + kind + "-Written"))
@@ -63,7 +67,8 @@ func (a Answer) Written() (n int, ok bool) {
 	return n, ok
 }
 
-// RetryAfter returns how long the receiver wants the sender to wait, 0 when it does not say.
+// RetryAfter returns the delay requested by the Retry-After header, or 0 if the header is absent or
+// invalid.
 func (a Answer) RetryAfter(now time.Time) time.Duration {
 	value := a.Header.Get("Retry-After")
 	if seconds, err := strconv.Atoi(value); err == nil {
@@ -75,11 +80,12 @@ func (a Answer) RetryAfter(now time.Time) time.Duration {
 	return 0
 }
 
-// ErrRequest means that the client's URL or tenant fits into no request: nothing was sent, and nothing ever will be.
+// ErrInvalidRequest means that the client's URL or tenant ID cannot be used in an HTTP request. The
+// request was not sent, and retrying cannot help.
 var ErrRequest = errors.New("the request cannot be built")
 
-// Push sends a request that is compressed with snappy already. An error other than ErrRequest means that no answer came:
-// the samples may be stored or not.
+// Push sends body, a snappy-compressed remote write request of version v. An error other than
+// ErrInvalidRequest means that no response was received, so the samples may or may not be stored.
 func (c *Client) Push(ctx context.Context, v Version, body []byte) (Answer, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.URL, bytes.NewReader(body))
 	switch {
@@ -90,6 +96,7 @@ func (c *Client) Push(ctx context.Context, v Version, body []byte) (Answer, erro
 	case strings.ContainsFunc(c.Tenant, noHeader):
 		return Answer{}, fmt.Errorf("%w: tenant %q does not fit into a header", ErrRequest, c.Tenant)
 	}
+
 	req.Header.Set("Content-Encoding", "snappy")
 	req.Header.Set("User-Agent", c.UserAgent)
 	if v == V2 {
@@ -102,6 +109,7 @@ func (c *Client) Push(ctx context.Context, v Version, body []byte) (Answer, erro
 	if c.Tenant != "" {
 		req.Header.Set("X-Scope-OrgID", c.Tenant)
 	}
+
 	resp, err := c.HTTP.Do(req)
 	if err != nil {
 		return Answer{}, err
@@ -114,5 +122,5 @@ func (c *Client) Push(ctx context.Context, v Version, body []byte) (Answer, erro
 	return Answer{Status: resp.StatusCode, Body: string(text), Header: resp.Header}, nil
 }
 
-// noHeader reports whether a character may not stand in the value of a header.
+// invalidInHeader reports whether r is not allowed in an HTTP header value.
 func noHeader(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f }

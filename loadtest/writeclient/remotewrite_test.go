@@ -48,7 +48,8 @@ func TestPush(t *testing.T) {
 	require.Error(t, err)
 }
 
-// TestARequestThatCannotBeBuilt is told from one that got no answer.
+// TestInvalidRequest checks that an invalid URL or tenant ID can be distinguished from a connection
+// error.
 func TestARequestThatCannotBeBuilt(t *testing.T) {
 	for _, c := range []Client{
 		{URL: "http://localhost:1/\n"}, {URL: "ftp://localhost:1"}, {URL: "http:///push"}, {URL: "http://localhost:1", Tenant: "a\nb"},

@@ -1,6 +1,8 @@
-// Package load has the commands that send a seeded run of samples by remote write, as Prometheus would, and that prove that what
-// was stored is there. The proof changes nothing and believes no counter of the server. Read package loadgen next for how samples are
-// sent, and loadverify for how they are compared.
+// Package load implements the "duramenctl load" and "duramenctl verify" commands, which Command and
+// VerifyCommand return. The load command sends a run, a deterministic set of synthetic samples, by
+// remote write. The verify command reads the samples back and compares them with the run. It is
+// read-only and does not rely on the server's own metrics. Packages loadgen and loadverify do the
+// sending and the comparing.
 package load
 
 import (
@@ -29,7 +31,7 @@ import (
 	"github.com/duramendb/duramen/loadtest/writeclient"
 )
 
-// settings are the flags.
+// loadFlags holds the flags of "duramenctl load".
 type settings struct {
 	server   cli.Server
 	pushPath string
@@ -55,7 +57,7 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 	f.IntVar(&s.pid, "pid", 0, "The process id of the server, to report its CPU time and memory.")
 }
 
-// Command returns the command.
+// Command returns the "load" command.
 func Command() cli.Command {
 	var s settings
 	return cli.Command{
@@ -84,6 +86,7 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 	if err := s.send.Validate(); err != nil {
 		return cli.Usagef("%w", err)
 	}
+
 	var before procstat.Usage
 	if s.pid != 0 {
 		var err error
@@ -91,6 +94,7 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 			return cli.Usagef("-pid: %w", err)
 		}
 	}
+
 	journal, ledger, cfg, err := s.open(now)
 	if err != nil {
 		return err
@@ -101,6 +105,7 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 		fmt.Fprintln(env.Stdout, describe(plan))
 		report, err = s.sendPlan(ctx, env, plan, journal, ledger)
 	}
+
 	if journal != nil {
 		if err == nil {
 			journal.Settle()
@@ -110,6 +115,7 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 	if report.Requests > 0 {
 		s.show(env, &report, before)
 	}
+
 	switch {
 	case errors.Is(err, context.Canceled) && s.ledger != "":
 		return fmt.Errorf("ended early; go on with -resume -ledger=%s: %w", s.ledger, err)
@@ -118,6 +124,7 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 	case report.Requests > 0 && report.Statuses[0] > 0 && len(report.Statuses) == 1:
 		return fmt.Errorf("%s answered none of %d requests: is it there?", s.server.URL, report.Requests)
 	}
+
 	args := "-ledger=" + s.ledger
 	if s.ledger == "" {
 		args = s.run.args(cfg)
@@ -132,7 +139,8 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 	return nil
 }
 
-// open creates or resumes the ledger, if there is to be one, and returns the run.
+// open returns the configuration of the run. If -ledger is set, it also creates or reopens the
+// journal. The returned ledger is non-nil only with -resume.
 func (s *settings) open(now time.Time) (j *loadledger.Journal, l *loadledger.Ledger, cfg loadplan.Config, err error) {
 	if s.resume {
 		if s.ledger == "" {
@@ -146,6 +154,7 @@ func (s *settings) open(now time.Time) (j *loadledger.Journal, l *loadledger.Led
 		}
 		return j, l, cfg, err
 	}
+
 	cfg, err = s.run.config(s.server.Tenant, now)
 	if err != nil || s.ledger == "" {
 		return nil, nil, cfg, err
@@ -157,10 +166,11 @@ func (s *settings) open(now time.Time) (j *loadledger.Journal, l *loadledger.Led
 	return j, nil, cfg, err
 }
 
-// troubleEvery is how often answers that are no success are told.
+// errorPrintInterval is the minimum time between two printed errors of failed requests.
 const troubleEvery = 5 * time.Second
 
-// sendPlan sends all that is left of the run.
+// sendPlan sends the remaining requests of the run and prints the progress. journal and ledger may
+// be nil.
 func (s *settings) sendPlan(
 	ctx context.Context, env cli.Env, plan *loadplan.Plan, journal *loadledger.Journal, ledger *loadledger.Ledger,
 ) (loadgen.Report, error) {
@@ -172,12 +182,14 @@ func (s *settings) sendPlan(
 	}
 	client := &http.Client{Timeout: s.timeout, Transport: transport}
 	defer client.CloseIdleConnections()
+
 	to := make([]loadgen.Pusher, len(plan.Tenants()))
 	for i, tenant := range plan.Tenants() {
 		to[i] = &writeclient.Client{
 			URL: s.server.URL + s.pushPath, Tenant: tenant, UserAgent: "duramenctl/" + buildinfo.Read().Version, HTTP: client,
 		}
 	}
+
 	progress := cli.NewProgress(env, "send", plan.Samples(), "samples")
 	defer progress.Done()
 	progress.Add(settled(plan, ledger))
@@ -194,6 +206,7 @@ func (s *settings) sendPlan(
 	if journal != nil {
 		options.Notes = journal
 	}
+
 	sender, err := loadgen.New(s.send, plan, to, options)
 	if err != nil {
 		return loadgen.Report{}, err
@@ -201,7 +214,7 @@ func (s *settings) sendPlan(
 	return sender.Run(ctx)
 }
 
-// settled counts the samples that a run sent before.
+// samplesAlreadySent returns the number of samples that a resumed run does not need to send again.
 func settled(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
 	if ledger == nil {
 		return 0
@@ -218,7 +231,8 @@ func settled(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
 	return samples
 }
 
-// show writes the report, and what the process of -pid took.
+// printReport prints the results of the run. If -pid is set, it also prints the CPU time that the
+// process used since the measurement before, and its memory usage.
 func (s *settings) show(env cli.Env, r *loadgen.Report, before procstat.Usage) {
 	out := env.Stdout
 	fmt.Fprintf(out, "samples    %d acknowledged, %d refused, %d unknown\n", r.Acknowledged, r.Refused, r.Unknown)

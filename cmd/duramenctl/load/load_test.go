@@ -22,7 +22,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// receiver takes all writes, but for what its answer decides about the n-th of them, from 1.
+// receiver is a fake remote write endpoint. By default it accepts all requests. An optional
+// function sets the status of the n-th request, counted from 1.
 type receiver struct {
 	*httptest.Server
 	requests atomic.Int64
@@ -47,7 +48,7 @@ func newReceiver(t *testing.T, answer func(n int64) int) *receiver {
 	return r
 }
 
-// run runs the command with a small load.
+// run runs the load command against url and returns its exit code and output.
 func run(ctx context.Context, t *testing.T, url string, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer
@@ -56,6 +57,7 @@ func run(ctx context.Context, t *testing.T, url string, args ...string) (code in
 	return code, out.String(), errs.String()
 }
 
+// small returns the flags for a run of 20 requests, followed by more.
 func small(more ...string) []string {
 	return append([]string{"-series=200", "-request=100", "-samples=2000"}, more...)
 }
@@ -94,7 +96,8 @@ func TestAttempts(t *testing.T) {
 	require.Equal(t, 1, strings.Count(errs, "answered 503"), "not more often than every few seconds: %s", errs)
 }
 
-// TestNobodyAnswers: a server that is away is not one that loses samples.
+// TestUnreachableServer checks that a server that never responds causes exit code 1, whereas
+// partial failures cause exit code 3.
 func TestNobodyAnswers(t *testing.T) {
 	r := newReceiver(t, nil)
 	r.Close()
@@ -156,7 +159,8 @@ func TestUsage(t *testing.T) {
 	require.Contains(t, errs, "not a ledger")
 }
 
-// TestResume: a load that is interrupted goes on where it was, and the ledger in the end knows everything.
+// TestResume checks that an interrupted run continues where it stopped, and that the ledger finally
+// records every request as acknowledged.
 func TestResume(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()

@@ -19,17 +19,19 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// runFlags are the flags that say which samples a run has, the same for load and verify.
+// runFlags holds the flags that define the samples of a run. The load and verify commands share
+// these flags.
 type runFlags struct {
 	set      *flag.FlagSet
-	cfg      loadplan.Config // as far as flags set it directly
+	cfg      loadplan.Config // only the fields that map directly to a flag
 	tenants  int
 	from, to string
 	samples  int64
 	protocol string
 }
 
-// runFlagNames are the flags that a ledger answers in their stead.
+// runFlagNames lists the flags that define a run. They must not be set if the run is read from a
+// ledger.
 var runFlagNames = []string{
 	"tenant", "tenants", "seed", "series", "from", "to", "interval", "samples", "histograms", "churn", "request", "protocol",
 }
@@ -51,7 +53,8 @@ func (r *runFlags) register(f *flag.FlagSet) {
 	f.StringVar(&r.protocol, "protocol", "both", "The version of remote write: 1, 2, or both by turns.")
 }
 
-// given returns those of the flags that stand on the command line, with their values.
+// given returns the run flags that are set on the command line, both as "-name" and as
+// "-name=value".
 func (r *runFlags) given() (names, args []string) {
 	r.set.Visit(func(f *flag.Flag) {
 		if slices.Contains(runFlagNames, f.Name) {
@@ -61,7 +64,8 @@ func (r *runFlags) given() (names, args []string) {
 	return names, args
 }
 
-// config returns the run that the flags name. tenantID is the flag of that name, which commands share with others.
+// config returns the validated run configuration that the flags describe. tenantID is the value of
+// -tenant, which cli.Server registers.
 func (r *runFlags) config(tenantID string, now time.Time) (loadplan.Config, error) {
 	cfg := r.cfg
 	cfg.Tenants = []string{tenantID}
@@ -74,12 +78,14 @@ func (r *runFlags) config(tenantID string, now time.Time) (loadplan.Config, erro
 			cfg.Tenants = append(cfg.Tenants, fmt.Sprintf("%s-%d", tenantID, i))
 		}
 	}
+
 	cfg.Protocols = map[string][]writeclient.Version{
 		"1": {writeclient.V1}, "2": {writeclient.V2}, "both": {writeclient.V1, writeclient.V2},
 	}[r.protocol]
 	if cfg.Protocols == nil {
 		return cfg, cli.Usagef("-protocol: %q is none of 1, 2 and both", r.protocol)
 	}
+
 	if err := r.times(&cfg, now); err != nil {
 		return cfg, err
 	}
@@ -94,7 +100,7 @@ func (r *runFlags) config(tenantID string, now time.Time) (loadplan.Config, erro
 	return cfg, nil
 }
 
-// times sets the start and the number of scrapes.
+// setTimes sets cfg.Start and cfg.Scrapes from -to and either -from or -samples.
 func (r *runFlags) times(cfg *loadplan.Config, now time.Time) error {
 	to, err := cli.ParseTime(r.to, now)
 	if err != nil {
@@ -103,6 +109,7 @@ func (r *runFlags) times(cfg *loadplan.Config, now time.Time) error {
 	if cfg.Interval <= 0 {
 		return cli.Usagef("-interval: set a positive duration")
 	}
+
 	if r.samples != 0 {
 		perScrape := int64(cfg.Series) * int64(len(cfg.Tenants))
 		if names, _ := r.given(); slices.Contains(names, "-from") {
@@ -115,6 +122,7 @@ func (r *runFlags) times(cfg *loadplan.Config, now time.Time) error {
 		cfg.Start = to.Add(-time.Duration(cfg.Scrapes) * cfg.Interval).UnixMilli()
 		return nil
 	}
+
 	from, err := cli.ParseTime(r.from, now)
 	if err != nil {
 		return cli.Usagef("-from: %w", err)
@@ -127,7 +135,8 @@ func (r *runFlags) times(cfg *loadplan.Config, now time.Time) error {
 	return nil
 }
 
-// args returns the flags that name the run whenever they are given, with absolute times.
+// args returns command-line flags that describe the same run as cfg. They use absolute times, so
+// they stay valid later.
 func (r *runFlags) args(cfg loadplan.Config) string {
 	_, args := r.given()
 	args = slices.DeleteFunc(args, func(arg string) bool {
@@ -136,14 +145,15 @@ func (r *runFlags) args(cfg loadplan.Config) string {
 	return strings.Join(append(args, "-from="+at(cfg.Start), "-to="+at(end(cfg))), " ")
 }
 
+// endTime returns the exclusive end of the run in milliseconds since the Unix epoch.
 func end(cfg loadplan.Config) int64 {
 	return cfg.Start + int64(cfg.Scrapes)*cfg.Interval.Milliseconds()
 }
 
-// at writes a time as flags take it, exact to the millisecond.
+// formatTime formats a timestamp in milliseconds so that -from and -to parse it without loss.
 func at(ms int64) string { return model.Time(ms).Time().UTC().Format("2006-01-02T15:04:05.999Z07:00") }
 
-// describe returns the run in one line.
+// describe returns a one-line summary of the run.
 func describe(plan *loadplan.Plan) string {
 	cfg := plan.Config()
 	return fmt.Sprintf("run %s: %d tenants × %d series × %d scrapes = %s samples, %s to %s every %s", cfg.Run(), len(cfg.Tenants),

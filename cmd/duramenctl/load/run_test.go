@@ -77,7 +77,8 @@ func TestTimesAndTenants(t *testing.T) {
 	}
 }
 
-// TestArgsNameTheSameRun: what load prints for verify is the run that it sent.
+// TestArgsDescribeSameRun checks that the flags printed for the verify command describe the run
+// that was sent.
 func TestArgsNameTheSameRun(t *testing.T) {
 	for _, args := range []string{
 		"", "-tenant=x", "-tenants=3 -tenant=x", "-tenants=2", "-churn=0.3 -histograms=false -seed=18446744073709551615",

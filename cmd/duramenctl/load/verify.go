@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/loadtest/loadverify"
 )
 
-// verification has the flags of verify.
+// verifyFlags holds the flags of "duramenctl verify".
 type verification struct {
 	server cli.Server
 	prefix string
@@ -44,7 +44,8 @@ func (s *verification) registerFlags(f *flag.FlagSet) {
 	f.BoolVar(&s.blocks.Shallow, "shallow", false, "With TENANT: compare manifest, meta.json and sizes only, without index and chunks.")
 }
 
-// VerifyCommand returns the command that proves what load has stored.
+// VerifyCommand returns the "verify" command, which checks either the samples of a load run or the
+// blocks of a tenant.
 func VerifyCommand() cli.Command {
 	var s verification
 	return cli.Command{
@@ -87,6 +88,7 @@ func (s *verification) do(ctx context.Context, env cli.Env, now time.Time) error
 	if err := s.read.Validate(); err != nil {
 		return cli.Usagef("%w", err)
 	}
+
 	cfg, fates, err := s.open(env, now)
 	if err != nil {
 		return err
@@ -96,6 +98,7 @@ func (s *verification) do(ctx context.Context, env cli.Env, now time.Time) error
 		return err
 	}
 	fmt.Fprintln(env.Stdout, describe(plan))
+
 	server := loadverify.NewServer(s.server.URL + s.prefix)
 	if server.HTTP.Transport, err = s.server.Transport(loadverify.Transport()); err != nil {
 		return err
@@ -105,10 +108,12 @@ func (s *verification) do(ctx context.Context, env cli.Env, now time.Time) error
 	if err != nil {
 		return err
 	}
+
 	progress := cli.NewProgress(env, "verify", plan.Samples()*int64(len(s.read.Ways)), "samples")
 	verifier.OnSamples = func(n int) { progress.Add(int64(n)) }
 	report, err := verifier.Run(ctx)
 	progress.Done()
+
 	if shown := s.write(env, report); err == nil {
 		err = shown
 	}
@@ -122,7 +127,7 @@ func (s *verification) do(ctx context.Context, env cli.Env, now time.Time) error
 	return nil
 }
 
-// verdict says in one sentence what kind of differences a report has.
+// verdict returns an error that summarizes the kinds of differences in r.
 func verdict(r *loadverify.Report) error {
 	lacks, all := int64(0), int64(0)
 	for _, t := range r.Ways {
@@ -141,7 +146,8 @@ func verdict(r *loadverify.Report) error {
 	}
 }
 
-// open returns the run and what is known of its samples.
+// open returns the configuration of the run and the outcomes of its requests. Without a ledger, all
+// requests count as acknowledged.
 func (s *verification) open(env cli.Env, now time.Time) (loadplan.Config, loadverify.Fates, error) {
 	if s.ledger == "" {
 		cfg, err := s.run.config(s.server.Tenant, now)
@@ -160,7 +166,8 @@ func (s *verification) open(env cli.Env, now time.Time) (loadplan.Config, loadve
 	return ledger.Config(), ledger, nil
 }
 
-// write writes what was found.
+// printReport prints a table of sample counts, followed by the server's warnings and the first
+// differences.
 func (s *verification) write(env cli.Env, r *loadverify.Report) error {
 	table := cli.NewText(env.Stdout)
 	table.Row("read by", "samples that were", "sent", "found", "missing", "wrong", "doubled", "invented")
@@ -186,6 +193,7 @@ func (s *verification) write(env cli.Env, r *loadverify.Report) error {
 	if err := table.Flush(); err != nil {
 		return err
 	}
+
 	if hidden > 0 {
 		fmt.Fprintf(env.Stdout, "%d acknowledged stale markers are not shown by queries\n", hidden)
 	}
@@ -197,6 +205,7 @@ func (s *verification) write(env cli.Env, r *loadverify.Report) error {
 	for _, w := range r.Warnings {
 		fmt.Fprintf(env.Stdout, "the server warns: %s\n", w)
 	}
+
 	for _, d := range r.First[:min(len(r.First), max(0, s.show))] {
 		when := "as a whole"
 		if d.T != 0 {

@@ -19,7 +19,8 @@ import (
 	"github.com/duramendb/duramen/loadtest/writeclient"
 )
 
-// empty is a server that has nothing, with the paths of a Duramen.
+// startEmptyServer starts a fake server that serves Duramen's read APIs without any data, and
+// returns its URL.
 func empty(t *testing.T) string {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -45,7 +46,7 @@ func verify(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	return code, out.String(), errs.String()
 }
 
-// newLedger writes the ledger of a run of which one request of 50 samples has each fate.
+// newLedger writes a ledger with one request of 50 samples per given outcome, and returns its path.
 func newLedger(t *testing.T, closed bool, fates ...loadledger.Fate) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "ledger")
@@ -79,7 +80,7 @@ func TestMissingSamplesAreWrong(t *testing.T) {
 	require.Contains(t, out, "found    nothing")
 }
 
-// TestVerdict: the last line says what the table shows.
+// TestVerdict checks that the final error matches the kinds of differences found.
 func TestVerdict(t *testing.T) {
 	const lacks, has = "does not have what it must have", "has what it must not have"
 	for _, tc := range []struct {
@@ -107,7 +108,7 @@ func TestNothingHasToBeThere(t *testing.T) {
 	require.Contains(t, errs, "not closed")
 }
 
-// TestWithoutLedger: all of the run counts as acknowledged.
+// TestVerifyWithoutLedger checks that all samples count as acknowledged if there is no ledger.
 func TestWithoutLedger(t *testing.T) {
 	code, out, _ := verify(t, "-url="+empty(t), "-series=100", "-samples=1000", "-via=remote-read", "-show=0")
 	require.Equal(t, cli.ExitCheckFailed, code)
@@ -146,7 +147,8 @@ func TestVerifyUsage(t *testing.T) {
 	}
 }
 
-// TestVerifyTellsTheTwoApart: a tenant means its blocks in a bucket, none a run of load.
+// TestVerifySelectsMode checks that verify checks blocks if a tenant is given, and a load run
+// otherwise.
 func TestVerifyTellsTheTwoApart(t *testing.T) {
 	dir := t.TempDir()
 	code, _, errs := verify(t, "-bucket="+dir, "team-a")

@@ -14,34 +14,39 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )
 
-// Bounds of a plot, in characters. Below the lower ones no axis fits; the upper ones keep memory in bounds.
+// Plot dimensions, in characters. The minimums leave room for the axes, and the maximum bounds
+// memory use.
 const (
 	defaultHeight = 15
-	defaultWidth  = 80 // where nobody knows that of the terminal
+	defaultWidth  = 80 // used if the terminal width is unknown
 	minHeight     = 2
 	minWidth      = 30
 	maxSide       = 10_000
 )
 
-// maxLines is how many series a plot shows: as many as there are letters.
+// maxLines is the maximum number of series in a plot. Each series is drawn with its own letter,
+// from a to z.
 const maxLines = 26
 
-// largest bounds what is drawn, so that no difference of two values overflows.
+// maxMagnitude is the limit to which plotted values are clamped, so that the difference of two
+// values cannot overflow.
 const largest = 1e300
 
-// writePlot draws the floats of a matrix. A column shows the mean of its samples; columns between two samples that are
-// neighbours are joined by a line, and where samples miss there is a gap.
+// writePlot draws the float samples of a matrix as a text plot. Each column shows the mean of its
+// samples. Consecutive samples are joined by a line, and missing samples leave a gap.
 func writePlot(env cli.Env, value model.Value, asked span, width, height int) error {
 	m, ok := value.(model.Matrix)
 	if !ok {
 		return cli.Usagef("a plot needs a range: give -start=-1h, or ask for a range such as up[1h]")
 	}
+
 	lines, notes := plottable(m)
 	fmt.Fprint(env.Stderr, notes)
 	if len(lines) == 0 {
 		_, err := fmt.Fprint(env.Stdout, nothing)
 		return err
 	}
+
 	asked = covered(lines, asked)
 	low, high := bounds(lines)
 	label := axisFormat(low, high)
@@ -50,17 +55,20 @@ func writePlot(env cli.Env, value model.Value, asked span, width, height int) er
 	for i, s := range lines {
 		data[i] = raster(s.Values, asked, columns)
 	}
-	var letters []asciigraph.CharSet // which tell several lines apart
+
+	var letters []asciigraph.CharSet // Letters distinguish the series if there is more than one.
 	for i := range lines {
 		if len(lines) > 1 {
 			letters = append(letters, asciigraph.CreateCharSet(string(rune('a'+i))))
 		}
 	}
+
 	layout := timeLayout(asked)
 	drawn := asciigraph.PlotMany(data, asciigraph.Height(height), asciigraph.LowerBound(low), asciigraph.UpperBound(high),
 		asciigraph.YAxisValueFormatter(label), asciigraph.SeriesChars(letters...),
 		asciigraph.XAxisRange(float64(asked.start.UnixMilli()), float64(asked.end.UnixMilli())),
 		asciigraph.XAxisValueFormatter(func(ms float64) string { return time.UnixMilli(int64(ms)).UTC().Format(layout) }))
+
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\n\n%s to %s, %s a column\n", drawn, stamp(asked.start), stamp(asked.end),
 		(asked.end.Sub(asked.start) / time.Duration(columns)).Round(time.Millisecond))
@@ -75,8 +83,8 @@ func writePlot(env cli.Env, value model.Value, asked span, width, height int) er
 	return err
 }
 
-// plottable returns the series with a finite float, at most maxLines, with notes on what is left out. Its values are
-// those that can be drawn.
+// plottable returns up to maxLines series of m that have at least one finite float sample. The
+// returned series contain only the finite samples. notes tells the user which data was omitted.
 func plottable(m model.Matrix) (lines []*model.SampleStream, notes string) {
 	histograms, infinite, more := 0, 0, 0
 	for _, s := range m {
@@ -103,6 +111,7 @@ func plottable(m model.Matrix) (lines []*model.SampleStream, notes string) {
 			lines = append(lines, &model.SampleStream{Metric: s.Metric, Values: values})
 		}
 	}
+
 	for _, n := range []struct {
 		of   int
 		what string
@@ -118,11 +127,13 @@ func plottable(m model.Matrix) (lines []*model.SampleStream, notes string) {
 	return lines, notes
 }
 
-// covered returns the range of the axis: what was asked for, else, for an instant query, where samples are.
+// axisRange returns the range of the time axis. For a range query, this is the query range. For an
+// instant query, it is the range that the samples cover.
 func covered(lines []*model.SampleStream, asked span) span {
 	if asked.step > 0 {
 		return asked
 	}
+
 	first, last := lines[0].Values[0].Timestamp, lines[0].Values[0].Timestamp
 	gap := time.Duration(0)
 	for _, s := range lines {
@@ -133,11 +144,12 @@ func covered(lines []*model.SampleStream, asked span) span {
 			}
 		}
 	}
-	// Nobody knows how dense raw samples should be, so that none counts as missing.
+	// The scrape interval of raw samples is unknown. Use the largest gap as the step, so that no
+	// sample appears to be missing.
 	return span{start: first.Time(), end: last.Time(), step: max(gap, time.Millisecond)}
 }
 
-// bounds returns the range of the values, wide enough to be drawn.
+// bounds returns the range of the value axis. The range is never empty.
 func bounds(lines []*model.SampleStream) (low, high float64) {
 	low, high = math.Inf(1), math.Inf(-1)
 	for _, s := range lines {
@@ -145,7 +157,8 @@ func bounds(lines []*model.SampleStream) (low, high float64) {
 			low, high = min(low, float64(p.Value)), max(high, float64(p.Value))
 		}
 	}
-	// A flat line stands in the middle. So does one whose values differ by less than the axis can tell.
+	// Center a flat line. A line also counts as flat if its values differ by less than the axis can
+	// show.
 	if margin := max(math.Abs(low), math.Abs(high)) * 1e-9; high-low <= margin {
 		margin = max(math.Abs(high)/10, 1)
 		low, high = low-margin, high+margin
@@ -153,7 +166,8 @@ func bounds(lines []*model.SampleStream) (low, high float64) {
 	return low, high
 }
 
-// axisFormat returns how values on the axis are written: with as many digits as tell its rows apart.
+// axisFormat returns a formatter for the labels of the value axis. It uses enough digits to
+// distinguish the rows.
 func axisFormat(low, high float64) func(float64) string {
 	decimals := 2 - int(math.Floor(math.Log10(high-low)))
 	if most := max(math.Abs(low), math.Abs(high)); decimals > 9 || most >= 1e12 {
@@ -162,24 +176,27 @@ func axisFormat(low, high float64) func(float64) string {
 	return func(v float64) string { return strconv.FormatFloat(v, 'f', max(decimals, 0), 64) }
 }
 
-// raster returns one value for each column: the mean of its samples, a point on the line between two samples that are at
-// most a step apart, or NaN. Samples are sorted by time.
+// raster returns one value per plot column. A column with samples gets their mean. A column between
+// two consecutive steps gets an interpolated value, and any other column gets NaN. The samples must
+// be sorted by time.
 func raster(samples []model.SamplePair, asked span, columns int) []float64 {
 	start, total := asked.start.UnixMilli(), max(asked.end.Sub(asked.start).Milliseconds(), 1)
 	sums, counts := make([]float64, columns), make([]float64, columns)
 	column := func(t model.Time) int {
 		return min(max(int(math.Round(float64(int64(t)-start)/float64(total)*float64(columns-1))), 0), columns-1)
 	}
+
 	for _, p := range samples {
 		c := column(p.Timestamp)
 		counts[c]++
-		sums[c] += (float64(p.Value) - sums[c]) / counts[c] // the mean so far: a sum could overflow
+		sums[c] += (float64(p.Value) - sums[c]) / counts[c] // A running mean avoids the overflow of a sum.
 	}
 	for c := range sums {
 		if counts[c] == 0 {
 			sums[c] = math.NaN()
 		}
 	}
+
 	for i := 1; i < len(samples); i++ {
 		if samples[i].Timestamp.Sub(samples[i-1].Timestamp) > asked.step+asked.step/2 {
 			continue
@@ -193,7 +210,7 @@ func raster(samples []model.SamplePair, asked span, columns int) []float64 {
 	return sums
 }
 
-// timeLayout is how times on the axis are written: with no more than the range needs.
+// timeLayout returns the time format for the axis labels. Longer ranges get a coarser format.
 func timeLayout(s span) string {
 	switch d := s.end.Sub(s.start); {
 	case d <= 10*time.Minute:

@@ -17,7 +17,8 @@ import (
 
 var hour = span{start: time.Unix(1785412800, 0), end: time.Unix(1785416400, 0), step: time.Minute}
 
-// stream is a series with a value for each minute of hour; NaN leaves the minute out.
+// stream returns a series with the value f(minute) for each minute of hour. It omits the minutes
+// for which f returns NaN.
 func stream(name string, f func(minute int) float64) *model.SampleStream {
 	s := &model.SampleStream{Metric: model.Metric{"__name__": model.LabelValue(name)}}
 	for i := range 61 {
@@ -86,7 +87,8 @@ func TestPlotSaysWhatItLeavesOut(t *testing.T) {
 	require.Equal(t, "no series\n", out)
 }
 
-// TestPlotOfAnything: no value that a server can answer stops the plot.
+// TestPlotHandlesExtremeValues checks that plotting succeeds for very large, very small and
+// infinite values.
 func TestPlotOfAnything(t *testing.T) {
 	values := []float64{
 		0, 1, -1, 1e19, 1e300, 1.7e308, -1.7e308, 5e-324, -5e-324, 1e-290, 1.0000001e-290, 1e18, 1e18 + 128, 1e15, 1e15 + 0.125, 0.1,

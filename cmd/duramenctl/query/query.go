@@ -1,6 +1,7 @@
-// Package query is the command that asks PromQL of a server, for one instant or over a range, and shows the answer as a
-// table, as JSON, as CSV or as a plot in the terminal. It computes nothing itself: values, warnings and errors are the
-// server's. Read package querier next, which answers.
+// Package query implements the "duramenctl query" command, which Command returns. The command sends
+// an instant or range PromQL query to a server and prints the result as a table, JSON, CSV or a
+// text plot. It evaluates nothing locally: all values, warnings and query errors come from the
+// server.
 package query
 
 import (
@@ -26,7 +27,7 @@ import (
 
 const apiPath = "/prometheus/api/v1"
 
-// settings are the flags.
+// queryFlags holds the flags of "duramenctl query".
 type settings struct {
 	server               cli.Server
 	at, start, end, step string
@@ -51,7 +52,7 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 	f.BoolVar(&s.failEmpty, "fail-empty", false, "Exit with 3 when the answer has no series.")
 }
 
-// Command returns the command.
+// Command returns the "query" command.
 func Command() cli.Command {
 	var s settings
 	return cli.Command{
@@ -79,11 +80,13 @@ func run(ctx context.Context, env cli.Env, s settings, args []string, now time.T
 	if s.width < minWidth || s.height < minHeight || s.width > maxSide || s.height > maxSide {
 		return cli.Usagef("-width is %d and -height %d; use %d to %d and %d to %d", s.width, s.height, minWidth, maxSide, minHeight, maxSide)
 	}
+
 	path, form, asked, err := s.request(args[0], now)
 	if err != nil {
 		return err
 	}
-	// A little more than the server's own limit, so that it is the server that says so.
+
+	// Wait slightly longer than the query timeout, so that the server reports the timeout.
 	ctx, cancel := context.WithTimeout(ctx, s.timeout+5*time.Second)
 	defer cancel()
 	answer, err := s.server.Request(ctx, path, form)
@@ -94,6 +97,7 @@ func run(ctx context.Context, env cli.Env, s settings, args []string, now time.T
 	if err != nil {
 		return err
 	}
+
 	switch s.format {
 	case "csv":
 		err = writeCSV(env.Stdout, value)
@@ -104,6 +108,7 @@ func run(ctx context.Context, env cli.Env, s settings, args []string, now time.T
 	default:
 		err = writeTable(env.Stdout, value)
 	}
+
 	empty := true
 	eachSample(value, func(model.Metric, model.Time, string) { empty = false })
 	if err == nil && s.failEmpty && empty {
@@ -112,8 +117,8 @@ func run(ctx context.Context, env cli.Env, s settings, args []string, now time.T
 	return err
 }
 
-// decode returns the value of an answer, and writes what the server said beside it. The error is the server's when it has
-// reported one, in Prometheus' words.
+// decode returns the result of a query API response and prints its warnings and infos to
+// env.Stderr. If the response reports an error, decode returns the server's error type and message.
 func decode(env cli.Env, a cli.Response) (model.Value, error) {
 	var answer struct {
 		Status string
@@ -130,12 +135,14 @@ func decode(env cli.Env, a cli.Response) (model.Value, error) {
 		}
 		return nil, a.Error()
 	}
+
 	for _, w := range answer.Warnings {
 		fmt.Fprintf(env.Stderr, "warning: %s\n", w)
 	}
 	for _, i := range answer.Infos {
 		fmt.Fprintf(env.Stderr, "info: %s\n", i)
 	}
+
 	if answer.Status != "success" {
 		return nil, fmt.Errorf("%s: %s", answer.ErrorType, answer.Error)
 	}
@@ -154,16 +161,19 @@ func as[T model.Value](data []byte) (model.Value, error) {
 	return v, err
 }
 
-// span is the range that was asked for. The zero value is an instant.
+// queryRange is the time range and step of a range query. The zero value stands for an instant
+// query.
 type span struct {
 	start, end time.Time
 	step       time.Duration
 }
 
-// defaultPoints is how many points a range has in a table: what fits a page.
+// defaultPoints is the default number of points per series in a range query. It is chosen to fit on
+// one page.
 const defaultPoints = 60
 
-// request returns what to ask: of query, or of query_range when a flag of ranges is given.
+// request returns the API path, the parameters and the time range for the query expr. It builds a
+// range query if -start, -end or -step is set, and an instant query otherwise.
 func (s *settings) request(expr string, now time.Time) (path string, form url.Values, r span, err error) {
 	form = url.Values{"query": {expr}, "timeout": {s.timeout.String()}}
 	instant := func(flag, text string) (t time.Time) {
@@ -174,6 +184,7 @@ func (s *settings) request(expr string, now time.Time) (path string, form url.Va
 		}
 		return t
 	}
+
 	if s.timeout <= 0 {
 		return "", nil, r, cli.Usagef("-timeout: %s is not above zero", s.timeout)
 	}
@@ -181,6 +192,7 @@ func (s *settings) request(expr string, now time.Time) (path string, form url.Va
 		form.Set("time", seconds(instant("-time", s.at)))
 		return apiPath + "/query", form, r, err
 	}
+
 	if s.at != "now" {
 		return "", nil, r, cli.Usagef("-time asks for an instant, -start, -end and -step for a range: give one of them")
 	}
@@ -189,6 +201,7 @@ func (s *settings) request(expr string, now time.Time) (path string, form url.Va
 	if s.start != "" {
 		r.start = instant("-start", s.start)
 	}
+
 	points := defaultPoints
 	if s.format == "plot" {
 		points = s.width
@@ -200,13 +213,15 @@ func (s *settings) request(expr string, now time.Time) (path string, form url.Va
 	if err == nil && r.end.Before(r.start) {
 		err = cli.Usagef("-end (%s) is before -start (%s)", stamp(r.end), stamp(r.start))
 	}
+
 	form.Set("start", seconds(r.start))
 	form.Set("end", seconds(r.end))
 	form.Set("step", fmt.Sprintf("%.3f", r.step.Seconds()))
 	return apiPath + "/query_range", form, r, err
 }
 
-// step reads a step: a duration in Prometheus' units or seconds, in whole milliseconds.
+// parseStep parses the -step flag, which is a Prometheus duration or a number of seconds. A number
+// is rounded to whole milliseconds.
 func step(text string) (time.Duration, error) {
 	d, err := duration.Parse(text)
 	if seconds, notNumber := strconv.ParseFloat(text, 64); notNumber == nil {
@@ -221,13 +236,14 @@ func step(text string) (time.Duration, error) {
 	return d, nil
 }
 
-// defaultStep is the step that gives about as many points as are wanted, in whole seconds.
+// defaultStep returns a step, in whole seconds, that divides span into about the given number of
+// points.
 func defaultStep(span time.Duration, points int) time.Duration {
 	s := span / time.Duration(max(points, 1))
 	return max(s.Truncate(time.Second), time.Second)
 }
 
-// seconds writes a time as the API takes it, exact to the millisecond.
+// formatSeconds formats t for the query API as a Unix timestamp with millisecond precision.
 func seconds(t time.Time) string {
 	return strconv.FormatFloat(float64(t.UnixMilli())/1000, 'f', 3, 64)
 }

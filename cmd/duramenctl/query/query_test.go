@@ -17,7 +17,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// server answers one body and keeps what it was asked. The stories in test/e2e/ctl ask real servers.
+// fakeServer returns a fixed response and records the last request. The tests in test/e2e/ctl use
+// real servers.
 type server struct {
 	*httptest.Server
 	status int
@@ -45,7 +46,7 @@ func newServer(t *testing.T, body string) *server {
 	return s
 }
 
-// invoke runs the command as a shell would.
+// invoke runs the command in process and returns its exit code and output.
 func invoke(t *testing.T, args ...string) (code int, stdout, stderr string) {
 	t.Helper()
 	var out, errs bytes.Buffer

@@ -16,10 +16,11 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )
 
-// stamp writes a time in UTC, with milliseconds only when there are any.
+// formatTime formats t as RFC 3339 in UTC. It omits the milliseconds if they are zero.
 func stamp(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.999Z07:00") }
 
-// number writes a value as Prometheus does: digits where they are readable, an exponent for the very large and small.
+// formatFloat formats a sample value like Prometheus. It uses an exponent only for very large and
+// very small values.
 func number(v float64) string {
 	if a := math.Abs(v); a != 0 && !math.IsInf(v, 0) && (a < 1e-6 || a >= 1e21) {
 		return strconv.FormatFloat(v, 'e', -1, 64)
@@ -27,7 +28,8 @@ func number(v float64) string {
 	return strconv.FormatFloat(v, 'f', -1, 64)
 }
 
-// writeTable writes an answer for people. The order of series is the server's.
+// writeTable prints a query result in human-readable form. The series keep the order of the
+// response.
 func writeTable(w io.Writer, value model.Value) error {
 	var b strings.Builder
 	switch v := value.(type) {
@@ -50,7 +52,7 @@ func writeTable(w io.Writer, value model.Value) error {
 	return err
 }
 
-// nothing is what a table says when there is no series.
+// emptyResult is printed in place of a table or plot if the result has no series.
 const nothing = "no series\n"
 
 func tableOfVector(b *strings.Builder, v model.Vector) {
@@ -63,14 +65,15 @@ func tableOfVector(b *strings.Builder, v model.Vector) {
 			w.Row(s.Metric, number(float64(s.Value)))
 			continue
 		}
-		_ = w.Flush() // into memory
+		_ = w.Flush() // Writing to a strings.Builder cannot fail.
 		fmt.Fprintf(b, "%s  %s\n", s.Metric, summary(s.Histogram))
 		bars(b, s.Histogram)
 	}
 	_ = w.Flush()
 }
 
-// eachPoint calls f with the samples of a series by time, floats and histograms together.
+// eachPoint calls f with the timestamp and formatted value of each float and histogram sample of s,
+// in time order.
 func eachPoint(s *model.SampleStream, f func(t model.Time, text string)) {
 	floats, histograms := s.Values, s.Histograms
 	for len(floats) > 0 || len(histograms) > 0 {
@@ -84,7 +87,7 @@ func eachPoint(s *model.SampleStream, f func(t model.Time, text string)) {
 	}
 }
 
-// summary is the first line of a histogram.
+// histogramSummary formats the count, sum and mean of h.
 func summary(h *model.SampleHistogram) string {
 	text := fmt.Sprintf("histogram: count %s, sum %s", number(float64(h.Count)), number(float64(h.Sum)))
 	if h.Count > 0 {
@@ -93,7 +96,8 @@ func summary(h *model.SampleHistogram) string {
 	return text
 }
 
-// compact is a histogram in one line, with its buckets as ranges: ( and ) leave the border out, [ and ] take it in.
+// formatHistogram formats h on one line, with its buckets in interval notation. A square bracket
+// marks an inclusive bound, and a parenthesis an exclusive bound.
 func compact(h *model.SampleHistogram) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "{count:%s, sum:%s", number(float64(h.Count)), number(float64(h.Sum)))
@@ -115,10 +119,11 @@ func borders(b *model.HistogramBucket) string {
 	return left + short(b.Lower) + "," + short(b.Upper) + right
 }
 
-// barWidth is the length of the bar of the fullest bucket.
+// barWidth is the length, in characters, of the bar for the histogram bucket with the highest
+// count.
 const barWidth = 40
 
-// bars draws the buckets of a histogram, one a line.
+// writeBars draws a horizontal bar for each bucket of h.
 func bars(b *strings.Builder, h *model.SampleHistogram) {
 	most := 0.0
 	for _, bucket := range h.Buckets {
@@ -132,11 +137,12 @@ func bars(b *strings.Builder, h *model.SampleHistogram) {
 		}
 		w.Row("  "+borders(bucket), strings.Repeat("█", length)+" "+number(float64(bucket.Count)))
 	}
-	_ = w.Flush() // into memory
+	_ = w.Flush() // Writing to a strings.Builder cannot fail.
 }
 
-// writeCSV writes one line for each sample: a column for each label name of the answer, sorted, then time (UTC) and
-// value. A histogram's value is its one-line form. A label that a series lacks is empty, as it is to PromQL.
+// writeCSV writes one CSV row per sample. The columns are the sorted label names of the result, the
+// UTC time and the value. Histograms are written in their one-line form. A label that a series does
+// not have is left empty, as in PromQL.
 func writeCSV(w io.Writer, value model.Value) error {
 	seen := map[string]struct{}{}
 	eachSample(value, func(m model.Metric, _ model.Time, _ string) {
@@ -145,8 +151,9 @@ func writeCSV(w io.Writer, value model.Value) error {
 		}
 	})
 	names := slices.Sorted(maps.Keys(seen))
+
 	out := csv.NewWriter(w)
-	_ = out.Write(append(slices.Clone(names), "time", "value")) // errors are kept for the end
+	_ = out.Write(append(slices.Clone(names), "time", "value")) // out.Error reports write errors at the end.
 	eachSample(value, func(m model.Metric, t model.Time, text string) {
 		line := make([]string, 0, len(names)+2)
 		for _, name := range names {
@@ -158,7 +165,8 @@ func writeCSV(w io.Writer, value model.Value) error {
 	return out.Error()
 }
 
-// eachSample calls f with all samples, those of a series by time.
+// eachSample calls f for every sample in value. The samples of each series are visited in time
+// order.
 func eachSample(value model.Value, f func(m model.Metric, t model.Time, text string)) {
 	switch v := value.(type) {
 	case model.Vector:

@@ -33,10 +33,12 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// day is the length of a range, and of a block: the compactor merges what is in one day.
+// day is the maximum time range of one query and of one backfilled block. It matches the largest
+// range that the compactor produces.
 const day = 24 * time.Hour
 
-// maxSteps is how many evaluations are asked for at a time. Prometheus' API answers 11,000 at most.
+// maxSteps is the maximum number of evaluations per range query. It stays below the Prometheus API
+// limit of 11,000 points per series.
 const maxSteps = 10_000
 
 func backfillCommand() cli.Command {
@@ -74,12 +76,13 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 			if err != nil {
 				return err
 			}
+
 			return bucket.WithBucket(env, func(b *target.Bucket) error {
 				p := &past{server: &server, only: args[2:]}
 				if err := p.load(ctx, args[0], args[1]); err != nil {
 					return err
 				}
-				for _, r := range p.rules { // later ones may read its results
+				for _, r := range p.rules { // Keep the order, because a rule may read the results of earlier rules.
 					if err := p.fill(ctx, b, r, begin, end, wait); err != nil {
 						return fmt.Errorf("%s: %w", r.Rules()[0].Name(), err)
 					}
@@ -90,7 +93,7 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 	}
 }
 
-// period reads -from and -to.
+// parsePeriod parses -from and -to and checks that the period can be backfilled.
 func period(from, to string, now time.Time) (begin, end time.Time, err error) {
 	begin, err = cli.ParseTime(from, now)
 	if err == nil {
@@ -106,21 +109,24 @@ func period(from, to string, now time.Time) (begin, end time.Time, err error) {
 	return begin, end, err
 }
 
-// past is the world as rules see it whose past is evaluated: what the server has answered for a day, and a block for the results.
+// backfiller evaluates recording rules over past time ranges with the Prometheus rule engine. It
+// acts as the engine's query function and storage. Queries are served from a prefetched range query
+// result, and the output is appended to a local block.
 type past struct {
 	server *cli.Server
-	only   []string       // names of rules; none means all
-	rules  []*rules.Group // each rule as a group of its own: it is evaluated over all days before the next one is
-	offset time.Duration  // the query offset
-	wrong  []error        // evaluations without a result, one of each day
+	only   []string       // names of the rules to backfill; empty means all
+	rules  []*rules.Group // One group per rule, because each rule is backfilled completely before the next.
+	offset time.Duration  // query offset of the group
+	wrong  []error        // failed evaluations, at most one per block
 
-	results map[int64]promql.Vector   // by time in milliseconds
-	there   map[string]map[int64]bool // times of samples that there are already, by the labels of their series
+	results map[int64]promql.Vector   // prefetched query results by timestamp in milliseconds
+	there   map[string]map[int64]bool // timestamps of the samples that are already stored, by encoded label set
 	block   *tsdb.BlockWriter
-	samples int // in it
+	samples int // number of new samples in block
 }
 
-// load asks the server for the group and when it is evaluated.
+// load fetches the rule group, its evaluation interval and its query offset from the server, and
+// prepares the selected recording rules.
 func (p *past) load(ctx context.Context, namespace, name string) error {
 	all, err := definitions(ctx, p.server)
 	if err != nil {
@@ -130,7 +136,8 @@ func (p *past) load(ctx context.Context, namespace, name string) error {
 	if g == nil {
 		return fmt.Errorf("tenant %s has no group %q in the namespace %q", p.server.Tenant, name, namespace)
 	}
-	// What the group does not say is the server's.
+
+	// The server supplies the defaults for settings that the group omits.
 	var state struct {
 		Groups []struct {
 			Namespace, Name string
@@ -144,6 +151,7 @@ func (p *past) load(ctx context.Context, namespace, name string) error {
 	if err != nil {
 		return err
 	}
+
 	p.offset = time.Duration(limits.Offset) * time.Second
 	if g.QueryOffset != nil {
 		p.offset = time.Duration(*g.QueryOffset)
@@ -151,12 +159,14 @@ func (p *past) load(ctx context.Context, namespace, name string) error {
 	options := rules.GroupOptions{Name: name, File: ruler.File(p.server.Tenant, namespace), Limit: g.Limit, QueryOffset: &p.offset}
 	for _, s := range state.Groups {
 		if s.Namespace == namespace && s.Name == name {
-			options.Interval = max(time.Second, time.Duration(s.Interval*float64(time.Second))) // as rulers do
+			// Rulers apply the same minimum.
+			options.Interval = max(time.Second, time.Duration(s.Interval*float64(time.Second)))
 		}
 	}
 	if options.Interval <= 0 {
 		return errors.New("the server does not say how often the group is evaluated: try again")
 	}
+
 	for _, r := range g.Rules {
 		if r.Alert != "" || len(p.only) > 0 && !slices.Contains(p.only, r.Record) {
 			continue
@@ -175,7 +185,9 @@ func (p *past) load(ctx context.Context, namespace, name string) error {
 	return p.check()
 }
 
-// check refuses rules whose answer at a time is not that of a range.
+// check rejects rules for which a range query gives different results than a sequence of instant
+// evaluations. Such rules either depend on the query range, or read their own results or the
+// results of a later rule.
 func (p *past) check() (err error) {
 	for i, r := range p.rules {
 		rule := r.Rules()[0]
@@ -200,13 +212,15 @@ func (p *past) check() (err error) {
 	return err
 }
 
-// fill evaluates a rule day by day, at the slots whose results are from begin on and before end, and uploads the results.
+// fill evaluates rule group r at every evaluation time whose result timestamp lies in [begin, end).
+// It writes the results to blocks of at most one day and uploads them.
 func (p *past) fill(ctx context.Context, b *target.Bucket, r *rules.Group, begin, end time.Time, wait time.Duration) (err error) {
 	dir, err := os.MkdirTemp("", "duramenctl-rules-")
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+
 	step, samples := r.Interval(), 0
 	first := r.EvalTimestamp(begin.Add(p.offset - 1).UnixNano()).Add(step - p.offset)
 	for first.Before(end) {
@@ -221,13 +235,15 @@ func (p *past) fill(ctx context.Context, b *target.Bucket, r *rules.Group, begin
 		first = last.Add(step)
 		samples += p.samples
 	}
+
 	if _, err := fmt.Fprintf(b.Env.Stdout, "%s: %d new samples\n", r.Rules()[0].Name(), samples); err != nil || samples == 0 {
 		return err
 	}
 	return backfill.Upload(ctx, b, p.server, wait, dir)
 }
 
-// evaluate makes a block below dir of what a rule results in from first to last, both included.
+// evaluate evaluates r for the result timestamps from first to last, inclusive. It writes the new
+// samples to a block in dir.
 func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, last time.Time) (err error) {
 	rule := r.Rules()[0]
 	seconds := func(ms int64) []string { return []string{strconv.FormatFloat(float64(ms)/1000, 'f', 3, 64)} }
@@ -238,6 +254,7 @@ func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, 
 	if err != nil {
 		return err
 	}
+
 	p.results, p.there, p.samples = map[int64]promql.Vector{}, map[string]map[int64]bool{}, 0
 	for _, s := range found {
 		if len(s.Histograms) > 0 {
@@ -248,6 +265,7 @@ func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, 
 			p.results[t] = append(p.results[t], promql.Sample{T: t, F: float64(v.Value), Metric: s.Metric})
 		}
 	}
+
 	selector := []string{strconv.Quote(rule.Name())}
 	rule.Labels().Range(func(l labels.Label) { selector = append(selector, strconv.Quote(l.Name)+"="+strconv.Quote(l.Value)) })
 	found, err = p.ask(ctx, "query", url.Values{
@@ -263,13 +281,16 @@ func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, 
 		}
 		p.there[string(s.Metric.Bytes(nil))] = times
 	}
-	if p.block, err = tsdb.NewBlockWriter(slog.New(slog.DiscardHandler), dir, 1<<40); err != nil { // so long a range takes samples of any age
+
+	// The very long block range makes the writer accept samples of any age.
+	if p.block, err = tsdb.NewBlockWriter(slog.New(slog.DiscardHandler), dir, 1<<40); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, p.block.Close()) }()
+
 	var wrong error
 	for at := first; !at.After(last); at = at.Add(r.Interval()) {
-		if r.Eval(ctx, at.Add(p.offset)); rule.LastError() != nil { // as it would have been for a ruler
+		if r.Eval(ctx, at.Add(p.offset)); rule.LastError() != nil { // A ruler would have failed in the same way.
 			wrong = fmt.Errorf("%s has no result at %s: %w", rule.Name(), at.Format(time.DateTime), rule.LastError())
 		}
 	}
@@ -282,41 +303,45 @@ func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, 
 	return err
 }
 
-// series is a series of a matrix.
+// series is one series of a matrix result in a query API response.
 type series struct {
 	Metric     labels.Labels
 	Values     []model.SamplePair
 	Histograms []model.SampleHistogramPair
 }
 
+// queryMatrix sends a query to the given query API endpoint and returns the matrix result.
 func (p *past) ask(ctx context.Context, path string, form url.Values) ([]series, error) {
 	var answer struct{ Data struct{ Result []series } }
 	err := p.server.RequestJSON(ctx, "/prometheus/api/v1/"+path, form, &answer)
 	return answer.Data.Result, err
 }
 
-// query implements rules.QueryFunc with what the server has answered.
+// query implements rules.QueryFunc. It returns the prefetched result for the given time.
 func (p *past) query(_ context.Context, _ string, at time.Time) (promql.Vector, error) {
 	return p.results[at.UnixMilli()], nil
 }
 
-// Appender implements storage.Appendable: results go into the block.
+// Appender implements storage.Appendable. The returned appender writes to the current block.
 func (p *past) Appender(ctx context.Context) storage.Appender {
 	return &appender{p.block.Appender(ctx), p}
 }
 
+// appender appends rule results to the current block and skips samples that are already stored.
 type appender struct {
 	storage.Appender
 
 	past *past
 }
 
-// Append implements storage.Appender. It leaves out what is there.
+// Append implements storage.Appender. It skips the sample if the server already has it.
 func (a *appender) Append(_ storage.SeriesRef, lset labels.Labels, t int64, v float64) (storage.SeriesRef, error) {
 	if a.past.there[string(lset.Bytes(nil))][t] {
 		return 0, nil
 	}
-	if !value.IsStaleNaN(v) { // no query shows whether a marker is there: alone it is not worth a block
+	// Stale markers are not counted. Queries cannot show whether a marker is already stored, and
+	// markers alone do not justify a block.
+	if !value.IsStaleNaN(v) {
 		a.past.samples++
 	}
 	return a.Appender.Append(0, lset, t, v)

@@ -24,7 +24,7 @@ import (
 
 const definitionsPath = "/prometheus/config/v1/rules"
 
-// definitions returns the rule groups of the server's tenant, by namespace.
+// fetchGroups returns the tenant's rule groups from the server, sorted by namespace.
 func definitions(ctx context.Context, server *cli.Server) (all []rulestore.Group, _ error) {
 	res, err := server.Request(ctx, definitionsPath, nil)
 	switch {
@@ -35,6 +35,7 @@ func definitions(ctx context.Context, server *cli.Server) (all []rulestore.Group
 	case res.Status != http.StatusOK:
 		return nil, res.Error()
 	}
+
 	var found map[string][]rulefmt.RuleGroup
 	if err := yaml.Unmarshal(res.Body, &found); err != nil {
 		return nil, fmt.Errorf("%s%s has no rules: is the -url right? %w", server.URL, definitionsPath, err)
@@ -47,7 +48,9 @@ func definitions(ctx context.Context, server *cli.Server) (all []rulestore.Group
 	return all, nil
 }
 
-// send sends a request that changes what the names say. An error marked as cli.ErrCheckFailed is about this change alone.
+// send sends a write request to the ruler configuration API. names holds the namespace and,
+// optionally, the group. If the server rejects this particular change, the error matches
+// cli.ErrCheckFailed, and the caller may continue with other changes.
 func send(ctx context.Context, server *cli.Server, method, body string, names ...string) error {
 	path := []string{definitionsPath}
 	for _, name := range names {
@@ -64,9 +67,11 @@ func send(ctx context.Context, server *cli.Server, method, body string, names ..
 	}
 }
 
-// change is a group that is stored, replaced or deleted: old or new is nil when there is none.
+// change is the creation, update or deletion of a rule group. old is nil for a creation, and new is
+// nil for a deletion.
 type change struct{ old, new *rulestore.Group }
 
+// findGroup returns the group in all that has the same namespace and name as like, or nil.
 func find(all []rulestore.Group, like *rulestore.Group) *rulestore.Group {
 	for i := range all {
 		if all[i].Namespace == like.Namespace && all[i].Name == like.Name {
@@ -76,16 +81,18 @@ func find(all []rulestore.Group, like *rulestore.Group) *rulestore.Group {
 	return nil
 }
 
-// text returns a group as YAML, as the API and files have it.
+// groupYAML returns g in the YAML format of rule files and the ruler API.
 func text(g *rulestore.Group) string {
 	data, err := yamltext.Marshal(g.RuleGroup)
 	if err != nil {
-		return err.Error() // nothing that was read from YAML has one
+		return err.Error() // Marshaling cannot fail for a group that was parsed from YAML.
 	}
 	return string(data)
 }
 
-// plan returns what makes have what want is: first what is stored, then what is deleted.
+// planChanges returns the changes that turn the groups in have into the groups in want. Creations
+// and updates come before deletions. With prune, groups are deleted only from the namespaces in
+// want. With pruneAll, they are deleted from all namespaces.
 func plan(have, want []rulestore.Group, prune, pruneAll bool) (changes []change) {
 	for i := range want {
 		if old := find(have, &want[i]); old == nil || text(old) != text(&want[i]) {
@@ -101,7 +108,8 @@ func plan(have, want []rulestore.Group, prune, pruneAll bool) (changes []change)
 	return changes
 }
 
-// show writes changes for people. The error is marked as cli.ErrCheckFailed when there are any.
+// printChanges prints changes as a diff. If there is at least one change, it returns an error that
+// matches cli.ErrCheckFailed.
 func show(w io.Writer, changes []change) error {
 	var wrong error
 	for _, c := range changes {
@@ -121,7 +129,8 @@ func show(w io.Writer, changes []change) error {
 	return cli.CheckFailed(wrong)
 }
 
-// showOnly writes the rules that another group does not have, and what stands before them.
+// printUnique prints the rules of g that other does not have, with mark before each line. It also
+// prints the group's settings if they differ.
 func showOnly(w io.Writer, mark string, g, other *rulestore.Group) {
 	const item = "\n    - "
 	others := strings.Split(strings.TrimSpace(text(other)), item)
@@ -132,18 +141,22 @@ func showOnly(w io.Writer, mark string, g, other *rulestore.Group) {
 	}
 }
 
-// atOnce is how many changes are sent at a time: a server writes those that wait together.
+// maxConcurrentChanges is the number of changes sent to the server concurrently. The server batches
+// concurrent changes into one write.
 const atOnce = 50
 
-// apply makes changes, and says what it did. What the server refuses keeps no other from being made.
+// apply sends changes to the server and prints a summary. If the server rejects a change, apply
+// continues with the remaining changes.
 func apply(ctx context.Context, w io.Writer, server *cli.Server, changes []change) error {
 	stored := 0
 	for stored < len(changes) && changes[stored].new != nil {
 		stored++
 	}
+
 	var mu sync.Mutex
 	var wrong []error
-	for _, part := range [][]change{changes[:stored], changes[stored:]} { // nothing is deleted before what takes its place is there
+	// Delete groups only after their replacements have been stored.
+	for _, part := range [][]change{changes[:stored], changes[stored:]} {
 		g, ctx := errgroup.WithContext(ctx)
 		g.SetLimit(atOnce)
 		for _, c := range part {
@@ -161,6 +174,7 @@ func apply(ctx context.Context, w io.Writer, server *cli.Server, changes []chang
 			return fmt.Errorf("%w (run it again to go on)", err)
 		}
 	}
+
 	_, err := fmt.Fprintf(w, "%d groups changed, %d refused\n", len(changes)-len(wrong), len(wrong))
 	return cmp.Or(err, cli.CheckFailed(errors.Join(wrong...)))
 }

@@ -20,14 +20,16 @@ import (
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
-// expressions reads all that a server may take by its settings: it refuses the rest itself.
+// newParser returns a PromQL parser with all optional features enabled. The server itself rejects
+// the features that its configuration does not allow.
 func expressions() parser.Parser {
 	return parser.NewParser(parser.Options{
 		EnableExperimentalFunctions: true, EnableExtendedRangeSelectors: true, EnableBinopFillModifiers: true, ExperimentalDurationExpr: true,
 	})
 }
 
-// read returns the groups of rule files. What is wrong with them is one error, marked as cli.ErrCheckFailed.
+// readRuleFiles parses rule files and returns their groups. It joins all validation errors into one
+// error that matches cli.ErrCheckFailed.
 func read(names []string) (all []rulestore.Group, _ error) {
 	if len(names) == 0 {
 		return nil, cli.Usagef("give at least one file")
@@ -39,7 +41,7 @@ func read(names []string) (all []rulestore.Group, _ error) {
 			return nil, err
 		}
 		groups, err := rulestore.ParseNamespaces(content, expressions())
-		if err != nil { // a line for each fault
+		if err != nil { // Prefix each line of the error with the file name.
 			wrong = append(wrong, errors.New(name+":"+strings.ReplaceAll(err.Error(), "\n", "\n"+name+":")))
 		}
 		for _, g := range groups {
@@ -115,6 +117,7 @@ place of those with the same names. What Duramen would not evaluate as its autho
 			if err == nil && len(found)+len(wrong) == 0 {
 				err = fmt.Errorf("there are no rules in the bucket below %s", prefix)
 			}
+
 			for _, id := range slices.Sorted(maps.Keys(found)) {
 				if err != nil {
 					break

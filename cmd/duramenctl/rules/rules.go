@@ -1,6 +1,7 @@
-// Package rules are the commands about recording and alerting rules: they check rule files, bring them to a server and back, take over
-// those of Cortex and Mimir, and evaluate recording rules over the past. They change rules by a server's API alone. Read package
-// ruler/rulestore next, which owns what a rule file and the API take.
+// Package rules implements the "duramenctl rules" command group, which Command returns. The
+// commands validate rule files, manage the rule groups on a server, import rule groups from Cortex
+// and Mimir, and backfill recording rules. They change rule groups only through the server's API.
+// Package ruler/rulestore defines the accepted format.
 package rules
 
 import (
@@ -16,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
-// Command returns the group of commands.
+// Command returns the "rules" command group.
 func Command() cli.Command {
 	return cli.Command{
 		Name: "rules", Summary: "check, load, compare, import and backfill recording and alerting rules",
@@ -70,6 +71,7 @@ duramenctl rules get node up`,
 			if err != nil {
 				return err
 			}
+
 			type document struct {
 				Namespace string
 				Groups    []rulefmt.RuleGroup
@@ -88,6 +90,7 @@ duramenctl rules get node up`,
 			if len(found) == 0 {
 				return fmt.Errorf("%s has no such rules", server.URL)
 			}
+
 			out := yaml.NewEncoder(env.Stdout)
 			for _, d := range found {
 				node, err := yamltext.Node(d)
@@ -118,7 +121,8 @@ func deleteCommand() cli.Command {
 	}
 }
 
-// loading is load, or diff when it only shows.
+// loader holds the flags shared by "rules load", "rules diff" and "rules import". If dryRun is set,
+// it only prints the changes.
 type loading struct {
 	server                   cli.Server
 	prune, pruneAll, showing bool
@@ -161,7 +165,8 @@ func (l *loading) run(ctx context.Context, env cli.Env, names []string) error {
 	return l.bring(ctx, env, want)
 }
 
-// bring brings the server's tenant the groups that it shall have, or shows what that would change.
+// sync updates the tenant's rule groups on the server to match want. In a dry run, it only prints
+// the changes.
 func (l *loading) bring(ctx context.Context, env cli.Env, want []rulestore.Group) error {
 	have, err := definitions(ctx, &l.server)
 	if err != nil {
