@@ -47,13 +47,13 @@ type Config struct {
 func (c *Config) Validate() error {
 	switch {
 	case c.Connections < 1:
-		return fmt.Errorf("%d connections: set at least 1", c.Connections)
+		return fmt.Errorf("connections must be at least 1, got %d", c.Connections)
 	case c.Rate < 0 || math.IsNaN(c.Rate) || math.IsInf(c.Rate, 0):
-		return fmt.Errorf("rate %v: set samples a second, or 0 for no limit", c.Rate)
+		return fmt.Errorf("rate must be a finite number of at least 0, got %v", c.Rate)
 	case c.Attempts < 0:
-		return fmt.Errorf("%d attempts: set a number, or 0 for no limit", c.Attempts)
+		return fmt.Errorf("attempts must not be negative, got %d", c.Attempts)
 	case c.Spread < 0:
-		return fmt.Errorf("spread %s: set a positive duration", c.Spread)
+		return fmt.Errorf("spread must not be negative, got %s", c.Spread)
 	}
 	return nil
 }
@@ -91,10 +91,10 @@ type Options struct {
 var (
 	// ErrUnsupportedVersion means that the server does not support remote write 2.0. The server
 	// either returned status 415, or reported success without confirming that it wrote all samples.
-	ErrNotStored = errors.New("the server does not store this version of remote write")
+	ErrNotStored = errors.New("server does not support this remote write version")
 	// ErrPermanent means that the server returned a non-retryable status that is unrelated to the
 	// samples, such as 401 or 404. It stops the run.
-	ErrTurnedAway = errors.New("the server turns requests away")
+	ErrTurnedAway = errors.New("permanent request error")
 )
 
 // Sender sends all requests of one loadplan.Plan by remote write.
@@ -116,7 +116,7 @@ func New(cfg Config, plan *loadplan.Plan, to []Pusher, opts Options) (*Sender, e
 		return nil, err
 	}
 	if len(to) != len(plan.Tenants()) {
-		return nil, fmt.Errorf("%d targets for %d tenants", len(to), len(plan.Tenants()))
+		return nil, fmt.Errorf("got %d targets for %d tenants, need one per tenant", len(to), len(plan.Tenants()))
 	}
 	if opts.OnSamples == nil {
 		opts.OnSamples = func(int) {}
@@ -308,8 +308,8 @@ func (w *worker) settled(ctx context.Context, r request, fate loadledger.Fate, e
 // errRetry marks a failed request that should be retried. errRejected marks a request whose samples
 // were rejected, which must not be retried.
 var (
-	errRetry   = errors.New("not now")
-	errRefused = errors.New("refused")
+	errRetry   = errors.New("recoverable error")
+	errRefused = errors.New("samples rejected")
 )
 
 // classify maps the result of a request with n samples to an outcome. The returned error is nil
@@ -322,7 +322,7 @@ func judge(a writeclient.Answer, err error, v writeclient.Version, n int) (loadl
 		return loadledger.Unknown, fmt.Errorf("%w: %w", errRetry, err)
 	case a.OK() && v == writeclient.V2:
 		if written, ok := a.Written(); !ok || written != n {
-			return loadledger.Unknown, fmt.Errorf("%w: 2.0 was answered %d, but %d of %d samples were said to be written",
+			return loadledger.Unknown, fmt.Errorf("%w: remote write 2.0 request returned HTTP status %d, but the server confirmed %d of %d samples",
 				ErrNotStored, a.Status, written, n)
 		}
 		return loadledger.Acknowledged, nil
@@ -353,7 +353,7 @@ func text(a writeclient.Answer) string {
 	if len(body) > most {
 		body = body[:most] + "…"
 	}
-	return fmt.Sprintf("answered %d: %s", a.Status, body)
+	return fmt.Sprintf("server returned HTTP status %d: %s", a.Status, body)
 }
 
 // lockstep keeps a group of workers close together. It blocks a worker that would get more than

@@ -250,7 +250,7 @@ func TestUntilItIsTold(t *testing.T) {
 		require.Equal(t, minPause, a.at[1].Sub(a.at[0]))
 		require.Equal(t, 2*minPause, a.at[2].Sub(a.at[1]))
 		require.Equal(t, maxPause, a.at[40].Sub(a.at[39]))
-		require.Equal(t, 20*time.Second, a.at[41].Sub(a.at[40]), "the server asked for it")
+		require.Equal(t, 20*time.Second, a.at[41].Sub(a.at[40]), "Retry-After is honored")
 	})
 }
 
@@ -262,19 +262,19 @@ func TestFates(t *testing.T) {
 		want     loadledger.Fate
 		stops    error
 	}{
-		"refused":             {answer: writeclient.Answer{Status: 400, Body: "out of order"}, want: loadledger.Refused},
-		"too large":           {answer: writeclient.Answer{Status: 413}, want: loadledger.Refused},
-		"given up":            {answer: writeclient.Answer{Status: 503}, attempts: 3, want: loadledger.Unknown},
-		"given up unanswered": {err: errors.New("reset"), attempts: 2, want: loadledger.Unknown},
-		"wrong path":          {answer: writeclient.Answer{Status: 404}, want: loadledger.Refused, stops: ErrTurnedAway},
-		"not authorised":      {answer: writeclient.Answer{Status: 401}, want: loadledger.Refused, stops: ErrTurnedAway},
-		"redirected":          {answer: writeclient.Answer{Status: 301}, want: loadledger.Refused, stops: ErrTurnedAway},
-		"cannot be built":     {err: fmt.Errorf("%w: why", writeclient.ErrRequest), want: loadledger.Unknown, stops: writeclient.ErrRequest},
-		"knows no 2.0":        {answer: writeclient.Answer{Status: 415}, want: loadledger.Refused, stops: ErrNotStored},
+		"rejected":           {answer: writeclient.Answer{Status: 400, Body: "out of order"}, want: loadledger.Refused},
+		"too large":          {answer: writeclient.Answer{Status: 413}, want: loadledger.Refused},
+		"attempts exhausted": {answer: writeclient.Answer{Status: 503}, attempts: 3, want: loadledger.Unknown},
+		"no response":        {err: errors.New("reset"), attempts: 2, want: loadledger.Unknown},
+		"wrong path":         {answer: writeclient.Answer{Status: 404}, want: loadledger.Refused, stops: ErrTurnedAway},
+		"unauthorized":       {answer: writeclient.Answer{Status: 401}, want: loadledger.Refused, stops: ErrTurnedAway},
+		"redirected":         {answer: writeclient.Answer{Status: 301}, want: loadledger.Refused, stops: ErrTurnedAway},
+		"invalid request":    {err: fmt.Errorf("%w: why", writeclient.ErrRequest), want: loadledger.Unknown, stops: writeclient.ErrRequest},
+		"rejects 2.0":        {answer: writeclient.Answer{Status: 415}, want: loadledger.Refused, stops: ErrNotStored},
 		"ignores 2.0": {
 			answer: writeclient.Answer{Status: 204, Header: http.Header{"X": nil}}, want: loadledger.Unknown, stops: ErrNotStored,
 		},
-		"stores a part of it": {
+		"partial write": {
 			answer: writeclient.Answer{Status: 204, Header: http.Header{"X-Prometheus-Remote-Write-Samples-Written": {"1"}}},
 			want:   loadledger.Unknown, stops: ErrNotStored,
 		},
@@ -415,7 +415,7 @@ func TestNewChecks(t *testing.T) {
 	p := newPlan(t, nil)
 	for name, cfg := range map[string]Config{
 		"connections": {}, "rate": {Connections: 1, Rate: -1}, "attempts": {Connections: 1, Attempts: -1}, "spread": {Connections: 1, Spread: -1},
-		"no rate": {Connections: 1, Rate: math.NaN()}, "endless rate": {Connections: 1, Rate: math.Inf(1)},
+		"NaN rate": {Connections: 1, Rate: math.NaN()}, "infinite rate": {Connections: 1, Rate: math.Inf(1)},
 	} {
 		_, err := New(cfg, p, make([]Pusher, 2), Options{})
 		require.Error(t, err, name)

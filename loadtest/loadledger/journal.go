@@ -41,7 +41,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // ErrCorrupt means that a file is not a journal, or is corrupt before its last record. The file
 // cannot be used for verification.
-var ErrDamaged = errors.New("not a ledger, or damaged")
+var ErrDamaged = errors.New("not a ledger file, or corrupt")
 
 // Journal appends request outcomes to a ledger file. It is safe for concurrent use. After a failed
 // write, all later writes fail.
@@ -215,15 +215,15 @@ func decode(data []byte) (l *Ledger, size int, err error) {
 		case l != nil && len(bytes.Trim(rest, "\x00")) == 0: // A power failure can leave zeros at the end of the file.
 			return l, size, nil
 		case err == nil:
-			err = errors.New("the run has to come first")
+			err = errors.New("first record must define the run")
 		}
 		if err != nil {
-			return nil, 0, fmt.Errorf("%w: the record at byte %d: %w", ErrDamaged, size, err)
+			return nil, 0, fmt.Errorf("%w: record at byte %d: %w", ErrDamaged, size, err)
 		}
 		size = len(data) - len(rest)
 	}
 	if l == nil {
-		return nil, 0, fmt.Errorf("%w: it is empty", ErrDamaged)
+		return nil, 0, fmt.Errorf("%w: file is empty", ErrDamaged)
 	}
 	return l, size, nil
 }
@@ -231,7 +231,7 @@ func decode(data []byte) (l *Ledger, size int, err error) {
 func decodeRecord(line []byte) (r record, err error) {
 	sum, text, _ := bytes.Cut(line, []byte(" "))
 	if string(sum) != fmt.Sprintf("%08x", crc32.Checksum(text, castagnoli)) {
-		return r, errors.New("its checksum is wrong")
+		return r, errors.New("checksum mismatch")
 	}
 	return r, json.Unmarshal(text, &r)
 }
@@ -248,11 +248,11 @@ func (l *Ledger) apply(r record) error {
 		tenant, chunk, scrape, fate := r.Note[0], r.Note[1], r.Note[2], r.Note[3]
 		if min(tenant, chunk, scrape) < 0 || tenant >= len(cfg.Tenants) || chunk >= l.plan.Chunks() || scrape >= cfg.Scrapes ||
 			fate <= int(NeverSent) || fate > int(Acknowledged) {
-			return fmt.Errorf("there is no tenant %d, chunk %d, scrape %d, fate %d", tenant, chunk, scrape, fate)
+			return fmt.Errorf("tenant %d, chunk %d, scrape %d or outcome %d is out of range", tenant, chunk, scrape, fate)
 		}
 		return l.note(tenant, chunk, scrape, Fate(fate))
 	default:
-		return fmt.Errorf("it says nothing of this run: %+v", r)
+		return fmt.Errorf("invalid record for this run: %+v", r)
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ const (
 
 // String returns a human-readable name of the outcome.
 func (f Fate) String() string {
-	return [...]string{"never sent", "unknown", "refused", "acknowledged"}[f&3]
+	return [...]string{"never sent", "unknown", "rejected", "acknowledged"}[f&3]
 }
 
 // Ledger holds the outcome of each request of one load run, as read from a ledger file.
@@ -115,7 +115,7 @@ func (l *Ledger) note(tenant, chunk, scrape int, f Fate) error {
 	}
 	switch at := scrape - r.first; {
 	case at < 0 || at > len(r.fates):
-		return fmt.Errorf("scrape %d is noted, %d to %d were", scrape, r.first, r.first+len(r.fates)-1)
+		return fmt.Errorf("scrape %d is out of sequence: scrapes %d to %d are recorded", scrape, r.first, r.first+len(r.fates)-1)
 	case at == len(r.fates):
 		r.fates = append(r.fates, f)
 	case r.fates[at] != Acknowledged:

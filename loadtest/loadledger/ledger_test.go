@@ -56,7 +56,7 @@ func TestWhatIsCertain(t *testing.T) {
 
 	require.NoError(t, j.Claim(0))
 	l = readFile(t, path)
-	require.Equal(t, Unknown, l.Fate(0, 0, 0), "it may be under way")
+	require.Equal(t, Unknown, l.Fate(0, 0, 0), "the request may be in flight")
 	require.Equal(t, Unknown, l.Fate(1, 2, claimAhead-1))
 	require.Equal(t, NeverSent, l.Fate(1, 2, claimAhead))
 
@@ -68,7 +68,7 @@ func TestWhatIsCertain(t *testing.T) {
 	require.Equal(t, []Fate{Acknowledged, Refused, Acknowledged, Unknown, Unknown, Unknown}, fates(l, 1, 2))
 	require.Equal(t, Unknown, l.Fate(0, 2, 0), "another tenant")
 	require.Equal(t, 4, l.Noted())
-	require.Equal(t, 3, l.Next(1, 2), "an unknown one is sent again")
+	require.Equal(t, 3, l.Next(1, 2), "a request with an unknown outcome is resent")
 	require.Zero(t, l.Next(0, 2))
 
 	require.NoError(t, j.Close())
@@ -94,7 +94,7 @@ func TestResume(t *testing.T) {
 	require.False(t, readFile(t, path).Closed())
 	require.Equal(t, Unknown, readFile(t, path).Fate(0, 0, 2))
 	require.NoError(t, j.Note(0, 0, 1, Acknowledged))
-	require.NoError(t, j.Note(0, 0, 1, Unknown), "nothing takes an acknowledgement back")
+	require.NoError(t, j.Note(0, 0, 1, Unknown), "an acknowledgment is final")
 	require.NoError(t, j.Claim(239))
 	require.NoError(t, j.Close())
 	l = readFile(t, path)
@@ -119,7 +119,7 @@ func TestResumedAndStoppedEarly(t *testing.T) {
 	l := readFile(t, path)
 	require.False(t, l.Closed())
 	require.Equal(t, []Fate{Acknowledged, Acknowledged, Unknown}, fates(l, 0, 0)[:3])
-	require.Equal(t, Unknown, l.Fate(1, 2, 0), "the killed one may have sent it")
+	require.Equal(t, Unknown, l.Fate(1, 2, 0), "the killed sender may have sent the request")
 
 	j, _, err = Resume(path)
 	require.NoError(t, err)
@@ -212,7 +212,7 @@ func TestDamageIsSaid(t *testing.T) {
 
 func TestJournalRefusesNonsense(t *testing.T) {
 	for name, note := range map[string][4]int{
-		"tenant": {2, 0, 0, 3}, "chunk": {0, 9, 0, 3}, "scrape": {0, 0, 240, 3}, "no fate": {0, 0, 0, 0}, "fate": {0, 0, 0, 4},
+		"tenant": {2, 0, 0, 3}, "chunk": {0, 9, 0, 3}, "scrape": {0, 0, 240, 3}, "no outcome": {0, 0, 0, 0}, "outcome": {0, 0, 0, 4},
 	} {
 		j, path := newJournal(t)
 		require.NoError(t, j.Claim(0))
@@ -224,7 +224,7 @@ func TestJournalRefusesNonsense(t *testing.T) {
 	require.NoError(t, j.Note(0, 0, 5, Acknowledged))
 	require.NoError(t, j.Note(0, 0, 7, Acknowledged))
 	_, err := Read(path)
-	require.ErrorContains(t, err, "scrape 7 is noted")
+	require.ErrorContains(t, err, "scrape 7 is out of sequence")
 
 	bad := config()
 	bad.Series = 0
@@ -253,7 +253,7 @@ func TestSyncs(t *testing.T) {
 	}
 	before := size()
 	require.NoError(t, j.Claim(claimAhead-1))
-	require.Equal(t, before, size(), "claimed already")
+	require.Equal(t, before, size(), "the scrape is already claimed")
 	require.NoError(t, j.Claim(claimAhead))
 	require.Greater(t, size(), before)
 }

@@ -65,25 +65,25 @@ func (c *Config) Validate() error {
 	slices.Sort(tenants)
 	switch {
 	case len(tenants) == 0:
-		return fmt.Errorf("no tenants: name at least one")
+		return fmt.Errorf("tenants must not be empty")
 	case len(slices.Compact(tenants)) != len(c.Tenants):
-		return fmt.Errorf("tenants %v: each must occur once", c.Tenants)
+		return fmt.Errorf("tenants must be unique, got %v", c.Tenants)
 	case c.Series < seriesgen.SeriesPerPod || c.Series%seriesgen.SeriesPerPod != 0:
-		return fmt.Errorf("%d series: set a multiple of %d, the series of one pod", c.Series, seriesgen.SeriesPerPod)
+		return fmt.Errorf("series must be a positive multiple of %d (the series per pod), got %d", seriesgen.SeriesPerPod, c.Series)
 	case c.PerRequest < seriesgen.SeriesPerPod || c.PerRequest%seriesgen.SeriesPerPod != 0:
-		return fmt.Errorf("%d samples a request: set a multiple of %d, the series of one pod", c.PerRequest, seriesgen.SeriesPerPod)
+		return fmt.Errorf("samples per request must be a positive multiple of %d (the series per pod), got %d", seriesgen.SeriesPerPod, c.PerRequest)
 	case c.Interval < time.Millisecond || c.Interval%time.Millisecond != 0:
-		return fmt.Errorf("interval %s: set whole milliseconds", c.Interval)
+		return fmt.Errorf("interval must be a positive whole number of milliseconds, got %s", c.Interval)
 	case c.Scrapes <= 0 || int64(c.Scrapes) > math.MaxInt64/4/int64(c.Interval):
-		return fmt.Errorf("%d scrapes every %s: the end must be after the start, and within a century", c.Scrapes, c.Interval)
+		return fmt.Errorf("%d scrapes every %s: the run must have at least one scrape and last at most 73 years", c.Scrapes, c.Interval)
 	case c.Churn < 0 || c.Churn > 100 || math.IsNaN(c.Churn):
-		return fmt.Errorf("churn %v: set the share of series replaced in an hour, 0 to 100", c.Churn)
+		return fmt.Errorf("churn (the fraction of series replaced per hour) must be between 0 and 100, got %v", c.Churn)
 	case len(c.Protocols) == 0:
-		return fmt.Errorf("no protocol: name 1, 2 or both")
+		return fmt.Errorf("at least one remote write protocol version is required")
 	}
 	for _, v := range c.Protocols {
 		if v != writeclient.V1 && v != writeclient.V2 {
-			return fmt.Errorf("protocol %d: there are 1 and 2", v)
+			return fmt.Errorf("remote write protocol version must be 1 or 2, got %d", v)
 		}
 	}
 	return nil
@@ -96,7 +96,7 @@ func (c *Config) Run() string {
 	same.Tenants, same.PerRequest, same.Protocols = nil, 0, nil
 	data, err := json.Marshal(same)
 	if err != nil {
-		panic("BUG: own config does not marshal: " + err.Error()) // Validate rejects NaN, the only value that can fail.
+		panic("BUG: marshal load plan config: " + err.Error()) // Validate rejects NaN, the only value that can fail.
 	}
 	sum := sha256.Sum256(data)
 	return strconv.FormatUint(c.Seed, 10) + "-" + hex.EncodeToString(sum[:4])
@@ -124,7 +124,7 @@ func New(cfg Config) (*Plan, error) {
 	}
 	p.allPods = p.firstPod(cfg.Scrapes-1) + p.pods
 	if p.allPods > maxPods {
-		return nil, fmt.Errorf("%d series for each tenant in the whole run: %d are the most", p.allPods*seriesgen.SeriesPerPod,
+		return nil, fmt.Errorf("the run has %d series per tenant in total, which exceeds the limit of %d", p.allPods*seriesgen.SeriesPerPod,
 			maxPods*seriesgen.SeriesPerPod)
 	}
 

@@ -47,7 +47,7 @@ func TestEverySampleIsInOneRequest(t *testing.T) {
 					if from == to {
 						continue
 					}
-					require.True(t, next < 0 || next == from, "spans follow each other")
+					require.True(t, next < 0 || next == from, "spans are contiguous")
 					next = to
 					for s := from; s < to; s += seriesgen.SeriesPerPod {
 						pod := s / seriesgen.SeriesPerPod
@@ -132,20 +132,20 @@ func TestValidate(t *testing.T) {
 	good := config()
 	require.NoError(t, good.Validate())
 	for name, change := range map[string]func(*Config){
-		"no tenant":       func(c *Config) { c.Tenants = nil },
-		"a tenant twice":  func(c *Config) { c.Tenants = []string{"a", "b", "a"} },
-		"no series":       func(c *Config) { c.Series = 0 },
-		"part of a pod":   func(c *Config) { c.Series = 70 },
-		"small requests":  func(c *Config) { c.PerRequest = 20 },
-		"odd requests":    func(c *Config) { c.PerRequest = 120 },
-		"no interval":     func(c *Config) { c.Interval = 0 },
-		"odd interval":    func(c *Config) { c.Interval = 1500 * time.Microsecond },
-		"no scrapes":      func(c *Config) { c.Scrapes = 0 },
-		"endless":         func(c *Config) { c.Scrapes = math.MaxInt },
-		"negative churn":  func(c *Config) { c.Churn = -1 },
-		"no churn at all": func(c *Config) { c.Churn = math.NaN() },
-		"no protocol":     func(c *Config) { c.Protocols = nil },
-		"protocol 3":      func(c *Config) { c.Protocols = []writeclient.Version{3} },
+		"no tenant":        func(c *Config) { c.Tenants = nil },
+		"duplicate tenant": func(c *Config) { c.Tenants = []string{"a", "b", "a"} },
+		"no series":        func(c *Config) { c.Series = 0 },
+		"part of a pod":    func(c *Config) { c.Series = 70 },
+		"small requests":   func(c *Config) { c.PerRequest = 20 },
+		"odd requests":     func(c *Config) { c.PerRequest = 120 },
+		"no interval":      func(c *Config) { c.Interval = 0 },
+		"odd interval":     func(c *Config) { c.Interval = 1500 * time.Microsecond },
+		"no scrapes":       func(c *Config) { c.Scrapes = 0 },
+		"too many scrapes": func(c *Config) { c.Scrapes = math.MaxInt },
+		"negative churn":   func(c *Config) { c.Churn = -1 },
+		"NaN churn":        func(c *Config) { c.Churn = math.NaN() },
+		"no protocol":      func(c *Config) { c.Protocols = nil },
+		"protocol 3":       func(c *Config) { c.Protocols = []writeclient.Version{3} },
 	} {
 		cfg := config()
 		change(&cfg)
@@ -156,5 +156,5 @@ func TestValidate(t *testing.T) {
 	cfg := config()
 	cfg.Series, cfg.Churn, cfg.Scrapes = 5_000_000, 100, 10_000
 	_, err := New(cfg)
-	require.ErrorContains(t, err, "are the most")
+	require.ErrorContains(t, err, "exceeds the limit")
 }

@@ -36,8 +36,8 @@ type Kind string
 const (
 	Missing  Kind = "missing"      // acknowledged but not returned
 	Wrong    Kind = "wrong value"  // returned with a different value
-	Doubled  Kind = "doubled"      // returned more than once
-	Invented Kind = "invented"     // returned but never sent
+	Doubled  Kind = "duplicate"    // returned more than once
+	Invented Kind = "unexpected"   // returned but never sent
 	Disorder Kind = "out of order" // returned after a later sample of the same series
 )
 

@@ -40,7 +40,7 @@ func TestMatrix(t *testing.T) {
 		times = append(times, s.t)
 	}
 	require.Equal(t, []int64{1790000000000, 1790000000001, 1790000000500, 1790000000123, -1500}, times,
-		"lists are merged, and what is out of order stays so")
+		"floats and histograms are merged without reordering either list")
 	require.Equal(t, 1.0, samples[0].v)
 	require.True(t, math.IsNaN(samples[2].v))
 	require.Equal(t, "histogram Count: 3.000000, Sum: -0.000000, Buckets: [(1,2]:3 [-1,1]:0.5]", samples[1].String())
@@ -98,7 +98,7 @@ func TestStream(t *testing.T) {
 		set, err := decodeRead(streamedType, data, 20, 50)
 		require.NoError(t, err)
 		return eachSeries(set, func(lset labels.Labels, samples []sample) {
-			require.NotContains(t, got, lset.String(), "a series in two frames is one")
+			require.NotContains(t, got, lset.String(), "a series that spans two frames is reported once")
 			got[lset.String()] = []int64{}
 			for _, s := range samples {
 				got[lset.String()] = append(got[lset.String()], s.t)

@@ -61,7 +61,7 @@ func Transport() *http.Transport {
 func (s *Server) Close() { s.HTTP.CloseIdleConnections() }
 
 // errRetry marks a failed request that may succeed if it is retried.
-var errRetry = errors.New("no answer")
+var errRetry = errors.New("recoverable error")
 
 // StatusError reports an HTTP response with a status other than 200.
 type AnswerError struct {
@@ -73,7 +73,7 @@ type AnswerError struct {
 
 // Error returns the request path, the status code and the start of the response body.
 func (e *AnswerError) Error() string {
-	return fmt.Sprintf("%s answered %d: %s", e.Path, e.Status, e.Text)
+	return fmt.Sprintf("%s returned HTTP status %d: %s", e.Path, e.Status, e.Text)
 }
 
 // post sends a POST request and returns the media type and body of the response. A status other
@@ -108,7 +108,7 @@ func (s *Server) post(ctx context.Context, tenant, path string, header http.Head
 	case err != nil:
 		return "", nil, fmt.Errorf("%w: %w", errRetry, err)
 	case len(answer) > maxBody:
-		return "", nil, fmt.Errorf("the answer exceeds %d bytes: ask for fewer samples at once", maxBody)
+		return "", nil, fmt.Errorf("response exceeds the limit of %d bytes; read fewer samples per query", maxBody)
 	}
 	media, _, _ = strings.Cut(resp.Header.Get("Content-Type"), ";")
 	return media, answer, nil
@@ -132,7 +132,7 @@ func (s *Server) ask(ctx context.Context, tenant, path string, form url.Values, 
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if answer.Status != "success" {
-		return nil, fmt.Errorf("%s answered %s: %s: %s", path, answer.Status, answer.ErrorType, answer.Error)
+		return nil, fmt.Errorf("%s returned status %s: %s: %s", path, answer.Status, answer.ErrorType, answer.Error)
 	}
 	return answer.Warnings, nil
 }
@@ -153,7 +153,7 @@ func (s *Server) query(ctx context.Context, sel selection, each func(labels.Labe
 		return nil, err
 	}
 	if data.ResultType != "matrix" {
-		return nil, fmt.Errorf("a range selector was answered with a %q", data.ResultType)
+		return nil, fmt.Errorf("range selector returned result type %q instead of a matrix", data.ResultType)
 	}
 	for _, series := range data.Result {
 		each(fromMetric(series.Metric), samplesOf(series))
@@ -276,11 +276,11 @@ func decodeRead(media string, body []byte, mint, maxt int64) (storage.SeriesSet,
 			return nil, err
 		}
 		if len(message.Results) != 1 {
-			return nil, fmt.Errorf("%d results to one query", len(message.Results))
+			return nil, fmt.Errorf("got %d results for one query", len(message.Results))
 		}
 		return remote.FromQueryResult(false, message.Results[0]), nil
 	default:
-		return nil, fmt.Errorf("an answer of the type %q", media)
+		return nil, fmt.Errorf("unexpected response content type %q", media)
 	}
 }
 

@@ -47,7 +47,7 @@ func TestLookWhileARunIsSent(t *testing.T) {
 	s := serve(t, c, func(h http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if away {
-				http.Error(w, "zone b is away", http.StatusServiceUnavailable)
+				http.Error(w, "zone b is unavailable", http.StatusServiceUnavailable)
 				return
 			}
 			h.ServeHTTP(w, r)
@@ -64,7 +64,7 @@ func TestLookWhileARunIsSent(t *testing.T) {
 	}
 	require.Empty(t, look())
 	behind.do = func() { known[[3]int{1, 0, 9}] = loadledger.Acknowledged }
-	require.Empty(t, look(), "acknowledged behind the question")
+	require.Empty(t, look(), "acknowledged after the query started")
 	behind.do = func() {}
 	found := look()
 	require.NotEmpty(t, found)

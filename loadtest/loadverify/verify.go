@@ -52,18 +52,18 @@ type Config struct {
 func (c *Config) Validate() error {
 	for _, way := range c.Ways {
 		if way != Query && way != RemoteRead {
-			return fmt.Errorf("way %q: there are %s and %s", way, Query, RemoteRead)
+			return fmt.Errorf("unknown read method %q: must be %s or %s", way, Query, RemoteRead)
 		}
 	}
 	switch {
 	case len(c.Ways) == 0:
-		return fmt.Errorf("no way to read: name %s, %s or both", Query, RemoteRead)
+		return fmt.Errorf("no read method set: use %s, %s or both", Query, RemoteRead)
 	case c.Connections < 1:
-		return fmt.Errorf("%d connections: set at least 1", c.Connections)
+		return fmt.Errorf("connections must be at least 1, got %d", c.Connections)
 	case c.PerQuery < 1:
-		return fmt.Errorf("%d samples in a query: set a positive number such as 200000", c.PerQuery)
+		return fmt.Errorf("samples per query must be at least 1, got %d", c.PerQuery)
 	case c.Margin < 0:
-		return fmt.Errorf("margin %s: set a positive duration", c.Margin)
+		return fmt.Errorf("margin must not be negative, got %s", c.Margin)
 	}
 	return nil
 }
@@ -111,7 +111,7 @@ func New(cfg Config, plan *loadplan.Plan, fates Fates, server *Server) (*Verifie
 		return nil, err
 	}
 	if plan.Config().Unnamed {
-		return nil, errors.New("the run has no name, so that its series cannot be told from others")
+		return nil, errors.New("cannot verify an unnamed run: its series have no load_run label")
 	}
 	return &Verifier{cfg: cfg, plan: plan, fates: fates, server: server, OnSamples: func(int) {}}, nil
 }
@@ -200,7 +200,7 @@ func (v *Verifier) window(ctx context.Context, w window) error {
 			return err
 		})
 		if err != nil {
-			return fmt.Errorf("read tenant %q, pods %d to %d, %d to %d: %w",
+			return fmt.Errorf("read tenant %q, pods %d to %d, timestamps %d to %d: %w",
 				sel.tenant, w.firstPod, w.lastPod-1, w.mint, w.maxt, err)
 		}
 

@@ -34,11 +34,11 @@ const (
 
 func TestKeptRun(t *testing.T) {
 	for name, change := range map[string]func(*loadplan.Config){
-		"two tenants": nil,
-		"churn":       func(c *loadplan.Config) { c.Churn, c.Interval = 40, time.Minute },
-		"fast churn":  func(c *loadplan.Config) { c.Churn, c.Interval, c.Series = 100, 2*time.Minute, 50 },
-		"one tenant":  func(c *loadplan.Config) { c.Tenants = []string{"anonymous"} },
-		"long wait":   func(c *loadplan.Config) { c.Interval = time.Hour / 4 },
+		"two tenants":   nil,
+		"churn":         func(c *loadplan.Config) { c.Churn, c.Interval = 40, time.Minute },
+		"fast churn":    func(c *loadplan.Config) { c.Churn, c.Interval, c.Series = 100, 2*time.Minute, 50 },
+		"one tenant":    func(c *loadplan.Config) { c.Tenants = []string{"anonymous"} },
+		"long interval": func(c *loadplan.Config) { c.Interval = time.Hour / 4 },
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newPlan(t, change)
@@ -131,7 +131,7 @@ func TestEveryFaultIsSeen(t *testing.T) {
 		"a series is lost": {
 			tamper: func(c content) { delete(c["b"], gen.Labels(counterSeries).String()) }, want: both(Missing, scrapes),
 		},
-		"a refused sample is there": {fates: fates{{1, 0, 7}: loadledger.Refused}},
+		"a rejected sample is stored": {fates: fates{{1, 0, 7}: loadledger.Refused}},
 		"an unknown sample is lost": {
 			tamper: func(c content) { remove(c, counterSeries, 7); remove(c, intSeries, 7) },
 			fates:  fates{{1, 0, 7}: loadledger.Unknown},
@@ -210,7 +210,7 @@ func TestEveryFaultIsSeen(t *testing.T) {
 			},
 			want: both(Invented, 1),
 		},
-		"before the begin": {
+		"before the start": {
 			tamper: func(c content) {
 				s := expected(counterSeries, 0)
 				s.T -= (30 * time.Minute).Milliseconds()
@@ -230,7 +230,7 @@ func TestEveryFaultIsSeen(t *testing.T) {
 			},
 			want: map[string]map[Kind]int64{Query: {Invented: 1}}, // found by the series API
 		},
-		"a metric that there is not": {
+		"an unknown metric": {
 			tamper: func(c content) {
 				lset := labels.NewBuilder(gen.Labels(3)).Set(labels.MetricName, "made_up").Labels()
 				c.put("b", lset, expected(3, 7))
@@ -238,14 +238,14 @@ func TestEveryFaultIsSeen(t *testing.T) {
 			// Found by both the query and the series API.
 			want: map[string]map[Kind]int64{Query: {Invented: 2}, RemoteRead: {Invented: 1}},
 		},
-		"a label more": {
+		"an extra label": {
 			tamper: func(c content) {
 				lset := labels.NewBuilder(gen.Labels(3)).Set("more", "1").Labels()
 				c.put("b", lset, expected(3, 7))
 			},
 			want: map[string]map[Kind]int64{Query: {Invented: 2}, RemoteRead: {Invented: 1}},
 		},
-		"another run beside it": {
+		"a series of another run": {
 			tamper: func(c content) {
 				lset := labels.NewBuilder(gen.Labels(3)).Set(loadplan.RunLabel, "8-12345678").Labels()
 				c.put("b", lset, expected(3, 7))
@@ -293,11 +293,11 @@ func TestSpoiledAnswers(t *testing.T) {
 		way   string
 		want  map[Kind]int64
 	}{
-		"a sample twice": {"/query", func(b []byte) []byte {
+		"duplicate sample": {"/query", func(b []byte) []byte {
 			return bytes.Replace(b, []byte(point), []byte(point+","+point), 1)
 		}, Query, map[Kind]int64{Doubled: 1}},
-		"a series again": {"/read", func(b []byte) []byte { return append(b, b...) }, RemoteRead, nil},
-		"an empty answer": {"/query", func([]byte) []byte {
+		"duplicate series": {"/read", func(b []byte) []byte { return append(b, b...) }, RemoteRead, nil},
+		"empty response": {"/query", func([]byte) []byte {
 			return []byte(`{"status":"success","data":{"resultType":"matrix","result":[]}}`)
 		}, Query, nil},
 	} {
@@ -353,14 +353,14 @@ func TestTrouble(t *testing.T) {
 			w.Header().Set("Content-Length", "5000")
 			_, _ = io.WriteString(w, `{"status":`)
 		}, ""},
-		"no such path": {func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "nothing here", 404) }, "answered 404: nothing here"},
+		"no such path": {func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "nothing here", 404) }, "returned HTTP status 404: nothing here"},
 		"no JSON":      {func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "<html>") }, "invalid character"},
 		"an error": {func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, `{"status":"error","errorType":"execution","error":"broken"}`)
 		}, "execution: broken"},
 		"a vector": {func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, `{"status":"success","data":{"resultType":"vector","result":[]}}`)
-		}, "answered with a \"vector\""},
+		}, "returned result type \"vector\""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n.Store(0)
@@ -418,7 +418,7 @@ func TestSampledAnswers(t *testing.T) {
 				raw, err := s2.Decode(nil, body)
 				var question prompb.ReadRequest
 				if err != nil || question.Unmarshal(raw) != nil {
-					http.Error(w, "bad question", http.StatusBadRequest)
+					http.Error(w, "bad request", http.StatusBadRequest)
 					return
 				}
 				question.AcceptedResponseTypes = nil
@@ -442,7 +442,7 @@ func TestConfig(t *testing.T) {
 	good := Config{Ways: []string{Query}, Connections: 1, PerQuery: 1}
 	require.NoError(t, good.Validate())
 	for name, change := range map[string]func(*Config){
-		"no way": func(c *Config) { c.Ways = nil }, "another way": func(c *Config) { c.Ways = []string{"guess"} },
+		"no method": func(c *Config) { c.Ways = nil }, "unknown method": func(c *Config) { c.Ways = []string{"guess"} },
 		"connections": func(c *Config) { c.Connections = 0 }, "samples": func(c *Config) { c.PerQuery = 0 },
 		"margin": func(c *Config) { c.Margin = -1 },
 	} {
@@ -452,7 +452,7 @@ func TestConfig(t *testing.T) {
 		require.Error(t, err, name)
 	}
 	_, err := New(good, newPlan(t, func(c *loadplan.Config) { c.Unnamed = true }), Acknowledged{}, nil)
-	require.ErrorContains(t, err, "has no name")
+	require.ErrorContains(t, err, "cannot verify an unnamed run")
 }
 
 // TestShardMatchersCoverAllSeries checks that every series matches exactly one of the matchers.

@@ -28,7 +28,7 @@ func appendMessage(dst []byte, m message) []byte {
 	begin, n := len(dst), m.Size()
 	dst = slices.Grow(dst, n)[:begin+n]
 	if _, err := m.MarshalToSizedBuffer(dst[begin:]); err != nil {
-		panic("BUG: own message does not marshal: " + err.Error())
+		panic("BUG: marshal generated message: " + err.Error())
 	}
 	return dst
 }

@@ -82,8 +82,8 @@ func TestFind(t *testing.T) {
 	last := newGenerator(t, 150, true).Labels(130) // In g, the last pod ends before this series.
 	for name, lset := range map[string]labels.Labels{
 		"no labels":          labels.EmptyLabels(),
-		"one label more":     labels.NewBuilder(one).Set("more", "1").Labels(),
-		"one label less":     labels.NewBuilder(one).Del("node").Labels(),
+		"extra label":        labels.NewBuilder(one).Set("more", "1").Labels(),
+		"missing label":      labels.NewBuilder(one).Del("node").Labels(),
 		"another value":      labels.NewBuilder(one).Set("node", "x").Labels(),
 		"another pod":        labels.NewBuilder(one).Set("pod", g.Pod(60)).Labels(),
 		"a pod out of range": labels.NewBuilder(one).Set("pod", "x-00003").Labels(),
@@ -110,7 +110,7 @@ func TestForgottenSeriesComeBackEqual(t *testing.T) {
 	require.NotEqual(t, two, g.AppendRequest2(nil, 5, 50, 200))
 	require.Len(t, g.frames, 1, "one frame for each first series")
 	g.Forget(60, 270)
-	require.NotNil(t, g.pods[1].Load(), "part of it is still needed")
+	require.NotNil(t, g.pods[1].Load(), "a pod that is only partly in the range stays cached")
 	require.Nil(t, g.pods[2].Load())
 	require.Nil(t, g.pods[4].Load())
 	g.Forget(0, 400)
@@ -158,7 +158,7 @@ func TestShapeOfLoad(t *testing.T) {
 	}
 	one, two := g.AppendRequest1(nil, 1, 0, 2000), g.AppendRequest2(nil, 1, 0, 2000)
 	wire1, wire2 := s2.EncodeSnappy(nil, one), s2.EncodeSnappy(nil, two)
-	t.Logf("labels %.1f, 1.0: %d B raw, %d B on the wire; 2.0: %d and %d B a sample",
+	t.Logf("labels %.1f; bytes per sample: 1.0: %d raw, %d compressed; 2.0: %d raw, %d compressed",
 		float64(count)/2000, len(one)/2000, len(wire1)/2000, len(two)/2000, len(wire2)/2000)
 	require.InDelta(t, 12.5, float64(count)/2000, 0.5)
 	require.InDelta(t, 345, len(one)/2000, 15)

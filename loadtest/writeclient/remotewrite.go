@@ -82,7 +82,7 @@ func (a Answer) RetryAfter(now time.Time) time.Duration {
 
 // ErrInvalidRequest means that the client's URL or tenant ID cannot be used in an HTTP request. The
 // request was not sent, and retrying cannot help.
-var ErrRequest = errors.New("the request cannot be built")
+var ErrRequest = errors.New("invalid remote write request")
 
 // Push sends body, a snappy-compressed remote write request of version v. An error other than
 // ErrInvalidRequest means that no response was received, so the samples may or may not be stored.
@@ -92,9 +92,9 @@ func (c *Client) Push(ctx context.Context, v Version, body []byte) (Answer, erro
 	case err != nil:
 		return Answer{}, fmt.Errorf("%w: %w", ErrRequest, err)
 	case req.URL.Scheme != "http" && req.URL.Scheme != "https" || req.URL.Host == "":
-		return Answer{}, fmt.Errorf("%w: %q is no http:// or https:// URL", ErrRequest, req.URL.Redacted())
+		return Answer{}, fmt.Errorf("%w: %q must be an http:// or https:// URL", ErrRequest, req.URL.Redacted())
 	case strings.ContainsFunc(c.Tenant, noHeader):
-		return Answer{}, fmt.Errorf("%w: tenant %q does not fit into a header", ErrRequest, c.Tenant)
+		return Answer{}, fmt.Errorf("%w: tenant %q is not a valid HTTP header value", ErrRequest, c.Tenant)
 	}
 
 	req.Header.Set("Content-Encoding", "snappy")
@@ -117,7 +117,7 @@ func (c *Client) Push(ctx context.Context, v Version, body []byte) (Answer, erro
 	defer resp.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
 	if err != nil {
-		return Answer{}, fmt.Errorf("read the answer: %w", err)
+		return Answer{}, fmt.Errorf("read response: %w", err)
 	}
 	return Answer{Status: resp.StatusCode, Body: string(text), Header: resp.Header}, nil
 }

@@ -217,7 +217,7 @@ func TestLoadAndVerify(t *testing.T) {
 	unknown := 0
 	for _, ledger := range interruptedLedgers {
 		out := s.runCtl(exitOK, "verify", "-ledger="+s.path(ledger))
-		m := regexp.MustCompile(`refused or unknown +(\d+) +(\d+)`).FindStringSubmatch(out)
+		m := regexp.MustCompile(`rejected or unknown +(\d+) +(\d+)`).FindStringSubmatch(out)
 		require.NotNil(t, m, out)
 		n, err := strconv.Atoi(m[1])
 		require.NoError(t, err)
@@ -268,9 +268,9 @@ func (s *loadScenario) verifyCanFail(cfg loadplan.Config) {
 	require.NoError(s.t, err)
 	require.True(s.t, a.OK(), a.Body)
 	out := s.runCtl(exitCheckFailed, "verify", "-ledger="+s.path("ledger"))
-	require.Contains(s.t, out, "invented, never sent, by query")
-	require.Contains(s.t, out, "invented, never sent, by remote-read")
+	require.Contains(s.t, out, "unexpected, never sent, via query")
+	require.Contains(s.t, out, "unexpected, never sent, via remote-read")
 
 	out = s.runCtl(exitCheckFailed, "verify", "-seed=424242", "-tenant=load-0", "-series=500", "-samples=5000")
-	require.Contains(s.t, out, "missing, acknowledged, by query")
+	require.Contains(s.t, out, "missing, acknowledged, via query")
 }

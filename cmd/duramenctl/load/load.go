@@ -46,33 +46,36 @@ type settings struct {
 func (s *settings) registerFlags(f *flag.FlagSet) {
 	s.server.RegisterFlags(f)
 	s.run.register(f)
-	f.StringVar(&s.pushPath, "push-path", "/api/v1/push", "The path that takes writes; a Prometheus has /api/v1/write.")
-	f.IntVar(&s.send.Connections, "connections", 4, "How many requests are under way at a time. A series stays with one, so that its samples arrive in order.")
-	f.Float64Var(&s.send.Rate, "rate", 0, "How many samples a second to send, 0 for as many as the server takes. What a pause left behind is caught up.")
-	f.IntVar(&s.send.Attempts, "attempts", 0, "How often a request is sent at most, 0 for until it is answered for good. Sending again is safe.")
-	duration.Var(f, &s.send.Spread, "spread", 10*time.Minute, "How far connections may be apart in the time of the samples.")
-	duration.Var(f, &s.timeout, "timeout", time.Minute, "How long one request may take.")
-	f.StringVar(&s.ledger, "ledger", "", "The file that remembers what became of each request, for verify. It must not exist yet.")
-	f.BoolVar(&s.resume, "resume", false, "Go on with the run of the ledger where it ended.")
-	f.IntVar(&s.pid, "pid", 0, "The process id of the server, to report its CPU time and memory.")
+	f.StringVar(&s.pushPath, "push-path", "/api/v1/push", "Path of the remote write endpoint. Use /api/v1/write for Prometheus.")
+	f.IntVar(&s.send.Connections, "connections", 4, "Number of concurrent requests. Each series always uses the same connection, so that its\nsamples arrive in order.")
+	f.Float64Var(&s.send.Rate, "rate", 0, "Target rate in samples per second. 0 means no limit. After a stall, the command sends\nfaster until it has caught up.")
+	f.IntVar(&s.send.Attempts, "attempts", 0, "Maximum number of attempts per request. 0 means no limit. Retries are safe.")
+	duration.Var(f, &s.send.Spread, "spread", 10*time.Minute, "Maximum difference in sample time between the fastest and the slowest connection.")
+	duration.Var(f, &s.timeout, "timeout", time.Minute, "Timeout of a single request.")
+	f.StringVar(&s.ledger, "ledger", "", "File in which to record the outcome of each request, for \"duramenctl verify\". The file\nmust not exist, unless -resume is set.")
+	f.BoolVar(&s.resume, "resume", false, "Resume the interrupted run that is recorded in -ledger.")
+	f.IntVar(&s.pid, "pid", 0, "Process ID of the server. If set, the command reports the server's CPU and memory usage.")
 }
 
 // Command returns the "load" command.
 func Command() cli.Command {
 	var s settings
 	return cli.Command{
-		Name: "load", Args: "[flags]", Summary: "send seeded series by remote write, and measure how they are taken",
-		Long: `The series are those of a Kubernetes cluster, and every sample follows from the flags, so that "duramenctl verify" can tell
-what must be there. Answers 5xx and 429 and lost connections are repeated until the server decides. Exit code 1 is for a run that
-ended early, such as by Ctrl-C (-resume goes on), or by a server that turns all requests away; 3 when some samples were refused, or
-given up after -attempts, which also ends a run that no server answers.`,
+		Name: "load", Args: "[flags]", Summary: "send synthetic series by remote write and measure throughput and latency",
+		Long: `Generates series that resemble those of a Kubernetes cluster. The flags determine every sample, so
+"duramenctl verify" can check the stored data later. Requests are retried after a 5xx or 429
+response and after a connection error.
+
+Exit code 1 means that the run stopped early or that the server never responded. For example, the
+run stops on Ctrl-C, or on a response such as 401 or 404. Use -resume to continue it.
+Exit code 3 means that some samples were rejected, or were dropped after -attempts attempts.`,
 		Example: `duramenctl load -series=100000 -from=-2h -ledger=run.ledger -pid=$(pidof duramen)
 duramenctl load -resume -ledger=run.ledger
-duramenctl load -from=now -to=+1h -series=50000            # live: each sample when its time has come`,
+duramenctl load -from=now -to=+1h -series=50000            # send samples in real time`,
 		Flags: s.registerFlags,
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			if len(args) > 0 {
-				return cli.Usagef("no arguments are taken")
+				return cli.Usagef("this command takes no arguments")
 			}
 			return s.do(ctx, env, time.Now())
 		},
@@ -118,11 +121,11 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 
 	switch {
 	case errors.Is(err, context.Canceled) && s.ledger != "":
-		return fmt.Errorf("ended early; go on with -resume -ledger=%s: %w", s.ledger, err)
+		return fmt.Errorf("run interrupted; continue it with -resume -ledger=%s: %w", s.ledger, err)
 	case err != nil:
 		return err
 	case report.Requests > 0 && report.Statuses[0] > 0 && len(report.Statuses) == 1:
-		return fmt.Errorf("%s answered none of %d requests: is it there?", s.server.URL, report.Requests)
+		return fmt.Errorf("%s did not respond to any of %d requests; check that the server is running", s.server.URL, report.Requests)
 	}
 
 	args := "-ledger=" + s.ledger
@@ -132,9 +135,9 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 	if s.server.URL != cli.DefaultURL {
 		args = "-url=" + s.server.URL + " " + args
 	}
-	fmt.Fprintf(env.Stdout, "verify it with\n  duramenctl verify %s\n", args)
+	fmt.Fprintf(env.Stdout, "to verify the stored samples, run:\n  duramenctl verify %s\n", args)
 	if report.Refused+report.Unknown > 0 {
-		return cli.CheckFailed(fmt.Errorf("%d samples were refused and %d given up", report.Refused, report.Unknown))
+		return cli.CheckFailed(fmt.Errorf("%d samples were rejected and %d were dropped after failed attempts", report.Refused, report.Unknown))
 	}
 	return nil
 }
@@ -144,10 +147,10 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 func (s *settings) open(now time.Time) (j *loadledger.Journal, l *loadledger.Ledger, cfg loadplan.Config, err error) {
 	if s.resume {
 		if s.ledger == "" {
-			return nil, nil, cfg, cli.Usagef("-resume needs -ledger, which knows the run")
+			return nil, nil, cfg, cli.Usagef("-resume requires -ledger")
 		}
 		if given, _ := s.run.given(); len(given) > 0 {
-			return nil, nil, cfg, cli.Usagef("%s: with -resume the ledger says which run it is", strings.Join(given, ", "))
+			return nil, nil, cfg, cli.Usagef("%s cannot be used with -resume, because the ledger defines the run", strings.Join(given, ", "))
 		}
 		if j, l, err = loadledger.Resume(s.ledger); err == nil {
 			cfg = l.Config()
@@ -161,7 +164,7 @@ func (s *settings) open(now time.Time) (j *loadledger.Journal, l *loadledger.Led
 	}
 	j, err = loadledger.Create(s.ledger, cfg)
 	if errors.Is(err, os.ErrExist) {
-		err = cli.Usagef("%w: go on with it by -resume, or name another file", err)
+		err = cli.Usagef("%w: use -resume to continue that run, or choose another file", err)
 	}
 	return j, nil, cfg, err
 }
@@ -235,9 +238,9 @@ func settled(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
 // process used since the measurement before, and its memory usage.
 func (s *settings) show(env cli.Env, r *loadgen.Report, before procstat.Usage) {
 	out := env.Stdout
-	fmt.Fprintf(out, "samples    %d acknowledged, %d refused, %d unknown\n", r.Acknowledged, r.Refused, r.Unknown)
-	fmt.Fprintf(out, "took       %s, %s samples a second\n", r.Took.Round(time.Millisecond), unitfmt.Count(int64(r.PerSecond())))
-	fmt.Fprintf(out, "requests   %d, %d repetitions; answers:", r.Requests, r.Retries)
+	fmt.Fprintf(out, "samples    %d acknowledged, %d rejected, %d unknown\n", r.Acknowledged, r.Refused, r.Unknown)
+	fmt.Fprintf(out, "took       %s, %s samples/s\n", r.Took.Round(time.Millisecond), unitfmt.Count(int64(r.PerSecond())))
+	fmt.Fprintf(out, "requests   %d, %d retries; status codes:", r.Requests, r.Retries)
 	for _, status := range slices.Sorted(maps.Keys(r.Statuses)) {
 		name := fmt.Sprint(status)
 		if status == 0 {
@@ -249,14 +252,14 @@ func (s *settings) show(env cli.Env, r *loadgen.Report, before procstat.Usage) {
 	fmt.Fprintf(out, "\nlatency    p50 %.1f ms, p90 %.1f ms, p99 %.1f ms, max %.1f ms\n", ms(0.5), ms(0.9), ms(0.99), ms(1))
 	if s.pid != 0 {
 		if used, err := procstat.Of(s.pid); err != nil {
-			fmt.Fprintf(env.Stderr, "process %d was not measured: %v\n", s.pid, err)
+			fmt.Fprintf(env.Stderr, "failed to read the resource usage of process %d: %v\n", s.pid, err)
 		} else {
 			cpu := used.CPU - before.CPU
-			fmt.Fprintf(out, "process    CPU %s (%.2f µs a sample), resident %s, at most %s\n", cpu.Round(time.Millisecond),
+			fmt.Fprintf(out, "process    CPU %s (%.2f µs/sample), RSS %s, peak RSS %s\n", cpu.Round(time.Millisecond),
 				float64(cpu)/1e3/float64(max(1, r.Acknowledged)), unitfmt.Bytes(used.RSS), unitfmt.Bytes(used.Peak))
 		}
 	}
 	if r.Refusal != "" {
-		fmt.Fprintf(out, "refusal    %s\n", r.Refusal)
+		fmt.Fprintf(out, "rejection  %s\n", r.Refusal)
 	}
 }

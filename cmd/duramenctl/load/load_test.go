@@ -68,7 +68,7 @@ func TestLoad(t *testing.T) {
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.EqualValues(t, 20, r.requests.Load())
 	for _, want := range []string{
-		"1 tenants × 200 series × 10 scrapes = 2.00k samples", "2000 acknowledged, 0 refused, 0 unknown", "204 × 20", "p99 ",
+		"1 tenants × 200 series × 10 scrapes = 2.00k samples", "2000 acknowledged, 0 rejected, 0 unknown", "204 × 20", "p99 ",
 		"process    CPU ", "duramenctl verify -url=" + r.URL + " -request=100 -series=200 -from=2",
 	} {
 		require.Contains(t, out, want)
@@ -84,16 +84,16 @@ func TestRefusedSamplesAreWrong(t *testing.T) {
 	})
 	code, out, errs := run(t.Context(), t, r.URL, small()...)
 	require.Equal(t, cli.ExitCheckFailed, code)
-	require.Contains(t, errs, "100 samples were refused and 0 given up")
-	require.Contains(t, out, "refusal    refused: answered 400")
+	require.Contains(t, errs, "100 samples were rejected and 0 were dropped")
+	require.Contains(t, out, "rejection  samples rejected: server returned HTTP status 400")
 }
 
 func TestAttempts(t *testing.T) {
 	r := newReceiver(t, func(int64) int { return http.StatusServiceUnavailable })
 	code, _, errs := run(t.Context(), t, r.URL, small("-attempts=1")...)
 	require.Equal(t, cli.ExitCheckFailed, code)
-	require.Contains(t, errs, "0 samples were refused and 2000 given up")
-	require.Equal(t, 1, strings.Count(errs, "answered 503"), "not more often than every few seconds: %s", errs)
+	require.Contains(t, errs, "0 samples were rejected and 2000 were dropped")
+	require.Equal(t, 1, strings.Count(errs, "HTTP status 503"), "errors are printed at most once per interval: %s", errs)
 }
 
 // TestUnreachableServer checks that a server that never responds causes exit code 1, whereas
@@ -103,8 +103,8 @@ func TestNobodyAnswers(t *testing.T) {
 	r.Close()
 	code, out, errs := run(t.Context(), t, r.URL, small("-attempts=1")...)
 	require.Equal(t, cli.ExitFailed, code)
-	require.Contains(t, errs, r.URL+" answered none of 20 requests")
-	require.NotContains(t, out, "verify it with")
+	require.Contains(t, errs, r.URL+" did not respond to any of 20 requests")
+	require.NotContains(t, out, "to verify the stored samples")
 
 	var seen atomic.Bool
 	r = newReceiver(t, func(int64) int {
@@ -115,16 +115,16 @@ func TestNobodyAnswers(t *testing.T) {
 	})
 	code, _, errs = run(t.Context(), t, r.URL, small("-attempts=1")...)
 	require.Equal(t, cli.ExitCheckFailed, code)
-	require.Contains(t, errs, "1900 given up")
+	require.Contains(t, errs, "1900 were dropped")
 }
 
 func TestTurnedAway(t *testing.T) {
 	r := newReceiver(t, nil)
 	code, out, errs := run(t.Context(), t, r.URL, small("-push-path=/elsewhere", "-connections=1")...)
 	require.Equal(t, cli.ExitFailed, code)
-	require.Contains(t, errs, "answered 404")
+	require.Contains(t, errs, "HTTP status 404")
 	require.EqualValues(t, 1, r.requests.Load())
-	require.NotContains(t, out, "verify it with")
+	require.NotContains(t, out, "to verify the stored samples")
 }
 
 func TestUsage(t *testing.T) {
@@ -135,16 +135,16 @@ func TestUsage(t *testing.T) {
 		want string
 	}{
 		{[]string{"more"}, "no arguments"},
-		{[]string{"-series=7"}, "7 series"},
-		{[]string{"-connections=0"}, "0 connections"},
-		{[]string{"-rate=NaN"}, "rate NaN"},
-		{[]string{"-rate=Inf"}, "rate +Inf"},
-		{[]string{"-rate=-1"}, "rate -1"},
+		{[]string{"-series=7"}, "series must be a positive multiple of 50 (the series per pod), got 7"},
+		{[]string{"-connections=0"}, "connections must be at least 1, got 0"},
+		{[]string{"-rate=NaN"}, "rate must be a finite number of at least 0, got NaN"},
+		{[]string{"-rate=Inf"}, "rate must be a finite number of at least 0, got +Inf"},
+		{[]string{"-rate=-1"}, "rate must be a finite number of at least 0, got -1"},
 		{[]string{"-tenant=a\nb"}, "-tenant: tenant ID"},
 		{[]string{"-tenant=a b", "-tenants=2"}, "-tenant: tenant ID"},
-		{[]string{"-resume"}, "needs -ledger"},
-		{[]string{"-resume", "-ledger=" + file, "-seed=2"}, "-seed: with -resume"},
-		{[]string{"-ledger=" + file}, "-resume, or name another file"},
+		{[]string{"-resume"}, "requires -ledger"},
+		{[]string{"-resume", "-ledger=" + file, "-seed=2"}, "-seed cannot be used with -resume"},
+		{[]string{"-ledger=" + file}, "use -resume to continue that run, or choose another file"},
 		{[]string{"-pid=1073741824"}, "-pid"},
 		{[]string{"-url=elsewhere"}, "-url"},
 	} {

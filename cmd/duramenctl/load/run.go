@@ -38,19 +38,18 @@ var runFlagNames = []string{
 
 func (r *runFlags) register(f *flag.FlagSet) {
 	r.set = f
-	f.Uint64Var(&r.cfg.Seed, "seed", 1, "The seed of all names and values.")
-	f.IntVar(&r.tenants, "tenants", 1, "How many tenants. With more than one they are called as -tenant says, or load, with -0, -1, … behind.")
-	f.IntVar(&r.cfg.Series, "series", 10_000, "How many series each tenant has at a time, in pods of "+strconv.Itoa(seriesgen.SeriesPerPod)+".")
-	f.StringVar(&r.from, "from", "-10m", "The time of the first samples: -1h, now, 2026-07-30T12:00:00Z or seconds since 1970.")
-	f.StringVar(&r.to, "to", "now", "The time after the last samples, as -from. Samples after now, such as up to +1h, are sent when their\n"+
-		"time has come.")
-	duration.Var(f, &r.cfg.Interval, "interval", 15*time.Second, "The time between two samples of a series.")
-	f.Int64Var(&r.samples, "samples", 0, "At least this many samples over all tenants, in place of -from: the run begins as early as that takes.")
-	f.BoolVar(&r.cfg.Histograms, "histograms", true, "Make 4 of the "+strconv.Itoa(seriesgen.SeriesPerPod)+
-		" series of a pod native histograms: integer, float, and custom buckets of both.")
-	f.Float64Var(&r.cfg.Churn, "churn", 0, "The share of pods that new ones replace in an hour of the samples' time, such as 0.3.")
-	f.IntVar(&r.cfg.PerRequest, "request", 2000, "How many samples a request has.")
-	f.StringVar(&r.protocol, "protocol", "both", "The version of remote write: 1, 2, or both by turns.")
+	f.Uint64Var(&r.cfg.Seed, "seed", 1, "Seed for the generated label values and sample values.")
+	f.IntVar(&r.tenants, "tenants", 1, "Number of tenants. With more than one, the tenant IDs are the value of -tenant (or \"load\")\nfollowed by -0, -1 and so on.")
+	f.IntVar(&r.cfg.Series, "series", 10_000, "Number of active series per tenant. Must be a multiple of "+strconv.Itoa(seriesgen.SeriesPerPod)+", the number of series per pod.")
+	f.StringVar(&r.from, "from", "-10m", "Start time of the run, such as -1h, now, 2026-07-30T12:00:00Z or a Unix timestamp in seconds.")
+	f.StringVar(&r.to, "to", "now", "End time of the run (exclusive), in the same format as -from. Samples in the future, such\nas with -to=+1h, are sent in real time.")
+	duration.Var(f, &r.cfg.Interval, "interval", 15*time.Second, "Scrape interval: the time between two samples of a series.")
+	f.Int64Var(&r.samples, "samples", 0, "Minimum total number of samples across all tenants. Determines the start time, so it\ncannot be combined with -from.")
+	f.BoolVar(&r.cfg.Histograms, "histograms", true, "Generate 4 of the "+strconv.Itoa(seriesgen.SeriesPerPod)+
+		" series of each pod as native histograms: with integer and float\ncounts, and with exponential and custom buckets.")
+	f.Float64Var(&r.cfg.Churn, "churn", 0, "Fraction of the pods that are replaced per hour of sample time, such as 0.3.")
+	f.IntVar(&r.cfg.PerRequest, "request", 2000, "Number of samples per request.")
+	f.StringVar(&r.protocol, "protocol", "both", "Remote write version: 1, 2, or both to alternate between them.")
 }
 
 // given returns the run flags that are set on the command line, both as "-name" and as
@@ -83,7 +82,7 @@ func (r *runFlags) config(tenantID string, now time.Time) (loadplan.Config, erro
 		"1": {writeclient.V1}, "2": {writeclient.V2}, "both": {writeclient.V1, writeclient.V2},
 	}[r.protocol]
 	if cfg.Protocols == nil {
-		return cfg, cli.Usagef("-protocol: %q is none of 1, 2 and both", r.protocol)
+		return cfg, cli.Usagef("-protocol must be 1, 2 or both, got %q", r.protocol)
 	}
 
 	if err := r.times(&cfg, now); err != nil {
@@ -107,16 +106,16 @@ func (r *runFlags) times(cfg *loadplan.Config, now time.Time) error {
 		return cli.Usagef("-to: %w", err)
 	}
 	if cfg.Interval <= 0 {
-		return cli.Usagef("-interval: set a positive duration")
+		return cli.Usagef("-interval must be positive")
 	}
 
 	if r.samples != 0 {
 		perScrape := int64(cfg.Series) * int64(len(cfg.Tenants))
 		if names, _ := r.given(); slices.Contains(names, "-from") {
-			return cli.Usagef("-from and -samples both say when to begin: give one of them")
+			return cli.Usagef("-from and -samples are mutually exclusive")
 		}
 		if r.samples < 0 || perScrape <= 0 || (r.samples-1)/perScrape >= int64(1<<62)/int64(cfg.Interval) {
-			return cli.Usagef("-samples: %d samples of %d series do not fit into time", r.samples, perScrape)
+			return cli.Usagef("-samples: %d is out of range for %d series", r.samples, perScrape)
 		}
 		cfg.Scrapes = int((r.samples-1)/perScrape + 1)
 		cfg.Start = to.Add(-time.Duration(cfg.Scrapes) * cfg.Interval).UnixMilli()
@@ -130,7 +129,7 @@ func (r *runFlags) times(cfg *loadplan.Config, now time.Time) error {
 	cfg.Start = from.UnixMilli()
 	cfg.Scrapes = int((to.UnixMilli() - cfg.Start) / max(1, cfg.Interval.Milliseconds()))
 	if cfg.Scrapes < 1 {
-		return cli.Usagef("-from %s, -to %s: no sample every %s lies between them", r.from, r.to, cfg.Interval)
+		return cli.Usagef("the range from -from=%s to -to=%s must be at least one -interval (%s) long", r.from, r.to, cfg.Interval)
 	}
 	return nil
 }

@@ -32,16 +32,15 @@ type verification struct {
 func (s *verification) registerFlags(f *flag.FlagSet) {
 	s.server.RegisterFlags(f)
 	s.run.register(f)
-	f.StringVar(&s.prefix, "prefix", "/prometheus", "What stands before /api/v1/ in the paths of the query API; a Prometheus has nothing there.")
-	f.StringVar(&s.ledger, "ledger", "", "The file that load wrote. Without it give the flags that load was given, with absolute times: all "+
-		"samples\ncount as acknowledged then.")
-	f.StringVar(&s.via, "via", "both", "How to read: query (as PromQL sees it), remote-read (every bit), or both.")
-	f.IntVar(&s.read.Connections, "connections", 2, "How many questions are under way at a time.")
-	f.IntVar(&s.read.PerQuery, "samples-per-query", 200_000, "About how many samples are read at once. It bounds the memory of both sides.")
-	duration.Var(f, &s.read.Margin, "margin", time.Hour, "How far before and after the run to look for samples that were never sent.")
-	f.IntVar(&s.show, "show", 20, "How many differences to show; with TENANT, how many faults of each block.")
+	f.StringVar(&s.prefix, "prefix", "/prometheus", "Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
+	f.StringVar(&s.ledger, "ledger", "", "Ledger file written by \"duramenctl load\". Without a ledger, pass the flags of the run with\nabsolute times. All samples then count as acknowledged.")
+	f.StringVar(&s.via, "via", "both", "API to read the samples with: query (values as PromQL returns them), remote-read (exact\nbits), or both.")
+	f.IntVar(&s.read.Connections, "connections", 2, "Number of concurrent read requests.")
+	f.IntVar(&s.read.PerQuery, "samples-per-query", 200_000, "Approximate number of samples per read request. Limits memory use in client and server.")
+	duration.Var(f, &s.read.Margin, "margin", time.Hour, "Time before and after the run that is searched for unexpected samples.")
+	f.IntVar(&s.show, "show", 20, "Maximum number of differences to print. With TENANT, maximum number of faults per block.")
 	s.blocks.RegisterFlags(f)
-	f.BoolVar(&s.blocks.Shallow, "shallow", false, "With TENANT: compare manifest, meta.json and sizes only, without index and chunks.")
+	f.BoolVar(&s.blocks.Shallow, "shallow", false, "With TENANT, compare only the manifest, meta.json and object sizes. Do not read the index\nand chunks.")
 }
 
 // VerifyCommand returns the "verify" command, which checks either the samples of a load run or the
@@ -49,13 +48,16 @@ func (s *verification) registerFlags(f *flag.FlagSet) {
 func VerifyCommand() cli.Command {
 	var s verification
 	return cli.Command{
-		Name: "verify", Args: "[flags] [TENANT]", Summary: "prove that what was stored is there: all blocks of a tenant, or a run of load",
-		Long: `With TENANT and a bucket all blocks of the tenant are read to the last byte, as by blocks check, and accounted for: whatever
-lies in the bucket and is not listed has its samples in a block that is, or they were deleted on purpose.
+		Name: "verify", Args: "[flags] [TENANT]", Summary: "verify the blocks of a tenant, or the samples of a load run",
+		Long: `With TENANT and a bucket, checks all blocks of the tenant, like "duramenctl blocks check". Also
+checks that the samples of each block outside the manifest are contained in a listed block or were
+deleted on purpose.
 
-Without TENANT a run of load is read back from a server and compared with what was sent. Acknowledged samples have to be there once,
-with every bit; those that were refused, or of which no answer is known, may be there once or not. Nothing else may bear the label of
-the run.`,
+Without TENANT, reads the samples of a "duramenctl load" run back from the server and compares them
+with the samples that were sent:
+  - An acknowledged sample must be stored exactly once, with exactly the same value.
+  - A sample that was rejected, or whose outcome is unknown, may be stored at most once.
+  - No other sample may have the run's load_run label.`,
 		Example: `duramenctl verify -bucket=./data/bucket -shallow team-a
 duramenctl verify -ledger=run.ledger -via=remote-read -show=100
 duramenctl verify -seed=1 -series=10000 -from=2026-07-30T11:50:00Z -to=2026-07-30T12:00:00Z`,
@@ -63,14 +65,14 @@ duramenctl verify -seed=1 -series=10000 -from=2026-07-30T11:50:00Z -to=2026-07-3
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			switch {
 			case len(args) > 1:
-				return cli.Usagef("give one tenant, or none for a run of load")
+				return cli.Usagef("expected at most one tenant ID as argument")
 			case len(args) == 1 && s.ledger != "":
-				return cli.Usagef("a tenant's blocks and a run of load are two things to verify: give -ledger or a tenant")
+				return cli.Usagef("-ledger cannot be combined with a tenant argument: verify either a load run or a tenant's blocks")
 			case len(args) == 1:
 				s.blocks.Show = s.show
 				return s.blocks.Verify(ctx, env, args[0], time.Now())
 			case s.blocks.HasBucket():
-				return cli.Usagef("which tenant's blocks?")
+				return cli.Usagef("-bucket and -config require a tenant ID as argument")
 			}
 			return s.do(ctx, env, time.Now())
 		},
@@ -118,12 +120,12 @@ func (s *verification) do(ctx context.Context, env cli.Env, now time.Time) error
 		err = shown
 	}
 	if err != nil {
-		return fmt.Errorf("not everything could be verified: %w", err)
+		return fmt.Errorf("verification incomplete: %w", err)
 	}
 	if !report.OK() {
 		return cli.CheckFailed(verdict(report))
 	}
-	fmt.Fprintln(env.Stdout, "all is there, once and unchanged, and nothing else")
+	fmt.Fprintln(env.Stdout, "OK: all acknowledged samples are stored exactly once and unchanged, and no unexpected samples were found")
 	return nil
 }
 
@@ -138,11 +140,11 @@ func verdict(r *loadverify.Report) error {
 	}
 	switch lacks {
 	case all:
-		return errors.New("the server does not have what it must have")
+		return errors.New("acknowledged samples are missing or have wrong values")
 	case 0:
-		return errors.New("the server has what it must not have")
+		return errors.New("the server returned unexpected samples")
 	default:
-		return errors.New("the server does not have what it must have, and has what it must not have")
+		return errors.New("acknowledged samples are missing or have wrong values, and the server returned unexpected samples")
 	}
 }
 
@@ -154,14 +156,14 @@ func (s *verification) open(env cli.Env, now time.Time) (loadplan.Config, loadve
 		return cfg, loadverify.Acknowledged{}, err
 	}
 	if given, _ := s.run.given(); len(given) > 0 {
-		return loadplan.Config{}, nil, cli.Usagef("%s: with -ledger the file says which run it is", strings.Join(given, ", "))
+		return loadplan.Config{}, nil, cli.Usagef("%s cannot be used with -ledger, because the ledger defines the run", strings.Join(given, ", "))
 	}
 	ledger, err := loadledger.Read(s.ledger)
 	if err != nil {
 		return loadplan.Config{}, nil, err
 	}
 	if !ledger.Closed() {
-		fmt.Fprintln(env.Stderr, "the ledger was not closed: the load still runs, or was killed; its last requests count as unknown")
+		fmt.Fprintln(env.Stderr, "warning: the ledger is not closed, so the load command is still running or was killed; its last requests count as unknown")
 	}
 	return ledger.Config(), ledger, nil
 }
@@ -170,7 +172,7 @@ func (s *verification) open(env cli.Env, now time.Time) (loadplan.Config, loadve
 // differences.
 func (s *verification) write(env cli.Env, r *loadverify.Report) error {
 	table := cli.NewText(env.Stdout)
-	table.Row("read by", "samples that were", "sent", "found", "missing", "wrong", "doubled", "invented")
+	table.Row("API", "OUTCOME", "SENT", "FOUND", "MISSING", "WRONG", "DUPLICATE", "UNEXPECTED")
 	hidden := int64(0)
 	for _, way := range s.read.Ways {
 		t := r.Ways[way]
@@ -185,7 +187,7 @@ func (s *verification) write(env cli.Env, r *loadverify.Report) error {
 		table.Row(way, "acknowledged", expected, found, t.Of(loadverify.Missing, loadledger.Acknowledged),
 			t.Of(loadverify.Wrong, loadledger.Acknowledged), t.Of(loadverify.Doubled, loadledger.Acknowledged), "")
 		expected, found = known(loadledger.Refused, loadledger.Unknown)
-		table.Row("", "refused or unknown", expected, found, "", t.Of(loadverify.Wrong, loadledger.Refused, loadledger.Unknown),
+		table.Row("", "rejected or unknown", expected, found, "", t.Of(loadverify.Wrong, loadledger.Refused, loadledger.Unknown),
 			t.Of(loadverify.Doubled, loadledger.Refused, loadledger.Unknown), "")
 		table.Row("", "never sent", "", "", "", "", t.Of(loadverify.Doubled, loadledger.NeverSent),
 			t.Of(loadverify.Invented, loadledger.NeverSent))
@@ -195,23 +197,23 @@ func (s *verification) write(env cli.Env, r *loadverify.Report) error {
 	}
 
 	if hidden > 0 {
-		fmt.Fprintf(env.Stdout, "%d acknowledged stale markers are not shown by queries\n", hidden)
+		fmt.Fprintf(env.Stdout, "%d acknowledged stale markers are not visible to queries\n", hidden)
 	}
 	for _, way := range s.read.Ways {
 		if n := r.Ways[way].Differences[loadverify.Disorder]; n > 0 {
-			fmt.Fprintf(env.Stdout, "%d series were answered out of order by %s\n", n, way)
+			fmt.Fprintf(env.Stdout, "%d series were returned out of order by %s\n", n, way)
 		}
 	}
 	for _, w := range r.Warnings {
-		fmt.Fprintf(env.Stdout, "the server warns: %s\n", w)
+		fmt.Fprintf(env.Stdout, "server warning: %s\n", w)
 	}
 
 	for _, d := range r.First[:min(len(r.First), max(0, s.show))] {
-		when := "as a whole"
+		when := "whole series"
 		if d.T != 0 {
 			when = fmt.Sprintf("at %s (%d)", time.UnixMilli(d.T).UTC().Format("2006-01-02T15:04:05.000Z07:00"), d.T)
 		}
-		fmt.Fprintf(env.Stdout, "%s, %s, by %s, tenant %q\n  series   %s\n  %s\n  expected %s\n  found    %s\n",
+		fmt.Fprintf(env.Stdout, "%s, %s, via %s, tenant %q\n  series   %s\n  %s\n  expected %s\n  found    %s\n",
 			d.Kind, d.Fate, d.Way, d.Tenant, d.Series, when, cmp.Or(d.Expected, "nothing"), cmp.Or(d.Found, "nothing"))
 	}
 	fmt.Fprintf(env.Stdout, "took %s\n", r.Took.Round(time.Millisecond))

@@ -71,25 +71,25 @@ func TestMissingSamplesAreWrong(t *testing.T) {
 	file := newLedger(t, true, loadledger.Acknowledged, loadledger.Refused, loadledger.Unknown, loadledger.Acknowledged)
 	code, out, errs := verify(t, "-url="+url, "-ledger="+file, "-show=2")
 	require.Equal(t, cli.ExitCheckFailed, code, out)
-	require.Contains(t, errs, "does not have what it must have")
+	require.Contains(t, errs, "acknowledged samples are missing")
 	require.Regexp(t, `query +acknowledged +100 +0 +(99|100) +0 +0`, out)
 	require.Regexp(t, `remote-read +acknowledged +100 +0 +100 +0 +0`, out)
-	require.Regexp(t, `refused or unknown +100 +0 +0 +0`, out)
-	require.Equal(t, 2, strings.Count(out, "missing, acknowledged, by "), out)
+	require.Regexp(t, `rejected or unknown +100 +0 +0 +0`, out)
+	require.Equal(t, 2, strings.Count(out, "missing, acknowledged, via "), out)
 	require.Contains(t, out, `load_run="7-`)
 	require.Contains(t, out, "found    nothing")
 }
 
 // TestVerdict checks that the final error matches the kinds of differences found.
 func TestVerdict(t *testing.T) {
-	const lacks, has = "does not have what it must have", "has what it must not have"
+	const lacks, has = "acknowledged samples are missing or have wrong values", "the server returned unexpected samples"
 	for _, tc := range []struct {
 		found map[loadverify.Kind]int64
 		want  string
 	}{
-		{map[loadverify.Kind]int64{loadverify.Missing: 2}, "the server " + lacks},
-		{map[loadverify.Kind]int64{loadverify.Invented: 2, loadverify.Doubled: 1}, "the server " + has},
-		{map[loadverify.Kind]int64{loadverify.Missing: 2, loadverify.Invented: 2}, "the server " + lacks + ", and " + has},
+		{map[loadverify.Kind]int64{loadverify.Missing: 2}, lacks},
+		{map[loadverify.Kind]int64{loadverify.Invented: 2, loadverify.Doubled: 1}, has},
+		{map[loadverify.Kind]int64{loadverify.Missing: 2, loadverify.Invented: 2}, lacks + ", and " + has},
 	} {
 		r := &loadverify.Report{Ways: map[string]*loadverify.Tally{loadverify.Query: {Differences: tc.found}, loadverify.RemoteRead: {}}}
 		require.EqualError(t, verdict(r), tc.want)
@@ -100,7 +100,7 @@ func TestNothingHasToBeThere(t *testing.T) {
 	url := empty(t)
 	code, out, errs := verify(t, "-url="+url, "-ledger="+newLedger(t, true, loadledger.Refused), "-via=query")
 	require.Equal(t, cli.ExitOK, code, errs)
-	require.Contains(t, out, "all is there")
+	require.Contains(t, out, "OK: all acknowledged samples are stored")
 	require.NotContains(t, out, "remote-read")
 
 	code, _, errs = verify(t, "-url="+url, "-ledger="+newLedger(t, false))
@@ -120,8 +120,8 @@ func TestCannotBeVerified(t *testing.T) {
 	file := newLedger(t, true, loadledger.Acknowledged)
 	code, out, errs := verify(t, "-url="+empty(t), "-prefix=/elsewhere", "-ledger="+file)
 	require.Equal(t, cli.ExitFailed, code, out)
-	require.Contains(t, errs, "not everything could be verified")
-	require.Contains(t, errs, "answered 404")
+	require.Contains(t, errs, "verification incomplete")
+	require.Contains(t, errs, "HTTP status 404")
 	code, _, errs = verify(t, "-ledger="+file+"x")
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, errs, "read ledger")
@@ -133,11 +133,11 @@ func TestVerifyUsage(t *testing.T) {
 		args []string
 		want string
 	}{
-		{[]string{"more"}, "which bucket?"},
+		{[]string{"more"}, "no bucket specified"},
 		{[]string{"-via=hearsay"}, "hearsay"},
-		{[]string{"-connections=0"}, "0 connections"},
-		{[]string{"-ledger=" + file, "-seed=7", "-from=now"}, "-from, -seed: with -ledger"},
-		{[]string{"-series=7"}, "7 series"},
+		{[]string{"-connections=0"}, "connections must be at least 1, got 0"},
+		{[]string{"-ledger=" + file, "-seed=7", "-from=now"}, "-from, -seed cannot be used with -ledger"},
+		{[]string{"-series=7"}, "series must be a positive multiple of 50 (the series per pod), got 7"},
 		{[]string{"-url=x"}, "-url"},
 		{[]string{"-tenant=a\nb"}, "-tenant: tenant ID"},
 	} {
@@ -153,14 +153,14 @@ func TestVerifyTellsTheTwoApart(t *testing.T) {
 	dir := t.TempDir()
 	code, _, errs := verify(t, "-bucket="+dir, "team-a")
 	require.Equal(t, cli.ExitFailed, code)
-	require.Contains(t, errs, "tenant team-a has nothing in filesystem "+dir)
+	require.Contains(t, errs, "tenant team-a not found in filesystem "+dir)
 	for want, args := range map[string][]string{
-		"which bucket?":        {"team-a"},
-		"which tenant's":       {"-bucket=" + dir},
-		"give one tenant":      {"-bucket=" + dir, "a", "b"},
-		"two things to verify": {"-bucket=" + dir, "-ledger=x", "a"},
-		"neither table":        {"-bucket=" + dir, "-format=x", "a"},
-		"tenant":               {"-bucket=" + dir, "../a"},
+		"no bucket specified":        {"team-a"},
+		"require a tenant ID":        {"-bucket=" + dir},
+		"at most one tenant ID":      {"-bucket=" + dir, "a", "b"},
+		"-ledger cannot be combined": {"-bucket=" + dir, "-ledger=x", "a"},
+		"must be table or json":      {"-bucket=" + dir, "-format=x", "a"},
+		"tenant":                     {"-bucket=" + dir, "../a"},
 	} {
 		code, _, errs := verify(t, args...)
 		require.Equal(t, cli.ExitUsage, code, errs)

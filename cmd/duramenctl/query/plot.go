@@ -37,7 +37,7 @@ const largest = 1e300
 func writePlot(env cli.Env, value model.Value, asked span, width, height int) error {
 	m, ok := value.(model.Matrix)
 	if !ok {
-		return cli.Usagef("a plot needs a range: give -start=-1h, or ask for a range such as up[1h]")
+		return cli.Usagef("-format=plot requires a range: set -start=-1h, or query a range selector such as up[1h]")
 	}
 
 	lines, notes := plottable(m)
@@ -70,7 +70,7 @@ func writePlot(env cli.Env, value model.Value, asked span, width, height int) er
 		asciigraph.XAxisValueFormatter(func(ms float64) string { return time.UnixMilli(int64(ms)).UTC().Format(layout) }))
 
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s\n\n%s to %s, %s a column\n", drawn, stamp(asked.start), stamp(asked.end),
+	fmt.Fprintf(&b, "%s\n\n%s to %s, %s per column\n", drawn, stamp(asked.start), stamp(asked.end),
 		(asked.end.Sub(asked.start) / time.Duration(columns)).Round(time.Millisecond))
 	for i, s := range lines {
 		mark := "─"
@@ -116,9 +116,9 @@ func plottable(m model.Matrix) (lines []*model.SampleStream, notes string) {
 		of   int
 		what string
 	}{
-		{histograms, "native histograms are not drawn: ask for histogram_quantile or histogram_avg of them"},
-		{infinite, "infinite values are not drawn"},
-		{more, "more series are not drawn: aggregate, or use topk"},
+		{histograms, "native histograms are not plotted: use histogram_quantile or histogram_avg"},
+		{infinite, "infinite values are not plotted"},
+		{more, "more series are not plotted: use an aggregation or topk"},
 	} {
 		if n.of > 0 {
 			notes += fmt.Sprintf("note: %d %s\n", n.of, n.what)

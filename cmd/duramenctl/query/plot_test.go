@@ -57,7 +57,7 @@ func TestPlotOfOneSeries(t *testing.T) {
       └┬───────────┬────────────┬───────────┬───────────┬
      12:00       12:15        12:30       12:45       13:00
 
-2026-07-30T12:00:00Z to 2026-07-30T13:00:00Z, 1m12s a column
+2026-07-30T12:00:00Z to 2026-07-30T13:00:00Z, 1m12s per column
 ─ ramp
 `, "\n"), out)
 	for line := range strings.SplitSeq(out, "\n") {
@@ -80,9 +80,9 @@ func TestPlotSaysWhatItLeavesOut(t *testing.T) {
 	}
 	m = append(m, &model.SampleStream{Histograms: []model.SampleHistogramPair{{Histogram: &model.SampleHistogram{}}}})
 	_, notes := plot(t, m, hour, 80, 5)
-	require.Contains(t, notes, "note: 1 native histograms are not drawn")
-	require.Contains(t, notes, "note: 30 infinite values are not drawn")
-	require.Contains(t, notes, "note: 5 more series are not drawn")
+	require.Contains(t, notes, "note: 1 native histograms are not plotted")
+	require.Contains(t, notes, "note: 30 infinite values are not plotted")
+	require.Contains(t, notes, "note: 5 more series are not plotted")
 	out, _ := plot(t, m[31:], hour, 80, 5)
 	require.Equal(t, "no series\n", out)
 }

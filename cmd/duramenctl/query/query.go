@@ -39,25 +39,23 @@ type settings struct {
 
 func (s *settings) registerFlags(f *flag.FlagSet) {
 	s.server.RegisterFlags(f)
-	f.StringVar(&s.at, "time", "now", "The instant to ask for: now, -1h, 2026-07-30T12:00:00Z or seconds since 1970.")
-	f.StringVar(&s.start, "start", "", "The start of a range, as -time. With it, or with -end or -step, the query is one over a range.\n"+
-		"The default of a range is an hour before its end.")
-	f.StringVar(&s.end, "end", "", "The end of a range. The default is now.")
-	f.StringVar(&s.step, "step", "", "The step of a range, such as 30s. The default gives 60 points, or one for each column "+
-		"of a plot.")
-	f.StringVar(&s.format, "format", "table", "table, json (the server's answer as it came), csv or plot.")
-	f.IntVar(&s.width, "width", 0, "The columns of a plot. 0 is the width of the terminal.")
-	f.IntVar(&s.height, "height", defaultHeight, "The rows of a plot.")
-	duration.Var(f, &s.timeout, "timeout", 2*time.Minute, "How long the query may take.")
-	f.BoolVar(&s.failEmpty, "fail-empty", false, "Exit with 3 when the answer has no series.")
+	f.StringVar(&s.at, "time", "now", "Evaluation time of an instant query, such as now, -1h, 2026-07-30T12:00:00Z or a Unix\ntimestamp in seconds.")
+	f.StringVar(&s.start, "start", "", "Start time of a range query, in the same format as -time. Defaults to 1 hour before -end.\nSetting -start, -end or -step makes the query a range query.")
+	f.StringVar(&s.end, "end", "", "End time of a range query, in the same format as -time. Defaults to now.")
+	f.StringVar(&s.step, "step", "", "Resolution step of a range query, such as 30s. The default yields about 60 points, or one\npoint per column of a plot.")
+	f.StringVar(&s.format, "format", "table", "Output format: table, json (the unmodified API response), csv or plot.")
+	f.IntVar(&s.width, "width", 0, "Width of a plot in columns. 0 means the width of the terminal.")
+	f.IntVar(&s.height, "height", defaultHeight, "Height of a plot in rows.")
+	duration.Var(f, &s.timeout, "timeout", 2*time.Minute, "Query timeout.")
+	f.BoolVar(&s.failEmpty, "fail-empty", false, "Exit with code 3 if the result is empty.")
 }
 
 // Command returns the "query" command.
 func Command() cli.Command {
 	var s settings
 	return cli.Command{
-		Name: "query", Args: "[flags] EXPRESSION", Summary: "ask PromQL and show the answer as a table, JSON, CSV or a plot",
-		Long: "Warnings and infos of the answer go to standard error.",
+		Name: "query", Args: "[flags] EXPRESSION", Summary: "run a PromQL query and print the result as a table, JSON, CSV or plot",
+		Long: "Warnings and info annotations in the response are printed to standard error.",
 		Example: `duramenctl query 'up'
 duramenctl query -start=-6h -format=plot 'sum(rate(http_requests_total[5m]))'
 duramenctl query -tenant=team-a -start=-1d -end=now -step=5m -format=csv 'up' > up.csv
@@ -71,14 +69,14 @@ duramenctl query -- '-up'`,
 
 func run(ctx context.Context, env cli.Env, s settings, args []string, now time.Time) error {
 	if len(args) != 1 {
-		return cli.Usagef("give one expression, quoted, not %d arguments", len(args))
+		return cli.Usagef("expected one quoted PromQL expression, got %d arguments", len(args))
 	}
 	if !slices.Contains([]string{"table", "json", "csv", "plot"}, s.format) {
-		return cli.Usagef("-format: %q is none of table, json, csv and plot", s.format)
+		return cli.Usagef("-format must be table, json, csv or plot, got %q", s.format)
 	}
 	s.width = cmp.Or(s.width, env.Width, defaultWidth)
 	if s.width < minWidth || s.height < minHeight || s.width > maxSide || s.height > maxSide {
-		return cli.Usagef("-width is %d and -height %d; use %d to %d and %d to %d", s.width, s.height, minWidth, maxSide, minHeight, maxSide)
+		return cli.Usagef("invalid plot size -width=%d -height=%d: width must be between %d and %d, height between %d and %d", s.width, s.height, minWidth, maxSide, minHeight, maxSide)
 	}
 
 	path, form, asked, err := s.request(args[0], now)
@@ -112,7 +110,7 @@ func run(ctx context.Context, env cli.Env, s settings, args []string, now time.T
 	empty := true
 	eachSample(value, func(model.Metric, model.Time, string) { empty = false })
 	if err == nil && s.failEmpty && empty {
-		err = cli.CheckFailed(errors.New("the answer has no series"))
+		err = cli.CheckFailed(errors.New("query returned no series"))
 	}
 	return err
 }
@@ -131,7 +129,7 @@ func decode(env cli.Env, a cli.Response) (model.Value, error) {
 	}
 	if err := json.Unmarshal(a.Body, &answer); err != nil || answer.Status == "" {
 		if a.Status == http.StatusOK {
-			return nil, errors.Join(errors.New("the answer is none of the Prometheus API: is the -url right?"), err)
+			return nil, errors.Join(errors.New("response is not from a Prometheus query API; check -url"), err)
 		}
 		return nil, a.Error()
 	}
@@ -150,7 +148,7 @@ func decode(env cli.Env, a cli.Response) (model.Value, error) {
 		"vector": as[model.Vector], "matrix": as[model.Matrix], "scalar": as[*model.Scalar], "string": as[*model.String],
 	}[answer.Data.ResultType]
 	if read == nil {
-		return nil, fmt.Errorf("the answer is a %q, which is not known", answer.Data.ResultType)
+		return nil, fmt.Errorf("unknown result type %q in the response", answer.Data.ResultType)
 	}
 	return read(answer.Data.Result)
 }
@@ -186,7 +184,7 @@ func (s *settings) request(expr string, now time.Time) (path string, form url.Va
 	}
 
 	if s.timeout <= 0 {
-		return "", nil, r, cli.Usagef("-timeout: %s is not above zero", s.timeout)
+		return "", nil, r, cli.Usagef("-timeout must be positive, got %s", s.timeout)
 	}
 	if s.start == "" && s.end == "" && s.step == "" {
 		form.Set("time", seconds(instant("-time", s.at)))
@@ -194,7 +192,7 @@ func (s *settings) request(expr string, now time.Time) (path string, form url.Va
 	}
 
 	if s.at != "now" {
-		return "", nil, r, cli.Usagef("-time asks for an instant, -start, -end and -step for a range: give one of them")
+		return "", nil, r, cli.Usagef("-time cannot be combined with -start, -end or -step")
 	}
 	r.end = instant("-end", cmp.Or(s.end, "now"))
 	r.start = r.end.Add(-time.Hour)
@@ -231,7 +229,7 @@ func step(text string) (time.Duration, error) {
 		}
 	}
 	if err != nil || d <= 0 {
-		return 0, cli.Usagef("-step: %q is no step: write 30s, 5m or a number of seconds", text)
+		return 0, cli.Usagef("-step: invalid step %q: must be a positive duration such as 30s or 5m, or a number of seconds", text)
 	}
 	return d, nil
 }

@@ -86,7 +86,7 @@ up,a,,2026-07-30T12:00:00Z,1
 up,"a, ""b""",z,2026-07-30T12:00:00Z,1e-300
 `, out)
 	_, out, _ = invoke(t, "-url="+s.URL, "-format=json", "up")
-	require.Equal(t, vector, out, "as it came") //nolint:testifylint // the bytes are meant, not what they say
+	require.Equal(t, vector, out, "the response is unmodified") //nolint:testifylint // compares bytes, not JSON values
 }
 
 const matrix = `{"status":"success","data":{"resultType":"matrix","result":[
@@ -168,11 +168,11 @@ func TestErrorsAreTheServers(t *testing.T) {
 	s.status, s.body = 503, "starting: the log is being replayed\n"
 	code, _, errs = invoke(t, "-url="+s.URL, "up")
 	require.Equal(t, cli.ExitFailed, code)
-	require.Equal(t, "query: the server answered 503 Service Unavailable: starting: the log is being replayed\n", errs)
+	require.Equal(t, "query: server returned HTTP status 503 Service Unavailable: starting: the log is being replayed\n", errs)
 
 	s.status, s.body = 200, "<html>"
 	_, _, errs = invoke(t, "-url="+s.URL, "up")
-	require.Contains(t, errs, "is the -url right?")
+	require.Contains(t, errs, "check -url")
 
 	s.body = `{"status":"success","data":{"resultType":"tensor","result":[]}}`
 	code, _, errs = invoke(t, "-url="+s.URL, "up")

@@ -17,7 +17,7 @@ func TestStep(t *testing.T) {
 	}
 	for _, text := range []string{"", "0", "-1", "-5m", "0s", "x", "NaN", "Inf", "0.0001"} {
 		_, err := step(text)
-		require.ErrorContains(t, err, "is no step", text)
+		require.ErrorContains(t, err, "invalid step", text)
 	}
 	require.Equal(t, time.Minute, defaultStep(time.Hour, 60))
 	require.Equal(t, time.Second, defaultStep(time.Second, 60), "never below a second")

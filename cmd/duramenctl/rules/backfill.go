@@ -48,26 +48,31 @@ func backfillCommand() cli.Command {
 	var wait time.Duration
 	return cli.Command{
 		Name: "backfill", Args: "-bucket=BUCKET -from=TIME [flags] NAMESPACE GROUP [RULE...]",
-		Summary: "evaluate the recording rules of a group over the past",
-		Long: `Rules are evaluated at the times at which a ruler does it, day by day and one after the other, so that each reads the results of those
-before it. With the names of rules only these are. Results become blocks in the bucket, as by blocks upload. A sample that is there stays as it
-is: after an interruption run it again, and delete series first that are to be computed anew.
+		Summary: "evaluate the recording rules of a group over a past time range",
+		Long: `Evaluates the recording rules of a group at the same timestamps as a ruler would, and uploads the
+results as blocks, like "duramenctl blocks upload". The rules are backfilled one at a time, so each
+rule can read the results of the preceding rules. RULE arguments select rules by name.
 
-Queries ask ingesters alone for the last 11 hours, and those take no blocks: these hours cannot be filled in. Neither can rules that result in
-native histograms, or that need their own results of the evaluation before.`,
+Existing samples are kept, so it is safe to run the command again after an interruption. To
+recompute a series, delete it first.
+
+The following cannot be backfilled:
+  - The last 11 hours. Queries read this period only from ingesters, not from the bucket.
+  - Rules that produce native histograms.
+  - Rules that depend on their own results from the previous evaluation.`,
 		Example: `duramenctl rules backfill -bucket=./data/bucket -tenant=team-a -from=-30d node up
 duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 node up job:up:sum`,
 		Flags: func(f *flag.FlagSet) {
 			bucket.RegisterBucket(f)
-			server.RegisterURL(f, cli.DefaultURL, "Where a Duramen on this bucket listens.")
-			f.StringVar(&server.Tenant, "tenant", "anonymous", "The tenant. A single node shows that of its tenancy.default-tenant.")
-			f.StringVar(&from, "from", "", "The `time` of the first results, such as -30d or 2026-07-01.")
-			f.StringVar(&to, "to", "-11h1m", "The `time` before which results end. The default is the latest possible.")
-			duration.Var(f, &wait, "wait", time.Minute, "How long the server may take to see a block.")
+			server.RegisterURL(f, cli.DefaultURL, "Base URL of a Duramen server that uses this bucket.")
+			f.StringVar(&server.Tenant, "tenant", "anonymous", "Tenant ID. For a single node, use its tenancy.default-tenant.")
+			f.StringVar(&from, "from", "", "Start `time` of the backfill, such as -30d or 2026-07-01.")
+			f.StringVar(&to, "to", "-11h1m", "End `time` of the backfill (exclusive). The default is the latest allowed time.")
+			duration.Var(f, &wait, "wait", time.Minute, "Maximum time to wait for the uploaded blocks of a rule to become queryable.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			if len(args) < 2 {
-				return cli.Usagef("give a namespace and a group")
+				return cli.Usagef("expected a namespace and a group as arguments")
 			}
 			if err := tenant.ValidateID(server.Tenant); err != nil {
 				return cli.Usagef("-tenant: %w", err)
@@ -100,8 +105,7 @@ func period(from, to string, now time.Time) (begin, end time.Time, err error) {
 		end, err = cli.ParseTime(to, now)
 	}
 	if latest := backfill.QueryableBefore(now); err == nil && (end.After(latest) || !begin.Before(end)) {
-		err = fmt.Errorf("results can be filled in up to %s, and -from is before -to: queries ask ingesters alone for the last 11 hours, and "+
-			"those take no blocks", latest.UTC().Format(time.DateTime))
+		err = fmt.Errorf("the start must be before the end, and the end must not be after %s, because queries read the last 11 hours only from ingesters", latest.UTC().Format(time.DateTime))
 	}
 	if err != nil {
 		err = cli.Usagef("-from, -to: %w", err)
@@ -134,7 +138,7 @@ func (p *past) load(ctx context.Context, namespace, name string) error {
 	}
 	g := find(all, &rulestore.Group{Namespace: namespace, RuleGroup: rulefmt.RuleGroup{Name: name}})
 	if g == nil {
-		return fmt.Errorf("tenant %s has no group %q in the namespace %q", p.server.Tenant, name, namespace)
+		return fmt.Errorf("tenant %s has no rule group %q in namespace %q", p.server.Tenant, name, namespace)
 	}
 
 	// The server supplies the defaults for settings that the group omits.
@@ -164,7 +168,7 @@ func (p *past) load(ctx context.Context, namespace, name string) error {
 		}
 	}
 	if options.Interval <= 0 {
-		return errors.New("the server does not say how often the group is evaluated: try again")
+		return errors.New("the server has not reported the evaluation interval of the group yet; try again")
 	}
 
 	for _, r := range g.Rules {
@@ -180,7 +184,7 @@ func (p *past) load(ctx context.Context, namespace, name string) error {
 		p.rules = append(p.rules, rules.NewGroup(options))
 	}
 	if len(p.rules) == 0 {
-		return errors.New("the group has no such recording rules")
+		return errors.New("no matching recording rules in the group")
 	}
 	return p.check()
 }
@@ -192,7 +196,7 @@ func (p *past) check() (err error) {
 	for i, r := range p.rules {
 		rule := r.Rules()[0]
 		refuse := func(format string, args ...any) {
-			err = fmt.Errorf("%s cannot be filled in, because it "+format+": name the rules that can", append([]any{rule.Name()}, args...)...)
+			err = fmt.Errorf("rule %s cannot be backfilled because it "+format+": name the rules that can", append([]any{rule.Name()}, args...)...)
 		}
 		for _, name := range []string{"start()", "end()", "step()", "range()"} {
 			if strings.Contains(rule.Query().String(), name) {
@@ -258,7 +262,7 @@ func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, 
 	p.results, p.there, p.samples = map[int64]promql.Vector{}, map[string]map[int64]bool{}, 0
 	for _, s := range found {
 		if len(s.Histograms) > 0 {
-			return errors.New("it results in native histograms, which cannot be filled in: name the rules that can")
+			return errors.New("rule produces native histograms, which cannot be backfilled; select the other rules by name")
 		}
 		for _, v := range s.Values {
 			t := int64(v.Timestamp)
@@ -291,7 +295,7 @@ func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, 
 	var wrong error
 	for at := first; !at.After(last); at = at.Add(r.Interval()) {
 		if r.Eval(ctx, at.Add(p.offset)); rule.LastError() != nil { // A ruler would have failed in the same way.
-			wrong = fmt.Errorf("%s has no result at %s: %w", rule.Name(), at.Format(time.DateTime), rule.LastError())
+			wrong = fmt.Errorf("rule %s failed at %s: %w", rule.Name(), at.Format(time.DateTime), rule.LastError())
 		}
 	}
 	if wrong != nil {

@@ -38,7 +38,7 @@ func definitions(ctx context.Context, server *cli.Server) (all []rulestore.Group
 
 	var found map[string][]rulefmt.RuleGroup
 	if err := yaml.Unmarshal(res.Body, &found); err != nil {
-		return nil, fmt.Errorf("%s%s has no rules: is the -url right? %w", server.URL, definitionsPath, err)
+		return nil, fmt.Errorf("invalid rule list from %s%s (check -url): %w", server.URL, definitionsPath, err)
 	}
 	for _, namespace := range slices.Sorted(maps.Keys(found)) {
 		for _, g := range found[namespace] {
@@ -120,7 +120,7 @@ func show(w io.Writer, changes []change) error {
 		} else if c.new == nil {
 			mark, g = "-", c.old
 		}
-		fmt.Fprintf(w, "%s group %q of namespace %q, %d rules\n", mark, g.Name, g.Namespace, len(g.Rules))
+		fmt.Fprintf(w, "%s group %q in namespace %q, %d rules\n", mark, g.Name, g.Namespace, len(g.Rules))
 		if mark == "~" {
 			showOnly(w, "-", c.old, c.new)
 			showOnly(w, "+", c.new, c.old)
@@ -171,11 +171,11 @@ func apply(ctx context.Context, w io.Writer, server *cli.Server, changes []chang
 			})
 		}
 		if err := g.Wait(); err != nil {
-			return fmt.Errorf("%w (run it again to go on)", err)
+			return fmt.Errorf("%w (run the command again to resume)", err)
 		}
 	}
 
-	_, err := fmt.Fprintf(w, "%d groups changed, %d refused\n", len(changes)-len(wrong), len(wrong))
+	_, err := fmt.Fprintf(w, "%d groups changed, %d rejected\n", len(changes)-len(wrong), len(wrong))
 	return cmp.Or(err, cli.CheckFailed(errors.Join(wrong...)))
 }
 
@@ -184,7 +184,7 @@ func (c change) apply(ctx context.Context, server *cli.Server) error {
 		return send(ctx, server, http.MethodDelete, "", c.old.Namespace, c.old.Name)
 	}
 	if err := send(ctx, server, http.MethodPost, text(c.new), c.new.Namespace); err != nil {
-		return fmt.Errorf("group %q of namespace %q: %w", c.new.Name, c.new.Namespace, err)
+		return fmt.Errorf("group %q in namespace %q: %w", c.new.Name, c.new.Namespace, err)
 	}
 	return nil
 }

@@ -32,7 +32,7 @@ func expressions() parser.Parser {
 // error that matches cli.ErrCheckFailed.
 func read(names []string) (all []rulestore.Group, _ error) {
 	if len(names) == 0 {
-		return nil, cli.Usagef("give at least one file")
+		return nil, cli.Usagef("expected at least one rule file as argument")
 	}
 	var wrong []error
 	for _, name := range names {
@@ -47,7 +47,7 @@ func read(names []string) (all []rulestore.Group, _ error) {
 		for _, g := range groups {
 			g.Namespace = cmp.Or(g.Namespace, strings.TrimSuffix(filepath.Base(name), filepath.Ext(name)))
 			if find(all, &g) != nil {
-				wrong = append(wrong, fmt.Errorf("%s: group %q of namespace %q is there twice", name, g.Name, g.Namespace))
+				wrong = append(wrong, fmt.Errorf("%s: group %q in namespace %q is defined more than once", name, g.Name, g.Namespace))
 			}
 			all = append(all, g)
 		}
@@ -57,9 +57,10 @@ func read(names []string) (all []rulestore.Group, _ error) {
 
 func checkCommand() cli.Command {
 	return cli.Command{
-		Name: "check", Args: "FILE...", Summary: "check rule files, without a server",
-		Long: `Says where what is wrong, as load would refuse it. Two rules with the same name and labels are wrong, too: each writes over the
-other's series. The files together are taken for those of one tenant.`,
+		Name: "check", Args: "FILE...", Summary: "validate rule files locally",
+		Long: `Reports every error for which "duramenctl rules load" would reject the files, with its position.
+Also reports duplicate rules with the same name and labels, which would overwrite each other's
+series. All files are treated as belonging to one tenant.`,
 		Example: "duramenctl rules check rules/*.yml",
 		Run: func(_ context.Context, env cli.Env, names []string) error {
 			all, err := read(names)
@@ -70,14 +71,15 @@ other's series. The files together are taken for those of one tenant.`,
 			var wrong []error
 			for _, g := range all {
 				for _, r := range g.Rules {
-					key, place := r.Record+r.Alert+rules.FromMaps(g.Labels, r.Labels).String(), fmt.Sprintf("group %q of namespace %q", g.Name, g.Namespace)
+					key := r.Record + r.Alert + rules.FromMaps(g.Labels, r.Labels).String()
+					place := fmt.Sprintf("group %q in namespace %q", g.Name, g.Namespace)
 					if other, twice := first[key]; twice {
-						wrong = append(wrong, fmt.Errorf("rule %s is in %s, and again in %s", key, other, place))
+						wrong = append(wrong, fmt.Errorf("duplicate rule %s: defined in %s and in %s", key, other, place))
 					}
 					first[key] = place
 				}
 			}
-			_, err = fmt.Fprintf(env.Stdout, "%d groups, %d different rules\n", len(all), len(first))
+			_, err = fmt.Fprintf(env.Stdout, "%d groups, %d distinct rules\n", len(all), len(first))
 			return cmp.Or(err, cli.CheckFailed(errors.Join(wrong...)))
 		},
 	}
@@ -88,15 +90,16 @@ func importCommand() cli.Command {
 	var l loading
 	var prefix string
 	return cli.Command{
-		Name: "import", Args: "-bucket=BUCKET [flags] [TENANT...]", Summary: "take over the rules that Cortex or Mimir keeps in a bucket",
-		Long: `The bucket is that of its ruler_storage, and is only read. Each tenant's groups are stored for the same tenant of the server, in the
-place of those with the same names. What Duramen would not evaluate as its author expects is named and left out.`,
+		Name: "import", Args: "-bucket=BUCKET [flags] [TENANT...]", Summary: "import rule groups from a Cortex or Mimir bucket",
+		Long: `Reads the rule groups from the ruler_storage bucket of Cortex or Mimir and stores them on the
+Duramen server for the same tenants. Existing groups with the same name are replaced. Groups that
+use unsupported features are reported and skipped. The bucket is not modified.`,
 		Example: "duramenctl rules import -bucket='s3://rules/?endpoint=localhost:9000&region=us-east-1&insecure=true' -dry-run",
 		Flags: func(f *flag.FlagSet) {
 			bucket.RegisterBucket(f)
-			l.server.RegisterURL(f, cli.DefaultURL, "Where Duramen listens, without a path.")
-			f.StringVar(&prefix, "prefix", "rules/", "What the names of the rules' objects begin with.")
-			f.BoolVar(&l.showing, "dry-run", false, "Change nothing and show what would be changed, as rules diff.")
+			l.server.RegisterURL(f, cli.DefaultURL, "Base URL of the Duramen server, without an API path.")
+			f.StringVar(&prefix, "prefix", "rules/", "Object name prefix of the rule groups in the bucket.")
+			f.BoolVar(&l.showing, "dry-run", false, `Print the changes without applying them, like "rules diff".`)
 		},
 		Run: func(ctx context.Context, env cli.Env, tenants []string) error {
 			var wrong []error
@@ -107,7 +110,7 @@ place of those with the same names. What Duramen would not evaluate as its autho
 						return nil
 					}
 					if err != nil {
-						wrong = append(wrong, fmt.Errorf("left out: %w", err))
+						wrong = append(wrong, fmt.Errorf("skipped: %w", err))
 						return nil
 					}
 					found[id] = append(found[id], g)
@@ -115,7 +118,7 @@ place of those with the same names. What Duramen would not evaluate as its autho
 				})
 			})
 			if err == nil && len(found)+len(wrong) == 0 {
-				err = fmt.Errorf("there are no rules in the bucket below %s", prefix)
+				err = fmt.Errorf("no rule groups found in the bucket under the prefix %s", prefix)
 			}
 
 			for _, id := range slices.Sorted(maps.Keys(found)) {

@@ -20,7 +20,7 @@ import (
 // Command returns the "rules" command group.
 func Command() cli.Command {
 	return cli.Command{
-		Name: "rules", Summary: "check, load, compare, import and backfill recording and alerting rules",
+		Name: "rules", Summary: "manage and backfill recording and alerting rules",
 		Example: "duramenctl rules load -url=http://localhost:9009 rules.yml",
 		Commands: []cli.Command{
 			checkCommand(), loadCommand(), diffCommand(), listCommand(), getCommand(), deleteCommand(), importCommand(), backfillCommand(),
@@ -35,7 +35,7 @@ func listCommand() cli.Command {
 		Flags: server.RegisterFlags,
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			if len(args) > 0 {
-				return cli.Usagef("no arguments are taken")
+				return cli.Usagef("this command takes no arguments")
 			}
 			all, err := definitions(ctx, &server)
 			if err != nil {
@@ -58,14 +58,15 @@ func listCommand() cli.Command {
 func getCommand() cli.Command {
 	var server cli.Server
 	return cli.Command{
-		Name: "get", Args: "[flags] [NAMESPACE [GROUP]]", Summary: "print rule groups as YAML that load takes",
-		Long: "Each namespace is a document, as mimirtool has them. A Prometheus takes one without its line \"namespace:\".",
+		Name: "get", Args: "[flags] [NAMESPACE [GROUP]]", Summary: "print rule groups as YAML",
+		Long: `Prints one YAML document per namespace, in the format of mimirtool. "duramenctl rules load"
+accepts this output. To use a document as a Prometheus rule file, remove its "namespace:" line.`,
 		Example: `duramenctl rules get > rules.yml
 duramenctl rules get node up`,
 		Flags: server.RegisterFlags,
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			if len(args) > 2 {
-				return cli.Usagef("give a namespace and a group at most")
+				return cli.Usagef("expected at most a namespace and a group as arguments")
 			}
 			all, err := definitions(ctx, &server)
 			if err != nil {
@@ -88,7 +89,7 @@ duramenctl rules get node up`,
 				last.Groups = append(last.Groups, g.RuleGroup)
 			}
 			if len(found) == 0 {
-				return fmt.Errorf("%s has no such rules", server.URL)
+				return fmt.Errorf("no matching rule groups found on %s", server.URL)
 			}
 
 			out := yaml.NewEncoder(env.Stdout)
@@ -109,12 +110,12 @@ duramenctl rules get node up`,
 func deleteCommand() cli.Command {
 	var server cli.Server
 	return cli.Command{
-		Name: "delete", Args: "[flags] NAMESPACE [GROUP]", Summary: "delete a rule group, or all of a namespace",
+		Name: "delete", Args: "[flags] NAMESPACE [GROUP]", Summary: "delete a rule group or a whole namespace",
 		Example: "duramenctl rules delete -tenant=team-a node up",
 		Flags:   server.RegisterFlags,
 		Run: func(ctx context.Context, _ cli.Env, args []string) error {
 			if len(args) != 1 && len(args) != 2 {
-				return cli.Usagef("give a namespace, or a namespace and a group")
+				return cli.Usagef("expected a namespace and an optional group as arguments")
 			}
 			return send(ctx, &server, "DELETE", "", args...)
 		},
@@ -130,20 +131,21 @@ type loading struct {
 
 func (l *loading) registerFlags(f *flag.FlagSet) {
 	l.server.RegisterFlags(f)
-	f.BoolVar(&l.prune, "prune", false, "Delete what the files do not have, in the namespaces that they have.")
-	f.BoolVar(&l.pruneAll, "prune-all", false, "Delete everything that the files do not have.")
+	f.BoolVar(&l.prune, "prune", false, "Delete the groups that are not in the files, but only in namespaces that the files use.")
+	f.BoolVar(&l.pruneAll, "prune-all", false, "Delete the groups that are not in the files, in all namespaces.")
 }
 
 func loadCommand() cli.Command {
 	var l loading
 	return cli.Command{
-		Name: "load", Args: "[flags] FILE...", Summary: "store the rules of files, in the place of groups with the same names",
-		Long: `Files are those of Prometheus, or of mimirtool, which name their namespace; without one it is the file's name without folder and
-ending. Nothing is stored when a file is wrong.`,
+		Name: "load", Args: "[flags] FILE...", Summary: "upload rule files, replacing groups with the same name",
+		Long: `Accepts Prometheus rule files and mimirtool files with a "namespace" field. If a file does not set
+a namespace, its name without directory and extension is used. If any file is invalid, no rules
+are uploaded.`,
 		Example: `duramenctl rules load -tenant=team-a -prune rules/*.yml`,
 		Flags: func(f *flag.FlagSet) {
 			l.registerFlags(f)
-			f.BoolVar(&l.showing, "dry-run", false, "Change nothing and show what would be changed, as rules diff.")
+			f.BoolVar(&l.showing, "dry-run", false, `Print the changes without applying them, like "rules diff".`)
 		},
 		Run: l.run,
 	}
@@ -152,7 +154,7 @@ ending. Nothing is stored when a file is wrong.`,
 func diffCommand() cli.Command {
 	l := loading{showing: true}
 	return cli.Command{
-		Name: "diff", Args: "[flags] FILE...", Summary: "show what load would change; exit code 3 when there is something",
+		Name: "diff", Args: "[flags] FILE...", Summary: "compare rule files with the server; exit with code 3 if they differ",
 		Example: "duramenctl rules diff -tenant=team-a -prune rules/*.yml", Flags: l.registerFlags, Run: l.run,
 	}
 }

@@ -39,7 +39,7 @@ func TestBucketCopy(t *testing.T) {
 	interrupted(t, syscall.SIGINT, s3dir, "-from="+disk, "-to="+s3URL(s3, bucketName), "-parallel=1")
 	s := ctl(t, awsEnv(), "bucket", "copy", "-from="+disk, "-to="+s3URL(s3, bucketName))
 	require.Zero(t, s.code, s.errors)
-	require.Regexp(t, `team-a: copied version 13 with 13 blocks: \d+ objects, .*; [1-9]\d* objects, .*, were there`, s.out)
+	require.Regexp(t, `team-a: copied version 13 with 13 blocks: \d+ objects, .*; [1-9]\d* objects, .*, already present`, s.out)
 	requireSame(t, disk, s3dir)
 	s = ctl(t, awsEnv(), "blocks", "check", "-bucket="+s3URL(s3, bucketName))
 	require.Zero(t, s.code, s.out)
@@ -65,7 +65,7 @@ func TestBucketCopy(t *testing.T) {
 	fill(t, onDisk, "team-a", start.Add(31*time.Minute))
 	s = ctl(t, nil, "bucket", "copy", "-from="+disk, "-to="+back)
 	require.Equal(t, 3, s.code)
-	require.Contains(t, s.errors, "a history of its own")
+	require.Contains(t, s.errors, "has diverged from the source")
 	s3.Kill()
 	s = ctl(t, awsEnv(), "bucket", "copy", "-from="+disk, "-to="+s3URL(s3, bucketName))
 	require.Equal(t, 1, s.code)
@@ -109,7 +109,7 @@ func interrupted(t *testing.T, sig syscall.Signal, dst string, args ...string) {
 	}
 	if sig == syscall.SIGINT {
 		require.Equal(t, 1, cmd.ProcessState.ExitCode())
-		require.Contains(t, errs.String(), "run it again")
+		require.Contains(t, errs.String(), "run the command again")
 	}
 	for name := range objectsIn(t, dst) {
 		require.False(t, strings.HasPrefix(name, "team-a/duramen/manifest/"), "the manifest is last: %s", name)

@@ -52,16 +52,16 @@ func TestRulesOfFiles(t *testing.T) {
 	}
 	rules(1, "get", url)
 	s := rules(3, "diff", url, tools, plain)
-	require.Contains(t, s.out, `+ group "up" of namespace "plain.rules", 2 rules`)
+	require.Contains(t, s.out, `+ group "up" in namespace "plain.rules", 2 rules`)
 	require.Equal(t, s.out, rules(3, "load", url, "-dry-run", tools, plain).out)
-	require.Contains(t, rules(0, "load", url, tools, plain).out, "43 groups changed, 0 refused")
+	require.Contains(t, rules(0, "load", url, tools, plain).out, "43 groups changed, 0 rejected")
 	require.Empty(t, rules(0, "diff", url, "-prune-all", tools, plain).out)
 
 	saved := file("saved.yml", rules(0, "get", url).out)
 	require.Empty(t, rules(0, "diff", url, "-prune-all", saved).out)
 	require.Regexp(t, `plain.rules +up +1m +2`, rules(0, "list", url).out)
 	rules(0, "delete", url, "a/b", "g/h")
-	require.Equal(t, "+ group \"g/h\" of namespace \"a/b\", 1 rules\n", rules(3, "diff", url, saved).out)
+	require.Equal(t, "+ group \"g/h\" in namespace \"a/b\", 1 rules\n", rules(3, "diff", url, saved).out)
 	rules(0, "delete", url, "a/b")
 	rules(3, "delete", url, "a/b")
 	require.Contains(t, rules(0, "load", url, saved).out, "7 groups changed")
@@ -81,8 +81,8 @@ func TestRulesOfFiles(t *testing.T) {
 	}
 	require.Contains(t, rules(3, "check", file("config.yml", "global: {}")).errors, "line 1: field global not found in a rule file")
 	twice := file("twice.yml", "groups:\n- {name: g, rules: [{record: r, expr: up}]}\n- {name: h, rules: [{record: r, expr: down}]}")
-	require.Contains(t, rules(3, "check", twice).errors, `rule r{} is in group "g" of namespace "twice", and again in group "h"`)
-	require.Contains(t, rules(3, "check", twice, twice).errors, "is there twice")
+	require.Contains(t, rules(3, "check", twice).errors, `duplicate rule r{}: defined in group "g" in namespace "twice" and in group "h"`)
+	require.Contains(t, rules(3, "check", twice, twice).errors, "is defined more than once")
 	rules(0, "check", changed)
 }
 
@@ -103,13 +103,13 @@ func TestRulesOfPeers(t *testing.T) {
 	args := []string{"rules", "import", "-bucket=" + peers, "-url=" + n.URL}
 	s := ctl(t, nil, append(args, "-dry-run")...)
 	require.Equal(t, 3, s.code)
-	require.Equal(t, "tenant team-a:\n+ group \"up\" of namespace \"node/a\", 1 rules\ntenant team-b:\n+ group \"up\" of namespace \"node/a\", 1 rules\n", s.out)
+	require.Equal(t, "tenant team-a:\n+ group \"up\" in namespace \"node/a\", 1 rules\ntenant team-b:\n+ group \"up\" in namespace \"node/a\", 1 rules\n", s.out)
 	s = ctl(t, nil, append(args, "team-b")...)
 	require.Zero(t, s.code, s.errors)
 	s = ctl(t, nil, args...)
 	require.Equal(t, 3, s.code, "one is left out")
 	require.Contains(t, s.errors, `group "aligned" of namespace "node/a": align_evaluation_time_on_interval is not supported`)
-	require.Contains(t, s.out, "tenant team-a:\n1 groups changed, 0 refused\ntenant team-b:\n0 groups changed")
+	require.Contains(t, s.out, "tenant team-a:\n1 groups changed, 0 rejected\ntenant team-b:\n0 groups changed")
 	s = ctl(t, nil, "rules", "get", "-url="+n.URL, "-tenant=team-a", "node/a", "up")
 	require.Contains(t, s.out, "record: up:sum")
 	s = ctl(t, nil, append(args, "-prefix=alerts/")...)
@@ -157,10 +157,10 @@ func TestRulesOfThePast(t *testing.T) {
 	}
 	s = fill()
 	require.Equal(t, 1, s.code)
-	require.Contains(t, s.errors, "itself cannot be filled in, because it needs itself of the evaluation before")
+	require.Contains(t, s.errors, "rule itself cannot be backfilled because it reads itself from the previous evaluation")
 	s = fill("-to=-1h")
 	require.Equal(t, 2, s.code)
-	require.Contains(t, s.errors, "ingesters alone for the last 11 hours")
+	require.Contains(t, s.errors, "the last 11 hours only from ingesters")
 	only := []string{"-to=" + begin.Add(3*time.Hour).Format(time.RFC3339), "room:temperature", "temperature:max", "temperature:count"}
 	s = fill(only...)
 	require.Zero(t, s.code, s.out+s.errors)
@@ -206,6 +206,6 @@ func TestRulesOfThePast(t *testing.T) {
 
 	s = fill("-to="+begin.Add(time.Hour).Format(time.RFC3339), "same")
 	require.Equal(t, 3, s.code, s.out)
-	require.Contains(t, s.errors, "same has no result at")
+	require.Contains(t, s.errors, "rule same failed at")
 	require.Contains(t, s.errors, "same labelset")
 }

@@ -49,7 +49,7 @@ func TestFromCortex(t *testing.T) {
 	s.migrated("team-a", 8)
 	said := s.step()
 	require.Equal(t, 2, strings.Count(said, "another program"), "blocks")
-	require.Contains(t, said, "2 blocks listed, 0 lack objects, 2 in the bucket are not listed")
+	require.Contains(t, said, "2 blocks in the manifest, 0 incomplete, 2 in the bucket but not in the manifest")
 	require.Contains(t, s.step(), " 0 faults in 0 blocks")
 	require.Contains(t, s.step(), "  240\n")
 }

@@ -157,9 +157,9 @@ func TestUnreadableManifest(t *testing.T) {
 
 	said := s.fails(3)
 	require.Contains(t, said, "checksum does not match")
-	require.Contains(t, said, "the newest version that can be read is 2")
-	require.Contains(t, s.step(), "version 4 with 3 blocks would be")
-	require.Contains(t, s.step(), "written: version 4 with 3 blocks")
+	require.Contains(t, said, "the latest readable version is 2")
+	require.Contains(t, s.step(), "to write manifest version 4 with 3 blocks")
+	require.Contains(t, s.step(), "wrote manifest version 4 with 3 blocks")
 	require.Contains(t, s.step(), ": 0 faults in 0 blocks")
 	s.requireAll(30)
 }

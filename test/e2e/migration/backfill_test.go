@@ -37,7 +37,7 @@ func TestBackfill(t *testing.T) {
 	listed := ""
 	eventually(t, func() error { // marks of blocks are looked at once these are listed
 		listed = run(t, ctlBinary, "manifest", "show", "-bucket="+bucket, "mimir")
-		if n := strings.Count(listed, "not compacted: "); n != 2 {
+		if n := strings.Count(listed, "excluded from compaction: "); n != 2 {
 			return fmt.Errorf("%d blocks are marked against compaction", n)
 		}
 		return nil
