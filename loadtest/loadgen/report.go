@@ -28,7 +28,7 @@ type Report struct {
 func (r *Report) PerSecond() float64 { return float64(r.Acknowledged) / max(r.Took.Seconds(), 1e-9) }
 
 // record adds the final outcome of one request to the report.
-func (r *Report) settle(f loadledger.Fate, samples int, took time.Duration, err error) {
+func (r *Report) record(f loadledger.Fate, samples int, took time.Duration, err error) {
 	switch f {
 	case loadledger.Acknowledged:
 		r.Acknowledged += int64(samples)
@@ -64,15 +64,15 @@ func (r *Report) add(o *Report) {
 // Latency is a fixed-size histogram of durations. Its buckets grow exponentially, by about 1.1%
 // each.
 type Latency struct {
-	counts [63*perDouble + 1]int64
+	counts [63*bucketsPerDoubling + 1]int64
 	max    time.Duration
 }
 
 // bucketsPerDoubling is the number of Latency buckets between a duration and twice that duration.
-const perDouble = 64
+const bucketsPerDoubling = 64
 
 func (l *Latency) add(d time.Duration) {
-	l.counts[int(perDouble*math.Log2(float64(max(1, d))))]++
+	l.counts[int(bucketsPerDoubling*math.Log2(float64(max(1, d))))]++
 	l.max = max(l.max, d)
 }
 
@@ -85,7 +85,7 @@ func (l *Latency) Quantile(q float64) time.Duration {
 	}
 	for i, n := range l.counts {
 		if seen += n; float64(seen) > q*float64(total) {
-			return min(time.Duration(math.Ceil(math.Exp2(float64(i+1)/perDouble))), l.max)
+			return min(time.Duration(math.Ceil(math.Exp2(float64(i+1)/bucketsPerDoubling))), l.max)
 		}
 	}
 	return l.max

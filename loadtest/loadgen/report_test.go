@@ -30,7 +30,7 @@ func TestQuantiles(t *testing.T) {
 	require.Equal(t, all[len(all)-1], l.Quantile(1))
 }
 
-func TestAnyDurationHasABucket(t *testing.T) {
+func TestLatencyAcceptsAnyDuration(t *testing.T) {
 	for _, d := range []time.Duration{-5, 0, 1, 2, 3, time.Hour, 1 << 60} {
 		var l Latency
 		l.add(d)

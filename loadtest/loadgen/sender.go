@@ -189,7 +189,7 @@ func (w *worker) run(ctx context.Context) error {
 		from, to := w.plan.AliveChunks(scrape)
 		for ; forgotten < from; forgotten++ {
 			for tenant := range tenants {
-				if w.mine(tenant, forgotten) {
+				if w.owns(tenant, forgotten) {
 					w.plan.Forget(tenant, forgotten)
 				}
 			}
@@ -197,7 +197,7 @@ func (w *worker) run(ctx context.Context) error {
 
 		for chunk := from; chunk < to; chunk++ {
 			for tenant := range tenants {
-				if !w.mine(tenant, chunk) || scrape < w.next(tenant, chunk) {
+				if !w.owns(tenant, chunk) || scrape < w.next(tenant, chunk) {
 					continue
 				}
 				position := ((chunk-from)*tenants + tenant) * w.plan.Config().PerRequest
@@ -214,7 +214,7 @@ func (w *worker) run(ctx context.Context) error {
 }
 
 // owns reports whether a tenant's chunk of series is assigned to this worker.
-func (w *worker) mine(tenant, chunk int) bool {
+func (w *worker) owns(tenant, chunk int) bool {
 	return (chunk*len(w.plan.Tenants())+tenant)%w.cfg.Connections == w.number
 }
 
@@ -252,8 +252,8 @@ type request struct{ tenant, chunk, scrape int }
 // server quickly, and long enough not to overload it. A Retry-After header can extend the delay up
 // to maxRetryAfter.
 const (
-	minPause      = 50 * time.Millisecond
-	maxPause      = 2 * time.Second
+	minBackoff    = 50 * time.Millisecond
+	maxBackoff    = 2 * time.Second
 	maxRetryAfter = time.Minute
 )
 
@@ -265,37 +265,37 @@ func (w *worker) send(ctx context.Context, r request) error {
 	w.body = s2.EncodeSnappy(w.body[:cap(w.body)], w.raw)
 	w.report.Requests++
 
-	pause := minPause
+	backoff := minBackoff
 	for attempt := 1; ; attempt++ {
 		begin := time.Now()
 		a, err := w.to[r.tenant].Push(ctx, version, w.body)
 		took := time.Since(begin)
 		w.report.Statuses[a.Status]++ // The status is 0 if there was no response.
-		fate, err := judge(a, err, version, to-from)
+		outcome, err := classify(a, err, version, to-from)
 		retry := errors.Is(err, errRetry) && ctx.Err() == nil && (w.cfg.Attempts == 0 || attempt < w.cfg.Attempts)
 		if err != nil && ctx.Err() == nil {
 			w.opts.OnTrouble(err.Error())
 		}
 		if !retry {
-			w.report.settle(fate, to-from, took, err)
+			w.report.record(outcome, to-from, took, err)
 			w.opts.OnSamples(to - from)
-			return w.settled(ctx, r, fate, err)
+			return w.finish(ctx, r, outcome, err)
 		}
 
 		w.report.Retries++
-		if service.Wait(ctx, max(pause, min(a.RetryAfter(time.Now()), maxRetryAfter))) != nil {
-			w.report.settle(fate, to-from, took, err)
-			return w.settled(ctx, r, fate, err)
+		if service.Wait(ctx, max(backoff, min(a.RetryAfter(time.Now()), maxRetryAfter))) != nil {
+			w.report.record(outcome, to-from, took, err)
+			return w.finish(ctx, r, outcome, err)
 		}
-		pause = min(2*pause, maxPause)
+		backoff = min(2*backoff, maxBackoff)
 	}
 }
 
 // finish passes the outcome of a request to the Recorder. It returns an error if the worker must
 // stop.
-func (w *worker) settled(ctx context.Context, r request, fate loadledger.Fate, err error) error {
+func (w *worker) finish(ctx context.Context, r request, outcome loadledger.Fate, err error) error {
 	if w.opts.Notes != nil {
-		if err := w.opts.Notes.Note(r.tenant, r.chunk, r.scrape, fate); err != nil {
+		if err := w.opts.Notes.Note(r.tenant, r.chunk, r.scrape, outcome); err != nil {
 			return err
 		}
 	}
@@ -308,13 +308,13 @@ func (w *worker) settled(ctx context.Context, r request, fate loadledger.Fate, e
 // errRetry marks a failed request that should be retried. errRejected marks a request whose samples
 // were rejected, which must not be retried.
 var (
-	errRetry   = errors.New("recoverable error")
-	errRefused = errors.New("samples rejected")
+	errRetry    = errors.New("recoverable error")
+	errRejected = errors.New("samples rejected")
 )
 
 // classify maps the result of a request with n samples to an outcome. The returned error is nil
 // only if the samples were acknowledged.
-func judge(a writeclient.Answer, err error, v writeclient.Version, n int) (loadledger.Fate, error) {
+func classify(a writeclient.Answer, err error, v writeclient.Version, n int) (loadledger.Fate, error) {
 	switch {
 	case errors.Is(err, writeclient.ErrRequest):
 		return loadledger.Unknown, err
@@ -329,29 +329,29 @@ func judge(a writeclient.Answer, err error, v writeclient.Version, n int) (loadl
 	case a.OK():
 		return loadledger.Acknowledged, nil
 	case a.Retry():
-		return loadledger.Unknown, fmt.Errorf("%w: %s", errRetry, text(a))
+		return loadledger.Unknown, fmt.Errorf("%w: %s", errRetry, describeResponse(a))
 	case v == writeclient.V2 && a.Status == http.StatusUnsupportedMediaType:
-		return loadledger.Refused, fmt.Errorf("%w: %s", ErrNotStored, text(a))
-	case refusesSamples(a.Status):
-		return loadledger.Refused, fmt.Errorf("%w: %s", errRefused, text(a))
+		return loadledger.Refused, fmt.Errorf("%w: %s", ErrNotStored, describeResponse(a))
+	case rejectsSamples(a.Status):
+		return loadledger.Refused, fmt.Errorf("%w: %s", errRejected, describeResponse(a))
 	default:
-		return loadledger.Refused, fmt.Errorf("%w: %s", ErrTurnedAway, text(a))
+		return loadledger.Refused, fmt.Errorf("%w: %s", ErrTurnedAway, describeResponse(a))
 	}
 }
 
 // rejectsSamples reports whether status indicates a problem with the samples of this request only,
 // so that later requests may still succeed.
-func refusesSamples(status int) bool {
+func rejectsSamples(status int) bool {
 	return status == http.StatusBadRequest || status == http.StatusRequestEntityTooLarge ||
 		status == http.StatusUnprocessableEntity
 }
 
 // describeResponse formats the status and the start of the body of a response for an error message.
-func text(a writeclient.Answer) string {
-	const most = 300
+func describeResponse(a writeclient.Answer) string {
+	const maxBodyBytes = 300
 	body := a.Body
-	if len(body) > most {
-		body = body[:most] + "…"
+	if len(body) > maxBodyBytes {
+		body = body[:maxBodyBytes] + "…"
 	}
 	return fmt.Sprintf("server returned HTTP status %d: %s", a.Status, body)
 }

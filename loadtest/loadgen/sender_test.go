@@ -31,11 +31,11 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeServer is an in-memory Pusher that records the samples it accepts.
-type server struct {
+type fakeServer struct {
 	// respond returns the response to the n-th request, counted from 0. If it is nil, all requests
 	// succeed.
-	answer func(n int) (writeclient.Answer, error)
-	takes  time.Duration
+	respond func(n int) (writeclient.Answer, error)
+	latency time.Duration
 
 	mu       sync.Mutex
 	requests int
@@ -43,12 +43,12 @@ type server struct {
 	at       []time.Time        // arrival time of each request
 }
 
-func (s *server) Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Answer, error) {
+func (s *fakeServer) Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Answer, error) {
 	raw, err := s2.Decode(nil, body)
 	if err != nil {
 		return writeclient.Answer{}, err
 	}
-	if err := service.Wait(ctx, s.takes); err != nil {
+	if err := service.Wait(ctx, s.latency); err != nil {
 		return writeclient.Answer{}, err
 	}
 	s.mu.Lock()
@@ -57,20 +57,20 @@ func (s *server) Push(ctx context.Context, v writeclient.Version, body []byte) (
 	s.requests++
 	s.at = append(s.at, time.Now())
 	a, err := writeclient.Answer{Status: 204}, error(nil)
-	if s.answer != nil {
-		a, err = s.answer(n)
+	if s.respond != nil {
+		a, err = s.respond(n)
 	}
 	if err != nil || !a.OK() {
 		return a, err
 	}
-	written, err := s.take(v, raw)
+	written, err := s.store(v, raw)
 	if a.Header == nil && v == writeclient.V2 {
 		a.Header = http.Header{"X-Prometheus-Remote-Write-Samples-Written": {strconv.Itoa(written)}}
 	}
 	return a, err
 }
 
-func (s *server) take(v writeclient.Version, raw []byte) (int, error) {
+func (s *fakeServer) store(v writeclient.Version, raw []byte) (int, error) {
 	b := labels.NewScratchBuilder(16)
 	add := func(lset labels.Labels, t int64) { s.series[lset.String()] = append(s.series[lset.String()], t) }
 	if v == writeclient.V1 {
@@ -97,41 +97,41 @@ func (s *server) take(v writeclient.Version, raw []byte) (int, error) {
 	return len(m.Timeseries), nil
 }
 
-func newServer() *server { return &server{series: map[string][]int64{}} }
+func newServer() *fakeServer { return &fakeServer{series: map[string][]int64{}} }
 
 // fakeRecorder is an in-memory Recorder. It fails the test if a request is recorded for an
 // unclaimed scrape.
-type notes struct {
-	t       *testing.T
-	mu      sync.Mutex
-	claimed map[int]bool
-	fates   map[request]loadledger.Fate
+type fakeRecorder struct {
+	t        *testing.T
+	mu       sync.Mutex
+	claimed  map[int]bool
+	outcomes map[request]loadledger.Fate
 }
 
-func newNotes(t *testing.T) *notes {
-	return &notes{t: t, claimed: map[int]bool{}, fates: map[request]loadledger.Fate{}}
+func newRecorder(t *testing.T) *fakeRecorder {
+	return &fakeRecorder{t: t, claimed: map[int]bool{}, outcomes: map[request]loadledger.Fate{}}
 }
 
-func (n *notes) Claim(scrape int) error {
+func (n *fakeRecorder) Claim(scrape int) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.claimed[scrape] = true
 	return nil
 }
 
-func (n *notes) Note(tenant, chunk, scrape int, f loadledger.Fate) error {
+func (n *fakeRecorder) Note(tenant, chunk, scrape int, f loadledger.Fate) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.claimed[scrape] {
 		n.t.Errorf("scrape %d was sent without a claim", scrape)
 	}
-	n.fates[request{tenant, chunk, scrape}] = f
+	n.outcomes[request{tenant, chunk, scrape}] = f
 	return nil
 }
 
-func (n *notes) count(f loadledger.Fate) int {
+func (n *fakeRecorder) count(f loadledger.Fate) int {
 	count := 0
-	for _, got := range n.fates {
+	for _, got := range n.outcomes {
 		if got == f {
 			count++
 		}
@@ -155,7 +155,7 @@ func newPlan(t *testing.T, change func(*loadplan.Config)) *loadplan.Plan {
 	return p
 }
 
-func newSender(t *testing.T, cfg Config, p *loadplan.Plan, opts Options, to ...*server) *Sender {
+func newSender(t *testing.T, cfg Config, p *loadplan.Plan, opts Options, to ...*fakeServer) *Sender {
 	t.Helper()
 	pushers := make([]Pusher, len(to))
 	for i := range to {
@@ -168,7 +168,7 @@ func newSender(t *testing.T, cfg Config, p *loadplan.Plan, opts Options, to ...*
 
 // requireAll checks that each server received every sample of its tenant exactly once, and each
 // series in order.
-func requireAll(t *testing.T, p *loadplan.Plan, to ...*server) {
+func requireAll(t *testing.T, p *loadplan.Plan, to ...*fakeServer) {
 	t.Helper()
 	for tenant, srv := range to {
 		for pod := range p.Pods() {
@@ -195,7 +195,7 @@ func requireAll(t *testing.T, p *loadplan.Plan, to ...*server) {
 func TestEverySampleOnceInOrder(t *testing.T) {
 	for _, connections := range []int{1, 5} {
 		for _, churn := range []float64{0, 60} {
-			a, b, n := newServer(), newServer(), newNotes(t)
+			a, b, n := newServer(), newServer(), newRecorder(t)
 			p := newPlan(t, func(c *loadplan.Config) { c.Churn, c.Series, c.Interval = churn, 250, time.Minute })
 			progress := 0
 			var mu sync.Mutex
@@ -219,10 +219,10 @@ func TestEverySampleOnceInOrder(t *testing.T) {
 
 // TestRetriesUntilFinalResponse checks that recoverable errors are retried indefinitely, with
 // exponential backoff.
-func TestUntilItIsTold(t *testing.T) {
+func TestRetriesUntilFinalResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newServer(), newServer()
-		a.answer = func(n int) (writeclient.Answer, error) {
+		a.respond = func(n int) (writeclient.Answer, error) {
 			switch {
 			case n < 40:
 				return writeclient.Answer{}, errors.New("connection refused")
@@ -235,8 +235,8 @@ func TestUntilItIsTold(t *testing.T) {
 			}
 		}
 		p := newPlan(t, nil)
-		var troubles []string
-		r, err := newSender(t, Config{Connections: 1}, p, Options{OnTrouble: func(text string) { troubles = append(troubles, text) }},
+		var failures []string
+		r, err := newSender(t, Config{Connections: 1}, p, Options{OnTrouble: func(text string) { failures = append(failures, text) }},
 			a, b).Run(t.Context())
 		require.NoError(t, err)
 		requireAll(t, p, a, b)
@@ -244,47 +244,47 @@ func TestUntilItIsTold(t *testing.T) {
 		require.EqualValues(t, 40, r.Statuses[0])
 		require.EqualValues(t, 1, r.Statuses[429])
 		require.Equal(t, r.Statuses[0]+r.Statuses[429]+r.Statuses[503], r.Retries)
-		require.Len(t, troubles, int(r.Retries))
-		require.Contains(t, troubles[0], "connection refused")
+		require.Len(t, failures, int(r.Retries))
+		require.Contains(t, failures[0], "connection refused")
 
-		require.Equal(t, minPause, a.at[1].Sub(a.at[0]))
-		require.Equal(t, 2*minPause, a.at[2].Sub(a.at[1]))
-		require.Equal(t, maxPause, a.at[40].Sub(a.at[39]))
+		require.Equal(t, minBackoff, a.at[1].Sub(a.at[0]))
+		require.Equal(t, 2*minBackoff, a.at[2].Sub(a.at[1]))
+		require.Equal(t, maxBackoff, a.at[40].Sub(a.at[39]))
 		require.Equal(t, 20*time.Second, a.at[41].Sub(a.at[40]), "Retry-After is honored")
 	})
 }
 
-func TestFates(t *testing.T) {
+func TestRequestOutcomes(t *testing.T) {
 	for name, tc := range map[string]struct {
-		answer   writeclient.Answer
+		response writeclient.Answer
 		err      error
 		attempts int
 		want     loadledger.Fate
 		stops    error
 	}{
-		"rejected":           {answer: writeclient.Answer{Status: 400, Body: "out of order"}, want: loadledger.Refused},
-		"too large":          {answer: writeclient.Answer{Status: 413}, want: loadledger.Refused},
-		"attempts exhausted": {answer: writeclient.Answer{Status: 503}, attempts: 3, want: loadledger.Unknown},
+		"rejected":           {response: writeclient.Answer{Status: 400, Body: "out of order"}, want: loadledger.Refused},
+		"too large":          {response: writeclient.Answer{Status: 413}, want: loadledger.Refused},
+		"attempts exhausted": {response: writeclient.Answer{Status: 503}, attempts: 3, want: loadledger.Unknown},
 		"no response":        {err: errors.New("reset"), attempts: 2, want: loadledger.Unknown},
-		"wrong path":         {answer: writeclient.Answer{Status: 404}, want: loadledger.Refused, stops: ErrTurnedAway},
-		"unauthorized":       {answer: writeclient.Answer{Status: 401}, want: loadledger.Refused, stops: ErrTurnedAway},
-		"redirected":         {answer: writeclient.Answer{Status: 301}, want: loadledger.Refused, stops: ErrTurnedAway},
+		"wrong path":         {response: writeclient.Answer{Status: 404}, want: loadledger.Refused, stops: ErrTurnedAway},
+		"unauthorized":       {response: writeclient.Answer{Status: 401}, want: loadledger.Refused, stops: ErrTurnedAway},
+		"redirected":         {response: writeclient.Answer{Status: 301}, want: loadledger.Refused, stops: ErrTurnedAway},
 		"invalid request":    {err: fmt.Errorf("%w: why", writeclient.ErrRequest), want: loadledger.Unknown, stops: writeclient.ErrRequest},
-		"rejects 2.0":        {answer: writeclient.Answer{Status: 415}, want: loadledger.Refused, stops: ErrNotStored},
+		"rejects 2.0":        {response: writeclient.Answer{Status: 415}, want: loadledger.Refused, stops: ErrNotStored},
 		"ignores 2.0": {
-			answer: writeclient.Answer{Status: 204, Header: http.Header{"X": nil}}, want: loadledger.Unknown, stops: ErrNotStored,
+			response: writeclient.Answer{Status: 204, Header: http.Header{"X": nil}}, want: loadledger.Unknown, stops: ErrNotStored,
 		},
 		"partial write": {
-			answer: writeclient.Answer{Status: 204, Header: http.Header{"X-Prometheus-Remote-Write-Samples-Written": {"1"}}},
-			want:   loadledger.Unknown, stops: ErrNotStored,
+			response: writeclient.Answer{Status: 204, Header: http.Header{"X-Prometheus-Remote-Write-Samples-Written": {"1"}}},
+			want:     loadledger.Unknown, stops: ErrNotStored,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				a, n := newServer(), newNotes(t)
-				a.answer = func(request int) (writeclient.Answer, error) {
+				a, n := newServer(), newRecorder(t)
+				a.respond = func(request int) (writeclient.Answer, error) {
 					if request >= 5 && request < 5+max(1, tc.attempts) {
-						return tc.answer, tc.err
+						return tc.response, tc.err
 					}
 					return writeclient.Answer{Status: 204}, nil
 				}
@@ -295,14 +295,14 @@ func TestFates(t *testing.T) {
 				require.ErrorIs(t, err, tc.stops)
 				require.Equal(t, 1, n.count(tc.want))
 				if tc.stops != nil {
-					require.Len(t, n.fates, 6)
+					require.Len(t, n.outcomes, 6)
 					return
 				}
 				require.Equal(t, int(r.Requests)-1, n.count(loadledger.Acknowledged))
 				require.Equal(t, p.Samples(), r.Acknowledged+r.Refused+r.Unknown)
 				require.EqualValues(t, 100, r.Refused+r.Unknown) // the third chunk of the second scrape
 				if tc.want == loadledger.Refused {
-					require.Contains(t, r.Refusal, tc.answer.Body)
+					require.Contains(t, r.Refusal, tc.response.Body)
 				}
 			})
 		})
@@ -330,7 +330,7 @@ func TestRate(t *testing.T) {
 }
 
 // TestFutureSamplesAreDelayed checks that samples with future timestamps are sent in real time.
-func TestNothingFromTheFuture(t *testing.T) {
+func TestFutureSamplesAreDelayed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newServer(), newServer()
 		p := newPlan(t, func(c *loadplan.Config) { c.Start = time.Now().Add(-10 * c.Interval).UnixMilli() })
@@ -345,10 +345,10 @@ func TestNothingFromTheFuture(t *testing.T) {
 func TestSpread(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newServer(), newServer()
-		a.takes = time.Second
+		a.latency = time.Second
 		p := newPlan(t, nil)
 		behind := 0
-		b.answer = func(int) (writeclient.Answer, error) {
+		b.respond = func(int) (writeclient.Answer, error) {
 			a.mu.Lock()
 			defer a.mu.Unlock()
 			behind = max(behind, (b.requests-1)/3-a.requests/3)
@@ -364,11 +364,11 @@ func TestSpread(t *testing.T) {
 
 // TestCancelAndResume checks that requests in flight at cancellation count as unknown, and that a
 // resumed run completes the plan.
-func TestCancelledAndResumed(t *testing.T) {
+func TestCancelAndResume(t *testing.T) {
 	path := t.TempDir() + "/ledger"
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newServer(), newServer()
-		a.takes, b.takes = time.Second, time.Second
+		a.latency, b.latency = time.Second, time.Second
 		p := newPlan(t, nil)
 		j, err := loadledger.Create(path, p.Config())
 		require.NoError(t, err)
@@ -400,7 +400,7 @@ func TestCancelledAndResumed(t *testing.T) {
 }
 
 // TestRecorderErrorStopsRun checks that no request is sent if its outcome cannot be recorded.
-func TestNotesThatFailStopTheRun(t *testing.T) {
+func TestRecorderErrorStopsRun(t *testing.T) {
 	p := newPlan(t, nil)
 	j, err := loadledger.Create(t.TempDir()+"/ledger", p.Config())
 	require.NoError(t, err)
@@ -411,7 +411,7 @@ func TestNotesThatFailStopTheRun(t *testing.T) {
 	require.Zero(t, a.requests+b.requests)
 }
 
-func TestNewChecks(t *testing.T) {
+func TestNewRejectsInvalidConfig(t *testing.T) {
 	p := newPlan(t, nil)
 	for name, cfg := range map[string]Config{
 		"connections": {}, "rate": {Connections: 1, Rate: -1}, "attempts": {Connections: 1, Attempts: -1}, "spread": {Connections: 1, Spread: -1},
@@ -422,5 +422,5 @@ func TestNewChecks(t *testing.T) {
 	}
 	_, err := New(Config{Connections: 1}, p, nil, Options{})
 	require.ErrorContains(t, err, "0 targets")
-	require.Less(t, len(text(writeclient.Answer{Status: 400, Body: strings.Repeat("x", 5000)})), 400)
+	require.Less(t, len(describeResponse(writeclient.Answer{Status: 400, Body: strings.Repeat("x", 5000)})), 400)
 }

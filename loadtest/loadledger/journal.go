@@ -35,7 +35,7 @@ const claimAhead = 64
 
 // syncInterval is how often recorded outcomes are synced to disk. An outcome lost in a power
 // failure reads as Unknown, because its scrape was claimed.
-const syncEvery = time.Second
+const syncInterval = time.Second
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -52,10 +52,10 @@ type Journal struct {
 	limit   int // total number of scrapes in the run
 	// unsettled is true while an earlier sender that did not shut down cleanly may have sent
 	// requests that are not recorded.
-	owed   bool
-	synced time.Time
-	err    error
-	now    func() time.Time
+	unsettled bool
+	synced    time.Time
+	err       error
+	now       func() time.Time
 }
 
 // Create creates a ledger file for the run cfg and returns its Journal. It fails if the file
@@ -88,7 +88,7 @@ func Resume(path string) (*Journal, *Ledger, error) {
 	}
 
 	j := &Journal{file: file, claimed: ledger.claimed, limit: ledger.Config().Scrapes, now: time.Now}
-	j.owed = ledger.claimed > 0
+	j.unsettled = ledger.claimed > 0
 	_, err = file.Seek(size, io.SeekStart)
 	if err = errors.Join(file.Truncate(size), err, j.sync()); err != nil {
 		return nil, nil, errors.Join(fmt.Errorf("resume ledger %s: %w", path, err), file.Close())
@@ -122,7 +122,7 @@ func (j *Journal) Note(tenant, chunk, scrape int, f Fate) error {
 	if err := j.append(record{Note: []int{tenant, chunk, scrape, int(f)}}); err != nil {
 		return err
 	}
-	if j.now().Sub(j.synced) < syncEvery {
+	if j.now().Sub(j.synced) < syncInterval {
 		return nil
 	}
 	return j.sync()
@@ -133,7 +133,7 @@ func (j *Journal) Note(tenant, chunk, scrape int, f Fate) error {
 func (j *Journal) Settle() {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.owed = false
+	j.unsettled = false
 }
 
 // Close marks the ledger as cleanly closed, which asserts that every sent request is recorded, and
@@ -147,7 +147,7 @@ func (j *Journal) Close() error {
 	}
 
 	var err error
-	if !j.owed {
+	if !j.unsettled {
 		err = j.append(record{End: true})
 	}
 	if err == nil {
@@ -245,12 +245,12 @@ func (l *Ledger) apply(r record) error {
 	case r.Claim > 0 && r.Claim <= cfg.Scrapes:
 		l.claimed = max(l.claimed, r.Claim)
 	case len(r.Note) == 4:
-		tenant, chunk, scrape, fate := r.Note[0], r.Note[1], r.Note[2], r.Note[3]
+		tenant, chunk, scrape, outcome := r.Note[0], r.Note[1], r.Note[2], r.Note[3]
 		if min(tenant, chunk, scrape) < 0 || tenant >= len(cfg.Tenants) || chunk >= l.plan.Chunks() || scrape >= cfg.Scrapes ||
-			fate <= int(NeverSent) || fate > int(Acknowledged) {
-			return fmt.Errorf("tenant %d, chunk %d, scrape %d or outcome %d is out of range", tenant, chunk, scrape, fate)
+			outcome <= int(NeverSent) || outcome > int(Acknowledged) {
+			return fmt.Errorf("tenant %d, chunk %d, scrape %d or outcome %d is out of range", tenant, chunk, scrape, outcome)
 		}
-		return l.note(tenant, chunk, scrape, Fate(fate))
+		return l.set(tenant, chunk, scrape, Fate(outcome))
 	default:
 		return fmt.Errorf("invalid record for this run: %+v", r)
 	}

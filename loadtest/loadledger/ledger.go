@@ -50,8 +50,8 @@ type chunkKey struct{ tenant, chunk int }
 // row holds the recorded outcomes of one chunk of series, for consecutive scrapes starting at
 // first.
 type row struct {
-	first int
-	fates []Fate
+	first    int
+	outcomes []Fate
 }
 
 func newLedger(cfg loadplan.Config) (*Ledger, error) {
@@ -73,15 +73,15 @@ func (l *Ledger) Closed() bool { return l.closed }
 func (l *Ledger) Noted() int {
 	n := 0
 	for _, r := range l.rows {
-		n += len(r.fates)
+		n += len(r.outcomes)
 	}
 	return n
 }
 
 // Outcome returns the outcome of the request for the given tenant, chunk of series and scrape.
 func (l *Ledger) Fate(tenant, chunk, scrape int) Fate {
-	if r := l.rows[chunkKey{tenant, chunk}]; r != nil && scrape >= r.first && scrape < r.first+len(r.fates) {
-		return r.fates[scrape-r.first]
+	if r := l.rows[chunkKey{tenant, chunk}]; r != nil && scrape >= r.first && scrape < r.first+len(r.outcomes) {
+		return r.outcomes[scrape-r.first]
 	}
 	if scrape < l.claimed {
 		return Unknown
@@ -97,8 +97,8 @@ func (l *Ledger) Next(tenant, chunk int) int {
 	if r == nil {
 		return 0
 	}
-	next := r.first + len(r.fates)
-	if r.fates[len(r.fates)-1] == Unknown {
+	next := r.first + len(r.outcomes)
+	if r.outcomes[len(r.outcomes)-1] == Unknown {
 		next--
 	}
 	return next
@@ -107,19 +107,19 @@ func (l *Ledger) Next(tenant, chunk int) int {
 // set stores the outcome of a request. A later outcome replaces an earlier one, except that
 // Acknowledged is final. A gap in the scrapes is an error, because each chunk is sent in scrape
 // order.
-func (l *Ledger) note(tenant, chunk, scrape int, f Fate) error {
+func (l *Ledger) set(tenant, chunk, scrape int, f Fate) error {
 	r := l.rows[chunkKey{tenant, chunk}]
 	if r == nil {
 		r = &row{first: scrape}
 		l.rows[chunkKey{tenant, chunk}] = r
 	}
 	switch at := scrape - r.first; {
-	case at < 0 || at > len(r.fates):
-		return fmt.Errorf("scrape %d is out of sequence: scrapes %d to %d are recorded", scrape, r.first, r.first+len(r.fates)-1)
-	case at == len(r.fates):
-		r.fates = append(r.fates, f)
-	case r.fates[at] != Acknowledged:
-		r.fates[at] = f
+	case at < 0 || at > len(r.outcomes):
+		return fmt.Errorf("scrape %d is out of sequence: scrapes %d to %d are recorded", scrape, r.first, r.first+len(r.outcomes)-1)
+	case at == len(r.outcomes):
+		r.outcomes = append(r.outcomes, f)
+	case r.outcomes[at] != Acknowledged:
+		r.outcomes[at] = f
 	}
 	return nil
 }

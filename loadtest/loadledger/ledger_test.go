@@ -37,7 +37,7 @@ func readFile(t *testing.T, path string) *Ledger {
 }
 
 // outcomes returns the outcomes of the first six scrapes of a chunk.
-func fates(l *Ledger, tenant, chunk int) []Fate {
+func outcomes(l *Ledger, tenant, chunk int) []Fate {
 	var all []Fate
 	for s := range 6 {
 		all = append(all, l.Fate(tenant, chunk, s))
@@ -47,7 +47,7 @@ func fates(l *Ledger, tenant, chunk int) []Fate {
 
 // TestLedgerIsValidAfterEveryWrite reads the file after each step of a run and checks the reported
 // outcomes.
-func TestWhatIsCertain(t *testing.T) {
+func TestLedgerIsValidAfterEveryWrite(t *testing.T) {
 	j, path := newJournal(t)
 	l := readFile(t, path)
 	require.Equal(t, config(), l.Config())
@@ -65,7 +65,7 @@ func TestWhatIsCertain(t *testing.T) {
 	require.NoError(t, j.Note(1, 2, 2, Acknowledged))
 	require.NoError(t, j.Note(1, 2, 3, Unknown))
 	l = readFile(t, path)
-	require.Equal(t, []Fate{Acknowledged, Refused, Acknowledged, Unknown, Unknown, Unknown}, fates(l, 1, 2))
+	require.Equal(t, []Fate{Acknowledged, Refused, Acknowledged, Unknown, Unknown, Unknown}, outcomes(l, 1, 2))
 	require.Equal(t, Unknown, l.Fate(0, 2, 0), "another tenant")
 	require.Equal(t, 4, l.Noted())
 	require.Equal(t, 3, l.Next(1, 2), "a request with an unknown outcome is resent")
@@ -76,7 +76,7 @@ func TestWhatIsCertain(t *testing.T) {
 	require.ErrorIs(t, j.Note(1, 2, 4, Acknowledged), os.ErrClosed)
 	l = readFile(t, path)
 	require.True(t, l.Closed())
-	require.Equal(t, []Fate{Acknowledged, Refused, Acknowledged, Unknown, NeverSent, NeverSent}, fates(l, 1, 2))
+	require.Equal(t, []Fate{Acknowledged, Refused, Acknowledged, Unknown, NeverSent, NeverSent}, outcomes(l, 1, 2))
 	require.Equal(t, NeverSent, l.Fate(0, 0, 0))
 }
 
@@ -98,7 +98,7 @@ func TestResume(t *testing.T) {
 	require.NoError(t, j.Claim(239))
 	require.NoError(t, j.Close())
 	l = readFile(t, path)
-	require.Equal(t, []Fate{Acknowledged, Acknowledged, NeverSent}, fates(l, 0, 0)[:3])
+	require.Equal(t, []Fate{Acknowledged, Acknowledged, NeverSent}, outcomes(l, 0, 0)[:3])
 
 	_, err = Create(path, config())
 	require.ErrorIs(t, err, os.ErrExist, "a ledger is never overwritten")
@@ -106,7 +106,7 @@ func TestResume(t *testing.T) {
 
 // TestResumeAfterCrashKeepsUnknownOutcomes covers a resumed run that stops before it has resent the
 // requests of a crashed sender. These requests must stay Unknown and must not become NeverSent.
-func TestResumedAndStoppedEarly(t *testing.T) {
+func TestResumeAfterCrashKeepsUnknownOutcomes(t *testing.T) {
 	killed, path := newJournal(t)
 	require.NoError(t, killed.Claim(0))
 	require.NoError(t, killed.Note(0, 0, 0, Acknowledged))
@@ -118,7 +118,7 @@ func TestResumedAndStoppedEarly(t *testing.T) {
 	require.NoError(t, j.Close())
 	l := readFile(t, path)
 	require.False(t, l.Closed())
-	require.Equal(t, []Fate{Acknowledged, Acknowledged, Unknown}, fates(l, 0, 0)[:3])
+	require.Equal(t, []Fate{Acknowledged, Acknowledged, Unknown}, outcomes(l, 0, 0)[:3])
 	require.Equal(t, Unknown, l.Fate(1, 2, 0), "the killed sender may have sent the request")
 
 	j, _, err = Resume(path)
@@ -128,7 +128,7 @@ func TestResumedAndStoppedEarly(t *testing.T) {
 	require.NoError(t, j.Close())
 	l = readFile(t, path)
 	require.True(t, l.Closed())
-	require.Equal(t, []Fate{Acknowledged, Acknowledged, NeverSent}, fates(l, 0, 0)[:3])
+	require.Equal(t, []Fate{Acknowledged, Acknowledged, NeverSent}, outcomes(l, 0, 0)[:3])
 }
 
 // TestTornAtEveryByte checks that a file truncated at any byte reports only correct outcomes and
@@ -160,7 +160,7 @@ func TestTornAtEveryByte(t *testing.T) {
 			}
 			require.NoError(t, err, "%s at %d of %d", name, size, len(data))
 			require.False(t, l.Closed())
-			got := fates(l, 1, 0)
+			got := outcomes(l, 1, 0)
 			for s, f := range got {
 				switch {
 				case size < len(claimed):
@@ -187,7 +187,7 @@ func TestTornAtEveryByte(t *testing.T) {
 
 // TestCorruptionIsDetected checks that a flipped bit before the last record never yields a valid,
 // closed ledger.
-func TestDamageIsSaid(t *testing.T) {
+func TestCorruptionIsDetected(t *testing.T) {
 	j, path := newJournal(t)
 	require.NoError(t, j.Claim(0))
 	for s := range 40 {
@@ -210,7 +210,7 @@ func TestDamageIsSaid(t *testing.T) {
 	}
 }
 
-func TestJournalRefusesNonsense(t *testing.T) {
+func TestReadRejectsInvalidRecords(t *testing.T) {
 	for name, note := range map[string][4]int{
 		"tenant": {2, 0, 0, 3}, "chunk": {0, 9, 0, 3}, "scrape": {0, 0, 240, 3}, "no outcome": {0, 0, 0, 0}, "outcome": {0, 0, 0, 4},
 	} {
@@ -240,7 +240,7 @@ func TestSyncs(t *testing.T) {
 	j.now = func() time.Time { return now }
 	require.NoError(t, j.Claim(0))
 	require.Equal(t, now, j.synced)
-	now = now.Add(syncEvery - 1)
+	now = now.Add(syncInterval - 1)
 	require.NoError(t, j.Note(0, 0, 0, Acknowledged))
 	require.NotEqual(t, now, j.synced)
 	now = now.Add(1)
@@ -259,7 +259,7 @@ func TestSyncs(t *testing.T) {
 }
 
 // TestWriteErrorIsSticky checks that all writes fail after the first failed write.
-func TestFailedWriteFailsAll(t *testing.T) {
+func TestWriteErrorIsSticky(t *testing.T) {
 	j, _ := newJournal(t)
 	require.NoError(t, j.file.Close())
 	require.ErrorContains(t, j.Note(0, 0, 0, Acknowledged), "write ledger")

@@ -67,22 +67,22 @@ type Tally struct {
 	// Differences counts the failed samples by kind.
 	Differences map[Kind]int64
 	// byOutcome counts the failed samples by kind and request outcome.
-	byFate map[difference]int64
+	byOutcome map[tallyKey]int64
 	// Series is the number of series of the run that the series API returned.
 	Series int64
 }
 
-type difference struct {
-	kind Kind
-	fate loadledger.Fate
+type tallyKey struct {
+	kind    Kind
+	outcome loadledger.Fate
 }
 
 // Count returns the number of differences of the given kind among samples with any of the given
 // outcomes.
-func (t *Tally) Of(kind Kind, fates ...loadledger.Fate) int64 {
+func (t *Tally) Of(kind Kind, outcomes ...loadledger.Fate) int64 {
 	n := int64(0)
-	for _, f := range fates {
-		n += t.byFate[difference{kind, f}]
+	for _, f := range outcomes {
+		n += t.byOutcome[tallyKey{kind, f}]
 	}
 	return n
 }
@@ -97,17 +97,17 @@ func (t *Tally) add(o *Tally) {
 	}
 	t.Hidden += o.Hidden
 	t.Series += o.Series
-	for d, n := range o.byFate {
+	for d, n := range o.byOutcome {
 		t.count(d, n)
 	}
 }
 
-func (t *Tally) count(d difference, n int64) {
+func (t *Tally) count(d tallyKey, n int64) {
 	if t.Differences == nil {
-		t.Differences, t.byFate = map[Kind]int64{}, map[difference]int64{}
+		t.Differences, t.byOutcome = map[Kind]int64{}, map[tallyKey]int64{}
 	}
 	t.Differences[d.kind] += n
-	t.byFate[d] += n
+	t.byOutcome[d] += n
 }
 
 // window is the part of a tenant's run that one read request covers: the scrapes [from, to) of the
@@ -122,54 +122,54 @@ type window struct {
 // Limits on the number of differences that are kept with details, per window and per series. All
 // differences are counted.
 const (
-	maxKept     = 100
-	maxOfSeries = 3
+	maxKept          = 100
+	maxKeptPerSeries = 3
 )
 
 // comparison compares the response for one window with the samples that were sent. It is not safe
 // for concurrent use.
 type comparison struct {
-	plan  *loadplan.Plan
-	fates Fates
-	way   string
-	exact bool // true if the response has exact bits, false for the query API
+	plan     *loadplan.Plan
+	outcomes Fates
+	method   string
+	exact    bool // true if the response has exact bits, false for the query API
 	window
 
-	tally    Tally
-	kept     []Difference
-	ofSeries int    // number of differences kept for the current series
-	seen     []bool // indexed by series within the window
+	tally         Tally
+	kept          []Difference
+	keptForSeries int    // number of differences kept for the current series
+	seen          []bool // indexed by series within the window
 }
 
-func newComparison(plan *loadplan.Plan, fates Fates, way string, exact bool, w window) *comparison {
+func newComparison(plan *loadplan.Plan, outcomes Fates, method string, exact bool, w window) *comparison {
 	return &comparison{
-		plan: plan, fates: fates, way: way, exact: exact, window: w,
+		plan: plan, outcomes: outcomes, method: method, exact: exact, window: w,
 		seen: make([]bool, (w.lastPod-w.firstPod)*seriesgen.SeriesPerPod),
 	}
 }
 
 // compareSeries checks one series of the response.
-func (c *comparison) series(lset labels.Labels, got []sample) {
-	c.ofSeries = 0
+func (c *comparison) compareSeries(lset labels.Labels, got []sample) {
+	c.keptForSeries = 0
 	series, ok := c.plan.Generator(c.tenant).Find(lset)
 	at := series - c.firstPod*seriesgen.SeriesPerPod
 	if !ok || at < 0 || at >= len(c.seen) {
 		for i := range got {
-			c.differ(Invented, lset.String, got[i].t, loadledger.NeverSent, "", &got[i])
+			c.addDifference(Invented, lset.String, got[i].t, loadledger.NeverSent, "", &got[i])
 		}
 		if len(got) == 0 {
-			c.differ(Invented, lset.String, 0, loadledger.NeverSent, "", nil)
+			c.addDifference(Invented, lset.String, 0, loadledger.NeverSent, "", nil)
 		}
 		return
 	}
 	if c.seen[at] {
 		for i := range got {
-			c.differ(Doubled, lset.String, got[i].t, c.fateAt(series, got[i].t), "", &got[i])
+			c.addDifference(Doubled, lset.String, got[i].t, c.outcomeAt(series, got[i].t), "", &got[i])
 		}
 		return
 	}
 	c.seen[at] = true
-	c.samples(series, got)
+	c.compareSamples(series, got)
 }
 
 // finish checks the expected series that the response did not contain. It must be called after the
@@ -177,19 +177,19 @@ func (c *comparison) series(lset labels.Labels, got []sample) {
 func (c *comparison) finish() {
 	for at, seen := range c.seen {
 		if !seen {
-			c.ofSeries = 0
-			c.samples(c.firstPod*seriesgen.SeriesPerPod+at, nil)
+			c.keptForSeries = 0
+			c.compareSamples(c.firstPod*seriesgen.SeriesPerPod+at, nil)
 		}
 	}
 }
 
 // compareSamples compares the returned samples of one series with the samples that were sent.
-func (c *comparison) samples(series int, got []sample) {
+func (c *comparison) compareSamples(series int, got []sample) {
 	gen := c.plan.Generator(c.tenant)
 	pod := series / seriesgen.SeriesPerPod
 	name := func() string { return gen.Labels(series).String() }
 	if !slices.IsSortedFunc(got, func(a, b sample) int { return int(a.t - b.t) }) {
-		c.differ(Disorder, name, got[0].t, loadledger.Acknowledged, "", nil)
+		c.addDifference(Disorder, name, got[0].t, loadledger.Acknowledged, "", nil)
 		got = slices.Clone(got)
 		slices.SortStableFunc(got, func(a, b sample) int { return int(a.t - b.t) })
 	}
@@ -197,74 +197,74 @@ func (c *comparison) samples(series int, got []sample) {
 	from, to := c.plan.Alive(pod)
 	for scrape := max(from, c.from); scrape < min(to, c.to); scrape++ {
 		want := gen.Expected(series, scrape)
-		fate := c.fates.Fate(c.tenant, c.plan.Chunk(pod), scrape)
-		c.tally.Expected[fate]++
+		outcome := c.outcomes.Fate(c.tenant, c.plan.Chunk(pod), scrape)
+		c.tally.Expected[outcome]++
 		for len(got) > 0 && got[0].t < want.T {
-			c.differ(Invented, name, got[0].t, loadledger.NeverSent, "", &got[0])
+			c.addDifference(Invented, name, got[0].t, loadledger.NeverSent, "", &got[0])
 			got = got[1:]
 		}
 		if len(got) == 0 || got[0].t > want.T {
-			c.absent(name, want, fate)
+			c.absent(name, want, outcome)
 			continue
 		}
-		c.present(name, want, fate, &got[0])
+		c.present(name, want, outcome, &got[0])
 		for got = got[1:]; len(got) > 0 && got[0].t == want.T; got = got[1:] {
-			c.differ(Doubled, name, want.T, fate, wanted(want), &got[0])
+			c.addDifference(Doubled, name, want.T, outcome, formatExpected(want), &got[0])
 		}
 	}
 	for i := range got {
-		c.differ(Invented, name, got[i].t, loadledger.NeverSent, "", &got[i])
+		c.addDifference(Invented, name, got[i].t, loadledger.NeverSent, "", &got[i])
 	}
 }
 
 // absent handles an expected sample that the response does not contain.
-func (c *comparison) absent(name func() string, want seriesgen.Sample, fate loadledger.Fate) {
+func (c *comparison) absent(name func() string, want seriesgen.Sample, outcome loadledger.Fate) {
 	switch {
-	case fate != loadledger.Acknowledged:
+	case outcome != loadledger.Acknowledged:
 	case want.Stale() && !c.exact:
 		c.tally.Hidden++
 	default:
-		c.differ(Missing, name, want.T, fate, wanted(want), nil)
+		c.addDifference(Missing, name, want.T, outcome, formatExpected(want), nil)
 	}
 }
 
 // present handles an expected sample for which the response has a sample with the same timestamp.
-func (c *comparison) present(name func() string, want seriesgen.Sample, fate loadledger.Fate, got *sample) {
-	same := sameShown
+func (c *comparison) present(name func() string, want seriesgen.Sample, outcome loadledger.Fate, got *sample) {
+	same := sameQueryValue
 	if c.exact {
 		same = sameBits
 	}
 	switch {
-	case fate == loadledger.NeverSent:
-		c.differ(Invented, name, want.T, fate, "", got)
+	case outcome == loadledger.NeverSent:
+		c.addDifference(Invented, name, want.T, outcome, "", got)
 	case !same(want, got):
-		c.differ(Wrong, name, want.T, fate, wanted(want), got)
+		c.addDifference(Wrong, name, want.T, outcome, formatExpected(want), got)
 	default:
-		c.tally.Found[fate]++
+		c.tally.Found[outcome]++
 	}
 }
 
 // outcomeAt returns the outcome of the request that carried the sample of series at time t. It
 // returns NeverSent if the run has no such sample.
-func (c *comparison) fateAt(series int, t int64) loadledger.Fate {
+func (c *comparison) outcomeAt(series int, t int64) loadledger.Fate {
 	gen := c.plan.Generator(c.tenant)
 	scrape := int((t - c.plan.Begin(0)) / c.plan.Config().Interval.Milliseconds())
 	if t < c.plan.Begin(0) || scrape >= c.plan.Config().Scrapes || gen.Time(series, scrape) != t {
 		return loadledger.NeverSent
 	}
-	return c.fates.Fate(c.tenant, c.plan.Chunk(series/seriesgen.SeriesPerPod), scrape)
+	return c.outcomes.Fate(c.tenant, c.plan.Chunk(series/seriesgen.SeriesPerPod), scrape)
 }
 
 // addDifference counts a difference. It also keeps the details unless maxKept or maxKeptPerSeries
 // is reached.
-func (c *comparison) differ(kind Kind, series func() string, t int64, fate loadledger.Fate, expected string, found *sample) {
-	c.tally.count(difference{kind, fate}, 1)
-	if len(c.kept) >= maxKept || c.ofSeries >= maxOfSeries {
+func (c *comparison) addDifference(kind Kind, series func() string, t int64, outcome loadledger.Fate, expected string, found *sample) {
+	c.tally.count(tallyKey{kind, outcome}, 1)
+	if len(c.kept) >= maxKept || c.keptForSeries >= maxKeptPerSeries {
 		return
 	}
-	c.ofSeries++
+	c.keptForSeries++
 	d := Difference{
-		Kind: kind, Way: c.way, Tenant: c.plan.Tenants()[c.tenant], Series: series(), T: t, Fate: fate, Expected: expected,
+		Kind: kind, Way: c.method, Tenant: c.plan.Tenants()[c.tenant], Series: series(), T: t, Fate: outcome, Expected: expected,
 	}
 	if found != nil {
 		d.Found = found.String()
@@ -300,7 +300,7 @@ func sameBits(want seriesgen.Sample, got *sample) bool {
 
 // sameQueryValue reports whether got equals the sent sample as the query API would return it. That
 // API does not distinguish NaN values and never returns stale markers.
-func sameShown(want seriesgen.Sample, got *sample) bool {
+func sameQueryValue(want seriesgen.Sample, got *sample) bool {
 	fh := want.FH
 	if want.H != nil {
 		fh = want.H.ToFloat(nil)
@@ -355,6 +355,6 @@ func (s *sample) String() string {
 }
 
 // formatExpected formats the value of a sent sample for a Difference.
-func wanted(s seriesgen.Sample) string {
+func formatExpected(s seriesgen.Sample) string {
 	return (&sample{v: s.V, h: s.H, fh: s.FH}).String()
 }

@@ -78,7 +78,7 @@ func (e *AnswerError) Error() string {
 
 // post sends a POST request and returns the media type and body of the response. A status other
 // than 200 results in a StatusError.
-func (s *Server) post(ctx context.Context, tenant, path string, header http.Header, body []byte) (media string, answer []byte, err error) {
+func (s *Server) post(ctx context.Context, tenant, path string, header http.Header, body []byte) (media string, respBody []byte, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.URL+path, bytes.NewReader(body))
 	if err != nil {
 		return "", nil, err
@@ -103,41 +103,41 @@ func (s *Server) post(ctx context.Context, tenant, path string, header http.Head
 		return "", nil, err
 	}
 
-	answer, err = io.ReadAll(io.LimitReader(resp.Body, maxBody+1))
+	respBody, err = io.ReadAll(io.LimitReader(resp.Body, maxBody+1))
 	switch {
 	case err != nil:
 		return "", nil, fmt.Errorf("%w: %w", errRetry, err)
-	case len(answer) > maxBody:
+	case len(respBody) > maxBody:
 		return "", nil, fmt.Errorf("response exceeds the limit of %d bytes; read fewer samples per query", maxBody)
 	}
 	media, _, _ = strings.Cut(resp.Header.Get("Content-Type"), ";")
-	return media, answer, nil
+	return media, respBody, nil
 }
 
 // callAPI posts form to a query API endpoint and decodes the data field of the response into data.
 // It returns the response's warnings.
-func (s *Server) ask(ctx context.Context, tenant, path string, form url.Values, data any) (warnings []string, err error) {
+func (s *Server) callAPI(ctx context.Context, tenant, path string, form url.Values, data any) (warnings []string, err error) {
 	header := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}}
 	_, body, err := s.post(ctx, tenant, path, header, []byte(form.Encode()))
 	if err != nil {
 		return nil, err
 	}
 
-	answer := struct {
+	resp := struct {
 		Status, ErrorType, Error string
 		Warnings                 []string
 		Data                     any
 	}{Data: data}
-	if err := json.Unmarshal(body, &answer); err != nil {
+	if err := json.Unmarshal(body, &resp); err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
-	if answer.Status != "success" {
-		return nil, fmt.Errorf("%s returned status %s: %s: %s", path, answer.Status, answer.ErrorType, answer.Error)
+	if resp.Status != "success" {
+		return nil, fmt.Errorf("%s returned status %s: %s: %s", path, resp.Status, resp.ErrorType, resp.Error)
 	}
-	return answer.Warnings, nil
+	return resp.Warnings, nil
 }
 
-func seconds(ms int64) string { return strconv.FormatFloat(float64(ms)/1000, 'f', 3, 64) }
+func formatSeconds(ms int64) string { return strconv.FormatFloat(float64(ms)/1000, 'f', 3, 64) }
 
 // query reads the selected samples with a range selector and calls each for every series. It
 // returns the response's warnings.
@@ -148,7 +148,7 @@ func (s *Server) query(ctx context.Context, sel selection, each func(labels.Labe
 		ResultType string
 		Result     model.Matrix
 	}
-	warnings, err := s.ask(ctx, sel.tenant, "/api/v1/query", url.Values{"query": {expr}, "time": {seconds(sel.maxt)}}, &data)
+	warnings, err := s.callAPI(ctx, sel.tenant, "/api/v1/query", url.Values{"query": {expr}, "time": {formatSeconds(sel.maxt)}}, &data)
 	if err != nil {
 		return nil, err
 	}
@@ -190,24 +190,24 @@ func samplesOf(series *model.SampleStream) []sample {
 
 // list returns every series that matches a selector.
 func (s *Server) list(ctx context.Context, tenant, selector string, mint, maxt int64) (series []model.Metric, warnings []string, err error) {
-	form := url.Values{"match[]": {selector}, "start": {seconds(mint)}, "end": {seconds(maxt)}}
-	warnings, err = s.ask(ctx, tenant, "/api/v1/series", form, &series)
+	form := url.Values{"match[]": {selector}, "start": {formatSeconds(mint)}, "end": {formatSeconds(maxt)}}
+	warnings, err = s.callAPI(ctx, tenant, "/api/v1/series", form, &series)
 	return series, warnings, err
 }
 
 // A read request is attempted up to maxAttempts times. The delay starts at firstBackoff and
 // doubles, so that the retries outlast a server restart.
 const (
-	attempts = 7
-	pause    = 500 * time.Millisecond
+	maxAttempts  = 7
+	firstBackoff = 500 * time.Millisecond
 )
 
 // retry calls request until it returns nil or an error other than errRetry, at most maxAttempts
 // times.
-func retry(ctx context.Context, question func() error) error {
-	for n, wait := 1, pause; ; n, wait = n+1, 2*wait {
-		err := question()
-		if !errors.Is(err, errRetry) || n == attempts {
+func retry(ctx context.Context, request func() error) error {
+	for n, wait := 1, firstBackoff; ; n, wait = n+1, 2*wait {
+		err := request()
+		if !errors.Is(err, errRetry) || n == maxAttempts {
 			return err
 		}
 		select {
@@ -228,7 +228,7 @@ const (
 // Prometheus, it prefers streamed chunks and falls back to samples. It uses the Prometheus
 // decoders.
 func (s *Server) remoteRead(ctx context.Context, sel selection, each func(labels.Labels, []sample)) ([]string, error) {
-	question := prompb.ReadRequest{
+	req := prompb.ReadRequest{
 		Queries: []*prompb.Query{{
 			StartTimestampMs: sel.mint, EndTimestampMs: sel.maxt,
 			Matchers: []*prompb.LabelMatcher{
@@ -240,7 +240,7 @@ func (s *Server) remoteRead(ctx context.Context, sel selection, each func(labels
 			prompb.ReadRequest_STREAMED_XOR_CHUNKS, prompb.ReadRequest_SAMPLES,
 		},
 	}
-	raw, err := question.Marshal()
+	raw, err := req.Marshal()
 	if err != nil {
 		return nil, err
 	}

@@ -46,33 +46,33 @@ func newPlan(t testing.TB, change func(*loadplan.Config)) *loadplan.Plan {
 }
 
 // storedSeries holds the samples of one series on the test server.
-type stored struct {
+type storedSeries struct {
 	lset    labels.Labels
 	samples map[int64]seriesgen.Sample
 }
 
 // content holds the data of the test server, by tenant and label set.
-type content map[string]map[string]*stored
+type content map[string]map[string]*storedSeries
 
 func (c content) put(tenant string, lset labels.Labels, s seriesgen.Sample) {
 	if c[tenant] == nil {
-		c[tenant] = map[string]*stored{}
+		c[tenant] = map[string]*storedSeries{}
 	}
 	of := c[tenant][lset.String()]
 	if of == nil {
-		of = &stored{lset, map[int64]seriesgen.Sample{}}
+		of = &storedSeries{lset, map[int64]seriesgen.Sample{}}
 		c[tenant][lset.String()] = of
 	}
 	of.samples[s.T] = s
 }
 
 // series returns the stored series with the given tenant and series index.
-func (c content) of(p *loadplan.Plan, tenant, series int) *stored {
+func (c content) series(p *loadplan.Plan, tenant, series int) *storedSeries {
 	return c[p.Tenants()[tenant]][p.Generator(tenant).Labels(series).String()]
 }
 
 // fullContent returns the data of a server that has stored every sample of p.
-func everything(p *loadplan.Plan) content {
+func fullContent(p *loadplan.Plan) content {
 	c := content{}
 	for tenant, name := range p.Tenants() {
 		for series := range p.Pods() * seriesgen.SeriesPerPod {
@@ -87,16 +87,16 @@ func everything(p *loadplan.Plan) content {
 
 // serve loads c into one TSDB per tenant and serves it with the Prometheus API. The optional
 // middleware can modify responses.
-func serve(t testing.TB, c content, around func(http.Handler) http.Handler) *Server {
+func serve(t testing.TB, c content, middleware func(http.Handler) http.Handler) *Server {
 	t.Helper()
 	apis := map[string]http.Handler{}
 	for tenant, series := range c {
 		apis[tenant] = api(t, tenant, series)
 	}
-	return serveAPIs(t, apis, around)
+	return serveAPIs(t, apis, middleware)
 }
 
-func serveAPIs(t testing.TB, apis map[string]http.Handler, around func(http.Handler) http.Handler) *Server {
+func serveAPIs(t testing.TB, apis map[string]http.Handler, middleware func(http.Handler) http.Handler) *Server {
 	t.Helper()
 	var handler http.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		api, ok := apis[r.Header.Get("X-Scope-OrgID")]
@@ -106,8 +106,8 @@ func serveAPIs(t testing.TB, apis map[string]http.Handler, around func(http.Hand
 		}
 		api.ServeHTTP(w, r)
 	})
-	if around != nil {
-		handler = around(handler)
+	if middleware != nil {
+		handler = middleware(handler)
 	}
 	server := httptest.NewServer(handler)
 	t.Cleanup(server.Close)
@@ -117,22 +117,22 @@ func serveAPIs(t testing.TB, apis map[string]http.Handler, around func(http.Hand
 }
 
 // dbs holds the storage behind each tenant's API. Consecutive tests reuse the entries.
-var dbs = map[string]*swap{}
+var dbs = map[string]*swappableDB{}
 
 // swappableDB lets tests replace the TSDB behind a Prometheus API, because building the API takes
 // longer than a test.
-type swap struct {
+type swappableDB struct {
 	storage.SampleAndChunkQueryable
 	api http.Handler
 }
 
 // api returns the tenant's API handler, backed by a new TSDB with the given series. The next call
 // for the same tenant replaces that TSDB.
-func api(t testing.TB, tenant string, series map[string]*stored) http.Handler {
+func api(t testing.TB, tenant string, series map[string]*storedSeries) http.Handler {
 	t.Helper()
 	s := dbs[tenant]
 	if s == nil {
-		s = &swap{}
+		s = &swappableDB{}
 		s.api = newAPI(s)
 		dbs[tenant] = s
 	}
@@ -140,7 +140,7 @@ func api(t testing.TB, tenant string, series map[string]*stored) http.Handler {
 	return s.api
 }
 
-func newDB(t testing.TB, series map[string]*stored) *tsdb.DB {
+func newDB(t testing.TB, series map[string]*storedSeries) *tsdb.DB {
 	t.Helper()
 	log := slog.New(slog.DiscardHandler)
 	options := tsdb.DefaultOptions()
@@ -195,9 +195,9 @@ func copyOfFloat(h *histogram.FloatHistogram) *histogram.FloatHistogram {
 }
 
 // verify verifies a run with both read methods.
-func verify(t *testing.T, p *loadplan.Plan, fates Fates, s *Server) (*Report, error) {
+func verify(t *testing.T, p *loadplan.Plan, outcomes Fates, s *Server) (*Report, error) {
 	t.Helper()
-	v, err := New(Config{Ways: []string{Query, RemoteRead}, Connections: 2, PerQuery: 1500, Margin: time.Hour}, p, fates, s)
+	v, err := New(Config{Ways: []string{Query, RemoteRead}, Connections: 2, PerQuery: 1500, Margin: time.Hour}, p, outcomes, s)
 	require.NoError(t, err)
 	return v.Run(t.Context())
 }

@@ -50,9 +50,9 @@ type Config struct {
 
 // Validate checks the configuration.
 func (c *Config) Validate() error {
-	for _, way := range c.Ways {
-		if way != Query && way != RemoteRead {
-			return fmt.Errorf("unknown read method %q: must be %s or %s", way, Query, RemoteRead)
+	for _, method := range c.Ways {
+		if method != Query && method != RemoteRead {
+			return fmt.Errorf("unknown read method %q: must be %s or %s", method, Query, RemoteRead)
 		}
 	}
 	switch {
@@ -93,10 +93,10 @@ func (r *Report) OK() bool {
 
 // Verifier reads the samples of one load run back from a server and compares them with the plan.
 type Verifier struct {
-	cfg    Config
-	plan   *loadplan.Plan
-	fates  Fates
-	server *Server
+	cfg      Config
+	plan     *loadplan.Plan
+	outcomes Fates
+	server   *Server
 	// OnSamples is called with the number of samples checked after each read request. It is called
 	// concurrently.
 	OnSamples func(n int)
@@ -106,14 +106,14 @@ type Verifier struct {
 }
 
 // New validates cfg and returns a Verifier for the run that plan describes.
-func New(cfg Config, plan *loadplan.Plan, fates Fates, server *Server) (*Verifier, error) {
+func New(cfg Config, plan *loadplan.Plan, outcomes Fates, server *Server) (*Verifier, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
 	if plan.Config().Unnamed {
 		return nil, errors.New("cannot verify an unnamed run: its series have no load_run label")
 	}
-	return &Verifier{cfg: cfg, plan: plan, fates: fates, server: server, OnSamples: func(int) {}}, nil
+	return &Verifier{cfg: cfg, plan: plan, outcomes: outcomes, server: server, OnSamples: func(int) {}}, nil
 }
 
 // Run reads back and checks the whole run. If a read fails, Run returns an error together with a
@@ -121,19 +121,19 @@ func New(cfg Config, plan *loadplan.Plan, fates Fates, server *Server) (*Verifie
 func (v *Verifier) Run(ctx context.Context) (*Report, error) {
 	begin := time.Now()
 	v.report.Ways = map[string]*Tally{}
-	for _, way := range v.cfg.Ways {
-		v.report.Ways[way] = &Tally{}
+	for _, method := range v.cfg.Ways {
+		v.report.Ways[method] = &Tally{}
 	}
 
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(v.cfg.Connections)
 	for tenant := range v.plan.Tenants() {
-		group.Go(func() error { return v.listing(ctx, tenant) })
+		group.Go(func() error { return v.verifySeriesList(ctx, tenant) })
 		for w := range v.windows(tenant) {
 			if ctx.Err() != nil {
 				break
 			}
-			group.Go(func() error { return v.window(ctx, w) })
+			group.Go(func() error { return v.verifyWindow(ctx, w) })
 		}
 	}
 	err := group.Wait()
@@ -179,7 +179,7 @@ func (v *Verifier) windows(tenant int) func(yield func(window) bool) {
 }
 
 // verifyWindow reads one window with each configured method and adds the results to the report.
-func (v *Verifier) window(ctx context.Context, w window) error {
+func (v *Verifier) verifyWindow(ctx context.Context, w window) error {
 	gen := v.plan.Generator(w.tenant)
 	cfg := v.plan.Config()
 	sel := selection{tenant: cfg.Tenants[w.tenant], run: cfg.Run(), mint: w.mint, maxt: w.maxt}
@@ -187,16 +187,16 @@ func (v *Verifier) window(ctx context.Context, w window) error {
 		sel.pods = append(sel.pods, gen.Pod(pod*seriesgen.SeriesPerPod))
 	}
 
-	for _, way := range v.cfg.Ways {
+	for _, method := range v.cfg.Ways {
 		read := v.server.query
-		if way == RemoteRead {
+		if method == RemoteRead {
 			read = v.server.remoteRead
 		}
 		var c *comparison
 		var warnings []string
 		err := retry(ctx, func() (err error) {
-			c = newComparison(v.plan, v.fates, way, way == RemoteRead, w)
-			warnings, err = read(ctx, sel, c.series)
+			c = newComparison(v.plan, v.outcomes, method, method == RemoteRead, w)
+			warnings, err = read(ctx, sel, c.compareSeries)
 			return err
 		})
 		if err != nil {
@@ -205,10 +205,10 @@ func (v *Verifier) window(ctx context.Context, w window) error {
 		}
 
 		c.finish()
-		v.add(way, &c.tally, c.kept, warnings)
+		v.add(method, &c.tally, c.kept, warnings)
 		n := int64(0)
-		for _, of := range c.tally.Expected {
-			n += of
+		for _, count := range c.tally.Expected {
+			n += count
 		}
 		v.OnSamples(int(n))
 	}
@@ -219,10 +219,10 @@ func (v *Verifier) window(ctx context.Context, w window) error {
 }
 
 // add merges the results of one comparison into the report.
-func (v *Verifier) add(way string, t *Tally, kept []Difference, warnings []string) {
+func (v *Verifier) add(method string, t *Tally, kept []Difference, warnings []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.report.Ways[way].add(t)
+	v.report.Ways[method].add(t)
 	v.report.First = append(v.report.First, kept[:min(len(kept), max(0, maxKept-len(v.report.First)))]...)
 	for _, w := range warnings {
 		if !slices.Contains(v.report.Warnings, w) && len(v.report.Warnings) < maxKept {
@@ -237,21 +237,21 @@ const seriesPerList = 20_000
 
 // verifySeriesList checks that the series API returns no unexpected series for the run. It compares
 // only label sets, because verifyWindow checks the samples.
-func (v *Verifier) listing(ctx context.Context, tenant int) error {
+func (v *Verifier) verifySeriesList(ctx context.Context, tenant int) error {
 	cfg := v.plan.Config()
 	name, run, margin := cfg.Tenants[tenant], cfg.Run(), v.cfg.Margin.Milliseconds()
 	mint, maxt := v.plan.Begin(0)-margin, v.plan.Begin(cfg.Scrapes)-1+margin
-	for _, part := range parts(v.plan.Pods()) {
+	for _, part := range shardMatchers(v.plan.Pods()) {
 		selector := fmt.Sprintf(`{%s=%q%s}`, loadplan.RunLabel, run, part)
 		var c *comparison
 		var warnings []string
 		err := retry(ctx, func() (err error) {
-			c = newComparison(v.plan, v.fates, "listing", true, window{tenant: tenant})
-			series, said, err := v.server.list(ctx, name, selector, mint, maxt)
+			c = newComparison(v.plan, v.outcomes, "listing", true, window{tenant: tenant})
+			series, listWarnings, err := v.server.list(ctx, name, selector, mint, maxt)
 			for _, metric := range series {
-				c.listed(fromMetric(metric))
+				c.compareListed(fromMetric(metric))
 			}
-			warnings = said
+			warnings = listWarnings
 			return err
 		})
 		if err != nil {
@@ -264,7 +264,7 @@ func (v *Verifier) listing(ctx context.Context, tenant int) error {
 
 // shardMatchers returns matchers that split the series of a run by the last digits of the pod name,
 // to keep each series API response small. Every possible series matches exactly one of them.
-func parts(pods int) []string {
+func shardMatchers(pods int) []string {
 	digits, n := 0, 1
 	for ; n*seriesPerList < pods*seriesgen.SeriesPerPod; n *= 10 {
 		digits++
@@ -280,11 +280,11 @@ func parts(pods int) []string {
 }
 
 // compareListed checks one label set that the series API returned.
-func (c *comparison) listed(lset labels.Labels) {
+func (c *comparison) compareListed(lset labels.Labels) {
 	c.tally.Series++
 	if _, ok := c.plan.Generator(c.tenant).Find(lset); !ok {
-		c.ofSeries = 0
-		c.differ(Invented, lset.String, 0, loadledger.NeverSent, "", nil)
+		c.keptForSeries = 0
+		c.addDifference(Invented, lset.String, 0, loadledger.NeverSent, "", nil)
 	}
 }
 
@@ -298,7 +298,7 @@ type Part struct {
 // present, and samples that are still NeverSent when the response arrives must be absent. If the
 // HTTP status is not 200, the error matches StatusError.
 func SpotCheck(
-	ctx context.Context, plan *loadplan.Plan, fates Fates, server *Server, part Part,
+	ctx context.Context, plan *loadplan.Plan, outcomes Fates, server *Server, part Part,
 ) (differences []Difference, warnings []string, err error) {
 	w := window{
 		tenant: part.Tenant, firstPod: part.FirstPod, lastPod: part.LastPod, from: part.From, to: part.To,
@@ -310,8 +310,8 @@ func SpotCheck(
 		sel.pods = append(sel.pods, plan.Generator(w.tenant).Pod(pod*seriesgen.SeriesPerPod))
 	}
 
-	c := newComparison(plan, newAcknowledgedBefore(plan, fates, w), Query, false, w)
-	if warnings, err = server.query(ctx, sel, c.series); err != nil {
+	c := newComparison(plan, newAcknowledgedBefore(plan, outcomes, w), Query, false, w)
+	if warnings, err = server.query(ctx, sel, c.compareSeries); err != nil {
 		return nil, nil, err
 	}
 	c.finish()
@@ -322,15 +322,15 @@ func SpotCheck(
 // acknowledged only if that was already the case when the snapshot was taken. Requests acknowledged
 // later are Unknown, and all other requests have their current outcome.
 type acknowledgedBefore struct {
-	fates        Fates
+	outcomes     Fates
 	acknowledged map[[2]int]bool // keyed by chunk and scrape
 }
 
-func newAcknowledgedBefore(plan *loadplan.Plan, fates Fates, w window) *acknowledgedBefore {
-	b := &acknowledgedBefore{fates: fates, acknowledged: map[[2]int]bool{}}
+func newAcknowledgedBefore(plan *loadplan.Plan, outcomes Fates, w window) *acknowledgedBefore {
+	b := &acknowledgedBefore{outcomes: outcomes, acknowledged: map[[2]int]bool{}}
 	for chunk := plan.Chunk(w.firstPod); chunk <= plan.Chunk(w.lastPod-1); chunk++ {
 		for scrape := w.from; scrape < w.to; scrape++ {
-			if fates.Fate(w.tenant, chunk, scrape) == loadledger.Acknowledged {
+			if outcomes.Fate(w.tenant, chunk, scrape) == loadledger.Acknowledged {
 				b.acknowledged[[2]int{chunk, scrape}] = true
 			}
 		}
@@ -343,7 +343,7 @@ func (b *acknowledgedBefore) Fate(tenant, chunk, scrape int) loadledger.Fate {
 	if b.acknowledged[[2]int{chunk, scrape}] {
 		return loadledger.Acknowledged
 	}
-	if f := b.fates.Fate(tenant, chunk, scrape); f != loadledger.Acknowledged {
+	if f := b.outcomes.Fate(tenant, chunk, scrape); f != loadledger.Acknowledged {
 		return f
 	}
 	return loadledger.Unknown

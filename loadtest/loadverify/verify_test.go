@@ -32,7 +32,7 @@ const (
 	floatSeries   = 47
 )
 
-func TestKeptRun(t *testing.T) {
+func TestVerifyCompleteRun(t *testing.T) {
 	for name, change := range map[string]func(*loadplan.Config){
 		"two tenants":   nil,
 		"churn":         func(c *loadplan.Config) { c.Churn, c.Interval = 40, time.Minute },
@@ -42,7 +42,7 @@ func TestKeptRun(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newPlan(t, change)
-			r, err := verify(t, p, Acknowledged{}, serve(t, everything(p), nil))
+			r, err := verify(t, p, Acknowledged{}, serve(t, fullContent(p), nil))
 			require.NoError(t, err)
 			require.True(t, r.OK(), "%v", r.First)
 			query, remote := r.Ways[Query], r.Ways[RemoteRead]
@@ -63,18 +63,18 @@ func TestKeptRun(t *testing.T) {
 }
 
 // outcomeMap overrides the outcomes of individual requests. All other requests are acknowledged.
-type fates map[[3]int]loadledger.Fate
+type outcomeMap map[[3]int]loadledger.Fate
 
-func (f fates) Fate(tenant, chunk, scrape int) loadledger.Fate {
-	if fate, ok := f[[3]int{tenant, chunk, scrape}]; ok {
-		return fate
+func (f outcomeMap) Fate(tenant, chunk, scrape int) loadledger.Fate {
+	if outcome, ok := f[[3]int{tenant, chunk, scrape}]; ok {
+		return outcome
 	}
 	return loadledger.Acknowledged
 }
 
 // TestEveryFaultIsDetected checks that each lost, changed or added sample is reported by the read
 // methods that can detect it, and that there are no false reports.
-func TestEveryFaultIsSeen(t *testing.T) {
+func TestEveryFaultIsDetected(t *testing.T) {
 	p := newPlan(t, nil)
 	gen := p.Generator(1)
 	expected := func(series, scrape int) seriesgen.Sample { return gen.Expected(series, scrape) }
@@ -107,19 +107,21 @@ func TestEveryFaultIsSeen(t *testing.T) {
 		return map[string]map[Kind]int64{RemoteRead: {kind: n}}
 	}
 	change := func(c content, series, scrape int, to func(*seriesgen.Sample)) {
-		of := c.of(p, 1, series)
+		of := c.series(p, 1, series)
 		s := expected(series, scrape)
 		to(&s)
 		delete(of.samples, expected(series, scrape).T)
 		of.samples[s.T] = s
 	}
-	remove := func(c content, series, scrape int) { delete(c.of(p, 1, series).samples, expected(series, scrape).T) }
+	remove := func(c content, series, scrape int) {
+		delete(c.series(p, 1, series).samples, expected(series, scrape).T)
+	}
 
-	untouched := api(t, "a", everything(p)["a"])
+	untouched := api(t, "a", fullContent(p)["a"])
 	for name, tc := range map[string]struct {
-		tamper func(c content)
-		fates  fates
-		want   map[string]map[Kind]int64
+		tamper   func(c content)
+		outcomes outcomeMap
+		want     map[string]map[Kind]int64
 	}{
 		"a float is lost":     {tamper: func(c content) { remove(c, counterSeries, 7) }, want: both(Missing, 1)},
 		"the first is lost":   {tamper: func(c content) { remove(c, counterSeries, 0) }, want: both(Missing, 1)},
@@ -131,14 +133,14 @@ func TestEveryFaultIsSeen(t *testing.T) {
 		"a series is lost": {
 			tamper: func(c content) { delete(c["b"], gen.Labels(counterSeries).String()) }, want: both(Missing, scrapes),
 		},
-		"a rejected sample is stored": {fates: fates{{1, 0, 7}: loadledger.Refused}},
+		"a rejected sample is stored": {outcomes: outcomeMap{{1, 0, 7}: loadledger.Refused}},
 		"an unknown sample is lost": {
-			tamper: func(c content) { remove(c, counterSeries, 7); remove(c, intSeries, 7) },
-			fates:  fates{{1, 0, 7}: loadledger.Unknown},
+			tamper:   func(c content) { remove(c, counterSeries, 7); remove(c, intSeries, 7) },
+			outcomes: outcomeMap{{1, 0, 7}: loadledger.Unknown},
 		},
 		"an unknown sample has another value": {
-			tamper: func(c content) { change(c, counterSeries, 7, func(s *seriesgen.Sample) { s.V++ }) },
-			fates:  fates{{1, 0, 7}: loadledger.Unknown}, want: both(Wrong, 1),
+			tamper:   func(c content) { change(c, counterSeries, 7, func(s *seriesgen.Sample) { s.V++ }) },
+			outcomes: outcomeMap{{1, 0, 7}: loadledger.Unknown}, want: both(Wrong, 1),
 		},
 		"another value": {
 			tamper: func(c content) {
@@ -190,7 +192,7 @@ func TestEveryFaultIsSeen(t *testing.T) {
 		"a float for a histogram": {
 			tamper: func(c content) { change(c, intSeries, 7, func(s *seriesgen.Sample) { s.H = nil }) }, want: both(Wrong, 1),
 		},
-		"never sent": {fates: fates{{1, 1, 7}: loadledger.NeverSent}, want: map[string]map[Kind]int64{
+		"never sent": {outcomes: outcomeMap{{1, 1, 7}: loadledger.NeverSent}, want: map[string]map[Kind]int64{
 			Query:      {Invented: int64(seriesgen.SeriesPerPod) - staleIn(p, 1, 1, 7)},
 			RemoteRead: {Invented: int64(seriesgen.SeriesPerPod)},
 		}},
@@ -253,15 +255,15 @@ func TestEveryFaultIsSeen(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := everything(p)
+			c := fullContent(p)
 			if tc.tamper != nil {
 				tc.tamper(c)
 			}
 			server := serveAPIs(t, map[string]http.Handler{"a": untouched, "b": api(t, "b", c["b"])}, nil)
-			r, err := verify(t, p, tc.fates, server)
+			r, err := verify(t, p, tc.outcomes, server)
 			require.NoError(t, err)
-			for _, way := range []string{Query, RemoteRead} {
-				require.Equal(t, tc.want[way], r.Ways[way].Differences, "%s: %v", way, r.First)
+			for _, method := range []string{Query, RemoteRead} {
+				require.Equal(t, tc.want[method], r.Ways[method].Differences, "%s: %v", method, r.First)
 			}
 			require.Equal(t, len(tc.want) == 0, r.OK())
 			for _, d := range r.First {
@@ -283,15 +285,15 @@ func staleIn(p *loadplan.Plan, tenant, pod, scrape int) int64 {
 }
 
 // TestCorruptResponses covers faults that can occur in a response but cannot be stored in a TSDB.
-func TestSpoiledAnswers(t *testing.T) {
+func TestCorruptResponses(t *testing.T) {
 	p := newPlan(t, nil)
 	s := p.Generator(0).Expected(counterSeries, 7)
-	point := `[` + strings.TrimRight(strings.TrimRight(seconds(s.T), "0"), ".") + `,"` + (&sample{v: s.V}).String() + `"]`
+	point := `[` + strings.TrimRight(strings.TrimRight(formatSeconds(s.T), "0"), ".") + `,"` + (&sample{v: s.V}).String() + `"]`
 	for name, tc := range map[string]struct {
-		path  string
-		spoil func(body []byte) []byte
-		way   string
-		want  map[Kind]int64
+		path   string
+		modify func(body []byte) []byte
+		method string
+		want   map[Kind]int64
 	}{
 		"duplicate sample": {"/query", func(b []byte) []byte {
 			return bytes.Replace(b, []byte(point), []byte(point+","+point), 1)
@@ -302,15 +304,15 @@ func TestSpoiledAnswers(t *testing.T) {
 		}, Query, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
-			spoiled := false
-			server := serve(t, everything(p), func(next http.Handler) http.Handler {
+			modified := false
+			server := serve(t, fullContent(p), func(next http.Handler) http.Handler {
 				return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 					rec := httptest.NewRecorder()
 					next.ServeHTTP(rec, r)
 					body := rec.Body.Bytes()
 					if strings.HasSuffix(r.URL.Path, tc.path) {
-						changed := tc.spoil(bytes.Clone(body))
-						spoiled = spoiled || !bytes.Equal(changed, body)
+						changed := tc.modify(bytes.Clone(body))
+						modified = modified || !bytes.Equal(changed, body)
 						body = changed
 					}
 					w.Header().Set("Content-Type", rec.Header().Get("Content-Type"))
@@ -318,16 +320,16 @@ func TestSpoiledAnswers(t *testing.T) {
 					_, _ = w.Write(body)
 				})
 			})
-			v, err := New(Config{Ways: []string{tc.way}, Connections: 1, PerQuery: 2000}, p, Acknowledged{}, server)
+			v, err := New(Config{Ways: []string{tc.method}, Connections: 1, PerQuery: 2000}, p, Acknowledged{}, server)
 			require.NoError(t, err)
 			r, err := v.Run(t.Context())
 			require.NoError(t, err)
-			require.True(t, spoiled)
-			got := r.Ways[tc.way]
+			require.True(t, modified)
+			got := r.Ways[tc.method]
 			switch {
 			case tc.want != nil:
 				require.Equal(t, tc.want, got.Differences, "%v", r.First)
-			case tc.way == RemoteRead:
+			case tc.method == RemoteRead:
 				require.Equal(t, map[Kind]int64{Doubled: p.Samples()}, got.Differences)
 				require.Equal(t, p.Samples(), got.Of(Doubled, loadledger.Unknown, loadledger.Acknowledged))
 				require.Zero(t, got.Of(Doubled, loadledger.NeverSent))
@@ -340,9 +342,9 @@ func TestSpoiledAnswers(t *testing.T) {
 
 // TestReadErrors checks that a permanent read failure is returned as an error and that a transient
 // failure is retried.
-func TestTrouble(t *testing.T) {
+func TestReadErrors(t *testing.T) {
 	p := newPlan(t, func(c *loadplan.Config) { c.Tenants, c.Series = []string{"a"}, 50 })
-	c := everything(p)
+	c := fullContent(p)
 	var n atomic.Int64
 	for name, tc := range map[string]struct {
 		serve http.HandlerFunc // handles the first query
@@ -387,7 +389,7 @@ func TestTrouble(t *testing.T) {
 
 func TestWarningsAreReported(t *testing.T) {
 	p := newPlan(t, func(c *loadplan.Config) { c.Tenants, c.Series = []string{"a"}, 50 })
-	server := serve(t, everything(p), func(next http.Handler) http.Handler {
+	server := serve(t, fullContent(p), func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			rec := httptest.NewRecorder()
 			next.ServeHTTP(rec, r)
@@ -406,23 +408,23 @@ func TestWarningsAreReported(t *testing.T) {
 }
 
 // TestSampledRemoteRead covers a server that returns samples instead of streamed chunks.
-func TestSampledAnswers(t *testing.T) {
+func TestSampledRemoteRead(t *testing.T) {
 	p := newPlan(t, nil)
-	c := everything(p)
-	delete(c.of(p, 0, intSeries).samples, p.Generator(0).Expected(intSeries, 3).T)
+	c := fullContent(p)
+	delete(c.series(p, 0, intSeries).samples, p.Generator(0).Expected(intSeries, 3).T)
 	reads := 0
 	server := serve(t, c, func(next http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if strings.HasSuffix(r.URL.Path, "/read") {
 				body, _ := io.ReadAll(r.Body)
 				raw, err := s2.Decode(nil, body)
-				var question prompb.ReadRequest
-				if err != nil || question.Unmarshal(raw) != nil {
+				var req prompb.ReadRequest
+				if err != nil || req.Unmarshal(raw) != nil {
 					http.Error(w, "bad request", http.StatusBadRequest)
 					return
 				}
-				question.AcceptedResponseTypes = nil
-				raw, _ = question.Marshal()
+				req.AcceptedResponseTypes = nil
+				raw, _ = req.Marshal()
 				r.Body = io.NopCloser(bytes.NewReader(s2.EncodeSnappy(nil, raw)))
 				reads++
 			}
@@ -456,11 +458,11 @@ func TestConfig(t *testing.T) {
 }
 
 // TestShardMatchersCoverAllSeries checks that every series matches exactly one of the matchers.
-func TestPartsCoverEverything(t *testing.T) {
-	require.Equal(t, []string{""}, parts(400))
+func TestShardMatchersCoverAllSeries(t *testing.T) {
+	require.Equal(t, []string{""}, shardMatchers(400))
 	p := parser.NewParser(parser.Options{})
 	for pods, want := range map[int]int{401: 11, 4000: 11, 4001: 101, 400_000: 1001} {
-		all := parts(pods)
+		all := shardMatchers(pods)
 		require.Len(t, all, want)
 		var selectors [][]*labels.Matcher
 		for _, part := range all {

@@ -42,7 +42,7 @@ func bucket(le string) []labels.Label { return append(http("200", "/api/v1/order
 // catalog lists the series that every simulated pod exposes, in series order. The mix of metric
 // types and labels models a cluster with kubelet, cAdvisor and an HTTP service in each pod. The
 // last four entries are native histograms if Config.Histograms is set, and counters otherwise.
-var catalogue = [50]metric{
+var catalog = [50]metric{
 	{"up", flag, 1, nil},
 	{"scrape_duration_seconds", ratio, 1, nil},
 	{"scrape_samples_scraped", gauge, 50, nil},

@@ -18,7 +18,7 @@ import (
 )
 
 // SeriesPerPod is the number of series that one pod exposes; series i belongs to pod i / SeriesPerPod.
-const SeriesPerPod = len(catalogue)
+const SeriesPerPod = len(catalog)
 
 // Config defines the generated series and their scrape times.
 type Config struct {
@@ -100,12 +100,12 @@ func newPod(cfg Config, p int) *pod {
 	for name, value := range cfg.Extra {
 		target = append(target, labels.Label{Name: name, Value: value})
 	}
-	made := &pod{offset: int64(h % uint64(cfg.Interval.Milliseconds()))}
-	for slot, m := range catalogue {
+	result := &pod{offset: int64(h % uint64(cfg.Interval.Milliseconds()))}
+	for slot, m := range catalog {
 		lset := labels.New(slices.Concat(target, m.extra, []labels.Label{{Name: labels.MetricName, Value: m.name}})...)
-		made.labels[slot], made.encoded[slot] = lset, encodeLabels1(lset)
+		result.labels[slot], result.encoded[slot] = lset, encodeLabels1(lset)
 	}
-	return made
+	return result
 }
 
 // Series returns the number of series.
@@ -129,9 +129,9 @@ func (g *Generator) Find(lset labels.Labels) (series int, ok bool) {
 	}
 
 	metric := lset.Get(labels.MetricName)
-	for slot := range catalogue {
+	for slot := range catalog {
 		series := p*SeriesPerPod + slot
-		if catalogue[slot].name == metric && series < g.cfg.Series && labels.Equal(lset, g.Labels(series)) {
+		if catalog[slot].name == metric && series < g.cfg.Series && labels.Equal(lset, g.Labels(series)) {
 			return series, true
 		}
 	}

@@ -18,7 +18,7 @@ func newGenerator(t testing.TB, series int, histograms bool) *Generator {
 	return g
 }
 
-func TestRequestsCarryWhatIsExpected(t *testing.T) {
+func TestRequestsMatchExpectedSamples(t *testing.T) {
 	g := newGenerator(t, 300, true)
 	for _, scrape := range []int{0, 1, 17, 400} {
 		var one prompb.WriteRequest
@@ -97,7 +97,7 @@ func TestFind(t *testing.T) {
 
 // TestCacheRebuildIsIdentical checks that cached data is rebuilt identically after Forget or after
 // a request for a different range.
-func TestForgottenSeriesComeBackEqual(t *testing.T) {
+func TestCacheRebuildIsIdentical(t *testing.T) {
 	g := newGenerator(t, 400, true)
 	g.Labels(70)
 	g.Labels(109)
@@ -122,7 +122,7 @@ func TestForgottenSeriesComeBackEqual(t *testing.T) {
 
 // TestValuePatterns checks the timestamps, counter resets, NaN values and stale markers over 1000
 // scrapes.
-func TestLawsOfValues(t *testing.T) {
+func TestValuePatterns(t *testing.T) {
 	g := newGenerator(t, 500, false)
 	resets, nans, stale := 0, 0, 0
 	for s := range g.Series() {
@@ -130,7 +130,7 @@ func TestLawsOfValues(t *testing.T) {
 		for scrape := 1; scrape < 1000; scrape++ {
 			e := g.Expected(s, scrape)
 			require.Equal(t, previous.T+15_000, e.T)
-			switch k := catalogue[s%SeriesPerPod].kind; {
+			switch k := catalog[s%SeriesPerPod].kind; {
 			case (k == counter || k == seconds) && e.V < previous.V:
 				ownResets++
 			case e.Stale():
@@ -150,7 +150,7 @@ func TestLawsOfValues(t *testing.T) {
 
 // TestLoadSizeIsStable pins the number of labels and bytes per sample, so that benchmark results
 // stay comparable between versions.
-func TestShapeOfLoad(t *testing.T) {
+func TestLoadSizeIsStable(t *testing.T) {
 	g := newGenerator(t, 2000, false)
 	count := 0
 	for s := range 2000 {

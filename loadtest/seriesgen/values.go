@@ -25,23 +25,23 @@ func (s Sample) Stale() bool {
 // the one in the generated requests.
 func (g *Generator) Expected(series, scrape int) Sample {
 	t := g.Time(series, scrape)
-	switch m := &catalogue[series%SeriesPerPod]; {
+	switch m := &catalog[series%SeriesPerPod]; {
 	case !g.cfg.Histograms || m.kind < hist:
 		return Sample{T: t, V: g.float(series, scrape)}
 	case m.kind == hist:
 		return Sample{T: t, H: g.histogram(series, scrape)}
 	case m.kind == customHist:
-		return Sample{T: t, H: g.custom(series, scrape)}
+		return Sample{T: t, H: g.customHistogram(series, scrape)}
 	case m.kind == floatHist:
 		return Sample{T: t, FH: g.histogram(series, scrape).ToFloat(nil)}
 	default:
-		return Sample{T: t, FH: g.custom(series, scrape).ToFloat(nil)}
+		return Sample{T: t, FH: g.customHistogram(series, scrape).ToFloat(nil)}
 	}
 }
 
 // float returns the value of a float series at the given scrape.
 func (g *Generator) float(series, scrape int) float64 {
-	m := &catalogue[series%SeriesPerPod]
+	m := &catalog[series%SeriesPerPod]
 	id := mix(g.cfg.Seed, uint64(series))
 	noise := mix(id, uint64(scrape))
 	switch m.kind {
@@ -100,7 +100,7 @@ func (g *Generator) histogram(series, scrape int) *histogram.Histogram {
 
 // customHistogram returns a native histogram with custom buckets. Its counts grow until the pod
 // restarts.
-func (g *Generator) custom(series, scrape int) *histogram.Histogram {
+func (g *Generator) customHistogram(series, scrape int) *histogram.Histogram {
 	n := int64(g.age(series, scrape)) + 1
 	return &histogram.Histogram{
 		Schema: histogram.CustomBucketsSchema, CustomValues: []float64{0.1, 0.5, 1, 5},

@@ -27,7 +27,7 @@ const (
 
 // maxResponseBytes limits how much of a response body is read. Error responses are normally only a
 // few lines long.
-const maxAnswer = 1 << 20
+const maxResponseBytes = 1 << 20
 
 // Client sends remote write requests to one URL for one tenant. It is safe for concurrent use.
 type Client struct {
@@ -93,7 +93,7 @@ func (c *Client) Push(ctx context.Context, v Version, body []byte) (Answer, erro
 		return Answer{}, fmt.Errorf("%w: %w", ErrRequest, err)
 	case req.URL.Scheme != "http" && req.URL.Scheme != "https" || req.URL.Host == "":
 		return Answer{}, fmt.Errorf("%w: %q must be an http:// or https:// URL", ErrRequest, req.URL.Redacted())
-	case strings.ContainsFunc(c.Tenant, noHeader):
+	case strings.ContainsFunc(c.Tenant, invalidInHeader):
 		return Answer{}, fmt.Errorf("%w: tenant %q is not a valid HTTP header value", ErrRequest, c.Tenant)
 	}
 
@@ -115,7 +115,7 @@ func (c *Client) Push(ctx context.Context, v Version, body []byte) (Answer, erro
 		return Answer{}, err
 	}
 	defer resp.Body.Close()
-	text, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
 		return Answer{}, fmt.Errorf("read response: %w", err)
 	}
@@ -123,4 +123,4 @@ func (c *Client) Push(ctx context.Context, v Version, body []byte) (Answer, erro
 }
 
 // invalidInHeader reports whether r is not allowed in an HTTP header value.
-func noHeader(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f }
+func invalidInHeader(r rune) bool { return r < ' ' && r != '\t' || r == 0x7f }

@@ -50,7 +50,7 @@ func TestPush(t *testing.T) {
 
 // TestInvalidRequest checks that an invalid URL or tenant ID can be distinguished from a connection
 // error.
-func TestARequestThatCannotBeBuilt(t *testing.T) {
+func TestInvalidRequest(t *testing.T) {
 	for _, c := range []Client{
 		{URL: "http://localhost:1/\n"}, {URL: "ftp://localhost:1"}, {URL: "http:///push"}, {URL: "http://localhost:1", Tenant: "a\nb"},
 	} {
@@ -64,7 +64,7 @@ func TestARequestThatCannotBeBuilt(t *testing.T) {
 	require.NotErrorIs(t, err, ErrRequest)
 }
 
-func TestAnswers(t *testing.T) {
+func TestResponse(t *testing.T) {
 	now := time.Date(2026, 9, 1, 12, 0, 0, 0, time.UTC)
 	after := func(value string) time.Duration {
 		return Answer{Header: http.Header{"Retry-After": {value}}}.RetryAfter(now)

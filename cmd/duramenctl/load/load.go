@@ -32,7 +32,7 @@ import (
 )
 
 // loadFlags holds the flags of "duramenctl load".
-type settings struct {
+type loadFlags struct {
 	server   cli.Server
 	pushPath string
 	run      runFlags
@@ -43,7 +43,7 @@ type settings struct {
 	pid      int
 }
 
-func (s *settings) registerFlags(f *flag.FlagSet) {
+func (s *loadFlags) registerFlags(f *flag.FlagSet) {
 	s.server.RegisterFlags(f)
 	s.run.register(f)
 	f.StringVar(&s.pushPath, "push-path", "/api/v1/push", "Path of the remote write endpoint. Use /api/v1/write for Prometheus.")
@@ -59,7 +59,7 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 
 // Command returns the "load" command.
 func Command() cli.Command {
-	var s settings
+	var s loadFlags
 	return cli.Command{
 		Name: "load", Args: "[flags]", Summary: "send synthetic series by remote write and measure throughput and latency",
 		Long: `Generates series that resemble those of a Kubernetes cluster. The flags determine every sample, so
@@ -77,12 +77,12 @@ duramenctl load -from=now -to=+1h -series=50000            # send samples in rea
 			if len(args) > 0 {
 				return cli.Usagef("this command takes no arguments")
 			}
-			return s.do(ctx, env, time.Now())
+			return s.execute(ctx, env, time.Now())
 		},
 	}
 }
 
-func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
+func (s *loadFlags) execute(ctx context.Context, env cli.Env, now time.Time) error {
 	if err := s.server.Validate(); err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 		err = cmp.Or(err, journal.Close())
 	}
 	if report.Requests > 0 {
-		s.show(env, &report, before)
+		s.printReport(env, &report, before)
 	}
 
 	switch {
@@ -144,7 +144,7 @@ func (s *settings) do(ctx context.Context, env cli.Env, now time.Time) error {
 
 // open returns the configuration of the run. If -ledger is set, it also creates or reopens the
 // journal. The returned ledger is non-nil only with -resume.
-func (s *settings) open(now time.Time) (j *loadledger.Journal, l *loadledger.Ledger, cfg loadplan.Config, err error) {
+func (s *loadFlags) open(now time.Time) (j *loadledger.Journal, l *loadledger.Ledger, cfg loadplan.Config, err error) {
 	if s.resume {
 		if s.ledger == "" {
 			return nil, nil, cfg, cli.Usagef("-resume requires -ledger")
@@ -170,11 +170,11 @@ func (s *settings) open(now time.Time) (j *loadledger.Journal, l *loadledger.Led
 }
 
 // errorPrintInterval is the minimum time between two printed errors of failed requests.
-const troubleEvery = 5 * time.Second
+const errorPrintInterval = 5 * time.Second
 
 // sendPlan sends the remaining requests of the run and prints the progress. journal and ledger may
 // be nil.
-func (s *settings) sendPlan(
+func (s *loadFlags) sendPlan(
 	ctx context.Context, env cli.Env, plan *loadplan.Plan, journal *loadledger.Journal, ledger *loadledger.Ledger,
 ) (loadgen.Report, error) {
 	transport, err := s.server.Transport(&http.Transport{
@@ -195,8 +195,8 @@ func (s *settings) sendPlan(
 
 	progress := cli.NewProgress(env, "send", plan.Samples(), "samples")
 	defer progress.Done()
-	progress.Add(settled(plan, ledger))
-	sometimes := rate.Sometimes{Interval: troubleEvery}
+	progress.Add(samplesAlreadySent(plan, ledger))
+	sometimes := rate.Sometimes{Interval: errorPrintInterval}
 	options := loadgen.Options{
 		Ledger: ledger, OnSamples: func(n int) { progress.Add(int64(n)) },
 		OnTrouble: func(text string) {
@@ -218,7 +218,7 @@ func (s *settings) sendPlan(
 }
 
 // samplesAlreadySent returns the number of samples that a resumed run does not need to send again.
-func settled(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
+func samplesAlreadySent(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
 	if ledger == nil {
 		return 0
 	}
@@ -236,7 +236,7 @@ func settled(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
 
 // printReport prints the results of the run. If -pid is set, it also prints the CPU time that the
 // process used since the measurement before, and its memory usage.
-func (s *settings) show(env cli.Env, r *loadgen.Report, before procstat.Usage) {
+func (s *loadFlags) printReport(env cli.Env, r *loadgen.Report, before procstat.Usage) {
 	out := env.Stdout
 	fmt.Fprintf(out, "samples    %d acknowledged, %d rejected, %d unknown\n", r.Acknowledged, r.Refused, r.Unknown)
 	fmt.Fprintf(out, "took       %s, %s samples/s\n", r.Took.Round(time.Millisecond), unitfmt.Count(int64(r.PerSecond())))

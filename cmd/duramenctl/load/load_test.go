@@ -29,14 +29,14 @@ type receiver struct {
 	requests atomic.Int64
 }
 
-func newReceiver(t *testing.T, answer func(n int64) int) *receiver {
+func newReceiver(t *testing.T, statusOf func(n int64) int) *receiver {
 	t.Helper()
 	r := &receiver{}
 	r.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		n := r.requests.Add(1)
 		status := http.StatusNoContent
-		if answer != nil {
-			status = answer(n)
+		if statusOf != nil {
+			status = statusOf(n)
 		}
 		if req.URL.Path != "/api/v1/push" {
 			status = http.StatusNotFound
@@ -75,7 +75,7 @@ func TestLoad(t *testing.T) {
 	}
 }
 
-func TestRefusedSamplesAreWrong(t *testing.T) {
+func TestRejectedSamplesFailTheCheck(t *testing.T) {
 	r := newReceiver(t, func(n int64) int {
 		if n == 4 {
 			return http.StatusBadRequest
@@ -98,7 +98,7 @@ func TestAttempts(t *testing.T) {
 
 // TestUnreachableServer checks that a server that never responds causes exit code 1, whereas
 // partial failures cause exit code 3.
-func TestNobodyAnswers(t *testing.T) {
+func TestUnreachableServer(t *testing.T) {
 	r := newReceiver(t, nil)
 	r.Close()
 	code, out, errs := run(t.Context(), t, r.URL, small("-attempts=1")...)
@@ -118,7 +118,7 @@ func TestNobodyAnswers(t *testing.T) {
 	require.Contains(t, errs, "1900 were dropped")
 }
 
-func TestTurnedAway(t *testing.T) {
+func TestPermanentErrorStopsRun(t *testing.T) {
 	r := newReceiver(t, nil)
 	code, out, errs := run(t.Context(), t, r.URL, small("-push-path=/elsewhere", "-connections=1")...)
 	require.Equal(t, cli.ExitFailed, code)

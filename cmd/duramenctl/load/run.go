@@ -85,7 +85,7 @@ func (r *runFlags) config(tenantID string, now time.Time) (loadplan.Config, erro
 		return cfg, cli.Usagef("-protocol must be 1, 2 or both, got %q", r.protocol)
 	}
 
-	if err := r.times(&cfg, now); err != nil {
+	if err := r.setTimes(&cfg, now); err != nil {
 		return cfg, err
 	}
 	if err := cfg.Validate(); err != nil {
@@ -100,7 +100,7 @@ func (r *runFlags) config(tenantID string, now time.Time) (loadplan.Config, erro
 }
 
 // setTimes sets cfg.Start and cfg.Scrapes from -to and either -from or -samples.
-func (r *runFlags) times(cfg *loadplan.Config, now time.Time) error {
+func (r *runFlags) setTimes(cfg *loadplan.Config, now time.Time) error {
 	to, err := cli.ParseTime(r.to, now)
 	if err != nil {
 		return cli.Usagef("-to: %w", err)
@@ -141,20 +141,22 @@ func (r *runFlags) args(cfg loadplan.Config) string {
 	args = slices.DeleteFunc(args, func(arg string) bool {
 		return strings.HasPrefix(arg, "-from=") || strings.HasPrefix(arg, "-to=") || strings.HasPrefix(arg, "-samples=")
 	})
-	return strings.Join(append(args, "-from="+at(cfg.Start), "-to="+at(end(cfg))), " ")
+	return strings.Join(append(args, "-from="+formatTime(cfg.Start), "-to="+formatTime(endTime(cfg))), " ")
 }
 
 // endTime returns the exclusive end of the run in milliseconds since the Unix epoch.
-func end(cfg loadplan.Config) int64 {
+func endTime(cfg loadplan.Config) int64 {
 	return cfg.Start + int64(cfg.Scrapes)*cfg.Interval.Milliseconds()
 }
 
 // formatTime formats a timestamp in milliseconds so that -from and -to parse it without loss.
-func at(ms int64) string { return model.Time(ms).Time().UTC().Format("2006-01-02T15:04:05.999Z07:00") }
+func formatTime(ms int64) string {
+	return model.Time(ms).Time().UTC().Format("2006-01-02T15:04:05.999Z07:00")
+}
 
 // describe returns a one-line summary of the run.
 func describe(plan *loadplan.Plan) string {
 	cfg := plan.Config()
 	return fmt.Sprintf("run %s: %d tenants × %d series × %d scrapes = %s samples, %s to %s every %s", cfg.Run(), len(cfg.Tenants),
-		cfg.Series, cfg.Scrapes, unitfmt.Count(plan.Samples()), at(cfg.Start), at(end(cfg)), cfg.Interval)
+		cfg.Series, cfg.Scrapes, unitfmt.Count(plan.Samples()), formatTime(cfg.Start), formatTime(endTime(cfg)), cfg.Interval)
 }

@@ -79,7 +79,7 @@ func TestTimesAndTenants(t *testing.T) {
 
 // TestArgsDescribeSameRun checks that the flags printed for the verify command describe the run
 // that was sent.
-func TestArgsNameTheSameRun(t *testing.T) {
+func TestArgsDescribeSameRun(t *testing.T) {
 	for _, args := range []string{
 		"", "-tenant=x", "-tenants=3 -tenant=x", "-tenants=2", "-churn=0.3 -histograms=false -seed=18446744073709551615",
 		"-samples=123456 -interval=1500ms -request=50", "-to=2026-07-30T11:59:59.999Z",

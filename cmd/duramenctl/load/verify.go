@@ -18,7 +18,7 @@ import (
 )
 
 // verifyFlags holds the flags of "duramenctl verify".
-type verification struct {
+type verifyFlags struct {
 	server cli.Server
 	prefix string
 	run    runFlags
@@ -29,7 +29,7 @@ type verification struct {
 	blocks blocks.CheckOptions
 }
 
-func (s *verification) registerFlags(f *flag.FlagSet) {
+func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	s.server.RegisterFlags(f)
 	s.run.register(f)
 	f.StringVar(&s.prefix, "prefix", "/prometheus", "Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
@@ -46,7 +46,7 @@ func (s *verification) registerFlags(f *flag.FlagSet) {
 // VerifyCommand returns the "verify" command, which checks either the samples of a load run or the
 // blocks of a tenant.
 func VerifyCommand() cli.Command {
-	var s verification
+	var s verifyFlags
 	return cli.Command{
 		Name: "verify", Args: "[flags] [TENANT]", Summary: "verify the blocks of a tenant, or the samples of a load run",
 		Long: `With TENANT and a bucket, checks all blocks of the tenant, like "duramenctl blocks check". Also
@@ -74,12 +74,12 @@ duramenctl verify -seed=1 -series=10000 -from=2026-07-30T11:50:00Z -to=2026-07-3
 			case s.blocks.HasBucket():
 				return cli.Usagef("-bucket and -config require a tenant ID as argument")
 			}
-			return s.do(ctx, env, time.Now())
+			return s.verifyRun(ctx, env, time.Now())
 		},
 	}
 }
 
-func (s *verification) do(ctx context.Context, env cli.Env, now time.Time) error {
+func (s *verifyFlags) verifyRun(ctx context.Context, env cli.Env, now time.Time) error {
 	if err := s.server.Validate(); err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (s *verification) do(ctx context.Context, env cli.Env, now time.Time) error
 		return cli.Usagef("%w", err)
 	}
 
-	cfg, fates, err := s.open(env, now)
+	cfg, outcomes, err := s.open(env, now)
 	if err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (s *verification) do(ctx context.Context, env cli.Env, now time.Time) error
 		return err
 	}
 	defer server.Close()
-	verifier, err := loadverify.New(s.read, plan, fates, server)
+	verifier, err := loadverify.New(s.read, plan, outcomes, server)
 	if err != nil {
 		return err
 	}
@@ -116,8 +116,8 @@ func (s *verification) do(ctx context.Context, env cli.Env, now time.Time) error
 	report, err := verifier.Run(ctx)
 	progress.Done()
 
-	if shown := s.write(env, report); err == nil {
-		err = shown
+	if writeErr := s.printReport(env, report); err == nil {
+		err = writeErr
 	}
 	if err != nil {
 		return fmt.Errorf("verification incomplete: %w", err)
@@ -150,7 +150,7 @@ func verdict(r *loadverify.Report) error {
 
 // open returns the configuration of the run and the outcomes of its requests. Without a ledger, all
 // requests count as acknowledged.
-func (s *verification) open(env cli.Env, now time.Time) (loadplan.Config, loadverify.Fates, error) {
+func (s *verifyFlags) open(env cli.Env, now time.Time) (loadplan.Config, loadverify.Fates, error) {
 	if s.ledger == "" {
 		cfg, err := s.run.config(s.server.Tenant, now)
 		return cfg, loadverify.Acknowledged{}, err
@@ -170,21 +170,21 @@ func (s *verification) open(env cli.Env, now time.Time) (loadplan.Config, loadve
 
 // printReport prints a table of sample counts, followed by the server's warnings and the first
 // differences.
-func (s *verification) write(env cli.Env, r *loadverify.Report) error {
+func (s *verifyFlags) printReport(env cli.Env, r *loadverify.Report) error {
 	table := cli.NewText(env.Stdout)
 	table.Row("API", "OUTCOME", "SENT", "FOUND", "MISSING", "WRONG", "DUPLICATE", "UNEXPECTED")
 	hidden := int64(0)
-	for _, way := range s.read.Ways {
-		t := r.Ways[way]
+	for _, method := range s.read.Ways {
+		t := r.Ways[method]
 		hidden += t.Hidden
-		known := func(fates ...loadledger.Fate) (expected, found int64) {
-			for _, f := range fates {
+		known := func(outcomes ...loadledger.Fate) (expected, found int64) {
+			for _, f := range outcomes {
 				expected, found = expected+t.Expected[f], found+t.Found[f]
 			}
 			return expected, found
 		}
 		expected, found := known(loadledger.Acknowledged)
-		table.Row(way, "acknowledged", expected, found, t.Of(loadverify.Missing, loadledger.Acknowledged),
+		table.Row(method, "acknowledged", expected, found, t.Of(loadverify.Missing, loadledger.Acknowledged),
 			t.Of(loadverify.Wrong, loadledger.Acknowledged), t.Of(loadverify.Doubled, loadledger.Acknowledged), "")
 		expected, found = known(loadledger.Refused, loadledger.Unknown)
 		table.Row("", "rejected or unknown", expected, found, "", t.Of(loadverify.Wrong, loadledger.Refused, loadledger.Unknown),
@@ -199,9 +199,9 @@ func (s *verification) write(env cli.Env, r *loadverify.Report) error {
 	if hidden > 0 {
 		fmt.Fprintf(env.Stdout, "%d acknowledged stale markers are not visible to queries\n", hidden)
 	}
-	for _, way := range s.read.Ways {
-		if n := r.Ways[way].Differences[loadverify.Disorder]; n > 0 {
-			fmt.Fprintf(env.Stdout, "%d series were returned out of order by %s\n", n, way)
+	for _, method := range s.read.Ways {
+		if n := r.Ways[method].Differences[loadverify.Disorder]; n > 0 {
+			fmt.Fprintf(env.Stdout, "%d series were returned out of order by %s\n", n, method)
 		}
 	}
 	for _, w := range r.Warnings {

@@ -21,7 +21,7 @@ import (
 
 // startEmptyServer starts a fake server that serves Duramen's read APIs without any data, and
 // returns its URL.
-func empty(t *testing.T) string {
+func startEmptyServer(t *testing.T) string {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch path, ok := strings.CutPrefix(r.URL.Path, "/prometheus/api/v1"); {
@@ -47,7 +47,7 @@ func verify(t *testing.T, args ...string) (code int, stdout, stderr string) {
 }
 
 // newLedger writes a ledger with one request of 50 samples per given outcome, and returns its path.
-func newLedger(t *testing.T, closed bool, fates ...loadledger.Fate) string {
+func newLedger(t *testing.T, closed bool, outcomes ...loadledger.Fate) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "ledger")
 	j, err := loadledger.Create(file, loadplan.Config{
@@ -56,8 +56,8 @@ func newLedger(t *testing.T, closed bool, fates ...loadledger.Fate) string {
 	})
 	require.NoError(t, err)
 	require.NoError(t, j.Claim(0))
-	for scrape, fate := range fates {
-		require.NoError(t, j.Note(0, 0, scrape, fate))
+	for scrape, outcome := range outcomes {
+		require.NoError(t, j.Note(0, 0, scrape, outcome))
 	}
 	if closed {
 		require.NoError(t, j.Close())
@@ -66,8 +66,8 @@ func newLedger(t *testing.T, closed bool, fates ...loadledger.Fate) string {
 	return file
 }
 
-func TestMissingSamplesAreWrong(t *testing.T) {
-	url := empty(t)
+func TestMissingSamplesFailTheCheck(t *testing.T) {
+	url := startEmptyServer(t)
 	file := newLedger(t, true, loadledger.Acknowledged, loadledger.Refused, loadledger.Unknown, loadledger.Acknowledged)
 	code, out, errs := verify(t, "-url="+url, "-ledger="+file, "-show=2")
 	require.Equal(t, cli.ExitCheckFailed, code, out)
@@ -96,8 +96,8 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
-func TestNothingHasToBeThere(t *testing.T) {
-	url := empty(t)
+func TestVerifyPassesWithoutAcknowledgedSamples(t *testing.T) {
+	url := startEmptyServer(t)
 	code, out, errs := verify(t, "-url="+url, "-ledger="+newLedger(t, true, loadledger.Refused), "-via=query")
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "OK: all acknowledged samples are stored")
@@ -109,16 +109,16 @@ func TestNothingHasToBeThere(t *testing.T) {
 }
 
 // TestVerifyWithoutLedger checks that all samples count as acknowledged if there is no ledger.
-func TestWithoutLedger(t *testing.T) {
-	code, out, _ := verify(t, "-url="+empty(t), "-series=100", "-samples=1000", "-via=remote-read", "-show=0")
+func TestVerifyWithoutLedger(t *testing.T) {
+	code, out, _ := verify(t, "-url="+startEmptyServer(t), "-series=100", "-samples=1000", "-via=remote-read", "-show=0")
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Regexp(t, `remote-read +acknowledged +1000 +0 +1000 `, out)
 	require.NotContains(t, out, "expected")
 }
 
-func TestCannotBeVerified(t *testing.T) {
+func TestVerifyFailsOnReadError(t *testing.T) {
 	file := newLedger(t, true, loadledger.Acknowledged)
-	code, out, errs := verify(t, "-url="+empty(t), "-prefix=/elsewhere", "-ledger="+file)
+	code, out, errs := verify(t, "-url="+startEmptyServer(t), "-prefix=/elsewhere", "-ledger="+file)
 	require.Equal(t, cli.ExitFailed, code, out)
 	require.Contains(t, errs, "verification incomplete")
 	require.Contains(t, errs, "HTTP status 404")
@@ -149,7 +149,7 @@ func TestVerifyUsage(t *testing.T) {
 
 // TestVerifySelectsMode checks that verify checks blocks if a tenant is given, and a load run
 // otherwise.
-func TestVerifyTellsTheTwoApart(t *testing.T) {
+func TestVerifySelectsMode(t *testing.T) {
 	dir := t.TempDir()
 	code, _, errs := verify(t, "-bucket="+dir, "team-a")
 	require.Equal(t, cli.ExitFailed, code)

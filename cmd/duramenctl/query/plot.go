@@ -30,11 +30,11 @@ const maxLines = 26
 
 // maxMagnitude is the limit to which plotted values are clamped, so that the difference of two
 // values cannot overflow.
-const largest = 1e300
+const maxMagnitude = 1e300
 
 // writePlot draws the float samples of a matrix as a text plot. Each column shows the mean of its
 // samples. Consecutive samples are joined by a line, and missing samples leave a gap.
-func writePlot(env cli.Env, value model.Value, asked span, width, height int) error {
+func writePlot(env cli.Env, value model.Value, rng queryRange, width, height int) error {
 	m, ok := value.(model.Matrix)
 	if !ok {
 		return cli.Usagef("-format=plot requires a range: set -start=-1h, or query a range selector such as up[1h]")
@@ -43,17 +43,17 @@ func writePlot(env cli.Env, value model.Value, asked span, width, height int) er
 	lines, notes := plottable(m)
 	fmt.Fprint(env.Stderr, notes)
 	if len(lines) == 0 {
-		_, err := fmt.Fprint(env.Stdout, nothing)
+		_, err := fmt.Fprint(env.Stdout, emptyResult)
 		return err
 	}
 
-	asked = covered(lines, asked)
+	rng = axisRange(lines, rng)
 	low, high := bounds(lines)
 	label := axisFormat(low, high)
 	columns := max(10, width-max(utf8.RuneCountInString(label(low)), utf8.RuneCountInString(label(high)))-6)
 	data := make([][]float64, len(lines))
 	for i, s := range lines {
-		data[i] = raster(s.Values, asked, columns)
+		data[i] = raster(s.Values, rng, columns)
 	}
 
 	var letters []asciigraph.CharSet // Letters distinguish the series if there is more than one.
@@ -63,15 +63,15 @@ func writePlot(env cli.Env, value model.Value, asked span, width, height int) er
 		}
 	}
 
-	layout := timeLayout(asked)
+	layout := timeLayout(rng)
 	drawn := asciigraph.PlotMany(data, asciigraph.Height(height), asciigraph.LowerBound(low), asciigraph.UpperBound(high),
 		asciigraph.YAxisValueFormatter(label), asciigraph.SeriesChars(letters...),
-		asciigraph.XAxisRange(float64(asked.start.UnixMilli()), float64(asked.end.UnixMilli())),
+		asciigraph.XAxisRange(float64(rng.start.UnixMilli()), float64(rng.end.UnixMilli())),
 		asciigraph.XAxisValueFormatter(func(ms float64) string { return time.UnixMilli(int64(ms)).UTC().Format(layout) }))
 
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s\n\n%s to %s, %s per column\n", drawn, stamp(asked.start), stamp(asked.end),
-		(asked.end.Sub(asked.start) / time.Duration(columns)).Round(time.Millisecond))
+	fmt.Fprintf(&b, "%s\n\n%s to %s, %s per column\n", drawn, formatTime(rng.start), formatTime(rng.end),
+		(rng.end.Sub(rng.start) / time.Duration(columns)).Round(time.Millisecond))
 	for i, s := range lines {
 		mark := "─"
 		if letters != nil {
@@ -98,10 +98,10 @@ func plottable(m model.Matrix) (lines []*model.SampleStream, notes string) {
 			case math.IsInf(v, 0):
 				infinite++
 				continue
-			case math.Abs(v) < 1/largest:
+			case math.Abs(v) < 1/maxMagnitude:
 				v = 0
 			}
-			values = append(values, model.SamplePair{Timestamp: p.Timestamp, Value: model.SampleValue(min(max(v, -largest), largest))})
+			values = append(values, model.SamplePair{Timestamp: p.Timestamp, Value: model.SampleValue(min(max(v, -maxMagnitude), maxMagnitude))})
 		}
 		switch {
 		case len(values) == 0:
@@ -113,15 +113,15 @@ func plottable(m model.Matrix) (lines []*model.SampleStream, notes string) {
 	}
 
 	for _, n := range []struct {
-		of   int
-		what string
+		count   int
+		message string
 	}{
 		{histograms, "native histograms are not plotted: use histogram_quantile or histogram_avg"},
 		{infinite, "infinite values are not plotted"},
 		{more, "more series are not plotted: use an aggregation or topk"},
 	} {
-		if n.of > 0 {
-			notes += fmt.Sprintf("note: %d %s\n", n.of, n.what)
+		if n.count > 0 {
+			notes += fmt.Sprintf("note: %d %s\n", n.count, n.message)
 		}
 	}
 	return lines, notes
@@ -129,9 +129,9 @@ func plottable(m model.Matrix) (lines []*model.SampleStream, notes string) {
 
 // axisRange returns the range of the time axis. For a range query, this is the query range. For an
 // instant query, it is the range that the samples cover.
-func covered(lines []*model.SampleStream, asked span) span {
-	if asked.step > 0 {
-		return asked
+func axisRange(lines []*model.SampleStream, rng queryRange) queryRange {
+	if rng.step > 0 {
+		return rng
 	}
 
 	first, last := lines[0].Values[0].Timestamp, lines[0].Values[0].Timestamp
@@ -146,7 +146,7 @@ func covered(lines []*model.SampleStream, asked span) span {
 	}
 	// The scrape interval of raw samples is unknown. Use the largest gap as the step, so that no
 	// sample appears to be missing.
-	return span{start: first.Time(), end: last.Time(), step: max(gap, time.Millisecond)}
+	return queryRange{start: first.Time(), end: last.Time(), step: max(gap, time.Millisecond)}
 }
 
 // bounds returns the range of the value axis. The range is never empty.
@@ -170,7 +170,7 @@ func bounds(lines []*model.SampleStream) (low, high float64) {
 // distinguish the rows.
 func axisFormat(low, high float64) func(float64) string {
 	decimals := 2 - int(math.Floor(math.Log10(high-low)))
-	if most := max(math.Abs(low), math.Abs(high)); decimals > 9 || most >= 1e12 {
+	if magnitude := max(math.Abs(low), math.Abs(high)); decimals > 9 || magnitude >= 1e12 {
 		return func(v float64) string { return strconv.FormatFloat(v, 'g', 10, 64) }
 	}
 	return func(v float64) string { return strconv.FormatFloat(v, 'f', max(decimals, 0), 64) }
@@ -179,8 +179,8 @@ func axisFormat(low, high float64) func(float64) string {
 // raster returns one value per plot column. A column with samples gets their mean. A column between
 // two consecutive steps gets an interpolated value, and any other column gets NaN. The samples must
 // be sorted by time.
-func raster(samples []model.SamplePair, asked span, columns int) []float64 {
-	start, total := asked.start.UnixMilli(), max(asked.end.Sub(asked.start).Milliseconds(), 1)
+func raster(samples []model.SamplePair, rng queryRange, columns int) []float64 {
+	start, total := rng.start.UnixMilli(), max(rng.end.Sub(rng.start).Milliseconds(), 1)
 	sums, counts := make([]float64, columns), make([]float64, columns)
 	column := func(t model.Time) int {
 		return min(max(int(math.Round(float64(int64(t)-start)/float64(total)*float64(columns-1))), 0), columns-1)
@@ -198,20 +198,20 @@ func raster(samples []model.SamplePair, asked span, columns int) []float64 {
 	}
 
 	for i := 1; i < len(samples); i++ {
-		if samples[i].Timestamp.Sub(samples[i-1].Timestamp) > asked.step+asked.step/2 {
+		if samples[i].Timestamp.Sub(samples[i-1].Timestamp) > rng.step+rng.step/2 {
 			continue
 		}
 		from, to := column(samples[i-1].Timestamp), column(samples[i].Timestamp)
 		for c := from + 1; c < to; c++ {
-			part := float64(c-from) / float64(to-from)
-			sums[c] = sums[from]*(1-part) + sums[to]*part
+			fraction := float64(c-from) / float64(to-from)
+			sums[c] = sums[from]*(1-fraction) + sums[to]*fraction
 		}
 	}
 	return sums
 }
 
 // timeLayout returns the time format for the axis labels. Longer ranges get a coarser format.
-func timeLayout(s span) string {
+func timeLayout(s queryRange) string {
 	switch d := s.end.Sub(s.start); {
 	case d <= 10*time.Minute:
 		return "15:04:05"

@@ -15,7 +15,7 @@ import (
 	"github.com/duramendb/duramen/cmd/duramenctl/cli"
 )
 
-var hour = span{start: time.Unix(1785412800, 0), end: time.Unix(1785416400, 0), step: time.Minute}
+var hour = queryRange{start: time.Unix(1785412800, 0), end: time.Unix(1785416400, 0), step: time.Minute}
 
 // stream returns a series with the value f(minute) for each minute of hour. It omits the minutes
 // for which f returns NaN.
@@ -30,11 +30,11 @@ func stream(name string, f func(minute int) float64) *model.SampleStream {
 	return s
 }
 
-func plot(t *testing.T, m model.Matrix, asked span, width, height int) (out, notes string) {
+func plot(t *testing.T, m model.Matrix, rng queryRange, width, height int) (out, notes string) {
 	t.Helper()
 	var o, e bytes.Buffer
 	env := cli.Env{Stdout: &o, Stderr: &e}
-	require.NoError(t, writePlot(env, m, asked, width, height))
+	require.NoError(t, writePlot(env, m, rng, width, height))
 	return o.String(), e.String()
 }
 
@@ -65,7 +65,7 @@ func TestPlotOfOneSeries(t *testing.T) {
 	}
 }
 
-func TestPlotTellsLinesApart(t *testing.T) {
+func TestPlotDistinguishesSeries(t *testing.T) {
 	m := model.Matrix{stream("low", func(int) float64 { return 0 }), stream("high", func(int) float64 { return 100 })}
 	out, _ := plot(t, m, hour, 60, 4)
 	require.Contains(t, out, "aaaa")
@@ -73,7 +73,7 @@ func TestPlotTellsLinesApart(t *testing.T) {
 	require.Contains(t, out, "a low\nb high\n")
 }
 
-func TestPlotSaysWhatItLeavesOut(t *testing.T) {
+func TestPlotReportsOmittedData(t *testing.T) {
 	m := model.Matrix{stream("inf", func(i int) float64 { return []float64{1, math.Inf(1)}[i%2] })}
 	for i := range 30 {
 		m = append(m, stream(fmt.Sprint("s", i), func(int) float64 { return 1 }))
@@ -89,7 +89,7 @@ func TestPlotSaysWhatItLeavesOut(t *testing.T) {
 
 // TestPlotHandlesExtremeValues checks that plotting succeeds for very large, very small and
 // infinite values.
-func TestPlotOfAnything(t *testing.T) {
+func TestPlotHandlesExtremeValues(t *testing.T) {
 	values := []float64{
 		0, 1, -1, 1e19, 1e300, 1.7e308, -1.7e308, 5e-324, -5e-324, 1e-290, 1.0000001e-290, 1e18, 1e18 + 128, 1e15, 1e15 + 0.125, 0.1,
 		math.Inf(1), math.Inf(-1), 123456.789,
@@ -104,13 +104,13 @@ func TestPlotOfAnything(t *testing.T) {
 	}
 }
 
-func TestPlotOfAnInstantRange(t *testing.T) {
-	out, _ := plot(t, model.Matrix{stream("x", func(i int) float64 { return float64(i) })}, span{}, 80, 5)
+func TestPlotOfInstantQuery(t *testing.T) {
+	out, _ := plot(t, model.Matrix{stream("x", func(i int) float64 { return float64(i) })}, queryRange{}, 80, 5)
 	require.Contains(t, out, "2026-07-30T12:00:00Z to 2026-07-30T13:00:00Z")
 	one := &model.SampleStream{Values: []model.SamplePair{{Timestamp: 1785412800000, Value: 3}}}
-	out, _ = plot(t, model.Matrix{one}, span{}, 80, 5)
+	out, _ = plot(t, model.Matrix{one}, queryRange{}, 80, 5)
 	require.Contains(t, out, "┼", "one sample")
-	err := writePlot(cli.Env{}, model.Vector{}, span{}, 80, 5)
+	err := writePlot(cli.Env{}, model.Vector{}, queryRange{}, 80, 5)
 	require.ErrorIs(t, err, cli.ErrUsage)
 	require.ErrorContains(t, err, "-start=-1h")
 }
@@ -125,7 +125,7 @@ func TestRaster(t *testing.T) {
 		}
 		return s
 	}
-	asked := span{start: time.Unix(0, 0), end: time.Unix(4, 0), step: time.Second}
+	rng := queryRange{start: time.Unix(0, 0), end: time.Unix(4, 0), step: time.Second}
 	for _, tt := range []struct {
 		in      []model.SamplePair
 		columns int
@@ -136,7 +136,7 @@ func TestRaster(t *testing.T) {
 		{pairs(1, nan, nan, 4, 5), 5, []float64{1, nan, nan, 4, 5}},
 		{pairs(1, 3, 10, 20, 30), 2, []float64{2, 20}},
 	} {
-		got := raster(tt.in, asked, tt.columns)
+		got := raster(tt.in, rng, tt.columns)
 		require.Len(t, got, len(tt.want))
 		for i := range got {
 			if math.IsNaN(tt.want[i]) {

@@ -28,7 +28,7 @@ import (
 const apiPath = "/prometheus/api/v1"
 
 // queryFlags holds the flags of "duramenctl query".
-type settings struct {
+type queryFlags struct {
 	server               cli.Server
 	at, start, end, step string
 	format               string
@@ -37,7 +37,7 @@ type settings struct {
 	failEmpty            bool
 }
 
-func (s *settings) registerFlags(f *flag.FlagSet) {
+func (s *queryFlags) registerFlags(f *flag.FlagSet) {
 	s.server.RegisterFlags(f)
 	f.StringVar(&s.at, "time", "now", "Evaluation time of an instant query, such as now, -1h, 2026-07-30T12:00:00Z or a Unix\ntimestamp in seconds.")
 	f.StringVar(&s.start, "start", "", "Start time of a range query, in the same format as -time. Defaults to 1 hour before -end.\nSetting -start, -end or -step makes the query a range query.")
@@ -52,7 +52,7 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 
 // Command returns the "query" command.
 func Command() cli.Command {
-	var s settings
+	var s queryFlags
 	return cli.Command{
 		Name: "query", Args: "[flags] EXPRESSION", Summary: "run a PromQL query and print the result as a table, JSON, CSV or plot",
 		Long: "Warnings and info annotations in the response are printed to standard error.",
@@ -67,7 +67,7 @@ duramenctl query -- '-up'`,
 	}
 }
 
-func run(ctx context.Context, env cli.Env, s settings, args []string, now time.Time) error {
+func run(ctx context.Context, env cli.Env, s queryFlags, args []string, now time.Time) error {
 	if len(args) != 1 {
 		return cli.Usagef("expected one quoted PromQL expression, got %d arguments", len(args))
 	}
@@ -79,7 +79,7 @@ func run(ctx context.Context, env cli.Env, s settings, args []string, now time.T
 		return cli.Usagef("invalid plot size -width=%d -height=%d: width must be between %d and %d, height between %d and %d", s.width, s.height, minWidth, maxSide, minHeight, maxSide)
 	}
 
-	path, form, asked, err := s.request(args[0], now)
+	path, form, rng, err := s.request(args[0], now)
 	if err != nil {
 		return err
 	}
@@ -87,11 +87,11 @@ func run(ctx context.Context, env cli.Env, s settings, args []string, now time.T
 	// Wait slightly longer than the query timeout, so that the server reports the timeout.
 	ctx, cancel := context.WithTimeout(ctx, s.timeout+5*time.Second)
 	defer cancel()
-	answer, err := s.server.Request(ctx, path, form)
+	resp, err := s.server.Request(ctx, path, form)
 	if err != nil {
 		return err
 	}
-	value, err := decode(env, answer)
+	value, err := decode(env, resp)
 	if err != nil {
 		return err
 	}
@@ -100,9 +100,9 @@ func run(ctx context.Context, env cli.Env, s settings, args []string, now time.T
 	case "csv":
 		err = writeCSV(env.Stdout, value)
 	case "plot":
-		err = writePlot(env, value, asked, s.width, s.height)
+		err = writePlot(env, value, rng, s.width, s.height)
 	case "json":
-		_, err = fmt.Fprintln(env.Stdout, strings.TrimSuffix(string(answer.Body), "\n"))
+		_, err = fmt.Fprintln(env.Stdout, strings.TrimSuffix(string(resp.Body), "\n"))
 	default:
 		err = writeTable(env.Stdout, value)
 	}
@@ -117,8 +117,8 @@ func run(ctx context.Context, env cli.Env, s settings, args []string, now time.T
 
 // decode returns the result of a query API response and prints its warnings and infos to
 // env.Stderr. If the response reports an error, decode returns the server's error type and message.
-func decode(env cli.Env, a cli.Response) (model.Value, error) {
-	var answer struct {
+func decode(env cli.Env, resp cli.Response) (model.Value, error) {
+	var body struct {
 		Status string
 		Data   struct {
 			ResultType string
@@ -127,33 +127,33 @@ func decode(env cli.Env, a cli.Response) (model.Value, error) {
 		ErrorType, Error string
 		Warnings, Infos  []string
 	}
-	if err := json.Unmarshal(a.Body, &answer); err != nil || answer.Status == "" {
-		if a.Status == http.StatusOK {
+	if err := json.Unmarshal(resp.Body, &body); err != nil || body.Status == "" {
+		if resp.Status == http.StatusOK {
 			return nil, errors.Join(errors.New("response is not from a Prometheus query API; check -url"), err)
 		}
-		return nil, a.Error()
+		return nil, resp.Error()
 	}
 
-	for _, w := range answer.Warnings {
+	for _, w := range body.Warnings {
 		fmt.Fprintf(env.Stderr, "warning: %s\n", w)
 	}
-	for _, i := range answer.Infos {
+	for _, i := range body.Infos {
 		fmt.Fprintf(env.Stderr, "info: %s\n", i)
 	}
 
-	if answer.Status != "success" {
-		return nil, fmt.Errorf("%s: %s", answer.ErrorType, answer.Error)
+	if body.Status != "success" {
+		return nil, fmt.Errorf("%s: %s", body.ErrorType, body.Error)
 	}
 	read := map[string]func([]byte) (model.Value, error){
-		"vector": as[model.Vector], "matrix": as[model.Matrix], "scalar": as[*model.Scalar], "string": as[*model.String],
-	}[answer.Data.ResultType]
+		"vector": unmarshalValue[model.Vector], "matrix": unmarshalValue[model.Matrix], "scalar": unmarshalValue[*model.Scalar], "string": unmarshalValue[*model.String],
+	}[body.Data.ResultType]
 	if read == nil {
-		return nil, fmt.Errorf("unknown result type %q in the response", answer.Data.ResultType)
+		return nil, fmt.Errorf("unknown result type %q in the response", body.Data.ResultType)
 	}
-	return read(answer.Data.Result)
+	return read(body.Data.Result)
 }
 
-func as[T model.Value](data []byte) (model.Value, error) {
+func unmarshalValue[T model.Value](data []byte) (model.Value, error) {
 	var v T
 	err := json.Unmarshal(data, &v)
 	return v, err
@@ -161,7 +161,7 @@ func as[T model.Value](data []byte) (model.Value, error) {
 
 // queryRange is the time range and step of a range query. The zero value stands for an instant
 // query.
-type span struct {
+type queryRange struct {
 	start, end time.Time
 	step       time.Duration
 }
@@ -172,9 +172,9 @@ const defaultPoints = 60
 
 // request returns the API path, the parameters and the time range for the query expr. It builds a
 // range query if -start, -end or -step is set, and an instant query otherwise.
-func (s *settings) request(expr string, now time.Time) (path string, form url.Values, r span, err error) {
+func (s *queryFlags) request(expr string, now time.Time) (path string, form url.Values, r queryRange, err error) {
 	form = url.Values{"query": {expr}, "timeout": {s.timeout.String()}}
-	instant := func(flag, text string) (t time.Time) {
+	parseTime := func(flag, text string) (t time.Time) {
 		if err == nil {
 			if t, err = cli.ParseTime(text, now); err != nil {
 				err = cli.Usagef("%s: %w", flag, err)
@@ -187,17 +187,17 @@ func (s *settings) request(expr string, now time.Time) (path string, form url.Va
 		return "", nil, r, cli.Usagef("-timeout must be positive, got %s", s.timeout)
 	}
 	if s.start == "" && s.end == "" && s.step == "" {
-		form.Set("time", seconds(instant("-time", s.at)))
+		form.Set("time", formatSeconds(parseTime("-time", s.at)))
 		return apiPath + "/query", form, r, err
 	}
 
 	if s.at != "now" {
 		return "", nil, r, cli.Usagef("-time cannot be combined with -start, -end or -step")
 	}
-	r.end = instant("-end", cmp.Or(s.end, "now"))
+	r.end = parseTime("-end", cmp.Or(s.end, "now"))
 	r.start = r.end.Add(-time.Hour)
 	if s.start != "" {
-		r.start = instant("-start", s.start)
+		r.start = parseTime("-start", s.start)
 	}
 
 	points := defaultPoints
@@ -206,21 +206,21 @@ func (s *settings) request(expr string, now time.Time) (path string, form url.Va
 	}
 	r.step = defaultStep(r.end.Sub(r.start), points)
 	if s.step != "" && err == nil {
-		r.step, err = step(s.step)
+		r.step, err = parseStep(s.step)
 	}
 	if err == nil && r.end.Before(r.start) {
-		err = cli.Usagef("-end (%s) is before -start (%s)", stamp(r.end), stamp(r.start))
+		err = cli.Usagef("-end (%s) is before -start (%s)", formatTime(r.end), formatTime(r.start))
 	}
 
-	form.Set("start", seconds(r.start))
-	form.Set("end", seconds(r.end))
+	form.Set("start", formatSeconds(r.start))
+	form.Set("end", formatSeconds(r.end))
 	form.Set("step", fmt.Sprintf("%.3f", r.step.Seconds()))
 	return apiPath + "/query_range", form, r, err
 }
 
 // parseStep parses the -step flag, which is a Prometheus duration or a number of seconds. A number
 // is rounded to whole milliseconds.
-func step(text string) (time.Duration, error) {
+func parseStep(text string) (time.Duration, error) {
 	d, err := duration.Parse(text)
 	if seconds, notNumber := strconv.ParseFloat(text, 64); notNumber == nil {
 		d, err = 0, nil
@@ -242,6 +242,6 @@ func defaultStep(span time.Duration, points int) time.Duration {
 }
 
 // formatSeconds formats t for the query API as a Unix timestamp with millisecond precision.
-func seconds(t time.Time) string {
+func formatSeconds(t time.Time) string {
 	return strconv.FormatFloat(float64(t.UnixMilli())/1000, 'f', 3, 64)
 }

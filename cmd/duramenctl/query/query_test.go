@@ -19,7 +19,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // fakeServer returns a fixed response and records the last request. The tests in test/e2e/ctl use
 // real servers.
-type server struct {
+type fakeServer struct {
 	*httptest.Server
 	status int
 	body   string
@@ -28,9 +28,9 @@ type server struct {
 	tenant []string
 }
 
-func newServer(t *testing.T, body string) *server {
+func newServer(t *testing.T, body string) *fakeServer {
 	t.Helper()
-	s := &server{status: http.StatusOK, body: body}
+	s := &fakeServer{status: http.StatusOK, body: body}
 	s.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.path, s.tenant = r.URL.Path, r.Header.Values("X-Scope-OrgID")
 		if err := r.ParseForm(); err == nil {
@@ -61,7 +61,7 @@ const vector = `{"status":"success","data":{"resultType":"vector","result":[
  "warnings":["one zone is down"],"infos":["metric might not be a counter"]}
 `
 
-func TestInstantAsATable(t *testing.T) {
+func TestInstantQueryAsTable(t *testing.T) {
 	s := newServer(t, vector)
 	code, out, errs := invoke(t, "-url="+s.URL+"/", "-tenant=team-a", "-time=1785412800.5", "-timeout=5s", "up")
 	require.Equal(t, cli.ExitOK, code, errs)
@@ -78,7 +78,7 @@ up{job="a, \"b\"", zone="z"}  1e-300
 	require.Empty(t, s.tenant, "no header without -tenant")
 }
 
-func TestInstantAsCSVAndJSON(t *testing.T) {
+func TestInstantQueryAsCSVAndJSON(t *testing.T) {
 	s := newServer(t, vector)
 	_, out, _ := invoke(t, "-url="+s.URL, "-format=csv", "up")
 	require.Equal(t, `__name__,job,zone,time,value
@@ -93,7 +93,7 @@ const matrix = `{"status":"success","data":{"resultType":"matrix","result":[
  {"metric":{"__name__":"h"},"values":[[1785412860,"NaN"],[1785412920.25,"-Inf"]],"histograms":[[1785412800,
   {"count":"12","sum":"18.5","buckets":[[3,"-0.001","0.001","2"],[0,"0.5","1","8"],[1,"-1","-0.5","2"]]}]]}]}}`
 
-func TestRangeAsATable(t *testing.T) {
+func TestRangeQueryAsTable(t *testing.T) {
 	s := newServer(t, matrix)
 	code, out, errs := invoke(t, "-url="+s.URL, "-start=1785412800", "-end=1785416400", "h")
 	require.Equal(t, cli.ExitOK, code, errs)
@@ -115,7 +115,7 @@ h,2026-07-30T12:02:00.25Z,-Inf
 	require.Equal(t, []string{"300.000"}, s.form["step"])
 }
 
-func TestHistogramOfAnInstantIsDrawn(t *testing.T) {
+func TestInstantHistogramIsDrawnAsBars(t *testing.T) {
 	s := newServer(t, `{"status":"success","data":{"resultType":"vector","result":[{"metric":{"__name__":"h"},"histogram":[1785412800,
   {"count":"12","sum":"18","buckets":[[3,"-0.001","0.001","0.01"],[0,"0.5","1","8"],[0,"1","2","4"],[0,"2","4","0"]]}]}]}}`)
 	_, out, _ := invoke(t, "-url="+s.URL, "h")
@@ -139,7 +139,7 @@ func TestScalarsAndStrings(t *testing.T) {
 	require.Equal(t, "at 2026-07-30T12:00:00Z\nx\n", out)
 }
 
-func TestEmptyAnswers(t *testing.T) {
+func TestEmptyResult(t *testing.T) {
 	for _, body := range []string{
 		`{"status":"success","data":{"resultType":"vector","result":[]}}`,
 		`{"status":"success","data":{"resultType":"matrix","result":[]}}`,
@@ -157,7 +157,7 @@ func TestEmptyAnswers(t *testing.T) {
 	require.Equal(t, cli.ExitOK, code)
 }
 
-func TestErrorsAreTheServers(t *testing.T) {
+func TestServerErrorsAreReported(t *testing.T) {
 	s := newServer(t, `{"status":"error","errorType":"bad_data","error":"parse error","warnings":["w"]}`)
 	s.status = 400
 	code, out, errs := invoke(t, "-url="+s.URL, "up{")
@@ -185,7 +185,7 @@ func TestErrorsAreTheServers(t *testing.T) {
 	require.Contains(t, errs, "connection refused")
 }
 
-func TestWrongUsage(t *testing.T) {
+func TestUsageErrors(t *testing.T) {
 	for _, args := range [][]string{
 		{},
 		{"up", "down"},
@@ -209,12 +209,12 @@ func TestWrongUsage(t *testing.T) {
 
 func TestRangeDefaults(t *testing.T) {
 	now := time.Unix(1785412800, 0).UTC()
-	s := settings{at: "now", step: "1m", timeout: time.Second}
+	s := queryFlags{at: "now", step: "1m", timeout: time.Second}
 	_, form, _, err := s.request("up", now)
 	require.NoError(t, err)
 	require.Equal(t, "1785409200.000", form.Get("start"), "an hour before the end")
 	require.Equal(t, "1785412800.000", form.Get("end"))
-	s = settings{at: "now", end: "-1d", format: "plot", width: 100, timeout: time.Second}
+	s = queryFlags{at: "now", end: "-1d", format: "plot", width: 100, timeout: time.Second}
 	_, form, _, err = s.request("up", now)
 	require.NoError(t, err)
 	require.Equal(t, "36.000", form.Get("step"), "one point for each column")

@@ -17,11 +17,11 @@ import (
 )
 
 // formatTime formats t as RFC 3339 in UTC. It omits the milliseconds if they are zero.
-func stamp(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.999Z07:00") }
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.999Z07:00") }
 
 // formatFloat formats a sample value like Prometheus. It uses an exponent only for very large and
 // very small values.
-func number(v float64) string {
+func formatFloat(v float64) string {
 	if a := math.Abs(v); a != 0 && !math.IsInf(v, 0) && (a < 1e-6 || a >= 1e21) {
 		return strconv.FormatFloat(v, 'e', -1, 64)
 	}
@@ -34,40 +34,40 @@ func writeTable(w io.Writer, value model.Value) error {
 	var b strings.Builder
 	switch v := value.(type) {
 	case model.Vector:
-		tableOfVector(&b, v)
+		writeVector(&b, v)
 	case model.Matrix:
 		for _, s := range v {
 			fmt.Fprintln(&b, s.Metric)
-			eachPoint(s, func(t model.Time, text string) { fmt.Fprintf(&b, "  %-24s  %s\n", stamp(t.Time()), text) })
+			eachPoint(s, func(t model.Time, text string) { fmt.Fprintf(&b, "  %-24s  %s\n", formatTime(t.Time()), text) })
 		}
 	case *model.Scalar:
-		fmt.Fprintf(&b, "at %s\n%s\n", stamp(v.Timestamp.Time()), number(float64(v.Value)))
+		fmt.Fprintf(&b, "at %s\n%s\n", formatTime(v.Timestamp.Time()), formatFloat(float64(v.Value)))
 	case *model.String:
-		fmt.Fprintf(&b, "at %s\n%s\n", stamp(v.Timestamp.Time()), v.Value)
+		fmt.Fprintf(&b, "at %s\n%s\n", formatTime(v.Timestamp.Time()), v.Value)
 	}
 	if b.Len() == 0 {
-		b.WriteString(nothing)
+		b.WriteString(emptyResult)
 	}
 	_, err := io.WriteString(w, b.String())
 	return err
 }
 
 // emptyResult is printed in place of a table or plot if the result has no series.
-const nothing = "no series\n"
+const emptyResult = "no series\n"
 
-func tableOfVector(b *strings.Builder, v model.Vector) {
+func writeVector(b *strings.Builder, v model.Vector) {
 	w := cli.NewText(b)
 	for i, s := range v {
 		if i == 0 {
-			w.Linef("at %s", stamp(s.Timestamp.Time()))
+			w.Linef("at %s", formatTime(s.Timestamp.Time()))
 		}
 		if s.Histogram == nil {
-			w.Row(s.Metric, number(float64(s.Value)))
+			w.Row(s.Metric, formatFloat(float64(s.Value)))
 			continue
 		}
 		_ = w.Flush() // Writing to a strings.Builder cannot fail.
-		fmt.Fprintf(b, "%s  %s\n", s.Metric, summary(s.Histogram))
-		bars(b, s.Histogram)
+		fmt.Fprintf(b, "%s  %s\n", s.Metric, histogramSummary(s.Histogram))
+		writeBars(b, s.Histogram)
 	}
 	_ = w.Flush()
 }
@@ -78,18 +78,18 @@ func eachPoint(s *model.SampleStream, f func(t model.Time, text string)) {
 	floats, histograms := s.Values, s.Histograms
 	for len(floats) > 0 || len(histograms) > 0 {
 		if len(histograms) == 0 || len(floats) > 0 && floats[0].Timestamp <= histograms[0].Timestamp {
-			f(floats[0].Timestamp, number(float64(floats[0].Value)))
+			f(floats[0].Timestamp, formatFloat(float64(floats[0].Value)))
 			floats = floats[1:]
 			continue
 		}
-		f(histograms[0].Timestamp, compact(histograms[0].Histogram))
+		f(histograms[0].Timestamp, formatHistogram(histograms[0].Histogram))
 		histograms = histograms[1:]
 	}
 }
 
 // histogramSummary formats the count, sum and mean of h.
-func summary(h *model.SampleHistogram) string {
-	text := fmt.Sprintf("histogram: count %s, sum %s", number(float64(h.Count)), number(float64(h.Sum)))
+func histogramSummary(h *model.SampleHistogram) string {
+	text := fmt.Sprintf("histogram: count %s, sum %s", formatFloat(float64(h.Count)), formatFloat(float64(h.Sum)))
 	if h.Count > 0 {
 		text += ", mean " + strconv.FormatFloat(float64(h.Sum)/float64(h.Count), 'g', 6, 64)
 	}
@@ -98,16 +98,16 @@ func summary(h *model.SampleHistogram) string {
 
 // formatHistogram formats h on one line, with its buckets in interval notation. A square bracket
 // marks an inclusive bound, and a parenthesis an exclusive bound.
-func compact(h *model.SampleHistogram) string {
+func formatHistogram(h *model.SampleHistogram) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "{count:%s, sum:%s", number(float64(h.Count)), number(float64(h.Sum)))
+	fmt.Fprintf(&b, "{count:%s, sum:%s", formatFloat(float64(h.Count)), formatFloat(float64(h.Sum)))
 	for _, bucket := range h.Buckets {
-		fmt.Fprintf(&b, ", %s:%s", borders(bucket), number(float64(bucket.Count)))
+		fmt.Fprintf(&b, ", %s:%s", formatBounds(bucket), formatFloat(float64(bucket.Count)))
 	}
 	return b.String() + "}"
 }
 
-func borders(b *model.HistogramBucket) string {
+func formatBounds(b *model.HistogramBucket) string {
 	left, right := "(", ")"
 	if b.Boundaries == 1 || b.Boundaries == 3 {
 		left = "["
@@ -124,18 +124,18 @@ func borders(b *model.HistogramBucket) string {
 const barWidth = 40
 
 // writeBars draws a horizontal bar for each bucket of h.
-func bars(b *strings.Builder, h *model.SampleHistogram) {
-	most := 0.0
+func writeBars(b *strings.Builder, h *model.SampleHistogram) {
+	maxCount := 0.0
 	for _, bucket := range h.Buckets {
-		most = max(most, float64(bucket.Count))
+		maxCount = max(maxCount, float64(bucket.Count))
 	}
 	w := cli.NewText(b)
 	for _, bucket := range h.Buckets {
 		length := 0
 		if bucket.Count > 0 {
-			length = min(max(1, int(math.Round(barWidth*float64(bucket.Count)/most))), barWidth)
+			length = min(max(1, int(math.Round(barWidth*float64(bucket.Count)/maxCount))), barWidth)
 		}
-		w.Row("  "+borders(bucket), strings.Repeat("█", length)+" "+number(float64(bucket.Count)))
+		w.Row("  "+formatBounds(bucket), strings.Repeat("█", length)+" "+formatFloat(float64(bucket.Count)))
 	}
 	_ = w.Flush() // Writing to a strings.Builder cannot fail.
 }
@@ -159,7 +159,7 @@ func writeCSV(w io.Writer, value model.Value) error {
 		for _, name := range names {
 			line = append(line, string(m[model.LabelName(name)]))
 		}
-		_ = out.Write(append(line, stamp(t.Time()), text))
+		_ = out.Write(append(line, formatTime(t.Time()), text))
 	})
 	out.Flush()
 	return out.Error()
@@ -171,9 +171,9 @@ func eachSample(value model.Value, f func(m model.Metric, t model.Time, text str
 	switch v := value.(type) {
 	case model.Vector:
 		for _, s := range v {
-			text := number(float64(s.Value))
+			text := formatFloat(float64(s.Value))
 			if s.Histogram != nil {
-				text = compact(s.Histogram)
+				text = formatHistogram(s.Histogram)
 			}
 			f(s.Metric, s.Timestamp, text)
 		}
@@ -182,7 +182,7 @@ func eachSample(value model.Value, f func(m model.Metric, t model.Time, text str
 			eachPoint(s, func(t model.Time, text string) { f(s.Metric, t, text) })
 		}
 	case *model.Scalar:
-		f(nil, v.Timestamp, number(float64(v.Value)))
+		f(nil, v.Timestamp, formatFloat(float64(v.Value)))
 	case *model.String:
 		f(nil, v.Timestamp, v.Value)
 	}

@@ -77,13 +77,13 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 			if err := tenant.ValidateID(server.Tenant); err != nil {
 				return cli.Usagef("-tenant: %w", err)
 			}
-			begin, end, err := period(from, to, time.Now())
+			begin, end, err := parsePeriod(from, to, time.Now())
 			if err != nil {
 				return err
 			}
 
 			return bucket.WithBucket(env, func(b *target.Bucket) error {
-				p := &past{server: &server, only: args[2:]}
+				p := &backfiller{server: &server, only: args[2:]}
 				if err := p.load(ctx, args[0], args[1]); err != nil {
 					return err
 				}
@@ -92,14 +92,14 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 						return fmt.Errorf("%s: %w", r.Rules()[0].Name(), err)
 					}
 				}
-				return cli.CheckFailed(errors.Join(p.wrong...))
+				return cli.CheckFailed(errors.Join(p.problems...))
 			})
 		},
 	}
 }
 
 // parsePeriod parses -from and -to and checks that the period can be backfilled.
-func period(from, to string, now time.Time) (begin, end time.Time, err error) {
+func parsePeriod(from, to string, now time.Time) (begin, end time.Time, err error) {
 	begin, err = cli.ParseTime(from, now)
 	if err == nil {
 		end, err = cli.ParseTime(to, now)
@@ -116,27 +116,27 @@ func period(from, to string, now time.Time) (begin, end time.Time, err error) {
 // backfiller evaluates recording rules over past time ranges with the Prometheus rule engine. It
 // acts as the engine's query function and storage. Queries are served from a prefetched range query
 // result, and the output is appended to a local block.
-type past struct {
-	server *cli.Server
-	only   []string       // names of the rules to backfill; empty means all
-	rules  []*rules.Group // One group per rule, because each rule is backfilled completely before the next.
-	offset time.Duration  // query offset of the group
-	wrong  []error        // failed evaluations, at most one per block
+type backfiller struct {
+	server   *cli.Server
+	only     []string       // names of the rules to backfill; empty means all
+	rules    []*rules.Group // One group per rule, because each rule is backfilled completely before the next.
+	offset   time.Duration  // query offset of the group
+	problems []error        // failed evaluations, at most one per block
 
-	results map[int64]promql.Vector   // prefetched query results by timestamp in milliseconds
-	there   map[string]map[int64]bool // timestamps of the samples that are already stored, by encoded label set
-	block   *tsdb.BlockWriter
-	samples int // number of new samples in block
+	results  map[int64]promql.Vector   // prefetched query results by timestamp in milliseconds
+	existing map[string]map[int64]bool // timestamps of the samples that are already stored, by encoded label set
+	block    *tsdb.BlockWriter
+	samples  int // number of new samples in block
 }
 
 // load fetches the rule group, its evaluation interval and its query offset from the server, and
 // prepares the selected recording rules.
-func (p *past) load(ctx context.Context, namespace, name string) error {
-	all, err := definitions(ctx, p.server)
+func (p *backfiller) load(ctx context.Context, namespace, name string) error {
+	all, err := fetchGroups(ctx, p.server)
 	if err != nil {
 		return err
 	}
-	g := find(all, &rulestore.Group{Namespace: namespace, RuleGroup: rulefmt.RuleGroup{Name: name}})
+	g := findGroup(all, &rulestore.Group{Namespace: namespace, RuleGroup: rulefmt.RuleGroup{Name: name}})
 	if g == nil {
 		return fmt.Errorf("tenant %s has no rule group %q in namespace %q", p.server.Tenant, name, namespace)
 	}
@@ -175,7 +175,7 @@ func (p *past) load(ctx context.Context, namespace, name string) error {
 		if r.Alert != "" || len(p.only) > 0 && !slices.Contains(p.only, r.Record) {
 			continue
 		}
-		expr, err := expressions().ParseExpr(r.Expr)
+		expr, err := newParser().ParseExpr(r.Expr)
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.Record, err)
 		}
@@ -192,22 +192,22 @@ func (p *past) load(ctx context.Context, namespace, name string) error {
 // check rejects rules for which a range query gives different results than a sequence of instant
 // evaluations. Such rules either depend on the query range, or read their own results or the
 // results of a later rule.
-func (p *past) check() (err error) {
+func (p *backfiller) check() (err error) {
 	for i, r := range p.rules {
 		rule := r.Rules()[0]
-		refuse := func(format string, args ...any) {
+		reject := func(format string, args ...any) {
 			err = fmt.Errorf("rule %s cannot be backfilled because it "+format+": name the rules that can", append([]any{rule.Name()}, args...)...)
 		}
 		for _, name := range []string{"start()", "end()", "step()", "range()"} {
 			if strings.Contains(rule.Query().String(), name) {
-				refuse("has %s", name)
+				reject("has %s", name)
 			}
 		}
 		for _, selector := range parser.ExtractSelectors(rule.Query()) {
 			for _, m := range selector {
 				for _, later := range p.rules[i:] {
 					if name := later.Rules()[0].Name(); m.Name == model.MetricNameLabel && m.Matches(name) {
-						refuse("needs %s of the evaluation before", name)
+						reject("needs %s of the evaluation before", name)
 					}
 				}
 			}
@@ -218,7 +218,7 @@ func (p *past) check() (err error) {
 
 // fill evaluates rule group r at every evaluation time whose result timestamp lies in [begin, end).
 // It writes the results to blocks of at most one day and uploads them.
-func (p *past) fill(ctx context.Context, b *target.Bucket, r *rules.Group, begin, end time.Time, wait time.Duration) (err error) {
+func (p *backfiller) fill(ctx context.Context, b *target.Bucket, r *rules.Group, begin, end time.Time, wait time.Duration) (err error) {
 	dir, err := os.MkdirTemp("", "duramenctl-rules-")
 	if err != nil {
 		return err
@@ -248,10 +248,10 @@ func (p *past) fill(ctx context.Context, b *target.Bucket, r *rules.Group, begin
 
 // evaluate evaluates r for the result timestamps from first to last, inclusive. It writes the new
 // samples to a block in dir.
-func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, last time.Time) (err error) {
+func (p *backfiller) evaluate(ctx context.Context, dir string, r *rules.Group, first, last time.Time) (err error) {
 	rule := r.Rules()[0]
 	seconds := func(ms int64) []string { return []string{strconv.FormatFloat(float64(ms)/1000, 'f', 3, 64)} }
-	found, err := p.ask(ctx, "query_range", url.Values{
+	found, err := p.queryMatrix(ctx, "query_range", url.Values{
 		"query": {rule.Query().String()}, "start": seconds(first.UnixMilli()), "end": seconds(last.UnixMilli()),
 		"step": seconds(r.Interval().Milliseconds()),
 	})
@@ -259,7 +259,7 @@ func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, 
 		return err
 	}
 
-	p.results, p.there, p.samples = map[int64]promql.Vector{}, map[string]map[int64]bool{}, 0
+	p.results, p.existing, p.samples = map[int64]promql.Vector{}, map[string]map[int64]bool{}, 0
 	for _, s := range found {
 		if len(s.Histograms) > 0 {
 			return errors.New("rule produces native histograms, which cannot be backfilled; select the other rules by name")
@@ -272,7 +272,7 @@ func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, 
 
 	selector := []string{strconv.Quote(rule.Name())}
 	rule.Labels().Range(func(l labels.Label) { selector = append(selector, strconv.Quote(l.Name)+"="+strconv.Quote(l.Value)) })
-	found, err = p.ask(ctx, "query", url.Values{
+	found, err = p.queryMatrix(ctx, "query", url.Values{
 		"query": {fmt.Sprintf("{%s}[%dms]", strings.Join(selector, ","), last.Sub(first).Milliseconds()+1)}, "time": seconds(last.UnixMilli()),
 	})
 	if err != nil {
@@ -283,7 +283,7 @@ func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, 
 		for _, v := range s.Values {
 			times[int64(v.Timestamp)] = true
 		}
-		p.there[string(s.Metric.Bytes(nil))] = times
+		p.existing[string(s.Metric.Bytes(nil))] = times
 	}
 
 	// The very long block range makes the writer accept samples of any age.
@@ -292,14 +292,14 @@ func (p *past) evaluate(ctx context.Context, dir string, r *rules.Group, first, 
 	}
 	defer func() { err = errors.Join(err, p.block.Close()) }()
 
-	var wrong error
+	var evalErr error
 	for at := first; !at.After(last); at = at.Add(r.Interval()) {
 		if r.Eval(ctx, at.Add(p.offset)); rule.LastError() != nil { // A ruler would have failed in the same way.
-			wrong = fmt.Errorf("rule %s failed at %s: %w", rule.Name(), at.Format(time.DateTime), rule.LastError())
+			evalErr = fmt.Errorf("rule %s failed at %s: %w", rule.Name(), at.Format(time.DateTime), rule.LastError())
 		}
 	}
-	if wrong != nil {
-		p.wrong = append(p.wrong, wrong)
+	if evalErr != nil {
+		p.problems = append(p.problems, evalErr)
 	}
 	if p.samples > 0 {
 		_, err = p.block.Flush(ctx)
@@ -315,19 +315,19 @@ type series struct {
 }
 
 // queryMatrix sends a query to the given query API endpoint and returns the matrix result.
-func (p *past) ask(ctx context.Context, path string, form url.Values) ([]series, error) {
-	var answer struct{ Data struct{ Result []series } }
-	err := p.server.RequestJSON(ctx, "/prometheus/api/v1/"+path, form, &answer)
-	return answer.Data.Result, err
+func (p *backfiller) queryMatrix(ctx context.Context, path string, form url.Values) ([]series, error) {
+	var resp struct{ Data struct{ Result []series } }
+	err := p.server.RequestJSON(ctx, "/prometheus/api/v1/"+path, form, &resp)
+	return resp.Data.Result, err
 }
 
 // query implements rules.QueryFunc. It returns the prefetched result for the given time.
-func (p *past) query(_ context.Context, _ string, at time.Time) (promql.Vector, error) {
+func (p *backfiller) query(_ context.Context, _ string, at time.Time) (promql.Vector, error) {
 	return p.results[at.UnixMilli()], nil
 }
 
 // Appender implements storage.Appendable. The returned appender writes to the current block.
-func (p *past) Appender(ctx context.Context) storage.Appender {
+func (p *backfiller) Appender(ctx context.Context) storage.Appender {
 	return &appender{p.block.Appender(ctx), p}
 }
 
@@ -335,18 +335,18 @@ func (p *past) Appender(ctx context.Context) storage.Appender {
 type appender struct {
 	storage.Appender
 
-	past *past
+	backfiller *backfiller
 }
 
 // Append implements storage.Appender. It skips the sample if the server already has it.
 func (a *appender) Append(_ storage.SeriesRef, lset labels.Labels, t int64, v float64) (storage.SeriesRef, error) {
-	if a.past.there[string(lset.Bytes(nil))][t] {
+	if a.backfiller.existing[string(lset.Bytes(nil))][t] {
 		return 0, nil
 	}
 	// Stale markers are not counted. Queries cannot show whether a marker is already stored, and
 	// markers alone do not justify a block.
 	if !value.IsStaleNaN(v) {
-		a.past.samples++
+		a.backfiller.samples++
 	}
 	return a.Appender.Append(0, lset, t, v)
 }

@@ -25,7 +25,7 @@ import (
 const definitionsPath = "/prometheus/config/v1/rules"
 
 // fetchGroups returns the tenant's rule groups from the server, sorted by namespace.
-func definitions(ctx context.Context, server *cli.Server) (all []rulestore.Group, _ error) {
+func fetchGroups(ctx context.Context, server *cli.Server) (all []rulestore.Group, _ error) {
 	res, err := server.Request(ctx, definitionsPath, nil)
 	switch {
 	case err != nil:
@@ -72,7 +72,7 @@ func send(ctx context.Context, server *cli.Server, method, body string, names ..
 type change struct{ old, new *rulestore.Group }
 
 // findGroup returns the group in all that has the same namespace and name as like, or nil.
-func find(all []rulestore.Group, like *rulestore.Group) *rulestore.Group {
+func findGroup(all []rulestore.Group, like *rulestore.Group) *rulestore.Group {
 	for i := range all {
 		if all[i].Namespace == like.Namespace && all[i].Name == like.Name {
 			return &all[i]
@@ -82,7 +82,7 @@ func find(all []rulestore.Group, like *rulestore.Group) *rulestore.Group {
 }
 
 // groupYAML returns g in the YAML format of rule files and the ruler API.
-func text(g *rulestore.Group) string {
+func groupYAML(g *rulestore.Group) string {
 	data, err := yamltext.Marshal(g.RuleGroup)
 	if err != nil {
 		return err.Error() // Marshaling cannot fail for a group that was parsed from YAML.
@@ -93,15 +93,15 @@ func text(g *rulestore.Group) string {
 // planChanges returns the changes that turn the groups in have into the groups in want. Creations
 // and updates come before deletions. With prune, groups are deleted only from the namespaces in
 // want. With pruneAll, they are deleted from all namespaces.
-func plan(have, want []rulestore.Group, prune, pruneAll bool) (changes []change) {
+func planChanges(have, want []rulestore.Group, prune, pruneAll bool) (changes []change) {
 	for i := range want {
-		if old := find(have, &want[i]); old == nil || text(old) != text(&want[i]) {
+		if old := findGroup(have, &want[i]); old == nil || groupYAML(old) != groupYAML(&want[i]) {
 			changes = append(changes, change{old, &want[i]})
 		}
 	}
 	for i := range have {
 		named := slices.ContainsFunc(want, func(g rulestore.Group) bool { return g.Namespace == have[i].Namespace })
-		if (pruneAll || prune && named) && find(want, &have[i]) == nil {
+		if (pruneAll || prune && named) && findGroup(want, &have[i]) == nil {
 			changes = append(changes, change{&have[i], nil})
 		}
 	}
@@ -110,10 +110,10 @@ func plan(have, want []rulestore.Group, prune, pruneAll bool) (changes []change)
 
 // printChanges prints changes as a diff. If there is at least one change, it returns an error that
 // matches cli.ErrCheckFailed.
-func show(w io.Writer, changes []change) error {
-	var wrong error
+func printChanges(w io.Writer, changes []change) error {
+	var diffErr error
 	for _, c := range changes {
-		wrong = fmt.Errorf("%d groups differ", len(changes))
+		diffErr = fmt.Errorf("%d groups differ", len(changes))
 		mark, g := "~", c.new
 		if c.old == nil {
 			mark = "+"
@@ -122,19 +122,19 @@ func show(w io.Writer, changes []change) error {
 		}
 		fmt.Fprintf(w, "%s group %q in namespace %q, %d rules\n", mark, g.Name, g.Namespace, len(g.Rules))
 		if mark == "~" {
-			showOnly(w, "-", c.old, c.new)
-			showOnly(w, "+", c.new, c.old)
+			printUnique(w, "-", c.old, c.new)
+			printUnique(w, "+", c.new, c.old)
 		}
 	}
-	return cli.CheckFailed(wrong)
+	return cli.CheckFailed(diffErr)
 }
 
 // printUnique prints the rules of g that other does not have, with mark before each line. It also
 // prints the group's settings if they differ.
-func showOnly(w io.Writer, mark string, g, other *rulestore.Group) {
+func printUnique(w io.Writer, mark string, g, other *rulestore.Group) {
 	const item = "\n    - "
-	others := strings.Split(strings.TrimSpace(text(other)), item)
-	for part := range strings.SplitSeq(strings.TrimSpace(text(g)), item) {
+	others := strings.Split(strings.TrimSpace(groupYAML(other)), item)
+	for part := range strings.SplitSeq(strings.TrimSpace(groupYAML(g)), item) {
 		if !slices.Contains(others, part) {
 			fmt.Fprintf(w, "  %s %s\n", mark, strings.ReplaceAll(part, "\n      ", "\n  "+mark+" "))
 		}
@@ -143,7 +143,7 @@ func showOnly(w io.Writer, mark string, g, other *rulestore.Group) {
 
 // maxConcurrentChanges is the number of changes sent to the server concurrently. The server batches
 // concurrent changes into one write.
-const atOnce = 50
+const maxConcurrentChanges = 50
 
 // apply sends changes to the server and prints a summary. If the server rejects a change, apply
 // continues with the remaining changes.
@@ -154,18 +154,18 @@ func apply(ctx context.Context, w io.Writer, server *cli.Server, changes []chang
 	}
 
 	var mu sync.Mutex
-	var wrong []error
+	var problems []error
 	// Delete groups only after their replacements have been stored.
 	for _, part := range [][]change{changes[:stored], changes[stored:]} {
 		g, ctx := errgroup.WithContext(ctx)
-		g.SetLimit(atOnce)
+		g.SetLimit(maxConcurrentChanges)
 		for _, c := range part {
 			g.Go(func() error {
 				err := c.apply(ctx, server)
 				if errors.Is(err, cli.ErrCheckFailed) {
 					mu.Lock()
 					defer mu.Unlock()
-					wrong, err = append(wrong, err), nil
+					problems, err = append(problems, err), nil
 				}
 				return err
 			})
@@ -175,15 +175,15 @@ func apply(ctx context.Context, w io.Writer, server *cli.Server, changes []chang
 		}
 	}
 
-	_, err := fmt.Fprintf(w, "%d groups changed, %d rejected\n", len(changes)-len(wrong), len(wrong))
-	return cmp.Or(err, cli.CheckFailed(errors.Join(wrong...)))
+	_, err := fmt.Fprintf(w, "%d groups changed, %d rejected\n", len(changes)-len(problems), len(problems))
+	return cmp.Or(err, cli.CheckFailed(errors.Join(problems...)))
 }
 
 func (c change) apply(ctx context.Context, server *cli.Server) error {
 	if c.new == nil {
 		return send(ctx, server, http.MethodDelete, "", c.old.Namespace, c.old.Name)
 	}
-	if err := send(ctx, server, http.MethodPost, text(c.new), c.new.Namespace); err != nil {
+	if err := send(ctx, server, http.MethodPost, groupYAML(c.new), c.new.Namespace); err != nil {
 		return fmt.Errorf("group %q in namespace %q: %w", c.new.Name, c.new.Namespace, err)
 	}
 	return nil

@@ -22,7 +22,7 @@ import (
 
 // newParser returns a PromQL parser with all optional features enabled. The server itself rejects
 // the features that its configuration does not allow.
-func expressions() parser.Parser {
+func newParser() parser.Parser {
 	return parser.NewParser(parser.Options{
 		EnableExperimentalFunctions: true, EnableExtendedRangeSelectors: true, EnableBinopFillModifiers: true, ExperimentalDurationExpr: true,
 	})
@@ -30,29 +30,29 @@ func expressions() parser.Parser {
 
 // readRuleFiles parses rule files and returns their groups. It joins all validation errors into one
 // error that matches cli.ErrCheckFailed.
-func read(names []string) (all []rulestore.Group, _ error) {
+func readRuleFiles(names []string) (all []rulestore.Group, _ error) {
 	if len(names) == 0 {
 		return nil, cli.Usagef("expected at least one rule file as argument")
 	}
-	var wrong []error
+	var problems []error
 	for _, name := range names {
 		content, err := os.ReadFile(name)
 		if err != nil {
 			return nil, err
 		}
-		groups, err := rulestore.ParseNamespaces(content, expressions())
+		groups, err := rulestore.ParseNamespaces(content, newParser())
 		if err != nil { // Prefix each line of the error with the file name.
-			wrong = append(wrong, errors.New(name+":"+strings.ReplaceAll(err.Error(), "\n", "\n"+name+":")))
+			problems = append(problems, errors.New(name+":"+strings.ReplaceAll(err.Error(), "\n", "\n"+name+":")))
 		}
 		for _, g := range groups {
 			g.Namespace = cmp.Or(g.Namespace, strings.TrimSuffix(filepath.Base(name), filepath.Ext(name)))
-			if find(all, &g) != nil {
-				wrong = append(wrong, fmt.Errorf("%s: group %q in namespace %q is defined more than once", name, g.Name, g.Namespace))
+			if findGroup(all, &g) != nil {
+				problems = append(problems, fmt.Errorf("%s: group %q in namespace %q is defined more than once", name, g.Name, g.Namespace))
 			}
 			all = append(all, g)
 		}
 	}
-	return all, cli.CheckFailed(errors.Join(wrong...))
+	return all, cli.CheckFailed(errors.Join(problems...))
 }
 
 func checkCommand() cli.Command {
@@ -63,31 +63,31 @@ Also reports duplicate rules with the same name and labels, which would overwrit
 series. All files are treated as belonging to one tenant.`,
 		Example: "duramenctl rules check rules/*.yml",
 		Run: func(_ context.Context, env cli.Env, names []string) error {
-			all, err := read(names)
+			all, err := readRuleFiles(names)
 			if err != nil {
 				return err
 			}
 			first := map[string]string{}
-			var wrong []error
+			var problems []error
 			for _, g := range all {
 				for _, r := range g.Rules {
 					key := r.Record + r.Alert + rules.FromMaps(g.Labels, r.Labels).String()
 					place := fmt.Sprintf("group %q in namespace %q", g.Name, g.Namespace)
-					if other, twice := first[key]; twice {
-						wrong = append(wrong, fmt.Errorf("duplicate rule %s: defined in %s and in %s", key, other, place))
+					if other, duplicate := first[key]; duplicate {
+						problems = append(problems, fmt.Errorf("duplicate rule %s: defined in %s and in %s", key, other, place))
 					}
 					first[key] = place
 				}
 			}
 			_, err = fmt.Fprintf(env.Stdout, "%d groups, %d distinct rules\n", len(all), len(first))
-			return cmp.Or(err, cli.CheckFailed(errors.Join(wrong...)))
+			return cmp.Or(err, cli.CheckFailed(errors.Join(problems...)))
 		},
 	}
 }
 
 func importCommand() cli.Command {
 	var bucket target.Flags
-	var l loading
+	var l loader
 	var prefix string
 	return cli.Command{
 		Name: "import", Args: "-bucket=BUCKET [flags] [TENANT...]", Summary: "import rule groups from a Cortex or Mimir bucket",
@@ -99,10 +99,10 @@ use unsupported features are reported and skipped. The bucket is not modified.`,
 			bucket.RegisterBucket(f)
 			l.server.RegisterURL(f, cli.DefaultURL, "Base URL of the Duramen server, without an API path.")
 			f.StringVar(&prefix, "prefix", "rules/", "Object name prefix of the rule groups in the bucket.")
-			f.BoolVar(&l.showing, "dry-run", false, `Print the changes without applying them, like "rules diff".`)
+			f.BoolVar(&l.dryRun, "dry-run", false, `Print the changes without applying them, like "rules diff".`)
 		},
 		Run: func(ctx context.Context, env cli.Env, tenants []string) error {
-			var wrong []error
+			var problems []error
 			found := map[string][]rulestore.Group{}
 			err := bucket.WithBucket(env, func(b *target.Bucket) error {
 				return rulestore.ReadMimirGroups(ctx, b, prefix, func(id string, g rulestore.Group, err error) error {
@@ -110,14 +110,14 @@ use unsupported features are reported and skipped. The bucket is not modified.`,
 						return nil
 					}
 					if err != nil {
-						wrong = append(wrong, fmt.Errorf("skipped: %w", err))
+						problems = append(problems, fmt.Errorf("skipped: %w", err))
 						return nil
 					}
 					found[id] = append(found[id], g)
 					return nil
 				})
 			})
-			if err == nil && len(found)+len(wrong) == 0 {
+			if err == nil && len(found)+len(problems) == 0 {
 				err = fmt.Errorf("no rule groups found in the bucket under the prefix %s", prefix)
 			}
 
@@ -127,11 +127,11 @@ use unsupported features are reported and skipped. The bucket is not modified.`,
 				}
 				fmt.Fprintf(env.Stdout, "tenant %s:\n", id)
 				l.server.Tenant = id
-				if err = l.bring(ctx, env, found[id]); errors.Is(err, cli.ErrCheckFailed) {
-					wrong, err = append(wrong, fmt.Errorf("tenant %s: %w", id, err)), nil
+				if err = l.sync(ctx, env, found[id]); errors.Is(err, cli.ErrCheckFailed) {
+					problems, err = append(problems, fmt.Errorf("tenant %s: %w", id, err)), nil
 				}
 			}
-			return cmp.Or(err, cli.CheckFailed(errors.Join(wrong...)))
+			return cmp.Or(err, cli.CheckFailed(errors.Join(problems...)))
 		},
 	}
 }

@@ -37,7 +37,7 @@ func listCommand() cli.Command {
 			if len(args) > 0 {
 				return cli.Usagef("this command takes no arguments")
 			}
-			all, err := definitions(ctx, &server)
+			all, err := fetchGroups(ctx, &server)
 			if err != nil {
 				return err
 			}
@@ -68,7 +68,7 @@ duramenctl rules get node up`,
 			if len(args) > 2 {
 				return cli.Usagef("expected at most a namespace and a group as arguments")
 			}
-			all, err := definitions(ctx, &server)
+			all, err := fetchGroups(ctx, &server)
 			if err != nil {
 				return err
 			}
@@ -124,19 +124,19 @@ func deleteCommand() cli.Command {
 
 // loader holds the flags shared by "rules load", "rules diff" and "rules import". If dryRun is set,
 // it only prints the changes.
-type loading struct {
-	server                   cli.Server
-	prune, pruneAll, showing bool
+type loader struct {
+	server                  cli.Server
+	prune, pruneAll, dryRun bool
 }
 
-func (l *loading) registerFlags(f *flag.FlagSet) {
+func (l *loader) registerFlags(f *flag.FlagSet) {
 	l.server.RegisterFlags(f)
 	f.BoolVar(&l.prune, "prune", false, "Delete the groups that are not in the files, but only in namespaces that the files use.")
 	f.BoolVar(&l.pruneAll, "prune-all", false, "Delete the groups that are not in the files, in all namespaces.")
 }
 
 func loadCommand() cli.Command {
-	var l loading
+	var l loader
 	return cli.Command{
 		Name: "load", Args: "[flags] FILE...", Summary: "upload rule files, replacing groups with the same name",
 		Long: `Accepts Prometheus rule files and mimirtool files with a "namespace" field. If a file does not set
@@ -145,38 +145,38 @@ are uploaded.`,
 		Example: `duramenctl rules load -tenant=team-a -prune rules/*.yml`,
 		Flags: func(f *flag.FlagSet) {
 			l.registerFlags(f)
-			f.BoolVar(&l.showing, "dry-run", false, `Print the changes without applying them, like "rules diff".`)
+			f.BoolVar(&l.dryRun, "dry-run", false, `Print the changes without applying them, like "rules diff".`)
 		},
 		Run: l.run,
 	}
 }
 
 func diffCommand() cli.Command {
-	l := loading{showing: true}
+	l := loader{dryRun: true}
 	return cli.Command{
 		Name: "diff", Args: "[flags] FILE...", Summary: "compare rule files with the server; exit with code 3 if they differ",
 		Example: "duramenctl rules diff -tenant=team-a -prune rules/*.yml", Flags: l.registerFlags, Run: l.run,
 	}
 }
 
-func (l *loading) run(ctx context.Context, env cli.Env, names []string) error {
-	want, err := read(names)
+func (l *loader) run(ctx context.Context, env cli.Env, names []string) error {
+	want, err := readRuleFiles(names)
 	if err != nil {
 		return err
 	}
-	return l.bring(ctx, env, want)
+	return l.sync(ctx, env, want)
 }
 
 // sync updates the tenant's rule groups on the server to match want. In a dry run, it only prints
 // the changes.
-func (l *loading) bring(ctx context.Context, env cli.Env, want []rulestore.Group) error {
-	have, err := definitions(ctx, &l.server)
+func (l *loader) sync(ctx context.Context, env cli.Env, want []rulestore.Group) error {
+	have, err := fetchGroups(ctx, &l.server)
 	if err != nil {
 		return err
 	}
-	changes := plan(have, want, l.prune, l.pruneAll)
-	if l.showing {
-		return show(env.Stdout, changes)
+	changes := planChanges(have, want, l.prune, l.pruneAll)
+	if l.dryRun {
+		return printChanges(env.Stdout, changes)
 	}
 	return apply(ctx, env.Stdout, &l.server, changes)
 }
