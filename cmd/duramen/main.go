@@ -1,5 +1,6 @@
-// Command duramen runs the roles of Duramen, all of them in one process unless told otherwise. It owns nothing but the
-// order parse, build, run, wait. Read app/wiring.go next for what is built and started.
+// Command duramen runs the Duramen server. By default one process runs all roles, and -target
+// selects a subset. The command parses the configuration, builds the application and runs it until
+// it receives SIGTERM or SIGINT. Package app lists the components that it starts.
 package main
 
 import (
@@ -14,7 +15,8 @@ import (
 	"github.com/duramendb/duramen/cmd/duramen/app"
 )
 
-// Exit codes. A supervisor should restart after exitFailed and not after exitUsage.
+// Exit codes. A supervisor should restart the process after exitFailed, but not after exitUsage,
+// which indicates an invalid configuration.
 const (
 	exitFailed = 1
 	exitUsage  = 2
@@ -35,11 +37,12 @@ func run() int {
 		}
 		return 0
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
-	defer context.AfterFunc(ctx, stop)() // a second signal kills
+	defer context.AfterFunc(ctx, stop)() // After the first signal, a second one kills the process.
 	a, err := app.New(cmd.Config, os.Stderr)
 	if limit, ok := budget.SoftLimit(); ok {
-		debug.SetMemoryLimit(limit) // after New, which takes its budgets from the limit of the container
+		debug.SetMemoryLimit(limit) // This must follow New, which derives its memory budgets from the container limit.
 	}
 	if err == nil {
 		err = a.Run(ctx)

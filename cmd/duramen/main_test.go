@@ -21,7 +21,8 @@ import (
 	"go.uber.org/goleak"
 )
 
-// TestMain lets the test binary be the command: a test starts itself with this variable set.
+// TestMain runs main instead of the tests if BE_DURAMEN is set. Tests use this to start the test
+// binary as the server.
 func TestMain(m *testing.M) {
 	if os.Getenv("BE_DURAMEN") != "" {
 		main()
@@ -49,7 +50,8 @@ func read(t *testing.T, name string) string {
 
 var listening = regexp.MustCompile(`msg=listening .*address=(\S+)`)
 
-// ready waits until the process answers /ready and returns its URL.
+// waitReady waits until /ready of the process returns 200, and returns the base URL. It finds the
+// address in the log file.
 func ready(t *testing.T, log string) string {
 	t.Helper()
 	var url string
@@ -83,14 +85,15 @@ func TestSignalsEndTheProcessInOrder(t *testing.T) {
 	}
 }
 
-// TestKilledAndRestartedItKeepsWhatItAcknowledged is the promise in small; package e2e has it with a real Prometheus.
+// TestAcknowledgedSamplesSurviveKill is a small version of the end-to-end test that uses a real
+// Prometheus.
 func TestKilledAndRestartedItKeepsWhatItAcknowledged(t *testing.T) {
 	dir, now := t.TempDir(), time.Now()
 	const rounds, series = 3, 500
 	for round := range rounds {
 		cmd, log := command(t, "-data-dir="+dir, "-server.http-listen-address=127.0.0.1:0")
 		require.NoError(t, cmd.Start())
-		url := ready(t, log) // the lock of the killed process is gone
+		url := ready(t, log) // The killed process no longer holds the lock.
 		require.Equal(t, fmt.Sprint(round*series), total(t, url, now))
 		push(t, url, round*series, series, now)
 		require.NoError(t, cmd.Process.Kill())
@@ -119,7 +122,7 @@ func push(t *testing.T, url string, first, n int, at time.Time) {
 	require.Equal(t, http.StatusOK, res.status, res.body)
 }
 
-// total returns the sum over all series, "0" without any.
+// total returns the sum over all series, or "0" if there are none.
 func total(t *testing.T, url string, at time.Time) string {
 	t.Helper()
 	path := fmt.Sprintf("/prometheus/api/v1/query?query=sum(m)+or+vector(0)&time=%d", at.Unix()+1)

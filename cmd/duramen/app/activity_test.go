@@ -10,8 +10,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// TestOthersQueriesTakeAPermission: without it a request sees and stops the queries of the tenant that it names, also when it knows the
-// ID of another's, and cannot tell whether there is one.
+// TestQueriesOfOtherTenantsRequireAdminAPI checks that a tenant can neither see nor stop another
+// tenant's query, even if it knows the query ID.
 func TestOthersQueriesTakeAPermission(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-server.enable-admin-api=false"))
 	const id = "0123456789abcdef"

@@ -1,6 +1,7 @@
-// Package app owns how the process is put together: the tree of settings, the wiring table, the HTTP server with its
-// pages, and the order of start and stop. It refuses to hold any of the work itself. Read wiring.go first, then the
-// package of the service that you came for.
+// Package app assembles a Duramen process from its components. It holds the configuration (Config,
+// Parse), the wiring table, which lists the components of each role in start order, and the HTTP
+// route table. New builds the components, and App.Run starts and stops them. The logic of each
+// component lives in its own package.
 package app
 
 import (
@@ -59,7 +60,7 @@ import (
 
 //go:generate go test . -run TestReferencesAreFresh -update
 
-// App is the whole process: New builds it, Run carries it through its life.
+// App is a Duramen process with all its components. New builds it, and Run starts and stops it.
 type App struct {
 	cfg   Config
 	log   *slog.Logger
@@ -68,20 +69,21 @@ type App struct {
 	build buildinfo.Info
 	began time.Time
 
-	// Built by the wiring table; nil where the roles do not need it. A ruler has a querier and a distributor for itself.
+	// The wiring table builds these components. A field is nil if no role of the process needs it.
+	// A ruler has its own querier and distributor.
 	dataDir            *datadir.Dir
 	clock              *wallclock.Clock
 	tracing            *tracing.Provider
 	http               *httpserver.Server
 	bucket             *backend.Store
-	guardedBucket      *identity.Guard // the bucket, for all who use it
+	guardedBucket      *identity.Guard // the bucket with an identity check; all components must use this one
 	manifests          *manifest.Owner
 	tenantDeletions    *tenantdeletion.Requests
 	limits             *tenant.Limits
 	ingester           *ingester.Ingester
-	membership         *membership.Membership // the ingester's, of a cluster
+	membership         *membership.Membership // nil unless this is an ingester in a cluster
 	store              *bucketstore.Store
-	reader             *reader.Reader // over the store or the store-gateways
+	reader             *reader.Reader // reads blocks through store or through storeGatewayClient
 	querier            *querier.Querier
 	distributor        *distributor.Distributor
 	compactor          *compactor.Compactor
@@ -102,38 +104,40 @@ type App struct {
 	admin         *admin.API
 	access        admin.Access
 	monitor       *health.Monitor
-	healthMetrics *prometheus.Registry // only the metric of monitor, so gathering it cannot block
+	healthMetrics *prometheus.Registry // holds only the metrics of monitor, so gathering it cannot block
 
-	// Of a member of a cluster.
+	// These fields are set only in a cluster, except that peers also connects to static
+	// store-gateways.
 	ring       *gossip.Node
 	instanceID string
 	peers      *grpcpool.Pool
 	peerSync   *peersync.Syncer
-	pushClient *rpc.Client // to other ingesters
+	pushClient *rpc.Client // sends writes to other ingesters
 	replicator *replication.Replicator
 	fanout     *fanout.Fanout
 
-	parts      []builtPart // in the order of start
+	parts      []builtPart // in start order
 	closers    []func() error
 	routeTable []httpserver.Route
-	started    atomic.Bool // all parts run, or ran
+	started    atomic.Bool // true once all components have started; never reset
 	draining   atomic.Bool
 }
 
-// builtPart is a part of the table that has been built.
+// builtComponent is an entry of the wiring table together with the service that its build function
+// returned.
 type builtPart struct {
 	part
 	service *service.Service
 }
 
-// registry takes metrics in and gives them out.
+// registry is a Prometheus registry. It is an interface so that tests can observe registrations.
 type registry interface {
 	prometheus.Registerer
 	prometheus.Gatherer
 }
 
-// New builds all parts. It opens and locks the data directory and the bucket, and starts nothing. The log goes to
-// logTo.
+// New builds all components of the configured roles, without starting them. It locks the data
+// directory and opens the bucket. Log messages are written to logOutput.
 func New(cfg Config, logTo io.Writer) (*App, error) {
 	return newApp(cfg, logTo, prometheus.NewRegistry())
 }
@@ -143,10 +147,12 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	a := &App{cfg: cfg, log: log, level: level, reg: reg, build: buildinfo.Read(), began: time.Now()}
 	a.reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registerBuildInfo(a.reg, a.build)
 	a.healthMetrics = prometheus.NewRegistry()
+
 	a.members = memberrpc.NewStandalone()
 	for _, p := range wiring(cfg) {
 		s, err := p.build(a)
@@ -158,9 +164,11 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 		}
 		a.parts = append(a.parts, builtPart{p, s})
 	}
+
 	a.monitor = health.NewMonitor(a.healthChecks(), a.logger("health"))
 	a.reg.MustRegister(a.monitor.Collector())
 	a.healthMetrics.MustRegister(a.monitor.Collector())
+
 	a.admin = a.newAdminAPI()
 	a.access = admin.Access{IsOperator: a.mayOperate, ResolveTenant: a.withTenant, Setting: cfg.Server.EnableAdminAPI.String()}
 	a.http.Handler = a.newRouter()
@@ -169,11 +177,12 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 
 func (a *App) logger(component string) *slog.Logger { return a.log.With("component", component) }
 
-// onClose registers what has to be closed after all services have stopped, or when New fails.
+// onClose registers a cleanup function. The functions run in reverse order after all services have
+// stopped, or if New fails.
 func (a *App) onClose(fn func() error) { a.closers = append(a.closers, fn) }
 
-// Run starts all parts, waits until ctx ends or a part fails, and stops them. An orderly life returns nil, one that was
-// ended during the start included.
+// Run starts all components, waits until ctx is done or a component fails, and then stops them. It
+// returns nil after a clean shutdown, even if ctx was canceled during startup.
 func (a *App) Run(ctx context.Context) error {
 	err := a.start(ctx)
 	switch {
@@ -200,7 +209,8 @@ func (a *App) start(ctx context.Context) error {
 	return nil
 }
 
-// wait returns nil when ctx ends, or the error of the first part that ended before.
+// wait blocks until ctx is done or a component exits. It returns nil in the first case, and the
+// error of the component in the second.
 func (a *App) wait(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, r := range a.parts {
@@ -218,20 +228,23 @@ func (a *App) wait(ctx context.Context) error {
 	return group.Wait()
 }
 
-// stop refuses new requests, waits for those that run, and stops the parts in reverse. Their errors are joined, but for
-// the one that is the cause.
+// stop drains the HTTP server and then stops the components in reverse order. It returns their
+// joined errors, except for cause, the error that triggered the shutdown.
 func (a *App) stop(cause error) error {
 	began := time.Now()
 	a.draining.Store(true)
 	a.log.Info("stopping")
 	a.http.Drain()
+
 	var errs []error
 	for _, r := range slices.Backward(a.parts) {
-		if err := r.service.Stop(); !errors.Is(cause, err) { // a failed start is the end of its part as well
+		// A component that failed to start returns the same error from Stop.
+		if err := r.service.Stop(); !errors.Is(cause, err) {
 			errs = append(errs, err)
 		}
 	}
 	errs = append(errs, a.close())
+
 	err := errors.Join(errs...)
 	if err == nil {
 		a.log.Info("stopped", "duration", time.Since(began))
@@ -239,6 +252,7 @@ func (a *App) stop(cause error) error {
 	return err
 }
 
+// close runs the cleanup functions that onClose has registered.
 func (a *App) close() error {
 	if a.monitor != nil {
 		a.monitor.Close()

@@ -25,7 +25,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// node is a running App on a port of its own.
+// node is a running App with its own HTTP port and client.
 type node struct {
 	*App
 	t      *testing.T
@@ -56,10 +56,11 @@ func (l *logBuffer) String() string {
 func testConfig(dir string, args ...string) Config {
 	common := []string{
 		"-data-dir=" + dir, "-server.http-listen-address=127.0.0.1:0", "-log.level=debug", "-own-metrics.enabled=false",
-		"-ingester.min-free-bytes=1", // The disk space check must not warn on a well-filled developer disk.
+		"-ingester.min-free-bytes=1", // The disk space check must not warn on a nearly full development disk.
 	}
 	if strings.Contains(strings.Join(args, " "), "-target=") || strings.Contains(strings.Join(args, " "), "-memberlist.join=") {
-		common = append(common, "-bucket.filesystem.directory="+filepath.Join(dir, "bucket")) // a cluster has one in common
+		// A cluster requires an explicit bucket directory.
+		common = append(common, "-bucket.filesystem.directory="+filepath.Join(dir, "bucket"))
 	}
 	args = append(common, args...)
 	cmd, err := Parse(args, nil)
@@ -93,7 +94,7 @@ func startNode(t *testing.T, cfg Config) *node {
 	return n
 }
 
-// stop ends the node as SIGTERM does. It may be called again.
+// stop shuts the node down as SIGTERM does. It may be called more than once.
 func (n *node) stop() {
 	n.client.CloseIdleConnections()
 	n.cancel()
@@ -142,7 +143,8 @@ func (n *node) push(path, tenantID, name string, value float64, at time.Time) an
 	return n.do(http.MethodPost, path, bytes.NewReader(snappy.Encode(nil, body)), header...)
 }
 
-// query returns the value of an instant query with one series, "" when there is none.
+// query runs an instant query that returns at most one series. It returns the value, or "" if the
+// result is empty.
 func (n *node) query(tenantID, expr string, at time.Time) string {
 	n.t.Helper()
 	header := []string{}
@@ -240,7 +242,7 @@ func TestStoppedDuringTheStart(t *testing.T) {
 	cancel()
 	require.NoError(t, a.Run(ctx))
 
-	// A member that waits for the others to claim its number ends the wait, and says so as no error.
+	// Canceling a member that waits to claim its ordinal must not log an error.
 	var log bytes.Buffer
 	a, err = New(testConfig(t.TempDir(), "-target=ingester", "-memberlist.join=127.0.0.1:1", "-memberlist.bind-address=127.0.0.1:0",
 		"-server.grpc-listen-address=127.0.0.1:0", "-ring.instance-id=without-a-number-x"), &log)
@@ -256,7 +258,7 @@ func TestStoppedDuringTheStart(t *testing.T) {
 	require.NotContains(t, log.String(), "claim")
 }
 
-// TestEveryTargetIsBuilt: what a part takes from others is there before it.
+// TestEveryTargetIsBuilt checks that the wiring table builds each component after its dependencies.
 func TestEveryTargetIsBuilt(t *testing.T) {
 	for _, args := range [][]string{
 		nil,

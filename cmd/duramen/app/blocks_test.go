@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/admin"
 )
 
-// TestInventory: a tenant sees where its samples are, and that nothing is lost once that is known.
+// TestInventory follows a sample from the head to a block in the bucket, and expects no warnings
+// after reconciliation.
 func TestInventory(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-manifest.reconcile-interval=1s"))
 	blocks := func(parameters string) (v admin.Inventory) {

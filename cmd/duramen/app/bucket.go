@@ -14,18 +14,25 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// buildBucket opens the object store. Its start refuses another one than was used before, and probes what all manifests rest
-// on; a store that does not honour put-if-absent is refused, unless the operator vouches for a single writer. One that does
-// not answer, be it full or away, is no reason to refuse writes and queries that need no bucket: it is looked at before the
-// first operation, and probed again before the first manifest is written.
+// buildBucket opens the object storage bucket.
+//
+// On an ingester or compactor, startup fails if the bucket is not the one that was used before. It
+// also fails if the bucket does not support conditional writes, which manifests depend on, unless
+// bucket.single_writer is set.
+//
+// An unavailable or full bucket does not prevent startup, because writes and recent queries do not
+// need it. The identity check is then repeated before the first bucket operation, and the probe
+// before the first manifest write.
 func buildBucket(a *App) (_ *service.Service, err error) {
 	used, err := a.bucketIdentity()
 	if err != nil {
 		return nil, err
 	}
+
 	cfg := a.cfg.Bucket
 	address, _ := netip.ParseAddrPort(cfg.S3.Endpoint)
-	if !address.Addr().IsLoopback() && !strings.HasPrefix(cfg.S3.Endpoint, "localhost") { // else its clock is ours
+	// A local endpoint shares this host's clock.
+	if !address.Addr().IsLoopback() && !strings.HasPrefix(cfg.S3.Endpoint, "localhost") {
 		cfg.S3.Date = func(date time.Time) { a.clock.Observe("the bucket", date, time.Now(), false) }
 	}
 	a.bucket, err = backend.New(cfg, a.cfg.bucketDir(), a.logger("bucket"), a.reg)
@@ -33,20 +40,23 @@ func buildBucket(a *App) (_ *service.Service, err error) {
 		return nil, err
 	}
 	a.onClose(a.bucket.Close)
+
 	a.guardedBucket = identity.New(used, a.bucket, time.Now, a.logger("bucket"), a.reg)
 	phases := service.Phases{Running: a.guardedBucket.Run}
-	if a.listsBlocks() { // the others are ready at once
+	if a.listsBlocks() { // Other roles do not wait for the bucket.
 		phases.Starting = a.probeBucket
 	}
 	return service.NewService("bucket", phases), nil
 }
 
-// listsBlocks reports whether this process writes manifests.
+// writesManifests reports whether this process writes manifests, as ingesters and compactors do.
 func (a *App) listsBlocks() bool { return a.cfg.hasRole(roleIngester) || a.cfg.hasRole(roleCompactor) }
 
-// probeTimeout is how long the start waits for a bucket that does not answer.
+// probeTimeout is how long startup waits for an unresponsive bucket.
 const probeTimeout = 10 * time.Second
 
+// probeBucket verifies the bucket during startup. It returns an error only if the bucket is
+// unsuitable or ctx is done. It logs any other failure and lets the process start.
 func (a *App) probeBucket(ctx context.Context) error {
 	probe, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -59,6 +69,7 @@ func (a *App) probeBucket(ctx context.Context) error {
 	return nil
 }
 
+// checkBucket is the health check of the bucket.
 func (a *App) checkBucket(ctx context.Context) error {
 	if err := a.bucket.Check(); err != nil {
 		return err
@@ -66,6 +77,8 @@ func (a *App) checkBucket(ctx context.Context) error {
 	return a.verifyBucket(ctx)
 }
 
+// verifyBucket checks the identity of the bucket. If this process writes manifests, it also probes
+// for conditional writes.
 func (a *App) verifyBucket(ctx context.Context) error {
 	err := a.guardedBucket.Verify(ctx)
 	if err == nil && a.listsBlocks() {
@@ -74,8 +87,9 @@ func (a *App) verifyBucket(ctx context.Context) error {
 	return err
 }
 
-// bucketIdentity configures the check of the bucket ID. A process that keeps samples on its disk, or is alone, remembers the ID
-// over restarts; any other member of a cluster learns it from the ingesters.
+// bucketIdentity returns the configuration of the bucket identity check. Single nodes, ingesters
+// and compactors store the bucket ID in their data directory. Other cluster members learn it from
+// the ingesters through the ring.
 func (a *App) bucketIdentity() (identity.Config, error) {
 	cfg := identity.Config{Create: a.listsBlocks(), Former: a.cfg.Bucket.AcceptNewIdentity, Setting: "bucket.filesystem.directory"}
 	if a.cfg.Bucket.Backend == backend.S3 {
@@ -87,6 +101,7 @@ func (a *App) bucketIdentity() (identity.Config, error) {
 	if a.cfg.clustered() && !a.listsBlocks() {
 		return cfg, nil
 	}
+
 	var err error
 	if cfg.Known, cfg.Used, err = a.dataDir.BucketID(a.logger("bucket")); err != nil {
 		return cfg, err
@@ -95,16 +110,18 @@ func (a *App) bucketIdentity() (identity.Config, error) {
 	return cfg, nil
 }
 
-// clusterBucket returns the bucket ID announced by the ingester that registered first, and that ingester's name.
+// clusterBucket returns the bucket ID that the cluster uses, and the name of the ingester that
+// announced it. Both are empty if the ID is unknown.
 func (a *App) clusterBucket() (id, by string) {
-	if a.ring == nil { // it stands further down in the table
+	if a.ring == nil { // The ring is built after the bucket.
 		return "", ""
 	}
 	return firstIngesterBucket(a.ring.Ring(), a.instanceID)
 }
 
-// firstIngesterBucket returns the bucket ID of the ingester that registered first, among those alive that announce one. It is
-// "" when that is this process. So two ingesters with different buckets agree on which is right.
+// firstIngesterBucket returns the bucket ID of the live ingester that registered first, ignoring
+// other ingesters that announce no ID. It returns "" if that ingester is self. The rule lets
+// ingesters with different buckets agree on which bucket is correct.
 func firstIngesterBucket(snapshot *ring.Ring, self string) (id, by string) {
 	var first ring.Member
 	for _, m := range snapshot.Members(ring.RoleIngester) {
@@ -121,7 +138,7 @@ func firstIngesterBucket(snapshot *ring.Ring, self string) (id, by string) {
 	return first.BucketID, "ingester " + first.ID
 }
 
-// announceBucket tells the other members which bucket is used here.
+// announceBucket publishes the ID of this instance's bucket in the ring.
 func (a *App) announceBucket(id string) {
 	if a.ring == nil {
 		return
@@ -131,7 +148,8 @@ func (a *App) announceBucket(id string) {
 	}
 }
 
-// newClusterID returns the identity for a cluster that begins: that of the bucket, which its first ingesters share.
+// newClusterID returns the ID for a new cluster. It is the bucket ID, because the first ingesters
+// of a cluster share their bucket.
 func (a *App) newClusterID(ctx context.Context) (string, error) {
 	if err := a.guardedBucket.Verify(ctx); err != nil {
 		return "", err

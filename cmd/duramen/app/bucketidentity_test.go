@@ -17,7 +17,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// TestAnotherBucketIsAccepted by the setting that the refused start names, once.
+// TestAcceptNewBucketIdentityAppliesOnce checks that bucket.accept_new_identity allows exactly one
+// change of the bucket.
 func TestAnotherBucketIsAccepted(t *testing.T) {
 	dir := t.TempDir()
 	startNode(t, testConfig(dir)).stop()
@@ -40,7 +41,7 @@ func TestAnotherBucketIsAccepted(t *testing.T) {
 	require.Equal(t, http.StatusOK, n.do(http.MethodGet, "/healthz", nil).status)
 	n.stop()
 	startNode(t, testConfig(dir, other, accept)).stop()
-	refused(accept) // back again is another change
+	refused(accept) // Switching back is a second change.
 	refused("-bucket.filesystem.directory="+filepath.Join(dir, "third"), accept)
 
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "bucket.json"), []byte("{"), 0o600))
@@ -50,8 +51,9 @@ func TestAnotherBucketIsAccepted(t *testing.T) {
 	require.Equal(t, string(data), string(again), "the bucket knows it")
 }
 
-// TestAnUpgradeWithoutTheVolume: a node that was used before there were identities is not bound to the empty folder in the place
-// of its bucket, nor kept from work by it, and takes its bucket when that is back.
+// TestUpgradeWithUnmountedBucket covers a data directory from before bucket identities existed,
+// whose bucket volume is not mounted. The node must keep working, must not bind itself to the empty
+// directory, and must use its bucket once that is back.
 func TestAnUpgradeWithoutTheVolume(t *testing.T) {
 	dir := t.TempDir()
 	bucketDir, aside, kept := filepath.Join(dir, "bucket"), filepath.Join(dir, "aside"), filepath.Join(dir, "bucket.json")
@@ -79,7 +81,8 @@ func TestAnUpgradeWithoutTheVolume(t *testing.T) {
 	require.FileExists(t, kept)
 	n.stop()
 
-	// The health of one whose bucket was away at its start writes nothing into another one: this one has no place for a probe.
+	// The health check must not write to a different bucket. A probe of this bucket would fail with
+	// another error.
 	require.NoError(t, os.Rename(bucketDir, aside))
 	require.NoError(t, os.MkdirAll(filepath.Join(bucketDir, "~duramen"), 0o755))
 	require.NoError(t, os.WriteFile(filepath.Join(bucketDir, "~duramen", "probe"), nil, 0o600))
@@ -89,8 +92,8 @@ func TestAnUpgradeWithoutTheVolume(t *testing.T) {
 	require.ErrorIs(t, a.Run(t.Context()), identity.ErrMismatch)
 }
 
-// TestAMemberOnAnotherBucketThanItsCluster: who keeps nothing on its disk learns from the ingesters that its bucket, which is
-// empty, is the wrong one.
+// TestQuerierDetectsWrongBucketFromRing checks that a member without a stored bucket ID learns from
+// the ingesters that its empty bucket is the wrong one.
 func TestAMemberOnAnotherBucketThanItsCluster(t *testing.T) {
 	c := newCluster(t)
 	all := c.start("node-a-0", "a", roleAll, "-ring.replication-factor=1")
@@ -102,7 +105,7 @@ func TestAMemberOnAnotherBucketThanItsCluster(t *testing.T) {
 	res := all.do(http.MethodPost, "/ingester/flush?tenant=team-a&wait=true", nil)
 	require.Equal(t, http.StatusOK, res.status, res.body)
 
-	require.Eventually(t, func() bool { // the word of the ingester is on its way
+	require.Eventually(t, func() bool { // Wait for gossip to deliver the ingester's bucket ID.
 		return strings.Contains(reader.do(http.MethodGet, "/healthz", nil).body, "found no identity")
 	}, 20*time.Second, 10*time.Millisecond)
 	res = reader.do(http.MethodGet, "/prometheus/api/v1/query?query=m&time="+old.UTC().Format(time.RFC3339Nano), nil,
@@ -117,7 +120,6 @@ func TestAMemberOnAnotherBucketThanItsCluster(t *testing.T) {
 	require.Empty(t, stored)
 }
 
-// TestTheClusterBucketIsOfWhoWasFirst, of the living.
 func TestTheClusterBucketIsOfWhoWasFirst(t *testing.T) {
 	now := time.Now()
 	member := func(id, bucket string, registered int64, age time.Duration) ring.Entry {

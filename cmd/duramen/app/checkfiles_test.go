@@ -9,7 +9,8 @@ import (
 	"github.com/duramendb/duramen/test/certtest"
 )
 
-// TestTheCheckReadsTheFilesOfTLS: each setting that names a file is held against that file, and all faults are said at once.
+// TestConfigCheckReadsTLSFiles checks every setting that names a TLS file, and that all errors are
+// reported together.
 func TestTheCheckReadsTheFilesOfTLS(t *testing.T) {
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "one")
@@ -23,7 +24,7 @@ func TestTheCheckReadsTheFilesOfTLS(t *testing.T) {
 	client := []string{"-grpc-client.tls.enabled"}
 	for name, tc := range map[string]struct {
 		args []string
-		want []string // the setting, and what is wrong with which file
+		want []string // substrings of the error: the setting, the file and the problem
 	}{
 		"no certificate": {
 			[]string{"-server.grpc-tls.cert-file=/nowhere", "-server.grpc-tls.key-file=" + key},

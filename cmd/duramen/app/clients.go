@@ -17,7 +17,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// buildReplicator is what a distributor of a cluster writes to in place of an ingester.
+// buildReplicator builds the replicator, through which a distributor in a cluster writes to the
+// ingesters.
 func buildReplicator(a *App) (*service.Service, error) {
 	a.pushClient = rpc.NewClient(a.peers)
 	a.onClose(a.pushClient.Close)
@@ -34,7 +35,8 @@ func buildReplicator(a *App) (*service.Service, error) {
 	}), nil
 }
 
-// pushPeers leads to each ingester of the ring, and to the one of this process without a network.
+// pushPeers provides the write connection to each ingester of the ring. It calls the local ingester
+// directly.
 type pushPeers struct {
 	client *rpc.Client
 	self   string
@@ -48,7 +50,7 @@ func (p pushPeers) Peer(m ring.Member) replication.Peer {
 	return p.client.Peer(m.Address, m.Identity())
 }
 
-// buildFanout is what a querier of a cluster asks in place of an ingester.
+// buildFanout builds the fan-out, through which a querier in a cluster reads from the ingesters.
 func buildFanout(a *App) (*service.Service, error) {
 	members := readMembers{client: rpc.NewReadClient(a.peers, a.reg), peers: a.peers, self: a.ring.Identity()}
 	if a.ingester != nil {
@@ -59,7 +61,8 @@ func buildFanout(a *App) (*service.Service, error) {
 	return nil, nil
 }
 
-// readMembers leads to each ingester of the ring, and to the one of this process without a network.
+// readMembers provides the read connection to each ingester of the ring. It calls the local
+// ingester directly.
 type readMembers struct {
 	client *rpc.ReadClient
 	peers  *grpcpool.Pool
@@ -79,13 +82,14 @@ func (r readMembers) Failing(m ring.Member) bool {
 	return (r.local == nil || m.Identity() != r.self) && r.peers.Failing(m.Address)
 }
 
-// buildStoreGatewayClient is the querier's side: blocks are read by others.
+// buildStoreGatewayClient makes the querier read blocks through store-gateways. It uses the
+// configured addresses, or else the store-gateways of the ring.
 func buildStoreGatewayClient(a *App) (*service.Service, error) {
 	var members storegateway.Members = storegateway.StaticMembers(a.cfg.Querier.StoreGatewayAddresses)
 	if a.ring != nil && len(a.cfg.Querier.StoreGatewayAddresses) == 0 {
 		members = ringGateways{a.ring}
 	}
-	if a.peers == nil { // of a list that is fixed
+	if a.peers == nil { // A single node with static addresses has no connection pool yet.
 		var err error
 		if a.peers, err = grpcpool.New(a.cfg.GRPCClient, a.logger("peers"), a.reg); err != nil {
 			return nil, err
@@ -97,7 +101,7 @@ func buildStoreGatewayClient(a *App) (*service.Service, error) {
 	return nil, nil
 }
 
-// buildStoreGatewayServer is the other side: blocks are read for others.
+// buildStoreGatewayServer builds the server that reads blocks on behalf of queriers.
 func buildStoreGatewayServer(a *App) (*service.Service, error) {
 	a.storeGatewayServer = storegateway.NewServer(a.store.Source, time.Now, a.logger("gateway"), a.reg)
 	a.limitGoMemory()
@@ -105,15 +109,18 @@ func buildStoreGatewayServer(a *App) (*service.Service, error) {
 }
 
 const (
-	// memoryOverhead is how much more memory than its budgets a store-gateway is meant to take, in all.
+	// memoryOverhead is the ratio of a store-gateway's target memory use to the sum of its budgets.
 	memoryOverhead = 1.2
-	// nonGoBytes is memory of the process that Go's runtime does not count: the program itself.
+	// nonGoBytes estimates the memory that the Go runtime does not account for, mainly the program
+	// code.
 	nonGoBytes = 32 << 20
 )
 
-// limitGoMemory makes the garbage collector work harder before the process grows far beyond its budgets, where it would
-// otherwise let garbage grow to the size of what is in use. The environment variable GOMEMLIMIT goes before it. Beside
-// another role, whose memory no budget knows, the collector is left alone.
+// limitGoMemory sets the Go memory limit of a dedicated store-gateway from its memory budgets.
+// Without a limit, the heap could grow to twice the live data.
+//
+// It does nothing if GOMEMLIMIT is set, or if the process has another role, whose memory use the
+// budgets do not cover.
 func (a *App) limitGoMemory() {
 	if !a.cfg.onlyStoreGateway() || os.Getenv("GOMEMLIMIT") != "" {
 		return
@@ -127,14 +134,15 @@ func (a *App) limitGoMemory() {
 	})
 }
 
-// serveStoreGatewayStatus shows both sides, as far as this process has them.
+// serveStoreGatewayStatus serves GET /store-gateway/status. It reports the state of the
+// store-gateway server and client, if this process has them.
 func (a *App) serveStoreGatewayStatus(w http.ResponseWriter, _ *http.Request) {
 	var answer struct {
-		// Calls are those that are open here.
+		// Calls lists the calls that this store-gateway is serving.
 		Calls []storegateway.Call `json:"calls,omitempty"`
-		// Members are the store-gateways that this process asks.
+		// Members lists the store-gateways that this querier uses.
 		Members []storegateway.MemberState `json:"members,omitempty"`
-		// Local says that queries of this process read blocks here, and ask no store-gateway.
+		// Local is true if this querier reads blocks itself and uses no store-gateway.
 		Local bool `json:"local,omitempty"`
 	}
 	if a.storeGatewayServer != nil {

@@ -25,9 +25,10 @@ import (
 	"github.com/duramendb/duramen/ring/peersync"
 )
 
-// buildRing makes this process a member of the cluster. From its start it is seen as JOINING; see buildMembership.
+// buildRing builds the gossip node that makes this process a ring member. The member is JOINING
+// until the membership component activates it.
 func buildRing(a *App) (*service.Service, error) {
-	hostname, _ := os.Hostname() // without one the setting is asked for
+	hostname, _ := os.Hostname() // Without a host name, instance.ID requires ring.instance_id.
 	listen := a.cfg.Server.GRPCListenAddress
 	id, err := instance.ID(a.cfg.Ring.InstanceID, hostname, listen, a.dataDir.StorageID())
 	if err != nil {
@@ -38,6 +39,7 @@ func buildRing(a *App) (*service.Service, error) {
 			return nil, err
 		}
 	}
+
 	self := gossip.Instance{
 		ID: id, Zone: a.cfg.Ring.InstanceZone, StorageID: a.dataDir.StorageID(), Version: a.build.Version,
 	}
@@ -55,6 +57,7 @@ func buildRing(a *App) (*service.Service, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if a.manifests != nil {
 		a.manifests.OnChange(a.ring.AnnounceManifest)
 		a.ring.OnManifest(a.manifests.NoteVersion)
@@ -63,8 +66,9 @@ func buildRing(a *App) (*service.Service, error) {
 	return a.ring.Service(), nil
 }
 
-// addresses returns the addresses of both listeners as other members reach them, by the ports of the settings until they listen: the
-// system may choose others.
+// addresses returns the gRPC and HTTP addresses that this instance advertises. It uses the
+// configured ports until the servers listen, and then the actual ports, which differ if port 0 is
+// configured.
 func (a *App) addresses() (address, httpAddress string) {
 	httpAddress = instance.AdvertisedAddress("", a.cfg.Server.HTTPListenAddress, portOf(cmp.Or(a.http.Address(), a.cfg.Server.HTTPListenAddress)))
 	listen := a.cfg.Server.GRPCListenAddress
@@ -80,10 +84,11 @@ func (a *App) addresses() (address, httpAddress string) {
 }
 
 func portOf(address string) string {
-	_, port, _ := net.SplitHostPort(address) // validated
+	_, port, _ := net.SplitHostPort(address) // The configuration has been validated.
 	return port
 }
 
+// checkRing is the health check of the ring.
 func (a *App) checkRing(context.Context) error {
 	var errs []error
 	for _, text := range a.ring.Problems() {
@@ -92,16 +97,19 @@ func (a *App) checkRing(context.Context) error {
 	return errors.Join(errs...)
 }
 
-// buildMembership announces this process as ACTIVE when all its other parts run, and comes last for that.
+// buildMembership builds the service that marks this instance as ACTIVE in the ring. It starts
+// after the components that serve requests, so other members never call an instance that is not
+// ready.
 func buildMembership(a *App) (*service.Service, error) {
 	return service.NewService("membership", service.Phases{
 		Starting: a.join,
 		Stopping: func(error) error {
 			a.ring.Update(func(m *ring.Member) {
 				if !m.Has(ring.RoleIngester) {
-					m.State = ring.Leaving // the others turn to another one of its role
+					m.State = ring.Leaving // Other members switch to another instance with this role.
 				}
-				// An ingester stays as it is, and others go on with its rules at once.
+				// An ingester keeps its state across a restart. Removing the ruler role lets other
+				// rulers take over its rule groups immediately.
 				m.Roles = slices.DeleteFunc(slices.Clone(m.Roles), func(r ring.Role) bool { return r == ring.RoleRuler })
 			})
 			return nil
@@ -109,8 +117,9 @@ func buildMembership(a *App) (*service.Service, error) {
 	}), nil
 }
 
-// buildIngesterMembership makes an ingester say how far it has shipped, and leave when it is told to. It starts when the
-// member is ACTIVE and stops first of all.
+// buildIngesterMembership builds the service that publishes the ingester's upload progress in the
+// ring and handles prepare-shutdown requests. It starts after the member is ACTIVE and is the first
+// to stop.
 func buildIngesterMembership(a *App) (*service.Service, error) {
 	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring, func() error { return a.dataDir.SetZoneOrdinal(nil) }, time.Now,
 		a.logger("membership"))
@@ -120,13 +129,16 @@ func buildIngesterMembership(a *App) (*service.Service, error) {
 	return a.membership.Service(), nil
 }
 
-// join waits until this member has its place among the others.
+// join blocks until this instance is ACTIVE in the ring. For an ingester, it then records the zone
+// and ordinal in the data directory.
 func (a *App) join(ctx context.Context) error {
 	address, httpAddress := a.addresses()
-	a.ring.Update(func(m *ring.Member) { m.Address, m.HTTPAddress = address, httpAddress }) // which fills in a missing host
+	// Update fills in a missing host.
+	a.ring.Update(func(m *ring.Member) { m.Address, m.HTTPAddress = address, httpAddress })
 	if err := a.ring.Activate(ctx); err != nil {
 		return err
 	}
+
 	self := a.ring.Self()
 	if self.Has(ring.RoleIngester) {
 		if err := a.dataDir.SetZoneOrdinal(&datadir.ZoneOrdinal{Zone: self.Zone, Ordinal: self.Ordinal}); err != nil {
@@ -138,8 +150,8 @@ func (a *App) join(ctx context.Context) error {
 	return nil
 }
 
-// notActive says why this member is not to be given work, "" when it is. One that drains still answers queries, and
-// load balancers need not know.
+// notActive returns the reason why this ring member must not receive traffic, or "". A read-only
+// ingester counts as active, because it still serves queries.
 func (a *App) notActive() string {
 	switch self := a.ring.Self(); self.State {
 	case ring.Active, ring.ReadOnly, ring.Joining:
@@ -149,7 +161,8 @@ func (a *App) notActive() string {
 	}
 }
 
-// buildPeers holds the connections to other members.
+// buildPeers builds the connection pool to other ring members, and the components that maintain and
+// use it.
 func buildPeers(a *App) (_ *service.Service, err error) {
 	if a.peers, err = grpcpool.New(a.cfg.GRPCClient, a.logger("peers"), a.reg); err != nil {
 		return nil, err
@@ -166,7 +179,7 @@ func buildPeers(a *App) (_ *service.Service, err error) {
 	}}), nil
 }
 
-// ringGateways are the store-gateways of the ring.
+// ringGateways lists the store-gateways of the ring. It implements storegateway.Members.
 type ringGateways struct{ node *gossip.Node }
 
 func (g ringGateways) StoreGateways() []storegateway.Member {
@@ -177,12 +190,13 @@ func (g ringGateways) StoreGateways() []storegateway.Member {
 	return members
 }
 
-// bootID names the run of this machine, "" where the system does not tell, or when every sample is on disk before it is
-// acknowledged. With it the ring knows at the next start whether the machine has stopped without writing what came last.
+// bootID returns the kernel's boot ID. By comparing it at the next start, the ring detects that the
+// host went down and may have lost the end of the WAL. bootID returns "" if the ID is unavailable,
+// or if the WAL is synced on every commit.
 func (a *App) bootID() string {
 	if a.cfg.Ingester.WALSync == ingester.SyncCommit {
 		return ""
 	}
-	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // on Linux alone
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // The file exists only on Linux.
 	return strings.TrimSpace(string(id))
 }

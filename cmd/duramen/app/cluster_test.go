@@ -18,7 +18,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// freePort returns an address of loopback on which nobody listens, and that no listener gets which takes any port.
+// freePort returns an unused loopback address. The kernel does not assign its port to listeners on
+// port 0.
 func freePort(t *testing.T) string {
 	t.Helper()
 	port, err := process.FreePort()
@@ -26,7 +27,7 @@ func freePort(t *testing.T) string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
 }
 
-// cluster is nodes in this process that have found one another over loopback and share a bucket.
+// cluster is a set of nodes in the test process that gossip over loopback and share a bucket.
 type cluster struct {
 	t     *testing.T
 	dir   string
@@ -38,7 +39,8 @@ func newCluster(t *testing.T) *cluster {
 	return &cluster{t: t, dir: t.TempDir(), seed: freePort(t), nodes: map[string]*node{}}
 }
 
-// config is that of a member: the first one gossips where all the others look for it.
+// config returns the configuration of a member. The first member listens on the seed address, which
+// the later members join.
 func (c *cluster) config(name, zone, target string, args ...string) Config {
 	gossip := "127.0.0.1:0"
 	if len(c.nodes) == 0 {
@@ -61,7 +63,7 @@ func (c *cluster) start(name, zone, target string, args ...string) *node {
 	return n
 }
 
-// meet waits until every node sees all of them, ACTIVE.
+// waitActive waits until every node sees all nodes as ACTIVE.
 func (c *cluster) meet() {
 	c.t.Helper()
 	for _, n := range c.nodes {
@@ -77,7 +79,8 @@ func (c *cluster) meet() {
 	}
 }
 
-// TestThreeProcessesAreACluster: what one takes all answer, and one that is away is not missed.
+// TestThreeNodeCluster checks that every node returns the samples written to one node. The cluster
+// must tolerate the loss of one node, and must fail requests after the loss of two.
 func TestThreeProcessesAreACluster(t *testing.T) {
 	c := newCluster(t)
 	for _, zone := range []string{"a", "b", "c"} {
@@ -130,7 +133,7 @@ func TestThreeProcessesAreACluster(t *testing.T) {
 	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
 }
 
-// TestEachRoleStartsAlone, finds the others, and does its part. They speak TLS to one another, and show certificates.
+// TestOneProcessPerRole runs each role in its own node. The nodes use mutual TLS.
 func TestEachRoleStartsAlone(t *testing.T) {
 	c := newCluster(t)
 	authority := certtest.New(t)
@@ -152,7 +155,7 @@ func TestEachRoleStartsAlone(t *testing.T) {
 	require.Equal(t, "7", querier.query("team-a", "m", old))
 	res = ingester.do("POST", "/ingester/flush?wait=true", nil)
 	require.Equal(t, http.StatusOK, res.status, res.body)
-	require.Eventually(t, func() bool { // the manifest is looked at every few seconds
+	require.Eventually(t, func() bool { // The manifest is refreshed every few seconds.
 		return querier.query("team-a", "m", old) == "7" &&
 			strings.Contains(c.nodes["store-gateway-0"].do("GET", "/metrics", nil).body, "duramen_storegateway_sent_series_total 1")
 	}, 20*time.Second, 50*time.Millisecond)

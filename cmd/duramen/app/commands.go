@@ -19,7 +19,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Execute carries out every action but Run.
+// Execute performs the action of a command and writes the output to stdout. It must not be called
+// for the action Run.
 func Execute(cmd *Command, stdout io.Writer) error {
 	switch cmd.Action {
 	case Help:
@@ -34,7 +35,8 @@ func Execute(cmd *Command, stdout io.Writer) error {
 	}
 }
 
-// check goes one step further than Validate, which reads no disk: the files that the settings name are read.
+// checkConfig implements -config.check. Unlike Config.Validate, it also reads the files that the
+// configuration refers to.
 func check(cfg Config, stdout io.Writer) error {
 	// Warnings are printed only if the check passes. Otherwise the log would repeat the returned errors.
 	var warnings strings.Builder
@@ -45,6 +47,7 @@ func check(cfg Config, stdout io.Writer) error {
 	if err := errors.Join(cfg.checkFiles(), ruleFiles, settings.InSection("ruler", cfg.Ruler.Notify.CheckFiles())); err != nil {
 		return err
 	}
+
 	limits, err := tenant.NewLimits(cfg.Limits, slog.New(slog.DiscardHandler), nil)
 	if err != nil {
 		return err
@@ -52,6 +55,7 @@ func check(cfg Config, stdout io.Writer) error {
 	if err := limits.Reload(); err != nil {
 		return err
 	}
+
 	_, err = fmt.Fprintln(stdout, warnings.String()+"the settings are right")
 	return err
 }
@@ -71,8 +75,8 @@ func writeHelp(w io.Writer) error {
 	return err
 }
 
-// checkFiles reads the files of TLS that the settings name, as a start does, and returns all faults: the setting,
-// the file and what is wrong with it.
+// checkFiles loads the TLS and web configuration files, as startup does. It returns one error for
+// each invalid file, with the name of the setting.
 func (c *Config) checkFiles() error {
 	errs := []error{
 		c.Server.checkWebConfig(),
@@ -86,7 +90,7 @@ func (c *Config) checkFiles() error {
 	return errors.Join(errs...)
 }
 
-// checkWebConfig reads the file that protects the HTTP server, with the certificates that it names.
+// checkWebConfig validates the web configuration file and the certificates that it refers to.
 func (c *serverConfig) checkWebConfig() error {
 	if err := web.Validate(c.WebConfigFile); err != nil {
 		return fmt.Errorf("server.web_config_file %s: %w", c.WebConfigFile, err)
@@ -94,7 +98,8 @@ func (c *serverConfig) checkWebConfig() error {
 	return nil
 }
 
-// apiBuildInfo is what status/buildinfo answers: clients read the version as Prometheus' to know what they may ask.
+// apiBuildInfo returns the response of /api/v1/status/buildinfo. Its version is that of the
+// embedded Prometheus, because clients use the version to detect API features.
 func apiBuildInfo(b buildinfo.Info) querier.BuildInfo {
 	return querier.BuildInfo{
 		Version: b.Prometheus, Revision: b.Revision, Branch: "duramen-" + b.Version, BuildUser: "duramen",

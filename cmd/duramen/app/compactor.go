@@ -14,8 +14,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// buildCompactor merges blocks in the bucket, beside the reconciler. An ingester of the same process stands further up in
-// the table.
+// buildCompactor builds the compactor. The reconciler and the local ingester, if there is one, must
+// have been built before.
 func buildCompactor(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Compactor
 	cfg.Dir = filepath.Join(a.dataDir.Path(), "compactor")
@@ -26,6 +26,7 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 		cfg.BucketMinFreeBytes = reserve(cfg.BucketDir, a.cfg.Ingester.MinFreeBytes)
 	}
 	cfg.MinFreeBytes = reserve(a.dataDir.Path(), a.cfg.Ingester.MinFreeBytes)
+
 	a.compactor, err = compactor.New(
 		cfg, a.guardedBucket, a.manifests, a.limits, compactorCluster{a}, time.Now, a.logger("compactor"), a.reg)
 	if err != nil {
@@ -35,8 +36,10 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 	return a.compactor.Service(), nil
 }
 
-// reserve is what a compactor leaves free on the volume of a directory, in bytes: twice that below which an ingester
-// refuses writes, be it set or, with 0, the larger of 2 GiB and 5 % of the volume.
+// compactorMinFree returns the number of bytes that the compactor must leave free on the volume of
+// dir. It is twice the ingester's threshold minFree, so that compaction stops before writes are
+// rejected. A minFree of 0 stands for the ingester's default, the larger of 2 GiB and 5% of the
+// volume.
 func reserve(dir string, minFree uint64) int64 {
 	if minFree == 0 {
 		minFree = 2 << 30
@@ -47,10 +50,12 @@ func reserve(dir string, minFree uint64) int64 {
 	return 2 * int64(minFree) //nolint:gosec // bytes of a disk
 }
 
-// compactorCluster are the other processes of the cluster, as the compactor has to know them.
+// compactorCluster implements compactor.Cluster. It uses the ring in a cluster, and the local
+// ingester on a single node.
 type compactorCluster struct{ a *App }
 
-// Owner implements compactor.Cluster. Without a known owner every process is one.
+// Owner implements compactor.Cluster. If the ring has no owner for the tenant, every compactor
+// considers itself the owner.
 func (o compactorCluster) Owner(tenantID string) (name string, here bool) {
 	if o.a.ring == nil {
 		return "", true
@@ -66,7 +71,8 @@ func (o compactorCluster) Owner(tenantID string) (name string, here bool) {
 	return name, owner.ID == o.a.instanceID
 }
 
-// ShippedUpTo implements compactor.Cluster: the least of all ingesters that may hold samples which are nowhere else.
+// ShippedUpTo implements compactor.Cluster. It returns the minimum over all ingesters that may hold
+// samples which are not in the bucket.
 func (o compactorCluster) ShippedUpTo() int64 {
 	if o.a.ring == nil {
 		if o.a.ingester == nil {
@@ -86,6 +92,7 @@ func (o compactorCluster) ShippedUpTo() int64 {
 	return least
 }
 
+// Replicas implements compactor.Cluster.
 func (o compactorCluster) Replicas() int {
 	if o.a.ring == nil {
 		return 1

@@ -17,8 +17,8 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-// TestBlocksAreCompactedUnderQueries: two replicas of a day that somebody has put into the bucket are taken in and become
-// one block, and each query meanwhile has the same answer.
+// TestBlocksAreCompactedUnderQueries uploads two replicas of a day directly to the bucket. They
+// must be adopted and compacted into one block, and the query result must not change meanwhile.
 func TestBlocksAreCompactedUnderQueries(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "bucket")
 	bkt, err := bucket.NewFilesystem(dir)
@@ -31,7 +31,7 @@ func TestBlocksAreCompactedUnderQueries(t *testing.T) {
 	var status compactor.TenantStatus
 	for status.Blocks != 1 || status.JobsTotal > 0 {
 		res := n.do("POST", "/compactor/run?tenant=acme&wait=true", nil)
-		if res.status == http.StatusNotFound { // the reconciler has not seen them yet
+		if res.status == http.StatusNotFound { // The reconciler has not adopted the blocks yet.
 			time.Sleep(50 * time.Millisecond)
 			continue
 		}
@@ -45,7 +45,8 @@ func TestBlocksAreCompactedUnderQueries(t *testing.T) {
 	require.Contains(t, n.do("GET", "/metrics", nil).body, "duramen_compactor_oldest_uncompacted_range_age_seconds 0\n")
 }
 
-// putReplicas puts equal blocks of a range, with a sample each minute.
+// putReplicas uploads identical 2-hour blocks that begin at start and have one sample per minute
+// and series.
 func putReplicas(t *testing.T, bkt bucket.Bucket, slot time.Time, replicas, series int) {
 	t.Helper()
 	mint, all := slot.UnixMilli(), []blockgen.Series(nil)

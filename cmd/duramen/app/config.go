@@ -24,9 +24,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Config is the tree of all settings. A setting's YAML path and its flag follow from one another:
-// server.http_listen_address is -server.http-listen-address. Each package owns its section; what no package owns is in
-// sections.go.
+// Config holds all settings of a process. The flag name of a setting follows from its YAML path:
+// server.http_listen_address becomes -server.http-listen-address. Most sections are defined by the
+// package that uses them.
 type Config struct {
 	Target  string `yaml:"target"`
 	DataDir string `yaml:"data_dir"`
@@ -51,7 +51,7 @@ type Config struct {
 	Log         logging.Config      `yaml:"log"`
 }
 
-// section is a part of the settings under a name of its own.
+// section is a top-level section of the configuration file.
 type section struct {
 	name   string
 	config interface {
@@ -96,14 +96,15 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	}
 }
 
-// DefaultConfig returns what runs when nobody sets anything.
+// DefaultConfig returns the configuration with every setting at its default.
 func DefaultConfig() Config {
 	var c Config
 	c.RegisterFlags(flag.NewFlagSet("defaults", flag.ContinueOnError))
 	return c
 }
 
-// Validate returns all faults, joined: the setting's path, its value and what would be right.
+// Validate returns the joined errors of all invalid settings. Each error gives the path of the
+// setting, its value and the valid values.
 func (c *Config) Validate() error {
 	errs := []error{c.validateTarget(), c.validateSharedBucket()}
 	if len(c.Ruler.RuleFiles) > 0 && c.clustered() {
@@ -119,7 +120,8 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// validateSharedBucket refuses members of a cluster that would each have a bucket of their own.
+// validateSharedBucket rejects a cluster configuration in which each member would use a separate
+// bucket inside its own data directory.
 func (c *Config) validateSharedBucket() error {
 	if c.clustered() && c.usesBucket() && c.Bucket.Backend == backend.Filesystem && c.Bucket.Filesystem.Directory == "" {
 		return errors.New("bucket.filesystem.directory is empty, and each member of the cluster would have a bucket below its " +
@@ -128,7 +130,8 @@ func (c *Config) validateSharedBucket() error {
 	return nil
 }
 
-// defaultTenant is the tenant of requests that name none, empty where they have to.
+// defaultTenant returns the tenant of requests without an X-Scope-OrgID header, or "" if the header
+// is required.
 func (c *Config) defaultTenant() string {
 	if c.Tenancy.HeaderRequired.Or(c.clustered()) {
 		return ""
@@ -136,10 +139,10 @@ func (c *Config) defaultTenant() string {
 	return c.Tenancy.DefaultTenant
 }
 
-// bucketDir is where a filesystem bucket lies when the settings do not say.
+// bucketDir returns the default directory of a filesystem bucket.
 func (c *Config) bucketDir() string { return filepath.Join(c.DataDir, "bucket") }
 
-// The roles that a process can play.
+// Roles that a process can run.
 const (
 	roleDistributor  = "distributor"
 	roleIngester     = "ingester"
@@ -149,21 +152,23 @@ const (
 	roleRuler        = "ruler"
 )
 
-// Names that stand for several roles.
+// Values of -target that stand for several roles.
 const (
-	// roleAll is every role in one process, which calls itself in process where it would use the network to ask another.
+	// roleAll runs every role in one process. The components then call each other directly instead
+	// of over gRPC.
 	roleAll     = "all"
 	roleWrite   = "write"
 	roleRead    = "read"
 	roleBackend = "backend"
 )
 
-// everyRole is in the order in which roles are shown.
+// allRoles returns every role, in display order.
 func everyRole() []string {
 	return []string{roleDistributor, roleIngester, roleQuerier, roleStoreGateway, roleCompactor, roleRuler}
 }
 
-// rolesNamed returns the roles that a name of the target stands for, none when it is no such name.
+// expandTarget returns the roles that one element of -target stands for, or nil if the name is
+// unknown.
 func rolesNamed(name string) []string {
 	named := map[string][]string{
 		roleAll: everyRole(), roleWrite: {roleDistributor, roleIngester}, roleRead: {roleQuerier, roleStoreGateway},
@@ -175,8 +180,8 @@ func rolesNamed(name string) []string {
 	return named[name]
 }
 
-// roles are those that the target names, each once. Where no cluster is, and where other store-gateways are named, "all"
-// reads blocks for itself and for nobody else.
+// roles returns the distinct roles that -target selects, in display order. "all" does not include
+// the store-gateway role on a single node, or if store-gateway addresses are configured.
 func (c *Config) roles() []string {
 	var named []string
 	for name := range strings.SplitSeq(c.Target, ",") {
@@ -197,7 +202,7 @@ func (c *Config) ringRoles() (roles []ring.Role) {
 	return roles
 }
 
-// hasRole reports whether this process plays the role.
+// hasRole reports whether this process runs the role.
 func (c *Config) hasRole(role string) bool { return slices.Contains(c.roles(), role) }
 
 // usesBucket reports whether this process reads or writes blocks.
@@ -205,16 +210,17 @@ func (c *Config) usesBucket() bool {
 	return slices.ContainsFunc(c.roles(), func(role string) bool { return role != roleDistributor })
 }
 
-// servesOthers reports whether other processes ask this one by gRPC: members of a cluster ask one another, and queriers a
-// store-gateway.
+// servesGRPC reports whether this process needs a gRPC server, as ring members and store-gateways
+// do.
 func (c *Config) servesOthers() bool { return c.clustered() || c.hasRole(roleStoreGateway) }
 
-// onlyStoreGateway reports whether this process is a store-gateway and nothing else.
+// onlyStoreGateway reports whether store-gateway is the only role of this process.
 func (c *Config) onlyStoreGateway() bool { return slices.Equal(c.roles(), []string{roleStoreGateway}) }
 
-// clustered reports whether this process is a member of a cluster: it gossips, has a place on the ring, and writes to and
-// reads from other processes. One that does everything, or only reads blocks for a fixed list of queriers, is none unless
-// it is told whom to join or to keep several copies.
+// clustered reports whether this process joins a ring. That is the case if memberlist.join is set,
+// if the replication factor is above 1, or if -target has an element other than "all" and
+// "store-gateway". Otherwise the process is a single node, or a store-gateway that queriers reach
+// at a static address.
 func (c *Config) clustered() bool {
 	if len(c.Memberlist.Join) > 0 || c.Ring.ReplicationFactor > 1 {
 		return true

@@ -58,8 +58,8 @@ func TestPrecedence(t *testing.T) {
 	}
 }
 
-// TestEverySettingHasThreeNames gives each setting a value in the file, in the environment and as a flag, and expects
-// the same configuration.
+// TestEverySettingWorksInFileEnvironmentAndFlag sets each setting in all three ways and expects the
+// same configuration.
 func TestEverySettingHasThreeNames(t *testing.T) {
 	special := map[string]string{
 		"target": "all", "bucket.backend": "filesystem", "server.http_listen_address": "127.0.0.1:1",
@@ -99,7 +99,7 @@ func TestEverySettingHasThreeNames(t *testing.T) {
 				value = "2097152"
 			}
 			if strings.Contains(s.Path, "tls.") {
-				return // they go together: see TestSettingsOfTLS
+				return // These settings depend on each other. See TestTLSSettings.
 			}
 			path := strings.Split(s.Path, ".")
 			content := strings.Repeat("}", len(path)-1)
@@ -293,7 +293,8 @@ func TestWrongSettings(t *testing.T) {
 	}
 }
 
-// TestSettingsOfTLS: files of a pair go together, and have their three names as any other setting.
+// TestTLSSettings checks that certificate and key must be set together, and that the TLS settings
+// work in the file, in the environment and as flags.
 func TestSettingsOfTLS(t *testing.T) {
 	for path, fields := range map[string][]string{
 		"server.grpc_tls": {"cert_file", "key_file", "client_ca_file"},
@@ -360,7 +361,8 @@ func TestWhatIsPrintedParsesToTheSame(t *testing.T) {
 	require.Equal(t, 90*time.Minute, again.Config.Limits.OutOfOrderWindow)
 }
 
-// TestEveryDurationTakesDays gives each setting of a duration one in Prometheus' units, by each way, and prints it.
+// TestEveryDurationAcceptsDays sets each duration to "3d" in all three ways, and checks how it is
+// printed.
 func TestEveryDurationTakesDays(t *testing.T) {
 	for _, s := range allSettings(t) {
 		if s.Type != "duration" {
@@ -396,7 +398,7 @@ func TestActions(t *testing.T) {
 		require.NoError(t, err, arg)
 		require.Equal(t, want, cmd.Action, arg)
 	}
-	// A wrong setting is said before anything else, but help is had all the same.
+	// An invalid setting fails every action except help.
 	_, err := Parse([]string{"-config.check", "-target=x"}, nil)
 	require.Error(t, err)
 	_, err = Parse([]string{"-h", "-target=x"}, nil)
@@ -411,7 +413,8 @@ func TestHelpNamesEverySetting(t *testing.T) {
 	}
 }
 
-// TestEveryRoleHasItsParts: what nothing else needs is named by a role, or it would not be built at all.
+// TestEveryRoleHasItsComponents checks that each role enables the components that no other
+// component would pull in.
 func TestEveryRoleHasItsParts(t *testing.T) {
 	for target, want := range map[string][]string{
 		roleAll:          {"reconciler", "ingester", "store", "querier", "distributor", "tracing"},

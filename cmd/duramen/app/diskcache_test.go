@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestDiskCacheIsForBucketsThatAreElsewhere: a bucket on the filesystem is on a local disk itself.
+// TestDiskCacheDefaultsToRemoteBuckets checks that the disk cache is on by default for S3 and off
+// for a filesystem bucket.
 func TestDiskCacheIsForBucketsThatAreElsewhere(t *testing.T) {
 	s3 := []string{"-bucket.backend=s3", "-bucket.s3.endpoint=127.0.0.1:1", "-bucket.s3.bucket-name=b"}
 	for name, c := range map[string]struct {

@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/ring/instance"
 )
 
-// TestExamplesOfObjectStorage: what the document shows can be used as it stands.
+// TestObjectStorageExamples checks that the examples in the object storage documentation are valid.
 func TestExamplesOfObjectStorage(t *testing.T) {
 	doc, err := os.ReadFile("../../../docs/object-storage.md")
 	require.NoError(t, err)
@@ -43,7 +43,8 @@ func TestExamplesOfObjectStorage(t *testing.T) {
 	}
 }
 
-// TestExamplesOfACluster: the three commands are those of three members that differ and find one another.
+// TestClusterExamples checks that the three documented commands start distinct members that can
+// join each other.
 func TestExamplesOfACluster(t *testing.T) {
 	doc, err := os.ReadFile("../../../docs/cluster.md")
 	require.NoError(t, err)

@@ -30,7 +30,8 @@ import (
 )
 
 const (
-	// drillLimit is the time within which a fault must show, and within which it must clear.
+	// drillLimit is the time within which a fault must be detected, and within which it must clear
+	// after the repair.
 	drillLimit = 10 * time.Minute
 	// drillStep is the time between writes and between observations.
 	drillStep = 15 * time.Second
@@ -39,7 +40,7 @@ const (
 	validRules     = "groups: [{name: g, rules: [{record: r, expr: vector(1)}]}]"
 )
 
-// fault is one case of the drill, with the symptoms that it must cause.
+// fault is one case of the fault drill, with the symptoms that it must cause.
 type fault struct {
 	name string
 	// inject causes the fault, and returns the function that removes the cause.
@@ -153,7 +154,8 @@ func (d *drill) run(f fault) {
 		repair = f.inject(d)
 	}
 
-	// No page is requested before the alerts fire: the process must find the fault by itself.
+	// No status page is requested before the alerts fire, because the process must detect the fault
+	// by itself.
 	detected := d.await(func() error {
 		firing := d.firingAlerts()
 		for _, alert := range f.alerts {
@@ -189,10 +191,8 @@ func (n *node) requireSymptoms(f fault) {
 	require.Equal(n.t, http.StatusOK, n.do(http.MethodGet, "/ready", nil).status, "the fault must not fail a probe")
 }
 
-// drill is a single node that runs in a synctest bubble. Its S3 server and its Alertmanager run outside.
-//
-// Fake time stands still while a goroutine of the bubble waits on a socket. So the node has no listener,
-// and the servers close each connection after one response.
+// Fake time does not advance while a goroutine in the bubble waits on a socket. The node therefore
+// has no listener, and the servers close each connection after one response.
 type drill struct {
 	*node
 

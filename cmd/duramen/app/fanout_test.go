@@ -39,10 +39,10 @@ import (
 	"github.com/duramendb/duramen/test/samples"
 )
 
-// replicaStart is where a block of two hours begins.
+// replicaStart is the start of a 2-hour block range.
 var replicaStart = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// fewLimits are the limits of every tenant.
+// fixedLimits returns the same ingester limits for every tenant.
 type fewLimits struct{}
 
 func (fewLimits) Epoch(string) uint64                   { return 0 }
@@ -67,7 +67,8 @@ func replicaIngester(t testing.TB, clock func() time.Time) *ingester.Ingester {
 	return i
 }
 
-// replicas are three ingesters, one a zone, behind gRPC, and one that has everything.
+// replicas holds three ingesters behind gRPC, one per zone, and a reference ingester that receives
+// every sample.
 type replicas struct {
 	all     *ingester.Ingester
 	three   []*ingester.Ingester
@@ -126,7 +127,8 @@ func newReplicas(t testing.TB, clock func() time.Time) *replicas {
 	return r
 }
 
-// push sends a batch of one sample for each series; those for which skip is true do not get it.
+// push writes one sample per series to every ingester. A replica does not receive the series for
+// which skip returns true.
 func (r *replicas) push(t testing.TB, ts int64, series int, skip func(replica, series int) bool) {
 	t.Helper()
 	send := func(i *ingester.Ingester, replica int) {
@@ -155,7 +157,8 @@ func (r *replicas) push(t testing.TB, ts int64, series int, skip func(replica, s
 	}
 }
 
-// everySample reads a set to its end, samples behind it as an engine does.
+// formatSamples returns all samples of a series set as text. Like the PromQL engine, it reads all
+// series before it reads any samples.
 func everySample(set storage.SeriesSet) (string, error) {
 	var all []storage.Series
 	for set.Next() {
@@ -190,7 +193,8 @@ func floatAt(it chunkenc.Iterator) float64 {
 	return v
 }
 
-// TestThreeReplicasAnswerAsOneIngester: of each sample any one replica may be without it.
+// TestThreeReplicasMatchOneIngester compares the fan-out with the reference ingester while each
+// sample may be missing from one replica.
 func TestThreeReplicasAnswerAsOneIngester(t *testing.T) {
 	r := newReplicas(t, func() time.Time { return replicaStart })
 	rnd := rand.New(rand.NewPCG(5, 5))
@@ -199,7 +203,7 @@ func TestThreeReplicasAnswerAsOneIngester(t *testing.T) {
 	for n := range int64(150) {
 		times = append(times, from+n*15_000)
 	}
-	for n := 0; n+1 < len(times); n += 7 { // some out of order
+	for n := 0; n+1 < len(times); n += 7 { // Some samples arrive out of order.
 		times[n], times[n+1] = times[n+1], times[n]
 	}
 	for _, ts := range times {
@@ -234,8 +238,8 @@ func TestThreeReplicasAnswerAsOneIngester(t *testing.T) {
 	require.ErrorContains(t, err, "ingester-2")
 }
 
-// BenchmarkReplicas compares queries over an hour of recent samples of 1000 series: of an ingester of this process, of
-// one behind gRPC, and of three replicas. CPU is that of all of them.
+// BenchmarkReplicas queries an hour of 1000 series from a local ingester, from one ingester behind
+// gRPC, and from three replicas. The reported CPU time includes the ingesters.
 func BenchmarkReplicas(b *testing.B) {
 	var elapsed atomic.Int64
 	r := newReplicas(b, func() time.Time { return replicaStart.Add(time.Duration(elapsed.Load())) })

@@ -15,8 +15,7 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// buildGRPC serves what the roles of this process do for others: calls are counted, timed and traced, and refused without a
-// tenant.
+// buildGRPC builds the gRPC server and registers the services of this process's roles.
 func buildGRPC(a *App) (*service.Service, error) {
 	s, err := grpcserver.New(grpcserver.Config{
 		ListenAddress:    a.cfg.Server.GRPCListenAddress,
@@ -50,8 +49,8 @@ func buildGRPC(a *App) (*service.Service, error) {
 	return s.Service(), nil
 }
 
-// requireStreamTenant refuses calls without a tenant, except pushes, of which one stream carries many tenants, and what members
-// ask one another.
+// requireStreamTenant is an interceptor that rejects calls without a tenant ID. It exempts push
+// streams, which carry many tenants, and the control requests between ring members.
 func requireStreamTenant(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 	switch info.FullMethod {
 	case rpc.PushMethod, rpc.PushInOrderMethod, rpc.MembersMethod, memberrpc.GRPCMethod:
@@ -60,7 +59,7 @@ func requireStreamTenant(srv any, stream grpc.ServerStream, info *grpc.StreamSer
 	return tenant.StreamInterceptor(srv, stream, info, next)
 }
 
-// tracedStream goes on with the caller's trace.
+// tracedStream returns an interceptor that continues the caller's trace in a server span.
 func tracedStream(p *tracing.Provider) grpc.StreamServerInterceptor {
 	return func(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
 		ctx, span := p.ContinueCall(stream.Context(), info.FullMethod)

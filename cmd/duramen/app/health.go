@@ -12,8 +12,9 @@ import (
 	"github.com/duramendb/duramen/internal/writestatus"
 )
 
-// notReady says why this process should get no traffic, nil when it should. It looks at the own state only, not at the
-// bucket: an outage of what all share must not take every process out of a load balancer.
+// notReady returns the reason why this process must not receive traffic, or nil if it is ready. It
+// considers only local state. An outage of a shared dependency, such as the bucket, must not remove
+// every instance from the load balancer.
 func (a *App) notReady(ctx context.Context) error {
 	if err := a.notRunning(); err != nil {
 		return err
@@ -31,7 +32,7 @@ func (a *App) notReady(ctx context.Context) error {
 	return nil
 }
 
-// notRunning returns an error while the process starts or stops.
+// notRunning returns an error while the process is starting or stopping.
 func (a *App) notRunning() error {
 	if a.draining.Load() {
 		return errors.New("stopping")
@@ -45,11 +46,12 @@ func (a *App) notRunning() error {
 		}
 	}
 	if !a.started.Load() {
-		return errors.New("starting") // all parts run, and tenants are let in at the next instant
+		return errors.New("starting") // All components are running, and start is about to set the flag.
 	}
 	return nil
 }
 
+// serveReady serves the readiness probe.
 func (a *App) serveReady(w http.ResponseWriter, r *http.Request) {
 	if err := a.notReady(r.Context()); err != nil {
 		http.Error(w, "not ready: "+err.Error(), http.StatusServiceUnavailable)
@@ -59,20 +61,23 @@ func (a *App) serveReady(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, "ready")
 }
 
-// serveAlive answers as soon as the process listens: what Prometheus calls healthy.
+// serveAlive serves /-/healthy, the liveness probe. As in Prometheus, it returns 200 as soon as the
+// process listens.
 func serveAlive(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	fmt.Fprintln(w, "alive")
 }
 
-// buildHealth runs the health checks in the background. The monitor is created after all parts are built.
+// buildHealth builds the service that runs the health checks in the background. The monitor itself
+// is created after all components are built.
 func buildHealth(a *App) (*service.Service, error) {
 	run := func(ctx context.Context) error { return a.monitor.Run(ctx) }
 	return service.NewService("health", service.Phases{Running: run}), nil
 }
 
-// watchReadiness measures the distributor's uptime until ctx ends. A process that is not ready gets no
-// requests from a load balancer, so failed writes alone would not reveal its outage.
+// watchReadiness reports the readiness of the process to the distributor until ctx is done, so that
+// the distributor can measure its uptime. A process that is not ready gets no requests from a load
+// balancer, so failed writes alone would not reveal the outage.
 func (a *App) watchReadiness(ctx context.Context) error {
 	for {
 		interval := time.Second

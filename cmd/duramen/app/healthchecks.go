@@ -16,12 +16,13 @@ import (
 const (
 	// maxStartupTime is how long a process may take to start before the startup check fails.
 	maxStartupTime = 15 * time.Minute
-	// highDescriptorFraction is the fraction of the open file limit at which the check warns.
+	// highDescriptorFraction is the fraction of the open file limit at which the file descriptor
+	// check warns.
 	highDescriptorFraction = 0.8
 )
 
-// healthChecks returns the checks of this process: those of the wiring table, and the further checks
-// below. docs/operations.md describes each check, and deploy/prometheus/alerts.yml selects them by name.
+// healthChecks returns all health checks of this process, including the checks from the wiring
+// table. The bundled alerts select checks by name, so the names must not change.
 func (a *App) healthChecks() []health.Check {
 	checks := []health.Check{
 		{Name: "startup", Run: a.checkStartup},
@@ -65,7 +66,8 @@ func (a *App) healthChecks() []health.Check {
 	return checks
 }
 
-// whileRunning returns a check that is pending unless the part is running.
+// whileRunning wraps a health check so that it is pending unless the component is running. If the
+// component has failed, the check returns its error.
 func (p builtPart) whileRunning(check func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
 		if state := p.service.State(); state != service.Running {
@@ -75,7 +77,8 @@ func (p builtPart) whileRunning(check func(context.Context) error) func(context.
 	}
 }
 
-// checkStartup is pending while the process starts or stops, and fails if the start takes too long.
+// checkStartup is a health check that is pending while the process starts or stops. It fails if
+// startup takes longer than maxStartupTime.
 func (a *App) checkStartup(context.Context) error {
 	err := a.notRunning()
 	if !a.started.Load() && time.Since(a.began) > maxStartupTime {
@@ -84,7 +87,8 @@ func (a *App) checkStartup(context.Context) error {
 	return health.AsPending(err)
 }
 
-// checkDescriptors fails while the ingester cannot open tenants for lack of file descriptors.
+// checkDescriptors is a health check that fails if too few file descriptors are left to open a
+// tenant's TSDB. It warns if usage approaches the limit.
 func checkDescriptors(context.Context) error {
 	if err := fsutil.RequireDescriptors(); err != nil {
 		return err

@@ -10,8 +10,9 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// TestAnIngesterLeaves: a stop keeps the ingester's place in the cluster, a prepared one gives it up, and only then its
-// data directory can be used elsewhere.
+// TestIngesterLeavesAfterPrepareShutdown checks that a plain shutdown keeps the ingester in the
+// ring and a prepared shutdown removes it. Only then may the data directory be used with another
+// ordinal.
 func TestAnIngesterLeaves(t *testing.T) {
 	dir := t.TempDir()
 	member := func(id string) Config {

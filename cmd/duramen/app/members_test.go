@@ -18,7 +18,8 @@ import (
 	"github.com/duramendb/duramen/test/certtest"
 )
 
-// TestMembersAskOneAnother: each of them, whatever its role, and an answer names those who gave none.
+// TestMemberCalls checks that a member of any role can call the other members, and that the result
+// lists the members that failed.
 func TestMembersAskOneAnother(t *testing.T) {
 	c := newCluster(t)
 	for _, role := range []string{roleCompactor, roleDistributor, roleQuerier} {
@@ -62,8 +63,8 @@ func TestMembersAskOneAnother(t *testing.T) {
 	}, 20*time.Second, 5*time.Millisecond, "one that has said goodbye is not missed")
 }
 
-// TestOwnersAnswerBehindPasswords: a tenant's compactor is asked by the member that got the request, and needs no password of its
-// client.
+// TestCompactorForwardingWithBasicAuth checks that a member forwards a request to the tenant's
+// compactor without the client's credentials.
 func TestOwnersAnswerBehindPasswords(t *testing.T) {
 	c := newCluster(t)
 	owner := c.start("a", "", roleCompactor)
@@ -108,7 +109,8 @@ func TestOwnersAnswerBehindPasswords(t *testing.T) {
 	require.Contains(t, body, "looked after by a, which does not answer")
 }
 
-// TestTheClusterSaysWhetherAZoneMayFail, and how each of its members is.
+// TestClusterHealthReportsZoneFailures checks the summary and the member details while three zones
+// fail one by one.
 func TestTheClusterSaysWhetherAZoneMayFail(t *testing.T) {
 	c := newCluster(t)
 	for _, zone := range []string{"a", "b", "c"} {
@@ -123,7 +125,8 @@ func TestTheClusterSaysWhetherAZoneMayFail(t *testing.T) {
 	}
 	for name, n := range c.nodes {
 		var page admin.ClusterHealth
-		require.Eventually(t, func() bool { // one that was asked before it listened is reached a moment later
+		// A member that was called before it listened becomes reachable after a backoff.
+		require.Eventually(t, func() bool {
 			page = ask(n)
 			return page.Level == ring.LevelOK
 		}, 20*time.Second, 5*time.Millisecond, "%s: %s", name, page.Reasons)
@@ -150,7 +153,8 @@ func TestTheClusterSaysWhetherAZoneMayFail(t *testing.T) {
 	require.Contains(t, page.Sentence, "Or a-0 is cut off: it reaches no other process.")
 }
 
-// TestTheSentenceIsNotOfAnOldRing: a member may know of a lost disk of which gossip has not told this one.
+// TestClusterHealthRefreshesStaleRing checks that the endpoint fetches ring changes that gossip has
+// not delivered yet, such as a lost disk.
 func TestTheSentenceIsNotOfAnOldRing(t *testing.T) {
 	c := newCluster(t)
 	for _, zone := range []string{"a", "b"} {

@@ -20,8 +20,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket/backend"
 )
 
-// TestMetricsAreNamedWell: each metric is registered with a good name, and says what a change of it means, also when it
-// has no series yet.
+// TestMetricNamesAndHelp lints the name and the help text of every registered metric, including
+// metrics that have no series yet.
 func TestMetricsAreNamedWell(t *testing.T) {
 	all, err := Metrics(onS3(), asGateway(), withGateways(), inCluster())
 	require.NoError(t, err)
@@ -48,7 +48,8 @@ func TestMetricsAreNamedWell(t *testing.T) {
 	require.Greater(t, count, 50)
 }
 
-// TestMetricsAreAllDescribed: whatever a running process serves is in the list.
+// TestEveryServedMetricIsDescribed checks that describeMetrics finds every metric that a running
+// process exposes.
 func TestMetricsAreAllDescribed(t *testing.T) {
 	all, err := Metrics()
 	require.NoError(t, err)
@@ -97,18 +98,19 @@ func TestSplitHelp(t *testing.T) {
 	}
 }
 
-// Metric describes a metric that a process may serve, whether it has series yet or not.
+// metricInfo describes a registered metric, which may not have any series yet.
 type Metric struct {
 	Name string
 	// Type is counter, gauge, histogram or summary.
 	Type string
-	// Labels are in the order in which the code gives them, constant ones first.
+	// Labels lists the constant labels first, and then the variable labels in declaration order.
 	Labels []string
-	// Help is what /metrics says: what is measured, then what a rise or another change means.
+	// Help is the HELP text.
 	Help string
 }
 
-// Metrics lists what a process registers, by name: with the default settings, and with those of each of others.
+// describeMetrics returns the metrics that a process registers with the default configuration or
+// with any of configs, sorted by name.
 func Metrics(others ...Config) ([]Metric, error) {
 	byName := map[string]Metric{}
 	for _, cfg := range append([]Config{DefaultConfig()}, others...) {
@@ -128,34 +130,36 @@ func Metrics(others ...Config) ([]Metric, error) {
 	return all, nil
 }
 
-// onS3 has the metrics of a bucket on S3 as well. The server is not asked anything.
+// onS3 returns a configuration that registers the S3 metrics. No request is sent to the endpoint.
 func onS3() Config {
 	cfg := DefaultConfig()
 	cfg.Bucket.Backend, cfg.Bucket.S3.BucketName, cfg.Bucket.S3.Endpoint = backend.S3, "metrics", "localhost"
 	return cfg
 }
 
-// asGateway and withGateways have the metrics of both sides of a store-gateway.
+// asGateway returns a configuration that registers the metrics of the store-gateway server.
 func asGateway() Config {
 	cfg := DefaultConfig()
 	cfg.Target = roleStoreGateway
 	return cfg
 }
 
-// inCluster has those of a member that plays every role, and asks others for blocks.
+// inCluster returns a configuration that registers the metrics of a cluster member with all roles.
 func inCluster() Config {
 	cfg := DefaultConfig()
 	cfg.Memberlist.Join = []string{"localhost:7946"}
 	return cfg
 }
 
+// withGateways returns a configuration that registers the metrics of the store-gateway client.
 func withGateways() Config {
 	cfg := DefaultConfig()
 	cfg.Querier.StoreGatewayAddresses = []string{"localhost:9095"}
 	return cfg
 }
 
-// registeredMetrics builds a process in an empty directory, starts nothing, and describes what was registered.
+// registeredMetrics builds an App in an empty directory, without starting it, and returns the
+// metrics that it registered.
 func registeredMetrics(cfg Config) (_ []Metric, err error) {
 	dir, err := os.MkdirTemp("", "duramen-metrics-*")
 	if err != nil {
@@ -172,7 +176,8 @@ func registeredMetrics(cfg Config) (_ []Metric, err error) {
 	return reg.describe()
 }
 
-// describingRegistry keeps what it was given: a registry alone cannot tell the type of a metric without series.
+// describingRegistry records the registered collectors. A plain registry cannot report the type of
+// a metric that has no series.
 type describingRegistry struct {
 	*prometheus.Registry
 
@@ -213,7 +218,8 @@ func (r *describingRegistry) describe() ([]Metric, error) {
 	return all, nil
 }
 
-// drain returns what f sends. It stops neither f nor the caller early.
+// drain runs f in a goroutine and returns the channel that f sends to. The caller must read until
+// the channel is closed.
 func drain[T any](f func(chan<- T)) chan T {
 	out := make(chan T)
 	go func() {
@@ -252,8 +258,8 @@ func typeOf(d *dto.Metric) string {
 	}
 }
 
-// onlyType returns the type that all metrics of a collector have, "" when they differ: one that has no value at the
-// moment will have it, too.
+// onlyType returns the type that all collected metrics of a collector share, or "" if they differ.
+// A metric of that collector that currently has no value is assumed to have the same type.
 func onlyType(types map[string]string) (only string) {
 	for _, t := range types {
 		if only != "" && t != only {
@@ -284,7 +290,7 @@ var (
 	constLabel = regexp.MustCompile(`([a-zA-Z_]\w*)="(?:[^"\\]|\\.)*"`)
 )
 
-// parseDesc reads the text of a description, which has no other way to tell its parts.
+// parseDesc parses the output of prometheus.Desc.String, because Desc has no accessors.
 func parseDesc(text string) (Metric, error) {
 	parts := descText.FindStringSubmatch(text)
 	if parts == nil {
@@ -308,7 +314,7 @@ func parseDesc(text string) (Metric, error) {
 	return m, nil
 }
 
-// metricsReference is docs/metrics.md.
+// metricsReference returns the generated metrics reference in Markdown.
 func metricsReference(t *testing.T) string {
 	all, err := Metrics(onS3(), asGateway(), withGateways(), inCluster())
 	require.NoError(t, err)
@@ -340,7 +346,7 @@ func metricsReference(t *testing.T) string {
 
 const metricPrefix = "duramen_"
 
-// splitHelp cuts a help text into what is measured and what a change of it means.
+// splitHelp splits a help text into its first sentence and the rest.
 func splitHelp(help string) (what, change string) {
 	at := strings.IndexAny(help, ".;")
 	for at >= 0 && at+1 < len(help) && help[at+1] != ' ' {

@@ -10,12 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestStartsWithoutTheBucket: as with a full volume, the bucket's folder is there and nothing can be created in it.
+// TestStartsWithUnwritableBucket simulates a full volume: the bucket directory exists, but nothing
+// can be created in it.
 func TestStartsWithoutTheBucket(t *testing.T) {
 	dir, now := t.TempDir(), time.Now()
 	cfg := testConfig(dir)
 	cfg.Bucket.Filesystem.Directory = filepath.Join(dir, "bucket")
-	obstacle := filepath.Join(dir, "bucket", "~duramen") // a file where the probe wants a folder
+	obstacle := filepath.Join(dir, "bucket", "~duramen") // a file where the probe needs a directory
 	require.NoError(t, os.MkdirAll(filepath.Dir(obstacle), 0o777))
 	require.NoError(t, os.WriteFile(obstacle, nil, 0o666))
 
@@ -36,12 +37,13 @@ func TestStartsWithoutTheBucket(t *testing.T) {
 	require.Equal(t, "1", n.query("", "up", now))
 }
 
-// TestAnswersWithoutTheBucketWarnOfDeletions: after a start while it is away nobody knows what was deleted before.
+// TestQueriesWarnOfUnknownDeletions restarts a node while its bucket is unavailable, so that it
+// cannot load earlier deletions.
 func TestAnswersWithoutTheBucketWarnOfDeletions(t *testing.T) {
 	dir := t.TempDir()
 	n := startNode(t, testConfig(dir))
 	require.Less(t, n.push("/api/v1/push", "", "first", 1, time.Now()).status, 300)
-	now := time.Now() // the tenant is older than that
+	now := time.Now() // The tenant was created before this time.
 	for _, name := range []string{"kept", "deleted"} {
 		require.Less(t, n.push("/api/v1/push", "", name, 1, now).status, 300)
 	}
@@ -50,7 +52,8 @@ func TestAnswersWithoutTheBucketWarnOfDeletions(t *testing.T) {
 	n.stop()
 
 	n = startNode(t, testConfig(dir, "-bucket.backend=s3", "-bucket.s3.bucket-name=metrics",
-		"-bucket.s3.endpoint=127.0.0.1:1", "-bucket.s3.region=x", "-querier.lookback-delta=1ms", // not before the disk was new
+		// The lookback must not reach back before the disk was created.
+		"-bucket.s3.endpoint=127.0.0.1:1", "-bucket.s3.region=x", "-querier.lookback-delta=1ms",
 		"-bucket.s3.access-key-id=a", "-bucket.s3.secret-access-key=b"))
 	require.Equal(t, "1", n.query("", "kept", now))
 	res = n.do(http.MethodGet, "/prometheus/api/v1/query?query=deleted", nil)

@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 )
 
-// ownMetricsConfig is about the history of this process' own metrics.
+// selfMonitoringConfig is the own_metrics section of the configuration.
 type ownMetricsConfig struct {
 	Enabled bool `yaml:"enabled"`
 }
@@ -26,7 +26,8 @@ func (c *ownMetricsConfig) RegisterFlags(f *flag.FlagSet) {
 
 func (c *ownMetricsConfig) Validate() error { return nil }
 
-// ownMetrics reports whether this process writes its own metrics, and has alerts about them.
+// selfMonitoring reports whether this process stores its own metrics and evaluates the built-in
+// alerts on them.
 func (c *Config) ownMetrics() bool {
 	return !c.clustered() && c.hasRole(roleDistributor) && c.OwnMetrics.Enabled
 }
@@ -35,7 +36,8 @@ func buildOwnMetrics(a *App) (*service.Service, error) {
 	return ownmetrics.New(a.reg, a.distributor, a.ownInstance, a.logger("own metrics"), a.reg), nil
 }
 
-// buildRecentMetrics keeps the inputs of the built-in alerts in memory.
+// buildRecentMetrics builds the in-memory store from which the built-in alerts read their input
+// series.
 func buildRecentMetrics(a *App) (*service.Service, error) {
 	groups, err := alerts.OwnAlerts()
 	if err != nil {
@@ -47,7 +49,8 @@ func buildRecentMetrics(a *App) (*service.Service, error) {
 	return a.recentMetrics.Service(a.reg, a.healthMetrics, a.ownInstance, a.logger("own metrics")), nil
 }
 
-// firingOwnAlerts returns the names of the built-in alerts that fire. It omits labels, which may name tenants.
+// firingBuiltInAlerts returns the names of the self-monitoring alerts that are firing. It omits
+// their labels, which may contain tenant IDs.
 func (a *App) firingOwnAlerts() (names []string) {
 	if a.ruler == nil || !a.cfg.ownMetrics() {
 		return nil
@@ -65,10 +68,11 @@ func (a *App) firingOwnAlerts() (names []string) {
 	return names
 }
 
-// ownInstance names this process in its own metrics as a Prometheus that scrapes it would: host and port of the HTTP server. When it
-// listens on all addresses, the host is the machine's name, which tells nodes apart whose metrics come together later.
+// instanceLabel returns the host:port of the HTTP server, which Prometheus would use as the
+// instance label of this process. A wildcard host is replaced with the host name, so that the
+// metrics of different nodes stay distinct if they are combined later.
 func (a *App) ownInstance() string {
-	host, port, _ := net.SplitHostPort(a.http.Address()) // it listens
+	host, port, _ := net.SplitHostPort(a.http.Address()) // The server is already listening.
 	if name, err := os.Hostname(); err == nil && net.ParseIP(host).IsUnspecified() {
 		host = name
 	}

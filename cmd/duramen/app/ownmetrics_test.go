@@ -13,8 +13,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// TestOwnMetrics: who asks a single node about itself gets an answer at once, with what the metrics mean; after an orderly stop the
-// series have ended, and the node that comes next goes on.
+// TestSelfMonitoring checks that a single node serves its own metrics and their metadata right
+// after startup, and again after a restart.
 func TestOwnMetrics(t *testing.T) {
 	dir := t.TempDir()
 	ask := func(n *node, path string, answer any) {

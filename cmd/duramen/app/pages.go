@@ -14,8 +14,9 @@ import (
 	"github.com/duramendb/duramen/web"
 )
 
-// pageRoutes are those of the web pages. The script behind them looks at the URL, and all its links are relative, so that a proxy may
-// serve them below any path. Other servers' URLs for graphs lead here, too.
+// pageRoutes returns the routes of the web UI. All pages share one HTML document, whose script
+// selects the view from the URL. Links are relative, so a reverse proxy may add any path prefix.
+// The graph URLs of Prometheus redirect to the UI.
 func (a *App) pageRoutes() (table []httpserver.Route) {
 	get := []string{http.MethodGet}
 	if !a.cfg.hasRole(roleQuerier) {
@@ -34,7 +35,8 @@ func (a *App) pageRoutes() (table []httpserver.Route) {
 	)
 }
 
-// serveAbout answers / of a process without pages: what it is, and who has them.
+// serveAbout serves / on a process without the web UI. It shows the version, the roles, the
+// readiness and where to find the UI.
 func (a *App) serveAbout(w http.ResponseWriter, r *http.Request) {
 	state, pages := "ready", "a process with the role querier"
 	if err := a.notReady(r.Context()); err != nil {
@@ -48,8 +50,9 @@ func (a *App) serveAbout(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, "%s\nroles: %s\n%s\nPages are served by %s\n", a.build.Line("duramen"), strings.Join(a.cfg.roles(), ", "), state, pages)
 }
 
-// serveBaseURL answers the URL that a datasource is given: clients ask it whether there is a Prometheus, and take any answer
-// below 400 for yes. It says nothing of tenants, because gateways let every tenant ask below it. Browsers are led to the pages.
+// serveBaseURL serves /prometheus, the URL of a data source. Some clients probe that URL and expect
+// a status below 400. The response contains no tenant data, because gateways let every tenant
+// access the prefix. Browsers are redirected to the web UI.
 func serveBaseURL(w http.ResponseWriter, r *http.Request) {
 	if strings.Contains(r.Header.Get("Accept"), "text/html") {
 		to := "./"
@@ -63,19 +66,23 @@ func serveBaseURL(w http.ResponseWriter, r *http.Request) {
 		apiPrefix+"/api/v1/query\n") // the client is gone when this fails
 }
 
-// serveVersion answers what status/buildinfo does, bare, as Prometheus has it.
+// serveVersion serves /version. As in Prometheus, it returns the build information without the API
+// envelope.
 func (a *App) serveVersion(w http.ResponseWriter, _ *http.Request) {
 	errkind.WriteJSON(w, http.StatusOK, apiBuildInfo(a.build))
 }
 
+// serveConfig serves /config, the effective configuration as YAML with secrets masked.
 func (a *App) serveConfig(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	_ = writeConfig(w, a.cfg) // the client is gone when this fails
+	_ = writeConfig(w, a.cfg) // A write error means that the client has disconnected.
 }
 
-// serveCmdline answers what pprof.Cmdline does, the arguments separated by zero bytes, without the secrets among them.
+// serveCmdline replaces pprof.Cmdline. It returns the command-line arguments, separated by NUL
+// bytes, with secrets masked.
 func serveCmdline(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
-	_, _ = io.WriteString(w, strings.Join(settings.MaskArgs(newLayers().Settings, os.Args), "\x00")) // the client is gone when this fails
+	// A write error means that the client has disconnected.
+	_, _ = io.WriteString(w, strings.Join(settings.MaskArgs(newLayers().Settings, os.Args), "\x00"))
 }

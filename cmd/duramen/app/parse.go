@@ -7,10 +7,11 @@ import (
 	"github.com/duramendb/duramen/internal/settings"
 )
 
-// Action is what the command line asks for; its value is the flag that does.
+// Action is the operation that the command line requests. Its value is the name of the flag that
+// selects it.
 type Action string
 
-// The actions. All but Run answer and end.
+// Actions of the command line. Run starts the server. The other actions print a result and exit.
 const (
 	Run     Action = ""
 	Help    Action = "help"
@@ -19,13 +20,14 @@ const (
 	Print   Action = "config.print"
 )
 
-// Command is a parsed command line: what to do, with which settings.
+// Command is a parsed command line: an action and the configuration that it applies to.
 type Command struct {
 	Action Action
 	Config Config
 }
 
-// layers holds a Config and the flags bound to it.
+// layers binds a Config to the flags through which the file, the environment and the arguments set
+// it.
 type layers struct {
 	settings.Layers
 
@@ -48,12 +50,14 @@ func newLayers() *layers {
 	return l
 }
 
-// Parse reads the settings: defaults, then the file, then the environment (as of os.Environ), then args (without the
-// program's name), each going before the one before it. It returns all faults of the first layer that has any, or those
-// of validation, each with the setting, the value and what would be right.
+// Parse builds the configuration from the defaults, the configuration file, environ and args. Each
+// of these layers overrides the previous one. args excludes the program name, and environ has the
+// format of os.Environ.
+//
+// Parse returns all errors of the first layer that has any, or else all validation errors.
 func Parse(args, environ []string) (*Command, error) {
 	l := newLayers()
-	// The flags and the environment say where the file is, and go before it: they are read twice.
+	// The arguments name the configuration file but also override it, so they are applied twice.
 	if err := l.ApplyArgs(args); err != nil {
 		return nil, err
 	}
@@ -61,6 +65,7 @@ func Parse(args, environ []string) (*Command, error) {
 	if action == Help || action == Version {
 		return &Command{Action: action, Config: DefaultConfig()}, nil
 	}
+
 	file := cmp.Or(l.configFile, settings.EnvValue(environ, settings.ConfigFileFlag))
 	l = newLayers()
 	if err := l.ApplyFile(file); err != nil {
@@ -78,6 +83,7 @@ func Parse(args, environ []string) (*Command, error) {
 	return &Command{Action: action, Config: l.cfg}, nil
 }
 
+// action returns the action that the command flags select.
 func (l *layers) action() Action {
 	for _, a := range []Action{"h", Help, Version, Check, Print} {
 		if l.Commands.Lookup(string(a)).Value.String() == "true" {

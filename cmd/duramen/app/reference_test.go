@@ -15,7 +15,7 @@ import (
 	"github.com/duramendb/duramen/internal/settings"
 )
 
-// update has the references written anew: go generate ./cmd/duramen/app.
+// update makes TestReferencesAreFresh rewrite the generated references. go generate sets it.
 var update = flag.Bool("update", false, "write docs/configuration.md and docs/metrics.md anew")
 
 func TestReferencesAreFresh(t *testing.T) {
@@ -30,13 +30,13 @@ func TestReferencesAreFresh(t *testing.T) {
 	}
 }
 
-// setting is one thing that an operator may set, under its three names.
+// setting describes one setting with its YAML path, flag name and environment variable.
 type setting struct {
 	Path, Flag, Env     string
 	Type, Default, Help string
 }
 
-// allSettings are in the order of the configuration file.
+// allSettings returns every setting, in the order of the configuration file.
 func allSettings(t *testing.T) (all []setting) {
 	t.Helper()
 	var doc yaml.Node
@@ -57,7 +57,7 @@ func configurationReference(t *testing.T) string {
 	var b strings.Builder
 	b.WriteString(introduction(t, "configuration.md"))
 	newLayers().Commands.VisitAll(func(f *flag.Flag) {
-		if f.Name != string(Help) { // which is -h
+		if f.Name != string(Help) { // -help duplicates -h.
 			fmt.Fprintf(&b, "| `-%s` | %s |\n", f.Name, f.Usage)
 		}
 	})
@@ -80,7 +80,7 @@ func configurationReference(t *testing.T) string {
 	return b.String()
 }
 
-// introduction is what stands before the generated part.
+// introduction returns the handwritten text that precedes the generated part of a reference.
 func introduction(t *testing.T, file string) string {
 	text, err := os.ReadFile("testdata/" + file)
 	require.NoError(t, err)

@@ -6,7 +6,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestCompactorsGiveWayToWrites: whatever the ingester keeps free, a compactor on the same volume keeps more.
+// TestCompactorKeepsMoreFreeSpaceThanIngester checks that compaction stops before the ingester
+// rejects writes.
 func TestCompactorsGiveWayToWrites(t *testing.T) {
 	require.Equal(t, int64(128<<20), reserve(t.TempDir(), 64<<20))
 	require.GreaterOrEqual(t, reserve(t.TempDir(), 0), int64(4<<30), "0 is automatic, not nothing")

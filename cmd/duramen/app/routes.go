@@ -19,10 +19,10 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// apiPrefix is where the Prometheus HTTP API stands, as at the peers.
+// apiPrefix is the path prefix of the Prometheus HTTP API. Cortex and Mimir use the same prefix.
 const apiPrefix = "/prometheus"
 
-// page is a function as a handler.
+// handlerFunc abbreviates http.HandlerFunc in the route table.
 type page = http.HandlerFunc
 
 func buildHTTP(a *App) (*service.Service, error) {
@@ -56,14 +56,18 @@ func (a *App) newRouter() http.Handler {
 	return httpserver.NewRouter(a.routeTable, opts, a.logger("http"), a.reg)
 }
 
-// routes is the table. docs/api.md describes each; a test compares. Routes about the cluster are answered from the start on: that
-// others cannot be seen may be why this process does not become ready.
+// routes returns the route table for the roles of this process. A test checks that the API
+// reference documents every route.
+//
+// The cluster status routes are available during startup, because unreachable members may be the
+// reason why the process does not become ready.
 func (a *App) routes() (table []httpserver.Route) {
 	get, post, getPost := []string{http.MethodGet}, []string{http.MethodPost}, []string{http.MethodGet, http.MethodPost}
 	add := func(routes ...httpserver.Route) { table = append(table, routes...) }
 	always := func(*http.Request) bool { return true }
 	const showsAll = "this shows all tenants"
 	queries := a.cfg.hasRole(roleQuerier)
+
 	if a.cfg.hasRole(roleDistributor) {
 		push := tellSenders(httpserver.WithBodyTimeout(a.distributor.Handler()))
 		for _, path := range []string{"/api/v1/push", "/api/v1/write", "/api/prom/push", apiPrefix + "/api/v1/write"} {
@@ -100,7 +104,7 @@ func (a *App) routes() (table []httpserver.Route) {
 			httpserver.Route{Path: "/compactor/run", Methods: post, NeedsStart: true, Handler: page(a.admin.ServeCompactorRun)},
 		)
 	}
-	if d := a.tenantDeletions; d != nil { // any process of the role answers them, whoever does the work
+	if d := a.tenantDeletions; d != nil { // Any compactor serves these routes, even if it does not own the tenant.
 		for _, prefix := range []string{"/compactor", "/purger"} {
 			add(
 				httpserver.Route{Path: prefix + "/delete_tenant", Methods: post, Tenanted: true, Handler: d.DeleteHandler(), Destroys: always},
@@ -120,6 +124,7 @@ func (a *App) routes() (table []httpserver.Route) {
 			httpserver.Route{Path: "/memberlist", Methods: get, Handler: page(a.ring.ServeMemberlist)},
 		)
 	}
+
 	metrics := promhttp.HandlerFor(a.reg, promhttp.HandlerOpts{Registry: a.reg, EnableOpenMetrics: true})
 	add(
 		httpserver.Route{Path: "/ready", Methods: get, Handler: page(a.serveReady)},
@@ -138,7 +143,7 @@ func (a *App) routes() (table []httpserver.Route) {
 		httpserver.Route{Path: apiPrefix + "/{$}", Methods: get, Handler: page(serveBaseURL)},
 	)
 	add(a.pageRoutes()...)
-	for _, prefix := range []string{apiPrefix, ""} { // what clients and promtool ask of a Prometheus
+	for _, prefix := range []string{apiPrefix, ""} { // promtool and other Prometheus clients use these paths.
 		add(
 			httpserver.Route{Path: prefix + "/-/ready", Methods: get, Handler: page(a.serveReady)},
 			httpserver.Route{Path: prefix + "/-/healthy", Methods: get, Handler: page(serveAlive)},
@@ -148,15 +153,15 @@ func (a *App) routes() (table []httpserver.Route) {
 	return table
 }
 
-// queryRoutes are the querier's. The Prometheus API is below apiPrefix, and at the root of the port for clients that were
-// given that URL.
+// queryRoutes returns the routes of the querier. The Prometheus API is served under apiPrefix, and
+// also at the root for clients whose URL lacks the prefix.
 func (a *App) queryRoutes() []httpserver.Route {
 	get, getPost := []string{http.MethodGet}, []string{http.MethodGet, http.MethodPost, http.MethodOptions}
 	var stats admin.StatsSource = a.ingester
 	if a.fanout != nil {
 		stats = a.fanout
 	}
-	// All but to list deletions and to take them back.
+	// Listing and canceling deletions does not destroy data.
 	deletes := func(r *http.Request) bool { return !strings.Contains(r.URL.Path, "/admin/tsdb/deletions") }
 	table := []httpserver.Route{
 		{Path: "/api/v1/user_stats", Methods: get, Tenanted: true, Handler: admin.UserStatsHandler(stats)},
@@ -164,6 +169,7 @@ func (a *App) queryRoutes() []httpserver.Route {
 		{Path: "/api/v1/tenants", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.Tenants)},
 	}
 	table = append(table, a.activityRoutes()...)
+
 	for _, prefix := range []string{apiPrefix, ""} {
 		api := a.querier.Handler(prefix)
 		if prefix == "" {
@@ -181,20 +187,22 @@ func (a *App) queryRoutes() []httpserver.Route {
 	return table
 }
 
-// tellSenders answers GET with a line of text: some senders ask the URL so before they begin, and take any answer but 2xx
-// for a fault.
+// acceptProbes wraps the push handler so that GET requests receive status 200. Some remote-write
+// clients probe the URL before they write, and treat any other status as an error.
 func tellSenders(push http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
 			push.ServeHTTP(w, r)
 			return
 		}
-		_, _ = io.WriteString(w, "remote write is taken here, by POST\n") // the client is gone when this fails
+		// A write error means that the client has disconnected.
+		_, _ = io.WriteString(w, "remote write is taken here, by POST\n")
 	})
 }
 
-// withoutAlerts leaves the path free at which Cortex and Mimir take the configuration of Alertmanager: their clients would take
-// Prometheus' answer for it.
+// withoutAlerts wraps the Prometheus API so that /api/v1/alerts returns 404. Cortex and Mimir serve
+// the Alertmanager configuration at that path, and their clients would misinterpret a list of
+// alerts.
 func (a *App) withoutAlerts(api http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if first, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/api/v1/"), "/"); first == "alerts" {
@@ -205,7 +213,8 @@ func (a *App) withoutAlerts(api http.Handler) http.Handler {
 	})
 }
 
-// withTenant finds the request's tenant. A browser asks with OPTIONS, without our header, before it sends it.
+// withTenant is the middleware that adds the tenant to the request context. It skips OPTIONS
+// requests, because browsers send a CORS preflight without the tenant header.
 func (a *App) withTenant(next http.Handler) http.Handler {
 	tenanted := tenant.Middleware(a.cfg.defaultTenant(), traceTenant(next))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -217,7 +226,7 @@ func (a *App) withTenant(next http.Handler) http.Handler {
 	})
 }
 
-// notFound answers every other path, with a hint where the path looks like a known mistake.
+// notFound responds with status 404, and adds a hint if the path resembles a common mistake.
 func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 	hint := "see / for what there is"
 	switch path := r.URL.Path; {
@@ -231,7 +240,7 @@ func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 	http.Error(w, "404: nothing at "+r.URL.Path+"; "+hint, http.StatusNotFound)
 }
 
-// traceTenant adds the tenant to the request's span.
+// traceTenant is a middleware that adds the tenant ID to the span of the request.
 func traceTenant(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if span := tracing.Current(r.Context()); span.Recording() {
@@ -243,7 +252,8 @@ func traceTenant(next http.Handler) http.Handler {
 	})
 }
 
-// activityRoutes are about queries. They need no tenant of whoever may see all.
+// activityRoutes returns the routes that list, estimate and stop queries. Operators can list and
+// stop queries without a tenant header.
 func (a *App) activityRoutes() []httpserver.Route {
 	get := []string{http.MethodGet}
 	return []httpserver.Route{
@@ -254,12 +264,12 @@ func (a *App) activityRoutes() []httpserver.Route {
 	}
 }
 
-// serveEstimate says what a query would read of blocks.
+// serveEstimate serves GET /api/v1/estimate. It estimates how much block data a query would read.
 func (a *App) serveEstimate(w http.ResponseWriter, r *http.Request) {
 	id, err := tenant.FromContext(r.Context())
 	var estimate reader.Estimate
 	if err == nil {
-		_ = r.ParseForm() // what cannot be read is missing
+		_ = r.ParseForm() // Estimate reports malformed parameters as missing.
 		estimate, err = a.querier.Estimate(r, id)
 	}
 	if err != nil {

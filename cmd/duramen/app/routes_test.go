@@ -69,7 +69,8 @@ func TestRoutes(t *testing.T) {
 		{"PUT", "/api/prom/push", nil, 405, "use POST or GET"},
 		{"DELETE", "/prometheus/api/v1/query", nil, 405, "use GET or POST"},
 		{"POST", "/prometheus/api/v1/admin/tsdb/delete_series", nil, 400, "no match[] parameter"},
-		{"POST", "/prometheus/api/v1/admin%2Ftsdb/delete_series?match[]=up", nil, 404, "no such endpoint"}, // of another route
+		// The escaped slash selects a different route.
+		{"POST", "/prometheus/api/v1/admin%2Ftsdb/delete_series?match[]=up", nil, 404, "no such endpoint"},
 		{"GET", "/prometheus/api/v1/admin/tsdb/delete_series", nil, 405, "Method Not Allowed"},
 		{"GET", "/prometheus/api/v1/admin/tsdb/snapshot", nil, 404, "no such endpoint"},
 		{"GET", "/ingester/flush", nil, 405, "use POST"},
@@ -125,7 +126,7 @@ func TestRoutes(t *testing.T) {
 	n.t = t
 	res := n.do("GET", "/prometheus/api/v1/query?query=1", nil, "Accept-Encoding", "gzip")
 	require.Equal(t, "gzip", res.header.Get("Content-Encoding"))
-	for path, want := range map[string]string{ // relative, for proxies
+	for path, want := range map[string]string{ // Redirects must be relative to work behind a proxy.
 		"/prometheus/graph?g0.expr=up": "../graph?g0.expr=up", "/query?tenant=a": "graph?tenant=a", "/prometheus": "./", "/prometheus/": "../",
 	} {
 		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, path, nil)
@@ -136,14 +137,15 @@ func TestRoutes(t *testing.T) {
 	}
 }
 
-// TestDestroyingDataIsASetting: it is allowed on loopback only, unless the setting says something else.
+// TestDestructiveRequestsRequireAdminAPI checks that by default only loopback requests to a
+// loopback listener may destroy data.
 func TestDestroyingDataIsASetting(t *testing.T) {
 	for _, tc := range []struct {
 		address, setting string
 		allowed          bool
 	}{
 		{"127.0.0.1:0", "auto", true},
-		{"127.0.0.1:0", "auto", false}, // by a name of the web page that asks
+		{"127.0.0.1:0", "auto", false}, // The request uses a host name that is not loopback.
 		{"[::1]:0", "auto", true},
 		{"localhost:0", "auto", true},
 		{":0", "auto", false},
@@ -186,14 +188,16 @@ func TestDestroyingDataIsASetting(t *testing.T) {
 	}
 }
 
-// TestPagesOfOtherOriginsChangeNothing: browsers say where a request comes from; others say nothing and are served.
+// TestCrossOriginRequestsCannotChangeState checks every route with the headers that browsers send.
+// Requests without these headers must be served.
 func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 	a, err := New(testConfig(t.TempDir(), "-memberlist.join=127.0.0.1:1"), io.Discard)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, a.close()) }()
 	table := slices.Clone(a.routeTable)
 	for i := range table {
-		table[i].Handler = http.NotFoundHandler()                                     // who gets there is not refused
+		// A request that reaches the handler gets 404 instead of 403.
+		table[i].Handler = http.NotFoundHandler()
 		table[i].Tenanted, table[i].NeedsStart, table[i].Destroys = false, false, nil // Only the origin check may reject.
 	}
 	h := httpserver.NewRouter(table, httpserver.RouterOptions{NotFound: http.NotFound}, a.log, prometheus.NewRegistry())
@@ -223,14 +227,15 @@ func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 	}
 }
 
-// TestPagesOfOtherOriginsReadWhenAllowed: a query by POST is a read, and the browser shows the page the answer if this names the
-// page's origin.
+// TestCORSAllowsConfiguredOrigins checks the Access-Control-Allow-Origin header, and that a
+// cross-origin query by POST is served.
 func TestPagesOfOtherOriginsReadWhenAllowed(t *testing.T) {
 	const grafana = "https://grafana.example"
 	for setting, want := range map[string]string{"": "", `https://grafana\.example`: grafana, "https://grafana": "", ".*": grafana} {
 		n := startNode(t, testConfig(t.TempDir(), "-server.cors-origin="+setting))
 		browser := []string{"Origin", grafana, "Sec-Fetch-Site", "cross-site", "Content-Type", "application/x-www-form-urlencoded"}
-		for _, path := range []string{"query", "metadata"} { // Prometheus' code answers the one, ours the other
+		// Prometheus' handler serves query, and Duramen's handler serves metadata.
+		for _, path := range []string{"query", "metadata"} {
 			res := n.do("GET", "/prometheus/api/v1/"+path+"?query=1", nil, browser...)
 			require.Equal(t, http.StatusOK, res.status, res.body)
 			require.Equal(t, want, res.header.Get("Access-Control-Allow-Origin"), "%s with %q", path, setting)
@@ -240,7 +245,7 @@ func TestPagesOfOtherOriginsReadWhenAllowed(t *testing.T) {
 	}
 }
 
-// TestNamesThatPointHere: a web page may let its own name point to a server on loopback, and would be of the same origin.
+// TestDNSRebindingProtection checks which Host headers a loopback listener accepts.
 func TestNamesThatPointHere(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), `-server.cors-origin=http://mine\.example:.*`))
 	_, port, err := net.SplitHostPort(n.http.Address())
@@ -252,7 +257,7 @@ func TestNamesThatPointHere(t *testing.T) {
 		"PAGE.example.:" + port:          false,
 		"127.0.0.1.page.example:" + port: false,
 		"localhost.page.example:" + port: false,
-		"mine.example:" + port:           true, // by the setting
+		"mine.example:" + port:           true, // allowed by server.cors_origin
 		"127.0.0.1:" + port:              true,
 		"[::1]:" + port:                  true,
 		"localhost:" + port:              true,
@@ -260,7 +265,7 @@ func TestNamesThatPointHere(t *testing.T) {
 		"host.docker.internal:" + port:   true,
 		"duramen:" + port:                true,
 		machine + ":" + port:             true,
-		"metrics.example":                true, // a proxy on this machine passes on what its clients say
+		"metrics.example":                true, // forwarded by a local reverse proxy
 		"metrics.example:1":              true,
 	} {
 		for _, path := range []string{"/prometheus/api/v1/query?query=1", "/metrics", "/"} {
@@ -289,7 +294,7 @@ func TestTheHeaderCanBeDemanded(t *testing.T) {
 	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status, "what is no tenant's needs no header")
 }
 
-// TestEveryRouteIsDocumented compares docs/api.md with the table, both ways.
+// TestEveryRouteIsDocumented checks that the API reference and the route table list the same paths.
 func TestEveryRouteIsDocumented(t *testing.T) {
 	a, err := New(testConfig(t.TempDir()), io.Discard)
 	require.NoError(t, err)

@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/ruler/rulercluster"
 )
 
-// buildRuler evaluates the rules of all tenants; in a cluster those groups that are this process' own.
+// buildRuler builds the ruler. On a single node it evaluates all rule groups, and in a cluster the
+// groups that the ring assigns to it.
 func buildRuler(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Ruler.Evaluation
 	cfg.Dir, cfg.Parser = filepath.Join(a.dataDir.Path(), "ruler"), a.querier.Parser()
@@ -32,7 +33,8 @@ func buildRuler(a *App) (_ *service.Service, err error) {
 	return a.ruler.Service(), nil
 }
 
-// rulerStore is where rules read and write: as a querier and a distributor do.
+// rulerStore implements ruler.Store. Rules read through the querier and write through the
+// distributor of this process.
 type rulerStore struct {
 	*querier.Querier
 	*ruleresults.Writer
@@ -41,8 +43,8 @@ type rulerStore struct {
 	ownCommits *ownmetrics.CommitGate
 }
 
-// QueryRule implements ruler.Store. The built-in alerts read from memory, because their inputs cannot be
-// stored while the disk is full or writes fail.
+// QueryRule implements ruler.Store. The built-in alerts read from memory, because their input
+// series cannot be stored while the disk is full or writes fail.
 func (s rulerStore) QueryRule(ctx context.Context, tenantID, expr string, at time.Time) (promql.Vector, error) {
 	if s.recent != nil && tenantID == ownmetrics.Tenant && s.recent.Covers(expr, at) {
 		return s.recent.Query(ctx, expr, at)

@@ -18,13 +18,15 @@ import (
 	"github.com/duramendb/duramen/ruler/rulestore"
 )
 
-// buildRules opens what rules there are, for their API, and for a ruler if this process is one. They are read as the querier reads queries.
+// buildRules builds the rule sources and the rules API. The sources are the bucket, the rule files
+// and the built-in alerts. Rule expressions are parsed with the querier's PromQL parser.
 func buildRules(a *App) (*service.Service, error) {
 	log, expressions := a.logger("rules"), a.querier.Parser()
 	a.ruleStore = rulestore.New(a.guardedBucket, a.limits, expressions, time.Now, log, a.reg)
 	a.rulerCluster = rulercluster.New(a.ring, a.members, a.dataDir.StorageID())
 	a.onClose(a.rulerCluster.Close)
 	a.ruleStore.OnChange(a.rulerCluster.BroadcastRulesChanged)
+
 	wakeRuler := func() {
 		if a.ruler != nil {
 			a.ruler.RulesChanged()
@@ -37,6 +39,7 @@ func buildRules(a *App) (*service.Service, error) {
 	if a.cfg.hasRole(roleRuler) {
 		a.ruleStore.EnableLocalCache(filepath.Join(a.dataDir.Path(), "ruler"))
 	}
+
 	sources := []rulestore.Source{a.ruleStore}
 	var life *service.Service
 	a.ruleFiles = rulestore.NewFiles(a.cfg.defaultTenant(), a.cfg.Ruler.RuleFiles, expressions, log, a.reg)
@@ -51,6 +54,7 @@ func buildRules(a *App) (*service.Service, error) {
 		}
 		sources = append(sources, rulestore.NewStatic(ownmetrics.Tenant, "duramen", groups))
 	}
+
 	a.rules = rulestore.Join(sources...)
 	a.rulesAPI = rulesapi.New(a.rules, a.rulerCluster.Groups, a.alertmanagers, a.cfg.Ruler.Evaluation.EvaluationInterval)
 	return life, nil
@@ -76,7 +80,9 @@ func (a *App) alertmanagers(tenantID string) (urls []string) {
 	return urls
 }
 
-// ruleAnswers are those of the querier's API that are about rules. What answers is built after the querier, whose parser it needs.
+// ruleEndpoints returns the handlers of the Prometheus API endpoints for rules, alerts and
+// Alertmanagers. The handlers look up the rules API on each call. It is built after the querier,
+// because it needs the querier's parser.
 func (a *App) ruleAnswers() map[string]func(r *http.Request, tenantID string) (v1.Response, error) {
 	answers := map[string]func(r *http.Request, tenantID string) (v1.Response, error){}
 	for _, name := range []string{"rules", "alerts", "alertmanagers"} {
@@ -87,8 +93,9 @@ func (a *App) ruleAnswers() map[string]func(r *http.Request, tenantID string) (v
 	return answers
 }
 
-// ruleRoutes are those about rules: of a querier, and of a ruler without one. The definitions are where mimirtool, cortextool and Grafana
-// look for them; what Prometheus' API says about rules is below apiPrefix alone.
+// ruleRoutes returns the rule routes of a querier or ruler. The rule configuration API is served at
+// the paths that mimirtool, cortextool and Grafana use. The Prometheus rules API is served only
+// under apiPrefix.
 func (a *App) ruleRoutes(showsAll string) (table []httpserver.Route) {
 	get, post := []string{http.MethodGet}, []string{http.MethodPost}
 	for _, path := range []string{apiPrefix + "/config/v1/rules", apiPrefix + "/rules", "/api/prom/rules", "/api/v1/rules"} {

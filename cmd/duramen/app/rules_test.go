@@ -17,7 +17,8 @@ import (
 
 const ruleGroup = "{name: g, interval: 1s, query_offset: 0s, rules: [{record: seven, expr: vector(7)}]}"
 
-// TestARulerBesideOthers has a querier and a distributor for itself, and serves neither. Whoever stores a rule tells it at once.
+// TestDedicatedRuler checks that a ruler does not expose its internal querier and distributor, and
+// that it is notified as soon as a rule group is stored.
 func TestARulerBesideOthers(t *testing.T) {
 	c := newCluster(t)
 	for _, role := range []string{roleIngester, roleDistributor, roleQuerier, roleRuler} {
@@ -39,7 +40,7 @@ func TestARulerBesideOthers(t *testing.T) {
 
 	stored := ask(querier, "POST", "/prometheus/config/v1/rules/ns", ruleGroup)
 	require.Equal(t, http.StatusAccepted, stored.status, stored.body)
-	require.Eventually(t, func() bool { // long before the ruler would look by itself
+	require.Eventually(t, func() bool { // The timeout is shorter than the ruler's polling interval.
 		return querier.query("team-a", "seven", time.Now()) == "7"
 	}, 30*time.Second, 10*time.Millisecond)
 	for _, n := range []*node{querier, ruler} {
@@ -52,7 +53,7 @@ func TestARulerBesideOthers(t *testing.T) {
 	require.Contains(t, ask(querier, "GET", "/api/v1/queries/heavy", "").body, "vector(7)", "what rules ask is seen with the other queries")
 }
 
-// TestRulesOfASingleNode come from files as well, and are about the node itself.
+// TestSingleNodeLoadsRuleFilesAndBuiltInAlerts also checks that a cluster rejects rule files.
 func TestRulesOfASingleNode(t *testing.T) {
 	file := writeFile(t, "groups: ["+ruleGroup+"]")
 	n := startNode(t, testConfig(t.TempDir(), "-ruler.rule-files="+file, "-own-metrics.enabled"))

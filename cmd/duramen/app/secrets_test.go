@@ -15,7 +15,7 @@ const (
 	token     = "hunter2-token"
 )
 
-// s3Args name a server that is not there.
+// s3Args returns the flags for an S3 endpoint that is unreachable.
 func s3Args() []string {
 	return []string{
 		"-bucket.backend=s3", "-bucket.s3.endpoint=127.0.0.1:1", "-bucket.s3.insecure", "-bucket.s3.region=x",

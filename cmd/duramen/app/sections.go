@@ -20,7 +20,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// serverConfig is about the listeners.
+// serverConfig is the server section of the configuration. It configures the HTTP and gRPC
+// listeners.
 type serverConfig struct {
 	HTTPListenAddress string        `yaml:"http_listen_address"`
 	GRPCListenAddress string        `yaml:"grpc_listen_address"`
@@ -88,13 +89,15 @@ func (c *serverConfig) Validate() error {
 	return errors.Join(append(errs, settings.InSection("grpc_tls", c.GRPCTLS.Validate()))...)
 }
 
-// adminEnabled reports whether requests to an address that destroy data are answered. The address is that of the client: by a
-// name of its own a web page could reach a server that listens on loopback.
+// adminEnabled reports whether the admin API is enabled for a request whose Host header is address.
+// In auto mode the host must be loopback too, because a web page could otherwise reach a loopback
+// listener through DNS rebinding.
 func (c *serverConfig) adminEnabled(address string) bool {
 	return c.EnableAdminAPI.Or(httpserver.IsLoopback(c.HTTPListenAddress) && httpserver.IsLoopback(address))
 }
 
-// querierConfig is the querier's own settings, and where it reads blocks.
+// querierConfig is the querier section of the configuration. It adds the store-gateway addresses to
+// querier.Config.
 type querierConfig struct {
 	querier.Config `yaml:",inline"`
 
@@ -127,7 +130,8 @@ func (c *querierConfig) Validate() error {
 	return errors.Join(errs...)
 }
 
-// rulerConfig is about rules, and what becomes of alerts.
+// rulerConfig is the ruler section of the configuration. It combines rule evaluation, alert
+// notifications and rule files.
 type rulerConfig struct {
 	Evaluation ruler.Config  `yaml:",inline"`
 	Notify     notify.Config `yaml:",inline"`
@@ -148,7 +152,8 @@ func (c *rulerConfig) Validate() error {
 	return errors.Join(c.Evaluation.Validate(), c.Notify.Validate())
 }
 
-// tenancyConfig is about how a request names its tenant.
+// tenancyConfig is the tenancy section of the configuration. It determines the tenant of requests
+// without an X-Scope-OrgID header.
 type tenancyConfig struct {
 	HeaderRequired settings.AutoBool `yaml:"header_required"`
 	DefaultTenant  string            `yaml:"default_tenant"`
@@ -171,7 +176,7 @@ func (c *tenancyConfig) Validate() error {
 	return nil
 }
 
-// corsOrigin returns the pattern of the origins whose pages may read answers besides our own; it matches an origin as a whole.
+// corsOrigin compiles server.cors_origin to a regular expression that must match the whole origin.
 func (c *serverConfig) corsOrigin() (*regexp.Regexp, error) {
 	return regexp.Compile("^(?s:" + c.CORSOrigin + ")$")
 }

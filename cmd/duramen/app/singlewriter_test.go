@@ -15,8 +15,8 @@ import (
 	"github.com/duramendb/duramen/test/s3test"
 )
 
-// TestAStoreWithoutPutIfAbsent: a server that has no conditional puts, or passes over the condition, is refused at the
-// start, unless the operator vouches for a single writer; then blocks are listed all the same.
+// TestBucketWithoutConditionalWrites covers S3 servers that reject or ignore If-None-Match. Startup
+// must fail unless bucket.single_writer is set. With that setting, manifests must still be written.
 func TestAStoreWithoutPutIfAbsent(t *testing.T) {
 	server := s3test.Start(t, s3test.Options{})
 	name := server.NewBucket(t)

@@ -17,7 +17,8 @@ func startGateway(t *testing.T, bucket string, args ...string) *node {
 	}, args...)...))
 }
 
-// TestAStoreGatewayReadsForAQuerier: what only the bucket has is asked of the gateway, and only of it.
+// TestQuerierReadsBlocksThroughStoreGateway checks that a querier with a static store-gateway never
+// reads blocks itself.
 func TestAStoreGatewayReadsForAQuerier(t *testing.T) {
 	bucket, old := filepath.Join(t.TempDir(), "bucket"), time.Now().Add(-20*time.Hour)
 	gateway := startGateway(t, bucket)
@@ -49,7 +50,8 @@ func TestAStoreGatewayReadsForAQuerier(t *testing.T) {
 	}, 10*time.Second, 10*time.Millisecond)
 }
 
-// TestAStoreGatewayIsReadyWithoutTheBucket, and serves what belongs to its role.
+// TestStoreGatewayIsReadyWithoutBucket also checks that a store-gateway does not serve the routes
+// of other roles.
 func TestAStoreGatewayIsReadyWithoutTheBucket(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-target=store-gateway", "-server.grpc-listen-address=127.0.0.1:0",
 		"-bucket.backend=s3", "-bucket.s3.bucket-name=b", "-bucket.s3.endpoint=127.0.0.1:1", "-bucket.s3.region=x",
@@ -64,7 +66,8 @@ func TestAStoreGatewayIsReadyWithoutTheBucket(t *testing.T) {
 	require.NotContains(t, index, "remote_write")
 }
 
-// TestAllWithAGateway: a node that does everything and reads for others, too.
+// TestSingleNodeAsStoreGateway covers a node that runs all roles and also reads blocks for another
+// querier.
 func TestAllWithAGateway(t *testing.T) {
 	bucket, old := filepath.Join(t.TempDir(), "bucket"), time.Now().Add(-20*time.Hour)
 	n := startNode(t, testConfig(t.TempDir(), "-target=all,store-gateway", "-server.grpc-listen-address=127.0.0.1:0",

@@ -23,7 +23,8 @@ func (n *node) tenants(params string) admin.TenantList {
 	return list
 }
 
-// TestTheTenantThatDoubledItsSeries is the first when tenants are sorted by growth, and its refusals are told.
+// TestTenantsSortedByGrowth checks that the tenant whose series doubled sorts first, and that its
+// discarded samples are reported.
 func TestTheTenantThatDoubledItsSeries(t *testing.T) {
 	dir, now := t.TempDir(), time.Now()
 	n := startNode(t, testConfig(dir, "-limits.max-label-value-length=20"))
@@ -60,7 +61,8 @@ func TestTheTenantThatDoubledItsSeries(t *testing.T) {
 	require.Equal(t, "nobody", n.tenants("tenant=nobody").Tenants[0].Tenant)
 }
 
-// TestOthersTenantsTakeAPermission: without it a request sees the tenant that it names, and cannot learn who else there is.
+// TestListingOtherTenantsRequiresAdminAPI checks that a tenant sees only itself and cannot find out
+// which other tenants exist.
 func TestOthersTenantsTakeAPermission(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-server.enable-admin-api=false"))
 	for _, id := range []string{"a", "b"} {

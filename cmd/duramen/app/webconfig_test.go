@@ -16,10 +16,11 @@ import (
 	"github.com/duramendb/duramen/test/certtest"
 )
 
-// hashOfSecret is bcrypt's of "secret", at the least cost.
+// hashOfSecret is the bcrypt hash of "secret", with the minimum cost.
 const hashOfSecret = "$2a$04$yRCt2SGk.bXJ3lBwV/kAD.vhvaDOFP0qphLVEw.DfJ9wHELZwpwa."
 
-// TestAWebConfigFileGuardsEveryPath, as that of a Prometheus does: TLS, a password and headers, the probes included.
+// TestWebConfigFileProtectsEveryPath checks that TLS, basic authentication and response headers
+// apply to all paths, including the probes.
 func TestAWebConfigFileGuardsEveryPath(t *testing.T) {
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "server")
@@ -67,7 +68,8 @@ func TestAWebConfigFileGuardsEveryPath(t *testing.T) {
 	require.Error(t, err, "the certificate is of the test's own authority")
 }
 
-// runGuarded runs a process that does not answer everybody, until the test ends. It listens.
+// runProtected runs an App that requires TLS or a password until the test ends. It returns once the
+// HTTP server listens.
 func runGuarded(t *testing.T, cfg Config) *App {
 	t.Helper()
 	a, err := New(cfg, &logBuffer{})

@@ -10,12 +10,12 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// webConfig is what an operator may set of the pages.
+// webConfig is the web section of the configuration. It configures the web UI.
 type webConfig struct {
 	TraceURL string `yaml:"trace_url"`
 }
 
-// traceIDPlace stands in a trace URL where the ID belongs.
+// traceIDPlaceholder is the text in web.trace_url that the UI replaces with a trace ID.
 const traceIDPlace = "TRACE_ID"
 
 func (c *webConfig) RegisterFlags(f *flag.FlagSet) {
@@ -35,15 +35,16 @@ func (c *webConfig) Validate() error {
 	return nil
 }
 
-// mayOperate reports whether a request may see and stop what belongs to all tenants: as long as there are no credentials, where it may
-// destroy data, too.
+// isOperator reports whether a request may see all tenants and stop their queries. There is no
+// authorization yet, so this is allowed wherever the admin API is enabled.
 func (a *App) mayOperate(r *http.Request) bool { return a.cfg.Server.adminEnabled(r.Host) }
 
-// serveWhoami tells the pages what they may offer.
+// serveWhoami serves GET /api/v1/whoami. The web UI uses the response to decide which features to
+// show.
 func (a *App) serveWhoami(w http.ResponseWriter, r *http.Request) {
 	tenantID := a.cfg.defaultTenant()
 	errkind.WriteJSON(w, http.StatusOK, struct {
-		// Tenant is the one that is meant when a request names none; "" when it has to.
+		// Tenant is the default tenant, or "" if requests must specify a tenant.
 		Tenant         string   `json:"tenant"`
 		TenantRequired bool     `json:"tenant_required"`
 		MayOperate     bool     `json:"may_operate"`

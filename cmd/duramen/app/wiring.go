@@ -34,22 +34,27 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// part is one line of the wiring table.
+// component is one entry of the wiring table.
 type part struct {
 	name   string
 	wanted bool
-	// build makes the part and puts it into the App. It starts nothing; a part without a life of its own has no service.
+	// build creates the component and stores it in the App, without starting it. It returns a nil
+	// service if the component has no background work.
 	build func(a *App) (*service.Service, error)
-	// check is the health check with the name of the part, or nil. See healthChecks for further checks.
+	// check is the health check that has the name of the component, or nil. healthChecks adds
+	// further checks.
 	check func(a *App, ctx context.Context) error
 }
 
-// wiring lists the parts that the target needs, in the order of start; they stop in reverse. The HTTP server comes early,
-// so that /ready and the pages answer while logs are replayed; at the stop it is drained before anything else. The gRPC
-// server comes late: who can reach it finds everything running. Last of all a member of a cluster says that it is there.
+// wiring returns the components that the configured roles need, in start order. They stop in
+// reverse order.
 //
-// A ruler reads and writes as a querier and a distributor do, and has both for itself: they serve others only where the process has
-// their roles, which routes and pages look at.
+// The HTTP server starts early, so that /ready and the web UI respond during WAL replay. At
+// shutdown it is drained before any component stops. The gRPC server starts late, so that callers
+// find all components running. A cluster member becomes ACTIVE in the ring only after that.
+//
+// A ruler needs a querier and a distributor for its own use. They serve external requests only if
+// the process also has these roles.
 func wiring(cfg Config) []part {
 	clustered, ingests, rules := cfg.clustered(), cfg.hasRole(roleIngester), cfg.hasRole(roleRuler)
 	distributes, queries := rules || cfg.hasRole(roleDistributor), rules || cfg.hasRole(roleQuerier)
@@ -109,12 +114,15 @@ func buildReconciler(a *App) (*service.Service, error) {
 		return here
 	}
 	cfg.Stop = func(id string) bool { return a.compactor == nil || a.compactor.Stop(id) }
-	// A compactor may be no querier, and have no other store of rules. To purge takes neither limits nor a parser.
+	// A compactor without the querier role has no rule store, so it gets its own. Purge needs
+	// neither limits nor a parser.
 	cfg.PurgeOthers = rulestore.New(a.guardedBucket, nil, nil, time.Now, a.logger("rules"), nil).Purge
+
 	r, err := reconcile.New(cfg, a.guardedBucket, a.manifests, time.Now, a.logger("reconciler"), a.reg)
 	if err != nil {
 		return nil, err
 	}
+
 	a.reconciler = r
 	a.tenantDeletions = tenantdeletion.NewRequests(a.guardedBucket, a.manifests, cfg.TenantDeletionGrace, func() {
 		if a.ingester != nil {
@@ -151,9 +159,10 @@ func buildIngester(a *App) (_ *service.Service, err error) {
 func buildStore(a *App) (_ *service.Service, err error) {
 	cfg, dir := a.cfg.Chunkstore, filepath.Join(a.dataDir.Path(), "chunkstore")
 	if cfg.DiskCache.MaxBytes == cache.AutoDiskBytes && a.cfg.Bucket.Backend != backend.S3 {
-		cfg.DiskCache.MaxBytes = 0 // the bucket is on a local disk itself
+		cfg.DiskCache.MaxBytes = 0 // Caching a bucket that is on a local disk has no benefit.
 	}
-	cfg.DiskCache.MinFreeBytes = 2 * int64(a.cfg.Ingester.MinFreeBytes) // it gives way before writes are refused
+	// The cache shrinks before the ingester rejects writes.
+	cfg.DiskCache.MinFreeBytes = 2 * int64(a.cfg.Ingester.MinFreeBytes)
 	a.store, err = bucketstore.Open(cfg, dir, a.guardedBucket, a.manifests, a.limits, time.Now, a.logger("chunkstore"), a.reg)
 	if err != nil {
 		return nil, err
@@ -169,12 +178,14 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg.UseStartTimestamps = a.cfg.Ingester.StartTimestamps
 	cfg.BuildInfo, cfg.AdminAPI = apiBuildInfo(a.build), a.cfg.Server.adminEnabled(a.cfg.Server.HTTPListenAddress)
 	cfg.ClockCheck, cfg.Rules = a.clock.Check, a.ruleAnswers()
-	cfg.CORSOrigin, _ = a.cfg.Server.corsOrigin() // it is validated
+	cfg.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
+
 	limit := float64(a.cfg.Chunkstore.Memory.Budgets().Limit)
 	cfg.MemoryBytes = int64(cfg.MemoryShare * limit)
-	if a.cfg.hasRole(roleQuerier) { // rules ask for no range
+	if a.cfg.hasRole(roleQuerier) { // A ruler runs no range queries, so it needs no result cache.
 		cfg.ResultCacheBytes = int64(cfg.ResultCacheShare * limit)
 	}
+
 	var recent interface {
 		tiered.Recent
 		api.Extras
@@ -190,7 +201,8 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	return a.querier.Service(), nil
 }
 
-// seriesCacheLimit returns the budget that the distributor and the replicator share.
+// seriesCacheLimit returns the memory budget, in bytes, that the series caches of the distributor
+// and the replicator share.
 func (a *App) seriesCacheLimit() int64 {
 	return a.cfg.Distributor.SeriesCacheLimit(a.cfg.Chunkstore.Memory.Budgets().Limit)
 }
@@ -205,6 +217,7 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 		}
 		push, limits = a.replicator, locallimits.ForDistributor(a.limits, a.ring, role)
 	}
+
 	cfg := a.cfg.Distributor
 	cfg.SeriesCacheBytes = a.seriesCacheLimit()
 	a.distributor, err = distributor.New(cfg, push, limits, a.logger("distributor"), a.reg)
@@ -226,7 +239,8 @@ func registerBuildInfo(reg prometheus.Registerer, b buildinfo.Info) {
 	}).Set(1)
 }
 
-// buildTracing comes early so that it stops late: the parts above it may begin spans until they have stopped.
+// buildTracing builds the trace exporter. It starts early and therefore stops late, because other
+// components may create spans until they have stopped.
 func buildTracing(a *App) (_ *service.Service, err error) {
 	id := tracing.Identity{Version: a.build.Version, Instance: a.dataDir.StorageID()}
 	if a.tracing, err = tracing.New(a.cfg.Tracing, id, time.Now, a.logger("tracing"), a.reg); err != nil {
@@ -235,16 +249,17 @@ func buildTracing(a *App) (_ *service.Service, err error) {
 	return a.tracing.Service(), nil
 }
 
-// buildClock reads what is known of the clock: with that it is judged before anything is deleted for its age.
+// buildClock builds the clock skew detector from the saved clock history. Components consult it
+// before they delete data because of its age.
 func buildClock(a *App) (*service.Service, error) {
-	built, _ := time.Parse(time.RFC3339, a.build.Date) // a build without a date has the zero time
+	built, _ := time.Parse(time.RFC3339, a.build.Date) // A build without a date yields the zero time.
 	log := a.logger("clock")
 	a.clock = wallclock.New(a.dataDir.ClockHistory(), time.Now(), built, log, a.reg)
 	run := func(ctx context.Context) error { return a.dataDir.RecordClock(ctx, a.clock, log) }
 	return service.NewService("clock", service.Phases{Running: run}), nil
 }
 
-// newAdminAPI returns the status API. All parts and the health monitor must have been built.
+// newAdminAPI returns the status API. All components and the health monitor must have been built.
 func (a *App) newAdminAPI() *admin.API {
 	p := admin.Process{
 		Version: a.build.Version, Roles: a.cfg.ringRoles(), StartTime: a.began, DataDir: a.dataDir.Path(),

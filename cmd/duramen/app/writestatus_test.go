@@ -58,7 +58,8 @@ func TestRulesWaitForTheBacklog(t *testing.T) {
 				n, stop := startWithoutListener(t, cfg)
 				defer func() { stop() }()
 				next := time.Now()
-				// send retries for the duration d, and sends its backlog at three times the real speed.
+				// send acts as a remote-write client for the duration d. It retries failed writes
+				// and sends its backlog at three times the scrape rate.
 				send := func(d time.Duration) {
 					for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(scrapeInterval / 3) {
 						if !next.After(time.Now()) &&
