@@ -27,7 +27,7 @@ func main() { os.Exit(run()) }
 func run() int {
 	cmd, err := app.Parse(os.Args[1:], os.Environ())
 	if err != nil {
-		fmt.Fprintf(os.Stderr, "duramen: wrong settings:\n%v\n", err)
+		fmt.Fprintf(os.Stderr, "duramen: invalid configuration:\n%v\n", err)
 		return exitUsage
 	}
 	if cmd.Action != app.Run {

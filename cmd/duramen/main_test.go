@@ -160,12 +160,12 @@ func TestExitCodes(t *testing.T) {
 		code           int
 		stdout, stderr string
 	}{
-		{"wrong setting", []string{"-log.level=loud"}, exitUsage, "", `log.level is "loud"; use debug`},
+		{"invalid setting", []string{"-log.level=loud"}, exitUsage, "", `log.level is "loud"; must be debug`},
 		{"argument", []string{"serve"}, exitUsage, "", "unexpected argument"},
 		{"help", []string{"-h"}, 0, `-data-dir  (default "./data")`, ""},
 		{"version", []string{"-version"}, 0, "duramen ", ""},
-		{"check", []string{"-config.check"}, 0, "the settings are right", ""},
-		{"check finds a fault", []string{"-config.check", "-target=x"}, exitUsage, "", `target is "x"`},
+		{"check", []string{"-config.check"}, 0, "configuration is valid", ""},
+		{"check finds an error", []string{"-config.check", "-target=x"}, exitUsage, "", `target is "x"`},
 		{
 			"check reads the overrides",
 			[]string{"-config.check", "-limits.overrides-file=" + file},

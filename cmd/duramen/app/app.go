@@ -189,7 +189,7 @@ func (a *App) Run(ctx context.Context) error {
 	case err == nil:
 		err = a.wait(ctx)
 	case ctx.Err() != nil:
-		a.log.Info("stopped during the start", "reason", context.Cause(ctx))
+		a.log.Info("shutdown requested during startup", "reason", context.Cause(ctx))
 		err = nil
 	}
 	return errors.Join(err, a.stop(err))
@@ -202,7 +202,7 @@ func (a *App) start(ctx context.Context) error {
 		if err := r.service.Start(ctx); err != nil {
 			return err
 		}
-		a.log.Debug("part started", "part", r.name, "duration", time.Since(began))
+		a.log.Debug("component started", "part", r.name, "duration", time.Since(began))
 	}
 	a.started.Store(true)
 	a.log.Info("ready", "address", a.http.Address(), "duration", time.Since(a.began))
@@ -219,8 +219,8 @@ func (a *App) wait(ctx context.Context) error {
 			case <-ctx.Done():
 				return nil
 			case <-r.service.Done():
-				err := cmp.Or(r.service.Err(), fmt.Errorf("%s ended by itself", r.name))
-				a.log.Error("part ended unexpectedly, stopping", "part", r.name, "err", err)
+				err := cmp.Or(r.service.Err(), fmt.Errorf("%s exited unexpectedly", r.name))
+				a.log.Error("component exited unexpectedly, shutting down", "part", r.name, "err", err)
 				return err
 			}
 		})

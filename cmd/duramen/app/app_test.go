@@ -177,7 +177,7 @@ func TestWhatIsWrittenIsReadAfterAFlushAndARestart(t *testing.T) {
 	}
 	n.push("/api/v1/push", "team-a", "m0", 42, now)
 	require.Equal(t, "42", n.query("team-a", "m0", now))
-	require.Equal(t, "1", n.query(tenant.Anonymous, "m0", now), "tenants are apart, and no header is anonymous")
+	require.Equal(t, "1", n.query(tenant.Anonymous, "m0", now), "tenants are isolated, and a request without the header belongs to the anonymous tenant")
 
 	res := n.do(http.MethodPost, "/ingester/flush?tenant=anonymous&wait=true", nil)
 	require.Equal(t, http.StatusOK, res.status, res.body)
@@ -209,7 +209,7 @@ func TestTheDataDirectoryIsForOneProcess(t *testing.T) {
 	require.NoError(t, os.Remove(filepath.Join(dir, "instance.json")))
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "instance.json"), 0o700))
 	_, err = New(testConfig(dir), io.Discard)
-	require.ErrorContains(t, err, "who this node is")
+	require.ErrorContains(t, err, "read instance identity file")
 	require.NoError(t, os.Remove(filepath.Join(dir, "instance.json")))
 	n = startNode(t, testConfig(dir))
 	require.NotEqual(t, first, n.dataDir.StorageID(), "the failed start released the lock")
@@ -290,9 +290,9 @@ func TestAPartThatEndsStopsTheProcess(t *testing.T) {
 			require.NoError(t, r.service.Stop())
 		}
 	}
-	require.ErrorContains(t, <-n.ended, "limits ended by itself")
+	require.ErrorContains(t, <-n.ended, "limits exited unexpectedly")
 	close(n.ended)
-	require.Contains(t, n.log.String(), "part ended unexpectedly")
+	require.Contains(t, n.log.String(), "component exited unexpectedly")
 }
 
 func TestRequestsThatRunAreAnsweredBeforeTheStop(t *testing.T) {

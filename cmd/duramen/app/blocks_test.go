@@ -43,5 +43,5 @@ func TestInventory(t *testing.T) {
 
 	res := n.do("GET", "/api/v1/blocks?from=yesterday", nil)
 	require.Equal(t, http.StatusBadRequest, res.status)
-	require.Contains(t, res.body, `use milliseconds since 1970`)
+	require.Contains(t, res.body, `must be milliseconds since the Unix epoch`)
 }

@@ -64,7 +64,7 @@ func (a *App) probeBucket(ctx context.Context) error {
 	if err == nil || errors.Is(err, bucket.ErrUnconditional) || errors.Is(err, identity.ErrMismatch) || ctx.Err() != nil {
 		return err
 	}
-	a.logger("bucket").Error("bucket unavailable, starting without it: blocks stay local until it is back",
+	a.logger("bucket unavailable, starting without it; blocks stay on local disk until it recovers").Error("bucket unavailable, starting without it: blocks stay local until it is back",
 		"bucket", a.bucket.Name(), "err", err)
 	return nil
 }
@@ -156,7 +156,7 @@ func (a *App) newClusterID(ctx context.Context) (string, error) {
 	}
 	id, err := a.guardedBucket.State()
 	if id == "" && err == nil {
-		err = errors.New("it has none yet")
+		err = errors.New("the bucket has no identity yet")
 	}
 	return id, err
 }

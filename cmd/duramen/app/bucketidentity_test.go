@@ -48,7 +48,7 @@ func TestAnotherBucketIsAccepted(t *testing.T) {
 	startNode(t, testConfig(dir)).stop()
 	again, err := os.ReadFile(filepath.Join(dir, "bucket.json"))
 	require.NoError(t, err)
-	require.Equal(t, string(data), string(again), "the bucket knows it")
+	require.Equal(t, string(data), string(again), "the identity is restored from the bucket")
 }
 
 // TestUpgradeWithUnmountedBucket covers a data directory from before bucket identities existed,

@@ -30,11 +30,11 @@ func TestTheCheckReadsTheFilesOfTLS(t *testing.T) {
 			[]string{"-server.grpc-tls.cert-file=/nowhere", "-server.grpc-tls.key-file=" + key},
 			[]string{"server.grpc_tls.cert_file /nowhere", "no such file"},
 		},
-		"another's key": {
+		"mismatched key": {
 			[]string{"-server.grpc-tls.cert-file=" + cert, "-server.grpc-tls.key-file=" + otherKey},
 			[]string{"server.grpc_tls.cert_file " + cert, otherKey, "does not match"},
 		},
-		"no authority": {
+		"invalid client CA": {
 			[]string{"-server.grpc-tls.cert-file=" + cert, "-server.grpc-tls.key-file=" + key, "-server.grpc-tls.client-ca-file=" + words},
 			[]string{"server.grpc_tls.client_ca_file", words},
 		},

@@ -145,7 +145,7 @@ func (a *App) join(ctx context.Context) error {
 			return err
 		}
 	}
-	a.log.Info("member of the cluster", "instance", self.ID, "zone", a.ring.Ring().ZoneOf(self), "ordinal", self.Ordinal,
+	a.log.Info("joined the cluster", "instance", self.ID, "zone", a.ring.Ring().ZoneOf(self), "ordinal", self.Ordinal,
 		"address", self.Address, "replication_factor", a.ring.Ring().RF())
 	return nil
 }

@@ -75,7 +75,7 @@ func (c *cluster) meet() {
 				}
 			}
 			return active >= len(c.nodes)
-		}, 20*time.Second, 5*time.Millisecond, "%s does not see all others", n.instanceID)
+		}, 20*time.Second, 5*time.Millisecond, "%s does not see all members as ACTIVE", n.instanceID)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestThreeProcessesAreACluster(t *testing.T) {
 	c.meet()
 	now := time.Now()
 	first, last := c.nodes["node-a-0"], c.nodes["node-c-0"]
-	require.Equal(t, http.StatusUnauthorized, first.push("/api/v1/push", "", "m", 1, now).status, "a cluster has tenants")
+	require.Equal(t, http.StatusUnauthorized, first.push("/api/v1/push", "", "m", 1, now).status, "a cluster requires the tenant header")
 	for i := range 50 {
 		res := first.push("/api/v1/push", "team-a", fmt.Sprint("m", i), float64(i), now)
 		require.Less(t, res.status, 300, res.body)
@@ -98,8 +98,8 @@ func TestThreeProcessesAreACluster(t *testing.T) {
 		require.Equal(t, "50", n.query("team-a", `count({__name__=~"m.*"})`, now), name)
 		require.Equal(t, "7", n.query("team-a", "m7", now), name)
 		stats := n.do("GET", "/api/v1/user_stats", nil, tenant.HeaderName, "team-a")
-		require.Contains(t, stats.body, `"numSeries":50`, "copies count once")
-		require.Contains(t, n.do("GET", "/ingester/tenants", nil).body, `"series":50`, "%s has a copy", name)
+		require.Contains(t, stats.body, `"numSeries":50`, "replicas count once")
+		require.Contains(t, n.do("GET", "/ingester/tenants", nil).body, `"series":50`, "%s has a replica", name)
 		require.Equal(t, http.StatusOK, n.do("GET", "/healthz", nil).status, name)
 		require.Equal(t, "{\n  \"local\": true\n}\n", n.do("GET", "/store-gateway/status", nil).body)
 	}
@@ -107,7 +107,7 @@ func TestThreeProcessesAreACluster(t *testing.T) {
 	require.Equal(t, http.StatusOK, first.do("POST", "/ingester/flush?tenant=team-a&wait=true", nil).status)
 	for name, n := range c.nodes {
 		run := n.do("POST", "/compactor/run?tenant=team-a&wait=true", nil, "Origin", "http://"+n.http.Address())
-		require.Equal(t, http.StatusOK, run.status, "%s passes it on to the tenant's owner: %s", name, run.body)
+		require.Equal(t, http.StatusOK, run.status, "%s must forward the request to the tenant's owner: %s", name, run.body)
 		form := n.do("POST", "/compactor/run", strings.NewReader("tenant=team-a"), "Content-Type", "application/x-www-form-urlencoded")
 		require.Equal(t, http.StatusAccepted, form.status, "%s: %s", name, form.body)
 		require.Contains(t, n.do("GET", "/compactor?tenant=team-a", nil).body, `"blocks":1`, name)
@@ -121,7 +121,7 @@ func TestThreeProcessesAreACluster(t *testing.T) {
 	}
 	for name, n := range c.nodes {
 		require.Equal(t, "8", n.query("team-a", "m7", now.Add(time.Second)), name)
-		require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status, "of the own state only")
+		require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status, "readiness depends only on local state")
 	}
 
 	c.nodes["node-b-0"].stop()

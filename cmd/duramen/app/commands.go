@@ -56,7 +56,7 @@ func check(cfg Config, stdout io.Writer) error {
 		return err
 	}
 
-	_, err = fmt.Fprintln(stdout, warnings.String()+"the settings are right")
+	_, err = fmt.Fprintln(stdout, warnings.String()+"configuration is valid")
 	return err
 }
 

@@ -86,11 +86,9 @@ func (c *Config) sections() []section {
 // RegisterFlags registers a flag for each setting and sets c to the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Target, "target", roleAll,
-		"The roles that this process plays, separated by commas: distributor, ingester, querier, store-gateway, compactor and "+
-			"ruler; \"all\" is every one of them, \"write\" distributor and ingester, \"read\" querier and store-gateway, \"backend\" "+
-			"store-gateway, compactor and ruler. A process that does not play all is a member of a cluster (memberlist.join).")
+		`Comma-separated list of roles to run: distributor, ingester, querier, store-gateway, compactor, ruler. "all" runs every role, "write" runs distributor and ingester, "read" runs querier and store-gateway, and "backend" runs store-gateway, compactor and ruler. A process that runs only some roles must join a cluster (memberlist.join).`)
 	f.StringVar(&c.DataDir, "data-dir", "./data",
-		"Directory of everything that is kept on local disk. It is created when missing; one process at a time uses it.")
+		"Directory for all local data. It is created if it does not exist. Only one process can use it at a time.")
 	for _, s := range c.sections() {
 		s.config.RegisterFlags(f)
 	}
@@ -108,11 +106,10 @@ func DefaultConfig() Config {
 func (c *Config) Validate() error {
 	errs := []error{c.validateTarget(), c.validateSharedBucket()}
 	if len(c.Ruler.RuleFiles) > 0 && c.clustered() {
-		errs = append(errs, errors.New("ruler.rule_files is set, and this process is a member of a cluster, whose rules are in the bucket: "+
-			"store them by POST /prometheus/config/v1/rules"))
+		errs = append(errs, errors.New("ruler.rule_files is not supported in a cluster, which stores rules in the bucket; use POST /prometheus/config/v1/rules"))
 	}
 	if c.DataDir == "" {
-		errs = append(errs, errors.New("data_dir is empty; use a directory on a local disk such as ./data"))
+		errs = append(errs, errors.New("data_dir is empty; must be a directory on a local disk, such as ./data"))
 	}
 	for _, s := range c.sections() {
 		errs = append(errs, settings.InSection(s.name, s.config.Validate()))
@@ -124,8 +121,7 @@ func (c *Config) Validate() error {
 // bucket inside its own data directory.
 func (c *Config) validateSharedBucket() error {
 	if c.clustered() && c.usesBucket() && c.Bucket.Backend == backend.Filesystem && c.Bucket.Filesystem.Directory == "" {
-		return errors.New("bucket.filesystem.directory is empty, and each member of the cluster would have a bucket below its " +
-			"own data directory; name a directory that all of them share, or use bucket.backend \"s3\"")
+		return errors.New(`bucket.filesystem.directory is empty, so each cluster member would use a separate bucket in its data directory; set a directory that all members share, or set bucket.backend to "s3"`)
 	}
 	return nil
 }
@@ -234,16 +230,14 @@ func (c *Config) clustered() bool {
 }
 
 func (c *Config) validateTarget() error {
-	const right = "use \"all\", or one or more of distributor, ingester, querier, store-gateway, compactor and ruler, " +
-		"or write, read and backend for several of them"
+	const right = `must be "all" or a list of distributor, ingester, querier, store-gateway, compactor, ruler, write, read and backend`
 	for name := range strings.SplitSeq(c.Target, ",") {
 		if rolesNamed(name) == nil {
-			return fmt.Errorf("target is %q; there is no role %q: %s", c.Target, name, right)
+			return fmt.Errorf("target is %q: unknown role %q; %s", c.Target, name, right)
 		}
 	}
 	if len(c.Querier.StoreGatewayAddresses) > 0 && c.hasRole(roleStoreGateway) {
-		return fmt.Errorf("target is %q, whose store-gateway reads blocks itself, and querier.store_gateway_addresses names "+
-			"others; leave out one of them", c.Target)
+		return fmt.Errorf("target is %q, which includes a store-gateway, but querier.store_gateway_addresses is also set; remove one of the two", c.Target)
 	}
 	return nil
 }

@@ -40,15 +40,15 @@ func TestPrecedence(t *testing.T) {
 	}{
 		{"default", "info", nil, nil},
 		{"file", "warn", []string{"-config.file", file}, nil},
-		{"environment before file", "error", []string{"--config.file=" + file}, []string{"DURAMEN_LOG_LEVEL=error"}},
-		{"flag before environment", "debug", []string{"-log.level", "debug"}, []string{"DURAMEN_LOG_LEVEL=error"}},
+		{"environment overrides file", "error", []string{"--config.file=" + file}, []string{"DURAMEN_LOG_LEVEL=error"}},
+		{"flag overrides environment", "debug", []string{"-log.level", "debug"}, []string{"DURAMEN_LOG_LEVEL=error"}},
 		{
-			"flag before all", "debug",
+			"flag overrides environment and file", "debug",
 			[]string{"-log.level=debug", "-config.file=" + file},
 			[]string{"DURAMEN_LOG_LEVEL=error"},
 		},
 		{"file named by the environment", "warn", nil, []string{"DURAMEN_CONFIG_FILE=" + file}},
-		{"a flag that says the default", "info", []string{"-log.level=info", "-config.file=" + file}, nil},
+		{"flag with the default value overrides file", "info", []string{"-log.level=info", "-config.file=" + file}, nil},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			cmd, err := Parse(tc.args, tc.env)
@@ -133,7 +133,7 @@ func TestEveryFlagIsASetting(t *testing.T) {
 		flags[s.Flag] = true
 	}
 	newLayers().Settings.VisitAll(func(f *flag.Flag) {
-		require.True(t, flags[f.Name], "-%s has no place in the configuration file", f.Name)
+		require.True(t, flags[f.Name], "-%s has no key in the configuration file", f.Name)
 	})
 }
 
@@ -195,7 +195,7 @@ func TestWrongSettings(t *testing.T) {
 			name: "missing file", args: []string{"-config.file=/nowhere.yaml"},
 			want: []string{"config.file: open /nowhere.yaml"},
 		},
-		{name: "all of them", args: []string{"-a", "-b"}, want: []string{"-a: ", "-b: "}},
+		{name: "several errors", args: []string{"-a", "-b"}, want: []string{"-a: ", "-b: "}},
 		{
 			name: "limit out of range", args: []string{"-limits.max-series=-1"},
 			want: []string{"limits.max_series is -1; use"},
@@ -207,7 +207,7 @@ func TestWrongSettings(t *testing.T) {
 		{
 			name: "two sections", args: []string{"-limits.max-series=-1", "-log.level=loud", "-log.format=xml"},
 			want: []string{
-				"limits.max_series is -1", `log.level is "loud"; use debug`, `log.format is "xml"; use logfmt or json`,
+				"limits.max_series is -1", `log.level is "loud"; must be debug`, `log.format is "xml"; must be logfmt or json`,
 			},
 		},
 		{
@@ -220,13 +220,13 @@ func TestWrongSettings(t *testing.T) {
 		},
 		{
 			name: "a bucket for each member", args: []string{"-target=ingester"},
-			want: []string{"bucket.filesystem.directory is empty", "all of them share"},
+			want: []string{"bucket.filesystem.directory is empty", "all members share"},
 		},
 		{name: "roles", args: []string{"-target=all,alertmanager"}, want: []string{`role "alertmanager"`}},
-		{name: "no role", args: []string{"-target=storage"}, want: []string{`target is "storage"; there is no role "storage": use "all", or one or more`}},
+		{name: "no role", args: []string{"-target=storage"}, want: []string{`target is "storage": unknown role "storage"; must be "all" or a list of`}},
 		{
-			name: "a gateway that asks another", args: []string{"-target=store-gateway", "-querier.store-gateway-addresses=a:1"},
-			want: []string{"reads blocks itself"},
+			name: "store-gateway with store-gateway addresses", args: []string{"-target=store-gateway", "-querier.store-gateway-addresses=a:1"},
+			want: []string{"includes a store-gateway"},
 		},
 		{
 			name: "ring", args: []string{
@@ -234,16 +234,16 @@ func TestWrongSettings(t *testing.T) {
 				"-ring.heartbeat-timeout=1ms",
 			},
 			want: []string{
-				`ring.instance_id is "a b"`, `ring.instance_zone is "x/y"`, `ring.instance_addr is "0.0.0.0": it stands for`,
+				`ring.instance_id is "a b"`, `ring.instance_zone is "x/y"`, `ring.instance_addr is "0.0.0.0": wildcard address`,
 				"ring.replication-factor is -1, must be",
 			},
 		},
 		{
 			name: "addresses", args: []string{"-querier.store-gateway-addresses=a:1,b,:2,a:1"},
-			want: []string{`has "b": missing port`, `has ":2": the host is missing`, `has "a:1": it is there twice`},
+			want: []string{`has "b": missing port`, `has ":2": missing host`, `has "a:1": duplicate address`},
 		},
 		{
-			name: "s3 without a place", args: []string{"-bucket.backend=s3", "-bucket.s3.sse=AES"},
+			name: "s3 without bucket and endpoint", args: []string{"-bucket.backend=s3", "-bucket.s3.sse=AES"},
 			want: []string{
 				"bucket.s3.bucket_name is empty", "bucket.s3.endpoint is empty", `bucket.s3.sse is "AES"; use none`,
 			},
@@ -274,7 +274,7 @@ func TestWrongSettings(t *testing.T) {
 			want: []string{"grpc_listen_address", "another port"},
 		},
 		{
-			name: "no time to stop", args: []string{"-server.shutdown-timeout=0s"},
+			name: "zero shutdown timeout", args: []string{"-server.shutdown-timeout=0s"},
 			want: []string{"server.shutdown_timeout is 0s"},
 		},
 		{name: "no data", file: "data_dir: ''", want: []string{"data_dir is empty"}},
@@ -454,9 +454,9 @@ func TestTargets(t *testing.T) {
 	cfg := DefaultConfig()
 	cfg.Memberlist.Join = []string{"a:7946"}
 	require.True(t, cfg.clustered())
-	require.True(t, cfg.hasRole(roleStoreGateway), "of a cluster, all reads for others, too")
+	require.True(t, cfg.hasRole(roleStoreGateway), "in a cluster, all includes the store-gateway")
 	require.NoError(t, cfg.Tenancy.HeaderRequired.Set("false"))
-	require.Equal(t, "anonymous", cfg.defaultTenant(), "what is said goes before what is derived")
+	require.Equal(t, "anonymous", cfg.defaultTenant(), "an explicit value overrides auto")
 	cfg.Querier.StoreGatewayAddresses = []string{"b:9095"}
 	require.False(t, cfg.hasRole(roleStoreGateway))
 	cfg = DefaultConfig()

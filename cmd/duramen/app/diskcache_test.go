@@ -16,10 +16,10 @@ func TestDiskCacheIsForBucketsThatAreElsewhere(t *testing.T) {
 		args []string
 		want bool
 	}{
-		"filesystem":            {nil, false},
-		"filesystem, asked for": {[]string{"-chunkstore.disk-cache.max-bytes=100000000"}, true},
-		"S3":                    {s3, true},
-		"S3, not wanted":        {append([]string{"-chunkstore.disk-cache.max-bytes=0"}, s3...), false},
+		"filesystem":          {nil, false},
+		"filesystem, enabled": {[]string{"-chunkstore.disk-cache.max-bytes=100000000"}, true},
+		"S3":                  {s3, true},
+		"S3, disabled":        {append([]string{"-chunkstore.disk-cache.max-bytes=0"}, s3...), false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

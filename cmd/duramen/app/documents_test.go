@@ -32,7 +32,7 @@ func TestExamplesOfObjectStorage(t *testing.T) {
 			_, err := parser.NewParser(parser.Options{}).ParseExpr(text)
 			require.NoError(t, err, text)
 		default:
-			t.Errorf("nothing tests an example of %s", kind)
+			t.Errorf("no check exists for examples of type %s", kind)
 		}
 	}
 	require.Equal(t, map[string]int{"yaml": 3, "json": 2, "promql": 1}, seen)
@@ -67,5 +67,5 @@ func TestExamplesOfACluster(t *testing.T) {
 	require.Len(t, ids, 3)
 	require.Len(t, zones, 3)
 	require.Len(t, listeners, 12)
-	require.True(t, listeners[":7946"], "one of them is where the others look")
+	require.True(t, listeners[":7946"], "one member must listen on the join address")
 }

@@ -229,9 +229,9 @@ func TestThreeReplicasAnswerAsOneIngester(t *testing.T) {
 			require.Equal(t, want, answer(r.fanout, span[0], span[1]), what)
 		}
 	}
-	compare("all are there")
+	compare("all zones available")
 	r.servers[0].Stop()
-	compare("without the own zone")
+	compare("local zone down")
 	r.servers[2].Stop()
 	_, _, err := r.fanout.ChunkQuerier(t.Context(), "t", view, 0, math.MaxInt64)
 	require.ErrorContains(t, err, "ingester-0")

@@ -25,7 +25,7 @@ func TestAnIngesterLeaves(t *testing.T) {
 	require.Less(t, n.push("/api/v1/push", "", "up", 1, time.Now()).status, 300)
 	require.Contains(t, n.do(http.MethodGet, path, nil).body, `"state":"ACTIVE","emptied":false`)
 	n.stop()
-	require.Equal(t, ring.Active, n.ring.Self().State, "a restart")
+	require.Equal(t, ring.Active, n.ring.Self().State, "a plain shutdown keeps the member ACTIVE")
 
 	_, err := New(member("i-2"), n.log)
 	require.ErrorContains(t, err, "ordinal 1 of zone a")

@@ -36,7 +36,7 @@ func TestMembersAskOneAnother(t *testing.T) {
 		}
 		return who, missing
 	}
-	const silence = "this process cannot say anything about compactor status"
+	const silence = "this instance does not serve compactor status requests"
 	for _, n := range c.nodes {
 		who, missing := ask(n)
 		require.Equal(t, []string{"compactor", "second"}, who, n.instanceID)
@@ -51,7 +51,7 @@ func TestMembersAskOneAnother(t *testing.T) {
 	require.True(t, ok)
 	other.ID = "third"
 	_, err := memberrpc.Call(t.Context(), querier.members, other, compactorStatus, nil)
-	require.EqualError(t, err, "at its address is second")
+	require.EqualError(t, err, "the address now belongs to member second")
 	other.Address = ""
 	_, err = memberrpc.Call(t.Context(), querier.members, other, compactorStatus, nil)
 	require.ErrorContains(t, err, "older version")
@@ -60,7 +60,7 @@ func TestMembersAskOneAnother(t *testing.T) {
 	require.Eventually(t, func() bool {
 		who, missing := ask(querier, ring.RoleCompactor)
 		return len(who) == 1 && len(missing) == 0
-	}, 20*time.Second, 5*time.Millisecond, "one that has said goodbye is not missed")
+	}, 20*time.Second, 5*time.Millisecond, "a member that has left is not reported as missing")
 }
 
 // TestCompactorForwardingWithBasicAuth checks that a member forwards a request to the tenant's
@@ -99,14 +99,14 @@ func TestOwnersAnswerBehindPasswords(t *testing.T) {
 	}
 	status, body := run()
 	require.Equal(t, http.StatusNotFound, status, body)
-	require.Contains(t, body, "no blocks in the bucket", "which only the owner says")
+	require.Contains(t, body, "no blocks in the bucket", "only the owner returns this error")
 
 	owner.ring.Update(func(m *ring.Member) { m.Address = freePort(t) })
 	require.Eventually(t, func() bool {
 		status, body = run()
 		return status == http.StatusServiceUnavailable
 	}, 30*time.Second, 5*time.Millisecond)
-	require.Contains(t, body, "looked after by a, which does not answer")
+	require.Contains(t, body, "owned by compactor a, which is unreachable")
 }
 
 // TestClusterHealthReportsZoneFailures checks the summary and the member details while three zones
@@ -150,7 +150,7 @@ func TestTheClusterSaysWhetherAZoneMayFail(t *testing.T) {
 	c.nodes["b-0"].stop()
 	page = ask(c.nodes["a-0"])
 	require.Equal(t, ring.LevelBad, page.Level, page.Sentence)
-	require.Contains(t, page.Sentence, "Or a-0 is cut off: it reaches no other process.")
+	require.Contains(t, page.Sentence, "Instance a-0 cannot reach any other instance")
 }
 
 // TestClusterHealthRefreshesStaleRing checks that the endpoint fetches ring changes that gossip has
@@ -182,7 +182,7 @@ func TestOneProcessSaysHowItIs(t *testing.T) {
 	}
 	ask()
 	require.Equal(t, ring.LevelOK, page.Level, page.Reasons)
-	require.Contains(t, page.Sentence, "One process.")
+	require.Contains(t, page.Sentence, "Single node")
 	require.Len(t, page.Members, 1)
 	require.NotEmpty(t, page.Members[0].Health.Checks)
 	ask("-ingester.min-free-bytes=1000000000000000000")

@@ -43,7 +43,7 @@ func TestMetricsAreNamedWell(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, problems, m.Name)
 		_, change := splitHelp(m.Help)
-		require.NotEmpty(t, change, "the help of %s says what it is, then what a rise means: %s", m.Name, m.Help)
+		require.NotEmpty(t, change, "the help of %s must have a second sentence with details: %s", m.Name, m.Help)
 	}
 	require.Greater(t, count, 50)
 }
@@ -294,7 +294,7 @@ var (
 func parseDesc(text string) (Metric, error) {
 	parts := descText.FindStringSubmatch(text)
 	if parts == nil {
-		return Metric{}, fmt.Errorf("description %s has another form than expected", text)
+		return Metric{}, fmt.Errorf("unexpected format of description %s", text)
 	}
 	name, err := strconv.Unquote(parts[1])
 	if err != nil {
@@ -328,14 +328,13 @@ func metricsReference(t *testing.T) string {
 		}
 		if next, _, _ := strings.Cut(rest, "_"); next != component {
 			component = next
-			fmt.Fprintf(&b, "\n## `%s%s_`\n\n| metric | type | labels | what it is | what a change means |\n|---|---|---|---|---|\n",
+			fmt.Fprintf(&b, "\n## `%s%s_`\n\n| metric | type | labels | description | details |\n|---|---|---|---|---|\n",
 				metricPrefix, component)
 		}
 		what, change := splitHelp(m.Help)
 		fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s |\n", m.Name, m.Type, codes(m.Labels), escapeCell(what), escapeCell(change))
 	}
-	b.WriteString("\n## Of the Go runtime and the process\n\nThese come from the client library and are the same in every " +
-		"Go program on Linux.\n\n| metric | type | labels | what it is |\n|---|---|---|---|\n")
+	b.WriteString("\n## Go runtime and process metrics\n\nThese metrics come from the Prometheus client library. They are the same in every Go program on Linux.\n\n| metric | type | labels | description |\n|---|---|---|---|\n")
 	for _, m := range all {
 		if !strings.HasPrefix(m.Name, metricPrefix) {
 			fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", m.Name, m.Type, codes(m.Labels), escapeCell(m.Help))

@@ -28,7 +28,7 @@ func TestStartsWithoutTheBucket(t *testing.T) {
 	require.Contains(t, health.body, "probe")
 	res := n.do(http.MethodPost, "/ingester/flush?tenant=anonymous&wait=true", nil)
 	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
-	require.Equal(t, "1", n.query("", "up", now), "cut and not shipped")
+	require.Equal(t, "1", n.query("", "up", now), "the block is compacted but not uploaded")
 
 	require.NoError(t, os.Remove(obstacle))
 	res = n.do(http.MethodPost, "/ingester/flush?tenant=anonymous&wait=true", nil)

@@ -20,8 +20,8 @@ type ownMetricsConfig struct {
 
 func (c *ownMetricsConfig) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.Enabled, "own-metrics.enabled", true,
-		"Write the process' own metrics, those of /metrics, to the tenant "+ownmetrics.Tenant+" every 15 seconds. Only a single node "+
-			"does it, and evaluates the alerts of deploy/prometheus/alerts.yml over them: have a Prometheus scrape the members of a cluster.")
+		"Enable self-monitoring: write the metrics of /metrics to the tenant "+ownmetrics.Tenant+" every 15 seconds, and evaluate "+
+			"the alerts of deploy/prometheus/alerts.yml on them. Applies only to a single node. In a cluster, scrape the instances with Prometheus.")
 }
 
 func (c *ownMetricsConfig) Validate() error { return nil }

@@ -38,7 +38,7 @@ func (a *App) pageRoutes() (table []httpserver.Route) {
 // serveAbout serves / on a process without the web UI. It shows the version, the roles, the
 // readiness and where to find the UI.
 func (a *App) serveAbout(w http.ResponseWriter, r *http.Request) {
-	state, pages := "ready", "a process with the role querier"
+	state, pages := "ready", "any instance with the querier role"
 	if err := a.notReady(r.Context()); err != nil {
 		state = "not ready: " + err.Error()
 	}
@@ -47,7 +47,7 @@ func (a *App) serveAbout(w http.ResponseWriter, r *http.Request) {
 			pages = "http://" + m.HTTPAddress + "/"
 		}
 	}
-	fmt.Fprintf(w, "%s\nroles: %s\n%s\nPages are served by %s\n", a.build.Line("duramen"), strings.Join(a.cfg.roles(), ", "), state, pages)
+	fmt.Fprintf(w, "%s\nroles: %s\n%s\nThe web UI is served by %s\n", a.build.Line("duramen"), strings.Join(a.cfg.roles(), ", "), state, pages)
 }
 
 // serveBaseURL serves /prometheus, the URL of a data source. Some clients probe that URL and expect
@@ -62,8 +62,9 @@ func serveBaseURL(w http.ResponseWriter, r *http.Request) {
 		httpserver.Redirect(to).ServeHTTP(w, r)
 		return
 	}
-	_, _ = io.WriteString(w, "This is the base URL of a Prometheus API, for a datasource of Grafana for instance. Queries are at "+
-		apiPrefix+"/api/v1/query\n") // the client is gone when this fails
+	// A write error means that the client has disconnected.
+	_, _ = io.WriteString(w, "This is the base URL of the Prometheus API. Use it as the URL of a Grafana data source. "+
+		"Send queries to "+apiPrefix+"/api/v1/query\n")
 }
 
 // serveVersion serves /version. As in Prometheus, it returns the build information without the API

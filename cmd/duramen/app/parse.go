@@ -41,12 +41,12 @@ func newLayers() *layers {
 	l.Commands = flag.NewFlagSet("commands", flag.ContinueOnError)
 	l.cfg.RegisterFlags(l.Settings)
 	f := l.Commands
-	f.StringVar(&l.configFile, settings.ConfigFileFlag, "", "YAML file with settings. Environment and flags go before it.")
-	f.Bool(string(Check), false, "Check the settings and the files that they name, say what is wrong, and end.")
-	f.Bool(string(Print), false, "Print the settings in force as a configuration file, and end.")
-	f.Bool(string(Version), false, "Print the version, and end.")
-	f.Bool("h", false, "Print this help, and end.")
-	f.Bool(string(Help), false, "Print this help, and end.")
+	f.StringVar(&l.configFile, settings.ConfigFileFlag, "", "Path of the YAML configuration file. Environment variables and flags override it.")
+	f.Bool(string(Check), false, "Validate the configuration and the files that it refers to, then exit.")
+	f.Bool(string(Print), false, "Print the effective configuration as YAML, then exit.")
+	f.Bool(string(Version), false, "Print the version, then exit.")
+	f.Bool("h", false, "Print this help, then exit.")
+	f.Bool(string(Help), false, "Print this help, then exit.")
 	return l
 }
 

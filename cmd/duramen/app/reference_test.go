@@ -16,7 +16,7 @@ import (
 )
 
 // update makes TestReferencesAreFresh rewrite the generated references. go generate sets it.
-var update = flag.Bool("update", false, "write docs/configuration.md and docs/metrics.md anew")
+var update = flag.Bool("update", false, "regenerate docs/configuration.md and docs/metrics.md")
 
 func TestReferencesAreFresh(t *testing.T) {
 	for file, want := range map[string]string{"configuration.md": configurationReference(t), "metrics.md": metricsReference(t)} {
@@ -73,7 +73,7 @@ func configurationReference(t *testing.T) string {
 			if nested {
 				title = "`" + section + "`"
 			}
-			fmt.Fprintf(&b, "\n## %s\n\n| setting | type | default | meaning |\n|---|---|---|---|\n", title)
+			fmt.Fprintf(&b, "\n## %s\n\n| setting | type | default | description |\n|---|---|---|---|\n", title)
 		}
 		fmt.Fprintf(&b, "| `%s` | %s | `%s` | %s |\n", s.Path, s.Type, cmp.Or(s.Default, `""`), escapeCell(s.Help))
 	}

@@ -43,7 +43,7 @@ func (a *App) newRouter() http.Handler {
 		Started:       a.started.Load,
 		ResolveTenant: a.withTenant,
 		GuardDestructive: func(destroys func(*http.Request) bool, next http.Handler) http.Handler {
-			return a.access.Require("this destroys data", destroys, next)
+			return a.access.Require("deleting data", destroys, next)
 		},
 		NotFound: a.notFound,
 		Tracing:  a.tracing,
@@ -65,7 +65,7 @@ func (a *App) routes() (table []httpserver.Route) {
 	get, post, getPost := []string{http.MethodGet}, []string{http.MethodPost}, []string{http.MethodGet, http.MethodPost}
 	add := func(routes ...httpserver.Route) { table = append(table, routes...) }
 	always := func(*http.Request) bool { return true }
-	const showsAll = "this shows all tenants"
+	const showsAll = "listing all tenants"
 	queries := a.cfg.hasRole(roleQuerier)
 
 	if a.cfg.hasRole(roleDistributor) {
@@ -196,7 +196,7 @@ func tellSenders(push http.Handler) http.Handler {
 			return
 		}
 		// A write error means that the client has disconnected.
-		_, _ = io.WriteString(w, "remote write is taken here, by POST\n")
+		_, _ = io.WriteString(w, "this is the remote-write endpoint; send samples with POST\n")
 	})
 }
 
@@ -228,16 +228,16 @@ func (a *App) withTenant(next http.Handler) http.Handler {
 
 // notFound responds with status 404, and adds a hint if the path resembles a common mistake.
 func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
-	hint := "see / for what there is"
+	hint := "see / for an overview"
 	switch path := r.URL.Path; {
 	case strings.HasSuffix(path, "/otlp/v1/metrics"):
-		hint = "OTLP is not taken yet; remote write is at /api/v1/push"
+		hint = "OTLP is not supported yet; remote write is at /api/v1/push"
 	case strings.HasPrefix(path, "/api/v1/") || strings.HasPrefix(path, "/api/prom/api/v1/"):
 		hint = "the Prometheus API is at " + apiPrefix + "/api/v1/…"
 	case a.ring == nil && slices.Contains([]string{"/ring", "/ring/forget", "/memberlist", "/ingester/prepare-shutdown"}, path):
-		hint = "this process is no member of a cluster"
+		hint = "this instance is not part of a cluster"
 	}
-	http.Error(w, "404: nothing at "+r.URL.Path+"; "+hint, http.StatusNotFound)
+	http.Error(w, "404 not found: "+r.URL.Path+"; "+hint, http.StatusNotFound)
 }
 
 // traceTenant is a middleware that adds the tenant ID to the span of the request.

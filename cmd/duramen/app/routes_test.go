@@ -43,9 +43,9 @@ func TestRoutes(t *testing.T) {
 		{"GET", "/api/v1/user_stats", nil, 200, `{"ingestionRate":0,"numSeries":0,"APIIngestionRate":0,"RuleIngestionRate":0}`},
 		{"GET", "/api/v1/user_limits", nil, 200, `"max_global_series_per_user":0`},
 		{"GET", "/api/v1/tenants", nil, 200, `"tenants":[]`},
-		{"GET", "/api/v1/tenants?limit=0", nil, 400, "use 1 to 10000"},
+		{"GET", "/api/v1/tenants?limit=0", nil, 400, "must be between 1 and 10000"},
 		{"GET", "/api/v1/tenants?sort=size", nil, 400, "size_bytes"},
-		{"GET", "/api/v1/tenants?since=2d", nil, 400, "up to 24h"},
+		{"GET", "/api/v1/tenants?since=2d", nil, 400, "at most 24h"},
 		{"GET", "/api/v1/tenants?tenant=a/b", nil, 400, "tenant ID"},
 		{"GET", "/healthz", nil, 200, `"status": "ok"`},
 		{"GET", "/metrics", nil, 200, "duramen_build_info{"},
@@ -58,13 +58,13 @@ func TestRoutes(t *testing.T) {
 		{"GET", "/assets/none.js", nil, 404, ""},
 		{"GET", "/log-level", nil, 200, "debug\n"},
 		{"PUT", "/log-level?level=info", nil, 200, "info\n"},
-		{"POST", "/log-level?level=loud", nil, 400, `parameter level is "loud"; use debug, info`},
+		{"POST", "/log-level?level=loud", nil, 400, `parameter level is "loud"; must be debug, info`},
 		{"GET", "/debug/pprof/", nil, 200, "goroutine"},
 		{"GET", "/debug/pprof/heap", nil, 200, ""},
 		{"GET", "/debug/pprof/cmdline", nil, 200, "app.test"},
 		{"GET", "/debug/pprof/symbol", nil, 200, ""},
 		{"POST", "/ready", nil, 405, "use GET"},
-		{"GET", "/api/v1/push", nil, 200, "by POST"},
+		{"GET", "/api/v1/push", nil, 200, "with POST"},
 		{"HEAD", "/api/v1/write", nil, 200, ""},
 		{"PUT", "/api/prom/push", nil, 405, "use POST or GET"},
 		{"DELETE", "/prometheus/api/v1/query", nil, 405, "use GET or POST"},
@@ -89,7 +89,7 @@ func TestRoutes(t *testing.T) {
 		{"GET", "/compactor/delete_tenant_status", []string{tenant.HeaderName, "purged"}, 200, `"state":"grace"`},
 		{"POST", "/prometheus/api/v1/write", []string{"Content-Type", "text/plain"}, 415, ""},
 		{"POST", "/prometheus/api/v1/push", nil, 404, "remote write is at /api/v1/push"},
-		{"GET", "/nowhere", nil, 404, "see / for what there is"},
+		{"GET", "/nowhere", nil, 404, "see / for an overview"},
 		{"GET", "/api/v1/query?query=1%2B1", nil, 200, `"2"`},
 		{"GET", "/api/v1/status/buildinfo", nil, 200, `"version":"3.`},
 		{"DELETE", "/api/v1/query", nil, 405, "use GET or POST"},
@@ -107,7 +107,7 @@ func TestRoutes(t *testing.T) {
 		{"GET", "/api/v1/push/api/v1/query", nil, 404, "the Prometheus API at /prometheus"},
 		{"GET", "/api/prom/api/v1/query", nil, 404, "the Prometheus API is at /prometheus/api/v1/"},
 		{"POST", "/api/v1/otlp/v1/metrics", nil, 404, "OTLP is not taken yet"},
-		{"GET", "/ring", nil, 404, "no member of a cluster"},
+		{"GET", "/ring", nil, 404, "not part of a cluster"},
 		{"GET", "/prometheus/api/v1/query?query=1%2B1", nil, 200, `"2"`},
 		{"GET", "/prometheus/api/v1/query?query=%29", nil, 400, `"errorType":"bad_data"`},
 		{"GET", "/prometheus/api/v1/status/buildinfo", nil, 200, `"version":"3.`},
@@ -291,7 +291,7 @@ func TestTheHeaderCanBeDemanded(t *testing.T) {
 	require.Equal(t, http.StatusUnauthorized, n.do("GET", "/prometheus/api/v1/query?query=1", nil).status)
 	require.Equal(t, http.StatusNoContent, n.do("OPTIONS", "/prometheus/api/v1/query", nil).status)
 	require.Equal(t, http.StatusOK, n.do("GET", "/prometheus/api/v1/query?query=1", nil, tenant.HeaderName, "a").status)
-	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status, "what is no tenant's needs no header")
+	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status, "routes without a tenant need no header")
 }
 
 // TestEveryRouteIsDocumented checks that the API reference and the route table list the same paths.

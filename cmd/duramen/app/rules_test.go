@@ -50,7 +50,7 @@ func TestARulerBesideOthers(t *testing.T) {
 		require.NotContains(t, state.body, "warnings")
 		require.Contains(t, ask(n, "GET", "/api/v1/rule_groups", "").body, `"ruler":"ruler-0"`, n.instanceID)
 	}
-	require.Contains(t, ask(querier, "GET", "/api/v1/queries/heavy", "").body, "vector(7)", "what rules ask is seen with the other queries")
+	require.Contains(t, ask(querier, "GET", "/api/v1/queries/heavy", "").body, "vector(7)", "rule queries appear among the top queries")
 }
 
 // TestSingleNodeLoadsRuleFilesAndBuiltInAlerts also checks that a cluster rejects rule files.

@@ -37,28 +37,20 @@ type serverConfig struct {
 
 func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.HTTPListenAddress, "server.http-listen-address", ":9009",
-		"Address of the HTTP server: writes, queries, metrics, health and this process' pages.")
+		"Listen address of the HTTP server, which serves remote write, queries, metrics, health checks and the web UI.")
 	f.StringVar(&c.GRPCListenAddress, "server.grpc-listen-address", ":9095",
-		"Address on which members of a cluster and store-gateways answer other processes. There are no passwords: keep it inside "+
-			"your network, or demand certificates (server.grpc_tls.client_ca_file). A process that is neither does not listen.")
+		"Listen address of the gRPC server. Only cluster members and store-gateways listen on it. gRPC has no password authentication, so keep the address on a private network or require client certificates (server.grpc_tls.client_ca_file).")
 	duration.Var(f, &c.ShutdownDelay, "server.shutdown-delay", 0,
-		"How long after SIGTERM requests are still served while /ready says 503 and each answer asks for its connection to be "+
-			"closed. Behind a load balancer set it to more than the time in which that notices, such as 10s; then a restart "+
-			"fails no request.")
+		"Time to keep serving requests after SIGTERM. During this time /ready returns 503 and each response closes its connection. To restart without failed requests, set it above the time that your load balancer needs to notice, such as 10s.")
 	duration.Var(f, &c.ShutdownTimeout, "server.shutdown-timeout", 30*time.Second,
-		"How long requests that are running may go on after SIGTERM before their connections are closed.")
+		"Maximum time to wait for running requests during shutdown. Their connections are closed afterwards.")
 	f.StringVar(&c.WebConfigFile, "server.web-config-file", "",
-		"File that says how the HTTP server is protected, as Prometheus' --web.config.file: TLS, passwords, headers, a limit of "+
-			"requests. It goes for every path, /ready and /metrics included.")
+		"Path of a web configuration file in the format of Prometheus' --web.config.file. It configures TLS, basic authentication, response headers and a rate limit. It applies to every path, including /ready and /metrics.")
 	f.StringVar(&c.CORSOrigin, "server.cors-origin", "",
-		"Web pages of which other origins may read answers of the Prometheus API, as Prometheus' --web.cors.origin: a regular "+
-			"expression for the whole origin, such as https://(grafana|perses)\\.example\\.com; .* is any. Empty: none. Where "+
-			"server.http_listen_address is on loopback, browsers may also open this server by the names that it matches.")
+		"Regular expression for the origins that may call the Prometheus API from a browser (CORS), like Prometheus' --web.cors.origin. It must match the whole origin, such as https://(grafana|perses)\\.example\\.com. Use .* to allow all origins. Empty allows none. If server.http_listen_address is a loopback address, matching host names are also exempt from the DNS rebinding protection.")
 	c.EnableAdminAPI = settings.Auto
 	f.Var(&c.EnableAdminAPI, "server.enable-admin-api",
-		"Answer requests that destroy data: to delete series or a tenant, and to forget an ingester whose samples may be lost by "+
-			"it. Otherwise they get 403. auto: true when server.http_listen_address is on loopback, for URLs that name localhost or "+
-			"a loopback address. Behind a proxy on the same machine set it to false, or whoever reaches the proxy may delete.")
+		`Enable the admin API: deleting series and tenants, removing an ingester from the ring with data loss, and viewing all tenants. If disabled, these requests get status 403. "auto" enables it only if server.http_listen_address and the host of the request URL are both loopback. Set it to false behind a proxy on the same host, or every client of the proxy may be able to delete data.`)
 	c.GRPCTLS.RegisterFlags("server.grpc-tls", f)
 }
 
@@ -69,22 +61,21 @@ func (c *serverConfig) Validate() error {
 		{"grpc_listen_address", c.GRPCListenAddress, ":9095"},
 	} {
 		if err := settings.ValidateAddress(a.value); err != nil {
-			errs = append(errs, fmt.Errorf("%s is %q: %w; use host:port or :port, such as %s",
+			errs = append(errs, fmt.Errorf("%s is %q: %w; must be host:port or :port, such as %s",
 				a.field, a.value, err, a.example))
 		}
 	}
 	if c.HTTPListenAddress == c.GRPCListenAddress && !strings.HasSuffix(c.HTTPListenAddress, ":0") {
-		errs = append(errs, fmt.Errorf("grpc_listen_address is %q, as is http_listen_address; use another port, such as "+
-			":9095", c.GRPCListenAddress))
+		errs = append(errs, fmt.Errorf("grpc_listen_address is %q, the same as http_listen_address; use another port, such as :9095", c.GRPCListenAddress))
 	}
 	if _, err := c.corsOrigin(); err != nil {
-		errs = append(errs, fmt.Errorf("cors_origin is %q: %w; use a regular expression such as https://grafana\\.example\\.com", c.CORSOrigin, err))
+		errs = append(errs, fmt.Errorf("cors_origin is %q: %w; must be a regular expression such as https://grafana\\.example\\.com", c.CORSOrigin, err))
 	}
 	if c.ShutdownDelay < 0 {
-		errs = append(errs, fmt.Errorf("shutdown_delay is %v; use 0 or a positive duration such as 10s", duration.Text(c.ShutdownDelay)))
+		errs = append(errs, fmt.Errorf("shutdown_delay is %v; must not be negative", duration.Text(c.ShutdownDelay)))
 	}
 	if c.ShutdownTimeout <= 0 {
-		errs = append(errs, fmt.Errorf("shutdown_timeout is %v; use a positive duration such as 30s", duration.Text(c.ShutdownTimeout)))
+		errs = append(errs, fmt.Errorf("shutdown_timeout is %v; must be positive, such as 30s", duration.Text(c.ShutdownTimeout)))
 	}
 	return errors.Join(append(errs, settings.InSection("grpc_tls", c.GRPCTLS.Validate()))...)
 }
@@ -107,9 +98,7 @@ type querierConfig struct {
 func (c *querierConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Config.RegisterFlags(f)
 	f.Var(settings.NewList(&c.StoreGatewayAddresses), "querier.store-gateway-addresses",
-		"Store-gateways that read blocks for this process, host:port, separated by commas or given several times. The list is "+
-			"fixed; a name stands for one member, whatever addresses it has. Empty means that it reads them itself or, in a "+
-			"cluster and without the role store-gateway, that those of the ring do.")
+		"Static list of store-gateways (host:port) that read blocks for this querier. Separate addresses with commas or repeat the flag. Each name counts as one store-gateway, even if it resolves to several IP addresses. If empty, the querier reads blocks itself, except that a cluster member without the store-gateway role uses the store-gateways of the ring.")
 }
 
 func (c *querierConfig) Validate() error {
@@ -118,12 +107,12 @@ func (c *querierConfig) Validate() error {
 		err := settings.ValidateAddress(address)
 		switch {
 		case err == nil && strings.HasPrefix(address, ":"):
-			err = errors.New("the host is missing")
+			err = errors.New("missing host")
 		case err == nil && slices.Contains(c.StoreGatewayAddresses[:i], address):
-			err = errors.New("it is there twice")
+			err = errors.New("duplicate address")
 		}
 		if err != nil {
-			errs = append(errs, fmt.Errorf("store_gateway_addresses has %q: %w; use host:port, such as gateway-1:9095",
+			errs = append(errs, fmt.Errorf("store_gateway_addresses has %q: %w; must be host:port, such as gateway-1:9095",
 				address, err))
 		}
 	}
@@ -143,9 +132,7 @@ func (c *rulerConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Evaluation.RegisterFlags(f)
 	c.Notify.RegisterFlags(f)
 	f.Var(settings.NewList(&c.RuleFiles), "ruler.rule-files",
-		"Files with rules in Prometheus' format, for tenancy.default_tenant: names, or patterns such as rules/*.yml, separated by commas or "+
-			"given several times. They are read again when they change; one with a fault keeps the rules that it had. For a single node: "+
-			"in a cluster store rules by POST /prometheus/config/v1/rules.")
+		"Prometheus rule files for the tenant tenancy.default_tenant, as paths or glob patterns such as rules/*.yml. Separate them with commas or repeat the flag. Files are reloaded when they change, and an invalid file keeps its previous rules. Supported only on a single node. In a cluster, use POST /prometheus/config/v1/rules.")
 }
 
 func (c *rulerConfig) Validate() error {
@@ -162,11 +149,9 @@ type tenancyConfig struct {
 func (c *tenancyConfig) RegisterFlags(f *flag.FlagSet) {
 	c.HeaderRequired = settings.Auto
 	f.Var(&c.HeaderRequired, "tenancy.header-required",
-		"Answer 401 to requests without the header X-Scope-OrgID. Otherwise they belong to tenancy.default_tenant. auto: "+
-			"true in a cluster, false on a single node.")
+		`Reject requests without the X-Scope-OrgID header with status 401. If false, they belong to tenancy.default_tenant. "auto" means true in a cluster and false on a single node.`)
 	f.StringVar(&c.DefaultTenant, "tenancy.default-tenant", tenant.Anonymous,
-		"The tenant of requests without the header X-Scope-OrgID. With the bucket of a Cortex that ran without "+
-			"authentication it is \"fake\".")
+		`Tenant ID of requests without the X-Scope-OrgID header. Set it to "fake" to use the bucket of a Cortex installation that ran without authentication.`)
 }
 
 func (c *tenancyConfig) Validate() error {

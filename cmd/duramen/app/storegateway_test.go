@@ -33,7 +33,7 @@ func TestAStoreGatewayReadsForAQuerier(t *testing.T) {
 	metrics := gateway.do("GET", "/metrics", nil).body
 	require.Contains(t, metrics, `duramen_storegateway_sent_series_total 1`)
 	require.Contains(t, metrics, `duramen_grpc_requests_total{code="`)
-	require.NotContains(t, n.do("GET", "/metrics", nil).body, "duramen_chunkstore_pool", "it reads no block itself")
+	require.NotContains(t, n.do("GET", "/metrics", nil).body, "duramen_chunkstore_pool", "the querier must not read blocks itself")
 	require.Contains(t, n.do("GET", "/store-gateway/status", nil).body, `"connection": "ready"`)
 	require.Equal(t, "{}\n", gateway.do("GET", "/store-gateway/status", nil).body)
 
@@ -42,7 +42,7 @@ func TestAStoreGatewayReadsForAQuerier(t *testing.T) {
 	res := n.do("GET", "/prometheus/api/v1/query?query=up&time="+old.Add(time.Second).UTC().Format(time.RFC3339), nil, "X-Scope-OrgID", "team-a")
 	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
 	require.Contains(t, res.body, "store-gateway "+address)
-	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status, "of the own state only")
+	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status, "readiness depends only on local state")
 	startGateway(t, bucket, "-server.grpc-listen-address="+address)
 	require.Eventually(t, func() bool {
 		res := n.do("GET", "/prometheus/api/v1/query?query=up&time="+old.Add(time.Second).UTC().Format(time.RFC3339), nil, "X-Scope-OrgID", "team-a")

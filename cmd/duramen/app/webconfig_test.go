@@ -58,14 +58,14 @@ func TestAWebConfigFileGuardsEveryPath(t *testing.T) {
 	require.NoError(t, os.WriteFile(file, []byte("tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {other: "+
 		hashOfSecret+"}\n"), 0o600))
 	status, _ = get("/ready", "prom", "secret")
-	require.Equal(t, http.StatusUnauthorized, status, "the file is read anew")
+	require.Equal(t, http.StatusUnauthorized, status, "the file is reloaded")
 	status, _ = get("/ready", "other", "secret")
 	require.Equal(t, http.StatusOK, status)
 	plain, err := tls.Dial("tcp", a.http.Address(), &tls.Config{MinVersion: tls.VersionTLS12})
 	if err == nil {
 		_ = plain.Close()
 	}
-	require.Error(t, err, "the certificate is of the test's own authority")
+	require.Error(t, err, "the system does not trust the test CA")
 }
 
 // runProtected runs an App that requires TLS or a password until the test ends. It returns once the
@@ -90,11 +90,11 @@ func TestAWebConfigFileThatCannotBe(t *testing.T) {
 	cert, key := authority.Issue(t, "one")
 	_, otherKey := authority.Issue(t, "two")
 	for name, tc := range map[string]struct{ file, want string }{
-		"an unknown field":   {"basic_auth: {}", "basic_auth"},
-		"a plain password":   {"basic_auth_users: {prom: secret}", "hash"},
-		"no certificate":     {"tls_server_config: {cert_file: /nowhere, key_file: " + key + "}", "/nowhere"},
-		"another's key":      {"tls_server_config: {cert_file: " + cert + ", key_file: " + otherKey + "}", "does not match"},
-		"half a certificate": {"tls_server_config: {cert_file: " + cert + "}", "key_file"},
+		"an unknown field":        {"basic_auth: {}", "basic_auth"},
+		"a plain password":        {"basic_auth_users: {prom: secret}", "hash"},
+		"no certificate":          {"tls_server_config: {cert_file: /nowhere, key_file: " + key + "}", "/nowhere"},
+		"mismatched key":          {"tls_server_config: {cert_file: " + cert + ", key_file: " + otherKey + "}", "does not match"},
+		"certificate without key": {"tls_server_config: {cert_file: " + cert + "}", "key_file"},
 	} {
 		file := writeFile(t, tc.file)
 		cmd, err := Parse([]string{"-config.check", "-server.web-config-file=" + file}, nil)

@@ -20,8 +20,8 @@ const traceIDPlace = "TRACE_ID"
 
 func (c *webConfig) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.TraceURL, "web.trace-url", "",
-		"URL at which people see a trace, with "+traceIDPlace+" in place of its ID, such as https://jaeger.example.com/trace/"+traceIDPlace+
-			": exemplars on graphs lead there. Empty: they lead nowhere.")
+		"URL template for links from exemplars to traces in the web UI. "+traceIDPlace+" is replaced with the trace ID, as in "+
+			"https://jaeger.example.com/trace/"+traceIDPlace+". If empty, exemplars have no links.")
 }
 
 func (c *webConfig) Validate() error {
@@ -30,7 +30,7 @@ func (c *webConfig) Validate() error {
 	}
 	u, err := url.Parse(strings.ReplaceAll(c.TraceURL, traceIDPlace, "0"))
 	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || !strings.Contains(c.TraceURL, traceIDPlace) {
-		return fmt.Errorf("trace_url is %q; use a URL that begins with http:// or https:// and has %s in it", c.TraceURL, traceIDPlace)
+		return fmt.Errorf("trace_url is %q; must be an http or https URL that contains %s", c.TraceURL, traceIDPlace)
 	}
 	return nil
 }

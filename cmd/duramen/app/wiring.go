@@ -232,7 +232,7 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 func registerBuildInfo(reg prometheus.Registerer, b buildinfo.Info) {
 	promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 		Name: "duramen_build_info",
-		Help: "Always 1; the labels say what runs. A change is a deployment.",
+		Help: "A metric with the constant value 1. Its labels give the version, revision, Go version and Prometheus version of the build.",
 		ConstLabels: prometheus.Labels{
 			"version": b.Version, "revision": b.Revision, "goversion": runtime.Version(), "prometheus": b.Prometheus,
 		},

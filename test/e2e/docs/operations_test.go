@@ -130,7 +130,7 @@ func TestUpgrade(t *testing.T) {
 	s := tell(t, "upgrade")
 	s.node("")
 	s.write(20)
-	require.Equal(t, "the settings are right\n", s.step(), "while the old one runs")
+	require.Equal(t, "configuration is valid\n", s.step(), "while the old one runs")
 	s.stop()
 	s.node("")
 	s.requireAll(20)
