@@ -41,7 +41,7 @@ func command(t *testing.T, args ...string) (*exec.Cmd, string) {
 	return cmd, stderr.Name()
 }
 
-func read(t *testing.T, name string) string {
+func readFile(t *testing.T, name string) string {
 	t.Helper()
 	data, err := os.ReadFile(name)
 	require.NoError(t, err)
@@ -52,12 +52,12 @@ var listening = regexp.MustCompile(`msg=listening .*address=(\S+)`)
 
 // waitReady waits until /ready of the process returns 200, and returns the base URL. It finds the
 // address in the log file.
-func ready(t *testing.T, log string) string {
+func waitReady(t *testing.T, log string) string {
 	t.Helper()
 	var url string
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: time.Second}
 	require.Eventually(t, func() bool {
-		match := listening.FindStringSubmatch(read(t, log))
+		match := listening.FindStringSubmatch(readFile(t, log))
 		if match == nil {
 			return false
 		}
@@ -74,26 +74,26 @@ func ready(t *testing.T, log string) string {
 	return url
 }
 
-func TestSignalsEndTheProcessInOrder(t *testing.T) {
+func TestSignalsShutDownGracefully(t *testing.T) {
 	for _, sig := range []os.Signal{syscall.SIGTERM, os.Interrupt} {
 		cmd, log := command(t, "-data-dir="+t.TempDir(), "-server.http-listen-address=127.0.0.1:0")
 		require.NoError(t, cmd.Start())
-		ready(t, log)
+		waitReady(t, log)
 		require.NoError(t, cmd.Process.Signal(sig))
-		require.NoError(t, cmd.Wait(), read(t, log))
-		require.Contains(t, read(t, log), "msg=stopped")
+		require.NoError(t, cmd.Wait(), readFile(t, log))
+		require.Contains(t, readFile(t, log), "msg=stopped")
 	}
 }
 
 // TestAcknowledgedSamplesSurviveKill is a small version of the end-to-end test that uses a real
 // Prometheus.
-func TestKilledAndRestartedItKeepsWhatItAcknowledged(t *testing.T) {
+func TestAcknowledgedSamplesSurviveKill(t *testing.T) {
 	dir, now := t.TempDir(), time.Now()
 	const rounds, series = 3, 500
 	for round := range rounds {
 		cmd, log := command(t, "-data-dir="+dir, "-server.http-listen-address=127.0.0.1:0")
 		require.NoError(t, cmd.Start())
-		url := ready(t, log) // The killed process no longer holds the lock.
+		url := waitReady(t, log) // The killed process no longer holds the lock.
 		require.Equal(t, fmt.Sprint(round*series), total(t, url, now))
 		push(t, url, round*series, series, now)
 		require.NoError(t, cmd.Process.Kill())
@@ -101,9 +101,9 @@ func TestKilledAndRestartedItKeepsWhatItAcknowledged(t *testing.T) {
 	}
 	cmd, log := command(t, "-data-dir="+dir, "-server.http-listen-address=127.0.0.1:0")
 	require.NoError(t, cmd.Start())
-	require.Equal(t, fmt.Sprint(rounds*series), total(t, ready(t, log), now))
+	require.Equal(t, fmt.Sprint(rounds*series), total(t, waitReady(t, log), now))
 	require.NoError(t, cmd.Process.Signal(syscall.SIGTERM))
-	require.NoError(t, cmd.Wait(), read(t, log))
+	require.NoError(t, cmd.Wait(), readFile(t, log))
 }
 
 // push writes one sample of value 1 for each of n series and expects them to be acknowledged.
@@ -133,12 +133,12 @@ func total(t *testing.T, url string, at time.Time) string {
 	return match[1]
 }
 
-type answer struct {
+type response struct {
 	status int
 	body   string
 }
 
-func do(t *testing.T, method, url string, body io.Reader) answer {
+func do(t *testing.T, method, url string, body io.Reader) response {
 	t.Helper()
 	req, err := http.NewRequestWithContext(t.Context(), method, url, body)
 	require.NoError(t, err)
@@ -148,7 +148,7 @@ func do(t *testing.T, method, url string, body io.Reader) answer {
 	data, err := io.ReadAll(res.Body)
 	require.NoError(t, err)
 	require.NoError(t, res.Body.Close())
-	return answer{res.StatusCode, string(data)}
+	return response{res.StatusCode, string(data)}
 }
 
 func TestExitCodes(t *testing.T) {
@@ -181,9 +181,9 @@ func TestExitCodes(t *testing.T) {
 			err := cmd.Run()
 			require.Equal(t, tc.code, cmd.ProcessState.ExitCode(), "%v", err)
 			require.Contains(t, stdout.String(), tc.stdout)
-			require.Contains(t, read(t, log), tc.stderr)
+			require.Contains(t, readFile(t, log), tc.stderr)
 			if tc.code == 0 {
-				require.Empty(t, strings.TrimSpace(read(t, log)))
+				require.Empty(t, strings.TrimSpace(readFile(t, log)))
 			}
 		})
 	}

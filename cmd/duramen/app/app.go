@@ -62,12 +62,12 @@ import (
 
 // App is a Duramen process with all its components. New builds it, and Run starts and stops it.
 type App struct {
-	cfg   Config
-	log   *slog.Logger
-	level *slog.LevelVar
-	reg   registry
-	build buildinfo.Info
-	began time.Time
+	cfg       Config
+	log       *slog.Logger
+	level     *slog.LevelVar
+	reg       registry
+	build     buildinfo.Info
+	startTime time.Time
 
 	// The wiring table builds these components. A field is nil if no role of the process needs it.
 	// A ruler has its own querier and distributor.
@@ -116,7 +116,7 @@ type App struct {
 	replicator *replication.Replicator
 	fanout     *fanout.Fanout
 
-	parts      []builtPart // in start order
+	components []builtComponent // in start order
 	closers    []func() error
 	routeTable []httpserver.Route
 	started    atomic.Bool // true once all components have started; never reset
@@ -125,8 +125,8 @@ type App struct {
 
 // builtComponent is an entry of the wiring table together with the service that its build function
 // returned.
-type builtPart struct {
-	part
+type builtComponent struct {
+	component
 	service *service.Service
 }
 
@@ -138,31 +138,31 @@ type registry interface {
 
 // New builds all components of the configured roles, without starting them. It locks the data
 // directory and opens the bucket. Log messages are written to logOutput.
-func New(cfg Config, logTo io.Writer) (*App, error) {
-	return newApp(cfg, logTo, prometheus.NewRegistry())
+func New(cfg Config, logOutput io.Writer) (*App, error) {
+	return newApp(cfg, logOutput, prometheus.NewRegistry())
 }
 
-func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
-	log, level, err := logging.New(cfg.Log, logTo)
+func newApp(cfg Config, logOutput io.Writer, reg registry) (*App, error) {
+	log, level, err := logging.New(cfg.Log, logOutput)
 	if err != nil {
 		return nil, err
 	}
 
-	a := &App{cfg: cfg, log: log, level: level, reg: reg, build: buildinfo.Read(), began: time.Now()}
+	a := &App{cfg: cfg, log: log, level: level, reg: reg, build: buildinfo.Read(), startTime: time.Now()}
 	a.reg.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	registerBuildInfo(a.reg, a.build)
 	a.healthMetrics = prometheus.NewRegistry()
 
 	a.members = memberrpc.NewStandalone()
-	for _, p := range wiring(cfg) {
-		s, err := p.build(a)
+	for _, c := range wiring(cfg) {
+		s, err := c.build(a)
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("build %s: %w", p.name, err), a.close())
+			return nil, errors.Join(fmt.Errorf("build %s: %w", c.name, err), a.close())
 		}
 		if s == nil {
-			s = service.NewService(p.name, service.Phases{})
+			s = service.NewService(c.name, service.Phases{})
 		}
-		a.parts = append(a.parts, builtPart{p, s})
+		a.components = append(a.components, builtComponent{c, s})
 	}
 
 	a.monitor = health.NewMonitor(a.healthChecks(), a.logger("health"))
@@ -170,7 +170,7 @@ func newApp(cfg Config, logTo io.Writer, reg registry) (*App, error) {
 	a.healthMetrics.MustRegister(a.monitor.Collector())
 
 	a.admin = a.newAdminAPI()
-	a.access = admin.Access{IsOperator: a.mayOperate, ResolveTenant: a.withTenant, Setting: cfg.Server.EnableAdminAPI.String()}
+	a.access = admin.Access{IsOperator: a.isOperator, ResolveTenant: a.withTenant, Setting: cfg.Server.EnableAdminAPI.String()}
 	a.http.Handler = a.newRouter()
 	return a, nil
 }
@@ -197,15 +197,15 @@ func (a *App) Run(ctx context.Context) error {
 
 func (a *App) start(ctx context.Context) error {
 	a.log.Info("starting", "version", a.build.Version, "revision", a.build.Revision, "data_dir", a.cfg.DataDir)
-	for _, r := range a.parts {
+	for _, c := range a.components {
 		began := time.Now()
-		if err := r.service.Start(ctx); err != nil {
+		if err := c.service.Start(ctx); err != nil {
 			return err
 		}
-		a.log.Debug("component started", "part", r.name, "duration", time.Since(began))
+		a.log.Debug("component started", "part", c.name, "duration", time.Since(began))
 	}
 	a.started.Store(true)
-	a.log.Info("ready", "address", a.http.Address(), "duration", time.Since(a.began))
+	a.log.Info("ready", "address", a.http.Address(), "duration", time.Since(a.startTime))
 	return nil
 }
 
@@ -213,14 +213,14 @@ func (a *App) start(ctx context.Context) error {
 // error of the component in the second.
 func (a *App) wait(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
-	for _, r := range a.parts {
+	for _, c := range a.components {
 		group.Go(func() error {
 			select {
 			case <-ctx.Done():
 				return nil
-			case <-r.service.Done():
-				err := cmp.Or(r.service.Err(), fmt.Errorf("%s exited unexpectedly", r.name))
-				a.log.Error("component exited unexpectedly, shutting down", "part", r.name, "err", err)
+			case <-c.service.Done():
+				err := cmp.Or(c.service.Err(), fmt.Errorf("%s exited unexpectedly", c.name))
+				a.log.Error("component exited unexpectedly, shutting down", "part", c.name, "err", err)
 				return err
 			}
 		})
@@ -237,9 +237,9 @@ func (a *App) stop(cause error) error {
 	a.http.Drain()
 
 	var errs []error
-	for _, r := range slices.Backward(a.parts) {
+	for _, c := range slices.Backward(a.components) {
 		// A component that failed to start returns the same error from Stop.
-		if err := r.service.Stop(); !errors.Is(cause, err) {
+		if err := c.service.Stop(); !errors.Is(cause, err) {
 			errs = append(errs, err)
 		}
 	}

@@ -32,7 +32,7 @@ type node struct {
 	url    string
 	log    *logBuffer
 	cancel context.CancelFunc
-	ended  chan error
+	exited chan error
 	client *http.Client
 }
 
@@ -77,10 +77,10 @@ func startNode(t *testing.T, cfg Config) *node {
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	n := &node{
-		App: a, t: t, log: log, cancel: cancel, ended: make(chan error, 1),
+		App: a, t: t, log: log, cancel: cancel, exited: make(chan error, 1),
 		client: &http.Client{Transport: &http.Transport{}},
 	}
-	go func() { n.ended <- a.Run(ctx) }()
+	go func() { n.exited <- a.Run(ctx) }()
 	t.Cleanup(func() {
 		n.stop()
 		if t.Failed() {
@@ -98,19 +98,19 @@ func startNode(t *testing.T, cfg Config) *node {
 func (n *node) stop() {
 	n.client.CloseIdleConnections()
 	n.cancel()
-	if err, ok := <-n.ended; ok {
+	if err, ok := <-n.exited; ok {
 		require.NoError(n.t, err)
-		close(n.ended)
+		close(n.exited)
 	}
 }
 
-type answer struct {
+type response struct {
 	status int
 	header http.Header
 	body   string
 }
 
-func (n *node) do(method, path string, body io.Reader, header ...string) answer {
+func (n *node) do(method, path string, body io.Reader, header ...string) response {
 	n.t.Helper()
 	req, err := http.NewRequestWithContext(n.t.Context(), method, n.url+path, body)
 	require.NoError(n.t, err)
@@ -122,10 +122,10 @@ func (n *node) do(method, path string, body io.Reader, header ...string) answer 
 	data, err := io.ReadAll(res.Body)
 	require.NoError(n.t, err)
 	require.NoError(n.t, res.Body.Close())
-	return answer{res.StatusCode, res.Header, string(data)}
+	return response{res.StatusCode, res.Header, string(data)}
 }
 
-func (n *node) push(path, tenantID, name string, value float64, at time.Time) answer {
+func (n *node) push(path, tenantID, name string, value float64, at time.Time) response {
 	n.t.Helper()
 	w := prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
 		Labels:  []prompb.Label{{Name: "__name__", Value: name}, {Name: "job", Value: "test"}},
@@ -167,7 +167,7 @@ func (n *node) query(tenantID, expr string, at time.Time) string {
 	return data.Data.Result[0].Value[1].(string)
 }
 
-func TestWhatIsWrittenIsReadAfterAFlushAndARestart(t *testing.T) {
+func TestSamplesSurviveFlushAndRestart(t *testing.T) {
 	dir, now := t.TempDir(), time.Now()
 	n := startNode(t, testConfig(dir))
 	for i, path := range []string{"/api/v1/push", "/api/v1/write", "/api/prom/push"} {
@@ -195,7 +195,7 @@ func TestWhatIsWrittenIsReadAfterAFlushAndARestart(t *testing.T) {
 	require.Equal(t, "42", n.query("team-a", "m0", now))
 }
 
-func TestTheDataDirectoryIsForOneProcess(t *testing.T) {
+func TestDataDirectoryIsLocked(t *testing.T) {
 	dir := t.TempDir()
 	n := startNode(t, testConfig(dir))
 	_, err := New(testConfig(dir), io.Discard)
@@ -235,7 +235,7 @@ func TestStartFails(t *testing.T) {
 	require.ErrorContains(t, err, "data directory")
 }
 
-func TestStoppedDuringTheStart(t *testing.T) {
+func TestShutdownDuringStartup(t *testing.T) {
 	a, err := New(testConfig(t.TempDir()), io.Discard)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -249,11 +249,11 @@ func TestStoppedDuringTheStart(t *testing.T) {
 	require.NoError(t, err)
 	ctx, cancel = context.WithCancel(t.Context())
 	defer cancel()
-	ended := make(chan error, 1)
-	go func() { ended <- a.Run(ctx) }()
+	exited := make(chan error, 1)
+	go func() { exited <- a.Run(ctx) }()
 	require.Eventually(t, func() bool { return a.http.Address() != "" && a.ring.NotActive() != "" }, time.Minute, time.Millisecond)
 	cancel()
-	require.NoError(t, <-ended)
+	require.NoError(t, <-exited)
 	require.NotContains(t, log.String(), "level=error")
 	require.NotContains(t, log.String(), "claim")
 }
@@ -282,23 +282,23 @@ func TestEveryTargetIsBuilt(t *testing.T) {
 	}
 }
 
-func TestAPartThatEndsStopsTheProcess(t *testing.T) {
+func TestComponentExitStopsProcess(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir()))
 	n.http.Drain() // The listener closes while the process is running.
-	for _, r := range n.parts {
+	for _, r := range n.components {
 		if r.name == "limits" {
 			require.NoError(t, r.service.Stop())
 		}
 	}
-	require.ErrorContains(t, <-n.ended, "limits exited unexpectedly")
-	close(n.ended)
+	require.ErrorContains(t, <-n.exited, "limits exited unexpectedly")
+	close(n.exited)
 	require.Contains(t, n.log.String(), "component exited unexpectedly")
 }
 
-func TestRequestsThatRunAreAnsweredBeforeTheStop(t *testing.T) {
+func TestShutdownWaitsForRunningRequests(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir()))
 	body, send := io.Pipe()
-	got := make(chan answer, 1)
+	got := make(chan response, 1)
 	go func() {
 		got <- n.do(http.MethodPost, "/log-level", body, "Content-Type", "application/x-www-form-urlencoded")
 	}()

@@ -24,7 +24,7 @@ import (
 // need it. The identity check is then repeated before the first bucket operation, and the probe
 // before the first manifest write.
 func buildBucket(a *App) (_ *service.Service, err error) {
-	used, err := a.bucketIdentity()
+	identityCfg, err := a.bucketIdentity()
 	if err != nil {
 		return nil, err
 	}
@@ -41,16 +41,18 @@ func buildBucket(a *App) (_ *service.Service, err error) {
 	}
 	a.onClose(a.bucket.Close)
 
-	a.guardedBucket = identity.New(used, a.bucket, time.Now, a.logger("bucket"), a.reg)
+	a.guardedBucket = identity.New(identityCfg, a.bucket, time.Now, a.logger("bucket"), a.reg)
 	phases := service.Phases{Running: a.guardedBucket.Run}
-	if a.listsBlocks() { // Other roles do not wait for the bucket.
+	if a.writesManifests() { // Other roles do not wait for the bucket.
 		phases.Starting = a.probeBucket
 	}
 	return service.NewService("bucket", phases), nil
 }
 
 // writesManifests reports whether this process writes manifests, as ingesters and compactors do.
-func (a *App) listsBlocks() bool { return a.cfg.hasRole(roleIngester) || a.cfg.hasRole(roleCompactor) }
+func (a *App) writesManifests() bool {
+	return a.cfg.hasRole(roleIngester) || a.cfg.hasRole(roleCompactor)
+}
 
 // probeTimeout is how long startup waits for an unresponsive bucket.
 const probeTimeout = 10 * time.Second
@@ -81,7 +83,7 @@ func (a *App) checkBucket(ctx context.Context) error {
 // for conditional writes.
 func (a *App) verifyBucket(ctx context.Context) error {
 	err := a.guardedBucket.Verify(ctx)
-	if err == nil && a.listsBlocks() {
+	if err == nil && a.writesManifests() {
 		err = a.bucket.Probe(ctx)
 	}
 	return err
@@ -91,14 +93,14 @@ func (a *App) verifyBucket(ctx context.Context) error {
 // and compactors store the bucket ID in their data directory. Other cluster members learn it from
 // the ingesters through the ring.
 func (a *App) bucketIdentity() (identity.Config, error) {
-	cfg := identity.Config{Create: a.listsBlocks(), Former: a.cfg.Bucket.AcceptNewIdentity, Setting: "bucket.filesystem.directory"}
+	cfg := identity.Config{Create: a.writesManifests(), Former: a.cfg.Bucket.AcceptNewIdentity, Setting: "bucket.filesystem.directory"}
 	if a.cfg.Bucket.Backend == backend.S3 {
 		cfg.Setting = "bucket.s3.bucket_name"
 	}
 	if a.cfg.clustered() {
 		cfg.Cluster, cfg.Announce = a.clusterBucket, a.announceBucket
 	}
-	if a.cfg.clustered() && !a.listsBlocks() {
+	if a.cfg.clustered() && !a.writesManifests() {
 		return cfg, nil
 	}
 

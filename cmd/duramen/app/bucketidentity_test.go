@@ -19,30 +19,30 @@ import (
 
 // TestAcceptNewBucketIdentityAppliesOnce checks that bucket.accept_new_identity allows exactly one
 // change of the bucket.
-func TestAnotherBucketIsAccepted(t *testing.T) {
+func TestAcceptNewBucketIdentityAppliesOnce(t *testing.T) {
 	dir := t.TempDir()
 	startNode(t, testConfig(dir)).stop()
-	var kept struct {
+	var stored struct {
 		ID string `json:"id"`
 	}
 	data, err := os.ReadFile(filepath.Join(dir, "bucket.json"))
 	require.NoError(t, err)
-	require.NoError(t, json.Unmarshal(data, &kept))
+	require.NoError(t, json.Unmarshal(data, &stored))
 
 	other := "-bucket.filesystem.directory=" + filepath.Join(dir, "other")
-	refused := func(args ...string) {
+	requireRejected := func(args ...string) {
 		a, err := New(testConfig(dir, args...), &logBuffer{})
 		require.NoError(t, err)
 		require.ErrorIs(t, a.Run(t.Context()), identity.ErrMismatch)
 	}
-	refused(other)
-	accept := "-bucket.accept-new-identity=" + kept.ID
+	requireRejected(other)
+	accept := "-bucket.accept-new-identity=" + stored.ID
 	n := startNode(t, testConfig(dir, other, accept))
 	require.Equal(t, http.StatusOK, n.do(http.MethodGet, "/healthz", nil).status)
 	n.stop()
 	startNode(t, testConfig(dir, other, accept)).stop()
-	refused(accept) // Switching back is a second change.
-	refused("-bucket.filesystem.directory="+filepath.Join(dir, "third"), accept)
+	requireRejected(accept) // Switching back is a second change.
+	requireRejected("-bucket.filesystem.directory="+filepath.Join(dir, "third"), accept)
 
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "bucket.json"), []byte("{"), 0o600))
 	startNode(t, testConfig(dir)).stop()
@@ -54,17 +54,17 @@ func TestAnotherBucketIsAccepted(t *testing.T) {
 // TestUpgradeWithUnmountedBucket covers a data directory from before bucket identities existed,
 // whose bucket volume is not mounted. The node must keep working, must not bind itself to the empty
 // directory, and must use its bucket once that is back.
-func TestAnUpgradeWithoutTheVolume(t *testing.T) {
+func TestUpgradeWithUnmountedBucket(t *testing.T) {
 	dir := t.TempDir()
-	bucketDir, aside, kept := filepath.Join(dir, "bucket"), filepath.Join(dir, "aside"), filepath.Join(dir, "bucket.json")
+	bucketDir, moved, idFile := filepath.Join(dir, "bucket"), filepath.Join(dir, "aside"), filepath.Join(dir, "bucket.json")
 	old := time.Now().Add(-20 * time.Hour)
 	n := startNode(t, testConfig(dir))
 	require.Less(t, n.push("/api/v1/push", "", "m", 7, old).status, 300)
 	require.Equal(t, http.StatusOK, n.do(http.MethodPost, "/ingester/flush?wait=true", nil).status)
 	n.stop()
-	require.NoError(t, os.Remove(kept))
+	require.NoError(t, os.Remove(idFile))
 	require.NoError(t, os.Remove(filepath.Join(bucketDir, identity.Key)))
-	require.NoError(t, os.Rename(bucketDir, aside))
+	require.NoError(t, os.Rename(bucketDir, moved))
 
 	n = startNode(t, testConfig(dir))
 	require.Less(t, n.push("/api/v1/push", "", "recent", 8, time.Now()).status, 300)
@@ -72,18 +72,18 @@ func TestAnUpgradeWithoutTheVolume(t *testing.T) {
 	require.Equal(t, http.StatusOK, n.do(http.MethodGet, "/healthz", nil).status)
 	require.Contains(t, n.log.String(), "identity not written yet")
 	n.stop()
-	require.NoFileExists(t, kept)
+	require.NoFileExists(t, idFile)
 	require.NoFileExists(t, filepath.Join(bucketDir, identity.Key))
 	require.NoError(t, os.RemoveAll(bucketDir))
-	require.NoError(t, os.Rename(aside, bucketDir))
+	require.NoError(t, os.Rename(moved, bucketDir))
 	n = startNode(t, testConfig(dir))
 	require.Equal(t, "7", n.query("", "m", old))
-	require.FileExists(t, kept)
+	require.FileExists(t, idFile)
 	n.stop()
 
 	// The health check must not write to a different bucket. A probe of this bucket would fail with
 	// another error.
-	require.NoError(t, os.Rename(bucketDir, aside))
+	require.NoError(t, os.Rename(bucketDir, moved))
 	require.NoError(t, os.MkdirAll(filepath.Join(bucketDir, "~duramen"), 0o755))
 	require.NoError(t, os.WriteFile(filepath.Join(bucketDir, "~duramen", "probe"), nil, 0o600))
 	a, err := New(testConfig(dir), &logBuffer{})
@@ -94,12 +94,12 @@ func TestAnUpgradeWithoutTheVolume(t *testing.T) {
 
 // TestQuerierDetectsWrongBucketFromRing checks that a member without a stored bucket ID learns from
 // the ingesters that its empty bucket is the wrong one.
-func TestAMemberOnAnotherBucketThanItsCluster(t *testing.T) {
+func TestQuerierDetectsWrongBucketFromRing(t *testing.T) {
 	c := newCluster(t)
 	all := c.start("node-a-0", "a", roleAll, "-ring.replication-factor=1")
 	reader := c.start("reader-0", "a", roleQuerier+","+roleStoreGateway, "-ring.replication-factor=1",
 		"-bucket.filesystem.directory="+filepath.Join(c.dir, "elsewhere"))
-	c.meet()
+	c.waitActive()
 	old := time.Now().Add(-20 * time.Hour)
 	require.Less(t, all.push("/api/v1/push", "team-a", "m", 7, old).status, 300)
 	res := all.do(http.MethodPost, "/ingester/flush?tenant=team-a&wait=true", nil)
@@ -120,7 +120,7 @@ func TestAMemberOnAnotherBucketThanItsCluster(t *testing.T) {
 	require.Empty(t, stored)
 }
 
-func TestTheClusterBucketIsOfWhoWasFirst(t *testing.T) {
+func TestOldestLiveIngesterDeterminesClusterBucket(t *testing.T) {
 	now := time.Now()
 	member := func(id, bucket string, registered int64, age time.Duration) ring.Entry {
 		return ring.MemberEntry(ring.Member{

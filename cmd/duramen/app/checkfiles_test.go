@@ -11,11 +11,11 @@ import (
 
 // TestConfigCheckReadsTLSFiles checks every setting that names a TLS file, and that all errors are
 // reported together.
-func TestTheCheckReadsTheFilesOfTLS(t *testing.T) {
+func TestConfigCheckReadsTLSFiles(t *testing.T) {
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "one")
 	_, otherKey := authority.Issue(t, "two")
-	words := writeFile(t, "no certificate and no key")
+	notPEM := writeFile(t, "no certificate and no key")
 	s3 := []string{
 		"-bucket.backend=s3", "-bucket.s3.endpoint=localhost:1", "-bucket.s3.region=x", "-bucket.s3.bucket-name=metrics",
 		"-bucket.s3.access-key-id=somebody", "-bucket.s3.secret-access-key=x",
@@ -35,13 +35,13 @@ func TestTheCheckReadsTheFilesOfTLS(t *testing.T) {
 			[]string{"server.grpc_tls.cert_file " + cert, otherKey, "does not match"},
 		},
 		"invalid client CA": {
-			[]string{"-server.grpc-tls.cert-file=" + cert, "-server.grpc-tls.key-file=" + key, "-server.grpc-tls.client-ca-file=" + words},
-			[]string{"server.grpc_tls.client_ca_file", words},
+			[]string{"-server.grpc-tls.cert-file=" + cert, "-server.grpc-tls.key-file=" + key, "-server.grpc-tls.client-ca-file=" + notPEM},
+			[]string{"server.grpc_tls.client_ca_file", notPEM},
 		},
 		"grpc client":  {append(client, "-grpc-client.tls.ca-file=/nowhere"), []string{"grpc_client.tls.ca_file", "/nowhere"}},
-		"s3 authority": {append(s3, "-bucket.s3.tls-ca-file="+words), []string{"bucket.s3.tls_ca_file", words}},
+		"s3 authority": {append(s3, "-bucket.s3.tls-ca-file="+notPEM), []string{"bucket.s3.tls_ca_file", notPEM}},
 		"s3 pair":      {append(s3, "-bucket.s3.tls-cert-file="+cert, "-bucket.s3.tls-key-file="+otherKey), []string{"bucket.s3.tls_cert_file " + cert}},
-		"tracing":      {append(tracing, "-tracing.otlp-ca-file="+words), []string{"tracing.otlp_ca_file", words}},
+		"tracing":      {append(tracing, "-tracing.otlp-ca-file="+notPEM), []string{"tracing.otlp_ca_file", notPEM}},
 	} {
 		cmd, err := Parse(append([]string{"-config.check"}, tc.args...), nil)
 		require.NoError(t, err, name)

@@ -137,7 +137,7 @@ func (a *App) limitGoMemory() {
 // serveStoreGatewayStatus serves GET /store-gateway/status. It reports the state of the
 // store-gateway server and client, if this process has them.
 func (a *App) serveStoreGatewayStatus(w http.ResponseWriter, _ *http.Request) {
-	var answer struct {
+	var response struct {
 		// Calls lists the calls that this store-gateway is serving.
 		Calls []storegateway.Call `json:"calls,omitempty"`
 		// Members lists the store-gateways that this querier uses.
@@ -146,11 +146,11 @@ func (a *App) serveStoreGatewayStatus(w http.ResponseWriter, _ *http.Request) {
 		Local bool `json:"local,omitempty"`
 	}
 	if a.storeGatewayServer != nil {
-		answer.Calls = a.storeGatewayServer.Calls()
+		response.Calls = a.storeGatewayServer.Calls()
 	}
 	if a.storeGatewayClient != nil {
-		answer.Members = a.storeGatewayClient.States()
+		response.Members = a.storeGatewayClient.States()
 	}
-	answer.Local = a.storeGatewayClient == nil && a.cfg.hasRole(roleQuerier)
-	httpserver.WriteIndentedJSON(w, http.StatusOK, answer)
+	response.Local = a.storeGatewayClient == nil && a.cfg.hasRole(roleQuerier)
+	httpserver.WriteIndentedJSON(w, http.StatusOK, response)
 }

@@ -50,9 +50,9 @@ func buildRing(a *App) (*service.Service, error) {
 	if a.cfg.hasRole(roleIngester) {
 		cfg.NewClusterID, self.BootID = a.newClusterID, a.bootID()
 	}
-	rings := a.cfg.Ring.Config
-	rings.OutOfOrderWindow = a.cfg.Limits.OutOfOrderWindow
-	a.ring, err = gossip.New(cfg, rings, self, filepath.Join(a.dataDir.Path(), "ring"), time.Now,
+	ringCfg := a.cfg.Ring.Config
+	ringCfg.OutOfOrderWindow = a.cfg.Limits.OutOfOrderWindow
+	a.ring, err = gossip.New(cfg, ringCfg, self, filepath.Join(a.dataDir.Path(), "ring"), time.Now,
 		a.logger("ring"), a.reg)
 	if err != nil {
 		return nil, err

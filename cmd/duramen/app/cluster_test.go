@@ -64,7 +64,7 @@ func (c *cluster) start(name, zone, target string, args ...string) *node {
 }
 
 // waitActive waits until every node sees all nodes as ACTIVE.
-func (c *cluster) meet() {
+func (c *cluster) waitActive() {
 	c.t.Helper()
 	for _, n := range c.nodes {
 		require.Eventually(c.t, func() bool {
@@ -81,12 +81,12 @@ func (c *cluster) meet() {
 
 // TestThreeNodeCluster checks that every node returns the samples written to one node. The cluster
 // must tolerate the loss of one node, and must fail requests after the loss of two.
-func TestThreeProcessesAreACluster(t *testing.T) {
+func TestThreeNodeCluster(t *testing.T) {
 	c := newCluster(t)
 	for _, zone := range []string{"a", "b", "c"} {
 		c.start("node-"+zone+"-0", zone, roleAll)
 	}
-	c.meet()
+	c.waitActive()
 	now := time.Now()
 	first, last := c.nodes["node-a-0"], c.nodes["node-c-0"]
 	require.Equal(t, http.StatusUnauthorized, first.push("/api/v1/push", "", "m", 1, now).status, "a cluster requires the tenant header")
@@ -134,7 +134,7 @@ func TestThreeProcessesAreACluster(t *testing.T) {
 }
 
 // TestOneProcessPerRole runs each role in its own node. The nodes use mutual TLS.
-func TestEachRoleStartsAlone(t *testing.T) {
+func TestOneProcessPerRole(t *testing.T) {
 	c := newCluster(t)
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "member")
@@ -143,11 +143,11 @@ func TestEachRoleStartsAlone(t *testing.T) {
 		"-grpc-client.tls.cert-file=" + cert, "-grpc-client.tls.key-file=" + key, "-server.grpc-tls.cert-file=" + cert,
 		"-server.grpc-tls.key-file=" + key, "-server.grpc-tls.client-ca-file=" + authority.File,
 	}
-	roles := everyRole()
+	roles := allRoles()
 	for _, role := range roles {
 		c.start(role+"-0", "", role, common...)
 	}
-	c.meet()
+	c.waitActive()
 	old := time.Now().Add(-20 * time.Hour)
 	ingester, querier := c.nodes["ingester-0"], c.nodes["querier-0"]
 	res := c.nodes["distributor-0"].push("/api/v1/push", "team-a", "m", 7, old)

@@ -31,13 +31,13 @@ func Execute(cmd *Command, stdout io.Writer) error {
 	case Print:
 		return writeConfig(stdout, cmd.Config)
 	default:
-		return check(cmd.Config, stdout)
+		return checkConfig(cmd.Config, stdout)
 	}
 }
 
 // checkConfig implements -config.check. Unlike Config.Validate, it also reads the files that the
 // configuration refers to.
-func check(cfg Config, stdout io.Writer) error {
+func checkConfig(cfg Config, stdout io.Writer) error {
 	// Warnings are printed only if the check passes. Otherwise the log would repeat the returned errors.
 	var warnings strings.Builder
 	log := slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))

@@ -23,9 +23,9 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 	cfg.ClockCheck, cfg.ObjectDeleteDelay = a.clock.Check, a.cfg.Manifest.DeleteDelay+time.Hour
 	if a.cfg.Bucket.Backend == backend.Filesystem {
 		cfg.BucketDir = cmp.Or(a.cfg.Bucket.Filesystem.Directory, a.cfg.bucketDir())
-		cfg.BucketMinFreeBytes = reserve(cfg.BucketDir, a.cfg.Ingester.MinFreeBytes)
+		cfg.BucketMinFreeBytes = compactorMinFree(cfg.BucketDir, a.cfg.Ingester.MinFreeBytes)
 	}
-	cfg.MinFreeBytes = reserve(a.dataDir.Path(), a.cfg.Ingester.MinFreeBytes)
+	cfg.MinFreeBytes = compactorMinFree(a.dataDir.Path(), a.cfg.Ingester.MinFreeBytes)
 
 	a.compactor, err = compactor.New(
 		cfg, a.guardedBucket, a.manifests, a.limits, compactorCluster{a}, time.Now, a.logger("compactor"), a.reg)
@@ -40,7 +40,7 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 // dir. It is twice the ingester's threshold minFree, so that compaction stops before writes are
 // rejected. A minFree of 0 stands for the ingester's default, the larger of 2 GiB and 5% of the
 // volume.
-func reserve(dir string, minFree uint64) int64 {
+func compactorMinFree(dir string, minFree uint64) int64 {
 	if minFree == 0 {
 		minFree = 2 << 30
 		if _, size, err := fsutil.Space(dir); err == nil {
@@ -56,11 +56,11 @@ type compactorCluster struct{ a *App }
 
 // Owner implements compactor.Cluster. If the ring has no owner for the tenant, every compactor
 // considers itself the owner.
-func (o compactorCluster) Owner(tenantID string) (name string, here bool) {
-	if o.a.ring == nil {
+func (c compactorCluster) Owner(tenantID string) (name string, local bool) {
+	if c.a.ring == nil {
 		return "", true
 	}
-	owner, ok := o.a.ring.Ring().Owner(ring.RoleCompactor, tenantID)
+	owner, ok := c.a.ring.Ring().Owner(ring.RoleCompactor, tenantID)
 	if !ok {
 		return "", true
 	}
@@ -68,34 +68,34 @@ func (o compactorCluster) Owner(tenantID string) (name string, here bool) {
 	if owner.HTTPAddress != "" {
 		name += " at " + owner.HTTPAddress
 	}
-	return name, owner.ID == o.a.instanceID
+	return name, owner.ID == c.a.instanceID
 }
 
 // ShippedUpTo implements compactor.Cluster. It returns the minimum over all ingesters that may hold
 // samples which are not in the bucket.
-func (o compactorCluster) ShippedUpTo() int64 {
-	if o.a.ring == nil {
-		if o.a.ingester == nil {
+func (c compactorCluster) ShippedUpTo() int64 {
+	if c.a.ring == nil {
+		if c.a.ingester == nil {
 			return math.MinInt64
 		}
-		return o.a.ingester.ShippedUpTo()
+		return c.a.ingester.ShippedUpTo()
 	}
-	least, known := int64(math.MaxInt64), false
-	for _, m := range o.a.ring.Ring().Ingesters() {
+	oldest, known := int64(math.MaxInt64), false
+	for _, m := range c.a.ring.Ring().Ingesters() {
 		if m.HoldsData() {
-			least, known = min(least, m.ShippedUpTo), true
+			oldest, known = min(oldest, m.ShippedUpTo), true
 		}
 	}
 	if !known {
 		return math.MinInt64
 	}
-	return least
+	return oldest
 }
 
 // Replicas implements compactor.Cluster.
-func (o compactorCluster) Replicas() int {
-	if o.a.ring == nil {
+func (c compactorCluster) Replicas() int {
+	if c.a.ring == nil {
 		return 1
 	}
-	return o.a.ring.Ring().RF()
+	return c.a.ring.Ring().RF()
 }

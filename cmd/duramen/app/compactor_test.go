@@ -47,9 +47,9 @@ func TestBlocksAreCompactedUnderQueries(t *testing.T) {
 
 // putReplicas uploads identical 2-hour blocks that begin at start and have one sample per minute
 // and series.
-func putReplicas(t *testing.T, bkt bucket.Bucket, slot time.Time, replicas, series int) {
+func putReplicas(t *testing.T, bkt bucket.Bucket, start time.Time, replicas, series int) {
 	t.Helper()
-	mint, all := slot.UnixMilli(), []blockgen.Series(nil)
+	mint, all := start.UnixMilli(), []blockgen.Series(nil)
 	for i := range series {
 		c := chunkenc.NewXORChunk()
 		app, err := c.Appender()

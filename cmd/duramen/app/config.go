@@ -31,24 +31,24 @@ type Config struct {
 	Target  string `yaml:"target"`
 	DataDir string `yaml:"data_dir"`
 
-	Server      serverConfig        `yaml:"server"`
-	Tenancy     tenancyConfig       `yaml:"tenancy"`
-	Limits      tenant.LimitsConfig `yaml:"limits"`
-	Distributor distributor.Config  `yaml:"distributor"`
-	Ingester    ingester.Config     `yaml:"ingester"`
-	Querier     querierConfig       `yaml:"querier"`
-	Chunkstore  bucketstore.Config  `yaml:"chunkstore"`
-	Bucket      backend.Config      `yaml:"bucket"`
-	Manifest    reconcile.Config    `yaml:"manifest"`
-	Compactor   compactor.Config    `yaml:"compactor"`
-	Ruler       rulerConfig         `yaml:"ruler"`
-	Ring        instance.Config     `yaml:"ring"`
-	GRPCClient  grpcpool.Config     `yaml:"grpc_client"`
-	Memberlist  gossip.Config       `yaml:"memberlist"`
-	Tracing     tracing.Config      `yaml:"tracing"`
-	Web         webConfig           `yaml:"web"`
-	OwnMetrics  ownMetricsConfig    `yaml:"own_metrics"`
-	Log         logging.Config      `yaml:"log"`
+	Server      serverConfig         `yaml:"server"`
+	Tenancy     tenancyConfig        `yaml:"tenancy"`
+	Limits      tenant.LimitsConfig  `yaml:"limits"`
+	Distributor distributor.Config   `yaml:"distributor"`
+	Ingester    ingester.Config      `yaml:"ingester"`
+	Querier     querierConfig        `yaml:"querier"`
+	Chunkstore  bucketstore.Config   `yaml:"chunkstore"`
+	Bucket      backend.Config       `yaml:"bucket"`
+	Manifest    reconcile.Config     `yaml:"manifest"`
+	Compactor   compactor.Config     `yaml:"compactor"`
+	Ruler       rulerConfig          `yaml:"ruler"`
+	Ring        instance.Config      `yaml:"ring"`
+	GRPCClient  grpcpool.Config      `yaml:"grpc_client"`
+	Memberlist  gossip.Config        `yaml:"memberlist"`
+	Tracing     tracing.Config       `yaml:"tracing"`
+	Web         webConfig            `yaml:"web"`
+	OwnMetrics  selfMonitoringConfig `yaml:"own_metrics"`
+	Log         logging.Config       `yaml:"log"`
 }
 
 // section is a top-level section of the configuration file.
@@ -159,18 +159,18 @@ const (
 )
 
 // allRoles returns every role, in display order.
-func everyRole() []string {
+func allRoles() []string {
 	return []string{roleDistributor, roleIngester, roleQuerier, roleStoreGateway, roleCompactor, roleRuler}
 }
 
 // expandTarget returns the roles that one element of -target stands for, or nil if the name is
 // unknown.
-func rolesNamed(name string) []string {
+func expandTarget(name string) []string {
 	named := map[string][]string{
-		roleAll: everyRole(), roleWrite: {roleDistributor, roleIngester}, roleRead: {roleQuerier, roleStoreGateway},
+		roleAll: allRoles(), roleWrite: {roleDistributor, roleIngester}, roleRead: {roleQuerier, roleStoreGateway},
 		roleBackend: {roleStoreGateway, roleCompactor, roleRuler},
 	}
-	for _, role := range everyRole() {
+	for _, role := range allRoles() {
 		named[role] = []string{role}
 	}
 	return named[name]
@@ -181,13 +181,13 @@ func rolesNamed(name string) []string {
 func (c *Config) roles() []string {
 	var named []string
 	for name := range strings.SplitSeq(c.Target, ",") {
-		roles := rolesNamed(name)
+		roles := expandTarget(name)
 		if name == roleAll && (!c.clustered() || len(c.Querier.StoreGatewayAddresses) > 0) {
 			roles = slices.DeleteFunc(roles, func(role string) bool { return role == roleStoreGateway })
 		}
 		named = append(named, roles...)
 	}
-	return slices.DeleteFunc(everyRole(), func(role string) bool { return !slices.Contains(named, role) })
+	return slices.DeleteFunc(allRoles(), func(role string) bool { return !slices.Contains(named, role) })
 }
 
 // ringRoles returns the roles of this process as the ring represents them.
@@ -208,7 +208,7 @@ func (c *Config) usesBucket() bool {
 
 // servesGRPC reports whether this process needs a gRPC server, as ring members and store-gateways
 // do.
-func (c *Config) servesOthers() bool { return c.clustered() || c.hasRole(roleStoreGateway) }
+func (c *Config) servesGRPC() bool { return c.clustered() || c.hasRole(roleStoreGateway) }
 
 // onlyStoreGateway reports whether store-gateway is the only role of this process.
 func (c *Config) onlyStoreGateway() bool { return slices.Equal(c.roles(), []string{roleStoreGateway}) }
@@ -230,10 +230,10 @@ func (c *Config) clustered() bool {
 }
 
 func (c *Config) validateTarget() error {
-	const right = `must be "all" or a list of distributor, ingester, querier, store-gateway, compactor, ruler, write, read and backend`
+	const validTargets = `must be "all" or a list of distributor, ingester, querier, store-gateway, compactor, ruler, write, read and backend`
 	for name := range strings.SplitSeq(c.Target, ",") {
-		if rolesNamed(name) == nil {
-			return fmt.Errorf("target is %q: unknown role %q; %s", c.Target, name, right)
+		if expandTarget(name) == nil {
+			return fmt.Errorf("target is %q: unknown role %q; %s", c.Target, name, validTargets)
 		}
 	}
 	if len(c.Querier.StoreGatewayAddresses) > 0 && c.hasRole(roleStoreGateway) {

@@ -20,7 +20,7 @@ func writeFile(t *testing.T, content string) string {
 	return name
 }
 
-func TestWithoutAnythingTheDefaultsRun(t *testing.T) {
+func TestParseDefaults(t *testing.T) {
 	cmd, err := Parse(nil, []string{"PATH=/bin", "DURAMEN_LOG_LEVEL="})
 	require.NoError(t, err)
 	require.Equal(t, Run, cmd.Action)
@@ -60,7 +60,7 @@ func TestPrecedence(t *testing.T) {
 
 // TestEverySettingWorksInFileEnvironmentAndFlag sets each setting in all three ways and expects the
 // same configuration.
-func TestEverySettingHasThreeNames(t *testing.T) {
+func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 	special := map[string]string{
 		"target": "all", "bucket.backend": "filesystem", "server.http_listen_address": "127.0.0.1:1",
 		"server.grpc_listen_address": "127.0.0.1:2", "memberlist.bind_address": "127.0.0.1:3", "web.trace_url": "http://traces/TRACE_ID", "log.level": "debug",
@@ -108,15 +108,15 @@ func TestEverySettingHasThreeNames(t *testing.T) {
 				inFile = "[" + value + "]"
 			}
 			content = strings.Join(path, ": {") + ": " + inFile + content
-			var others []string
+			var extraArgs []string
 			if s.Path == "memberlist.join" || s.Path == "ring.replication_factor" {
-				others = []string{"-bucket.filesystem.directory=shared"}
+				extraArgs = []string{"-bucket.filesystem.directory=shared"}
 			}
-			fromFile, err := Parse(append(others, "-config.file", writeFile(t, content)), nil)
+			fromFile, err := Parse(append(extraArgs, "-config.file", writeFile(t, content)), nil)
 			require.NoError(t, err)
-			fromEnv, err := Parse(others, []string{s.Env + "=" + value})
+			fromEnv, err := Parse(extraArgs, []string{s.Env + "=" + value})
 			require.NoError(t, err)
-			fromFlag, err := Parse(append(others, "-"+s.Flag+"="+value), nil)
+			fromFlag, err := Parse(append(extraArgs, "-"+s.Flag+"="+value), nil)
 			require.NoError(t, err)
 			require.Equal(t, fromFile, fromEnv)
 			require.Equal(t, fromFile, fromFlag)
@@ -137,7 +137,7 @@ func TestEveryFlagIsASetting(t *testing.T) {
 	})
 }
 
-func TestNamesThatScriptsRelyOn(t *testing.T) {
+func TestFlagNamesAreStable(t *testing.T) {
 	l := newLayers()
 	for _, name := range []string{
 		"target", "data-dir", "server.http-listen-address",
@@ -150,7 +150,7 @@ func TestNamesThatScriptsRelyOn(t *testing.T) {
 	}
 }
 
-func TestWrongSettings(t *testing.T) {
+func TestInvalidSettings(t *testing.T) {
 	for _, tc := range []struct {
 		name, file string
 		args, env  []string
@@ -295,7 +295,7 @@ func TestWrongSettings(t *testing.T) {
 
 // TestTLSSettings checks that certificate and key must be set together, and that the TLS settings
 // work in the file, in the environment and as flags.
-func TestSettingsOfTLS(t *testing.T) {
+func TestTLSSettings(t *testing.T) {
 	for path, fields := range map[string][]string{
 		"server.grpc_tls": {"cert_file", "key_file", "client_ca_file"},
 		"grpc_client.tls": {"cert_file", "key_file", "ca_file", "server_name"},
@@ -327,7 +327,7 @@ func TestSettingsOfTLS(t *testing.T) {
 	}
 }
 
-func TestServiceLinksOfKubernetesAreNoSettings(t *testing.T) {
+func TestKubernetesServiceVariablesAreIgnored(t *testing.T) {
 	_, err := Parse(nil, []string{
 		"DURAMEN_SERVICE_HOST=10.0.0.1", "DURAMEN_SERVICE_PORT=9009", "DURAMEN_SERVICE_PORT_HTTP=9009",
 		"DURAMEN_PORT=tcp://10.0.0.1:9009", "DURAMEN_PORT_9009_TCP_ADDR=10.0.0.1", "DURAMEN_QUERY_PORT_9009_TCP_PORT=9009",
@@ -335,7 +335,7 @@ func TestServiceLinksOfKubernetesAreNoSettings(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestListsAddUpWithinALayerOnly(t *testing.T) {
+func TestListFlagsAccumulateOnlyWithinLayer(t *testing.T) {
 	l := newLayers()
 	require.NoError(t, l.ApplyFile(writeFile(t, "memberlist: {join: [file]}")))
 	require.Equal(t, []string{"file"}, l.cfg.Memberlist.Join)
@@ -345,7 +345,7 @@ func TestListsAddUpWithinALayerOnly(t *testing.T) {
 	require.Equal(t, []string{"f1", "f2"}, l.cfg.Memberlist.Join)
 }
 
-func TestWhatIsPrintedParsesToTheSame(t *testing.T) {
+func TestPrintedConfigRoundTrips(t *testing.T) {
 	cmd, err := Parse([]string{
 		"-config.print", "-data-dir=/x", "-limits.max-series=7", "-limits.out-of-order-window=90m", "-log.format=json",
 		"-ingester.wal-sync=commit", "-bucket.filesystem.directory=/y", "-querier.timeout=3m",
@@ -363,7 +363,7 @@ func TestWhatIsPrintedParsesToTheSame(t *testing.T) {
 
 // TestEveryDurationAcceptsDays sets each duration to "3d" in all three ways, and checks how it is
 // printed.
-func TestEveryDurationTakesDays(t *testing.T) {
+func TestEveryDurationAcceptsDays(t *testing.T) {
 	for _, s := range allSettings(t) {
 		if s.Type != "duration" {
 			continue
@@ -415,7 +415,7 @@ func TestHelpNamesEverySetting(t *testing.T) {
 
 // TestEveryRoleHasItsComponents checks that each role enables the components that no other
 // component would pull in.
-func TestEveryRoleHasItsParts(t *testing.T) {
+func TestEveryRoleHasItsComponents(t *testing.T) {
 	for target, want := range map[string][]string{
 		roleAll:          {"reconciler", "ingester", "store", "querier", "distributor", "tracing"},
 		roleStoreGateway: {"store", "grpc server"},
@@ -447,9 +447,9 @@ func TestTargets(t *testing.T) {
 		cfg := DefaultConfig()
 		cfg.Target = target
 		require.Equal(t, want, strings.Join(cfg.roles(), " "), target)
-		alone := target == "all" || target == "store-gateway" || target == "all,store-gateway"
-		require.Equal(t, !alone, cfg.clustered(), target)
-		require.Equal(t, !alone, cfg.defaultTenant() == "", target)
+		standalone := target == "all" || target == "store-gateway" || target == "all,store-gateway"
+		require.Equal(t, !standalone, cfg.clustered(), target)
+		require.Equal(t, !standalone, cfg.defaultTenant() == "", target)
 	}
 	cfg := DefaultConfig()
 	cfg.Memberlist.Join = []string{"a:7946"}

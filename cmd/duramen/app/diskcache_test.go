@@ -10,7 +10,7 @@ import (
 
 // TestDiskCacheDefaultsToRemoteBuckets checks that the disk cache is on by default for S3 and off
 // for a filesystem bucket.
-func TestDiskCacheIsForBucketsThatAreElsewhere(t *testing.T) {
+func TestDiskCacheDefaultsToRemoteBuckets(t *testing.T) {
 	s3 := []string{"-bucket.backend=s3", "-bucket.s3.endpoint=127.0.0.1:1", "-bucket.s3.bucket-name=b"}
 	for name, c := range map[string]struct {
 		args []string

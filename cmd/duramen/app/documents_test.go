@@ -14,7 +14,7 @@ import (
 )
 
 // TestObjectStorageExamples checks that the examples in the object storage documentation are valid.
-func TestExamplesOfObjectStorage(t *testing.T) {
+func TestObjectStorageExamples(t *testing.T) {
 	doc, err := os.ReadFile("../../../docs/object-storage.md")
 	require.NoError(t, err)
 	seen := map[string]int{}
@@ -45,7 +45,7 @@ func TestExamplesOfObjectStorage(t *testing.T) {
 
 // TestClusterExamples checks that the three documented commands start distinct members that can
 // join each other.
-func TestExamplesOfACluster(t *testing.T) {
+func TestClusterExamples(t *testing.T) {
 	doc, err := os.ReadFile("../../../docs/cluster.md")
 	require.NoError(t, err)
 	ids, zones, listeners := map[string]bool{}, map[string]bool{}, map[string]bool{}

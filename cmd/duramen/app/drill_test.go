@@ -238,8 +238,8 @@ func (d *drill) start() {
 	var err error
 	d.App, err = New(d.cfg, d.log)
 	require.NoError(d.t, err)
-	listener := slices.IndexFunc(d.parts, func(p builtPart) bool { return p.name == "http server" })
-	d.parts[listener].service = service.NewService("http server", service.Phases{})
+	listener := slices.IndexFunc(d.components, func(p builtComponent) bool { return p.name == "http server" })
+	d.components[listener].service = service.NewService("http server", service.Phases{})
 	d.client = &http.Client{Transport: handlerTransport{d.http.Handler}}
 
 	t, ended := d.t, make(chan error)

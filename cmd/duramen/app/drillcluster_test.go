@@ -27,7 +27,7 @@ func TestFaultDrillLostZone(t *testing.T) {
 	for _, zone := range []string{"a", "b", "c"} {
 		c.start(zone+"-0", zone, roleAll)
 	}
-	c.meet()
+	c.waitActive()
 	n := c.nodes["a-0"]
 	awaitHealth := func(status string) {
 		require.Eventually(t, func() bool {
@@ -55,7 +55,7 @@ func TestFaultDrillLostZone(t *testing.T) {
 	require.Equal(t, []string{"DuramenZoneDown"}, monitor.advance(drillLimit))
 
 	c.start("c-0", "c", roleAll)
-	c.meet()
+	c.waitActive()
 	awaitHealth("ok")
 	awaitPage(ring.LevelOK, "")
 	require.Empty(t, monitor.advance(time.Minute))

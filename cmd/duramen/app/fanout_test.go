@@ -43,13 +43,13 @@ import (
 var replicaStart = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
 // fixedLimits returns the same ingester limits for every tenant.
-type fewLimits struct{}
+type fixedLimits struct{}
 
-func (fewLimits) Epoch(string) uint64                   { return 0 }
-func (fewLimits) MaxSeries(string) int                  { return 0 }
-func (fewLimits) MaxMetadata(string) int                { return 100 }
-func (fewLimits) MaxExemplars(string) int               { return 100 }
-func (fewLimits) OutOfOrderWindow(string) time.Duration { return 6 * time.Hour }
+func (fixedLimits) Epoch(string) uint64                   { return 0 }
+func (fixedLimits) MaxSeries(string) int                  { return 0 }
+func (fixedLimits) MaxMetadata(string) int                { return 100 }
+func (fixedLimits) MaxExemplars(string) int               { return 100 }
+func (fixedLimits) OutOfOrderWindow(string) time.Duration { return 6 * time.Hour }
 
 // replicaIngester starts an ingester with an empty data directory.
 func replicaIngester(t testing.TB, clock func() time.Time) *ingester.Ingester {
@@ -59,7 +59,7 @@ func replicaIngester(t testing.TB, clock func() time.Time) *ingester.Ingester {
 		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
 		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
 		MinFreeBytes: 1, IdleTimeout: time.Hour, BlockRetention: 12 * time.Hour, ShipInterval: time.Hour,
-	}, objects, manifest.NewOwner(objects, clock, log, nil), fewLimits{}, clock, log, prometheus.NewRegistry())
+	}, objects, manifest.NewOwner(objects, clock, log, nil), fixedLimits{}, clock, log, prometheus.NewRegistry())
 	require.NoError(t, err)
 	s := i.Service()
 	require.NoError(t, s.Start(context.Background()))
@@ -70,12 +70,12 @@ func replicaIngester(t testing.TB, clock func() time.Time) *ingester.Ingester {
 // replicas holds three ingesters behind gRPC, one per zone, and a reference ingester that receives
 // every sample.
 type replicas struct {
-	all     *ingester.Ingester
-	three   []*ingester.Ingester
-	servers []*grpc.Server
-	client  *rpc.ReadClient
-	ring    *ring.Ring
-	fanout  *fanout.Fanout
+	reference *ingester.Ingester
+	zones     []*ingester.Ingester
+	servers   []*grpc.Server
+	client    *rpc.ReadClient
+	ring      *ring.Ring
+	fanout    *fanout.Fanout
 }
 
 func (r *replicas) Ring() *ring.Ring { return r.ring }
@@ -90,7 +90,7 @@ func (r *replicas) Failing(ring.Member) bool { return false }
 
 func newReplicas(t testing.TB, clock func() time.Time) *replicas {
 	t.Helper()
-	r := &replicas{all: replicaIngester(t, clock)}
+	r := &replicas{reference: replicaIngester(t, clock)}
 	log := slog.New(slog.DiscardHandler)
 	var entries []ring.Entry
 	for n := range 3 {
@@ -112,7 +112,7 @@ func newReplicas(t testing.TB, clock func() time.Time) *replicas {
 			ID: fmt.Sprint("ingester-", n), Zone: fmt.Sprint("zone-", n), State: ring.Active, Epoch: 1,
 			StorageID: fmt.Sprint("storage-", n), Roles: []ring.Role{ring.RoleIngester}, Address: l.Addr().String(), Seen: time.Now().UnixMilli(),
 		}))
-		r.three, r.servers = append(r.three, i), append(r.servers, g)
+		r.zones, r.servers = append(r.zones, i), append(r.servers, g)
 	}
 	r.ring = ring.New(ring.Config{}, entries, time.Now())
 	var conns grpcpool.Config
@@ -151,15 +151,15 @@ func (r *replicas) push(t testing.TB, ts int64, series int, skip func(replica, s
 		require.NoError(t, i.Push(context.Background(), "t", b, &result))
 		require.Empty(t, result.Rejected)
 	}
-	send(r.all, -1)
-	for n, i := range r.three {
+	send(r.reference, -1)
+	for n, i := range r.zones {
 		send(i, n)
 	}
 }
 
 // formatSamples returns all samples of a series set as text. Like the PromQL engine, it reads all
 // series before it reads any samples.
-func everySample(set storage.SeriesSet) (string, error) {
+func formatSamples(set storage.SeriesSet) (string, error) {
 	var all []storage.Series
 	for set.Next() {
 		all = append(all, set.At())
@@ -195,7 +195,7 @@ func floatAt(it chunkenc.Iterator) float64 {
 
 // TestThreeReplicasMatchOneIngester compares the fan-out with the reference ingester while each
 // sample may be missing from one replica.
-func TestThreeReplicasAnswerAsOneIngester(t *testing.T) {
+func TestThreeReplicasMatchOneIngester(t *testing.T) {
 	r := newReplicas(t, func() time.Time { return replicaStart })
 	rnd := rand.New(rand.NewPCG(5, 5))
 	from := replicaStart.Add(time.Minute).UnixMilli()
@@ -212,21 +212,21 @@ func TestThreeReplicasAnswerAsOneIngester(t *testing.T) {
 	}
 	view := ingesterapi.PinnedManifest{Cut: from - 1000}
 	matcher := labels.MustNewMatcher(labels.MatchRegexp, "i", "000[01].")
-	answer := func(from tiered.Recent, mint, maxt int64) string {
+	query := func(from tiered.Recent, mint, maxt int64) string {
 		q, _, err := from.ChunkQuerier(t.Context(), "t", view, mint, maxt)
 		require.NoError(t, err)
-		got, err := everySample(samples.Of(q, mint, maxt).Select(t.Context(), true, nil, matcher))
+		got, err := formatSamples(samples.Of(q, mint, maxt).Select(t.Context(), true, nil, matcher))
 		require.NoError(t, err)
 		require.NoError(t, q.Close())
 		return got
 	}
-	compare := func(what string) {
+	compare := func(scenario string) {
 		for _, span := range [][2]int64{
 			{math.MinInt64, math.MaxInt64}, {times[20] + 1, times[120] - 1}, {times[50], times[50]}, {times[140], math.MaxInt64},
 		} {
-			want := answer(r.all, span[0], span[1])
+			want := query(r.reference, span[0], span[1])
 			require.NotEmpty(t, want)
-			require.Equal(t, want, answer(r.fanout, span[0], span[1]), what)
+			require.Equal(t, want, query(r.fanout, span[0], span[1]), scenario)
 		}
 	}
 	compare("all zones available")
@@ -254,7 +254,7 @@ func BenchmarkReplicas(b *testing.B) {
 	single := fanout.New(&replicas{ring: one, client: r.client}, &replicas{client: r.client}, "", time.Now,
 		slog.New(slog.DiscardHandler), nil)
 	defer func() { require.NoError(b, single.Close()) }()
-	for name, recent := range map[string]tiered.Recent{"in process": r.all, "one ingester": single, "three replicas": r.fanout} {
+	for name, recent := range map[string]tiered.Recent{"in process": r.reference, "one ingester": single, "three replicas": r.fanout} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			began := cputime.Used().Seconds()

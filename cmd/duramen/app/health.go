@@ -37,12 +37,12 @@ func (a *App) notRunning() error {
 	if a.draining.Load() {
 		return errors.New("stopping")
 	}
-	for _, p := range a.parts {
-		switch state := p.service.State(); {
-		case p.name == "membership" && state == service.Starting:
+	for _, c := range a.components {
+		switch state := c.service.State(); {
+		case c.name == "membership" && state == service.Starting:
 			return errors.New("joining the cluster: " + a.notActive())
 		case state != service.Running:
-			return fmt.Errorf("%s is %s", p.name, state)
+			return fmt.Errorf("%s is %s", c.name, state)
 		}
 	}
 	if !a.started.Load() {

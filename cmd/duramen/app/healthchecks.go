@@ -28,25 +28,25 @@ func (a *App) healthChecks() []health.Check {
 		{Name: "startup", Run: a.checkStartup},
 		{Name: "file descriptors", Run: checkDescriptors},
 	}
-	for _, p := range a.parts {
+	for _, c := range a.components {
 		add := func(name string, check func() error) {
 			run := func(context.Context) error { return check() }
-			checks = append(checks, health.Check{Name: name, Run: p.whileRunning(run)})
+			checks = append(checks, health.Check{Name: name, Run: c.whileRunning(run)})
 		}
-		if p.check != nil {
-			run := func(ctx context.Context) error { return p.check(a, ctx) }
-			check := health.Check{Name: p.name, Run: p.whileRunning(run)}
-			if p.name == "bucket" {
+		if c.check != nil {
+			run := func(ctx context.Context) error { return c.check(a, ctx) }
+			check := health.Check{Name: c.name, Run: c.whileRunning(run)}
+			if c.name == "bucket" {
 				check.Interval = bucket.CheckInterval
 			}
 			checks = append(checks, check)
 		}
 
-		switch p.name {
+		switch c.name {
 		case "bucket":
-			if a.listsBlocks() {
+			if a.writesManifests() {
 				run := bucket.NewWriteCheck(a.guardedBucket).Run
-				checks = append(checks, health.Check{Name: "bucket writes", Run: p.whileRunning(run)})
+				checks = append(checks, health.Check{Name: "bucket writes", Run: c.whileRunning(run)})
 			}
 		case "peers":
 			add(admin.CheckZones, a.peerSync.CheckZones)
@@ -60,7 +60,7 @@ func (a *App) healthChecks() []health.Check {
 			add(admin.CheckWrites, a.distributor.CheckWrites)
 			add("tenant limits", a.distributor.CheckLimits)
 		case "ruler":
-			checks = append(checks, health.Check{Name: "alertmanager", Run: p.whileRunning(a.notifier.HealthCheck())})
+			checks = append(checks, health.Check{Name: "alertmanager", Run: c.whileRunning(a.notifier.HealthCheck())})
 		}
 	}
 	return checks
@@ -68,10 +68,10 @@ func (a *App) healthChecks() []health.Check {
 
 // whileRunning wraps a health check so that it is pending unless the component is running. If the
 // component has failed, the check returns its error.
-func (p builtPart) whileRunning(check func(context.Context) error) func(context.Context) error {
+func (c builtComponent) whileRunning(check func(context.Context) error) func(context.Context) error {
 	return func(ctx context.Context) error {
-		if state := p.service.State(); state != service.Running {
-			return cmp.Or(p.service.Err(), health.AsPending(fmt.Errorf("%s is %s", p.name, state)))
+		if state := c.service.State(); state != service.Running {
+			return cmp.Or(c.service.Err(), health.AsPending(fmt.Errorf("%s is %s", c.name, state)))
 		}
 		return check(ctx)
 	}
@@ -81,7 +81,7 @@ func (p builtPart) whileRunning(check func(context.Context) error) func(context.
 // startup takes longer than maxStartupTime.
 func (a *App) checkStartup(context.Context) error {
 	err := a.notRunning()
-	if !a.started.Load() && time.Since(a.began) > maxStartupTime {
+	if !a.started.Load() && time.Since(a.startTime) > maxStartupTime {
 		return err
 	}
 	return health.AsPending(err)

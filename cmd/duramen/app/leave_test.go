@@ -13,7 +13,7 @@ import (
 // TestIngesterLeavesAfterPrepareShutdown checks that a plain shutdown keeps the ingester in the
 // ring and a prepared shutdown removes it. Only then may the data directory be used with another
 // ordinal.
-func TestAnIngesterLeaves(t *testing.T) {
+func TestIngesterLeavesAfterPrepareShutdown(t *testing.T) {
 	dir := t.TempDir()
 	member := func(id string) Config {
 		return testConfig(dir, "-target=write", "-ring.replication-factor=1", "-ring.instance-id="+id,

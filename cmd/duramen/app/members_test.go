@@ -20,29 +20,29 @@ import (
 
 // TestMemberCalls checks that a member of any role can call the other members, and that the result
 // lists the members that failed.
-func TestMembersAskOneAnother(t *testing.T) {
+func TestMemberCalls(t *testing.T) {
 	c := newCluster(t)
 	for _, role := range []string{roleCompactor, roleDistributor, roleQuerier} {
 		c.start(role, "", role)
 	}
 	second := c.start("second", "", roleCompactor)
-	c.meet()
+	c.waitActive()
 	const compactorStatus memberrpc.Method[memberrpc.HTTPResponse] = "compactor status"
-	ask := func(of *node, roles ...ring.Role) (who []string, missing []memberrpc.Unreachable) {
-		answers, missing := memberrpc.CallAll(t.Context(), of.members, compactorStatus, url.Values{"format": {"json"}}, roles...)
-		for _, said := range answers {
-			require.Contains(t, said.Value.Body, `"tenants":[]`)
-			who = append(who, said.Member)
+	callAll := func(caller *node, roles ...ring.Role) (responded []string, missing []memberrpc.Unreachable) {
+		responses, missing := memberrpc.CallAll(t.Context(), caller.members, compactorStatus, url.Values{"format": {"json"}}, roles...)
+		for _, response := range responses {
+			require.Contains(t, response.Value.Body, `"tenants":[]`)
+			responded = append(responded, response.Member)
 		}
-		return who, missing
+		return responded, missing
 	}
-	const silence = "this instance does not serve compactor status requests"
+	const unsupported = "this instance does not serve compactor status requests"
 	for _, n := range c.nodes {
-		who, missing := ask(n)
-		require.Equal(t, []string{"compactor", "second"}, who, n.instanceID)
-		require.Equal(t, []memberrpc.Unreachable{{Member: "distributor", Reason: silence}, {Member: "querier", Reason: silence}}, missing, n.instanceID)
-		who, missing = ask(n, ring.RoleCompactor)
-		require.Len(t, who, 2)
+		responded, missing := callAll(n)
+		require.Equal(t, []string{"compactor", "second"}, responded, n.instanceID)
+		require.Equal(t, []memberrpc.Unreachable{{Member: "distributor", Reason: unsupported}, {Member: "querier", Reason: unsupported}}, missing, n.instanceID)
+		responded, missing = callAll(n, ring.RoleCompactor)
+		require.Len(t, responded, 2)
 		require.Empty(t, missing)
 	}
 
@@ -58,20 +58,20 @@ func TestMembersAskOneAnother(t *testing.T) {
 
 	second.stop()
 	require.Eventually(t, func() bool {
-		who, missing := ask(querier, ring.RoleCompactor)
-		return len(who) == 1 && len(missing) == 0
+		responded, missing := callAll(querier, ring.RoleCompactor)
+		return len(responded) == 1 && len(missing) == 0
 	}, 20*time.Second, 5*time.Millisecond, "a member that has left is not reported as missing")
 }
 
 // TestCompactorForwardingWithBasicAuth checks that a member forwards a request to the tenant's
 // compactor without the client's credentials.
-func TestOwnersAnswerBehindPasswords(t *testing.T) {
+func TestCompactorForwardingWithBasicAuth(t *testing.T) {
 	c := newCluster(t)
 	owner := c.start("a", "", roleCompactor)
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "server")
 	file := writeFile(t, "tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {prom: "+hashOfSecret+"}\n")
-	b := runGuarded(t, c.config("b", "", roleCompactor, "-server.web-config-file="+file))
+	b := runProtected(t, c.config("b", "", roleCompactor, "-server.web-config-file="+file))
 	var tenantID string
 	require.Eventually(t, func() bool {
 		for i := range 100 {
@@ -111,13 +111,13 @@ func TestOwnersAnswerBehindPasswords(t *testing.T) {
 
 // TestClusterHealthReportsZoneFailures checks the summary and the member details while three zones
 // fail one by one.
-func TestTheClusterSaysWhetherAZoneMayFail(t *testing.T) {
+func TestClusterHealthReportsZoneFailures(t *testing.T) {
 	c := newCluster(t)
 	for _, zone := range []string{"a", "b", "c"} {
 		c.start(zone+"-0", zone, roleAll)
 	}
-	c.meet()
-	ask := func(n *node) (page admin.ClusterHealth) {
+	c.waitActive()
+	getHealth := func(n *node) (page admin.ClusterHealth) {
 		res := n.do(http.MethodGet, "/api/v1/cluster", nil)
 		require.Equal(t, http.StatusOK, res.status, res.body)
 		require.NoError(t, json.Unmarshal([]byte(res.body), &page))
@@ -127,7 +127,7 @@ func TestTheClusterSaysWhetherAZoneMayFail(t *testing.T) {
 		var page admin.ClusterHealth
 		// A member that was called before it listened becomes reachable after a backoff.
 		require.Eventually(t, func() bool {
-			page = ask(n)
+			page = getHealth(n)
 			return page.Level == ring.LevelOK
 		}, 20*time.Second, 5*time.Millisecond, "%s: %s", name, page.Reasons)
 		require.Equal(t, "Zones a, b and c are available. Any one zone can fail or be restarted.", page.Sentence)
@@ -142,27 +142,27 @@ func TestTheClusterSaysWhetherAZoneMayFail(t *testing.T) {
 		}
 	}
 	c.nodes["c-0"].stop()
-	page := ask(c.nodes["a-0"])
+	page := getHealth(c.nodes["a-0"])
 	require.Equal(t, ring.LevelWarn, page.Level)
 	require.Equal(t, "Degraded: only zones a and b are fully available. Do not restart another zone: c-0 is unreachable.", page.Sentence)
 	require.Len(t, page.Missing, 1)
 	require.NotEmpty(t, page.Members[2].Silent)
 	c.nodes["b-0"].stop()
-	page = ask(c.nodes["a-0"])
+	page = getHealth(c.nodes["a-0"])
 	require.Equal(t, ring.LevelBad, page.Level, page.Sentence)
 	require.Contains(t, page.Sentence, "Instance a-0 cannot reach any other instance")
 }
 
 // TestClusterHealthRefreshesStaleRing checks that the endpoint fetches ring changes that gossip has
 // not delivered yet, such as a lost disk.
-func TestTheSentenceIsNotOfAnOldRing(t *testing.T) {
+func TestClusterHealthRefreshesStaleRing(t *testing.T) {
 	c := newCluster(t)
 	for _, zone := range []string{"a", "b"} {
 		cfg := c.config(zone, zone, roleAll)
 		cfg.Memberlist.GossipInterval = 300 * time.Millisecond
 		c.nodes[zone] = startNode(t, cfg)
 	}
-	c.meet()
+	c.waitActive()
 	c.nodes["b"].ring.Update(func(m *ring.Member) { m.Floor = 123 })
 	floorAt := func(name string) int64 {
 		b, _ := c.nodes[name].ring.Ring().Get("b")
@@ -173,19 +173,19 @@ func TestTheSentenceIsNotOfAnOldRing(t *testing.T) {
 	require.EqualValues(t, 123, floorAt("a"))
 }
 
-func TestOneProcessSaysHowItIs(t *testing.T) {
+func TestSingleNodeHealth(t *testing.T) {
 	var page admin.ClusterHealth
-	ask := func(args ...string) {
+	getHealth := func(args ...string) {
 		n := startNode(t, testConfig(t.TempDir(), args...))
 		page = admin.ClusterHealth{}
 		require.NoError(t, json.Unmarshal([]byte(n.do(http.MethodGet, "/api/v1/cluster", nil).body), &page))
 	}
-	ask()
+	getHealth()
 	require.Equal(t, ring.LevelOK, page.Level, page.Reasons)
 	require.Contains(t, page.Sentence, "Single node")
 	require.Len(t, page.Members, 1)
 	require.NotEmpty(t, page.Members[0].Health.Checks)
-	ask("-ingester.min-free-bytes=1000000000000000000")
+	getHealth("-ingester.min-free-bytes=1000000000000000000")
 	require.Equal(t, ring.LevelBad, page.Level)
 	require.Contains(t, page.Sentence, "Writes are failing.")
 	require.Contains(t, page.Reasons[0], "disk space: volume of")

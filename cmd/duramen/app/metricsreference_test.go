@@ -22,7 +22,7 @@ import (
 
 // TestMetricNamesAndHelp lints the name and the help text of every registered metric, including
 // metrics that have no series yet.
-func TestMetricsAreNamedWell(t *testing.T) {
+func TestMetricNamesAndHelp(t *testing.T) {
 	all, err := Metrics(onS3(), asGateway(), withGateways(), inCluster())
 	require.NoError(t, err)
 	types := map[string]dto.MetricType{
@@ -42,15 +42,15 @@ func TestMetricsAreNamedWell(t *testing.T) {
 		}).Lint()
 		require.NoError(t, err)
 		require.Empty(t, problems, m.Name)
-		_, change := splitHelp(m.Help)
-		require.NotEmpty(t, change, "the help of %s must have a second sentence with details: %s", m.Name, m.Help)
+		_, details := splitHelp(m.Help)
+		require.NotEmpty(t, details, "the help of %s must have a second sentence with details: %s", m.Name, m.Help)
 	}
 	require.Greater(t, count, 50)
 }
 
 // TestEveryServedMetricIsDescribed checks that describeMetrics finds every metric that a running
 // process exposes.
-func TestMetricsAreAllDescribed(t *testing.T) {
+func TestEveryServedMetricIsDescribed(t *testing.T) {
 	all, err := Metrics()
 	require.NoError(t, err)
 	types := map[string]string{}
@@ -70,7 +70,7 @@ func TestMetricsAreAllDescribed(t *testing.T) {
 	}
 }
 
-func TestDescriptionsAreRead(t *testing.T) {
+func TestParseMetricDescriptions(t *testing.T) {
 	d := prometheus.NewDesc("x_total", `A "quoted" {help}, with all.`, []string{"b", "a"}, prometheus.Labels{"c": `"=,}`})
 	m, err := parseDesc(d.String())
 	require.NoError(t, err)
@@ -93,8 +93,8 @@ func TestSplitHelp(t *testing.T) {
 		"Bytes":                             {"Bytes", ""},
 		"Bytes as in meta.json. A rise ...": {"Bytes as in meta.json.", "A rise ..."},
 	} {
-		what, change := splitHelp(help)
-		require.Equal(t, want, [2]string{what, change}, help)
+		summary, details := splitHelp(help)
+		require.Equal(t, want, [2]string{summary, details}, help)
 	}
 }
 
@@ -111,9 +111,9 @@ type Metric struct {
 
 // describeMetrics returns the metrics that a process registers with the default configuration or
 // with any of configs, sorted by name.
-func Metrics(others ...Config) ([]Metric, error) {
+func Metrics(configs ...Config) ([]Metric, error) {
 	byName := map[string]Metric{}
-	for _, cfg := range append([]Config{DefaultConfig()}, others...) {
+	for _, cfg := range append([]Config{DefaultConfig()}, configs...) {
 		seen, err := registeredMetrics(cfg)
 		if err != nil {
 			return nil, err
@@ -331,8 +331,8 @@ func metricsReference(t *testing.T) string {
 			fmt.Fprintf(&b, "\n## `%s%s_`\n\n| metric | type | labels | description | details |\n|---|---|---|---|---|\n",
 				metricPrefix, component)
 		}
-		what, change := splitHelp(m.Help)
-		fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s |\n", m.Name, m.Type, codes(m.Labels), escapeCell(what), escapeCell(change))
+		summary, details := splitHelp(m.Help)
+		fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s |\n", m.Name, m.Type, codes(m.Labels), escapeCell(summary), escapeCell(details))
 	}
 	b.WriteString("\n## Go runtime and process metrics\n\nThese metrics come from the Prometheus client library. They are the same in every Go program on Linux.\n\n| metric | type | labels | description |\n|---|---|---|---|\n")
 	for _, m := range all {
@@ -346,7 +346,7 @@ func metricsReference(t *testing.T) string {
 const metricPrefix = "duramen_"
 
 // splitHelp splits a help text into its first sentence and the rest.
-func splitHelp(help string) (what, change string) {
+func splitHelp(help string) (summary, details string) {
 	at := strings.IndexAny(help, ".;")
 	for at >= 0 && at+1 < len(help) && help[at+1] != ' ' {
 		next := strings.IndexAny(help[at+1:], ".;")
@@ -358,8 +358,8 @@ func splitHelp(help string) (what, change string) {
 	if at < 0 || at+2 >= len(help) {
 		return help, ""
 	}
-	change = help[at+2:]
-	return help[:at] + ".", strings.ToUpper(change[:1]) + change[1:]
+	details = help[at+2:]
+	return help[:at] + ".", strings.ToUpper(details[:1]) + details[1:]
 }
 
 func codes(names []string) string {

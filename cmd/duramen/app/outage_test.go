@@ -12,7 +12,7 @@ import (
 
 // TestStartsWithUnwritableBucket simulates a full volume: the bucket directory exists, but nothing
 // can be created in it.
-func TestStartsWithoutTheBucket(t *testing.T) {
+func TestStartsWithUnwritableBucket(t *testing.T) {
 	dir, now := t.TempDir(), time.Now()
 	cfg := testConfig(dir)
 	cfg.Bucket.Filesystem.Directory = filepath.Join(dir, "bucket")
@@ -39,7 +39,7 @@ func TestStartsWithoutTheBucket(t *testing.T) {
 
 // TestQueriesWarnOfUnknownDeletions restarts a node while its bucket is unavailable, so that it
 // cannot load earlier deletions.
-func TestAnswersWithoutTheBucketWarnOfDeletions(t *testing.T) {
+func TestQueriesWarnOfUnknownDeletions(t *testing.T) {
 	dir := t.TempDir()
 	n := startNode(t, testConfig(dir))
 	require.Less(t, n.push("/api/v1/push", "", "first", 1, time.Now()).status, 300)

@@ -14,26 +14,26 @@ import (
 )
 
 // selfMonitoringConfig is the own_metrics section of the configuration.
-type ownMetricsConfig struct {
+type selfMonitoringConfig struct {
 	Enabled bool `yaml:"enabled"`
 }
 
-func (c *ownMetricsConfig) RegisterFlags(f *flag.FlagSet) {
+func (c *selfMonitoringConfig) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.Enabled, "own-metrics.enabled", true,
 		"Enable self-monitoring: write the metrics of /metrics to the tenant "+ownmetrics.Tenant+" every 15 seconds, and evaluate "+
 			"the alerts of deploy/prometheus/alerts.yml on them. Applies only to a single node. In a cluster, scrape the instances with Prometheus.")
 }
 
-func (c *ownMetricsConfig) Validate() error { return nil }
+func (c *selfMonitoringConfig) Validate() error { return nil }
 
 // selfMonitoring reports whether this process stores its own metrics and evaluates the built-in
 // alerts on them.
-func (c *Config) ownMetrics() bool {
+func (c *Config) selfMonitoring() bool {
 	return !c.clustered() && c.hasRole(roleDistributor) && c.OwnMetrics.Enabled
 }
 
-func buildOwnMetrics(a *App) (*service.Service, error) {
-	return ownmetrics.New(a.reg, a.distributor, a.ownInstance, a.logger("own metrics"), a.reg), nil
+func buildSelfMonitoring(a *App) (*service.Service, error) {
+	return ownmetrics.New(a.reg, a.distributor, a.instanceLabel, a.logger("own metrics"), a.reg), nil
 }
 
 // buildRecentMetrics builds the in-memory store from which the built-in alerts read their input
@@ -46,13 +46,13 @@ func buildRecentMetrics(a *App) (*service.Service, error) {
 	if a.recentMetrics, err = ownmetrics.NewRecent(groups); err != nil {
 		return nil, err
 	}
-	return a.recentMetrics.Service(a.reg, a.healthMetrics, a.ownInstance, a.logger("own metrics")), nil
+	return a.recentMetrics.Service(a.reg, a.healthMetrics, a.instanceLabel, a.logger("own metrics")), nil
 }
 
 // firingBuiltInAlerts returns the names of the self-monitoring alerts that are firing. It omits
 // their labels, which may contain tenant IDs.
-func (a *App) firingOwnAlerts() (names []string) {
-	if a.ruler == nil || !a.cfg.ownMetrics() {
+func (a *App) firingBuiltInAlerts() (names []string) {
+	if a.ruler == nil || !a.cfg.selfMonitoring() {
 		return nil
 	}
 	for _, group := range a.ruler.Groups(ownmetrics.Tenant) {
@@ -71,7 +71,7 @@ func (a *App) firingOwnAlerts() (names []string) {
 // instanceLabel returns the host:port of the HTTP server, which Prometheus would use as the
 // instance label of this process. A wildcard host is replaced with the host name, so that the
 // metrics of different nodes stay distinct if they are combined later.
-func (a *App) ownInstance() string {
+func (a *App) instanceLabel() string {
 	host, port, _ := net.SplitHostPort(a.http.Address()) // The server is already listening.
 	if name, err := os.Hostname(); err == nil && net.ParseIP(host).IsUnspecified() {
 		host = name

@@ -15,12 +15,12 @@ import (
 
 // TestSelfMonitoring checks that a single node serves its own metrics and their metadata right
 // after startup, and again after a restart.
-func TestOwnMetrics(t *testing.T) {
+func TestSelfMonitoring(t *testing.T) {
 	dir := t.TempDir()
-	ask := func(n *node, path string, answer any) {
+	get := func(n *node, path string, response any) {
 		res := n.do("GET", "/prometheus/api/v1/"+path, nil, tenant.HeaderName, ownmetrics.Tenant)
 		require.Equal(t, http.StatusOK, res.status, res.body)
-		require.NoError(t, json.Unmarshal([]byte(res.body), answer))
+		require.NoError(t, json.Unmarshal([]byte(res.body), response))
 	}
 	address := "127.0.0.1:0"
 	for range 2 {
@@ -32,7 +32,7 @@ func TestOwnMetrics(t *testing.T) {
 			}
 		}
 		require.Eventually(t, func() bool {
-			ask(n, "query?query=up", &found)
+			get(n, "query?query=up", &found)
 			return len(found.Data.Result) == 1
 		}, 10*time.Second, time.Millisecond)
 		require.Equal(t, map[string]string{"__name__": "up", "job": "duramen", "instance": address}, found.Data.Result[0].Metric)
@@ -40,7 +40,7 @@ func TestOwnMetrics(t *testing.T) {
 		var metadata struct {
 			Data map[string][]struct{ Type, Help string }
 		}
-		ask(n, "metadata?metric=duramen_distributor_push_seconds", &metadata)
+		get(n, "metadata?metric=duramen_distributor_push_seconds", &metadata)
 		described := metadata.Data["duramen_distributor_push_seconds"]
 		require.Len(t, described, 1)
 		require.Equal(t, "histogram", described[0].Type)

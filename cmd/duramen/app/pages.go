@@ -20,7 +20,7 @@ import (
 func (a *App) pageRoutes() (table []httpserver.Route) {
 	get := []string{http.MethodGet}
 	if !a.cfg.hasRole(roleQuerier) {
-		return []httpserver.Route{{Path: "/{$}", Methods: get, Handler: page(a.serveAbout)}}
+		return []httpserver.Route{{Path: "/{$}", Methods: get, Handler: handlerFunc(a.serveAbout)}}
 	}
 	table = append(table, httpserver.Route{Path: "/{$}", Methods: get, Handler: web.StartPage()})
 	document := web.Page()

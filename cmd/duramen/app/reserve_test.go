@@ -8,8 +8,8 @@ import (
 
 // TestCompactorKeepsMoreFreeSpaceThanIngester checks that compaction stops before the ingester
 // rejects writes.
-func TestCompactorsGiveWayToWrites(t *testing.T) {
-	require.Equal(t, int64(128<<20), reserve(t.TempDir(), 64<<20))
-	require.GreaterOrEqual(t, reserve(t.TempDir(), 0), int64(4<<30), "0 selects the default threshold")
-	require.GreaterOrEqual(t, reserve("/nowhere", 0), int64(4<<30))
+func TestCompactorKeepsMoreFreeSpaceThanIngester(t *testing.T) {
+	require.Equal(t, int64(128<<20), compactorMinFree(t.TempDir(), 64<<20))
+	require.GreaterOrEqual(t, compactorMinFree(t.TempDir(), 0), int64(4<<30), "0 selects the default threshold")
+	require.GreaterOrEqual(t, compactorMinFree("/nowhere", 0), int64(4<<30))
 }

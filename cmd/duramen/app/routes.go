@@ -23,7 +23,7 @@ import (
 const apiPrefix = "/prometheus"
 
 // handlerFunc abbreviates http.HandlerFunc in the route table.
-type page = http.HandlerFunc
+type handlerFunc = http.HandlerFunc
 
 func buildHTTP(a *App) (*service.Service, error) {
 	cfg := &a.cfg.Server
@@ -65,11 +65,11 @@ func (a *App) routes() (table []httpserver.Route) {
 	get, post, getPost := []string{http.MethodGet}, []string{http.MethodPost}, []string{http.MethodGet, http.MethodPost}
 	add := func(routes ...httpserver.Route) { table = append(table, routes...) }
 	always := func(*http.Request) bool { return true }
-	const showsAll = "listing all tenants"
+	const listAllTenants = "listing all tenants"
 	queries := a.cfg.hasRole(roleQuerier)
 
 	if a.cfg.hasRole(roleDistributor) {
-		push := tellSenders(httpserver.WithBodyTimeout(a.distributor.Handler()))
+		push := acceptProbes(httpserver.WithBodyTimeout(a.distributor.Handler()))
 		for _, path := range []string{"/api/v1/push", "/api/v1/write", "/api/prom/push", apiPrefix + "/api/v1/write"} {
 			add(httpserver.Route{Path: path, Methods: []string{http.MethodPost, http.MethodGet}, Tenanted: true, Handler: push})
 		}
@@ -78,10 +78,10 @@ func (a *App) routes() (table []httpserver.Route) {
 		add(a.queryRoutes()...)
 	}
 	if a.rulesAPI != nil {
-		add(a.ruleRoutes(showsAll)...)
+		add(a.ruleRoutes(listAllTenants)...)
 	}
 	if queries || a.compactor != nil {
-		add(httpserver.Route{Path: "/api/v1/blocks", Methods: get, Tenanted: true, Handler: page(a.admin.ServeBlocks)})
+		add(httpserver.Route{Path: "/api/v1/blocks", Methods: get, Tenanted: true, Handler: handlerFunc(a.admin.ServeBlocks)})
 	}
 	if a.membership != nil {
 		add(httpserver.Route{
@@ -92,16 +92,16 @@ func (a *App) routes() (table []httpserver.Route) {
 		add(
 			httpserver.Route{Path: "/ingester/flush", Methods: post, NeedsStart: true, Handler: a.ingester.FlushHandler()},
 			httpserver.Route{
-				Path: "/ingester/tenants", Methods: get, NeedsStart: true, Handler: a.access.Require(showsAll, always, a.ingester.TenantsHandler()),
+				Path: "/ingester/tenants", Methods: get, NeedsStart: true, Handler: a.access.Require(listAllTenants, always, a.ingester.TenantsHandler()),
 			},
 		)
 	}
 	if a.compactor != nil {
-		namesNone := func(r *http.Request) bool { return r.FormValue("tenant") == "" }
-		status := a.access.Require(showsAll, namesNone, page(a.admin.ServeCompactorStatus))
+		noTenantParam := func(r *http.Request) bool { return r.FormValue("tenant") == "" }
+		status := a.access.Require(listAllTenants, noTenantParam, handlerFunc(a.admin.ServeCompactorStatus))
 		add(
 			httpserver.Route{Path: "/compactor", Methods: get, Handler: status},
-			httpserver.Route{Path: "/compactor/run", Methods: post, NeedsStart: true, Handler: page(a.admin.ServeCompactorRun)},
+			httpserver.Route{Path: "/compactor/run", Methods: post, NeedsStart: true, Handler: handlerFunc(a.admin.ServeCompactorRun)},
 		)
 	}
 	if d := a.tenantDeletions; d != nil { // Any compactor serves these routes, even if it does not own the tenant.
@@ -114,40 +114,40 @@ func (a *App) routes() (table []httpserver.Route) {
 		add(httpserver.Route{Path: "/compactor/undelete_tenant", Methods: post, Tenanted: true, Handler: d.UndeleteHandler()})
 	}
 	if a.storeGatewayServer != nil || a.storeGatewayClient != nil {
-		add(httpserver.Route{Path: "/store-gateway/status", Methods: get, Handler: page(a.serveStoreGatewayStatus)})
+		add(httpserver.Route{Path: "/store-gateway/status", Methods: get, Handler: handlerFunc(a.serveStoreGatewayStatus)})
 	}
 	if a.ring != nil {
 		losesData := func(r *http.Request) bool { return r.FormValue("data-loss") != "" }
 		add(
-			httpserver.Route{Path: "/ring", Methods: get, Handler: page(a.ring.ServeRing)},
-			httpserver.Route{Path: "/ring/forget", Methods: post, Handler: page(a.ring.ServeForget), Destroys: losesData},
-			httpserver.Route{Path: "/memberlist", Methods: get, Handler: page(a.ring.ServeMemberlist)},
+			httpserver.Route{Path: "/ring", Methods: get, Handler: handlerFunc(a.ring.ServeRing)},
+			httpserver.Route{Path: "/ring/forget", Methods: post, Handler: handlerFunc(a.ring.ServeForget), Destroys: losesData},
+			httpserver.Route{Path: "/memberlist", Methods: get, Handler: handlerFunc(a.ring.ServeMemberlist)},
 		)
 	}
 
 	metrics := promhttp.HandlerFor(a.reg, promhttp.HandlerOpts{Registry: a.reg, EnableOpenMetrics: true})
 	add(
-		httpserver.Route{Path: "/ready", Methods: get, Handler: page(a.serveReady)},
-		httpserver.Route{Path: "/healthz", Methods: get, Handler: page(a.admin.ServeHealth)},
-		httpserver.Route{Path: "/api/v1/cluster", Methods: get, Handler: page(a.admin.ServeCluster)},
-		httpserver.Route{Path: "/api/v1/whoami", Methods: get, Handler: page(a.serveWhoami)},
+		httpserver.Route{Path: "/ready", Methods: get, Handler: handlerFunc(a.serveReady)},
+		httpserver.Route{Path: "/healthz", Methods: get, Handler: handlerFunc(a.admin.ServeHealth)},
+		httpserver.Route{Path: "/api/v1/cluster", Methods: get, Handler: handlerFunc(a.admin.ServeCluster)},
+		httpserver.Route{Path: "/api/v1/whoami", Methods: get, Handler: handlerFunc(a.serveWhoami)},
 		httpserver.Route{Path: "/metrics", Methods: get, Handler: metrics},
-		httpserver.Route{Path: "/config", Methods: get, Handler: page(a.serveConfig)},
+		httpserver.Route{Path: "/config", Methods: get, Handler: handlerFunc(a.serveConfig)},
 		httpserver.Route{Path: "/log-level", Methods: append(getPost, http.MethodPut), Handler: logging.LevelHandler(a.level, a.log)},
-		httpserver.Route{Path: "/debug/pprof/", Methods: getPost, Handler: page(pprof.Index)},
-		httpserver.Route{Path: "/debug/pprof/cmdline", Methods: get, Handler: page(serveCmdline)},
-		httpserver.Route{Path: "/debug/pprof/profile", Methods: getPost, Handler: page(pprof.Profile)},
-		httpserver.Route{Path: "/debug/pprof/symbol", Methods: getPost, Handler: page(pprof.Symbol)},
-		httpserver.Route{Path: "/debug/pprof/trace", Methods: getPost, Handler: page(pprof.Trace)},
-		httpserver.Route{Path: apiPrefix, Methods: get, Handler: page(serveBaseURL)},
-		httpserver.Route{Path: apiPrefix + "/{$}", Methods: get, Handler: page(serveBaseURL)},
+		httpserver.Route{Path: "/debug/pprof/", Methods: getPost, Handler: handlerFunc(pprof.Index)},
+		httpserver.Route{Path: "/debug/pprof/cmdline", Methods: get, Handler: handlerFunc(serveCmdline)},
+		httpserver.Route{Path: "/debug/pprof/profile", Methods: getPost, Handler: handlerFunc(pprof.Profile)},
+		httpserver.Route{Path: "/debug/pprof/symbol", Methods: getPost, Handler: handlerFunc(pprof.Symbol)},
+		httpserver.Route{Path: "/debug/pprof/trace", Methods: getPost, Handler: handlerFunc(pprof.Trace)},
+		httpserver.Route{Path: apiPrefix, Methods: get, Handler: handlerFunc(serveBaseURL)},
+		httpserver.Route{Path: apiPrefix + "/{$}", Methods: get, Handler: handlerFunc(serveBaseURL)},
 	)
 	add(a.pageRoutes()...)
 	for _, prefix := range []string{apiPrefix, ""} { // promtool and other Prometheus clients use these paths.
 		add(
-			httpserver.Route{Path: prefix + "/-/ready", Methods: get, Handler: page(a.serveReady)},
-			httpserver.Route{Path: prefix + "/-/healthy", Methods: get, Handler: page(serveAlive)},
-			httpserver.Route{Path: prefix + "/version", Methods: get, Handler: page(a.serveVersion)},
+			httpserver.Route{Path: prefix + "/-/ready", Methods: get, Handler: handlerFunc(a.serveReady)},
+			httpserver.Route{Path: prefix + "/-/healthy", Methods: get, Handler: handlerFunc(serveAlive)},
+			httpserver.Route{Path: prefix + "/version", Methods: get, Handler: handlerFunc(a.serveVersion)},
 		)
 	}
 	return table
@@ -165,7 +165,7 @@ func (a *App) queryRoutes() []httpserver.Route {
 	deletes := func(r *http.Request) bool { return !strings.Contains(r.URL.Path, "/admin/tsdb/deletions") }
 	table := []httpserver.Route{
 		{Path: "/api/v1/user_stats", Methods: get, Tenanted: true, Handler: admin.UserStatsHandler(stats)},
-		{Path: "/api/v1/user_limits", Methods: get, Tenanted: true, Handler: page(a.admin.ServeUserLimits)},
+		{Path: "/api/v1/user_limits", Methods: get, Tenanted: true, Handler: handlerFunc(a.admin.ServeUserLimits)},
 		{Path: "/api/v1/tenants", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.Tenants)},
 	}
 	table = append(table, a.activityRoutes()...)
@@ -189,7 +189,7 @@ func (a *App) queryRoutes() []httpserver.Route {
 
 // acceptProbes wraps the push handler so that GET requests receive status 200. Some remote-write
 // clients probe the URL before they write, and treat any other status as an error.
-func tellSenders(push http.Handler) http.Handler {
+func acceptProbes(push http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPost {
 			push.ServeHTTP(w, r)
@@ -259,7 +259,7 @@ func (a *App) activityRoutes() []httpserver.Route {
 	return []httpserver.Route{
 		{Path: "/api/v1/queries", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.RunningQueries)},
 		{Path: "/api/v1/queries/heavy", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.TopQueries)},
-		{Path: "/api/v1/estimate", Methods: get, Tenanted: true, Handler: page(a.serveEstimate)},
+		{Path: "/api/v1/estimate", Methods: get, Tenanted: true, Handler: handlerFunc(a.serveEstimate)},
 		{Path: "/api/v1/queries/{id}", Methods: []string{http.MethodDelete}, NeedsStart: true, Handler: a.access.Scope(a.admin.StopQuery)},
 	}
 }

@@ -139,7 +139,7 @@ func TestRoutes(t *testing.T) {
 
 // TestDestructiveRequestsRequireAdminAPI checks that by default only loopback requests to a
 // loopback listener may destroy data.
-func TestDestroyingDataIsASetting(t *testing.T) {
+func TestDestructiveRequestsRequireAdminAPI(t *testing.T) {
 	for _, tc := range []struct {
 		address, setting string
 		allowed          bool
@@ -190,7 +190,7 @@ func TestDestroyingDataIsASetting(t *testing.T) {
 
 // TestCrossOriginRequestsCannotChangeState checks every route with the headers that browsers send.
 // Requests without these headers must be served.
-func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
+func TestCrossOriginRequestsCannotChangeState(t *testing.T) {
 	a, err := New(testConfig(t.TempDir(), "-memberlist.join=127.0.0.1:1"), io.Discard)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, a.close()) }()
@@ -201,7 +201,7 @@ func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 		table[i].Tenanted, table[i].NeedsStart, table[i].Destroys = false, false, nil // Only the origin check may reject.
 	}
 	h := httpserver.NewRouter(table, httpserver.RouterOptions{NotFound: http.NotFound}, a.log, prometheus.NewRegistry())
-	refused := func(method, path string, header ...string) bool {
+	rejected := func(method, path string, header ...string) bool {
 		r := httptest.NewRequest(method, path, nil)
 		for i := 0; i < len(header); i += 2 {
 			r.Header.Set(header[i], header[i+1])
@@ -216,20 +216,20 @@ func TestPagesOfOtherOriginsChangeNothing(t *testing.T) {
 		for _, method := range route.Methods {
 			changes := !slices.Contains([]string{http.MethodGet, http.MethodOptions}, method) && !strings.HasSuffix(route.Path, "/api/v1/")
 			name := method + " " + route.Path
-			require.Equal(t, changes, refused(method, path, "Sec-Fetch-Site", "cross-site", "Origin", page), name)
-			require.Equal(t, changes, refused(method, path, "Sec-Fetch-Site", "same-site", "Origin", page), name)
-			require.Equal(t, changes, refused(method, path, "Origin", page), "%s: without TLS browsers send the origin only", name)
-			require.Equal(t, changes, refused(method, path, "Origin", "null"), name)
-			require.False(t, refused(method, path, "Sec-Fetch-Site", "same-origin", "Origin", own), name)
-			require.False(t, refused(method, path, "Origin", own), name)
-			require.False(t, refused(method, path), "%s: from curl, Prometheus, a proxy", name)
+			require.Equal(t, changes, rejected(method, path, "Sec-Fetch-Site", "cross-site", "Origin", page), name)
+			require.Equal(t, changes, rejected(method, path, "Sec-Fetch-Site", "same-site", "Origin", page), name)
+			require.Equal(t, changes, rejected(method, path, "Origin", page), "%s: without TLS browsers send the origin only", name)
+			require.Equal(t, changes, rejected(method, path, "Origin", "null"), name)
+			require.False(t, rejected(method, path, "Sec-Fetch-Site", "same-origin", "Origin", own), name)
+			require.False(t, rejected(method, path, "Origin", own), name)
+			require.False(t, rejected(method, path), "%s: from curl, Prometheus, a proxy", name)
 		}
 	}
 }
 
 // TestCORSAllowsConfiguredOrigins checks the Access-Control-Allow-Origin header, and that a
 // cross-origin query by POST is served.
-func TestPagesOfOtherOriginsReadWhenAllowed(t *testing.T) {
+func TestCORSAllowsConfiguredOrigins(t *testing.T) {
 	const grafana = "https://grafana.example"
 	for setting, want := range map[string]string{"": "", `https://grafana\.example`: grafana, "https://grafana": "", ".*": grafana} {
 		n := startNode(t, testConfig(t.TempDir(), "-server.cors-origin="+setting))
@@ -246,7 +246,7 @@ func TestPagesOfOtherOriginsReadWhenAllowed(t *testing.T) {
 }
 
 // TestDNSRebindingProtection checks which Host headers a loopback listener accepts.
-func TestNamesThatPointHere(t *testing.T) {
+func TestDNSRebindingProtection(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), `-server.cors-origin=http://mine\.example:.*`))
 	_, port, err := net.SplitHostPort(n.http.Address())
 	require.NoError(t, err)
@@ -285,7 +285,7 @@ func TestNamesThatPointHere(t *testing.T) {
 	}
 }
 
-func TestTheHeaderCanBeDemanded(t *testing.T) {
+func TestTenantHeaderRequired(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-tenancy.header-required"))
 	require.Equal(t, http.StatusUnauthorized, n.push("/api/v1/push", "", "m", 1, time.Now()).status)
 	require.Equal(t, http.StatusUnauthorized, n.do("GET", "/prometheus/api/v1/query?query=1", nil).status)
@@ -324,7 +324,7 @@ func TestEveryRouteIsDocumented(t *testing.T) {
 	}
 }
 
-func TestBeforeTheStartIsOver(t *testing.T) {
+func TestRoutesReturn503DuringStartup(t *testing.T) {
 	a, err := New(testConfig(t.TempDir()), io.Discard)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, a.close()) }()
@@ -346,7 +346,7 @@ func TestBeforeTheStartIsOver(t *testing.T) {
 	}
 }
 
-func TestADegradedNodeIsReadyAndSaysWhatIsWrong(t *testing.T) {
+func TestDegradedNodeIsReadyAndReportsFailedCheck(t *testing.T) {
 	dir := t.TempDir()
 	overrides := filepath.Join(dir, "overrides.yaml")
 	require.NoError(t, os.WriteFile(overrides, nil, 0o600))
@@ -372,7 +372,7 @@ func TestADegradedNodeIsReadyAndSaysWhatIsWrong(t *testing.T) {
 	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status)
 }
 
-func TestReadinessIsOfTheOwnDiskOnly(t *testing.T) {
+func TestReadinessFailsWithoutIngesterDirectory(t *testing.T) {
 	dir := t.TempDir()
 	n := startNode(t, testConfig(dir))
 	require.NoError(t, os.RemoveAll(filepath.Join(dir, "ingester")))
@@ -385,7 +385,7 @@ func TestReadinessIsOfTheOwnDiskOnly(t *testing.T) {
 	require.Contains(t, n.do("GET", "/ready", nil).body, "stopping")
 }
 
-func TestHealthNamesABucketThatVanished(t *testing.T) {
+func TestHealthReportsMissingBucketDirectory(t *testing.T) {
 	dir := t.TempDir()
 	n := startNode(t, testConfig(dir))
 	require.Equal(t, http.StatusOK, n.do("GET", "/healthz", nil).status)

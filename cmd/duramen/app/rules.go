@@ -21,8 +21,8 @@ import (
 // buildRules builds the rule sources and the rules API. The sources are the bucket, the rule files
 // and the built-in alerts. Rule expressions are parsed with the querier's PromQL parser.
 func buildRules(a *App) (*service.Service, error) {
-	log, expressions := a.logger("rules"), a.querier.Parser()
-	a.ruleStore = rulestore.New(a.guardedBucket, a.limits, expressions, time.Now, log, a.reg)
+	log, parser := a.logger("rules"), a.querier.Parser()
+	a.ruleStore = rulestore.New(a.guardedBucket, a.limits, parser, time.Now, log, a.reg)
 	a.rulerCluster = rulercluster.New(a.ring, a.members, a.dataDir.StorageID())
 	a.onClose(a.rulerCluster.Close)
 	a.ruleStore.OnChange(a.rulerCluster.BroadcastRulesChanged)
@@ -41,13 +41,13 @@ func buildRules(a *App) (*service.Service, error) {
 	}
 
 	sources := []rulestore.Source{a.ruleStore}
-	var life *service.Service
-	a.ruleFiles = rulestore.NewFiles(a.cfg.defaultTenant(), a.cfg.Ruler.RuleFiles, expressions, log, a.reg)
+	var fileWatcher *service.Service
+	a.ruleFiles = rulestore.NewFiles(a.cfg.defaultTenant(), a.cfg.Ruler.RuleFiles, parser, log, a.reg)
 	if len(a.cfg.Ruler.RuleFiles) > 0 {
 		a.ruleFiles.OnChange(wakeRuler)
-		life, sources = a.ruleFiles.Service(), append(sources, a.ruleFiles)
+		fileWatcher, sources = a.ruleFiles.Service(), append(sources, a.ruleFiles)
 	}
-	if a.cfg.ownMetrics() {
+	if a.cfg.selfMonitoring() {
 		groups, err := alerts.OwnAlerts()
 		if err != nil {
 			return nil, err
@@ -57,7 +57,7 @@ func buildRules(a *App) (*service.Service, error) {
 
 	a.rules = rulestore.Join(sources...)
 	a.rulesAPI = rulesapi.New(a.rules, a.rulerCluster.Groups, a.alertmanagers, a.cfg.Ruler.Evaluation.EvaluationInterval)
-	return life, nil
+	return fileWatcher, nil
 }
 
 func (a *App) checkRules(context.Context) error {
@@ -65,7 +65,7 @@ func (a *App) checkRules(context.Context) error {
 }
 
 func buildNotifier(a *App) (_ *service.Service, err error) {
-	ownURL := func() string { return "http://" + a.ownInstance() }
+	ownURL := func() string { return "http://" + a.instanceLabel() }
 	a.notifier, err = notify.New(a.cfg.Ruler.Notify, ownURL, a.limits, a.logger("notifier"), a.reg)
 	if err != nil {
 		return nil, err
@@ -83,20 +83,20 @@ func (a *App) alertmanagers(tenantID string) (urls []string) {
 // ruleEndpoints returns the handlers of the Prometheus API endpoints for rules, alerts and
 // Alertmanagers. The handlers look up the rules API on each call. It is built after the querier,
 // because it needs the querier's parser.
-func (a *App) ruleAnswers() map[string]func(r *http.Request, tenantID string) (v1.Response, error) {
-	answers := map[string]func(r *http.Request, tenantID string) (v1.Response, error){}
+func (a *App) ruleEndpoints() map[string]func(r *http.Request, tenantID string) (v1.Response, error) {
+	endpoints := map[string]func(r *http.Request, tenantID string) (v1.Response, error){}
 	for _, name := range []string{"rules", "alerts", "alertmanagers"} {
-		answers[name] = func(r *http.Request, tenantID string) (v1.Response, error) {
+		endpoints[name] = func(r *http.Request, tenantID string) (v1.Response, error) {
 			return a.rulesAPI.Endpoints()[name](r, tenantID)
 		}
 	}
-	return answers
+	return endpoints
 }
 
 // ruleRoutes returns the rule routes of a querier or ruler. The rule configuration API is served at
 // the paths that mimirtool, cortextool and Grafana use. The Prometheus rules API is served only
 // under apiPrefix.
-func (a *App) ruleRoutes(showsAll string) (table []httpserver.Route) {
+func (a *App) ruleRoutes(listAllTenants string) (table []httpserver.Route) {
 	get, post := []string{http.MethodGet}, []string{http.MethodPost}
 	for _, path := range []string{apiPrefix + "/config/v1/rules", apiPrefix + "/rules", "/api/prom/rules", "/api/v1/rules"} {
 		definitions := a.ruleStore.Handler(path)
@@ -106,18 +106,18 @@ func (a *App) ruleRoutes(showsAll string) (table []httpserver.Route) {
 		}
 	}
 	if !a.cfg.hasRole(roleQuerier) {
-		answers := a.querier.Handler(apiPrefix)
+		handler := a.querier.Handler(apiPrefix)
 		for name := range a.rulesAPI.Endpoints() {
 			methods := []string{http.MethodGet, http.MethodOptions}
-			table = append(table, httpserver.Route{Path: apiPrefix + "/api/v1/" + name, Methods: methods, Tenanted: true, ReadOnly: true, Handler: answers})
+			table = append(table, httpserver.Route{Path: apiPrefix + "/api/v1/" + name, Methods: methods, Tenanted: true, ReadOnly: true, Handler: handler})
 		}
 	}
 	always := func(*http.Request) bool { return true }
 	return append(table,
-		httpserver.Route{Path: "/api/v1/rule_groups", Methods: get, Tenanted: true, Handler: page(a.rulesAPI.ServeGroups)},
+		httpserver.Route{Path: "/api/v1/rule_groups", Methods: get, Tenanted: true, Handler: handlerFunc(a.rulesAPI.ServeGroups)},
 		httpserver.Route{
 			Path: "/ruler/rule_groups", Methods: get, NeedsStart: true,
-			Handler: a.access.Require(showsAll, always, a.ruleStore.AllGroupsHandler()),
+			Handler: a.access.Require(listAllTenants, always, a.ruleStore.AllGroupsHandler()),
 		},
 		httpserver.Route{Path: "/ruler/delete_tenant_config", Methods: post, Tenanted: true, Handler: a.ruleStore.DeleteTenantHandler(), Destroys: always},
 	)

@@ -19,42 +19,42 @@ const ruleGroup = "{name: g, interval: 1s, query_offset: 0s, rules: [{record: se
 
 // TestDedicatedRuler checks that a ruler does not expose its internal querier and distributor, and
 // that it is notified as soon as a rule group is stored.
-func TestARulerBesideOthers(t *testing.T) {
+func TestDedicatedRuler(t *testing.T) {
 	c := newCluster(t)
 	for _, role := range []string{roleIngester, roleDistributor, roleQuerier, roleRuler} {
 		c.start(role+"-0", "", role, "-ring.replication-factor=1")
 	}
-	c.meet()
+	c.waitActive()
 	ruler, querier := c.nodes["ruler-0"], c.nodes["querier-0"]
-	ask := func(n *node, method, path, body string) answer {
+	request := func(n *node, method, path, body string) response {
 		return n.do(method, path, strings.NewReader(body), tenant.HeaderName, "team-a")
 	}
 	for path, method := range map[string]string{
 		"/api/v1/push": "POST", "/prometheus/api/v1/query": "GET", "/federate": "GET", "/api/v1/tenants": "GET", "/graph": "GET",
 	} {
-		require.Equal(t, http.StatusNotFound, ask(ruler, method, path, "").status, path)
+		require.Equal(t, http.StatusNotFound, request(ruler, method, path, "").status, path)
 	}
-	require.Contains(t, ask(ruler, "GET", "/", "").body, "roles: ruler\n")
+	require.Contains(t, request(ruler, "GET", "/", "").body, "roles: ruler\n")
 	distributor := c.nodes["distributor-0"]
-	require.Equal(t, http.StatusNotFound, ask(distributor, "GET", "/api/v1/rules", "").status)
+	require.Equal(t, http.StatusNotFound, request(distributor, "GET", "/api/v1/rules", "").status)
 
-	stored := ask(querier, "POST", "/prometheus/config/v1/rules/ns", ruleGroup)
+	stored := request(querier, "POST", "/prometheus/config/v1/rules/ns", ruleGroup)
 	require.Equal(t, http.StatusAccepted, stored.status, stored.body)
 	require.Eventually(t, func() bool { // The timeout is shorter than the ruler's polling interval.
 		return querier.query("team-a", "seven", time.Now()) == "7"
 	}, 30*time.Second, 10*time.Millisecond)
 	for _, n := range []*node{querier, ruler} {
-		require.Contains(t, ask(n, "GET", "/api/v1/rules", "").body, "record: seven", n.instanceID)
-		state := ask(n, "GET", "/prometheus/api/v1/rules", "")
+		require.Contains(t, request(n, "GET", "/api/v1/rules", "").body, "record: seven", n.instanceID)
+		state := request(n, "GET", "/prometheus/api/v1/rules", "")
 		require.Contains(t, state.body, `"health":"ok"`, n.instanceID)
 		require.NotContains(t, state.body, "warnings")
-		require.Contains(t, ask(n, "GET", "/api/v1/rule_groups", "").body, `"ruler":"ruler-0"`, n.instanceID)
+		require.Contains(t, request(n, "GET", "/api/v1/rule_groups", "").body, `"ruler":"ruler-0"`, n.instanceID)
 	}
-	require.Contains(t, ask(querier, "GET", "/api/v1/queries/heavy", "").body, "vector(7)", "rule queries appear among the top queries")
+	require.Contains(t, request(querier, "GET", "/api/v1/queries/heavy", "").body, "vector(7)", "rule queries appear among the top queries")
 }
 
 // TestSingleNodeLoadsRuleFilesAndBuiltInAlerts also checks that a cluster rejects rule files.
-func TestRulesOfASingleNode(t *testing.T) {
+func TestSingleNodeLoadsRuleFilesAndBuiltInAlerts(t *testing.T) {
 	file := writeFile(t, "groups: ["+ruleGroup+"]")
 	n := startNode(t, testConfig(t.TempDir(), "-ruler.rule-files="+file, "-own-metrics.enabled"))
 	require.Eventually(t, func() bool { return n.query("", "seven", time.Now()) == "7" }, 30*time.Second, 10*time.Millisecond)

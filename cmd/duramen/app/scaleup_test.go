@@ -30,7 +30,7 @@ func TestClusterPageReportsNoFailureDuringScaleUp(t *testing.T) {
 	for _, zone := range zones {
 		c.start(zone+"-0", zone, roleAll)
 	}
-	c.meet()
+	c.waitActive()
 	observer := c.nodes["a-0"]
 	require.Eventually(t, func() bool { return observer.clusterPage().Level == ring.LevelOK },
 		time.Minute, 5*time.Millisecond)

@@ -55,7 +55,7 @@ func TestScrapesDoNotBlockOtherWork(t *testing.T) {
 	for round := range testseed.Rounds(4) {
 		id, member := fmt.Sprint("team-", round), fmt.Sprint("querier-", round)
 		joined := c.start(member, "", roleQuerier, "-ring.replication-factor=1")
-		c.meet()
+		c.waitActive()
 
 		for i := range emptyWritesPerRound {
 			request(http.MethodPost, "/api/v1/push", fmt.Sprintf("empty-%d-%d", round, i), "\x00")

@@ -23,7 +23,7 @@ func s3Args() []string {
 	}
 }
 
-func TestASecretComesFromEachPlace(t *testing.T) {
+func TestSecretsCanBeSetInEveryLayer(t *testing.T) {
 	args := s3Args()
 	file := writeFile(t, "bucket: {s3: {secret_access_key: "+secretKey+", session_token: "+token+"}}")
 	for name, given := range map[string]struct{ args, env []string }{
@@ -40,10 +40,10 @@ func TestASecretComesFromEachPlace(t *testing.T) {
 	}
 }
 
-func TestSecretsAreNotShown(t *testing.T) {
+func TestSecretsAreMasked(t *testing.T) {
 	secrets := []string{"-bucket.s3.secret-access-key=" + secretKey, "-bucket.s3.session-token=" + token}
 	args := append(s3Args(), secrets...)
-	hidden := func(where, text string) {
+	requireMasked := func(where, text string) {
 		t.Helper()
 		require.NotContains(t, text, "hunter2", where)
 	}
@@ -54,25 +54,25 @@ func TestSecretsAreNotShown(t *testing.T) {
 	require.NoError(t, Execute(cmd, &printed))
 	require.Contains(t, printed.String(), "secret_access_key: <secret>")
 	require.Contains(t, printed.String(), "session_token: <secret>")
-	hidden("-config.print", printed.String())
+	requireMasked("-config.print", printed.String())
 
 	for _, wrong := range []string{"-bucket.s3.sse=x", "-bucket.s3.secret-access-kay=hunter2", "-log.level=x"} {
 		_, err = Parse(append([]string{wrong}, args...), nil)
 		require.Error(t, err)
-		hidden("an error of "+wrong, err.Error())
+		requireMasked("an error of "+wrong, err.Error())
 	}
 
 	n := startNode(t, testConfig(t.TempDir(), args...))
 	for _, path := range []string{"/config", "/healthz", "/metrics", "/", "/debug/pprof/cmdline"} {
-		hidden(path, n.do(http.MethodGet, path, nil).body)
+		requireMasked(path, n.do(http.MethodGet, path, nil).body)
 	}
 	require.Contains(t, n.do(http.MethodGet, "/config", nil).body, "secret_access_key: <secret>")
 	n.stop()
 	require.Contains(t, n.log.String(), "bucket unavailable")
-	hidden("the log", n.log.String())
+	requireMasked("the log", n.log.String())
 }
 
-func TestTheCommandLineIsShownWithoutSecrets(t *testing.T) {
+func TestCommandLineMasksSecrets(t *testing.T) {
 	require.Equal(t, []string{
 		"duramen", "-data-dir=x", "--bucket.s3.secret-access-key=<secret>", "-bucket.s3.session-token", "<secret>",
 		"-log.level", "info",

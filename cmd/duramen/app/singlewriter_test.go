@@ -17,7 +17,7 @@ import (
 
 // TestBucketWithoutConditionalWrites covers S3 servers that reject or ignore If-None-Match. Startup
 // must fail unless bucket.single_writer is set. With that setting, manifests must still be written.
-func TestAStoreWithoutPutIfAbsent(t *testing.T) {
+func TestBucketWithoutConditionalWrites(t *testing.T) {
 	server := s3test.Start(t, s3test.Options{})
 	name := server.NewBucket(t)
 	proxy := faultproxy.Start(t, server.Address(), nil)

@@ -19,7 +19,7 @@ func startGateway(t *testing.T, bucket string, args ...string) *node {
 
 // TestQuerierReadsBlocksThroughStoreGateway checks that a querier with a static store-gateway never
 // reads blocks itself.
-func TestAStoreGatewayReadsForAQuerier(t *testing.T) {
+func TestQuerierReadsBlocksThroughStoreGateway(t *testing.T) {
 	bucket, old := filepath.Join(t.TempDir(), "bucket"), time.Now().Add(-20*time.Hour)
 	gateway := startGateway(t, bucket)
 	n := startNode(t, testConfig(t.TempDir(), "-bucket.filesystem.directory="+bucket,
@@ -52,7 +52,7 @@ func TestAStoreGatewayReadsForAQuerier(t *testing.T) {
 
 // TestStoreGatewayIsReadyWithoutBucket also checks that a store-gateway does not serve the routes
 // of other roles.
-func TestAStoreGatewayIsReadyWithoutTheBucket(t *testing.T) {
+func TestStoreGatewayIsReadyWithoutBucket(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-target=store-gateway", "-server.grpc-listen-address=127.0.0.1:0",
 		"-bucket.backend=s3", "-bucket.s3.bucket-name=b", "-bucket.s3.endpoint=127.0.0.1:1", "-bucket.s3.region=x",
 		"-bucket.s3.access-key-id=a", "-bucket.s3.secret-access-key=b"))
@@ -68,7 +68,7 @@ func TestAStoreGatewayIsReadyWithoutTheBucket(t *testing.T) {
 
 // TestSingleNodeAsStoreGateway covers a node that runs all roles and also reads blocks for another
 // querier.
-func TestAllWithAGateway(t *testing.T) {
+func TestSingleNodeAsStoreGateway(t *testing.T) {
 	bucket, old := filepath.Join(t.TempDir(), "bucket"), time.Now().Add(-20*time.Hour)
 	n := startNode(t, testConfig(t.TempDir(), "-target=all,store-gateway", "-server.grpc-listen-address=127.0.0.1:0",
 		"-bucket.filesystem.directory="+bucket))
@@ -80,7 +80,7 @@ func TestAllWithAGateway(t *testing.T) {
 	require.Equal(t, "7", other.query("", "up", old))
 }
 
-func TestThePartsOfARole(t *testing.T) {
+func TestComponentOrderOfEachTarget(t *testing.T) {
 	names := func(args ...string) string {
 		var list []string
 		for _, p := range wiring(testConfig(t.TempDir(), args...)) {

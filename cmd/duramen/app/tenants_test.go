@@ -25,7 +25,7 @@ func (n *node) tenants(params string) admin.TenantList {
 
 // TestTenantsSortedByGrowth checks that the tenant whose series doubled sorts first, and that its
 // discarded samples are reported.
-func TestTheTenantThatDoubledItsSeries(t *testing.T) {
+func TestTenantsSortedByGrowth(t *testing.T) {
 	dir, now := t.TempDir(), time.Now()
 	n := startNode(t, testConfig(dir, "-limits.max-label-value-length=20"))
 	push := func(id string, from, to int) {
@@ -63,12 +63,12 @@ func TestTheTenantThatDoubledItsSeries(t *testing.T) {
 
 // TestListingOtherTenantsRequiresAdminAPI checks that a tenant sees only itself and cannot find out
 // which other tenants exist.
-func TestOthersTenantsTakeAPermission(t *testing.T) {
+func TestListingOtherTenantsRequiresAdminAPI(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-server.enable-admin-api=false"))
 	for _, id := range []string{"a", "b"} {
 		require.Equal(t, http.StatusOK, n.push("/api/v1/push", id, "m", 1, time.Now()).status)
 	}
-	ask := func(params string) *httptest.ResponseRecorder {
+	get := func(params string) *httptest.ResponseRecorder {
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/api/v1/tenants?"+params, nil)
 		r.Header.Set(tenant.HeaderName, "a")
 		w := httptest.NewRecorder()
@@ -76,14 +76,14 @@ func TestOthersTenantsTakeAPermission(t *testing.T) {
 		return w
 	}
 	var list admin.TenantList
-	require.NoError(t, json.Unmarshal(ask("").Body.Bytes(), &list))
+	require.NoError(t, json.Unmarshal(get("").Body.Bytes(), &list))
 	require.Len(t, list.Tenants, 1)
 	require.Equal(t, "a", list.Tenants[0].Tenant)
 	require.Equal(t, 1, list.Total.Tenants)
-	require.Equal(t, http.StatusOK, ask("tenant=a").Code)
-	there, nowhere := ask("tenant=b"), ask("tenant=c")
-	require.Equal(t, http.StatusForbidden, there.Code)
-	require.Equal(t, there.Body.String(), nowhere.Body.String())
+	require.Equal(t, http.StatusOK, get("tenant=a").Code)
+	existing, unknown := get("tenant=b"), get("tenant=c")
+	require.Equal(t, http.StatusForbidden, existing.Code)
+	require.Equal(t, existing.Body.String(), unknown.Body.String())
 	for path, status := range map[string]int{"/ingester/tenants": 403, "/ingester/tenants?tenant=a": 403, "/compactor": 403, "/compactor?tenant=a": 200} {
 		res := n.do(http.MethodGet, path, nil)
 		require.Equal(t, status, res.status, "%s: %s", path, res.body)

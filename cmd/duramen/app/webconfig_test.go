@@ -21,12 +21,12 @@ const hashOfSecret = "$2a$04$yRCt2SGk.bXJ3lBwV/kAD.vhvaDOFP0qphLVEw.DfJ9wHELZwpw
 
 // TestWebConfigFileProtectsEveryPath checks that TLS, basic authentication and response headers
 // apply to all paths, including the probes.
-func TestAWebConfigFileGuardsEveryPath(t *testing.T) {
+func TestWebConfigFileProtectsEveryPath(t *testing.T) {
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "server")
 	file := writeFile(t, "tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {prom: "+hashOfSecret+"}\n"+
 		"http_server_config: {headers: {X-Frame-Options: deny}}\n")
-	a := runGuarded(t, testConfig(t.TempDir(), "-server.web-config-file="+file))
+	a := runProtected(t, testConfig(t.TempDir(), "-server.web-config-file="+file))
 
 	get := func(path, user, password string) (int, http.Header) {
 		transport := &http.Transport{DisableKeepAlives: true, TLSClientConfig: authority.ClientConfig(t)}
@@ -70,7 +70,7 @@ func TestAWebConfigFileGuardsEveryPath(t *testing.T) {
 
 // runProtected runs an App that requires TLS or a password until the test ends. It returns once the
 // HTTP server listens.
-func runGuarded(t *testing.T, cfg Config) *App {
+func runProtected(t *testing.T, cfg Config) *App {
 	t.Helper()
 	a, err := New(cfg, &logBuffer{})
 	require.NoError(t, err)
@@ -85,7 +85,7 @@ func runGuarded(t *testing.T, cfg Config) *App {
 	return a
 }
 
-func TestAWebConfigFileThatCannotBe(t *testing.T) {
+func TestInvalidWebConfigFile(t *testing.T) {
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "one")
 	_, otherKey := authority.Issue(t, "two")

@@ -16,28 +16,28 @@ type webConfig struct {
 }
 
 // traceIDPlaceholder is the text in web.trace_url that the UI replaces with a trace ID.
-const traceIDPlace = "TRACE_ID"
+const traceIDPlaceholder = "TRACE_ID"
 
 func (c *webConfig) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.TraceURL, "web.trace-url", "",
-		"URL template for links from exemplars to traces in the web UI. "+traceIDPlace+" is replaced with the trace ID, as in "+
-			"https://jaeger.example.com/trace/"+traceIDPlace+". If empty, exemplars have no links.")
+		"URL template for links from exemplars to traces in the web UI. "+traceIDPlaceholder+" is replaced with the trace ID, as in "+
+			"https://jaeger.example.com/trace/"+traceIDPlaceholder+". If empty, exemplars have no links.")
 }
 
 func (c *webConfig) Validate() error {
 	if c.TraceURL == "" {
 		return nil
 	}
-	u, err := url.Parse(strings.ReplaceAll(c.TraceURL, traceIDPlace, "0"))
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || !strings.Contains(c.TraceURL, traceIDPlace) {
-		return fmt.Errorf("trace_url is %q; must be an http or https URL that contains %s", c.TraceURL, traceIDPlace)
+	u, err := url.Parse(strings.ReplaceAll(c.TraceURL, traceIDPlaceholder, "0"))
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || !strings.Contains(c.TraceURL, traceIDPlaceholder) {
+		return fmt.Errorf("trace_url is %q; must be an http or https URL that contains %s", c.TraceURL, traceIDPlaceholder)
 	}
 	return nil
 }
 
 // isOperator reports whether a request may see all tenants and stop their queries. There is no
 // authorization yet, so this is allowed wherever the admin API is enabled.
-func (a *App) mayOperate(r *http.Request) bool { return a.cfg.Server.adminEnabled(r.Host) }
+func (a *App) isOperator(r *http.Request) bool { return a.cfg.Server.adminEnabled(r.Host) }
 
 // serveWhoami serves GET /api/v1/whoami. The web UI uses the response to decide which features to
 // show.
@@ -51,5 +51,5 @@ func (a *App) serveWhoami(w http.ResponseWriter, r *http.Request) {
 		Version        string   `json:"version"`
 		Roles          []string `json:"roles"`
 		TraceURL       string   `json:"trace_url,omitempty"`
-	}{tenantID, tenantID == "", a.mayOperate(r), a.build.Version, a.cfg.roles(), a.cfg.Web.TraceURL})
+	}{tenantID, tenantID == "", a.isOperator(r), a.build.Version, a.cfg.roles(), a.cfg.Web.TraceURL})
 }

@@ -35,9 +35,9 @@ import (
 )
 
 // component is one entry of the wiring table.
-type part struct {
-	name   string
-	wanted bool
+type component struct {
+	name    string
+	enabled bool
 	// build creates the component and stores it in the App, without starting it. It returns a nil
 	// service if the component has no background work.
 	build func(a *App) (*service.Service, error)
@@ -55,12 +55,12 @@ type part struct {
 //
 // A ruler needs a querier and a distributor for its own use. They serve external requests only if
 // the process also has these roles.
-func wiring(cfg Config) []part {
+func wiring(cfg Config) []component {
 	clustered, ingests, rules := cfg.clustered(), cfg.hasRole(roleIngester), cfg.hasRole(roleRuler)
 	distributes, queries := rules || cfg.hasRole(roleDistributor), rules || cfg.hasRole(roleQuerier)
 	gateway, compacts := cfg.hasRole(roleStoreGateway), cfg.hasRole(roleCompactor)
-	asksGateways := queries && (len(cfg.Querier.StoreGatewayAddresses) > 0 || clustered && !gateway)
-	return slices.DeleteFunc([]part{
+	usesGateways := queries && (len(cfg.Querier.StoreGatewayAddresses) > 0 || clustered && !gateway)
+	return slices.DeleteFunc([]component{
 		{"data directory", true, buildDataDir, nil},
 		{"clock", true, buildClock, func(a *App, _ context.Context) error { return a.clock.Check(time.Now()) }},
 		{"http server", true, buildHTTP, nil},
@@ -74,22 +74,22 @@ func wiring(cfg Config) []part {
 		{"limits", true, buildLimits, func(a *App, ctx context.Context) error { return a.limits.Check(ctx) }},
 		{"ingester", ingests, buildIngester, func(a *App, ctx context.Context) error { return a.ingester.Check(ctx) }},
 		{"compactor", compacts, buildCompactor, nil},
-		{"store", gateway || queries && !asksGateways, buildStore, nil},
-		{"store-gateways", asksGateways, buildStoreGatewayClient, nil},
+		{"store", gateway || queries && !usesGateways, buildStore, nil},
+		{"store-gateways", usesGateways, buildStoreGatewayClient, nil},
 		{"fan-out", clustered && queries, buildFanout, nil},
 		{"querier", queries, buildQuerier, nil},
 		{"replicator", clustered && distributes, buildReplicator, nil},
 		{"distributor", distributes, buildDistributor, nil},
 		{"rules", queries, buildRules, (*App).checkRules},
 		{"notifier", queries, buildNotifier, nil},
-		{"recent metrics", rules && cfg.ownMetrics(), buildRecentMetrics, nil},
+		{"recent metrics", rules && cfg.selfMonitoring(), buildRecentMetrics, nil},
 		{"ruler", rules, buildRuler, nil},
 		{"store gateway", gateway, buildStoreGatewayServer, nil},
-		{"grpc server", cfg.servesOthers(), buildGRPC, nil},
+		{"grpc server", cfg.servesGRPC(), buildGRPC, nil},
 		{"membership", clustered, buildMembership, nil},
 		{"ingester membership", clustered && ingests, buildIngesterMembership, nil},
-		{"own metrics", cfg.ownMetrics(), buildOwnMetrics, nil},
-	}, func(p part) bool { return !p.wanted })
+		{"own metrics", cfg.selfMonitoring(), buildSelfMonitoring, nil},
+	}, func(c component) bool { return !c.enabled })
 }
 
 func buildDataDir(a *App) (_ *service.Service, err error) {
@@ -110,8 +110,8 @@ func buildReconciler(a *App) (*service.Service, error) {
 	cfg := a.cfg.Manifest
 	cfg.ClockCheck = a.clock.Check
 	cfg.Owns = func(id string) bool {
-		_, here := compactorCluster{a}.Owner(id)
-		return here
+		_, local := compactorCluster{a}.Owner(id)
+		return local
 	}
 	cfg.Stop = func(id string) bool { return a.compactor == nil || a.compactor.Stop(id) }
 	// A compactor without the querier role has no rule store, so it gets its own. Purge needs
@@ -177,7 +177,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg.EvaluationInterval = a.cfg.Ruler.Evaluation.EvaluationInterval
 	cfg.UseStartTimestamps = a.cfg.Ingester.StartTimestamps
 	cfg.BuildInfo, cfg.AdminAPI = apiBuildInfo(a.build), a.cfg.Server.adminEnabled(a.cfg.Server.HTTPListenAddress)
-	cfg.ClockCheck, cfg.Rules = a.clock.Check, a.ruleAnswers()
+	cfg.ClockCheck, cfg.Rules = a.clock.Check, a.ruleEndpoints()
 	cfg.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 
 	limit := float64(a.cfg.Chunkstore.Memory.Budgets().Limit)
@@ -262,8 +262,8 @@ func buildClock(a *App) (*service.Service, error) {
 // newAdminAPI returns the status API. All components and the health monitor must have been built.
 func (a *App) newAdminAPI() *admin.API {
 	p := admin.Process{
-		Version: a.build.Version, Roles: a.cfg.ringRoles(), StartTime: a.began, DataDir: a.dataDir.Path(),
-		DeleteDelay: a.cfg.Manifest.DeleteDelay, FiringAlerts: a.firingOwnAlerts, QueryLog: a.logger("querier"),
+		Version: a.build.Version, Roles: a.cfg.ringRoles(), StartTime: a.startTime, DataDir: a.dataDir.Path(),
+		DeleteDelay: a.cfg.Manifest.DeleteDelay, FiringAlerts: a.firingBuiltInAlerts, QueryLog: a.logger("querier"),
 		Members: a.members, Monitor: a.monitor, Limits: a.limits, Cluster: compactorCluster{a},
 		Gossip: a.ring, Peers: a.peerSync,
 		Manifests: a.manifests, Ingester: a.ingester, Distributor: a.distributor, Compactor: a.compactor,

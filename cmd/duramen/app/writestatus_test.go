@@ -23,8 +23,8 @@ func startWithoutListener(t *testing.T, cfg Config) (*node, func()) {
 	var err error
 	n.App, err = New(cfg, n.log)
 	require.NoError(t, err)
-	listener := slices.IndexFunc(n.parts, func(p builtPart) bool { return p.name == "http server" })
-	n.parts[listener].service = service.NewService("http server", service.Phases{})
+	listener := slices.IndexFunc(n.components, func(p builtComponent) bool { return p.name == "http server" })
+	n.components[listener].service = service.NewService("http server", service.Phases{})
 	n.client = &http.Client{Transport: handlerTransport{n.http.Handler}}
 
 	ctx, cancel := context.WithCancel(t.Context())
@@ -96,7 +96,7 @@ func TestRulerWaitsWhileNoDistributorRuns(t *testing.T) {
 	for _, role := range []string{roleIngester, roleDistributor, roleRuler} {
 		c.start(role+"-0", "", role, "-ring.replication-factor=1")
 	}
-	c.meet()
+	c.waitActive()
 	ruler := c.nodes["ruler-0"]
 	cluster := rulercluster.New(ruler.ring, ruler.members, "")
 	require.Equal(t, http.StatusOK, c.nodes["distributor-0"].push("/api/v1/push", "team-a", "up", 1, time.Now()).status)
