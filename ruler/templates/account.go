@@ -5,12 +5,13 @@ import (
 	"time"
 )
 
-// Limits of one template, of one expansion, and of one evaluation of a rule. The labels and the
-// annotations of a rule each have the whole rule budget, so annotations cannot change alert identities.
+// These constants limit one template, one expansion of a template, and one evaluation of a rule.
+// The labels and the annotations of a rule each get a full rule budget, so expensive annotations
+// cannot change the labels that identify an alert.
 const (
-	maxText    = 64 << 10 // bytes of a definition, of a result, and of each value on the way
-	maxNesting = 1000     // of branches and brackets
-	maxDepth   = 20       // of templates that call templates
+	maxText    = 64 << 10 // bytes of a template, of its output, and of each intermediate value
+	maxNesting = 1000     // nesting depth of control structures and parentheses
+	maxDepth   = 20       // depth of nested template calls
 
 	expansionTime    = time.Second
 	expansionBytes   = 16 << 20
@@ -19,39 +20,43 @@ const (
 	ruleTime    = 10 * time.Second
 	ruleBytes   = 64 << 20
 	ruleQueries = 100_000
-	// ruleQueryTime is real time. It bounds how long slow template queries delay the alerts.
+	// ruleQueryTime bounds how long slow template queries can delay a rule's alerts. Unlike the
+	// other time limits, it is measured in wall-clock time.
 	ruleQueryTime = 30 * time.Second
 
-	// maxTexts limits the labels and the annotations of a rule. Prometheus parses each of them again
-	// for every alert, and that cannot be interrupted.
+	// maxTemplates limits the number of labels and the number of annotations of a rule. Prometheus
+	// parses each template again for every alert, and parsing cannot be interrupted.
 	maxTexts = 64
-	// harmlessLabelBytes limits the estimated size of all labels of a rule that Prometheus expands.
+	// simpleLabelBytes limits the estimated total size of a rule's labels that Prometheus expands
+	// without metering.
 	harmlessLabelBytes = 2 << 10
 )
 
-// What things cost at most on a usual core, rounded up.
+// These constants are upper estimates of the cost of template operations on a typical CPU core.
 const (
-	textTime     = 35 * time.Microsecond // an expansion, before its text is looked at
+	textTime     = 35 * time.Microsecond // fixed cost of one expansion
 	turnTime     = 5 * time.Microsecond
 	functionTime = time.Microsecond
 	byteTime     = 40 * time.Nanosecond
-	// comparisonTime is that of two values of maxText.
+	// comparisonTime is the cost of comparing two values of maxText bytes.
 	comparisonTime = 5 * time.Microsecond
-	// sampleSize is what a text's copy of a sample takes beside its labels.
+	// sampleSize is the memory in bytes that a template's copy of a query result sample uses,
+	// excluding its labels.
 	sampleSize = 400
 )
 
-// account has what may still be used. Time is reckoned by what things cost, not read from a clock, so that a text, and with it the
-// identity of an alert, is the same on every process and under every load.
+// costBudget tracks the time, memory and queries that template expansion may still use. Time is
+// computed from estimated costs and not read from a clock. The output of a template, and thus the
+// identity of an alert, is therefore the same on every ruler and under any load.
 type account struct {
-	parent  *account // pays as well, if there is one
+	parent  *account // optional enclosing budget that is also charged
 	time    time.Duration
 	bytes   int
 	queries int
-	err     error // the first refusal; nothing is allowed after it
+	err     error // first exceeded limit; all later operations fail with it
 }
 
-// spend takes time and memory from the account. Its error ends the expansion.
+// spend charges time and memory to the budget. If it returns an error, the expansion must stop.
 func (a *account) spend(cost time.Duration, size int) error {
 	a.time -= cost
 	a.bytes -= size
@@ -67,7 +72,7 @@ func (a *account) spend(cost time.Duration, size int) error {
 	return a.err
 }
 
-// query takes a query from the account.
+// query charges one query to the budget.
 func (a *account) query() error {
 	a.queries--
 	if a.parent != nil && a.err == nil {
@@ -79,6 +84,8 @@ func (a *account) query() error {
 	return a.err
 }
 
+// fail records that a limit was exceeded, unless an error is already recorded. It returns the first
+// error.
 func (a *account) refuse(format string, args ...any) error {
 	if a.err == nil {
 		a.err = fmt.Errorf(format, args...)

@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// expansion expands either the labels or the annotations of one rule evaluation, on one budget.
+// expansion expands either all labels or all annotations of one rule evaluation, with a shared
+// budget.
 type expansion struct {
 	programs []*program
 	ofLabels bool
@@ -23,12 +24,12 @@ type expansion struct {
 
 	budget account
 	// unavailable holds the retryable query error of each program that had one. Further queries of
-	// that program fail at once, because each could take seconds to fail.
+	// such a program fail immediately, because each attempt could take seconds.
 	unavailable map[*program]error
 }
 
-// run stores the output of each program for each alert in texts, by program key. It returns an error
-// if ctx ends, or if a query in a label fails with a retryable error.
+// run stores the output of each program for each alert in texts, by program key. It returns an
+// error if ctx is canceled, or if a query in a label template fails with a retryable error.
 func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[string][]string) error {
 	e.budget = account{time: ruleTime, bytes: ruleBytes, queries: ruleQueries}
 	e.unavailable = map[*program]error{}
@@ -52,7 +53,8 @@ func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[str
 	return nil
 }
 
-// expand returns the same text as Prometheus, including error messages, unless a limit is exceeded.
+// expand runs the template p for one alert. Unless a limit is exceeded, it returns the same text as
+// Prometheus, including error messages.
 func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample) string {
 	own := &account{parent: &e.budget, time: textTime + expansionTime, bytes: expansionBytes, queries: expansionQueries}
 	var text string
@@ -68,7 +70,8 @@ func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample)
 
 	switch {
 	case own.err != nil && e.ofLabels:
-		// The label may be all that distinguishes two alerts, and duplicates would fail the rule.
+		// The label may be all that distinguishes two alerts, and duplicate alerts would fail the
+		// rule. The series hash keeps them distinct.
 		return errorText(fmt.Errorf("series %x: %w", alert.Metric.Hash(), own.err))
 	case own.err != nil:
 		return errorText(fmt.Errorf("error executing template %.100s: %w", p.template.Name(), own.err))
@@ -82,7 +85,7 @@ func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample)
 	return text
 }
 
-// query runs a query of the program p and charges it to the account own.
+// query runs a query for the program p and charges it to the budget own.
 func (e *expansion) query(
 	ctx context.Context, p *program, own *account, expr string, at time.Time,
 ) (promql.Vector, error) {
@@ -92,6 +95,7 @@ func (e *expansion) query(
 	if err := e.unavailable[p]; err != nil {
 		return nil, err
 	}
+
 	var vector promql.Vector
 	err := ctx.Err()
 	if err == nil {
@@ -111,7 +115,7 @@ func (e *expansion) query(
 	for _, sample := range vector {
 		size += inputSize(sample) + sampleSize
 	}
-	// The result is garbage after this expansion, so its memory does not count for the whole rule.
+	// The result is freed after this expansion, so its memory is not charged to the rule's budget.
 	own.bytes -= size
 	return vector, own.spend(time.Duration(size)*byteTime, 0)
 }

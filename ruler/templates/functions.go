@@ -16,18 +16,21 @@ import (
 )
 
 const (
-	// maxWork is the memory in bytes that one function may need for its result.
+	// maxCallBytes is the memory in bytes that one function call may use for its result.
 	maxWork = 4 << 20
-	// maxPattern is the length of a regular expression.
+	// maxPattern is the maximum length of a regular expression in bytes.
 	maxPattern = 1000
-	// valueSize is what numbers and the like count for.
+	// valueSize is the size in bytes that is charged for a number or another fixed-size value.
 	valueSize = 24
-	// longestVerb is how many bytes fmt and the escaping functions make of one at most.
+	// maxEscapeFactor is the maximum number of output bytes that fmt and the escaping functions
+	// produce for one input byte.
 	longestVerb = 12
 )
 
-// functions returns all that texts of alerts may call and that can make long values. Prometheus' expander keeps its functions in a field
-// without a way to read it; a copy of forty functions would differ some day.
+// functions returns Prometheus' template functions, plus the text/template builtins that can
+// produce large values. Prometheus' expander keeps its functions in an unexported field, which is
+// read by reflection. A copy of the roughly forty functions would eventually diverge from
+// Prometheus.
 func functions(ctx context.Context, at time.Time, query template.QueryFunc, externalURL *url.URL) texttemplate.FuncMap {
 	expander := template.NewTemplateExpander(ctx, "", "", nil, model.Time(timestamp.FromTime(at)), query, externalURL, nil)
 	field := reflect.ValueOf(expander).Elem().FieldByName("funcMap")
@@ -37,7 +40,8 @@ func functions(ctx context.Context, at time.Time, query template.QueryFunc, exte
 	return all
 }
 
-// watch returns f with an account: it has the same arguments and result, and an error in any case.
+// meter wraps the template function f so that each call is charged to the budget. The wrapper has
+// the same parameters and result as f, and always has an additional error result.
 func (a *account) watch(name string, f any) any {
 	function := reflect.ValueOf(f)
 	t := function.Type()
@@ -46,6 +50,7 @@ func (a *account) watch(name string, f any) any {
 		in[i] = t.In(i)
 	}
 	out := []reflect.Type{t.Out(0), reflect.TypeFor[error]()}
+
 	watched := func(args []reflect.Value) []reflect.Value {
 		if err := a.before(name, args); err != nil {
 			return []reflect.Value{reflect.Zero(out[0]), reflect.ValueOf(&err).Elem()}
@@ -65,10 +70,11 @@ func (a *account) watch(name string, f any) any {
 	return reflect.MakeFunc(reflect.FuncOf(in, out, t.IsVariadic()), watched).Interface()
 }
 
-// check takes the result of a method and returns it.
+// check charges the result of a method call to the budget and returns the result unchanged.
 func (a *account) check(value any) (any, error) { return value, a.after(reflect.ValueOf(value)) }
 
-// before pays for a call, and refuses one whose result could need too much memory.
+// chargeCall charges a function call to the budget before it runs. It rejects the call if its
+// result could use too much memory.
 func (a *account) before(name string, args []reflect.Value) error {
 	total := 0
 	for _, arg := range args {
@@ -77,6 +83,7 @@ func (a *account) before(name string, args []reflect.Value) error {
 	if total > maxWork/longestVerb {
 		return a.refuse("%s gets too long arguments", name)
 	}
+
 	cost := functionTime + time.Duration(total)*byteTime
 	switch name {
 	case "printf":
@@ -98,11 +105,13 @@ func (a *account) before(name string, args []reflect.Value) error {
 	return a.spend(cost, 0)
 }
 
-// after pays for a value that a function has made.
+// chargeResult charges the value that a function returned to the budget. It returns an error if the
+// value is too large.
 func (a *account) after(value reflect.Value) error {
 	for value.Kind() == reflect.Interface {
 		value = value.Elem()
 	}
+
 	size := valueSize
 	switch value.Kind() {
 	case reflect.String, reflect.Map, reflect.Slice:
@@ -114,7 +123,8 @@ func (a *account) after(value reflect.Value) error {
 	return a.spend(time.Duration(size)*byteTime, size)
 }
 
-// weight is about how many bytes a value has when it is printed. What nested pointers lead to is not.
+// printedSize estimates the number of bytes that value has when printed. Nested pointers are not
+// followed, because fmt prints them as addresses.
 func weight(value reflect.Value, depth int) int {
 	size := valueSize
 	switch value.Kind() {
@@ -145,7 +155,8 @@ func weight(value reflect.Value, depth int) int {
 	return size
 }
 
-// formatted is at most how many bytes fmt makes of arguments. Each verb may take any of them, and pad each of its elements.
+// maxFormattedSize returns an upper bound for the number of bytes that fmt.Sprintf produces for
+// format and args. It assumes that each verb may print any argument and pad each of its elements.
 func formatted(format string, args reflect.Value) int {
 	largest, elements, widest := 0, 1, 0
 	for i := range args.Len() {
@@ -161,6 +172,7 @@ func formatted(format string, args reflect.Value) int {
 			}
 		}
 	}
+
 	verbs, width, inVerb := 0, 0, false
 	for _, c := range []byte(format) {
 		switch {
@@ -179,7 +191,7 @@ func formatted(format string, args reflect.Value) int {
 	return len(format) + longestVerb*weight(args, 0) + verbs*(longestVerb*largest+widest*elements)
 }
 
-// states is about how many states the program of a regular expression has.
+// regexpStates estimates the number of states in the compiled program of a regular expression.
 func states(re *syntax.Regexp) int {
 	n := 1 + len(re.Rune)
 	for _, sub := range re.Sub {

@@ -1,6 +1,13 @@
-// Package templates owns what the texts of alerts may do. Labels and annotations are Go templates, programs that a tenant writes and
-// that run in our process: they loop, ask queries and build strings. Harmless texts, nearly all, are left to Prometheus as they are;
-// the others are expanded here, to the same result, within bounds. It evaluates no rule. Read package ruler next.
+// Package templates limits the cost of expanding the labels and annotations of alerting rules.
+// These are Go templates that tenants write and that run inside the ruler, where they can loop, run
+// queries and build large strings.
+//
+// Nearly all templates are simple, which means that their cost can be bounded by static analysis.
+// Prometheus expands simple templates unchanged. All other templates are metered: this package
+// expands them to the same result, but within limits on time, memory and queries.
+//
+// New prepares a rule group and returns its Guard. Package ruler evaluates the group with the query
+// function from Guard.Query.
 package templates
 
 import (
@@ -25,20 +32,24 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ErrWatchAll means that the unwatched annotations of a rule would exceed the memory limit for this
-// many alerts. The caller must load the group again with Options.WatchAll and repeat the evaluation.
+// ErrMeterAll means that a rule has so many alerts that its unmetered annotations could exceed the
+// memory limit. The caller must load the group again with Options.MeterAll set and repeat the
+// evaluation.
 var ErrWatchAll = errors.New("annotations must be expanded within limits")
 
-// Options describe where a group is evaluated. The functions are called at each evaluation.
+// Options configures the template expansion for one rule group. The function fields are called at
+// each evaluation.
 type Options struct {
 	// ExternalURL and ExternalLabels are available to templates. ExternalURL must not be nil.
 	ExternalURL    *url.URL
 	ExternalLabels labels.Labels
-	// QueryOffset is rules.ManagerOptions.DefaultRuleQueryOffset.
+	// QueryOffset returns the default query offset, like
+	// rules.ManagerOptions.DefaultRuleQueryOffset.
 	QueryOffset func() time.Duration
-	// MaxAlerts is how many alerts one rule may have now; 0 means no limit.
+	// MaxAlerts returns the maximum number of alerts per rule. Zero means no limit.
 	MaxAlerts func() int
-	// WatchAll makes the Guard expand harmless annotations too. See ErrWatchAll.
+	// MeterAll makes the Guard also expand the simple annotations that it would otherwise leave to
+	// Prometheus. See ErrMeterAll.
 	WatchAll bool
 }
 
@@ -46,28 +57,34 @@ type Options struct {
 // to an error message, and its alert still fires. A Guard is safe for concurrent use.
 type Guard struct {
 	options Options
-	offset  *model.Duration // the group's own
+	offset  *model.Duration // query offset of the group; nil selects the default
 	rules   map[ruleKey]*ruleTexts
 }
 
-// ruleKey is what a query says of the rule that asks it. Rules that share it share their texts: some are expanded in vain.
+// ruleKey identifies an alerting rule by the information that is available in the context of its
+// query. Rules with the same key share their templates, so some templates may be expanded
+// unnecessarily.
 type ruleKey struct {
 	name   string
-	labels uint64 // their hash
+	labels uint64 // hash of the rule's labels
 }
 
-// ruleTexts are the templates of a rule.
+// ruleTemplates holds the metered label and annotation templates of a rule.
 type ruleTexts struct {
 	labels, annotations []*program
-	// harmlessBytes is the maximum size of the annotations that Prometheus expands, for usualInput.
+	// simpleBytes is the maximum total size of the annotations that Prometheus expands, for an
+	// alert of typicalInputSize.
 	harmlessBytes int
 }
 
-// New reads the texts of a group and returns it as Prometheus is to load it: equal definitions give equal results, on every process. Some
-// labels and annotations may be other texts then; users are to be shown the definition, which is left as it is.
+// New analyzes the templates of a rule group. It returns a Guard and the rewritten group that
+// Prometheus must load, in which metered templates are replaced. Equal definitions produce equal
+// results in every process. The argument definition is not modified, and users must be shown the
+// definition rather than the rewritten group.
 func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGroup) {
 	g := &Guard{options: options, offset: definition.QueryOffset, rules: map[ruleKey]*ruleTexts{}}
 	known := functions(context.Background(), time.Time{}, nil, options.ExternalURL)
+
 	group := definition
 	group.Rules = slices.Clone(definition.Rules)
 	for i := range group.Rules {
@@ -80,6 +97,7 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 			rule.Labels = maps.Clone(group.Labels)
 			maps.Copy(rule.Labels, own)
 		}
+
 		texts := &ruleTexts{}
 		budget := math.MaxInt
 		if options.WatchAll {
@@ -88,6 +106,7 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 		rule.Labels, texts.labels, _ = handOver(rule.Alert, "label", rule.Labels, harmlessLabelBytes, known)
 		rule.Annotations, texts.annotations, texts.harmlessBytes = handOver(rule.Alert, "annotation",
 			rule.Annotations, budget, known)
+
 		key := ruleKey{rule.Alert, labels.FromMap(rule.Labels).Hash()}
 		if same := g.rules[key]; same != nil {
 			texts.join(same)
@@ -97,9 +116,10 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 	return g, group
 }
 
-// handOver returns the templates that Prometheus gets in place of texts. Harmless templates stay
+// rewrite returns the templates that Prometheus gets in place of texts. Simple templates stay
 // unchanged until their estimated output, which is returned as size, reaches budget. Every other
-// template becomes a program, and its replacement fetches the program's output with a query.
+// template is compiled into a program, and its replacement fetches the program's output with a
+// query.
 func handOver(
 	alert, place string, texts map[string]string, budget int, known texttemplate.FuncMap,
 ) (handed map[string]string, programs []*program, size int) {
@@ -114,6 +134,7 @@ func handOver(
 			handed[name] = errorText(fmt.Errorf("it has %d bytes, and %d are allowed", len(text), maxText))
 			continue
 		}
+
 		p, estimate := read(alert, text, known)
 		if p == nil && (estimate <= shortResult || size+estimate <= budget) {
 			if estimate > shortResult {
@@ -128,6 +149,7 @@ func handOver(
 				continue
 			}
 		}
+
 		p.key = fmt.Sprintf("%x", sha256.Sum256([]byte(place+"\x00"+name+"\x00"+text)))[:32]
 		programs = append(programs, p)
 		handed[name] = fmt.Sprintf(`{{query (printf "%%s %%q" %q $labels) | first | label "text"}}`, p.key)
@@ -135,6 +157,7 @@ func handOver(
 	return handed, programs, size
 }
 
+// join adds the annotation templates of other, which belongs to a rule with the same ruleKey.
 func (r *ruleTexts) join(other *ruleTexts) {
 	// Rules with the same key have the same labels.
 	for _, p := range other.annotations {
@@ -147,22 +170,24 @@ func (r *ruleTexts) join(other *ruleTexts) {
 
 // outputs holds the expanded templates of one evaluation, by program key and index of the alert.
 type outputs struct {
-	alerts map[string]int // by the quoted labels of the alert's series
+	alerts map[string]int // index of each alert, by the quoted labels of its series
 	texts  map[string][]string
 }
 
-// Query wraps the query function for evaluating rules of the group. The returned function is not
-// safe for concurrent use, so concurrent evaluations must each call Query.
+// Query wraps the query function next for evaluating the rules of the group. The returned function
+// is not safe for concurrent use, so concurrent evaluations must each call Query.
 //
-// As soon as the expression of an alerting rule has its result, the function expands all programs
-// for all alerts. If a query in a label fails with a retryable error, it returns that error, because
-// an error message in a label would create another alert. Too many alerts are errkind.Unprocessable.
+// As soon as the expression of an alerting rule has a result, the function expands all metered
+// templates for all alerts. If a query in a label template fails with a retryable error, the
+// function returns that error, because an error message in a label would create a different alert.
+// If the rule has too many alerts, the error has the kind errkind.Unprocessable.
 func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 	var out outputs
 	return func(ctx context.Context, query string, at time.Time) (promql.Vector, error) {
 		if key, alert, _ := strings.Cut(query, " "); out.texts[key] != nil {
 			return promql.Vector{{Metric: labels.FromStrings("text", out.texts[key][out.alerts[alert]])}}, nil
 		}
+
 		vector, err := next(ctx, query, at)
 		rule := rules.FromOriginContext(ctx)
 		if err != nil || rule.Kind != rules.KindAlerting {
@@ -172,6 +197,7 @@ func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 		if texts == nil {
 			return nil, fmt.Errorf("BUG: alert %s is of another group", rule.Name)
 		}
+
 		offset := g.options.QueryOffset()
 		if g.offset != nil {
 			offset = time.Duration(*g.offset)
@@ -183,7 +209,7 @@ func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 	}
 }
 
-// expand runs the programs of a rule for each alert in vector.
+// expand runs the metered templates of a rule for each alert in vector.
 func (g *Guard) expand(
 	ctx context.Context, texts *ruleTexts, vector promql.Vector, at time.Time, next rules.QueryFunc,
 ) (outputs, error) {
@@ -191,6 +217,7 @@ func (g *Guard) expand(
 		return outputs{}, errkind.New(errkind.Unprocessable,
 			"the expression gives %d alerts, and %d are allowed (max_alerts_per_rule): aggregate it, or select fewer series", len(vector), limit)
 	}
+
 	harmless := 0
 	for _, sample := range vector {
 		harmless += texts.harmlessBytes * max(1, (inputSize(sample)+usualInput-1)/usualInput)
@@ -209,6 +236,7 @@ func (g *Guard) expand(
 	if len(out.alerts) < len(vector) {
 		return outputs{}, rules.ErrDuplicateAlertLabelSet
 	}
+
 	for _, e := range []expansion{{programs: texts.labels, ofLabels: true}, {programs: texts.annotations}} {
 		e.options, e.at, e.next = &g.options, at, next
 		if err := e.run(ctx, vector, out.texts); err != nil {

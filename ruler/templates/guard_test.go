@@ -30,7 +30,8 @@ var externalLabels = labels.FromStrings("region", "north")
 
 const offset = time.Minute
 
-// answer is what the queries of the tests get: the rule's expression is "firing", and every other one has an answer of its own.
+// stubQuery returns a query function that returns alerts for the rule's expression "firing". Other
+// queries get a fixed result or error, depending on their prefix.
 func answer(alerts promql.Vector) rules.QueryFunc {
 	return func(_ context.Context, query string, at time.Time) (promql.Vector, error) {
 		switch {
@@ -57,7 +58,8 @@ var someAlerts = promql.Vector{
 	{H: tsdbutil.GenerateTestFloatHistogram(1), Metric: labels.FromStrings("instance", "c")},
 }
 
-// evaluate returns the alerts of one rule with these texts, as Prometheus' own rule makes them, with or without a guard.
+// evaluate evaluates the group's first rule with Prometheus' AlertingRule, with or without a Guard,
+// and returns the alerts.
 func evaluate(tb testing.TB, guarded bool, group rulefmt.RuleGroup, alerts promql.Vector, maxAlerts int) ([]*rules.Alert, error) {
 	tb.Helper()
 	if !guarded {
@@ -107,7 +109,8 @@ func groupOf(text string) rulefmt.RuleGroup {
 	}}}
 }
 
-// texts are all that documentation and people show, and more. Prometheus expands each.
+// texts are templates that cover documented and common usage as well as edge cases. Prometheus can
+// expand each of them in bounded time.
 var texts = []string{
 	"",
 	"plain {text}",
@@ -165,14 +168,15 @@ var (
 		`: (it (takes|needs|asks|becomes|is nested)|its templates|a value becomes|\w+ (gets|may become|has a reg)|method \w+ is)|it has \d+ bytes`)
 )
 
-// requireSameTexts fails when a text that stays within its bounds is not what Prometheus makes of it.
+// requireSameTexts checks that a template that stays within the limits expands to the same text as
+// in Prometheus.
 func requireSameTexts(tb testing.TB, text string) {
 	tb.Helper()
 	got, err := evaluate(tb, true, groupOf(text), someAlerts, 0)
 	require.NoError(tb, err, "%s", text)
 	for _, alert := range got {
 		if refusals.MatchString(alert.Annotations.Get("text")) {
-			return // Prometheus would not come back from it.
+			return // Prometheus might never finish expanding this template.
 		}
 	}
 	requireBounded(tb, text, got)
@@ -181,7 +185,8 @@ func requireSameTexts(tb testing.TB, text string) {
 	require.Equal(tb, describe(want), describe(got), "%s", text)
 }
 
-// requireBounded fails when a text that is left to Prometheus becomes longer than was said, by which the cost of a rule is reckoned.
+// requireBounded checks that the output of a simple template does not exceed its estimate, which
+// the rule's cost is based on.
 func requireBounded(tb testing.TB, text string, alerts []*rules.Alert) {
 	tb.Helper()
 	p, size := read("Test", text, functions(tb.Context(), time.Time{}, nil, externalURL))
@@ -243,7 +248,7 @@ func TestMostTextsAreLeftToPrometheus(t *testing.T) {
 	require.Equal(t, group.Rules[0].Labels["severity"], handed.Rules[0].Labels["severity"])
 }
 
-// hostile are texts that would hold a core or take all memory.
+// hostile returns templates that would run forever or exhaust memory without limits.
 func hostile() map[string]string {
 	long := strings.Repeat("x", 15_000)
 	return map[string]string{
@@ -299,7 +304,8 @@ func TestHostileTextsEnd(t *testing.T) {
 			result := alerts[0].Annotations.Get("text")
 			t.Logf("%v, %d MB allocated, %d bytes of text: %.200s", elapsed, (after.TotalAlloc-before.TotalAlloc)>>20, len(result), result)
 			require.LessOrEqual(t, len(result), maxText)
-			// Twice, as a label and as an annotation. Most is garbage of loops that is freed meanwhile.
+			// The template runs twice, as a label and as an annotation. Most allocations are
+			// short-lived garbage from loops.
 			require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(2*100<<20))
 		})
 	}
@@ -399,7 +405,7 @@ func BenchmarkWatched(b *testing.B) {
 	}
 }
 
-// benchmark evaluates a rule of 100 alerts with four texts.
+// benchmark evaluates a rule with 100 alerts and four templates.
 func benchmark(b *testing.B, group rulefmt.RuleGroup, guarded bool) {
 	alerts := make(promql.Vector, 100)
 	for i := range alerts {

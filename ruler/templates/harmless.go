@@ -8,18 +8,23 @@ import (
 )
 
 const (
-	// usualInput is how many bytes an alert's labels usually have. The result of a harmless text grows at most as fast as they do.
+	// typicalInputSize is the assumed size in bytes of an alert's labels. The output of a simple
+	// template grows at most linearly with that size.
 	usualInput = 256
-	// harmlessText and harmlessSize are how long a text, and its result for a usual alert, may be for Prometheus to expand it.
+	// maxSimpleText and maxSimpleOutput are the maximum sizes in bytes of a template that
+	// Prometheus expands without metering, and of its output for a typical alert.
 	harmlessText = 4 << 10
 	harmlessSize = 16 << 10
-	// shortResult is the longest that numbers, times and durations become.
+	// maxScalarSize is the maximum length in bytes of a formatted number, time or duration.
 	shortResult = 40
-	// endless is the size of what needs watching.
+	// unbounded is the size estimate of a template construct whose cost has no static bound, and
+	// which must therefore be metered.
 	endless = 1 << 40
 )
 
-// growth has the functions whose result is bounded by their arguments: how many times as long it can be. Others need watching.
+// growthFactor returns the maximum ratio between the size of a template function's result and the
+// size of its arguments. bounded is false if there is no such ratio, in which case the template
+// must be metered.
 func growth(function string) (times int, bounded bool) {
 	switch function {
 	case "humanize", "humanize1024", "humanizeDuration", "humanizePercentage", "humanizeTimestamp", "toTime", "toDuration", "now",
@@ -33,16 +38,17 @@ func growth(function string) (times int, bounded bool) {
 		return 3, true
 	case "html", "js":
 		return 6, true
-	case "printf": // of a format that is simple, such as "%.2f" or "%q"
+	case "printf": // Applies only to simple formats, such as "%.2f" or "%q".
 		return 12, true
 	}
 	return 0, false
 }
 
-// simpleFormat is a format that takes each argument once, and pads little.
+// simpleFormat matches printf formats that print each argument once and with little padding.
 var simpleFormat = regexp.MustCompile(`^([^%]|%%|%[-+# 0]?[0-9]?(\.[0-9])?[a-zA-Z])*$`)
 
-// inputSize is how many bytes a template can print of an alert.
+// inputSize returns the number of bytes that a template can print from the labels and value of an
+// alert.
 func inputSize(s promql.Sample) int {
 	size := s.Metric.ByteSize() + shortResult
 	if s.H != nil {
@@ -51,12 +57,12 @@ func inputSize(s promql.Sample) int {
 	return int(size)
 }
 
-// measure finds how long a text can become for a usual alert: the sum of all that it could print, on every branch. Each node is
-// executed once at most, since loops and calls of templates are endless here. So are functions without a bound, and methods with
-// arguments.
+// sizeEstimator computes an upper bound for the output size of a template for a typical alert. It
+// sums the output of all branches, and assumes that each node runs at most once. Loops, template
+// calls, functions without a growth factor and methods with arguments therefore count as unbounded.
 type measure struct {
 	variables map[string]int
-	dot       int // the longest that it can be
+	dot       int // upper bound for the size of dot
 	depth     int
 }
 
@@ -105,7 +111,8 @@ func (m *measure) pipe(pipe *parse.PipeNode) int {
 	return size
 }
 
-// command takes the size of what is piped into it.
+// command estimates the result size of a command. piped is the size of the value that is piped into
+// it.
 func (m *measure) command(command *parse.CommandNode, piped int, isPiped bool) int {
 	function, ok := command.Args[0].(*parse.IdentifierNode)
 	if !ok {
@@ -114,6 +121,7 @@ func (m *measure) command(command *parse.CommandNode, piped int, isPiped bool) i
 		}
 		return m.argument(command.Args[0])
 	}
+
 	times, bounded := growth(function.Ident)
 	if function.Ident == "printf" {
 		format, ok := command.Args[min(1, len(command.Args)-1)].(*parse.StringNode)

@@ -12,35 +12,40 @@ import (
 	"github.com/prometheus/prometheus/model/histogram"
 )
 
-// declarations are what Prometheus puts before each text; errors count columns from their beginning.
+// declarations is the prefix that Prometheus adds to every template. It must be identical, because
+// the column numbers in error messages include it.
 const declarations = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels}}{{$externalURL := .ExternalURL}}{{$value := .Value}}"
 
-// Functions that are put into a program. Errors of Go's templates show the code around them, so they are taken out of those.
+// These are the names of the metering functions that are inserted into a program. Errors from
+// text/template quote the surrounding code, so the inserted calls are removed from error messages.
 const (
-	turnFunction  = "duramen_turn"  // in each turn of a loop
-	enterFunction = "duramen_enter" // where a template begins
-	leaveFunction = "duramen_leave" // and ends
-	checkFunction = "duramen_check" // takes what a method with arguments returned
+	turnFunction  = "duramen_turn"  // called in each loop iteration
+	enterFunction = "duramen_enter" // called at the start of a template
+	leaveFunction = "duramen_leave" // called at the end of a template
+	checkFunction = "duramen_check" // receives the result of a method call with arguments
 )
 
-// program is a text that has to be watched.
+// program is a parsed template that is instrumented to charge its cost to a budget while it runs.
 type program struct {
 	key      string
 	template *texttemplate.Template
-	// step is what it costs to go once through the text, and no part of it runs twice without paying it.
+	// step is the cost of one pass through the template. It is charged for every loop iteration and
+	// template call, so no part of the template runs twice without being charged.
 	step    time.Duration
-	used    map[string]bool // functions
+	used    map[string]bool // names of the functions that the template calls
 	deepest int
-	method  string // one that must not be called
+	method  string // a disallowed method that the template calls, if any
 }
 
-// read returns a text that needs watching as a program, or nil and how long a harmless one becomes at most. What cannot be parsed is
-// harmless: Prometheus says what is wrong.
+// analyze returns a program if the template text must be metered. For a simple template, it returns
+// nil and an upper bound for the output size. A template that does not parse counts as simple, so
+// that Prometheus reports the error.
 func read(alert, text string, known texttemplate.FuncMap) (*program, int) {
 	if len(text) > maxText || !strings.Contains(text, "{{") {
 		return nil, len(text)
 	}
-	// To parse without the functions takes a fraction of the time. One that does not exist is without a bound.
+
+	// Parsing is much faster without the function map. An unknown function counts as unbounded.
 	tree, trees := parse.New(""), map[string]*parse.Tree{}
 	tree.Mode = parse.SkipFuncCheck
 	if _, err := tree.Parse(declarations+text, "", "", trees); err == nil && len(text) <= harmlessText && len(trees) == 1 {
@@ -49,6 +54,7 @@ func read(alert, text string, known texttemplate.FuncMap) (*program, int) {
 			return nil, size
 		}
 	}
+
 	p, err := compile(alert, text, known)
 	if err != nil {
 		return nil, len(text) + len(err.Error())
@@ -56,13 +62,14 @@ func read(alert, text string, known texttemplate.FuncMap) (*program, int) {
 	return p, 0
 }
 
-// compile parses a template and inserts the calls that charge its cost to an account.
+// compile parses a template and inserts the calls that charge its cost to a budget.
 func compile(alert, text string, known texttemplate.FuncMap) (*program, error) {
 	empty := texttemplate.New("__alert_" + alert).Option("missingkey=zero").Funcs(known)
 	parsed, err := empty.Parse(declarations + text)
 	if err != nil {
 		return nil, err
 	}
+
 	p := &program{template: parsed, step: turnTime + time.Duration(len(text))*byteTime, used: map[string]bool{}}
 	for _, t := range parsed.Templates() {
 		p.list(t.Root, 0)
@@ -71,7 +78,8 @@ func compile(alert, text string, known texttemplate.FuncMap) (*program, error) {
 	return p, nil
 }
 
-// list notes what a part of the program uses, and puts calls of our functions into it.
+// list records the functions and nesting depth that the nodes in list use, and inserts the metering
+// calls.
 func (p *program) list(list *parse.ListNode, depth int) {
 	if list == nil {
 		return
@@ -113,14 +121,16 @@ func (p *program) pipe(pipe *parse.PipeNode, depth int) {
 		if function, ok := command.Args[0].(*parse.IdentifierNode); ok {
 			switch function.Ident {
 			case "eq", "ne", "lt", "le", "gt", "ge", "index", "args":
-				// Go's own functions cannot be watched, and loops sort the maps that args makes.
+				// These builtins cannot be wrapped for metering, and loops sort the maps that args
+				// creates.
 				p.step += time.Duration(len(command.Args)) * comparisonTime
 			}
 		}
 		commands = append(commands, command)
 		if method := lastField(command.Args[0]); method != "" && (i > 0 || len(command.Args) > 1) {
 			commands = append(commands, call(checkFunction))
-			// Those of histograms can ask for any amount of memory, such as Compact for all empty buckets between two.
+			// Histogram methods can allocate unbounded memory. For example, Compact can allocate
+			// all empty buckets between two populated buckets.
 			if _, bad := reflect.TypeFor[*histogram.FloatHistogram]().MethodByName(method); bad && method != "Add" && method != "Sub" {
 				p.method = method
 			}
@@ -129,7 +139,8 @@ func (p *program) pipe(pipe *parse.PipeNode, depth int) {
 	pipe.Cmds = commands
 }
 
-// lastField returns what a node names last, which may be a method, or nothing.
+// lastField returns the last element of the field chain in node, which may be a method name. It
+// returns "" if node has no fields.
 func lastField(node parse.Node) string {
 	var path []string
 	switch node := node.(type) {
@@ -168,7 +179,8 @@ func action(function string) *parse.ActionNode {
 	}
 }
 
-// run executes the program as Prometheus does, errors included.
+// run executes the program and charges its cost to a. The output and errors are the same as
+// Prometheus', unless a limit is exceeded.
 func (p *program) run(data any, all texttemplate.FuncMap, a *account) (text string, err error) {
 	defer func() {
 		if r := recover(); r != nil {
@@ -178,12 +190,14 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *account) (text stri
 			}
 		}
 	}()
+
 	if p.deepest > maxNesting {
 		return "", a.refuse("it is nested more than %d deep", maxNesting)
 	}
 	if p.method != "" {
 		return "", a.refuse("method %s is not for texts", p.method)
 	}
+
 	depth := 0
 	watched := texttemplate.FuncMap{
 		turnFunction: func() (string, error) { return "", a.spend(p.step, 0) },
@@ -201,6 +215,7 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *account) (text stri
 			watched[name] = a.watch(name, f)
 		}
 	}
+
 	runnable, err := p.template.Clone()
 	if err != nil {
 		return "", err
@@ -212,13 +227,13 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *account) (text stri
 	return out.text.String(), nil
 }
 
-// output takes what a text prints.
+// limitedWriter collects the output of a template and charges it to a budget.
 type output struct {
 	text    strings.Builder
 	account *account
 }
 
-// Write ends a text that becomes too long.
+// Write implements io.Writer. It fails if the output exceeds maxText or the budget is exhausted.
 func (o *output) Write(b []byte) (int, error) {
 	if o.text.Len()+len(b) > maxText {
 		return 0, o.account.refuse("it becomes longer than %d bytes", maxText)
