@@ -64,10 +64,10 @@ func (a *account) spend(cost time.Duration, size int) error {
 		a.err = a.parent.spend(cost, size)
 	}
 	if a.time < 0 {
-		return a.refuse("it takes too long")
+		return a.refuse("template execution time limit exceeded")
 	}
 	if a.bytes < 0 {
-		return a.refuse("it needs too much memory")
+		return a.refuse("template memory limit exceeded")
 	}
 	return a.err
 }
@@ -79,7 +79,7 @@ func (a *account) query() error {
 		a.err = a.parent.query()
 	}
 	if a.queries < 0 {
-		return a.refuse("it asks too many queries")
+		return a.refuse("template query limit exceeded")
 	}
 	return a.err
 }

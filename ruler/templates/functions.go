@@ -81,22 +81,22 @@ func (a *account) before(name string, args []reflect.Value) error {
 		total += weight(arg, 0)
 	}
 	if total > maxWork/longestVerb {
-		return a.refuse("%s gets too long arguments", name)
+		return a.refuse("arguments of function %s are too large", name)
 	}
 
 	cost := functionTime + time.Duration(total)*byteTime
 	switch name {
 	case "printf":
 		if formatted(args[0].String(), args[1]) > maxWork {
-			return a.refuse("%s may become too long", name)
+			return a.refuse("result of function %s could be too large", name)
 		}
 	case "match", "reReplaceAll":
 		pattern, text := args[0].String(), args[len(args)-1].String()
 		if len(pattern) > maxPattern {
-			return a.refuse("%s has a regular expression of more than %d bytes", name, maxPattern)
+			return a.refuse("regular expression of function %s exceeds the limit of %d bytes", name, maxPattern)
 		}
 		if name == "reReplaceAll" && 2*(len(text)+1)*(args[1].Len()+1) > maxWork {
-			return a.refuse("%s may become too long", name)
+			return a.refuse("result of function %s could be too large", name)
 		}
 		if parsed, err := syntax.Parse(pattern, syntax.Perl); err == nil {
 			cost += time.Duration(states(parsed)) * (functionTime + time.Duration(len(text))*byteTime/2)
@@ -117,7 +117,7 @@ func (a *account) after(value reflect.Value) error {
 	case reflect.String, reflect.Map, reflect.Slice:
 		size = weight(value, 0)
 		if size > maxText && value.Kind() != reflect.Slice || size > maxWork {
-			return a.refuse("a value becomes longer than %d bytes", maxText)
+			return a.refuse("intermediate value exceeds the limit of %d bytes", maxText)
 		}
 	}
 	return a.spend(time.Duration(size)*byteTime, size)

@@ -35,7 +35,7 @@ import (
 // ErrMeterAll means that a rule has so many alerts that its unmetered annotations could exceed the
 // memory limit. The caller must load the group again with Options.MeterAll set and repeat the
 // evaluation.
-var ErrWatchAll = errors.New("annotations must be expanded within limits")
+var ErrWatchAll = errors.New("annotations are too large to expand without resource limits")
 
 // Options configures the template expansion for one rule group. The function fields are called at
 // each evaluation.
@@ -131,7 +131,7 @@ func handOver(
 		}
 		text := texts[name]
 		if len(text) > maxText {
-			handed[name] = errorText(fmt.Errorf("it has %d bytes, and %d are allowed", len(text), maxText))
+			handed[name] = errorText(fmt.Errorf("template has %d bytes, which exceeds the limit of %d", len(text), maxText))
 			continue
 		}
 
@@ -145,7 +145,7 @@ func handOver(
 		if p == nil {
 			var err error
 			if p, err = compile(alert, text, known); err != nil {
-				handed[name] = errorText(errors.New("it cannot be parsed"))
+				handed[name] = errorText(errors.New("template cannot be parsed"))
 				continue
 			}
 		}
@@ -195,7 +195,7 @@ func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 		}
 		texts := g.rules[ruleKey{rule.Name, rule.Labels.Hash()}]
 		if texts == nil {
-			return nil, fmt.Errorf("BUG: alert %s is of another group", rule.Name)
+			return nil, fmt.Errorf("BUG: alerting rule %s does not belong to this rule group", rule.Name)
 		}
 
 		offset := g.options.QueryOffset()
@@ -215,7 +215,7 @@ func (g *Guard) expand(
 ) (outputs, error) {
 	if limit := g.options.MaxAlerts(); limit > 0 && len(vector) > limit {
 		return outputs{}, errkind.New(errkind.Unprocessable,
-			"the expression gives %d alerts, and %d are allowed (max_alerts_per_rule): aggregate it, or select fewer series", len(vector), limit)
+			"expression returned %d alerts, which exceeds the limit of %d (max_alerts_per_rule); aggregate the result or select fewer series", len(vector), limit)
 	}
 
 	harmless := 0

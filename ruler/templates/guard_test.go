@@ -41,7 +41,7 @@ func answer(alerts promql.Vector) rules.QueryFunc {
 			return nil, nil
 		case strings.HasPrefix(query, "wrong"):
 			return nil, errkind.New(errkind.Invalid, "parse %q", query)
-		case strings.HasPrefix(query, "away"):
+		case strings.HasPrefix(query, "unavailable"):
 			return nil, errkind.New(errkind.Unavailable, "no quorum")
 		}
 		return promql.Vector{
@@ -165,7 +165,8 @@ var texts = []string{
 var (
 	pointer  = regexp.MustCompile(`0x[0-9a-f]{6,}`)
 	refusals = regexp.MustCompile(
-		`: (it (takes|needs|asks|becomes|is nested)|its templates|a value becomes|\w+ (gets|may become|has a reg)|method \w+ is)|it has \d+ bytes`)
+		`: (template ((execution time|memory|query) limit exceeded|(output|nesting) exceeds|calls exceed)|intermediate value exceeds|` +
+			`(arguments|result|regular expression) of function \w+|method \w+ is)|template has \d+ bytes`)
 )
 
 // requireSameTexts checks that a template that stays within the limits expands to the same text as
@@ -241,10 +242,10 @@ func TestMostTextsAreLeftToPrometheus(t *testing.T) {
 	group = groupOf(`{{ range query "some" }}{{ .Value }}{{ end }}`)
 	before := fmt.Sprint(group)
 	_, handed = New(group, Options{ExternalURL: externalURL})
-	require.Equal(t, before, fmt.Sprint(group), "the definition is left as it is")
+	require.Equal(t, before, fmt.Sprint(group), "the definition must not be modified")
 	_, again := New(group, Options{ExternalURL: externalURL})
-	require.Equal(t, handed, again, "the same on every process")
-	require.Contains(t, handed.Rules[0].Labels["text"], "{{", "so that the state of alerts is found without it")
+	require.Equal(t, handed, again, "the rewrite must be deterministic")
+	require.Contains(t, handed.Rules[0].Labels["text"], "{{", "the label must stay a template, so that restoring alert state ignores it")
 	require.Equal(t, group.Rules[0].Labels["severity"], handed.Rules[0].Labels["severity"])
 }
 
@@ -255,7 +256,7 @@ func hostile() map[string]string {
 		"a loop":              `{{ range 9999999999999 }}{{ end }}`,
 		"loops in loops":      strings.Repeat("{{ range 1000 }}", 20) + strings.Repeat("{{ end }}", 20),
 		"a long loop body":    `{{ range 9999999999999 }}` + strings.Repeat("{{$x:=.}}", 6000) + `{{ end }}`,
-		"printing for ever":   `{{ range 9999999999999 }}some text{{ end }}`,
+		"printing forever":    `{{ range 9999999999999 }}some text{{ end }}`,
 		"doubling":            `{{ $x := "aaaa" }}` + strings.Repeat(`{{ $x = printf "%s%s" $x $x }}`, 40) + `{{ $x }}`,
 		"doubling by print":   `{{ $x := "aaaa" }}` + strings.Repeat(`{{ $x = print $x $x }}`, 40) + `{{ len $x }}`,
 		"doubling in a loop":  `{{ $x := "aaaa" }}{{ range 40 }}{{ $x = print $x $x }}{{ end }}{{ $x }}`,
@@ -348,7 +349,7 @@ func TestTemplateLimitsDoNotSuppressAlerts(t *testing.T) {
 		{"too many queries", `{{ range 2000 }}` + query + `{{ end }}`, 2, true},
 		{"too much text", strings.Repeat("x", 60_000), 1200, true},
 		{"too much time", "{{ range 10000 }}{{ end }}", 300, true},
-		{"storage unavailable", `{{ query "away" | len }}`, 10, true},
+		{"storage unavailable", `{{ query "unavailable" | len }}`, 10, true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			alerts, err := evaluate(t, true, groupWithAnnotation(test.text), manyAlerts(test.alerts), 0)
@@ -384,10 +385,10 @@ func TestSlowTemplateQueriesDelayAlertsOnlyBriefly(t *testing.T) {
 
 func TestErrorsThatFailTheRule(t *testing.T) {
 	_, err := evaluate(t, true, groupOf("{{ $value }}"), manyAlerts(5), 4)
-	require.ErrorContains(t, err, "5 alerts, and 4 are allowed (max_alerts_per_rule)")
+	require.ErrorContains(t, err, "5 alerts, which exceeds the limit of 4 (max_alerts_per_rule)")
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err))
 
-	_, err = evaluate(t, true, groupOf(`{{ query "away" | len }}`), manyAlerts(5), 5)
+	_, err = evaluate(t, true, groupOf(`{{ query "unavailable" | len }}`), manyAlerts(5), 5)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err), "the label is unknown, so the evaluation must be retried")
 }
 

@@ -192,10 +192,10 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *account) (text stri
 	}()
 
 	if p.deepest > maxNesting {
-		return "", a.refuse("it is nested more than %d deep", maxNesting)
+		return "", a.refuse("template nesting exceeds the limit of %d levels", maxNesting)
 	}
 	if p.method != "" {
-		return "", a.refuse("method %s is not for texts", p.method)
+		return "", a.refuse("method %s is not allowed in templates", p.method)
 	}
 
 	depth := 0
@@ -203,7 +203,7 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *account) (text stri
 		turnFunction: func() (string, error) { return "", a.spend(p.step, 0) },
 		enterFunction: func() (string, error) {
 			if depth++; depth > maxDepth {
-				return "", a.refuse("its templates call one another more than %d deep", maxDepth)
+				return "", a.refuse("template calls exceed the depth limit of %d", maxDepth)
 			}
 			return "", a.spend(p.step, 0)
 		},
@@ -236,7 +236,7 @@ type output struct {
 // Write implements io.Writer. It fails if the output exceeds maxText or the budget is exhausted.
 func (o *output) Write(b []byte) (int, error) {
 	if o.text.Len()+len(b) > maxText {
-		return 0, o.account.refuse("it becomes longer than %d bytes", maxText)
+		return 0, o.account.refuse("template output exceeds the limit of %d bytes", maxText)
 	}
 	if err := o.account.spend(time.Duration(len(b))*byteTime, len(b)); err != nil {
 		return 0, err

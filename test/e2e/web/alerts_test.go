@@ -81,7 +81,7 @@ func TestRulesWithoutTheirRulers(t *testing.T) {
 	for _, n := range c.Nodes[1:] {
 		require.NoError(t, n.Pause())
 	}
-	p.reads("as these rulers do not answer")
+	p.reads("because these rulers did not respond")
 	p.reads("unknown · ")
 	p.await("groups that cannot be evaluated", `all(".fault", "of rules cannot be evaluated").length`)
 	p.settle()
