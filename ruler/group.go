@@ -48,7 +48,7 @@ type group struct {
 	schedule       schedule
 	tasks          []*task
 	externalLabels labels.Labels
-	watchAll       bool // see templates.Options.MeterAll
+	meterAll       bool // see templates.Options.MeterAll
 	reload         bool // definition must be loaded again
 
 	// Worker and scheduling state. See workers.go and plan.go.

@@ -256,7 +256,7 @@ func (g *group) finish(e *evaluation, out outcome) {
 	switch {
 	case e.writeOnly:
 	case errors.Is(out.retry, templates.ErrWatchAll):
-		g.watchAll, g.reload = true, true
+		g.meterAll, g.reload = true, true
 	case out.retry != nil:
 		g.metrics.retries.Inc()
 		g.reason = out.retry.Error()

@@ -26,18 +26,18 @@ const (
 
 	// maxTemplates limits the number of labels and the number of annotations of a rule. Prometheus
 	// parses each template again for every alert, and parsing cannot be interrupted.
-	maxTexts = 64
+	maxTemplates = 64
 	// simpleLabelBytes limits the estimated total size of a rule's labels that Prometheus expands
 	// without metering.
-	harmlessLabelBytes = 2 << 10
+	simpleLabelBytes = 2 << 10
 )
 
 // These constants are upper estimates of the cost of template operations on a typical CPU core.
 const (
-	textTime     = 35 * time.Microsecond // fixed cost of one expansion
-	turnTime     = 5 * time.Microsecond
-	functionTime = time.Microsecond
-	byteTime     = 40 * time.Nanosecond
+	setupTime     = 35 * time.Microsecond // fixed cost of one expansion
+	iterationTime = 5 * time.Microsecond
+	functionTime  = time.Microsecond
+	byteTime      = 40 * time.Nanosecond
 	// comparisonTime is the cost of comparing two values of maxText bytes.
 	comparisonTime = 5 * time.Microsecond
 	// sampleSize is the memory in bytes that a template's copy of a query result sample uses,
@@ -48,8 +48,8 @@ const (
 // costBudget tracks the time, memory and queries that template expansion may still use. Time is
 // computed from estimated costs and not read from a clock. The output of a template, and thus the
 // identity of an alert, is therefore the same on every ruler and under any load.
-type account struct {
-	parent  *account // optional enclosing budget that is also charged
+type costBudget struct {
+	parent  *costBudget // optional enclosing budget that is also charged
 	time    time.Duration
 	bytes   int
 	queries int
@@ -57,36 +57,36 @@ type account struct {
 }
 
 // spend charges time and memory to the budget. If it returns an error, the expansion must stop.
-func (a *account) spend(cost time.Duration, size int) error {
+func (a *costBudget) spend(cost time.Duration, size int) error {
 	a.time -= cost
 	a.bytes -= size
 	if a.parent != nil && a.err == nil {
 		a.err = a.parent.spend(cost, size)
 	}
 	if a.time < 0 {
-		return a.refuse("template execution time limit exceeded")
+		return a.fail("template execution time limit exceeded")
 	}
 	if a.bytes < 0 {
-		return a.refuse("template memory limit exceeded")
+		return a.fail("template memory limit exceeded")
 	}
 	return a.err
 }
 
 // query charges one query to the budget.
-func (a *account) query() error {
+func (a *costBudget) query() error {
 	a.queries--
 	if a.parent != nil && a.err == nil {
 		a.err = a.parent.query()
 	}
 	if a.queries < 0 {
-		return a.refuse("template query limit exceeded")
+		return a.fail("template query limit exceeded")
 	}
 	return a.err
 }
 
 // fail records that a limit was exceeded, unless an error is already recorded. It returns the first
 // error.
-func (a *account) refuse(format string, args ...any) error {
+func (a *costBudget) fail(format string, args ...any) error {
 	if a.err == nil {
 		a.err = fmt.Errorf(format, args...)
 	}

@@ -17,12 +17,12 @@ import (
 // budget.
 type expansion struct {
 	programs []*program
-	ofLabels bool
+	isLabels bool
 	options  *Options
 	at       time.Time
 	next     rules.QueryFunc
 
-	budget account
+	budget costBudget
 	// unavailable holds the retryable query error of each program that had one. Further queries of
 	// such a program fail immediately, because each attempt could take seconds.
 	unavailable map[*program]error
@@ -31,7 +31,7 @@ type expansion struct {
 // run stores the output of each program for each alert in texts, by program key. It returns an
 // error if ctx is canceled, or if a query in a label template fails with a retryable error.
 func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[string][]string) error {
-	e.budget = account{time: ruleTime, bytes: ruleBytes, queries: ruleQueries}
+	e.budget = costBudget{time: ruleTime, bytes: ruleBytes, queries: ruleQueries}
 	e.unavailable = map[*program]error{}
 	queryCtx, cancel := context.WithTimeout(ctx, ruleQueryTime)
 	defer cancel()
@@ -45,7 +45,7 @@ func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[str
 			if err := ctx.Err(); err != nil {
 				return err
 			}
-			if err := e.unavailable[p]; err != nil && e.ofLabels {
+			if err := e.unavailable[p]; err != nil && e.isLabels {
 				return err
 			}
 		}
@@ -56,9 +56,9 @@ func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[str
 // expand runs the template p for one alert. Unless a limit is exceeded, it returns the same text as
 // Prometheus, including error messages.
 func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample) string {
-	own := &account{parent: &e.budget, time: textTime + expansionTime, bytes: expansionBytes, queries: expansionQueries}
+	own := &costBudget{parent: &e.budget, time: setupTime + expansionTime, bytes: expansionBytes, queries: expansionQueries}
 	var text string
-	err := own.spend(textTime, 0)
+	err := own.spend(setupTime, 0)
 	if err == nil {
 		data := template.AlertTemplateData(alert.Metric.Map(), e.options.ExternalLabels.Map(),
 			e.options.ExternalURL.String(), alert)
@@ -69,14 +69,14 @@ func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample)
 	}
 
 	switch {
-	case own.err != nil && e.ofLabels:
+	case own.err != nil && e.isLabels:
 		// The label may be all that distinguishes two alerts, and duplicate alerts would fail the
 		// rule. The series hash keeps them distinct.
 		return errorText(fmt.Errorf("series %x: %w", alert.Metric.Hash(), own.err))
 	case own.err != nil:
 		return errorText(fmt.Errorf("error executing template %.100s: %w", p.template.Name(), own.err))
 	case err != nil:
-		text = strings.NewReplacer("{{"+turnFunction+"}}", "", " | "+checkFunction, "").Replace(errorText(err))
+		text = strings.NewReplacer("{{"+iterationFunction+"}}", "", " | "+checkFunction, "").Replace(errorText(err))
 		if len(text) > maxText {
 			text = strings.ToValidUTF8(text[:maxText], "")
 		}
@@ -87,7 +87,7 @@ func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample)
 
 // query runs a query for the program p and charges it to the budget own.
 func (e *expansion) query(
-	ctx context.Context, p *program, own *account, expr string, at time.Time,
+	ctx context.Context, p *program, own *costBudget, expr string, at time.Time,
 ) (promql.Vector, error) {
 	if err := own.query(); err != nil {
 		return nil, err
@@ -103,7 +103,7 @@ func (e *expansion) query(
 	}
 	switch {
 	case ctx.Err() != nil:
-		return nil, own.refuse("its queries take longer than %s", ruleQueryTime)
+		return nil, own.fail("its queries take longer than %s", ruleQueryTime)
 	case err != nil:
 		if errkind.Of(err).Retry() {
 			e.unavailable[p] = err

@@ -17,14 +17,14 @@ import (
 
 const (
 	// maxCallBytes is the memory in bytes that one function call may use for its result.
-	maxWork = 4 << 20
+	maxCallBytes = 4 << 20
 	// maxPattern is the maximum length of a regular expression in bytes.
 	maxPattern = 1000
 	// valueSize is the size in bytes that is charged for a number or another fixed-size value.
 	valueSize = 24
 	// maxEscapeFactor is the maximum number of output bytes that fmt and the escaping functions
 	// produce for one input byte.
-	longestVerb = 12
+	maxEscapeFactor = 12
 )
 
 // functions returns Prometheus' template functions, plus the text/template builtins that can
@@ -42,7 +42,7 @@ func functions(ctx context.Context, at time.Time, query template.QueryFunc, exte
 
 // meter wraps the template function f so that each call is charged to the budget. The wrapper has
 // the same parameters and result as f, and always has an additional error result.
-func (a *account) watch(name string, f any) any {
+func (a *costBudget) meter(name string, f any) any {
 	function := reflect.ValueOf(f)
 	t := function.Type()
 	in := make([]reflect.Type, t.NumIn())
@@ -51,8 +51,8 @@ func (a *account) watch(name string, f any) any {
 	}
 	out := []reflect.Type{t.Out(0), reflect.TypeFor[error]()}
 
-	watched := func(args []reflect.Value) []reflect.Value {
-		if err := a.before(name, args); err != nil {
+	metered := func(args []reflect.Value) []reflect.Value {
+		if err := a.chargeCall(name, args); err != nil {
 			return []reflect.Value{reflect.Zero(out[0]), reflect.ValueOf(&err).Elem()}
 		}
 		var results []reflect.Value
@@ -64,42 +64,44 @@ func (a *account) watch(name string, f any) any {
 		if len(results) == 2 && !results[1].IsNil() {
 			return results
 		}
-		err := a.after(results[0])
+		err := a.chargeResult(results[0])
 		return []reflect.Value{results[0], reflect.ValueOf(&err).Elem()}
 	}
-	return reflect.MakeFunc(reflect.FuncOf(in, out, t.IsVariadic()), watched).Interface()
+	return reflect.MakeFunc(reflect.FuncOf(in, out, t.IsVariadic()), metered).Interface()
 }
 
 // check charges the result of a method call to the budget and returns the result unchanged.
-func (a *account) check(value any) (any, error) { return value, a.after(reflect.ValueOf(value)) }
+func (a *costBudget) check(value any) (any, error) {
+	return value, a.chargeResult(reflect.ValueOf(value))
+}
 
 // chargeCall charges a function call to the budget before it runs. It rejects the call if its
 // result could use too much memory.
-func (a *account) before(name string, args []reflect.Value) error {
+func (a *costBudget) chargeCall(name string, args []reflect.Value) error {
 	total := 0
 	for _, arg := range args {
-		total += weight(arg, 0)
+		total += printedSize(arg, 0)
 	}
-	if total > maxWork/longestVerb {
-		return a.refuse("arguments of function %s are too large", name)
+	if total > maxCallBytes/maxEscapeFactor {
+		return a.fail("arguments of function %s are too large", name)
 	}
 
 	cost := functionTime + time.Duration(total)*byteTime
 	switch name {
 	case "printf":
-		if formatted(args[0].String(), args[1]) > maxWork {
-			return a.refuse("result of function %s could be too large", name)
+		if maxFormattedSize(args[0].String(), args[1]) > maxCallBytes {
+			return a.fail("result of function %s could be too large", name)
 		}
 	case "match", "reReplaceAll":
 		pattern, text := args[0].String(), args[len(args)-1].String()
 		if len(pattern) > maxPattern {
-			return a.refuse("regular expression of function %s exceeds the limit of %d bytes", name, maxPattern)
+			return a.fail("regular expression of function %s exceeds the limit of %d bytes", name, maxPattern)
 		}
-		if name == "reReplaceAll" && 2*(len(text)+1)*(args[1].Len()+1) > maxWork {
-			return a.refuse("result of function %s could be too large", name)
+		if name == "reReplaceAll" && 2*(len(text)+1)*(args[1].Len()+1) > maxCallBytes {
+			return a.fail("result of function %s could be too large", name)
 		}
 		if parsed, err := syntax.Parse(pattern, syntax.Perl); err == nil {
-			cost += time.Duration(states(parsed)) * (functionTime + time.Duration(len(text))*byteTime/2)
+			cost += time.Duration(regexpStates(parsed)) * (functionTime + time.Duration(len(text))*byteTime/2)
 		}
 	}
 	return a.spend(cost, 0)
@@ -107,7 +109,7 @@ func (a *account) before(name string, args []reflect.Value) error {
 
 // chargeResult charges the value that a function returned to the budget. It returns an error if the
 // value is too large.
-func (a *account) after(value reflect.Value) error {
+func (a *costBudget) chargeResult(value reflect.Value) error {
 	for value.Kind() == reflect.Interface {
 		value = value.Elem()
 	}
@@ -115,9 +117,9 @@ func (a *account) after(value reflect.Value) error {
 	size := valueSize
 	switch value.Kind() {
 	case reflect.String, reflect.Map, reflect.Slice:
-		size = weight(value, 0)
-		if size > maxText && value.Kind() != reflect.Slice || size > maxWork {
-			return a.refuse("intermediate value exceeds the limit of %d bytes", maxText)
+		size = printedSize(value, 0)
+		if size > maxText && value.Kind() != reflect.Slice || size > maxCallBytes {
+			return a.fail("intermediate value exceeds the limit of %d bytes", maxText)
 		}
 	}
 	return a.spend(time.Duration(size)*byteTime, size)
@@ -125,31 +127,31 @@ func (a *account) after(value reflect.Value) error {
 
 // printedSize estimates the number of bytes that value has when printed. Nested pointers are not
 // followed, because fmt prints them as addresses.
-func weight(value reflect.Value, depth int) int {
+func printedSize(value reflect.Value, depth int) int {
 	size := valueSize
 	switch value.Kind() {
 	case reflect.String:
 		return value.Len()
 	case reflect.Interface:
-		return weight(value.Elem(), depth)
+		return printedSize(value.Elem(), depth)
 	case reflect.Pointer:
 		if depth == 0 && !value.IsNil() {
-			return weight(value.Elem(), 1)
+			return printedSize(value.Elem(), 1)
 		}
 	case reflect.Struct:
 		for _, field := range value.Fields() {
-			size += weight(field, depth+1)
+			size += printedSize(field, depth+1)
 		}
 	case reflect.Slice:
 		if value.Type().Elem().Kind() == reflect.Uint8 {
 			return value.Len()
 		}
-		for i := 0; i < value.Len() && size <= maxWork; i++ {
-			size += weight(value.Index(i), depth)
+		for i := 0; i < value.Len() && size <= maxCallBytes; i++ {
+			size += printedSize(value.Index(i), depth)
 		}
 	case reflect.Map:
-		for entries := value.MapRange(); size <= maxWork && entries.Next(); {
-			size += weight(entries.Key(), depth+1) + weight(entries.Value(), depth+1) + 2
+		for entries := value.MapRange(); size <= maxCallBytes && entries.Next(); {
+			size += printedSize(entries.Key(), depth+1) + printedSize(entries.Value(), depth+1) + 2
 		}
 	}
 	return size
@@ -157,11 +159,11 @@ func weight(value reflect.Value, depth int) int {
 
 // maxFormattedSize returns an upper bound for the number of bytes that fmt.Sprintf produces for
 // format and args. It assumes that each verb may print any argument and pad each of its elements.
-func formatted(format string, args reflect.Value) int {
+func maxFormattedSize(format string, args reflect.Value) int {
 	largest, elements, widest := 0, 1, 0
 	for i := range args.Len() {
 		arg := args.Index(i).Elem()
-		size := weight(arg, 0)
+		size := printedSize(arg, 0)
 		largest = max(largest, size)
 		switch arg.Kind() {
 		case reflect.Slice, reflect.Map, reflect.Pointer, reflect.Struct:
@@ -188,14 +190,14 @@ func formatted(format string, args reflect.Value) int {
 			inVerb = false
 		}
 	}
-	return len(format) + longestVerb*weight(args, 0) + verbs*(longestVerb*largest+widest*elements)
+	return len(format) + maxEscapeFactor*printedSize(args, 0) + verbs*(maxEscapeFactor*largest+widest*elements)
 }
 
 // regexpStates estimates the number of states in the compiled program of a regular expression.
-func states(re *syntax.Regexp) int {
+func regexpStates(re *syntax.Regexp) int {
 	n := 1 + len(re.Rune)
 	for _, sub := range re.Sub {
-		n += states(sub)
+		n += regexpStates(sub)
 	}
 	if re.Op == syntax.OpRepeat {
 		n *= max(re.Min, re.Max, 1)

@@ -58,7 +58,7 @@ type Options struct {
 type Guard struct {
 	options Options
 	offset  *model.Duration // query offset of the group; nil selects the default
-	rules   map[ruleKey]*ruleTexts
+	rules   map[ruleKey]*ruleTemplates
 }
 
 // ruleKey identifies an alerting rule by the information that is available in the context of its
@@ -70,11 +70,11 @@ type ruleKey struct {
 }
 
 // ruleTemplates holds the metered label and annotation templates of a rule.
-type ruleTexts struct {
+type ruleTemplates struct {
 	labels, annotations []*program
 	// simpleBytes is the maximum total size of the annotations that Prometheus expands, for an
 	// alert of typicalInputSize.
-	harmlessBytes int
+	simpleBytes int
 }
 
 // New analyzes the templates of a rule group. It returns a Guard and the rewritten group that
@@ -82,8 +82,8 @@ type ruleTexts struct {
 // results in every process. The argument definition is not modified, and users must be shown the
 // definition rather than the rewritten group.
 func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGroup) {
-	g := &Guard{options: options, offset: definition.QueryOffset, rules: map[ruleKey]*ruleTexts{}}
-	known := functions(context.Background(), time.Time{}, nil, options.ExternalURL)
+	g := &Guard{options: options, offset: definition.QueryOffset, rules: map[ruleKey]*ruleTemplates{}}
+	funcs := functions(context.Background(), time.Time{}, nil, options.ExternalURL)
 
 	group := definition
 	group.Rules = slices.Clone(definition.Rules)
@@ -98,14 +98,14 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 			maps.Copy(rule.Labels, own)
 		}
 
-		texts := &ruleTexts{}
+		texts := &ruleTemplates{}
 		budget := math.MaxInt
 		if options.WatchAll {
 			budget = 0
 		}
-		rule.Labels, texts.labels, _ = handOver(rule.Alert, "label", rule.Labels, harmlessLabelBytes, known)
-		rule.Annotations, texts.annotations, texts.harmlessBytes = handOver(rule.Alert, "annotation",
-			rule.Annotations, budget, known)
+		rule.Labels, texts.labels, _ = rewrite(rule.Alert, "label", rule.Labels, simpleLabelBytes, funcs)
+		rule.Annotations, texts.annotations, texts.simpleBytes = rewrite(rule.Alert, "annotation",
+			rule.Annotations, budget, funcs)
 
 		key := ruleKey{rule.Alert, labels.FromMap(rule.Labels).Hash()}
 		if same := g.rules[key]; same != nil {
@@ -120,52 +120,52 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 // unchanged until their estimated output, which is returned as size, reaches budget. Every other
 // template is compiled into a program, and its replacement fetches the program's output with a
 // query.
-func handOver(
-	alert, place string, texts map[string]string, budget int, known texttemplate.FuncMap,
-) (handed map[string]string, programs []*program, size int) {
-	handed = maps.Clone(texts)
+func rewrite(
+	alert, kind string, texts map[string]string, budget int, funcs texttemplate.FuncMap,
+) (rewritten map[string]string, programs []*program, size int) {
+	rewritten = maps.Clone(texts)
 	for i, name := range slices.Sorted(maps.Keys(texts)) {
-		if i >= maxTexts {
-			delete(handed, name)
+		if i >= maxTemplates {
+			delete(rewritten, name)
 			continue
 		}
 		text := texts[name]
 		if len(text) > maxText {
-			handed[name] = errorText(fmt.Errorf("template has %d bytes, which exceeds the limit of %d", len(text), maxText))
+			rewritten[name] = errorText(fmt.Errorf("template has %d bytes, which exceeds the limit of %d", len(text), maxText))
 			continue
 		}
 
-		p, estimate := read(alert, text, known)
-		if p == nil && (estimate <= shortResult || size+estimate <= budget) {
-			if estimate > shortResult {
+		p, estimate := analyze(alert, text, funcs)
+		if p == nil && (estimate <= maxScalarSize || size+estimate <= budget) {
+			if estimate > maxScalarSize {
 				size += estimate
 			}
 			continue
 		}
 		if p == nil {
 			var err error
-			if p, err = compile(alert, text, known); err != nil {
-				handed[name] = errorText(errors.New("template cannot be parsed"))
+			if p, err = compile(alert, text, funcs); err != nil {
+				rewritten[name] = errorText(errors.New("template cannot be parsed"))
 				continue
 			}
 		}
 
-		p.key = fmt.Sprintf("%x", sha256.Sum256([]byte(place+"\x00"+name+"\x00"+text)))[:32]
+		p.key = fmt.Sprintf("%x", sha256.Sum256([]byte(kind+"\x00"+name+"\x00"+text)))[:32]
 		programs = append(programs, p)
-		handed[name] = fmt.Sprintf(`{{query (printf "%%s %%q" %q $labels) | first | label "text"}}`, p.key)
+		rewritten[name] = fmt.Sprintf(`{{query (printf "%%s %%q" %q $labels) | first | label "text"}}`, p.key)
 	}
-	return handed, programs, size
+	return rewritten, programs, size
 }
 
 // join adds the annotation templates of other, which belongs to a rule with the same ruleKey.
-func (r *ruleTexts) join(other *ruleTexts) {
+func (r *ruleTemplates) join(other *ruleTemplates) {
 	// Rules with the same key have the same labels.
 	for _, p := range other.annotations {
 		if !slices.ContainsFunc(r.annotations, func(own *program) bool { return own.key == p.key }) {
 			r.annotations = append(r.annotations, p)
 		}
 	}
-	r.harmlessBytes = max(r.harmlessBytes, other.harmlessBytes)
+	r.simpleBytes = max(r.simpleBytes, other.simpleBytes)
 }
 
 // outputs holds the expanded templates of one evaluation, by program key and index of the alert.
@@ -211,18 +211,18 @@ func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 
 // expand runs the metered templates of a rule for each alert in vector.
 func (g *Guard) expand(
-	ctx context.Context, texts *ruleTexts, vector promql.Vector, at time.Time, next rules.QueryFunc,
+	ctx context.Context, texts *ruleTemplates, vector promql.Vector, at time.Time, next rules.QueryFunc,
 ) (outputs, error) {
 	if limit := g.options.MaxAlerts(); limit > 0 && len(vector) > limit {
 		return outputs{}, errkind.New(errkind.Unprocessable,
 			"expression returned %d alerts, which exceeds the limit of %d (max_alerts_per_rule); aggregate the result or select fewer series", len(vector), limit)
 	}
 
-	harmless := 0
+	simpleBytes := 0
 	for _, sample := range vector {
-		harmless += texts.harmlessBytes * max(1, (inputSize(sample)+usualInput-1)/usualInput)
+		simpleBytes += texts.simpleBytes * max(1, (inputSize(sample)+typicalInputSize-1)/typicalInputSize)
 	}
-	if harmless > ruleBytes {
+	if simpleBytes > ruleBytes {
 		return outputs{}, ErrWatchAll
 	}
 	if len(vector) == 0 || len(texts.labels)+len(texts.annotations) == 0 {
@@ -237,7 +237,7 @@ func (g *Guard) expand(
 		return outputs{}, rules.ErrDuplicateAlertLabelSet
 	}
 
-	for _, e := range []expansion{{programs: texts.labels, ofLabels: true}, {programs: texts.annotations}} {
+	for _, e := range []expansion{{programs: texts.labels, isLabels: true}, {programs: texts.annotations}} {
 		e.options, e.at, e.next = &g.options, at, next
 		if err := e.run(ctx, vector, out.texts); err != nil {
 			return outputs{}, err

@@ -32,7 +32,7 @@ const offset = time.Minute
 
 // stubQuery returns a query function that returns alerts for the rule's expression "firing". Other
 // queries get a fixed result or error, depending on their prefix.
-func answer(alerts promql.Vector) rules.QueryFunc {
+func stubQuery(alerts promql.Vector) rules.QueryFunc {
 	return func(_ context.Context, query string, at time.Time) (promql.Vector, error) {
 		switch {
 		case query == "firing":
@@ -63,9 +63,9 @@ var someAlerts = promql.Vector{
 func evaluate(tb testing.TB, guarded bool, group rulefmt.RuleGroup, alerts promql.Vector, maxAlerts int) ([]*rules.Alert, error) {
 	tb.Helper()
 	if !guarded {
-		return evaluateLoaded(tb, group, answer(alerts))
+		return evaluateLoaded(tb, group, stubQuery(alerts))
 	}
-	return evaluateGuarded(tb, group, answer(alerts), maxAlerts)
+	return evaluateGuarded(tb, group, stubQuery(alerts), maxAlerts)
 }
 
 func evaluateGuarded(
@@ -77,12 +77,12 @@ func evaluateGuarded(
 		QueryOffset: func() time.Duration { return offset },
 		MaxAlerts:   func() int { return maxAlerts },
 	}
-	guard, handed := New(group, options)
-	alerts, err := evaluateLoaded(tb, handed, guard.Query(query))
+	guard, rewritten := New(group, options)
+	alerts, err := evaluateLoaded(tb, rewritten, guard.Query(query))
 	if errors.Is(err, ErrWatchAll) {
 		options.WatchAll = true
-		guard, handed = New(group, options)
-		return evaluateLoaded(tb, handed, guard.Query(query))
+		guard, rewritten = New(group, options)
+		return evaluateLoaded(tb, rewritten, guard.Query(query))
 	}
 	return alerts, err
 }
@@ -163,8 +163,8 @@ var texts = []string{
 }
 
 var (
-	pointer  = regexp.MustCompile(`0x[0-9a-f]{6,}`)
-	refusals = regexp.MustCompile(
+	pointer     = regexp.MustCompile(`0x[0-9a-f]{6,}`)
+	limitErrors = regexp.MustCompile(
 		`: (template ((execution time|memory|query) limit exceeded|(output|nesting) exceeds|calls exceed)|intermediate value exceeds|` +
 			`(arguments|result|regular expression) of function \w+|method \w+ is)|template has \d+ bytes`)
 )
@@ -176,7 +176,7 @@ func requireSameTexts(tb testing.TB, text string) {
 	got, err := evaluate(tb, true, groupOf(text), someAlerts, 0)
 	require.NoError(tb, err, "%s", text)
 	for _, alert := range got {
-		if refusals.MatchString(alert.Annotations.Get("text")) {
+		if limitErrors.MatchString(alert.Annotations.Get("text")) {
 			return // Prometheus might never finish expanding this template.
 		}
 	}
@@ -190,14 +190,14 @@ func requireSameTexts(tb testing.TB, text string) {
 // the rule's cost is based on.
 func requireBounded(tb testing.TB, text string, alerts []*rules.Alert) {
 	tb.Helper()
-	p, size := read("Test", text, functions(tb.Context(), time.Time{}, nil, externalURL))
+	p, size := analyze("Test", text, functions(tb.Context(), time.Time{}, nil, externalURL))
 	for _, alert := range alerts {
 		if result := alert.Annotations.Get("text"); p == nil && !strings.HasPrefix(result, "<error") {
 			input := 0
 			for _, sample := range someAlerts {
 				input = max(input, inputSize(sample))
 			}
-			require.LessOrEqual(tb, len(result), size*max(1, (input+usualInput-1)/usualInput), "%s", text)
+			require.LessOrEqual(tb, len(result), size*max(1, (input+typicalInputSize-1)/typicalInputSize), "%s", text)
 		}
 	}
 }
@@ -210,13 +210,13 @@ func describe(alerts []*rules.Alert) map[string]string {
 	return all
 }
 
-func TestTextsAreThoseOfPrometheus(t *testing.T) {
+func TestExpansionMatchesPrometheus(t *testing.T) {
 	for _, text := range texts {
 		t.Run("", func(t *testing.T) {
 			requireSameTexts(t, text)
 			got, err := evaluate(t, true, groupOf(text), someAlerts, 0)
 			require.NoError(t, err)
-			require.NotRegexp(t, refusals, got[0].Annotations.Get("text"), "%s", text)
+			require.NotRegexp(t, limitErrors, got[0].Annotations.Get("text"), "%s", text)
 		})
 	}
 }
@@ -233,20 +233,20 @@ func FuzzText(f *testing.F) {
 	})
 }
 
-func TestMostTextsAreLeftToPrometheus(t *testing.T) {
+func TestSimpleTemplatesAreNotRewritten(t *testing.T) {
 	group := groupOf(`{{ $labels.instance }}{{ if gt $value 5.0 }}!{{ end }} {{ $value | humanize1024 }}B`)
 	group.Rules[0].Annotations["value"] = `{{ printf "%.2f" $value }}`
-	_, handed := New(group, Options{ExternalURL: externalURL})
-	require.Equal(t, group, handed)
+	_, rewritten := New(group, Options{ExternalURL: externalURL})
+	require.Equal(t, group, rewritten)
 
 	group = groupOf(`{{ range query "some" }}{{ .Value }}{{ end }}`)
 	before := fmt.Sprint(group)
-	_, handed = New(group, Options{ExternalURL: externalURL})
+	_, rewritten = New(group, Options{ExternalURL: externalURL})
 	require.Equal(t, before, fmt.Sprint(group), "the definition must not be modified")
 	_, again := New(group, Options{ExternalURL: externalURL})
-	require.Equal(t, handed, again, "the rewrite must be deterministic")
-	require.Contains(t, handed.Rules[0].Labels["text"], "{{", "the label must stay a template, so that restoring alert state ignores it")
-	require.Equal(t, group.Rules[0].Labels["severity"], handed.Rules[0].Labels["severity"])
+	require.Equal(t, rewritten, again, "the rewrite must be deterministic")
+	require.Contains(t, rewritten.Rules[0].Labels["text"], "{{", "the label must stay a template, so that restoring alert state ignores it")
+	require.Equal(t, group.Rules[0].Labels["severity"], rewritten.Rules[0].Labels["severity"])
 }
 
 // hostile returns templates that would run forever or exhaust memory without limits.
@@ -291,7 +291,7 @@ func hostile() map[string]string {
 	}
 }
 
-func TestHostileTextsEnd(t *testing.T) {
+func TestHostileTemplatesTerminate(t *testing.T) {
 	for name, text := range hostile() {
 		t.Run(name, func(t *testing.T) {
 			var before, after runtime.MemStats
@@ -373,7 +373,7 @@ func TestSlowTemplateQueriesDelayAlertsOnlyBriefly(t *testing.T) {
 		start := time.Now()
 		slow := func(ctx context.Context, query string, at time.Time) (promql.Vector, error) {
 			time.Sleep(time.Second)
-			return answer(manyAlerts(500))(ctx, query, at)
+			return stubQuery(manyAlerts(500))(ctx, query, at)
 		}
 		alerts, err := evaluateGuarded(t, groupWithAnnotation(`{{ query "some" | len }}`), slow, 0)
 		require.NoError(t, err)
@@ -412,12 +412,12 @@ func benchmark(b *testing.B, group rulefmt.RuleGroup, guarded bool) {
 	for i := range alerts {
 		alerts[i] = promql.Sample{F: 1, Metric: labels.FromStrings("instance", fmt.Sprint(i), "job", "api")}
 	}
-	query := answer(alerts)
+	query := stubQuery(alerts)
 	if guarded {
-		guard, handed := New(group, Options{
+		guard, rewritten := New(group, Options{
 			ExternalURL: externalURL, QueryOffset: func() time.Duration { return 0 }, MaxAlerts: func() int { return 1000 },
 		})
-		group, query = handed, guard.Query(query)
+		group, query = rewritten, guard.Query(query)
 	}
 	rule := load(b, group)
 	b.ReportAllocs()

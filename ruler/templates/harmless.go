@@ -10,22 +10,22 @@ import (
 const (
 	// typicalInputSize is the assumed size in bytes of an alert's labels. The output of a simple
 	// template grows at most linearly with that size.
-	usualInput = 256
+	typicalInputSize = 256
 	// maxSimpleText and maxSimpleOutput are the maximum sizes in bytes of a template that
 	// Prometheus expands without metering, and of its output for a typical alert.
-	harmlessText = 4 << 10
-	harmlessSize = 16 << 10
+	maxSimpleText   = 4 << 10
+	maxSimpleOutput = 16 << 10
 	// maxScalarSize is the maximum length in bytes of a formatted number, time or duration.
-	shortResult = 40
+	maxScalarSize = 40
 	// unbounded is the size estimate of a template construct whose cost has no static bound, and
 	// which must therefore be metered.
-	endless = 1 << 40
+	unbounded = 1 << 40
 )
 
 // growthFactor returns the maximum ratio between the size of a template function's result and the
 // size of its arguments. bounded is false if there is no such ratio, in which case the template
 // must be metered.
-func growth(function string) (times int, bounded bool) {
+func growthFactor(function string) (times int, bounded bool) {
 	switch function {
 	case "humanize", "humanize1024", "humanizeDuration", "humanizePercentage", "humanizeTimestamp", "toTime", "toDuration", "now",
 		"parseDuration", "eq", "ne", "lt", "le", "gt", "ge", "not", "len":
@@ -50,9 +50,9 @@ var simpleFormat = regexp.MustCompile(`^([^%]|%%|%[-+# 0]?[0-9]?(\.[0-9])?[a-zA-
 // inputSize returns the number of bytes that a template can print from the labels and value of an
 // alert.
 func inputSize(s promql.Sample) int {
-	size := s.Metric.ByteSize() + shortResult
+	size := s.Metric.ByteSize() + maxScalarSize
 	if s.H != nil {
-		size += shortResult * uint64(len(s.H.PositiveBuckets)+len(s.H.NegativeBuckets)+len(s.H.CustomValues)+4)
+		size += maxScalarSize * uint64(len(s.H.PositiveBuckets)+len(s.H.NegativeBuckets)+len(s.H.CustomValues)+4)
 	}
 	return int(size)
 }
@@ -60,18 +60,18 @@ func inputSize(s promql.Sample) int {
 // sizeEstimator computes an upper bound for the output size of a template for a typical alert. It
 // sums the output of all branches, and assumes that each node runs at most once. Loops, template
 // calls, functions without a growth factor and methods with arguments therefore count as unbounded.
-type measure struct {
+type sizeEstimator struct {
 	variables map[string]int
 	dot       int // upper bound for the size of dot
 	depth     int
 }
 
-func (m *measure) list(list *parse.ListNode) int {
+func (m *sizeEstimator) list(list *parse.ListNode) int {
 	if list == nil {
 		return 0
 	}
 	if m.depth++; m.depth > maxNesting {
-		return endless
+		return unbounded
 	}
 	size := 0
 	for _, node := range list.Nodes {
@@ -88,17 +88,17 @@ func (m *measure) list(list *parse.ListNode) int {
 			size += with + m.list(node.List) + m.list(node.ElseList)
 		case *parse.CommentNode:
 		default:
-			size = endless
+			size = unbounded
 		}
-		size = min(size, endless)
+		size = min(size, unbounded)
 	}
 	m.depth--
 	return size
 }
 
-func (m *measure) pipe(pipe *parse.PipeNode) int {
+func (m *sizeEstimator) pipe(pipe *parse.PipeNode) int {
 	if m.depth++; m.depth > maxNesting {
-		return endless
+		return unbounded
 	}
 	size := 0
 	for i, command := range pipe.Cmds {
@@ -113,16 +113,16 @@ func (m *measure) pipe(pipe *parse.PipeNode) int {
 
 // command estimates the result size of a command. piped is the size of the value that is piped into
 // it.
-func (m *measure) command(command *parse.CommandNode, piped int, isPiped bool) int {
+func (m *sizeEstimator) command(command *parse.CommandNode, piped int, isPiped bool) int {
 	function, ok := command.Args[0].(*parse.IdentifierNode)
 	if !ok {
 		if isPiped || len(command.Args) > 1 {
-			return endless
+			return unbounded
 		}
 		return m.argument(command.Args[0])
 	}
 
-	times, bounded := growth(function.Ident)
+	times, bounded := growthFactor(function.Ident)
 	if function.Ident == "printf" {
 		format, ok := command.Args[min(1, len(command.Args)-1)].(*parse.StringNode)
 		bounded = ok && simpleFormat.MatchString(format.Text)
@@ -130,13 +130,13 @@ func (m *measure) command(command *parse.CommandNode, piped int, isPiped bool) i
 	for _, argument := range command.Args[1:] {
 		piped += m.argument(argument)
 	}
-	if !bounded || piped >= endless {
-		return endless
+	if !bounded || piped >= unbounded {
+		return unbounded
 	}
-	return min(times*piped+shortResult, endless)
+	return min(times*piped+maxScalarSize, unbounded)
 }
 
-func (m *measure) argument(node parse.Node) int {
+func (m *sizeEstimator) argument(node parse.Node) int {
 	switch node := node.(type) {
 	case *parse.StringNode:
 		return len(node.Text)
@@ -147,10 +147,10 @@ func (m *measure) argument(node parse.Node) int {
 	case *parse.DotNode, *parse.FieldNode:
 		return m.dot
 	case *parse.VariableNode:
-		return max(m.variables[node.Ident[0]], usualInput)
+		return max(m.variables[node.Ident[0]], typicalInputSize)
 	case *parse.IdentifierNode:
 		return m.command(&parse.CommandNode{Args: []parse.Node{node}}, 0, false)
 	default: // a number, true, false or nil
-		return shortResult
+		return maxScalarSize
 	}
 }

@@ -19,10 +19,10 @@ const declarations = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels
 // These are the names of the metering functions that are inserted into a program. Errors from
 // text/template quote the surrounding code, so the inserted calls are removed from error messages.
 const (
-	turnFunction  = "duramen_turn"  // called in each loop iteration
-	enterFunction = "duramen_enter" // called at the start of a template
-	leaveFunction = "duramen_leave" // called at the end of a template
-	checkFunction = "duramen_check" // receives the result of a method call with arguments
+	iterationFunction = "duramen_turn"  // called in each loop iteration
+	enterFunction     = "duramen_enter" // called at the start of a template
+	leaveFunction     = "duramen_leave" // called at the end of a template
+	checkFunction     = "duramen_check" // receives the result of a method call with arguments
 )
 
 // program is a parsed template that is instrumented to charge its cost to a budget while it runs.
@@ -31,16 +31,16 @@ type program struct {
 	template *texttemplate.Template
 	// step is the cost of one pass through the template. It is charged for every loop iteration and
 	// template call, so no part of the template runs twice without being charged.
-	step    time.Duration
-	used    map[string]bool // names of the functions that the template calls
-	deepest int
-	method  string // a disallowed method that the template calls, if any
+	step            time.Duration
+	used            map[string]bool // names of the functions that the template calls
+	nesting         int
+	forbiddenMethod string // a disallowed method that the template calls, if any
 }
 
 // analyze returns a program if the template text must be metered. For a simple template, it returns
 // nil and an upper bound for the output size. A template that does not parse counts as simple, so
 // that Prometheus reports the error.
-func read(alert, text string, known texttemplate.FuncMap) (*program, int) {
+func analyze(alert, text string, funcs texttemplate.FuncMap) (*program, int) {
 	if len(text) > maxText || !strings.Contains(text, "{{") {
 		return nil, len(text)
 	}
@@ -48,14 +48,14 @@ func read(alert, text string, known texttemplate.FuncMap) (*program, int) {
 	// Parsing is much faster without the function map. An unknown function counts as unbounded.
 	tree, trees := parse.New(""), map[string]*parse.Tree{}
 	tree.Mode = parse.SkipFuncCheck
-	if _, err := tree.Parse(declarations+text, "", "", trees); err == nil && len(text) <= harmlessText && len(trees) == 1 {
-		m := &measure{variables: map[string]int{}, dot: usualInput}
-		if size := m.list(tree.Root); size <= harmlessSize {
+	if _, err := tree.Parse(declarations+text, "", "", trees); err == nil && len(text) <= maxSimpleText && len(trees) == 1 {
+		m := &sizeEstimator{variables: map[string]int{}, dot: typicalInputSize}
+		if size := m.list(tree.Root); size <= maxSimpleOutput {
 			return nil, size
 		}
 	}
 
-	p, err := compile(alert, text, known)
+	p, err := compile(alert, text, funcs)
 	if err != nil {
 		return nil, len(text) + len(err.Error())
 	}
@@ -63,14 +63,14 @@ func read(alert, text string, known texttemplate.FuncMap) (*program, int) {
 }
 
 // compile parses a template and inserts the calls that charge its cost to a budget.
-func compile(alert, text string, known texttemplate.FuncMap) (*program, error) {
-	empty := texttemplate.New("__alert_" + alert).Option("missingkey=zero").Funcs(known)
+func compile(alert, text string, funcs texttemplate.FuncMap) (*program, error) {
+	empty := texttemplate.New("__alert_" + alert).Option("missingkey=zero").Funcs(funcs)
 	parsed, err := empty.Parse(declarations + text)
 	if err != nil {
 		return nil, err
 	}
 
-	p := &program{template: parsed, step: turnTime + time.Duration(len(text))*byteTime, used: map[string]bool{}}
+	p := &program{template: parsed, step: iterationTime + time.Duration(len(text))*byteTime, used: map[string]bool{}}
 	for _, t := range parsed.Templates() {
 		p.list(t.Root, 0)
 		t.Root.Nodes = append(slices.Insert(t.Root.Nodes, 0, parse.Node(action(enterFunction))), action(leaveFunction))
@@ -84,7 +84,7 @@ func (p *program) list(list *parse.ListNode, depth int) {
 	if list == nil {
 		return
 	}
-	p.deepest = max(p.deepest, depth)
+	p.nesting = max(p.nesting, depth)
 	for _, node := range list.Nodes {
 		switch node := node.(type) {
 		case *parse.ActionNode:
@@ -95,7 +95,7 @@ func (p *program) list(list *parse.ListNode, depth int) {
 			p.branch(&node.BranchNode, depth+1)
 		case *parse.RangeNode:
 			p.branch(&node.BranchNode, depth+1)
-			node.List.Nodes = slices.Insert(node.List.Nodes, 0, parse.Node(action(turnFunction)))
+			node.List.Nodes = slices.Insert(node.List.Nodes, 0, parse.Node(action(iterationFunction)))
 		case *parse.TemplateNode:
 			p.pipe(node.Pipe, depth+1)
 		}
@@ -112,7 +112,7 @@ func (p *program) pipe(pipe *parse.PipeNode, depth int) {
 	if pipe == nil {
 		return
 	}
-	p.deepest = max(p.deepest, depth)
+	p.nesting = max(p.nesting, depth)
 	commands := make([]*parse.CommandNode, 0, len(pipe.Cmds))
 	for i, command := range pipe.Cmds {
 		for _, argument := range command.Args {
@@ -132,7 +132,7 @@ func (p *program) pipe(pipe *parse.PipeNode, depth int) {
 			// Histogram methods can allocate unbounded memory. For example, Compact can allocate
 			// all empty buckets between two populated buckets.
 			if _, bad := reflect.TypeFor[*histogram.FloatHistogram]().MethodByName(method); bad && method != "Add" && method != "Sub" {
-				p.method = method
+				p.forbiddenMethod = method
 			}
 		}
 	}
@@ -181,7 +181,7 @@ func action(function string) *parse.ActionNode {
 
 // run executes the program and charges its cost to a. The output and errors are the same as
 // Prometheus', unless a limit is exceeded.
-func (p *program) run(data any, all texttemplate.FuncMap, a *account) (text string, err error) {
+func (p *program) run(data any, all texttemplate.FuncMap, a *costBudget) (text string, err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			var ok bool
@@ -191,19 +191,19 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *account) (text stri
 		}
 	}()
 
-	if p.deepest > maxNesting {
-		return "", a.refuse("template nesting exceeds the limit of %d levels", maxNesting)
+	if p.nesting > maxNesting {
+		return "", a.fail("template nesting exceeds the limit of %d levels", maxNesting)
 	}
-	if p.method != "" {
-		return "", a.refuse("method %s is not allowed in templates", p.method)
+	if p.forbiddenMethod != "" {
+		return "", a.fail("method %s is not allowed in templates", p.forbiddenMethod)
 	}
 
 	depth := 0
-	watched := texttemplate.FuncMap{
-		turnFunction: func() (string, error) { return "", a.spend(p.step, 0) },
+	metered := texttemplate.FuncMap{
+		iterationFunction: func() (string, error) { return "", a.spend(p.step, 0) },
 		enterFunction: func() (string, error) {
 			if depth++; depth > maxDepth {
-				return "", a.refuse("template calls exceed the depth limit of %d", maxDepth)
+				return "", a.fail("template calls exceed the depth limit of %d", maxDepth)
 			}
 			return "", a.spend(p.step, 0)
 		},
@@ -212,7 +212,7 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *account) (text stri
 	}
 	for name := range p.used {
 		if f, ok := all[name]; ok {
-			watched[name] = a.watch(name, f)
+			metered[name] = a.meter(name, f)
 		}
 	}
 
@@ -220,25 +220,25 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *account) (text stri
 	if err != nil {
 		return "", err
 	}
-	out := &output{account: a}
-	if err := runnable.Funcs(watched).Execute(out, data); err != nil {
+	out := &limitedWriter{budget: a}
+	if err := runnable.Funcs(metered).Execute(out, data); err != nil {
 		return "", fmt.Errorf("error executing template %v: %w", p.template.Name(), err)
 	}
 	return out.text.String(), nil
 }
 
 // limitedWriter collects the output of a template and charges it to a budget.
-type output struct {
-	text    strings.Builder
-	account *account
+type limitedWriter struct {
+	text   strings.Builder
+	budget *costBudget
 }
 
 // Write implements io.Writer. It fails if the output exceeds maxText or the budget is exhausted.
-func (o *output) Write(b []byte) (int, error) {
+func (o *limitedWriter) Write(b []byte) (int, error) {
 	if o.text.Len()+len(b) > maxText {
-		return 0, o.account.refuse("template output exceeds the limit of %d bytes", maxText)
+		return 0, o.budget.fail("template output exceeds the limit of %d bytes", maxText)
 	}
-	if err := o.account.spend(time.Duration(len(b))*byteTime, len(b)); err != nil {
+	if err := o.budget.spend(time.Duration(len(b))*byteTime, len(b)); err != nil {
 		return 0, err
 	}
 	return o.text.Write(b)
