@@ -23,11 +23,13 @@ import (
 )
 
 const (
-	// tenantID and namespace are together the name of Prometheus' rule file: when a group is evaluated follows from it and the
-	// group's own name, so that both do it at the same times.
+	// tenantID and namespace together form the name of Prometheus' rule file. Evaluation times are
+	// derived from the file name and the group name, so Prometheus and Duramen evaluate at the same
+	// times.
 	tenantID, namespace = "team-a", "rules.yml"
 
-	// allKinds has rules of all kinds. What it reads is old enough to have arrived at both.
+	// allKinds is a rule group with recording and alerting rules of all kinds. Its query offset is
+	// long enough for the samples to have reached both Prometheus and Duramen.
 	allKinds = `name: all
 interval: 2s
 query_offset: 15s
@@ -54,10 +56,11 @@ rules:
   - alert: RecordedFault
     expr: fault:there == 2
 `
-	offset = 15_000 // of allKinds, in milliseconds
+	offset = 15_000 // query offset of allKinds in milliseconds
 )
 
-// target is scraped by Prometheus. Its fault comes and goes as the test wants.
+// target is a scrape target for Prometheus. The test controls the metric target_fault through the
+// field fault.
 type target struct {
 	*httptest.Server
 	fault atomic.Int64
@@ -93,7 +96,8 @@ func startTarget(t *testing.T) *target {
 	return served
 }
 
-// startPrometheus starts one that evaluates allKinds, and writes to duramenURL what it scrapes, but not what its rules result in.
+// startPrometheus starts a Prometheus that evaluates allKinds. It sends its scraped samples to
+// duramenURL, but not its rule results.
 func startPrometheus(t *testing.T, duramenURL string, served *target) *client.Client {
 	t.Helper()
 	dir := t.TempDir()
@@ -119,16 +123,16 @@ scrape_configs:
     static_configs: [{targets: ['%[4]s']}]
 `, tenantID, namespace, duramenURL, served.Listener.Addr()))
 	require.NoError(t, err)
-	spec.Args[0] = "--config.file=prometheus.yml" // so that the rule file's name has no folder before it
+	spec.Args[0] = "--config.file=prometheus.yml" // A relative path keeps the directory out of the rule file's name.
 	c := client.Prometheus(processtest.Start(t, spec).URL)
 	t.Cleanup(c.CloseIdle)
 	return c
 }
 
-// TestEqualsPrometheus: the same rules over the same samples result in the same samples at the same times, here and in a real
-// Prometheus, and so do alerts.
+// TestEqualsPrometheus evaluates the same rules over the same samples in Duramen and in a real
+// Prometheus. Recorded series and alert series must have the same values and timestamps.
 func TestEqualsPrometheus(t *testing.T) {
-	t.Parallel() // most of it is pauses
+	t.Parallel() // The test mostly waits.
 	served := startTarget(t)
 	binary, err := process.Build(t.Context(), false)
 	require.NoError(t, err)
@@ -141,7 +145,8 @@ func TestEqualsPrometheus(t *testing.T) {
 		t.Helper()
 		require.Eventually(t, reached, processtest.StartTimeout, 100*time.Millisecond, what)
 	}
-	// newest is the time of the last result that is 10 s older than the first.
+	// newest returns the timestamp of the latest result, or 0 until the results span at least 10
+	// seconds.
 	newest := func(c *client.Client) int64 {
 		got, err := c.Samples(t.Context(), "level:sum:max10s", client.Now(), 300_000)
 		if err != nil || len(got) == 0 {
@@ -162,7 +167,7 @@ func TestEqualsPrometheus(t *testing.T) {
 	end := client.Now()
 	await("both have evaluated all of it", func() bool { return min(newest(own), newest(theirs)) > end })
 
-	// A range selector shows samples alone, a subquery also where a series ends.
+	// A range selector compares the samples. A subquery also compares where each series ends.
 	for _, expr := range []string{`{__name__=~".+:.+"}[%ds]`, `{__name__=~"ALERTS.*"}[%ds]`, `{__name__=~".+:.+|ALERTS.*"}[%ds:1s]`} {
 		var want, got []client.Series
 		expr = fmt.Sprintf(expr, (end-begin)/1000)

@@ -1,3 +1,5 @@
-// Package rules tells stories of rules and alerts with real processes: what reaches people, and that nothing does which is not so.
-// It has no code for others, who find a real Alertmanager in package alertmanager below. Read package ruler next.
+// Package rules contains end-to-end tests of recording and alerting rules that run real processes.
+// The tests check that rule results match Prometheus, that evaluations survive failures, and that
+// each notification is correct and sent once. The package exports nothing. Its subpackage
+// alertmanager runs a real Alertmanager for other tests.
 package rules

@@ -22,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// sender is a notifier with its life.
+// runningNotifier is a Notifier together with its started service.
 type sender struct {
 	*notify.Notifier
 	life *service.Service
@@ -42,11 +42,12 @@ func startSender(t *testing.T, url string) sender {
 	return s
 }
 
-// TestPeopleAreToldOnce has two senders repeat the same alerts for half a minute, as two owners of a group do, one of which restarts.
+// Two notifiers resend the same alerts for 30 seconds, as two owners of a rule group would, and one
+// of them restarts. The receiver must be notified once per alert and state.
 func TestPeopleAreToldOnce(t *testing.T) {
 	t.Parallel()
 	am := alertmanager.Start(t)
-	const alerts = 300 // more than a request takes
+	const alerts = 300 // more than fit in one request
 	say := func(s sender, resolved bool) {
 		now := time.Now()
 		all := make([]*rules.Alert, alerts)
@@ -59,7 +60,7 @@ func TestPeopleAreToldOnce(t *testing.T) {
 				all[i].ResolvedAt = now
 			}
 		}
-		// Debian's Alertmanager refuses this name, and takes the others.
+		// Debian's Alertmanager rejects this label name, but accepts the remaining alerts.
 		all = append(all, &rules.Alert{Labels: labels.FromStrings("alertname", "Odd", "a.b", "c"), FiredAt: now, ValidUntil: now.Add(time.Minute)})
 		s.Notify("team-a", "up == 0", all...)
 	}
@@ -99,7 +100,7 @@ func TestPeopleAreToldOnce(t *testing.T) {
 	say(one, true)
 	say(two, true)
 	require.Eventually(t, func() bool { return len(told("resolved")) == alerts }, 30*time.Second, 100*time.Millisecond)
-	for range 3 { // in which a second message would come
+	for range 3 { // Wait long enough for a duplicate notification to arrive.
 		<-tick.C
 	}
 	require.True(t, once(told("resolved")))

@@ -117,7 +117,7 @@ scrape_configs:
 }
 
 // TestOutageEqualsPrometheus kills Duramen processes while a Prometheus writes to them. Afterwards,
-// notifications and recorded series must equal those of that Prometheus, which had no outage.
+// the notifications and recorded series must match that Prometheus, which had no outage.
 func TestOutageEqualsPrometheus(t *testing.T) {
 	if *outageDuration == 0 {
 		t.Skip("takes a quarter of an hour; run make outage")

@@ -16,10 +16,11 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// interval is that of the groups of these stories.
+// interval is the evaluation interval of the rule groups in these tests.
 const interval = 2 * time.Second
 
-// group is one that records a sample in each slot, and has an alert that reads it.
+// group returns a rule group in YAML that records one sample per evaluation, and has an alert that
+// reads the sample.
 func group(name string) string {
 	return fmt.Sprintf(`
 name: %[1]s
@@ -46,7 +47,8 @@ func store(t *testing.T, c *client.Client, namespace, definition string) {
 	require.Equal(t, http.StatusAccepted, res.StatusCode)
 }
 
-// firing returns how many alerts are firing, and whether all rulers said so.
+// firing returns the number of healthy firing rules. complete is false if the response had
+// warnings, for example because a ruler did not respond.
 func firing(t *testing.T, c *client.Client) (count int, whole bool) {
 	t.Helper()
 	whole = true
@@ -67,7 +69,8 @@ func firing(t *testing.T, c *client.Client) (count int, whole bool) {
 	return count, whole
 }
 
-// TestARuleOnOneNode: stored by the API, its results are samples like any other, and its state is seen.
+// A rule that is stored through the API must be evaluated. Its results must be queryable, and the
+// rules API must show its state.
 func TestARuleOnOneNode(t *testing.T) {
 	t.Parallel()
 	binary, err := process.Build(t.Context(), false)
@@ -90,10 +93,12 @@ func TestARuleOnOneNode(t *testing.T) {
 	require.Equal(t, "Recorded", series[0].Metric["alertname"])
 }
 
-// takeoverBar is how long a group may wait for its next ruler when the one that had it is killed.
+// takeoverTimeout is the maximum time until another ruler resumes a rule group after its owner is
+// killed.
 const takeoverBar = time.Minute
 
-// TestARulerIsKilled: others go on with its groups, and no slot is missing in what they record, nor is an alert that fires interrupted.
+// If a ruler is killed, the remaining rulers must take over its groups. No evaluation may be
+// missing, and firing alerts must not be interrupted.
 func TestARulerIsKilled(t *testing.T) {
 	t.Parallel()
 	binary, err := process.Build(t.Context(), false)
@@ -112,7 +117,7 @@ func TestARulerIsKilled(t *testing.T) {
 	defer cancel()
 	require.NoError(t, all.Start(ctx, all.Nodes...))
 
-	const groups = 12 // each ruler has some
+	const groups = 12 // enough for every ruler to own some groups
 	c := client.Duramen(all.Nodes[0].URL(), "team-a")
 	defer c.CloseIdle()
 	for i := range groups {

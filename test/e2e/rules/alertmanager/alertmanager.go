@@ -1,5 +1,6 @@
-// Package alertmanager runs a real Alertmanager for a test, and receives what it would tell people. It sends no alerts. Read package
-// ruler/notify next for that.
+// Package alertmanager runs a real Alertmanager process for tests. A webhook receiver records the
+// notifications that the Alertmanager sends. Start and StartWith launch the process, and
+// Alertmanager.Messages returns the recorded notifications.
 package alertmanager
 
 import (
@@ -22,10 +23,12 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// Receiver stands in a configuration for the URL that receives messages.
+// Receiver is a placeholder URL for Alertmanager configurations. StartWith replaces it with the URL
+// of the recording webhook receiver.
 const Receiver = "http://receiver.example/"
 
-// config tells of each alert by itself and soon, and repeats nothing while a test runs.
+// config is the default Alertmanager configuration. It sends a separate notification for each alert
+// after one second, and does not repeat notifications during a test.
 const config = `route:
   receiver: test
   group_by: ['...']
@@ -37,7 +40,7 @@ receivers:
     webhook_configs: [{url: '` + Receiver + `'}]
 `
 
-// Message is what people are told of an alert.
+// Message is one alert in a webhook notification from Alertmanager.
 type Message struct {
 	// Status is firing or resolved.
 	Status       string            `json:"status"`
@@ -48,7 +51,7 @@ type Message struct {
 	GeneratorURL string            `json:"generatorURL"`
 }
 
-// Alertmanager runs as long as a test.
+// Alertmanager is a running Alertmanager process. It is stopped when the test ends.
 type Alertmanager struct {
 	*process.Process
 
@@ -56,7 +59,8 @@ type Alertmanager struct {
 	messages []Message
 }
 
-// Binary returns the path of Alertmanager as Debian names it, or as its makers do. Without one the test is skipped, or fails where
+// Binary returns the path of the Alertmanager executable, under its Debian name or its upstream
+// name. If Alertmanager is not installed, the test is skipped, or fails if the environment variable
 // CI is set.
 func Binary(t testing.TB) string {
 	t.Helper()
@@ -73,19 +77,22 @@ func Binary(t testing.TB) string {
 	return ""
 }
 
-// Start starts an Alertmanager on a free port of loopback and waits until it is ready. It sends a message for each alert, a second later.
+// Start starts an Alertmanager on a free loopback port and waits until it is ready. The
+// Alertmanager sends one notification for each alert, after a delay of one second.
 func Start(t testing.TB) *Alertmanager {
 	t.Helper()
 	return StartWith(t, config)
 }
 
-// StartWith is Start with another configuration.
+// StartWith is like Start, but uses the given Alertmanager configuration. The configuration must
+// use Receiver as its webhook URL.
 func StartWith(t testing.TB, config string) *Alertmanager {
 	t.Helper()
 	binary, dir := Binary(t), t.TempDir()
 	a := &Alertmanager{}
 	receiver := httptest.NewServer(http.HandlerFunc(a.receive))
 	t.Cleanup(receiver.Close)
+
 	file := filepath.Join(dir, "alertmanager.yml")
 	require.NoError(t, os.WriteFile(file, []byte(strings.ReplaceAll(config, Receiver, receiver.URL)), 0o600))
 	port, err := process.FreePort()
@@ -112,7 +119,7 @@ func (a *Alertmanager) receive(w http.ResponseWriter, r *http.Request) {
 	a.messages = append(a.messages, said.Alerts...)
 }
 
-// Messages returns all messages so far, in their order.
+// Messages returns all alerts that the webhook receiver has received so far, in order of arrival.
 func (a *Alertmanager) Messages() []Message {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -6,23 +6,25 @@ import (
 	"time"
 )
 
-// story is what all cases have in common: they run at the same time, from begin on.
+// scenario holds the input series and rule groups of all test cases. The cases run concurrently,
+// starting at begin.
 type story struct {
 	begin int64
-	// tick is the time between two samples of a series; the cases count in it.
+	// tick is the time between two samples of a series. The cases use it as their unit of time.
 	tick    time.Duration
 	scripts []*script
 	groups  []*group
 }
 
-// series adds one to what is written: a level that belongs to a case.
+// series adds an input series with the metric name "level" and the given labels to the scenario.
 func (s *story) series(labels map[string]string, steps ...step) *script {
 	added := &script{labels: with(map[string]string{"__name__": "level"}, labels), steps: steps}
 	s.scripts = append(s.scripts, added)
 	return added
 }
 
-// values returns those of the series at a time that are above a threshold, each as an alert with the labels of the series.
+// values returns an alert for each of the series whose value at the given time is above threshold.
+// Each alert has the labels of its series.
 func (s *story) values(at int64, threshold float64, series ...*script) (found []alert) {
 	for _, one := range series {
 		if v := one.at(int((at - s.begin) / s.tick.Milliseconds())); at >= s.begin && v > threshold {
@@ -34,7 +36,8 @@ func (s *story) values(at int64, threshold float64, series ...*script) (found []
 	return found
 }
 
-// above is a rule for series that are above a threshold. Texts are the annotations that templates make of a value, beside the plain ones.
+// above completes r as a rule that alerts on series above threshold. text returns the expected
+// expansion of the templated annotations for a value.
 func (s *story) above(r rule, threshold float64, text func(value string) map[string]string, series ...*script) *rule {
 	r.result = func(at int64, _ map[string]state) []alert {
 		found := s.values(at, threshold, series...)
@@ -52,7 +55,8 @@ func number(v float64) string { return strconv.FormatFloat(v, 'f', -1, 64) }
 
 func plain(string) map[string]string { return nil }
 
-// newStory returns all cases. The first 24 ticks have each of them in short; what takes a quarter of an hour needs 80 ticks of 15 s.
+// newScenario returns a scenario with all test cases. The first 24 ticks cover a short form of each
+// case. Behavior that takes 15 minutes requires 80 ticks of 15 seconds.
 func newStory(begin int64, tick time.Duration, takeovers bool) *story {
 	s := &story{begin: begin, tick: tick}
 	s.life()
@@ -67,8 +71,9 @@ func newStory(begin int64, tick time.Duration, takeovers bool) *story {
 	return s
 }
 
-// life is an alert that is pending, firing and resolved, and whose annotations change. Its series has labels that those of the alert, and of
-// ALERTS, override.
+// addLifecycle adds an alert that goes from pending to firing to resolved, and whose annotations
+// change. Its input series has labels that the rule's labels and the labels of ALERTS must
+// override.
 func (s *story) life() {
 	series := s.series(map[string]string{"of": "life", "alertname": "other", "alertstate": "very_critical", "severity": "low"},
 		step{0, 3}, step{2, 11}, step{4, 15}, step{9, 19}, step{14, 9})
@@ -80,7 +85,8 @@ func (s *story) life() {
 	}, series)}})
 }
 
-// again is an alert that is active again while its end is still told, and whose series ends while it fires.
+// addReactivation adds an alert that becomes active again while it is still being sent as resolved.
+// Its input series ends while the alert fires.
 func (s *story) again() {
 	series := s.series(map[string]string{"of": "again"},
 		step{0, 3}, step{1, 11}, step{8, 5}, step{11, 15}, step{40, 5}, step{50, 12}, step{62, gone})
@@ -89,7 +95,7 @@ func (s *story) again() {
 	}, 10, plain, series)}})
 }
 
-// neverFires has an alert that is no longer than pending, and one that is never active.
+// addNeverFiring adds an alert that only becomes pending, and an alert that is never active.
 func (s *story) neverFires() {
 	series := s.series(map[string]string{"of": "pending"}, step{0, 3}, step{2, 11}, step{10, 9}, step{18, 12}, step{29, 9})
 	s.groups = append(s.groups, &group{name: "never fires", ticks: 1, rules: []*rule{
@@ -98,7 +104,7 @@ func (s *story) neverFires() {
 	}})
 }
 
-// shortFor has alerts that need not be pending for long, and many templates.
+// addShortFor adds alerts with a zero or short "for" duration, which use many template functions.
 func (s *story) shortFor() {
 	series := s.series(map[string]string{"of": "short"},
 		step{0, 3}, step{4, 15}, step{12, gone}, step{17, 11}, step{60, 9})
@@ -135,7 +141,8 @@ func (s *story) shortFor() {
 				`{{ parseDuration "1h30m" }}`,
 			"optional": `{{ $externalLabels.none }}{{ .ExternalLabels.none }}{{ range query "level{of='templates'}" }}{{ strvalue . }}{{ end }}` +
 				`{{ safeHtml "" }}{{ pathPrefix }}`,
-			"links": `{{ $externalURL }} {{ .ExternalURL }} {{ graphLink "up" }} {{ tableLink "up" }}`, // tmpl is refused, as by Prometheus
+			// Tmpl is omitted because Prometheus rejects it too.
+			"links": `{{ $externalURL }} {{ .ExternalURL }} {{ graphLink "up" }} {{ tableLink "up" }}`,
 		},
 	}, 13, func(string) map[string]string {
 		return map[string]string{
@@ -146,8 +153,11 @@ func (s *story) shortFor() {
 	s.groups = append(s.groups, &group{name: "short for", ticks: 2, rules: []*rule{zero, small}})
 }
 
-// order has new alerts while others of the rule fire and resolve, and two rules that read them: the one before has those of the slot before.
-// Who takes a group over evaluates its last slot again, and there a rule finds what later ones had written: only one process is asked for it.
+// addRuleOrder adds a rule whose alerts fire and resolve at different times, and two rules that
+// read its ALERTS series. The reader above it must see the alerts of the previous evaluation.
+//
+// After a takeover, the last evaluation is repeated, and a rule then sees the results of the rules
+// below it. The reader above is therefore omitted if takeovers is true.
 func (s *story) order(takeovers bool) {
 	first := s.above(rule{name: "First", expr: `level{of="order"} > 10`, ticks: 4, labels: map[string]string{"foo": "bar"}}, 10, plain,
 		s.series(map[string]string{"of": "order", "variant": "one"}, step{0, 1}, step{2, 11}, step{50, 9}),
@@ -184,7 +194,8 @@ func (s *story) order(takeovers bool) {
 	s.groups = append(s.groups, &group{name: "order", ticks: 2, rules: rules})
 }
 
-// twice has a rule that gives two alerts with the same labels for some time, which is an error.
+// addDuplicateLabels adds a rule that temporarily produces two alerts with the same labels, which
+// is an evaluation error.
 func (s *story) twice() {
 	a := s.series(map[string]string{"of": "twice", "variant": "a"}, step{0, 1}, step{3, 11}, step{19, 1})
 	b := s.series(map[string]string{"of": "twice", "variant": "b"}, step{0, 1}, step{8, 12}, step{13, 1})
@@ -194,7 +205,7 @@ func (s *story) twice() {
 	}})
 }
 
-// defaultInterval is a group that does not say how often it is evaluated.
+// addDefaultInterval adds a rule group without an explicit evaluation interval.
 func (s *story) defaultInterval() {
 	series := s.series(map[string]string{"of": "default"}, step{0, 1}, step{8, 11}, step{30, 1})
 	s.groups = append(s.groups, &group{name: "default", rules: []*rule{

@@ -13,16 +13,20 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// bounds say how late things may be seen. The times of slots allow nothing.
+// tolerances defines how far observations may deviate from the model. Evaluation timestamps must
+// always match exactly.
 type bounds struct {
-	// late is what an evaluation and a message may take beyond an interval of the group; 0 does not look at the clock of the test.
+	// late is the allowed delay of an evaluation and its notification, beyond the group's interval.
+	// Zero disables the wall-clock checks.
 	late time.Duration
-	// takeovers says that rulers were killed. What a ruler remembers of messages dies with it: an alert may be sent again earlier and seem to
-	// have begun later, and the end of one is told at least once.
+	// takeovers is true if rulers are killed during the test. A killed ruler loses its record of
+	// sent notifications. An alert may then be resent early and appear to have started later, and
+	// its resolution is sent at least once.
 	takeovers bool
 }
 
-// slots returns the times at which a group was evaluated, up to end. They have to be an interval apart.
+// evaluationTimes returns the timestamps at which a group was evaluated, up to end. It returns an
+// error unless they are exactly one interval apart.
 func (w *world) slots(ctx context.Context, g *group, end int64) ([]int64, error) {
 	_, c := w.server()
 	series, err := c.Samples(ctx, fmt.Sprintf("%s{of=%q}", marker, g.name), end, end-w.begin+time.Minute.Milliseconds())
@@ -39,7 +43,8 @@ func (w *world) slots(ctx context.Context, g *group, end int64) ([]int64, error)
 	return slots, nil
 }
 
-// checkSamples compares all samples of ALERTS and ALERTS_FOR_STATE, and where their series end.
+// checkSamples compares all samples of ALERTS and ALERTS_FOR_STATE with the model, including where
+// each series ends.
 func (w *world) checkSamples(ctx context.Context, g *group, r *rule, history []state) error {
 	begin, end := history[1].slot, history[len(history)-1].slot
 	_, c := w.server()
@@ -85,8 +90,10 @@ func (w *world) checkSamples(ctx context.Context, g *group, r *rule, history []s
 	return nil
 }
 
-// checkSeen compares what was seen of a rule while the story ran: each answer has to be that of a slot which was not over for long, and
-// none of an earlier slot than the answer before it. Who takes a group over tells of old slots while it evaluates them again: see old.
+// checkObservations compares the API responses for a rule with the model, and returns the number of
+// checked responses. Each response must match a recent evaluation that is not older than the
+// evaluation of the previous response. After a takeover, a ruler reports old evaluations while it
+// repeats them. Such responses are collected in w.stale.
 func (w *world) checkSeen(g *group, r *rule, history []state, b bounds) (count int, err error) {
 	texts := map[string][]string{}
 	reached := map[string]int{}
@@ -104,7 +111,7 @@ func (w *world) checkSeen(g *group, r *rule, history []state, b bounds) (count i
 		explained, old := false, false
 		for i := reached[s.view]; i < len(history) && history[i].slot <= s.answered; i++ {
 			overdue := b.late > 0 && i+1 < len(history) && history[i+1].slot+b.late.Milliseconds() < s.asked
-			// An alert is seen a moment before its rule says that it was evaluated.
+			// An alert becomes visible shortly before the rule's last evaluation time is updated.
 			timely := s.evaluated == 0 || s.evaluated >= history[max(0, i-1)].slot && s.evaluated <= s.answered
 			if texts[s.view][i] == s.text && !overdue && timely {
 				explained = true
@@ -132,7 +139,8 @@ func (w *world) checkSeen(g *group, r *rule, history []state, b bounds) (count i
 	return count, nil
 }
 
-// checkMessages compares what the Alertmanager heard up to end with what it has to hear.
+// checkMessages compares the notifications that the Alertmanager received up to end with the
+// expected notifications.
 func (w *world) checkMessages(all []message, expected []*episode, end int64, b bounds) error {
 	firing, resolved := map[*episode][]message{}, map[*episode][]message{}
 	var faults []string
@@ -183,7 +191,7 @@ func (e *episode) checkResolved(m message) string {
 func (e *episode) checkFiring(m message, b bounds) string {
 	slot := m.EndsAt.UnixMilli() - e.validFor()
 	annotations, ok := e.annotations[slot]
-	if !ok && b.takeovers { // it was sent late, and counts from then on
+	if !ok && b.takeovers { // The alert was sent late, so its validity started at the time of sending.
 		for _, said := range e.annotations {
 			ok = ok || said == key(m.Annotations)
 		}
@@ -199,7 +207,8 @@ func (e *episode) checkFiring(m message, b bounds) string {
 	}
 }
 
-// check compares when an Alertmanager heard of the episode with when it had to.
+// check compares the times at which the episode's notifications were sent with the expected times.
+// It returns a description of the mismatch, or "".
 func (e *episode) check(firing, resolved []message, end int64, b bounds) string {
 	var slots, arrivals []int64
 	for _, m := range firing {
@@ -211,7 +220,7 @@ func (e *episode) check(firing, resolved []message, end int64, b bounds) string 
 	if b.takeovers {
 		return e.checkTakeovers(slots, arrivals, end, b)
 	}
-	soon := end - b.late.Milliseconds() // what is due later may arrive after the end
+	soon := end - b.late.Milliseconds() // Notifications that are due after this time may arrive after end.
 	fits := func(want []int64, count int, matches func(i int) bool) bool {
 		for i, slot := range want {
 			if i >= count {
@@ -224,7 +233,7 @@ func (e *episode) check(firing, resolved []message, end int64, b bounds) string 
 		return count <= len(want) || arrivals[len(want)] > end
 	}
 	if b.late == 0 && len(slots) == 0 && len(arrivals) > 0 {
-		slots = e.firing[0] // the end overtook the begin on a machine that is busy
+		slots = e.firing[0] // On a busy machine, the resolved notification replaced the firing one in the queue.
 	}
 	var faults []string
 	for i := range e.firing {
@@ -244,7 +253,7 @@ func (e *episode) checkTakeovers(slots, arrivals []int64, end int64, b bounds) s
 	late := b.late.Milliseconds()
 	if len(slots) == 0 {
 		if e.firedAt+late > end || e.resolvedAt != 0 && e.resolvedAt < e.firedAt+late {
-			return "" // it ended before a message had to arrive
+			return "" // The alert resolved or the test ended before a notification was due.
 		}
 		return "nobody heard of it"
 	}

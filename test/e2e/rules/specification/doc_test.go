@@ -1,6 +1,9 @@
-// Package specification tests that Duramen fulfils the alert generator specification of github.com/prometheus/compliance: when an alert is
-// pending, firing and resolved, which samples tell of it, what an Alertmanager hears and when, and what the rules API says meanwhile.
+// Package specification tests that Duramen complies with the alert generator specification of
+// github.com/prometheus/compliance. The specification defines when an alert is pending, firing and
+// resolved, which samples record its state, which notifications Alertmanager receives and when, and
+// the responses of the rules API.
 //
-// Its model knows what each rule has to say in each slot, from the samples that were written. Everything that was seen has to agree with
-// it, compared by the times of evaluations, which samples and messages carry. Read package rules above for other stories of rules.
+// A model computes the expected state of each rule at each evaluation from the written samples. All
+// observations must match the model. They are compared by evaluation timestamp, which both samples
+// and notifications carry.
 package specification

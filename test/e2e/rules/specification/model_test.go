@@ -9,24 +9,27 @@ import (
 	"github.com/prometheus/common/model"
 )
 
-// Times are in milliseconds since the Unix epoch, as samples have them; those of slots are cut to it.
+// All times are in milliseconds since the Unix epoch, like sample timestamps. Evaluation times are
+// truncated to milliseconds.
 
-// group is a rule group of a story.
+// group is a rule group of a scenario.
 type group struct {
 	name string
-	// ticks is the interval; 0 leaves it to the server, whose default is a minute.
+	// ticks is the evaluation interval in ticks. Zero selects the server's default of one minute.
 	ticks float64
 	rules []*rule
 }
 
-// rule is an alerting rule, and what it has to say.
+// rule is an alerting rule together with a model of its expected results.
 type rule struct {
 	name, expr string
-	// ticks is for how long an alert is pending.
+	// ticks is the rule's "for" duration in ticks.
 	ticks               float64
 	labels, annotations map[string]string
-	// result returns what the expression gives at a slot, given the newest state of all rules of the group: of the same slot for those before
-	// this one, else of the slot before. The alerts have the labels, annotations and values that templates give them.
+	// result returns the alerts that the expression produces at an evaluation time, with their
+	// templates expanded. before holds the latest state of all rules in the group. For the rules
+	// above this rule, that is the state of the same evaluation. For the remaining rules, it is the
+	// state of the previous evaluation.
 	result func(at int64, before map[string]state) []alert
 }
 
@@ -37,20 +40,22 @@ type alert struct {
 	activeAt, firedAt   int64
 }
 
-// key names an alert.
+// key returns a canonical string for a label set, which identifies an alert.
 func key(labels map[string]string) string {
 	text, _ := json.Marshal(labels) //nolint:errchkjson // sorted, and strings alone
 	return string(text)
 }
 
-// state is what is known of a rule when a slot is evaluated: its active alerts by key.
+// state is the expected state of a rule after one evaluation. active holds its active alerts by
+// key.
 type state struct {
-	slot   int64 // 0 before the first
+	slot   int64 // 0 before the first evaluation
 	failed bool
 	active map[string]alert
 }
 
-// next returns the state in the slot after that of s.
+// next returns the state after the evaluation at evalTime, which follows s and produces the alerts
+// found.
 func (s state) next(slot int64, hold time.Duration, found []alert) state {
 	now := state{slot: slot, active: map[string]alert{}}
 	for _, a := range found {
@@ -70,7 +75,8 @@ func (s state) next(slot int64, hold time.Duration, found []alert) state {
 	return now
 }
 
-// histories returns the states of each rule by its name, from before the first slot on.
+// histories returns the sequence of expected states of each rule, by rule name. Each sequence
+// starts with the empty state before the first evaluation.
 func (g *group) histories(slots []int64, tick time.Duration) map[string][]state {
 	all := map[string][]state{}
 	for _, r := range g.rules {
@@ -91,7 +97,7 @@ func times(tick time.Duration, ticks float64) time.Duration {
 	return time.Duration(ticks * float64(tick))
 }
 
-// interval is that of the group's evaluation.
+// interval returns the group's evaluation interval.
 func (g *group) interval(tick time.Duration) time.Duration {
 	if g.ticks == 0 {
 		return time.Minute
@@ -99,10 +105,12 @@ func (g *group) interval(tick time.Duration) time.Duration {
 	return times(tick, g.ticks)
 }
 
-// marker is recorded by each group in each slot, before its alerts.
+// marker is the name of a metric that each group records at each evaluation, before its alerting
+// rules run.
 const marker = "evaluated"
 
-// definition is the group as it is stored: JSON, which is YAML. The specification evaluates the present, not a minute ago.
+// definition returns the rule group as JSON, which is valid YAML. The query offset is zero, because
+// the specification assumes that rules query the current time.
 func (g *group) definition(tick time.Duration) string {
 	rules := []map[string]any{{"record": marker, "expr": "vector(1)", "labels": map[string]string{"of": g.name}}}
 	for _, r := range g.rules {
@@ -122,29 +130,32 @@ func (g *group) definition(tick time.Duration) string {
 const (
 	resendDelay   = time.Minute
 	resolvedFor   = 15 * time.Minute
-	validForSends = 4 // so many may fail until an alert counts as resolved
+	validForSends = 4 // number of resend periods for which a firing alert is valid
 )
 
-// episode is an alert from when it fires until the same one is active again.
+// episode is the life of one alert, from when it starts firing until an alert with the same labels
+// becomes active again.
 type episode struct {
-	labels   string // as a key; the rule's name is one
+	labels   string // result of key; includes the alert name
 	interval int64
 	firedAt  int64
-	// resolvedAt is 0 while it fires.
+	// resolvedAt is 0 while the alert is firing.
 	resolvedAt int64
-	// annotations are those of each slot in which it fires.
+	// annotations holds the alert's annotations for each evaluation at which it fires.
 	annotations map[int64]string
-	// firing and resolved are the slots after which an Alertmanager has to hear of it. The specification says once that an alert is sent again
-	// after more than a minute, and once that a minute suffices: the second lists are for that.
+	// firing and resolved list the evaluation times at which a notification must be sent. The
+	// specification is ambiguous about whether an alert is resent after more than a minute or after
+	// at least a minute. Index 0 is for the first reading, and index 1 for the second.
 	firing, resolved [2][]int64
 }
 
-// validFor is until when a firing alert counts as such, from the slot for which it was sent.
+// validFor returns how long a firing alert stays valid, in milliseconds from the evaluation that
+// sent it.
 func (e *episode) validFor() int64 {
 	return validForSends * max(resendDelay.Milliseconds(), e.interval)
 }
 
-// episodes returns what an Alertmanager has to hear of a rule.
+// episodes returns the expected notifications of a rule, grouped by alert episode.
 func (r *rule) episodes(interval time.Duration, history []state) (all []*episode) {
 	last := map[string]*episode{}
 	for _, s := range history {
@@ -188,7 +199,8 @@ func send(lists *[2][]int64, slot int64) {
 	}
 }
 
-// script is a series that is written: from each tick of it on the value that follows, one sample in each tick.
+// script defines an input series with one sample per tick. Each step sets the value from its tick
+// on.
 type script struct {
 	labels map[string]string
 	steps  []step
@@ -199,7 +211,7 @@ type step struct {
 	value float64
 }
 
-// gone is the value of a series that has ended.
+// gone is the step value that ends a series.
 var gone = math.NaN()
 
 func (s *script) at(tick int) float64 {
@@ -212,7 +224,7 @@ func (s *script) at(tick int) float64 {
 	return v
 }
 
-// with returns the labels of both, the later winning.
+// with merges label maps into a new map. Later maps take precedence.
 func with(all ...map[string]string) map[string]string {
 	result := map[string]string{}
 	for _, m := range all {

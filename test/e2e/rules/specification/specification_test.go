@@ -23,23 +23,25 @@ import (
 var wholeTick = flag.Duration("specification.tick", 0, "tell the whole stories, 80 ticks of this duration; 15s is the pace of the specification")
 
 const (
-	// The short form has all cases but for what takes minutes; the whole one, in ticks of 15 s, has time for alerts that are resolved for a
-	// quarter of an hour.
+	// The short form of the test covers all cases except for behavior that takes minutes. The full
+	// form, with ticks of 15 seconds, is long enough for alerts that are resent as resolved for 15
+	// minutes.
 	shortTick, shortTicks, wholeTicks = time.Second, 24, 80
-	// late is what evaluations and messages may take in the whole form.
+	// late is the allowed delay of evaluations and notifications in the full form.
 	late = 15 * time.Second
-	// takeoverBar is how long a group may wait for its next ruler when the one that had it is killed.
+	// takeoverTimeout is the maximum time until another ruler resumes a rule group after its owner
+	// is killed.
 	takeoverBar = time.Minute
 )
 
 const tenantID, externalURL = "team-a", "http://duramen.example"
 
-// settings are those of a server that sends to an Alertmanager.
+// settings returns the flags for a server that sends its alerts to am.
 func settings(am *alertmanager) []string {
 	return []string{"-ruler.alertmanager-urls=" + am.URL, "-ruler.external-url=" + externalURL}
 }
 
-// TestOneProcess tells the story to one process, which has no excuse.
+// TestOneProcess runs the scenario against a single process, without any tolerance for takeovers.
 func TestOneProcess(t *testing.T) {
 	t.Parallel()
 	binary, err := process.Build(t.Context(), false)
@@ -56,7 +58,7 @@ func TestOneProcess(t *testing.T) {
 	w.run(t, am, *wholeTick, wholeTicks, bounds{late: late})
 }
 
-// TestRulersDie tells it to three, one of which is killed each minute.
+// TestRulersDie runs the scenario against three processes, and kills one of them every minute.
 func TestRulersDie(t *testing.T) {
 	if *wholeTick == 0 {
 		t.Skip("takes 20 minutes: run `make alerts`")
@@ -92,7 +94,7 @@ func TestRulersDie(t *testing.T) {
 	w.run(t, am, *wholeTick, wholeTicks, bounds{late: takeoverBar + late, takeovers: true})
 }
 
-// asked is the node that is asked at the moment.
+// activeNode is the node to which the test currently sends its requests.
 type asked struct {
 	mu     sync.Mutex
 	up     context.Context //nolint:containedctx // it is the life of the node
@@ -117,7 +119,7 @@ func (a *asked) set(t *testing.T, n *cluster.Node) {
 	a.client = client.Duramen(n.URL(), tenantID)
 }
 
-// killEachMinute kills one node after another, and starts each again after ten seconds.
+// killEachMinute kills one node per minute in rotation, and restarts it after ten seconds.
 func (a *asked) killEachMinute(ctx context.Context, t *testing.T, all *cluster.Cluster) error {
 	for minute := 1; service.Wait(ctx, 50*time.Second) == nil; minute++ {
 		victim := all.Nodes[minute%len(all.Nodes)]
@@ -137,7 +139,8 @@ func (a *asked) killEachMinute(ctx context.Context, t *testing.T, all *cluster.C
 	return nil
 }
 
-// run tells the story and compares all of it.
+// run executes the scenario and compares all samples, API responses and notifications with the
+// model.
 func (w *world) run(t *testing.T, am *alertmanager, tick time.Duration, ticks int, b bounds) {
 	t.Helper()
 	begin := time.Now().Add(w.ahead)
@@ -201,7 +204,8 @@ func (w *world) run(t *testing.T, am *alertmanager, tick time.Duration, ticks in
 	require.LessOrEqual(t, w.longest(w.old), takeoverBar)
 }
 
-// assertEventually gives messages some time to arrive.
+// assertEventually polls reached for about ten seconds, so that notifications have time to arrive.
+// It reports whether reached returned true.
 func assertEventually(t *testing.T, reached func() bool) bool {
 	t.Helper()
 	for range 100 {
@@ -215,7 +219,8 @@ func assertEventually(t *testing.T, reached func() bool) bool {
 	return false
 }
 
-// longest returns for how long answers like these came one after the other.
+// longest returns the duration of the longest run of the given observations without a gap of more
+// than one tick.
 func (w *world) longest(answers []seen) (longest time.Duration) {
 	slices.SortFunc(answers, func(a, b seen) int { return cmp.Compare(a.asked, b.asked) })
 	var since, last int64

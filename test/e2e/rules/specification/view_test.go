@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// What is seen and what the model expects is compared as texts, which say at once what is wrong.
+// Observed and expected states are compared as strings, so that a failure message shows the
+// difference directly.
 
 func sorted[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
@@ -35,7 +36,7 @@ func describeAlerts(alerts []shownAlert) string {
 	return fmt.Sprintf("%d alerts: %s", len(texts), strings.Join(texts, "; "))
 }
 
-// describe returns what a view of a rule has to say when s is its newest state.
+// describe returns the expected content of a view of the rule r if s is the rule's latest state.
 func (s state) describe(view string, g *group, r *rule, tick time.Duration) string {
 	samples := map[string]string{}
 	var alerts []shownAlert

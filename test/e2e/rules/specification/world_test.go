@@ -22,15 +22,15 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// message is an alert as an Alertmanager gets it.
+// message is one alert as received by the Alertmanager.
 type message struct {
-	at                  int64 // when it arrived
+	at                  int64 // arrival time
 	Labels, Annotations map[string]string
 	StartsAt, EndsAt    time.Time
 	GeneratorURL        string
 }
 
-// alertmanager stands for one, and remembers what it hears.
+// alertmanager is a fake Alertmanager that records all alerts it receives.
 type alertmanager struct {
 	*httptest.Server
 	mu    sync.Mutex
@@ -62,35 +62,38 @@ func (am *alertmanager) messages() []message {
 	return append([]message(nil), am.heard...)
 }
 
-// seen is what an answer said of one rule.
+// observation is the state of one rule as reported by one API response.
 type seen struct {
 	view            string
 	asked, answered int64
 	text            string
-	// evaluated is when the rule says that it was evaluated last.
+	// evaluated is the rule's last evaluation time according to the response.
 	evaluated int64
 }
 
-// world is a running story.
+// runner executes a scenario against a server and records the observations.
 type world struct {
 	*story
 
-	// server returns a client of one that runs, and a context that ends when it is about to be killed.
+	// server returns a client for a running server, and a context that is canceled before that
+	// server is killed.
 	server func() (context.Context, *client.Client)
-	// ahead is how long before its time a sample is written, so that what an evaluation finds does not depend on how fast it was.
+	// ahead is how long before its timestamp a sample is written. It makes the result of an
+	// evaluation independent of timing.
 	ahead time.Duration
 
-	seen    map[string][]seen // by rule
-	unknown []seen            // answers without the state of all rules
-	old     []seen            // answers of slots that were over for long, by a ruler that had just taken over
+	seen    map[string][]seen // by rule name
+	unknown []seen            // responses that lacked the state of some rules
+	old     []seen            // responses with an old evaluation, from a ruler that had just taken over
 }
 
-// write writes the ticks that are due, of which next is the first, and goes on until the last one. The rules are stored when the first ones
-// are written: from then on each tick has to be there before its time.
+// write writes the samples of the ticks from next up to ticks, as they become due. The rules are
+// stored after the first ticks have been written. From then on, write returns an error if a sample
+// is written after its timestamp.
 func (w *world) write(ctx context.Context, next, ticks int) error {
 	for next < ticks {
 		if service.Wait(ctx, time.Until(w.at(next).Add(-w.ahead))) != nil {
-			return nil // the story is over
+			return nil // The scenario has ended.
 		}
 		due, err := w.writeDue(ctx, next, ticks)
 		if err != nil {
@@ -108,7 +111,7 @@ func (w *world) at(tick int) time.Time {
 	return time.UnixMilli(w.begin).Add(time.Duration(tick) * w.tick)
 }
 
-// writeDue writes the samples that are due, and returns the tick after them.
+// writeDue writes the samples that are due, and returns the first tick that has not been written.
 func (w *world) writeDue(ctx context.Context, next, ticks int) (due int, _ error) {
 	due = min(int((time.Since(w.at(0))+w.ahead)/w.tick)+1, ticks)
 	var request prompb.WriteRequest
@@ -158,7 +161,7 @@ func (w *world) push(ctx context.Context, request *prompb.WriteRequest) error {
 	}
 }
 
-// store stores the groups.
+// store uploads the scenario's rule groups through the rule configuration API.
 func (w *world) store(t *testing.T) {
 	t.Helper()
 	for _, g := range w.groups {
@@ -169,7 +172,7 @@ func (w *world) store(t *testing.T) {
 	}
 }
 
-// watch asks for the state of rules and alerts in all ways until ctx ends.
+// watch polls the state of rules and alerts through all views until ctx is canceled.
 func (w *world) watch(ctx context.Context, pause time.Duration) error {
 	for {
 		for _, look := range []func(context.Context, *client.Client) error{w.lookAtRules, w.lookAtAlerts, w.lookAtSamples} {
@@ -184,7 +187,7 @@ func (w *world) watch(ctx context.Context, pause time.Duration) error {
 	}
 }
 
-// shownAlert and shownRule are what the rules API says.
+// apiAlert, apiRule and apiGroup are decoded from the responses of the rules API.
 type shownAlert struct {
 	Labels, Annotations map[string]string
 	State, Value        string
@@ -205,7 +208,7 @@ type shownGroup struct {
 	Rules    []shownRule
 }
 
-// The views.
+// A view is an API endpoint or a metric through which the state of alerts can be observed.
 const (
 	viewRules    = "/api/v1/rules"
 	viewAlerts   = "/api/v1/alerts"
@@ -213,7 +216,7 @@ const (
 	viewForState = "ALERTS_FOR_STATE"
 )
 
-// saw remembers what a rule was said to be.
+// record stores an observation of the named rule.
 func (w *world) saw(name string, s seen) {
 	s.answered = client.Now()
 	w.seen[name] = append(w.seen[name], s)
@@ -241,7 +244,8 @@ func (w *world) lookAtRules(ctx context.Context, c *client.Client) error {
 	return nil
 }
 
-// withoutAll takes an answer that warns: it does not know of all rules.
+// recordIfPartial records s as incomplete and returns nil if err only reports warnings in the
+// response. Otherwise it returns err.
 func (w *world) withoutAll(s seen, err error) error {
 	if warned := (*client.QueryError)(nil); errors.As(err, &warned) && warned.ErrorType == "warnings" {
 		w.unknown = append(w.unknown, s)
