@@ -157,7 +157,7 @@ func TestEqualsPrometheus(t *testing.T) {
 		}
 		return 0
 	}
-	await("both evaluate", func() bool { return newest(own) > 0 && newest(theirs) > 0 })
+	await("both servers evaluate the rules", func() bool { return newest(own) > 0 && newest(theirs) > 0 })
 
 	begin := client.Now() - offset
 	for _, fault := range []int64{1, 2, 0, 3, 0} {
@@ -165,7 +165,7 @@ func TestEqualsPrometheus(t *testing.T) {
 		wait(7 * time.Second)
 	}
 	end := client.Now()
-	await("both have evaluated all of it", func() bool { return min(newest(own), newest(theirs)) > end })
+	await("both servers have evaluated up to the end", func() bool { return min(newest(own), newest(theirs)) > end })
 
 	// A range selector compares the samples. A subquery also compares where each series ends.
 	for _, expr := range []string{`{__name__=~".+:.+"}[%ds]`, `{__name__=~"ALERTS.*"}[%ds]`, `{__name__=~".+:.+|ALERTS.*"}[%ds:1s]`} {

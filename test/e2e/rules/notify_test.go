@@ -91,7 +91,7 @@ func TestPeopleAreToldOnce(t *testing.T) {
 		say(two, false)
 		<-tick.C
 	}
-	require.True(t, once(told("firing")), "%d messages", len(told("firing")))
+	require.True(t, once(told("firing")), "%d notifications", len(told("firing")))
 	require.Empty(t, told("resolved"))
 	first := am.Messages()[0]
 	require.Equal(t, "It is down.", first.Annotations["summary"])

@@ -120,7 +120,7 @@ scrape_configs:
 // the notifications and recorded series must match that Prometheus, which had no outage.
 func TestOutageEqualsPrometheus(t *testing.T) {
 	if *outageDuration == 0 {
-		t.Skip("takes a quarter of an hour; run make outage")
+		t.Skip("takes 15 minutes; run make outage")
 	}
 	zones := func(target string) (members []cluster.Member) {
 		for _, zone := range []string{"a", "b", "c"} {

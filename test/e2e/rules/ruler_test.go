@@ -27,9 +27,9 @@ name: %[1]s
 interval: %[2]s
 query_offset: 0s
 rules:
-  - {record: slot, expr: vector(7), labels: {group: %[1]s}}
+  - {record: heartbeat, expr: vector(7), labels: {group: %[1]s}}
   - alert: Recorded
-    expr: slot{group="%[1]s"} == 7
+    expr: heartbeat{group="%[1]s"} == 7
     for: 4s
     annotations: {summary: "It is {{ $value }}."}
 `, name, interval)
@@ -83,7 +83,7 @@ func TestARuleOnOneNode(t *testing.T) {
 		count, _ := firing(t, c)
 		return count == 1
 	}, time.Minute, 50*time.Millisecond)
-	series, err := c.Samples(t.Context(), "slot", client.Now(), time.Minute.Milliseconds())
+	series, err := c.Samples(t.Context(), "heartbeat", client.Now(), time.Minute.Milliseconds())
 	require.NoError(t, err)
 	require.Len(t, series, 1)
 	require.EqualValues(t, 7, series[0].Values[0].V)
@@ -135,7 +135,7 @@ func TestARulerIsKilled(t *testing.T) {
 	evaluated := func(since time.Time) func() bool {
 		return func() bool {
 			var newest []struct{ Value client.Point }
-			require.NoError(t, c.Query(t.Context(), "timestamp(slot)", client.Now(), &newest))
+			require.NoError(t, c.Query(t.Context(), "timestamp(heartbeat)", client.Now(), &newest))
 			for _, s := range newest {
 				if s.Value.V < float64(since.UnixMilli())/1000 {
 					return false
@@ -145,7 +145,7 @@ func TestARulerIsKilled(t *testing.T) {
 		}
 	}
 	require.Eventually(t, evaluated(killed), takeoverBar, 50*time.Millisecond)
-	t.Logf("all groups went on %s after the kill", time.Since(killed).Round(100*time.Millisecond))
+	t.Logf("all groups resumed %s after the kill", time.Since(killed).Round(100*time.Millisecond))
 	require.NoError(t, all.Start(ctx, all.Nodes[2]))
 	back := time.Now()
 	require.Eventually(t, evaluated(back.Add(5*interval)), time.Minute, 50*time.Millisecond)
@@ -153,10 +153,10 @@ func TestARulerIsKilled(t *testing.T) {
 	stopped := time.Now()
 	require.NoError(t, all.Nodes[1].Terminate(processtest.StartTimeout))
 	require.Eventually(t, evaluated(stopped), takeoverBar, 50*time.Millisecond)
-	t.Logf("all groups went on %s after another one was told to stop", time.Since(stopped).Round(100*time.Millisecond))
+	t.Logf("all groups resumed %s after the graceful stop of another ruler", time.Since(stopped).Round(100*time.Millisecond))
 
 	now := client.Now()
-	for _, selector := range []string{"slot", `ALERTS{alertstate="firing"}`} {
+	for _, selector := range []string{"heartbeat", `ALERTS{alertstate="firing"}`} {
 		series, err := c.Samples(t.Context(), selector, now, now-begin)
 		require.NoError(t, err)
 		require.Len(t, series, groups)

@@ -31,7 +31,7 @@ func (w *world) slots(ctx context.Context, g *group, end int64) ([]int64, error)
 	_, c := w.server()
 	series, err := c.Samples(ctx, fmt.Sprintf("%s{of=%q}", marker, g.name), end, end-w.begin+time.Minute.Milliseconds())
 	if err != nil || len(series) != 1 {
-		return nil, fmt.Errorf("%d series are of group %s: %w", len(series), g.name, err)
+		return nil, fmt.Errorf("got %d marker series for group %s, want 1: %w", len(series), g.name, err)
 	}
 	var slots []int64
 	for _, p := range series[0].Values {
@@ -70,7 +70,7 @@ func (w *world) checkSamples(ctx context.Context, g *group, r *rule, history []s
 				want = "{}"
 			}
 			if got := key(with(written[s.slot])); got != want {
-				return fmt.Errorf("%s of %s at %d has samples %s, and should have %s", view, r.name, s.slot, got, want)
+				return fmt.Errorf("%s of %s at %d has samples %s, want %s", view, r.name, s.slot, got, want)
 			}
 			delete(written, s.slot)
 			next := end
@@ -79,12 +79,12 @@ func (w *world) checkSamples(ctx context.Context, g *group, r *rule, history []s
 			}
 			for at, got := range shown {
 				if want := s.describe(view, g, r, w.tick); at >= s.slot && at <= next && key(got) != want {
-					return fmt.Errorf("%s of %s shows %s at %d, and should show %s", view, r.name, key(got), at, want)
+					return fmt.Errorf("%s of %s shows %s at %d, want %s", view, r.name, key(got), at, want)
 				}
 			}
 		}
 		if len(written) > 0 {
-			return fmt.Errorf("%s of %s has samples between slots: %v", view, r.name, written)
+			return fmt.Errorf("%s of %s has samples between evaluations: %v", view, r.name, written)
 		}
 	}
 	return nil
@@ -131,7 +131,7 @@ func (w *world) checkSeen(g *group, r *rule, history []state, b bounds) (count i
 			for now+1 < len(history) && history[now+1].slot <= s.asked {
 				now++
 			}
-			return count, fmt.Errorf("%s said at %d (tick %.2f), evaluated %d:\n%s\nand should say of %d:\n%s\nor before it:\n%s",
+			return count, fmt.Errorf("%s returned at %d (tick %.2f), last evaluation %d:\n%s\nwant the state of evaluation %d:\n%s\nor of the previous evaluation:\n%s",
 				s.view, s.asked, float64(s.asked-w.begin)/float64(w.tick.Milliseconds()), s.evaluated, s.text,
 				history[now].slot, texts[s.view][now], texts[s.view][max(0, now-1)])
 		}
@@ -155,7 +155,7 @@ func (w *world) checkMessages(all []message, expected []*episode, end int64, b b
 		case starts > end || over && ends > end:
 			continue
 		case i < 0:
-			fault = "there is no such alert"
+			fault = "unexpected alert"
 		case over:
 			resolved[expected[i]] = append(resolved[expected[i]], m)
 			fault = expected[i].checkResolved(m)
@@ -164,7 +164,7 @@ func (w *world) checkMessages(all []message, expected []*episode, end int64, b b
 			fault = expected[i].checkFiring(m, b)
 		}
 		if link, err := url.Parse(m.GeneratorURL); err != nil || link.Host == "" {
-			fault = fmt.Sprintf("%q leads nowhere", m.GeneratorURL)
+			fault = fmt.Sprintf("invalid generator URL %q", m.GeneratorURL)
 		}
 		if fault != "" {
 			faults = append(faults, fmt.Sprintf("%s: %s %s, from %d to %d, arrived at %d", fault, key(m.Labels), key(m.Annotations), starts, ends, m.at))
@@ -176,14 +176,14 @@ func (w *world) checkMessages(all []message, expected []*episode, end int64, b b
 		}
 	}
 	if len(faults) > 0 {
-		return fmt.Errorf("%d faults: %s", len(faults), strings.Join(faults[:min(len(faults), 10)], "\n"))
+		return fmt.Errorf("%d problems: %s", len(faults), strings.Join(faults[:min(len(faults), 10)], "\n"))
 	}
 	return nil
 }
 
 func (e *episode) checkResolved(m message) string {
 	if ends := m.EndsAt.UnixMilli(); ends != e.resolvedAt {
-		return fmt.Sprintf("an alert was resolved that ended at %d", e.resolvedAt)
+		return fmt.Sprintf("wrong end time, want %d", e.resolvedAt)
 	}
 	return ""
 }
@@ -199,9 +199,9 @@ func (e *episode) checkFiring(m message, b bounds) string {
 	}
 	switch {
 	case !ok || annotations != key(m.Annotations):
-		return fmt.Sprintf("the alert did not fire so at %d, but with %q", slot, annotations)
+		return fmt.Sprintf("alert does not match evaluation %d, which has annotations %q", slot, annotations)
 	case slot > m.at || b.late > 0 && slot+b.late.Milliseconds() < m.at:
-		return fmt.Sprintf("it arrived late of slot %d", slot)
+		return fmt.Sprintf("notification for evaluation %d arrived outside the allowed time", slot)
 	default:
 		return ""
 	}
@@ -255,7 +255,7 @@ func (e *episode) checkTakeovers(slots, arrivals []int64, end int64, b bounds) s
 		if e.firedAt+late > end || e.resolvedAt != 0 && e.resolvedAt < e.firedAt+late {
 			return "" // The alert resolved or the test ended before a notification was due.
 		}
-		return "nobody heard of it"
+		return "no notification was received"
 	}
 	if slots[0] > e.firedAt+late {
 		return fmt.Sprintf("was first sent for %d", slots[0])
@@ -270,11 +270,11 @@ func (e *episode) checkTakeovers(slots, arrivals []int64, end int64, b bounds) s
 			next = slots[i+1]
 		}
 		if next > slot+e.validFor() {
-			return fmt.Sprintf("nothing was sent between %d and %d, and it counted as resolved", slot, next)
+			return fmt.Sprintf("no notification was sent between %d and %d, so the alert expired", slot, next)
 		}
 	}
 	if e.resolvedAt != 0 && e.resolvedAt+late < end && (len(arrivals) == 0 || arrivals[0] > e.resolvedAt+late) {
-		return fmt.Sprintf("its end was told at %d", arrivals)
+		return fmt.Sprintf("resolved notification is late or missing, arrivals: %d", arrivals)
 	}
 	return ""
 }

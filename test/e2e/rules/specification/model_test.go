@@ -42,7 +42,7 @@ type alert struct {
 
 // key returns a canonical string for a label set, which identifies an alert.
 func key(labels map[string]string) string {
-	text, _ := json.Marshal(labels) //nolint:errchkjson // sorted, and strings alone
+	text, _ := json.Marshal(labels) //nolint:errchkjson // a map of strings always marshals, with sorted keys
 	return string(text)
 }
 
@@ -123,7 +123,7 @@ func (g *group) definition(tick time.Duration) string {
 	if g.ticks > 0 {
 		all["interval"] = model.Duration(g.interval(tick)).String()
 	}
-	text, _ := json.Marshal(all) //nolint:errchkjson // strings alone
+	text, _ := json.Marshal(all) //nolint:errchkjson // only strings, maps and slices are marshaled
 	return string(text)
 }
 

@@ -20,7 +20,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-var wholeTick = flag.Duration("specification.tick", 0, "tell the whole stories, 80 ticks of this duration; 15s is the pace of the specification")
+var wholeTick = flag.Duration("specification.tick", 0, "run the full scenario with 80 ticks of this duration; the specification uses 15s")
 
 const (
 	// The short form of the test covers all cases except for behavior that takes minutes. The full
@@ -97,7 +97,7 @@ func TestRulersDie(t *testing.T) {
 // activeNode is the node to which the test currently sends its requests.
 type asked struct {
 	mu     sync.Mutex
-	up     context.Context //nolint:containedctx // it is the life of the node
+	up     context.Context //nolint:containedctx // canceled before the node is killed
 	cancel context.CancelFunc
 	client *client.Client
 }
@@ -188,7 +188,7 @@ func (w *world) run(t *testing.T, am *alertmanager, tick time.Duration, ticks in
 			answers += count
 			expected = append(expected, r.episodes(g.interval(tick), history)...)
 		}
-		t.Logf("group %s: %d slots from tick %.1f on, %d answers", g.name, len(slots),
+		t.Logf("group %s: %d evaluations starting at tick %.1f, %d responses", g.name, len(slots),
 			float64(slots[0]-w.begin)/float64(tick.Milliseconds()), answers)
 	}
 	var wrong error
@@ -198,9 +198,9 @@ func (w *world) run(t *testing.T, am *alertmanager, tick time.Duration, ticks in
 	}) {
 		t.Error(wrong)
 	}
-	t.Logf("%d alerts fired, and the Alertmanager heard of them %d times", len(expected), len(am.messages()))
-	t.Logf("%d answers did not know of all rules, for up to %s", len(w.unknown), w.longest(w.unknown))
-	t.Logf("%d answers were old, for up to %s", len(w.old), w.longest(w.old))
+	t.Logf("%d alerts fired, and the Alertmanager received %d notifications", len(expected), len(am.messages()))
+	t.Logf("%d responses lacked the state of some rules, for up to %s", len(w.unknown), w.longest(w.unknown))
+	t.Logf("%d responses were stale, for up to %s", len(w.old), w.longest(w.old))
 	require.LessOrEqual(t, w.longest(w.old), takeoverBar)
 }
 

@@ -43,7 +43,7 @@ func startAlertmanager(t *testing.T) *alertmanager {
 		now := client.Now()
 		var request []message
 		if err := json.NewDecoder(r.Body).Decode(&request); err != nil || r.Method != http.MethodPost || r.URL.Path != "/api/v2/alerts" {
-			t.Errorf("%s %s is no request to an Alertmanager: %v", r.Method, r.URL, err)
+			t.Errorf("%s %s is not a valid Alertmanager request: %v", r.Method, r.URL, err)
 		}
 		am.mu.Lock()
 		defer am.mu.Unlock()
@@ -153,7 +153,7 @@ func (w *world) push(ctx context.Context, request *prompb.WriteRequest) error {
 		case err == nil && answer.OK():
 			return nil
 		case err == nil && !answer.Retry():
-			return fmt.Errorf("a write was answered %d: %s", answer.Status, answer.Body)
+			return fmt.Errorf("write failed with status %d: %s", answer.Status, answer.Body)
 		}
 		if err := service.Wait(ctx, 200*time.Millisecond); err != nil {
 			return err
