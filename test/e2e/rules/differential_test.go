@@ -141,9 +141,9 @@ func TestEqualsPrometheus(t *testing.T) {
 	theirs := startPrometheus(t, own.BaseURL, served)
 	store(t, own, namespace, allKinds)
 	wait := func(d time.Duration) { require.NoError(t, service.Wait(t.Context(), d)) }
-	await := func(what string, reached func() bool) {
+	await := func(description string, reached func() bool) {
 		t.Helper()
-		require.Eventually(t, reached, processtest.StartTimeout, 100*time.Millisecond, what)
+		require.Eventually(t, reached, processtest.StartTimeout, 100*time.Millisecond, description)
 	}
 	// newest returns the timestamp of the latest result, or 0 until the results span at least 10
 	// seconds.

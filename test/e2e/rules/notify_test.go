@@ -23,12 +23,12 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // runningNotifier is a Notifier together with its started service.
-type sender struct {
+type runningNotifier struct {
 	*notify.Notifier
-	life *service.Service
+	svc *service.Service
 }
 
-func startSender(t *testing.T, url string) sender {
+func startNotifier(t *testing.T, url string) runningNotifier {
 	t.Helper()
 	var cfg notify.Config
 	cfg.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
@@ -36,19 +36,19 @@ func startSender(t *testing.T, url string) sender {
 	n, err := notify.New(cfg, func() string { return "http://duramen.example" }, tenant.StaticLimits(tenant.DefaultValues()),
 		slog.New(slog.NewTextHandler(t.Output(), nil)), nil)
 	require.NoError(t, err)
-	s := sender{n, n.Service()}
-	require.NoError(t, s.life.Start(t.Context()))
-	t.Cleanup(func() { require.NoError(t, s.life.Stop()) })
+	s := runningNotifier{n, n.Service()}
+	require.NoError(t, s.svc.Start(t.Context()))
+	t.Cleanup(func() { require.NoError(t, s.svc.Stop()) })
 	return s
 }
 
 // Two notifiers resend the same alerts for 30 seconds, as two owners of a rule group would, and one
 // of them restarts. The receiver must be notified once per alert and state.
-func TestPeopleAreToldOnce(t *testing.T) {
+func TestReceiverIsNotifiedOnce(t *testing.T) {
 	t.Parallel()
 	am := alertmanager.Start(t)
 	const alerts = 300 // more than fit in one request
-	say := func(s sender, resolved bool) {
+	send := func(s runningNotifier, resolved bool) {
 		now := time.Now()
 		all := make([]*rules.Alert, alerts)
 		for i := range all {
@@ -64,7 +64,7 @@ func TestPeopleAreToldOnce(t *testing.T) {
 		all = append(all, &rules.Alert{Labels: labels.FromStrings("alertname", "Odd", "a.b", "c"), FiredAt: now, ValidUntil: now.Add(time.Minute)})
 		s.Notify("team-a", "up == 0", all...)
 	}
-	told := func(status string) (instances []string) {
+	notified := func(status string) (instances []string) {
 		for _, m := range am.Messages() {
 			if m.Status == status {
 				instances = append(instances, m.Labels["instance"])
@@ -77,32 +77,32 @@ func TestPeopleAreToldOnce(t *testing.T) {
 		return len(instances) == alerts && len(slices.Compact(instances)) == alerts
 	}
 
-	one, two := startSender(t, am.URL), startSender(t, am.URL)
+	one, two := startNotifier(t, am.URL), startNotifier(t, am.URL)
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for second := range 30 {
 		switch second {
 		case 10:
-			require.NoError(t, one.life.Stop())
+			require.NoError(t, one.svc.Stop())
 		case 15:
-			one = startSender(t, am.URL)
+			one = startNotifier(t, am.URL)
 		}
-		say(one, false)
-		say(two, false)
+		send(one, false)
+		send(two, false)
 		<-tick.C
 	}
-	require.True(t, once(told("firing")), "%d notifications", len(told("firing")))
-	require.Empty(t, told("resolved"))
+	require.True(t, once(notified("firing")), "%d notifications", len(notified("firing")))
+	require.Empty(t, notified("resolved"))
 	first := am.Messages()[0]
 	require.Equal(t, "It is down.", first.Annotations["summary"])
 	require.Equal(t, "http://duramen.example/query?g0.expr=up+%3D%3D+0&tenant=team-a", first.GeneratorURL)
 
-	say(one, true)
-	say(two, true)
-	require.Eventually(t, func() bool { return len(told("resolved")) == alerts }, 30*time.Second, 100*time.Millisecond)
+	send(one, true)
+	send(two, true)
+	require.Eventually(t, func() bool { return len(notified("resolved")) == alerts }, 30*time.Second, 100*time.Millisecond)
 	for range 3 { // Wait long enough for a duplicate notification to arrive.
 		<-tick.C
 	}
-	require.True(t, once(told("resolved")))
-	require.True(t, once(told("firing")))
+	require.True(t, once(notified("resolved")))
+	require.True(t, once(notified("firing")))
 }

@@ -49,29 +49,29 @@ func store(t *testing.T, c *client.Client, namespace, definition string) {
 
 // firing returns the number of healthy firing rules. complete is false if the response had
 // warnings, for example because a ruler did not respond.
-func firing(t *testing.T, c *client.Client) (count int, whole bool) {
+func firing(t *testing.T, c *client.Client) (count int, complete bool) {
 	t.Helper()
-	whole = true
-	c.Warned = func(string) { whole = false }
-	var answer struct {
+	complete = true
+	c.Warned = func(string) { complete = false }
+	var resp struct {
 		Groups []struct {
 			Rules []struct{ State, Health string }
 		}
 	}
-	require.NoError(t, c.Ask(t.Context(), "/api/v1/rules?type=alert", &answer))
-	for _, g := range answer.Groups {
+	require.NoError(t, c.Ask(t.Context(), "/api/v1/rules?type=alert", &resp))
+	for _, g := range resp.Groups {
 		for _, r := range g.Rules {
 			if r.State == "firing" && r.Health == "ok" {
 				count++
 			}
 		}
 	}
-	return count, whole
+	return count, complete
 }
 
 // A rule that is stored through the API must be evaluated. Its results must be queryable, and the
 // rules API must show its state.
-func TestARuleOnOneNode(t *testing.T) {
+func TestRuleOnSingleNode(t *testing.T) {
 	t.Parallel()
 	binary, err := process.Build(t.Context(), false)
 	require.NoError(t, err)
@@ -95,11 +95,11 @@ func TestARuleOnOneNode(t *testing.T) {
 
 // takeoverTimeout is the maximum time until another ruler resumes a rule group after its owner is
 // killed.
-const takeoverBar = time.Minute
+const takeoverTimeout = time.Minute
 
 // If a ruler is killed, the remaining rulers must take over its groups. No evaluation may be
 // missing, and firing alerts must not be interrupted.
-func TestARulerIsKilled(t *testing.T) {
+func TestTakeoverAfterRulerIsKilled(t *testing.T) {
 	t.Parallel()
 	binary, err := process.Build(t.Context(), false)
 	require.NoError(t, err)
@@ -124,8 +124,8 @@ func TestARulerIsKilled(t *testing.T) {
 		store(t, c, "many", group(fmt.Sprintf("g%d", i)))
 	}
 	everythingFires := func() bool {
-		count, whole := firing(t, c)
-		return whole && count == groups
+		count, complete := firing(t, c)
+		return complete && count == groups
 	}
 	require.Eventually(t, everythingFires, time.Minute, 50*time.Millisecond)
 	begin := client.Now()
@@ -144,7 +144,7 @@ func TestARulerIsKilled(t *testing.T) {
 			return len(newest) == groups
 		}
 	}
-	require.Eventually(t, evaluated(killed), takeoverBar, 50*time.Millisecond)
+	require.Eventually(t, evaluated(killed), takeoverTimeout, 50*time.Millisecond)
 	t.Logf("all groups resumed %s after the kill", time.Since(killed).Round(100*time.Millisecond))
 	require.NoError(t, all.Start(ctx, all.Nodes[2]))
 	back := time.Now()
@@ -152,7 +152,7 @@ func TestARulerIsKilled(t *testing.T) {
 
 	stopped := time.Now()
 	require.NoError(t, all.Nodes[1].Terminate(processtest.StartTimeout))
-	require.Eventually(t, evaluated(stopped), takeoverBar, 50*time.Millisecond)
+	require.Eventually(t, evaluated(stopped), takeoverTimeout, 50*time.Millisecond)
 	t.Logf("all groups resumed %s after the graceful stop of another ruler", time.Since(stopped).Round(100*time.Millisecond))
 
 	now := client.Now()

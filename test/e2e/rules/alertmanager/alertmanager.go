@@ -109,14 +109,14 @@ func StartWith(t testing.TB, config string) *Alertmanager {
 }
 
 func (a *Alertmanager) receive(w http.ResponseWriter, r *http.Request) {
-	var said struct{ Alerts []Message }
-	if err := json.NewDecoder(r.Body).Decode(&said); err != nil {
+	var payload struct{ Alerts []Message }
+	if err := json.NewDecoder(r.Body).Decode(&payload); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.messages = append(a.messages, said.Alerts...)
+	a.messages = append(a.messages, payload.Alerts...)
 }
 
 // Messages returns all alerts that the webhook receiver has received so far, in order of arrival.

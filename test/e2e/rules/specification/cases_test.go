@@ -8,7 +8,7 @@ import (
 
 // scenario holds the input series and rule groups of all test cases. The cases run concurrently,
 // starting at begin.
-type story struct {
+type scenario struct {
 	begin int64
 	// tick is the time between two samples of a series. The cases use it as their unit of time.
 	tick    time.Duration
@@ -17,7 +17,7 @@ type story struct {
 }
 
 // series adds an input series with the metric name "level" and the given labels to the scenario.
-func (s *story) series(labels map[string]string, steps ...step) *script {
+func (s *scenario) series(labels map[string]string, steps ...step) *script {
 	added := &script{labels: with(map[string]string{"__name__": "level"}, labels), steps: steps}
 	s.scripts = append(s.scripts, added)
 	return added
@@ -25,7 +25,7 @@ func (s *story) series(labels map[string]string, steps ...step) *script {
 
 // values returns an alert for each of the series whose value at the given time is above threshold.
 // Each alert has the labels of its series.
-func (s *story) values(at int64, threshold float64, series ...*script) (found []alert) {
+func (s *scenario) values(at int64, threshold float64, series ...*script) (found []alert) {
 	for _, one := range series {
 		if v := one.at(int((at - s.begin) / s.tick.Milliseconds())); at >= s.begin && v > threshold {
 			lset := with(one.labels)
@@ -38,7 +38,7 @@ func (s *story) values(at int64, threshold float64, series ...*script) (found []
 
 // above completes r as a rule that alerts on series above threshold. text returns the expected
 // expansion of the templated annotations for a value.
-func (s *story) above(r rule, threshold float64, text func(value string) map[string]string, series ...*script) *rule {
+func (s *scenario) above(r rule, threshold float64, text func(value string) map[string]string, series ...*script) *rule {
 	r.result = func(at int64, _ map[string]state) []alert {
 		found := s.values(at, threshold, series...)
 		for i := range found {
@@ -57,16 +57,16 @@ func plain(string) map[string]string { return nil }
 
 // newScenario returns a scenario with all test cases. The first 24 ticks cover a short form of each
 // case. Behavior that takes 15 minutes requires 80 ticks of 15 seconds.
-func newStory(begin int64, tick time.Duration, takeovers bool) *story {
-	s := &story{begin: begin, tick: tick}
-	s.life()
-	s.again()
-	s.neverFires()
-	s.shortFor()
-	s.order(takeovers)
-	s.twice()
+func newScenario(begin int64, tick time.Duration, takeovers bool) *scenario {
+	s := &scenario{begin: begin, tick: tick}
+	s.addLifecycle()
+	s.addReactivation()
+	s.addNeverFiring()
+	s.addShortFor()
+	s.addRuleOrder(takeovers)
+	s.addDuplicateLabels()
 	if tick > time.Second {
-		s.defaultInterval()
+		s.addDefaultInterval()
 	}
 	return s
 }
@@ -74,7 +74,7 @@ func newStory(begin int64, tick time.Duration, takeovers bool) *story {
 // addLifecycle adds an alert that goes from pending to firing to resolved, and whose annotations
 // change. Its input series has labels that the rule's labels and the labels of ALERTS must
 // override.
-func (s *story) life() {
+func (s *scenario) addLifecycle() {
 	series := s.series(map[string]string{"of": "life", "alertname": "other", "alertstate": "very_critical", "severity": "low"},
 		step{0, 3}, step{2, 11}, step{4, 15}, step{9, 19}, step{14, 9})
 	s.groups = append(s.groups, &group{name: "life", ticks: 1, rules: []*rule{s.above(rule{
@@ -87,7 +87,7 @@ func (s *story) life() {
 
 // addReactivation adds an alert that becomes active again while it is still being sent as resolved.
 // Its input series ends while the alert fires.
-func (s *story) again() {
+func (s *scenario) addReactivation() {
 	series := s.series(map[string]string{"of": "again"},
 		step{0, 3}, step{1, 11}, step{8, 5}, step{11, 15}, step{40, 5}, step{50, 12}, step{62, gone})
 	s.groups = append(s.groups, &group{name: "again", ticks: 2, rules: []*rule{s.above(rule{
@@ -96,7 +96,7 @@ func (s *story) again() {
 }
 
 // addNeverFiring adds an alert that only becomes pending, and an alert that is never active.
-func (s *story) neverFires() {
+func (s *scenario) addNeverFiring() {
 	series := s.series(map[string]string{"of": "pending"}, step{0, 3}, step{2, 11}, step{10, 9}, step{18, 12}, step{29, 9})
 	s.groups = append(s.groups, &group{name: "never fires", ticks: 1, rules: []*rule{
 		s.above(rule{name: "Pending", expr: `level{of="pending"} > 10`, ticks: 12}, 10, plain, series),
@@ -105,7 +105,7 @@ func (s *story) neverFires() {
 }
 
 // addShortFor adds alerts with a zero or short "for" duration, which use many template functions.
-func (s *story) shortFor() {
+func (s *scenario) addShortFor() {
 	series := s.series(map[string]string{"of": "short"},
 		step{0, 3}, step{4, 15}, step{12, gone}, step{17, 11}, step{60, 9})
 	for i := 1; i <= 2; i++ {
@@ -126,9 +126,9 @@ func (s *story) shortFor() {
 			"queries": "found: 1=10 2=20, then 20",
 		}
 	}, series)
-	made := zero.result
+	baseResult := zero.result
 	zero.result = func(at int64, before map[string]state) []alert {
-		found := made(at, before)
+		found := baseResult(at, before)
 		for _, a := range found {
 			a.labels["kind"] = "SHORT"
 		}
@@ -158,7 +158,7 @@ func (s *story) shortFor() {
 //
 // After a takeover, the last evaluation is repeated, and a rule then sees the results of the rules
 // below it. The reader above is therefore omitted if takeovers is true.
-func (s *story) order(takeovers bool) {
+func (s *scenario) addRuleOrder(takeovers bool) {
 	first := s.above(rule{name: "First", expr: `level{of="order"} > 10`, ticks: 4, labels: map[string]string{"foo": "bar"}}, 10, plain,
 		s.series(map[string]string{"of": "order", "variant": "one"}, step{0, 1}, step{2, 11}, step{50, 9}),
 		s.series(map[string]string{"of": "order", "variant": "two"}, step{0, 1}, step{6, 11}, step{16, 9}),
@@ -196,7 +196,7 @@ func (s *story) order(takeovers bool) {
 
 // addDuplicateLabels adds a rule that temporarily produces two alerts with the same labels, which
 // is an evaluation error.
-func (s *story) twice() {
+func (s *scenario) addDuplicateLabels() {
 	a := s.series(map[string]string{"of": "twice", "variant": "a"}, step{0, 1}, step{3, 11}, step{19, 1})
 	b := s.series(map[string]string{"of": "twice", "variant": "b"}, step{0, 1}, step{8, 12}, step{13, 1})
 	s.groups = append(s.groups, &group{name: "twice", ticks: 1, rules: []*rule{
@@ -206,7 +206,7 @@ func (s *story) twice() {
 }
 
 // addDefaultInterval adds a rule group without an explicit evaluation interval.
-func (s *story) defaultInterval() {
+func (s *scenario) addDefaultInterval() {
 	series := s.series(map[string]string{"of": "default"}, step{0, 1}, step{8, 11}, step{30, 1})
 	s.groups = append(s.groups, &group{name: "default", rules: []*rule{
 		s.above(rule{name: "Default", expr: `level{of="default"} > 10`}, 10, plain, series),

@@ -49,26 +49,26 @@ func key(labels map[string]string) string {
 // state is the expected state of a rule after one evaluation. active holds its active alerts by
 // key.
 type state struct {
-	slot   int64 // 0 before the first evaluation
-	failed bool
-	active map[string]alert
+	evalTime int64 // 0 before the first evaluation
+	failed   bool
+	active   map[string]alert
 }
 
 // next returns the state after the evaluation at evalTime, which follows s and produces the alerts
 // found.
-func (s state) next(slot int64, hold time.Duration, found []alert) state {
-	now := state{slot: slot, active: map[string]alert{}}
+func (s state) next(evalTime int64, hold time.Duration, found []alert) state {
+	now := state{evalTime: evalTime, active: map[string]alert{}}
 	for _, a := range found {
 		k := key(a.labels)
-		if _, twice := now.active[k]; twice {
-			return state{slot: slot, failed: true, active: s.active}
+		if _, duplicate := now.active[k]; duplicate {
+			return state{evalTime: evalTime, failed: true, active: s.active}
 		}
-		a.activeAt = slot
+		a.activeAt = evalTime
 		if old, ok := s.active[k]; ok {
 			a.activeAt, a.firedAt, a.firing = old.activeAt, old.firedAt, old.firing
 		}
-		if !a.firing && slot-a.activeAt >= hold.Milliseconds() {
-			a.firing, a.firedAt = true, slot
+		if !a.firing && evalTime-a.activeAt >= hold.Milliseconds() {
+			a.firing, a.firedAt = true, evalTime
 		}
 		now.active[k] = a
 	}
@@ -77,23 +77,23 @@ func (s state) next(slot int64, hold time.Duration, found []alert) state {
 
 // histories returns the sequence of expected states of each rule, by rule name. Each sequence
 // starts with the empty state before the first evaluation.
-func (g *group) histories(slots []int64, tick time.Duration) map[string][]state {
+func (g *group) histories(evalTimes []int64, tick time.Duration) map[string][]state {
 	all := map[string][]state{}
 	for _, r := range g.rules {
 		all[r.name] = []state{{}}
 	}
 	before := map[string]state{}
-	for _, slot := range slots {
+	for _, evalTime := range evalTimes {
 		for _, r := range g.rules {
 			h := all[r.name]
-			s := h[len(h)-1].next(slot, times(tick, r.ticks), r.result(slot, before))
+			s := h[len(h)-1].next(evalTime, ticksToDuration(tick, r.ticks), r.result(evalTime, before))
 			all[r.name], before[r.name] = append(h, s), s
 		}
 	}
 	return all
 }
 
-func times(tick time.Duration, ticks float64) time.Duration {
+func ticksToDuration(tick time.Duration, ticks float64) time.Duration {
 	return time.Duration(ticks * float64(tick))
 }
 
@@ -102,7 +102,7 @@ func (g *group) interval(tick time.Duration) time.Duration {
 	if g.ticks == 0 {
 		return time.Minute
 	}
-	return times(tick, g.ticks)
+	return ticksToDuration(tick, g.ticks)
 }
 
 // marker is the name of a metric that each group records at each evaluation, before its alerting
@@ -116,7 +116,7 @@ func (g *group) definition(tick time.Duration) string {
 	for _, r := range g.rules {
 		rules = append(rules, map[string]any{"alert": r.name, "expr": r.expr, "labels": r.labels, "annotations": r.annotations})
 		if r.ticks > 0 {
-			rules[len(rules)-1]["for"] = model.Duration(times(tick, r.ticks)).String()
+			rules[len(rules)-1]["for"] = model.Duration(ticksToDuration(tick, r.ticks)).String()
 		}
 	}
 	all := map[string]any{"name": g.name, "query_offset": "0s", "rules": rules}
@@ -172,8 +172,8 @@ func (r *rule) episodes(interval time.Duration, history []state) (all []*episode
 				last[k], all = e, append(all, e)
 			}
 			if !s.failed {
-				e.annotations[s.slot] = key(a.annotations)
-				send(&e.firing, s.slot)
+				e.annotations[s.evalTime] = key(a.annotations)
+				send(&e.firing, s.evalTime)
 			}
 		}
 		for k, e := range last {
@@ -181,20 +181,20 @@ func (r *rule) episodes(interval time.Duration, history []state) (all []*episode
 				continue
 			}
 			if e.resolvedAt == 0 {
-				e.resolvedAt = s.slot
+				e.resolvedAt = s.evalTime
 			}
-			if s.slot-e.resolvedAt <= resolvedFor.Milliseconds() {
-				send(&e.resolved, s.slot)
+			if s.evalTime-e.resolvedAt <= resolvedFor.Milliseconds() {
+				send(&e.resolved, s.evalTime)
 			}
 		}
 	}
 	return all
 }
 
-func send(lists *[2][]int64, slot int64) {
+func send(lists *[2][]int64, evalTime int64) {
 	for i, sent := range lists {
-		if len(sent) == 0 || slot-sent[len(sent)-1] > resendDelay.Milliseconds()-int64(i) {
-			lists[i] = append(sent, slot)
+		if len(sent) == 0 || evalTime-sent[len(sent)-1] > resendDelay.Milliseconds()-int64(i) {
+			lists[i] = append(sent, evalTime)
 		}
 	}
 }

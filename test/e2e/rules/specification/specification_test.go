@@ -20,18 +20,18 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-var wholeTick = flag.Duration("specification.tick", 0, "run the full scenario with 80 ticks of this duration; the specification uses 15s")
+var fullTick = flag.Duration("specification.tick", 0, "run the full scenario with 80 ticks of this duration; the specification uses 15s")
 
 const (
 	// The short form of the test covers all cases except for behavior that takes minutes. The full
 	// form, with ticks of 15 seconds, is long enough for alerts that are resent as resolved for 15
 	// minutes.
-	shortTick, shortTicks, wholeTicks = time.Second, 24, 80
+	shortTick, shortTicks, fullTicks = time.Second, 24, 80
 	// late is the allowed delay of evaluations and notifications in the full form.
 	late = 15 * time.Second
 	// takeoverTimeout is the maximum time until another ruler resumes a rule group after its owner
 	// is killed.
-	takeoverBar = time.Minute
+	takeoverTimeout = time.Minute
 )
 
 const tenantID, externalURL = "team-a", "http://duramen.example"
@@ -49,18 +49,18 @@ func TestOneProcess(t *testing.T) {
 	am := startAlertmanager(t)
 	c := client.Duramen(processtest.Duramen(t, binary, t.TempDir(), settings(am)...).URL, tenantID)
 	t.Cleanup(c.CloseIdle)
-	w := &world{server: func() (context.Context, *client.Client) { return t.Context(), c }, ahead: 5 * time.Minute}
-	if *wholeTick == 0 {
-		w.run(t, am, shortTick, shortTicks, bounds{})
+	w := &runner{server: func() (context.Context, *client.Client) { return t.Context(), c }, ahead: 5 * time.Minute}
+	if *fullTick == 0 {
+		w.run(t, am, shortTick, shortTicks, tolerances{})
 		return
 	}
 	w.ahead = 10 * time.Second
-	w.run(t, am, *wholeTick, wholeTicks, bounds{late: late})
+	w.run(t, am, *fullTick, fullTicks, tolerances{late: late})
 }
 
 // TestRulersDie runs the scenario against three processes, and kills one of them every minute.
 func TestRulersDie(t *testing.T) {
-	if *wholeTick == 0 {
+	if *fullTick == 0 {
 		t.Skip("takes 20 minutes: run `make alerts`")
 	}
 	t.Parallel()
@@ -81,34 +81,34 @@ func TestRulersDie(t *testing.T) {
 	defer cancel()
 	require.NoError(t, all.Start(ctx, all.Nodes...))
 
-	asked := &asked{}
-	asked.set(t, all.Nodes[0])
+	active := &activeNode{}
+	active.set(t, all.Nodes[0])
 	killing, stop := context.WithCancel(t.Context())
 	killer := errgroup.Group{}
-	killer.Go(func() error { return asked.killEachMinute(killing, t, all) })
+	killer.Go(func() error { return active.killEachMinute(killing, t, all) })
 	defer func() {
 		stop()
 		require.NoError(t, killer.Wait())
 	}()
-	w := &world{server: asked.get, ahead: 30 * time.Second}
-	w.run(t, am, *wholeTick, wholeTicks, bounds{late: takeoverBar + late, takeovers: true})
+	w := &runner{server: active.get, ahead: 30 * time.Second}
+	w.run(t, am, *fullTick, fullTicks, tolerances{late: takeoverTimeout + late, takeovers: true})
 }
 
 // activeNode is the node to which the test currently sends its requests.
-type asked struct {
+type activeNode struct {
 	mu     sync.Mutex
 	up     context.Context //nolint:containedctx // canceled before the node is killed
 	cancel context.CancelFunc
 	client *client.Client
 }
 
-func (a *asked) get() (context.Context, *client.Client) {
+func (a *activeNode) get() (context.Context, *client.Client) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.up, a.client
 }
 
-func (a *asked) set(t *testing.T, n *cluster.Node) {
+func (a *activeNode) set(t *testing.T, n *cluster.Node) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.cancel != nil {
@@ -120,7 +120,7 @@ func (a *asked) set(t *testing.T, n *cluster.Node) {
 }
 
 // killEachMinute kills one node per minute in rotation, and restarts it after ten seconds.
-func (a *asked) killEachMinute(ctx context.Context, t *testing.T, all *cluster.Cluster) error {
+func (a *activeNode) killEachMinute(ctx context.Context, t *testing.T, all *cluster.Cluster) error {
 	for minute := 1; service.Wait(ctx, 50*time.Second) == nil; minute++ {
 		victim := all.Nodes[minute%len(all.Nodes)]
 		a.set(t, all.Nodes[(minute+1)%len(all.Nodes)])
@@ -141,13 +141,13 @@ func (a *asked) killEachMinute(ctx context.Context, t *testing.T, all *cluster.C
 
 // run executes the scenario and compares all samples, API responses and notifications with the
 // model.
-func (w *world) run(t *testing.T, am *alertmanager, tick time.Duration, ticks int, b bounds) {
+func (w *runner) run(t *testing.T, am *alertmanager, tick time.Duration, ticks int, b tolerances) {
 	t.Helper()
 	begin := time.Now().Add(w.ahead)
-	if *wholeTick == 0 {
+	if *fullTick == 0 {
 		begin = time.Now().Add(3 * time.Second)
 	}
-	w.story, w.seen = newStory(begin.UnixMilli(), tick, b.takeovers), map[string][]seen{}
+	w.scenario, w.observations = newScenario(begin.UnixMilli(), tick, b.takeovers), map[string][]observation{}
 	watching, stop := context.WithCancel(t.Context())
 	defer stop()
 	var tasks errgroup.Group
@@ -172,36 +172,36 @@ func (w *world) run(t *testing.T, am *alertmanager, tick time.Duration, ticks in
 
 	var expected []*episode
 	for _, g := range w.groups {
-		slots, err := w.slots(t.Context(), g, end)
+		evalTimes, err := w.evaluationTimes(t.Context(), g, end)
 		require.NoError(t, err)
-		histories := g.histories(slots, tick)
-		answers := 0
+		histories := g.histories(evalTimes, tick)
+		responses := 0
 		for _, r := range g.rules {
 			history := histories[r.name]
 			if err := w.checkSamples(t.Context(), g, r, history); err != nil {
 				t.Error(err)
 			}
-			count, err := w.checkSeen(g, r, history, b)
+			count, err := w.checkObservations(g, r, history, b)
 			if err != nil {
 				t.Error(err)
 			}
-			answers += count
+			responses += count
 			expected = append(expected, r.episodes(g.interval(tick), history)...)
 		}
-		t.Logf("group %s: %d evaluations starting at tick %.1f, %d responses", g.name, len(slots),
-			float64(slots[0]-w.begin)/float64(tick.Milliseconds()), answers)
+		t.Logf("group %s: %d evaluations starting at tick %.1f, %d responses", g.name, len(evalTimes),
+			float64(evalTimes[0]-w.begin)/float64(tick.Milliseconds()), responses)
 	}
-	var wrong error
+	var mismatch error
 	if !assertEventually(t, func() bool {
-		wrong = w.checkMessages(am.messages(), expected, end, b)
-		return wrong == nil
+		mismatch = w.checkMessages(am.messages(), expected, end, b)
+		return mismatch == nil
 	}) {
-		t.Error(wrong)
+		t.Error(mismatch)
 	}
 	t.Logf("%d alerts fired, and the Alertmanager received %d notifications", len(expected), len(am.messages()))
 	t.Logf("%d responses lacked the state of some rules, for up to %s", len(w.unknown), w.longest(w.unknown))
-	t.Logf("%d responses were stale, for up to %s", len(w.old), w.longest(w.old))
-	require.LessOrEqual(t, w.longest(w.old), takeoverBar)
+	t.Logf("%d responses were stale, for up to %s", len(w.stale), w.longest(w.stale))
+	require.LessOrEqual(t, w.longest(w.stale), takeoverTimeout)
 }
 
 // assertEventually polls reached for about ten seconds, so that notifications have time to arrive.
@@ -221,14 +221,14 @@ func assertEventually(t *testing.T, reached func() bool) bool {
 
 // longest returns the duration of the longest run of the given observations without a gap of more
 // than one tick.
-func (w *world) longest(answers []seen) (longest time.Duration) {
-	slices.SortFunc(answers, func(a, b seen) int { return cmp.Compare(a.asked, b.asked) })
+func (w *runner) longest(observations []observation) (longest time.Duration) {
+	slices.SortFunc(observations, func(a, b observation) int { return cmp.Compare(a.requestedAt, b.requestedAt) })
 	var since, last int64
-	for _, s := range answers {
-		if s.asked-last > w.tick.Milliseconds() {
-			since = s.asked
+	for _, s := range observations {
+		if s.requestedAt-last > w.tick.Milliseconds() {
+			since = s.requestedAt
 		}
-		last = s.asked
+		last = s.requestedAt
 		longest = max(longest, time.Duration(last-since)*time.Millisecond)
 	}
 	return longest

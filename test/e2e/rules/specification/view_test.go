@@ -14,7 +14,7 @@ import (
 
 func sorted[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
-func describeRule(group string, interval float64, r shownRule) string {
+func describeRule(group string, interval float64, r apiRule) string {
 	failed := ""
 	if r.LastError != "" {
 		failed = " with an error"
@@ -23,7 +23,7 @@ func describeRule(group string, interval float64, r shownRule) string {
 		r.Type, r.Name, group, interval, r.Query, r.Duration, key(r.Labels), key(r.Annotations), r.Health, failed, r.State, describeAlerts(r.Alerts))
 }
 
-func describeAlerts(alerts []shownAlert) string {
+func describeAlerts(alerts []apiAlert) string {
 	texts := make([]string, 0, len(alerts))
 	for _, a := range alerts {
 		v, err := strconv.ParseFloat(a.Value, 64)
@@ -39,13 +39,13 @@ func describeAlerts(alerts []shownAlert) string {
 // describe returns the expected content of a view of the rule r if s is the rule's latest state.
 func (s state) describe(view string, g *group, r *rule, tick time.Duration) string {
 	samples := map[string]string{}
-	var alerts []shownAlert
-	shown := shownRule{
-		Type: "alerting", Name: r.name, Query: r.expr, Duration: times(tick, r.ticks).Seconds(), Labels: with(r.labels),
+	var alerts []apiAlert
+	shown := apiRule{
+		Type: "alerting", Name: r.name, Query: r.expr, Duration: ticksToDuration(tick, r.ticks).Seconds(), Labels: with(r.labels),
 		Annotations: with(r.annotations), Health: "ok", State: "inactive",
 	}
 	for _, a := range s.active {
-		one := shownAlert{Labels: a.labels, Annotations: with(a.annotations), State: "pending", Value: fmt.Sprint(a.value), ActiveAt: time.UnixMilli(a.activeAt)}
+		one := apiAlert{Labels: a.labels, Annotations: with(a.annotations), State: "pending", Value: fmt.Sprint(a.value), ActiveAt: time.UnixMilli(a.activeAt)}
 		if a.firing {
 			one.State = "firing"
 		}

@@ -33,8 +33,8 @@ type message struct {
 // alertmanager is a fake Alertmanager that records all alerts it receives.
 type alertmanager struct {
 	*httptest.Server
-	mu    sync.Mutex
-	heard []message
+	mu       sync.Mutex
+	received []message
 }
 
 func startAlertmanager(t *testing.T) *alertmanager {
@@ -49,7 +49,7 @@ func startAlertmanager(t *testing.T) *alertmanager {
 		defer am.mu.Unlock()
 		for _, m := range request {
 			m.at = now
-			am.heard = append(am.heard, m)
+			am.received = append(am.received, m)
 		}
 	}))
 	t.Cleanup(am.Close)
@@ -59,21 +59,21 @@ func startAlertmanager(t *testing.T) *alertmanager {
 func (am *alertmanager) messages() []message {
 	am.mu.Lock()
 	defer am.mu.Unlock()
-	return append([]message(nil), am.heard...)
+	return append([]message(nil), am.received...)
 }
 
 // observation is the state of one rule as reported by one API response.
-type seen struct {
-	view            string
-	asked, answered int64
-	text            string
+type observation struct {
+	view                     string
+	requestedAt, respondedAt int64
+	text                     string
 	// evaluated is the rule's last evaluation time according to the response.
 	evaluated int64
 }
 
 // runner executes a scenario against a server and records the observations.
-type world struct {
-	*story
+type runner struct {
+	*scenario
 
 	// server returns a client for a running server, and a context that is canceled before that
 	// server is killed.
@@ -82,15 +82,15 @@ type world struct {
 	// evaluation independent of timing.
 	ahead time.Duration
 
-	seen    map[string][]seen // by rule name
-	unknown []seen            // responses that lacked the state of some rules
-	old     []seen            // responses with an old evaluation, from a ruler that had just taken over
+	observations map[string][]observation // by rule name
+	unknown      []observation            // responses that lacked the state of some rules
+	stale        []observation            // responses with an old evaluation, from a ruler that had just taken over
 }
 
 // write writes the samples of the ticks from next up to ticks, as they become due. The rules are
 // stored after the first ticks have been written. From then on, write returns an error if a sample
 // is written after its timestamp.
-func (w *world) write(ctx context.Context, next, ticks int) error {
+func (w *runner) write(ctx context.Context, next, ticks int) error {
 	for next < ticks {
 		if service.Wait(ctx, time.Until(w.at(next).Add(-w.ahead))) != nil {
 			return nil // The scenario has ended.
@@ -107,12 +107,12 @@ func (w *world) write(ctx context.Context, next, ticks int) error {
 	return nil
 }
 
-func (w *world) at(tick int) time.Time {
+func (w *runner) at(tick int) time.Time {
 	return time.UnixMilli(w.begin).Add(time.Duration(tick) * w.tick)
 }
 
 // writeDue writes the samples that are due, and returns the first tick that has not been written.
-func (w *world) writeDue(ctx context.Context, next, ticks int) (due int, _ error) {
+func (w *runner) writeDue(ctx context.Context, next, ticks int) (due int, _ error) {
 	due = min(int((time.Since(w.at(0))+w.ahead)/w.tick)+1, ticks)
 	var request prompb.WriteRequest
 	for _, s := range w.scripts {
@@ -141,19 +141,19 @@ func pairs(labels map[string]string) (all []prompb.Label) {
 	return all
 }
 
-func (w *world) push(ctx context.Context, request *prompb.WriteRequest) error {
+func (w *runner) push(ctx context.Context, request *prompb.WriteRequest) error {
 	raw, err := request.Marshal()
 	if err != nil {
 		return err
 	}
 	for {
 		up, c := w.server()
-		answer, err := c.Push(up, client.V1, raw)
+		resp, err := c.Push(up, client.V1, raw)
 		switch {
-		case err == nil && answer.OK():
+		case err == nil && resp.OK():
 			return nil
-		case err == nil && !answer.Retry():
-			return fmt.Errorf("write failed with status %d: %s", answer.Status, answer.Body)
+		case err == nil && !resp.Retry():
+			return fmt.Errorf("write failed with status %d: %s", resp.Status, resp.Body)
 		}
 		if err := service.Wait(ctx, 200*time.Millisecond); err != nil {
 			return err
@@ -162,22 +162,22 @@ func (w *world) push(ctx context.Context, request *prompb.WriteRequest) error {
 }
 
 // store uploads the scenario's rule groups through the rule configuration API.
-func (w *world) store(t *testing.T) {
+func (w *runner) store(t *testing.T) {
 	t.Helper()
 	for _, g := range w.groups {
 		_, c := w.server()
-		answer, err := c.Post(t.Context(), "/prometheus/config/v1/rules/"+url.PathEscape("specification"), g.definition(w.tick))
+		resp, err := c.Post(t.Context(), "/prometheus/config/v1/rules/"+url.PathEscape("specification"), g.definition(w.tick))
 		require.NoError(t, err)
-		require.Equal(t, http.StatusAccepted, answer.Status, answer.Body)
+		require.Equal(t, http.StatusAccepted, resp.Status, resp.Body)
 	}
 }
 
 // watch polls the state of rules and alerts through all views until ctx is canceled.
-func (w *world) watch(ctx context.Context, pause time.Duration) error {
+func (w *runner) watch(ctx context.Context, pause time.Duration) error {
 	for {
-		for _, look := range []func(context.Context, *client.Client) error{w.lookAtRules, w.lookAtAlerts, w.lookAtSamples} {
+		for _, observe := range []func(context.Context, *client.Client) error{w.observeRules, w.observeAlerts, w.observeSamples} {
 			up, c := w.server()
-			if err := look(up, c); err != nil && up.Err() == nil {
+			if err := observe(up, c); err != nil && up.Err() == nil {
 				return err
 			}
 		}
@@ -188,24 +188,24 @@ func (w *world) watch(ctx context.Context, pause time.Duration) error {
 }
 
 // apiAlert, apiRule and apiGroup are decoded from the responses of the rules API.
-type shownAlert struct {
+type apiAlert struct {
 	Labels, Annotations map[string]string
 	State, Value        string
 	ActiveAt            time.Time
 }
 
-type shownRule struct {
+type apiRule struct {
 	Type, Name, Query, Health, State, LastError string
 	Duration, EvaluationTime                    float64
 	Labels, Annotations                         map[string]string
 	LastEvaluation                              time.Time
-	Alerts                                      []shownAlert
+	Alerts                                      []apiAlert
 }
 
-type shownGroup struct {
+type apiGroup struct {
 	Name     string
 	Interval float64
-	Rules    []shownRule
+	Rules    []apiRule
 }
 
 // A view is an API endpoint or a metric through which the state of alerts can be observed.
@@ -217,18 +217,18 @@ const (
 )
 
 // record stores an observation of the named rule.
-func (w *world) saw(name string, s seen) {
-	s.answered = client.Now()
-	w.seen[name] = append(w.seen[name], s)
+func (w *runner) record(name string, s observation) {
+	s.respondedAt = client.Now()
+	w.observations[name] = append(w.observations[name], s)
 }
 
-func (w *world) lookAtRules(ctx context.Context, c *client.Client) error {
-	s := seen{view: viewRules, asked: client.Now()}
-	var answer struct{ Groups []shownGroup }
-	if err := c.Ask(ctx, s.view, &answer); err != nil {
-		return w.withoutAll(s, err)
+func (w *runner) observeRules(ctx context.Context, c *client.Client) error {
+	s := observation{view: viewRules, requestedAt: client.Now()}
+	var resp struct{ Groups []apiGroup }
+	if err := c.Ask(ctx, s.view, &resp); err != nil {
+		return w.recordIfPartial(s, err)
 	}
-	for _, g := range answer.Groups {
+	for _, g := range resp.Groups {
 		for i, r := range g.Rules {
 			if i == 0 && r.Name == marker {
 				continue
@@ -238,7 +238,7 @@ func (w *world) lookAtRules(ctx context.Context, c *client.Client) error {
 				continue
 			}
 			s.text, s.evaluated = describeRule(g.Name, g.Interval, r), r.LastEvaluation.UnixMilli()
-			w.saw(r.Name, s)
+			w.record(r.Name, s)
 		}
 	}
 	return nil
@@ -246,7 +246,7 @@ func (w *world) lookAtRules(ctx context.Context, c *client.Client) error {
 
 // recordIfPartial records s as incomplete and returns nil if err only reports warnings in the
 // response. Otherwise it returns err.
-func (w *world) withoutAll(s seen, err error) error {
+func (w *runner) recordIfPartial(s observation, err error) error {
 	if warned := (*client.QueryError)(nil); errors.As(err, &warned) && warned.ErrorType == "warnings" {
 		w.unknown = append(w.unknown, s)
 		return nil
@@ -254,47 +254,47 @@ func (w *world) withoutAll(s seen, err error) error {
 	return err
 }
 
-func (w *world) lookAtAlerts(ctx context.Context, c *client.Client) error {
-	s := seen{view: viewAlerts, asked: client.Now()}
-	var answer struct{ Alerts []shownAlert }
-	if err := c.Ask(ctx, s.view, &answer); err != nil {
-		return w.withoutAll(s, err)
+func (w *runner) observeAlerts(ctx context.Context, c *client.Client) error {
+	s := observation{view: viewAlerts, requestedAt: client.Now()}
+	var resp struct{ Alerts []apiAlert }
+	if err := c.Ask(ctx, s.view, &resp); err != nil {
+		return w.recordIfPartial(s, err)
 	}
-	byRule := map[string][]shownAlert{}
-	for _, a := range answer.Alerts {
+	byRule := map[string][]apiAlert{}
+	for _, a := range resp.Alerts {
 		byRule[a.Labels["alertname"]] = append(byRule[a.Labels["alertname"]], a)
 	}
 	for _, r := range w.rules() {
 		s.text = describeAlerts(byRule[r.name])
-		w.saw(r.name, s)
+		w.record(r.name, s)
 	}
 	return nil
 }
 
-func (w *world) lookAtSamples(ctx context.Context, c *client.Client) error {
+func (w *runner) observeSamples(ctx context.Context, c *client.Client) error {
 	for _, view := range []string{viewSamples, viewForState} {
-		s := seen{view: view, asked: client.Now()}
-		var answer []struct {
+		s := observation{view: view, requestedAt: client.Now()}
+		var resp []struct {
 			Metric map[string]string
 			Value  client.Point
 		}
-		if err := c.Query(ctx, view, s.asked, &answer); err != nil {
+		if err := c.Query(ctx, view, s.requestedAt, &resp); err != nil {
 			return err
 		}
 		byRule := map[string]map[string]string{}
-		for _, one := range answer {
+		for _, one := range resp {
 			name := one.Metric["alertname"]
 			byRule[name] = with(byRule[name], map[string]string{key(one.Metric): strconv.FormatFloat(one.Value.V, 'f', -1, 64)})
 		}
 		for _, r := range w.rules() {
 			s.text = key(with(byRule[r.name]))
-			w.saw(r.name, s)
+			w.record(r.name, s)
 		}
 	}
 	return nil
 }
 
-func (s *story) rules() (all []*rule) {
+func (s *scenario) rules() (all []*rule) {
 	for _, g := range s.groups {
 		all = append(all, g.rules...)
 	}
