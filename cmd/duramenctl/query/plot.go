@@ -84,7 +84,7 @@ func writePlot(env cli.Env, value model.Value, rng queryRange, width, height int
 }
 
 // plottable returns up to maxLines series of m that have at least one finite float sample. The
-// returned series contain only the finite samples. notes tells the user which data was omitted.
+// returned series contain only the finite samples. notes describes the omitted data for the user.
 func plottable(m model.Matrix) (lines []*model.SampleStream, notes string) {
 	histograms, infinite, more := 0, 0, 0
 	for _, s := range m {
