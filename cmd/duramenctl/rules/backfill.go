@@ -196,18 +196,18 @@ func (p *backfiller) check() (err error) {
 	for i, r := range p.rules {
 		rule := r.Rules()[0]
 		reject := func(format string, args ...any) {
-			err = fmt.Errorf("rule %s cannot be backfilled because it "+format+": name the rules that can", append([]any{rule.Name()}, args...)...)
+			err = fmt.Errorf("rule %s cannot be backfilled because it "+format+"; select the other rules by name", append([]any{rule.Name()}, args...)...)
 		}
 		for _, name := range []string{"start()", "end()", "step()", "range()"} {
 			if strings.Contains(rule.Query().String(), name) {
-				reject("has %s", name)
+				reject("uses %s", name)
 			}
 		}
 		for _, selector := range parser.ExtractSelectors(rule.Query()) {
 			for _, m := range selector {
 				for _, later := range p.rules[i:] {
 					if name := later.Rules()[0].Name(); m.Name == model.MetricNameLabel && m.Matches(name) {
-						reject("needs %s of the evaluation before", name)
+						reject("reads %s from the previous evaluation", name)
 					}
 				}
 			}
