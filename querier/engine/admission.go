@@ -15,23 +15,26 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// retryQueued is how long a client waits before it sends again what its tenant's full queue did not take.
+// queueFullRetryAfter is the Retry-After duration of a query that is rejected because its tenant's
+// queue is full.
 const retryQueued = 5 * time.Second
 
-// permits bound how many queries run at a time. The next one is for the tenant with the fewest running. Queries that need the
-// store are slow: when it hangs, those over recent samples go on.
+// slotPool limits the number of concurrent queries. A free slot goes to the waiting tenant with the
+// fewest running queries. Queries that read the bucket are admitted as slow and cannot take all
+// slots, so that queries of recent samples continue if the bucket hangs.
 type permits struct {
 	*admission.Semaphore
-	what    string // that runs, for errors
+	what    string // the kind of queries, for error messages
 	refused prometheus.Counter
 }
 
-// acquire waits for a permit until ctx ends. A tenant with too many that wait already gets an error of kind Limited. A wait that
-// ends without a permit is Unavailable, or Canceled when the client went away.
+// acquire waits for a slot until ctx is done. The error has kind Limited if the tenant's queue is
+// full, Unavailable if the deadline expires, and Canceled if ctx is canceled.
 func (p *permits) acquire(ctx context.Context, tenantID string, slow bool) (release func(), err error) {
 	_, span := tracing.Start(ctx, "querier.wait_for_permit")
 	defer span.End()
 	defer readcost.Of(ctx).Wait(readcost.ConcurrencySlot)()
+
 	release, err = p.Acquire(ctx, admission.Request{Tenant: tenantID, Slow: slow})
 	var full *admission.QueueFullError
 	switch {
@@ -57,12 +60,14 @@ func newPermits(what string, n int, limits Limits, m *metrics, running prometheu
 	})}
 }
 
-// memoryClasses bound what a query holds in memory. All queries begin small: half of the memory for queries is divided among all
-// permits. One that turns out to need more gives its permit back, waits for one of a few large ones, among which the other half
-// is divided, and is carried out again. What is too much for that is refused. So however many large queries there are, they take
-// turns, and small ones go on beside them.
+// memoryClasses holds the memory limits of small and large queries.
+//
+// Every query starts as a small query. Half of the query memory is divided among the regular slots,
+// and the other half among a few large slots. A query that exceeds the small limit releases its
+// slot, waits for a large slot and runs again. A query that exceeds the large limit is rejected.
+// Large queries therefore wait for each other without blocking small queries.
 type memoryClasses struct {
-	small, large int64 // bytes; 0 is no bound
+	small, large int64 // bytes per query; 0 means no limit
 	largePermits int
 }
 
@@ -74,15 +79,17 @@ func newMemoryClasses(memory int64, n int) memoryClasses {
 	return memoryClasses{small: memory / 2 / int64(n), large: memory / 2 / int64(few), largePermits: few}
 }
 
-// lane is where queries wait for one another, and what memory they have together.
+// lane is a group of queries that share concurrency slots and memory. API queries and rule queries
+// have separate lanes.
 type lane struct {
 	memoryClasses memoryClasses
 	queries       *permits
 	largeQueries  *permits
-	small, large  *promql.Engine // by the memory class of a query
+	small, large  *promql.Engine // engines with the sample limit of each memory class
 }
 
-// newLane returns one for n queries at a time. Without a bound of memory there is one class of them.
+// newLane returns a lane for n concurrent queries that share memory bytes. If memory is 0, there is
+// no memory limit and no pool of large slots.
 func (e *Engine) newLane(n int, memory int64, queries *permits, large func(n int) *permits) lane {
 	l := lane{memoryClasses: newMemoryClasses(memory, n), queries: queries}
 	l.large = e.newPromQLEngine(l.memoryClasses.large)
@@ -94,21 +101,26 @@ func (e *Engine) newLane(n int, memory int64, queries *permits, large func(n int
 	return l
 }
 
-// permit is the permit of a query and the memory that goes with it. It is for one goroutine.
+// slot is the concurrency slot that one query holds. It also determines the query's memory limit.
+// It is not safe for concurrent use.
 type permit struct {
 	lane        *lane
 	tenantID    string
 	slow, large bool
-	release     func() // nil for a caller that is not bounded until its query is large
+	// Nil while no slot is held; a query that was not admitted takes a slot only when it becomes
+	// large.
+	release func()
 }
 
+// release returns the slot to its pool, if a slot is held.
 func (p *permit) giveBack() {
 	if p.release != nil {
 		p.release()
 	}
 }
 
-// bytes returns what the query may hold; 0 is no bound.
+// memoryLimit returns the number of bytes that the query may hold, or 0 if there is no limit. The
+// receiver may be nil.
 func (p *permit) bytes() int64 {
 	switch {
 	case p == nil:
@@ -120,7 +132,8 @@ func (p *permit) bytes() int64 {
 	}
 }
 
-// exchange changes the permit for another. The query holds none while it waits.
+// exchange releases the current slot and waits for a slot of the given class. The query holds no
+// slot while it waits.
 func (p *permit) exchange(ctx context.Context, slow, large bool) (err error) {
 	p.giveBack()
 	from := p.lane.queries

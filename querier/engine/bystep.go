@@ -9,22 +9,28 @@ import (
 	"github.com/prometheus/prometheus/promql/parser"
 )
 
-// orderMatters are aggregations whose value may depend on the order of their series: by the last bit, or by who is first of equals.
+// orderSensitiveAggregations are the aggregations whose result can depend on the order of their
+// input series, through floating-point rounding or through tie-breaking.
 var orderMatters = []parser.ItemType{
 	parser.SUM, parser.AVG, parser.STDDEV, parser.STDVAR, parser.TOPK, parser.BOTTOMK, parser.LIMITK,
 }
 
-// evaluatedByStep reports whether the value of an expression at a step depends on nothing but the step and the samples around it.
+// isSplittable reports whether a range query yields the same result if its time range is evaluated
+// in parts. This requires that the value at each step depends only on the step's time and on the
+// samples around it. Expressions without a selector are reported as not splittable.
 func evaluatedByStep(text string, e parser.Expr) bool {
 	for item := range lex(text) {
 		switch item.Typ {
-		case parser.AT, parser.START, parser.END, parser.RANGE: // of the query
+		// These can refer to the start, end or length of the whole query.
+		case parser.AT, parser.START, parser.END, parser.RANGE:
 			return false
 		}
 	}
+
 	selects, alike := false, true
 	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
-		// The engine refuses series that become equal without their names, however far apart in time they are.
+		// Within a range, the Prometheus engine rejects series whose labels become equal, even if
+		// their samples are far apart in time. Evaluating only a part could miss that error.
 		inRange := slices.ContainsFunc(path, func(n parser.Node) bool {
 			switch n.(type) {
 			case *parser.MatrixSelector, *parser.SubqueryExpr:
@@ -51,7 +57,9 @@ func evaluatedByStep(text string, e parser.Expr) bool {
 	return selects && alike
 }
 
-// notesByStep reports whether what the engine notes about histogram_quantile is about one call, which is evaluated once for each step.
+// hasMergeableAnnotations reports whether the histogram_quantile annotations of e can be merged
+// across sub-ranges. This is the case if e has exactly one such call, and the call is evaluated
+// once per step.
 func notesByStep(e parser.Expr) bool {
 	const name = "histogram_quantile"
 	calls := strings.Count(e.String(), name)
@@ -65,8 +73,9 @@ func notesByStep(e parser.Expr) bool {
 	return calls == 1
 }
 
-// orderedByGroup reports whether the order of an expression's series depends on the time asked for, as that in which groups have their
-// first series. Selectors have the order of labels, and what the engine computes step by step has any.
+// orderDependsOnRange reports whether the order of an expression's series depends on the queried
+// time range. For example, an aggregation orders its groups by their first input series. Selectors
+// return series sorted by labels, and operators that are evaluated step by step guarantee no order.
 func orderedByGroup(e parser.Expr) bool {
 	switch n := e.(type) {
 	case *parser.AggregateExpr:
@@ -75,11 +84,13 @@ func orderedByGroup(e parser.Expr) bool {
 		}, n.Op)
 	case *parser.ParenExpr:
 		return orderedByGroup(n.Expr)
-	case *parser.UnaryExpr: // any order when series have become equal, else that of before
+	case *parser.UnaryExpr: // The order is arbitrary if label sets become equal, and unchanged otherwise.
 		return true
 	case *parser.SubqueryExpr:
 		return orderedByGroup(n.Expr)
-	case *parser.Call: // functions over a subquery keep the order, label_replace and label_join are as UnaryExpr
+	// Functions over a subquery keep its order. label_replace and label_join behave like a
+	// UnaryExpr.
+	case *parser.Call:
 		return strings.HasPrefix(n.Func.Name, "label_") || slices.ContainsFunc(n.Args, func(arg parser.Expr) bool {
 			_, subquery := arg.(*parser.SubqueryExpr)
 			return subquery && orderedByGroup(arg)

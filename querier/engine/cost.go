@@ -16,53 +16,61 @@ import (
 )
 
 const (
-	// maxVisits bounds the steps of a subquery that one function goes through for one series, over all windows. The engine
-	// looks at its context only between two series: this many take some ten seconds, or half a minute where they are sorted.
+	// maxVisits limits the subquery steps that one function visits for one series, summed over all
+	// windows. The Prometheus engine checks for cancellation only between series. This many visits
+	// take about 10 seconds, or 30 seconds if the function sorts.
 	maxVisits = 4e9
-	// sortFactor is how much longer a function takes that sorts each window.
+	// sortFactor is the relative cost of a function that sorts each window.
 	sortFactor = 16
-	// maxGroups bounds cost.groups.
+	// maxGroups is the limit for cost.groups.
 	maxGroups = 4 << 20
-	// maxPart bounds the part of an expression in an error, in bytes.
+	// maxExcerptBytes limits the length of an expression that is quoted in an error.
 	maxPart = 200
 )
 
-// cost is what the evaluation of an expression takes that does not follow from the samples that it selects. It is estimated
-// from the expression alone.
+// cost estimates the time and memory that a PromQL expression needs in addition to the samples that
+// it selects. It is computed from the expression alone.
 type cost struct {
-	// steps is the most steps that the engine evaluates at a time: those of a subquery and of all around it. For each it
-	// keeps two counters and mostly a sample, whatever the subquery selects. stepsOf is the innermost subquery of them.
+	// steps is the highest number of steps that the Prometheus engine holds at once: the steps of a
+	// subquery plus the steps of all enclosing expressions. The engine keeps two counters and
+	// usually a sample per step, even if the subquery selects nothing. stepsOf is the innermost of
+	// these subqueries.
 	steps   int64
 	stepsOf parser.Expr
-	// visits is the most steps of a subquery that a function goes through for one series. visitsOf is the function.
+	// visits is the highest number of subquery steps that one function call visits for one series.
+	// visitsOf is that call.
 	visits   float64
 	visitsOf parser.Expr
-	// longWindow says that a window over stored samples is so long, and evaluated so often, that it has to be interrupted.
+	// longWindow is true if a range selector is so long, and evaluated so often, that its iterators
+	// must check for cancellation.
 	longWindow bool
-	// seriesPerStep says that each step may have series of its own, by count_values or histogram_quantiles.
+	// seriesPerStep is true if count_values or histogram_quantiles can create new series at every
+	// step.
 	seriesPerStep bool
-	// labels is what functions make of the labels of one series, with their names.
+	// labels is the size of the labels, including their names, that functions add to one series.
 	labels length
-	// matching is how many letters label_replace matches for one series, times the instructions of its regular expression.
+	// matching is the regex work of label_replace for one series: the input length multiplied by
+	// the number of instructions.
 	matching length
-	// groups is the most that a regular expression of label_replace has, times its instructions: matching keeps 16 bytes for
-	// each.
+	// groups is the largest product of capture groups and instructions among the regular
+	// expressions of label_replace. Matching needs 16 bytes per unit.
 	groups int
-	// tops are what keeps a list for each group: aggregations, and info.
+	// groupBuffers lists the operations that allocate a buffer per group: topk, bottomk, limitk and
+	// info.
 	tops []top
 
-	subqueryStep time.Duration // of subqueries that have no step of their own
+	subqueryStep time.Duration // default step of subqueries
 }
 
-// grid is the time over which an expression is evaluated, in milliseconds.
+// grid is the duration and step of an evaluation, in milliseconds.
 type grid struct{ span, interval int64 }
 
 func (g grid) steps() int64 { return max(0, g.span)/max(1, g.interval) + 1 }
 
-// costOf estimates the cost of a statement that the engine has prepared.
+// estimateCost returns the cost of a statement that the Prometheus engine has preprocessed.
 func costOf(s *parser.EvalStmt, subqueryStep time.Duration) *cost {
 	c := &cost{subqueryStep: subqueryStep}
-	// The engine computes times like this, also where nanoseconds overflow.
+	// Convert the times as the Prometheus engine does, including any overflow of nanoseconds.
 	ms := int64(time.Millisecond)
 	g := grid{s.End.UnixNano()/ms - s.Start.UnixNano()/ms, s.Interval.Milliseconds()}
 	c.steps, c.stepsOf = g.steps(), s.Expr
@@ -72,8 +80,8 @@ func costOf(s *parser.EvalStmt, subqueryStep time.Duration) *cost {
 	return c
 }
 
-// walk adds the cost of an expression that is evaluated over g, while the engine holds so many steps of it and of what is
-// around it. It returns the labels that functions make in it.
+// walk adds the cost of evaluating e over g. held is the number of steps that the engine holds for
+// e and its enclosing expressions. walk returns the labels that functions create within e.
 func (c *cost) walk(e parser.Expr, g grid, held int64) (made madeLabels) {
 	switch n := e.(type) {
 	case *parser.StepInvariantExpr:
@@ -86,9 +94,11 @@ func (c *cost) walk(e parser.Expr, g grid, held int64) (made madeLabels) {
 	case *parser.Call:
 		c.windows(n, g)
 	}
+
 	for child := range parser.ChildrenIter(e) {
 		made = made.merge(c.walk(child.(parser.Expr), g, held)) //nolint:forcetypeassert // an expression has no others
 	}
+
 	switch n := e.(type) {
 	case *parser.AggregateExpr:
 		return c.aggregation(n, made)
@@ -104,7 +114,8 @@ func (c *cost) walk(e parser.Expr, g grid, held int64) (made madeLabels) {
 	return made
 }
 
-// subqueryGrid returns the grid of a subquery that is evaluated over g. An offset or a time of its own moves it as a whole.
+// subqueryGrid returns the grid of a subquery that is evaluated over g. An offset or @ modifier
+// only shifts the grid, so it is ignored.
 func (c *cost) subqueryGrid(g grid, n *parser.SubqueryExpr) grid {
 	interval := n.Step.Milliseconds()
 	if n.Step == 0 {
@@ -113,7 +124,7 @@ func (c *cost) subqueryGrid(g grid, n *parser.SubqueryExpr) grid {
 	return grid{max(0, g.span) + n.Range.Milliseconds(), interval}
 }
 
-// windows adds what a function over a range goes through.
+// addWindows adds the cost of the range and subquery arguments of a function call.
 func (c *cost) windows(call *parser.Call, g grid) {
 	factor := 1.0
 	if call.Func.Name == "quantile_over_time" || call.Func.Name == "mad_over_time" {
@@ -127,13 +138,14 @@ func (c *cost) windows(call *parser.Call, g grid) {
 				c.visits, c.visitsOf = visits, call
 			}
 		case *parser.MatrixSelector:
-			// At a sample each second a tenth of a second passes between two looks at the context.
+			// With one sample per second, 1e8 samples take about 100 ms between two cancellation
+			// checks.
 			c.longWindow = c.longWindow || factor*float64(g.steps())*n.Range.Seconds() > 1e8
 		}
 	}
 }
 
-// function adds what a function makes of the series that are selected, and returns the labels after it.
+// addFunction adds the cost of a function call, and returns the created labels after the call.
 func (c *cost) function(n *parser.Call, made madeLabels) madeLabels {
 	arg := func(i int) string { return text(n.Args[i]) }
 	switch n.Func.Name {
@@ -144,7 +156,7 @@ func (c *cost) function(n *parser.Call, made madeLabels) madeLabels {
 		return made.set(arg(1), length{bytes: numberBytes})
 	case "info":
 		several := func(m *labels.Matcher) bool { return m.Name == labels.MetricName && m.Type != labels.MatchEqual }
-		if len(n.Args) > 1 { // a text for each series and each name
+		if len(n.Args) > 1 { // info keeps a signature for each pair of series and info metric name.
 			if selector, ok := n.Args[1].(*parser.VectorSelector); ok && slices.ContainsFunc(selector.LabelMatchers, several) {
 				c.tops = append(c.tops, top{k: math.Inf(1), size: infoBytes, labels: []string{labels.MetricName}})
 			}
@@ -152,7 +164,8 @@ func (c *cost) function(n *parser.Call, made madeLabels) madeLabels {
 		return made.set("", length{copies: infoLabels})
 	case "label_replace":
 		source, l := made.of(arg(3)), length{bytes: float64(len(arg(2)))}
-		if re, err := syntax.Parse(arg(4), syntax.Perl|syntax.DotNL); err == nil { // else the engine refuses it
+		// The Prometheus engine rejects invalid patterns.
+		if re, err := syntax.Parse(arg(4), syntax.Perl|syntax.DotNL); err == nil {
 			size := instructions(re)
 			c.groups = max(c.groups, size*re.MaxCap())
 			c.matching = c.matching.plus(source.times(size * (1 + re.MaxCap()/4)))
@@ -169,7 +182,8 @@ func (c *cost) function(n *parser.Call, made madeLabels) madeLabels {
 	return made
 }
 
-// aggregation adds what an aggregation keeps beside its result, and returns the labels after it.
+// addAggregation adds the memory that an aggregation needs in addition to its result, and returns
+// the created labels after the aggregation.
 func (c *cost) aggregation(n *parser.AggregateExpr, made madeLabels) madeLabels {
 	switch n.Op { //nolint:exhaustive // the others keep a value for each group
 	case parser.COUNT_VALUES:
@@ -186,7 +200,8 @@ func (c *cost) aggregation(n *parser.AggregateExpr, made madeLabels) madeLabels 
 	return made
 }
 
-// check refuses what is too costly for any query. most is how many steps one may have.
+// check returns an error if the expression is too expensive even for a large query. maxSteps is the
+// limit for c.steps.
 func (c *cost) check(most int64) error {
 	switch {
 	case c.steps > most:
@@ -203,8 +218,9 @@ func (c *cost) check(most int64) error {
 	return nil
 }
 
-// fits reports by errMemory that a query needs more than its permit allows, whatever it selects. 0 is no bound. What matches too
-// much is refused as well.
+// checkMemory returns a memoryLimitError if the expression needs more than limit bytes before it
+// selects any series. A limit of 0 means no limit. It also returns an error if the regular
+// expressions of label_replace are too expensive.
 func (c *cost) fits(most int64) error {
 	g := newGrowth(c)
 	if err := g.matching(); err != nil {
@@ -217,7 +233,7 @@ func (c *cost) fits(most int64) error {
 	return nil
 }
 
-// part returns the text of an expression, or its beginning.
+// excerpt returns the text of an expression, truncated to maxExcerptBytes.
 func part(e parser.Expr) string {
 	text := e.String()
 	if len(text) > maxPart {
@@ -226,7 +242,7 @@ func part(e parser.Expr) string {
 	return text
 }
 
-// literal returns the number that an expression consists of, and the largest there is for any other.
+// numberLiteral returns the value of e if e is a number literal, and +Inf otherwise.
 func literal(e parser.Expr) float64 {
 	if n, ok := bare(e).(*parser.NumberLiteral); ok {
 		return n.Val
@@ -234,7 +250,7 @@ func literal(e parser.Expr) float64 {
 	return math.Inf(1)
 }
 
-// text returns the string that an expression consists of.
+// stringLiteral returns the value of e if e is a string literal, and "" otherwise.
 func text(e parser.Expr) string {
 	if n, ok := bare(e).(*parser.StringLiteral); ok {
 		return n.Val
@@ -242,6 +258,7 @@ func text(e parser.Expr) string {
 	return ""
 }
 
+// unwrapExpr removes parentheses and step-invariant wrappers from e.
 func bare(e parser.Expr) parser.Expr {
 	switch n := e.(type) {
 	case *parser.ParenExpr:
@@ -253,20 +270,24 @@ func bare(e parser.Expr) parser.Expr {
 }
 
 const (
-	// fewTop is how many series a group of topk may keep without being counted.
+	// maxUncountedK is the largest k of topk, bottomk and limitk whose buffers are too small to be
+	// counted.
 	fewTop = 10
-	// topBytes is what the engine reserves for each of them, in every group, whether the group has so many series or not.
+	// topBytes is the memory that topk, bottomk and limitk reserve per series in each group, even
+	// if the group has fewer than k series.
 	topBytes = 72
-	// infoBytes is what info keeps for a series and the name of an info metric: the labels by which they match.
+	// infoBytes is the memory that info needs for the identifying labels of one series and one info
+	// metric name.
 	infoBytes = 150
-	// infoLabels is how many labels info is taken to add to a series.
+	// infoLabels is the assumed number of labels that info adds to a series.
 	infoLabels = 16
-	// numberBytes is the length of a label that count_values makes of a number.
+	// numberBytes is the assumed length of a label value that holds a formatted number, as in
+	// count_values.
 	numberBytes = 32
 )
 
-// length bounds the length of a label that a function makes: so many copies of the longest label that is selected, and
-// bytes.
+// labelSize is an upper bound for the size of a label that a function creates: a number of copies
+// of the series' longest label value, plus a constant number of bytes.
 type length struct{ copies, bytes float64 }
 
 func (l length) plus(m length) length { return length{l.copies + m.copies, l.bytes + m.bytes} }
@@ -280,7 +301,8 @@ func (l length) times(n int) length {
 
 func (l length) max(m length) length { return length{max(l.copies, m.copies), max(l.bytes, m.bytes)} }
 
-// madeLabels are labels that functions make, by their names. All others are as they were selected.
+// createdLabels maps the names of the labels that functions create to their sizes. All other labels
+// keep the size that they had when they were selected.
 type madeLabels map[string]length
 
 func (m madeLabels) of(name string) length {
@@ -290,7 +312,8 @@ func (m madeLabels) of(name string) length {
 	return length{copies: 1}
 }
 
-// set returns m with one more label. A series may keep the one that it had.
+// set records a created label and returns the map. It keeps the larger size if the label exists,
+// because a series may keep its previous value.
 func (m madeLabels) set(name string, l length) madeLabels {
 	if m == nil {
 		m = madeLabels{}
@@ -311,13 +334,15 @@ func (m madeLabels) merge(other madeLabels) madeLabels {
 
 var templateReference = regexp.MustCompile(`\$(?:\$|([\pL\p{Nd}_]+)|\{([\pL\p{Nd}_]+)\})`)
 
-// repeated returns how often a template of label_replace has a part of the source at most. Groups that stand beside one
-// another have different parts; those within another have the same.
+// maxSourceCopies returns the maximum number of times that a label_replace template can repeat any
+// byte of the source label. Sibling capture groups match different bytes, but nested groups match
+// the same bytes.
 func repeated(template string, re *syntax.Regexp) int {
 	references := map[string]int{}
 	for _, found := range templateReference.FindAllStringSubmatch(template, -1) {
 		references[found[1]+found[2]]++
 	}
+
 	var deepest func(re *syntax.Regexp) int
 	deepest = func(re *syntax.Regexp) (n int) {
 		for _, sub := range re.Sub {
@@ -334,24 +359,27 @@ func repeated(template string, re *syntax.Regexp) int {
 	return references["0"] + deepest(re)
 }
 
-// top reserves a list of k series for each of its groups, or of all series when these are fewer.
+// groupBuffer describes an operation that reserves k entries per group, or one entry per input
+// series if there are fewer than k series.
 type top struct {
-	k, size float64  // places, and bytes of each
-	labels  []string // sorted
+	k, size float64  // entries per group, and bytes per entry
+	labels  []string // grouping labels, sorted
 	without bool
-	own     bool // a function makes a label of the groups: each series may have its own
+	own     bool // true if a function creates a grouping label, so that each series may form its own group
 }
 
-// growth adds up what functions make of the series of one query.
+// growth estimates the memory and regex work that the functions of a query need for the series
+// selected so far.
 type growth struct {
 	cost    cost
 	series  int
-	longest int                   // label of each added up, in bytes
-	groups  []map[uint64]struct{} // of each top
+	longest int                   // sum of the longest label value of each series, in bytes
+	groups  []map[uint64]struct{} // hashes of the groups of each groupBuffer
 	buf     []byte
 }
 
-// newGrowth begins with the series that an expression makes by itself.
+// newGrowth returns a growth that accounts for the series that the expression creates without
+// selecting any.
 func newGrowth(c *cost) growth {
 	g := growth{cost: *c, series: 1, groups: make([]map[uint64]struct{}, len(c.tops))}
 	if c.seriesPerStep {
@@ -361,15 +389,18 @@ func newGrowth(c *cost) growth {
 	return g
 }
 
-// add counts a series that is selected.
+// add accounts for a selected series.
 func (g *growth) add(lset labels.Labels) {
-	if g.cost.labels == (length{}) && len(g.cost.tops) == 0 { // label_replace makes a label
+	// This also rules out label_replace, which always creates a label.
+	if g.cost.labels == (length{}) && len(g.cost.tops) == 0 {
 		return
 	}
+
 	g.series++
 	longest := numberBytes
 	lset.Range(func(l labels.Label) { longest = max(longest, len(l.Value)) })
 	g.longest += longest
+
 	for i, t := range g.cost.tops {
 		if g.groups[i] == nil {
 			g.groups[i] = map[uint64]struct{}{}
@@ -384,7 +415,8 @@ func (g *growth) add(lset labels.Labels) {
 	}
 }
 
-// matching refuses what label_replace would match for all series so far: the engine does not look at its context meanwhile.
+// checkMatching returns an error if label_replace would do too much regex work for the series so
+// far. The Prometheus engine does not check for cancellation during this work.
 func (g *growth) matching() error {
 	if steps := g.matched(); steps > maxVisits {
 		return errkind.New(errkind.Unprocessable, "the regular expressions of label_replace take %.0f steps or more; the limit is "+
@@ -393,12 +425,12 @@ func (g *growth) matching() error {
 	return nil
 }
 
-// matched returns how many steps label_replace matches for all series so far.
+// matchSteps returns the regex work of label_replace for the series so far.
 func (g *growth) matched() float64 {
 	return g.cost.matching.copies*float64(g.longest) + g.cost.matching.bytes*float64(g.series)
 }
 
-// bytes returns what functions make of all series so far.
+// bytes returns the memory of created labels and group buffers for the series so far.
 func (g *growth) bytes() int64 {
 	total := g.cost.labels.copies*float64(g.longest) + g.cost.labels.bytes*float64(g.series)
 	for i, t := range g.cost.tops {

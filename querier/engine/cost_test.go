@@ -21,12 +21,13 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// estimated returns the cost of an expression at so many steps of a minute.
+// parseCost returns the cost of an expression that is evaluated at the given number of one-minute
+// steps.
 func estimated(t testing.TB, text string, steps int) *cost {
 	return costOf(stated(t, text, steps), time.Minute)
 }
 
-// stated returns an expression as the engine prepares it for so many steps of a minute.
+// parseStatement parses and preprocesses an expression for the given number of one-minute steps.
 func stated(t testing.TB, text string, steps int) *parser.EvalStmt {
 	t.Helper()
 	end := now.Add(time.Duration(steps-1) * time.Minute)
@@ -40,7 +41,7 @@ func stated(t testing.TB, text string, steps int) *parser.EvalStmt {
 func TestStepsOfSubqueries(t *testing.T) {
 	for _, c := range []struct {
 		query string
-		at    int // steps of the result
+		at    int // steps of the query itself
 		steps int64
 	}{
 		{"up", 1, 1},
@@ -49,14 +50,17 @@ func TestStepsOfSubqueries(t *testing.T) {
 		{"max_over_time(up[1h:1m])", 61, 61 + 121},
 		{"max_over_time(up[1h])", 61, 61},
 		{"max_over_time(up[1h:1m] offset 1y)", 61, 61 + 121},
-		{"max_over_time(up[1h:1m] @ 0)", 61, 61 + 61},                            // once
-		{"predict_linear(up[1h:1m] @ 0, 60)", 61, 61 + 121},                      // the engine does it for the whole range
-		{"max_over_time(up[1h:])", 1, 1 + 61},                                    // a minute is the default
-		{"max_over_time(max_over_time(up[1h:1m])[1h:1m])", 1, 1 + 61 + 121},      // the outer one is held meanwhile
-		{"max_over_time(up[1h:1m]) + max_over_time(up[2h:1m])", 1, 1 + 121},      // one after the other
-		{"max_over_time(up[1h*2:1m*2])", 1, 1 + 61},                              // durations are computed before
-		{"(max_over_time(up[1h:1m] @ 0))[1h:1m]", 1, 1 + 61 + 61},                // once, while the outer one is held
-		{"avg_over_time((sum by (a) (rate(up[5m])))[30d:1h])", 1, 1 + 30*24 + 1}, // what dashboards do
+		{"max_over_time(up[1h:1m] @ 0)", 61, 61 + 61},       // evaluated once
+		{"predict_linear(up[1h:1m] @ 0, 60)", 61, 61 + 121}, // evaluated for the whole range
+		{"max_over_time(up[1h:])", 1, 1 + 61},               // default step of one minute
+		// The outer subquery is held during the inner subquery.
+		{"max_over_time(max_over_time(up[1h:1m])[1h:1m])", 1, 1 + 61 + 121},
+		{"max_over_time(up[1h:1m]) + max_over_time(up[2h:1m])", 1, 1 + 121}, // evaluated sequentially
+		// Duration expressions are resolved first.
+		{"max_over_time(up[1h*2:1m*2])", 1, 1 + 61},
+		// Evaluated once while the outer subquery is held.
+		{"(max_over_time(up[1h:1m] @ 0))[1h:1m]", 1, 1 + 61 + 61},
+		{"avg_over_time((sum by (a) (rate(up[5m])))[30d:1h])", 1, 1 + 30*24 + 1}, // typical dashboard query
 	} {
 		require.Equal(t, c.steps, estimated(t, c.query, c.at).steps, "%s at %d steps", c.query, c.at)
 	}
@@ -71,14 +75,14 @@ func TestLabelsThatFunctionsMake(t *testing.T) {
 		{"up", length{}},
 		{`label_replace(up, "a", "$1-x", "b", "(.*)")`, length{1, 5}},
 		{`label_replace(up, "a", "$1$1$0", "b", "(.*)")`, length{3, 7}},
-		{`label_replace(up, "a", "$1:$2", "b", "(.*):(.*)")`, length{1, 6}}, // the groups share the label
+		{`label_replace(up, "a", "$1:$2", "b", "(.*):(.*)")`, length{1, 6}}, // Sibling groups match different bytes.
 		{`label_replace(up, "a", "${x}$2$$", "b", "(?P<x>a(.*))")`, length{2, 9}},
 		{`label_replace(label_replace(up, "a", "$1", "b", "(.*)"), "b", "$1", "a", "(.*)")`, length{2, 8}},
 		{strings.ReplaceAll(join, "%", "up"), length{2, 3}},
 		{strings.ReplaceAll(join, "%", strings.ReplaceAll(join, "%", "up")), length{4, 7}},
 		{`label_join(up, "a", "-", "a", "a") or label_join(up, "a", "-", "a", "a")`, length{2, 3}},
 		{"a * on (x) group_left (b, c) d", length{2, 2}},
-		{`label_join(up, "a long name", "", "a")`, length{1, 11}}, // each series has its own copy of the name
+		{`label_join(up, "a long name", "", "a")`, length{1, 11}}, // Each series has its own copy of the name.
 		{`count_values("version", up)`, length{0, numberBytes + 7}},
 		{`histogram_quantiles(up, "q", 0.5)`, length{0, numberBytes + 1}},
 	} {
@@ -97,19 +101,22 @@ func TestSeriesThatEachStepMayHave(t *testing.T) {
 	}
 }
 
-// TestTopReservesForEachGroup: the engine reserves k places, or as many as there are series, for each group.
+// The Prometheus engine reserves k entries per group, or one per series if there are fewer series.
 func TestTopReservesForEachGroup(t *testing.T) {
 	for query, bytes := range map[string]int64{
-		"topk by (pod) (1e9, up)":                   101 * 100 * topBytes, // one more stands for those that nobody selects
-		"topk by (job) (1e9, up)":                   101 * 2 * topBytes,
-		"bottomk without (pod, job) (50, up)":       50 * topBytes,
-		"limitk without (job) (scalar(up), up)":     101 * 100 * topBytes,
-		"topk (1e9, up)":                            0, // one list
-		"topk by (pod) (5, up)":                     0,
-		`topk by (x) (20, label_join(up, "x", ""))`: 101*20*topBytes + 101,                        // and the name of x
-		`info(up, {__name__=~".+_info"})`:           101*3*infoBytes + 101*infoLabels*numberBytes, // for as many names as are selected
-		`info(up, {__name__="build_info"})`:         101 * infoLabels * numberBytes,
-		"info(up)":                                  101 * infoLabels * numberBytes,
+		// The extra series is the series that the expression can create itself.
+		"topk by (pod) (1e9, up)":               101 * 100 * topBytes,
+		"topk by (job) (1e9, up)":               101 * 2 * topBytes,
+		"bottomk without (pod, job) (50, up)":   50 * topBytes,
+		"limitk without (job) (scalar(up), up)": 101 * 100 * topBytes,
+		"topk (1e9, up)":                        0, // only one group
+		"topk by (pod) (5, up)":                 0,
+		// Plus the label name x.
+		`topk by (x) (20, label_join(up, "x", ""))`: 101*20*topBytes + 101,
+		// One entry per selected metric name.
+		`info(up, {__name__=~".+_info"})`:   101*3*infoBytes + 101*infoLabels*numberBytes,
+		`info(up, {__name__="build_info"})`: 101 * infoLabels * numberBytes,
+		"info(up)":                          101 * infoLabels * numberBytes,
 	} {
 		g := newGrowth(estimated(t, query, 1))
 		for i := range 100 {
@@ -119,7 +126,7 @@ func TestTopReservesForEachGroup(t *testing.T) {
 	}
 }
 
-// TestOneLongLabel of one series counts once.
+// A long label value of one series must not be charged to every series.
 func TestOneLongLabel(t *testing.T) {
 	g := newGrowth(estimated(t, `label_join(up, "a", "", "a")`, 1))
 	g.add(labels.FromStrings("a", strings.Repeat("x", 1<<20)))
@@ -129,7 +136,8 @@ func TestOneLongLabel(t *testing.T) {
 	require.Less(t, g.bytes(), int64(2<<20))
 }
 
-// TestMatchingIsBounded: a regular expression over long labels of many series ran for minutes, and no timeout ended it.
+// A regular expression over long labels of many series can run for minutes, and no timeout
+// interrupts it.
 func TestMatchingIsBounded(t *testing.T) {
 	for query, ok := range map[string]bool{
 		`label_replace(up, "a", "$1", "pod", "(.*)-[0-9a-f]{8,10}-[a-z0-9]{5}")`:                                               true,
@@ -149,7 +157,7 @@ func TestMatchingIsBounded(t *testing.T) {
 	}
 }
 
-// TestUpstreamScriptsAreNotTooCostly: neither bound is met by a query of Prometheus' own tests.
+// No query in the PromQL test suite of Prometheus may exceed the cost limits.
 func TestUpstreamScriptsAreNotTooCostly(t *testing.T) {
 	folder, err := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.Dir}}", "github.com/prometheus/prometheus/promql/promqltest").Output()
 	require.NoError(t, err)
@@ -179,7 +187,7 @@ func TestUpstreamScriptsAreNotTooCostly(t *testing.T) {
 			n++
 			c := costOf(&parser.EvalStmt{Expr: expr, Start: start, End: end, Interval: times[2]}, time.Minute)
 			require.NoError(t, c.check(100_000), m[0])
-			require.NoError(t, c.fits(4<<20), m[0]) // a small query of half a gigabyte
+			require.NoError(t, c.fits(4<<20), m[0]) // the limit of a small query in a process with 512 MB
 		}
 	}
 	require.Greater(t, n, 1000)

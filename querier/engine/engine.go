@@ -55,13 +55,13 @@ type Engine struct {
 	parser   parser.Parser
 	features features.Collector
 
-	lane              // of whatever is asked by HTTP
-	rules    lane     // of rules, which neither wait for the others nor delay them
-	reads    *permits // remote reads; nil does not bound them
+	lane              // for API queries
+	rules    lane     // for rule queries, which neither wait for API queries nor delay them
+	reads    *permits // for remote reads; nil means no limit
 	guard    *guard
 	activity *activity.Queries
-	results  *resultcache.Cache   // nil when there is none
-	cores    *admission.Semaphore // for the leaves of all queries: tenants take turns
+	results  *resultcache.Cache   // nil if the result cache is disabled
+	cores    *admission.Semaphore // limits the CPU cores that evaluate leaves, across all queries
 }
 
 // New returns an Engine that reads from store. It starts no goroutine.
@@ -77,14 +77,17 @@ func New(
 		activity: activity.New(now),
 	}
 	promQL.RegisterFeatures(e.features)
+
 	if cfg.RemoteReadConcurrentLimit > 0 {
 		e.reads = newPermits("remote reads", cfg.RemoteReadConcurrentLimit, limits, m, m.reads)
 	}
-	// Names that are removed at the end make series equal over the whole range, and a block need not have the start timestamps that
+	// Two options disable the result cache. With delayed name removal, series can collide across
+	// the whole time range. With start timestamps, a block may lack start timestamps that the
 	// ingesters had.
 	if cfg.ResultCacheBytes > 0 && !cfg.EnablePromQLDelayedNameRemoval && !cfg.UseStartTimestamps {
 		e.results = resultcache.New(cfg.ResultCacheBytes, m.resultsEvicted)
 	}
+
 	e.lane = e.newLane(cfg.MaxConcurrent, cfg.MemoryBytes,
 		newPermits("queries", cfg.MaxConcurrent, limits, m, m.running),
 		func(n int) *permits { return newPermits("large queries", n, limits, m, m.large) })
@@ -94,7 +97,8 @@ func New(
 	return e
 }
 
-// newPromQLEngine returns an engine whose queries hold so many bytes of samples at most; 0 leaves it to the settings.
+// newPromQLEngine returns a Prometheus engine whose queries may hold the given number of bytes in
+// samples. If bytes is 0, only Config.MaxSamples applies.
 func (e *Engine) newPromQLEngine(bytes int64) *promql.Engine {
 	return promql.NewEngine(promql.EngineOpts{
 		Logger:                   e.log,
@@ -135,8 +139,9 @@ func (a queryable) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) 
 	return a.engine.NewQuery(Options{}).ChunkQuerier(mint, maxt)
 }
 
-// NewInstantQuery implements promql.QueryEngine. The query takes a concurrency slot only if it turns
-// out to be large. Leaves are used only if from is e.Queryable().
+// NewInstantQuery implements promql.QueryEngine. The query takes a concurrency slot only if it
+// turns out to be large. The optimized evaluation of package leaf is used only if from is
+// e.Queryable().
 func (e *Engine) NewInstantQuery(
 	ctx context.Context, from storage.Queryable, opts promql.QueryOpts, qs string, ts time.Time,
 ) (promql.Query, error) {

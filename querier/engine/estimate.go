@@ -11,7 +11,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// estimateTimeout bounds the wait for directories that are not in memory: whoever asks wants to know before it is done.
+// estimateTimeout limits how long an estimate may wait for a slot and for series index directories
+// that are not cached. An estimate is only useful if it arrives before the query's result.
 const estimateTimeout = 5 * time.Second
 
 // EstimateReads returns how much all selectors of a range query would read from blocks. It does not

@@ -20,33 +20,40 @@ const (
 	MaxOperators = 2000
 )
 
-// A regular expression is compiled when it is parsed, before anything of a query is bounded: "(a.){1000}" becomes thousands
-// of instructions of some 40 bytes, of which each may be gone through for each letter of each value. Go bounds one
-// expression to 128 MB; a request of ten megabytes could hold thousands of them.
+// These limits apply to all regular expressions of a request together. The PromQL parser compiles
+// regular expressions before any other limit applies. For example, "(a.){1000}" becomes thousands
+// of instructions of about 40 bytes, and each may run for every character of every label value. Go
+// limits one regular expression to 128 MB, but a 10 MB request could contain thousands.
 const (
-	// maxRegexBytes bounds the text of all regular expressions of a request, of which each character becomes an instruction or
-	// so: a second or two and 40 MB for each million. A dashboard's variable of 15,000 machines that is used twice has 1.4
-	// million.
+	// maxRegexBytes limits the total length of the regular expressions. Each character becomes
+	// about one instruction, and a million instructions cost 1 to 2 seconds and 40 MB. A dashboard
+	// variable with 15,000 hosts that is used twice has 1.4 million characters.
 	maxRegexBytes = 2 << 20
-	// maxRegexOperators bounds what is no letter in them, each of which takes 150 bytes when they are parsed.
+	// maxRegexOperators limits the total number of metacharacters. Each takes 150 bytes when
+	// parsed.
 	maxRegexOperators = 250_000
-	// maxRegexGrowth bounds by how many instructions all of them together are longer than their text.
+	// maxRegexGrowth limits by how much the number of instructions may exceed the number of
+	// characters.
 	maxRegexGrowth = 100_000
 )
 
-// CheckExpressions refuses a query, and the selectors beside it, that would cost too much before anything of it is evaluated.
+// CheckExpressions returns an error if parsing a query or its additional selectors would be too
+// expensive. It limits the query to maxOperators operators, and limits the size of all regular
+// expressions. Call it before the PromQL parser.
 func CheckExpressions(query string, most int, selectors ...string) error {
 	if n := operators(query); n > most {
 		return fmt.Errorf("invalid parameter \"query\": it has %d operators, parentheses and square brackets; "+
 			"at most %d are accepted", n, most)
 	}
+
 	var c regexCost
 	for _, text := range append([]string{query}, selectors...) {
 		for item := range lex(text) {
 			if item.Typ != parser.STRING {
 				continue
 			}
-			// Each string counts as if it were a regular expression: those of matchers and of label_replace are.
+			// Treat every string as a regular expression, because the lexer cannot determine how it
+			// is used.
 			if pattern, err := strutil.Unquote(item.Val); err == nil {
 				c.add(pattern)
 			}
@@ -55,7 +62,8 @@ func CheckExpressions(query string, most int, selectors ...string) error {
 	return c.err()
 }
 
-// lex yields the tokens of an expression, of text that cannot be lexed those up to the fault, where the parser ends as well.
+// lex returns an iterator over the tokens of a PromQL expression. It stops at the first lexical
+// error, as the parser does.
 func lex(text string) func(yield func(parser.Item) bool) {
 	return func(yield func(parser.Item) bool) {
 		var item parser.Item
@@ -68,7 +76,7 @@ func lex(text string) func(yield func(parser.Item) bool) {
 	}
 }
 
-// operators counts what can nest in an expression.
+// countOperators returns the number of tokens in query that can add a level of nesting.
 func operators(query string) (n int) {
 	braces := false
 	for item := range lex(query) {
@@ -84,10 +92,10 @@ func operators(query string) (n int) {
 	return n
 }
 
-// regexCost adds up the regular expressions of a request.
+// regexCost accumulates the cost of the regular expressions in a request.
 type regexCost struct{ bytes, operators, growth int }
 
-// add counts an expression. One that Go refuses costs nothing: it is refused by its parser.
+// add accounts for one pattern. An invalid pattern adds no growth, because it is never compiled.
 func (c *regexCost) add(pattern string) {
 	c.bytes += len(pattern)
 	for i := 0; i < len(pattern); i++ {
@@ -99,15 +107,16 @@ func (c *regexCost) add(pattern string) {
 			}
 		}
 	}
+
 	if c.bytes > maxRegexBytes || c.operators > maxRegexOperators {
-		return // it is not even parsed
+		return // A limit is already exceeded, and parsing would be expensive.
 	}
 	if re, err := syntax.Parse(pattern, syntax.Perl|syntax.DotNL); err == nil {
 		c.growth += max(0, instructions(re)-len(pattern))
 	}
 }
 
-// err refuses what is too costly, with the number and the limit.
+// err returns an error of kind Invalid if any limit is exceeded.
 func (c *regexCost) err() error {
 	switch {
 	case c.bytes > maxRegexBytes:
@@ -123,7 +132,7 @@ func (c *regexCost) err() error {
 	return nil
 }
 
-// instructions is about how many a regular expression is compiled to.
+// estimateInstructions returns the approximate number of instructions that re compiles to.
 func instructions(re *syntax.Regexp) int {
 	below := 0
 	for _, sub := range re.Sub {
@@ -133,7 +142,7 @@ func instructions(re *syntax.Regexp) int {
 	case syntax.OpLiteral:
 		return len(re.Rune)
 	case syntax.OpCharClass:
-		return 1 + len(re.Rune)/8 // its ranges are kept beside
+		return 1 + len(re.Rune)/8 // The character ranges take additional memory.
 	case syntax.OpRepeat:
 		return max(re.Min, re.Max, 1) * (below + 1)
 	case syntax.OpAlternate:
@@ -147,7 +156,8 @@ func instructions(re *syntax.Regexp) int {
 	}
 }
 
-// CheckReadRegexes refuses a remote read by its regular expressions.
+// CheckReadRegexes returns an error if the regular expressions of a remote read request would be
+// too expensive to compile.
 func CheckReadRegexes(queries []*prompb.Query) error {
 	var c regexCost
 	for _, query := range queries {

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestInstructions: the estimate is about what Go makes of an expression.
+// The estimate must be within a factor of about two of the compiled program.
 func TestInstructions(t *testing.T) {
 	for _, pattern := range []string{
 		"abc", "(a|bc)*d+e?", "[a-z0-9_]{3,40}", "(a.){1000}", "((x{10}){10}y){10}", ".*foo.*", "(?i:abc)", "a{5,}", "",
@@ -26,9 +26,9 @@ func TestInstructions(t *testing.T) {
 	}
 }
 
-// TestNamesWithDots: the dots of names that nobody has escaped are no repetitions.
+// Unescaped dots in a long list of host names must not count as repetitions.
 func TestNamesWithDots(t *testing.T) {
-	var names strings.Builder // of which no two begin alike
+	var names strings.Builder // All names have different prefixes.
 	for n := range 40_000 {
 		fmt.Fprintf(&names, "%s.rack.zone.example|", strconv.FormatInt(int64(n)*7919%40_000, 36))
 	}

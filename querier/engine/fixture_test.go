@@ -28,7 +28,7 @@ var (
 	now    = querytest.Now()
 )
 
-// noLimits is what all tenants have where a test is about something else.
+// noLimits disables all per-tenant limits.
 var noLimits = tenant.StaticLimits(tenant.Values{})
 
 func clock() time.Time { return now }
@@ -64,7 +64,7 @@ func newEngine(t testing.TB, recent tiered.Recent, store tiered.Store, manifests
 	return e
 }
 
-// requireNoneRunning checks that all permits have been given back.
+// requireNoneRunning checks that no query holds or waits for a concurrency slot.
 func requireNoneRunning(t testing.TB, q *Engine) {
 	t.Helper()
 	for _, running := range []prometheus.Collector{q.metrics.running, q.metrics.large, q.metrics.reads, q.metrics.waiting, q.metrics.rules, q.metrics.waitingRules} {

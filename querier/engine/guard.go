@@ -18,35 +18,37 @@ import (
 )
 
 const (
-	// memoryCheckInterval is how often the memory of the process is read while queries are evaluated: an engine can take
-	// a hundred megabytes in this time. Reading it costs a microsecond or two.
+	// memoryCheckInterval is how often the guard reads the memory usage of the process while
+	// queries run. A query can allocate about 100 MB in this time. One reading takes 1 to 2
+	// microseconds.
 	memoryCheckInterval = 10 * time.Millisecond
-	// collections is how many garbage collections it takes until the memory of a query that was ended is free: one may be
-	// under way.
+	// gcCyclesToFree is the number of garbage collections after which the memory of an aborted
+	// query is free. It is 2 because one collection may already be in progress.
 	collections = 2
 )
 
-// guard ends the largest query when the process comes near its memory limit, for what no estimate foresees.
+// memoryGuard aborts the largest query when the process nears its memory limit. It is the last
+// defense against memory use that the estimates miss.
 type guard struct {
-	spared int64 // bytes that each query may hold
+	spared int64 // queries of up to this weight are never aborted
 	log    *slog.Logger
 	ended  prometheus.Counter
-	begun  chan struct{} // has an element when evaluations have begun since the last reading
+	begun  chan struct{} // signals to run that an evaluation has started
 
 	mu      sync.Mutex
 	running map[*evaluation]struct{}
 }
 
-// evaluation is one execution of a query by the engine.
+// evaluation is one execution of a query by the Prometheus engine.
 type evaluation struct {
 	cost   *cost
-	leaves *leaves      // nil when the engine evaluates all
-	held   atomic.Int64 // bytes, by what was selected so far
+	leaves *leaves      // nil if the Prometheus engine evaluates the whole expression
+	held   atomic.Int64 // bytes of the series selected so far
 	tenant string
 	end    context.CancelCauseFunc
 }
 
-// errEnded is the cause of the context of a query that the guard has ended.
+// abortedError is the context cause of a query that the memoryGuard has aborted.
 type errEnded struct{ used, limit, weight int64 }
 
 func (e errEnded) Error() string {
@@ -60,10 +62,12 @@ func newGuard(spared int64, log *slog.Logger, ended prometheus.Counter) *guard {
 	}
 }
 
-// enter registers an evaluation until leave is called. The context that it returns ends with errEnded when the guard ends it.
+// enter registers an evaluation until the caller calls leave. If the guard aborts the evaluation,
+// it cancels the returned context with an abortedError.
 func (g *guard) enter(ctx context.Context, e *evaluation) (_ context.Context, leave func()) {
 	e.tenant, _ = tenant.FromContext(ctx)
 	ctx, e.end = context.WithCancelCause(ctx)
+
 	g.mu.Lock()
 	g.running[e] = struct{}{}
 	g.mu.Unlock()
@@ -71,6 +75,7 @@ func (g *guard) enter(ctx context.Context, e *evaluation) (_ context.Context, le
 	case g.begun <- struct{}{}:
 	default:
 	}
+
 	return ctx, func() {
 		g.mu.Lock()
 		delete(g.running, e)
@@ -79,8 +84,9 @@ func (g *guard) enter(ctx context.Context, e *evaluation) (_ context.Context, le
 	}
 }
 
-// weight is how many bytes the evaluation may come to hold: what it has selected, and for each series a sample at each step.
-// Where each step may have series of its own, the engine reserves as much for each.
+// weight returns an upper estimate of the bytes that the evaluation may hold: the selected series,
+// plus one sample per series and step. If every step can create new series, the Prometheus engine
+// reserves a full row of samples for each of them.
 func (e *evaluation) weight() int64 {
 	held := e.held.Load()
 	steps := float64(e.cost.steps)
@@ -91,18 +97,20 @@ func (e *evaluation) weight() int64 {
 	return int64(min(float64(held)+series*steps*sampleBytes, 1<<60))
 }
 
-// run watches the memory of the process while queries are evaluated, until ctx ends.
+// run monitors the memory of the process while any evaluation is running. It returns when ctx is
+// done.
 func (g *guard) run(ctx context.Context) error {
 	limit := processLimit()
 	tick := time.NewTicker(memoryCheckInterval)
 	defer tick.Stop()
-	var settled uint64 // the collection by which the last query that was ended is gone
+	var settled uint64 // the GC cycle by which the last aborted query is freed
 	for {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-g.begun:
 		}
+
 		for busy := true; busy; {
 			select {
 			case <-ctx.Done():
@@ -120,10 +128,12 @@ func (g *guard) run(ctx context.Context) error {
 	}
 }
 
-// endLargest ends the evaluation with the largest weight. It reports whether there was one that holds more than each may.
+// abortLargest aborts the evaluation with the highest weight, if that weight exceeds minWeight. It
+// reports whether it aborted an evaluation.
 func (g *guard) endLargest(used, limit int64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
+
 	var largest *evaluation
 	most := g.spared
 	for e := range g.running {
@@ -134,6 +144,7 @@ func (g *guard) endLargest(used, limit int64) bool {
 	if largest == nil {
 		return false
 	}
+
 	delete(g.running, largest)
 	largest.end(errEnded{used, limit, most})
 	g.ended.Inc()
@@ -142,14 +153,15 @@ func (g *guard) endLargest(used, limit int64) bool {
 	return true
 }
 
-// processMemory is the memory of the process as Go's runtime counts it, in bytes.
+// processMemory is the memory usage of the process as the Go runtime reports it.
 type processMemory struct {
-	used, live int64  // from the system; reachable at the last collection
-	collected  uint64 // collections so far
+	used, live int64  // bytes obtained from the OS and not released; bytes reachable at the last GC
+	collected  uint64 // completed GC cycles
 }
 
-// nearLimit reports that the process needs more than its limit, or will: garbage is collected all the time by then. The runtime
-// keeps to the limit within a few percent where it can.
+// nearLimit reports whether the process exceeds limit, or has so much live memory that the garbage
+// collector runs continuously. It tolerates an excess of about 3%, because the runtime's memory
+// limit is only accurate to a few percent.
 func (m processMemory) nearLimit(limit int64) bool {
 	return m.used > limit/32*33 || m.live > limit/10*9
 }
@@ -165,7 +177,8 @@ func readProcessMemory() processMemory {
 	return processMemory{int64(s[0].Value.Uint64() - s[1].Value.Uint64()), int64(s[2].Value.Uint64()), s[3].Value.Uint64()}
 }
 
-// processLimit returns the limit that the runtime keeps to, or, without one, nine tenths of what the process may use.
+// processLimit returns the memory limit of the Go runtime. If none is set, it returns 90% of the
+// memory that is available to the process.
 func processLimit() int64 {
 	if limit := debug.SetMemoryLimit(-1); limit < math.MaxInt64 {
 		return limit

@@ -45,7 +45,7 @@ func TestGuardEndsTheLargest(t *testing.T) {
 	require.InDelta(t, 2, testutil.ToFloat64(q.metrics.ended), 0)
 }
 
-// TestGuardRunsUntilItsContextEnds, whether queries are evaluated or not.
+// The guard must stop whether or not an evaluation is running.
 func TestGuardRunsUntilItsContextEnds(t *testing.T) {
 	for _, busy := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestGuardRunsUntilItsContextEnds(t *testing.T) {
 	}
 }
 
-// TestLongWindowsEndWithTheirContext: the engine itself looks at it between two series only.
+// The Prometheus engine itself checks for cancellation only between series.
 func TestLongWindowsEndWithTheirContext(t *testing.T) {
 	require.False(t, estimated(t, "quantile_over_time(0.9, up[1d])", 60).longWindow)
 	require.True(t, estimated(t, "quantile_over_time(0.9, up[1y])", 1000).longWindow)

@@ -30,7 +30,7 @@ func newQuerier(t *testing.T, series int, onSelect func()) *querier.Querier {
 	return q
 }
 
-// TestQueryEndedForMemory is 422, for it would end again, and is not carried out again.
+// An aborted query returns HTTP 422 and is not retried, because it would be aborted again.
 func TestQueryEndedForMemory(t *testing.T) {
 	var q *querier.Querier
 	selects := 0
@@ -45,7 +45,7 @@ func TestQueryEndedForMemory(t *testing.T) {
 	require.Zero(t, q.RunningEvaluations())
 }
 
-// TestLeavesTimeOutAsTheEngineDoes: here because all cores are taken.
+// The leaf times out because the test occupies all cores.
 func TestLeavesTimeOutAsTheEngineDoes(t *testing.T) {
 	q := newQuerier(t, 2, nil)
 	h := q.Handler("/prometheus")

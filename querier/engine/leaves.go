@@ -16,13 +16,15 @@ import (
 	"github.com/duramendb/duramen/querier/leaf"
 )
 
-// leaves are the parts of one query that are evaluated below the engine. The engine selects them like series.
+// leaves are the subexpressions of one query that package leaf evaluates instead of the Prometheus
+// engine. Each leaf is replaced by a selector, through which the engine reads the leaf's result.
 type leaves struct {
 	*leaf.Plan
-	mint, maxt int64 // of all samples that the query reads; the engine does not see those of leaves any more
+	mint, maxt int64 // time range of the original query, including the selectors inside leaves
 }
 
-// takeLeaves takes the leaves out of a query that has not been executed; nil when there are none.
+// extractLeaves replaces the leaves of a query with selectors. It must be called before the query
+// is executed. It returns nil if the query has no leaves.
 func takeLeaves(q promql.Query, subqueryStep time.Duration) *leaves {
 	s, ok := q.Statement().(*parser.EvalStmt)
 	if !ok {
@@ -36,8 +38,9 @@ func takeLeaves(q promql.Query, subqueryStep time.Duration) *leaves {
 	return &leaves{plan, mint, maxt}
 }
 
-// forEngineAlone reports whether a query that failed has to be evaluated without leaves, and why: one of them could not be evaluated
-// exactly, or the engine has found a fault, which it has to describe in its own words.
+// needsFallback reports whether a failed query must be evaluated again without leaves, and returns
+// the reason for the metric. This is necessary if a leaf could not be evaluated exactly. It is also
+// necessary after a PromQL error, so that the message refers to the original expression.
 func forEngineAlone(err error) (reason string, alone bool) {
 	if err == nil {
 		return "", false
@@ -51,7 +54,8 @@ func forEngineAlone(err error) (reason string, alone bool) {
 	return "error", !final
 }
 
-// selectLeaf returns the answer of a leaf as series, which are made when the engine asks for the first.
+// selectLeaf returns the result of a leaf as a series set. The leaf is evaluated by the first call
+// of Next.
 func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSet {
 	selected := func(mint, maxt int64, matchers []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
 		if err := q.planSelect(ctx, &storage.SelectHints{Start: mint, End: maxt}); err != nil {
@@ -59,10 +63,14 @@ func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSe
 		}
 		return q.tiers.SelectUntrimmed(ctx, mint, maxt, matchers), q.tiers.RetentionStart()
 	}
+
 	whose := q.use.tenantID
 	if p := q.query.permit; p != nil && p.lane == &q.query.engine.rules {
-		whose = "/" + whose // which is no tenant's name: its rules take turns with its other queries
+		// No tenant ID starts with a slash, so a tenant's rules are scheduled separately from its
+		// API queries.
+		whose = "/" + whose
 	}
+
 	return &leafSet{evaluate: func() storage.SeriesSet {
 		turn := func(ctx context.Context) (func(), error) {
 			free, err := q.query.engine.cores.Acquire(ctx, admission.Request{Tenant: whose})
@@ -74,7 +82,7 @@ func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSe
 		}
 		rows, err := l.Evaluate(ctx, leaf.Source{Select: selected, Hold: q.use.holdRow, Spend: q.use.spend, AcquireCPU: turn})
 		if err == context.DeadlineExceeded { //nolint:errorlint // what a source waited for says more
-			err = promql.ErrQueryTimeout("expression evaluation") // as the engine says it
+			err = promql.ErrQueryTimeout("expression evaluation") // Use the error of the Prometheus engine.
 		}
 		if err != nil {
 			return storage.ErrSeriesSet(err)
@@ -83,7 +91,7 @@ func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSe
 	}}
 }
 
-// leafSet is a set that is made by its first Next.
+// leafSet is a series set that is evaluated lazily, by the first call of Next.
 type leafSet struct {
 	storage.SeriesSet
 	evaluate func() storage.SeriesSet

@@ -17,29 +17,32 @@ import (
 	"github.com/duramendb/duramen/querier/resultcache"
 )
 
-// What a query holds is estimated with these numbers of bytes.
+// These sizes are used to estimate the memory of a query.
 const (
-	// sampleBytes is what a sample costs that the engine holds: 16 bytes, and as much again while lists grow and the
-	// answer is written.
+	// sampleBytes is the cost of a sample in the Prometheus engine: 16 bytes, doubled for slice
+	// growth and for encoding the response.
 	sampleBytes = 32
-	// seriesBytes and sourceBytes are what a series costs, beside its labels, that the engine or a list holds, and what
-	// each block does that has a part of it; their labels are shared.
+	// seriesBytes is the cost of a selected series, without its labels. sourceBytes is the
+	// additional cost of each block that contains the series. The blocks share one copy of the
+	// labels.
 	seriesBytes, sourceBytes = 200, 120
-	// stringBytes is what a name or value of a list costs, beside three times its length: where it lies, in the list of a
-	// tier, of both, and in the answer.
+	// stringBytes is the fixed cost of a listed label name or value. The string also counts three
+	// times its length: for the tier's list, the merged list and the response.
 	stringBytes = 48
-	// bucketBytes is what a bucket of a native histogram takes in an answer, for which the engine counts half a sample: some
-	// 60 bytes of text, which is copied once.
+	// bucketBytes is the cost of a native histogram bucket in a response: about 60 bytes of JSON,
+	// copied once. The Prometheus engine counts a bucket as only half a sample.
 	bucketBytes = 120
-	// readSampleBytes is what a float costs that an unstreamed remote read holds: 16 bytes, as much again while lists grow,
-	// and some 20 each in the message, in the body and in what is compressed.
+	// readSampleBytes is the cost of a float sample in a non-streamed remote read: 16 bytes,
+	// doubled for slice growth, plus about 20 bytes each in the message, the body and the
+	// compressed body.
 	readSampleBytes = 100
-	// readHistogramBytes and readBucketBytes are the same of a native histogram, beside its spans and buckets, and of one of
-	// these.
+	// readHistogramBytes is the fixed cost of a native histogram in a non-streamed remote read.
+	// readBucketBytes is the cost of each of its spans and buckets.
 	readHistogramBytes, readBucketBytes = 600, 40
 )
 
-// samplesIn returns how many samples a query of so many bytes may hold.
+// sampleLimit returns the number of samples that fit into bytes, between 1 and maxSamples. If bytes
+// is 0, it returns maxSamples.
 func samplesIn(bytes int64, most int) int {
 	if bytes == 0 {
 		return most
@@ -47,10 +50,10 @@ func samplesIn(bytes int64, most int) int {
 	return int(max(1, min(int64(most), bytes/sampleBytes)))
 }
 
-// errMemory means that a query holds more than its permit allows.
+// memoryLimitError indicates that a query needs more memory than its slot allows.
 type errMemory struct {
 	needs, most int64
-	made        int64 // of needs, for what functions make of series
+	made        int64 // the part of needs that is for created labels and group buffers
 }
 
 func (e errMemory) Error() string {
@@ -63,21 +66,24 @@ func (e errMemory) Error() string {
 	return text
 }
 
-// mostSamples returns how many samples the largest query of a lane may hold.
+// maxSamples returns the sample limit of a large query in lane l.
 func (e *Engine) mostSamples(l *lane) int { return samplesIn(l.memoryClasses.large, e.cfg.MaxSamples) }
 
-// mayUse reports whether so much is within all limits of a tenant's queries.
+// withinLimits reports whether a query with usage u satisfies all limits of the tenant's API
+// queries.
 func (e *Engine) mayUse(tenantID string, u resultcache.Usage) bool {
 	series, bytes := e.limits.MaxFetchedSeriesPerQuery(tenantID), e.memoryClasses.large
 	return (series <= 0 || u.Series <= series) && (bytes == 0 || u.Bytes <= bytes) && u.Samples <= e.mostSamples(&e.lane) && u.Matched <= maxVisits
 }
 
-// tooLarge reports that a query ended because it holds too much for its permit.
+// isTooLarge reports whether a query failed because it exceeded the memory or sample limit of its
+// slot.
 func tooLarge(err error) bool {
 	return errors.As(Cause(err), new(errMemory)) || errors.As(err, new(promql.ErrTooManySamples))
 }
 
-// errTooLarge is the answer to a query that is too large for any permit of its lane.
+// rejectTooLarge counts a query that exceeds even the limits of a large slot in lane l, and returns
+// the error for the client.
 func (e *Engine) errTooLarge(l *lane, err error) error {
 	e.metrics.tooLarge.Inc()
 	most := e.mostSamples(l)
@@ -88,7 +94,8 @@ func (e *Engine) errTooLarge(l *lane, err error) error {
 	return errkind.Wrap(errkind.Unprocessable, Cause(err))
 }
 
-// answerFits reports by errMemory that histograms need more than a query may hold when they are written down. 0 is no bound.
+// checkResponseSize returns a memoryLimitError if encoding the native histograms in result needs
+// more than limit bytes. A limit of 0 means no limit.
 func answerFits(result parser.Value, most int64) error {
 	buckets := 0
 	count := func(h *histogram.FloatHistogram) {
@@ -108,23 +115,26 @@ func answerFits(result parser.Value, most int64) error {
 			}
 		}
 	}
+
 	if needs := int64(buckets) * bucketBytes; most > 0 && needs > most {
 		return errMemory{needs: needs, most: most}
 	}
 	return nil
 }
 
-// memoryUse adds up what the selectors of one query select, and what that takes. A series that two of them select counts twice.
+// memoryUse tracks the series and memory of one query, and enforces its limits. It implements
+// tiered.Accountant. A series that two selectors select counts twice.
 type memoryUse struct {
 	tenantID           string
-	series, mostSeries int   // 0 is no limit
-	bytes, most        int64 // 0 is no bound
+	series, mostSeries int   // a limit of 0 means no limit
+	bytes, most        int64 // a limit of 0 means no limit
 	growth             growth
-	total              *atomic.Int64 // for the guard; nil tells nobody
+	total              *atomic.Int64 // publishes the usage to the memoryGuard; may be nil
 	cost               *readcost.Cost
 }
 
-// CountSeries counts a series. The error is of kind Unprocessable.
+// CountSeries counts a series. It returns an error of kind Unprocessable if the series limit is
+// exceeded.
 func (u *memoryUse) CountSeries(storage.ChunkSeries) error {
 	u.cost.Add(readcost.Series, 1)
 	if u.series++; u.mostSeries > 0 && u.series > u.mostSeries {
@@ -134,7 +144,8 @@ func (u *memoryUse) CountSeries(storage.ChunkSeries) error {
 	return nil
 }
 
-// HoldSeries counts a series and its memory. The error is that of CountSeries, or errMemory.
+// HoldSeries counts a series and its memory. It returns an error if the series limit or the memory
+// limit is exceeded.
 func (u *memoryUse) HoldSeries(series storage.ChunkSeries) error {
 	if err := u.CountSeries(series); err != nil || u.most == 0 && u.total == nil {
 		return err
@@ -143,7 +154,8 @@ func (u *memoryUse) HoldSeries(series storage.ChunkSeries) error {
 	return u.holdRow(series.Labels(), int64(sources)*sourceBytes+int64(held))
 }
 
-// holdRow counts the memory of a series that was made of others, beside bytes for its values. The error is that of HoldSeries.
+// holdRow counts the memory of a series with labels lset and the given number of additional bytes.
+// It does not apply the series limit, so it also serves for the output series of a leaf.
 func (u *memoryUse) holdRow(lset labels.Labels, bytes int64) error {
 	u.growth.add(lset)
 	if err := u.growth.matching(); err != nil {
@@ -152,7 +164,8 @@ func (u *memoryUse) holdRow(lset labels.Labels, bytes int64) error {
 	return u.spend(seriesBytes + int64(lset.ByteSize()) + bytes)
 }
 
-// HoldStrings counts label names or values. If they do not fit, it counts nothing and returns errMemory.
+// HoldStrings counts the memory of label names or values. If they do not fit, it counts nothing and
+// returns a memoryLimitError.
 func (u *memoryUse) HoldStrings(recent, store []string) error {
 	needs := u.bytes
 	for _, list := range [][]string{recent, store} {
@@ -174,8 +187,9 @@ func (u *memoryUse) Checkpoint() (restore func()) {
 	return func() { u.series, u.bytes = series, bytes }
 }
 
-// LimitLabelHints narrows the hints of a list, which may be nil, to one more than fits: that one is too many in the end, and neither
-// tier makes a list of all that there is.
+// LimitLabelHints limits a label listing to one string more than can fit into the remaining memory.
+// The extra string makes HoldStrings fail, and neither tier has to build the full list. hints may
+// be nil.
 func (u *memoryUse) LimitLabelHints(hints *storage.LabelHints) *storage.LabelHints {
 	if u.most == 0 {
 		return hints
@@ -190,12 +204,12 @@ func (u *memoryUse) LimitLabelHints(hints *storage.LabelHints) *storage.LabelHin
 	return &narrowed
 }
 
-// used is what has been counted.
+// used returns the usage so far.
 func (u *memoryUse) used() resultcache.Usage {
 	return resultcache.Usage{Series: u.series, Bytes: u.bytes + u.growth.bytes(), Matched: u.growth.matched()}
 }
 
-// spend counts so many bytes. The error is errMemory.
+// spend adds n bytes to the usage. It returns a memoryLimitError if the limit is exceeded.
 func (u *memoryUse) spend(n int64) error {
 	u.bytes += n
 	made := u.growth.bytes()

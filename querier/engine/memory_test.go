@@ -22,7 +22,7 @@ func TestClasses(t *testing.T) {
 	require.Equal(t, 1, samplesIn(1, 50))
 }
 
-// heavySeries holds chunks in memory.
+// heavySeries is a series that reports a given amount of chunk memory.
 type heavySeries struct {
 	storage.ChunkSeries
 	bytes int
@@ -38,7 +38,7 @@ func TestChunksThatASeriesHoldsCount(t *testing.T) {
 	require.Greater(t, h.bytes, int64(10_000))
 }
 
-// TestHistogramsCountByTheirBuckets: they are larger than floats, in both forms.
+// Integer and float histograms must both be charged by their number of spans and buckets.
 func TestHistogramsCountByTheirBuckets(t *testing.T) {
 	h, f := tsdbutil.GenerateTestHistogram(1), tsdbutil.GenerateTestFloatHistogram(1)
 	list := []chunks.Sample{histogramSample{t: 1, h: h}, histogramSample{t: 2, f: f}, histogramSample{t: 3, h: h}}
@@ -83,7 +83,7 @@ func (s histogramSample) Type() chunkenc.ValueType {
 }
 
 func TestLimitLabelHints(t *testing.T) {
-	// The tiers are not asked for more than fits, and never for more than the client wants.
+	// The limit is one more than fits into memory, and never more than the client requested.
 	none := &memoryUse{}
 	require.Nil(t, none.LimitLabelHints(nil))
 	small := &memoryUse{bytes: stringBytes, most: 3 * stringBytes}

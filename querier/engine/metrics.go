@@ -5,7 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Where a step of a range query is from: label values of a metric.
+// These are the values of the "from" label of duramen_querier_range_steps_total.
 const (
 	stepCached    = "cache"
 	stepEvaluated = "engine"

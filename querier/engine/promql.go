@@ -47,23 +47,28 @@ func (q *Query) source() storage.Queryable {
 	return q
 }
 
+// prepare parses a PromQL query by calling prepare with the Prometheus engine for small queries.
 func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 	of := &q.engine.lane
-	if p := q.permit; p != nil { // the HTTP API has checked it, or whoever stored the rule
+	if p := q.permit; p != nil { // The API, or the code that stored the rule, has already checked the expression.
 		of = p.lane
 	} else if err := CheckExpressions(qs, MaxOperators); err != nil {
 		return nil, err
 	}
+
 	first, err := prepare(of.small)
 	if err != nil {
 		return nil, err
 	}
-	// With these options a value depends on more than the samples of its window, or keeps its name until the end.
+
+	// Leaves support neither start timestamps, which make a value depend on more than the samples
+	// in its window, nor delayed name removal.
 	cfg := &q.engine.cfg
 	useLeaves := q.external == nil && cfg.Leaves && !cfg.EnablePromQLDelayedNameRemoval && !cfg.UseStartTimestamps
 	return &retryingQuery{first, q, prepare, useLeaves}, nil
 }
 
+// prepareFunc creates a PromQL query in the given Prometheus engine.
 type prepareFunc func(*promql.Engine) (promql.Query, error)
 
 // retryingQuery is a PromQL query that is executed again if its plan is outdated or it needs more
@@ -73,20 +78,22 @@ type retryingQuery struct {
 	promql.Query
 	state   *Query
 	prepare prepareFunc
-	leaves  bool // may be taken out
+	leaves  bool // true if package leaf may evaluate parts of the query
 }
 
-// Exec implements promql.Query. What costs too much by its expression alone is refused before anything is evaluated.
+// Exec implements promql.Query. It rejects an expression whose estimated cost is too high before it
+// reads any data.
 func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	estimate, mint := &cost{}, int64(math.MaxInt64)
 	if s, ok := r.Statement().(*parser.EvalStmt); ok {
 		estimate = costOf(s, r.state.engine.cfg.SubqueryStep)
-		if first, last := promql.FindMinMaxTime(s); last != 0 { // both are 0 without a selector
+		if first, last := promql.FindMinMaxTime(s); last != 0 { // Both are 0 if the expression has no selector.
 			mint = first
 		}
 	}
+
 	p := r.state.permit
-	if p == nil { // of a caller that has no permit: larger queries need one all the same
+	if p == nil { // The query was not admitted, but it still needs a slot if it turns out to be large.
 		p = &permit{lane: &r.state.engine.lane, slow: true}
 		p.tenantID, _ = tenant.FromContext(ctx)
 		r.state.permit = p
@@ -99,13 +106,16 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 		r.state.engine.metrics.tooLarge.Inc()
 		return &promql.Result{Err: err}
 	}
+
 	r.leaves = r.leaves && !r.state.opts.EngineStats
 	var result *promql.Result
 	once := func() error {
 		if err := estimate.fits(p.bytes()); err != nil {
 			return err
 		}
-		if result != nil || p.large { // a query remembers the series of its first execution, and the bounds of its engine
+		// Prepare the query again. A promql.Query keeps the series of its first execution and the
+		// limits of its engine.
+		if result != nil || p.large {
 			of := p.lane.small
 			if p.large {
 				of = p.lane.large
@@ -120,6 +130,7 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 		result = r.evaluate(ctx, estimate)
 		return result.Err
 	}
+
 	err := r.state.Retry(ctx, mint, nil, func() error {
 		err := once()
 		if reason, alone := forEngineAlone(err); alone && r.leaves {
@@ -129,11 +140,12 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 		}
 		return err
 	})
-	if result == nil { // none was evaluated
+
+	if result == nil { // The query failed before any evaluation.
 		return &promql.Result{Err: err}
 	}
 	if isGone(err) && errkind.Of(err) == errkind.Corrupt {
-		err = promql.ErrStorage{Err: err} // for the API it is the storage that failed
+		err = promql.ErrStorage{Err: err} // Make the Prometheus API report a storage error.
 	}
 	if warning := r.state.opts.Warning; warning != nil && err == nil {
 		result.Warnings.Add(warning)
@@ -142,20 +154,23 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	return result
 }
 
-// evaluate has the engine carry out the query once, on one plan.
+// evaluate executes the query once, under the supervision of the memoryGuard.
 func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Result {
 	ctx, span := tracing.Start(ctx, "querier.eval")
 	defer span.End()
+
 	var l *leaves
 	if r.leaves {
 		l = takeLeaves(r.Query, r.state.engine.cfg.SubqueryStep)
 		r.leaves = l != nil
 	}
+
 	running := &evaluation{cost: estimate, leaves: l}
 	ctx, leave := r.state.engine.guard.enter(ctx, running)
 	defer leave()
 	r.state.evaluation = running
 	defer func() { r.state.evaluation = nil }()
+
 	result := r.Query.Exec(ctx)
 	if ended := (errEnded{}); errors.As(context.Cause(ctx), &ended) && result.Err != nil {
 		result.Err = errkind.Wrap(errkind.Unprocessable, ended)
@@ -167,7 +182,9 @@ func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Re
 	return result
 }
 
-// describeQuery says in the span of an evaluation what was evaluated.
+// recordQuerySpan records a query, its statistics and its error in span. The Prometheus engine's
+// own spans go to the global OpenTelemetry provider, which is not set, so this span represents the
+// evaluation in the request's trace.
 func describeQuery(span tracing.Span, q promql.Query, err error) {
 	if !span.Recording() {
 		return
@@ -182,6 +199,7 @@ func describeQuery(span tracing.Span, q promql.Query, err error) {
 		span.Int("samples", s.Samples.TotalSamples)
 		span.Int("samples.peak", int64(s.Samples.PeakSamples))
 	}
+
 	// Errors of the PromQL engine have no kind.
 	var kinded *errkind.Error
 	switch {

@@ -13,12 +13,13 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Querier is the storage.Querier of a Query. It adds retries, limits and leaves to a tiered.Querier.
+// Querier is the storage.Querier of a Query. It wraps a tiered.Querier and adds retries, series and
+// memory limits, and the evaluation of subexpressions by package leaf.
 type Querier struct {
 	query      *Query
 	tiers      *tiered.Querier
 	mint, maxt int64
-	use        memoryUse // of all selections
+	use        memoryUse // usage of all selections
 	closed     bool
 }
 
@@ -43,8 +44,8 @@ func (q *Query) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) {
 	return chunkQuerier{q.NewQuerier(mint, maxt)}, nil
 }
 
-// plan makes sure that the tiers are planned for the current attempt. Outside of Query.Retry, it
-// retries the planning on its own.
+// plan ensures that the underlying querier has a plan for the current attempt. Outside of
+// Query.Retry, it retries the planning itself.
 func (q *Querier) plan(ctx context.Context) error {
 	query := q.query
 	if query.attempt == nil {
@@ -77,7 +78,8 @@ func (q *Querier) planSelect(ctx context.Context, hints *storage.SelectHints) er
 	return q.plan(ctx)
 }
 
-// readWithRetry plans and calls read, with retries. read must have read all of its data when it returns.
+// readWithRetry plans and calls read, and retries both on failure. read must consume all of its
+// data before it returns.
 func (q *Querier) readWithRetry(ctx context.Context, read func() error) error {
 	series, bytes := q.use.series, q.use.bytes
 	return q.query.Retry(ctx, q.mint, nil, func() error {
@@ -162,7 +164,7 @@ type chunkQuerier struct{ *Querier }
 func (q chunkQuerier) Select(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {
-	// Chunks are read whatever function the hints name, so the length limit always applies.
+	// Ignore hints.Func. A chunk querier always reads samples, so the length limit always applies.
 	timeRange := storage.SelectHints{Start: q.mint, End: q.maxt}
 	if hints != nil {
 		timeRange.Start, timeRange.End = hints.Start, hints.End

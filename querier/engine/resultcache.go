@@ -16,22 +16,24 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// rangeQuery is a range query of which only those steps are evaluated that no earlier one has left, or whose samples have changed.
-// What it answers is what the whole query would.
+// cachedQuery is a range query that uses the result cache. It evaluates only the steps that are not
+// cached or whose samples have changed. Its result equals that of a full evaluation.
 type rangeQuery struct {
-	promql.Query // the whole
+	promql.Query // the query for the whole range
 
 	state *Query
-	key   resultcache.Key // but for the tenant
+	key   resultcache.Key // Exec adds the tenant.
 	steps resultcache.Steps
-	// back and ahead are how far before and after a step samples are read for it, in milliseconds.
+	// back and ahead are how far a step reads samples before and after its own time, in
+	// milliseconds.
 	back, ahead int64
-	dated       bool // notes that say at which steps can be put together from those of parts
-	// part prepares the query for some of the steps.
+	dated       bool // true if annotations that carry step times can be merged across sub-ranges
+	// part prepares the query for a sub-range.
 	part func(start, end time.Time) (promql.Query, error)
 }
 
-// withCache returns a query that uses the cache of results, or whole itself when its parts need not be what the whole is.
+// withCache wraps a range query so that it uses the result cache. It returns whole unchanged if the
+// cache is disabled, or if evaluating the query in parts could change its result.
 func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (promql.Query, error)) promql.Query {
 	e := q.engine
 	s, ok := whole.Statement().(*parser.EvalStmt)
@@ -41,12 +43,14 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 	}
 	if c := costOf(s, e.cfg.SubqueryStep); c.check(int64(e.mostSamples(&e.lane))) != nil ||
 		c.fits(e.memoryClasses.large) != nil {
-		return whole // which is refused, and a part may not be
+		return whole // The whole query must be rejected, even if its parts would be accepted.
 	}
+
 	r := &rangeQuery{Query: whole, state: q, part: part, steps: resultcache.Steps{
 		Start: s.Start.UnixMilli(), End: s.End.UnixMilli(), Step: s.Interval.Milliseconds(),
 	}, dated: notesByStep(s.Expr) && !e.cfg.EnablePromQLDelayedNameRemoval}
 	r.steps.End -= (r.steps.End - r.steps.Start) % r.steps.Step
+
 	one := *s
 	one.End = s.Start
 	mint, maxt := promql.FindMinMaxTime(&one)
@@ -62,11 +66,14 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 func (r *rangeQuery) Exec(ctx context.Context) *promql.Result {
 	id, err := tenant.FromContext(ctx)
 	s := &cacheInputs{}
-	r.state.cache = s // also when nothing is kept: series come in the same order then, and sums have the same last bits
+	// Set this even if the cache is bypassed. Series are then read in the same order, so sums are
+	// rounded identically.
+	r.state.cache = s
 	defer func() { r.state.cache = nil }()
 	if err != nil || r.state.opts.EngineStats || r.state.opts.NoCache {
 		return r.Query.Exec(ctx)
 	}
+
 	r.key.Tenant = id
 	if old := r.state.engine.results.Get(r.key); old != nil {
 		if result := r.renew(ctx, s, old); result != nil {
@@ -74,6 +81,7 @@ func (r *rangeQuery) Exec(ctx context.Context) *promql.Result {
 		}
 		*s = cacheInputs{}
 	}
+
 	result := s.evaluate(ctx, r.Query)
 	r.state.engine.metrics.steps.WithLabelValues(stepEvaluated).Add(float64(r.steps.Count()))
 	if matrix, ok := result.Value.(promql.Matrix); ok && result.Err == nil && r.mayKeep(s, matrix) {
@@ -87,20 +95,23 @@ func (r *rangeQuery) Exec(ctx context.Context) *promql.Result {
 	return result
 }
 
-// renew evaluates what has changed of an answer. It returns nil when the whole query has to be evaluated: because that is no more
-// work, or because something is wrong, which is for the whole query to say.
+// refresh evaluates the steps of a cached result that are missing or outdated, and returns the
+// merged result. It returns nil if the whole query must be evaluated instead. That is the case if a
+// full evaluation is no more work, or if a problem occurs that the full evaluation must report.
 func (r *rangeQuery) renew(ctx context.Context, s *cacheInputs, old *resultcache.Result) *promql.Result {
 	mint, maxt := r.steps.Start-r.back, r.steps.End+r.ahead
 	if most := r.state.engine.limits.MaxQueryLength(r.key.Tenant); most > 0 && maxt-mint > (most+r.state.engine.cfg.LookbackDelta).Milliseconds() {
-		return nil // a part may be within the limit that the whole is not
+		return nil // The whole query must be rejected, even if its parts are within the limit.
 	}
+
 	look := r.state.NewQuerier(mint, maxt)
 	err := look.plan(ctx)
 	if err = errors.Join(err, look.Close(), ctx.Err()); err != nil || s.incomplete {
 		return nil
 	}
+
 	runs, dated := old.Outdated(r.steps, s.content)
-	evaluated, used := int64(0), old.Used // with what the runs take at most
+	evaluated, used := int64(0), old.Used // used becomes an upper bound that includes all runs.
 	for _, run := range runs {
 		evaluated += run.Count()
 		used.Add(old.Used)
@@ -108,6 +119,7 @@ func (r *rangeQuery) renew(ctx context.Context, s *cacheInputs, old *resultcache
 	if evaluated > r.steps.Count()/2 && !(old.SplitsLongRanges(r.steps) && r.state.engine.mayUse(r.key.Tenant, used)) {
 		return nil
 	}
+
 	n := &renewal{of: r, inputs: s, dated: dated}
 	defer n.close()
 	for _, d := range dated {
@@ -119,32 +131,34 @@ func (r *rangeQuery) renew(ctx context.Context, s *cacheInputs, old *resultcache
 		}
 	}
 	for _, note := range old.Notes {
-		if _, again := n.notes[note]; !again { // it may have been about steps that are not asked for any more
+		// The annotation may have referred to steps that are no longer in the range.
+		if _, again := n.notes[note]; !again {
 			return nil
 		}
 	}
+
 	s.used.Add(old.Used)
 	matrix := old.Join(r.steps, n.pieces)
 	if !r.state.engine.mayUse(r.key.Tenant, s.used) || !r.isSmall(matrix) {
-		return nil // the whole may be over a limit, or need the permit of a large query
+		return nil // The whole query may exceed a limit or need a large slot.
 	}
 	r.state.engine.metrics.steps.WithLabelValues(stepEvaluated).Add(float64(evaluated))
 	r.state.engine.metrics.steps.WithLabelValues(stepCached).Add(float64(r.steps.Count() - evaluated))
 	return &promql.Result{Value: r.keep(s, old, matrix, n.notes, n.dated), Warnings: n.notes.Merge(n.merged)}
 }
 
-// renewal evaluates a query at some of its steps, and gathers what comes out.
+// partialEvaluation evaluates sub-ranges of a cachedQuery and collects their results.
 type renewal struct {
 	of     *rangeQuery
 	inputs *cacheInputs
-	parts  []promql.Query // their matrices are valid until close
+	parts  []promql.Query // Their matrices are valid until close.
 	pieces []resultcache.Piece
-	notes  annotations.Annotations // but for the dated ones
+	notes  annotations.Annotations // annotations without step times
 	dated  []resultcache.TimedAnnotation
-	merged annotations.Annotations // the dated ones, as the whole query has them
+	merged annotations.Annotations // annotations with step times, merged as a full evaluation would report them
 }
 
-// add evaluates a run of steps. It returns false when that fails.
+// add evaluates a contiguous run of steps and stores the result. It reports whether it succeeded.
 func (n *renewal) add(ctx context.Context, run resultcache.Steps) bool {
 	result, found := n.evaluate(ctx, run.Start, run.End)
 	if result == nil {
@@ -169,8 +183,9 @@ func (n *renewal) add(ctx context.Context, run resultcache.Steps) bool {
 	return err == nil
 }
 
-// evaluate returns the result at the steps from start to end, and the dated notes, which are not among its warnings. The result is nil
-// when there is an error, or when the notes cannot be put together with those of other steps.
+// evaluate returns the result for the steps from start to end. It moves annotations that carry step
+// times out of the result's warnings and returns them separately. The result is nil if the
+// evaluation fails, or if these annotations cannot be merged with the annotations of other steps.
 func (n *renewal) evaluate(ctx context.Context, start, end int64) (*promql.Result, []resultcache.TimedAnnotation) {
 	part, err := n.of.part(time.UnixMilli(start), time.UnixMilli(end))
 	if err != nil {
@@ -191,26 +206,27 @@ func (n *renewal) close() {
 	}
 }
 
-// takeDated takes those out of notes that say at which steps they were. It returns false when there are such, and they cannot be put
-// together with those of other steps.
+// extractTimedAnnotations removes the annotations that carry step times from warnings and returns
+// them. It returns false if there are such annotations and they cannot be merged across sub-ranges.
 func (r *rangeQuery) takeDated(notes annotations.Annotations) ([]resultcache.TimedAnnotation, bool) {
 	dated, ok := resultcache.ExtractTimedAnnotations(notes)
 	return dated, ok && (r.dated || len(dated) == 0)
 }
 
-// isSmall reports whether an answer takes no more than a small query may hold.
+// isSmall reports whether matrix fits into the memory limit of a small query.
 func (r *rangeQuery) isSmall(matrix promql.Matrix) bool {
 	most := r.state.engine.memoryClasses.small
 	return most == 0 || int64(matrix.TotalSamples())*sampleBytes <= most && answerFits(matrix, most) == nil
 }
 
-// mayKeep reports whether an answer is certain to be whole, and small.
+// isCacheable reports whether a result is known to be complete and is small enough to be cached.
 func (r *rangeQuery) mayKeep(s *cacheInputs, matrix promql.Matrix) bool {
 	return !s.incomplete && s.content != nil && r.isSmall(matrix)
 }
 
-// keep puts an answer into the cache if it may be kept, and returns it, written when there is use for that. What the old one has of it is
-// not written again.
+// store adds a result to the cache if it is cacheable, and returns the value for the response. If
+// the result has many float samples, that value includes their JSON encoding, which reuses the
+// encoding in old.
 func (r *rangeQuery) keep(
 	s *cacheInputs, old *resultcache.Result, matrix promql.Matrix, notes annotations.Annotations, dated []resultcache.TimedAnnotation,
 ) parser.Value {
@@ -227,7 +243,8 @@ func (r *rangeQuery) keep(
 		}
 		answer.Notes = append(answer.Notes, text)
 	}
-	if limit := r.state.opts.SeriesLimit; r.state.permit != nil && (limit == 0 || len(matrix) <= limit) { // else the API cuts it
+	// The API can truncate only a plain matrix to the series limit.
+	if limit := r.state.opts.SeriesLimit; r.state.permit != nil && (limit == 0 || len(matrix) <= limit) {
 		answer.Texts = resultcache.EncodePoints(matrix, old)
 	}
 	r.state.engine.results.Put(r.key, answer)
@@ -237,12 +254,13 @@ func (r *rangeQuery) keep(
 	return matrix
 }
 
-// cacheInputs collects what the result cache needs to know about the data that a range query read.
+// cacheInputs describes the data that a range query read. The result cache uses it to decide
+// whether the result may be cached, and when it becomes outdated.
 type cacheInputs struct {
-	content    resultcache.Content // of the first plan; nil until then
-	changed    []resultcache.Times // where the content of a later plan differed
+	content    resultcache.Content // fingerprint of the first plan; nil until then
+	changed    []resultcache.Times // time ranges in which the content of a later plan differed
 	incomplete bool                // true if samples may be missing, or content does not describe them
-	used       resultcache.Usage   // by all evaluations, including failed attempts
+	used       resultcache.Usage   // usage of all evaluations, including failed attempts
 }
 
 // addPlan records the latest plan of a querier that covers times.

@@ -26,7 +26,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// counting is an ingester that counts what it stores.
+// countingRecent is a fake ingester that reports write counts.
 type counting struct {
 	querytest.Recent
 
@@ -51,7 +51,7 @@ func (c *counting) store(series int, at time.Time) {
 	c.counts[uint64(ingesterapi.StoredInterval(at.UnixMilli()))%256]++
 }
 
-// ranged evaluates a query from start to end with steps of a minute.
+// queryRange evaluates a query from start to end with a step of one minute.
 func ranged(t *testing.T, q *Engine, query string, start, end time.Time) *promql.Result {
 	t.Helper()
 	r, err := q.NewRangeQuery(as(t, tenantID), q.Queryable(), nil, query, start, end, time.Minute)
@@ -61,6 +61,7 @@ func ranged(t *testing.T, q *Engine, query string, start, end time.Time) *promql
 	return &promql.Result{Err: result.Err, Value: parser.Value(copied(result)), Warnings: result.Warnings}
 }
 
+// copyMatrix returns a copy of the result's matrix that stays valid after the query is closed.
 func copied(r *promql.Result) promql.Matrix {
 	m, _ := r.Value.(promql.Matrix)
 	return (&resultcache.Result{}).Join(resultcache.Steps{Start: math.MinInt64 / 4, End: math.MaxInt64 / 4, Step: 1},
@@ -74,7 +75,7 @@ func newCachingQuerier(t *testing.T, recent tiered.Recent, limits *tenant.Limits
 	return q
 }
 
-// TestResultsOfTheFuture: a querier whose clock is behind shows what ingesters store, however far ahead it is.
+// A querier whose clock is behind must see new samples, no matter how far in its future they are.
 func TestResultsOfTheFuture(t *testing.T) {
 	c := newCounting(t)
 	q := newCachingQuerier(t, c, noLimits)
@@ -87,7 +88,7 @@ func TestResultsOfTheFuture(t *testing.T) {
 	require.NoError(t, ranged(t, q, "count(m)", now, now.Add(time.Hour)).Err)
 }
 
-// TestResultsTakeTime: a query whose time is up is an error, also when all of its result is in the cache.
+// A query that has timed out must fail even if its whole result is cached.
 func TestResultsTakeTime(t *testing.T) {
 	q := newCachingQuerier(t, newCounting(t), noLimits)
 	for _, timeout := range []time.Duration{time.Minute, 0} {
@@ -100,7 +101,7 @@ func TestResultsTakeTime(t *testing.T) {
 	}
 }
 
-// TestResultsWithALimitOnSeries: of many series each range has a few, and all of them are over the limit.
+// Each sub-range has few series, but the whole range eventually exceeds the series limit.
 func TestResultsWithALimitOnSeries(t *testing.T) {
 	c := newCounting(t)
 	q := newCachingQuerier(t, c, tenant.StaticLimits(tenant.Values{MaxFetchedSeriesPerQuery: 6}))
@@ -112,8 +113,9 @@ func TestResultsWithALimitOnSeries(t *testing.T) {
 	}
 }
 
-// TestLimitsAreThoseOfTheWhole asks for a range of which most is in the cache, with limits of any size. What is refused is what a
-// querier refuses that has nothing in its cache.
+// TestCachedQueryHasSameLimitsAsUncachedQuery queries a partly cached range with many different
+// limits. An engine with a cache must reject exactly the queries that an engine without a cache
+// rejects.
 func TestLimitsAreThoseOfTheWhole(t *testing.T) {
 	db, start, end := querytest.OpenDB(t), now.Add(-4*time.Hour), now.Add(-4*time.Hour+126*time.Minute)
 	h := &histogram.FloatHistogram{Count: 99, PositiveSpans: []histogram.Span{{Length: 99}}, PositiveBuckets: slices.Repeat([]float64{1}, 99)}
@@ -124,7 +126,8 @@ func TestLimitsAreThoseOfTheWhole(t *testing.T) {
 		for n := range 10 {
 			_, err := app.Append(0, labels.FromStrings("__name__", "m", "i", fmt.Sprint(n)), 0, at, float64(i), nil, nil, storage.AOptions{})
 			require.NoError(t, err)
-			lset := labels.FromStrings("__name__", "long", "i", fmt.Sprint(i/4+n), "text", strings.Repeat("b", 100_000)) // some end, others begin
+			// Series churn.
+			lset := labels.FromStrings("__name__", "long", "i", fmt.Sprint(i/4+n), "text", strings.Repeat("b", 100_000))
 			_, err = app.Append(0, lset, 0, at, float64(i), nil, nil, storage.AOptions{})
 			require.NoError(t, err)
 		}
@@ -157,7 +160,7 @@ func TestLimitsAreThoseOfTheWhole(t *testing.T) {
 			ask(query, 2*int64(most)*sampleBytes, many)
 		}
 	}
-	for n := 400; n < 700; n += 20 { // more and more is matched
+	for n := 400; n < 700; n += 20 { // increasing regex work
 		ask(fmt.Sprintf(`count(label_replace(long, "b", "$1", "text", "a{0,%d}"))`, n), 0, many)
 	}
 	t.Logf("%v steps were in the cache, %d queries are refused as a whole only", cached, wholeOnly)
@@ -165,8 +168,10 @@ func TestLimitsAreThoseOfTheWhole(t *testing.T) {
 	require.NotZero(t, wholeOnly)
 }
 
-// TestResultsWithNotesThatCount refreshes a dashboard of 12 hours whose buckets have to be mended now and then, often or always. The
-// notes say when and how often, and most steps come from the cache all the same.
+// TestCacheMergesHistogramQuantileAnnotations refreshes a 12-hour dashboard whose histogram buckets
+// are rarely, often or always non-monotonic. The annotations report when and how often this
+// happened. They must equal the uncached annotations, and most steps must still come from the
+// cache.
 func TestResultsWithNotesThatCount(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
 	const query = `histogram_quantile(0.5, max by (le) (label_replace(label_replace(m, "le", "$1", "i", "(.*)"), "le", "+Inf", "i", "0")))`
@@ -202,16 +207,18 @@ func TestResultsWithNotesThatCount(t *testing.T) {
 	}
 }
 
-// TestResultsThatNobodyKeeps: what Recent doubts is evaluated each time.
+// If the ingester querier reports that it is not cacheable, every query must be evaluated again.
 func TestResultsThatNobodyKeeps(t *testing.T) {
 	c := newCounting(t)
 	q := newCachingQuerier(t, doubting{c}, noLimits)
 	for i := range 3 {
-		c.points = append(c.points, querytest.Point{Series: i, Time: now.UnixMilli(), Value: 1}) // which nobody counts
+		// The write counts do not change.
+		c.points = append(c.points, querytest.Point{Series: i, Time: now.UnixMilli(), Value: 1})
 		require.Len(t, ranged(t, q, "m", now.Add(-time.Hour), now).Value, i+1)
 	}
 }
 
+// uncacheableRecent is a tiered.ReplicatedRecent whose results must never be cached.
 type doubting struct{ *counting }
 
 func (d doubting) StableChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
@@ -225,7 +232,7 @@ type uncacheableQuerier struct{ storage.ChunkQuerier }
 
 func (uncacheableQuerier) Cacheable() bool { return false }
 
-// TestRangesThatCannotBeCounted: the API takes times that are further apart than 64 bits of milliseconds.
+// The API accepts time ranges whose length overflows an int64 of milliseconds.
 func TestRangesThatCannotBeCounted(t *testing.T) {
 	q := newCachingQuerier(t, newCounting(t), noLimits)
 	whole, err := q.small.NewRangeQuery(t.Context(), q.Queryable(), nil, "m",
@@ -240,7 +247,7 @@ func TestEvaluatedByStep(t *testing.T) {
 		"m": true, "sum(m)": true, "topk(2, rate(m[5m]))": true, `label_replace(m, "a", "b", "c", "d")`: true, "-m": true, "1": false,
 		"m @ end()": false, "m @ 5": false, "rate(m[range()])": false,
 		`{a="b"}`: true, `rate({a="b"}[5m])`: false,
-		// Series that have become equal are in any order, also where they were not.
+		// These operations can make label sets equal, which leaves the series order undefined.
 		`sum(label_replace(m, "a", "b", "c", "d"))`: false, "topk(1, -m)": false, "max(-m)": true, "topk(1, sum by (a) (m))": false,
 	} {
 		e, err := parser.NewParser(parser.Options{ExperimentalDurationExpr: true}).ParseExpr(query)
@@ -255,7 +262,8 @@ func TestEvaluatedByStep(t *testing.T) {
 func TestNotesByStep(t *testing.T) {
 	for query, want := range map[string]bool{
 		"histogram_quantile(0.9, m)": true, "1 - histogram_quantiles(m, 'q', 0.5, 0.9) / 2": true, "m": false,
-		"histogram_quantile(0.9, m) / histogram_quantile(0.5, m)": false, // which of them it names depends on the steps
+		// The call that the annotation names depends on the steps.
+		"histogram_quantile(0.9, m) / histogram_quantile(0.5, m)": false,
 		"max_over_time(histogram_quantile(0.9, m)[1h:])":          false, "m > scalar(histogram_quantile(0.9, vector(1)))": false,
 	} {
 		e, err := parser.NewParser(parser.Options{EnableExperimentalFunctions: true}).ParseExpr(query)

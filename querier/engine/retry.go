@@ -14,16 +14,19 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Retry carries out a query, and again when that can help. Nothing else in this package repeats one; only a plan that is too old
-// is replaced where it is made, before anything of it is read.
-//   - It holds too much for its permit: again in a large one, once.
-//   - A block of its plan is gone. Blocks leave the manifest hours before the bucket, but a query may be planned on an old one:
-//     again on a fresh one. What that lists and the bucket does not have is damage.
-//   - The answer about recent samples broke off. Recent knows better whom to ask the next time.
+// Retry calls do, and calls it again if the query failed for one of these reasons:
+//   - The query exceeded the memory limit of its slot. It is retried once, with a large slot.
+//   - A planned block was missing from the bucket. Blocks are deleted hours after they leave the
+//     manifest, but the plan may have used an old manifest. The query is retried with a fresh
+//     manifest. If that manifest still lists the block, the error has kind Corrupt.
+//   - A read from ingesters was interrupted. The next attempt can use other ingesters.
 //
-// mint is the time of the first sample that it needs: below the cut its permit has to be that of a slow query. mayRetry says
-// whether an attempt left nothing behind: what a client has got cannot be begun again. Within an attempt do is called once, and
-// the outer query is repeated. A nil mayRetry always allows a retry.
+// mint is the oldest timestamp that the query reads. If it requires the bucket, Retry first
+// exchanges the query's slot for a slow slot. mayRetry must return false once a part of the
+// response has been sent. If mayRetry is nil, a retry is always allowed.
+//
+// A nested call of Retry calls do once, and leaves retries to the outer call. No other code repeats
+// a query, although tiered.Querier.Plan replaces an outdated plan before any data is read.
 func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do func() error) (err error) {
 	if q.attempt != nil {
 		return do()
@@ -32,6 +35,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 		q.attempt = nil
 		err = MarkStopped(ctx, err)
 	}()
+
 	id, _ := tenant.FromContext(ctx)
 	e, permit := q.engine, q.permit
 	if slow := e.storage.NeedsBucket(id, mint); slow && permit != nil && !permit.slow {
@@ -39,6 +43,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 			return err
 		}
 	}
+
 	for a := (&tiered.Attempt{Number: 1}); ; {
 		q.attempt = a
 		err := do()
@@ -52,6 +57,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 			}
 			continue
 		}
+
 		if a.FreshManifest && isGone(err) {
 			return errkind.Wrap(errkind.Corrupt, fmt.Errorf(
 				"tenant %s: the newest manifest lists a block that is not in the bucket: %w", id, Cause(err)))
@@ -59,6 +65,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 		if err == nil || a.Number == tiered.MaxAttempts || ctx.Err() != nil || mayRetry != nil && !mayRetry() {
 			return err
 		}
+
 		next := &tiered.Attempt{Number: a.Number + 1, FreshManifest: true}
 		switch {
 		case errors.Is(Cause(err), tiered.ErrRetry):
@@ -74,10 +81,11 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 	}
 }
 
-// isGone reports that an object of a planned block was not in the bucket.
+// isBlockMissing reports whether err means that an object of a planned block was not in the bucket.
 func isGone(err error) bool { return errors.Is(Cause(err), reader.ErrGone) }
 
-// MarkStopped returns the error of a query, or what Prometheus says of a cancelled one when somebody has stopped it.
+// MarkStopped replaces err with the cancellation error of Prometheus if the query was stopped
+// through the activity API. Otherwise it returns err.
 func MarkStopped(ctx context.Context, err error) error {
 	if err == nil || !errors.Is(context.Cause(ctx), activity.ErrStopped) {
 		return err
@@ -85,7 +93,8 @@ func MarkStopped(ctx context.Context, err error) error {
 	return errkind.Wrap(errkind.Canceled, fmt.Errorf("%w: %w", promql.ErrQueryCanceled("expression evaluation"), activity.ErrStopped))
 }
 
-// Cause looks into the engine's wrapper of storage errors, which does not unwrap by itself.
+// Cause returns the error inside a promql.ErrStorage, which has no Unwrap method. It returns any
+// other error unchanged.
 func Cause(err error) error {
 	if storage := (promql.ErrStorage{}); errors.As(err, &storage) {
 		return storage.Err

@@ -53,7 +53,8 @@ func TestNothingIsBegunAnewWhenTheTimeIsUp(t *testing.T) {
 	require.Equal(t, 1, calls)
 }
 
-// TestQueryThatCannotBeMadeHasAResult: a query that is enlarged at once never had a result of its own.
+// A query that starts with a large slot is prepared again before it has any result. Exec must still
+// return the error of that step.
 func TestQueryThatCannotBeMadeHasAResult(t *testing.T) {
 	q, _ := newEngineWithRecentSamples(t)
 	first, err := q.NewInstantQuery(t.Context(), noSeries{}, nil, "m", now)

@@ -19,36 +19,43 @@ import (
 )
 
 const (
-	// rulesPart is the part of querier.max_concurrent, and of the memory for queries, that rules have beside the others. A ruler evaluates
-	// some 1,500 small rules a second on a core: five at a time keep several cores busy.
+	// ruleLaneDivisor sizes the rule lane. Rule queries get a quarter of querier.max_concurrent and
+	// of the query memory, in addition to the API queries. One core evaluates about 1,500 small
+	// rules per second, so five concurrent queries keep several cores busy.
 	rulesPart = 4
-	// fewestRules are evaluated at a time, so that some go on while others wait for the bucket.
+	// minRuleSlots is the minimum number of concurrent rule queries. It lets some rules continue
+	// while other rules wait for the bucket.
 	fewestRules = 4
 )
 
-// newRulePermits returns those for n queries of rules. Tenants take turns, and the last one is for a tenant that has none. How many wait
-// is bounded by the number of groups, each of which asks again and again until it has its answer.
+// newRuleSlotPool returns a pool of n slots for rule queries. Tenants share the slots fairly, and
+// the last slot is reserved for a tenant that holds none. The queue needs no limit, because the
+// number of rule groups bounds it.
 func newRulePermits(n int, m *metrics) *permits {
 	return &permits{what: "queries of rules", refused: m.queueFull, Semaphore: admission.New(admission.Config{
 		Capacity: int64(n), Reserve: min(1, int64(n-1)), LeastHeldFirst: true, Held: m.rules, Waiting: m.waitingRules,
 	})}
 }
 
-// QueryRule evaluates the expression of a rule of a tenant at an instant, beside the queries of the HTTP API: neither waits for the
-// other's permits. The expression is one that Parser takes. A scalar becomes a vector. Errors have a kind: those that another try may
-// heal can be retried by it, and no others.
+// QueryRule evaluates a rule expression of a tenant at the given time. Rule queries have their own
+// concurrency slots, separate from API queries. expr must have been accepted by Parser. A scalar
+// result is converted to a vector. Every error has an errkind.Kind, which determines whether a
+// retry can succeed.
 func (e *Engine) QueryRule(ctx context.Context, tenantID, expr string, at time.Time) (promql.Vector, error) {
-	ctx, cancel := context.WithTimeout(tenant.WithID(ctx, tenantID), e.cfg.Timeout) // the wait for a permit included
+	// The timeout includes the wait for a slot.
+	ctx, cancel := context.WithTimeout(tenant.WithID(ctx, tenantID), e.cfg.Timeout)
 	defer cancel()
 	ctx, end := e.activity.Begin(ctx, activity.Request{
 		Tenant: tenantID, Kind: "rule", Query: expr, Start: at.UnixMilli(), End: at.UnixMilli(), From: activity.From{RuleGroup: ruleGroup(ctx)},
 	})
 	defer end()
+
 	state := e.NewQuery(Options{})
 	if err := state.admit(ctx, &e.rules, tenantID); err != nil {
 		return nil, err
 	}
 	defer state.Release()
+
 	query, err := state.NewInstantQuery(ctx, nil, expr, at)
 	if err != nil {
 		return nil, errkind.Wrap(errkind.Invalid, err)
@@ -57,6 +64,7 @@ func (e *Engine) QueryRule(ctx context.Context, tenantID, expr string, at time.T
 	if s, ok := query.Statement().(*parser.EvalStmt); ok && s.Expr.Type() != parser.ValueTypeVector && s.Expr.Type() != parser.ValueTypeScalar {
 		return nil, errkind.New(errkind.Invalid, "the expression of a rule must be a vector or a scalar; this one is a %s", s.Expr.Type())
 	}
+
 	result := query.Exec(ctx)
 	if result.Err != nil {
 		return nil, errkind.Wrap(kindOf(result.Err), result.Err)
@@ -67,7 +75,8 @@ func (e *Engine) QueryRule(ctx context.Context, tenantID, expr string, at time.T
 	return result.Vector()
 }
 
-// ruleGroup names the group that a query is for, as package rules of Prometheus puts it into the context; it is empty without one.
+// ruleGroup returns the rule group that the Prometheus rules package stored in ctx, as "file/name".
+// It returns "" if there is none.
 func ruleGroup(ctx context.Context) string {
 	origin, _ := ctx.Value(promql.QueryOrigin{}).(map[string]any)
 	group, _ := origin["ruleGroup"].(map[string]string)
@@ -77,10 +86,12 @@ func ruleGroup(ctx context.Context) string {
 	return group["file"] + "/" + group["name"]
 }
 
-// unread is what the engine begins an error with when it could not read series. There is no type for it.
+// readErrorPrefix starts the message of the Prometheus engine for a failed storage read. That error
+// has no distinct type.
 const unread = "expanding series: "
 
-// kindOf returns the kind of an error of the engine. What keeps it from reading and has no kind may pass: it is a disk or a connection.
+// errorKind classifies an error of the Prometheus engine. A storage error without a kind is treated
+// as Unavailable, because disk and network errors may be temporary.
 func kindOf(err error) errkind.Kind {
 	switch inner := Cause(err); {
 	case errors.As(inner, new(*errkind.Error)), errors.Is(inner, context.Canceled), errors.Is(inner, context.DeadlineExceeded):
@@ -94,12 +105,14 @@ func kindOf(err error) errkind.Kind {
 	}
 }
 
-// Parser returns the parser of expressions. Unlike Prometheus' own it refuses those that would cost too much before anything is evaluated.
+// Parser returns the engine's PromQL parser. Unlike the Prometheus parser, it rejects expressions
+// that are too expensive to parse.
 func (e *Engine) Parser() parser.Parser { return BoundedParser(e.parser) }
 
 // BoundedParser returns a parser like p that rejects expressions which CheckExpressions rejects.
 func BoundedParser(p parser.Parser) parser.Parser { return boundedParser{p} }
 
+// boundedParser calls CheckExpressions before it parses an expression.
 type boundedParser struct{ parser.Parser }
 
 // ParseExpr implements parser.Parser.
@@ -110,13 +123,15 @@ func (p boundedParser) ParseExpr(text string) (parser.Expr, error) {
 	return p.Parser.ParseExpr(text)
 }
 
-// QueryableOf returns the samples of one tenant, whatever tenant the context of a call names.
+// QueryableOf returns a Queryable for one tenant. It ignores the tenant in the context of each
+// call.
 func (e *Engine) QueryableOf(tenantID string) storage.Queryable {
 	return storage.QueryableFunc(func(mint, maxt int64) (storage.Querier, error) {
 		return &tenantQuerier{e.NewQuery(Options{}).NewQuerier(mint, maxt), tenantID}, nil
 	})
 }
 
+// tenantQuerier sets a fixed tenant in the context of each call.
 type tenantQuerier struct {
 	*Querier
 	id string

@@ -22,7 +22,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// TestErrorsOfRulesHaveAKind: what may pass is tried again, and what does not never is.
+// The ruler uses the error kind to retry only temporary errors.
 func TestErrorsOfRulesHaveAKind(t *testing.T) {
 	for _, c := range []struct {
 		name, expr string
@@ -68,7 +68,7 @@ func TestErrorsOfRulesHaveAKind(t *testing.T) {
 	}
 }
 
-// TestRulesAndDashboardsDoNotWaitForEachOther: neither has to have a permit of the other's, small or large.
+// One lane must admit small and large queries while all slots of the other lane are taken.
 func TestRulesAndDashboardsDoNotWaitForEachOther(t *testing.T) {
 	cfg := testConfig()
 	cfg.MemoryBytes = 16 << 20
@@ -103,7 +103,7 @@ func TestRulesAndDashboardsDoNotWaitForEachOther(t *testing.T) {
 	requireNoneRunning(t, q)
 }
 
-// TestRunningRules: a rule is among the running queries, with its group, and can be stopped there.
+// A rule query must be listed as running, with its group, and must be stoppable.
 func TestRunningRules(t *testing.T) {
 	recent := &querytest.Recent{TB: t}
 	q := newEngine(t, recent, querytest.BrokenStore{}, &querytest.Manifests{})
@@ -136,7 +136,7 @@ func TestParserRefusesWhatCostsTooMuch(t *testing.T) {
 	require.ErrorContains(t, err, "operators")
 }
 
-// BenchmarkQueryRule compares the way of a rule with that of Prometheus, which asks its engine over a TSDB.
+// BenchmarkQueryRule compares QueryRule with a Prometheus engine that reads a TSDB directly.
 func BenchmarkQueryRule(b *testing.B) {
 	db := querytest.OpenDB(b)
 	for minute := range 10 {

@@ -8,17 +8,18 @@ import (
 	"github.com/prometheus/prometheus/tsdb/chunkenc"
 )
 
-// watchedSet is a set whose series end with an error, also between two samples, when their context ends or when a reader has
-// taken more samples than its memory allows. The engine looks at its context between two series only, which can take hours where
-// long windows are evaluated at many steps.
+// watchedSet wraps a series set so that its iterators check for cancellation and count memory at
+// every sample. The Prometheus engine checks for cancellation only between series, and one series
+// can take hours if long windows are evaluated at many steps.
 type watchedSet struct {
 	storage.SeriesSet
 	ctx    context.Context //nolint:containedctx // lives as long as the query
-	memory *memoryUse      // nil counts nothing
+	memory *memoryUse      // nil disables memory accounting
 }
 
 func (s watchedSet) At() storage.Series { return watchedSeries{s.SeriesSet.At(), s.ctx, s.memory} }
 
+// watchedSeries is a series of a watchedSet.
 type watchedSeries struct {
 	storage.Series
 	ctx    context.Context //nolint:containedctx // lives as long as the query
@@ -35,6 +36,7 @@ func (s watchedSeries) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	return it
 }
 
+// watchedIterator is the iterator of a watchedSeries.
 type watchedIterator struct {
 	chunkenc.Iterator
 	ctx    context.Context //nolint:containedctx // lives as long as the query
