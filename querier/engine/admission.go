@@ -43,12 +43,12 @@ func (p *permits) acquire(ctx context.Context, tenantID string, slow bool) (rele
 	case errors.As(err, &full):
 		p.refused.Inc()
 		return nil, &errkind.Error{Kind: errkind.Limited, RetryAfter: retryQueued, Err: fmt.Errorf(
-			"tenant %s has %d %s waiting for their turn; the limit max_queued_queries is %d",
+			"tenant %s has %d %s in the queue, and the limit is %d (max_queued_queries)",
 			tenantID, full.Waiting, p.what, full.Limit)}
 	case errors.Is(err, context.DeadlineExceeded):
-		return nil, errkind.New(errkind.Unavailable, "timed out while waiting for other %s to end: %w", p.what, err)
+		return nil, errkind.New(errkind.Unavailable, "timed out in the queue for %s: %w", p.what, err)
 	default:
-		return nil, errkind.New(errkind.Canceled, "canceled while waiting for other %s to end: %w", p.what, context.Cause(ctx))
+		return nil, errkind.New(errkind.Canceled, "canceled in the queue for %s: %w", p.what, context.Cause(ctx))
 	}
 }
 

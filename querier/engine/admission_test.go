@@ -25,7 +25,7 @@ func TestWaitingForAPermit(t *testing.T) {
 	defer cancel()
 	_, err = p.acquire(ctx, "b", true)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err))
-	require.ErrorContains(t, err, "timed out while waiting for other queries to end")
+	require.ErrorContains(t, err, "timed out in the queue for queries")
 	release()
 	require.Zero(t, testutil.ToFloat64(m.running))
 }

@@ -96,7 +96,7 @@ func (c *cost) walk(e parser.Expr, g grid, held int64) (made madeLabels) {
 	}
 
 	for child := range parser.ChildrenIter(e) {
-		made = made.merge(c.walk(child.(parser.Expr), g, held)) //nolint:forcetypeassert // an expression has no others
+		made = made.merge(c.walk(child.(parser.Expr), g, held)) //nolint:forcetypeassert // All children of an expression are expressions.
 	}
 
 	switch n := e.(type) {
@@ -185,7 +185,7 @@ func (c *cost) function(n *parser.Call, made madeLabels) madeLabels {
 // addAggregation adds the memory that an aggregation needs in addition to its result, and returns
 // the created labels after the aggregation.
 func (c *cost) aggregation(n *parser.AggregateExpr, made madeLabels) madeLabels {
-	switch n.Op { //nolint:exhaustive // the others keep a value for each group
+	switch n.Op { //nolint:exhaustive // Other aggregations keep one value per group.
 	case parser.COUNT_VALUES:
 		c.seriesPerStep = true
 		return made.set(text(n.Param), length{bytes: numberBytes})
@@ -205,15 +205,12 @@ func (c *cost) aggregation(n *parser.AggregateExpr, made madeLabels) madeLabels 
 func (c *cost) check(most int64) error {
 	switch {
 	case c.steps > most:
-		return errkind.New(errkind.Unprocessable, "%s is evaluated at %d steps, with those of the subqueries around it; a query "+
-			"may have %d here, by querier.memory_share and querier.max_samples: ask for a longer step or a shorter range",
+		return errkind.New(errkind.Unprocessable, "%s is evaluated at %d steps, including enclosing subqueries, which exceeds the limit of %d (querier.memory_share, querier.max_samples); increase the step or reduce the range",
 			part(c.stepsOf), c.steps, most)
 	case c.visits > maxVisits:
-		return errkind.New(errkind.Unprocessable, "%s goes through %.0f steps of its subquery for each series; the limit is %.0f: ask "+
-			"for a longer step or a shorter range", part(c.visitsOf), c.visits, float64(maxVisits))
+		return errkind.New(errkind.Unprocessable, "%s visits %.0f subquery steps per series, which exceeds the limit of %.0f; increase the step or reduce the range", part(c.visitsOf), c.visits, float64(maxVisits))
 	case c.groups > maxGroups:
-		return errkind.New(errkind.Unprocessable, "a regular expression of label_replace has %d instructions, multiplied by its "+
-			"groups; the limit is %d: use (?:…) for groups that are not needed", c.groups, maxGroups)
+		return errkind.New(errkind.Unprocessable, "a regular expression of label_replace is too complex: instructions times capture groups is %d, which exceeds the limit of %d; use (?:…) for groups that need no capture", c.groups, maxGroups)
 	}
 	return nil
 }
@@ -419,8 +416,7 @@ func (g *growth) add(lset labels.Labels) {
 // far. The Prometheus engine does not check for cancellation during this work.
 func (g *growth) matching() error {
 	if steps := g.matched(); steps > maxVisits {
-		return errkind.New(errkind.Unprocessable, "the regular expressions of label_replace take %.0f steps or more; the limit is "+
-			"%.0f: use shorter ones or fewer series", steps, float64(maxVisits))
+		return errkind.New(errkind.Unprocessable, "the regular expressions of label_replace need at least %.0f steps, which exceeds the limit of %.0f; simplify them or select fewer series", steps, float64(maxVisits))
 	}
 	return nil
 }

@@ -152,7 +152,7 @@ func TestMatchingIsBounded(t *testing.T) {
 		if err := g.matching(); ok {
 			require.NoError(t, err, query)
 		} else {
-			require.ErrorContains(t, err, "steps or more; the limit is 4000000000")
+			require.ErrorContains(t, err, "steps, which exceeds the limit of 4000000000")
 		}
 	}
 }

@@ -29,7 +29,7 @@ func (e *Engine) EstimateReads(
 	defer query.Close()
 	statement, ok := query.Statement().(*parser.EvalStmt)
 	if !ok || start.UnixMilli() == 0 || end.Before(start) {
-		return all, errkind.New(errkind.Invalid, "parameters start and end are needed, and the end must not be before the start")
+		return all, errkind.New(errkind.Invalid, "parameters start and end are required, and end must not be before start")
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, estimateTimeout)
@@ -41,7 +41,7 @@ func (e *Engine) EstimateReads(
 	querier := state.NewQuerier(promql.FindMinMaxTime(statement))
 	defer func() {
 		if err := querier.Close(); err != nil {
-			e.log.Warn("querier did not close", "tenant", tenantID, "err", err)
+			e.log.Warn("querier close failed", "tenant", tenantID, "err", err)
 		}
 	}()
 	if err := querier.plan(ctx); err != nil {

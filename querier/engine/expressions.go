@@ -12,13 +12,13 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Prometheus' parser, engine and printer recurse over an expression and copy the text below it at each level, which no
-// timeout ends: ten megabytes of parentheses take hours and all memory. These bounds keep what an expression costs by
-// itself under a second or so; they are far above what people and dashboards write.
-const (
-	// MaxOperators bounds operators, parentheses and square brackets of an expression, which are its levels at most.
-	MaxOperators = 2000
-)
+// MaxOperators limits the operators, parentheses and square brackets in a PromQL expression, and
+// therefore its nesting depth.
+//
+// The Prometheus parser, engine and printer recurse over an expression and copy its text at each
+// level. No timeout interrupts this, so 10 MB of parentheses would take hours and exhaust memory.
+// The limit keeps the cost below about a second, and is far above the size of real queries.
+const MaxOperators = 2000
 
 // These limits apply to all regular expressions of a request together. The PromQL parser compiles
 // regular expressions before any other limit applies. For example, "(a.){1000}" becomes thousands
@@ -42,8 +42,7 @@ const (
 // expressions. Call it before the PromQL parser.
 func CheckExpressions(query string, most int, selectors ...string) error {
 	if n := operators(query); n > most {
-		return fmt.Errorf("invalid parameter \"query\": it has %d operators, parentheses and square brackets; "+
-			"at most %d are accepted", n, most)
+		return fmt.Errorf(`invalid parameter "query": it has %d operators, parentheses and square brackets; at most %d are accepted`, n, most)
 	}
 
 	var c regexCost
@@ -120,14 +119,13 @@ func (c *regexCost) add(pattern string) {
 func (c *regexCost) err() error {
 	switch {
 	case c.bytes > maxRegexBytes:
-		return errkind.New(errkind.Invalid, "the strings and regular expressions have %d bytes or more; at most %d are accepted",
+		return errkind.New(errkind.Invalid, "strings and regular expressions have at least %d bytes; at most %d are accepted",
 			c.bytes, maxRegexBytes)
 	case c.operators > maxRegexOperators:
-		return errkind.New(errkind.Invalid, "the strings and regular expressions have %d operators or more; at most %d are accepted",
+		return errkind.New(errkind.Invalid, "strings and regular expressions have at least %d operators; at most %d are accepted",
 			c.operators, maxRegexOperators)
 	case c.growth > maxRegexGrowth:
-		return errkind.New(errkind.Invalid, "repetitions make the regular expressions longer by %d instructions; at most %d are "+
-			"accepted", c.growth, maxRegexGrowth)
+		return errkind.New(errkind.Invalid, "repetitions expand the regular expressions by %d instructions; at most %d are accepted", c.growth, maxRegexGrowth)
 	}
 	return nil
 }

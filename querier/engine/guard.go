@@ -52,8 +52,7 @@ type evaluation struct {
 type errEnded struct{ used, limit, weight int64 }
 
 func (e errEnded) Error() string {
-	return fmt.Sprintf("the query was ended because the process has %d bytes of memory in use, its memory limit is %d, and no other "+
-		"query may take as much, up to %d bytes: ask for fewer series, a shorter range or a longer step", e.used, e.limit, e.weight)
+	return fmt.Sprintf("query aborted: the process uses %d bytes of memory, its limit is %d, and this was the largest query (up to %d bytes); select fewer series, reduce the range or increase the step", e.used, e.limit, e.weight)
 }
 
 func newGuard(spared int64, log *slog.Logger, ended prometheus.Counter) *guard {

@@ -14,8 +14,8 @@ import (
 )
 
 func TestShortOfMemory(t *testing.T) {
-	require.False(t, processMemory{used: 1001, live: 899}.nearLimit(1000), "the rest is garbage")
-	require.True(t, processMemory{used: 1100, live: 500}.nearLimit(1000), "it grows faster than garbage is collected")
+	require.False(t, processMemory{used: 1001, live: 899}.nearLimit(1000), "the excess is garbage")
+	require.True(t, processMemory{used: 1100, live: 500}.nearLimit(1000), "allocation outpaces garbage collection")
 	require.True(t, processMemory{used: 1000, live: 901}.nearLimit(1000))
 	m := readProcessMemory()
 	require.Positive(t, m.live)
@@ -36,11 +36,11 @@ func TestGuardEndsTheLargest(t *testing.T) {
 	small, wide := enter("sum(up)", 2000), enter("sum(up)", 200_000)
 	values := enter(`count_values("v", up)`, 2000)
 	require.True(t, q.guard.endLargest(11, 10))
-	require.ErrorContains(t, context.Cause(values), "the process has 11 bytes of memory in use, its memory limit is 10")
+	require.ErrorContains(t, context.Cause(values), "the process uses 11 bytes of memory, its limit is 10")
 	require.NoError(t, wide.Err())
 	require.True(t, q.guard.endLargest(11, 10))
 	require.Error(t, wide.Err())
-	require.False(t, q.guard.endLargest(11, 10), "each query may have so little")
+	require.False(t, q.guard.endLargest(11, 10), "small queries must not be aborted")
 	require.NoError(t, small.Err())
 	require.InDelta(t, 2, testutil.ToFloat64(q.metrics.ended), 0)
 }

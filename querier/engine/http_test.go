@@ -40,7 +40,7 @@ func TestQueryEndedForMemory(t *testing.T) {
 	})
 	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=sum(m)", "time="+querytest.Ago(time.Hour)))
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
-	require.Contains(t, w.Body.String(), "the query was ended because the process has 11 bytes of memory in use")
+	require.Contains(t, w.Body.String(), "query aborted: the process uses 11 bytes of memory")
 	require.Equal(t, 1, selects)
 	require.Zero(t, q.RunningEvaluations())
 }

@@ -81,7 +81,7 @@ func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSe
 			return func() { worked(); free() }, nil
 		}
 		rows, err := l.Evaluate(ctx, leaf.Source{Select: selected, Hold: q.use.holdRow, Spend: q.use.spend, AcquireCPU: turn})
-		if err == context.DeadlineExceeded { //nolint:errorlint // what a source waited for says more
+		if err == context.DeadlineExceeded { //nolint:errorlint // A wrapped timeout from the storage is more informative.
 			err = promql.ErrQueryTimeout("expression evaluation") // Use the error of the Prometheus engine.
 		}
 		if err != nil {

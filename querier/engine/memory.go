@@ -57,10 +57,10 @@ type errMemory struct {
 }
 
 func (e errMemory) Error() string {
-	text := fmt.Sprintf("the query needs %d bytes of memory or more; a query may have %d here, by querier.memory_share",
+	text := fmt.Sprintf("the query needs at least %d bytes of memory, which exceeds the limit of %d (querier.memory_share)",
 		e.needs, e.most)
 	if e.made > e.needs/2 {
-		text += fmt.Sprintf("; %d of them are for labels that functions make, and for what topk and its like keep for each group",
+		text += fmt.Sprintf("; %d bytes are for labels that functions create and for the per-group buffers of topk and similar operations",
 			e.made)
 	}
 	return text
@@ -73,7 +73,9 @@ func (e *Engine) mostSamples(l *lane) int { return samplesIn(l.memoryClasses.lar
 // queries.
 func (e *Engine) mayUse(tenantID string, u resultcache.Usage) bool {
 	series, bytes := e.limits.MaxFetchedSeriesPerQuery(tenantID), e.memoryClasses.large
-	return (series <= 0 || u.Series <= series) && (bytes == 0 || u.Bytes <= bytes) && u.Samples <= e.mostSamples(&e.lane) && u.Matched <= maxVisits
+	seriesOK := series <= 0 || u.Series <= series
+	bytesOK := bytes == 0 || u.Bytes <= bytes
+	return seriesOK && bytesOK && u.Samples <= e.mostSamples(&e.lane) && u.Matched <= maxVisits
 }
 
 // isTooLarge reports whether a query failed because it exceeded the memory or sample limit of its
@@ -88,8 +90,7 @@ func (e *Engine) errTooLarge(l *lane, err error) error {
 	e.metrics.tooLarge.Inc()
 	most := e.mostSamples(l)
 	if errors.As(err, new(promql.ErrTooManySamples)) && most < e.cfg.MaxSamples {
-		err = fmt.Errorf("%w: more than %d, which is what a query may have here, by querier.memory_share; "+
-			"querier.max_samples is %d", err, most, e.cfg.MaxSamples)
+		err = fmt.Errorf("%w: the limit is %d samples (querier.memory_share), although querier.max_samples is %d", err, most, e.cfg.MaxSamples)
 	}
 	return errkind.Wrap(errkind.Unprocessable, Cause(err))
 }
@@ -138,8 +139,7 @@ type memoryUse struct {
 func (u *memoryUse) CountSeries(storage.ChunkSeries) error {
 	u.cost.Add(readcost.Series, 1)
 	if u.series++; u.mostSeries > 0 && u.series > u.mostSeries {
-		return errkind.New(errkind.Unprocessable, "tenant %s: the query selects %d series or more; the limit "+
-			"max_fetched_series_per_query is %d", u.tenantID, u.series, u.mostSeries)
+		return errkind.New(errkind.Unprocessable, "tenant %s: the query selects at least %d series, which exceeds the limit of %d (max_fetched_series_per_query)", u.tenantID, u.series, u.mostSeries)
 	}
 	return nil
 }

@@ -90,5 +90,5 @@ func TestLimitLabelHints(t *testing.T) {
 	require.Equal(t, 3, small.LimitLabelHints(nil).Limit)
 	require.Equal(t, 3, small.LimitLabelHints(&storage.LabelHints{Limit: 9}).Limit)
 	require.Equal(t, 2, small.LimitLabelHints(&storage.LabelHints{Limit: 2}).Limit)
-	require.Error(t, small.HoldStrings([]string{"", "", ""}, nil), "one more than fits is too many")
+	require.Error(t, small.HoldStrings([]string{"", "", ""}, nil), "one string more than fits must fail")
 }

@@ -31,43 +31,30 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		return f.NewCounter(prometheus.CounterOpts{Name: "duramen_querier_" + name + "_total", Help: help})
 	}
 	return &metrics{
-		running: gauge("running_queries", "Running queries: PromQL, federation, lists of series and labels. At "+
-			"querier.max-concurrent for long, others wait."),
-		large: gauge("running_large_queries", "Running queries with large permits. At an eighth of querier.max-concurrent for long, "+
-			"others wait."),
-		reads: gauge("running_remote_reads", "Running remote reads. At 10 for long, others wait."),
-		waiting: gauge("waiting_queries", "Queries and remote reads that wait for a permit. A rise means more or slower ones than "+
-			"permits."),
-		rules: gauge("running_rule_queries", "Running queries of rules. At a quarter of querier.max-concurrent for long, others wait."),
-		waitingRules: gauge("waiting_rule_queries", "Queries of rules that wait for others to end. When there are some for long, rules are "+
-			"evaluated late: they are slow, or too many for the rulers that there are."),
+		running:      gauge("running_queries", "Number of running queries, including federation and series and label listings. At querier.max-concurrent, further queries wait."),
+		large:        gauge("running_large_queries", "Number of running queries that hold a large slot. At one eighth of querier.max-concurrent, further large queries wait."),
+		reads:        gauge("running_remote_reads", "Number of running remote reads. At 10, further remote reads wait."),
+		waiting:      gauge("waiting_queries", "Number of queries and remote reads that are waiting for a concurrency slot."),
+		rules:        gauge("running_rule_queries", "Number of running rule queries. At one quarter of querier.max-concurrent (at least 4), further rule queries wait."),
+		waitingRules: gauge("waiting_rule_queries", "Number of rule queries that are waiting for a concurrency slot. If it stays above 0, rules are evaluated late because they are slow or there are too few rulers."),
 		waitSeconds: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_querier_wait_seconds", Buckets: buckets,
-			Help: "Time that a query or a remote read waited for a permit. A rise means more or slower ones than permits.",
+			Help: "Time that queries and remote reads waited for a concurrency slot, in seconds.",
 		}),
-		gone: counter("missing_blocks", "Queries planned again on a fresh manifest because a block of their plan was not in the "+
-			"bucket. Many mean that blocks are deleted by hand, or too soon."),
-		brokenAnswers: counter("broken_answers", "Queries repeated because an ingester's answer broke off: it went away, or had "+
-			"deleted what the plan counts on. Many mean ingesters that come and go."),
-		enlarged: counter("memory_retries", "Queries repeated with a large permit because they held too much for a small one. Many, "+
-			"and waiting for large permits, mean that querier.memory-share or the memory is small for what is asked."),
-		queueFull: counter("queue_full", "Queries and remote reads refused with 429 because their tenant had too many waiting. A rise "+
-			"means that a tenant asks for more than its share, or that there are too few permits."),
-		tooLarge: counter("too_large_queries", "Queries refused because they hold more than a large permit allows. A rise means that "+
-			"somebody asks for more than the memory allows."),
-		ended: counter("memory_aborts", "Queries ended with 422 because they were the largest when the process came near its memory "+
-			"limit. A rise means queries whose memory is underestimated, or too little memory."),
+		gone:          counter("missing_blocks", "Total number of query retries with a fresh manifest because a planned block was missing from the bucket. A high rate means that blocks are deleted manually or too early."),
+		brokenAnswers: counter("broken_answers", "Total number of query retries because a read from an ingester was interrupted. The ingester became unreachable or deleted blocks that the query plan relied on."),
+		enlarged:      counter("memory_retries", "Total number of queries that were retried with a large slot because they exceeded the memory limit of a regular slot. If large queries also wait, increase the memory or querier.memory-share."),
+		queueFull:     counter("queue_full", "Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full (max_queued_queries)."),
+		tooLarge:      counter("too_large_queries", "Total number of queries rejected because they exceeded the memory or cost limits of a large slot."),
+		ended:         counter("memory_aborts", "Total number of queries aborted with HTTP 422 because they were the largest query when the process neared its memory limit."),
 		withoutLeaves: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_repeated_evaluations_total",
-			Help: "Queries evaluated a second time, by Prometheus' engine alone, by why querier.leaves could not. More than one in a " +
-				"hundred of dashboards' queries cost CPU for nothing.",
+			Help: "Total number of queries that the Prometheus engine evaluated again because the optimized evaluation (querier.leaves) could not produce the result, by reason. Each repetition wastes CPU; more than 1% of queries is high.",
 		}, []string{"reason"}),
 		steps: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_range_steps_total",
-			Help: "Steps of range queries, by whether they were evaluated or in the cache of results. Few cached ones mean queries that " +
-				"nobody repeats, or, with evictions, a small cache.",
+			Help: "Total number of steps of cacheable range queries, by source: cache (served from the result cache) or engine (evaluated).",
 		}, []string{"from"}),
-		resultsEvicted: counter("result_evictions", "Results of range queries that left the cache to make room. A rise means that more "+
-			"are asked for again and again than querier.result-cache-share has room for."),
+		resultsEvicted: counter("result_evictions", "Total number of range query results evicted from the result cache to make room. A high rate means that querier.result-cache-share is too small."),
 	}
 }

@@ -37,8 +37,11 @@ type rangeQuery struct {
 func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (promql.Query, error)) promql.Query {
 	e := q.engine
 	s, ok := whole.Statement().(*parser.EvalStmt)
-	if e.results == nil || !ok || s.Interval < time.Millisecond || s.End.UnixMilli()-s.Start.UnixMilli() < 0 || // or too much to count
-		!evaluatedByStep(whole.String(), s.Expr) {
+	if e.results == nil || !ok || s.Interval < time.Millisecond {
+		return whole
+	}
+	rangeOverflows := s.End.UnixMilli()-s.Start.UnixMilli() < 0
+	if rangeOverflows || !evaluatedByStep(whole.String(), s.Expr) {
 		return whole
 	}
 	if c := costOf(s, e.cfg.SubqueryStep); c.check(int64(e.mostSamples(&e.lane))) != nil ||

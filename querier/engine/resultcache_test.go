@@ -71,8 +71,7 @@ func copied(r *promql.Result) promql.Matrix {
 func newCachingQuerier(t *testing.T, recent tiered.Recent, limits *tenant.Limits) *Engine {
 	cfg := testConfig()
 	cfg.ResultCacheBytes = 8 << 20
-	q := newEngineWith(cfg, recent, &querytest.Store{TB: t}, &querytest.Manifests{}, limits)
-	return q
+	return newEngineWith(cfg, recent, &querytest.Store{TB: t}, &querytest.Manifests{}, limits)
 }
 
 // A querier whose clock is behind must see new samples, no matter how far in its future they are.
@@ -139,8 +138,7 @@ func TestLimitsAreThoseOfTheWhole(t *testing.T) {
 		cfg.MemoryBytes, cfg.MaxSamples, cfg.MaxConcurrent = memory, samples, 1
 		newEngine := func(cache int64) *Engine {
 			cfg.ResultCacheBytes = cache
-			q := newEngineWith(cfg, &querytest.UnchangedRecent{TSDBRecent: querytest.TSDBRecent{DB: db}}, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits)
-			return q
+			return newEngineWith(cfg, &querytest.UnchangedRecent{TSDBRecent: querytest.TSDBRecent{DB: db}}, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits)
 		}
 		q := newEngine(8 << 20)
 		part, got := ranged(t, q, query, start, end.Add(-time.Hour)), ranged(t, q, query, start, end)
@@ -163,7 +161,7 @@ func TestLimitsAreThoseOfTheWhole(t *testing.T) {
 	for n := 400; n < 700; n += 20 { // increasing regex work
 		ask(fmt.Sprintf(`count(label_replace(long, "b", "$1", "text", "a{0,%d}"))`, n), 0, many)
 	}
-	t.Logf("%v steps were in the cache, %d queries are refused as a whole only", cached, wholeOnly)
+	t.Logf("%v steps were cached, %d queries were rejected only for the whole range", cached, wholeOnly)
 	require.NotZero(t, cached)
 	require.NotZero(t, wholeOnly)
 }
@@ -202,7 +200,7 @@ func TestResultsWithNotesThatCount(t *testing.T) {
 		}
 		evaluated := testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepEvaluated))
 		share := evaluated / (evaluated + testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepCached)))
-		t.Logf("one of %d is mended: %.2f of the steps are evaluated", every, share)
+		t.Logf("1 in %d scrapes is non-monotonic: %.2f of the steps were evaluated", every, share)
 		require.Less(t, share, 0.4)
 	}
 }

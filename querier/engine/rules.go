@@ -32,7 +32,7 @@ const (
 // the last slot is reserved for a tenant that holds none. The queue needs no limit, because the
 // number of rule groups bounds it.
 func newRulePermits(n int, m *metrics) *permits {
-	return &permits{what: "queries of rules", refused: m.queueFull, Semaphore: admission.New(admission.Config{
+	return &permits{what: "rule queries", refused: m.queueFull, Semaphore: admission.New(admission.Config{
 		Capacity: int64(n), Reserve: min(1, int64(n-1)), LeastHeldFirst: true, Held: m.rules, Waiting: m.waitingRules,
 	})}
 }
@@ -62,7 +62,7 @@ func (e *Engine) QueryRule(ctx context.Context, tenantID, expr string, at time.T
 	}
 	defer query.Close()
 	if s, ok := query.Statement().(*parser.EvalStmt); ok && s.Expr.Type() != parser.ValueTypeVector && s.Expr.Type() != parser.ValueTypeScalar {
-		return nil, errkind.New(errkind.Invalid, "the expression of a rule must be a vector or a scalar; this one is a %s", s.Expr.Type())
+		return nil, errkind.New(errkind.Invalid, "a rule expression must return a vector or a scalar, not a %s", s.Expr.Type())
 	}
 
 	result := query.Exec(ctx)

@@ -33,18 +33,18 @@ func TestErrorsOfRulesHaveAKind(t *testing.T) {
 		{name: "syntax", expr: `sum(`, want: errkind.Invalid},
 		{name: "a string", expr: `"a"`, want: errkind.Invalid},
 		{name: "a matrix", expr: `m[5m]`, want: errkind.Invalid},
-		{name: "labels that are not unique", expr: `label_replace(m, "i", "", "", "")`, want: errkind.Unprocessable},
+		{name: "duplicate label sets", expr: `label_replace(m, "i", "", "", "")`, want: errkind.Unprocessable},
 		{name: "series", expr: `m`, want: errkind.Unprocessable, change: func(_ *Config, v *tenant.Values) { v.MaxFetchedSeriesPerQuery = 1 }},
 		{name: "samples", expr: `m`, want: errkind.Unprocessable, change: func(c *Config, _ *tenant.Values) { c.MaxSamples = 1 }},
 		{name: "memory", expr: `m`, want: errkind.Unprocessable, change: func(c *Config, _ *tenant.Values) { c.MemoryBytes = 400 }},
 		{name: "length", expr: `m[2d]`, want: errkind.Invalid},
 		{name: "length of a rate", expr: `rate(m[2d])`, want: errkind.Unprocessable, change: func(_ *Config, v *tenant.Values) { v.MaxQueryLength = time.Hour }},
-		{name: "no quorum", expr: `m`, recent: errkind.New(errkind.Unavailable, "no quorum of ingesters"), want: errkind.Unavailable},
+		{name: "no quorum", expr: `m`, recent: errkind.New(errkind.Unavailable, "too few ingesters are reachable"), want: errkind.Unavailable},
 		{name: "overload", expr: `m`, recent: errkind.New(errkind.Limited, "too many reads"), want: errkind.Limited},
-		{name: "damage", expr: `m`, recent: errkind.New(errkind.Corrupt, "damaged"), want: errkind.Corrupt},
-		{name: "a disk", expr: `m`, recent: errors.New("read: input/output error"), want: errkind.Unavailable},
-		{name: "the time is up", expr: `m`, recent: context.DeadlineExceeded, want: errkind.Unavailable},
-		{name: "an old sample", expr: `m offset 2d`, want: errkind.Unavailable},
+		{name: "corruption", expr: `m`, recent: errkind.New(errkind.Corrupt, "corrupt"), want: errkind.Corrupt},
+		{name: "disk error", expr: `m`, recent: errors.New("read: input/output error"), want: errkind.Unavailable},
+		{name: "timeout", expr: `m`, recent: context.DeadlineExceeded, want: errkind.Unavailable},
+		{name: "bucket required", expr: `m offset 2d`, want: errkind.Unavailable},
 	} {
 		for _, leaves := range []bool{true, false} {
 			t.Run(fmt.Sprint(c.name, leaves), func(t *testing.T) {
@@ -56,7 +56,7 @@ func TestErrorsOfRulesHaveAKind(t *testing.T) {
 				recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 					return &querytest.ListQuerier{Points: []querytest.Point{{Series: 0, Time: now.UnixMilli(), Value: 1}, {Series: 1, Time: now.UnixMilli(), Value: 2}}}, ingesterapi.Coverage{}, c.recent
 				}}
-				manifests := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "the bucket is away")}
+				manifests := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "the bucket is unreachable")}
 				q := newEngineWith(cfg, recent, querytest.BrokenStore{}, manifests, tenant.StaticLimits(limits))
 				vector, err := q.QueryRule(t.Context(), tenantID, c.expr, now)
 				require.Error(t, err, "%v", vector)

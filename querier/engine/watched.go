@@ -13,7 +13,7 @@ import (
 // can take hours if long windows are evaluated at many steps.
 type watchedSet struct {
 	storage.SeriesSet
-	ctx    context.Context //nolint:containedctx // lives as long as the query
+	ctx    context.Context //nolint:containedctx // The set does not outlive the query.
 	memory *memoryUse      // nil disables memory accounting
 }
 
@@ -22,7 +22,7 @@ func (s watchedSet) At() storage.Series { return watchedSeries{s.SeriesSet.At(),
 // watchedSeries is a series of a watchedSet.
 type watchedSeries struct {
 	storage.Series
-	ctx    context.Context //nolint:containedctx // lives as long as the query
+	ctx    context.Context //nolint:containedctx // The series does not outlive the query.
 	memory *memoryUse
 }
 
@@ -39,7 +39,7 @@ func (s watchedSeries) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 // watchedIterator is the iterator of a watchedSeries.
 type watchedIterator struct {
 	chunkenc.Iterator
-	ctx    context.Context //nolint:containedctx // lives as long as the query
+	ctx    context.Context //nolint:containedctx // The iterator does not outlive the query.
 	memory *memoryUse
 	err    error
 }
