@@ -17,20 +17,20 @@ import (
 
 // queueFullRetryAfter is the Retry-After duration of a query that is rejected because its tenant's
 // queue is full.
-const retryQueued = 5 * time.Second
+const queueFullRetryAfter = 5 * time.Second
 
 // slotPool limits the number of concurrent queries. A free slot goes to the waiting tenant with the
 // fewest running queries. Queries that read the bucket are admitted as slow and cannot take all
 // slots, so that queries of recent samples continue if the bucket hangs.
-type permits struct {
+type slotPool struct {
 	*admission.Semaphore
-	what    string // the kind of queries, for error messages
-	refused prometheus.Counter
+	name     string // the kind of queries, for error messages
+	rejected prometheus.Counter
 }
 
 // acquire waits for a slot until ctx is done. The error has kind Limited if the tenant's queue is
 // full, Unavailable if the deadline expires, and Canceled if ctx is canceled.
-func (p *permits) acquire(ctx context.Context, tenantID string, slow bool) (release func(), err error) {
+func (p *slotPool) acquire(ctx context.Context, tenantID string, slow bool) (release func(), err error) {
 	_, span := tracing.Start(ctx, "querier.wait_for_permit")
 	defer span.End()
 	defer readcost.Of(ctx).Wait(readcost.ConcurrencySlot)()
@@ -41,19 +41,19 @@ func (p *permits) acquire(ctx context.Context, tenantID string, slow bool) (rele
 	case err == nil:
 		return release, nil
 	case errors.As(err, &full):
-		p.refused.Inc()
-		return nil, &errkind.Error{Kind: errkind.Limited, RetryAfter: retryQueued, Err: fmt.Errorf(
+		p.rejected.Inc()
+		return nil, &errkind.Error{Kind: errkind.Limited, RetryAfter: queueFullRetryAfter, Err: fmt.Errorf(
 			"tenant %s has %d %s in the queue, and the limit is %d (max_queued_queries)",
-			tenantID, full.Waiting, p.what, full.Limit)}
+			tenantID, full.Waiting, p.name, full.Limit)}
 	case errors.Is(err, context.DeadlineExceeded):
-		return nil, errkind.New(errkind.Unavailable, "timed out in the queue for %s: %w", p.what, err)
+		return nil, errkind.New(errkind.Unavailable, "timed out in the queue for %s: %w", p.name, err)
 	default:
-		return nil, errkind.New(errkind.Canceled, "canceled in the queue for %s: %w", p.what, context.Cause(ctx))
+		return nil, errkind.New(errkind.Canceled, "canceled in the queue for %s: %w", p.name, context.Cause(ctx))
 	}
 }
 
-func newPermits(what string, n int, limits Limits, m *metrics, running prometheus.Gauge) *permits {
-	return &permits{what: what, refused: m.queueFull, Semaphore: admission.New(admission.Config{
+func newSlotPool(name string, n int, limits Limits, m *metrics, running prometheus.Gauge) *slotPool {
+	return &slotPool{name: name, rejected: m.queueFull, Semaphore: admission.New(admission.Config{
 		Capacity: int64(n), Reserve: int64(n / 8), LeastHeldFirst: true,
 		MaxWaiting: func(tenantID string) int { return limits.MaxQueuedQueries(tenantID) },
 		Held:       running, Waiting: m.waiting, WaitSeconds: m.waitSeconds,
@@ -68,60 +68,60 @@ func newPermits(what string, n int, limits Limits, m *metrics, running prometheu
 // Large queries therefore wait for each other without blocking small queries.
 type memoryClasses struct {
 	small, large int64 // bytes per query; 0 means no limit
-	largePermits int
+	largeSlots   int
 }
 
 func newMemoryClasses(memory int64, n int) memoryClasses {
 	if memory <= 0 {
 		return memoryClasses{}
 	}
-	few := max(1, n/8)
-	return memoryClasses{small: memory / 2 / int64(n), large: memory / 2 / int64(few), largePermits: few}
+	largeSlots := max(1, n/8)
+	return memoryClasses{small: memory / 2 / int64(n), large: memory / 2 / int64(largeSlots), largeSlots: largeSlots}
 }
 
 // lane is a group of queries that share concurrency slots and memory. API queries and rule queries
 // have separate lanes.
 type lane struct {
 	memoryClasses memoryClasses
-	queries       *permits
-	largeQueries  *permits
+	queries       *slotPool
+	largeQueries  *slotPool
 	small, large  *promql.Engine // engines with the sample limit of each memory class
 }
 
 // newLane returns a lane for n concurrent queries that share memory bytes. If memory is 0, there is
 // no memory limit and no pool of large slots.
-func (e *Engine) newLane(n int, memory int64, queries *permits, large func(n int) *permits) lane {
+func (e *Engine) newLane(n int, memory int64, queries *slotPool, large func(n int) *slotPool) lane {
 	l := lane{memoryClasses: newMemoryClasses(memory, n), queries: queries}
 	l.large = e.newPromQLEngine(l.memoryClasses.large)
 	l.small = l.large
 	if l.memoryClasses.small > 0 {
 		l.small = e.newPromQLEngine(l.memoryClasses.small)
-		l.largeQueries = large(l.memoryClasses.largePermits)
+		l.largeQueries = large(l.memoryClasses.largeSlots)
 	}
 	return l
 }
 
 // slot is the concurrency slot that one query holds. It also determines the query's memory limit.
 // It is not safe for concurrent use.
-type permit struct {
+type slot struct {
 	lane        *lane
 	tenantID    string
 	slow, large bool
 	// Nil while no slot is held; a query that was not admitted takes a slot only when it becomes
 	// large.
-	release func()
+	releaseFunc func()
 }
 
 // release returns the slot to its pool, if a slot is held.
-func (p *permit) giveBack() {
-	if p.release != nil {
-		p.release()
+func (p *slot) release() {
+	if p.releaseFunc != nil {
+		p.releaseFunc()
 	}
 }
 
 // memoryLimit returns the number of bytes that the query may hold, or 0 if there is no limit. The
 // receiver may be nil.
-func (p *permit) bytes() int64 {
+func (p *slot) memoryLimit() int64 {
 	switch {
 	case p == nil:
 		return 0
@@ -134,13 +134,13 @@ func (p *permit) bytes() int64 {
 
 // exchange releases the current slot and waits for a slot of the given class. The query holds no
 // slot while it waits.
-func (p *permit) exchange(ctx context.Context, slow, large bool) (err error) {
-	p.giveBack()
-	from := p.lane.queries
+func (p *slot) exchange(ctx context.Context, slow, large bool) (err error) {
+	p.release()
+	pool := p.lane.queries
 	if large {
-		from = p.lane.largeQueries
+		pool = p.lane.largeQueries
 	}
 	p.slow, p.large = slow, large
-	p.release, err = from.acquire(ctx, p.tenantID, slow)
+	p.releaseFunc, err = pool.acquire(ctx, p.tenantID, slow)
 	return err
 }

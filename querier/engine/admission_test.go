@@ -11,9 +11,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-func TestWaitingForAPermit(t *testing.T) {
+func TestSlotPoolReportsCancellationAndTimeout(t *testing.T) {
 	m := newMetrics(nil)
-	p := newPermits("queries", 1, noLimits, m, m.running)
+	p := newSlotPool("queries", 1, noLimits, m, m.running)
 	release, err := p.acquire(t.Context(), "a", false)
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())

@@ -11,14 +11,14 @@ import (
 
 // orderSensitiveAggregations are the aggregations whose result can depend on the order of their
 // input series, through floating-point rounding or through tie-breaking.
-var orderMatters = []parser.ItemType{
+var orderSensitiveAggregations = []parser.ItemType{
 	parser.SUM, parser.AVG, parser.STDDEV, parser.STDVAR, parser.TOPK, parser.BOTTOMK, parser.LIMITK,
 }
 
 // isSplittable reports whether a range query yields the same result if its time range is evaluated
 // in parts. This requires that the value at each step depends only on the step's time and on the
 // samples around it. Expressions without a selector are reported as not splittable.
-func evaluatedByStep(text string, e parser.Expr) bool {
+func isSplittable(text string, e parser.Expr) bool {
 	for item := range lex(text) {
 		switch item.Typ {
 		// These can refer to the start, end or length of the whole query.
@@ -27,7 +27,7 @@ func evaluatedByStep(text string, e parser.Expr) bool {
 		}
 	}
 
-	selects, alike := false, true
+	selects, splittable := false, true
 	parser.Inspect(e, func(node parser.Node, path []parser.Node) error {
 		// Within a range, the Prometheus engine rejects series whose labels become equal, even if
 		// their samples are far apart in time. Evaluating only a part could miss that error.
@@ -44,23 +44,23 @@ func evaluatedByStep(text string, e parser.Expr) bool {
 			named := slices.ContainsFunc(n.LabelMatchers, func(m *labels.Matcher) bool {
 				return m.Name == model.MetricNameLabel && m.Type == labels.MatchEqual
 			})
-			alike = alike && !n.Anchored && !n.Smoothed && (named || !inRange)
+			splittable = splittable && !n.Anchored && !n.Smoothed && (named || !inRange)
 		case *parser.BinaryExpr:
-			alike = alike && (n.Op != parser.LOR || !inRange)
+			splittable = splittable && (n.Op != parser.LOR || !inRange)
 		case *parser.Call:
-			alike = alike && n.Func.Name != "info" && (!strings.HasPrefix(n.Func.Name, "label_") || !inRange)
+			splittable = splittable && n.Func.Name != "info" && (!strings.HasPrefix(n.Func.Name, "label_") || !inRange)
 		case *parser.AggregateExpr:
-			alike = alike && !(slices.Contains(orderMatters, n.Op) && orderedByGroup(n.Expr))
+			splittable = splittable && !(slices.Contains(orderSensitiveAggregations, n.Op) && orderDependsOnRange(n.Expr))
 		}
 		return nil
 	})
-	return selects && alike
+	return selects && splittable
 }
 
 // hasMergeableAnnotations reports whether the histogram_quantile annotations of e can be merged
 // across sub-ranges. This is the case if e has exactly one such call, and the call is evaluated
 // once per step.
-func notesByStep(e parser.Expr) bool {
+func hasMergeableAnnotations(e parser.Expr) bool {
 	const name = "histogram_quantile"
 	calls := strings.Count(e.String(), name)
 	parser.Inspect(e, func(node parser.Node, _ []parser.Node) error {
@@ -76,24 +76,24 @@ func notesByStep(e parser.Expr) bool {
 // orderDependsOnRange reports whether the order of an expression's series depends on the queried
 // time range. For example, an aggregation orders its groups by their first input series. Selectors
 // return series sorted by labels, and operators that are evaluated step by step guarantee no order.
-func orderedByGroup(e parser.Expr) bool {
+func orderDependsOnRange(e parser.Expr) bool {
 	switch n := e.(type) {
 	case *parser.AggregateExpr:
 		return !slices.Contains([]parser.ItemType{
 			parser.TOPK, parser.BOTTOMK, parser.LIMITK, parser.LIMIT_RATIO, parser.COUNT_VALUES,
 		}, n.Op)
 	case *parser.ParenExpr:
-		return orderedByGroup(n.Expr)
+		return orderDependsOnRange(n.Expr)
 	case *parser.UnaryExpr: // The order is arbitrary if label sets become equal, and unchanged otherwise.
 		return true
 	case *parser.SubqueryExpr:
-		return orderedByGroup(n.Expr)
+		return orderDependsOnRange(n.Expr)
 	// Functions over a subquery keep its order. label_replace and label_join behave like a
 	// UnaryExpr.
 	case *parser.Call:
 		return strings.HasPrefix(n.Func.Name, "label_") || slices.ContainsFunc(n.Args, func(arg parser.Expr) bool {
 			_, subquery := arg.(*parser.SubqueryExpr)
-			return subquery && orderedByGroup(arg)
+			return subquery && orderDependsOnRange(arg)
 		})
 	}
 	return false

@@ -25,7 +25,7 @@ const (
 	// maxGroups is the limit for cost.groups.
 	maxGroups = 4 << 20
 	// maxExcerptBytes limits the length of an expression that is quoted in an error.
-	maxPart = 200
+	maxExcerptBytes = 200
 )
 
 // cost estimates the time and memory that a PromQL expression needs in addition to the samples that
@@ -48,16 +48,16 @@ type cost struct {
 	// step.
 	seriesPerStep bool
 	// labels is the size of the labels, including their names, that functions add to one series.
-	labels length
+	labels labelSize
 	// matching is the regex work of label_replace for one series: the input length multiplied by
 	// the number of instructions.
-	matching length
+	matching labelSize
 	// groups is the largest product of capture groups and instructions among the regular
 	// expressions of label_replace. Matching needs 16 bytes per unit.
 	groups int
 	// groupBuffers lists the operations that allocate a buffer per group: topk, bottomk, limitk and
 	// info.
-	tops []top
+	groupBuffers []groupBuffer
 
 	subqueryStep time.Duration // default step of subqueries
 }
@@ -68,21 +68,21 @@ type grid struct{ span, interval int64 }
 func (g grid) steps() int64 { return max(0, g.span)/max(1, g.interval) + 1 }
 
 // estimateCost returns the cost of a statement that the Prometheus engine has preprocessed.
-func costOf(s *parser.EvalStmt, subqueryStep time.Duration) *cost {
+func estimateCost(s *parser.EvalStmt, subqueryStep time.Duration) *cost {
 	c := &cost{subqueryStep: subqueryStep}
 	// Convert the times as the Prometheus engine does, including any overflow of nanoseconds.
 	ms := int64(time.Millisecond)
 	g := grid{s.End.UnixNano()/ms - s.Start.UnixNano()/ms, s.Interval.Milliseconds()}
 	c.steps, c.stepsOf = g.steps(), s.Expr
 	for name, l := range c.walk(s.Expr, g, g.steps()) {
-		c.labels = c.labels.plus(l).plus(length{bytes: float64(len(name))})
+		c.labels = c.labels.plus(l).plus(labelSize{bytes: float64(len(name))})
 	}
 	return c
 }
 
 // walk adds the cost of evaluating e over g. held is the number of steps that the engine holds for
 // e and its enclosing expressions. walk returns the labels that functions create within e.
-func (c *cost) walk(e parser.Expr, g grid, held int64) (made madeLabels) {
+func (c *cost) walk(e parser.Expr, g grid, held int64) (created createdLabels) {
 	switch n := e.(type) {
 	case *parser.StepInvariantExpr:
 		g.span = 0
@@ -92,26 +92,26 @@ func (c *cost) walk(e parser.Expr, g grid, held int64) (made madeLabels) {
 			c.steps, c.stepsOf = held, n
 		}
 	case *parser.Call:
-		c.windows(n, g)
+		c.addWindows(n, g)
 	}
 
 	for child := range parser.ChildrenIter(e) {
-		made = made.merge(c.walk(child.(parser.Expr), g, held)) //nolint:forcetypeassert // All children of an expression are expressions.
+		created = created.merge(c.walk(child.(parser.Expr), g, held)) //nolint:forcetypeassert // All children of an expression are expressions.
 	}
 
 	switch n := e.(type) {
 	case *parser.AggregateExpr:
-		return c.aggregation(n, made)
+		return c.addAggregation(n, created)
 	case *parser.Call:
-		return c.function(n, made)
+		return c.addFunction(n, created)
 	case *parser.BinaryExpr:
 		if n.VectorMatching != nil {
 			for _, name := range n.VectorMatching.Include {
-				made = made.set(name, made.of(name))
+				created = created.set(name, created.size(name))
 			}
 		}
 	}
-	return made
+	return created
 }
 
 // subqueryGrid returns the grid of a subquery that is evaluated over g. An offset or @ modifier
@@ -125,7 +125,7 @@ func (c *cost) subqueryGrid(g grid, n *parser.SubqueryExpr) grid {
 }
 
 // addWindows adds the cost of the range and subquery arguments of a function call.
-func (c *cost) windows(call *parser.Call, g grid) {
+func (c *cost) addWindows(call *parser.Call, g grid) {
 	factor := 1.0
 	if call.Func.Name == "quantile_over_time" || call.Func.Name == "mad_over_time" {
 		factor = sortFactor
@@ -146,69 +146,69 @@ func (c *cost) windows(call *parser.Call, g grid) {
 }
 
 // addFunction adds the cost of a function call, and returns the created labels after the call.
-func (c *cost) function(n *parser.Call, made madeLabels) madeLabels {
-	arg := func(i int) string { return text(n.Args[i]) }
+func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels {
+	arg := func(i int) string { return stringLiteral(n.Args[i]) }
 	switch n.Func.Name {
 	case "histogram_quantiles":
 		for _, quantile := range n.Args[2:] {
-			c.seriesPerStep = c.seriesPerStep || math.IsInf(literal(quantile), 1)
+			c.seriesPerStep = c.seriesPerStep || math.IsInf(numberLiteral(quantile), 1)
 		}
-		return made.set(arg(1), length{bytes: numberBytes})
+		return created.set(arg(1), labelSize{bytes: numberBytes})
 	case "info":
-		several := func(m *labels.Matcher) bool { return m.Name == labels.MetricName && m.Type != labels.MatchEqual }
+		matchesManyNames := func(m *labels.Matcher) bool { return m.Name == labels.MetricName && m.Type != labels.MatchEqual }
 		if len(n.Args) > 1 { // info keeps a signature for each pair of series and info metric name.
-			if selector, ok := n.Args[1].(*parser.VectorSelector); ok && slices.ContainsFunc(selector.LabelMatchers, several) {
-				c.tops = append(c.tops, top{k: math.Inf(1), size: infoBytes, labels: []string{labels.MetricName}})
+			if selector, ok := n.Args[1].(*parser.VectorSelector); ok && slices.ContainsFunc(selector.LabelMatchers, matchesManyNames) {
+				c.groupBuffers = append(c.groupBuffers, groupBuffer{k: math.Inf(1), size: infoBytes, labels: []string{labels.MetricName}})
 			}
 		}
-		return made.set("", length{copies: infoLabels})
+		return created.set("", labelSize{copies: infoLabels})
 	case "label_replace":
-		source, l := made.of(arg(3)), length{bytes: float64(len(arg(2)))}
+		source, l := created.size(arg(3)), labelSize{bytes: float64(len(arg(2)))}
 		// The Prometheus engine rejects invalid patterns.
 		if re, err := syntax.Parse(arg(4), syntax.Perl|syntax.DotNL); err == nil {
-			size := instructions(re)
+			size := estimateInstructions(re)
 			c.groups = max(c.groups, size*re.MaxCap())
 			c.matching = c.matching.plus(source.times(size * (1 + re.MaxCap()/4)))
-			l = l.plus(source.times(repeated(arg(2), re)))
+			l = l.plus(source.times(maxSourceCopies(arg(2), re)))
 		}
-		return made.set(arg(1), l)
+		return created.set(arg(1), l)
 	case "label_join":
-		var l length
+		var l labelSize
 		for _, source := range n.Args[3:] {
-			l = l.plus(made.of(text(source))).plus(length{bytes: float64(len(arg(2)))})
+			l = l.plus(created.size(stringLiteral(source))).plus(labelSize{bytes: float64(len(arg(2)))})
 		}
-		return made.set(arg(1), l)
+		return created.set(arg(1), l)
 	}
-	return made
+	return created
 }
 
 // addAggregation adds the memory that an aggregation needs in addition to its result, and returns
 // the created labels after the aggregation.
-func (c *cost) aggregation(n *parser.AggregateExpr, made madeLabels) madeLabels {
+func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) createdLabels {
 	switch n.Op { //nolint:exhaustive // Other aggregations keep one value per group.
 	case parser.COUNT_VALUES:
 		c.seriesPerStep = true
-		return made.set(text(n.Param), length{bytes: numberBytes})
+		return created.set(stringLiteral(n.Param), labelSize{bytes: numberBytes})
 	case parser.TOPK, parser.BOTTOMK, parser.LIMITK:
-		if k := literal(n.Param); k > fewTop && (n.Without || len(n.Grouping) > 0) {
-			c.tops = append(c.tops, top{
+		if k := numberLiteral(n.Param); k > maxUncountedK && (n.Without || len(n.Grouping) > 0) {
+			c.groupBuffers = append(c.groupBuffers, groupBuffer{
 				k: k, size: topBytes, without: n.Without, labels: slices.Sorted(slices.Values(n.Grouping)),
-				own: slices.ContainsFunc(n.Grouping, func(name string) bool { _, own := made[name]; return own }),
+				perSeries: slices.ContainsFunc(n.Grouping, func(name string) bool { _, own := created[name]; return own }),
 			})
 		}
 	}
-	return made
+	return created
 }
 
 // check returns an error if the expression is too expensive even for a large query. maxSteps is the
 // limit for c.steps.
-func (c *cost) check(most int64) error {
+func (c *cost) check(maxSteps int64) error {
 	switch {
-	case c.steps > most:
+	case c.steps > maxSteps:
 		return errkind.New(errkind.Unprocessable, "%s is evaluated at %d steps, including enclosing subqueries, which exceeds the limit of %d (querier.memory_share, querier.max_samples); increase the step or reduce the range",
-			part(c.stepsOf), c.steps, most)
+			excerpt(c.stepsOf), c.steps, maxSteps)
 	case c.visits > maxVisits:
-		return errkind.New(errkind.Unprocessable, "%s visits %.0f subquery steps per series, which exceeds the limit of %.0f; increase the step or reduce the range", part(c.visitsOf), c.visits, float64(maxVisits))
+		return errkind.New(errkind.Unprocessable, "%s visits %.0f subquery steps per series, which exceeds the limit of %.0f; increase the step or reduce the range", excerpt(c.visitsOf), c.visits, float64(maxVisits))
 	case c.groups > maxGroups:
 		return errkind.New(errkind.Unprocessable, "a regular expression of label_replace is too complex: instructions times capture groups is %d, which exceeds the limit of %d; use (?:…) for groups that need no capture", c.groups, maxGroups)
 	}
@@ -218,50 +218,50 @@ func (c *cost) check(most int64) error {
 // checkMemory returns a memoryLimitError if the expression needs more than limit bytes before it
 // selects any series. A limit of 0 means no limit. It also returns an error if the regular
 // expressions of label_replace are too expensive.
-func (c *cost) fits(most int64) error {
+func (c *cost) checkMemory(limit int64) error {
 	g := newGrowth(c)
-	if err := g.matching(); err != nil {
+	if err := g.checkMatching(); err != nil {
 		return err
 	}
-	made := g.bytes()
-	if needs := c.steps*sampleBytes + made; most > 0 && needs > most {
-		return errMemory{needs, most, made}
+	derived := g.bytes()
+	if needs := c.steps*sampleBytes + derived; limit > 0 && needs > limit {
+		return memoryLimitError{needs, limit, derived}
 	}
 	return nil
 }
 
 // excerpt returns the text of an expression, truncated to maxExcerptBytes.
-func part(e parser.Expr) string {
+func excerpt(e parser.Expr) string {
 	text := e.String()
-	if len(text) > maxPart {
-		return strings.ToValidUTF8(text[:maxPart], "") + "…"
+	if len(text) > maxExcerptBytes {
+		return strings.ToValidUTF8(text[:maxExcerptBytes], "") + "…"
 	}
 	return text
 }
 
 // numberLiteral returns the value of e if e is a number literal, and +Inf otherwise.
-func literal(e parser.Expr) float64 {
-	if n, ok := bare(e).(*parser.NumberLiteral); ok {
+func numberLiteral(e parser.Expr) float64 {
+	if n, ok := unwrapExpr(e).(*parser.NumberLiteral); ok {
 		return n.Val
 	}
 	return math.Inf(1)
 }
 
 // stringLiteral returns the value of e if e is a string literal, and "" otherwise.
-func text(e parser.Expr) string {
-	if n, ok := bare(e).(*parser.StringLiteral); ok {
+func stringLiteral(e parser.Expr) string {
+	if n, ok := unwrapExpr(e).(*parser.StringLiteral); ok {
 		return n.Val
 	}
 	return ""
 }
 
 // unwrapExpr removes parentheses and step-invariant wrappers from e.
-func bare(e parser.Expr) parser.Expr {
+func unwrapExpr(e parser.Expr) parser.Expr {
 	switch n := e.(type) {
 	case *parser.ParenExpr:
-		return bare(n.Expr)
+		return unwrapExpr(n.Expr)
 	case *parser.StepInvariantExpr:
-		return bare(n.Expr)
+		return unwrapExpr(n.Expr)
 	}
 	return e
 }
@@ -269,7 +269,7 @@ func bare(e parser.Expr) parser.Expr {
 const (
 	// maxUncountedK is the largest k of topk, bottomk and limitk whose buffers are too small to be
 	// counted.
-	fewTop = 10
+	maxUncountedK = 10
 	// topBytes is the memory that topk, bottomk and limitk reserve per series in each group, even
 	// if the group has fewer than k series.
 	topBytes = 72
@@ -285,41 +285,45 @@ const (
 
 // labelSize is an upper bound for the size of a label that a function creates: a number of copies
 // of the series' longest label value, plus a constant number of bytes.
-type length struct{ copies, bytes float64 }
+type labelSize struct{ copies, bytes float64 }
 
-func (l length) plus(m length) length { return length{l.copies + m.copies, l.bytes + m.bytes} }
-
-func (l length) times(n int) length {
-	if n == 0 {
-		return length{}
-	}
-	return length{l.copies * float64(n), l.bytes * float64(n)}
+func (l labelSize) plus(m labelSize) labelSize {
+	return labelSize{l.copies + m.copies, l.bytes + m.bytes}
 }
 
-func (l length) max(m length) length { return length{max(l.copies, m.copies), max(l.bytes, m.bytes)} }
+func (l labelSize) times(n int) labelSize {
+	if n == 0 {
+		return labelSize{}
+	}
+	return labelSize{l.copies * float64(n), l.bytes * float64(n)}
+}
+
+func (l labelSize) max(m labelSize) labelSize {
+	return labelSize{max(l.copies, m.copies), max(l.bytes, m.bytes)}
+}
 
 // createdLabels maps the names of the labels that functions create to their sizes. All other labels
 // keep the size that they had when they were selected.
-type madeLabels map[string]length
+type createdLabels map[string]labelSize
 
-func (m madeLabels) of(name string) length {
+func (m createdLabels) size(name string) labelSize {
 	if l, ok := m[name]; ok {
 		return l
 	}
-	return length{copies: 1}
+	return labelSize{copies: 1}
 }
 
 // set records a created label and returns the map. It keeps the larger size if the label exists,
 // because a series may keep its previous value.
-func (m madeLabels) set(name string, l length) madeLabels {
+func (m createdLabels) set(name string, l labelSize) createdLabels {
 	if m == nil {
-		m = madeLabels{}
+		m = createdLabels{}
 	}
 	m[name] = m[name].max(l)
 	return m
 }
 
-func (m madeLabels) merge(other madeLabels) madeLabels {
+func (m createdLabels) merge(other createdLabels) createdLabels {
 	if len(m) < len(other) {
 		m, other = other, m
 	}
@@ -334,7 +338,7 @@ var templateReference = regexp.MustCompile(`\$(?:\$|([\pL\p{Nd}_]+)|\{([\pL\p{Nd
 // maxSourceCopies returns the maximum number of times that a label_replace template can repeat any
 // byte of the source label. Sibling capture groups match different bytes, but nested groups match
 // the same bytes.
-func repeated(template string, re *syntax.Regexp) int {
+func maxSourceCopies(template string, re *syntax.Regexp) int {
 	references := map[string]int{}
 	for _, found := range templateReference.FindAllStringSubmatch(template, -1) {
 		references[found[1]+found[2]]++
@@ -358,11 +362,11 @@ func repeated(template string, re *syntax.Regexp) int {
 
 // groupBuffer describes an operation that reserves k entries per group, or one entry per input
 // series if there are fewer than k series.
-type top struct {
-	k, size float64  // entries per group, and bytes per entry
-	labels  []string // grouping labels, sorted
-	without bool
-	own     bool // true if a function creates a grouping label, so that each series may form its own group
+type groupBuffer struct {
+	k, size   float64  // entries per group, and bytes per entry
+	labels    []string // grouping labels, sorted
+	without   bool
+	perSeries bool // true if a function creates a grouping label, so that each series may form its own group
 }
 
 // growth estimates the memory and regex work that the functions of a query need for the series
@@ -378,7 +382,7 @@ type growth struct {
 // newGrowth returns a growth that accounts for the series that the expression creates without
 // selecting any.
 func newGrowth(c *cost) growth {
-	g := growth{cost: *c, series: 1, groups: make([]map[uint64]struct{}, len(c.tops))}
+	g := growth{cost: *c, series: 1, groups: make([]map[uint64]struct{}, len(c.groupBuffers))}
 	if c.seriesPerStep {
 		g.series = int(c.steps)
 	}
@@ -389,7 +393,7 @@ func newGrowth(c *cost) growth {
 // add accounts for a selected series.
 func (g *growth) add(lset labels.Labels) {
 	// This also rules out label_replace, which always creates a label.
-	if g.cost.labels == (length{}) && len(g.cost.tops) == 0 {
+	if g.cost.labels == (labelSize{}) && len(g.cost.groupBuffers) == 0 {
 		return
 	}
 
@@ -398,7 +402,7 @@ func (g *growth) add(lset labels.Labels) {
 	lset.Range(func(l labels.Label) { longest = max(longest, len(l.Value)) })
 	g.longest += longest
 
-	for i, t := range g.cost.tops {
+	for i, t := range g.cost.groupBuffers {
 		if g.groups[i] == nil {
 			g.groups[i] = map[uint64]struct{}{}
 		}
@@ -414,24 +418,24 @@ func (g *growth) add(lset labels.Labels) {
 
 // checkMatching returns an error if label_replace would do too much regex work for the series so
 // far. The Prometheus engine does not check for cancellation during this work.
-func (g *growth) matching() error {
-	if steps := g.matched(); steps > maxVisits {
+func (g *growth) checkMatching() error {
+	if steps := g.matchSteps(); steps > maxVisits {
 		return errkind.New(errkind.Unprocessable, "the regular expressions of label_replace need at least %.0f steps, which exceeds the limit of %.0f; simplify them or select fewer series", steps, float64(maxVisits))
 	}
 	return nil
 }
 
 // matchSteps returns the regex work of label_replace for the series so far.
-func (g *growth) matched() float64 {
+func (g *growth) matchSteps() float64 {
 	return g.cost.matching.copies*float64(g.longest) + g.cost.matching.bytes*float64(g.series)
 }
 
 // bytes returns the memory of created labels and group buffers for the series so far.
 func (g *growth) bytes() int64 {
 	total := g.cost.labels.copies*float64(g.longest) + g.cost.labels.bytes*float64(g.series)
-	for i, t := range g.cost.tops {
+	for i, t := range g.cost.groupBuffers {
 		groups := len(g.groups[i])
-		if t.own {
+		if t.perSeries {
 			groups = g.series
 		}
 		total += float64(groups) * min(t.k, float64(g.series)) * t.size

@@ -23,12 +23,12 @@ import (
 
 // parseCost returns the cost of an expression that is evaluated at the given number of one-minute
 // steps.
-func estimated(t testing.TB, text string, steps int) *cost {
-	return costOf(stated(t, text, steps), time.Minute)
+func parseCost(t testing.TB, text string, steps int) *cost {
+	return estimateCost(parseStatement(t, text, steps), time.Minute)
 }
 
 // parseStatement parses and preprocesses an expression for the given number of one-minute steps.
-func stated(t testing.TB, text string, steps int) *parser.EvalStmt {
+func parseStatement(t testing.TB, text string, steps int) *parser.EvalStmt {
 	t.Helper()
 	end := now.Add(time.Duration(steps-1) * time.Minute)
 	expr, err := parser.NewParser(promqltest.TestParserOpts).ParseExpr(text)
@@ -38,7 +38,7 @@ func stated(t testing.TB, text string, steps int) *parser.EvalStmt {
 	return &parser.EvalStmt{Expr: expr, Start: now, End: end, Interval: time.Minute}
 }
 
-func TestStepsOfSubqueries(t *testing.T) {
+func TestCostCountsSubquerySteps(t *testing.T) {
 	for _, c := range []struct {
 		query string
 		at    int // steps of the query itself
@@ -62,47 +62,47 @@ func TestStepsOfSubqueries(t *testing.T) {
 		{"(max_over_time(up[1h:1m] @ 0))[1h:1m]", 1, 1 + 61 + 61},
 		{"avg_over_time((sum by (a) (rate(up[5m])))[30d:1h])", 1, 1 + 30*24 + 1}, // typical dashboard query
 	} {
-		require.Equal(t, c.steps, estimated(t, c.query, c.at).steps, "%s at %d steps", c.query, c.at)
+		require.Equal(t, c.steps, parseCost(t, c.query, c.at).steps, "%s at %d steps", c.query, c.at)
 	}
 }
 
-func TestLabelsThatFunctionsMake(t *testing.T) {
+func TestCostOfCreatedLabels(t *testing.T) {
 	join := `label_join(%, "a", "-", "a", "a")`
 	for _, c := range []struct {
 		query  string
-		labels length
+		labels labelSize
 	}{
-		{"up", length{}},
-		{`label_replace(up, "a", "$1-x", "b", "(.*)")`, length{1, 5}},
-		{`label_replace(up, "a", "$1$1$0", "b", "(.*)")`, length{3, 7}},
-		{`label_replace(up, "a", "$1:$2", "b", "(.*):(.*)")`, length{1, 6}}, // Sibling groups match different bytes.
-		{`label_replace(up, "a", "${x}$2$$", "b", "(?P<x>a(.*))")`, length{2, 9}},
-		{`label_replace(label_replace(up, "a", "$1", "b", "(.*)"), "b", "$1", "a", "(.*)")`, length{2, 8}},
-		{strings.ReplaceAll(join, "%", "up"), length{2, 3}},
-		{strings.ReplaceAll(join, "%", strings.ReplaceAll(join, "%", "up")), length{4, 7}},
-		{`label_join(up, "a", "-", "a", "a") or label_join(up, "a", "-", "a", "a")`, length{2, 3}},
-		{"a * on (x) group_left (b, c) d", length{2, 2}},
-		{`label_join(up, "a long name", "", "a")`, length{1, 11}}, // Each series has its own copy of the name.
-		{`count_values("version", up)`, length{0, numberBytes + 7}},
-		{`histogram_quantiles(up, "q", 0.5)`, length{0, numberBytes + 1}},
+		{"up", labelSize{}},
+		{`label_replace(up, "a", "$1-x", "b", "(.*)")`, labelSize{1, 5}},
+		{`label_replace(up, "a", "$1$1$0", "b", "(.*)")`, labelSize{3, 7}},
+		{`label_replace(up, "a", "$1:$2", "b", "(.*):(.*)")`, labelSize{1, 6}}, // Sibling groups match different bytes.
+		{`label_replace(up, "a", "${x}$2$$", "b", "(?P<x>a(.*))")`, labelSize{2, 9}},
+		{`label_replace(label_replace(up, "a", "$1", "b", "(.*)"), "b", "$1", "a", "(.*)")`, labelSize{2, 8}},
+		{strings.ReplaceAll(join, "%", "up"), labelSize{2, 3}},
+		{strings.ReplaceAll(join, "%", strings.ReplaceAll(join, "%", "up")), labelSize{4, 7}},
+		{`label_join(up, "a", "-", "a", "a") or label_join(up, "a", "-", "a", "a")`, labelSize{2, 3}},
+		{"a * on (x) group_left (b, c) d", labelSize{2, 2}},
+		{`label_join(up, "a long name", "", "a")`, labelSize{1, 11}}, // Each series has its own copy of the name.
+		{`count_values("version", up)`, labelSize{0, numberBytes + 7}},
+		{`histogram_quantiles(up, "q", 0.5)`, labelSize{0, numberBytes + 1}},
 	} {
-		require.Equal(t, c.labels, estimated(t, c.query, 1).labels, c.query)
+		require.Equal(t, c.labels, parseCost(t, c.query, 1).labels, c.query)
 	}
 }
 
-func TestSeriesThatEachStepMayHave(t *testing.T) {
+func TestCostDetectsSeriesPerStep(t *testing.T) {
 	for query, each := range map[string]bool{
 		`count_values("v", up)`:                          true,
 		`histogram_quantiles(up, "q", 0.5, time() % 1)`:  true,
 		`histogram_quantiles(up, "q", 0.5, (0.9), 0.99)`: false,
 		"histogram_quantile(time() % 1, up)":             false,
 	} {
-		require.Equal(t, each, estimated(t, query, 10).seriesPerStep, query)
+		require.Equal(t, each, parseCost(t, query, 10).seriesPerStep, query)
 	}
 }
 
 // The Prometheus engine reserves k entries per group, or one per series if there are fewer series.
-func TestTopReservesForEachGroup(t *testing.T) {
+func TestGrowthCountsGroupBuffers(t *testing.T) {
 	for query, bytes := range map[string]int64{
 		// The extra series is the series that the expression can create itself.
 		"topk by (pod) (1e9, up)":               101 * 100 * topBytes,
@@ -118,7 +118,7 @@ func TestTopReservesForEachGroup(t *testing.T) {
 		`info(up, {__name__="build_info"})`: 101 * infoLabels * numberBytes,
 		"info(up)":                          101 * infoLabels * numberBytes,
 	} {
-		g := newGrowth(estimated(t, query, 1))
+		g := newGrowth(parseCost(t, query, 1))
 		for i := range 100 {
 			g.add(labels.FromStrings("__name__", string(rune('x'+i%3)), "job", string(rune('a'+i%2)), "pod", string(rune('A'+i))))
 		}
@@ -127,8 +127,8 @@ func TestTopReservesForEachGroup(t *testing.T) {
 }
 
 // A long label value of one series must not be charged to every series.
-func TestOneLongLabel(t *testing.T) {
-	g := newGrowth(estimated(t, `label_join(up, "a", "", "a")`, 1))
+func TestGrowthCountsLongLabelOnce(t *testing.T) {
+	g := newGrowth(parseCost(t, `label_join(up, "a", "", "a")`, 1))
 	g.add(labels.FromStrings("a", strings.Repeat("x", 1<<20)))
 	for range 10_000 {
 		g.add(labels.FromStrings("a", "x"))
@@ -138,18 +138,18 @@ func TestOneLongLabel(t *testing.T) {
 
 // A regular expression over long labels of many series can run for minutes, and no timeout
 // interrupts it.
-func TestMatchingIsBounded(t *testing.T) {
+func TestLabelReplaceMatchingIsLimited(t *testing.T) {
 	for query, ok := range map[string]bool{
 		`label_replace(up, "a", "$1", "pod", "(.*)-[0-9a-f]{8,10}-[a-z0-9]{5}")`:                                               true,
 		`label_replace(up, "a", "$1", "pod", "((a|b)*[ab]){90}")`:                                                              true,
 		`label_replace(label_replace(up, "a", "` + strings.Repeat("a", 700) + `", "", ""), "b", "", "a", "((a|b)*[ab]){900}")`: false,
 	} {
-		g := newGrowth(estimated(t, query, 1))
-		require.NoError(t, g.matching())
+		g := newGrowth(parseCost(t, query, 1))
+		require.NoError(t, g.checkMatching())
 		for i := range 20_000 {
 			g.add(labels.FromStrings("pod", "web-"+strconv.Itoa(i)))
 		}
-		if err := g.matching(); ok {
+		if err := g.checkMatching(); ok {
 			require.NoError(t, err, query)
 		} else {
 			require.ErrorContains(t, err, "steps, which exceeds the limit of 4000000000")
@@ -158,7 +158,7 @@ func TestMatchingIsBounded(t *testing.T) {
 }
 
 // No query in the PromQL test suite of Prometheus may exceed the cost limits.
-func TestUpstreamScriptsAreNotTooCostly(t *testing.T) {
+func TestUpstreamQueriesAreWithinCostLimits(t *testing.T) {
 	folder, err := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.Dir}}", "github.com/prometheus/prometheus/promql/promqltest").Output()
 	require.NoError(t, err)
 	scripts, err := filepath.Glob(filepath.Join(strings.TrimSpace(string(folder)), "testdata", "*.test"))
@@ -185,9 +185,9 @@ func TestUpstreamScriptsAreNotTooCostly(t *testing.T) {
 				continue
 			}
 			n++
-			c := costOf(&parser.EvalStmt{Expr: expr, Start: start, End: end, Interval: times[2]}, time.Minute)
+			c := estimateCost(&parser.EvalStmt{Expr: expr, Start: start, End: end, Interval: times[2]}, time.Minute)
 			require.NoError(t, c.check(100_000), m[0])
-			require.NoError(t, c.fits(4<<20), m[0]) // the limit of a small query in a process with 512 MB
+			require.NoError(t, c.checkMemory(4<<20), m[0]) // the limit of a small query in a process with 512 MB
 		}
 	}
 	require.Greater(t, n, 1000)
@@ -201,13 +201,13 @@ func BenchmarkLimits(b *testing.B) {
 	}
 	const panel = `sum by (job) (rate(requests_total{job=~"job-.*"}[5m]))`
 	q := newEngine(b, nil, querytest.BrokenStore{}, nil)
-	statement := stated(b, panel, 61)
+	statement := parseStatement(b, panel, 61)
 	for b.Loop() {
-		c := costOf(statement, time.Minute)
+		c := estimateCost(statement, time.Minute)
 		require.NoError(b, c.check(1e6))
-		require.NoError(b, c.fits(1<<30))
+		require.NoError(b, c.checkMemory(1<<30))
 		_, leave := q.guard.enter(b.Context(), &evaluation{cost: c})
-		h := memoryUse{most: 1 << 30, growth: newGrowth(c)}
+		h := memoryUse{maxBytes: 1 << 30, growth: newGrowth(c)}
 		for _, lset := range all {
 			if err := h.HoldSeries(&storage.ChunkSeriesEntry{Lset: lset}); err != nil {
 				b.Fatal(err)

@@ -55,10 +55,10 @@ type Engine struct {
 	parser   parser.Parser
 	features features.Collector
 
-	lane              // for API queries
-	rules    lane     // for rule queries, which neither wait for API queries nor delay them
-	reads    *permits // for remote reads; nil means no limit
-	guard    *guard
+	lane               // for API queries
+	rules    lane      // for rule queries, which neither wait for API queries nor delay them
+	reads    *slotPool // for remote reads; nil means no limit
+	guard    *memoryGuard
 	activity *activity.Queries
 	results  *resultcache.Cache   // nil if the result cache is disabled
 	cores    *admission.Semaphore // limits the CPU cores that evaluate leaves, across all queries
@@ -79,7 +79,7 @@ func New(
 	promQL.RegisterFeatures(e.features)
 
 	if cfg.RemoteReadConcurrentLimit > 0 {
-		e.reads = newPermits("remote reads", cfg.RemoteReadConcurrentLimit, limits, m, m.reads)
+		e.reads = newSlotPool("remote reads", cfg.RemoteReadConcurrentLimit, limits, m, m.reads)
 	}
 	// Two options disable the result cache. With delayed name removal, series can collide across
 	// the whole time range. With start timestamps, a block may lack start timestamps that the
@@ -89,11 +89,11 @@ func New(
 	}
 
 	e.lane = e.newLane(cfg.MaxConcurrent, cfg.MemoryBytes,
-		newPermits("queries", cfg.MaxConcurrent, limits, m, m.running),
-		func(n int) *permits { return newPermits("large queries", n, limits, m, m.large) })
-	rules := max(fewestRules, cfg.MaxConcurrent/rulesPart)
-	e.rules = e.newLane(rules, cfg.MemoryBytes/rulesPart, newRulePermits(rules, m), func(n int) *permits { return newRulePermits(n, m) })
-	e.guard = newGuard(e.memoryClasses.small, log, m.ended)
+		newSlotPool("queries", cfg.MaxConcurrent, limits, m, m.running),
+		func(n int) *slotPool { return newSlotPool("large queries", n, limits, m, m.large) })
+	rules := max(minRuleSlots, cfg.MaxConcurrent/ruleLaneDivisor)
+	e.rules = e.newLane(rules, cfg.MemoryBytes/ruleLaneDivisor, newRuleSlotPool(rules, m), func(n int) *slotPool { return newRuleSlotPool(n, m) })
+	e.guard = newMemoryGuard(e.memoryClasses.small, log, m.memoryAborts)
 	return e
 }
 
@@ -102,7 +102,7 @@ func New(
 func (e *Engine) newPromQLEngine(bytes int64) *promql.Engine {
 	return promql.NewEngine(promql.EngineOpts{
 		Logger:                   e.log,
-		MaxSamples:               samplesIn(bytes, e.cfg.MaxSamples),
+		MaxSamples:               sampleLimit(bytes, e.cfg.MaxSamples),
 		Timeout:                  e.cfg.Timeout,
 		LookbackDelta:            e.cfg.LookbackDelta,
 		NoStepSubqueryIntervalFn: func(int64) int64 { return e.cfg.SubqueryStep.Milliseconds() },

@@ -6,7 +6,7 @@ import (
 
 // These methods expose internals to the tests in package engine_test, which use the HTTP API.
 
-func (e *Engine) AbortLargest(used, limit int64) bool { return e.guard.endLargest(used, limit) }
+func (e *Engine) AbortLargest(used, limit int64) bool { return e.guard.abortLargest(used, limit) }
 
 func (e *Engine) RunningEvaluations() int { return len(e.guard.running) }
 

@@ -40,9 +40,9 @@ const (
 // CheckExpressions returns an error if parsing a query or its additional selectors would be too
 // expensive. It limits the query to maxOperators operators, and limits the size of all regular
 // expressions. Call it before the PromQL parser.
-func CheckExpressions(query string, most int, selectors ...string) error {
-	if n := operators(query); n > most {
-		return fmt.Errorf(`invalid parameter "query": it has %d operators, parentheses and square brackets; at most %d are accepted`, n, most)
+func CheckExpressions(query string, maxOperators int, selectors ...string) error {
+	if n := countOperators(query); n > maxOperators {
+		return fmt.Errorf(`invalid parameter "query": it has %d operators, parentheses and square brackets; at most %d are accepted`, n, maxOperators)
 	}
 
 	var c regexCost
@@ -76,7 +76,7 @@ func lex(text string) func(yield func(parser.Item) bool) {
 }
 
 // countOperators returns the number of tokens in query that can add a level of nesting.
-func operators(query string) (n int) {
+func countOperators(query string) (n int) {
 	braces := false
 	for item := range lex(query) {
 		switch {
@@ -111,7 +111,7 @@ func (c *regexCost) add(pattern string) {
 		return // A limit is already exceeded, and parsing would be expensive.
 	}
 	if re, err := syntax.Parse(pattern, syntax.Perl|syntax.DotNL); err == nil {
-		c.growth += max(0, instructions(re)-len(pattern))
+		c.growth += max(0, estimateInstructions(re)-len(pattern))
 	}
 }
 
@@ -131,10 +131,10 @@ func (c *regexCost) err() error {
 }
 
 // estimateInstructions returns the approximate number of instructions that re compiles to.
-func instructions(re *syntax.Regexp) int {
+func estimateInstructions(re *syntax.Regexp) int {
 	below := 0
 	for _, sub := range re.Sub {
-		below += instructions(sub)
+		below += estimateInstructions(sub)
 	}
 	switch re.Op {
 	case syntax.OpLiteral:

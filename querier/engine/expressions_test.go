@@ -11,14 +11,14 @@ import (
 )
 
 // The estimate must be within a factor of about two of the compiled program.
-func TestInstructions(t *testing.T) {
+func TestEstimateInstructions(t *testing.T) {
 	for _, pattern := range []string{
 		"abc", "(a|bc)*d+e?", "[a-z0-9_]{3,40}", "(a.){1000}", "((x{10}){10}y){10}", ".*foo.*", "(?i:abc)", "a{5,}", "",
 		strings.Repeat("host-1|", 1000) + "x",
 	} {
 		re, err := syntax.Parse(pattern, syntax.Perl|syntax.DotNL)
 		require.NoError(t, err)
-		estimate := instructions(re)
+		estimate := estimateInstructions(re)
 		prog, err := syntax.Compile(re.Simplify())
 		require.NoError(t, err)
 		require.GreaterOrEqual(t, 2*estimate+10, len(prog.Inst), pattern)
@@ -27,7 +27,7 @@ func TestInstructions(t *testing.T) {
 }
 
 // Unescaped dots in a long list of host names must not count as repetitions.
-func TestNamesWithDots(t *testing.T) {
+func TestRegexCostAcceptsHostNamesWithDots(t *testing.T) {
 	var names strings.Builder // All names have different prefixes.
 	for n := range 40_000 {
 		fmt.Fprintf(&names, "%s.rack.zone.example|", strconv.FormatInt(int64(n)*7919%40_000, 36))
@@ -37,7 +37,7 @@ func TestNamesWithDots(t *testing.T) {
 	require.NoError(t, c.err())
 }
 
-func TestOperators(t *testing.T) {
+func TestCountOperators(t *testing.T) {
 	for query, want := range map[string]int{
 		"":                             0,
 		"up":                           0,
@@ -48,10 +48,10 @@ func TestOperators(t *testing.T) {
 		"x[5m:1m] @ 1":                 1,
 		"((":                           2,
 	} {
-		require.LessOrEqual(t, operators(query), want+1, query)
-		require.GreaterOrEqual(t, operators(query), want, query)
+		require.LessOrEqual(t, countOperators(query), want+1, query)
+		require.GreaterOrEqual(t, countOperators(query), want, query)
 	}
 	many := "x" + strings.Repeat(" or x", MaxOperators-1)
-	require.Less(t, operators(many), MaxOperators)
-	require.Zero(t, operators(`{__name__=~"`+strings.Repeat("a|", 100_000)+`b"}`))
+	require.Less(t, countOperators(many), MaxOperators)
+	require.Zero(t, countOperators(`{__name__=~"`+strings.Repeat("a|", 100_000)+`b"}`))
 }

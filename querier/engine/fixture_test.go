@@ -33,7 +33,7 @@ var noLimits = tenant.StaticLimits(tenant.Values{})
 
 func clock() time.Time { return now }
 
-func as(t testing.TB, id string) context.Context {
+func tenantContext(t testing.TB, id string) context.Context {
 	t.Helper()
 	return tenant.WithID(t.Context(), id)
 }

@@ -24,16 +24,16 @@ const (
 	memoryCheckInterval = 10 * time.Millisecond
 	// gcCyclesToFree is the number of garbage collections after which the memory of an aborted
 	// query is free. It is 2 because one collection may already be in progress.
-	collections = 2
+	gcCyclesToFree = 2
 )
 
 // memoryGuard aborts the largest query when the process nears its memory limit. It is the last
 // defense against memory use that the estimates miss.
-type guard struct {
-	spared int64 // queries of up to this weight are never aborted
-	log    *slog.Logger
-	ended  prometheus.Counter
-	begun  chan struct{} // signals to run that an evaluation has started
+type memoryGuard struct {
+	minWeight int64 // queries of up to this weight are never aborted
+	log       *slog.Logger
+	aborts    prometheus.Counter
+	started   chan struct{} // signals to run that an evaluation has started
 
 	mu      sync.Mutex
 	running map[*evaluation]struct{}
@@ -45,33 +45,33 @@ type evaluation struct {
 	leaves *leaves      // nil if the Prometheus engine evaluates the whole expression
 	held   atomic.Int64 // bytes of the series selected so far
 	tenant string
-	end    context.CancelCauseFunc
+	cancel context.CancelCauseFunc
 }
 
 // abortedError is the context cause of a query that the memoryGuard has aborted.
-type errEnded struct{ used, limit, weight int64 }
+type abortedError struct{ used, limit, weight int64 }
 
-func (e errEnded) Error() string {
+func (e abortedError) Error() string {
 	return fmt.Sprintf("query aborted: the process uses %d bytes of memory, its limit is %d, and this was the largest query (up to %d bytes); select fewer series, reduce the range or increase the step", e.used, e.limit, e.weight)
 }
 
-func newGuard(spared int64, log *slog.Logger, ended prometheus.Counter) *guard {
-	return &guard{
-		spared: spared, log: log, ended: ended, begun: make(chan struct{}, 1), running: map[*evaluation]struct{}{},
+func newMemoryGuard(minWeight int64, log *slog.Logger, aborts prometheus.Counter) *memoryGuard {
+	return &memoryGuard{
+		minWeight: minWeight, log: log, aborts: aborts, started: make(chan struct{}, 1), running: map[*evaluation]struct{}{},
 	}
 }
 
 // enter registers an evaluation until the caller calls leave. If the guard aborts the evaluation,
 // it cancels the returned context with an abortedError.
-func (g *guard) enter(ctx context.Context, e *evaluation) (_ context.Context, leave func()) {
+func (g *memoryGuard) enter(ctx context.Context, e *evaluation) (_ context.Context, leave func()) {
 	e.tenant, _ = tenant.FromContext(ctx)
-	ctx, e.end = context.WithCancelCause(ctx)
+	ctx, e.cancel = context.WithCancelCause(ctx)
 
 	g.mu.Lock()
 	g.running[e] = struct{}{}
 	g.mu.Unlock()
 	select {
-	case g.begun <- struct{}{}:
+	case g.started <- struct{}{}:
 	default:
 	}
 
@@ -79,7 +79,7 @@ func (g *guard) enter(ctx context.Context, e *evaluation) (_ context.Context, le
 		g.mu.Lock()
 		delete(g.running, e)
 		g.mu.Unlock()
-		e.end(nil)
+		e.cancel(nil)
 	}
 }
 
@@ -98,7 +98,7 @@ func (e *evaluation) weight() int64 {
 
 // run monitors the memory of the process while any evaluation is running. It returns when ctx is
 // done.
-func (g *guard) run(ctx context.Context) error {
+func (g *memoryGuard) run(ctx context.Context) error {
 	limit := processLimit()
 	tick := time.NewTicker(memoryCheckInterval)
 	defer tick.Stop()
@@ -107,7 +107,7 @@ func (g *guard) run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
-		case <-g.begun:
+		case <-g.started:
 		}
 
 		for busy := true; busy; {
@@ -117,8 +117,8 @@ func (g *guard) run(ctx context.Context) error {
 			case <-tick.C:
 			}
 			m := readProcessMemory()
-			if m.nearLimit(limit) && m.collected >= settled && g.endLargest(m.used, limit) {
-				settled = m.collected + collections
+			if m.nearLimit(limit) && m.collected >= settled && g.abortLargest(m.used, limit) {
+				settled = m.collected + gcCyclesToFree
 			}
 			g.mu.Lock()
 			busy = len(g.running) > 0
@@ -129,15 +129,15 @@ func (g *guard) run(ctx context.Context) error {
 
 // abortLargest aborts the evaluation with the highest weight, if that weight exceeds minWeight. It
 // reports whether it aborted an evaluation.
-func (g *guard) endLargest(used, limit int64) bool {
+func (g *memoryGuard) abortLargest(used, limit int64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 
 	var largest *evaluation
-	most := g.spared
+	maxWeight := g.minWeight
 	for e := range g.running {
-		if w := e.weight(); w > most {
-			largest, most = e, w
+		if w := e.weight(); w > maxWeight {
+			largest, maxWeight = e, w
 		}
 	}
 	if largest == nil {
@@ -145,10 +145,10 @@ func (g *guard) endLargest(used, limit int64) bool {
 	}
 
 	delete(g.running, largest)
-	largest.end(errEnded{used, limit, most})
-	g.ended.Inc()
+	largest.cancel(abortedError{used, limit, maxWeight})
+	g.aborts.Inc()
 	g.log.Warn("query aborted: process near its memory limit", "tenant", largest.tenant, "used_bytes", used,
-		"limit_bytes", limit, "query_bytes", most)
+		"limit_bytes", limit, "query_bytes", maxWeight)
 	return true
 }
 

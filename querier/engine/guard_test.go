@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-func TestShortOfMemory(t *testing.T) {
+func TestProcessMemoryNearLimit(t *testing.T) {
 	require.False(t, processMemory{used: 1001, live: 899}.nearLimit(1000), "the excess is garbage")
 	require.True(t, processMemory{used: 1100, live: 500}.nearLimit(1000), "allocation outpaces garbage collection")
 	require.True(t, processMemory{used: 1000, live: 901}.nearLimit(1000))
@@ -23,35 +23,35 @@ func TestShortOfMemory(t *testing.T) {
 	require.Positive(t, processLimit())
 }
 
-func TestGuardEndsTheLargest(t *testing.T) {
+func TestGuardAbortsLargestQuery(t *testing.T) {
 	q := newEngine(t, nil, querytest.BrokenStore{}, nil)
-	q.guard.spared = 1 << 20
+	q.guard.minWeight = 1 << 20
 	enter := func(text string, held int64) context.Context {
-		e := &evaluation{cost: estimated(t, text, 1000)}
-		ctx, leave := q.guard.enter(as(t, tenantID), e)
+		e := &evaluation{cost: parseCost(t, text, 1000)}
+		ctx, leave := q.guard.enter(tenantContext(t, tenantID), e)
 		t.Cleanup(leave)
 		e.held.Store(held)
 		return ctx
 	}
 	small, wide := enter("sum(up)", 2000), enter("sum(up)", 200_000)
 	values := enter(`count_values("v", up)`, 2000)
-	require.True(t, q.guard.endLargest(11, 10))
+	require.True(t, q.guard.abortLargest(11, 10))
 	require.ErrorContains(t, context.Cause(values), "the process uses 11 bytes of memory, its limit is 10")
 	require.NoError(t, wide.Err())
-	require.True(t, q.guard.endLargest(11, 10))
+	require.True(t, q.guard.abortLargest(11, 10))
 	require.Error(t, wide.Err())
-	require.False(t, q.guard.endLargest(11, 10), "small queries must not be aborted")
+	require.False(t, q.guard.abortLargest(11, 10), "small queries must not be aborted")
 	require.NoError(t, small.Err())
-	require.InDelta(t, 2, testutil.ToFloat64(q.metrics.ended), 0)
+	require.InDelta(t, 2, testutil.ToFloat64(q.metrics.memoryAborts), 0)
 }
 
 // The guard must stop whether or not an evaluation is running.
-func TestGuardRunsUntilItsContextEnds(t *testing.T) {
+func TestGuardStopsWhenContextIsDone(t *testing.T) {
 	for _, busy := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			q := newEngine(t, nil, querytest.BrokenStore{}, nil)
 			if busy {
-				_, leave := q.guard.enter(as(t, tenantID), &evaluation{cost: &cost{}})
+				_, leave := q.guard.enter(tenantContext(t, tenantID), &evaluation{cost: &cost{}})
 				defer leave()
 			}
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -62,9 +62,9 @@ func TestGuardRunsUntilItsContextEnds(t *testing.T) {
 }
 
 // The Prometheus engine itself checks for cancellation only between series.
-func TestLongWindowsEndWithTheirContext(t *testing.T) {
-	require.False(t, estimated(t, "quantile_over_time(0.9, up[1d])", 60).longWindow)
-	require.True(t, estimated(t, "quantile_over_time(0.9, up[1y])", 1000).longWindow)
+func TestLongWindowIteratorChecksCancellation(t *testing.T) {
+	require.False(t, parseCost(t, "quantile_over_time(0.9, up[1d])", 60).longWindow)
+	require.True(t, parseCost(t, "quantile_over_time(0.9, up[1y])", 1000).longWindow)
 	ctx, cancel := context.WithCancel(t.Context())
 	set := watchedSet{&querytest.ListSet{Series: (&querytest.ListQuerier{Points: querytest.RecentPoints(1, 3), Maxt: now.UnixMilli()}).Series()}, ctx, nil}
 	require.True(t, set.Next())

@@ -31,7 +31,7 @@ func newQuerier(t *testing.T, series int, onSelect func()) *querier.Querier {
 }
 
 // An aborted query returns HTTP 422 and is not retried, because it would be aborted again.
-func TestQueryEndedForMemory(t *testing.T) {
+func TestAbortedQueryIsNotRetried(t *testing.T) {
 	var q *querier.Querier
 	selects := 0
 	q = newQuerier(t, 3, func() {
@@ -46,7 +46,7 @@ func TestQueryEndedForMemory(t *testing.T) {
 }
 
 // The leaf times out because the test occupies all cores.
-func TestLeavesTimeOutAsTheEngineDoes(t *testing.T) {
+func TestLeafTimeoutMatchesEngineTimeout(t *testing.T) {
 	q := newQuerier(t, 2, nil)
 	h := q.Handler("/prometheus")
 	for range runtime.GOMAXPROCS(0) {

@@ -25,7 +25,7 @@ type leaves struct {
 
 // extractLeaves replaces the leaves of a query with selectors. It must be called before the query
 // is executed. It returns nil if the query has no leaves.
-func takeLeaves(q promql.Query, subqueryStep time.Duration) *leaves {
+func extractLeaves(q promql.Query, subqueryStep time.Duration) *leaves {
 	s, ok := q.Statement().(*parser.EvalStmt)
 	if !ok {
 		return nil
@@ -41,14 +41,14 @@ func takeLeaves(q promql.Query, subqueryStep time.Duration) *leaves {
 // needsFallback reports whether a failed query must be evaluated again without leaves, and returns
 // the reason for the metric. This is necessary if a leaf could not be evaluated exactly. It is also
 // necessary after a PromQL error, so that the message refers to the original expression.
-func forEngineAlone(err error) (reason string, alone bool) {
+func needsFallback(err error) (reason string, fallback bool) {
 	if err == nil {
 		return "", false
 	}
-	if reason, alone = leaf.FallbackReason(Cause(err)); alone {
+	if reason, fallback = leaf.FallbackReason(Cause(err)); fallback {
 		return reason, true
 	}
-	final := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || tooLarge(err) ||
+	final := errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) || isTooLarge(err) ||
 		errors.As(Cause(err), new(*errkind.Error)) || errors.As(err, new(promql.ErrStorage)) ||
 		errors.As(err, new(promql.ErrQueryTimeout)) || errors.As(err, new(promql.ErrQueryCanceled))
 	return "error", !final
@@ -57,30 +57,30 @@ func forEngineAlone(err error) (reason string, alone bool) {
 // selectLeaf returns the result of a leaf as a series set. The leaf is evaluated by the first call
 // of Next.
 func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSet {
-	selected := func(mint, maxt int64, matchers []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
+	selectSeries := func(mint, maxt int64, matchers []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
 		if err := q.planSelect(ctx, &storage.SelectHints{Start: mint, End: maxt}); err != nil {
 			return storage.ErrChunkSeriesSet(err), q.tiers.RetentionStart()
 		}
 		return q.tiers.SelectUntrimmed(ctx, mint, maxt, matchers), q.tiers.RetentionStart()
 	}
 
-	whose := q.use.tenantID
-	if p := q.query.permit; p != nil && p.lane == &q.query.engine.rules {
+	queueKey := q.use.tenantID
+	if p := q.query.slot; p != nil && p.lane == &q.query.engine.rules {
 		// No tenant ID starts with a slash, so a tenant's rules are scheduled separately from its
 		// API queries.
-		whose = "/" + whose
+		queueKey = "/" + queueKey
 	}
 
 	return &leafSet{evaluate: func() storage.SeriesSet {
-		turn := func(ctx context.Context) (func(), error) {
-			free, err := q.query.engine.cores.Acquire(ctx, admission.Request{Tenant: whose})
+		acquireCore := func(ctx context.Context) (func(), error) {
+			free, err := q.query.engine.cores.Acquire(ctx, admission.Request{Tenant: queueKey})
 			if err != nil {
 				return nil, err
 			}
 			worked := readcost.Of(ctx).Work()
 			return func() { worked(); free() }, nil
 		}
-		rows, err := l.Evaluate(ctx, leaf.Source{Select: selected, Hold: q.use.holdRow, Spend: q.use.spend, AcquireCPU: turn})
+		rows, err := l.Evaluate(ctx, leaf.Source{Select: selectSeries, Hold: q.use.holdRow, Spend: q.use.spend, AcquireCPU: acquireCore})
 		if err == context.DeadlineExceeded { //nolint:errorlint // A wrapped timeout from the storage is more informative.
 			err = promql.ErrQueryTimeout("expression evaluation") // Use the error of the Prometheus engine.
 		}

@@ -43,61 +43,61 @@ const (
 
 // sampleLimit returns the number of samples that fit into bytes, between 1 and maxSamples. If bytes
 // is 0, it returns maxSamples.
-func samplesIn(bytes int64, most int) int {
+func sampleLimit(bytes int64, maxSamples int) int {
 	if bytes == 0 {
-		return most
+		return maxSamples
 	}
-	return int(max(1, min(int64(most), bytes/sampleBytes)))
+	return int(max(1, min(int64(maxSamples), bytes/sampleBytes)))
 }
 
 // memoryLimitError indicates that a query needs more memory than its slot allows.
-type errMemory struct {
-	needs, most int64
-	made        int64 // the part of needs that is for created labels and group buffers
+type memoryLimitError struct {
+	needs, limit int64
+	derived      int64 // the part of needs that is for created labels and group buffers
 }
 
-func (e errMemory) Error() string {
+func (e memoryLimitError) Error() string {
 	text := fmt.Sprintf("the query needs at least %d bytes of memory, which exceeds the limit of %d (querier.memory_share)",
-		e.needs, e.most)
-	if e.made > e.needs/2 {
+		e.needs, e.limit)
+	if e.derived > e.needs/2 {
 		text += fmt.Sprintf("; %d bytes are for labels that functions create and for the per-group buffers of topk and similar operations",
-			e.made)
+			e.derived)
 	}
 	return text
 }
 
 // maxSamples returns the sample limit of a large query in lane l.
-func (e *Engine) mostSamples(l *lane) int { return samplesIn(l.memoryClasses.large, e.cfg.MaxSamples) }
+func (e *Engine) maxSamples(l *lane) int { return sampleLimit(l.memoryClasses.large, e.cfg.MaxSamples) }
 
 // withinLimits reports whether a query with usage u satisfies all limits of the tenant's API
 // queries.
-func (e *Engine) mayUse(tenantID string, u resultcache.Usage) bool {
+func (e *Engine) withinLimits(tenantID string, u resultcache.Usage) bool {
 	series, bytes := e.limits.MaxFetchedSeriesPerQuery(tenantID), e.memoryClasses.large
 	seriesOK := series <= 0 || u.Series <= series
 	bytesOK := bytes == 0 || u.Bytes <= bytes
-	return seriesOK && bytesOK && u.Samples <= e.mostSamples(&e.lane) && u.Matched <= maxVisits
+	return seriesOK && bytesOK && u.Samples <= e.maxSamples(&e.lane) && u.Matched <= maxVisits
 }
 
 // isTooLarge reports whether a query failed because it exceeded the memory or sample limit of its
 // slot.
-func tooLarge(err error) bool {
-	return errors.As(Cause(err), new(errMemory)) || errors.As(err, new(promql.ErrTooManySamples))
+func isTooLarge(err error) bool {
+	return errors.As(Cause(err), new(memoryLimitError)) || errors.As(err, new(promql.ErrTooManySamples))
 }
 
 // rejectTooLarge counts a query that exceeds even the limits of a large slot in lane l, and returns
 // the error for the client.
-func (e *Engine) errTooLarge(l *lane, err error) error {
+func (e *Engine) rejectTooLarge(l *lane, err error) error {
 	e.metrics.tooLarge.Inc()
-	most := e.mostSamples(l)
-	if errors.As(err, new(promql.ErrTooManySamples)) && most < e.cfg.MaxSamples {
-		err = fmt.Errorf("%w: the limit is %d samples (querier.memory_share), although querier.max_samples is %d", err, most, e.cfg.MaxSamples)
+	limit := e.maxSamples(l)
+	if errors.As(err, new(promql.ErrTooManySamples)) && limit < e.cfg.MaxSamples {
+		err = fmt.Errorf("%w: the limit is %d samples (querier.memory_share), although querier.max_samples is %d", err, limit, e.cfg.MaxSamples)
 	}
 	return errkind.Wrap(errkind.Unprocessable, Cause(err))
 }
 
 // checkResponseSize returns a memoryLimitError if encoding the native histograms in result needs
 // more than limit bytes. A limit of 0 means no limit.
-func answerFits(result parser.Value, most int64) error {
+func checkResponseSize(result parser.Value, limit int64) error {
 	buckets := 0
 	count := func(h *histogram.FloatHistogram) {
 		if h != nil {
@@ -117,8 +117,8 @@ func answerFits(result parser.Value, most int64) error {
 		}
 	}
 
-	if needs := int64(buckets) * bucketBytes; most > 0 && needs > most {
-		return errMemory{needs: needs, most: most}
+	if needs := int64(buckets) * bucketBytes; limit > 0 && needs > limit {
+		return memoryLimitError{needs: needs, limit: limit}
 	}
 	return nil
 }
@@ -126,20 +126,20 @@ func answerFits(result parser.Value, most int64) error {
 // memoryUse tracks the series and memory of one query, and enforces its limits. It implements
 // tiered.Accountant. A series that two selectors select counts twice.
 type memoryUse struct {
-	tenantID           string
-	series, mostSeries int   // a limit of 0 means no limit
-	bytes, most        int64 // a limit of 0 means no limit
-	growth             growth
-	total              *atomic.Int64 // publishes the usage to the memoryGuard; may be nil
-	cost               *readcost.Cost
+	tenantID          string
+	series, maxSeries int   // a limit of 0 means no limit
+	bytes, maxBytes   int64 // a limit of 0 means no limit
+	growth            growth
+	total             *atomic.Int64 // publishes the usage to the memoryGuard; may be nil
+	cost              *readcost.Cost
 }
 
 // CountSeries counts a series. It returns an error of kind Unprocessable if the series limit is
 // exceeded.
 func (u *memoryUse) CountSeries(storage.ChunkSeries) error {
 	u.cost.Add(readcost.Series, 1)
-	if u.series++; u.mostSeries > 0 && u.series > u.mostSeries {
-		return errkind.New(errkind.Unprocessable, "tenant %s: the query selects at least %d series, which exceeds the limit of %d (max_fetched_series_per_query)", u.tenantID, u.series, u.mostSeries)
+	if u.series++; u.maxSeries > 0 && u.series > u.maxSeries {
+		return errkind.New(errkind.Unprocessable, "tenant %s: the query selects at least %d series, which exceeds the limit of %d (max_fetched_series_per_query)", u.tenantID, u.series, u.maxSeries)
 	}
 	return nil
 }
@@ -147,7 +147,7 @@ func (u *memoryUse) CountSeries(storage.ChunkSeries) error {
 // HoldSeries counts a series and its memory. It returns an error if the series limit or the memory
 // limit is exceeded.
 func (u *memoryUse) HoldSeries(series storage.ChunkSeries) error {
-	if err := u.CountSeries(series); err != nil || u.most == 0 && u.total == nil {
+	if err := u.CountSeries(series); err != nil || u.maxBytes == 0 && u.total == nil {
 		return err
 	}
 	sources, held := samplemerge.Cost(series)
@@ -158,7 +158,7 @@ func (u *memoryUse) HoldSeries(series storage.ChunkSeries) error {
 // It does not apply the series limit, so it also serves for the output series of a leaf.
 func (u *memoryUse) holdRow(lset labels.Labels, bytes int64) error {
 	u.growth.add(lset)
-	if err := u.growth.matching(); err != nil {
+	if err := u.growth.checkMatching(); err != nil {
 		return err
 	}
 	return u.spend(seriesBytes + int64(lset.ByteSize()) + bytes)
@@ -174,8 +174,8 @@ func (u *memoryUse) HoldStrings(recent, store []string) error {
 			needs += 3 * int64(len(s))
 		}
 	}
-	if u.most > 0 && needs > u.most {
-		return errMemory{needs: needs, most: u.most}
+	if u.maxBytes > 0 && needs > u.maxBytes {
+		return memoryLimitError{needs: needs, limit: u.maxBytes}
 	}
 	u.bytes = needs
 	return nil
@@ -191,34 +191,34 @@ func (u *memoryUse) Checkpoint() (restore func()) {
 // The extra string makes HoldStrings fail, and neither tier has to build the full list. hints may
 // be nil.
 func (u *memoryUse) LimitLabelHints(hints *storage.LabelHints) *storage.LabelHints {
-	if u.most == 0 {
+	if u.maxBytes == 0 {
 		return hints
 	}
 	var narrowed storage.LabelHints
 	if hints != nil {
 		narrowed = *hints
 	}
-	if most := int(max(u.most-u.bytes, 0)/stringBytes) + 1; narrowed.Limit <= 0 || narrowed.Limit > most {
-		narrowed.Limit = most
+	if limit := int(max(u.maxBytes-u.bytes, 0)/stringBytes) + 1; narrowed.Limit <= 0 || narrowed.Limit > limit {
+		narrowed.Limit = limit
 	}
 	return &narrowed
 }
 
 // used returns the usage so far.
 func (u *memoryUse) used() resultcache.Usage {
-	return resultcache.Usage{Series: u.series, Bytes: u.bytes + u.growth.bytes(), Matched: u.growth.matched()}
+	return resultcache.Usage{Series: u.series, Bytes: u.bytes + u.growth.bytes(), Matched: u.growth.matchSteps()}
 }
 
 // spend adds n bytes to the usage. It returns a memoryLimitError if the limit is exceeded.
 func (u *memoryUse) spend(n int64) error {
 	u.bytes += n
-	made := u.growth.bytes()
-	needs := u.bytes + made
+	derived := u.growth.bytes()
+	needs := u.bytes + derived
 	if u.total != nil {
 		u.total.Store(needs)
 	}
-	if u.most > 0 && needs > u.most {
-		return errMemory{needs, u.most, made}
+	if u.maxBytes > 0 && needs > u.maxBytes {
+		return memoryLimitError{needs, u.maxBytes, derived}
 	}
 	return nil
 }

@@ -12,14 +12,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestClasses(t *testing.T) {
+func TestMemoryClasses(t *testing.T) {
 	require.Equal(t, memoryClasses{}, newMemoryClasses(0, 20))
-	require.Equal(t, memoryClasses{small: 8 << 20, large: 80 << 20, largePermits: 2}, newMemoryClasses(320<<20, 20))
-	require.Equal(t, memoryClasses{small: 160 << 20, large: 160 << 20, largePermits: 1}, newMemoryClasses(320<<20, 1))
-	require.Equal(t, 50, samplesIn(0, 50))
-	require.Equal(t, 50, samplesIn(1<<40, 50))
-	require.Equal(t, 2, samplesIn(2*sampleBytes, 50))
-	require.Equal(t, 1, samplesIn(1, 50))
+	require.Equal(t, memoryClasses{small: 8 << 20, large: 80 << 20, largeSlots: 2}, newMemoryClasses(320<<20, 20))
+	require.Equal(t, memoryClasses{small: 160 << 20, large: 160 << 20, largeSlots: 1}, newMemoryClasses(320<<20, 1))
+	require.Equal(t, 50, sampleLimit(0, 50))
+	require.Equal(t, 50, sampleLimit(1<<40, 50))
+	require.Equal(t, 2, sampleLimit(2*sampleBytes, 50))
+	require.Equal(t, 1, sampleLimit(1, 50))
 }
 
 // heavySeries is a series that reports a given amount of chunk memory.
@@ -30,21 +30,21 @@ type heavySeries struct {
 
 func (s heavySeries) Cost() (sources, held int) { return 1, s.bytes }
 
-func TestChunksThatASeriesHoldsCount(t *testing.T) {
+func TestHoldSeriesCountsChunkMemory(t *testing.T) {
 	series := &storage.ChunkSeriesEntry{Lset: labels.FromStrings("__name__", "m")}
-	h := memoryUse{most: 10_000}
+	h := memoryUse{maxBytes: 10_000}
 	require.NoError(t, h.HoldSeries(heavySeries{series, 5000}))
-	require.ErrorAs(t, h.HoldSeries(heavySeries{series, 5000}), new(errMemory))
+	require.ErrorAs(t, h.HoldSeries(heavySeries{series, 5000}), new(memoryLimitError))
 	require.Greater(t, h.bytes, int64(10_000))
 }
 
 // Integer and float histograms must both be charged by their number of spans and buckets.
-func TestHistogramsCountByTheirBuckets(t *testing.T) {
+func TestWatchedIteratorCountsHistogramBuckets(t *testing.T) {
 	h, f := tsdbutil.GenerateTestHistogram(1), tsdbutil.GenerateTestFloatHistogram(1)
 	list := []chunks.Sample{histogramSample{t: 1, h: h}, histogramSample{t: 2, f: f}, histogramSample{t: 3, h: h}}
 	parts := len(h.PositiveSpans) + len(h.NegativeSpans) + len(h.PositiveBuckets) + len(h.NegativeBuckets)
 	each := int64(readHistogramBytes + readBucketBytes*parts)
-	memory := &memoryUse{most: 2*each + each/2}
+	memory := &memoryUse{maxBytes: 2*each + each/2}
 	it := watchedSeries{storage.NewListSeries(labels.FromStrings("a", "b"), list), t.Context(), memory}.Iterator(nil)
 	series := memory.bytes
 	require.Greater(t, series, int64(seriesBytes))
@@ -57,7 +57,7 @@ func TestHistogramsCountByTheirBuckets(t *testing.T) {
 	require.Equal(t, chunkenc.ValHistogram, it.Next())
 	it.AtHistogram(nil)
 	require.Equal(t, chunkenc.ValNone, it.Next())
-	require.ErrorAs(t, it.Err(), new(errMemory))
+	require.ErrorAs(t, it.Err(), new(memoryLimitError))
 }
 
 type histogramSample struct {
@@ -86,7 +86,7 @@ func TestLimitLabelHints(t *testing.T) {
 	// The limit is one more than fits into memory, and never more than the client requested.
 	none := &memoryUse{}
 	require.Nil(t, none.LimitLabelHints(nil))
-	small := &memoryUse{bytes: stringBytes, most: 3 * stringBytes}
+	small := &memoryUse{bytes: stringBytes, maxBytes: 3 * stringBytes}
 	require.Equal(t, 3, small.LimitLabelHints(nil).Limit)
 	require.Equal(t, 3, small.LimitLabelHints(&storage.LabelHints{Limit: 9}).Limit)
 	require.Equal(t, 2, small.LimitLabelHints(&storage.LabelHints{Limit: 2}).Limit)

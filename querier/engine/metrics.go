@@ -12,13 +12,13 @@ const (
 )
 
 type metrics struct {
-	running, large, reads, waiting prometheus.Gauge
-	rules, waitingRules            prometheus.Gauge
-	waitSeconds                    prometheus.Histogram
-	gone, brokenAnswers, enlarged  prometheus.Counter // retries
-	queueFull, tooLarge, ended     prometheus.Counter
-	withoutLeaves, steps           *prometheus.CounterVec
-	resultsEvicted                 prometheus.Counter
+	running, large, reads, waiting                 prometheus.Gauge
+	rules, waitingRules                            prometheus.Gauge
+	waitSeconds                                    prometheus.Histogram
+	missingBlocks, interruptedReads, memoryRetries prometheus.Counter // retries
+	queueFull, tooLarge, memoryAborts              prometheus.Counter
+	withoutLeaves, steps                           *prometheus.CounterVec
+	resultsEvicted                                 prometheus.Counter
 }
 
 func newMetrics(reg prometheus.Registerer) *metrics {
@@ -41,12 +41,12 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "duramen_querier_wait_seconds", Buckets: buckets,
 			Help: "Time that queries and remote reads waited for a concurrency slot, in seconds.",
 		}),
-		gone:          counter("missing_blocks", "Total number of query retries with a fresh manifest because a planned block was missing from the bucket. A high rate means that blocks are deleted manually or too early."),
-		brokenAnswers: counter("broken_answers", "Total number of query retries because a read from an ingester was interrupted. The ingester became unreachable or deleted blocks that the query plan relied on."),
-		enlarged:      counter("memory_retries", "Total number of queries that were retried with a large slot because they exceeded the memory limit of a regular slot. If large queries also wait, increase the memory or querier.memory-share."),
-		queueFull:     counter("queue_full", "Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full (max_queued_queries)."),
-		tooLarge:      counter("too_large_queries", "Total number of queries rejected because they exceeded the memory or cost limits of a large slot."),
-		ended:         counter("memory_aborts", "Total number of queries aborted with HTTP 422 because they were the largest query when the process neared its memory limit."),
+		missingBlocks:    counter("missing_blocks", "Total number of query retries with a fresh manifest because a planned block was missing from the bucket. A high rate means that blocks are deleted manually or too early."),
+		interruptedReads: counter("broken_answers", "Total number of query retries because a read from an ingester was interrupted. The ingester became unreachable or deleted blocks that the query plan relied on."),
+		memoryRetries:    counter("memory_retries", "Total number of queries that were retried with a large slot because they exceeded the memory limit of a regular slot. If large queries also wait, increase the memory or querier.memory-share."),
+		queueFull:        counter("queue_full", "Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full (max_queued_queries)."),
+		tooLarge:         counter("too_large_queries", "Total number of queries rejected because they exceeded the memory or cost limits of a large slot."),
+		memoryAborts:     counter("memory_aborts", "Total number of queries aborted with HTTP 422 because they were the largest query when the process neared its memory limit."),
 		withoutLeaves: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_repeated_evaluations_total",
 			Help: "Total number of queries that the Prometheus engine evaluated again because the optimized evaluation (querier.leaves) could not produce the result, by reason. Each repetition wastes CPU; more than 1% of queries is high.",

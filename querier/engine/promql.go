@@ -49,14 +49,14 @@ func (q *Query) source() storage.Queryable {
 
 // prepare parses a PromQL query by calling prepare with the Prometheus engine for small queries.
 func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
-	of := &q.engine.lane
-	if p := q.permit; p != nil { // The API, or the code that stored the rule, has already checked the expression.
-		of = p.lane
+	queryLane := &q.engine.lane
+	if p := q.slot; p != nil { // The API, or the code that stored the rule, has already checked the expression.
+		queryLane = p.lane
 	} else if err := CheckExpressions(qs, MaxOperators); err != nil {
 		return nil, err
 	}
 
-	first, err := prepare(of.small)
+	first, err := prepare(queryLane.small)
 	if err != nil {
 		return nil, err
 	}
@@ -76,9 +76,9 @@ type prepareFunc func(*promql.Engine) (promql.Query, error)
 // query belongs to the latest attempt.
 type retryingQuery struct {
 	promql.Query
-	state   *Query
-	prepare prepareFunc
-	leaves  bool // true if package leaf may evaluate parts of the query
+	state     *Query
+	prepare   prepareFunc
+	useLeaves bool // true if package leaf may evaluate parts of the query
 }
 
 // Exec implements promql.Query. It rejects an expression whose estimated cost is too high before it
@@ -86,41 +86,41 @@ type retryingQuery struct {
 func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	estimate, mint := &cost{}, int64(math.MaxInt64)
 	if s, ok := r.Statement().(*parser.EvalStmt); ok {
-		estimate = costOf(s, r.state.engine.cfg.SubqueryStep)
+		estimate = estimateCost(s, r.state.engine.cfg.SubqueryStep)
 		if first, last := promql.FindMinMaxTime(s); last != 0 { // Both are 0 if the expression has no selector.
 			mint = first
 		}
 	}
 
-	p := r.state.permit
+	p := r.state.slot
 	if p == nil { // The query was not admitted, but it still needs a slot if it turns out to be large.
-		p = &permit{lane: &r.state.engine.lane, slow: true}
+		p = &slot{lane: &r.state.engine.lane, slow: true}
 		p.tenantID, _ = tenant.FromContext(ctx)
-		r.state.permit = p
+		r.state.slot = p
 		defer func() {
-			p.giveBack()
-			r.state.permit = nil
+			p.release()
+			r.state.slot = nil
 		}()
 	}
-	if err := estimate.check(int64(r.state.engine.mostSamples(p.lane))); err != nil {
+	if err := estimate.check(int64(r.state.engine.maxSamples(p.lane))); err != nil {
 		r.state.engine.metrics.tooLarge.Inc()
 		return &promql.Result{Err: err}
 	}
 
-	r.leaves = r.leaves && !r.state.opts.EngineStats
+	r.useLeaves = r.useLeaves && !r.state.opts.EngineStats
 	var result *promql.Result
-	once := func() error {
-		if err := estimate.fits(p.bytes()); err != nil {
+	execOnce := func() error {
+		if err := estimate.checkMemory(p.memoryLimit()); err != nil {
 			return err
 		}
 		// Prepare the query again. A promql.Query keeps the series of its first execution and the
 		// limits of its engine.
 		if result != nil || p.large {
-			of := p.lane.small
+			promQL := p.lane.small
 			if p.large {
-				of = p.lane.large
+				promQL = p.lane.large
 			}
-			next, err := r.prepare(of)
+			next, err := r.prepare(promQL)
 			if err != nil {
 				return err
 			}
@@ -132,11 +132,11 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	}
 
 	err := r.state.Retry(ctx, mint, nil, func() error {
-		err := once()
-		if reason, alone := forEngineAlone(err); alone && r.leaves {
+		err := execOnce()
+		if reason, fallback := needsFallback(err); fallback && r.useLeaves {
 			r.state.engine.metrics.withoutLeaves.WithLabelValues(reason).Inc()
-			r.leaves = false
-			err = once()
+			r.useLeaves = false
+			err = execOnce()
 		}
 		return err
 	})
@@ -144,7 +144,7 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	if result == nil { // The query failed before any evaluation.
 		return &promql.Result{Err: err}
 	}
-	if isGone(err) && errkind.Of(err) == errkind.Corrupt {
+	if isBlockMissing(err) && errkind.Of(err) == errkind.Corrupt {
 		err = promql.ErrStorage{Err: err} // Make the Prometheus API report a storage error.
 	}
 	if warning := r.state.opts.Warning; warning != nil && err == nil {
@@ -160,9 +160,9 @@ func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Re
 	defer span.End()
 
 	var l *leaves
-	if r.leaves {
-		l = takeLeaves(r.Query, r.state.engine.cfg.SubqueryStep)
-		r.leaves = l != nil
+	if r.useLeaves {
+		l = extractLeaves(r.Query, r.state.engine.cfg.SubqueryStep)
+		r.useLeaves = l != nil
 	}
 
 	running := &evaluation{cost: estimate, leaves: l}
@@ -172,12 +172,12 @@ func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Re
 	defer func() { r.state.evaluation = nil }()
 
 	result := r.Query.Exec(ctx)
-	if ended := (errEnded{}); errors.As(context.Cause(ctx), &ended) && result.Err != nil {
-		result.Err = errkind.Wrap(errkind.Unprocessable, ended)
+	if aborted := (abortedError{}); errors.As(context.Cause(ctx), &aborted) && result.Err != nil {
+		result.Err = errkind.Wrap(errkind.Unprocessable, aborted)
 	}
-	describeQuery(span, r.Query, result.Err)
+	recordQuerySpan(span, r.Query, result.Err)
 	if result.Err == nil {
-		result.Err = answerFits(result.Value, r.state.permit.bytes())
+		result.Err = checkResponseSize(result.Value, r.state.slot.memoryLimit())
 	}
 	return result
 }
@@ -185,7 +185,7 @@ func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Re
 // recordQuerySpan records a query, its statistics and its error in span. The Prometheus engine's
 // own spans go to the global OpenTelemetry provider, which is not set, so this span represents the
 // evaluation in the request's trace.
-func describeQuery(span tracing.Span, q promql.Query, err error) {
+func recordQuerySpan(span tracing.Span, q promql.Query, err error) {
 	if !span.Recording() {
 		return
 	}
@@ -201,11 +201,11 @@ func describeQuery(span tracing.Span, q promql.Query, err error) {
 	}
 
 	// Errors of the PromQL engine have no kind.
-	var kinded *errkind.Error
+	var kindErr *errkind.Error
 	switch {
 	case err == nil:
-	case errors.As(Cause(err), &kinded):
-		span.Fail(kinded)
+	case errors.As(Cause(err), &kindErr):
+		span.Fail(kindErr)
 	default:
 		span.FailBecause(err.Error())
 	}

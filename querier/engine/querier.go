@@ -58,12 +58,12 @@ func (q *Querier) plan(ctx context.Context) error {
 
 	if q.use.tenantID == "" {
 		id, _ := tenant.FromContext(ctx) // Plan has checked it.
-		q.use = memoryUse{tenantID: id, mostSeries: query.engine.limits.MaxFetchedSeriesPerQuery(id), cost: readcost.Of(ctx)}
+		q.use = memoryUse{tenantID: id, maxSeries: query.engine.limits.MaxFetchedSeriesPerQuery(id), cost: readcost.Of(ctx)}
 		if e := query.evaluation; e != nil {
 			q.use.growth, q.use.total = newGrowth(e.cost), &e.held
 		}
 	}
-	q.use.most = query.permit.bytes()
+	q.use.maxBytes = query.slot.memoryLimit()
 	if isNew && query.cache != nil {
 		query.cache.addPlan(q.tiers, resultcache.Times{Mint: q.mint, Maxt: q.maxt})
 	}

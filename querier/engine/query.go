@@ -29,7 +29,7 @@ type Query struct {
 	opts     Options
 	external storage.Queryable // if not nil, PromQL reads from it instead of the engine's storage
 
-	permit     *permit         // nil until the query is admitted
+	slot       *slot           // nil until the query is admitted
 	attempt    *tiered.Attempt // nil outside of Retry
 	evaluation *evaluation     // nil unless the Prometheus engine is running
 	cache      *cacheInputs    // nil unless this is a range query that qualifies for the result cache
@@ -45,12 +45,12 @@ func (q *Query) Admit(ctx context.Context, tenantID string) error {
 }
 
 func (q *Query) admit(ctx context.Context, l *lane, tenantID string) error {
-	q.permit = &permit{lane: l, tenantID: tenantID}
-	return q.permit.exchange(ctx, false, false)
+	q.slot = &slot{lane: l, tenantID: tenantID}
+	return q.slot.exchange(ctx, false, false)
 }
 
 // Release returns the concurrency slot of an admitted query.
-func (q *Query) Release() { q.permit.giveBack() }
+func (q *Query) Release() { q.slot.release() }
 
 // AdmitRemoteRead waits for one of the slots that limit concurrent remote reads. mint is the oldest
 // timestamp of the request. If the error is nil, the caller must call release.

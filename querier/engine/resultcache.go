@@ -18,7 +18,7 @@ import (
 
 // cachedQuery is a range query that uses the result cache. It evaluates only the steps that are not
 // cached or whose samples have changed. Its result equals that of a full evaluation.
-type rangeQuery struct {
+type cachedQuery struct {
 	promql.Query // the query for the whole range
 
 	state *Query
@@ -26,8 +26,8 @@ type rangeQuery struct {
 	steps resultcache.Steps
 	// back and ahead are how far a step reads samples before and after its own time, in
 	// milliseconds.
-	back, ahead int64
-	dated       bool // true if annotations that carry step times can be merged across sub-ranges
+	back, ahead          int64
+	mergeableAnnotations bool // true if annotations that carry step times can be merged across sub-ranges
 	// part prepares the query for a sub-range.
 	part func(start, end time.Time) (promql.Query, error)
 }
@@ -41,22 +41,22 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 		return whole
 	}
 	rangeOverflows := s.End.UnixMilli()-s.Start.UnixMilli() < 0
-	if rangeOverflows || !evaluatedByStep(whole.String(), s.Expr) {
+	if rangeOverflows || !isSplittable(whole.String(), s.Expr) {
 		return whole
 	}
-	if c := costOf(s, e.cfg.SubqueryStep); c.check(int64(e.mostSamples(&e.lane))) != nil ||
-		c.fits(e.memoryClasses.large) != nil {
+	if c := estimateCost(s, e.cfg.SubqueryStep); c.check(int64(e.maxSamples(&e.lane))) != nil ||
+		c.checkMemory(e.memoryClasses.large) != nil {
 		return whole // The whole query must be rejected, even if its parts would be accepted.
 	}
 
-	r := &rangeQuery{Query: whole, state: q, part: part, steps: resultcache.Steps{
+	r := &cachedQuery{Query: whole, state: q, part: part, steps: resultcache.Steps{
 		Start: s.Start.UnixMilli(), End: s.End.UnixMilli(), Step: s.Interval.Milliseconds(),
-	}, dated: notesByStep(s.Expr) && !e.cfg.EnablePromQLDelayedNameRemoval}
+	}, mergeableAnnotations: hasMergeableAnnotations(s.Expr) && !e.cfg.EnablePromQLDelayedNameRemoval}
 	r.steps.End -= (r.steps.End - r.steps.Start) % r.steps.Step
 
-	one := *s
-	one.End = s.Start
-	mint, maxt := promql.FindMinMaxTime(&one)
+	firstStep := *s
+	firstStep.End = s.Start
+	mint, maxt := promql.FindMinMaxTime(&firstStep)
 	r.back, r.ahead = r.steps.Start-mint, maxt-r.steps.Start
 	r.key = resultcache.Key{
 		Query: whole.String(), Step: r.steps.Step, Phase: r.steps.Start % r.steps.Step, Lookback: s.LookbackDelta.Milliseconds(),
@@ -66,7 +66,7 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 }
 
 // Exec implements promql.Query.
-func (r *rangeQuery) Exec(ctx context.Context) *promql.Result {
+func (r *cachedQuery) Exec(ctx context.Context) *promql.Result {
 	id, err := tenant.FromContext(ctx)
 	s := &cacheInputs{}
 	// Set this even if the cache is bypassed. Series are then read in the same order, so sums are
@@ -79,7 +79,7 @@ func (r *rangeQuery) Exec(ctx context.Context) *promql.Result {
 
 	r.key.Tenant = id
 	if old := r.state.engine.results.Get(r.key); old != nil {
-		if result := r.renew(ctx, s, old); result != nil {
+		if result := r.refresh(ctx, s, old); result != nil {
 			return result
 		}
 		*s = cacheInputs{}
@@ -87,12 +87,12 @@ func (r *rangeQuery) Exec(ctx context.Context) *promql.Result {
 
 	result := s.evaluate(ctx, r.Query)
 	r.state.engine.metrics.steps.WithLabelValues(stepEvaluated).Add(float64(r.steps.Count()))
-	if matrix, ok := result.Value.(promql.Matrix); ok && result.Err == nil && r.mayKeep(s, matrix) {
-		none := &resultcache.Result{}
-		notes := maps.Clone(result.Warnings)
-		if dated, ok := r.takeDated(notes); ok {
-			matrix = none.Join(r.steps, []resultcache.Piece{{Steps: r.steps, Matrix: matrix}})
-			result.Value = r.keep(s, none, matrix, notes, dated)
+	if matrix, ok := result.Value.(promql.Matrix); ok && result.Err == nil && r.isCacheable(s, matrix) {
+		empty := &resultcache.Result{}
+		warnings := maps.Clone(result.Warnings)
+		if dated, ok := r.extractTimedAnnotations(warnings); ok {
+			matrix = empty.Join(r.steps, []resultcache.Piece{{Steps: r.steps, Matrix: matrix}})
+			result.Value = r.store(s, empty, matrix, warnings, dated)
 		}
 	}
 	return result
@@ -101,15 +101,15 @@ func (r *rangeQuery) Exec(ctx context.Context) *promql.Result {
 // refresh evaluates the steps of a cached result that are missing or outdated, and returns the
 // merged result. It returns nil if the whole query must be evaluated instead. That is the case if a
 // full evaluation is no more work, or if a problem occurs that the full evaluation must report.
-func (r *rangeQuery) renew(ctx context.Context, s *cacheInputs, old *resultcache.Result) *promql.Result {
+func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultcache.Result) *promql.Result {
 	mint, maxt := r.steps.Start-r.back, r.steps.End+r.ahead
-	if most := r.state.engine.limits.MaxQueryLength(r.key.Tenant); most > 0 && maxt-mint > (most+r.state.engine.cfg.LookbackDelta).Milliseconds() {
+	if limit := r.state.engine.limits.MaxQueryLength(r.key.Tenant); limit > 0 && maxt-mint > (limit+r.state.engine.cfg.LookbackDelta).Milliseconds() {
 		return nil // The whole query must be rejected, even if its parts are within the limit.
 	}
 
-	look := r.state.NewQuerier(mint, maxt)
-	err := look.plan(ctx)
-	if err = errors.Join(err, look.Close(), ctx.Err()); err != nil || s.incomplete {
+	probe := r.state.NewQuerier(mint, maxt)
+	err := probe.plan(ctx)
+	if err = errors.Join(err, probe.Close(), ctx.Err()); err != nil || s.incomplete {
 		return nil
 	}
 
@@ -119,11 +119,11 @@ func (r *rangeQuery) renew(ctx context.Context, s *cacheInputs, old *resultcache
 		evaluated += run.Count()
 		used.Add(old.Used)
 	}
-	if evaluated > r.steps.Count()/2 && !(old.SplitsLongRanges(r.steps) && r.state.engine.mayUse(r.key.Tenant, used)) {
+	if evaluated > r.steps.Count()/2 && !(old.SplitsLongRanges(r.steps) && r.state.engine.withinLimits(r.key.Tenant, used)) {
 		return nil
 	}
 
-	n := &renewal{of: r, inputs: s, dated: dated}
+	n := &partialEvaluation{query: r, inputs: s, dated: dated}
 	defer n.close()
 	for _, d := range dated {
 		d.AddTo(&n.merged, d.Maxt, r.steps)
@@ -135,52 +135,52 @@ func (r *rangeQuery) renew(ctx context.Context, s *cacheInputs, old *resultcache
 	}
 	for _, note := range old.Notes {
 		// The annotation may have referred to steps that are no longer in the range.
-		if _, again := n.notes[note]; !again {
+		if _, again := n.annotations[note]; !again {
 			return nil
 		}
 	}
 
 	s.used.Add(old.Used)
 	matrix := old.Join(r.steps, n.pieces)
-	if !r.state.engine.mayUse(r.key.Tenant, s.used) || !r.isSmall(matrix) {
+	if !r.state.engine.withinLimits(r.key.Tenant, s.used) || !r.isSmall(matrix) {
 		return nil // The whole query may exceed a limit or need a large slot.
 	}
 	r.state.engine.metrics.steps.WithLabelValues(stepEvaluated).Add(float64(evaluated))
 	r.state.engine.metrics.steps.WithLabelValues(stepCached).Add(float64(r.steps.Count() - evaluated))
-	return &promql.Result{Value: r.keep(s, old, matrix, n.notes, n.dated), Warnings: n.notes.Merge(n.merged)}
+	return &promql.Result{Value: r.store(s, old, matrix, n.annotations, n.dated), Warnings: n.annotations.Merge(n.merged)}
 }
 
 // partialEvaluation evaluates sub-ranges of a cachedQuery and collects their results.
-type renewal struct {
-	of     *rangeQuery
-	inputs *cacheInputs
-	parts  []promql.Query // Their matrices are valid until close.
-	pieces []resultcache.Piece
-	notes  annotations.Annotations // annotations without step times
-	dated  []resultcache.TimedAnnotation
-	merged annotations.Annotations // annotations with step times, merged as a full evaluation would report them
+type partialEvaluation struct {
+	query       *cachedQuery
+	inputs      *cacheInputs
+	parts       []promql.Query // Their matrices are valid until close.
+	pieces      []resultcache.Piece
+	annotations annotations.Annotations // annotations without step times
+	dated       []resultcache.TimedAnnotation
+	merged      annotations.Annotations // annotations with step times, merged as a full evaluation would report them
 }
 
 // add evaluates a contiguous run of steps and stores the result. It reports whether it succeeded.
-func (n *renewal) add(ctx context.Context, run resultcache.Steps) bool {
+func (n *partialEvaluation) add(ctx context.Context, run resultcache.Steps) bool {
 	result, found := n.evaluate(ctx, run.Start, run.End)
 	if result == nil {
 		return false
 	}
 	for _, d := range found {
-		d.AddTo(&n.merged, run.End, n.of.steps)
-		if d.NeedsFirstStep(n.of.steps, n.dated) {
+		d.AddTo(&n.merged, run.End, n.query.steps)
+		if d.NeedsFirstStep(n.query.steps, n.dated) {
 			first, again := n.evaluate(ctx, d.Mint, d.Mint)
 			if first == nil {
 				return false
 			}
 			for _, d := range again {
-				d.AddTo(&n.merged, d.Mint, n.of.steps)
+				d.AddTo(&n.merged, d.Mint, n.query.steps)
 			}
 		}
 		n.dated = append(n.dated, d)
 	}
-	n.notes.Merge(result.Warnings)
+	n.annotations.Merge(result.Warnings)
 	matrix, err := result.Matrix()
 	n.pieces = append(n.pieces, resultcache.Piece{Steps: run, Matrix: matrix})
 	return err == nil
@@ -189,21 +189,21 @@ func (n *renewal) add(ctx context.Context, run resultcache.Steps) bool {
 // evaluate returns the result for the steps from start to end. It moves annotations that carry step
 // times out of the result's warnings and returns them separately. The result is nil if the
 // evaluation fails, or if these annotations cannot be merged with the annotations of other steps.
-func (n *renewal) evaluate(ctx context.Context, start, end int64) (*promql.Result, []resultcache.TimedAnnotation) {
-	part, err := n.of.part(time.UnixMilli(start), time.UnixMilli(end))
+func (n *partialEvaluation) evaluate(ctx context.Context, start, end int64) (*promql.Result, []resultcache.TimedAnnotation) {
+	part, err := n.query.part(time.UnixMilli(start), time.UnixMilli(end))
 	if err != nil {
 		return nil, nil
 	}
 	n.parts = append(n.parts, part)
 	result := n.inputs.evaluate(ctx, part)
-	dated, ok := n.of.takeDated(result.Warnings)
+	dated, ok := n.query.extractTimedAnnotations(result.Warnings)
 	if !ok || result.Err != nil {
 		return nil, nil
 	}
 	return result, dated
 }
 
-func (n *renewal) close() {
+func (n *partialEvaluation) close() {
 	for _, part := range n.parts {
 		part.Close()
 	}
@@ -211,48 +211,48 @@ func (n *renewal) close() {
 
 // extractTimedAnnotations removes the annotations that carry step times from warnings and returns
 // them. It returns false if there are such annotations and they cannot be merged across sub-ranges.
-func (r *rangeQuery) takeDated(notes annotations.Annotations) ([]resultcache.TimedAnnotation, bool) {
-	dated, ok := resultcache.ExtractTimedAnnotations(notes)
-	return dated, ok && (r.dated || len(dated) == 0)
+func (r *cachedQuery) extractTimedAnnotations(warnings annotations.Annotations) ([]resultcache.TimedAnnotation, bool) {
+	dated, ok := resultcache.ExtractTimedAnnotations(warnings)
+	return dated, ok && (r.mergeableAnnotations || len(dated) == 0)
 }
 
 // isSmall reports whether matrix fits into the memory limit of a small query.
-func (r *rangeQuery) isSmall(matrix promql.Matrix) bool {
-	most := r.state.engine.memoryClasses.small
-	return most == 0 || int64(matrix.TotalSamples())*sampleBytes <= most && answerFits(matrix, most) == nil
+func (r *cachedQuery) isSmall(matrix promql.Matrix) bool {
+	limit := r.state.engine.memoryClasses.small
+	return limit == 0 || int64(matrix.TotalSamples())*sampleBytes <= limit && checkResponseSize(matrix, limit) == nil
 }
 
 // isCacheable reports whether a result is known to be complete and is small enough to be cached.
-func (r *rangeQuery) mayKeep(s *cacheInputs, matrix promql.Matrix) bool {
+func (r *cachedQuery) isCacheable(s *cacheInputs, matrix promql.Matrix) bool {
 	return !s.incomplete && s.content != nil && r.isSmall(matrix)
 }
 
 // store adds a result to the cache if it is cacheable, and returns the value for the response. If
 // the result has many float samples, that value includes their JSON encoding, which reuses the
 // encoding in old.
-func (r *rangeQuery) keep(
-	s *cacheInputs, old *resultcache.Result, matrix promql.Matrix, notes annotations.Annotations, dated []resultcache.TimedAnnotation,
+func (r *cachedQuery) store(
+	s *cacheInputs, old *resultcache.Result, matrix promql.Matrix, warnings annotations.Annotations, dated []resultcache.TimedAnnotation,
 ) parser.Value {
-	if !r.mayKeep(s, matrix) {
+	if !r.isCacheable(s, matrix) {
 		return matrix
 	}
-	answer := &resultcache.Result{
+	entry := &resultcache.Result{
 		Steps: r.steps, Back: r.back, Ahead: r.ahead, Matrix: matrix, Used: s.used, Content: s.content, Changed: s.changed,
 		TimedAnnotations: dated,
 	}
-	for text, note := range notes {
+	for text, note := range warnings {
 		if !errors.Is(note, annotations.PromQLInfo) {
 			return matrix
 		}
-		answer.Notes = append(answer.Notes, text)
+		entry.Notes = append(entry.Notes, text)
 	}
 	// The API can truncate only a plain matrix to the series limit.
-	if limit := r.state.opts.SeriesLimit; r.state.permit != nil && (limit == 0 || len(matrix) <= limit) {
-		answer.Texts = resultcache.EncodePoints(matrix, old)
+	if limit := r.state.opts.SeriesLimit; r.state.slot != nil && (limit == 0 || len(matrix) <= limit) {
+		entry.Texts = resultcache.EncodePoints(matrix, old)
 	}
-	r.state.engine.results.Put(r.key, answer)
-	if answer.Texts != nil {
-		return resultcache.EncodedMatrix{Matrix: matrix, Texts: answer.Texts}
+	r.state.engine.results.Put(r.key, entry)
+	if entry.Texts != nil {
+		return resultcache.EncodedMatrix{Matrix: matrix, Texts: entry.Texts}
 	}
 	return matrix
 }

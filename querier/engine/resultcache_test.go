@@ -27,15 +27,15 @@ import (
 )
 
 // countingRecent is a fake ingester that reports write counts.
-type counting struct {
+type countingRecent struct {
 	querytest.Recent
 
 	points []querytest.Point
 	counts [256]uint32
 }
 
-func newCounting(t *testing.T) *counting {
-	c := &counting{}
+func newCountingRecent(t *testing.T) *countingRecent {
+	c := &countingRecent{}
 	c.Recent = querytest.Recent{TB: t, Answer: func(_ ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		s := ingesterapi.CommitCounts{Life: 1, From: ingesterapi.StoredInterval(mint)}
 		for n := s.From; n <= ingesterapi.StoredInterval(maxt) && len(s.Counts) < len(c.counts); n++ {
@@ -46,52 +46,52 @@ func newCounting(t *testing.T) *counting {
 	return c
 }
 
-func (c *counting) store(series int, at time.Time) {
+func (c *countingRecent) store(series int, at time.Time) {
 	c.points = append(c.points, querytest.Point{Series: series, Time: at.UnixMilli(), Value: float64(len(c.points))})
 	c.counts[uint64(ingesterapi.StoredInterval(at.UnixMilli()))%256]++
 }
 
 // queryRange evaluates a query from start to end with a step of one minute.
-func ranged(t *testing.T, q *Engine, query string, start, end time.Time) *promql.Result {
+func queryRange(t *testing.T, q *Engine, query string, start, end time.Time) *promql.Result {
 	t.Helper()
-	r, err := q.NewRangeQuery(as(t, tenantID), q.Queryable(), nil, query, start, end, time.Minute)
+	r, err := q.NewRangeQuery(tenantContext(t, tenantID), q.Queryable(), nil, query, start, end, time.Minute)
 	require.NoError(t, err)
 	defer r.Close()
-	result := r.Exec(as(t, tenantID))
-	return &promql.Result{Err: result.Err, Value: parser.Value(copied(result)), Warnings: result.Warnings}
+	result := r.Exec(tenantContext(t, tenantID))
+	return &promql.Result{Err: result.Err, Value: parser.Value(copyMatrix(result)), Warnings: result.Warnings}
 }
 
 // copyMatrix returns a copy of the result's matrix that stays valid after the query is closed.
-func copied(r *promql.Result) promql.Matrix {
+func copyMatrix(r *promql.Result) promql.Matrix {
 	m, _ := r.Value.(promql.Matrix)
 	return (&resultcache.Result{}).Join(resultcache.Steps{Start: math.MinInt64 / 4, End: math.MaxInt64 / 4, Step: 1},
 		[]resultcache.Piece{{Steps: resultcache.Steps{Start: math.MinInt64 / 4, End: math.MaxInt64 / 4, Step: 1}, Matrix: m}})
 }
 
-func newCachingQuerier(t *testing.T, recent tiered.Recent, limits *tenant.Limits) *Engine {
+func newCachingEngine(t *testing.T, recent tiered.Recent, limits *tenant.Limits) *Engine {
 	cfg := testConfig()
 	cfg.ResultCacheBytes = 8 << 20
 	return newEngineWith(cfg, recent, &querytest.Store{TB: t}, &querytest.Manifests{}, limits)
 }
 
 // A querier whose clock is behind must see new samples, no matter how far in its future they are.
-func TestResultsOfTheFuture(t *testing.T) {
-	c := newCounting(t)
-	q := newCachingQuerier(t, c, noLimits)
+func TestCacheSeesSamplesInTheFuture(t *testing.T) {
+	c := newCountingRecent(t)
+	q := newCachingEngine(t, c, noLimits)
 	for i := range 5 {
 		c.store(i, now.Add(3*time.Hour))
-		got := ranged(t, q, "count(m)", now.Add(-4*time.Hour), now.Add(4*time.Hour))
+		got := queryRange(t, q, "count(m)", now.Add(-4*time.Hour), now.Add(4*time.Hour))
 		require.NoError(t, got.Err)
 		require.InDelta(t, i+1, got.Value.(promql.Matrix)[0].Floats[0].F, 0)
 	}
-	require.NoError(t, ranged(t, q, "count(m)", now, now.Add(time.Hour)).Err)
+	require.NoError(t, queryRange(t, q, "count(m)", now, now.Add(time.Hour)).Err)
 }
 
 // A query that has timed out must fail even if its whole result is cached.
-func TestResultsTakeTime(t *testing.T) {
-	q := newCachingQuerier(t, newCounting(t), noLimits)
+func TestCachedQueryHonorsTimeout(t *testing.T) {
+	q := newCachingEngine(t, newCountingRecent(t), noLimits)
 	for _, timeout := range []time.Duration{time.Minute, 0} {
-		ctx, cancel := context.WithTimeout(as(t, tenantID), timeout)
+		ctx, cancel := context.WithTimeout(tenantContext(t, tenantID), timeout)
 		defer cancel()
 		r, err := q.NewRangeQuery(ctx, q.Queryable(), nil, "count(m)", now.Add(-time.Hour), now, time.Minute)
 		require.NoError(t, err)
@@ -101,13 +101,13 @@ func TestResultsTakeTime(t *testing.T) {
 }
 
 // Each sub-range has few series, but the whole range eventually exceeds the series limit.
-func TestResultsWithALimitOnSeries(t *testing.T) {
-	c := newCounting(t)
-	q := newCachingQuerier(t, c, tenant.StaticLimits(tenant.Values{MaxFetchedSeriesPerQuery: 6}))
+func TestCachedQueryHonorsSeriesLimit(t *testing.T) {
+	c := newCountingRecent(t)
+	q := newCachingEngine(t, c, tenant.StaticLimits(tenant.Values{MaxFetchedSeriesPerQuery: 6}))
 	start := now.Add(-5 * time.Hour)
 	for i := range 7 {
 		c.store(i, start.Add(time.Duration(i)*30*time.Minute))
-		got := ranged(t, q, "m", start, start.Add(4*time.Hour))
+		got := queryRange(t, q, "m", start, start.Add(4*time.Hour))
 		require.Equal(t, i == 6, got.Err != nil, "%d: %v", i, got.Err)
 	}
 }
@@ -115,7 +115,7 @@ func TestResultsWithALimitOnSeries(t *testing.T) {
 // TestCachedQueryHasSameLimitsAsUncachedQuery queries a partly cached range with many different
 // limits. An engine with a cache must reject exactly the queries that an engine without a cache
 // rejects.
-func TestLimitsAreThoseOfTheWhole(t *testing.T) {
+func TestCachedQueryHasSameLimitsAsUncachedQuery(t *testing.T) {
 	db, start, end := querytest.OpenDB(t), now.Add(-4*time.Hour), now.Add(-4*time.Hour+126*time.Minute)
 	h := &histogram.FloatHistogram{Count: 99, PositiveSpans: []histogram.Span{{Length: 99}}, PositiveBuckets: slices.Repeat([]float64{1}, 99)}
 	for i := range 127 {
@@ -133,7 +133,7 @@ func TestLimitsAreThoseOfTheWhole(t *testing.T) {
 		require.NoError(t, app.Commit())
 	}
 	cached, wholeOnly := 0.0, 0
-	ask := func(query string, memory int64, samples int) {
+	check := func(query string, memory int64, samples int) {
 		cfg := testConfig()
 		cfg.MemoryBytes, cfg.MaxSamples, cfg.MaxConcurrent = memory, samples, 1
 		newEngine := func(cache int64) *Engine {
@@ -141,8 +141,8 @@ func TestLimitsAreThoseOfTheWhole(t *testing.T) {
 			return newEngineWith(cfg, &querytest.UnchangedRecent{TSDBRecent: querytest.TSDBRecent{DB: db}}, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits)
 		}
 		q := newEngine(8 << 20)
-		part, got := ranged(t, q, query, start, end.Add(-time.Hour)), ranged(t, q, query, start, end)
-		want := ranged(t, newEngine(0), query, start, end)
+		part, got := queryRange(t, q, query, start, end.Add(-time.Hour)), queryRange(t, q, query, start, end)
+		want := queryRange(t, newEngine(0), query, start, end)
 		require.Equal(t, want.Err == nil, got.Err == nil, "%s: %d %d: %v %v", query, memory, samples, want.Err, got.Err)
 		if cached += testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepCached)); part.Err == nil && want.Err != nil {
 			wholeOnly++
@@ -153,13 +153,13 @@ func TestLimitsAreThoseOfTheWhole(t *testing.T) {
 		"m", "m > 1e9", "m * on (i) m", "max_over_time(m[30m:1m])", "timestamp(m)", "h", "histogram_count(h)", "topk by (i) (99, m)", "none",
 		`label_replace(m, "b", "$1$1$1$1$1$1$1$1$1$1", "i", "(.*)")`, `label_replace(none, "b", "` + strings.Repeat("b", 1000) + `", "i", "")`,
 	} {
-		for most := 100; most < 60_000; most += most / 8 {
-			ask(query, 0, most)
-			ask(query, 2*int64(most)*sampleBytes, many)
+		for limit := 100; limit < 60_000; limit += limit / 8 {
+			check(query, 0, limit)
+			check(query, 2*int64(limit)*sampleBytes, many)
 		}
 	}
 	for n := 400; n < 700; n += 20 { // increasing regex work
-		ask(fmt.Sprintf(`count(label_replace(long, "b", "$1", "text", "a{0,%d}"))`, n), 0, many)
+		check(fmt.Sprintf(`count(label_replace(long, "b", "$1", "text", "a{0,%d}"))`, n), 0, many)
 	}
 	t.Logf("%v steps were cached, %d queries were rejected only for the whole range", cached, wholeOnly)
 	require.NotZero(t, cached)
@@ -170,13 +170,13 @@ func TestLimitsAreThoseOfTheWhole(t *testing.T) {
 // are rarely, often or always non-monotonic. The annotations report when and how often this
 // happened. They must equal the uncached annotations, and most steps must still come from the
 // cache.
-func TestResultsWithNotesThatCount(t *testing.T) {
+func TestCacheMergesHistogramQuantileAnnotations(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
 	const query = `histogram_quantile(0.5, max by (le) (label_replace(label_replace(m, "le", "$1", "i", "(.*)"), "le", "+Inf", "i", "0")))`
 	for _, every := range []int{100, 30, 5, 1} {
-		c := newCounting(t)
-		q, alone := newCachingQuerier(t, c, noLimits), newCachingQuerier(t, c, noLimits)
-		alone.results = nil
+		c := newCountingRecent(t)
+		q, uncached := newCachingEngine(t, c, noLimits), newCachingEngine(t, c, noLimits)
+		uncached.results = nil
 		end := now
 		scrape := func() {
 			end = end.Add(time.Minute)
@@ -191,7 +191,7 @@ func TestResultsWithNotesThatCount(t *testing.T) {
 		}
 		for range 120 {
 			scrape()
-			got, want := ranged(t, q, query, end.Add(-12*time.Hour), end), ranged(t, alone, query, end.Add(-12*time.Hour), end)
+			got, want := queryRange(t, q, query, end.Add(-12*time.Hour), end), queryRange(t, uncached, query, end.Add(-12*time.Hour), end)
 			require.NoError(t, got.Err)
 			require.Equal(t, want.Value, got.Value)
 			_, gotNotes := got.Warnings.AsStrings(query, 0, 0)
@@ -206,20 +206,20 @@ func TestResultsWithNotesThatCount(t *testing.T) {
 }
 
 // If the ingester querier reports that it is not cacheable, every query must be evaluated again.
-func TestResultsThatNobodyKeeps(t *testing.T) {
-	c := newCounting(t)
-	q := newCachingQuerier(t, doubting{c}, noLimits)
+func TestUncacheableResultIsNotCached(t *testing.T) {
+	c := newCountingRecent(t)
+	q := newCachingEngine(t, uncacheableRecent{c}, noLimits)
 	for i := range 3 {
 		// The write counts do not change.
 		c.points = append(c.points, querytest.Point{Series: i, Time: now.UnixMilli(), Value: 1})
-		require.Len(t, ranged(t, q, "m", now.Add(-time.Hour), now).Value, i+1)
+		require.Len(t, queryRange(t, q, "m", now.Add(-time.Hour), now).Value, i+1)
 	}
 }
 
 // uncacheableRecent is a tiered.ReplicatedRecent whose results must never be cached.
-type doubting struct{ *counting }
+type uncacheableRecent struct{ *countingRecent }
 
-func (d doubting) StableChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
+func (d uncacheableRecent) StableChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
 	tiered.StableQuerier, ingesterapi.Coverage, error,
 ) {
 	q, held, err := d.ChunkQuerier(ctx, id, v, mint, maxt)
@@ -231,8 +231,8 @@ type uncacheableQuerier struct{ storage.ChunkQuerier }
 func (uncacheableQuerier) Cacheable() bool { return false }
 
 // The API accepts time ranges whose length overflows an int64 of milliseconds.
-func TestRangesThatCannotBeCounted(t *testing.T) {
-	q := newCachingQuerier(t, newCounting(t), noLimits)
+func TestOverflowingRangeBypassesCache(t *testing.T) {
+	q := newCachingEngine(t, newCountingRecent(t), noLimits)
 	whole, err := q.small.NewRangeQuery(t.Context(), q.Queryable(), nil, "m",
 		time.UnixMilli(math.MinInt64/2-1), time.UnixMilli(math.MaxInt64/2+1), time.Hour)
 	require.NoError(t, err)
@@ -240,7 +240,7 @@ func TestRangesThatCannotBeCounted(t *testing.T) {
 	require.Same(t, whole, q.NewQuery(Options{}).withCache(whole, nil))
 }
 
-func TestEvaluatedByStep(t *testing.T) {
+func TestIsSplittable(t *testing.T) {
 	for query, want := range map[string]bool{
 		"m": true, "sum(m)": true, "topk(2, rate(m[5m]))": true, `label_replace(m, "a", "b", "c", "d")`: true, "-m": true, "1": false,
 		"m @ end()": false, "m @ 5": false, "rate(m[range()])": false,
@@ -253,11 +253,11 @@ func TestEvaluatedByStep(t *testing.T) {
 			require.Contains(t, query, "range()", err)
 			continue
 		}
-		require.Equal(t, want, evaluatedByStep(query, e), query)
+		require.Equal(t, want, isSplittable(query, e), query)
 	}
 }
 
-func TestNotesByStep(t *testing.T) {
+func TestHasMergeableAnnotations(t *testing.T) {
 	for query, want := range map[string]bool{
 		"histogram_quantile(0.9, m)": true, "1 - histogram_quantiles(m, 'q', 0.5, 0.9) / 2": true, "m": false,
 		// The call that the annotation names depends on the steps.
@@ -268,6 +268,6 @@ func TestNotesByStep(t *testing.T) {
 		require.NoError(t, err)
 		e, err = promql.PreprocessExpr(e, now, now, time.Minute)
 		require.NoError(t, err)
-		require.Equal(t, want, notesByStep(e), query)
+		require.Equal(t, want, hasMergeableAnnotations(e), query)
 	}
 }

@@ -37,9 +37,9 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 	}()
 
 	id, _ := tenant.FromContext(ctx)
-	e, permit := q.engine, q.permit
-	if slow := e.storage.NeedsBucket(id, mint); slow && permit != nil && !permit.slow {
-		if err := permit.exchange(ctx, true, false); err != nil {
+	e, slot := q.engine, q.slot
+	if slow := e.storage.NeedsBucket(id, mint); slow && slot != nil && !slot.slow {
+		if err := slot.exchange(ctx, true, false); err != nil {
 			return err
 		}
 	}
@@ -47,18 +47,18 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 	for a := (&tiered.Attempt{Number: 1}); ; {
 		q.attempt = a
 		err := do()
-		if permit.bytes() > 0 && tooLarge(err) {
-			if permit.large {
-				return e.errTooLarge(permit.lane, err)
+		if slot.memoryLimit() > 0 && isTooLarge(err) {
+			if slot.large {
+				return e.rejectTooLarge(slot.lane, err)
 			}
-			e.metrics.enlarged.Inc()
-			if err := permit.exchange(ctx, permit.slow, true); err != nil {
+			e.metrics.memoryRetries.Inc()
+			if err := slot.exchange(ctx, slot.slow, true); err != nil {
 				return err
 			}
 			continue
 		}
 
-		if a.FreshManifest && isGone(err) {
+		if a.FreshManifest && isBlockMissing(err) {
 			return errkind.Wrap(errkind.Corrupt, fmt.Errorf(
 				"tenant %s: the newest manifest lists a block that is not in the bucket: %w", id, Cause(err)))
 		}
@@ -69,10 +69,10 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 		next := &tiered.Attempt{Number: a.Number + 1, FreshManifest: true}
 		switch {
 		case errors.Is(Cause(err), tiered.ErrRetry):
-			e.metrics.brokenAnswers.Inc()
+			e.metrics.interruptedReads.Inc()
 			next.FreshManifest, next.Interrupted = a.FreshManifest, true
-		case isGone(err):
-			e.metrics.gone.Inc()
+		case isBlockMissing(err):
+			e.metrics.missingBlocks.Inc()
 		default:
 			return err
 		}
@@ -82,7 +82,7 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 }
 
 // isBlockMissing reports whether err means that an object of a planned block was not in the bucket.
-func isGone(err error) bool { return errors.Is(Cause(err), reader.ErrGone) }
+func isBlockMissing(err error) bool { return errors.Is(Cause(err), reader.ErrGone) }
 
 // MarkStopped replaces err with the cancellation error of Prometheus if the query was stopped
 // through the activity API. Otherwise it returns err.

@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-func TestBrokenAnswersOfOneQuerierAreEachAskedForAgain(t *testing.T) {
+func TestEachInterruptedReadOfQuerierIsRetried(t *testing.T) {
 	q, rec := newEngineWithRecentSamples(t)
 	sq, err := q.Queryable().Querier(0, now.UnixMilli())
 	require.NoError(t, err)
@@ -29,7 +29,7 @@ func TestBrokenAnswersOfOneQuerierAreEachAskedForAgain(t *testing.T) {
 		if len(rec.Opened) > 0 {
 			rec.Opened[len(rec.Opened)-1].Err = tiered.ErrRetry
 		}
-		values, _, err := sq.LabelValues(as(t, tenantID), "i", nil)
+		values, _, err := sq.LabelValues(tenantContext(t, tenantID), "i", nil)
 		require.NoError(t, err)
 		require.Len(t, values, 3)
 		require.Len(t, rec.Views, last+1)
@@ -40,9 +40,9 @@ func TestBrokenAnswersOfOneQuerierAreEachAskedForAgain(t *testing.T) {
 	}
 }
 
-func TestNothingIsBegunAnewWhenTheTimeIsUp(t *testing.T) {
+func TestNoRetryAfterCancellation(t *testing.T) {
 	q, _ := newEngineWithRecentSamples(t)
-	ctx, cancel := context.WithCancel(as(t, tenantID))
+	ctx, cancel := context.WithCancel(tenantContext(t, tenantID))
 	calls := 0
 	err := q.NewQuery(Options{}).Retry(ctx, 0, nil, func() error {
 		calls++
@@ -55,17 +55,17 @@ func TestNothingIsBegunAnewWhenTheTimeIsUp(t *testing.T) {
 
 // A query that starts with a large slot is prepared again before it has any result. Exec must still
 // return the error of that step.
-func TestQueryThatCannotBeMadeHasAResult(t *testing.T) {
+func TestExecReturnsPrepareError(t *testing.T) {
 	q, _ := newEngineWithRecentSamples(t)
 	first, err := q.NewInstantQuery(t.Context(), noSeries{}, nil, "m", now)
 	require.NoError(t, err)
 	state := q.NewQuery(Options{})
-	state.permit = &permit{lane: &q.lane, tenantID: tenantID, large: true}
+	state.slot = &slot{lane: &q.lane, tenantID: tenantID, large: true}
 	r := &retryingQuery{Query: first, state: state, prepare: func(*promql.Engine) (promql.Query, error) {
 		return nil, errkind.New(errkind.Unprocessable, "no such query")
 	}}
 	defer r.Close()
-	result := r.Exec(as(t, tenantID))
+	result := r.Exec(tenantContext(t, tenantID))
 	require.EqualError(t, result.Err, "no such query")
 }
 
@@ -73,10 +73,10 @@ type noSeries struct{}
 
 func (noSeries) Querier(int64, int64) (storage.Querier, error) { return storage.NoopQuerier(), nil }
 
-func TestStreamThatHasBegunIsNotBegunAgain(t *testing.T) {
+func TestNoRetryAfterResponseHasStarted(t *testing.T) {
 	q, _ := newEngineWithRecentSamples(t)
 	calls := 0
-	err := q.NewQuery(Options{}).Retry(as(t, tenantID), 0, func() bool { return false }, func() error {
+	err := q.NewQuery(Options{}).Retry(tenantContext(t, tenantID), 0, func() bool { return false }, func() error {
 		calls++
 		return reader.ErrGone
 	})

@@ -22,17 +22,17 @@ const (
 	// ruleLaneDivisor sizes the rule lane. Rule queries get a quarter of querier.max_concurrent and
 	// of the query memory, in addition to the API queries. One core evaluates about 1,500 small
 	// rules per second, so five concurrent queries keep several cores busy.
-	rulesPart = 4
+	ruleLaneDivisor = 4
 	// minRuleSlots is the minimum number of concurrent rule queries. It lets some rules continue
 	// while other rules wait for the bucket.
-	fewestRules = 4
+	minRuleSlots = 4
 )
 
 // newRuleSlotPool returns a pool of n slots for rule queries. Tenants share the slots fairly, and
 // the last slot is reserved for a tenant that holds none. The queue needs no limit, because the
 // number of rule groups bounds it.
-func newRulePermits(n int, m *metrics) *permits {
-	return &permits{what: "rule queries", refused: m.queueFull, Semaphore: admission.New(admission.Config{
+func newRuleSlotPool(n int, m *metrics) *slotPool {
+	return &slotPool{name: "rule queries", rejected: m.queueFull, Semaphore: admission.New(admission.Config{
 		Capacity: int64(n), Reserve: min(1, int64(n-1)), LeastHeldFirst: true, Held: m.rules, Waiting: m.waitingRules,
 	})}
 }
@@ -67,7 +67,7 @@ func (e *Engine) QueryRule(ctx context.Context, tenantID, expr string, at time.T
 
 	result := query.Exec(ctx)
 	if result.Err != nil {
-		return nil, errkind.Wrap(kindOf(result.Err), result.Err)
+		return nil, errkind.Wrap(errorKind(result.Err), result.Err)
 	}
 	if s, ok := result.Value.(promql.Scalar); ok {
 		return promql.Vector{{T: s.T, F: s.V, Metric: labels.EmptyLabels()}}, nil
@@ -88,15 +88,15 @@ func ruleGroup(ctx context.Context) string {
 
 // readErrorPrefix starts the message of the Prometheus engine for a failed storage read. That error
 // has no distinct type.
-const unread = "expanding series: "
+const readErrorPrefix = "expanding series: "
 
 // errorKind classifies an error of the Prometheus engine. A storage error without a kind is treated
 // as Unavailable, because disk and network errors may be temporary.
-func kindOf(err error) errkind.Kind {
+func errorKind(err error) errkind.Kind {
 	switch inner := Cause(err); {
 	case errors.As(inner, new(*errkind.Error)), errors.Is(inner, context.Canceled), errors.Is(inner, context.DeadlineExceeded):
 		return errkind.Of(inner)
-	case errors.As(err, new(promql.ErrQueryTimeout)), errors.As(err, new(promql.ErrStorage)), strings.HasPrefix(err.Error(), unread):
+	case errors.As(err, new(promql.ErrQueryTimeout)), errors.As(err, new(promql.ErrStorage)), strings.HasPrefix(err.Error(), readErrorPrefix):
 		return errkind.Unavailable
 	case errors.As(err, new(promql.ErrQueryCanceled)):
 		return errkind.Canceled

@@ -23,7 +23,7 @@ import (
 )
 
 // The ruler uses the error kind to retry only temporary errors.
-func TestErrorsOfRulesHaveAKind(t *testing.T) {
+func TestQueryRuleErrorKinds(t *testing.T) {
 	for _, c := range []struct {
 		name, expr string
 		recent     error
@@ -69,21 +69,21 @@ func TestErrorsOfRulesHaveAKind(t *testing.T) {
 }
 
 // One lane must admit small and large queries while all slots of the other lane are taken.
-func TestRulesAndDashboardsDoNotWaitForEachOther(t *testing.T) {
+func TestRuleAndAPILanesAreIndependent(t *testing.T) {
 	cfg := testConfig()
 	cfg.MemoryBytes = 16 << 20
 	q := newEngineWith(cfg, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
 	for _, c := range []struct{ taken, free *lane }{{&q.lane, &q.rules}, {&q.rules, &q.lane}} {
 		var releases []func()
 		for _, large := range []bool{false, true} {
-			of := c.taken.queries
+			pool := c.taken.queries
 			if large {
-				of = c.taken.largeQueries
+				pool = c.taken.largeQueries
 			}
 			for i := 0; ; i++ {
 				ctx, cancel := context.WithCancel(t.Context())
 				cancel()
-				release, err := of.acquire(ctx, strconv.Itoa(i), false)
+				release, err := pool.acquire(ctx, strconv.Itoa(i), false)
 				if err != nil {
 					break
 				}
@@ -93,9 +93,9 @@ func TestRulesAndDashboardsDoNotWaitForEachOther(t *testing.T) {
 		query := q.NewQuery(Options{})
 		require.NoError(t, query.admit(t.Context(), c.free, "a"))
 		query.Release()
-		p := &permit{lane: c.free, tenantID: "a"}
+		p := &slot{lane: c.free, tenantID: "a"}
 		require.NoError(t, p.exchange(t.Context(), false, true))
-		p.giveBack()
+		p.release()
 		for _, release := range releases {
 			release()
 		}
@@ -104,7 +104,7 @@ func TestRulesAndDashboardsDoNotWaitForEachOther(t *testing.T) {
 }
 
 // A rule query must be listed as running, with its group, and must be stoppable.
-func TestRunningRules(t *testing.T) {
+func TestRuleQueryAppearsInActivity(t *testing.T) {
 	recent := &querytest.Recent{TB: t}
 	q := newEngine(t, recent, querytest.BrokenStore{}, &querytest.Manifests{})
 	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
@@ -124,7 +124,7 @@ func TestRunningRules(t *testing.T) {
 	require.Zero(t, testutil.ToFloat64(q.metrics.rules))
 }
 
-func TestParserRefusesWhatCostsTooMuch(t *testing.T) {
+func TestParserRejectsDeepExpression(t *testing.T) {
 	q := newEngine(t, nil, querytest.BrokenStore{}, nil)
 	_, err := q.Parser().ParseExpr(`sum(rate(x[5m]))`)
 	require.NoError(t, err)
@@ -151,7 +151,7 @@ func BenchmarkQueryRule(b *testing.B) {
 	cfg := testConfig()
 	cfg.MemoryBytes = 1 << 30
 	q := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
-	alone := func(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {
+	direct := func(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {
 		query, err := q.large.NewInstantQuery(ctx, db, nil, expr, at)
 		if err != nil {
 			return nil, err
@@ -161,13 +161,13 @@ func BenchmarkQueryRule(b *testing.B) {
 	}
 	cfg.Leaves = false
 	plain := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
-	type ask = func(context.Context, string, string, time.Time) (promql.Vector, error)
+	type queryFunc = func(context.Context, string, string, time.Time) (promql.Vector, error)
 	for _, expr := range []string{`vector(1)`, `x{instance="1"} > 0`, `sum by (job) (rate(x[5m]))`} {
-		for name, ask := range map[string]ask{"engine": alone, "rule": q.QueryRule, "rule without leaves": plain.QueryRule} {
+		for name, query := range map[string]queryFunc{"engine": direct, "rule": q.QueryRule, "rule without leaves": plain.QueryRule} {
 			b.Run(expr+"/"+name, func(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {
-					v, err := ask(b.Context(), tenantID, expr, now)
+					v, err := query(b.Context(), tenantID, expr, now)
 					if err != nil || len(v) == 0 {
 						b.Fatal(v, err)
 					}

@@ -94,7 +94,7 @@ type SampleBudget struct{ use memoryUse }
 
 // NewSampleBudget returns an unused budget of the size that the query's current slot allows.
 func (q *Query) NewSampleBudget() *SampleBudget {
-	return &SampleBudget{memoryUse{most: q.permit.bytes()}}
+	return &SampleBudget{memoryUse{maxBytes: q.slot.memoryLimit()}}
 }
 
 // Watch returns a set whose iterators charge each sample to the budget. They fail when the budget
