@@ -139,7 +139,7 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 	}
 
 	// others holds the sizes of the objects that belong to neither a block nor a manifest.
-	blocks, others, problems := []Status{}, map[string]int64{}, []error(nil)
+	blocks, otherObjects, problems := []Status{}, map[string]int64{}, []error(nil)
 	for _, id := range tenants {
 		inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, id)
 		if inv == nil {
@@ -156,11 +156,11 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 		}
 		blocks = slices.Concat(blocks, found)
 		for _, o := range inv.OtherObjects {
-			others[o.Key] = o.Size
+			otherObjects[o.Key] = o.Size
 		}
 	}
 
-	return b.Write(map[string]any{"blocks": blocks, "others": others}, func(w cli.Text) {
+	return b.Write(map[string]any{"blocks": blocks, "others": otherObjects}, func(w cli.Text) {
 		w.Row("TENANT", "BLOCK", "FROM", "TO", "SERIES", "SAMPLES", "SIZE", "LEVEL", "SOURCES", "WRITER", "STATE")
 		for i := range blocks {
 			if b := &blocks[i]; b.State == Unlisted || b.State == Removed {
@@ -170,8 +170,8 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 					len(b.Sources), cmp.Or(b.Writer, "another program"), b.State)
 			}
 		}
-		for _, key := range slices.Sorted(maps.Keys(others)) {
-			w.Linef("object outside any block: %s, %s", key, unitfmt.Bytes(others[key]))
+		for _, key := range slices.Sorted(maps.Keys(otherObjects)) {
+			w.Linef("object outside any block: %s, %s", key, unitfmt.Bytes(otherObjects[key]))
 		}
 	}, problems...)
 }

@@ -133,9 +133,9 @@ func printChanges(w io.Writer, changes []change) error {
 // prints the group's settings if they differ.
 func printUnique(w io.Writer, mark string, g, other *rulestore.Group) {
 	const item = "\n    - "
-	others := strings.Split(strings.TrimSpace(groupYAML(other)), item)
+	otherParts := strings.Split(strings.TrimSpace(groupYAML(other)), item)
 	for part := range strings.SplitSeq(strings.TrimSpace(groupYAML(g)), item) {
-		if !slices.Contains(others, part) {
+		if !slices.Contains(otherParts, part) {
 			fmt.Fprintf(w, "  %s %s\n", mark, strings.ReplaceAll(part, "\n      ", "\n  "+mark+" "))
 		}
 	}
