@@ -1,6 +1,7 @@
-// Command demo shows Duramen at work: it starts a node with the bad day of two teams in it, says where to look, starts a real
-// Prometheus that scrapes both and writes to it, and stops both on Ctrl-C. It needs nothing but what `make demo` builds, and
-// leaves nothing behind. Read docs/getting-started.md next for how to run Duramen without it.
+// Command demo runs Duramen with example data. It starts a node, loads one day of simulated metrics
+// for two tenants, and starts a real Prometheus that scrapes both servers and writes to Duramen. It
+// then prints URLs and commands to try, and runs until Ctrl-C. The demo needs only the binaries
+// that `make demo` builds, and removes its data on exit unless -dir is set.
 package main
 
 import (
@@ -41,8 +42,9 @@ var prometheusConfig string
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	// A second signal ends the demo at once, and the kernel ends its servers with it. One that comes with the first is the
-	// same, sent to the process and to its group.
+	// Restore the default signal handling, so that a second signal exits immediately. The kernel
+	// then kills the servers. Wait a moment first, because one Ctrl-C can arrive twice: once for
+	// the process and once for its group.
 	context.AfterFunc(ctx, func() { time.AfterFunc(sameSignal, stop) })
 	if err := run(ctx, os.Args[1:], os.Stdout); err != nil && !errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintln(os.Stderr, "demo:", err)
@@ -50,7 +52,8 @@ func main() {
 	}
 }
 
-// demo is the servers that run; each writes to those before it.
+// demo holds the state of a running demo. The servers are in start order, and each server writes to
+// the servers started before it.
 type demo struct {
 	binaries, dir string
 	out           io.Writer
@@ -63,6 +66,7 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
+
 	d := &demo{out: out}
 	f := flag.NewFlagSet("demo", flag.ContinueOnError)
 	f.StringVar(&d.binaries, "bin", root+"/bin", "folder of the binaries duramen and prometheus")
@@ -75,12 +79,14 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 	if f.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q", f.Arg(0))
 	}
+
 	chosen := map[string]bool{}
 	f.Visit(func(f *flag.Flag) { chosen[f.Name] = true })
 	if err := errors.Join(settle(duramen, "Duramen", chosen["duramen"], out),
 		settle(prometheus, "Prometheus", chosen["prometheus"], out)); err != nil {
 		return err
 	}
+
 	fate := "kept"
 	if d.dir == "" {
 		fate = "removed at the end"
@@ -89,7 +95,8 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(d.dir)) }()
 	}
-	defer func() { err = errors.Join(err, d.stop()) }() // before the folder goes
+	defer func() { err = errors.Join(err, d.stop()) }() // runs before the directory is removed
+
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	err = d.show(ctx, end, root, *duramen, *prometheus, fate)
@@ -97,13 +104,15 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 		<-ctx.Done()
 		err = context.Cause(ctx)
 	}
-	if errors.Is(context.Cause(ctx), context.Canceled) { // by a signal
+	if errors.Is(context.Cause(ctx), context.Canceled) { // canceled by a signal
 		return nil
 	}
 	return err
 }
 
-// settle makes sure that nobody listens at an address. A default that is taken is replaced, a choice is not.
+// ensureFreeAddress checks that *address is available for listening. If the address is in use and
+// was set explicitly, it returns an error. If a default address is in use, it replaces *address
+// with a free port.
 func settle(address *string, server string, chosen bool, out io.Writer) error {
 	l, err := (&net.ListenConfig{}).Listen(context.Background(), "tcp", *address)
 	switch {
@@ -112,6 +121,7 @@ func settle(address *string, server string, chosen bool, out io.Writer) error {
 	case chosen:
 		return fmt.Errorf("%s cannot listen: %w", server, err)
 	}
+
 	port, err := process.FreePort()
 	free := "127.0.0.1:" + strconv.Itoa(port)
 	fmt.Fprintf(out, "%s is taken by another process, %s uses %s.\n", *address, server, free)
@@ -119,23 +129,27 @@ func settle(address *string, server string, chosen bool, out io.Writer) error {
 	return err
 }
 
-// show starts both servers, waits until a query finds what Prometheus scraped, and says where to look.
+// launch starts both servers and loads the example data. It waits until a query returns the samples
+// that Prometheus scraped, and then prints usage instructions.
 func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, duramen, prometheus, fate string) error {
 	running := ctx
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
+
 	fmt.Fprintln(d.out, "Starting Duramen, with what two teams have seen since yesterday …")
 	node, err := d.spec("duramen", duramen, "/ready", "-data-dir="+filepath.Join(d.dir, "duramen", "data"),
 		"-server.http-listen-address="+duramen, "-server.grpc-listen-address=127.0.0.1:0")
 	if err != nil {
 		return err
 	}
+
 	told := newTeams(node.URL, time.Now())
 	if _, err := os.Stat(node.Dir); err == nil {
-		told.written = time.Now() // a folder of an earlier demo has a past
+		told.written = time.Now() // The directory is from an earlier run and already contains the history.
 	} else if err := d.past(ctx, node, told); err != nil {
 		return err
 	}
+
 	if err := d.start(ctx, end, node); err != nil {
 		return err
 	}
@@ -152,6 +166,7 @@ func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, dura
   %[1]s/tenants              who writes, one of whom has doubled
 
 `, node.URL, shop.Shop)
+
 	config := filepath.Join(d.dir, "prometheus.yml")
 	text := strings.NewReplacer("DURAMEN_ADDRESS", duramen, "PROMETHEUS_ADDRESS", prometheus,
 		"ALERTS_FILE", filepath.Join(root, "deploy", "prometheus", "alerts.yml")).Replace(prometheusConfig)
@@ -168,11 +183,12 @@ func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, dura
 	if err := d.start(ctx, end, scraper); err != nil {
 		return err
 	}
+
 	const query = "/prometheus/api/v1/query?query=up"
 	c := client.Duramen("http://"+duramen, "")
 	defer c.CloseIdle()
 	var answer client.Answer
-	for strings.Count(answer.Body, `,"1"]`) < 2 { // until both are up
+	for strings.Count(answer.Body, `,"1"]`) < 2 { // until up is 1 for both targets
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("no samples of both targets: %w; the last answer: %s", context.Cause(ctx), answer.Body)
@@ -180,6 +196,7 @@ func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, dura
 			answer, _ = c.Get(ctx, query)
 		}
 	}
+
 	fmt.Fprintf(d.out, `
 Duramen     %[1]s
 Prometheus  %[2]s, which scrapes both and writes to Duramen
@@ -204,7 +221,8 @@ Ctrl-C stops both.
 	return nil
 }
 
-// spec describes a server that is out of the reach of the terminal's Ctrl-C: who writes has to stop before who is written to.
+// spec returns the process specification of a server. The server gets its own process group and
+// does not receive the terminal's Ctrl-C, because Prometheus must be stopped before Duramen.
 func (d *demo) spec(name, address, ready string, args ...string) (process.Spec, error) {
 	spec := process.Spec{
 		Name: name, Binary: filepath.Join(d.binaries, name), Dir: filepath.Join(d.dir, name), URL: "http://" + address, Ready: ready,
@@ -216,7 +234,9 @@ func (d *demo) spec(name, address, ready string, args ...string) (process.Spec, 
 	return spec, nil
 }
 
-// past has a first life of the server hear what was before the trouble: the pages tell growth from the server's start on.
+// loadHistory starts Duramen, writes the samples from before the incident, and stops Duramen again.
+// The web UI reports series growth since server startup, so the history must be loaded by an
+// earlier process.
 func (d *demo) past(ctx context.Context, spec process.Spec, told *teams) error {
 	p, _, err := process.StartReady(ctx, spec)
 	if err != nil {
@@ -225,7 +245,8 @@ func (d *demo) past(ctx context.Context, spec process.Spec, told *teams) error {
 	return errors.Join(told.past(ctx), p.Terminate(stopTimeout))
 }
 
-// start starts a server. Its end is the end of the demo.
+// start starts a server and waits until it is ready. If the server exits later, cancelDemo is
+// called with an error.
 func (d *demo) start(ctx context.Context, end context.CancelCauseFunc, spec process.Spec) error {
 	p, _, err := process.StartReady(ctx, spec)
 	if err != nil {
@@ -239,7 +260,8 @@ func (d *demo) start(ctx context.Context, end context.CancelCauseFunc, spec proc
 	return nil
 }
 
-// stop ends what runs: the writer first, so that its last samples arrive.
+// stop terminates the servers in reverse start order, so that the last samples from Prometheus
+// still reach Duramen.
 func (d *demo) stop() (err error) {
 	d.teams.Wait()
 	for _, p := range slices.Backward(d.servers) {

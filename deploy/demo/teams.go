@@ -9,11 +9,12 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// teams writes what the teams of package shop see, from yesterday on and in order.
+// scenarioWriter writes the simulated metrics of package shop to Duramen in time order, starting 24
+// hours ago.
 type teams struct {
 	url     string
 	day     shop.Day
-	written time.Time // all before it is
+	written time.Time // All samples before this time have been written.
 }
 
 func newTeams(url string, now time.Time) *teams {
@@ -21,7 +22,8 @@ func newTeams(url string, now time.Time) *teams {
 	return &teams{url: url, day: shop.Day{Begin: begin, Trouble: now.Add(-25 * time.Minute)}, written: begin}
 }
 
-// write writes what happened until a time, with a sample of each series every so often.
+// write sends the unwritten samples before until for both tenants, with one sample per series and
+// interval.
 func (w *teams) write(ctx context.Context, until time.Time, every time.Duration) error {
 	for _, tenant := range []string{shop.Shop, shop.Games} {
 		requests, err := w.day.Requests(tenant, w.written, until, every)
@@ -36,7 +38,7 @@ func (w *teams) write(ctx context.Context, until time.Time, every time.Duration)
 	return nil
 }
 
-// watch stores the rules of the web shop.
+// storeRules uploads the shop tenant's rule group through the ruler API.
 func (w *teams) watch(ctx context.Context) error {
 	c := client.Duramen(w.url, shop.Shop)
 	defer c.CloseIdle()
@@ -62,11 +64,13 @@ func (w *teams) send(ctx context.Context, tenant string, requests [][]byte) erro
 	return nil
 }
 
-// past writes all until the trouble began, and has the older part of it in blocks.
+// writeHistory writes all samples from before the incident. It flushes all but the last hour to
+// blocks in the bucket.
 func (w *teams) past(ctx context.Context) error {
 	if err := w.write(ctx, w.day.Trouble.Add(-time.Hour), time.Minute); err != nil {
 		return err
 	}
+
 	c := client.Duramen(w.url, "")
 	defer c.CloseIdle()
 	if answer, err := c.Post(ctx, "/ingester/flush?wait=true"); err != nil || !answer.OK() {
@@ -75,7 +79,9 @@ func (w *teams) past(ctx context.Context) error {
 	return w.write(ctx, w.day.Trouble, scrapeEvery)
 }
 
-// live writes what happens, until ctx is done. What the server does not take now comes again with the next; a minute of that is an error.
+// writeContinuously writes new samples every scrapeInterval until ctx is done. The samples of a
+// failed write are sent again with the next write. It returns an error if writes have been failing
+// for more than a minute.
 func (w *teams) live(ctx context.Context) error {
 	tick := time.NewTicker(scrapeEvery)
 	defer tick.Stop()

@@ -1,5 +1,6 @@
-// Package prometheus owns what this folder offers to a Prometheus, as far as Duramen uses it itself: the alerts about Duramen. It
-// evaluates none. Read package ruler next, which does.
+// Package prometheus embeds the Prometheus alerting rules for Duramen that this directory ships.
+// SelfMonitoringAlerts returns the rules that a node can evaluate on its own metrics. Package ruler
+// performs the evaluation.
 package prometheus
 
 import (
@@ -14,8 +15,9 @@ import (
 //go:embed alerts.yml
 var alerts []byte
 
-// OwnAlerts returns the alerts that a single node can raise over its own metrics (distributor/ownmetrics): all but DuramenDown, for a
-// dead process says nothing.
+// SelfMonitoringAlerts returns the alerting rules that a single node evaluates on its
+// self-monitoring metrics (see package distributor/ownmetrics). It omits DuramenDown, because a
+// process that is down cannot raise an alert.
 func OwnAlerts() ([]rulefmt.RuleGroup, error) {
 	var file rulefmt.RuleGroups
 	if err := yaml.Unmarshal(alerts, &file); err != nil {

@@ -23,7 +23,8 @@ var (
 	space   = regexp.MustCompile(`\s+`)
 )
 
-// TestLinksLeadSomewhere checks that relative links in documents name files that exist, and anchors headings of theirs.
+// TestRelativeLinksResolve checks that each relative link in a Markdown file refers to an existing
+// file, and that its anchor matches a heading in that file.
 func TestLinksLeadSomewhere(t *testing.T) {
 	files(t, func(file string, data []byte) {
 		if !strings.HasSuffix(file, ".md") {
@@ -51,7 +52,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 	})
 }
 
-// anchors returns the names that headings have in a rendered document.
+// anchors returns the anchor names of the headings in a Markdown document.
 func anchors(text string) []string {
 	var names []string
 	for _, m := range heading.FindAllStringSubmatch(fenced.ReplaceAllString(text, ""), -1) {
@@ -70,7 +71,8 @@ func anchors(text string) []string {
 	return names
 }
 
-// TestDocumentedCommandsExist: a `make` target named in a document is one of the Makefile's.
+// TestDocumentedMakeTargetsExist checks that the Makefile defines each make target that the main
+// documents mention.
 func TestDocumentedCommandsExist(t *testing.T) {
 	makefile, err := os.ReadFile(filepath.Join(root, "Makefile"))
 	require.NoError(t, err)
@@ -84,8 +86,9 @@ func TestDocumentedCommandsExist(t *testing.T) {
 	}
 }
 
-// TestDocumentsNameWhatIs: a log line that an operator is to look for is written, and a metric is served. The changelog and decisions
-// speak of former ones, too.
+// TestDocumentedLogMessagesAndMetricsExist checks that each log message quoted in the documentation
+// occurs in the source, and that each metric name is in the metrics reference. The changelog and
+// the decision records are exempt, because they also mention removed names.
 func TestDocumentsNameWhatIs(t *testing.T) {
 	var source strings.Builder
 	documents := map[string]string{}

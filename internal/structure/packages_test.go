@@ -1,7 +1,7 @@
-// Package structure holds the tests that keep the repository in shape: every package says what it is, imports point
-// downward, nothing registers itself behind a caller's back, links in documents lead somewhere. It has no code that
-// runs in a process, and no taste: what a linter can judge is in .golangci.yml. Read docs/architecture.md next for
-// the shape that is kept.
+// Package structure contains tests that enforce the structure of the repository. They check that
+// every package is documented, that imports follow the layering, that no code uses global
+// registries, and that links in the documentation resolve. The package has no production code.
+// Rules that a linter can check are in .golangci.yml.
 package structure
 
 import (
@@ -23,10 +23,11 @@ import (
 
 const module = "github.com/duramendb/duramen"
 
-// root is the repository's top folder as seen from this package, in which go test runs.
+// root is the path of the repository root, relative to this package's directory, in which go test
+// runs.
 const root = "../.."
 
-// goPackage is what `go list -json` says of a package.
+// goPackage holds the fields of the `go list -json` output that the tests use.
 type goPackage struct {
 	ImportPath   string
 	Dir          string
@@ -39,7 +40,7 @@ type goPackage struct {
 	XTestImports []string
 }
 
-// path is the import path below the module, "" for the module itself.
+// path returns the import path relative to the module, or "" for the module root.
 func (p *goPackage) path() string {
 	return strings.TrimPrefix(strings.TrimPrefix(p.ImportPath, module), "/")
 }
@@ -69,7 +70,7 @@ func ownPackages(t *testing.T) []goPackage {
 func TestEveryPackageSaysWhatItIs(t *testing.T) {
 	for _, p := range ownPackages(t) {
 		if len(p.GoFiles) == 0 {
-			continue // tests only: nobody imports it
+			continue // A package with only tests cannot be imported.
 		}
 		doc := packageDoc(t, p)
 		want := "Package " + p.Name + " "
@@ -85,7 +86,8 @@ func TestEveryPackageSaysWhatItIs(t *testing.T) {
 	}
 }
 
-// packageDoc returns the package's doc comment in one line. go list gives its first sentence only.
+// packageDoc returns the package's complete doc comment as one line. It parses the files, because
+// go list returns only the first sentence.
 func packageDoc(t *testing.T, p goPackage) string {
 	t.Helper()
 	var doc strings.Builder
@@ -97,10 +99,12 @@ func packageDoc(t *testing.T, p goPackage) string {
 	return strings.Join(strings.Fields(doc.String()), " ")
 }
 
-// services do not import one another; they meet through ingesterapi and small interfaces.
+// services lists the packages that must not import each other. They communicate through ingesterapi
+// and small interfaces.
 var services = []string{"distributor", "ingester", "querier", "frontend", "compactor", "ruler", "chunkstore/storegateway"}
 
-// layers are the folders from top to bottom. A package imports only from its own folder and from lower layers.
+// layers lists the source directories from the highest layer to the lowest. A package may import
+// only from its own directory tree and from lower layers.
 var layers = [][]string{
 	{"deploy"},
 	{"test"},
@@ -113,7 +117,8 @@ var layers = [][]string{
 	{"internal"},
 }
 
-// place returns the layer of a package and its folder in it.
+// layerOf returns the index in layers of the package with the given path, and the longest directory
+// entry that contains the package.
 func place(path string) (layer int, folder string, ok bool) {
 	best := -1
 	for i, folders := range layers {
@@ -143,8 +148,9 @@ func TestImportsPointDownward(t *testing.T) {
 	}
 }
 
-// TestTestsImportNoOtherService: a component's tests use real neighbours below it and fakes beside it; what needs two
-// services is a story for cmd or e2e.
+// TestTestsImportNoOtherService checks that the tests of a service do not import another service.
+// They must use real packages from lower layers and fakes for other services. A test that needs two
+// services belongs in cmd or test/e2e.
 func TestTestsImportNoOtherService(t *testing.T) {
 	for _, p := range ownPackages(t) {
 		_, folder, _ := place(p.path())

@@ -18,16 +18,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The limits are generous: 120 is the aim, a table, a help text or a URL may need more.
+// Maximum line lengths in characters. The target is 120, but a table, a help text or a URL may need
+// more.
 const (
 	maxLine     = 160
 	maxTestLine = 220
 )
 
-// maxFile is where a second idea has surely arrived.
+// maxFileLines is the maximum length of a Go file. A longer file almost always covers more than one
+// concept.
 const maxFile = 900
 
-// files calls fn for every file that git would track, by its path from the root.
+// forEachFile calls fn with the path and content of every file that git tracks or would track.
+// Paths are relative to the repository root.
 func files(t *testing.T, fn func(path string, data []byte)) {
 	t.Helper()
 	list := exec.Command("git", "ls-files", "--cached", "--others", "--exclude-standard", "-z")
@@ -95,8 +98,9 @@ func TestLinesAndFilesStayShort(t *testing.T) {
 	})
 }
 
-// TestNothingRegistersItself: no init functions, no metrics or flags in a global registry. Whoever builds a component
-// passes in what it registers with, so that two instances fit into one process.
+// TestNoGlobalRegistration forbids init functions and global registries for metrics, flags, loggers
+// and HTTP handlers. A component must receive its registries as arguments, so that two instances
+// can run in one process.
 func TestNothingRegistersItself(t *testing.T) {
 	forbidden := map[string][]string{
 		"prometheus": {"MustRegister", "Register", "DefaultRegisterer", "DefaultGatherer"},
@@ -158,9 +162,10 @@ func imports(file *ast.File, name string) bool {
 	})
 }
 
-// TestNoPathsOfOneMachine keeps the places where somebody worked out of the repository.
+// TestNoMachineSpecificPaths checks that no file contains the absolute path of a developer's home
+// or working directory.
 func TestNoPathsOfOneMachine(t *testing.T) {
-	// Assembled, so that this file passes its own test.
+	// The strings are concatenated so that this file passes the test.
 	places := []string{"/wo" + "rk/", "/ro" + "ot/", "/ho" + "me/", "/Us" + "ers/"}
 	files(t, func(path string, data []byte) {
 		if !utf8.Valid(data) {
@@ -173,7 +178,7 @@ func TestNoPathsOfOneMachine(t *testing.T) {
 					break
 				}
 				i += at + len(place)
-				// "…/network/" is a word, not a place.
+				// Ignore matches inside a word or a longer path, such as "…/network/".
 				before := byte(' ')
 				if i > len(place) {
 					before = data[i-len(place)-1]

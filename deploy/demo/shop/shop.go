@@ -1,6 +1,7 @@
-// Package shop makes up the metrics of two teams on a bad day: the checkout of a web shop gets slow, and a games company begins to
-// count twice as many series. Each value is a function of its time, so that anybody may write any part of the day. It sends nothing.
-// Read package main above it next.
+// Package shop generates the example metrics for the demo. It simulates an incident for two
+// tenants: the checkout of a web shop becomes slow, and a game company doubles its number of
+// series. Scenario.Requests returns the samples as remote-write requests, which the caller sends.
+// Each value is a function of its timestamp, so any time range can be generated independently.
 package shop
 
 import (
@@ -13,39 +14,45 @@ import (
 	"github.com/prometheus/prometheus/prompb"
 )
 
-// The tenants.
+// The IDs of the two simulated tenants.
 const (
 	Shop  = "shop"
 	Games = "games"
 )
 
-// Rules is a group of rules of the tenant Shop, of which some fire since the trouble began.
+// Rules is the YAML rule group of the Shop tenant. Some of its alerts fire after the incident
+// starts.
+//
+// go:embed rules.yml.
 //
 //go:embed rules.yml
 var Rules string
 
-// Slow is the handler that gets slow.
+// SlowHandler is the path of the shop's HTTP handler that becomes slow during the incident.
 const Slow = "/checkout"
 
-// Day is a day on which something happens: nothing is older than Begin, and Trouble is when the checkout gets slow and the games
-// company updates its servers.
+// Scenario defines the timeline of the simulated metrics. Begin is the time of the first samples.
+// At IncidentStart, the shop's checkout becomes slow and the game company rolls out an update that
+// doubles its series.
 type Day struct{ Begin, Trouble time.Time }
 
-// series is one series, with its value so many seconds after the day began.
+// series is a simulated series that exists from the time since. Its value is a function of the
+// seconds since Scenario.Begin.
 type series struct {
 	labels labels.Labels
 	since  time.Time
 	value  func(t float64) float64
 }
 
-// Requests returns what a tenant writes in [from, to), a sample of each series every so often, as requests of remote write 1.0 that are
-// not yet compressed.
+// Requests returns a tenant's samples in [from, to) as uncompressed remote-write 1.0 requests. Each
+// series has one sample per interval.
 func (d Day) Requests(tenant string, from, to time.Time, every time.Duration) (requests [][]byte, err error) {
 	all, metadata := d.shop(), shopMetadata
 	if tenant == Games {
 		all, metadata = d.games(), gamesMetadata
 	}
-	most := 40 * every // of a series in a request
+
+	most := 40 * every // time range covered by one request
 	for from = from.Add(every - 1).Truncate(every); from.Before(to); from = from.Add(most) {
 		r := prompb.WriteRequest{Metadata: metadata}
 		for _, s := range all {
@@ -79,23 +86,27 @@ var shopMetadata = []prompb.MetricMetadata{
 	{MetricFamilyName: "shop_build_info", Type: prompb.MetricMetadata_GAUGE, Help: "The version that runs."},
 }
 
-// total is a counter that rises by perSecond, more by day than by night: the integral of its rate.
+// counterAt returns the value of a counter t seconds after the start. The counter's rate oscillates
+// around perSecond with a period of 90 minutes, and the value is the integral of that rate.
 func total(perSecond, t, phase float64) float64 {
 	const period = 5400 / (2 * math.Pi)
 	return perSecond * (t + 0.4*period*(math.Cos(phase)-math.Cos(t/period+phase)))
 }
 
-// below is the share of requests that take less than a bound when half of them take less than the median: a log-normal distribution.
+// fractionBelow returns the fraction of requests that take less than bound, for log-normally
+// distributed durations with the given median.
 func below(bound, median float64) float64 {
 	return 0.5 * math.Erfc(-math.Log(bound/median)/(0.6*math.Sqrt2))
 }
 
+// shopSeries returns the series of the Shop tenant's three instances.
 func (d Day) shop() (all []series) {
 	bounds := []float64{0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, math.Inf(1)}
 	handlers := []struct {
 		path              string
 		perSecond, median float64
 	}{{"/", 40, 0.02}, {"/cart", 20, 0.035}, {Slow, 12, 0.09}, {"/product", 60, 0.03}, {"/search", 25, 0.07}, {"/static", 40, 0.006}}
+
 	trouble := d.Trouble.Sub(d.Begin).Seconds()
 	for i := range 3 {
 		phase := float64(i) / 3
@@ -103,10 +114,11 @@ func (d Day) shop() (all []series) {
 			lset := append([]string{"__name__", name, "instance", fmt.Sprintf("shop-%d:8080", i), "job", "shop"}, more...)
 			all = append(all, series{labels: labels.FromStrings(lset...), since: d.Begin, value: value})
 		}
-		// since is by how much a total has risen since the trouble began.
+		// sinceIncident returns the increase of a counter since the start of the incident.
 		since := func(perSecond, t float64) float64 {
 			return max(0, total(perSecond, t, phase)-total(perSecond, trouble, phase))
 		}
+
 		for _, h := range handlers {
 			requests := func(t float64) float64 { return total(h.perSecond, t, phase) }
 			slow := func(t float64) float64 { // requests that took ten times as long
@@ -127,6 +139,7 @@ func (d Day) shop() (all []series) {
 			add(func(t float64) float64 { return math.Floor(requests(t)) }, "http_request_duration_seconds_count", "handler", h.path)
 			add(func(t float64) float64 { return 1.2 * h.median * (requests(t) + 9*slow(t)) }, "http_request_duration_seconds_sum", "handler", h.path)
 		}
+
 		add(func(t float64) float64 { return math.Floor(total(0.8, t, phase) - 0.6*since(0.8, t)) }, "orders_total")
 		add(func(t float64) float64 { return math.Round(220 + 60*math.Sin(t/900+phase) + 0.1*max(0, t-trouble)) }, "carts")
 		add(func(t float64) float64 { return min(20, math.Round(6+2*math.Sin(t/240+phase)+max(0, t-trouble)/8)) }, "database_connections")
@@ -141,7 +154,8 @@ var gamesMetadata = []prompb.MetricMetadata{
 	{MetricFamilyName: "room_players", Type: prompb.MetricMetadata_GAUGE, Help: "Players in a room, by the version of their game."},
 }
 
-// games has a series for each room, and since the update one for each room and version.
+// gamesSeries returns the series of the Games tenant. Each room has one series, and gets a second
+// series for the new client version when the incident starts.
 func (d Day) games() (all []series) {
 	for room := range 400 {
 		players := func(t float64) float64 { return math.Round(4 + 3*math.Sin(t/1200+float64(room))) }

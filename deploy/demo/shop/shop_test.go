@@ -10,7 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestADayIsWrittenInAnyParts: whoever writes a part of the day writes what is in the whole, and counters never fall.
+// TestRequestsAreIndependentOfRangeSplit checks that generating a time range in parts gives the
+// same samples as generating it at once. It also checks that counters never decrease.
 func TestADayIsWrittenInAnyParts(t *testing.T) {
 	begin := time.Unix(1_800_000_000, 0)
 	d := Day{Begin: begin, Trouble: begin.Add(time.Hour)}

@@ -1,6 +1,7 @@
-// Package bucketcheck judges what a tenant's folder in the bucket holds once all that was written has arrived: a history of
-// manifests without gaps in which nothing is lost, every block that the newest of them lists, and what no manifest lists. It
-// repairs nothing and knows no samples. Read package block next for what makes a block complete.
+// Package bucketcheck verifies a tenant's objects in the bucket after all uploads have finished,
+// for end-to-end tests. Check verifies that the manifest versions are consecutive and lose no
+// block, and that every block in the newest version is complete. It also reports unlisted blocks.
+// The package repairs nothing and does not read samples.
 package bucketcheck
 
 import (
@@ -16,28 +17,34 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// Report is what was found right, and what is no fault by itself.
+// Report summarizes the bucket contents of a tenant. None of its fields indicates a fault.
 type Report struct {
-	// Versions are the manifest versions that are there, Blocks those that the newest of them lists.
+	// Versions is the number of manifest versions in the bucket. Blocks are the blocks that the
+	// newest version lists.
 	Versions int
 	Blocks   []manifest.Block
-	// Unlisted are blocks, complete or not, that the newest manifest does not list: a process that was killed between an
-	// upload and its announcement, and did not keep the block, leaves one behind.
+	// Unlisted are the blocks, complete or partial, that the newest manifest version does not list.
+	// A process leaves such a block behind if it is killed after the upload but before the manifest
+	// update, and then loses its local copy.
 	Unlisted []ulid.ULID
 }
 
-// Check reads everything of a tenant that compactors do not touch. The error names the first fault.
+// Check verifies the manifests and blocks of a tenant, and returns the first fault as an error. The
+// tenant must not have been compacted, because Check requires each manifest version to keep all
+// earlier blocks.
 func Check(ctx context.Context, b bucket.Bucket, tenantID string) (Report, error) {
 	c := checker{b: b, tenantID: tenantID, folders: map[ulid.ULID]bool{}}
 	if err := b.List(ctx, tenantID+"/", true, func(o bucket.Object) error { return c.object(ctx, o) }); err != nil {
 		return Report{}, err
 	}
+
 	r := Report{Versions: len(c.versions)}
 	for i := 1; i < len(c.versions); i++ {
 		if err := follows(c.versions[i-1], c.versions[i]); err != nil {
 			return r, err
 		}
 	}
+
 	if len(c.versions) > 0 {
 		r.Blocks = c.versions[len(c.versions)-1].Blocks
 	}
@@ -47,19 +54,23 @@ func Check(ctx context.Context, b bucket.Bucket, tenantID string) (Report, error
 		}
 		delete(c.folders, listed.ULID)
 	}
+
 	for id := range c.folders {
 		r.Unlisted = append(r.Unlisted, id)
 	}
 	return r, nil
 }
 
+// checker collects the manifest versions and block IDs of a tenant from a bucket listing.
 type checker struct {
 	b        bucket.Bucket
 	tenantID string
-	versions []*manifest.Manifest // in order
+	versions []*manifest.Manifest // in ascending order
 	folders  map[ulid.ULID]bool
 }
 
+// visit records one listed object. It returns an error if the object is unexpected or is an invalid
+// manifest.
 func (c *checker) object(ctx context.Context, o bucket.Object) error {
 	folder, _, _ := strings.Cut(strings.TrimPrefix(o.Key, c.tenantID+"/"), "/")
 	if id, err := ulid.ParseStrict(folder); err == nil {
@@ -67,11 +78,12 @@ func (c *checker) object(ctx context.Context, o bucket.Object) error {
 		return nil
 	}
 	if folder == "bucket-index.json.gz" || folder == "markers" {
-		return nil // for readers of peers
+		return nil // These objects exist for Cortex and Mimir readers.
 	}
 	if !strings.HasPrefix(o.Key, manifest.Prefix(c.tenantID)) {
 		return fmt.Errorf("the bucket holds %s, which nobody writes", o.Key)
 	}
+
 	body, err := c.b.Get(ctx, o.Key)
 	if err != nil {
 		return err
@@ -81,6 +93,7 @@ func (c *checker) object(ctx context.Context, o bucket.Object) error {
 	if err != nil {
 		return err
 	}
+
 	m, err := manifest.Decode(data)
 	if err != nil {
 		return fmt.Errorf("%s: %w", o.Key, err)
@@ -92,12 +105,13 @@ func (c *checker) object(ctx context.Context, o bucket.Object) error {
 	return nil
 }
 
-// follows checks that a version adds to the one before, and keeps all of it. What it adds are blocks, or the size of a series
-// index that was made later.
+// checkSuccessor verifies that next directly follows before and keeps all of its blocks. The new
+// version must also add a block, or the size of a series index that was built later.
 func follows(before, next *manifest.Manifest) error {
 	if next.Version != before.Version+1 {
 		return fmt.Errorf("version %d follows version %d", next.Version, before.Version)
 	}
+
 	added := len(next.Blocks) > len(before.Blocks)
 	for _, b := range before.Blocks {
 		kept, ok := next.Find(b.ULID)
@@ -109,6 +123,7 @@ func follows(before, next *manifest.Manifest) error {
 		}
 		added = added || b.SeriesIndexBytes == 0 && kept.SeriesIndexBytes > 0
 	}
+
 	if !added {
 		return fmt.Errorf("version %d adds no block", next.Version)
 	}

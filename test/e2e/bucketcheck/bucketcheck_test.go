@@ -26,7 +26,7 @@ func put(t *testing.T, b bucket.Bucket, key, content string) {
 
 func blockID(n int) ulid.ULID { return ulid.MustNew(uint64(n)+1, bytes.NewReader(make([]byte, 10))) }
 
-// newBucket holds three blocks, listed by as many versions.
+// newBucket returns a bucket with three blocks, each added by its own manifest version.
 func newBucket(t *testing.T) bucket.Bucket {
 	t.Helper()
 	b := bucket.NewInMemory()

@@ -1,5 +1,7 @@
-// Package client speaks to a server as Prometheus and Grafana do: remote write in both versions, queries, metrics. It
-// retries nothing and hides no answer; what to make of one is the story's business. Read the stories in e2e next.
+// Package client provides an HTTP client for end-to-end tests and benchmarks. Duramen and
+// Prometheus create a Client, which sends remote-write requests in both protocol versions, runs
+// queries, and reads a server's own metrics. The client never retries and returns every response,
+// so that each test decides how to handle failures.
 package client
 
 import (
@@ -23,40 +25,43 @@ import (
 	"github.com/duramendb/duramen/loadtest/writeclient"
 )
 
-// Version is a version of remote write.
+// Version is a version of the remote-write protocol.
 type Version = writeclient.Version
 
-// The versions.
+// The supported remote-write protocol versions.
 const (
 	V1 = writeclient.V1
 	V2 = writeclient.V2
 )
 
-// Answer is what a request was answered.
+// Response holds the status, header and body of an HTTP response.
 type Answer = writeclient.Answer
 
-// Client talks to one server. It is safe for concurrent use.
+// Client sends writes, queries and other HTTP requests to one server. It is safe for concurrent
+// use.
 type Client struct {
-	// PushURL is where writes go; QueryURL is what /api/v1/query is appended to; BaseURL is the server.
+	// PushURL is the remote-write endpoint. QueryURL is the prefix of the query API, to which paths
+	// such as /api/v1/query are appended. BaseURL is the root URL of the server.
 	PushURL, QueryURL, BaseURL string
-	// Tenant is sent as X-Scope-OrgID unless empty.
+	// Tenant is sent in the X-Scope-OrgID header, unless it is empty.
 	Tenant string
-	// NoStore asks for answers that a cache of results has no part in.
+	// NoStore sends Cache-Control: no-store, so that queries bypass the result cache.
 	NoStore bool
-	// Warned takes the warnings of queries; nil makes them errors, for most stories never expect one.
+	// OnWarning receives the warnings of a query. If it is nil, warnings are returned as errors,
+	// because most tests expect none.
 	Warned func(text string)
-	// HTTP may be replaced before the first use.
+	// HTTP is the underlying HTTP client. It may be replaced before the first request.
 	HTTP *http.Client
 }
 
-// Duramen returns a client of a Duramen node.
+// Duramen returns a client for the Duramen node at baseURL that sends requests as the given tenant.
 func Duramen(baseURL, tenant string) *Client {
 	c := newClient(baseURL)
 	c.PushURL, c.QueryURL, c.Tenant = baseURL+"/api/v1/push", baseURL+"/prometheus", tenant
 	return c
 }
 
-// Prometheus returns a client of a Prometheus server.
+// Prometheus returns a client for the Prometheus server at baseURL.
 func Prometheus(baseURL string) *Client {
 	c := newClient(baseURL)
 	c.PushURL, c.QueryURL = baseURL+"/api/v1/write", baseURL
@@ -70,20 +75,22 @@ func newClient(baseURL string) *Client {
 	}}
 }
 
-// CloseIdle closes the connections that are not in use.
+// CloseIdle closes the client's idle HTTP connections.
 func (c *Client) CloseIdle() { c.HTTP.CloseIdleConnections() }
 
-// Push compresses a request and sends it. An error means that no answer came, and nothing is known.
+// Push compresses an encoded remote-write request with Snappy and sends it. An error means that no
+// response was received, so the samples may or may not have been stored.
 func (c *Client) Push(ctx context.Context, v Version, raw []byte) (Answer, error) {
 	return c.Writer().Push(ctx, v, s2.EncodeSnappy(nil, raw))
 }
 
-// Writer returns what sends the writes of c, for a caller that needs no more.
+// Writer returns a remote-write client with the same URL, tenant and HTTP client as c.
 func (c *Client) Writer() *writeclient.Client {
 	return &writeclient.Client{URL: c.PushURL, Tenant: c.Tenant, UserAgent: "duramen-e2e", HTTP: c.HTTP}
 }
 
-// Post sends a POST to a path of the server, such as /ingester/flush?wait=true. Few need a body.
+// Post sends a POST request to a path of the server, such as /ingester/flush?wait=true. The
+// optional body strings are concatenated.
 func (c *Client) Post(ctx context.Context, path string, body ...string) (Answer, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.BaseURL+path, strings.NewReader(strings.Join(body, "")))
 	if err != nil {
@@ -92,7 +99,7 @@ func (c *Client) Post(ctx context.Context, path string, body ...string) (Answer,
 	return c.do(req)
 }
 
-// Get fetches a path of the server.
+// Get sends a GET request to a path of the server.
 func (c *Client) Get(ctx context.Context, path string) (Answer, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.BaseURL+path, nil)
 	if err != nil {
@@ -108,6 +115,7 @@ func (c *Client) do(req *http.Request) (Answer, error) {
 	if c.NoStore {
 		req.Header.Set("Cache-Control", "no-store")
 	}
+
 	resp, err := c.HTTP.Do(req)
 	if err != nil {
 		return Answer{}, err
@@ -120,22 +128,22 @@ func (c *Client) do(req *http.Request) (Answer, error) {
 	return Answer{Status: resp.StatusCode, Body: string(body), Header: resp.Header}, nil
 }
 
-// Series is one series of a matrix.
+// Series is one series of a matrix result from the query API.
 type Series struct {
 	Metric     map[string]string `json:"metric"`
 	Values     []Point           `json:"values"`
 	Histograms []Point           `json:"histograms"`
 }
 
-// Point is a sample of an answer: a float, or a histogram.
+// Point is one sample in a query result. It holds a float in V or a native histogram in H.
 type Point struct {
-	// T is in milliseconds since the Unix epoch.
+	// T is the timestamp in milliseconds since the Unix epoch.
 	T int64
 	V float64
 	H *model.SampleHistogram
 }
 
-// UnmarshalJSON reads [seconds, "value"] and [seconds, {histogram}].
+// UnmarshalJSON decodes the API formats [seconds, "value"] and [seconds, {histogram}].
 func (p *Point) UnmarshalJSON(data []byte) error {
 	if bytes.IndexByte(data, '{') < 0 {
 		var pair model.SamplePair
@@ -149,36 +157,40 @@ func (p *Point) UnmarshalJSON(data []byte) error {
 	return err
 }
 
-// QueryError is an answer of the query API that is no success.
+// QueryError describes an unsuccessful response from the query API.
 type QueryError struct {
 	Status          int
 	ErrorType, Text string
 }
 
-// Error returns what the server said.
+// Error returns the HTTP status, the error type and the server's message.
 func (e *QueryError) Error() string {
 	return fmt.Sprintf("query answered %d, %s: %s", e.Status, e.ErrorType, e.Text)
 }
 
-// Samples returns the raw samples of the series that a selector names, in (at-back, at].
+// Samples returns the raw samples of the series that match selector, in the range (at-lookback,
+// at]. Both arguments are in milliseconds.
 func (c *Client) Samples(ctx context.Context, selector string, at, back int64) ([]Series, error) {
 	var result []Series
 	err := c.Query(ctx, fmt.Sprintf("%s[%dms]", selector, back), at, &result)
 	return result, err
 }
 
-// Query evaluates an instant query at a time in milliseconds and decodes its result. See Warned for
-// warnings.
+// Query evaluates an instant query at the timestamp at, in milliseconds, and decodes the "result"
+// field into result. See Client.OnWarning for the handling of warnings.
 func (c *Client) Query(ctx context.Context, expr string, at int64, result any) error {
 	form := url.Values{"query": {expr}, "time": {strconv.FormatFloat(float64(at)/1000, 'f', 3, 64)}}
 	return c.api(ctx, "/api/v1/query", form, result)
 }
 
-// Ask gets a path below the query API, such as "/api/v1/metadata", and decodes what stands under "data".
+// GetAPI sends a GET request to a path of the query API, such as "/api/v1/metadata", and decodes
+// the "data" field of the response into result.
 func (c *Client) Ask(ctx context.Context, path string, result any) error {
 	return c.api(ctx, path, nil, result)
 }
 
+// api calls the query API. If form is not nil, it posts the form and decodes the "data.result"
+// field. Otherwise it sends a GET request and decodes the "data" field.
 func (c *Client) api(ctx context.Context, path string, form url.Values, result any) error {
 	method := http.MethodGet
 	if form != nil {
@@ -195,6 +207,7 @@ func (c *Client) api(ctx context.Context, path string, form url.Values, result a
 	if err != nil {
 		return err
 	}
+
 	var answer struct {
 		Status, ErrorType, Error string
 		Warnings                 []string
@@ -213,6 +226,7 @@ func (c *Client) api(ctx context.Context, path string, form url.Values, result a
 		}
 		c.Warned(text)
 	}
+
 	if method == http.MethodPost {
 		var typed struct{ Result json.RawMessage }
 		if err := json.Unmarshal(answer.Data, &typed); err != nil {
@@ -223,13 +237,15 @@ func (c *Client) api(ctx context.Context, path string, form url.Values, result a
 	return json.Unmarshal(answer.Data, result)
 }
 
-// Metric returns the sum over all series of one metric of the server's own /metrics whose labels contain all the given
-// fragments, such as `reason="too_old"`.
+// Metric scrapes the server's /metrics endpoint and returns the sum of all series of the named
+// metric whose labels contain every given fragment, such as `reason="too_old"`. It returns an error
+// if no series matches.
 func (c *Client) Metric(ctx context.Context, name string, fragments ...string) (float64, error) {
 	a, err := c.Get(ctx, "/metrics")
 	if err != nil {
 		return 0, err
 	}
+
 	sum, found := 0.0, false
 	for line := range strings.Lines(a.Body) {
 		rest, ok := strings.CutPrefix(strings.TrimSpace(line), name)
@@ -249,7 +265,7 @@ func (c *Client) Metric(ctx context.Context, name string, fragments ...string) (
 	return sum, nil
 }
 
-// Now returns the present time in milliseconds since the Unix epoch.
+// Now returns the current time in milliseconds since the Unix epoch.
 func Now() int64 { return time.Now().UnixMilli() }
 
 // Sort sorts series by their labels.
@@ -259,7 +275,8 @@ func Sort(series []Series) {
 	})
 }
 
-// Difference says in what two sorted matrices differ first, "" when in nothing.
+// Difference describes the first difference between two matrices, or returns "" if they are equal.
+// Both matrices must be sorted with Sort.
 func Difference(want, got []Series) string {
 	if len(want) != len(got) {
 		return fmt.Sprintf("%d series instead of %d", len(got), len(want))

@@ -15,7 +15,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// TestBackfill has promtool make blocks of text, uploads them beside a server that runs, and finds every sample by a query.
+// TestBackfill creates blocks from OpenMetrics text with promtool, uploads them while a server is
+// running, and checks that a query returns every sample.
 func TestBackfill(t *testing.T) {
 	dir := t.TempDir()
 	n := startNode(t, dir)
@@ -24,11 +25,11 @@ func TestBackfill(t *testing.T) {
 	defer c.CloseIdle()
 	begin := time.Now().Add(-48 * time.Hour).Truncate(2 * time.Hour)
 	var got []any
-	// The server has looked for the tenant before there is one.
+	// Query first, so that the server has already looked up the tenant before it exists.
 	require.NoError(t, c.Query(t.Context(), "temperature", begin.UnixMilli(), &got))
 	require.Empty(t, got)
 
-	const samples = 150 // in two blocks
+	const samples = 150 // spans two blocks
 	var text strings.Builder
 	text.WriteString("# TYPE temperature gauge\n")
 	for room := range 3 {

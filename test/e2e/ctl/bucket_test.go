@@ -16,17 +16,17 @@ import (
 	"github.com/duramendb/duramen/test/s3test"
 )
 
-// awsEnv is what the tool needs in its environment for the test's S3 server.
+// awsEnv returns the environment variables that duramenctl needs to access the test S3 server.
 func awsEnv() []string {
 	return []string{"AWS_ACCESS_KEY_ID=" + s3test.AccessKey, "AWS_SECRET_ACCESS_KEY=" + s3test.SecretKey}
 }
 
-// s3URL names a bucket of the test's S3 server.
+// s3URL returns the duramenctl URL of a bucket on the test S3 server.
 func s3URL(s *s3test.Server, name string) string {
 	return fmt.Sprintf("s3://%s/?endpoint=%s&region=%s&insecure=true&lookup=path", name, s.Address(), s3test.Region)
 }
 
-// s3Args are the settings of a node on it.
+// s3Args returns the flags that make a Duramen node use a bucket on the test S3 server.
 func s3Args(s *s3test.Server, name string) []string {
 	return []string{
 		"-bucket.backend=s3", "-bucket.s3.bucket-name=" + name, "-bucket.s3.endpoint=" + s.Address(),
@@ -35,7 +35,7 @@ func s3Args(s *s3test.Server, name string) []string {
 	}
 }
 
-// fill writes some series for a tenant and ships them.
+// writeAndFlush writes 5 series with 30 samples each for a tenant, and flushes them to the bucket.
 func fill(t *testing.T, n *process.Process, tenant string, from time.Time) {
 	t.Helper()
 	c := client.Duramen(n.URL, tenant)
@@ -52,7 +52,8 @@ func fill(t *testing.T, n *process.Process, tenant string, from time.Time) {
 	require.True(t, a.OK(), a)
 }
 
-// TestTenantsAndBlocks looks at a node and its bucket, on a disk and on an S3 server, while the node runs.
+// TestTenantsAndBlocks runs the tenants and blocks commands against a running node and its bucket,
+// with both the filesystem and the S3 backend.
 func TestTenantsAndBlocks(t *testing.T) {
 	s3 := s3test.Start(t, s3test.Options{})
 	dir := t.TempDir()
@@ -68,10 +69,11 @@ func TestTenantsAndBlocks(t *testing.T) {
 			if name == "s3" {
 				require.NoError(t, os.Mkdir(tt.files, 0o755))
 			}
-			n := startNode(t, filepath.Join(dir, name), append(tt.args, "-compactor.interval=0")...) // blocks are counted twice
+			// Disable compaction, because the test compares block counts from two commands.
+			n := startNode(t, filepath.Join(dir, name), append(tt.args, "-compactor.interval=0")...)
 			now := time.Now().Truncate(time.Second)
 			for _, tenant := range []string{"team-a", "team-b"} {
-				fill(t, n, tenant, now.Add(-time.Hour).Truncate(time.Minute)) // in one block
+				fill(t, n, tenant, now.Add(-time.Hour).Truncate(time.Minute)) // aligned to fit in one block
 			}
 			fill(t, n, "team-a", now.Add(-time.Minute))
 

@@ -19,23 +19,26 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestBucketCopy moves a node from a disk to an S3 server and back, with the tool killed and stopped in the middle, while
-// the node writes on. In the end a node on either copy answers what the first one answers.
+// TestBucketCopy copies a bucket from disk to S3 and back. It interrupts the copies with signals
+// while the source node keeps writing. In the end, a node on either copy must return the same
+// samples as the source node.
 func TestBucketCopy(t *testing.T) {
 	s3 := s3test.Start(t, s3test.Options{})
 	bucketName := s3.NewBucket(t)
 	dir := t.TempDir()
-	n := startNode(t, filepath.Join(dir, "first"), "-compactor.interval=0") // what is compared stays as it is
-	start := time.Now().Truncate(2 * time.Hour).Add(-119 * time.Minute)     // one block's span holds all of it, whatever the time
+	// Disable compaction, so that the compared objects do not change.
+	n := startNode(t, filepath.Join(dir, "first"), "-compactor.interval=0")
+	// Keep all samples within one block range at any time of day.
+	start := time.Now().Truncate(2 * time.Hour).Add(-119 * time.Minute)
 	fill(t, n, "team-b", start)
-	for i := range 12 { // a block each
+	for i := range 12 { // Each iteration creates one block.
 		fill(t, n, "team-a", start.Add(time.Duration(i)*time.Minute))
 	}
 	disk := filepath.Join(dir, "first", "data", "bucket")
 	s3dir := s3.BucketDir(bucketName)
 
 	interrupted(t, syscall.SIGKILL, s3dir, "-from="+disk, "-to="+s3URL(s3, bucketName), "-parallel=1")
-	fill(t, n, "team-a", start.Add(20*time.Minute)) // the source goes on
+	fill(t, n, "team-a", start.Add(20*time.Minute)) // The source changes between attempts.
 	interrupted(t, syscall.SIGINT, s3dir, "-from="+disk, "-to="+s3URL(s3, bucketName), "-parallel=1")
 	s := ctl(t, awsEnv(), "bucket", "copy", "-from="+disk, "-to="+s3URL(s3, bucketName))
 	require.Zero(t, s.code, s.errors)
@@ -47,7 +50,7 @@ func TestBucketCopy(t *testing.T) {
 	require.Zero(t, s.code, s.errors)
 	require.Contains(t, s.out, ": 0 objects, 0 B; ")
 
-	// And back to another disk.
+	// Copy from S3 back to another directory.
 	back := filepath.Join(dir, "second", "data", "bucket")
 	interrupted(t, syscall.SIGKILL, back, "-from="+s3URL(s3, bucketName), "-to="+back, "-parallel=2")
 	s = ctl(t, awsEnv(), "bucket", "copy", "-from="+s3URL(s3, bucketName), "-to="+back)
@@ -60,7 +63,7 @@ func TestBucketCopy(t *testing.T) {
 	onDisk := startNode(t, filepath.Join(dir, "second"))
 	require.Equal(t, want, samplesOf(t, onDisk.URL, start))
 
-	// The first node writes on, and so does the second: their histories part.
+	// Both nodes keep writing, so their manifest histories diverge.
 	fill(t, n, "team-a", start.Add(30*time.Minute))
 	fill(t, onDisk, "team-a", start.Add(31*time.Minute))
 	s = ctl(t, nil, "bucket", "copy", "-from="+disk, "-to="+back)
@@ -72,7 +75,8 @@ func TestBucketCopy(t *testing.T) {
 	require.Contains(t, s.errors, s3.Address())
 }
 
-// samplesOf returns what a node has of team-a, as text.
+// sampleTimes queries tenant team-a on a node, and returns the timestamps of all samples as one
+// string.
 func samplesOf(t *testing.T, url string, start time.Time) string {
 	t.Helper()
 	c := client.Duramen(url, "team-a")
@@ -90,8 +94,8 @@ func samplesOf(t *testing.T, url string, start time.Time) string {
 	return b.String()
 }
 
-// interrupted starts a copy and sends it a signal when the destination has some of the objects. On a machine that is busy
-// with other work the copy may have ended by then; what follows holds all the same.
+// interruptCopy starts a bucket copy and sends it sig after a few objects have reached the
+// destination. On a busy machine the copy may finish first, which the callers tolerate.
 func interrupted(t *testing.T, sig syscall.Signal, dst string, args ...string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), ctlBinary, append([]string{"bucket", "copy"}, args...)...)
@@ -99,7 +103,8 @@ func interrupted(t *testing.T, sig syscall.Signal, dst string, args ...string) {
 	var errs bytes.Buffer
 	cmd.Stderr = &errs
 	copied := len(objectsIn(t, dst))
-	enough := copied + 2 + rand.New(rand.NewPCG(testseed.New(t), uint64(copied))).IntN(4) // a block and its manifest are five
+	// Fewer than a complete copy: one block and its manifest are five objects.
+	enough := copied + 2 + rand.New(rand.NewPCG(testseed.New(t), uint64(copied))).IntN(4)
 	require.NoError(t, cmd.Start())
 	require.Eventually(t, func() bool { return len(objectsIn(t, dst)) >= enough }, time.Minute, time.Millisecond)
 	require.NoError(t, cmd.Process.Signal(sig))
@@ -116,8 +121,8 @@ func interrupted(t *testing.T, sig syscall.Signal, dst string, args ...string) {
 	}
 }
 
-// objectsIn returns the objects below a folder, those left out that a backend keeps for itself, and the index for peers,
-// which each server writes for itself.
+// objectsIn maps the key of each tenant object under dir to its file path. It omits the backend's
+// internal files and the Cortex-compatible bucket index, which each server writes itself.
 func objectsIn(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	found := map[string]string{}
@@ -135,7 +140,8 @@ func objectsIn(t *testing.T, dir string) map[string]string {
 	return found
 }
 
-// requireSame compares two buckets by their files; old manifest versions may be left out in the second.
+// requireSameObjects requires that the bucket directories a and b contain identical objects. Old
+// manifest versions may be missing from b.
 func requireSame(t *testing.T, a, b string) {
 	t.Helper()
 	theirs := objectsIn(t, b)

@@ -1,4 +1,4 @@
-// Package ctl holds the stories of duramenctl: the tool as a process, against servers and object stores that are
-// processes too. It refuses to look into either; it reads outputs and exit codes as a script would. Read
-// cmd/duramenctl/README.md for what the commands promise.
+// Package ctl contains the end-to-end tests of duramenctl. The tests run duramenctl as a process
+// against real Duramen and S3 server processes. They check its output and exit codes, as a script
+// would.
 package ctl

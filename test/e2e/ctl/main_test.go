@@ -21,7 +21,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// The server and the tool, built once for all stories.
+// Paths of the server and duramenctl binaries, which TestMain builds once for all tests.
 var duramenBinary, ctlBinary string
 
 func TestMain(m *testing.M) {
@@ -35,19 +35,21 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// startNode starts a server with its data below dir; it is killed at the end of the story.
+// startNode starts a Duramen server with its data under dir. The server is killed when the test
+// ends.
 func startNode(t *testing.T, dir string, args ...string) *process.Process {
 	t.Helper()
 	return processtest.Duramen(t, duramenBinary, dir, args...)
 }
 
-// said is what a run of the tool left.
+// result holds the exit code, standard output and standard error of a duramenctl run.
 type said struct {
 	code        int
 	out, errors string
 }
 
-// ctl runs the tool as a shell would, with env beside an otherwise empty environment.
+// ctl runs duramenctl with the given arguments. Its environment contains only env and an empty home
+// directory.
 func ctl(t *testing.T, env []string, args ...string) said {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), ctlBinary, args...)
@@ -65,7 +67,7 @@ func ctl(t *testing.T, env []string, args ...string) said {
 	return s
 }
 
-// push writes one series and insists on success.
+// push writes one series and requires a successful response.
 func push(t *testing.T, c *client.Client, lset map[string]string, samples []prompb.Sample, histograms ...prompb.Histogram) {
 	t.Helper()
 	ts := prompb.TimeSeries{Samples: samples, Histograms: histograms}

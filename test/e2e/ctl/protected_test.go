@@ -17,10 +17,10 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// passwordHash is bcrypt's of "secret", at the least cost.
+// passwordHash is the bcrypt hash of "secret" with the minimum cost.
 const passwordHash = "$2a$04$yRCt2SGk.bXJ3lBwV/kAD.vhvaDOFP0qphLVEw.DfJ9wHELZwpwa."
 
-// knows is a client that knows the authority, and the password of prom.
+// basicAuthTransport adds the credentials of the user prom to every request.
 type knows struct{ *http.Transport }
 
 func (k knows) RoundTrip(r *http.Request) (*http.Response, error) {
@@ -29,8 +29,8 @@ func (k knows) RoundTrip(r *http.Request) (*http.Response, error) {
 	return k.Transport.RoundTrip(r)
 }
 
-// TestAProtectedServer: behind TLS and a password, a real Prometheus that knows both writes, and the tool that knows both reads;
-// who lacks one of them does neither.
+// TestServerWithTLSAndBasicAuth checks that Prometheus can write and duramenctl can query if they
+// have both the CA certificate and the password. Requests that lack either must fail.
 func TestAProtectedServer(t *testing.T) {
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "server")

@@ -15,7 +15,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// TestQuery asks a server for what was written to it, in every format and with every exit code.
+// TestQuery runs the query command against a real server, and covers every output format and exit
+// code.
 func TestQuery(t *testing.T) {
 	n := startNode(t, t.TempDir())
 	c := client.Duramen(n.URL, "team-a")

@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// TestRulesOfFiles brings rules to a server and back, with names that have what paths and YAML give a meaning to.
+// TestRuleFilesRoundTrip loads rule files into a server and reads them back. The names contain
+// characters that are special in URL paths or in YAML.
 func TestRulesOfFiles(t *testing.T) {
 	dir := t.TempDir()
 	url := "-url=" + startNode(t, dir).URL
@@ -86,7 +87,7 @@ func TestRulesOfFiles(t *testing.T) {
 	rules(0, "check", changed)
 }
 
-// TestRulesOfPeers takes rules over from objects as Cortex and Mimir write them.
+// TestRulesImport imports rule groups from bucket objects in the format of Cortex and Mimir.
 func TestRulesOfPeers(t *testing.T) {
 	dir := t.TempDir()
 	n, peers := startNode(t, dir), t.TempDir()
@@ -116,15 +117,16 @@ func TestRulesOfPeers(t *testing.T) {
 	require.Equal(t, 1, s.code, s.errors)
 }
 
-// TestRulesOfThePast fills in what rules would have resulted in, at the times at which the server evaluates them.
+// TestRulesBackfill backfills recording rules and checks that the samples have the timestamps at
+// which the server would have evaluated the rules.
 func TestRulesOfThePast(t *testing.T) {
 	dir := t.TempDir()
 	n := startNode(t, dir)
 	bucket, url := "-bucket="+filepath.Join(dir, "data", "bucket"), "-url="+n.URL
-	begin := time.Now().Add(-72 * time.Hour).Truncate(24 * time.Hour).Add(23 * time.Hour) // over midnight
+	begin := time.Now().Add(-72 * time.Hour).Truncate(24 * time.Hour).Add(23 * time.Hour) // The data spans midnight.
 	var text strings.Builder
 	for room := range 2 {
-		for i := range 120 / (room + 1) { // the second ends after an hour
+		for i := range 120 / (room + 1) { // The second series ends after one hour.
 			fmt.Fprintf(&text, "temperature{room=\"%d\"} %d %d\n", room, i*(room+1), begin.Add(time.Duration(i)*time.Minute).Unix())
 		}
 	}
@@ -179,7 +181,8 @@ func TestRulesOfThePast(t *testing.T) {
 	require.Len(t, rooms, 2)
 	require.Len(t, highest, 1)
 	require.Equal(t, map[string]string{"__name__": "temperature:max", "site": "north", "kind": "max"}, highest[0].Metric)
-	// Two an hour and five minutes that a sample counts: as long as the series go on.
+	// The rules produce two samples per minute while the input series exists, and during the
+	// five-minute lookback after its last sample.
 	require.InDelta(t, 2*(120+4), len(rooms[0].Values), 1)
 	require.InDelta(t, 2*(60+4), len(rooms[1].Values), 1)
 	require.Len(t, highest[0].Values, len(rooms[0].Values))
@@ -197,7 +200,8 @@ func TestRulesOfThePast(t *testing.T) {
 		require.Equal(t, (state.Groups[0].At.UnixMilli()-60_000)%interval, v.T%interval, "the server's own times")
 		require.Equal(t, rooms[0].Values[i].T, v.T)
 	}
-	// A series that ends does so at once, and no rule that follows sees it for longer.
+	// A recorded series goes stale as soon as it ends, so dependent rules do not see it during the
+	// lookback period.
 	require.InDelta(t, 2*(60+4), strings.Count(fmt.Sprint(samples("temperature:count")[0].Values), " 2"), 3)
 
 	s = fill(only...)

@@ -1,4 +1,6 @@
-// Package demo holds the story of `make demo`: what somebody sees who tries Duramen for the first time.
+// Package demo tests `make demo`, which is how a new user first runs Duramen. The tests run the
+// demo as a terminal would, execute the commands that it prints, and check that it shuts down
+// cleanly. The package contains only tests.
 package demo
 
 import (
@@ -30,13 +32,14 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// timeout is generous: the first run builds Duramen.
+// timeout is long because the first run builds Duramen.
 const timeout = 5 * time.Minute
 
-// terminal runs a command as a terminal does: in a process group of its own, which gets all signals.
+// terminal runs a command as an interactive shell would. The command gets its own process group,
+// and signals are sent to the whole group.
 type terminal struct {
 	cmd  *exec.Cmd
-	done chan struct{} // closed when the command has ended and all that it said was read
+	done chan struct{} // closed after the command has exited and all output has been read
 	err  error
 
 	mu   sync.Mutex
@@ -64,7 +67,7 @@ func open(t *testing.T, name string, args ...string) *terminal {
 			term.said.WriteString(line)
 			term.mu.Unlock()
 			if err != nil {
-				break // every process that could write has ended
+				break // All processes have closed the pipe.
 			}
 		}
 		term.err = term.cmd.Wait()
@@ -85,6 +88,7 @@ func (term *terminal) text() string {
 	return term.said.String()
 }
 
+// await waits until the command has printed want.
 func (term *terminal) await(t *testing.T, what string) {
 	t.Helper()
 	require.Eventually(t, func() bool {
@@ -115,7 +119,8 @@ func freeAddress(t *testing.T) string {
 	return fmt.Sprintf("127.0.0.1:%d", port)
 }
 
-// TestMakeDemoBuildsAll, also Prometheus, as where nothing is built yet.
+// TestMakeDemoBuildsPrometheus checks that `make demo` builds all binaries, including Prometheus,
+// into an empty directory.
 func TestMakeDemoBuildsAll(t *testing.T) {
 	bin := t.TempDir()
 	term := open(t, "make", "demo", "BIN="+bin, "DEMOARGS=-h")
@@ -124,7 +129,8 @@ func TestMakeDemoBuildsAll(t *testing.T) {
 	require.FileExists(t, filepath.Join(bin, "prometheus"))
 }
 
-// TestMakeDemo: samples of both servers arrive, what is printed is true, and Ctrl-C leaves nothing.
+// TestMakeDemo checks that samples from both scrape targets arrive and that the printed URLs and
+// commands work. Ctrl-C must leave no processes or data behind.
 func TestMakeDemo(t *testing.T) {
 	_, err := process.Tool("prometheus")
 	require.NoError(t, err)
@@ -175,7 +181,8 @@ func TestMakeDemo(t *testing.T) {
 	}
 }
 
-// TestTheDemoEndsWithItsServers: one that is killed is named, the other one is stopped, and the exit code says it.
+// TestDemoExitsWhenServerIsKilled kills Prometheus. The demo must report that server, stop Duramen,
+// and exit with code 1.
 func TestTheDemoEndsWithItsServers(t *testing.T) {
 	dir, demo := filepath.Join(t.TempDir(), "kept"), build(t)
 	term := open(t, demo, "-bin="+binaries(t), "-dir="+dir, "-duramen="+freeAddress(t), "-prometheus="+freeAddress(t))
@@ -197,7 +204,8 @@ func TestTheDemoEndsWithItsServers(t *testing.T) {
 	require.FileExists(t, filepath.Join(dir, "duramen", "log"))
 }
 
-// TestTheDemoSaysWhatIsWrong: a port that was asked for and is taken, and a binary that is missing.
+// TestDemoReportsStartupErrors checks the errors for an explicitly requested port that is in use
+// and for a missing binary.
 func TestTheDemoSaysWhatIsWrong(t *testing.T) {
 	demo := build(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -214,7 +222,7 @@ func TestTheDemoSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// build builds the demo's program.
+// buildDemo builds the demo command and returns the path of the binary.
 func build(t *testing.T) string {
 	t.Helper()
 	root, err := repo.Root()
@@ -227,7 +235,7 @@ func build(t *testing.T) string {
 	return binary
 }
 
-// binaries returns a folder with both servers.
+// serverBinDir returns a directory that contains the duramen and prometheus binaries.
 func binaries(t *testing.T) string {
 	t.Helper()
 	duramen, err := process.Build(t.Context(), false)
@@ -240,7 +248,8 @@ func binaries(t *testing.T) string {
 	return dir
 }
 
-// processesIn returns the processes whose command line names the folder.
+// processesIn returns the IDs of the processes that have a flag value under dir on their command
+// line.
 func processesIn(t *testing.T, dir string) (pids []int) {
 	t.Helper()
 	files, err := filepath.Glob("/proc/[0-9]*/cmdline")

@@ -19,7 +19,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// compose is the part of a compose file that is looked at. Decoding resolves the merge keys.
+// composeFile holds the fields of a Compose file that the test checks. Decoding resolves YAML merge
+// keys.
 type compose struct {
 	Services map[string]struct {
 		Image       string
@@ -31,8 +32,9 @@ type compose struct {
 	Volumes map[string]any
 }
 
-// TestCompose holds the compose file against itself and the binary, and starts its three processes on loopback: the same
-// settings, but for the addresses and the bucket. They find one another, and what one takes another answers.
+// TestCompose checks that the Compose file is consistent and that Duramen accepts its settings. It
+// then starts the three nodes on loopback, with local addresses and a filesystem bucket. The nodes
+// must form a ring, and a sample written to one node must be queryable on all of them.
 func TestCompose(t *testing.T) {
 	data, err := os.ReadFile(absolute(t, "deploy/compose/compose.yaml"))
 	require.NoError(t, err)
@@ -64,7 +66,8 @@ func TestCompose(t *testing.T) {
 	startCompose(t, members)
 }
 
-// existing returns the path of a file, of any one for a folder.
+// firstFile returns the absolute path of name. If name is a directory, it returns the path of the
+// first entry.
 func existing(t *testing.T, name string) string {
 	t.Helper()
 	path := absolute(t, name)
@@ -124,7 +127,8 @@ func startCompose(t *testing.T, members map[string][]string) {
 	}
 }
 
-// kept returns as flags what of the settings a process on this machine can have.
+// portableFlags converts the environment variables that also apply outside a container to
+// command-line flags.
 func kept(environment []string) (args []string) {
 	for _, e := range environment {
 		name, value, _ := strings.Cut(strings.TrimPrefix(e, "DURAMEN_"), "=")
@@ -137,7 +141,7 @@ func kept(environment []string) (args []string) {
 	return args
 }
 
-// active counts the members that the ring page of a process lists as ACTIVE.
+// countActiveMembers returns the number of members that a node's ring page lists as ACTIVE.
 func active(ctx context.Context, t *testing.T, c *client.Client) (n int) {
 	t.Helper()
 	answer, err := c.Get(ctx, "/ring")

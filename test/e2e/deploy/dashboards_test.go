@@ -22,10 +22,10 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// top is the repository's top folder as seen from this package.
+// repoRoot is the path of the repository root, relative to this package.
 const top = "../../.."
 
-// dashboard is the part of Grafana's model that has expressions.
+// dashboard holds the fields of a Grafana dashboard that the tests check.
 type dashboard struct {
 	UID        string  `json:"uid"`
 	Title      string  `json:"title"`
@@ -66,12 +66,13 @@ func dashboards(t *testing.T) map[string]dashboard {
 	return out
 }
 
-// filled is an expression as Grafana sends it, with its variables filled in.
+// expandVariables replaces the dashboard variables in expr with values, as Grafana would.
 func filled(expr string) string {
 	return strings.NewReplacer("$__rate_interval", "1m", "$job", ".+", "$instance", ".+").Replace(expr)
 }
 
-// documented returns the names of all metrics of the process, with those that a histogram's name stands for.
+// documentedMetrics returns the names of all metrics in the metrics reference, including the
+// _bucket, _sum and _count series of histograms.
 func documented(t *testing.T) map[string]bool {
 	t.Helper()
 	data, err := os.ReadFile(filepath.Join(top, "docs/metrics.md"))
@@ -90,7 +91,8 @@ func documented(t *testing.T) map[string]bool {
 	return out
 }
 
-// requireKnownMetrics parses an expression and looks up each metric that it names.
+// requireKnownMetrics parses expr and requires that every selected metric is in known, or is a Go
+// runtime or process metric.
 func requireKnownMetrics(t *testing.T, known map[string]bool, where, expr string) {
 	t.Helper()
 	parsed, err := parser.NewParser(parser.Options{}).ParseExpr(expr)
@@ -135,8 +137,9 @@ func TestDashboardsNameMetricsThatExist(t *testing.T) {
 	}
 }
 
-// TestDashboardsAreAnswered has a real Prometheus, with the configuration that we offer, scrape Duramen and write to it,
-// and asks Duramen for every panel. Types and help texts arrive as well.
+// TestDashboardQueriesReturnData runs a real Prometheus with the example configuration, which
+// scrapes Duramen and writes to it. The test checks that metric metadata arrives, and runs the
+// queries of every panel.
 func TestDashboardsAreAnswered(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts servers")
@@ -175,7 +178,8 @@ func TestDashboardsAreAnswered(t *testing.T) {
 	}
 }
 
-// answers returns how many series an instant query has, and fails the test when there is no answer.
+// countSeries runs an instant query and returns the number of series in the result. It fails the
+// test if the query fails.
 func answers(ctx context.Context, t *testing.T, c *client.Client, expr string) int {
 	t.Helper()
 	var result []json.RawMessage

@@ -1,3 +1,4 @@
-// Package deploy checks what ../../deploy offers to copy: configurations, dashboards and alerts, with the tools that will
-// read them and a server that answers. It has tests only. Read ../../deploy/grafana/README.md next.
+// Package deploy tests the example configurations, dashboards and alerts in the repository's deploy
+// directory. It validates them with the tools that consume them, such as promtool and kubectl, and
+// against a running Duramen server. The package contains only tests.
 package deploy

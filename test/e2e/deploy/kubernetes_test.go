@@ -14,7 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// object is the part of Kubernetes' objects that is looked at.
+// object holds the fields of a Kubernetes object that the test checks.
 type object struct {
 	Kind     string
 	Metadata struct{ Name, Namespace string }
@@ -23,7 +23,7 @@ type object struct {
 		Replicas       int
 		ServiceName    string                `yaml:"serviceName"`
 		UpdateStrategy struct{ Type string } `yaml:"updateStrategy"`
-		Selector       yaml.Node             // of labels in a Service, of matchLabels elsewhere
+		Selector       yaml.Node             // a label map in a Service, matchLabels in other kinds
 		Template       struct {
 			Metadata struct{ Labels map[string]string }
 			Spec     podSpec
@@ -59,8 +59,9 @@ type podSpec struct {
 	Volumes []struct{ Name string }
 }
 
-// TestKubernetesManifests builds the manifests and holds them against themselves and the binary: every selector finds pods,
-// every service that is named exists, and each role starts with the settings that its pods have.
+// TestKubernetesManifests builds the manifests with kustomize and checks their consistency. Every
+// selector must match pods, every referenced Service must exist, and Duramen must accept the
+// settings of each workload.
 func TestKubernetesManifests(t *testing.T) {
 	objects := kustomized(t)
 	var settings []string
@@ -146,7 +147,7 @@ func kustomized(t *testing.T) (objects []object) {
 	}
 }
 
-// selected returns the labels that an object selects pods by, nil when it selects none.
+// podSelector returns the labels by which an object selects pods, or nil if it has no selector.
 func selected(t *testing.T, o object) map[string]string {
 	t.Helper()
 	if o.Spec.Selector.IsZero() {

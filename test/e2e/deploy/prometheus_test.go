@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// promtool runs Prometheus' own checker in the folder of what we offer.
+// promtool runs promtool in the directory of the example Prometheus files, and requires success.
 func promtool(t *testing.T, args ...string) {
 	t.Helper()
 	binary, err := process.Tool("promtool")
@@ -31,7 +31,8 @@ func TestPrometheusReadsWhatWeOffer(t *testing.T) {
 	promtool(t, "test", "rules", "alerts_test.yml")
 }
 
-// TestAlertsNameMetricsThatExist, for an alert over a metric that is gone never fires.
+// TestAlertsUseExistingMetrics checks the metric names in the alert rules, because an alert on a
+// removed metric never fires.
 func TestAlertsNameMetricsThatExist(t *testing.T) {
 	data, err := os.ReadFile(filepath.Join(top, "deploy/prometheus/alerts.yml"))
 	require.NoError(t, err)
@@ -51,7 +52,8 @@ func TestAlertsNameMetricsThatExist(t *testing.T) {
 	require.Positive(t, n)
 }
 
-// TestGrafanaFilesAreYAML, with the one key that Grafana looks for.
+// TestGrafanaProvisioningFilesAreValid checks that each file is valid YAML and has the top-level
+// keys that Grafana requires.
 func TestGrafanaFilesAreYAML(t *testing.T) {
 	for file, key := range map[string]string{"datasources/duramen.yml": "datasources", "dashboards/duramen.yml": "providers"} {
 		data, err := os.ReadFile(filepath.Join(top, "deploy/grafana/provisioning", file))

@@ -10,7 +10,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// checkSettings has the real binary judge a command line and environment, as `duramen -config.check`.
+// checkSettings validates command-line arguments and environment variables by running `duramen
+// -config.check`.
 func checkSettings(t *testing.T, args, environment []string) {
 	t.Helper()
 	binary, err := process.Build(t.Context(), false)
@@ -21,7 +22,8 @@ func checkSettings(t *testing.T, args, environment []string) {
 	require.NoError(t, err, "%v %v\n%s", args, environment, out)
 }
 
-// tool returns the path of a program that the machine may have, and skips the test when it has not.
+// lookPathOrSkip returns the path of the named program, or skips the test if the program is not
+// installed.
 func tool(t *testing.T, name string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)
@@ -39,6 +41,7 @@ func TestSystemdUnit(t *testing.T) {
 	require.NoError(t, err, "%s", out)
 }
 
+// repoPath returns the absolute path of a file that is named relative to the repository root.
 func absolute(t *testing.T, name string) string {
 	t.Helper()
 	path, err := filepath.Abs(filepath.Join(top, name))

@@ -16,7 +16,8 @@ import (
 
 const alerting = "docs/alerting.md"
 
-// TestFromARuleToAMessage does what the page says, without waiting as long as people may.
+// TestRuleFiresAlertmanagerNotification follows the alerting page from a rule file to a
+// notification. It shortens the page's wait times.
 func TestFromARuleToAMessage(t *testing.T) {
 	alertmanager.Binary(t)
 	s := tellOf(t, alerting, "message")

@@ -7,13 +7,14 @@ import (
 	"strings"
 )
 
-// anything stands in an answer for whatever is there.
+// wildcard matches any value or text in the expected output on a page.
 const anything = "…"
 
 var ulidText = regexp.MustCompile(`^[0-9A-HJKMNP-TV-Z]{26}$`)
 
-// matchJSON says in what an answer differs from what a page says, "" when in nothing. Numbers of 10⁹ and more are times
-// and match each other, as do ULIDs and durations; … matches anything.
+// matchJSON compares a JSON response with the expected JSON from a page. It describes the first
+// difference, or returns "" if they match. Any two timestamps (numbers of at least 10⁹) match, as
+// do any two ULIDs and any two durations. The wildcard … matches any value.
 func matchJSON(want, got string) string {
 	var w, g any
 	if err := json.Unmarshal([]byte(want), &w); err != nil {
@@ -80,7 +81,8 @@ func matchObject(path string, want, got map[string]any) string {
 	return ""
 }
 
-// matchArray compares in order; … as the last element stands for any that follow.
+// matchArray compares two arrays element by element. A wildcard as the last expected element
+// matches any remaining elements.
 func matchArray(path string, want, got []any) string {
 	more := len(want) > 0 && want[len(want)-1] == anything && len(got) != len(want)
 	if more {
@@ -97,8 +99,9 @@ func matchArray(path string, want, got []any) string {
 	return ""
 }
 
-// matchText compares texts but for space at the ends of lines; … stands for anything within a line, and for any lines when
-// it is alone in one.
+// matchText compares a command's output with the expected text, ignoring trailing spaces. It
+// describes the mismatch, or returns "" if they match. The wildcard … matches any text within a
+// line. A line that contains only the wildcard matches any number of lines.
 func matchText(want, got string) string {
 	var b strings.Builder
 	b.WriteString(`(?s)^`)

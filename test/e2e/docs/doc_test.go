@@ -1,4 +1,6 @@
-// Package docs runs the examples of README.md and docs/: what a reader pastes works, and answers what the page says. It
-// knows Markdown and processes, and nothing of what the pages are about. Read docs/README.md next for how a page says what
-// is run and what is compared.
+// Package docs tests the examples in the Markdown documentation. It runs shell examples against
+// real servers, compares their output with the output shown on the page, and validates
+// configuration examples. HTML comments in a page, such as <!-- not run: reason -->, control how a
+// code block is tested. Multi-step procedures have their own tests, which select blocks with <!--
+// run in: name -->.
 package docs

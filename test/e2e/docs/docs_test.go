@@ -27,7 +27,7 @@ import (
 	"github.com/duramendb/duramen/test/repo"
 )
 
-// What the pages call the two servers.
+// The server addresses that the documentation uses. The tests replace them with the real addresses.
 const (
 	duramenOnPages    = "localhost:9009"
 	prometheusOnPages = "localhost:9090"
@@ -46,7 +46,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// TestPages runs every example of every page, each page against a server of its own.
+// TestPages runs the examples of every documentation page. Each page gets its own server.
 func TestPages(t *testing.T) {
 	root, err := repo.Root()
 	require.NoError(t, err)
@@ -63,13 +63,14 @@ func TestPages(t *testing.T) {
 	}
 }
 
-// runPage runs the blocks in their order. A server is started only for a page that needs one.
+// runPage checks the code blocks of a page in order. It starts a server only if the page has a
+// shell block to run.
 func runPage(t *testing.T, p *page) {
 	w := &world{dir: t.TempDir()}
 	for _, b := range p.blocks {
 		require.Contains(t, append(storiesOf(p.name), ""), b.story, "%s:%d", p.name, b.line)
 	}
-	output := "" // of the block before, when it ran
+	output := "" // output of the last shell block that ran
 	ran := false
 	for i, b := range p.blocks {
 		at := fmt.Sprintf("%s:%d", p.name, b.line)
@@ -102,13 +103,16 @@ func runPage(t *testing.T, p *page) {
 	}
 }
 
-// world is what the examples of a page find: a server that the page calls localhost:9009, a Prometheus that the page calls
-// localhost:9090, the tools on the path, and an empty working directory.
+// environment is the setup in which the examples of a page run. It has a Duramen server in place of
+// localhost:9009, an optional Prometheus in place of localhost:9090, the tools on PATH, and an
+// empty working directory.
 type world struct {
 	dir                 string
 	duramen, prometheus *process.Process
 }
 
+// start starts the servers that the page needs and writes its seed samples. It does nothing if
+// Duramen is already running.
 func (w *world) start(t *testing.T, p *page) {
 	t.Helper()
 	if w.duramen != nil {
@@ -129,6 +133,7 @@ func (w *world) start(t *testing.T, p *page) {
 	}
 }
 
+// writeSeed writes the sample s to Duramen with the current timestamp.
 func (w *world) plant(t *testing.T, s seed) {
 	t.Helper()
 	lset, err := parser.NewParser(parser.Options{}).ParseMetric(s.series)
@@ -145,7 +150,8 @@ func (w *world) plant(t *testing.T, s seed) {
 	require.True(t, a.OK(), a)
 }
 
-// run runs a block as a script that ends at its first error, and returns what it said.
+// run executes a shell block with bash and returns its standard output. The test fails on the first
+// failing command.
 func (w *world) run(t *testing.T, at, text string) string {
 	t.Helper()
 	text = strings.ReplaceAll(text, duramenOnPages, strings.TrimPrefix(w.duramen.URL, "http://"))
@@ -169,6 +175,7 @@ func (w *world) run(t *testing.T, at, text string) string {
 	return out.String()
 }
 
+// checkShellSyntax parses a shell block without executing it.
 func syntax(t *testing.T, at, text string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "bash", "-n")
@@ -177,7 +184,8 @@ func syntax(t *testing.T, at, text string) {
 	require.NoError(t, err, "%s: %s", at, out)
 }
 
-// withFiles gives a block files where it names those of /etc/duramen, for a check reads them.
+// withTLSFiles replaces /etc/duramen/ in a configuration with a temporary directory that contains
+// real certificates, because the configuration check reads these files.
 func withFiles(t *testing.T, text string) string {
 	const etc = "/etc/duramen/"
 	if !strings.Contains(text, etc) {
@@ -194,8 +202,9 @@ func withFiles(t *testing.T, text string) string {
 	return strings.ReplaceAll(text, etc, dir+"/")
 }
 
-// checkYAML has a block checked by whose configuration it is, which its first key tells. One of somebody else says so in a
-// comment in its first line.
+// checkYAML validates a YAML block with Duramen or promtool, depending on its top-level keys. If
+// the block starts with a comment, it is treated as the configuration of another program, and only
+// its YAML syntax is checked.
 func checkYAML(t *testing.T, at string, b block) {
 	t.Helper()
 	var top map[string]any
@@ -223,7 +232,8 @@ func checkYAML(t *testing.T, at string, b block) {
 	}
 	check := exec.CommandContext(t.Context(), cmd[0], cmd[1:]...)
 	if strings.Contains(b.text, "access_key_id:") && !strings.Contains(b.text, "secret_access_key:") {
-		check.Env = append(os.Environ(), "DURAMEN_BUCKET_S3_SECRET_ACCESS_KEY=x") // where the pages say that it belongs
+		// The pages pass the secret through the environment.
+		check.Env = append(os.Environ(), "DURAMEN_BUCKET_S3_SECRET_ACCESS_KEY=x")
 	}
 	out, err := check.CombinedOutput()
 	require.NoError(t, err, "%s: %s", at, out)

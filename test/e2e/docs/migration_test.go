@@ -16,7 +16,8 @@ import (
 
 const migration = "docs/migration.md"
 
-// theirs puts a bucket that a peer has once written at a place below the working directory.
+// copyFixtureBucket copies the named test bucket, which Cortex or Thanos wrote, to a path under the
+// working directory.
 func (s *story) theirs(name, to string) {
 	s.t.Helper()
 	root, err := repo.Root()
@@ -25,7 +26,8 @@ func (s *story) theirs(name, to string) {
 	require.NoError(s.t, os.CopyFS(filepath.Join(s.work, to), os.DirFS(from)))
 }
 
-// migrated starts a node with the configuration that the page has, and waits until it has n series of a tenant.
+// startAndAwaitSeries starts a node with the page's next configuration block, and waits until a
+// query returns n series for the tenant.
 func (s *story) migrated(tenant string, n int) {
 	s.t.Helper()
 	s.node(s.config() + "manifest:\n  reconcile_interval: 1s\n")

@@ -64,7 +64,7 @@ func TestDamagedLog(t *testing.T) {
 	require.Len(t, s.values(), len(have)+3)
 }
 
-// flip changes a byte in the middle of what a file holds.
+// corruptFile changes one byte in the middle of a file's data, ignoring trailing zero padding.
 func flip(t *testing.T, path string) {
 	t.Helper()
 	data, err := os.ReadFile(path)
@@ -105,14 +105,14 @@ func TestToS3(t *testing.T) {
 	s.write(10)
 	s.step()
 	s.stop()
-	s.steps = append([]block{copyIt}, s.steps...) // "run the same command once more"
+	s.steps = append([]block{copyIt}, s.steps...) // The page instructs the operator to repeat the copy command.
 	s.step(url...)
 	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "bucket")))
 	s.node(s.config("bucket_name: metrics", "bucket_name: "+bucketName,
 		"endpoint: s3.example.net:9000", "endpoint: "+server.Address()+"\n    insecure: true"))
 	s.requireAll(30)
 	s.stop()
-	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "ingester"))) // S3 alone answers
+	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "ingester"))) // Queries must be served from S3 alone.
 	s.node(string(must(os.ReadFile(filepath.Join(s.dir, "duramen.yaml")))))
 	s.requireAll(30)
 	s.write(1)
@@ -144,7 +144,8 @@ func TestUnreadableManifest(t *testing.T) {
 		s.flush()
 	}
 	s.stop()
-	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "ingester"))) // the bucket alone answers
+	// Queries must be served from the bucket alone.
+	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "ingester")))
 	damaged := filepath.Join(s.work, "data", "bucket", "team-a", "duramen", "manifest", "00000000000000000003")
 	require.NoError(t, os.Chmod(damaged, 0o644))
 	flip(t, damaged)

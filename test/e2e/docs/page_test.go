@@ -7,28 +7,31 @@ import (
 	"strings"
 )
 
-// page is a document with its examples.
+// page is a parsed Markdown document with its code blocks.
 type page struct {
 	name   string
 	blocks []block
-	// seeds are samples that the examples rely on, from comments such as <!-- seeded: team-a up{job="node"} 1 -->.
+	// seeds are the samples that the examples need. They come from comments such as <!-- seeded:
+	// team-a up{job="node"} 1 -->.
 	seeds []seed
 }
 
-// block is a fenced block.
+// block is a fenced code block in a Markdown page.
 type block struct {
-	line     int // of the opening fence, from 1
+	line     int // line number of the opening fence, starting at 1
 	language string
 	text     string
-	// notRun and notCompared are the reasons of a comment <!-- not run: … --> or <!-- not compared: … --> above the fence.
+	// notRun and notCompared hold the reason from a <!-- not run: … --> or <!-- not compared: … -->
+	// comment above the block.
 	notRun, notCompared string
-	// story, of a comment <!-- run in: … -->, is the story that runs the block instead.
+	// procedure is the name from a <!-- run in: … --> comment. The test for that procedure runs the
+	// block, and TestPages does not.
 	story string
-	// follows is set when nothing but blank lines and comments lie between the block before and this one.
+	// follows is true if only blank lines and comments separate the block from the previous block.
 	follows bool
 }
 
-// seed is a sample that exists before the examples run, with the present time.
+// seed is a sample that is written with the current timestamp before the examples of a page run.
 type seed struct{ tenant, series, value string }
 
 var (
@@ -36,14 +39,15 @@ var (
 	seedText  = regexp.MustCompile(`^(\S+) (\S+) (\S+)$`)
 )
 
-// readPage reads a document. A fence that does not end, and a comment that is almost one of ours, are errors.
+// readPage parses the Markdown file at path. It returns an error for an unterminated code block and
+// for a malformed or misplaced directive.
 func readPage(path, name string) (*page, error) {
 	data, err := os.ReadFile(path)
 	if err != nil {
 		return nil, err
 	}
 	p := &page{name: name}
-	var next block // what is known of the block to come
+	var next block // directives collected for the next block
 	var text strings.Builder
 	open, quiet, n := false, false, 0
 	for line := range strings.Lines(string(data)) {
@@ -78,7 +82,8 @@ func readPage(path, name string) (*page, error) {
 	return p, nil
 }
 
-// direct applies a comment. Those without a colon, or with other words, are left alone.
+// applyDirective applies an HTML comment to the page or to the next block. It ignores comments that
+// are not directives, and returns an error for a malformed directive.
 func (p *page) direct(next *block, comment string) error {
 	m := directive.FindStringSubmatch(comment)
 	if m == nil {

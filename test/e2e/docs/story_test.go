@@ -19,7 +19,7 @@ import (
 
 const operations = "docs/operations.md"
 
-// storiesOf returns the names of the stories that run blocks of a page.
+// proceduresOf returns the names that are valid in the <!-- run in: … --> directives of a page.
 func storiesOf(page string) []string {
 	switch page {
 	case operations:
@@ -33,28 +33,31 @@ func storiesOf(page string) []string {
 	}
 }
 
-// story carries out a procedure of a page on a node whose working directory has ./data.
+// procedure runs a documented multi-step procedure against a node whose data directory is ./data.
 type story struct {
 	*world
 	t      *testing.T
 	page   string
 	work   string
 	steps  []block
-	sent   int // samples of the series m of team-a, a second apart
+	sent   int // number of samples written to series m of tenant team-a, one second apart
 	begin  int64
-	warned func(text string) // takes warnings of queries; nil makes them errors
+	warned func(text string) // receives query warnings; if nil, warnings are errors
 }
 
-// tell begins a story of docs/operations.md.
+// newOperationsProcedure calls newProcedure for a procedure on the operations page.
 func tell(t *testing.T, name string) *story { return tellOf(t, operations, name) }
 
+// newProcedure loads the code blocks of a page that are marked with the given procedure name. The
+// test fails if it does not consume all of these blocks.
 func tellOf(t *testing.T, page, name string) *story {
 	t.Helper()
 	root, err := repo.Root()
 	require.NoError(t, err)
 	p, err := readPage(filepath.Join(root, page), page)
 	require.NoError(t, err)
-	begin := (client.Now() - 600_000) / 60_000 * 60_000 // no border of blocks lies within a minute
+	// Aligned, so that the first minute of samples lies in one block.
+	begin := (client.Now() - 600_000) / 60_000 * 60_000
 	s := &story{world: &world{dir: t.TempDir()}, t: t, page: page, begin: begin}
 	for _, b := range p.blocks {
 		if b.story == name {
@@ -78,35 +81,38 @@ func tellOf(t *testing.T, page, name string) *story {
 	return s
 }
 
-// node starts Duramen in the working directory with a configuration file's text.
+// startNode starts Duramen in the working directory with the given configuration file content.
 func (s *story) node(config string) {
 	s.t.Helper()
 	file := filepath.Join(s.dir, "duramen.yaml")
 	require.NoError(s.t, os.WriteFile(file, []byte(config), 0o644))
 	spec, err := process.Duramen(duramenBinary, s.work, "-config.file="+file, "-ingester.min-free-bytes=1")
 	require.NoError(s.t, err)
-	spec.Args = spec.Args[1:] // -data-dir is the file's business
+	spec.Args = spec.Args[1:] // Drop -data-dir, so that the configuration file decides.
 	s.duramen, _, err = process.StartReady(s.t.Context(), spec)
 	require.NoError(s.t, err)
 }
 
 func (s *story) stop() { require.NoError(s.t, s.duramen.Terminate(30*time.Second)) }
 
-// step runs the next block of the page, with words of the page replaced in pairs.
+// step runs the next shell block of the procedure and returns its output. The arguments are pairs
+// of old and new strings to replace in the block.
 func (s *story) step(replace ...string) string {
 	s.t.Helper()
 	b := s.next("sh", replace...)
 	return s.run(s.t, fmt.Sprintf("%s:%d", s.page, b.line), b.text)
 }
 
-// fails runs the next block of the page, which ends with an exit code other than 0, and returns what it said.
+// failingStep runs the next shell block of the procedure, which may exit with the given nonzero
+// code. It returns the combined standard output and standard error.
 func (s *story) fails(code int) string {
 	s.t.Helper()
 	b := s.next("sh")
 	return s.run(s.t, fmt.Sprintf("%s:%d", s.page, b.line), fmt.Sprintf("{ %s; } 2>&1 || test $? = %d", strings.TrimSpace(b.text), code))
 }
 
-// config returns the next block of the page, which is a configuration.
+// config returns the next block of the procedure, which must be YAML. The arguments are replacement
+// pairs, as for step.
 func (s *story) config(replace ...string) string {
 	s.t.Helper()
 	return s.next("yaml", replace...).text
@@ -122,7 +128,7 @@ func (s *story) next(language string, replace ...string) block {
 	return b
 }
 
-// write sends some samples that have to be acknowledged.
+// write sends n samples of series m and requires that each sample is acknowledged.
 func (s *story) write(n int) {
 	s.t.Helper()
 	c := client.Duramen(s.duramen.URL, "team-a")
@@ -141,7 +147,7 @@ func (s *story) write(n int) {
 	}
 }
 
-// values returns what a query finds.
+// values queries series m and returns all of its values.
 func (s *story) values() (values []float64) {
 	s.t.Helper()
 	c := client.Duramen(s.duramen.URL, "team-a")
@@ -157,6 +163,7 @@ func (s *story) values() (values []float64) {
 	return values
 }
 
+// requireAll requires that series m contains exactly the first n samples written.
 func (s *story) requireAll(n int) {
 	s.t.Helper()
 	want := make([]float64, n)

@@ -1,5 +1,7 @@
-// Package process builds, starts, watches, kills and measures real processes on loopback, for stories and benchmarks. It
-// knows command lines and signals, and nothing of samples. Read package client next for how to talk to them.
+// Package process builds and controls real server processes on loopback, for end-to-end tests and
+// benchmarks. Build compiles Duramen, and Duramen, Prometheus and VictoriaMetrics return a Spec for
+// the respective server. Start and StartReady run a Spec as a Process, which can be paused, killed
+// and measured. To send requests to a process, use package client.
 package process
 
 import (
@@ -22,34 +24,40 @@ import (
 	"github.com/duramendb/duramen/test/repo"
 )
 
-// Spec says how to start a process. It can be started again and again, on the same port and directory.
+// Spec describes how to start a process. A Spec can be started repeatedly, to restart a server with
+// the same port and directory.
 type Spec struct {
-	// Name is for messages.
+	// Name identifies the process in error messages.
 	Name   string
 	Binary string
 	Args   []string
-	// Dir is the working directory; the log is written to "log" in it, one start after another.
+	// Dir is the working directory. The output of every start is appended to the file "log" in this
+	// directory.
 	Dir string
-	// URL is where it listens, and Ready the path that answers 200 when it is ready.
+	// URL is the base URL of the process. Ready is the path that returns status 200 when the
+	// process is ready.
 	URL, Ready string
-	// Client asks whether it is ready; nil is one that knows no password and no authority of a test's own.
+	// Client sends the readiness probes. If it is nil, a client without credentials or custom
+	// certificate authorities is used.
 	Client *http.Client
-	// OwnGroup keeps the signals of a terminal, such as Ctrl-C, from the process.
+	// OwnGroup starts the process in its own process group, so that it does not receive terminal
+	// signals such as Ctrl-C.
 	OwnGroup bool
 }
 
-// Process is a process that was started. Its owner calls Kill or Terminate.
+// Process is a started child process. The caller must stop it with Kill or Terminate.
 type Process struct {
 	Spec
 	cmd  *exec.Cmd
-	done chan struct{} // closed when the process was waited for
-	err  error         // what waiting returned; read after done
+	done chan struct{} // closed when cmd.Wait has returned
+	err  error         // result of cmd.Wait, valid after done is closed
 }
 
-// pollEvery is how often readiness is asked for: fine enough for figures of tens of milliseconds.
+// pollInterval is the time between readiness probes. It is short, so that benchmarks can measure
+// startup times of tens of milliseconds.
 const pollEvery = 2 * time.Millisecond
 
-// Start starts a process and returns at once.
+// Start starts a process and returns without waiting for it to become ready.
 func Start(spec Spec) (*Process, error) {
 	if err := os.MkdirAll(spec.Dir, 0o755); err != nil {
 		return nil, err
@@ -59,14 +67,16 @@ func Start(spec Spec) (*Process, error) {
 		return nil, err
 	}
 	defer log.Close()
+
 	p := &Process{Spec: spec, cmd: exec.CommandContext(context.Background(), spec.Binary, spec.Args...), done: make(chan struct{})}
 	p.cmd.Dir = spec.Dir
 	p.cmd.Stdout, p.cmd.Stderr = log, log
-	// A test that is killed leaves nothing running.
+	// Pdeathsig kills the child if the test process is killed.
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: spec.OwnGroup}
 	if err := p.cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w", spec.Name, err)
 	}
+
 	go func() {
 		defer close(p.done)
 		p.err = p.cmd.Wait()
@@ -74,7 +84,8 @@ func Start(spec Spec) (*Process, error) {
 	return p, nil
 }
 
-// StartReady starts a process and waits until it is ready. It returns how long that took.
+// StartReady starts a process, waits until it is ready, and returns the startup time. If the
+// process does not become ready, StartReady kills it and returns an error with the end of its log.
 func StartReady(ctx context.Context, spec Spec) (*Process, time.Duration, error) {
 	begin := time.Now()
 	p, err := Start(spec)
@@ -88,12 +99,14 @@ func StartReady(ctx context.Context, spec Spec) (*Process, time.Duration, error)
 	return p, time.Since(begin), nil
 }
 
-// WaitReady returns when the process answers its Ready path with 200, has ended, or ctx is over.
+// WaitReady polls the Ready path until it returns status 200. It returns an error if the process
+// exits or ctx is done first.
 func (p *Process) WaitReady(ctx context.Context) error {
 	client := p.Client
 	if client == nil {
 		client = &http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
 	}
+
 	for {
 		if get(ctx, client, p.URL+p.Ready) {
 			return nil
@@ -108,6 +121,7 @@ func (p *Process) WaitReady(ctx context.Context) error {
 	}
 }
 
+// probe reports whether a GET request for url returns status 200.
 func get(ctx context.Context, client *http.Client, url string) bool {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
@@ -122,20 +136,21 @@ func get(ctx context.Context, client *http.Client, url string) bool {
 	return resp.StatusCode == http.StatusOK
 }
 
-// PID returns the process' number.
+// PID returns the process ID.
 func (p *Process) PID() int { return p.cmd.Process.Pid }
 
-// Done is closed when the process has ended.
+// Done returns a channel that is closed when the process has exited.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Kill ends the process with SIGKILL and waits for it. It may have ended before.
+// Kill sends SIGKILL and waits for the process to exit. It is safe to call Kill after the process
+// has exited.
 func (p *Process) Kill() {
 	_ = p.cmd.Process.Kill()
 	<-p.done
 }
 
-// Terminate asks the process to end with SIGTERM and waits for it. An exit code other than 0, or none within the timeout,
-// is an error.
+// Terminate sends SIGTERM and waits for the process to exit. It returns an error if the exit code
+// is not 0. If the process does not exit within timeout, Terminate kills it and returns an error.
 func (p *Process) Terminate(timeout time.Duration) error {
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
@@ -149,7 +164,8 @@ func (p *Process) Terminate(timeout time.Duration) error {
 	}
 }
 
-// LogTail returns the last n bytes of the log.
+// LogTail returns the last n bytes of the process's log, or the error text if the log cannot be
+// read.
 func (p *Process) LogTail(n int) string {
 	data, err := os.ReadFile(filepath.Join(p.Dir, "log"))
 	if err != nil {
@@ -158,7 +174,8 @@ func (p *Process) LogTail(n int) string {
 	return string(data[max(0, len(data)-n):])
 }
 
-// Faults returns the begin of each data race and panic that the log tells of, one of a kind.
+// Faults searches the process's log for data races, panics and fatal runtime errors. It returns the
+// beginning of the first report of each kind.
 func (p *Process) Faults() (found []string) {
 	log := p.LogTail(1 << 30)
 	for _, fault := range []string{"WARNING: DATA RACE", "panic: ", "fatal error: "} {
@@ -169,34 +186,38 @@ func (p *Process) Faults() (found []string) {
 	return found
 }
 
-// Usage returns what the process has taken.
+// Usage returns the CPU time and the memory usage of the process.
 func (p *Process) Usage() (procstat.Usage, error) { return procstat.Of(p.PID()) }
 
-// ForgetPeak has the peak memory of Usage begin anew.
+// ResetPeakMemory resets the peak memory that Usage reports to the current resident set size.
 func (p *Process) ForgetPeak() error {
 	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", p.PID()), []byte("5"), 0)
 }
 
-// Pause stops the process with SIGSTOP: it holds its connections and its memory, and does nothing.
+// Pause suspends the process with SIGSTOP. The process keeps its connections and memory, but stops
+// responding.
 func (p *Process) Pause() error { return p.cmd.Process.Signal(syscall.SIGSTOP) }
 
-// Resume lets a paused process go on.
+// Resume continues a paused process with SIGCONT.
 func (p *Process) Resume() error { return p.cmd.Process.Signal(syscall.SIGCONT) }
 
-// SignalKill sends SIGKILL and does not wait, so that several processes end at the same moment. Kill has to follow.
+// SignalKill sends SIGKILL without waiting, so that a test can kill several processes at the same
+// moment. The caller must call Kill afterward to wait for the exit.
 func (p *Process) SignalKill() { _ = p.cmd.Process.Kill() }
 
-// Ports are taken from below those that the system gives to outgoing connections, one of which could have it before the process
-// that is to listen on it. Test binaries that run side by side begin at different ones.
+// FreePort allocates ports below the kernel's ephemeral range. Otherwise an outgoing connection
+// could take a port before the server listens on it. Each test binary starts at an offset derived
+// from its PID, so that concurrent binaries rarely collide.
 const (
 	firstPort = 12_000
 	ports     = 20_000
 )
 
-// taken counts the ports that this test binary was given.
+// portsTried counts the ports that FreePort has tried in this process.
 var taken atomic.Int64
 
-// FreePort returns a port of loopback that nobody listens on at the moment, and that was not returned before.
+// FreePort returns a loopback port that is currently unused and that this process has not been
+// given before.
 func FreePort() (int, error) {
 	var err error
 	for range ports {
@@ -209,21 +230,24 @@ func FreePort() (int, error) {
 	return 0, err
 }
 
-// Build builds cmd/duramen into bin/e2e and returns the binary's path. Go does nothing when it is up to date.
+// Build builds cmd/duramen into bin/e2e and returns the path of the binary. If race is true, it
+// enables the race detector. An up-to-date binary is not rebuilt.
 func Build(ctx context.Context, race bool) (string, error) { return BuildCommand(ctx, "duramen", race) }
 
-// BuildCommand is Build for any folder of cmd.
+// BuildCommand is like Build, but builds the command in cmd/name.
 func BuildCommand(ctx context.Context, name string, race bool) (string, error) {
 	root, err := repo.Root()
 	if err != nil {
 		return "", err
 	}
+
 	binary := filepath.Join(root, "bin", "e2e", name)
 	args := []string{"build"}
 	if race {
 		binary += "-race"
 		args = append(args, "-race")
 	}
+
 	cmd := exec.CommandContext(ctx, "go", append(args, "-o", binary, "./cmd/"+name)...)
 	cmd.Dir = root
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -232,7 +256,8 @@ func BuildCommand(ctx context.Context, name string, race bool) (string, error) {
 	return binary, nil
 }
 
-// Tool returns the path of a tool that make has built.
+// Tool returns the path of a tool in the repository's bin directory, such as promtool. It returns
+// an error if make has not built the tool.
 func Tool(name string) (string, error) {
 	root, err := repo.Root()
 	if err != nil {
@@ -246,8 +271,9 @@ func Tool(name string) (string, error) {
 	return path, nil
 }
 
-// Duramen is one node on a free port of loopback, with its data below dir. It does not write its own metrics, so that tenants,
-// series and samples can be counted. Later arguments win over earlier ones.
+// Duramen returns a Spec for a single Duramen node on a free loopback port, with its data under
+// dir. Self-monitoring is disabled, so that tests can count tenants, series and samples. The flags
+// in args override the defaults.
 func Duramen(binary, dir string, args ...string) (Spec, error) {
 	port, err := FreePort()
 	if err != nil {
@@ -263,10 +289,12 @@ func Duramen(binary, dir string, args ...string) (Spec, error) {
 	}, nil
 }
 
-// Self stands for the server's own host:port in the configuration of Prometheus.
+// SelfAddress is a placeholder in a configuration passed to Prometheus. It is replaced with the
+// server's own host:port address.
 const Self = "SELF_ADDRESS"
 
-// Prometheus is a Prometheus server on a free port of loopback, with its data below dir and the given configuration.
+// Prometheus returns a Spec for a Prometheus server on a free loopback port, with its data under
+// dir. It writes config to the server's configuration file.
 func Prometheus(binary, dir, config string, args ...string) (Spec, error) {
 	port, err := FreePort()
 	if err != nil {
@@ -275,11 +303,13 @@ func Prometheus(binary, dir, config string, args ...string) (Spec, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return Spec{}, err
 	}
+
 	address := "127.0.0.1:" + strconv.Itoa(port)
 	file := filepath.Join(dir, "prometheus.yml")
 	if err := os.WriteFile(file, []byte(strings.ReplaceAll(config, Self, address)), 0o644); err != nil {
 		return Spec{}, err
 	}
+
 	return Spec{
 		Name: "prometheus", Binary: binary, Dir: dir, URL: "http://" + address, Ready: "/-/ready",
 		Args: append([]string{
@@ -288,7 +318,9 @@ func Prometheus(binary, dir, config string, args ...string) (Spec, error) {
 	}, nil
 }
 
-// VictoriaMetrics is a VictoriaMetrics of one node on a free port of loopback, with its data below dir. It shows samples at once.
+// VictoriaMetrics returns a Spec for a single-node VictoriaMetrics on a free loopback port, with
+// its data under dir. The query latency offset is disabled, so that queries include the newest
+// samples.
 func VictoriaMetrics(binary, dir string, args ...string) (Spec, error) {
 	port, err := FreePort()
 	if err != nil {

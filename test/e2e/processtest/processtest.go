@@ -1,5 +1,7 @@
-// Package processtest has a process run for as long as a test, and its log looked through at the end. Read package process next
-// for what can be done to it meanwhile.
+// Package processtest ties the lifetime of a server process to a test. Start, Duramen and
+// Prometheus start a process and wait until it is ready. When the test ends, the process is killed
+// and its log is checked for data races and panics. Package process provides the operations on a
+// running process.
 package processtest
 
 import (
@@ -12,10 +14,12 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// StartTimeout is generous: a start replays the log, on a machine that may be busy with other tests.
+// StartTimeout is the maximum time to wait for a process to become ready. It is long because
+// startup includes WAL replay, and other tests may load the machine.
 const StartTimeout = 90 * time.Second
 
-// Start starts a process and waits until it is ready. End ends it with the test.
+// Start starts a process and waits until it is ready. It registers Cleanup to run when the test
+// ends.
 func Start(t testing.TB, spec process.Spec) *process.Process {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), StartTimeout)
@@ -26,8 +30,8 @@ func Start(t testing.TB, spec process.Spec) *process.Process {
 	return p
 }
 
-// End kills a process if it still runs. A data race or a panic in its log fails the test; the end of the log is shown if the
-// test failed.
+// Cleanup kills the process if it is still running, and fails the test if the log contains a data
+// race or a panic. If the test has failed, Cleanup prints the end of the log.
 func End(t testing.TB, p *process.Process) {
 	t.Helper()
 	p.Kill()
@@ -39,7 +43,8 @@ func End(t testing.TB, p *process.Process) {
 	}
 }
 
-// Duramen starts a node with its data below dir. Later arguments win over earlier ones.
+// Duramen starts a single Duramen node with its data under dir, and waits until it is ready. The
+// flags in args override the defaults.
 func Duramen(t testing.TB, binary, dir string, args ...string) *process.Process {
 	t.Helper()
 	spec, err := process.Duramen(binary, dir, args...)
@@ -47,7 +52,8 @@ func Duramen(t testing.TB, binary, dir string, args ...string) *process.Process 
 	return Start(t, spec)
 }
 
-// Prometheus starts a Prometheus server with its data below dir.
+// Prometheus starts a Prometheus server with the given configuration and its data under dir, and
+// waits until it is ready.
 func Prometheus(t testing.TB, dir, config string, args ...string) *process.Process {
 	t.Helper()
 	binary, err := process.Tool("prometheus")

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// setDefaults fills a component's config with the defaults that its flags declare.
+// setDefaults sets a component's configuration to the default values of its flags.
 func setDefaults(t testing.TB, cfg interface{ RegisterFlags(*flag.FlagSet) }) {
 	t.Helper()
 	fs := flag.NewFlagSet("defaults", flag.ContinueOnError)

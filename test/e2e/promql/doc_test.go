@@ -1,4 +1,5 @@
-// Package promql runs Prometheus' own PromQL test scripts against Duramen, in process: samples enter through the
-// distributor as remote write and leave through the querier, half of them from blocks in the bucket. It starts no
-// process and listens nowhere. Package e2e beside it tells the stories that need real processes.
+// Package promql runs the upstream PromQL test scripts of Prometheus against an in-process Duramen.
+// Samples are written through the distributor with remote write and read through the querier. Half
+// of the samples are flushed to blocks in the bucket, so that queries cover both storage tiers. The
+// tests start no processes and open no ports.
 package promql

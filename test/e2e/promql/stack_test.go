@@ -34,30 +34,32 @@ import (
 
 const tenantID = "promql"
 
-// stack is a whole Duramen in process that looks like a Prometheus storage to the test scripts.
+// stack is a complete in-process Duramen that implements storage.Storage for the PromQL test
+// scripts.
 //
-// A script's load becomes one commit: its samples are sorted by time, the older half is sent and flushed into the
-// bucket, then the newer half is sent. The querier's clock is set so that its cut lies between the halves: what is
-// older comes from blocks, what is newer from the head.
+// Each load command of a script becomes one commit. The commit sorts the samples by time, writes
+// the older half, flushes it to the bucket, and then writes the newer half. The querier's clock is
+// set so that it reads the older half from blocks and the newer half from the head.
 type stack struct {
 	storage.SampleAndChunkQueryable
 	t        testing.TB
 	ingester *ingester.Ingester
-	life     *service.Service // the ingester's
+	life     *service.Service
 	write    http.Handler
 	store    *bucketstore.Store
-	cut      int64 // milliseconds since the Unix epoch
+	cut      int64 // boundary between blocks and head, in milliseconds since the Unix epoch
 	closed   bool
 }
 
-// newStack starts a stack with or without start timestamps; every read of the bucket adds to reads.
+// newStack starts a stack, with start timestamps enabled or disabled. Each range read from the
+// bucket increments reads.
 func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 	s := &stack{t: t}
 	log := slog.New(slog.DiscardHandler)
 	bkt := bucket.Bucket(bucket.NewInMemory())
 	owner := manifest.NewOwner(bkt, time.Now, log, nil)
 	values := tenant.DefaultValues()
-	// Scripts load series again from time zero without clearing what is there.
+	// Scripts load the same series again from time zero without clearing the earlier samples.
 	values.OutOfOrderWindow = 100 * 365 * 24 * time.Hour
 	limits := tenant.StaticLimits(values)
 
@@ -91,7 +93,7 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 	return s
 }
 
-// countingBucket counts the ranged reads of chunks.
+// countingBucket counts the range reads on a bucket.
 type countingBucket struct {
 	bucket.Bucket
 	reads *atomic.Int64
@@ -102,7 +104,8 @@ func (b countingBucket) GetRange(ctx context.Context, key string, off, length in
 	return b.Bucket.GetRange(ctx, key, off, length)
 }
 
-// queryClock puts the querier's cut, 11 h before now, at s.cut.
+// queryClock returns the querier's current time. The querier reads data older than 11 hours from
+// blocks, so this time places that boundary at s.splitTime.
 func (s *stack) queryClock() time.Time { return time.UnixMilli(s.cut).Add(11 * time.Hour) }
 
 func (s *stack) Close() error {
@@ -113,17 +116,17 @@ func (s *stack) Close() error {
 	return errors.Join(s.life.Stop(), s.store.Close())
 }
 
-// StartTime is part of storage.Storage; no script asks for it.
+// StartTime implements storage.Storage. The test scripts never call it.
 func (*stack) StartTime() (int64, error) { return 0, errors.New("not asked for by scripts") }
 
-// Appender is part of storage.Storage; scripts load through AppenderV2.
+// Appender implements storage.Storage. The test scripts use AppenderV2 instead.
 func (*stack) Appender(context.Context) storage.Appender {
 	panic("BUG: scripts load through AppenderV2")
 }
 
 func (s *stack) AppenderV2(context.Context) storage.AppenderV2 { return &load{stack: s} }
 
-// load collects the samples of one load command.
+// loadAppender buffers the samples of one load command until Commit.
 type load struct {
 	stack   *stack
 	samples []loaded
@@ -151,7 +154,7 @@ func (l *load) Commit() error {
 	slices.SortStableFunc(l.samples, func(a, b loaded) int { return int(a.t - b.t) })
 	half := len(l.samples) / 2
 	for half < len(l.samples) && half > 0 && l.samples[half].t == l.samples[half-1].t {
-		half++ // the cut lies between two times
+		half++ // Keep samples with equal timestamps in the same half.
 	}
 	if half == len(l.samples) {
 		half = len(l.samples) / 2
@@ -168,7 +171,7 @@ func (l *load) Commit() error {
 	return l.stack.push(l.samples[half:])
 }
 
-// push sends samples as one remote write 2.0 request.
+// push sends samples to the distributor as one remote-write 2.0 request.
 func (s *stack) push(samples []loaded) error {
 	if len(samples) == 0 {
 		return nil
@@ -204,7 +207,8 @@ func (s *stack) push(samples []loaded) error {
 	return nil
 }
 
-// asTenant gives the context of every call a tenant, which scripts know nothing of.
+// tenantQueryable adds the test tenant to the context of every query, because the scripts are not
+// aware of tenants.
 type asTenant struct {
 	storage.SampleAndChunkQueryable
 }

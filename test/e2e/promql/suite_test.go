@@ -18,20 +18,20 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// skippedByDefault names the upstream scripts that do not apply without start timestamps, each with its reason. With them
-// all scripts apply.
+// skippedByDefault maps each upstream script that needs start timestamps to the reason for skipping
+// it. No script is skipped if start timestamps are enabled.
 var skippedByDefault = map[string]string{
 	"testdata/start_timestamps.test": "start timestamps are counted and dropped by default, as a default Prometheus does",
 }
 
-// suite runs the upstream scripts except the skipped ones.
+// suite wraps testing.T to skip selected upstream scripts and to count the scripts that run.
 type suite struct {
 	*testing.T
 	skipped map[string]string
 	ran     *int
 }
 
-// Run skips a script that is listed.
+// Run runs a script as a subtest, unless the script is listed in s.skipped.
 func (s suite) Run(name string, f func(*testing.T)) bool {
 	return s.T.Run(strings.TrimPrefix(name, "testdata/"), func(t *testing.T) {
 		if why, ok := s.skipped[name]; ok {
@@ -42,8 +42,9 @@ func (s suite) Run(name string, f func(*testing.T)) bool {
 	})
 }
 
-// TestUpstreamSuite is the promise "Prometheus' exact semantics": the scripts of the engine's own test suite, by
-// the engine of the querier, over samples that took the whole way through both tiers.
+// TestUpstreamSuite checks that Duramen has the same PromQL semantics as Prometheus. It runs the
+// upstream test scripts with the querier's engine, on samples stored in both the head and the
+// bucket.
 func TestUpstreamSuite(t *testing.T) {
 	all := 0
 	t.Run("start timestamps", func(t *testing.T) { all = runSuite(t, true, nil) })
@@ -52,7 +53,7 @@ func TestUpstreamSuite(t *testing.T) {
 	})
 }
 
-// runSuite returns how many scripts ran.
+// runSuite runs the upstream scripts and returns the number of scripts that ran.
 func runSuite(t *testing.T, startTimestamps bool, skipped map[string]string) (ran int) {
 	var cfg querier.Config
 	setDefaults(t, &cfg)
