@@ -69,10 +69,10 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 
 	d := &demo{out: out}
 	f := flag.NewFlagSet("demo", flag.ContinueOnError)
-	f.StringVar(&d.binaries, "bin", root+"/bin", "folder of the binaries duramen and prometheus")
-	duramen := f.String("duramen", "127.0.0.1:9009", "host:port of Duramen; without the flag a taken port is replaced by a free one")
-	prometheus := f.String("prometheus", "127.0.0.1:9090", "host:port of Prometheus; without the flag a taken port is replaced by a free one")
-	f.StringVar(&d.dir, "dir", "", "folder for the data, which stays; without the flag it is a temporary one that goes at the end")
+	f.StringVar(&d.binaries, "bin", root+"/bin", "Directory that contains the duramen and prometheus binaries.")
+	duramen := f.String("duramen", "127.0.0.1:9009", "Listen address of Duramen, as host:port. If the flag is not set and the default port is in use, a free port is chosen.")
+	prometheus := f.String("prometheus", "127.0.0.1:9090", "Listen address of Prometheus, as host:port. If the flag is not set and the default port is in use, a free port is chosen.")
+	f.StringVar(&d.dir, "dir", "", "Data directory, which is kept on exit. If empty, a temporary directory is used and removed on exit.")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 
 	fate := "kept"
 	if d.dir == "" {
-		fate = "removed at the end"
+		fate = "removed on exit"
 		if d.dir, err = os.MkdirTemp("", "duramen-demo-*"); err != nil {
 			return err
 		}
@@ -124,7 +124,7 @@ func settle(address *string, server string, chosen bool, out io.Writer) error {
 
 	port, err := process.FreePort()
 	free := "127.0.0.1:" + strconv.Itoa(port)
-	fmt.Fprintf(out, "%s is taken by another process, %s uses %s.\n", *address, server, free)
+	fmt.Fprintf(out, "%s is in use by another process, so %s uses %s.\n", *address, server, free)
 	*address = free
 	return err
 }
@@ -136,7 +136,7 @@ func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, dura
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 
-	fmt.Fprintln(d.out, "Starting Duramen, with what two teams have seen since yesterday …")
+	fmt.Fprintln(d.out, "Starting Duramen and loading one day of example data for two tenants …")
 	node, err := d.spec("duramen", duramen, "/ready", "-data-dir="+filepath.Join(d.dir, "duramen", "data"),
 		"-server.http-listen-address="+duramen, "-server.grpc-listen-address=127.0.0.1:0")
 	if err != nil {
@@ -161,9 +161,9 @@ func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, dura
 	}
 	d.teams.Go(func() { end(told.live(running)) })
 	fmt.Fprintf(d.out, `
-  %[1]s/?tenant=%[2]s         a web shop, of which something got slow
-  %[1]s/alerts?tenant=%[2]s   which of its alerts fire
-  %[1]s/tenants              who writes, one of whom has doubled
+  %[1]s/?tenant=%[2]s         metrics of a web shop with a latency problem
+  %[1]s/alerts?tenant=%[2]s   the shop's firing alerts
+  %[1]s/tenants              tenant usage: one tenant has doubled its active series
 
 `, node.URL, shop.Shop)
 
@@ -173,7 +173,7 @@ func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, dura
 	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
 		return err
 	}
-	fmt.Fprintln(d.out, "Starting Prometheus, and waiting for its first samples …")
+	fmt.Fprintln(d.out, "Starting Prometheus and waiting for its first samples …")
 	scraper, err := d.spec("prometheus", prometheus, "/-/ready", "--config.file="+config, "--web.listen-address="+prometheus,
 		"--storage.tsdb.path="+filepath.Join(d.dir, "prometheus", "data"),
 		"--enable-feature=exemplar-storage", "--storage.remote.flush-deadline=5s")
@@ -191,7 +191,7 @@ func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, dura
 	for strings.Count(answer.Body, `,"1"]`) < 2 { // until up is 1 for both targets
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("no samples of both targets: %w; the last answer: %s", context.Cause(ctx), answer.Body)
+			return fmt.Errorf("wait for samples from both scrape targets: %w; last response: %s", context.Cause(ctx), answer.Body)
 		case <-time.After(pollEvery):
 			answer, _ = c.Get(ctx, query)
 		}
@@ -199,24 +199,24 @@ func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, dura
 
 	fmt.Fprintf(d.out, `
 Duramen     %[1]s
-Prometheus  %[2]s, which scrapes both and writes to Duramen
-Data        %[3]s, %[4]s; logs are in duramen/log and prometheus/log below it
+Prometheus  %[2]s, scrapes both servers and writes to Duramen
+Data        %[3]s, %[4]s; contains the logs duramen/log and prometheus/log
 
-Ask with curl:
+Query with curl:
 
   curl -s '%[5]s'
   %[6]s
 
-or with duramenctl, as a table or a plot:
+Or query with duramenctl, as a table or a plot:
 
   bin/duramenctl query -url=%[1]s 'up'
   bin/duramenctl query -url=%[1]s -start=-10m -format=plot 'sum(rate(duramen_ingester_samples_total[1m]))'
 
 Grafana     add a data source of type Prometheus with this URL: %[1]s/prometheus
             then import deploy/grafana/dashboards/duramen-node.json
-Alerts      %[2]s/api/v1/rules has those of deploy/prometheus/alerts.yml
+Alerts      %[2]s/api/v1/rules lists the alerts from deploy/prometheus/alerts.yml
 
-Ctrl-C stops both.
+Press Ctrl-C to stop both servers.
 `, c.BaseURL, "http://"+prometheus, d.dir, fate, c.BaseURL+query, strings.TrimSpace(answer.Body))
 	return nil
 }
@@ -229,7 +229,7 @@ func (d *demo) spec(name, address, ready string, args ...string) (process.Spec, 
 		Args: args, OwnGroup: true,
 	}
 	if _, err := os.Stat(spec.Binary); err != nil {
-		return spec, fmt.Errorf("%w: run `make demo`, which builds it", err)
+		return spec, fmt.Errorf("%w: run `make demo` to build it", err)
 	}
 	return spec, nil
 }
@@ -255,7 +255,7 @@ func (d *demo) start(ctx context.Context, end context.CancelCauseFunc, spec proc
 	d.servers = append(d.servers, p)
 	go func() {
 		<-p.Done()
-		end(fmt.Errorf("%s ended by itself; the end of its log:\n%s", spec.Name, p.LogTail(2000)))
+		end(fmt.Errorf("%s exited unexpectedly; last log output:\n%s", spec.Name, p.LogTail(2000)))
 	}()
 	return nil
 }

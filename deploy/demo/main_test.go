@@ -18,7 +18,7 @@ func TestATakenDefaultIsReplacedAndAChoiceIsNot(t *testing.T) {
 	address := taken
 	require.NoError(t, settle(&address, "Duramen", false, &said))
 	require.NotEqual(t, taken, address)
-	require.Equal(t, taken+" is taken by another process, Duramen uses "+address+".\n", said.String())
+	require.Equal(t, taken+" is in use by another process, so Duramen uses "+address+".\n", said.String())
 
 	said.Reset()
 	free := address

@@ -44,7 +44,7 @@ func (w *teams) watch(ctx context.Context) error {
 	defer c.CloseIdle()
 	answer, err := c.Post(ctx, "/prometheus/config/v1/rules/demo", shop.Rules)
 	if err == nil && !answer.OK() {
-		err = fmt.Errorf("%d: %s", answer.Status, answer.Body)
+		err = fmt.Errorf("status %d: %s", answer.Status, answer.Body)
 	}
 	return err
 }
@@ -58,7 +58,7 @@ func (w *teams) send(ctx context.Context, tenant string, requests [][]byte) erro
 			return err
 		}
 		if !answer.OK() {
-			return fmt.Errorf("%d: %s", answer.Status, answer.Body)
+			return fmt.Errorf("status %d: %s", answer.Status, answer.Body)
 		}
 	}
 	return nil

@@ -21,7 +21,7 @@ var alerts []byte
 func OwnAlerts() ([]rulefmt.RuleGroup, error) {
 	var file rulefmt.RuleGroups
 	if err := yaml.Unmarshal(alerts, &file); err != nil {
-		return nil, fmt.Errorf("read the alerts about Duramen: %w", err)
+		return nil, fmt.Errorf("parse built-in alerting rules: %w", err)
 	}
 	for i := range file.Groups {
 		g := &file.Groups[i]

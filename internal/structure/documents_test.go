@@ -81,7 +81,7 @@ func TestDocumentedCommandsExist(t *testing.T) {
 		require.NoError(t, err)
 		code := strings.Join(append(fenced.FindAllString(string(data), -1), inline.FindAllString(string(data), -1)...), "\n")
 		for _, m := range target.FindAllStringSubmatch(code, -1) {
-			require.Regexp(t, `(?m)^`+m[1]+`:`, string(makefile), "%s says `make %s`", name, m[1])
+			require.Regexp(t, `(?m)^`+m[1]+`:`, string(makefile), "%s mentions `make %s`, which is not a target", name, m[1])
 		}
 	}
 }
@@ -115,5 +115,5 @@ func TestDocumentsNameWhatIs(t *testing.T) {
 		}
 	}
 	require.Greater(t, len(found), 200)
-	require.Empty(t, wrong, "there is no such line in the log, or no such metric")
+	require.Empty(t, wrong, "the documentation mentions log messages or metrics that do not exist")
 }

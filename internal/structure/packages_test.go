@@ -78,10 +78,10 @@ func TestEveryPackageSaysWhatItIs(t *testing.T) {
 			want = "Command " + filepath.Base(p.Dir) + " "
 		}
 		if !strings.HasPrefix(doc, want) {
-			t.Errorf("%s: the doc comment begins with %q", p.ImportPath, want)
+			t.Errorf("%s: package comment must begin with %q", p.ImportPath, want)
 		}
 		if strings.Count(doc+" ", ". ") < 2 || len(doc) < 120 {
-			t.Errorf("%s: say what it owns, what it refuses and what to read next: %s", p.ImportPath, doc)
+			t.Errorf("%s: package comment is too short; state the responsibility and the main entry points: %s", p.ImportPath, doc)
 		}
 	}
 }
@@ -134,15 +134,15 @@ func place(path string) (layer int, folder string, ok bool) {
 func TestImportsPointDownward(t *testing.T) {
 	for _, p := range ownPackages(t) {
 		layer, folder, ok := place(p.path())
-		require.True(t, ok, "%s is in no layer: add its folder to the layers of this test", p.ImportPath)
+		require.True(t, ok, "%s is not in any layer: add its directory to the layers variable", p.ImportPath)
 		for _, imported := range p.Imports {
 			if !strings.HasPrefix(imported, module+"/") {
 				continue
 			}
 			below, other, known := place(strings.TrimPrefix(imported, module+"/"))
-			require.True(t, known, "%s imports %s, which is in no layer", p.ImportPath, imported)
+			require.True(t, known, "%s imports %s, which is not in any layer", p.ImportPath, imported)
 			if layer >= below && folder != other {
-				t.Errorf("%s imports %s: imports point downward, and services do not import one another", p.ImportPath, imported)
+				t.Errorf("%s imports %s: a package may import only from lower layers, and services must not import each other", p.ImportPath, imported)
 			}
 		}
 	}
@@ -173,7 +173,7 @@ func TestModuleHasNoReplace(t *testing.T) {
 		data, err := os.ReadFile(filepath.Join(root, name))
 		require.NoError(t, err)
 		for line := range strings.Lines(string(data)) {
-			require.False(t, strings.HasPrefix(line, "replace"), "%s: %s: `go install` refuses such modules", name, line)
+			require.False(t, strings.HasPrefix(line, "replace"), "%s: %s: `go install` rejects modules with replace directives", name, line)
 		}
 	}
 }

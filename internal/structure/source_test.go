@@ -89,11 +89,11 @@ func TestLinesAndFilesStayShort(t *testing.T) {
 			n++
 			width := utf8.RuneCountInString(strings.ReplaceAll(strings.TrimRight(line, "\n"), "\t", "    "))
 			if width > limit {
-				t.Errorf("%s:%d has %d characters; %d are enough", path, n, width, limit)
+				t.Errorf("%s:%d has %d characters, limit is %d", path, n, width, limit)
 			}
 		}
 		if n > maxFile {
-			t.Errorf("%s has %d lines; give its second idea a file", path, n)
+			t.Errorf("%s has %d lines: split it by concept", path, n)
 		}
 	})
 }
@@ -126,7 +126,7 @@ func TestNothingRegistersItself(t *testing.T) {
 			switch n := n.(type) {
 			case *ast.FuncDecl:
 				if n.Recv == nil && n.Name.Name == "init" {
-					t.Errorf("%s: an init function", fset.Position(n.Pos()))
+					t.Errorf("%s: init functions are not allowed", fset.Position(n.Pos()))
 				}
 			case *ast.SelectorExpr:
 				pkg, ok := n.X.(*ast.Ident)
@@ -135,7 +135,7 @@ func TestNothingRegistersItself(t *testing.T) {
 				}
 				global := slices.Contains(forbidden[pkg.Name], n.Sel.Name) || pkg.Name == "promauto" && promauto[n.Sel.Name]
 				if global && imports(file, pkg.Name) {
-					t.Errorf("%s: %s.%s is global", fset.Position(n.Pos()), pkg.Name, n.Sel.Name)
+					t.Errorf("%s: %s.%s uses global state", fset.Position(n.Pos()), pkg.Name, n.Sel.Name)
 				}
 			}
 			return true
@@ -186,7 +186,7 @@ func TestNoPathsOfOneMachine(t *testing.T) {
 				inner := before >= 'a' && before <= 'z' || before >= 'A' && before <= 'Z' || before >= '0' && before <= '9' ||
 					strings.IndexByte("._-}/", before) >= 0
 				if !inner {
-					t.Errorf("%s names %s at byte %d", path, place, i-len(place))
+					t.Errorf("%s contains the machine-specific path %s at byte %d", path, place, i-len(place))
 				}
 			}
 		}

@@ -76,14 +76,14 @@ func (d Day) Requests(tenant string, from, to time.Time, every time.Duration) (r
 }
 
 var shopMetadata = []prompb.MetricMetadata{
-	{MetricFamilyName: "http_requests_total", Type: prompb.MetricMetadata_COUNTER, Help: "Requests that were answered, by handler and status."},
-	{MetricFamilyName: "http_request_duration_seconds", Type: prompb.MetricMetadata_HISTOGRAM, Help: "Time until a request was answered."},
-	{MetricFamilyName: "orders_total", Type: prompb.MetricMetadata_COUNTER, Help: "Orders that were paid."},
-	{MetricFamilyName: "carts", Type: prompb.MetricMetadata_GAUGE, Help: "Carts with something in them."},
-	{MetricFamilyName: "database_connections", Type: prompb.MetricMetadata_GAUGE, Help: "Connections to the database in use, of 20."},
-	{MetricFamilyName: "emails_sent_total", Type: prompb.MetricMetadata_COUNTER, Help: "Emails that were sent."},
-	{MetricFamilyName: "process_resident_memory_bytes", Type: prompb.MetricMetadata_GAUGE, Help: "Resident memory of the process."},
-	{MetricFamilyName: "shop_build_info", Type: prompb.MetricMetadata_GAUGE, Help: "The version that runs."},
+	{MetricFamilyName: "http_requests_total", Type: prompb.MetricMetadata_COUNTER, Help: "Total number of HTTP requests, by handler and status code."},
+	{MetricFamilyName: "http_request_duration_seconds", Type: prompb.MetricMetadata_HISTOGRAM, Help: "Duration of HTTP requests in seconds."},
+	{MetricFamilyName: "orders_total", Type: prompb.MetricMetadata_COUNTER, Help: "Total number of paid orders."},
+	{MetricFamilyName: "carts", Type: prompb.MetricMetadata_GAUGE, Help: "Number of non-empty shopping carts."},
+	{MetricFamilyName: "database_connections", Type: prompb.MetricMetadata_GAUGE, Help: "Number of database connections in use. The pool size is 20."},
+	{MetricFamilyName: "emails_sent_total", Type: prompb.MetricMetadata_COUNTER, Help: "Total number of emails sent."},
+	{MetricFamilyName: "process_resident_memory_bytes", Type: prompb.MetricMetadata_GAUGE, Help: "Resident memory of the process in bytes."},
+	{MetricFamilyName: "shop_build_info", Type: prompb.MetricMetadata_GAUGE, Help: "Version of the shop, as a label. The value is always 1."},
 }
 
 // counterAt returns the value of a counter t seconds after the start. The counter's rate oscillates
@@ -151,7 +151,7 @@ func (d Day) shop() (all []series) {
 }
 
 var gamesMetadata = []prompb.MetricMetadata{
-	{MetricFamilyName: "room_players", Type: prompb.MetricMetadata_GAUGE, Help: "Players in a room, by the version of their game."},
+	{MetricFamilyName: "room_players", Type: prompb.MetricMetadata_GAUGE, Help: "Number of players in a room, by client version."},
 }
 
 // gamesSeries returns the series of the Games tenant. Each room has one series, and gets a second

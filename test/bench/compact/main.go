@@ -43,7 +43,7 @@ func main() {
 
 // The performance targets for Duramen's compactor.
 const (
-	minCopied = 0.95
+	minCopied = 0.95      // fraction of chunks copied without re-encoding
 	maxMemory = 614 << 20 // 0.6 GiB
 	maxDisk   = 2.2       // multiple of the output index size
 	maxCPU    = 0.5       // fraction of the CPU time that Prometheus uses

@@ -81,7 +81,7 @@ func (c *checker) object(ctx context.Context, o bucket.Object) error {
 		return nil // These objects exist for Cortex and Mimir readers.
 	}
 	if !strings.HasPrefix(o.Key, manifest.Prefix(c.tenantID)) {
-		return fmt.Errorf("the bucket holds %s, which nobody writes", o.Key)
+		return fmt.Errorf("unexpected object %s in the bucket", o.Key)
 	}
 
 	body, err := c.b.Get(ctx, o.Key)
@@ -99,7 +99,7 @@ func (c *checker) object(ctx context.Context, o bucket.Object) error {
 		return fmt.Errorf("%s: %w", o.Key, err)
 	}
 	if manifest.Key(c.tenantID, m.Version) != o.Key {
-		return fmt.Errorf("%s holds version %d of tenant %s", o.Key, m.Version, m.Tenant)
+		return fmt.Errorf("object %s contains manifest version %d of tenant %s", o.Key, m.Version, m.Tenant)
 	}
 	c.versions = append(c.versions, m)
 	return nil
@@ -109,23 +109,23 @@ func (c *checker) object(ctx context.Context, o bucket.Object) error {
 // version must also add a block, or the size of a series index that was built later.
 func follows(before, next *manifest.Manifest) error {
 	if next.Version != before.Version+1 {
-		return fmt.Errorf("version %d follows version %d", next.Version, before.Version)
+		return fmt.Errorf("manifest version %d follows version %d", next.Version, before.Version)
 	}
 
 	added := len(next.Blocks) > len(before.Blocks)
 	for _, b := range before.Blocks {
 		kept, ok := next.Find(b.ULID)
 		if !ok {
-			return fmt.Errorf("version %d lost block %s", next.Version, b.ULID)
+			return fmt.Errorf("manifest version %d lost block %s", next.Version, b.ULID)
 		}
 		if kept.AddedVersion != b.AddedVersion || kept.MinTime != b.MinTime || kept.MaxTime != b.MaxTime {
-			return fmt.Errorf("version %d says something else of block %s", next.Version, b.ULID)
+			return fmt.Errorf("manifest version %d changes the entry of block %s", next.Version, b.ULID)
 		}
 		added = added || b.SeriesIndexBytes == 0 && kept.SeriesIndexBytes > 0
 	}
 
 	if !added {
-		return fmt.Errorf("version %d adds no block", next.Version)
+		return fmt.Errorf("manifest version %d adds no block", next.Version)
 	}
 	return nil
 }

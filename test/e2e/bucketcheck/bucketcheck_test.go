@@ -76,17 +76,17 @@ func TestCheckSeesFaults(t *testing.T) {
 		"follows version": func(t *testing.T, b bucket.Bucket) {
 			require.NoError(t, b.Delete(t.Context(), manifest.Key(tenantID, 2)))
 		},
-		"lost block":      func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), encode(t, 2, 3, 4)) },
-		"adds no block":   func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), encode(t, 2, 0)) },
-		"holds version":   func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), encode(t, 1, 0)) },
-		"decode manifest": func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), "") },
+		"lost block":                func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), encode(t, 2, 3, 4)) },
+		"adds no block":             func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), encode(t, 2, 0)) },
+		"contains manifest version": func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), encode(t, 1, 0)) },
+		"decode manifest":           func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), "") },
 		"no meta.json": func(t *testing.T, b bucket.Bucket) {
 			require.NoError(t, b.Delete(t.Context(), block.Key(tenantID, blockID(1), "meta.json")))
 		},
 		"instead of 6": func(t *testing.T, b bucket.Bucket) {
 			put(t, b, block.Key(tenantID, blockID(1), "chunks/000001"), "chunk")
 		},
-		"which nobody writ": func(t *testing.T, b bucket.Bucket) { put(t, b, tenantID+"/temp", "x") },
+		"unexpected object": func(t *testing.T, b bucket.Bucket) { put(t, b, tenantID+"/temp", "x") },
 	} {
 		b := newBucket(t)
 		damage(t, b)

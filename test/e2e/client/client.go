@@ -123,7 +123,7 @@ func (c *Client) do(req *http.Request) (Answer, error) {
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
-		return Answer{}, fmt.Errorf("read the answer: %w", err)
+		return Answer{}, fmt.Errorf("read response body: %w", err)
 	}
 	return Answer{Status: resp.StatusCode, Body: string(body), Header: resp.Header}, nil
 }
@@ -165,7 +165,7 @@ type QueryError struct {
 
 // Error returns the HTTP status, the error type and the server's message.
 func (e *QueryError) Error() string {
-	return fmt.Sprintf("query answered %d, %s: %s", e.Status, e.ErrorType, e.Text)
+	return fmt.Sprintf("query failed with status %d, %s: %s", e.Status, e.ErrorType, e.Text)
 }
 
 // Samples returns the raw samples of the series that match selector, in the range (at-lookback,
@@ -260,7 +260,7 @@ func (c *Client) Metric(ctx context.Context, name string, fragments ...string) (
 		sum, found = sum+v, true
 	}
 	if !found {
-		return 0, fmt.Errorf("no metric %s %v", name, fragments)
+		return 0, fmt.Errorf("metric %s with labels %v not found", name, fragments)
 	}
 	return sum, nil
 }
@@ -279,20 +279,20 @@ func Sort(series []Series) {
 // Both matrices must be sorted with Sort.
 func Difference(want, got []Series) string {
 	if len(want) != len(got) {
-		return fmt.Sprintf("%d series instead of %d", len(got), len(want))
+		return fmt.Sprintf("got %d series, want %d", len(got), len(want))
 	}
 	for i, w := range want {
 		name := labels.FromMap(w.Metric).String()
 		if other := labels.FromMap(got[i].Metric).String(); other != name {
-			return fmt.Sprintf("series %s instead of %s", other, name)
+			return fmt.Sprintf("got series %s, want %s", other, name)
 		}
 		for _, p := range [][2][]Point{{w.Values, got[i].Values}, {w.Histograms, got[i].Histograms}} {
 			if len(p[0]) != len(p[1]) {
-				return fmt.Sprintf("%s has %d samples instead of %d", name, len(p[1]), len(p[0]))
+				return fmt.Sprintf("series %s has %d samples, want %d", name, len(p[1]), len(p[0]))
 			}
 			for j := range p[0] {
 				if text, other := fmt.Sprint(p[0][j].T, p[0][j].V, p[0][j].H), fmt.Sprint(p[1][j].T, p[1][j].V, p[1][j].H); text != other {
-					return fmt.Sprintf("%s has %s instead of %s", name, other, text)
+					return fmt.Sprintf("series %s has sample %s, want %s", name, other, text)
 				}
 			}
 		}

@@ -109,7 +109,7 @@ func interrupted(t *testing.T, sig syscall.Signal, dst string, args ...string) {
 	require.Eventually(t, func() bool { return len(objectsIn(t, dst)) >= enough }, time.Minute, time.Millisecond)
 	require.NoError(t, cmd.Process.Signal(sig))
 	if err := cmd.Wait(); err == nil {
-		t.Logf("the copy came to its end before the signal %s", sig)
+		t.Logf("copy finished before it received signal %s", sig)
 		return
 	}
 	if sig == syscall.SIGINT {
@@ -117,7 +117,7 @@ func interrupted(t *testing.T, sig syscall.Signal, dst string, args ...string) {
 		require.Contains(t, errs.String(), "run the command again")
 	}
 	for name := range objectsIn(t, dst) {
-		require.False(t, strings.HasPrefix(name, "team-a/duramen/manifest/"), "the manifest is last: %s", name)
+		require.False(t, strings.HasPrefix(name, "team-a/duramen/manifest/"), "the manifest must be copied last: %s", name)
 	}
 }
 
@@ -128,7 +128,7 @@ func objectsIn(t *testing.T, dir string) map[string]string {
 	found := map[string]string{}
 	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {
-			return nil //nolint:nilerr // folders come and go meanwhile
+			return nil //nolint:nilerr // Directories change during the walk.
 		}
 		name, err := filepath.Rel(dir, path)
 		if err == nil && strings.HasPrefix(name, "team-") && e.Name() != "bucket-index.json.gz" {

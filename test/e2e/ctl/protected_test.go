@@ -75,7 +75,7 @@ func TestAProtectedServer(t *testing.T) {
 		failed, err := own.Metric(t.Context(), "prometheus_remote_storage_samples_failed_total", `remote_name="wrong"`)
 		return err == nil && failed > 0
 	}, 60*time.Second, 100*time.Millisecond)
-	require.Equal(t, 3, query("wrong", access...).code, "nothing was written with another password")
+	require.Equal(t, 3, query("wrong", access...).code, "no samples must be written with a wrong password")
 
 	s := query("right", access[2])
 	require.Equal(t, 1, s.code)

@@ -63,7 +63,7 @@ func TestQuery(t *testing.T) {
 	require.Contains(t, s.errors, "info: PromQL info: metric might not be a counter")
 	s = query("-fail-empty", "nothing_of_that_name")
 	require.Equal(t, said{3, "no series\n", "duramenctl query: query returned no series\n"}, s)
-	require.Equal(t, "no series\n", ctl(t, nil, "query", "-url="+n.URL, "-tenant=team-b", at, "ramp").out, "tenants do not meet")
+	require.Equal(t, "no series\n", ctl(t, nil, "query", "-url="+n.URL, "-tenant=team-b", at, "ramp").out, "tenants must be isolated")
 	s = query("ramp{")
 	require.Equal(t, 1, s.code)
 	require.Contains(t, s.errors, `duramenctl query: bad_data: invalid parameter "query": 1:6: parse error`)

@@ -108,7 +108,7 @@ func TestRulesOfPeers(t *testing.T) {
 	s = ctl(t, nil, append(args, "team-b")...)
 	require.Zero(t, s.code, s.errors)
 	s = ctl(t, nil, args...)
-	require.Equal(t, 3, s.code, "one is left out")
+	require.Equal(t, 3, s.code, "the unsupported group must be skipped")
 	require.Contains(t, s.errors, `group "aligned" of namespace "node/a": align_evaluation_time_on_interval is not supported`)
 	require.Contains(t, s.out, "tenant team-a:\n1 groups changed, 0 rejected\ntenant team-b:\n0 groups changed")
 	s = ctl(t, nil, "rules", "get", "-url="+n.URL, "-tenant=team-a", "node/a", "up")
@@ -197,7 +197,7 @@ func TestRulesOfThePast(t *testing.T) {
 	}, time.Minute, 100*time.Millisecond)
 	const interval = 30_000
 	for i, v := range highest[0].Values {
-		require.Equal(t, (state.Groups[0].At.UnixMilli()-60_000)%interval, v.T%interval, "the server's own times")
+		require.Equal(t, (state.Groups[0].At.UnixMilli()-60_000)%interval, v.T%interval, "timestamps must be aligned with the server's evaluation times")
 		require.Equal(t, rooms[0].Values[i].T, v.T)
 	}
 	// A recorded series goes stale as soon as it ends, so dependent rules do not see it during the

@@ -76,7 +76,7 @@ func open(t *testing.T, name string, args ...string) *terminal {
 		_ = syscall.Kill(-term.cmd.Process.Pid, syscall.SIGKILL)
 		<-term.done
 		if t.Failed() {
-			t.Logf("%s said:\n%s", name, term.text())
+			t.Logf("output of %s:\n%s", name, term.text())
 		}
 	})
 	return term
@@ -94,7 +94,7 @@ func (term *terminal) await(t *testing.T, what string) {
 	require.Eventually(t, func() bool {
 		select {
 		case <-term.done:
-			t.Errorf("ended before it said %q", what)
+			t.Errorf("command exited before it printed %q", what)
 			return true
 		default:
 			return strings.Contains(term.text(), what)
@@ -108,7 +108,7 @@ func (term *terminal) interrupt(t *testing.T) {
 	select {
 	case <-term.done:
 	case <-time.After(timeout):
-		t.Fatal("does not end on Ctrl-C")
+		t.Fatal("command did not exit after Ctrl-C")
 	}
 }
 
@@ -136,7 +136,7 @@ func TestMakeDemo(t *testing.T) {
 	require.NoError(t, err)
 	duramen, prometheus := freeAddress(t), freeAddress(t)
 	term := open(t, "make", "demo", "DEMOARGS=-duramen="+duramen+" -prometheus="+prometheus)
-	term.await(t, "Ctrl-C stops both")
+	term.await(t, "Press Ctrl-C to stop both servers")
 	text := term.text()
 
 	asked := regexp.MustCompile(`curl -s '(http://[^']+)'\n +(\{.*\})\n`).FindStringSubmatch(text)
@@ -186,7 +186,7 @@ func TestMakeDemo(t *testing.T) {
 func TestTheDemoEndsWithItsServers(t *testing.T) {
 	dir, demo := filepath.Join(t.TempDir(), "kept"), build(t)
 	term := open(t, demo, "-bin="+binaries(t), "-dir="+dir, "-duramen="+freeAddress(t), "-prometheus="+freeAddress(t))
-	term.await(t, "Ctrl-C stops both")
+	term.await(t, "Press Ctrl-C to stop both servers")
 	require.Contains(t, term.text(), dir+", kept;")
 	for _, pid := range processesIn(t, dir) {
 		name, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
@@ -199,7 +199,7 @@ func TestTheDemoEndsWithItsServers(t *testing.T) {
 	exit := (*exec.ExitError)(nil)
 	require.ErrorAs(t, term.err, &exit)
 	require.Equal(t, 1, exit.ExitCode())
-	require.Contains(t, term.text(), "prometheus ended by itself; the end of its log:")
+	require.Contains(t, term.text(), "prometheus exited unexpectedly; last log output:")
 	require.Empty(t, processesIn(t, dir))
 	require.FileExists(t, filepath.Join(dir, "duramen", "log"))
 }
@@ -213,7 +213,7 @@ func TestTheDemoSaysWhatIsWrong(t *testing.T) {
 	defer l.Close()
 	for says, args := range map[string][]string{
 		"Duramen cannot listen: listen tcp " + l.Addr().String() + ": bind: address already in use": {"-duramen=" + l.Addr().String()},
-		"run `make demo`, which builds it": {"-bin=" + t.TempDir(), "-duramen=" + freeAddress(t), "-prometheus=" + freeAddress(t)},
+		"run `make demo` to build it": {"-bin=" + t.TempDir(), "-duramen=" + freeAddress(t), "-prometheus=" + freeAddress(t)},
 	} {
 		term := open(t, demo, args...)
 		<-term.done

@@ -112,7 +112,7 @@ func startCompose(t *testing.T, members map[string][]string) {
 	}
 	for name, c := range clients {
 		require.Eventually(t, func() bool { return active(ctx, t, c) == 3 }, 30*time.Second, 10*time.Millisecond,
-			"%s knows of three", name)
+			"%s must see three active ring members", name)
 	}
 	raw, err := (&prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
 		Labels:  []prompb.Label{{Name: "__name__", Value: "composed"}},

@@ -102,7 +102,7 @@ func requireKnownMetrics(t *testing.T, known map[string]bool, where, expr string
 			require.NotEmpty(t, s.Name, where)
 			own := strings.HasPrefix(s.Name, "duramen_") || s.Name == "up"
 			runtime := strings.HasPrefix(s.Name, "go_") || strings.HasPrefix(s.Name, "process_")
-			require.True(t, own && known[s.Name] || runtime, "%s: there is no metric %s", where, s.Name)
+			require.True(t, own && known[s.Name] || runtime, "%s: unknown metric %s", where, s.Name)
 		}
 		return nil
 	})
@@ -121,7 +121,7 @@ func TestDashboardsNameMetricsThatExist(t *testing.T) {
 			for x := range p.GridPos.W {
 				for y := range p.GridPos.H {
 					cell := [2]int{p.GridPos.X + x, p.GridPos.Y + y}
-					require.Empty(t, places[cell], "%s lies on another", where)
+					require.Empty(t, places[cell], "%s overlaps another panel", where)
 					places[cell] = p.Title
 				}
 			}
@@ -174,7 +174,7 @@ func TestDashboardsAreAnswered(t *testing.T) {
 				}
 			}
 		}
-		require.Less(t, len(silent), len(d.Panels)/4, "%s: most panels show something on an idle server, not %v", file, silent)
+		require.Less(t, len(silent), len(d.Panels)/4, "%s: too many panels are empty on an idle server: %v", file, silent)
 	}
 }
 

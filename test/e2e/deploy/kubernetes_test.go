@@ -86,7 +86,7 @@ func TestKubernetesManifests(t *testing.T) {
 	for _, o := range objects {
 		if want := selected(t, o); want != nil {
 			matches := slices.ContainsFunc(slices.Collect(maps.Values(pods)), func(l map[string]string) bool { return contains(l, want) })
-			require.True(t, matches, "%s %s selects %v, and no pod has that", o.Kind, o.Metadata.Name, want)
+			require.True(t, matches, "%s %s has selector %v, which matches no pod", o.Kind, o.Metadata.Name, want)
 		}
 		if o.Kind != "Deployment" && o.Kind != "StatefulSet" {
 			continue
@@ -99,11 +99,11 @@ func TestKubernetesManifests(t *testing.T) {
 				others++
 			}
 		}
-		require.Equal(t, 1, others, "%s selects the pods of others", name)
+		require.Equal(t, 1, others, "the selector of %s must match only its own pods", name)
 		if o.Kind == "StatefulSet" {
 			require.True(t, services[o.Spec.ServiceName], name)
 		}
-		require.Equal(t, new(bool), spec.EnableServiceLinks, "%s: DURAMEN_… of a service is no setting", name)
+		require.Equal(t, new(bool), spec.EnableServiceLinks, "%s: service links must be disabled, because their DURAMEN_* variables are not settings", name)
 		require.True(t, spec.SecurityContext.RunAsNonRoot, name)
 		c := spec.Containers[0]
 		require.True(t, c.SecurityContext.ReadOnlyRootFilesystem, name)
@@ -116,7 +116,7 @@ func TestKubernetesManifests(t *testing.T) {
 				value = name + "-0"
 			case e.Name == "DURAMEN_RING_INSTANCE_ZONE":
 				zones[value] = true
-				require.Equal(t, "OnDelete", o.Spec.UpdateStrategy.Type, "%s: the zones restart one after another", name)
+				require.Equal(t, "OnDelete", o.Spec.UpdateStrategy.Type, "%s: zones must be restarted one at a time", name)
 			}
 			if strings.HasPrefix(e.Name, "DURAMEN_") {
 				environment = append(environment, e.Name+"="+value)

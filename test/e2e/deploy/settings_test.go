@@ -28,7 +28,7 @@ func tool(t *testing.T, name string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)
 	if err != nil {
-		t.Skipf("%s is not installed here", name)
+		t.Skipf("%s is not installed", name)
 	}
 	return path
 }

@@ -18,10 +18,10 @@ var ulidText = regexp.MustCompile(`^[0-9A-HJKMNP-TV-Z]{26}$`)
 func matchJSON(want, got string) string {
 	var w, g any
 	if err := json.Unmarshal([]byte(want), &w); err != nil {
-		return fmt.Sprintf("the page has no JSON: %v", err)
+		return fmt.Sprintf("expected output on the page is not valid JSON: %v", err)
 	}
 	if err := json.Unmarshal([]byte(got), &g); err != nil {
-		return fmt.Sprintf("the answer is no JSON: %v: %s", err, got)
+		return fmt.Sprintf("response is not valid JSON: %v: %s", err, got)
 	}
 	return matchValue("", w, g)
 }
@@ -57,7 +57,7 @@ func matchValue(path string, want, got any) string {
 			return ""
 		}
 	}
-	return fmt.Sprintf("%s is %v instead of %v", path, got, want)
+	return fmt.Sprintf("%s is %v, want %v", path, got, want)
 }
 
 func matchObject(path string, want, got map[string]any) string {
@@ -75,7 +75,7 @@ func matchObject(path string, want, got map[string]any) string {
 	}
 	for name := range got {
 		if _, ok := want[name]; !ok && !more {
-			return fmt.Sprintf("%s.%s is not on the page", path, name)
+			return fmt.Sprintf("%s.%s is not documented on the page", path, name)
 		}
 	}
 	return ""
@@ -89,7 +89,7 @@ func matchArray(path string, want, got []any) string {
 		want = want[:len(want)-1]
 	}
 	if len(got) < len(want) || len(got) > len(want) && !more {
-		return fmt.Sprintf("%s has %d elements instead of %d", path, len(got), len(want))
+		return fmt.Sprintf("%s has %d elements, want %d", path, len(got), len(want))
 	}
 	for i, w := range want {
 		if d := matchValue(fmt.Sprintf("%s[%d]", path, i), w, got[i]); d != "" {
@@ -117,5 +117,5 @@ func matchText(want, got string) string {
 	if regexp.MustCompile(b.String()).MatchString(got) {
 		return ""
 	}
-	return fmt.Sprintf("the answer is\n%s\ninstead of\n%s", got, want)
+	return fmt.Sprintf("got output:\n%s\nwant:\n%s", got, want)
 }

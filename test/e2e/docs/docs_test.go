@@ -97,7 +97,7 @@ func runPage(t *testing.T, p *page) {
 			checkYAML(t, at, b)
 		case "mermaid", "alloy", "promql", "":
 		default:
-			t.Errorf("%s: nobody checks blocks of %q", at, b.language)
+			t.Errorf("%s: no check is defined for code blocks in language %q", at, b.language)
 		}
 		ran = ran && i+1 < len(p.blocks) && p.blocks[i+1].follows
 	}

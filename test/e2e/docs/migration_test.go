@@ -42,7 +42,7 @@ func (s *story) migrated(tenant string, n int) {
 		}
 		have = len(series)
 		return have == n
-	}, 60*time.Second, 50*time.Millisecond, "of %d series", n)
+	}, 60*time.Second, 50*time.Millisecond, "want %d series after the migration", n)
 }
 
 func TestFromCortex(t *testing.T) {

@@ -44,9 +44,9 @@ func TestDamagedLog(t *testing.T) {
 	warning := ""
 	s.warned = func(text string) { warning = text }
 	have := s.values()
-	require.Greater(t, len(have), 30, "before and behind the damage")
+	require.Greater(t, len(have), 30, "samples before and after the corruption must survive")
 	require.Eventually(t, func() bool { s.values(); return warning != "" }, 30*time.Second, 50*time.Millisecond,
-		"the manifest is told, and queries say it")
+		"queries must warn about the data loss recorded in the manifest")
 	require.Contains(t, warning, "may be missing: they were lost")
 	require.Less(t, len(have), 60)
 	s.write(3)
@@ -130,7 +130,7 @@ func TestUpgrade(t *testing.T) {
 	s := tell(t, "upgrade")
 	s.node("")
 	s.write(20)
-	require.Equal(t, "configuration is valid\n", s.step(), "while the old one runs")
+	require.Equal(t, "configuration is valid\n", s.step(), "the configuration check must work while the old version is running")
 	s.stop()
 	s.node("")
 	s.requireAll(20)
@@ -174,10 +174,10 @@ func TestDeletion(t *testing.T) {
 	s.requireAll(15)
 	list := s.step()
 	require.Contains(t, list, `"match":["m"]`)
-	require.Empty(t, s.values(), "in memory and in the bucket")
+	require.Empty(t, s.values(), "samples must be deleted from both the head and the bucket")
 	s.stop()
 	s.node("")
-	require.Empty(t, s.values(), "also after a restart, from the first query on")
+	require.Empty(t, s.values(), "the deletion must apply to the first query after a restart")
 	s.write(2)
-	require.Empty(t, s.values(), "written afterwards, of deleted times")
+	require.Empty(t, s.values(), "samples written later into the deleted range must be hidden")
 }

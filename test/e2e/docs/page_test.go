@@ -71,13 +71,13 @@ func readPage(path, name string) (*page, error) {
 			}
 		case trimmed != "":
 			if next != (block{}) {
-				return nil, fmt.Errorf("%s:%d: the comment above belongs right above a block", name, n)
+				return nil, fmt.Errorf("%s:%d: the preceding directive must be directly above a code block", name, n)
 			}
 			quiet = false
 		}
 	}
 	if open {
-		return nil, fmt.Errorf("%s:%d: the block does not end", name, next.line)
+		return nil, fmt.Errorf("%s:%d: unterminated code block", name, next.line)
 	}
 	return p, nil
 }
@@ -89,7 +89,7 @@ func (p *page) direct(next *block, comment string) error {
 	if m == nil {
 		for _, word := range []string{"not run", "not compared", "seeded", "run in"} {
 			if strings.Contains(comment, word) {
-				return fmt.Errorf("%s: write it as <!-- %s: … --> with a reason, in one line", comment, word)
+				return fmt.Errorf("malformed directive %s: must be one line of the form <!-- %s: … -->", comment, word)
 			}
 		}
 		return nil
@@ -104,7 +104,7 @@ func (p *page) direct(next *block, comment string) error {
 	case "seeded":
 		s := seedText.FindStringSubmatch(m[2])
 		if s == nil {
-			return fmt.Errorf("%s: write tenant, series and value", comment)
+			return fmt.Errorf("malformed directive %s: must contain a tenant, a series and a value", comment)
 		}
 		p.seeds = append(p.seeds, seed{s[1], s[2], s[3]})
 	}

@@ -73,7 +73,7 @@ func tellOf(t *testing.T, page, name string) *story {
 		require.NoError(t, os.Symlink(path, filepath.Join(s.dir, "bin", name)))
 	}
 	t.Cleanup(func() {
-		require.Empty(t, s.steps, "steps of the page that the story does not take")
+		require.Empty(t, s.steps, "the test did not run all steps of the documented procedure")
 		if s.duramen != nil {
 			processtest.End(t, s.duramen)
 		}
@@ -120,7 +120,7 @@ func (s *story) config(replace ...string) string {
 
 func (s *story) next(language string, replace ...string) block {
 	s.t.Helper()
-	require.NotEmpty(s.t, s.steps, "the story takes more steps than the page")
+	require.NotEmpty(s.t, s.steps, "the test runs more steps than the page documents")
 	b := s.steps[0]
 	require.Equal(s.t, language, b.language)
 	s.steps = s.steps[1:]

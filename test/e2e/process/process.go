@@ -94,7 +94,7 @@ func StartReady(ctx context.Context, spec Spec) (*Process, time.Duration, error)
 	}
 	if err := p.WaitReady(ctx); err != nil {
 		p.Kill()
-		return nil, 0, fmt.Errorf("%w; the end of its log:\n%s", err, p.LogTail(4000))
+		return nil, 0, fmt.Errorf("%w; last log output:\n%s", err, p.LogTail(4000))
 	}
 	return p, time.Since(begin), nil
 }
@@ -115,7 +115,7 @@ func (p *Process) WaitReady(ctx context.Context) error {
 		case <-ctx.Done():
 			return fmt.Errorf("%s is not ready: %w", p.Name, ctx.Err())
 		case <-p.done:
-			return fmt.Errorf("%s ended before it was ready: %w", p.Name, p.err)
+			return fmt.Errorf("%s exited before it was ready: %w", p.Name, p.err)
 		case <-time.After(pollEvery):
 		}
 	}
@@ -160,7 +160,7 @@ func (p *Process) Terminate(timeout time.Duration) error {
 		return p.err
 	case <-time.After(timeout):
 		p.Kill()
-		return fmt.Errorf("%s did not end within %s of SIGTERM", p.Name, timeout)
+		return fmt.Errorf("%s did not exit within %s of SIGTERM", p.Name, timeout)
 	}
 }
 
@@ -265,7 +265,7 @@ func Tool(name string) (string, error) {
 	}
 	path := filepath.Join(root, "bin", name)
 	if _, err := os.Stat(path); err != nil {
-		return "", fmt.Errorf("%w: run `make tools`; for Thanos and Cortex `make peers`, for VictoriaMetrics `make victoriametrics`",
+		return "", fmt.Errorf("%w: run `make tools`, or `make peers` for Thanos and Cortex, or `make victoriametrics` for VictoriaMetrics",
 			err)
 	}
 	return path, nil

@@ -36,10 +36,10 @@ func End(t testing.TB, p *process.Process) {
 	t.Helper()
 	p.Kill()
 	for _, fault := range p.Faults() {
-		t.Errorf("the log of %s says:\n%s", p.Name, fault)
+		t.Errorf("%s logged a data race or crash:\n%s", p.Name, fault)
 	}
 	if t.Failed() {
-		t.Logf("the end of the log of %s:\n%s", p.Name, p.LogTail(4000))
+		t.Logf("last log output of %s:\n%s", p.Name, p.LogTail(4000))
 	}
 }
 

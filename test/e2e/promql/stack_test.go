@@ -117,7 +117,7 @@ func (s *stack) Close() error {
 }
 
 // StartTime implements storage.Storage. The test scripts never call it.
-func (*stack) StartTime() (int64, error) { return 0, errors.New("not asked for by scripts") }
+func (*stack) StartTime() (int64, error) { return 0, errors.New("StartTime is not implemented") }
 
 // Appender implements storage.Storage. The test scripts use AppenderV2 instead.
 func (*stack) Appender(context.Context) storage.Appender {
@@ -202,7 +202,7 @@ func (s *stack) push(samples []loaded) error {
 	w := httptest.NewRecorder()
 	s.write.ServeHTTP(w, r)
 	if w.Code/100 != 2 {
-		return fmt.Errorf("remote write answered %d: %s", w.Code, w.Body)
+		return fmt.Errorf("remote write failed with status %d: %s", w.Code, w.Body)
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // skippedByDefault maps each upstream script that needs start timestamps to the reason for skipping
 // it. No script is skipped if start timestamps are enabled.
 var skippedByDefault = map[string]string{
-	"testdata/start_timestamps.test": "start timestamps are counted and dropped by default, as a default Prometheus does",
+	"testdata/start_timestamps.test": "start timestamps are dropped by default, as in Prometheus",
 }
 
 // suite wraps testing.T to skip selected upstream scripts and to count the scripts that run.
@@ -49,7 +49,7 @@ func TestUpstreamSuite(t *testing.T) {
 	all := 0
 	t.Run("start timestamps", func(t *testing.T) { all = runSuite(t, true, nil) })
 	t.Run("default", func(t *testing.T) {
-		require.Equal(t, all, runSuite(t, false, skippedByDefault)+len(skippedByDefault), "a skipped script exists")
+		require.Equal(t, all, runSuite(t, false, skippedByDefault)+len(skippedByDefault), "every skipped script must exist")
 	})
 }
 
@@ -67,6 +67,6 @@ func runSuite(t *testing.T, startTimestamps bool, skipped map[string]string) (ra
 	promqltest.RunBuiltinTestsWithStorage(suite{t, skipped, &ran}, q.Engine, func(t testing.TB) storage.Storage {
 		return newStack(t, startTimestamps, &reads)
 	})
-	require.Positive(t, reads.Load(), "no chunk was read from the bucket: the suite saw one tier only")
+	require.Positive(t, reads.Load(), "no chunk was read from the bucket, so the suite covered only the head")
 	return ran
 }
