@@ -29,11 +29,11 @@ import (
 )
 
 const (
-	sameSignal   = time.Second
-	startTimeout = 2 * time.Minute
-	stopTimeout  = 30 * time.Second
-	pollEvery    = 200 * time.Millisecond
-	scrapeEvery  = 15 * time.Second
+	duplicateSignalWindow = time.Second
+	startTimeout          = 2 * time.Minute
+	stopTimeout           = 30 * time.Second
+	pollInterval          = 200 * time.Millisecond
+	scrapeInterval        = 15 * time.Second
 )
 
 //go:embed prometheus.yml
@@ -45,7 +45,7 @@ func main() {
 	// Restore the default signal handling, so that a second signal exits immediately. The kernel
 	// then kills the servers. Wait a moment first, because one Ctrl-C can arrive twice: once for
 	// the process and once for its group.
-	context.AfterFunc(ctx, func() { time.AfterFunc(sameSignal, stop) })
+	context.AfterFunc(ctx, func() { time.AfterFunc(duplicateSignalWindow, stop) })
 	if err := run(ctx, os.Args[1:], os.Stdout); err != nil && !errors.Is(err, flag.ErrHelp) {
 		fmt.Fprintln(os.Stderr, "demo:", err)
 		os.Exit(1)
@@ -55,10 +55,10 @@ func main() {
 // demo holds the state of a running demo. The servers are in start order, and each server writes to
 // the servers started before it.
 type demo struct {
-	binaries, dir string
-	out           io.Writer
-	servers       []*process.Process
-	teams         sync.WaitGroup
+	binDir, dir string
+	out         io.Writer
+	servers     []*process.Process
+	background  sync.WaitGroup
 }
 
 func run(ctx context.Context, args []string, out io.Writer) (err error) {
@@ -69,7 +69,7 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 
 	d := &demo{out: out}
 	f := flag.NewFlagSet("demo", flag.ContinueOnError)
-	f.StringVar(&d.binaries, "bin", root+"/bin", "Directory that contains the duramen and prometheus binaries.")
+	f.StringVar(&d.binDir, "bin", root+"/bin", "Directory that contains the duramen and prometheus binaries.")
 	duramen := f.String("duramen", "127.0.0.1:9009", "Listen address of Duramen, as host:port. If the flag is not set and the default port is in use, a free port is chosen.")
 	prometheus := f.String("prometheus", "127.0.0.1:9090", "Listen address of Prometheus, as host:port. If the flag is not set and the default port is in use, a free port is chosen.")
 	f.StringVar(&d.dir, "dir", "", "Data directory, which is kept on exit. If empty, a temporary directory is used and removed on exit.")
@@ -80,16 +80,16 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 		return fmt.Errorf("unexpected argument %q", f.Arg(0))
 	}
 
-	chosen := map[string]bool{}
-	f.Visit(func(f *flag.Flag) { chosen[f.Name] = true })
-	if err := errors.Join(settle(duramen, "Duramen", chosen["duramen"], out),
-		settle(prometheus, "Prometheus", chosen["prometheus"], out)); err != nil {
+	explicit := map[string]bool{}
+	f.Visit(func(f *flag.Flag) { explicit[f.Name] = true })
+	if err := errors.Join(ensureFreeAddress(duramen, "Duramen", explicit["duramen"], out),
+		ensureFreeAddress(prometheus, "Prometheus", explicit["prometheus"], out)); err != nil {
 		return err
 	}
 
-	fate := "kept"
+	dirNote := "kept"
 	if d.dir == "" {
-		fate = "removed on exit"
+		dirNote = "removed on exit"
 		if d.dir, err = os.MkdirTemp("", "duramen-demo-*"); err != nil {
 			return err
 		}
@@ -97,9 +97,9 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 	}
 	defer func() { err = errors.Join(err, d.stop()) }() // runs before the directory is removed
 
-	ctx, end := context.WithCancelCause(ctx)
-	defer end(nil)
-	err = d.show(ctx, end, root, *duramen, *prometheus, fate)
+	ctx, cancelDemo := context.WithCancelCause(ctx)
+	defer cancelDemo(nil)
+	err = d.launch(ctx, cancelDemo, root, *duramen, *prometheus, dirNote)
 	if err == nil {
 		<-ctx.Done()
 		err = context.Cause(ctx)
@@ -113,12 +113,12 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 // ensureFreeAddress checks that *address is available for listening. If the address is in use and
 // was set explicitly, it returns an error. If a default address is in use, it replaces *address
 // with a free port.
-func settle(address *string, server string, chosen bool, out io.Writer) error {
+func ensureFreeAddress(address *string, server string, explicit bool, out io.Writer) error {
 	l, err := (&net.ListenConfig{}).Listen(context.Background(), "tcp", *address)
 	switch {
 	case err == nil:
 		return l.Close()
-	case chosen:
+	case explicit:
 		return fmt.Errorf("%s cannot listen: %w", server, err)
 	}
 
@@ -131,7 +131,7 @@ func settle(address *string, server string, chosen bool, out io.Writer) error {
 
 // launch starts both servers and loads the example data. It waits until a query returns the samples
 // that Prometheus scraped, and then prints usage instructions.
-func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, duramen, prometheus, fate string) error {
+func (d *demo) launch(ctx context.Context, cancelDemo context.CancelCauseFunc, root, duramen, prometheus, dirNote string) error {
 	running := ctx
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -143,23 +143,23 @@ func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, dura
 		return err
 	}
 
-	told := newTeams(node.URL, time.Now())
+	writer := newScenarioWriter(node.URL, time.Now())
 	if _, err := os.Stat(node.Dir); err == nil {
-		told.written = time.Now() // The directory is from an earlier run and already contains the history.
-	} else if err := d.past(ctx, node, told); err != nil {
+		writer.written = time.Now() // The directory is from an earlier run and already contains the history.
+	} else if err := d.loadHistory(ctx, node, writer); err != nil {
 		return err
 	}
 
-	if err := d.start(ctx, end, node); err != nil {
+	if err := d.start(ctx, cancelDemo, node); err != nil {
 		return err
 	}
-	if err := told.write(ctx, time.Now(), scrapeEvery); err != nil {
+	if err := writer.write(ctx, time.Now(), scrapeInterval); err != nil {
 		return err
 	}
-	if err := told.watch(ctx); err != nil {
+	if err := writer.storeRules(ctx); err != nil {
 		return fmt.Errorf("store rules: %w", err)
 	}
-	d.teams.Go(func() { end(told.live(running)) })
+	d.background.Go(func() { cancelDemo(writer.writeContinuously(running)) })
 	fmt.Fprintf(d.out, `
   %[1]s/?tenant=%[2]s         metrics of a web shop with a latency problem
   %[1]s/alerts?tenant=%[2]s   the shop's firing alerts
@@ -180,20 +180,20 @@ func (d *demo) show(ctx context.Context, end context.CancelCauseFunc, root, dura
 	if err != nil {
 		return err
 	}
-	if err := d.start(ctx, end, scraper); err != nil {
+	if err := d.start(ctx, cancelDemo, scraper); err != nil {
 		return err
 	}
 
 	const query = "/prometheus/api/v1/query?query=up"
 	c := client.Duramen("http://"+duramen, "")
 	defer c.CloseIdle()
-	var answer client.Answer
-	for strings.Count(answer.Body, `,"1"]`) < 2 { // until up is 1 for both targets
+	var resp client.Answer
+	for strings.Count(resp.Body, `,"1"]`) < 2 { // until up is 1 for both targets
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("wait for samples from both scrape targets: %w; last response: %s", context.Cause(ctx), answer.Body)
-		case <-time.After(pollEvery):
-			answer, _ = c.Get(ctx, query)
+			return fmt.Errorf("wait for samples from both scrape targets: %w; last response: %s", context.Cause(ctx), resp.Body)
+		case <-time.After(pollInterval):
+			resp, _ = c.Get(ctx, query)
 		}
 	}
 
@@ -217,7 +217,7 @@ Grafana     add a data source of type Prometheus with this URL: %[1]s/prometheus
 Alerts      %[2]s/api/v1/rules lists the alerts from deploy/prometheus/alerts.yml
 
 Press Ctrl-C to stop both servers.
-`, c.BaseURL, "http://"+prometheus, d.dir, fate, c.BaseURL+query, strings.TrimSpace(answer.Body))
+`, c.BaseURL, "http://"+prometheus, d.dir, dirNote, c.BaseURL+query, strings.TrimSpace(resp.Body))
 	return nil
 }
 
@@ -225,7 +225,7 @@ Press Ctrl-C to stop both servers.
 // does not receive the terminal's Ctrl-C, because Prometheus must be stopped before Duramen.
 func (d *demo) spec(name, address, ready string, args ...string) (process.Spec, error) {
 	spec := process.Spec{
-		Name: name, Binary: filepath.Join(d.binaries, name), Dir: filepath.Join(d.dir, name), URL: "http://" + address, Ready: ready,
+		Name: name, Binary: filepath.Join(d.binDir, name), Dir: filepath.Join(d.dir, name), URL: "http://" + address, Ready: ready,
 		Args: args, OwnGroup: true,
 	}
 	if _, err := os.Stat(spec.Binary); err != nil {
@@ -237,17 +237,17 @@ func (d *demo) spec(name, address, ready string, args ...string) (process.Spec, 
 // loadHistory starts Duramen, writes the samples from before the incident, and stops Duramen again.
 // The web UI reports series growth since server startup, so the history must be loaded by an
 // earlier process.
-func (d *demo) past(ctx context.Context, spec process.Spec, told *teams) error {
+func (d *demo) loadHistory(ctx context.Context, spec process.Spec, writer *scenarioWriter) error {
 	p, _, err := process.StartReady(ctx, spec)
 	if err != nil {
 		return err
 	}
-	return errors.Join(told.past(ctx), p.Terminate(stopTimeout))
+	return errors.Join(writer.writeHistory(ctx), p.Terminate(stopTimeout))
 }
 
 // start starts a server and waits until it is ready. If the server exits later, cancelDemo is
 // called with an error.
-func (d *demo) start(ctx context.Context, end context.CancelCauseFunc, spec process.Spec) error {
+func (d *demo) start(ctx context.Context, cancelDemo context.CancelCauseFunc, spec process.Spec) error {
 	p, _, err := process.StartReady(ctx, spec)
 	if err != nil {
 		return err
@@ -255,7 +255,7 @@ func (d *demo) start(ctx context.Context, end context.CancelCauseFunc, spec proc
 	d.servers = append(d.servers, p)
 	go func() {
 		<-p.Done()
-		end(fmt.Errorf("%s exited unexpectedly; last log output:\n%s", spec.Name, p.LogTail(2000)))
+		cancelDemo(fmt.Errorf("%s exited unexpectedly; last log output:\n%s", spec.Name, p.LogTail(2000)))
 	}()
 	return nil
 }
@@ -263,7 +263,7 @@ func (d *demo) start(ctx context.Context, end context.CancelCauseFunc, spec proc
 // stop terminates the servers in reverse start order, so that the last samples from Prometheus
 // still reach Duramen.
 func (d *demo) stop() (err error) {
-	d.teams.Wait()
+	d.background.Wait()
 	for _, p := range slices.Backward(d.servers) {
 		select {
 		case <-p.Done():

@@ -8,25 +8,25 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestATakenDefaultIsReplacedAndAChoiceIsNot(t *testing.T) {
+func TestEnsureFreeAddressReplacesOnlyDefaults(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
 	taken := l.Addr().String()
 
-	var said bytes.Buffer
+	var out bytes.Buffer
 	address := taken
-	require.NoError(t, settle(&address, "Duramen", false, &said))
+	require.NoError(t, ensureFreeAddress(&address, "Duramen", false, &out))
 	require.NotEqual(t, taken, address)
-	require.Equal(t, taken+" is in use by another process, so Duramen uses "+address+".\n", said.String())
+	require.Equal(t, taken+" is in use by another process, so Duramen uses "+address+".\n", out.String())
 
-	said.Reset()
+	out.Reset()
 	free := address
-	require.NoError(t, settle(&free, "Duramen", false, &said))
+	require.NoError(t, ensureFreeAddress(&free, "Duramen", false, &out))
 	require.Equal(t, address, free)
-	require.Empty(t, said.String())
+	require.Empty(t, out.String())
 
-	require.ErrorContains(t, settle(&taken, "Duramen", true, &said), "address already in use")
-	wrong := "9009"
-	require.Error(t, settle(&wrong, "Duramen", true, &said))
+	require.ErrorContains(t, ensureFreeAddress(&taken, "Duramen", true, &out), "address already in use")
+	invalid := "9009"
+	require.Error(t, ensureFreeAddress(&invalid, "Duramen", true, &out))
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestOwnAlertsAreAllThatCanFireFromWithin(t *testing.T) {
+func TestSelfMonitoringAlertsOmitOnlyDuramenDown(t *testing.T) {
 	groups, err := OwnAlerts()
 	require.NoError(t, err)
 	own := 0

@@ -12,26 +12,26 @@ import (
 )
 
 var (
-	link    = regexp.MustCompile(`\]\(([^)\s]+)(?:\s+"[^"]*")?\)`)
-	fenced  = regexp.MustCompile("(?ms)^[ \t]*```.*?^[ \t]*```")
-	inline  = regexp.MustCompile("`[^`\n]*`")
-	heading = regexp.MustCompile(`(?m)^#+ +(.+?)\s*$`)
-	target  = regexp.MustCompile(`\bmake ([a-z0-9]+)\b`)
-	logLine = regexp.MustCompile("\\blogs? (?:of the server )?(?:says |says why \\(|for )?`([^`]+)`")
-	metric  = regexp.MustCompile(`\bduramen_[a-z0-9_]*[a-z0-9]\b`)
-	joined  = regexp.MustCompile(`" \+\s+"`)
-	space   = regexp.MustCompile(`\s+`)
+	linkPattern         = regexp.MustCompile(`\]\(([^)\s]+)(?:\s+"[^"]*")?\)`)
+	fencedBlockPattern  = regexp.MustCompile("(?ms)^[ \t]*```.*?^[ \t]*```")
+	inlineCodePattern   = regexp.MustCompile("`[^`\n]*`")
+	headingPattern      = regexp.MustCompile(`(?m)^#+ +(.+?)\s*$`)
+	makeTargetPattern   = regexp.MustCompile(`\bmake ([a-z0-9]+)\b`)
+	logMessagePattern   = regexp.MustCompile("\\blogs? (?:of the server )?(?:says |says why \\(|for )?`([^`]+)`")
+	metricPattern       = regexp.MustCompile(`\bduramen_[a-z0-9_]*[a-z0-9]\b`)
+	stringConcatPattern = regexp.MustCompile(`" \+\s+"`)
+	whitespacePattern   = regexp.MustCompile(`\s+`)
 )
 
 // TestRelativeLinksResolve checks that each relative link in a Markdown file refers to an existing
 // file, and that its anchor matches a heading in that file.
-func TestLinksLeadSomewhere(t *testing.T) {
-	files(t, func(file string, data []byte) {
+func TestRelativeLinksResolve(t *testing.T) {
+	forEachFile(t, func(file string, data []byte) {
 		if !strings.HasSuffix(file, ".md") {
 			return
 		}
-		text := inline.ReplaceAllString(fenced.ReplaceAllString(string(data), ""), "")
-		for _, m := range link.FindAllStringSubmatch(text, -1) {
+		text := inlineCodePattern.ReplaceAllString(fencedBlockPattern.ReplaceAllString(string(data), ""), "")
+		for _, m := range linkPattern.FindAllStringSubmatch(text, -1) {
 			if strings.Contains(m[1], "://") || strings.HasPrefix(m[1], "mailto:") {
 				continue
 			}
@@ -55,7 +55,7 @@ func TestLinksLeadSomewhere(t *testing.T) {
 // anchors returns the anchor names of the headings in a Markdown document.
 func anchors(text string) []string {
 	var names []string
-	for _, m := range heading.FindAllStringSubmatch(fenced.ReplaceAllString(text, ""), -1) {
+	for _, m := range headingPattern.FindAllStringSubmatch(fencedBlockPattern.ReplaceAllString(text, ""), -1) {
 		name := strings.Map(func(r rune) rune {
 			switch {
 			case r == ' ' || r == '-':
@@ -73,14 +73,14 @@ func anchors(text string) []string {
 
 // TestDocumentedMakeTargetsExist checks that the Makefile defines each make target that the main
 // documents mention.
-func TestDocumentedCommandsExist(t *testing.T) {
+func TestDocumentedMakeTargetsExist(t *testing.T) {
 	makefile, err := os.ReadFile(filepath.Join(root, "Makefile"))
 	require.NoError(t, err)
 	for _, name := range []string{"README.md", "CONTRIBUTING.md", "docs/benchmarks.md"} {
 		data, err := os.ReadFile(filepath.Join(root, name))
 		require.NoError(t, err)
-		code := strings.Join(append(fenced.FindAllString(string(data), -1), inline.FindAllString(string(data), -1)...), "\n")
-		for _, m := range target.FindAllStringSubmatch(code, -1) {
+		code := strings.Join(append(fencedBlockPattern.FindAllString(string(data), -1), inlineCodePattern.FindAllString(string(data), -1)...), "\n")
+		for _, m := range makeTargetPattern.FindAllStringSubmatch(code, -1) {
 			require.Regexp(t, `(?m)^`+m[1]+`:`, string(makefile), "%s mentions `make %s`, which is not a target", name, m[1])
 		}
 	}
@@ -89,31 +89,31 @@ func TestDocumentedCommandsExist(t *testing.T) {
 // TestDocumentedLogMessagesAndMetricsExist checks that each log message quoted in the documentation
 // occurs in the source, and that each metric name is in the metrics reference. The changelog and
 // the decision records are exempt, because they also mention removed names.
-func TestDocumentsNameWhatIs(t *testing.T) {
+func TestDocumentedLogMessagesAndMetricsExist(t *testing.T) {
 	var source strings.Builder
 	documents := map[string]string{}
-	files(t, func(file string, data []byte) {
+	forEachFile(t, func(file string, data []byte) {
 		switch {
 		case strings.HasSuffix(file, ".go") && !strings.HasSuffix(file, "_test.go"):
-			source.Write(joined.ReplaceAll(data, nil))
+			source.Write(stringConcatPattern.ReplaceAll(data, nil))
 		case strings.HasSuffix(file, ".md") && file != "CHANGELOG.md" && !strings.HasPrefix(file, "docs/decisions/"):
-			documents[file] = space.ReplaceAllString(string(data), " ")
+			documents[file] = whitespacePattern.ReplaceAllString(string(data), " ")
 		}
 	})
-	var found, wrong []string
-	look := func(file, name, in string) {
-		if found = append(found, name); !strings.Contains(in, name) {
-			wrong = append(wrong, file+": "+name)
+	var checked, missing []string
+	check := func(file, name, in string) {
+		if checked = append(checked, name); !strings.Contains(in, name) {
+			missing = append(missing, file+": "+name)
 		}
 	}
 	for file, text := range documents {
-		for _, m := range logLine.FindAllStringSubmatch(text, -1) {
-			look(file, `"`+m[1], source.String())
+		for _, m := range logMessagePattern.FindAllStringSubmatch(text, -1) {
+			check(file, `"`+m[1], source.String())
 		}
-		for _, name := range metric.FindAllString(text, -1) {
-			look(file, "`"+name, documents["docs/metrics.md"])
+		for _, name := range metricPattern.FindAllString(text, -1) {
+			check(file, "`"+name, documents["docs/metrics.md"])
 		}
 	}
-	require.Greater(t, len(found), 200)
-	require.Empty(t, wrong, "the documentation mentions log messages or metrics that do not exist")
+	require.Greater(t, len(checked), 200)
+	require.Empty(t, missing, "the documentation mentions log messages or metrics that do not exist")
 }

@@ -45,7 +45,7 @@ func (p *goPackage) path() string {
 	return strings.TrimPrefix(strings.TrimPrefix(p.ImportPath, module), "/")
 }
 
-func ownPackages(t *testing.T) []goPackage {
+func listPackages(t *testing.T) []goPackage {
 	t.Helper()
 	cmd := exec.Command("go", "list", "-e", "-json", "./...")
 	cmd.Dir = root
@@ -67,8 +67,8 @@ func ownPackages(t *testing.T) []goPackage {
 	return packages
 }
 
-func TestEveryPackageSaysWhatItIs(t *testing.T) {
-	for _, p := range ownPackages(t) {
+func TestEveryPackageHasDocComment(t *testing.T) {
+	for _, p := range listPackages(t) {
 		if len(p.GoFiles) == 0 {
 			continue // A package with only tests cannot be imported.
 		}
@@ -119,29 +119,29 @@ var layers = [][]string{
 
 // layerOf returns the index in layers of the package with the given path, and the longest directory
 // entry that contains the package.
-func place(path string) (layer int, folder string, ok bool) {
+func layerOf(path string) (layer int, dir string, ok bool) {
 	best := -1
-	for i, folders := range layers {
-		for _, f := range folders {
+	for i, dirs := range layers {
+		for _, f := range dirs {
 			if (path == f || strings.HasPrefix(path, f+"/")) && len(f) > best {
-				best, layer, folder, ok = len(f), i, f, true
+				best, layer, dir, ok = len(f), i, f, true
 			}
 		}
 	}
-	return layer, folder, ok
+	return layer, dir, ok
 }
 
 func TestImportsPointDownward(t *testing.T) {
-	for _, p := range ownPackages(t) {
-		layer, folder, ok := place(p.path())
+	for _, p := range listPackages(t) {
+		layer, dir, ok := layerOf(p.path())
 		require.True(t, ok, "%s is not in any layer: add its directory to the layers variable", p.ImportPath)
 		for _, imported := range p.Imports {
 			if !strings.HasPrefix(imported, module+"/") {
 				continue
 			}
-			below, other, known := place(strings.TrimPrefix(imported, module+"/"))
+			importedLayer, importedDir, known := layerOf(strings.TrimPrefix(imported, module+"/"))
 			require.True(t, known, "%s imports %s, which is not in any layer", p.ImportPath, imported)
-			if layer >= below && folder != other {
+			if layer >= importedLayer && dir != importedDir {
 				t.Errorf("%s imports %s: a package may import only from lower layers, and services must not import each other", p.ImportPath, imported)
 			}
 		}
@@ -152,15 +152,15 @@ func TestImportsPointDownward(t *testing.T) {
 // They must use real packages from lower layers and fakes for other services. A test that needs two
 // services belongs in cmd or test/e2e.
 func TestTestsImportNoOtherService(t *testing.T) {
-	for _, p := range ownPackages(t) {
-		_, folder, _ := place(p.path())
-		if !slices.Contains(services, folder) {
+	for _, p := range listPackages(t) {
+		_, dir, _ := layerOf(p.path())
+		if !slices.Contains(services, dir) {
 			continue
 		}
 		for _, imported := range slices.Concat(p.TestImports, p.XTestImports) {
-			_, other, known := place(strings.TrimPrefix(imported, module+"/"))
-			if known && strings.HasPrefix(imported, module+"/") && slices.Contains(services, other) {
-				if folder != other {
+			_, importedDir, known := layerOf(strings.TrimPrefix(imported, module+"/"))
+			if known && strings.HasPrefix(imported, module+"/") && slices.Contains(services, importedDir) {
+				if dir != importedDir {
 					t.Errorf("tests of %s import %s", p.ImportPath, imported)
 				}
 			}

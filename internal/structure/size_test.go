@@ -34,8 +34,8 @@ var assemblyPackageLimits = map[string]int{
 func productLines(t *testing.T) map[string]int {
 	t.Helper()
 	lines := map[string]int{}
-	files(t, func(file string, data []byte) {
-		if !strings.HasSuffix(file, ".go") || strings.HasSuffix(file, "_test.go") || generated(data) {
+	forEachFile(t, func(file string, data []byte) {
+		if !strings.HasSuffix(file, ".go") || strings.HasSuffix(file, "_test.go") || isGenerated(data) {
 			return
 		}
 		if slices.ContainsFunc(nonProductDirs, func(dir string) bool { return strings.HasPrefix(file, dir) }) {

@@ -27,11 +27,11 @@ const (
 
 // maxFileLines is the maximum length of a Go file. A longer file almost always covers more than one
 // concept.
-const maxFile = 900
+const maxFileLines = 900
 
 // forEachFile calls fn with the path and content of every file that git tracks or would track.
 // Paths are relative to the repository root.
-func files(t *testing.T, fn func(path string, data []byte)) {
+func forEachFile(t *testing.T, fn func(path string, data []byte)) {
 	t.Helper()
 	list := exec.Command("git", "ls-files", "--cached", "--others", "--exclude-standard", "-z")
 	list.Dir = root
@@ -40,7 +40,7 @@ func files(t *testing.T, fn func(path string, data []byte)) {
 	if err == nil {
 		paths = strings.Split(strings.TrimSuffix(string(out), "\x00"), "\x00")
 	} else {
-		paths = walk(t) // a source archive without git
+		paths = walkFiles(t) // a source archive without git
 	}
 	for _, path := range paths {
 		data, err := os.ReadFile(filepath.Join(root, path))
@@ -52,7 +52,7 @@ func files(t *testing.T, fn func(path string, data []byte)) {
 	}
 }
 
-func walk(t *testing.T) []string {
+func walkFiles(t *testing.T) []string {
 	t.Helper()
 	var paths []string
 	require.NoError(t, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
@@ -71,14 +71,14 @@ func walk(t *testing.T) []string {
 	return paths
 }
 
-func generated(data []byte) bool {
+func isGenerated(data []byte) bool {
 	head := data[:min(len(data), 500)]
 	return bytes.Contains(head, []byte("Code generated ")) && bytes.Contains(head, []byte("DO NOT EDIT."))
 }
 
 func TestLinesAndFilesStayShort(t *testing.T) {
-	files(t, func(path string, data []byte) {
-		if !strings.HasSuffix(path, ".go") || generated(data) {
+	forEachFile(t, func(path string, data []byte) {
+		if !strings.HasSuffix(path, ".go") || isGenerated(data) {
 			return
 		}
 		n, limit := 0, maxLine
@@ -92,7 +92,7 @@ func TestLinesAndFilesStayShort(t *testing.T) {
 				t.Errorf("%s:%d has %d characters, limit is %d", path, n, width, limit)
 			}
 		}
-		if n > maxFile {
+		if n > maxFileLines {
 			t.Errorf("%s has %d lines: split it by concept", path, n)
 		}
 	})
@@ -101,7 +101,7 @@ func TestLinesAndFilesStayShort(t *testing.T) {
 // TestNoGlobalRegistration forbids init functions and global registries for metrics, flags, loggers
 // and HTTP handlers. A component must receive its registries as arguments, so that two instances
 // can run in one process.
-func TestNothingRegistersItself(t *testing.T) {
+func TestNoGlobalRegistration(t *testing.T) {
 	forbidden := map[string][]string{
 		"prometheus": {"MustRegister", "Register", "DefaultRegisterer", "DefaultGatherer"},
 		"flag":       {"Parse", "String", "Bool", "Int", "Duration", "StringVar", "BoolVar", "IntVar", "DurationVar", "Var", "CommandLine"},
@@ -112,8 +112,8 @@ func TestNothingRegistersItself(t *testing.T) {
 		"NewCounter": true, "NewCounterVec": true, "NewGauge": true, "NewGaugeVec": true, "NewHistogram": true,
 		"NewHistogramVec": true, "NewGaugeFunc": true, "NewCounterFunc": true, "NewSummary": true,
 	}
-	files(t, func(path string, data []byte) {
-		if !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") || generated(data) {
+	forEachFile(t, func(path string, data []byte) {
+		if !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") || isGenerated(data) {
 			return
 		}
 		fset := token.NewFileSet()
@@ -147,7 +147,7 @@ func TestNothingRegistersItself(t *testing.T) {
 // Package internal/gaugefunc describes the deadlock that they cause.
 func TestNoLazyMetrics(t *testing.T) {
 	lazy := regexp.MustCompile(`\.New(Gauge|Counter|Untyped)Func\(`)
-	files(t, func(path string, data []byte) {
+	forEachFile(t, func(path string, data []byte) {
 		if strings.HasSuffix(path, ".go") && !strings.HasSuffix(path, "_test.go") && lazy.Match(data) {
 			t.Errorf("%s: replace %s with gaugefunc.Register", path, lazy.Find(data))
 		}
@@ -164,29 +164,29 @@ func imports(file *ast.File, name string) bool {
 
 // TestNoMachineSpecificPaths checks that no file contains the absolute path of a developer's home
 // or working directory.
-func TestNoPathsOfOneMachine(t *testing.T) {
+func TestNoMachineSpecificPaths(t *testing.T) {
 	// The strings are concatenated so that this file passes the test.
-	places := []string{"/wo" + "rk/", "/ro" + "ot/", "/ho" + "me/", "/Us" + "ers/"}
-	files(t, func(path string, data []byte) {
+	prefixes := []string{"/wo" + "rk/", "/ro" + "ot/", "/ho" + "me/", "/Us" + "ers/"}
+	forEachFile(t, func(path string, data []byte) {
 		if !utf8.Valid(data) {
 			return
 		}
-		for _, place := range places {
+		for _, prefix := range prefixes {
 			for i := 0; ; {
-				at := bytes.Index(data[i:], []byte(place))
+				at := bytes.Index(data[i:], []byte(prefix))
 				if at < 0 {
 					break
 				}
-				i += at + len(place)
+				i += at + len(prefix)
 				// Ignore matches inside a word or a longer path, such as "…/network/".
 				before := byte(' ')
-				if i > len(place) {
-					before = data[i-len(place)-1]
+				if i > len(prefix) {
+					before = data[i-len(prefix)-1]
 				}
 				inner := before >= 'a' && before <= 'z' || before >= 'A' && before <= 'Z' || before >= '0' && before <= '9' ||
 					strings.IndexByte("._-}/", before) >= 0
 				if !inner {
-					t.Errorf("%s contains the machine-specific path %s at byte %d", path, place, i-len(place))
+					t.Errorf("%s contains the machine-specific path %s at byte %d", path, prefix, i-len(prefix))
 				}
 			}
 		}
@@ -197,7 +197,7 @@ func TestNoPathsOfOneMachine(t *testing.T) {
 // TEST_SEED, so a failure could not be repeated.
 func TestRandomTestsAreSeeded(t *testing.T) {
 	unseeded := regexp.MustCompile(`[^.\w]rand\.((Uint|Int)(32|64)?N?|N|(Exp|Norm)?Float(32|64)|Perm|Shuffle)\(`)
-	files(t, func(path string, data []byte) {
+	forEachFile(t, func(path string, data []byte) {
 		if !strings.HasSuffix(path, "_test.go") || !bytes.Contains(data, []byte(`"math/rand/v2"`)) {
 			return
 		}

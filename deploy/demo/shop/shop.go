@@ -46,18 +46,18 @@ type series struct {
 
 // Requests returns a tenant's samples in [from, to) as uncompressed remote-write 1.0 requests. Each
 // series has one sample per interval.
-func (d Day) Requests(tenant string, from, to time.Time, every time.Duration) (requests [][]byte, err error) {
-	all, metadata := d.shop(), shopMetadata
+func (d Day) Requests(tenant string, from, to time.Time, interval time.Duration) (requests [][]byte, err error) {
+	all, metadata := d.shopSeries(), shopMetadata
 	if tenant == Games {
-		all, metadata = d.games(), gamesMetadata
+		all, metadata = d.gamesSeries(), gamesMetadata
 	}
 
-	most := 40 * every // time range covered by one request
-	for from = from.Add(every - 1).Truncate(every); from.Before(to); from = from.Add(most) {
+	span := 40 * interval // time range covered by one request
+	for from = from.Add(interval - 1).Truncate(interval); from.Before(to); from = from.Add(span) {
 		r := prompb.WriteRequest{Metadata: metadata}
 		for _, s := range all {
 			ts := prompb.TimeSeries{Labels: prompb.FromLabels(s.labels, nil)}
-			for at := from; at.Before(to) && at.Before(from.Add(most)); at = at.Add(every) {
+			for at := from; at.Before(to) && at.Before(from.Add(span)); at = at.Add(interval) {
 				if !at.Before(s.since) {
 					ts.Samples = append(ts.Samples, prompb.Sample{Timestamp: at.UnixMilli(), Value: s.value(at.Sub(d.Begin).Seconds())})
 				}
@@ -88,26 +88,26 @@ var shopMetadata = []prompb.MetricMetadata{
 
 // counterAt returns the value of a counter t seconds after the start. The counter's rate oscillates
 // around perSecond with a period of 90 minutes, and the value is the integral of that rate.
-func total(perSecond, t, phase float64) float64 {
+func counterAt(perSecond, t, phase float64) float64 {
 	const period = 5400 / (2 * math.Pi)
 	return perSecond * (t + 0.4*period*(math.Cos(phase)-math.Cos(t/period+phase)))
 }
 
 // fractionBelow returns the fraction of requests that take less than bound, for log-normally
 // distributed durations with the given median.
-func below(bound, median float64) float64 {
+func fractionBelow(bound, median float64) float64 {
 	return 0.5 * math.Erfc(-math.Log(bound/median)/(0.6*math.Sqrt2))
 }
 
 // shopSeries returns the series of the Shop tenant's three instances.
-func (d Day) shop() (all []series) {
+func (d Day) shopSeries() (all []series) {
 	bounds := []float64{0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, math.Inf(1)}
 	handlers := []struct {
 		path              string
 		perSecond, median float64
 	}{{"/", 40, 0.02}, {"/cart", 20, 0.035}, {Slow, 12, 0.09}, {"/product", 60, 0.03}, {"/search", 25, 0.07}, {"/static", 40, 0.006}}
 
-	trouble := d.Trouble.Sub(d.Begin).Seconds()
+	incident := d.Trouble.Sub(d.Begin).Seconds()
 	for i := range 3 {
 		phase := float64(i) / 3
 		add := func(value func(t float64) float64, name string, more ...string) {
@@ -115,17 +115,17 @@ func (d Day) shop() (all []series) {
 			all = append(all, series{labels: labels.FromStrings(lset...), since: d.Begin, value: value})
 		}
 		// sinceIncident returns the increase of a counter since the start of the incident.
-		since := func(perSecond, t float64) float64 {
-			return max(0, total(perSecond, t, phase)-total(perSecond, trouble, phase))
+		sinceIncident := func(perSecond, t float64) float64 {
+			return max(0, counterAt(perSecond, t, phase)-counterAt(perSecond, incident, phase))
 		}
 
 		for _, h := range handlers {
-			requests := func(t float64) float64 { return total(h.perSecond, t, phase) }
+			requests := func(t float64) float64 { return counterAt(h.perSecond, t, phase) }
 			slow := func(t float64) float64 { // requests that took ten times as long
 				if h.path != Slow {
 					return 0
 				}
-				return since(h.perSecond, t)
+				return sinceIncident(h.perSecond, t)
 			}
 			add(func(t float64) float64 { return math.Floor(0.998*requests(t) - 0.06*slow(t)) },
 				"http_requests_total", "code", "200", "handler", h.path)
@@ -133,17 +133,17 @@ func (d Day) shop() (all []series) {
 				"http_requests_total", "code", "503", "handler", h.path)
 			for _, bound := range bounds {
 				add(func(t float64) float64 {
-					return math.Floor((requests(t)-slow(t))*below(bound, h.median) + slow(t)*below(bound, 10*h.median))
+					return math.Floor((requests(t)-slow(t))*fractionBelow(bound, h.median) + slow(t)*fractionBelow(bound, 10*h.median))
 				}, "http_request_duration_seconds_bucket", "handler", h.path, "le", labels.FormatOpenMetricsFloat(bound))
 			}
 			add(func(t float64) float64 { return math.Floor(requests(t)) }, "http_request_duration_seconds_count", "handler", h.path)
 			add(func(t float64) float64 { return 1.2 * h.median * (requests(t) + 9*slow(t)) }, "http_request_duration_seconds_sum", "handler", h.path)
 		}
 
-		add(func(t float64) float64 { return math.Floor(total(0.8, t, phase) - 0.6*since(0.8, t)) }, "orders_total")
-		add(func(t float64) float64 { return math.Round(220 + 60*math.Sin(t/900+phase) + 0.1*max(0, t-trouble)) }, "carts")
-		add(func(t float64) float64 { return min(20, math.Round(6+2*math.Sin(t/240+phase)+max(0, t-trouble)/8)) }, "database_connections")
-		add(func(t float64) float64 { return math.Floor(total(1.7, t, phase)) }, "emails_sent_total")
+		add(func(t float64) float64 { return math.Floor(counterAt(0.8, t, phase) - 0.6*sinceIncident(0.8, t)) }, "orders_total")
+		add(func(t float64) float64 { return math.Round(220 + 60*math.Sin(t/900+phase) + 0.1*max(0, t-incident)) }, "carts")
+		add(func(t float64) float64 { return min(20, math.Round(6+2*math.Sin(t/240+phase)+max(0, t-incident)/8)) }, "database_connections")
+		add(func(t float64) float64 { return math.Floor(counterAt(1.7, t, phase)) }, "emails_sent_total")
 		add(func(t float64) float64 { return 180e6 + 40e6*math.Mod(t/1700+phase, 1) }, "process_resident_memory_bytes")
 		add(func(float64) float64 { return 1 }, "shop_build_info", "version", "2.4.1")
 	}
@@ -156,7 +156,7 @@ var gamesMetadata = []prompb.MetricMetadata{
 
 // gamesSeries returns the series of the Games tenant. Each room has one series, and gets a second
 // series for the new client version when the incident starts.
-func (d Day) games() (all []series) {
+func (d Day) gamesSeries() (all []series) {
 	for room := range 400 {
 		players := func(t float64) float64 { return math.Round(4 + 3*math.Sin(t/1200+float64(room))) }
 		lset := labels.FromStrings("__name__", "room_players", "client", "1.8", "job", "rooms", "room", fmt.Sprintf("room-%03d", room))

@@ -12,7 +12,7 @@ import (
 
 // TestRequestsAreIndependentOfRangeSplit checks that generating a time range in parts gives the
 // same samples as generating it at once. It also checks that counters never decrease.
-func TestADayIsWrittenInAnyParts(t *testing.T) {
+func TestRequestsAreIndependentOfRangeSplit(t *testing.T) {
 	begin := time.Unix(1_800_000_000, 0)
 	d := Day{Begin: begin, Trouble: begin.Add(time.Hour)}
 	read := func(tenant string, edges ...time.Duration) map[string][]prompb.Sample {

@@ -33,14 +33,14 @@ type Report struct {
 // tenant must not have been compacted, because Check requires each manifest version to keep all
 // earlier blocks.
 func Check(ctx context.Context, b bucket.Bucket, tenantID string) (Report, error) {
-	c := checker{b: b, tenantID: tenantID, folders: map[ulid.ULID]bool{}}
-	if err := b.List(ctx, tenantID+"/", true, func(o bucket.Object) error { return c.object(ctx, o) }); err != nil {
+	c := checker{b: b, tenantID: tenantID, blockIDs: map[ulid.ULID]bool{}}
+	if err := b.List(ctx, tenantID+"/", true, func(o bucket.Object) error { return c.visit(ctx, o) }); err != nil {
 		return Report{}, err
 	}
 
 	r := Report{Versions: len(c.versions)}
 	for i := 1; i < len(c.versions); i++ {
-		if err := follows(c.versions[i-1], c.versions[i]); err != nil {
+		if err := checkSuccessor(c.versions[i-1], c.versions[i]); err != nil {
 			return r, err
 		}
 	}
@@ -52,10 +52,10 @@ func Check(ctx context.Context, b bucket.Bucket, tenantID string) (Report, error
 		if err := block.Verify(ctx, b, tenantID, listed.ULID); err != nil {
 			return r, err
 		}
-		delete(c.folders, listed.ULID)
+		delete(c.blockIDs, listed.ULID)
 	}
 
-	for id := range c.folders {
+	for id := range c.blockIDs {
 		r.Unlisted = append(r.Unlisted, id)
 	}
 	return r, nil
@@ -66,18 +66,18 @@ type checker struct {
 	b        bucket.Bucket
 	tenantID string
 	versions []*manifest.Manifest // in ascending order
-	folders  map[ulid.ULID]bool
+	blockIDs map[ulid.ULID]bool
 }
 
 // visit records one listed object. It returns an error if the object is unexpected or is an invalid
 // manifest.
-func (c *checker) object(ctx context.Context, o bucket.Object) error {
-	folder, _, _ := strings.Cut(strings.TrimPrefix(o.Key, c.tenantID+"/"), "/")
-	if id, err := ulid.ParseStrict(folder); err == nil {
-		c.folders[id] = true
+func (c *checker) visit(ctx context.Context, o bucket.Object) error {
+	topLevel, _, _ := strings.Cut(strings.TrimPrefix(o.Key, c.tenantID+"/"), "/")
+	if id, err := ulid.ParseStrict(topLevel); err == nil {
+		c.blockIDs[id] = true
 		return nil
 	}
-	if folder == "bucket-index.json.gz" || folder == "markers" {
+	if topLevel == "bucket-index.json.gz" || topLevel == "markers" {
 		return nil // These objects exist for Cortex and Mimir readers.
 	}
 	if !strings.HasPrefix(o.Key, manifest.Prefix(c.tenantID)) {
@@ -107,7 +107,7 @@ func (c *checker) object(ctx context.Context, o bucket.Object) error {
 
 // checkSuccessor verifies that next directly follows before and keeps all of its blocks. The new
 // version must also add a block, or the size of a series index that was built later.
-func follows(before, next *manifest.Manifest) error {
+func checkSuccessor(before, next *manifest.Manifest) error {
 	if next.Version != before.Version+1 {
 		return fmt.Errorf("manifest version %d follows version %d", next.Version, before.Version)
 	}

@@ -62,7 +62,7 @@ func TestCheck(t *testing.T) {
 	require.Zero(t, r.Versions)
 }
 
-func TestCheckSeesFaults(t *testing.T) {
+func TestCheckDetectsFaults(t *testing.T) {
 	encode := func(t *testing.T, version uint64, blocks ...int) string {
 		m := &manifest.Manifest{Tenant: tenantID, Version: version, SwapID: "x"}
 		for _, n := range blocks {
@@ -72,7 +72,7 @@ func TestCheckSeesFaults(t *testing.T) {
 		require.NoError(t, err)
 		return string(data)
 	}
-	for name, damage := range map[string]func(*testing.T, bucket.Bucket){
+	for wantErr, corrupt := range map[string]func(*testing.T, bucket.Bucket){
 		"follows version": func(t *testing.T, b bucket.Bucket) {
 			require.NoError(t, b.Delete(t.Context(), manifest.Key(tenantID, 2)))
 		},
@@ -89,8 +89,8 @@ func TestCheckSeesFaults(t *testing.T) {
 		"unexpected object": func(t *testing.T, b bucket.Bucket) { put(t, b, tenantID+"/temp", "x") },
 	} {
 		b := newBucket(t)
-		damage(t, b)
+		corrupt(t, b)
 		_, err := bucketcheck.Check(t.Context(), b, tenantID)
-		require.ErrorContains(t, err, name)
+		require.ErrorContains(t, err, wantErr)
 	}
 }

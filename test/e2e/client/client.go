@@ -170,9 +170,9 @@ func (e *QueryError) Error() string {
 
 // Samples returns the raw samples of the series that match selector, in the range (at-lookback,
 // at]. Both arguments are in milliseconds.
-func (c *Client) Samples(ctx context.Context, selector string, at, back int64) ([]Series, error) {
+func (c *Client) Samples(ctx context.Context, selector string, at, lookback int64) ([]Series, error) {
 	var result []Series
-	err := c.Query(ctx, fmt.Sprintf("%s[%dms]", selector, back), at, &result)
+	err := c.Query(ctx, fmt.Sprintf("%s[%dms]", selector, lookback), at, &result)
 	return result, err
 }
 
@@ -208,19 +208,19 @@ func (c *Client) api(ctx context.Context, path string, form url.Values, result a
 		return err
 	}
 
-	var answer struct {
+	var envelope struct {
 		Status, ErrorType, Error string
 		Warnings                 []string
 		Data                     json.RawMessage
 	}
-	if err := json.Unmarshal([]byte(a.Body), &answer); err != nil || answer.Status != "success" {
-		text := answer.Error
+	if err := json.Unmarshal([]byte(a.Body), &envelope); err != nil || envelope.Status != "success" {
+		text := envelope.Error
 		if text == "" {
 			text = a.Body
 		}
-		return &QueryError{Status: a.Status, ErrorType: answer.ErrorType, Text: text}
+		return &QueryError{Status: a.Status, ErrorType: envelope.ErrorType, Text: text}
 	}
-	if text := strings.Join(answer.Warnings, "; "); text != "" {
+	if text := strings.Join(envelope.Warnings, "; "); text != "" {
 		if c.Warned == nil {
 			return &QueryError{Status: a.Status, ErrorType: "warnings", Text: text}
 		}
@@ -229,12 +229,12 @@ func (c *Client) api(ctx context.Context, path string, form url.Values, result a
 
 	if method == http.MethodPost {
 		var typed struct{ Result json.RawMessage }
-		if err := json.Unmarshal(answer.Data, &typed); err != nil {
+		if err := json.Unmarshal(envelope.Data, &typed); err != nil {
 			return err
 		}
 		return json.Unmarshal(typed.Result, result)
 	}
-	return json.Unmarshal(answer.Data, result)
+	return json.Unmarshal(envelope.Data, result)
 }
 
 // Metric scrapes the server's /metrics endpoint and returns the sum of all series of the named

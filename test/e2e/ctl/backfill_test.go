@@ -46,7 +46,7 @@ func TestBackfill(t *testing.T) {
 	require.NoError(t, err, string(out))
 
 	s := ctl(t, nil, "blocks", "upload", bucket, "-tenant=team-a", "-external-label=site=north", "-url="+n.URL, blocks)
-	require.Zero(t, s.code, s.out+s.errors)
+	require.Zero(t, s.code, s.out+s.stderr)
 	require.Contains(t, s.out, "2 blocks uploaded")
 	require.Contains(t, s.out, "queryable now: "+n.URL+" returned a sample from each of 2 blocks")
 	series, err := c.Samples(t.Context(), `temperature{site="north"}`, begin.Add(3*time.Hour).UnixMilli(), 4*3600_000)
@@ -58,9 +58,9 @@ func TestBackfill(t *testing.T) {
 	}
 
 	s = ctl(t, nil, "blocks", "upload", bucket, "-tenant=team-a", "-external-label=site=north", blocks)
-	require.Zero(t, s.code, s.out+s.errors)
+	require.Zero(t, s.code, s.out+s.stderr)
 	require.Contains(t, s.out, "0 blocks uploaded, 0 B; 2 already uploaded")
 	s = ctl(t, nil, "blocks", "check", bucket)
-	require.Zero(t, s.code, s.out+s.errors)
+	require.Zero(t, s.code, s.out+s.stderr)
 	require.Contains(t, s.out, "2 blocks of 1 tenants")
 }

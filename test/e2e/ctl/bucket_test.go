@@ -36,7 +36,7 @@ func s3Args(s *s3test.Server, name string) []string {
 }
 
 // writeAndFlush writes 5 series with 30 samples each for a tenant, and flushes them to the bucket.
-func fill(t *testing.T, n *process.Process, tenant string, from time.Time) {
+func writeAndFlush(t *testing.T, n *process.Process, tenant string, from time.Time) {
 	t.Helper()
 	c := client.Duramen(n.URL, tenant)
 	defer c.CloseIdle()
@@ -73,15 +73,15 @@ func TestTenantsAndBlocks(t *testing.T) {
 			n := startNode(t, filepath.Join(dir, name), append(tt.args, "-compactor.interval=0")...)
 			now := time.Now().Truncate(time.Second)
 			for _, tenant := range []string{"team-a", "team-b"} {
-				fill(t, n, tenant, now.Add(-time.Hour).Truncate(time.Minute)) // aligned to fit in one block
+				writeAndFlush(t, n, tenant, now.Add(-time.Hour).Truncate(time.Minute)) // aligned to fit in one block
 			}
-			fill(t, n, "team-a", now.Add(-time.Minute))
+			writeAndFlush(t, n, "team-a", now.Add(-time.Minute))
 
 			s := ctl(t, nil, "tenants", "-url="+n.URL)
-			require.Zero(t, s.code, s.errors)
+			require.Zero(t, s.code, s.stderr)
 			require.Regexp(t, `(?m)^team-a +open +\d+ `, s.out)
 			s = ctl(t, awsEnv(), "tenants", "-bucket="+tt.bucket, "-format=json")
-			require.Zero(t, s.code, s.errors)
+			require.Zero(t, s.code, s.stderr)
 			var listed struct {
 				Tenants []struct {
 					Tenant  string
@@ -95,10 +95,10 @@ func TestTenantsAndBlocks(t *testing.T) {
 			blocks := listed.Tenants[0].Blocks + listed.Tenants[1].Blocks
 
 			s = ctl(t, awsEnv(), "blocks", "list", "-bucket="+tt.bucket)
-			require.Zero(t, s.code, s.errors)
+			require.Zero(t, s.code, s.stderr)
 			require.Regexp(t, `(?m)^team-b .* 150 .* listed$`, s.out)
 			s = ctl(t, awsEnv(), "blocks", "check", "-bucket="+tt.bucket)
-			require.Zero(t, s.code, s.out+s.errors)
+			require.Zero(t, s.code, s.out+s.stderr)
 			require.Contains(t, s.out, fmt.Sprintf("%d blocks of 2 tenants", blocks))
 
 			files, err := filepath.Glob(filepath.Join(tt.files, "team-b", "*", "chunks", "000001"))
@@ -117,7 +117,7 @@ func TestTenantsAndBlocks(t *testing.T) {
 	}
 	s := ctl(t, []string{"AWS_ACCESS_KEY_ID=x", "AWS_SECRET_ACCESS_KEY=y"}, "tenants", "-bucket="+s3URL(s3, "metrics"))
 	require.Equal(t, 1, s.code)
-	require.NotContains(t, s.errors, "AWS_SECRET")
+	require.NotContains(t, s.stderr, "AWS_SECRET")
 	s3.Kill()
 	s = ctl(t, awsEnv(), "tenants", "-bucket="+s3URL(s3, "metrics"))
 	require.Equal(t, 1, s.code, s.out)

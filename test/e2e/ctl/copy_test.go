@@ -30,54 +30,54 @@ func TestBucketCopy(t *testing.T) {
 	n := startNode(t, filepath.Join(dir, "first"), "-compactor.interval=0")
 	// Keep all samples within one block range at any time of day.
 	start := time.Now().Truncate(2 * time.Hour).Add(-119 * time.Minute)
-	fill(t, n, "team-b", start)
+	writeAndFlush(t, n, "team-b", start)
 	for i := range 12 { // Each iteration creates one block.
-		fill(t, n, "team-a", start.Add(time.Duration(i)*time.Minute))
+		writeAndFlush(t, n, "team-a", start.Add(time.Duration(i)*time.Minute))
 	}
 	disk := filepath.Join(dir, "first", "data", "bucket")
 	s3dir := s3.BucketDir(bucketName)
 
-	interrupted(t, syscall.SIGKILL, s3dir, "-from="+disk, "-to="+s3URL(s3, bucketName), "-parallel=1")
-	fill(t, n, "team-a", start.Add(20*time.Minute)) // The source changes between attempts.
-	interrupted(t, syscall.SIGINT, s3dir, "-from="+disk, "-to="+s3URL(s3, bucketName), "-parallel=1")
+	interruptCopy(t, syscall.SIGKILL, s3dir, "-from="+disk, "-to="+s3URL(s3, bucketName), "-parallel=1")
+	writeAndFlush(t, n, "team-a", start.Add(20*time.Minute)) // The source changes between attempts.
+	interruptCopy(t, syscall.SIGINT, s3dir, "-from="+disk, "-to="+s3URL(s3, bucketName), "-parallel=1")
 	s := ctl(t, awsEnv(), "bucket", "copy", "-from="+disk, "-to="+s3URL(s3, bucketName))
-	require.Zero(t, s.code, s.errors)
+	require.Zero(t, s.code, s.stderr)
 	require.Regexp(t, `team-a: copied version 13 with 13 blocks: \d+ objects, .*; [1-9]\d* objects, .*, already present`, s.out)
-	requireSame(t, disk, s3dir)
+	requireSameObjects(t, disk, s3dir)
 	s = ctl(t, awsEnv(), "blocks", "check", "-bucket="+s3URL(s3, bucketName))
 	require.Zero(t, s.code, s.out)
 	s = ctl(t, awsEnv(), "bucket", "copy", "-from="+disk, "-to="+s3URL(s3, bucketName), "-verify=all")
-	require.Zero(t, s.code, s.errors)
+	require.Zero(t, s.code, s.stderr)
 	require.Contains(t, s.out, ": 0 objects, 0 B; ")
 
 	// Copy from S3 back to another directory.
 	back := filepath.Join(dir, "second", "data", "bucket")
-	interrupted(t, syscall.SIGKILL, back, "-from="+s3URL(s3, bucketName), "-to="+back, "-parallel=2")
+	interruptCopy(t, syscall.SIGKILL, back, "-from="+s3URL(s3, bucketName), "-to="+back, "-parallel=2")
 	s = ctl(t, awsEnv(), "bucket", "copy", "-from="+s3URL(s3, bucketName), "-to="+back)
-	require.Zero(t, s.code, s.errors)
-	requireSame(t, s3dir, back)
+	require.Zero(t, s.code, s.stderr)
+	requireSameObjects(t, s3dir, back)
 
-	want := samplesOf(t, n.URL, start)
+	want := sampleTimes(t, n.URL, start)
 	onS3 := startNode(t, filepath.Join(dir, "third"), s3Args(s3, bucketName)...)
-	require.Equal(t, want, samplesOf(t, onS3.URL, start))
+	require.Equal(t, want, sampleTimes(t, onS3.URL, start))
 	onDisk := startNode(t, filepath.Join(dir, "second"))
-	require.Equal(t, want, samplesOf(t, onDisk.URL, start))
+	require.Equal(t, want, sampleTimes(t, onDisk.URL, start))
 
 	// Both nodes keep writing, so their manifest histories diverge.
-	fill(t, n, "team-a", start.Add(30*time.Minute))
-	fill(t, onDisk, "team-a", start.Add(31*time.Minute))
+	writeAndFlush(t, n, "team-a", start.Add(30*time.Minute))
+	writeAndFlush(t, onDisk, "team-a", start.Add(31*time.Minute))
 	s = ctl(t, nil, "bucket", "copy", "-from="+disk, "-to="+back)
 	require.Equal(t, 3, s.code)
-	require.Contains(t, s.errors, "has diverged from the source")
+	require.Contains(t, s.stderr, "has diverged from the source")
 	s3.Kill()
 	s = ctl(t, awsEnv(), "bucket", "copy", "-from="+disk, "-to="+s3URL(s3, bucketName))
 	require.Equal(t, 1, s.code)
-	require.Contains(t, s.errors, s3.Address())
+	require.Contains(t, s.stderr, s3.Address())
 }
 
 // sampleTimes queries tenant team-a on a node, and returns the timestamps of all samples as one
 // string.
-func samplesOf(t *testing.T, url string, start time.Time) string {
+func sampleTimes(t *testing.T, url string, start time.Time) string {
 	t.Helper()
 	c := client.Duramen(url, "team-a")
 	defer c.CloseIdle()
@@ -96,7 +96,7 @@ func samplesOf(t *testing.T, url string, start time.Time) string {
 
 // interruptCopy starts a bucket copy and sends it sig after a few objects have reached the
 // destination. On a busy machine the copy may finish first, which the callers tolerate.
-func interrupted(t *testing.T, sig syscall.Signal, dst string, args ...string) {
+func interruptCopy(t *testing.T, sig syscall.Signal, dst string, args ...string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), ctlBinary, append([]string{"bucket", "copy"}, args...)...)
 	cmd.Env = append([]string{"HOME=" + t.TempDir()}, awsEnv()...)
@@ -142,11 +142,11 @@ func objectsIn(t *testing.T, dir string) map[string]string {
 
 // requireSameObjects requires that the bucket directories a and b contain identical objects. Old
 // manifest versions may be missing from b.
-func requireSame(t *testing.T, a, b string) {
+func requireSameObjects(t *testing.T, a, b string) {
 	t.Helper()
-	theirs := objectsIn(t, b)
+	inB := objectsIn(t, b)
 	for name, path := range objectsIn(t, a) {
-		other, ok := theirs[name]
+		other, ok := inB[name]
 		if !ok {
 			require.Contains(t, name, "/duramen/manifest/")
 			continue
@@ -156,7 +156,7 @@ func requireSame(t *testing.T, a, b string) {
 		got, err := os.ReadFile(other)
 		require.NoError(t, err)
 		require.True(t, bytes.Equal(want, got), name)
-		delete(theirs, name)
+		delete(inB, name)
 	}
-	require.Empty(t, theirs)
+	require.Empty(t, inB)
 }

@@ -43,14 +43,14 @@ func startNode(t *testing.T, dir string, args ...string) *process.Process {
 }
 
 // result holds the exit code, standard output and standard error of a duramenctl run.
-type said struct {
+type result struct {
 	code        int
-	out, errors string
+	out, stderr string
 }
 
 // ctl runs duramenctl with the given arguments. Its environment contains only env and an empty home
 // directory.
-func ctl(t *testing.T, env []string, args ...string) said {
+func ctl(t *testing.T, env []string, args ...string) result {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), ctlBinary, args...)
 	cmd.Env = append([]string{"HOME=" + t.TempDir()}, env...)
@@ -60,9 +60,9 @@ func ctl(t *testing.T, env []string, args ...string) said {
 		exit := (*exec.ExitError)(nil)
 		require.ErrorAs(t, err, &exit)
 	}
-	s := said{cmd.ProcessState.ExitCode(), out.String(), errs.String()}
+	s := result{cmd.ProcessState.ExitCode(), out.String(), errs.String()}
 	if t.Failed() {
-		t.Logf("duramenctl %s: %d\n%s\n%s", strings.Join(args, " "), s.code, s.out, s.errors)
+		t.Logf("duramenctl %s: %d\n%s\n%s", strings.Join(args, " "), s.code, s.out, s.stderr)
 	}
 	return s
 }

@@ -21,9 +21,9 @@ import (
 const passwordHash = "$2a$04$yRCt2SGk.bXJ3lBwV/kAD.vhvaDOFP0qphLVEw.DfJ9wHELZwpwa."
 
 // basicAuthTransport adds the credentials of the user prom to every request.
-type knows struct{ *http.Transport }
+type basicAuthTransport struct{ *http.Transport }
 
-func (k knows) RoundTrip(r *http.Request) (*http.Response, error) {
+func (k basicAuthTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.SetBasicAuth("prom", "secret")
 	return k.Transport.RoundTrip(r)
@@ -31,7 +31,7 @@ func (k knows) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // TestServerWithTLSAndBasicAuth checks that Prometheus can write and duramenctl can query if they
 // have both the CA certificate and the password. Requests that lack either must fail.
-func TestAProtectedServer(t *testing.T) {
+func TestServerWithTLSAndBasicAuth(t *testing.T) {
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "server")
 	dir := t.TempDir()
@@ -48,7 +48,7 @@ func TestAProtectedServer(t *testing.T) {
 	spec, err := process.Duramen(duramenBinary, filepath.Join(dir, "duramen"), "-server.web-config-file="+web)
 	require.NoError(t, err)
 	spec.URL = strings.Replace(spec.URL, "http:", "https:", 1)
-	spec.Client = &http.Client{Transport: knows{transport}, Timeout: 10 * time.Second}
+	spec.Client = &http.Client{Transport: basicAuthTransport{transport}, Timeout: 10 * time.Second}
 	n := processtest.Start(t, spec)
 	job := func(name, passwordFile string) string {
 		return fmt.Sprintf(`
@@ -64,24 +64,24 @@ func TestAProtectedServer(t *testing.T) {
 	p := processtest.Prometheus(t, filepath.Join(dir, "prometheus"), config)
 
 	access := []string{"-basic-auth.username=prom", "-basic-auth.password-file=" + password, "-tls.ca-file=" + authority.File}
-	query := func(tenant string, access ...string) said {
+	query := func(tenant string, access ...string) result {
 		return ctl(t, nil, append([]string{"query", "-url=" + n.URL, "-tenant=" + tenant, "-fail-empty", `up{job="prometheus"}`}, access...)...)
 	}
 	require.Eventually(t, func() bool { return query("right", access...).code == 0 }, 60*time.Second, 200*time.Millisecond)
 	require.Contains(t, query("right", access...).out, `up{`)
-	own := client.Prometheus(p.URL)
-	defer own.CloseIdle()
+	prom := client.Prometheus(p.URL)
+	defer prom.CloseIdle()
 	require.Eventually(t, func() bool {
-		failed, err := own.Metric(t.Context(), "prometheus_remote_storage_samples_failed_total", `remote_name="wrong"`)
+		failed, err := prom.Metric(t.Context(), "prometheus_remote_storage_samples_failed_total", `remote_name="wrong"`)
 		return err == nil && failed > 0
 	}, 60*time.Second, 100*time.Millisecond)
 	require.Equal(t, 3, query("wrong", access...).code, "no samples must be written with a wrong password")
 
 	s := query("right", access[2])
 	require.Equal(t, 1, s.code)
-	require.Contains(t, s.errors, "401")
-	require.Contains(t, query("right", access[:2]...).errors, "certificate")
+	require.Contains(t, s.stderr, "401")
+	require.Contains(t, query("right", access[:2]...).stderr, "certificate")
 	s = query("right", append(access, "-basic-auth.password-file="+wrong)...)
-	require.Contains(t, s.errors, "401")
+	require.Contains(t, s.stderr, "401")
 	require.Equal(t, 0, ctl(t, nil, append([]string{"tenants", "-url=" + n.URL}, access...)...).code)
 }

@@ -18,7 +18,7 @@ import (
 
 // TestRuleFilesRoundTrip loads rule files into a server and reads them back. The names contain
 // characters that are special in URL paths or in YAML.
-func TestRulesOfFiles(t *testing.T) {
+func TestRuleFilesRoundTrip(t *testing.T) {
 	dir := t.TempDir()
 	url := "-url=" + startNode(t, dir).URL
 	file := func(name, text string) string {
@@ -26,14 +26,14 @@ func TestRulesOfFiles(t *testing.T) {
 		require.NoError(t, os.WriteFile(name, []byte(text), 0o600))
 		return name
 	}
-	var odd strings.Builder
+	var specialNames strings.Builder
 	for _, namespace := range []string{"a/b", "a%2Fb", "ä ö?#", "1", "- x: &y", "…/"} {
-		fmt.Fprintf(&odd, "---\nnamespace: %q\ngroups:\n", namespace)
+		fmt.Fprintf(&specialNames, "---\nnamespace: %q\ngroups:\n", namespace)
 		for _, group := range []string{"/", "g/h", "%", "null", "a+b;c,d", "'\"", " x "} {
-			fmt.Fprintf(&odd, "- name: %q\n  query_offset: 0s\n  labels: {}\n  rules: [{record: r, expr: \" sum(\\n  up )\", labels: {a: ' b'}}]\n", group)
+			fmt.Fprintf(&specialNames, "- name: %q\n  query_offset: 0s\n  labels: {}\n  rules: [{record: r, expr: \" sum(\\n  up )\", labels: {a: ' b'}}]\n", group)
 		}
 	}
-	tools := file("tools.yml", odd.String())
+	tools := file("tools.yml", specialNames.String())
 	plain := file("plain.rules.yml", `groups:
 - name: up
   interval: 60s
@@ -45,10 +45,10 @@ func TestRulesOfFiles(t *testing.T) {
     for: 5m
     annotations: {summary: '{{ $labels.job }}'}
 `)
-	rules := func(code int, args ...string) said {
+	rules := func(code int, args ...string) result {
 		t.Helper()
 		s := ctl(t, nil, append([]string{"rules"}, args...)...)
-		require.Equal(t, code, s.code, "%s%s", s.out, s.errors)
+		require.Equal(t, code, s.code, "%s%s", s.out, s.stderr)
 		return s
 	}
 	rules(1, "get", url)
@@ -74,52 +74,52 @@ func TestRulesOfFiles(t *testing.T) {
 	require.Contains(t, rules(0, "load", url, "-prune-all", changed).out, "44 groups changed")
 	require.Len(t, strings.Split(strings.TrimSpace(rules(0, "list", url).out), "\n"), 3)
 
-	wrong := file("wrong.yml", "groups:\n- name: g\n  rules:\n  - record: r\n    expr: up +\n  - record: r\n")
+	invalid := file("wrong.yml", "groups:\n- name: g\n  rules:\n  - record: r\n    expr: up +\n  - record: r\n")
 	for _, command := range []string{"check", "load"} {
-		s = rules(3, command, wrong)
-		require.Contains(t, s.errors, wrong+":5:11: group \"g\", rule 1, \"r\": could not parse expression")
-		require.Contains(t, s.errors, "rule 2, \"r\": field 'expr' must be set")
+		s = rules(3, command, invalid)
+		require.Contains(t, s.stderr, invalid+":5:11: group \"g\", rule 1, \"r\": could not parse expression")
+		require.Contains(t, s.stderr, "rule 2, \"r\": field 'expr' must be set")
 	}
-	require.Contains(t, rules(3, "check", file("config.yml", "global: {}")).errors, "line 1: field global not found in a rule file")
-	twice := file("twice.yml", "groups:\n- {name: g, rules: [{record: r, expr: up}]}\n- {name: h, rules: [{record: r, expr: down}]}")
-	require.Contains(t, rules(3, "check", twice).errors, `duplicate rule r{}: defined in group "g" in namespace "twice" and in group "h"`)
-	require.Contains(t, rules(3, "check", twice, twice).errors, "is defined more than once")
+	require.Contains(t, rules(3, "check", file("config.yml", "global: {}")).stderr, "line 1: field global not found in a rule file")
+	duplicate := file("twice.yml", "groups:\n- {name: g, rules: [{record: r, expr: up}]}\n- {name: h, rules: [{record: r, expr: down}]}")
+	require.Contains(t, rules(3, "check", duplicate).stderr, `duplicate rule r{}: defined in group "g" in namespace "twice" and in group "h"`)
+	require.Contains(t, rules(3, "check", duplicate, duplicate).stderr, "is defined more than once")
 	rules(0, "check", changed)
 }
 
 // TestRulesImport imports rule groups from bucket objects in the format of Cortex and Mimir.
-func TestRulesOfPeers(t *testing.T) {
+func TestRulesImport(t *testing.T) {
 	dir := t.TempDir()
-	n, peers := startNode(t, dir), t.TempDir()
+	n, sourceBucket := startNode(t, dir), t.TempDir()
 	object := func(tenant, name string, more ...byte) {
 		text := func(field byte, s string) string { return string([]byte{field<<3 | 2, byte(len(s))}) + s }
 		data := text(1, name) + text(2, "node/a") + text(4, text(1, "sum(up)")+text(2, "up:sum")) + string(more)
-		folder := filepath.Join(peers, "rules", tenant, "bm9kZS9h")
-		require.NoError(t, os.MkdirAll(folder, 0o755))
-		require.NoError(t, os.WriteFile(filepath.Join(folder, name), []byte(data), 0o600))
+		namespaceDir := filepath.Join(sourceBucket, "rules", tenant, "bm9kZS9h")
+		require.NoError(t, os.MkdirAll(namespaceDir, 0o755))
+		require.NoError(t, os.WriteFile(filepath.Join(namespaceDir, name), []byte(data), 0o600))
 	}
 	object("team-a", "up")
 	object("team-a", "aligned", 12<<3, 1)
 	object("team-b", "up")
-	args := []string{"rules", "import", "-bucket=" + peers, "-url=" + n.URL}
+	args := []string{"rules", "import", "-bucket=" + sourceBucket, "-url=" + n.URL}
 	s := ctl(t, nil, append(args, "-dry-run")...)
 	require.Equal(t, 3, s.code)
 	require.Equal(t, "tenant team-a:\n+ group \"up\" in namespace \"node/a\", 1 rules\ntenant team-b:\n+ group \"up\" in namespace \"node/a\", 1 rules\n", s.out)
 	s = ctl(t, nil, append(args, "team-b")...)
-	require.Zero(t, s.code, s.errors)
+	require.Zero(t, s.code, s.stderr)
 	s = ctl(t, nil, args...)
 	require.Equal(t, 3, s.code, "the unsupported group must be skipped")
-	require.Contains(t, s.errors, `group "aligned" of namespace "node/a": align_evaluation_time_on_interval is not supported`)
+	require.Contains(t, s.stderr, `group "aligned" of namespace "node/a": align_evaluation_time_on_interval is not supported`)
 	require.Contains(t, s.out, "tenant team-a:\n1 groups changed, 0 rejected\ntenant team-b:\n0 groups changed")
 	s = ctl(t, nil, "rules", "get", "-url="+n.URL, "-tenant=team-a", "node/a", "up")
 	require.Contains(t, s.out, "record: up:sum")
 	s = ctl(t, nil, append(args, "-prefix=alerts/")...)
-	require.Equal(t, 1, s.code, s.errors)
+	require.Equal(t, 1, s.code, s.stderr)
 }
 
 // TestRulesBackfill backfills recording rules and checks that the samples have the timestamps at
 // which the server would have evaluated the rules.
-func TestRulesOfThePast(t *testing.T) {
+func TestRulesBackfill(t *testing.T) {
 	dir := t.TempDir()
 	n := startNode(t, dir)
 	bucket, url := "-bucket="+filepath.Join(dir, "data", "bucket"), "-url="+n.URL
@@ -138,7 +138,7 @@ func TestRulesOfThePast(t *testing.T) {
 	out, err := exec.CommandContext(t.Context(), promtool, "tsdb", "create-blocks-from", "openmetrics", source, blocks).CombinedOutput()
 	require.NoError(t, err, string(out))
 	s := ctl(t, nil, "blocks", "upload", bucket, "-tenant=team-a", url, blocks)
-	require.Zero(t, s.code, s.out+s.errors)
+	require.Zero(t, s.code, s.out+s.stderr)
 
 	require.NoError(t, os.WriteFile(file, []byte(`groups:
 - name: temperature
@@ -153,19 +153,19 @@ func TestRulesOfThePast(t *testing.T) {
   - {alert: Hot, expr: 'temperature:max > 100'}
 `), 0o600))
 	s = ctl(t, nil, "rules", "load", "-tenant=team-a", url, file)
-	require.Zero(t, s.code, s.errors)
-	fill := func(args ...string) said {
+	require.Zero(t, s.code, s.stderr)
+	backfill := func(args ...string) result {
 		return ctl(t, nil, append([]string{"rules", "backfill", bucket, "-tenant=team-a", url, "-from=" + begin.Format(time.RFC3339), "rooms", "temperature"}, args...)...)
 	}
-	s = fill()
+	s = backfill()
 	require.Equal(t, 1, s.code)
-	require.Contains(t, s.errors, "rule itself cannot be backfilled because it reads itself from the previous evaluation")
-	s = fill("-to=-1h")
+	require.Contains(t, s.stderr, "rule itself cannot be backfilled because it reads itself from the previous evaluation")
+	s = backfill("-to=-1h")
 	require.Equal(t, 2, s.code)
-	require.Contains(t, s.errors, "the last 11 hours only from ingesters")
+	require.Contains(t, s.stderr, "the last 11 hours only from ingesters")
 	only := []string{"-to=" + begin.Add(3*time.Hour).Format(time.RFC3339), "room:temperature", "temperature:max", "temperature:count"}
-	s = fill(only...)
-	require.Zero(t, s.code, s.out+s.errors)
+	s = backfill(only...)
+	require.Zero(t, s.code, s.out+s.stderr)
 	t.Log(s.out)
 
 	c := client.Duramen(n.URL, "team-a")
@@ -204,12 +204,12 @@ func TestRulesOfThePast(t *testing.T) {
 	// lookback period.
 	require.InDelta(t, 2*(60+4), strings.Count(fmt.Sprint(samples("temperature:count")[0].Values), " 2"), 3)
 
-	s = fill(only...)
-	require.Zero(t, s.code, s.out+s.errors)
+	s = backfill(only...)
+	require.Zero(t, s.code, s.out+s.stderr)
 	require.Equal(t, "room:temperature: 0 new samples\ntemperature:max: 0 new samples\ntemperature:count: 0 new samples\n", s.out)
 
-	s = fill("-to="+begin.Add(time.Hour).Format(time.RFC3339), "same")
+	s = backfill("-to="+begin.Add(time.Hour).Format(time.RFC3339), "same")
 	require.Equal(t, 3, s.code, s.out)
-	require.Contains(t, s.errors, "rule same failed at")
-	require.Contains(t, s.errors, "same labelset")
+	require.Contains(t, s.stderr, "rule same failed at")
+	require.Contains(t, s.stderr, "same labelset")
 }

@@ -42,11 +42,11 @@ type terminal struct {
 	done chan struct{} // closed after the command has exited and all output has been read
 	err  error
 
-	mu   sync.Mutex
-	said bytes.Buffer
+	mu     sync.Mutex
+	output bytes.Buffer
 }
 
-func open(t *testing.T, name string, args ...string) *terminal {
+func startTerminal(t *testing.T, name string, args ...string) *terminal {
 	t.Helper()
 	root, err := repo.Root()
 	require.NoError(t, err)
@@ -64,7 +64,7 @@ func open(t *testing.T, name string, args ...string) *terminal {
 		for s := bufio.NewReader(r); ; {
 			line, err := s.ReadString('\n')
 			term.mu.Lock()
-			term.said.WriteString(line)
+			term.output.WriteString(line)
 			term.mu.Unlock()
 			if err != nil {
 				break // All processes have closed the pipe.
@@ -85,19 +85,19 @@ func open(t *testing.T, name string, args ...string) *terminal {
 func (term *terminal) text() string {
 	term.mu.Lock()
 	defer term.mu.Unlock()
-	return term.said.String()
+	return term.output.String()
 }
 
 // await waits until the command has printed want.
-func (term *terminal) await(t *testing.T, what string) {
+func (term *terminal) await(t *testing.T, want string) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		select {
 		case <-term.done:
-			t.Errorf("command exited before it printed %q", what)
+			t.Errorf("command exited before it printed %q", want)
 			return true
 		default:
-			return strings.Contains(term.text(), what)
+			return strings.Contains(term.text(), want)
 		}
 	}, timeout, 20*time.Millisecond)
 }
@@ -121,9 +121,9 @@ func freeAddress(t *testing.T) string {
 
 // TestMakeDemoBuildsPrometheus checks that `make demo` builds all binaries, including Prometheus,
 // into an empty directory.
-func TestMakeDemoBuildsAll(t *testing.T) {
+func TestMakeDemoBuildsPrometheus(t *testing.T) {
 	bin := t.TempDir()
-	term := open(t, "make", "demo", "BIN="+bin, "DEMOARGS=-h")
+	term := startTerminal(t, "make", "demo", "BIN="+bin, "DEMOARGS=-h")
 	<-term.done
 	require.NoError(t, term.err, term.text())
 	require.FileExists(t, filepath.Join(bin, "prometheus"))
@@ -135,15 +135,15 @@ func TestMakeDemo(t *testing.T) {
 	_, err := process.Tool("prometheus")
 	require.NoError(t, err)
 	duramen, prometheus := freeAddress(t), freeAddress(t)
-	term := open(t, "make", "demo", "DEMOARGS=-duramen="+duramen+" -prometheus="+prometheus)
+	term := startTerminal(t, "make", "demo", "DEMOARGS=-duramen="+duramen+" -prometheus="+prometheus)
 	term.await(t, "Press Ctrl-C to stop both servers")
 	text := term.text()
 
-	asked := regexp.MustCompile(`curl -s '(http://[^']+)'\n +(\{.*\})\n`).FindStringSubmatch(text)
-	require.NotNil(t, asked, text)
+	curlExample := regexp.MustCompile(`curl -s '(http://[^']+)'\n +(\{.*\})\n`).FindStringSubmatch(text)
+	require.NotNil(t, curlExample, text)
 	for _, job := range []string{"duramen", "prometheus"} {
-		require.Contains(t, asked[2], `"job":"`+job+`"`)
-		require.Contains(t, get(t, asked[1]), `"job":"`+job+`"`)
+		require.Contains(t, curlExample[2], `"job":"`+job+`"`)
+		require.Contains(t, get(t, curlExample[1]), `"job":"`+job+`"`)
 	}
 	source := regexp.MustCompile(`with this URL: (\S+)\n`).FindStringSubmatch(text)
 	require.NotNil(t, source)
@@ -183,9 +183,9 @@ func TestMakeDemo(t *testing.T) {
 
 // TestDemoExitsWhenServerIsKilled kills Prometheus. The demo must report that server, stop Duramen,
 // and exit with code 1.
-func TestTheDemoEndsWithItsServers(t *testing.T) {
-	dir, demo := filepath.Join(t.TempDir(), "kept"), build(t)
-	term := open(t, demo, "-bin="+binaries(t), "-dir="+dir, "-duramen="+freeAddress(t), "-prometheus="+freeAddress(t))
+func TestDemoExitsWhenServerIsKilled(t *testing.T) {
+	dir, demo := filepath.Join(t.TempDir(), "kept"), buildDemo(t)
+	term := startTerminal(t, demo, "-bin="+serverBinDir(t), "-dir="+dir, "-duramen="+freeAddress(t), "-prometheus="+freeAddress(t))
 	term.await(t, "Press Ctrl-C to stop both servers")
 	require.Contains(t, term.text(), dir+", kept;")
 	for _, pid := range processesIn(t, dir) {
@@ -206,24 +206,24 @@ func TestTheDemoEndsWithItsServers(t *testing.T) {
 
 // TestDemoReportsStartupErrors checks the errors for an explicitly requested port that is in use
 // and for a missing binary.
-func TestTheDemoSaysWhatIsWrong(t *testing.T) {
-	demo := build(t)
+func TestDemoReportsStartupErrors(t *testing.T) {
+	demo := buildDemo(t)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer l.Close()
-	for says, args := range map[string][]string{
+	for wantErr, args := range map[string][]string{
 		"Duramen cannot listen: listen tcp " + l.Addr().String() + ": bind: address already in use": {"-duramen=" + l.Addr().String()},
 		"run `make demo` to build it": {"-bin=" + t.TempDir(), "-duramen=" + freeAddress(t), "-prometheus=" + freeAddress(t)},
 	} {
-		term := open(t, demo, args...)
+		term := startTerminal(t, demo, args...)
 		<-term.done
 		require.Error(t, term.err)
-		require.Contains(t, term.text(), says)
+		require.Contains(t, term.text(), wantErr)
 	}
 }
 
 // buildDemo builds the demo command and returns the path of the binary.
-func build(t *testing.T) string {
+func buildDemo(t *testing.T) string {
 	t.Helper()
 	root, err := repo.Root()
 	require.NoError(t, err)
@@ -236,7 +236,7 @@ func build(t *testing.T) string {
 }
 
 // serverBinDir returns a directory that contains the duramen and prometheus binaries.
-func binaries(t *testing.T) string {
+func serverBinDir(t *testing.T) string {
 	t.Helper()
 	duramen, err := process.Build(t.Context(), false)
 	require.NoError(t, err)

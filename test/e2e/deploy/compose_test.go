@@ -21,7 +21,7 @@ import (
 
 // composeFile holds the fields of a Compose file that the test checks. Decoding resolves YAML merge
 // keys.
-type compose struct {
+type composeFile struct {
 	Services map[string]struct {
 		Image       string
 		Build       struct{ Context, Dockerfile string }
@@ -36,16 +36,16 @@ type compose struct {
 // then starts the three nodes on loopback, with local addresses and a filesystem bucket. The nodes
 // must form a ring, and a sample written to one node must be queryable on all of them.
 func TestCompose(t *testing.T) {
-	data, err := os.ReadFile(absolute(t, "deploy/compose/compose.yaml"))
+	data, err := os.ReadFile(repoPath(t, "deploy/compose/compose.yaml"))
 	require.NoError(t, err)
-	var file compose
+	var file composeFile
 	require.NoError(t, yaml.Unmarshal(data, &file))
 	members := map[string][]string{}
 	for name, s := range file.Services {
 		for _, v := range s.Volumes {
 			from, _, _ := strings.Cut(v, ":")
 			if strings.HasPrefix(from, ".") {
-				require.FileExists(t, existing(t, filepath.Join("deploy/compose", from)))
+				require.FileExists(t, firstFile(t, filepath.Join("deploy/compose", from)))
 			} else {
 				require.Contains(t, file.Volumes, from, name)
 			}
@@ -56,7 +56,7 @@ func TestCompose(t *testing.T) {
 		if s.Image != "duramen" {
 			continue
 		}
-		require.FileExists(t, absolute(t, filepath.Join("deploy/compose", s.Build.Context, s.Build.Dockerfile)))
+		require.FileExists(t, repoPath(t, filepath.Join("deploy/compose", s.Build.Context, s.Build.Dockerfile)))
 		for k, v := range s.Environment {
 			members[name] = append(members[name], k+"="+v)
 		}
@@ -68,9 +68,9 @@ func TestCompose(t *testing.T) {
 
 // firstFile returns the absolute path of name. If name is a directory, it returns the path of the
 // first entry.
-func existing(t *testing.T, name string) string {
+func firstFile(t *testing.T, name string) string {
 	t.Helper()
-	path := absolute(t, name)
+	path := repoPath(t, name)
 	entries, err := os.ReadDir(path)
 	if err != nil {
 		return path
@@ -94,7 +94,7 @@ func startCompose(t *testing.T, members map[string][]string) {
 	}
 	clients := map[string]*client.Client{}
 	for name, environment := range members {
-		spec, err := process.Duramen(binary, t.TempDir(), kept(environment)...)
+		spec, err := process.Duramen(binary, t.TempDir(), portableFlags(environment)...)
 		require.NoError(t, err)
 		spec.Args = append(spec.Args, "-memberlist.bind-address="+gossip[name], "-memberlist.join="+strings.Join(join, ","),
 			"-bucket.filesystem.directory="+bucket)
@@ -111,7 +111,7 @@ func startCompose(t *testing.T, members map[string][]string) {
 		defer clients[name].CloseIdle()
 	}
 	for name, c := range clients {
-		require.Eventually(t, func() bool { return active(ctx, t, c) == 3 }, 30*time.Second, 10*time.Millisecond,
+		require.Eventually(t, func() bool { return countActiveMembers(ctx, t, c) == 3 }, 30*time.Second, 10*time.Millisecond,
 			"%s must see three active ring members", name)
 	}
 	raw, err := (&prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
@@ -119,17 +119,17 @@ func startCompose(t *testing.T, members map[string][]string) {
 		Samples: []prompb.Sample{{Timestamp: client.Now(), Value: 7}},
 	}}}).Marshal()
 	require.NoError(t, err)
-	answer, err := clients["duramen-a"].Push(ctx, client.V1, raw)
+	resp, err := clients["duramen-a"].Push(ctx, client.V1, raw)
 	require.NoError(t, err)
-	require.Equal(t, 2, answer.Status/100, "%+v", answer)
+	require.Equal(t, 2, resp.Status/100, "%+v", resp)
 	for name, c := range clients {
-		require.Equal(t, 1, answers(ctx, t, c, "composed == 7"), name)
+		require.Equal(t, 1, countSeries(ctx, t, c, "composed == 7"), name)
 	}
 }
 
 // portableFlags converts the environment variables that also apply outside a container to
 // command-line flags.
-func kept(environment []string) (args []string) {
+func portableFlags(environment []string) (args []string) {
 	for _, e := range environment {
 		name, value, _ := strings.Cut(strings.TrimPrefix(e, "DURAMEN_"), "=")
 		switch name {
@@ -142,12 +142,12 @@ func kept(environment []string) (args []string) {
 }
 
 // countActiveMembers returns the number of members that a node's ring page lists as ACTIVE.
-func active(ctx context.Context, t *testing.T, c *client.Client) (n int) {
+func countActiveMembers(ctx context.Context, t *testing.T, c *client.Client) (n int) {
 	t.Helper()
-	answer, err := c.Get(ctx, "/ring")
+	resp, err := c.Get(ctx, "/ring")
 	require.NoError(t, err)
 	var page struct{ Members []struct{ State string } }
-	require.NoError(t, json.Unmarshal([]byte(answer.Body), &page), answer.Body)
+	require.NoError(t, json.Unmarshal([]byte(resp.Body), &page), resp.Body)
 	for _, m := range page.Members {
 		if m.State == "ACTIVE" {
 			n++

@@ -23,7 +23,7 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // repoRoot is the path of the repository root, relative to this package.
-const top = "../../.."
+const repoRoot = "../../.."
 
 // dashboard holds the fields of a Grafana dashboard that the tests check.
 type dashboard struct {
@@ -50,9 +50,9 @@ type panel struct {
 	} `json:"targets"`
 }
 
-func dashboards(t *testing.T) map[string]dashboard {
+func readDashboards(t *testing.T) map[string]dashboard {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join(top, "deploy/grafana/dashboards/*.json"))
+	files, err := filepath.Glob(filepath.Join(repoRoot, "deploy/grafana/dashboards/*.json"))
 	require.NoError(t, err)
 	require.NotEmpty(t, files)
 	out := map[string]dashboard{}
@@ -67,15 +67,15 @@ func dashboards(t *testing.T) map[string]dashboard {
 }
 
 // expandVariables replaces the dashboard variables in expr with values, as Grafana would.
-func filled(expr string) string {
+func expandVariables(expr string) string {
 	return strings.NewReplacer("$__rate_interval", "1m", "$job", ".+", "$instance", ".+").Replace(expr)
 }
 
 // documentedMetrics returns the names of all metrics in the metrics reference, including the
 // _bucket, _sum and _count series of histograms.
-func documented(t *testing.T) map[string]bool {
+func documentedMetrics(t *testing.T) map[string]bool {
 	t.Helper()
-	data, err := os.ReadFile(filepath.Join(top, "docs/metrics.md"))
+	data, err := os.ReadFile(filepath.Join(repoRoot, "docs/metrics.md"))
 	require.NoError(t, err)
 	out := map[string]bool{"up": true}
 	line := regexp.MustCompile("(?m)^\\| `([a-z0-9_]+)` \\| ([a-z]+) ")
@@ -108,11 +108,11 @@ func requireKnownMetrics(t *testing.T, known map[string]bool, where, expr string
 	})
 }
 
-func TestDashboardsNameMetricsThatExist(t *testing.T) {
-	known := documented(t)
-	for file, d := range dashboards(t) {
+func TestDashboardsUseExistingMetrics(t *testing.T) {
+	known := documentedMetrics(t)
+	for file, d := range readDashboards(t) {
 		require.NotEmpty(t, d.UID, file)
-		ids, places := map[int]bool{}, map[[2]int]string{}
+		ids, occupied := map[int]bool{}, map[[2]int]string{}
 		for _, p := range d.Panels {
 			where := fmt.Sprintf("%s, panel %q", file, p.Title)
 			require.False(t, ids[p.ID], where)
@@ -121,8 +121,8 @@ func TestDashboardsNameMetricsThatExist(t *testing.T) {
 			for x := range p.GridPos.W {
 				for y := range p.GridPos.H {
 					cell := [2]int{p.GridPos.X + x, p.GridPos.Y + y}
-					require.Empty(t, places[cell], "%s overlaps another panel", where)
-					places[cell] = p.Title
+					require.Empty(t, occupied[cell], "%s overlaps another panel", where)
+					occupied[cell] = p.Title
 				}
 			}
 			if p.Type == "row" {
@@ -131,7 +131,7 @@ func TestDashboardsNameMetricsThatExist(t *testing.T) {
 			require.NotEmpty(t, p.Description, where)
 			require.NotEmpty(t, p.Targets, where)
 			for _, target := range p.Targets {
-				requireKnownMetrics(t, known, where+" "+target.RefID, filled(target.Expr))
+				requireKnownMetrics(t, known, where+" "+target.RefID, expandVariables(target.Expr))
 			}
 		}
 	}
@@ -140,7 +140,7 @@ func TestDashboardsNameMetricsThatExist(t *testing.T) {
 // TestDashboardQueriesReturnData runs a real Prometheus with the example configuration, which
 // scrapes Duramen and writes to it. The test checks that metric metadata arrives, and runs the
 // queries of every panel.
-func TestDashboardsAreAnswered(t *testing.T) {
+func TestDashboardQueriesReturnData(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts servers")
 	}
@@ -150,37 +150,37 @@ func TestDashboardsAreAnswered(t *testing.T) {
 	defer cancel()
 	node := processtest.Duramen(t, binary, t.TempDir())
 
-	offered, err := os.ReadFile(filepath.Join(top, "deploy/prometheus/remote-write.yml"))
+	example, err := os.ReadFile(filepath.Join(repoRoot, "deploy/prometheus/remote-write.yml"))
 	require.NoError(t, err)
 	config := strings.NewReplacer("scrape_interval: 15s", "scrape_interval: 1s", "localhost:9009",
 		strings.TrimPrefix(node.URL, "http://"), "localhost:9090", process.Self,
-		"name: metadata", "name: metadata\n    metadata_config: {send_interval: 1s}").Replace(string(offered))
+		"name: metadata", "name: metadata\n    metadata_config: {send_interval: 1s}").Replace(string(example))
 	processtest.Prometheus(t, t.TempDir(), config)
 
 	c := client.Duramen(node.URL, "anonymous")
 	defer c.CloseIdle()
-	require.Eventually(t, func() bool { return answers(ctx, t, c, `count_over_time(up{job="duramen"}[5m]) > 3`) > 0 },
+	require.Eventually(t, func() bool { return countSeries(ctx, t, c, `count_over_time(up{job="duramen"}[5m]) > 3`) > 0 },
 		time.Minute, 50*time.Millisecond)
 	require.Eventually(t, func() bool {
 		a, err := c.Get(ctx, "/prometheus/api/v1/metadata?metric=duramen_build_info")
 		return err == nil && strings.Contains(a.Body, `"type":"gauge"`) && strings.Contains(a.Body, `"help":"`)
 	}, time.Minute, 50*time.Millisecond)
-	silent := map[string]bool{}
-	for file, d := range dashboards(t) {
+	emptyPanels := map[string]bool{}
+	for file, d := range readDashboards(t) {
 		for _, p := range d.Panels {
 			for _, target := range p.Targets {
-				if answers(ctx, t, c, filled(target.Expr)) == 0 {
-					silent[p.Title] = true
+				if countSeries(ctx, t, c, expandVariables(target.Expr)) == 0 {
+					emptyPanels[p.Title] = true
 				}
 			}
 		}
-		require.Less(t, len(silent), len(d.Panels)/4, "%s: too many panels are empty on an idle server: %v", file, silent)
+		require.Less(t, len(emptyPanels), len(d.Panels)/4, "%s: too many panels are empty on an idle server: %v", file, emptyPanels)
 	}
 }
 
 // countSeries runs an instant query and returns the number of series in the result. It fails the
 // test if the query fails.
-func answers(ctx context.Context, t *testing.T, c *client.Client, expr string) int {
+func countSeries(ctx context.Context, t *testing.T, c *client.Client, expr string) int {
 	t.Helper()
 	var result []json.RawMessage
 	require.NoError(t, c.Query(ctx, expr, client.Now(), &result), expr)

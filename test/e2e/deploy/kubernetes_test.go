@@ -63,7 +63,7 @@ type podSpec struct {
 // selector must match pods, every referenced Service must exist, and Duramen must accept the
 // settings of each workload.
 func TestKubernetesManifests(t *testing.T) {
-	objects := kustomized(t)
+	objects := buildManifests(t)
 	var settings []string
 	services, pods := map[string]bool{}, map[string]map[string]string{}
 	for _, o := range objects {
@@ -84,22 +84,22 @@ func TestKubernetesManifests(t *testing.T) {
 
 	zones := map[string]bool{}
 	for _, o := range objects {
-		if want := selected(t, o); want != nil {
-			matches := slices.ContainsFunc(slices.Collect(maps.Values(pods)), func(l map[string]string) bool { return contains(l, want) })
+		if want := podSelector(t, o); want != nil {
+			matches := slices.ContainsFunc(slices.Collect(maps.Values(pods)), func(l map[string]string) bool { return hasLabels(l, want) })
 			require.True(t, matches, "%s %s has selector %v, which matches no pod", o.Kind, o.Metadata.Name, want)
 		}
 		if o.Kind != "Deployment" && o.Kind != "StatefulSet" {
 			continue
 		}
 		name, spec := o.Metadata.Name, o.Spec.Template.Spec
-		require.True(t, contains(o.Spec.Template.Metadata.Labels, selected(t, o)), name)
-		others := 0
+		require.True(t, hasLabels(o.Spec.Template.Metadata.Labels, podSelector(t, o)), name)
+		matching := 0
 		for _, labels := range pods {
-			if contains(labels, selected(t, o)) {
-				others++
+			if hasLabels(labels, podSelector(t, o)) {
+				matching++
 			}
 		}
-		require.Equal(t, 1, others, "the selector of %s must match only its own pods", name)
+		require.Equal(t, 1, matching, "the selector of %s must match only its own pods", name)
 		if o.Kind == "StatefulSet" {
 			require.True(t, services[o.Spec.ServiceName], name)
 		}
@@ -127,9 +127,9 @@ func TestKubernetesManifests(t *testing.T) {
 	require.Len(t, zones, 3)
 }
 
-func kustomized(t *testing.T) (objects []object) {
+func buildManifests(t *testing.T) (objects []object) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), tool(t, "kubectl"), "kustomize", absolute(t, "deploy/kubernetes"))
+	cmd := exec.CommandContext(t.Context(), lookPathOrSkip(t, "kubectl"), "kustomize", repoPath(t, "deploy/kubernetes"))
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -148,7 +148,7 @@ func kustomized(t *testing.T) (objects []object) {
 }
 
 // podSelector returns the labels by which an object selects pods, or nil if it has no selector.
-func selected(t *testing.T, o object) map[string]string {
+func podSelector(t *testing.T, o object) map[string]string {
 	t.Helper()
 	if o.Spec.Selector.IsZero() {
 		return nil
@@ -166,7 +166,7 @@ func selected(t *testing.T, o object) map[string]string {
 	return s.MatchLabels
 }
 
-func contains(labels, want map[string]string) bool {
+func hasLabels(labels, want map[string]string) bool {
 	for k, v := range want {
 		if labels[k] != v {
 			return false

@@ -19,12 +19,12 @@ func promtool(t *testing.T, args ...string) {
 	binary, err := process.Tool("promtool")
 	require.NoError(t, err)
 	cmd := exec.CommandContext(t.Context(), binary, args...)
-	cmd.Dir = filepath.Join(top, "deploy/prometheus")
+	cmd.Dir = filepath.Join(repoRoot, "deploy/prometheus")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "promtool %v:\n%s", args, out)
 }
 
-func TestPrometheusReadsWhatWeOffer(t *testing.T) {
+func TestPromtoolAcceptsExampleFiles(t *testing.T) {
 	promtool(t, "check", "config", "remote-write.yml", "remote-write-minimal.yml")
 	promtool(t, "check", "config", "--agent", "agent.yml")
 	promtool(t, "check", "rules", "alerts.yml")
@@ -33,12 +33,12 @@ func TestPrometheusReadsWhatWeOffer(t *testing.T) {
 
 // TestAlertsUseExistingMetrics checks the metric names in the alert rules, because an alert on a
 // removed metric never fires.
-func TestAlertsNameMetricsThatExist(t *testing.T) {
-	data, err := os.ReadFile(filepath.Join(top, "deploy/prometheus/alerts.yml"))
+func TestAlertsUseExistingMetrics(t *testing.T) {
+	data, err := os.ReadFile(filepath.Join(repoRoot, "deploy/prometheus/alerts.yml"))
 	require.NoError(t, err)
 	var groups rulefmt.RuleGroups
 	require.NoError(t, yaml.Unmarshal(data, &groups))
-	known := documented(t)
+	known := documentedMetrics(t)
 	n := 0
 	for _, g := range groups.Groups {
 		for _, rule := range g.Rules {
@@ -54,9 +54,9 @@ func TestAlertsNameMetricsThatExist(t *testing.T) {
 
 // TestGrafanaProvisioningFilesAreValid checks that each file is valid YAML and has the top-level
 // keys that Grafana requires.
-func TestGrafanaFilesAreYAML(t *testing.T) {
+func TestGrafanaProvisioningFilesAreValid(t *testing.T) {
 	for file, key := range map[string]string{"datasources/duramen.yml": "datasources", "dashboards/duramen.yml": "providers"} {
-		data, err := os.ReadFile(filepath.Join(top, "deploy/grafana/provisioning", file))
+		data, err := os.ReadFile(filepath.Join(repoRoot, "deploy/grafana/provisioning", file))
 		require.NoError(t, err)
 		var content map[string]any
 		require.NoError(t, yaml.Unmarshal(data, &content), file)

@@ -24,7 +24,7 @@ func checkSettings(t *testing.T, args, environment []string) {
 
 // lookPathOrSkip returns the path of the named program, or skips the test if the program is not
 // installed.
-func tool(t *testing.T, name string) string {
+func lookPathOrSkip(t *testing.T, name string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)
 	if err != nil {
@@ -34,17 +34,17 @@ func tool(t *testing.T, name string) string {
 }
 
 func TestSystemdUnit(t *testing.T) {
-	checkSettings(t, []string{"-config.file=" + absolute(t, "deploy/systemd/duramen.yaml"), "-data-dir=/var/lib/duramen"}, nil)
-	cmd := exec.CommandContext(t.Context(), tool(t, "systemd-analyze"), "security", "--offline=true", "--threshold=25",
-		absolute(t, "deploy/systemd/duramen.service"))
+	checkSettings(t, []string{"-config.file=" + repoPath(t, "deploy/systemd/duramen.yaml"), "-data-dir=/var/lib/duramen"}, nil)
+	cmd := exec.CommandContext(t.Context(), lookPathOrSkip(t, "systemd-analyze"), "security", "--offline=true", "--threshold=25",
+		repoPath(t, "deploy/systemd/duramen.service"))
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 }
 
 // repoPath returns the absolute path of a file that is named relative to the repository root.
-func absolute(t *testing.T, name string) string {
+func repoPath(t *testing.T, name string) string {
 	t.Helper()
-	path, err := filepath.Abs(filepath.Join(top, name))
+	path, err := filepath.Abs(filepath.Join(repoRoot, name))
 	require.NoError(t, err)
 	return path
 }

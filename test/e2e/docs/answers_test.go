@@ -8,9 +8,9 @@ import (
 )
 
 // wildcard matches any value or text in the expected output on a page.
-const anything = "…"
+const wildcard = "…"
 
-var ulidText = regexp.MustCompile(`^[0-9A-HJKMNP-TV-Z]{26}$`)
+var ulidPattern = regexp.MustCompile(`^[0-9A-HJKMNP-TV-Z]{26}$`)
 
 // matchJSON compares a JSON response with the expected JSON from a page. It describes the first
 // difference, or returns "" if they match. Any two timestamps (numbers of at least 10⁹) match, as
@@ -27,7 +27,7 @@ func matchJSON(want, got string) string {
 }
 
 func matchValue(path string, want, got any) string {
-	if want == anything {
+	if want == wildcard {
 		return ""
 	}
 	switch w := want.(type) {
@@ -44,12 +44,12 @@ func matchValue(path string, want, got any) string {
 		}
 		return matchArray(path, w, g)
 	case float64:
-		const time = 1e9
-		if g, ok := got.(float64); ok && (g == w || g >= time && w >= time || strings.HasSuffix(path, "duration_seconds")) {
+		const minTimestamp = 1e9
+		if g, ok := got.(float64); ok && (g == w || g >= minTimestamp && w >= minTimestamp || strings.HasSuffix(path, "duration_seconds")) {
 			return ""
 		}
 	case string:
-		if g, ok := got.(string); ok && (matchText(w, g) == "" || ulidText.MatchString(w) && ulidText.MatchString(g)) {
+		if g, ok := got.(string); ok && (matchText(w, g) == "" || ulidPattern.MatchString(w) && ulidPattern.MatchString(g)) {
 			return ""
 		}
 	default:
@@ -61,20 +61,20 @@ func matchValue(path string, want, got any) string {
 }
 
 func matchObject(path string, want, got map[string]any) string {
-	_, more := want[anything]
+	_, allowExtra := want[wildcard]
 	for name, w := range want {
 		g, ok := got[name]
-		if name != anything && !ok {
+		if name != wildcard && !ok {
 			return fmt.Sprintf("%s.%s is missing", path, name)
 		}
-		if name != anything {
+		if name != wildcard {
 			if d := matchValue(path+"."+name, w, g); d != "" {
 				return d
 			}
 		}
 	}
 	for name := range got {
-		if _, ok := want[name]; !ok && !more {
+		if _, ok := want[name]; !ok && !allowExtra {
 			return fmt.Sprintf("%s.%s is not documented on the page", path, name)
 		}
 	}
@@ -84,11 +84,11 @@ func matchObject(path string, want, got map[string]any) string {
 // matchArray compares two arrays element by element. A wildcard as the last expected element
 // matches any remaining elements.
 func matchArray(path string, want, got []any) string {
-	more := len(want) > 0 && want[len(want)-1] == anything && len(got) != len(want)
-	if more {
+	allowExtra := len(want) > 0 && want[len(want)-1] == wildcard && len(got) != len(want)
+	if allowExtra {
 		want = want[:len(want)-1]
 	}
-	if len(got) < len(want) || len(got) > len(want) && !more {
+	if len(got) < len(want) || len(got) > len(want) && !allowExtra {
 		return fmt.Sprintf("%s has %d elements, want %d", path, len(got), len(want))
 	}
 	for i, w := range want {
@@ -107,11 +107,11 @@ func matchText(want, got string) string {
 	b.WriteString(`(?s)^`)
 	for line := range strings.Lines(strings.TrimRight(want, " \n")) {
 		line = strings.TrimRight(line, " \n")
-		if line == anything {
+		if line == wildcard {
 			b.WriteString(`(?:[^\n]*\n?)*`)
 			continue
 		}
-		b.WriteString(strings.ReplaceAll(regexp.QuoteMeta(line), anything, `[^\n]*`) + `[ ]*\n?`)
+		b.WriteString(strings.ReplaceAll(regexp.QuoteMeta(line), wildcard, `[^\n]*`) + `[ ]*\n?`)
 	}
 	b.WriteString(`\s*$`)
 	if regexp.MustCompile(b.String()).MatchString(got) {

@@ -29,8 +29,8 @@ import (
 
 // The server addresses that the documentation uses. The tests replace them with the real addresses.
 const (
-	duramenOnPages    = "localhost:9009"
-	prometheusOnPages = "localhost:9090"
+	documentedDuramenAddr    = "localhost:9009"
+	documentedPrometheusAddr = "localhost:9090"
 )
 
 var duramenBinary, ctlBinary string
@@ -66,9 +66,9 @@ func TestPages(t *testing.T) {
 // runPage checks the code blocks of a page in order. It starts a server only if the page has a
 // shell block to run.
 func runPage(t *testing.T, p *page) {
-	w := &world{dir: t.TempDir()}
+	w := &environment{dir: t.TempDir()}
 	for _, b := range p.blocks {
-		require.Contains(t, append(storiesOf(p.name), ""), b.story, "%s:%d", p.name, b.line)
+		require.Contains(t, append(proceduresOf(p.name), ""), b.procedure, "%s:%d", p.name, b.line)
 	}
 	output := "" // output of the last shell block that ran
 	ran := false
@@ -76,8 +76,8 @@ func runPage(t *testing.T, p *page) {
 		at := fmt.Sprintf("%s:%d", p.name, b.line)
 		switch b.language {
 		case "sh":
-			if ran = b.notRun == "" && b.story == ""; !ran {
-				syntax(t, at, b.text)
+			if ran = b.notRun == "" && b.procedure == ""; !ran {
+				checkShellSyntax(t, at, b.text)
 				continue
 			}
 			w.start(t, p)
@@ -106,20 +106,20 @@ func runPage(t *testing.T, p *page) {
 // environment is the setup in which the examples of a page run. It has a Duramen server in place of
 // localhost:9009, an optional Prometheus in place of localhost:9090, the tools on PATH, and an
 // empty working directory.
-type world struct {
+type environment struct {
 	dir                 string
 	duramen, prometheus *process.Process
 }
 
 // start starts the servers that the page needs and writes its seed samples. It does nothing if
 // Duramen is already running.
-func (w *world) start(t *testing.T, p *page) {
+func (w *environment) start(t *testing.T, p *page) {
 	t.Helper()
 	if w.duramen != nil {
 		return
 	}
 	w.duramen = processtest.Duramen(t, duramenBinary, filepath.Join(w.dir, "duramen"), "-ingester.min-free-bytes=1")
-	if slices.ContainsFunc(p.blocks, func(b block) bool { return b.language == "sh" && strings.Contains(b.text, prometheusOnPages) }) {
+	if slices.ContainsFunc(p.blocks, func(b block) bool { return b.language == "sh" && strings.Contains(b.text, documentedPrometheusAddr) }) {
 		w.prometheus = processtest.Prometheus(t, filepath.Join(w.dir, "prometheus"), "scrape_configs: []\n")
 	}
 	require.NoError(t, os.MkdirAll(filepath.Join(w.dir, "bin"), 0o755))
@@ -129,12 +129,12 @@ func (w *world) start(t *testing.T, p *page) {
 		require.NoError(t, os.Symlink(path, filepath.Join(w.dir, "bin", name)))
 	}
 	for _, s := range p.seeds {
-		w.plant(t, s)
+		w.writeSeed(t, s)
 	}
 }
 
 // writeSeed writes the sample s to Duramen with the current timestamp.
-func (w *world) plant(t *testing.T, s seed) {
+func (w *environment) writeSeed(t *testing.T, s seed) {
 	t.Helper()
 	lset, err := parser.NewParser(parser.Options{}).ParseMetric(s.series)
 	require.NoError(t, err)
@@ -152,11 +152,11 @@ func (w *world) plant(t *testing.T, s seed) {
 
 // run executes a shell block with bash and returns its standard output. The test fails on the first
 // failing command.
-func (w *world) run(t *testing.T, at, text string) string {
+func (w *environment) run(t *testing.T, at, text string) string {
 	t.Helper()
-	text = strings.ReplaceAll(text, duramenOnPages, strings.TrimPrefix(w.duramen.URL, "http://"))
+	text = strings.ReplaceAll(text, documentedDuramenAddr, strings.TrimPrefix(w.duramen.URL, "http://"))
 	if w.prometheus != nil {
-		text = strings.ReplaceAll(text, prometheusOnPages, strings.TrimPrefix(w.prometheus.URL, "http://"))
+		text = strings.ReplaceAll(text, documentedPrometheusAddr, strings.TrimPrefix(w.prometheus.URL, "http://"))
 	}
 	for _, tool := range []string{"duramen", "duramenctl"} {
 		text = strings.ReplaceAll(text, "go run ./cmd/"+tool+" ", tool+" ")
@@ -176,7 +176,7 @@ func (w *world) run(t *testing.T, at, text string) string {
 }
 
 // checkShellSyntax parses a shell block without executing it.
-func syntax(t *testing.T, at, text string) {
+func checkShellSyntax(t *testing.T, at, text string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "bash", "-n")
 	cmd.Stdin = strings.NewReader(text)
@@ -186,7 +186,7 @@ func syntax(t *testing.T, at, text string) {
 
 // withTLSFiles replaces /etc/duramen/ in a configuration with a temporary directory that contains
 // real certificates, because the configuration check reads these files.
-func withFiles(t *testing.T, text string) string {
+func withTLSFiles(t *testing.T, text string) string {
 	const etc = "/etc/duramen/"
 	if !strings.Contains(text, etc) {
 		return text
@@ -209,11 +209,11 @@ func checkYAML(t *testing.T, at string, b block) {
 	t.Helper()
 	var top map[string]any
 	require.NoError(t, yaml.Unmarshal([]byte(b.text), &top), at)
-	if strings.HasPrefix(b.text, "#") || b.notRun != "" || b.story != "" {
+	if strings.HasPrefix(b.text, "#") || b.notRun != "" || b.procedure != "" {
 		return
 	}
 	file := filepath.Join(t.TempDir(), "block.yml")
-	require.NoError(t, os.WriteFile(file, []byte(withFiles(t, b.text)), 0o644))
+	require.NoError(t, os.WriteFile(file, []byte(withTLSFiles(t, b.text)), 0o644))
 	promtool, err := process.Tool("promtool")
 	require.NoError(t, err)
 	has := func(names ...string) bool {

@@ -65,10 +65,10 @@ func TestReadPage(t *testing.T) {
 		{line: 8, language: "json", text: "1\n", notCompared: "why", follows: true},
 		{line: 13, language: "sh", text: "kill\n", notRun: "it kills"},
 	}, p.blocks)
-	for _, wrong := range []string{
+	for _, invalid := range []string{
 		"```sh\n", "<!-- not run -->\n", "<!-- seeded: x -->\n", "<!-- not run: why -->\ntext\n```sh\n```\n",
 	} {
-		_, err := write(wrong)
-		require.Error(t, err, wrong)
+		_, err := write(invalid)
+		require.Error(t, err, invalid)
 	}
 }

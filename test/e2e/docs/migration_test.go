@@ -14,11 +14,11 @@ import (
 	"github.com/duramendb/duramen/test/repo"
 )
 
-const migration = "docs/migration.md"
+const migrationPage = "docs/migration.md"
 
 // copyFixtureBucket copies the named test bucket, which Cortex or Thanos wrote, to a path under the
 // working directory.
-func (s *story) theirs(name, to string) {
+func (s *procedure) copyFixtureBucket(name, to string) {
 	s.t.Helper()
 	root, err := repo.Root()
 	require.NoError(s.t, err)
@@ -28,9 +28,9 @@ func (s *story) theirs(name, to string) {
 
 // startAndAwaitSeries starts a node with the page's next configuration block, and waits until a
 // query returns n series for the tenant.
-func (s *story) migrated(tenant string, n int) {
+func (s *procedure) startAndAwaitSeries(tenant string, n int) {
 	s.t.Helper()
-	s.node(s.config() + "manifest:\n  reconcile_interval: 1s\n")
+	s.startNode(s.config() + "manifest:\n  reconcile_interval: 1s\n")
 	c := client.Duramen(s.duramen.URL, tenant)
 	defer c.CloseIdle()
 	have := 0
@@ -45,27 +45,27 @@ func (s *story) migrated(tenant string, n int) {
 	}, 60*time.Second, 50*time.Millisecond, "want %d series after the migration", n)
 }
 
-func TestFromCortex(t *testing.T) {
-	s := tellOf(t, migration, "from Cortex")
-	s.theirs("cortex", "cortex-bucket/team-a")
-	s.migrated("team-a", 8)
-	said := s.step()
-	require.Equal(t, 2, strings.Count(said, "another program"), "blocks")
-	require.Contains(t, said, "2 blocks in the manifest, 0 incomplete, 2 in the bucket but not in the manifest")
+func TestMigrateFromCortex(t *testing.T) {
+	s := newProcedure(t, migrationPage, "from Cortex")
+	s.copyFixtureBucket("cortex", "cortex-bucket/team-a")
+	s.startAndAwaitSeries("team-a", 8)
+	output := s.step()
+	require.Equal(t, 2, strings.Count(output, "another program"), "blocks")
+	require.Contains(t, output, "2 blocks in the manifest, 0 incomplete, 2 in the bucket but not in the manifest")
 	require.Contains(t, s.step(), " 0 faults in 0 blocks")
 	require.Contains(t, s.step(), "  240\n")
 }
 
-func TestFromThanos(t *testing.T) {
-	s := tellOf(t, migration, "from Thanos")
-	s.theirs("thanos-sidecar", "thanos-bucket")
-	s.migrated("anonymous", 16)
+func TestMigrateFromThanos(t *testing.T) {
+	s := newProcedure(t, migrationPage, "from Thanos")
+	s.copyFixtureBucket("thanos-sidecar", "thanos-bucket")
+	s.startAndAwaitSeries("anonymous", 16)
 	require.Equal(t, 4, strings.Count(s.step(), `{cluster="eu-1", replica=`), "external labels of blocks")
 }
 
-func TestGoingBack(t *testing.T) {
-	s := tellOf(t, migration, "going back")
-	s.node("")
+func TestMigrateBackToPrometheus(t *testing.T) {
+	s := newProcedure(t, migrationPage, "going back")
+	s.startNode("")
 	s.write(20)
 	s.step()
 	require.Contains(t, s.step(), "BLOCK ULID")

@@ -14,9 +14,9 @@ import (
 	"github.com/duramendb/duramen/test/s3test"
 )
 
-func TestMoveTheBucket(t *testing.T) {
-	s := tell(t, "move the bucket")
-	s.node("")
+func TestMoveBucket(t *testing.T) {
+	s := newOperationsProcedure(t, "move the bucket")
+	s.startNode("")
 	s.write(20)
 	s.flush()
 	s.write(5)
@@ -25,24 +25,24 @@ func TestMoveTheBucket(t *testing.T) {
 	for _, name := range []string{"ingester", "inventory"} { // The bucket alone must hold the samples.
 		require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", name)))
 	}
-	s.node(s.config())
+	s.startNode(s.config())
 	s.requireAll(20)
 	s.write(1)
 	s.flush()
 	require.NoDirExists(t, filepath.Join(s.work, "data", "bucket"))
 }
 
-func TestDamagedLog(t *testing.T) {
-	s := tell(t, "damaged log")
-	s.node("")
+func TestRecoverFromCorruptWAL(t *testing.T) {
+	s := newOperationsProcedure(t, "damaged log")
+	s.startNode("")
 	s.write(60)
 	s.duramen.Kill()
-	flip(t, filepath.Join(s.work, "data", "ingester", "team-a", "wal", "00000000"))
-	s.node("")
+	corruptFile(t, filepath.Join(s.work, "data", "ingester", "team-a", "wal", "00000000"))
+	s.startNode("")
 	require.EqualValues(t, 1, s.metric("duramen_ingester_damaged_tenants"))
 	require.Contains(t, s.duramen.LogTail(1<<20), "WAL corruption detected, acknowledged samples may be lost")
 	warning := ""
-	s.warned = func(text string) { warning = text }
+	s.onWarning = func(text string) { warning = text }
 	have := s.values()
 	require.Greater(t, len(have), 30, "samples before and after the corruption must survive")
 	require.Eventually(t, func() bool { s.values(); return warning != "" }, 30*time.Second, 50*time.Millisecond,
@@ -53,19 +53,19 @@ func TestDamagedLog(t *testing.T) {
 	require.Len(t, s.values(), len(have)+3)
 
 	report := s.step()
-	var damage []map[string]any
-	require.NoError(t, json.Unmarshal([]byte(report), &damage), report)
-	require.Equal(t, "wal", damage[0]["log"])
-	require.Positive(t, damage[0]["bytes"])
+	var corruptions []map[string]any
+	require.NoError(t, json.Unmarshal([]byte(report), &corruptions), report)
+	require.Equal(t, "wal", corruptions[0]["log"])
+	require.Positive(t, corruptions[0]["bytes"])
 	s.stop()
 	s.step()
-	s.node("")
+	s.startNode("")
 	require.Zero(t, s.metric("duramen_ingester_damaged_tenants"))
 	require.Len(t, s.values(), len(have)+3)
 }
 
 // corruptFile changes one byte in the middle of a file's data, ignoring trailing zero padding.
-func flip(t *testing.T, path string) {
+func corruptFile(t *testing.T, path string) {
 	t.Helper()
 	data, err := os.ReadFile(path)
 	require.NoError(t, err)
@@ -75,8 +75,8 @@ func flip(t *testing.T, path string) {
 }
 
 func TestBackupAndRestore(t *testing.T) {
-	s := tell(t, "backup")
-	s.node("")
+	s := newOperationsProcedure(t, "backup")
+	s.startNode("")
 	s.write(20)
 	s.step()
 	s.step()
@@ -84,36 +84,36 @@ func TestBackupAndRestore(t *testing.T) {
 	s.duramen.Kill()
 	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data")))
 	s.step()
-	s.node(s.config())
+	s.startNode(s.config())
 	s.requireAll(20)
 	s.write(1)
 	require.Len(t, s.values(), 21)
 }
 
-func TestToS3(t *testing.T) {
+func TestMoveBucketToS3(t *testing.T) {
 	server := s3test.Start(t, s3test.Options{})
 	bucketName := server.NewBucket(t)
 	t.Setenv("AWS_ACCESS_KEY_ID", s3test.AccessKey)
 	t.Setenv("AWS_SECRET_ACCESS_KEY", s3test.SecretKey)
-	s := tell(t, "to S3")
-	s.node("")
+	s := newOperationsProcedure(t, "to S3")
+	s.startNode("")
 	s.write(20)
 	s.flush()
-	copyIt := s.steps[0]
+	copyStep := s.steps[0]
 	url := []string{"s3://metrics/?endpoint=s3.example.net:9000", "s3://" + bucketName + "/?insecure=true&endpoint=" + server.Address()}
 	s.step(url...)
 	s.write(10)
 	s.step()
 	s.stop()
-	s.steps = append([]block{copyIt}, s.steps...) // The page instructs the operator to repeat the copy command.
+	s.steps = append([]block{copyStep}, s.steps...) // The page instructs the operator to repeat the copy command.
 	s.step(url...)
 	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "bucket")))
-	s.node(s.config("bucket_name: metrics", "bucket_name: "+bucketName,
+	s.startNode(s.config("bucket_name: metrics", "bucket_name: "+bucketName,
 		"endpoint: s3.example.net:9000", "endpoint: "+server.Address()+"\n    insecure: true"))
 	s.requireAll(30)
 	s.stop()
 	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "ingester"))) // Queries must be served from S3 alone.
-	s.node(string(must(os.ReadFile(filepath.Join(s.dir, "duramen.yaml")))))
+	s.startNode(string(must(os.ReadFile(filepath.Join(s.dir, "duramen.yaml")))))
 	s.requireAll(30)
 	s.write(1)
 	s.flush()
@@ -127,18 +127,18 @@ func must[T any](v T, err error) T {
 }
 
 func TestUpgrade(t *testing.T) {
-	s := tell(t, "upgrade")
-	s.node("")
+	s := newOperationsProcedure(t, "upgrade")
+	s.startNode("")
 	s.write(20)
 	require.Equal(t, "configuration is valid\n", s.step(), "the configuration check must work while the old version is running")
 	s.stop()
-	s.node("")
+	s.startNode("")
 	s.requireAll(20)
 }
 
-func TestUnreadableManifest(t *testing.T) {
-	s := tell(t, "unreadable manifest")
-	s.node("")
+func TestRepairCorruptManifest(t *testing.T) {
+	s := newOperationsProcedure(t, "unreadable manifest")
+	s.startNode("")
 	for range 3 {
 		s.write(10)
 		s.flush()
@@ -146,28 +146,28 @@ func TestUnreadableManifest(t *testing.T) {
 	s.stop()
 	// Queries must be served from the bucket alone.
 	require.NoError(t, os.RemoveAll(filepath.Join(s.work, "data", "ingester")))
-	damaged := filepath.Join(s.work, "data", "bucket", "team-a", "duramen", "manifest", "00000000000000000003")
-	require.NoError(t, os.Chmod(damaged, 0o644))
-	flip(t, damaged)
-	s.node("")
+	manifestPath := filepath.Join(s.work, "data", "bucket", "team-a", "duramen", "manifest", "00000000000000000003")
+	require.NoError(t, os.Chmod(manifestPath, 0o644))
+	corruptFile(t, manifestPath)
+	s.startNode("")
 	c := client.Duramen(s.duramen.URL, "team-a")
 	defer c.CloseIdle()
 	_, err := c.Samples(t.Context(), "m", s.begin+3_600_000, 7_200_000)
 	require.ErrorContains(t, err, "00000000000000000003")
 	require.Positive(t, s.metric("duramen_manifest_corrupt_total"))
 
-	said := s.fails(3)
-	require.Contains(t, said, "checksum does not match")
-	require.Contains(t, said, "the latest readable version is 2")
+	output := s.failingStep(3)
+	require.Contains(t, output, "checksum does not match")
+	require.Contains(t, output, "the latest readable version is 2")
 	require.Contains(t, s.step(), "to write manifest version 4 with 3 blocks")
 	require.Contains(t, s.step(), "wrote manifest version 4 with 3 blocks")
 	require.Contains(t, s.step(), ": 0 faults in 0 blocks")
 	s.requireAll(30)
 }
 
-func TestDeletion(t *testing.T) {
-	s := tell(t, "deletion")
-	s.node(s.config())
+func TestDeleteSeries(t *testing.T) {
+	s := newOperationsProcedure(t, "deletion")
+	s.startNode(s.config())
 	s.write(10)
 	s.flush()
 	s.write(5)
@@ -176,7 +176,7 @@ func TestDeletion(t *testing.T) {
 	require.Contains(t, list, `"match":["m"]`)
 	require.Empty(t, s.values(), "samples must be deleted from both the head and the bucket")
 	s.stop()
-	s.node("")
+	s.startNode("")
 	require.Empty(t, s.values(), "the deletion must apply to the first query after a restart")
 	s.write(2)
 	require.Empty(t, s.values(), "samples written later into the deleted range must be hidden")

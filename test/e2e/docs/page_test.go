@@ -26,7 +26,7 @@ type block struct {
 	notRun, notCompared string
 	// procedure is the name from a <!-- run in: … --> comment. The test for that procedure runs the
 	// block, and TestPages does not.
-	story string
+	procedure string
 	// follows is true if only blank lines and comments separate the block from the previous block.
 	follows bool
 }
@@ -35,8 +35,8 @@ type block struct {
 type seed struct{ tenant, series, value string }
 
 var (
-	directive = regexp.MustCompile(`^<!-- ([a-z ]+): (.+) -->$`)
-	seedText  = regexp.MustCompile(`^(\S+) (\S+) (\S+)$`)
+	directivePattern = regexp.MustCompile(`^<!-- ([a-z ]+): (.+) -->$`)
+	seedPattern      = regexp.MustCompile(`^(\S+) (\S+) (\S+)$`)
 )
 
 // readPage parses the Markdown file at path. It returns an error for an unterminated code block and
@@ -49,31 +49,31 @@ func readPage(path, name string) (*page, error) {
 	p := &page{name: name}
 	var next block // directives collected for the next block
 	var text strings.Builder
-	open, quiet, n := false, false, 0
+	open, adjacent, n := false, false, 0
 	for line := range strings.Lines(string(data)) {
 		n++
 		trimmed := strings.TrimSpace(line)
 		switch fence, isFence := strings.CutPrefix(trimmed, "```"); {
 		case isFence && !open:
 			open = true
-			next.line, next.language, next.follows = n, fence, quiet
+			next.line, next.language, next.follows = n, fence, adjacent
 			text.Reset()
 		case isFence:
-			open, quiet = false, true
+			open, adjacent = false, true
 			next.text = text.String()
 			p.blocks = append(p.blocks, next)
 			next = block{}
 		case open:
 			text.WriteString(line)
 		case strings.HasPrefix(trimmed, "<!--"):
-			if err := p.direct(&next, trimmed); err != nil {
+			if err := p.applyDirective(&next, trimmed); err != nil {
 				return nil, fmt.Errorf("%s:%d: %w", name, n, err)
 			}
 		case trimmed != "":
 			if next != (block{}) {
 				return nil, fmt.Errorf("%s:%d: the preceding directive must be directly above a code block", name, n)
 			}
-			quiet = false
+			adjacent = false
 		}
 	}
 	if open {
@@ -84,12 +84,12 @@ func readPage(path, name string) (*page, error) {
 
 // applyDirective applies an HTML comment to the page or to the next block. It ignores comments that
 // are not directives, and returns an error for a malformed directive.
-func (p *page) direct(next *block, comment string) error {
-	m := directive.FindStringSubmatch(comment)
+func (p *page) applyDirective(next *block, comment string) error {
+	m := directivePattern.FindStringSubmatch(comment)
 	if m == nil {
-		for _, word := range []string{"not run", "not compared", "seeded", "run in"} {
-			if strings.Contains(comment, word) {
-				return fmt.Errorf("malformed directive %s: must be one line of the form <!-- %s: … -->", comment, word)
+		for _, keyword := range []string{"not run", "not compared", "seeded", "run in"} {
+			if strings.Contains(comment, keyword) {
+				return fmt.Errorf("malformed directive %s: must be one line of the form <!-- %s: … -->", comment, keyword)
 			}
 		}
 		return nil
@@ -98,11 +98,11 @@ func (p *page) direct(next *block, comment string) error {
 	case "not run":
 		next.notRun = m[2]
 	case "run in":
-		next.story = m[2]
+		next.procedure = m[2]
 	case "not compared":
 		next.notCompared = m[2]
 	case "seeded":
-		s := seedText.FindStringSubmatch(m[2])
+		s := seedPattern.FindStringSubmatch(m[2])
 		if s == nil {
 			return fmt.Errorf("malformed directive %s: must contain a tenant, a series and a value", comment)
 		}

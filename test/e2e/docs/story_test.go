@@ -17,16 +17,16 @@ import (
 	"github.com/duramendb/duramen/test/repo"
 )
 
-const operations = "docs/operations.md"
+const operationsPage = "docs/operations.md"
 
 // proceduresOf returns the names that are valid in the <!-- run in: … --> directives of a page.
-func storiesOf(page string) []string {
+func proceduresOf(page string) []string {
 	switch page {
-	case operations:
+	case operationsPage:
 		return []string{"move the bucket", "damaged log", "backup", "to S3", "upgrade", "unreadable manifest", "deletion"}
-	case migration:
+	case migrationPage:
 		return []string{"from Cortex", "from Thanos", "going back"}
-	case alerting:
+	case alertingPage:
 		return []string{"message"}
 	default:
 		return nil
@@ -34,23 +34,25 @@ func storiesOf(page string) []string {
 }
 
 // procedure runs a documented multi-step procedure against a node whose data directory is ./data.
-type story struct {
-	*world
-	t      *testing.T
-	page   string
-	work   string
-	steps  []block
-	sent   int // number of samples written to series m of tenant team-a, one second apart
-	begin  int64
-	warned func(text string) // receives query warnings; if nil, warnings are errors
+type procedure struct {
+	*environment
+	t         *testing.T
+	page      string
+	work      string
+	steps     []block
+	sent      int // number of samples written to series m of tenant team-a, one second apart
+	begin     int64
+	onWarning func(text string) // receives query warnings; if nil, warnings are errors
 }
 
 // newOperationsProcedure calls newProcedure for a procedure on the operations page.
-func tell(t *testing.T, name string) *story { return tellOf(t, operations, name) }
+func newOperationsProcedure(t *testing.T, name string) *procedure {
+	return newProcedure(t, operationsPage, name)
+}
 
 // newProcedure loads the code blocks of a page that are marked with the given procedure name. The
 // test fails if it does not consume all of these blocks.
-func tellOf(t *testing.T, page, name string) *story {
+func newProcedure(t *testing.T, page, name string) *procedure {
 	t.Helper()
 	root, err := repo.Root()
 	require.NoError(t, err)
@@ -58,9 +60,9 @@ func tellOf(t *testing.T, page, name string) *story {
 	require.NoError(t, err)
 	// Aligned, so that the first minute of samples lies in one block.
 	begin := (client.Now() - 600_000) / 60_000 * 60_000
-	s := &story{world: &world{dir: t.TempDir()}, t: t, page: page, begin: begin}
+	s := &procedure{environment: &environment{dir: t.TempDir()}, t: t, page: page, begin: begin}
 	for _, b := range p.blocks {
-		if b.story == name {
+		if b.procedure == name {
 			s.steps = append(s.steps, b)
 		}
 	}
@@ -82,7 +84,7 @@ func tellOf(t *testing.T, page, name string) *story {
 }
 
 // startNode starts Duramen in the working directory with the given configuration file content.
-func (s *story) node(config string) {
+func (s *procedure) startNode(config string) {
 	s.t.Helper()
 	file := filepath.Join(s.dir, "duramen.yaml")
 	require.NoError(s.t, os.WriteFile(file, []byte(config), 0o644))
@@ -93,11 +95,11 @@ func (s *story) node(config string) {
 	require.NoError(s.t, err)
 }
 
-func (s *story) stop() { require.NoError(s.t, s.duramen.Terminate(30*time.Second)) }
+func (s *procedure) stop() { require.NoError(s.t, s.duramen.Terminate(30*time.Second)) }
 
 // step runs the next shell block of the procedure and returns its output. The arguments are pairs
 // of old and new strings to replace in the block.
-func (s *story) step(replace ...string) string {
+func (s *procedure) step(replace ...string) string {
 	s.t.Helper()
 	b := s.next("sh", replace...)
 	return s.run(s.t, fmt.Sprintf("%s:%d", s.page, b.line), b.text)
@@ -105,7 +107,7 @@ func (s *story) step(replace ...string) string {
 
 // failingStep runs the next shell block of the procedure, which may exit with the given nonzero
 // code. It returns the combined standard output and standard error.
-func (s *story) fails(code int) string {
+func (s *procedure) failingStep(code int) string {
 	s.t.Helper()
 	b := s.next("sh")
 	return s.run(s.t, fmt.Sprintf("%s:%d", s.page, b.line), fmt.Sprintf("{ %s; } 2>&1 || test $? = %d", strings.TrimSpace(b.text), code))
@@ -113,12 +115,12 @@ func (s *story) fails(code int) string {
 
 // config returns the next block of the procedure, which must be YAML. The arguments are replacement
 // pairs, as for step.
-func (s *story) config(replace ...string) string {
+func (s *procedure) config(replace ...string) string {
 	s.t.Helper()
 	return s.next("yaml", replace...).text
 }
 
-func (s *story) next(language string, replace ...string) block {
+func (s *procedure) next(language string, replace ...string) block {
 	s.t.Helper()
 	require.NotEmpty(s.t, s.steps, "the test runs more steps than the page documents")
 	b := s.steps[0]
@@ -129,7 +131,7 @@ func (s *story) next(language string, replace ...string) block {
 }
 
 // write sends n samples of series m and requires that each sample is acknowledged.
-func (s *story) write(n int) {
+func (s *procedure) write(n int) {
 	s.t.Helper()
 	c := client.Duramen(s.duramen.URL, "team-a")
 	defer c.CloseIdle()
@@ -148,10 +150,10 @@ func (s *story) write(n int) {
 }
 
 // values queries series m and returns all of its values.
-func (s *story) values() (values []float64) {
+func (s *procedure) values() (values []float64) {
 	s.t.Helper()
 	c := client.Duramen(s.duramen.URL, "team-a")
-	c.Warned = s.warned
+	c.Warned = s.onWarning
 	defer c.CloseIdle()
 	got, err := c.Samples(s.t.Context(), "m", s.begin+3_600_000, 7_200_000)
 	require.NoError(s.t, err)
@@ -164,7 +166,7 @@ func (s *story) values() (values []float64) {
 }
 
 // requireAll requires that series m contains exactly the first n samples written.
-func (s *story) requireAll(n int) {
+func (s *procedure) requireAll(n int) {
 	s.t.Helper()
 	want := make([]float64, n)
 	for i := range want {
@@ -173,7 +175,7 @@ func (s *story) requireAll(n int) {
 	require.Equal(s.t, want, s.values())
 }
 
-func (s *story) metric(name string) float64 {
+func (s *procedure) metric(name string) float64 {
 	s.t.Helper()
 	c := client.Duramen(s.duramen.URL, "")
 	defer c.CloseIdle()
@@ -182,7 +184,7 @@ func (s *story) metric(name string) float64 {
 	return v
 }
 
-func (s *story) flush() {
+func (s *procedure) flush() {
 	s.t.Helper()
 	c := client.Duramen(s.duramen.URL, "")
 	defer c.CloseIdle()

@@ -55,7 +55,7 @@ type Process struct {
 
 // pollInterval is the time between readiness probes. It is short, so that benchmarks can measure
 // startup times of tens of milliseconds.
-const pollEvery = 2 * time.Millisecond
+const pollInterval = 2 * time.Millisecond
 
 // Start starts a process and returns without waiting for it to become ready.
 func Start(spec Spec) (*Process, error) {
@@ -108,7 +108,7 @@ func (p *Process) WaitReady(ctx context.Context) error {
 	}
 
 	for {
-		if get(ctx, client, p.URL+p.Ready) {
+		if probe(ctx, client, p.URL+p.Ready) {
 			return nil
 		}
 		select {
@@ -116,13 +116,13 @@ func (p *Process) WaitReady(ctx context.Context) error {
 			return fmt.Errorf("%s is not ready: %w", p.Name, ctx.Err())
 		case <-p.done:
 			return fmt.Errorf("%s exited before it was ready: %w", p.Name, p.err)
-		case <-time.After(pollEvery):
+		case <-time.After(pollInterval):
 		}
 	}
 }
 
 // probe reports whether a GET request for url returns status 200.
-func get(ctx context.Context, client *http.Client, url string) bool {
+func probe(ctx context.Context, client *http.Client, url string) bool {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return false
@@ -210,18 +210,18 @@ func (p *Process) SignalKill() { _ = p.cmd.Process.Kill() }
 // from its PID, so that concurrent binaries rarely collide.
 const (
 	firstPort = 12_000
-	ports     = 20_000
+	numPorts  = 20_000
 )
 
 // portsTried counts the ports that FreePort has tried in this process.
-var taken atomic.Int64
+var portsTried atomic.Int64
 
 // FreePort returns a loopback port that is currently unused and that this process has not been
 // given before.
 func FreePort() (int, error) {
 	var err error
-	for range ports {
-		port := firstPort + int(int64(os.Getpid())*131+taken.Add(1))%ports
+	for range numPorts {
+		port := firstPort + int(int64(os.Getpid())*131+portsTried.Add(1))%numPorts
 		var l net.Listener
 		if l, err = (&net.ListenConfig{}).Listen(context.Background(), "tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port))); err == nil {
 			return port, l.Close()

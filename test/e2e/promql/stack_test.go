@@ -42,13 +42,13 @@ const tenantID = "promql"
 // set so that it reads the older half from blocks and the newer half from the head.
 type stack struct {
 	storage.SampleAndChunkQueryable
-	t        testing.TB
-	ingester *ingester.Ingester
-	life     *service.Service
-	write    http.Handler
-	store    *bucketstore.Store
-	cut      int64 // boundary between blocks and head, in milliseconds since the Unix epoch
-	closed   bool
+	t               testing.TB
+	ingester        *ingester.Ingester
+	ingesterService *service.Service
+	write           http.Handler
+	store           *bucketstore.Store
+	splitTime       int64 // boundary between blocks and head, in milliseconds since the Unix epoch
+	closed          bool
 }
 
 // newStack starts a stack, with start timestamps enabled or disabled. Each range read from the
@@ -69,8 +69,8 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 	var err error
 	s.ingester, err = ingester.New(icfg, bkt, owner, limits, time.Now, log, nil)
 	require.NoError(t, err)
-	s.life = s.ingester.Service()
-	require.NoError(t, s.life.Start(context.Background()))
+	s.ingesterService = s.ingester.Service()
+	require.NoError(t, s.ingesterService.Start(context.Background()))
 
 	var scfg bucketstore.Config
 	setDefaults(t, &scfg)
@@ -82,7 +82,7 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 	setDefaults(t, &qcfg)
 	q, err := querier.New(qcfg, s.ingester, s.ingester, s.store.Reader, owner, limits, s.queryClock, log, nil)
 	require.NoError(t, err)
-	s.SampleAndChunkQueryable = asTenant{q.Queryable()}
+	s.SampleAndChunkQueryable = tenantQueryable{q.Queryable()}
 
 	var dcfg distributor.Config
 	setDefaults(t, &dcfg)
@@ -106,14 +106,14 @@ func (b countingBucket) GetRange(ctx context.Context, key string, off, length in
 
 // queryClock returns the querier's current time. The querier reads data older than 11 hours from
 // blocks, so this time places that boundary at s.splitTime.
-func (s *stack) queryClock() time.Time { return time.UnixMilli(s.cut).Add(11 * time.Hour) }
+func (s *stack) queryClock() time.Time { return time.UnixMilli(s.splitTime).Add(11 * time.Hour) }
 
 func (s *stack) Close() error {
 	if s.closed {
 		return nil
 	}
 	s.closed = true
-	return errors.Join(s.life.Stop(), s.store.Close())
+	return errors.Join(s.ingesterService.Stop(), s.store.Close())
 }
 
 // StartTime implements storage.Storage. The test scripts never call it.
@@ -124,15 +124,15 @@ func (*stack) Appender(context.Context) storage.Appender {
 	panic("BUG: scripts load through AppenderV2")
 }
 
-func (s *stack) AppenderV2(context.Context) storage.AppenderV2 { return &load{stack: s} }
+func (s *stack) AppenderV2(context.Context) storage.AppenderV2 { return &loadAppender{stack: s} }
 
 // loadAppender buffers the samples of one load command until Commit.
-type load struct {
+type loadAppender struct {
 	stack   *stack
-	samples []loaded
+	samples []bufferedSample
 }
 
-type loaded struct {
+type bufferedSample struct {
 	lset  labels.Labels
 	st, t int64
 	v     float64
@@ -140,18 +140,18 @@ type loaded struct {
 	fh    *histogram.FloatHistogram
 }
 
-func (l *load) Append(_ storage.SeriesRef, lset labels.Labels, st, t int64, v float64, h *histogram.Histogram, fh *histogram.FloatHistogram, _ storage.AOptions) (storage.SeriesRef, error) {
-	l.samples = append(l.samples, loaded{lset, st, t, v, h, fh})
+func (l *loadAppender) Append(_ storage.SeriesRef, lset labels.Labels, st, t int64, v float64, h *histogram.Histogram, fh *histogram.FloatHistogram, _ storage.AOptions) (storage.SeriesRef, error) {
+	l.samples = append(l.samples, bufferedSample{lset, st, t, v, h, fh})
 	return 0, nil
 }
 
-func (*load) Rollback() error { return nil }
+func (*loadAppender) Rollback() error { return nil }
 
-func (l *load) Commit() error {
+func (l *loadAppender) Commit() error {
 	if len(l.samples) == 0 {
 		return nil
 	}
-	slices.SortStableFunc(l.samples, func(a, b loaded) int { return int(a.t - b.t) })
+	slices.SortStableFunc(l.samples, func(a, b bufferedSample) int { return int(a.t - b.t) })
 	half := len(l.samples) / 2
 	for half < len(l.samples) && half > 0 && l.samples[half].t == l.samples[half-1].t {
 		half++ // Keep samples with equal timestamps in the same half.
@@ -167,12 +167,12 @@ func (l *load) Commit() error {
 			return fmt.Errorf("flush: %w", err)
 		}
 	}
-	l.stack.cut = l.samples[half].t
+	l.stack.splitTime = l.samples[half].t
 	return l.stack.push(l.samples[half:])
 }
 
 // push sends samples to the distributor as one remote-write 2.0 request.
-func (s *stack) push(samples []loaded) error {
+func (s *stack) push(samples []bufferedSample) error {
 	if len(samples) == 0 {
 		return nil
 	}
@@ -209,11 +209,11 @@ func (s *stack) push(samples []loaded) error {
 
 // tenantQueryable adds the test tenant to the context of every query, because the scripts are not
 // aware of tenants.
-type asTenant struct {
+type tenantQueryable struct {
 	storage.SampleAndChunkQueryable
 }
 
-func (q asTenant) Querier(mint, maxt int64) (storage.Querier, error) {
+func (q tenantQueryable) Querier(mint, maxt int64) (storage.Querier, error) {
 	inner, err := q.SampleAndChunkQueryable.Querier(mint, maxt)
 	return tenantQuerier{inner}, err
 }

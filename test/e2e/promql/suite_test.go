@@ -34,8 +34,8 @@ type suite struct {
 // Run runs a script as a subtest, unless the script is listed in s.skipped.
 func (s suite) Run(name string, f func(*testing.T)) bool {
 	return s.T.Run(strings.TrimPrefix(name, "testdata/"), func(t *testing.T) {
-		if why, ok := s.skipped[name]; ok {
-			t.Skip(why)
+		if reason, ok := s.skipped[name]; ok {
+			t.Skip(reason)
 		}
 		*s.ran++
 		f(t)
