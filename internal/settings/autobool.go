@@ -4,13 +4,14 @@ import (
 	"strconv"
 )
 
-// AutoBool is a setting that is true, false, or auto: left to the rest of the settings.
+// AutoBool is a flag value that is "true", "false" or "auto". With "auto", the value is derived
+// from other settings.
 type AutoBool string
 
 // Auto is the value of an AutoBool that the operator has not set.
 const Auto = "auto"
 
-// Or returns what was set, and otherwise what is passed.
+// Or returns the configured value, or automatic if the value is "auto".
 func (b AutoBool) Or(automatic bool) bool { return b == "true" || b != "false" && automatic }
 
 // String implements flag.Value.
@@ -28,7 +29,7 @@ func (b *AutoBool) Set(s string) error {
 	return nil
 }
 
-// MarshalYAML writes a switch as one.
+// MarshalYAML encodes true and false as YAML booleans, and auto as a string.
 func (b AutoBool) MarshalYAML() (any, error) {
 	if b == Auto {
 		return Auto, nil
@@ -36,8 +37,8 @@ func (b AutoBool) MarshalYAML() (any, error) {
 	return b == "true", nil
 }
 
-// IsBoolFlag lets the flag stand alone for true.
+// IsBoolFlag reports that the flag may be given without a value, which means true.
 func (*AutoBool) IsBoolFlag() bool { return true }
 
-// Expected says what Set takes.
+// Expected describes the accepted values, for error messages.
 func (*AutoBool) Expected() string { return "true, false or auto" }

@@ -16,7 +16,8 @@ import (
 
 const envPrefix = "DURAMEN_"
 
-// EnvName is the environment variable that stands for a flag.
+// EnvName returns the environment variable that sets a flag. For example, log.level becomes
+// DURAMEN_LOG_LEVEL.
 func EnvName(flagName string) string {
 	return envPrefix + strings.ToUpper(strings.NewReplacer(".", "_", "-", "_").Replace(flagName))
 }
@@ -52,7 +53,8 @@ func (l *Layers) ApplyFile(name string) error {
 	return nil
 }
 
-// serviceLink matches the variables that Kubernetes puts into the pods beside a Service named duramen or duramen-….
+// serviceLink matches the variables that Kubernetes injects into pods for a Service named duramen
+// or duramen-*. They are not settings.
 var serviceLink = regexp.MustCompile(`^DURAMEN_(.+_)?(SERVICE_(HOST|PORT)|PORT)(_.+)?$`)
 
 // ApplyEnvironment applies the DURAMEN_ variables of environ, which has the format of os.Environ. It
@@ -103,7 +105,7 @@ func (l *Layers) ApplyArgs(args []string) error {
 			l.Commands.VisitAll(add)
 			errs = append(errs, fmt.Errorf("-%s: unknown flag%s", name, suggestSetting("-"+name, names)))
 			if !hasValue && len(args) > 0 && !strings.HasPrefix(args[0], "-") {
-				args = args[1:] // most likely its value
+				args = args[1:] // Skip the argument, which is probably the value of the unknown flag.
 			}
 			continue
 		case hasValue:
@@ -120,6 +122,7 @@ func (l *Layers) ApplyArgs(args []string) error {
 	return errors.Join(errs...)
 }
 
+// nextLayer makes the next value of each list flag replace the list instead of extending it.
 func (l *Layers) nextLayer() {
 	l.Settings.VisitAll(func(f *flag.Flag) {
 		if v, ok := f.Value.(*List); ok {
@@ -128,6 +131,8 @@ func (l *Layers) nextLayer() {
 	})
 }
 
+// suggestSetting returns the suffix of an error about an unknown name. It suggests a similar name,
+// or else duramen -h.
 func suggestSetting(wrong string, names []string) string {
 	return cmp.Or(DidYouMean(wrong, names), "; duramen -h lists all settings")
 }

@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/internal/yamltext"
 )
 
-// WriteYAML writes cfg as a configuration file. Secrets are of a type that does not show itself.
+// WriteYAML writes cfg as a configuration file. flags must contain the flags of cfg's settings.
+// Secrets are masked, because their types marshal to a placeholder.
 func WriteYAML(w io.Writer, flags *flag.FlagSet, cfg any) error {
 	doc, err := yamltext.Node(cfg)
 	if err != nil {
@@ -24,7 +25,7 @@ func WriteYAML(w io.Writer, flags *flag.FlagSet, cfg any) error {
 	}
 	Walk(flags, doc, "", func(_ string, f *flag.Flag, value *yaml.Node) {
 		if _, ok := f.Value.(*duration.Value); ok {
-			d, _ := time.ParseDuration(value.Value) // as the encoder writes it
+			d, _ := time.ParseDuration(value.Value) // The YAML encoder writes durations in Go's format.
 			value.SetString(duration.Text(d))
 		}
 	})
@@ -33,7 +34,8 @@ func WriteYAML(w io.Writer, flags *flag.FlagSet, cfg any) error {
 	return errors.Join(e.Encode(doc), e.Close())
 }
 
-// Walk calls fn for each setting below a section of a complete configuration file, with its path, flag and value.
+// Walk calls fn with the path, the flag and the value of each setting in a YAML mapping,
+// recursively. path is the prefix of the mapping, and is empty for a whole configuration file.
 func Walk(flags *flag.FlagSet, section *yaml.Node, path string, fn func(path string, f *flag.Flag, value *yaml.Node)) {
 	for i := 0; i < len(section.Content); i += 2 { // keys and values alternate
 		at, value := path+section.Content[i].Value, section.Content[i+1]
@@ -45,7 +47,8 @@ func Walk(flags *flag.FlagSet, section *yaml.Node, path string, fn func(path str
 	}
 }
 
-// MaskArgs returns args with the value of each flag that is a secret replaced.
+// MaskArgs returns a copy of the command-line arguments in which the values of secret flags are
+// masked.
 func MaskArgs(flags *flag.FlagSet, args []string) []string {
 	args = slices.Clone(args)
 	for i, arg := range args {

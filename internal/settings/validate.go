@@ -8,7 +8,8 @@ import (
 	"strings"
 )
 
-// InSection puts the section's name before each of the joined errors of a package that does not say it itself.
+// InSection prefixes a validation error with the name of its configuration section, unless the
+// error already has that prefix. It treats each error of a joined error separately.
 func InSection(section string, err error) error {
 	var joined interface{ Unwrap() []error }
 	switch {
