@@ -21,7 +21,7 @@ import (
 func WriteYAML(w io.Writer, flags *flag.FlagSet, cfg any) error {
 	doc, err := yamltext.Node(cfg)
 	if err != nil {
-		return fmt.Errorf("write the configuration: %w", err)
+		return fmt.Errorf("encode configuration: %w", err)
 	}
 	Walk(flags, doc, "", func(_ string, f *flag.Flag, value *yaml.Node) {
 		if _, ok := f.Value.(*duration.Value); ok {

@@ -39,7 +39,7 @@ func ValidateAddress(address string) error {
 		return err
 	}
 	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return errors.New("the port is not a number from 0 to 65535")
+		return errors.New("port must be a number from 0 to 65535")
 	}
 	return nil
 }
