@@ -29,7 +29,7 @@ type announcedProgress struct {
 	upTo    time.Time // All evaluations before upTo are complete. It is zero if the progress is unknown.
 	ownUpTo time.Time // progress of the groups that this ruler currently owns
 	savedAt time.Time
-	// ingested is the last result of outages.ingestedUpTo. It is saved, but not announced.
+	// ingested is the last result of outageTracker.ingestedUpTo. It is saved, but not announced.
 	ingested time.Time
 	// rulesLoaded is true once the rules of all tenants have been read without an error. Until
 	// then, groups that this ruler owns may not be running, so the progress must not advance.

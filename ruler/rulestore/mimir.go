@@ -16,7 +16,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ReadMimirGroups calls fn for each rule group that Cortex or Mimir has stored in bkt, ordered by
+// ReadMimirGroups calls fn for each rule group that Cortex or Mimir has stored in bkt, grouped by
 // tenant and namespace. The object keys are <prefix><tenant>/<namespace>/<group>, and both systems
 // use the prefix "rules/".
 //
