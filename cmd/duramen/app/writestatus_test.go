@@ -121,6 +121,6 @@ func TestRulerWaitsWhileNoDistributorRuns(t *testing.T) {
 	c.nodes["distributor-0"].stop()
 	require.Eventually(t, func() bool {
 		return strings.Contains(ruler.do("GET", "/api/v1/rule_groups", nil, tenant.HeaderName, "team-a").body,
-			"no distributor accepts writes")
+			"no distributor is accepting writes")
 	}, time.Minute, 10*time.Millisecond)
 }
