@@ -19,7 +19,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block"
 )
 
-// TestASampleAtTheEndOfABlock, where old releases of Prometheus wrote some, is there before and after the block is merged.
+// TestSampleAtBlockMaxTime checks that a sample whose timestamp equals the block's MaxTime is
+// returned both before and after compaction. Old Prometheus releases wrote such blocks.
 func TestASampleAtTheEndOfABlock(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -29,7 +30,7 @@ func TestASampleAtTheEndOfABlock(t *testing.T) {
 	end := slot + 2*time.Hour.Milliseconds()
 	samples := func() int {
 		got, err := c.Samples(t.Context(), "odd", end+60_000, 3*time.Hour.Milliseconds())
-		if err != nil || len(got) == 0 { // as long as the block is not taken in
+		if err != nil || len(got) == 0 { // The block has not been imported yet.
 			return 0
 		}
 		return len(got[0].Values)
@@ -47,7 +48,9 @@ func TestASampleAtTheEndOfABlock(t *testing.T) {
 	require.Equal(t, 3, samples())
 }
 
-// foreignBlock writes a block of another program, two hours old, with a sample at each of the given times.
+// writeExternalBlock writes a block as another program would, with one sample at each of the given
+// times, and moves it into the tenant directory. The modification time of its files is two hours in
+// the past.
 func foreignBlock(t *testing.T, tenant string, maxt int64, times ...int64) {
 	t.Helper()
 	to := t.TempDir()

@@ -11,7 +11,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// TestCardinalityOfExplodedLabel uses a label with more values than a query may fetch series.
+// TestCardinalityOfExplodedLabel checks that the cardinality API reports a label whose number of
+// values exceeds the limit on series fetched per query.
 func TestCardinalityOfExplodedLabel(t *testing.T) {
 	t.Parallel()
 	c := clientOf(t, start(t, t.TempDir(), "-limits.max-fetched-series-per-query=100"), "")

@@ -17,8 +17,10 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// TestAServerThatMayBeBehind: while a server doubts its clock, a sample ahead of it is kept by its sender; else a sender with a
-// wrong clock is told so. One that is ahead by some minutes is no fault.
+// TestFutureSampleWithClockSkew checks the response to a sample with a future timestamp. If the
+// server has detected that its own clock may be behind, it returns 503 so that the client retries
+// the sample. Otherwise it rejects the sample with 400. A sample that is only a few minutes ahead
+// is accepted.
 func TestAServerThatMayBeBehind(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -55,7 +57,9 @@ func TestAServerThatMayBeBehind(t *testing.T) {
 	require.Len(t, got, 1)
 }
 
-// TestSamplesAheadKeepNoOthersOut: a tenant has a sample of tomorrow, from when the clock was wrong.
+// TestFutureSampleDoesNotBlockCurrentSamples starts a server whose head contains a sample dated
+// tomorrow, as if it had been written while the clock was wrong. Current samples of the same series
+// must still be accepted, also after a kill.
 func TestSamplesAheadKeepNoOthersOut(t *testing.T) {
 	t.Parallel()
 	dir, now := t.TempDir(), time.Now()
@@ -84,7 +88,8 @@ func TestSamplesAheadKeepNoOthersOut(t *testing.T) {
 	}
 }
 
-// pushAt writes one sample.
+// pushAt writes one sample with the given metric name, timestamp and value, and returns the
+// server's response.
 func pushAt(t *testing.T, c *client.Client, name string, at time.Time, v float64) client.Answer {
 	t.Helper()
 	w := prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{

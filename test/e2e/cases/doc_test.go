@@ -1,3 +1,5 @@
-// Package cases owns what users of stores like this one ran into, each as an input and the right answer, against a running
-// server. It refuses stories that take more than seconds. Package process starts servers, package client asks them.
+// Package cases contains regression tests for problems that users of similar systems have reported.
+// Each test sends a specific input to a real server and checks the response. Tests in this package
+// must finish within seconds. They start servers with package process and send requests with
+// package client.
 package cases

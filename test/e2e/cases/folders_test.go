@@ -10,8 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestFoldersOfAVolume are no tenants: on a new disk with some of them the last hours come from the bucket, for which the ingester
-// has to know that it is new.
+// TestVolumeSystemDirectoriesAreNotTenants checks that directories such as lost+found are not
+// treated as tenants and are not modified. The ingester must recognize a disk that contains only
+// such directories as new, so that recent samples are read from the bucket.
 func TestFoldersOfAVolume(t *testing.T) {
 	t.Parallel()
 	dir, now := t.TempDir(), time.Now()
@@ -42,7 +43,8 @@ func TestFoldersOfAVolume(t *testing.T) {
 	}
 }
 
-// TestEmptyFiles, as a power cut leaves them on some disks, keep no sample from anybody and no server from starting.
+// TestEmptyFiles truncates metadata files to zero bytes, as a power failure does on some disks. The
+// server must still start and return all samples.
 func TestEmptyFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
@@ -54,10 +56,11 @@ func TestEmptyFiles(t *testing.T) {
 	c := clientOf(t, p, "")
 	a := pushAt(t, c, "first", time.Now(), 1)
 	require.True(t, a.OK(), a.Body)
-	now := time.Now().Add(10 * time.Millisecond) // for what is older than the tenant here the bucket is needed
+	// Queries that reach back before the tenant's first local write need the bucket.
+	now := time.Now().Add(10 * time.Millisecond)
 	a = pushAt(t, c, "kept", now, 1)
 	require.True(t, a.OK(), a.Body)
-	_, err := c.Post(t.Context(), "/ingester/flush?wait=true") // cuts a block, and cannot ship it
+	_, err := c.Post(t.Context(), "/ingester/flush?wait=true") // Creates a block but cannot upload it.
 	require.NoError(t, err)
 	p.Kill()
 
@@ -70,7 +73,7 @@ func TestEmptyFiles(t *testing.T) {
 		require.NoError(t, os.WriteFile(name, nil, 0o644))
 	}
 	c = clientOf(t, start(t, dir, away...), "")
-	c.Warned = func(string) {} // of deletions that only the bucket knows
+	c.Warned = func(string) {} // Ignore the warning that deletions cannot be read from the bucket.
 	got, err := c.Samples(t.Context(), "kept", now.UnixMilli(), 1)
 	require.NoError(t, err)
 	require.Len(t, got, 1)

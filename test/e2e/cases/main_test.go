@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// The server, built once for all cases.
+// duramenBinary is the path of the server binary, which TestMain builds once for all tests.
 var duramenBinary string
 
 func TestMain(m *testing.M) {
@@ -25,13 +25,15 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// start starts a server with its data below dir; it is killed at the end of the test.
+// start starts a server that stores its data under dir. The server is killed at the end of the
+// test.
 func start(t *testing.T, dir string, args ...string) *process.Process {
 	t.Helper()
 	return processtest.Duramen(t, duramenBinary, dir, args...)
 }
 
-// clientOf returns a client of the server for one tenant, or without a tenant's name when it is empty.
+// newClient returns a client that sends requests to p as the given tenant. If tenant is empty, the
+// client sends no tenant header.
 func clientOf(t *testing.T, p *process.Process, tenant string) *client.Client {
 	c := client.Duramen(p.URL, tenant)
 	t.Cleanup(c.CloseIdle)

@@ -11,7 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestWhatClientsAskOfAPrometheus is answered as by one.
+// TestPrometheusClientCompatibility checks requests that third-party clients send to Prometheus and
+// expect to succeed.
 func TestWhatClientsAskOfAPrometheus(t *testing.T) {
 	t.Parallel()
 	c := clientOf(t, start(t, t.TempDir()), "")
@@ -22,19 +23,19 @@ func TestWhatClientsAskOfAPrometheus(t *testing.T) {
 		"/version":                  `"version":"3.`,
 		"/-/healthy":                "alive",
 		"/-/ready":                  "ready",
-		"/api/v1/query?query=1%2B1": `"2"`, // the root of the port as the datasource's URL
+		"/api/v1/query?query=1%2B1": `"2"`, // A data source URL without the /prometheus prefix.
 
-		// Senders ask the URL for writes whether there is a server.
+		// Some remote-write clients probe the write URL with a GET request.
 		"/api/v1/push":             "remote write",
 		"/api/v1/write":            "remote write",
 		"/api/prom/push":           "remote write",
 		"/prometheus/api/v1/write": "remote write",
 
-		// Linters of rules compare ranges with these.
+		// Rule linters compare query ranges with the retention reported here.
 		"/prometheus/api/v1/status/flags":       `"storage.tsdb.retention.time":"100y"`,
 		"/prometheus/api/v1/status/runtimeinfo": `"storageRetention":"100y"`,
 
-		// Parameters that nobody asked for and that are not escaped.
+		// Unknown parameters that are not properly escaped.
 		"/prometheus/api/v1/query?query=1%2B1&note=100%":                `"2"`,
 		"/prometheus/api/v1/query?note=a;b&query=1%2B1":                 `"2"`,
 		"/prometheus/api/v1/query_range?query=1&start=1&end=2&step=1&%": `"matrix"`,
@@ -47,8 +48,9 @@ func TestWhatClientsAskOfAPrometheus(t *testing.T) {
 	}
 }
 
-// TestWhoAsks: requests without a header belong to the tenant whose history is there, and a header that a proxy has made of two is
-// refused as such.
+// TestDefaultTenantAndRepeatedHeader checks that a request without a tenant header reads the data
+// of -tenancy.default-tenant. It also checks that two tenant headers that a proxy has joined into
+// one are rejected with a specific error.
 func TestWhoAsks(t *testing.T) {
 	t.Parallel()
 	p := start(t, t.TempDir(), "-tenancy.default-tenant=fake")
@@ -65,7 +67,8 @@ func TestWhoAsks(t *testing.T) {
 	require.Contains(t, a.Body, "more than once")
 }
 
-// TestAVariableWithManyNames: a dashboard puts all values of a variable into a regular expression, and uses it several times.
+// TestDashboardVariableWithManyValues checks the large queries that result when a dashboard expands
+// all values of a variable into a regular expression, and uses that variable several times.
 func TestAVariableWithManyNames(t *testing.T) {
 	t.Parallel()
 	p := start(t, t.TempDir())
@@ -74,7 +77,8 @@ func TestAVariableWithManyNames(t *testing.T) {
 	for uses, n := range map[int]int{2: 15_000, 3: 10_000} {
 		names := make([]string, n)
 		for i := range names {
-			names[i] = fmt.Sprintf(`node-%05d\\.rack-%02d\\.zone-b\\.example\\.internal`, i, i%40) // as Grafana escapes them
+			// Escaped the way Grafana does it.
+			names[i] = fmt.Sprintf(`node-%05d\\.rack-%02d\\.zone-b\\.example\\.internal`, i, i%40)
 		}
 		part := fmt.Sprintf(`count(up{instance!~"%s"})`, strings.Join(names, "|"))
 		var got []json.RawMessage

@@ -6,12 +6,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// connected is how many writes of live take two seconds. A member that returns is connected to within one.
+// reconnectWrites is the number of writes that defaultLoad sends in two seconds. That is long
+// enough for other members to reconnect to a recovered member, which takes at most one second.
 const connected = 160
 
-// TestAnIngesterAway: in each of three zones lives one ingester. One is killed under load, then one is stopped, then one
-// loses its disk, and each time all writes and queries go on as if nothing had happened. Only when another zone is away
-// beside the one that lost its disk may queries about what that disk held be refused, and none is wrong.
+// TestIngesterOutage runs one ingester in each of three zones. Under load, one ingester is killed,
+// then one is paused, and then one loses its disk. No write or query may fail in these phases. If a
+// second zone goes down after the disk loss, queries for the lost time range may fail, but must not
+// return wrong results.
 func TestAnIngesterAway(t *testing.T) {
 	s := newStory(t, nil, append(append(ingesters(1), fronts(2)...), back())...)
 	a, b, c := s.Node("ingester-a-0"), s.Node("ingester-b-0"), s.Node("ingester-c-0")

@@ -8,9 +8,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestCables: every process has a host of its own. The cable of an ingester is cut, so that its packets vanish and nobody is
-// told; all writes and queries go on. Then the network falls in two: the side with two zones works, the other one says 503
-// and acknowledges nothing; joined again, both do, and everything is there.
+// TestNetworkPartition runs every process on a separate simulated host. First one ingester is
+// disconnected, so that its packets are dropped. No write or query may fail. Then the network is
+// partitioned. The side with two zones must keep working, and the other side must return 503. After
+// the partition heals, both sides must work and all acknowledged samples must be present.
 func TestCables(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -58,6 +59,7 @@ func TestCables(t *testing.T) {
 	s.end()
 }
 
+// countUnavailable returns the number of attempts in s that failed with 503.
 func refusals(s Summary) int {
 	n := 0
 	for _, a := range s.Failed {

@@ -10,9 +10,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestChaos: faults at random for as long as is asked for, on six ingesters in three zones, each on a host of its own. What
-// strikes one zone fails no write and no query; what strikes more may, and is never answered wrong; after each of them the
-// cluster works again, and at the end everything acknowledged is there.
+// TestChaos injects random faults for -e2e.duration into a cluster of six ingesters in three zones,
+// each on a separate simulated host. A fault that is limited to one zone must not fail any write or
+// query. Larger faults may fail requests, but must not cause wrong results. The cluster must
+// recover after each fault, and all acknowledged samples must be present at the end.
 func TestChaos(t *testing.T) {
 	if *duration == 0 {
 		t.Skip("make chaos runs it")
@@ -46,7 +47,8 @@ func TestChaos(t *testing.T) {
 		} else {
 			s.phase(what, func() {
 				do.begin()
-				time.Sleep(time.Duration(rnd.IntN(8000)) * time.Millisecond) // how long it lasts is a part of the schedule
+				// The duration of the fault is part of the random schedule.
+				time.Sleep(time.Duration(rnd.IntN(8000)) * time.Millisecond)
 				do.end()
 				s.until("the cluster is whole", s.whole)
 			}, 10, 10)
@@ -56,7 +58,8 @@ func TestChaos(t *testing.T) {
 	s.end()
 }
 
-// whole reports whether the last queries and writes of a moment all succeeded.
+// healthy observes the load for one second. It reports whether writes and queries completed in that
+// time and none of them failed.
 func (s *story) whole() bool {
 	from := time.Now()
 	time.Sleep(time.Second)
@@ -64,18 +67,19 @@ func (s *story) whole() bool {
 	return len(w.Failed)+len(q.Failed) == 0 && w.OK > 0 && q.OK > 0
 }
 
-// fault is something that goes wrong. One that strikes one zone of ingesters only may not be noticed.
+// fault is a kind of failure that TestChaos can inject.
 type fault struct {
 	name    string
 	oneZone bool
 	strike  func(rnd *rand.Rand) strike
 }
 
-// strike begins and ends a fault.
+// faultAction is a fault whose targets have been chosen. begin injects the fault, and end reverts
+// it.
 type strike struct{ begin, end func() }
 
 func (s *story) faults() []fault {
-	some := func(rnd *rand.Rand) []*Node { // of one zone
+	some := func(rnd *rand.Rand) []*Node { // Picks one or more ingesters of a random zone.
 		nodes := s.InZone(zones[rnd.IntN(len(zones))], "ingester")
 		return nodes[:1+rnd.IntN(len(nodes))]
 	}
@@ -115,7 +119,8 @@ func (s *story) faults() []fault {
 				s.wipe(n)
 				s.start(n)
 			}, func() {
-				for _, n := range s.With("ingester") { // so that nothing depends on the lost disk any more
+				// Upload all replicas, so that no sample depends on the lost disk.
+				for _, n := range s.With("ingester") {
 					require.True(s.t, s.flush(n))
 				}
 			}}

@@ -1,7 +1,11 @@
-// Package cluster starts clusters of real processes on loopback, or on hosts of their own made of network namespaces. It
-// knows no secrets of a process: it signals, it cuts cables and it speaks HTTP. The stories beside it write and ask all the
-// while, and tell of each answer whether it was right: what was acknowledged is there once, what was refused or not answered
-// once or not at all, and nothing else ever.
+// Package cluster runs clusters of real Duramen processes for end-to-end tests. New creates a
+// Cluster, whose nodes run either on loopback or on simulated hosts. NewNetwork creates such hosts
+// from network namespaces. The package treats processes as black boxes: it only sends signals,
+// disconnects network links and sends HTTP requests.
+//
+// The tests in this package write and query continuously while they inject faults, and they verify
+// every query result. An acknowledged sample must be returned exactly once. A sample whose request
+// failed or got no response may be returned at most once. No other sample may be returned.
 package cluster
 
 import (
@@ -21,43 +25,45 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// Member says how a process of a cluster is to be.
+// Member is the configuration of one process in a cluster.
 type Member struct {
-	// Name is the instance's id. Of an ingester it ends in "-" and its ordinal.
+	// Name is the instance ID. The name of an ingester ends in "-" and its ordinal.
 	Name string
-	// Target names its roles, Zone its zone.
+	// Target is the comma-separated list of roles to run. Zone is the availability zone.
 	Target, Zone string
-	// Args win over those of the cluster.
+	// Args are additional flags. They override the flags in Config.Args.
 	Args []string
-	// Host is where it runs, with no other process beside it; nil is loopback.
+	// Host is the simulated host on which the process runs. It must not be shared with another
+	// running process. If Host is nil, the process runs on loopback.
 	Host *Host
-	// Dir is its own directory below that of the cluster; "" is its name. A disk outlives the member that wrote it, and two
-	// members may have one name.
+	// Dir is the member's directory, relative to Config.Dir. It defaults to Name. Set it to let a
+	// member reuse the disk of another member, or to run two members with the same name.
 	Dir string
 }
 
-// Node is a process of a cluster. It can be started again and again on the same addresses and directory.
+// Node is a process in a cluster. It can be restarted any number of times, and keeps its addresses
+// and directory.
 type Node struct {
 	Member
-	*process.Process // of its present or last life; nil before the first
+	*process.Process // The current or most recent process, or nil before the first start.
 
 	spec            process.Spec
-	http, rpc, chat string // host:port of HTTP, gRPC and gossip
+	http, rpc, chat string // HTTP, gRPC and gossip addresses, as host:port.
 }
 
-// URL is where the node listens for HTTP.
+// URL returns the base URL of the node's HTTP server.
 func (n *Node) URL() string { return "http://" + n.http }
 
-// RPC is the host:port of the node's gRPC server.
+// RPC returns the host:port of the node's gRPC server.
 func (n *Node) RPC() string { return n.rpc }
 
-// Dir is the node's own directory; below it is "data".
+// Dir returns the node's working directory, which contains its data directory.
 func (n *Node) Dir() string { return n.spec.Dir }
 
-// Data is the node's data directory.
+// Data returns the node's data directory.
 func (n *Node) Data() string { return filepath.Join(n.spec.Dir, "data") }
 
-// Running reports whether the node was started and has not ended.
+// Running reports whether the node has been started and has not exited.
 func (n *Node) Running() bool {
 	if n.Process == nil {
 		return false
@@ -70,26 +76,30 @@ func (n *Node) Running() bool {
 	}
 }
 
-// Config says how a cluster is to be.
+// Config is the configuration of a Cluster.
 type Config struct {
+	// Binary is the path of the duramen executable.
 	Binary string
-	// Dir takes the directories of all nodes.
+	// Dir is the parent directory of the bucket and of all node directories.
 	Dir string
-	// Args are for every node; those of a member win over them.
+	// Args are flags for every node. Member.Args overrides them.
 	Args []string
-	// Members are the processes. The first two are those that others join. A single one with target all joins nobody and is
-	// a node alone, as measurements compare it.
+	// Members lists the processes. The first two are the gossip seeds that all nodes join. If there
+	// is only one member and its target is "all", it runs as a single node without gossip, which
+	// benchmarks use as a baseline.
 	Members []Member
 }
 
-// Cluster is a set of processes that find each other by gossip. It belongs to one goroutine.
+// Cluster is a set of processes that discover each other through gossip. It is not safe for
+// concurrent use.
 type Cluster struct {
 	cfg   Config
 	Nodes []*Node
 	join  []string
 }
 
-// New picks addresses and makes an empty bucket; it starts nothing. Close ends what was started.
+// New assigns addresses to the members and creates an empty bucket. It starts no processes. The
+// caller must call Close to kill the nodes that it starts.
 func New(cfg Config) (*Cluster, error) {
 	c := &Cluster{cfg: cfg}
 	if err := os.MkdirAll(c.Bucket(), 0o755); err != nil {
@@ -103,7 +113,7 @@ func New(cfg Config) (*Cluster, error) {
 	return c, nil
 }
 
-// Add adds a member to the cluster; it starts nothing.
+// Add adds a member to the cluster without starting it.
 func (c *Cluster) Add(m Member) (*Node, error) {
 	n := &Node{Member: m}
 	if err := n.settle(); err != nil {
@@ -129,7 +139,8 @@ func (c *Cluster) Add(m Member) (*Node, error) {
 	return n, nil
 }
 
-// settle gives the node its addresses.
+// assignAddresses sets the node's HTTP, gRPC and gossip addresses. A node on a simulated host uses
+// fixed ports. A node on loopback uses free ports.
 func (n *Node) settle() error {
 	if n.Host != nil {
 		at := func(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
@@ -146,10 +157,11 @@ func (n *Node) settle() error {
 	return nil
 }
 
-// Bucket is the directory that all nodes share as their bucket.
+// Bucket returns the directory that all nodes share as their filesystem bucket.
 func (c *Cluster) Bucket() string { return filepath.Join(c.cfg.Dir, "bucket") }
 
-// With returns the nodes whose target has a role, or is all, in the order of the members.
+// With returns the nodes that run the given role, including nodes with the target "all". The nodes
+// are in the order in which they were added.
 func (c *Cluster) With(role string) []*Node {
 	var nodes []*Node
 	for _, n := range c.Nodes {
@@ -161,7 +173,7 @@ func (c *Cluster) With(role string) []*Node {
 	return nodes
 }
 
-// Start starts nodes all at once and waits until each is ready.
+// Start starts the nodes concurrently and waits until all of them are ready.
 func (c *Cluster) Start(ctx context.Context, nodes ...*Node) error {
 	group, groupCtx := errgroup.WithContext(ctx)
 	for _, n := range nodes {
@@ -179,7 +191,8 @@ func (c *Cluster) Start(ctx context.Context, nodes ...*Node) error {
 		return err
 	}
 
-	// The first ingester of a cluster is ready while it is alone, and then unready until it is ACTIVE.
+	// Wait a second time. The first ingester of a cluster is ready while it is the only member, and
+	// then becomes unready until its ring state is ACTIVE.
 	for _, n := range nodes {
 		if err := n.WaitReady(ctx); err != nil {
 			return fmt.Errorf("%w; the end of its log:\n%s", err, n.LogTail(3000))
@@ -188,7 +201,7 @@ func (c *Cluster) Start(ctx context.Context, nodes ...*Node) error {
 	return nil
 }
 
-// Spec says how to start a node.
+// Spec returns the process specification for starting n, including the gossip flags.
 func (c *Cluster) Spec(n *Node) process.Spec {
 	spec := n.spec
 	if len(c.Nodes) > 1 || n.Target != "all" {
@@ -197,7 +210,7 @@ func (c *Cluster) Spec(n *Node) process.Spec {
 	return spec
 }
 
-// Launch starts a node and does not wait for it.
+// Launch starts a node without waiting for it to become ready.
 func (c *Cluster) Launch(n *Node) error {
 	p, err := process.Start(c.Spec(n))
 	if err != nil {
@@ -207,7 +220,8 @@ func (c *Cluster) Launch(n *Node) error {
 	return nil
 }
 
-// Restart ends a node with SIGTERM and starts it again. An exit code other than 0 is an error.
+// Restart stops a node with SIGTERM and starts it again. It returns an error if the node exits with
+// a nonzero code.
 func (c *Cluster) Restart(ctx context.Context, n *Node, timeout time.Duration) error {
 	if err := n.Terminate(timeout); err != nil {
 		return fmt.Errorf("stop %s: %w; the end of its log:\n%s", n.Name, err, n.LogTail(3000))
@@ -215,7 +229,7 @@ func (c *Cluster) Restart(ctx context.Context, n *Node, timeout time.Duration) e
 	return c.Start(ctx, n)
 }
 
-// Close kills what still runs.
+// Close kills all nodes that are still running.
 func (c *Cluster) Close() {
 	for _, n := range c.Nodes {
 		if n.Process != nil {
@@ -224,7 +238,8 @@ func (c *Cluster) Close() {
 	}
 }
 
-// FaultsInLogs returns the begin of each fault that the log of a node tells of.
+// FaultsInLogs returns the beginning of every fault, such as a panic or a data race, in the logs of
+// the nodes. Each entry starts with the name of the node.
 func (c *Cluster) FaultsInLogs() []string {
 	var found []string
 	for _, n := range c.Nodes {

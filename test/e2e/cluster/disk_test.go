@@ -10,8 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestTheBucketAndADiskAway: the bucket is away; then the disk of one
-// ingester fills up. All writes and queries go on, and everything is shipped when it can be.
+// TestBucketOutageAndFullDisk first makes the bucket unavailable, and then fills the disk of one
+// ingester. No write or query may fail, and blocks must be uploaded once the bucket is available
+// again.
 func TestTheBucketAndADiskAway(t *testing.T) {
 	small := smallDisk(t)
 	members := ingesters(1)
@@ -34,12 +35,14 @@ func TestTheBucketAndADiskAway(t *testing.T) {
 	s.flawless("it is back", func() {
 		require.NoError(t, os.Remove(s.Bucket()))
 		require.NoError(t, os.Rename(s.Bucket()+".away", s.Bucket()))
-		for _, n := range []*Node{a, b} { // the small disk has no room for the file in which a block is begun
+		// Skip c, whose small disk has no room for the file that is preallocated for a new block.
+		for _, n := range []*Node{a, b} {
 			s.until("everything is shipped", func() bool { return s.flush(n) })
 		}
 	}, 40, 20)
 
-	// The TSDB of Prometheus panics when there is no room for the next file of its head chunks; the others carry on.
+	// The Prometheus TSDB panics if it cannot allocate the next head chunk file. The other
+	// ingesters keep serving requests.
 	s.allowed = "preallocate: no space left on device"
 	ballast := filepath.Join(small, "ballast")
 	s.flawless("a disk is full", func() { fill(t, ballast) }, 100, 50)
@@ -53,7 +56,8 @@ func TestTheBucketAndADiskAway(t *testing.T) {
 	s.end()
 }
 
-// smallDisk mounts a tmpfs, or skips the story where nobody may.
+// mountSmallDisk mounts a 200 MiB tmpfs and returns its path. It skips the test if the process
+// lacks the permission to mount.
 func smallDisk(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -66,7 +70,7 @@ func smallDisk(t *testing.T) string {
 	return dir
 }
 
-// fill writes a file until the disk has no room left.
+// fillDisk writes to a new file at path until the disk is full.
 func fill(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.Create(path)

@@ -11,42 +11,50 @@ import (
 	"testing"
 )
 
-// Network is a set of hosts with cables that can be cut. It lives in the network namespace of the calling process, which
-// has to be one made for it: see Alone. Nothing outside of it is touched, and all of it ends with the process.
+// Network is a set of simulated hosts whose links can be disconnected. It modifies the network
+// namespace of the calling process, so the caller must run in a dedicated namespace (see
+// RunInNamespace). Nothing outside that namespace is changed, and the network disappears when the
+// process exits.
 type Network struct {
 	hosts []*Host
 }
 
-// Host is a network namespace with an address of its own.
+// Host is a simulated host: a network namespace with its own IP addresses.
 type Host struct {
-	// Address is where other hosts reach it, over a cable that can be cut.
+	// Address is the IP address at which other hosts reach this host. Its link can be disconnected.
 	Address string
-	// Service is where the calling process reaches it, always.
+	// Service is the IP address at which the test process reaches this host. Its link is never
+	// disconnected.
 	Service string
 
 	cable  string
 	holder *exec.Cmd
 }
 
-// The ports of every process that lives on a host: who gets the address of another is where the other one was.
+// Every process on a simulated host listens on the same ports. A process that takes over a host
+// therefore gets exactly the addresses of its predecessor.
 const (
 	httpPort   = 9009
 	rpcPort    = 9095
 	gossipPort = 7946
 )
 
-// The two switches. A network that is whole has all cables in the first.
+// Names of the two bridge devices that act as switches. Without a partition, all hosts are
+// connected to the first switch.
 const (
 	firstSwitch  = "switch0"
 	secondSwitch = "switch1"
 )
 
-// aloneVariable tells a process that it lives in a network namespace of its own.
+// namespaceEnvVar is set in the environment of a process that runs in a dedicated network
+// namespace.
 const aloneVariable = "E2E_CLUSTER_ALONE"
 
-// Alone reports whether this process was started by RunInNamespace.
+// InNamespace reports whether this process was started by RunInNamespace.
 func Alone() bool { return os.Getenv(aloneVariable) != "" }
 
+// namespaceAttr returns the attributes for starting a process in a new network namespace. If user
+// is true, the process also gets a new user namespace in which it is root.
 func namespace(user bool) *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Cloneflags: syscall.CLONE_NEWNET}
 	if user {
@@ -57,7 +65,8 @@ func namespace(user bool) *syscall.SysProcAttr {
 	return attr
 }
 
-// NewNetwork makes n hosts that reach one another. Close ends it.
+// NewNetwork creates n hosts that can all reach each other. The caller must call Close to remove
+// them.
 func NewNetwork(n int) (*Network, error) {
 	w := &Network{}
 	if err := w.build(n); err != nil {
@@ -92,8 +101,11 @@ func (w *Network) build(n int) error {
 	return nil
 }
 
-// connect gives a host its two cables. Who has which hardware address is told beforehand: behind a cut cable nobody would
-// answer that question, and a sender would learn that nobody is there, which is what a silent host must not tell.
+// connect creates the two links of host i out of n: one to the switch and one to the test process.
+//
+// The ARP entries of all other hosts are static. With dynamic ARP, a request for a disconnected
+// host would fail and the client would get a "no route to host" error. A disconnected host must
+// instead drop packets without any error.
 func (h *Host) connect(i, n int) error {
 	hardware := func(i int) string { return fmt.Sprintf("02:00:00:00:00:%02x", i) }
 	pid, service := strconv.Itoa(h.holder.Process.Pid), fmt.Sprintf("service%d", i)
@@ -127,29 +139,31 @@ func (h *Host) connect(i, n int) error {
 	return h.ip(inside...)
 }
 
-// ip runs commands of ip on the host.
+// ip runs ip(8) commands in the host's network namespace.
 func (h *Host) ip(commands ...[]string) error {
 	binary, args := h.wrap("ip", batch)
 	return run(commands, binary, args...)
 }
 
-// Host returns the i-th host, from 0.
+// Host returns the host with the zero-based index i.
 func (w *Network) Host(i int) *Host { return w.hosts[i] }
 
-// Silence cuts the cable between the host and all others: packets vanish, both ways, and nobody is told.
+// Disconnect disconnects the host from all other hosts. Packets in both directions are dropped
+// without an error.
 func (h *Host) Silence() error { return ip([]string{"link", "set", h.cable, "nomaster"}) }
 
-// Reconnect connects the host with all that are in the first switch.
+// Reconnect connects the host to the first switch. It undoes Disconnect and Partition.
 func (h *Host) Reconnect() error { return ip([]string{"link", "set", h.cable, "master", firstSwitch}) }
 
-// Apart connects the host with those only that are apart as well.
+// Partition moves the host to the second switch, where it can reach only other partitioned hosts.
 func (h *Host) Apart() error { return ip([]string{"link", "set", h.cable, "master", secondSwitch}) }
 
-// lostTable is the routing table that leads nowhere.
+// blackholeTable is the ID of a routing table that discards all packets.
 const lostTable = "7946"
 
-// LoseGossip loses all packets of gossip on their way from the host to others. No connection can be made then in either
-// direction, while packets without one still come from the others.
+// DropGossip drops all gossip packets that this host sends to the given hosts. As a result, TCP
+// connections to the gossip port fail in both directions, but this host still receives UDP packets
+// from those hosts.
 func (h *Host) LoseGossip(to ...*Host) error {
 	var rules [][]string
 	for _, other := range to {
@@ -164,15 +178,16 @@ func (h *Host) LoseGossip(to ...*Host) error {
 	return h.ip(rules...)
 }
 
-// LoseNothing ends what LoseGossip began.
+// RestoreGossip undoes DropGossip.
 func (h *Host) LoseNothing() error { return h.ip([]string{"rule", "flush", "table", lostTable}) }
 
-// wrap returns the command that runs another on the host.
+// wrap returns a command line that runs binary with args in the host's network namespace.
 func (h *Host) wrap(binary string, args []string) (string, []string) {
 	return "nsenter", append([]string{"--net=/proc/" + strconv.Itoa(h.holder.Process.Pid) + "/ns/net", "--", binary}, args...)
 }
 
-// Close ends the hosts. What runs on them has to be ended before.
+// Close removes the hosts and switches. The caller must first stop all processes that run on the
+// hosts.
 func (w *Network) Close() {
 	for _, h := range w.hosts {
 		_ = h.holder.Process.Kill()
@@ -184,7 +199,8 @@ func (w *Network) Close() {
 	}
 }
 
-// batch lets ip read its commands, for a host takes dozens.
+// batchArgs makes ip(8) read commands from stdin. Setting up a host takes dozens of commands, which
+// then need only one process.
 var batch = []string{"-batch", "-"}
 
 func ip(commands ...[]string) error { return run(commands, "ip", batch...) }
@@ -202,9 +218,12 @@ func run(commands [][]string, binary string, args ...string) error {
 	return nil
 }
 
-// RunInNamespace runs the calling test in a network namespace of its own, in another process of the test's binary that gets the
-// flags, and reports whether this is the process that lives there; the other one has nothing more to do. Where no namespace
-// can be made, the test is skipped.
+// RunInNamespace reruns the calling test in a child process that has its own network namespace, and
+// passes flags to the child.
+//
+// In the child it returns true, and the test must continue. In the parent it waits for the child
+// and returns false, and the test must return. The test is skipped if network namespaces are not
+// available.
 func RunInNamespace(t *testing.T, flags ...string) bool {
 	t.Helper()
 	if Alone() {

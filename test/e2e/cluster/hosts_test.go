@@ -11,8 +11,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestHosts: the network does what the stories build on. A host that is cut off refuses nothing and answers nothing; hosts
-// that are apart reach one another and nobody else; the test reaches all.
+// TestHosts checks the simulated network that other tests rely on. A disconnected host neither
+// accepts nor resets connections. Partitioned hosts reach only each other. The test process always
+// reaches every host.
 func TestHosts(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -24,7 +25,8 @@ func TestHosts(t *testing.T) {
 	reaches := func(from, to int) bool {
 		binary, args := w.Host(from).wrap("bash", []string{"-c", fmt.Sprintf("exec 3<>/dev/tcp/%s/%d; echo $?", w.Host(to).Address, port)})
 		err := runWithin(500*time.Millisecond, binary, args...)
-		return err == nil || err.Error() == "exit status 1" // refused is an answer
+		// A connection reset also proves that the host is reachable.
+		return err == nil || err.Error() == "exit status 1"
 	}
 	require.True(t, reaches(0, 1))
 	require.NoError(t, w.Host(1).Silence())

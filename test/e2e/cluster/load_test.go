@@ -25,28 +25,31 @@ import (
 	"github.com/duramendb/duramen/loadtest/writeclient"
 )
 
-// LoadConfig says what is written and asked.
+// LoadConfig describes the writes and queries that a Load sends.
 type LoadConfig struct {
 	Seed   uint64
 	Tenant string
-	// Pods are written, of 50 series each, PerRequest pods in a request: every Interval one sample of each, Scrapes times.
+	// Pods is the number of simulated pods, each with 50 series. PerRequest is the number of pods
+	// per write request. Every series gets Scrapes samples, one per Interval.
 	Pods, PerRequest, Scrapes int
 	Interval                  time.Duration
-	// Start is the time of the first sample. A start in the past is written as fast as it goes.
+	// Start is the time of the first sample. Samples in the past are written as fast as possible.
 	Start time.Time
-	// GiveUp is one in how many requests without an answer is not sent again, so that its samples stay unknown; 0 is none.
+	// DropOneIn makes the load drop one in DropOneIn failed writes instead of retrying them, so
+	// that their outcome remains unknown. If it is 0, all failed writes are retried.
 	GiveUp int
-	// Askers is how many queries are under way at the same time.
+	// QueryConcurrency is the number of concurrent queries.
 	Askers int
-	// Warning may come with answers; "" allows none.
+	// Warning is the only warning that query responses may contain. If it is empty, no warnings are
+	// allowed.
 	Warning string
 }
 
-// Load writes the samples of a plan through several nodes, in real time, and asks several nodes for them. As behind a load
-// balancer, who cannot be connected to or is not ready is passed over, which is no failure; whatever else goes wrong is
-// one.
+// Load writes generated samples in real time and queries them, spreading its requests over several
+// nodes. Like a load balancer, it skips nodes that are not ready or do not accept connections. Any
+// other error counts as a failed request.
 type Load struct {
-	// Writes and Queries are what happened.
+	// Writes and Queries record the outcome of every attempt.
 	Writes, Queries Record
 
 	cfg   LoadConfig
@@ -57,12 +60,13 @@ type Load struct {
 	mu      sync.Mutex
 	writeTo []string
 	askOf   []string
-	newest  []int           // by chunk: the scrape behind the newest that was claimed
-	unready map[string]bool // by address, as of the last look
+	newest  []int           // By chunk: one past the newest scrape that a writer has started to send.
+	unready map[string]bool // By URL: true if the last readiness probe failed.
 	turn    atomic.Int64
 }
 
-// NewLoad checks cfg; it sends nothing.
+// NewLoad validates cfg and returns a Load that writes to the base URLs in writeTo and queries the
+// base URLs in queryFrom. It sends no requests.
 func NewLoad(cfg LoadConfig, writeTo, askOf []string) (*Load, error) {
 	if cfg.Start.IsZero() {
 		cfg.Start = time.Now()
@@ -86,22 +90,26 @@ func NewLoad(cfg LoadConfig, writeTo, askOf []string) (*Load, error) {
 }
 
 const (
-	// requestTimeout is how long a client waits for an answer: as long as Prometheus does by default.
+	// requestTimeout is the client timeout. It equals the default remote-write timeout of
+	// Prometheus.
 	requestTimeout = 30 * time.Second
-	// retryEvery is how long a sender waits after an attempt that was not acknowledged.
+	// retryInterval is the delay before an unacknowledged write is retried.
 	retryEvery = 50 * time.Millisecond
-	// askEvery is the pause of an asker, so that questions do not take the whole machine.
+	// queryInterval is the delay between two queries of one goroutine. It keeps queries from using
+	// all CPUs.
 	askEvery = 20 * time.Millisecond
-	// readyEvery is how often a balancer asks nodes whether they are ready.
+	// probeInterval is the delay between readiness probes.
 	readyEvery = 100 * time.Millisecond
-	// recent is how many scrapes most questions are about.
+	// recentScrapes is the number of newest scrapes that most queries cover.
 	recent = 20
-	// first is the first scrape that is asked for while the load runs. What is older than the tenant's first write to a disk
-	// may be in the bucket alone, and is not answered without it.
+	// firstQueriedScrape is the oldest scrape that is queried while the load runs. Samples older
+	// than the tenant's first write to an ingester's disk may exist only in the bucket, so a query
+	// for them fails during a bucket outage.
 	first = 10
 )
 
-// targets returns nodes in the order in which to try them. They take turns.
+// targets returns the ready nodes in *urls in the order in which to try them. Successive calls
+// rotate the order.
 func (l *Load) targets(of *[]string) []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -113,12 +121,12 @@ func (l *Load) targets(of *[]string) []string {
 		}
 	}
 	if len(order) == 0 {
-		return slices.Clone(*of) // what all of them say is better than nothing
+		return slices.Clone(*of) // No node is ready, so try all of them.
 	}
 	return order
 }
 
-// watch asks all nodes again and again whether they are ready, until ctx is over.
+// probeReadiness polls the readiness of all nodes until ctx is done.
 func (l *Load) watch(ctx context.Context) {
 	for {
 		l.mu.Lock()
@@ -153,8 +161,8 @@ func (l *Load) ready(ctx context.Context, target string) bool {
 	return resp.StatusCode == http.StatusOK
 }
 
-// Run writes and asks until ctx is over or everything is written. It returns an error for what is never right: a wrong
-// answer, an answer other than success or 503, a refused sample.
+// Run sends writes and queries until ctx is done or all scrapes are written. It returns an error if
+// a query result is wrong or if a response has an error status other than 503.
 func (l *Load) Run(ctx context.Context, rnd *rand.Rand) error {
 	group, ctx := errgroup.WithContext(ctx)
 	watching, stop := context.WithCancel(ctx)
@@ -193,8 +201,8 @@ func (l *Load) Run(ctx context.Context, rnd *rand.Rand) error {
 
 func fork(rnd *rand.Rand) *rand.Rand { return rand.New(rand.NewPCG(rnd.Uint64(), rnd.Uint64())) }
 
-// write sends the scrapes of one chunk, each when its time has come. Chunks are spread over the interval, so that some
-// request is under way at any time.
+// write sends the scrapes of one chunk (a group of pods) in real time. Each chunk has a different
+// offset within the scrape interval, so that requests are spread evenly.
 func (l *Load) write(ctx context.Context, rnd *rand.Rand, chunk int) error {
 	offset := l.cfg.Interval * time.Duration(chunk) / time.Duration(l.plan.Chunks())
 	for scrape := range l.cfg.Scrapes {
@@ -222,7 +230,8 @@ func (l *Load) write(ctx context.Context, rnd *rand.Rand, chunk int) error {
 	return nil
 }
 
-// push sends one request once, to the first target that can be connected to.
+// push makes one attempt to send a write request, using the first target that accepts the
+// connection and has finished starting. It reports whether the write was acknowledged.
 func (l *Load) push(ctx context.Context, chunk, scrape int, body []byte) (done bool, err error) {
 	l.fates.set(chunk, scrape, loadledger.Unknown)
 	var a Attempt
@@ -243,7 +252,7 @@ func (l *Load) push(ctx context.Context, chunk, scrape int, body []byte) (done b
 		break
 	}
 	if ctx.Err() != nil && !a.OK {
-		return false, nil // cut off by the end of the load
+		return false, nil // The load was stopped during the request.
 	}
 	l.Writes.add(a)
 	switch {
@@ -258,18 +267,21 @@ func (l *Load) push(ctx context.Context, chunk, scrape int, body []byte) (done b
 	}
 }
 
-// notConnected reports whether a request failed before anybody could have seen it.
+// isDialError reports whether a request failed while connecting, so that no server can have
+// received it.
 func notConnected(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "dial"
 }
 
-// starting reports whether a process answered that it is not ready yet, in which state no balancer sends it anything.
+// isStarting reports whether the server responded that it is still starting. A load balancer would
+// not have sent it the request.
 func starting(a Attempt) bool {
 	return a.Status == http.StatusServiceUnavailable && strings.Contains(a.Text, "starting: see /ready")
 }
 
-// ask asks once for the samples of a random pod and holds the answer against what is known.
+// query queries the samples of a random pod once, and checks the result against the recorded write
+// outcomes.
 func (l *Load) ask(ctx context.Context, rnd *rand.Rand) error {
 	pod := rnd.IntN(l.plan.Pods())
 	l.mu.Lock()
@@ -314,8 +326,8 @@ func (l *Load) ask(ctx context.Context, rnd *rand.Rand) error {
 	return nil
 }
 
-// Verify reads everything back from a node, by queries and by remote read, and compares it with the ledger. Nothing may be
-// written meanwhile.
+// Verify reads all samples from the node at url, through both the query API and remote read, and
+// compares them with the recorded write outcomes. It must not run concurrently with writes.
 func (l *Load) Verify(ctx context.Context, url string) (*loadverify.Report, error) {
 	server := &loadverify.Server{URL: url + "/prometheus", HTTP: l.http}
 	v, err := loadverify.New(loadverify.Config{
@@ -327,19 +339,20 @@ func (l *Load) Verify(ctx context.Context, url string) (*loadverify.Report, erro
 	return v.Run(ctx)
 }
 
-// Tally returns how many requests have each fate.
+// Tally returns a one-line summary of the number of write requests per outcome.
 func (l *Load) Tally() string {
 	return fmt.Sprintf("%d requests acknowledged, %d unknown, %d refused",
 		l.fates.count(loadledger.Acknowledged), l.fates.count(loadledger.Unknown), l.fates.count(loadledger.Refused))
 }
 
-// Close closes the connections.
+// Close closes idle HTTP connections.
 func (l *Load) Close() { l.http.CloseIdleConnections() }
 
-// fates remembers what became of each request of one tenant. It is safe for concurrent use.
+// outcomeTable records the outcome of every write request of one tenant. It is safe for concurrent
+// use.
 type fates struct {
 	mu sync.RWMutex
-	by [][]loadledger.Fate // by chunk, by scrape
+	by [][]loadledger.Fate // Indexed by chunk, then by scrape.
 }
 
 func newFates(chunks, scrapes int) *fates {
@@ -363,7 +376,7 @@ func (f *fates) set(chunk, scrape int, fate loadledger.Fate) {
 	f.by[chunk][scrape] = fate
 }
 
-// count returns how many requests have a fate.
+// count returns the number of requests with the given outcome.
 func (f *fates) count(fate loadledger.Fate) int {
 	f.mu.RLock()
 	defer f.mu.RUnlock()

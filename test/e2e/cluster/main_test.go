@@ -21,7 +21,7 @@ var (
 	race     = flag.Bool("e2e.race", false, "run servers that were built with the race detector")
 )
 
-// The server, built once for all stories.
+// duramenBinary is the path of the server binary, which TestMain builds once for all tests.
 var duramenBinary string
 
 func TestMain(m *testing.M) {
@@ -39,7 +39,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// random returns a source of its own for each story, so that stories do not change one another's course.
+// newRand returns a random source derived from -e2e.seed and the test name. Each test has a
+// separate source, so that tests do not affect each other's random choices.
 func random(t *testing.T) *rand.Rand {
 	var h uint64
 	for _, b := range []byte(t.Name()) {
@@ -48,7 +49,8 @@ func random(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(*seedFlag, h))
 }
 
-// inNamespace is RunInNamespace with the flags of these stories.
+// enterNamespace calls RunInNamespace and passes the flags of this test binary on to the child
+// process.
 func inNamespace(t *testing.T) bool {
 	t.Helper()
 	return RunInNamespace(t, "-e2e.seed="+fmt.Sprint(*seedFlag), "-e2e.duration="+duration.String(), fmt.Sprintf("-e2e.race=%t", *race))

@@ -15,11 +15,14 @@ import (
 	"github.com/duramendb/duramen/loadtest/writeclient"
 )
 
-// memoryBar is how much more memory a distributor may take while ingesters hang and its clients try again and again.
+// maxMemoryGrowth is the additional memory, in bytes, that a distributor may use while ingesters
+// hang and clients keep retrying.
 const memoryBar = 384 << 20
 
-// TestMemoryOfADistributor: one ingester hangs, then two, while a crowd of clients writes as fast as it is answered, and
-// again what was not answered within a second. The distributor's memory stays within bounds, and afterwards it works.
+// TestDistributorMemoryWithHungIngesters pauses first one ingester and then two, while many clients
+// write as fast as possible. The clients retry every request that takes longer than a second. The
+// distributor's memory must stay bounded, and the distributor must work again once the ingesters
+// resume.
 func TestMemoryOfADistributor(t *testing.T) {
 	s := newStory(t, nil, append(append(ingesters(1), Member{Name: "distributor-0", Target: "distributor", Zone: "a"}),
 		Member{Name: "querier-0", Target: "querier", Zone: "a"})...)
@@ -58,7 +61,8 @@ func TestMemoryOfADistributor(t *testing.T) {
 	s.end()
 }
 
-// crowd is a number of clients that write large requests without a pause and wait for an answer for a second only.
+// writerPool is a group of clients that send large write requests back to back, with a timeout of
+// one second.
 type crowd struct {
 	answered, stored, refused, cut atomic.Int64
 
@@ -95,7 +99,7 @@ func startCrowd(t *testing.T, d *Node) *crowd {
 					c.cut.Add(1)
 				case answer.OK():
 					c.stored.Add(1)
-					scrape = min(scrape+1, 3599) // not into the future; then the same again
+					scrape = min(scrape+1, 3599) // Repeat the last scrape rather than write into the future.
 				default:
 					c.refused.Add(1)
 				}

@@ -2,8 +2,8 @@ package cluster
 
 import "testing"
 
-// TestOneNode: what the other stories find of a cluster, they find of a node alone when nothing is wrong: every write and
-// every answer.
+// TestOneNode runs the load of the cluster tests against a single node, without faults. Every write
+// and query must succeed.
 func TestOneNode(t *testing.T) {
 	s := newStory(t, nil, Member{Name: "node-0", Target: "all"})
 	s.begin(live)

@@ -12,15 +12,16 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestRecord: the gap is the longest time without a success, borders included, whatever the order of the notes; failures are
-// told apart by time and target.
+// TestRecord checks that Summary.Gap is the longest interval without a success, including the
+// intervals at both ends of the time range. The order in which attempts were added must not matter.
+// It also checks filtering by time and by target.
 func TestRecord(t *testing.T) {
 	at := func(ms int) time.Time { return time.UnixMilli(1_000_000).Add(time.Duration(ms) * time.Millisecond) }
 	var r Record
 	r.add(Attempt{Begin: at(300), Took: 100 * time.Millisecond, OK: true, Target: "b"})
 	r.add(Attempt{Begin: at(0), Took: 10 * time.Millisecond, OK: true, Target: "a"})
 	r.add(Attempt{Begin: at(20), Took: 180 * time.Millisecond, Status: 503, Target: "a"})
-	r.add(Attempt{Begin: at(900), Took: 200 * time.Millisecond, OK: true, Target: "b"}) // ends behind the span
+	r.add(Attempt{Begin: at(900), Took: 200 * time.Millisecond, OK: true, Target: "b"}) // Ends after the time range.
 
 	s := r.Between(at(0), at(1000))
 	require.Equal(t, 2, s.OK)
@@ -35,27 +36,27 @@ func TestRecord(t *testing.T) {
 	require.Equal(t, 3, r.succeeded())
 }
 
-// Attempt is one request and what it was answered.
+// Attempt is the timing and outcome of one request.
 type Attempt struct {
 	Begin  time.Time
 	Took   time.Duration
 	Target string
-	// OK is an answer that settles the request as one wants it: a 2xx, or a right result.
+	// OK is true if a write returned 2xx or a query returned the correct result.
 	OK bool
-	// Status is 0 when no answer came. Text says what was wrong.
+	// Status is the HTTP status code, or 0 if there was no response. Text describes the failure.
 	Status int
 	Text   string
 }
 
-// End is when the answer came.
+// End returns the time at which the attempt finished.
 func (a Attempt) End() time.Time { return a.Begin.Add(a.Took) }
 
-// String returns the attempt in one line.
+// String returns a one-line description of the attempt.
 func (a Attempt) String() string {
 	return fmt.Sprintf("%s %s after %s: %d %s", a.Begin.Format("15:04:05.000"), a.Target, a.Took.Round(time.Millisecond), a.Status, a.Text)
 }
 
-// Record holds attempts. It is safe for concurrent use.
+// Record is a log of request attempts. It is safe for concurrent use.
 type Record struct {
 	mu       sync.Mutex
 	attempts []Attempt
@@ -67,21 +68,22 @@ func (r *Record) add(a Attempt) {
 	r.attempts = append(r.attempts, a)
 }
 
-// Summary is what happened in a span of time.
+// Summary describes the request attempts that ended within a time range.
 type Summary struct {
 	OK     int
 	Failed []Attempt
-	// Gap is the longest time in which no attempt succeeded; Slowest is the longest that a success took.
+	// Gap is the longest interval in which no attempt succeeded. Slowest is the duration of the
+	// slowest successful attempt.
 	Gap, Slowest time.Duration
 }
 
-// String returns the figures.
+// String returns the counts and durations in one line.
 func (s Summary) String() string {
 	return fmt.Sprintf("%d succeeded, %d failed, largest gap %s, slowest %s",
 		s.OK, len(s.Failed), s.Gap.Round(time.Millisecond), s.Slowest.Round(time.Millisecond))
 }
 
-// First returns the first failures in lines.
+// First describes the first three failed attempts, one per line.
 func (s Summary) First() string {
 	var text strings.Builder
 	for _, a := range s.Failed[:min(3, len(s.Failed))] {
@@ -90,7 +92,8 @@ func (s Summary) First() string {
 	return text.String()
 }
 
-// Between sums up the attempts that ended in [from, to]. The borders count as successes for the gap.
+// Between summarizes the attempts that ended in [from, to]. For the computation of Gap, from and to
+// count as successes.
 func (r *Record) Between(from, to time.Time) Summary {
 	r.mu.Lock()
 	attempts := slices.Clone(r.attempts)
@@ -117,17 +120,17 @@ func (r *Record) Between(from, to time.Time) Summary {
 	return s
 }
 
-// Of returns a record of what was asked of one target so far.
+// ForTarget returns a snapshot of the attempts that were sent to one target.
 func (r *Record) Of(target string) *Record {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return &Record{attempts: slices.DeleteFunc(slices.Clone(r.attempts), func(a Attempt) bool { return a.Target != target })}
 }
 
-// Since is Between from a time to now.
+// Since summarizes the attempts that ended between from and now.
 func (r *Record) Since(from time.Time) Summary { return r.Between(from, time.Now()) }
 
-// succeeded returns how many attempts succeeded so far.
+// succeeded returns the number of successful attempts so far.
 func (r *Record) succeeded() int {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -8,8 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestThreeSixThree: three ingesters become six and three again, under load, and nobody notices. Those that leave ship what
-// they hold, say that they may go, and their disks are thrown away.
+// TestScaleIngestersUpAndDown scales from three ingesters to six and back under load. No request
+// may fail. Each ingester that leaves uploads its samples and reports that it is ready to shut
+// down. Its disk is then deleted.
 func TestThreeSixThree(t *testing.T) {
 	s := newStory(t, nil, append(append(ingesters(1), fronts(2)...), back())...)
 	s.begin(live)
@@ -41,7 +42,8 @@ func TestThreeSixThree(t *testing.T) {
 	s.end()
 }
 
-// leave has an ingester ship what it holds and go for good.
+// decommission removes an ingester permanently. It waits until the ingester has uploaded its
+// samples, stops it, and deletes its data directory.
 func (s *story) leave(n *Node) {
 	s.t.Helper()
 	c := s.client(n)
@@ -56,7 +58,8 @@ func (s *story) leave(n *Node) {
 	s.wipe(n)
 }
 
-// flush has an ingester ship what it holds of the tenant; it reports whether it could.
+// flush makes an ingester upload the samples of the load's tenant. It reports whether the upload
+// succeeded.
 func (s *story) flush(n *Node) bool {
 	ctx, cancel := context.WithTimeout(s.t.Context(), awaitTimeout)
 	defer cancel()

@@ -16,10 +16,10 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// zones of every cluster here.
+// zones lists the availability zones of the test clusters.
 var zones = []string{"a", "b", "c"}
 
-// ingesters returns members with the ordinals [0, n) in each zone.
+// ingesters returns n ingesters per zone, with the ordinals 0 to n-1.
 func ingesters(n int) []Member {
 	var members []Member
 	for ordinal := range n {
@@ -30,7 +30,7 @@ func ingesters(n int) []Member {
 	return members
 }
 
-// fronts returns n members that take writes and queries.
+// frontends returns n members that each run a distributor and a querier.
 func fronts(n int) []Member {
 	var members []Member
 	for i := range n {
@@ -39,13 +39,14 @@ func fronts(n int) []Member {
 	return members
 }
 
-// back is the member that has all other roles.
+// backend returns a member that runs a store-gateway and a compactor.
 func back() Member { return Member{Name: "back-0", Target: "store-gateway,compactor", Zone: zones[2]} }
 
-// quick are settings of every process: a restart fails no request when its clients have the time to turn away.
+// commonArgs are flags for every process. The shutdown delay gives clients time to notice that a
+// node is not ready, so that a restart fails no requests.
 var quick = []string{"-server.shutdown-delay=1s"}
 
-// story is a cluster and a load on it.
+// scenario combines a running cluster with the load that a test sends to it.
 type story struct {
 	*Cluster
 
@@ -53,16 +54,19 @@ type story struct {
 	load   *Load
 	cancel context.CancelFunc
 	ended  chan error
-	// pause is the longest by which the machine was late to wake the story, in the present phase.
+	// maxWakeDelay is the longest delay with which a timer woke the test in the current phase. A
+	// large value means that the machine is overloaded.
 	pause time.Duration
-	// excused is when the last phase ended in which something may fail.
+	// failuresAllowedUntil is the end of the last phase that allowed failures. Requests that
+	// started earlier may fail.
 	excused time.Time
-	// allowed is what a panic may be about, "" for nothing.
+	// allowedPanic is a substring of a panic message that does not fail the test. If it is empty,
+	// every panic fails the test.
 	allowed string
 }
 
-// newStory starts a cluster. At the end of the test all of it is killed; a data race or a panic in a log fails the test, and
-// the ends of the logs are shown if it failed.
+// newScenario starts a cluster, which is killed at the end of the test. A data race or panic in a
+// node's log fails the test. If the test fails, the tail of each log is printed.
 func newStory(t *testing.T, args []string, members ...Member) *story {
 	t.Helper()
 	c, err := New(Config{Binary: duramenBinary, Dir: t.TempDir(), Args: append(append([]string{}, quick...), args...), Members: members})
@@ -100,7 +104,7 @@ func (s *story) start(nodes ...*Node) {
 	require.NoError(s.t, s.Start(ctx, nodes...))
 }
 
-// begin lets a load write and ask through all nodes that do so.
+// startLoad starts a load that writes to all distributors and queries all queriers.
 func (s *story) begin(cfg LoadConfig) {
 	s.t.Helper()
 	rnd := random(s.t)
@@ -117,15 +121,16 @@ func (s *story) begin(cfg LoadConfig) {
 	}()
 }
 
-// live is a load that leaves most of the machine to others: eighty small requests a second.
+// defaultLoad is a light load of 80 small write requests per second. It leaves most of the CPU for
+// other tests.
 var live = LoadConfig{
 	Tenant: "live", Pods: 16, PerRequest: 2, Interval: 100 * time.Millisecond, Scrapes: 3000, Askers: 2,
 }
 
-// awaitTimeout is how long the story waits for something to happen.
+// awaitTimeout is the maximum time that a scenario waits for a condition.
 const awaitTimeout = 60 * time.Second
 
-// await returns when so many more writes and queries have succeeded.
+// awaitRequests waits until the given numbers of additional writes and queries have succeeded.
 func (s *story) await(what string, writes, queries int) {
 	s.t.Helper()
 	writes += s.load.Writes.succeeded()
@@ -133,10 +138,11 @@ func (s *story) await(what string, writes, queries int) {
 	s.until(what, func() bool { return s.load.Writes.succeeded() >= writes && s.load.Queries.succeeded() >= queries })
 }
 
-// untilEvery is how often the story looks.
+// pollInterval is the interval at which waitFor checks its condition.
 const untilEvery = 5 * time.Millisecond
 
-// until returns when a condition holds. A load that ends meanwhile fails the story.
+// waitFor waits until cond returns true. It fails the test after awaitTimeout, or if the load stops
+// in the meantime.
 func (s *story) until(what string, holds func() bool) {
 	s.t.Helper()
 	deadline := time.Now().Add(awaitTimeout)
@@ -162,14 +168,15 @@ func (s *story) until(what string, holds func() bool) {
 	}
 }
 
-// phase is a part of a story.
+// phaseResult summarizes the requests in one phase of a scenario.
 type phase struct {
 	writes, queries Summary
-	pause           time.Duration // story.pause
+	pause           time.Duration // The value of scenario.maxWakeDelay at the end of the phase.
 }
 
-// phase does something, waits until so many more writes and queries succeeded, and returns what happened from the moment
-// before it was done. Some may fail, also later: a request may wait for a node that has only just come back.
+// lenientPhase is like runPhase, but marks the phase as one in which requests may fail. A request
+// that starts in this phase may also fail later, because it can be waiting for a node that has only
+// just recovered.
 func (s *story) phase(what string, do func(), writes, queries int) phase {
 	s.t.Helper()
 	p := s.tell(what, do, writes, queries)
@@ -177,7 +184,8 @@ func (s *story) phase(what string, do func(), writes, queries int) phase {
 	return p
 }
 
-// flawless is a phase in which nothing may fail but what began before the end of the last one in which something may.
+// strictPhase is like runPhase, but fails the test if any request fails. It ignores requests that
+// started before the end of the last lenientPhase.
 func (s *story) flawless(what string, do func(), writes, queries int) phase {
 	s.t.Helper()
 	p := s.tell(what, do, writes, queries)
@@ -188,6 +196,8 @@ func (s *story) flawless(what string, do func(), writes, queries int) phase {
 	return p
 }
 
+// runPhase calls do, unless it is nil, and waits until the given numbers of additional writes and
+// queries have succeeded. It returns a summary of all requests that ended in that time.
 func (s *story) tell(what string, do func(), writes, queries int) phase {
 	s.t.Helper()
 	from := time.Now()
@@ -201,7 +211,7 @@ func (s *story) tell(what string, do func(), writes, queries int) phase {
 	return p
 }
 
-// end ends the load, and has everything verified by every querier.
+// stopAndVerify stops the load and verifies all samples through every querier.
 func (s *story) end() {
 	s.t.Helper()
 	s.stop()
@@ -211,7 +221,7 @@ func (s *story) end() {
 	s.t.Log(s.load.Tally())
 }
 
-// stop ends the load.
+// stopLoad stops the load and fails the test if the load returned an error.
 func (s *story) stop() {
 	s.t.Helper()
 	s.cancel()
@@ -221,7 +231,7 @@ func (s *story) stop() {
 	require.NoError(s.t, err)
 }
 
-// verify reads everything back from a node.
+// verify reads all samples from a node and checks them against the recorded write outcomes.
 func (s *story) verify(n *Node) {
 	s.t.Helper()
 	defer s.load.Close()
@@ -237,7 +247,7 @@ func (s *story) verify(n *Node) {
 	}
 }
 
-// kill ends nodes with SIGKILL, all before it waits for any.
+// kill sends SIGKILL to all nodes at once, and then waits for them to exit.
 func kill(nodes ...*Node) {
 	for _, n := range nodes {
 		n.Process.SignalKill()
@@ -247,13 +257,13 @@ func kill(nodes ...*Node) {
 	}
 }
 
-// wipe removes all that a node has on its disk. It must not run.
+// wipe deletes a node's data directory. The node must not be running.
 func (s *story) wipe(n *Node) {
 	s.t.Helper()
 	require.NoError(s.t, os.RemoveAll(n.Data()))
 }
 
-// client returns a client of a node for the load's tenant.
+// client returns a client that sends requests to n as the load's tenant.
 func (s *story) client(n *Node) *client.Client {
 	c := client.Duramen(n.URL(), s.load.cfg.Tenant)
 	s.t.Cleanup(c.CloseIdle)
@@ -261,14 +271,17 @@ func (s *story) client(n *Node) *client.Client {
 }
 
 const (
-	// gapBar is the longest time in which no write succeeds when one ingester is killed.
+	// maxGapOnKill is the longest allowed interval without a successful write after an ingester is
+	// killed.
 	gapBar = 250 * time.Millisecond
-	// silentBar is the same when one says nothing any more, which is noticed only by waiting.
+	// maxGapOnHang is the longest allowed interval without a successful write after an ingester
+	// stops responding. It exceeds maxGapOnKill because only a timeout can detect a hang.
 	silentBar = 2 * gapBar
 )
 
-// requireGap holds the gap of a phase against the bar, where the machine lets anybody meet it: before the kill, nothing was
-// wrong, and a pause then is the machine's own; so it is when the story itself was woken late.
+// requireGap fails the test if the longest interval without a successful write in the phase after
+// exceeds limit. It skips the check if the machine is overloaded. That is the case if the
+// fault-free phase before already had a large gap, or if timers woke the test late.
 func (s *story) requireGap(bar time.Duration, before, after phase) {
 	s.t.Helper()
 	if before.writes.Gap > bar/2 {
@@ -284,18 +297,18 @@ func (s *story) requireGap(bar time.Duration, before, after phase) {
 	require.LessOrEqual(s.t, after.writes.Gap, bar, "the largest time in which no write succeeded")
 }
 
-// Node returns the node of that name.
+// Node returns the node with the given name. It panics if there is no such node.
 func (c *Cluster) Node(name string) *Node {
 	i := slices.IndexFunc(c.Nodes, func(n *Node) bool { return n.Name == name })
 	return c.Nodes[i]
 }
 
-// InZone returns the nodes of a zone that have a role.
+// InZone returns the nodes in a zone that run the given role.
 func (c *Cluster) InZone(zone, role string) []*Node {
 	return slices.DeleteFunc(c.With(role), func(n *Node) bool { return n.Zone != zone })
 }
 
-// URLs returns the addresses of HTTP of nodes.
+// URLs returns the HTTP base URLs of the nodes.
 func URLs(nodes []*Node) []string {
 	urls := make([]string, len(nodes))
 	for i, n := range nodes {

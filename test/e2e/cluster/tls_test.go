@@ -17,8 +17,9 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// TestAllPortsAreProtected: three processes that demand certificates of one another and of their clients, and encrypt what they gossip,
-// keep and find samples as others do. One without the key stays outside.
+// TestMutualTLSAndGossipEncryption runs three nodes that require client certificates for HTTP and
+// gRPC, and that encrypt gossip. Writes and queries must work as usual. A fourth node without the
+// gossip key must not be able to join.
 func TestAllPortsAreProtected(t *testing.T) {
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "member")
@@ -63,7 +64,7 @@ func TestAllPortsAreProtected(t *testing.T) {
 	at := request.Timeseries[0].Samples[0].Timestamp
 	members := c.Nodes[:3]
 	for _, n := range members {
-		require.Eventually(t, func() bool { // all three are known to it
+		require.Eventually(t, func() bool { // Writes succeed once the node has discovered the other members.
 			a, err := talk(n).Push(ctx, client.V1, raw)
 			return err == nil && a.OK()
 		}, startTimeout, 20*time.Millisecond)

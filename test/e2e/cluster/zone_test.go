@@ -14,9 +14,10 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// TestAZoneAwayAndAllAway: of three zones with two ingesters each, one zone is killed; then every process is restarted, one
-// after another; all writes and queries go on, those of a real Prometheus too. Then the power goes off everywhere. What was
-// acknowledged is there.
+// TestZoneOutageAndFullRestart runs two ingesters in each of three zones. It kills one zone and
+// then performs a rolling restart of all processes. No write or query may fail, and a real
+// Prometheus that writes to the cluster must lose no samples. Finally, all processes are killed at
+// once. All acknowledged samples must be present at the end.
 func TestAZoneAwayAndAllAway(t *testing.T) {
 	s := newStory(t, nil, append(append(ingesters(2), fronts(2)...), back())...)
 	prom := s.prometheus()
@@ -46,7 +47,8 @@ func TestAZoneAwayAndAllAway(t *testing.T) {
 	prom.verify()
 }
 
-// sender is a real Prometheus that scrapes itself and writes it to the cluster, through each front to a tenant of its own.
+// prometheusWriter is a real Prometheus that scrapes itself and writes the samples to the cluster.
+// It writes through every distributor, each time to a different tenant.
 type sender struct {
 	s     *story
 	own   *client.Client
@@ -67,12 +69,12 @@ func (s *story) prometheus() *sender {
 	return &sender{s: s, own: own, begin: client.Now()}
 }
 
-// verify waits until every tenant holds exactly what Prometheus' own storage holds.
+// verify waits until every tenant returns exactly the samples in Prometheus' local storage.
 func (p *sender) verify() {
 	t := p.s.t
 	t.Helper()
 	const selector = `{job="prometheus"}`
-	end := client.Now() - 1500 // scrapes are complete by then
+	end := client.Now() - 1500 // All scrapes up to this time have completed.
 	want, err := p.own.Samples(t.Context(), selector, end, end-p.begin)
 	require.NoError(t, err)
 	require.NotEmpty(t, want)

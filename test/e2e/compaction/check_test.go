@@ -19,14 +19,14 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// checkTools has Prometheus' own tool list, analyze and dump the block.
+// checkWithPromtool checks that promtool can list, analyze and dump the block.
 func (w *world) checkTools(b manifest.Block) {
 	t := w.t
 	t.Helper()
 	dir := t.TempDir()
 	from := filepath.Join(w.server.BucketDir(w.name), tenantID, b.ULID.String())
 	require.NoError(t, os.CopyFS(filepath.Join(dir, b.ULID.String()), os.DirFS(from)))
-	require.NoError(t, os.Mkdir(filepath.Join(dir, "wal"), 0o750)) // dump wants one
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "wal"), 0o750)) // "promtool tsdb dump" requires a WAL directory.
 	promtool := tool(t, "promtool")
 	run := func(args ...string) string {
 		var out, said bytes.Buffer
@@ -40,8 +40,10 @@ func (w *world) checkTools(b manifest.Block) {
 	require.EqualValues(t, b.Samples, lines(run("dump", dir)), "each sample is a line")
 }
 
-// checkPeerFiles compares what readers of Thanos, Cortex and Mimir are told with what those publish of their formats: no field
-// is unknown, and none is missing. It waits until the files are there.
+// checkCompatibilityFiles checks the files that Duramen writes for Thanos, Cortex and Mimir against
+// the published formats of these projects. The files are the bucket index and the "thanos" section
+// of meta.json. The bucket index must have no unknown fields, and no required field may be missing.
+// It waits until the bucket index lists b.
 func (w *world) checkPeerFiles(b manifest.Block) {
 	t := w.t
 	t.Helper()
@@ -107,7 +109,8 @@ func (w *world) checkPeerFiles(b manifest.Block) {
 	}
 }
 
-// object returns an object, nil when there is none.
+// readObject returns the content of an object, or nil if the object does not exist. If zipped is
+// true, it decompresses the content with gzip.
 func (w *world) object(t *testing.T, key string, zipped bool) []byte {
 	t.Helper()
 	body, err := w.bkt.Get(t.Context(), key)
@@ -126,7 +129,8 @@ func (w *world) object(t *testing.T, key string, zipped bool) []byte {
 	return data
 }
 
-// strictly decodes, and refuses what into does not name.
+// decodeStrict decodes JSON and fails the test if data contains a field that into does not declare.
+// It always returns true, so that it can be used in a condition.
 func strictly(t *testing.T, data []byte, into any) bool {
 	t.Helper()
 	var fields map[string]json.RawMessage

@@ -1,4 +1,7 @@
-// Package compaction kills a real process while it compacts, at places of a job that a proxy before the S3 server holds it at,
-// and lets another process answer queries all the while. It refuses to look into the compactor: what counts is what is
-// answered, and what Prometheus' own tools say of the blocks in the end. Read package compactor/oracle for all places.
+// Package compaction tests that killing a real compactor process does not affect query results. A
+// proxy in front of the S3 server blocks a compaction job at a chosen request, and the test then
+// kills the process. A second process serves queries throughout.
+//
+// The tests treat the compactor as a black box. They check query results, and they check the final
+// blocks with promtool. Package compactor/oracle covers all crash points of a job.
 package compaction

@@ -14,14 +14,16 @@ import (
 	"github.com/duramendb/duramen/test/faultproxy"
 )
 
-// holdPoint is where a job is held until its process is killed.
+// holdPoint identifies an S3 request at which the proxy blocks a compaction job until the compactor
+// is killed.
 type holdPoint struct {
 	name    string
 	at      func(w *world, r faultproxy.Request) bool
-	applied bool // the store does what is asked, and the answer is held
+	applied bool // If true, the S3 server executes the request and only the response is blocked.
 }
 
-// outputFile tells whether a request puts a file of a block that a compactor makes.
+// outputFile returns a predicate that matches uploads of a compaction output file whose path in the
+// block starts with name.
 func outputFile(name string) func(w *world, r faultproxy.Request) bool {
 	return func(w *world, r faultproxy.Request) bool {
 		parts := strings.Split(r.Key, "/")
@@ -33,6 +35,7 @@ func outputFile(name string) func(w *world, r faultproxy.Request) bool {
 	}
 }
 
+// manifestVersion reports whether r uploads a new version of the tenant's manifest.
 func manifestVersion(_ *world, r faultproxy.Request) bool {
 	return r.Operation == faultproxy.PutObject && strings.HasPrefix(r.Key, tenantID+"/duramen/manifest/")
 }
@@ -46,7 +49,8 @@ var holdPoints = []holdPoint{
 	{"the manifest has changed", manifestVersion, true},
 }
 
-// holdAt has the proxy hold the first request that is at the place, until the process is gone. held is closed then.
+// holdAt makes the proxy block requests that match p until the client disconnects. The returned
+// channel is closed when the first request is blocked.
 func (w *world) holdAt(p holdPoint) (held chan struct{}) {
 	held = make(chan struct{})
 	var once sync.Once
@@ -69,8 +73,9 @@ func (w *world) holdAt(p holdPoint) (held chan struct{}) {
 	return held
 }
 
-// TestKilledWhileItCompacts kills the process with SIGKILL at each place in turn. Another process answers all the while, and
-// always the same; the last life brings everything to its end.
+// TestKillDuringCompaction kills the compactor with SIGKILL at each hold point in turn. A second
+// process is queried throughout and must always return the same result. After the last restart, the
+// compactor must complete the compaction.
 func TestKilledWhileItCompacts(t *testing.T) {
 	w := newWorld(t)
 	want, err := w.answer(t.Context())
@@ -102,8 +107,8 @@ func TestKilledWhileItCompacts(t *testing.T) {
 	require.NoError(t, node.Terminate(waitTimeout))
 }
 
-// TestChaos kills the process after a random number of requests, of which some fail, while more blocks of the same day arrive
-// that change no answer.
+// TestChaos repeatedly kills the compactor after a random number of S3 requests, some of which
+// fail. Meanwhile, duplicates of the input blocks are uploaded. Query results must never change.
 func TestChaos(t *testing.T) {
 	if *duration == 0 {
 		t.Skip("runs for -e2e.duration")
@@ -120,7 +125,7 @@ func TestChaos(t *testing.T) {
 			w.proxy.SetPlan(faultproxy.Seeded(w.rnd.Uint64(), 0.05, 0.1))
 		}
 		node := w.compactor()
-		deadline := time.Now().Add(3 * time.Second) // it may have nothing more to do
+		deadline := time.Now().Add(3 * time.Second) // The compactor may have no work left.
 		require.Eventually(t, func() bool {
 			return w.proxy.Total() >= limit || time.Now().After(deadline)
 		}, waitTimeout, time.Millisecond)

@@ -22,7 +22,7 @@ var (
 	duration = flag.Duration("e2e.duration", 0, "how long the chaos goes on; 0 leaves it out")
 )
 
-// waitTimeout is how long something may take that takes seconds.
+// waitTimeout is a generous timeout for operations that normally take seconds.
 const waitTimeout = 2 * time.Minute
 
 var duramenBinary string
@@ -42,13 +42,14 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// start starts a node over the bucket. It is killed at the end of the test if it still runs.
+// start starts a Duramen process that stores its data under dir. The process is killed at the end
+// of the test if it is still running.
 func start(t *testing.T, dir string, args ...string) *process.Process {
 	t.Helper()
 	return processtest.Duramen(t, duramenBinary, dir, args...)
 }
 
-// tool returns the path of a tool in ./bin.
+// toolPath returns the path of a tool in ./bin.
 func tool(t *testing.T, name string) string {
 	t.Helper()
 	path, err := process.Tool(name)
@@ -56,7 +57,7 @@ func tool(t *testing.T, name string) string {
 	return path
 }
 
-// lines counts those of text that are not empty.
+// countLines returns the number of non-blank lines in text.
 func lines(text string) (n int) {
 	for line := range strings.Lines(text) {
 		if strings.TrimSpace(line) != "" {

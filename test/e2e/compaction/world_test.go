@@ -30,22 +30,23 @@ const (
 	day      = 12 * blockgen.BlockRange
 )
 
-// world is a bucket on an S3 server, with a proxy before it that only the process that compacts goes through.
+// testEnv is a bucket on an S3 server, together with a process that serves queries from it. The
+// compactor reaches the server through a fault-injecting proxy. All other clients connect directly.
 type world struct {
 	t       *testing.T
 	rnd     *rand.Rand
 	server  *s3test.Server
-	name    string // of the bucket
+	name    string // Name of the bucket.
 	proxy   *faultproxy.Proxy
 	bkt     bucket.Bucket
 	owner   *manifest.Owner
 	blocks  blockgen.ReplicatedOptions
 	shipped *blockgen.Random
-	dir     string // of the process that compacts
+	dir     string // Data directory of the compactor.
 	reader  *client.Client
 
-	mu     sync.Mutex         // the proxy asks while blocks are shipped
-	inputs map[ulid.ULID]bool // what was shipped
+	mu     sync.Mutex         // Guards inputs, which the proxy reads while the test uploads blocks.
+	inputs map[ulid.ULID]bool // IDs of the blocks that the test uploaded.
 }
 
 func newWorld(t *testing.T) *world {
@@ -65,7 +66,8 @@ func newWorld(t *testing.T) *world {
 	t.Cleanup(func() { require.NoError(t, b.Close()) })
 	w.bkt = b
 	begin := (time.Now().UnixMilli()/day - 3) * day
-	shipped := func() time.Time { return time.UnixMilli(begin + day/2) } // long ago: nobody waits for more of them
+	// An old upload time, so that the compactor does not wait for more blocks.
+	shipped := func() time.Time { return time.UnixMilli(begin + day/2) }
 	w.owner = manifest.NewOwner(b, shipped, slog.New(slog.DiscardHandler), nil)
 	w.blocks = blockgen.ReplicatedOptions{Start: begin, Count: 3, Replicas: 3, Series: 40, Universe: w.rnd.Uint64()}
 	w.ship()
@@ -84,7 +86,7 @@ func (w *world) args(address string, more ...string) []string {
 	}, more...)
 }
 
-// ship brings blocks of three ranges, as ingesters would have two days ago.
+// ship uploads replicated blocks for three block ranges, as ingesters would have done days ago.
 func (w *world) ship() {
 	w.t.Helper()
 	s, err := blockgen.NewReplicated(w.rnd, w.blocks)
@@ -107,6 +109,8 @@ func (w *world) shipDuplicate(i int) {
 	w.announce(b)
 }
 
+// upload writes a block to the bucket, adds it to the manifest, and records it as a compaction
+// input.
 func (w *world) announce(b *blockgen.Block) {
 	w.t.Helper()
 	require.NoError(w.t, b.Put(w.t.Context(), w.bkt, tenantID))
@@ -117,20 +121,21 @@ func (w *world) announce(b *blockgen.Block) {
 	w.inputs[b.Entry.ULID] = true
 }
 
-// isInput tells whether a block was shipped.
+// isInput reports whether the block was uploaded by the test, as opposed to the compactor.
 func (w *world) isInput(id ulid.ULID) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.inputs[id]
 }
 
-// compactor starts the process that compacts. It goes on where the one before was killed.
+// startCompactor starts the compactor process. It reuses the data directory of the previous
+// compactor process.
 func (w *world) compactor() *process.Process {
 	w.t.Helper()
 	return start(w.t, w.dir, w.args(w.proxy.Address(), "-compactor.interval=1s")...)
 }
 
-// answer is all that is stored, in an order of its own.
+// queryAll returns all stored series with their samples, as sorted JSON strings.
 func (w *world) answer(ctx context.Context) ([]string, error) {
 	var series []json.RawMessage
 	if err := w.reader.Query(ctx, `{i=~".+"}[1d]`, w.blocks.Start+day-1, &series); err != nil {
@@ -144,8 +149,9 @@ func (w *world) answer(ctx context.Context) ([]string, error) {
 	return out, nil
 }
 
-// readOn asks for everything again and again until the returned function is called, which returns how often that was and the
-// first answer that was not as want.
+// queryContinuously calls queryAll in a loop until the returned function is called. That function
+// returns the number of queries, and an error if a query failed or returned a result other than
+// want.
 func (w *world) readOn(want []string) (stop func() (int, error)) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var (
@@ -181,7 +187,7 @@ func difference(want, got []string) string {
 	return fmt.Sprintf("%d series instead of %d", len(got), len(want))
 }
 
-// compacted waits until the tenant has one block and returns that.
+// awaitCompacted waits until the tenant has exactly one block, and returns that block.
 func (w *world) compacted() manifest.Block {
 	w.t.Helper()
 	var m *manifest.Manifest
