@@ -195,7 +195,7 @@ func TestS3ServerKilledDuringUpload(t *testing.T) {
 type tripwire struct {
 	io.ReadCloser
 
-	left int64
+	left int64 // Bytes remaining until trip is called.
 	trip func()
 	once sync.Once
 }

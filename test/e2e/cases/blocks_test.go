@@ -44,7 +44,7 @@ func TestASampleAtTheEndOfABlock(t *testing.T) {
 	require.Equal(t, http.StatusOK, a.Status, a.Body)
 	status, err := c.Get(t.Context(), "/compactor")
 	require.NoError(t, err)
-	require.Contains(t, strings.ReplaceAll(status.Body, " ", ""), `"blocks":1,`, "they are merged")
+	require.Contains(t, strings.ReplaceAll(status.Body, " ", ""), `"blocks":1,`, "the blocks must be compacted into one")
 	require.Equal(t, 3, samples())
 }
 

@@ -39,7 +39,7 @@ func TestFoldersOfAVolume(t *testing.T) {
 	for _, name := range foreign {
 		inside, err := os.ReadDir(filepath.Join(ingester, name))
 		require.NoError(t, err)
-		require.Len(t, inside, 1, "%s is left alone", name)
+		require.Len(t, inside, 1, "%s must not be modified", name)
 	}
 }
 

@@ -18,25 +18,25 @@ func TestAnIngesterAway(t *testing.T) {
 	s := newStory(t, nil, append(append(ingesters(1), fronts(2)...), back())...)
 	a, b, c := s.Node("ingester-a-0"), s.Node("ingester-b-0"), s.Node("ingester-c-0")
 	s.begin(live)
-	s.phase("the cluster works", nil, 40, 20)
-	before := s.flawless("all are there", nil, 80, 40)
+	s.phase("warm-up", nil, 40, 20)
+	before := s.flawless("baseline", nil, 80, 40)
 
-	killed := s.flawless("one is killed", func() { kill(b) }, 100, 50)
+	killed := s.flawless("one ingester is killed", func() { kill(b) }, 100, 50)
 	s.requireGap(gapBar, before, killed)
-	s.flawless("it is back", func() { s.start(b) }, connected, 20)
+	s.flawless("the ingester is restarted", func() { s.start(b) }, connected, 20)
 
-	stopped := s.flawless("one is stopped", func() { require.NoError(t, c.Pause()) }, 100, 50)
+	stopped := s.flawless("one ingester is paused", func() { require.NoError(t, c.Pause()) }, 100, 50)
 	s.requireGap(silentBar, before, stopped)
-	s.flawless("it goes on", func() { require.NoError(t, c.Resume()) }, connected, 20)
+	s.flawless("the ingester is resumed", func() { require.NoError(t, c.Resume()) }, connected, 20)
 
-	s.flawless("one loses its disk", func() {
+	s.flawless("one ingester loses its disk", func() {
 		kill(a)
 		s.wipe(a)
 		s.start(a)
 	}, connected, 20)
-	lost := s.phase("another zone is away as well", func() { kill(c) }, 80, 0)
+	lost := s.phase("a second zone is down", func() { kill(c) }, 80, 0)
 	require.Empty(t, lost.writes.Failed, lost.writes.First())
-	s.phase("it comes back", func() { s.start(c) }, 1, 10)
-	s.flawless("and all is well", nil, 40, 20)
+	s.phase("the second zone is restarted", func() { s.start(c) }, 1, 10)
+	s.flawless("recovered", nil, 40, 20)
 	s.end()
 }

@@ -25,37 +25,37 @@ func TestCables(t *testing.T) {
 	}
 	s := newStory(t, nil, members...)
 	s.begin(live)
-	s.phase("the cluster works", nil, 40, 20)
-	before := s.flawless("all are there", nil, 80, 40)
+	s.phase("warm-up", nil, 40, 20)
+	before := s.flawless("baseline", nil, 80, 40)
 
-	silent := s.flawless("a host is silent", func() { require.NoError(t, s.Node("ingester-b-0").Host.Silence()) }, 100, 50)
+	silent := s.flawless("one host is disconnected", func() { require.NoError(t, s.Node("ingester-b-0").Host.Silence()) }, 100, 50)
 	s.requireGap(silentBar, before, silent)
-	s.flawless("it is heard again", func() { require.NoError(t, s.Node("ingester-b-0").Host.Reconnect()) }, connected, 20)
+	s.flawless("the host is reconnected", func() { require.NoError(t, s.Node("ingester-b-0").Host.Reconnect()) }, connected, 20)
 
 	far := []*Node{s.Node("ingester-c-0"), s.Node("front-1")}
 	parted := time.Now()
-	parts := s.phase("the network falls in two", func() {
+	parts := s.phase("the network is partitioned", func() {
 		for _, n := range far {
 			require.NoError(t, n.Host.Apart())
 		}
-		s.until("the smaller side refuses", func() bool {
+		s.until("the minority side rejects requests", func() bool {
 			return refusals(s.load.Writes.Since(parted)) > 2 && refusals(s.load.Queries.Since(parted)) > 2
 		})
 	}, 10, 5)
 	for _, failed := range append(parts.writes.Failed, parts.queries.Failed...) {
-		require.Equal(t, far[1].URL(), failed.Target, "only the smaller side fails: %s", failed)
+		require.Equal(t, far[1].URL(), failed.Target, "only the minority side may fail: %s", failed)
 		require.Equal(t, http.StatusServiceUnavailable, failed.Status, failed)
 	}
-	s.phase("it is whole again", func() {
+	s.phase("the partition heals", func() {
 		for _, n := range far {
 			require.NoError(t, n.Host.Reconnect())
 		}
 		joined := time.Now()
-		s.until("the smaller side works", func() bool {
+		s.until("the minority side serves requests", func() bool {
 			return s.load.Writes.Of(far[1].URL()).Since(joined).OK > 10 && s.load.Queries.Of(far[1].URL()).Since(joined).OK > 10
 		})
 	}, 1, 1)
-	s.flawless("all is well", nil, 40, 20)
+	s.flawless("recovered", nil, 40, 20)
 	s.end()
 }
 

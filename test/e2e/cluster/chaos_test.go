@@ -16,7 +16,7 @@ import (
 // recover after each fault, and all acknowledged samples must be present at the end.
 func TestChaos(t *testing.T) {
 	if *duration == 0 {
-		t.Skip("make chaos runs it")
+		t.Skip("requires -e2e.duration; run it with make chaos")
 	}
 	if !inNamespace(t) {
 		return
@@ -33,7 +33,7 @@ func TestChaos(t *testing.T) {
 	cfg.Scrapes += 2 * int(*duration/cfg.Interval)
 	cfg.GiveUp = 8
 	s.begin(cfg)
-	s.phase("the cluster works", nil, 40, 20)
+	s.phase("warm-up", nil, 40, 20)
 	rnd := fork(random(t))
 	faults := s.faults()
 	for begin, round := time.Now(), 0; time.Since(begin) < *duration; round++ {
@@ -43,16 +43,16 @@ func TestChaos(t *testing.T) {
 		do := f.strike(rnd)
 		if f.oneZone {
 			s.flawless(what, do.begin, 40+rnd.IntN(400), 20)
-			s.flawless(what+", over", do.end, connected, 20)
+			s.flawless(what+", reverted", do.end, connected, 20)
 		} else {
 			s.phase(what, func() {
 				do.begin()
 				// The duration of the fault is part of the random schedule.
 				time.Sleep(time.Duration(rnd.IntN(8000)) * time.Millisecond)
 				do.end()
-				s.until("the cluster is whole", s.whole)
+				s.until("the cluster recovers", s.whole)
 			}, 10, 10)
-			s.flawless("all is well", nil, 40, 20)
+			s.flawless("recovered", nil, 40, 20)
 		}
 	}
 	s.end()
@@ -70,7 +70,7 @@ func (s *story) whole() bool {
 // fault is a kind of failure that TestChaos can inject.
 type fault struct {
 	name    string
-	oneZone bool
+	oneZone bool // True if no request may fail, as when only one zone is affected.
 	strike  func(rnd *rand.Rand) strike
 }
 
@@ -96,11 +96,11 @@ func (s *story) faults() []fault {
 			nodes := some(rnd)
 			return strike{func() { kill(nodes...) }, func() { s.start(nodes...) }}
 		}},
-		{"ingesters of a zone are stopped", true, func(rnd *rand.Rand) strike {
+		{"ingesters of a zone are paused", true, func(rnd *rand.Rand) strike {
 			nodes := some(rnd)
 			return strike{each(nodes, func(n *Node) error { return n.Pause() }), each(nodes, func(n *Node) error { return n.Resume() })}
 		}},
-		{"hosts of a zone are silent", true, func(rnd *rand.Rand) strike {
+		{"hosts of a zone are disconnected", true, func(rnd *rand.Rand) strike {
 			nodes := some(rnd)
 			return strike{each(nodes, silence), each(nodes, reconnect)}
 		}},
@@ -108,7 +108,7 @@ func (s *story) faults() []fault {
 			n := s.Nodes[rnd.IntN(len(s.Nodes))]
 			return strike{func() { require.NoError(s.t, n.Terminate(startTimeout)) }, func() { s.start(n) }}
 		}},
-		{"an ingester ships what it has", true, func(rnd *rand.Rand) strike {
+		{"an ingester is flushed", true, func(rnd *rand.Rand) strike {
 			n := s.With("ingester")[rnd.IntN(len(s.With("ingester")))]
 			return strike{func() { require.True(s.t, s.flush(n)) }, func() {}}
 		}},
@@ -125,7 +125,7 @@ func (s *story) faults() []fault {
 				}
 			}}
 		}},
-		{"the bucket is away", true, func(*rand.Rand) strike {
+		{"the bucket is unavailable", true, func(*rand.Rand) strike {
 			return strike{func() {
 				require.NoError(s.t, os.Rename(s.Bucket(), s.Bucket()+".away"))
 				require.NoError(s.t, os.WriteFile(s.Bucket(), nil, 0o600))
@@ -134,11 +134,11 @@ func (s *story) faults() []fault {
 				require.NoError(s.t, os.Rename(s.Bucket()+".away", s.Bucket()))
 			}}
 		}},
-		{"a front is killed", false, func(rnd *rand.Rand) strike {
+		{"a frontend is killed", false, func(rnd *rand.Rand) strike {
 			n := s.With("distributor")[rnd.IntN(len(s.With("distributor")))]
 			return strike{func() { kill(n) }, func() { s.start(n) }}
 		}},
-		{"the network falls in two", false, func(rnd *rand.Rand) strike {
+		{"the network is partitioned", false, func(rnd *rand.Rand) strike {
 			var far []*Node
 			for _, n := range s.Nodes {
 				if rnd.IntN(2) == 0 {
@@ -147,7 +147,7 @@ func (s *story) faults() []fault {
 			}
 			return strike{each(far, func(n *Node) error { return n.Host.Apart() }), each(far, reconnect)}
 		}},
-		{"the power goes off", false, func(rnd *rand.Rand) strike {
+		{"all processes are killed", false, func(rnd *rand.Rand) strike {
 			return strike{func() { kill(s.Nodes...) }, func() { s.start(s.Nodes...) }}
 		}},
 	}

@@ -182,7 +182,7 @@ func (c *Cluster) Start(ctx context.Context, nodes ...*Node) error {
 				return err
 			}
 			if err := n.WaitReady(groupCtx); err != nil {
-				return fmt.Errorf("%w; the end of its log:\n%s", err, n.LogTail(3000))
+				return fmt.Errorf("%w; log tail:\n%s", err, n.LogTail(3000))
 			}
 			return nil
 		})
@@ -195,7 +195,7 @@ func (c *Cluster) Start(ctx context.Context, nodes ...*Node) error {
 	// then becomes unready until its ring state is ACTIVE.
 	for _, n := range nodes {
 		if err := n.WaitReady(ctx); err != nil {
-			return fmt.Errorf("%w; the end of its log:\n%s", err, n.LogTail(3000))
+			return fmt.Errorf("%w; log tail:\n%s", err, n.LogTail(3000))
 		}
 	}
 	return nil
@@ -224,7 +224,7 @@ func (c *Cluster) Launch(n *Node) error {
 // a nonzero code.
 func (c *Cluster) Restart(ctx context.Context, n *Node, timeout time.Duration) error {
 	if err := n.Terminate(timeout); err != nil {
-		return fmt.Errorf("stop %s: %w; the end of its log:\n%s", n.Name, err, n.LogTail(3000))
+		return fmt.Errorf("stop %s: %w; log tail:\n%s", n.Name, err, n.LogTail(3000))
 	}
 	return c.Start(ctx, n)
 }

@@ -23,21 +23,21 @@ func TestTheBucketAndADiskAway(t *testing.T) {
 	load.Warning = "series that were deleted a moment ago may be shown: the bucket, which has the newest list of " +
 		"deletions, could not be asked"
 	s.begin(load)
-	s.phase("the cluster works", nil, 40, 20)
-	s.flawless("all are there", nil, 40, 20)
-	require.True(t, s.flush(a), "the bucket works")
+	s.phase("warm-up", nil, 40, 20)
+	s.flawless("baseline", nil, 40, 20)
+	require.True(t, s.flush(a), "flush with an available bucket")
 
-	s.flawless("the bucket is away", func() {
+	s.flawless("the bucket is unavailable", func() {
 		require.NoError(t, os.Rename(s.Bucket(), s.Bucket()+".away"))
 		require.NoError(t, os.WriteFile(s.Bucket(), []byte("no directory"), 0o600))
-		require.False(t, s.flush(a), "a flush without a bucket")
+		require.False(t, s.flush(a), "flush with an unavailable bucket")
 	}, 100, 50)
-	s.flawless("it is back", func() {
+	s.flawless("the bucket is available again", func() {
 		require.NoError(t, os.Remove(s.Bucket()))
 		require.NoError(t, os.Rename(s.Bucket()+".away", s.Bucket()))
 		// Skip c, whose small disk has no room for the file that is preallocated for a new block.
 		for _, n := range []*Node{a, b} {
-			s.until("everything is shipped", func() bool { return s.flush(n) })
+			s.until("all blocks are uploaded", func() bool { return s.flush(n) })
 		}
 	}, 40, 20)
 
@@ -46,10 +46,10 @@ func TestTheBucketAndADiskAway(t *testing.T) {
 	s.allowed = "preallocate: no space left on device"
 	ballast := filepath.Join(small, "ballast")
 	s.flawless("a disk is full", func() { fill(t, ballast) }, 100, 50)
-	s.flawless("it has room again", func() {
+	s.flawless("disk space is freed", func() {
 		require.NoError(t, os.Remove(ballast))
 		if !c.Running() {
-			t.Logf("%s ended on the full disk and is started again", c.Name)
+			t.Logf("%s exited because its disk was full, restarting it", c.Name)
 			s.start(c)
 		}
 	}, 40, 20)
@@ -63,7 +63,7 @@ func smallDisk(t *testing.T) string {
 	dir := t.TempDir()
 	err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=200m")
 	if errors.Is(err, syscall.EPERM) {
-		t.Skip("mounting a small disk takes root")
+		t.Skip("mounting a tmpfs requires root")
 	}
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, syscall.Unmount(dir, syscall.MNT_DETACH)) })

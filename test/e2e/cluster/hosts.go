@@ -27,8 +27,8 @@ type Host struct {
 	// disconnected.
 	Service string
 
-	cable  string
-	holder *exec.Cmd
+	cable  string    // Name of the veth device that connects Address to a switch.
+	holder *exec.Cmd // Idle process that keeps the namespace alive.
 }
 
 // Every process on a simulated host listens on the same ports. A process that takes over a host
@@ -91,7 +91,7 @@ func (w *Network) build(n int) error {
 		}
 		h.holder.SysProcAttr = namespace(false)
 		if err := h.holder.Start(); err != nil {
-			return fmt.Errorf("hold a namespace: %w", err)
+			return fmt.Errorf("create network namespace: %w", err)
 		}
 		w.hosts = append(w.hosts, h)
 		if err := h.connect(i, n); err != nil {
@@ -213,7 +213,7 @@ func run(commands [][]string, binary string, args ...string) error {
 	cmd := exec.CommandContext(context.Background(), binary, args...)
 	cmd.Stdin = strings.NewReader(lines.String())
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("%s %s: %w %s of\n%s", binary, strings.Join(args, " "), err, out, lines.String())
+		return fmt.Errorf("%s %s: %w: %s; commands:\n%s", binary, strings.Join(args, " "), err, out, lines.String())
 	}
 	return nil
 }
@@ -239,7 +239,7 @@ func RunInNamespace(t *testing.T, flags ...string) bool {
 	probe := exec.CommandContext(t.Context(), "ip", "link", "add", "probe0", "type", "veth", "peer", "name", "probe1")
 	probe.SysProcAttr = cmd.SysProcAttr
 	if out, err := probe.CombinedOutput(); err != nil {
-		t.Skipf("network namespaces cannot be made here: %s %s", err, out)
+		t.Skipf("cannot create network namespaces: %s %s", err, out)
 	}
 	out, err := cmd.CombinedOutput()
 	if err != nil {

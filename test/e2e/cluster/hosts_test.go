@@ -30,7 +30,7 @@ func TestHosts(t *testing.T) {
 	}
 	require.True(t, reaches(0, 1))
 	require.NoError(t, w.Host(1).Silence())
-	require.False(t, reaches(0, 1), "no answer, not even a refusal")
+	require.False(t, reaches(0, 1), "a disconnected host must not even reset connections")
 	require.False(t, reaches(1, 2))
 	require.True(t, reaches(0, 2))
 	dialer := net.Dialer{Timeout: time.Second}
@@ -50,7 +50,7 @@ func TestHosts(t *testing.T) {
 	require.True(t, reaches(0, 1))
 	port = gossipPort
 	require.False(t, reaches(0, 1))
-	require.False(t, reaches(1, 0), "the answer is lost")
+	require.False(t, reaches(1, 0), "the reply must be dropped")
 	require.True(t, reaches(0, 2))
 	require.NoError(t, w.Host(0).LoseNothing())
 	require.True(t, reaches(1, 0))

@@ -208,7 +208,7 @@ func (l *Load) write(ctx context.Context, rnd *rand.Rand, chunk int) error {
 	for scrape := range l.cfg.Scrapes {
 		due := l.cfg.Start.Add(l.cfg.Interval*time.Duration(scrape) + offset)
 		if service.Wait(ctx, time.Until(due)) != nil {
-			return nil //nolint:nilerr // the end of the load
+			return nil //nolint:nilerr // The load was stopped.
 		}
 		l.mu.Lock()
 		l.newest[chunk] = scrape + 1
@@ -223,7 +223,7 @@ func (l *Load) write(ctx context.Context, rnd *rand.Rand, chunk int) error {
 				break
 			}
 			if service.Wait(ctx, retryEvery) != nil {
-				return nil //nolint:nilerr // the end of the load
+				return nil //nolint:nilerr // The load was stopped.
 			}
 		}
 	}
@@ -263,7 +263,7 @@ func (l *Load) push(ctx context.Context, chunk, scrape int, body []byte) (done b
 		return false, nil
 	default:
 		l.fates.set(chunk, scrape, loadledger.Refused)
-		return false, fmt.Errorf("a write of scrape %d: %s", scrape, a)
+		return false, fmt.Errorf("write scrape %d: %s", scrape, a)
 	}
 }
 
@@ -312,7 +312,7 @@ func (l *Load) ask(ctx context.Context, rnd *rand.Rand) error {
 		}
 		warnings = slices.DeleteFunc(warnings, func(w string) bool { return w == l.cfg.Warning })
 		if len(found) > 0 || len(warnings) > 0 {
-			return fmt.Errorf("a wrong answer of %s about pod %d, scrapes %d to %d: %v %v", target, pod, from, to-1, found, warnings)
+			return fmt.Errorf("wrong result from %s for pod %d, scrapes %d to %d: %v %v", target, pod, from, to-1, found, warnings)
 		}
 		break
 	}
@@ -321,7 +321,7 @@ func (l *Load) ask(ctx context.Context, rnd *rand.Rand) error {
 	}
 	l.Queries.add(a)
 	if !a.OK && a.Status != 0 && a.Status != http.StatusServiceUnavailable {
-		return fmt.Errorf("a query: %s", a)
+		return fmt.Errorf("query failed: %s", a)
 	}
 	return nil
 }
@@ -341,7 +341,7 @@ func (l *Load) Verify(ctx context.Context, url string) (*loadverify.Report, erro
 
 // Tally returns a one-line summary of the number of write requests per outcome.
 func (l *Load) Tally() string {
-	return fmt.Sprintf("%d requests acknowledged, %d unknown, %d refused",
+	return fmt.Sprintf("%d requests acknowledged, %d unknown, %d rejected",
 		l.fates.count(loadledger.Acknowledged), l.fates.count(loadledger.Unknown), l.fates.count(loadledger.Refused))
 }
 

@@ -16,9 +16,9 @@ import (
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "seed of all that is random")
-	duration = flag.Duration("e2e.duration", 0, "how long the stories of chaos go on; 0 leaves them out")
-	race     = flag.Bool("e2e.race", false, "run servers that were built with the race detector")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "Seed for all random choices.")
+	duration = flag.Duration("e2e.duration", 0, "Duration of the chaos test. 0 skips the test.")
+	race     = flag.Bool("e2e.race", false, "Build the server with the race detector.")
 )
 
 // duramenBinary is the path of the server binary, which TestMain builds once for all tests.
@@ -27,7 +27,7 @@ var duramenBinary string
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if testing.Short() {
-		fmt.Println("e2e/cluster: skipped, for these stories are not short")
+		fmt.Println("e2e/cluster: skipped in short mode")
 		return
 	}
 	fmt.Printf("e2e/cluster: go test ./test/e2e/cluster -args -e2e.seed=%d -e2e.duration=%s -e2e.race=%t\n", *seedFlag, *duration, *race)

@@ -30,7 +30,7 @@ func TestMemoryOfADistributor(t *testing.T) {
 	calm := live
 	calm.Askers = 0
 	s.begin(calm)
-	s.phase("the cluster works", nil, 40, 0)
+	s.phase("warm-up", nil, 40, 0)
 
 	var peak int64
 	crowd := startCrowd(t, d)
@@ -43,21 +43,21 @@ func TestMemoryOfADistributor(t *testing.T) {
 			peak = max(peak, used.RSS)
 			return crowd.answered.Load() >= want
 		})
-		t.Logf("%s: %d MiB resident at most, %d requests stored, %d refused, %d without an answer", what, peak>>20,
+		t.Logf("%s: peak RSS %d MiB, %d requests stored, %d rejected, %d without a response", what, peak>>20,
 			crowd.stored.Load(), crowd.refused.Load(), crowd.cut.Load())
 	}
-	await("all are there", 400)
+	await("baseline", 400)
 	calmPeak := peak
 	require.NoError(t, s.Node("ingester-b-0").Pause())
-	await("one hangs", 400)
+	await("one ingester hangs", 400)
 	require.NoError(t, s.Node("ingester-c-0").Pause())
-	await("two hang", 64)
-	require.LessOrEqual(t, peak, calmPeak+memoryBar, "bytes resident")
+	await("two ingesters hang", 64)
+	require.LessOrEqual(t, peak, calmPeak+memoryBar, "peak RSS in bytes")
 	require.NoError(t, s.Node("ingester-b-0").Resume())
 	require.NoError(t, s.Node("ingester-c-0").Resume())
 	crowd.end()
-	s.phase("it works again", nil, 40, 0)
-	s.flawless("all is well", nil, 40, 0)
+	s.phase("the ingesters are resumed", nil, 40, 0)
+	s.flawless("recovered", nil, 40, 0)
 	s.end()
 }
 

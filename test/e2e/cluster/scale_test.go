@@ -14,8 +14,8 @@ import (
 func TestThreeSixThree(t *testing.T) {
 	s := newStory(t, nil, append(append(ingesters(1), fronts(2)...), back())...)
 	s.begin(live)
-	s.phase("the cluster works", nil, 40, 20)
-	s.flawless("three", nil, 40, 20)
+	s.phase("warm-up", nil, 40, 20)
+	s.flawless("three ingesters", nil, 40, 20)
 
 	var more []*Node
 	for _, m := range ingesters(2)[len(zones):] {
@@ -23,9 +23,9 @@ func TestThreeSixThree(t *testing.T) {
 		require.NoError(t, err)
 		more = append(more, n)
 	}
-	s.flawless("three more", func() {
+	s.flawless("scale up to six ingesters", func() {
 		s.start(more...)
-		s.until("all of them take samples", func() bool {
+		s.until("all new ingesters receive samples", func() bool {
 			for _, n := range more {
 				if taken, err := s.client(n).Metric(t.Context(), "duramen_ingester_samples_total"); err != nil || taken == 0 {
 					return false
@@ -38,7 +38,7 @@ func TestThreeSixThree(t *testing.T) {
 	for _, n := range more {
 		s.flawless(n.Name+" leaves", func() { s.leave(n) }, 40, 20)
 	}
-	s.flawless("three again", nil, 40, 20)
+	s.flawless("three ingesters again", nil, 40, 20)
 	s.end()
 }
 
@@ -50,7 +50,7 @@ func (s *story) leave(n *Node) {
 	a, err := c.Post(s.t.Context(), "/ingester/prepare-shutdown")
 	require.NoError(s.t, err)
 	require.Equal(s.t, 2, a.Status/100, a.Body)
-	s.until(n.Name+" may go", func() bool {
+	s.until(n.Name+" is ready to shut down", func() bool {
 		a, err := c.Get(s.t.Context(), "/ingester/prepare-shutdown")
 		return err == nil && a.Status == http.StatusOK
 	})
@@ -65,7 +65,7 @@ func (s *story) flush(n *Node) bool {
 	defer cancel()
 	a, err := s.client(n).Post(ctx, "/ingester/flush?wait=true&tenant="+s.load.cfg.Tenant)
 	if err != nil || a.Status != http.StatusOK {
-		s.t.Logf("%s does not ship: %d %s %v", n.Name, a.Status, a.Body, err)
+		s.t.Logf("flush of %s failed: %d %s %v", n.Name, a.Status, a.Body, err)
 		return false
 	}
 	return true

@@ -87,7 +87,7 @@ func newStory(t *testing.T, args []string, members ...Member) *story {
 		if t.Failed() {
 			for _, n := range c.Nodes {
 				if n.Process != nil {
-					t.Logf("the end of the log of %s:\n%s", n.Name, n.LogTail(1500))
+					t.Logf("log tail of %s:\n%s", n.Name, n.LogTail(1500))
 				}
 			}
 		}
@@ -157,13 +157,13 @@ func (s *story) until(what string, holds func() bool) {
 			s.cancel = nil
 			s.load.Close()
 			require.NoError(s.t, err, what)
-			require.FailNow(s.t, "the load is over", what)
+			require.FailNow(s.t, "the load stopped", what)
 		case <-time.After(untilEvery):
 			s.pause = max(s.pause, time.Since(asleep)-untilEvery)
 		}
 		if time.Now().After(deadline) {
 			writes, queries := s.load.Writes.Since(deadline.Add(-awaitTimeout)), s.load.Queries.Since(deadline.Add(-awaitTimeout))
-			require.FailNow(s.t, "not in time: "+what, "writes: %s%s\nqueries: %s%s", writes, writes.First(), queries, queries.First())
+			require.FailNow(s.t, "timed out waiting for: "+what, "writes: %s%s\nqueries: %s%s", writes, writes.First(), queries, queries.First())
 		}
 	}
 }
@@ -241,7 +241,7 @@ func (s *story) verify(n *Node) {
 	require.True(s.t, report.OK(), "%s: %v", n.Name, report.First[:min(len(report.First), 10)])
 	for _, way := range []string{loadverify.Query, loadverify.RemoteRead} {
 		tally := report.Ways[way]
-		s.t.Logf("%s, by %s: %d of %d acknowledged samples, %d of %d of unknown fate, %s", n.Name, way,
+		s.t.Logf("%s, via %s: %d of %d acknowledged samples, %d of %d samples with unknown outcome, %s", n.Name, way,
 			tally.Found[loadledger.Acknowledged]+tally.Hidden, tally.Expected[loadledger.Acknowledged],
 			tally.Found[loadledger.Unknown], tally.Expected[loadledger.Unknown], report.Took.Round(time.Millisecond))
 	}
@@ -285,16 +285,16 @@ const (
 func (s *story) requireGap(bar time.Duration, before, after phase) {
 	s.t.Helper()
 	if before.writes.Gap > bar/2 {
-		s.t.Logf("the machine is too busy for the bar of %s: without any fault the largest gap was %s, and %s with the kill",
+		s.t.Logf("machine too busy to check the limit of %s: the largest gap was %s without a fault and %s with the fault",
 			bar, before.writes.Gap, after.writes.Gap)
 		return
 	}
 	if after.writes.Gap > bar && after.pause > bar/10 {
-		s.t.Logf("the machine is too busy for the bar of %s: it woke the story %s late, and the largest gap was %s",
+		s.t.Logf("machine too busy to check the limit of %s: a timer fired %s late, and the largest gap was %s",
 			bar, after.pause, after.writes.Gap)
 		return
 	}
-	require.LessOrEqual(s.t, after.writes.Gap, bar, "the largest time in which no write succeeded")
+	require.LessOrEqual(s.t, after.writes.Gap, bar, "longest interval without a successful write")
 }
 
 // Node returns the node with the given name. It panics if there is no such node.

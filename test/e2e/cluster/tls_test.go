@@ -85,6 +85,6 @@ func TestAllPortsAreProtected(t *testing.T) {
 	}, startTimeout, 20*time.Millisecond)
 	seen, err := talk(members[0]).Metric(ctx, "duramen_ring_gossip_members")
 	require.NoError(t, err)
-	require.Equal(t, 3.0, seen, "all members but the one without the key")
+	require.Equal(t, 3.0, seen, "the node without the gossip key must not be a member")
 	require.Empty(t, c.FaultsInLogs())
 }

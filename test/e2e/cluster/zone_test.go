@@ -22,15 +22,15 @@ func TestAZoneAwayAndAllAway(t *testing.T) {
 	s := newStory(t, nil, append(append(ingesters(2), fronts(2)...), back())...)
 	prom := s.prometheus()
 	s.begin(live)
-	s.phase("the cluster works", nil, 40, 20)
-	before := s.flawless("all are there", nil, 80, 40)
+	s.phase("warm-up", nil, 40, 20)
+	before := s.flawless("baseline", nil, 80, 40)
 
 	zone := s.InZone("b", "ingester")
 	lost := s.flawless("a zone is killed", func() { kill(zone...) }, 100, 50)
 	s.requireGap(gapBar, before, lost)
-	s.flawless("it is back", func() { s.start(zone...) }, connected, 20)
+	s.flawless("the zone is restarted", func() { s.start(zone...) }, connected, 20)
 
-	s.flawless("all are restarted, one after another", func() {
+	s.flawless("rolling restart", func() {
 		for _, n := range s.Nodes {
 			ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
 			require.NoError(t, s.Restart(ctx, n, startTimeout))
@@ -38,11 +38,11 @@ func TestAZoneAwayAndAllAway(t *testing.T) {
 		}
 	}, 40, 20)
 
-	s.phase("the power goes off and on", func() {
+	s.phase("all processes are killed and restarted", func() {
 		kill(s.Nodes...)
 		s.start(s.Nodes...)
 	}, 10, 10)
-	s.flawless("all is well again", nil, 40, 20)
+	s.flawless("recovered", nil, 40, 20)
 	s.end()
 	prom.verify()
 }
@@ -102,5 +102,5 @@ func (p *sender) verify() {
 		require.NoError(t, err)
 		require.Zero(t, v, name)
 	}
-	t.Logf("%d series of Prometheus are equal", len(want))
+	t.Logf("%d series match Prometheus", len(want))
 }

@@ -37,7 +37,7 @@ func (w *world) checkTools(b manifest.Block) {
 	}
 	require.Contains(t, run("list", dir), b.ULID.String())
 	require.Contains(t, run("analyze", dir, b.ULID.String()), fmt.Sprintf("Total Series: %d", b.Series))
-	require.EqualValues(t, b.Samples, lines(run("dump", dir)), "each sample is a line")
+	require.EqualValues(t, b.Samples, lines(run("dump", dir)), "the dump must have one line per sample")
 }
 
 // checkCompatibilityFiles checks the files that Duramen writes for Thanos, Cortex and Mimir against
@@ -74,7 +74,7 @@ func (w *world) checkPeerFiles(b manifest.Block) {
 		index.Blocks, index.Deletions = nil, nil
 		data := w.object(t, tenantID+"/bucket-index.json.gz", true)
 		return data != nil && strictly(t, data, &index) && len(index.Blocks) == 1 && index.Blocks[0].ID == b.ULID
-	}, waitTimeout, 100*time.Millisecond, "the index has the block that was made, alone")
+	}, waitTimeout, 100*time.Millisecond, "the bucket index must list only the compacted block")
 	require.Equal(t, 1, index.Version)
 	require.Equal(t, []int64{b.MinTime, b.MaxTime}, []int64{index.Blocks[0].MinTime, index.Blocks[0].MaxTime})
 	require.InDelta(t, time.Now().Unix(), index.Blocks[0].UploadedAt, waitTimeout.Seconds())

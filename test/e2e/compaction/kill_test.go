@@ -41,12 +41,12 @@ func manifestVersion(_ *world, r faultproxy.Request) bool {
 }
 
 var holdPoints = []holdPoint{
-	{"chunks are written", outputFile("chunks/"), false},
-	{"the index is written", outputFile("index"), true},
-	{"meta.json is written", outputFile("meta.json"), false},
-	{"meta.json was written", outputFile("meta.json"), true},
-	{"the manifest is about to change", manifestVersion, false},
-	{"the manifest has changed", manifestVersion, true},
+	{"before the chunks upload", outputFile("chunks/"), false},
+	{"after the index upload", outputFile("index"), true},
+	{"before the meta.json upload", outputFile("meta.json"), false},
+	{"after the meta.json upload", outputFile("meta.json"), true},
+	{"before the manifest update", manifestVersion, false},
+	{"after the manifest update", manifestVersion, true},
 }
 
 // holdAt makes the proxy block requests that match p until the client disconnects. The returned
@@ -88,7 +88,7 @@ func TestKilledWhileItCompacts(t *testing.T) {
 		select {
 		case <-held:
 		case <-time.After(waitTimeout):
-			t.Fatalf("no job came to where %s:\n%s", p.name, node.LogTail(3000))
+			t.Fatalf("no compaction job reached the hold point %s:\n%s", p.name, node.LogTail(3000))
 		}
 		node.Kill()
 		w.proxy.ClearFaults()
@@ -101,7 +101,7 @@ func TestKilledWhileItCompacts(t *testing.T) {
 	after, err := w.answer(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, want, after)
-	t.Logf("%d answers while %d processes were killed", n, len(holdPoints))
+	t.Logf("%d queries while the compactor was killed %d times", n, len(holdPoints))
 	w.checkTools(output)
 	w.checkPeerFiles(output)
 	require.NoError(t, node.Terminate(waitTimeout))
@@ -111,7 +111,7 @@ func TestKilledWhileItCompacts(t *testing.T) {
 // fail. Meanwhile, duplicates of the input blocks are uploaded. Query results must never change.
 func TestChaos(t *testing.T) {
 	if *duration == 0 {
-		t.Skip("runs for -e2e.duration")
+		t.Skip("requires -e2e.duration")
 	}
 	w := newWorld(t)
 	want, err := w.answer(t.Context())
@@ -143,6 +143,6 @@ func TestChaos(t *testing.T) {
 	output := w.compacted()
 	n, err := stop()
 	require.NoError(t, err)
-	t.Logf("%d answers while %d processes were killed", n, kills)
+	t.Logf("%d queries while the compactor was killed %d times", n, kills)
 	w.checkTools(output)
 }

@@ -18,8 +18,8 @@ import (
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "seed of all that is random")
-	duration = flag.Duration("e2e.duration", 0, "how long the chaos goes on; 0 leaves it out")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "Seed for all random choices.")
+	duration = flag.Duration("e2e.duration", 0, "Duration of the chaos test. 0 skips the test.")
 )
 
 // waitTimeout is a generous timeout for operations that normally take seconds.
@@ -30,7 +30,7 @@ var duramenBinary string
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if testing.Short() {
-		fmt.Println("e2e/compaction: skipped, for these stories are not short")
+		fmt.Println("e2e/compaction: skipped in short mode")
 		return
 	}
 	fmt.Printf("e2e/compaction: go test ./test/e2e/compaction -args -e2e.seed=%d -e2e.duration=%s\n", *seedFlag, *duration)

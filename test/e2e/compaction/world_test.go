@@ -167,7 +167,7 @@ func (w *world) readOn(want []string) (stop func() (int, error)) {
 			case err != nil:
 				first = err
 			case !slices.Equal(want, got):
-				first = fmt.Errorf("answer %d differs: %s", n, difference(want, got))
+				first = fmt.Errorf("result of query %d differs: %s", n, difference(want, got))
 			}
 		}
 	})
@@ -196,6 +196,6 @@ func (w *world) compacted() manifest.Block {
 		m, err = w.owner.Refresh(w.t.Context(), tenantID)
 		require.NoError(w.t, err)
 		return len(m.Blocks) == 1
-	}, waitTimeout, 50*time.Millisecond, "all is compacted without help")
+	}, waitTimeout, 50*time.Millisecond, "the compactor must merge all blocks without intervention")
 	return m.Blocks[0]
 }
