@@ -21,13 +21,13 @@ import (
 
 // TestSampleAtBlockMaxTime checks that a sample whose timestamp equals the block's MaxTime is
 // returned both before and after compaction. Old Prometheus releases wrote such blocks.
-func TestASampleAtTheEndOfABlock(t *testing.T) {
+func TestSampleAtBlockMaxTime(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	p := start(t, dir, "-manifest.reconcile-interval=1s", "-manifest.idle-reconcile-interval=1s", "-compactor.interval=1h")
-	c := clientOf(t, p, "")
-	slot := time.Now().Add(-72 * time.Hour).Truncate(2 * time.Hour).UnixMilli()
-	end := slot + 2*time.Hour.Milliseconds()
+	c := newClient(t, p, "")
+	begin := time.Now().Add(-72 * time.Hour).Truncate(2 * time.Hour).UnixMilli()
+	end := begin + 2*time.Hour.Milliseconds()
 	samples := func() int {
 		got, err := c.Samples(t.Context(), "odd", end+60_000, 3*time.Hour.Milliseconds())
 		if err != nil || len(got) == 0 { // The block has not been imported yet.
@@ -36,7 +36,7 @@ func TestASampleAtTheEndOfABlock(t *testing.T) {
 		return len(got[0].Values)
 	}
 	for n, want := range []int{2, 3} {
-		foreignBlock(t, filepath.Join(dir, "data", "bucket", "anonymous"), end, slot+int64(n), end)
+		writeExternalBlock(t, filepath.Join(dir, "data", "bucket", "anonymous"), end, begin+int64(n), end)
 		require.Eventually(t, func() bool { return samples() == want }, time.Minute, 100*time.Millisecond, "%d samples", want)
 	}
 	a, err := c.Post(t.Context(), "/compactor/run?tenant=anonymous&wait=true")
@@ -51,7 +51,7 @@ func TestASampleAtTheEndOfABlock(t *testing.T) {
 // writeExternalBlock writes a block as another program would, with one sample at each of the given
 // times, and moves it into the tenant directory. The modification time of its files is two hours in
 // the past.
-func foreignBlock(t *testing.T, tenant string, maxt int64, times ...int64) {
+func writeExternalBlock(t *testing.T, tenantDir string, maxt int64, times ...int64) {
 	t.Helper()
 	to := t.TempDir()
 	writer, err := tsdb.NewBlockWriter(slog.New(slog.DiscardHandler), to, 1<<40)
@@ -76,6 +76,6 @@ func foreignBlock(t *testing.T, tenant string, maxt int64, times ...int64) {
 	require.NoError(t, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		return errors.Join(err, os.Chtimes(path, old, old))
 	}))
-	require.NoError(t, os.MkdirAll(tenant, 0o755))
-	require.NoError(t, os.Rename(dir, filepath.Join(tenant, id.String())))
+	require.NoError(t, os.MkdirAll(tenantDir, 0o755))
+	require.NoError(t, os.Rename(dir, filepath.Join(tenantDir, id.String())))
 }

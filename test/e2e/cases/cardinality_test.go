@@ -15,7 +15,7 @@ import (
 // values exceeds the limit on series fetched per query.
 func TestCardinalityOfExplodedLabel(t *testing.T) {
 	t.Parallel()
-	c := clientOf(t, start(t, t.TempDir(), "-limits.max-fetched-series-per-query=100"), "")
+	c := newClient(t, start(t, t.TempDir(), "-limits.max-fetched-series-per-query=100"), "")
 	var request prompb.WriteRequest
 	for i := range 150 {
 		request.Timeseries = append(request.Timeseries, prompb.TimeSeries{

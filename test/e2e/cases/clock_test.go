@@ -21,21 +21,21 @@ import (
 // server has detected that its own clock may be behind, it returns 503 so that the client retries
 // the sample. Otherwise it rejects the sample with 400. A sample that is only a few minutes ahead
 // is accepted.
-func TestAServerThatMayBeBehind(t *testing.T) {
+func TestFutureSampleWithClockSkew(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	file := filepath.Join(dir, "data", "clock.json")
 	now := time.Now()
-	trust := func(at time.Time) {
+	writeClockHistory := func(at time.Time) {
 		data, err := json.Marshal(wallclock.History{Trusted: wallclock.Reading{Wall: at}, Latest: wallclock.Reading{Wall: at}})
 		require.NoError(t, err)
 		require.NoError(t, os.MkdirAll(filepath.Dir(file), 0o755))
 		require.NoError(t, os.WriteFile(file, data, 0o644))
 	}
 
-	trust(now.Add(2 * time.Hour))
+	writeClockHistory(now.Add(2 * time.Hour))
 	p := start(t, dir)
-	c := clientOf(t, p, "")
+	c := newClient(t, p, "")
 	a := pushAt(t, c, "ahead", now.Add(time.Hour), 1)
 	require.Equal(t, http.StatusServiceUnavailable, a.Status, a.Body)
 	require.Contains(t, a.Body, "behind")
@@ -44,8 +44,8 @@ func TestAServerThatMayBeBehind(t *testing.T) {
 	require.Contains(t, health.Body, "compared with its last trusted reading it is")
 	require.NoError(t, p.Terminate(time.Minute))
 
-	trust(now)
-	c = clientOf(t, start(t, dir), "")
+	writeClockHistory(now)
+	c = newClient(t, start(t, dir), "")
 	a = pushAt(t, c, "ahead", now.Add(time.Hour), 1)
 	require.Equal(t, http.StatusBadRequest, a.Status, a.Body)
 	require.Contains(t, a.Body, "too_far_in_future")
@@ -60,7 +60,7 @@ func TestAServerThatMayBeBehind(t *testing.T) {
 // TestFutureSampleDoesNotBlockCurrentSamples starts a server whose head contains a sample dated
 // tomorrow, as if it had been written while the clock was wrong. Current samples of the same series
 // must still be accepted, also after a kill.
-func TestSamplesAheadKeepNoOthersOut(t *testing.T) {
+func TestFutureSampleDoesNotBlockCurrentSamples(t *testing.T) {
 	t.Parallel()
 	dir, now := t.TempDir(), time.Now()
 	tomorrow := now.Add(24 * time.Hour)
@@ -74,7 +74,7 @@ func TestSamplesAheadKeepNoOthersOut(t *testing.T) {
 
 	p := start(t, dir)
 	for i := range 2 {
-		c := clientOf(t, p, "a")
+		c := newClient(t, p, "a")
 		a := pushAt(t, c, "x", now.Add(time.Duration(i)*time.Second), 1)
 		require.True(t, a.OK(), a.Body)
 		for at, n := range map[time.Time]int{now.Add(time.Minute): i + 1, tomorrow: 1} {

@@ -11,7 +11,7 @@ import (
 // The ingester still has the samples in a local block, and must not bring them back.
 func TestErasedSamplesStayErasedAfterCancel(t *testing.T) {
 	t.Parallel()
-	c := clientOf(t, start(t, t.TempDir(), "-server.enable-admin-api=true"), "")
+	c := newClient(t, start(t, t.TempDir(), "-server.enable-admin-api=true"), "")
 	post := func(path string) {
 		response, err := c.Post(t.Context(), path)
 		require.NoError(t, err)

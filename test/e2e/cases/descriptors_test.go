@@ -19,7 +19,7 @@ func TestExhaustedFileDescriptorsFailHealthz(t *testing.T) {
 	require.NoError(t, unix.Prlimit(p.PID(), unix.RLIMIT_NOFILE, nil, &limit))
 	require.NoError(t, unix.Prlimit(p.PID(), unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: 96, Max: limit.Max}, nil))
 
-	c := clientOf(t, p, "")
+	c := newClient(t, p, "")
 	for i := 0; ; i++ {
 		require.Less(t, i, 96, "every write succeeded")
 		c.Tenant = fmt.Sprint("team-", i)

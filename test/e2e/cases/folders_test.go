@@ -13,11 +13,11 @@ import (
 // TestVolumeSystemDirectoriesAreNotTenants checks that directories such as lost+found are not
 // treated as tenants and are not modified. The ingester must recognize a disk that contains only
 // such directories as new, so that recent samples are read from the bucket.
-func TestFoldersOfAVolume(t *testing.T) {
+func TestVolumeSystemDirectoriesAreNotTenants(t *testing.T) {
 	t.Parallel()
 	dir, now := t.TempDir(), time.Now()
 	p := start(t, dir)
-	c := clientOf(t, p, "")
+	c := newClient(t, p, "")
 	a := pushAt(t, c, "kept", now, 1)
 	require.True(t, a.OK(), a.Body)
 	a, err := c.Post(t.Context(), "/ingester/flush?wait=true")
@@ -32,7 +32,7 @@ func TestFoldersOfAVolume(t *testing.T) {
 		require.NoError(t, os.MkdirAll(filepath.Join(ingester, name, "x"), 0o755))
 		require.NoError(t, os.MkdirAll(filepath.Join(dir, "data", "bucket", name, "x"), 0o755))
 	}
-	c = clientOf(t, start(t, dir), "")
+	c = newClient(t, start(t, dir), "")
 	got, err := c.Samples(t.Context(), "kept", now.UnixMilli(), 60_000)
 	require.NoError(t, err)
 	require.Len(t, got, 1)
@@ -48,12 +48,12 @@ func TestFoldersOfAVolume(t *testing.T) {
 func TestEmptyFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	away := []string{
+	unreachableBucket := []string{
 		"-bucket.backend=s3", "-bucket.s3.bucket-name=away", "-bucket.s3.endpoint=127.0.0.1:1", "-bucket.s3.insecure=true",
 		"-bucket.s3.region=none", "-bucket.s3.access-key-id=a", "-bucket.s3.secret-access-key=b",
 	}
-	p := start(t, dir, away...)
-	c := clientOf(t, p, "")
+	p := start(t, dir, unreachableBucket...)
+	c := newClient(t, p, "")
 	a := pushAt(t, c, "first", time.Now(), 1)
 	require.True(t, a.OK(), a.Body)
 	// Queries that reach back before the tenant's first local write need the bucket.
@@ -72,7 +72,7 @@ func TestEmptyFiles(t *testing.T) {
 		filepath.Join(data, "clock.json")) {
 		require.NoError(t, os.WriteFile(name, nil, 0o644))
 	}
-	c = clientOf(t, start(t, dir, away...), "")
+	c = newClient(t, start(t, dir, unreachableBucket...), "")
 	c.Warned = func(string) {} // Ignore the warning that deletions cannot be read from the bucket.
 	got, err := c.Samples(t.Context(), "kept", now.UnixMilli(), 1)
 	require.NoError(t, err)

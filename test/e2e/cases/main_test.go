@@ -34,7 +34,7 @@ func start(t *testing.T, dir string, args ...string) *process.Process {
 
 // newClient returns a client that sends requests to p as the given tenant. If tenant is empty, the
 // client sends no tenant header.
-func clientOf(t *testing.T, p *process.Process, tenant string) *client.Client {
+func newClient(t *testing.T, p *process.Process, tenant string) *client.Client {
 	c := client.Duramen(p.URL, tenant)
 	t.Cleanup(c.CloseIdle)
 	return c

@@ -13,9 +13,9 @@ import (
 
 // TestPrometheusClientCompatibility checks requests that third-party clients send to Prometheus and
 // expect to succeed.
-func TestWhatClientsAskOfAPrometheus(t *testing.T) {
+func TestPrometheusClientCompatibility(t *testing.T) {
 	t.Parallel()
-	c := clientOf(t, start(t, t.TempDir()), "")
+	c := newClient(t, start(t, t.TempDir()), "")
 	for path, want := range map[string]string{
 		"/prometheus":               "base URL",
 		"/prometheus/":              "base URL",
@@ -41,27 +41,27 @@ func TestWhatClientsAskOfAPrometheus(t *testing.T) {
 		"/prometheus/api/v1/query_range?query=1&start=1&end=2&step=1&%": `"matrix"`,
 		"/prometheus/api/v1/labels?%zz":                                 `"success"`,
 	} {
-		answer, err := c.Get(t.Context(), path)
+		response, err := c.Get(t.Context(), path)
 		require.NoError(t, err)
-		require.Equal(t, http.StatusOK, answer.Status, "%s: %s", path, answer.Body)
-		require.Contains(t, answer.Body, want, path)
+		require.Equal(t, http.StatusOK, response.Status, "%s: %s", path, response.Body)
+		require.Contains(t, response.Body, want, path)
 	}
 }
 
 // TestDefaultTenantAndRepeatedHeader checks that a request without a tenant header reads the data
 // of -tenancy.default-tenant. It also checks that two tenant headers that a proxy has joined into
 // one are rejected with a specific error.
-func TestWhoAsks(t *testing.T) {
+func TestDefaultTenantAndRepeatedHeader(t *testing.T) {
 	t.Parallel()
 	p := start(t, t.TempDir(), "-tenancy.default-tenant=fake")
 	now := time.Now()
-	a := pushAt(t, clientOf(t, p, "fake"), "history", now, 1)
+	a := pushAt(t, newClient(t, p, "fake"), "history", now, 1)
 	require.True(t, a.OK(), a.Body)
-	got, err := clientOf(t, p, "").Samples(t.Context(), "history", now.UnixMilli(), 60_000)
+	got, err := newClient(t, p, "").Samples(t.Context(), "history", now.UnixMilli(), 60_000)
 	require.NoError(t, err)
 	require.Len(t, got, 1)
 
-	a, err = clientOf(t, p, "team-a, team-b").Get(t.Context(), "/prometheus/api/v1/query?query=1")
+	a, err = newClient(t, p, "team-a, team-b").Get(t.Context(), "/prometheus/api/v1/query?query=1")
 	require.NoError(t, err)
 	require.Equal(t, http.StatusBadRequest, a.Status)
 	require.Contains(t, a.Body, "more than once")
@@ -69,10 +69,10 @@ func TestWhoAsks(t *testing.T) {
 
 // TestDashboardVariableWithManyValues checks the large queries that result when a dashboard expands
 // all values of a variable into a regular expression, and uses that variable several times.
-func TestAVariableWithManyNames(t *testing.T) {
+func TestDashboardVariableWithManyValues(t *testing.T) {
 	t.Parallel()
 	p := start(t, t.TempDir())
-	c, now := clientOf(t, p, ""), time.Now()
+	c, now := newClient(t, p, ""), time.Now()
 	require.True(t, pushAt(t, c, "up", now, 1).OK())
 	for uses, n := range map[int]int{2: 15_000, 3: 10_000} {
 		names := make([]string, n)

@@ -18,49 +18,49 @@ func TestChaos(t *testing.T) {
 	if *duration == 0 {
 		t.Skip("requires -e2e.duration; run it with make chaos")
 	}
-	if !inNamespace(t) {
+	if !enterNamespace(t) {
 		return
 	}
-	members := append(append(ingesters(2), fronts(2)...), back())
+	members := append(append(ingesters(2), frontends(2)...), backend())
 	w, err := NewNetwork(len(members))
 	require.NoError(t, err)
 	t.Cleanup(w.Close)
 	for i := range members {
 		members[i].Host = w.Host(i)
 	}
-	s := newStory(t, nil, members...)
-	cfg := live
+	s := newScenario(t, nil, members...)
+	cfg := defaultLoad
 	cfg.Scrapes += 2 * int(*duration/cfg.Interval)
-	cfg.GiveUp = 8
-	s.begin(cfg)
-	s.phase("warm-up", nil, 40, 20)
-	rnd := fork(random(t))
+	cfg.DropOneIn = 8
+	s.startLoad(cfg)
+	s.lenientPhase("warm-up", nil, 40, 20)
+	rnd := forkRand(newRand(t))
 	faults := s.faults()
 	for begin, round := time.Now(), 0; time.Since(begin) < *duration; round++ {
 		f := faults[rnd.IntN(len(faults))]
-		what := fmt.Sprintf("round %d, %s", round, f.name)
-		t.Log(what)
-		do := f.strike(rnd)
-		if f.oneZone {
-			s.flawless(what, do.begin, 40+rnd.IntN(400), 20)
-			s.flawless(what+", reverted", do.end, connected, 20)
+		name := fmt.Sprintf("round %d, %s", round, f.name)
+		t.Log(name)
+		action := f.prepare(rnd)
+		if f.tolerated {
+			s.strictPhase(name, action.begin, 40+rnd.IntN(400), 20)
+			s.strictPhase(name+", reverted", action.end, reconnectWrites, 20)
 		} else {
-			s.phase(what, func() {
-				do.begin()
+			s.lenientPhase(name, func() {
+				action.begin()
 				// The duration of the fault is part of the random schedule.
 				time.Sleep(time.Duration(rnd.IntN(8000)) * time.Millisecond)
-				do.end()
-				s.until("the cluster recovers", s.whole)
+				action.end()
+				s.waitFor("the cluster recovers", s.healthy)
 			}, 10, 10)
-			s.flawless("recovered", nil, 40, 20)
+			s.strictPhase("recovered", nil, 40, 20)
 		}
 	}
-	s.end()
+	s.stopAndVerify()
 }
 
 // healthy observes the load for one second. It reports whether writes and queries completed in that
 // time and none of them failed.
-func (s *story) whole() bool {
+func (s *scenario) healthy() bool {
 	from := time.Now()
 	time.Sleep(time.Second)
 	w, q := s.load.Writes.Since(from), s.load.Queries.Since(from)
@@ -69,17 +69,17 @@ func (s *story) whole() bool {
 
 // fault is a kind of failure that TestChaos can inject.
 type fault struct {
-	name    string
-	oneZone bool // True if no request may fail, as when only one zone is affected.
-	strike  func(rnd *rand.Rand) strike
+	name      string
+	tolerated bool // True if no request may fail, as when only one zone is affected.
+	prepare   func(rnd *rand.Rand) faultAction
 }
 
 // faultAction is a fault whose targets have been chosen. begin injects the fault, and end reverts
 // it.
-type strike struct{ begin, end func() }
+type faultAction struct{ begin, end func() }
 
-func (s *story) faults() []fault {
-	some := func(rnd *rand.Rand) []*Node { // Picks one or more ingesters of a random zone.
+func (s *scenario) faults() []fault {
+	pickIngesters := func(rnd *rand.Rand) []*Node { // Picks one or more ingesters of a random zone.
 		nodes := s.InZone(zones[rnd.IntN(len(zones))], "ingester")
 		return nodes[:1+rnd.IntN(len(nodes))]
 	}
@@ -90,31 +90,31 @@ func (s *story) faults() []fault {
 			}
 		}
 	}
-	silence, reconnect := func(n *Node) error { return n.Host.Silence() }, func(n *Node) error { return n.Host.Reconnect() }
+	disconnect, reconnect := func(n *Node) error { return n.Host.Silence() }, func(n *Node) error { return n.Host.Reconnect() }
 	return []fault{
-		{"ingesters of a zone are killed", true, func(rnd *rand.Rand) strike {
-			nodes := some(rnd)
-			return strike{func() { kill(nodes...) }, func() { s.start(nodes...) }}
+		{"ingesters of a zone are killed", true, func(rnd *rand.Rand) faultAction {
+			nodes := pickIngesters(rnd)
+			return faultAction{func() { kill(nodes...) }, func() { s.start(nodes...) }}
 		}},
-		{"ingesters of a zone are paused", true, func(rnd *rand.Rand) strike {
-			nodes := some(rnd)
-			return strike{each(nodes, func(n *Node) error { return n.Pause() }), each(nodes, func(n *Node) error { return n.Resume() })}
+		{"ingesters of a zone are paused", true, func(rnd *rand.Rand) faultAction {
+			nodes := pickIngesters(rnd)
+			return faultAction{each(nodes, func(n *Node) error { return n.Pause() }), each(nodes, func(n *Node) error { return n.Resume() })}
 		}},
-		{"hosts of a zone are disconnected", true, func(rnd *rand.Rand) strike {
-			nodes := some(rnd)
-			return strike{each(nodes, silence), each(nodes, reconnect)}
+		{"hosts of a zone are disconnected", true, func(rnd *rand.Rand) faultAction {
+			nodes := pickIngesters(rnd)
+			return faultAction{each(nodes, disconnect), each(nodes, reconnect)}
 		}},
-		{"a process is restarted", true, func(rnd *rand.Rand) strike {
+		{"a process is restarted", true, func(rnd *rand.Rand) faultAction {
 			n := s.Nodes[rnd.IntN(len(s.Nodes))]
-			return strike{func() { require.NoError(s.t, n.Terminate(startTimeout)) }, func() { s.start(n) }}
+			return faultAction{func() { require.NoError(s.t, n.Terminate(startTimeout)) }, func() { s.start(n) }}
 		}},
-		{"an ingester is flushed", true, func(rnd *rand.Rand) strike {
+		{"an ingester is flushed", true, func(rnd *rand.Rand) faultAction {
 			n := s.With("ingester")[rnd.IntN(len(s.With("ingester")))]
-			return strike{func() { require.True(s.t, s.flush(n)) }, func() {}}
+			return faultAction{func() { require.True(s.t, s.flush(n)) }, func() {}}
 		}},
-		{"an ingester loses its disk", true, func(rnd *rand.Rand) strike {
-			n := some(rnd)[0]
-			return strike{func() {
+		{"an ingester loses its disk", true, func(rnd *rand.Rand) faultAction {
+			n := pickIngesters(rnd)[0]
+			return faultAction{func() {
 				kill(n)
 				s.wipe(n)
 				s.start(n)
@@ -125,8 +125,8 @@ func (s *story) faults() []fault {
 				}
 			}}
 		}},
-		{"the bucket is unavailable", true, func(*rand.Rand) strike {
-			return strike{func() {
+		{"the bucket is unavailable", true, func(*rand.Rand) faultAction {
+			return faultAction{func() {
 				require.NoError(s.t, os.Rename(s.Bucket(), s.Bucket()+".away"))
 				require.NoError(s.t, os.WriteFile(s.Bucket(), nil, 0o600))
 			}, func() {
@@ -134,21 +134,21 @@ func (s *story) faults() []fault {
 				require.NoError(s.t, os.Rename(s.Bucket()+".away", s.Bucket()))
 			}}
 		}},
-		{"a frontend is killed", false, func(rnd *rand.Rand) strike {
+		{"a frontend is killed", false, func(rnd *rand.Rand) faultAction {
 			n := s.With("distributor")[rnd.IntN(len(s.With("distributor")))]
-			return strike{func() { kill(n) }, func() { s.start(n) }}
+			return faultAction{func() { kill(n) }, func() { s.start(n) }}
 		}},
-		{"the network is partitioned", false, func(rnd *rand.Rand) strike {
-			var far []*Node
+		{"the network is partitioned", false, func(rnd *rand.Rand) faultAction {
+			var partitioned []*Node
 			for _, n := range s.Nodes {
 				if rnd.IntN(2) == 0 {
-					far = append(far, n)
+					partitioned = append(partitioned, n)
 				}
 			}
-			return strike{each(far, func(n *Node) error { return n.Host.Apart() }), each(far, reconnect)}
+			return faultAction{each(partitioned, func(n *Node) error { return n.Host.Apart() }), each(partitioned, reconnect)}
 		}},
-		{"all processes are killed", false, func(rnd *rand.Rand) strike {
-			return strike{func() { kill(s.Nodes...) }, func() { s.start(s.Nodes...) }}
+		{"all processes are killed", false, func(rnd *rand.Rand) faultAction {
+			return faultAction{func() { kill(s.Nodes...) }, func() { s.start(s.Nodes...) }}
 		}},
 	}
 }

@@ -47,8 +47,8 @@ type Node struct {
 	Member
 	*process.Process // The current or most recent process, or nil before the first start.
 
-	spec            process.Spec
-	http, rpc, chat string // HTTP, gRPC and gossip addresses, as host:port.
+	spec              process.Spec
+	http, rpc, gossip string // HTTP, gRPC and gossip addresses, as host:port.
 }
 
 // URL returns the base URL of the node's HTTP server.
@@ -116,11 +116,11 @@ func New(cfg Config) (*Cluster, error) {
 // Add adds a member to the cluster without starting it.
 func (c *Cluster) Add(m Member) (*Node, error) {
 	n := &Node{Member: m}
-	if err := n.settle(); err != nil {
+	if err := n.assignAddresses(); err != nil {
 		return nil, err
 	}
 	if len(c.join) < 2 {
-		c.join = append(c.join, n.chat)
+		c.join = append(c.join, n.gossip)
 	}
 	dir := filepath.Join(c.cfg.Dir, cmp.Or(m.Dir, m.Name))
 	n.spec = process.Spec{
@@ -141,13 +141,13 @@ func (c *Cluster) Add(m Member) (*Node, error) {
 
 // assignAddresses sets the node's HTTP, gRPC and gossip addresses. A node on a simulated host uses
 // fixed ports. A node on loopback uses free ports.
-func (n *Node) settle() error {
+func (n *Node) assignAddresses() error {
 	if n.Host != nil {
 		at := func(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
-		n.http, n.rpc, n.chat = at(n.Host.Service, httpPort), at(n.Host.Address, rpcPort), at(n.Host.Address, gossipPort)
+		n.http, n.rpc, n.gossip = at(n.Host.Service, httpPort), at(n.Host.Address, rpcPort), at(n.Host.Address, gossipPort)
 		return nil
 	}
-	for _, address := range []*string{&n.http, &n.rpc, &n.chat} {
+	for _, address := range []*string{&n.http, &n.rpc, &n.gossip} {
 		port, err := process.FreePort()
 		if err != nil {
 			return err
@@ -205,7 +205,7 @@ func (c *Cluster) Start(ctx context.Context, nodes ...*Node) error {
 func (c *Cluster) Spec(n *Node) process.Spec {
 	spec := n.spec
 	if len(c.Nodes) > 1 || n.Target != "all" {
-		spec.Args = append(slices.Clone(spec.Args), "-memberlist.join="+strings.Join(c.join, ","), "-memberlist.bind-address="+n.chat)
+		spec.Args = append(slices.Clone(spec.Args), "-memberlist.join="+strings.Join(c.join, ","), "-memberlist.bind-address="+n.gossip)
 	}
 	return spec
 }

@@ -13,52 +13,52 @@ import (
 // TestBucketOutageAndFullDisk first makes the bucket unavailable, and then fills the disk of one
 // ingester. No write or query may fail, and blocks must be uploaded once the bucket is available
 // again.
-func TestTheBucketAndADiskAway(t *testing.T) {
-	small := smallDisk(t)
+func TestBucketOutageAndFullDisk(t *testing.T) {
+	small := mountSmallDisk(t)
 	members := ingesters(1)
 	members[2].Args = []string{"-data-dir=" + filepath.Join(small, "data")}
-	s := newStory(t, nil, append(append(members, fronts(2)...), back())...)
+	s := newScenario(t, nil, append(append(members, frontends(2)...), backend())...)
 	a, b, c := s.Node("ingester-a-0"), s.Node("ingester-b-0"), s.Node("ingester-c-0")
-	load := live
+	load := defaultLoad
 	load.Warning = "series that were deleted a moment ago may be shown: the bucket, which has the newest list of " +
 		"deletions, could not be asked"
-	s.begin(load)
-	s.phase("warm-up", nil, 40, 20)
-	s.flawless("baseline", nil, 40, 20)
+	s.startLoad(load)
+	s.lenientPhase("warm-up", nil, 40, 20)
+	s.strictPhase("baseline", nil, 40, 20)
 	require.True(t, s.flush(a), "flush with an available bucket")
 
-	s.flawless("the bucket is unavailable", func() {
+	s.strictPhase("the bucket is unavailable", func() {
 		require.NoError(t, os.Rename(s.Bucket(), s.Bucket()+".away"))
 		require.NoError(t, os.WriteFile(s.Bucket(), []byte("no directory"), 0o600))
 		require.False(t, s.flush(a), "flush with an unavailable bucket")
 	}, 100, 50)
-	s.flawless("the bucket is available again", func() {
+	s.strictPhase("the bucket is available again", func() {
 		require.NoError(t, os.Remove(s.Bucket()))
 		require.NoError(t, os.Rename(s.Bucket()+".away", s.Bucket()))
 		// Skip c, whose small disk has no room for the file that is preallocated for a new block.
 		for _, n := range []*Node{a, b} {
-			s.until("all blocks are uploaded", func() bool { return s.flush(n) })
+			s.waitFor("all blocks are uploaded", func() bool { return s.flush(n) })
 		}
 	}, 40, 20)
 
 	// The Prometheus TSDB panics if it cannot allocate the next head chunk file. The other
 	// ingesters keep serving requests.
-	s.allowed = "preallocate: no space left on device"
+	s.allowedPanic = "preallocate: no space left on device"
 	ballast := filepath.Join(small, "ballast")
-	s.flawless("a disk is full", func() { fill(t, ballast) }, 100, 50)
-	s.flawless("disk space is freed", func() {
+	s.strictPhase("a disk is full", func() { fillDisk(t, ballast) }, 100, 50)
+	s.strictPhase("disk space is freed", func() {
 		require.NoError(t, os.Remove(ballast))
 		if !c.Running() {
 			t.Logf("%s exited because its disk was full, restarting it", c.Name)
 			s.start(c)
 		}
 	}, 40, 20)
-	s.end()
+	s.stopAndVerify()
 }
 
 // mountSmallDisk mounts a 200 MiB tmpfs and returns its path. It skips the test if the process
 // lacks the permission to mount.
-func smallDisk(t *testing.T) string {
+func mountSmallDisk(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=200m")
@@ -71,7 +71,7 @@ func smallDisk(t *testing.T) string {
 }
 
 // fillDisk writes to a new file at path until the disk is full.
-func fill(t *testing.T, path string) {
+func fillDisk(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.Create(path)
 	require.NoError(t, err)

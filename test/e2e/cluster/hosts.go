@@ -27,7 +27,7 @@ type Host struct {
 	// disconnected.
 	Service string
 
-	cable  string    // Name of the veth device that connects Address to a switch.
+	link   string    // Name of the veth device that connects Address to a switch.
 	holder *exec.Cmd // Idle process that keeps the namespace alive.
 }
 
@@ -48,14 +48,14 @@ const (
 
 // namespaceEnvVar is set in the environment of a process that runs in a dedicated network
 // namespace.
-const aloneVariable = "E2E_CLUSTER_ALONE"
+const namespaceEnvVar = "E2E_CLUSTER_ALONE"
 
 // InNamespace reports whether this process was started by RunInNamespace.
-func Alone() bool { return os.Getenv(aloneVariable) != "" }
+func Alone() bool { return os.Getenv(namespaceEnvVar) != "" }
 
 // namespaceAttr returns the attributes for starting a process in a new network namespace. If user
 // is true, the process also gets a new user namespace in which it is root.
-func namespace(user bool) *syscall.SysProcAttr {
+func namespaceAttr(user bool) *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Cloneflags: syscall.CLONE_NEWNET}
 	if user {
 		attr.Cloneflags |= syscall.CLONE_NEWUSER
@@ -86,10 +86,10 @@ func (w *Network) build(n int) error {
 	}
 	for i := 1; i <= n; i++ {
 		h := &Host{
-			Address: fmt.Sprintf("10.200.0.%d", i), Service: fmt.Sprintf("10.201.%d.2", i), cable: fmt.Sprintf("cable%d", i),
+			Address: fmt.Sprintf("10.200.0.%d", i), Service: fmt.Sprintf("10.201.%d.2", i), link: fmt.Sprintf("cable%d", i),
 			holder: exec.CommandContext(context.Background(), "sleep", "infinity"),
 		}
-		h.holder.SysProcAttr = namespace(false)
+		h.holder.SysProcAttr = namespaceAttr(false)
 		if err := h.holder.Start(); err != nil {
 			return fmt.Errorf("create network namespace: %w", err)
 		}
@@ -110,8 +110,8 @@ func (h *Host) connect(i, n int) error {
 	hardware := func(i int) string { return fmt.Sprintf("02:00:00:00:00:%02x", i) }
 	pid, service := strconv.Itoa(h.holder.Process.Pid), fmt.Sprintf("service%d", i)
 	outside := [][]string{
-		{"link", "add", h.cable, "type", "veth", "peer", "name", "eth0", "address", hardware(i), "netns", pid},
-		{"link", "set", h.cable, "master", firstSwitch, "up"},
+		{"link", "add", h.link, "type", "veth", "peer", "name", "eth0", "address", hardware(i), "netns", pid},
+		{"link", "set", h.link, "master", firstSwitch, "up"},
 		{"link", "add", service, "type", "veth", "peer", "name", "eth1", "netns", pid},
 		{"addr", "add", fmt.Sprintf("10.201.%d.1/30", i), "dev", service},
 		{"link", "set", service, "up"},
@@ -124,7 +124,7 @@ func (h *Host) connect(i, n int) error {
 		{"link", "set", "eth1", "up"},
 		{"link", "add", "nowhere", "type", "bridge"},
 		{"link", "set", "nowhere", "arp", "off", "up"},
-		{"route", "add", "default", "dev", "nowhere", "table", lostTable},
+		{"route", "add", "default", "dev", "nowhere", "table", blackholeTable},
 	}
 	for j := 1; j <= n; j++ {
 		if j != i {
@@ -141,7 +141,7 @@ func (h *Host) connect(i, n int) error {
 
 // ip runs ip(8) commands in the host's network namespace.
 func (h *Host) ip(commands ...[]string) error {
-	binary, args := h.wrap("ip", batch)
+	binary, args := h.wrap("ip", batchArgs)
 	return run(commands, binary, args...)
 }
 
@@ -150,16 +150,16 @@ func (w *Network) Host(i int) *Host { return w.hosts[i] }
 
 // Disconnect disconnects the host from all other hosts. Packets in both directions are dropped
 // without an error.
-func (h *Host) Silence() error { return ip([]string{"link", "set", h.cable, "nomaster"}) }
+func (h *Host) Silence() error { return ip([]string{"link", "set", h.link, "nomaster"}) }
 
 // Reconnect connects the host to the first switch. It undoes Disconnect and Partition.
-func (h *Host) Reconnect() error { return ip([]string{"link", "set", h.cable, "master", firstSwitch}) }
+func (h *Host) Reconnect() error { return ip([]string{"link", "set", h.link, "master", firstSwitch}) }
 
 // Partition moves the host to the second switch, where it can reach only other partitioned hosts.
-func (h *Host) Apart() error { return ip([]string{"link", "set", h.cable, "master", secondSwitch}) }
+func (h *Host) Apart() error { return ip([]string{"link", "set", h.link, "master", secondSwitch}) }
 
 // blackholeTable is the ID of a routing table that discards all packets.
-const lostTable = "7946"
+const blackholeTable = "7946"
 
 // DropGossip drops all gossip packets that this host sends to the given hosts. As a result, TCP
 // connections to the gossip port fail in both directions, but this host still receives UDP packets
@@ -170,7 +170,7 @@ func (h *Host) LoseGossip(to ...*Host) error {
 		for _, end := range []string{"sport", "dport"} {
 			for _, protocol := range []string{"tcp", "udp"} {
 				rules = append(rules, []string{
-					"rule", "add", "to", other.Address, "ipproto", protocol, end, strconv.Itoa(gossipPort), "table", lostTable,
+					"rule", "add", "to", other.Address, "ipproto", protocol, end, strconv.Itoa(gossipPort), "table", blackholeTable,
 				})
 			}
 		}
@@ -179,7 +179,7 @@ func (h *Host) LoseGossip(to ...*Host) error {
 }
 
 // RestoreGossip undoes DropGossip.
-func (h *Host) LoseNothing() error { return h.ip([]string{"rule", "flush", "table", lostTable}) }
+func (h *Host) LoseNothing() error { return h.ip([]string{"rule", "flush", "table", blackholeTable}) }
 
 // wrap returns a command line that runs binary with args in the host's network namespace.
 func (h *Host) wrap(binary string, args []string) (string, []string) {
@@ -192,7 +192,7 @@ func (w *Network) Close() {
 	for _, h := range w.hosts {
 		_ = h.holder.Process.Kill()
 		_ = h.holder.Wait()
-		_ = ip([]string{"link", "del", h.cable})
+		_ = ip([]string{"link", "del", h.link})
 	}
 	for _, name := range []string{firstSwitch, secondSwitch} {
 		_ = ip([]string{"link", "del", name})
@@ -201,9 +201,9 @@ func (w *Network) Close() {
 
 // batchArgs makes ip(8) read commands from stdin. Setting up a host takes dozens of commands, which
 // then need only one process.
-var batch = []string{"-batch", "-"}
+var batchArgs = []string{"-batch", "-"}
 
-func ip(commands ...[]string) error { return run(commands, "ip", batch...) }
+func ip(commands ...[]string) error { return run(commands, "ip", batchArgs...) }
 
 func run(commands [][]string, binary string, args ...string) error {
 	var lines strings.Builder
@@ -235,7 +235,7 @@ func RunInNamespace(t *testing.T, flags ...string) bool {
 	if _, err := exec.LookPath("nsenter"); err != nil {
 		t.Skip(err)
 	}
-	cmd.Env, cmd.SysProcAttr = append(os.Environ(), aloneVariable+"=1"), namespace(os.Getuid() != 0)
+	cmd.Env, cmd.SysProcAttr = append(os.Environ(), namespaceEnvVar+"=1"), namespaceAttr(os.Getuid() != 0)
 	probe := exec.CommandContext(t.Context(), "ip", "link", "add", "probe0", "type", "veth", "peer", "name", "probe1")
 	probe.SysProcAttr = cmd.SysProcAttr
 	if out, err := probe.CombinedOutput(); err != nil {

@@ -15,7 +15,7 @@ import (
 // accepts nor resets connections. Partitioned hosts reach only each other. The test process always
 // reaches every host.
 func TestHosts(t *testing.T) {
-	if !inNamespace(t) {
+	if !enterNamespace(t) {
 		return
 	}
 	w, err := NewNetwork(3)

@@ -37,9 +37,9 @@ type LoadConfig struct {
 	Start time.Time
 	// DropOneIn makes the load drop one in DropOneIn failed writes instead of retrying them, so
 	// that their outcome remains unknown. If it is 0, all failed writes are retried.
-	GiveUp int
+	DropOneIn int
 	// QueryConcurrency is the number of concurrent queries.
-	Askers int
+	QueryConcurrency int
 	// Warning is the only warning that query responses may contain. If it is empty, no warnings are
 	// allowed.
 	Warning string
@@ -52,22 +52,22 @@ type Load struct {
 	// Writes and Queries record the outcome of every attempt.
 	Writes, Queries Record
 
-	cfg   LoadConfig
-	plan  *loadplan.Plan
-	fates *fates
-	http  *http.Client
+	cfg      LoadConfig
+	plan     *loadplan.Plan
+	outcomes *outcomeTable
+	http     *http.Client
 
-	mu      sync.Mutex
-	writeTo []string
-	askOf   []string
-	newest  []int           // By chunk: one past the newest scrape that a writer has started to send.
-	unready map[string]bool // By URL: true if the last readiness probe failed.
-	turn    atomic.Int64
+	mu         sync.Mutex
+	writeTo    []string
+	queryFrom  []string
+	newest     []int           // By chunk: one past the newest scrape that a writer has started to send.
+	unready    map[string]bool // By URL: true if the last readiness probe failed.
+	roundRobin atomic.Int64
 }
 
 // NewLoad validates cfg and returns a Load that writes to the base URLs in writeTo and queries the
 // base URLs in queryFrom. It sends no requests.
-func NewLoad(cfg LoadConfig, writeTo, askOf []string) (*Load, error) {
+func NewLoad(cfg LoadConfig, writeTo, queryFrom []string) (*Load, error) {
 	if cfg.Start.IsZero() {
 		cfg.Start = time.Now()
 	}
@@ -80,7 +80,7 @@ func NewLoad(cfg LoadConfig, writeTo, askOf []string) (*Load, error) {
 		return nil, err
 	}
 	return &Load{
-		cfg: cfg, plan: plan, fates: newFates(plan.Chunks(), cfg.Scrapes), writeTo: writeTo, askOf: askOf,
+		cfg: cfg, plan: plan, outcomes: newOutcomeTable(plan.Chunks(), cfg.Scrapes), writeTo: writeTo, queryFrom: queryFrom,
 		newest: make([]int, plan.Chunks()), unready: map[string]bool{},
 		http: &http.Client{
 			Timeout:   requestTimeout,
@@ -94,43 +94,43 @@ const (
 	// Prometheus.
 	requestTimeout = 30 * time.Second
 	// retryInterval is the delay before an unacknowledged write is retried.
-	retryEvery = 50 * time.Millisecond
+	retryInterval = 50 * time.Millisecond
 	// queryInterval is the delay between two queries of one goroutine. It keeps queries from using
 	// all CPUs.
-	askEvery = 20 * time.Millisecond
+	queryInterval = 20 * time.Millisecond
 	// probeInterval is the delay between readiness probes.
-	readyEvery = 100 * time.Millisecond
+	probeInterval = 100 * time.Millisecond
 	// recentScrapes is the number of newest scrapes that most queries cover.
-	recent = 20
+	recentScrapes = 20
 	// firstQueriedScrape is the oldest scrape that is queried while the load runs. Samples older
 	// than the tenant's first write to an ingester's disk may exist only in the bucket, so a query
 	// for them fails during a bucket outage.
-	first = 10
+	firstQueriedScrape = 10
 )
 
 // targets returns the ready nodes in *urls in the order in which to try them. Successive calls
 // rotate the order.
-func (l *Load) targets(of *[]string) []string {
+func (l *Load) targets(urls *[]string) []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	next := int(l.turn.Add(1)) % len(*of)
-	order := make([]string, 0, len(*of))
-	for i := range *of {
-		if target := (*of)[(next+i)%len(*of)]; !l.unready[target] {
+	next := int(l.roundRobin.Add(1)) % len(*urls)
+	order := make([]string, 0, len(*urls))
+	for i := range *urls {
+		if target := (*urls)[(next+i)%len(*urls)]; !l.unready[target] {
 			order = append(order, target)
 		}
 	}
 	if len(order) == 0 {
-		return slices.Clone(*of) // No node is ready, so try all of them.
+		return slices.Clone(*urls) // No node is ready, so try all of them.
 	}
 	return order
 }
 
 // probeReadiness polls the readiness of all nodes until ctx is done.
-func (l *Load) watch(ctx context.Context) {
+func (l *Load) probeReadiness(ctx context.Context) {
 	for {
 		l.mu.Lock()
-		targets := append(slices.Clone(l.writeTo), l.askOf...)
+		targets := append(slices.Clone(l.writeTo), l.queryFrom...)
 		l.mu.Unlock()
 		slices.Sort(targets)
 		for _, target := range slices.Compact(targets) {
@@ -139,7 +139,7 @@ func (l *Load) watch(ctx context.Context) {
 			l.unready[target] = !ready
 			l.mu.Unlock()
 		}
-		if service.Wait(ctx, readyEvery) != nil {
+		if service.Wait(ctx, probeInterval) != nil {
 			return
 		}
 	}
@@ -167,29 +167,29 @@ func (l *Load) Run(ctx context.Context, rnd *rand.Rand) error {
 	group, ctx := errgroup.WithContext(ctx)
 	watching, stop := context.WithCancel(ctx)
 	var watched sync.WaitGroup
-	watched.Go(func() { l.watch(watching) })
+	watched.Go(func() { l.probeReadiness(watching) })
 	defer watched.Wait()
 	defer stop()
 	written := make(chan struct{})
 	var writers errgroup.Group
 	for chunk := range l.plan.Chunks() {
-		own := fork(rnd)
-		writers.Go(func() error { return l.write(ctx, own, chunk) })
+		workerRnd := forkRand(rnd)
+		writers.Go(func() error { return l.write(ctx, workerRnd, chunk) })
 	}
 	group.Go(func() error {
 		defer close(written)
 		return writers.Wait()
 	})
-	for range l.cfg.Askers {
-		own := fork(rnd)
+	for range l.cfg.QueryConcurrency {
+		workerRnd := forkRand(rnd)
 		group.Go(func() error {
-			for service.Wait(ctx, askEvery) == nil {
+			for service.Wait(ctx, queryInterval) == nil {
 				select {
 				case <-written:
 					return nil
 				default:
 				}
-				if err := l.ask(ctx, own); err != nil {
+				if err := l.query(ctx, workerRnd); err != nil {
 					return err
 				}
 			}
@@ -199,7 +199,7 @@ func (l *Load) Run(ctx context.Context, rnd *rand.Rand) error {
 	return group.Wait()
 }
 
-func fork(rnd *rand.Rand) *rand.Rand { return rand.New(rand.NewPCG(rnd.Uint64(), rnd.Uint64())) }
+func forkRand(rnd *rand.Rand) *rand.Rand { return rand.New(rand.NewPCG(rnd.Uint64(), rnd.Uint64())) }
 
 // write sends the scrapes of one chunk (a group of pods) in real time. Each chunk has a different
 // offset within the scrape interval, so that requests are spread evenly.
@@ -219,10 +219,10 @@ func (l *Load) write(ctx context.Context, rnd *rand.Rand, chunk int) error {
 			if err != nil {
 				return err
 			}
-			if done || l.cfg.GiveUp > 0 && rnd.IntN(l.cfg.GiveUp) == 0 {
+			if done || l.cfg.DropOneIn > 0 && rnd.IntN(l.cfg.DropOneIn) == 0 {
 				break
 			}
-			if service.Wait(ctx, retryEvery) != nil {
+			if service.Wait(ctx, retryInterval) != nil {
 				return nil //nolint:nilerr // The load was stopped.
 			}
 		}
@@ -233,20 +233,20 @@ func (l *Load) write(ctx context.Context, rnd *rand.Rand, chunk int) error {
 // push makes one attempt to send a write request, using the first target that accepts the
 // connection and has finished starting. It reports whether the write was acknowledged.
 func (l *Load) push(ctx context.Context, chunk, scrape int, body []byte) (done bool, err error) {
-	l.fates.set(chunk, scrape, loadledger.Unknown)
+	l.outcomes.set(chunk, scrape, loadledger.Unknown)
 	var a Attempt
 	for _, target := range l.targets(&l.writeTo) {
 		c := writeclient.Client{URL: target + "/api/v1/push", Tenant: l.cfg.Tenant, UserAgent: "duramen-e2e", HTTP: l.http}
 		begin := time.Now()
-		answer, err := c.Push(ctx, l.plan.Version(chunk, scrape), body)
-		a = Attempt{Begin: begin, Took: time.Since(begin), Target: target, OK: err == nil && answer.OK(), Status: answer.Status, Text: answer.Body}
+		resp, err := c.Push(ctx, l.plan.Version(chunk, scrape), body)
+		a = Attempt{Begin: begin, Took: time.Since(begin), Target: target, OK: err == nil && resp.OK(), Status: resp.Status, Text: resp.Body}
 		if err != nil {
 			a.Text = err.Error()
-			if notConnected(err) {
+			if isDialError(err) {
 				continue
 			}
 		}
-		if starting(a) {
+		if isStarting(a) {
 			continue
 		}
 		break
@@ -257,56 +257,56 @@ func (l *Load) push(ctx context.Context, chunk, scrape int, body []byte) (done b
 	l.Writes.add(a)
 	switch {
 	case a.OK:
-		l.fates.set(chunk, scrape, loadledger.Acknowledged)
+		l.outcomes.set(chunk, scrape, loadledger.Acknowledged)
 		return true, nil
 	case a.Status == 0 || a.Status == http.StatusServiceUnavailable:
 		return false, nil
 	default:
-		l.fates.set(chunk, scrape, loadledger.Refused)
+		l.outcomes.set(chunk, scrape, loadledger.Refused)
 		return false, fmt.Errorf("write scrape %d: %s", scrape, a)
 	}
 }
 
 // isDialError reports whether a request failed while connecting, so that no server can have
 // received it.
-func notConnected(err error) bool {
+func isDialError(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Op == "dial"
 }
 
 // isStarting reports whether the server responded that it is still starting. A load balancer would
 // not have sent it the request.
-func starting(a Attempt) bool {
+func isStarting(a Attempt) bool {
 	return a.Status == http.StatusServiceUnavailable && strings.Contains(a.Text, "starting: see /ready")
 }
 
 // query queries the samples of a random pod once, and checks the result against the recorded write
 // outcomes.
-func (l *Load) ask(ctx context.Context, rnd *rand.Rand) error {
+func (l *Load) query(ctx context.Context, rnd *rand.Rand) error {
 	pod := rnd.IntN(l.plan.Pods())
 	l.mu.Lock()
 	to := l.newest[l.plan.Chunk(pod)]
 	l.mu.Unlock()
-	if to <= first {
+	if to <= firstQueriedScrape {
 		return nil
 	}
-	from := max(first, to-recent)
+	from := max(firstQueriedScrape, to-recentScrapes)
 	if rnd.IntN(4) == 0 {
-		from = first + rnd.IntN(to-first)
+		from = firstQueriedScrape + rnd.IntN(to-firstQueriedScrape)
 	}
 	part := loadverify.Part{FirstPod: pod, LastPod: pod + 1, From: from, To: to}
 	var a Attempt
-	for _, target := range l.targets(&l.askOf) {
+	for _, target := range l.targets(&l.queryFrom) {
 		begin := time.Now()
-		found, warnings, err := loadverify.SpotCheck(ctx, l.plan, l.fates, &loadverify.Server{URL: target + "/prometheus", HTTP: l.http}, part)
+		found, warnings, err := loadverify.SpotCheck(ctx, l.plan, l.outcomes, &loadverify.Server{URL: target + "/prometheus", HTTP: l.http}, part)
 		a = Attempt{Begin: begin, Took: time.Since(begin), Target: target, OK: err == nil, Status: http.StatusOK}
 		if err != nil {
 			a.Status, a.Text = 0, err.Error()
-			var answer *loadverify.AnswerError
-			if errors.As(err, &answer) {
-				a.Status = answer.Status
+			var respErr *loadverify.AnswerError
+			if errors.As(err, &respErr) {
+				a.Status = respErr.Status
 			}
-			if notConnected(err) || starting(a) {
+			if isDialError(err) || isStarting(a) {
 				continue
 			}
 		}
@@ -332,7 +332,7 @@ func (l *Load) Verify(ctx context.Context, url string) (*loadverify.Report, erro
 	server := &loadverify.Server{URL: url + "/prometheus", HTTP: l.http}
 	v, err := loadverify.New(loadverify.Config{
 		Ways: []string{loadverify.Query, loadverify.RemoteRead}, Connections: 2, PerQuery: 100_000, Margin: time.Hour,
-	}, l.plan, l.fates, server)
+	}, l.plan, l.outcomes, server)
 	if err != nil {
 		return nil, err
 	}
@@ -342,7 +342,7 @@ func (l *Load) Verify(ctx context.Context, url string) (*loadverify.Report, erro
 // Tally returns a one-line summary of the number of write requests per outcome.
 func (l *Load) Tally() string {
 	return fmt.Sprintf("%d requests acknowledged, %d unknown, %d rejected",
-		l.fates.count(loadledger.Acknowledged), l.fates.count(loadledger.Unknown), l.fates.count(loadledger.Refused))
+		l.outcomes.count(loadledger.Acknowledged), l.outcomes.count(loadledger.Unknown), l.outcomes.count(loadledger.Refused))
 }
 
 // Close closes idle HTTP connections.
@@ -350,40 +350,40 @@ func (l *Load) Close() { l.http.CloseIdleConnections() }
 
 // outcomeTable records the outcome of every write request of one tenant. It is safe for concurrent
 // use.
-type fates struct {
-	mu sync.RWMutex
-	by [][]loadledger.Fate // Indexed by chunk, then by scrape.
+type outcomeTable struct {
+	mu    sync.RWMutex
+	table [][]loadledger.Fate // Indexed by chunk, then by scrape.
 }
 
-func newFates(chunks, scrapes int) *fates {
-	f := &fates{by: make([][]loadledger.Fate, chunks)}
-	for i := range f.by {
-		f.by[i] = make([]loadledger.Fate, scrapes)
+func newOutcomeTable(chunks, scrapes int) *outcomeTable {
+	f := &outcomeTable{table: make([][]loadledger.Fate, chunks)}
+	for i := range f.table {
+		f.table[i] = make([]loadledger.Fate, scrapes)
 	}
 	return f
 }
 
 // Fate implements loadverify.Fates.
-func (f *fates) Fate(_, chunk, scrape int) loadledger.Fate {
+func (f *outcomeTable) Fate(_, chunk, scrape int) loadledger.Fate {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
-	return f.by[chunk][scrape]
+	return f.table[chunk][scrape]
 }
 
-func (f *fates) set(chunk, scrape int, fate loadledger.Fate) {
+func (f *outcomeTable) set(chunk, scrape int, outcome loadledger.Fate) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.by[chunk][scrape] = fate
+	f.table[chunk][scrape] = outcome
 }
 
 // count returns the number of requests with the given outcome.
-func (f *fates) count(fate loadledger.Fate) int {
+func (f *outcomeTable) count(outcome loadledger.Fate) int {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	n := 0
-	for _, scrapes := range f.by {
+	for _, scrapes := range f.table {
 		for _, got := range scrapes {
-			if got == fate {
+			if got == outcome {
 				n++
 			}
 		}

@@ -41,7 +41,7 @@ func TestMain(m *testing.M) {
 
 // newRand returns a random source derived from -e2e.seed and the test name. Each test has a
 // separate source, so that tests do not affect each other's random choices.
-func random(t *testing.T) *rand.Rand {
+func newRand(t *testing.T) *rand.Rand {
 	var h uint64
 	for _, b := range []byte(t.Name()) {
 		h = h*31 + uint64(b)
@@ -51,7 +51,7 @@ func random(t *testing.T) *rand.Rand {
 
 // enterNamespace calls RunInNamespace and passes the flags of this test binary on to the child
 // process.
-func inNamespace(t *testing.T) bool {
+func enterNamespace(t *testing.T) bool {
 	t.Helper()
 	return RunInNamespace(t, "-e2e.seed="+fmt.Sprint(*seedFlag), "-e2e.duration="+duration.String(), fmt.Sprintf("-e2e.race=%t", *race))
 }

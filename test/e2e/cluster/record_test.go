@@ -31,8 +31,8 @@ func TestRecord(t *testing.T) {
 	require.Contains(t, s.First(), "a after 180ms: 503")
 
 	require.Equal(t, 390*time.Millisecond, r.Between(at(0), at(410)).Gap, "between two successes")
-	require.Equal(t, 1, r.Of("a").Between(at(0), at(1000)).OK)
-	require.Empty(t, r.Of("b").Between(at(0), at(1000)).Failed)
+	require.Equal(t, 1, r.ForTarget("a").Between(at(0), at(1000)).OK)
+	require.Empty(t, r.ForTarget("b").Between(at(0), at(1000)).Failed)
 	require.Equal(t, 3, r.succeeded())
 }
 
@@ -121,7 +121,7 @@ func (r *Record) Between(from, to time.Time) Summary {
 }
 
 // ForTarget returns a snapshot of the attempts that were sent to one target.
-func (r *Record) Of(target string) *Record {
+func (r *Record) ForTarget(target string) *Record {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return &Record{attempts: slices.DeleteFunc(slices.Clone(r.attempts), func(a Attempt) bool { return a.Target != target })}

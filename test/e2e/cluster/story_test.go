@@ -31,7 +31,7 @@ func ingesters(n int) []Member {
 }
 
 // frontends returns n members that each run a distributor and a querier.
-func fronts(n int) []Member {
+func frontends(n int) []Member {
 	var members []Member
 	for i := range n {
 		members = append(members, Member{Name: fmt.Sprintf("front-%d", i), Target: "distributor,querier", Zone: zones[i%len(zones)]})
@@ -40,47 +40,49 @@ func fronts(n int) []Member {
 }
 
 // backend returns a member that runs a store-gateway and a compactor.
-func back() Member { return Member{Name: "back-0", Target: "store-gateway,compactor", Zone: zones[2]} }
+func backend() Member {
+	return Member{Name: "back-0", Target: "store-gateway,compactor", Zone: zones[2]}
+}
 
 // commonArgs are flags for every process. The shutdown delay gives clients time to notice that a
 // node is not ready, so that a restart fails no requests.
-var quick = []string{"-server.shutdown-delay=1s"}
+var commonArgs = []string{"-server.shutdown-delay=1s"}
 
 // scenario combines a running cluster with the load that a test sends to it.
-type story struct {
+type scenario struct {
 	*Cluster
 
-	t      *testing.T
-	load   *Load
-	cancel context.CancelFunc
-	ended  chan error
+	t        *testing.T
+	load     *Load
+	cancel   context.CancelFunc
+	loadDone chan error
 	// maxWakeDelay is the longest delay with which a timer woke the test in the current phase. A
 	// large value means that the machine is overloaded.
-	pause time.Duration
+	maxWakeDelay time.Duration
 	// failuresAllowedUntil is the end of the last phase that allowed failures. Requests that
 	// started earlier may fail.
-	excused time.Time
+	failuresAllowedUntil time.Time
 	// allowedPanic is a substring of a panic message that does not fail the test. If it is empty,
 	// every panic fails the test.
-	allowed string
+	allowedPanic string
 }
 
 // newScenario starts a cluster, which is killed at the end of the test. A data race or panic in a
 // node's log fails the test. If the test fails, the tail of each log is printed.
-func newStory(t *testing.T, args []string, members ...Member) *story {
+func newScenario(t *testing.T, args []string, members ...Member) *scenario {
 	t.Helper()
-	c, err := New(Config{Binary: duramenBinary, Dir: t.TempDir(), Args: append(append([]string{}, quick...), args...), Members: members})
+	c, err := New(Config{Binary: duramenBinary, Dir: t.TempDir(), Args: append(append([]string{}, commonArgs...), args...), Members: members})
 	require.NoError(t, err)
-	s := &story{Cluster: c, t: t}
+	s := &scenario{Cluster: c, t: t}
 	t.Cleanup(func() {
 		if s.cancel != nil {
 			s.cancel()
-			<-s.ended
+			<-s.loadDone
 			s.load.Close()
 		}
 		c.Close()
 		for _, fault := range c.FaultsInLogs() {
-			if s.allowed == "" || !strings.Contains(fault, s.allowed) {
+			if s.allowedPanic == "" || !strings.Contains(fault, s.allowedPanic) {
 				t.Error(fault)
 			}
 		}
@@ -97,7 +99,7 @@ func newStory(t *testing.T, args []string, members ...Member) *story {
 }
 
 // start starts nodes and waits until they are ready.
-func (s *story) start(nodes ...*Node) {
+func (s *scenario) start(nodes ...*Node) {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), startTimeout)
 	defer cancel()
@@ -105,116 +107,116 @@ func (s *story) start(nodes ...*Node) {
 }
 
 // startLoad starts a load that writes to all distributors and queries all queriers.
-func (s *story) begin(cfg LoadConfig) {
+func (s *scenario) startLoad(cfg LoadConfig) {
 	s.t.Helper()
-	rnd := random(s.t)
+	rnd := newRand(s.t)
 	cfg.Seed = rnd.Uint64()
 	var err error
 	s.load, err = NewLoad(cfg, URLs(s.With("distributor")), URLs(s.With("querier")))
 	require.NoError(s.t, err)
 	var ctx context.Context
 	ctx, s.cancel = context.WithCancel(s.t.Context())
-	s.ended = make(chan error, 1)
+	s.loadDone = make(chan error, 1)
 	go func() {
-		defer close(s.ended)
-		s.ended <- s.load.Run(ctx, rnd)
+		defer close(s.loadDone)
+		s.loadDone <- s.load.Run(ctx, rnd)
 	}()
 }
 
 // defaultLoad is a light load of 80 small write requests per second. It leaves most of the CPU for
 // other tests.
-var live = LoadConfig{
-	Tenant: "live", Pods: 16, PerRequest: 2, Interval: 100 * time.Millisecond, Scrapes: 3000, Askers: 2,
+var defaultLoad = LoadConfig{
+	Tenant: "live", Pods: 16, PerRequest: 2, Interval: 100 * time.Millisecond, Scrapes: 3000, QueryConcurrency: 2,
 }
 
 // awaitTimeout is the maximum time that a scenario waits for a condition.
 const awaitTimeout = 60 * time.Second
 
 // awaitRequests waits until the given numbers of additional writes and queries have succeeded.
-func (s *story) await(what string, writes, queries int) {
+func (s *scenario) awaitRequests(name string, writes, queries int) {
 	s.t.Helper()
 	writes += s.load.Writes.succeeded()
 	queries += s.load.Queries.succeeded()
-	s.until(what, func() bool { return s.load.Writes.succeeded() >= writes && s.load.Queries.succeeded() >= queries })
+	s.waitFor(name, func() bool { return s.load.Writes.succeeded() >= writes && s.load.Queries.succeeded() >= queries })
 }
 
 // pollInterval is the interval at which waitFor checks its condition.
-const untilEvery = 5 * time.Millisecond
+const pollInterval = 5 * time.Millisecond
 
 // waitFor waits until cond returns true. It fails the test after awaitTimeout, or if the load stops
 // in the meantime.
-func (s *story) until(what string, holds func() bool) {
+func (s *scenario) waitFor(name string, cond func() bool) {
 	s.t.Helper()
 	deadline := time.Now().Add(awaitTimeout)
-	for !holds() {
+	for !cond() {
 		var ended <-chan error
 		if s.cancel != nil {
-			ended = s.ended
+			ended = s.loadDone
 		}
 		asleep := time.Now()
 		select {
 		case err := <-ended:
 			s.cancel = nil
 			s.load.Close()
-			require.NoError(s.t, err, what)
-			require.FailNow(s.t, "the load stopped", what)
-		case <-time.After(untilEvery):
-			s.pause = max(s.pause, time.Since(asleep)-untilEvery)
+			require.NoError(s.t, err, name)
+			require.FailNow(s.t, "the load stopped", name)
+		case <-time.After(pollInterval):
+			s.maxWakeDelay = max(s.maxWakeDelay, time.Since(asleep)-pollInterval)
 		}
 		if time.Now().After(deadline) {
 			writes, queries := s.load.Writes.Since(deadline.Add(-awaitTimeout)), s.load.Queries.Since(deadline.Add(-awaitTimeout))
-			require.FailNow(s.t, "timed out waiting for: "+what, "writes: %s%s\nqueries: %s%s", writes, writes.First(), queries, queries.First())
+			require.FailNow(s.t, "timed out waiting for: "+name, "writes: %s%s\nqueries: %s%s", writes, writes.First(), queries, queries.First())
 		}
 	}
 }
 
 // phaseResult summarizes the requests in one phase of a scenario.
-type phase struct {
+type phaseResult struct {
 	writes, queries Summary
-	pause           time.Duration // The value of scenario.maxWakeDelay at the end of the phase.
+	maxWakeDelay    time.Duration // The value of scenario.maxWakeDelay at the end of the phase.
 }
 
 // lenientPhase is like runPhase, but marks the phase as one in which requests may fail. A request
 // that starts in this phase may also fail later, because it can be waiting for a node that has only
 // just recovered.
-func (s *story) phase(what string, do func(), writes, queries int) phase {
+func (s *scenario) lenientPhase(name string, do func(), writes, queries int) phaseResult {
 	s.t.Helper()
-	p := s.tell(what, do, writes, queries)
-	s.excused = time.Now()
+	p := s.runPhase(name, do, writes, queries)
+	s.failuresAllowedUntil = time.Now()
 	return p
 }
 
 // strictPhase is like runPhase, but fails the test if any request fails. It ignores requests that
 // started before the end of the last lenientPhase.
-func (s *story) flawless(what string, do func(), writes, queries int) phase {
+func (s *scenario) strictPhase(name string, do func(), writes, queries int) phaseResult {
 	s.t.Helper()
-	p := s.tell(what, do, writes, queries)
-	excused := func(a Attempt) bool { return a.Begin.Before(s.excused) }
-	p.writes.Failed, p.queries.Failed = slices.DeleteFunc(p.writes.Failed, excused), slices.DeleteFunc(p.queries.Failed, excused)
-	require.Empty(s.t, p.writes.Failed, "%s: failed writes:%s", what, p.writes.First())
-	require.Empty(s.t, p.queries.Failed, "%s: failed queries:%s", what, p.queries.First())
+	p := s.runPhase(name, do, writes, queries)
+	mayFail := func(a Attempt) bool { return a.Begin.Before(s.failuresAllowedUntil) }
+	p.writes.Failed, p.queries.Failed = slices.DeleteFunc(p.writes.Failed, mayFail), slices.DeleteFunc(p.queries.Failed, mayFail)
+	require.Empty(s.t, p.writes.Failed, "%s: failed writes:%s", name, p.writes.First())
+	require.Empty(s.t, p.queries.Failed, "%s: failed queries:%s", name, p.queries.First())
 	return p
 }
 
 // runPhase calls do, unless it is nil, and waits until the given numbers of additional writes and
 // queries have succeeded. It returns a summary of all requests that ended in that time.
-func (s *story) tell(what string, do func(), writes, queries int) phase {
+func (s *scenario) runPhase(name string, do func(), writes, queries int) phaseResult {
 	s.t.Helper()
 	from := time.Now()
-	s.pause = 0
+	s.maxWakeDelay = 0
 	if do != nil {
 		do()
 	}
-	s.await(what, writes, queries)
-	p := phase{s.load.Writes.Since(from), s.load.Queries.Since(from), s.pause}
-	s.t.Logf("%s: writes: %s; queries: %s", what, p.writes, p.queries)
+	s.awaitRequests(name, writes, queries)
+	p := phaseResult{s.load.Writes.Since(from), s.load.Queries.Since(from), s.maxWakeDelay}
+	s.t.Logf("%s: writes: %s; queries: %s", name, p.writes, p.queries)
 	return p
 }
 
 // stopAndVerify stops the load and verifies all samples through every querier.
-func (s *story) end() {
+func (s *scenario) stopAndVerify() {
 	s.t.Helper()
-	s.stop()
+	s.stopLoad()
 	for _, n := range s.With("querier") {
 		s.verify(n)
 	}
@@ -222,26 +224,26 @@ func (s *story) end() {
 }
 
 // stopLoad stops the load and fails the test if the load returned an error.
-func (s *story) stop() {
+func (s *scenario) stopLoad() {
 	s.t.Helper()
 	s.cancel()
-	err := <-s.ended
+	err := <-s.loadDone
 	s.cancel = nil
 	s.load.Close()
 	require.NoError(s.t, err)
 }
 
 // verify reads all samples from a node and checks them against the recorded write outcomes.
-func (s *story) verify(n *Node) {
+func (s *scenario) verify(n *Node) {
 	s.t.Helper()
 	defer s.load.Close()
 	report, err := s.load.Verify(s.t.Context(), n.URL())
 	require.NoError(s.t, err, n.Name)
 	require.Empty(s.t, report.Warnings, n.Name)
 	require.True(s.t, report.OK(), "%s: %v", n.Name, report.First[:min(len(report.First), 10)])
-	for _, way := range []string{loadverify.Query, loadverify.RemoteRead} {
-		tally := report.Ways[way]
-		s.t.Logf("%s, via %s: %d of %d acknowledged samples, %d of %d samples with unknown outcome, %s", n.Name, way,
+	for _, method := range []string{loadverify.Query, loadverify.RemoteRead} {
+		tally := report.Ways[method]
+		s.t.Logf("%s, via %s: %d of %d acknowledged samples, %d of %d samples with unknown outcome, %s", n.Name, method,
 			tally.Found[loadledger.Acknowledged]+tally.Hidden, tally.Expected[loadledger.Acknowledged],
 			tally.Found[loadledger.Unknown], tally.Expected[loadledger.Unknown], report.Took.Round(time.Millisecond))
 	}
@@ -258,13 +260,13 @@ func kill(nodes ...*Node) {
 }
 
 // wipe deletes a node's data directory. The node must not be running.
-func (s *story) wipe(n *Node) {
+func (s *scenario) wipe(n *Node) {
 	s.t.Helper()
 	require.NoError(s.t, os.RemoveAll(n.Data()))
 }
 
 // client returns a client that sends requests to n as the load's tenant.
-func (s *story) client(n *Node) *client.Client {
+func (s *scenario) client(n *Node) *client.Client {
 	c := client.Duramen(n.URL(), s.load.cfg.Tenant)
 	s.t.Cleanup(c.CloseIdle)
 	return c
@@ -273,28 +275,28 @@ func (s *story) client(n *Node) *client.Client {
 const (
 	// maxGapOnKill is the longest allowed interval without a successful write after an ingester is
 	// killed.
-	gapBar = 250 * time.Millisecond
+	maxGapOnKill = 250 * time.Millisecond
 	// maxGapOnHang is the longest allowed interval without a successful write after an ingester
 	// stops responding. It exceeds maxGapOnKill because only a timeout can detect a hang.
-	silentBar = 2 * gapBar
+	maxGapOnHang = 2 * maxGapOnKill
 )
 
 // requireGap fails the test if the longest interval without a successful write in the phase after
 // exceeds limit. It skips the check if the machine is overloaded. That is the case if the
 // fault-free phase before already had a large gap, or if timers woke the test late.
-func (s *story) requireGap(bar time.Duration, before, after phase) {
+func (s *scenario) requireGap(limit time.Duration, before, after phaseResult) {
 	s.t.Helper()
-	if before.writes.Gap > bar/2 {
+	if before.writes.Gap > limit/2 {
 		s.t.Logf("machine too busy to check the limit of %s: the largest gap was %s without a fault and %s with the fault",
-			bar, before.writes.Gap, after.writes.Gap)
+			limit, before.writes.Gap, after.writes.Gap)
 		return
 	}
-	if after.writes.Gap > bar && after.pause > bar/10 {
+	if after.writes.Gap > limit && after.maxWakeDelay > limit/10 {
 		s.t.Logf("machine too busy to check the limit of %s: a timer fired %s late, and the largest gap was %s",
-			bar, after.pause, after.writes.Gap)
+			limit, after.maxWakeDelay, after.writes.Gap)
 		return
 	}
-	require.LessOrEqual(s.t, after.writes.Gap, bar, "longest interval without a successful write")
+	require.LessOrEqual(s.t, after.writes.Gap, limit, "longest interval without a successful write")
 }
 
 // Node returns the node with the given name. It panics if there is no such node.

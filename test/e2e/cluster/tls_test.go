@@ -20,7 +20,7 @@ import (
 // TestMutualTLSAndGossipEncryption runs three nodes that require client certificates for HTTP and
 // gRPC, and that encrypt gossip. Writes and queries must work as usual. A fourth node without the
 // gossip key must not be able to join.
-func TestAllPortsAreProtected(t *testing.T) {
+func TestMutualTLSAndGossipEncryption(t *testing.T) {
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "member")
 	web := filepath.Join(t.TempDir(), "web.yml")
@@ -51,7 +51,7 @@ func TestAllPortsAreProtected(t *testing.T) {
 	require.NoError(t, c.Start(ctx, c.Nodes[:3]...))
 	require.NoError(t, c.Launch(c.Nodes[3]))
 
-	talk := func(n *Node) *client.Client {
+	clientFor := func(n *Node) *client.Client {
 		cl := client.Duramen(n.spec.URL, "team")
 		cl.HTTP = n.spec.Client
 		return cl
@@ -65,12 +65,12 @@ func TestAllPortsAreProtected(t *testing.T) {
 	members := c.Nodes[:3]
 	for _, n := range members {
 		require.Eventually(t, func() bool { // Writes succeed once the node has discovered the other members.
-			a, err := talk(n).Push(ctx, client.V1, raw)
+			a, err := clientFor(n).Push(ctx, client.V1, raw)
 			return err == nil && a.OK()
 		}, startTimeout, 20*time.Millisecond)
 	}
 	for _, n := range members {
-		got, err := talk(n).Samples(ctx, "secret", at, 60_000)
+		got, err := clientFor(n).Samples(ctx, "secret", at, 60_000)
 		require.NoError(t, err)
 		require.Len(t, got, 1)
 		require.Equal(t, []client.Point{{T: at, V: 42}}, got[0].Values)
@@ -80,10 +80,10 @@ func TestAllPortsAreProtected(t *testing.T) {
 		plain.CloseIdle()
 	}
 	require.Eventually(t, func() bool {
-		refused, err := talk(members[0]).Metric(ctx, "duramen_ring_dropped_messages_total", `reason="encryption_key"`)
-		return err == nil && refused > 0
+		dropped, err := clientFor(members[0]).Metric(ctx, "duramen_ring_dropped_messages_total", `reason="encryption_key"`)
+		return err == nil && dropped > 0
 	}, startTimeout, 20*time.Millisecond)
-	seen, err := talk(members[0]).Metric(ctx, "duramen_ring_gossip_members")
+	seen, err := clientFor(members[0]).Metric(ctx, "duramen_ring_gossip_members")
 	require.NoError(t, err)
 	require.Equal(t, 3.0, seen, "the node without the gossip key must not be a member")
 	require.Empty(t, c.FaultsInLogs())

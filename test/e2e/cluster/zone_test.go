@@ -18,19 +18,19 @@ import (
 // then performs a rolling restart of all processes. No write or query may fail, and a real
 // Prometheus that writes to the cluster must lose no samples. Finally, all processes are killed at
 // once. All acknowledged samples must be present at the end.
-func TestAZoneAwayAndAllAway(t *testing.T) {
-	s := newStory(t, nil, append(append(ingesters(2), fronts(2)...), back())...)
-	prom := s.prometheus()
-	s.begin(live)
-	s.phase("warm-up", nil, 40, 20)
-	before := s.flawless("baseline", nil, 80, 40)
+func TestZoneOutageAndFullRestart(t *testing.T) {
+	s := newScenario(t, nil, append(append(ingesters(2), frontends(2)...), backend())...)
+	prom := s.startPrometheus()
+	s.startLoad(defaultLoad)
+	s.lenientPhase("warm-up", nil, 40, 20)
+	before := s.strictPhase("baseline", nil, 80, 40)
 
 	zone := s.InZone("b", "ingester")
-	lost := s.flawless("a zone is killed", func() { kill(zone...) }, 100, 50)
-	s.requireGap(gapBar, before, lost)
-	s.flawless("the zone is restarted", func() { s.start(zone...) }, connected, 20)
+	lost := s.strictPhase("a zone is killed", func() { kill(zone...) }, 100, 50)
+	s.requireGap(maxGapOnKill, before, lost)
+	s.strictPhase("the zone is restarted", func() { s.start(zone...) }, reconnectWrites, 20)
 
-	s.flawless("rolling restart", func() {
+	s.strictPhase("rolling restart", func() {
 		for _, n := range s.Nodes {
 			ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
 			require.NoError(t, s.Restart(ctx, n, startTimeout))
@@ -38,24 +38,24 @@ func TestAZoneAwayAndAllAway(t *testing.T) {
 		}
 	}, 40, 20)
 
-	s.phase("all processes are killed and restarted", func() {
+	s.lenientPhase("all processes are killed and restarted", func() {
 		kill(s.Nodes...)
 		s.start(s.Nodes...)
 	}, 10, 10)
-	s.flawless("recovered", nil, 40, 20)
-	s.end()
+	s.strictPhase("recovered", nil, 40, 20)
+	s.stopAndVerify()
 	prom.verify()
 }
 
 // prometheusWriter is a real Prometheus that scrapes itself and writes the samples to the cluster.
 // It writes through every distributor, each time to a different tenant.
-type sender struct {
-	s     *story
-	own   *client.Client
-	begin int64
+type prometheusWriter struct {
+	s          *scenario
+	promClient *client.Client
+	begin      int64
 }
 
-func (s *story) prometheus() *sender {
+func (s *scenario) startPrometheus() *prometheusWriter {
 	s.t.Helper()
 	config := "global: {scrape_interval: 1s}\nscrape_configs:\n  - job_name: prometheus\n    static_configs: [{targets: ['" +
 		process.Self + "']}]\nremote_write:\n"
@@ -64,18 +64,18 @@ func (s *story) prometheus() *sender {
 			"    queue_config: {batch_send_deadline: 500ms, max_backoff: 1s}\n", n.URL(), i,
 			[]string{"prometheus.WriteRequest", "io.prometheus.write.v2.Request"}[i%2])
 	}
-	own := client.Prometheus(processtest.Prometheus(s.t, s.t.TempDir(), config).URL)
-	s.t.Cleanup(own.CloseIdle)
-	return &sender{s: s, own: own, begin: client.Now()}
+	promClient := client.Prometheus(processtest.Prometheus(s.t, s.t.TempDir(), config).URL)
+	s.t.Cleanup(promClient.CloseIdle)
+	return &prometheusWriter{s: s, promClient: promClient, begin: client.Now()}
 }
 
 // verify waits until every tenant returns exactly the samples in Prometheus' local storage.
-func (p *sender) verify() {
+func (p *prometheusWriter) verify() {
 	t := p.s.t
 	t.Helper()
 	const selector = `{job="prometheus"}`
 	end := client.Now() - 1500 // All scrapes up to this time have completed.
-	want, err := p.own.Samples(t.Context(), selector, end, end-p.begin)
+	want, err := p.promClient.Samples(t.Context(), selector, end, end-p.begin)
 	require.NoError(t, err)
 	require.NotEmpty(t, want)
 	client.Sort(want)
@@ -98,7 +98,7 @@ func (p *sender) verify() {
 		}
 	}
 	for _, name := range []string{"prometheus_remote_storage_samples_failed_total", "prometheus_remote_storage_histograms_failed_total"} {
-		v, err := p.own.Metric(t.Context(), name)
+		v, err := p.promClient.Metric(t.Context(), name)
 		require.NoError(t, err)
 		require.Zero(t, v, name)
 	}

@@ -20,31 +20,31 @@ import (
 )
 
 // checkWithPromtool checks that promtool can list, analyze and dump the block.
-func (w *world) checkTools(b manifest.Block) {
+func (w *testEnv) checkWithPromtool(b manifest.Block) {
 	t := w.t
 	t.Helper()
 	dir := t.TempDir()
-	from := filepath.Join(w.server.BucketDir(w.name), tenantID, b.ULID.String())
+	from := filepath.Join(w.server.BucketDir(w.bucketName), tenantID, b.ULID.String())
 	require.NoError(t, os.CopyFS(filepath.Join(dir, b.ULID.String()), os.DirFS(from)))
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "wal"), 0o750)) // "promtool tsdb dump" requires a WAL directory.
-	promtool := tool(t, "promtool")
+	promtool := toolPath(t, "promtool")
 	run := func(args ...string) string {
-		var out, said bytes.Buffer
+		var out, stderr bytes.Buffer
 		cmd := exec.CommandContext(t.Context(), promtool, append([]string{"tsdb"}, args...)...)
-		cmd.Stdout, cmd.Stderr = &out, &said
-		require.NoError(t, cmd.Run(), "promtool tsdb %v: %s", args, &said)
+		cmd.Stdout, cmd.Stderr = &out, &stderr
+		require.NoError(t, cmd.Run(), "promtool tsdb %v: %s", args, &stderr)
 		return out.String()
 	}
 	require.Contains(t, run("list", dir), b.ULID.String())
 	require.Contains(t, run("analyze", dir, b.ULID.String()), fmt.Sprintf("Total Series: %d", b.Series))
-	require.EqualValues(t, b.Samples, lines(run("dump", dir)), "the dump must have one line per sample")
+	require.EqualValues(t, b.Samples, countLines(run("dump", dir)), "the dump must have one line per sample")
 }
 
 // checkCompatibilityFiles checks the files that Duramen writes for Thanos, Cortex and Mimir against
 // the published formats of these projects. The files are the bucket index and the "thanos" section
 // of meta.json. The bucket index must have no unknown fields, and no required field may be missing.
 // It waits until the bucket index lists b.
-func (w *world) checkPeerFiles(b manifest.Block) {
+func (w *testEnv) checkCompatibilityFiles(b manifest.Block) {
 	t := w.t
 	t.Helper()
 	m, err := w.owner.Refresh(t.Context(), tenantID)
@@ -72,8 +72,8 @@ func (w *world) checkPeerFiles(b manifest.Block) {
 	}
 	require.Eventually(t, func() bool {
 		index.Blocks, index.Deletions = nil, nil
-		data := w.object(t, tenantID+"/bucket-index.json.gz", true)
-		return data != nil && strictly(t, data, &index) && len(index.Blocks) == 1 && index.Blocks[0].ID == b.ULID
+		data := w.readObject(t, tenantID+"/bucket-index.json.gz", true)
+		return data != nil && decodeStrict(t, data, &index) && len(index.Blocks) == 1 && index.Blocks[0].ID == b.ULID
 	}, waitTimeout, 100*time.Millisecond, "the bucket index must list only the compacted block")
 	require.Equal(t, 1, index.Version)
 	require.Equal(t, []int64{b.MinTime, b.MaxTime}, []int64{index.Blocks[0].MinTime, index.Blocks[0].MaxTime})
@@ -96,7 +96,7 @@ func (w *world) checkPeerFiles(b manifest.Block) {
 		} `json:"thanos"`
 	}
 	prefix := tenantID + "/" + b.ULID.String() + "/"
-	require.NoError(t, json.Unmarshal(w.object(t, prefix+"meta.json", false), &meta))
+	require.NoError(t, json.Unmarshal(w.readObject(t, prefix+"meta.json", false), &meta))
 	require.Equal(t, 1, meta.Thanos.Version)
 	require.Zero(t, meta.Thanos.Downsample.Resolution)
 	require.NotNil(t, meta.Thanos.Labels)
@@ -104,14 +104,14 @@ func (w *world) checkPeerFiles(b manifest.Block) {
 	require.NotEmpty(t, meta.Thanos.Files)
 	for _, f := range meta.Thanos.Files {
 		if f.Name != "meta.json" {
-			require.Len(t, w.object(t, prefix+f.Name, false), int(f.Size), f.Name)
+			require.Len(t, w.readObject(t, prefix+f.Name, false), int(f.Size), f.Name)
 		}
 	}
 }
 
 // readObject returns the content of an object, or nil if the object does not exist. If zipped is
 // true, it decompresses the content with gzip.
-func (w *world) object(t *testing.T, key string, zipped bool) []byte {
+func (w *testEnv) readObject(t *testing.T, key string, zipped bool) []byte {
 	t.Helper()
 	body, err := w.bkt.Get(t.Context(), key)
 	if err != nil {
@@ -131,7 +131,7 @@ func (w *world) object(t *testing.T, key string, zipped bool) []byte {
 
 // decodeStrict decodes JSON and fails the test if data contains a field that into does not declare.
 // It always returns true, so that it can be used in a condition.
-func strictly(t *testing.T, data []byte, into any) bool {
+func decodeStrict(t *testing.T, data []byte, into any) bool {
 	t.Helper()
 	var fields map[string]json.RawMessage
 	require.NoError(t, json.Unmarshal(data, &fields))

@@ -18,14 +18,14 @@ import (
 // is killed.
 type holdPoint struct {
 	name    string
-	at      func(w *world, r faultproxy.Request) bool
+	matches func(w *testEnv, r faultproxy.Request) bool
 	applied bool // If true, the S3 server executes the request and only the response is blocked.
 }
 
 // outputFile returns a predicate that matches uploads of a compaction output file whose path in the
 // block starts with name.
-func outputFile(name string) func(w *world, r faultproxy.Request) bool {
-	return func(w *world, r faultproxy.Request) bool {
+func outputFile(name string) func(w *testEnv, r faultproxy.Request) bool {
+	return func(w *testEnv, r faultproxy.Request) bool {
 		parts := strings.Split(r.Key, "/")
 		if r.Operation != faultproxy.PutObject || len(parts) < 3 || parts[0] != tenantID {
 			return false
@@ -36,7 +36,7 @@ func outputFile(name string) func(w *world, r faultproxy.Request) bool {
 }
 
 // manifestVersion reports whether r uploads a new version of the tenant's manifest.
-func manifestVersion(_ *world, r faultproxy.Request) bool {
+func manifestVersion(_ *testEnv, r faultproxy.Request) bool {
 	return r.Operation == faultproxy.PutObject && strings.HasPrefix(r.Key, tenantID+"/duramen/manifest/")
 }
 
@@ -51,7 +51,7 @@ var holdPoints = []holdPoint{
 
 // holdAt makes the proxy block requests that match p until the client disconnects. The returned
 // channel is closed when the first request is blocked.
-func (w *world) holdAt(p holdPoint) (held chan struct{}) {
+func (w *testEnv) holdAt(p holdPoint) (held chan struct{}) {
 	held = make(chan struct{})
 	var once sync.Once
 	hold := faultproxy.Func("hold", func(rw http.ResponseWriter, r *http.Request, forward http.Handler) {
@@ -65,7 +65,7 @@ func (w *world) holdAt(p holdPoint) (held chan struct{}) {
 		panic(http.ErrAbortHandler)
 	})
 	w.proxy.SetPlan(func(r faultproxy.Request) faultproxy.Fault {
-		if p.at(w, r) {
+		if p.matches(w, r) {
 			return hold
 		}
 		return faultproxy.Pass()
@@ -76,15 +76,15 @@ func (w *world) holdAt(p holdPoint) (held chan struct{}) {
 // TestKillDuringCompaction kills the compactor with SIGKILL at each hold point in turn. A second
 // process is queried throughout and must always return the same result. After the last restart, the
 // compactor must complete the compaction.
-func TestKilledWhileItCompacts(t *testing.T) {
-	w := newWorld(t)
-	want, err := w.answer(t.Context())
+func TestKillDuringCompaction(t *testing.T) {
+	w := newTestEnv(t)
+	want, err := w.queryAll(t.Context())
 	require.NoError(t, err)
 	require.NotEmpty(t, want)
-	stop := w.readOn(want)
+	stop := w.queryContinuously(want)
 	for _, p := range holdPoints {
 		held := w.holdAt(p)
-		node := w.compactor()
+		node := w.startCompactor()
 		select {
 		case <-held:
 		case <-time.After(waitTimeout):
@@ -93,17 +93,17 @@ func TestKilledWhileItCompacts(t *testing.T) {
 		node.Kill()
 		w.proxy.ClearFaults()
 	}
-	node := w.compactor()
-	output := w.compacted()
+	node := w.startCompactor()
+	output := w.awaitCompacted()
 	n, err := stop()
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, n, len(holdPoints))
-	after, err := w.answer(t.Context())
+	after, err := w.queryAll(t.Context())
 	require.NoError(t, err)
 	require.Equal(t, want, after)
 	t.Logf("%d queries while the compactor was killed %d times", n, len(holdPoints))
-	w.checkTools(output)
-	w.checkPeerFiles(output)
+	w.checkWithPromtool(output)
+	w.checkCompatibilityFiles(output)
 	require.NoError(t, node.Terminate(waitTimeout))
 }
 
@@ -113,10 +113,10 @@ func TestChaos(t *testing.T) {
 	if *duration == 0 {
 		t.Skip("requires -e2e.duration")
 	}
-	w := newWorld(t)
-	want, err := w.answer(t.Context())
+	w := newTestEnv(t)
+	want, err := w.queryAll(t.Context())
 	require.NoError(t, err)
-	stop := w.readOn(want)
+	stop := w.queryContinuously(want)
 	kills := 0
 	for begin := time.Now(); time.Since(begin) < *duration; kills++ {
 		limit := w.rnd.IntN(150)
@@ -124,7 +124,7 @@ func TestChaos(t *testing.T) {
 		if w.rnd.IntN(2) == 0 {
 			w.proxy.SetPlan(faultproxy.Seeded(w.rnd.Uint64(), 0.05, 0.1))
 		}
-		node := w.compactor()
+		node := w.startCompactor()
 		deadline := time.Now().Add(3 * time.Second) // The compactor may have no work left.
 		require.Eventually(t, func() bool {
 			return w.proxy.Total() >= limit || time.Now().After(deadline)
@@ -139,10 +139,10 @@ func TestChaos(t *testing.T) {
 		w.shipDuplicate(i)
 	}
 	w.proxy.ClearFaults()
-	w.compactor()
-	output := w.compacted()
+	w.startCompactor()
+	output := w.awaitCompacted()
 	n, err := stop()
 	require.NoError(t, err)
 	t.Logf("%d queries while the compactor was killed %d times", n, kills)
-	w.checkTools(output)
+	w.checkWithPromtool(output)
 }

@@ -50,7 +50,7 @@ func start(t *testing.T, dir string, args ...string) *process.Process {
 }
 
 // toolPath returns the path of a tool in ./bin.
-func tool(t *testing.T, name string) string {
+func toolPath(t *testing.T, name string) string {
 	t.Helper()
 	path, err := process.Tool(name)
 	require.NoError(t, err)
@@ -58,7 +58,7 @@ func tool(t *testing.T, name string) string {
 }
 
 // countLines returns the number of non-blank lines in text.
-func lines(text string) (n int) {
+func countLines(text string) (n int) {
 	for line := range strings.Lines(text) {
 		if strings.TrimSpace(line) != "" {
 			n++

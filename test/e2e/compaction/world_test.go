@@ -32,34 +32,34 @@ const (
 
 // testEnv is a bucket on an S3 server, together with a process that serves queries from it. The
 // compactor reaches the server through a fault-injecting proxy. All other clients connect directly.
-type world struct {
-	t       *testing.T
-	rnd     *rand.Rand
-	server  *s3test.Server
-	name    string // Name of the bucket.
-	proxy   *faultproxy.Proxy
-	bkt     bucket.Bucket
-	owner   *manifest.Owner
-	blocks  blockgen.ReplicatedOptions
-	shipped *blockgen.Random
-	dir     string // Data directory of the compactor.
-	reader  *client.Client
+type testEnv struct {
+	t          *testing.T
+	rnd        *rand.Rand
+	server     *s3test.Server
+	bucketName string // Name of the bucket.
+	proxy      *faultproxy.Proxy
+	bkt        bucket.Bucket
+	owner      *manifest.Owner
+	blocks     blockgen.ReplicatedOptions
+	shipped    *blockgen.Random
+	dir        string // Data directory of the compactor.
+	reader     *client.Client
 
 	mu     sync.Mutex         // Guards inputs, which the proxy reads while the test uploads blocks.
 	inputs map[ulid.ULID]bool // IDs of the blocks that the test uploaded.
 }
 
-func newWorld(t *testing.T) *world {
+func newTestEnv(t *testing.T) *testEnv {
 	t.Helper()
-	w := &world{
+	w := &testEnv{
 		t: t, rnd: rand.New(rand.NewPCG(*seedFlag, 1)), server: s3test.Start(t, s3test.Options{}),
 		inputs: map[ulid.ULID]bool{}, dir: t.TempDir(),
 	}
-	w.name = w.server.NewBucket(t)
+	w.bucketName = w.server.NewBucket(t)
 	w.proxy = faultproxy.Start(t, w.server.Address(), nil)
 	var cfg s3.Config
 	cfg.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
-	cfg.Endpoint, cfg.Insecure, cfg.Region, cfg.BucketName = w.server.Address(), true, s3test.Region, w.name
+	cfg.Endpoint, cfg.Insecure, cfg.Region, cfg.BucketName = w.server.Address(), true, s3test.Region, w.bucketName
 	cfg.AccessKeyID, cfg.SecretAccessKey = s3test.AccessKey, s3test.SecretKey
 	b, err := s3.New(cfg, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
@@ -78,40 +78,40 @@ func newWorld(t *testing.T) *world {
 	return w
 }
 
-func (w *world) args(address string, more ...string) []string {
+func (w *testEnv) args(address string, more ...string) []string {
 	return append([]string{
-		"-bucket.backend=s3", "-bucket.s3.endpoint=" + address, "-bucket.s3.bucket-name=" + w.name, "-bucket.s3.insecure",
+		"-bucket.backend=s3", "-bucket.s3.endpoint=" + address, "-bucket.s3.bucket-name=" + w.bucketName, "-bucket.s3.insecure",
 		"-bucket.s3.region=" + s3test.Region, "-bucket.s3.lookup=path",
 		"-bucket.s3.access-key-id=" + s3test.AccessKey, "-bucket.s3.secret-access-key=" + s3test.SecretKey,
 	}, more...)
 }
 
 // ship uploads replicated blocks for three block ranges, as ingesters would have done days ago.
-func (w *world) ship() {
+func (w *testEnv) ship() {
 	w.t.Helper()
 	s, err := blockgen.NewReplicated(w.rnd, w.blocks)
 	require.NoError(w.t, err)
 	require.NotEmpty(w.t, s.Blocks)
 	for _, b := range s.Blocks {
-		w.announce(b)
+		w.upload(b)
 	}
 	w.shipped = s
 }
 
 // shipDuplicate uploads a copy of the initial block i under a new ULID, like a replica that uploads late.
-func (w *world) shipDuplicate(i int) {
+func (w *testEnv) shipDuplicate(i int) {
 	w.t.Helper()
 	first := w.shipped.Blocks[i].Entry
 	b, err := blockgen.Build(blockgen.Options{
 		ULID: blockgen.ULID(time.Now().UnixMilli(), w.rnd.Uint64()), MinTime: first.MinTime, MaxTime: first.MaxTime, SeriesIndex: true,
 	}, w.shipped.Series[i])
 	require.NoError(w.t, err)
-	w.announce(b)
+	w.upload(b)
 }
 
 // upload writes a block to the bucket, adds it to the manifest, and records it as a compaction
 // input.
-func (w *world) announce(b *blockgen.Block) {
+func (w *testEnv) upload(b *blockgen.Block) {
 	w.t.Helper()
 	require.NoError(w.t, b.Put(w.t.Context(), w.bkt, tenantID))
 	_, err := w.owner.Add(w.t.Context(), tenantID, b.Entry)
@@ -122,7 +122,7 @@ func (w *world) announce(b *blockgen.Block) {
 }
 
 // isInput reports whether the block was uploaded by the test, as opposed to the compactor.
-func (w *world) isInput(id ulid.ULID) bool {
+func (w *testEnv) isInput(id ulid.ULID) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.inputs[id]
@@ -130,13 +130,13 @@ func (w *world) isInput(id ulid.ULID) bool {
 
 // startCompactor starts the compactor process. It reuses the data directory of the previous
 // compactor process.
-func (w *world) compactor() *process.Process {
+func (w *testEnv) startCompactor() *process.Process {
 	w.t.Helper()
 	return start(w.t, w.dir, w.args(w.proxy.Address(), "-compactor.interval=1s")...)
 }
 
 // queryAll returns all stored series with their samples, as sorted JSON strings.
-func (w *world) answer(ctx context.Context) ([]string, error) {
+func (w *testEnv) queryAll(ctx context.Context) ([]string, error) {
 	var series []json.RawMessage
 	if err := w.reader.Query(ctx, `{i=~".+"}[1d]`, w.blocks.Start+day-1, &series); err != nil {
 		return nil, err
@@ -152,7 +152,7 @@ func (w *world) answer(ctx context.Context) ([]string, error) {
 // queryContinuously calls queryAll in a loop until the returned function is called. That function
 // returns the number of queries, and an error if a query failed or returned a result other than
 // want.
-func (w *world) readOn(want []string) (stop func() (int, error)) {
+func (w *testEnv) queryContinuously(want []string) (stop func() (int, error)) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var (
 		reading sync.WaitGroup
@@ -161,7 +161,7 @@ func (w *world) readOn(want []string) (stop func() (int, error)) {
 	)
 	reading.Go(func() {
 		for ; ctx.Err() == nil && first == nil; n++ {
-			got, err := w.answer(ctx)
+			got, err := w.queryAll(ctx)
 			switch {
 			case ctx.Err() != nil:
 			case err != nil:
@@ -188,7 +188,7 @@ func difference(want, got []string) string {
 }
 
 // awaitCompacted waits until the tenant has exactly one block, and returns that block.
-func (w *world) compacted() manifest.Block {
+func (w *testEnv) awaitCompacted() manifest.Block {
 	w.t.Helper()
 	var m *manifest.Manifest
 	require.Eventually(w.t, func() bool {
