@@ -17,12 +17,14 @@ import (
 	"github.com/duramendb/duramen/querier/activity"
 )
 
-// queryIDHeader names a query, so that its sender can ask how far it is.
+// queryIDHeader carries a query ID that the client chooses, so that it can look up the query's
+// progress.
 const queryIDHeader = "X-Duramen-Query"
 
 var queryID = regexp.MustCompile(`^[0-9a-f-]{16,64}$`)
 
-// asked says what a request to a route asks, whose form has been read. Times that cannot be read are for the API to refuse.
+// describeRequest returns the description of a request for the activity tracker. The form of r must
+// have been parsed. Invalid times are ignored here, because the handler of the route rejects them.
 func (a *API) asked(r *http.Request, tenantID, route string) activity.Request {
 	out := activity.Request{
 		Tenant: tenantID, Kind: route,
@@ -34,6 +36,7 @@ func (a *API) asked(r *http.Request, tenantID, route string) activity.Request {
 	if id := r.Header.Get(queryIDHeader); queryID.MatchString(id) {
 		out.ID = id
 	}
+
 	now := a.now().UnixMilli()
 	if route == "query" {
 		out.End = timeOf(r.Form.Get("time"), now)
@@ -51,23 +54,26 @@ func (a *API) asked(r *http.Request, tenantID, route string) activity.Request {
 	return out
 }
 
-// selectors are the queries of a remote read as PromQL. Their regular expressions are not compiled for it, which may take seconds.
+// formatSelectors formats the queries of a remote read as PromQL selectors. It does not compile
+// their regular expressions, because that can take seconds.
 func selectors(queries []*prompb.Query) string {
 	all := make([]string, len(queries))
 	for i, query := range queries {
 		matchers := make([]*labels.Matcher, len(query.Matchers))
 		for j, m := range query.Matchers {
 			if prompb.LabelMatcher_Type_name[int32(m.Type)] == "" {
-				return "" // it is refused
+				return "" // The request will be rejected.
 			}
-			matchers[j] = &labels.Matcher{Type: labels.MatchType(m.Type), Name: m.Name, Value: m.Value} // numbered alike
+			// Both enums use the same values.
+			matchers[j] = &labels.Matcher{Type: labels.MatchType(m.Type), Name: m.Name, Value: m.Value}
 		}
 		all[i] = (&parser.VectorSelector{LabelMatchers: matchers}).String()
 	}
 	return strings.Join(all, " or ")
 }
 
-// timeOf reads a time as the API does, in milliseconds.
+// parseMillis parses Unix seconds or an RFC 3339 time, and returns milliseconds since the Unix
+// epoch. It returns fallback if text is empty or invalid.
 func timeOf(text string, absent int64) int64 {
 	if seconds, err := strconv.ParseFloat(text, 64); err == nil {
 		return int64(seconds * 1000)
@@ -78,7 +84,7 @@ func timeOf(text string, absent int64) int64 {
 	return absent
 }
 
-// timedWriter adds the time in which a client takes the answer to the cost of its query.
+// timedWriter adds the time spent writing the response to the cost of the query.
 type timedWriter struct {
 	http.ResponseWriter
 	cost *readcost.Cost
@@ -89,8 +95,9 @@ func (w timedWriter) Write(p []byte) (int, error) {
 	return w.ResponseWriter.Write(p)
 }
 
-// Flush sends what has been written. Searches ask for it.
-func (w timedWriter) Flush() { _ = http.NewResponseController(w.ResponseWriter).Flush() } // the client is gone if this fails
+// Flush implements http.Flusher, which the search endpoints require. It ignores errors, because
+// they mean that the client has disconnected.
+func (w timedWriter) Flush() { _ = http.NewResponseController(w.ResponseWriter).Flush() }
 
-// Unwrap lets http.ResponseController reach the server's writer.
+// Unwrap returns the underlying writer for http.ResponseController.
 func (w timedWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

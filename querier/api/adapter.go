@@ -15,9 +15,9 @@ import (
 
 // queryKey is the context key of a request's *engine.Query.
 //
-// Prometheus' handlers are built once, with one query engine and one Queryable, and they pass on
-// nothing of a request except its context. API.admit therefore stores the query in the context, and
-// adapter takes it out again. No other code uses this key.
+// The Prometheus handlers are built once, with one query engine and one Queryable. The context is
+// the only per-request value that they pass on. API.admit therefore stores the query in the
+// context, and adapter retrieves it. No other code uses this key.
 type queryKey struct{}
 
 // adapter is the promql.QueryEngine and the storage.SampleAndChunkQueryable of Prometheus' handlers.

@@ -15,25 +15,29 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Bounds of one deletion. All of a tenant's are in each version of its manifest, and each query looks at them.
+// These limits apply to one series deletion. Every manifest version contains all deletions of its
+// tenant, and every query checks them, so they must stay small.
 const (
 	maxSelectors     = 100
 	maxSelectorBytes = 16 << 10
 )
 
-// deletionPath is what the path of one deletion begins with.
+// deletionPath is the path prefix of a single deletion. The deletion ID follows it.
 const deletionPath = "admin/tsdb/deletions/"
 
-// deleteSeries hides the samples of the series that one of the match[] selects, from start to end, both inclusive, and has
-// the compactor take them out of the blocks.
+// deleteSeries handles admin/tsdb/delete_series. It records a deletion of the samples in [start,
+// end] of all series that match any match[] parameter. Queries hide these samples immediately, and
+// the compactor removes them from blocks later.
 func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 	now := a.now().UnixMilli()
 	d, err := a.deletionOf(r, now)
 	if err != nil || d.MinTime > d.MaxTime {
-		return nil, err // what is yet to come is not deleted
+		return nil, err // A range that lies entirely in the future deletes nothing.
 	}
+
 	m, err := a.storage.NewestManifest(r.Context(), tenantID)
-	if err == nil && m.Version == 0 { // a deletion makes the first version, which must not lack blocks
+	// The deletion would create the first manifest version, which must list all existing blocks.
+	if err == nil && m.Version == 0 {
 		err = a.storage.CheckUnlisted(r.Context(), tenantID)
 	}
 	if err != nil {
@@ -43,6 +47,7 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 		return nil, errkind.New(errkind.Unprocessable, "tenant %s has %d deletions that are not done or younger than %s; the "+
 			"limit max_deletions is %d", tenantID, len(m.Deletions), manifest.RememberDeletions, most)
 	}
+
 	recorded, err := a.deleter.Delete(r.Context(), tenantID, d)
 	if err != nil {
 		return nil, err
@@ -52,13 +57,15 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 	return nil, nil
 }
 
-// deletionOf reads a request, with Prometheus' words for what is wrong with it.
+// parseDeletion parses the parameters of a delete_series request. It limits the end of the range to
+// now. Its errors use the same messages as Prometheus.
 func (a *API) deletionOf(r *http.Request, now int64) (manifest.Deletion, error) {
 	var none manifest.Deletion
 	selectors := r.Form["match[]"]
 	if len(selectors) == 0 {
 		return none, errkind.New(errkind.Invalid, "no match[] parameter provided")
 	}
+
 	times := [2]time.Time{v1.MinTime, v1.MaxTime}
 	for i, name := range []string{"start", "end"} {
 		var ok bool
@@ -67,6 +74,7 @@ func (a *API) deletionOf(r *http.Request, now int64) (manifest.Deletion, error) 
 				"invalid time value for '%s': cannot parse %q to a valid timestamp", name, r.FormValue(name)))
 		}
 	}
+
 	size := 0
 	for _, s := range selectors {
 		if _, err := a.parser.ParseMetricSelector(s); err != nil {
@@ -78,12 +86,14 @@ func (a *API) deletionOf(r *http.Request, now int64) (manifest.Deletion, error) 
 		return none, errkind.New(errkind.Invalid, "%d match[] parameters of %d bytes; a deletion may have %d of %d bytes: "+
 			"divide it", len(selectors), size, maxSelectors, maxSelectorBytes)
 	}
+
 	return manifest.Deletion{
 		Selectors: selectors, MinTime: times[0].UnixMilli(), MaxTime: min(times[1].UnixMilli(), now), CreatedAt: now,
 	}, nil
 }
 
-// cleanTombstones has the compactor work all deletions into the blocks without the usual delay. It does not wait for that.
+// cleanTombstones handles admin/tsdb/clean_tombstones. It marks all deletions as urgent, so that
+// the compactor applies them without the usual delay. It does not wait for the compactor.
 func (a *API) cleanTombstones(r *http.Request, tenantID string) (any, error) {
 	if _, err := a.storage.NewestManifest(r.Context(), tenantID); err != nil {
 		return nil, err
@@ -91,7 +101,8 @@ func (a *API) cleanTombstones(r *http.Request, tenantID string) (any, error) {
 	return nil, a.deleter.MarkDeletionsUrgent(r.Context(), tenantID)
 }
 
-// listedDeletion is a deletion as the API shows it. Times are in milliseconds since the Unix epoch.
+// listedDeletion is the JSON form of a series deletion. Times are in milliseconds since the Unix
+// epoch.
 type listedDeletion struct {
 	ID        uint64   `json:"id"`
 	Match     []string `json:"match"`
@@ -99,12 +110,14 @@ type listedDeletion struct {
 	MaxTime   int64    `json:"max_time"`
 	CreatedAt int64    `json:"created_at"`
 	Urgent    bool     `json:"urgent"`
-	// RemainderOf is the ID of the cancelled deletion that had already erased these samples, or 0.
+	// RemainderOf is the ID of the canceled deletion that had already erased these samples, or 0.
 	RemainderOf uint64 `json:"remainder_of,omitempty"`
-	// PendingBlocks are those that may still hold what was deleted.
+	// PendingBlocks is the number of blocks that may still contain deleted samples.
 	PendingBlocks int `json:"pending_blocks"`
 }
 
+// listDeletions handles admin/tsdb/deletions. It returns the deletions in the tenant's newest
+// manifest.
 func (a *API) listDeletions(r *http.Request, tenantID string) (any, error) {
 	m, err := a.storage.NewestManifest(r.Context(), tenantID)
 	if err != nil {
@@ -120,13 +133,15 @@ func (a *API) listDeletions(r *http.Request, tenantID string) (any, error) {
 	return out, nil
 }
 
-// cancelDeletion shows again what a deletion hides and is still there.
+// cancelDeletion cancels a series deletion. Samples that the compactor has not removed yet become
+// visible again.
 func (a *API) cancelDeletion(r *http.Request, tenantID string) (any, error) {
 	text := r.URL.Path[strings.LastIndexByte(r.URL.Path, '/')+1:]
 	id, err := strconv.ParseUint(text, 10, 64)
 	if err != nil {
 		return nil, errkind.New(errkind.Invalid, "%q is not the number of a deletion", text)
 	}
+
 	m, err := a.storage.NewestManifest(r.Context(), tenantID)
 	if err != nil {
 		return nil, err
@@ -134,6 +149,7 @@ func (a *API) cancelDeletion(r *http.Request, tenantID string) (any, error) {
 	if !slices.ContainsFunc(m.Deletions, func(d manifest.Deletion) bool { return d.ID == id }) {
 		return nil, errkind.New(errkind.NotFound, "tenant %s has no deletion %d", tenantID, id)
 	}
+
 	if err := a.deleter.CancelDeletion(r.Context(), tenantID, id); err != nil {
 		return nil, err
 	}
@@ -145,7 +161,8 @@ func invalidParameter(name string, err error) error {
 	return errkind.New(errkind.Invalid, "invalid parameter %q: %w", name, err)
 }
 
-// parseTime reads a time as Prometheus' API does: seconds since the Unix epoch, or RFC 3339.
+// parseTime parses Unix seconds or an RFC 3339 time, as the Prometheus API does. It returns
+// fallback if text is empty.
 func parseTime(text string, absent time.Time) (t time.Time, ok bool) {
 	if text == "" {
 		return absent, true
@@ -160,7 +177,8 @@ func parseTime(text string, absent time.Time) (t time.Time, ok bool) {
 		}
 		return time.UnixMilli(int64(ms)), !math.IsNaN(ms)
 	}
-	for _, end := range []time.Time{v1.MinTime, v1.MaxTime} { // whose years the standard library writes and does not read
+	// Package time can format the years of these two values, but cannot parse them.
+	for _, end := range []time.Time{v1.MinTime, v1.MaxTime} {
 		if text == end.Format(time.RFC3339Nano) {
 			return end, true
 		}

@@ -10,19 +10,25 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// selectingRoutes are the routes that select series, by their name in the metric. They take a permit.
+// selectingRoutes are the routes that select series and therefore need a concurrency slot. The keys
+// are the values of the "route" metric label.
 var selectingRoutes = map[string]bool{
 	"query": true, "query_range": true, "series": true, "labels": true, "label_values": true,
-	"metric_names": true, "label_names": true, // of search/
+	"metric_names": true, "label_names": true, // under search/
 }
 
-// admit notes a request to a route, whose form has been read, as a query, and waits for a permit. A nil error obliges to call release.
-// A permit is kept until the answer has been sent: until then its memory is needed.
+// admit registers a request as a running query and waits for a concurrency slot, if the route needs
+// one. The form of r must have been parsed. The context of the returned request carries the
+// engine.Query.
+//
+// If the error is nil, the caller must call release after it has sent the response, because the
+// response occupies the query's memory until then.
 func (a *API) admit(r *http.Request, route string) (admitted *http.Request, release func(), err error) {
 	id, err := tenant.FromContext(r.Context())
 	if err != nil || !selectingRoutes[route] {
 		return r, func() {}, nil //nolint:nilerr // the API says what is wrong with a request without a tenant
 	}
+
 	ctx, end := a.engine.Activity().Begin(r.Context(), a.asked(r, id, route))
 	wait := ctx
 	if timeout, ok := timeoutOf(r); ok {
@@ -30,6 +36,7 @@ func (a *API) admit(r *http.Request, route string) (admitted *http.Request, rele
 		wait, cancel = context.WithTimeout(wait, timeout)
 		defer cancel()
 	}
+
 	query := a.engine.NewQuery(queryOptions(r))
 	if err := query.Admit(wait, id); err != nil {
 		end()

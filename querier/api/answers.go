@@ -28,13 +28,15 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// answer computes what stands under "data" for the request of a tenant; nil is answered by 204.
+// endpointFunc returns the "data" field of the response to a tenant's request. If data is nil, the
+// response is 204 No Content.
 type answer func(r *http.Request, tenantID string) (data any, err error)
 
-// unwrapped is data that stands alone, as in answers of Mimir that Prometheus has not.
+// unwrapped marks data that is sent without the {"status", "data"} envelope, as in the Mimir
+// endpoints that Prometheus lacks.
 type unwrapped struct{ data any }
 
-// targets answers as a Prometheus without any does.
+// targets returns the response of a Prometheus server that has no scrape targets.
 func targets(r *http.Request, _ string) (any, error) {
 	counts := "{}"
 	if r.FormValue("state") == "active" {
@@ -43,21 +45,24 @@ func targets(r *http.Request, _ string) (any, error) {
 	return json.RawMessage(`{"activeTargets":[],"droppedTargets":[],"droppedTargetCounts":` + counts + `}`), nil
 }
 
-// answers are what Prometheus' API cannot answer for a tenant, by route and method: it asks about its one TSDB, its own targets
-// and rules, without a tenant. Who may use the administration API is the server's business.
+// endpoints returns the endpoints that this package implements itself, by route and HTTP method.
+// The Prometheus handlers for these routes are not aware of tenants, because they use one TSDB and
+// the server's own targets and rules. The HTTP server, not this package, restricts access to the
+// admin API.
 func (a *API) answers() map[string]map[string]answer {
 	get := func(f answer) map[string]answer { return map[string]answer{http.MethodGet: f} }
 	fixed := func(data string) map[string]answer {
 		return get(func(*http.Request, string) (any, error) { return json.RawMessage(data), nil })
 	}
 	answers := map[string]map[string]answer{
-		"metadata":                    get(a.metricMetadata),
-		"status/tsdb":                 get(a.tsdbStatus),
-		"cardinality/label_names":     {http.MethodGet: a.labelNamesCardinality, http.MethodPost: a.labelNamesCardinality},
-		"cardinality/label_values":    {http.MethodGet: a.labelValuesCardinality, http.MethodPost: a.labelValuesCardinality},
-		"status/flags":                get(a.flags),
-		"status/runtimeinfo":          get(a.runtimeInfo),
-		"status/walreplay":            fixed(`{"min":0,"max":0,"current":0}`), // requests are let through when it is over
+		"metadata":                 get(a.metricMetadata),
+		"status/tsdb":              get(a.tsdbStatus),
+		"cardinality/label_names":  {http.MethodGet: a.labelNamesCardinality, http.MethodPost: a.labelNamesCardinality},
+		"cardinality/label_values": {http.MethodGet: a.labelValuesCardinality, http.MethodPost: a.labelValuesCardinality},
+		"status/flags":             get(a.flags),
+		"status/runtimeinfo":       get(a.runtimeInfo),
+		// The server accepts requests only after WAL replay.
+		"status/walreplay":            fixed(`{"min":0,"max":0,"current":0}`),
 		"rules":                       fixed(`{"groups":[]}`),
 		"alerts":                      fixed(`{"alerts":[]}`),
 		"alertmanagers":               fixed(`{"activeAlertmanagers":[],"droppedAlertmanagers":[]}`),
@@ -81,7 +86,8 @@ func (a *API) answers() map[string]map[string]answer {
 	return answers
 }
 
-// buildInfo is Prometheus' answer. Where rules can be changed it says so as Mimir does, which makes Grafana offer it.
+// buildInfo handles status/buildinfo. If rules can be edited, it adds the feature flag that Mimir
+// reports, so that Grafana offers its rule editor.
 func (a *API) buildInfo(*http.Request, string) (any, error) {
 	info := struct {
 		v1.PrometheusVersion
@@ -93,7 +99,8 @@ func (a *API) buildInfo(*http.Request, string) (any, error) {
 	return info, nil
 }
 
-// respond serves an answer as Prometheus' API serves its own: for web pages of the same origins, compressed, in its JSON.
+// serveEndpoint returns the handler for one route. Like the Prometheus handlers, it sets CORS
+// headers, compresses the response and uses the standard JSON envelope.
 func (a *API) respond(methods map[string]answer) http.Handler {
 	return httputil.CompressionHandler{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		httputil.SetCORS(w, a.cfg.CORSOrigin, r)
@@ -103,6 +110,7 @@ func (a *API) respond(methods map[string]answer) http.Handler {
 			http.Error(w, http.StatusText(http.StatusMethodNotAllowed), http.StatusMethodNotAllowed)
 			return
 		}
+
 		id, err := tenant.FromContext(r.Context())
 		var data any
 		if err == nil {
@@ -112,6 +120,7 @@ func (a *API) respond(methods map[string]answer) http.Handler {
 			w.WriteHeader(http.StatusNoContent)
 			return
 		}
+
 		var body []byte
 		if err == nil {
 			if u, ok := data.(unwrapped); ok {
@@ -125,12 +134,13 @@ func (a *API) respond(methods map[string]answer) http.Handler {
 			a.respondError(w, err)
 			return
 		}
+
 		w.Header().Set("Content-Type", "application/json")
-		_, _ = w.Write(body) // the client is gone if this fails
+		_, _ = w.Write(body) // An error means that the client has disconnected.
 	})}
 }
 
-// number reads a parameter that is absent or a whole number.
+// intParam returns the integer parameter name, or fallback if the parameter is absent.
 func number(r *http.Request, name string, absent int) (int, error) {
 	text := r.FormValue(name)
 	if text == "" {
@@ -143,8 +153,9 @@ func number(r *http.Request, name string, absent int) (int, error) {
 	return n, nil
 }
 
-// metricMetadata answers as Prometheus does over its targets. Where limits leave something out it is what comes later in
-// the alphabet, and of one metric what was told earlier; Prometheus leaves out at random.
+// metricMetadata handles the metadata endpoint. If the limits truncate the result, it keeps the
+// metrics that sort first, and the most recently received metadata of each metric. Prometheus
+// truncates at random.
 func (a *API) metricMetadata(r *http.Request, tenantID string) (any, error) {
 	limit, err := number(r, "limit", -1)
 	if err != nil {
@@ -154,10 +165,12 @@ func (a *API) metricMetadata(r *http.Request, tenantID string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	told, err := a.extras.Metadata(r.Context(), tenantID, r.FormValue("metric"))
 	if err != nil {
 		return nil, err
 	}
+
 	found := map[string][]metadata.Metadata{}
 	for _, m := range told {
 		known, ok := found[m.Family]
@@ -169,10 +182,11 @@ func (a *API) metricMetadata(r *http.Request, tenantID string) (any, error) {
 	return found, nil
 }
 
-// defaultTSDBLimit and maxTSDBLimit are Prometheus': how long the lists of status/tsdb are, and may be.
+// defaultTSDBLimit and maxTSDBLimit are the default and maximum length of the lists in status/tsdb,
+// as in Prometheus.
 const defaultTSDBLimit, maxTSDBLimit = 10, 10_000
 
-// tsdbStatus says what the tenant's series in memory consist of.
+// tsdbStatus handles status/tsdb. It returns cardinality statistics of the tenant's active series.
 func (a *API) tsdbStatus(r *http.Request, tenantID string) (any, error) {
 	limit, err := number(r, "limit", defaultTSDBLimit)
 	switch {
@@ -181,10 +195,12 @@ func (a *API) tsdbStatus(r *http.Request, tenantID string) (any, error) {
 	case limit > maxTSDBLimit:
 		return nil, errkind.New(errkind.Invalid, "limit must not exceed %d", maxTSDBLimit)
 	}
+
 	s, err := a.extras.HeadStats(r.Context(), tenantID, limit)
 	if err != nil {
 		return nil, err
 	}
+
 	stats := func(counts []ingesterapi.Count) []v1.TSDBStat {
 		out := make([]v1.TSDBStat, len(counts))
 		for n, c := range counts {
@@ -201,20 +217,23 @@ func (a *API) tsdbStatus(r *http.Request, tenantID string) (any, error) {
 	}, nil
 }
 
-// forEver stands for a retention without an end: clients take a missing one for 15 days, and cannot read 0.
+// unlimitedRetention is reported if a tenant has no retention period. Clients assume 15 days if the
+// value is missing, and cannot parse 0.
 const forEver = 100 * 365 * 24 * time.Hour
 
 func (a *API) retention(tenantID string) string {
 	return duration.Text(cmp.Or(a.limits.RetentionPeriod(tenantID), forEver))
 }
 
-// flags names the one flag of Prometheus that is true for a tenant. Linters of rules compare ranges with it.
+// flags handles status/flags. It reports only the retention period, which is the only Prometheus
+// flag that applies to a tenant. Rule linters compare query ranges with it.
 func (a *API) flags(_ *http.Request, tenantID string) (any, error) {
 	return map[string]string{"storage.tsdb.retention.time": a.retention(tenantID)}, nil
 }
 
-// runtimeInfo says when the process started, what its clock says, and how long samples are kept. The rest is the operator's
-// business and no tenant's: it is zero.
+// runtimeInfo handles status/runtimeinfo. It reports the start time, the current time and the
+// tenant's retention period. All other fields are zero, because they concern the operator and not
+// the tenant.
 func (a *API) runtimeInfo(_ *http.Request, tenantID string) (any, error) {
 	return v1.RuntimeInfo{
 		StartTime: a.started, ServerTime: a.now().UTC(), ReloadConfigSuccess: true, LastConfigTime: a.started,
@@ -249,7 +268,8 @@ func registerFeatures(r features.Collector, startTimestamps, admin bool) {
 	}
 }
 
-// exemplarQueryable answers Prometheus' API, whose Select has no context: the tenant comes from the one before it.
+// exemplarQueryable provides exemplars to the Prometheus handlers. It captures the tenant and
+// context in ExemplarQuerier, because Select has no context parameter.
 type exemplarQueryable struct{ api *API }
 
 func (e exemplarQueryable) ExemplarQuerier(ctx context.Context) (storage.ExemplarQuerier, error) {
@@ -263,8 +283,8 @@ type exemplarQuerier struct {
 	tenantID string
 }
 
-// Select returns exemplars as Extras does, without those of deleted times of their series and those beyond the tenant's
-// retention.
+// Select returns the matching exemplars in [mint, maxt]. It omits exemplars that a series deletion
+// covers or that are outside the tenant's retention period.
 func (e exemplarQuerier) Select(mint, maxt int64, matchers ...[]*labels.Matcher) ([]exemplar.QueryResult, error) {
 	if mint = max(mint, e.api.storage.RetentionStart(e.tenantID)); mint > maxt {
 		return []exemplar.QueryResult{}, nil
@@ -277,6 +297,7 @@ func (e exemplarQuerier) Select(mint, maxt int64, matchers ...[]*labels.Matcher)
 	if err != nil || hidden.Empty() {
 		return found, err
 	}
+
 	shown := make([]exemplar.QueryResult, 0, len(found))
 	for _, series := range found {
 		gaps := hidden.Intervals(series.SeriesLabels)

@@ -1,8 +1,8 @@
 // Package api serves the Prometheus HTTP API for one tenant per request.
 //
-// Prometheus' own handlers serve queries, series and labels. This package checks and admits those
-// requests, and implements remote read, federation, cardinality, status and series deletion.
-// Package engine runs the queries. See docs/api.md for the routes.
+// The handlers of Prometheus serve queries, series and labels. This package validates and admits
+// those requests, and implements remote read, federation, cardinality, status and series deletion
+// itself. API.Handler and API.Federate are the entry points. Package engine runs the queries.
 package api
 
 import (
@@ -37,45 +37,55 @@ import (
 	"github.com/duramendb/duramen/querier/tiered"
 )
 
-// prometheusRoutes are the paths behind /api/v1/ that Prometheus' own handlers answer, and read; "*" is one segment. Those of
-// answers are ours. What Prometheus has besides (snapshots, remote write, its own configuration and state) is 404 here.
+// prometheusRoutes are the paths under /api/v1/ that the Prometheus handlers serve, plus remote
+// read. "*" matches one segment. API.endpoints lists the other routes. The remaining Prometheus
+// routes, such as snapshots and remote write, return 404.
 var prometheusRoutes = []string{
 	"query", "query_range", "query_exemplars", "series", "labels", "label/*/values", "format_query", "parse_query", "features",
 	"read", "status/config", "search/metric_names", "search/label_names", "search/label_values",
 }
 
-// hints say where something is that is often looked for here, by the first segment of its path.
+// notFoundHints are appended to the 404 message for common wrong paths. The key is the first path
+// segment.
 var hints = map[string]string{
 	"write": "; remote write is at /api/v1/push",
 	"push":  "; remote write is at /api/v1/push, the Prometheus API at /prometheus",
 	"otlp":  "; OTLP is not taken yet, remote write is at /api/v1/push",
 }
 
-// noOrigin matches none.
+// noOrigin is a CORS pattern that allows no origin.
 var noOrigin = regexp.MustCompile("^$")
 
-// Extras answers what ingesters keep of a tenant besides samples, all of it recent and in bounded memory. What it
-// returns stays valid.
+// Extras provides the data other than samples that ingesters hold for a tenant: exemplars, metric
+// metadata and cardinality statistics. Ingesters keep only a limited amount of recent data of this
+// kind. The returned values stay valid indefinitely.
 type Extras interface {
-	// Exemplars returns those with mint ≤ t ≤ maxt, in milliseconds, of the series that match all matchers of one of the
-	// sets, by series.
+	// Exemplars returns the exemplars in [mint, maxt], in milliseconds, grouped by series. A series
+	// must satisfy all matchers of at least one set.
 	Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher) (
 		[]exemplar.QueryResult, error)
-	// Metadata returns that of one metric family or, when it is empty, of all of them by name; of each family the one that
-	// was told last comes first.
+	// Metadata returns the metadata of one metric family. If family is empty, it returns the
+	// metadata of all families, sorted by name. Within a family, the most recently received entry
+	// comes first.
 	Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error)
-	// HeadStats says what the series in memory consist of, with the limit largest of each list.
+	// HeadStats returns statistics about the active series. Each list has at most limit entries,
+	// which are the largest.
 	HeadStats(ctx context.Context, tenantID string, limit int) (ingesterapi.HeadStats, error)
-	// Cardinality describes the named labels of the active series that match, or all labels if none is named. Each
-	// ingester lists at most limit values of a label; 0 is no limit.
+	// Cardinality returns statistics for the named labels of the matching active series, or for all
+	// labels if names is empty. Each ingester returns at most limit values per label. A limit of 0
+	// means no limit.
 	Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 		ingesterapi.Cardinality, error)
 }
 
 // Deleter records series deletions in a tenant's manifest.
 type Deleter interface {
+	// Delete records a deletion and returns it with its ID.
 	Delete(ctx context.Context, tenant string, d manifest.Deletion) (manifest.Deletion, error)
+	// CancelDeletion cancels the deletion with the given ID.
 	CancelDeletion(ctx context.Context, tenant string, id uint64) error
+	// MarkDeletionsUrgent makes the compactor apply deletions without delay. Without ids, it marks
+	// all deletions.
 	MarkDeletionsUrgent(ctx context.Context, tenant string, ids ...uint64) error
 }
 
@@ -128,18 +138,22 @@ func New(
 	}
 }
 
-// Handler answers the Prometheus HTTP API under prefix + "/api/v1/". The tenant must be in the request's context.
+// Handler returns the handler of the Prometheus HTTP API under prefix + "/api/v1/". The context of
+// each request must carry the tenant.
 func (a *API) Handler(prefix string) http.Handler {
 	base := strings.TrimSuffix(prefix, "/") + "/api/v1"
-	// Built by the first request: Prometheus renders its OpenAPI documents meanwhile, which is no part of our start.
+	// Build the router on the first request. Prometheus renders its OpenAPI documents during
+	// construction, which would delay startup.
 	router := sync.OnceValue(func() *route.Router {
 		r := route.New().WithPrefix(base)
 		a.api().Register(r)
 		return r
 	})
 	answers := a.answers()
+
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// Escaped, as the server's router reads it, which has checked the request by its route: admin%2Ftsdb is not admin/tsdb.
+		// Use the escaped path, as the server's router does when it checks access to a route.
+		// Otherwise admin%2Ftsdb would bypass the check for admin/tsdb.
 		path, under := strings.CutPrefix(r.URL.EscapedPath(), base+"/")
 		pattern, name := routeOf(path)
 		methods := answers[pattern]
@@ -148,12 +162,14 @@ func (a *API) Handler(prefix string) http.Handler {
 			writeError(w, http.StatusNotFound, "not_found", "no such endpoint: "+r.URL.Path+hints[first])
 			return
 		}
+
 		if span := tracing.Current(r.Context()); span.Recording() {
 			span.Rename(r.Method + " " + base + "/" + name)
 		}
 		r, done := a.accept(w, r, name)
 		defer done()
 		w = retryAfterWriter{w, r, time.Now()}
+
 		if name == "read" && r.Method == http.MethodPost {
 			a.remoteRead(w, r)
 			return
@@ -166,7 +182,8 @@ func (a *API) Handler(prefix string) http.Handler {
 			a.respond(methods).ServeHTTP(w, r)
 			return
 		}
-		api := router() // before the query begins, whose time it would be
+
+		api := router() // Build the router first, so that this time does not count towards the query.
 		r, release, err := a.admit(r, name)
 		if err != nil {
 			a.respondError(w, err)
@@ -177,12 +194,13 @@ func (a *API) Handler(prefix string) http.Handler {
 	})
 }
 
-// accept counts and times a request to a route, and bounds its time. The caller calls done at the end.
+// beginRequest updates the request metrics and applies the query timeout to a request. The caller
+// must call done when the request ends.
 func (a *API) accept(w http.ResponseWriter, r *http.Request, route string) (bounded *http.Request, done func()) {
 	start := time.Now()
 	a.metrics.requests.Inc()
-	lift := boundConnection(w, r, 2*a.cfg.Timeout) // the time of the answer itself, and as much to take it
-	// The engine bounds a query, too, but not how long it waits for a permit.
+	lift := boundConnection(w, r, 2*a.cfg.Timeout) // Allow one timeout to compute the response and one to send it.
+	// The timeout of the Prometheus engine does not cover the wait for a concurrency slot.
 	ctx, cancel := context.WithTimeout(r.Context(), a.cfg.Timeout)
 	return r.WithContext(ctx), func() {
 		cancel()
@@ -192,12 +210,14 @@ func (a *API) accept(w http.ResponseWriter, r *http.Request, route string) (boun
 	}
 }
 
-// boundConnection ends a request that does not arrive, and an answer that is not taken: while one lasts it may hold back
-// cuts and deletions of recent data. The returned function lifts the bound for the connection's next request.
+// setConnDeadline limits how long a client may take to send its request and to read the response. A
+// stalled request could otherwise block head compaction and block deletion in ingesters. The
+// returned function clears the deadline for the next request on the connection.
 func boundConnection(w http.ResponseWriter, r *http.Request, after time.Duration) (lift func()) {
 	controller, end := http.NewResponseController(w), time.Now().Add(after)
-	// Only a test's writer does not support deadlines. The server itself lifts the one for reading when a body has been read.
-	// Without a body it would end in the wait for the next request, and cancel all that follow on the connection.
+	// Ignore errors, because only test writers lack deadline support. The server clears the read
+	// deadline after the body has been read. Without a body, the deadline would expire while the
+	// server waits for the next request, and cancel all later requests on the connection.
 	if r.Body != http.NoBody {
 		_ = controller.SetReadDeadline(end)
 	}
@@ -205,8 +225,8 @@ func boundConnection(w http.ResponseWriter, r *http.Request, after time.Duration
 	return func() { _ = controller.SetWriteDeadline(time.Time{}) }
 }
 
-// routeOf returns the path behind /api/v1/ as it stands among the routes, and its name in the metric: the last segment that is
-// fixed.
+// matchRoute returns the route pattern of a path under /api/v1/, and the route's name in metrics.
+// The name is derived from the last fixed segment.
 func routeOf(path string) (pattern, name string) {
 	one := func(segment string, ok bool) bool { return ok && segment != "" && !strings.Contains(segment, "/") }
 	if value, ok := strings.CutPrefix(path, "label/"); one(strings.CutSuffix(value, "/values")) && ok {
@@ -218,7 +238,8 @@ func routeOf(path string) (pattern, name string) {
 	return path, path[strings.LastIndexByte(path, '/')+1:]
 }
 
-// api builds Prometheus' own API over our Queryable. What is nil stands behind routes that are not routed to it.
+// newPrometheusAPI returns the Prometheus API on top of the engine. The nil arguments are used only
+// by routes that Handler never passes to it.
 func (a *API) api() *v1.API {
 	api := v1.NewAPI(
 		adapter{a.engine}, adapter{a.engine},
@@ -228,9 +249,9 @@ func (a *API) api() *v1.API {
 		a.assumedConfig,
 		nil, // flags
 		v1.GlobalURLOptions{},
-		func(f http.HandlerFunc) http.HandlerFunc { return f }, // readiness is the server's
-		nil, "", // the TSDB behind administration and status
-		false, true, 0, // administration, search, its limit: there is none for label/<name>/values either
+		func(f http.HandlerFunc) http.HandlerFunc { return f }, // The HTTP server checks readiness.
+		nil, "", // TSDB for the admin and status endpoints
+		false, true, 0, // admin API, search, search limit (none, as for label/<name>/values)
 		a.log,
 		nil,     // rules
 		0, 1, 0, // remote read
@@ -248,7 +269,8 @@ func (a *API) api() *v1.API {
 		false, false, // type and unit labels, metadata
 		overrideStatus(a.metrics, v1.ErrorNone),
 		a.engine.Features(),
-		v1.OpenAPIOptions{IncludePaths: []string{"/query"}}, // all paths would take 0.2 s; it is not routed
+		// This route is not served, and rendering all paths would take 0.2 s.
+		v1.OpenAPIOptions{IncludePaths: []string{"/query"}},
 		a.parser,
 	)
 	api.ClearCodecs()
@@ -256,9 +278,12 @@ func (a *API) api() *v1.API {
 	return api
 }
 
-// overrideStatus returns the API's hook for status codes: errors that carry a kind of ours get that kind's status, all
-// others keep Prometheus'. It counts each. The type of the API's error numbers has no name outside of it; any of them
-// stands for it.
+// overrideStatus returns the hook with which the Prometheus API maps errors to status codes. An
+// error with an errkind.Kind gets the status of that kind. Other errors keep the status that
+// Prometheus chose. The hook also counts every error.
+//
+// Prometheus does not export the type of its error numbers, so the caller passes any such number to
+// infer N.
 func overrideStatus[N ~int](m *metrics, _ N) func(N, error) (code int, override bool) {
 	return func(num N, err error) (int, bool) {
 		err = engine.Cause(err)
@@ -266,12 +291,14 @@ func overrideStatus[N ~int](m *metrics, _ N) func(N, error) (code int, override 
 		switch {
 		case errors.As(err, new(*errkind.Error)):
 		case int(num) == int(v1.ErrorBadData) && errors.As(err, new(promql.ErrQueryTimeout)):
-			// The API blames the query when it did not get a permit in time. A sender must not take that for final.
+			// Prometheus reports a timeout in the queue as bad data. Clients must see it as
+			// temporary instead.
 			kind = errkind.Unavailable
 		case int(num) == int(v1.ErrorBadData) && errors.As(err, new(promql.ErrQueryCanceled)):
 			kind = errkind.Canceled
 		case errors.Is(err, context.DeadlineExceeded):
-			// Prometheus sets no deadline for labels and series; ours ends an overload that may pass.
+			// Prometheus has no timeout for labels and series. The timeout of this package
+			// indicates a temporary overload.
 		default:
 			kind, ours = prometheusKinds[int(num)], false
 		}
@@ -280,7 +307,8 @@ func overrideStatus[N ~int](m *metrics, _ N) func(N, error) (code int, override 
 	}
 }
 
-// prometheusKinds names Prometheus' own errors in the metric. What is missing is Internal.
+// prometheusKinds maps Prometheus error numbers to the kind label of the error metric. Unlisted
+// numbers map to errkind.Internal.
 var prometheusKinds = map[int]errkind.Kind{
 	int(v1.ErrorTimeout):       errkind.Unavailable,
 	int(v1.ErrorCanceled):      errkind.Canceled,
@@ -291,7 +319,8 @@ var prometheusKinds = map[int]errkind.Kind{
 	int(v1.ErrorNotAcceptable): errkind.Invalid,
 }
 
-// errorTypes are Prometheus' names for kinds of errors. What is missing is "internal".
+// errorTypes maps error kinds to the errorType field of the Prometheus API. Unlisted kinds map to
+// "internal".
 var errorTypes = map[errkind.Kind]string{
 	errkind.Invalid:       "bad_data",
 	errkind.NotFound:      "not_found",
@@ -301,13 +330,14 @@ var errorTypes = map[errkind.Kind]string{
 	errkind.Unavailable:   "unavailable",
 }
 
-// respondError answers with an error in the form of Prometheus' API, and counts it.
+// respondError counts an error and writes it in the format of the Prometheus API.
 func (a *API) respondError(w http.ResponseWriter, err error) {
 	kind := a.countError(w.Header(), err)
 	writeError(w, kind.HTTPStatus(), cmp.Or(errorTypes[kind], "internal"), err.Error())
 }
 
-// countError counts an error that is the answer to a request, and says in the header when to send it again, if the error does.
+// countError counts a failed request and returns the kind of err. It sets the Retry-After header in
+// h if err specifies a delay.
 func (a *API) countError(h http.Header, err error) errkind.Kind {
 	kind := errkind.Of(err)
 	a.metrics.errors.WithLabelValues(kind.String()).Inc()
@@ -315,24 +345,25 @@ func (a *API) countError(h http.Header, err error) errkind.Kind {
 	return kind
 }
 
-// writeError answers in the form of Prometheus' errors.
+// writeError writes an error response in the format of the Prometheus API.
 func writeError(w http.ResponseWriter, status int, errorType, text string) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(v1.Response{ // the client is gone if this fails
+	_ = json.NewEncoder(w).Encode(v1.Response{ // An error means that the client has disconnected.
 		Status: "error", ErrorType: errorType, Error: text,
 	})
 }
 
-// What a client is told to wait that is told so by Prometheus' API, which passes no header on: over a limit, and, as writes
-// are told, without a quorum or the bucket.
+// These are the default Retry-After durations. They are needed because the Prometheus handlers set
+// no header for storage errors. retryLimited applies if a limit is exceeded. retryUnavailable
+// applies if a quorum or the bucket is unavailable, and equals the duration for writes.
 const (
 	retryLimited     = 5 * time.Second
 	retryUnavailable = 2 * time.Second
 )
 
-// retryAfterWriter adds to an answer with status 429 or 503 when to send again. Nothing says that a request whose own time is up
-// would be faster then.
+// retryAfterWriter adds a Retry-After header to responses with status 429 or 503. It omits the
+// header if a 503 follows the request's own timeout, because a retry is unlikely to be faster.
 type retryAfterWriter struct {
 	http.ResponseWriter
 
@@ -356,17 +387,19 @@ func (w retryAfterWriter) WriteHeader(status int) {
 	w.ResponseWriter.WriteHeader(status)
 }
 
-// Flush sends what has been written. Searches ask for it.
-func (w retryAfterWriter) Flush() { _ = http.NewResponseController(w.ResponseWriter).Flush() } // the client is gone if this fails
+// Flush implements http.Flusher, which the search endpoints require. It ignores errors, because
+// they mean that the client has disconnected.
+func (w retryAfterWriter) Flush() { _ = http.NewResponseController(w.ResponseWriter).Flush() }
 
-// Unwrap lets http.ResponseController reach the server's writer.
+// Unwrap returns the underlying writer for http.ResponseController.
 func (w retryAfterWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
 
-// timeoutOf returns the parameter timeout, which bounds a query. It is not ok when there is none, or one that the API refuses.
+// timeoutParam returns the "timeout" parameter of a query. ok is false if the parameter is absent
+// or invalid.
 func timeoutOf(r *http.Request) (timeout time.Duration, ok bool) {
 	text := r.Form.Get("timeout")
 	if seconds, err := strconv.ParseFloat(text, 64); err == nil {
-		if !(seconds > 0) { // also NaN
+		if !(seconds > 0) { // This is also true for NaN.
 			return 0, true
 		}
 		return time.Duration(min(seconds, 1e9) * float64(time.Second)), true

@@ -26,7 +26,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// TestASlowQueryLeavesItsConnectionToOthers: a proxy sends requests of other tenants over the same one, and they were canceled.
+// A proxy reuses a connection for the requests of other tenants. The deadline of a slow query must
+// not cancel them.
 func TestASlowQueryLeavesItsConnectionToOthers(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		lift := boundConnection(w, r, time.Millisecond)
@@ -45,7 +46,7 @@ func TestASlowQueryLeavesItsConnectionToOthers(t *testing.T) {
 	}
 }
 
-// registered are all routes of Prometheus' API, v0.315.
+// upstreamRoutes lists all routes of the Prometheus API in v0.315, by method.
 var registered = map[string][]string{
 	http.MethodGet: {
 		"query", "query_range", "query_exemplars", "format_query", "parse_query", "labels", "label/x/values", "series",

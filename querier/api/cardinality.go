@@ -12,15 +12,18 @@ import (
 	"github.com/duramendb/duramen/querier/engine"
 )
 
-// defaultCardinalityLimit and maxCardinalityLimit are Mimir's: how long the lists are, and may be.
+// defaultCardinalityLimit and maxCardinalityLimit are the default and maximum length of the lists
+// in the cardinality API, as in Mimir.
 const defaultCardinalityLimit, maxCardinalityLimit = 20, 500
 
-// maxValuesPerLabel bounds the values of one label that an ingester returns. Beyond it, a cluster
-// estimates the number of distinct values with a standard error of 0.3%.
+// maxValuesPerLabel limits the values of one label that an ingester returns. Above this limit, a
+// cluster estimates the number of distinct values with a standard error of 0.3%.
 const maxValuesPerLabel = 100_000
 
-// cardinality asks the ingesters for what a request of Mimir's cardinality API names, when it is its turn. A count of series that still
-// get samples would take a look at each; it is refused, and not answered with another number.
+// cardinality parses a request to Mimir's cardinality API, waits for a concurrency slot and queries
+// the ingesters. It supports only count_method=inmemory. Counting only the series that still
+// receive samples would require reading every series, so that method is rejected instead of
+// approximated.
 func (a *API) cardinality(r *http.Request, tenantID string, names []string) (found ingesterapi.Cardinality, limit int, err error) {
 	limit, err = number(r, "limit", defaultCardinalityLimit)
 	var matchers []*labels.Matcher
@@ -39,6 +42,7 @@ func (a *API) cardinality(r *http.Request, tenantID string, names []string) (fou
 	if err != nil {
 		return found, 0, err
 	}
+
 	ctx, end := a.engine.Activity().Begin(r.Context(), a.asked(r, tenantID, "cardinality"))
 	defer end()
 	query := a.engine.NewQuery(engine.Options{})
@@ -61,12 +65,14 @@ func labelCountOf(l *ingesterapi.LabelCardinality) labelCount {
 	return labelCount{Name: l.Name, Values: l.ValueCount, Approximate: l.Approximate}
 }
 
-// labelNamesCardinality answers how many values each label has.
+// labelNamesCardinality handles cardinality/label_names. It returns the number of values of each
+// label.
 func (a *API) labelNamesCardinality(r *http.Request, tenantID string) (any, error) {
 	found, limit, err := a.cardinality(r, tenantID, nil)
 	if err != nil {
 		return nil, err
 	}
+
 	answer := struct {
 		Total uint64       `json:"label_values_count_total"`
 		Names int          `json:"label_names_count"`
@@ -76,7 +82,8 @@ func (a *API) labelNamesCardinality(r *http.Request, tenantID string) (any, erro
 		answer.Total += l.ValueCount
 		answer.List = append(answer.List, labelCountOf(&l))
 	}
-	slices.SortStableFunc(answer.List, func(a, b labelCount) int { return cmp.Compare(b.Values, a.Values) }) // they are by name
+	// The stable sort keeps ties ordered by name.
+	slices.SortStableFunc(answer.List, func(a, b labelCount) int { return cmp.Compare(b.Values, a.Values) })
 	answer.List = answer.List[:min(limit, len(answer.List))]
 	return unwrapped{answer}, nil
 }
@@ -93,7 +100,8 @@ type labelSeries struct {
 	List   []valueCount `json:"cardinality"`
 }
 
-// labelValuesCardinality answers how many series each value of the named labels has.
+// labelValuesCardinality handles cardinality/label_values. It returns the number of series for each
+// value of the requested labels.
 func (a *API) labelValuesCardinality(r *http.Request, tenantID string) (any, error) {
 	names := r.Form["label_names[]"]
 	if len(names) == 0 || slices.Contains(names, "") {
@@ -103,6 +111,7 @@ func (a *API) labelValuesCardinality(r *http.Request, tenantID string) (any, err
 	if err != nil {
 		return nil, err
 	}
+
 	answer := struct {
 		Total  uint64        `json:"series_count_total"`
 		Labels []labelSeries `json:"labels"`
@@ -120,6 +129,7 @@ func (a *API) labelValuesCardinality(r *http.Request, tenantID string) (any, err
 		}
 		answer.Labels = append(answer.Labels, label)
 	}
-	slices.SortStableFunc(answer.Labels, func(a, b labelSeries) int { return cmp.Compare(b.Series, a.Series) }) // they are by name
+	// The stable sort keeps ties ordered by name.
+	slices.SortStableFunc(answer.Labels, func(a, b labelSeries) int { return cmp.Compare(b.Series, a.Series) })
 	return unwrapped{answer}, nil
 }

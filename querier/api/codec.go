@@ -9,8 +9,9 @@ import (
 	"github.com/duramendb/duramen/querier/resultcache"
 )
 
-// codec writes answers as Prometheus' own does, byte for byte. What the cache of results has of a matrix it copies: to write the
-// floats is most of what a refresh costs.
+// codec produces the same bytes as the JSON codec of Prometheus. For a resultcache.EncodedMatrix,
+// it copies the already encoded points, because formatting floats is the largest cost of a mostly
+// cached query.
 type codec struct{ v1.JSONCodec }
 
 // Encode implements v1.Codec.
@@ -23,13 +24,15 @@ func (c codec) Encode(r *v1.Response) ([]byte, error) {
 	if !ok {
 		return c.JSONCodec.Encode(r)
 	}
+
+	// Encode the response with an empty result, and splice the series into it.
 	without, around := *data, *r
 	without.Result, around.Data = promql.Matrix{}, &without
 	text, err := c.JSONCodec.Encode(&around)
 	if err != nil {
 		return nil, err
 	}
-	before, after, _ := bytes.Cut(text, []byte(`[]`)) // the result: before it there are no lists
+	before, after, _ := bytes.Cut(text, []byte(`[]`)) // The empty result is the first list in the response.
 	parts := [][]byte{before}
 	separator := `[`
 	for i, s := range matrix.Matrix {

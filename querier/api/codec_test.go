@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// TestAnswersAreWrittenAsPrometheusWritesThem: of random values, times and labels, byte for byte.
+// TestCodecMatchesPrometheus compares the output for random values, times and labels byte for byte.
 func TestAnswersAreWrittenAsPrometheusWritesThem(t *testing.T) {
 	special := []float64{
 		0, math.Copysign(0, -1), math.NaN(), math.Inf(1), math.Inf(-1), 1 << 53, 1<<53 + 2, -1 << 53, 1 << 63, -1 << 63, 1e21, 1e20, 1e-6, 9e-7,

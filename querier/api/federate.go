@@ -26,8 +26,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Federate answers GET /federate as Prometheus does: the newest sample of each series that a match[] selects, for a
-// Prometheus that scrapes it. The tenant must be in the request's context.
+// Federate returns the handler of GET /federate. Like Prometheus, it responds with the newest
+// sample of each series that matches a match[] parameter. The context of each request must carry
+// the tenant.
 func (a *API) Federate() http.Handler {
 	answer := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, format, err := a.federate(r)
@@ -37,7 +38,7 @@ func (a *API) Federate() http.Handler {
 		}
 		w.Header().Set("Content-Type", string(format))
 		w.Header().Set("Content-Length", strconv.Itoa(body.Len()))
-		_, _ = body.WriteTo(w) // the client is gone if this fails
+		_, _ = body.WriteTo(w) // An error means that the client has disconnected.
 	})
 	compressed := httputil.CompressionHandler{Handler: answer}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -47,7 +48,8 @@ func (a *API) Federate() http.Handler {
 	})
 }
 
-// federate returns the whole answer, so that none is sent in part. It takes a permit like a query.
+// federate builds the complete response body, so that an error never causes a partial response. It
+// takes a concurrency slot, as a query does.
 func (a *API) federate(r *http.Request) (body *bytes.Buffer, format expfmt.Format, err error) {
 	if err := r.ParseForm(); err != nil {
 		return nil, "", errkind.New(errkind.Invalid, "error parsing form values: %w", err)
@@ -66,6 +68,7 @@ func (a *API) federate(r *http.Request) (body *bytes.Buffer, format expfmt.Forma
 	if err != nil {
 		return nil, "", err
 	}
+
 	ctx, end := a.engine.Activity().Begin(r.Context(), a.asked(r, id, "federate"))
 	defer end()
 	query := a.engine.NewQuery(engine.Options{})
@@ -73,6 +76,7 @@ func (a *API) federate(r *http.Request) (body *bytes.Buffer, format expfmt.Forma
 		return nil, "", err
 	}
 	defer query.Release()
+
 	at := a.now()
 	mint, maxt := at.Add(-a.cfg.LookbackDelta).UnixMilli(), at.UnixMilli()
 	err = query.Retry(ctx, mint, nil, func() error {
@@ -94,8 +98,9 @@ func (a *API) federate(r *http.Request) (body *bytes.Buffer, format expfmt.Forma
 	return body, format, err
 }
 
-// newest returns the newest sample in the range of hints of each series that a selector matches, in the order of labels.
-// Series whose newest sample is a stale marker are left out. Labels and histograms are valid until querier closes.
+// newestSamples returns the newest sample within the range of hints for each series that matches
+// any selector, sorted by labels. It omits series whose newest sample is a stale marker. The labels
+// and histograms are valid until querier is closed.
 func (a *API) newest(
 	ctx context.Context, querier storage.Querier, hints *storage.SelectHints, selectors [][]*labels.Matcher,
 ) ([]promql.Sample, error) {
@@ -104,6 +109,7 @@ func (a *API) newest(
 		sets[i] = querier.Select(ctx, true, hints, matchers...)
 	}
 	set := storage.NewMergeSeriesSet(sets, 0, storage.ChainedSeriesMerge)
+
 	var (
 		out []promql.Sample
 		it  chunkenc.Iterator
@@ -127,7 +133,8 @@ func (a *API) newest(
 	return out, set.Err()
 }
 
-// lastSample reads an iterator to its end. It is not ok without a sample and when the last one is a stale marker.
+// lastSample returns the last sample of an iterator. ok is false if there is no sample, or if the
+// last sample is a stale marker.
 func lastSample(it chunkenc.Iterator) (s promql.Sample, ok bool, err error) {
 	for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
 		if typ == chunkenc.ValFloat {
@@ -141,9 +148,12 @@ func lastSample(it chunkenc.Iterator) (s promql.Sample, ok bool, err error) {
 	return s, ok, it.Err()
 }
 
-// exposed groups samples by metric name for the exposition of /federate, in the order of names and within one of labels.
-// Floats are untyped: a label set does not say what they are. A name that has floats and histograms gets a family for
-// each, which Prometheus' parsers take. Histograms with exponential buckets are left out unless native ones can be told.
+// toMetricFamilies groups samples into metric families, sorted by name. Within a family, it keeps
+// the order of samples.
+//
+// Floats are untyped, because labels do not determine a type. A name with both floats and
+// histograms gets one family for each, which the Prometheus parsers accept. Histograms with
+// exponential buckets are omitted unless native is true.
 func exposed(samples []promql.Sample, native bool) []*dto.MetricFamily {
 	type entry struct {
 		name   string
@@ -166,6 +176,7 @@ func exposed(samples []promql.Sample, native bool) []*dto.MetricFamily {
 		}
 		entries = append(entries, entry{name, typ, s})
 	}
+
 	slices.SortStableFunc(entries, func(a, b entry) int {
 		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.typ, b.typ))
 	})
@@ -180,8 +191,8 @@ func exposed(samples []promql.Sample, native bool) []*dto.MetricFamily {
 	return out
 }
 
-// exposedMetric is one line of the exposition. A series without the label instance gets an empty one, so that the
-// Prometheus which scrapes it does not put the name of the server in its place.
+// toMetric converts a sample for the exposition format. It adds an empty instance label if the
+// series has none, so that the scraping Prometheus does not set the label to this server's address.
 func exposedMetric(s *promql.Sample) *dto.Metric {
 	m := &dto.Metric{TimestampMs: new(s.T)}
 	s.Metric.Range(func(l labels.Label) {
@@ -192,12 +203,13 @@ func exposedMetric(s *promql.Sample) *dto.Metric {
 	if !s.Metric.Has(model.InstanceLabel) {
 		m.Label = append(m.Label, &dto.LabelPair{Name: new(model.InstanceLabel), Value: new("")})
 	}
+
 	switch {
 	case s.H == nil:
 		m.Untyped = &dto.Untyped{Value: new(s.F)}
 	case s.H.UsesCustomBuckets():
 		m.Histogram = classicHistogram(s.H)
-	default: // with float counts, whatever was stored
+	default: // Use float counts even if the stored histogram had integer counts.
 		m.Histogram = &dto.Histogram{
 			SampleCountFloat: new(s.H.Count), SampleSum: new(s.H.Sum), Schema: new(s.H.Schema),
 			ZeroThreshold: new(s.H.ZeroThreshold), ZeroCountFloat: new(s.H.ZeroCount),
@@ -216,8 +228,8 @@ func spans(in []histogram.Span) []*dto.BucketSpan {
 	return out
 }
 
-// classicHistogram is a histogram with custom buckets as a classic one, which every format can tell: cumulative counts up
-// to each bound. The bucket up to infinity is the count.
+// classicHistogram converts a histogram with custom buckets to a classic histogram with cumulative
+// counts, which every exposition format supports. The +Inf bucket is implied by the total count.
 func classicHistogram(h *histogram.FloatHistogram) *dto.Histogram {
 	counts := make([]float64, len(h.CustomValues)+1)
 	for it := h.PositiveBucketIterator(); it.Next(); {

@@ -11,20 +11,22 @@ import (
 )
 
 const (
-	// maxFormatOperators is the bound for format_query, whose time grows with the third power.
+	// maxFormatOperators limits the operators for format_query, whose running time is cubic in
+	// their number.
 	maxFormatOperators = 300
-	// maxFormBytes bounds a POST form: what net/http reads of one.
+	// maxFormBytes limits the size of a POST form. It equals the limit of net/http.
 	maxFormBytes = 10 << 20
 )
 
-// bounded refuses a request to a route whose parameters alone would be too costly, or that the engine cannot carry
-// out. The error is the text for the client.
+// parseAndCheckForm parses the form of a request. It returns an error if the parameters are too
+// expensive to parse or are not supported. The error message is meant for the client.
 func bounded(w http.ResponseWriter, r *http.Request, route string) error {
 	if r.Body != nil {
 		r.Body = http.MaxBytesReader(w, r.Body, maxFormBytes)
 	}
-	// Parameters that cannot be read are passed over, except where Prometheus refuses the request: a deletion without its end
-	// would delete more than was asked for.
+
+	// Ignore malformed parameters, except on the routes where Prometheus rejects them. For example,
+	// a deletion that lost its end parameter would delete too much.
 	err := r.ParseForm()
 	if e := r.ParseMultipartForm(maxFormBytes); e != nil && !errors.Is(e, http.ErrNotMultipart) {
 		err = errors.Join(err, e)
@@ -32,12 +34,13 @@ func bounded(w http.ResponseWriter, r *http.Request, route string) error {
 	if err != nil && (slices.Contains([]string{"series", "delete_series", "rules"}, route) || errors.As(err, new(*http.MaxBytesError))) {
 		return fmt.Errorf("read the parameters: %w", err)
 	}
+
 	most := engine.MaxOperators
 	switch route {
 	case "format_query":
 		most = maxFormatOperators
 	case "query_range":
-		// The engine divides by the step in milliseconds.
+		// The Prometheus engine divides by the step in milliseconds.
 		if step, err := strconv.ParseFloat(r.Form.Get("step"), 64); err == nil && step > 0 && step < 0.001 {
 			return fmt.Errorf("invalid parameter \"step\": %g s is less than a millisecond, the finest step", step)
 		}

@@ -26,34 +26,38 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// maxReadRequestBytes bounds a request of remote read when decompressed. Prometheus sends one query of some hundred
-// bytes; a hostile request takes about fifty times its size when decoded.
+// maxReadRequestBytes limits the uncompressed size of a remote read request. Prometheus sends one
+// query of a few hundred bytes. A malicious request can take about 50 times its size in memory when
+// decoded.
 const maxReadRequestBytes = 1 << 20
 
-// remoteRead answers Prometheus' remote read.
+// remoteRead handles the Prometheus remote read protocol.
 //
-// The protocol's messages are Prometheus' own, the handler is not: Prometheus' appends the text of a late error to what
-// it has streamed, which a client can take for the end of a whole answer, and gives all errors the status 500.
+// It does not use the Prometheus handler, for two reasons. That handler appends the text of a late
+// error to the streamed frames, which a client can mistake for the end of a complete response. It
+// also returns status 500 for all errors.
 func (a *API) remoteRead(w http.ResponseWriter, r *http.Request) {
 	out := &readResponse{w: w}
-	defer out.breakOff() // also when something panics
+	defer out.breakOff() // This also runs after a panic.
 	err := a.answerRead(out, r)
 	if err == nil {
 		out.complete = true
 		return
 	}
+
 	kind := a.countError(w.Header(), err)
 	if out.sent == 0 {
 		out.complete = true
 		http.Error(w, err.Error(), kind.HTTPStatus())
 		return
 	}
-	// The client learns only that the answer broke off, so the reason is said here.
+	// The client sees only a truncated response, so log the reason.
 	id, _ := tenant.FromContext(r.Context())
 	a.log.Warn("remote read aborted in mid-response", "tenant", id, "kind", kind.String(), "err", err)
 	panic(http.ErrAbortHandler)
 }
 
+// serveRead decodes and admits a remote read request, and writes the response to out.
 func (a *API) answerRead(out *readResponse, r *http.Request) error {
 	req, err := decodeReadRequest(r.Body)
 	if err != nil {
@@ -66,6 +70,7 @@ func (a *API) answerRead(out *readResponse, r *http.Request) error {
 	if err := engine.CheckReadRegexes(req.Queries); err != nil {
 		return err
 	}
+
 	ctx := r.Context()
 	id, err := tenant.FromContext(ctx)
 	if err != nil {
@@ -79,15 +84,18 @@ func (a *API) answerRead(out *readResponse, r *http.Request) error {
 	ctx, end := a.engine.Activity().Begin(ctx, asked)
 	defer end()
 	out.w = timedWriter{out.w, readcost.Of(ctx)}
+
 	release, err := a.engine.AdmitRemoteRead(ctx, id, mint)
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	state := a.engine.NewQuery(engine.Options{})
 	answer := a.streamChunks
 	if form != prompb.ReadRequest_STREAMED_XOR_CHUNKS {
-		// What one message with all samples is built of counts as the memory of a query: it takes the place of one.
+		// A non-streamed response is built in memory, so it also needs a query slot and its memory
+		// limit.
 		if err := state.Admit(ctx, id); err != nil {
 			return err
 		}
@@ -99,7 +107,7 @@ func (a *API) answerRead(out *readResponse, r *http.Request) error {
 	})
 }
 
-// decodeReadRequest reads a message that is compressed with snappy.
+// decodeReadRequest reads a snappy-compressed remote read request.
 func decodeReadRequest(body io.Reader) (*prompb.ReadRequest, error) {
 	most := snappy.MaxEncodedLen(maxReadRequestBytes)
 	compressed, err := io.ReadAll(io.LimitReader(body, int64(most)+1))
@@ -113,6 +121,7 @@ func decodeReadRequest(body io.Reader) (*prompb.ReadRequest, error) {
 	if size > maxReadRequestBytes || len(compressed) > most {
 		return nil, fmt.Errorf("the request has more than %d bytes", maxReadRequestBytes)
 	}
+
 	raw, err := snappy.Decode(nil, compressed)
 	if err != nil {
 		return nil, err
@@ -124,15 +133,15 @@ func decodeReadRequest(body io.Reader) (*prompb.ReadRequest, error) {
 	return req, nil
 }
 
-// readSelection is what one query of a request selects.
+// readSelection is the time range and the matchers of one query in a remote read request.
 type readSelection struct {
 	mint, maxt int64
 	hints      *storage.SelectHints
 	matchers   []*labels.Matcher
 }
 
-// selectionOf reads a query. Hints narrow its range, as at Prometheus, and never widen it; hints whose times are both
-// zero are those of a client that did not set them.
+// parseSelection converts a remote read query. As in Prometheus, its hints can narrow the time
+// range but not widen it. If both times of the hints are 0, they are treated as unset.
 func selectionOf(query *prompb.Query) (readSelection, error) {
 	matchers, err := remote.FromLabelMatchers(query.Matchers)
 	if err != nil {
@@ -150,14 +159,15 @@ func selectionOf(query *prompb.Query) (readSelection, error) {
 	return s, nil
 }
 
-// sendSamples answers with all samples in one message, which is built in memory. The limit counts over all queries.
+// sendSamples builds one message with the samples of all queries in memory, and sends it. The
+// sample limit applies to all queries together.
 func (a *API) sendSamples(ctx context.Context, state *engine.Query, out *readResponse, queries []*prompb.Query) error {
 	left := a.cfg.RemoteReadSampleLimit
 	if left == 0 {
 		left = math.MaxInt
 	}
 	var body []byte
-	memory := state.NewSampleBudget() // of all queries together
+	memory := state.NewSampleBudget() // shared by all queries
 	for _, query := range queries {
 		message, n, err := a.readSamples(ctx, state, query, left, memory)
 		if err != nil {
@@ -166,6 +176,7 @@ func (a *API) sendSamples(ctx context.Context, state *engine.Query, out *readRes
 		left -= n
 		body = append(body, message...)
 	}
+
 	if snappy.MaxEncodedLen(len(body)) < 0 {
 		return errkind.New(errkind.Invalid, "the answer has %d bytes, more than snappy takes; ask for less, or accept "+
 			"streamed chunks", len(body))
@@ -173,8 +184,10 @@ func (a *API) sendSamples(ctx context.Context, state *engine.Query, out *readRes
 	return out.sendWhole("application/x-protobuf", "snappy", snappy.Encode(nil, body))
 }
 
-// readSamples returns the answer to one query, as a message that joins those of others by appending, and the number of
-// its samples, which is at most left. The message is complete before the querier closes, in whose memory labels may lie.
+// readSamples returns the encoded result of one query and its number of samples, which must not
+// exceed limit. The results of several queries can be concatenated into one ReadResponse. The
+// result is encoded before the querier is closed, because labels may point into the querier's
+// memory.
 func (a *API) readSamples(
 	ctx context.Context, state *engine.Query, query *prompb.Query, left int, memory *engine.SampleBudget,
 ) ([]byte, int, error) {
@@ -182,6 +195,7 @@ func (a *API) readSamples(
 	if err != nil {
 		return nil, 0, err
 	}
+
 	set, deletions := storage.EmptySeriesSet(), false
 	if s.mint <= s.maxt {
 		querier := state.NewQuerier(s.mint, s.maxt)
@@ -189,20 +203,23 @@ func (a *API) readSamples(
 		set = memory.Watch(ctx, querier.Select(ctx, false, s.hints, s.matchers...))
 		deletions = querier.HasDeletions()
 	}
-	result, warnings, err := remote.ToQueryResult(set, max(left, 1)) // to it, 0 is no limit
+
+	result, warnings, err := remote.ToQueryResult(set, max(left, 1)) // ToQueryResult treats 0 as no limit.
 	a.logWarnings(ctx, "read", warnings)
-	var over remote.HTTPError // what Prometheus' codec says to the limit, and to nothing else
+	var over remote.HTTPError // ToQueryResult returns this type only for the sample limit.
 	switch {
 	case errors.As(err, &over):
 		return nil, 0, a.errReadLimit()
 	case err != nil:
 		return nil, 0, err
 	}
+
 	if deletions && !tiered.ListsSeries(s.hints) {
 		result.Timeseries = slices.DeleteFunc(result.Timeseries, func(ts *prompb.TimeSeries) bool {
-			return len(ts.Samples)+len(ts.Histograms) == 0 // all may be deleted
+			return len(ts.Samples)+len(ts.Histograms) == 0 // All samples of the series may be deleted.
 		})
 	}
+
 	n := 0
 	for _, series := range result.Timeseries {
 		n += len(series.Samples) + len(series.Histograms)
@@ -218,7 +235,8 @@ func (a *API) errReadLimit() error {
 	return errkind.New(errkind.Invalid, "exceeded sample limit (%d); ask for less, or accept streamed chunks", a.cfg.RemoteReadSampleLimit)
 }
 
-// streamChunks answers with a frame for each series, in the order of labels, while it reads them.
+// streamChunks streams the series of all queries as frames while it reads them. The series of each
+// query are sorted by labels.
 func (a *API) streamChunks(ctx context.Context, state *engine.Query, out *readResponse, queries []*prompb.Query) error {
 	out.w.Header().Set("Content-Type", "application/x-streamed-protobuf; proto=prometheus.ChunkedReadResponse")
 	frames, pool := remote.NewChunkedWriter(out, out), &sync.Pool{}
@@ -230,6 +248,7 @@ func (a *API) streamChunks(ctx context.Context, state *engine.Query, out *readRe
 	return out.flush()
 }
 
+// streamQuery streams the series of the query with the given index in the request.
 func (a *API) streamQuery(
 	ctx context.Context, state *engine.Query, frames io.Writer, index int64, query *prompb.Query, pool *sync.Pool,
 ) error {
@@ -248,22 +267,23 @@ func (a *API) streamQuery(
 	return err
 }
 
-// readResponse is the body of an answer of remote read. It makes sure that a client sees when the answer broke off: the
-// frames of a stream say nothing of how many follow.
+// readResponse writes the body of a remote read response. It ensures that a client can detect a
+// truncated response, because the streamed format does not announce the number of frames.
 type readResponse struct {
 	w        http.ResponseWriter
-	sent     int64 // bytes of the body
-	complete bool  // nothing is missing, or the answer is an error by its status
+	sent     int64 // bytes of the body written so far
+	complete bool  // true if the body is complete, or the status code reports an error
 }
 
-// Write sends a part of the body.
+// Write implements io.Writer.
 func (r *readResponse) Write(p []byte) (int, error) {
 	n, err := r.w.Write(p)
 	r.sent += int64(n)
 	return n, unsent(err)
 }
 
-// sendWhole sends a body that is complete. A client can count whether all of it has arrived.
+// sendWhole sends a complete body with a Content-Length header, so that the client can detect
+// truncation.
 func (r *readResponse) sendWhole(contentType, encoding string, body []byte) error {
 	header := r.w.Header()
 	header.Set("Content-Type", contentType)
@@ -273,31 +293,34 @@ func (r *readResponse) sendWhole(contentType, encoding string, body []byte) erro
 	return err
 }
 
-// Flush implements http.Flusher for Prometheus' writer of frames, which has no use for an error here.
+// Flush implements http.Flusher for the frame writer of Prometheus, which cannot handle an error.
 func (r *readResponse) Flush() { _ = r.flush() }
 
-// flush sends what the server still holds back. An empty answer is sent by it, too.
+// flush sends any buffered data. It also sends the headers of an empty response.
 func (r *readResponse) flush() error {
 	err := http.NewResponseController(r.w).Flush()
 	if errors.Is(err, http.ErrNotSupported) {
-		return nil // the server sends it when the handler returns
+		return nil // The server sends the data when the handler returns.
 	}
 	return unsent(err)
 }
 
-// cutFrame is the beginning of a frame of two bytes: their number, their checksum, and one of them.
+// truncatedFrame is an incomplete frame. It has the length 2, a checksum, and only one byte of
+// data.
 const cutFrame = "\x02\x00\x00\x00\x00\x00"
 
-// breakOff marks an answer that is not complete, so that no client takes it for whole. The caller breaks the connection
-// as well; but a client or a proxy of HTTP/1.0 takes that for the end, so that the last they get is half a frame.
+// markTruncated appends truncatedFrame to an incomplete streamed response, so that no client
+// mistakes it for a complete one. The caller also aborts the connection, but an HTTP/1.0 client or
+// proxy treats that as the regular end of the body.
 func (r *readResponse) breakOff() {
 	if !r.complete && r.sent > 0 && r.w.Header().Get("Content-Length") == "" {
-		_, _ = r.w.Write([]byte(cutFrame)) // the client may be gone
+		_, _ = r.w.Write([]byte(cutFrame)) // The client may have disconnected.
 		_ = r.flush()
 	}
 }
 
-// unsent gives a failure to send its kind: the client is away, or too slow for the time that a query has.
+// wrapWriteError adds an error kind to a failed write. The kind is Unavailable if the client read
+// too slowly, and Canceled if it disconnected.
 func unsent(err error) error {
 	switch {
 	case err == nil:
@@ -309,7 +332,8 @@ func unsent(err error) error {
 	}
 }
 
-// closeRead closes a querier whose answer is complete or failed already.
+// closeQuerier closes a querier and logs any error. The error cannot affect the response, which is
+// already complete or has failed.
 func (a *API) closeRead(ctx context.Context, querier io.Closer) {
 	if err := querier.Close(); err != nil {
 		id, _ := tenant.FromContext(ctx)
@@ -317,7 +341,7 @@ func (a *API) closeRead(ctx context.Context, querier io.Closer) {
 	}
 }
 
-// logWarnings logs what the answer of a route has no place for.
+// logWarnings logs the warnings of a route whose response format cannot carry them.
 func (a *API) logWarnings(ctx context.Context, route string, warnings annotations.Annotations) {
 	for _, w := range warnings {
 		id, _ := tenant.FromContext(ctx)

@@ -9,16 +9,17 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// errSearchMetadata refuses what Prometheus' API would answer from one cache for all tenants.
+// errSearchMetadata rejects the include_metadata parameter, because Prometheus would serve it from
+// one cache for all tenants.
 var errSearchMetadata = errors.New("invalid parameter \"include_metadata\": types and help texts are at /api/v1/metadata")
 
-// SearchLabelNames returns the names of labels that hints accept.
+// SearchLabelNames implements storage.Searcher. It returns the label names that match hints.
 func (q *lazyQuerier) SearchLabelNames(ctx context.Context, hints *storage.SearchHints, matchers ...*labels.Matcher) storage.SearchResultSet {
 	all, warnings, err := q.LabelNames(ctx, nil, matchers...)
 	return search(hints, all, warnings, err)
 }
 
-// SearchLabelValues returns the values of a label that hints accept.
+// SearchLabelValues implements storage.Searcher. It returns the values of a label that match hints.
 func (q *lazyQuerier) SearchLabelValues(
 	ctx context.Context, name string, hints *storage.SearchHints, matchers ...*labels.Matcher,
 ) storage.SearchResultSet {
@@ -26,7 +27,9 @@ func (q *lazyQuerier) SearchLabelValues(
 	return search(hints, all, warnings, err)
 }
 
-// search chooses among all names or values. The tiers are not told the limit: ingesters would give any so many, and not the first.
+// search applies the search hints to a complete list of label names or values. The limit is not
+// passed to the storage, because ingesters would return an arbitrary subset instead of the first
+// entries.
 func search(hints *storage.SearchHints, all []string, warnings annotations.Annotations, err error) storage.SearchResultSet {
 	if err != nil {
 		return storage.NewSearchResultSetFromSliceAndError(nil, warnings, err)

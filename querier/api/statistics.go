@@ -11,16 +11,19 @@ import (
 	"github.com/duramendb/duramen/querier/activity"
 )
 
-// What the parameter stats can ask for. Prometheus warns of any other value, and takes it for true.
+// These are the valid values of the "stats" parameter. Prometheus treats any other value as "true"
+// and adds a warning.
 const (
 	statsTrue = "true"
 	statsAll  = "all"
-	// statsStorage asks for our part alone, which costs the query nothing: that of Prometheus' engine is right only when the engine
-	// evaluates all of it.
+	// statsStorage requests only the storage statistics, which do not slow the query down. The
+	// statistics of the Prometheus engine require it to evaluate the whole query, without leaves or
+	// the result cache.
 	statsStorage = "storage"
 )
 
-// storageStatistics are what a query has cost, without those of Prometheus.
+// storageStatistics is the response for stats=storage. It has the storage cost of a query and no
+// statistics of the Prometheus engine.
 type storageStatistics struct {
 	Storage activity.Use `json:"storage"`
 }
@@ -28,7 +31,8 @@ type storageStatistics struct {
 // Builtin implements stats.QueryStats.
 func (storageStatistics) Builtin() stats.BuiltinStats { return stats.BuiltinStats{} }
 
-// renderStatistics answers as Prometheus does, but where our part is asked for.
+// renderStatistics returns the statistics for a value of the "stats" parameter. For all values
+// except statsStorage, it uses the Prometheus renderer.
 func renderStatistics(ctx context.Context, s *stats.Statistics, asked string) stats.QueryStats {
 	if asked == statsStorage {
 		return storageStatistics{activity.UseOf(readcost.Of(ctx))}
@@ -36,8 +40,8 @@ func renderStatistics(ctx context.Context, s *stats.Statistics, asked string) st
 	return v1.DefaultStatsRenderer(ctx, s, asked)
 }
 
-// statisticsWarning is Prometheus' about a value of the parameter stats, nil for none. Its API leaves it out where the renderer is not its
-// own.
+// statisticsWarning returns the warning of Prometheus for an invalid value of the "stats"
+// parameter, or nil. The Prometheus API omits this warning if it has a custom statistics renderer.
 func statisticsWarning(asked string) error {
 	switch asked {
 	case "", statsTrue, statsAll, statsStorage:
