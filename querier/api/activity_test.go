@@ -18,5 +18,5 @@ func TestSelectorsOfRemoteReads(t *testing.T) {
 	require.Equal(t, `{a="1",b!="2",c=~"3",d!~"4"} or {a="1"}`, selectors([]*prompb.Query{{Matchers: matchers}, {Matchers: matchers[:1]}}))
 	require.Empty(t, selectors([]*prompb.Query{{Matchers: []*prompb.LabelMatcher{{Type: 9}}}}))
 	long := []*prompb.Query{{Matchers: []*prompb.LabelMatcher{{Type: prompb.LabelMatcher_RE, Name: "a", Value: strings.Repeat("(a|b.)", 1000)}}}}
-	require.Less(t, testing.AllocsPerRun(5, func() { selectors(long) }), 100.0, "it is not compiled")
+	require.Less(t, testing.AllocsPerRun(5, func() { selectors(long) }), 100.0, "the regular expression must not be compiled")
 }

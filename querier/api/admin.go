@@ -44,8 +44,7 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 		return nil, err
 	}
 	if most := a.limits.MaxDeletions(tenantID); most > 0 && len(m.Deletions) >= most {
-		return nil, errkind.New(errkind.Unprocessable, "tenant %s has %d deletions that are not done or younger than %s; the "+
-			"limit max_deletions is %d", tenantID, len(m.Deletions), manifest.RememberDeletions, most)
+		return nil, errkind.New(errkind.Unprocessable, "tenant %s has %d deletions that are pending or younger than %s, and the limit is %d (max_deletions)", tenantID, len(m.Deletions), manifest.RememberDeletions, most)
 	}
 
 	recorded, err := a.deleter.Delete(r.Context(), tenantID, d)
@@ -83,8 +82,7 @@ func (a *API) deletionOf(r *http.Request, now int64) (manifest.Deletion, error) 
 		size += len(s)
 	}
 	if len(selectors) > maxSelectors || size > maxSelectorBytes {
-		return none, errkind.New(errkind.Invalid, "%d match[] parameters of %d bytes; a deletion may have %d of %d bytes: "+
-			"divide it", len(selectors), size, maxSelectors, maxSelectorBytes)
+		return none, errkind.New(errkind.Invalid, "%d match[] parameters with %d bytes exceed the limit of %d parameters and %d bytes per deletion; split the request", len(selectors), size, maxSelectors, maxSelectorBytes)
 	}
 
 	return manifest.Deletion{
@@ -139,7 +137,7 @@ func (a *API) cancelDeletion(r *http.Request, tenantID string) (any, error) {
 	text := r.URL.Path[strings.LastIndexByte(r.URL.Path, '/')+1:]
 	id, err := strconv.ParseUint(text, 10, 64)
 	if err != nil {
-		return nil, errkind.New(errkind.Invalid, "%q is not the number of a deletion", text)
+		return nil, errkind.New(errkind.Invalid, "invalid deletion ID %q: must be a number", text)
 	}
 
 	m, err := a.storage.NewestManifest(r.Context(), tenantID)
@@ -153,7 +151,7 @@ func (a *API) cancelDeletion(r *http.Request, tenantID string) (any, error) {
 	if err := a.deleter.CancelDeletion(r.Context(), tenantID, id); err != nil {
 		return nil, err
 	}
-	a.log.Info("series deletion cancelled", "tenant", tenantID, "deletion", id)
+	a.log.Info("series deletion canceled", "tenant", tenantID, "deletion", id)
 	return nil, nil
 }
 

@@ -26,7 +26,7 @@ var selectingRoutes = map[string]bool{
 func (a *API) admit(r *http.Request, route string) (admitted *http.Request, release func(), err error) {
 	id, err := tenant.FromContext(r.Context())
 	if err != nil || !selectingRoutes[route] {
-		return r, func() {}, nil //nolint:nilerr // the API says what is wrong with a request without a tenant
+		return r, func() {}, nil //nolint:nilerr // The handler reports a missing tenant.
 	}
 
 	ctx, end := a.engine.Activity().Begin(r.Context(), a.asked(r, id, route))

@@ -174,7 +174,8 @@ func (a *API) metricMetadata(r *http.Request, tenantID string) (any, error) {
 	found := map[string][]metadata.Metadata{}
 	for _, m := range told {
 		known, ok := found[m.Family]
-		if !ok && limit >= 0 && len(found) >= limit || perMetric > 0 && len(known) >= perMetric {
+		tooManyMetrics := !ok && limit >= 0 && len(found) >= limit
+		if tooManyMetrics || perMetric > 0 && len(known) >= perMetric {
 			continue
 		}
 		found[m.Family] = append(known, metadata.Metadata{Type: model.MetricType(m.Type), Help: m.Help, Unit: m.Unit})
@@ -278,7 +279,7 @@ func (e exemplarQueryable) ExemplarQuerier(ctx context.Context) (storage.Exempla
 }
 
 type exemplarQuerier struct {
-	ctx      context.Context //nolint:containedctx // of the request, which the interface does not pass on
+	ctx      context.Context //nolint:containedctx // Select has no context parameter.
 	api      *API
 	tenantID string
 }

@@ -49,8 +49,8 @@ var prometheusRoutes = []string{
 // segment.
 var hints = map[string]string{
 	"write": "; remote write is at /api/v1/push",
-	"push":  "; remote write is at /api/v1/push, the Prometheus API at /prometheus",
-	"otlp":  "; OTLP is not taken yet, remote write is at /api/v1/push",
+	"push":  "; remote write is at /api/v1/push, and the Prometheus API is at /prometheus",
+	"otlp":  "; OTLP is not supported yet, and remote write is at /api/v1/push",
 }
 
 // noOrigin is a CORS pattern that allows no origin.

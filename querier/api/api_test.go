@@ -33,7 +33,7 @@ func TestASlowQueryLeavesItsConnectionToOthers(t *testing.T) {
 		lift := boundConnection(w, r, time.Millisecond)
 		select {
 		case <-r.Context().Done():
-			t.Error("the request is canceled")
+			t.Error("the request was canceled")
 		case <-time.After(50 * time.Millisecond):
 		}
 		lift()

@@ -35,9 +35,9 @@ func (a *API) cardinality(r *http.Request, tenantID string, names []string) (fou
 	switch method := cmp.Or(r.FormValue("count_method"), "inmemory"); {
 	case err != nil:
 	case limit < 0 || limit > maxCardinalityLimit:
-		err = errkind.New(errkind.Invalid, "limit must be 0 to %d", maxCardinalityLimit)
+		err = errkind.New(errkind.Invalid, "limit must be between 0 and %d", maxCardinalityLimit)
 	case method != "inmemory":
-		err = errkind.New(errkind.Invalid, "count_method %q is not known here; use inmemory", method)
+		err = errkind.New(errkind.Invalid, "count_method %q is not supported; use inmemory", method)
 	}
 	if err != nil {
 		return found, 0, err
@@ -105,7 +105,7 @@ type labelSeries struct {
 func (a *API) labelValuesCardinality(r *http.Request, tenantID string) (any, error) {
 	names := r.Form["label_names[]"]
 	if len(names) == 0 || slices.Contains(names, "") {
-		return nil, errkind.New(errkind.Invalid, "label_names[] must name a label; it may be given more than once")
+		return nil, errkind.New(errkind.Invalid, "label_names[] must name a label; repeat the parameter for several labels")
 	}
 	found, limit, err := a.cardinality(r, tenantID, names)
 	if err != nil {

@@ -17,16 +17,15 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		requests: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_querier_requests_in_flight",
-			Help: "Requests to the Prometheus API that are being answered. A rise means slow queries or " +
-				"many clients.",
+			Help: "Number of Prometheus API requests that are currently being served.",
 		}),
 		seconds: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "duramen_querier_request_seconds", Buckets: buckets,
-			Help: "Time to answer a request. A rise means larger queries, a slow bucket or a machine at its limit.",
+			Help: "Duration of Prometheus API requests in seconds, by route.",
 		}, []string{"route"}),
 		errors: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_errors_total",
-			Help: "Requests answered with an error, by kind. Corrupt and internal ones need someone to look.",
+			Help: "Total number of Prometheus API requests that failed, by error kind. The kinds corrupt and internal need investigation.",
 		}, []string{"kind"}),
 	}
 }

@@ -32,7 +32,7 @@ func bounded(w http.ResponseWriter, r *http.Request, route string) error {
 		err = errors.Join(err, e)
 	}
 	if err != nil && (slices.Contains([]string{"series", "delete_series", "rules"}, route) || errors.As(err, new(*http.MaxBytesError))) {
-		return fmt.Errorf("read the parameters: %w", err)
+		return fmt.Errorf("parse request parameters: %w", err)
 	}
 
 	most := engine.MaxOperators
@@ -42,7 +42,7 @@ func bounded(w http.ResponseWriter, r *http.Request, route string) error {
 	case "query_range":
 		// The Prometheus engine divides by the step in milliseconds.
 		if step, err := strconv.ParseFloat(r.Form.Get("step"), 64); err == nil && step > 0 && step < 0.001 {
-			return fmt.Errorf("invalid parameter \"step\": %g s is less than a millisecond, the finest step", step)
+			return fmt.Errorf(`invalid parameter "step": %g s is less than the minimum of 1 ms`, step)
 		}
 	case "metric_names":
 		if with, err := strconv.ParseBool(r.Form.Get("include_metadata")); err == nil && with {

@@ -24,7 +24,7 @@ func TestParametersThatCannotBeReadArePassedOverExceptForDeletions(t *testing.T)
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 		err := bounded(httptest.NewRecorder(), r, tc.route)
 		if tc.refused {
-			require.ErrorContains(t, err, "read the parameters", tc.query+tc.body[:min(len(tc.body), 50)])
+			require.ErrorContains(t, err, "parse request parameters", tc.query+tc.body[:min(len(tc.body), 50)])
 			continue
 		}
 		require.NoError(t, err)

@@ -112,14 +112,14 @@ func decodeReadRequest(body io.Reader) (*prompb.ReadRequest, error) {
 	most := snappy.MaxEncodedLen(maxReadRequestBytes)
 	compressed, err := io.ReadAll(io.LimitReader(body, int64(most)+1))
 	if err != nil {
-		return nil, fmt.Errorf("read the request: %w", err)
+		return nil, fmt.Errorf("read request body: %w", err)
 	}
 	size, err := snappy.DecodedLen(compressed)
 	if err != nil {
 		return nil, err
 	}
 	if size > maxReadRequestBytes || len(compressed) > most {
-		return nil, fmt.Errorf("the request has more than %d bytes", maxReadRequestBytes)
+		return nil, fmt.Errorf("the request exceeds the limit of %d bytes", maxReadRequestBytes)
 	}
 
 	raw, err := snappy.Decode(nil, compressed)
@@ -178,8 +178,7 @@ func (a *API) sendSamples(ctx context.Context, state *engine.Query, out *readRes
 	}
 
 	if snappy.MaxEncodedLen(len(body)) < 0 {
-		return errkind.New(errkind.Invalid, "the answer has %d bytes, more than snappy takes; ask for less, or accept "+
-			"streamed chunks", len(body))
+		return errkind.New(errkind.Invalid, "the response has %d bytes, which exceeds the maximum size for snappy; request less data or use streamed chunks", len(body))
 	}
 	return out.sendWhole("application/x-protobuf", "snappy", snappy.Encode(nil, body))
 }
@@ -232,7 +231,7 @@ func (a *API) readSamples(
 }
 
 func (a *API) errReadLimit() error {
-	return errkind.New(errkind.Invalid, "exceeded sample limit (%d); ask for less, or accept streamed chunks", a.cfg.RemoteReadSampleLimit)
+	return errkind.New(errkind.Invalid, "exceeded sample limit (%d); request less data or use streamed chunks", a.cfg.RemoteReadSampleLimit)
 }
 
 // streamChunks streams the series of all queries as frames while it reads them. The series of each
@@ -328,7 +327,7 @@ func unsent(err error) error {
 	case errors.Is(err, os.ErrDeadlineExceeded):
 		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("the client reads too slowly: %w", err))
 	default:
-		return errkind.Wrap(errkind.Canceled, fmt.Errorf("the client is away: %w", err))
+		return errkind.Wrap(errkind.Canceled, fmt.Errorf("the client disconnected: %w", err))
 	}
 }
 
@@ -337,7 +336,7 @@ func unsent(err error) error {
 func (a *API) closeRead(ctx context.Context, querier io.Closer) {
 	if err := querier.Close(); err != nil {
 		id, _ := tenant.FromContext(ctx)
-		a.log.Warn("querier did not close", "tenant", id, "err", err)
+		a.log.Warn("querier close failed", "tenant", id, "err", err)
 	}
 }
 
@@ -345,6 +344,6 @@ func (a *API) closeRead(ctx context.Context, querier io.Closer) {
 func (a *API) logWarnings(ctx context.Context, route string, warnings annotations.Annotations) {
 	for _, w := range warnings {
 		id, _ := tenant.FromContext(ctx)
-		a.log.Warn("query has a warning", "tenant", id, "route", route, "warning", w)
+		a.log.Warn("query returned a warning", "tenant", id, "route", route, "warning", w)
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 // errSearchMetadata rejects the include_metadata parameter, because Prometheus would serve it from
 // one cache for all tenants.
-var errSearchMetadata = errors.New("invalid parameter \"include_metadata\": types and help texts are at /api/v1/metadata")
+var errSearchMetadata = errors.New(`invalid parameter "include_metadata": not supported; use /api/v1/metadata for types and help texts`)
 
 // SearchLabelNames implements storage.Searcher. It returns the label names that match hints.
 func (q *lazyQuerier) SearchLabelNames(ctx context.Context, hints *storage.SearchHints, matchers ...*labels.Matcher) storage.SearchResultSet {
