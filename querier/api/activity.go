@@ -21,11 +21,11 @@ import (
 // progress.
 const queryIDHeader = "X-Duramen-Query"
 
-var queryID = regexp.MustCompile(`^[0-9a-f-]{16,64}$`)
+var queryIDPattern = regexp.MustCompile(`^[0-9a-f-]{16,64}$`)
 
 // describeRequest returns the description of a request for the activity tracker. The form of r must
 // have been parsed. Invalid times are ignored here, because the handler of the route rejects them.
-func (a *API) asked(r *http.Request, tenantID, route string) activity.Request {
+func (a *API) describeRequest(r *http.Request, tenantID, route string) activity.Request {
 	out := activity.Request{
 		Tenant: tenantID, Kind: route,
 		Query: cmp.Or(r.Form.Get("query"), strings.Join(r.Form["match[]"], " or "), r.Form.Get("selector")),
@@ -33,17 +33,17 @@ func (a *API) asked(r *http.Request, tenantID, route string) activity.Request {
 			Dashboard: r.Header.Get("X-Dashboard-Uid"), Panel: r.Header.Get("X-Panel-Id"), UserAgent: r.UserAgent(),
 		},
 	}
-	if id := r.Header.Get(queryIDHeader); queryID.MatchString(id) {
+	if id := r.Header.Get(queryIDHeader); queryIDPattern.MatchString(id) {
 		out.ID = id
 	}
 
 	now := a.now().UnixMilli()
 	if route == "query" {
-		out.End = timeOf(r.Form.Get("time"), now)
+		out.End = parseMillis(r.Form.Get("time"), now)
 		out.Start = out.End
 		return out
 	}
-	out.Start, out.End = timeOf(r.Form.Get("start"), 0), timeOf(r.Form.Get("end"), now)
+	out.Start, out.End = parseMillis(r.Form.Get("start"), 0), parseMillis(r.Form.Get("end"), now)
 	if step := r.Form.Get("step"); step != "" {
 		if seconds, err := strconv.ParseFloat(step, 64); err == nil {
 			out.Step = int64(seconds * 1000)
@@ -56,7 +56,7 @@ func (a *API) asked(r *http.Request, tenantID, route string) activity.Request {
 
 // formatSelectors formats the queries of a remote read as PromQL selectors. It does not compile
 // their regular expressions, because that can take seconds.
-func selectors(queries []*prompb.Query) string {
+func formatSelectors(queries []*prompb.Query) string {
 	all := make([]string, len(queries))
 	for i, query := range queries {
 		matchers := make([]*labels.Matcher, len(query.Matchers))
@@ -74,14 +74,14 @@ func selectors(queries []*prompb.Query) string {
 
 // parseMillis parses Unix seconds or an RFC 3339 time, and returns milliseconds since the Unix
 // epoch. It returns fallback if text is empty or invalid.
-func timeOf(text string, absent int64) int64 {
+func parseMillis(text string, fallback int64) int64 {
 	if seconds, err := strconv.ParseFloat(text, 64); err == nil {
 		return int64(seconds * 1000)
 	}
 	if t, err := time.Parse(time.RFC3339Nano, text); err == nil {
 		return t.UnixMilli()
 	}
-	return absent
+	return fallback
 }
 
 // timedWriter adds the time spent writing the response to the cost of the query.

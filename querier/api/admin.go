@@ -30,7 +30,7 @@ const deletionPath = "admin/tsdb/deletions/"
 // the compactor removes them from blocks later.
 func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 	now := a.now().UnixMilli()
-	d, err := a.deletionOf(r, now)
+	d, err := a.parseDeletion(r, now)
 	if err != nil || d.MinTime > d.MaxTime {
 		return nil, err // A range that lies entirely in the future deletes nothing.
 	}
@@ -43,8 +43,8 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if most := a.limits.MaxDeletions(tenantID); most > 0 && len(m.Deletions) >= most {
-		return nil, errkind.New(errkind.Unprocessable, "tenant %s has %d deletions that are pending or younger than %s, and the limit is %d (max_deletions)", tenantID, len(m.Deletions), manifest.RememberDeletions, most)
+	if limit := a.limits.MaxDeletions(tenantID); limit > 0 && len(m.Deletions) >= limit {
+		return nil, errkind.New(errkind.Unprocessable, "tenant %s has %d deletions that are pending or younger than %s, and the limit is %d (max_deletions)", tenantID, len(m.Deletions), manifest.RememberDeletions, limit)
 	}
 
 	recorded, err := a.deleter.Delete(r.Context(), tenantID, d)
@@ -58,7 +58,7 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 
 // parseDeletion parses the parameters of a delete_series request. It limits the end of the range to
 // now. Its errors use the same messages as Prometheus.
-func (a *API) deletionOf(r *http.Request, now int64) (manifest.Deletion, error) {
+func (a *API) parseDeletion(r *http.Request, now int64) (manifest.Deletion, error) {
 	var none manifest.Deletion
 	selectors := r.Form["match[]"]
 	if len(selectors) == 0 {
@@ -161,9 +161,9 @@ func invalidParameter(name string, err error) error {
 
 // parseTime parses Unix seconds or an RFC 3339 time, as the Prometheus API does. It returns
 // fallback if text is empty.
-func parseTime(text string, absent time.Time) (t time.Time, ok bool) {
+func parseTime(text string, fallback time.Time) (t time.Time, ok bool) {
 	if text == "" {
-		return absent, true
+		return fallback, true
 	}
 	if seconds, err := strconv.ParseFloat(text, 64); err == nil {
 		ms := math.Round(seconds * 1000)

@@ -29,9 +29,9 @@ func (a *API) admit(r *http.Request, route string) (admitted *http.Request, rele
 		return r, func() {}, nil //nolint:nilerr // The handler reports a missing tenant.
 	}
 
-	ctx, end := a.engine.Activity().Begin(r.Context(), a.asked(r, id, route))
+	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, id, route))
 	wait := ctx
-	if timeout, ok := timeoutOf(r); ok {
+	if timeout, ok := timeoutParam(r); ok {
 		var cancel context.CancelFunc
 		wait, cancel = context.WithTimeout(wait, timeout)
 		defer cancel()

@@ -30,7 +30,7 @@ import (
 
 // endpointFunc returns the "data" field of the response to a tenant's request. If data is nil, the
 // response is 204 No Content.
-type answer func(r *http.Request, tenantID string) (data any, err error)
+type endpointFunc func(r *http.Request, tenantID string) (data any, err error)
 
 // unwrapped marks data that is sent without the {"status", "data"} envelope, as in the Mimir
 // endpoints that Prometheus lacks.
@@ -49,12 +49,12 @@ func targets(r *http.Request, _ string) (any, error) {
 // The Prometheus handlers for these routes are not aware of tenants, because they use one TSDB and
 // the server's own targets and rules. The HTTP server, not this package, restricts access to the
 // admin API.
-func (a *API) answers() map[string]map[string]answer {
-	get := func(f answer) map[string]answer { return map[string]answer{http.MethodGet: f} }
-	fixed := func(data string) map[string]answer {
+func (a *API) endpoints() map[string]map[string]endpointFunc {
+	get := func(f endpointFunc) map[string]endpointFunc { return map[string]endpointFunc{http.MethodGet: f} }
+	fixed := func(data string) map[string]endpointFunc {
 		return get(func(*http.Request, string) (any, error) { return json.RawMessage(data), nil })
 	}
-	answers := map[string]map[string]answer{
+	endpoints := map[string]map[string]endpointFunc{
 		"metadata":                 get(a.metricMetadata),
 		"status/tsdb":              get(a.tsdbStatus),
 		"cardinality/label_names":  {http.MethodGet: a.labelNamesCardinality, http.MethodPost: a.labelNamesCardinality},
@@ -77,13 +77,13 @@ func (a *API) answers() map[string]map[string]answer {
 		deletionPath + "*":            {http.MethodDelete: a.cancelDeletion, http.MethodPost: a.cancelDeletion},
 		"status/buildinfo":            get(a.buildInfo),
 	}
-	for path, ask := range a.cfg.Rules {
-		answers[path] = get(func(r *http.Request, tenantID string) (any, error) {
-			response, err := ask(r, tenantID)
+	for path, handle := range a.cfg.Rules {
+		endpoints[path] = get(func(r *http.Request, tenantID string) (any, error) {
+			response, err := handle(r, tenantID)
 			return unwrapped{response}, err
 		})
 	}
-	return answers
+	return endpoints
 }
 
 // buildInfo handles status/buildinfo. If rules can be edited, it adds the feature flag that Mimir
@@ -101,11 +101,11 @@ func (a *API) buildInfo(*http.Request, string) (any, error) {
 
 // serveEndpoint returns the handler for one route. Like the Prometheus handlers, it sets CORS
 // headers, compresses the response and uses the standard JSON envelope.
-func (a *API) respond(methods map[string]answer) http.Handler {
+func (a *API) serveEndpoint(methods map[string]endpointFunc) http.Handler {
 	return httputil.CompressionHandler{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		httputil.SetCORS(w, a.cfg.CORSOrigin, r)
-		get := methods[r.Method]
-		if get == nil {
+		endpoint := methods[r.Method]
+		if endpoint == nil {
 			w.Header().Set("Allow", strings.Join(slices.Sorted(maps.Keys(methods)), ", "))
 			http.Error(w, http.StatusText(http.StatusMethodNotAllowed), http.StatusMethodNotAllowed)
 			return
@@ -114,7 +114,7 @@ func (a *API) respond(methods map[string]answer) http.Handler {
 		id, err := tenant.FromContext(r.Context())
 		var data any
 		if err == nil {
-			data, err = get(r, id)
+			data, err = endpoint(r, id)
 		}
 		if err == nil && data == nil {
 			w.WriteHeader(http.StatusNoContent)
@@ -141,10 +141,10 @@ func (a *API) respond(methods map[string]answer) http.Handler {
 }
 
 // intParam returns the integer parameter name, or fallback if the parameter is absent.
-func number(r *http.Request, name string, absent int) (int, error) {
+func intParam(r *http.Request, name string, fallback int) (int, error) {
 	text := r.FormValue(name)
 	if text == "" {
-		return absent, nil
+		return fallback, nil
 	}
 	n, err := strconv.Atoi(text)
 	if err != nil {
@@ -157,22 +157,22 @@ func number(r *http.Request, name string, absent int) (int, error) {
 // metrics that sort first, and the most recently received metadata of each metric. Prometheus
 // truncates at random.
 func (a *API) metricMetadata(r *http.Request, tenantID string) (any, error) {
-	limit, err := number(r, "limit", -1)
+	limit, err := intParam(r, "limit", -1)
 	if err != nil {
 		return nil, err
 	}
-	perMetric, err := number(r, "limit_per_metric", -1)
+	perMetric, err := intParam(r, "limit_per_metric", -1)
 	if err != nil {
 		return nil, err
 	}
 
-	told, err := a.extras.Metadata(r.Context(), tenantID, r.FormValue("metric"))
+	all, err := a.extras.Metadata(r.Context(), tenantID, r.FormValue("metric"))
 	if err != nil {
 		return nil, err
 	}
 
 	found := map[string][]metadata.Metadata{}
-	for _, m := range told {
+	for _, m := range all {
 		known, ok := found[m.Family]
 		tooManyMetrics := !ok && limit >= 0 && len(found) >= limit
 		if tooManyMetrics || perMetric > 0 && len(known) >= perMetric {
@@ -189,7 +189,7 @@ const defaultTSDBLimit, maxTSDBLimit = 10, 10_000
 
 // tsdbStatus handles status/tsdb. It returns cardinality statistics of the tenant's active series.
 func (a *API) tsdbStatus(r *http.Request, tenantID string) (any, error) {
-	limit, err := number(r, "limit", defaultTSDBLimit)
+	limit, err := intParam(r, "limit", defaultTSDBLimit)
 	switch {
 	case err != nil || limit < 1:
 		return nil, errkind.New(errkind.Invalid, "limit must be a positive number")
@@ -220,10 +220,10 @@ func (a *API) tsdbStatus(r *http.Request, tenantID string) (any, error) {
 
 // unlimitedRetention is reported if a tenant has no retention period. Clients assume 15 days if the
 // value is missing, and cannot parse 0.
-const forEver = 100 * 365 * 24 * time.Hour
+const unlimitedRetention = 100 * 365 * 24 * time.Hour
 
 func (a *API) retention(tenantID string) string {
-	return duration.Text(cmp.Or(a.limits.RetentionPeriod(tenantID), forEver))
+	return duration.Text(cmp.Or(a.limits.RetentionPeriod(tenantID), unlimitedRetention))
 }
 
 // flags handles status/flags. It reports only the retention period, which is the only Prometheus
@@ -290,18 +290,18 @@ func (e exemplarQuerier) Select(mint, maxt int64, matchers ...[]*labels.Matcher)
 	if mint = max(mint, e.api.storage.RetentionStart(e.tenantID)); mint > maxt {
 		return []exemplar.QueryResult{}, nil
 	}
-	hidden, err := e.api.storage.Deletions(e.ctx, e.tenantID, mint, maxt)
+	deletions, err := e.api.storage.Deletions(e.ctx, e.tenantID, mint, maxt)
 	if err != nil {
 		return nil, err
 	}
 	found, err := e.api.extras.Exemplars(e.ctx, e.tenantID, mint, maxt, matchers...)
-	if err != nil || hidden.Empty() {
+	if err != nil || deletions.Empty() {
 		return found, err
 	}
 
 	shown := make([]exemplar.QueryResult, 0, len(found))
 	for _, series := range found {
-		gaps := hidden.Intervals(series.SeriesLabels)
+		gaps := deletions.Intervals(series.SeriesLabels)
 		series.Exemplars = slices.DeleteFunc(slices.Clone(series.Exemplars), func(x exemplar.Exemplar) bool {
 			return tombstones.Interval{Mint: x.Ts, Maxt: x.Ts}.IsSubrange(gaps)
 		})

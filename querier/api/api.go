@@ -47,7 +47,7 @@ var prometheusRoutes = []string{
 
 // notFoundHints are appended to the 404 message for common wrong paths. The key is the first path
 // segment.
-var hints = map[string]string{
+var notFoundHints = map[string]string{
 	"write": "; remote write is at /api/v1/push",
 	"push":  "; remote write is at /api/v1/push, and the Prometheus API is at /prometheus",
 	"otlp":  "; OTLP is not supported yet, and remote write is at /api/v1/push",
@@ -146,27 +146,27 @@ func (a *API) Handler(prefix string) http.Handler {
 	// construction, which would delay startup.
 	router := sync.OnceValue(func() *route.Router {
 		r := route.New().WithPrefix(base)
-		a.api().Register(r)
+		a.newPrometheusAPI().Register(r)
 		return r
 	})
-	answers := a.answers()
+	endpoints := a.endpoints()
 
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// Use the escaped path, as the server's router does when it checks access to a route.
 		// Otherwise admin%2Ftsdb would bypass the check for admin/tsdb.
 		path, under := strings.CutPrefix(r.URL.EscapedPath(), base+"/")
-		pattern, name := routeOf(path)
-		methods := answers[pattern]
+		pattern, name := matchRoute(path)
+		methods := endpoints[pattern]
 		if !under || methods == nil && !slices.Contains(prometheusRoutes, pattern) {
 			first, _, _ := strings.Cut(path, "/")
-			writeError(w, http.StatusNotFound, "not_found", "no such endpoint: "+r.URL.Path+hints[first])
+			writeError(w, http.StatusNotFound, "not_found", "no such endpoint: "+r.URL.Path+notFoundHints[first])
 			return
 		}
 
 		if span := tracing.Current(r.Context()); span.Recording() {
 			span.Rename(r.Method + " " + base + "/" + name)
 		}
-		r, done := a.accept(w, r, name)
+		r, done := a.beginRequest(w, r, name)
 		defer done()
 		w = retryAfterWriter{w, r, time.Now()}
 
@@ -174,12 +174,12 @@ func (a *API) Handler(prefix string) http.Handler {
 			a.remoteRead(w, r)
 			return
 		}
-		if err := bounded(w, r, name); err != nil {
+		if err := parseAndCheckForm(w, r, name); err != nil {
 			writeError(w, http.StatusBadRequest, "bad_data", err.Error())
 			return
 		}
 		if methods != nil && r.Method != http.MethodOptions {
-			a.respond(methods).ServeHTTP(w, r)
+			a.serveEndpoint(methods).ServeHTTP(w, r)
 			return
 		}
 
@@ -196,15 +196,15 @@ func (a *API) Handler(prefix string) http.Handler {
 
 // beginRequest updates the request metrics and applies the query timeout to a request. The caller
 // must call done when the request ends.
-func (a *API) accept(w http.ResponseWriter, r *http.Request, route string) (bounded *http.Request, done func()) {
+func (a *API) beginRequest(w http.ResponseWriter, r *http.Request, route string) (withTimeout *http.Request, done func()) {
 	start := time.Now()
 	a.metrics.requests.Inc()
-	lift := boundConnection(w, r, 2*a.cfg.Timeout) // Allow one timeout to compute the response and one to send it.
+	clearDeadline := setConnDeadline(w, r, 2*a.cfg.Timeout) // Allow one timeout to compute the response and one to send it.
 	// The timeout of the Prometheus engine does not cover the wait for a concurrency slot.
 	ctx, cancel := context.WithTimeout(r.Context(), a.cfg.Timeout)
 	return r.WithContext(ctx), func() {
 		cancel()
-		lift()
+		clearDeadline()
 		a.metrics.requests.Dec()
 		a.metrics.seconds.WithLabelValues(route).Observe(time.Since(start).Seconds())
 	}
@@ -213,7 +213,7 @@ func (a *API) accept(w http.ResponseWriter, r *http.Request, route string) (boun
 // setConnDeadline limits how long a client may take to send its request and to read the response. A
 // stalled request could otherwise block head compaction and block deletion in ingesters. The
 // returned function clears the deadline for the next request on the connection.
-func boundConnection(w http.ResponseWriter, r *http.Request, after time.Duration) (lift func()) {
+func setConnDeadline(w http.ResponseWriter, r *http.Request, after time.Duration) (clearDeadline func()) {
 	controller, end := http.NewResponseController(w), time.Now().Add(after)
 	// Ignore errors, because only test writers lack deadline support. The server clears the read
 	// deadline after the body has been read. Without a body, the deadline would expire while the
@@ -227,12 +227,12 @@ func boundConnection(w http.ResponseWriter, r *http.Request, after time.Duration
 
 // matchRoute returns the route pattern of a path under /api/v1/, and the route's name in metrics.
 // The name is derived from the last fixed segment.
-func routeOf(path string) (pattern, name string) {
-	one := func(segment string, ok bool) bool { return ok && segment != "" && !strings.Contains(segment, "/") }
-	if value, ok := strings.CutPrefix(path, "label/"); one(strings.CutSuffix(value, "/values")) && ok {
+func matchRoute(path string) (pattern, name string) {
+	isSegment := func(segment string, ok bool) bool { return ok && segment != "" && !strings.Contains(segment, "/") }
+	if value, ok := strings.CutPrefix(path, "label/"); isSegment(strings.CutSuffix(value, "/values")) && ok {
 		return "label/*/values", "label_values"
 	}
-	if one(strings.CutPrefix(path, deletionPath)) {
+	if isSegment(strings.CutPrefix(path, deletionPath)) {
 		return deletionPath + "*", "deletions"
 	}
 	return path, path[strings.LastIndexByte(path, '/')+1:]
@@ -240,7 +240,7 @@ func routeOf(path string) (pattern, name string) {
 
 // newPrometheusAPI returns the Prometheus API on top of the engine. The nil arguments are used only
 // by routes that Handler never passes to it.
-func (a *API) api() *v1.API {
+func (a *API) newPrometheusAPI() *v1.API {
 	api := v1.NewAPI(
 		adapter{a.engine}, adapter{a.engine},
 		nil, nil, // appenders
@@ -287,7 +287,7 @@ func (a *API) api() *v1.API {
 func overrideStatus[N ~int](m *metrics, _ N) func(N, error) (code int, override bool) {
 	return func(num N, err error) (int, bool) {
 		err = engine.Cause(err)
-		kind, ours := errkind.Of(err), true
+		kind, override := errkind.Of(err), true
 		switch {
 		case errors.As(err, new(*errkind.Error)):
 		case int(num) == int(v1.ErrorBadData) && errors.As(err, new(promql.ErrQueryTimeout)):
@@ -300,10 +300,10 @@ func overrideStatus[N ~int](m *metrics, _ N) func(N, error) (code int, override 
 			// Prometheus has no timeout for labels and series. The timeout of this package
 			// indicates a temporary overload.
 		default:
-			kind, ours = prometheusKinds[int(num)], false
+			kind, override = prometheusKinds[int(num)], false
 		}
 		m.errors.WithLabelValues(kind.String()).Inc()
-		return kind.HTTPStatus(), ours
+		return kind.HTTPStatus(), override
 	}
 }
 
@@ -377,7 +377,7 @@ func (w retryAfterWriter) WriteHeader(status int) {
 	case errkind.Limited.HTTPStatus():
 		wait = retryLimited
 	case errkind.Unavailable.HTTPStatus():
-		if timeout, ok := timeoutOf(w.r); w.r.Context().Err() == nil && !(ok && timeout <= time.Since(w.began)) {
+		if timeout, ok := timeoutParam(w.r); w.r.Context().Err() == nil && !(ok && timeout <= time.Since(w.began)) {
 			wait = retryUnavailable
 		}
 	}
@@ -396,7 +396,7 @@ func (w retryAfterWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter
 
 // timeoutParam returns the "timeout" parameter of a query. ok is false if the parameter is absent
 // or invalid.
-func timeoutOf(r *http.Request) (timeout time.Duration, ok bool) {
+func timeoutParam(r *http.Request) (timeout time.Duration, ok bool) {
 	text := r.Form.Get("timeout")
 	if seconds, err := strconv.ParseFloat(text, 64); err == nil {
 		if !(seconds > 0) { // This is also true for NaN.

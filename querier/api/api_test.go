@@ -28,15 +28,15 @@ import (
 
 // A proxy reuses a connection for the requests of other tenants. The deadline of a slow query must
 // not cancel them.
-func TestASlowQueryLeavesItsConnectionToOthers(t *testing.T) {
+func TestConnDeadlineDoesNotCancelLaterRequests(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		lift := boundConnection(w, r, time.Millisecond)
+		clearDeadline := setConnDeadline(w, r, time.Millisecond)
 		select {
 		case <-r.Context().Done():
 			t.Error("the request was canceled")
 		case <-time.After(50 * time.Millisecond):
 		}
-		lift()
+		clearDeadline()
 	}))
 	defer server.Close()
 	for range 2 {
@@ -47,7 +47,7 @@ func TestASlowQueryLeavesItsConnectionToOthers(t *testing.T) {
 }
 
 // upstreamRoutes lists all routes of the Prometheus API in v0.315, by method.
-var registered = map[string][]string{
+var upstreamRoutes = map[string][]string{
 	http.MethodGet: {
 		"query", "query_range", "query_exemplars", "format_query", "parse_query", "labels", "label/x/values", "series",
 		"scrape_pools", "scrape_pools/config", "targets", "targets/metadata", "targets/relabel_steps", "alertmanagers",
@@ -65,22 +65,22 @@ var registered = map[string][]string{
 	http.MethodDelete:  {"series", "query"},
 }
 
-func TestNoRouteOfPrometheusPanics(t *testing.T) {
+func TestAllPrometheusRoutesAreHandled(t *testing.T) {
 	q := newEmptyAPI(t)
 	h := q.Handler("/prometheus")
 	params := querytest.Form("query=up", "match[]=up", "scrapePool=x", "labels={}", "limit=1", "state=any")
-	for method, paths := range registered {
+	for method, paths := range upstreamRoutes {
 		for _, p := range paths {
 			for _, f := range []url.Values{nil, params} {
 				w := querytest.Do(t, h, method, p, f)
-				pattern, _ := routeOf(p)
-				known := q.answers()[pattern] != nil || slices.Contains(prometheusRoutes, pattern)
+				pattern, _ := matchRoute(p)
+				known := q.endpoints()[pattern] != nil || slices.Contains(prometheusRoutes, pattern)
 				first, _, _ := strings.Cut(p, "/")
 				switch {
 				case !known:
 					require.Equal(t, http.StatusNotFound, w.Code, "%s %s", method, p)
 					require.JSONEq(t, fmt.Sprintf(
-						`{"status":"error","errorType":"not_found","error":"no such endpoint: /prometheus/api/v1/%s"}`, p+hints[first]),
+						`{"status":"error","errorType":"not_found","error":"no such endpoint: /prometheus/api/v1/%s"}`, p+notFoundHints[first]),
 						w.Body.String())
 				case method == http.MethodDelete:
 					require.Equal(t, http.StatusMethodNotAllowed, w.Code)

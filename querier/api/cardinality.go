@@ -25,7 +25,7 @@ const maxValuesPerLabel = 100_000
 // receive samples would require reading every series, so that method is rejected instead of
 // approximated.
 func (a *API) cardinality(r *http.Request, tenantID string, names []string) (found ingesterapi.Cardinality, limit int, err error) {
-	limit, err = number(r, "limit", defaultCardinalityLimit)
+	limit, err = intParam(r, "limit", defaultCardinalityLimit)
 	var matchers []*labels.Matcher
 	if selector := r.FormValue("selector"); err == nil && selector != "" {
 		if matchers, err = a.parser.ParseMetricSelector(selector); err != nil {
@@ -43,7 +43,7 @@ func (a *API) cardinality(r *http.Request, tenantID string, names []string) (fou
 		return found, 0, err
 	}
 
-	ctx, end := a.engine.Activity().Begin(r.Context(), a.asked(r, tenantID, "cardinality"))
+	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, tenantID, "cardinality"))
 	defer end()
 	query := a.engine.NewQuery(engine.Options{})
 	if err := query.Admit(ctx, tenantID); err != nil {
@@ -73,19 +73,19 @@ func (a *API) labelNamesCardinality(r *http.Request, tenantID string) (any, erro
 		return nil, err
 	}
 
-	answer := struct {
+	response := struct {
 		Total uint64       `json:"label_values_count_total"`
 		Names int          `json:"label_names_count"`
 		List  []labelCount `json:"cardinality"`
 	}{Names: len(found.Labels), List: []labelCount{}}
 	for _, l := range found.Labels {
-		answer.Total += l.ValueCount
-		answer.List = append(answer.List, labelCountOf(&l))
+		response.Total += l.ValueCount
+		response.List = append(response.List, labelCountOf(&l))
 	}
 	// The stable sort keeps ties ordered by name.
-	slices.SortStableFunc(answer.List, func(a, b labelCount) int { return cmp.Compare(b.Values, a.Values) })
-	answer.List = answer.List[:min(limit, len(answer.List))]
-	return unwrapped{answer}, nil
+	slices.SortStableFunc(response.List, func(a, b labelCount) int { return cmp.Compare(b.Values, a.Values) })
+	response.List = response.List[:min(limit, len(response.List))]
+	return unwrapped{response}, nil
 }
 
 type valueCount struct {
@@ -112,7 +112,7 @@ func (a *API) labelValuesCardinality(r *http.Request, tenantID string) (any, err
 		return nil, err
 	}
 
-	answer := struct {
+	response := struct {
 		Total  uint64        `json:"series_count_total"`
 		Labels []labelSeries `json:"labels"`
 	}{found.Series, []labelSeries{}}
@@ -127,9 +127,9 @@ func (a *API) labelValuesCardinality(r *http.Request, tenantID string) (any, err
 		for _, v := range l.Values[:min(limit, len(l.Values))] {
 			label.List = append(label.List, valueCount{v.Name, v.Value})
 		}
-		answer.Labels = append(answer.Labels, label)
+		response.Labels = append(response.Labels, label)
 	}
 	// The stable sort keeps ties ordered by name.
-	slices.SortStableFunc(answer.Labels, func(a, b labelSeries) int { return cmp.Compare(b.Series, a.Series) })
-	return unwrapped{answer}, nil
+	slices.SortStableFunc(response.Labels, func(a, b labelSeries) int { return cmp.Compare(b.Series, a.Series) })
+	return unwrapped{response}, nil
 }

@@ -26,9 +26,9 @@ func (c codec) Encode(r *v1.Response) ([]byte, error) {
 	}
 
 	// Encode the response with an empty result, and splice the series into it.
-	without, around := *data, *r
-	without.Result, around.Data = promql.Matrix{}, &without
-	text, err := c.JSONCodec.Encode(&around)
+	emptyData, envelope := *data, *r
+	emptyData.Result, envelope.Data = promql.Matrix{}, &emptyData
+	text, err := c.JSONCodec.Encode(&envelope)
 	if err != nil {
 		return nil, err
 	}

@@ -18,7 +18,7 @@ import (
 )
 
 // TestCodecMatchesPrometheus compares the output for random values, times and labels byte for byte.
-func TestAnswersAreWrittenAsPrometheusWritesThem(t *testing.T) {
+func TestCodecMatchesPrometheus(t *testing.T) {
 	special := []float64{
 		0, math.Copysign(0, -1), math.NaN(), math.Inf(1), math.Inf(-1), 1 << 53, 1<<53 + 2, -1 << 53, 1 << 63, -1 << 63, 1e21, 1e20, 1e-6, 9e-7,
 		math.MaxFloat64, math.SmallestNonzeroFloat64,

@@ -11,7 +11,7 @@ import (
 // over all selectors. It does not count the samples in ingesters. It takes a concurrency slot, as
 // the query would.
 func (a *API) Estimate(r *http.Request, tenantID string) (reader.Estimate, error) {
-	asked := a.asked(r, tenantID, "estimate")
-	start, end, step := time.UnixMilli(asked.Start), time.UnixMilli(asked.End), time.Duration(max(1, asked.Step))*time.Millisecond
+	req := a.describeRequest(r, tenantID, "estimate")
+	start, end, step := time.UnixMilli(req.Start), time.UnixMilli(req.End), time.Duration(max(1, req.Step))*time.Millisecond
 	return a.engine.EstimateReads(r.Context(), tenantID, r.Form.Get("query"), start, end, step)
 }

@@ -30,7 +30,7 @@ import (
 // sample of each series that matches a match[] parameter. The context of each request must carry
 // the tenant.
 func (a *API) Federate() http.Handler {
-	answer := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, format, err := a.federate(r)
 		if err != nil {
 			http.Error(w, err.Error(), a.countError(w.Header(), err).HTTPStatus())
@@ -40,9 +40,9 @@ func (a *API) Federate() http.Handler {
 		w.Header().Set("Content-Length", strconv.Itoa(body.Len()))
 		_, _ = body.WriteTo(w) // An error means that the client has disconnected.
 	})
-	compressed := httputil.CompressionHandler{Handler: answer}
+	compressed := httputil.CompressionHandler{Handler: handler}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		r, done := a.accept(w, r, "federate")
+		r, done := a.beginRequest(w, r, "federate")
 		defer done()
 		compressed.ServeHTTP(retryAfterWriter{w, r, time.Now()}, r)
 	})
@@ -69,7 +69,7 @@ func (a *API) federate(r *http.Request) (body *bytes.Buffer, format expfmt.Forma
 		return nil, "", err
 	}
 
-	ctx, end := a.engine.Activity().Begin(r.Context(), a.asked(r, id, "federate"))
+	ctx, end := a.engine.Activity().Begin(r.Context(), a.describeRequest(r, id, "federate"))
 	defer end()
 	query := a.engine.NewQuery(engine.Options{})
 	if err := query.Admit(ctx, id); err != nil {
@@ -81,14 +81,14 @@ func (a *API) federate(r *http.Request) (body *bytes.Buffer, format expfmt.Forma
 	mint, maxt := at.Add(-a.cfg.LookbackDelta).UnixMilli(), at.UnixMilli()
 	err = query.Retry(ctx, mint, nil, func() error {
 		querier := query.NewQuerier(mint, maxt)
-		defer a.closeRead(ctx, querier)
-		samples, err := a.newest(ctx, querier, &storage.SelectHints{Start: mint, End: maxt}, selectors)
+		defer a.closeQuerier(ctx, querier)
+		samples, err := a.newestSamples(ctx, querier, &storage.SelectHints{Start: mint, End: maxt}, selectors)
 		if err != nil {
 			return err
 		}
 		body = &bytes.Buffer{}
 		out := expfmt.NewEncoder(body, format)
-		for _, family := range exposed(samples, format.FormatType() != expfmt.TypeTextPlain) {
+		for _, family := range toMetricFamilies(samples, format.FormatType() != expfmt.TypeTextPlain) {
 			if err := out.Encode(family); err != nil {
 				return fmt.Errorf("encode %s: %w", family.GetName(), err)
 			}
@@ -101,7 +101,7 @@ func (a *API) federate(r *http.Request) (body *bytes.Buffer, format expfmt.Forma
 // newestSamples returns the newest sample within the range of hints for each series that matches
 // any selector, sorted by labels. It omits series whose newest sample is a stale marker. The labels
 // and histograms are valid until querier is closed.
-func (a *API) newest(
+func (a *API) newestSamples(
 	ctx context.Context, querier storage.Querier, hints *storage.SelectHints, selectors [][]*labels.Matcher,
 ) ([]promql.Sample, error) {
 	sets := make([]storage.SeriesSet, len(selectors))
@@ -154,7 +154,7 @@ func lastSample(it chunkenc.Iterator) (s promql.Sample, ok bool, err error) {
 // Floats are untyped, because labels do not determine a type. A name with both floats and
 // histograms gets one family for each, which the Prometheus parsers accept. Histograms with
 // exponential buckets are omitted unless native is true.
-func exposed(samples []promql.Sample, native bool) []*dto.MetricFamily {
+func toMetricFamilies(samples []promql.Sample, native bool) []*dto.MetricFamily {
 	type entry struct {
 		name   string
 		typ    dto.MetricType
@@ -186,14 +186,14 @@ func exposed(samples []promql.Sample, native bool) []*dto.MetricFamily {
 			out = append(out, &dto.MetricFamily{Name: new(e.name), Type: e.typ.Enum()})
 		}
 		last := out[len(out)-1]
-		last.Metric = append(last.Metric, exposedMetric(e.sample))
+		last.Metric = append(last.Metric, toMetric(e.sample))
 	}
 	return out
 }
 
 // toMetric converts a sample for the exposition format. It adds an empty instance label if the
 // series has none, so that the scraping Prometheus does not set the label to this server's address.
-func exposedMetric(s *promql.Sample) *dto.Metric {
+func toMetric(s *promql.Sample) *dto.Metric {
 	m := &dto.Metric{TimestampMs: new(s.T)}
 	s.Metric.Range(func(l labels.Label) {
 		if l.Name != labels.MetricName && l.Value != "" {
@@ -213,14 +213,14 @@ func exposedMetric(s *promql.Sample) *dto.Metric {
 		m.Histogram = &dto.Histogram{
 			SampleCountFloat: new(s.H.Count), SampleSum: new(s.H.Sum), Schema: new(s.H.Schema),
 			ZeroThreshold: new(s.H.ZeroThreshold), ZeroCountFloat: new(s.H.ZeroCount),
-			PositiveSpan: spans(s.H.PositiveSpans), PositiveCount: s.H.PositiveBuckets,
-			NegativeSpan: spans(s.H.NegativeSpans), NegativeCount: s.H.NegativeBuckets,
+			PositiveSpan: toBucketSpans(s.H.PositiveSpans), PositiveCount: s.H.PositiveBuckets,
+			NegativeSpan: toBucketSpans(s.H.NegativeSpans), NegativeCount: s.H.NegativeBuckets,
 		}
 	}
 	return m
 }
 
-func spans(in []histogram.Span) []*dto.BucketSpan {
+func toBucketSpans(in []histogram.Span) []*dto.BucketSpan {
 	out := make([]*dto.BucketSpan, len(in))
 	for i, s := range in {
 		out[i] = &dto.BucketSpan{Offset: new(s.Offset), Length: new(s.Length)}

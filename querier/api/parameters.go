@@ -20,7 +20,7 @@ const (
 
 // parseAndCheckForm parses the form of a request. It returns an error if the parameters are too
 // expensive to parse or are not supported. The error message is meant for the client.
-func bounded(w http.ResponseWriter, r *http.Request, route string) error {
+func parseAndCheckForm(w http.ResponseWriter, r *http.Request, route string) error {
 	if r.Body != nil {
 		r.Body = http.MaxBytesReader(w, r.Body, maxFormBytes)
 	}
@@ -35,19 +35,19 @@ func bounded(w http.ResponseWriter, r *http.Request, route string) error {
 		return fmt.Errorf("parse request parameters: %w", err)
 	}
 
-	most := engine.MaxOperators
+	maxOperators := engine.MaxOperators
 	switch route {
 	case "format_query":
-		most = maxFormatOperators
+		maxOperators = maxFormatOperators
 	case "query_range":
 		// The Prometheus engine divides by the step in milliseconds.
 		if step, err := strconv.ParseFloat(r.Form.Get("step"), 64); err == nil && step > 0 && step < 0.001 {
 			return fmt.Errorf(`invalid parameter "step": %g s is less than the minimum of 1 ms`, step)
 		}
 	case "metric_names":
-		if with, err := strconv.ParseBool(r.Form.Get("include_metadata")); err == nil && with {
+		if include, err := strconv.ParseBool(r.Form.Get("include_metadata")); err == nil && include {
 			return errSearchMetadata
 		}
 	}
-	return engine.CheckExpressions(r.Form.Get("query"), most, append(r.Form["selector"], r.Form["match[]"]...)...)
+	return engine.CheckExpressions(r.Form.Get("query"), maxOperators, append(r.Form["selector"], r.Form["match[]"]...)...)
 }

@@ -8,10 +8,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestParametersThatCannotBeReadArePassedOverExceptForDeletions(t *testing.T) {
+func TestMalformedParametersAreRejectedOnlyOnStrictRoutes(t *testing.T) {
 	for _, tc := range []struct {
 		method, route, query, body string
-		refused                    bool
+		rejected                   bool
 	}{
 		{"GET", "query", "query=up&note=100%", "", false},
 		{"GET", "query", "a;b&query=up", "", false},
@@ -22,8 +22,8 @@ func TestParametersThatCannotBeReadArePassedOverExceptForDeletions(t *testing.T)
 	} {
 		r := httptest.NewRequestWithContext(t.Context(), tc.method, "/?"+tc.query, strings.NewReader(tc.body))
 		r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
-		err := bounded(httptest.NewRecorder(), r, tc.route)
-		if tc.refused {
+		err := parseAndCheckForm(httptest.NewRecorder(), r, tc.route)
+		if tc.rejected {
 			require.ErrorContains(t, err, "parse request parameters", tc.query+tc.body[:min(len(tc.body), 50)])
 			continue
 		}

@@ -38,8 +38,8 @@ const maxReadRequestBytes = 1 << 20
 // also returns status 500 for all errors.
 func (a *API) remoteRead(w http.ResponseWriter, r *http.Request) {
 	out := &readResponse{w: w}
-	defer out.breakOff() // This also runs after a panic.
-	err := a.answerRead(out, r)
+	defer out.markTruncated() // This also runs after a panic.
+	err := a.serveRead(out, r)
 	if err == nil {
 		out.complete = true
 		return
@@ -58,12 +58,12 @@ func (a *API) remoteRead(w http.ResponseWriter, r *http.Request) {
 }
 
 // serveRead decodes and admits a remote read request, and writes the response to out.
-func (a *API) answerRead(out *readResponse, r *http.Request) error {
+func (a *API) serveRead(out *readResponse, r *http.Request) error {
 	req, err := decodeReadRequest(r.Body)
 	if err != nil {
 		return errkind.Wrap(errkind.Invalid, err)
 	}
-	form, err := remote.NegotiateResponseType(req.AcceptedResponseTypes)
+	responseType, err := remote.NegotiateResponseType(req.AcceptedResponseTypes)
 	if err != nil {
 		return errkind.Wrap(errkind.Invalid, err)
 	}
@@ -76,12 +76,12 @@ func (a *API) answerRead(out *readResponse, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	mint, asked := int64(math.MaxInt64), a.asked(r, id, "read")
+	mint, description := int64(math.MaxInt64), a.describeRequest(r, id, "read")
 	for _, query := range req.Queries {
 		mint = min(mint, query.StartTimestampMs)
 	}
-	asked.Start, asked.Query = mint, selectors(req.Queries)
-	ctx, end := a.engine.Activity().Begin(ctx, asked)
+	description.Start, description.Query = mint, formatSelectors(req.Queries)
+	ctx, end := a.engine.Activity().Begin(ctx, description)
 	defer end()
 	out.w = timedWriter{out.w, readcost.Of(ctx)}
 
@@ -92,25 +92,25 @@ func (a *API) answerRead(out *readResponse, r *http.Request) error {
 	defer release()
 
 	state := a.engine.NewQuery(engine.Options{})
-	answer := a.streamChunks
-	if form != prompb.ReadRequest_STREAMED_XOR_CHUNKS {
+	send := a.streamChunks
+	if responseType != prompb.ReadRequest_STREAMED_XOR_CHUNKS {
 		// A non-streamed response is built in memory, so it also needs a query slot and its memory
 		// limit.
 		if err := state.Admit(ctx, id); err != nil {
 			return err
 		}
 		defer state.Release()
-		answer = a.sendSamples
+		send = a.sendSamples
 	}
 	return state.Retry(ctx, mint, func() bool { return out.sent == 0 }, func() error {
-		return answer(ctx, state, out, req.Queries)
+		return send(ctx, state, out, req.Queries)
 	})
 }
 
 // decodeReadRequest reads a snappy-compressed remote read request.
 func decodeReadRequest(body io.Reader) (*prompb.ReadRequest, error) {
-	most := snappy.MaxEncodedLen(maxReadRequestBytes)
-	compressed, err := io.ReadAll(io.LimitReader(body, int64(most)+1))
+	maxCompressed := snappy.MaxEncodedLen(maxReadRequestBytes)
+	compressed, err := io.ReadAll(io.LimitReader(body, int64(maxCompressed)+1))
 	if err != nil {
 		return nil, fmt.Errorf("read request body: %w", err)
 	}
@@ -118,7 +118,7 @@ func decodeReadRequest(body io.Reader) (*prompb.ReadRequest, error) {
 	if err != nil {
 		return nil, err
 	}
-	if size > maxReadRequestBytes || len(compressed) > most {
+	if size > maxReadRequestBytes || len(compressed) > maxCompressed {
 		return nil, fmt.Errorf("the request exceeds the limit of %d bytes", maxReadRequestBytes)
 	}
 
@@ -142,7 +142,7 @@ type readSelection struct {
 
 // parseSelection converts a remote read query. As in Prometheus, its hints can narrow the time
 // range but not widen it. If both times of the hints are 0, they are treated as unset.
-func selectionOf(query *prompb.Query) (readSelection, error) {
+func parseSelection(query *prompb.Query) (readSelection, error) {
 	matchers, err := remote.FromLabelMatchers(query.Matchers)
 	if err != nil {
 		return readSelection{}, errkind.Wrap(errkind.Invalid, err)
@@ -162,18 +162,18 @@ func selectionOf(query *prompb.Query) (readSelection, error) {
 // sendSamples builds one message with the samples of all queries in memory, and sends it. The
 // sample limit applies to all queries together.
 func (a *API) sendSamples(ctx context.Context, state *engine.Query, out *readResponse, queries []*prompb.Query) error {
-	left := a.cfg.RemoteReadSampleLimit
-	if left == 0 {
-		left = math.MaxInt
+	remaining := a.cfg.RemoteReadSampleLimit
+	if remaining == 0 {
+		remaining = math.MaxInt
 	}
 	var body []byte
 	memory := state.NewSampleBudget() // shared by all queries
 	for _, query := range queries {
-		message, n, err := a.readSamples(ctx, state, query, left, memory)
+		message, n, err := a.readSamples(ctx, state, query, remaining, memory)
 		if err != nil {
 			return err
 		}
-		left -= n
+		remaining -= n
 		body = append(body, message...)
 	}
 
@@ -188,9 +188,9 @@ func (a *API) sendSamples(ctx context.Context, state *engine.Query, out *readRes
 // result is encoded before the querier is closed, because labels may point into the querier's
 // memory.
 func (a *API) readSamples(
-	ctx context.Context, state *engine.Query, query *prompb.Query, left int, memory *engine.SampleBudget,
+	ctx context.Context, state *engine.Query, query *prompb.Query, limit int, memory *engine.SampleBudget,
 ) ([]byte, int, error) {
-	s, err := selectionOf(query)
+	s, err := parseSelection(query)
 	if err != nil {
 		return nil, 0, err
 	}
@@ -198,16 +198,16 @@ func (a *API) readSamples(
 	set, deletions := storage.EmptySeriesSet(), false
 	if s.mint <= s.maxt {
 		querier := state.NewQuerier(s.mint, s.maxt)
-		defer a.closeRead(ctx, querier)
+		defer a.closeQuerier(ctx, querier)
 		set = memory.Watch(ctx, querier.Select(ctx, false, s.hints, s.matchers...))
 		deletions = querier.HasDeletions()
 	}
 
-	result, warnings, err := remote.ToQueryResult(set, max(left, 1)) // ToQueryResult treats 0 as no limit.
+	result, warnings, err := remote.ToQueryResult(set, max(limit, 1)) // ToQueryResult treats 0 as no limit.
 	a.logWarnings(ctx, "read", warnings)
-	var over remote.HTTPError // ToQueryResult returns this type only for the sample limit.
+	var limitErr remote.HTTPError // ToQueryResult returns this type only for the sample limit.
 	switch {
-	case errors.As(err, &over):
+	case errors.As(err, &limitErr):
 		return nil, 0, a.errReadLimit()
 	case err != nil:
 		return nil, 0, err
@@ -223,7 +223,7 @@ func (a *API) readSamples(
 	for _, series := range result.Timeseries {
 		n += len(series.Samples) + len(series.Histograms)
 	}
-	if n > left {
+	if n > limit {
 		return nil, 0, a.errReadLimit()
 	}
 	message, err := (&prompb.ReadResponse{Results: []*prompb.QueryResult{result}}).Marshal()
@@ -251,7 +251,7 @@ func (a *API) streamChunks(ctx context.Context, state *engine.Query, out *readRe
 func (a *API) streamQuery(
 	ctx context.Context, state *engine.Query, frames io.Writer, index int64, query *prompb.Query, pool *sync.Pool,
 ) error {
-	s, err := selectionOf(query)
+	s, err := parseSelection(query)
 	if err != nil || s.mint > s.maxt {
 		return err
 	}
@@ -259,7 +259,7 @@ func (a *API) streamQuery(
 	if err != nil {
 		return err
 	}
-	defer a.closeRead(ctx, querier)
+	defer a.closeQuerier(ctx, querier)
 	set := querier.Select(ctx, true, s.hints, s.matchers...)
 	warnings, err := remote.StreamChunkedReadResponses(frames, index, set, nil, a.cfg.RemoteReadMaxBytesInFrame, pool)
 	a.logWarnings(ctx, "read", warnings)
@@ -278,7 +278,7 @@ type readResponse struct {
 func (r *readResponse) Write(p []byte) (int, error) {
 	n, err := r.w.Write(p)
 	r.sent += int64(n)
-	return n, unsent(err)
+	return n, wrapWriteError(err)
 }
 
 // sendWhole sends a complete body with a Content-Length header, so that the client can detect
@@ -301,26 +301,26 @@ func (r *readResponse) flush() error {
 	if errors.Is(err, http.ErrNotSupported) {
 		return nil // The server sends the data when the handler returns.
 	}
-	return unsent(err)
+	return wrapWriteError(err)
 }
 
 // truncatedFrame is an incomplete frame. It has the length 2, a checksum, and only one byte of
 // data.
-const cutFrame = "\x02\x00\x00\x00\x00\x00"
+const truncatedFrame = "\x02\x00\x00\x00\x00\x00"
 
 // markTruncated appends truncatedFrame to an incomplete streamed response, so that no client
 // mistakes it for a complete one. The caller also aborts the connection, but an HTTP/1.0 client or
 // proxy treats that as the regular end of the body.
-func (r *readResponse) breakOff() {
+func (r *readResponse) markTruncated() {
 	if !r.complete && r.sent > 0 && r.w.Header().Get("Content-Length") == "" {
-		_, _ = r.w.Write([]byte(cutFrame)) // The client may have disconnected.
+		_, _ = r.w.Write([]byte(truncatedFrame)) // The client may have disconnected.
 		_ = r.flush()
 	}
 }
 
 // wrapWriteError adds an error kind to a failed write. The kind is Unavailable if the client read
 // too slowly, and Canceled if it disconnected.
-func unsent(err error) error {
+func wrapWriteError(err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -333,7 +333,7 @@ func unsent(err error) error {
 
 // closeQuerier closes a querier and logs any error. The error cannot affect the response, which is
 // already complete or has failed.
-func (a *API) closeRead(ctx context.Context, querier io.Closer) {
+func (a *API) closeQuerier(ctx context.Context, querier io.Closer) {
 	if err := querier.Close(); err != nil {
 		id, _ := tenant.FromContext(ctx)
 		a.log.Warn("querier close failed", "tenant", id, "err", err)

@@ -29,7 +29,7 @@ func FuzzDecodeReadRequest(f *testing.F) {
 			return
 		}
 		for _, q := range req.Queries {
-			if s, err := selectionOf(q); err == nil {
+			if s, err := parseSelection(q); err == nil {
 				require.GreaterOrEqual(t, s.mint, q.StartTimestampMs)
 				require.LessOrEqual(t, s.maxt, q.EndTimestampMs)
 			}

@@ -33,20 +33,20 @@ func (storageStatistics) Builtin() stats.BuiltinStats { return stats.BuiltinStat
 
 // renderStatistics returns the statistics for a value of the "stats" parameter. For all values
 // except statsStorage, it uses the Prometheus renderer.
-func renderStatistics(ctx context.Context, s *stats.Statistics, asked string) stats.QueryStats {
-	if asked == statsStorage {
+func renderStatistics(ctx context.Context, s *stats.Statistics, param string) stats.QueryStats {
+	if param == statsStorage {
 		return storageStatistics{activity.UseOf(readcost.Of(ctx))}
 	}
-	return v1.DefaultStatsRenderer(ctx, s, asked)
+	return v1.DefaultStatsRenderer(ctx, s, param)
 }
 
 // statisticsWarning returns the warning of Prometheus for an invalid value of the "stats"
 // parameter, or nil. The Prometheus API omits this warning if it has a custom statistics renderer.
-func statisticsWarning(asked string) error {
-	switch asked {
+func statisticsWarning(param string) error {
+	switch param {
 	case "", statsTrue, statsAll, statsStorage:
 		return nil
 	}
 	return fmt.Errorf("value %q for parameter \"stats\" is deprecated and will be rejected in the next major release, use %q or %q",
-		asked, statsTrue, statsAll)
+		param, statsTrue, statsAll)
 }
