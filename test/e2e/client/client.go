@@ -260,7 +260,7 @@ func (c *Client) Metric(ctx context.Context, name string, fragments ...string) (
 		sum, found = sum+v, true
 	}
 	if !found {
-		return 0, fmt.Errorf("metric %s with labels %v not found", name, fragments)
+		return 0, fmt.Errorf("no metric %s with labels %v found", name, fragments)
 	}
 	return sum, nil
 }
