@@ -1,4 +1,5 @@
-# What needs no taste. A finding is fixed or, where the rule is wrong, switched off at the line with its reason.
+# Linter configuration. Fix each finding. For a false positive, add a nolint directive with a reason
+# to the affected line.
 version: "2"
 
 run:
@@ -53,7 +54,7 @@ linters:
             - pkg: io/ioutil
               desc: use io and os
             - pkg: github.com/gogo/protobuf
-              desc: generated messages only, through the packages that own them
+              desc: use the generated message types through the packages that define them
             - pkg: github.com/stretchr/testify/assert
               desc: use testify/require
     errcheck:
@@ -69,23 +70,24 @@ linters:
         - fmt.Fprintf
         - fmt.Fprintln
     errorlint:
-      # A type switch on an error that was just made is fine.
+      # Require errors.As, errors.Is and %w, so that wrapped errors are handled.
       asserts: true
       comparison: true
       errorf: true
     forbidigo:
       forbid:
         - pattern: ^time\.Sleep$
-          msg: wait on a condition, a channel or a timer
+          msg: wait for a condition, a channel or a timer instead
         - pattern: ^(fmt\.Print.*|print|println)$
           msg: log through the slog.Logger that was passed in
         - pattern: ^f\.DurationVar$
-          msg: use duration.Var, which takes days
+          msg: use duration.Var, which also accepts days
     govet:
       enable-all: true
       disable: [fieldalignment, shadow]
     modernize:
-      # omitzero changes the encoding, so it is a decision and no cleanup; errors.As reads as well as its successor.
+      # omitzero changes the JSON encoding, so it is not a safe cleanup. errors.As is as readable as
+      # errors.AsType.
       disable: [omitzero, errorsastype]
     nolintlint:
       require-explanation: true
@@ -129,7 +131,7 @@ linters:
   exclusions:
     generated: strict
     rules:
-      # Sentinel errors, tables and compiled patterns are constants in all but name.
+      # Allow globals that are effectively constant: sentinel errors, tables and compiled patterns.
       - linters: [gochecknoglobals]
         source: '^\s*(var )?(Err|err)[A-Z]\w* +='
       - linters: [gochecknoglobals]
@@ -143,13 +145,13 @@ linters:
       - path: _test\.go
         linters: [revive]
         text: unused-parameter|inside loops
-      # promlinter minds the names of targets that tests make up.
+      # Tests use made-up metric names that need not follow the naming conventions.
       - path: _test\.go
         linters: [promlinter]
-      # Its successor lives in a module that would be needed for this one string.
+      # The replacement constant would add a module dependency for a single string.
       - linters: [staticcheck]
         text: labels\.MetricName is deprecated
-      # Commands talk to people.
+      # Commands and test tools may print to standard output and use global variables.
       - path: ^(cmd|deploy|test|tools)/
         linters: [forbidigo, gochecknoglobals]
 

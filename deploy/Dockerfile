@@ -1,4 +1,5 @@
-# A static binary, an account without rights, and nothing else: no shell, no package manager.
+# Builds a minimal image with the static binaries and an unprivileged user. The image has no shell
+# and no package manager. Run this command from the repository root:
 #   docker build -t duramen -f deploy/Dockerfile .
 FROM golang:1.26 AS build
 WORKDIR /src
@@ -11,12 +12,12 @@ RUN CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o /out/ ./cmd/duramen ./c
 FROM scratch
 COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY --from=build /out/duramen /out/duramenctl /bin/
-# A volume that is mounted here takes over owner and rights of the folder.
+# A new volume mounted at /data inherits the owner and permissions of this directory.
 COPY --from=build --chown=65532:65532 /out/data /data
 USER 65532:65532
 WORKDIR /
 VOLUME /data
-# HTTP, gRPC between processes, gossip.
+# HTTP (9009), gRPC between instances (9095) and memberlist gossip (7946).
 EXPOSE 9009 9095 7946 7946/udp
 ENTRYPOINT ["/bin/duramen"]
 CMD ["-data-dir=/data", "-server.http-listen-address=0.0.0.0:9009"]

@@ -1,5 +1,5 @@
-# A cluster of three processes in three zones on one machine, with an S3 server, a Prometheus that writes and a Grafana
-# that shows it. See README.md beside this file.
+# A three-zone Duramen cluster on one machine, with an S3 server, Prometheus, Alertmanager and
+# Grafana. See README.md in this directory.
 name: duramen
 
 x-duramen: &duramen
@@ -47,7 +47,7 @@ services:
     ports: ["127.0.0.1:9011:9009"]
     networks: {default: {aliases: [duramen]}}
 
-  # The server keeps each bucket as a folder; this makes the first one.
+  # The S3 server stores each bucket as a directory. This one-off job creates the bucket.
   bucket:
     image: busybox:1.37
     command: ["mkdir", "-p", "/s3/metrics"]

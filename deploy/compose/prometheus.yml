@@ -1,4 +1,5 @@
-# Scrapes itself and the cluster, and writes all of it to the tenant "demo". The name duramen stands for all three.
+# Scrapes Prometheus and the Duramen cluster, and writes all samples to the tenant "demo". The host
+# name duramen resolves to all three nodes.
 global:
   scrape_interval: 15s
   external_labels: {cluster: compose}
@@ -18,7 +19,9 @@ remote_write:
     send_native_histograms: true
     headers: {X-Scope-OrgID: demo}
     queue_config: {retry_on_http_429: true}
-  - name: metadata # types and help texts of metrics, which Prometheus 3 sends by remote write 1.0 only; no samples
+  # Prometheus 3 sends metric metadata (types and help texts) only with remote write 1.0.
+  # This entry sends the metadata and drops all samples.
+  - name: metadata
     url: http://duramen:9009/api/v1/push
     headers: {X-Scope-OrgID: demo}
     write_relabel_configs: [{action: drop}]

@@ -1,4 +1,5 @@
-# What the demo's Prometheus does. DURAMEN_ADDRESS, PROMETHEUS_ADDRESS and ALERTS_FILE are filled in at the start.
+# Prometheus configuration for the demo. The demo replaces DURAMEN_ADDRESS, PROMETHEUS_ADDRESS and
+# ALERTS_FILE at startup.
 global:
   scrape_interval: 5s
   scrape_native_histograms: true
@@ -17,8 +18,10 @@ remote_write:
     send_exemplars: true
     send_native_histograms: true
     queue_config:
-      batch_send_deadline: 1s # the default is 5s; a demo is looked at by somebody who waits
-  - name: metadata # types and help texts of metrics, which Prometheus 3 sends by remote write 1.0 only; no samples
+      batch_send_deadline: 1s # shorter than the default of 5s, so that samples appear sooner
+  # Prometheus 3 sends metric metadata (types and help texts) only with remote write 1.0.
+  # This entry sends the metadata and drops all samples.
+  - name: metadata
     url: http://DURAMEN_ADDRESS/api/v1/push
     metadata_config: {send_interval: 5s}
     write_relabel_configs: [{action: drop}]

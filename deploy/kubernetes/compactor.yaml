@@ -1,4 +1,4 @@
-# Keeps the list of blocks of each tenant.
+# The compactor compacts blocks and maintains each tenant's manifest, which lists the blocks.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: duramen-compactor}
@@ -13,7 +13,7 @@ spec:
     spec:
       serviceAccountName: duramen
       automountServiceAccountToken: false
-      enableServiceLinks: false # its variables begin with DURAMEN_ and would be taken for settings
+      enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -33,7 +33,7 @@ spec:
           args: [-target=compactor]
           envFrom:
             - configMapRef: {name: duramen}
-            - secretRef: {name: duramen, optional: true} # DURAMEN_BUCKET_S3_ACCESS_KEY_ID and the like
+            - secretRef: {name: duramen, optional: true} # credentials, such as DURAMEN_BUCKET_S3_ACCESS_KEY_ID
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

@@ -1,5 +1,5 @@
-# One ingester at a time, of all zones together, may be taken away by whoever drains machines. The pods of the other roles
-# stand in for one another.
+# Node drains may evict only one ingester at a time, across all zones. The pods of each other
+# component are interchangeable.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata: {name: duramen-ingester}

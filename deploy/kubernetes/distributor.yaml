@@ -1,4 +1,5 @@
-# Takes remote write. It keeps nothing: a folder for its own state is enough.
+# The distributor receives remote-write requests. It stores no samples, so an emptyDir volume is
+# sufficient.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: duramen-distributor}
@@ -13,7 +14,7 @@ spec:
     spec:
       serviceAccountName: duramen
       automountServiceAccountToken: false
-      enableServiceLinks: false # its variables begin with DURAMEN_ and would be taken for settings
+      enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -33,7 +34,7 @@ spec:
           args: [-target=distributor]
           envFrom:
             - configMapRef: {name: duramen}
-            - secretRef: {name: duramen, optional: true} # DURAMEN_BUCKET_S3_ACCESS_KEY_ID and the like
+            - secretRef: {name: duramen, optional: true} # credentials, such as DURAMEN_BUCKET_S3_ACCESS_KEY_ID
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

@@ -1,4 +1,4 @@
-# kubectl apply -k . ; see README.md beside this file for what to set before and how to roll out.
+# Deploy with `kubectl apply -k .`. See README.md for the required settings and the rollout procedure.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: duramen
@@ -21,7 +21,7 @@ resources:
 configMapGenerator:
   - name: duramen
     envs: [settings.env]
-# A new name with each change would restart all zones at once.
+# Keep the ConfigMap name stable. A new name after each change would restart all zones at once.
 generatorOptions: {disableNameSuffixHash: true}
 images:
   - name: duramen

@@ -8,5 +8,5 @@ metadata:
 apiVersion: v1
 kind: ServiceAccount
 metadata: {name: duramen}
-# For S3 without keys, annotate it with the role that your platform binds to service accounts.
+# To access S3 without static keys, annotate this service account with your platform's IAM role.
 automountServiceAccountToken: false

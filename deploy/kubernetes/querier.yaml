@@ -1,4 +1,5 @@
-# Answers PromQL. It keeps nothing; a query that runs may end before the pod does.
+# The querier evaluates PromQL queries and is stateless. Its termination grace period lets running
+# queries finish.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: duramen-querier}
@@ -13,7 +14,7 @@ spec:
     spec:
       serviceAccountName: duramen
       automountServiceAccountToken: false
-      enableServiceLinks: false # its variables begin with DURAMEN_ and would be taken for settings
+      enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       terminationGracePeriodSeconds: 150
       securityContext:
         runAsNonRoot: true
@@ -33,7 +34,7 @@ spec:
           args: [-target=querier]
           envFrom:
             - configMapRef: {name: duramen}
-            - secretRef: {name: duramen, optional: true} # DURAMEN_BUCKET_S3_ACCESS_KEY_ID and the like
+            - secretRef: {name: duramen, optional: true} # credentials, such as DURAMEN_BUCKET_S3_ACCESS_KEY_ID
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

@@ -1,5 +1,7 @@
-# Evaluates rules and sends alerts. Two pods share the groups, and when one is gone the other has all. They stand apart from the compactor,
-# whose merges may take all of its memory: alerts do not wait for that. The volume has a copy of the rules, for a start without the bucket.
+# The ruler evaluates rules and sends alerts. Two pods share the rule groups. If one pod fails, the
+# other takes over all groups. Rulers run separately from the compactor, so that memory-intensive
+# compactions cannot delay alerts. The volume holds a copy of the rules, so that a ruler can start
+# while the bucket is unavailable.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: duramen-ruler}
@@ -14,7 +16,7 @@ spec:
     spec:
       serviceAccountName: duramen
       automountServiceAccountToken: false
-      enableServiceLinks: false # its variables begin with DURAMEN_ and would be taken for settings
+      enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -34,7 +36,7 @@ spec:
           args: [-target=ruler]
           envFrom:
             - configMapRef: {name: duramen}
-            - secretRef: {name: duramen, optional: true} # DURAMEN_BUCKET_S3_ACCESS_KEY_ID and the like
+            - secretRef: {name: duramen, optional: true} # credentials, such as DURAMEN_BUCKET_S3_ACCESS_KEY_ID
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

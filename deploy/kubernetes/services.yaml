@@ -1,4 +1,5 @@
-# Where members look for one another: all pods, ready or not, for a member joins before it is ready.
+# Memberlist discovery. It includes pods that are not ready, because a pod must join the ring before
+# it becomes ready.
 apiVersion: v1
 kind: Service
 metadata: {name: duramen-gossip}
@@ -10,7 +11,7 @@ spec:
     - {name: gossip, port: 7946, protocol: TCP}
     - {name: gossip-udp, port: 7946, protocol: UDP}
 ---
-# Remote write goes here: http://duramen-distributor.duramen.svc:9009/api/v1/push
+# Remote-write URL: http://duramen-distributor.duramen.svc:9009/api/v1/push
 apiVersion: v1
 kind: Service
 metadata: {name: duramen-distributor}
@@ -19,7 +20,7 @@ spec:
   ports:
     - {name: http, port: 9009}
 ---
-# Grafana asks here: http://duramen-querier.duramen.svc:9009/prometheus
+# Grafana data source URL: http://duramen-querier.duramen.svc:9009/prometheus
 apiVersion: v1
 kind: Service
 metadata: {name: duramen-querier}
@@ -28,7 +29,7 @@ spec:
   ports:
     - {name: http, port: 9009}
 ---
-# Gives the pods of the StatefulSets their names.
+# Provides stable DNS names for the pods of the StatefulSets.
 apiVersion: v1
 kind: Service
 metadata: {name: duramen-headless}

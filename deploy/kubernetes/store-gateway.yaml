@@ -1,4 +1,5 @@
-# Reads blocks for queriers. Its volume is a cache that may be deleted.
+# The store-gateway reads blocks from the bucket for the queriers. Its volume is a cache and can be
+# deleted.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: duramen-store-gateway}
@@ -13,7 +14,7 @@ spec:
     spec:
       serviceAccountName: duramen
       automountServiceAccountToken: false
-      enableServiceLinks: false # its variables begin with DURAMEN_ and would be taken for settings
+      enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
@@ -33,7 +34,7 @@ spec:
           args: [-target=store-gateway]
           envFrom:
             - configMapRef: {name: duramen}
-            - secretRef: {name: duramen, optional: true} # DURAMEN_BUCKET_S3_ACCESS_KEY_ID and the like
+            - secretRef: {name: duramen, optional: true} # credentials, such as DURAMEN_BUCKET_S3_ACCESS_KEY_ID
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

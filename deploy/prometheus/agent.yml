@@ -1,4 +1,5 @@
-# For `prometheus --agent`: it scrapes and forwards, keeps no blocks, and answers no queries.
+# Configuration for `prometheus --agent`. An agent scrapes targets and forwards the samples. It stores
+# no blocks and serves no queries.
 global:
   scrape_interval: 15s
   external_labels:
@@ -16,6 +17,8 @@ remote_write:
     send_native_histograms: true
     queue_config:
       retry_on_http_429: true
-  - name: metadata # types and help texts of metrics, which Prometheus 3 sends by remote write 1.0 only; no samples
+  # Prometheus 3 sends metric metadata (types and help texts) only with remote write 1.0.
+  # This entry sends the metadata and drops all samples.
+  - name: metadata
     url: http://localhost:9009/api/v1/push
     write_relabel_configs: [{action: drop}]

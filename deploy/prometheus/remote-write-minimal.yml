@@ -1,4 +1,4 @@
-# The least that works, with remote write 1.0 and the tenant "anonymous".
+# Minimal configuration. It uses remote write 1.0 and the default tenant "anonymous".
 scrape_configs:
   - job_name: prometheus
     static_configs:

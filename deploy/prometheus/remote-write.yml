@@ -1,33 +1,35 @@
-# A Prometheus that scrapes and writes to Duramen. Change the address and the tenant; everything else may stay.
+# Recommended Prometheus configuration for writing to Duramen. Change the address and the tenant.
+# The other settings can stay as they are.
 global:
   scrape_interval: 15s
   external_labels:
-    cluster: example # tells senders apart whose series would have the same labels
+    cluster: example # distinguishes identical series from different Prometheus servers
 
 scrape_configs:
   - job_name: prometheus
     static_configs:
       - targets: [localhost:9090]
-  - job_name: duramen # its own metrics, for the dashboard and the alerts beside this file
+  - job_name: duramen # Duramen's metrics, used by the Grafana dashboard and alerts.yml
     static_configs:
       - targets: [localhost:9009]
 
 remote_write:
   - url: http://localhost:9009/api/v1/push
-    # Remote write 2.0: each label is sent once for a request instead of with each series. Prometheus 3 has it; leave the
-    # line out for older ones.
+    # Remote write 2.0 sends each label string once per request instead of once per series. It
+    # requires Prometheus 3. Remove this line for older versions.
     protobuf_message: io.prometheus.write.v2.Request
-    send_exemplars: true # for which Prometheus has to run with --enable-feature=exemplar-storage
+    send_exemplars: true # requires --enable-feature=exemplar-storage
     send_native_histograms: true
     headers:
       X-Scope-OrgID: anonymous
     queue_config:
-      # Waiting is better than losing: with this a 429 is tried again after the time that Duramen names.
+      # Retry rate-limited requests after the delay that Duramen returns, instead of dropping them.
       retry_on_http_429: true
-      # Each sender of the queue waits for its answer, so this bounds how much is on its way; Prometheus starts with one
-      # and adds more when it falls behind.
+      # Each shard sends one request at a time, so this limits the number of concurrent requests.
+      # Prometheus starts with one shard and adds more if it falls behind.
       max_shards: 10
-  # Prometheus 3 sends types and help texts of metrics by remote write 1.0 only. This sends them, once a minute, and no samples.
+  # Prometheus 3 sends metric metadata (types and help texts) only with remote write 1.0.
+  # This entry sends the metadata once a minute and drops all samples.
   - name: metadata
     url: http://localhost:9009/api/v1/push
     headers:

@@ -1,5 +1,5 @@
-# /etc/duramen/duramen.yaml: one of three machines in three zones. What differs between them is in the ring's part; the
-# name of the machine is the name in the ring. docs/configuration.md has every setting.
+# /etc/duramen/duramen.yaml for one node of a three-zone cluster. Only the ring section differs
+# between nodes. The instance ID defaults to the host name. See docs/configuration.md for all settings.
 server:
   http_listen_address: 0.0.0.0:9009
   grpc_listen_address: 0.0.0.0:9095

@@ -1,4 +1,4 @@
-# The tenant that prometheus.yml writes to.
+# Data source for the tenant "demo", to which ../prometheus.yml writes.
 apiVersion: 1
 datasources:
   - name: Duramen

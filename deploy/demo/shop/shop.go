@@ -23,8 +23,6 @@ const (
 // Rules is the YAML rule group of the Shop tenant. Some of its alerts fire after the incident
 // starts.
 //
-// go:embed rules.yml.
-//
 //go:embed rules.yml
 var Rules string
 

@@ -1,4 +1,4 @@
-# Grafana reads all dashboards in the folder. The path is where ../../dashboards of this repository is mounted.
+# Loads all dashboards from the directory in options.path. Mount deploy/grafana/dashboards there.
 apiVersion: 1
 providers:
   - name: duramen

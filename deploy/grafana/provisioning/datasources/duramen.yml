@@ -1,4 +1,5 @@
-# A data source for one tenant. Copy the entry for each tenant, with another name and header.
+# Data source for one tenant. For each additional tenant, copy the entry and change the name and
+# httpHeaderValue1.
 apiVersion: 1
 datasources:
   - name: Duramen
@@ -7,7 +8,7 @@ datasources:
     url: http://localhost:9009/prometheus
     jsonData:
       httpMethod: POST
-      timeInterval: 15s # the scrape interval of whoever writes; the smallest step of a panel
+      timeInterval: 15s # Set this to your scrape interval. It is the minimum step of a panel.
       httpHeaderName1: X-Scope-OrgID
     secureJsonData:
       httpHeaderValue1: anonymous

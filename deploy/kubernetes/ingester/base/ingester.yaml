@@ -1,4 +1,5 @@
-# Keeps the last 12 hours on its volume. The zones are made of this one.
+# The ingester keeps the last 12 hours of samples on its volume. This is the base for the per-zone
+# StatefulSets.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata: {name: duramen-ingester}
@@ -6,8 +7,8 @@ spec:
   replicas: 1
   serviceName: duramen-headless
   podManagementPolicy: Parallel
-  # Pods are restarted zone by zone, by whoever rolls out: README.md says how. Three sets that each restart a pod on their
-  # own would take two zones away at once.
+  # Restart pods manually, one zone at a time, as described in ../../README.md. With rolling updates,
+  # the three StatefulSets would restart pods in several zones at once.
   updateStrategy: {type: OnDelete}
   selector: {matchLabels: {app.kubernetes.io/component: ingester}}
   template:
@@ -16,7 +17,7 @@ spec:
     spec:
       serviceAccountName: duramen
       automountServiceAccountToken: false
-      enableServiceLinks: false # its variables begin with DURAMEN_ and would be taken for settings
+      enableServiceLinks: false # The injected DURAMEN_* variables would be read as settings.
       terminationGracePeriodSeconds: 1200
       securityContext:
         runAsNonRoot: true
@@ -26,7 +27,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       affinity:
-        podAntiAffinity: # never two ingesters on one machine
+        podAntiAffinity: # at most one ingester per node
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector: {matchLabels: {app.kubernetes.io/component: ingester}}
@@ -36,7 +37,7 @@ spec:
           args: [-target=ingester]
           envFrom:
             - configMapRef: {name: duramen}
-            - secretRef: {name: duramen, optional: true} # DURAMEN_BUCKET_S3_ACCESS_KEY_ID and the like
+            - secretRef: {name: duramen, optional: true} # credentials, such as DURAMEN_BUCKET_S3_ACCESS_KEY_ID
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

@@ -12,7 +12,7 @@ patches:
       - op: add
         path: /spec/template/spec/containers/0/env/-
         value: {name: DURAMEN_RING_INSTANCE_ZONE, value: c}
-      # Where zones are those of a cloud: the name of this one in the label of the machines.
+      # Set the value to the name of the cloud availability zone, as it appears in the node label.
       - op: add
         path: /spec/template/spec/nodeSelector
         value: {topology.kubernetes.io/zone: zone-c}
