@@ -1,5 +1,8 @@
-# Alerts about Duramen, for the Prometheus that scrapes it. None of them asks Duramen itself, so that they fire when it is
-# down. A single node evaluates them over its own metrics as well, all but DuramenDown. What to do: docs/operations.md.
+# Alerting rules for Duramen. Load them into a Prometheus server that scrapes Duramen. They use only scraped metrics and
+# never query Duramen, so they also fire while it is down.
+#
+# A single node embeds this file and evaluates every alert except DuramenDown on its self-monitoring metrics. It keeps
+# only recent samples in memory, so expressions must not use offsets, subqueries or ranges longer than 15 minutes.
 groups:
   - name: duramen
     rules:
@@ -8,10 +11,12 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Duramen on {{ $labels.instance }} does not answer.
-          description: Senders keep about two hours of samples; after that they are lost. Look at the process and its log.
+          summary: Duramen instance {{ $labels.instance }} is down.
+          description: >-
+            Prometheus cannot scrape the instance. If writes fail too, remote-write clients retry for about 2 hours and
+            then drop samples. Check that the process is running, and read its log.
 
-      # duramen_health_check_status has the checks of /healthz: 0 is ok, 1 is warning, 2 is failing.
+      # duramen_health_check_status reports the state of each /healthz check: 0 is ok, 1 is warning, 2 is failing.
       - alert: DuramenWritesFailing
         expr: max without (check) (duramen_health_check_status{check=~"writes|ingester writes"}) > 0
         for: 3m
@@ -19,7 +24,8 @@ groups:
         annotations:
           summary: Writes on {{ $labels.instance }} are failing or stalled.
           description: >-
-            Prometheus retries for about two hours and then drops samples. /healthz reports the last error.
+            Writes keep returning server errors, or a write is hanging. Prometheus retries for about 2 hours and then
+            drops samples. Check /healthz for the last error.
 
       - alert: DuramenDiskNearlyFull
         expr: >-
@@ -28,10 +34,11 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: The data volume of {{ $labels.instance }} has only {{ $value | humanizePercentage }} free.
+          summary: >-
+            The data volume of ingester {{ $labels.instance }} has only {{ $value | humanizePercentage }} free space.
           description: >-
-            Free space is less than 5% of the volume above ingester.min_free_bytes. Below that setting, writes get 503.
-            Enlarge the volume, or find out why blocks are not uploaded.
+            Free space is below ingester.min_free_bytes plus 5% of the volume size. Below ingester.min_free_bytes,
+            writes fail with HTTP 503. Enlarge the volume, and check that blocks are being uploaded.
 
       - alert: DuramenFileDescriptorsLow
         expr: duramen_health_check_status{check="file descriptors"} > 0
@@ -39,7 +46,9 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Duramen on {{ $labels.instance }} is running out of file descriptors.
-          description: Near the limit, writes of new tenants get 503. Raise the open file limit (ulimit -n).
+          description: >-
+            The process is close to its open file limit. When the limit is almost reached, writes for new tenants fail
+            with HTTP 503. Raise the limit (ulimit -n).
 
       - alert: DuramenBucketUnavailable
         expr: >-
@@ -50,8 +59,8 @@ groups:
         annotations:
           summary: Duramen on {{ $labels.instance }} cannot access the bucket.
           description: >-
-            Queries of older samples fail, and blocks stay on the local disk. /healthz reports the error. Check the
-            endpoint and the credentials.
+            Reads from object storage are failing. Queries for older samples fail, and new blocks stay on the local
+            disk. Check /healthz for the error, then verify the endpoint and the credentials.
 
       - alert: DuramenBucketNotWritable
         expr: >-
@@ -62,18 +71,19 @@ groups:
         annotations:
           summary: Duramen on {{ $labels.instance }} cannot write to the bucket.
           description: >-
-            Blocks stay on the local disk until it is full. /healthz reports the error. Check the permissions and the
-            quota of the bucket.
+            The bucket is readable, but a test object cannot be written or deleted. If uploads fail, blocks accumulate
+            until the local disk is full. Check /healthz for the error, then verify the permissions and the quota of the
+            bucket.
 
       - alert: DuramenZoneDown
         expr: count by (cluster, namespace, job) (duramen_health_check_status{check="zones"} > 0)
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: A zone of ingesters is unavailable to {{ $value }} Duramen instances.
+          summary: An ingester zone is unavailable to {{ $value }} Duramen instances.
           description: >-
-            Writes and queries fail if too many zones are down. Do not restart another zone. The Cluster page lists the
-            unreachable ingesters.
+            At least one zone has an unreachable ingester or no ingesters. Writes and queries fail if too many zones are
+            down. Do not restart another zone. Restore the ingesters that the Cluster page lists as unreachable.
 
       - alert: DuramenMembersUnreachable
         expr: >-
@@ -84,8 +94,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} Duramen instances cannot reach another member of the cluster."
-          description: The Cluster page lists the unreachable members.
+          summary: "{{ $value }} Duramen instances cannot reach another cluster member."
+          description: >-
+            A member is down or cut off from the network, so it may not be doing its work. Find the member on the
+            Cluster page, then check its process and its network connection.
 
       - alert: DuramenOverridesNotLoaded
         expr: duramen_health_check_status{check="limits"} > 0
@@ -94,17 +106,21 @@ groups:
         annotations:
           summary: Duramen on {{ $labels.instance }} cannot load the overrides file.
           description: >-
-            The previous limits still apply, but the process will not start with this file. /healthz reports the error.
+            The file is unreadable or invalid. The previous limits still apply, but the process cannot restart with this
+            file. Check /healthz for the error, and correct the file.
 
       - alert: DuramenAlertmanagerUnreachable
         expr: duramen_health_check_status{check="alertmanager"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Duramen on {{ $labels.instance }} cannot deliver notifications to an Alertmanager.
-          description: The log reports the Alertmanager and the error. The Alerts page shows the firing alerts.
+          summary: The ruler on {{ $labels.instance }} cannot deliver notifications to an Alertmanager.
+          description: >-
+            Requests to at least one Alertmanager are failing, so notifications may be delayed or lost. Check the log
+            for the Alertmanager and the error. Meanwhile, watch the Alerts page for firing alerts.
 
-      # Covers every check that has no alert of its own.
+      # This alert covers every health check that has no dedicated alert. The checks "tenant limits" and "rules" are
+      # excluded because their alerts use more detailed metrics.
       - alert: DuramenHealthCheckFailing
         expr: >-
           duramen_health_check_status{
@@ -114,8 +130,9 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The health check "{{ $labels.check }}" on {{ $labels.instance }} does not pass.
-          description: /healthz and the log report the cause.
+          summary: The health check "{{ $labels.check }}" on {{ $labels.instance }} is not passing.
+          description: >-
+            The check reports a warning or a failure. Check /healthz and the log for the cause and the impact.
 
       - alert: DuramenTenantRateLimited
         expr: >-
@@ -124,128 +141,168 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The rate limit rejects {{ $value | humanizePercentage }} of the samples of tenant {{ $labels.tenant }}.
+          summary: >-
+            The rate limit rejects {{ $value | humanizePercentage }} of the samples of tenant {{ $labels.tenant }}.
           description: >-
-            The samples are lost unless the client retries on 429. Raise ingestion_rate for the tenant, or send less.
+            The tenant exceeds its ingestion rate limit, so writes fail with HTTP 429. The samples are lost unless the
+            client retries on 429. Raise ingestion_rate for the tenant, or send fewer samples.
 
       - alert: DuramenTenantSeriesLimit
         expr: sum by (tenant) (rate(duramen_distributor_refused_samples_total{reason="series_limit"}[3m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Tenant {{ $labels.tenant }} has reached its series limit.
-          description: Samples of new series are discarded. Raise max_series for the tenant, or send fewer series.
+          summary: Tenant {{ $labels.tenant }} has reached its active series limit.
+          description: >-
+            Samples of new series are discarded. Existing series are not affected. Raise max_series for the tenant, or
+            send fewer series.
 
-      - alert: DuramenBucketRefused
+      - alert: DuramenBucketIdentityMismatch
         expr: duramen_bucket_identity_mismatch == 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The bucket of {{ $labels.instance }} is not the one that was used before.
+          summary: Bucket identity mismatch on {{ $labels.instance }}.
           description: >-
-            Older samples cannot be queried and nothing is shipped. Is its volume mounted, was it emptied, is its name
-            right? /healthz says what was found.
+            The configured bucket is not the bucket that this instance used before. Queries for older samples fail, and
+            no blocks are uploaded. Check /healthz for details. Verify that the bucket name is correct, that its volume
+            is mounted, and that the bucket was not emptied.
 
       - alert: DuramenBlocksNotShipped
         expr: duramen_ingester_oldest_unshipped_block_age_seconds > 7200
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: A block on {{ $labels.instance }} waits for the bucket since {{ $value | humanizeDuration }}.
+          summary: >-
+            Ingester {{ $labels.instance }} has a block that is still not uploaded after
+            {{ $value | humanizeDuration }}.
           description: >-
-            Nothing is lost as long as the disk has room. The log and /healthz name the error of the bucket.
+            Blocks are accumulating on the local disk. No samples are lost while the disk has free space. Check /healthz
+            and the log for the upload error.
 
-      - alert: DuramenTenantNotCut
+      - alert: DuramenHeadCompactionStalled
         expr: duramen_ingester_longest_head_seconds > 6 * 3600
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: A tenant on {{ $labels.instance }} has {{ $value | humanizeDuration }} in memory.
-          description: A head is cut every two hours. Memory and the time of a restart grow until it is; look at the log.
+          summary: Head compaction is stalled on ingester {{ $labels.instance }}.
+          description: >-
+            The TSDB head of a tenant spans {{ $value | humanizeDuration }}, although head compaction normally runs
+            every 2 hours. Memory usage and restart time grow until it succeeds. Search the log for
+            "head compaction failed".
 
-      - alert: DuramenDamagedTenant
+      - alert: DuramenTenantDataCorrupt
         expr: duramen_ingester_damaged_tenants > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} tenants on {{ $labels.instance }} have a damaged log or block."
+          summary: Ingester {{ $labels.instance }} has corrupt or missing data for {{ $value }} tenants.
           description: >-
-            What was damaged is kept aside, and queries over it fail by name. The page of the process and the log say what
-            it is.
+            The ingester found a corrupt WAL, a corrupt block or missing files, and quarantined any corrupt data.
+            Samples may be lost, and queries for the affected time range may fail or return a warning. Check /healthz
+            and the log for details.
 
-      - alert: DuramenWriteLogFails
+      - alert: DuramenWALSyncFailing
         expr: increase(duramen_ingester_wal_sync_failures_total[15m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: The write log on {{ $labels.instance }} does not reach the disk.
-          description: Writes of the tenant get 503 and its log is opened anew. A disk that fails to sync should be replaced.
+          summary: Ingester {{ $labels.instance }} failed to sync the WAL to disk.
+          description: >-
+            A WAL sync failed in the last 15 minutes. Writes for the affected tenants fail with HTTP 503 while their WAL
+            is reopened. Check the kernel log and the free disk space. Replace the disk if it is faulty.
 
-      - alert: DuramenRefusesSamples
+      - alert: DuramenSamplesDiscarded
         expr: sum by (tenant, reason) (rate(duramen_distributor_refused_samples_total{reason!="series_limit"}[5m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Samples of tenant {{ $labels.tenant }} are refused, reason {{ $labels.reason }}.
+          summary: Samples of tenant {{ $labels.tenant }} are being discarded with reason {{ $labels.reason }}.
           description: >-
-            Senders do not send them again, so they are lost. The sender's log has the text of the answer, which names a
-            series.
+            Remote-write clients do not retry discarded samples, so the samples are lost. Check the log of the client
+            for the error response, which includes an example series.
 
-      - alert: DuramenQueriesFail
+      - alert: DuramenQueriesFailing
         expr: >-
           sum by (instance, kind) (rate(duramen_querier_errors_total{kind=~"unavailable|corrupt|internal"}[5m])) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: Queries on {{ $labels.instance }} fail, kind {{ $labels.kind }}.
-          description: The answers name what could not be read.
+          summary: Queries on {{ $labels.instance }} are failing with errors of kind {{ $labels.kind }}.
+          description: >-
+            Queries fail because of a server-side fault, so dashboards and API clients receive errors. Run a failing
+            query and read the error response, which identifies the cause.
 
-      - alert: DuramenFault
-        expr: >-
-          increase(duramen_http_panics_total[15m]) > 0
-          or increase(duramen_ingester_silent_drops_total[15m]) > 0
-          or increase(duramen_manifest_corrupt_total[15m]) > 0
+      - alert: DuramenHTTPHandlerPanicked
+        expr: increase(duramen_http_panics_total[15m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: Something on {{ $labels.instance }} happened that must not.
-          description: Please report it, with the log around the time.
+          summary: An HTTP handler panicked on {{ $labels.instance }}.
+          description: >-
+            A handler panicked in the last 15 minutes. The request failed, but the process is still running. This is a
+            bug. Search the log for "handler panicked", and report the bug with the stack trace.
+
+      - alert: DuramenTSDBDroppedSamples
+        expr: increase(duramen_ingester_silent_drops_total[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: The TSDB of ingester {{ $labels.instance }} silently dropped samples.
+          description: >-
+            The TSDB accepted samples and then dropped them in the last 15 minutes. The ingester detected this, and
+            either stored the samples again or rejected them with an error. This is a bug. Report it with the log from
+            that time.
+
+      - alert: DuramenManifestCorrupt
+        expr: increase(duramen_manifest_corrupt_total[15m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Duramen on {{ $labels.instance }} found a corrupt manifest.
+          description: >-
+            The manifest that lists the blocks of a tenant is corrupt. Queries for older samples of that tenant fail,
+            and its new blocks stay on the local disk. Restore the manifest from a backup, or run
+            "duramenctl manifest rebuild". Report the corruption with the log from that time.
 
       - alert: DuramenBlockMissing
         expr: duramen_reconcile_damaged_blocks > 0
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: Objects of {{ $value }} listed blocks are missing in the bucket of {{ $labels.instance }}.
+          summary: "{{ $value }} blocks have missing objects in the bucket of {{ $labels.instance }}."
           description: >-
-            Queries over these blocks fail. The log names them; bring the objects back from a backup.
+            A manifest lists these blocks, but some of their objects no longer exist. Queries that read the blocks fail.
+            Search the log for "objects of a listed block are missing", and restore the objects from a backup.
 
-      - alert: DuramenForeignDeletion
+      - alert: DuramenBlocksDeletedExternally
         expr: duramen_reconcile_foreign_deletions > 0
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: Somebody else deletes {{ $value }} listed blocks in the bucket of {{ $labels.instance }}.
+          summary: Another system is deleting {{ $value }} blocks in the bucket of {{ $labels.instance }}.
           description: >-
-            Their samples are in no other block. Stop the compactor or the retention of Cortex, Mimir or Thanos, and delete
-            the marks that it has put. The log names the blocks.
+            Another system has deleted these blocks or marked them for deletion. No other block contains their samples.
+            Stop the Cortex, Mimir or Thanos compactor or retention job that uses the bucket. Then remove the deletion
+            marks from the blocks that the log lists.
 
-      - alert: DuramenBlockNotListed
+      - alert: DuramenBlocksNotInManifest
         expr: sum by (instance, reason) (duramen_reconcile_excluded_blocks{reason=~"uncovered_output|doubtful"}) > 0
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: The bucket of {{ $labels.instance }} holds {{ $value }} blocks that no query sees, reason {{ $labels.reason }}.
+          summary: "{{ $value }} blocks in the bucket of {{ $labels.instance }} are not in a manifest."
           description: >-
-            They are left as they are. The log names them and says why they are not taken into the manifest.
+            The blocks were excluded with reason {{ $labels.reason }}. They stay in the bucket, but queries do not read
+            them. Search the log for "block in the bucket not adopted" to find each block and the cause.
 
-      - alert: DuramenNotReconciled
+      - alert: DuramenBucketScanFailing
         expr: >-
           duramen_reconcile_failing_tenants > 0
           or (time() - duramen_reconcile_last_scan_timestamp_seconds > 7200 and duramen_reconcile_last_scan_timestamp_seconds > 0)
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: Tenants on {{ $labels.instance }} are not compared with what is in the bucket.
+          summary: Bucket scans on {{ $labels.instance }} are failing or stalled.
           description: >-
-            Blocks whose announcement was lost stay invisible, and objects that nobody needs stay. The log names the error.
+            The scan that reconciles manifests with the bucket fails for a tenant, or has not completed for more than 2
+            hours. Blocks that are missing from a manifest stay invisible to queries, and obsolete objects are not
+            deleted. Search the log for "reconciliation failed".
 
       - alert: DuramenSeriesCacheFull
         expr: >-
@@ -256,51 +313,54 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: The series cache of {{ $labels.instance }} is full, and {{ $value | humanizePercentage }} of the lookups miss.
+          summary: The series cache of distributor {{ $labels.instance }} is full.
           description: >-
-            No samples are lost, but uncached series cost several times the CPU. Raise distributor.series_cache_bytes, or
-            configure the load balancer to send each remote-write client to one distributor.
+            The cache misses on {{ $value | humanizePercentage }} of lookups. No samples are lost, but uncached series
+            need several times as much CPU. Raise distributor.series_cache_bytes, or configure the load balancer to send
+            each remote-write client to one distributor.
 
-      - alert: DuramenNotCompacted
+      - alert: DuramenCompactionBehind
         expr: duramen_compactor_oldest_uncompacted_range_age_seconds > 12 * 3600
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: Blocks in the bucket of {{ $labels.instance }} wait for compaction since {{ $value | humanizeDuration }}.
+          summary: Compaction on {{ $labels.instance }} is {{ $value | humanizeDuration }} behind.
           description: >-
-            Queries are right and become slower. The page /compactor names the tenant, what is left alone there, and what to do.
+            Blocks in the bucket are overdue for compaction. Query results stay correct, but queries become slower.
+            Check /compactor for the affected tenants, the skipped blocks and the last error.
 
-      - alert: DuramenRulesBehind
+      - alert: DuramenRuleEvaluationLagging
         expr: duramen_ruler_behind_seconds > 120
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: Rules on {{ $labels.instance }} are {{ $value | humanizeDuration }} behind.
+          summary: Rule evaluation on {{ $labels.instance }} is {{ $value | humanizeDuration }} behind.
           description: >-
-            Alerts are late. After ten minutes evaluations are given up, and recorded series have gaps. The page of the alerts
-            and the log name the groups and the reason.
+            Alerts are delayed. Evaluations that are more than 10 minutes late are skipped, which leaves gaps in
+            recorded series. Check the Alerts page and the log for the affected rule groups and the cause.
 
-      - alert: DuramenRulesWaiting
+      - alert: DuramenRuleEvaluationPaused
         expr: duramen_ruler_waiting_groups > 0
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} rule groups on {{ $labels.instance }} are waiting for the end of a write outage."
+          summary: Evaluation of {{ $value }} rule groups on {{ $labels.instance }} is paused by a write outage.
           description: >-
-            Their alerts are delayed. Check that a distributor is ready and that writes succeed. /api/v1/rule_groups
-            shows the reason for each group.
+            The ruler waits until writes succeed and clients have resent their samples. Alerts of these groups are
+            delayed. Check that a distributor is ready and that writes succeed. /api/v1/rule_groups shows the reason for
+            each group.
 
       - alert: DuramenRuleFileNotLoaded
         expr: duramen_ruler_failed_rule_files > 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} rule files on {{ $labels.instance }} failed to load."
+          summary: The ruler on {{ $labels.instance }} failed to load {{ $value }} rule files.
           description: >-
-            The previous rules of such a file are evaluated until the next restart, and none after it. The log
-            shows the file and the error. Correct the file, and verify it with -config.check.
+            The files are missing, unreadable or invalid. Their previous rules are evaluated only until the next
+            restart. Check the log for the file and the error. Correct the file, and verify it with -config.check.
 
-      - alert: DuramenAlertsNotSent
+      - alert: DuramenNotificationsFailing
         expr: >-
           (sum by (instance) (increase(duramen_ruler_notification_failures_total[10m])) > 0
           or sum by (instance) (increase(duramen_ruler_notifications_dropped_total{reason!="stopped"}[10m])) > 0)
@@ -308,7 +368,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: No Alertmanager takes the alerts of {{ $labels.instance }}.
+          summary: The ruler on {{ $labels.instance }} cannot deliver notifications to any Alertmanager.
           description: >-
-            Nobody is told of what fires. The log names the Alertmanagers and what they answer; until one takes alerts again,
-            look at the page of the alerts.
+            Notifications are failing or being dropped, and no Alertmanager has accepted any for 10 minutes. Operators
+            are not notified of firing alerts. Check the log for the error from each Alertmanager. Meanwhile, watch the
+            Alerts page.

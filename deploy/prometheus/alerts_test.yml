@@ -1,9 +1,9 @@
-# promtool test rules alerts_test.yml
+# Unit tests for alerts.yml. Run them with: promtool test rules alerts_test.yml
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 
 tests:
-  - name: a server that is away
+  - name: an instance that stays down fires an alert
     interval: 1m
     input_series:
       - series: up{job="duramen", instance="a:9009"}
@@ -15,8 +15,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: duramen, instance: "a:9009"}
             exp_annotations:
-              summary: Duramen on a:9009 does not answer.
-              description: Senders keep about two hours of samples; after that they are lost. Look at the process and its log.
+              summary: Duramen instance a:9009 is down.
+              description: >-
+                Prometheus cannot scrape the instance. If writes fail too, remote-write clients retry for about 2 hours
+                and then drop samples. Check that the process is running, and read its log.
 
   - name: the disk alert follows the health check and reports the free fraction
     interval: 1m
@@ -31,12 +33,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: "a:9009"}
             exp_annotations:
-              summary: The data volume of a:9009 has only 8% free.
+              summary: The data volume of ingester a:9009 has only 8% free space.
               description: >-
-                Free space is less than 5% of the volume above ingester.min_free_bytes. Below that setting, writes get 503.
-                Enlarge the volume, or find out why blocks are not uploaded.
+                Free space is below ingester.min_free_bytes plus 5% of the volume size. Below ingester.min_free_bytes,
+                writes fail with HTTP 503. Enlarge the volume, and check that blocks are being uploaded.
 
-  - name: one cause raises one alert, and a check without its own alert is covered
+  - name: each cause fires one alert, and checks without a dedicated alert fire the catch-all alert
     interval: 1m
     input_series:
       - {series: 'duramen_health_check_status{check="bucket", instance="a:9009"}', values: 2x10}
@@ -54,7 +56,7 @@ tests:
           - {labels: '{alertname="DuramenZoneDown"}', value: 1}
           - {labels: '{alertname="DuramenHealthCheckFailing"}', value: 1}
 
-  - name: a bucket that takes no blocks
+  - name: a block that is not uploaded for more than 2 hours fires an alert
     interval: 5m
     input_series:
       - {series: 'duramen_ingester_oldest_unshipped_block_age_seconds{instance="a:9009"}', values: 0+300x40}
@@ -65,61 +67,138 @@ tests:
         eval_time: 150m
         exp_samples: [{value: 1}]
 
-  - name: a bucket that is another one
+  - name: a bucket identity mismatch fires an alert until it is corrected
     interval: 1m
     input_series:
       - {series: 'duramen_bucket_identity_mismatch{instance="a:9009"}', values: 0x10 1x10 0x10}
     promql_expr_test:
-      - expr: ALERTS{alertname="DuramenBucketRefused", alertstate="firing"}
+      - expr: ALERTS{alertname="DuramenBucketIdentityMismatch", alertstate="firing"}
         eval_time: 12m
-      - expr: count(ALERTS{alertname="DuramenBucketRefused", alertstate="firing"})
+      - expr: count(ALERTS{alertname="DuramenBucketIdentityMismatch", alertstate="firing"})
         eval_time: 15m
         exp_samples: [{value: 1}]
-      - expr: ALERTS{alertname="DuramenBucketRefused", alertstate="firing"}
+      - expr: ALERTS{alertname="DuramenBucketIdentityMismatch", alertstate="firing"}
         eval_time: 25m
 
-  - name: samples that are refused, by tenant and reason
+  - name: discarded samples fire an alert per tenant and reason
     interval: 1m
     input_series:
       - {series: 'duramen_distributor_refused_samples_total{tenant="x", reason="too_old", instance="a:9009"}', values: 0+5x30}
       - {series: 'duramen_distributor_refused_samples_total{tenant="y", reason="too_old", instance="a:9009"}', values: 7x30}
     promql_expr_test:
-      - expr: ALERTS{alertname="DuramenRefusesSamples", alertstate="firing"}
+      - expr: ALERTS{alertname="DuramenSamplesDiscarded", alertstate="firing"}
         eval_time: 25m
         exp_samples:
-          - labels: ALERTS{alertname="DuramenRefusesSamples", alertstate="firing", severity="warning", tenant="x", reason="too_old"}
+          - labels: >-
+              ALERTS{alertname="DuramenSamplesDiscarded", alertstate="firing",
+              severity="warning", tenant="x", reason="too_old"}
             value: 1
 
-  - name: queries that fail through no fault of the client
+  - name: server-side query errors fire an alert, but client errors do not
     interval: 1m
     input_series:
       - {series: 'duramen_querier_errors_total{kind="corrupt", instance="a:9009"}', values: 0+1x30}
       - {series: 'duramen_querier_errors_total{kind="invalid", instance="a:9009"}', values: 0+9x30}
     promql_expr_test:
-      - expr: count by (kind) (ALERTS{alertname="DuramenQueriesFail", alertstate="firing"})
+      - expr: count by (kind) (ALERTS{alertname="DuramenQueriesFailing", alertstate="firing"})
         eval_time: 20m
         exp_samples: [{labels: '{kind="corrupt"}', value: 1}]
 
-  - name: damage
+  - name: corrupt tenant data and WAL sync failures fire alerts, but a head of less than 6 hours does not
     interval: 1m
     input_series:
       - {series: 'duramen_ingester_damaged_tenants{instance="a:9009"}', values: 0x3 2x10}
       - {series: 'duramen_ingester_wal_sync_failures_total{instance="a:9009"}', values: 0x3 1x10}
-      - {series: 'duramen_http_panics_total{instance="a:9009"}', values: 0x3 1x10}
       - {series: 'duramen_ingester_longest_head_seconds{instance="a:9009"}', values: 20000x60}
     promql_expr_test:
-      - expr: count by (alertname) (ALERTS{alertname=~"DuramenDamagedTenant|DuramenWriteLogFails|DuramenFault", alertstate="firing"})
+      - expr: >-
+          count by (alertname) (
+            ALERTS{alertname=~"DuramenTenantDataCorrupt|DuramenWALSyncFailing", alertstate="firing"}
+          )
         eval_time: 2m
-      - expr: count by (alertname) (ALERTS{alertname=~"DuramenDamagedTenant|DuramenWriteLogFails|DuramenFault", alertstate="firing"})
+      - expr: >-
+          count by (alertname) (
+            ALERTS{alertname=~"DuramenTenantDataCorrupt|DuramenWALSyncFailing", alertstate="firing"}
+          )
         eval_time: 8m
         exp_samples:
-          - {labels: '{alertname="DuramenDamagedTenant"}', value: 1}
-          - {labels: '{alertname="DuramenWriteLogFails"}', value: 1}
-          - {labels: '{alertname="DuramenFault"}', value: 1}
-      - expr: ALERTS{alertname="DuramenTenantNotCut", alertstate="firing"}
+          - {labels: '{alertname="DuramenTenantDataCorrupt"}', value: 1}
+          - {labels: '{alertname="DuramenWALSyncFailing"}', value: 1}
+      - expr: ALERTS{alertname="DuramenHeadCompactionStalled", alertstate="firing"}
         eval_time: 40m
 
-  - name: a bucket and its manifests that drift apart
+  - name: a handler panic fires one alert for 15 minutes
+    interval: 1m
+    input_series:
+      - {series: 'duramen_http_panics_total{instance="a:9009"}', values: 0x3 1x30}
+      - {series: 'duramen_http_panics_total{instance="b:9009"}', values: 1x34}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: DuramenHTTPHandlerPanicked}
+      - eval_time: 4m
+        alertname: DuramenHTTPHandlerPanicked
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: "a:9009"}
+            exp_annotations:
+              summary: An HTTP handler panicked on a:9009.
+              description: >-
+                A handler panicked in the last 15 minutes. The request failed, but the process is still running. This is
+                a bug. Search the log for "handler panicked", and report the bug with the stack trace.
+      - {eval_time: 19m, alertname: DuramenHTTPHandlerPanicked}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{alertname="DuramenHTTPHandlerPanicked"}', value: 1}
+
+  - name: a sample that the TSDB drops fires one alert for 15 minutes
+    interval: 1m
+    input_series:
+      - {series: 'duramen_ingester_silent_drops_total{instance="a:9009"}', values: 0x3 1x30}
+      - {series: 'duramen_ingester_silent_drops_total{instance="b:9009"}', values: 1x34}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: DuramenTSDBDroppedSamples}
+      - eval_time: 4m
+        alertname: DuramenTSDBDroppedSamples
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: "a:9009"}
+            exp_annotations:
+              summary: The TSDB of ingester a:9009 silently dropped samples.
+              description: >-
+                The TSDB accepted samples and then dropped them in the last 15 minutes. The ingester detected this, and
+                either stored the samples again or rejected them with an error. This is a bug. Report it with the log
+                from that time.
+      - {eval_time: 19m, alertname: DuramenTSDBDroppedSamples}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{alertname="DuramenTSDBDroppedSamples"}', value: 1}
+
+  - name: a corrupt manifest read fires one alert for 15 minutes
+    interval: 1m
+    input_series:
+      - {series: 'duramen_manifest_corrupt_total{instance="a:9009"}', values: 0x3 1x30}
+      - {series: 'duramen_manifest_corrupt_total{instance="b:9009"}', values: 1x34}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: DuramenManifestCorrupt}
+      - eval_time: 4m
+        alertname: DuramenManifestCorrupt
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: "a:9009"}
+            exp_annotations:
+              summary: Duramen on a:9009 found a corrupt manifest.
+              description: >-
+                The manifest that lists the blocks of a tenant is corrupt. Queries for older samples of that tenant
+                fail, and its new blocks stay on the local disk. Restore the manifest from a backup, or run
+                "duramenctl manifest rebuild". Report the corruption with the log from that time.
+      - {eval_time: 19m, alertname: DuramenManifestCorrupt}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{alertname="DuramenManifestCorrupt"}', value: 1}
+
+  - name: differences between the bucket and its manifests fire alerts, as do failed or stalled scans
     interval: 1m
     input_series:
       - {series: 'duramen_reconcile_damaged_blocks{instance="a:9009"}', values: 0x3 2x100}
@@ -131,34 +210,41 @@ tests:
       - {series: 'duramen_reconcile_last_scan_timestamp_seconds{instance="c:9009"}', values: 60x300}
       - {series: 'duramen_reconcile_last_scan_timestamp_seconds{instance="d:9009"}', values: 60+60x300}
     promql_expr_test:
-      - expr: count by (alertname) (ALERTS{alertname=~"DuramenBlock.+|DuramenForeign.+|DuramenNotReconciled", alertstate="firing"})
+      - expr: count by (alertname) (ALERTS{alertname=~"DuramenBlock.+|DuramenBucketScanFailing", alertstate="firing"})
         eval_time: 10m
-      - expr: count by (alertname, reason) (ALERTS{alertname=~"DuramenBlock.+|DuramenForeign.+|DuramenNotReconciled", alertstate="firing"})
+      - expr: >-
+          count by (alertname, reason) (
+            ALERTS{alertname=~"DuramenBlock.+|DuramenBucketScanFailing", alertstate="firing"}
+          )
         eval_time: 70m
         exp_samples:
-          - {labels: '{alertname="DuramenForeignDeletion"}', value: 1}
+          - {labels: '{alertname="DuramenBlocksDeletedExternally"}', value: 1}
           - {labels: '{alertname="DuramenBlockMissing"}', value: 1}
-          - {labels: '{alertname="DuramenBlockNotListed", reason="uncovered_output"}', value: 1}
-          - {labels: '{alertname="DuramenNotReconciled"}', value: 1}
-      - expr: count by (instance) (ALERTS{alertname="DuramenNotReconciled", alertstate="firing", instance!="a:9009"})
+          - {labels: '{alertname="DuramenBlocksNotInManifest", reason="uncovered_output"}', value: 1}
+          - {labels: '{alertname="DuramenBucketScanFailing"}', value: 1}
+      - expr: >-
+          count by (instance) (
+            ALERTS{alertname="DuramenBucketScanFailing", alertstate="firing", instance!="a:9009"}
+          )
         eval_time: 200m
         exp_samples: [{labels: '{instance="c:9009"}', value: 1}]
 
-  - name: a slot that is not compacted, and one that takes its time
+  - name: a lasting compaction backlog fires an alert, but a temporary backlog does not
     interval: 5m
     input_series:
       - {series: 'duramen_compactor_oldest_uncompacted_range_age_seconds{instance="a:9009"}', values: 0+300x180}
       - {series: 'duramen_compactor_oldest_uncompacted_range_age_seconds{instance="b:9009"}', values: 0+300x60 0x120}
     promql_expr_test:
-      - expr: ALERTS{alertname="DuramenNotCompacted", alertstate="firing"}
+      - expr: ALERTS{alertname="DuramenCompactionBehind", alertstate="firing"}
         eval_time: 12h
-      - expr: ALERTS{alertname="DuramenNotCompacted", alertstate="firing"}
+      - expr: ALERTS{alertname="DuramenCompactionBehind", alertstate="firing"}
         eval_time: 14h
         exp_samples:
-          - labels: 'ALERTS{alertname="DuramenNotCompacted", alertstate="firing", instance="a:9009", severity="warning"}'
+          - labels: >-
+              ALERTS{alertname="DuramenCompactionBehind", alertstate="firing", instance="a:9009", severity="warning"}
             value: 1
 
-  - name: a full series cache with misses, a full one without, and churn in a cache with room
+  - name: the series cache alert requires both a full cache and a high miss ratio
     interval: 1m
     input_series:
       - {series: 'duramen_distributor_series_cache_hits_total{instance="full:9009"}', values: 0+700x50}
@@ -181,31 +267,34 @@ tests:
         exp_samples:
           - {labels: '{instance="full:9009"}', value: 1}
 
-  - name: rules that are late, and a takeover that soon catches up
+  - name: growing evaluation lag fires an alert, but brief lag after a takeover does not
     interval: 1m
     input_series:
       - {series: 'duramen_ruler_behind_seconds{instance="a:9009"}', values: 0x3 60+60x20}
       - {series: 'duramen_ruler_behind_seconds{instance="b:9009"}', values: 0x3 300 200 0x20}
     promql_expr_test:
-      - expr: ALERTS{alertname="DuramenRulesBehind", alertstate="firing"}
+      - expr: ALERTS{alertname="DuramenRuleEvaluationLagging", alertstate="firing"}
         eval_time: 7m
-      - expr: ALERTS{alertname="DuramenRulesBehind", alertstate="firing"}
+      - expr: ALERTS{alertname="DuramenRuleEvaluationLagging", alertstate="firing"}
         eval_time: 10m
         exp_samples:
-          - {labels: 'ALERTS{alertname="DuramenRulesBehind", alertstate="firing", instance="a:9009", severity="critical"}', value: 1}
+          - labels: >-
+              ALERTS{alertname="DuramenRuleEvaluationLagging", alertstate="firing",
+              instance="a:9009", severity="critical"}
+            value: 1
 
-  - name: rules that keep waiting, and rules that wait only for the backlog
+  - name: a long pause of rule evaluation fires an alert, but a short pause does not
     interval: 1m
     input_series:
       - {series: 'duramen_ruler_waiting_groups{instance="a:9009"}', values: 3x20}
       - {series: 'duramen_ruler_waiting_groups{instance="b:9009"}', values: 0x12 3x5 0x5}
     promql_expr_test:
-      - expr: count by (instance) (ALERTS{alertname="DuramenRulesWaiting", alertstate="firing"})
+      - expr: count by (instance) (ALERTS{alertname="DuramenRuleEvaluationPaused", alertstate="firing"})
         eval_time: 17m
         exp_samples:
           - {labels: '{instance="a:9009"}', value: 1}
 
-  - name: a rule file that stays invalid, and a rule file that is corrected at once
+  - name: a rule file that stays invalid fires an alert, but a quickly corrected file does not
     interval: 1m
     input_series:
       - {series: 'duramen_ruler_failed_rule_files{instance="a:9009"}', values: 0x3 1x10}
@@ -216,20 +305,20 @@ tests:
         exp_samples:
           - {labels: '{instance="a:9009"}', value: 1}
 
-  - name: alerts that no Alertmanager takes, that one of two takes, and that end with the process
+  - name: failed notifications fire an alert, unless an Alertmanager accepts some or the process is stopping
     interval: 1m
     input_series:
-      - {series: 'duramen_ruler_notification_failures_total{instance="away:9009"}', values: 0x5 1+1x40}
-      - {series: 'duramen_ruler_notifications_dropped_total{instance="refused:9009", reason="refused"}', values: 0x5 1+1x40}
-      - {series: 'duramen_ruler_notification_failures_total{instance="half:9009"}', values: 0x5 1+1x40}
-      - {series: 'duramen_ruler_notifications_sent_total{instance="half:9009"}', values: 0+1x50}
+      - {series: 'duramen_ruler_notification_failures_total{instance="down:9009"}', values: 0x5 1+1x40}
+      - {series: 'duramen_ruler_notifications_dropped_total{instance="rejected:9009", reason="refused"}', values: 0x5 1+1x40}
+      - {series: 'duramen_ruler_notification_failures_total{instance="partial:9009"}', values: 0x5 1+1x40}
+      - {series: 'duramen_ruler_notifications_sent_total{instance="partial:9009"}', values: 0+1x50}
       - {series: 'duramen_ruler_notifications_dropped_total{instance="stopped:9009", reason="stopped"}', values: 0x5 1+1x40}
-      - {series: 'duramen_ruler_notifications_sent_total{instance="away:9009"}', values: 0+1x5 5x40}
+      - {series: 'duramen_ruler_notifications_sent_total{instance="down:9009"}', values: 0+1x5 5x40}
     promql_expr_test:
-      - expr: ALERTS{alertname="DuramenAlertsNotSent", alertstate="firing"}
+      - expr: ALERTS{alertname="DuramenNotificationsFailing", alertstate="firing"}
         eval_time: 8m
-      - expr: count by (instance) (ALERTS{alertname="DuramenAlertsNotSent", alertstate="firing"})
+      - expr: count by (instance) (ALERTS{alertname="DuramenNotificationsFailing", alertstate="firing"})
         eval_time: 30m
         exp_samples:
-          - {labels: '{instance="away:9009"}', value: 1}
-          - {labels: '{instance="refused:9009"}', value: 1}
+          - {labels: '{instance="down:9009"}', value: 1}
+          - {labels: '{instance="rejected:9009"}', value: 1}

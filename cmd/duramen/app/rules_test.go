@@ -60,7 +60,7 @@ func TestSingleNodeLoadsRuleFilesAndBuiltInAlerts(t *testing.T) {
 	require.Eventually(t, func() bool { return n.query("", "seven", time.Now()) == "7" }, 30*time.Second, 10*time.Millisecond)
 	require.Contains(t, n.do("GET", "/prometheus/api/v1/rules", nil).body, file)
 	own := n.do("GET", "/prometheus/api/v1/rules", nil, tenant.HeaderName, "duramen")
-	require.Contains(t, own.body, "DuramenRulesBehind")
+	require.Contains(t, own.body, "DuramenRuleEvaluationLagging")
 
 	_, err := Parse([]string{"-ruler.rule-files=" + file, "-memberlist.join=a:7946", "-bucket.filesystem.directory=b"}, nil)
 	require.ErrorContains(t, err, "ruler.rule_files")

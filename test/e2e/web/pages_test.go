@@ -9,7 +9,7 @@ import (
 var pages = map[string]string{
 	"metrics": "/?tenant=shop", "query": "/graph?tenant=shop&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))", "table": "/graph?tenant=shop&g0.tab=1&g0.expr=carts",
 	"tenants": "/tenants?open=games", "activity": "/activity", "storage": "/storage?tenant=shop", "cluster": "/cluster",
-	"alerts": "/alerts?tenant=shop&open=team/shop/RequestsRefused",
+	"alerts": "/alerts?tenant=shop&open=team/shop/RequestsRejected",
 }
 
 // TestEveryPageFitsEveryScreen: nothing is wider than the window, and all that one can click or type into has a name.
