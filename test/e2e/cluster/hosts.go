@@ -162,8 +162,8 @@ func (h *Host) Apart() error { return ip([]string{"link", "set", h.link, "master
 const blackholeTable = "7946"
 
 // DropGossip drops all gossip packets that this host sends to the given hosts. As a result, TCP
-// connections to the gossip port fail in both directions, but this host still receives UDP packets
-// from those hosts.
+// connections to the gossip port fail in both directions. UDP packets from the given hosts still
+// arrive.
 func (h *Host) LoseGossip(to ...*Host) error {
 	var rules [][]string
 	for _, other := range to {

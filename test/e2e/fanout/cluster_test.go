@@ -37,14 +37,16 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const (
 	tenantID = "a"
 	zones    = 3
-	each     = 2 // ingesters in a zone
+	each     = 2
 )
 
 var (
 	quiet = slog.New(slog.DiscardHandler)
-	// now is where clocks stand while samples come, and where a block of two hours begins.
+	// now is the fixed time of all clocks while samples are written. It is the start of a two-hour
+	// block range.
 	now = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
-	// everything is a view that leaves all to the ingesters, which have been there since then.
+	// ingestersOnly is a pinned manifest without blocks, so queries read all samples since begin
+	// from the ingesters.
 	begin      = now.Add(-12 * time.Hour).UnixMilli()
 	everything = ingesterapi.PinnedManifest{Cut: begin}
 )
@@ -57,7 +59,7 @@ func (noLimits) MaxMetadata(string) int                { return 10_000 }
 func (noLimits) MaxExemplars(string) int               { return 10_000 }
 func (noLimits) OutOfOrderWindow(string) time.Duration { return 6 * time.Hour }
 
-// listing is a manifest in memory.
+// fakeManifest keeps a tenant's manifest in memory.
 type listing struct {
 	mu sync.Mutex
 	m  *manifest.Manifest
@@ -81,7 +83,8 @@ func (c *listing) Add(_ context.Context, _ string, b manifest.Block) (manifest.A
 	return manifest.AddResult{Version: b.AddedVersion}, nil
 }
 
-// newIngester returns one whose disk is a day old: what it holds is all there is.
+// newIngester starts an ingester whose disk appears to be one day old. The ingester therefore
+// reports complete coverage of the time range that the tests query.
 func newIngester(t *testing.T) *ingester.Ingester {
 	t.Helper()
 	var started atomic.Bool
@@ -101,7 +104,8 @@ func newIngester(t *testing.T) *ingester.Ingester {
 	s := i.Service()
 	require.NoError(t, s.Start(context.Background()))
 	t.Cleanup(func() { require.NoError(t, s.Stop()) })
-	// The tenant is a day old, too: at its first sample an ingester promises nothing of the time before.
+	// Create the tenant one day in the past too. An ingester only reports coverage from a tenant's
+	// first write onward.
 	b := ingesterapi.Batch{
 		Floats: []ingesterapi.Float{{T: clock().UnixMilli(), V: 1}},
 		Series: []ingesterapi.Series{{Labels: labels.FromStrings("__name__", "first"), FloatsEnd: 1}},
@@ -111,7 +115,7 @@ func newIngester(t *testing.T) *ingester.Ingester {
 	return i
 }
 
-// node is an ingester behind a server on loopback.
+// node is an ingester with a gRPC server on loopback.
 type node struct {
 	*ingester.Ingester
 
@@ -134,10 +138,10 @@ func startNode(t *testing.T, zone, ordinal int) *node {
 	return n
 }
 
-// storage is the identity of the node's disk.
+// storageID returns the storage ID, which identifies the node's disk.
 func (n *node) storage() string { return fmt.Sprintf("disk %d of zone %d", n.ordinal, n.zone) }
 
-// serve listens at the node's address.
+// serve starts the node's gRPC server. After a stop, it listens on the same address again.
 func (n *node) serve(t *testing.T) {
 	t.Helper()
 	l, err := net.Listen("tcp", n.address)
@@ -151,13 +155,14 @@ func (n *node) serve(t *testing.T) {
 	n.served.Go(func() { _ = server.Serve(l) })
 }
 
-// stop ends all calls and connections.
+// stop stops the gRPC server, which aborts all calls and closes all connections.
 func (n *node) stop() {
 	n.server.Stop()
 	n.served.Wait()
 }
 
-// cluster is the ingesters, a fan-out over them, and an ingester that has all that was acknowledged.
+// cluster is a set of ingesters and a Fanout that reads from them. The oracle is an additional
+// ingester that receives every sample and provides the expected results.
 type cluster struct {
 	*fanout.Fanout
 
@@ -206,29 +211,30 @@ func (c *cluster) Member(m ring.Member) fanout.Member {
 // Failing implements fanout.Members.
 func (c *cluster) Failing(ring.Member) bool { return false }
 
-// Exchange implements fanout.Rings: all know the same.
+// Exchange implements fanout.Rings. It does nothing, because all members share one ring.
 func (c *cluster) Exchange(context.Context, ring.Member) error { return nil }
 
-// zone returns the nodes of a zone.
+// zone returns the nodes in zone z.
 func (c *cluster) zone(z int) []*node { return c.nodes[z*each : (z+1)*each] }
 
-// owns reports whether a node is the one of its zone that has the series.
+// owns reports whether n is the ingester in its zone that stores the series.
 func (n *node) owns(lset labels.Labels) bool {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(lset.String()))
 	return int(h.Sum32()>>8)%each == n.ordinal
 }
 
-// entry is a series with samples.
+// entry is a series with the samples to write.
 type entry struct {
 	lset       labels.Labels
 	floats     []ingesterapi.Float
 	histograms []ingesterapi.Histogram
 	exemplars  []ingesterapi.Exemplar
-	skip       int // the zone that does not get it; -1 none
+	skip       int // Zone that does not receive the samples, or -1 for none.
 }
 
-// write stores entries as a quorum would: all zones but one at most.
+// write stores entries as a quorum write would: in all zones, or in all but one. It also writes
+// them to the oracle.
 func (c *cluster) write(t *testing.T, entries []entry, metadata ...ingesterapi.Metadata) {
 	t.Helper()
 	push := func(i *ingester.Ingester, wanted func(*entry) bool) {

@@ -1,4 +1,7 @@
-// Package fanout compares what a querier gets of six ingesters in three zones with one ingester that has everything, in
-// process but over real gRPC: samples of all kinds, each in two or three replicas, while zones go away. It refuses to know
-// who writes: samples go to replicas as a quorum would leave them. Read package querier/fanout next for what it tests.
+// Package fanout tests package querier/fanout against real ingesters. It compares the results from
+// six ingesters in three zones with the results from a single ingester that has all samples, while
+// zones become unavailable. Everything runs in one process and communicates over real gRPC.
+//
+// The tests bypass the distributor. They write samples of all types directly to two or three
+// replicas, as a quorum write would.
 package fanout

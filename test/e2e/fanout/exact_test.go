@@ -30,7 +30,8 @@ const (
 	step    = 15 * time.Minute
 )
 
-// fill writes samples of all kinds over some hours, part of them late; ingesters cut blocks when they like.
+// fill writes several hours of samples of all types, some of them out of order. It flushes
+// ingesters at random, so that the replicas have different blocks.
 func (c *cluster) fill(t *testing.T, r *rand.Rand, seriesCount int) {
 	t.Helper()
 	first, end := now.Add(-history).UnixMilli(), now.UnixMilli()
@@ -56,7 +57,8 @@ func (c *cluster) fill(t *testing.T, r *rand.Rand, seriesCount int) {
 	}
 }
 
-// samples adds some of the kind of series n. A value belongs to its time, so that one that comes twice is the same.
+// addSamples adds a random number of samples to e, with a type that depends on the series number n.
+// Each value is a function of its timestamp, so duplicate samples never conflict.
 func (e *entry) samples(r *rand.Rand, n int, from int64) {
 	from -= from % 15_000
 	for s := range 1 + r.IntN(20) {
@@ -78,7 +80,7 @@ func (e *entry) samples(r *rand.Rand, n int, from int64) {
 	}
 }
 
-// answer is samples as text by series.
+// queryResult maps the labels of each series to its samples, formatted as text.
 type answer map[string][]string
 
 func (a answer) add(lset labels.Labels, it chunkenc.Iterator, mint, maxt int64) error {
@@ -144,7 +146,8 @@ func (c *cluster) readChunks(
 	return a, set.Err()
 }
 
-// retry asks as the querier does: anew when an answer broke off.
+// retry repeats a query that fails with tiered.ErrRetry, as the querier does when a response stream
+// breaks off.
 func retry(ask func() (answer, error)) (a answer, err error) {
 	for range 4 {
 		if a, err = ask(); !errors.Is(err, tiered.ErrRetry) {
@@ -169,7 +172,8 @@ func seeded(t *testing.T) *rand.Rand {
 	return rand.New(rand.NewPCG(seed, 1))
 }
 
-// compare asks the cluster and the oracle the same, by samples and by chunks.
+// compare runs a random query against the cluster, reading both samples and chunks, and requires
+// the same result as from the oracle. It returns the number of samples in the result.
 func (c *cluster) compare(t *testing.T, r *rand.Rand) (found int) {
 	t.Helper()
 	end := now.UnixMilli()
@@ -192,8 +196,9 @@ func (c *cluster) compare(t *testing.T, r *rand.Rand) (found int) {
 	return found
 }
 
-// TestSixIngestersAnswerAsOne: with all zones, with any one away, and one that goes in the middle of answers. Without a
-// quorum it is an error, never less.
+// TestFanoutMatchesSingleIngester checks query results with all zones available, with an ingester
+// of any one zone down, and with an ingester that stops during a query. Without a quorum, a query
+// must fail instead of returning partial results.
 func TestSixIngestersAnswerAsOne(t *testing.T) {
 	r := seeded(t)
 	c := newCluster(t)
@@ -207,7 +212,7 @@ func TestSixIngestersAnswerAsOne(t *testing.T) {
 	for z := range zones {
 		away := c.zone(z)[r.IntN(each)]
 		var stopping sync.WaitGroup
-		stopping.Go(away.stop) // in the middle of answers, or between them
+		stopping.Go(away.stop) // Stops the ingester either during a query or between queries.
 		c.compare(t, r)
 		stopping.Wait()
 		c.compare(t, r)
@@ -223,14 +228,15 @@ func TestSixIngestersAnswerAsOne(t *testing.T) {
 			other.serve(t)
 		}
 		away.serve(t)
-		require.Eventually(t, func() bool { // connections are made again
+		require.Eventually(t, func() bool { // Wait until the client has reconnected.
 			_, err := c.client.Reader(away.address, away.storage()).Plan(t.Context(), tenantID, everything, begin, begin+1)
 			return err == nil
 		}, 10*time.Second, 10*time.Millisecond)
 	}
 }
 
-// TestLabelsAndExtrasOfSixIngesters are the union of what a quorum has.
+// TestFanoutLabelsExemplarsAndMetadata checks that label names, label values, exemplars and
+// metadata are complete as long as a quorum of zones is available.
 func TestLabelsAndExtrasOfSixIngesters(t *testing.T) {
 	c := newCluster(t)
 	t0 := now.UnixMilli()
@@ -251,7 +257,7 @@ func TestLabelsAndExtrasOfSixIngesters(t *testing.T) {
 		require.NoError(t, err)
 		own, _, err := c.oracle.ChunkQuerier(t.Context(), tenantID, everything, begin, t0)
 		require.NoError(t, err)
-		t.Cleanup(func() { _, _ = q.Close(), own.Close() }) // if the test fails
+		t.Cleanup(func() { _, _ = q.Close(), own.Close() }) // Closes the queriers if the test fails early.
 		for _, matchers := range [][]*labels.Matcher{nil, {labels.MustNewMatcher(labels.MatchRegexp, "i", "00.*")}} {
 			want, _, err := own.LabelValues(t.Context(), "i", nil, matchers...)
 			require.NoError(t, err)

@@ -1,3 +1,6 @@
-// Package hostile owns the story of a tenant that asks for everything, again and again, beside one that asks for little. It
-// refuses to be impressed by answers: memory, statuses and turns are what it looks at. Read package querier next.
+// Package hostile tests that one tenant's expensive queries cannot take down a server or starve
+// other tenants. One tenant repeatedly sends very expensive queries to a real process, while
+// another tenant sends small queries. The tests check peak memory, status codes and the small
+// tenant's results, but not the results of the expensive queries. See package querier for the
+// limits under test.
 package hostile

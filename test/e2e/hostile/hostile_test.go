@@ -28,7 +28,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// The defaults are for every run of the tests; make hostile asks for a year.
+// The defaults are small enough for every test run. "make hostile" uses one year of data.
 var (
 	days     = flag.Int("hostile.days", 10, "days of samples in the bucket")
 	series   = flag.Int("hostile.series", 100, "series of the hostile tenant")
@@ -40,8 +40,9 @@ var (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// TestOneTenantAsksForEverything sends queries over all series and all time, and looks at the memory of the process, at
-// what is refused and how, and at how long another tenant waits for a small query.
+// TestOneTenantQueriesEverything sends queries over all series and the entire time range. It checks
+// the server's peak memory and that rejections name the exceeded limit. It also logs the latency of
+// another tenant's small query.
 func TestOneTenantAsksForEverything(t *testing.T) {
 	if testing.Short() {
 		t.Skip("a story is not short")
@@ -52,7 +53,8 @@ func TestOneTenantAsksForEverything(t *testing.T) {
 	first := time.Now().UTC().Truncate(24*time.Hour).AddDate(0, 0, -*days-1)
 	fillBucket(t, filepath.Join(dir, "data", "bucket"), "hostile", 10, *series/10, first)
 	fillBucket(t, filepath.Join(dir, "data", "bucket"), "small", 1, 10, first)
-	t.Setenv("GOMEMLIMIT", strconv.FormatInt(*limit/10*9, 10)) // what a process sets in a container with that limit
+	// The value that the server sets itself in a container with this limit.
+	t.Setenv("GOMEMLIMIT", strconv.FormatInt(*limit/10*9, 10))
 	p := processtest.Duramen(t, binary, dir, "-log.level=warn", "-querier.timeout=30s",
 		"-chunkstore.memory.limit-bytes="+strconv.FormatInt(*limit, 10), "-ingester.min-free-bytes=1")
 	idle, err := p.Usage()
@@ -98,7 +100,7 @@ func TestOneTenantAsksForEverything(t *testing.T) {
 	require.True(t, s.refused(), "no query was refused")
 }
 
-// fillBucket writes blocks and the manifest of a tenant.
+// fillBucket writes a tenant's blocks and manifest to the bucket directory.
 func fillBucket(t *testing.T, dir, tenant string, metrics, each int, first time.Time) {
 	t.Helper()
 	grid := blockgen.Grid{
@@ -117,13 +119,15 @@ func fillBucket(t *testing.T, dir, tenant string, metrics, each int, first time.
 	require.NoError(t, err)
 }
 
+// request is a GET request to the Prometheus HTTP API. Its path is relative to /api/v1/.
 type request struct {
 	tenant, path string
 	form         url.Values
-	want         string // part of the answer of one that has to be answered
+	want         string // Expected substring of the response, if the request must succeed.
 }
 
-// hostile are requests for everything, by several routes.
+// hostileRequests returns requests that select all series over the entire time range, through
+// several API endpoints.
 func hostile(first time.Time) []request {
 	all, start := `{__name__=~".+"}`, unix(first)
 	end := first.AddDate(0, 0, *days)
@@ -150,7 +154,8 @@ func hostile(first time.Time) []request {
 
 func unix(t time.Time) string { return strconv.FormatInt(t.Unix(), 10) }
 
-// story counts answers and keeps an example of each refusal.
+// scenario sends requests to the server. It counts the responses and keeps one example of each kind
+// of rejection.
 type story struct {
 	url string
 
@@ -159,11 +164,11 @@ type story struct {
 	examples []string
 }
 
-// refusal is what a refusal names: a number and a limit.
+// rejectionPattern matches a rejection message that contains a number and names a limit.
 var refusal = regexp.MustCompile(`\d.*(limit|memory|querier\.|chunkstore\.)`)
 
-// send sends a hostile request. An answer that is neither whole, nor a refusal that names number and limit, nor that time
-// is up, is a fault.
+// send sends a hostile request. It fails the test unless the response is a success, a 503, or a
+// rejection that matches rejectionPattern.
 func (s *story) send(ctx context.Context, t *testing.T, client *http.Client, r request) {
 	status, body, err := s.do(ctx, client, r)
 	if err != nil {
@@ -201,14 +206,15 @@ func errorText(body string) string {
 	return answer.Error
 }
 
-// refused reports whether a query has been refused.
+// anyRejected reports whether at least one query has been rejected.
 func (s *story) refused() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.examples) > 0
 }
 
-// timed sends a request that has to be answered, n times.
+// measureLatency sends a request n times and returns the latencies. It fails the test if a request
+// does not return the expected result.
 func (s *story) timed(t *testing.T, client *http.Client, r request, n int) (took []time.Duration) {
 	for range n {
 		began := time.Now()
@@ -221,7 +227,8 @@ func (s *story) timed(t *testing.T, client *http.Client, r request, n int) (took
 	return took
 }
 
-// do returns the status and the beginning of the body of an answer, which it reads to the end.
+// do sends a request and reads the entire response. It returns the status code and the first 4 KiB
+// of the body.
 func (s *story) do(ctx context.Context, client *http.Client, r request) (status int, body string, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.url+"/prometheus/api/v1/"+r.path+"?"+r.form.Encode(), nil)
 	if err != nil {

@@ -35,21 +35,24 @@ var (
 )
 
 const (
-	// hardLimit is what ends a process in a container: it may never hold so much. What Go is told is a third less.
+	// hardLimit simulates a container memory limit. The server's peak RSS must stay below it.
+	// softLimit is the GOMEMLIMIT, which is one third lower.
 	hardLimit = 3 << 29
 	softLimit = 1 << 30
-	// stuck is how long a query takes that no timeout ends.
+	// stuckThreshold is the duration after which a query is considered to have ignored its timeout.
 	stuck = time.Minute
 )
 
-// expected are the answers to hostile queries: whole, refused, the longest of them by their length alone, or that time is up.
+// allowedStatuses lists the acceptable responses to a hostile query: success, rejection or timeout.
+// Very long queries are rejected with 431.
 var expected = []int{
 	http.StatusOK, http.StatusBadRequest, http.StatusRequestHeaderFieldsTooLarge, http.StatusUnprocessableEntity,
 	http.StatusTooManyRequests, http.StatusServiceUnavailable,
 }
 
-// TestNoQueryEndsTheProcess sends generated queries that cost much beside the samples that they select, to a server with 1 GiB
-// of memory. It stays up within 1.5 GiB, and another tenant's dashboard is right all the while.
+// TestNoQueryCrashesServer sends generated queries whose cost is not proportional to the number of
+// selected samples. The server has a GOMEMLIMIT of 1 GiB. It must keep running with less than 1.5
+// GiB, and another tenant's dashboard query must return the correct result throughout.
 func TestNoQueryEndsTheProcess(t *testing.T) {
 	if testing.Short() {
 		t.Skip("a story is not short")
@@ -70,7 +73,7 @@ func TestNoQueryEndsTheProcess(t *testing.T) {
 	s.timed(t, web, dashboard, 1)
 	var (
 		wg      sync.WaitGroup
-		answers [600]atomic.Int64 // by status
+		answers [600]atomic.Int64 // Indexed by status code.
 		done    = make(chan struct{})
 	)
 	defer wg.Wait()
@@ -115,7 +118,7 @@ func TestNoQueryEndsTheProcess(t *testing.T) {
 	require.Less(t, used.Peak, int64(hardLimit))
 }
 
-// pushMany writes some samples of 20,000 series, native histograms among them.
+// pushMany writes a few samples for each of 20,000 series, including native histograms.
 func pushMany(t *testing.T, server string, start time.Time) {
 	t.Helper()
 	const many, each = 20_000, 2000
@@ -132,7 +135,8 @@ func pushMany(t *testing.T, server string, start time.Time) {
 	}
 }
 
-// pushDashboard writes ten series of the tenant small, and returns a request with its only right answer.
+// pushDashboard writes ten series to the tenant "small". It returns a query for these series,
+// together with the expected result.
 func pushDashboard(t *testing.T, server string, start time.Time) request {
 	t.Helper()
 	var w prompb.WriteRequest
@@ -160,8 +164,9 @@ func pushDashboard(t *testing.T, server string, start time.Time) request {
 	}, want: `"values":[` + strings.Join(values, ",") + `]`}
 }
 
-// grammar is what hostile queries are made of: $v is a vector, $s a selector, $l a label, $d a range, $t the step of a
-// subquery, $n a number.
+// grammar lists the productions from which hostile queries are generated. $v is a vector, $s a
+// selector, $l a label name, $d a duration, $t a subquery step and $n a number. $c is a long chain
+// of binary operators.
 var grammar = map[byte][]string{
 	'v': {
 		"$s", "$s", "$s", "vector(time())", "$v or $v", "$v and $v", "$v unless on ($l) $v", "$v * on ($l) group_left ($l, $l) $v",
@@ -188,7 +193,8 @@ var grammar = map[byte][]string{
 
 var placeholder = regexp.MustCompile(`\$[a-z]`)
 
-// expand writes text with its placeholders replaced, up to so many levels of vectors.
+// expand replaces the placeholders in text with random productions. levels limits the nesting depth
+// of vector expressions.
 func expand(r *rand.Rand, text string, levels int) string {
 	return placeholder.ReplaceAllStringFunc(text, func(p string) string {
 		choices, below := grammar[p[1]], levels
@@ -206,7 +212,7 @@ func expand(r *rand.Rand, text string, levels int) string {
 	})
 }
 
-// worst is what ended the process or kept it busy for minutes, each alone.
+// knownBadQueries lists queries that each used to crash the server or keep it busy for minutes.
 var worst = []string{
 	"max_over_time(up[40d:1ms])",
 	"sum_over_time(vector(1)[2y:1s])",
@@ -217,7 +223,8 @@ var worst = []string{
 	`label_replace(label_replace({__name__=~".+"}, "a", "` + strings.Repeat("ab", 350) + `", "", ""), "b", "", "a", "((a|b)*[ab]){900}c")`,
 }
 
-// generated is the i-th request, for one hostile query: at an instant, or at up to 11,000 steps.
+// generateRequest returns the i-th hostile request: first the known bad queries, then random ones.
+// The request is either an instant query or a range query with up to 11,000 steps.
 func generated(i int, r *rand.Rand, start time.Time) request {
 	query := ""
 	if i < len(worst) {

@@ -1,5 +1,9 @@
-// Package lifecycle owns the test of the promise that an acknowledged sample is visible to the next query at every
-// moment of its life: in the head, cut, shipped, listed, deleted locally, and across restarts, crashes, clock jumps and
-// outages of the bucket. It refuses fakes: ingester, manifest owner, block reader and querier are the real ones, in one
-// process; only the clock and the bucket's faults are the test's. Read package querier for the rule under test.
+// Package lifecycle tests that an acknowledged sample is visible to the next query at every stage
+// of its life cycle. The stages are: in the head, in a local block, uploaded, listed in the
+// manifest, and deleted from the local disk. The guarantee must also hold across restarts, crashes,
+// clock jumps and bucket outages.
+//
+// The tests run the real ingester, manifest owner, block reader and querier in one process. Only
+// the clock and the bucket faults are simulated. See package querier for how a query is split
+// between ingesters and the bucket.
 package lifecycle

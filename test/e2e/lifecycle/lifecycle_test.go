@@ -12,7 +12,7 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// step is something that may happen to a world, as often as its weight says.
+// step is a random event in a test. It is chosen with a probability proportional to its weight.
 type step struct {
 	weight int
 	run    func(w *world)
@@ -56,7 +56,8 @@ func (w *world) stepOf(steps []step) {
 	}
 }
 
-// queryWhilePlanned lets the data move on between the pinning of the manifest and the opening of recent data.
+// queryWhilePlanned runs a query during which the stored data changes. The change happens after the
+// querier has pinned the manifest and before it opens the ingester's data.
 func (w *world) queryWhilePlanned() {
 	between := []func(){
 		func() { w.flush(true) },
@@ -72,8 +73,9 @@ func (w *world) queryWhilePlanned() {
 	w.queryAround(between, nil)
 }
 
-// queryWhileOpened lets the data move on while recent data is open and the store is not. Cuts and deletions wait for
-// open queriers, so they are left out here.
+// queryWhileOpened runs a query during which the stored data changes. The change happens after the
+// querier has opened the ingester's data and before it opens the blocks in the bucket. Head
+// compaction and block deletion are excluded, because they wait for open queriers.
 func (w *world) queryWhileOpened() {
 	between := []func(){
 		func() { w.pushNew() },
@@ -94,7 +96,7 @@ func (w *world) queryAround(planned, opened func()) {
 	require.NoError(w.t, err)
 }
 
-// live lets random things happen one after the other and checks all answers after each.
+// runSteps performs the given number of random steps, and checks query results after each.
 func (w *world) live(steps int) {
 	for range steps {
 		w.step()
@@ -102,7 +104,8 @@ func (w *world) live(steps int) {
 	}
 }
 
-// end lets the bucket work again, and checks what is in it when all has arrived.
+// finish makes the bucket healthy again, uploads all samples, and checks query results and the
+// contents of the bucket.
 func (w *world) end() {
 	w.setStore(healthy)
 	w.check()
@@ -112,7 +115,8 @@ func (w *world) end() {
 	w.checkStore()
 }
 
-// TestEveryMoment lets random things happen one after the other and checks all answers after each.
+// TestVisibility performs random steps with an in-memory bucket. After each step, queries must
+// return all acknowledged samples.
 func TestEveryMoment(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -124,8 +128,8 @@ func TestEveryMoment(t *testing.T) {
 	}
 }
 
-// TestEveryMomentUnderQueries is the same with queries all the time, so that they meet cuts, uploads and deletions half
-// way. The node itself stays.
+// TestVisibilityWithConcurrentQueries is like TestVisibility, but runs queries continuously so that
+// they overlap with head compactions, uploads and deletions. The node is not restarted.
 func TestEveryMomentUnderQueries(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
@@ -169,13 +173,15 @@ func TestEveryMomentUnderQueries(t *testing.T) {
 	}
 }
 
-// Named as those of package e2e, for make chaos.
+// The flags have the same names as in package e2e, so that "make chaos" can pass the same arguments
+// to both.
 var (
 	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "seed of the first life on an S3 server; the others follow it")
 	duration = flag.Duration("e2e.duration", 0, "how long lives on an S3 server go on, one after the other; 0 means a few")
 )
 
-// TestEveryMomentOnS3 is TestEveryMoment with a real S3 server, and every kind of fault on the way to it.
+// TestVisibilityOnS3 is like TestVisibility, but uses a real S3 server behind a proxy that injects
+// all types of faults.
 func TestEveryMomentOnS3(t *testing.T) {
 	if *duration > 0 {
 		for seed, end := *seedFlag, time.Now().Add(*duration); time.Now().Before(end); seed++ {

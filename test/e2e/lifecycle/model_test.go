@@ -8,25 +8,27 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// point names a sample: a series and a time in milliseconds.
+// point identifies a sample by its series number and its timestamp in milliseconds.
 type point struct {
 	series int
 	t      int64
 }
 
-// model is what was sent and what of it was acknowledged. A sample keeps its place for ever: nothing is ever deleted.
+// model records which samples were sent and which were acknowledged. Samples are never removed from
+// the model.
 type model struct {
 	mu    sync.Mutex
-	sent  map[point]uint64 // value, by its bits
+	sent  map[point]uint64 // Sample values as IEEE 754 bits.
 	acked map[point]struct{}
-	last  []point // the order in which samples were acknowledged
+	last  []point // Samples in the order of acknowledgement.
 }
 
 func newModel() *model {
 	return &model{sent: map[point]uint64{}, acked: map[point]struct{}{}}
 }
 
-// send notes that a sample is on its way and returns its value, always the same for one point.
+// send records that a sample is about to be sent, and returns its value. The value depends only on
+// p.
 func (m *model) send(p point) float64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -46,7 +48,8 @@ func (m *model) ack(ps []point) {
 	}
 }
 
-// acknowledged returns the samples with mint ≤ t ≤ maxt that a query which begins now must return.
+// acknowledged returns the acknowledged samples in [mint, maxt]. A query that starts after this
+// call must return all of them.
 func (m *model) acknowledged(mint, maxt int64) map[point]struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -59,7 +62,8 @@ func (m *model) acknowledged(mint, maxt int64) map[point]struct{} {
 	return must
 }
 
-// judge compares an answer with what it must hold at least and with what was ever sent.
+// verify checks the result of a query for [mint, maxt]. The result must contain every sample in
+// must, and only samples that were sent.
 func (m *model) judge(got map[point]uint64, must map[point]struct{}, mint, maxt int64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

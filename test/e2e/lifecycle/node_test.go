@@ -33,11 +33,11 @@ const tenantID = "lifecycle"
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	minio.DefaultRetryUnit = time.Millisecond // what the library waits after its only try
+	minio.DefaultRetryUnit = time.Millisecond // The S3 client sleeps for this long even after its last attempt.
 	goleak.VerifyTestMain(m)
 }
 
-// clock is the time of all parts of a node. It moves only when it is told to.
+// clock is a fake clock that all components of a node share. It only changes when move is called.
 type clock struct {
 	mu sync.Mutex
 	t  time.Time
@@ -57,7 +57,7 @@ func (c *clock) move(d time.Duration) {
 	c.t = c.t.Add(d)
 }
 
-// node is one process' worth of real parts over a data folder and a bucket.
+// node holds the real components of one Duramen process, which share a data directory and a bucket.
 type node struct {
 	ingester *ingester.Ingester
 	owner    *manifest.Owner
@@ -66,8 +66,9 @@ type node struct {
 	life     *service.Service
 }
 
-// hooks run inside a query: planned when the manifest is pinned and recent data is not open yet, opened when recent
-// data is open and the store is not. Either may be nil.
+// hooks holds callbacks that run in the middle of a query. planned runs after the manifest is
+// pinned and before the ingester's data is opened. opened runs after that, and before the blocks in
+// the bucket are opened. Either may be nil.
 type hooks struct {
 	mu              sync.Mutex
 	planned, opened func()
@@ -79,7 +80,8 @@ func (h *hooks) set(planned, opened func()) {
 	h.planned, h.opened = planned, opened
 }
 
-// take returns a hook once, so that what it does may query.
+// take returns a hook and clears it, so that the hook can run queries without triggering itself. If
+// the hook is not set, take returns a no-op.
 func (h *hooks) take(which func(*hooks) *func()) func() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -91,7 +93,7 @@ func (h *hooks) take(which func(*hooks) *func()) func() {
 	return f
 }
 
-// hookedRecent is an ingester with hooks around the opening of its queriers.
+// hookedRecent wraps an ingester and runs the hooks before and after it opens a querier.
 type hookedRecent struct {
 	tiered.Recent
 	hooks *hooks
@@ -114,13 +116,13 @@ func startNode(t testing.TB, dir string, bkt bucket.Bucket, c *clock, h *hooks) 
 	setDefaults(&icfg)
 	icfg.InventoryDir = dir + "-inventory"
 	icfg.Dir, icfg.Writer, icfg.MinFreeBytes = dir, "lifecycle", 1
-	icfg.ShipInterval = time.Hour // ships when the test says so, and when a cut pokes
+	icfg.ShipInterval = time.Hour // Blocks are only uploaded on a flush or after a head compaction.
 	var err error
 	n.ingester, err = ingester.New(icfg, bkt, n.owner, limits, c.now, log, nil)
 	require.NoError(t, err)
 	var scfg bucketstore.Config
 	setDefaults(&scfg)
-	scfg.Memory.LimitBytes = 64 << 10 // some of the test's directories and pages, so that they come and go
+	scfg.Memory.LimitBytes = 64 << 10 // Holds only part of the index data, which forces cache evictions.
 	scfg.DiskCache.MaxBytes = 0
 	n.store, err = bucketstore.Open(scfg, filepath.Join(dir, "chunkstore"), bkt, n.owner, limits, c.now, log, nil)
 	require.NoError(t, err)
@@ -143,8 +145,9 @@ func setDefaults(c interface{ RegisterFlags(f *flag.FlagSet) }) {
 	c.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
 }
 
-// copyTree copies a folder as a crash at this moment would leave it. A cut in the background may change it meanwhile;
-// such a copy is of no moment, and it is made again.
+// copyTree takes a snapshot of a directory, as a crash at this moment would leave it. If a
+// background head compaction changes the directory during the copy, the snapshot is inconsistent
+// and copyTree retries.
 func copyTree(t testing.TB, from, to string) {
 	t.Helper()
 	require.Eventually(t, func() bool {
@@ -157,7 +160,7 @@ func copyTree(t testing.TB, from, to string) {
 	}, 30*time.Second, time.Millisecond)
 }
 
-// tree lists the files of a folder with their sizes.
+// listTree returns the path, size and modification time of every entry under dir.
 func tree(dir string) (files []string, err error) {
 	err = filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
 		if err != nil {

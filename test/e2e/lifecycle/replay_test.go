@@ -5,18 +5,19 @@ import (
 	"time"
 )
 
-// TestRestartKeepsOutOfOrderChunksOfARecreatedSeries: a series that left the head and came back has two references in
-// the log. After a restart it goes on under the first one, and the next replay must not let the record of the second one
-// replace the out-of-order chunks that were written since.
+// TestRestartKeepsOutOfOrderChunksOfRecreatedSeries covers a series that was removed from the head
+// and created again, and therefore has two references in the WAL. After a restart, the series uses
+// the first reference. In the next WAL replay, the record for the second reference must not replace
+// the out-of-order chunks that were written in between.
 func TestRestartKeepsOutOfOrderChunksOfARecreatedSeries(t *testing.T) {
 	w := newWorld(t, 0, inMemory(0))
 	w.push([]point{{0, w.nowMs()}})
-	w.flush(true) // the series leaves the head
+	w.flush(true) // Removes the series from the head.
 	w.advance(time.Hour)
-	w.push([]point{{0, w.nowMs()}}) // and gets a new reference
+	w.push([]point{{0, w.nowMs()}}) // Recreates the series with a new reference.
 	w.restart()
 	var late []point
-	for i := range int64(40) { // a chunk of 32 is finished
+	for i := range int64(40) { // Enough to complete an out-of-order chunk of 32 samples.
 		late = append(late, point{0, w.nowMs() - 1000*(i+1)})
 	}
 	w.push(late)
@@ -28,8 +29,9 @@ func TestRestartKeepsOutOfOrderChunksOfARecreatedSeries(t *testing.T) {
 	w.check()
 }
 
-// TestRestartKeepsNumbersOfChunksRising: out-of-order chunks of an earlier life are cut and their files go. What comes
-// out of order then must not be taken for cut already because its file has a lower number.
+// TestRestartKeepsChunkFileNumbersIncreasing restarts the node after its out-of-order chunks were
+// compacted and their files deleted. New out-of-order chunks must not be treated as already
+// compacted because their file has a lower number.
 func TestRestartKeepsNumbersOfChunksRising(t *testing.T) {
 	w := newWorld(t, 0, inMemory(0))
 	w.push([]point{{0, w.nowMs()}})
@@ -39,7 +41,7 @@ func TestRestartKeepsNumbersOfChunksRising(t *testing.T) {
 		}
 		return ps
 	}
-	w.push(late(33)) // one chunk is finished, one is begun
+	w.push(late(33)) // Completes one chunk and starts a second.
 	w.flush(true)
 	w.restart()
 	w.flush(true)
@@ -51,8 +53,9 @@ func TestRestartKeepsNumbersOfChunksRising(t *testing.T) {
 	w.check()
 }
 
-// TestLostDiskHidesNothingThatWasShipped: an ingester that starts on a new disk holds nothing of what it shipped before,
-// and must not let queries believe that it does.
+// TestShippedSamplesVisibleAfterDiskLoss restarts the ingester on an empty disk. The ingester no
+// longer has the samples that it uploaded earlier, so it must not report coverage of their time
+// range.
 func TestLostDiskHidesNothingThatWasShipped(t *testing.T) {
 	w := newWorld(t, 0, inMemory(0))
 	w.push([]point{{0, w.nowMs() - 1000}, {1, w.nowMs()}})
@@ -60,7 +63,7 @@ func TestLostDiskHidesNothingThatWasShipped(t *testing.T) {
 	w.advance(time.Minute)
 	w.loseDisk()
 	w.check()
-	w.push([]point{{0, w.nowMs()}}) // the tenant's folder is made anew
+	w.push([]point{{0, w.nowMs()}}) // Recreates the tenant's directory.
 	w.check()
 	w.flush(true)
 	w.check()

@@ -26,32 +26,34 @@ import (
 	"github.com/duramendb/duramen/test/testseed"
 )
 
-// dashboard is a querier in a process of its own, which outlives the node, and keeps results. Beside it there is a compactor.
+// cacheEnv simulates a separate querier process with a results cache, which survives restarts of
+// the node. It also runs a compactor.
 type dashboard struct {
 	*tenant.Limits
 
 	w         *world
 	owner     *manifest.Owner
 	api       http.Handler
-	alone     http.Handler // of a second querier over the same data, without leaves
+	alone     http.Handler // API of a second querier over the same data that uses only the Prometheus engine.
 	reg       *prometheus.Registry
 	compactor *compactor.Compactor
 	retention time.Duration
 	deletions []uint64
-	pushes    bool // something is stored before and after a querier is opened
+	pushes    bool // If true, samples are pushed just before and after the ingester's querier is opened.
 }
 
-// ChunkQuerier implements tiered.Recent by the node that there is now.
+// ChunkQuerier implements tiered.Recent by delegating to the ingester of the current node.
 func (d *dashboard) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
 	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
 	if d.pushes {
-		d.w.pushNew() // late samples may have to wait for a querier
+		d.w.pushNew() // Push only new samples, because out-of-order samples may block on an open querier.
 		defer d.w.pushNew()
 	}
 	return d.w.node.ingester.ChunkQuerier(ctx, id, v, mint, maxt)
 }
 
+// nodeStore reads blocks through the block reader of the current node.
 type nodeStore struct{ w *world }
 
 func (s nodeStore) ChunkQuerier(id string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (storage.ChunkQuerier, error) {
@@ -102,15 +104,19 @@ var rangeQueries = []string{
 	quantileOf("life"), quantileOf("round(life, 1.6e7)"),
 }
 
-// quantileOf returns a query that takes series for buckets. Those of life have to be mended at most steps, those of round at few.
+// quantileOf returns a histogram_quantile query that treats the given series as classic histogram
+// buckets. With the series "life", the buckets need a monotonicity fix at most steps. With the
+// rounded series, they need it at only a few steps.
 func quantileOf(series string) string {
 	return `histogram_quantile(0.4, max by (le) (label_replace(label_replace(` + series +
 		`, "le", "$1", "series", "(.)"), "le", "+Inf", "series", "2")))`
 }
 
-// check compares answers that may come from the cache with those that do not, and with those of Prometheus' engine alone.
+// check runs random range queries. The result with the cache enabled must equal both the uncached
+// result and the result of the plain Prometheus engine.
 func (d *dashboard) check() {
-	_, err := d.owner.Refresh(context.Background(), tenantID) // what is announced meanwhile is not the same question
+	// Refresh first, so that all compared queries see the same manifest version.
+	_, err := d.owner.Refresh(context.Background(), tenantID)
 	require.NoError(d.w.t, err)
 	for range 4 {
 		step := []time.Duration{time.Minute, 5 * time.Minute, 13 * time.Minute}[d.w.rnd.IntN(3)]
@@ -138,7 +144,7 @@ func get(api http.Handler, form url.Values, control string) string {
 	return fmt.Sprint(w.Code, " ", w.Body)
 }
 
-// pushHistograms sends native histograms, some of them late.
+// pushHistograms writes native histogram samples, some of them out of order.
 func (d *dashboard) pushHistograms() {
 	var (
 		b ingesterapi.Batch
@@ -154,12 +160,13 @@ func (d *dashboard) pushHistograms() {
 	d.w.note("push %d histograms", r.Histograms)
 }
 
-// deleteSeries deletes some samples, or takes that back.
+// deleteSeries either creates a random deletion request or cancels the most recent request.
 func (d *dashboard) deleteSeries() {
 	ctx, now := context.Background(), d.w.nowMs()
 	if n := len(d.deletions); n > 0 && d.w.rnd.IntN(2) == 0 {
 		err := d.owner.CancelDeletion(ctx, tenantID, d.deletions[n-1])
-		d.w.note("take deletion %d back: %v", d.deletions[n-1], err) // which is too late for some
+		// Canceling fails if the deletion has already been applied.
+		d.w.note("take deletion %d back: %v", d.deletions[n-1], err)
 		d.deletions = d.deletions[:n-1]
 		return
 	}
@@ -173,7 +180,7 @@ func (d *dashboard) deleteSeries() {
 	d.deletions = append(d.deletions, deleted.ID)
 }
 
-// compact merges what there is to merge.
+// compact uploads all samples and runs the compactor once.
 func (d *dashboard) compact() {
 	d.w.flush(true)
 	status, err := d.compactor.Run(context.Background(), tenantID, true)
@@ -185,8 +192,8 @@ func (d *dashboard) retain() {
 	d.w.note("retention %s", d.retention)
 }
 
-// TestResultsOfEveryMoment lets random things happen one after the other. After each a range query answers from the cache of
-// results what it does without, and what Prometheus' engine alone does.
+// TestResultsCacheConsistency performs random steps. After each step, range queries must return the
+// same results with the results cache, without it, and with the plain Prometheus engine.
 func TestResultsOfEveryMoment(t *testing.T) {
 	for seed := range uint64(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

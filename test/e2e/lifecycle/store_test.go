@@ -17,33 +17,33 @@ import (
 	"github.com/duramendb/duramen/test/s3test"
 )
 
-// storeState is how the bucket does.
+// storeState is the simulated health of the bucket.
 type storeState int
 
 const (
 	healthy storeState = iota
-	// down: nothing can be had of it.
+	// down means that every operation fails.
 	down
-	// faulty: a part of all operations fails, in every way that there is.
+	// faulty means that a fraction of the operations fail, with a mix of all fault types.
 	faulty
 )
 
-// The shares of operations that fail while a bucket is faulty.
+// Fractions of operations that fail while the bucket is faulty.
 const (
 	readFaults  = 0.2
-	writeFaults = 0.5 // there are fewer
+	writeFaults = 0.5 // Higher because writes are rarer than reads.
 )
 
 // String returns the state's name.
 func (s storeState) String() string { return [...]string{"healthy", "down", "faulty"}[s] }
 
-// store is a world's bucket.
+// store is the bucket of a testEnv, together with a function that changes its health.
 type store struct {
 	bucket bucket.Bucket
 	set    func(storeState)
 }
 
-// inMemory is a bucket without a network, which is fast.
+// newMemoryStore returns an in-memory store, which is much faster than an S3 server.
 func inMemory(seed uint64) store {
 	b := faultbucket.New(bucket.NewInMemory(), nil)
 	return store{b, func(s storeState) {
@@ -58,10 +58,11 @@ func inMemory(seed uint64) store {
 	}}
 }
 
-// stallTimeout is how long the tests' client of an S3 server waits for a byte.
+// stallTimeout is how long the S3 client waits for the next byte before it fails a request.
 const stallTimeout = 200 * time.Millisecond
 
-// onS3 is a bucket of a real S3 server, which is killed when it is to be down, behind a proxy that spoils requests.
+// newS3Store returns a store on a real S3 server, and the fault-injecting proxy in front of the
+// server. Setting the store to down kills the server.
 func onS3(t testing.TB, seed uint64) (store, *faultproxy.Proxy) {
 	t.Helper()
 	server := s3test.Start(t, s3test.Options{})
@@ -90,7 +91,7 @@ func onS3(t testing.TB, seed uint64) (store, *faultproxy.Proxy) {
 	}}, proxy
 }
 
-// checkStore checks what is in the bucket after everything was shipped.
+// checkStore verifies the consistency of the bucket. All blocks must have been uploaded first.
 func (w *world) checkStore() {
 	r, err := bucketcheck.Check(context.Background(), w.store.bucket, tenantID)
 	require.NoError(w.t, err)

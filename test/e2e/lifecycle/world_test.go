@@ -24,11 +24,12 @@ import (
 
 const (
 	seriesCount = 5
-	// alwaysHeld is how far back a query needs no bucket: the querier's cut.
+	// ingesterWindow is how far back the querier reads only from ingesters. Queries within this
+	// window do not need the bucket.
 	alwaysHeld = 11 * time.Hour
 )
 
-// world is a node, its surroundings and the model of what it must answer.
+// testEnv is a node with its clock and bucket, and a model of the samples that queries must return.
 type world struct {
 	t     testing.TB
 	rnd   *rand.Rand
@@ -40,9 +41,9 @@ type world struct {
 	node  *node
 	dir   string
 	lives int
-	log   []string // the steps so far
+	log   []string // Steps performed so far, printed if the test fails.
 
-	asked, failed int // queries by check, and those that the bucket's state excused
+	asked, failed int // Queries run by check, and how many failed because of the bucket's state.
 }
 
 func newWorld(t testing.TB, seed uint64, s store) *world {
@@ -74,19 +75,20 @@ func (w *world) setStore(s storeState) {
 	w.store.set(s)
 }
 
-// excused reports whether the bucket's state accounts for an error.
+// isExpectedError reports whether the current state of the bucket explains err.
 func (w *world) excused(err error) bool {
 	switch errkind.Of(err) {
 	case errkind.Unavailable:
 		return w.state != healthy
 	case errkind.Corrupt:
-		return w.state == faulty // what was damaged on its way, twice in a row
+		return w.state == faulty // The proxy corrupted both the read and its retry.
 	default:
 		return false
 	}
 }
 
-// send pushes a batch, again while a cut of the head keeps it out, as a sender does.
+// send pushes a batch. Like a remote-write client, it retries if the ingester rejects the batch
+// during head truncation.
 func (w *world) send(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	for {
 		r.Reset()
@@ -97,7 +99,8 @@ func (w *world) send(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	}
 }
 
-// push sends samples and notes which of them were acknowledged: all that were not refused by name.
+// push sends samples. It records every sample that the ingester did not explicitly reject as
+// acknowledged.
 func (w *world) push(ps []point) {
 	var (
 		b ingesterapi.Batch
@@ -127,7 +130,8 @@ func (w *world) push(ps []point) {
 	w.model.ack(acked)
 }
 
-// pushNew sends some minutes of a scrape that ends now.
+// pushNew sends up to ten minutes of samples that end at the current time, for a random subset of
+// the series.
 func (w *world) pushNew() {
 	var ps []point
 	end, n := w.nowMs(), 1+w.rnd.IntN(40)
@@ -143,7 +147,7 @@ func (w *world) pushNew() {
 	w.push(ps)
 }
 
-// pushLate sends samples of the last three hours, most of them out of order.
+// pushLate sends samples from the last three hours, most of them out of order.
 func (w *world) pushLate() {
 	var ps []point
 	for range 1 + w.rnd.IntN(30) {
@@ -153,7 +157,8 @@ func (w *world) pushLate() {
 	w.push(ps)
 }
 
-// pushAgain repeats samples that were acknowledged at any time, as a sender does that got no answer.
+// pushAgain resends random acknowledged samples, like a remote-write client that did not receive
+// the response.
 func (w *world) pushAgain() {
 	var ps []point
 	for range 1 + w.rnd.IntN(20) {
@@ -165,7 +170,8 @@ func (w *world) pushAgain() {
 	w.push(ps)
 }
 
-// flush cuts everything; with ship it waits until all is in the bucket, which takes a bucket.
+// flush compacts the entire head into blocks. If ship is true, it also waits for the upload, which
+// requires an available bucket.
 func (w *world) flush(ship bool) {
 	res, err := w.node.ingester.Flush(context.Background(), tenantID, ship)
 	w.note("flush, ship %v: %d blocks, %v", ship, len(res.Blocks), err)
@@ -179,8 +185,9 @@ func (w *world) advance(d time.Duration) {
 	w.clock.move(d)
 }
 
-// deleteLocally brings about what deletes local blocks: they grow old, are known as listed for an hour, and the TSDB
-// reloads, which a cut makes it do.
+// deleteLocally makes the ingester delete its uploaded local blocks. That requires three things:
+// the blocks exceed the local retention, they have been in the manifest for an hour, and the TSDB
+// reloads its blocks. The final flush triggers the reload.
 func (w *world) deleteLocally() {
 	w.flush(true)
 	w.advance(13 * time.Hour)
@@ -196,7 +203,8 @@ func (w *world) restart() {
 	w.node = startNode(w.t, w.dir, w.store.bucket, w.clock, w.hooks)
 }
 
-// crash goes on from a copy of the data folder as it is, without anything that an orderly stop does.
+// crash simulates a crash. It restarts the node from a snapshot of the data directory that was
+// taken before the graceful shutdown.
 func (w *world) crash() {
 	w.note("crash")
 	w.lives++
@@ -208,7 +216,7 @@ func (w *world) crash() {
 	w.node = startNode(w.t, w.dir, w.store.bucket, w.clock, w.hooks)
 }
 
-// loseDisk goes on with an empty data folder and the bucket as it is.
+// loseDisk restarts the node with an empty data directory and the same bucket.
 func (w *world) loseDisk() {
 	w.note("lose disk")
 	w.node.stop(w.t)
@@ -216,7 +224,7 @@ func (w *world) loseDisk() {
 	w.node = startNode(w.t, w.dir, w.store.bucket, w.clock, w.hooks)
 }
 
-// held asks the ingester for its floor.
+// coverage returns the time range for which the ingester has all samples.
 func (w *world) held() ingesterapi.Coverage {
 	q, held, err := w.node.ingester.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MaxInt64}, 0, 0)
 	require.NoError(w.t, err)
@@ -224,7 +232,9 @@ func (w *world) held() ingesterapi.Coverage {
 	return held
 }
 
-// check queries all time, a random range and the range that needs no bucket, as samples and as chunks.
+// check runs queries and compares their results with the model. It queries all time, a random
+// range, and the recent range that does not need the bucket. Each range is read both as samples and
+// as chunks.
 func (w *world) check() {
 	now := w.nowMs()
 	recent := max(now-alwaysHeld.Milliseconds(), w.held().Floor)
@@ -241,14 +251,15 @@ func (w *world) check() {
 			w.asked++
 			if err != nil && r[0] < recent && w.excused(err) {
 				w.failed++
-				continue // needs the bucket and says so
+				continue // The query needs the bucket and failed with the expected error.
 			}
 			require.NoError(w.t, err, "query [%d, %d], chunks %v, cut %d", r[0], r[1], chunked, recent)
 		}
 	}
 }
 
-// query compares one answer with the model. Samples that are sent while it runs may be in the answer or not.
+// query runs one query and compares the result with the model. The result may or may not contain
+// samples that are sent concurrently.
 func (w *world) query(mint, maxt int64, chunked bool) error {
 	must := w.model.acknowledged(mint, maxt)
 	got, err := w.read(mint, maxt, chunked)
@@ -278,7 +289,8 @@ func (w *world) read(mint, maxt int64, chunked bool) (got map[point]uint64, err 
 	return readChunks(q.Select(ctx, true, hints, matcher))
 }
 
-// answer collects samples. A series that comes twice, or whose samples do not ascend, is an error.
+// sampleCollector collects the samples of a query result. It returns an error for a duplicate
+// series or for timestamps that do not increase.
 type answer struct {
 	got  map[point]uint64
 	seen map[int]bool

@@ -52,7 +52,7 @@ func defaults(t testing.TB, cfg interface{ RegisterFlags(*flag.FlagSet) }) {
 	require.NoError(t, fs.Parse(nil))
 }
 
-// node is an ingester with its server and a cable in front of it.
+// node is an ingester with a gRPC server. Clients reach the server through a TCP proxy.
 type node struct {
 	t      testing.TB
 	member ring.Member
@@ -66,7 +66,8 @@ type node struct {
 	serving  sync.WaitGroup
 }
 
-// start opens the ingester in its folder, where it may have been before, and serves it behind the cable.
+// start opens the ingester's data directory, which may contain data from an earlier run, and starts
+// serving through the proxy.
 func (n *node) start() {
 	log := slog.New(slog.DiscardHandler)
 	bkt := bucket.NewInMemory()
@@ -89,7 +90,8 @@ func (n *node) start() {
 	n.cable.plug(l.Addr().String())
 }
 
-// stop ends the server, suddenly or not, and closes the ingester.
+// stop stops the gRPC server and closes the ingester. If abrupt is true, in-flight requests are
+// aborted instead of drained.
 func (n *node) stop(suddenly bool) {
 	if n.life == nil {
 		return
@@ -107,7 +109,8 @@ func (n *node) stop(suddenly bool) {
 	n.life = nil
 }
 
-// holds returns which samples the ingester has, by series.
+// storedSamples returns the timestamps of all samples in the ingester, keyed by the labels of their
+// series.
 func (n *node) holds() map[string]map[int64]bool {
 	q, _, err := n.ingester.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64},
 		math.MinInt64, math.MaxInt64)
@@ -129,7 +132,7 @@ func (n *node) holds() map[string]map[int64]bool {
 	return out
 }
 
-// cluster is ingesters in zones and a distributor that writes to them.
+// cluster is a set of ingesters in three zones and a distributor that writes to them.
 type cluster struct {
 	t     testing.TB
 	nodes []*node
@@ -182,7 +185,7 @@ func (c *cluster) close() {
 	}
 }
 
-// Ring and Peer implement what the Replicator asks for.
+// Ring and Peer implement the interfaces that the Replicator depends on.
 func (c *cluster) Ring() *ring.Ring                    { return c.rings.Load() }
 func (c *cluster) Peer(m ring.Member) replication.Peer { return c.client.Peer(m.Address, "") }
 
@@ -198,7 +201,7 @@ func (c *cluster) add(zone string, ordinal int) *node {
 	return n
 }
 
-// turn makes a new ring of the nodes.
+// updateRing rebuilds the ring from the current nodes and their states.
 func (c *cluster) turn() {
 	var entries []ring.Entry
 	for _, n := range c.nodes {
@@ -217,7 +220,7 @@ func (c *cluster) write(w *prompb.WriteRequest) *httptest.ResponseRecorder {
 	return answer
 }
 
-// gauge sums the series of a metric.
+// metricSum returns the sum of all series of a gauge or counter.
 func (c *cluster) gauge(name string) (sum float64) {
 	families, err := c.reg.Gather()
 	require.NoError(c.t, err)
@@ -231,16 +234,17 @@ func (c *cluster) gauge(name string) (sum float64) {
 	return sum
 }
 
-// cable is a TCP proxy that can be unplugged, and can hang: then it takes nothing and passes nothing on.
+// tcpProxy is a TCP proxy that simulates network faults. It can drop all connections, or it can
+// hang and stop forwarding data.
 type cable struct {
 	t        testing.TB
 	listener net.Listener
 	working  sync.WaitGroup
 
 	mu    sync.Mutex
-	to    string // "" while unplugged
+	to    string // Backend address, or "" while disconnected.
 	conns map[net.Conn]bool
-	hung  chan struct{} // closed when it hangs no more; nil while it does not
+	hung  chan struct{} // Non-nil while the proxy hangs. Closed when it resumes.
 }
 
 func newCable(t testing.TB) *cable {
@@ -267,7 +271,8 @@ func (c *cable) plug(to string) {
 	c.to = to
 }
 
-// unplug breaks all connections and refuses others.
+// disconnect closes all connections. New connections are closed immediately until setBackend is
+// called.
 func (c *cable) unplug() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -296,6 +301,8 @@ func (c *cable) close() {
 	c.working.Wait()
 }
 
+// track registers conn so that disconnect closes it. It returns the backend address, or "" if the
+// proxy is disconnected.
 func (c *cable) keep(conn net.Conn) (to string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -332,7 +339,7 @@ func (c *cable) connect(in net.Conn) {
 	delete(c.conns, out)
 }
 
-// writer writes unless the cable hangs.
+// proxyWriter writes to a connection, and blocks while the proxy hangs.
 type writer struct {
 	cable *cable
 	to    net.Conn

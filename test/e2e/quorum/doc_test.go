@@ -1,4 +1,5 @@
-// Package quorum runs distributors and real ingesters of a small cluster in process, with gRPC over loopback between
-// them: ingesters are killed, restarted, hung, added and drained under load, and everything that was acknowledged has to
-// be on a quorum of zones. It starts no process. Package e2e/cluster beside it tells the stories of whole processes.
+// Package quorum tests write replication with a distributor and real ingesters that run in one
+// process and communicate over gRPC on loopback. Ingesters are killed, restarted, hung, added and
+// drained under load. Every acknowledged sample must be stored in a quorum of zones. Package
+// e2e/cluster runs similar scenarios with separate processes.
 package quorum

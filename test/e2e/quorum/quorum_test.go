@@ -16,7 +16,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// load writes without pause and remembers what was acknowledged.
+// load sends write requests back to back and records the acknowledged samples.
 type load struct {
 	c      *cluster
 	base   int64
@@ -33,7 +33,8 @@ func seriesName(i int) labels.Labels {
 	return labels.FromStrings("__name__", fmt.Sprintf("metric_%d", i%7), "instance", fmt.Sprint(i))
 }
 
-// run writes one sample of each series at a time until ctx is over. New series come all the while.
+// run sends requests with one sample per series until ctx is done. A tenth of the series is
+// replaced every 20 requests to simulate churn.
 func (l *load) run(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
 		w := &prompb.WriteRequest{}
@@ -78,14 +79,14 @@ func (l *load) requests() int {
 	return l.written
 }
 
-// more waits until n more requests are answered.
+// awaitRequests waits until n more requests have completed.
 func (l *load) more(n int) {
 	from := l.requests()
 	require.Eventually(l.c.t, func() bool { return l.requests() >= from+n }, 30*time.Second, 2*time.Millisecond)
 }
 
-// underLoad runs story while a load writes, and then looks whether everything acknowledged is in two zones, and nothing
-// else anywhere.
+// underLoad runs scenario while a load writes to the cluster. It then checks that every
+// acknowledged sample is stored in at least two zones.
 func underLoad(t *testing.T, c *cluster, story func(l *load)) *load {
 	l := &load{c: c, base: time.Now().UnixMilli() - 60_000, series: 100, acked: map[string]map[int64]bool{}}
 	ctx, cancel := context.WithCancel(t.Context())
@@ -133,7 +134,8 @@ func (l *load) check() {
 		l.c.gauge("duramen_replication_subrequests_total"))
 }
 
-// Each ingester is stopped and started again, first gently, then suddenly. No write fails.
+// TestRollingRestart restarts each ingester in turn, first gracefully and then abruptly. No write
+// may fail.
 func TestRollingRestart(t *testing.T) {
 	c := newCluster(t, nil)
 	l := underLoad(t, c, func(l *load) {
@@ -150,7 +152,7 @@ func TestRollingRestart(t *testing.T) {
 	require.Positive(t, c.gauge("duramen_distributor_stale_series_total"), "references went stale")
 }
 
-// Ingesters come, and one drains, while samples are written.
+// TestRingChanges adds ingesters and makes one ingester read-only under load. No write may fail.
 func TestRingChanges(t *testing.T) {
 	c := newCluster(t, nil)
 	l := underLoad(t, c, func(l *load) {
@@ -166,7 +168,8 @@ func TestRingChanges(t *testing.T) {
 	require.Empty(t, l.failed)
 }
 
-// Two of three restart at the same time: writes without a quorum are 503, and what was acknowledged holds.
+// TestTwoIngestersDown stops two of three ingesters at the same time. Writes without a quorum must
+// fail with 503, and no acknowledged sample may be lost.
 func TestTwoAtATime(t *testing.T) {
 	c := newCluster(t, func(cfg *replication.Config) { cfg.PushTimeout = 200 * time.Millisecond })
 	l := underLoad(t, c, func(l *load) {
@@ -183,7 +186,8 @@ func TestTwoAtATime(t *testing.T) {
 	}
 }
 
-// The host of one ingester goes silent while senders go on: nothing waits for it, and memory stays within its bounds.
+// TestUnresponsiveIngester makes the connection to one ingester hang under load. No write may fail,
+// and the bytes in flight must stay within the limit.
 func TestSilentHost(t *testing.T) {
 	const inflight = 1 << 20
 	c := newCluster(t, func(cfg *replication.Config) { cfg.MaxInflightBytes = inflight })
@@ -203,7 +207,8 @@ func TestSilentHost(t *testing.T) {
 	require.Empty(t, l.failed)
 }
 
-// What no replica will ever take is refused by name, and says how many have it.
+// TestRejectionReportsReasonAndReplicas writes a sample that every replica rejects permanently. The
+// response must contain the reason and the number of replicas that stored the sample.
 func TestRefusedByName(t *testing.T) {
 	c := newCluster(t, nil)
 	now := time.Now().UnixMilli()
@@ -223,7 +228,9 @@ func TestRefusedByName(t *testing.T) {
 	require.Equal(t, http.StatusBadRequest, code)
 	require.Contains(t, text, "1 of 2 samples were discarded, the rest were stored\ntoo_old: 1 samples, for example {")
 	require.Contains(t, text, "stored_replicas: 0 of 3")
-	for _, n := range c.nodes { // Late answers are waited for, so that the second sample of series 0 is everywhere.
+	// The write returned after a quorum, so wait until the slowest replica has stored the new
+	// sample too.
+	for _, n := range c.nodes {
 		require.Eventually(t, func() bool { return n.holds()[seriesName(0).String()][now+1] }, 5*time.Second, time.Millisecond)
 		require.Len(t, n.holds()[seriesName(1).String()], 1)
 	}

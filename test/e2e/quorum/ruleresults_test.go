@@ -18,7 +18,7 @@ import (
 	"github.com/duramendb/duramen/test/samples"
 )
 
-// result writes a sample of a series as a rule does.
+// writeRuleResult writes one sample through the appender that the ruler uses for rule results.
 func (c *cluster) result(series string, at time.Time, v float64) error {
 	app := c.results.Appendable(tenantID).Appender(c.t.Context())
 	_, err := app.Append(0, labels.FromStrings("__name__", series), at.UnixMilli(), v)
@@ -26,7 +26,7 @@ func (c *cluster) result(series string, at time.Time, v float64) error {
 	return app.Commit()
 }
 
-// read returns what a query sees of a series that reads these ingesters.
+// read returns the samples of a series as a query would see them after merging the given ingesters.
 func read(t testing.TB, series string, nodes ...*node) (out []string) {
 	var all []storage.ChunkQuerier
 	for _, n := range nodes {
@@ -54,7 +54,7 @@ func read(t testing.TB, series string, nodes ...*node) (out []string) {
 	return out
 }
 
-// restart starts an ingester that was away, and waits until results reach it.
+// restart starts a stopped ingester and waits until rule results are replicated to it again.
 func (c *cluster) restart(n *node) {
 	n.start()
 	// The second sample reaches n only after the replicator has processed a response of n.
@@ -66,9 +66,11 @@ func (c *cluster) restart(n *node) {
 	}
 }
 
-// TestTakeoverChangesNothing: one ruler has written a series, also while an ingester was away. Another one takes over: it writes old
-// slots again, some as the end of the series. Whichever two ingesters a query reads, the series is as it was. The window for late
-// samples is 3 hours.
+// TestRulerTakeoverKeepsExistingResults simulates a ruler that takes over a rule group. The first
+// ruler writes a series, partly while one ingester is down. The second ruler writes the same
+// evaluation times again, with stale markers and with other values. The existing samples must not
+// change, regardless of which two ingesters a query reads, even though the out-of-order window is 3
+// hours.
 func TestTakeoverChangesNothing(t *testing.T) {
 	c := newCluster(t, nil)
 	away, stale := c.nodes[2], math.Float64frombits(value.StaleNaN)
@@ -105,7 +107,8 @@ func TestTakeoverChangesNothing(t *testing.T) {
 	}
 	same("after")
 
-	// What one has already and another one stores now is a quorum. One alone is none.
+	// A replica that already has the sample counts toward the quorum, just like a replica that
+	// stores it now. A single replica is not a quorum.
 	c.nodes[1].stop(true)
 	require.NoError(t, c.result("r", slot(9), 9))
 	require.NoError(t, c.result("r", slot(11), 11))
@@ -115,7 +118,8 @@ func TestTakeoverChangesNothing(t *testing.T) {
 	}
 }
 
-// TestTakeoverWhileOneLagsBehind: the ingester that was away has heard of nothing since, when another ruler writes old slots again.
+// TestRulerTakeoverWithLaggingIngester repeats old evaluations while one ingester has not received
+// any result since it was down. Query results must not change.
 func TestTakeoverWhileOneLagsBehind(t *testing.T) {
 	c := newCluster(t, nil)
 	away := c.nodes[2]
