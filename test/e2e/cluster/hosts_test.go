@@ -35,7 +35,7 @@ func TestHosts(t *testing.T) {
 	require.True(t, reaches(0, 2))
 	dialer := net.Dialer{Timeout: time.Second}
 	_, err = dialer.DialContext(t.Context(), "tcp", w.Host(1).Service+":9")
-	require.ErrorContains(t, err, "refused", "the test reaches a silent host")
+	require.ErrorContains(t, err, "refused", "the test process must reach a disconnected host")
 
 	require.NoError(t, w.Host(1).Apart())
 	require.NoError(t, w.Host(2).Apart())

@@ -30,12 +30,12 @@ import (
 
 // The defaults are small enough for every test run. "make hostile" uses one year of data.
 var (
-	days     = flag.Int("hostile.days", 10, "days of samples in the bucket")
-	series   = flag.Int("hostile.series", 100, "series of the hostile tenant")
-	interval = flag.Duration("hostile.interval", time.Hour, "time between two samples of a series")
-	limit    = flag.Int64("hostile.memory", 384<<20, "memory limit of the process in bytes")
-	parallel = flag.Int("hostile.parallel", 32, "hostile queries at the same time")
-	lasts    = flag.Duration("hostile.duration", 2*time.Second, "how long they are sent, and until one was refused")
+	days     = flag.Int("hostile.days", 10, "Days of samples in the bucket.")
+	series   = flag.Int("hostile.series", 100, "Number of series of the hostile tenant.")
+	interval = flag.Duration("hostile.interval", time.Hour, "Interval between the samples of a series.")
+	limit    = flag.Int64("hostile.memory", 384<<20, "Memory limit of the server in bytes.")
+	parallel = flag.Int("hostile.parallel", 32, "Number of concurrent hostile queries.")
+	lasts    = flag.Duration("hostile.duration", 2*time.Second, "Minimum time for which hostile queries are sent. They continue until one is rejected.")
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -45,7 +45,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // another tenant's small query.
 func TestOneTenantAsksForEverything(t *testing.T) {
 	if testing.Short() {
-		t.Skip("a story is not short")
+		t.Skip("skipped in short mode")
 	}
 	binary, err := process.Build(t.Context(), false)
 	require.NoError(t, err)
@@ -91,13 +91,13 @@ func TestOneTenantAsksForEverything(t *testing.T) {
 	require.NoError(t, err)
 	t.Logf("%d days × %d series, %d hostile queries at a time, memory limit %d MiB", *days, *series, *parallel, *limit>>20)
 	t.Logf("peak RSS %d MiB (idle %d MiB)", used.Peak>>20, idle.Peak>>20)
-	t.Logf("answers to the hostile tenant: %v", s.answers)
-	t.Logf("another tenant's small query: alone %s, meanwhile %s, afterwards %s", summary(quiet), summary(loud), summary(after))
+	t.Logf("responses to the hostile tenant: %v", s.answers)
+	t.Logf("latency of the other tenant's small query: before %s, under load %s, after %s", summary(quiet), summary(loud), summary(after))
 	for _, text := range s.examples {
-		t.Logf("refused with %s", text)
+		t.Logf("rejected with %s", text)
 	}
 	require.Less(t, used.Peak, *limit)
-	require.True(t, s.refused(), "no query was refused")
+	require.True(t, s.refused(), "no query was rejected")
 }
 
 // fillBucket writes a tenant's blocks and manifest to the bucket directory.
@@ -184,7 +184,7 @@ func (s *story) send(ctx context.Context, t *testing.T, client *http.Client, r r
 	case http.StatusOK, http.StatusServiceUnavailable:
 	case http.StatusUnprocessableEntity, http.StatusTooManyRequests:
 		if !refusal.MatchString(body) {
-			t.Errorf("%s: %d without number and limit: %s", r.path, status, body)
+			t.Errorf("%s: %d response does not name a value and a limit: %s", r.path, status, body)
 		}
 		text := fmt.Sprintf("%d: %s", status, errorText(body))
 		kind := regexp.MustCompile(`\d+`).ReplaceAllString(text[3:], "N")
@@ -220,7 +220,7 @@ func (s *story) timed(t *testing.T, client *http.Client, r request, n int) (took
 		began := time.Now()
 		status, body, err := s.do(context.Background(), client, r)
 		if err != nil || status != http.StatusOK || !strings.Contains(body, r.want) {
-			t.Fatalf("the small query: %d %v: %s", status, err, body)
+			t.Fatalf("small query failed: %d %v: %s", status, err, body)
 		}
 		took = append(took, time.Since(began))
 	}

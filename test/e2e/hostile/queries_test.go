@@ -28,10 +28,10 @@ import (
 )
 
 var (
-	queries = flag.Int("hostile.queries", 40, "generated queries that ask for much without many samples")
-	senders = flag.Int("hostile.senders", 8, "how many of them are sent at the same time")
-	timeout = flag.Duration("hostile.timeout", 4*time.Second, "timeout of queries")
-	trace   = flag.Bool("hostile.trace", false, "log each of them, with its answer")
+	queries = flag.Int("hostile.queries", 40, "Number of generated queries that are expensive although they select few samples.")
+	senders = flag.Int("hostile.senders", 8, "Number of generated queries that are sent concurrently.")
+	timeout = flag.Duration("hostile.timeout", 4*time.Second, "Query timeout of the server.")
+	trace   = flag.Bool("hostile.trace", false, "Log every generated query and its response.")
 )
 
 const (
@@ -55,7 +55,7 @@ var expected = []int{
 // GiB, and another tenant's dashboard query must return the correct result throughout.
 func TestNoQueryEndsTheProcess(t *testing.T) {
 	if testing.Short() {
-		t.Skip("a story is not short")
+		t.Skip("skipped in short mode")
 	}
 	seed := testseed.New(t)
 	binary, err := process.Build(t.Context(), false)
@@ -105,14 +105,14 @@ func TestNoQueryEndsTheProcess(t *testing.T) {
 		case <-done:
 			busy = false
 		case <-p.Done():
-			t.Fatalf("the process ended: %s", p.LogTail(2000))
+			t.Fatalf("the server exited: %s", p.LogTail(2000))
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
 	used, err := p.Usage()
 	require.NoError(t, err)
 	for _, status := range expected {
-		t.Logf("%d answers of status %d", answers[status].Load(), status)
+		t.Logf("%d responses with status %d", answers[status].Load(), status)
 	}
 	t.Logf("peak RSS %d MiB; the other tenant's dashboard: %s", used.Peak>>20, summary(loud))
 	require.Less(t, used.Peak, int64(hardLimit))

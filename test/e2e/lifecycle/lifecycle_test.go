@@ -85,7 +85,7 @@ func (w *world) queryWhileOpened() {
 }
 
 func (w *world) queryAround(planned, opened func()) {
-	w.note("query all, with this in its middle:")
+	w.note("query, interrupted by the following steps:")
 	mint := w.nowMs() - w.rnd.Int64N(30*time.Hour.Milliseconds())
 	w.hooks.set(planned, opened)
 	defer w.hooks.set(nil, nil)
@@ -176,8 +176,8 @@ func TestEveryMomentUnderQueries(t *testing.T) {
 // The flags have the same names as in package e2e, so that "make chaos" can pass the same arguments
 // to both.
 var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "seed of the first life on an S3 server; the others follow it")
-	duration = flag.Duration("e2e.duration", 0, "how long lives on an S3 server go on, one after the other; 0 means a few")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "Seed of the first run against an S3 server. Later runs use consecutive seeds.")
+	duration = flag.Duration("e2e.duration", 0, "How long to repeat runs against an S3 server. 0 performs two short runs.")
 )
 
 // TestVisibilityOnS3 is like TestVisibility, but uses a real S3 server behind a proxy that injects
@@ -204,5 +204,5 @@ func lifeOnS3(t *testing.T, seed uint64, steps int) {
 	w.live(steps)
 	w.end()
 	t.Logf("%d requests, %d of %d queries failed, faults: %v", proxy.Total(), w.failed, w.asked, proxy.Faults())
-	require.Less(t, w.failed, w.asked/2, "most queries get an answer, or this shows nothing")
+	require.Less(t, w.failed, w.asked/2, "most queries must succeed for the test to be meaningful")
 }

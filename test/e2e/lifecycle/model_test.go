@@ -72,7 +72,7 @@ func (m *model) judge(got map[point]uint64, must map[point]struct{}, mint, maxt 
 		case !ok:
 			return fmt.Errorf("series %d at %d was never sent", p.series, p.t)
 		case sent != bits:
-			return fmt.Errorf("series %d at %d has another value than was sent", p.series, p.t)
+			return fmt.Errorf("series %d at %d has a different value than was sent", p.series, p.t)
 		case p.t < mint || p.t > maxt:
 			return fmt.Errorf("series %d at %d is not in [%d, %d]", p.series, p.t, mint, maxt)
 		}

@@ -132,7 +132,7 @@ func (d *dashboard) check() {
 		}
 		cached, computed := get(d.api, form, ""), get(d.api, form, "no-store")
 		require.Equal(d.w.t, computed, cached, "%v", form)
-		require.Equal(d.w.t, get(d.alone, form, "no-store"), computed, "without leaves: %v", form)
+		require.Equal(d.w.t, get(d.alone, form, "no-store"), computed, "without leaf evaluation: %v", form)
 	}
 }
 
@@ -166,7 +166,7 @@ func (d *dashboard) deleteSeries() {
 	if n := len(d.deletions); n > 0 && d.w.rnd.IntN(2) == 0 {
 		err := d.owner.CancelDeletion(ctx, tenantID, d.deletions[n-1])
 		// Canceling fails if the deletion has already been applied.
-		d.w.note("take deletion %d back: %v", d.deletions[n-1], err)
+		d.w.note("cancel deletion %d: %v", d.deletions[n-1], err)
 		d.deletions = d.deletions[:n-1]
 		return
 	}
@@ -230,7 +230,7 @@ func TestResultsOfEveryMoment(t *testing.T) {
 				}
 			}
 			t.Log(from)
-			require.Greater(t, from["cache"], from["engine"]/4, "or this shows little")
+			require.Greater(t, from["cache"], from["engine"]/4, "the cache must serve enough steps for the test to be meaningful")
 		})
 	}
 }

@@ -95,5 +95,5 @@ func onS3(t testing.TB, seed uint64) (store, *faultproxy.Proxy) {
 func (w *world) checkStore() {
 	r, err := bucketcheck.Check(context.Background(), w.store.bucket, tenantID)
 	require.NoError(w.t, err)
-	require.LessOrEqual(w.t, len(r.Unlisted), w.lives, "blocks that no manifest lists; each crash may leave one: %v", r.Unlisted)
+	require.LessOrEqual(w.t, len(r.Unlisted), w.lives, "too many blocks missing from the manifest (each crash may leave one): %v", r.Unlisted)
 }

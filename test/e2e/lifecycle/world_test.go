@@ -125,7 +125,7 @@ func (w *world) push(ps []point) {
 		}
 	}
 	if r.Floats != len(acked) {
-		w.t.Errorf("push: %d acknowledged, %d not refused", r.Floats, len(acked))
+		w.t.Errorf("push: ingester stored %d samples, but %d were not rejected", r.Floats, len(acked))
 	}
 	w.model.ack(acked)
 }
@@ -306,7 +306,7 @@ func (a *answer) begin(series labels.Labels) (err error) {
 		return err
 	}
 	if a.seen[a.id] {
-		return fmt.Errorf("series %d comes twice", a.id)
+		return fmt.Errorf("series %d is returned twice", a.id)
 	}
 	a.seen[a.id], a.last = true, math.MinInt64
 	return nil

@@ -129,7 +129,7 @@ func (l *load) check() {
 		}
 	}
 	require.Greater(t, checked, 3000)
-	t.Logf("%d requests, %d samples acknowledged and held by a quorum, the longest took %s, %v of %v sections failed",
+	t.Logf("%d requests, %d samples acknowledged and stored by a quorum, slowest request %s, %v of %v subrequests failed",
 		l.written, checked, l.longest, l.c.gauge("duramen_replication_subrequest_failures_total"),
 		l.c.gauge("duramen_replication_subrequests_total"))
 }
@@ -149,7 +149,7 @@ func TestRollingRestart(t *testing.T) {
 		}
 	})
 	require.Empty(t, l.failed)
-	require.Positive(t, c.gauge("duramen_distributor_stale_series_total"), "references went stale")
+	require.Positive(t, c.gauge("duramen_distributor_stale_series_total"), "the restarts must invalidate cached series references")
 }
 
 // TestRingChanges adds ingesters and makes one ingester read-only under load. No write may fail.
@@ -200,7 +200,7 @@ func TestSilentHost(t *testing.T) {
 			most = max(most, c.gauge("duramen_replication_inflight_bytes"))
 		}
 		c.nodes[1].cable.hang(false)
-		t.Logf("at most %v bytes on their way", most)
+		t.Logf("peak of %v bytes in flight", most)
 		require.Positive(t, most)
 		require.LessOrEqual(t, most, float64(inflight))
 	})

@@ -98,7 +98,7 @@ func TestTakeoverChangesNothing(t *testing.T) {
 	same("before")
 	for i := range 10 {
 		require.NoError(t, c.result("r", slot(i), stale))
-		require.NoError(t, c.result("r", slot(i).Add(10*time.Second), stale), "of a group that had other slots")
+		require.NoError(t, c.result("r", slot(i).Add(10*time.Second), stale), "stale marker from a group with different evaluation times")
 		if i == 9 {
 			want = append(want, fmt.Sprint(slot(9).Add(10*time.Second).UnixMilli(), " stale"))
 		}
