@@ -35,20 +35,20 @@ import (
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const (
-	tenantID = "a"
-	zones    = 3
-	each     = 2
+	tenantID         = "a"
+	zones            = 3
+	ingestersPerZone = 2
 )
 
 var (
-	quiet = slog.New(slog.DiscardHandler)
+	discardLogger = slog.New(slog.DiscardHandler)
 	// now is the fixed time of all clocks while samples are written. It is the start of a two-hour
 	// block range.
 	now = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 	// ingestersOnly is a pinned manifest without blocks, so queries read all samples since begin
 	// from the ingesters.
-	begin      = now.Add(-12 * time.Hour).UnixMilli()
-	everything = ingesterapi.PinnedManifest{Cut: begin}
+	begin         = now.Add(-12 * time.Hour).UnixMilli()
+	ingestersOnly = ingesterapi.PinnedManifest{Cut: begin}
 )
 
 type noLimits struct{}
@@ -60,22 +60,22 @@ func (noLimits) MaxExemplars(string) int               { return 10_000 }
 func (noLimits) OutOfOrderWindow(string) time.Duration { return 6 * time.Hour }
 
 // fakeManifest keeps a tenant's manifest in memory.
-type listing struct {
+type fakeManifest struct {
 	mu sync.Mutex
 	m  *manifest.Manifest
 }
 
-func (*listing) RecordLostRange(context.Context, string, manifest.LostRange) error { return nil }
+func (*fakeManifest) RecordLostRange(context.Context, string, manifest.LostRange) error { return nil }
 
-func (c *listing) Current(context.Context, string) (*manifest.Manifest, error) {
+func (c *fakeManifest) Current(context.Context, string) (*manifest.Manifest, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.m, nil
 }
 
-func (*listing) NewestVersion(string) uint64 { return 0 }
+func (*fakeManifest) NewestVersion(string) uint64 { return 0 }
 
-func (c *listing) Add(_ context.Context, _ string, b manifest.Block) (manifest.AddResult, error) {
+func (c *fakeManifest) Add(_ context.Context, _ string, b manifest.Block) (manifest.AddResult, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	b.AddedVersion = c.m.Version + 1
@@ -98,8 +98,8 @@ func newIngester(t *testing.T) *ingester.Ingester {
 		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
 		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
 		MinFreeBytes: 1, IdleTimeout: time.Hour, BlockRetention: 12 * time.Hour, ShipInterval: time.Hour,
-	}, bucket.NewInMemory(), &listing{m: &manifest.Manifest{Tenant: tenantID}}, noLimits{},
-		clock, quiet, prometheus.NewRegistry())
+	}, bucket.NewInMemory(), &fakeManifest{m: &manifest.Manifest{Tenant: tenantID}}, noLimits{},
+		clock, discardLogger, prometheus.NewRegistry())
 	require.NoError(t, err)
 	s := i.Service()
 	require.NoError(t, s.Start(context.Background()))
@@ -129,7 +129,7 @@ type node struct {
 func startNode(t *testing.T, zone, ordinal int) *node {
 	t.Helper()
 	n := &node{Ingester: newIngester(t), zone: zone, ordinal: ordinal, address: "127.0.0.1:0"}
-	n.reads = rpc.NewReadServer(n.Ingester, nil, quiet, nil)
+	n.reads = rpc.NewReadServer(n.Ingester, nil, discardLogger, nil)
 	n.serve(t)
 	t.Cleanup(func() {
 		n.stop()
@@ -139,7 +139,7 @@ func startNode(t *testing.T, zone, ordinal int) *node {
 }
 
 // storageID returns the storage ID, which identifies the node's disk.
-func (n *node) storage() string { return fmt.Sprintf("disk %d of zone %d", n.ordinal, n.zone) }
+func (n *node) storageID() string { return fmt.Sprintf("disk %d of zone %d", n.ordinal, n.zone) }
 
 // serve starts the node's gRPC server. After a stop, it listens on the same address again.
 func (n *node) serve(t *testing.T) {
@@ -177,12 +177,12 @@ func newCluster(t *testing.T) *cluster {
 	c := &cluster{oracle: newIngester(t)}
 	var entries []ring.Entry
 	for z := range zones {
-		for o := range each {
+		for o := range ingestersPerZone {
 			n := startNode(t, z, o)
 			c.nodes = append(c.nodes, n)
 			entries = append(entries, ring.MemberEntry(ring.Member{
 				ID: fmt.Sprintf("%c%d", 'a'+z, o), Zone: fmt.Sprintf("zone-%c", 'a'+z), Ordinal: o, State: ring.Active,
-				Roles: []ring.Role{ring.RoleIngester}, Epoch: 1, Address: n.address, StorageID: n.storage(),
+				Roles: []ring.Role{ring.RoleIngester}, Epoch: 1, Address: n.address, StorageID: n.storageID(),
 				Seen: time.Now().UnixMilli(),
 			}))
 		}
@@ -190,11 +190,11 @@ func newCluster(t *testing.T) *cluster {
 	c.ring = ring.New(ring.Config{ReplicationFactor: zones}, entries, time.Now())
 	var settings grpcpool.Config
 	settings.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
-	pool, err := grpcpool.New(settings, quiet, nil)
+	pool, err := grpcpool.New(settings, discardLogger, nil)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, pool.Close()) })
 	c.client = rpc.NewReadClient(pool, nil)
-	c.Fanout = fanout.New(c, c, "zone-a", time.Now, quiet, nil)
+	c.Fanout = fanout.New(c, c, "zone-a", time.Now, discardLogger, nil)
 	c.QuorumWait = 100 * time.Millisecond
 	t.Cleanup(func() { require.NoError(t, c.Fanout.Close()) })
 	return c
@@ -215,13 +215,13 @@ func (c *cluster) Failing(ring.Member) bool { return false }
 func (c *cluster) Exchange(context.Context, ring.Member) error { return nil }
 
 // zone returns the nodes in zone z.
-func (c *cluster) zone(z int) []*node { return c.nodes[z*each : (z+1)*each] }
+func (c *cluster) zone(z int) []*node { return c.nodes[z*ingestersPerZone : (z+1)*ingestersPerZone] }
 
 // owns reports whether n is the ingester in its zone that stores the series.
 func (n *node) owns(lset labels.Labels) bool {
 	h := fnv.New32a()
 	_, _ = h.Write([]byte(lset.String()))
-	return int(h.Sum32()>>8)%each == n.ordinal
+	return int(h.Sum32()>>8)%ingestersPerZone == n.ordinal
 }
 
 // entry is a series with the samples to write.

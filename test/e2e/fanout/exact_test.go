@@ -44,7 +44,7 @@ func (c *cluster) fill(t *testing.T, r *rand.Rand, seriesCount int) {
 			}
 			e := entry{skip: r.IntN(zones+1) - 1, lset: labels.FromStrings("__name__", fmt.Sprintf("m%d", n%5),
 				"i", fmt.Sprintf("%03d", n), "job", []string{"a", "b", "\xff"}[n%3])}
-			e.samples(r, n, from)
+			e.addSamples(r, n, from)
 			entries = append(entries, e)
 		}
 		c.write(t, entries)
@@ -59,7 +59,7 @@ func (c *cluster) fill(t *testing.T, r *rand.Rand, seriesCount int) {
 
 // addSamples adds a random number of samples to e, with a type that depends on the series number n.
 // Each value is a function of its timestamp, so duplicate samples never conflict.
-func (e *entry) samples(r *rand.Rand, n int, from int64) {
+func (e *entry) addSamples(r *rand.Rand, n int, from int64) {
 	from -= from % 15_000
 	for s := range 1 + r.IntN(20) {
 		t := from + int64(s)*15_000 + int64(n%7)
@@ -81,9 +81,9 @@ func (e *entry) samples(r *rand.Rand, n int, from int64) {
 }
 
 // queryResult maps the labels of each series to its samples, formatted as text.
-type answer map[string][]string
+type queryResult map[string][]string
 
-func (a answer) add(lset labels.Labels, it chunkenc.Iterator, mint, maxt int64) error {
+func (a queryResult) add(lset labels.Labels, it chunkenc.Iterator, mint, maxt int64) error {
 	for kind := it.Next(); kind != chunkenc.ValNone; kind = it.Next() {
 		t := it.AtT()
 		if t < mint || t > maxt {
@@ -108,13 +108,13 @@ func (a answer) add(lset labels.Labels, it chunkenc.Iterator, mint, maxt int64) 
 
 func readSamples(
 	ctx context.Context, from tiered.Recent, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
-) (answer, error) {
+) (queryResult, error) {
 	q, _, err := from.ChunkQuerier(ctx, tenantID, view, mint, maxt)
 	if err != nil {
 		return nil, err
 	}
 	defer q.Close()
-	a, set := answer{}, samples.Of(q, mint, maxt).Select(ctx, true, nil, matchers...)
+	a, set := queryResult{}, samples.Of(q, mint, maxt).Select(ctx, true, nil, matchers...)
 	for set.Next() {
 		if err := a.add(set.At().Labels(), set.At().Iterator(nil), mint, maxt); err != nil {
 			return nil, err
@@ -125,13 +125,13 @@ func readSamples(
 
 func (c *cluster) readChunks(
 	ctx context.Context, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
-) (answer, error) {
+) (queryResult, error) {
 	q, _, err := c.ChunkQuerier(ctx, tenantID, view, mint, maxt)
 	if err != nil {
 		return nil, err
 	}
 	defer q.Close()
-	a, set := answer{}, q.Select(ctx, true, nil, matchers...)
+	a, set := queryResult{}, q.Select(ctx, true, nil, matchers...)
 	for set.Next() {
 		var it chunks.Iterator
 		for it = set.At().Iterator(it); it.Next(); {
@@ -148,9 +148,9 @@ func (c *cluster) readChunks(
 
 // retry repeats a query that fails with tiered.ErrRetry, as the querier does when a response stream
 // breaks off.
-func retry(ask func() (answer, error)) (a answer, err error) {
+func retry(query func() (queryResult, error)) (a queryResult, err error) {
 	for range 4 {
-		if a, err = ask(); !errors.Is(err, tiered.ErrRetry) {
+		if a, err = query(); !errors.Is(err, tiered.ErrRetry) {
 			break
 		}
 	}
@@ -167,7 +167,7 @@ func randomMatchers(r *rand.Rand) []*labels.Matcher {
 	return []*labels.Matcher{all[r.IntN(len(all))], labels.MustNewMatcher(labels.MatchRegexp, "__name__", ".+")}
 }
 
-func seeded(t *testing.T) *rand.Rand {
+func newRand(t *testing.T) *rand.Rand {
 	seed := testseed.New(t)
 	return rand.New(rand.NewPCG(seed, 1))
 }
@@ -180,14 +180,14 @@ func (c *cluster) compare(t *testing.T, r *rand.Rand) (found int) {
 	mint := end - int64(r.IntN(int(history.Milliseconds())))
 	maxt := mint + int64(r.IntN(int((3 * time.Hour).Milliseconds())))
 	matchers := randomMatchers(r)
-	want, err := readSamples(t.Context(), c.oracle, everything, mint, maxt, matchers...)
+	want, err := readSamples(t.Context(), c.oracle, ingestersOnly, mint, maxt, matchers...)
 	require.NoError(t, err)
-	got, err := retry(func() (answer, error) {
-		return readSamples(t.Context(), c, everything, mint, maxt, matchers...)
+	got, err := retry(func() (queryResult, error) {
+		return readSamples(t.Context(), c, ingestersOnly, mint, maxt, matchers...)
 	})
 	require.NoError(t, err)
 	require.Equal(t, want, got, "samples of %s from %d to %d", matchers, mint, maxt)
-	got, err = retry(func() (answer, error) { return c.readChunks(t.Context(), everything, mint, maxt, matchers...) })
+	got, err = retry(func() (queryResult, error) { return c.readChunks(t.Context(), ingestersOnly, mint, maxt, matchers...) })
 	require.NoError(t, err)
 	require.Equal(t, want, got, "chunks of %s from %d to %d", matchers, mint, maxt)
 	for _, s := range want {
@@ -199,8 +199,8 @@ func (c *cluster) compare(t *testing.T, r *rand.Rand) (found int) {
 // TestFanoutMatchesSingleIngester checks query results with all zones available, with an ingester
 // of any one zone down, and with an ingester that stops during a query. Without a quorum, a query
 // must fail instead of returning partial results.
-func TestSixIngestersAnswerAsOne(t *testing.T) {
-	r := seeded(t)
+func TestFanoutMatchesSingleIngester(t *testing.T) {
+	r := newRand(t)
 	c := newCluster(t)
 	c.fill(t, r, 30)
 	found := 0
@@ -210,26 +210,26 @@ func TestSixIngestersAnswerAsOne(t *testing.T) {
 	require.Positive(t, found)
 
 	for z := range zones {
-		away := c.zone(z)[r.IntN(each)]
+		stopped := c.zone(z)[r.IntN(ingestersPerZone)]
 		var stopping sync.WaitGroup
-		stopping.Go(away.stop) // Stops the ingester either during a query or between queries.
+		stopping.Go(stopped.stop) // Stops the ingester either during a query or between queries.
 		c.compare(t, r)
 		stopping.Wait()
 		c.compare(t, r)
 		if z == 1 {
-			other := c.zone(2)[r.IntN(each)]
+			other := c.zone(2)[r.IntN(ingestersPerZone)]
 			other.stop()
-			_, err := retry(func() (answer, error) {
-				return readSamples(t.Context(), c, everything, begin, now.UnixMilli(), randomMatchers(r)...)
+			_, err := retry(func() (queryResult, error) {
+				return readSamples(t.Context(), c, ingestersOnly, begin, now.UnixMilli(), randomMatchers(r)...)
 			})
 			require.Equal(t, errkind.Unavailable, errkind.Of(err), "%v", err)
 			require.ErrorContains(t, err, "zone-b")
 			require.ErrorContains(t, err, "zone-c")
 			other.serve(t)
 		}
-		away.serve(t)
+		stopped.serve(t)
 		require.Eventually(t, func() bool { // Wait until the client has reconnected.
-			_, err := c.client.Reader(away.address, away.storage()).Plan(t.Context(), tenantID, everything, begin, begin+1)
+			_, err := c.client.Reader(stopped.address, stopped.storageID()).Plan(t.Context(), tenantID, ingestersOnly, begin, begin+1)
 			return err == nil
 		}, 10*time.Second, 10*time.Millisecond)
 	}
@@ -237,7 +237,7 @@ func TestSixIngestersAnswerAsOne(t *testing.T) {
 
 // TestFanoutLabelsExemplarsAndMetadata checks that label names, label values, exemplars and
 // metadata are complete as long as a quorum of zones is available.
-func TestLabelsAndExtrasOfSixIngesters(t *testing.T) {
+func TestFanoutLabelsExemplarsAndMetadata(t *testing.T) {
 	c := newCluster(t)
 	t0 := now.UnixMilli()
 	var entries []entry
@@ -253,25 +253,25 @@ func TestLabelsAndExtrasOfSixIngesters(t *testing.T) {
 		if z >= 0 {
 			c.zone(z)[0].stop()
 		}
-		q, _, err := c.ChunkQuerier(t.Context(), tenantID, everything, begin, t0)
+		q, _, err := c.ChunkQuerier(t.Context(), tenantID, ingestersOnly, begin, t0)
 		require.NoError(t, err)
-		own, _, err := c.oracle.ChunkQuerier(t.Context(), tenantID, everything, begin, t0)
+		oracle, _, err := c.oracle.ChunkQuerier(t.Context(), tenantID, ingestersOnly, begin, t0)
 		require.NoError(t, err)
-		t.Cleanup(func() { _, _ = q.Close(), own.Close() }) // Closes the queriers if the test fails early.
+		t.Cleanup(func() { _, _ = q.Close(), oracle.Close() }) // Closes the queriers if the test fails early.
 		for _, matchers := range [][]*labels.Matcher{nil, {labels.MustNewMatcher(labels.MatchRegexp, "i", "00.*")}} {
-			want, _, err := own.LabelValues(t.Context(), "i", nil, matchers...)
+			want, _, err := oracle.LabelValues(t.Context(), "i", nil, matchers...)
 			require.NoError(t, err)
 			got, _, err := q.LabelValues(t.Context(), "i", nil, matchers...)
 			require.NoError(t, err)
 			require.Equal(t, want, got)
-			want, _, err = own.LabelNames(t.Context(), nil, matchers...)
+			want, _, err = oracle.LabelNames(t.Context(), nil, matchers...)
 			require.NoError(t, err)
 			got, _, err = q.LabelNames(t.Context(), nil, matchers...)
 			require.NoError(t, err)
 			require.Equal(t, want, got)
 		}
 		require.NoError(t, q.Close())
-		require.NoError(t, own.Close())
+		require.NoError(t, oracle.Close())
 		name := []*labels.Matcher{labels.MustNewMatcher(labels.MatchEqual, "__name__", "x")}
 		want, err := c.oracle.Exemplars(t.Context(), tenantID, 0, t0, name)
 		require.NoError(t, err)
@@ -284,7 +284,7 @@ func TestLabelsAndExtrasOfSixIngesters(t *testing.T) {
 		if z >= 0 {
 			c.zone(z)[0].serve(t)
 			require.Eventually(t, func() bool {
-				_, err := c.client.Reader(c.zone(z)[0].address, "").Plan(t.Context(), tenantID, everything, begin, begin+1)
+				_, err := c.client.Reader(c.zone(z)[0].address, "").Plan(t.Context(), tenantID, ingestersOnly, begin, begin+1)
 				return err == nil
 			}, 10*time.Second, 10*time.Millisecond)
 		}

@@ -30,12 +30,12 @@ import (
 
 // The defaults are small enough for every test run. "make hostile" uses one year of data.
 var (
-	days     = flag.Int("hostile.days", 10, "Days of samples in the bucket.")
-	series   = flag.Int("hostile.series", 100, "Number of series of the hostile tenant.")
-	interval = flag.Duration("hostile.interval", time.Hour, "Interval between the samples of a series.")
-	limit    = flag.Int64("hostile.memory", 384<<20, "Memory limit of the server in bytes.")
-	parallel = flag.Int("hostile.parallel", 32, "Number of concurrent hostile queries.")
-	lasts    = flag.Duration("hostile.duration", 2*time.Second, "Minimum time for which hostile queries are sent. They continue until one is rejected.")
+	days        = flag.Int("hostile.days", 10, "Days of samples in the bucket.")
+	series      = flag.Int("hostile.series", 100, "Number of series of the hostile tenant.")
+	interval    = flag.Duration("hostile.interval", time.Hour, "Interval between the samples of a series.")
+	limit       = flag.Int64("hostile.memory", 384<<20, "Memory limit of the server in bytes.")
+	parallel    = flag.Int("hostile.parallel", 32, "Number of concurrent hostile queries.")
+	minDuration = flag.Duration("hostile.duration", 2*time.Second, "Minimum time for which hostile queries are sent. They continue until one is rejected.")
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -43,7 +43,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // TestOneTenantQueriesEverything sends queries over all series and the entire time range. It checks
 // the server's peak memory and that rejections name the exceeded limit. It also logs the latency of
 // another tenant's small query.
-func TestOneTenantAsksForEverything(t *testing.T) {
+func TestOneTenantQueriesEverything(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode")
 	}
@@ -60,19 +60,19 @@ func TestOneTenantAsksForEverything(t *testing.T) {
 	idle, err := p.Usage()
 	require.NoError(t, err)
 
-	s := &story{url: p.URL, answers: map[string]int{}}
+	s := &scenario{url: p.URL, responses: map[string]int{}}
 	client := &http.Client{Transport: &http.Transport{MaxConnsPerHost: *parallel + 8, MaxIdleConnsPerHost: *parallel + 8}}
 	defer client.CloseIdleConnections()
 	small := request{tenant: "small", path: "query", form: url.Values{
 		"query": {"sum(grid_metric_000)"}, "time": {unix(first.Add(36 * time.Hour))},
 	}, want: `"resultType":"vector"`}
-	quiet := s.timed(t, client, small, 5)
+	baseline := s.measureLatency(t, client, small, 5)
 
-	ctx, cancel := context.WithTimeout(t.Context(), *lasts+time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), *minDuration+time.Minute)
 	defer cancel()
-	end := time.Now().Add(*lasts)
+	end := time.Now().Add(*minDuration)
 	var wg sync.WaitGroup
-	requests := hostile(first)
+	requests := hostileRequests(first)
 	for i := range *parallel {
 		wg.Go(func() {
 			for n := i; ctx.Err() == nil; n++ {
@@ -80,31 +80,31 @@ func TestOneTenantAsksForEverything(t *testing.T) {
 			}
 		})
 	}
-	var loud []time.Duration
-	for ctx.Err() == nil && (time.Now().Before(end) || !s.refused()) {
-		loud = append(loud, s.timed(t, client, small, 1)...)
+	var underLoad []time.Duration
+	for ctx.Err() == nil && (time.Now().Before(end) || !s.anyRejected()) {
+		underLoad = append(underLoad, s.measureLatency(t, client, small, 1)...)
 	}
 	cancel()
 	wg.Wait()
-	after := s.timed(t, client, small, 5)
+	after := s.measureLatency(t, client, small, 5)
 	used, err := p.Usage()
 	require.NoError(t, err)
 	t.Logf("%d days × %d series, %d hostile queries at a time, memory limit %d MiB", *days, *series, *parallel, *limit>>20)
 	t.Logf("peak RSS %d MiB (idle %d MiB)", used.Peak>>20, idle.Peak>>20)
-	t.Logf("responses to the hostile tenant: %v", s.answers)
-	t.Logf("latency of the other tenant's small query: before %s, under load %s, after %s", summary(quiet), summary(loud), summary(after))
+	t.Logf("responses to the hostile tenant: %v", s.responses)
+	t.Logf("latency of the other tenant's small query: before %s, under load %s, after %s", latencySummary(baseline), latencySummary(underLoad), latencySummary(after))
 	for _, text := range s.examples {
 		t.Logf("rejected with %s", text)
 	}
 	require.Less(t, used.Peak, *limit)
-	require.True(t, s.refused(), "no query was rejected")
+	require.True(t, s.anyRejected(), "no query was rejected")
 }
 
 // fillBucket writes a tenant's blocks and manifest to the bucket directory.
-func fillBucket(t *testing.T, dir, tenant string, metrics, each int, first time.Time) {
+func fillBucket(t *testing.T, dir, tenant string, metrics, seriesPerMetric int, first time.Time) {
 	t.Helper()
 	grid := blockgen.Grid{
-		Seed: 1, Metrics: metrics, Series: each, Interval: interval.Milliseconds(), Start: first.UnixMilli(),
+		Seed: 1, Metrics: metrics, Series: seriesPerMetric, Interval: interval.Milliseconds(), Start: first.UnixMilli(),
 	}
 	bkt, err := bucket.NewFilesystem(dir)
 	require.NoError(t, err)
@@ -128,7 +128,7 @@ type request struct {
 
 // hostileRequests returns requests that select all series over the entire time range, through
 // several API endpoints.
-func hostile(first time.Time) []request {
+func hostileRequests(first time.Time) []request {
 	all, start := `{__name__=~".+"}`, unix(first)
 	end := first.AddDate(0, 0, *days)
 	step := strconv.Itoa(int(end.Sub(first).Seconds()) / 10_000)
@@ -156,20 +156,20 @@ func unix(t time.Time) string { return strconv.FormatInt(t.Unix(), 10) }
 
 // scenario sends requests to the server. It counts the responses and keeps one example of each kind
 // of rejection.
-type story struct {
+type scenario struct {
 	url string
 
-	mu       sync.Mutex
-	answers  map[string]int
-	examples []string
+	mu        sync.Mutex
+	responses map[string]int
+	examples  []string
 }
 
 // rejectionPattern matches a rejection message that contains a number and names a limit.
-var refusal = regexp.MustCompile(`\d.*(limit|memory|querier\.|chunkstore\.)`)
+var rejectionPattern = regexp.MustCompile(`\d.*(limit|memory|querier\.|chunkstore\.)`)
 
 // send sends a hostile request. It fails the test unless the response is a success, a 503, or a
 // rejection that matches rejectionPattern.
-func (s *story) send(ctx context.Context, t *testing.T, client *http.Client, r request) {
+func (s *scenario) send(ctx context.Context, t *testing.T, client *http.Client, r request) {
 	status, body, err := s.do(ctx, client, r)
 	if err != nil {
 		if ctx.Err() == nil {
@@ -179,11 +179,11 @@ func (s *story) send(ctx context.Context, t *testing.T, client *http.Client, r r
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.answers[strconv.Itoa(status)+" "+r.path]++
+	s.responses[strconv.Itoa(status)+" "+r.path]++
 	switch status {
 	case http.StatusOK, http.StatusServiceUnavailable:
 	case http.StatusUnprocessableEntity, http.StatusTooManyRequests:
-		if !refusal.MatchString(body) {
+		if !rejectionPattern.MatchString(body) {
 			t.Errorf("%s: %d response does not name a value and a limit: %s", r.path, status, body)
 		}
 		text := fmt.Sprintf("%d: %s", status, errorText(body))
@@ -199,15 +199,15 @@ func (s *story) send(ctx context.Context, t *testing.T, client *http.Client, r r
 }
 
 func errorText(body string) string {
-	var answer struct{ Error string }
-	if json.Unmarshal([]byte(body), &answer) != nil {
+	var response struct{ Error string }
+	if json.Unmarshal([]byte(body), &response) != nil {
 		return body
 	}
-	return answer.Error
+	return response.Error
 }
 
 // anyRejected reports whether at least one query has been rejected.
-func (s *story) refused() bool {
+func (s *scenario) anyRejected() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.examples) > 0
@@ -215,7 +215,7 @@ func (s *story) refused() bool {
 
 // measureLatency sends a request n times and returns the latencies. It fails the test if a request
 // does not return the expected result.
-func (s *story) timed(t *testing.T, client *http.Client, r request, n int) (took []time.Duration) {
+func (s *scenario) measureLatency(t *testing.T, client *http.Client, r request, n int) (took []time.Duration) {
 	for range n {
 		began := time.Now()
 		status, body, err := s.do(context.Background(), client, r)
@@ -229,7 +229,7 @@ func (s *story) timed(t *testing.T, client *http.Client, r request, n int) (took
 
 // do sends a request and reads the entire response. It returns the status code and the first 4 KiB
 // of the body.
-func (s *story) do(ctx context.Context, client *http.Client, r request) (status int, body string, err error) {
+func (s *scenario) do(ctx context.Context, client *http.Client, r request) (status int, body string, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.url+"/prometheus/api/v1/"+r.path+"?"+r.form.Encode(), nil)
 	if err != nil {
 		return 0, "", err
@@ -247,7 +247,7 @@ func (s *story) do(ctx context.Context, client *http.Client, r request) (status 
 	return resp.StatusCode, string(head), err
 }
 
-func summary(took []time.Duration) string {
+func latencySummary(took []time.Duration) string {
 	slices.Sort(took)
 	at := func(q float64) time.Duration {
 		return took[min(len(took)-1, int(q*float64(len(took))))].Round(time.Millisecond)

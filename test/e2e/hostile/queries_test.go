@@ -40,12 +40,12 @@ const (
 	hardLimit = 3 << 29
 	softLimit = 1 << 30
 	// stuckThreshold is the duration after which a query is considered to have ignored its timeout.
-	stuck = time.Minute
+	stuckThreshold = time.Minute
 )
 
 // allowedStatuses lists the acceptable responses to a hostile query: success, rejection or timeout.
 // Very long queries are rejected with 431.
-var expected = []int{
+var allowedStatuses = []int{
 	http.StatusOK, http.StatusBadRequest, http.StatusRequestHeaderFieldsTooLarge, http.StatusUnprocessableEntity,
 	http.StatusTooManyRequests, http.StatusServiceUnavailable,
 }
@@ -53,7 +53,7 @@ var expected = []int{
 // TestNoQueryCrashesServer sends generated queries whose cost is not proportional to the number of
 // selected samples. The server has a GOMEMLIMIT of 1 GiB. It must keep running with less than 1.5
 // GiB, and another tenant's dashboard query must return the correct result throughout.
-func TestNoQueryEndsTheProcess(t *testing.T) {
+func TestNoQueryCrashesServer(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped in short mode")
 	}
@@ -67,26 +67,26 @@ func TestNoQueryEndsTheProcess(t *testing.T) {
 	pushMany(t, p.URL, start)
 	dashboard := pushDashboard(t, p.URL, start)
 
-	s := &story{url: p.URL}
+	s := &scenario{url: p.URL}
 	web := &http.Client{Transport: &http.Transport{MaxIdleConnsPerHost: *senders + 1}}
 	defer web.CloseIdleConnections()
-	s.timed(t, web, dashboard, 1)
+	s.measureLatency(t, web, dashboard, 1)
 	var (
-		wg      sync.WaitGroup
-		answers [600]atomic.Int64 // Indexed by status code.
-		done    = make(chan struct{})
+		wg        sync.WaitGroup
+		responses [600]atomic.Int64 // Indexed by status code.
+		done      = make(chan struct{})
 	)
 	defer wg.Wait()
 	for from := range *senders {
 		wg.Go(func() {
 			for i := from; i < *queries && !t.Failed(); i += *senders {
-				r := generated(i, rand.New(rand.NewPCG(seed, uint64(i))), start)
+				r := generateRequest(i, rand.New(rand.NewPCG(seed, uint64(i))), start)
 				began := time.Now()
 				status, body, err := s.do(context.Background(), web, r)
 				took := time.Since(began).Round(time.Millisecond)
-				answers[status].Add(1)
+				responses[status].Add(1)
 				switch used, _ := p.Usage(); {
-				case err != nil, !slices.Contains(expected, status), took > stuck:
+				case err != nil, !slices.Contains(allowedStatuses, status), took > stuckThreshold:
 					t.Errorf("%d: %d after %s, peak RSS %d MiB: %s %.2000s: %.300s %.300v", i, status, took, used.Peak>>20, r.path, r.form, body, err)
 				case *trace:
 					t.Logf("%d: %d after %s, peak RSS %d MiB: %s %.500s: %.300s", i, status, took, used.Peak>>20, r.path, r.form, body)
@@ -98,9 +98,9 @@ func TestNoQueryEndsTheProcess(t *testing.T) {
 		wg.Wait()
 		close(done)
 	}()
-	var loud []time.Duration
+	var underLoad []time.Duration
 	for busy := true; busy; {
-		loud = append(loud, s.timed(t, web, dashboard, 1)...)
+		underLoad = append(underLoad, s.measureLatency(t, web, dashboard, 1)...)
 		select {
 		case <-done:
 			busy = false
@@ -111,10 +111,10 @@ func TestNoQueryEndsTheProcess(t *testing.T) {
 	}
 	used, err := p.Usage()
 	require.NoError(t, err)
-	for _, status := range expected {
-		t.Logf("%d responses with status %d", answers[status].Load(), status)
+	for _, status := range allowedStatuses {
+		t.Logf("%d responses with status %d", responses[status].Load(), status)
 	}
-	t.Logf("peak RSS %d MiB; the other tenant's dashboard: %s", used.Peak>>20, summary(loud))
+	t.Logf("peak RSS %d MiB; the other tenant's dashboard: %s", used.Peak>>20, latencySummary(underLoad))
 	require.Less(t, used.Peak, int64(hardLimit))
 }
 
@@ -213,7 +213,7 @@ func expand(r *rand.Rand, text string, levels int) string {
 }
 
 // knownBadQueries lists queries that each used to crash the server or keep it busy for minutes.
-var worst = []string{
+var knownBadQueries = []string{
 	"max_over_time(up[40d:1ms])",
 	"sum_over_time(vector(1)[2y:1s])",
 	`topk by (pod) (1e9, {__name__=~".+"})`,
@@ -225,10 +225,10 @@ var worst = []string{
 
 // generateRequest returns the i-th hostile request: first the known bad queries, then random ones.
 // The request is either an instant query or a range query with up to 11,000 steps.
-func generated(i int, r *rand.Rand, start time.Time) request {
+func generateRequest(i int, r *rand.Rand, start time.Time) request {
 	query := ""
-	if i < len(worst) {
-		query = worst[i]
+	if i < len(knownBadQueries) {
+		query = knownBadQueries[i]
 	}
 	for valid := query != ""; !valid; {
 		query = expand(r, "$v", 1+r.IntN(5))

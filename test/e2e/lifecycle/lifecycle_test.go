@@ -15,34 +15,34 @@ import (
 // step is a random event in a test. It is chosen with a probability proportional to its weight.
 type step struct {
 	weight int
-	run    func(w *world)
+	run    func(w *testEnv)
 }
 
 var steps = []step{
-	{20, (*world).pushNew},
-	{10, (*world).pushLate},
-	{5, (*world).pushAgain},
-	{6, func(w *world) { w.flush(false) }},
-	{6, func(w *world) { w.flush(true) }},
-	{12, func(w *world) { w.advance(time.Duration(1+w.rnd.IntN(20)) * time.Minute) }},
-	{6, func(w *world) { w.advance(time.Duration(1+w.rnd.IntN(4)) * time.Hour) }},
-	{2, func(w *world) { w.advance(13 * time.Hour) }},
-	{1, func(w *world) { w.advance(-time.Duration(1+w.rnd.IntN(90)) * time.Minute) }},
-	{4, func(w *world) {
+	{20, (*testEnv).pushNew},
+	{10, (*testEnv).pushLate},
+	{5, (*testEnv).pushAgain},
+	{6, func(w *testEnv) { w.flush(false) }},
+	{6, func(w *testEnv) { w.flush(true) }},
+	{12, func(w *testEnv) { w.advance(time.Duration(1+w.rnd.IntN(20)) * time.Minute) }},
+	{6, func(w *testEnv) { w.advance(time.Duration(1+w.rnd.IntN(4)) * time.Hour) }},
+	{2, func(w *testEnv) { w.advance(13 * time.Hour) }},
+	{1, func(w *testEnv) { w.advance(-time.Duration(1+w.rnd.IntN(90)) * time.Minute) }},
+	{4, func(w *testEnv) {
 		if w.state != down {
 			w.deleteLocally()
 		}
 	}},
-	{4, (*world).restart},
-	{4, (*world).crash},
-	{6, func(w *world) { w.setStore([]storeState{healthy, down, faulty, faulty}[w.rnd.IntN(4)]) }},
-	{6, (*world).queryWhilePlanned},
-	{4, (*world).queryWhileOpened},
+	{4, (*testEnv).restart},
+	{4, (*testEnv).crash},
+	{6, func(w *testEnv) { w.setStore([]storeState{healthy, down, faulty, faulty}[w.rnd.IntN(4)]) }},
+	{6, (*testEnv).queryWhilePlanned},
+	{4, (*testEnv).queryWhileOpened},
 }
 
-func (w *world) step() { w.stepOf(steps) }
+func (w *testEnv) randomStep() { w.randomStepFrom(steps) }
 
-func (w *world) stepOf(steps []step) {
+func (w *testEnv) randomStepFrom(steps []step) {
 	total := 0
 	for _, s := range steps {
 		total += s.weight
@@ -58,7 +58,7 @@ func (w *world) stepOf(steps []step) {
 
 // queryWhilePlanned runs a query during which the stored data changes. The change happens after the
 // querier has pinned the manifest and before it opens the ingester's data.
-func (w *world) queryWhilePlanned() {
+func (w *testEnv) queryWhilePlanned() {
 	between := []func(){
 		func() { w.flush(true) },
 		func() { w.pushNew(); w.flush(false) },
@@ -70,43 +70,43 @@ func (w *world) queryWhilePlanned() {
 			}
 		},
 	}[w.rnd.IntN(5)]
-	w.queryAround(between, nil)
+	w.queryWithHooks(between, nil)
 }
 
 // queryWhileOpened runs a query during which the stored data changes. The change happens after the
 // querier has opened the ingester's data and before it opens the blocks in the bucket. Head
 // compaction and block deletion are excluded, because they wait for open queriers.
-func (w *world) queryWhileOpened() {
+func (w *testEnv) queryWhileOpened() {
 	between := []func(){
 		func() { w.pushNew() },
 		func() { w.advance(13 * time.Hour) },
 	}[w.rnd.IntN(2)]
-	w.queryAround(nil, between)
+	w.queryWithHooks(nil, between)
 }
 
-func (w *world) queryAround(planned, opened func()) {
-	w.note("query, interrupted by the following steps:")
+func (w *testEnv) queryWithHooks(planned, opened func()) {
+	w.logStep("query, interrupted by the following steps:")
 	mint := w.nowMs() - w.rnd.Int64N(30*time.Hour.Milliseconds())
 	w.hooks.set(planned, opened)
 	defer w.hooks.set(nil, nil)
 	err := w.query(mint, w.nowMs(), w.rnd.IntN(2) == 0)
-	if err == nil || w.excused(err) {
+	if err == nil || w.isExpectedError(err) {
 		return
 	}
 	require.NoError(w.t, err)
 }
 
 // runSteps performs the given number of random steps, and checks query results after each.
-func (w *world) live(steps int) {
+func (w *testEnv) runSteps(steps int) {
 	for range steps {
-		w.step()
+		w.randomStep()
 		w.check()
 	}
 }
 
 // finish makes the bucket healthy again, uploads all samples, and checks query results and the
 // contents of the bucket.
-func (w *world) end() {
+func (w *testEnv) finish() {
 	w.setStore(healthy)
 	w.check()
 	w.deleteLocally()
@@ -117,24 +117,24 @@ func (w *world) end() {
 
 // TestVisibility performs random steps with an in-memory bucket. After each step, queries must
 // return all acknowledged samples.
-func TestEveryMoment(t *testing.T) {
+func TestVisibility(t *testing.T) {
 	for seed := range uint64(8) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t, seed, inMemory(seed))
-			w.live(80)
-			w.end()
+			w := newTestEnv(t, seed, newMemoryStore(seed))
+			w.runSteps(80)
+			w.finish()
 		})
 	}
 }
 
 // TestVisibilityWithConcurrentQueries is like TestVisibility, but runs queries continuously so that
 // they overlap with head compactions, uploads and deletions. The node is not restarted.
-func TestEveryMomentUnderQueries(t *testing.T) {
+func TestVisibilityWithConcurrentQueries(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t, 100+seed, inMemory(seed))
+			w := newTestEnv(t, 100+seed, newMemoryStore(seed))
 			done := make(chan struct{})
 			var wg sync.WaitGroup
 			for i := range 2 {
@@ -182,27 +182,27 @@ var (
 
 // TestVisibilityOnS3 is like TestVisibility, but uses a real S3 server behind a proxy that injects
 // all types of faults.
-func TestEveryMomentOnS3(t *testing.T) {
+func TestVisibilityOnS3(t *testing.T) {
 	if *duration > 0 {
 		for seed, end := *seedFlag, time.Now().Add(*duration); time.Now().Before(end); seed++ {
-			t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { lifeOnS3(t, seed, 120) })
+			t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { runWithS3(t, seed, 120) })
 		}
 		return
 	}
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			lifeOnS3(t, *seedFlag+seed, 50)
+			runWithS3(t, *seedFlag+seed, 50)
 		})
 	}
 }
 
-func lifeOnS3(t *testing.T, seed uint64, steps int) {
-	s, proxy := onS3(t, seed)
-	w := newWorld(t, 1000+seed, s)
+func runWithS3(t *testing.T, seed uint64, steps int) {
+	s, proxy := newS3Store(t, seed)
+	w := newTestEnv(t, 1000+seed, s)
 	w.setStore(faulty)
-	w.live(steps)
-	w.end()
-	t.Logf("%d requests, %d of %d queries failed, faults: %v", proxy.Total(), w.failed, w.asked, proxy.Faults())
-	require.Less(t, w.failed, w.asked/2, "most queries must succeed for the test to be meaningful")
+	w.runSteps(steps)
+	w.finish()
+	t.Logf("%d requests, %d of %d queries failed, faults: %v", proxy.Total(), w.failed, w.queries, proxy.Faults())
+	require.Less(t, w.failed, w.queries/2, "most queries must succeed for the test to be meaningful")
 }

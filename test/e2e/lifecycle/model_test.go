@@ -17,10 +17,10 @@ type point struct {
 // model records which samples were sent and which were acknowledged. Samples are never removed from
 // the model.
 type model struct {
-	mu    sync.Mutex
-	sent  map[point]uint64 // Sample values as IEEE 754 bits.
-	acked map[point]struct{}
-	last  []point // Samples in the order of acknowledgement.
+	mu       sync.Mutex
+	sent     map[point]uint64 // Sample values as IEEE 754 bits.
+	acked    map[point]struct{}
+	ackOrder []point // Samples in the order of acknowledgement.
 }
 
 func newModel() *model {
@@ -43,7 +43,7 @@ func (m *model) ack(ps []point) {
 	for _, p := range ps {
 		if _, ok := m.acked[p]; !ok {
 			m.acked[p] = struct{}{}
-			m.last = append(m.last, p)
+			m.ackOrder = append(m.ackOrder, p)
 		}
 	}
 }
@@ -64,7 +64,7 @@ func (m *model) acknowledged(mint, maxt int64) map[point]struct{} {
 
 // verify checks the result of a query for [mint, maxt]. The result must contain every sample in
 // must, and only samples that were sent.
-func (m *model) judge(got map[point]uint64, must map[point]struct{}, mint, maxt int64) error {
+func (m *model) verify(got map[point]uint64, must map[point]struct{}, mint, maxt int64) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for p, bits := range got {
@@ -96,13 +96,13 @@ func (m *model) judge(got map[point]uint64, must map[point]struct{}, mint, maxt 
 func (m *model) size() int {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return len(m.last)
+	return len(m.ackOrder)
 }
 
 func (m *model) nth(i int) point {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.last[i]
+	return m.ackOrder[i]
 }
 
 const seriesLabel = "series"

@@ -63,7 +63,7 @@ type node struct {
 	owner    *manifest.Owner
 	store    *bucketstore.Store
 	querier  *querier.Querier
-	life     *service.Service
+	service  *service.Service
 }
 
 // hooks holds callbacks that run in the middle of a query. planned runs after the manifest is
@@ -102,9 +102,9 @@ type hookedRecent struct {
 func (r hookedRecent) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	r.hooks.take(func(h *hooks) *func() { return &h.planned })()
-	q, held, err := r.Recent.ChunkQuerier(ctx, id, v, mint, maxt)
+	q, coverage, err := r.Recent.ChunkQuerier(ctx, id, v, mint, maxt)
 	r.hooks.take(func(h *hooks) *func() { return &h.opened })()
-	return q, held, err
+	return q, coverage, err
 }
 
 func startNode(t testing.TB, dir string, bkt bucket.Bucket, c *clock, h *hooks) *node {
@@ -130,14 +130,14 @@ func startNode(t testing.TB, dir string, bkt bucket.Bucket, c *clock, h *hooks) 
 	setDefaults(&qcfg)
 	n.querier, err = querier.New(qcfg, hookedRecent{n.ingester, h}, n.ingester, n.store.Reader, n.owner, limits, c.now, log, nil)
 	require.NoError(t, err)
-	n.life = n.ingester.Service()
-	require.NoError(t, n.life.Start(context.Background()))
+	n.service = n.ingester.Service()
+	require.NoError(t, n.service.Start(context.Background()))
 	return n
 }
 
 func (n *node) stop(t testing.TB) {
 	t.Helper()
-	require.NoError(t, n.life.Stop())
+	require.NoError(t, n.service.Stop())
 	require.NoError(t, n.store.Close())
 }
 
@@ -151,17 +151,17 @@ func setDefaults(c interface{ RegisterFlags(f *flag.FlagSet) }) {
 func copyTree(t testing.TB, from, to string) {
 	t.Helper()
 	require.Eventually(t, func() bool {
-		before, err := tree(from)
+		before, err := listTree(from)
 		if err != nil || os.RemoveAll(to) != nil || copyFiles(from, to) != nil {
 			return false
 		}
-		after, err := tree(from)
+		after, err := listTree(from)
 		return err == nil && slices.Equal(before, after)
 	}, 30*time.Second, time.Millisecond)
 }
 
 // listTree returns the path, size and modification time of every entry under dir.
-func tree(dir string) (files []string, err error) {
+func listTree(dir string) (files []string, err error) {
 	err = filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
 		if err != nil {
 			return err

@@ -9,8 +9,8 @@ import (
 // and created again, and therefore has two references in the WAL. After a restart, the series uses
 // the first reference. In the next WAL replay, the record for the second reference must not replace
 // the out-of-order chunks that were written in between.
-func TestRestartKeepsOutOfOrderChunksOfARecreatedSeries(t *testing.T) {
-	w := newWorld(t, 0, inMemory(0))
+func TestRestartKeepsOutOfOrderChunksOfRecreatedSeries(t *testing.T) {
+	w := newTestEnv(t, 0, newMemoryStore(0))
 	w.push([]point{{0, w.nowMs()}})
 	w.flush(true) // Removes the series from the head.
 	w.advance(time.Hour)
@@ -32,8 +32,8 @@ func TestRestartKeepsOutOfOrderChunksOfARecreatedSeries(t *testing.T) {
 // TestRestartKeepsChunkFileNumbersIncreasing restarts the node after its out-of-order chunks were
 // compacted and their files deleted. New out-of-order chunks must not be treated as already
 // compacted because their file has a lower number.
-func TestRestartKeepsNumbersOfChunksRising(t *testing.T) {
-	w := newWorld(t, 0, inMemory(0))
+func TestRestartKeepsChunkFileNumbersIncreasing(t *testing.T) {
+	w := newTestEnv(t, 0, newMemoryStore(0))
 	w.push([]point{{0, w.nowMs()}})
 	late := func(n int64) (ps []point) {
 		for i := range n {
@@ -56,8 +56,8 @@ func TestRestartKeepsNumbersOfChunksRising(t *testing.T) {
 // TestShippedSamplesVisibleAfterDiskLoss restarts the ingester on an empty disk. The ingester no
 // longer has the samples that it uploaded earlier, so it must not report coverage of their time
 // range.
-func TestLostDiskHidesNothingThatWasShipped(t *testing.T) {
-	w := newWorld(t, 0, inMemory(0))
+func TestShippedSamplesVisibleAfterDiskLoss(t *testing.T) {
+	w := newTestEnv(t, 0, newMemoryStore(0))
 	w.push([]point{{0, w.nowMs() - 1000}, {1, w.nowMs()}})
 	w.flush(true)
 	w.advance(time.Minute)

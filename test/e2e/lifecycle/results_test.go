@@ -28,22 +28,22 @@ import (
 
 // cacheEnv simulates a separate querier process with a results cache, which survives restarts of
 // the node. It also runs a compactor.
-type dashboard struct {
+type cacheEnv struct {
 	*tenant.Limits
 
-	w         *world
-	owner     *manifest.Owner
-	api       http.Handler
-	alone     http.Handler // API of a second querier over the same data that uses only the Prometheus engine.
-	reg       *prometheus.Registry
-	compactor *compactor.Compactor
-	retention time.Duration
-	deletions []uint64
-	pushes    bool // If true, samples are pushed just before and after the ingester's querier is opened.
+	w            *testEnv
+	owner        *manifest.Owner
+	api          http.Handler
+	referenceAPI http.Handler // API of a second querier over the same data that uses only the Prometheus engine.
+	reg          *prometheus.Registry
+	compactor    *compactor.Compactor
+	retention    time.Duration
+	deletions    []uint64
+	pushes       bool // If true, samples are pushed just before and after the ingester's querier is opened.
 }
 
 // ChunkQuerier implements tiered.Recent by delegating to the ingester of the current node.
-func (d *dashboard) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
+func (d *cacheEnv) ChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
 	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
 	if d.pushes {
@@ -54,21 +54,21 @@ func (d *dashboard) ChunkQuerier(ctx context.Context, id string, v ingesterapi.P
 }
 
 // nodeStore reads blocks through the block reader of the current node.
-type nodeStore struct{ w *world }
+type nodeStore struct{ w *testEnv }
 
 func (s nodeStore) ChunkQuerier(id string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (storage.ChunkQuerier, error) {
 	return s.w.node.store.Reader.ChunkQuerier(id, blocks, hidden, mint, maxt)
 }
 
-func (d *dashboard) RetentionPeriod(string) time.Duration { return d.retention }
-func (d *dashboard) ExpiryGrace(string) time.Duration     { return time.Hour }
-func (d *dashboard) Owner(string) (string, bool)          { return "", true }
-func (d *dashboard) ShippedUpTo() int64                   { return d.w.nowMs() }
-func (d *dashboard) Replicas() int                        { return 1 }
+func (d *cacheEnv) RetentionPeriod(string) time.Duration { return d.retention }
+func (d *cacheEnv) ExpiryGrace(string) time.Duration     { return time.Hour }
+func (d *cacheEnv) Owner(string) (string, bool)          { return "", true }
+func (d *cacheEnv) ShippedUpTo() int64                   { return d.w.nowMs() }
+func (d *cacheEnv) Replicas() int                        { return 1 }
 
-func newDashboard(t *testing.T, w *world) *dashboard {
+func newCacheEnv(t *testing.T, w *testEnv) *cacheEnv {
 	log := slog.New(slog.DiscardHandler)
-	d := &dashboard{
+	d := &cacheEnv{
 		Limits: tenant.StaticLimits(tenant.DefaultValues()), w: w, owner: manifest.NewOwner(w.store.bucket, w.clock.now, log, nil),
 		reg: prometheus.NewRegistry(),
 	}
@@ -82,7 +82,7 @@ func newDashboard(t *testing.T, w *world) *dashboard {
 	}
 	d.api = api(d.reg)
 	cfg.Leaves = false
-	d.alone = api(nil)
+	d.referenceAPI = api(nil)
 	var err error
 	d.compactor, err = compactor.New(compactor.Config{
 		Dir: t.TempDir(), Writer: manifest.CompactorWriter + "life", Concurrency: 2, MaxIndexBytes: plan.DefaultMaxIndexBytes,
@@ -114,7 +114,7 @@ func quantileOf(series string) string {
 
 // check runs random range queries. The result with the cache enabled must equal both the uncached
 // result and the result of the plain Prometheus engine.
-func (d *dashboard) check() {
+func (d *cacheEnv) check() {
 	// Refresh first, so that all compared queries see the same manifest version.
 	_, err := d.owner.Refresh(context.Background(), tenantID)
 	require.NoError(d.w.t, err)
@@ -132,7 +132,7 @@ func (d *dashboard) check() {
 		}
 		cached, computed := get(d.api, form, ""), get(d.api, form, "no-store")
 		require.Equal(d.w.t, computed, cached, "%v", form)
-		require.Equal(d.w.t, get(d.alone, form, "no-store"), computed, "without leaf evaluation: %v", form)
+		require.Equal(d.w.t, get(d.referenceAPI, form, "no-store"), computed, "without leaf evaluation: %v", form)
 	}
 }
 
@@ -145,7 +145,7 @@ func get(api http.Handler, form url.Values, control string) string {
 }
 
 // pushHistograms writes native histogram samples, some of them out of order.
-func (d *dashboard) pushHistograms() {
+func (d *cacheEnv) pushHistograms() {
 	var (
 		b ingesterapi.Batch
 		r ingesterapi.PushResult
@@ -157,16 +157,16 @@ func (d *dashboard) pushHistograms() {
 	}
 	b.Series = []ingesterapi.Series{{Labels: labels.FromStrings("__name__", "buckets"), HistogramsEnd: len(b.Histograms)}}
 	require.NoError(d.w.t, d.w.send(&b, &r))
-	d.w.note("push %d histograms", r.Histograms)
+	d.w.logStep("push %d histograms", r.Histograms)
 }
 
 // deleteSeries either creates a random deletion request or cancels the most recent request.
-func (d *dashboard) deleteSeries() {
+func (d *cacheEnv) deleteSeries() {
 	ctx, now := context.Background(), d.w.nowMs()
 	if n := len(d.deletions); n > 0 && d.w.rnd.IntN(2) == 0 {
 		err := d.owner.CancelDeletion(ctx, tenantID, d.deletions[n-1])
 		// Canceling fails if the deletion has already been applied.
-		d.w.note("cancel deletion %d: %v", d.deletions[n-1], err)
+		d.w.logStep("cancel deletion %d: %v", d.deletions[n-1], err)
 		d.deletions = d.deletions[:n-1]
 		return
 	}
@@ -176,47 +176,47 @@ func (d *dashboard) deleteSeries() {
 		MinTime: from, MaxTime: min(now, from+d.w.rnd.Int64N(6*time.Hour.Milliseconds())), Urgent: d.w.rnd.IntN(2) == 0,
 	})
 	require.NoError(d.w.t, err)
-	d.w.note("delete %v", deleted)
+	d.w.logStep("delete %v", deleted)
 	d.deletions = append(d.deletions, deleted.ID)
 }
 
 // compact uploads all samples and runs the compactor once.
-func (d *dashboard) compact() {
+func (d *cacheEnv) compact() {
 	d.w.flush(true)
 	status, err := d.compactor.Run(context.Background(), tenantID, true)
-	d.w.note("compact: %v %v", status, err)
+	d.w.logStep("compact: %v %v", status, err)
 }
 
-func (d *dashboard) retain() {
+func (d *cacheEnv) changeRetention() {
 	d.retention = []time.Duration{0, 20 * time.Hour, 36 * time.Hour}[d.w.rnd.IntN(3)]
-	d.w.note("retention %s", d.retention)
+	d.w.logStep("retention %s", d.retention)
 }
 
 // TestResultsCacheConsistency performs random steps. After each step, range queries must return the
 // same results with the results cache, without it, and with the plain Prometheus engine.
-func TestResultsOfEveryMoment(t *testing.T) {
+func TestResultsCacheConsistency(t *testing.T) {
 	for seed := range uint64(3) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			t.Parallel()
-			w := newWorld(t, 2000+seed, inMemory(seed))
-			d := newDashboard(t, w)
+			w := newTestEnv(t, 2000+seed, newMemoryStore(seed))
+			d := newCacheEnv(t, w)
 			steps := []step{
-				{30, (*world).pushNew},
-				{10, (*world).pushLate},
-				{10, func(*world) { d.pushHistograms() }},
-				{4, func(w *world) { w.flush(w.rnd.IntN(2) == 0) }},
-				{30, func(w *world) { w.advance(time.Duration(1+w.rnd.IntN(20)) * time.Minute) }},
-				{3, func(w *world) { w.advance(time.Duration(1+w.rnd.IntN(4)) * time.Hour) }},
-				{1, func(w *world) { w.advance(-time.Duration(1+w.rnd.IntN(90)) * time.Minute) }},
-				{2, (*world).deleteLocally},
-				{2, (*world).restart},
-				{1, (*world).crash},
-				{5, func(*world) { d.deleteSeries() }},
-				{3, func(*world) { d.compact() }},
-				{3, func(*world) { d.retain() }},
+				{30, (*testEnv).pushNew},
+				{10, (*testEnv).pushLate},
+				{10, func(*testEnv) { d.pushHistograms() }},
+				{4, func(w *testEnv) { w.flush(w.rnd.IntN(2) == 0) }},
+				{30, func(w *testEnv) { w.advance(time.Duration(1+w.rnd.IntN(20)) * time.Minute) }},
+				{3, func(w *testEnv) { w.advance(time.Duration(1+w.rnd.IntN(4)) * time.Hour) }},
+				{1, func(w *testEnv) { w.advance(-time.Duration(1+w.rnd.IntN(90)) * time.Minute) }},
+				{2, (*testEnv).deleteLocally},
+				{2, (*testEnv).restart},
+				{1, (*testEnv).crash},
+				{5, func(*testEnv) { d.deleteSeries() }},
+				{3, func(*testEnv) { d.compact() }},
+				{3, func(*testEnv) { d.changeRetention() }},
 			}
 			for range testseed.Rounds(60) {
-				w.stepOf(steps)
+				w.randomStepFrom(steps)
 				d.check()
 			}
 			found, err := d.reg.Gather()

@@ -44,7 +44,7 @@ type store struct {
 }
 
 // newMemoryStore returns an in-memory store, which is much faster than an S3 server.
-func inMemory(seed uint64) store {
+func newMemoryStore(seed uint64) store {
 	b := faultbucket.New(bucket.NewInMemory(), nil)
 	return store{b, func(s storeState) {
 		switch s {
@@ -63,7 +63,7 @@ const stallTimeout = 200 * time.Millisecond
 
 // newS3Store returns a store on a real S3 server, and the fault-injecting proxy in front of the
 // server. Setting the store to down kills the server.
-func onS3(t testing.TB, seed uint64) (store, *faultproxy.Proxy) {
+func newS3Store(t testing.TB, seed uint64) (store, *faultproxy.Proxy) {
 	t.Helper()
 	server := s3test.Start(t, s3test.Options{})
 	proxy := faultproxy.Start(t, server.Address(), nil)
@@ -92,8 +92,8 @@ func onS3(t testing.TB, seed uint64) (store, *faultproxy.Proxy) {
 }
 
 // checkStore verifies the consistency of the bucket. All blocks must have been uploaded first.
-func (w *world) checkStore() {
+func (w *testEnv) checkStore() {
 	r, err := bucketcheck.Check(context.Background(), w.store.bucket, tenantID)
 	require.NoError(w.t, err)
-	require.LessOrEqual(w.t, len(r.Unlisted), w.lives, "too many blocks missing from the manifest (each crash may leave one): %v", r.Unlisted)
+	require.LessOrEqual(w.t, len(r.Unlisted), w.crashes, "too many blocks missing from the manifest (each crash may leave one): %v", r.Unlisted)
 }

@@ -26,28 +26,28 @@ const (
 	seriesCount = 5
 	// ingesterWindow is how far back the querier reads only from ingesters. Queries within this
 	// window do not need the bucket.
-	alwaysHeld = 11 * time.Hour
+	ingesterWindow = 11 * time.Hour
 )
 
 // testEnv is a node with its clock and bucket, and a model of the samples that queries must return.
-type world struct {
-	t     testing.TB
-	rnd   *rand.Rand
-	clock *clock
-	store store
-	state storeState
-	hooks *hooks
-	model *model
-	node  *node
-	dir   string
-	lives int
-	log   []string // Steps performed so far, printed if the test fails.
+type testEnv struct {
+	t       testing.TB
+	rnd     *rand.Rand
+	clock   *clock
+	store   store
+	state   storeState
+	hooks   *hooks
+	model   *model
+	node    *node
+	dir     string
+	crashes int
+	log     []string // Steps performed so far, printed if the test fails.
 
-	asked, failed int // Queries run by check, and how many failed because of the bucket's state.
+	queries, failed int // Queries run by check, and how many failed because of the bucket's state.
 }
 
-func newWorld(t testing.TB, seed uint64, s store) *world {
-	w := &world{
+func newTestEnv(t testing.TB, seed uint64, s store) *testEnv {
+	w := &testEnv{
 		t: t, rnd: rand.New(rand.NewPCG(seed, 0)), clock: newClock(), hooks: &hooks{}, model: newModel(),
 		store: s, dir: filepath.Join(t.TempDir(), "0"),
 	}
@@ -63,20 +63,20 @@ func newWorld(t testing.TB, seed uint64, s store) *world {
 	return w
 }
 
-func (w *world) note(format string, args ...any) {
+func (w *testEnv) logStep(format string, args ...any) {
 	w.log = append(w.log, fmt.Sprintf("%s  ", w.clock.now().Format("02 15:04:05.000"))+fmt.Sprintf(format, args...))
 }
 
-func (w *world) nowMs() int64 { return w.clock.now().UnixMilli() }
+func (w *testEnv) nowMs() int64 { return w.clock.now().UnixMilli() }
 
-func (w *world) setStore(s storeState) {
-	w.note("bucket is %s", s)
+func (w *testEnv) setStore(s storeState) {
+	w.logStep("bucket is %s", s)
 	w.state = s
 	w.store.set(s)
 }
 
 // isExpectedError reports whether the current state of the bucket explains err.
-func (w *world) excused(err error) bool {
+func (w *testEnv) isExpectedError(err error) bool {
 	switch errkind.Of(err) {
 	case errkind.Unavailable:
 		return w.state != healthy
@@ -89,7 +89,7 @@ func (w *world) excused(err error) bool {
 
 // send pushes a batch. Like a remote-write client, it retries if the ingester rejects the batch
 // during head truncation.
-func (w *world) send(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
+func (w *testEnv) send(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	for {
 		r.Reset()
 		err := w.node.ingester.Push(context.Background(), tenantID, b, r)
@@ -101,7 +101,7 @@ func (w *world) send(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 
 // push sends samples. It records every sample that the ingester did not explicitly reject as
 // acknowledged.
-func (w *world) push(ps []point) {
+func (w *testEnv) push(ps []point) {
 	var (
 		b ingesterapi.Batch
 		r ingesterapi.PushResult
@@ -114,13 +114,13 @@ func (w *world) push(ps []point) {
 		w.t.Errorf("push: %v", err)
 		return
 	}
-	refused := map[int]bool{}
+	rejected := map[int]bool{}
 	for _, ref := range r.Rejected {
-		refused[ref.Series] = true
+		rejected[ref.Series] = true
 	}
 	acked := ps[:0:0]
 	for i, p := range ps {
-		if !refused[i] {
+		if !rejected[i] {
 			acked = append(acked, p)
 		}
 	}
@@ -132,7 +132,7 @@ func (w *world) push(ps []point) {
 
 // pushNew sends up to ten minutes of samples that end at the current time, for a random subset of
 // the series.
-func (w *world) pushNew() {
+func (w *testEnv) pushNew() {
 	var ps []point
 	end, n := w.nowMs(), 1+w.rnd.IntN(40)
 	for s := range seriesCount {
@@ -143,52 +143,52 @@ func (w *world) pushNew() {
 			ps = append(ps, point{s, end - int64(n-i)*15_000 + w.rnd.Int64N(5)})
 		}
 	}
-	w.note("push %d new", len(ps))
+	w.logStep("push %d new", len(ps))
 	w.push(ps)
 }
 
 // pushLate sends samples from the last three hours, most of them out of order.
-func (w *world) pushLate() {
+func (w *testEnv) pushLate() {
 	var ps []point
 	for range 1 + w.rnd.IntN(30) {
 		ps = append(ps, point{w.rnd.IntN(seriesCount), w.nowMs() - w.rnd.Int64N(3*time.Hour.Milliseconds())})
 	}
-	w.note("push %d late", len(ps))
+	w.logStep("push %d late", len(ps))
 	w.push(ps)
 }
 
 // pushAgain resends random acknowledged samples, like a remote-write client that did not receive
 // the response.
-func (w *world) pushAgain() {
+func (w *testEnv) pushAgain() {
 	var ps []point
 	for range 1 + w.rnd.IntN(20) {
 		if n := w.model.size(); n > 0 {
 			ps = append(ps, w.model.nth(w.rnd.IntN(n)))
 		}
 	}
-	w.note("push %d again", len(ps))
+	w.logStep("push %d again", len(ps))
 	w.push(ps)
 }
 
 // flush compacts the entire head into blocks. If ship is true, it also waits for the upload, which
 // requires an available bucket.
-func (w *world) flush(ship bool) {
+func (w *testEnv) flush(ship bool) {
 	res, err := w.node.ingester.Flush(context.Background(), tenantID, ship)
-	w.note("flush, ship %v: %d blocks, %v", ship, len(res.Blocks), err)
-	if err != nil && errkind.Of(err) != errkind.NotFound && !w.excused(err) {
+	w.logStep("flush, ship %v: %d blocks, %v", ship, len(res.Blocks), err)
+	if err != nil && errkind.Of(err) != errkind.NotFound && !w.isExpectedError(err) {
 		w.t.Errorf("flush while the bucket is %s: %v", w.state, err)
 	}
 }
 
-func (w *world) advance(d time.Duration) {
-	w.note("clock %+v", d)
+func (w *testEnv) advance(d time.Duration) {
+	w.logStep("clock %+v", d)
 	w.clock.move(d)
 }
 
 // deleteLocally makes the ingester delete its uploaded local blocks. That requires three things:
 // the blocks exceed the local retention, they have been in the manifest for an hour, and the TSDB
 // reloads its blocks. The final flush triggers the reload.
-func (w *world) deleteLocally() {
+func (w *testEnv) deleteLocally() {
 	w.flush(true)
 	w.advance(13 * time.Hour)
 	w.flush(true)
@@ -197,18 +197,18 @@ func (w *world) deleteLocally() {
 	w.flush(false)
 }
 
-func (w *world) restart() {
-	w.note("restart")
+func (w *testEnv) restart() {
+	w.logStep("restart")
 	w.node.stop(w.t)
 	w.node = startNode(w.t, w.dir, w.store.bucket, w.clock, w.hooks)
 }
 
 // crash simulates a crash. It restarts the node from a snapshot of the data directory that was
 // taken before the graceful shutdown.
-func (w *world) crash() {
-	w.note("crash")
-	w.lives++
-	next := filepath.Join(filepath.Dir(w.dir), strconv.Itoa(w.lives))
+func (w *testEnv) crash() {
+	w.logStep("crash")
+	w.crashes++
+	next := filepath.Join(filepath.Dir(w.dir), strconv.Itoa(w.crashes))
 	copyTree(w.t, w.dir, next)
 	w.node.stop(w.t)
 	require.NoError(w.t, os.RemoveAll(w.dir))
@@ -217,27 +217,27 @@ func (w *world) crash() {
 }
 
 // loseDisk restarts the node with an empty data directory and the same bucket.
-func (w *world) loseDisk() {
-	w.note("lose disk")
+func (w *testEnv) loseDisk() {
+	w.logStep("lose disk")
 	w.node.stop(w.t)
 	require.NoError(w.t, os.RemoveAll(w.dir))
 	w.node = startNode(w.t, w.dir, w.store.bucket, w.clock, w.hooks)
 }
 
 // coverage returns the time range for which the ingester has all samples.
-func (w *world) held() ingesterapi.Coverage {
-	q, held, err := w.node.ingester.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MaxInt64}, 0, 0)
+func (w *testEnv) coverage() ingesterapi.Coverage {
+	q, coverage, err := w.node.ingester.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MaxInt64}, 0, 0)
 	require.NoError(w.t, err)
 	require.NoError(w.t, q.Close())
-	return held
+	return coverage
 }
 
 // check runs queries and compares their results with the model. It queries all time, a random
 // range, and the recent range that does not need the bucket. Each range is read both as samples and
 // as chunks.
-func (w *world) check() {
+func (w *testEnv) check() {
 	now := w.nowMs()
-	recent := max(now-alwaysHeld.Milliseconds(), w.held().Floor)
+	recent := max(now-ingesterWindow.Milliseconds(), w.coverage().Floor)
 	for _, r := range [][2]int64{
 		{math.MinInt64, math.MaxInt64},
 		{recent, now},
@@ -248,8 +248,8 @@ func (w *world) check() {
 		}
 		for _, chunked := range []bool{false, true} {
 			err := w.query(r[0], r[1], chunked)
-			w.asked++
-			if err != nil && r[0] < recent && w.excused(err) {
+			w.queries++
+			if err != nil && r[0] < recent && w.isExpectedError(err) {
 				w.failed++
 				continue // The query needs the bucket and failed with the expected error.
 			}
@@ -260,16 +260,16 @@ func (w *world) check() {
 
 // query runs one query and compares the result with the model. The result may or may not contain
 // samples that are sent concurrently.
-func (w *world) query(mint, maxt int64, chunked bool) error {
+func (w *testEnv) query(mint, maxt int64, chunked bool) error {
 	must := w.model.acknowledged(mint, maxt)
 	got, err := w.read(mint, maxt, chunked)
 	if err != nil {
 		return err
 	}
-	return w.model.judge(got, must, mint, maxt)
+	return w.model.verify(got, must, mint, maxt)
 }
 
-func (w *world) read(mint, maxt int64, chunked bool) (got map[point]uint64, err error) {
+func (w *testEnv) read(mint, maxt int64, chunked bool) (got map[point]uint64, err error) {
 	ctx := tenant.WithID(context.Background(), tenantID)
 	hints := &storage.SelectHints{Start: mint, End: maxt}
 	matcher := labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "life")
@@ -291,7 +291,7 @@ func (w *world) read(mint, maxt int64, chunked bool) (got map[point]uint64, err 
 
 // sampleCollector collects the samples of a query result. It returns an error for a duplicate
 // series or for timestamps that do not increase.
-type answer struct {
+type sampleCollector struct {
 	got  map[point]uint64
 	seen map[int]bool
 	id   int
@@ -299,9 +299,11 @@ type answer struct {
 	it   chunkenc.Iterator
 }
 
-func newAnswer() *answer { return &answer{got: map[point]uint64{}, seen: map[int]bool{}} }
+func newSampleCollector() *sampleCollector {
+	return &sampleCollector{got: map[point]uint64{}, seen: map[int]bool{}}
+}
 
-func (a *answer) begin(series labels.Labels) (err error) {
+func (a *sampleCollector) startSeries(series labels.Labels) (err error) {
 	if a.id, err = strconv.Atoi(series.Get(seriesLabel)); err != nil {
 		return err
 	}
@@ -312,7 +314,7 @@ func (a *answer) begin(series labels.Labels) (err error) {
 	return nil
 }
 
-func (a *answer) samples() error {
+func (a *sampleCollector) readSamples() error {
 	for typ := a.it.Next(); typ != chunkenc.ValNone; typ = a.it.Next() {
 		if typ != chunkenc.ValFloat {
 			return fmt.Errorf("series %d has a sample of type %s", a.id, typ)
@@ -327,13 +329,13 @@ func (a *answer) samples() error {
 }
 
 func readSeries(set storage.SeriesSet) (map[point]uint64, error) {
-	a := newAnswer()
+	a := newSampleCollector()
 	for set.Next() {
-		if err := a.begin(set.At().Labels()); err != nil {
+		if err := a.startSeries(set.At().Labels()); err != nil {
 			return nil, err
 		}
 		a.it = set.At().Iterator(a.it)
-		if err := a.samples(); err != nil {
+		if err := a.readSamples(); err != nil {
 			return nil, err
 		}
 	}
@@ -341,15 +343,15 @@ func readSeries(set storage.SeriesSet) (map[point]uint64, error) {
 }
 
 func readChunks(set storage.ChunkSeriesSet) (map[point]uint64, error) {
-	a := newAnswer()
+	a := newSampleCollector()
 	for set.Next() {
-		if err := a.begin(set.At().Labels()); err != nil {
+		if err := a.startSeries(set.At().Labels()); err != nil {
 			return nil, err
 		}
 		chunks := set.At().Iterator(nil)
 		for chunks.Next() {
 			a.it = chunks.At().Chunk.Iterator(a.it)
-			if err := a.samples(); err != nil {
+			if err := a.readSamples(); err != nil {
 				return nil, err
 			}
 		}

@@ -46,7 +46,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const tenantID = "team"
 
-func defaults(t testing.TB, cfg interface{ RegisterFlags(*flag.FlagSet) }) {
+func setDefaults(t testing.TB, cfg interface{ RegisterFlags(*flag.FlagSet) }) {
 	fs := flag.NewFlagSet("defaults", flag.ContinueOnError)
 	cfg.RegisterFlags(fs)
 	require.NoError(t, fs.Parse(nil))
@@ -57,10 +57,10 @@ type node struct {
 	t      testing.TB
 	member ring.Member
 	dir    string
-	cable  *cable
+	proxy  *tcpProxy
 
 	ingester *ingester.Ingester
-	life     *service.Service
+	service  *service.Service
 	server   *rpc.Server
 	grpc     *grpc.Server
 	serving  sync.WaitGroup
@@ -72,32 +72,32 @@ func (n *node) start() {
 	log := slog.New(slog.DiscardHandler)
 	bkt := bucket.NewInMemory()
 	var cfg ingester.Config
-	defaults(n.t, &cfg)
+	setDefaults(n.t, &cfg)
 	cfg.Dir, cfg.InventoryDir, cfg.MinFreeBytes = n.dir, n.dir+"-inventory", 1
 	values := tenant.DefaultValues()
 	var err error
 	n.ingester, err = ingester.New(cfg, bkt, manifest.NewOwner(bkt, time.Now, log, nil), tenant.StaticLimits(values), time.Now,
 		log, prometheus.NewRegistry())
 	require.NoError(n.t, err)
-	n.life = n.ingester.Service()
-	require.NoError(n.t, n.life.Start(context.Background()))
+	n.service = n.ingester.Service()
+	require.NoError(n.t, n.service.Start(context.Background()))
 	n.server = rpc.NewServer(n.ingester, nil, nil, log, nil)
 	n.grpc = grpc.NewServer(grpcpool.ServerOptions(insecure.NewCredentials())...)
 	n.server.Register(n.grpc)
 	l, err := (&net.ListenConfig{}).Listen(n.t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(n.t, err)
 	n.serving.Go(func() { _ = n.grpc.Serve(l) })
-	n.cable.plug(l.Addr().String())
+	n.proxy.setBackend(l.Addr().String())
 }
 
 // stop stops the gRPC server and closes the ingester. If abrupt is true, in-flight requests are
 // aborted instead of drained.
-func (n *node) stop(suddenly bool) {
-	if n.life == nil {
+func (n *node) stop(abrupt bool) {
+	if n.service == nil {
 		return
 	}
-	n.cable.unplug()
-	if suddenly {
+	n.proxy.disconnect()
+	if abrupt {
 		n.grpc.Stop()
 	} else {
 		n.server.Drain()
@@ -105,13 +105,13 @@ func (n *node) stop(suddenly bool) {
 	}
 	n.serving.Wait()
 	n.server.Wait()
-	require.NoError(n.t, n.life.Stop())
-	n.life = nil
+	require.NoError(n.t, n.service.Stop())
+	n.service = nil
 }
 
 // storedSamples returns the timestamps of all samples in the ingester, keyed by the labels of their
 // series.
-func (n *node) holds() map[string]map[int64]bool {
+func (n *node) storedSamples() map[string]map[int64]bool {
 	q, _, err := n.ingester.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64},
 		math.MinInt64, math.MaxInt64)
 	require.NoError(n.t, err)
@@ -152,7 +152,7 @@ func newCluster(t testing.TB, change func(*replication.Config)) *cluster {
 	for _, zone := range []string{"a", "b", "c"} {
 		c.add(zone, 0)
 	}
-	c.turn()
+	c.updateRing()
 	var err error
 	c.pool, err = grpcpool.New(grpcpool.Config{SilenceTimeout: time.Second}, log, nil)
 	require.NoError(t, err)
@@ -164,7 +164,7 @@ func newCluster(t testing.TB, change func(*replication.Config)) *cluster {
 	limits := tenant.StaticLimits(tenant.DefaultValues())
 	c.replicator = replication.New(cfg, c, c, limits, time.Now, c.reg)
 	var dcfg distributor.Config
-	defaults(t, &dcfg)
+	setDefaults(t, &dcfg)
 	d, err := distributor.New(dcfg, c.replicator, limits, log, c.reg)
 	require.NoError(t, err)
 	c.distributor, c.results = tenant.Middleware("", d.Handler()), ruleresults.New(d)
@@ -174,14 +174,14 @@ func newCluster(t testing.TB, change func(*replication.Config)) *cluster {
 
 func (c *cluster) close() {
 	for _, n := range c.nodes {
-		n.cable.hang(false)
+		n.proxy.hang(false)
 	}
 	require.NoError(c.t, c.replicator.Close())
 	require.NoError(c.t, c.client.Close())
 	require.NoError(c.t, c.pool.Close())
 	for _, n := range c.nodes {
 		n.stop(false)
-		n.cable.close()
+		n.proxy.close()
 	}
 }
 
@@ -191,10 +191,10 @@ func (c *cluster) Peer(m ring.Member) replication.Peer { return c.client.Peer(m.
 
 func (c *cluster) add(zone string, ordinal int) *node {
 	id := fmt.Sprintf("ingester-%s-%d", zone, ordinal)
-	n := &node{t: c.t, dir: filepath.Join(c.t.TempDir(), id), cable: newCable(c.t)}
+	n := &node{t: c.t, dir: filepath.Join(c.t.TempDir(), id), proxy: newTCPProxy(c.t)}
 	n.member = ring.Member{
 		ID: id, Roles: []ring.Role{ring.RoleIngester}, Zone: zone, Ordinal: ordinal, StorageID: id,
-		Address: n.cable.address(), State: ring.Active, Epoch: 1,
+		Address: n.proxy.address(), State: ring.Active, Epoch: 1,
 	}
 	n.start()
 	c.nodes = append(c.nodes, n)
@@ -202,7 +202,7 @@ func (c *cluster) add(zone string, ordinal int) *node {
 }
 
 // updateRing rebuilds the ring from the current nodes and their states.
-func (c *cluster) turn() {
+func (c *cluster) updateRing() {
 	var entries []ring.Entry
 	for _, n := range c.nodes {
 		entries = append(entries, ring.MemberEntry(n.member))
@@ -215,13 +215,13 @@ func (c *cluster) write(w *prompb.WriteRequest) *httptest.ResponseRecorder {
 	require.NoError(c.t, err)
 	req := httptest.NewRequest(http.MethodPost, "/api/v1/push", bytes.NewReader(snappy.Encode(nil, body)))
 	req.Header.Set("X-Scope-OrgID", tenantID)
-	answer := httptest.NewRecorder()
-	c.distributor.ServeHTTP(answer, req)
-	return answer
+	resp := httptest.NewRecorder()
+	c.distributor.ServeHTTP(resp, req)
+	return resp
 }
 
 // metricSum returns the sum of all series of a gauge or counter.
-func (c *cluster) gauge(name string) (sum float64) {
+func (c *cluster) metricSum(name string) (sum float64) {
 	families, err := c.reg.Gather()
 	require.NoError(c.t, err)
 	for _, f := range families {
@@ -236,7 +236,7 @@ func (c *cluster) gauge(name string) (sum float64) {
 
 // tcpProxy is a TCP proxy that simulates network faults. It can drop all connections, or it can
 // hang and stop forwarding data.
-type cable struct {
+type tcpProxy struct {
 	t        testing.TB
 	listener net.Listener
 	working  sync.WaitGroup
@@ -247,25 +247,25 @@ type cable struct {
 	hung  chan struct{} // Non-nil while the proxy hangs. Closed when it resumes.
 }
 
-func newCable(t testing.TB) *cable {
+func newTCPProxy(t testing.TB) *tcpProxy {
 	l, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	c := &cable{t: t, listener: l, conns: map[net.Conn]bool{}}
+	c := &tcpProxy{t: t, listener: l, conns: map[net.Conn]bool{}}
 	c.working.Go(func() {
 		for {
 			conn, err := l.Accept()
 			if err != nil {
 				return
 			}
-			c.working.Go(func() { c.connect(conn) })
+			c.working.Go(func() { c.forward(conn) })
 		}
 	})
 	return c
 }
 
-func (c *cable) address() string { return c.listener.Addr().String() }
+func (c *tcpProxy) address() string { return c.listener.Addr().String() }
 
-func (c *cable) plug(to string) {
+func (c *tcpProxy) setBackend(to string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.to = to
@@ -273,7 +273,7 @@ func (c *cable) plug(to string) {
 
 // disconnect closes all connections. New connections are closed immediately until setBackend is
 // called.
-func (c *cable) unplug() {
+func (c *tcpProxy) disconnect() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.to = ""
@@ -282,7 +282,7 @@ func (c *cable) unplug() {
 	}
 }
 
-func (c *cable) hang(on bool) {
+func (c *tcpProxy) hang(on bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
@@ -294,16 +294,16 @@ func (c *cable) hang(on bool) {
 	}
 }
 
-func (c *cable) close() {
+func (c *tcpProxy) close() {
 	c.hang(false)
-	c.unplug()
+	c.disconnect()
 	c.listener.Close()
 	c.working.Wait()
 }
 
 // track registers conn so that disconnect closes it. It returns the backend address, or "" if the
 // proxy is disconnected.
-func (c *cable) keep(conn net.Conn) (to string) {
+func (c *tcpProxy) track(conn net.Conn) (to string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.to != "" {
@@ -312,9 +312,9 @@ func (c *cable) keep(conn net.Conn) (to string) {
 	return c.to
 }
 
-func (c *cable) connect(in net.Conn) {
+func (c *tcpProxy) forward(in net.Conn) {
 	defer in.Close()
-	to := c.keep(in)
+	to := c.track(in)
 	if to == "" {
 		return
 	}
@@ -323,10 +323,10 @@ func (c *cable) connect(in net.Conn) {
 		return
 	}
 	defer out.Close()
-	c.keep(out)
+	c.track(out)
 	var both sync.WaitGroup
 	pass := func(to, from net.Conn) {
-		_, _ = io.Copy(writer{c, to}, from)
+		_, _ = io.Copy(proxyWriter{c, to}, from)
 		to.Close()
 		from.Close()
 	}
@@ -340,15 +340,15 @@ func (c *cable) connect(in net.Conn) {
 }
 
 // proxyWriter writes to a connection, and blocks while the proxy hangs.
-type writer struct {
-	cable *cable
+type proxyWriter struct {
+	proxy *tcpProxy
 	to    net.Conn
 }
 
-func (w writer) Write(b []byte) (int, error) {
-	w.cable.mu.Lock()
-	hung := w.cable.hung
-	w.cable.mu.Unlock()
+func (w proxyWriter) Write(b []byte) (int, error) {
+	w.proxy.mu.Lock()
+	hung := w.proxy.hung
+	w.proxy.mu.Unlock()
 	if hung != nil {
 		<-hung
 	}

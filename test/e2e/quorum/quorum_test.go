@@ -49,12 +49,12 @@ func (l *load) run(ctx context.Context) {
 			})
 		}
 		began := time.Now()
-		answer := l.c.write(w)
-		l.note(w, answer.Code, answer.Body.String(), time.Since(began))
+		resp := l.c.write(w)
+		l.record(w, resp.Code, resp.Body.String(), time.Since(began))
 	}
 }
 
-func (l *load) note(w *prompb.WriteRequest, code int, text string, took time.Duration) {
+func (l *load) record(w *prompb.WriteRequest, code int, text string, took time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.written++
@@ -80,14 +80,14 @@ func (l *load) requests() int {
 }
 
 // awaitRequests waits until n more requests have completed.
-func (l *load) more(n int) {
+func (l *load) awaitRequests(n int) {
 	from := l.requests()
 	require.Eventually(l.c.t, func() bool { return l.requests() >= from+n }, 30*time.Second, 2*time.Millisecond)
 }
 
 // underLoad runs scenario while a load writes to the cluster. It then checks that every
 // acknowledged sample is stored in at least two zones.
-func underLoad(t *testing.T, c *cluster, story func(l *load)) *load {
+func underLoad(t *testing.T, c *cluster, scenario func(l *load)) *load {
 	l := &load{c: c, base: time.Now().UnixMilli() - 60_000, series: 100, acked: map[string]map[int64]bool{}}
 	ctx, cancel := context.WithCancel(t.Context())
 	var writing sync.WaitGroup
@@ -95,9 +95,9 @@ func underLoad(t *testing.T, c *cluster, story func(l *load)) *load {
 	func() {
 		defer writing.Wait()
 		defer cancel()
-		l.more(20)
-		story(l)
-		l.more(20)
+		l.awaitRequests(20)
+		scenario(l)
+		l.awaitRequests(20)
 	}()
 	l.check()
 	return l
@@ -107,11 +107,11 @@ func (l *load) check() {
 	t := l.c.t
 	zones := map[string]map[int64]map[string]bool{}
 	for _, n := range l.c.nodes {
-		for name, held := range n.holds() {
+		for name, stored := range n.storedSamples() {
 			if zones[name] == nil {
 				zones[name] = map[int64]map[string]bool{}
 			}
-			for at := range held {
+			for at := range stored {
 				if zones[name][at] == nil {
 					zones[name][at] = map[string]bool{}
 				}
@@ -130,8 +130,8 @@ func (l *load) check() {
 	}
 	require.Greater(t, checked, 3000)
 	t.Logf("%d requests, %d samples acknowledged and stored by a quorum, slowest request %s, %v of %v subrequests failed",
-		l.written, checked, l.longest, l.c.gauge("duramen_replication_subrequest_failures_total"),
-		l.c.gauge("duramen_replication_subrequests_total"))
+		l.written, checked, l.longest, l.c.metricSum("duramen_replication_subrequest_failures_total"),
+		l.c.metricSum("duramen_replication_subrequests_total"))
 }
 
 // TestRollingRestart restarts each ingester in turn, first gracefully and then abruptly. No write
@@ -139,17 +139,17 @@ func (l *load) check() {
 func TestRollingRestart(t *testing.T) {
 	c := newCluster(t, nil)
 	l := underLoad(t, c, func(l *load) {
-		for _, suddenly := range []bool{false, true} {
+		for _, abrupt := range []bool{false, true} {
 			for _, n := range c.nodes {
-				n.stop(suddenly)
-				l.more(15)
+				n.stop(abrupt)
+				l.awaitRequests(15)
 				n.start()
-				l.more(15)
+				l.awaitRequests(15)
 			}
 		}
 	})
 	require.Empty(t, l.failed)
-	require.Positive(t, c.gauge("duramen_distributor_stale_series_total"), "the restarts must invalidate cached series references")
+	require.Positive(t, c.metricSum("duramen_distributor_stale_series_total"), "the restarts must invalidate cached series references")
 }
 
 // TestRingChanges adds ingesters and makes one ingester read-only under load. No write may fail.
@@ -158,26 +158,26 @@ func TestRingChanges(t *testing.T) {
 	l := underLoad(t, c, func(l *load) {
 		for _, zone := range []string{"a", "b", "c"} {
 			c.add(zone, 1)
-			c.turn()
-			l.more(15)
+			c.updateRing()
+			l.awaitRequests(15)
 		}
 		c.nodes[1].member.State = ring.ReadOnly
-		c.turn()
-		l.more(15)
+		c.updateRing()
+		l.awaitRequests(15)
 	})
 	require.Empty(t, l.failed)
 }
 
 // TestTwoIngestersDown stops two of three ingesters at the same time. Writes without a quorum must
 // fail with 503, and no acknowledged sample may be lost.
-func TestTwoAtATime(t *testing.T) {
+func TestTwoIngestersDown(t *testing.T) {
 	c := newCluster(t, func(cfg *replication.Config) { cfg.PushTimeout = 200 * time.Millisecond })
 	l := underLoad(t, c, func(l *load) {
 		c.nodes[0].stop(true)
 		c.nodes[2].stop(true)
-		l.more(3)
+		l.awaitRequests(3)
 		c.nodes[0].start()
-		l.more(10)
+		l.awaitRequests(10)
 		c.nodes[2].start()
 	})
 	require.NotEmpty(t, l.failed)
@@ -188,28 +188,28 @@ func TestTwoAtATime(t *testing.T) {
 
 // TestUnresponsiveIngester makes the connection to one ingester hang under load. No write may fail,
 // and the bytes in flight must stay within the limit.
-func TestSilentHost(t *testing.T) {
+func TestUnresponsiveIngester(t *testing.T) {
 	const inflight = 1 << 20
 	c := newCluster(t, func(cfg *replication.Config) { cfg.MaxInflightBytes = inflight })
 	l := underLoad(t, c, func(l *load) {
-		c.nodes[1].cable.hang(true)
-		most := 0.0
+		c.nodes[1].proxy.hang(true)
+		peak := 0.0
 		until := time.Now().Add(1500 * time.Millisecond)
 		for time.Now().Before(until) {
-			l.more(1)
-			most = max(most, c.gauge("duramen_replication_inflight_bytes"))
+			l.awaitRequests(1)
+			peak = max(peak, c.metricSum("duramen_replication_inflight_bytes"))
 		}
-		c.nodes[1].cable.hang(false)
-		t.Logf("peak of %v bytes in flight", most)
-		require.Positive(t, most)
-		require.LessOrEqual(t, most, float64(inflight))
+		c.nodes[1].proxy.hang(false)
+		t.Logf("peak of %v bytes in flight", peak)
+		require.Positive(t, peak)
+		require.LessOrEqual(t, peak, float64(inflight))
 	})
 	require.Empty(t, l.failed)
 }
 
 // TestRejectionReportsReasonAndReplicas writes a sample that every replica rejects permanently. The
 // response must contain the reason and the number of replicas that stored the sample.
-func TestRefusedByName(t *testing.T) {
+func TestRejectionReportsReasonAndReplicas(t *testing.T) {
 	c := newCluster(t, nil)
 	now := time.Now().UnixMilli()
 	write := func(at ...int64) (int, string) {
@@ -219,8 +219,8 @@ func TestRefusedByName(t *testing.T) {
 				Labels: prompb.FromLabels(seriesName(i), nil), Samples: []prompb.Sample{{Timestamp: at, Value: float64(at)}},
 			})
 		}
-		answer := c.write(w)
-		return answer.Code, answer.Body.String()
+		resp := c.write(w)
+		return resp.Code, resp.Body.String()
 	}
 	code, _ := write(now, now)
 	require.Equal(t, http.StatusOK, code)
@@ -231,7 +231,7 @@ func TestRefusedByName(t *testing.T) {
 	// The write returned after a quorum, so wait until the slowest replica has stored the new
 	// sample too.
 	for _, n := range c.nodes {
-		require.Eventually(t, func() bool { return n.holds()[seriesName(0).String()][now+1] }, 5*time.Second, time.Millisecond)
-		require.Len(t, n.holds()[seriesName(1).String()], 1)
+		require.Eventually(t, func() bool { return n.storedSamples()[seriesName(0).String()][now+1] }, 5*time.Second, time.Millisecond)
+		require.Len(t, n.storedSamples()[seriesName(1).String()], 1)
 	}
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // writeRuleResult writes one sample through the appender that the ruler uses for rule results.
-func (c *cluster) result(series string, at time.Time, v float64) error {
+func (c *cluster) writeRuleResult(series string, at time.Time, v float64) error {
 	app := c.results.Appendable(tenantID).Appender(c.t.Context())
 	_, err := app.Append(0, labels.FromStrings("__name__", series), at.UnixMilli(), v)
 	require.NoError(c.t, err)
@@ -61,7 +61,7 @@ func (c *cluster) restart(n *node) {
 	begin := time.Now()
 	for i := range 2 {
 		at := begin.Add(time.Duration(i) * time.Second)
-		require.Eventually(c.t, func() bool { return c.result("reached", at, 1) == nil && len(read(c.t, "reached", n)) == i+1 },
+		require.Eventually(c.t, func() bool { return c.writeRuleResult("reached", at, 1) == nil && len(read(c.t, "reached", n)) == i+1 },
 			10*time.Second, 10*time.Millisecond)
 	}
 }
@@ -71,81 +71,81 @@ func (c *cluster) restart(n *node) {
 // evaluation times again, with stale markers and with other values. The existing samples must not
 // change, regardless of which two ingesters a query reads, even though the out-of-order window is 3
 // hours.
-func TestTakeoverChangesNothing(t *testing.T) {
+func TestRulerTakeoverKeepsExistingResults(t *testing.T) {
 	c := newCluster(t, nil)
-	away, stale := c.nodes[2], math.Float64frombits(value.StaleNaN)
+	lagging, stale := c.nodes[2], math.Float64frombits(value.StaleNaN)
 	begin := time.Now().Add(-15 * time.Minute).Truncate(time.Minute)
-	slot := func(i int) time.Time { return begin.Add(time.Duration(i) * time.Minute) }
+	evalTime := func(i int) time.Time { return begin.Add(time.Duration(i) * time.Minute) }
 	var want []string
 	for i := range 10 {
 		switch i {
 		case 3:
-			away.stop(true)
+			lagging.stop(true)
 		case 8:
-			c.restart(away)
+			c.restart(lagging)
 		}
-		require.NoError(t, c.result("r", slot(i), float64(i)))
-		want = append(want, fmt.Sprint(slot(i).UnixMilli(), " ", i))
+		require.NoError(t, c.writeRuleResult("r", evalTime(i), float64(i)))
+		want = append(want, fmt.Sprint(evalTime(i).UnixMilli(), " ", i))
 	}
-	pairs := [][]*node{{c.nodes[0], c.nodes[1]}, {c.nodes[0], away}, {c.nodes[1], away}, c.nodes}
-	same := func(when string) {
+	pairs := [][]*node{{c.nodes[0], c.nodes[1]}, {c.nodes[0], lagging}, {c.nodes[1], lagging}, c.nodes}
+	requireUnchanged := func(when string) {
 		t.Helper()
 		for _, pair := range pairs {
 			require.Equal(t, want, read(t, "r", pair...), when)
 		}
 	}
-	require.Eventually(t, func() bool { return len(read(t, "r", away)) == 5 }, 10*time.Second, 10*time.Millisecond)
-	same("before")
+	require.Eventually(t, func() bool { return len(read(t, "r", lagging)) == 5 }, 10*time.Second, 10*time.Millisecond)
+	requireUnchanged("before")
 	for i := range 10 {
-		require.NoError(t, c.result("r", slot(i), stale))
-		require.NoError(t, c.result("r", slot(i).Add(10*time.Second), stale), "stale marker from a group with different evaluation times")
+		require.NoError(t, c.writeRuleResult("r", evalTime(i), stale))
+		require.NoError(t, c.writeRuleResult("r", evalTime(i).Add(10*time.Second), stale), "stale marker from a group with different evaluation times")
 		if i == 9 {
-			want = append(want, fmt.Sprint(slot(9).Add(10*time.Second).UnixMilli(), " stale"))
+			want = append(want, fmt.Sprint(evalTime(9).Add(10*time.Second).UnixMilli(), " stale"))
 		}
-		require.NoError(t, c.result("r", slot(i), float64(i)))
-		require.ErrorIs(t, c.result("r", slot(i), float64(i+100)), storage.ErrOutOfOrderSample)
+		require.NoError(t, c.writeRuleResult("r", evalTime(i), float64(i)))
+		require.ErrorIs(t, c.writeRuleResult("r", evalTime(i), float64(i+100)), storage.ErrOutOfOrderSample)
 	}
-	same("after")
+	requireUnchanged("after")
 
 	// A replica that already has the sample counts toward the quorum, just like a replica that
 	// stores it now. A single replica is not a quorum.
 	c.nodes[1].stop(true)
-	require.NoError(t, c.result("r", slot(9), 9))
-	require.NoError(t, c.result("r", slot(11), 11))
-	away.stop(true)
+	require.NoError(t, c.writeRuleResult("r", evalTime(9), 9))
+	require.NoError(t, c.writeRuleResult("r", evalTime(11), 11))
+	lagging.stop(true)
 	for _, i := range []int{9, 11, 12} {
-		require.True(t, errkind.Of(c.result("r", slot(i), 1)).Retry())
+		require.True(t, errkind.Of(c.writeRuleResult("r", evalTime(i), 1)).Retry())
 	}
 }
 
 // TestRulerTakeoverWithLaggingIngester repeats old evaluations while one ingester has not received
 // any result since it was down. Query results must not change.
-func TestTakeoverWhileOneLagsBehind(t *testing.T) {
+func TestRulerTakeoverWithLaggingIngester(t *testing.T) {
 	c := newCluster(t, nil)
-	away := c.nodes[2]
+	lagging := c.nodes[2]
 	begin := time.Now().Add(-15 * time.Minute).Truncate(time.Minute)
-	slot := func(i int) time.Time { return begin.Add(time.Duration(i) * time.Minute) }
+	evalTime := func(i int) time.Time { return begin.Add(time.Duration(i) * time.Minute) }
 	var want []string
 	for i := range 10 {
 		if i == 3 {
 			// A quorum does not include the slowest replica, which could still lack the last result.
-			require.Eventually(t, func() bool { return len(read(t, "r", away)) == 3 }, 10*time.Second, 10*time.Millisecond)
-			away.stop(true)
+			require.Eventually(t, func() bool { return len(read(t, "r", lagging)) == 3 }, 10*time.Second, 10*time.Millisecond)
+			lagging.stop(true)
 		}
-		require.NoError(t, c.result("r", slot(i), float64(i)))
-		want = append(want, fmt.Sprint(slot(i).UnixMilli(), " ", i))
+		require.NoError(t, c.writeRuleResult("r", evalTime(i), float64(i)))
+		want = append(want, fmt.Sprint(evalTime(i).UnixMilli(), " ", i))
 	}
-	c.restart(away)
+	c.restart(lagging)
 	for i := 5; i < 10; i++ {
 		v := float64(i)
 		if i%2 == 0 {
 			v = math.Float64frombits(value.StaleNaN)
 		}
-		require.NoError(t, c.result("r", slot(i), v))
+		require.NoError(t, c.writeRuleResult("r", evalTime(i), v))
 	}
-	require.Eventually(t, func() bool { return len(read(t, "r", away)) == 8 }, 10*time.Second, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return len(read(t, "r", lagging)) == 8 }, 10*time.Second, 10*time.Millisecond)
 	for _, other := range c.nodes[:2] {
-		require.Equal(t, want, read(t, "r", other, away))
+		require.Equal(t, want, read(t, "r", other, lagging))
 		require.Equal(t, want, read(t, "r", other))
 	}
 }
