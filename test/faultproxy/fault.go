@@ -38,7 +38,7 @@ func Times(n int, f Fault) []Fault { return slices.Repeat([]Fault{f}, n) }
 // Respond returns a fault that responds with the given status and body. The backend does not
 // receive the request.
 func Respond(status int, body string) Fault {
-	return Fault{fmt.Sprint("answer ", status), func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+	return Fault{fmt.Sprint("respond ", status), func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 		w.WriteHeader(status)
 		_, _ = io.WriteString(w, body)
 	}}
@@ -49,7 +49,7 @@ func Respond(status int, body string) Fault {
 func S3Error(status int, code string) Fault {
 	f := Respond(status, `<?xml version="1.0" encoding="UTF-8"?>
 		<Error><Code>`+code+`</Code><Message>Injected.</Message></Error>`)
-	f.Name = fmt.Sprintf("answer %d %s", status, code)
+	f.Name = fmt.Sprintf("respond %d %s", status, code)
 	return f
 }
 
