@@ -103,7 +103,7 @@ func interruptCopy(t *testing.T, sig syscall.Signal, dst string, args ...string)
 	var errs bytes.Buffer
 	cmd.Stderr = &errs
 	copied := len(objectsIn(t, dst))
-	// Fewer than a complete copy: one block and its manifest are five objects.
+	// Wait for two to five new objects. One block and its manifest are five objects.
 	enough := copied + 2 + rand.New(rand.NewPCG(testseed.New(t), uint64(copied))).IntN(4)
 	require.NoError(t, cmd.Start())
 	require.Eventually(t, func() bool { return len(objectsIn(t, dst)) >= enough }, time.Minute, time.Millisecond)
