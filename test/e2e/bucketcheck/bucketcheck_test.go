@@ -83,7 +83,7 @@ func TestCheckDetectsFaults(t *testing.T) {
 		"no meta.json": func(t *testing.T, b bucket.Bucket) {
 			require.NoError(t, b.Delete(t.Context(), block.Key(tenantID, blockID(1), "meta.json")))
 		},
-		"instead of 6": func(t *testing.T, b bucket.Bucket) {
+		"bytes, expected 6": func(t *testing.T, b bucket.Bucket) {
 			put(t, b, block.Key(tenantID, blockID(1), "chunks/000001"), "chunk")
 		},
 		"unexpected object": func(t *testing.T, b bucket.Bucket) { put(t, b, tenantID+"/temp", "x") },
