@@ -17,7 +17,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// TestStop stops queries that wait for blocks, and one that waits for a permit. Each client learns that somebody did.
+// TestStopCancelsRunningAndQueuedQueries stops a query that waits for blocks and a query that waits
+// for a concurrency slot. Both clients must get an error that reports the stop.
 func TestStop(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.MaxConcurrent = 1
@@ -60,7 +61,7 @@ func TestStop(t *testing.T) {
 			}
 			w := <-ended
 			require.Equal(t, 499, w.Code, "%s %s: %s", r.path, doing, w.Body)
-			if strings.HasPrefix(r.path, "query") { // Prometheus says "execution" of the others, as of any error
+			if strings.HasPrefix(r.path, "query") { // For other routes, Prometheus reports every error as "execution".
 				require.Contains(t, w.Body.String(), `"errorType":"canceled"`)
 			}
 			require.Contains(t, w.Body.String(), "query was stopped by a user")
@@ -78,7 +79,8 @@ func TestStop(t *testing.T) {
 	}
 }
 
-// TestStatisticsOfStorage: the answer is the same, with what it has cost.
+// With stats=storage, the response must contain only the storage cost. Other values must return
+// only the statistics of Prometheus.
 func TestStatisticsOfStorage(t *testing.T) {
 	db := querytest.OpenDB(t)
 	fill(t, db, 0)
@@ -87,7 +89,7 @@ func TestStatisticsOfStorage(t *testing.T) {
 	for _, path := range []string{"query", "query_range"} {
 		for stats, fields := range map[string]int{"true": 2, "all": 2, "storage": 1} {
 			params := querytest.Form("query=sum(rate(requests_total[5m]))", "time="+querytest.Ago(0), "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60", "stats="+stats)
-			for range 2 { // also with a result that was kept
+			for range 2 { // The second request could use a cached result.
 				w := querytest.Do(t, h, http.MethodGet, path, params)
 				var got struct {
 					Warnings []string
@@ -108,7 +110,8 @@ func TestStatisticsOfStorage(t *testing.T) {
 	}
 }
 
-// TestActivityOfQueries counts what a query over recent samples takes, with leaves and without, and says who asked.
+// TestActivityRecordsCostAndOrigin checks the recorded cost and dashboard of queries over recent
+// samples, with and without leaves.
 func TestActivityOfQueries(t *testing.T) {
 	db := querytest.OpenDB(t)
 	fill(t, db, 0)
@@ -132,7 +135,8 @@ func TestActivityOfQueries(t *testing.T) {
 	require.Len(t, q.Activity().Heavy(""), 2)
 }
 
-// TestSearchFindsTheFirst: an ingester has values in the order in which they came.
+// An ingester lists label values in insertion order, but a limited search must return the first
+// values in sort order.
 func TestSearchFindsTheFirst(t *testing.T) {
 	db := querytest.OpenDB(t)
 	app := db.AppenderV2(t.Context())

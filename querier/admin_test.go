@@ -24,7 +24,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// adminLimits are limits that a test changes while queries run.
+// adminLimits holds limits that a test can change between queries.
 type adminLimits struct {
 	Limits
 
@@ -35,7 +35,8 @@ type adminLimits struct {
 func (l *adminLimits) RetentionPeriod(string) time.Duration { return l.retention }
 func (l *adminLimits) MaxDeletions(string) int              { return l.deletions }
 
-// shipped makes the blocks of a pair those of an ingester.
+// markAsShipped marks the blocks in the manifest as uploaded by an ingester, so that series
+// deletions apply to them.
 func (p *pair) shipped() *pair {
 	for i := range p.manifests.Latest.Blocks {
 		p.manifests.Latest.Blocks[i].Writer = manifest.IngesterWriter + "0"
@@ -43,7 +44,7 @@ func (p *pair) shipped() *pair {
 	return p
 }
 
-// delete deletes the same at both; start and end are in milliseconds.
+// delete deletes the same series from both servers. start and end are in milliseconds.
 func (p *pair) delete(t *testing.T, start, end int64, selectors ...string) {
 	t.Helper()
 	f := url.Values{"match[]": selectors, "start": {seconds(start)}, "end": {seconds(end)}}
@@ -52,7 +53,8 @@ func (p *pair) delete(t *testing.T, start, end int64, selectors ...string) {
 	for _, s := range selectors {
 		matchers, err := parser.NewParser(parser.Options{}).ParseMetricSelector(s)
 		require.NoError(t, err)
-		// One after the other: DB.Delete lets blocks sort the same matchers at the same time.
+		// Delete from one block at a time, because DB.Delete lets the blocks sort the same matchers
+		// concurrently.
 		for _, b := range p.whole.Blocks() {
 			require.NoError(t, b.Delete(t.Context(), start, end, slices.Clone(matchers)...))
 		}
@@ -64,13 +66,13 @@ func seconds(ms int64) string { return fmt.Sprintf("%.3f", float64(ms)/1000) }
 
 func ago(d time.Duration) int64 { return now.Add(-d).UnixMilli() }
 
-// TestDeletedSeriesAreThoseOfPrometheus: with the same deleted, all answers about samples are those of a Prometheus.
+// After the same deletions, all query results must equal the results of Prometheus.
 func TestDeletedSeriesAreThoseOfPrometheus(t *testing.T) {
 	p := newPair(t).shipped()
 	p.delete(t, ago(22*time.Hour), ago(14*time.Hour), `up{instance="1"}`)                // in the bucket
-	p.delete(t, ago(3*time.Hour), ago(time.Hour), `requests_total{instance!="0"}`)       // in memory
-	p.delete(t, ago(15*time.Hour), ago(2*time.Hour), `hist`, `special{kind=~"nan|inf"}`) // in both
-	p.delete(t, math.MinInt64/2, ago(0), `{"weird.name"}`, `only_old`)                   // all
+	p.delete(t, ago(3*time.Hour), ago(time.Hour), `requests_total{instance!="0"}`)       // in the ingester
+	p.delete(t, ago(15*time.Hour), ago(2*time.Hour), `hist`, `special{kind=~"nan|inf"}`) // in both tiers
+	p.delete(t, math.MinInt64/2, ago(0), `{"weird.name"}`, `only_old`)                   // whole series
 	p.delete(t, ago(16*time.Hour)+1, ago(16*time.Hour)+90_000, `fhist`)                  // in the middle of a chunk
 	compared := 0
 	for _, r := range requests() {
@@ -107,8 +109,8 @@ func TestDeletedSeriesAreThoseOfPrometheus(t *testing.T) {
 	}
 }
 
-// answered is the reference's answer, unless Prometheus panics: it does when a chunk is trimmed at both ends and deleted
-// behind its end.
+// tryRequest sends a request to the reference server. ok is false if Prometheus panics, which
+// happens if a chunk is trimmed at both ends and has a deletion after its end.
 func answered(t *testing.T, h http.Handler, r request) (w *httptest.ResponseRecorder, ok bool) {
 	t.Helper()
 	defer func() { _ = recover() }()
@@ -116,7 +118,7 @@ func answered(t *testing.T, h http.Handler, r request) (w *httptest.ResponseReco
 	return w, !strings.Contains(w.Body.String(), "index out of range") && !strings.Contains(w.Body.String(), "unexpected error")
 }
 
-// names are the metric names of an answer of series.
+// metricNames returns the metric names in a response of the series endpoint, as JSON.
 func names(t *testing.T, w *httptest.ResponseRecorder) string {
 	t.Helper()
 	var answer struct{ Data []map[string]string }
@@ -130,8 +132,8 @@ func names(t *testing.T, w *httptest.ResponseRecorder) string {
 	return string(data)
 }
 
-// remoteReadOfDeletedSeries: both forms of answer are those of a Prometheus with the same deleted, but for series
-// without samples, of which Prometheus still sends those that it has in memory.
+// testRemoteReadOfDeletedSeries compares both response types with Prometheus after the same
+// deletions. It ignores series without samples, which Prometheus still returns from its head.
 func remoteReadOfDeletedSeries(t *testing.T, p *pair) {
 	p.delete(t, ago(25*time.Hour), ago(0), `up{instance="1"}`, `hist{le_kind="custom"}`)
 	stock, answers := stockRead(p), 0
@@ -159,14 +161,15 @@ func remoteReadOfDeletedSeries(t *testing.T, p *pair) {
 	require.Equal(t, http.StatusNoContent, querytest.Do(t, p.ours, http.MethodDelete, "admin/tsdb/deletions/1", nil).Code)
 }
 
-// TestDeletedElsewhere shares what takes long to make.
+// The subtests share one fixture, because it is slow to build.
 func TestDeletedElsewhere(t *testing.T) {
 	p := newPair(t).shipped()
 	t.Run("remote read", func(t *testing.T) { remoteReadOfDeletedSeries(t, p) })
 	t.Run("list, hasten and cancel", func(t *testing.T) { deletionsCome(t, p) })
 }
 
-// deletionsCome and go: exemplars and samples are left out, and a cancelled deletion shows them again.
+// testDeletionLifecycle checks that a deletion hides samples and exemplars, and that canceling it
+// makes them visible again.
 func deletionsCome(t *testing.T, p *pair) {
 	exemplars := func() string {
 		f := querytest.Form("query=requests_total", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0))
@@ -198,7 +201,7 @@ func deletionsCome(t *testing.T, p *pair) {
 	}
 }
 
-// TestDeletionsAreRefusedAsByPrometheus compares status and text of what is wrong with a request.
+// TestInvalidDeletionRequestsMatchPrometheus compares the status codes and error messages.
 func TestDeletionsAreRefusedAsByPrometheus(t *testing.T) {
 	db := querytest.OpenDB(t)
 	ours := administered(t, db, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}, &adminLimits{Limits: noLimits})
@@ -247,27 +250,27 @@ func TestDeletionsAreBounded(t *testing.T) {
 	}
 	require.Len(t, manifests.Latest.Deletions, 3)
 
-	// What is yet to come is not deleted.
+	// A deletion that lies in the future is not recorded.
 	f := querytest.Form("match[]=up", "start="+querytest.Ago(-time.Hour))
 	require.Equal(t, http.StatusNoContent, querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", f).Code)
 	require.Len(t, manifests.Latest.Deletions, 3)
 
-	// A tenant whose blocks nobody has looked at gets no manifest by it.
+	// A deletion must not create the first manifest of a tenant that has unlisted blocks.
 	manifests.Latest, manifests.UnlistedBlock = nil, querytest.BlockID(7)
 	w = querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up"))
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.Nil(t, manifests.Latest)
 }
 
-// TestForeignBlocks shares what takes long to make.
+// The subtests share one fixture, because it is slow to build.
 func TestForeignBlocks(t *testing.T) {
 	p := newPair(t)
 	t.Run("retention is exact", func(t *testing.T) { retentionIsExact(t, p) })
 	t.Run("what is backfilled later is not touched", func(t *testing.T) { backfilledLater(t, p) })
 }
 
-// retentionIsExact: the sample of the boundary is shown and the one a millisecond before is not, in both tiers, and a
-// change of the limit counts at once.
+// testRetentionIsExact checks in both tiers that a sample at the retention boundary is returned,
+// and a sample one millisecond older is not. A change of the limit must apply immediately.
 func retentionIsExact(t *testing.T, p *pair) {
 	for _, oldest := range []time.Duration{20 * time.Hour, 5 * time.Hour} {
 		for _, plus := range []time.Duration{0, time.Millisecond, -time.Millisecond} {
@@ -307,9 +310,11 @@ func retentionIsExact(t *testing.T, p *pair) {
 	require.Equal(t, `["only_old"]`, names(t, querytest.Do(t, p.ours, http.MethodGet, "series", querytest.Form("match[]=only_old"))))
 }
 
-// backfilledLater: a deletion means what was there, not a block that somebody uploads after it.
+// testDeletionSparesLaterBackfill checks that a deletion does not apply to a block that is
+// backfilled after it.
 func backfilledLater(t *testing.T, p *pair) {
-	// Its blocks are somebody's, made when the test runs, long after the clock of the querier.
+	// The blocks count as backfilled. They were created at the real time, which is long after the
+	// querier's fixed clock.
 	before := querytest.Do(t, p.ours, http.MethodGet, "query_range", querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(14*time.Hour), "step=60"))
 	f := querytest.Form("match[]=up")
 	require.Equal(t, http.StatusNoContent, querytest.Do(t, p.ours, http.MethodPost, "admin/tsdb/delete_series", f).Code)
@@ -320,7 +325,7 @@ func backfilledLater(t *testing.T, p *pair) {
 	require.Contains(t, recent.Body.String(), `"result":[]`)
 }
 
-// administered is our API over recent samples alone.
+// newAdminHandler returns the API of a querier that has only recent samples.
 func administered(t *testing.T, db *tsdb.DB, m Manifests, limits Limits) http.Handler {
 	t.Helper()
 	q, err := newStack(testConfig(t), &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, m, limits, clock, nopLog)
@@ -328,7 +333,8 @@ func administered(t *testing.T, db *tsdb.DB, m Manifests, limits Limits) http.Ha
 	return q.Handler("/prometheus")
 }
 
-// TestNothingIsDeletedOfADeletedTenant: what would be recorded would be in force when the tenant is brought back.
+// A series deletion that is recorded for a deleted tenant would take effect if the tenant were
+// restored.
 func TestNothingIsDeletedOfADeletedTenant(t *testing.T) {
 	pending := manifest.Deletion{ID: 1, Selectors: []string{"up"}, MaxTime: now.UnixMilli()}
 	m := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1, NextDeletion: 2, Deletions: []manifest.Deletion{pending}}}

@@ -41,7 +41,8 @@ import (
 
 var build = BuildInfo{Version: "3.15.0", Revision: "abc", GoVersion: "go1.26"}
 
-// fill writes the same day of samples into db, from a time on, and cuts blocks.
+// fill writes a fixed day of samples to db, skipping samples before from, and compacts the head
+// into blocks.
 func fill(t testing.TB, db *tsdb.DB, from int64) {
 	t.Helper()
 	stale, end := math.Float64frombits(value.StaleNaN), now.UnixMilli()
@@ -91,7 +92,7 @@ func fill(t testing.TB, db *tsdb.DB, from int64) {
 	require.NoError(t, app.Commit())
 }
 
-// upload puts all blocks that end by maxt into the bucket and returns the manifest that lists them.
+// upload uploads all blocks that end at or before maxt, and returns a manifest that lists them.
 func upload(t testing.TB, db *tsdb.DB, bkt bucket.Bucket, maxt int64) *manifest.Manifest {
 	t.Helper()
 	m := &manifest.Manifest{Tenant: tenantID, Version: 1}
@@ -107,7 +108,9 @@ func upload(t testing.TB, db *tsdb.DB, bkt bucket.Bucket, maxt int64) *manifest.
 	return m
 }
 
-// pair is Prometheus' handler over one TSDB and ours over a TSDB of 13 h and a bucket of all but the last 9 h.
+// serverPair holds two API handlers over the same samples. reference is the Prometheus API over one
+// TSDB. duramen is a querier over an ingester with the last 13 hours and a bucket with all but the
+// last 9 hours.
 type pair struct {
 	reference, ours http.Handler
 	querier         *stack
@@ -117,7 +120,7 @@ type pair struct {
 	manifests       *querytest.Manifests
 	bkt             *bucket.InMemory
 	limits          *adminLimits
-	doubt           error // of the clock
+	doubt           error // result of the clock check
 }
 
 func newPair(t testing.TB) *pair {
@@ -146,12 +149,12 @@ func newPair(t testing.TB) *pair {
 	return p
 }
 
-// referenceHandler is the API as a Prometheus server with default settings builds it.
+// referenceHandler returns the API of a Prometheus server with default settings.
 func referenceHandler(db *tsdb.DB, targets v1.TargetRetriever, gatherer prometheus.Gatherer) http.Handler {
 	return referenceHandlerWith(db, targets, gatherer, false)
 }
 
-// referenceHandlerWith is referenceHandler, with the administration API switched on or off.
+// referenceHandlerWith is like referenceHandler, but can enable the admin API.
 func referenceHandlerWith(
 	db *tsdb.DB, targets v1.TargetRetriever, gatherer prometheus.Gatherer, admin bool,
 ) http.Handler {
@@ -175,7 +178,8 @@ func referenceHandlerWith(
 	return router
 }
 
-// normal removes from a body what may differ between two runs of one server: timings, and the order of warnings.
+// normalize removes the nondeterministic parts of a response: timings, the order of annotations
+// and, if unordered is true, the order of series.
 func normal(t testing.TB, body []byte, unordered bool) string {
 	t.Helper()
 	var v map[string]any
@@ -187,7 +191,7 @@ func normal(t testing.TB, body []byte, unordered bool) string {
 			for k := range stats["timings"].(map[string]any) {
 				stats["timings"].(map[string]any)[k] = 0
 			}
-			delete(stats, "storage") // which Prometheus does not have
+			delete(stats, "storage") // Prometheus has no storage statistics.
 		}
 		if list, ok := data["result"].([]any); ok && unordered {
 			slices.SortFunc(list, func(a, b any) int { return strings.Compare(fmt.Sprint(a), fmt.Sprint(b)) })
@@ -208,7 +212,7 @@ type request struct {
 	form url.Values
 }
 
-// requests are what both servers must answer alike.
+// comparisonRequests returns the requests for which both servers must send equal responses.
 func requests() []request {
 	var out []request
 	instant := func(query string, more ...string) {
@@ -313,7 +317,8 @@ func TestAPI(t *testing.T) {
 	p := newPair(t)
 	t.Run("answers as Prometheus", func(t *testing.T) { answersAsPrometheus(t, p) })
 	t.Run("experimental functions are a setting", func(t *testing.T) { experimentalFunctions(t, p) })
-	t.Run("status of our errors", func(t *testing.T) { statusOfOurErrors(t, p) }) // breaks p
+	// This subtest corrupts p, so it must run last.
+	t.Run("status of our errors", func(t *testing.T) { statusOfOurErrors(t, p) })
 }
 
 func answersAsPrometheus(t *testing.T, p *pair) {
@@ -328,7 +333,7 @@ func answersAsPrometheus(t *testing.T, p *pair) {
 			name := fmt.Sprintf("%s %s %v", method, r.path, r.form)
 			require.Equal(t, want.Code, got.Code, "%s: %s", name, got.Body)
 			require.Equal(t, want.Header(), got.Header(), name)
-			unordered := strings.HasPrefix(r.form.Get("query"), "count_values") // by a map in the engine
+			unordered := strings.HasPrefix(r.form.Get("query"), "count_values") // The engine iterates over a map.
 			require.Equal(t, normal(t, want.Body.Bytes(), unordered), normal(t, got.Body.Bytes(), unordered), name)
 			statuses[got.Code]++
 		}
@@ -359,7 +364,7 @@ func TestQueryThatGetsNoSlotMayBeSentAgain(t *testing.T) {
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		// The only permit is taken by the query that asks this.
+		// The outer query holds the only concurrency slot.
 		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute), "timeout=0.001"))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 		require.Contains(t, w.Body.String(), "waiting for other queries")
@@ -397,7 +402,8 @@ func statusOfOurErrors(t *testing.T, p *pair) {
 	require.Equal(t, http.StatusServiceUnavailable, querytest.Do(t, p.ours, http.MethodGet, "labels", nil).Code)
 	p.recent.Err = nil
 
-	// A block that the newest manifest lists is gone: 500 that names it, never a short answer.
+	// If a block in the newest manifest is missing, the query must fail with status 500 and name
+	// the block.
 	id := p.manifests.Latest.Blocks[0].ULID.String()
 	require.NoError(t, p.bkt.Delete(t.Context(), tenantID+"/"+id+"/chunks/000001"))
 	day := querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(0), "step=600")
@@ -408,14 +414,15 @@ func statusOfOurErrors(t *testing.T, p *pair) {
 	require.Contains(t, w.Body.String(), id)
 	require.NotContains(t, w.Body.String(), `"values"`)
 
-	// A bucket that is away: recent ranges are answered, older ones are 503.
+	// If the bucket is unavailable, queries of recent samples succeed, and older ranges get status
+	// 503.
 	p.manifests.Err = errkind.New(errkind.Unavailable, "filesystem bucket /b: input/output error")
 	w = querytest.Do(t, p.ours, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour)))
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.Contains(t, w.Body.String(), "filesystem bucket /b")
 	require.Equal(t, http.StatusOK, querytest.Do(t, p.ours, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Hour))).Code)
 
-	// A request without a tenant.
+	// A request without a tenant is unauthorized.
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/prometheus/api/v1/labels", nil)
 	rec := httptest.NewRecorder()
 	p.ours.ServeHTTP(rec, r)

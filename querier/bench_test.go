@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// BenchmarkQuery is a panel of a dashboard over 500 series.
+// BenchmarkQuery measures a dashboard panel over 500 series.
 func BenchmarkQuery(b *testing.B) {
 	db := querytest.OpenDB(b)
 	var all []labels.Labels
@@ -36,7 +36,7 @@ func BenchmarkQuery(b *testing.B) {
 		q, err := newStack(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog)
 		require.NoError(b, err)
 		h := q.Handler("/prometheus")
-		querytest.Do(b, h, http.MethodGet, "query", nil) // makes the API
+		querytest.Do(b, h, http.MethodGet, "query", nil) // The first request builds the router.
 		for b.Loop() {
 			w := querytest.Do(b, h, http.MethodGet, "query_range", querytest.Form("query="+panel, "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60"))
 			require.Equal(b, http.StatusOK, w.Code)
@@ -44,12 +44,12 @@ func BenchmarkQuery(b *testing.B) {
 	})
 }
 
-// BenchmarkSmallQuery is a query of which only its way costs anything.
+// BenchmarkSmallQuery measures the fixed overhead of a query that selects nothing.
 func BenchmarkSmallQuery(b *testing.B) {
 	q, err := newStack(testConfig(b), &querytest.TSDBRecent{DB: querytest.OpenDB(b)}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog)
 	require.NoError(b, err)
 	h := q.Handler("/prometheus")
-	querytest.Do(b, h, http.MethodGet, "query", nil) // makes the API
+	querytest.Do(b, h, http.MethodGet, "query", nil) // The first request builds the router.
 	for b.Loop() {
 		w := querytest.Do(b, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(0)))
 		require.Equal(b, http.StatusOK, w.Code)

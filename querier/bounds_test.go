@@ -14,7 +14,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// Each of these took from many seconds to hours, and no timeout ended it.
+// Without the limit, each of these expressions takes between seconds and hours, and no timeout
+// interrupts it.
 func TestDeepExpressionsAreRefusedAtOnce(t *testing.T) {
 	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
@@ -42,7 +43,7 @@ func TestDeepExpressionsAreRefusedAtOnce(t *testing.T) {
 	}
 }
 
-// TestEveryCallerOfTheEngineIsBounded: rules come without HTTP.
+// The limits must also apply to callers that do not use HTTP, such as rules.
 func TestEveryCallerOfTheEngineIsBounded(t *testing.T) {
 	q := newQuerier(t, nil, querytest.BrokenStore{}, nil)
 	for query, says := range map[string]string{
@@ -73,7 +74,7 @@ func TestParametersThatCannotBeReadAreNamed(t *testing.T) {
 	}
 	const urlencoded = "application/x-www-form-urlencoded"
 	for _, tc := range []struct{ contentType, path, body, want string }{
-		{urlencoded, "query", "query=%zz", "no expression found"}, // as Prometheus
+		{urlencoded, "query", "query=%zz", "no expression found"}, // same as Prometheus
 		{urlencoded, "series", "match[]=%zz", "read the parameters"},
 		{urlencoded, "query", "query=" + strings.Repeat("a", maxFormBytes+1), "too large"},
 		{
@@ -91,7 +92,7 @@ func TestParametersThatCannotBeReadAreNamed(t *testing.T) {
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 }
 
-// TestQueriesTooCostlyByThemselvesAreRefused before anything is selected or evaluated.
+// These queries must be rejected based on their expression, before or while series are selected.
 func TestQueriesTooCostlyByThemselvesAreRefused(t *testing.T) {
 	q, h := withMemory(t, 50, 64<<20)
 	for query, says := range map[string]string{
@@ -115,7 +116,7 @@ func TestQueriesTooCostlyByThemselvesAreRefused(t *testing.T) {
 	requireNoneRunning(t, q)
 }
 
-// doubled is an expression whose label is doubled n times.
+// doubleLabel returns an expression that adds a label to expr and doubles its length n times.
 func doubled(n int, of string) string {
 	of = `label_replace(` + of + `, "a", "some text", "", "")`
 	return strings.Repeat("label_join(", n) + of + strings.Repeat(`, "a", "", "a", "a")`, n)

@@ -14,7 +14,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// breaking is a node whose answers about recent samples break off so many times.
+// newInterruptedQuerier returns a querier whose first reads from the ingester fail with
+// tiered.ErrRetry. times is the number of failures.
 func breaking(t *testing.T, times int) (*stack, *querytest.Recent) {
 	t.Helper()
 	rec := &querytest.Recent{TB: t}
@@ -42,7 +43,7 @@ func TestAnswerThatBreaksOffIsAskedForAgain(t *testing.T) {
 		}
 		return list, held, err
 	}
-	h := q.Handler("/prometheus") // one for all: Prometheus writes its OpenAPI documents for each
+	h := q.Handler("/prometheus") // Reuse the handler, because building one is slow.
 	for name, request := range sweptRequests(t, false) {
 		again := func(n int) *httptest.ResponseRecorder {
 			times, rec.Views, rec.Opened = n, nil, nil

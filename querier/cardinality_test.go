@@ -10,7 +10,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// TestCardinality: the answers are Mimir's, bare, in its order.
+// The responses must have the format and order of Mimir's cardinality API, without an envelope.
 func TestCardinality(t *testing.T) {
 	extras := &tsdbExtras{t: t}
 	q, err := newStack(testConfig(t), nil, extras, nil, &querytest.Manifests{}, noLimits, clock, nopLog)

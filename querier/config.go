@@ -18,7 +18,8 @@ import (
 	"github.com/duramendb/duramen/querier/tiered"
 )
 
-// Config holds what an operator may set; RegisterFlags says what each setting does.
+// Config holds the settings of a Querier. RegisterFlags describes the settings that an operator can
+// change. The fields tagged `yaml:"-"` are set by the program.
 type Config struct {
 	Timeout                            time.Duration `yaml:"timeout"`
 	MaxSamples                         int           `yaml:"max_samples"`
@@ -32,37 +33,43 @@ type Config struct {
 	Leaves                             bool          `yaml:"leaves"`
 	ResultCacheShare                   float64       `yaml:"result_cache_share"`
 
-	// The bounds of remote read are Prometheus' defaults but for the last, which its client needs: see decision 0007. Tests lower them.
-	// Samples of an unstreamed answer, reads that run at the same time (0: no limit), and bytes of a series in one streamed frame.
+	// RemoteReadSampleLimit limits the samples in a non-streamed remote read response.
+	// RemoteReadConcurrentLimit limits concurrent remote reads, and 0 means no limit.
+	// RemoteReadMaxBytesInFrame limits the bytes of a series in one streamed frame.
+	//
+	// The first two default to the values of Prometheus. The frame size is larger, because the
+	// Prometheus client needs each series in one frame (decision 0007). Only tests change them.
 	RemoteReadSampleLimit     int `yaml:"-"`
 	RemoteReadConcurrentLimit int `yaml:"-"`
 	RemoteReadMaxBytesInFrame int `yaml:"-"`
 
-	// EvaluationInterval is the step of subqueries that have none, as in Prometheus. 0 means one minute.
-	// It is a copy of the ruler's setting.
+	// EvaluationInterval is the step of subqueries that do not specify one, as in Prometheus. It is
+	// a copy of the ruler's setting. 0 means one minute.
 	EvaluationInterval time.Duration `yaml:"-"`
-	// MemoryBytes is what MemoryShare comes to. It is wiring; 0 does not bound.
+	// MemoryBytes is MemoryShare converted to bytes. 0 means no limit.
 	MemoryBytes int64 `yaml:"-"`
-	// ResultCacheBytes is what ResultCacheShare comes to. It is wiring; 0 is no cache.
+	// ResultCacheBytes is ResultCacheShare converted to bytes. 0 disables the result cache.
 	ResultCacheBytes int64 `yaml:"-"`
-	// ClockCheck is asked before samples are left out for their age. It is wiring.
+	// ClockCheck must accept the current time before the retention period hides any samples.
 	ClockCheck wallclock.Check `yaml:"-"`
-	// UseStartTimestamps lets rate, irate, increase, resets and start_timestamp look at start timestamps. It is wiring:
-	// where they are stored, they are used.
+	// UseStartTimestamps makes rate, irate, increase, resets and start_timestamp use the start
+	// timestamps of samples. It is set if ingesters store start timestamps.
 	UseStartTimestamps bool `yaml:"-"`
-	// AdminAPI is whether features names the administration API. It is wiring: the server refuses what is not allowed.
+	// AdminAPI makes /api/v1/features report the admin API as enabled. It does not control access,
+	// which is the job of the HTTP server.
 	AdminAPI bool `yaml:"-"`
-	// CORSOrigin matches the origins whose web pages may read answers besides our own; nil: none. It is wiring.
+	// CORSOrigin matches the other origins whose web pages may read responses. nil allows none.
 	CORSOrigin *regexp.Regexp `yaml:"-"`
-	// Rules are the answers to rules, alerts and alertmanagers, by these names; nil: there are no rules, and none can be stored. It is
-	// wiring.
+	// Rules holds the handlers of the rules, alerts and alertmanagers endpoints, keyed by these
+	// names. If it is nil, the endpoints return empty lists and rules cannot be edited.
 	Rules map[string]func(r *http.Request, tenantID string) (v1.Response, error) `yaml:"-"`
-	// BuildInfo is what status/buildinfo answers. It is wiring, not a setting.
+	// BuildInfo is the response of /api/v1/status/buildinfo.
 	BuildInfo BuildInfo `yaml:"-"`
 }
 
-// BuildInfo is the answer of status/buildinfo. Clients such as Grafana decide by Version which parts of the Prometheus
-// API they use, so it should be the version of Prometheus whose API is spoken; ours belongs into Revision or Branch.
+// BuildInfo is the response of /api/v1/status/buildinfo. Clients such as Grafana use Version to
+// detect API features, so it must be the Prometheus version whose API is implemented. Duramen's own
+// version belongs in Revision or Branch.
 type BuildInfo = v1.PrometheusVersion
 
 func (c *Config) subqueryStep() time.Duration { return cmp.Or(c.EvaluationInterval, time.Minute) }
@@ -116,10 +123,12 @@ func (c *Config) newParser() parser.Parser {
 	})
 }
 
-// RuleParser returns the parser that Querier.Parser returns with these settings.
+// RuleParser returns a parser equal to that of Querier.Parser. It allows validating rules without a
+// Querier.
 func (c *Config) RuleParser() parser.Parser { return engine.BoundedParser(c.newParser()) }
 
-// RegisterFlags adds the settings to f with their defaults, which are those of Prometheus.
+// RegisterFlags registers the settings with f and sets their defaults. Settings that Prometheus
+// also has use its defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.Timeout, "querier.timeout", 2*time.Minute,
 		"Time after which a query is ended, waiting included.")
@@ -155,7 +164,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	c.RemoteReadSampleLimit, c.RemoteReadConcurrentLimit, c.RemoteReadMaxBytesInFrame = 50_000_000, 10, 40<<20
 }
 
-// Validate says which setting is wrong and what would be right.
+// Validate returns an error that names the first invalid setting and its valid range.
 func (c *Config) Validate() error {
 	switch {
 	case c.Timeout <= 0:

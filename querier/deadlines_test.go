@@ -19,7 +19,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// hangingStore answers nothing. entered gets a value for each call.
+// hangingStore is a store whose reads block until their context is done. Each read sends a value to
+// entered.
 type hangingStore struct{ entered chan struct{} }
 
 func newHangingStore() hangingStore { return hangingStore{make(chan struct{}, 100)} }
@@ -56,7 +57,8 @@ func (q hangingQuerier) LabelNames(
 
 func (q hangingQuerier) Close() error { return nil }
 
-// overHangingStore is the API of a node whose store hangs and has samples from before the cut.
+// newHangingStoreHandler returns the API of a querier whose store hangs. Its manifest lists one
+// block that ends at the cut.
 func overHangingStore(t *testing.T, timeout time.Duration) (http.Handler, hangingStore) {
 	t.Helper()
 	cfg := testConfig(t)
@@ -69,11 +71,13 @@ func overHangingStore(t *testing.T, timeout time.Duration) (http.Handler, hangin
 	return q.Handler("/prometheus"), store
 }
 
-// TestStoreThatHangsSaysWhatItWaitedFor: the answer is 503 and the store's own words, not that the time is up.
+// If the store hangs, the response must have status 503 and the store's error instead of a generic
+// timeout.
 func TestStoreThatHangsSaysWhatItWaitedFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h, _ := overHangingStore(t, 400*time.Millisecond)
-		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1")) // the first request builds the API, which takes a while
+		// The first request builds the router, which is slow.
+		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1"))
 		for _, r := range []request{
 			{"query", querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour))},
 			{"query_range", querytest.Form("query=up", "start="+querytest.Ago(20*time.Hour), "end="+querytest.Ago(0), "step=60")},
@@ -88,16 +92,17 @@ func TestStoreThatHangsSaysWhatItWaitedFor(t *testing.T) {
 	})
 }
 
-// TestStoreThatHangsLeavesSlotsForRecentSamples: however many queries wait for the store, one over recent samples runs. And
-// all of them end within the timeout, although most never get a permit.
+// Queries of recent samples must run no matter how many queries wait for the store. The waiting
+// queries must end within their timeout, although most never get a slot.
 func TestStoreThatHangsLeavesSlotsForRecentSamples(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const timeout = 2 * time.Second
 		h, store := overHangingStore(t, timeout)
-		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1")) // the first request builds the API, which takes a while
+		// The first request builds the router, which is slow.
+		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1"))
 		var done sync.WaitGroup
 		begin := time.Now()
-		for range 12 { // and 4 permits
+		for range 12 { // There are 4 slots.
 			done.Go(func() {
 				w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour)))
 				if w.Code != http.StatusServiceUnavailable {

@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// TestEstimate compares what a query would read of blocks with what there is: a sample a minute of each series.
+// TestEstimate compares estimates with the stored data, which has one sample per minute and series.
 func TestEstimate(t *testing.T) {
 	p := newPair(t)
 	estimate := func(params ...string) (reader.Estimate, error) {

@@ -27,7 +27,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// tsdbExtras is an ingester's answer for the one tenant, from a TSDB; without one the tenant has no data there.
+// tsdbExtras implements api.Extras for tenantID with a TSDB. If db is nil, the tenant has no data.
 type tsdbExtras struct {
 	t        testing.TB
 	db       *tsdb.DB
@@ -36,7 +36,7 @@ type tsdbExtras struct {
 	err      error
 
 	cardinality ingesterapi.Cardinality
-	asked       string // of it
+	asked       string // arguments of the last Cardinality call
 }
 
 func (e *tsdbExtras) Exemplars(
@@ -92,7 +92,7 @@ func (e *tsdbExtras) Cardinality(_ context.Context, id string, names []string, m
 	return e.cardinality, e.err
 }
 
-// adminOf answers the reference's status/tsdb.
+// tsdbAdmin serves status/tsdb and series deletion for the reference server.
 type adminOf struct {
 	v1.TSDBAdminStats
 	db *tsdb.DB
@@ -106,7 +106,8 @@ func (a adminOf) Stats(name string, limit int) (*tsdb.Stats, error) {
 	return a.db.Head().Stats(name, limit), nil
 }
 
-// TestExtrasFailLoudly: what cannot be asked for is an error with its kind's status, not an empty answer.
+// If the ingesters fail, the response must be an error with the status of its kind, not an empty
+// result.
 func TestExtrasFailLoudly(t *testing.T) {
 	extras := &tsdbExtras{t: t, err: errkind.New(errkind.Unavailable, "ingester is starting")}
 	q, err := newStack(testConfig(t), nil, extras, nil, &querytest.Manifests{}, noLimits, clock, nopLog)
@@ -119,7 +120,8 @@ func TestExtrasFailLoudly(t *testing.T) {
 	}
 }
 
-// metadataTargets are targets with the given metadata: the n-th of each family is the n-th target's.
+// metadataTargets provides scrape targets with given metadata. The nth entry of each metric family
+// belongs to the nth target.
 type metadataTargets struct {
 	v1.TargetRetriever
 	targets []*scrape.Target
@@ -177,8 +179,8 @@ var someMetadata = []ingesterapi.Metadata{
 	{Family: "d.dots", Type: "info"},
 }
 
-// TestMetadataAnswersAsPrometheus: same headers and statuses, same JSON where Prometheus has no choice, and as many
-// families and descriptions where limits make it choose at random.
+// Headers and status codes must always equal those of Prometheus. If limits make Prometheus choose
+// entries at random, only the number of entries is compared.
 func TestMetadataAnswersAsPrometheus(t *testing.T) {
 	for _, told := range [][]ingesterapi.Metadata{nil, someMetadata} {
 		q, err := newStack(testConfig(t), nil, &tsdbExtras{t: t, metadata: told}, nil, nil, noLimits, clock, nopLog)
@@ -211,7 +213,7 @@ func TestMetadataAnswersAsPrometheus(t *testing.T) {
 	}
 }
 
-// TestMetadataLimitsKeepTheLatest: what limits leave is not left to chance.
+// The limits must keep the first metrics and their most recent metadata.
 func TestMetadataLimitsKeepTheLatest(t *testing.T) {
 	q, err := newStack(testConfig(t), nil, &tsdbExtras{t: t, metadata: someMetadata}, nil, nil, noLimits, clock, nopLog)
 	require.NoError(t, err)
@@ -223,7 +225,7 @@ func TestMetadataLimitsKeepTheLatest(t *testing.T) {
 		`"c":[{"type":"unknown","unit":"","help":"c"},{"type":"unknown","unit":"","help":"c c"}]}}`, w.Body.String())
 }
 
-// families reads an answer; the order within a family says nothing.
+// parseFamilies parses a metadata response and sorts the entries of each family.
 func families(t *testing.T, body []byte) map[string][]metadata.Metadata {
 	t.Helper()
 	var v struct {
@@ -239,7 +241,7 @@ func families(t *testing.T, body []byte) map[string][]metadata.Metadata {
 	return v.Data
 }
 
-// shape is how many descriptions each family has.
+// countEntries returns the number of metadata entries per family.
 func shape(families map[string][]metadata.Metadata) map[string]int {
 	out := map[string]int{}
 	for name, ms := range families {
@@ -248,7 +250,7 @@ func shape(families map[string][]metadata.Metadata) map[string]int {
 	return out
 }
 
-// TestTSDBStatusAnswersAsPrometheus compares with Prometheus over the same head.
+// TestTSDBStatusMatchesPrometheus compares both servers over the same head.
 func TestTSDBStatusAnswersAsPrometheus(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	db := querytest.OpenDBWith(t, reg)

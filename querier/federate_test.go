@@ -26,7 +26,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// The answers of a real Prometheus over equal samples are compared in e2e.
+// The end-to-end tests compare federation with a real Prometheus.
 
 func federated(
 	ctx context.Context, h http.Handler, header http.Header, match ...string,
@@ -39,7 +39,7 @@ func federated(
 	return w
 }
 
-// federatedDB holds series whose newest samples are of all kinds and ages.
+// newFederationDB returns a TSDB whose series end with samples of every type and of various ages.
 func federatedDB(t *testing.T) *tsdb.DB {
 	t.Helper()
 	db := querytest.OpenDB(t)
@@ -55,7 +55,7 @@ func federatedDB(t *testing.T) *tsdb.DB {
 	add(4*time.Minute, 1, nil, nil, "__name__", "up", "instance", "b")
 	add(time.Minute, 2, nil, nil, "__name__", "up", "instance", "b")
 	add(0, math.NaN(), nil, nil, "__name__", "up", "instance", "a", "job", "x y\"z")
-	add(-time.Minute, 9, nil, nil, "__name__", "up", "instance", "a", "job", "x y\"z") // the future is not asked for
+	add(-time.Minute, 9, nil, nil, "__name__", "up", "instance", "a", "job", "x y\"z") // Future samples are ignored.
 	add(5*time.Minute, 3, nil, nil, "__name__", "edge")
 	add(5*time.Minute+time.Millisecond, 3, nil, nil, "__name__", "old")
 	add(2*time.Minute, 3, nil, nil, "__name__", "gone")
@@ -152,7 +152,7 @@ custom_count{instance=""} 9 1772366340000
 	}
 	recent.Err = nil
 
-	// All permits are taken by queries.
+	// Occupy all concurrency slots.
 	var taken []func()
 	for range testConfig(t).MaxConcurrent {
 		release, err := q.takeSlot(t.Context(), "other")
@@ -189,7 +189,7 @@ func TestFederationWithAFaultIsAnError(t *testing.T) {
 		require.NoError(t, err)
 		ask := func() int { return federated(t.Context(), q.Federate(), nil, `{__name__=~".+"}`).Code }
 		if name == "a panic" {
-			require.Panics(t, func() { ask() }) // the router's to answer, and nothing is sent yet
+			require.Panics(t, func() { ask() }) // The server's router handles the panic. Nothing has been sent yet.
 			continue
 		}
 		require.GreaterOrEqual(t, ask(), 500, name)

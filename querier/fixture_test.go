@@ -30,7 +30,7 @@ var (
 	everything = labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
 )
 
-// noLimits is what all tenants have where a test is about something else.
+// noLimits disables all per-tenant limits.
 var noLimits = tenant.StaticLimits(tenant.Values{})
 
 func clock() time.Time { return now }
@@ -44,7 +44,7 @@ func testConfig(t testing.TB) Config {
 	}
 }
 
-// The constants that these tests take from the other layers.
+// These constants repeat unexported memory estimates of package engine and limits of package api.
 const (
 	sampleBytes, seriesBytes, sourceBytes        = 32, 200, 120
 	stringBytes, bucketBytes, readSampleBytes    = 48, 120, 100
@@ -135,7 +135,7 @@ func (q *stack) takeLargeSlot(ctx context.Context, id string) (release func(), e
 	})
 }
 
-// requireNoneRunning checks that all permits have been given back.
+// requireNoneRunning checks that no query holds or waits for a concurrency slot.
 func requireNoneRunning(t testing.TB, q *stack) {
 	t.Helper()
 	for _, name := range []string{

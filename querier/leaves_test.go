@@ -10,7 +10,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// TestTheEngineAnswersWhatLeavesCannot: the query is evaluated a second time, which is counted, and what is wrong is said in its words.
+// If a leaf cannot produce the result, the Prometheus engine must evaluate the query again and
+// report its own errors. A metric counts these repetitions.
 func TestTheEngineAnswersWhatLeavesCannot(t *testing.T) {
 	for _, c := range []struct {
 		query, reason string

@@ -13,7 +13,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// limited is the API over three recent series of the tenant, with these limits.
+// newLimitedQuerier returns a querier with the given tenant limits and three recent series.
 func limited(t *testing.T, v tenant.Values) (*stack, http.Handler) {
 	t.Helper()
 	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
@@ -58,7 +58,7 @@ func TestLengthLimit(t *testing.T) {
 		{"query", []string{"query=m"}, 200},
 		{"query", []string{"query=rate(m[1h])"}, 200},
 		{"query", []string{"query=rate(m[66m])"}, 422},
-		{"query", []string{"query=m - m offset 7h"}, 200}, // each selector reaches over a moment
+		{"query", []string{"query=m - m offset 7h"}, 200}, // The limit applies to each selector separately.
 		{"query", []string{"query=max_over_time(m[2h:1m])"}, 422},
 		{"query_range", []string{"query=m", "start=" + querytest.Ago(time.Hour), "end=" + querytest.Ago(0), "step=60"}, 200},
 		{"query_range", []string{"query=m", "start=" + querytest.Ago(61*time.Minute), "end=" + querytest.Ago(0), "step=60"}, 422},

@@ -19,7 +19,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// withMemory is the API over recent series of 60 samples, with four permits and one large one.
+// withMemory returns a querier with the given query memory, four regular slots and one large slot.
+// Its ingester has the given number of series, with 60 samples each.
 func withMemory(t *testing.T, series int, bytes int64) (*stack, http.Handler) {
 	t.Helper()
 	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
@@ -27,7 +28,7 @@ func withMemory(t *testing.T, series int, bytes int64) (*stack, http.Handler) {
 	}}
 	cfg := testConfig(t)
 	cfg.MemoryBytes = bytes
-	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}} // for several queries at a time
+	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}} // safe for concurrent queries
 	q, err := newStack(cfg, &oneAtATime{Recent: recent}, &tsdbExtras{t: t}, querytest.BrokenStore{}, listing, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	return q, q.Handler("/prometheus")
@@ -82,14 +83,14 @@ func TestQueryTooLargeForASmallSlotTakesALargeOne(t *testing.T) {
 	}
 }
 
-// TestLargeQueriesWaitWithoutAPlace: while the one large permit is taken, large queries wait for it and hold no other, so that
-// small ones go on.
+// Queries that wait for the large slot must not hold a regular slot, so that small queries can
+// still run.
 func TestLargeQueriesWaitWithoutAPlace(t *testing.T) {
 	q, h := withMemory(t, 50, 8*50*61*sampleBytes/2)
 	release, err := q.takeLargeSlot(t.Context(), "other")
 	require.NoError(t, err)
 	var wg sync.WaitGroup
-	for range 8 { // and four permits
+	for range 8 { // There are 4 regular slots.
 		wg.Go(func() {
 			w := querytest.Do(t, h, http.MethodGet, "query_range", querytest.Form("query=m", "start="+querytest.Ago(11*time.Hour), "end="+querytest.Ago(10*time.Hour), "step=60"))
 			if w.Code != http.StatusOK {
@@ -105,7 +106,8 @@ func TestLargeQueriesWaitWithoutAPlace(t *testing.T) {
 	requireNoneRunning(t, q)
 }
 
-// TestHistogramsCountAsTheyAreWritten: the text of a bucket is longer than the bucket.
+// A histogram bucket needs more memory as JSON than in the engine, and the limit must account for
+// that.
 func TestHistogramsCountAsTheyAreWritten(t *testing.T) {
 	db := querytest.OpenDB(t)
 	h := &histogram.FloatHistogram{PositiveSpans: []histogram.Span{{Length: 1000}}, PositiveBuckets: make([]float64, 1000)}
@@ -132,7 +134,7 @@ func TestHistogramsCountAsTheyAreWritten(t *testing.T) {
 	}
 }
 
-// oneAtATime lets several queries ask a fake that is made for one.
+// serializedRecent makes a fake ingester safe for concurrent queries.
 type oneAtATime struct {
 	tiered.Recent
 	mu sync.Mutex

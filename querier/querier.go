@@ -2,7 +2,7 @@
 //
 // Package api serves the Prometheus HTTP API. Package engine admits, evaluates and retries queries.
 // Package tiered reads samples from ingesters and blocks. Each layer imports only the layers below
-// it. See docs/decisions/0036-the-querier-has-three-layers.md.
+// it. New is the entry point. Decision 0036 explains the design.
 package querier
 
 import (
@@ -32,7 +32,8 @@ type Limits interface {
 	tiered.Limits
 }
 
-// Querier is the assembled read path. It is safe for concurrent use.
+// Querier is the assembled read path. It provides the HTTP handlers of api.API and the rule
+// evaluation of engine.Engine. It is safe for concurrent use.
 type Querier struct {
 	*api.API
 	*engine.Engine
@@ -55,8 +56,9 @@ func New(
 	return &Querier{API: a, Engine: e, storage: s}, nil
 }
 
-// Service polls the manifests of tenants that are queried, and guards the memory of the process. Without it each query looks
-// for itself, and none is ended for memory.
+// Service returns the background service of the querier. It polls the manifests of queried tenants,
+// and aborts the largest query if the process nears its memory limit. Without the service, queries
+// refresh manifests themselves and are never aborted.
 func (q *Querier) Service() *service.Service {
 	return service.NewService("querier", service.Phases{Running: func(ctx context.Context) error {
 		group, ctx := errgroup.WithContext(ctx)

@@ -16,7 +16,7 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// TestUnavailableSaysWhenToSendAgain: also through Prometheus' API, and not when the query's own time is up.
+// Every route must set Retry-After with status 503, unless the query's own timeout has expired.
 func TestUnavailableSaysWhenToSendAgain(t *testing.T) {
 	away := func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return nil, ingesterapi.Coverage{}, errkind.New(errkind.Unavailable, "no quorum of ingesters")

@@ -11,10 +11,10 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// TestUnstreamedReadsCount: what an answer is built of is memory of a query, of all queries of a request together. A streamed
-// answer holds nothing.
+// All queries of a non-streamed remote read share one memory limit. A streamed response holds no
+// samples and is not limited.
 func TestUnstreamedReadsCount(t *testing.T) {
-	const one = 50 * (seriesBytes + sourceBytes + 60*readSampleBytes) // and the labels
+	const one = 50 * (seriesBytes + sourceBytes + 60*readSampleBytes) // excluding labels
 	query := readQuery(usualCut, now.UnixMilli(), everything)
 	for _, c := range []struct {
 		name            string
@@ -47,7 +47,7 @@ func TestUnstreamedReadsCount(t *testing.T) {
 	}
 }
 
-// TestListsOfValuesCount: the names and values of labels that are listed.
+// Listed label names and values must count towards the memory limit.
 func TestListsOfValuesCount(t *testing.T) {
 	const one = 500 * (stringBytes + 3*3) // "0" to "499"
 	for _, c := range []struct {

@@ -32,9 +32,9 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// scriptedRecent is an ingester whose series a test decides one by one.
+// scriptedRecent is a fake ingester that calls next for each series that it returns.
 type scriptedRecent struct {
-	next    func(ctx context.Context, i int) (storage.Series, error) // nil, nil ends the set
+	next    func(ctx context.Context, i int) (storage.Series, error) // The set ends when next returns no series.
 	onClose func()
 }
 
@@ -78,7 +78,8 @@ func (s *scriptedSet) Next() bool {
 
 func (s *scriptedSet) Err() error { return s.err }
 
-// longSeries has enough random samples to leave every buffer on the way to the client.
+// longSeries returns a series that is large enough to overflow every buffer between the server and
+// the client.
 func longSeries(i int) storage.Series {
 	var list []chunks.Sample
 	for j := range 3000 {
@@ -87,7 +88,7 @@ func longSeries(i int) storage.Series {
 	return storage.NewListSeries(labels.FromStrings("__name__", "m", "i", fmt.Sprintf("%03d", i)), list)
 }
 
-// badSeries fails after its first samples.
+// badSeries returns a series whose iterator fails after 500 samples.
 func badSeries(i int) storage.Series {
 	good := longSeries(i)
 	return &storage.SeriesEntry{Lset: good.Labels(), SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
@@ -114,7 +115,7 @@ func (it *badIterator) Err() error {
 	return it.Iterator.Err()
 }
 
-// faults are ways in which a read fails at its fourth series.
+// readFaults returns series sources that fail in different ways at the fourth series.
 func faults() map[string]func(ctx context.Context, i int) (storage.Series, error) {
 	at := func(f func(ctx context.Context) (storage.Series, error)) func(context.Context, int) (storage.Series, error) {
 		return func(ctx context.Context, i int) (storage.Series, error) {
@@ -130,12 +131,12 @@ func faults() map[string]func(ctx context.Context, i int) (storage.Series, error
 		"a panic":             at(func(context.Context) (storage.Series, error) { panic("a block is odd") }),
 		"the timeout": at(func(ctx context.Context) (storage.Series, error) {
 			<-ctx.Done()
-			return longSeries(3), nil // a set that does not look at its context
+			return longSeries(3), nil // This set ignores the cancellation.
 		}),
 	}
 }
 
-// serveReads is a server of remote read over scripted series.
+// serveReads starts a remote read server over recent and returns its URL.
 func serveReads(t *testing.T, recent tiered.Recent, timeout time.Duration) *url.URL {
 	t.Helper()
 	cfg := testConfig(t)
@@ -146,14 +147,15 @@ func serveReads(t *testing.T, recent tiered.Recent, timeout time.Duration) *url.
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		defer func() {
 			if p := recover(); p != nil {
-				panic(http.ErrAbortHandler) // as our router, without its log
+				panic(http.ErrAbortHandler) // Abort like the production router, but without logging.
 			}
 		}()
-		// Hides what a wrapper in front of us hides: only the controller reaches the server's writer.
+		// Wrap the writer like production middleware, so that only http.ResponseController reaches
+		// the server's writer.
 		h.ServeHTTP(wrappedWriter{w}, r.WithContext(tenant.WithID(r.Context(), tenantID)))
 	}))
 	server.Config.ConnContext = func(ctx context.Context, c net.Conn) context.Context {
-		_ = c.(*net.TCPConn).SetWriteBuffer(16 << 10) // to be full soon
+		_ = c.(*net.TCPConn).SetWriteBuffer(16 << 10) // Make the buffer fill quickly.
 		return ctx
 	}
 	server.Start()
@@ -170,7 +172,7 @@ func (w wrappedWriter) WriteHeader(status int)      { w.w.WriteHeader(status) }
 func (w wrappedWriter) Write(p []byte) (int, error) { return w.w.Write(p) }
 func (w wrappedWriter) Unwrap() http.ResponseWriter { return w.w }
 
-// promRead reads with Prometheus' client.
+// promRead reads all series with the Prometheus remote read client and returns their number.
 func promRead(t *testing.T, u *url.URL, form prompb.ReadRequest_ResponseType) (series int, err error) {
 	t.Helper()
 	c, err := remote.NewReadClient("test", &remote.ClientConfig{
@@ -225,7 +227,8 @@ func TestRemoteReadIsWholeOrSeenToBreakOff(t *testing.T) {
 	}
 }
 
-// plainRead asks for a stream on a connection of its own, whose end alone ends an answer to HTTP/1.0.
+// plainRead requests a streamed response on a new connection with the given HTTP version. In
+// HTTP/1.0, only the end of the connection marks the end of the body.
 func plainRead(t *testing.T, u *url.URL, proto string) error {
 	t.Helper()
 	conn, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", u.Host)
@@ -248,7 +251,7 @@ func TestClientThatDoesNotReadIsLeft(t *testing.T) {
 	u := serveReads(t, &scriptedRecent{
 		onClose: func() { close(closed) },
 		next: func(_ context.Context, i int) (storage.Series, error) {
-			if i > 1<<20 { // far more than the buffers of a connection
+			if i > 1<<20 { // far more than the connection can buffer
 				return nil, nil
 			}
 			return longSeries(i % 1000), nil
@@ -260,7 +263,7 @@ func TestClientThatDoesNotReadIsLeft(t *testing.T) {
 	require.NoError(t, conn.(*net.TCPConn).SetReadBuffer(16<<10))
 	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(usualCut, now.UnixMilli(), everything))
 	fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", u.Path, len(body), body)
-	select { // nothing is read
+	select { // The client reads nothing.
 	case <-closed:
 	case <-time.After(20 * time.Second):
 		t.Fatal("a client that does not read holds recent data open")

@@ -31,7 +31,7 @@ const (
 	streamed = prompb.ReadRequest_STREAMED_XOR_CHUNKS
 )
 
-// stockRead is Prometheus' handler of remote read over the whole TSDB.
+// referenceReadHandler returns the Prometheus remote read handler over the TSDB with all samples.
 func stockRead(p *pair) http.Handler {
 	return remote.NewReadHandler(
 		nopLog, nil, p.whole, func() config.Config { return config.Config{} }, 50_000_000, 10, 1<<20)
@@ -44,7 +44,7 @@ func readRequest(t testing.TB, accept []prompb.ReadRequest_ResponseType, queries
 	return snappy.Encode(nil, raw)
 }
 
-// readQuery selects by "name=value" matchers, with "=" for equal and "=~" for a regular expression.
+// readQuery returns a remote read query for the given range and matchers.
 func readQuery(mint, maxt int64, matchers ...*labels.Matcher) *prompb.Query {
 	list, err := remote.ToLabelMatchers(matchers)
 	if err != nil {
@@ -61,7 +61,7 @@ func read(t testing.TB, h http.Handler, body []byte) *httptest.ResponseRecorder 
 	return w
 }
 
-// readSeries is one series of an answer, its samples as text.
+// readSeries is one series of a remote read response, with its samples formatted as text.
 type readSeries struct {
 	query   int
 	labels  string
@@ -70,7 +70,8 @@ type readSeries struct {
 
 func sampleText(t int64, v float64) string { return fmt.Sprintf("%d %x", t, math.Float64bits(v)) }
 
-// histogramText has all of a histogram but its hint on counter resets, which depends on where blocks end.
+// histogramText formats a histogram without its counter reset hint, which depends on block
+// boundaries.
 func histogramText(h prompb.Histogram) string {
 	return fmt.Sprintf("%d %T %s %v", h.Timestamp, h.Count, h.ToFloatHistogram(), h.CustomValues)
 }
@@ -98,10 +99,11 @@ func decodeSamples(t testing.TB, w *httptest.ResponseRecorder) (out []readSeries
 		}
 		slices.SortFunc(out[from:], func(a, b readSeries) int { return bytes.Compare([]byte(a.labels), []byte(b.labels)) })
 	}
-	return append(out, readSeries{query: len(resp.Results)}) // even empty ones count
+	return append(out, readSeries{query: len(resp.Results)}) // Record the number of results, including empty results.
 }
 
-// requireSame says what differs first; whole answers are too long to read.
+// requireSame compares two responses and reports only the first difference, because whole responses
+// are too long to read.
 func requireSame(t testing.TB, want, got []readSeries, name string) {
 	t.Helper()
 	require.Len(t, got, len(want), "series of %s", name)
@@ -123,8 +125,9 @@ func prompbLabels(list []prompb.Label) string {
 	return b.Labels().String()
 }
 
-// decodeFrames reads a streamed answer and checks what the protocol promises: series in order, each in frames that follow
-// one another, chunks in order without overlap, and their times those of their samples.
+// decodeFrames decodes a streamed response and checks the guarantees of the protocol. Series must
+// be sorted, and the frames of a series must be consecutive. Chunks must be sorted and must not
+// overlap, and their time ranges must match their samples.
 func decodeFrames(t testing.TB, body io.Reader) (out []readSeries, frames int, err error) {
 	t.Helper()
 	frame := remote.NewChunkedReader(body, 50_000_000, nil)
@@ -185,7 +188,7 @@ func decodeChunk(t testing.TB, c prompb.Chunk) (out []string, mint, maxt int64) 
 	return out, mint, maxt
 }
 
-// readQueries are what both servers must answer alike.
+// readQueries returns the queries for which both servers must send equal responses.
 func readQueries() map[string][]*prompb.Query {
 	name := func(v string) *labels.Matcher { return labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, v) }
 	re := func(v string) *labels.Matcher { return labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, v) }
@@ -346,7 +349,7 @@ func readRefusals(t *testing.T, p *pair) {
 	require.Equal(t, querytest.Do(t, p.reference, http.MethodGet, "read", nil).Header(), querytest.Do(t, p.ours, http.MethodGet, "read", nil).Header())
 }
 
-// withReads is a querier over the given points with other bounds on remote read.
+// withReads returns a querier over the given points. change can modify the remote read limits.
 func withReads(t testing.TB, points []querytest.Point, change func(*Config)) *stack {
 	t.Helper()
 	cfg := testConfig(t)
@@ -389,7 +392,7 @@ func TestRemoteReadThatGetsNoTurnMayBeSentAgain(t *testing.T) {
 	late, cancel := context.WithTimeout(tenant.WithID(t.Context(), tenantID), 0)
 	defer cancel()
 	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		// The only turn is taken by the read that asks this.
+		// The outer read holds the only slot.
 		r := httptest.NewRequestWithContext(late, http.MethodPost, "/prometheus/api/v1/read", bytes.NewReader(body))
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, r)

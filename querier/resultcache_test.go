@@ -15,7 +15,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// TestRequestsShareWhatIsCached, each with a range and a limit of its own, at the same time.
+// Concurrent requests with different ranges and limits share cached results. Each response must
+// equal the uncached response.
 func TestRequestsShareWhatIsCached(t *testing.T) {
 	db, start := querytest.OpenDB(t), now.Add(-5*time.Hour)
 	for i := range 200 {

@@ -23,8 +23,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// sweptStore is a fakeStore some of whose blocks are gone from the bucket, which is found out by the Select or, late, when
-// samples are read.
+// missingBlockStore is a fake store in which some blocks are missing from the bucket. Select
+// reports the error, or, if late is true, the chunk iterator does.
 type sweptStore struct {
 	*querytest.Store
 	gone map[ulid.ULID]bool
@@ -51,7 +51,7 @@ func (s sweptStore) ChunkQuerier(
 	return list, nil
 }
 
-// lateQuerier fails when samples are read.
+// lateQuerier returns series whose chunk iterators fail.
 type lateQuerier struct {
 	*querytest.ListQuerier
 	err error
@@ -74,7 +74,7 @@ func (s lateSet) At() storage.ChunkSeries {
 	}}
 }
 
-// failingIterator has an error instead of chunks.
+// failingIterator returns no chunks and an error.
 type failingIterator struct {
 	chunks.Iterator
 	err error
@@ -82,8 +82,9 @@ type failingIterator struct {
 
 func (i failingIterator) Err() error { return i.err }
 
-// swept is a node that knows a manifest whose block has left the bucket. The newest lists another with the same samples,
-// unless unchanged.
+// newMissingBlockQuerier returns a querier whose current manifest lists a block that is missing
+// from the bucket. The newest manifest replaces it with a block that has the same samples, unless
+// unchanged is true.
 func swept(t *testing.T, late, unchanged bool) (*stack, *querytest.Manifests, *querytest.Store) {
 	t.Helper()
 	pts := querytest.Points(usualCut-4*hour, usualCut-2*hour, hour/60)
@@ -103,7 +104,8 @@ func swept(t *testing.T, late, unchanged bool) (*stack, *querytest.Manifests, *q
 	return q, manifests, store
 }
 
-// sweptRequests reach below the cut by all routes; late are those that read samples.
+// blockRequests returns a request for each route that reads blocks. If late is true, it returns
+// only the requests that read samples.
 func sweptRequests(t *testing.T, late bool) map[string]func(h http.Handler) *httptest.ResponseRecorder {
 	t.Helper()
 	get := func(path string, kv ...string) func(h http.Handler) *httptest.ResponseRecorder {
@@ -185,7 +187,8 @@ func TestFederationPlansAgainToo(t *testing.T) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{Floor: now.UnixMilli()}, nil // an ingester with a new disk
 	}}
 	q := newQuerier(t, rec, store, manifests)
-	// The first request teaches the querier the floor. The second one starts with the old manifest.
+	// The first request makes the querier record the floor. The second request starts with the old
+	// manifest.
 	outdated := manifests.Latest
 	require.Equal(t, http.StatusOK, federated(t.Context(), q.Federate(), nil, "m").Code)
 	manifests.Latest = outdated
@@ -195,13 +198,14 @@ func TestFederationPlansAgainToo(t *testing.T) {
 	require.InDelta(t, 1, q.metric(t, "missing_blocks_total"), 0)
 }
 
-// TestStreamOfSeveralQueriesPlansTheNextOneAgain: nothing has been read of it, although frames of the first are sent.
+// A later query of a streamed request can be planned again after frames of the first query were
+// sent, because none of its own data has been read.
 func TestStreamOfSeveralQueriesPlansTheNextOneAgain(t *testing.T) {
 	old, recent := querytest.Points(usualCut-4*hour, usualCut-2*hour, hour/4), querytest.Points(usualCut-2*hour, now.UnixMilli(), hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), old)
 	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed},
 		readQuery(usualCut, now.UnixMilli(), everything), readQuery(0, now.UnixMilli(), everything))
-	for _, deleted := range []uint64{2, 3} { // up to the newest version, and beyond it
+	for _, deleted := range []uint64{2, 3} { // the newest manifest version, and a version that does not exist yet
 		manifests := &querytest.Manifests{
 			Latest: &manifest.Manifest{Version: 1},
 			Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},

@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// TestWhatATenantHasNot: answers about a Prometheus' own state are valid and empty; nothing of the process is in them.
+// Endpoints about the state of a Prometheus server must return valid, empty responses. They must
+// not expose details of the process.
 func TestWhatATenantHasNot(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.BuildInfo = build
@@ -35,8 +36,8 @@ func TestWhatATenantHasNot(t *testing.T) {
 		"status/runtimeinfo": `{"startTime":"2026-03-01T12:00:00Z","CWD":"","hostname":"","serverTime":"2026-03-01T12:00:00Z",
 			"reloadConfigSuccess":true,"lastConfigTime":"2026-03-01T12:00:00Z","corruptionCount":0,"goroutineCount":0,
 			"GOMAXPROCS":0,"GOMEMLIMIT":0,"GOGC":"","GODEBUG":"","storageRetention":"100y"}`,
-		// Grafana takes a server without "features" and "application" for a Prometheus of this version, with rules that can
-		// be read and not written.
+		// Without "features" and "application", Grafana treats the server as a Prometheus of this
+		// version with read-only rules.
 		"status/buildinfo": `{"version":"3.15.0","revision":"abc","branch":"","buildUser":"","buildDate":"","goVersion":"go1.26"}`,
 	} {
 		w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, path, nil)
@@ -47,7 +48,8 @@ func TestWhatATenantHasNot(t *testing.T) {
 	require.Equal(t, http.StatusNoContent, w.Code, "an event source does not ask again")
 }
 
-// TestRulesAreAnswered by whom the querier is told, in Prometheus' form, and Grafana sees that rules can be changed.
+// The handlers in Config.Rules must serve their endpoints in the Prometheus format, and the build
+// info must show Grafana that rules are editable.
 func TestRulesAreAnswered(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.BuildInfo = build
@@ -73,7 +75,7 @@ func TestRulesAreAnswered(t *testing.T) {
 	}
 }
 
-// TestFeatures: experimental functions are named as what they are, off unless the setting turns them on.
+// The features endpoint must report optional features as enabled only if they are configured.
 func TestFeatures(t *testing.T) {
 	for _, on := range []bool{false, true} {
 		cfg := testConfig(t)

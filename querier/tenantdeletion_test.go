@@ -12,8 +12,8 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-// TestDeletedTenantIsRefused: by the manifest, in both tiers, until nothing is left; then there is nothing, which is no
-// error.
+// While the manifest marks a tenant for deletion, queries of both tiers must fail. After the
+// deletion has finished, they must succeed.
 func TestDeletedTenantIsRefused(t *testing.T) {
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil

@@ -40,7 +40,8 @@ func TestLostRangesAreSaid(t *testing.T) {
 	}{
 		{"query", []string{"query=m", "time=" + querytest.Ago(14*time.Hour)}, true},
 		{"query", []string{"query=m", "time=" + querytest.Ago(16*time.Hour)}, false},
-		{"query", []string{"query=m", "time=" + querytest.Ago(13*time.Hour-time.Second)}, true}, // it looks back
+		// The lookback reaches the lost range.
+		{"query", []string{"query=m", "time=" + querytest.Ago(13*time.Hour-time.Second)}, true},
 		{"query", []string{"query=m", "time=" + querytest.Ago(12*time.Hour)}, false},
 		{"query_range", []string{"query=m", "start=" + querytest.Ago(20*time.Hour), "end=" + querytest.Ago(0), "step=600"}, true},
 		{"query_range", []string{"query=m", "start=" + querytest.Ago(12*time.Hour), "end=" + querytest.Ago(0), "step=600"}, false},
@@ -64,7 +65,7 @@ func TestLostRangesAreSaid(t *testing.T) {
 	require.Contains(t, log.String(), "block 01ABC was damaged", "remote read has no place for a warning but the log")
 }
 
-// TestDeletionsWithoutTheBucket: where nothing is known of deletions the answer says so.
+// If the list of deletions could never be read, the response must carry a warning.
 func TestDeletionsWithoutTheBucket(t *testing.T) {
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-hour, now.UnixMilli(), hour/60)}, ingesterapi.Coverage{}, nil
@@ -75,7 +76,7 @@ func TestDeletionsWithoutTheBucket(t *testing.T) {
 	require.Contains(t, w.Body.String(), `"warnings":["samples that were deleted may be shown`)
 }
 
-// TestLossOfRecentSamples: a loss is said at once, and by a query that needs no manifest as far as one is known.
+// A query that reads only from ingesters must still report the lost ranges in the known manifest.
 func TestLossOfRecentSamples(t *testing.T) {
 	m := &manifest.Manifest{Version: 1, Lost: []manifest.LostRange{{
 		MinTime: now.UnixMilli() - 3*hour, MaxTime: now.UnixMilli() - 2*hour, Reason: "the write log was damaged",
@@ -96,7 +97,8 @@ func TestLossOfRecentSamples(t *testing.T) {
 	require.Contains(t, w.Body.String(), warning)
 }
 
-// TestBlocksWithoutAManifest: what nobody has compared with a manifest yet is not left out in silence.
+// If a tenant has blocks but no manifest, queries must fail instead of silently omitting the
+// blocks.
 func TestBlocksWithoutAManifest(t *testing.T) {
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
