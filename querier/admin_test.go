@@ -165,7 +165,7 @@ func remoteReadOfDeletedSeries(t *testing.T, p *pair) {
 func TestDeletedElsewhere(t *testing.T) {
 	p := newPair(t).shipped()
 	t.Run("remote read", func(t *testing.T) { remoteReadOfDeletedSeries(t, p) })
-	t.Run("list, hasten and cancel", func(t *testing.T) { deletionsCome(t, p) })
+	t.Run("list, clean tombstones and cancel", func(t *testing.T) { deletionsCome(t, p) })
 }
 
 // testDeletionLifecycle checks that a deletion hides samples and exemplars, and that canceling it
@@ -234,7 +234,7 @@ func TestDeletionsAreBounded(t *testing.T) {
 	w := querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up"))
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code)
 	require.Contains(t, w.Body.String(), "tenant t1 has 2 deletions")
-	require.Contains(t, w.Body.String(), "the limit max_deletions is 2")
+	require.Contains(t, w.Body.String(), "the limit is 2 (max_deletions)")
 	limits.deletions = 3
 	require.Equal(t, http.StatusNoContent, querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up")).Code)
 
@@ -246,7 +246,7 @@ func TestDeletionsAreBounded(t *testing.T) {
 	for _, f := range []url.Values{many, querytest.Form("match[]=" + strings.Repeat("u", maxSelectorBytes+1))} {
 		w := querytest.Do(t, ours, http.MethodPost, "admin/tsdb/delete_series", f)
 		require.Equal(t, http.StatusBadRequest, w.Code)
-		require.Contains(t, w.Body.String(), "divide it")
+		require.Contains(t, w.Body.String(), "split the request")
 	}
 	require.Len(t, manifests.Latest.Deletions, 3)
 
@@ -266,7 +266,7 @@ func TestDeletionsAreBounded(t *testing.T) {
 func TestForeignBlocks(t *testing.T) {
 	p := newPair(t)
 	t.Run("retention is exact", func(t *testing.T) { retentionIsExact(t, p) })
-	t.Run("what is backfilled later is not touched", func(t *testing.T) { backfilledLater(t, p) })
+	t.Run("deletion spares later backfill", func(t *testing.T) { backfilledLater(t, p) })
 }
 
 // testRetentionIsExact checks in both tiers that a sample at the retention boundary is returned,
@@ -351,7 +351,7 @@ func TestNothingIsDeletedOfADeletedTenant(t *testing.T) {
 		require.Equal(t, []manifest.Deletion{pending}, m.Latest.Deletions, c.path)
 		m.Change(func(m *manifest.Manifest) { m.TenantDeletion = nil })
 		w = querytest.Do(t, h, c.method, "admin/tsdb/"+c.path, querytest.Form("match[]=up"))
-		require.Less(t, w.Code, 300, "%s of a tenant that is brought back: %s", c.path, w.Body)
+		require.Less(t, w.Code, 300, "%s for a restored tenant: %s", c.path, w.Body)
 		m.Change(func(m *manifest.Manifest) { m.Deletions = []manifest.Deletion{pending} })
 	}
 }

@@ -315,10 +315,10 @@ func requests() []request {
 
 func TestAPI(t *testing.T) {
 	p := newPair(t)
-	t.Run("answers as Prometheus", func(t *testing.T) { answersAsPrometheus(t, p) })
-	t.Run("experimental functions are a setting", func(t *testing.T) { experimentalFunctions(t, p) })
+	t.Run("responses match Prometheus", func(t *testing.T) { answersAsPrometheus(t, p) })
+	t.Run("experimental functions need a flag", func(t *testing.T) { experimentalFunctions(t, p) })
 	// This subtest corrupts p, so it must run last.
-	t.Run("status of our errors", func(t *testing.T) { statusOfOurErrors(t, p) })
+	t.Run("error status codes", func(t *testing.T) { statusOfOurErrors(t, p) })
 }
 
 func answersAsPrometheus(t *testing.T, p *pair) {
@@ -342,7 +342,7 @@ func answersAsPrometheus(t *testing.T, p *pair) {
 	require.Equal(t, http.StatusBadRequest, w.Code)
 	require.Contains(t, w.Body.String(), "/api/v1/metadata")
 	for _, code := range []int{200, 400, 422, 503} {
-		require.Positive(t, statuses[code], "no request was answered with %d: %v", code, statuses)
+		require.Positive(t, statuses[code], "no response had status %d: %v", code, statuses)
 	}
 }
 
@@ -367,7 +367,7 @@ func TestQueryThatGetsNoSlotMayBeSentAgain(t *testing.T) {
 		// The outer query holds the only concurrency slot.
 		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute), "timeout=0.001"))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
-		require.Contains(t, w.Body.String(), "waiting for other queries")
+		require.Contains(t, w.Body.String(), "timed out in the queue for queries")
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute)))
@@ -390,12 +390,12 @@ func statusOfOurErrors(t *testing.T, p *pair) {
 		errkind.Unavailable: 503, errkind.Unauthenticated: 401, errkind.Unprocessable: 422, errkind.Limited: 429,
 		errkind.Corrupt: 500, errkind.Forbidden: 403,
 	} {
-		p.recent.Err = errkind.New(kind, "ingester says %s", kind)
+		p.recent.Err = errkind.New(kind, "ingester error: %s", kind)
 		for _, r := range all {
 			w := querytest.Do(t, p.ours, http.MethodGet, r.path, r.form)
 			require.Equal(t, status, w.Code, "%s: %s", r.path, w.Body)
 			require.Contains(t, w.Body.String(), `"status":"error"`)
-			require.Contains(t, w.Body.String(), "ingester says "+kind.String())
+			require.Contains(t, w.Body.String(), "ingester error: "+kind.String())
 		}
 	}
 	p.recent.Err = context.DeadlineExceeded

@@ -48,7 +48,7 @@ func TestEveryCallerOfTheEngineIsBounded(t *testing.T) {
 	q := newQuerier(t, nil, querytest.BrokenStore{}, nil)
 	for query, says := range map[string]string{
 		strings.Repeat("-", engine.MaxOperators+1) + "x":                                      "operators, parentheses and square brackets; at most 2000 are accepted",
-		`x{a=~"(b.){1000}", c=~"(b.){1000}", ` + strings.Repeat(`d=~"(b.){1000}",`, 70) + `}`: "repetitions make the regular expressions longer",
+		`x{a=~"(b.){1000}", c=~"(b.){1000}", ` + strings.Repeat(`d=~"(b.){1000}",`, 70) + `}`: "repetitions expand the regular expressions",
 	} {
 		_, err := q.NewInstantQuery(t.Context(), q.Queryable(), nil, query, now)
 		require.ErrorContains(t, err, says)
@@ -75,7 +75,7 @@ func TestParametersThatCannotBeReadAreNamed(t *testing.T) {
 	const urlencoded = "application/x-www-form-urlencoded"
 	for _, tc := range []struct{ contentType, path, body, want string }{
 		{urlencoded, "query", "query=%zz", "no expression found"}, // same as Prometheus
-		{urlencoded, "series", "match[]=%zz", "read the parameters"},
+		{urlencoded, "series", "match[]=%zz", "parse request parameters"},
 		{urlencoded, "query", "query=" + strings.Repeat("a", maxFormBytes+1), "too large"},
 		{
 			"multipart/form-data; boundary=B", "query",
@@ -98,10 +98,10 @@ func TestQueriesTooCostlyByThemselvesAreRefused(t *testing.T) {
 	for query, says := range map[string]string{
 		"max_over_time(m[40d:1ms])":                                                      "m[40d:1ms] is evaluated at 3456000002 steps",
 		"sum_over_time(vector(1)[2y:1s])":                                                "vector(1)[2y:1s] is evaluated at 63072002 steps",
-		"sum_over_time(max_over_time(m[1d:1s])[1d:1s])":                                  "max_over_time(m[1d:1s]) goes through 7465132801 steps",
-		"label_replace(vector(1), `a`, ``, `b`, `" + strings.Repeat("(.?)", 8000) + "`)": "multiplied by its groups; the limit is 4194304",
-		doubled(40, "vector(1)"):                                                         "bytes of memory or more",
-		doubled(20, "m"):                                                                 "bytes of memory or more",
+		"sum_over_time(max_over_time(m[1d:1s])[1d:1s])":                                  "max_over_time(m[1d:1s]) visits 7465132801 subquery steps",
+		"label_replace(vector(1), `a`, ``, `b`, `" + strings.Repeat("(.?)", 8000) + "`)": "which exceeds the limit of 4194304; use (?:…) for groups",
+		doubled(40, "vector(1)"):                                                         "bytes of memory, which exceeds the limit",
+		doubled(20, "m"):                                                                 "bytes of memory, which exceeds the limit",
 		"topk by (a) (1e9, label_join(m, \"a\", \"\", \"n\"))":                           "",
 	} {
 		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query="+query, "time="+querytest.Ago(10*time.Hour+30*time.Minute)))

@@ -22,7 +22,7 @@ func breaking(t *testing.T, times int) (*stack, *querytest.Recent) {
 	rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		q := &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)}
 		if len(rec.Views) <= times {
-			q.Err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", tiered.ErrRetry)
+			q.Err = errkind.New(errkind.Unavailable, "ingester-1 stopped responding: %w", tiered.ErrRetry)
 		}
 		return q, ingesterapi.Coverage{}, nil
 	}
@@ -39,7 +39,7 @@ func TestAnswerThatBreaksOffIsAskedForAgain(t *testing.T) {
 	rec.Answer = func(v ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		list, held, err := answer(v, mint, maxt)
 		if len(rec.Views) <= times {
-			list.Err = errkind.New(errkind.Unavailable, "ingester-1 does not answer any more: %w", tiered.ErrRetry)
+			list.Err = errkind.New(errkind.Unavailable, "ingester-1 stopped responding: %w", tiered.ErrRetry)
 		}
 		return list, held, err
 	}
@@ -62,6 +62,6 @@ func TestAnswerThatBreaksOffIsAskedForAgain(t *testing.T) {
 		}
 		w := again(1000)
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, "%s: %s", name, w.Body)
-		require.Contains(t, w.Body.String(), "ingester-1 does not answer any more", name)
+		require.Contains(t, w.Body.String(), "ingester-1 stopped responding", name)
 	}
 }

@@ -27,7 +27,7 @@ func TestCardinality(t *testing.T) {
 		require.Equal(t, `[] 100000 [job="x"]`, extras.asked)
 	}
 	heavy := q.Activity().Heavy(tenantID)
-	require.Len(t, heavy, 1, "a count takes the turn of a query, and shows among them")
+	require.Len(t, heavy, 1, "a cardinality request must be tracked as a query")
 	require.Equal(t, `{job="x"}`, heavy[0].Query)
 	require.Equal(t, int64(2), heavy[0].Times)
 

@@ -131,36 +131,27 @@ func (c *Config) RuleParser() parser.Parser { return engine.BoundedParser(c.newP
 // also has use its defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.Timeout, "querier.timeout", 2*time.Minute,
-		"Time after which a query is ended, waiting included.")
+		"Maximum duration of a query, including the time in the queue.")
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
-		"Samples that one query may hold in memory at a time; a query over it gets 422.")
+		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
 	f.Float64Var(&c.MemoryShare, "querier.memory-share", 0.3,
-		"Part of the memory limit (see chunkstore.memory.limit_bytes) for series and samples that queries hold. Half of it is "+
-			"divided among querier.max_concurrent small queries. One that needs more waits for one of a few large permits, an "+
-			"eighth as many, among which the other half is divided; over that it gets 422. Where rules are evaluated they have a "+
-			"quarter as much beside. 0 leaves it to querier.max_samples alone.")
+		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for the series and samples of running queries. Half is divided among the querier.max_concurrent regular slots. The other half is divided among the large slots, of which there are one eighth as many. A query that outgrows a regular slot waits for a large slot. A query that outgrows a large slot fails with HTTP 422. Rule queries get an additional 25% of this memory. 0 disables the limit, so that only querier.max_samples applies.")
 	duration.Var(f, &c.LookbackDelta, "querier.lookback-delta", 5*time.Minute,
-		"How old a sample may be to stand for its series at an instant.")
+		"Maximum age of the sample that an instant vector selector returns for a series.")
 	f.IntVar(&c.MaxConcurrent, "querier.max-concurrent", 20,
-		"Queries that run at the same time: PromQL, federation, lists of series and labels. Three of four at most are over "+
-			"samples in the bucket, and from eight on seven of eight at most are of one tenant. Others wait for their turn "+
-			"within their timeout; tenants take turns. Rules have a quarter as many for themselves, four at least.")
+		"Maximum number of concurrent queries, including federation and series and label listings. At most 75% may read object storage. If the limit is 8 or more, one tenant may use at most 87.5%. Further queries wait until their timeout, in a queue that is fair between tenants. Rule queries have separate slots: 25% of this limit, and at least 4.")
 	f.BoolVar(&c.EnablePromQLExperimentalFunctions, "querier.enable-promql-experimental-functions", false,
-		"Allow PromQL functions that Prometheus calls experimental; they may change or go.")
+		"Enable the experimental PromQL functions of Prometheus. They may change or be removed.")
 	f.BoolVar(&c.EnablePromQLExtendedRangeSelectors, "querier.enable-promql-extended-range-selectors", false,
-		"Allow the modifiers anchored and smoothed, as Prometheus' feature promql-extended-range-selectors.")
+		"Enable the range selector modifiers anchored and smoothed, like the Prometheus feature flag promql-extended-range-selectors.")
 	f.BoolVar(&c.EnablePromQLFillModifiers, "querier.enable-promql-fill-modifiers", false,
-		"Allow fill, fill_left and fill_right beside binary operators, as Prometheus' feature promql-binop-fill-modifiers.")
+		"Enable the binary operator modifiers fill, fill_left and fill_right, like the Prometheus feature flag promql-binop-fill-modifiers.")
 	f.BoolVar(&c.EnablePromQLDelayedNameRemoval, "querier.enable-promql-delayed-name-removal", false,
-		"Remove names of metrics at the end of a query and not at each operation, as Prometheus' feature "+
-			"promql-delayed-name-removal. Functions over several metrics no longer fail for equal series.")
+		"Remove metric names at the end of a query instead of at each operation, like the Prometheus feature flag promql-delayed-name-removal. Functions over several metrics then no longer fail because of duplicate label sets.")
 	f.BoolVar(&c.Leaves, "querier.leaves", true,
-		"Evaluate the lower parts of expressions, such as sum by (job) (rate(x[5m])), over arrays and on all cores. The answers are "+
-			"the same; false leaves every query to Prometheus' engine alone.")
+		"Evaluate common subexpressions, such as sum by (job) (rate(x[5m])), with an optimized evaluator that uses all CPU cores. The results are identical. If false, the Prometheus engine evaluates every query alone.")
 	f.Float64Var(&c.ResultCacheShare, "querier.result-cache-share", 0.05,
-		"Part of the memory limit (see chunkstore.memory.limit_bytes) for results of range queries. One that is asked for again is "+
-			"evaluated only where samples have changed, late and deleted ones included. A request with Cache-Control: no-store does "+
-			"without; 0 is no cache.")
+		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. A repeated query evaluates only the steps whose samples have changed, including late and deleted samples. The request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")
 	c.RemoteReadSampleLimit, c.RemoteReadConcurrentLimit, c.RemoteReadMaxBytesInFrame = 50_000_000, 10, 40<<20
 }
 
@@ -168,17 +159,17 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 func (c *Config) Validate() error {
 	switch {
 	case c.Timeout <= 0:
-		return fmt.Errorf("querier.timeout is %s: set a positive duration such as 2m", duration.Text(c.Timeout))
+		return fmt.Errorf("querier.timeout is %s, must be positive (for example 2m)", duration.Text(c.Timeout))
 	case c.MaxSamples <= 0:
-		return fmt.Errorf("querier.max_samples is %d: set a positive number such as 50000000", c.MaxSamples)
+		return fmt.Errorf("querier.max_samples is %d, must be positive (for example 50000000)", c.MaxSamples)
 	case !(c.MemoryShare >= 0 && c.MemoryShare <= 0.6):
-		return fmt.Errorf("querier.memory_share is %g: set a part of 1 up to 0.6, such as 0.3, or 0", c.MemoryShare)
+		return fmt.Errorf("querier.memory_share is %g, must be between 0 and 0.6 (for example 0.3)", c.MemoryShare)
 	case !(c.ResultCacheShare >= 0 && c.ResultCacheShare <= 0.3):
-		return fmt.Errorf("querier.result_cache_share is %g: set a part of 1 up to 0.3, such as 0.05, or 0", c.ResultCacheShare)
+		return fmt.Errorf("querier.result_cache_share is %g, must be between 0 and 0.3 (for example 0.05)", c.ResultCacheShare)
 	case c.LookbackDelta <= 0:
-		return fmt.Errorf("querier.lookback_delta is %s: set a positive duration such as 5m", duration.Text(c.LookbackDelta))
+		return fmt.Errorf("querier.lookback_delta is %s, must be positive (for example 5m)", duration.Text(c.LookbackDelta))
 	case c.MaxConcurrent <= 0:
-		return fmt.Errorf("querier.max_concurrent is %d: set a positive number such as 20", c.MaxConcurrent)
+		return fmt.Errorf("querier.max_concurrent is %d, must be positive (for example 20)", c.MaxConcurrent)
 	default:
 		return nil
 	}

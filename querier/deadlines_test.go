@@ -34,7 +34,7 @@ type hangingQuerier struct{ entered chan struct{} }
 func (q hangingQuerier) hang(ctx context.Context) error {
 	q.entered <- struct{}{}
 	<-ctx.Done()
-	return fmt.Errorf("ask the store in Hamburg: %w", ctx.Err())
+	return fmt.Errorf("read from the store in Hamburg: %w", ctx.Err())
 }
 
 func (q hangingQuerier) Select(
@@ -87,7 +87,7 @@ func TestStoreThatHangsSaysWhatItWaitedFor(t *testing.T) {
 		} {
 			w := querytest.Do(t, h, http.MethodGet, r.path, r.form)
 			require.Equal(t, http.StatusServiceUnavailable, w.Code, "%s: %s", r.path, w.Body)
-			require.Contains(t, w.Body.String(), "ask the store in Hamburg", r.path)
+			require.Contains(t, w.Body.String(), "read from the store in Hamburg", r.path)
 		}
 	})
 }
@@ -117,8 +117,8 @@ func TestStoreThatHangsLeavesSlotsForRecentSamples(t *testing.T) {
 			w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute)))
 			require.Equal(t, http.StatusOK, w.Code, w.Body)
 		}
-		require.Less(t, time.Since(begin), timeout, "nothing waited for the store")
-		require.Empty(t, store.entered, "the fourth slot is not for the store")
+		require.Less(t, time.Since(begin), timeout, "recent queries must not wait for the store")
+		require.Empty(t, store.entered, "the fourth slot is reserved for recent queries")
 		done.Wait()
 		require.Less(t, time.Since(begin), 2*timeout)
 	})

@@ -38,7 +38,7 @@ func TestEstimate(t *testing.T) {
 	require.Zero(t, none.Samples)
 	recent, err := estimate("query=requests_total", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60")
 	require.NoError(t, err)
-	require.Zero(t, recent, "only ingesters are asked")
+	require.Zero(t, recent, "a recent range reads no blocks")
 
 	for _, wrong := range [][]string{{"query=sum(", start, end}, {"query=up", end}, {"query=up", "start=" + querytest.Ago(0), end}} {
 		_, err := estimate(wrong...)

@@ -209,7 +209,7 @@ func TestMetadataAnswersAsPrometheus(t *testing.T) {
 			}
 		}
 		w := querytest.Do(t, ours, http.MethodPost, "metadata", querytest.Form("metric=a"))
-		require.Equal(t, http.StatusMethodNotAllowed, w.Code, "as Prometheus")
+		require.Equal(t, http.StatusMethodNotAllowed, w.Code, "Prometheus also rejects POST")
 	}
 }
 

@@ -90,10 +90,10 @@ func TestFederation(t *testing.T) {
 		status int
 		body   string
 	}{
-		"nothing asked":  {nil, 200, ""},
-		"nothing found":  {[]string{"nothing"}, 200, ""},
-		"no selector":    {[]string{"up", "up{"}, 400, "1:4: parse error: unexpected end of input inside braces\n"},
-		"empty selector": {[]string{"{}"}, 200, ""},
+		"no match parameter": {nil, 200, ""},
+		"nothing found":      {[]string{"nothing"}, 200, ""},
+		"invalid selector":   {[]string{"up", "up{"}, 400, "1:4: parse error: unexpected end of input inside braces\n"},
+		"empty selector":     {[]string{"{}"}, 200, ""},
 		"newest of each": {[]string{"up"}, 200, `# TYPE up untyped
 up{instance="a",job="x y\"z"} NaN 1772366400000
 up{instance="b"} 2 1772366340000
@@ -103,13 +103,13 @@ back{instance=""} 4 1772366400000
 # TYPE edge untyped
 edge{instance=""} 3 1772366100000
 `},
-		"selectors that meet": {[]string{"up", `{instance="b"}`, "edge"}, 200, `# TYPE edge untyped
+		"overlapping selectors": {[]string{"up", `{instance="b"}`, "edge"}, 200, `# TYPE edge untyped
 edge{instance=""} 3 1772366100000
 # TYPE up untyped
 up{instance="a",job="x y\"z"} NaN 1772366400000
 up{instance="b"} 2 1772366340000
 `},
-		"kinds as text": {[]string{"both", "custom"}, 200, `# TYPE both untyped
+		"sample types as text": {[]string{"both", "custom"}, 200, `# TYPE both untyped
 both{k="float",instance=""} 7 1772366340000
 # TYPE custom histogram
 custom_bucket{instance="",le="0"} 2 1772366340000
@@ -145,10 +145,10 @@ custom_count{instance=""} 9 1772366340000
 	require.Contains(t, string(plain), `edge{instance=""} 3`)
 
 	for kind, status := range map[errkind.Kind]int{errkind.Unavailable: 503, errkind.Corrupt: 500} {
-		recent.Err = errkind.New(kind, "ingester says %s", kind)
+		recent.Err = errkind.New(kind, "ingester error: %s", kind)
 		w := federated(t.Context(), h, nil, "up")
 		require.Equal(t, status, w.Code)
-		require.Contains(t, w.Body.String(), "ingester says "+kind.String()+"\n")
+		require.Contains(t, w.Body.String(), "ingester error: "+kind.String()+"\n")
 	}
 	recent.Err = nil
 

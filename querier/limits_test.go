@@ -44,8 +44,8 @@ func TestSeriesLimitCountsAllSelectors(t *testing.T) {
 	}
 	_, h := limited(t, tenant.Values{MaxFetchedSeriesPerQuery: 2})
 	w := querytest.Do(t, h, http.MethodGet, "query", oneSelector)
-	require.JSONEq(t, `{"status":"error","errorType":"execution","error":"expanding series: tenant t1: the query selects 3 series or more; `+
-		`the limit max_fetched_series_per_query is 2"}`, w.Body.String())
+	require.JSONEq(t, `{"status":"error","errorType":"execution","error":"expanding series: tenant t1: the query selects at least 3 series, `+
+		`which exceeds the limit of 2 (max_fetched_series_per_query)"}`, w.Body.String())
 }
 
 func TestLengthLimit(t *testing.T) {
@@ -73,9 +73,9 @@ func TestLengthLimit(t *testing.T) {
 	}
 	w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=rate(m[90m])", "time="+querytest.Ago(0)))
 	require.JSONEq(t, `{"status":"error","errorType":"execution","error":"expanding series: tenant t1: a selector of the `+
-		`query reaches over 1h30m, from 2026-03-01T10:30:00Z to 2026-03-01T12:00:00Z; the limit max_query_length is 1h"}`,
+		`query spans 1h30m (2026-03-01T10:30:00Z to 2026-03-01T12:00:00Z), which exceeds the limit of 1h (max_query_length)"}`,
 		w.Body.String())
 	w = read(t, h, readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything)))
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
-	require.Contains(t, w.Body.String(), "max_query_length is 1h")
+	require.Contains(t, w.Body.String(), "limit of 1h (max_query_length)")
 }

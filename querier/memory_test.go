@@ -45,17 +45,16 @@ func TestQueryTooLargeForASmallSlotTakesALargeOne(t *testing.T) {
 		enlarged int
 		says     string
 	}{
-		{"no bound", 50, 0, 200, 0, ""},
-		{"fits a small one", 10, 8 * 40_000, 200, 0, ""},
-		{"too many samples for a small one", 50, 8 * 50 * 61 * sampleBytes / 2, 200, 1, ""},
+		{"no limit", 50, 0, 200, 0, ""},
+		{"fits a small slot", 10, 8 * 40_000, 200, 0, ""},
+		{"too many samples for a small slot", 50, 8 * 50 * 61 * sampleBytes / 2, 200, 1, ""},
 		{
 			"too many samples", 50, 2 * 50 * 50 * sampleBytes, 422, 1,
-			"query processing would load too many samples into memory in query execution: more than 2500, which is what a " +
-				"query may have here, by querier.memory_share; querier.max_samples is 50000000",
+			"query processing would load too many samples into memory in query execution: the limit is 2500 samples (querier.memory_share), although querier.max_samples is 50000000",
 		},
 		{
 			"too many series", 50, 2 * 50 * seriesBytes, 422, 1,
-			"bytes of memory or more; a query may have 10000 here, by querier.memory_share",
+			"bytes of memory, which exceeds the limit of 10000 (querier.memory_share)",
 		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -127,7 +126,7 @@ func TestHistogramsCountAsTheyAreWritten(t *testing.T) {
 		w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=m", "time="+querytest.Ago(0)))
 		require.Equal(t, status, w.Code, w.Body)
 		if status != http.StatusOK {
-			require.Contains(t, w.Body.String(), "the query needs 120000 bytes of memory or more; a query may have 108000 here")
+			require.Contains(t, w.Body.String(), "the query needs at least 120000 bytes of memory, which exceeds the limit of 108000 (")
 		}
 		w = querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=histogram_count(m)", "time="+querytest.Ago(0)))
 		require.Equal(t, http.StatusOK, w.Code, w.Body)

@@ -62,7 +62,7 @@ func TestQueueOfATenantIsBounded(t *testing.T) {
 		for range 2 {
 			wg.Go(func() {
 				if _, err := acquire(ctx, tenantID); err == nil {
-					t.Error("a slot too many")
+					t.Error("acquired a slot although all slots are taken")
 				}
 			})
 		}
@@ -80,8 +80,8 @@ func TestQueueOfATenantIsBounded(t *testing.T) {
 		w := querytest.Do(t, h, http.MethodGet, r.path, r.form)
 		require.Equal(t, http.StatusTooManyRequests, w.Code, r.path)
 		require.Equal(t, "5", w.Header().Get("Retry-After"))
-		require.JSONEq(t, `{"status":"error","errorType":"execution","error":"tenant t1 has 2 queries waiting for their turn; `+
-			`the limit max_queued_queries is 2"}`, w.Body.String())
+		require.JSONEq(t, `{"status":"error","errorType":"execution","error":"tenant t1 has 2 queries in the queue, `+
+			`and the limit is 2 (max_queued_queries)"}`, w.Body.String())
 	}
 	w := federated(t.Context(), q.Federate(), nil, "up")
 	require.Equal(t, http.StatusTooManyRequests, w.Code)
@@ -89,6 +89,6 @@ func TestQueueOfATenantIsBounded(t *testing.T) {
 	w = read(t, h, readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything)))
 	require.Equal(t, http.StatusTooManyRequests, w.Code)
 	require.Equal(t, "5", w.Header().Get("Retry-After"))
-	require.Contains(t, w.Body.String(), "tenant t1 has 2 remote reads waiting for their turn; the limit max_queued_queries is 2")
-	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "format_query", querytest.Form("query=up")).Code, "takes no slot")
+	require.Contains(t, w.Body.String(), "tenant t1 has 2 remote reads in the queue, and the limit is 2 (max_queued_queries)")
+	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "format_query", querytest.Form("query=up")).Code, "format_query needs no slot")
 }

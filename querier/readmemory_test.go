@@ -22,11 +22,11 @@ func TestUnstreamedReadsCount(t *testing.T) {
 		bytes           int64
 		status, enlarge int
 	}{
-		{"no bound", 1, 0, 200, 0},
-		{"a small place", 1, 8 * one * 11 / 10, 200, 0},
-		{"a large place", 1, 2 * one * 11 / 10, 200, 1},
-		{"too much", 1, 2 * one * 9 / 10, 422, 1},
-		{"too much together", 2, 2 * one * 11 / 10, 422, 1},
+		{"no limit", 1, 0, 200, 0},
+		{"small slot", 1, 8 * one * 11 / 10, 200, 0},
+		{"large slot", 1, 2 * one * 11 / 10, 200, 1},
+		{"too large", 1, 2 * one * 9 / 10, 422, 1},
+		{"too large in total", 2, 2 * one * 11 / 10, 422, 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			q, h := withMemory(t, 50, c.bytes)
@@ -38,7 +38,7 @@ func TestUnstreamedReadsCount(t *testing.T) {
 			require.Equal(t, c.status, w.Code, w.Body)
 			require.InDelta(t, c.enlarge, q.metric(t, "memory_retries_total"), 0)
 			if c.status != http.StatusOK {
-				require.Contains(t, w.Body.String(), "bytes of memory or more; a query may have")
+				require.Contains(t, w.Body.String(), "bytes of memory, which exceeds the limit of")
 				require.InDelta(t, 1, q.metric(t, "too_large_queries_total"), 0)
 			}
 			require.Equal(t, http.StatusOK, read(t, h, readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, query)).Code)
@@ -59,7 +59,7 @@ func TestListsOfValuesCount(t *testing.T) {
 		require.Equal(t, c.status, w.Code, w.Body)
 		require.InDelta(t, c.enlarge, q.metric(t, "memory_retries_total"), 0)
 		if c.status != http.StatusOK {
-			require.Contains(t, w.Body.String(), "bytes of memory or more; a query may have 25650 here, by querier.memory_share")
+			require.Contains(t, w.Body.String(), "bytes of memory, which exceeds the limit of 25650 (querier.memory_share)")
 		}
 		require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "labels", querytest.Form("start="+querytest.Ago(11*time.Hour))).Code)
 		requireNoneRunning(t, q)

@@ -64,7 +64,7 @@ func (q *scriptedQuerier) Select(
 
 type scriptedSet struct {
 	querytest.ListSet
-	ctx context.Context //nolint:containedctx // a Select's
+	ctx context.Context //nolint:containedctx // The context belongs to one Select.
 	r   *scriptedRecent
 	i   int
 	err error
@@ -110,7 +110,7 @@ func (it *badIterator) Next() chunkenc.ValueType {
 
 func (it *badIterator) Err() error {
 	if it.left < 0 {
-		return errkind.New(errkind.Corrupt, "chunk is damaged")
+		return errkind.New(errkind.Corrupt, "chunk is corrupt")
 	}
 	return it.Iterator.Err()
 }
@@ -128,7 +128,7 @@ func faults() map[string]func(ctx context.Context, i int) (storage.Series, error
 	return map[string]func(context.Context, int) (storage.Series, error){
 		"a set that fails":    at(func(context.Context) (storage.Series, error) { return nil, querytest.ErrBroken }),
 		"a series that fails": at(func(context.Context) (storage.Series, error) { return badSeries(3), nil }),
-		"a panic":             at(func(context.Context) (storage.Series, error) { panic("a block is odd") }),
+		"a panic":             at(func(context.Context) (storage.Series, error) { panic("unexpected block state") }),
 		"the timeout": at(func(ctx context.Context) (storage.Series, error) {
 			<-ctx.Done()
 			return longSeries(3), nil // This set ignores the cancellation.
@@ -219,7 +219,7 @@ func TestRemoteReadIsWholeOrSeenToBreakOff(t *testing.T) {
 		}
 		u := serveReads(t, &scriptedRecent{next: next}, timeout)
 		n, err := promRead(t, u, streamed)
-		require.Error(t, err, "%s: a client took %d series for the whole", name, n)
+		require.Error(t, err, "%s: the client accepted a truncated response with %d series", name, n)
 		_, err = promRead(t, u, samples)
 		require.Error(t, err, name)
 		require.ErrorIs(t, plainRead(t, u, "HTTP/1.1"), io.ErrUnexpectedEOF, name)
@@ -266,14 +266,14 @@ func TestClientThatDoesNotReadIsLeft(t *testing.T) {
 	select { // The client reads nothing.
 	case <-closed:
 	case <-time.After(20 * time.Second):
-		t.Fatal("a client that does not read holds recent data open")
+		t.Fatal("a stalled client keeps the ingester querier open")
 	}
 }
 
 func TestErrorBeforeTheFirstFrameHasItsStatus(t *testing.T) {
 	for name, err := range map[int]error{
-		http.StatusServiceUnavailable:  errkind.New(errkind.Unavailable, "bucket is away"),
-		http.StatusInternalServerError: errors.New("odd"),
+		http.StatusServiceUnavailable:  errkind.New(errkind.Unavailable, "bucket is unreachable"),
+		http.StatusInternalServerError: errors.New("unexpected error"),
 	} {
 		recent := &scriptedRecent{next: func(context.Context, int) (storage.Series, error) { return nil, err }}
 		u := serveReads(t, recent, time.Minute)

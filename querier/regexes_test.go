@@ -27,9 +27,9 @@ func TestCostlyRegularExpressionsAreRefused(t *testing.T) {
 		"m{a=~`" + hosts + "`}":                         "",
 		"m{a=~`" + long + "`}":                          "instructions; at most 100000 are accepted",
 		"m{a!~`" + long + "`}":                          "instructions; at most 100000 are accepted",
-		"{a=~`" + strings.Repeat(hosts, 8) + "`,b=`x`}": "bytes or more; at most 2097152 are accepted",
+		"{a=~`" + strings.Repeat(hosts, 8) + "`,b=`x`}": "bytes; at most 2097152 are accepted",
 		"m{a=~`" + long[:400] + "`,b=~`" + long + "`}":  "at most 100000 are accepted",
-		"m{a=~`" + strings.Repeat(".", 300_000) + "`}":  "operators or more; at most 250000 are accepted",
+		"m{a=~`" + strings.Repeat(".", 300_000) + "`}":  "operators; at most 250000 are accepted",
 		"m{a=~`(`}": "error parsing regexp",
 		"{a=~`" + strings.Repeat("(a{900}|", 70) + "b`}": "error parsing regexp",
 	} {

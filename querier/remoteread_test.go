@@ -235,10 +235,10 @@ func readQueries() map[string][]*prompb.Query {
 
 func TestRemoteRead(t *testing.T) {
 	p := newPair(t)
-	t.Run("answers as Prometheus", func(t *testing.T) { readsAsPrometheus(t, p) })
-	t.Run("hints narrow and never widen", func(t *testing.T) { hintsNarrow(t, p) })
-	t.Run("the form is negotiated", func(t *testing.T) { formIsNegotiated(t, p) })
-	t.Run("refusals have a status", func(t *testing.T) { readRefusals(t, p) })
+	t.Run("responses match Prometheus", func(t *testing.T) { readsAsPrometheus(t, p) })
+	t.Run("hints only narrow the range", func(t *testing.T) { hintsNarrow(t, p) })
+	t.Run("response type is negotiated", func(t *testing.T) { formIsNegotiated(t, p) })
+	t.Run("error status codes", func(t *testing.T) { readRefusals(t, p) })
 }
 
 func readsAsPrometheus(t *testing.T, p *pair) {
@@ -310,7 +310,7 @@ func readRefusals(t *testing.T, p *pair) {
 	for name, body := range map[string][]byte{
 		"empty":          nil,
 		"no snappy":      []byte("hello"),
-		"cut":            ok[:len(ok)-3],
+		"truncated":      ok[:len(ok)-3],
 		"no protobuf":    snappy.Encode(nil, []byte("hello")),
 		"matcher's type": readRequest(t, nil, unknown),
 		"regex":          readRequest(t, nil, badRegex),
@@ -326,16 +326,16 @@ func readRefusals(t *testing.T, p *pair) {
 	huge := readRequest(t, nil, readQuery(0, 1, labels.MustNewMatcher(labels.MatchEqual, "a", string(make([]byte, 1<<20)))))
 	w := read(t, p.ours, huge)
 	require.Equal(t, http.StatusBadRequest, w.Code)
-	require.Contains(t, w.Body.String(), "more than 1048576 bytes")
+	require.Contains(t, w.Body.String(), "exceeds the limit of 1048576 bytes")
 
 	for kind, status := range map[errkind.Kind]int{
 		errkind.Unavailable: 503, errkind.Unauthenticated: 401, errkind.Limited: 429, errkind.Corrupt: 500,
 	} {
-		p.recent.Err = errkind.New(kind, "ingester says %s", kind)
+		p.recent.Err = errkind.New(kind, "ingester error: %s", kind)
 		for _, form := range []prompb.ReadRequest_ResponseType{samples, streamed} {
 			w := read(t, p.ours, readRequest(t, []prompb.ReadRequest_ResponseType{form}, readQuery(0, now.UnixMilli(), up)))
 			require.Equal(t, status, w.Code, "%s", w.Body)
-			require.Contains(t, w.Body.String(), "ingester says "+kind.String())
+			require.Contains(t, w.Body.String(), "ingester error: "+kind.String())
 			require.Empty(t, w.Header().Get("Content-Encoding"))
 		}
 	}
@@ -377,7 +377,7 @@ func TestSampleLimitOfRemoteReadCountsOverAllQueries(t *testing.T) {
 		require.Equal(t, http.StatusBadRequest, w.Code, "%+v", c)
 		require.Contains(t, w.Body.String(), fmt.Sprintf("exceeded sample limit (%d)", c.limit))
 		w = read(t, h, readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, q, q, q))
-		require.Equal(t, http.StatusOK, w.Code, "the limit is not for streams")
+		require.Equal(t, http.StatusOK, w.Code, "the limit does not apply to streamed responses")
 	}
 }
 
@@ -397,14 +397,14 @@ func TestRemoteReadThatGetsNoTurnMayBeSentAgain(t *testing.T) {
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, r)
 		require.Equal(t, http.StatusServiceUnavailable, w.Code)
-		require.Contains(t, w.Body.String(), "waiting for other remote reads to end")
+		require.Contains(t, w.Body.String(), "timed out in the queue for remote reads")
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	require.Equal(t, http.StatusOK, read(t, h, body).Code)
 	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
-	require.Equal(t, http.StatusOK, read(t, h, body).Code, "the turn was not given back")
+	require.Equal(t, http.StatusOK, read(t, h, body).Code, "the slot was not released")
 }
 
 func TestSeriesAreDividedOnlyOverTheFrameSize(t *testing.T) {

@@ -45,7 +45,7 @@ func TestWhatATenantHasNot(t *testing.T) {
 		require.JSONEq(t, `{"status":"success","data":`+want+`}`, w.Body.String(), path)
 	}
 	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "notifications/live", nil)
-	require.Equal(t, http.StatusNoContent, w.Code, "an event source does not ask again")
+	require.Equal(t, http.StatusNoContent, w.Code, "status 204 stops an EventSource from reconnecting")
 }
 
 // The handlers in Config.Rules must serve their endpoints in the Prometheus format, and the build
@@ -58,15 +58,15 @@ func TestRulesAreAnswered(t *testing.T) {
 			if r.Form.Get("type") != "" {
 				return v1.Response{}, errkind.New(errkind.Invalid, "no such type")
 			}
-			return v1.Response{Status: "success", Data: id, Warnings: []string{"a ruler is away"}}, nil
+			return v1.Response{Status: "success", Data: id, Warnings: []string{"a ruler is unreachable"}}, nil
 		},
 	}
 	q, err := newStack(cfg, nil, &tsdbExtras{t: t}, nil, nil, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	for path, want := range map[string]string{
-		"rules":           `{"status":"success","data":"t1","warnings":["a ruler is away"]}`,
+		"rules":           `{"status":"success","data":"t1","warnings":["a ruler is unreachable"]}`,
 		"rules?type=x":    `{"status":"error","errorType":"bad_data","error":"no such type"}`,
-		"rules?match[]=%": `{"status":"error","errorType":"bad_data","error":"read the parameters: invalid URL escape \"%\""}`,
+		"rules?match[]=%": `{"status":"error","errorType":"bad_data","error":"parse request parameters: invalid URL escape \"%\""}`,
 		"alerts":          `{"status":"success","data":{"alerts":[]}}`,
 		"status/buildinfo": `{"status":"success","data":{"version":"3.15.0","revision":"abc","branch":"","buildUser":"","buildDate":"",
 			"goVersion":"go1.26","features":{"ruler_config_api":"true"}}}`,

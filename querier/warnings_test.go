@@ -20,7 +20,7 @@ func TestLostRangesAreSaid(t *testing.T) {
 	pts := querytest.Points(usualCut-9*hour, usualCut, hour/60)
 	b := querytest.BlockOf(querytest.BlockID(1), pts)
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}, Lost: []manifest.LostRange{{
-		MinTime: usualCut - 4*hour, MaxTime: usualCut - 2*hour, Reason: "block 01ABC was damaged",
+		MinTime: usualCut - 4*hour, MaxTime: usualCut - 2*hour, Reason: "block 01ABC was corrupt",
 	}}}
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
@@ -31,7 +31,7 @@ func TestLostRangesAreSaid(t *testing.T) {
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	const warning = `"samples from 2026-02-28T21:00:00Z to 2026-02-28T23:00:00Z may be missing: they were lost: ` +
-		`block 01ABC was damaged"`
+		`block 01ABC was corrupt"`
 	said := 0
 	for _, c := range []struct {
 		path  string
@@ -62,7 +62,7 @@ func TestLostRangesAreSaid(t *testing.T) {
 		require.InDelta(t, said, q.metric(t, "lost_range_warnings_total"), 0)
 	}
 	require.Equal(t, http.StatusOK, read(t, h, readRequest(t, nil, readQuery(0, now.UnixMilli(), everything))).Code)
-	require.Contains(t, log.String(), "block 01ABC was damaged", "remote read has no place for a warning but the log")
+	require.Contains(t, log.String(), "block 01ABC was corrupt", "remote read must log the warning")
 }
 
 // If the list of deletions could never be read, the response must carry a warning.
@@ -73,13 +73,13 @@ func TestDeletionsWithoutTheBucket(t *testing.T) {
 	away := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")}
 	w := querytest.Do(t, newQuerier(t, rec, querytest.BrokenStore{}, away).Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=count(m)"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
-	require.Contains(t, w.Body.String(), `"warnings":["samples that were deleted may be shown`)
+	require.Contains(t, w.Body.String(), `"warnings":["deleted samples may be shown`)
 }
 
 // A query that reads only from ingesters must still report the lost ranges in the known manifest.
 func TestLossOfRecentSamples(t *testing.T) {
 	m := &manifest.Manifest{Version: 1, Lost: []manifest.LostRange{{
-		MinTime: now.UnixMilli() - 3*hour, MaxTime: now.UnixMilli() - 2*hour, Reason: "the write log was damaged",
+		MinTime: now.UnixMilli() - 3*hour, MaxTime: now.UnixMilli() - 2*hour, Reason: "the WAL was corrupt",
 	}}}
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
@@ -87,10 +87,10 @@ func TestLossOfRecentSamples(t *testing.T) {
 	manifests := &querytest.Manifests{Latest: m}
 	q := newQuerier(t, rec, &querytest.Store{TB: t}, manifests)
 	h := q.Handler("/prometheus")
-	const warning = "they were lost: the write log was damaged"
+	const warning = "they were lost: the WAL was corrupt"
 	w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=m", "time="+querytest.Ago(150*time.Minute)))
 	require.Contains(t, w.Body.String(), warning)
-	require.Zero(t, manifests.Calls, "nobody is asked")
+	require.Zero(t, manifests.Calls, "the manifest must not be refreshed")
 	w = querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=m", "time="+querytest.Ago(time.Hour)))
 	require.NotContains(t, w.Body.String(), "warnings")
 	w = querytest.Do(t, h, http.MethodGet, "query_range", querytest.Form("query=m", "start="+querytest.Ago(20*time.Hour), "end="+querytest.Ago(0), "step=600"))
@@ -110,9 +110,9 @@ func TestBlocksWithoutAManifest(t *testing.T) {
 
 	w := querytest.Do(t, h, http.MethodGet, "query", old)
 	require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
-	require.Contains(t, w.Body.String(), "block "+querytest.BlockID(7).String()+" lies in the bucket")
+	require.Contains(t, w.Body.String(), "block "+querytest.BlockID(7).String()+" is in the bucket")
 	require.Contains(t, w.Body.String(), "manifest.reconcile_interval")
-	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", recent).Code, "it needs no manifest")
+	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", recent).Code, "a recent query needs no manifest")
 
 	manifests.UnlistedBlock = ulid.ULID{}
 	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", old).Code)

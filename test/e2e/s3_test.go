@@ -245,7 +245,7 @@ func TestS3UnavailableAtStartup(t *testing.T) {
 	push(first + 1)
 	var warnings atomic.Int64
 	c.Warned = func(text string) {
-		require.Contains(t, text, "the bucket, which knows of deletions")
+		require.Contains(t, text, "could not read the list of deletions from the bucket")
 		warnings.Add(1)
 	}
 	requirePoints(c, 2, first, first+1)
@@ -295,7 +295,7 @@ func TestS3ServerHangs(t *testing.T) {
 	defer c.CloseIdle()
 	data := noise{series: 2, samples: 2, begin: createTenant(t, c)}
 	data.push(t, c)
-	c.Warned = func(text string) { require.Contains(t, text, "the bucket, which knows of deletions") }
+	c.Warned = func(text string) { require.Contains(t, text, "could not read the list of deletions from the bucket") }
 	data.verify(t, c)
 	requireReady(t, c)
 	requireHealth(t, c, http.StatusServiceUnavailable, `"name": "bucket",`)

@@ -89,7 +89,7 @@ func TestStalledObjectStorage(t *testing.T) {
 
 	require.NoError(t, n.start(), "the node must start without the bucket")
 	c.Warned = func(text string) {
-		if !strings.Contains(text, "samples that were deleted may be shown") {
+		if !strings.Contains(text, "deleted samples may be shown") {
 			t.Error(text)
 		}
 	}

@@ -57,5 +57,5 @@ func TestQueriesWarnOfUnknownDeletions(t *testing.T) {
 		"-bucket.s3.access-key-id=a", "-bucket.s3.secret-access-key=b"))
 	require.Equal(t, "1", n.query("", "kept", now))
 	res = n.do(http.MethodGet, "/prometheus/api/v1/query?query=deleted", nil)
-	require.Contains(t, res.body, "samples that were deleted may be shown: the bucket, which knows of deletions, could not be asked")
+	require.Contains(t, res.body, "deleted samples may be shown: could not read the list of deletions from the bucket")
 }

@@ -20,8 +20,7 @@ func TestBucketOutageAndFullDisk(t *testing.T) {
 	s := newScenario(t, nil, append(append(members, frontends(2)...), backend())...)
 	a, b, c := s.Node("ingester-a-0"), s.Node("ingester-b-0"), s.Node("ingester-c-0")
 	load := defaultLoad
-	load.Warning = "series that were deleted a moment ago may be shown: the bucket, which has the newest list of " +
-		"deletions, could not be asked"
+	load.Warning = "recently deleted series may be shown: could not read the newest list of deletions from the bucket"
 	s.startLoad(load)
 	s.lenientPhase("warm-up", nil, 40, 20)
 	s.strictPhase("baseline", nil, 40, 20)
