@@ -19,11 +19,11 @@ import (
 
 // TestStopCancelsRunningAndQueuedQueries stops a query that waits for blocks and a query that waits
 // for a concurrency slot. Both clients must get an error that reports the stop.
-func TestStop(t *testing.T) {
+func TestStopCancelsRunningAndQueuedQueries(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.MaxConcurrent = 1
 	store := newHangingStore()
-	block := manifest.Block{ULID: querytest.BlockID(1), MinTime: 0, MaxTime: usualCut}
+	block := manifest.Block{ULID: querytest.BlockID(1), MinTime: 0, MaxTime: defaultCut}
 	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}}}
 	q, err := newStack(cfg, querytest.EmptyRecent{TB: t}, nil, store, listing, noLimits, clock, nopLog)
 	require.NoError(t, err)
@@ -39,15 +39,15 @@ func TestStop(t *testing.T) {
 	}
 	for _, r := range requests {
 		ended := make(chan *httptest.ResponseRecorder, 2)
-		ask := func() { ended <- querytest.Do(t, h, http.MethodGet, r.path, r.form) }
-		go ask()
+		send := func() { ended <- querytest.Do(t, h, http.MethodGet, r.path, r.form) }
+		go send()
 		<-store.entered
 		running := q.Activity().Running(tenantID, "")
 		require.Len(t, running, 1)
 		require.Equal(t, now.Add(-24*time.Hour).UnixMilli(), running[0].Start)
 		require.Eventually(t, func() bool { return q.Activity().Running("", running[0].ID)[0].Doing == "blocks" }, time.Minute, time.Millisecond)
 
-		go ask()
+		go send()
 		var waiting []activity.Running
 		require.Eventually(t, func() bool {
 			waiting = q.Activity().Running(tenantID, "")
@@ -81,7 +81,7 @@ func TestStop(t *testing.T) {
 
 // With stats=storage, the response must contain only the storage cost. Other values must return
 // only the statistics of Prometheus.
-func TestStatisticsOfStorage(t *testing.T) {
+func TestStorageStatistics(t *testing.T) {
 	db := querytest.OpenDB(t)
 	fill(t, db, 0)
 	q := newQuerier(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
@@ -112,13 +112,13 @@ func TestStatisticsOfStorage(t *testing.T) {
 
 // TestActivityRecordsCostAndOrigin checks the recorded cost and dashboard of queries over recent
 // samples, with and without leaves.
-func TestActivityOfQueries(t *testing.T) {
+func TestActivityRecordsCostAndOrigin(t *testing.T) {
 	db := querytest.OpenDB(t)
 	fill(t, db, 0)
 	q := newQuerier(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	for _, query := range []string{`sum(rate(requests_total[5m]))`, `requests_total + 0`} {
-		r := httptest.NewRequestWithContext(as(t, tenantID), http.MethodGet, "/prometheus/api/v1/query_range?"+
+		r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet, "/prometheus/api/v1/query_range?"+
 			querytest.Form("query="+query, "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60").Encode(), nil)
 		r.Header.Set("X-Dashboard-Uid", "ab12")
 		w := httptest.NewRecorder()
@@ -137,7 +137,7 @@ func TestActivityOfQueries(t *testing.T) {
 
 // An ingester lists label values in insertion order, but a limited search must return the first
 // values in sort order.
-func TestSearchFindsTheFirst(t *testing.T) {
+func TestSearchLimitReturnsFirstValues(t *testing.T) {
 	db := querytest.OpenDB(t)
 	app := db.AppenderV2(t.Context())
 	for _, name := range []string{"c", "d", "b", "a"} {

@@ -111,25 +111,25 @@ func upload(t testing.TB, db *tsdb.DB, bkt bucket.Bucket, maxt int64) *manifest.
 // serverPair holds two API handlers over the same samples. reference is the Prometheus API over one
 // TSDB. duramen is a querier over an ingester with the last 13 hours and a bucket with all but the
 // last 9 hours.
-type pair struct {
-	reference, ours http.Handler
-	querier         *stack
-	whole           *tsdb.DB
-	recent          *querytest.TSDBRecent
-	extras          *tsdbExtras
-	manifests       *querytest.Manifests
-	bkt             *bucket.InMemory
-	limits          *adminLimits
-	doubt           error // result of the clock check
+type serverPair struct {
+	reference, duramen http.Handler
+	querier            *stack
+	whole              *tsdb.DB
+	recent             *querytest.TSDBRecent
+	extras             *tsdbExtras
+	manifests          *querytest.Manifests
+	bkt                *bucket.InMemory
+	limits             *adminLimits
+	clockErr           error // result of the clock check
 }
 
-func newPair(t testing.TB) *pair {
+func newServerPair(t testing.TB) *serverPair {
 	t.Helper()
 	full, part := querytest.OpenDB(t), querytest.OpenDB(t)
 	floor := now.UnixMilli() - 13*hour
 	fill(t, full, math.MinInt64)
 	fill(t, part, floor)
-	p := &pair{whole: full, recent: &querytest.TSDBRecent{DB: part, Floor: floor}, bkt: bucket.NewInMemory()}
+	p := &serverPair{whole: full, recent: &querytest.TSDBRecent{DB: part, Floor: floor}, bkt: bucket.NewInMemory()}
 	p.manifests = &querytest.Manifests{Latest: upload(t, full, p.bkt, now.UnixMilli()-9*hour)}
 	memory := budget.Config{LimitBytes: 1 << 30, DirectoriesShare: 0.05, PagesShare: 0.1, ChunksShare: 0.25, QueryShare: 0.25}
 	store, err := bucketstore.Open(
@@ -138,12 +138,12 @@ func newPair(t testing.TB) *pair {
 	t.Cleanup(func() { require.NoError(t, store.Close()) })
 	cfg := testConfig(t)
 	cfg.BuildInfo, cfg.MaxSamples = build, 100_000
-	cfg.ClockCheck = func(time.Time) error { return p.doubt }
+	cfg.ClockCheck = func(time.Time) error { return p.clockErr }
 	p.extras = &tsdbExtras{t: t, db: full}
 	p.limits = &adminLimits{Limits: noLimits}
 	q, err := newStack(cfg, p.recent, p.extras, store.Reader, p.manifests, p.limits, clock, nopLog)
 	require.NoError(t, err)
-	p.querier, p.ours = q, q.Handler("/prometheus")
+	p.querier, p.duramen = q, q.Handler("/prometheus")
 
 	p.reference = referenceHandler(full, nil, nil)
 	return p
@@ -167,7 +167,7 @@ func referenceHandlerWith(
 	api := v1.NewAPI(
 		engine, db, nil, nil, db, nil, func(context.Context) v1.TargetRetriever { return targets }, nil,
 		func() config.Config { return config.Config{} }, nil, v1.GlobalURLOptions{},
-		func(f http.HandlerFunc) http.HandlerFunc { return f }, adminOf{nil, db}, "", admin, true, 0, nopLog, nil,
+		func(f http.HandlerFunc) http.HandlerFunc { return f }, tsdbAdmin{nil, db}, "", admin, true, 0, nopLog, nil,
 		0, 1, 0, false, regexp.MustCompile("^(?s:.*)$"), nil,
 		&v1.PrometheusVersion{Version: build.Version, Revision: build.Revision, GoVersion: build.GoVersion},
 		nil, nil, gatherer, nil, nil, false, nil, false, false, false, false, 5*time.Minute, false, false, nil, nil,
@@ -180,7 +180,7 @@ func referenceHandlerWith(
 
 // normalize removes the nondeterministic parts of a response: timings, the order of annotations
 // and, if unordered is true, the order of series.
-func normal(t testing.TB, body []byte, unordered bool) string {
+func normalize(t testing.TB, body []byte, unordered bool) string {
 	t.Helper()
 	var v map[string]any
 	if json.Unmarshal(body, &v) != nil {
@@ -213,7 +213,7 @@ type request struct {
 }
 
 // comparisonRequests returns the requests for which both servers must send equal responses.
-func requests() []request {
+func comparisonRequests() []request {
 	var out []request
 	instant := func(query string, more ...string) {
 		for _, ago := range []time.Duration{5 * time.Minute, 11 * time.Hour, 20 * time.Hour} {
@@ -276,7 +276,7 @@ func requests() []request {
 			add("label/"+name+"/values", append([]string{"match[]=up", "match[]=only_old"}, window...)...)
 		}
 	}
-	for _, what := range [][]string{
+	for _, params := range [][]string{
 		nil,
 		{"search[]=total"},
 		{"search[]=RTOT", "case_sensitive=false", "include_score=true", "sort_by=score", "limit=2"},
@@ -286,10 +286,10 @@ func requests() []request {
 		{"fuzz_threshold=x"},
 		{"match[]=up{"},
 	} {
-		what = append(what, "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(0))
-		add("search/metric_names", what...)
-		add("search/label_names", what...)
-		add("search/label_values", append([]string{"label=instance"}, what...)...)
+		params = append(params, "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(0))
+		add("search/metric_names", params...)
+		add("search/label_names", params...)
+		add("search/label_values", append([]string{"label=instance"}, params...)...)
 	}
 	add("search/label_values")
 	add("series", "match[]={}")
@@ -314,31 +314,31 @@ func requests() []request {
 }
 
 func TestAPI(t *testing.T) {
-	p := newPair(t)
-	t.Run("responses match Prometheus", func(t *testing.T) { answersAsPrometheus(t, p) })
-	t.Run("experimental functions need a flag", func(t *testing.T) { experimentalFunctions(t, p) })
+	p := newServerPair(t)
+	t.Run("responses match Prometheus", func(t *testing.T) { testResponsesMatchPrometheus(t, p) })
+	t.Run("experimental functions need a flag", func(t *testing.T) { testExperimentalFunctions(t, p) })
 	// This subtest corrupts p, so it must run last.
-	t.Run("error status codes", func(t *testing.T) { statusOfOurErrors(t, p) })
+	t.Run("error status codes", func(t *testing.T) { testErrorStatusCodes(t, p) })
 }
 
-func answersAsPrometheus(t *testing.T, p *pair) {
+func testResponsesMatchPrometheus(t *testing.T, p *serverPair) {
 	statuses := map[int]int{}
-	for _, r := range requests() {
+	for _, r := range comparisonRequests() {
 		methods := []string{http.MethodGet}
 		if !strings.HasPrefix(r.path, "label/") && r.path != "status/buildinfo" {
 			methods = append(methods, http.MethodPost)
 		}
 		for _, method := range methods {
-			want, got := querytest.Do(t, p.reference, method, r.path, r.form), querytest.Do(t, p.ours, method, r.path, r.form)
+			want, got := querytest.Do(t, p.reference, method, r.path, r.form), querytest.Do(t, p.duramen, method, r.path, r.form)
 			name := fmt.Sprintf("%s %s %v", method, r.path, r.form)
 			require.Equal(t, want.Code, got.Code, "%s: %s", name, got.Body)
 			require.Equal(t, want.Header(), got.Header(), name)
 			unordered := strings.HasPrefix(r.form.Get("query"), "count_values") // The engine iterates over a map.
-			require.Equal(t, normal(t, want.Body.Bytes(), unordered), normal(t, got.Body.Bytes(), unordered), name)
+			require.Equal(t, normalize(t, want.Body.Bytes(), unordered), normalize(t, got.Body.Bytes(), unordered), name)
 			statuses[got.Code]++
 		}
 	}
-	w := querytest.Do(t, p.ours, http.MethodGet, "search/metric_names", querytest.Form("include_metadata=true"))
+	w := querytest.Do(t, p.duramen, http.MethodGet, "search/metric_names", querytest.Form("include_metadata=true"))
 	require.Equal(t, http.StatusBadRequest, w.Code)
 	require.Contains(t, w.Body.String(), "/api/v1/metadata")
 	for _, code := range []int{200, 400, 422, 503} {
@@ -346,17 +346,17 @@ func answersAsPrometheus(t *testing.T, p *pair) {
 	}
 }
 
-func experimentalFunctions(t *testing.T, p *pair) {
+func testExperimentalFunctions(t *testing.T, p *serverPair) {
 	cfg := testConfig(t)
 	cfg.EnablePromQLExperimentalFunctions = true
 	q, err := newStack(cfg, p.recent, p.extras, querytest.BrokenStore{}, p.manifests, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	f := querytest.Form(`query=sort_by_label(up, "instance")`, "time="+querytest.Ago(time.Minute))
 	require.Equal(t, http.StatusOK, querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", f).Code)
-	require.Equal(t, http.StatusBadRequest, querytest.Do(t, p.ours, http.MethodGet, "query", f).Code)
+	require.Equal(t, http.StatusBadRequest, querytest.Do(t, p.duramen, http.MethodGet, "query", f).Code)
 }
 
-func TestQueryThatGetsNoSlotMayBeSentAgain(t *testing.T) {
+func TestQueueTimeoutIsRetryable(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.MaxConcurrent, cfg.Timeout = 1, time.Minute
 	recent := &querytest.Recent{TB: t}
@@ -375,7 +375,7 @@ func TestQueryThatGetsNoSlotMayBeSentAgain(t *testing.T) {
 	require.Len(t, recent.Views, 1)
 }
 
-func statusOfOurErrors(t *testing.T, p *pair) {
+func testErrorStatusCodes(t *testing.T, p *serverPair) {
 	all := []request{
 		{"query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute))},
 		{"query_range", querytest.Form("query=rate(up[5m])", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60")},
@@ -392,14 +392,14 @@ func statusOfOurErrors(t *testing.T, p *pair) {
 	} {
 		p.recent.Err = errkind.New(kind, "ingester error: %s", kind)
 		for _, r := range all {
-			w := querytest.Do(t, p.ours, http.MethodGet, r.path, r.form)
+			w := querytest.Do(t, p.duramen, http.MethodGet, r.path, r.form)
 			require.Equal(t, status, w.Code, "%s: %s", r.path, w.Body)
 			require.Contains(t, w.Body.String(), `"status":"error"`)
 			require.Contains(t, w.Body.String(), "ingester error: "+kind.String())
 		}
 	}
 	p.recent.Err = context.DeadlineExceeded
-	require.Equal(t, http.StatusServiceUnavailable, querytest.Do(t, p.ours, http.MethodGet, "labels", nil).Code)
+	require.Equal(t, http.StatusServiceUnavailable, querytest.Do(t, p.duramen, http.MethodGet, "labels", nil).Code)
 	p.recent.Err = nil
 
 	// If a block in the newest manifest is missing, the query must fail with status 500 and name
@@ -407,7 +407,7 @@ func statusOfOurErrors(t *testing.T, p *pair) {
 	id := p.manifests.Latest.Blocks[0].ULID.String()
 	require.NoError(t, p.bkt.Delete(t.Context(), tenantID+"/"+id+"/chunks/000001"))
 	day := querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(0), "step=600")
-	w := querytest.Do(t, p.ours, http.MethodGet, "query_range", day)
+	w := querytest.Do(t, p.duramen, http.MethodGet, "query_range", day)
 	require.Equal(t, http.StatusInternalServerError, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `"errorType":"internal"`)
 	require.Contains(t, w.Body.String(), "the newest manifest lists a block that is not in the bucket")
@@ -417,15 +417,15 @@ func statusOfOurErrors(t *testing.T, p *pair) {
 	// If the bucket is unavailable, queries of recent samples succeed, and older ranges get status
 	// 503.
 	p.manifests.Err = errkind.New(errkind.Unavailable, "filesystem bucket /b: input/output error")
-	w = querytest.Do(t, p.ours, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour)))
+	w = querytest.Do(t, p.duramen, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour)))
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.Contains(t, w.Body.String(), "filesystem bucket /b")
-	require.Equal(t, http.StatusOK, querytest.Do(t, p.ours, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Hour))).Code)
+	require.Equal(t, http.StatusOK, querytest.Do(t, p.duramen, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Hour))).Code)
 
 	// A request without a tenant is unauthorized.
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/prometheus/api/v1/labels", nil)
 	rec := httptest.NewRecorder()
-	p.ours.ServeHTTP(rec, r)
+	p.duramen.ServeHTTP(rec, r)
 	require.Equal(t, http.StatusUnauthorized, rec.Code)
 }
 

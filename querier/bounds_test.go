@@ -16,7 +16,7 @@ import (
 
 // Without the limit, each of these expressions takes between seconds and hours, and no timeout
 // interrupts it.
-func TestDeepExpressionsAreRefusedAtOnce(t *testing.T) {
+func TestDeepExpressionsAreRejectedQuickly(t *testing.T) {
 	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	const n = 400_000
@@ -29,7 +29,7 @@ func TestDeepExpressionsAreRefusedAtOnce(t *testing.T) {
 	}
 	for _, path := range []string{"query", "query_range", "format_query", "parse_query", "query_exemplars"} {
 		for _, query := range deep {
-			r := httptest.NewRequestWithContext(as(t, tenantID), http.MethodPost, "/prometheus/api/v1/"+path,
+			r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodPost, "/prometheus/api/v1/"+path,
 				strings.NewReader(querytest.Form("query="+query, "start=0", "end=1", "step=1").Encode()))
 			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 			w := httptest.NewRecorder()
@@ -44,28 +44,28 @@ func TestDeepExpressionsAreRefusedAtOnce(t *testing.T) {
 }
 
 // The limits must also apply to callers that do not use HTTP, such as rules.
-func TestEveryCallerOfTheEngineIsBounded(t *testing.T) {
+func TestEngineAppliesLimitsWithoutHTTP(t *testing.T) {
 	q := newQuerier(t, nil, querytest.BrokenStore{}, nil)
-	for query, says := range map[string]string{
+	for query, wantErr := range map[string]string{
 		strings.Repeat("-", engine.MaxOperators+1) + "x":                                      "operators, parentheses and square brackets; at most 2000 are accepted",
 		`x{a=~"(b.){1000}", c=~"(b.){1000}", ` + strings.Repeat(`d=~"(b.){1000}",`, 70) + `}`: "repetitions expand the regular expressions",
 	} {
 		_, err := q.NewInstantQuery(t.Context(), q.Queryable(), nil, query, now)
-		require.ErrorContains(t, err, says)
+		require.ErrorContains(t, err, wantErr)
 		_, err = q.NewRangeQuery(t.Context(), q.Queryable(), nil, query, now, now, time.Minute)
-		require.ErrorContains(t, err, says)
+		require.ErrorContains(t, err, wantErr)
 	}
-	query, err := q.NewInstantQuery(as(t, tenantID), q.Queryable(), nil, "max_over_time(vector(1)[40d:1ms])", now)
+	query, err := q.NewInstantQuery(tenantContext(t, tenantID), q.Queryable(), nil, "max_over_time(vector(1)[40d:1ms])", now)
 	require.NoError(t, err)
 	defer query.Close()
-	require.ErrorContains(t, query.Exec(as(t, tenantID)).Err, "is evaluated at 3456000002 steps")
+	require.ErrorContains(t, query.Exec(tenantContext(t, tenantID)).Err, "is evaluated at 3456000002 steps")
 }
 
-func TestParametersThatCannotBeReadAreNamed(t *testing.T) {
+func TestMalformedParametersAreReported(t *testing.T) {
 	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
-	ask := func(contentType, path, body string) *httptest.ResponseRecorder {
-		r := httptest.NewRequestWithContext(as(t, tenantID), http.MethodPost, "/prometheus/api/v1/"+path,
+	post := func(contentType, path, body string) *httptest.ResponseRecorder {
+		r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodPost, "/prometheus/api/v1/"+path,
 			strings.NewReader(body))
 		r.Header.Set("Content-Type", contentType)
 		w := httptest.NewRecorder()
@@ -83,41 +83,41 @@ func TestParametersThatCannotBeReadAreNamed(t *testing.T) {
 		},
 		{urlencoded, "query_range", "query=1&start=0&end=0&step=0.0001", "step"},
 	} {
-		w := ask(tc.contentType, tc.path, tc.body)
+		w := post(tc.contentType, tc.path, tc.body)
 		require.Equal(t, http.StatusBadRequest, w.Code, "%.40s: %.300s", tc.body, w.Body)
 		require.Contains(t, w.Body.String(), tc.want)
 	}
-	w := ask("multipart/form-data; boundary=B", "query",
+	w := post("multipart/form-data; boundary=B", "query",
 		"--B\r\nContent-Disposition: form-data; name=\"query\"\r\n\r\n1+1\r\n--B--\r\n")
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 }
 
 // These queries must be rejected based on their expression, before or while series are selected.
-func TestQueriesTooCostlyByThemselvesAreRefused(t *testing.T) {
+func TestExpensiveExpressionsAreRejected(t *testing.T) {
 	q, h := withMemory(t, 50, 64<<20)
-	for query, says := range map[string]string{
+	for query, wantErr := range map[string]string{
 		"max_over_time(m[40d:1ms])":                                                      "m[40d:1ms] is evaluated at 3456000002 steps",
 		"sum_over_time(vector(1)[2y:1s])":                                                "vector(1)[2y:1s] is evaluated at 63072002 steps",
 		"sum_over_time(max_over_time(m[1d:1s])[1d:1s])":                                  "max_over_time(m[1d:1s]) visits 7465132801 subquery steps",
 		"label_replace(vector(1), `a`, ``, `b`, `" + strings.Repeat("(.?)", 8000) + "`)": "which exceeds the limit of 4194304; use (?:…) for groups",
-		doubled(40, "vector(1)"):                                                         "bytes of memory, which exceeds the limit",
-		doubled(20, "m"):                                                                 "bytes of memory, which exceeds the limit",
+		doubleLabel(40, "vector(1)"):                                                     "bytes of memory, which exceeds the limit",
+		doubleLabel(20, "m"):                                                             "bytes of memory, which exceeds the limit",
 		"topk by (a) (1e9, label_join(m, \"a\", \"\", \"n\"))":                           "",
 	} {
 		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query="+query, "time="+querytest.Ago(10*time.Hour+30*time.Minute)))
-		if says == "" {
+		if wantErr == "" {
 			require.Equal(t, http.StatusOK, w.Code, w.Body)
 			continue
 		}
 		require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
-		require.Contains(t, w.Body.String(), says)
+		require.Contains(t, w.Body.String(), wantErr)
 		require.Contains(t, w.Body.String(), `"errorType":"execution"`)
 	}
 	requireNoneRunning(t, q)
 }
 
 // doubleLabel returns an expression that adds a label to expr and doubles its length n times.
-func doubled(n int, of string) string {
-	of = `label_replace(` + of + `, "a", "some text", "", "")`
-	return strings.Repeat("label_join(", n) + of + strings.Repeat(`, "a", "", "a", "a")`, n)
+func doubleLabel(n int, expr string) string {
+	expr = `label_replace(` + expr + `, "a", "some text", "", "")`
+	return strings.Repeat("label_join(", n) + expr + strings.Repeat(`, "a", "", "a", "a")`, n)
 }

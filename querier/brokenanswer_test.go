@@ -16,7 +16,7 @@ import (
 
 // newInterruptedQuerier returns a querier whose first reads from the ingester fail with
 // tiered.ErrRetry. times is the number of failures.
-func breaking(t *testing.T, times int) (*stack, *querytest.Recent) {
+func newInterruptedQuerier(t *testing.T, times int) (*stack, *querytest.Recent) {
 	t.Helper()
 	rec := &querytest.Recent{TB: t}
 	rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
@@ -30,21 +30,21 @@ func breaking(t *testing.T, times int) (*stack, *querytest.Recent) {
 	return newQuerier(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m}), rec
 }
 
-func TestAnswerThatBreaksOffIsAskedForAgain(t *testing.T) {
-	whole, _ := breaking(t, 0)
+func TestInterruptedIngesterReadIsRetried(t *testing.T) {
+	whole, _ := newInterruptedQuerier(t, 0)
 	want := whole.Handler("/prometheus")
 	times := 0
-	q, rec := breaking(t, 0)
-	answer := rec.Answer
+	q, rec := newInterruptedQuerier(t, 0)
+	original := rec.Answer
 	rec.Answer = func(v ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		list, held, err := answer(v, mint, maxt)
+		list, held, err := original(v, mint, maxt)
 		if len(rec.Views) <= times {
 			list.Err = errkind.New(errkind.Unavailable, "ingester-1 stopped responding: %w", tiered.ErrRetry)
 		}
 		return list, held, err
 	}
 	h := q.Handler("/prometheus") // Reuse the handler, because building one is slow.
-	for name, request := range sweptRequests(t, false) {
+	for name, request := range blockRequests(t, false) {
 		again := func(n int) *httptest.ResponseRecorder {
 			times, rec.Views, rec.Opened = n, nil, nil
 			return request(h)

@@ -24,7 +24,7 @@ func TestCardinality(t *testing.T) {
 		require.Equal(t, http.StatusOK, w.Code, w.Body)
 		require.JSONEq(t, `{"label_values_count_total":5,"label_names_count":3,"cardinality":[
 			{"label_name":"b","label_values_count":2,"approximate":true},{"label_name":"c","label_values_count":2}]}`, w.Body.String())
-		require.Equal(t, `[] 100000 [job="x"]`, extras.asked)
+		require.Equal(t, `[] 100000 [job="x"]`, extras.lastArgs)
 	}
 	heavy := q.Activity().Heavy(tenantID)
 	require.Len(t, heavy, 1, "a cardinality request must be tracked as a query")

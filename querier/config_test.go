@@ -17,7 +17,7 @@ func TestConfig(t *testing.T) {
 		RemoteReadSampleLimit: 50_000_000, RemoteReadConcurrentLimit: 10, RemoteReadMaxBytesInFrame: 40 << 20,
 		MemoryShare: 0.3, Leaves: true, ResultCacheShare: 0.05,
 	}, cfg)
-	for field, spoil := range map[string]func(*Config){
+	for field, invalidate := range map[string]func(*Config){
 		"querier.timeout":            func(c *Config) { c.Timeout = 0 },
 		"querier.max_samples":        func(c *Config) { c.MaxSamples = -1 },
 		"querier.lookback_delta":     func(c *Config) { c.LookbackDelta = 0 },
@@ -26,7 +26,7 @@ func TestConfig(t *testing.T) {
 		"querier.result_cache_share": func(c *Config) { c.ResultCacheShare = -0.1 },
 	} {
 		bad := cfg
-		spoil(&bad)
+		invalidate(&bad)
 		_, err := New(bad, nil, nil, nil, nil, nil, nil, nopLog, nil)
 		require.ErrorContains(t, err, field)
 	}

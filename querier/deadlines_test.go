@@ -59,12 +59,12 @@ func (q hangingQuerier) Close() error { return nil }
 
 // newHangingStoreHandler returns the API of a querier whose store hangs. Its manifest lists one
 // block that ends at the cut.
-func overHangingStore(t *testing.T, timeout time.Duration) (http.Handler, hangingStore) {
+func newHangingStoreHandler(t *testing.T, timeout time.Duration) (http.Handler, hangingStore) {
 	t.Helper()
 	cfg := testConfig(t)
 	cfg.Timeout = timeout
 	store := newHangingStore()
-	block := manifest.Block{ULID: querytest.BlockID(1), MinTime: 0, MaxTime: usualCut}
+	block := manifest.Block{ULID: querytest.BlockID(1), MinTime: 0, MaxTime: defaultCut}
 	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}}}
 	q, err := newStack(cfg, querytest.EmptyRecent{TB: t}, nil, store, listing, noLimits, clock, nopLog)
 	require.NoError(t, err)
@@ -73,9 +73,9 @@ func overHangingStore(t *testing.T, timeout time.Duration) (http.Handler, hangin
 
 // If the store hangs, the response must have status 503 and the store's error instead of a generic
 // timeout.
-func TestStoreThatHangsSaysWhatItWaitedFor(t *testing.T) {
+func TestHangingStoreErrorIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h, _ := overHangingStore(t, 400*time.Millisecond)
+		h, _ := newHangingStoreHandler(t, 400*time.Millisecond)
 		// The first request builds the router, which is slow.
 		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1"))
 		for _, r := range []request{
@@ -94,10 +94,10 @@ func TestStoreThatHangsSaysWhatItWaitedFor(t *testing.T) {
 
 // Queries of recent samples must run no matter how many queries wait for the store. The waiting
 // queries must end within their timeout, although most never get a slot.
-func TestStoreThatHangsLeavesSlotsForRecentSamples(t *testing.T) {
+func TestHangingStoreLeavesSlotForRecentQueries(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const timeout = 2 * time.Second
-		h, store := overHangingStore(t, timeout)
+		h, store := newHangingStoreHandler(t, timeout)
 		// The first request builds the router, which is slow.
 		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1"))
 		var done sync.WaitGroup

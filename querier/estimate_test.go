@@ -15,9 +15,9 @@ import (
 
 // TestEstimate compares estimates with the stored data, which has one sample per minute and series.
 func TestEstimate(t *testing.T) {
-	p := newPair(t)
+	p := newServerPair(t)
 	estimate := func(params ...string) (reader.Estimate, error) {
-		r := httptest.NewRequestWithContext(as(t, tenantID), http.MethodGet, "/?"+querytest.Form(params...).Encode(), nil)
+		r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet, "/?"+querytest.Form(params...).Encode(), nil)
 		require.NoError(t, r.ParseForm())
 		return p.querier.Estimate(r, tenantID)
 	}

@@ -36,7 +36,7 @@ type tsdbExtras struct {
 	err      error
 
 	cardinality ingesterapi.Cardinality
-	asked       string // arguments of the last Cardinality call
+	lastArgs    string // arguments of the last Cardinality call
 }
 
 func (e *tsdbExtras) Exemplars(
@@ -84,31 +84,31 @@ func (e *tsdbExtras) HeadStats(_ context.Context, id string, limit int) (ingeste
 	}, nil
 }
 
-func (e *tsdbExtras) Cardinality(_ context.Context, id string, names []string, most int, matchers ...*labels.Matcher) (
+func (e *tsdbExtras) Cardinality(_ context.Context, id string, names []string, limit int, matchers ...*labels.Matcher) (
 	ingesterapi.Cardinality, error,
 ) {
 	require.Equal(e.t, tenantID, id)
-	e.asked = fmt.Sprint(names, most, matchers)
+	e.lastArgs = fmt.Sprint(names, limit, matchers)
 	return e.cardinality, e.err
 }
 
 // tsdbAdmin serves status/tsdb and series deletion for the reference server.
-type adminOf struct {
+type tsdbAdmin struct {
 	v1.TSDBAdminStats
 	db *tsdb.DB
 }
 
-func (a adminOf) Delete(ctx context.Context, mint, maxt int64, ms ...*labels.Matcher) error {
+func (a tsdbAdmin) Delete(ctx context.Context, mint, maxt int64, ms ...*labels.Matcher) error {
 	return a.db.Delete(ctx, mint, maxt, ms...)
 }
 
-func (a adminOf) Stats(name string, limit int) (*tsdb.Stats, error) {
+func (a tsdbAdmin) Stats(name string, limit int) (*tsdb.Stats, error) {
 	return a.db.Head().Stats(name, limit), nil
 }
 
 // If the ingesters fail, the response must be an error with the status of its kind, not an empty
 // result.
-func TestExtrasFailLoudly(t *testing.T) {
+func TestExtrasErrorsAreReported(t *testing.T) {
 	extras := &tsdbExtras{t: t, err: errkind.New(errkind.Unavailable, "ingester is starting")}
 	q, err := newStack(testConfig(t), nil, extras, nil, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
@@ -181,40 +181,40 @@ var someMetadata = []ingesterapi.Metadata{
 
 // Headers and status codes must always equal those of Prometheus. If limits make Prometheus choose
 // entries at random, only the number of entries is compared.
-func TestMetadataAnswersAsPrometheus(t *testing.T) {
-	for _, told := range [][]ingesterapi.Metadata{nil, someMetadata} {
-		q, err := newStack(testConfig(t), nil, &tsdbExtras{t: t, metadata: told}, nil, nil, noLimits, clock, nopLog)
+func TestMetadataMatchesPrometheus(t *testing.T) {
+	for _, stored := range [][]ingesterapi.Metadata{nil, someMetadata} {
+		q, err := newStack(testConfig(t), nil, &tsdbExtras{t: t, metadata: stored}, nil, nil, noLimits, clock, nopLog)
 		require.NoError(t, err)
-		ours, reference := q.Handler("/prometheus"), referenceHandler(nil, newMetadataTargets(told), nil)
+		duramen, reference := q.Handler("/prometheus"), referenceHandler(nil, newMetadataTargets(stored), nil)
 		for _, params := range []string{
 			"", "metric=a", "metric=nothing", "metric=d.dots", "limit=2", "limit=0", "limit=-1", "limit=x", "limit=100",
 			"limit_per_metric=1", "limit_per_metric=0", "limit_per_metric=-3", "limit_per_metric=x", "limit=1&limit_per_metric=2",
 			"limit=&limit_per_metric=", "metric=a&limit=0", "metric=a&limit_per_metric=2",
 		} {
 			target := "metadata?" + params
-			want, got := querytest.Do(t, reference, http.MethodGet, target, nil), querytest.Do(t, ours, http.MethodGet, target, nil)
+			want, got := querytest.Do(t, reference, http.MethodGet, target, nil), querytest.Do(t, duramen, http.MethodGet, target, nil)
 			require.Equal(t, want.Code, got.Code, "%s: %s", params, got.Body)
 			require.Equal(t, want.Header(), got.Header(), params)
 			if want.Code != http.StatusOK {
 				require.JSONEq(t, want.Body.String(), got.Body.String(), params)
 				continue
 			}
-			wantFamilies, gotFamilies := families(t, want.Body.Bytes()), families(t, got.Body.Bytes())
+			wantFamilies, gotFamilies := parseFamilies(t, want.Body.Bytes()), parseFamilies(t, got.Body.Bytes())
 			require.Len(t, gotFamilies, len(wantFamilies), params)
 			if !strings.Contains(params, "limit=") {
-				require.Equal(t, shape(wantFamilies), shape(gotFamilies), params)
+				require.Equal(t, countEntries(wantFamilies), countEntries(gotFamilies), params)
 			}
 			if !strings.Contains(params, "limit") {
 				require.Equal(t, wantFamilies, gotFamilies, params)
 			}
 		}
-		w := querytest.Do(t, ours, http.MethodPost, "metadata", querytest.Form("metric=a"))
+		w := querytest.Do(t, duramen, http.MethodPost, "metadata", querytest.Form("metric=a"))
 		require.Equal(t, http.StatusMethodNotAllowed, w.Code, "Prometheus also rejects POST")
 	}
 }
 
 // The limits must keep the first metrics and their most recent metadata.
-func TestMetadataLimitsKeepTheLatest(t *testing.T) {
+func TestMetadataLimitsAreDeterministic(t *testing.T) {
 	q, err := newStack(testConfig(t), nil, &tsdbExtras{t: t, metadata: someMetadata}, nil, nil, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "metadata?limit=3&limit_per_metric=2", nil)
@@ -226,7 +226,7 @@ func TestMetadataLimitsKeepTheLatest(t *testing.T) {
 }
 
 // parseFamilies parses a metadata response and sorts the entries of each family.
-func families(t *testing.T, body []byte) map[string][]metadata.Metadata {
+func parseFamilies(t *testing.T, body []byte) map[string][]metadata.Metadata {
 	t.Helper()
 	var v struct {
 		Status string                         `json:"status"`
@@ -242,7 +242,7 @@ func families(t *testing.T, body []byte) map[string][]metadata.Metadata {
 }
 
 // countEntries returns the number of metadata entries per family.
-func shape(families map[string][]metadata.Metadata) map[string]int {
+func countEntries(families map[string][]metadata.Metadata) map[string]int {
 	out := map[string]int{}
 	for name, ms := range families {
 		out[name] = len(ms)
@@ -251,7 +251,7 @@ func shape(families map[string][]metadata.Metadata) map[string]int {
 }
 
 // TestTSDBStatusMatchesPrometheus compares both servers over the same head.
-func TestTSDBStatusAnswersAsPrometheus(t *testing.T) {
+func TestTSDBStatusMatchesPrometheus(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	db := querytest.OpenDBWith(t, reg)
 	app := db.AppenderV2(t.Context())
@@ -265,10 +265,10 @@ func TestTSDBStatusAnswersAsPrometheus(t *testing.T) {
 	require.NoError(t, app.Commit())
 	q, err := newStack(testConfig(t), nil, &tsdbExtras{t: t, db: db, chunks: 190}, nil, nil, noLimits, clock, nopLog)
 	require.NoError(t, err)
-	ours, reference := q.Handler("/prometheus"), referenceHandler(db, nil, reg)
+	duramen, reference := q.Handler("/prometheus"), referenceHandler(db, nil, reg)
 	for _, params := range []string{"", "limit=1", "limit=3", "limit=10000", "limit=10001", "limit=0", "limit=-1", "limit=x", "limit="} {
 		target := "status/tsdb?" + params
-		want, got := querytest.Do(t, reference, http.MethodGet, target, nil), querytest.Do(t, ours, http.MethodGet, target, nil)
+		want, got := querytest.Do(t, reference, http.MethodGet, target, nil), querytest.Do(t, duramen, http.MethodGet, target, nil)
 		require.Equal(t, want.Code, got.Code, "%s: %s", params, got.Body)
 		require.Equal(t, want.Header(), got.Header(), params)
 		if want.Code == http.StatusOK {

@@ -28,7 +28,7 @@ import (
 
 // The end-to-end tests compare federation with a real Prometheus.
 
-func federated(
+func getFederate(
 	ctx context.Context, h http.Handler, header http.Header, match ...string,
 ) *httptest.ResponseRecorder {
 	r := httptest.NewRequestWithContext(tenant.WithID(ctx, tenantID), http.MethodGet,
@@ -40,7 +40,7 @@ func federated(
 }
 
 // newFederationDB returns a TSDB whose series end with samples of every type and of various ages.
-func federatedDB(t *testing.T) *tsdb.DB {
+func newFederationDB(t *testing.T) *tsdb.DB {
 	t.Helper()
 	db := querytest.OpenDB(t)
 	app := db.AppenderV2(t.Context())
@@ -72,11 +72,11 @@ func federatedDB(t *testing.T) *tsdb.DB {
 	return db
 }
 
-func federation(t *testing.T, change func(*Config)) (http.Handler, *querytest.TSDBRecent, *stack) {
+func newFederationHandler(t *testing.T, change func(*Config)) (http.Handler, *querytest.TSDBRecent, *stack) {
 	t.Helper()
 	cfg := testConfig(t)
 	change(&cfg)
-	recent := &querytest.TSDBRecent{DB: federatedDB(t)}
+	recent := &querytest.TSDBRecent{DB: newFederationDB(t)}
 	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}},
 		noLimits, clock, nopLog)
 	require.NoError(t, err)
@@ -84,7 +84,7 @@ func federation(t *testing.T, change func(*Config)) (http.Handler, *querytest.TS
 }
 
 func TestFederation(t *testing.T) {
-	h, recent, q := federation(t, func(*Config) {})
+	h, recent, q := newFederationHandler(t, func(*Config) {})
 	for name, c := range map[string]struct {
 		match  []string
 		status int
@@ -122,12 +122,12 @@ custom_sum{instance=""} 36.8 1772366340000
 custom_count{instance=""} 9 1772366340000
 `},
 	} {
-		w := federated(t.Context(), h, nil, c.match...)
+		w := getFederate(t.Context(), h, nil, c.match...)
 		require.Equal(t, c.status, w.Code, name)
 		require.Equal(t, c.body, w.Body.String(), name)
 	}
 
-	w := federated(t.Context(), h, http.Header{"Accept": {
+	w := getFederate(t.Context(), h, http.Header{"Accept": {
 		"application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=text",
 	}}, "both")
 	require.Equal(t, http.StatusOK, w.Code)
@@ -136,7 +136,7 @@ custom_count{instance=""} 9 1772366340000
 		require.Contains(t, strings.ReplaceAll(w.Body.String(), " ", ""), part)
 	}
 
-	w = federated(t.Context(), h, http.Header{"Accept-Encoding": {"gzip"}}, "edge")
+	w = getFederate(t.Context(), h, http.Header{"Accept-Encoding": {"gzip"}}, "edge")
 	require.Equal(t, "gzip", w.Header().Get("Content-Encoding"))
 	zr, err := gzip.NewReader(w.Body)
 	require.NoError(t, err)
@@ -146,7 +146,7 @@ custom_count{instance=""} 9 1772366340000
 
 	for kind, status := range map[errkind.Kind]int{errkind.Unavailable: 503, errkind.Corrupt: 500} {
 		recent.Err = errkind.New(kind, "ingester error: %s", kind)
-		w := federated(t.Context(), h, nil, "up")
+		w := getFederate(t.Context(), h, nil, "up")
 		require.Equal(t, status, w.Code)
 		require.Contains(t, w.Body.String(), "ingester error: "+kind.String()+"\n")
 	}
@@ -161,25 +161,25 @@ custom_count{instance=""} 9 1772366340000
 	}
 	late, cancel := context.WithTimeout(t.Context(), 0)
 	defer cancel()
-	w = federated(late, h, nil, "up")
+	w = getFederate(late, h, nil, "up")
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	for _, release := range taken {
 		release()
 	}
-	require.Equal(t, http.StatusOK, federated(t.Context(), h, nil, "up").Code)
+	require.Equal(t, http.StatusOK, getFederate(t.Context(), h, nil, "up").Code)
 	requireNoneRunning(t, q)
 }
 
-func TestFederationIsBoundedLikeAQuery(t *testing.T) {
-	h, _, _ := federation(t, func(cfg *Config) { cfg.MaxSamples = 1 })
-	w := federated(t.Context(), h, nil, "up")
+func TestFederationHonorsMaxSamples(t *testing.T) {
+	h, _, _ := newFederationHandler(t, func(cfg *Config) { cfg.MaxSamples = 1 })
+	w := getFederate(t.Context(), h, nil, "up")
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code)
 	require.Contains(t, w.Body.String(), "too many samples")
-	require.Equal(t, http.StatusOK, federated(t.Context(), h, nil, "edge").Code)
+	require.Equal(t, http.StatusOK, getFederate(t.Context(), h, nil, "edge").Code)
 }
 
-func TestFederationWithAFaultIsAnError(t *testing.T) {
-	for name, next := range faults() {
+func TestFederationFailsOnReadError(t *testing.T) {
+	for name, next := range readFaults() {
 		cfg := testConfig(t)
 		if name == "the timeout" {
 			cfg.Timeout = 50 * time.Millisecond
@@ -187,12 +187,12 @@ func TestFederationWithAFaultIsAnError(t *testing.T) {
 		q, err := newStack(cfg, &scriptedRecent{next: next}, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits,
 			clock, nopLog)
 		require.NoError(t, err)
-		ask := func() int { return federated(t.Context(), q.Federate(), nil, `{__name__=~".+"}`).Code }
+		get := func() int { return getFederate(t.Context(), q.Federate(), nil, `{__name__=~".+"}`).Code }
 		if name == "a panic" {
-			require.Panics(t, func() { ask() }) // The server's router handles the panic. Nothing has been sent yet.
+			require.Panics(t, func() { get() }) // The server's router handles the panic. Nothing has been sent yet.
 			continue
 		}
-		require.GreaterOrEqual(t, ask(), 500, name)
+		require.GreaterOrEqual(t, get(), 500, name)
 		requireNoneRunning(t, q)
 	}
 }

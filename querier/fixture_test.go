@@ -26,8 +26,8 @@ const tenantID = querytest.TenantID
 var (
 	nopLog     = slog.New(slog.DiscardHandler)
 	now        = querytest.Now()
-	usualCut   = now.Add(-11 * time.Hour).UnixMilli()
-	everything = labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
+	defaultCut = now.Add(-11 * time.Hour).UnixMilli()
+	matchAll   = labels.MustNewMatcher(labels.MatchRegexp, labels.MetricName, ".+")
 )
 
 // noLimits disables all per-tenant limits.
@@ -145,7 +145,7 @@ func requireNoneRunning(t testing.TB, q *stack) {
 	}
 }
 
-func as(t testing.TB, id string) context.Context {
+func tenantContext(t testing.TB, id string) context.Context {
 	t.Helper()
 	return tenant.WithID(t.Context(), id)
 }

@@ -12,11 +12,11 @@ import (
 
 // If a leaf cannot produce the result, the Prometheus engine must evaluate the query again and
 // report its own errors. A metric counts these repetitions.
-func TestTheEngineAnswersWhatLeavesCannot(t *testing.T) {
+func TestLeavesFallBackToPrometheusEngine(t *testing.T) {
 	for _, c := range []struct {
 		query, reason string
 		status        int
-		answer        string
+		wantBody      string
 	}{
 		{"avg(m * 0 + 1e308) / 1e308", "overflow", http.StatusOK, `"1"]`},
 		{"m + on() m", "error", http.StatusUnprocessableEntity, "found duplicate series for the match group {}"},
@@ -25,7 +25,7 @@ func TestTheEngineAnswersWhatLeavesCannot(t *testing.T) {
 		q, h := withMemory(t, 2, 0)
 		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query="+c.query, "time="+querytest.Ago(10*time.Hour)))
 		require.Equal(t, c.status, w.Code, w.Body)
-		require.Contains(t, w.Body.String(), c.answer)
+		require.Contains(t, w.Body.String(), c.wantBody)
 		repeated := 0
 		if c.reason != "" {
 			repeated = 1

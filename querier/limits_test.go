@@ -14,7 +14,7 @@ import (
 )
 
 // newLimitedQuerier returns a querier with the given tenant limits and three recent series.
-func limited(t *testing.T, v tenant.Values) (*stack, http.Handler) {
+func newLimitedQuerier(t *testing.T, v tenant.Values) (*stack, http.Handler) {
 	t.Helper()
 	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: querytest.RecentPoints(3, 5)}, ingesterapi.Coverage{}, nil
@@ -31,25 +31,25 @@ func TestSeriesLimitCountsAllSelectors(t *testing.T) {
 		limit    int
 		one, two int // statuses
 	}{{0, 200, 200}, {6, 200, 200}, {5, 200, 422}, {3, 200, 422}, {2, 422, 422}} {
-		_, h := limited(t, tenant.Values{MaxFetchedSeriesPerQuery: c.limit})
+		_, h := newLimitedQuerier(t, tenant.Values{MaxFetchedSeriesPerQuery: c.limit})
 		require.Equal(t, c.one, querytest.Do(t, h, http.MethodGet, "query", oneSelector).Code, c)
 		require.Equal(t, c.two, querytest.Do(t, h, http.MethodGet, "query", twoSelectors).Code, c)
 		require.Equal(t, c.two, querytest.Do(t, h, http.MethodGet, "series", querytest.Form("match[]=m", "match[]=m", "start="+start)).Code, c)
-		read1 := readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything))
+		read1 := readRequest(t, nil, readQuery(defaultCut, now.UnixMilli(), matchAll))
 		require.Equal(t, c.one, read(t, h, read1).Code, c)
-		read1 = readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(usualCut, now.UnixMilli(), everything))
+		read1 = readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(defaultCut, now.UnixMilli(), matchAll))
 		if c.one == http.StatusOK {
 			require.Equal(t, c.one, read(t, h, read1).Code, c)
 		}
 	}
-	_, h := limited(t, tenant.Values{MaxFetchedSeriesPerQuery: 2})
+	_, h := newLimitedQuerier(t, tenant.Values{MaxFetchedSeriesPerQuery: 2})
 	w := querytest.Do(t, h, http.MethodGet, "query", oneSelector)
 	require.JSONEq(t, `{"status":"error","errorType":"execution","error":"expanding series: tenant t1: the query selects at least 3 series, `+
 		`which exceeds the limit of 2 (max_fetched_series_per_query)"}`, w.Body.String())
 }
 
 func TestLengthLimit(t *testing.T) {
-	_, h := limited(t, tenant.Values{MaxQueryLength: time.Hour})
+	_, h := newLimitedQuerier(t, tenant.Values{MaxQueryLength: time.Hour})
 	for _, c := range []struct {
 		path   string
 		form   []string
@@ -75,7 +75,7 @@ func TestLengthLimit(t *testing.T) {
 	require.JSONEq(t, `{"status":"error","errorType":"execution","error":"expanding series: tenant t1: a selector of the `+
 		`query spans 1h30m (2026-03-01T10:30:00Z to 2026-03-01T12:00:00Z), which exceeds the limit of 1h (max_query_length)"}`,
 		w.Body.String())
-	w = read(t, h, readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything)))
+	w = read(t, h, readRequest(t, nil, readQuery(defaultCut, now.UnixMilli(), matchAll)))
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), "limit of 1h (max_query_length)")
 }

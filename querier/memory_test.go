@@ -29,21 +29,21 @@ func withMemory(t *testing.T, series int, bytes int64) (*stack, http.Handler) {
 	cfg := testConfig(t)
 	cfg.MemoryBytes = bytes
 	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}} // safe for concurrent queries
-	q, err := newStack(cfg, &oneAtATime{Recent: recent}, &tsdbExtras{t: t}, querytest.BrokenStore{}, listing, noLimits, clock, nopLog)
+	q, err := newStack(cfg, &serializedRecent{Recent: recent}, &tsdbExtras{t: t}, querytest.BrokenStore{}, listing, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	return q, q.Handler("/prometheus")
 }
 
-func TestQueryTooLargeForASmallSlotTakesALargeOne(t *testing.T) {
+func TestQueryIsRetriedWithLargeSlot(t *testing.T) {
 	wide := querytest.Form("query=m", "start="+querytest.Ago(11*time.Hour), "end="+querytest.Ago(10*time.Hour), "step=60")
 	list := querytest.Form("match[]=m", "start="+querytest.Ago(11*time.Hour))
 	for _, c := range []struct {
-		name     string
-		series   int
-		bytes    int64
-		status   int
-		enlarged int
-		says     string
+		name    string
+		series  int
+		bytes   int64
+		status  int
+		retries int
+		wantErr string
 	}{
 		{"no limit", 50, 0, 200, 0, ""},
 		{"fits a small slot", 10, 8 * 40_000, 200, 0, ""},
@@ -61,19 +61,19 @@ func TestQueryTooLargeForASmallSlotTakesALargeOne(t *testing.T) {
 			q, h := withMemory(t, c.series, c.bytes)
 			w := querytest.Do(t, h, http.MethodGet, "query_range", wide)
 			require.Equal(t, c.status, w.Code, w.Body)
-			require.InDelta(t, c.enlarged, q.metric(t, "memory_retries_total"), 0)
+			require.InDelta(t, c.retries, q.metric(t, "memory_retries_total"), 0)
 			if c.status == http.StatusOK {
 				_, unbounded := withMemory(t, c.series, 0)
 				require.Equal(t, querytest.Do(t, unbounded, http.MethodGet, "query_range", wide).Body, w.Body)
 			} else {
-				require.Contains(t, w.Body.String(), c.says)
+				require.Contains(t, w.Body.String(), c.wantErr)
 				require.Contains(t, w.Body.String(), `"errorType":"execution"`)
 				require.InDelta(t, 1, q.metric(t, "too_large_queries_total"), 0)
 			}
 			w = querytest.Do(t, h, http.MethodGet, "series", list)
 			if strings.Contains(c.name, "series") {
 				require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
-				require.Contains(t, w.Body.String(), c.says)
+				require.Contains(t, w.Body.String(), c.wantErr)
 			} else {
 				require.Equal(t, http.StatusOK, w.Code, w.Body)
 			}
@@ -84,7 +84,7 @@ func TestQueryTooLargeForASmallSlotTakesALargeOne(t *testing.T) {
 
 // Queries that wait for the large slot must not hold a regular slot, so that small queries can
 // still run.
-func TestLargeQueriesWaitWithoutAPlace(t *testing.T) {
+func TestWaitingLargeQueriesHoldNoSlot(t *testing.T) {
 	q, h := withMemory(t, 50, 8*50*61*sampleBytes/2)
 	release, err := q.takeLargeSlot(t.Context(), "other")
 	require.NoError(t, err)
@@ -107,7 +107,7 @@ func TestLargeQueriesWaitWithoutAPlace(t *testing.T) {
 
 // A histogram bucket needs more memory as JSON than in the engine, and the limit must account for
 // that.
-func TestHistogramsCountAsTheyAreWritten(t *testing.T) {
+func TestEncodedHistogramsCountTowardsMemoryLimit(t *testing.T) {
 	db := querytest.OpenDB(t)
 	h := &histogram.FloatHistogram{PositiveSpans: []histogram.Span{{Length: 1000}}, PositiveBuckets: make([]float64, 1000)}
 	for i := range h.PositiveBuckets {
@@ -134,12 +134,12 @@ func TestHistogramsCountAsTheyAreWritten(t *testing.T) {
 }
 
 // serializedRecent makes a fake ingester safe for concurrent queries.
-type oneAtATime struct {
+type serializedRecent struct {
 	tiered.Recent
 	mu sync.Mutex
 }
 
-func (r *oneAtATime) ChunkQuerier(
+func (r *serializedRecent) ChunkQuerier(
 	ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	r.mu.Lock()

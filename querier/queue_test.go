@@ -17,18 +17,18 @@ import (
 )
 
 // Every route must set Retry-After with status 503, unless the query's own timeout has expired.
-func TestUnavailableSaysWhenToSendAgain(t *testing.T) {
-	away := func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+func TestUnavailableSetsRetryAfter(t *testing.T) {
+	unavailable := func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return nil, ingesterapi.Coverage{}, errkind.New(errkind.Unavailable, "no quorum of ingesters")
 	}
-	q := newQuerier(t, &querytest.Recent{TB: t, Answer: away}, querytest.BrokenStore{}, &querytest.Manifests{})
+	q := newQuerier(t, &querytest.Recent{TB: t, Answer: unavailable}, querytest.BrokenStore{}, &querytest.Manifests{})
 	h := q.Handler("/prometheus")
 	for _, w := range []*httptest.ResponseRecorder{
 		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(0))),
 		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(0), "timeout=1h")),
 		querytest.Do(t, h, http.MethodGet, "series", querytest.Form("match[]=up", "start="+querytest.Ago(time.Hour))),
-		federated(t.Context(), q.Federate(), nil, "up"),
-		read(t, h, readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything))),
+		getFederate(t.Context(), q.Federate(), nil, "up"),
+		read(t, h, readRequest(t, nil, readQuery(defaultCut, now.UnixMilli(), matchAll))),
 	} {
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 		require.Equal(t, "2", w.Header().Get("Retry-After"))
@@ -40,7 +40,7 @@ func TestUnavailableSaysWhenToSendAgain(t *testing.T) {
 	}
 }
 
-func TestQueueOfATenantIsBounded(t *testing.T) {
+func TestTenantQueueIsLimited(t *testing.T) {
 	recent := &querytest.Recent{TB: t}
 	cfg := testConfig(t)
 	cfg.MaxConcurrent, cfg.RemoteReadConcurrentLimit = 1, 1
@@ -83,10 +83,10 @@ func TestQueueOfATenantIsBounded(t *testing.T) {
 		require.JSONEq(t, `{"status":"error","errorType":"execution","error":"tenant t1 has 2 queries in the queue, `+
 			`and the limit is 2 (max_queued_queries)"}`, w.Body.String())
 	}
-	w := federated(t.Context(), q.Federate(), nil, "up")
+	w := getFederate(t.Context(), q.Federate(), nil, "up")
 	require.Equal(t, http.StatusTooManyRequests, w.Code)
 	require.Equal(t, "5", w.Header().Get("Retry-After"))
-	w = read(t, h, readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything)))
+	w = read(t, h, readRequest(t, nil, readQuery(defaultCut, now.UnixMilli(), matchAll)))
 	require.Equal(t, http.StatusTooManyRequests, w.Code)
 	require.Equal(t, "5", w.Header().Get("Retry-After"))
 	require.Contains(t, w.Body.String(), "tenant t1 has 2 remote reads in the queue, and the limit is 2 (max_queued_queries)")

@@ -83,7 +83,7 @@ func (s *scriptedSet) Err() error { return s.err }
 func longSeries(i int) storage.Series {
 	var list []chunks.Sample
 	for j := range 3000 {
-		list = append(list, querytest.Point{Series: i, Time: usualCut + int64(j)*1000, Value: 1 / float64(j*i+1)})
+		list = append(list, querytest.Point{Series: i, Time: defaultCut + int64(j)*1000, Value: 1 / float64(j*i+1)})
 	}
 	return storage.NewListSeries(labels.FromStrings("__name__", "m", "i", fmt.Sprintf("%03d", i)), list)
 }
@@ -116,7 +116,7 @@ func (it *badIterator) Err() error {
 }
 
 // readFaults returns series sources that fail in different ways at the fourth series.
-func faults() map[string]func(ctx context.Context, i int) (storage.Series, error) {
+func readFaults() map[string]func(ctx context.Context, i int) (storage.Series, error) {
 	at := func(f func(ctx context.Context) (storage.Series, error)) func(context.Context, int) (storage.Series, error) {
 		return func(ctx context.Context, i int) (storage.Series, error) {
 			if i < 3 {
@@ -180,7 +180,7 @@ func promRead(t *testing.T, u *url.URL, form prompb.ReadRequest_ResponseType) (s
 		AcceptedResponseTypes: []prompb.ReadRequest_ResponseType{form},
 	})
 	require.NoError(t, err)
-	set, err := c.Read(t.Context(), readQuery(usualCut, now.UnixMilli(), everything), true)
+	set, err := c.Read(t.Context(), readQuery(defaultCut, now.UnixMilli(), matchAll), true)
 	if err != nil {
 		return 0, err
 	}
@@ -196,15 +196,15 @@ func promRead(t *testing.T, u *url.URL, form prompb.ReadRequest_ResponseType) (s
 	return series, set.Err()
 }
 
-func whole(_ context.Context, i int) (storage.Series, error) {
+func fiveSeries(_ context.Context, i int) (storage.Series, error) {
 	if i < 5 {
 		return longSeries(i), nil
 	}
 	return nil, nil
 }
 
-func TestRemoteReadIsWholeOrSeenToBreakOff(t *testing.T) {
-	u := serveReads(t, &scriptedRecent{next: whole}, time.Minute)
+func TestClientDetectsTruncatedRemoteRead(t *testing.T) {
+	u := serveReads(t, &scriptedRecent{next: fiveSeries}, time.Minute)
 	for _, form := range []prompb.ReadRequest_ResponseType{samples, streamed} {
 		n, err := promRead(t, u, form)
 		require.NoError(t, err)
@@ -212,7 +212,7 @@ func TestRemoteReadIsWholeOrSeenToBreakOff(t *testing.T) {
 	}
 	require.NoError(t, plainRead(t, u, "HTTP/1.0"))
 	require.NoError(t, plainRead(t, u, "HTTP/1.1"))
-	for name, next := range faults() {
+	for name, next := range readFaults() {
 		timeout := time.Minute
 		if name == "the timeout" {
 			timeout = 100 * time.Millisecond
@@ -234,7 +234,7 @@ func plainRead(t *testing.T, u *url.URL, proto string) error {
 	conn, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", u.Host)
 	require.NoError(t, err)
 	defer conn.Close()
-	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(usualCut, now.UnixMilli(), everything))
+	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(defaultCut, now.UnixMilli(), matchAll))
 	fmt.Fprintf(conn, "POST %s %s\r\nHost: x\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s", u.Path, proto, len(body), body)
 	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
@@ -246,7 +246,7 @@ func plainRead(t *testing.T, u *url.URL, proto string) error {
 	return err
 }
 
-func TestClientThatDoesNotReadIsLeft(t *testing.T) {
+func TestStalledClientIsDisconnected(t *testing.T) {
 	closed := make(chan struct{})
 	u := serveReads(t, &scriptedRecent{
 		onClose: func() { close(closed) },
@@ -261,7 +261,7 @@ func TestClientThatDoesNotReadIsLeft(t *testing.T) {
 	require.NoError(t, err)
 	defer conn.Close()
 	require.NoError(t, conn.(*net.TCPConn).SetReadBuffer(16<<10))
-	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(usualCut, now.UnixMilli(), everything))
+	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(defaultCut, now.UnixMilli(), matchAll))
 	fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", u.Path, len(body), body)
 	select { // The client reads nothing.
 	case <-closed:
@@ -270,7 +270,7 @@ func TestClientThatDoesNotReadIsLeft(t *testing.T) {
 	}
 }
 
-func TestErrorBeforeTheFirstFrameHasItsStatus(t *testing.T) {
+func TestErrorBeforeFirstFrameSetsStatus(t *testing.T) {
 	for name, err := range map[int]error{
 		http.StatusServiceUnavailable:  errkind.New(errkind.Unavailable, "bucket is unreachable"),
 		http.StatusInternalServerError: errors.New("unexpected error"),
@@ -278,7 +278,7 @@ func TestErrorBeforeTheFirstFrameHasItsStatus(t *testing.T) {
 		recent := &scriptedRecent{next: func(context.Context, int) (storage.Series, error) { return nil, err }}
 		u := serveReads(t, recent, time.Minute)
 		for _, form := range []prompb.ReadRequest_ResponseType{samples, streamed} {
-			body := readRequest(t, []prompb.ReadRequest_ResponseType{form}, readQuery(usualCut, now.UnixMilli(), everything))
+			body := readRequest(t, []prompb.ReadRequest_ResponseType{form}, readQuery(defaultCut, now.UnixMilli(), matchAll))
 			req, rerr := http.NewRequestWithContext(t.Context(), http.MethodPost, u.String(), bytes.NewReader(body))
 			require.NoError(t, rerr)
 			resp, rerr := http.DefaultClient.Do(req)

@@ -16,13 +16,13 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-func TestCostlyRegularExpressionsAreRefused(t *testing.T) {
+func TestExpensiveRegexesAreRejected(t *testing.T) {
 	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	long := strings.Repeat("a{1000}", 60) + "." + strings.Repeat("b{1000}", 60)
 	hosts := strings.Repeat("some-host.example.net:9100|", 10_000) + "x"
 	start := "start=" + strconv.FormatInt(now.Unix(), 10)
-	for text, refusal := range map[string]string{
+	for text, wantErr := range map[string]string{
 		"m{a=~`(a.){1000}`}":                            "",
 		"m{a=~`" + hosts + "`}":                         "",
 		"m{a=~`" + long + "`}":                          "instructions; at most 100000 are accepted",
@@ -35,17 +35,17 @@ func TestCostlyRegularExpressionsAreRefused(t *testing.T) {
 	} {
 		for _, path := range []string{"query", "parse_query", "series"} {
 			parameter := map[bool]string{true: "match[]=", false: "query="}[path == "series"]
-			r := httptest.NewRequestWithContext(as(t, tenantID), http.MethodPost, "/prometheus/api/v1/"+path,
+			r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodPost, "/prometheus/api/v1/"+path,
 				strings.NewReader(querytest.Form(parameter+text, start).Encode()))
 			r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 			w := httptest.NewRecorder()
 			h.ServeHTTP(w, r)
-			if refusal == "" {
+			if wantErr == "" {
 				require.Equal(t, http.StatusOK, w.Code, "%s %s", path, w.Body)
 				continue
 			}
 			require.Equal(t, http.StatusBadRequest, w.Code, path)
-			require.Contains(t, w.Body.String(), refusal, path)
+			require.Contains(t, w.Body.String(), wantErr, path)
 		}
 	}
 	replace := querytest.Form("query=label_replace(m, `a`, `$1`, `b`, `"+long+"`)", "time="+querytest.Ago(0))

@@ -32,7 +32,7 @@ const (
 )
 
 // referenceReadHandler returns the Prometheus remote read handler over the TSDB with all samples.
-func stockRead(p *pair) http.Handler {
+func referenceReadHandler(p *serverPair) http.Handler {
 	return remote.NewReadHandler(
 		nopLog, nil, p.whole, func() config.Config { return config.Config{} }, 50_000_000, 10, 1<<20)
 }
@@ -204,7 +204,7 @@ func readQueries() map[string][]*prompb.Query {
 		"before everything": {0, end - 30*hour},
 		"backwards":         {end, end - hour},
 	} {
-		for what, m := range map[string][]*labels.Matcher{
+		for selector, m := range map[string][]*labels.Matcher{
 			"up":          {name("up")},
 			"one of up":   {name("up"), labels.MustNewMatcher(labels.MatchEqual, "instance", "1")},
 			"not":         {name("up"), labels.MustNewMatcher(labels.MatchNotEqual, "instance", "1")},
@@ -216,13 +216,13 @@ func readQueries() map[string][]*prompb.Query {
 			"no matchers": {name("up"), labels.MustNewMatcher(labels.MatchNotRegexp, "instance", "0|2")},
 		} {
 			q := readQuery(r[0], r[1], m...)
-			out[what+" "+window] = []*prompb.Query{q}
+			out[selector+" "+window] = []*prompb.Query{q}
 			hinted := *q
 			hinted.Hints = &prompb.ReadHints{StartMs: r[0] + 600_000, EndMs: r[1] - 600_000, StepMs: 60_000, Func: "rate", RangeMs: 1}
-			out[what+" "+window+" hinted"] = []*prompb.Query{&hinted}
+			out[selector+" "+window+" hinted"] = []*prompb.Query{&hinted}
 			series := hinted
 			series.Hints = &prompb.ReadHints{StartMs: r[0], EndMs: r[1], Func: "series"}
-			out[what+" "+window+" series"] = []*prompb.Query{&series}
+			out[selector+" "+window+" series"] = []*prompb.Query{&series}
 		}
 	}
 	out["several queries"] = []*prompb.Query{
@@ -234,36 +234,36 @@ func readQueries() map[string][]*prompb.Query {
 }
 
 func TestRemoteRead(t *testing.T) {
-	p := newPair(t)
-	t.Run("responses match Prometheus", func(t *testing.T) { readsAsPrometheus(t, p) })
-	t.Run("hints only narrow the range", func(t *testing.T) { hintsNarrow(t, p) })
-	t.Run("response type is negotiated", func(t *testing.T) { formIsNegotiated(t, p) })
-	t.Run("error status codes", func(t *testing.T) { readRefusals(t, p) })
+	p := newServerPair(t)
+	t.Run("responses match Prometheus", func(t *testing.T) { testReadsMatchPrometheus(t, p) })
+	t.Run("hints only narrow the range", func(t *testing.T) { testHintsOnlyNarrow(t, p) })
+	t.Run("response type is negotiated", func(t *testing.T) { testResponseTypeNegotiation(t, p) })
+	t.Run("error status codes", func(t *testing.T) { testReadErrors(t, p) })
 }
 
-func readsAsPrometheus(t *testing.T, p *pair) {
-	stock, answers := stockRead(p), 0
+func testReadsMatchPrometheus(t *testing.T, p *serverPair) {
+	stock, seriesCount := referenceReadHandler(p), 0
 	for name, queries := range readQueries() {
 		body := readRequest(t, []prompb.ReadRequest_ResponseType{samples}, queries...)
-		want, got := decodeSamples(t, read(t, stock, body)), decodeSamples(t, read(t, p.ours, body))
+		want, got := decodeSamples(t, read(t, stock, body)), decodeSamples(t, read(t, p.duramen, body))
 		requireSame(t, want, got, name+", samples")
-		answers += len(got)
+		seriesCount += len(got)
 
 		body = readRequest(t, []prompb.ReadRequest_ResponseType{streamed, samples}, queries...)
-		reference, ours := read(t, stock, body), read(t, p.ours, body)
-		require.Equal(t, http.StatusOK, ours.Code, "%s: %s", name, ours.Body)
-		require.Equal(t, reference.Header(), ours.Header(), name)
+		reference, duramen := read(t, stock, body), read(t, p.duramen, body)
+		require.Equal(t, http.StatusOK, duramen.Code, "%s: %s", name, duramen.Body)
+		require.Equal(t, reference.Header(), duramen.Header(), name)
 		want, _, err := decodeFrames(t, reference.Body)
 		require.NoError(t, err)
-		got, _, err = decodeFrames(t, ours.Body)
+		got, _, err = decodeFrames(t, duramen.Body)
 		require.NoError(t, err)
 		requireSame(t, want, got, name+", chunks")
-		answers += len(got)
+		seriesCount += len(got)
 	}
-	require.Greater(t, answers, 800)
+	require.Greater(t, seriesCount, 800)
 }
 
-func hintsNarrow(t *testing.T, p *pair) {
+func testHintsOnlyNarrow(t *testing.T, p *serverPair) {
 	end := now.UnixMilli()
 	up := labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "up")
 	plain := readQuery(end-14*hour, end-10*hour, up)
@@ -276,21 +276,21 @@ func hintsNarrow(t *testing.T, p *pair) {
 		hinted.Hints = hints
 		for _, form := range []prompb.ReadRequest_ResponseType{samples, streamed} {
 			accept := []prompb.ReadRequest_ResponseType{form}
-			want, got := read(t, p.ours, readRequest(t, accept, plain)), read(t, p.ours, readRequest(t, accept, &hinted))
+			want, got := read(t, p.duramen, readRequest(t, accept, plain)), read(t, p.duramen, readRequest(t, accept, &hinted))
 			require.Positive(t, want.Body.Len())
 			require.Equal(t, want.Body.Bytes(), got.Body.Bytes(), "%s %s", name, form)
 		}
 	}
 }
 
-func formIsNegotiated(t *testing.T, p *pair) {
-	stock := stockRead(p)
+func testResponseTypeNegotiation(t *testing.T, p *serverPair) {
+	stock := referenceReadHandler(p)
 	q := readQuery(now.UnixMilli()-hour, now.UnixMilli(), labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "up"))
 	for _, accept := range [][]prompb.ReadRequest_ResponseType{
 		nil, {samples}, {streamed}, {samples, streamed}, {streamed, samples}, {7, streamed}, {7},
 	} {
 		body := readRequest(t, accept, q)
-		want, got := read(t, stock, body), read(t, p.ours, body)
+		want, got := read(t, stock, body), read(t, p.duramen, body)
 		require.Equal(t, want.Code, got.Code, "%v", accept)
 		require.Equal(t, want.Header().Get("Content-Type"), got.Header().Get("Content-Type"), "%v", accept)
 		if want.Code != http.StatusOK {
@@ -299,8 +299,8 @@ func formIsNegotiated(t *testing.T, p *pair) {
 	}
 }
 
-func readRefusals(t *testing.T, p *pair) {
-	stock := stockRead(p)
+func testReadErrors(t *testing.T, p *serverPair) {
+	stock := referenceReadHandler(p)
 	up := labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "up")
 	ok := readRequest(t, nil, readQuery(0, now.UnixMilli(), up))
 	unknown := readQuery(0, 1)
@@ -316,7 +316,7 @@ func readRefusals(t *testing.T, p *pair) {
 		"regex":          readRequest(t, nil, badRegex),
 		"streamed regex": readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, badRegex),
 	} {
-		want, got := read(t, stock, body), read(t, p.ours, body)
+		want, got := read(t, stock, body), read(t, p.duramen, body)
 		require.Equal(t, http.StatusBadRequest, got.Code, "%s: %s", name, got.Body)
 		require.Equal(t, want.Body.String(), got.Body.String(), name)
 		require.Empty(t, got.Header().Get("Content-Encoding"))
@@ -324,7 +324,7 @@ func readRefusals(t *testing.T, p *pair) {
 	}
 
 	huge := readRequest(t, nil, readQuery(0, 1, labels.MustNewMatcher(labels.MatchEqual, "a", string(make([]byte, 1<<20)))))
-	w := read(t, p.ours, huge)
+	w := read(t, p.duramen, huge)
 	require.Equal(t, http.StatusBadRequest, w.Code)
 	require.Contains(t, w.Body.String(), "exceeds the limit of 1048576 bytes")
 
@@ -333,7 +333,7 @@ func readRefusals(t *testing.T, p *pair) {
 	} {
 		p.recent.Err = errkind.New(kind, "ingester error: %s", kind)
 		for _, form := range []prompb.ReadRequest_ResponseType{samples, streamed} {
-			w := read(t, p.ours, readRequest(t, []prompb.ReadRequest_ResponseType{form}, readQuery(0, now.UnixMilli(), up)))
+			w := read(t, p.duramen, readRequest(t, []prompb.ReadRequest_ResponseType{form}, readQuery(0, now.UnixMilli(), up)))
 			require.Equal(t, status, w.Code, "%s", w.Body)
 			require.Contains(t, w.Body.String(), "ingester error: "+kind.String())
 			require.Empty(t, w.Header().Get("Content-Encoding"))
@@ -343,10 +343,10 @@ func readRefusals(t *testing.T, p *pair) {
 
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/prometheus/api/v1/read", bytes.NewReader(ok))
 	rec := httptest.NewRecorder()
-	p.ours.ServeHTTP(rec, r)
+	p.duramen.ServeHTTP(rec, r)
 	require.Equal(t, http.StatusUnauthorized, rec.Code)
-	require.Equal(t, http.StatusMethodNotAllowed, querytest.Do(t, p.ours, http.MethodGet, "read", nil).Code)
-	require.Equal(t, querytest.Do(t, p.reference, http.MethodGet, "read", nil).Header(), querytest.Do(t, p.ours, http.MethodGet, "read", nil).Header())
+	require.Equal(t, http.StatusMethodNotAllowed, querytest.Do(t, p.duramen, http.MethodGet, "read", nil).Code)
+	require.Equal(t, querytest.Do(t, p.reference, http.MethodGet, "read", nil).Header(), querytest.Do(t, p.duramen, http.MethodGet, "read", nil).Header())
 }
 
 // withReads returns a querier over the given points. change can modify the remote read limits.
@@ -362,8 +362,8 @@ func withReads(t testing.TB, points []querytest.Point, change func(*Config)) *st
 	return q
 }
 
-func TestSampleLimitOfRemoteReadCountsOverAllQueries(t *testing.T) {
-	q := readQuery(usualCut, now.UnixMilli(), everything)
+func TestRemoteReadSampleLimitCoversAllQueries(t *testing.T) {
+	q := readQuery(defaultCut, now.UnixMilli(), matchAll)
 	for _, c := range []struct {
 		limit, queries int
 		ok             bool
@@ -381,14 +381,14 @@ func TestSampleLimitOfRemoteReadCountsOverAllQueries(t *testing.T) {
 	}
 }
 
-func TestRemoteReadThatGetsNoTurnMayBeSentAgain(t *testing.T) {
+func TestRemoteReadQueueTimeoutIsRetryable(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.RemoteReadConcurrentLimit = 1
 	recent := &querytest.Recent{TB: t}
 	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	body := readRequest(t, nil, readQuery(usualCut, now.UnixMilli(), everything))
+	body := readRequest(t, nil, readQuery(defaultCut, now.UnixMilli(), matchAll))
 	late, cancel := context.WithTimeout(tenant.WithID(t.Context(), tenantID), 0)
 	defer cancel()
 	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
@@ -407,8 +407,8 @@ func TestRemoteReadThatGetsNoTurnMayBeSentAgain(t *testing.T) {
 	require.Equal(t, http.StatusOK, read(t, h, body).Code, "the slot was not released")
 }
 
-func TestSeriesAreDividedOnlyOverTheFrameSize(t *testing.T) {
-	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(0, now.UnixMilli(), everything))
+func TestSeriesAreSplitOnlyAboveFrameSize(t *testing.T) {
+	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(0, now.UnixMilli(), matchAll))
 	count := func(bytes int) (int, []readSeries) {
 		q := withReads(t, querytest.RecentPoints(3, 600), func(cfg *Config) { cfg.RemoteReadMaxBytesInFrame = bytes })
 		series, frames, err := decodeFrames(t, read(t, q.Handler("/prometheus"), body).Body)

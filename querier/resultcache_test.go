@@ -17,7 +17,7 @@ import (
 
 // Concurrent requests with different ranges and limits share cached results. Each response must
 // equal the uncached response.
-func TestRequestsShareWhatIsCached(t *testing.T) {
+func TestConcurrentRequestsShareCachedResults(t *testing.T) {
 	db, start := querytest.OpenDB(t), now.Add(-5*time.Hour)
 	for i := range 200 {
 		app := db.AppenderV2(t.Context())
@@ -36,7 +36,7 @@ func TestRequestsShareWhatIsCached(t *testing.T) {
 	get := func(from, limit int, control string) string {
 		begin := start.Add(time.Duration(from) * time.Minute)
 		url := fmt.Sprintf("/api/v1/query_range?query=m&step=60&start=%d&end=%d&limit=%d", begin.Unix(), begin.Add(2*time.Hour).Unix(), limit)
-		r, w := httptest.NewRequestWithContext(as(t, tenantID), http.MethodGet, url, nil), httptest.NewRecorder()
+		r, w := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet, url, nil), httptest.NewRecorder()
 		r.Header.Set("Cache-Control", control)
 		h.ServeHTTP(w, r)
 		return w.Body.String()

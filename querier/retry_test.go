@@ -25,13 +25,13 @@ import (
 
 // missingBlockStore is a fake store in which some blocks are missing from the bucket. Select
 // reports the error, or, if late is true, the chunk iterator does.
-type sweptStore struct {
+type missingBlockStore struct {
 	*querytest.Store
 	gone map[ulid.ULID]bool
 	late bool
 }
 
-func (s sweptStore) ChunkQuerier(
+func (s missingBlockStore) ChunkQuerier(
 	id string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64,
 ) (storage.ChunkQuerier, error) {
 	q, err := s.Store.ChunkQuerier(id, blocks, hidden, mint, maxt)
@@ -85,9 +85,9 @@ func (i failingIterator) Err() error { return i.err }
 // newMissingBlockQuerier returns a querier whose current manifest lists a block that is missing
 // from the bucket. The newest manifest replaces it with a block that has the same samples, unless
 // unchanged is true.
-func swept(t *testing.T, late, unchanged bool) (*stack, *querytest.Manifests, *querytest.Store) {
+func newMissingBlockQuerier(t *testing.T, late, unchanged bool) (*stack, *querytest.Manifests, *querytest.Store) {
 	t.Helper()
-	pts := querytest.Points(usualCut-4*hour, usualCut-2*hour, hour/60)
+	pts := querytest.Points(defaultCut-4*hour, defaultCut-2*hour, hour/60)
 	merged, left := querytest.BlockOf(querytest.BlockID(2), pts), querytest.BlockOf(querytest.BlockID(1), pts)
 	manifests := &querytest.Manifests{
 		Latest: &manifest.Manifest{Version: 1, Blocks: []manifest.Block{left}},
@@ -97,16 +97,16 @@ func swept(t *testing.T, late, unchanged bool) (*stack, *querytest.Manifests, *q
 		manifests.Fresh = nil
 	}
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: querytest.Points(usualCut, usualCut+hour, hour/60)}, ingesterapi.Coverage{}, nil
+		return &querytest.ListQuerier{Points: querytest.Points(defaultCut, defaultCut+hour, hour/60)}, ingesterapi.Coverage{}, nil
 	}}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{merged.ULID: pts, left.ULID: pts}}
-	q := newQuerier(t, rec, sweptStore{store, map[ulid.ULID]bool{left.ULID: true}, late}, manifests)
+	q := newQuerier(t, rec, missingBlockStore{store, map[ulid.ULID]bool{left.ULID: true}, late}, manifests)
 	return q, manifests, store
 }
 
 // blockRequests returns a request for each route that reads blocks. If late is true, it returns
 // only the requests that read samples.
-func sweptRequests(t *testing.T, late bool) map[string]func(h http.Handler) *httptest.ResponseRecorder {
+func blockRequests(t *testing.T, late bool) map[string]func(h http.Handler) *httptest.ResponseRecorder {
 	t.Helper()
 	get := func(path string, kv ...string) func(h http.Handler) *httptest.ResponseRecorder {
 		return func(h http.Handler) *httptest.ResponseRecorder {
@@ -114,7 +114,7 @@ func sweptRequests(t *testing.T, late bool) map[string]func(h http.Handler) *htt
 		}
 	}
 	remote := func(accept ...prompb.ReadRequest_ResponseType) func(h http.Handler) *httptest.ResponseRecorder {
-		body := readRequest(t, accept, readQuery(0, now.UnixMilli(), everything))
+		body := readRequest(t, accept, readQuery(0, now.UnixMilli(), matchAll))
 		return func(h http.Handler) *httptest.ResponseRecorder { return read(t, h, body) }
 	}
 	start := "start=" + querytest.Ago(16*time.Hour)
@@ -132,14 +132,14 @@ func sweptRequests(t *testing.T, late bool) map[string]func(h http.Handler) *htt
 	return requests
 }
 
-func TestGoneBlockIsPlannedAgainOnAFreshManifest(t *testing.T) {
+func TestMissingBlockIsRetriedWithFreshManifest(t *testing.T) {
 	for _, late := range []bool{false, true} {
-		right, rightManifests, _ := swept(t, late, false)
+		right, rightManifests, _ := newMissingBlockQuerier(t, late, false)
 		rightManifests.Latest = rightManifests.Fresh
 		want := right.Handler("/prometheus")
-		q, manifests, store := swept(t, late, false)
+		q, manifests, store := newMissingBlockQuerier(t, late, false)
 		h, old := q.Handler("/prometheus"), manifests.Latest
-		for name, request := range sweptRequests(t, late) {
+		for name, request := range blockRequests(t, late) {
 			manifests.Latest = old
 			w := request(h)
 			require.Equal(t, http.StatusOK, w.Code, "%s, late %t: %s", name, late, w.Body)
@@ -152,11 +152,11 @@ func TestGoneBlockIsPlannedAgainOnAFreshManifest(t *testing.T) {
 	}
 }
 
-func TestGoneBlockThatTheNewestManifestListsIsDamage(t *testing.T) {
+func TestMissingBlockInNewestManifestIsCorruption(t *testing.T) {
 	for _, late := range []bool{false, true} {
-		q, manifests, store := swept(t, late, true)
+		q, manifests, store := newMissingBlockQuerier(t, late, true)
 		h := q.Handler("/prometheus")
-		for name, request := range sweptRequests(t, late) {
+		for name, request := range blockRequests(t, late) {
 			store.Opened, manifests.Calls = nil, 0
 			w := request(h)
 			require.Equal(t, http.StatusInternalServerError, w.Code, "%s, late %t: %s", name, late, w.Body)
@@ -171,10 +171,10 @@ func TestGoneBlockThatTheNewestManifestListsIsDamage(t *testing.T) {
 	}
 }
 
-func TestFederationPlansAgainToo(t *testing.T) {
+func TestFederationRetriesMissingBlock(t *testing.T) {
 	pts := []querytest.Point{{Series: 1, Time: now.UnixMilli() - 60_000, Value: 4}}
 	left, merged := querytest.BlockOf(querytest.BlockID(1), pts), querytest.BlockOf(querytest.BlockID(2), pts)
-	store := sweptStore{
+	store := missingBlockStore{
 		&querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{left.ULID: pts, merged.ULID: pts}},
 		map[ulid.ULID]bool{left.ULID: true},
 		false,
@@ -190,9 +190,9 @@ func TestFederationPlansAgainToo(t *testing.T) {
 	// The first request makes the querier record the floor. The second request starts with the old
 	// manifest.
 	outdated := manifests.Latest
-	require.Equal(t, http.StatusOK, federated(t.Context(), q.Federate(), nil, "m").Code)
+	require.Equal(t, http.StatusOK, getFederate(t.Context(), q.Federate(), nil, "m").Code)
 	manifests.Latest = outdated
-	w := federated(t.Context(), q.Federate(), nil, "m")
+	w := getFederate(t.Context(), q.Federate(), nil, "m")
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `m{i="1",instance=""} 4`)
 	require.InDelta(t, 1, q.metric(t, "missing_blocks_total"), 0)
@@ -200,18 +200,18 @@ func TestFederationPlansAgainToo(t *testing.T) {
 
 // A later query of a streamed request can be planned again after frames of the first query were
 // sent, because none of its own data has been read.
-func TestStreamOfSeveralQueriesPlansTheNextOneAgain(t *testing.T) {
-	old, recent := querytest.Points(usualCut-4*hour, usualCut-2*hour, hour/4), querytest.Points(usualCut-2*hour, now.UnixMilli(), hour/4)
+func TestStreamedReadReplansLaterQuery(t *testing.T) {
+	old, recent := querytest.Points(defaultCut-4*hour, defaultCut-2*hour, hour/4), querytest.Points(defaultCut-2*hour, now.UnixMilli(), hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), old)
 	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed},
-		readQuery(usualCut, now.UnixMilli(), everything), readQuery(0, now.UnixMilli(), everything))
+		readQuery(defaultCut, now.UnixMilli(), matchAll), readQuery(0, now.UnixMilli(), matchAll))
 	for _, deleted := range []uint64{2, 3} { // the newest manifest version, and a version that does not exist yet
 		manifests := &querytest.Manifests{
 			Latest: &manifest.Manifest{Version: 1},
 			Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 		}
 		rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-			return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: usualCut - 2*hour, DeletedVersion: deleted}, nil
+			return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: defaultCut - 2*hour, DeletedVersion: deleted}, nil
 		}}
 		h := newQuerier(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, manifests).Handler("/prometheus")
 		if deleted == 3 {
@@ -224,7 +224,7 @@ func TestStreamOfSeveralQueriesPlansTheNextOneAgain(t *testing.T) {
 			for _, s := range series {
 				samples[s.query] += len(s.samples)
 			}
-			require.Equal(t, [2]int{int((now.UnixMilli() - usualCut) * 4 / hour), len(old) + len(recent)}, samples)
+			require.Equal(t, [2]int{int((now.UnixMilli() - defaultCut) * 4 / hour), len(old) + len(recent)}, samples)
 			require.Len(t, rec.Opened, 3)
 		}
 		for _, o := range rec.Opened {

@@ -12,7 +12,7 @@ import (
 )
 
 func TestQueryRule(t *testing.T) {
-	p := newPair(t)
+	p := newServerPair(t)
 	for _, c := range []struct{ expr, want string }{
 		{`sum by (job) (up)`, `{job="a"} => 1 @[1772366400000]`},
 		{`vector(1)`, `{} => 1 @[1772366400000]`},
@@ -27,8 +27,8 @@ func TestQueryRule(t *testing.T) {
 }
 
 func TestQueryableOf(t *testing.T) {
-	p := newPair(t)
-	for _, ctx := range []context.Context{t.Context(), as(t, "another")} {
+	p := newServerPair(t)
+	for _, ctx := range []context.Context{t.Context(), tenantContext(t, "another")} {
 		from, err := p.querier.QueryableOf(tenantID).Querier(now.Add(-time.Minute).UnixMilli(), now.UnixMilli())
 		require.NoError(t, err)
 		set := from.Select(ctx, true, nil, labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "up"))

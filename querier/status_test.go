@@ -14,7 +14,7 @@ import (
 
 // Endpoints about the state of a Prometheus server must return valid, empty responses. They must
 // not expose details of the process.
-func TestWhatATenantHasNot(t *testing.T) {
+func TestServerStatusEndpointsAreEmpty(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.BuildInfo = build
 	q, err := newStack(cfg, nil, &tsdbExtras{t: t}, nil, nil, noLimits, clock, nopLog)
@@ -50,7 +50,7 @@ func TestWhatATenantHasNot(t *testing.T) {
 
 // The handlers in Config.Rules must serve their endpoints in the Prometheus format, and the build
 // info must show Grafana that rules are editable.
-func TestRulesAreAnswered(t *testing.T) {
+func TestRuleEndpointsUseConfiguredHandlers(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.BuildInfo = build
 	cfg.Rules = map[string]func(*http.Request, string) (v1.Response, error){

@@ -14,19 +14,19 @@ import (
 
 // While the manifest marks a tenant for deletion, queries of both tiers must fail. After the
 // deletion has finished, they must succeed.
-func TestDeletedTenantIsRefused(t *testing.T) {
+func TestTenantBeingDeletedIsRejected(t *testing.T) {
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}}
 	for _, c := range []struct {
-		doomed *manifest.TenantDeletion
-		status int
+		deletion *manifest.TenantDeletion
+		status   int
 	}{
 		{nil, http.StatusOK},
 		{&manifest.TenantDeletion{RequestedAt: 1, GraceUntil: 2}, http.StatusGone},
 		{&manifest.TenantDeletion{RequestedAt: 1, GraceUntil: 2, FinishedAt: 3}, http.StatusOK},
 	} {
-		m := &manifest.Manifest{Version: 1, TenantDeletion: c.doomed}
+		m := &manifest.Manifest{Version: 1, TenantDeletion: c.deletion}
 		h := newQuerier(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m}).Handler("/prometheus")
 		for _, f := range [][]string{
 			{"query", "query=m", "time=" + querytest.Ago(14*time.Hour)},
@@ -39,6 +39,6 @@ func TestDeletedTenantIsRefused(t *testing.T) {
 			w := querytest.Do(t, h, http.MethodGet, f[0], querytest.Form(f[1:]...))
 			require.Equal(t, c.status, w.Code, "%v: %s", f, w.Body)
 		}
-		require.Equal(t, c.status, read(t, h, readRequest(t, nil, readQuery(0, now.UnixMilli(), everything))).Code)
+		require.Equal(t, c.status, read(t, h, readRequest(t, nil, readQuery(0, now.UnixMilli(), matchAll))).Code)
 	}
 }

@@ -16,11 +16,11 @@ import (
 	"github.com/duramendb/duramen/test/querytest"
 )
 
-func TestLostRangesAreSaid(t *testing.T) {
-	pts := querytest.Points(usualCut-9*hour, usualCut, hour/60)
+func TestLostRangesCauseWarning(t *testing.T) {
+	pts := querytest.Points(defaultCut-9*hour, defaultCut, hour/60)
 	b := querytest.BlockOf(querytest.BlockID(1), pts)
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}, Lost: []manifest.LostRange{{
-		MinTime: usualCut - 4*hour, MaxTime: usualCut - 2*hour, Reason: "block 01ABC was corrupt",
+		MinTime: defaultCut - 4*hour, MaxTime: defaultCut - 2*hour, Reason: "block 01ABC was corrupt",
 	}}}
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
@@ -32,7 +32,7 @@ func TestLostRangesAreSaid(t *testing.T) {
 	h := q.Handler("/prometheus")
 	const warning = `"samples from 2026-02-28T21:00:00Z to 2026-02-28T23:00:00Z may be missing: they were lost: ` +
 		`block 01ABC was corrupt"`
-	said := 0
+	wantWarnings := 0
 	for _, c := range []struct {
 		path  string
 		form  []string
@@ -54,30 +54,30 @@ func TestLostRangesAreSaid(t *testing.T) {
 		w := querytest.Do(t, h, http.MethodGet, c.path, querytest.Form(c.form...))
 		require.Equal(t, http.StatusOK, w.Code, w.Body)
 		if c.warns {
-			said++
+			wantWarnings++
 			require.Contains(t, w.Body.String(), `"warnings":[`+warning+`]`, c)
 		} else {
 			require.NotContains(t, w.Body.String(), "warnings", c)
 		}
-		require.InDelta(t, said, q.metric(t, "lost_range_warnings_total"), 0)
+		require.InDelta(t, wantWarnings, q.metric(t, "lost_range_warnings_total"), 0)
 	}
-	require.Equal(t, http.StatusOK, read(t, h, readRequest(t, nil, readQuery(0, now.UnixMilli(), everything))).Code)
+	require.Equal(t, http.StatusOK, read(t, h, readRequest(t, nil, readQuery(0, now.UnixMilli(), matchAll))).Code)
 	require.Contains(t, log.String(), "block 01ABC was corrupt", "remote read must log the warning")
 }
 
 // If the list of deletions could never be read, the response must carry a warning.
-func TestDeletionsWithoutTheBucket(t *testing.T) {
+func TestUnknownDeletionsCauseWarning(t *testing.T) {
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-hour, now.UnixMilli(), hour/60)}, ingesterapi.Coverage{}, nil
 	}}
-	away := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")}
-	w := querytest.Do(t, newQuerier(t, rec, querytest.BrokenStore{}, away).Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=count(m)"))
+	unavailable := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")}
+	w := querytest.Do(t, newQuerier(t, rec, querytest.BrokenStore{}, unavailable).Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=count(m)"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `"warnings":["deleted samples may be shown`)
 }
 
 // A query that reads only from ingesters must still report the lost ranges in the known manifest.
-func TestLossOfRecentSamples(t *testing.T) {
+func TestLostRecentSamplesCauseWarning(t *testing.T) {
 	m := &manifest.Manifest{Version: 1, Lost: []manifest.LostRange{{
 		MinTime: now.UnixMilli() - 3*hour, MaxTime: now.UnixMilli() - 2*hour, Reason: "the WAL was corrupt",
 	}}}
@@ -99,7 +99,7 @@ func TestLossOfRecentSamples(t *testing.T) {
 
 // If a tenant has blocks but no manifest, queries must fail instead of silently omitting the
 // blocks.
-func TestBlocksWithoutAManifest(t *testing.T) {
+func TestBlocksWithoutManifestFailQuery(t *testing.T) {
 	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}}
