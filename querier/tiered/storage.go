@@ -25,7 +25,7 @@ import (
 // view.Cut, and every sample of any age that manifest version view.Version does not list. It may
 // return more, because the merge removes duplicates.
 //
-// One goroutine uses and closes the returned querier. The returned Held reports whether the
+// One goroutine uses and closes the returned querier. The returned Coverage reports whether the
 // ingesters still hold all samples that the view requires.
 type Recent interface {
 	ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
@@ -44,7 +44,7 @@ type ReplicatedRecent interface {
 // StableQuerier is the querier of a ReplicatedRecent.
 type StableQuerier interface {
 	storage.ChunkQuerier
-	// Cacheable reports whether the write counts in Held.Stored describe all series returned so far.
+	// Cacheable reports whether the write counts in Coverage.Stored describe all series returned so far.
 	// It is false if other replicas responded, if samples may be missing, or if a replica does not
 	// count its writes. It may be called after Close.
 	Cacheable() bool
