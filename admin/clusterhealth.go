@@ -49,10 +49,10 @@ type ClusterMember struct {
 	// ShippedUpTo is a time in milliseconds since the Unix epoch. The ingester has uploaded all its
 	// samples with older timestamps. It is 0 if the ingester has not reported a time yet.
 	ShippedUpTo int64 `json:"shipped_up_to,omitempty"`
-	// Kept lists the reasons why an unreachable ingester is not removed from the ring
+	// NotForgotten lists the reasons why an unreachable ingester is not removed from the ring
 	// automatically. Each reason describes data that the removal could lose.
 	Kept []string `json:"kept,omitempty"`
-	// Silent is the reason why the member did not respond. If it is set, Health is nil.
+	// CallError is the reason why the member did not respond. If it is set, Health is nil.
 	Silent string         `json:"silent,omitempty"`
 	Health *ProcessHealth `json:"health,omitempty"`
 }

@@ -41,7 +41,7 @@ type ProcessHealth struct {
 	// unknown.
 	DiskFree int64 `json:"disk_free_bytes"`
 	DiskSize int64 `json:"disk_size_bytes"`
-	// RefusesWrites is the reason why the ingester rejects writes, or "" if it accepts them.
+	// RejectsWrites is the reason why the ingester rejects writes, or "" if it accepts them.
 	RefusesWrites string `json:"refuses_writes,omitempty"`
 	// RingDigest is the digest of the instance's view of the ring, in hexadecimal.
 	RingDigest string `json:"ring_digest,omitempty"`

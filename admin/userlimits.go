@@ -7,9 +7,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// userLimits is the response of GET /api/v1/user_limits. The JSON keys are those of Mimir's API.
-// Limits that Mimir does not return use the names of Duramen's settings. A value of 0 means
-// unlimited.
+// userLimits is the response of GET /api/v1/user_limits. The JSON keys match Mimir's API. Limits
+// that Mimir does not return use the names of Duramen's settings. A value of 0 means unlimited.
 type userLimits struct {
 	RetentionSeconds int64   `json:"compactor_blocks_retention_period_seconds"`
 	IngestionRate    float64 `json:"ingestion_rate"`

@@ -15,7 +15,7 @@ type StatsSource interface {
 	UserStats(ctx context.Context, tenantID string) (ingesterapi.UserStats, error)
 }
 
-// userStats is the response of GET /api/v1/user_stats. The JSON keys are those of Cortex and Mimir.
+// userStats is the response of GET /api/v1/user_stats. The JSON keys match Cortex and Mimir.
 type userStats struct {
 	IngestionRate     float64 `json:"ingestionRate"`
 	NumSeries         uint64  `json:"numSeries"`

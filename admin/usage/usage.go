@@ -43,7 +43,7 @@ type Tenant struct {
 	// SamplesPerSecond is the ingestion rate during the last full minute.
 	SamplesPerSecond float64 `json:"samples_per_second"`
 	IngestionRate    float64 `json:"ingestion_rate"`
-	// RefusedPerMinute counts discarded samples. LimitedPerMinute counts requests that were
+	// DiscardedPerMinute counts discarded samples. LimitedPerMinute counts requests that were
 	// rejected with status 429.
 	RefusedPerMinute int                            `json:"refused_per_minute"`
 	LimitedPerMinute int                            `json:"limited_per_minute"`
