@@ -179,8 +179,8 @@ var someMetadata = []ingesterapi.Metadata{
 	{Family: "d.dots", Type: "info"},
 }
 
-// Headers and status codes must always equal those of Prometheus. If limits make Prometheus choose
-// entries at random, only the number of entries is compared.
+// Headers and status codes must always match Prometheus. If limits make Prometheus choose entries
+// at random, only the number of entries is compared.
 func TestMetadataMatchesPrometheus(t *testing.T) {
 	for _, stored := range [][]ingesterapi.Metadata{nil, someMetadata} {
 		q, err := newStack(testConfig(t), nil, &tsdbExtras{t: t, metadata: stored}, nil, nil, noLimits, clock, nopLog)

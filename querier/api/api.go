@@ -1,7 +1,7 @@
 // Package api serves the Prometheus HTTP API for one tenant per request.
 //
 // The handlers of Prometheus serve queries, series and labels. This package validates and admits
-// those requests, and implements remote read, federation, cardinality, status and series deletion
+// their requests, and implements remote read, federation, cardinality, status and series deletion
 // itself. API.Handler and API.Federate are the entry points. Package engine runs the queries.
 package api
 

@@ -64,9 +64,9 @@ type manifestTracker struct {
 	mu           sync.Mutex
 	tenants      map[string]*manifestState
 	lastSequence sequence
-	// departures identifies the set of ingesters that have left the ring for good, and departedAt
-	// is when this process learned of it. The data of these ingesters exists only in the bucket, so
-	// queries must not use a manifest that was refreshed before departedAt.
+	// departures identifies the set of ingesters that have permanently left the ring, and
+	// departedAt is when this process learned of it. The data of these ingesters exists only in the
+	// bucket, so queries must not use a manifest that was refreshed before departedAt.
 	departures uint64
 	departedAt sequence
 }
@@ -129,8 +129,8 @@ func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departur
 	return cut, v.departures, since
 }
 
-// recordHeld records the floor and the departures that ingesters reported when they could not serve
-// a plan.
+// recordCoverage records the floor and the departures that ingesters reported when they could not
+// serve a plan.
 func (v *manifestTracker) recordHeld(tenantID string, held ingesterapi.Coverage) {
 	now := v.nextSequence()
 	v.update(tenantID, func(k *manifestState) {
