@@ -144,7 +144,7 @@ func TestMissingBlockIsRetriedWithFreshManifest(t *testing.T) {
 			w := request(h)
 			require.Equal(t, http.StatusOK, w.Code, "%s, late %t: %s", name, late, w.Body)
 			require.Equal(t, request(want).Body.Bytes(), w.Body.Bytes(), "%s, late %t", name, late)
-			require.Equal(t, manifests.Fresh, manifests.Latest, "%s was answered from the old manifest", name)
+			require.Equal(t, manifests.Fresh, manifests.Latest, "%s was served from the old manifest", name)
 			for _, o := range store.Opened {
 				require.Equal(t, 1, o.Closed)
 			}

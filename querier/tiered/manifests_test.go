@@ -175,7 +175,7 @@ func TestCorruptManifestHasNoFallback(t *testing.T) {
 	withTracker(t, false, func(t *testing.T, v *manifestTracker, m *flakyManifests) {
 		_, err := v.pin(t.Context(), "a", 0)
 		require.NoError(t, err)
-		m.set(func(m *flakyManifests) { m.err = errkind.New(errkind.Corrupt, "manifest 2 is damaged") })
+		m.set(func(m *flakyManifests) { m.err = errkind.New(errkind.Corrupt, "manifest 2 is corrupt") })
 		time.Sleep(time.Minute)
 		_, err = v.pin(t.Context(), "a", 0)
 		require.Equal(t, errkind.Corrupt, errkind.Of(err))

@@ -99,7 +99,7 @@ func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 	require.ErrorContains(t, err, "bucket: connection refused")
 	require.ErrorContains(t, err, tenantID)
 
-	manifests.Err = errkind.New(errkind.Corrupt, "manifest 3 is damaged")
+	manifests.Err = errkind.New(errkind.Corrupt, "manifest 3 is corrupt")
 	require.Equal(t, errkind.Corrupt, errkind.Of(selectError(t, q, 0, now.UnixMilli())))
 }
 
