@@ -131,17 +131,17 @@ func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departur
 
 // recordCoverage records the floor and the departures that ingesters reported when they could not
 // serve a plan.
-func (v *manifestTracker) recordHeld(tenantID string, held ingesterapi.Coverage) {
+func (v *manifestTracker) recordCoverage(tenantID string, coverage ingesterapi.Coverage) {
 	now := v.nextSequence()
 	v.update(tenantID, func(k *manifestState) {
-		if held.Floor > k.floor {
-			k.floor, k.floorAt = held.Floor, now
+		if coverage.Floor > k.floor {
+			k.floor, k.floorAt = coverage.Floor, now
 		}
 	})
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if held.Departures != v.departures {
-		v.departures, v.departedAt = held.Departures, now
+	if coverage.Departures != v.departures {
+		v.departures, v.departedAt = coverage.Departures, now
 	}
 }
 

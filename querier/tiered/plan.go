@@ -109,21 +109,21 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 		return out, err
 	}
 
-	var held ingesterapi.Coverage
-	if out.recent, held, err = q.openRecent(ctx, tenantID, out.view, mint, maxt); err != nil {
+	var coverage ingesterapi.Coverage
+	if out.recent, coverage, err = q.openRecent(ctx, tenantID, out.view, mint, maxt); err != nil {
 		return out, fmt.Errorf("query ingesters for tenant %s: %w", tenantID, err)
 	}
-	s.manifests.source.NoteVersion(tenantID, held.NewestVersion)
-	out.stored = held.Stored
+	s.manifests.source.NoteVersion(tenantID, coverage.NewestVersion)
+	out.stored = coverage.Stored
 
 	// An ingester that has left the ring cannot report that the manifest is too old to list its
 	// blocks, so a new departure also invalidates the plan.
-	if !held.Fits(out.view, mint) || mint < cut && held.Departures != departures {
-		s.manifests.recordHeld(tenantID, held)
+	if !coverage.Fits(out.view, mint) || mint < cut && coverage.Departures != departures {
+		s.manifests.recordCoverage(tenantID, coverage)
 		if err := out.recent.Close(); err != nil {
 			return out, fmt.Errorf("close ingester querier for tenant %s: %w", tenantID, err)
 		}
-		return out, errkind.New(errkind.Unavailable, "query tenant %s: ingesters deleted blocks that the manifest does not list yet (floor %d, deleted up to manifest version %d); %w", tenantID, held.Floor, held.DeletedVersion, errOutdatedPlan)
+		return out, errkind.New(errkind.Unavailable, "query tenant %s: ingesters deleted blocks that the manifest does not list yet (floor %d, deleted up to manifest version %d); %w", tenantID, coverage.Floor, coverage.DeletedVersion, errOutdatedPlan)
 	}
 
 	if len(out.blocks) > 0 {
@@ -146,12 +146,12 @@ func (q *Querier) openRecent(
 	if !ok || !q.cacheable {
 		return q.storage.recent.ChunkQuerier(ctx, tenantID, view, mint, maxt)
 	}
-	recent, held, err := replicated.StableChunkQuerier(ctx, tenantID, view, mint, maxt)
+	recent, coverage, err := replicated.StableChunkQuerier(ctx, tenantID, view, mint, maxt)
 	if err != nil {
-		return nil, held, err
+		return nil, coverage, err
 	}
 	q.stable = append(q.stable, recent)
-	return recent, held, nil
+	return recent, coverage, nil
 }
 
 // plan makes the plan for [mint, maxt]. If the range starts before cut, plan pins a manifest that

@@ -288,8 +288,8 @@ func TestMakePlan(t *testing.T) {
 
 func TestHighestFloorRaisesCutUntilCutPassesIt(t *testing.T) {
 	q := newStorage(t, nil, nil, nil)
-	q.manifests.recordHeld(tenantID, ingesterapi.Coverage{Floor: defaultCut + 1})
-	q.manifests.recordHeld(tenantID, ingesterapi.Coverage{Floor: defaultCut - 5, Departures: 2})
+	q.manifests.recordCoverage(tenantID, ingesterapi.Coverage{Floor: defaultCut + 1})
+	q.manifests.recordCoverage(tenantID, ingesterapi.Coverage{Floor: defaultCut - 5, Departures: 2})
 	cut, departures, since := q.manifests.cut(tenantID, false)
 	require.Equal(t, defaultCut+1, cut)
 	require.EqualValues(t, 2, departures)
