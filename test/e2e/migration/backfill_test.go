@@ -13,8 +13,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestBackfill: what promtool makes of text is uploaded, and answers as a Prometheus that was given the same blocks. So does a
-// folder with the same samples as Mimir would have them after compactions.
+// TestBackfill uploads blocks that promtool created from OpenMetrics text. Queries must return the
+// same results as from a Prometheus with the same blocks. The same must hold for a tenant directory
+// that contains these samples in Mimir's layout after compaction.
 func TestBackfill(t *testing.T) {
 	dir := t.TempDir()
 	bucket, blocks := filepath.Join(dir, "bucket"), filepath.Join(dir, "prometheus", "data")
@@ -35,7 +36,7 @@ func TestBackfill(t *testing.T) {
 	seen(t, adopted, "mimir", want.series())
 	want.requireEqual(t, ask(t, adopted, begin, begin+span))
 	listed := ""
-	eventually(t, func() error { // marks of blocks are looked at once these are listed
+	eventually(t, func() error { // Block markers are only read after the blocks have been added to the manifest.
 		listed = run(t, ctlBinary, "manifest", "show", "-bucket="+bucket, "mimir")
 		if n := strings.Count(listed, "excluded from compaction: "); n != 2 {
 			return fmt.Errorf("%d blocks are marked against compaction", n)
@@ -46,7 +47,7 @@ func TestBackfill(t *testing.T) {
 	require.NotContains(t, listed, "_shard_id__")
 }
 
-// openMetrics writes the floats of sources as text.
+// openMetrics formats the float samples of the sources in the OpenMetrics text format.
 func openMetrics(of []source) string {
 	var b strings.Builder
 	for _, s := range of {

@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// cortex starts all of Cortex in one process, with its data below dir and its bucket at another place.
+// startCortex starts all Cortex components in one process, with local data under dir and a
+// filesystem bucket in the directory bucket.
 func cortex(t *testing.T, dir, bucket string, args ...string) *process.Process {
 	t.Helper()
 	http, grpc := address(t), address(t)
@@ -43,7 +44,8 @@ func cortex(t *testing.T, dir, bucket string, args ...string) *process.Process {
 	})
 }
 
-// askCortex starts a Cortex that has nothing but a bucket.
+// startCortexReader starts a Cortex without local data and waits until it serves the tenant's
+// series from the bucket. It returns a client for the tenant.
 func askCortex(t *testing.T, dir, bucket, tenant string, args ...string) *client.Client {
 	t.Helper()
 	p := cortex(t, dir, bucket, append([]string{"-querier.query-ingesters-within=1h", "-compactor.enabled-tenants=nobody"}, args...)...)

@@ -17,8 +17,9 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// The samples of all stories lie in the past, so that what testdata has stays right: three blocks of two hours. A Prometheus
-// keeps the last of them in its head, so the questions are about the first two.
+// The test samples have fixed timestamps in the past, so that the recorded testdata stays valid.
+// They span three two-hour blocks. Prometheus keeps the last block range in its head, so most
+// queries cover only the first two (querySpan). All values are in milliseconds.
 const (
 	interval = 60_000
 	span     = 6 * 3_600_000
@@ -27,19 +28,22 @@ const (
 
 var begin = time.Date(2024, 1, 8, 0, 0, 0, 0, time.UTC).UnixMilli()
 
-// source is a series and its samples by their number.
+// seriesSource generates one series. Either float or histogram is set, and returns the sample with
+// index i.
 type source struct {
 	labels    map[string]string
 	float     func(i int) (v float64, ok bool)
 	histogram func(i int) *histogram.Histogram
 }
 
-// sources are counters with resets, gauges with odd values, series that come and go, and native histograms.
+// sources returns the test series: counters with resets, gauges with stale markers and infinite
+// values, a short-lived series, and a native histogram.
 func sources() (all []source) {
 	for i := range 4 {
 		all = append(all, source{
 			labels: map[string]string{"__name__": "requests_total", "job": "api", "instance": fmt.Sprintf("api-%d:80", i), "path": "/ü"},
-			// Not near zero where the rates that are asked for begin: Thanos flattens resets of counters before it extrapolates.
+			// The counters must not be near zero at the start of a rate window. Thanos removes
+			// counter resets before it extrapolates, so its result would differ.
 			float: func(n int) (float64, bool) { return float64((n+37)%(100+i)) * float64(i+1), true },
 		})
 	}
@@ -69,7 +73,7 @@ func sources() (all []source) {
 	return all
 }
 
-// push sends all samples in the order of time.
+// pushAll writes all test samples in time order.
 func push(t *testing.T, c *client.Client) {
 	t.Helper()
 	const steps = 30
@@ -94,7 +98,7 @@ func push(t *testing.T, c *client.Client) {
 		}
 		raw, err := w.Marshal()
 		require.NoError(t, err)
-		eventually(t, func() error { // a peer that is ready may refuse its first writes all the same
+		eventually(t, func() error { // Thanos and Cortex may reject the first writes even after they report ready.
 			a, err := c.Push(t.Context(), client.V1, raw)
 			if err == nil && !a.OK() {
 				err = fmt.Errorf("%d %s", a.Status, a.Body)

@@ -1,4 +1,5 @@
-// Package migration holds the stories of moving between Duramen and Prometheus, Thanos and Cortex: a bucket that one of them
-// has written is opened by the other, and both have to answer the same. It refuses to look into a bucket: what counts is the
-// answers. With -e2e.peers the real programs run; else testdata has what they once wrote. Read docs/migration.md next.
+// Package migration tests migrations between Duramen and Prometheus, Thanos, Cortex and Mimir. One
+// system writes a bucket, another opens it, and both must return the same query results. With
+// -e2e.peers, the tests run real Thanos and Cortex binaries. Without it, they use the buckets and
+// query results that were recorded from these systems in testdata.
 package migration

@@ -22,7 +22,7 @@ import (
 
 var peers = flag.Bool("e2e.peers", false, "run Thanos and Cortex, which `make peers` builds")
 
-// The server and the tool, built once for all stories.
+// Paths of the duramen and duramenctl binaries, which TestMain builds once for all tests.
 var duramenBinary, ctlBinary string
 
 func TestMain(m *testing.M) {
@@ -36,7 +36,8 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// peer returns the binary of a peer, or skips a story that needs one.
+// thirdPartyBinary returns the path of the Thanos or Cortex binary. It skips the test unless
+// -e2e.peers is set.
 func peer(t *testing.T, name string) string {
 	t.Helper()
 	if !*peers {
@@ -52,7 +53,7 @@ func tool(t *testing.T, name string) string {
 	return path
 }
 
-// address is a free one of loopback.
+// freeAddress returns an unused host:port on loopback.
 func address(t *testing.T) string {
 	t.Helper()
 	port, err := process.FreePort()
@@ -60,16 +61,18 @@ func address(t *testing.T) string {
 	return fmt.Sprintf("127.0.0.1:%d", port)
 }
 
-// duramen starts a node with its own data below dir and its bucket at another place.
+// startDuramen starts a node with local data under dir and a filesystem bucket in the directory
+// bucket.
 func duramen(t *testing.T, dir, bucket string, args ...string) *process.Process {
 	t.Helper()
 	return processtest.Duramen(t, duramenBinary, dir, append([]string{
 		"-bucket.filesystem.directory=" + bucket, "-ingester.min-free-bytes=1", "-manifest.reconcile-interval=1s",
-		"-compactor.interval=0", // as the page says of buckets that a peer has
+		"-compactor.interval=0", // As documented for buckets that another system still uses.
 	}, args...)...)
 }
 
-// prometheus starts a Prometheus that takes remote write and has external labels.
+// startPrometheus starts a Prometheus that accepts remote write. If external is not empty, it is
+// the YAML value of external_labels.
 func prometheus(t *testing.T, dir, external string, args ...string) *process.Process {
 	t.Helper()
 	config := "scrape_configs: []\n"
@@ -81,7 +84,7 @@ func prometheus(t *testing.T, dir, external string, args ...string) *process.Pro
 	}, args...)...)
 }
 
-// run runs a program to its end and returns what it said.
+// run runs a program and returns its combined output. It fails the test if the program fails.
 func run(t *testing.T, binary string, args ...string) string {
 	t.Helper()
 	out, err := exec.CommandContext(t.Context(), binary, args...).CombinedOutput()
@@ -89,7 +92,7 @@ func run(t *testing.T, binary string, args ...string) string {
 	return string(out)
 }
 
-// copyBlocks copies the blocks in a folder into another one, as an operator would.
+// copyBlocks copies all blocks from one directory to another, as an operator would.
 func copyBlocks(from, to string) error {
 	found, err := filepath.Glob(filepath.Join(from, "*", "meta.json"))
 	if err != nil {
@@ -104,20 +107,22 @@ func copyBlocks(from, to string) error {
 	return nil
 }
 
-// eventually waits until ready returns no error: for longer than the minute after which a Cortex looks again at an index
-// of blocks.
+// eventually waits until ready returns nil. The timeout exceeds one minute, the interval at which
+// Cortex reloads a bucket index.
 func eventually(t *testing.T, ready func() error) {
 	t.Helper()
 	var err error
 	require.Eventually(t, func() bool { err = ready(); return err == nil }, 2*time.Minute, 50*time.Millisecond, "%v", lazy{&err})
 }
 
-// lazy prints an error as it is when it is printed.
+// lazyError formats the value that an error variable has when it is printed, rather than when the
+// lazyError was created.
 type lazy struct{ err *error }
 
 func (l lazy) String() string { return fmt.Sprint(*l.err) }
 
-// at returns a client that sends queries below a URL, for a tenant unless it is empty.
+// newClient returns a client for the Prometheus API at url. If tenant is not empty, the client
+// sends it in the tenant header.
 func at(t *testing.T, url, tenant string) *client.Client {
 	t.Helper()
 	c := client.Prometheus(url)

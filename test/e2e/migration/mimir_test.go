@@ -13,13 +13,14 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// blockFolder is a block on the local disk, with its meta.json as it is.
+// localBlock is a block directory on the local disk and its decoded meta.json.
 type blockFolder struct {
 	dir, id string
 	meta    map[string]any
 }
 
-// blocksOf makes blocks of sources with promtool, in the order of their time.
+// createBlocks uses promtool to create blocks of the given series in dir. It returns the blocks in
+// time order.
 func blocksOf(t *testing.T, dir string, of []source) (found []blockFolder) {
 	t.Helper()
 	text := filepath.Join(t.TempDir(), "samples.txt")
@@ -38,7 +39,8 @@ func blocksOf(t *testing.T, dir string, of []source) (found []blockFolder) {
 	return found
 }
 
-// put copies the block into the folder of a tenant with what a peer adds to its meta.json.
+// put copies the block into a tenant's directory. It sets the "thanos" section of meta.json and
+// adds fields to the "compaction" section.
 func (b blockFolder) put(t *testing.T, tenant string, thanos, compaction map[string]any) {
 	t.Helper()
 	to := filepath.Join(tenant, b.id)
@@ -50,7 +52,7 @@ func (b blockFolder) put(t *testing.T, tenant string, thanos, compaction map[str
 	require.NoError(t, os.WriteFile(filepath.Join(to, "meta.json"), data, 0o600))
 }
 
-// files lists the objects of the block as its section of meta.json does.
+// files returns the block's files in the format of the "thanos.files" field of meta.json.
 func (b blockFolder) files(t *testing.T) (files []map[string]any) {
 	t.Helper()
 	for _, name := range []string{"chunks/000001", "index"} {
@@ -61,9 +63,10 @@ func (b blockFolder) files(t *testing.T) (files []map[string]any) {
 	return append(files, map[string]any{"rel_path": "meta.json"})
 }
 
-// mimir fills the folder of a tenant as Mimir's documents describe it: each block of two hours was split in two by series,
-// the blocks that were split are marked for deletion, one block must not be compacted, and an index header lies beside it.
-// all are the blocks before they were split.
+// writeMimirTenant fills a tenant's directory with the layout that the Mimir documentation
+// describes. The blocks in all are the source blocks, and are marked for deletion. Each is split by
+// series into two shards, and each shard has a sparse index header. The shards of the first block
+// have a no-compact marker.
 func mimir(t *testing.T, tenant string, all []blockFolder) {
 	t.Helper()
 	halves := [2][]source{}
@@ -99,7 +102,8 @@ func mimir(t *testing.T, tenant string, all []blockFolder) {
 	}
 }
 
-// mark writes a mark into the block's folder and into that of all marks.
+// writeMarker writes a marker file into both the block's directory and the tenant's "markers"
+// directory.
 func mark(t *testing.T, tenant, id, name string, text map[string]any) {
 	t.Helper()
 	data, err := json.Marshal(text)

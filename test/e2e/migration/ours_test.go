@@ -11,7 +11,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// fillOurs has a node take all samples for two tenants and put its blocks into a bucket, and returns it.
+// fillDuramen starts a node, writes all test samples to two tenants, and flushes them to the
+// bucket. It returns a client for the tenant team-a.
 func fillOurs(t *testing.T, dir, bucket string) *client.Client {
 	t.Helper()
 	p := duramen(t, dir, bucket)
@@ -26,7 +27,8 @@ func fillOurs(t *testing.T, dir, bucket string) *client.Client {
 	return at(t, p.URL+"/prometheus", "team-a")
 }
 
-// reference is a Prometheus that took all samples by itself.
+// startReference starts a Prometheus and writes all test samples to it directly. It provides the
+// expected query results.
 func reference(t *testing.T) *client.Client {
 	t.Helper()
 	p := prometheus(t, t.TempDir(), "")
@@ -36,7 +38,8 @@ func reference(t *testing.T) *client.Client {
 	return c
 }
 
-// TestThanosOpensOurs: a tenant's folder of our bucket is a bucket for Thanos' tools, its store and its querier.
+// TestThanosReadsDuramenBucket checks that the Thanos bucket tools, store and querier can use a
+// tenant's directory in a Duramen bucket as their bucket.
 func TestThanosOpensOurs(t *testing.T) {
 	binary := peer(t, "thanos")
 	dir := t.TempDir()
@@ -57,7 +60,8 @@ func TestThanosOpensOurs(t *testing.T) {
 	requireSame(t, ours, theirs, begin, begin+span)
 }
 
-// TestCortexOpensOurs: our bucket is one for Cortex, by the index that is kept for it, and when Cortex lists for itself.
+// TestCortexReadsDuramenBucket checks that Cortex can query a Duramen bucket, both by listing
+// blocks and through the bucket index that Duramen maintains.
 func TestCortexOpensOurs(t *testing.T) {
 	peer(t, "cortex")
 	dir := t.TempDir()
@@ -70,8 +74,9 @@ func TestCortexOpensOurs(t *testing.T) {
 	require.Equal(t, len(sources()), requireSame(t, ours, theirs, begin, begin+span))
 }
 
-// TestPrometheusOpensOurs: a tenant's folder of our bucket is one of blocks for Prometheus and promtool, and the answers are
-// those of a Prometheus that took the samples by itself.
+// TestPrometheusReadsDuramenBlocks checks that Prometheus and promtool can read the blocks in a
+// tenant's directory. Query results must equal the results of a Prometheus that received the
+// samples directly.
 func TestPrometheusOpensOurs(t *testing.T) {
 	dir := t.TempDir()
 	bucket := filepath.Join(dir, "bucket")
@@ -82,7 +87,8 @@ func TestPrometheusOpensOurs(t *testing.T) {
 
 	promtool := tool(t, "promtool")
 	blocks := filepath.Join(bucket, "team-a")
-	require.Contains(t, run(t, promtool, "tsdb", "analyze", blocks), "Total Series: 7") // of the newest block
+	// promtool analyzes only the newest block.
+	require.Contains(t, run(t, promtool, "tsdb", "analyze", blocks), "Total Series: 7")
 
 	data := filepath.Join(dir, "prometheus", "data")
 	require.NoError(t, copyBlocks(blocks, data))

@@ -14,8 +14,9 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// selectors are asked for raw samples, series and label values. Some name labels that only a peer's blocks have.
-// Each names a label of the series themselves too: Thanos answers nothing to one that names external labels alone.
+// selectors are used to query raw samples, series, label names and label values. Some match on
+// external labels, which only the blocks of other systems have. Each selector also matches on a
+// regular label, because Thanos returns nothing for a selector with only external labels.
 var selectors = []string{
 	`{__name__=~".+"}`, `requests_total`, `requests_total{instance="api-1:80"}`, `requests_total{instance!="api-1:80"}`,
 	`{job=~"api|sensor"}`, `{job!~"api|sensor",__name__!=""}`, `temperature{room=""}`, `{path="/ü"}`, `latency_seconds`, `nothing`,
@@ -25,26 +26,30 @@ var selectors = []string{
 	`{tenant_id="",__name__=~".+"}`, `{__org_id__=~".+",job="api"}`, `{__org_id__="",__name__="shortlived"}`,
 }
 
-// expressions are evaluated at the last sample of the range.
+// expressions are PromQL queries that are evaluated at the time of the last sample in the range.
 var expressions = []string{
 	`sum by (job) (count_over_time({__name__=~".+"}[4h]))`, `sum by (cluster, replica, tenant_id) (rate(requests_total[1h]))`,
 	`count by (__name__) (last_over_time({__name__=~".+"}[4h]))`, `histogram_quantile(0.9, sum(rate(latency_seconds[2h])))`,
 	`max_over_time(temperature[30m])`, `group by (replica) (requests_total)`, `absent(nothing)`,
 }
 
-// labelNames are asked for their values, of all series and of those of some selectors.
+// labelNames are the labels whose values are queried, both for all series and for some of the
+// selectors.
 var labelNames = []string{"__name__", "job", "instance", "room", "cluster", "replica", "tenant_id", "__org_id__", "path"}
 
-// answers are what a server said, by the question.
+// queryResults maps the description of each query to the lines of its result. The keys are stored
+// in testdata and must not change.
 type answers map[string][]string
 
-// raw is the question for the samples of a selector, all of which is the first of them.
+// rawSamplesKey returns the queryResults key for the raw samples of a selector.
 func raw(selector string) string { return "samples of " + selector }
 
-// series returns how many series there are.
+// seriesCount returns the total number of series. It relies on the first selector matching all of
+// them.
 func (a answers) series() int { return len(a[raw(selectors[0])]) }
 
-// requireSame asks both the same questions about [from, to), and compares. It returns how many series they have.
+// requireSame runs all queries over [from, to) against both servers and requires equal results. It
+// returns the number of series.
 func requireSame(t *testing.T, want, got *client.Client, from, to int64) int {
 	t.Helper()
 	w := ask(t, want, from, to)
@@ -52,7 +57,7 @@ func requireSame(t *testing.T, want, got *client.Client, from, to int64) int {
 	return w.series()
 }
 
-// requireEqual compares the answers to each question.
+// requireEqual fails the test unless got has the same result for every query.
 func (a answers) requireEqual(t *testing.T, got answers) {
 	t.Helper()
 	for _, question := range slices.Sorted(maps.Keys(a)) {
@@ -61,10 +66,10 @@ func (a answers) requireEqual(t *testing.T, got answers) {
 	require.Len(t, got, len(a))
 }
 
-// ask asks all questions about [from, to).
+// runQueries runs all test queries over [from, to) and returns their results.
 func ask(t *testing.T, c *client.Client, from, to int64) answers {
 	t.Helper()
-	last := to - interval // the time of the last sample
+	last := to - interval // Timestamp of the last sample.
 	a := answers{}
 	for _, expr := range expressions {
 		a[expr] = instant(t, c, expr, last)
@@ -86,7 +91,7 @@ func ask(t *testing.T, c *client.Client, from, to int64) answers {
 	return a
 }
 
-// instant returns the answer to a query, a line a series.
+// instantQuery runs an instant query and returns its result as sorted lines, one per series.
 func instant(t *testing.T, c *client.Client, expr string, at int64) []string {
 	t.Helper()
 	var result []struct {
@@ -117,7 +122,7 @@ func instant(t *testing.T, c *client.Client, expr string, at int64) []string {
 	return lines
 }
 
-// buckets writes a histogram as testdata has it.
+// formatHistogram formats a histogram. The format must match the results recorded in testdata.
 func buckets(h *model.SampleHistogram) string {
 	parts := make([]string, 0, len(h.Buckets))
 	for _, b := range h.Buckets {
@@ -126,7 +131,7 @@ func buckets(h *model.SampleHistogram) string {
 	return fmt.Sprintf("{%v %v %v}", float64(h.Count), float64(h.Sum), parts)
 }
 
-// label writes a label set in one way.
+// formatLabels formats a label set with its names in sorted order.
 func label(lset map[string]string) string {
 	var b strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(lset)) {
@@ -165,7 +170,8 @@ func list(t *testing.T, c *client.Client, path string) []string {
 	return append([]string{}, result...)
 }
 
-// scope is the part of a URL that says what series and times a call is about.
+// encodeParams returns the URL parameters that limit an API request to the time range [from, to)
+// and, unless it is empty, to a selector.
 func scope(selector string, from, to int64) string {
 	v := url.Values{"start": {fmt.Sprintf("%.3f", float64(from)/1000)}, "end": {fmt.Sprintf("%.3f", float64(to-1)/1000)}}
 	if selector != "" {

@@ -19,7 +19,8 @@ import (
 
 var recordFlag = flag.Bool("e2e.record", false, "write testdata anew, from what the peers do")
 
-// record keeps a part of a bucket that a peer has written, and what the peer answers about it, for the runs without peers.
+// record saves a bucket directory written by Thanos or Cortex, and that system's query results, to
+// testdata. TestOpenRecorded uses these recordings. record does nothing unless -e2e.record is set.
 func record(t *testing.T, name, bucket string, c *client.Client) {
 	t.Helper()
 	if !*recordFlag {
@@ -35,7 +36,7 @@ func record(t *testing.T, name, bucket string, c *client.Client) {
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "answers.json.gz"), b.Bytes(), 0o644))
 }
 
-// recorded reads the answers that record has kept.
+// loadRecorded reads the query results that record saved.
 func recorded(t *testing.T, name string) (a answers) {
 	t.Helper()
 	f, err := os.Open(filepath.Join("testdata", name, "answers.json.gz"))
@@ -47,7 +48,8 @@ func recorded(t *testing.T, name string) (a answers) {
 	return a
 }
 
-// short replaces samples by their hash, but for those of the first selector, which has them all.
+// hashed returns a copy of the results in which raw samples are replaced by their hash, to keep
+// testdata small. The result of the first selector, which contains all samples, is kept in full.
 func (a answers) short() answers {
 	out := answers{}
 	for question, lines := range a {

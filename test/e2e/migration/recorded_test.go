@@ -8,8 +8,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestOpenRecorded opens one bucket with what Thanos and Cortex have once written: below a prefix, in the folder of a tenant,
-// and at the root. The answers have to be those that they gave then.
+// TestOpenRecorded opens a bucket that contains the recorded blocks of Thanos and Cortex: under a
+// prefix, in a tenant directory, and at the bucket root. Query results must equal the recorded
+// results of these systems.
 func TestOpenRecorded(t *testing.T) {
 	dir := t.TempDir()
 	bucket := filepath.Join(dir, "bucket")

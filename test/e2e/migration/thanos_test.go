@@ -14,7 +14,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-// objstore writes the file that tells Thanos of a bucket on the filesystem, and returns the flag that names it.
+// objstoreFlag writes a Thanos configuration file for a filesystem bucket, and returns the flag
+// that refers to the file.
 func objstore(t *testing.T, bucket, prefix string) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "objstore.yml")
@@ -23,7 +24,8 @@ func objstore(t *testing.T, bucket, prefix string) string {
 	return "--objstore.config-file=" + file
 }
 
-// thanos starts one of its components. The first of the addresses answers readiness.
+// startThanos starts a Thanos component and waits until it is ready. It returns the process and its
+// gRPC address.
 func thanos(t *testing.T, dir, component string, args ...string) (p *process.Process, grpc string) {
 	t.Helper()
 	http, grpc := address(t), address(t)
@@ -33,7 +35,8 @@ func thanos(t *testing.T, dir, component string, args ...string) (p *process.Pro
 	}), grpc
 }
 
-// askThanos starts a store and a query component on a bucket.
+// startThanosReader starts Thanos Store and Thanos Query on a bucket, and waits until they return
+// series. It returns a client for Thanos Query.
 func askThanos(t *testing.T, dir, bucket, prefix string) *client.Client {
 	t.Helper()
 	_, grpc := thanos(t, filepath.Join(dir, "store"), "store", objstore(t, bucket, prefix), "--data-dir="+filepath.Join(dir, "store", "data"))

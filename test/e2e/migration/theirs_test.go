@@ -14,7 +14,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// open starts a node on somebody else's bucket and waits until it sees the samples of a tenant up to the time asked for.
+// openWithDuramen starts a node on a bucket that another system wrote. It waits until the node
+// returns the given number of series for the tenant, and returns a client for that tenant.
 func open(t *testing.T, dir, bucket, tenant string, series int, args ...string) *client.Client {
 	t.Helper()
 	c := client.Duramen(duramen(t, dir, bucket, args...).URL, tenant)
@@ -23,7 +24,7 @@ func open(t *testing.T, dir, bucket, tenant string, series int, args ...string) 
 	return c
 }
 
-// seen waits until a node sees that many series.
+// awaitSeries waits until a query over querySpan returns at least the given number of series.
 func seen(t *testing.T, c *client.Client, tenant string, series int) {
 	t.Helper()
 	eventually(t, func() error {
@@ -36,8 +37,8 @@ func seen(t *testing.T, c *client.Client, tenant string, series int) {
 	})
 }
 
-// TestOpenThanosReceive opens the bucket of a Thanos receive, which lies below a prefix. The prefix is the tenant; the tenants
-// of Thanos are a label of the series, as they are for Thanos.
+// TestOpenThanosReceive opens a bucket that Thanos Receive wrote under a prefix. The prefix becomes
+// the Duramen tenant. The Thanos tenants appear as a series label, as they do in Thanos.
 func TestOpenThanosReceive(t *testing.T) {
 	peer(t, "thanos")
 	dir := t.TempDir()
@@ -49,17 +50,18 @@ func TestOpenThanosReceive(t *testing.T) {
 	n := requireSame(t, want, got, begin, begin+asked)
 	require.Equal(t, 2*len(sources()), n)
 
-	// Thanos takes nothing amiss of what we have put beside its blocks.
+	// The files that Duramen added to the bucket must not affect Thanos.
 	require.NotContains(t, run(t, peer(t, "thanos"), "tools", "bucket", "verify", objstore(t, bucket, "metrics")), "level=error")
 	again := askThanos(t, filepath.Join(dir, "again"), bucket, "metrics")
 	requireSame(t, again, got, begin, begin+asked)
 
-	// Thanos answers nothing to a selector of external labels alone; we do.
+	// Unlike Thanos, Duramen supports selectors that contain only external labels.
 	require.Len(t, series(t, got, `{tenant_id="team-a"}`, begin, begin+asked), len(sources()))
 }
 
-// TestOpenThanosSidecar opens the bucket into which the sidecars of two replicas have shipped, at its root. Replicas stay
-// apart, as they are for a Thanos that was told of no replica label.
+// TestOpenThanosSidecar opens a bucket whose root contains the blocks that the Thanos sidecars of
+// two Prometheus replicas uploaded. The replicas are not deduplicated, as in a Thanos without a
+// configured replica label.
 func TestOpenThanosSidecar(t *testing.T) {
 	peer(t, "thanos")
 	dir := t.TempDir()
@@ -86,8 +88,8 @@ func TestOpenThanosSidecar(t *testing.T) {
 	requireSame(t, again, got, begin, begin+asked)
 }
 
-// TestOpenCortex opens the bucket of a Cortex that has compacted some of its blocks: with its index, and with marks on the
-// blocks that it will delete.
+// TestOpenCortex opens the bucket of a Cortex that has compacted some blocks. The bucket contains a
+// bucket index and deletion markers for the source blocks.
 func TestOpenCortex(t *testing.T) {
 	peer(t, "cortex")
 	dir := t.TempDir()
@@ -112,7 +114,8 @@ func TestOpenCortex(t *testing.T) {
 		require.NotContains(t, listed, filepath.Base(name)[:26], "a block that is marked for deletion")
 	}
 
-	// What Duramen adds is seen by a Cortex on the same bucket, by the index that Duramen keeps for it.
+	// A Cortex on the same bucket must see the blocks that Duramen adds, through the bucket index
+	// that Duramen maintains.
 	w := prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
 		Labels:  []prompb.Label{{Name: "__name__", Value: "added"}},
 		Samples: []prompb.Sample{{Timestamp: begin + interval, Value: 1}, {Timestamp: begin + 2*interval, Value: 2}},
@@ -130,7 +133,8 @@ func TestOpenCortex(t *testing.T) {
 	require.Equal(t, len(sources())+1, requireSame(t, got, again, begin, begin+asked))
 }
 
-// receive has a Thanos receive take all samples for two tenants and put its blocks into a bucket.
+// fillThanosReceive writes all test samples to two tenants of a Thanos Receive, and makes it upload
+// its blocks to the bucket.
 func receive(t *testing.T, dir, bucket, prefix string) {
 	t.Helper()
 	write := address(t)
@@ -144,10 +148,11 @@ func receive(t *testing.T, dir, bucket, prefix string) {
 		push(t, c)
 		c.CloseIdle()
 	}
-	require.NoError(t, p.Terminate(time.Minute)) // it cuts and ships what it has
+	require.NoError(t, p.Terminate(time.Minute)) // Thanos compacts its head and uploads all blocks on shutdown.
 }
 
-// fillCortex has Cortex take all samples for two tenants and put its blocks into a bucket.
+// fillCortex starts Cortex, writes all test samples to two tenants, and waits until their blocks
+// are in the bucket.
 func fillCortex(t *testing.T, dir, bucket string, args ...string) *process.Process {
 	t.Helper()
 	p := cortex(t, dir, bucket, args...)
@@ -166,10 +171,10 @@ func fillCortex(t *testing.T, dir, bucket string, args ...string) *process.Proce
 	return p
 }
 
-// hasBlocks returns an error until a folder has n complete blocks.
+// checkBlockCount returns an error if dir contains fewer than n complete blocks.
 func hasBlocks(dir string, n int) error { return has(filepath.Join(dir, "01*", "meta.json"), n) }
 
-// has returns an error until n files match.
+// checkFileCount returns an error if fewer than n files match the pattern.
 func has(pattern string, n int) error {
 	found, err := filepath.Glob(pattern)
 	if err == nil && len(found) < n {
@@ -178,7 +183,7 @@ func has(pattern string, n int) error {
 	return err
 }
 
-// withHeader adds a header to each request.
+// headerTransport sets one header on every request.
 type withHeader struct {
 	name, value string
 	http.RoundTripper

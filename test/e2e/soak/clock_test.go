@@ -14,8 +14,9 @@ import (
 	"github.com/duramendb/duramen/test/repo"
 )
 
-// clock is a time that runs faster than the world's: at epoch both are the same. Servers live by it, see fastBinary; this
-// process has the true one, and converts.
+// fastClock is a simulated clock that runs speed times as fast as real time. Both clocks show the
+// same time at epoch. The server runs on the simulated clock (see buildFastBinary). The test
+// process runs on real time and converts between the two.
 type clock struct {
 	speed int64
 	epoch time.Time
@@ -23,16 +24,18 @@ type clock struct {
 
 func (c clock) now() time.Time { return c.epoch.Add(time.Since(c.epoch) * time.Duration(c.speed)) }
 
-// world returns how long a duration of the clock takes.
+// realDuration converts a duration of the simulated clock to real time.
 func (c clock) world(d time.Duration) time.Duration { return d / time.Duration(c.speed) }
 
-// env tells a fast binary its time.
+// env returns the environment variables that configure this clock in a binary from buildFastBinary.
 func (c clock) env() []string {
 	return []string{"SOAK_SPEED=" + strconv.FormatInt(c.speed, 10), "SOAK_EPOCH=" + strconv.FormatInt(c.epoch.UnixNano(), 10)}
 }
 
-// fastRuntime is added to Go's runtime. Times that leave it for package time are fast, durations that come in become slow
-// again: so timers, deadlines of connections and the runtime's own affairs go on by the true clock.
+// fastRuntime is the source of a file that is added to the Go runtime. It speeds up the times that
+// the runtime reports to package time, and shortens the durations that it receives by the same
+// factor. Timers, connection deadlines and the runtime's internals therefore keep using the real
+// clock.
 const fastRuntime = `package runtime
 
 import (
@@ -70,7 +73,8 @@ func os_fastTime(sec, nsec int64) (int64, int64) {
 func os_slowTime(ns int64) int64 { return fastEpoch + (ns-fastEpoch)/fastSpeed }
 `
 
-// fastPatches are what changes in the files of Go: pairs of an old text, which is there once, and its new one.
+// fastPatches lists text replacements in the Go source tree, by file. Each list consists of pairs
+// of an old text, which must occur exactly once, and its replacement.
 var fastPatches = map[string][]string{
 	"runtime/time.go": {
 		"\treturn time_now()\n", "\treturn fastNow()\n",
@@ -90,8 +94,9 @@ var fastPatches = map[string][]string{
 	},
 }
 
-// fastBinary builds cmd/duramen so that it lives by the clock in its environment. All packages are built for that once, the
-// standard library, too: some minutes of CPU.
+// buildFastBinary builds cmd/duramen with a patched Go runtime that reads a fastClock from the
+// environment. It returns the path of the binary. The first build recompiles all packages,
+// including the standard library, and takes several CPU minutes.
 func fastBinary(ctx context.Context, dir string) (string, error) {
 	top, err := repo.Root()
 	if err != nil {

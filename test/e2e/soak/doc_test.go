@@ -1,3 +1,5 @@
-// Package soak owns the story of days: one server lives them by a clock that runs faster than the world's, and what it
-// holds is looked at as they go by. It refuses to run unless it is asked to, by make soak. Read package e2e next.
+// Package soak contains a soak test that simulates several days of operation. One server runs on an
+// accelerated clock, while the test verifies query results and checks that resource usage does not
+// grow. The test is skipped unless -soak.days is set, as "make soak" does. See package e2e for the
+// ledger that the verification is based on.
 package soak

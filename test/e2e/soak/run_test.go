@@ -22,17 +22,20 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-// scrapeInterval is the time between two samples of a series, by the fast clock as all that follows.
+// scrapeInterval is the interval between the samples of a series. Like all durations in this file,
+// it refers to the simulated clock unless noted otherwise.
 const scrapeInterval = time.Minute
 
-// The tenants: two whose samples expire, and one that is deleted.
+// Indexes of the tenants: one with a short retention, one with a long retention, and one that is
+// deleted.
 const (
 	short = iota
 	long
 	deletedTenant
 )
 
-// soakRun is a server that lives fast, and what it was sent.
+// soakRun holds a server that runs on the simulated clock, and the outcomes of all write requests
+// sent to it.
 type soakRun struct {
 	t         *testing.T
 	clock     clock
@@ -42,14 +45,14 @@ type soakRun struct {
 	server    *process.Process
 	clients   []*client.Client
 
-	gone    atomic.Bool // the doomed tenant is sent nothing more
+	gone    atomic.Bool // Set when deletedTenant is deleted, to stop writes to it.
 	repeats atomic.Int64
 
 	mu    sync.Mutex
 	fates map[request]loadledger.Fate
 }
 
-// request is one scrape of a chunk of a tenant's series.
+// request identifies a write request: one scrape of one chunk (a group of series) of a tenant.
 type request struct{ tenant, chunk, scrape int }
 
 // Fate implements loadverify.Fates.
@@ -65,7 +68,7 @@ func (l *soakRun) note(r request, f loadledger.Fate) {
 	l.fates[r] = f
 }
 
-// start starts the server, on what an earlier one has left.
+// start starts the server. A restarted server reuses its data directory.
 func (l *soakRun) start() {
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(l.t.Context(), 2*time.Minute)
@@ -75,13 +78,14 @@ func (l *soakRun) start() {
 	require.NoError(l.t, err)
 }
 
-// late is a request that is held back.
+// delayedRequest is a write request that is held back so that its samples arrive out of order.
 type late struct {
 	request
-	until int // the scrape after which it is sent
+	until int // Scrape at which the request is sent.
 }
 
-// send sends each scrape when its time has come, until it is acknowledged; one request of ten an hour or two late.
+// send sends every scrape at its scheduled time. One in ten requests is delayed by 30 to 120
+// minutes.
 func (l *soakRun) send(ctx context.Context, rnd *rand.Rand) error {
 	var held []late
 	for scrape := range l.plan.Config().Scrapes {
@@ -117,7 +121,8 @@ func (l *soakRun) send(ctx context.Context, rnd *rand.Rand) error {
 	return nil
 }
 
-// push sends a request until it is acknowledged: while the server is killed there is no answer, and sending again is safe.
+// push retries a request until it is acknowledged. Requests fail while the server restarts, and
+// resending them is safe.
 func (l *soakRun) push(ctx context.Context, r request) error {
 	raw, version := l.plan.AppendRequest(nil, r.tenant, r.chunk, r.scrape), l.plan.Version(r.chunk, r.scrape)
 	for r.tenant != deletedTenant || !l.gone.Load() {
@@ -139,7 +144,7 @@ func (l *soakRun) push(ctx context.Context, r request) error {
 	return nil
 }
 
-// wait waits for a duration of the fast clock.
+// wait sleeps for a duration of the simulated clock, or until ctx is done.
 func (l *soakRun) wait(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():
@@ -149,10 +154,13 @@ func (l *soakRun) wait(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// shown is what a query may see of a life: nothing that is older than the tenant's retention.
+// retainedOutcomes adjusts the recorded write outcomes for retention. A query must not return
+// samples that are older than the tenant's retention period.
 type shown struct {
 	*soakRun
-	hidden, sure int // scrapes below the first are hidden, from the second on they are not, while the query runs
+	// Scrapes before expiredBefore must be hidden. Scrapes from retainedFrom on do not expire while
+	// the query runs.
+	hidden, sure int
 }
 
 // Fate implements loadverify.Fates.
@@ -166,15 +174,17 @@ func (s shown) Fate(tenant, chunk, scrape int) loadledger.Fate {
 	return s.soakRun.Fate(tenant, chunk, scrape)
 }
 
-// scrapeAt returns the scrape that is under way at a time.
+// scrapeAt returns the index of the scrape interval that contains the given time.
 func (l *soakRun) scrapeAt(at time.Time) int {
 	return int(at.Sub(time.UnixMilli(l.plan.Begin(0))) / scrapeInterval)
 }
 
-// queryTimeout is how long a query may take: until then the edge of what has expired moves.
+// queryTimeout is the longest time that a query may take and still be verified. It bounds how far
+// the retention cutoff moves during the query.
 const queryTimeout = time.Hour
 
-// ask compares all samples of a part with the ledger. A query that gets no answer, or takes too long, is sent again.
+// verifyPart queries all samples of a part and compares them with the recorded write outcomes. It
+// retries if the query gets no response, fails with 503, or exceeds queryTimeout.
 func (l *soakRun) ask(part loadverify.Part) error {
 	server := &loadverify.Server{URL: l.server.URL + "/prometheus", HTTP: l.clients[part.Tenant].HTTP}
 	var last error
@@ -203,7 +213,8 @@ func (l *soakRun) ask(part loadverify.Part) error {
 	return fmt.Errorf("no answer about %+v: %w", part, last)
 }
 
-// askSome asks for random pods of each tenant over some hours, the last ones every other time.
+// verifyRandomParts verifies a few random pods of each tenant over a range of up to ten hours. Half
+// of the ranges end at the current time.
 func (l *soakRun) askSome(rnd *rand.Rand) {
 	l.t.Helper()
 	now := l.scrapeAt(l.clock.now())
@@ -222,7 +233,8 @@ func (l *soakRun) askSome(rnd *rand.Rand) {
 	}
 }
 
-// askAll asks for everything that there ever was.
+// verifyAll verifies all samples that were ever written to the remaining tenants, and returns their
+// number.
 func (l *soakRun) askAll() (samples int) {
 	l.t.Helper()
 	const pods, scrapes = 10, 720
@@ -242,7 +254,7 @@ func (l *soakRun) askAll() (samples int) {
 	return samples
 }
 
-// tenants returns those that can be asked.
+// tenants returns the tenants that have not been deleted.
 func (l *soakRun) tenants() []string {
 	if l.gone.Load() {
 		return l.plan.Tenants()[:deletedTenant]

@@ -34,19 +34,22 @@ var (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// periods is how many rows the table has. All times of the story are shares of the life, so that a short one has all of it.
+// periods is the number of resource measurements in a run. All events are scheduled at fractions of
+// the total duration, so that even a short run includes all of them.
 const periods = 12
 
+// fractionOfRun returns the given fraction of the simulated duration, truncated to minutes.
 func (l *soakRun) share(part float64) time.Duration {
 	return time.Duration(part * *days * 24 * float64(time.Hour)).Truncate(time.Minute)
 }
 
-// grace is for how long expired blocks stay.
+// gracePeriod returns how long expired blocks are kept before they are deleted.
 func (l *soakRun) grace() time.Duration { return l.share(1. / 24) }
 
-// TestDays lets a server live some days: series come and go, a tenth of the samples is late, it is killed and restarted for
-// a part of each third, samples of two tenants expire at different ages, and a third tenant is deleted. Each answer is
-// compared with what was acknowledged, to the sample; and what it holds must not grow.
+// TestSoak runs a server for several simulated days. Series churn, and a tenth of the samples
+// arrives late. The server is killed and restarted at the start of each third of the run. Two
+// tenants have different retention periods, and a third tenant is deleted. Every query result is
+// compared sample by sample with the acknowledged writes, and resource usage must not grow.
 func TestDays(t *testing.T) {
 	if *days == 0 {
 		t.Skip("make soak runs it")
@@ -57,7 +60,7 @@ func TestDays(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	sent := make(chan error, 1)
 	go func() { sent <- l.send(ctx, rand.New(rand.NewPCG(*seed, 2))) }()
-	defer func() { // also when the story ends early
+	defer func() { // Also stops the writer if the test fails early.
 		cancel()
 		<-sent
 	}()
@@ -69,7 +72,7 @@ func TestDays(t *testing.T) {
 		for step := 0; l.clock.now().Before(end); step++ {
 			require.NoError(t, l.wait(t.Context(), min(period/6, end.Sub(l.clock.now()))))
 			l.askSome(rnd)
-			if n%(periods/3) == 1 && step < 4 { // the rest of the third it lives undisturbed
+			if n%(periods/3) == 1 && step < 4 { // No restarts during the rest of each third.
 				w.restart(step%2 == 1)
 			}
 			select {
@@ -114,7 +117,7 @@ func newLife(t *testing.T) *soakRun {
 	}
 	file := filepath.Join(dir, "overrides.yaml")
 	require.NoError(t, os.WriteFile(file, []byte(overrides), 0o600))
-	// Timeouts shrink with the clock: those that can be set are raised.
+	// The fast clock shortens all timeouts in real time, so raise the configurable ones.
 	l.spec, err = process.Duramen(binary, dir, "-limits.overrides-file="+file, "-limits.reload-period=1h",
 		"-limits.expiry-grace="+duration.Text(l.grace()), "-manifest.delete-delay="+duration.Text(deleteDelay),
 		"-manifest.tenant-deletion-grace="+duration.Text(l.share(1./12)), "-ingester.min-free-bytes=1",
@@ -137,7 +140,8 @@ func newLife(t *testing.T) *soakRun {
 	return l
 }
 
-// restart ends the server, in order or with SIGKILL, and starts it again.
+// restart stops the server, with SIGTERM if graceful is true and with SIGKILL otherwise, and starts
+// it again.
 func (w *table) restart(inOrder bool) {
 	w.count()
 	if inOrder {
@@ -149,7 +153,8 @@ func (w *table) restart(inOrder bool) {
 	w.seen = 0
 }
 
-// deleteTenant has a tenant deleted, and waits until it is refused.
+// deleteTenant requests the deletion of deletedTenant and waits until its queries are rejected with
+// 410.
 func (l *soakRun) deleteTenant() {
 	l.gone.Store(true)
 	c := l.clients[deletedTenant]
@@ -163,7 +168,7 @@ func (l *soakRun) deleteTenant() {
 	}, time.Minute, 50*time.Millisecond)
 }
 
-// requireDeleted checks that nothing of the tenant is left but a receipt.
+// requireDeleted checks that only the deletion receipt of deletedTenant remains.
 func (l *soakRun) requireDeleted() {
 	a, err := l.clients[deletedTenant].Get(l.t.Context(), "/compactor/delete_tenant_status")
 	require.NoError(l.t, err)

@@ -15,25 +15,27 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// figures are what must not grow from one day to the next, but for those of the bucket, which leftovers judges.
+// measurement is the server's resource usage at one point in time. The values must not grow over
+// time, except for the bucket contents, which checkLeftovers checks instead.
 type figures struct {
 	rss, goroutines, files float64
-	disk, manifest         float64 // bytes of the ingester's folder, and of the largest manifest
-	requests               float64 // to the bucket, an hour
-	blocks, objects, bytes float64 // in the bucket
+	disk, manifest         float64 // Bytes in the ingester's directory and in the largest manifest.
+	requests               float64 // Bucket requests per hour.
+	blocks, objects, bytes float64 // Contents of the bucket.
 }
 
-// table is what was measured, row by row.
+// usageTable collects the measurements of a soak run, one row per period.
 type table struct {
 	*soakRun
-	at    []time.Duration // since the begin
+	at    []time.Duration // Time of each row since the start of the run.
 	rows  []figures
-	asked float64   // requests to the bucket since the last row
-	seen  float64   // of them by the process that runs
-	since time.Time // of the last row
+	asked float64   // Bucket requests since the last row.
+	seen  float64   // Last value read from the current process's request counter.
+	since time.Time // Time of the last row.
 }
 
-// count adds what this process has asked of the bucket. It is called before a process ends, too.
+// countRequests adds the bucket requests that the server has made since the last call. It must also
+// be called before the server stops, because a restart resets the counter.
 func (w *table) count() {
 	n := w.metric("duramen_bucket_operations_total")
 	w.asked, w.seen = w.asked+n-w.seen, n
@@ -45,7 +47,8 @@ func (w *table) metric(name string) float64 {
 	return n
 }
 
-// row measures.
+// addRow measures the server's resource usage, checks the bucket for leftover blocks, and logs the
+// table.
 func (w *table) row() {
 	w.count()
 	now := w.clock.now()
@@ -70,8 +73,8 @@ func (w *table) row() {
 	w.t.Log("\n" + w.String())
 }
 
-// usage returns how many files a folder has, and their bytes, without blocks that are being written. Files come and go
-// meanwhile.
+// dirUsage returns the number of files under dir and their total size in bytes. It skips blocks
+// that are being written, and tolerates files that disappear during the walk.
 func (w *table) usage(dir string) (files, size float64) {
 	err := filepath.WalkDir(filepath.Join(w.spec.Dir, dir), func(_ string, e fs.DirEntry, err error) error {
 		if err != nil {
@@ -96,7 +99,8 @@ func (w *table) bucket(key string) string {
 	return filepath.Join(w.spec.Dir, "data", "bucket", filepath.FromSlash(key))
 }
 
-// manifest returns the newest manifest of a tenant and its size, nil when there is none.
+// manifest returns a tenant's newest manifest and its size in bytes, or nil if the tenant has no
+// manifest.
 func (w *table) manifest(tenant string) (*manifest.Manifest, float64) {
 	entries, err := os.ReadDir(w.bucket(manifest.Prefix(tenant)))
 	if err != nil || len(entries) == 0 {
@@ -104,7 +108,7 @@ func (w *table) manifest(tenant string) (*manifest.Manifest, float64) {
 	}
 	names := make([]string, 0, len(entries))
 	for _, e := range entries {
-		if len(e.Name()) == 20 { // digits: others are being written
+		if len(e.Name()) == 20 { // A version number. Other names belong to temporary files.
 			names = append(names, e.Name())
 		}
 	}
@@ -115,13 +119,15 @@ func (w *table) manifest(tenant string) (*manifest.Manifest, float64) {
 	return m, float64(len(data))
 }
 
-// The times after which objects have to be gone: those of the settings, and what the rounds and a restart take.
+// A block must be deleted within deleteDelay plus slack after it is removed from the manifest.
+// slack allows for the compactor's interval and for a restart.
 const (
 	deleteDelay = time.Hour
 	slack       = 2 * time.Hour
 )
 
-// leftovers fails when the bucket holds blocks that expired or were merged long ago.
+// checkLeftovers fails the test if the bucket contains blocks that expired or were compacted long
+// ago.
 func (w *table) leftovers(tenant int, m *manifest.Manifest, now time.Time) {
 	if m.TenantDeletion != nil {
 		return
@@ -146,13 +152,14 @@ func (w *table) leftovers(tenant int, m *manifest.Manifest, now time.Time) {
 	require.NoError(w.t, err)
 	for _, e := range entries {
 		id, err := ulid.ParseStrict(e.Name())
-		if ago := now.Sub(id.Timestamp()); err == nil && ago > slack && !known(id) { // a kill during an upload may leave one
+		// A kill during an upload may leave such a block.
+		if ago := now.Sub(id.Timestamp()); err == nil && ago > slack && !known(id) {
 			w.t.Logf("%s: block %s of %s ago is in the bucket and no manifest knows it", m.Tenant, id, ago)
 		}
 	}
 }
 
-// String returns the table.
+// String formats all measurements as a table.
 func (w *table) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%5s %8s %10s %6s %8s %12s %14s %7s %8s %11s\n", "day", "RSS MiB", "goroutines", "files", "disk MiB",
@@ -164,13 +171,14 @@ func (w *table) String() string {
 	return b.String()
 }
 
-// judge compares the last row with the one that was a third of the life before it.
+// checkGrowth compares the last measurement with the one taken back rows earlier. It fails the test
+// if a value grew by more than 25% plus a fixed allowance.
 func (w *table) judge(back int) {
 	before, last := w.rows[len(w.rows)-1-back], w.rows[len(w.rows)-1]
 	for _, c := range []struct {
 		what         string
 		before, last float64
-		free         float64 // what may come on top of a quarter
+		free         float64 // Absolute growth that is allowed in addition to 25%.
 	}{
 		{"resident memory in bytes", before.rss, last.rss, 64 << 20},
 		{"goroutines", before.goroutines, last.goroutines, 20},

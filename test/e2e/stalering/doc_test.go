@@ -1,4 +1,7 @@
-// Package stalering tells stories of clusters in which what members know of one another is out of date: an address belongs to
-// somebody else, a name is used twice, a disk is older than its member, gossip does not arrive. No answer may lack an
-// acknowledged sample, or show one of another cluster, without a word. The hosts are those of package cluster.
+// Package stalering tests clusters whose members have an outdated view of the ring. For example, an
+// address now belongs to another instance, two instances have the same name, a disk was restored
+// from an old snapshot, or gossip is lost.
+//
+// A query must never return samples of another cluster. It must also never omit an acknowledged
+// sample without an error or a warning. The tests run on the simulated hosts of package cluster.
 package stalering

@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/cluster"
 )
 
-// three returns an ingester in each zone, on consecutive hosts.
+// addPerZone adds one member with the given ordinal to each zone, on consecutive hosts starting at
+// host.
 func (f *fleet) three(ordinal, host int) []*cluster.Node {
 	var nodes []*cluster.Node
 	for i, zone := range zones {
@@ -21,8 +22,9 @@ func (f *fleet) three(ordinal, host int) []*cluster.Node {
 	return nodes
 }
 
-// TestTwoClusters: a machine goes away for good, and its address, which no join list names, is given to a new member of
-// another cluster with the same label. Neither shows what the other was sent.
+// TestAddressReusedByOtherCluster removes a member permanently and gives its address to a new
+// member of another cluster with the same cluster label. The address is not in any join list.
+// Neither cluster may return the other cluster's samples.
 func TestTwoClusters(t *testing.T) {
 	if !alone(t) {
 		return
@@ -41,8 +43,9 @@ func TestTwoClusters(t *testing.T) {
 	second.whole()
 }
 
-// TestAddressesExchanged: two ingesters of different zones exchange addresses, as pods do, while a distributor hears no
-// gossip. Then one of the zones is lost, and the other two have what the distributor acknowledged.
+// TestAddressesExchanged swaps the addresses of two ingesters in different zones, as can happen to
+// Kubernetes pods, while a distributor receives no gossip. One zone is then killed. The other two
+// zones must have every sample that the distributor acknowledged.
 func TestAddressesExchanged(t *testing.T) {
 	if !alone(t) {
 		return
@@ -70,8 +73,9 @@ func TestAddressesExchanged(t *testing.T) {
 	f.whole()
 }
 
-// TestNameTwice: a host is cut off, its ingester is replaced under its name and with an empty disk, and the host comes back.
-// Another zone was away for a moment while the new one took samples.
+// TestDuplicateInstanceName disconnects a host, replaces its ingester with one that has the same
+// name and an empty disk, and then reconnects the host. Another zone is briefly down while the
+// replacement receives samples.
 func TestNameTwice(t *testing.T) {
 	if !alone(t) {
 		return
@@ -99,8 +103,9 @@ func TestNameTwice(t *testing.T) {
 	f.whole()
 }
 
-// TestDiskSetBack: an ingester gets the disk that it had before its last start. What it took since then, while another zone
-// was away, is in one zone only.
+// TestDiskRollback restores an ingester's disk to its state before the last start. Samples that the
+// ingester received since then, while another zone was down, remain in only one zone. Queries must
+// still return them.
 func TestDiskSetBack(t *testing.T) {
 	if !alone(t) {
 		return
@@ -120,8 +125,9 @@ func TestDiskSetBack(t *testing.T) {
 	f.whole()
 }
 
-// TestDiskLostAtOnce: an ingester loses its disk between its first samples and the next heartbeat that tells of them. They were
-// taken while another zone was away.
+// TestDiskLostBeforeHeartbeat deletes an ingester's disk after it has stored its first samples, but
+// before a heartbeat has announced them to the ring. Another zone was down when the samples were
+// written.
 func TestDiskLostAtOnce(t *testing.T) {
 	if !alone(t) {
 		return
@@ -143,7 +149,7 @@ func TestDiskLostAtOnce(t *testing.T) {
 	f.whole()
 }
 
-// TestQuerierWithoutGossip: the port of gossip is closed to a querier while an ingester is added to each zone.
+// TestQuerierWithoutGossip blocks gossip to a querier while one ingester is added to each zone.
 func TestQuerierWithoutGossip(t *testing.T) {
 	if !alone(t) {
 		return
@@ -167,8 +173,9 @@ func TestQuerierWithoutGossip(t *testing.T) {
 	f.whole()
 }
 
-// TestZoneBack: a zone, an ingester and a querier, is cut off for so long that nobody gossips with it any more; the other two
-// zones get an ingester more; the zone is back, and its querier is asked at once.
+// TestZoneReturnsAfterLongPartition partitions an ingester and a querier from the cluster until the
+// other members stop gossiping with them. Each of the other two zones then gains an ingester. The
+// querier is queried immediately after the partition heals.
 func TestZoneBack(t *testing.T) {
 	if *stories == 0 {
 		t.Skip("make chaos tells it, for it takes long")
@@ -193,10 +200,11 @@ func TestZoneBack(t *testing.T) {
 	f.whole()
 }
 
-// gossipToTheDead is longer than members send news to those that do not answer.
+// gossipToTheDead is longer than the time for which memberlist keeps gossiping to dead members.
 const gossipToTheDead = 32 * time.Second
 
-// TestTwoHalves: six new ingesters start in two halves that cannot reach each other, and are joined. They become one cluster.
+// TestPartitionedStartupMerges starts six new ingesters in two groups that cannot reach each other,
+// and then connects the groups. They must merge into one cluster.
 func TestTwoHalves(t *testing.T) {
 	if !alone(t) {
 		return
@@ -218,7 +226,8 @@ func TestTwoHalves(t *testing.T) {
 	f.whole()
 }
 
-// active returns how many members are, as one of them knows it.
+// activeMembers returns the number of ACTIVE members in n's view of the ring, or 0 if the request
+// fails.
 func (f *fleet) active(n *cluster.Node) int {
 	a, err := f.client(n).Get(f.s.t.Context(), "/ring")
 	var ring struct {

@@ -24,7 +24,8 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 	all := append(slices.Clone(three), forgotten, distributor)
 	f.launch(all...)
 
-	// Nothing is written until the ingester is forgotten, because data-loss=accept gives up its copies.
+	// Nothing is written until the ingester is forgotten, because data-loss=accept abandons its
+	// replicas.
 	f.targets(nil, three)
 	for _, n := range all {
 		s.until(n.Name+" sees all members as ACTIVE", startTime, func() bool {
@@ -47,7 +48,7 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 	f.targets([]*cluster.Node{distributor}, []*cluster.Node{c})
 	s.pass(2 * time.Second)
 
-	// Without zone a, queries depend on the copies in zone c.
+	// Without zone a, queries depend on the replicas in zone c.
 	f.targets(nil, []*cluster.Node{c})
 	f.start(b)
 	f.targets(nil, []*cluster.Node{b, c})

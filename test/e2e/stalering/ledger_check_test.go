@@ -9,7 +9,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// TestLedger: a right answer is right, with or without what nobody has acknowledged; anything less, more or else is not.
+// TestLedger checks that the ledger accepts correct results, with or without unacknowledged
+// samples, and that it detects missing, extra and modified samples.
 func TestLedger(t *testing.T) {
 	l := newLedger("first")
 	l.note(1, 10, true)

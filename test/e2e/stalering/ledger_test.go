@@ -12,18 +12,20 @@ import (
 )
 
 const (
-	// writers send to each cluster, a request at a time, each of them seriesOfWriter series.
+	// writers is the number of concurrent writers per cluster. Each sends one request at a time,
+	// with seriesPerWriter series.
 	writers        = 4
 	seriesOfWriter = 12
 )
 
-// ledger knows what one cluster was sent, and what of it was acknowledged. Series of the same names are sent to every
-// cluster, except for a label that tells which.
+// ledger records which write requests were sent to one cluster and which were acknowledged. All
+// clusters receive the same series, except for a "cluster" label that identifies the destination.
 type ledger struct {
 	cluster string
 
-	mu   sync.Mutex
-	sent [writers]map[int64]bool // by time: whether it was acknowledged. All series of a writer have the same times.
+	mu sync.Mutex
+	// By writer and timestamp: true if acknowledged. All series of a writer share timestamps.
+	sent [writers]map[int64]bool
 }
 
 func newLedger(cluster string) *ledger {
@@ -34,14 +36,15 @@ func newLedger(cluster string) *ledger {
 	return l
 }
 
-// note notes a request of a writer: before it is sent, and again when it is acknowledged.
+// record stores the state of a write request. It is called before the request is sent, and again
+// when it is acknowledged.
 func (l *ledger) note(writer int, at int64, acknowledged bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.sent[writer][at] = acknowledged
 }
 
-// acknowledged returns how many samples were.
+// acknowledged returns the number of acknowledged samples.
 func (l *ledger) acknowledged() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -56,12 +59,12 @@ func (l *ledger) acknowledged() int {
 	return n
 }
 
-// value is that of a series at a time.
+// sampleValue returns the deterministic value of a series at a timestamp.
 func value(writer, series int, at int64) float64 {
 	return float64((at*31 + int64(series)*7 + int64(writer)*13) % 1_000_003)
 }
 
-// request is what a writer sends for a time.
+// request returns the encoded remote-write request that a writer sends for a timestamp.
 func (l *ledger) request(writer int, at int64) []byte {
 	var r prompb.WriteRequest
 	for i := range seriesOfWriter {
@@ -82,11 +85,13 @@ func (l *ledger) request(writer int, at int64) []byte {
 	return raw
 }
 
-// question is one about the samples of a writer in (at-back, at], whichever cluster they were sent to.
+// query selects the samples of one writer in (at-back, at]. It does not match on the "cluster"
+// label, so that samples of another cluster would show up in the result.
 type question struct {
 	writer   int
 	at, back int64
-	// must holds the times of which the answer may lack none, for they were acknowledged before the question.
+	// must lists the timestamps that were acknowledged before the query started. The result must
+	// contain all of them.
 	must []int64
 }
 
@@ -105,8 +110,9 @@ func (l *ledger) question(writer int, at, back int64) question {
 
 func (q question) selector() string { return fmt.Sprintf(`mixup{writer="%d"}`, q.writer) }
 
-// wrong says what an answer has that it must not have, and lacking what it has not: "" for nothing. It is called when the
-// answer is there.
+// compare checks a query result against the ledger. wrong describes data that must not be in the
+// result, and missing describes acknowledged samples that are absent. Each is empty if there is no
+// such problem. compare must be called after the response has been received.
 func (l *ledger) wrong(q question, answer []client.Series) (wrong, lacking string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -17,23 +17,25 @@ import (
 const (
 	writeEvery = 200 * time.Millisecond
 	askEvery   = 50 * time.Millisecond
-	// askers ask at the same time.
+	// queryConcurrency is the number of concurrent queries per cluster.
 	askers = 4
-	// tries is how often a request is sent that nobody acknowledges. What became of its samples is then not known.
+	// maxAttempts is the number of times that an unacknowledged write is sent. After that, its
+	// outcome remains unknown.
 	tries = 6
-	// patience is how long a client waits for an answer.
+	// requestTimeout is the timeout of the HTTP client.
 	patience = 10 * time.Second
-	// recent is what most questions are about, in milliseconds.
+	// queryRange is the length of the time range of the load's queries, in milliseconds.
 	recent = 20_000
 )
 
-// load writes to the members of a cluster and asks them, and holds each answer against the ledger.
+// load writes to and queries the members of a cluster, and checks every query result against the
+// ledger.
 type load struct {
 	*ledger
 
 	begin int64
 	http  *http.Client
-	// wrong gets the first wrong answer.
+	// firstWrong receives the description of the first wrong response.
 	firstWrong chan string
 	group      sync.WaitGroup
 	cancel     context.CancelFunc
@@ -41,7 +43,7 @@ type load struct {
 	mu      sync.Mutex
 	writeTo []*cluster.Node
 	askOf   []*cluster.Node
-	// What happened, for people to read.
+	// Query counts and the last error or warning. They are only used for the test log.
 	answered, refused, excused int
 	lastRefusal                string
 }
@@ -62,21 +64,22 @@ func startLoad(ctx context.Context, name string, rnd *rand.Rand) *load {
 	return l
 }
 
-// stop ends the load.
+// stop stops the load and waits for its goroutines.
 func (l *load) stop() {
 	l.cancel()
 	l.group.Wait()
 	l.http.CloseIdleConnections()
 }
 
-// targets says who is written to and who is asked from now on.
+// setTargets sets the members that receive writes and the members that receive queries.
 func (l *load) targets(writeTo, askOf []*cluster.Node) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.writeTo, l.askOf = slices.Clone(writeTo), slices.Clone(askOf)
 }
 
-// pick returns the n-th of the present targets, by turns, nil when there are none.
+// pick returns the n-th of the current targets in round-robin order, or nil if there are no
+// targets.
 func (l *load) pick(of *[]*cluster.Node, n int) *cluster.Node {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -99,7 +102,7 @@ func (l *load) foundWrong(text string) {
 	}
 }
 
-// wait returns false when ctx is over first.
+// wait sleeps for d. It returns false if ctx is done first.
 func wait(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -111,7 +114,8 @@ func wait(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// write sends as a Prometheus does: to one member as long as that acknowledges, and again what was not acknowledged.
+// write sends write requests until ctx is done. Like Prometheus, it keeps using one member as long
+// as that member acknowledges writes. It retries a failed write on the next member.
 func (l *load) write(ctx context.Context, writer int) {
 	turn := writer
 	for last := int64(0); wait(ctx, writeEvery); {
@@ -140,7 +144,7 @@ func (l *load) write(ctx context.Context, writer int) {
 	}
 }
 
-// ask asks one member after another.
+// runQueries queries the members in round-robin order until ctx is done.
 func (l *load) ask(ctx context.Context, rnd *rand.Rand) {
 	for turn := rnd.IntN(100); wait(ctx, askEvery); turn++ {
 		n := l.pick(&l.askOf, turn)
@@ -155,8 +159,9 @@ func (l *load) ask(ctx context.Context, rnd *rand.Rand) {
 	}
 }
 
-// check asks a member once, and reports what keeps the answer from being complete: "" for nothing. One that is not complete
-// and does not say so is wrong. A member that is not ready is asked nothing, as behind a load balancer.
+// check sends one query to a member. It returns "" if the result is complete, and otherwise the
+// reason why it is not. An incomplete result without a warning is reported as wrong. Like a load
+// balancer, check does not query a member that is not ready.
 func (l *load) check(ctx context.Context, n *cluster.Node, q question) string {
 	if a, err := l.client(n).Get(ctx, "/ready"); err != nil || a.Status != http.StatusOK {
 		return fmt.Sprintf("%s is not ready: %s %v", n.Name, a.Body, err)
@@ -192,7 +197,7 @@ func (l *load) count(what *int, text string) {
 	}
 }
 
-// String says how it went.
+// String summarizes the writes and queries so far.
 func (l *load) String() string {
 	acknowledged := l.acknowledged()
 	l.mu.Lock()

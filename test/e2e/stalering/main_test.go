@@ -21,7 +21,7 @@ var (
 	keep     = flag.String("e2e.keep", "", "directory that keeps logs and data of all members")
 )
 
-// The server, built once for all stories.
+// duramenBinary is the path of the server binary, which TestMain builds once for all tests.
 var duramenBinary string
 
 func TestMain(m *testing.M) {
@@ -31,7 +31,7 @@ func TestMain(m *testing.M) {
 		return
 	}
 	if *stories == 0 {
-		// The short stories wait most of the time.
+		// The fixed scenarios mostly wait, so more of them can run in parallel.
 		if err := flag.Set("test.parallel", "6"); err != nil {
 			panic("BUG: go test has no such flag: " + err.Error())
 		}
@@ -44,7 +44,9 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// alone runs the calling story in a network namespace of its own, beside the others, for most of a story is waiting.
+// enterNamespace reruns the calling test in its own network namespace, and reports whether the
+// caller is that rerun (see cluster.RunInNamespace). The tests run in parallel because they mostly
+// wait.
 func alone(t *testing.T) bool {
 	t.Helper()
 	if !cluster.Alone() {

@@ -13,9 +13,10 @@ import (
 	"github.com/duramendb/duramen/test/e2e/cluster"
 )
 
-// TestRandomStories: what the other stories are made of, in any order and at the same time. A story's seed decides what is
-// done to whom; only how long processes take is different the next time. Disks are lost in one zone alone, so that
-// everything acknowledged is in another one, and in the end each member answers completely.
+// TestRandomScenarios combines the faults of the fixed scenarios in random order, including
+// overlapping faults. The seed determines the faults and their targets, so only timing varies
+// between runs. Disks are lost in only one zone, so every acknowledged sample survives in another
+// zone. At the end, every querier must return complete results.
 func TestRandomStories(t *testing.T) {
 	if *stories == 0 {
 		t.Skip("make chaos tells them")
@@ -30,19 +31,20 @@ func TestRandomStories(t *testing.T) {
 	}
 }
 
-// mixup is a random story on its way.
+// randomScenario is the state of a scenario that injects random faults.
 type mixup struct {
 	*story
 	first, second *fleet
-	// frail is the only zone whose disks are lost.
+	// diskLossZone is the only zone in which disks are lost.
 	frail string
 	free  []*cluster.Host
-	// ousted are members whose name was given to another. They end when everything heals.
+	// superseded lists the members whose name was given to a replacement. heal kills them.
 	ousted  []*cluster.Node
-	ordinal int // of the next ingesters
+	ordinal int // Ordinal of the next ingesters to add.
 }
 
-// block is a building block: it does something, or reports that it cannot at present.
+// action is one step of a random scenario. do returns false if the step is not possible in the
+// current state.
 type block struct {
 	name string
 	do   func() bool
@@ -54,7 +56,8 @@ func random(s *story) *mixup {
 		s.settings, s.deadAfter = nil, 35*time.Second
 	}
 	m.first = s.fleet("first")
-	// These two keep their addresses, so that those who join always find the cluster.
+	// These two members are the gossip seeds. They keep their addresses, so that new members can
+	// always join.
 	members := []*cluster.Node{m.first.member("", 0, 6, "querier", "store-gateway"), m.first.member("", 0, 7, "distributor")}
 	members = append(members, m.first.three(0, 0)...)
 	if s.rnd.IntN(2) == 0 {
@@ -119,7 +122,7 @@ func (m *mixup) tell() {
 	m.first.whole()
 }
 
-// one does one of several things.
+// runOne runs a random action. If that action is not possible, it picks another.
 func (m *mixup) one(of []block) {
 	for {
 		b := of[m.rnd.IntN(len(of))]
@@ -131,10 +134,11 @@ func (m *mixup) one(of []block) {
 	}
 }
 
-// some lets time pass, up to a limit.
+// sleepUpTo sleeps for a random duration below limit.
 func (m *mixup) some(limit time.Duration) { m.pass(time.Duration(m.rnd.Int64N(int64(limit)))) }
 
-// heal ends everything that lasts.
+// heal reverts all lasting faults. It restores the network, kills superseded members, and restarts
+// stopped members.
 func (m *mixup) heal() {
 	m.t.Helper()
 	m.say("all cables, all gossip and all members are back")
@@ -153,7 +157,8 @@ func (m *mixup) heal() {
 	}
 }
 
-// start starts members, and waits for a while: who cannot be ready at present will be when everything heals.
+// start starts members and waits up to 5 seconds for each to become ready. It does not require
+// readiness, because an ongoing fault may prevent it until heal is called.
 func (m *mixup) start(f *fleet, nodes ...*cluster.Node) {
 	m.t.Helper()
 	f.launch(nodes...)
@@ -164,7 +169,7 @@ func (m *mixup) start(f *fleet, nodes ...*cluster.Node) {
 	}
 }
 
-// ingester returns a random one of some zones, nil if there is none.
+// pickIngester returns a random ingester from the given zones, or nil if there is none.
 func (m *mixup) ingester(f *fleet, of ...string) *cluster.Node {
 	nodes := slices.DeleteFunc(f.having("ingester"), func(n *cluster.Node) bool {
 		return !slices.Contains(of, n.Zone) || slices.Contains(m.ousted, n)
@@ -175,7 +180,7 @@ func (m *mixup) ingester(f *fleet, of ...string) *cluster.Node {
 	return nodes[m.rnd.IntN(len(nodes))]
 }
 
-// host takes a random free host.
+// takeHost removes a random host from the free hosts and returns it.
 func (m *mixup) host() *cluster.Host {
 	i := m.rnd.IntN(len(m.free))
 	h := m.free[i]
@@ -194,6 +199,8 @@ func (m *mixup) exchange() bool {
 	return true
 }
 
+// reuseAddress moves an ingester to a free host and gives its old address to one of three new
+// ingesters.
 func (m *mixup) inherit() bool {
 	if len(m.free) < 3 || m.ordinal > 3 {
 		return false
@@ -207,7 +214,8 @@ func (m *mixup) inherit() bool {
 	return true
 }
 
-// ingesters returns new ones of the first cluster, one in each zone.
+// addIngesters adds one ingester per zone to the first cluster, on the given hosts. It does not
+// start them.
 func (m *mixup) ingesters(hosts []*cluster.Host) []*cluster.Node {
 	nodes := make([]*cluster.Node, len(zones))
 	for i, zone := range zones {
@@ -217,7 +225,8 @@ func (m *mixup) ingesters(hosts []*cluster.Host) []*cluster.Node {
 	return nodes
 }
 
-// giveAway gives an address that no join list names to the other cluster, in either direction.
+// giveAddressToOtherCluster moves an ingester of either cluster to a free host, and gives its old
+// address to a new member of the other cluster. It never picks an address that is in a join list.
 func (m *mixup) giveAway() bool {
 	if m.second == nil || len(m.free) == 0 {
 		return false
@@ -238,6 +247,8 @@ func (m *mixup) giveAway() bool {
 	return true
 }
 
+// duplicateName disconnects an ingester, starts a replacement with the same name, and reconnects
+// the original.
 func (m *mixup) nameTwice() bool {
 	x := m.ingester(m.first, m.frail)
 	if x == nil || len(m.free) == 0 {
@@ -253,8 +264,8 @@ func (m *mixup) nameTwice() bool {
 	return true
 }
 
-// meanwhile is what happens until a disk is gone: mostly another zone is away for a moment, so that samples of this moment are
-// in two zones only.
+// writeBeforeDiskLoss lets the load write for a few seconds before a disk is lost. In three of four
+// cases another zone is down during that time, so that the samples are stored in only two zones.
 func (m *mixup) meanwhile() {
 	if m.rnd.IntN(4) > 0 {
 		m.killZone(slices.DeleteFunc(slices.Clone(zones), func(z string) bool { return z == m.frail })...)
@@ -268,7 +279,7 @@ func (m *mixup) meanwhile() {
 	}
 }
 
-// setBack gives a member the disk that it had some time ago.
+// rollBackDisk restores an earlier state of a random ingester's disk.
 func (m *mixup) setBack() bool {
 	x := m.ingester(m.first, m.frail)
 	if x == nil {
@@ -278,7 +289,8 @@ func (m *mixup) setBack() bool {
 	return true
 }
 
-// loseDisk gives a member an empty disk, and sometimes the first one again.
+// loseDisk restarts a random ingester with an empty disk. In half of the cases, it later restores
+// the original disk.
 func (m *mixup) loseDisk() bool {
 	x := m.ingester(m.first, m.frail)
 	if x == nil {
@@ -299,7 +311,8 @@ func (m *mixup) loseDisk() bool {
 	return true
 }
 
-// loseGossip loses it between some members and all others, in one direction or in both.
+// dropGossip drops the gossip between a random subset of members and all other hosts, in one or
+// both directions.
 func (m *mixup) loseGossip() bool {
 	nodes := slices.Clone(m.first.present)
 	m.rnd.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })

@@ -18,16 +18,18 @@ import (
 )
 
 const (
-	// healTime is how long it may take until all members answer completely, once all of them can.
+	// healTimeout is the time within which all members must return complete results after the last
+	// fault has ended.
 	healTime = time.Minute
-	// startTime is how long a member may take to be ready that lacks nothing.
+	// startTimeout is the time within which a member must become ready if no fault prevents it.
 	startTime = time.Minute
 )
 
-// quick are settings with which members notice within seconds what takes them half a minute by default.
+// fastDetectionArgs are flags that make members detect failures within seconds, instead of the
+// default half minute.
 var quick = []string{"-ring.heartbeat-timeout=6s", "-memberlist.heartbeat-interval=1s", "-memberlist.rejoin-interval=6s"}
 
-// story is a network and the clusters in it.
+// scenario is a simulated network and the clusters that run in it.
 type story struct {
 	t      *testing.T
 	rnd    *rand.Rand
@@ -36,19 +38,21 @@ type story struct {
 	begin  time.Time
 	fleets []*fleet
 
-	// settings are those of all members, and deadAfter is longer than their heartbeat timeout.
+	// settings are the flags of all members. deadAfter is a duration that exceeds their heartbeat
+	// timeout.
 	settings  []string
 	deadAfter time.Duration
 }
 
-// fleet is a cluster of a story. Each has its own bucket, the same label, and the first two members that were added as
-// those that others join.
+// testCluster is one cluster in a scenario, together with its load. Each cluster has a separate
+// bucket, but all have the same cluster label. The first two members that are added are the gossip
+// seeds.
 type fleet struct {
 	*cluster.Cluster
 	*load
 
 	s       *story
-	present []*cluster.Node // those that were started last, running or not
+	present []*cluster.Node // Members that were started and not removed. They may currently be down.
 }
 
 func newStory(t *testing.T, hosts int, seed uint64) *story {
@@ -85,12 +89,12 @@ func (s *story) close() {
 	s.net.Close()
 }
 
-// say tells what is done, and when.
+// logf logs a message with the time since the start of the scenario.
 func (s *story) say(format string, args ...any) {
 	s.t.Logf("%6.1f s  %s", time.Since(s.begin).Seconds(), fmt.Sprintf(format, args...))
 }
 
-// fleet returns a new cluster without members, and starts its load.
+// addCluster creates a cluster without members and starts its load.
 func (s *story) fleet(name string, args ...string) *fleet {
 	s.t.Helper()
 	c, err := cluster.New(cluster.Config{Binary: duramenBinary, Dir: filepath.Join(s.dir, name), Args: append(slices.Clone(s.settings), args...)})
@@ -100,7 +104,8 @@ func (s *story) fleet(name string, args ...string) *fleet {
 	return f
 }
 
-// until returns when a condition holds. A wrong answer ends the story at once.
+// waitFor waits until cond returns true. It fails the test after limit, or as soon as the load
+// detects a wrong response.
 func (s *story) until(what string, limit time.Duration, holds func() bool) {
 	s.t.Helper()
 	for deadline := time.Now().Add(limit); !holds(); {
@@ -109,7 +114,8 @@ func (s *story) until(what string, limit time.Duration, holds func() bool) {
 	}
 }
 
-// pass lets time pass that belongs to the story's schedule, while its clusters are written to and asked.
+// sleep waits for d while the loads keep running. It fails the test as soon as a load detects a
+// wrong response.
 func (s *story) pass(d time.Duration) {
 	s.t.Helper()
 	for deadline := time.Now().Add(d); ; {
@@ -129,7 +135,8 @@ func (s *story) pass(d time.Duration) {
 	}
 }
 
-// member is an ingester with all other roles, unless it says another target.
+// addMember adds a member on the host with the given index, without starting it. The member runs
+// all roles unless target lists specific ones.
 func (f *fleet) member(zone string, ordinal int, host int, target ...string) *cluster.Node {
 	return f.memberAt(zone, ordinal, f.s.net.Host(host), target...)
 }
@@ -149,21 +156,21 @@ func (f *fleet) add(m cluster.Member) *cluster.Node {
 	return n
 }
 
-// moved returns a member that has ended as it is on another host: with its name and its disk.
+// addMoved adds a member with the name and disk of n on another host. n must have been stopped.
 func (f *fleet) moved(n *cluster.Node, to *cluster.Host) *cluster.Node {
 	m := n.Member
 	m.Host = to
 	return f.add(m)
 }
 
-// replaced returns a member that takes the name of another, and has an empty disk.
+// addReplacement adds a member with the name of n and an empty disk.
 func (f *fleet) replaced(n *cluster.Node, to *cluster.Host) *cluster.Node {
 	m := n.Member
 	m.Host, m.Dir = to, fmt.Sprintf("%s-again-%d", n.Name, len(f.Nodes))
 	return f.add(m)
 }
 
-// launch starts members and does not wait until they are ready.
+// launch starts members without waiting for them to become ready.
 func (f *fleet) launch(nodes ...*cluster.Node) {
 	f.s.t.Helper()
 	for _, n := range nodes {
@@ -176,7 +183,7 @@ func (f *fleet) launch(nodes ...*cluster.Node) {
 	f.targets(f.having("distributor"), f.having("querier"))
 }
 
-// having returns the present members with a role.
+// presentWithRole returns the members in f.present that run the given role.
 func (f *fleet) having(role string) []*cluster.Node {
 	return slices.DeleteFunc(f.With(role), func(n *cluster.Node) bool { return !slices.Contains(f.present, n) })
 }
@@ -187,7 +194,7 @@ func (f *fleet) start(nodes ...*cluster.Node) {
 	f.ready(nodes...)
 }
 
-// ready waits until members are.
+// awaitReady waits until the members are ready. It fails the test if one of them exits.
 func (f *fleet) ready(nodes ...*cluster.Node) {
 	f.s.t.Helper()
 	for _, n := range nodes {
@@ -203,10 +210,10 @@ func (f *fleet) isReady(n *cluster.Node) bool {
 	return err == nil && a.OK()
 }
 
-// joined reports whether members of the cluster are told to join a host.
+// isSeed reports whether the address of h is in the cluster's join list.
 func (f *fleet) joined(h *cluster.Host) bool { return h == f.Nodes[0].Host || h == f.Nodes[1].Host }
 
-// kill ends members with SIGKILL.
+// kill sends SIGKILL to all given members at once, and then waits for them to exit.
 func (f *fleet) kill(nodes ...*cluster.Node) {
 	for _, n := range nodes {
 		f.s.say("kill %s at %s", n.Name, n.Host.Address)
@@ -217,14 +224,15 @@ func (f *fleet) kill(nodes ...*cluster.Node) {
 	}
 }
 
-// gone kills members that do not come back as they are.
+// remove kills members permanently and stops sending requests to them.
 func (f *fleet) gone(nodes ...*cluster.Node) {
 	f.kill(nodes...)
 	f.present = slices.DeleteFunc(f.present, func(n *cluster.Node) bool { return slices.Contains(nodes, n) })
 	f.targets(f.having("distributor"), f.having("querier"))
 }
 
-// setBack gives a member the disk that it had before its last start, and launches it.
+// rollBackDisk takes a snapshot of a member's disk, restarts the member, and calls meanwhile. It
+// then restores the snapshot and launches the member again, without waiting for readiness.
 func (f *fleet) setBack(n *cluster.Node, meanwhile func()) {
 	f.s.t.Helper()
 	f.kill(n)
@@ -239,7 +247,7 @@ func (f *fleet) setBack(n *cluster.Node, meanwhile func()) {
 	f.launch(n)
 }
 
-// hosts are where members live.
+// hosts returns the hosts on which the nodes run.
 func hosts(nodes ...*cluster.Node) []*cluster.Host {
 	all := make([]*cluster.Host, len(nodes))
 	for i, n := range nodes {
@@ -248,7 +256,7 @@ func hosts(nodes ...*cluster.Node) []*cluster.Host {
 	return all
 }
 
-// each does something to hosts.
+// forEachHost calls do for every host and fails the test on an error.
 func (s *story) each(hosts []*cluster.Host, do func(*cluster.Host) error) {
 	s.t.Helper()
 	for _, h := range hosts {
@@ -256,7 +264,8 @@ func (s *story) each(hosts []*cluster.Host, do func(*cluster.Host) error) {
 	}
 }
 
-// whole waits until every present member answers completely about everything.
+// awaitComplete waits until every present querier returns all acknowledged samples without a
+// warning about missing data.
 func (f *fleet) whole() {
 	f.s.t.Helper()
 	begin, last := time.Now(), ""
@@ -273,7 +282,8 @@ func (f *fleet) whole() {
 	f.s.say("%s is whole after %s", f.cluster, time.Since(begin).Round(100*time.Millisecond))
 }
 
-// complete asks a member for everything and says what is in the way, "" for nothing.
+// checkComplete queries all samples from a member. It returns "" if the results are complete, and
+// otherwise the reason why they are not.
 func (f *fleet) complete(n *cluster.Node) string {
 	now := client.Now()
 	for w := range writers {
@@ -284,8 +294,9 @@ func (f *fleet) complete(n *cluster.Node) string {
 	return ""
 }
 
-// without kills the ingesters of a zone for a moment. What is acknowledged is in two zones, so that the others answer
-// completely or say that they do not.
+// queryWithoutZone kills the ingesters of a zone, queries all running queriers, and restarts the
+// ingesters. Every acknowledged sample is stored in two zones, so each query must return a complete
+// result, a warning or an error.
 func (f *fleet) without(zone string) {
 	f.s.t.Helper()
 	away := slices.DeleteFunc(f.having("ingester"), func(n *cluster.Node) bool { return n.Zone != zone })
@@ -299,5 +310,5 @@ func (f *fleet) without(zone string) {
 	f.start(away...)
 }
 
-// zones of the ingesters.
+// zones lists the availability zones of the ingesters.
 var zones = []string{"a", "b", "c"}
