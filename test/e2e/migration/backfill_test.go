@@ -28,7 +28,7 @@ func TestBackfill(t *testing.T) {
 
 	prom := prometheus(t, filepath.Join(dir, "prometheus"), "")
 	want := ask(t, at(t, prom.URL, ""), begin, begin+span)
-	require.Equal(t, len(sources())-1, want.series(), "all but the native histogram")
+	require.Equal(t, len(sources())-1, want.series(), "expected all series except the native histogram")
 	uploaded := at(t, node.URL+"/prometheus", "team-a")
 	want.requireEqual(t, ask(t, uploaded, begin, begin+span))
 
@@ -39,7 +39,7 @@ func TestBackfill(t *testing.T) {
 	eventually(t, func() error { // Block markers are only read after the blocks have been added to the manifest.
 		listed = run(t, ctlBinary, "manifest", "show", "-bucket="+bucket, "mimir")
 		if n := strings.Count(listed, "excluded from compaction: "); n != 2 {
-			return fmt.Errorf("%d blocks are marked against compaction", n)
+			return fmt.Errorf("%d blocks are excluded from compaction, want 2", n)
 		}
 		return nil
 	})

@@ -54,7 +54,7 @@ func askCortex(t *testing.T, dir, bucket, tenant string, args ...string) *client
 		var got []client.Series
 		err := c.Query(t.Context(), `{__name__=~".+"}[6h]`, begin+span-1, &got)
 		if err == nil && len(got) == 0 {
-			err = fmt.Errorf("cortex sees no series of %s", tenant)
+			err = fmt.Errorf("cortex returns no series for tenant %s", tenant)
 		}
 		return err
 	})

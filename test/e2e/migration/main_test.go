@@ -20,7 +20,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-var peers = flag.Bool("e2e.peers", false, "run Thanos and Cortex, which `make peers` builds")
+var peers = flag.Bool("e2e.peers", false, "Run the tests that need Thanos and Cortex. Build both with 'make peers' first.")
 
 // Paths of the duramen and duramenctl binaries, which TestMain builds once for all tests.
 var duramenBinary, ctlBinary string
@@ -41,7 +41,7 @@ func TestMain(m *testing.M) {
 func peer(t *testing.T, name string) string {
 	t.Helper()
 	if !*peers {
-		t.Skipf("not run: it needs %s, which takes long to build. Run `make migration`.", name)
+		t.Skipf("requires %s, which is slow to build; run `make migration`", name)
 	}
 	return tool(t, name)
 }

@@ -52,7 +52,7 @@ func TestThanosOpensOurs(t *testing.T) {
 	require.NotContains(t, out, "level=warn")
 	require.Equal(t, 3, strings.Count(run(t, binary, "tools", "bucket", "ls", flag), "\n01"), "blocks")
 	out = run(t, binary, "tools", "bucket", "inspect", flag)
-	require.Contains(t, out, "duramen", "the source")
+	require.Contains(t, out, "duramen", "the block source must be shown")
 
 	theirs := askThanos(t, dir, bucket, "team-a")
 	n := requireSame(t, ours, theirs, begin, begin+asked)

@@ -46,7 +46,7 @@ func askThanos(t *testing.T, dir, bucket, prefix string) *client.Client {
 		var got []client.Series
 		err := c.Query(t.Context(), `{__name__=~".+"}[6h]`, begin+span-1, &got)
 		if err == nil && len(got) == 0 {
-			err = errors.New("thanos query sees no series")
+			err = errors.New("thanos query returns no series")
 		}
 		return err
 	})

@@ -111,7 +111,7 @@ func TestOpenCortex(t *testing.T) {
 	marked, err := filepath.Glob(filepath.Join(bucket, "team-a", "markers", "*-deletion-mark.json"))
 	require.NoError(t, err)
 	for _, name := range marked {
-		require.NotContains(t, listed, filepath.Base(name)[:26], "a block that is marked for deletion")
+		require.NotContains(t, listed, filepath.Base(name)[:26], "the manifest must not list a block that is marked for deletion")
 	}
 
 	// A Cortex on the same bucket must see the blocks that Duramen adds, through the bucket index
@@ -178,7 +178,7 @@ func hasBlocks(dir string, n int) error { return has(filepath.Join(dir, "01*", "
 func has(pattern string, n int) error {
 	found, err := filepath.Glob(pattern)
 	if err == nil && len(found) < n {
-		err = fmt.Errorf("%d files instead of %d are %s", len(found), n, pattern)
+		err = fmt.Errorf("found %d files, want %d matching %s", len(found), n, pattern)
 	}
 	return err
 }

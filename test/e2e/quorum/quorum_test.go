@@ -123,7 +123,7 @@ func (l *load) check() {
 	for name, times := range l.acked {
 		for at := range times {
 			if len(zones[name][at]) < 2 {
-				require.Failf(t, "acknowledged on less than a quorum", "%s at %d is in zones %v", name, at, zones[name][at])
+				require.Failf(t, "acknowledged sample is not stored in a quorum of zones", "%s at %d is in zones %v", name, at, zones[name][at])
 			}
 			checked++
 		}

@@ -116,7 +116,7 @@ func fastBinary(ctx context.Context, dir string) (string, error) {
 		text := string(data)
 		for i := 0; i < len(patches); i += 2 {
 			if n := strings.Count(text, patches[i]); n != 1 {
-				return "", fmt.Errorf("%s of this version of Go has %q %d times instead of once: mend fastPatches", name, patches[i], n)
+				return "", fmt.Errorf("patch Go source file %s: found %q %d times, want once; update fastPatches for this Go version", name, patches[i], n)
 			}
 			text = strings.Replace(text, patches[i], patches[i+1], 1)
 		}

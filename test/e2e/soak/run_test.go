@@ -135,7 +135,7 @@ func (l *soakRun) push(ctx context.Context, r request) error {
 		case err == nil && a.Status == http.StatusGone && l.gone.Load():
 			return nil
 		case err == nil && !a.Retry():
-			return fmt.Errorf("%s, chunk %d, scrape %d: answered %d: %s", l.plan.Tenants()[r.tenant], r.chunk, r.scrape, a.Status, a.Body)
+			return fmt.Errorf("%s, chunk %d, scrape %d: unexpected status %d: %s", l.plan.Tenants()[r.tenant], r.chunk, r.scrape, a.Status, a.Body)
 		}
 		if err := l.wait(ctx, 10*time.Second); err != nil {
 			return err
@@ -199,7 +199,7 @@ func (l *soakRun) ask(part loadverify.Part) error {
 			return err
 		case err == nil && l.clock.now().Sub(begin) < queryTimeout:
 			if len(found) > 0 || len(warnings) > 0 {
-				return fmt.Errorf("a wrong answer about %+v, of which scrapes from %d to %d expire: %d differences, such as %v; warnings: %v",
+				return fmt.Errorf("wrong result for %+v (retention cutoff between scrapes %d and %d): %d differences, such as %v; warnings: %v",
 					part, fates.hidden, fates.sure, len(found), found[:min(3, len(found))], warnings)
 			}
 			return nil
@@ -210,7 +210,7 @@ func (l *soakRun) ask(part loadverify.Part) error {
 			return err
 		}
 	}
-	return fmt.Errorf("no answer about %+v: %w", part, last)
+	return fmt.Errorf("query %+v: all attempts failed: %w", part, last)
 }
 
 // verifyRandomParts verifies a few random pods of each tenant over a range of up to ten hours. Half

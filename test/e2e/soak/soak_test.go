@@ -26,10 +26,10 @@ import (
 )
 
 var (
-	days  = flag.Float64("soak.days", 0, "how many days the server lives; 0 skips the story")
-	speed = flag.Int64("soak.speed", 170, "how many times as fast as the world's its clock runs; less on a busy machine")
-	seed  = flag.Uint64("soak.seed", 1, "seed of all that is random")
-	size  = flag.Int("soak.series", 500, "series of a tenant at a time")
+	days  = flag.Float64("soak.days", 0, "Number of days to simulate. 0 skips the test.")
+	speed = flag.Int64("soak.speed", 170, "Speed of the simulated clock relative to real time. Use a lower value on a busy machine.")
+	seed  = flag.Uint64("soak.seed", 1, "Seed for all random choices.")
+	size  = flag.Int("soak.series", 500, "Number of active series per tenant.")
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -52,7 +52,7 @@ func (l *soakRun) grace() time.Duration { return l.share(1. / 24) }
 // compared sample by sample with the acknowledged writes, and resource usage must not grow.
 func TestDays(t *testing.T) {
 	if *days == 0 {
-		t.Skip("make soak runs it")
+		t.Skip("requires -soak.days; run it with make soak")
 	}
 	t.Logf("-soak.days=%v -soak.speed=%d -soak.seed=%d -soak.series=%d", *days, *speed, *seed, *size)
 	l := newLife(t)
@@ -93,7 +93,7 @@ func TestDays(t *testing.T) {
 	}
 	l.requireDeleted()
 	w.judge(periods / 3)
-	t.Logf("%d queries were sent again; the ledger has %d requests", l.repeats.Load(), len(l.fates))
+	t.Logf("%d queries were retried; the ledger has %d requests", l.repeats.Load(), len(l.fates))
 }
 
 func newLife(t *testing.T) *soakRun {

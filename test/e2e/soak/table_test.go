@@ -78,7 +78,7 @@ func (w *table) row() {
 func (w *table) usage(dir string) (files, size float64) {
 	err := filepath.WalkDir(filepath.Join(w.spec.Dir, dir), func(_ string, e fs.DirEntry, err error) error {
 		if err != nil {
-			return nil //nolint:nilerr // it is gone
+			return nil //nolint:nilerr // The file was removed during the walk.
 		}
 		if e.IsDir() {
 			if strings.Contains(e.Name(), ".tmp-") {
@@ -135,13 +135,13 @@ func (w *table) leftovers(tenant int, m *manifest.Manifest, now time.Time) {
 	for _, b := range m.Blocks {
 		expired := now.Sub(time.UnixMilli(b.MaxTime)) - w.retention[tenant]
 		if expired > w.grace()+slack {
-			w.t.Errorf("%s: block %s expired %s ago and is listed", m.Tenant, b.ULID, expired)
+			w.t.Errorf("%s: block %s expired %s ago and is still in the manifest", m.Tenant, b.ULID, expired)
 		}
 	}
 	for _, r := range m.Removed {
 		ago := now.Sub(time.UnixMilli(r.RemovedAt))
 		if _, err := os.Stat(w.bucket(m.Tenant + "/" + r.ULID.String())); err == nil && ago > deleteDelay+slack {
-			w.t.Errorf("%s: block %s left the manifest %s ago and is in the bucket", m.Tenant, r.ULID, ago)
+			w.t.Errorf("%s: block %s was removed from the manifest %s ago and is still in the bucket", m.Tenant, r.ULID, ago)
 		}
 	}
 	known := func(id ulid.ULID) bool {
@@ -154,7 +154,7 @@ func (w *table) leftovers(tenant int, m *manifest.Manifest, now time.Time) {
 		id, err := ulid.ParseStrict(e.Name())
 		// A kill during an upload may leave such a block.
 		if ago := now.Sub(id.Timestamp()); err == nil && ago > slack && !known(id) {
-			w.t.Logf("%s: block %s of %s ago is in the bucket and no manifest knows it", m.Tenant, id, ago)
+			w.t.Logf("%s: block %s, created %s ago, is in the bucket but not in the manifest", m.Tenant, id, ago)
 		}
 	}
 }
@@ -183,12 +183,12 @@ func (w *table) judge(back int) {
 		{"resident memory in bytes", before.rss, last.rss, 64 << 20},
 		{"goroutines", before.goroutines, last.goroutines, 20},
 		{"open files", before.files, last.files, 20},
-		{"bytes of the ingester's folder", before.disk, last.disk, 16 << 20},
-		{"bytes of a manifest", before.manifest, last.manifest, 8 << 10},
-		{"requests to the bucket an hour", before.requests, last.requests, 100},
+		{"size of the ingester directory in bytes", before.disk, last.disk, 16 << 20},
+		{"manifest size in bytes", before.manifest, last.manifest, 8 << 10},
+		{"bucket requests per hour", before.requests, last.requests, 100},
 	} {
 		if c.last > c.before*1.25+c.free {
-			w.t.Errorf("%s: %.0f, and %.0f a third of the time before", c.what, c.last, c.before)
+			w.t.Errorf("%s grew to %.0f from %.0f during the last third of the run", c.what, c.last, c.before)
 		}
 	}
 }

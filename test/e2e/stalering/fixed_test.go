@@ -87,14 +87,14 @@ func TestNameTwice(t *testing.T) {
 	b, c := three[1], three[2]
 	f.whole()
 
-	s.say("%s is cut off", c.Name)
+	s.say("%s is disconnected", c.Name)
 	require.NoError(t, c.Host.Silence())
 	s.pass(s.deadAfter)
 	f.start(f.replaced(c, s.net.Host(3)))
 	f.kill(b)
 	s.pass(3 * time.Second)
 	f.start(b)
-	s.say("%s is back", c.Name)
+	s.say("%s is reconnected", c.Name)
 	require.NoError(t, c.Host.Reconnect())
 	s.pass(s.deadAfter)
 	f.gone(c)
@@ -168,7 +168,7 @@ func TestQuerierWithoutGossip(t *testing.T) {
 	s.each(others, func(h *cluster.Host) error { return h.LoseGossip(q.Host) })
 	f.start(f.three(1, 3)...)
 	s.pass(2 * s.deadAfter)
-	s.say("gossip reaches it")
+	s.say("gossip is restored")
 	s.each(others, (*cluster.Host).LoseNothing)
 	f.whole()
 }
@@ -178,7 +178,7 @@ func TestQuerierWithoutGossip(t *testing.T) {
 // querier is queried immediately after the partition heals.
 func TestZoneBack(t *testing.T) {
 	if *stories == 0 {
-		t.Skip("make chaos tells it, for it takes long")
+		t.Skip("slow; requires -e2e.stories, run it with make chaos")
 	}
 	if !alone(t) {
 		return
@@ -188,13 +188,13 @@ func TestZoneBack(t *testing.T) {
 	three, q := f.three(0, 0), f.member("", 0, 3, "querier", "store-gateway")
 	f.start(append(slices.Clone(three), q)...)
 	f.whole()
-	s.say("zone c is cut off")
+	s.say("zone c is partitioned")
 	s.each(hosts(three[2], q), (*cluster.Host).Apart)
 	s.pass(gossipToTheDead)
 	f.start(f.member("a", 1, 4), f.member("b", 1, 5))
 	s.pass(2 * time.Second)
 	f.targets(f.having("distributor"), []*cluster.Node{q})
-	s.say("zone c is back")
+	s.say("zone c is reconnected")
 	s.each(hosts(three[2], q), (*cluster.Host).Reconnect)
 	s.pass(5 * time.Second)
 	f.whole()
@@ -218,9 +218,9 @@ func TestTwoHalves(t *testing.T) {
 	s.each(hosts(far...), (*cluster.Host).Apart)
 	f.launch(append(slices.Clone(near), far...)...)
 	s.pass(s.deadAfter)
-	s.say("the halves are joined")
+	s.say("the two groups are connected")
 	s.each(hosts(far...), (*cluster.Host).Reconnect)
-	s.until("all six are active everywhere", healTime, func() bool {
+	s.until("every member sees six ACTIVE members", healTime, func() bool {
 		return !slices.ContainsFunc(f.present, func(n *cluster.Node) bool { return f.active(n) != 6 })
 	})
 	f.whole()

@@ -38,7 +38,7 @@ func TestLedger(t *testing.T) {
 		require.Empty(t, wrong+lacking)
 	}
 	for name, short := range map[string][]client.Series{
-		"nothing": nil, "a sample": answer(10), "a series": answer(10, 30)[1:],
+		"empty result": nil, "missing sample": answer(10), "missing series": answer(10, 30)[1:],
 	} {
 		wrong, lacking := l.wrong(q, short)
 		require.Empty(t, wrong, name)
@@ -48,8 +48,8 @@ func TestLedger(t *testing.T) {
 	foreign[3].Metric["cluster"] = "second"
 	other[3].Values[1].V++
 	for name, more := range map[string][]client.Series{
-		"never sent": answer(10, 25, 30), "twice": answer(10, 30, 30), "two series": append(answer(10, 30), answer(10)...),
-		"of another cluster": foreign, "another value": other,
+		"never sent": answer(10, 25, 30), "duplicate sample": answer(10, 30, 30), "duplicate series": append(answer(10, 30), answer(10)...),
+		"other cluster": foreign, "wrong value": other,
 	} {
 		wrong, _ := l.wrong(q, more)
 		require.NotEmpty(t, wrong, name)

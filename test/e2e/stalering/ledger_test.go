@@ -80,7 +80,7 @@ func (l *ledger) request(writer int, at int64) []byte {
 	}
 	raw, err := r.Marshal()
 	if err != nil {
-		panic("BUG: a request does not marshal: " + err.Error())
+		panic("BUG: marshal write request: " + err.Error())
 	}
 	return raw
 }
@@ -119,17 +119,17 @@ func (l *ledger) wrong(q question, answer []client.Series) (wrong, lacking strin
 	var found [seriesOfWriter]map[int64]bool
 	for _, s := range answer {
 		if of := s.Metric["cluster"]; of != l.cluster {
-			return fmt.Sprintf("%d samples of the cluster %q, from %d on", len(s.Values), of, s.Values[0].T), ""
+			return fmt.Sprintf("%d samples of cluster %q, starting at %d", len(s.Values), of, s.Values[0].T), ""
 		}
 		i, err := strconv.Atoi(s.Metric["series"])
 		if err != nil || i < 0 || i >= seriesOfWriter || found[i] != nil {
-			return fmt.Sprintf("a series that nobody sent, or twice: %v", s.Metric), ""
+			return fmt.Sprintf("unknown or duplicate series: %v", s.Metric), ""
 		}
 		found[i] = map[int64]bool{}
 		for _, p := range s.Values {
 			_, sent := l.sent[q.writer][p.T]
 			if !sent || found[i][p.T] || p.V != value(q.writer, i, p.T) {
-				return fmt.Sprintf("series %d has %v at %d: sent %t, twice %t", i, p.V, p.T, sent, found[i][p.T]), ""
+				return fmt.Sprintf("series %d has %v at %d: sent %t, duplicate %t", i, p.V, p.T, sent, found[i][p.T]), ""
 			}
 			found[i][p.T] = true
 		}

@@ -133,7 +133,7 @@ func (l *load) write(ctx context.Context, writer int) {
 				break
 			}
 			if err == nil && !a.Retry() {
-				l.foundWrong(fmt.Sprintf("%s refused samples for good: %d %s", n.Name, a.Status, a.Body))
+				l.foundWrong(fmt.Sprintf("%s rejected samples permanently: %d %s", n.Name, a.Status, a.Body))
 				break
 			}
 			turn++
@@ -176,7 +176,7 @@ func (l *load) check(ctx context.Context, n *cluster.Node, q question) string {
 	wrong, lacking := l.wrong(q, answer)
 	warned := strings.Contains(said, "may be missing")
 	if wrong != "" || lacking != "" && !warned {
-		l.foundWrong(fmt.Sprintf("%s at %s, asked for %s in (%d, %d]: %s%s (warnings: %q)", n.Name, n.Host.Address,
+		l.foundWrong(fmt.Sprintf("%s at %s, query %s in (%d, %d]: %s%s (warnings: %q)", n.Name, n.Host.Address,
 			q.selector(), q.at-q.back, q.at, wrong, lacking, said))
 		return wrong + lacking
 	}
@@ -202,10 +202,10 @@ func (l *load) String() string {
 	acknowledged := l.acknowledged()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	text := fmt.Sprintf("%s: %d samples acknowledged; %d answers were complete, %d errors, %d warned",
+	text := fmt.Sprintf("%s: %d samples acknowledged; %d complete results, %d errors, %d results with a warning",
 		l.cluster, acknowledged, l.answered, l.refused, l.excused)
 	if l.lastRefusal != "" {
-		text += ", the last: " + l.lastRefusal[:min(len(l.lastRefusal), 300)]
+		text += ", last problem: " + l.lastRefusal[:min(len(l.lastRefusal), 300)]
 	}
 	return text
 }

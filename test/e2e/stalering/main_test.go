@@ -16,9 +16,9 @@ import (
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "seed of the first random story; the next ones have the next seeds")
-	stories  = flag.Int("e2e.stories", 0, "how many random stories are told")
-	keep     = flag.String("e2e.keep", "", "directory that keeps logs and data of all members")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "Seed of the first random scenario. Later scenarios use consecutive seeds.")
+	stories  = flag.Int("e2e.stories", 0, "Number of random scenarios to run.")
+	keep     = flag.String("e2e.keep", "", "Directory in which to keep the logs and data of all members.")
 )
 
 // duramenBinary is the path of the server binary, which TestMain builds once for all tests.
@@ -27,13 +27,13 @@ var duramenBinary string
 func TestMain(m *testing.M) {
 	flag.Parse()
 	if testing.Short() {
-		fmt.Println("e2e/stalering: skipped, for these stories are not short")
+		fmt.Println("e2e/stalering: skipped in short mode")
 		return
 	}
 	if *stories == 0 {
 		// The fixed scenarios mostly wait, so more of them can run in parallel.
 		if err := flag.Set("test.parallel", "6"); err != nil {
-			panic("BUG: go test has no such flag: " + err.Error())
+			panic("BUG: set flag test.parallel: " + err.Error())
 		}
 	}
 	var err error

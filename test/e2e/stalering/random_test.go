@@ -19,7 +19,7 @@ import (
 // zone. At the end, every querier must return complete results.
 func TestRandomStories(t *testing.T) {
 	if *stories == 0 {
-		t.Skip("make chaos tells them")
+		t.Skip("requires -e2e.stories; run it with make chaos")
 	}
 	for i := range *stories {
 		seed := *seedFlag + uint64(i)
@@ -79,21 +79,21 @@ func (m *mixup) tell() {
 	m.t.Helper()
 	lasting := []block{
 		{"gossip is lost", m.loseGossip},
-		{"a zone is cut off", m.cutOff},
+		{"a zone is partitioned", m.cutOff},
 		{"a zone is killed", func() bool { m.killZone(zones...); return true }},
 	}
 	changes := []block{
 		{"two members exchange their addresses", m.exchange},
-		{"the address of a member goes to a new one of its cluster", m.inherit},
-		{"the address of a member goes to the other cluster", m.giveAway},
-		{"a host is cut off, its member replaced, and the host is back", m.nameTwice},
-		{"a disk is set back", m.setBack},
+		{"the address of a member is reused by a new member of the same cluster", m.inherit},
+		{"the address of a member is reused by the other cluster", m.giveAway},
+		{"a host is disconnected, its member is replaced, and the host is reconnected", m.nameTwice},
+		{"a disk is rolled back", m.setBack},
 		{"a disk is lost", m.loseDisk},
 		{"ingesters are added", m.grow},
 	}
 	harmless := []block{
 		{"a member is restarted", m.restart},
-		{"everything is shipped", m.ship},
+		{"all ingesters are flushed", m.ship},
 	}
 	rounds := 3 + m.rnd.IntN(3)
 	if m.settings == nil {
@@ -130,7 +130,7 @@ func (m *mixup) one(of []block) {
 		if b.do() {
 			return
 		}
-		m.say("which is not possible now")
+		m.say("not possible in the current state")
 	}
 }
 
@@ -141,7 +141,7 @@ func (m *mixup) some(limit time.Duration) { m.pass(time.Duration(m.rnd.Int64N(in
 // stopped members.
 func (m *mixup) heal() {
 	m.t.Helper()
-	m.say("all cables, all gossip and all members are back")
+	m.say("restore the network and restart all stopped members")
 	for i := range 20 {
 		require.NoError(m.t, m.net.Host(i).LoseNothing())
 		require.NoError(m.t, m.net.Host(i).Reconnect())
@@ -305,7 +305,7 @@ func (m *mixup) loseDisk() bool {
 		m.first.kill(x)
 		require.NoError(m.t, os.RemoveAll(x.Data()))
 		require.NoError(m.t, os.Rename(lost, x.Data()))
-		m.say("the first disk of %s is back", x.Name)
+		m.say("the original disk of %s is restored", x.Name)
 		m.start(m.first, x)
 	}
 	return true

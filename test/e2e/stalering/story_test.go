@@ -82,7 +82,7 @@ func (s *story) close() {
 		}
 		for _, n := range f.Nodes {
 			if s.t.Failed() && n.Process != nil {
-				s.t.Logf("the end of the log of %s at %s:\n%s", n.Name, n.Host.Address, n.LogTail(2000))
+				s.t.Logf("log tail of %s at %s:\n%s", n.Name, n.Host.Address, n.LogTail(2000))
 			}
 		}
 	}
@@ -110,7 +110,7 @@ func (s *story) until(what string, limit time.Duration, holds func() bool) {
 	s.t.Helper()
 	for deadline := time.Now().Add(limit); !holds(); {
 		s.pass(20 * time.Millisecond)
-		require.Less(s.t, time.Now(), deadline, "not within %s: %s", limit, what)
+		require.Less(s.t, time.Now(), deadline, "timed out after %s waiting for: %s", limit, what)
 	}
 }
 
@@ -122,8 +122,8 @@ func (s *story) pass(d time.Duration) {
 		for _, f := range s.fleets {
 			select {
 			case text := <-f.firstWrong:
-				s.say("a wrong answer")
-				require.FailNow(s.t, "a wrong answer", text)
+				s.say("wrong response")
+				require.FailNow(s.t, "wrong response", text)
 			default:
 			}
 		}
@@ -199,7 +199,7 @@ func (f *fleet) ready(nodes ...*cluster.Node) {
 	f.s.t.Helper()
 	for _, n := range nodes {
 		f.s.until(n.Name+" is ready", startTime, func() bool {
-			require.True(f.s.t, n.Running(), "%s has ended:\n%s", n.Name, n.LogTail(1500))
+			require.True(f.s.t, n.Running(), "%s exited:\n%s", n.Name, n.LogTail(1500))
 			return f.isReady(n)
 		})
 	}
@@ -243,7 +243,7 @@ func (f *fleet) setBack(n *cluster.Node, meanwhile func()) {
 	f.kill(n)
 	require.NoError(f.s.t, os.RemoveAll(n.Data()))
 	require.NoError(f.s.t, os.Rename(earlier, n.Data()))
-	f.s.say("the disk of %s is set back", n.Name)
+	f.s.say("the disk of %s is rolled back", n.Name)
 	f.launch(n)
 }
 
@@ -277,9 +277,9 @@ func (f *fleet) whole() {
 			f.s.pass(50 * time.Millisecond)
 		}
 		f.s.pass(0)
-		require.Empty(f.s.t, last, "%s is not whole after %s", f.cluster, healTime)
+		require.Empty(f.s.t, last, "%s still returns incomplete results after %s", f.cluster, healTime)
 	}
-	f.s.say("%s is whole after %s", f.cluster, time.Since(begin).Round(100*time.Millisecond))
+	f.s.say("%s returns complete results after %s", f.cluster, time.Since(begin).Round(100*time.Millisecond))
 }
 
 // checkComplete queries all samples from a member. It returns "" if the results are complete, and
@@ -303,7 +303,7 @@ func (f *fleet) without(zone string) {
 	f.kill(away...)
 	for _, n := range f.having("querier") {
 		if n.Running() {
-			f.s.say("without zone %s: %s", zone, cmp.Or(f.complete(n), n.Name+" answers completely"))
+			f.s.say("without zone %s: %s", zone, cmp.Or(f.complete(n), n.Name+"  returns complete results"))
 		}
 		f.s.pass(0)
 	}
