@@ -19,22 +19,22 @@ import (
 func TestBackfill(t *testing.T) {
 	dir := t.TempDir()
 	bucket, blocks := filepath.Join(dir, "bucket"), filepath.Join(dir, "prometheus", "data")
-	all := blocksOf(t, blocks, sources())
-	mimir(t, filepath.Join(bucket, "mimir"), all)
+	all := createBlocks(t, blocks, sources())
+	writeMimirTenant(t, filepath.Join(bucket, "mimir"), all)
 
-	node := duramen(t, filepath.Join(dir, "duramen"), bucket)
-	said := run(t, ctlBinary, "blocks", "upload", "-bucket="+bucket, "-tenant=team-a", "-url="+node.URL, blocks)
-	require.Contains(t, said, "queryable now")
+	node := startDuramen(t, filepath.Join(dir, "duramen"), bucket)
+	output := run(t, ctlBinary, "blocks", "upload", "-bucket="+bucket, "-tenant=team-a", "-url="+node.URL, blocks)
+	require.Contains(t, output, "queryable now")
 
-	prom := prometheus(t, filepath.Join(dir, "prometheus"), "")
-	want := ask(t, at(t, prom.URL, ""), begin, begin+span)
-	require.Equal(t, len(sources())-1, want.series(), "expected all series except the native histogram")
-	uploaded := at(t, node.URL+"/prometheus", "team-a")
-	want.requireEqual(t, ask(t, uploaded, begin, begin+span))
+	prom := startPrometheus(t, filepath.Join(dir, "prometheus"), "")
+	want := runQueries(t, newClient(t, prom.URL, ""), begin, begin+span)
+	require.Equal(t, len(sources())-1, want.seriesCount(), "expected all series except the native histogram")
+	uploaded := newClient(t, node.URL+"/prometheus", "team-a")
+	want.requireEqual(t, runQueries(t, uploaded, begin, begin+span))
 
-	adopted := at(t, node.URL+"/prometheus", "mimir")
-	seen(t, adopted, "mimir", want.series())
-	want.requireEqual(t, ask(t, adopted, begin, begin+span))
+	adopted := newClient(t, node.URL+"/prometheus", "mimir")
+	awaitSeries(t, adopted, "mimir", want.seriesCount())
+	want.requireEqual(t, runQueries(t, adopted, begin, begin+span))
 	listed := ""
 	eventually(t, func() error { // Block markers are only read after the blocks have been added to the manifest.
 		listed = run(t, ctlBinary, "manifest", "show", "-bucket="+bucket, "mimir")
@@ -48,9 +48,9 @@ func TestBackfill(t *testing.T) {
 }
 
 // openMetrics formats the float samples of the sources in the OpenMetrics text format.
-func openMetrics(of []source) string {
+func openMetrics(series []seriesSource) string {
 	var b strings.Builder
-	for _, s := range of {
+	for _, s := range series {
 		if s.float == nil {
 			continue
 		}

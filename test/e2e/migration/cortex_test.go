@@ -15,9 +15,9 @@ import (
 
 // startCortex starts all Cortex components in one process, with local data under dir and a
 // filesystem bucket in the directory bucket.
-func cortex(t *testing.T, dir, bucket string, args ...string) *process.Process {
+func startCortex(t *testing.T, dir, bucket string, args ...string) *process.Process {
 	t.Helper()
-	http, grpc := address(t), address(t)
+	http, grpc := freeAddress(t), freeAddress(t)
 	_, httpPort, err := net.SplitHostPort(http)
 	require.NoError(t, err)
 	_, grpcPort, err := net.SplitHostPort(grpc)
@@ -40,16 +40,16 @@ func cortex(t *testing.T, dir, bucket string, args ...string) *process.Process {
 		"-compactor.cleanup-interval=1s", "-blocks-storage.tsdb.enable-native-histograms=true",
 	}
 	return processtest.Start(t, process.Spec{
-		Name: "cortex", Binary: peer(t, "cortex"), Dir: dir, URL: "http://" + http, Ready: "/ready", Args: append(defaults, args...),
+		Name: "cortex", Binary: thirdPartyBinary(t, "cortex"), Dir: dir, URL: "http://" + http, Ready: "/ready", Args: append(defaults, args...),
 	})
 }
 
 // startCortexReader starts a Cortex without local data and waits until it serves the tenant's
 // series from the bucket. It returns a client for the tenant.
-func askCortex(t *testing.T, dir, bucket, tenant string, args ...string) *client.Client {
+func startCortexReader(t *testing.T, dir, bucket, tenant string, args ...string) *client.Client {
 	t.Helper()
-	p := cortex(t, dir, bucket, append([]string{"-querier.query-ingesters-within=1h", "-compactor.enabled-tenants=nobody"}, args...)...)
-	c := at(t, p.URL+"/prometheus", tenant)
+	p := startCortex(t, dir, bucket, append([]string{"-querier.query-ingesters-within=1h", "-compactor.enabled-tenants=nobody"}, args...)...)
+	c := newClient(t, p.URL+"/prometheus", tenant)
 	eventually(t, func() error {
 		var got []client.Series
 		err := c.Query(t.Context(), `{__name__=~".+"}[6h]`, begin+span-1, &got)

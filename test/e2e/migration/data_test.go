@@ -21,16 +21,16 @@ import (
 // They span three two-hour blocks. Prometheus keeps the last block range in its head, so most
 // queries cover only the first two (querySpan). All values are in milliseconds.
 const (
-	interval = 60_000
-	span     = 6 * 3_600_000
-	asked    = 4 * 3_600_000
+	interval  = 60_000
+	span      = 6 * 3_600_000
+	querySpan = 4 * 3_600_000
 )
 
 var begin = time.Date(2024, 1, 8, 0, 0, 0, 0, time.UTC).UnixMilli()
 
 // seriesSource generates one series. Either float or histogram is set, and returns the sample with
 // index i.
-type source struct {
+type seriesSource struct {
 	labels    map[string]string
 	float     func(i int) (v float64, ok bool)
 	histogram func(i int) *histogram.Histogram
@@ -38,9 +38,9 @@ type source struct {
 
 // sources returns the test series: counters with resets, gauges with stale markers and infinite
 // values, a short-lived series, and a native histogram.
-func sources() (all []source) {
+func sources() (all []seriesSource) {
 	for i := range 4 {
-		all = append(all, source{
+		all = append(all, seriesSource{
 			labels: map[string]string{"__name__": "requests_total", "job": "api", "instance": fmt.Sprintf("api-%d:80", i), "path": "/ü"},
 			// The counters must not be near zero at the start of a rate window. Thanos removes
 			// counter resets before it extrapolates, so its result would differ.
@@ -48,7 +48,7 @@ func sources() (all []source) {
 		})
 	}
 	for i := range 2 {
-		all = append(all, source{
+		all = append(all, seriesSource{
 			labels: map[string]string{"__name__": "temperature", "job": "sensor", "room": fmt.Sprint(i)},
 			float: func(n int) (float64, bool) {
 				switch {
@@ -63,10 +63,10 @@ func sources() (all []source) {
 			},
 		})
 	}
-	all = append(all, source{
+	all = append(all, seriesSource{
 		labels: map[string]string{"__name__": "shortlived", "job": "batch", "cluster": "own"},
 		float:  func(n int) (float64, bool) { return float64(n), n >= 130 && n < 150 },
-	}, source{
+	}, seriesSource{
 		labels:    map[string]string{"__name__": "latency_seconds", "job": "api"},
 		histogram: func(n int) *histogram.Histogram { return tsdbutil.GenerateTestHistogram(int64(n)) },
 	})
@@ -74,7 +74,7 @@ func sources() (all []source) {
 }
 
 // pushAll writes all test samples in time order.
-func push(t *testing.T, c *client.Client) {
+func pushAll(t *testing.T, c *client.Client) {
 	t.Helper()
 	const steps = 30
 	for from := 0; from < span/interval; from += steps {

@@ -20,7 +20,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-var peers = flag.Bool("e2e.peers", false, "Run the tests that need Thanos and Cortex. Build both with 'make peers' first.")
+var runThirdParty = flag.Bool("e2e.peers", false, "Run the tests that need Thanos and Cortex. Build both with 'make peers' first.")
 
 // Paths of the duramen and duramenctl binaries, which TestMain builds once for all tests.
 var duramenBinary, ctlBinary string
@@ -38,15 +38,15 @@ func TestMain(m *testing.M) {
 
 // thirdPartyBinary returns the path of the Thanos or Cortex binary. It skips the test unless
 // -e2e.peers is set.
-func peer(t *testing.T, name string) string {
+func thirdPartyBinary(t *testing.T, name string) string {
 	t.Helper()
-	if !*peers {
+	if !*runThirdParty {
 		t.Skipf("requires %s, which is slow to build; run `make migration`", name)
 	}
-	return tool(t, name)
+	return toolPath(t, name)
 }
 
-func tool(t *testing.T, name string) string {
+func toolPath(t *testing.T, name string) string {
 	t.Helper()
 	path, err := process.Tool(name)
 	require.NoError(t, err)
@@ -54,7 +54,7 @@ func tool(t *testing.T, name string) string {
 }
 
 // freeAddress returns an unused host:port on loopback.
-func address(t *testing.T) string {
+func freeAddress(t *testing.T) string {
 	t.Helper()
 	port, err := process.FreePort()
 	require.NoError(t, err)
@@ -63,7 +63,7 @@ func address(t *testing.T) string {
 
 // startDuramen starts a node with local data under dir and a filesystem bucket in the directory
 // bucket.
-func duramen(t *testing.T, dir, bucket string, args ...string) *process.Process {
+func startDuramen(t *testing.T, dir, bucket string, args ...string) *process.Process {
 	t.Helper()
 	return processtest.Duramen(t, duramenBinary, dir, append([]string{
 		"-bucket.filesystem.directory=" + bucket, "-ingester.min-free-bytes=1", "-manifest.reconcile-interval=1s",
@@ -73,7 +73,7 @@ func duramen(t *testing.T, dir, bucket string, args ...string) *process.Process 
 
 // startPrometheus starts a Prometheus that accepts remote write. If external is not empty, it is
 // the YAML value of external_labels.
-func prometheus(t *testing.T, dir, external string, args ...string) *process.Process {
+func startPrometheus(t *testing.T, dir, external string, args ...string) *process.Process {
 	t.Helper()
 	config := "scrape_configs: []\n"
 	if external != "" {
@@ -112,18 +112,18 @@ func copyBlocks(from, to string) error {
 func eventually(t *testing.T, ready func() error) {
 	t.Helper()
 	var err error
-	require.Eventually(t, func() bool { err = ready(); return err == nil }, 2*time.Minute, 50*time.Millisecond, "%v", lazy{&err})
+	require.Eventually(t, func() bool { err = ready(); return err == nil }, 2*time.Minute, 50*time.Millisecond, "%v", lazyError{&err})
 }
 
 // lazyError formats the value that an error variable has when it is printed, rather than when the
 // lazyError was created.
-type lazy struct{ err *error }
+type lazyError struct{ err *error }
 
-func (l lazy) String() string { return fmt.Sprint(*l.err) }
+func (l lazyError) String() string { return fmt.Sprint(*l.err) }
 
 // newClient returns a client for the Prometheus API at url. If tenant is not empty, the client
 // sends it in the tenant header.
-func at(t *testing.T, url, tenant string) *client.Client {
+func newClient(t *testing.T, url, tenant string) *client.Client {
 	t.Helper()
 	c := client.Prometheus(url)
 	c.Tenant = tenant

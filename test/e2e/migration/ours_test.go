@@ -13,40 +13,40 @@ import (
 
 // fillDuramen starts a node, writes all test samples to two tenants, and flushes them to the
 // bucket. It returns a client for the tenant team-a.
-func fillOurs(t *testing.T, dir, bucket string) *client.Client {
+func fillDuramen(t *testing.T, dir, bucket string) *client.Client {
 	t.Helper()
-	p := duramen(t, dir, bucket)
+	p := startDuramen(t, dir, bucket)
 	for _, tenant := range []string{"team-a", "team-b"} {
 		c := client.Duramen(p.URL, tenant)
-		push(t, c)
+		pushAll(t, c)
 		a, err := c.Post(t.Context(), "/ingester/flush?wait=true&tenant="+tenant)
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
 		c.CloseIdle()
 	}
-	return at(t, p.URL+"/prometheus", "team-a")
+	return newClient(t, p.URL+"/prometheus", "team-a")
 }
 
 // startReference starts a Prometheus and writes all test samples to it directly. It provides the
 // expected query results.
-func reference(t *testing.T) *client.Client {
+func startReference(t *testing.T) *client.Client {
 	t.Helper()
-	p := prometheus(t, t.TempDir(), "")
+	p := startPrometheus(t, t.TempDir(), "")
 	c := client.Prometheus(p.URL)
 	t.Cleanup(c.CloseIdle)
-	push(t, c)
+	pushAll(t, c)
 	return c
 }
 
 // TestThanosReadsDuramenBucket checks that the Thanos bucket tools, store and querier can use a
 // tenant's directory in a Duramen bucket as their bucket.
-func TestThanosOpensOurs(t *testing.T) {
-	binary := peer(t, "thanos")
+func TestThanosReadsDuramenBucket(t *testing.T) {
+	binary := thirdPartyBinary(t, "thanos")
 	dir := t.TempDir()
 	bucket := filepath.Join(dir, "bucket")
-	ours := fillOurs(t, filepath.Join(dir, "duramen"), bucket)
+	duramen := fillDuramen(t, filepath.Join(dir, "duramen"), bucket)
 
-	flag := objstore(t, bucket, "team-a")
+	flag := objstoreFlag(t, bucket, "team-a")
 	out := run(t, binary, "tools", "bucket", "verify", flag)
 	require.NotContains(t, out, "level=error")
 	require.NotContains(t, out, "level=warn")
@@ -54,46 +54,46 @@ func TestThanosOpensOurs(t *testing.T) {
 	out = run(t, binary, "tools", "bucket", "inspect", flag)
 	require.Contains(t, out, "duramen", "the block source must be shown")
 
-	theirs := askThanos(t, dir, bucket, "team-a")
-	n := requireSame(t, ours, theirs, begin, begin+asked)
+	thanos := startThanosReader(t, dir, bucket, "team-a")
+	n := requireSame(t, duramen, thanos, begin, begin+querySpan)
 	require.Equal(t, len(sources()), n)
-	requireSame(t, ours, theirs, begin, begin+span)
+	requireSame(t, duramen, thanos, begin, begin+span)
 }
 
 // TestCortexReadsDuramenBucket checks that Cortex can query a Duramen bucket, both by listing
 // blocks and through the bucket index that Duramen maintains.
-func TestCortexOpensOurs(t *testing.T) {
-	peer(t, "cortex")
+func TestCortexReadsDuramenBucket(t *testing.T) {
+	thirdPartyBinary(t, "cortex")
 	dir := t.TempDir()
 	bucket := filepath.Join(dir, "bucket")
-	ours := fillOurs(t, filepath.Join(dir, "duramen"), bucket)
-	listing := askCortex(t, filepath.Join(dir, "listing"), bucket, "team-a", "-blocks-storage.bucket-store.bucket-index.enabled=false")
-	require.Equal(t, len(sources()), requireSame(t, ours, listing, begin, begin+span))
-	eventually(t, func() error { return has(filepath.Join(bucket, "team-a", "bucket-index.json.gz"), 1) })
-	theirs := askCortex(t, filepath.Join(dir, "cortex"), bucket, "team-a")
-	require.Equal(t, len(sources()), requireSame(t, ours, theirs, begin, begin+span))
+	duramen := fillDuramen(t, filepath.Join(dir, "duramen"), bucket)
+	listing := startCortexReader(t, filepath.Join(dir, "listing"), bucket, "team-a", "-blocks-storage.bucket-store.bucket-index.enabled=false")
+	require.Equal(t, len(sources()), requireSame(t, duramen, listing, begin, begin+span))
+	eventually(t, func() error { return checkFileCount(filepath.Join(bucket, "team-a", "bucket-index.json.gz"), 1) })
+	indexed := startCortexReader(t, filepath.Join(dir, "cortex"), bucket, "team-a")
+	require.Equal(t, len(sources()), requireSame(t, duramen, indexed, begin, begin+span))
 }
 
 // TestPrometheusReadsDuramenBlocks checks that Prometheus and promtool can read the blocks in a
 // tenant's directory. Query results must equal the results of a Prometheus that received the
 // samples directly.
-func TestPrometheusOpensOurs(t *testing.T) {
+func TestPrometheusReadsDuramenBlocks(t *testing.T) {
 	dir := t.TempDir()
 	bucket := filepath.Join(dir, "bucket")
-	ours := fillOurs(t, filepath.Join(dir, "duramen"), bucket)
-	want := reference(t)
-	n := requireSame(t, want, ours, begin, begin+span)
+	duramen := fillDuramen(t, filepath.Join(dir, "duramen"), bucket)
+	want := startReference(t)
+	n := requireSame(t, want, duramen, begin, begin+span)
 	require.Equal(t, len(sources()), n)
 
-	promtool := tool(t, "promtool")
+	promtool := toolPath(t, "promtool")
 	blocks := filepath.Join(bucket, "team-a")
 	// promtool analyzes only the newest block.
 	require.Contains(t, run(t, promtool, "tsdb", "analyze", blocks), "Total Series: 7")
 
 	data := filepath.Join(dir, "prometheus", "data")
 	require.NoError(t, copyBlocks(blocks, data))
-	p := prometheus(t, filepath.Join(dir, "prometheus"), "")
-	requireSame(t, want, at(t, p.URL, ""), begin, begin+span)
+	p := startPrometheus(t, filepath.Join(dir, "prometheus"), "")
+	requireSame(t, want, newClient(t, p.URL, ""), begin, begin+span)
 	require.NoError(t, p.Terminate(30*time.Second))
 	dump := run(t, promtool, "tsdb", "dump", "--match=requests_total", "--sandbox-dir-root="+dir, data)
 	require.Equal(t, 4*span/interval, strings.Count(dump, "requests_total"))

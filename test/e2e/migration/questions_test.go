@@ -39,60 +39,60 @@ var labelNames = []string{"__name__", "job", "instance", "room", "cluster", "rep
 
 // queryResults maps the description of each query to the lines of its result. The keys are stored
 // in testdata and must not change.
-type answers map[string][]string
+type queryResults map[string][]string
 
 // rawSamplesKey returns the queryResults key for the raw samples of a selector.
-func raw(selector string) string { return "samples of " + selector }
+func rawSamplesKey(selector string) string { return "samples of " + selector }
 
 // seriesCount returns the total number of series. It relies on the first selector matching all of
 // them.
-func (a answers) series() int { return len(a[raw(selectors[0])]) }
+func (a queryResults) seriesCount() int { return len(a[rawSamplesKey(selectors[0])]) }
 
 // requireSame runs all queries over [from, to) against both servers and requires equal results. It
 // returns the number of series.
 func requireSame(t *testing.T, want, got *client.Client, from, to int64) int {
 	t.Helper()
-	w := ask(t, want, from, to)
-	w.requireEqual(t, ask(t, got, from, to))
-	return w.series()
+	w := runQueries(t, want, from, to)
+	w.requireEqual(t, runQueries(t, got, from, to))
+	return w.seriesCount()
 }
 
 // requireEqual fails the test unless got has the same result for every query.
-func (a answers) requireEqual(t *testing.T, got answers) {
+func (a queryResults) requireEqual(t *testing.T, got queryResults) {
 	t.Helper()
-	for _, question := range slices.Sorted(maps.Keys(a)) {
-		require.Equal(t, a[question], got[question], question)
+	for _, key := range slices.Sorted(maps.Keys(a)) {
+		require.Equal(t, a[key], got[key], key)
 	}
 	require.Len(t, got, len(a))
 }
 
 // runQueries runs all test queries over [from, to) and returns their results.
-func ask(t *testing.T, c *client.Client, from, to int64) answers {
+func runQueries(t *testing.T, c *client.Client, from, to int64) queryResults {
 	t.Helper()
 	last := to - interval // Timestamp of the last sample.
-	a := answers{}
+	a := queryResults{}
 	for _, expr := range expressions {
-		a[expr] = instant(t, c, expr, last)
+		a[expr] = instantQuery(t, c, expr, last)
 	}
 	for _, s := range selectors {
-		a[raw(s)] = instant(t, c, fmt.Sprintf("%s[%dms]", s, to-from), last) // (last-(to-from), last]
-		a["series of "+s] = series(t, c, s, from, to)
-		a["names of labels of "+s] = names(t, c, s, from, to)
+		a[rawSamplesKey(s)] = instantQuery(t, c, fmt.Sprintf("%s[%dms]", s, to-from), last) // (last-(to-from), last]
+		a["series of "+s] = querySeries(t, c, s, from, to)
+		a["names of labels of "+s] = queryLabelNames(t, c, s, from, to)
 	}
-	a["names of labels"] = names(t, c, "", from, to)
+	a["names of labels"] = queryLabelNames(t, c, "", from, to)
 	for _, name := range labelNames {
 		if name != "cluster" { // of all series Thanos lists also the values that external labels have replaced
-			a["values of "+name] = values(t, c, name, "", from, to)
+			a["values of "+name] = queryLabelValues(t, c, name, "", from, to)
 		}
 		for _, s := range selectors[:5] {
-			a["values of "+name+" in "+s] = values(t, c, name, s, from, to)
+			a["values of "+name+" in "+s] = queryLabelValues(t, c, name, s, from, to)
 		}
 	}
 	return a
 }
 
 // instantQuery runs an instant query and returns its result as sorted lines, one per series.
-func instant(t *testing.T, c *client.Client, expr string, at int64) []string {
+func instantQuery(t *testing.T, c *client.Client, expr string, at int64) []string {
 	t.Helper()
 	var result []struct {
 		client.Series
@@ -109,11 +109,11 @@ func instant(t *testing.T, c *client.Client, expr string, at int64) []string {
 			}
 		}
 		var b strings.Builder
-		b.WriteString(label(s.Metric))
+		b.WriteString(formatLabels(s.Metric))
 		for _, p := range points {
 			fmt.Fprintf(&b, " %d:%v", p.T, p.V)
 			if p.H != nil {
-				b.WriteString(buckets(p.H))
+				b.WriteString(formatHistogram(p.H))
 			}
 		}
 		lines = append(lines, b.String())
@@ -123,7 +123,7 @@ func instant(t *testing.T, c *client.Client, expr string, at int64) []string {
 }
 
 // formatHistogram formats a histogram. The format must match the results recorded in testdata.
-func buckets(h *model.SampleHistogram) string {
+func formatHistogram(h *model.SampleHistogram) string {
 	parts := make([]string, 0, len(h.Buckets))
 	for _, b := range h.Buckets {
 		parts = append(parts, fmt.Sprintf("{%d %v %v %v}", b.Boundaries, float64(b.Lower), float64(b.Upper), float64(b.Count)))
@@ -132,7 +132,7 @@ func buckets(h *model.SampleHistogram) string {
 }
 
 // formatLabels formats a label set with its names in sorted order.
-func label(lset map[string]string) string {
+func formatLabels(lset map[string]string) string {
 	var b strings.Builder
 	for _, name := range slices.Sorted(maps.Keys(lset)) {
 		fmt.Fprintf(&b, "%s=%q ", name, lset[name])
@@ -140,29 +140,29 @@ func label(lset map[string]string) string {
 	return b.String()
 }
 
-func series(t *testing.T, c *client.Client, selector string, from, to int64) []string {
+func querySeries(t *testing.T, c *client.Client, selector string, from, to int64) []string {
 	t.Helper()
 	var result []map[string]string
-	require.NoError(t, c.Ask(t.Context(), "/api/v1/series?"+scope(selector, from, to), &result), selector)
+	require.NoError(t, c.Ask(t.Context(), "/api/v1/series?"+encodeParams(selector, from, to), &result), selector)
 	lines := make([]string, 0, len(result))
 	for _, lset := range result {
-		lines = append(lines, label(lset))
+		lines = append(lines, formatLabels(lset))
 	}
 	slices.Sort(lines)
 	return lines
 }
 
-func names(t *testing.T, c *client.Client, selector string, from, to int64) []string {
+func queryLabelNames(t *testing.T, c *client.Client, selector string, from, to int64) []string {
 	t.Helper()
-	return list(t, c, "/api/v1/labels?"+scope(selector, from, to))
+	return queryStringList(t, c, "/api/v1/labels?"+encodeParams(selector, from, to))
 }
 
-func values(t *testing.T, c *client.Client, name, selector string, from, to int64) []string {
+func queryLabelValues(t *testing.T, c *client.Client, name, selector string, from, to int64) []string {
 	t.Helper()
-	return list(t, c, "/api/v1/label/"+name+"/values?"+scope(selector, from, to))
+	return queryStringList(t, c, "/api/v1/label/"+name+"/values?"+encodeParams(selector, from, to))
 }
 
-func list(t *testing.T, c *client.Client, path string) []string {
+func queryStringList(t *testing.T, c *client.Client, path string) []string {
 	t.Helper()
 	var result []string
 	require.NoError(t, c.Ask(t.Context(), path, &result), path)
@@ -172,7 +172,7 @@ func list(t *testing.T, c *client.Client, path string) []string {
 
 // encodeParams returns the URL parameters that limit an API request to the time range [from, to)
 // and, unless it is empty, to a selector.
-func scope(selector string, from, to int64) string {
+func encodeParams(selector string, from, to int64) string {
 	v := url.Values{"start": {fmt.Sprintf("%.3f", float64(from)/1000)}, "end": {fmt.Sprintf("%.3f", float64(to-1)/1000)}}
 	if selector != "" {
 		v.Set("match[]", selector)

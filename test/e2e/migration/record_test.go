@@ -31,13 +31,13 @@ func record(t *testing.T, name, bucket string, c *client.Client) {
 	require.NoError(t, os.CopyFS(filepath.Join(dir, "bucket"), os.DirFS(bucket)))
 	var b bytes.Buffer
 	z := gzip.NewWriter(&b)
-	require.NoError(t, json.NewEncoder(z).Encode(ask(t, c, begin, begin+asked).short()))
+	require.NoError(t, json.NewEncoder(z).Encode(runQueries(t, c, begin, begin+querySpan).hashed()))
 	require.NoError(t, z.Close())
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "answers.json.gz"), b.Bytes(), 0o644))
 }
 
 // loadRecorded reads the query results that record saved.
-func recorded(t *testing.T, name string) (a answers) {
+func loadRecorded(t *testing.T, name string) (a queryResults) {
 	t.Helper()
 	f, err := os.Open(filepath.Join("testdata", name, "answers.json.gz"))
 	require.NoError(t, err)
@@ -50,14 +50,14 @@ func recorded(t *testing.T, name string) (a answers) {
 
 // hashed returns a copy of the results in which raw samples are replaced by their hash, to keep
 // testdata small. The result of the first selector, which contains all samples, is kept in full.
-func (a answers) short() answers {
-	out := answers{}
-	for question, lines := range a {
-		if strings.HasPrefix(question, raw("")) && question != raw(selectors[0]) {
+func (a queryResults) hashed() queryResults {
+	out := queryResults{}
+	for key, lines := range a {
+		if strings.HasPrefix(key, rawSamplesKey("")) && key != rawSamplesKey(selectors[0]) {
 			sum := sha256.Sum256([]byte(strings.Join(lines, "\n")))
 			lines = []string{hex.EncodeToString(sum[:])}
 		}
-		out[question] = lines
+		out[key] = lines
 	}
 	return out
 }

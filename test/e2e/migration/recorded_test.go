@@ -20,14 +20,14 @@ func TestOpenRecorded(t *testing.T) {
 	for name, in := range tenants {
 		require.NoError(t, os.CopyFS(filepath.Join(bucket, in.folder), os.DirFS(filepath.Join("testdata", name, "bucket"))))
 	}
-	p := duramen(t, filepath.Join(dir, "duramen"), bucket, "-bucket.root-tenant=anonymous")
+	p := startDuramen(t, filepath.Join(dir, "duramen"), bucket, "-bucket.root-tenant=anonymous")
 	for name, in := range tenants {
 		t.Run(name, func(t *testing.T) {
-			want := recorded(t, name)
-			require.Contains(t, []int{len(sources()), 2 * len(sources())}, want.series())
-			c := at(t, p.URL+"/prometheus", in.tenant)
-			seen(t, c, in.tenant, want.series())
-			want.requireEqual(t, ask(t, c, begin, begin+asked).short())
+			want := loadRecorded(t, name)
+			require.Contains(t, []int{len(sources()), 2 * len(sources())}, want.seriesCount())
+			c := newClient(t, p.URL+"/prometheus", in.tenant)
+			awaitSeries(t, c, in.tenant, want.seriesCount())
+			want.requireEqual(t, runQueries(t, c, begin, begin+querySpan).hashed())
 		})
 	}
 }

@@ -16,7 +16,7 @@ import (
 
 // objstoreFlag writes a Thanos configuration file for a filesystem bucket, and returns the flag
 // that refers to the file.
-func objstore(t *testing.T, bucket, prefix string) string {
+func objstoreFlag(t *testing.T, bucket, prefix string) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "objstore.yml")
 	text := fmt.Sprintf("type: FILESYSTEM\nconfig:\n  directory: %s\nprefix: %q\n", bucket, prefix)
@@ -26,22 +26,22 @@ func objstore(t *testing.T, bucket, prefix string) string {
 
 // startThanos starts a Thanos component and waits until it is ready. It returns the process and its
 // gRPC address.
-func thanos(t *testing.T, dir, component string, args ...string) (p *process.Process, grpc string) {
+func startThanos(t *testing.T, dir, component string, args ...string) (p *process.Process, grpc string) {
 	t.Helper()
-	http, grpc := address(t), address(t)
+	http, grpc := freeAddress(t), freeAddress(t)
 	return processtest.Start(t, process.Spec{
-		Name: "thanos " + component, Binary: peer(t, "thanos"), Dir: dir, URL: "http://" + http, Ready: "/-/ready",
+		Name: "thanos " + component, Binary: thirdPartyBinary(t, "thanos"), Dir: dir, URL: "http://" + http, Ready: "/-/ready",
 		Args: append([]string{component, "--http-address=" + http, "--grpc-address=" + grpc, "--log.level=warn"}, args...),
 	}), grpc
 }
 
 // startThanosReader starts Thanos Store and Thanos Query on a bucket, and waits until they return
 // series. It returns a client for Thanos Query.
-func askThanos(t *testing.T, dir, bucket, prefix string) *client.Client {
+func startThanosReader(t *testing.T, dir, bucket, prefix string) *client.Client {
 	t.Helper()
-	_, grpc := thanos(t, filepath.Join(dir, "store"), "store", objstore(t, bucket, prefix), "--data-dir="+filepath.Join(dir, "store", "data"))
-	p, _ := thanos(t, filepath.Join(dir, "query"), "query", "--endpoint="+grpc)
-	c := at(t, p.URL, "")
+	_, grpc := startThanos(t, filepath.Join(dir, "store"), "store", objstoreFlag(t, bucket, prefix), "--data-dir="+filepath.Join(dir, "store", "data"))
+	p, _ := startThanos(t, filepath.Join(dir, "query"), "query", "--endpoint="+grpc)
+	c := newClient(t, p.URL, "")
 	eventually(t, func() error {
 		var got []client.Series
 		err := c.Query(t.Context(), `{__name__=~".+"}[6h]`, begin+span-1, &got)

@@ -16,20 +16,20 @@ import (
 
 // openWithDuramen starts a node on a bucket that another system wrote. It waits until the node
 // returns the given number of series for the tenant, and returns a client for that tenant.
-func open(t *testing.T, dir, bucket, tenant string, series int, args ...string) *client.Client {
+func openWithDuramen(t *testing.T, dir, bucket, tenant string, series int, args ...string) *client.Client {
 	t.Helper()
-	c := client.Duramen(duramen(t, dir, bucket, args...).URL, tenant)
+	c := client.Duramen(startDuramen(t, dir, bucket, args...).URL, tenant)
 	t.Cleanup(c.CloseIdle)
-	seen(t, c, tenant, series)
+	awaitSeries(t, c, tenant, series)
 	return c
 }
 
 // awaitSeries waits until a query over querySpan returns at least the given number of series.
-func seen(t *testing.T, c *client.Client, tenant string, series int) {
+func awaitSeries(t *testing.T, c *client.Client, tenant string, series int) {
 	t.Helper()
 	eventually(t, func() error {
 		var got []client.Series
-		err := c.Query(t.Context(), fmt.Sprintf(`{__name__=~".+"}[%dms]`, asked), begin+asked-interval, &got)
+		err := c.Query(t.Context(), fmt.Sprintf(`{__name__=~".+"}[%dms]`, querySpan), begin+querySpan-interval, &got)
 		if err == nil && len(got) < series {
 			err = fmt.Errorf("tenant %s has %d series instead of %d", tenant, len(got), series)
 		}
@@ -40,71 +40,73 @@ func seen(t *testing.T, c *client.Client, tenant string, series int) {
 // TestOpenThanosReceive opens a bucket that Thanos Receive wrote under a prefix. The prefix becomes
 // the Duramen tenant. The Thanos tenants appear as a series label, as they do in Thanos.
 func TestOpenThanosReceive(t *testing.T) {
-	peer(t, "thanos")
+	thirdPartyBinary(t, "thanos")
 	dir := t.TempDir()
 	bucket := filepath.Join(dir, "bucket")
-	receive(t, filepath.Join(dir, "receive"), bucket, "metrics")
-	want := askThanos(t, dir, bucket, "metrics")
+	fillThanosReceive(t, filepath.Join(dir, "receive"), bucket, "metrics")
+	want := startThanosReader(t, dir, bucket, "metrics")
 	record(t, "thanos-receive", filepath.Join(bucket, "metrics"), want)
-	got := open(t, filepath.Join(dir, "duramen"), bucket, "metrics", 2*len(sources()))
-	n := requireSame(t, want, got, begin, begin+asked)
+	got := openWithDuramen(t, filepath.Join(dir, "duramen"), bucket, "metrics", 2*len(sources()))
+	n := requireSame(t, want, got, begin, begin+querySpan)
 	require.Equal(t, 2*len(sources()), n)
 
 	// The files that Duramen added to the bucket must not affect Thanos.
-	require.NotContains(t, run(t, peer(t, "thanos"), "tools", "bucket", "verify", objstore(t, bucket, "metrics")), "level=error")
-	again := askThanos(t, filepath.Join(dir, "again"), bucket, "metrics")
-	requireSame(t, again, got, begin, begin+asked)
+	require.NotContains(t, run(t, thirdPartyBinary(t, "thanos"), "tools", "bucket", "verify", objstoreFlag(t, bucket, "metrics")), "level=error")
+	again := startThanosReader(t, filepath.Join(dir, "again"), bucket, "metrics")
+	requireSame(t, again, got, begin, begin+querySpan)
 
 	// Unlike Thanos, Duramen supports selectors that contain only external labels.
-	require.Len(t, series(t, got, `{tenant_id="team-a"}`, begin, begin+asked), len(sources()))
+	require.Len(t, querySeries(t, got, `{tenant_id="team-a"}`, begin, begin+querySpan), len(sources()))
 }
 
 // TestOpenThanosSidecar opens a bucket whose root contains the blocks that the Thanos sidecars of
 // two Prometheus replicas uploaded. The replicas are not deduplicated, as in a Thanos without a
 // configured replica label.
 func TestOpenThanosSidecar(t *testing.T) {
-	peer(t, "thanos")
+	thirdPartyBinary(t, "thanos")
 	dir := t.TempDir()
 	bucket := filepath.Join(dir, "bucket")
 	for i, replica := range []string{"a", "b"} {
-		at := filepath.Join(dir, "prometheus-"+replica)
-		p := prometheus(t, at, "{cluster: eu-1, replica: "+replica+"}")
+		promDir := filepath.Join(dir, "prometheus-"+replica)
+		p := startPrometheus(t, promDir, "{cluster: eu-1, replica: "+replica+"}")
 		c := client.Prometheus(p.URL)
-		push(t, c)
+		pushAll(t, c)
 		c.CloseIdle()
-		eventually(t, func() error { return hasBlocks(filepath.Join(at, "data"), 2) })
-		sidecar, _ := thanos(t, filepath.Join(dir, "sidecar-"+replica), "sidecar", "--prometheus.url="+p.URL,
-			"--tsdb.path="+filepath.Join(at, "data"), objstore(t, bucket, ""))
-		eventually(t, func() error { return hasBlocks(bucket, 2*(i+1)) })
+		eventually(t, func() error { return checkBlockCount(filepath.Join(promDir, "data"), 2) })
+		sidecar, _ := startThanos(t, filepath.Join(dir, "sidecar-"+replica), "sidecar", "--prometheus.url="+p.URL,
+			"--tsdb.path="+filepath.Join(promDir, "data"), objstoreFlag(t, bucket, ""))
+		eventually(t, func() error { return checkBlockCount(bucket, 2*(i+1)) })
 		require.NoError(t, sidecar.Terminate(30*time.Second))
 	}
-	want := askThanos(t, dir, bucket, "")
+	want := startThanosReader(t, dir, bucket, "")
 	record(t, "thanos-sidecar", bucket, want)
-	got := open(t, filepath.Join(dir, "duramen"), bucket, "anonymous", 2*len(sources()), "-bucket.root-tenant=anonymous")
-	n := requireSame(t, want, got, begin, begin+asked)
+	got := openWithDuramen(t, filepath.Join(dir, "duramen"), bucket, "anonymous", 2*len(sources()), "-bucket.root-tenant=anonymous")
+	n := requireSame(t, want, got, begin, begin+querySpan)
 	require.Equal(t, 2*len(sources()), n)
-	require.NotContains(t, run(t, peer(t, "thanos"), "tools", "bucket", "verify", objstore(t, bucket, "")), "level=error")
-	again := askThanos(t, filepath.Join(dir, "again"), bucket, "")
-	requireSame(t, again, got, begin, begin+asked)
+	require.NotContains(t, run(t, thirdPartyBinary(t, "thanos"), "tools", "bucket", "verify", objstoreFlag(t, bucket, "")), "level=error")
+	again := startThanosReader(t, filepath.Join(dir, "again"), bucket, "")
+	requireSame(t, again, got, begin, begin+querySpan)
 }
 
 // TestOpenCortex opens the bucket of a Cortex that has compacted some blocks. The bucket contains a
 // bucket index and deletion markers for the source blocks.
 func TestOpenCortex(t *testing.T) {
-	peer(t, "cortex")
+	thirdPartyBinary(t, "cortex")
 	dir := t.TempDir()
 	bucket := filepath.Join(dir, "bucket")
 	cortex := fillCortex(t, filepath.Join(dir, "fill"), bucket, "-compactor.block-ranges=2h,4h", "-compactor.compaction-interval=1s",
 		"-compactor.cleanup-interval=1s")
 	for _, tenant := range []string{"team-a", "team-b"} {
-		eventually(t, func() error { return has(filepath.Join(bucket, tenant, "markers", "*-deletion-mark.json"), 2) })
-		eventually(t, func() error { return has(filepath.Join(bucket, tenant, "bucket-index.json.gz"), 1) })
+		eventually(t, func() error {
+			return checkFileCount(filepath.Join(bucket, tenant, "markers", "*-deletion-mark.json"), 2)
+		})
+		eventually(t, func() error { return checkFileCount(filepath.Join(bucket, tenant, "bucket-index.json.gz"), 1) })
 	}
 	cortex.Kill()
-	want := askCortex(t, filepath.Join(dir, "ask"), bucket, "team-a")
+	want := startCortexReader(t, filepath.Join(dir, "ask"), bucket, "team-a")
 	record(t, "cortex", filepath.Join(bucket, "team-a"), want)
-	got := open(t, filepath.Join(dir, "duramen"), bucket, "team-a", len(sources()))
-	n := requireSame(t, want, got, begin, begin+asked)
+	got := openWithDuramen(t, filepath.Join(dir, "duramen"), bucket, "team-a", len(sources()))
+	n := requireSame(t, want, got, begin, begin+querySpan)
 	require.Equal(t, len(sources()), n)
 	listed := run(t, ctlBinary, "manifest", "show", "-bucket="+bucket, "team-a")
 	require.NotContains(t, listed, "__org_id__")
@@ -128,24 +130,24 @@ func TestOpenCortex(t *testing.T) {
 	a, err = got.Post(t.Context(), "/ingester/flush?wait=true&tenant=team-a")
 	require.NoError(t, err)
 	require.True(t, a.OK(), a)
-	again := askCortex(t, filepath.Join(dir, "again"), bucket, "team-a")
-	seen(t, again, "team-a", len(sources())+1)
-	require.Equal(t, len(sources())+1, requireSame(t, got, again, begin, begin+asked))
+	again := startCortexReader(t, filepath.Join(dir, "again"), bucket, "team-a")
+	awaitSeries(t, again, "team-a", len(sources())+1)
+	require.Equal(t, len(sources())+1, requireSame(t, got, again, begin, begin+querySpan))
 }
 
 // fillThanosReceive writes all test samples to two tenants of a Thanos Receive, and makes it upload
 // its blocks to the bucket.
-func receive(t *testing.T, dir, bucket, prefix string) {
+func fillThanosReceive(t *testing.T, dir, bucket, prefix string) {
 	t.Helper()
-	write := address(t)
-	p, _ := thanos(t, dir, "receive", "--tsdb.path="+filepath.Join(dir, "data"), objstore(t, bucket, prefix),
+	write := freeAddress(t)
+	p, _ := startThanos(t, dir, "receive", "--tsdb.path="+filepath.Join(dir, "data"), objstoreFlag(t, bucket, prefix),
 		"--remote-write.address="+write, `--label=replica="a"`, `--label=cluster="eu-1"`, "--tsdb.enable-native-histograms",
 		"--tsdb.retention=1000d")
 	for _, tenant := range []string{"team-a", "team-b"} {
 		c := client.Prometheus("http://" + write)
 		c.PushURL = "http://" + write + "/api/v1/receive"
-		c.HTTP.Transport = withHeader{"THANOS-TENANT", tenant, c.HTTP.Transport}
-		push(t, c)
+		c.HTTP.Transport = headerTransport{"THANOS-TENANT", tenant, c.HTTP.Transport}
+		pushAll(t, c)
 		c.CloseIdle()
 	}
 	require.NoError(t, p.Terminate(time.Minute)) // Thanos compacts its head and uploads all blocks on shutdown.
@@ -155,27 +157,29 @@ func receive(t *testing.T, dir, bucket, prefix string) {
 // are in the bucket.
 func fillCortex(t *testing.T, dir, bucket string, args ...string) *process.Process {
 	t.Helper()
-	p := cortex(t, dir, bucket, args...)
+	p := startCortex(t, dir, bucket, args...)
 	for _, tenant := range []string{"team-a", "team-b"} {
-		c := at(t, p.URL, tenant)
+		c := newClient(t, p.URL, tenant)
 		c.PushURL = p.URL + "/api/v1/push"
-		push(t, c)
+		pushAll(t, c)
 	}
-	c := at(t, p.URL, "team-a")
+	c := newClient(t, p.URL, "team-a")
 	a, err := c.Post(t.Context(), "/ingester/flush?wait=true")
 	require.NoError(t, err)
 	require.True(t, a.OK(), a)
 	for _, tenant := range []string{"team-a", "team-b"} {
-		eventually(t, func() error { return hasBlocks(filepath.Join(bucket, tenant), 3) })
+		eventually(t, func() error { return checkBlockCount(filepath.Join(bucket, tenant), 3) })
 	}
 	return p
 }
 
 // checkBlockCount returns an error if dir contains fewer than n complete blocks.
-func hasBlocks(dir string, n int) error { return has(filepath.Join(dir, "01*", "meta.json"), n) }
+func checkBlockCount(dir string, n int) error {
+	return checkFileCount(filepath.Join(dir, "01*", "meta.json"), n)
+}
 
 // checkFileCount returns an error if fewer than n files match the pattern.
-func has(pattern string, n int) error {
+func checkFileCount(pattern string, n int) error {
 	found, err := filepath.Glob(pattern)
 	if err == nil && len(found) < n {
 		err = fmt.Errorf("found %d files, want %d matching %s", len(found), n, pattern)
@@ -184,13 +188,13 @@ func has(pattern string, n int) error {
 }
 
 // headerTransport sets one header on every request.
-type withHeader struct {
+type headerTransport struct {
 	name, value string
 	http.RoundTripper
 }
 
 // RoundTrip implements http.RoundTripper.
-func (h withHeader) RoundTrip(r *http.Request) (*http.Response, error) {
+func (h headerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r = r.Clone(r.Context())
 	r.Header.Set(h.name, h.value)
 	return h.RoundTripper.RoundTrip(r)

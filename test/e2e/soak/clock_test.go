@@ -17,18 +17,18 @@ import (
 // fastClock is a simulated clock that runs speed times as fast as real time. Both clocks show the
 // same time at epoch. The server runs on the simulated clock (see buildFastBinary). The test
 // process runs on real time and converts between the two.
-type clock struct {
+type fastClock struct {
 	speed int64
 	epoch time.Time
 }
 
-func (c clock) now() time.Time { return c.epoch.Add(time.Since(c.epoch) * time.Duration(c.speed)) }
+func (c fastClock) now() time.Time { return c.epoch.Add(time.Since(c.epoch) * time.Duration(c.speed)) }
 
 // realDuration converts a duration of the simulated clock to real time.
-func (c clock) world(d time.Duration) time.Duration { return d / time.Duration(c.speed) }
+func (c fastClock) realDuration(d time.Duration) time.Duration { return d / time.Duration(c.speed) }
 
 // env returns the environment variables that configure this clock in a binary from buildFastBinary.
-func (c clock) env() []string {
+func (c fastClock) env() []string {
 	return []string{"SOAK_SPEED=" + strconv.FormatInt(c.speed, 10), "SOAK_EPOCH=" + strconv.FormatInt(c.epoch.UnixNano(), 10)}
 }
 
@@ -97,7 +97,7 @@ var fastPatches = map[string][]string{
 // buildFastBinary builds cmd/duramen with a patched Go runtime that reads a fastClock from the
 // environment. It returns the path of the binary. The first build recompiles all packages,
 // including the standard library, and takes several CPU minutes.
-func fastBinary(ctx context.Context, dir string) (string, error) {
+func buildFastBinary(ctx context.Context, dir string) (string, error) {
 	top, err := repo.Root()
 	if err != nil {
 		return "", err

@@ -29,8 +29,8 @@ const scrapeInterval = time.Minute
 // Indexes of the tenants: one with a short retention, one with a long retention, and one that is
 // deleted.
 const (
-	short = iota
-	long
+	shortRetentionTenant = iota
+	longRetentionTenant
 	deletedTenant
 )
 
@@ -38,18 +38,18 @@ const (
 // sent to it.
 type soakRun struct {
 	t         *testing.T
-	clock     clock
+	clock     fastClock
 	plan      *loadplan.Plan
 	retention [deletedTenant + 1]time.Duration
 	spec      process.Spec
 	server    *process.Process
 	clients   []*client.Client
 
-	gone    atomic.Bool // Set when deletedTenant is deleted, to stop writes to it.
-	repeats atomic.Int64
+	tenantDeleted atomic.Bool // Set when deletedTenant is deleted, to stop writes to it.
+	queryRetries  atomic.Int64
 
-	mu    sync.Mutex
-	fates map[request]loadledger.Fate
+	mu       sync.Mutex
+	outcomes map[request]loadledger.Fate
 }
 
 // request identifies a write request: one scrape of one chunk (a group of series) of a tenant.
@@ -59,13 +59,13 @@ type request struct{ tenant, chunk, scrape int }
 func (l *soakRun) Fate(tenant, chunk, scrape int) loadledger.Fate {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.fates[request{tenant, chunk, scrape}]
+	return l.outcomes[request{tenant, chunk, scrape}]
 }
 
-func (l *soakRun) note(r request, f loadledger.Fate) {
+func (l *soakRun) recordOutcome(r request, f loadledger.Fate) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.fates[r] = f
+	l.outcomes[r] = f
 }
 
 // start starts the server. A restarted server reuses its data directory.
@@ -79,7 +79,7 @@ func (l *soakRun) start() {
 }
 
 // delayedRequest is a write request that is held back so that its samples arrive out of order.
-type late struct {
+type delayedRequest struct {
 	request
 	until int // Scrape at which the request is sent.
 }
@@ -87,7 +87,7 @@ type late struct {
 // send sends every scrape at its scheduled time. One in ten requests is delayed by 30 to 120
 // minutes.
 func (l *soakRun) send(ctx context.Context, rnd *rand.Rand) error {
-	var held []late
+	var held []delayedRequest
 	for scrape := range l.plan.Config().Scrapes {
 		due := time.UnixMilli(l.plan.Begin(scrape + 1))
 		if err := l.wait(ctx, due.Sub(l.clock.now())); err != nil {
@@ -99,13 +99,13 @@ func (l *soakRun) send(ctx context.Context, rnd *rand.Rand) error {
 			for tenant := range l.plan.Tenants() {
 				r := request{tenant, chunk, scrape}
 				if rnd.IntN(10) == 0 {
-					held = append(held, late{r, scrape + 30 + rnd.IntN(90)})
+					held = append(held, delayedRequest{r, scrape + 30 + rnd.IntN(90)})
 				} else {
 					now = append(now, r)
 				}
 			}
 		}
-		held = slices.DeleteFunc(held, func(h late) bool {
+		held = slices.DeleteFunc(held, func(h delayedRequest) bool {
 			if h.until > scrape {
 				return false
 			}
@@ -125,14 +125,14 @@ func (l *soakRun) send(ctx context.Context, rnd *rand.Rand) error {
 // resending them is safe.
 func (l *soakRun) push(ctx context.Context, r request) error {
 	raw, version := l.plan.AppendRequest(nil, r.tenant, r.chunk, r.scrape), l.plan.Version(r.chunk, r.scrape)
-	for r.tenant != deletedTenant || !l.gone.Load() {
-		l.note(r, loadledger.Unknown)
+	for r.tenant != deletedTenant || !l.tenantDeleted.Load() {
+		l.recordOutcome(r, loadledger.Unknown)
 		a, err := l.clients[r.tenant].Push(ctx, version, raw)
 		switch {
 		case err == nil && a.OK():
-			l.note(r, loadledger.Acknowledged)
+			l.recordOutcome(r, loadledger.Acknowledged)
 			return nil
-		case err == nil && a.Status == http.StatusGone && l.gone.Load():
+		case err == nil && a.Status == http.StatusGone && l.tenantDeleted.Load():
 			return nil
 		case err == nil && !a.Retry():
 			return fmt.Errorf("%s, chunk %d, scrape %d: unexpected status %d: %s", l.plan.Tenants()[r.tenant], r.chunk, r.scrape, a.Status, a.Body)
@@ -149,26 +149,26 @@ func (l *soakRun) wait(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
-	case <-time.After(l.clock.world(d)):
+	case <-time.After(l.clock.realDuration(d)):
 		return nil
 	}
 }
 
 // retainedOutcomes adjusts the recorded write outcomes for retention. A query must not return
 // samples that are older than the tenant's retention period.
-type shown struct {
+type retainedOutcomes struct {
 	*soakRun
 	// Scrapes before expiredBefore must be hidden. Scrapes from retainedFrom on do not expire while
 	// the query runs.
-	hidden, sure int
+	expiredBefore, retainedFrom int
 }
 
 // Fate implements loadverify.Fates.
-func (s shown) Fate(tenant, chunk, scrape int) loadledger.Fate {
+func (s retainedOutcomes) Fate(tenant, chunk, scrape int) loadledger.Fate {
 	switch {
-	case scrape < s.hidden:
+	case scrape < s.expiredBefore:
 		return loadledger.NeverSent
-	case scrape < s.sure:
+	case scrape < s.retainedFrom:
 		return loadledger.Unknown
 	}
 	return s.soakRun.Fate(tenant, chunk, scrape)
@@ -185,27 +185,27 @@ const queryTimeout = time.Hour
 
 // verifyPart queries all samples of a part and compares them with the recorded write outcomes. It
 // retries if the query gets no response, fails with 503, or exceeds queryTimeout.
-func (l *soakRun) ask(part loadverify.Part) error {
+func (l *soakRun) verifyPart(part loadverify.Part) error {
 	server := &loadverify.Server{URL: l.server.URL + "/prometheus", HTTP: l.clients[part.Tenant].HTTP}
 	var last error
 	for range 20 {
 		begin := l.clock.now()
-		edge := begin.Add(-l.retention[part.Tenant])
-		fates := shown{l, l.scrapeAt(edge.Add(-scrapeInterval)), l.scrapeAt(edge.Add(queryTimeout))}
-		found, warnings, err := loadverify.SpotCheck(l.t.Context(), l.plan, fates, server, part)
-		var answer *loadverify.AnswerError
+		cutoff := begin.Add(-l.retention[part.Tenant])
+		outcomes := retainedOutcomes{l, l.scrapeAt(cutoff.Add(-scrapeInterval)), l.scrapeAt(cutoff.Add(queryTimeout))}
+		found, warnings, err := loadverify.SpotCheck(l.t.Context(), l.plan, outcomes, server, part)
+		var respErr *loadverify.AnswerError
 		switch {
-		case errors.As(err, &answer) && answer.Status != http.StatusServiceUnavailable:
+		case errors.As(err, &respErr) && respErr.Status != http.StatusServiceUnavailable:
 			return err
 		case err == nil && l.clock.now().Sub(begin) < queryTimeout:
 			if len(found) > 0 || len(warnings) > 0 {
 				return fmt.Errorf("wrong result for %+v (retention cutoff between scrapes %d and %d): %d differences, such as %v; warnings: %v",
-					part, fates.hidden, fates.sure, len(found), found[:min(3, len(found))], warnings)
+					part, outcomes.expiredBefore, outcomes.retainedFrom, len(found), found[:min(3, len(found))], warnings)
 			}
 			return nil
 		}
 		last = err
-		l.repeats.Add(1)
+		l.queryRetries.Add(1)
 		if err := l.wait(l.t.Context(), time.Minute); err != nil {
 			return err
 		}
@@ -215,7 +215,7 @@ func (l *soakRun) ask(part loadverify.Part) error {
 
 // verifyRandomParts verifies a few random pods of each tenant over a range of up to ten hours. Half
 // of the ranges end at the current time.
-func (l *soakRun) askSome(rnd *rand.Rand) {
+func (l *soakRun) verifyRandomParts(rnd *rand.Rand) {
 	l.t.Helper()
 	now := l.scrapeAt(l.clock.now())
 	for tenant := range l.tenants() {
@@ -227,7 +227,7 @@ func (l *soakRun) askSome(rnd *rand.Rand) {
 		chunk, _ := l.plan.AliveChunks(from)
 		first := chunk * l.plan.Config().PerRequest / seriesgen.SeriesPerPod
 		first += rnd.IntN(min(10, l.plan.Pods()-first))
-		require.NoError(l.t, l.ask(loadverify.Part{
+		require.NoError(l.t, l.verifyPart(loadverify.Part{
 			Tenant: tenant, FirstPod: first, LastPod: min(first+2, l.plan.Pods()), From: from, To: to,
 		}))
 	}
@@ -235,7 +235,7 @@ func (l *soakRun) askSome(rnd *rand.Rand) {
 
 // verifyAll verifies all samples that were ever written to the remaining tenants, and returns their
 // number.
-func (l *soakRun) askAll() (samples int) {
+func (l *soakRun) verifyAll() (samples int) {
 	l.t.Helper()
 	const pods, scrapes = 10, 720
 	now := l.scrapeAt(l.clock.now())
@@ -246,7 +246,7 @@ func (l *soakRun) askAll() (samples int) {
 			_, end := l.plan.Alive(last - 1)
 			for end = min(end, now); from < end; from += scrapes {
 				to := min(from+scrapes, end)
-				require.NoError(l.t, l.ask(loadverify.Part{Tenant: tenant, FirstPod: first, LastPod: last, From: from, To: to}))
+				require.NoError(l.t, l.verifyPart(loadverify.Part{Tenant: tenant, FirstPod: first, LastPod: last, From: from, To: to}))
 				samples += (to - from) * (last - first) * seriesgen.SeriesPerPod
 			}
 		}
@@ -256,7 +256,7 @@ func (l *soakRun) askAll() (samples int) {
 
 // tenants returns the tenants that have not been deleted.
 func (l *soakRun) tenants() []string {
-	if l.gone.Load() {
+	if l.tenantDeleted.Load() {
 		return l.plan.Tenants()[:deletedTenant]
 	}
 	return l.plan.Tenants()

@@ -39,23 +39,23 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 const periods = 12
 
 // fractionOfRun returns the given fraction of the simulated duration, truncated to minutes.
-func (l *soakRun) share(part float64) time.Duration {
-	return time.Duration(part * *days * 24 * float64(time.Hour)).Truncate(time.Minute)
+func (l *soakRun) fractionOfRun(fraction float64) time.Duration {
+	return time.Duration(fraction * *days * 24 * float64(time.Hour)).Truncate(time.Minute)
 }
 
 // gracePeriod returns how long expired blocks are kept before they are deleted.
-func (l *soakRun) grace() time.Duration { return l.share(1. / 24) }
+func (l *soakRun) gracePeriod() time.Duration { return l.fractionOfRun(1. / 24) }
 
 // TestSoak runs a server for several simulated days. Series churn, and a tenth of the samples
 // arrives late. The server is killed and restarted at the start of each third of the run. Two
 // tenants have different retention periods, and a third tenant is deleted. Every query result is
 // compared sample by sample with the acknowledged writes, and resource usage must not grow.
-func TestDays(t *testing.T) {
+func TestSoak(t *testing.T) {
 	if *days == 0 {
 		t.Skip("requires -soak.days; run it with make soak")
 	}
 	t.Logf("-soak.days=%v -soak.speed=%d -soak.seed=%d -soak.series=%d", *days, *speed, *seed, *size)
-	l := newLife(t)
+	l := newSoakRun(t)
 	rnd := rand.New(rand.NewPCG(*seed, 1))
 	ctx, cancel := context.WithCancel(t.Context())
 	sent := make(chan error, 1)
@@ -65,13 +65,13 @@ func TestDays(t *testing.T) {
 		<-sent
 	}()
 
-	w := &table{soakRun: l, since: l.clock.epoch}
-	period := l.share(1. / periods)
+	w := &usageTable{soakRun: l, since: l.clock.epoch}
+	period := l.fractionOfRun(1. / periods)
 	for n := 1; n <= periods; n++ {
 		end := l.clock.epoch.Add(time.Duration(n) * period)
 		for step := 0; l.clock.now().Before(end); step++ {
 			require.NoError(t, l.wait(t.Context(), min(period/6, end.Sub(l.clock.now()))))
-			l.askSome(rnd)
+			l.verifyRandomParts(rnd)
 			if n%(periods/3) == 1 && step < 4 { // No restarts during the rest of each third.
 				w.restart(step%2 == 1)
 			}
@@ -85,27 +85,27 @@ func TestDays(t *testing.T) {
 		if n == periods/3 {
 			l.deleteTenant()
 		}
-		w.row()
+		w.addRow()
 		if n%(periods/3) == 0 {
 			begin := time.Now()
-			t.Logf("%d samples compared in %s", l.askAll(), time.Since(begin).Round(time.Millisecond))
+			t.Logf("%d samples compared in %s", l.verifyAll(), time.Since(begin).Round(time.Millisecond))
 		}
 	}
 	l.requireDeleted()
-	w.judge(periods / 3)
-	t.Logf("%d queries were retried; the ledger has %d requests", l.repeats.Load(), len(l.fates))
+	w.checkGrowth(periods / 3)
+	t.Logf("%d queries were retried; the ledger has %d requests", l.queryRetries.Load(), len(l.outcomes))
 }
 
-func newLife(t *testing.T) *soakRun {
-	binary, err := fastBinary(t.Context(), t.TempDir())
+func newSoakRun(t *testing.T) *soakRun {
+	binary, err := buildFastBinary(t.Context(), t.TempDir())
 	require.NoError(t, err)
 	l := &soakRun{
-		t: t, clock: clock{*speed, time.Now().Truncate(time.Second)}, fates: map[request]loadledger.Fate{},
+		t: t, clock: fastClock{*speed, time.Now().Truncate(time.Second)}, outcomes: map[request]loadledger.Fate{},
 	}
-	l.retention = [...]time.Duration{l.share(1. / 6), l.share(1. / 2), 10 * l.share(1)}
+	l.retention = [...]time.Duration{l.fractionOfRun(1. / 6), l.fractionOfRun(1. / 2), 10 * l.fractionOfRun(1)}
 	l.plan, err = loadplan.New(loadplan.Config{
 		Seed: *seed, Tenants: []string{"short", "long", "doomed"}, Series: *size, PerRequest: 500, Start: l.clock.epoch.UnixMilli(),
-		Interval: scrapeInterval, Scrapes: int(l.share(1)/scrapeInterval) + 600, Histograms: true, Churn: 0.3,
+		Interval: scrapeInterval, Scrapes: int(l.fractionOfRun(1)/scrapeInterval) + 600, Histograms: true, Churn: 0.3,
 		Protocols: []client.Version{client.V1, client.V2},
 	})
 	require.NoError(t, err)
@@ -119,8 +119,8 @@ func newLife(t *testing.T) *soakRun {
 	require.NoError(t, os.WriteFile(file, []byte(overrides), 0o600))
 	// The fast clock shortens all timeouts in real time, so raise the configurable ones.
 	l.spec, err = process.Duramen(binary, dir, "-limits.overrides-file="+file, "-limits.reload-period=1h",
-		"-limits.expiry-grace="+duration.Text(l.grace()), "-manifest.delete-delay="+duration.Text(deleteDelay),
-		"-manifest.tenant-deletion-grace="+duration.Text(l.share(1./12)), "-ingester.min-free-bytes=1",
+		"-limits.expiry-grace="+duration.Text(l.gracePeriod()), "-manifest.delete-delay="+duration.Text(deleteDelay),
+		"-manifest.tenant-deletion-grace="+duration.Text(l.fractionOfRun(1./12)), "-ingester.min-free-bytes=1",
 		"-server.shutdown-timeout=2h", "-querier.timeout=2h", "-chunkstore.memory.max-wait=1h")
 	require.NoError(t, err)
 	for _, env := range l.clock.env() {
@@ -142,29 +142,29 @@ func newLife(t *testing.T) *soakRun {
 
 // restart stops the server, with SIGTERM if graceful is true and with SIGKILL otherwise, and starts
 // it again.
-func (w *table) restart(inOrder bool) {
-	w.count()
-	if inOrder {
+func (w *usageTable) restart(graceful bool) {
+	w.countRequests()
+	if graceful {
 		require.NoError(w.t, w.server.Terminate(2*time.Minute))
 	} else {
 		w.server.Kill()
 	}
 	w.start()
-	w.seen = 0
+	w.lastCounter = 0
 }
 
 // deleteTenant requests the deletion of deletedTenant and waits until its queries are rejected with
 // 410.
 func (l *soakRun) deleteTenant() {
-	l.gone.Store(true)
+	l.tenantDeleted.Store(true)
 	c := l.clients[deletedTenant]
 	a, err := c.Post(l.t.Context(), "/compactor/delete_tenant")
 	require.NoError(l.t, err)
 	require.Equal(l.t, http.StatusOK, a.Status, a.Body)
 	require.Eventually(l.t, func() bool {
-		var refused *client.QueryError
+		var queryErr *client.QueryError
 		err := c.Query(l.t.Context(), "up", l.clock.now().UnixMilli(), &struct{}{})
-		return errors.As(err, &refused) && refused.Status == http.StatusGone
+		return errors.As(err, &queryErr) && queryErr.Status == http.StatusGone
 	}, time.Minute, 50*time.Millisecond)
 }
 
@@ -175,8 +175,8 @@ func (l *soakRun) requireDeleted() {
 	var status struct{ State string }
 	require.NoError(l.t, json.Unmarshal([]byte(a.Body), &status), a.Body)
 	require.Equal(l.t, "deleted", status.State)
-	w := &table{soakRun: l}
-	files, _ := w.usage(filepath.Join("data", "bucket", "doomed"))
+	w := &usageTable{soakRun: l}
+	files, _ := w.dirUsage(filepath.Join("data", "bucket", "doomed"))
 	require.LessOrEqual(l.t, files, 1.)
 	require.NoDirExists(l.t, filepath.Join(l.spec.Dir, "data", "ingester", "doomed"))
 }

@@ -13,31 +13,31 @@ import (
 // then makes the cluster forget the ingester. The distributor must not count that ingester towards
 // a quorum, because queries no longer read from it.
 func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
-	if !alone(t) {
+	if !enterNamespace(t) {
 		return
 	}
-	s := newStory(t, 5, *seedFlag)
-	f := s.fleet("first", "-server.enable-admin-api=true")
-	three := f.three(0, 0)
+	s := newScenario(t, 5, *seedFlag)
+	f := s.addCluster("first", "-server.enable-admin-api=true")
+	three := f.addPerZone(0, 0)
 	a, b, c := three[0], three[1], three[2]
-	forgotten, distributor := f.member("c", 1, 3), f.member("", 0, 4, "distributor")
+	forgotten, distributor := f.addMember("c", 1, 3), f.addMember("", 0, 4, "distributor")
 	all := append(slices.Clone(three), forgotten, distributor)
 	f.launch(all...)
 
 	// Nothing is written until the ingester is forgotten, because data-loss=accept abandons its
 	// replicas.
-	f.targets(nil, three)
+	f.setTargets(nil, three)
 	for _, n := range all {
-		s.until(n.Name+" sees all members as ACTIVE", startTime, func() bool {
+		s.waitFor(n.Name+" sees all members as ACTIVE", startTimeout, func() bool {
 			response, err := f.client(n).Get(t.Context(), "/ring")
 			return err == nil && strings.Count(response.Body, `"ACTIVE"`) >= len(all)
 		})
 	}
-	s.say("gossip does not reach %s and %s", forgotten.Name, distributor.Name)
-	s.each(hosts(three...), func(h *cluster.Host) error { return h.LoseGossip(forgotten.Host, distributor.Host) })
-	s.each(hosts(forgotten, distributor), func(h *cluster.Host) error { return h.LoseGossip(hosts(three...)...) })
+	s.logf("gossip does not reach %s and %s", forgotten.Name, distributor.Name)
+	s.forEachHost(hosts(three...), func(h *cluster.Host) error { return h.LoseGossip(forgotten.Host, distributor.Host) })
+	s.forEachHost(hosts(forgotten, distributor), func(h *cluster.Host) error { return h.LoseGossip(hosts(three...)...) })
 	for _, n := range three {
-		s.until(n.Name+" has forgotten the ingester", startTime, func() bool {
+		s.waitFor(n.Name+" has forgotten the ingester", startTimeout, func() bool {
 			response, err := f.client(n).Post(t.Context(), "/ring/forget?data-loss=accept&instance="+forgotten.Name)
 			return err == nil && (response.OK() || strings.Contains(response.Body, "not found in the ring"))
 		})
@@ -45,16 +45,16 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 
 	// Without zone b, each write needs zone c for its quorum.
 	f.kill(b)
-	f.targets([]*cluster.Node{distributor}, []*cluster.Node{c})
-	s.pass(2 * time.Second)
+	f.setTargets([]*cluster.Node{distributor}, []*cluster.Node{c})
+	s.sleep(2 * time.Second)
 
 	// Without zone a, queries depend on the replicas in zone c.
-	f.targets(nil, []*cluster.Node{c})
+	f.setTargets(nil, []*cluster.Node{c})
 	f.start(b)
-	f.targets(nil, []*cluster.Node{b, c})
+	f.setTargets(nil, []*cluster.Node{b, c})
 	f.kill(a)
-	s.until("zones b and c return all samples", healTime, func() bool { return f.complete(c) == "" })
+	s.waitFor("zones b and c return all samples", healTimeout, func() bool { return f.checkComplete(c) == "" })
 
 	// The forgotten ingester cannot introduce itself again, so it must not accept writes.
-	s.until("the forgotten ingester is JOINING", healTime, func() bool { return !f.isReady(forgotten) })
+	s.waitFor("the forgotten ingester is JOINING", healTimeout, func() bool { return !f.isReady(forgotten) })
 }

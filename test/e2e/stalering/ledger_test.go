@@ -14,8 +14,8 @@ import (
 const (
 	// writers is the number of concurrent writers per cluster. Each sends one request at a time,
 	// with seriesPerWriter series.
-	writers        = 4
-	seriesOfWriter = 12
+	writers         = 4
+	seriesPerWriter = 12
 )
 
 // ledger records which write requests were sent to one cluster and which were acknowledged. All
@@ -38,7 +38,7 @@ func newLedger(cluster string) *ledger {
 
 // record stores the state of a write request. It is called before the request is sent, and again
 // when it is acknowledged.
-func (l *ledger) note(writer int, at int64, acknowledged bool) {
+func (l *ledger) record(writer int, at int64, acknowledged bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.sent[writer][at] = acknowledged
@@ -52,7 +52,7 @@ func (l *ledger) acknowledged() int {
 	for _, times := range l.sent {
 		for _, yes := range times {
 			if yes {
-				n += seriesOfWriter
+				n += seriesPerWriter
 			}
 		}
 	}
@@ -60,14 +60,14 @@ func (l *ledger) acknowledged() int {
 }
 
 // sampleValue returns the deterministic value of a series at a timestamp.
-func value(writer, series int, at int64) float64 {
+func sampleValue(writer, series int, at int64) float64 {
 	return float64((at*31 + int64(series)*7 + int64(writer)*13) % 1_000_003)
 }
 
 // request returns the encoded remote-write request that a writer sends for a timestamp.
 func (l *ledger) request(writer int, at int64) []byte {
 	var r prompb.WriteRequest
-	for i := range seriesOfWriter {
+	for i := range seriesPerWriter {
 		r.Timeseries = append(r.Timeseries, prompb.TimeSeries{
 			Labels: []prompb.Label{
 				{Name: "__name__", Value: "mixup"},
@@ -75,7 +75,7 @@ func (l *ledger) request(writer int, at int64) []byte {
 				{Name: "series", Value: strconv.Itoa(i)},
 				{Name: "writer", Value: strconv.Itoa(writer)},
 			},
-			Samples: []prompb.Sample{{Timestamp: at, Value: value(writer, i, at)}},
+			Samples: []prompb.Sample{{Timestamp: at, Value: sampleValue(writer, i, at)}},
 		})
 	}
 	raw, err := r.Marshal()
@@ -87,7 +87,7 @@ func (l *ledger) request(writer int, at int64) []byte {
 
 // query selects the samples of one writer in (at-back, at]. It does not match on the "cluster"
 // label, so that samples of another cluster would show up in the result.
-type question struct {
+type query struct {
 	writer   int
 	at, back int64
 	// must lists the timestamps that were acknowledged before the query started. The result must
@@ -95,10 +95,10 @@ type question struct {
 	must []int64
 }
 
-func (l *ledger) question(writer int, at, back int64) question {
+func (l *ledger) newQuery(writer int, at, back int64) query {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	q := question{writer: writer, at: at, back: back}
+	q := query{writer: writer, at: at, back: back}
 	for t, acknowledged := range l.sent[writer] {
 		if acknowledged && t > at-back && t <= at {
 			q.must = append(q.must, t)
@@ -108,27 +108,27 @@ func (l *ledger) question(writer int, at, back int64) question {
 	return q
 }
 
-func (q question) selector() string { return fmt.Sprintf(`mixup{writer="%d"}`, q.writer) }
+func (q query) selector() string { return fmt.Sprintf(`mixup{writer="%d"}`, q.writer) }
 
 // compare checks a query result against the ledger. wrong describes data that must not be in the
 // result, and missing describes acknowledged samples that are absent. Each is empty if there is no
 // such problem. compare must be called after the response has been received.
-func (l *ledger) wrong(q question, answer []client.Series) (wrong, lacking string) {
+func (l *ledger) compare(q query, result []client.Series) (wrong, missing string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var found [seriesOfWriter]map[int64]bool
-	for _, s := range answer {
+	var found [seriesPerWriter]map[int64]bool
+	for _, s := range result {
 		if of := s.Metric["cluster"]; of != l.cluster {
 			return fmt.Sprintf("%d samples of cluster %q, starting at %d", len(s.Values), of, s.Values[0].T), ""
 		}
 		i, err := strconv.Atoi(s.Metric["series"])
-		if err != nil || i < 0 || i >= seriesOfWriter || found[i] != nil {
+		if err != nil || i < 0 || i >= seriesPerWriter || found[i] != nil {
 			return fmt.Sprintf("unknown or duplicate series: %v", s.Metric), ""
 		}
 		found[i] = map[int64]bool{}
 		for _, p := range s.Values {
 			_, sent := l.sent[q.writer][p.T]
-			if !sent || found[i][p.T] || p.V != value(q.writer, i, p.T) {
+			if !sent || found[i][p.T] || p.V != sampleValue(q.writer, i, p.T) {
 				return fmt.Sprintf("series %d has %v at %d: sent %t, duplicate %t", i, p.V, p.T, sent, found[i][p.T]), ""
 			}
 			found[i][p.T] = true

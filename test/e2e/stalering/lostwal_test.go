@@ -12,24 +12,24 @@ import (
 // TestWALRemoved removes the WAL of one ingester after another zone has missed samples. Queries must
 // read those samples from the third zone.
 func TestWALRemoved(t *testing.T) {
-	if !alone(t) {
+	if !enterNamespace(t) {
 		return
 	}
-	s := newStory(t, 3, *seedFlag)
-	f := s.fleet("first")
-	three := f.three(0, 0)
+	s := newScenario(t, 3, *seedFlag)
+	f := s.addCluster("first")
+	three := f.addPerZone(0, 0)
 	b, c := three[1], three[2]
 	f.start(three...)
-	f.whole()
+	f.awaitComplete()
 
 	f.kill(b)
-	s.pass(time.Second)
+	s.sleep(time.Second)
 	f.start(b)
 	f.kill(c)
 	require.NoError(t, os.RemoveAll(filepath.Join(c.Data(), "ingester", "team", "wal")))
 	f.start(c)
 
-	s.pass(2 * time.Second)
-	f.whole()
+	s.sleep(2 * time.Second)
+	f.awaitComplete()
 	require.Contains(t, c.LogTail(1<<20), "ingester data is missing")
 }

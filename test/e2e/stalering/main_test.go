@@ -16,9 +16,9 @@ import (
 )
 
 var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "Seed of the first random scenario. Later scenarios use consecutive seeds.")
-	stories  = flag.Int("e2e.stories", 0, "Number of random scenarios to run.")
-	keep     = flag.String("e2e.keep", "", "Directory in which to keep the logs and data of all members.")
+	seedFlag      = flag.Uint64("e2e.seed", testseed.Value(), "Seed of the first random scenario. Later scenarios use consecutive seeds.")
+	scenarioCount = flag.Int("e2e.stories", 0, "Number of random scenarios to run.")
+	keep          = flag.String("e2e.keep", "", "Directory in which to keep the logs and data of all members.")
 )
 
 // duramenBinary is the path of the server binary, which TestMain builds once for all tests.
@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 		fmt.Println("e2e/stalering: skipped in short mode")
 		return
 	}
-	if *stories == 0 {
+	if *scenarioCount == 0 {
 		// The fixed scenarios mostly wait, so more of them can run in parallel.
 		if err := flag.Set("test.parallel", "6"); err != nil {
 			panic("BUG: set flag test.parallel: " + err.Error())
@@ -47,10 +47,10 @@ func TestMain(m *testing.M) {
 // enterNamespace reruns the calling test in its own network namespace, and reports whether the
 // caller is that rerun (see cluster.RunInNamespace). The tests run in parallel because they mostly
 // wait.
-func alone(t *testing.T) bool {
+func enterNamespace(t *testing.T) bool {
 	t.Helper()
 	if !cluster.Alone() {
 		t.Parallel()
 	}
-	return cluster.RunInNamespace(t, "-e2e.seed="+strconv.FormatUint(*seedFlag, 10), "-e2e.stories="+strconv.Itoa(*stories), "-e2e.keep="+*keep)
+	return cluster.RunInNamespace(t, "-e2e.seed="+strconv.FormatUint(*seedFlag, 10), "-e2e.stories="+strconv.Itoa(*scenarioCount), "-e2e.keep="+*keep)
 }

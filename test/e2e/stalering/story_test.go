@@ -20,23 +20,23 @@ import (
 const (
 	// healTimeout is the time within which all members must return complete results after the last
 	// fault has ended.
-	healTime = time.Minute
+	healTimeout = time.Minute
 	// startTimeout is the time within which a member must become ready if no fault prevents it.
-	startTime = time.Minute
+	startTimeout = time.Minute
 )
 
 // fastDetectionArgs are flags that make members detect failures within seconds, instead of the
 // default half minute.
-var quick = []string{"-ring.heartbeat-timeout=6s", "-memberlist.heartbeat-interval=1s", "-memberlist.rejoin-interval=6s"}
+var fastDetectionArgs = []string{"-ring.heartbeat-timeout=6s", "-memberlist.heartbeat-interval=1s", "-memberlist.rejoin-interval=6s"}
 
 // scenario is a simulated network and the clusters that run in it.
-type story struct {
-	t      *testing.T
-	rnd    *rand.Rand
-	net    *cluster.Network
-	dir    string
-	begin  time.Time
-	fleets []*fleet
+type scenario struct {
+	t        *testing.T
+	rnd      *rand.Rand
+	net      *cluster.Network
+	dir      string
+	begin    time.Time
+	clusters []*testCluster
 
 	// settings are the flags of all members. deadAfter is a duration that exceeds their heartbeat
 	// timeout.
@@ -47,18 +47,18 @@ type story struct {
 // testCluster is one cluster in a scenario, together with its load. Each cluster has a separate
 // bucket, but all have the same cluster label. The first two members that are added are the gossip
 // seeds.
-type fleet struct {
+type testCluster struct {
 	*cluster.Cluster
 	*load
 
-	s       *story
+	s       *scenario
 	present []*cluster.Node // Members that were started and not removed. They may currently be down.
 }
 
-func newStory(t *testing.T, hosts int, seed uint64) *story {
+func newScenario(t *testing.T, hosts int, seed uint64) *scenario {
 	t.Helper()
-	s := &story{
-		t: t, rnd: rand.New(rand.NewPCG(seed, 0)), dir: t.TempDir(), begin: time.Now(), settings: quick, deadAfter: 8 * time.Second,
+	s := &scenario{
+		t: t, rnd: rand.New(rand.NewPCG(seed, 0)), dir: t.TempDir(), begin: time.Now(), settings: fastDetectionArgs, deadAfter: 8 * time.Second,
 	}
 	if *keep != "" {
 		s.dir = filepath.Join(*keep, strings.ReplaceAll(t.Name(), "/", "-"))
@@ -72,10 +72,10 @@ func newStory(t *testing.T, hosts int, seed uint64) *story {
 	return s
 }
 
-func (s *story) close() {
-	for _, f := range s.fleets {
+func (s *scenario) close() {
+	for _, f := range s.clusters {
 		f.stop()
-		s.say("%s", f.load)
+		s.logf("%s", f.load)
 		f.Close()
 		for _, fault := range f.FaultsInLogs() {
 			s.t.Error(fault)
@@ -90,39 +90,39 @@ func (s *story) close() {
 }
 
 // logf logs a message with the time since the start of the scenario.
-func (s *story) say(format string, args ...any) {
+func (s *scenario) logf(format string, args ...any) {
 	s.t.Logf("%6.1f s  %s", time.Since(s.begin).Seconds(), fmt.Sprintf(format, args...))
 }
 
 // addCluster creates a cluster without members and starts its load.
-func (s *story) fleet(name string, args ...string) *fleet {
+func (s *scenario) addCluster(name string, args ...string) *testCluster {
 	s.t.Helper()
 	c, err := cluster.New(cluster.Config{Binary: duramenBinary, Dir: filepath.Join(s.dir, name), Args: append(slices.Clone(s.settings), args...)})
 	require.NoError(s.t, err)
-	f := &fleet{Cluster: c, s: s, load: startLoad(s.t.Context(), name, s.rnd)}
-	s.fleets = append(s.fleets, f)
+	f := &testCluster{Cluster: c, s: s, load: startLoad(s.t.Context(), name, s.rnd)}
+	s.clusters = append(s.clusters, f)
 	return f
 }
 
 // waitFor waits until cond returns true. It fails the test after limit, or as soon as the load
 // detects a wrong response.
-func (s *story) until(what string, limit time.Duration, holds func() bool) {
+func (s *scenario) waitFor(name string, limit time.Duration, cond func() bool) {
 	s.t.Helper()
-	for deadline := time.Now().Add(limit); !holds(); {
-		s.pass(20 * time.Millisecond)
-		require.Less(s.t, time.Now(), deadline, "timed out after %s waiting for: %s", limit, what)
+	for deadline := time.Now().Add(limit); !cond(); {
+		s.sleep(20 * time.Millisecond)
+		require.Less(s.t, time.Now(), deadline, "timed out after %s waiting for: %s", limit, name)
 	}
 }
 
 // sleep waits for d while the loads keep running. It fails the test as soon as a load detects a
 // wrong response.
-func (s *story) pass(d time.Duration) {
+func (s *scenario) sleep(d time.Duration) {
 	s.t.Helper()
 	for deadline := time.Now().Add(d); ; {
-		for _, f := range s.fleets {
+		for _, f := range s.clusters {
 			select {
 			case text := <-f.firstWrong:
-				s.say("wrong response")
+				s.logf("wrong response")
 				require.FailNow(s.t, "wrong response", text)
 			default:
 			}
@@ -137,11 +137,11 @@ func (s *story) pass(d time.Duration) {
 
 // addMember adds a member on the host with the given index, without starting it. The member runs
 // all roles unless target lists specific ones.
-func (f *fleet) member(zone string, ordinal int, host int, target ...string) *cluster.Node {
-	return f.memberAt(zone, ordinal, f.s.net.Host(host), target...)
+func (f *testCluster) addMember(zone string, ordinal int, host int, target ...string) *cluster.Node {
+	return f.addMemberAt(zone, ordinal, f.s.net.Host(host), target...)
 }
 
-func (f *fleet) memberAt(zone string, ordinal int, host *cluster.Host, target ...string) *cluster.Node {
+func (f *testCluster) addMemberAt(zone string, ordinal int, host *cluster.Host, target ...string) *cluster.Node {
 	m := cluster.Member{Name: fmt.Sprintf("%s-%s-%d", f.cluster, zone, ordinal), Target: "all", Zone: zone, Host: host}
 	if len(target) > 0 {
 		m.Name, m.Target = fmt.Sprintf("%s-%s-%d", f.cluster, target[0], ordinal), strings.Join(target, ",")
@@ -149,7 +149,7 @@ func (f *fleet) memberAt(zone string, ordinal int, host *cluster.Host, target ..
 	return f.add(m)
 }
 
-func (f *fleet) add(m cluster.Member) *cluster.Node {
+func (f *testCluster) add(m cluster.Member) *cluster.Node {
 	f.s.t.Helper()
 	n, err := f.Add(m)
 	require.NoError(f.s.t, err)
@@ -157,66 +157,68 @@ func (f *fleet) add(m cluster.Member) *cluster.Node {
 }
 
 // addMoved adds a member with the name and disk of n on another host. n must have been stopped.
-func (f *fleet) moved(n *cluster.Node, to *cluster.Host) *cluster.Node {
+func (f *testCluster) addMoved(n *cluster.Node, to *cluster.Host) *cluster.Node {
 	m := n.Member
 	m.Host = to
 	return f.add(m)
 }
 
 // addReplacement adds a member with the name of n and an empty disk.
-func (f *fleet) replaced(n *cluster.Node, to *cluster.Host) *cluster.Node {
+func (f *testCluster) addReplacement(n *cluster.Node, to *cluster.Host) *cluster.Node {
 	m := n.Member
 	m.Host, m.Dir = to, fmt.Sprintf("%s-again-%d", n.Name, len(f.Nodes))
 	return f.add(m)
 }
 
 // launch starts members without waiting for them to become ready.
-func (f *fleet) launch(nodes ...*cluster.Node) {
+func (f *testCluster) launch(nodes ...*cluster.Node) {
 	f.s.t.Helper()
 	for _, n := range nodes {
-		f.s.say("start %s at %s", n.Name, n.Host.Address)
+		f.s.logf("start %s at %s", n.Name, n.Host.Address)
 		require.NoError(f.s.t, f.Launch(n))
 		if !slices.Contains(f.present, n) {
 			f.present = append(f.present, n)
 		}
 	}
-	f.targets(f.having("distributor"), f.having("querier"))
+	f.setTargets(f.presentWithRole("distributor"), f.presentWithRole("querier"))
 }
 
 // presentWithRole returns the members in f.present that run the given role.
-func (f *fleet) having(role string) []*cluster.Node {
+func (f *testCluster) presentWithRole(role string) []*cluster.Node {
 	return slices.DeleteFunc(f.With(role), func(n *cluster.Node) bool { return !slices.Contains(f.present, n) })
 }
 
-func (f *fleet) start(nodes ...*cluster.Node) {
+func (f *testCluster) start(nodes ...*cluster.Node) {
 	f.s.t.Helper()
 	f.launch(nodes...)
-	f.ready(nodes...)
+	f.awaitReady(nodes...)
 }
 
 // awaitReady waits until the members are ready. It fails the test if one of them exits.
-func (f *fleet) ready(nodes ...*cluster.Node) {
+func (f *testCluster) awaitReady(nodes ...*cluster.Node) {
 	f.s.t.Helper()
 	for _, n := range nodes {
-		f.s.until(n.Name+" is ready", startTime, func() bool {
+		f.s.waitFor(n.Name+" is ready", startTimeout, func() bool {
 			require.True(f.s.t, n.Running(), "%s exited:\n%s", n.Name, n.LogTail(1500))
 			return f.isReady(n)
 		})
 	}
 }
 
-func (f *fleet) isReady(n *cluster.Node) bool {
+func (f *testCluster) isReady(n *cluster.Node) bool {
 	a, err := f.client(n).Get(f.s.t.Context(), "/ready")
 	return err == nil && a.OK()
 }
 
 // isSeed reports whether the address of h is in the cluster's join list.
-func (f *fleet) joined(h *cluster.Host) bool { return h == f.Nodes[0].Host || h == f.Nodes[1].Host }
+func (f *testCluster) isSeed(h *cluster.Host) bool {
+	return h == f.Nodes[0].Host || h == f.Nodes[1].Host
+}
 
 // kill sends SIGKILL to all given members at once, and then waits for them to exit.
-func (f *fleet) kill(nodes ...*cluster.Node) {
+func (f *testCluster) kill(nodes ...*cluster.Node) {
 	for _, n := range nodes {
-		f.s.say("kill %s at %s", n.Name, n.Host.Address)
+		f.s.logf("kill %s at %s", n.Name, n.Host.Address)
 		n.SignalKill()
 	}
 	for _, n := range nodes {
@@ -225,15 +227,15 @@ func (f *fleet) kill(nodes ...*cluster.Node) {
 }
 
 // remove kills members permanently and stops sending requests to them.
-func (f *fleet) gone(nodes ...*cluster.Node) {
+func (f *testCluster) remove(nodes ...*cluster.Node) {
 	f.kill(nodes...)
 	f.present = slices.DeleteFunc(f.present, func(n *cluster.Node) bool { return slices.Contains(nodes, n) })
-	f.targets(f.having("distributor"), f.having("querier"))
+	f.setTargets(f.presentWithRole("distributor"), f.presentWithRole("querier"))
 }
 
 // rollBackDisk takes a snapshot of a member's disk, restarts the member, and calls meanwhile. It
 // then restores the snapshot and launches the member again, without waiting for readiness.
-func (f *fleet) setBack(n *cluster.Node, meanwhile func()) {
+func (f *testCluster) rollBackDisk(n *cluster.Node, meanwhile func()) {
 	f.s.t.Helper()
 	f.kill(n)
 	earlier := n.Data() + "-earlier"
@@ -243,7 +245,7 @@ func (f *fleet) setBack(n *cluster.Node, meanwhile func()) {
 	f.kill(n)
 	require.NoError(f.s.t, os.RemoveAll(n.Data()))
 	require.NoError(f.s.t, os.Rename(earlier, n.Data()))
-	f.s.say("the disk of %s is rolled back", n.Name)
+	f.s.logf("the disk of %s is rolled back", n.Name)
 	f.launch(n)
 }
 
@@ -257,7 +259,7 @@ func hosts(nodes ...*cluster.Node) []*cluster.Host {
 }
 
 // forEachHost calls do for every host and fails the test on an error.
-func (s *story) each(hosts []*cluster.Host, do func(*cluster.Host) error) {
+func (s *scenario) forEachHost(hosts []*cluster.Host, do func(*cluster.Host) error) {
 	s.t.Helper()
 	for _, h := range hosts {
 		require.NoError(s.t, do(h))
@@ -266,28 +268,28 @@ func (s *story) each(hosts []*cluster.Host, do func(*cluster.Host) error) {
 
 // awaitComplete waits until every present querier returns all acknowledged samples without a
 // warning about missing data.
-func (f *fleet) whole() {
+func (f *testCluster) awaitComplete() {
 	f.s.t.Helper()
 	begin, last := time.Now(), ""
-	for _, n := range f.having("querier") {
-		for time.Since(begin) < healTime {
-			if last = f.complete(n); last == "" {
+	for _, n := range f.presentWithRole("querier") {
+		for time.Since(begin) < healTimeout {
+			if last = f.checkComplete(n); last == "" {
 				break
 			}
-			f.s.pass(50 * time.Millisecond)
+			f.s.sleep(50 * time.Millisecond)
 		}
-		f.s.pass(0)
-		require.Empty(f.s.t, last, "%s still returns incomplete results after %s", f.cluster, healTime)
+		f.s.sleep(0)
+		require.Empty(f.s.t, last, "%s still returns incomplete results after %s", f.cluster, healTimeout)
 	}
-	f.s.say("%s returns complete results after %s", f.cluster, time.Since(begin).Round(100*time.Millisecond))
+	f.s.logf("%s returns complete results after %s", f.cluster, time.Since(begin).Round(100*time.Millisecond))
 }
 
 // checkComplete queries all samples from a member. It returns "" if the results are complete, and
 // otherwise the reason why they are not.
-func (f *fleet) complete(n *cluster.Node) string {
+func (f *testCluster) checkComplete(n *cluster.Node) string {
 	now := client.Now()
 	for w := range writers {
-		if text := f.check(f.s.t.Context(), n, f.question(w, now, now-f.begin+1000)); text != "" {
+		if text := f.check(f.s.t.Context(), n, f.newQuery(w, now, now-f.begin+1000)); text != "" {
 			return text
 		}
 	}
@@ -297,17 +299,17 @@ func (f *fleet) complete(n *cluster.Node) string {
 // queryWithoutZone kills the ingesters of a zone, queries all running queriers, and restarts the
 // ingesters. Every acknowledged sample is stored in two zones, so each query must return a complete
 // result, a warning or an error.
-func (f *fleet) without(zone string) {
+func (f *testCluster) queryWithoutZone(zone string) {
 	f.s.t.Helper()
-	away := slices.DeleteFunc(f.having("ingester"), func(n *cluster.Node) bool { return n.Zone != zone })
-	f.kill(away...)
-	for _, n := range f.having("querier") {
+	stopped := slices.DeleteFunc(f.presentWithRole("ingester"), func(n *cluster.Node) bool { return n.Zone != zone })
+	f.kill(stopped...)
+	for _, n := range f.presentWithRole("querier") {
 		if n.Running() {
-			f.s.say("without zone %s: %s", zone, cmp.Or(f.complete(n), n.Name+"  returns complete results"))
+			f.s.logf("without zone %s: %s", zone, cmp.Or(f.checkComplete(n), n.Name+"  returns complete results"))
 		}
-		f.s.pass(0)
+		f.s.sleep(0)
 	}
-	f.start(away...)
+	f.start(stopped...)
 }
 
 // zones lists the availability zones of the ingesters.
