@@ -1,5 +1,5 @@
-// Builds dist/ from src/: main.js is the shell with the libraries and all that pages share, each page and the editor is a file of
-// its own that imports from it. Names are fixed, and the same sources give the same bytes everywhere.
+// Builds dist/ from src/. main.js contains the app shell, the libraries and all shared modules. Each page
+// and the editor get their own bundle. File names are fixed, and the build is reproducible.
 import { createHash } from "node:crypto";
 import { copyFileSync, mkdirSync, readFileSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { dirname, join, relative } from "node:path";
@@ -9,7 +9,7 @@ import * as esbuild from "esbuild";
 const root = dirname(fileURLToPath(import.meta.url));
 process.chdir(root);
 
-// shared keeps what main.ts exports out of the other bundles: they import it from main.js, so that there is one of each.
+// The "shared" plugin redirects imports of libraries and shared modules to main.js, so each is loaded only once.
 const libraries = ["preact", "preact/hooks", "preact/jsx-runtime", "uplot"];
 const shared = {
   name: "shared",
@@ -22,7 +22,8 @@ const shared = {
   },
 };
 
-// unused leaves out how the editor's PromQL mode asks a server by itself, with a cache of its own: the page brings its own client.
+// The "unused" plugin stubs out the HTTP client and cache of the PromQL editor mode. The Query page
+// supplies its own client.
 const unused = {
   name: "unused",
   setup(build) {
@@ -44,13 +45,13 @@ const builds = [
   { ...common, entryPoints: ["src/editor.ts"], plugins: [unused] },
 ];
 
-// sources returns all files that the build depends on, in a fixed order.
+// sources returns all files below dir in a fixed order.
 function sources(dir = "src") {
   return readdirSync(dir, { withFileTypes: true }).sort((a, b) => (a.name < b.name ? -1 : 1))
     .flatMap(e => (e.isDirectory() ? sources(join(dir, e.name)) : [join(dir, e.name)]));
 }
 
-// hash is what a test compares with the sources, so that nobody commits them without the files built from them.
+// hash returns a checksum of the build inputs. A Go test compares it with the sources to detect a stale dist/.
 function hash() {
   const sum = createHash("sha256");
   for (const file of ["package.json", "package-lock.json", "build.mjs", "tsconfig.json", ...sources()]) {
@@ -59,7 +60,7 @@ function hash() {
   return sum.digest("hex") + "\n";
 }
 
-// licences joins those of all packages whose code is in dist/.
+// licenses concatenates the license texts of all packages that are bundled in dist/.
 function licences(results) {
   const names = new Set();
   for (const r of results) {

@@ -1,15 +1,15 @@
-// Everything that the pages ask of the server goes through here.
+// HTTP client of the web UI. All requests to the server go through this module.
 import { param } from "./url";
 
-/** Failure is an answer that is an error, with the server's own text. */
+/** RequestError describes a failed request. If the server sent an error text, that text is the message. */
 export class Failure extends Error {
   constructor(
     message: string,
-    /** status is the HTTP status; 0 when there was no answer. */
+    /** status is the HTTP status code, or 0 if no response arrived. */
     readonly status: number,
-    /** retryAfter is in how many seconds the server wants to be asked again; 0 when it did not say. */
+    /** retryAfter is the delay in seconds before the request should be retried, or 0 for no automatic retry. */
     readonly retryAfter = 0,
-    /** kind is Prometheus' errorType, such as bad_data; "" for others. */
+    /** kind is the errorType of the Prometheus API, such as bad_data. It is empty if the response has none. */
     readonly kind = "",
   ) {
     super(message);
@@ -19,7 +19,7 @@ export class Failure extends Error {
 export interface Ask {
   method?: "GET" | "POST" | "DELETE";
   signal?: AbortSignal;
-  /** tenant replaces the page's own. */
+  /** tenant overrides the tenant in the page URL. */
   tenant?: string;
   headers?: Record<string, string>;
 }
@@ -31,7 +31,10 @@ function search(params: Params): URLSearchParams {
   return new URLSearchParams(Object.entries(params).filter(([, v]) => v !== undefined && v !== "").map(([k, v]) => [k, String(v)]));
 }
 
-/** tenantHeaders name the tenant that the page is about; none when the server knows one by itself. */
+/**
+ * tenantHeaders returns the X-Scope-OrgID header. Without a tenant it returns no header, and the server
+ * uses its default tenant.
+ */
 export function tenantHeaders(tenant = param("tenant")): Record<string, string> {
   return tenant ? { "X-Scope-OrgID": tenant } : {};
 }
@@ -57,31 +60,34 @@ async function send(path: string, params: Params, how: Ask): Promise<Response> {
   let said: { error?: string; errorType?: string } = {};
   try {
     said = JSON.parse(text);
-  } catch { /* it is plain text */ }
-  // Who sits at a browser sets no header.
+  } catch { /* The body is plain text. */ }
+  // The server's message recommends setting a header, which a browser user cannot do.
   if (answer.status === 401 && /^no tenant/.test(said.error ?? text))
     said.error = "Whose metrics? Name a tenant in the field at the top.";
   throw new Failure(said.error ?? (text.trim() || answer.statusText), answer.status, retry, said.errorType);
 }
 
-/** ask returns the JSON of an endpoint of Duramen's own, such as api/v1/cluster. It throws a Failure. */
+/**
+ * fetchJSON requests an endpoint such as api/v1/cluster and decodes the JSON response. It throws a
+ * RequestError on failure.
+ */
 export async function ask<T>(path: string, params: Params = {}, how: Ask = {}): Promise<T> {
   return (await send(path, params, how)).json() as Promise<T>;
 }
 
-/** say sends what changes something, and returns the answer's text. */
+/** fetchText sends a request, by default a POST, and returns the response body. It throws a RequestError on failure. */
 export async function say(path: string, params: Params = {}, how: Ask = {}): Promise<string> {
   return (await send(path, params, { method: "POST", ...how })).text();
 }
 
-/** Answer is what the Prometheus API wraps its data in. */
+/** APIResponse is the response envelope of the Prometheus HTTP API. */
 export interface Answer<T> {
   data: T;
   warnings?: string[];
   infos?: string[];
 }
 
-/** prometheus asks the Prometheus API: path is what follows /api/v1/. It throws a Failure. */
+/** fetchPrometheus calls the Prometheus HTTP API. path is relative to /api/v1/. It throws a RequestError on failure. */
 export async function prometheus<T>(path: string, params: Params = {}, how: Ask = {}): Promise<Answer<T>> {
   return ask("prometheus/api/v1/" + path, params, { method: "POST", ...how });
 }
@@ -94,18 +100,18 @@ export type Labels = Record<string, string>;
 export interface Histogram {
   count: string;
   sum: string;
-  /** buckets are [which edges belong to it, lower, upper, count]. */
+  /** buckets holds one [boundary rule, lower bound, upper bound, count] tuple per bucket. */
   buckets?: [number, string, string, string][];
 }
 
-/** Series is one of a matrix: times in seconds. */
+/** Series is one series of a range query result. Timestamps are in seconds. */
 export interface Series {
   metric: Labels;
   values?: [number, string][];
   histograms?: [number, Histogram][];
 }
 
-/** Result is the data of query_range. */
+/** RangeResult is the data field of a query_range response. */
 export interface Result {
   resultType: string;
   result: Series[];

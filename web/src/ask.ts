@@ -1,22 +1,27 @@
-// Asking the server while a component is shown.
+// A hook that loads data from the server while a component is mounted.
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { Failure } from "./api";
 
 /**
- * Asked is the state of a request. The previous data stays while a new request runs. If that request fails, the
- * data stays only if it belongs to the same inputs, so an error never appears above the result of another request.
+ * RequestState is the state of a request. The previous data stays while a new request runs. If that request
+ * fails, the data stays only if it belongs to the same inputs, so an error never appears above the result
+ * of another request.
  */
 export interface Asked<T> {
   data?: T;
   failure?: Failure;
   busy: boolean;
-  /** again asks at once. */
+  /** reload repeats the request immediately. */
   again: () => void;
 }
 
 /**
- * useAsk asks when the component appears and whenever one of the inputs changes, and every so many seconds while the page is visible;
- * 0 asks once. How often may depend on the last answer. A question that is no longer wanted is aborted. After an error with Retry-After it asks again by itself.
+ * useRequest calls load when the component mounts and whenever an input changes. It aborts outdated
+ * requests.
+ *
+ * While the page is visible, the request repeats every interval seconds. An interval of 0 disables polling.
+ * The interval may be a function of the last response. If an error has a Retry-After delay, the request is
+ * retried after that delay.
  */
 export function useAsk<T>(question: (signal: AbortSignal) => Promise<T>, inputs: unknown[], every: number | ((data: T) => number) = 0): Asked<T> {
   const [state, setState] = useState<{ data?: T; failure?: Failure; busy: boolean }>({ busy: true });

@@ -1,10 +1,11 @@
-// Where the values of a histogram lie, whether its buckets are native or series by le.
+// Heatmap cells and quantiles of classic and native histograms.
 import { parseValue, type Series } from "./api";
 import { bucketsOf, type Cell } from "./graph";
 
 /**
- * bucketCells takes the series of one classic histogram, which count all values up to le. The first bucket and the one without
- * an upper edge are drawn as high as their neighbours: they have no end on a logarithmic axis.
+ * classicCells converts the cumulative le series of one classic histogram to heatmap cells. The first
+ * bucket and the +Inf bucket are unbounded on a logarithmic axis, so they get the same height as the
+ * adjacent bucket.
  */
 export function bucketCells(rows: Series[]): Cell[] {
   const steps = rows
@@ -26,8 +27,8 @@ export function bucketCells(rows: Series[]): Cell[] {
 }
 
 /**
- * quantiles returns, for each time, the value below which a share q of a histogram's values lies; null where it has none. rows are
- * those of one native histogram, or of a classic one.
+ * quantiles estimates the q-quantile of a histogram at each time. The result is null at times without
+ * observations. rows must be one native histogram or the le series of one classic histogram.
  */
 export function quantiles(rows: Series[], q: number, times: ArrayLike<number>): (number | null)[] {
   const at = new Map<number, Omit<Cell, "time">[]>();

@@ -1,4 +1,4 @@
-// The query editor, loaded by the Query page only: CodeMirror with Prometheus' own PromQL mode. The page passes in what it needs.
+// The query editor: CodeMirror with the PromQL mode of Prometheus. Only the Query page loads this bundle.
 import {
   acceptCompletion,
   autocompletion,
@@ -22,36 +22,39 @@ import { labelMatchersToString } from "@prometheus-io/codemirror-promql/dist/esm
 
 export * from "./promql";
 
-/** Names is what the editor proposes while one types. */
+/** CompletionSource supplies the editor's autocomplete suggestions. */
 export interface Names {
-  /** metrics returns names of metrics; prefix is what has been typed of one. */
+  /** metrics returns metric names. prefix is the text typed so far. */
   metrics(prefix: string): Promise<string[]>;
-  /** about returns types and help texts by metric. */
+  /** metadata returns the type and help text of each metric, keyed by metric name. */
   about(): Promise<Record<string, { type: string; help: string }[]>>;
-  /** labels returns the names of the labels that a metric has, "" for all metrics. */
+  /** labels returns the label names of a metric, or of all metrics if metric is empty. */
   labels(metric: string): Promise<string[]>;
-  /** values returns those of a label; of is a selector, "" for all series. */
+  /** values returns the values of a label in the series that match selector, or in all series if selector is empty. */
   values(label: string, of: string): Promise<string[]>;
-  /** recent returns one's last queries, the latest first. */
+  /** recent returns the query history, newest first. */
   recent(): string[];
 }
 
-/** Use is what the editor does for whoever types. */
+/** EditorOptions connects the editor to the page. */
 export interface Use {
   names: Names;
-  /** run gets the whole text, or only the marked part. */
+  /** run executes text. isSelection is true if text is only the selected part of the query. */
   run: (text: string, part: boolean) => void;
-  /** stop returns whether there was something to stop. */
+  /** stop cancels the running query and reports whether one was running. */
   stop: () => boolean;
 }
 
-/** Editor is one query's text on the page. */
+/** Editor controls a mounted query editor. */
 export interface Editor {
   text(): string;
-  /** set replaces the text, which Ctrl-Z takes back. */
+  /** set replaces the text. The user can undo the change. */
   set(text: string): void;
   focus(): void;
-  /** fault marks where the server found a mistake, until the text is changed; "" takes the mark away. */
+  /**
+   * markError underlines the position of a server-side parse error until the text changes. An empty message
+   * removes the mark.
+   */
   fault(message: string, line?: number, column?: number): void;
   close(): void;
 }
@@ -102,7 +105,10 @@ const look = EditorView.theme({
   ".cm-diagnostic-warning": { borderLeftColor: "var(--warn)" },
 });
 
-/** recentQueries proposes one's last queries where the text that was typed so far is all there is. */
+/**
+ * recentQueries returns a completion source for the query history. It applies only if the cursor is at the
+ * end of the text.
+ */
 function recentQueries(recent: () => string[]) {
   return (context: CompletionContext): CompletionResult | null => {
     if (context.pos !== context.state.doc.length || (context.pos === 0 && !context.explicit)) return null;
@@ -116,7 +122,10 @@ function recentQueries(recent: () => string[]) {
   };
 }
 
-/** typedWhole says whether the chosen proposal is what stands there already: then Enter means the query. */
+/**
+ * isCompletionTyped reports whether the selected suggestion is already typed in full. In that case Enter
+ * runs the query.
+ */
 function typedWhole(view: EditorView): boolean {
   const chosen = selectedCompletion(view.state);
   const at = view.state.selection.main.head;
@@ -124,7 +133,10 @@ function typedWhole(view: EditorView): boolean {
   return view.state.sliceDoc(Math.max(0, at - chosen.label.length), at) === chosen.label;
 }
 
-/** mount shows an editor in the host's shadow root: there its styles need no element, which the page's policy would refuse. */
+/**
+ * mount creates an editor in the shadow root of host. In a shadow root CodeMirror needs no <style> element,
+ * which the Content Security Policy would block.
+ */
 export function mount(host: HTMLElement, doc: string, { names, run, stop }: Use): Editor {
   const root = host.shadowRoot ?? host.attachShadow({ mode: "open" });
   root.replaceChildren();
@@ -133,7 +145,8 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Use)
   const promql = new PromQLExtension()
     .setLinter({
       promQL: () => async view => {
-        forceParsing(view, view.state.doc.length, 1000); // half a tree looks like a mistake
+        // An incomplete syntax tree would be reported as an error.
+        forceParsing(view, view.state.doc.length, 1000);
         return said.length ? said : checks.promQL()(view);
       },
     })
@@ -148,7 +161,8 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Use)
         flags: async () => ({}),
       },
     });
-  const lately = [{ autocomplete: recentQueries(names.recent) }]; // once: a new function would be a new source at each key
+  // Create the source once. CodeMirror would treat a new function as a new source on every keystroke.
+  const lately = [{ autocomplete: recentQueries(names.recent) }];
   const execute = (view: EditorView) => {
     if (completionStatus(view.state) === "active" && !typedWhole(view) && acceptCompletion(view)) return true;
     run(view.state.doc.toString(), false);

@@ -1,10 +1,13 @@
-// How numbers, sizes and names are written, on every page alike.
+// Formatting of numbers, sizes and PromQL names, shared by all pages.
 import type { Labels } from "./api";
 
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const whole = new Intl.NumberFormat("en");
 
-/** short writes a number with three digits and K, M, B or T; an en dash for none. */
+/**
+ * formatCompact formats a number with three significant digits and a K, M, B or T suffix. A missing value
+ * becomes an en dash.
+ */
 export function short(v: number | null | undefined): string {
   if (v == null) return "–";
   if (!Number.isFinite(v)) return Number.isNaN(v) ? "NaN" : v > 0 ? "+Inf" : "-Inf";
@@ -12,10 +15,10 @@ export function short(v: number | null | undefined): string {
   return size !== 0 && (size < 1e-3 || size >= 1e15) ? v.toExponential(2) : compact.format(v);
 }
 
-/** exact writes a whole number with all its digits. */
+/** formatExact formats an integer with all digits and thousands separators. */
 export const exact = (v: number) => whole.format(v);
 
-/** bytes writes a size, in powers of 1,000 as disks and bills have it. */
+/** formatBytes formats a size in decimal units (1 kB is 1,000 bytes). */
 export function bytes(v: number | null | undefined): string {
   if (v == null) return "–";
   const units = ["B", "kB", "MB", "GB", "TB", "PB"];
@@ -24,24 +27,30 @@ export function bytes(v: number | null | undefined): string {
   return `${i && Math.abs(v) < 9.95 ? v.toFixed(1) : Math.round(v)} ${units[i]}`;
 }
 
-/** percent writes a share of 1. */
+/** formatPercent formats a fraction as a percentage, so 0.5 becomes "50 %". */
 export const percent = (share: number) => `${share > 0 && share < 0.095 ? (share * 100).toPrecision(1) : Math.round(share * 100)} %`;
 
-/** count writes "1 series", "2 blocks": the plural only where it differs. */
+/** formatCount formats a number with a singular or plural noun, such as "1 block" or "2 blocks". */
 export const count = (n: number, one: string, many = one + "s") => `${short(n)} ${n === 1 ? one : many}`;
 
 const hidden = /[\u0000-\u001f\u007f-\u009f\u00ad\u061c\u180e\u200b-\u200f\u2028-\u202f\u2060-\u206f\ufeff\ufff9-\ufffb]/g;
 
-/** visible shows control characters and those that change the direction of text as \u{…}: anybody may write a label's value. */
+/**
+ * escapeInvisible replaces control characters and text direction overrides with \u{…} escapes, because
+ * label values are untrusted input.
+ */
 export function visible(text: string): string {
   return text.replace(hidden, c => `\\u{${c.charCodeAt(0).toString(16)}}`);
 }
 
-/** visibleJSON escapes the same characters as visible in indented JSON. The result is valid JSON. */
+/** escapeInvisibleJSON escapes the same characters as escapeInvisible in indented JSON. The result is valid JSON. */
 export const visibleJSON = (json: string) =>
   json.replace(hidden, c => (c === "\n" ? c : `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`));
 
-/** middle shortens a long name in its middle: its ends say most. */
+/**
+ * truncateMiddle shortens text to maxLength characters. It keeps both ends, because they usually
+ * distinguish similar names.
+ */
 export function middle(text: string, most = 40): string {
   if (text.length <= most) return text;
   const tail = Math.floor((most - 1) / 2);
@@ -50,22 +59,22 @@ export function middle(text: string, most = 40): string {
 
 const plainName = /^[a-zA-Z_:][a-zA-Z0-9_:]*$/, plainLabel = /^[a-zA-Z_][a-zA-Z0-9_]*$/;
 
-/** quote writes a string as PromQL takes it. */
+/** quote returns text as a PromQL string literal. */
 export const quote = (text: string) => JSON.stringify(text).replace(/[\u007f-\u009f]/g, c => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`);
 
-/** labelName writes the name of a label as PromQL takes it. */
+/** formatLabelName returns a label name for use in PromQL, quoted if necessary. */
 export const labelName = (label: string) => (plainLabel.test(label) ? label : quote(label));
 
-/** matcher writes label="value", with a label of any name. */
+/** formatMatcher returns a PromQL label matcher such as label="value". It quotes the label name if necessary. */
 export const matcher = (label: string, value: string, operator = "=") => labelName(label) + operator + quote(value);
 
-/** selector writes a metric with matchers as PromQL takes it, whatever the name is made of. */
+/** formatSelector returns a PromQL selector. If the metric name needs quoting, the name goes inside the braces. */
 export function selector(metric: string, matchers: string[] = []): string {
   if (metric && !plainName.test(metric)) matchers = [quote(metric), ...matchers];
   return (plainName.test(metric) ? metric : "") + (matchers.length || !plainName.test(metric) ? `{${matchers.join(", ")}}` : "");
 }
 
-/** seriesName writes the labels of a series as PromQL does, without those that are left out. */
+/** formatSeries formats a label set in PromQL notation. It omits the label names in without. */
 export function seriesName(labels: Labels, without: Set<string> = new Set()): string {
   const { __name__: metric = "", ...rest } = labels;
   return selector(without.has("__name__") ? "" : metric, Object.keys(rest).sort().filter(l => !without.has(l)).map(l => matcher(l, rest[l]!)));

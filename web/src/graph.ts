@@ -1,16 +1,16 @@
-// Graphs on a canvas: lines and heat maps with the colours of the style sheet.
+// Helpers for drawing line graphs and heatmaps with uPlot, in the colors of the style sheet.
 import uPlot from "uplot";
 import { parseValue, type Histogram, type Series } from "./api";
 import { short } from "./format";
 import { at } from "./time";
 
-/** colours is after how many series they come again. */
+/** paletteSize is the number of series colors. The colors repeat for further series. */
 export const colours = 12;
 
-/** colour returns the CSS colour of the nth series. */
+/** seriesColor returns the CSS color of the nth series. */
 export const colour = (n: number) => `var(--series-${(n % colours) + 1})`;
 
-/** resolve returns what a colour of the style sheet is now: a canvas knows neither variables nor light-dark(). */
+/** resolveColor returns the computed value of a CSS color. A canvas supports neither CSS variables nor light-dark(). */
 export function resolve(css: string): string {
   const probe = document.createElement("i");
   probe.style.color = css;
@@ -20,17 +20,17 @@ export function resolve(css: string): string {
   return found;
 }
 
-/** Span is a range of time with its step, all in seconds. */
+/** QueryRange holds the start, end and step of a range query, in seconds. */
 export interface Span {
   start: number;
   end: number;
   step: number;
 }
 
-/** Columns holds the times of a span, then one array of values per series, with null for a missing sample. */
+/** Columns holds the step times of a range, then one array of values per series, with null for a missing sample. */
 export type Columns = [number[], ...(number | null)[][]];
 
-/** columns aligns series to the steps of a span. The values may be infinite or NaN. */
+/** toColumns aligns series to the steps of a range. The values may be infinite or NaN. */
 export function columns(rows: Series[], { start, end, step }: Span): Columns {
   const points = Math.floor((end - start) / step + 1e-6) + 1;
   const times = Array.from({ length: points }, (_, i) => start + i * step);
@@ -42,20 +42,23 @@ export function columns(rows: Series[], { start, end, step }: Span): Columns {
   return [times, ...lines];
 }
 
-/** drawable replaces infinite and NaN values with gaps, because uPlot cannot scale an axis to them. */
+/** toPlotData replaces infinite and NaN values with gaps, because uPlot cannot scale an axis to them. */
 export const drawable = ([times, ...lines]: Columns): uPlot.AlignedData => [
   times,
   ...lines.map(line => line.map(v => (Number.isFinite(v) ? v : null))),
 ];
 
-/** decades keeps the powers of ten of a logarithmic axis, and 2 and 5 times those when there are few. */
+/**
+ * filterLogTicks keeps the axis ticks at powers of ten. If there are fewer than three, it also keeps the
+ * ticks at 2 and 5 times a power of ten.
+ */
 function decades(_: uPlot, splits: number[]): (number | null)[] {
   const first = splits.map(v => Math.round(v / 10 ** Math.floor(Math.log10(v) + 1e-9)));
   const kept = first.filter(d => d === 1).length > 2 ? [1] : [1, 2, 5];
   return splits.map((v, i) => (kept.includes(first[i]!) ? v : null));
 }
 
-/** logarithmic is a value axis for heat maps. */
+/** logAxis adapts a value axis to the logarithmic scale of a heatmap. */
 export const logarithmic = (axis: uPlot.Axis): uPlot.Axis => ({
   ...axis,
   filter: decades,
@@ -65,14 +68,17 @@ export const logarithmic = (axis: uPlot.Axis): uPlot.Axis => ({
 
 const fine = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 8 });
 
-/** labels writes an axis' values, with all their digits where they would read the same else. */
+/** formatTicks formats the tick labels of an axis. If two labels would be equal, it uses more digits for all labels. */
 function labels(splits: (number | null)[], write: (v: number) => string): string[] {
   const texts = splits.map(v => (v === null ? "" : write(v)));
   const some = texts.filter(Boolean);
   return new Set(some).size === some.length ? texts : splits.map(v => (v === null ? "" : fine.format(v)));
 }
 
-/** axes labels times in the chosen zone with the day where it changes, and values as write has them. */
+/**
+ * makeAxes returns the time axis and the value axis. Times are in the selected time zone, and the date is
+ * added where the day changes.
+ */
 export function axes(write: (v: number) => string = short): uPlot.Axis[] {
   const dim = resolve("var(--dim)");
   const line = resolve("var(--line)");
@@ -99,7 +105,10 @@ export function axes(write: (v: number) => string = short): uPlot.Axis[] {
   ];
 }
 
-/** Cell is one rectangle of a heat map: how often values from low to high came in the step that ends at time. */
+/**
+ * Cell is one rectangle of a heatmap. It counts the observations between low and high in the step that ends
+ * at time.
+ */
 export interface Cell {
   time: number;
   low: number;
@@ -111,13 +120,16 @@ export interface Cell {
 export const bucketsOf = ({ buckets = [] }: Histogram) =>
   buckets.map(([, low, high, count]) => ({ low: parseValue(low), high: parseValue(high), count: parseValue(count) }));
 
-/** cells returns the buckets of native histograms that have a logarithm and something in them. */
+/**
+ * nativeCells converts native histograms to heatmap cells. It skips buckets that are empty or do not fit on
+ * a logarithmic axis.
+ */
 export const cells = (histograms: [number, Histogram][]): Cell[] =>
   histograms
     .flatMap(([time, h]) => bucketsOf(h).map(bucket => ({ time, ...bucket })))
     .filter(c => c.low > 0 && c.count > 0 && Number.isFinite(c.high));
 
-/** heat returns a hook that draws cells, the stronger the more are in them. */
+/** drawHeatmap returns a uPlot hook that draws cells. Cells with higher counts are more opaque. */
 export function heat(of: Cell[], step: number): (u: uPlot) => void {
   const most = of.reduce((m, c) => Math.max(m, c.count), 0);
   const tone = resolve("var(--heat)");
@@ -129,7 +141,8 @@ export function heat(of: Cell[], step: number): (u: uPlot) => void {
     canvas.rect(left, top, width, height);
     canvas.clip();
     canvas.fillStyle = tone;
-    const at = (v: number, scale: string) => Math.round(u.valToPos(v, scale, true)); // whole pixels: no seams between cells
+    // Round to whole pixels to avoid gaps between cells.
+    const at = (v: number, scale: string) => Math.round(u.valToPos(v, scale, true));
     for (const c of of) {
       const x = at(c.time - step, "x");
       const y = at(c.high, "y");

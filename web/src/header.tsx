@@ -1,21 +1,21 @@
-// The head of every page: where one can go, whether all is well, and whose metrics these are.
+// The page header: navigation, cluster health indicator, tenant selector and theme toggle.
 import { useEffect, useState } from "preact/hooks";
 import { ask, Failure } from "./api";
 import { useAsk } from "./ask";
 import { visible } from "./format";
 import { go, link, page, param, setParams, useURL } from "./url";
 
-/** pages are those that the menu names, by the last part of their URL. */
+/** pages maps the last URL path segment of each page to its title in the navigation bar. */
 export const pages: Record<string, string> = {
   "": "Metrics", graph: "Query", alerts: "Alerts", tenants: "Tenants", activity: "Activity", storage: "Storage", cluster: "Cluster",
 };
 
-/** Whoami is what the server knows about who asks: api/v1/whoami. */
+/** Whoami is the response of api/v1/whoami. It describes the client's tenant and permissions. */
 export interface Whoami {
-  /** tenant is the one that is meant when none is named; "" when one must be. */
+  /** tenant is the tenant that the server uses if the page selects none. It is empty if there is no default. */
   tenant: string;
   tenant_required?: boolean;
-  /** may_operate says whether pages over all tenants are allowed, and stopping others' queries. */
+  /** may_operate is true if the client may view all tenants and stop their queries. */
   may_operate: boolean;
   version: string;
   trace_url?: string;
@@ -23,7 +23,7 @@ export interface Whoami {
 
 let known: Promise<Whoami> | undefined;
 
-/** whoami asks once for as long as the page is open. */
+/** whoami fetches api/v1/whoami and caches a successful response until the page is reloaded. */
 export function whoami(): Promise<Whoami> {
   known ??= ask<Whoami>("api/v1/whoami").catch((err: unknown) => {
     known = undefined;
@@ -51,7 +51,7 @@ function Tenant() {
   );
 }
 
-/** Theme goes from the system's choice to light and dark and back. */
+/** ThemeToggle cycles through the system, light and dark themes. */
 function Theme() {
   const [theme, setTheme] = useState(localStorage.getItem("theme") ?? "");
   useEffect(() => {
@@ -63,7 +63,7 @@ function Theme() {
   return <button class="plain" title={`Colours: ${name}`} aria-label={`Colours: ${name}`} onClick={() => setTheme(next)}>{{ light: "☀", dark: "☾" }[theme] ?? "◐"}</button>;
 }
 
-/** Cluster is what api/v1/cluster says in one line. */
+/** Health holds the summary fields of the api/v1/cluster response. */
 interface Health {
   sentence: string;
   /** level is ok, warn or bad. */
@@ -94,7 +94,7 @@ export function Header() {
   );
 }
 
-/** follow opens links to pages of ours in place, so that nothing is loaded twice. */
+/** handleLinkClick opens links to other pages of the UI without reloading the document. */
 export function follow(e: MouseEvent) {
   const a = (e.target as Element | null)?.closest?.("a");
   if (!a || e.defaultPrevented || e.button || e.ctrlKey || e.metaKey || e.shiftKey || a.target || a.origin !== location.origin) return;

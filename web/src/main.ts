@@ -1,4 +1,5 @@
-// The shell, and one instance of everything that pages share: they import it from here (build.mjs).
+// Entry point of the main bundle. It starts the app and exports the modules that pages share. build.mjs
+// redirects the pages' imports to this bundle, so each module is loaded once.
 export * from "preact";
 export * from "preact/hooks";
 export { jsx, jsxs } from "preact/jsx-runtime";

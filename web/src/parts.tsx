@@ -1,17 +1,20 @@
-// Small pieces that every page is made of.
+// Small components that all pages share.
 import type { ComponentChildren, JSX } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { Failure } from "./api";
 import { middle, visible } from "./format";
 import { about } from "./time";
 
-/** Text shows what others wrote, such as a label's value: as text whatever is in it, and with its own direction. */
+/**
+ * Text renders untrusted text such as a label value. It escapes invisible characters and isolates the text
+ * direction.
+ */
 export function Text({ children, most }: { children: string; most?: number }) {
   const text = visible(children);
   return <bdi title={most && text.length > most ? text : undefined}>{most ? middle(text, most) : text}</bdi>;
 }
 
-/** Find is the search field of a page; "/" goes there from anywhere. */
+/** SearchField is the search input of a page. The "/" key focuses it. */
 export function Find({ value, onInput, placeholder }: { value: string; onInput: (text: string) => void; placeholder: string }) {
   const field = useRef<HTMLInputElement>(null);
   useKeys({ "/": () => field.current?.focus() });
@@ -21,7 +24,7 @@ export function Find({ value, onInput, placeholder }: { value: string; onInput: 
   );
 }
 
-/** useKeys calls a function for a key, unless somebody is typing, or a dialog or menu is open: that has its own. */
+/** useKeys registers keyboard shortcuts. They are disabled while an input has the focus or a dialog or menu is open. */
 export function useKeys(keys: Record<string, (e: KeyboardEvent) => void>) {
   const latest = useRef(keys);
   latest.current = keys;
@@ -39,7 +42,7 @@ export function useKeys(keys: Record<string, (e: KeyboardEvent) => void>) {
   }, []);
 }
 
-/** Countdown says in how many seconds something happens. */
+/** Countdown shows the remaining time, starting at from seconds. */
 function Countdown({ from }: { from: number }) {
   const [left, setLeft] = useState(from);
   useEffect(() => {
@@ -49,7 +52,7 @@ function Countdown({ from }: { from: number }) {
   return <>{about(Math.ceil(left))}</>;
 }
 
-/** Fault shows an error in the server's words, and when it is asked again. */
+/** ErrorMessage shows a request error and the time until the automatic retry, if there is one. */
 export function Fault({ failure, again }: { failure?: Failure | undefined; again?: () => void }) {
   if (!failure) return null;
   return (
@@ -61,7 +64,7 @@ export function Fault({ failure, again }: { failure?: Failure | undefined; again
   );
 }
 
-/** Missing names the members that did not answer: what is shown lacks what only they know. */
+/** PartialResultWarning lists the ring members that did not respond. Their data is missing from the page. */
 export function Missing({ members }: { members?: { member: string; zone?: string; reason: string }[] | undefined }) {
   if (!members?.length) return null;
   return (
@@ -78,7 +81,8 @@ export function Copy({ text, shown = text }: { text: string; shown?: string }) {
   const copy = async () => {
     try {
       await navigator.clipboard.writeText(text);
-    } catch { // no clipboard without HTTPS: mark the text, so that Ctrl-C takes it
+    } catch {
+      // The clipboard API requires HTTPS. Select the text so that the user can copy it.
       getSelection()?.selectAllChildren(line.current!);
       return;
     }
@@ -92,7 +96,7 @@ export function Copy({ text, shown = text }: { text: string; shown?: string }) {
   );
 }
 
-/** Bar shows a share of 1: above 0.8 as a warning, above 0.95 as a fault. */
+/** UsageBar shows a fraction as a meter. It has the warning color from 0.8 and the error color from 0.95. */
 export function Bar({ share, children }: { share: number; children?: ComponentChildren }) {
   const level = share >= 0.95 ? "bad" : share >= 0.8 ? "warn" : "";
   return (
@@ -103,7 +107,7 @@ export function Bar({ share, children }: { share: number; children?: ComponentCh
   );
 }
 
-/** Choice is a row of buttons of which one is on. */
+/** ButtonGroup is a row of buttons, of which at most one is selected. */
 export function Choice<T extends string>({ of, value, onChoose, label }: {
   of: readonly T[] | Record<T, string>; value: T; onChoose: (value: T) => void; label: string;
 }) {
@@ -115,7 +119,7 @@ export function Choice<T extends string>({ of, value, onChoose, label }: {
   );
 }
 
-/** Confirm is a button that first says what will happen, and does it at the second click. */
+/** ConfirmButton opens a dialog that describes an action, and runs the action if the user confirms. */
 export function Confirm({ name, what, onConfirm }: { name: string; what: ComponentChildren; onConfirm: () => Promise<unknown> }) {
   const dialog = useRef<HTMLDialogElement>(null), [failure, setFailure] = useState("");
   const act = async () => {
@@ -141,7 +145,7 @@ export function Confirm({ name, what, onConfirm }: { name: string; what: Compone
   );
 }
 
-/** Facts is a list of names and values; empty ones are left out. */
+/** PropertyList shows name-value pairs. It omits values that are null, undefined, empty or false. */
 export function Facts({ of }: { of: Record<string, ComponentChildren> }): JSX.Element {
   return (
     <dl class="facts">

@@ -1,19 +1,23 @@
-// What the pages read out of a query's text and change in it, by Prometheus' own grammar. It is part of the editor's bundle.
+// Analysis and rewriting of PromQL queries with the Lezer grammar of Prometheus. This module is part of the
+// editor bundle.
 import type { SyntaxNode } from "@lezer/common";
 import { parser } from "@prometheus-io/lezer-promql";
 import { matcher } from "./format";
 
-/** Selector is one place of a query that reads series. */
+/** Selector is a vector selector in a query. from and to are offsets in the query text. */
 export interface Selector {
   from: number;
   to: number;
-  /** text is the selector without its window. */
+  /** text is the selector without its range. */
   text: string;
   metric: string;
   matchers: { label: string; operator: string; value: string; text: string }[];
-  /** window is what it reads at each step, such as 5m; "" for the last sample only. */
+  /** window is the duration of a range selector, such as 5m. It is empty for an instant selector. */
   window: string;
-  /** plain says whether its values are shown as they are, or sums and the like of them. */
+  /**
+   * plain is true if the query uses the raw sample values, so the selector is not inside a function,
+   * subquery, count or group.
+   */
   plain: boolean;
 }
 
@@ -29,7 +33,7 @@ const children = (node: SyntaxNode): SyntaxNode[] => {
   return all;
 };
 
-/** every returns a node's descendants of a name, itself included, in the text's order. */
+/** findAll returns all nodes with the given name in the subtree of node, in source order. */
 const every = (node: SyntaxNode, name: string): SyntaxNode[] => [
   ...(node.name === name ? [node] : []),
   ...children(node).flatMap(c => every(c, name)),
@@ -41,7 +45,7 @@ const unquote = (text: string): string => {
   try {
     return text.startsWith('"') ? (JSON.parse(text) as string) : text.slice(1, -1);
   } catch {
-    // an escape that only Go knows
+    // The string has an escape sequence that is valid in Go but not in JSON.
     return text.slice(1, -1);
   }
 };
@@ -49,10 +53,10 @@ const unquote = (text: string): string => {
 const edit = (text: string, edits: Edit[]) =>
   edits.sort((a, b) => b.from - a.from).reduce((t, e) => t.slice(0, e.from) + e.insert + t.slice(e.to), text);
 
-/** valid says whether the text is a whole query. */
+/** isValid reports whether text is a non-empty query without syntax errors. */
 export const valid = (text: string) => text.trim() !== "" && !every(top(text), "⚠").length;
 
-/** selectors returns all places where the query reads series. */
+/** selectors returns all vector selectors of a query. */
 export function selectors(text: string): Selector[] {
   const slice = (n: SyntaxNode | null) => (n ? text.slice(n.from, n.to) : "");
   return every(top(text), "VectorSelector").map(node => {
@@ -88,7 +92,10 @@ export function selectors(text: string): Selector[] {
   });
 }
 
-/** sides returns what the outermost operator of a query joins; undefined when there is none. */
+/**
+ * binaryOperands returns the outermost binary operator of a query and its operands, or undefined if the
+ * query is not a binary expression.
+ */
 export function sides(text: string): { left: string; operator: string; right: string } | undefined {
   let node: SyntaxNode | null = top(text).firstChild;
   while (node?.name === "ParenExpr") node = children(node).find(c => /Expr$|Selector$|Call$|Literal$/.test(c.name)) ?? null;
@@ -98,7 +105,10 @@ export function sides(text: string): { left: string; operator: string; right: st
   return { left: slice(node.firstChild), operator: slice(operator), right: slice(node.lastChild) };
 }
 
-/** carriers returns the selectors that a label of the result comes from; undefined when the query itself makes the label. */
+/**
+ * labelSources returns the selectors from which a result label originates. It returns undefined if the
+ * query creates the label, for example with label_replace.
+ */
 function carriers(text: string, node: SyntaxNode, label: string): SyntaxNode[] | undefined {
   const slice = (n: SyntaxNode | null | undefined) => (n ? text.slice(n.from, n.to) : "");
   if (node.name === "VectorSelector") return [node];
@@ -130,8 +140,8 @@ function carriers(text: string, node: SyntaxNode, label: string): SyntaxNode[] |
 }
 
 /**
- * narrow returns the query for the series of its result whose label has the value (operator "=") or has not ("!="); undefined when
- * no matcher can say that.
+ * addMatcher adds a label matcher to the selectors that supply the label, which filters the query result.
+ * It returns undefined if the query needs no change or no matcher can express the filter.
  */
 export function narrow(text: string, label: string, value: string, operator: "=" | "!="): string | undefined {
   const wanted = matcher(label, value, operator);
@@ -147,7 +157,10 @@ export function narrow(text: string, label: string, value: string, operator: "="
   return edits.length ? edit(text, edits) : undefined;
 }
 
-/** split returns the query summed up by one label: its aggregations get the label, and where there is none, a sum. */
+/**
+ * groupBy rewrites the aggregations of a query to group by label. A query without an aggregation is wrapped
+ * in a sum.
+ */
 export function split(text: string, label: string): string {
   const by = matcher(label, "").split("=")[0]!;
   const edits: Edit[] = [];
@@ -170,7 +183,7 @@ export function split(text: string, label: string): string {
   return edits.length ? edit(text, edits) : `sum by (${by}) (${text.trim()})`;
 }
 
-/** keepLe returns the query with le kept by the aggregations in it that feed a quantile. */
+/** keepLe adds le to the grouping labels of aggregations inside histogram functions. */
 export function keepLe(text: string): string {
   const edits: Edit[] = [];
   for (const call of every(top(text), "FunctionCall").filter(c => /^histogram_/.test(text.slice(c.from, c.to)))) {
@@ -186,7 +199,7 @@ export function keepLe(text: string): string {
   return edit(text, edits);
 }
 
-/** perSecond returns the query with the rate of a counter in place of its value. */
+/** wrapInRate wraps each plain selector of a counter in rate(). */
 export const perSecond = (text: string, metric: string, window: string) =>
   edit(
     text,
@@ -195,7 +208,7 @@ export const perSecond = (text: string, metric: string, window: string) =>
       .map(s => ({ from: s.from, to: s.to, insert: `rate(${s.text}[${window}])` })),
   );
 
-/** rename returns the query with one metric in place of another. */
+/** renameMetric replaces a metric name in all selectors of a query. */
 export const rename = (text: string, from: string, to: string) =>
   edit(
     text,
@@ -205,7 +218,7 @@ export const rename = (text: string, from: string, to: string) =>
       .map(n => ({ from: n.from, to: n.to, insert: to })),
   );
 
-/** widen returns the query with windows that are no shorter than wanted. */
+/** widenWindows replaces the duration of each range selector for which isTooShort returns true. */
 export const widen = (text: string, short: (window: string) => boolean, window: string) =>
   edit(
     text,
@@ -215,7 +228,7 @@ export const widen = (text: string, short: (window: string) => boolean, window: 
       .map(n => ({ from: n.from, to: n.to, insert: window })),
   );
 
-/** Measure is what the values of a result are measured in, for measured() in unit.ts. */
+/** ResultUnit is the unit of a query result, in the form that formatValue in unit.ts expects. */
 export interface Measure {
   unit: string;
   perSecond: boolean;
@@ -223,11 +236,14 @@ export interface Measure {
 
 const plain: Measure = { unit: "", perSecond: false };
 
-/** unmeasured are functions whose result has no unit, or another one than their argument. */
+/** unitlessFunctions matches the functions whose result does not have the unit of their argument. */
 const unmeasured =
   /^(count|absent|present|changes|resets|stdvar|histogram|time|scalar|vector|hour|minute|day|month|year|ln|log|exp|sqrt|sgn)/;
 
-/** measure follows the units of metrics, which unitOf says, through the query; where it is not sure, there is none. */
+/**
+ * inferUnit derives the unit of a query result from the units of its metrics. The unit is empty if it
+ * cannot be determined.
+ */
 export function measure(text: string, unitOf: (metric: string) => string): Measure {
   const slice = (n: SyntaxNode | null | undefined) => (n ? text.slice(n.from, n.to) : "");
   const isNumber = (n: SyntaxNode) => /^(NumberDurationLiteral|UnaryExpr)$/.test(n.name);

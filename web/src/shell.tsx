@@ -1,4 +1,4 @@
-// Which page is shown. Each is loaded when somebody first goes there.
+// The app shell. It selects the page from the URL and loads the page's bundle on first use.
 import { render, type ComponentType } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { follow, Header, pages } from "./header";
@@ -25,7 +25,7 @@ function Shell() {
   );
 }
 
-/** start draws the page that the URL names. */
+/** start renders the app and intercepts clicks on internal links. */
 export function start() {
   addEventListener("click", follow);
   render(<Shell />, document.getElementById("app")!);

@@ -1,39 +1,40 @@
-// One table for all pages: sorts by a click on a heading, and draws more rows only when asked for.
+// A sortable table that renders further rows on demand.
 import { Fragment, type ComponentChildren } from "preact";
 import { useMemo, useState } from "preact/hooks";
 import { exact } from "./format";
 import { param, setParams, useURL } from "./url";
 
 export interface Column<T> {
+  /** name identifies the column in the URL parameter for the sort order. */
   name: string;
-  /** value is what the column sorts by. */
+  /** value returns the sort key of a row. */
   value: (row: T) => number | string;
-  /** show is what the cell shows; without it the value. */
+  /** render returns the content of a cell. By default the cell shows the sort key. */
   show?: (row: T) => ComponentChildren;
-  /** hint says what the column means, with its unit. */
+  /** tooltip explains the column when the user hovers over its heading. */
   hint?: string;
-  /** wide columns are hidden on a phone. */
+  /** wideOnly hides the column on narrow screens. */
   wide?: boolean;
 }
 
 export interface TableProps<T> {
   rows: T[];
   columns: Column<T>[];
-  /** id names a row for good, whatever the order. */
+  /** id returns a key for a row that does not depend on the sort order. */
   id: (row: T) => string;
-  /** sort is the name of the column that sorts at first: numbers falling, text rising. */
+  /** sort is the name of the default sort column. Numbers sort in descending order and text in ascending order. */
   sort?: string;
-  /** name is the URL's parameter for the order, when a page has several tables. */
+  /** name is the URL parameter for the sort order. Tables on the same page must use different names. */
   name?: string;
   onRow?: (row: T, event: MouseEvent | KeyboardEvent) => void;
-  /** open is what is shown below a row; none: nothing. */
+  /** renderDetails returns the content to show below a row, or nothing if the row is collapsed. */
   open?: (row: T) => ComponentChildren;
   empty?: string;
 }
 
 const page = 100;
 
-/** Table keeps the order that one chose in the URL. */
+/** Table renders sortable rows. It stores the sort order in the URL. */
 export function Table<T>({ rows, columns, id, sort = "", name = "sort", onRow, open, empty = "Nothing here." }: TableProps<T>) {
   useURL();
   const [shown, setShown] = useState(page);

@@ -1,26 +1,32 @@
-// Which names are one metric, of what kind it is, and which query says most about it. Nothing here asks or draws.
+// Pure functions that group series names into metric families and build the default query of each metric.
 import { labelName, matcher, selector } from "./format";
 import { duration } from "./time";
 import { unitOf } from "./unit";
 
-/** Kind decides what is asked. Native and classic histograms become heat maps; a mean has a sum and a count only. */
+/**
+ * Kind is the metric type, which determines the default query. "native" and "classic" are histograms.
+ * "mean" is a metric that has only _sum and _count series.
+ */
 export type Kind = "counter" | "gauge" | "native" | "classic" | "summary" | "mean" | "info";
 
-/** Metric is what people take for one, whatever series it is stored in. */
+/** Metric is a metric family, which may be stored under several series names. */
 export interface Metric {
-  /** name is that of the family: without _bucket, _sum and _count where they belong together. */
+  /** name is the family name, without a _bucket, _sum or _count suffix. */
   name: string;
   kind: Kind;
   help: string;
   unit: string;
-  /** series is how many there are in memory, or at most; undefined when nobody knows. */
+  /** series is the number of active series or an upper bound for it. It is undefined if unknown. */
   series?: number | undefined;
 }
 
-/** Described is what the endpoint metadata says about a family. */
+/** Metadata is the response data of the metadata API, keyed by metric family. */
 export type Described = Record<string, { type: string; help: string; unit: string }[] | undefined>;
 
-/** metricsOf joins names to metrics, in the order of the names. series returns how many a name has. */
+/**
+ * metricsOf groups series names into metric families and preserves their order. series returns the series
+ * count of a name.
+ */
 export function metricsOf(
   names: string[],
   described: Described = {},
@@ -43,7 +49,10 @@ export function metricsOf(
   });
 }
 
-/** kindOf trusts the type that a sender told, and else the name. */
+/**
+ * kindOf returns the kind of a metric from its metadata type. If the type is unknown, it infers the kind
+ * from the name.
+ */
 function kindOf(name: string, type = "", has: Set<string>): Kind {
   if (/_info$/.test(name) || type === "info") return "info";
   if (type === "histogram" || type === "gaugehistogram") return "native";
@@ -54,20 +63,23 @@ function kindOf(name: string, type = "", has: Set<string>): Kind {
 
 type Where = Record<string, string>;
 
-/** windowOf returns how many seconds a rate looks back: no less than a step. */
+/** rateWindow returns the range of rate() in seconds: 5 minutes, or the step if that is longer. */
 const windowOf = (step: number) => Math.max(300, step);
 
-/** lagOf returns by how many seconds a metric's line shows a change late. */
+/**
+ * rateLag returns the delay in seconds with which a change appears in a metric's graph. A rate lags by half
+ * its window.
+ */
 export const lagOf = ({ kind }: Metric, step: number) => (["gauge", "summary", "info"].includes(kind) ? 0 : windowOf(step) / 2);
 
-/** part returns functions that write a selector of a metric's series, and their rate. */
+/** queryBuilders returns functions that build the selector and the rate() expression of a metric for a name suffix. */
 function part({ name }: Metric, where: Where, step: number) {
   const matchers = Object.entries(where).map(([label, value]) => matcher(label, value));
   const of = (suffix = "") => selector(name + suffix, matchers);
   return { of, rate: (suffix = "") => `rate(${of(suffix)}[${duration(windowOf(step))}])` };
 }
 
-/** expression returns a metric's query. where are values of labels that its series must have, step is in seconds. */
+/** defaultQuery returns the query that graphs a metric. filters holds required label values, and step is in seconds. */
 export function expression(metric: Metric, where: Where = {}, step = 0): string {
   const { of, rate } = part(metric, where, step);
   switch (metric.kind) {
@@ -90,12 +102,12 @@ export function expression(metric: Metric, where: Where = {}, step = 0): string 
 }
 
 /**
- * tileExpression returns the query that a tile draws. It differs from expression only for counters.
+ * tileQuery returns the query that a tile draws. It differs from defaultQuery only for counters.
  *
  * rate() divides by the whole window even if the samples cover only a part of it, so a new counter with a
- * constant rate appears to ramp up. Until the metric is one window old, the tile draws irate() instead.
- * The choice applies to the whole metric. If it applied to each series, a replaced series and its
- * successor would both be counted for one window.
+ * constant rate appears to ramp up. Until the metric is one window old, the tile draws irate() instead. The
+ * choice applies to the whole metric. If it applied to each series, a replaced series and its successor
+ * would both be counted for one window.
  */
 export function tileExpression(metric: Metric, where: Where = {}, step = 0): string {
   const query = expression(metric, where, step);
@@ -105,10 +117,10 @@ export function tileExpression(metric: Metric, where: Where = {}, step = 0): str
   return `${query} and count(${of()} offset ${window}) or sum(irate(${of()}[${window}]))`;
 }
 
-/** share is of how many of a histogram's values a tile says the bound: few slow ones hurt, and 9 of 10 hide them. */
+/** tileQuantile is the quantile that a histogram tile shows. A lower quantile would hide rare slow requests. */
 export const share = 0.99;
 
-/** split returns the query for the number on a metric's tile, for each value of a label. */
+/** breakdownQuery returns a query that computes a tile's value separately for each value of a label. */
 export function split(metric: Metric, label: string, where: Where = {}, step = 0): string {
   const { of, rate } = part(metric, where, step);
   const by = labelName(label);
@@ -130,10 +142,10 @@ export function split(metric: Metric, label: string, where: Where = {}, step = 0
   }
 }
 
-/** stored returns the name that a metric's series have. */
+/** seriesNameOf returns the __name__ under which a metric's series are stored. */
 export const stored = ({ name, kind }: Metric) => name + (kind === "classic" ? "_bucket" : kind === "mean" ? "_count" : "");
 
-/** says tells what the number on a tile is, for people who do not read PromQL. */
+/** valueLabels holds the caption of a tile's value for each metric kind. */
 export const says: Record<Kind, string> = {
   counter: "per second",
   gauge: "average",

@@ -1,16 +1,19 @@
-// Times and durations, as people type and read them. Times are seconds since the epoch unless a name says ms.
+// Parsing and formatting of times and durations. Times are in seconds since the Unix epoch unless stated otherwise.
 import { count } from "./format";
 
 const units: Record<string, number> = { ms: 0.001, s: 1, m: 60, h: 3600, d: 86400, w: 604800, y: 31536000 };
 
-/** seconds reads a duration of Prometheus, such as 1h30m, or a number of seconds; NaN when it is none. */
+/**
+ * parseDuration converts a Prometheus duration such as 1h30m, or a plain number, to seconds. It returns NaN
+ * for invalid input.
+ */
 export function seconds(text: string): number {
   if (/^\d+(\.\d+)?$/.test(text)) return Number(text);
   if (!/^(\d+(ms|[smhdwy]))+$/.test(text)) return NaN;
   return [...text.matchAll(/(\d+)(ms|[smhdwy])/g)].reduce((sum, [, n, unit]) => sum + Number(n) * units[unit!]!, 0);
 }
 
-/** duration writes seconds as Prometheus does, such as 1h30m. */
+/** formatDuration formats seconds as a Prometheus duration, such as 1h30m. */
 export function duration(s: number): string {
   let text = "", rest = Math.round(s * 1000);
   for (const unit of ["w", "d", "h", "m", "s", "ms"]) {
@@ -23,7 +26,7 @@ export function duration(s: number): string {
   return text || "0s";
 }
 
-/** about writes a duration with its largest unit only: 41 s, 3 min, 5 h, 12 d. */
+/** formatRoughDuration formats seconds rounded to a single unit: 41 s, 3 min, 5 h, 12 d. */
 export function about(s: number): string {
   if (s < 1) return `${Math.round(s * 1000)} ms`;
   if (s < 90) return `${s < 10 ? Number(s.toPrecision(2)) : Math.round(s)} s`;
@@ -33,7 +36,7 @@ export function about(s: number): string {
 
 const unitNames: [string, number][] = [["day", 86400], ["hour", 3600], ["minute", 60], ["second", 1]];
 
-/** inWords formats a duration in seconds, rounded to its two largest units: "1 minute", "1 hour 30 minutes". */
+/** formatDurationInWords formats seconds rounded to the two largest units: "1 minute", "1 hour 30 minutes". */
 export function inWords(s: number): string {
   if (s < 1) return about(s);
   const precision = s >= 86400 ? 3600 : s >= 3600 ? 60 : 1;
@@ -46,27 +49,28 @@ export function inWords(s: number): string {
   return parts.join(" ");
 }
 
-/** now is the time in seconds. */
+/** now returns the current time in seconds since the Unix epoch. */
 export const now = () => Date.now() / 1000;
 
-/** ago writes how long ago a time in ms was. */
+/** formatAgo formats a timestamp in milliseconds relative to the current time, such as "2 h ago". 0 becomes "never". */
 export const ago = (ms: number) => (ms > 0 ? `${about(Math.max(0, Date.now() - ms) / 1000)} ago` : "never");
 
 const stored = "utc";
 let utc = localStorage.getItem(stored) === "1";
 
-/** setUTC chooses between UTC and the browser's zone for all that is written from now on, in this browser. */
+/** setUTC selects UTC or the browser's time zone for formatting and parsing. The choice is saved in localStorage. */
 export function setUTC(on: boolean) {
   utc = on;
   localStorage.setItem(stored, on ? "1" : "");
 }
 
-/** zone names the time zone that times are written in. */
+/** timeZone returns the name of the selected time zone. */
 export const zone = () => (utc ? "UTC" : Intl.DateTimeFormat().resolvedOptions().timeZone);
 
-const writers = new Map<string, Intl.DateTimeFormat>(); // making one takes longer than writing a hundred times
+/** Formatters are cached, because creating one costs more than formatting a hundred times. */
+const writers = new Map<string, Intl.DateTimeFormat>();
 
-/** at writes a time in seconds: by default date and time, 24 hours. */
+/** formatTime formats a time in the selected time zone. The default format is the date and a 24-hour time. */
 export function at(time: number, how: Intl.DateTimeFormatOptions = { dateStyle: "medium", timeStyle: "short" }): string {
   const key = JSON.stringify([how, utc]), writer = writers.get(key) ?? new Intl.DateTimeFormat("en-GB", { ...how, ...(utc ? { timeZone: "UTC" } : {}) });
   writers.set(key, writer);
@@ -74,8 +78,10 @@ export function at(time: number, how: Intl.DateTimeFormatOptions = { dateStyle: 
 }
 
 /**
- * moment reads a time as people type it: 14:05 (the last one), -3h, 2026-03, 2026-03-01, 2026-03-01 14:05, Unix seconds or ms, now;
- * NaN when it is none.
+ * parseTime parses a time that the user typed. It returns NaN for invalid input.
+ *
+ * The accepted forms are now, -3h, 14:05 (the most recent occurrence), 2026-03, 2026-03-01, 2026-03-01
+ * 14:05, and Unix time in seconds or milliseconds.
  */
 export function moment(text: string): number {
   text = text.trim();
@@ -101,7 +107,7 @@ export function moment(text: string): number {
 
 const steps = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10800, 21600, 43200, 86400, 172800, 604800];
 
-/** stepFor returns the smallest round step, in seconds, that gives no more points than every second pixel of a graph has room for. */
+/** stepFor returns the smallest round step, in seconds, that yields at most one point per two pixels of graph width. */
 export function stepFor(range: number, width: number): number {
   const points = Math.min(11000, Math.max(30, width / 2));
   return steps.find(s => range / s <= points) ?? Math.ceil(range / points / 86400) * 86400;

@@ -1,4 +1,4 @@
-// What the values of a metric are measured in, as its name says, and how they are written then.
+// Detection of a metric's unit from its name, and formatting of values in that unit.
 import { bytes, percent, short } from "./format";
 import { about, now } from "./time";
 
@@ -17,7 +17,10 @@ const symbols: Record<string, string> = {
   hertz: "Hz",
 };
 
-/** unitOf returns the unit that a metric's name ends with, such as seconds; "time" for a moment, "" when it names none. */
+/**
+ * unitOf returns the unit suffix of a metric name, such as "seconds". It returns "time" for a timestamp and
+ * "" if there is no known unit.
+ */
 export function unitOf(metric: string): string {
   const words = metric.replace(/_(total|sum|count|bucket|created)$/, "").split(/[_:.]/);
   const last = words.at(-1) ?? "";
@@ -25,7 +28,7 @@ export function unitOf(metric: string): string {
   return Object.hasOwn(symbols, last) ? last : "";
 }
 
-/** span writes a duration of any size: 35 µs, 2.1 ms, 41 s. */
+/** formatSeconds formats a duration of any magnitude: 35 µs, 2.1 ms, 41 s. */
 function span(s: number): string {
   const size = Math.abs(s);
   if (size === 0) return "0 s";
@@ -33,7 +36,10 @@ function span(s: number): string {
   return s < 0 ? "-" + about(size) : about(s);
 }
 
-/** measured writes a value in its unit; perSecond is that of a rate: seconds per second are a share of the time. */
+/**
+ * formatValue formats a value in its unit. If perSecond is true, the value is a rate. A rate of seconds per
+ * second is shown as a percentage.
+ */
 export function measured(v: number | null | undefined, unit = "", perSecond = false): string {
   if (v == null || !Number.isFinite(v)) return short(v);
   if (perSecond) return unit === "seconds" ? percent(v) : `${unit === "bytes" ? bytes(v) : short(v)}/s`;

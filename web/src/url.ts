@@ -1,14 +1,14 @@
-// The URL is the state: whoever opens a link sees what its sender saw, and Back goes back.
+// Access to the page state, which is stored in the URL so that links can be shared and the Back button works.
 import { useEffect, useState } from "preact/hooks";
 
 const changed = "urlchange";
 
-/** param returns a parameter of the page's URL; "" when it has none. */
+/** getParam returns a query parameter of the page URL, or "" if it is not set. */
 export function param(name: string): string {
   return new URLSearchParams(location.search).get(name) ?? "";
 }
 
-/** link returns a relative URL to a page. It keeps the tenant, and leaves out parameters that are "" or undefined. */
+/** pageURL returns the relative URL of a page. It keeps the current tenant and omits empty or undefined parameters. */
 export function link(page: string, params: Record<string, string | number | undefined> = {}): string {
   const search = new URLSearchParams();
   for (const [name, value] of Object.entries({ tenant: param("tenant"), ...params })) {
@@ -18,15 +18,17 @@ export function link(page: string, params: Record<string, string | number | unde
   return (page || "./") + (text && "?" + text);
 }
 
-/** go opens a page of ours without loading everything anew. */
+/** navigate opens another page of the UI without reloading the document. */
 export function go(href: string) {
   history.pushState(null, "", href);
   dispatchEvent(new Event(changed));
 }
 
 /**
- * setParams changes parameters of this page's URL; "" and undefined remove one. A step that people want to take back with the Back
- * button makes an entry in the history; typing, say, replaces the last one.
+ * setParams updates query parameters of the page URL. An empty or undefined value removes the parameter.
+ *
+ * By default the change adds a history entry. Pass "replace" for changes that the Back button should skip,
+ * such as typing.
  */
 export function setParams(params: Record<string, string | number | undefined>, entry: "step" | "replace" = "step") {
   const url = new URL(location.href);
@@ -40,12 +42,12 @@ export function setParams(params: Record<string, string | number | undefined>, e
   dispatchEvent(new Event(changed));
 }
 
-/** useURL draws the component again whenever the URL changes, and returns its search part. */
+/** useURL re-renders the component whenever the URL changes. It returns the query string. */
 export function useURL(): string {
   const [, draw] = useState(location.href);
   useEffect(() => {
     const now = () => draw(location.href);
-    now(); // it may have changed between drawing and this effect
+    now(); // The URL may have changed between rendering and this effect.
     addEventListener("popstate", now);
     addEventListener(changed, now);
     return () => {
@@ -56,7 +58,7 @@ export function useURL(): string {
   return location.search;
 }
 
-/** page returns the name of the page that the URL shows: "" is the start page. */
+/** currentPage returns the last path segment of the URL. It is empty for the start page. */
 export function page(): string {
   return location.pathname.slice(location.pathname.lastIndexOf("/") + 1);
 }

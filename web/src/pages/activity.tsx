@@ -1,4 +1,4 @@
-// Which queries run, which were heavy, and how to stop one.
+// The Activity page. It lists running queries and top queries, and lets the user stop a query.
 import { useState } from "preact/hooks";
 import { ask, Failure } from "../api";
 import { useAsk } from "../ask";
@@ -15,7 +15,7 @@ interface Answer<T> {
   missing?: { member: string; reason: string }[];
 }
 
-/** sentence says the most important of what runs. */
+/** summarize returns the status line for the running and queued queries. */
 function sentence(all: Running[]): string {
   const waiting = all.filter(q => q.doing === "permit").length, running = all.length - waiting;
   if (!all.length) return "No query runs.";

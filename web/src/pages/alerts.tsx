@@ -1,4 +1,4 @@
-// Who is on fire, since when, and whether the rules themselves are well.
+// The Alerts page. It shows the state of alerting rules and any problems with rule evaluation.
 import { useEffect } from "preact/hooks";
 import { useAsk } from "../ask";
 import { count, exact, visible } from "../format";
@@ -16,7 +16,7 @@ const levels = ["bad", "bad", "warn", "", "ok"];
 const shown = 200;
 const few = 8;
 
-/** begin shortens an error, which says most at first. */
+/** truncateError keeps the start of a long error message, which is its most informative part. */
 const begin = (text: string) => (text.length > 90 ? text.slice(0, 89) + "…" : text);
 
 function Row({ rule, open }: { rule: Watch; open: boolean }) {
@@ -39,7 +39,7 @@ function Row({ rule, open }: { rule: Watch; open: boolean }) {
   );
 }
 
-/** Late are groups that are behind, and those of which evaluations were given up. */
+/** EvaluationProblems lists the rule groups that are behind schedule or have missed evaluations. */
 function Late({ of }: { of: Known["late"] }) {
   const behind = of.filter(g => g.behind), missed = of.flatMap(g => g.missed!.map(m => ({ ...m, name: g.name }))), [worst] = behind;
   return (

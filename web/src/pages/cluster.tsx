@@ -1,4 +1,4 @@
-// Whether all is well, whether a zone may be restarted, and how each process is.
+// The Cluster page. It shows the overall health, whether a zone can be restarted, and the state of each instance.
 import { ask } from "../api";
 import { useAsk } from "../ask";
 import { count, percent } from "../format";
@@ -16,7 +16,7 @@ interface ClusterHealth {
   members: Member[];
 }
 
-/** byZone groups members as their copies are kept apart; those that keep none, and have no zone, come last. */
+/** groupByZone groups members by zone, sorted by zone name. Members without a zone come last. */
 function byZone(members: Member[]): [string, Member[]][] {
   const zones = new Map<string, Member[]>();
   for (const m of members) zones.set(m.zone, [...(zones.get(m.zone) ?? []), m]);

@@ -1,4 +1,4 @@
-// The start page: each metric with a graph of it, before anybody has written a query.
+// The start page. It shows a graph for each metric of the tenant, so the user does not need to write a query.
 import { useMemo, useState } from "preact/hooks";
 import { useAsk } from "../ask";
 import { exact } from "../format";
@@ -23,11 +23,15 @@ export default function Metrics() {
   useURL();
   const tenant = param("tenant");
   const { data: who } = useAsk(whoami, []);
-  if (!tenant && !who) return null; // it comes at once, and says whether there is anything to ask for
+  // Wait for whoami, which reports whether a tenant must be selected first.
+  if (!tenant && !who) return null;
   return !tenant && who!.tenant_required ? <Whose who={who!} /> : <Browse key={tenant} />;
 }
 
-/** chosen returns those metrics in whose name or help all words are, in the order that the URL names. */
+/**
+ * filterMetrics returns the metrics whose name or help text contains every word of text. If order is
+ * "series", it sorts them by series count.
+ */
 function chosen(metrics: Metric[], text: string, order: string): Metric[] {
   const words = text.toLowerCase().split(/\s+/).filter(Boolean);
   const found = words.length
@@ -50,7 +54,7 @@ function Browse() {
     async signal => {
       const end = different?.[1] ?? fixed ?? now();
       const start = different ? different[0] * 4 - end * 3 : end - Math.max(asked, 3600);
-      if (find) await new Promise(r => setTimeout(r, 150)); // somebody is typing
+      if (find) await new Promise(r => setTimeout(r, 150)); // Debounce typing.
       signal.throwIfAborted();
       const answer = await known({ start, end, where: labels, find, most, largest: order === "series" }, { signal });
       setLarge(was => was || answer.more);
@@ -122,7 +126,10 @@ function Browse() {
   );
 }
 
-/** often returns in how many seconds to look for new metrics: soon where the first ones are awaited, or others follow them. */
+/**
+ * pollInterval returns the seconds between reloads of the metric list. It is short for an empty or new
+ * tenant. A truncated list is not reloaded.
+ */
 const often = ({ nothing, more, since }: Known) => (nothing ? 2 : more ? 0 : since > now() - 300 ? 5 : 30);
 
 function told({ more, names }: Known, shown: number, text: string): string {

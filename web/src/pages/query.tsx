@@ -1,4 +1,4 @@
-// The Query page: on which people on call find out what is wrong. What it shows is in its URL.
+// The Query page. It runs PromQL queries and keeps its state in the URL.
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { useKeys } from "../parts";
 import { param, useURL } from "../url";
@@ -26,7 +26,7 @@ export default function Query() {
       await navigator.clipboard.writeText(link);
       setSaid("Copied: a link that shows the same next month.");
     } catch {
-      // no clipboard without HTTPS
+      // The clipboard API requires HTTPS. Put the permalink in the address bar instead.
       history.replaceState(null, "", link);
       setSaid("The address above now shows the same next month.");
     }

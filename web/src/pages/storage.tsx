@@ -1,4 +1,5 @@
-// What there is of a tenant, and where: in memory, on disks, in the bucket; and why a block is not merged.
+// The Storage page. It shows a tenant's data in the head, on ingester disks and in the bucket, and the
+// compaction state of each block.
 import { useMemo, useState } from "preact/hooks";
 import { ask, prometheus } from "../api";
 import { useAsk } from "../ask";
@@ -11,7 +12,10 @@ import { ends, legend, look, marks, oldest, rows } from "./parts/bars";
 import { fates, length, span, times, written, type Block, type Inventory } from "./parts/inventory";
 import { Timeline } from "./parts/timeline";
 
-/** Summary says what there is in a sentence, and "nothing lost" only when that is known. */
+/**
+ * Summary shows the tenant's totals. It reports "no data loss" only if the bucket was checked, all members
+ * responded and there are no warnings.
+ */
 function Summary({ v }: { v: Inventory }) {
   const since = oldest(v);
   if (since === Infinity && !v.missing.length)
@@ -56,10 +60,10 @@ function Summary({ v }: { v: Inventory }) {
   );
 }
 
-/** shell writes a tenant's name as a shell takes it. */
+/** shellQuote quotes a tenant name for a POSIX shell. */
 const shell = (name: string) => (/^[\w.-]+$/.test(name) ? name : `'${name.replaceAll("'", `'\\''`)}'`);
 
-/** Detail says all about one block. */
+/** BlockDetails shows the properties and compaction state of one block. */
 function Detail({ block: b, v }: { block: Block; v: Inventory }) {
   const job = [...v.running, ...v.jobs].find(j => j.id === b.job);
   return (
@@ -110,7 +114,10 @@ function Detail({ block: b, v }: { block: Block; v: Inventory }) {
   );
 }
 
-/** Reasons say what becomes of blocks, those that need somebody first, in the compactor's words. */
+/**
+ * CompactionStatus groups blocks by their state and the compactor's reason for it. Groups that need
+ * operator action come first.
+ */
 function Reasons({ v }: { v: Inventory }) {
   const order = ["damaged", "left_alone", "planned", "waiting", "done"];
   const groups = useMemo(() => {
@@ -157,7 +164,7 @@ interface Deletion {
   pending_blocks: number;
 }
 
-/** Leaving says what takes samples out: retention, and deletions of series. */
+/** Retention shows the retention period and the pending series deletions. */
 function Leaving({ v }: { v: Inventory }) {
   const { data } = useAsk(signal => prometheus<Deletion[]>("admin/tsdb/deletions", {}, { signal, method: "GET" }), [v.tenant]);
   const pending = data?.data.filter(d => d.pending_blocks) ?? [];

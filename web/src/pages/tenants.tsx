@@ -1,4 +1,4 @@
-// What tenants use: who is heavy, who grows, who is refused, and how far each is from its limits.
+// The Tenants page. It shows the usage, growth, rejected writes and limits of each tenant.
 import { ask } from "../api";
 import { useAsk } from "../ask";
 import { bytes, count, percent, short } from "../format";
@@ -8,7 +8,7 @@ import { about, ago } from "../time";
 import { param, setParams, useURL } from "../url";
 import { Tenant, type Use } from "./parts/tenant";
 
-/** List is the answer of api/v1/tenants. */
+/** TenantList is the response of api/v1/tenants. */
 interface List {
   total: { tenants: number; series: number; samples_per_second: number; refused_per_minute: number; size_bytes: number };
   found: number;
@@ -17,10 +17,10 @@ interface List {
   missing?: { member: string; zone?: string; reason: string }[];
 }
 
-/** listed is how many tenants are asked for: the server finds and sorts, so that the first are those of all. */
+/** maxTenants is the number of tenants requested. The server filters and sorts before it applies this limit. */
 const listed = 500;
 
-/** orders are the server's names of the columns. */
+/** sortParams maps column names to values of the sort parameter of api/v1/tenants. */
 const orders: Record<string, string> = {
   tenant: "tenant", series: "series", "of its limit": "series_used", growth: "growth", "samples/s": "samples_per_second",
   "refused/min": "refused_per_minute", "query CPU": "query_cpu_seconds", bucket: "size_bytes", "last write": "last_write",

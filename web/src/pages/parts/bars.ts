@@ -1,28 +1,31 @@
-// What the timeline shows of an inventory: which bars and marks, in which colours, and what is said of each.
+// Conversion of a block inventory to the rows, bars and marks of the storage timeline.
 import { bytes, count, exact, visible } from "../../format";
 import { about, ago } from "../../time";
 import { fates, rowsOf, times, type Block, type Inventory } from "./inventory";
 import type { Mark, Row } from "./timeline";
 
-/** look is the class of a block's colour: those that are done or wait are simply there. */
+/** blockClass returns the CSS class for a block's color. The states "waiting" and "done" share one color. */
 export const look = (b: Block) => (b.state === "waiting" ? "done" : b.state);
 const aside = (b: Block) => `${times(b)} · ${count(b.series, "series", "series")}, ${bytes(b.bytes)} · ${fates[b.state]}`;
 
-/** oldest is the time of the first sample that there is, Infinity when there is none. */
+/** oldestSample returns the timestamp of the tenant's oldest sample, or Infinity if there are no samples. */
 export const oldest = (v: Inventory) =>
   Math.min(
     v.all.blocks ? v.all.min_time : Infinity,
     ...v.unshipped.flatMap(u => [u.memory, ...u.blocks]).map(r => r.min_time || Infinity),
   );
 
-/** ends are those of the timeline: without a range it shows all that there is. */
+/** timelineBounds returns the start and end of the timeline. An open range extends to cover all data. */
 export function ends(v: Inventory, range: { from?: number; to?: number }): [number, number] {
   const first = Math.min(oldest(v), v.now - 3600_000),
     to = range.to ?? Math.max(v.now, (range.from ?? 0) + 1);
   return [range.from ?? Math.min(first, to - 1) - Math.max(0, to - first) / 100, to];
 }
 
-/** rows are the lines of the timeline that have something from one time to another, from memory down to the longest blocks. */
+/**
+ * timelineRows returns the rows that have bars between from and to: the head, local blocks, uploaded blocks
+ * by duration, and replaced blocks.
+ */
 export function rows(v: Inventory, from: number, to: number): Row[] {
   const found: Row[] = [
     {
@@ -73,7 +76,7 @@ export function rows(v: Inventory, from: number, to: number): Row[] {
   return found.map(r => ({ ...r, bars: r.bars.filter(b => b.min_time < to && from < b.max_time) })).filter(r => r.bars.length);
 }
 
-/** legend names the colours. */
+/** legend pairs each CSS class of the timeline with its label. */
 export const legend = [
   ["memory", "not in the bucket yet"],
   ["done", "listed"],
@@ -86,7 +89,7 @@ export const legend = [
   ["omitted", "blocks that are not drawn: zoom in"],
 ] as const;
 
-/** marks are times of which there is less than one may think. */
+/** timelineMarks returns the time ranges with gaps, lost samples, or blocks that the response omits. */
 export const marks = (v: Inventory): Mark[] => [
   ...v.gaps.map(g => {
     const name = about((g.max_time - g.min_time) / 1000);

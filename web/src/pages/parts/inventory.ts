@@ -1,4 +1,4 @@
-// What api/v1/blocks answers, and how it is said to people. Times are in ms.
+// Types and formatting helpers for the response of api/v1/blocks. Times are in milliseconds since the Unix epoch.
 import { at, inWords, moment } from "../../time";
 
 export interface Range {
@@ -6,7 +6,7 @@ export interface Range {
   max_time: number;
 }
 
-/** Fate is what becomes of a block. */
+/** BlockState is the compaction state of a block. */
 export type Fate = "done" | "waiting" | "planned" | "left_alone" | "damaged";
 
 export interface Block extends Range {
@@ -82,7 +82,10 @@ export interface Inventory {
   missing: { member: string; zone?: string; reason: string }[];
 }
 
-/** fates names each fate as the legend does. Blocks that are done or wait are simply there. */
+/**
+ * stateLabels holds the display name of each block state. "done" and "waiting" share a name, because
+ * neither needs attention.
+ */
 export const fates: Record<Fate, string> = {
   done: "listed",
   waiting: "listed",
@@ -93,10 +96,13 @@ export const fates: Record<Fate, string> = {
 
 const [hour, day] = [3600_000, 86400_000];
 
-/** length formats the duration of a block. */
+/** formatBlockDuration formats the length of a block's time range. */
 export const length = ({ min_time, max_time }: Range) => inWords((max_time - min_time) / 1000);
 
-/** times writes a range with its day once, where it has one only; the end of a day counts to it. */
+/**
+ * formatRange formats a time range, and prints the date only once if the range is within one day. An end at
+ * midnight belongs to the preceding day.
+ */
 export function times({ min_time, max_time }: Range): string {
   const date = (t: number) => at(t / 1000, { day: "numeric", month: "short", year: "numeric" });
   const clock = (t: number) => at(t / 1000, { hour: "2-digit", minute: "2-digit" });
@@ -108,7 +114,10 @@ export function times({ min_time, max_time }: Range): string {
     : `${from}, ${clock(min_time)} – ${to}, ${clock(max_time)}`;
 }
 
-/** span reads a range of time as people type it; its ends are undefined where it is open, and it is null when it is none. */
+/**
+ * parseRange parses a time range such as 2026-03, -7d or 2026-03-01..2026-03-15. An open end is undefined.
+ * It returns null for invalid input.
+ */
 export function span(text: string): { from?: number; to?: number } | null {
   const known = (t: number) => (Number.isNaN(t) ? undefined : Math.round(t * 1000));
   const [first = "", last] = text.split("..").map(t => t.trim());
@@ -127,18 +136,18 @@ export function span(text: string): { from?: number; to?: number } | null {
   return { from, to: known(moment(new Date(next).toISOString().slice(0, 10)))! };
 }
 
-/** written is a range as span reads it, the same in every time zone. */
+/** encodeRange formats a range in UTC, in the syntax that parseRange accepts. */
 export const written = (from: number, to: number) => [from, to].map(t => new Date(t).toISOString().slice(0, 16) + "Z").join("..");
 
 /** Row is a row of the timeline. */
 export interface Row<T extends Range> {
   name: string;
-  /** brief is the name on a phone. */
+  /** shortName replaces name on narrow screens. */
   brief: string;
   of: T[];
 }
 
-/** rowsOf sorts blocks into rows by their length. */
+/** groupByDuration divides blocks into timeline rows by the length of their time range. */
 export function rowsOf(blocks: Block[]): Row<Block>[] {
   const lengths: [string, string, number][] = [
     ["≤ 2 hours", "≤ 2 h", 2 * hour],

@@ -1,4 +1,4 @@
-// One process: how it is, and what can be done with it.
+// The status of one instance on the Cluster page, and the actions available for it.
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef } from "preact/hooks";
 import { say } from "../../api";
@@ -13,7 +13,7 @@ interface Check {
   duration_seconds: number;
 }
 
-/** Health is what a process says about itself. */
+/** Health is the health report of one instance. */
 export interface Health {
   checks: Check[];
   started: number;
@@ -23,7 +23,7 @@ export interface Health {
   refuses_writes?: string;
 }
 
-/** Member is a process as api/v1/cluster describes it. */
+/** Member is an instance in the response of api/v1/cluster. */
 export interface Member {
   member: string;
   zone: string;
@@ -40,13 +40,19 @@ export interface Member {
   health?: Health;
 }
 
-/** clockLimit is how far a clock may be off, in ms, before that is said: questions take some time, too. */
+/**
+ * maxClockSkew is the largest clock offset, in milliseconds, that is not reported as skew. It allows for
+ * request latency.
+ */
 const clockLimit = 5000;
 
-/** gone says that neither gossip has heard of a process nor it has answered. */
+/** isDown reports whether an instance is neither alive in gossip nor responding to health requests. */
 const gone = (m: Member) => !m.alive && !m.health;
 
-/** condition says in a few words what is wrong with a process; "" when nothing is. */
+/**
+ * memberStatus returns the severity and a short description of an instance's problem. The text is empty if
+ * the instance is healthy.
+ */
 export function condition(m: Member): { level: string; says: string } {
   // The checks "peers" and "zones" are about other members.
   const problems = m.health?.checks.filter(c => c.error && c.name !== "peers" && c.name !== "zones") ?? [];
@@ -60,7 +66,7 @@ export function condition(m: Member): { level: string; says: string } {
   return { level: "ok", says: "" };
 }
 
-/** Disk shows how full the volume of the data directory is. */
+/** DiskUsage shows the usage of the volume that holds the data directory. */
 export function Disk({ health, short }: { health?: Health | undefined; short?: boolean }) {
   if (!health?.disk_size_bytes) return null;
   const share = 1 - health.disk_free_bytes / health.disk_size_bytes;
@@ -99,7 +105,10 @@ function Step({ name, children }: { name: string; children: ComponentChildren })
   return <details><summary>{name}</summary>{children}</details>;
 }
 
-/** Steps are what an operator can do with a process. Only to forget one is done by the page, and only after it has said what follows. */
+/**
+ * Actions lists the operator actions for an instance. The page itself performs only Forget, after
+ * confirmation. The other actions are commands to copy.
+ */
 function Steps({ member: m, alone, again }: { member: Member; alone?: boolean; again: () => void }) {
   const base = alone || !m.http_address ? new URL(".", location.href).href : `http://${m.http_address}/`;
   const ingests = m.roles.includes("ingester"), kept = m.kept ?? [];
@@ -143,7 +152,7 @@ function Figure({ name, children, below }: { name: string; children: ComponentCh
   return <div class="panel figure"><span class="dim">{name}</span><b>{children}</b><span class="dim">{below}</span></div>;
 }
 
-/** Alone is all about a process without a cluster. */
+/** SingleInstance shows the status of an instance that runs without a cluster. */
 export function Alone({ member: m, again }: { member: Member; again: () => void }) {
   const h = m.health;
   if (!h) return <p class="fault"><Text>{m.silent ?? "It does not say how it is."}</Text></p>;
@@ -166,11 +175,12 @@ export function Alone({ member: m, again }: { member: Member; again: () => void 
   );
 }
 
-/** Details is all about one member of a cluster. */
+/** MemberDetails shows the status, actions and health checks of one cluster member. */
 export function Details({ member: m, here, again }: { member: Member; here: boolean; again: () => void }) {
   const { level, says } = condition(m), h = m.health, off = h?.clock_ahead_ms ?? 0, shown = useRef<HTMLElement>(null);
   useEffect(() => {
-    shown.current?.scrollIntoView({ block: "nearest" }); // on a phone it is far below what was chosen
+    // On a narrow screen the panel is far below the selected row.
+    shown.current?.scrollIntoView({ block: "nearest" });
   }, [m.member]);
   return (
     <section class="panel details" ref={shown}>

@@ -1,4 +1,4 @@
-// One tenant: each limit with its use, its largest metrics and labels, and what is refused, with an example.
+// The details of a tenant: limits and their usage, top metrics and labels by cardinality, and rejected writes.
 import type { ComponentChildren } from "preact";
 import { ask, prometheus } from "../../api";
 import { useAsk } from "../../ask";
@@ -7,7 +7,7 @@ import { Bar, Facts, Fault, Text } from "../../parts";
 import { ago, duration } from "../../time";
 import { link } from "../../url";
 
-/** Use is one tenant of api/v1/tenants. */
+/** TenantUsage is one tenant in the response of api/v1/tenants. */
 export interface Use {
   tenant: string;
   series: number;
@@ -36,7 +36,7 @@ interface Status {
   labelValueCountByLabelName: Count[];
 }
 
-/** Deletion is one of admin/tsdb/deletions, as far as it is shown. */
+/** Deletion holds the displayed fields of a series deletion from admin/tsdb/deletions. */
 interface Deletion {
   id: number;
   match: string[];
@@ -45,7 +45,7 @@ interface Deletion {
 
 type Limits = Record<string, number>;
 
-/** Used shows a limit with what is used of it. */
+/** LimitUsage shows the current usage of a limit and the name of its setting. */
 function Used({ of, use, limit, unit }: { of: string; use: number; limit: number; unit: string }) {
   return (
     <div class="used">
@@ -73,7 +73,7 @@ function Largest({ title, of, whole, show }: { title: string; of: Count[] | unde
   );
 }
 
-/** Tenant is what is shown below a tenant's row. */
+/** TenantDetails is the expanded view below a tenant's table row. */
 export function Tenant({ of: t }: { of: Use }) {
   const how = { tenant: t.tenant };
   const limits = useAsk(signal => ask<Limits>("api/v1/user_limits", {}, { ...how, signal }), [t.tenant]);

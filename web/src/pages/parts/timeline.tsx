@@ -1,34 +1,34 @@
-// Bars over time, in rows. A drag zooms, a click or tap chooses the bar that is nearest.
+// The storage timeline, which draws rows of bars over time. Dragging zooms, and clicking selects the nearest bar.
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { at, zone } from "../../time";
 import type { Range } from "./inventory";
 
 export interface Bar extends Range {
   id: string;
-  /** look is the class of its colour. */
+  /** cssClass selects the color of the bar. */
   look: string;
-  /** text says what it is in a line. */
+  /** text returns the one-line description that is shown on hover. */
   text: () => string;
 }
 
 export interface Row {
   name: string;
-  /** brief is the name on a phone. */
+  /** shortName replaces name on narrow screens. */
   brief: string;
   bars: Bar[];
 }
 
-/** Mark is a time over all rows with something to say about it. */
+/** Mark is a highlighted time range that spans all rows. */
 export interface Mark extends Range {
   look: string;
-  /** name stands below it. */
+  /** name is the label below the mark. */
   name: string;
   text: () => string;
 }
 
 const [barHeight, leastLane, mostLanes, between, axis] = [24, 7, 6, 9, 30];
 
-/** placed gives bars that overlap lanes of their own. */
+/** assignLanes places overlapping bars in separate lanes of a row. If all lanes are taken, bars share the last lane. */
 function placed(bars: Bar[]): { bar: Bar; lane: number }[] {
   const ends: number[] = [];
   return [...bars]
@@ -41,7 +41,7 @@ function placed(bars: Bar[]): { bar: Bar; lane: number }[] {
     });
 }
 
-/** layout gives each row its place: y and height, and its bars theirs. */
+/** layout computes the vertical position and height of each row and bar. */
 function layout(rows: Row[]) {
   let y = 4;
   const all = rows.map(row => {
@@ -60,7 +60,7 @@ function layout(rows: Row[]) {
   return { all, height: y };
 }
 
-/** ticks are round times of the calendar, as many as there is room for, each with its label. */
+/** ticks returns about maxTicks labeled axis ticks at round calendar times. */
 function ticks(from: number, to: number, most: number): { time: number; label: string }[] {
   const utc = zone() === "UTC",
     start = new Date(from),
@@ -107,7 +107,7 @@ export interface TimelineProps {
   onZoom: (from: number, to: number) => void;
 }
 
-/** Timeline draws the rows from one time to another, in ms. */
+/** Timeline draws the rows between from and to, which are in milliseconds. */
 export function Timeline({ rows, marks, from, to, chosen, onChoose, onZoom }: TimelineProps) {
   const box = useRef<HTMLDivElement>(null),
     [width, setWidth] = useState(0);
@@ -135,7 +135,7 @@ export function Timeline({ rows, marks, from, to, chosen, onChoose, onZoom }: Ti
     const r = box.current!.getBoundingClientRect();
     return [Math.min(width, Math.max(left, e.clientX - r.left)), e.clientY - r.top] as const;
   };
-  /** nearest is the bar at a place, or one that a finger may have meant. */
+  /** nearest returns the bar within 12 pixels of a position. The tolerance makes thin bars selectable by touch. */
   const nearest = (px: number, py: number) => {
     const row = all.find(r => py >= r.y - between / 2 && py < r.y + r.height + between / 2),
       t = time(px);
@@ -160,7 +160,7 @@ export function Timeline({ rows, marks, from, to, chosen, onChoose, onZoom }: Ti
   const one = all.flatMap(r => r.bars).find(b => chosen && b.bar.id === chosen);
   const picture = useMemo(
     () => (
-      // not drawn again while a pointer moves: there may be thousands of bars
+      // The SVG is memoized, because it may have thousands of bars and pointer moves re-render the component.
       <svg width={width} height={height + axis} role="img" aria-label="Blocks over time; the table below names them">
         <defs>
           <pattern id="hatch" width="6" height="6" patternUnits="userSpaceOnUse" patternTransform="rotate(45)">

@@ -1,11 +1,11 @@
-// What is shown of a query, while it runs and afterwards.
+// Table columns for running queries and top queries.
 import { bytes, exact, short, visible } from "../../../format";
 import { Bar, Confirm, Text } from "../../../parts";
 import type { Column } from "../../../table";
 import { about, ago, duration } from "../../../time";
 import { link } from "../../../url";
 
-/** Query is what api/v1/queries says of one, with what it has cost. Times are in ms, the cost in seconds. */
+/** Query describes a query and its cost in an api/v1/queries response. start, end and step are in milliseconds. */
 interface Query {
   id: string;
   tenant: string;
@@ -39,7 +39,7 @@ const kinds: Record<string, string> = {
   series: "list of series", labels: "names of labels", label_values: "values of a label", federate: "federation", read: "remote read",
 };
 
-/** asked is the query as a link to the Query page, with its own range. */
+/** renderQuery renders a query as a link that opens it on the Query page with its original time range. */
 function asked(q: Query) {
   const instant = q.kind === "query" || q.kind === "rule";
   const long = q.start > 0 ? (q.end - q.start) / 1000 : 0, range = long > 60 ? Math.round(long) : long;
@@ -62,7 +62,7 @@ const tenant: Column<Query> = {
   name: "tenant", value: q => q.tenant, show: q => <span class="whose"><Text most={24}>{q.tenant}</Text></span>, wide: true,
 };
 
-/** sender names the dashboard, as Grafana does, or else the program. */
+/** renderSource renders the origin of a query: a rule group, a Grafana dashboard or a user agent. */
 function sender({ from }: Query) {
   if (from.rule_group) return <>rules <Text most={40}>{from.rule_group}</Text></>;
   if (!from.dashboard && from.user_agent?.startsWith("Mozilla/")) return <span title={visible(from.user_agent)}>a browser</span>;
@@ -79,7 +79,10 @@ function doing(q: Running) {
   return <span class="whose">{waits[q.doing] ?? "evaluates"}</span>;
 }
 
-/** Stops is what the page does about a click on Stop. */
+/**
+ * StopActions holds the state and callbacks of the Stop buttons. Stopping a query of another tenant
+ * requires confirmation.
+ */
 export interface Stops {
   own: string;
   stopped: Set<string>;
@@ -109,12 +112,15 @@ export const runningColumns = (stops: Stops): Column<Running>[] => [
   { name: "from", value: q => q.from.rule_group ?? q.from.dashboard ?? q.from.user_agent ?? "", show: sender, wide: true },
 ];
 
-/** byName are the orders of api/v1/queries/heavy by the columns that have one. */
+/** sortParams maps column names to values of the sort parameter of api/v1/queries/heavy. */
 export const byName: Record<string, string> = {
   CPU: "cpu", time: "seconds", times: "times", samples: "samples", read: "bytes", "bucket requests": "requests", last: "last",
 };
 
-/** heavyColumns draw a line below the CPU, as long as its part of the most. */
+/**
+ * topQueryColumns returns the columns of the top queries table. The CPU column has a bar relative to the
+ * highest CPU time.
+ */
 export function heavyColumns(all: Heavy[]): Column<Heavy>[] {
   const most = Math.max(...all.map(q => q.cpu_seconds), 1e-9);
   const cpu = (q: Heavy) => <>{about(q.cpu_seconds)}<span class="weight" style={{ width: `${(100 * q.cpu_seconds) / most}%` }} /></>;

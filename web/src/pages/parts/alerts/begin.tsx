@@ -1,4 +1,4 @@
-// What somebody sees who has no rules yet.
+// The empty state of the Alerts page.
 import { useState } from "preact/hooks";
 import { Choice, Copy } from "../../../parts";
 import { param } from "../../../url";
@@ -11,10 +11,10 @@ rules:
     expr: up == 0
     for: 5m`;
 
-/** shell writes a word as a shell takes it: a link may name any tenant. */
+/** shellQuote quotes an argument for a POSIX shell. The tenant comes from the URL, so it is untrusted. */
 const shell = (text: string) => (/^[\w.-]+$/.test(text) ? text : `'${text.replace(/'/g, "'\\''")}'`);
 
-/** Begin says how to get a first rule. */
+/** NoRules explains how to create a first rule. */
 export function Begin() {
   const [way, setWay] = useState<keyof typeof ways>("post");
   const base = new URL("prometheus", location.href), url = base.origin + base.pathname, tenant = param("tenant");

@@ -1,4 +1,4 @@
-// One rule: what it looks at, for whom it holds, and what its author wrote for whoever is called.
+// The expanded view of an alerting rule: its graph, active alerts, annotations and definition.
 import { parseValue } from "../../../api";
 import type { Labels } from "../../../api";
 import { exact, short, visible } from "../../../format";
@@ -9,7 +9,7 @@ import { link } from "../../../url";
 import { Graph } from "./graph";
 import { when, type Watch } from "./rules";
 
-/** Labelled shows labels, or annotations. */
+/** LabelChips shows labels as name=value pairs. It omits the pairs that are also in without. */
 export function Labelled({ of = {}, without = {} }: { of?: Labels | undefined; without?: Labels }) {
   return (
     <>
@@ -20,10 +20,10 @@ export function Labelled({ of = {}, without = {} }: { of?: Labels | undefined; w
   );
 }
 
-/** first are the annotations that say most, the last of them the most. */
+/** priorityAnnotations are shown before all other annotations, in reverse order of this list. */
 const first = ["description", "summary"];
 
-/** Notes shows annotations. One that is an address of a page is a link. */
+/** Annotations shows the annotations of a rule or an alert. HTTP and HTTPS URLs become links. */
 function Notes({ of = {} }: { of?: Labels | undefined }) {
   return (
     <>

@@ -1,4 +1,4 @@
-// What a rule looks at as a graph: its threshold is a line, and the time in which it fired is shaded.
+// The graph of an alerting rule's expression. The threshold is a dashed line, and firing periods are shaded.
 import { useMemo, useRef } from "preact/hooks";
 import type uPlot from "uplot";
 import { prometheus, type Labels, type Result, type Series } from "../../../api";
@@ -15,16 +15,19 @@ import { threshold } from "./threshold";
 
 const hour = 3600;
 
-/** rangeOf shows how it was before the first alert, too. */
+/** graphRange returns a time range in seconds that also covers some time before the first alert became active. */
 const rangeOf = (since: number) => [hour, 3 * hour, 12 * hour, 48 * hour].find(r => since === 0 || now() - since < 0.8 * r) ?? 168 * hour;
 
-/** firing selects what the ruler has written of the rule's alerts. Labels with a template differ from alert to alert. */
+/**
+ * firingQuery returns a query for the ALERTS series of a rule. It skips templated labels, because their
+ * values differ between alerts.
+ */
 function firing({ name, labels = {} }: Watch): string {
   const fixed = Object.entries({ ...labels, alertname: name, alertstate: "firing" }).filter(([, v]) => !v.includes("{{"));
   return `count(ALERTS{${fixed.map(([l, v]) => matcher(l, v))}})`;
 }
 
-/** paint returns a hook that shades the steps of a series and draws the threshold. */
+/** drawOverlay returns a uPlot hook that shades the steps at which the rule fired and draws the threshold. */
 function paint(fired: Series | undefined, { step }: Span, bound: number | undefined) {
   return (u: uPlot) => {
     const { ctx, bbox: { left, top, width, height } } = u, scale = devicePixelRatio, tone = resolve("var(--bad)");
@@ -36,7 +39,8 @@ function paint(fired: Series | undefined, { step }: Span, bound: number | undefi
     ctx.globalAlpha = 0.13;
     for (const [t] of fired?.values ?? []) {
       const x = Math.round(u.valToPos(t, "x", true));
-      ctx.fillRect(x, top, Math.round(u.valToPos(t + step, "x", true)) - x, height); // whole pixels: no seams
+      // Round to whole pixels to avoid gaps.
+      ctx.fillRect(x, top, Math.round(u.valToPos(t + step, "x", true)) - x, height);
     }
     ctx.globalAlpha = 1;
     if (bound !== undefined) {
@@ -56,7 +60,10 @@ function paint(fired: Series | undefined, { step }: Span, bound: number | undefi
   };
 }
 
-/** coloured gives the series of the nth alert the nth colour, and has the others pale and behind. The rule's labels hide those of series. */
+/**
+ * colorLines gives the series of the nth alert the nth color. Series without an alert are dimmed and drawn
+ * first. Matching ignores the rule's labels, because they override series labels.
+ */
 function coloured(rows: Series[], alerts: Labels[], own: Labels): Line[] {
   const lines = rows.map((row, i) => {
     const labels = Object.entries(row.metric).filter(([l]) => l !== "__name__" && !(l in own));
@@ -66,7 +73,10 @@ function coloured(rows: Series[], alerts: Labels[], own: Labels): Line[] {
   return lines.sort((a, b) => Number(b.pale ?? false) - Number(a.pale ?? false));
 }
 
-/** Graph asks every half minute. A drag over it leads to the Query page. */
+/**
+ * RuleGraph graphs a rule and refreshes every 30 seconds. Dragging over a time range opens that range on
+ * the Query page.
+ */
 export function Graph({ rule }: { rule: Watch }) {
   const host = useRef<HTMLElement>(null), { expr, bound } = threshold(rule.query), range = rangeOf(rule.since);
   const { data, failure, again } = useAsk(async signal => {

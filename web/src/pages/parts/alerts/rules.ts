@@ -1,8 +1,8 @@
-// What the server says of rules, and what people want to know first.
+// Loading and sorting of rules for the Alerts page.
 import { ask, prometheus, type Labels } from "../../../api";
 import { at, now } from "../../../time";
 
-/** Alert is a series for which a rule holds. */
+/** Alert is a pending or firing alert of a rule. */
 export interface Alert {
   labels: Labels;
   annotations: Labels;
@@ -27,7 +27,10 @@ interface Recording extends Rule {
 
 interface Alerting extends Rule {
   type: "alerting";
-  /** state is firing, pending, inactive, or unknown when the ruler that knows does not answer. */
+  /**
+   * state is firing, pending or inactive. It is unknown if the rule has not been evaluated yet or its ruler
+   * is unreachable.
+   */
   state: string;
   duration: number;
   keepFiringFor: number;
@@ -35,7 +38,7 @@ interface Alerting extends Rule {
   alerts?: Alert[];
 }
 
-/** Group is one of prometheus/api/v1/rules; file is its namespace. */
+/** Group is a rule group in the response of prometheus/api/v1/rules. file is the namespace. */
 interface Group {
   name: string;
   file: string;
@@ -43,7 +46,7 @@ interface Group {
   rules: (Recording | Alerting)[];
 }
 
-/** Progress is how far the evaluation of a group is: api/v1/rule_groups. */
+/** GroupProgress is the evaluation progress of a rule group, as returned by api/v1/rule_groups. */
 export interface Progress {
   namespace: string;
   name: string;
@@ -53,29 +56,29 @@ export interface Progress {
   missed?: { from: string; to: string; slots: number; reason: string }[];
 }
 
-/** Watch is an alerting rule with its place; id names it in the URL. */
+/** AlertingRuleEntry is an alerting rule together with its group. id identifies the rule in the URL. */
 export interface Watch extends Alerting {
   id: string;
   group: Group;
-  /** since is when the first of its alerts became active, in seconds; 0 when none is. */
+  /** since is the time in seconds at which the oldest alert became active, or 0 if there are no alerts. */
   since: number;
 }
 
-/** Known is all that the page shows. */
+/** RulesOverview holds all data of the Alerts page. */
 export interface Known {
   alerts: Watch[];
   recording: (Recording & { group: Group })[];
-  /** late are groups that are behind by more than an interval, or have given up slots in the last day. */
+  /** late lists the groups that are more than one interval behind or have missed evaluations in the last 24 hours. */
   late: (Progress & { behind: boolean; error: string })[];
   warnings: string[];
-  /** told is how many Alertmanagers hear of alerts. */
+  /** alertmanagers is the number of active Alertmanagers. */
   told: number;
 }
 
-/** rank sorts by what needs somebody: what cannot be evaluated, firing, pending, unknown, quiet. */
+/** rank returns the sort position of a rule by urgency: evaluation error, firing, pending, unknown, inactive. */
 export const rank = (r: Alerting) => (r.health === "err" ? 0 : 1 + ["firing", "pending", "unknown", "inactive"].indexOf(r.state));
 
-/** known asks for the rules of the page's tenant and how they are. */
+/** fetchRules loads the rules of the current tenant and their evaluation state. */
 export async function known(signal: AbortSignal): Promise<Known> {
   const how = { signal, method: "GET" as const };
   const [{ data, warnings = [] }, { groups: progress }, { data: managers }] = await Promise.all([
@@ -111,7 +114,7 @@ export async function known(signal: AbortSignal): Promise<Known> {
   };
 }
 
-/** when writes a time of the server's, with the day only when that is not today. */
+/** formatEventTime formats an RFC 3339 string or a time in seconds. It includes the date only if that is not today. */
 export function when(time: string | number): string {
   const t = typeof time === "string" ? Date.parse(time) / 1000 : time, day = { day: "numeric", month: "short" } as const;
   return at(t, { hour: "2-digit", minute: "2-digit", ...(at(t, day) === at(now(), day) ? {} : day) });

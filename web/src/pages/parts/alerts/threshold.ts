@@ -1,16 +1,23 @@
-// What an alert looks at, without its comparison: that is what a graph shows. The editor's grammar is too large for this page.
+// Extraction of the threshold from an alert expression. It uses a small tokenizer, because the PromQL
+// grammar is too large for the Alerts bundle.
 import { seconds } from "../../../time";
 
 const tokens = /#.*|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|`[^`]*`|[\w:.]+|[<>=!]+|\S/g;
 
-/** number reads a number or duration, or a product of some, such as 14.4 * 0.001; NaN when it is none. */
+/**
+ * parseConstant evaluates a number, a duration, or a product or quotient such as 14.4 * 0.001. It returns
+ * NaN for other input.
+ */
 function number(text: string): number {
   const plain = text.replace(/#.*|\s/g, "").replace(/^\((.*)\)$/, "$1");
   const one = (t: string) => (t && !isNaN(Number(t)) ? Number(t) : seconds(t));
   return plain.split(/(?=[*/])/).reduce((v, t) => (t[0] === "*" ? v * one(t.slice(1)) : t[0] === "/" ? v / one(t.slice(1)) : one(t)), NaN);
 }
 
-/** threshold takes a comparison with a number off the top of an expression. Without one, the expression stays whole and has no bound. */
+/**
+ * splitThreshold splits a top-level comparison with a constant into the expression and the threshold. It
+ * returns any other expression whole, without a bound.
+ */
 export function threshold(text: string): { expr: string; bound?: number } {
   const whole = { expr: text.trim() };
   let depth = 0, inside = 0, outside = 0, found: RegExpExecArray | undefined;

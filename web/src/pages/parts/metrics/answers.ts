@@ -1,4 +1,4 @@
-// The answers to the tiles' queries.
+// Loading and caching of the data that tiles draw.
 import { prometheus, type Result } from "../../../api";
 import type { Span } from "../../../graph";
 import { tileExpression, type Kind, type Metric } from "../../../tile";
@@ -6,30 +6,36 @@ import type { Paints } from "./paints";
 import { draw, type Drawing } from "./spark";
 import type { Turns } from "./turns";
 
-/** costly is from how many series on a metric is not read unless somebody wants it. */
+/**
+ * maxAutoLoadSeries is the highest series count at which a tile loads automatically. Larger metrics load
+ * after a click.
+ */
 export const costly = 1000;
 
-/** Setting is what all tiles of a page share. */
+/** TileContext holds the state that all tiles of a page share. */
 export interface Setting {
   span: Span;
   where: Record<string, string>;
   tenant?: string | undefined;
   turns: Turns;
   paint: Paints;
-  /** drawn keeps answers for tiles that come into view again. */
+  /** cache keeps query results for tiles that scroll back into view. */
   drawn: Map<string, Shown>;
-  /** mark is a part of the time that is looked at, from and to. */
+  /** highlight is a time range to shade, as [from, to] in seconds. */
   mark?: [number, number] | undefined;
 }
 
-/** Shown is an answer with what the metric turned out to be. */
+/** TileData is the graph data of a tile, and the metric kind that the query result revealed. */
 export type Shown = Drawing & { kind: Kind };
 
-/** keyOf names an answer, whenever it was given. */
+/** cacheKey returns the cache key of a tile. It includes the length of the time range, but not its end. */
 export const keyOf = (metric: Metric, { tenant, where, span }: Setting) =>
   JSON.stringify([tenant, metric.name, where, span.end - span.start]);
 
-/** ask gets a metric's answer, and keeps it. A gauge may turn out to be a native histogram: then its own query follows. */
+/**
+ * loadTile runs a tile's query and caches the result. If the result shows that the metric is a native
+ * histogram, it runs the histogram query as well.
+ */
 export async function ask(metric: Metric, setting: Setting, signal: AbortSignal): Promise<Shown> {
   const { span, where, tenant, turns, drawn } = setting;
   const key = keyOf(metric, setting);

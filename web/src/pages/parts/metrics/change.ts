@@ -1,12 +1,12 @@
-// How much a metric changed in a range, compared with the time before. Nothing here asks or draws.
+// Pure functions that measure how much a metric changed in a time range, compared with the preceding time.
 
-/** Change is what became of a metric's level. */
+/** Change compares the median of a metric before a time range with the median inside it. */
 export interface Change {
-  /** score orders changes: how many times the usual unrest one is. */
+  /** score ranks changes. It is the difference of the medians divided by the metric's usual variation. */
   score: number;
   before: number | null;
   inside: number | null;
-  /** since is when the level left its old place, in seconds; undefined when it did not. */
+  /** since is the time in seconds at which the change began, or undefined if the value did not change. */
   since?: number | undefined;
 }
 
@@ -18,9 +18,11 @@ function median(of: number[]): number | null {
 }
 
 /**
- * changeOf compares the medians inside and before the range from–to. What moves all the time has to move further to count as
- * much: the distance is measured in the line's own unrest, of which there is at least a twentieth of the value. lag is by how
- * many seconds the line shows things late, as a rate does.
+ * changeOf compares the median inside [from, to] with the median before it.
+ *
+ * A noisy metric must move further to get the same score. The difference is divided by the median absolute
+ * deviation plus 5% of the value. lag is the delay in seconds with which the values reflect a change, as
+ * with rate().
  */
 export function changeOf(times: ArrayLike<number>, level: Line, [from, to]: [number, number], lag = 0): Change {
   const points = Array.from(times, (time, i) => ({ time, v: level[i] })).filter(
@@ -43,11 +45,11 @@ export function changeOf(times: ArrayLike<number>, level: Line, [from, to]: [num
   };
 }
 
-/** factor is how many times as much, or as little, something has become. */
+/** changeFactor returns the ratio of the larger median to the smaller one, capped at one million. */
 export function factor({ before, inside }: Change): number {
   const [small, large] = [before ?? 0, inside ?? 0].map(Math.abs).sort((a, b) => a - b) as [number, number];
   return large === 0 ? 1 : large / Math.max(small, large / 1e6);
 }
 
-/** worth is from which score on a change is one. */
+/** minScore is the lowest score that counts as a change. */
 export const worth = 2;

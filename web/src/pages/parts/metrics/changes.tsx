@@ -1,4 +1,4 @@
-// What else changed: the metrics whose level is not what it was before a range, the most changed first.
+// The "Most changed" view of the start page. It ranks metrics by how much they changed in a time range.
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { exact } from "../../../format";
 import { lagOf, type Metric } from "../../../tile";
@@ -13,10 +13,13 @@ import { Pieces } from "./pieces";
 import { Tile } from "./tile";
 import { Turns } from "./turns";
 
-/** most is how many metrics are compared: each is a query. */
+/** maxCompared limits the number of compared metrics, because each metric costs one query. */
 const most = 500;
 
-/** changed reads the range that the URL asks about, such as changed=1798100000-1798100600; undefined when it asks about none. */
+/**
+ * parseChangedRange parses the URL parameter "changed", such as 1798100000-1798100600. It returns undefined
+ * if the value is empty or invalid.
+ */
 export function changed(text: string): [number, number] | undefined {
   const [, from, to] = /^(\d{9,10})-(\d{9,10})$/.exec(text) ?? [];
   return from && Number(to) > Number(from) ? [Number(from), Number(to)] : undefined;
@@ -27,7 +30,10 @@ interface Found {
   change: Change;
 }
 
-/** useChanges compares all metrics. What it has found is told once a second, so that tiles stand still for a while. */
+/**
+ * useChanges queries and scores all metrics. It publishes results once per second, so that the tiles do not
+ * reorder constantly.
+ */
 function useChanges(metrics: Metric[], setting: Setting, [from, to]: [number, number]) {
   const [state, setState] = useState({ found: [] as Found[], done: 0, failed: 0, busy: true });
   const stop = useRef<() => void>(() => {});
@@ -61,7 +67,7 @@ function useChanges(metrics: Metric[], setting: Setting, [from, to]: [number, nu
   return { ...state, stop: () => stop.current() };
 }
 
-/** Changes shows what became different from–to. */
+/** Changes shows tiles for the metrics that changed in range, with the highest score first. */
 export function Changes({
   metrics: all,
   range,
@@ -133,7 +139,7 @@ export function Changes({
   );
 }
 
-/** says tells a change in a few words: from 60 ms to 380 ms since 14:02. */
+/** describeChange returns the caption of a changed metric, such as "60 ms → 380 ms since 14:02". */
 function says({ metric: { unit, kind }, change: { before, inside, since } }: Found, clock: (t: number) => string): string {
   const write = (v: number) => measured(v, unit, kind === "counter");
   if (before === null) return "new";

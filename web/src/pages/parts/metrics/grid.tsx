@@ -1,4 +1,4 @@
-// Tiles in rows, of which only those near the window exist: a tenant may have 50,000.
+// A virtualized grid of tiles. Only rows near the viewport are rendered, because a tenant may have 50,000 metrics.
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { count, visible } from "../../../format";
@@ -41,7 +41,10 @@ function layOut(sections: Section[], across: number): Row[] {
   return rows;
 }
 
-/** Grid draws the nth thing when it comes near, and says whether it is in view. Arrows go from one to the next. */
+/**
+ * Grid renders the tiles near the viewport. It calls children with the index of a tile and whether the tile
+ * is visible. The arrow keys move the focus.
+ */
 export function Grid({
   of,
   sections,
@@ -49,7 +52,7 @@ export function Grid({
   children,
 }: {
   of: number;
-  /** sections divide the tiles. Their sizes must add up to `of`. */
+  /** sections divide the tiles. Their sizes must add up to tileCount. */
   sections?: Section[] | undefined;
   name: (n: number) => string;
   children: (n: number, seen: boolean) => ComponentChildren;

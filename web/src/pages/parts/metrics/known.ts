@@ -1,20 +1,20 @@
-// What the server knows about a tenant's metrics before any of them is read.
+// Loading of a tenant's metric names, metadata and series counts. No samples are read.
 import { prometheus, say, type Ask } from "../../../api";
 import { matcher } from "../../../format";
 import { metricsOf, type Described, type Metric } from "../../../tile";
 
-/** many is how many names a browser gets at once; of more than these the server searches. */
+/** maxNames is the number of metric names loaded at first. If the tenant has more, searching happens on the server. */
 export const many = 5000;
 
 export interface Known {
   metrics: Metric[];
-  /** more says that there are names beyond these. */
+  /** truncated is true if more names matched than were requested. */
   more: boolean;
-  /** names is how many the tenant has in memory. */
+  /** totalNames is the number of metric names in the tenant's active series. */
   names: number;
-  /** nothing says that the tenant has no sample at all, of no time. */
+  /** tenantEmpty is true if the tenant has no samples in any time range. */
   nothing: boolean;
-  /** since is when the oldest sample in memory was taken, in seconds; 0 when there is none. */
+  /** since is the timestamp in seconds of the oldest sample in the head, or 0 if the head is empty. */
   since: number;
 }
 
@@ -22,14 +22,14 @@ export interface Wanted {
   start: number;
   end: number;
   where: Record<string, string>;
-  /** find is what names must contain, where the server searches. */
+  /** find is the text for a server-side search of names. It is empty if the browser filters the names. */
   find: string;
   most: number;
-  /** largest prefers the metrics with the most series where there are too many. */
+  /** largest selects the metrics with the most series if the list is truncated. */
   largest: boolean;
 }
 
-/** search asks for names that contain a text: as many as wanted, and one more if there is one. */
+/** searchNames searches metric names on the server. It requests one name more than the limit to detect truncation. */
 async function search({ find, most, ...rest }: Wanted, how: Ask): Promise<string[]> {
   const lines = await say(
     "prometheus/api/v1/search/metric_names",
@@ -60,9 +60,10 @@ interface Status {
   labelValueCountByLabelName: { name: string; value: number }[];
 }
 
-const longest = 10_000; // the longest lists that status/tsdb gives
+/** maxStatusLimit is the highest limit that status/tsdb accepts. */
+const longest = 10_000;
 
-/** known asks for the names, types and sizes of a tenant's metrics. */
+/** fetchMetricList loads the names, types and series counts of a tenant's metrics. */
 export async function known(wanted: Wanted, how: Ask): Promise<Known> {
   const get = { ...how, method: "GET" as const };
   const [found, { data: status }, { data: described }] = await Promise.all([
@@ -72,7 +73,8 @@ export async function known(wanted: Wanted, how: Ask): Promise<Known> {
           a => a.data,
         ),
     prometheus<Status>("status/tsdb", { limit: longest }, get),
-    prometheus<Described>("metadata", { limit: many }, get), // of what comes later in the alphabet the name has to say enough
+    // For metrics beyond this limit, the type is inferred from the name.
+    prometheus<Described>("metadata", { limit: many }, get),
   ]);
   const any =
     Object.keys(wanted.where).length ||
@@ -82,7 +84,7 @@ export async function known(wanted: Wanted, how: Ask): Promise<Known> {
   const more = found.length > wanted.most;
   const sizes = new Map(status.seriesCountByMetricName.map(s => [s.name, s.value]));
   const names = more && wanted.largest && !wanted.find ? [...sizes.keys()] : found.slice(0, wanted.most);
-  // Of what is beyond the longest list is known that it has no more series than the last one there.
+  // If the list of series counts is truncated, its last entry is an upper bound for all other metrics.
   const rest = sizes.size < longest ? undefined : status.seriesCountByMetricName.at(-1)?.value;
   return {
     metrics: metricsOf(names, described, name => sizes.get(name) ?? rest),

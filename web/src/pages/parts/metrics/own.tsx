@@ -1,16 +1,17 @@
-// The metrics of the server itself, which a single one writes as Prometheus scrapes itself.
+// Tiles for the self-monitoring metrics that a single-node server writes.
 import { useMemo } from "preact/hooks";
 import { useAsk } from "../../../ask";
 import { now } from "../../../time";
 import { known, many } from "./known";
 import { Tiles, usual } from "./tiles";
 
-/** own is the tenant to which a single server writes its own metrics; telling are those that say what it does, and takes. */
+/** selfMonitoringTenant is the tenant that stores the server's own metrics. */
 const own = "duramen";
+/** featuredMetrics matches the metrics that are shown first: throughput and resource usage. */
 const telling =
   /^(duramen_(distributor_received_samples|http_request|ingester_(samples_total|series))|go_goroutines|process_(cpu|resident))/;
 
-/** Own shows what the server says about itself, until there is something else. */
+/** SelfMonitoring shows the server's own metrics while the selected tenant is empty. */
 export function Own() {
   const { data } = useAsk(
     signal => {

@@ -1,4 +1,4 @@
-// The colours of all tiles, looked up once for each theme: a canvas knows no variables.
+// Tile colors. They are resolved once per theme, because a canvas cannot use CSS variables.
 import { useEffect, useState } from "preact/hooks";
 import { resolve } from "../../../graph";
 
@@ -7,7 +7,7 @@ export interface Paints {
   soft: string;
   text: string;
   mark: string;
-  /** more are for further lines. */
+  /** extraLines holds the colors of the second and later lines. */
   more: string[];
 }
 
@@ -19,7 +19,7 @@ const look = (): Paints => ({
   more: [2, 3, 4, 5, 6].map(n => resolve(`var(--series-${n})`)),
 });
 
-/** usePaints returns the colours, and new ones when the theme changes. */
+/** usePalette returns the tile colors and updates them when the theme changes. */
 export function usePaints(): Paints {
   const [paint, setPaint] = useState(look);
   useEffect(() => {

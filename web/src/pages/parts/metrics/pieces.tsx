@@ -1,4 +1,4 @@
-// Which part of a metric changed: a value of one of its labels, such as one endpoint.
+// The breakdown dialog. It finds the label values, such as one endpoint, that account for a metric's change.
 import { useEffect, useRef } from "preact/hooks";
 import { Failure, prometheus, type Result } from "../../../api";
 import { useAsk } from "../../../ask";
@@ -20,10 +20,13 @@ interface Piece {
   change: Change;
 }
 
-/** most is by how many labels a metric is split, and into how many parts each time. */
+/** limits bounds the number of labels in a breakdown and the number of values per label. */
 const most = { labels: 12, parts: 100 };
 
-/** piecesOf splits a metric by each of its labels, and returns the parts that changed, the most changed first. */
+/**
+ * fetchBreakdown groups a metric by each of its labels. It returns the label values that changed, with the
+ * largest change first.
+ */
 async function piecesOf(
   metric: Metric,
   { span, where, turns }: Setting,
@@ -55,7 +58,7 @@ async function piecesOf(
             ),
           signal,
         );
-        if (result.length < 2) return []; // that is the whole
+        if (result.length < 2) return []; // A single value is the same as the whole metric.
         const [times, ...lines] = columns(result, span);
         return lines.map((line, i) => ({
           label,
@@ -70,7 +73,10 @@ async function piecesOf(
     .sort((a, b) => factor(b.change) - factor(a.change));
 }
 
-/** Pieces lists them. A click leads to the Query page, with a line for each value of the label. */
+/**
+ * Breakdown lists the label values of a metric that changed. Clicking a row opens the Query page with one
+ * line per value of that label.
+ */
 export function Pieces({
   metric,
   setting,

@@ -1,4 +1,4 @@
-// The small graph of a tile.
+// The sparkline of a tile.
 import uPlot from "uplot";
 import { useEffect, useRef } from "preact/hooks";
 import type { Result, Series } from "../../../api";
@@ -7,7 +7,10 @@ import { cells, columns, drawable, heat, type Cell, type Span } from "../../../g
 import { share, type Kind } from "../../../tile";
 import type { Paints } from "./paints";
 
-/** Drawing is an answer made ready: the lines, the cells of a heat map, and the one line whose values are written out. */
+/**
+ * Drawing is a query result prepared for a sparkline. level is the line from which the tile takes its
+ * displayed value.
+ */
 export interface Drawing {
   span: Span;
   data: uPlot.AlignedData;
@@ -15,7 +18,7 @@ export interface Drawing {
   level: ArrayLike<number | null | undefined>;
 }
 
-/** draw makes the answer to a metric's query ready. A histogram's level is what 99 % stay below. */
+/** toDrawing prepares the result of a tile's query for drawing. For a histogram, the level is the p99. */
 export function draw(kind: Kind, { result }: Result, span: Span): Drawing {
   if (kind === "native" || kind === "classic") {
     const [times] = columns([], span);
@@ -73,7 +76,7 @@ function options({ span, data, cells: of }: Drawing, kind: Kind, paint: Paints, 
   };
 }
 
-/** shade returns a hook that colours a part of the time. */
+/** shadeRange returns a uPlot hook that fills the background of a time range. */
 const shade =
   ([from, to]: [number, number], colour: string) =>
   (u: uPlot) => {
@@ -82,7 +85,10 @@ const shade =
     u.ctx.fillRect(left, u.bbox.top, u.valToPos(to, "x", true) - left, u.bbox.height);
   };
 
-/** frame leaves room around a line, and does not make a mountain of a gauge that hardly moves. */
+/**
+ * paddedRange returns the range of the value axis. The padding is at least 2% of the value, so a nearly
+ * constant gauge looks flat.
+ */
 function frame(low: number | null, high: number | null, zero: boolean): [number, number] {
   if (low == null || high == null) return [0, 1];
   if (low >= 0 && (zero || low === high)) return [0, high * 1.08 || 1];
@@ -90,7 +96,10 @@ function frame(low: number | null, high: number | null, zero: boolean): [number,
   return low >= 0 && low < (high - low) * 0.6 ? [0, high + room] : [low - room, high + room];
 }
 
-/** Spark draws into the space that it is given. onPoint hears which point of time somebody looks at, in this or another tile. */
+/**
+ * Sparkline draws a graph that fills its container. onHover receives the index of the hovered point, which
+ * is synchronized across tiles.
+ */
 export function Spark({
   drawing,
   kind,

@@ -1,4 +1,4 @@
-// One metric: its name, a small graph, and what it shows.
+// The tile of one metric: its name, current value and sparkline.
 import type { ComponentChildren } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { Failure } from "../../../api";
@@ -14,11 +14,11 @@ import { Spark } from "./spark";
 export interface TileProps {
   metric: Metric;
   setting: Setting;
-  /** seen is whether it is in view: only then it asks. */
+  /** inView is true if the tile is visible. A tile runs its query only while it is visible. */
   seen: boolean;
-  /** note is said in place of what the number is. */
+  /** note replaces the default caption of the value. */
   note?: string | undefined;
-  /** children are further buttons. */
+  /** children are additional buttons. */
   children?: ComponentChildren;
 }
 
@@ -100,13 +100,13 @@ const clock = (time: number, length: number) =>
 
 const rates = { counter: 1, classic: 1, native: 1, mean: 1 };
 
-/** describe says what the number is, and of how many series. */
+/** describe returns the default caption of a tile: the meaning of the value and the series count. */
 function describe({ series }: Metric, kind: Metric["kind"]): string {
   const what = kind === "gauge" && series === 1 ? "gauge" : says[kind];
   return series ? `${what} · ${count(series, "series", "series")}` : what;
 }
 
-/** Name wraps a metric name between its words. Related metrics may differ in any word, so no word is cut off. */
+/** MetricName wraps a metric name between its words. Related metrics may differ in any word, so no word is cut off. */
 function Name({ of }: { of: string }) {
   const text = middle(visible(of), 200);
   return (
@@ -116,7 +116,7 @@ function Name({ of }: { of: string }) {
   );
 }
 
-/** newest returns where a line ends; -1 when it has no values. */
+/** lastValueIndex returns the index of the last non-null value, or -1 if there is none. */
 function newest(line: ArrayLike<number | null | undefined>): number {
   let i = line.length - 1;
   while (i >= 0 && line[i] == null) i--;

@@ -1,4 +1,4 @@
-// The tiles of many metrics, which follow the time.
+// A grid of metric tiles that refreshes as time advances.
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { Metric } from "../../../tile";
 import { now, stepFor } from "../../../time";
@@ -9,10 +9,13 @@ import { usePaints } from "./paints";
 import { Tile } from "./tile";
 import { Turns } from "./turns";
 
-/** usual returns the range at first: an hour, or less when there is less. */
+/**
+ * defaultRange returns the initial time range in seconds. It is one hour, or shorter if the tenant has less
+ * than 15 minutes of data.
+ */
 export const usual = (all?: Known) => [60, 120, 300, 900].find(range => all && all.since > now() - range) ?? 3600;
 
-/** useClock returns the time in seconds, anew every so many, while the page is visible. */
+/** useClock returns the current time in seconds. It updates every interval seconds while the page is visible. */
 function useClock(every: number): number {
   const [time, setTime] = useState(now);
   useEffect(() => {
@@ -22,7 +25,7 @@ function useClock(every: number): number {
   return time;
 }
 
-/** Tiles are the graphs of some metrics. */
+/** Tiles shows one tile per metric. The time range ends at end, or follows the current time if end is undefined. */
 export function Tiles({
   metrics,
   sections,

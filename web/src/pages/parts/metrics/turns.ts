@@ -1,12 +1,12 @@
-// So many questions at a time, in the order in which they came.
+// A concurrency limit for requests.
 
-/** Turns lets a number of calls run at once; the others wait. */
+/** Limiter runs a fixed number of calls concurrently. Further calls wait in FIFO order. */
 export class Turns {
   private readonly waiting: (() => void)[] = [];
 
   constructor(private free: number) {}
 
-  /** run calls the function when it is its turn, unless nobody wants its answer any more. */
+  /** run waits for a free slot and then runs call. If signal was aborted in the meantime, it throws instead. */
   async run<T>(call: () => Promise<T>, signal: AbortSignal): Promise<T> {
     if (this.free > 0) this.free--;
     else await new Promise<void>(go => this.waiting.push(go));

@@ -1,4 +1,4 @@
-// What somebody sees who has not written anything yet.
+// The empty states of the start page: no metrics yet, and no tenant selected.
 import { useState } from "preact/hooks";
 import { ask } from "../../../api";
 import { useAsk } from "../../../ask";
@@ -9,7 +9,10 @@ import { link, param } from "../../../url";
 
 const senders = { prometheus: "Prometheus", collector: "OpenTelemetry Collector" };
 
-/** lines returns what a sender's configuration needs. tenant is named in a header; "" needs none. */
+/**
+ * configSnippet returns the YAML configuration for a remote-write client. If tenant is not empty, it
+ * includes the X-Scope-OrgID header.
+ */
 export function lines(sender: keyof typeof senders, url: string, tenant: string): string {
   const plain =
     /^[A-Za-z][\w-]*$/.test(tenant) && !/^(true|false|null|yes|no|on|off|y|n)$/i.test(tenant) ? tenant : quote(tenant);
@@ -24,7 +27,7 @@ service:
       exporters: [prometheusremotewrite]`;
 }
 
-/** Lines are what a sender's configuration needs to write to this server. */
+/** ClientConfig shows how to configure a remote-write client for this server. */
 function Lines() {
   const [sender, setSender] = useState<keyof typeof senders>("prometheus");
   const { data: who } = useAsk(whoami, []);
@@ -43,7 +46,7 @@ function Lines() {
   );
 }
 
-/** Welcome says how to write the first samples to this server. */
+/** Welcome explains how to send the first samples to this server. */
 export function Welcome() {
   return (
     <section class="welcome panel">
@@ -58,7 +61,7 @@ export function Welcome() {
   );
 }
 
-/** Whose asks for a tenant where the server wants one to be named, and offers those that one may see. */
+/** TenantPrompt is shown if the server requires a tenant and none is selected. Operators also get a list of tenants. */
 export function Whose({ who }: { who: Whoami }) {
   const { data } = useAsk(
     async signal =>

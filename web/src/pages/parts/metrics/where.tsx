@@ -1,4 +1,4 @@
-// Which series are looked at: those with certain values of labels. They stand in the URL as label.job=api.
+// Label filters of the start page. They are stored in the URL as label.job=api.
 import { useEffect, useRef, useState } from "preact/hooks";
 import { prometheus } from "../../../api";
 import { useAsk } from "../../../ask";
@@ -6,7 +6,7 @@ import { matcher, visible } from "../../../format";
 import { Text } from "../../../parts";
 import { setParams } from "../../../url";
 
-/** where returns the labels that the URL asks for. */
+/** filtersFromURL returns the label filters in the URL. */
 export function where(): Record<string, string> {
   return Object.fromEntries(
     [...new URLSearchParams(location.search)]
@@ -15,7 +15,7 @@ export function where(): Record<string, string> {
   );
 }
 
-/** Where shows them, each with a button that removes it, and a field for one more. */
+/** LabelFilters shows the active filters as removable chips, and a button that adds a filter. */
 export function Where({ of }: { of: Record<string, string> }) {
   const [text, setText] = useState<string | null>(null);
   return (
@@ -51,7 +51,8 @@ function More({ of, text, onText }: { of: Record<string, string>; text: string; 
         return (await prometheus<string[]>("labels", match, how)).data
           .filter(l => l !== "__name__" && !Object.hasOwn(of, l))
           .map(l => l + "=");
-      // A selector has to leave something out, and these are values that are there.
+      // A selector needs a matcher that rejects the empty string. Both matchers also select only series
+      // that have the label.
       const like = begun
         ? matcher(label, ".*" + begun.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&") + ".*", "=~")
         : matcher(label, "", "!=");
@@ -86,7 +87,8 @@ function More({ of, text, onText }: { of: Record<string, string>; text: string; 
         spellcheck={false}
         onInput={e => {
           const { value } = e.currentTarget;
-          const typing = /^(insertText|delete)/.test(e.inputType ?? ""); // / may become /cart
+          // Do not apply a value while the user types, because "/" may be the start of "/cart".
+          const typing = /^(insertText|delete)/.test(e.inputType ?? "");
           if (typing || !offered.includes(value) || !take(value)) onText(value);
         }}
         onKeyDown={e => {

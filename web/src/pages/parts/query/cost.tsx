@@ -1,4 +1,4 @@
-// What a query has cost, and where its time went.
+// Query statistics: a summary line and a popover with timings and bytes read.
 import { useRef } from "preact/hooks";
 import { bytes, count, exact, short } from "../../../format";
 import { Facts } from "../../../parts";

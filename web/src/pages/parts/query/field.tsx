@@ -1,4 +1,4 @@
-// The field in which one writes a query. The editor comes a moment after the page: until then the text stands there already.
+// The query input. It shows the query as plain text until the editor bundle has loaded.
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { Editor, Names } from "../../../editor";
 
@@ -7,7 +7,7 @@ type Bundle = typeof import("../../../editor");
 let loading: Promise<Bundle> | undefined;
 let there: Bundle | undefined;
 
-/** editor loads the editor's bundle, with what reads and changes queries. */
+/** loadEditor loads the editor bundle, which also contains the functions that analyze and rewrite PromQL. */
 export function editor(): Promise<Bundle> {
   const file = "./editor.js";
   return (loading ??= (import(file) as Promise<Bundle>)
@@ -18,7 +18,7 @@ export function editor(): Promise<Bundle> {
     }));
 }
 
-/** useEditor returns the bundle as soon as it is there. */
+/** useEditor returns the editor bundle, or undefined while it is loading. */
 export function useEditor(): Bundle | undefined {
   const [bundle, setBundle] = useState(there);
   useEffect(() => void editor().then(setBundle), []);
@@ -30,10 +30,10 @@ export interface FieldProps {
   names: Names;
   onRun: (text: string, part: boolean) => void;
   onStop: () => boolean;
-  /** fault is what the server says of the text, with the place. */
+  /** error is the server's error message for the query. The position of a parse error is marked in the editor. */
   fault?: string;
   focus: boolean;
-  /** field gives the page the editor as soon as it is there. */
+  /** editorRef receives the editor once it is mounted. */
   field: { current: Editor | null };
 }
 
@@ -71,7 +71,7 @@ export function Field({ text, names, onRun, onStop, fault = "", focus, field }: 
       Number(found?.[2] ?? 1),
     );
   }, [fault, ready]);
-  // Who goes there will type in a moment: by then the names are known.
+  // Prefetch suggestions on focus, so that they are ready when the user starts typing.
   return (
     <div class="field" ref={host} onFocusIn={() => void Promise.all([names.metrics(""), names.about()])}>
       <span>{text || " "}</span>

@@ -1,4 +1,4 @@
-// Heat maps: how often which values came, of native histograms and of results by le.
+// Heatmaps of native histograms and of results grouped by le.
 import { useMemo, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 import type { Labels, Series } from "../../../api";
@@ -9,13 +9,13 @@ import { at } from "../../../time";
 import { shared } from "./legend";
 import { beside, drag, height, mark, shade, usePlot, type PlotProps } from "./plot";
 
-/** Histograms are the heat maps of a result; none when it has only numbers. */
+/** HeatmapData holds the labels and cells of one histogram. */
 export interface Heat {
   metric: Labels;
   cells: Cell[];
 }
 
-/** heats returns a heat map a series, when there is nothing else in the result. */
+/** toHeatmaps returns one heatmap per histogram. It returns an empty list if any series is not part of a histogram. */
 export function heats(rows: Series[]): Heat[] {
   if (rows.length && rows.every(r => r.histograms)) return rows.map(r => ({ metric: r.metric, cells: cells(r.histograms!) }));
   if (rows.length < 2 || !rows.every(r => r.metric.le !== undefined && r.values)) return [];
@@ -27,12 +27,13 @@ export function heats(rows: Series[]): Heat[] {
     found.set(seriesName(metric), one);
   }
   const all = [...found.values()].map(({ metric, rows }) => ({ metric, cells: bucketCells(rows) }));
-  return [...all.filter(h => h.cells.length), ...all.filter(h => !h.cells.length)]; // empty ones last
+  // Empty heatmaps go last.
+  return [...all.filter(h => h.cells.length), ...all.filter(h => !h.cells.length)];
 }
 
 const most = 12;
 
-/** Heats draws one heat map large, and several small. */
+/** Heatmaps draws a single heatmap at full size, or several heatmaps in a grid. */
 export function Heats({
   of,
   ...rest

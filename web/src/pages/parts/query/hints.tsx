@@ -1,4 +1,4 @@
-// What the page proposes about a query and its result, each with a button that does it.
+// Hints about a query and its result. Most hints have a button that applies a corrected query.
 import type { Names } from "../../../editor";
 import { useAsk } from "../../../ask";
 import { exact, visible } from "../../../format";
@@ -14,7 +14,10 @@ interface Hint {
   expr?: string;
 }
 
-/** hints reads the server's remarks, and looks for counters that are shown as they are. */
+/**
+ * findHints derives hints from the response's warnings and infos, and from common mistakes such as graphing
+ * a counter without rate().
+ */
 async function hints({ expr, said, span, rows, found: any }: Shown, names: Names): Promise<Hint[]> {
   const { keepLe, perSecond, selectors, split, widen } = await editor();
   const found: Hint[] = [];
@@ -78,7 +81,7 @@ export function Hints({ of, names, onAsk }: { of: Shown; names: Names; onAsk: (e
   );
 }
 
-/** Nothing says why there is no result. */
+/** EmptyResult explains why a query returned no data and suggests alternatives. */
 export function Nothing({
   expr,
   span,

@@ -1,4 +1,4 @@
-// How a query is shown: as a graph, a table or JSON, split by a label, compared with an earlier time.
+// Display options of a query: the view, grouping by a label, and comparison with an earlier time.
 import type { Names } from "../../../editor";
 import { useAsk } from "../../../ask";
 import { visible } from "../../../format";
@@ -19,7 +19,7 @@ const offsets: Record<string, string> = {
 export interface HowProps {
   one: One;
   n: number;
-  /** expr is what the result is of. */
+  /** expr is the query that produced the displayed result. */
   expr: string;
   names: Names;
   onSplit: (label: string) => void;
@@ -57,7 +57,7 @@ function Check({ name, on, onChange }: { name: string; on: boolean; onChange: (o
   );
 }
 
-/** SplitBy lists the labels of what the query reads. */
+/** GroupBySelect offers the label names of the query's first selector. */
 function SplitBy({ expr, names, onSplit }: Pick<HowProps, "expr" | "names" | "onSplit">) {
   const { data } = useAsk(async () => {
     const read = (await editor()).selectors(expr);

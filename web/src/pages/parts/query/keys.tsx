@@ -1,4 +1,4 @@
-// The list of keys.
+// The dialog that lists keyboard and mouse shortcuts.
 import { useEffect, useRef } from "preact/hooks";
 import { Facts } from "../../../parts";
 

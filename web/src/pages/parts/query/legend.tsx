@@ -1,4 +1,4 @@
-// The series of a result as a table: which is which line, and what one can ask about each of its labels.
+// The legend: a table of result series with a menu of query actions for each label.
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Labels } from "../../../api";
 import { middle, seriesName, visible } from "../../../format";
@@ -6,35 +6,35 @@ import { colour } from "../../../graph";
 import { Text } from "../../../parts";
 import { Table, type Column } from "../../../table";
 
-/** Entry is a row: the nth series of a result with what is said about it. */
+/** Entry is a legend row for the nth series of a result. */
 export interface Entry {
   n: number;
   metric: Labels;
-  /** values has a number a column. */
+  /** values holds one number per column. */
   values: (number | null)[];
-  /** text is shown in place of the first number, where it says more. */
+  /** text replaces the first value in the display if it is set. */
   text?: string;
 }
 
-/** most is how many letters of a name or value are shown: some have thousands. */
+/** maxLength limits the displayed length of label names and values, which can have thousands of characters. */
 const most = 160;
 
-/** Change is what a click on a label does to the query. */
+/** LabelAction is a query change in the label menu: filter for the value, exclude the value, or group by the label. */
 export type Change = "only" | "without" | "by";
 
 export interface LegendProps {
   entries: Entry[];
   columns: string[];
   write: (v: number | null | undefined) => string;
-  /** name is the URL's parameter for the order. */
+  /** name is the URL parameter for the sort order. */
   name: string;
-  /** hidden are the series that are not drawn; undefined where nothing is drawn. */
+  /** hidden holds the indexes of the series that the user has hidden. It is undefined if there is no graph. */
   hidden?: Set<number>;
   onRow?: (n: number, control: boolean) => void;
   onLabel: (change: Change, label: string, value: string) => void;
 }
 
-/** shared returns the labels that all rows have with the same value. */
+/** commonLabels returns the labels that have the same value in all entries. It is empty for fewer than two entries. */
 export function shared(entries: { metric: Labels }[]): Labels {
   const [first, ...rest] = entries;
   return first && rest.length
@@ -42,7 +42,10 @@ export function shared(entries: { metric: Labels }[]): Labels {
     : {};
 }
 
-/** twins returns labels that have the same value in every row by the first of them: job=service="api" says it once. */
+/**
+ * equalLabels groups label names that have equal values in every row, keyed by the first name. The legend
+ * shows a group as job=service="api".
+ */
 function twins(entries: Entry[]): Map<string, string[]> {
   const found = new Map<string, string[]>();
   const firsts: string[] = [];
@@ -151,7 +154,10 @@ function LabelList({
   );
 }
 
-/** LabelMenu opens for each new choice. It keeps the last one when it closes: a click on another label closes it, too. */
+/**
+ * LabelMenu opens whenever selection changes. Closing the menu does not clear the selection, because a
+ * click on another label also closes it.
+ */
 function LabelMenu({ chosen, onLabel }: { chosen: Chosen | null; onLabel: LegendProps["onLabel"] }) {
   const menu = useRef<HTMLDivElement>(null);
   useEffect(() => {

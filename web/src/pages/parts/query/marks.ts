@@ -1,4 +1,4 @@
-// What is drawn besides a result: when the newest sample came, and exemplars.
+// Graph overlays: the time of the last sample, and exemplars.
 import { parseValue, prometheus, type Labels } from "../../../api";
 import { editor } from "./field";
 import type { Dot } from "./plot";
@@ -7,9 +7,12 @@ import type { Sample, Shown } from "./run";
 const mostSelectors = 4;
 
 /**
- * newest returns when the last sample came of the selector whose samples ended first, or undefined when they go on up to the end:
- * what a rate does after that time is its window running empty. Selectors without a name are left out: timestamp() takes names
- * away, and then series may be the same.
+ * fetchLastSampleTime returns the time of the last sample of the selector that ends first. It returns
+ * undefined if all selectors have samples up to the end of the range. After that time, a rate changes only
+ * because its window empties.
+ *
+ * Selectors without a metric name are skipped. timestamp() drops the name, which could produce duplicate
+ * series.
  */
 export async function newest({ expr, span, rows }: Shown, signal: AbortSignal): Promise<number | undefined> {
   if (!rows.length) return undefined;
@@ -45,7 +48,10 @@ interface Exemplars {
 
 const mostDots = 500;
 
-/** exemplars returns those of a query's series, at most 500: of more, each nth. */
+/**
+ * fetchExemplars returns the exemplars of a query. If there are more than maxExemplars, it returns an
+ * evenly spaced subset.
+ */
 export async function exemplars({ expr, span }: Shown, signal: AbortSignal): Promise<Dot[]> {
   const { data } = await prometheus<Exemplars[]>(
     "query_exemplars",

@@ -1,4 +1,4 @@
-// What the editor proposes: names, types and values that the tenant has, and one's last queries.
+// Autocomplete data for the editor: the tenant's metric names, metadata and labels, and the query history.
 import type { Names } from "../../../editor";
 import { Failure, prometheus, say } from "../../../api";
 import { now } from "../../../time";
@@ -9,7 +9,7 @@ const kept = 50;
 const forget = 300_000;
 const stored = "queries";
 
-/** recent returns one's last queries, which only this browser knows. */
+/** queryHistory returns the recent queries from localStorage, newest first. */
 export function recent(): string[] {
   try {
     return (JSON.parse(localStorage.getItem(stored) ?? "[]") as unknown[]).filter(q => typeof q === "string");
@@ -18,12 +18,15 @@ export function recent(): string[] {
   }
 }
 
-/** remember puts a query first among the last ones. */
+/** addToHistory moves a query to the front of the query history. */
 export function remember(query: string) {
   if (query.trim()) localStorage.setItem(stored, JSON.stringify([query, ...recent().filter(q => q !== query)].slice(0, kept)));
 }
 
-/** namesOf asks the server about a tenant once in five minutes. What cannot be asked is not proposed: the query says why. */
+/**
+ * newCompletionSource returns the autocomplete data of a tenant. Responses are cached for five minutes. A
+ * failed request yields no suggestions and no error, because running the query reports the problem.
+ */
 export function namesOf(tenant: string): Names {
   const known = new Map<string, { at: number; answer: Promise<unknown> }>();
   const once = <T>(path: string, params: Record<string, string | number>, otherwise: T): Promise<T> => {
@@ -64,7 +67,7 @@ export function namesOf(tenant: string): Names {
   };
 }
 
-/** search asks the server for names like what was typed: there are too many to have them all here. */
+/** searchNames searches metric names on the server. It is used if the tenant has too many names to load at once. */
 async function search(text: string, tenant: string): Promise<string[]> {
   const lines = await say(
     "prometheus/api/v1/search/metric_names",

@@ -1,4 +1,4 @@
-// One query: its text, what it costs, its graph or table.
+// A query panel: the editor, the statistics and the result of one query.
 import { useCallback, useEffect, useRef, useState } from "preact/hooks";
 import type { Editor, Names } from "../../../editor";
 import { visible } from "../../../format";
@@ -19,10 +19,10 @@ import { change, times, type One } from "./state";
 
 export interface PanelProps {
   one: One;
-  /** n is which query of the page it is. */
+  /** n is the index of the query on the page. */
   n: number;
   names: Names;
-  /** turn changes when all are to be asked again. */
+  /** generation changes whenever all queries must run again. */
   turn: number;
   onTurn: () => void;
   onRemove?: (() => void) | undefined;
@@ -121,7 +121,10 @@ export function Panel({ one, n, names, turn, onTurn, onRemove }: PanelProps) {
   );
 }
 
-/** useLate is true when something has been so for a third of a second: what is quick does not flicker. */
+/**
+ * useDelayedFlag returns true once flag has been true for 330 ms. The delay keeps fast queries from causing
+ * flicker.
+ */
 function useLate(now: boolean): boolean {
   const [late, setLate] = useState(false);
   useEffect(() => {
@@ -131,7 +134,7 @@ function useLate(now: boolean): boolean {
   return now && late;
 }
 
-/** Begin is shown before there is a query. */
+/** EmptyPanel shows the query history while no query is entered. */
 function Begin({ onAsk }: { onAsk: (expr: string) => void }) {
   const last = recent().slice(0, 8);
   return (

@@ -1,4 +1,4 @@
-// The graph of one result: lines or areas, what they are under the pointer, and a drag that zooms.
+// The line or stacked graph of a query result, with a tooltip and drag to zoom.
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 import type { Labels, Series } from "../../../api";
@@ -7,17 +7,17 @@ import { whoami } from "../../../header";
 import { axes, colour, colours, columns, drawable, resolve, type Span } from "../../../graph";
 import { at } from "../../../time";
 
-/** Line is one that is drawn: a series, or the same series some time before. */
+/** Line is a series in the graph. If earlier is set, it is the time-shifted series of a comparison. */
 export interface Line {
   row: Series;
-  /** colour is the place of the series in the result, whatever is hidden. */
+  /** color is the index of the series in the result, so hiding other series does not change it. */
   colour: number;
   earlier?: boolean;
-  /** pale lines are there to compare with. */
+  /** dimmed lines are drawn semi-transparent, as context for the other lines. */
   pale?: boolean;
 }
 
-/** Dot is an exemplar. */
+/** Exemplar is an exemplar to mark in the graph. trace is its trace ID, or empty if it has none. */
 export interface Dot {
   time: number;
   value: number;
@@ -29,20 +29,24 @@ export interface PlotProps {
   lines: Line[];
   span: Span;
   stacked: boolean;
-  /** newest is when the last sample came: what is drawn after it says nothing. */
+  /**
+   * lastSampleTime is the time of the last sample. The graph is shaded after it, because later values are
+   * not backed by new data.
+   */
   newest?: number | undefined;
-  /** under draws below the lines; bound is a value that the axis reaches in any case. */
+  /** underlay is a uPlot hook that draws below the lines. */
   under?: (u: uPlot) => void;
+  /** bound is a value that the value axis must include. */
   bound?: number | undefined;
   dots?: Dot[] | undefined;
-  /** write writes a value in its unit. */
+  /** format formats a value in the unit of the result. */
   write: (v: number | null | undefined) => string;
-  /** came is when the answer was there. */
+  /** receivedAt is the performance.now() time at which the response arrived. */
   came: number;
   onSpan: (start: number, end: number, shift: boolean) => void;
 }
 
-/** useLook changes whenever colours or the width do: a canvas has to be drawn again then. */
+/** useThemeKey returns a string that changes with the theme. A canvas must be redrawn when the key changes. */
 export function useLook(): string {
   const [look, setLook] = useState("");
   useEffect(() => {
@@ -59,7 +63,10 @@ export function useLook(): string {
   return look;
 }
 
-/** stack adds each line to those that follow: the first lies on top of all. Those of an earlier time are a stack of their own. */
+/**
+ * stack adds to each line the values of all later lines, so the first line is on top. Time-shifted lines
+ * form a separate stack.
+ */
 function stack(data: uPlot.AlignedData, lines: Line[]): uPlot.AlignedData {
   const [times, ...values] = data as [number[], ...(number | null)[][]];
   for (let i = values.length - 2; i >= 0; i--) {
@@ -70,11 +77,17 @@ function stack(data: uPlot.AlignedData, lines: Line[]): uPlot.AlignedData {
   return [times, ...values];
 }
 
-/** lone returns the samples between two gaps, which no line would show. */
+/**
+ * isolatedPoints returns the indexes of samples with a gap on both sides. A line alone would not show these
+ * samples.
+ */
 const lone = (line: ArrayLike<number | null | undefined>) =>
   Array.from({ length: line.length }, (_, i) => i).filter(i => line[i] != null && line[i - 1] == null && line[i + 1] == null);
 
-/** drag makes a graph say which range somebody dragged over, and whether Shift was held. */
+/**
+ * dragOptions returns uPlot options that call onSelectRange with the dragged time range and the state of
+ * the Shift key.
+ */
 export function drag(onSpan: PlotProps["onSpan"]): Pick<uPlot.Options, "cursor" | "hooks"> {
   let shift = false;
   return {
@@ -102,7 +115,7 @@ export function drag(onSpan: PlotProps["onSpan"]): Pick<uPlot.Options, "cursor" 
   };
 }
 
-/** shade covers what lies after a time, and says which. */
+/** shadeAfter returns a uPlot hook that shades and labels the graph after the last sample. */
 export function shade(newest: number | undefined): (u: uPlot) => void {
   const tone = resolve("var(--dim)");
   return u => {
@@ -125,7 +138,10 @@ export function shade(newest: number | undefined): (u: uPlot) => void {
   };
 }
 
-/** mark puts exemplars onto a graph, where height says how far up each belongs, from 0 to 1. With a trace_url they are links. */
+/**
+ * drawExemplars adds exemplar markers to a graph. height maps a value to a vertical position from 0 to 1.
+ * If the server has a trace URL, the markers link to traces.
+ */
 export async function mark(u: uPlot, dots: Dot[], { start, end }: Span, height: (value: number) => number) {
   if (!dots.length) return;
   const { trace_url: url } = await whoami();
@@ -145,7 +161,10 @@ export async function mark(u: uPlot, dots: Dot[], { start, end }: Span, height: 
   );
 }
 
-/** usePlot keeps a uPlot in an element, as wide as that, and makes a new one when the inputs change. */
+/**
+ * usePlot mounts a uPlot in the returned host element and tracks its width. It recreates the plot when the
+ * inputs or the theme change.
+ */
 export function usePlot(make: (host: HTMLElement) => uPlot, inputs: unknown[]) {
   const host = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
@@ -243,7 +262,8 @@ export function Plot({ lines, span, stacked, newest, dots = none, came, onSpan, 
         where,
       );
       performance.measure("graph", { start: came });
-      void mark(u, dots, span, () => 0); // their values are of single events, not of the lines
+      // Exemplar values belong to single events and do not share the scale of the lines, so draw them at the bottom.
+      void mark(u, dots, span, () => 0);
       return u;
     },
     [data, stacked, newest, dots, write, paint, bound],
@@ -255,7 +275,10 @@ export function Plot({ lines, span, stacked, newest, dots = none, came, onSpan, 
   );
 }
 
-/** beside places what is said about a point of the graph at its side that has more room. Both are in px, without the axis. */
+/**
+ * tooltipPosition places a tooltip on the side of the cursor that has more room. left is the cursor
+ * position in pixels, measured from the value axis.
+ */
 export function beside(left: number, width: number): Record<string, string> {
   const x = left + 56;
   return x > width / 2 ? { right: `${width - x + 14}px` } : { left: `${x + 14}px` };
@@ -263,7 +286,10 @@ export function beside(left: number, width: number): Record<string, string> {
 
 const listed = 9;
 
-/** Tip lists the values under the pointer, the highest first, around the line that is nearest. */
+/**
+ * Tooltip lists the values at the cursor in descending order. A long list is cut to the entries around the
+ * nearest line.
+ */
 function Tip({
   write,
   under,

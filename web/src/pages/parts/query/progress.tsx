@@ -1,11 +1,11 @@
-// What a query is doing that takes longer than a second.
+// The progress indicator for slow queries.
 import { useEffect, useState } from "preact/hooks";
 import { ask } from "../../../api";
 import { useAsk } from "../../../ask";
 import { bytes, short } from "../../../format";
 import { about } from "../../../time";
 
-/** Running is what api/v1/queries says of a query. */
+/** RunningQuery holds the progress fields of a query in the api/v1/queries response. */
 interface Running {
   doing: string;
   samples: number;
@@ -22,7 +22,7 @@ const doing: Record<string, string> = {
   evaluating: "calculates",
 };
 
-/** Progress shows up after a second; the server may not know how far the query is. */
+/** Progress appears after one second. It shows the elapsed time, and the query's state if the server reports one. */
 export function Progress({ id, since }: { id: string; since: number }) {
   const [passed, setPassed] = useState(0);
   useEffect(() => {

@@ -1,4 +1,4 @@
-// Which time the page shows: one range for all queries.
+// The time range controls. All queries on the page share one range.
 import { Choice } from "../../../parts";
 import { at, duration, moment, now, seconds, setUTC, zone } from "../../../time";
 import { param, setParams } from "../../../url";
@@ -7,26 +7,26 @@ import { move, times } from "./state";
 const ranges = ["15m", "1h", "6h", "1d", "7d", "30d"] as const;
 type Range = (typeof ranges)[number];
 const refreshes = { "": "no refresh", 5: "every 5 s", 15: "every 15 s", 60: "every minute", 300: "every 5 min" };
-/** pan moves the range by a share of itself, at most to now. */
+/** pan shifts the time range by a fraction of its length, but not past the current time. */
 export function pan(share: number) {
   const { range, end = now() } = times();
   move({ end: end + share * range });
 }
 
-/** zoom makes the range longer or shorter around its middle, or up to now if it ends there. */
+/** zoom scales the time range around its center. A range that ends now keeps its end. */
 export function zoom(by: number) {
   const { range, end } = times();
   const next = Math.max(10, Math.round(range * by));
   move({ range: next, ...(end === undefined ? {} : { end: end + (next - range) / 2 }) });
 }
 
-/** show moves to a range that somebody dragged over, widened to whole seconds. */
+/** selectRange sets the time range to a dragged selection, rounded outward to whole seconds. */
 export const show = (start: number, end: number) =>
   move({ range: Math.max(10, Math.ceil(end) - Math.floor(start)), end: Math.ceil(end), step: undefined });
 
 const typed = "like 14:05, -3h, 2026-03-01, 2026-03-01 14:05, now or Unix seconds";
 
-/** Typed is a field for a time or a duration. */
+/** TimeInput is a validated text field for a time or a duration. */
 function Typed({
   value,
   label,
@@ -62,7 +62,7 @@ function Typed({
   );
 }
 
-/** clock writes a time so that it can be typed again. */
+/** formatInputTime formats a time in a form that parseTime accepts. */
 const clock = (time: number) =>
   at(time, { year: "numeric", month: "2-digit", day: "2-digit", hour: "2-digit", minute: "2-digit", second: "2-digit" }).replace(
     /^(\d+)\/(\d+)\/(\d+), (.*?)(:00)?$/,
@@ -71,7 +71,7 @@ const clock = (time: number) =>
 
 const local = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
-/** Range is the bar above all queries. */
+/** RangeToolbar is the toolbar above the query panels. */
 export function Range({ onHelp, onZone, onCopy }: { onHelp: () => void; onZone: () => void; onCopy: () => void }) {
   const { range, end, step } = times();
   const start = (end ?? now()) - range;

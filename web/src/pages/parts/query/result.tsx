@@ -1,4 +1,4 @@
-// A result as people want to see it: a number, lines, heat maps, and the table of its series.
+// Rendering of a query result as a scalar, a table, a line graph or heatmaps.
 import { useMemo } from "preact/hooks";
 import { parseValue } from "../../../api";
 import { useAsk } from "../../../ask";
@@ -72,7 +72,8 @@ export function ResultOf({ shown, one, n, hidden, setHidden, onSpan, onLabel }: 
   const bundle = useEditor();
   const write = useMemo(() => {
     const { unit, perSecond } = bundle?.measure(shown.expr, unitOf) ?? { unit: "", perSecond: false };
-    const edges = unitOf(bundle?.selectors(shown.expr)[0]?.metric ?? ""); // a heat map shows what was counted, not how often
+    // The axis of a heatmap has the unit of the observations, not of their rate.
+    const edges = unitOf(bundle?.selectors(shown.expr)[0]?.metric ?? "");
     return (v: number | null | undefined) => (maps.length ? measured(v, edges) : measured(v, unit, perSecond));
   }, [bundle, shown.expr, maps.length > 0]);
   if (text !== undefined) return <p class="scalar">{visible(text)}</p>;
@@ -104,7 +105,10 @@ export function ResultOf({ shown, one, n, hidden, setHidden, onSpan, onLabel }: 
   );
 }
 
-/** summary says what a series is at the end, if it is there still, and what it was at least and at most. */
+/**
+ * summaryEntry returns a legend row with the last, minimum and maximum value of a series. The last value is
+ * null if the series ends before end.
+ */
 function summary(n: number, { metric, values = [] }: Shown["rows"][number], end: number): Entry {
   let min = Infinity;
   let max = -Infinity;
@@ -119,7 +123,7 @@ function summary(n: number, { metric, values = [] }: Shown["rows"][number], end:
   return { n, metric, values: [current, some ? min : null, some ? max : null] };
 }
 
-/** listing has the samples of a window as they are: the last 20. */
+/** samplesEntry returns a table row that lists the last 20 samples of a range vector series. */
 function listing(n: number, { metric, values = [] }: Shown["rows"][number]): Entry {
   const shown = values.slice(-20).map(([t, v]) => `${v} at ${at(t, { timeStyle: "medium" })}`);
   return {
@@ -130,7 +134,7 @@ function listing(n: number, { metric, values = [] }: Shown["rows"][number]): Ent
   };
 }
 
-/** single is a row of an instant query. */
+/** instantEntry returns a table row for one sample of an instant vector. */
 function single(n: number, { metric, value, histogram }: NonNullable<Shown["samples"]>[number]): Entry {
   if (value) return { n, metric, values: [parseValue(value[1])], text: value[1] };
   const { count = "0", sum = "0" } = histogram?.[1] ?? {};

@@ -1,4 +1,4 @@
-// Asking for one query's result: aligned times, the same some time before, and how far the server is.
+// Query execution for a panel: step alignment, cost estimation, time-shifted comparison and cancellation.
 import { useRef } from "preact/hooks";
 import { ask, Failure, prometheus, type Answer, type Labels, type Result, type Series } from "../../../api";
 import { useAsk, type Asked } from "../../../ask";
@@ -8,13 +8,14 @@ import { about, duration, now, seconds, stepFor } from "../../../time";
 import { param } from "../../../url";
 import type { One, Times } from "./state";
 
-/** most is how many series are asked for; drawn how many of them a graph shows. */
+/** maxSeries is the series limit sent with each query. */
 export const most = 1000;
+/** maxDrawnSeries is the highest number of series that a graph draws. */
 export const drawn = 100;
 
 const mostPoints = 11000;
 
-/** Use is what a query cost, in the fields of api/v1/queries. */
+/** QueryStats is the cost of a query. The fields have the same names as in api/v1/queries. */
 export interface Use {
   seconds: number;
   cpu_seconds: number;
@@ -30,38 +31,42 @@ export interface Use {
   cached_bytes: number;
 }
 
-/** Sample is one of an instant query. */
+/** Sample is one element of an instant vector. */
 export interface Sample {
   metric: Labels;
   value?: [number, string];
   histogram?: [number, { count: string; sum: string; buckets?: [number, string, string, string][] }];
 }
 
-/** Shown is a result with what it was asked for. */
+/** QueryResult is a query response together with the expression and time range that produced it. */
 export interface Shown {
   expr: string;
   span: Span;
   type: string;
   rows: Series[];
-  /** earlier are the rows of the time before, moved to this time. */
+  /** earlier holds the series of the comparison query, shifted into the displayed time range. */
   earlier?: Series[] | undefined;
-  /** samples is what a table shows: all at one time. */
+  /** samples holds the result of an instant query that returned a vector. */
   samples?: Sample[];
-  /** found says whether there is anything to show. */
+  /** hasData is false if the result is empty. */
   found: boolean;
-  /** text is a scalar or a string. */
+  /** text is the value of a scalar or string result. */
   text?: string;
   /** response is the whole API response. It is set only for the JSON tab. */
   response?: object | undefined;
+  /** annotations holds the warnings and infos of the response. */
   said: string[];
   use?: Use | undefined;
-  /** took is in ms, with the way there and back. */
+  /** elapsedMs is the duration of the request as measured in the browser. */
   took: number;
-  /** came is when the answer was there, as performance.now() has it. */
+  /** receivedAt is the performance.now() time at which the response arrived. */
   came: number;
 }
 
-/** align returns the range with start and end on multiples of the step, so that a refresh asks for the same points again. */
+/**
+ * alignRange aligns start and end to multiples of the step, so that a refresh evaluates the same
+ * timestamps. It throws if the range has too many points.
+ */
 export function align({ range, end = now(), step }: Times, width: number): Span {
   const by = step ?? stepFor(range, width);
   if (range / by > mostPoints) {
@@ -110,10 +115,16 @@ async function instant(
 const muchToRead = 1e9;
 const longRange = 86400;
 
-/** expensive is the kind of a Failure that is none: a query that would read more than a gigabyte is asked for only by who wants that. */
+/**
+ * expensiveKind is the RequestError kind for a query that would read 1 GB or more. Such a query runs only
+ * after the user confirms.
+ */
 export const expensive = "expensive";
 
-/** weigh throws when a query over a long range would read much. A server that cannot say so is not asked to. */
+/**
+ * checkCost throws if a query over one day or more is estimated to read 1 GB or more. If the estimate
+ * fails, the query is allowed.
+ */
 async function weigh(expr: string, { start, end, step }: Span, { signal }: { signal: AbortSignal }) {
   if (end - start < longRange) return;
   const found = await ask<{ bytes: number; blocks: number }>(
@@ -165,19 +176,25 @@ async function range(
   };
 }
 
-/** newID names a query, so that one can ask how far it is. randomUUID would need HTTPS. */
+/**
+ * newQueryID returns a random ID with which the page polls a query's progress. crypto.randomUUID would
+ * require HTTPS.
+ */
 const newID = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), b => b.toString(16).padStart(2, "0")).join("");
 
-/** Run is a query on its way, and its last result. */
+/** QueryRun holds the state of a panel's running query and its last result. */
 export interface Run extends Asked<Shown | null> {
   id: string;
   since: number;
   stop: () => boolean;
-  /** agree asks for what is expensive. */
+  /** confirm runs a query that was held back as expensive. */
   agree: () => void;
 }
 
-/** useRun asks when the query, its times or its tenant change, at each turn, and every so many seconds. */
+/**
+ * useQuery runs a query whenever the expression, view, time range, tenant or generation changes. It also
+ * repeats the query every interval seconds.
+ */
 export function useRun(one: One, expr: string, times: Times, width: () => number, turn: number, every: number): Run {
   const agreed = useRef("");
   const under = useRef<{ id: string; since: number; stop: AbortController } | null>(null);

@@ -1,35 +1,35 @@
-// What the Query page shows, as its URL says it: in the parameters of Prometheus' own page, so that its links work here.
+// The URL state of the Query page. It uses the parameter names of the Prometheus UI, so Prometheus links work here.
 import { duration, moment, now, seconds } from "../../../time";
 import { param, setParams } from "../../../url";
 
-/** Times is the range that all queries of the page share, in seconds. */
+/** TimeSettings is the time range that all queries on the page share, in seconds. */
 export interface Times {
   range: number;
-  /** end is undefined for now. */
+  /** end is undefined if the range ends at the current time. */
   end?: number | undefined;
-  /** step is undefined when the page chooses it. */
+  /** step is undefined if the page selects the step automatically. */
   step?: number | undefined;
 }
 
-/** One is a query and how it is shown. */
+/** PanelState holds a query and its display options. */
 export interface One {
   expr: string;
   view: "graph" | "table" | "json";
   stacked: boolean;
-  /** before is how far back the dashed lines are from, such as 1w; "" for none. */
+  /** before is the offset of the dashed comparison lines, such as 1w. It is empty if there is no comparison. */
   before: string;
   exemplars: boolean;
 }
 
-/** longest keeps the start after 1970, however often one zooms out. */
+/** maxRange keeps the start of the range after 1970 when the user zooms out. */
 const longest = 50 * 365 * 86400;
 
 const instant = (text: string) => moment(/^\d{4}-\d{2}-\d{2}[ T]\d/.test(text) ? text.replace(/(\.\d+)?Z?$/, "Z") : text);
 
-/** stamp writes a time as Prometheus has it in URLs: UTC, whole seconds. */
+/** formatURLTime formats a time as the Prometheus UI does in URLs: in UTC, with whole seconds. */
 export const stamp = (time: number) => new Date(time * 1000).toISOString().slice(0, 19).replace("T", " ");
 
-/** times reads the first query's range, end and step: there is one axis. */
+/** readTimeSettings returns the range, end and step of the first query in the URL. They apply to all queries. */
 export function times(): Times {
   const range = seconds(param("g0.range_input"));
   const end = instant(param("g0.end_input") || param("g0.moment_input"));
@@ -41,7 +41,7 @@ export function times(): Times {
   };
 }
 
-/** queries reads all queries; one empty one when there are none. */
+/** readPanels returns the queries in the URL, or one empty query if there are none. */
 export function queries(): One[] {
   const all: One[] = [];
   for (let i = 0; i === 0 || new URLSearchParams(location.search).has(`g${i}.expr`); i++) {
@@ -57,7 +57,7 @@ export function queries(): One[] {
   return all;
 }
 
-/** save writes queries and times into the URL. */
+/** savePanels writes the queries and the time settings to the URL. */
 export function save(all: One[], { range, end, step }: Times = times(), entry: "step" | "replace" = "step") {
   const params: Record<string, string | undefined> = {};
   for (const name of new URLSearchParams(location.search).keys()) if (/^g\d+\./.test(name)) params[name] = undefined;
@@ -75,17 +75,17 @@ export function save(all: One[], { range, end, step }: Times = times(), entry: "
   setParams(params, entry);
 }
 
-/** change changes one of the queries. */
+/** updatePanel changes the state of the query with index i. */
 export const change = (i: number, to: Partial<One>) => save(queries().map((one, k) => (k === i ? { ...one, ...to } : one)));
 
-/** move changes the range of all queries; an end that lies ahead is now. */
+/** updateTimeSettings changes the time range of all queries. An end in the future is replaced with "now". */
 export function move(to: Partial<Times>) {
   const next = { ...times(), ...to };
   if (next.end !== undefined && next.end >= now() - 1) next.end = undefined;
   save(queries(), next);
 }
 
-/** fixed is a link that shows the same next month. */
+/** permalink returns the page URL with an absolute end time and without auto-refresh. */
 export function fixed(): string {
   const url = new URL(location.href);
   const { end = now() } = times();

@@ -1,4 +1,4 @@
-// Why a query finds nothing, in a sentence, with what could be done. It asks only then, and only for counts, times and names.
+// Diagnosis of empty query results. It runs only after an empty result, and requests only counts, timestamps and names.
 import type { Names, Selector } from "../../../editor";
 import { parseValue, prometheus, type Series } from "../../../api";
 import { count, matcher, visible } from "../../../format";
@@ -7,14 +7,14 @@ import { at, duration, now, seconds } from "../../../time";
 import { editor } from "./field";
 import type { Sample } from "./run";
 
-/** Way is something to try: another query, or another time. */
+/** Suggestion is an alternative query or time range that may return data. */
 export interface Way {
   name: string;
   expr?: string;
   span?: [number, number];
 }
 
-/** Reason is a sentence without its first capital, for it may stand within another. */
+/** Diagnosis explains an empty result. text starts in lower case, because it may be embedded in another sentence. */
 export interface Reason {
   text: string;
   ways: Way[];
@@ -29,13 +29,13 @@ interface Asking {
 const day = 86400;
 const points = 30;
 
-/** value returns the first value that a query has at a time. */
+/** queryValue runs an instant query and returns the value of the first series. */
 async function value(query: string, time: number, { signal }: Asking): Promise<number | undefined> {
   const { data } = await prometheus<{ result: Sample[] }>("query", { query, time }, { signal });
   return data.result[0]?.value && parseValue(data.result[0].value[1]);
 }
 
-/** most returns how many series a query has at most, at some points of the range. */
+/** maxSeriesCount returns the highest number of series that a query returns at about 30 points of the time range. */
 async function most(query: string, asking: Asking): Promise<number> {
   const { start, end } = asking.span;
   const counted = `count(${query})`;
@@ -49,7 +49,7 @@ async function most(query: string, asking: Asking): Promise<number> {
   return Math.max(0, ...(data.result[0]?.values ?? []).map(([, v]) => parseValue(v)));
 }
 
-/** why asks until it knows. */
+/** diagnose checks the likely causes of an empty result in order, and returns the first that applies. */
 export async function why(expr: string, span: Span, names: Names, signal: AbortSignal): Promise<Reason> {
   const { selectors, sides } = await editor();
   const asking = { span, names, signal };
@@ -69,7 +69,7 @@ export async function why(expr: string, span: Span, names: Names, signal: AbortS
 
 type Sides = { left: string; operator: string; right: string };
 
-/** whyNoMatch looks at both sides of an operator, and further into the one that is empty. */
+/** diagnoseBinary checks both operands of a binary operator. If one is empty, it diagnoses that operand. */
 async function whyNoMatch(expr: string, { left, operator, right }: Sides, asking: Asking): Promise<Reason> {
   const number = !(await editor()).selectors(right).length;
   const [l, r] = await Promise.all([most(left, asking), number ? 1 : most(right, asking)]);
@@ -97,7 +97,7 @@ async function whyNoMatch(expr: string, { left, operator, right }: Sides, asking
   };
 }
 
-/** distance is how little two names have in common, from 0 to 1: of their pairs of letters. */
+/** distance returns the dissimilarity of two names from 0 to 1, based on the character pairs that they share. */
 function distance(a: string, b: string): number {
   const pairs = (t: string) => new Set(Array.from({ length: t.length - 1 }, (_, i) => t.slice(i, i + 2).toLowerCase()));
   const [x, y] = [pairs(a), pairs(b)];
@@ -105,7 +105,7 @@ function distance(a: string, b: string): number {
   return 1 - (2 * same) / (x.size + y.size || 1);
 }
 
-/** closest returns the names most like one, and none that are not like it at all. */
+/** closest returns up to limit names that are similar to target, the most similar first. */
 function closest(to: string, names: string[], most = 3): string[] {
   const all = names.map(name => ({ name, far: distance(to, name) })).filter(n => n.far < 0.6);
   return all
