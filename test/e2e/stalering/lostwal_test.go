@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestWALRemoved removes the WAL of one ingester after another zone has missed samples. Queries must
-// read those samples from the third zone.
+// TestWALRemoved removes the WAL of one ingester after another zone has missed samples. Queries
+// must read the missed samples from the third zone.
 func TestWALRemoved(t *testing.T) {
 	if !enterNamespace(t) {
 		return
