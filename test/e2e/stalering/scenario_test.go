@@ -305,7 +305,7 @@ func (f *testCluster) queryWithoutZone(zone string) {
 	f.kill(stopped...)
 	for _, n := range f.presentWithRole("querier") {
 		if n.Running() {
-			f.s.logf("without zone %s: %s", zone, cmp.Or(f.checkComplete(n), n.Name+"  returns complete results"))
+			f.s.logf("without zone %s: %s", zone, cmp.Or(f.checkComplete(n), n.Name+" returns complete results"))
 		}
 		f.s.sleep(0)
 	}
