@@ -93,7 +93,7 @@ func TestTenantDeletion(t *testing.T) {
 		require.Less(t, push(tenant, now-1000), 300) // This sample stays in the head.
 		require.Equal(t, both, read(tenant))
 	}
-	gone := func() bool { return push("a", now-1000) == http.StatusGone }
+	writeRejected := func() bool { return push("a", now-1000) == http.StatusGone }
 	within := func(condition string, f func() bool) {
 		require.Eventually(t, f, 40*time.Second, 50*time.Millisecond, condition)
 	}
@@ -101,7 +101,7 @@ func TestTenantDeletion(t *testing.T) {
 	status, d := requestDeletionAPI(t.Context(), t, n, "a", http.MethodPost, "delete_tenant")
 	require.Equal(t, http.StatusOK, status)
 	require.Equal(t, "grace", d.State)
-	within("writes are rejected", gone)
+	within("writes are rejected", writeRejected)
 	c := client.Duramen(n.URL, "a")
 	defer c.CloseIdle()
 	var queryErr *client.QueryError
@@ -117,9 +117,9 @@ func TestTenantDeletion(t *testing.T) {
 
 	status, _ = requestDeletionAPI(t.Context(), t, n, "a", http.MethodPost, "delete_tenant")
 	require.Equal(t, http.StatusOK, status)
-	within("writes are rejected", gone)
+	within("writes are rejected", writeRejected)
 	n.killAndRestart()
-	within("writes are still rejected after a kill", gone)
+	within("writes are still rejected after a kill", writeRejected)
 	within("the tenant is deleted", func() bool {
 		status, d := requestDeletionAPI(t.Context(), t, n, "a", http.MethodGet, "delete_tenant_status")
 		return status == http.StatusOK && d.State == "deleted" && d.BlocksDeleted && d.DeletedBlocks > 0

@@ -14,11 +14,11 @@ import (
 func TestOpenRecorded(t *testing.T) {
 	dir := t.TempDir()
 	bucket := filepath.Join(dir, "bucket")
-	tenants := map[string]struct{ folder, tenant string }{
+	tenants := map[string]struct{ dir, tenant string }{
 		"thanos-receive": {"metrics", "metrics"}, "thanos-sidecar": {"", "anonymous"}, "cortex": {"team-a", "team-a"},
 	}
 	for name, in := range tenants {
-		require.NoError(t, os.CopyFS(filepath.Join(bucket, in.folder), os.DirFS(filepath.Join("testdata", name, "bucket"))))
+		require.NoError(t, os.CopyFS(filepath.Join(bucket, in.dir), os.DirFS(filepath.Join("testdata", name, "bucket"))))
 	}
 	p := startDuramen(t, filepath.Join(dir, "duramen"), bucket, "-bucket.root-tenant=anonymous")
 	for name, in := range tenants {
