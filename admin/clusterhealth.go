@@ -51,10 +51,10 @@ type ClusterMember struct {
 	ShippedUpTo int64 `json:"shipped_up_to,omitempty"`
 	// NotForgotten lists the reasons why an unreachable ingester is not removed from the ring
 	// automatically. Each reason describes data that the removal could lose.
-	Kept []string `json:"kept,omitempty"`
+	NotForgotten []string `json:"kept,omitempty"`
 	// CallError is the reason why the member did not respond. If it is set, Health is nil.
-	Silent string         `json:"silent,omitempty"`
-	Health *ProcessHealth `json:"health,omitempty"`
+	CallError string         `json:"silent,omitempty"`
+	Health    *ProcessHealth `json:"health,omitempty"`
 }
 
 // unreachable reports whether the member did not respond. A member that is JOINING and sends
@@ -110,7 +110,7 @@ func (a *API) collectHealth(ctx context.Context) (cluster ClusterHealth, snapsho
 			m.Health = &responses[at].Value
 		}
 		if at := slices.IndexFunc(cluster.Missing, func(s memberrpc.Unreachable) bool { return s.Member == m.Member }); at >= 0 {
-			m.Silent = cluster.Missing[at].Reason
+			m.CallError = cluster.Missing[at].Reason
 		}
 	}
 	return cluster, snapshot, responses
@@ -146,9 +146,9 @@ func (a *API) singleNodeMember() ClusterMember {
 // singleNodeHealth returns the health summary of a single node, which has no ring to compute it.
 func singleNodeHealth(m ClusterMember) ring.Health {
 	if m.Health == nil {
-		return ring.Health{Level: ring.LevelBad, Sentence: "The health of this instance is unknown: " + m.Silent + ".", Reasons: []string{m.Silent}}
+		return ring.Health{Level: ring.LevelBad, Sentence: "The health of this instance is unknown: " + m.CallError + ".", Reasons: []string{m.CallError}}
 	}
-	if m.Health.RefusesWrites != "" { // addFailingChecks adds the cause.
+	if m.Health.RejectsWrites != "" { // addFailingChecks adds the cause.
 		return ring.Health{Level: ring.LevelBad, Sentence: "Writes are failing. Clients retry them.", Reasons: []string{}}
 	}
 	return ring.Health{Level: ring.LevelOK, Sentence: "Single node without replication. During a restart, remote-write clients buffer samples and retry.", Reasons: []string{}}
@@ -160,7 +160,7 @@ func describeMembers(known []gossip.RingMember, recipients []ring.Member) (membe
 		if slices.ContainsFunc(recipients, func(a ring.Member) bool { return a.ID == m.ID }) {
 			members = append(members, ClusterMember{
 				Member: m.ID, Zone: m.EffectiveZone, Roles: m.Roles, State: m.State, Version: m.Version, Address: m.Address,
-				HTTPAddress: m.HTTPAddress, Alive: m.Alive, LastHeard: m.Seen, Share: m.Share, ShippedUpTo: m.ShippedUpTo, Kept: m.NotForgotten,
+				HTTPAddress: m.HTTPAddress, Alive: m.Alive, LastHeard: m.Seen, Share: m.Share, ShippedUpTo: m.ShippedUpTo, NotForgotten: m.NotForgotten,
 			})
 		}
 	}
@@ -178,7 +178,7 @@ func conditionOf(members []ClusterMember) func(ring.Member) ring.Condition {
 			return ring.Unreachable
 		case members[i].Health == nil, m.State == ring.Joining && members[i].Health.failure(CheckIngester) != "":
 			return ring.Starting
-		case members[i].Health.RefusesWrites != "":
+		case members[i].Health.RejectsWrites != "":
 			return ring.RejectsWrites
 		default:
 			return ring.Healthy

@@ -74,5 +74,5 @@ func TestFiringBuiltInAlertRaisesTheLevel(t *testing.T) {
 }
 
 func TestSingleNodeWithoutHealthReportIsBad(t *testing.T) {
-	require.Equal(t, ring.LevelBad, singleNodeHealth(ClusterMember{Silent: "request timed out"}).Level)
+	require.Equal(t, ring.LevelBad, singleNodeHealth(ClusterMember{CallError: "request timed out"}).Level)
 }

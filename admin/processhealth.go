@@ -42,7 +42,7 @@ type ProcessHealth struct {
 	DiskFree int64 `json:"disk_free_bytes"`
 	DiskSize int64 `json:"disk_size_bytes"`
 	// RejectsWrites is the reason why the ingester rejects writes, or "" if it accepts them.
-	RefusesWrites string `json:"refuses_writes,omitempty"`
+	RejectsWrites string `json:"refuses_writes,omitempty"`
 	// RingDigest is the digest of the instance's view of the ring, in hexadecimal.
 	RingDigest string `json:"ring_digest,omitempty"`
 }
@@ -67,10 +67,10 @@ func (a *API) reportHealth(ctx context.Context, params url.Values) (ProcessHealt
 	if a.proc.Gossip != nil {
 		localWrites = CheckIngesterWrites
 	}
-	h.RefusesWrites = h.failure(CheckIngester, CheckDiskSpace, localWrites)
-	if h.RefusesWrites == "" && a.proc.Ingester != nil && a.proc.Gossip != nil {
+	h.RejectsWrites = h.failure(CheckIngester, CheckDiskSpace, localWrites)
+	if h.RejectsWrites == "" && a.proc.Ingester != nil && a.proc.Gossip != nil {
 		if err := a.proc.Gossip.CheckWritable(); err != nil {
-			h.RefusesWrites = err.Error()
+			h.RejectsWrites = err.Error()
 		}
 	}
 	if h.failure(CheckIngester) == "" { // Otherwise the disk may hang.

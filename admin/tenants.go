@@ -37,7 +37,7 @@ func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Rep
 		report.Since, report.Written = since.UnixMilli(), written
 	}
 	if a.proc.Distributor != nil {
-		report.Refused = a.proc.Distributor.Rejections()
+		report.Rejected = a.proc.Distributor.Rejections()
 	}
 	if a.proc.Compactor != nil {
 		report.Stored = a.proc.Compactor.Sizes()
@@ -48,7 +48,7 @@ func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Rep
 
 	if tenantID := params.Get("tenant"); tenantID != "" {
 		report.Written = slices.DeleteFunc(report.Written, func(u ingester.TenantUsage) bool { return u.Tenant != tenantID })
-		report.Refused = slices.DeleteFunc(report.Refused, func(r distributor.TenantRejections) bool { return r.Tenant != tenantID })
+		report.Rejected = slices.DeleteFunc(report.Rejected, func(r distributor.TenantRejections) bool { return r.Tenant != tenantID })
 		report.Stored = slices.DeleteFunc(report.Stored, func(s compactor.TenantSize) bool { return s.Tenant != tenantID })
 	}
 	return report, nil

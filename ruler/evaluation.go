@@ -83,7 +83,7 @@ func (e *evaluation) run(ctx context.Context) (out outcome) {
 
 	err := e.evaluateAndWrite(ctx, &out)
 	out.took = e.now().Sub(start)
-	if rule := e.task.rule; rule != nil && !errors.Is(err, templates.ErrWatchAll) {
+	if rule := e.task.rule; rule != nil && !errors.Is(err, templates.ErrMeterAll) {
 		health := rules.HealthGood
 		if err != nil {
 			health = rules.HealthBad
@@ -109,7 +109,7 @@ func (e *evaluation) evaluateAndWrite(ctx context.Context, out *outcome) error {
 		samples, err = e.restore(ctx, alerting)
 	}
 	if err != nil {
-		if errkind.Of(err).Retry() || ctx.Err() != nil || errors.Is(err, templates.ErrWatchAll) {
+		if errkind.Of(err).Retry() || ctx.Err() != nil || errors.Is(err, templates.ErrMeterAll) {
 			out.retry = err
 		}
 		return err

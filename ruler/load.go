@@ -47,7 +47,7 @@ func (g *group) load(def definition) {
 	g.definition, g.externalLabels = def, g.limits.ExternalLabels(g.tenant)
 	queryOffset := func() time.Duration { return g.limits.RuleQueryOffset(g.tenant) }
 	guard, group := templates.New(def.RuleGroup, templates.Options{
-		ExternalURL: g.externalURL(), ExternalLabels: g.externalLabels, QueryOffset: queryOffset, WatchAll: g.meterAll,
+		ExternalURL: g.externalURL(), ExternalLabels: g.externalLabels, QueryOffset: queryOffset, MeterAll: g.meterAll,
 		MaxAlerts: func() int { return g.limits.MaxAlertsPerRule(g.tenant) },
 	})
 	outputs := producers{}

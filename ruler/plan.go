@@ -255,7 +255,7 @@ func (g *group) finish(e *evaluation, out outcome) {
 
 	switch {
 	case e.writeOnly:
-	case errors.Is(out.retry, templates.ErrWatchAll):
+	case errors.Is(out.retry, templates.ErrMeterAll):
 		g.meterAll, g.reload = true, true
 	case out.retry != nil:
 		g.metrics.retries.Inc()

@@ -108,7 +108,7 @@ func (e *evaluation) findKeptAlerts(
 		evalTime = evalTime.Add(-e.group.Interval())
 		_, err := e.evaluate(ctx, evalTime)
 		switch {
-		case errkind.Of(err).Retry(), errors.Is(err, templates.ErrWatchAll):
+		case errkind.Of(err).Retry(), errors.Is(err, templates.ErrMeterAll):
 			return found, err
 		case e.now().After(deadline):
 			e.log.Warn("timed out restoring keep_firing_for state", "tenant", e.tenant, "alert", rule.Name(),

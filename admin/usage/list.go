@@ -9,11 +9,11 @@ import (
 
 // Totals holds the usage summed over all tenants.
 type Totals struct {
-	Tenants          int     `json:"tenants"`
-	Series           uint64  `json:"series"`
-	SamplesPerSecond float64 `json:"samples_per_second"`
-	RefusedPerMinute int     `json:"refused_per_minute"`
-	SizeBytes        int64   `json:"size_bytes"`
+	Tenants            int     `json:"tenants"`
+	Series             uint64  `json:"series"`
+	SamplesPerSecond   float64 `json:"samples_per_second"`
+	DiscardedPerMinute int     `json:"refused_per_minute"`
+	SizeBytes          int64   `json:"size_bytes"`
 }
 
 // Sum returns the total usage of the tenants.
@@ -22,7 +22,7 @@ func Sum(all []*Tenant) (sum Totals) {
 	for _, t := range all {
 		sum.Series += t.Series
 		sum.SamplesPerSecond += t.SamplesPerSecond
-		sum.RefusedPerMinute += t.RefusedPerMinute
+		sum.DiscardedPerMinute += t.DiscardedPerMinute
 		sum.SizeBytes += t.SizeBytes
 	}
 	return sum
@@ -36,7 +36,7 @@ var orders = map[string]func(t *Tenant) float64{
 	},
 	"growth":             func(t *Tenant) float64 { return t.Growth },
 	"samples_per_second": func(t *Tenant) float64 { return t.SamplesPerSecond },
-	"refused_per_minute": func(t *Tenant) float64 { return float64(t.RefusedPerMinute + t.LimitedPerMinute) },
+	"refused_per_minute": func(t *Tenant) float64 { return float64(t.DiscardedPerMinute + t.LimitedPerMinute) },
 	"query_cpu_seconds":  func(t *Tenant) float64 { return t.QueryCPUSeconds },
 	"size_bytes":         func(t *Tenant) float64 { return float64(t.SizeBytes) },
 	"last_write":         func(t *Tenant) float64 { return float64(t.LastWrite) },

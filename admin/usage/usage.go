@@ -21,10 +21,10 @@ import (
 type Report struct {
 	// Since is the time at which the SeriesBefore values in Written were counted, in milliseconds
 	// since the Unix epoch.
-	Since   int64                          `json:"since,omitempty"`
-	Written []ingester.TenantUsage         `json:"written,omitempty"`
-	Refused []distributor.TenantRejections `json:"refused,omitempty"`
-	Stored  []compactor.TenantSize         `json:"stored,omitempty"`
+	Since    int64                          `json:"since,omitempty"`
+	Written  []ingester.TenantUsage         `json:"written,omitempty"`
+	Rejected []distributor.TenantRejections `json:"refused,omitempty"`
+	Stored   []compactor.TenantSize         `json:"stored,omitempty"`
 	// Queries holds the query statistics of the last hour, by tenant ID.
 	Queries map[string]activity.TenantUse `json:"queries,omitempty"`
 }
@@ -45,9 +45,9 @@ type Tenant struct {
 	IngestionRate    float64 `json:"ingestion_rate"`
 	// DiscardedPerMinute counts discarded samples. LimitedPerMinute counts requests that were
 	// rejected with status 429.
-	RefusedPerMinute int                            `json:"refused_per_minute"`
-	LimitedPerMinute int                            `json:"limited_per_minute"`
-	Refusals         []distributor.RejectionSummary `json:"refusals,omitempty"`
+	DiscardedPerMinute int                            `json:"refused_per_minute"`
+	LimitedPerMinute   int                            `json:"limited_per_minute"`
+	Rejections         []distributor.RejectionSummary `json:"refusals,omitempty"`
 	// Blocks and SizeBytes describe the tenant's data in the bucket.
 	Blocks    int   `json:"blocks"`
 	SizeBytes int64 `json:"size_bytes"`
@@ -85,7 +85,7 @@ func Aggregate(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, n
 	}
 
 	for _, report := range reports {
-		for _, rejected := range report.Refused {
+		for _, rejected := range report.Rejected {
 			entry(rejected.Tenant).addRejections(rejected)
 		}
 		for _, s := range report.Stored {
@@ -131,20 +131,20 @@ func Aggregate(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, n
 func (t *Tenant) addRejections(rejected distributor.TenantRejections) {
 	t.LimitedPerMinute += rejected.LimitedPerMinute
 	for _, r := range rejected.Reasons {
-		t.RefusedPerMinute += r.PerMinute
-		i := slices.IndexFunc(t.Refusals, func(known distributor.RejectionSummary) bool { return known.Reason == r.Reason })
+		t.DiscardedPerMinute += r.PerMinute
+		i := slices.IndexFunc(t.Rejections, func(known distributor.RejectionSummary) bool { return known.Reason == r.Reason })
 		if i < 0 {
-			t.Refusals = append(t.Refusals, r)
+			t.Rejections = append(t.Rejections, r)
 			continue
 		}
-		known := &t.Refusals[i]
+		known := &t.Rejections[i]
 		known.PerMinute += r.PerMinute
 		if r.Last > known.Last {
 			known.Last, known.Example = r.Last, r.Example
 		}
 	}
 
-	slices.SortFunc(t.Refusals, func(a, b distributor.RejectionSummary) int {
+	slices.SortFunc(t.Rejections, func(a, b distributor.RejectionSummary) int {
 		return cmp.Or(cmp.Compare(b.PerMinute, a.PerMinute), cmp.Compare(b.Last, a.Last), cmp.Compare(a.Reason, b.Reason))
 	})
 }

@@ -93,11 +93,11 @@ func TestAggregateMergesRejectionsAndSizes(t *testing.T) {
 		return []compactor.TenantSize{{Tenant: "a", Version: version, Blocks: blocks, Bytes: int64(blocks)}}
 	}
 	all, _ := Aggregate(ringOf(1, 1), map[string]Report{
-		"x": {Refused: rejected(2, 9), Stored: size(7, 70)}, "y": {Refused: rejected(3, 8), Stored: size(6, 60)},
+		"x": {Rejected: rejected(2, 9), Stored: size(7, 70)}, "y": {Rejected: rejected(3, 8), Stored: size(6, 60)},
 	}, tenant.StaticLimits(tenant.DefaultValues()), "a", "b")
 	require.Len(t, all, 2)
-	require.Equal(t, []distributor.RejectionSummary{{Reason: "too_old", PerMinute: 5, Last: 9, Example: "9"}}, all[0].Refusals)
-	require.Equal(t, 5, all[0].RefusedPerMinute)
+	require.Equal(t, []distributor.RejectionSummary{{Reason: "too_old", PerMinute: 5, Last: 9, Example: "9"}}, all[0].Rejections)
+	require.Equal(t, 5, all[0].DiscardedPerMinute)
 	require.Equal(t, 2, all[0].LimitedPerMinute)
 	require.Equal(t, 70, all[0].Blocks)
 }

@@ -91,7 +91,7 @@ func openSeriesIndex(
 // its size. It first reads up to first bytes from the end of the file, and reads again if the
 // directory is larger. read must return n bytes at offset off.
 //
-// Corrupt data is reported as seriesindex.ErrDamaged. Errors from read are returned unchanged.
+// Corrupt data is reported as seriesindex.ErrCorrupt. Errors from read are returned unchanged.
 func ReadDirectory(
 	size, first int64, read func(off, n int64) ([]byte, error),
 ) (d *seriesindex.Directory, directoryBytes int64, err error) {

@@ -187,7 +187,7 @@ func (d *demo) launch(ctx context.Context, cancelDemo context.CancelCauseFunc, r
 	const query = "/prometheus/api/v1/query?query=up"
 	c := client.Duramen("http://"+duramen, "")
 	defer c.CloseIdle()
-	var resp client.Answer
+	var resp client.Response
 	for strings.Count(resp.Body, `,"1"]`) < 2 { // until up is 1 for both targets
 		select {
 		case <-ctx.Done():

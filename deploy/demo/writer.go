@@ -13,13 +13,13 @@ import (
 // hours ago.
 type scenarioWriter struct {
 	url      string
-	scenario shop.Day
+	scenario shop.Scenario
 	written  time.Time // All samples before this time have been written.
 }
 
 func newScenarioWriter(url string, now time.Time) *scenarioWriter {
 	begin := now.Add(-24 * time.Hour)
-	return &scenarioWriter{url: url, scenario: shop.Day{Begin: begin, Trouble: now.Add(-25 * time.Minute)}, written: begin}
+	return &scenarioWriter{url: url, scenario: shop.Scenario{Begin: begin, IncidentStart: now.Add(-25 * time.Minute)}, written: begin}
 }
 
 // write sends the unwritten samples before until for both tenants, with one sample per series and
@@ -67,7 +67,7 @@ func (w *scenarioWriter) send(ctx context.Context, tenant string, requests [][]b
 // writeHistory writes all samples from before the incident. It flushes all but the last hour to
 // blocks in the bucket.
 func (w *scenarioWriter) writeHistory(ctx context.Context) error {
-	if err := w.write(ctx, w.scenario.Trouble.Add(-time.Hour), time.Minute); err != nil {
+	if err := w.write(ctx, w.scenario.IncidentStart.Add(-time.Hour), time.Minute); err != nil {
 		return err
 	}
 
@@ -76,7 +76,7 @@ func (w *scenarioWriter) writeHistory(ctx context.Context) error {
 	if resp, err := c.Post(ctx, "/ingester/flush?wait=true"); err != nil || !resp.OK() {
 		return fmt.Errorf("flush: %w, %d %s", err, resp.Status, resp.Body)
 	}
-	return w.write(ctx, w.scenario.Trouble, scrapeInterval)
+	return w.write(ctx, w.scenario.IncidentStart, scrapeInterval)
 }
 
 // writeContinuously writes new samples every scrapeInterval until ctx is done. The samples of a

@@ -18,7 +18,7 @@ var alerts []byte
 // SelfMonitoringAlerts returns the alerting rules that a single node evaluates on its
 // self-monitoring metrics (see package distributor/ownmetrics). It omits DuramenDown, because a
 // process that is down cannot raise an alert.
-func OwnAlerts() ([]rulefmt.RuleGroup, error) {
+func SelfMonitoringAlerts() ([]rulefmt.RuleGroup, error) {
 	var file rulefmt.RuleGroups
 	if err := yaml.Unmarshal(alerts, &file); err != nil {
 		return nil, fmt.Errorf("parse built-in alerting rules: %w", err)

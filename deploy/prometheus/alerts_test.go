@@ -9,7 +9,7 @@ import (
 )
 
 func TestSelfMonitoringAlertsOmitOnlyDuramenDown(t *testing.T) {
-	groups, err := OwnAlerts()
+	groups, err := SelfMonitoringAlerts()
 	require.NoError(t, err)
 	own := 0
 	for _, group := range groups {

@@ -10,14 +10,14 @@ import (
 // Report holds the statistics of a load run.
 type Report struct {
 	// Acknowledged, Rejected and Unknown count samples by the outcome of their request.
-	Acknowledged, Refused, Unknown int64
+	Acknowledged, Rejected, Unknown int64
 	// Requests counts distinct requests. Retries counts the additional attempts.
 	Requests, Retries int64
 	// Statuses counts attempts by HTTP status code. The key 0 counts attempts without a response.
 	Statuses map[int]int64
 	// FirstRejection is the error message of the first rejected request, or empty if there was
 	// none.
-	Refusal string
+	FirstRejection string
 	// Took is the time from the first request to the last response.
 	Took time.Duration
 	// Latency holds the duration of the final attempt of each acknowledged request.
@@ -28,15 +28,15 @@ type Report struct {
 func (r *Report) PerSecond() float64 { return float64(r.Acknowledged) / max(r.Took.Seconds(), 1e-9) }
 
 // record adds the final outcome of one request to the report.
-func (r *Report) record(f loadledger.Fate, samples int, took time.Duration, err error) {
+func (r *Report) record(f loadledger.Outcome, samples int, took time.Duration, err error) {
 	switch f {
 	case loadledger.Acknowledged:
 		r.Acknowledged += int64(samples)
 		r.Latency.add(took)
-	case loadledger.Refused:
-		r.Refused += int64(samples)
-		if r.Refusal == "" {
-			r.Refusal = err.Error()
+	case loadledger.Rejected:
+		r.Rejected += int64(samples)
+		if r.FirstRejection == "" {
+			r.FirstRejection = err.Error()
 		}
 	default:
 		r.Unknown += int64(samples)
@@ -45,12 +45,12 @@ func (r *Report) record(f loadledger.Fate, samples int, took time.Duration, err 
 
 func (r *Report) add(o *Report) {
 	r.Acknowledged += o.Acknowledged
-	r.Refused += o.Refused
+	r.Rejected += o.Rejected
 	r.Unknown += o.Unknown
 	r.Requests += o.Requests
 	r.Retries += o.Retries
-	if r.Refusal == "" {
-		r.Refusal = o.Refusal
+	if r.FirstRejection == "" {
+		r.FirstRejection = o.FirstRejection
 	}
 	for status, n := range o.Statuses {
 		r.Statuses[status] += n

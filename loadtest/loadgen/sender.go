@@ -62,21 +62,21 @@ func (c *Config) Validate() error {
 // received. If the error matches writeclient.ErrInvalidRequest, retrying cannot help.
 // writeclient.Client implements Pusher.
 type Pusher interface {
-	Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Answer, error)
+	Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Response, error)
 }
 
 // Recorder stores the outcomes of requests. The Sender calls Claim before it sends any request of a
 // scrape. It calls Record after each request, in scrape order within each chunk of series.
 // loadledger.Journal implements Recorder.
-type Notes interface {
+type Recorder interface {
 	Claim(scrape int) error
-	Note(tenant, chunk, scrape int, f loadledger.Fate) error
+	Record(tenant, chunk, scrape int, f loadledger.Outcome) error
 }
 
 // Options holds the optional dependencies and callbacks of a Sender. All fields may be nil.
 type Options struct {
 	// Recorder receives the outcome of every request.
-	Notes Notes
+	Recorder Recorder
 	// Ledger holds the outcomes of an earlier, interrupted run of the same plan. If set, the Sender
 	// resumes that run.
 	Ledger *loadledger.Ledger
@@ -85,16 +85,16 @@ type Options struct {
 	OnSamples func(n int)
 	// OnError is called with an error message whenever an attempt fails or is rejected. It is
 	// called concurrently.
-	OnTrouble func(text string)
+	OnError func(text string)
 }
 
 var (
 	// ErrUnsupportedVersion means that the server does not support remote write 2.0. The server
 	// either returned status 415, or reported success without confirming that it wrote all samples.
-	ErrNotStored = errors.New("server does not support this remote write version")
+	ErrUnsupportedVersion = errors.New("server does not support this remote write version")
 	// ErrPermanent means that the server returned a non-retryable status that is unrelated to the
 	// samples, such as 401 or 404. It stops the run.
-	ErrTurnedAway = errors.New("permanent request error")
+	ErrPermanent = errors.New("permanent request error")
 )
 
 // Sender sends all requests of one loadplan.Plan by remote write.
@@ -121,8 +121,8 @@ func New(cfg Config, plan *loadplan.Plan, to []Pusher, opts Options) (*Sender, e
 	if opts.OnSamples == nil {
 		opts.OnSamples = func(int) {}
 	}
-	if opts.OnTrouble == nil {
-		opts.OnTrouble = func(string) {}
+	if opts.OnError == nil {
+		opts.OnError = func(string) {}
 	}
 	return &Sender{cfg: cfg, plan: plan, to: to, opts: opts}, nil
 }
@@ -227,10 +227,10 @@ func (w *worker) enter(ctx context.Context, scrape int) error {
 	if err := service.Wait(ctx, time.Until(time.UnixMilli(w.plan.Begin(scrape+1)))); err != nil {
 		return err
 	}
-	if w.opts.Notes == nil {
+	if w.opts.Recorder == nil {
 		return nil
 	}
-	return w.opts.Notes.Claim(scrape)
+	return w.opts.Recorder.Claim(scrape)
 }
 
 // pace blocks until the target rate allows the request at the given sample position within a
@@ -274,7 +274,7 @@ func (w *worker) send(ctx context.Context, r request) error {
 		outcome, err := classify(a, err, version, to-from)
 		retry := errors.Is(err, errRetry) && ctx.Err() == nil && (w.cfg.Attempts == 0 || attempt < w.cfg.Attempts)
 		if err != nil && ctx.Err() == nil {
-			w.opts.OnTrouble(err.Error())
+			w.opts.OnError(err.Error())
 		}
 		if !retry {
 			w.report.record(outcome, to-from, took, err)
@@ -293,13 +293,13 @@ func (w *worker) send(ctx context.Context, r request) error {
 
 // finish passes the outcome of a request to the Recorder. It returns an error if the worker must
 // stop.
-func (w *worker) finish(ctx context.Context, r request, outcome loadledger.Fate, err error) error {
-	if w.opts.Notes != nil {
-		if err := w.opts.Notes.Note(r.tenant, r.chunk, r.scrape, outcome); err != nil {
+func (w *worker) finish(ctx context.Context, r request, outcome loadledger.Outcome, err error) error {
+	if w.opts.Recorder != nil {
+		if err := w.opts.Recorder.Record(r.tenant, r.chunk, r.scrape, outcome); err != nil {
 			return err
 		}
 	}
-	if errors.Is(err, ErrNotStored) || errors.Is(err, ErrTurnedAway) || errors.Is(err, writeclient.ErrRequest) {
+	if errors.Is(err, ErrUnsupportedVersion) || errors.Is(err, ErrPermanent) || errors.Is(err, writeclient.ErrInvalidRequest) {
 		return err
 	}
 	return ctx.Err()
@@ -314,28 +314,28 @@ var (
 
 // classify maps the result of a request with n samples to an outcome. The returned error is nil
 // only if the samples were acknowledged.
-func classify(a writeclient.Answer, err error, v writeclient.Version, n int) (loadledger.Fate, error) {
+func classify(a writeclient.Response, err error, v writeclient.Version, n int) (loadledger.Outcome, error) {
 	switch {
-	case errors.Is(err, writeclient.ErrRequest):
+	case errors.Is(err, writeclient.ErrInvalidRequest):
 		return loadledger.Unknown, err
 	case err != nil:
 		return loadledger.Unknown, fmt.Errorf("%w: %w", errRetry, err)
 	case a.OK() && v == writeclient.V2:
 		if written, ok := a.Written(); !ok || written != n {
 			return loadledger.Unknown, fmt.Errorf("%w: remote write 2.0 request returned HTTP status %d, but the server confirmed %d of %d samples",
-				ErrNotStored, a.Status, written, n)
+				ErrUnsupportedVersion, a.Status, written, n)
 		}
 		return loadledger.Acknowledged, nil
 	case a.OK():
 		return loadledger.Acknowledged, nil
-	case a.Retry():
+	case a.Retryable():
 		return loadledger.Unknown, fmt.Errorf("%w: %s", errRetry, describeResponse(a))
 	case v == writeclient.V2 && a.Status == http.StatusUnsupportedMediaType:
-		return loadledger.Refused, fmt.Errorf("%w: %s", ErrNotStored, describeResponse(a))
+		return loadledger.Rejected, fmt.Errorf("%w: %s", ErrUnsupportedVersion, describeResponse(a))
 	case rejectsSamples(a.Status):
-		return loadledger.Refused, fmt.Errorf("%w: %s", errRejected, describeResponse(a))
+		return loadledger.Rejected, fmt.Errorf("%w: %s", errRejected, describeResponse(a))
 	default:
-		return loadledger.Refused, fmt.Errorf("%w: %s", ErrTurnedAway, describeResponse(a))
+		return loadledger.Rejected, fmt.Errorf("%w: %s", ErrPermanent, describeResponse(a))
 	}
 }
 
@@ -347,7 +347,7 @@ func rejectsSamples(status int) bool {
 }
 
 // describeResponse formats the status and the start of the body of a response for an error message.
-func describeResponse(a writeclient.Answer) string {
+func describeResponse(a writeclient.Response) string {
 	const maxBodyBytes = 300
 	body := a.Body
 	if len(body) > maxBodyBytes {

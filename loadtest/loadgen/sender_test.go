@@ -34,7 +34,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type fakeServer struct {
 	// respond returns the response to the n-th request, counted from 0. If it is nil, all requests
 	// succeed.
-	respond func(n int) (writeclient.Answer, error)
+	respond func(n int) (writeclient.Response, error)
 	latency time.Duration
 
 	mu       sync.Mutex
@@ -43,20 +43,20 @@ type fakeServer struct {
 	at       []time.Time        // arrival time of each request
 }
 
-func (s *fakeServer) Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Answer, error) {
+func (s *fakeServer) Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Response, error) {
 	raw, err := s2.Decode(nil, body)
 	if err != nil {
-		return writeclient.Answer{}, err
+		return writeclient.Response{}, err
 	}
 	if err := service.Wait(ctx, s.latency); err != nil {
-		return writeclient.Answer{}, err
+		return writeclient.Response{}, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := s.requests
 	s.requests++
 	s.at = append(s.at, time.Now())
-	a, err := writeclient.Answer{Status: 204}, error(nil)
+	a, err := writeclient.Response{Status: 204}, error(nil)
 	if s.respond != nil {
 		a, err = s.respond(n)
 	}
@@ -105,11 +105,11 @@ type fakeRecorder struct {
 	t        *testing.T
 	mu       sync.Mutex
 	claimed  map[int]bool
-	outcomes map[request]loadledger.Fate
+	outcomes map[request]loadledger.Outcome
 }
 
 func newRecorder(t *testing.T) *fakeRecorder {
-	return &fakeRecorder{t: t, claimed: map[int]bool{}, outcomes: map[request]loadledger.Fate{}}
+	return &fakeRecorder{t: t, claimed: map[int]bool{}, outcomes: map[request]loadledger.Outcome{}}
 }
 
 func (n *fakeRecorder) Claim(scrape int) error {
@@ -119,7 +119,7 @@ func (n *fakeRecorder) Claim(scrape int) error {
 	return nil
 }
 
-func (n *fakeRecorder) Note(tenant, chunk, scrape int, f loadledger.Fate) error {
+func (n *fakeRecorder) Record(tenant, chunk, scrape int, f loadledger.Outcome) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.claimed[scrape] {
@@ -129,7 +129,7 @@ func (n *fakeRecorder) Note(tenant, chunk, scrape int, f loadledger.Fate) error 
 	return nil
 }
 
-func (n *fakeRecorder) count(f loadledger.Fate) int {
+func (n *fakeRecorder) count(f loadledger.Outcome) int {
 	count := 0
 	for _, got := range n.outcomes {
 		if got == f {
@@ -199,7 +199,7 @@ func TestEverySampleOnceInOrder(t *testing.T) {
 			p := newPlan(t, func(c *loadplan.Config) { c.Churn, c.Series, c.Interval = churn, 250, time.Minute })
 			progress := 0
 			var mu sync.Mutex
-			s := newSender(t, Config{Connections: connections}, p, Options{Notes: n, OnSamples: func(n int) {
+			s := newSender(t, Config{Connections: connections}, p, Options{Recorder: n, OnSamples: func(n int) {
 				mu.Lock()
 				defer mu.Unlock()
 				progress += n
@@ -208,7 +208,7 @@ func TestEverySampleOnceInOrder(t *testing.T) {
 			require.NoError(t, err)
 			requireAll(t, p, a, b)
 			require.Equal(t, p.Samples(), r.Acknowledged)
-			require.Equal(t, p.Samples(), r.Acknowledged+r.Refused+r.Unknown)
+			require.Equal(t, p.Samples(), r.Acknowledged+r.Rejected+r.Unknown)
 			require.EqualValues(t, p.Samples(), progress)
 			require.Equal(t, int(r.Requests), n.count(loadledger.Acknowledged))
 			require.Equal(t, map[int]int64{204: r.Requests}, r.Statuses)
@@ -222,21 +222,21 @@ func TestEverySampleOnceInOrder(t *testing.T) {
 func TestRetriesUntilFinalResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := newServer(), newServer()
-		a.respond = func(n int) (writeclient.Answer, error) {
+		a.respond = func(n int) (writeclient.Response, error) {
 			switch {
 			case n < 40:
-				return writeclient.Answer{}, errors.New("connection refused")
+				return writeclient.Response{}, errors.New("connection refused")
 			case n == 40:
-				return writeclient.Answer{Status: 429, Header: http.Header{"Retry-After": {"20"}}}, nil
+				return writeclient.Response{Status: 429, Header: http.Header{"Retry-After": {"20"}}}, nil
 			case n%3 == 0:
-				return writeclient.Answer{Status: 503}, nil
+				return writeclient.Response{Status: 503}, nil
 			default:
-				return writeclient.Answer{Status: 204}, nil
+				return writeclient.Response{Status: 204}, nil
 			}
 		}
 		p := newPlan(t, nil)
 		var failures []string
-		r, err := newSender(t, Config{Connections: 1}, p, Options{OnTrouble: func(text string) { failures = append(failures, text) }},
+		r, err := newSender(t, Config{Connections: 1}, p, Options{OnError: func(text string) { failures = append(failures, text) }},
 			a, b).Run(t.Context())
 		require.NoError(t, err)
 		requireAll(t, p, a, b)
@@ -256,42 +256,42 @@ func TestRetriesUntilFinalResponse(t *testing.T) {
 
 func TestRequestOutcomes(t *testing.T) {
 	for name, tc := range map[string]struct {
-		response writeclient.Answer
+		response writeclient.Response
 		err      error
 		attempts int
-		want     loadledger.Fate
+		want     loadledger.Outcome
 		stops    error
 	}{
-		"rejected":           {response: writeclient.Answer{Status: 400, Body: "out of order"}, want: loadledger.Refused},
-		"too large":          {response: writeclient.Answer{Status: 413}, want: loadledger.Refused},
-		"attempts exhausted": {response: writeclient.Answer{Status: 503}, attempts: 3, want: loadledger.Unknown},
+		"rejected":           {response: writeclient.Response{Status: 400, Body: "out of order"}, want: loadledger.Rejected},
+		"too large":          {response: writeclient.Response{Status: 413}, want: loadledger.Rejected},
+		"attempts exhausted": {response: writeclient.Response{Status: 503}, attempts: 3, want: loadledger.Unknown},
 		"no response":        {err: errors.New("reset"), attempts: 2, want: loadledger.Unknown},
-		"wrong path":         {response: writeclient.Answer{Status: 404}, want: loadledger.Refused, stops: ErrTurnedAway},
-		"unauthorized":       {response: writeclient.Answer{Status: 401}, want: loadledger.Refused, stops: ErrTurnedAway},
-		"redirected":         {response: writeclient.Answer{Status: 301}, want: loadledger.Refused, stops: ErrTurnedAway},
-		"invalid request":    {err: fmt.Errorf("%w: why", writeclient.ErrRequest), want: loadledger.Unknown, stops: writeclient.ErrRequest},
-		"rejects 2.0":        {response: writeclient.Answer{Status: 415}, want: loadledger.Refused, stops: ErrNotStored},
+		"wrong path":         {response: writeclient.Response{Status: 404}, want: loadledger.Rejected, stops: ErrPermanent},
+		"unauthorized":       {response: writeclient.Response{Status: 401}, want: loadledger.Rejected, stops: ErrPermanent},
+		"redirected":         {response: writeclient.Response{Status: 301}, want: loadledger.Rejected, stops: ErrPermanent},
+		"invalid request":    {err: fmt.Errorf("%w: why", writeclient.ErrInvalidRequest), want: loadledger.Unknown, stops: writeclient.ErrInvalidRequest},
+		"rejects 2.0":        {response: writeclient.Response{Status: 415}, want: loadledger.Rejected, stops: ErrUnsupportedVersion},
 		"ignores 2.0": {
-			response: writeclient.Answer{Status: 204, Header: http.Header{"X": nil}}, want: loadledger.Unknown, stops: ErrNotStored,
+			response: writeclient.Response{Status: 204, Header: http.Header{"X": nil}}, want: loadledger.Unknown, stops: ErrUnsupportedVersion,
 		},
 		"partial write": {
-			response: writeclient.Answer{Status: 204, Header: http.Header{"X-Prometheus-Remote-Write-Samples-Written": {"1"}}},
-			want:     loadledger.Unknown, stops: ErrNotStored,
+			response: writeclient.Response{Status: 204, Header: http.Header{"X-Prometheus-Remote-Write-Samples-Written": {"1"}}},
+			want:     loadledger.Unknown, stops: ErrUnsupportedVersion,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				a, n := newServer(), newRecorder(t)
-				a.respond = func(request int) (writeclient.Answer, error) {
+				a.respond = func(request int) (writeclient.Response, error) {
 					if request >= 5 && request < 5+max(1, tc.attempts) {
 						return tc.response, tc.err
 					}
-					return writeclient.Answer{Status: 204}, nil
+					return writeclient.Response{Status: 204}, nil
 				}
 				p := newPlan(t, func(c *loadplan.Config) {
 					c.Tenants, c.Protocols = c.Tenants[:1], []writeclient.Version{writeclient.V2}
 				})
-				r, err := newSender(t, Config{Connections: 1, Attempts: tc.attempts}, p, Options{Notes: n}, a).Run(t.Context())
+				r, err := newSender(t, Config{Connections: 1, Attempts: tc.attempts}, p, Options{Recorder: n}, a).Run(t.Context())
 				require.ErrorIs(t, err, tc.stops)
 				require.Equal(t, 1, n.count(tc.want))
 				if tc.stops != nil {
@@ -299,10 +299,10 @@ func TestRequestOutcomes(t *testing.T) {
 					return
 				}
 				require.Equal(t, int(r.Requests)-1, n.count(loadledger.Acknowledged))
-				require.Equal(t, p.Samples(), r.Acknowledged+r.Refused+r.Unknown)
-				require.EqualValues(t, 100, r.Refused+r.Unknown) // the third chunk of the second scrape
-				if tc.want == loadledger.Refused {
-					require.Contains(t, r.Refusal, tc.response.Body)
+				require.Equal(t, p.Samples(), r.Acknowledged+r.Rejected+r.Unknown)
+				require.EqualValues(t, 100, r.Rejected+r.Unknown) // the third chunk of the second scrape
+				if tc.want == loadledger.Rejected {
+					require.Contains(t, r.FirstRejection, tc.response.Body)
 				}
 			})
 		})
@@ -348,11 +348,11 @@ func TestSpread(t *testing.T) {
 		a.latency = time.Second
 		p := newPlan(t, nil)
 		behind := 0
-		b.respond = func(int) (writeclient.Answer, error) {
+		b.respond = func(int) (writeclient.Response, error) {
 			a.mu.Lock()
 			defer a.mu.Unlock()
 			behind = max(behind, (b.requests-1)/3-a.requests/3)
-			return writeclient.Answer{Status: 204}, nil
+			return writeclient.Response{Status: 204}, nil
 		}
 		_, err := newSender(t, Config{Connections: 2, Spread: time.Minute}, p, Options{}, a, b).Run(t.Context())
 		require.NoError(t, err)
@@ -374,7 +374,7 @@ func TestCancelAndResume(t *testing.T) {
 		require.NoError(t, err)
 		ctx, cancel := context.WithTimeout(t.Context(), 7*time.Second+time.Millisecond)
 		defer cancel()
-		r, err := newSender(t, Config{Connections: 3}, p, Options{Notes: j}, a, b).Run(ctx)
+		r, err := newSender(t, Config{Connections: 3}, p, Options{Recorder: j}, a, b).Run(ctx)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		require.NoError(t, j.Close())
 		require.Positive(t, r.Unknown)
@@ -382,7 +382,7 @@ func TestCancelAndResume(t *testing.T) {
 
 		j, ledger, err := loadledger.Resume(path)
 		require.NoError(t, err)
-		again, err := newSender(t, Config{Connections: 2}, p, Options{Notes: j, Ledger: ledger}, a, b).Run(t.Context())
+		again, err := newSender(t, Config{Connections: 2}, p, Options{Recorder: j, Ledger: ledger}, a, b).Run(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, j.Close())
 		require.Equal(t, p.Samples(), r.Acknowledged+again.Acknowledged)
@@ -392,7 +392,7 @@ func TestCancelAndResume(t *testing.T) {
 		for tenant := range 2 {
 			for chunk := range p.Chunks() {
 				for scrape := range scrapes {
-					require.Equal(t, loadledger.Acknowledged, ledger.Fate(tenant, chunk, scrape))
+					require.Equal(t, loadledger.Acknowledged, ledger.Outcome(tenant, chunk, scrape))
 				}
 			}
 		}
@@ -406,7 +406,7 @@ func TestRecorderErrorStopsRun(t *testing.T) {
 	require.NoError(t, err)
 	require.NoError(t, j.Close())
 	a, b := newServer(), newServer()
-	_, err = newSender(t, Config{Connections: 2}, p, Options{Notes: j}, a, b).Run(t.Context())
+	_, err = newSender(t, Config{Connections: 2}, p, Options{Recorder: j}, a, b).Run(t.Context())
 	require.Error(t, err)
 	require.Zero(t, a.requests+b.requests)
 }
@@ -422,5 +422,5 @@ func TestNewRejectsInvalidConfig(t *testing.T) {
 	}
 	_, err := New(Config{Connections: 1}, p, nil, Options{})
 	require.ErrorContains(t, err, "0 targets")
-	require.Less(t, len(describeResponse(writeclient.Answer{Status: 400, Body: strings.Repeat("x", 5000)})), 400)
+	require.Less(t, len(describeResponse(writeclient.Response{Status: 400, Body: strings.Repeat("x", 5000)})), 400)
 }

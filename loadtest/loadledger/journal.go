@@ -41,7 +41,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // ErrCorrupt means that a file is not a journal, or is corrupt before its last record. The file
 // cannot be used for verification.
-var ErrDamaged = errors.New("not a ledger file, or corrupt")
+var ErrCorrupt = errors.New("not a ledger file, or corrupt")
 
 // Journal appends request outcomes to a ledger file. It is safe for concurrent use. After a failed
 // write, all later writes fail.
@@ -116,7 +116,7 @@ func (j *Journal) Claim(scrape int) error {
 // Record appends the outcome of a request to the journal. The record immediately survives a crash
 // of the process. Records are synced to disk at most once per syncInterval, so a power failure can
 // lose the latest ones.
-func (j *Journal) Note(tenant, chunk, scrape int, f Fate) error {
+func (j *Journal) Record(tenant, chunk, scrape int, f Outcome) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	if err := j.append(record{Note: []int{tenant, chunk, scrape, int(f)}}); err != nil {
@@ -218,12 +218,12 @@ func decode(data []byte) (l *Ledger, size int, err error) {
 			err = errors.New("first record must define the run")
 		}
 		if err != nil {
-			return nil, 0, fmt.Errorf("%w: record at byte %d: %w", ErrDamaged, size, err)
+			return nil, 0, fmt.Errorf("%w: record at byte %d: %w", ErrCorrupt, size, err)
 		}
 		size = len(data) - len(rest)
 	}
 	if l == nil {
-		return nil, 0, fmt.Errorf("%w: file is empty", ErrDamaged)
+		return nil, 0, fmt.Errorf("%w: file is empty", ErrCorrupt)
 	}
 	return l, size, nil
 }
@@ -250,7 +250,7 @@ func (l *Ledger) apply(r record) error {
 			outcome <= int(NeverSent) || outcome > int(Acknowledged) {
 			return fmt.Errorf("tenant %d, chunk %d, scrape %d or outcome %d is out of range", tenant, chunk, scrape, outcome)
 		}
-		return l.set(tenant, chunk, scrape, Fate(outcome))
+		return l.set(tenant, chunk, scrape, Outcome(outcome))
 	default:
 		return fmt.Errorf("invalid record for this run: %+v", r)
 	}

@@ -14,25 +14,25 @@ import (
 
 // Outcome is the known result of a remote write request. It determines whether the request's
 // samples must be stored.
-type Fate uint8
+type Outcome uint8
 
 // The possible outcomes of a request.
 const (
 	// NeverSent means that the request was not sent. Its samples must not be stored.
-	NeverSent Fate = iota
+	NeverSent Outcome = iota
 	// Unknown means that the request got no response or a retryable error. Its samples may or may
 	// not be stored.
 	Unknown
 	// Rejected means that the server permanently rejected at least one sample of the request. Each
 	// sample may or may not be stored.
-	Refused
+	Rejected
 	// Acknowledged means that the server accepted the request. Each of its samples must be stored
 	// exactly once.
 	Acknowledged
 )
 
 // String returns a human-readable name of the outcome.
-func (f Fate) String() string {
+func (f Outcome) String() string {
 	return [...]string{"never sent", "unknown", "rejected", "acknowledged"}[f&3]
 }
 
@@ -51,7 +51,7 @@ type chunkKey struct{ tenant, chunk int }
 // first.
 type row struct {
 	first    int
-	outcomes []Fate
+	outcomes []Outcome
 }
 
 func newLedger(cfg loadplan.Config) (*Ledger, error) {
@@ -70,7 +70,7 @@ func (l *Ledger) Config() loadplan.Config { return l.plan.Config() }
 func (l *Ledger) Closed() bool { return l.closed }
 
 // Recorded returns the number of requests that have a recorded outcome.
-func (l *Ledger) Noted() int {
+func (l *Ledger) Recorded() int {
 	n := 0
 	for _, r := range l.rows {
 		n += len(r.outcomes)
@@ -79,7 +79,7 @@ func (l *Ledger) Noted() int {
 }
 
 // Outcome returns the outcome of the request for the given tenant, chunk of series and scrape.
-func (l *Ledger) Fate(tenant, chunk, scrape int) Fate {
+func (l *Ledger) Outcome(tenant, chunk, scrape int) Outcome {
 	if r := l.rows[chunkKey{tenant, chunk}]; r != nil && scrape >= r.first && scrape < r.first+len(r.outcomes) {
 		return r.outcomes[scrape-r.first]
 	}
@@ -107,7 +107,7 @@ func (l *Ledger) Next(tenant, chunk int) int {
 // set stores the outcome of a request. A later outcome replaces an earlier one, except that
 // Acknowledged is final. A gap in the scrapes is an error, because each chunk is sent in scrape
 // order.
-func (l *Ledger) set(tenant, chunk, scrape int, f Fate) error {
+func (l *Ledger) set(tenant, chunk, scrape int, f Outcome) error {
 	r := l.rows[chunkKey{tenant, chunk}]
 	if r == nil {
 		r = &row{first: scrape}

@@ -37,10 +37,10 @@ func readFile(t *testing.T, path string) *Ledger {
 }
 
 // outcomes returns the outcomes of the first six scrapes of a chunk.
-func outcomes(l *Ledger, tenant, chunk int) []Fate {
-	var all []Fate
+func outcomes(l *Ledger, tenant, chunk int) []Outcome {
+	var all []Outcome
 	for s := range 6 {
-		all = append(all, l.Fate(tenant, chunk, s))
+		all = append(all, l.Outcome(tenant, chunk, s))
 	}
 	return all
 }
@@ -52,39 +52,39 @@ func TestLedgerIsValidAfterEveryWrite(t *testing.T) {
 	l := readFile(t, path)
 	require.Equal(t, config(), l.Config())
 	require.False(t, l.Closed())
-	require.Equal(t, NeverSent, l.Fate(0, 0, 0), "nothing is sent before its scrape is claimed")
+	require.Equal(t, NeverSent, l.Outcome(0, 0, 0), "nothing is sent before its scrape is claimed")
 
 	require.NoError(t, j.Claim(0))
 	l = readFile(t, path)
-	require.Equal(t, Unknown, l.Fate(0, 0, 0), "the request may be in flight")
-	require.Equal(t, Unknown, l.Fate(1, 2, claimAhead-1))
-	require.Equal(t, NeverSent, l.Fate(1, 2, claimAhead))
+	require.Equal(t, Unknown, l.Outcome(0, 0, 0), "the request may be in flight")
+	require.Equal(t, Unknown, l.Outcome(1, 2, claimAhead-1))
+	require.Equal(t, NeverSent, l.Outcome(1, 2, claimAhead))
 
-	require.NoError(t, j.Note(1, 2, 0, Acknowledged))
-	require.NoError(t, j.Note(1, 2, 1, Refused))
-	require.NoError(t, j.Note(1, 2, 2, Acknowledged))
-	require.NoError(t, j.Note(1, 2, 3, Unknown))
+	require.NoError(t, j.Record(1, 2, 0, Acknowledged))
+	require.NoError(t, j.Record(1, 2, 1, Rejected))
+	require.NoError(t, j.Record(1, 2, 2, Acknowledged))
+	require.NoError(t, j.Record(1, 2, 3, Unknown))
 	l = readFile(t, path)
-	require.Equal(t, []Fate{Acknowledged, Refused, Acknowledged, Unknown, Unknown, Unknown}, outcomes(l, 1, 2))
-	require.Equal(t, Unknown, l.Fate(0, 2, 0), "another tenant")
-	require.Equal(t, 4, l.Noted())
+	require.Equal(t, []Outcome{Acknowledged, Rejected, Acknowledged, Unknown, Unknown, Unknown}, outcomes(l, 1, 2))
+	require.Equal(t, Unknown, l.Outcome(0, 2, 0), "another tenant")
+	require.Equal(t, 4, l.Recorded())
 	require.Equal(t, 3, l.Next(1, 2), "a request with an unknown outcome is resent")
 	require.Zero(t, l.Next(0, 2))
 
 	require.NoError(t, j.Close())
 	require.NoError(t, j.Close())
-	require.ErrorIs(t, j.Note(1, 2, 4, Acknowledged), os.ErrClosed)
+	require.ErrorIs(t, j.Record(1, 2, 4, Acknowledged), os.ErrClosed)
 	l = readFile(t, path)
 	require.True(t, l.Closed())
-	require.Equal(t, []Fate{Acknowledged, Refused, Acknowledged, Unknown, NeverSent, NeverSent}, outcomes(l, 1, 2))
-	require.Equal(t, NeverSent, l.Fate(0, 0, 0))
+	require.Equal(t, []Outcome{Acknowledged, Rejected, Acknowledged, Unknown, NeverSent, NeverSent}, outcomes(l, 1, 2))
+	require.Equal(t, NeverSent, l.Outcome(0, 0, 0))
 }
 
 func TestResume(t *testing.T) {
 	j, path := newJournal(t)
 	require.NoError(t, j.Claim(0))
-	require.NoError(t, j.Note(0, 0, 0, Acknowledged))
-	require.NoError(t, j.Note(0, 0, 1, Unknown))
+	require.NoError(t, j.Record(0, 0, 0, Acknowledged))
+	require.NoError(t, j.Record(0, 0, 1, Unknown))
 	require.NoError(t, j.Close())
 
 	j, l, err := Resume(path)
@@ -92,13 +92,13 @@ func TestResume(t *testing.T) {
 	require.Equal(t, 1, l.Next(0, 0))
 	require.NoError(t, j.Claim(1))
 	require.False(t, readFile(t, path).Closed())
-	require.Equal(t, Unknown, readFile(t, path).Fate(0, 0, 2))
-	require.NoError(t, j.Note(0, 0, 1, Acknowledged))
-	require.NoError(t, j.Note(0, 0, 1, Unknown), "an acknowledgment is final")
+	require.Equal(t, Unknown, readFile(t, path).Outcome(0, 0, 2))
+	require.NoError(t, j.Record(0, 0, 1, Acknowledged))
+	require.NoError(t, j.Record(0, 0, 1, Unknown), "an acknowledgment is final")
 	require.NoError(t, j.Claim(239))
 	require.NoError(t, j.Close())
 	l = readFile(t, path)
-	require.Equal(t, []Fate{Acknowledged, Acknowledged, NeverSent}, outcomes(l, 0, 0)[:3])
+	require.Equal(t, []Outcome{Acknowledged, Acknowledged, NeverSent}, outcomes(l, 0, 0)[:3])
 
 	_, err = Create(path, config())
 	require.ErrorIs(t, err, os.ErrExist, "a ledger is never overwritten")
@@ -109,26 +109,26 @@ func TestResume(t *testing.T) {
 func TestResumeAfterCrashKeepsUnknownOutcomes(t *testing.T) {
 	killed, path := newJournal(t)
 	require.NoError(t, killed.Claim(0))
-	require.NoError(t, killed.Note(0, 0, 0, Acknowledged))
+	require.NoError(t, killed.Record(0, 0, 0, Acknowledged))
 
 	j, _, err := Resume(path)
 	require.NoError(t, err)
 	require.NoError(t, j.Claim(1))
-	require.NoError(t, j.Note(0, 0, 1, Acknowledged))
+	require.NoError(t, j.Record(0, 0, 1, Acknowledged))
 	require.NoError(t, j.Close())
 	l := readFile(t, path)
 	require.False(t, l.Closed())
-	require.Equal(t, []Fate{Acknowledged, Acknowledged, Unknown}, outcomes(l, 0, 0)[:3])
-	require.Equal(t, Unknown, l.Fate(1, 2, 0), "the killed sender may have sent the request")
+	require.Equal(t, []Outcome{Acknowledged, Acknowledged, Unknown}, outcomes(l, 0, 0)[:3])
+	require.Equal(t, Unknown, l.Outcome(1, 2, 0), "the killed sender may have sent the request")
 
 	j, _, err = Resume(path)
 	require.NoError(t, err)
-	require.NoError(t, j.Note(1, 2, 0, Acknowledged))
+	require.NoError(t, j.Record(1, 2, 0, Acknowledged))
 	j.Settle()
 	require.NoError(t, j.Close())
 	l = readFile(t, path)
 	require.True(t, l.Closed())
-	require.Equal(t, []Fate{Acknowledged, Acknowledged, NeverSent}, outcomes(l, 0, 0)[:3])
+	require.Equal(t, []Outcome{Acknowledged, Acknowledged, NeverSent}, outcomes(l, 0, 0)[:3])
 }
 
 // TestTornAtEveryByte checks that a file truncated at any byte reports only correct outcomes and
@@ -141,7 +141,7 @@ func TestTornAtEveryByte(t *testing.T) {
 	claimed, err := os.ReadFile(path)
 	require.NoError(t, err)
 	for s := range 4 {
-		require.NoError(t, j.Note(1, 0, s, Acknowledged))
+		require.NoError(t, j.Record(1, 0, s, Acknowledged))
 	}
 	require.NoError(t, j.Close())
 	data, err := os.ReadFile(path)
@@ -155,7 +155,7 @@ func TestTornAtEveryByte(t *testing.T) {
 			require.NoError(t, os.WriteFile(torn, content, 0o644))
 			l, err := Read(torn)
 			if size < len(start) {
-				require.ErrorIs(t, err, ErrDamaged, "%s at %d", name, size)
+				require.ErrorIs(t, err, ErrCorrupt, "%s at %d", name, size)
 				continue
 			}
 			require.NoError(t, err, "%s at %d of %d", name, size, len(data))
@@ -175,12 +175,12 @@ func TestTornAtEveryByte(t *testing.T) {
 			require.NoError(t, err)
 			next := l.Next(1, 0)
 			require.NoError(t, again.Claim(next))
-			require.NoError(t, again.Note(1, 0, next, Refused))
+			require.NoError(t, again.Record(1, 0, next, Rejected))
 			again.Settle()
 			require.NoError(t, again.Close())
 			l = readFile(t, torn)
 			require.True(t, l.Closed())
-			require.Equal(t, Refused, l.Fate(1, 0, next))
+			require.Equal(t, Rejected, l.Outcome(1, 0, next))
 		}
 	}
 }
@@ -191,7 +191,7 @@ func TestCorruptionIsDetected(t *testing.T) {
 	j, path := newJournal(t)
 	require.NoError(t, j.Claim(0))
 	for s := range 40 {
-		require.NoError(t, j.Note(0, 1, s, Acknowledged))
+		require.NoError(t, j.Record(0, 1, s, Acknowledged))
 	}
 	require.NoError(t, j.Close())
 	data, err := os.ReadFile(path)
@@ -200,7 +200,7 @@ func TestCorruptionIsDetected(t *testing.T) {
 		data[at] ^= 0x10
 		l, _, err := decode(data)
 		if err != nil {
-			require.ErrorIs(t, err, ErrDamaged)
+			require.ErrorIs(t, err, ErrCorrupt)
 		} else {
 			// Some corruption looks like a torn last record. The ledger is then less complete, but
 			// not wrong.
@@ -216,13 +216,13 @@ func TestReadRejectsInvalidRecords(t *testing.T) {
 	} {
 		j, path := newJournal(t)
 		require.NoError(t, j.Claim(0))
-		require.NoError(t, j.Note(note[0], note[1], note[2], Fate(note[3])))
+		require.NoError(t, j.Record(note[0], note[1], note[2], Outcome(note[3])))
 		_, err := Read(path)
-		require.ErrorIs(t, err, ErrDamaged, name)
+		require.ErrorIs(t, err, ErrCorrupt, name)
 	}
 	j, path := newJournal(t)
-	require.NoError(t, j.Note(0, 0, 5, Acknowledged))
-	require.NoError(t, j.Note(0, 0, 7, Acknowledged))
+	require.NoError(t, j.Record(0, 0, 5, Acknowledged))
+	require.NoError(t, j.Record(0, 0, 7, Acknowledged))
 	_, err := Read(path)
 	require.ErrorContains(t, err, "scrape 7 is out of sequence")
 
@@ -241,10 +241,10 @@ func TestSyncs(t *testing.T) {
 	require.NoError(t, j.Claim(0))
 	require.Equal(t, now, j.synced)
 	now = now.Add(syncInterval - 1)
-	require.NoError(t, j.Note(0, 0, 0, Acknowledged))
+	require.NoError(t, j.Record(0, 0, 0, Acknowledged))
 	require.NotEqual(t, now, j.synced)
 	now = now.Add(1)
-	require.NoError(t, j.Note(0, 0, 1, Acknowledged))
+	require.NoError(t, j.Record(0, 0, 1, Acknowledged))
 	require.Equal(t, now, j.synced)
 	size := func() int64 {
 		info, err := j.file.Stat()
@@ -262,7 +262,7 @@ func TestSyncs(t *testing.T) {
 func TestWriteErrorIsSticky(t *testing.T) {
 	j, _ := newJournal(t)
 	require.NoError(t, j.file.Close())
-	require.ErrorContains(t, j.Note(0, 0, 0, Acknowledged), "write ledger")
+	require.ErrorContains(t, j.Record(0, 0, 0, Acknowledged), "write ledger")
 	require.ErrorContains(t, j.Claim(3), "write ledger")
 }
 
@@ -271,7 +271,7 @@ func FuzzDecode(f *testing.F) {
 	j, err := Create(path, config())
 	require.NoError(f, err)
 	require.NoError(f, j.Claim(0))
-	require.NoError(f, j.Note(0, 0, 0, Acknowledged))
+	require.NoError(f, j.Record(0, 0, 0, Acknowledged))
 	require.NoError(f, j.Close())
 	data, err := os.ReadFile(path)
 	require.NoError(f, err)

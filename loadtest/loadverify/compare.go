@@ -17,16 +17,16 @@ import (
 )
 
 // Outcomes reports the outcome of each request of a load run. loadledger.Ledger implements it.
-type Fates interface {
-	Fate(tenant, chunk, scrape int) loadledger.Fate
+type Outcomes interface {
+	Outcome(tenant, chunk, scrape int) loadledger.Outcome
 }
 
 // AllAcknowledged is an Outcomes implementation that reports every request as acknowledged. It is
 // used for a run without a ledger.
-type Acknowledged struct{}
+type AllAcknowledged struct{}
 
 // Outcome always returns loadledger.Acknowledged.
-func (Acknowledged) Fate(int, int, int) loadledger.Fate { return loadledger.Acknowledged }
+func (AllAcknowledged) Outcome(int, int, int) loadledger.Outcome { return loadledger.Acknowledged }
 
 // Kind classifies a difference between the samples that were sent and the samples that were read
 // back.
@@ -34,24 +34,24 @@ type Kind string
 
 // The kinds of differences.
 const (
-	Missing  Kind = "missing"      // acknowledged but not returned
-	Wrong    Kind = "wrong value"  // returned with a different value
-	Doubled  Kind = "duplicate"    // returned more than once
-	Invented Kind = "unexpected"   // returned but never sent
-	Disorder Kind = "out of order" // returned after a later sample of the same series
+	Missing    Kind = "missing"      // acknowledged but not returned
+	WrongValue Kind = "wrong value"  // returned with a different value
+	Duplicate  Kind = "duplicate"    // returned more than once
+	Unexpected Kind = "unexpected"   // returned but never sent
+	OutOfOrder Kind = "out of order" // returned after a later sample of the same series
 )
 
 // Difference describes one sample that failed verification.
 type Difference struct {
 	Kind   Kind
-	Way    string // read method that found the difference
+	Method string // read method that found the difference
 	Tenant string
 	Series string
 	// T is the timestamp of the sample in milliseconds since the Unix epoch, or 0 if the difference
 	// concerns a whole series.
 	T int64
 	// Outcome is the outcome of the request that carried the sample.
-	Fate loadledger.Fate
+	Outcome loadledger.Outcome
 	// Expected is the value that was sent, and Found is the value that was read. Each is empty if
 	// there is no such value.
 	Expected, Found string
@@ -74,12 +74,12 @@ type Tally struct {
 
 type tallyKey struct {
 	kind    Kind
-	outcome loadledger.Fate
+	outcome loadledger.Outcome
 }
 
 // Count returns the number of differences of the given kind among samples with any of the given
 // outcomes.
-func (t *Tally) Of(kind Kind, outcomes ...loadledger.Fate) int64 {
+func (t *Tally) Count(kind Kind, outcomes ...loadledger.Outcome) int64 {
 	n := int64(0)
 	for _, f := range outcomes {
 		n += t.byOutcome[tallyKey{kind, f}]
@@ -130,7 +130,7 @@ const (
 // for concurrent use.
 type comparison struct {
 	plan     *loadplan.Plan
-	outcomes Fates
+	outcomes Outcomes
 	method   string
 	exact    bool // true if the response has exact bits, false for the query API
 	window
@@ -141,7 +141,7 @@ type comparison struct {
 	seen          []bool // indexed by series within the window
 }
 
-func newComparison(plan *loadplan.Plan, outcomes Fates, method string, exact bool, w window) *comparison {
+func newComparison(plan *loadplan.Plan, outcomes Outcomes, method string, exact bool, w window) *comparison {
 	return &comparison{
 		plan: plan, outcomes: outcomes, method: method, exact: exact, window: w,
 		seen: make([]bool, (w.lastPod-w.firstPod)*seriesgen.SeriesPerPod),
@@ -155,16 +155,16 @@ func (c *comparison) compareSeries(lset labels.Labels, got []sample) {
 	at := series - c.firstPod*seriesgen.SeriesPerPod
 	if !ok || at < 0 || at >= len(c.seen) {
 		for i := range got {
-			c.addDifference(Invented, lset.String, got[i].t, loadledger.NeverSent, "", &got[i])
+			c.addDifference(Unexpected, lset.String, got[i].t, loadledger.NeverSent, "", &got[i])
 		}
 		if len(got) == 0 {
-			c.addDifference(Invented, lset.String, 0, loadledger.NeverSent, "", nil)
+			c.addDifference(Unexpected, lset.String, 0, loadledger.NeverSent, "", nil)
 		}
 		return
 	}
 	if c.seen[at] {
 		for i := range got {
-			c.addDifference(Doubled, lset.String, got[i].t, c.outcomeAt(series, got[i].t), "", &got[i])
+			c.addDifference(Duplicate, lset.String, got[i].t, c.outcomeAt(series, got[i].t), "", &got[i])
 		}
 		return
 	}
@@ -189,7 +189,7 @@ func (c *comparison) compareSamples(series int, got []sample) {
 	pod := series / seriesgen.SeriesPerPod
 	name := func() string { return gen.Labels(series).String() }
 	if !slices.IsSortedFunc(got, func(a, b sample) int { return int(a.t - b.t) }) {
-		c.addDifference(Disorder, name, got[0].t, loadledger.Acknowledged, "", nil)
+		c.addDifference(OutOfOrder, name, got[0].t, loadledger.Acknowledged, "", nil)
 		got = slices.Clone(got)
 		slices.SortStableFunc(got, func(a, b sample) int { return int(a.t - b.t) })
 	}
@@ -197,10 +197,10 @@ func (c *comparison) compareSamples(series int, got []sample) {
 	from, to := c.plan.Alive(pod)
 	for scrape := max(from, c.from); scrape < min(to, c.to); scrape++ {
 		want := gen.Expected(series, scrape)
-		outcome := c.outcomes.Fate(c.tenant, c.plan.Chunk(pod), scrape)
+		outcome := c.outcomes.Outcome(c.tenant, c.plan.Chunk(pod), scrape)
 		c.tally.Expected[outcome]++
 		for len(got) > 0 && got[0].t < want.T {
-			c.addDifference(Invented, name, got[0].t, loadledger.NeverSent, "", &got[0])
+			c.addDifference(Unexpected, name, got[0].t, loadledger.NeverSent, "", &got[0])
 			got = got[1:]
 		}
 		if len(got) == 0 || got[0].t > want.T {
@@ -209,16 +209,16 @@ func (c *comparison) compareSamples(series int, got []sample) {
 		}
 		c.present(name, want, outcome, &got[0])
 		for got = got[1:]; len(got) > 0 && got[0].t == want.T; got = got[1:] {
-			c.addDifference(Doubled, name, want.T, outcome, formatExpected(want), &got[0])
+			c.addDifference(Duplicate, name, want.T, outcome, formatExpected(want), &got[0])
 		}
 	}
 	for i := range got {
-		c.addDifference(Invented, name, got[i].t, loadledger.NeverSent, "", &got[i])
+		c.addDifference(Unexpected, name, got[i].t, loadledger.NeverSent, "", &got[i])
 	}
 }
 
 // absent handles an expected sample that the response does not contain.
-func (c *comparison) absent(name func() string, want seriesgen.Sample, outcome loadledger.Fate) {
+func (c *comparison) absent(name func() string, want seriesgen.Sample, outcome loadledger.Outcome) {
 	switch {
 	case outcome != loadledger.Acknowledged:
 	case want.Stale() && !c.exact:
@@ -229,16 +229,16 @@ func (c *comparison) absent(name func() string, want seriesgen.Sample, outcome l
 }
 
 // present handles an expected sample for which the response has a sample with the same timestamp.
-func (c *comparison) present(name func() string, want seriesgen.Sample, outcome loadledger.Fate, got *sample) {
+func (c *comparison) present(name func() string, want seriesgen.Sample, outcome loadledger.Outcome, got *sample) {
 	same := sameQueryValue
 	if c.exact {
 		same = sameBits
 	}
 	switch {
 	case outcome == loadledger.NeverSent:
-		c.addDifference(Invented, name, want.T, outcome, "", got)
+		c.addDifference(Unexpected, name, want.T, outcome, "", got)
 	case !same(want, got):
-		c.addDifference(Wrong, name, want.T, outcome, formatExpected(want), got)
+		c.addDifference(WrongValue, name, want.T, outcome, formatExpected(want), got)
 	default:
 		c.tally.Found[outcome]++
 	}
@@ -246,25 +246,25 @@ func (c *comparison) present(name func() string, want seriesgen.Sample, outcome 
 
 // outcomeAt returns the outcome of the request that carried the sample of series at time t. It
 // returns NeverSent if the run has no such sample.
-func (c *comparison) outcomeAt(series int, t int64) loadledger.Fate {
+func (c *comparison) outcomeAt(series int, t int64) loadledger.Outcome {
 	gen := c.plan.Generator(c.tenant)
 	scrape := int((t - c.plan.Begin(0)) / c.plan.Config().Interval.Milliseconds())
 	if t < c.plan.Begin(0) || scrape >= c.plan.Config().Scrapes || gen.Time(series, scrape) != t {
 		return loadledger.NeverSent
 	}
-	return c.outcomes.Fate(c.tenant, c.plan.Chunk(series/seriesgen.SeriesPerPod), scrape)
+	return c.outcomes.Outcome(c.tenant, c.plan.Chunk(series/seriesgen.SeriesPerPod), scrape)
 }
 
 // addDifference counts a difference. It also keeps the details unless maxKept or maxKeptPerSeries
 // is reached.
-func (c *comparison) addDifference(kind Kind, series func() string, t int64, outcome loadledger.Fate, expected string, found *sample) {
+func (c *comparison) addDifference(kind Kind, series func() string, t int64, outcome loadledger.Outcome, expected string, found *sample) {
 	c.tally.count(tallyKey{kind, outcome}, 1)
 	if len(c.kept) >= maxKept || c.keptForSeries >= maxKeptPerSeries {
 		return
 	}
 	c.keptForSeries++
 	d := Difference{
-		Kind: kind, Way: c.method, Tenant: c.plan.Tenants()[c.tenant], Series: series(), T: t, Fate: outcome, Expected: expected,
+		Kind: kind, Method: c.method, Tenant: c.plan.Tenants()[c.tenant], Series: series(), T: t, Outcome: outcome, Expected: expected,
 	}
 	if found != nil {
 		d.Found = found.String()

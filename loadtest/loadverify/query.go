@@ -64,7 +64,7 @@ func (s *Server) Close() { s.HTTP.CloseIdleConnections() }
 var errRetry = errors.New("recoverable error")
 
 // StatusError reports an HTTP response with a status other than 200.
-type AnswerError struct {
+type StatusError struct {
 	Path   string
 	Status int
 	// Text is the start of the response body.
@@ -72,7 +72,7 @@ type AnswerError struct {
 }
 
 // Error returns the request path, the status code and the start of the response body.
-func (e *AnswerError) Error() string {
+func (e *StatusError) Error() string {
 	return fmt.Sprintf("%s returned HTTP status %d: %s", e.Path, e.Status, e.Text)
 }
 
@@ -96,7 +96,7 @@ func (s *Server) post(ctx context.Context, tenant, path string, header http.Head
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
 		text, _ := io.ReadAll(io.LimitReader(resp.Body, 500))
-		err = &AnswerError{Path: path, Status: resp.StatusCode, Text: string(text)}
+		err = &StatusError{Path: path, Status: resp.StatusCode, Text: string(text)}
 		if resp.StatusCode/100 == 5 || resp.StatusCode == http.StatusTooManyRequests {
 			err = fmt.Errorf("%w: %w", errRetry, err)
 		}

@@ -195,9 +195,9 @@ func copyOfFloat(h *histogram.FloatHistogram) *histogram.FloatHistogram {
 }
 
 // verify verifies a run with both read methods.
-func verify(t *testing.T, p *loadplan.Plan, outcomes Fates, s *Server) (*Report, error) {
+func verify(t *testing.T, p *loadplan.Plan, outcomes Outcomes, s *Server) (*Report, error) {
 	t.Helper()
-	v, err := New(Config{Ways: []string{Query, RemoteRead}, Connections: 2, PerQuery: 1500, Margin: time.Hour}, p, outcomes, s)
+	v, err := New(Config{Methods: []string{Query, RemoteRead}, Connections: 2, PerQuery: 1500, Margin: time.Hour}, p, outcomes, s)
 	require.NoError(t, err)
 	return v.Run(t.Context())
 }

@@ -74,11 +74,11 @@ func TestSpotCheckDuringRun(t *testing.T) {
 	known[[3]int{1, 0, 8}] = loadledger.NeverSent
 	found = check()
 	require.NotEmpty(t, found)
-	require.Equal(t, Invented, found[0].Kind)
+	require.Equal(t, Unexpected, found[0].Kind)
 
 	unavailable = true
 	_, _, err := SpotCheck(t.Context(), p, known, s, part)
-	var statusErr *AnswerError
+	var statusErr *StatusError
 	require.ErrorAs(t, err, &statusErr)
 	require.Equal(t, http.StatusServiceUnavailable, statusErr.Status)
 	require.Contains(t, statusErr.Text, "zone b")

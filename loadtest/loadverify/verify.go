@@ -37,7 +37,7 @@ const (
 // Config controls how a Verifier reads a run back.
 type Config struct {
 	// Methods lists the read methods to use: Query, RemoteRead or both.
-	Ways []string
+	Methods []string
 	// Connections is the number of concurrent read requests.
 	Connections int
 	// PerQuery is the approximate number of samples per read request. It limits memory use in both
@@ -50,13 +50,13 @@ type Config struct {
 
 // Validate checks the configuration.
 func (c *Config) Validate() error {
-	for _, method := range c.Ways {
+	for _, method := range c.Methods {
 		if method != Query && method != RemoteRead {
 			return fmt.Errorf("unknown read method %q: must be %s or %s", method, Query, RemoteRead)
 		}
 	}
 	switch {
-	case len(c.Ways) == 0:
+	case len(c.Methods) == 0:
 		return fmt.Errorf("no read method set: use %s, %s or both", Query, RemoteRead)
 	case c.Connections < 1:
 		return fmt.Errorf("connections must be at least 1, got %d", c.Connections)
@@ -71,7 +71,7 @@ func (c *Config) Validate() error {
 // Report holds the result of verifying a load run.
 type Report struct {
 	// Methods holds the sample counts for each read method.
-	Ways map[string]*Tally
+	Methods map[string]*Tally
 	// First holds the first differences found, at most a few per series, sorted by tenant, series
 	// and time.
 	First []Difference
@@ -83,7 +83,7 @@ type Report struct {
 
 // OK reports whether the verification found no differences.
 func (r *Report) OK() bool {
-	for _, t := range r.Ways {
+	for _, t := range r.Methods {
 		if !t.OK() {
 			return false
 		}
@@ -95,7 +95,7 @@ func (r *Report) OK() bool {
 type Verifier struct {
 	cfg      Config
 	plan     *loadplan.Plan
-	outcomes Fates
+	outcomes Outcomes
 	server   *Server
 	// OnSamples is called with the number of samples checked after each read request. It is called
 	// concurrently.
@@ -106,7 +106,7 @@ type Verifier struct {
 }
 
 // New validates cfg and returns a Verifier for the run that plan describes.
-func New(cfg Config, plan *loadplan.Plan, outcomes Fates, server *Server) (*Verifier, error) {
+func New(cfg Config, plan *loadplan.Plan, outcomes Outcomes, server *Server) (*Verifier, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -120,9 +120,9 @@ func New(cfg Config, plan *loadplan.Plan, outcomes Fates, server *Server) (*Veri
 // valid report of the samples checked so far. Run must be called only once.
 func (v *Verifier) Run(ctx context.Context) (*Report, error) {
 	begin := time.Now()
-	v.report.Ways = map[string]*Tally{}
-	for _, method := range v.cfg.Ways {
-		v.report.Ways[method] = &Tally{}
+	v.report.Methods = map[string]*Tally{}
+	for _, method := range v.cfg.Methods {
+		v.report.Methods[method] = &Tally{}
 	}
 
 	group, ctx := errgroup.WithContext(ctx)
@@ -187,7 +187,7 @@ func (v *Verifier) verifyWindow(ctx context.Context, w window) error {
 		sel.pods = append(sel.pods, gen.Pod(pod*seriesgen.SeriesPerPod))
 	}
 
-	for _, method := range v.cfg.Ways {
+	for _, method := range v.cfg.Methods {
 		read := v.server.query
 		if method == RemoteRead {
 			read = v.server.remoteRead
@@ -222,7 +222,7 @@ func (v *Verifier) verifyWindow(ctx context.Context, w window) error {
 func (v *Verifier) add(method string, t *Tally, kept []Difference, warnings []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.report.Ways[method].add(t)
+	v.report.Methods[method].add(t)
 	v.report.First = append(v.report.First, kept[:min(len(kept), max(0, maxKept-len(v.report.First)))]...)
 	for _, w := range warnings {
 		if !slices.Contains(v.report.Warnings, w) && len(v.report.Warnings) < maxKept {
@@ -257,7 +257,7 @@ func (v *Verifier) verifySeriesList(ctx context.Context, tenant int) error {
 		if err != nil {
 			return fmt.Errorf("list series %s of tenant %q: %w", selector, name, err)
 		}
-		v.add(v.cfg.Ways[0], &c.tally, c.kept, warnings)
+		v.add(v.cfg.Methods[0], &c.tally, c.kept, warnings)
 	}
 	return nil
 }
@@ -284,7 +284,7 @@ func (c *comparison) compareListed(lset labels.Labels) {
 	c.tally.Series++
 	if _, ok := c.plan.Generator(c.tenant).Find(lset); !ok {
 		c.keptForSeries = 0
-		c.addDifference(Invented, lset.String, 0, loadledger.NeverSent, "", nil)
+		c.addDifference(Unexpected, lset.String, 0, loadledger.NeverSent, "", nil)
 	}
 }
 
@@ -298,7 +298,7 @@ type Part struct {
 // present, and samples that are still NeverSent when the response arrives must be absent. If the
 // HTTP status is not 200, the error matches StatusError.
 func SpotCheck(
-	ctx context.Context, plan *loadplan.Plan, outcomes Fates, server *Server, part Part,
+	ctx context.Context, plan *loadplan.Plan, outcomes Outcomes, server *Server, part Part,
 ) (differences []Difference, warnings []string, err error) {
 	w := window{
 		tenant: part.Tenant, firstPod: part.FirstPod, lastPod: part.LastPod, from: part.From, to: part.To,
@@ -322,15 +322,15 @@ func SpotCheck(
 // acknowledged only if that was already the case when the snapshot was taken. Requests acknowledged
 // later are Unknown, and all other requests have their current outcome.
 type acknowledgedBefore struct {
-	outcomes     Fates
+	outcomes     Outcomes
 	acknowledged map[[2]int]bool // keyed by chunk and scrape
 }
 
-func newAcknowledgedBefore(plan *loadplan.Plan, outcomes Fates, w window) *acknowledgedBefore {
+func newAcknowledgedBefore(plan *loadplan.Plan, outcomes Outcomes, w window) *acknowledgedBefore {
 	b := &acknowledgedBefore{outcomes: outcomes, acknowledged: map[[2]int]bool{}}
 	for chunk := plan.Chunk(w.firstPod); chunk <= plan.Chunk(w.lastPod-1); chunk++ {
 		for scrape := w.from; scrape < w.to; scrape++ {
-			if outcomes.Fate(w.tenant, chunk, scrape) == loadledger.Acknowledged {
+			if outcomes.Outcome(w.tenant, chunk, scrape) == loadledger.Acknowledged {
 				b.acknowledged[[2]int{chunk, scrape}] = true
 			}
 		}
@@ -339,11 +339,11 @@ func newAcknowledgedBefore(plan *loadplan.Plan, outcomes Fates, w window) *ackno
 }
 
 // Outcome implements Outcomes.
-func (b *acknowledgedBefore) Fate(tenant, chunk, scrape int) loadledger.Fate {
+func (b *acknowledgedBefore) Outcome(tenant, chunk, scrape int) loadledger.Outcome {
 	if b.acknowledged[[2]int{chunk, scrape}] {
 		return loadledger.Acknowledged
 	}
-	if f := b.outcomes.Fate(tenant, chunk, scrape); f != loadledger.Acknowledged {
+	if f := b.outcomes.Outcome(tenant, chunk, scrape); f != loadledger.Acknowledged {
 		return f
 	}
 	return loadledger.Unknown

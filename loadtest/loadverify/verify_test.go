@@ -42,10 +42,10 @@ func TestVerifyCompleteRun(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := newPlan(t, change)
-			r, err := verify(t, p, Acknowledged{}, serve(t, fullContent(p), nil))
+			r, err := verify(t, p, AllAcknowledged{}, serve(t, fullContent(p), nil))
 			require.NoError(t, err)
 			require.True(t, r.OK(), "%v", r.First)
-			query, remote := r.Ways[Query], r.Ways[RemoteRead]
+			query, remote := r.Methods[Query], r.Methods[RemoteRead]
 			require.Equal(t, p.Samples(), remote.Found[loadledger.Acknowledged])
 			require.Zero(t, remote.Hidden)
 			require.Equal(t, p.Samples(), query.Expected[loadledger.Acknowledged])
@@ -63,9 +63,9 @@ func TestVerifyCompleteRun(t *testing.T) {
 }
 
 // outcomeMap overrides the outcomes of individual requests. All other requests are acknowledged.
-type outcomeMap map[[3]int]loadledger.Fate
+type outcomeMap map[[3]int]loadledger.Outcome
 
-func (f outcomeMap) Fate(tenant, chunk, scrape int) loadledger.Fate {
+func (f outcomeMap) Outcome(tenant, chunk, scrape int) loadledger.Outcome {
 	if outcome, ok := f[[3]int{tenant, chunk, scrape}]; ok {
 		return outcome
 	}
@@ -133,38 +133,38 @@ func TestEveryFaultIsDetected(t *testing.T) {
 		"a series is lost": {
 			tamper: func(c content) { delete(c["b"], gen.Labels(counterSeries).String()) }, want: both(Missing, scrapes),
 		},
-		"a rejected sample is stored": {outcomes: outcomeMap{{1, 0, 7}: loadledger.Refused}},
+		"a rejected sample is stored": {outcomes: outcomeMap{{1, 0, 7}: loadledger.Rejected}},
 		"an unknown sample is lost": {
 			tamper:   func(c content) { remove(c, counterSeries, 7); remove(c, intSeries, 7) },
 			outcomes: outcomeMap{{1, 0, 7}: loadledger.Unknown},
 		},
 		"an unknown sample has another value": {
 			tamper:   func(c content) { change(c, counterSeries, 7, func(s *seriesgen.Sample) { s.V++ }) },
-			outcomes: outcomeMap{{1, 0, 7}: loadledger.Unknown}, want: both(Wrong, 1),
+			outcomes: outcomeMap{{1, 0, 7}: loadledger.Unknown}, want: both(WrongValue, 1),
 		},
 		"another value": {
 			tamper: func(c content) {
 				change(c, counterSeries, 7, func(s *seriesgen.Sample) { s.V = math.Nextafter(s.V, 0) })
 			},
-			want: both(Wrong, 1),
+			want: both(WrongValue, 1),
 		},
 		"another NaN": {
 			tamper: func(c content) {
 				change(c, nanSeries, nan, func(s *seriesgen.Sample) { s.V = math.Float64frombits(0x7ff8000000000077) })
 			},
-			want: exactOnly(Wrong, 1),
+			want: exactOnly(WrongValue, 1),
 		},
 		"no NaN": {
-			tamper: func(c content) { change(c, nanSeries, nan, func(s *seriesgen.Sample) { s.V = 1 }) }, want: both(Wrong, 1),
+			tamper: func(c content) { change(c, nanSeries, nan, func(s *seriesgen.Sample) { s.V = 1 }) }, want: both(WrongValue, 1),
 		},
 		"no stale marker": {
-			tamper: func(c content) { change(c, flakySeries, stale, func(s *seriesgen.Sample) { s.V = 1 }) }, want: both(Wrong, 1),
+			tamper: func(c content) { change(c, flakySeries, stale, func(s *seriesgen.Sample) { s.V = 1 }) }, want: both(WrongValue, 1),
 		},
 		"a stale marker for a value": {
 			tamper: func(c content) {
 				change(c, counterSeries, 7, func(s *seriesgen.Sample) { s.V = expected(flakySeries, stale).V })
 			},
-			want: map[string]map[Kind]int64{Query: {Missing: 1}, RemoteRead: {Wrong: 1}},
+			want: map[string]map[Kind]int64{Query: {Missing: 1}, RemoteRead: {WrongValue: 1}},
 		},
 		"another bucket": {
 			tamper: func(c content) {
@@ -175,26 +175,26 @@ func TestEveryFaultIsDetected(t *testing.T) {
 					s.H.Count++
 				})
 			},
-			want: both(Wrong, 1),
+			want: both(WrongValue, 1),
 		},
 		"another sum": {
 			tamper: func(c content) {
 				change(c, floatSeries, 7, func(s *seriesgen.Sample) { s.FH = s.FH.Copy(); s.FH.Sum++ })
 			},
-			want: both(Wrong, 1),
+			want: both(WrongValue, 1),
 		},
 		"float counts for integers": {
 			tamper: func(c content) {
 				change(c, intSeries, 7, func(s *seriesgen.Sample) { s.H, s.FH = nil, s.H.ToFloat(nil) })
 			},
-			want: exactOnly(Wrong, 1),
+			want: exactOnly(WrongValue, 1),
 		},
 		"a float for a histogram": {
-			tamper: func(c content) { change(c, intSeries, 7, func(s *seriesgen.Sample) { s.H = nil }) }, want: both(Wrong, 1),
+			tamper: func(c content) { change(c, intSeries, 7, func(s *seriesgen.Sample) { s.H = nil }) }, want: both(WrongValue, 1),
 		},
 		"never sent": {outcomes: outcomeMap{{1, 1, 7}: loadledger.NeverSent}, want: map[string]map[Kind]int64{
-			Query:      {Invented: int64(seriesgen.SeriesPerPod) - staleIn(p, 1, 1, 7)},
-			RemoteRead: {Invented: int64(seriesgen.SeriesPerPod)},
+			Query:      {Unexpected: int64(seriesgen.SeriesPerPod) - staleIn(p, 1, 1, 7)},
+			RemoteRead: {Unexpected: int64(seriesgen.SeriesPerPod)},
 		}},
 		"between two scrapes": {
 			tamper: func(c content) {
@@ -202,7 +202,7 @@ func TestEveryFaultIsDetected(t *testing.T) {
 				s.T++
 				c.put("b", gen.Labels(counterSeries), s)
 			},
-			want: both(Invented, 1),
+			want: both(Unexpected, 1),
 		},
 		"after the end": {
 			tamper: func(c content) {
@@ -210,7 +210,7 @@ func TestEveryFaultIsDetected(t *testing.T) {
 				s.T += (30 * time.Minute).Milliseconds()
 				c.put("b", gen.Labels(counterSeries), s)
 			},
-			want: both(Invented, 1),
+			want: both(Unexpected, 1),
 		},
 		"before the start": {
 			tamper: func(c content) {
@@ -218,19 +218,19 @@ func TestEveryFaultIsDetected(t *testing.T) {
 				s.T -= (30 * time.Minute).Milliseconds()
 				c.put("b", gen.Labels(counterSeries), s)
 			},
-			want: both(Invented, 1),
+			want: both(Unexpected, 1),
 		},
 		"at another time": {
 			tamper: func(c content) { change(c, counterSeries, 7, func(s *seriesgen.Sample) { s.T++ }) },
 			want: map[string]map[Kind]int64{
-				Query: {Missing: 1, Invented: 1}, RemoteRead: {Missing: 1, Invented: 1},
+				Query: {Missing: 1, Unexpected: 1}, RemoteRead: {Missing: 1, Unexpected: 1},
 			},
 		},
 		"a series of another tenant": {
 			tamper: func(c content) {
 				c.put("b", p.Generator(0).Labels(3), p.Generator(0).Expected(3, 7))
 			},
-			want: map[string]map[Kind]int64{Query: {Invented: 1}}, // found by the series API
+			want: map[string]map[Kind]int64{Query: {Unexpected: 1}}, // found by the series API
 		},
 		"an unknown metric": {
 			tamper: func(c content) {
@@ -238,14 +238,14 @@ func TestEveryFaultIsDetected(t *testing.T) {
 				c.put("b", lset, expected(3, 7))
 			},
 			// Found by both the query and the series API.
-			want: map[string]map[Kind]int64{Query: {Invented: 2}, RemoteRead: {Invented: 1}},
+			want: map[string]map[Kind]int64{Query: {Unexpected: 2}, RemoteRead: {Unexpected: 1}},
 		},
 		"an extra label": {
 			tamper: func(c content) {
 				lset := labels.NewBuilder(gen.Labels(3)).Set("more", "1").Labels()
 				c.put("b", lset, expected(3, 7))
 			},
-			want: map[string]map[Kind]int64{Query: {Invented: 2}, RemoteRead: {Invented: 1}},
+			want: map[string]map[Kind]int64{Query: {Unexpected: 2}, RemoteRead: {Unexpected: 1}},
 		},
 		"a series of another run": {
 			tamper: func(c content) {
@@ -263,7 +263,7 @@ func TestEveryFaultIsDetected(t *testing.T) {
 			r, err := verify(t, p, tc.outcomes, server)
 			require.NoError(t, err)
 			for _, method := range []string{Query, RemoteRead} {
-				require.Equal(t, tc.want[method], r.Ways[method].Differences, "%s: %v", method, r.First)
+				require.Equal(t, tc.want[method], r.Methods[method].Differences, "%s: %v", method, r.First)
 			}
 			require.Equal(t, len(tc.want) == 0, r.OK())
 			for _, d := range r.First {
@@ -297,7 +297,7 @@ func TestCorruptResponses(t *testing.T) {
 	}{
 		"duplicate sample": {"/query", func(b []byte) []byte {
 			return bytes.Replace(b, []byte(point), []byte(point+","+point), 1)
-		}, Query, map[Kind]int64{Doubled: 1}},
+		}, Query, map[Kind]int64{Duplicate: 1}},
 		"duplicate series": {"/read", func(b []byte) []byte { return append(b, b...) }, RemoteRead, nil},
 		"empty response": {"/query", func([]byte) []byte {
 			return []byte(`{"status":"success","data":{"resultType":"matrix","result":[]}}`)
@@ -320,19 +320,19 @@ func TestCorruptResponses(t *testing.T) {
 					_, _ = w.Write(body)
 				})
 			})
-			v, err := New(Config{Ways: []string{tc.method}, Connections: 1, PerQuery: 2000}, p, Acknowledged{}, server)
+			v, err := New(Config{Methods: []string{tc.method}, Connections: 1, PerQuery: 2000}, p, AllAcknowledged{}, server)
 			require.NoError(t, err)
 			r, err := v.Run(t.Context())
 			require.NoError(t, err)
 			require.True(t, modified)
-			got := r.Ways[tc.method]
+			got := r.Methods[tc.method]
 			switch {
 			case tc.want != nil:
 				require.Equal(t, tc.want, got.Differences, "%v", r.First)
 			case tc.method == RemoteRead:
-				require.Equal(t, map[Kind]int64{Doubled: p.Samples()}, got.Differences)
-				require.Equal(t, p.Samples(), got.Of(Doubled, loadledger.Unknown, loadledger.Acknowledged))
-				require.Zero(t, got.Of(Doubled, loadledger.NeverSent))
+				require.Equal(t, map[Kind]int64{Duplicate: p.Samples()}, got.Differences)
+				require.Equal(t, p.Samples(), got.Count(Duplicate, loadledger.Unknown, loadledger.Acknowledged))
+				require.Zero(t, got.Count(Duplicate, loadledger.NeverSent))
 			default:
 				require.Equal(t, p.Samples()-got.Hidden, got.Differences[Missing])
 			}
@@ -375,7 +375,7 @@ func TestReadErrors(t *testing.T) {
 					next.ServeHTTP(w, r)
 				})
 			})
-			r, err := verify(t, p, Acknowledged{}, server)
+			r, err := verify(t, p, AllAcknowledged{}, server)
 			if tc.want != "" {
 				require.ErrorContains(t, err, tc.want)
 				require.ErrorContains(t, err, `tenant "a"`)
@@ -400,7 +400,7 @@ func TestWarningsAreReported(t *testing.T) {
 			_, _ = w.Write(body)
 		})
 	})
-	v, err := New(Config{Ways: []string{Query}, Connections: 2, PerQuery: 500}, p, Acknowledged{}, server)
+	v, err := New(Config{Methods: []string{Query}, Connections: 2, PerQuery: 500}, p, AllAcknowledged{}, server)
 	require.NoError(t, err)
 	r, err := v.Run(t.Context())
 	require.NoError(t, err)
@@ -431,29 +431,29 @@ func TestSampledRemoteRead(t *testing.T) {
 			next.ServeHTTP(w, r)
 		})
 	})
-	v, err := New(Config{Ways: []string{RemoteRead}, Connections: 1, PerQuery: 2000}, p, Acknowledged{}, server)
+	v, err := New(Config{Methods: []string{RemoteRead}, Connections: 1, PerQuery: 2000}, p, AllAcknowledged{}, server)
 	require.NoError(t, err)
 	r, err := v.Run(t.Context())
 	require.NoError(t, err)
 	require.Positive(t, reads)
-	require.Equal(t, map[Kind]int64{Missing: 1}, r.Ways[RemoteRead].Differences)
-	require.Equal(t, p.Samples()-1, r.Ways[RemoteRead].Found[loadledger.Acknowledged])
+	require.Equal(t, map[Kind]int64{Missing: 1}, r.Methods[RemoteRead].Differences)
+	require.Equal(t, p.Samples()-1, r.Methods[RemoteRead].Found[loadledger.Acknowledged])
 }
 
 func TestConfig(t *testing.T) {
-	good := Config{Ways: []string{Query}, Connections: 1, PerQuery: 1}
+	good := Config{Methods: []string{Query}, Connections: 1, PerQuery: 1}
 	require.NoError(t, good.Validate())
 	for name, change := range map[string]func(*Config){
-		"no method": func(c *Config) { c.Ways = nil }, "unknown method": func(c *Config) { c.Ways = []string{"guess"} },
+		"no method": func(c *Config) { c.Methods = nil }, "unknown method": func(c *Config) { c.Methods = []string{"guess"} },
 		"connections": func(c *Config) { c.Connections = 0 }, "samples": func(c *Config) { c.PerQuery = 0 },
 		"margin": func(c *Config) { c.Margin = -1 },
 	} {
 		cfg := good
 		change(&cfg)
-		_, err := New(cfg, newPlan(t, nil), Acknowledged{}, nil)
+		_, err := New(cfg, newPlan(t, nil), AllAcknowledged{}, nil)
 		require.Error(t, err, name)
 	}
-	_, err := New(good, newPlan(t, func(c *loadplan.Config) { c.Unnamed = true }), Acknowledged{}, nil)
+	_, err := New(good, newPlan(t, func(c *loadplan.Config) { c.Unnamed = true }), AllAcknowledged{}, nil)
 	require.ErrorContains(t, err, "cannot verify an unnamed run")
 }
 

@@ -18,7 +18,7 @@ type Usage struct {
 }
 
 // Read returns the resource usage of the process with the given ID.
-func Of(pid int) (Usage, error) {
+func Read(pid int) (Usage, error) {
 	p, err := procfs.NewProc(pid)
 	if err != nil {
 		return Usage{}, err

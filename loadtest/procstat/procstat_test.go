@@ -8,11 +8,11 @@ import (
 )
 
 func TestOwnProcess(t *testing.T) {
-	before, err := Of(os.Getpid())
+	before, err := Read(os.Getpid())
 	require.NoError(t, err)
 	after := before
 	for after.CPU <= before.CPU { // Use CPU until the clock advances.
-		after, err = Of(os.Getpid())
+		after, err = Read(os.Getpid())
 		require.NoError(t, err)
 	}
 	require.Greater(t, after.RSS, int64(1<<20))
@@ -21,6 +21,6 @@ func TestOwnProcess(t *testing.T) {
 }
 
 func TestNoSuchProcess(t *testing.T) {
-	_, err := Of(1 << 30)
+	_, err := Read(1 << 30)
 	require.ErrorIs(t, err, os.ErrNotExist)
 }

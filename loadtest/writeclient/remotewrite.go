@@ -41,23 +41,25 @@ type Client struct {
 }
 
 // Response is the HTTP response to a remote write request.
-type Answer struct {
+type Response struct {
 	Status int
 	Body   string
 	Header http.Header
 }
 
 // OK reports whether the response has a 2xx status, which means that the request was accepted.
-func (a Answer) OK() bool { return a.Status/100 == 2 }
+func (a Response) OK() bool { return a.Status/100 == 2 }
 
 // Retryable reports whether the client should retry the request, which is the case for status 5xx
 // and 429.
-func (a Answer) Retry() bool { return a.Status/100 == 5 || a.Status == http.StatusTooManyRequests }
+func (a Response) Retryable() bool {
+	return a.Status/100 == 5 || a.Status == http.StatusTooManyRequests
+}
 
 // Written returns the number of float and histogram samples that the response headers report as
 // written. Remote write 2.0 receivers must set these headers. If they are absent, ok is false,
 // which means that the receiver treated the request as version 1.0.
-func (a Answer) Written() (n int, ok bool) {
+func (a Response) Written() (n int, ok bool) {
 	for _, kind := range []string{"Samples", "Histograms"} {
 		written, err := strconv.Atoi(a.Header.Get("X-Prometheus-Remote-Write-" + kind + "-Written"))
 		if err == nil {
@@ -69,7 +71,7 @@ func (a Answer) Written() (n int, ok bool) {
 
 // RetryAfter returns the delay requested by the Retry-After header, or 0 if the header is absent or
 // invalid.
-func (a Answer) RetryAfter(now time.Time) time.Duration {
+func (a Response) RetryAfter(now time.Time) time.Duration {
 	value := a.Header.Get("Retry-After")
 	if seconds, err := strconv.Atoi(value); err == nil {
 		return max(0, time.Duration(seconds)*time.Second)
@@ -82,19 +84,19 @@ func (a Answer) RetryAfter(now time.Time) time.Duration {
 
 // ErrInvalidRequest means that the client's URL or tenant ID cannot be used in an HTTP request. The
 // request was not sent, and retrying cannot help.
-var ErrRequest = errors.New("invalid remote write request")
+var ErrInvalidRequest = errors.New("invalid remote write request")
 
 // Push sends body, a snappy-compressed remote write request of version v. An error other than
 // ErrInvalidRequest means that no response was received, so the samples may or may not be stored.
-func (c *Client) Push(ctx context.Context, v Version, body []byte) (Answer, error) {
+func (c *Client) Push(ctx context.Context, v Version, body []byte) (Response, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.URL, bytes.NewReader(body))
 	switch {
 	case err != nil:
-		return Answer{}, fmt.Errorf("%w: %w", ErrRequest, err)
+		return Response{}, fmt.Errorf("%w: %w", ErrInvalidRequest, err)
 	case req.URL.Scheme != "http" && req.URL.Scheme != "https" || req.URL.Host == "":
-		return Answer{}, fmt.Errorf("%w: %q must be an http:// or https:// URL", ErrRequest, req.URL.Redacted())
+		return Response{}, fmt.Errorf("%w: %q must be an http:// or https:// URL", ErrInvalidRequest, req.URL.Redacted())
 	case strings.ContainsFunc(c.Tenant, invalidInHeader):
-		return Answer{}, fmt.Errorf("%w: tenant %q is not a valid HTTP header value", ErrRequest, c.Tenant)
+		return Response{}, fmt.Errorf("%w: tenant %q is not a valid HTTP header value", ErrInvalidRequest, c.Tenant)
 	}
 
 	req.Header.Set("Content-Encoding", "snappy")
@@ -112,14 +114,14 @@ func (c *Client) Push(ctx context.Context, v Version, body []byte) (Answer, erro
 
 	resp, err := c.HTTP.Do(req)
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
 	defer resp.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	if err != nil {
-		return Answer{}, fmt.Errorf("read response: %w", err)
+		return Response{}, fmt.Errorf("read response: %w", err)
 	}
-	return Answer{Status: resp.StatusCode, Body: string(text), Header: resp.Header}, nil
+	return Response{Status: resp.StatusCode, Body: string(text), Header: resp.Header}, nil
 }
 
 // invalidInHeader reports whether r is not allowed in an HTTP header value.

@@ -34,7 +34,7 @@ func TestPush(t *testing.T) {
 	require.Equal(t, "0.1.0", got.Header.Get("X-Prometheus-Remote-Write-Version"))
 	require.Equal(t, http.StatusTooManyRequests, a.Status)
 	require.Equal(t, "slowly", a.Body)
-	require.True(t, a.Retry())
+	require.True(t, a.Retryable())
 	require.False(t, a.OK())
 	require.Equal(t, 7*time.Second, a.RetryAfter(time.Now()))
 
@@ -56,24 +56,24 @@ func TestInvalidRequest(t *testing.T) {
 	} {
 		c.HTTP = http.DefaultClient
 		_, err := c.Push(t.Context(), V1, nil)
-		require.ErrorIs(t, err, ErrRequest, c.URL)
+		require.ErrorIs(t, err, ErrInvalidRequest, c.URL)
 	}
 	c := Client{URL: "http://localhost:1", Tenant: "ä b", HTTP: http.DefaultClient}
 	_, err := c.Push(t.Context(), V1, nil)
 	require.Error(t, err)
-	require.NotErrorIs(t, err, ErrRequest)
+	require.NotErrorIs(t, err, ErrInvalidRequest)
 }
 
 func TestResponse(t *testing.T) {
 	now := time.Date(2026, 9, 1, 12, 0, 0, 0, time.UTC)
 	after := func(value string) time.Duration {
-		return Answer{Header: http.Header{"Retry-After": {value}}}.RetryAfter(now)
+		return Response{Header: http.Header{"Retry-After": {value}}}.RetryAfter(now)
 	}
 	require.Equal(t, 3*time.Second, after("Tue, 01 Sep 2026 12:00:03 GMT"))
 	require.Zero(t, after("Tue, 01 Sep 2026 11:00:00 GMT"))
 	require.Zero(t, after("soon"))
 	require.Zero(t, after("-4"))
-	require.Zero(t, Answer{}.RetryAfter(now))
+	require.Zero(t, Response{}.RetryAfter(now))
 
 	written := func(samples, histograms string) (int, bool) {
 		h := http.Header{}
@@ -83,7 +83,7 @@ func TestResponse(t *testing.T) {
 		if histograms != "" {
 			h.Set("X-Prometheus-Remote-Write-Histograms-Written", histograms)
 		}
-		return Answer{Header: h}.Written()
+		return Response{Header: h}.Written()
 	}
 	n, ok := written("40", "2")
 	require.True(t, ok)
@@ -98,8 +98,8 @@ func TestResponse(t *testing.T) {
 		200: {true, false}, 204: {true, false}, 400: {false, false}, 404: {false, false}, 429: {false, true},
 		500: {false, true}, 503: {false, true},
 	} {
-		a := Answer{Status: status}
+		a := Response{Status: status}
 		require.Equal(t, want.ok, a.OK(), status)
-		require.Equal(t, want.retry, a.Retry(), status)
+		require.Equal(t, want.retry, a.Retryable(), status)
 	}
 }

@@ -35,7 +35,7 @@ import (
 // ErrMeterAll means that a rule has so many alerts that its unmetered annotations could exceed the
 // memory limit. The caller must load the group again with Options.MeterAll set and repeat the
 // evaluation.
-var ErrWatchAll = errors.New("annotations are too large to expand without resource limits")
+var ErrMeterAll = errors.New("annotations are too large to expand without resource limits")
 
 // Options configures the template expansion for one rule group. The function fields are called at
 // each evaluation.
@@ -50,7 +50,7 @@ type Options struct {
 	MaxAlerts func() int
 	// MeterAll makes the Guard also expand the simple annotations that it would otherwise leave to
 	// Prometheus. See ErrMeterAll.
-	WatchAll bool
+	MeterAll bool
 }
 
 // Guard limits the cost of the templates of one rule group. A template that exceeds a limit expands
@@ -100,7 +100,7 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 
 		texts := &ruleTemplates{}
 		budget := math.MaxInt
-		if options.WatchAll {
+		if options.MeterAll {
 			budget = 0
 		}
 		rule.Labels, texts.labels, _ = rewrite(rule.Alert, "label", rule.Labels, simpleLabelBytes, funcs)
@@ -223,7 +223,7 @@ func (g *Guard) expand(
 		simpleBytes += texts.simpleBytes * max(1, (inputSize(sample)+typicalInputSize-1)/typicalInputSize)
 	}
 	if simpleBytes > ruleBytes {
-		return outputs{}, ErrWatchAll
+		return outputs{}, ErrMeterAll
 	}
 	if len(vector) == 0 || len(texts.labels)+len(texts.annotations) == 0 {
 		return outputs{}, nil

@@ -79,8 +79,8 @@ func evaluateGuarded(
 	}
 	guard, rewritten := New(group, options)
 	alerts, err := evaluateLoaded(tb, rewritten, guard.Query(query))
-	if errors.Is(err, ErrWatchAll) {
-		options.WatchAll = true
+	if errors.Is(err, ErrMeterAll) {
+		options.MeterAll = true
 		guard, rewritten = New(group, options)
 		return evaluateLoaded(tb, rewritten, guard.Query(query))
 	}

@@ -70,7 +70,7 @@ func exemplarQueryPath(query string) string {
 func fetchData(t *testing.T, c *client.Client, path string) string {
 	t.Helper()
 	var data json.RawMessage
-	if err := c.Ask(t.Context(), path, &data); err != nil {
+	if err := c.GetAPI(t.Context(), path, &data); err != nil {
 		return c.BaseURL + ": " + err.Error()
 	}
 	return string(data)
@@ -109,7 +109,7 @@ func awaitMetadata(t *testing.T, promClient, c *client.Client) {
 
 func readMetadata(t *testing.T, c *client.Client) (all map[string][]metadata.Metadata) {
 	t.Helper()
-	if err := c.Ask(t.Context(), "/api/v1/metadata", &all); err != nil {
+	if err := c.GetAPI(t.Context(), "/api/v1/metadata", &all); err != nil {
 		return nil
 	}
 	for _, family := range all {

@@ -114,7 +114,7 @@ func (l *ledger) pushOnce(ctx context.Context, c *client.Client, scrape, chunk i
 	case a.OK():
 		l.set(scrape, chunk, acknowledged)
 		return true, nil
-	case a.Retry():
+	case a.Retryable():
 		return false, nil
 	default:
 		return false, fmt.Errorf("scrape %d, chunk %d: unexpected status %d: %s", scrape, chunk, a.Status, a.Body)

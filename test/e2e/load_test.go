@@ -108,11 +108,11 @@ func (s *loadScenario) runCtl(want int, args ...string) string {
 // file.
 func (s *loadScenario) recordedRequests(ledger string) int {
 	l, err := loadledger.Read(s.path(ledger))
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, loadledger.ErrDamaged) {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, loadledger.ErrCorrupt) {
 		return 0 // The ledger file is still being created.
 	}
 	require.NoError(s.t, err)
-	return l.Noted()
+	return l.Recorded()
 }
 
 // awaitRecorded waits until the named ledger file records n requests, or until the load process

@@ -74,7 +74,7 @@ func startNode(t *testing.T, dir string, args ...string) *node {
 	require.NoError(t, err)
 	n := &node{spec: spec, t: t}
 	require.NoError(t, n.start())
-	t.Cleanup(func() { processtest.End(t, n.Process) })
+	t.Cleanup(func() { processtest.Cleanup(t, n.Process) })
 	return n
 }
 

@@ -168,6 +168,6 @@ scrape_configs:
     static_configs: [{targets: ['%[2]s']}]
   - job_name: prometheus
     static_configs: [{targets: ['%[3]s']}]
-`, duramenURL, target.Listener.Addr(), process.Self)
+`, duramenURL, target.Listener.Addr(), process.SelfAddress)
 	return processtest.Prometheus(t, t.TempDir(), config, args...)
 }

@@ -244,7 +244,7 @@ func TestS3UnavailableAtStartup(t *testing.T) {
 	push(first)
 	push(first + 1)
 	var warnings atomic.Int64
-	c.Warned = func(text string) {
+	c.OnWarning = func(text string) {
 		require.Contains(t, text, "could not read the list of deletions from the bucket")
 		warnings.Add(1)
 	}
@@ -274,7 +274,7 @@ func TestS3UnavailableAtStartup(t *testing.T) {
 		a, err := c.Get(t.Context(), "/healthz")
 		return err == nil && a.Status == http.StatusOK
 	})
-	c.Warned = nil
+	c.OnWarning = nil
 	requirePoints(c, 24*time.Hour.Milliseconds(), first, first+1)
 	fresh := startNode(t, t.TempDir(), s3Args(server.Address(), bucket)...)
 	c2 := client.Duramen(fresh.URL, "early")
@@ -295,7 +295,7 @@ func TestS3ServerHangs(t *testing.T) {
 	defer c.CloseIdle()
 	data := noise{series: 2, samples: 2, begin: createTenant(t, c)}
 	data.push(t, c)
-	c.Warned = func(text string) { require.Contains(t, text, "could not read the list of deletions from the bucket") }
+	c.OnWarning = func(text string) { require.Contains(t, text, "could not read the list of deletions from the bucket") }
 	data.verify(t, c)
 	requireReady(t, c)
 	requireHealth(t, c, http.StatusServiceUnavailable, `"name": "bucket",`)

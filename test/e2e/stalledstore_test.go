@@ -88,7 +88,7 @@ func TestStalledObjectStorage(t *testing.T) {
 	require.NoError(t, waiting.Wait())
 
 	require.NoError(t, n.start(), "the node must start without the bucket")
-	c.Warned = func(text string) {
+	c.OnWarning = func(text string) {
 		if !strings.Contains(text, "deleted samples may be shown") {
 			t.Error(text)
 		}
@@ -96,7 +96,7 @@ func TestStalledObjectStorage(t *testing.T) {
 	require.NoError(t, s.runPhase(t, false))
 	store.proxy.SetPlan(nil)
 	require.Eventually(t, func() bool { return flush(t.Context(), c) }, startTimeout, retryInterval)
-	c.Warned = nil
+	c.OnWarning = nil
 	s.past.verify(t, c, 1)
 	s.present.verify(t, c, 1)
 	store.check(t, c.Tenant)

@@ -116,8 +116,8 @@ func requireSameResponses(t *testing.T, actual, reference *client.Client, mint, 
 		"/api/v1/label/__name__/values?match[]={pod=~\".*[02468]\"}&" + span,
 	} {
 		var want, got json.RawMessage
-		require.NoError(t, reference.Ask(t.Context(), path, &want), path)
-		require.NoError(t, actual.Ask(t.Context(), path, &got), path)
+		require.NoError(t, reference.GetAPI(t.Context(), path, &want), path)
+		require.NoError(t, actual.GetAPI(t.Context(), path, &got), path)
 		require.JSONEq(t, string(want), string(got), path)
 		require.Greater(t, len(got), 50, path)
 	}

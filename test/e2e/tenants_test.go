@@ -41,7 +41,7 @@ func TestTenantIsolation(t *testing.T) {
 				require.Equal(t, []client.Point{{T: now, V: v}}, s.Values)
 			}
 			var names []string
-			err = c.Ask(t.Context(), fmt.Sprintf("/api/v1/label/of/values?start=%d&end=%d", now/1000-60, now/1000+1), &names)
+			err = c.GetAPI(t.Context(), fmt.Sprintf("/api/v1/label/of/values?start=%d&end=%d", now/1000-60, now/1000+1), &names)
 			require.NoError(t, err)
 			require.Equal(t, []string{tenant}, names)
 		}

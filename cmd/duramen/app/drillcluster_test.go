@@ -78,7 +78,7 @@ type externalMonitor struct {
 }
 
 func newExternalMonitor(t *testing.T, n *node) *externalMonitor {
-	groups, err := alerts.OwnAlerts()
+	groups, err := alerts.SelfMonitoringAlerts()
 	require.NoError(t, err)
 	m := &externalMonitor{node: n, now: time.Now()}
 	m.samples, err = ownmetrics.NewRecent(groups)

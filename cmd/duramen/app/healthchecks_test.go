@@ -19,7 +19,7 @@ func TestEveryHealthCheckHasAnAlertAndIsDocumented(t *testing.T) {
 	require.NoError(t, err)
 	checks := a.healthChecks()
 	require.NoError(t, a.close())
-	groups, err := alerts.OwnAlerts()
+	groups, err := alerts.SelfMonitoringAlerts()
 	require.NoError(t, err)
 
 	// The alerts of these checks use metrics with more detail.

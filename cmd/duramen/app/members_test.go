@@ -146,7 +146,7 @@ func TestClusterHealthReportsZoneFailures(t *testing.T) {
 	require.Equal(t, ring.LevelWarn, page.Level)
 	require.Equal(t, "Degraded: only zones a and b are fully available. Do not restart another zone: c-0 is unreachable.", page.Sentence)
 	require.Len(t, page.Missing, 1)
-	require.NotEmpty(t, page.Members[2].Silent)
+	require.NotEmpty(t, page.Members[2].CallError)
 	c.nodes["b-0"].stop()
 	page = getHealth(c.nodes["a-0"])
 	require.Equal(t, ring.LevelBad, page.Level, page.Sentence)

@@ -48,7 +48,7 @@ func buildRules(a *App) (*service.Service, error) {
 		fileWatcher, sources = a.ruleFiles.Service(), append(sources, a.ruleFiles)
 	}
 	if a.cfg.selfMonitoring() {
-		groups, err := alerts.OwnAlerts()
+		groups, err := alerts.SelfMonitoringAlerts()
 		if err != nil {
 			return nil, err
 		}

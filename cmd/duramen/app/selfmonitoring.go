@@ -39,7 +39,7 @@ func buildSelfMonitoring(a *App) (*service.Service, error) {
 // buildRecentMetrics builds the in-memory store from which the built-in alerts read their input
 // series.
 func buildRecentMetrics(a *App) (*service.Service, error) {
-	groups, err := alerts.OwnAlerts()
+	groups, err := alerts.SelfMonitoringAlerts()
 	if err != nil {
 		return nil, err
 	}

@@ -53,8 +53,8 @@ func TestTenantsSortedByGrowth(t *testing.T) {
 	require.EqualValues(t, 10, first.SeriesBefore)
 	require.Equal(t, 100, first.MaxSeries)
 	require.NotZero(t, first.LastWrite)
-	require.Len(t, first.Refusals, 1)
-	require.Contains(t, first.Refusals[0].Example, "a_name_that_is_far_")
+	require.Len(t, first.Rejections, 1)
+	require.Contains(t, first.Rejections[0].Example, "a_name_that_is_far_")
 
 	require.Equal(t, "large", n.tenants("").Tenants[0].Tenant)
 	require.Equal(t, "large", n.tenants("find=ARG").Tenants[0].Tenant)

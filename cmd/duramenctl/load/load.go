@@ -93,7 +93,7 @@ func (s *loadFlags) execute(ctx context.Context, env cli.Env, now time.Time) err
 	var before procstat.Usage
 	if s.pid != 0 {
 		var err error
-		if before, err = procstat.Of(s.pid); err != nil {
+		if before, err = procstat.Read(s.pid); err != nil {
 			return cli.Usagef("-pid: %w", err)
 		}
 	}
@@ -136,8 +136,8 @@ func (s *loadFlags) execute(ctx context.Context, env cli.Env, now time.Time) err
 		args = "-url=" + s.server.URL + " " + args
 	}
 	fmt.Fprintf(env.Stdout, "to verify the stored samples, run:\n  duramenctl verify %s\n", args)
-	if report.Refused+report.Unknown > 0 {
-		return cli.CheckFailed(fmt.Errorf("%d samples were rejected and %d were dropped after failed attempts", report.Refused, report.Unknown))
+	if report.Rejected+report.Unknown > 0 {
+		return cli.CheckFailed(fmt.Errorf("%d samples were rejected and %d were dropped after failed attempts", report.Rejected, report.Unknown))
 	}
 	return nil
 }
@@ -199,7 +199,7 @@ func (s *loadFlags) sendPlan(
 	sometimes := rate.Sometimes{Interval: errorPrintInterval}
 	options := loadgen.Options{
 		Ledger: ledger, OnSamples: func(n int) { progress.Add(int64(n)) },
-		OnTrouble: func(text string) {
+		OnError: func(text string) {
 			sometimes.Do(func() {
 				progress.Clear()
 				fmt.Fprintln(env.Stderr, text)
@@ -207,7 +207,7 @@ func (s *loadFlags) sendPlan(
 		},
 	}
 	if journal != nil {
-		options.Notes = journal
+		options.Recorder = journal
 	}
 
 	sender, err := loadgen.New(s.send, plan, to, options)
@@ -238,7 +238,7 @@ func samplesAlreadySent(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
 // process used since the measurement before, and its memory usage.
 func (s *loadFlags) printReport(env cli.Env, r *loadgen.Report, before procstat.Usage) {
 	out := env.Stdout
-	fmt.Fprintf(out, "samples    %d acknowledged, %d rejected, %d unknown\n", r.Acknowledged, r.Refused, r.Unknown)
+	fmt.Fprintf(out, "samples    %d acknowledged, %d rejected, %d unknown\n", r.Acknowledged, r.Rejected, r.Unknown)
 	fmt.Fprintf(out, "took       %s, %s samples/s\n", r.Took.Round(time.Millisecond), unitfmt.Count(int64(r.PerSecond())))
 	fmt.Fprintf(out, "requests   %d, %d retries; status codes:", r.Requests, r.Retries)
 	for _, status := range slices.Sorted(maps.Keys(r.Statuses)) {
@@ -251,7 +251,7 @@ func (s *loadFlags) printReport(env cli.Env, r *loadgen.Report, before procstat.
 	ms := func(q float64) float64 { return float64(r.Latency.Quantile(q)) / 1e6 }
 	fmt.Fprintf(out, "\nlatency    p50 %.1f ms, p90 %.1f ms, p99 %.1f ms, max %.1f ms\n", ms(0.5), ms(0.9), ms(0.99), ms(1))
 	if s.pid != 0 {
-		if used, err := procstat.Of(s.pid); err != nil {
+		if used, err := procstat.Read(s.pid); err != nil {
 			fmt.Fprintf(env.Stderr, "failed to read the resource usage of process %d: %v\n", s.pid, err)
 		} else {
 			cpu := used.CPU - before.CPU
@@ -259,7 +259,7 @@ func (s *loadFlags) printReport(env cli.Env, r *loadgen.Report, before procstat.
 				float64(cpu)/1e3/float64(max(1, r.Acknowledged)), unitfmt.Bytes(used.RSS), unitfmt.Bytes(used.Peak))
 		}
 	}
-	if r.Refusal != "" {
-		fmt.Fprintf(out, "rejection  %s\n", r.Refusal)
+	if r.FirstRejection != "" {
+		fmt.Fprintf(out, "rejection  %s\n", r.FirstRejection)
 	}
 }

@@ -187,7 +187,7 @@ func TestResume(t *testing.T) {
 	require.True(t, ledger.Closed())
 	for chunk := range 2 {
 		for scrape := range 10 {
-			require.Equal(t, loadledger.Acknowledged, ledger.Fate(0, chunk, scrape))
+			require.Equal(t, loadledger.Acknowledged, ledger.Outcome(0, chunk, scrape))
 		}
 	}
 	code, out, _ = run(t.Context(), t, r.URL, "-resume", "-ledger="+file)

@@ -83,9 +83,9 @@ func (s *verifyFlags) verifyRun(ctx context.Context, env cli.Env, now time.Time)
 	if err := s.server.Validate(); err != nil {
 		return err
 	}
-	s.read.Ways = []string{s.via}
+	s.read.Methods = []string{s.via}
 	if s.via == "both" {
-		s.read.Ways = []string{loadverify.Query, loadverify.RemoteRead}
+		s.read.Methods = []string{loadverify.Query, loadverify.RemoteRead}
 	}
 	if err := s.read.Validate(); err != nil {
 		return cli.Usagef("%w", err)
@@ -111,7 +111,7 @@ func (s *verifyFlags) verifyRun(ctx context.Context, env cli.Env, now time.Time)
 		return err
 	}
 
-	progress := cli.NewProgress(env, "verify", plan.Samples()*int64(len(s.read.Ways)), "samples")
+	progress := cli.NewProgress(env, "verify", plan.Samples()*int64(len(s.read.Methods)), "samples")
 	verifier.OnSamples = func(n int) { progress.Add(int64(n)) }
 	report, err := verifier.Run(ctx)
 	progress.Done()
@@ -132,8 +132,8 @@ func (s *verifyFlags) verifyRun(ctx context.Context, env cli.Env, now time.Time)
 // verdict returns an error that summarizes the kinds of differences in r.
 func verdict(r *loadverify.Report) error {
 	lacks, all := int64(0), int64(0)
-	for _, t := range r.Ways {
-		lacks += t.Differences[loadverify.Missing] + t.Of(loadverify.Wrong, loadledger.Acknowledged)
+	for _, t := range r.Methods {
+		lacks += t.Differences[loadverify.Missing] + t.Count(loadverify.WrongValue, loadledger.Acknowledged)
 		for _, n := range t.Differences {
 			all += n
 		}
@@ -150,10 +150,10 @@ func verdict(r *loadverify.Report) error {
 
 // open returns the configuration of the run and the outcomes of its requests. Without a ledger, all
 // requests count as acknowledged.
-func (s *verifyFlags) open(env cli.Env, now time.Time) (loadplan.Config, loadverify.Fates, error) {
+func (s *verifyFlags) open(env cli.Env, now time.Time) (loadplan.Config, loadverify.Outcomes, error) {
 	if s.ledger == "" {
 		cfg, err := s.run.config(s.server.Tenant, now)
-		return cfg, loadverify.Acknowledged{}, err
+		return cfg, loadverify.AllAcknowledged{}, err
 	}
 	if given, _ := s.run.given(); len(given) > 0 {
 		return loadplan.Config{}, nil, cli.Usagef("%s cannot be used with -ledger, because the ledger defines the run", strings.Join(given, ", "))
@@ -174,23 +174,23 @@ func (s *verifyFlags) printReport(env cli.Env, r *loadverify.Report) error {
 	table := cli.NewText(env.Stdout)
 	table.Row("API", "OUTCOME", "SENT", "FOUND", "MISSING", "WRONG", "DUPLICATE", "UNEXPECTED")
 	hidden := int64(0)
-	for _, method := range s.read.Ways {
-		t := r.Ways[method]
+	for _, method := range s.read.Methods {
+		t := r.Methods[method]
 		hidden += t.Hidden
-		known := func(outcomes ...loadledger.Fate) (expected, found int64) {
+		known := func(outcomes ...loadledger.Outcome) (expected, found int64) {
 			for _, f := range outcomes {
 				expected, found = expected+t.Expected[f], found+t.Found[f]
 			}
 			return expected, found
 		}
 		expected, found := known(loadledger.Acknowledged)
-		table.Row(method, "acknowledged", expected, found, t.Of(loadverify.Missing, loadledger.Acknowledged),
-			t.Of(loadverify.Wrong, loadledger.Acknowledged), t.Of(loadverify.Doubled, loadledger.Acknowledged), "")
-		expected, found = known(loadledger.Refused, loadledger.Unknown)
-		table.Row("", "rejected or unknown", expected, found, "", t.Of(loadverify.Wrong, loadledger.Refused, loadledger.Unknown),
-			t.Of(loadverify.Doubled, loadledger.Refused, loadledger.Unknown), "")
-		table.Row("", "never sent", "", "", "", "", t.Of(loadverify.Doubled, loadledger.NeverSent),
-			t.Of(loadverify.Invented, loadledger.NeverSent))
+		table.Row(method, "acknowledged", expected, found, t.Count(loadverify.Missing, loadledger.Acknowledged),
+			t.Count(loadverify.WrongValue, loadledger.Acknowledged), t.Count(loadverify.Duplicate, loadledger.Acknowledged), "")
+		expected, found = known(loadledger.Rejected, loadledger.Unknown)
+		table.Row("", "rejected or unknown", expected, found, "", t.Count(loadverify.WrongValue, loadledger.Rejected, loadledger.Unknown),
+			t.Count(loadverify.Duplicate, loadledger.Rejected, loadledger.Unknown), "")
+		table.Row("", "never sent", "", "", "", "", t.Count(loadverify.Duplicate, loadledger.NeverSent),
+			t.Count(loadverify.Unexpected, loadledger.NeverSent))
 	}
 	if err := table.Flush(); err != nil {
 		return err
@@ -199,8 +199,8 @@ func (s *verifyFlags) printReport(env cli.Env, r *loadverify.Report) error {
 	if hidden > 0 {
 		fmt.Fprintf(env.Stdout, "%d acknowledged stale markers are not visible to queries\n", hidden)
 	}
-	for _, method := range s.read.Ways {
-		if n := r.Ways[method].Differences[loadverify.Disorder]; n > 0 {
+	for _, method := range s.read.Methods {
+		if n := r.Methods[method].Differences[loadverify.OutOfOrder]; n > 0 {
 			fmt.Fprintf(env.Stdout, "%d series were returned out of order by %s\n", n, method)
 		}
 	}
@@ -214,7 +214,7 @@ func (s *verifyFlags) printReport(env cli.Env, r *loadverify.Report) error {
 			when = fmt.Sprintf("at %s (%d)", time.UnixMilli(d.T).UTC().Format("2006-01-02T15:04:05.000Z07:00"), d.T)
 		}
 		fmt.Fprintf(env.Stdout, "%s, %s, via %s, tenant %q\n  series   %s\n  %s\n  expected %s\n  found    %s\n",
-			d.Kind, d.Fate, d.Way, d.Tenant, d.Series, when, cmp.Or(d.Expected, "nothing"), cmp.Or(d.Found, "nothing"))
+			d.Kind, d.Outcome, d.Method, d.Tenant, d.Series, when, cmp.Or(d.Expected, "nothing"), cmp.Or(d.Found, "nothing"))
 	}
 	fmt.Fprintf(env.Stdout, "took %s\n", r.Took.Round(time.Millisecond))
 	return nil

@@ -47,7 +47,7 @@ func verify(t *testing.T, args ...string) (code int, stdout, stderr string) {
 }
 
 // newLedger writes a ledger with one request of 50 samples per given outcome, and returns its path.
-func newLedger(t *testing.T, closed bool, outcomes ...loadledger.Fate) string {
+func newLedger(t *testing.T, closed bool, outcomes ...loadledger.Outcome) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "ledger")
 	j, err := loadledger.Create(file, loadplan.Config{
@@ -57,7 +57,7 @@ func newLedger(t *testing.T, closed bool, outcomes ...loadledger.Fate) string {
 	require.NoError(t, err)
 	require.NoError(t, j.Claim(0))
 	for scrape, outcome := range outcomes {
-		require.NoError(t, j.Note(0, 0, scrape, outcome))
+		require.NoError(t, j.Record(0, 0, scrape, outcome))
 	}
 	if closed {
 		require.NoError(t, j.Close())
@@ -68,7 +68,7 @@ func newLedger(t *testing.T, closed bool, outcomes ...loadledger.Fate) string {
 
 func TestMissingSamplesFailTheCheck(t *testing.T) {
 	url := startEmptyServer(t)
-	file := newLedger(t, true, loadledger.Acknowledged, loadledger.Refused, loadledger.Unknown, loadledger.Acknowledged)
+	file := newLedger(t, true, loadledger.Acknowledged, loadledger.Rejected, loadledger.Unknown, loadledger.Acknowledged)
 	code, out, errs := verify(t, "-url="+url, "-ledger="+file, "-show=2")
 	require.Equal(t, cli.ExitCheckFailed, code, out)
 	require.Contains(t, errs, "acknowledged samples are missing")
@@ -88,17 +88,17 @@ func TestVerdict(t *testing.T) {
 		want  string
 	}{
 		{map[loadverify.Kind]int64{loadverify.Missing: 2}, lacks},
-		{map[loadverify.Kind]int64{loadverify.Invented: 2, loadverify.Doubled: 1}, has},
-		{map[loadverify.Kind]int64{loadverify.Missing: 2, loadverify.Invented: 2}, lacks + ", and " + has},
+		{map[loadverify.Kind]int64{loadverify.Unexpected: 2, loadverify.Duplicate: 1}, has},
+		{map[loadverify.Kind]int64{loadverify.Missing: 2, loadverify.Unexpected: 2}, lacks + ", and " + has},
 	} {
-		r := &loadverify.Report{Ways: map[string]*loadverify.Tally{loadverify.Query: {Differences: tc.found}, loadverify.RemoteRead: {}}}
+		r := &loadverify.Report{Methods: map[string]*loadverify.Tally{loadverify.Query: {Differences: tc.found}, loadverify.RemoteRead: {}}}
 		require.EqualError(t, verdict(r), tc.want)
 	}
 }
 
 func TestVerifyPassesWithoutAcknowledgedSamples(t *testing.T) {
 	url := startEmptyServer(t)
-	code, out, errs := verify(t, "-url="+url, "-ledger="+newLedger(t, true, loadledger.Refused), "-via=query")
+	code, out, errs := verify(t, "-url="+url, "-ledger="+newLedger(t, true, loadledger.Rejected), "-via=query")
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "OK: all acknowledged samples are stored")
 	require.NotContains(t, out, "remote-read")

@@ -27,12 +27,12 @@ const (
 var Rules string
 
 // SlowHandler is the path of the shop's HTTP handler that becomes slow during the incident.
-const Slow = "/checkout"
+const SlowHandler = "/checkout"
 
 // Scenario defines the timeline of the simulated metrics. Begin is the time of the first samples.
 // At IncidentStart, the shop's checkout becomes slow and the game company rolls out an update that
 // doubles its series.
-type Day struct{ Begin, Trouble time.Time }
+type Scenario struct{ Begin, IncidentStart time.Time }
 
 // series is a simulated series that exists from the time since. Its value is a function of the
 // seconds since Scenario.Begin.
@@ -44,7 +44,7 @@ type series struct {
 
 // Requests returns a tenant's samples in [from, to) as uncompressed remote-write 1.0 requests. Each
 // series has one sample per interval.
-func (d Day) Requests(tenant string, from, to time.Time, interval time.Duration) (requests [][]byte, err error) {
+func (d Scenario) Requests(tenant string, from, to time.Time, interval time.Duration) (requests [][]byte, err error) {
 	all, metadata := d.shopSeries(), shopMetadata
 	if tenant == Games {
 		all, metadata = d.gamesSeries(), gamesMetadata
@@ -98,14 +98,14 @@ func fractionBelow(bound, median float64) float64 {
 }
 
 // shopSeries returns the series of the Shop tenant's three instances.
-func (d Day) shopSeries() (all []series) {
+func (d Scenario) shopSeries() (all []series) {
 	bounds := []float64{0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, math.Inf(1)}
 	handlers := []struct {
 		path              string
 		perSecond, median float64
-	}{{"/", 40, 0.02}, {"/cart", 20, 0.035}, {Slow, 12, 0.09}, {"/product", 60, 0.03}, {"/search", 25, 0.07}, {"/static", 40, 0.006}}
+	}{{"/", 40, 0.02}, {"/cart", 20, 0.035}, {SlowHandler, 12, 0.09}, {"/product", 60, 0.03}, {"/search", 25, 0.07}, {"/static", 40, 0.006}}
 
-	incident := d.Trouble.Sub(d.Begin).Seconds()
+	incident := d.IncidentStart.Sub(d.Begin).Seconds()
 	for i := range 3 {
 		phase := float64(i) / 3
 		add := func(value func(t float64) float64, name string, more ...string) {
@@ -120,7 +120,7 @@ func (d Day) shopSeries() (all []series) {
 		for _, h := range handlers {
 			requests := func(t float64) float64 { return counterAt(h.perSecond, t, phase) }
 			slow := func(t float64) float64 { // requests that took ten times as long
-				if h.path != Slow {
+				if h.path != SlowHandler {
 					return 0
 				}
 				return sinceIncident(h.perSecond, t)
@@ -154,12 +154,12 @@ var gamesMetadata = []prompb.MetricMetadata{
 
 // gamesSeries returns the series of the Games tenant. Each room has one series, and gets a second
 // series for the new client version when the incident starts.
-func (d Day) gamesSeries() (all []series) {
+func (d Scenario) gamesSeries() (all []series) {
 	for room := range 400 {
 		players := func(t float64) float64 { return math.Round(4 + 3*math.Sin(t/1200+float64(room))) }
 		lset := labels.FromStrings("__name__", "room_players", "client", "1.8", "job", "rooms", "room", fmt.Sprintf("room-%03d", room))
 		updated := labels.NewBuilder(lset).Set("client", "1.9").Labels()
-		all = append(all, series{lset, d.Begin, players}, series{updated, d.Trouble, players})
+		all = append(all, series{lset, d.Begin, players}, series{updated, d.IncidentStart, players})
 	}
 	return all
 }

@@ -14,7 +14,7 @@ import (
 // same samples as generating it at once. It also checks that counters never decrease.
 func TestRequestsAreIndependentOfRangeSplit(t *testing.T) {
 	begin := time.Unix(1_800_000_000, 0)
-	d := Day{Begin: begin, Trouble: begin.Add(time.Hour)}
+	d := Scenario{Begin: begin, IncidentStart: begin.Add(time.Hour)}
 	read := func(tenant string, edges ...time.Duration) map[string][]prompb.Sample {
 		all := map[string][]prompb.Sample{}
 		for i := range edges[1:] {

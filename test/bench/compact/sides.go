@@ -145,7 +145,7 @@ func runWorker(ctx context.Context, side string) error {
 		return err
 	}
 
-	used, err := procstat.Of(os.Getpid())
+	used, err := procstat.Read(os.Getpid())
 	if err != nil {
 		return err
 	}

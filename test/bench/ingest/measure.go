@@ -203,7 +203,7 @@ type roundRobin struct {
 }
 
 // Push implements loadgen.Pusher.
-func (t *roundRobin) Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Answer, error) {
+func (t *roundRobin) Push(ctx context.Context, v writeclient.Version, body []byte) (writeclient.Response, error) {
 	return t.targets[int(t.n.Add(1))%len(t.targets)].Writer().Push(ctx, v, body)
 }
 
@@ -235,12 +235,12 @@ func (l load) sendLoad(ctx context.Context, s *server, processes []*process.Proc
 
 	r.report, err = sender.Run(ctx)
 	switch {
-	case errors.Is(err, loadgen.ErrNotStored):
+	case errors.Is(err, loadgen.ErrUnsupportedVersion):
 		r.unsupported = true
 		return profiles.Wait()
 	case err == nil && r.report.Acknowledged != plan.Samples():
 		err = fmt.Errorf("only %d of %d samples were stored; responses by status: %v %s",
-			r.report.Acknowledged, plan.Samples(), r.report.Statuses, r.report.Refusal)
+			r.report.Acknowledged, plan.Samples(), r.report.Statuses, r.report.FirstRejection)
 	}
 	if err = errors.Join(err, profiles.Wait()); err != nil {
 		return err
@@ -296,7 +296,7 @@ func flush(ctx context.Context, c *client.Client, p *process.Process) error {
 	if err != nil {
 		return err
 	}
-	if err := p.ForgetPeak(); err != nil {
+	if err := p.ResetPeakMemory(); err != nil {
 		return err
 	}
 
@@ -352,7 +352,7 @@ func heapSize(ctx context.Context, s *server) (live, use int64, err error) {
 	for _, spec := range s.specs {
 		c := client.Prometheus(spec.URL)
 		defer c.CloseIdle() //nolint:revive // The loop has at most four iterations.
-		var a client.Answer
+		var a client.Response
 		for range 2 {
 			if a, err = c.Get(ctx, "/debug/pprof/heap?gc=1&debug=1"); err != nil {
 				return 0, 0, err

@@ -119,7 +119,7 @@ func run(ctx context.Context, args []string) error {
 	var profiles errgroup.Group
 	for _, s := range servers {
 		for _, p := range s.processes {
-			if err := p.ForgetPeak(); err != nil {
+			if err := p.ResetPeakMemory(); err != nil {
 				return err
 			}
 			if *profile {

@@ -167,7 +167,7 @@ func (s *server) load(ctx context.Context, cfg loadplan.Config) error {
 	}
 	report, err := sender.Run(ctx)
 	if err == nil && report.Acknowledged != plan.Samples() {
-		err = fmt.Errorf("only %d of %d samples were stored: %s", report.Acknowledged, plan.Samples(), report.Refusal)
+		err = fmt.Errorf("only %d of %d samples were stored: %s", report.Acknowledged, plan.Samples(), report.FirstRejection)
 	}
 	if err != nil {
 		return err

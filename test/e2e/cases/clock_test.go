@@ -90,7 +90,7 @@ func TestFutureSampleDoesNotBlockCurrentSamples(t *testing.T) {
 
 // pushAt writes one sample with the given metric name, timestamp and value, and returns the
 // server's response.
-func pushAt(t *testing.T, c *client.Client, name string, at time.Time, v float64) client.Answer {
+func pushAt(t *testing.T, c *client.Client, name string, at time.Time, v float64) client.Response {
 	t.Helper()
 	w := prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
 		Labels:  []prompb.Label{{Name: "__name__", Value: name}},

@@ -73,7 +73,7 @@ func TestEmptyFiles(t *testing.T) {
 		require.NoError(t, os.WriteFile(name, nil, 0o644))
 	}
 	c = newClient(t, start(t, dir, unreachableBucket...), "")
-	c.Warned = func(string) {} // Ignore the warning that deletions cannot be read from the bucket.
+	c.OnWarning = func(string) {} // Ignore the warning that deletions cannot be read from the bucket.
 	got, err := c.Samples(t.Context(), "kept", now.UnixMilli(), 1)
 	require.NoError(t, err)
 	require.Len(t, got, 1)

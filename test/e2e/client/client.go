@@ -35,7 +35,7 @@ const (
 )
 
 // Response holds the status, header and body of an HTTP response.
-type Answer = writeclient.Answer
+type Response = writeclient.Response
 
 // Client sends writes, queries and other HTTP requests to one server. It is safe for concurrent
 // use.
@@ -49,7 +49,7 @@ type Client struct {
 	NoStore bool
 	// OnWarning receives the warnings of a query. If it is nil, warnings are returned as errors,
 	// because most tests expect none.
-	Warned func(text string)
+	OnWarning func(text string)
 	// HTTP is the underlying HTTP client. It may be replaced before the first request.
 	HTTP *http.Client
 }
@@ -80,7 +80,7 @@ func (c *Client) CloseIdle() { c.HTTP.CloseIdleConnections() }
 
 // Push compresses an encoded remote-write request with Snappy and sends it. An error means that no
 // response was received, so the samples may or may not have been stored.
-func (c *Client) Push(ctx context.Context, v Version, raw []byte) (Answer, error) {
+func (c *Client) Push(ctx context.Context, v Version, raw []byte) (Response, error) {
 	return c.Writer().Push(ctx, v, s2.EncodeSnappy(nil, raw))
 }
 
@@ -91,24 +91,24 @@ func (c *Client) Writer() *writeclient.Client {
 
 // Post sends a POST request to a path of the server, such as /ingester/flush?wait=true. The
 // optional body strings are concatenated.
-func (c *Client) Post(ctx context.Context, path string, body ...string) (Answer, error) {
+func (c *Client) Post(ctx context.Context, path string, body ...string) (Response, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.BaseURL+path, strings.NewReader(strings.Join(body, "")))
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
 	return c.do(req)
 }
 
 // Get sends a GET request to a path of the server.
-func (c *Client) Get(ctx context.Context, path string) (Answer, error) {
+func (c *Client) Get(ctx context.Context, path string) (Response, error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.BaseURL+path, nil)
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
 	return c.do(req)
 }
 
-func (c *Client) do(req *http.Request) (Answer, error) {
+func (c *Client) do(req *http.Request) (Response, error) {
 	if c.Tenant != "" {
 		req.Header.Set("X-Scope-OrgID", c.Tenant)
 	}
@@ -118,14 +118,14 @@ func (c *Client) do(req *http.Request) (Answer, error) {
 
 	resp, err := c.HTTP.Do(req)
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
 	if err != nil {
-		return Answer{}, fmt.Errorf("read response body: %w", err)
+		return Response{}, fmt.Errorf("read response body: %w", err)
 	}
-	return Answer{Status: resp.StatusCode, Body: string(body), Header: resp.Header}, nil
+	return Response{Status: resp.StatusCode, Body: string(body), Header: resp.Header}, nil
 }
 
 // Series is one series of a matrix result from the query API.
@@ -185,7 +185,7 @@ func (c *Client) Query(ctx context.Context, expr string, at int64, result any) e
 
 // GetAPI sends a GET request to a path of the query API, such as "/api/v1/metadata", and decodes
 // the "data" field of the response into result.
-func (c *Client) Ask(ctx context.Context, path string, result any) error {
+func (c *Client) GetAPI(ctx context.Context, path string, result any) error {
 	return c.api(ctx, path, nil, result)
 }
 
@@ -221,10 +221,10 @@ func (c *Client) api(ctx context.Context, path string, form url.Values, result a
 		return &QueryError{Status: a.Status, ErrorType: envelope.ErrorType, Text: text}
 	}
 	if text := strings.Join(envelope.Warnings, "; "); text != "" {
-		if c.Warned == nil {
+		if c.OnWarning == nil {
 			return &QueryError{Status: a.Status, ErrorType: "warnings", Text: text}
 		}
-		c.Warned(text)
+		c.OnWarning(text)
 	}
 
 	if method == http.MethodPost {

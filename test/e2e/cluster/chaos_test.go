@@ -90,7 +90,7 @@ func (s *scenario) faults() []fault {
 			}
 		}
 	}
-	disconnect, reconnect := func(n *Node) error { return n.Host.Silence() }, func(n *Node) error { return n.Host.Reconnect() }
+	disconnect, reconnect := func(n *Node) error { return n.Host.Disconnect() }, func(n *Node) error { return n.Host.Reconnect() }
 	return []fault{
 		{"ingesters of a zone are killed", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
@@ -145,7 +145,7 @@ func (s *scenario) faults() []fault {
 					partitioned = append(partitioned, n)
 				}
 			}
-			return faultAction{each(partitioned, func(n *Node) error { return n.Host.Apart() }), each(partitioned, reconnect)}
+			return faultAction{each(partitioned, func(n *Node) error { return n.Host.Partition() }), each(partitioned, reconnect)}
 		}},
 		{"all processes are killed", false, func(rnd *rand.Rand) faultAction {
 			return faultAction{func() { kill(s.Nodes...) }, func() { s.start(s.Nodes...) }}

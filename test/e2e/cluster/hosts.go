@@ -51,7 +51,7 @@ const (
 const namespaceEnvVar = "E2E_CLUSTER_ALONE"
 
 // InNamespace reports whether this process was started by RunInNamespace.
-func Alone() bool { return os.Getenv(namespaceEnvVar) != "" }
+func InNamespace() bool { return os.Getenv(namespaceEnvVar) != "" }
 
 // namespaceAttr returns the attributes for starting a process in a new network namespace. If user
 // is true, the process also gets a new user namespace in which it is root.
@@ -150,13 +150,13 @@ func (w *Network) Host(i int) *Host { return w.hosts[i] }
 
 // Disconnect disconnects the host from all other hosts. Packets in both directions are dropped
 // without an error.
-func (h *Host) Silence() error { return ip([]string{"link", "set", h.link, "nomaster"}) }
+func (h *Host) Disconnect() error { return ip([]string{"link", "set", h.link, "nomaster"}) }
 
 // Reconnect connects the host to the first switch. It undoes Disconnect and Partition.
 func (h *Host) Reconnect() error { return ip([]string{"link", "set", h.link, "master", firstSwitch}) }
 
 // Partition moves the host to the second switch, where it can reach only other partitioned hosts.
-func (h *Host) Apart() error { return ip([]string{"link", "set", h.link, "master", secondSwitch}) }
+func (h *Host) Partition() error { return ip([]string{"link", "set", h.link, "master", secondSwitch}) }
 
 // blackholeTable is the ID of a routing table that discards all packets.
 const blackholeTable = "7946"
@@ -164,7 +164,7 @@ const blackholeTable = "7946"
 // DropGossip drops all gossip packets that this host sends to the given hosts. As a result, TCP
 // connections to the gossip port fail in both directions. UDP packets from the given hosts still
 // arrive.
-func (h *Host) LoseGossip(to ...*Host) error {
+func (h *Host) DropGossip(to ...*Host) error {
 	var rules [][]string
 	for _, other := range to {
 		for _, end := range []string{"sport", "dport"} {
@@ -179,7 +179,7 @@ func (h *Host) LoseGossip(to ...*Host) error {
 }
 
 // RestoreGossip undoes DropGossip.
-func (h *Host) LoseNothing() error { return h.ip([]string{"rule", "flush", "table", blackholeTable}) }
+func (h *Host) RestoreGossip() error { return h.ip([]string{"rule", "flush", "table", blackholeTable}) }
 
 // wrap returns a command line that runs binary with args in the host's network namespace.
 func (h *Host) wrap(binary string, args []string) (string, []string) {
@@ -226,7 +226,7 @@ func run(commands [][]string, binary string, args ...string) error {
 // available.
 func RunInNamespace(t *testing.T, flags ...string) bool {
 	t.Helper()
-	if Alone() {
+	if InNamespace() {
 		return true
 	}
 	only := "^" + strings.ReplaceAll(t.Name(), "/", "$/^") + "$"

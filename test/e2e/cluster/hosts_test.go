@@ -29,7 +29,7 @@ func TestHosts(t *testing.T) {
 		return err == nil || err.Error() == "exit status 1"
 	}
 	require.True(t, reaches(0, 1))
-	require.NoError(t, w.Host(1).Silence())
+	require.NoError(t, w.Host(1).Disconnect())
 	require.False(t, reaches(0, 1), "a disconnected host must not even reset connections")
 	require.False(t, reaches(1, 2))
 	require.True(t, reaches(0, 2))
@@ -37,8 +37,8 @@ func TestHosts(t *testing.T) {
 	_, err = dialer.DialContext(t.Context(), "tcp", w.Host(1).Service+":9")
 	require.ErrorContains(t, err, "refused", "the test process must reach a disconnected host")
 
-	require.NoError(t, w.Host(1).Apart())
-	require.NoError(t, w.Host(2).Apart())
+	require.NoError(t, w.Host(1).Partition())
+	require.NoError(t, w.Host(2).Partition())
 	require.True(t, reaches(1, 2))
 	require.False(t, reaches(0, 2))
 	require.NoError(t, w.Host(1).Reconnect())
@@ -46,13 +46,13 @@ func TestHosts(t *testing.T) {
 	require.True(t, reaches(2, 0))
 	require.True(t, reaches(0, 1))
 
-	require.NoError(t, w.Host(0).LoseGossip(w.Host(1)))
+	require.NoError(t, w.Host(0).DropGossip(w.Host(1)))
 	require.True(t, reaches(0, 1))
 	port = gossipPort
 	require.False(t, reaches(0, 1))
 	require.False(t, reaches(1, 0), "the reply must be dropped")
 	require.True(t, reaches(0, 2))
-	require.NoError(t, w.Host(0).LoseNothing())
+	require.NoError(t, w.Host(0).RestoreGossip())
 	require.True(t, reaches(1, 0))
 }
 

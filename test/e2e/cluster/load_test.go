@@ -262,7 +262,7 @@ func (l *Load) push(ctx context.Context, chunk, scrape int, body []byte) (done b
 	case a.Status == 0 || a.Status == http.StatusServiceUnavailable:
 		return false, nil
 	default:
-		l.outcomes.set(chunk, scrape, loadledger.Refused)
+		l.outcomes.set(chunk, scrape, loadledger.Rejected)
 		return false, fmt.Errorf("write scrape %d: %s", scrape, a)
 	}
 }
@@ -302,7 +302,7 @@ func (l *Load) query(ctx context.Context, rnd *rand.Rand) error {
 		a = Attempt{Begin: begin, Took: time.Since(begin), Target: target, OK: err == nil, Status: http.StatusOK}
 		if err != nil {
 			a.Status, a.Text = 0, err.Error()
-			var respErr *loadverify.AnswerError
+			var respErr *loadverify.StatusError
 			if errors.As(err, &respErr) {
 				a.Status = respErr.Status
 			}
@@ -331,7 +331,7 @@ func (l *Load) query(ctx context.Context, rnd *rand.Rand) error {
 func (l *Load) Verify(ctx context.Context, url string) (*loadverify.Report, error) {
 	server := &loadverify.Server{URL: url + "/prometheus", HTTP: l.http}
 	v, err := loadverify.New(loadverify.Config{
-		Ways: []string{loadverify.Query, loadverify.RemoteRead}, Connections: 2, PerQuery: 100_000, Margin: time.Hour,
+		Methods: []string{loadverify.Query, loadverify.RemoteRead}, Connections: 2, PerQuery: 100_000, Margin: time.Hour,
 	}, l.plan, l.outcomes, server)
 	if err != nil {
 		return nil, err
@@ -342,7 +342,7 @@ func (l *Load) Verify(ctx context.Context, url string) (*loadverify.Report, erro
 // Tally returns a one-line summary of the number of write requests per outcome.
 func (l *Load) Tally() string {
 	return fmt.Sprintf("%d requests acknowledged, %d unknown, %d rejected",
-		l.outcomes.count(loadledger.Acknowledged), l.outcomes.count(loadledger.Unknown), l.outcomes.count(loadledger.Refused))
+		l.outcomes.count(loadledger.Acknowledged), l.outcomes.count(loadledger.Unknown), l.outcomes.count(loadledger.Rejected))
 }
 
 // Close closes idle HTTP connections.
@@ -352,32 +352,32 @@ func (l *Load) Close() { l.http.CloseIdleConnections() }
 // use.
 type outcomeTable struct {
 	mu    sync.RWMutex
-	table [][]loadledger.Fate // Indexed by chunk, then by scrape.
+	table [][]loadledger.Outcome // Indexed by chunk, then by scrape.
 }
 
 func newOutcomeTable(chunks, scrapes int) *outcomeTable {
-	f := &outcomeTable{table: make([][]loadledger.Fate, chunks)}
+	f := &outcomeTable{table: make([][]loadledger.Outcome, chunks)}
 	for i := range f.table {
-		f.table[i] = make([]loadledger.Fate, scrapes)
+		f.table[i] = make([]loadledger.Outcome, scrapes)
 	}
 	return f
 }
 
 // Fate implements loadverify.Fates.
-func (f *outcomeTable) Fate(_, chunk, scrape int) loadledger.Fate {
+func (f *outcomeTable) Outcome(_, chunk, scrape int) loadledger.Outcome {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	return f.table[chunk][scrape]
 }
 
-func (f *outcomeTable) set(chunk, scrape int, outcome loadledger.Fate) {
+func (f *outcomeTable) set(chunk, scrape int, outcome loadledger.Outcome) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.table[chunk][scrape] = outcome
 }
 
 // count returns the number of requests with the given outcome.
-func (f *outcomeTable) count(outcome loadledger.Fate) int {
+func (f *outcomeTable) count(outcome loadledger.Outcome) int {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
 	n := 0

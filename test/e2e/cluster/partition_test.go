@@ -28,7 +28,7 @@ func TestNetworkPartition(t *testing.T) {
 	s.lenientPhase("warm-up", nil, 40, 20)
 	before := s.strictPhase("baseline", nil, 80, 40)
 
-	disconnected := s.strictPhase("one host is disconnected", func() { require.NoError(t, s.Node("ingester-b-0").Host.Silence()) }, 100, 50)
+	disconnected := s.strictPhase("one host is disconnected", func() { require.NoError(t, s.Node("ingester-b-0").Host.Disconnect()) }, 100, 50)
 	s.requireGap(maxGapOnHang, before, disconnected)
 	s.strictPhase("the host is reconnected", func() { require.NoError(t, s.Node("ingester-b-0").Host.Reconnect()) }, reconnectWrites, 20)
 
@@ -36,7 +36,7 @@ func TestNetworkPartition(t *testing.T) {
 	partitionStart := time.Now()
 	partitioned := s.lenientPhase("the network is partitioned", func() {
 		for _, n := range minority {
-			require.NoError(t, n.Host.Apart())
+			require.NoError(t, n.Host.Partition())
 		}
 		s.waitFor("the minority side rejects requests", func() bool {
 			return countUnavailable(s.load.Writes.Since(partitionStart)) > 2 && countUnavailable(s.load.Queries.Since(partitionStart)) > 2

@@ -242,7 +242,7 @@ func (s *scenario) verify(n *Node) {
 	require.Empty(s.t, report.Warnings, n.Name)
 	require.True(s.t, report.OK(), "%s: %v", n.Name, report.First[:min(len(report.First), 10)])
 	for _, method := range []string{loadverify.Query, loadverify.RemoteRead} {
-		tally := report.Ways[method]
+		tally := report.Methods[method]
 		s.t.Logf("%s, via %s: %d of %d acknowledged samples, %d of %d samples with unknown outcome, %s", n.Name, method,
 			tally.Found[loadledger.Acknowledged]+tally.Hidden, tally.Expected[loadledger.Acknowledged],
 			tally.Found[loadledger.Unknown], tally.Expected[loadledger.Unknown], report.Took.Round(time.Millisecond))

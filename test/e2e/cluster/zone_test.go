@@ -58,7 +58,7 @@ type prometheusWriter struct {
 func (s *scenario) startPrometheus() *prometheusWriter {
 	s.t.Helper()
 	config := "global: {scrape_interval: 1s}\nscrape_configs:\n  - job_name: prometheus\n    static_configs: [{targets: ['" +
-		process.Self + "']}]\nremote_write:\n"
+		process.SelfAddress + "']}]\nremote_write:\n"
 	for i, n := range s.With("distributor") {
 		config += fmt.Sprintf("  - url: %s/api/v1/push\n    headers: {X-Scope-OrgID: prometheus-%d}\n    protobuf_message: %s\n"+
 			"    queue_config: {batch_send_deadline: 500ms, max_backoff: 1s}\n", n.URL(), i,

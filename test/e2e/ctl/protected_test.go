@@ -60,7 +60,7 @@ func TestServerWithTLSAndBasicAuth(t *testing.T) {
     queue_config: {batch_send_deadline: 200ms}`, n.URL, name, passwordFile, authority.File)
 	}
 	config := "global: {scrape_interval: 1s}\nremote_write:" + job("right", password) + job("wrong", wrong) +
-		"\nscrape_configs:\n  - job_name: prometheus\n    static_configs: [{targets: ['" + process.Self + "']}]\n"
+		"\nscrape_configs:\n  - job_name: prometheus\n    static_configs: [{targets: ['" + process.SelfAddress + "']}]\n"
 	p := processtest.Prometheus(t, filepath.Join(dir, "prometheus"), config)
 
 	access := []string{"-basic-auth.username=prom", "-basic-auth.password-file=" + password, "-tls.ca-file=" + authority.File}

@@ -153,7 +153,7 @@ func TestDashboardQueriesReturnData(t *testing.T) {
 	example, err := os.ReadFile(filepath.Join(repoRoot, "deploy/prometheus/remote-write.yml"))
 	require.NoError(t, err)
 	config := strings.NewReplacer("scrape_interval: 15s", "scrape_interval: 1s", "localhost:9009",
-		strings.TrimPrefix(node.URL, "http://"), "localhost:9090", process.Self,
+		strings.TrimPrefix(node.URL, "http://"), "localhost:9090", process.SelfAddress,
 		"name: metadata", "name: metadata\n    metadata_config: {send_interval: 1s}").Replace(string(example))
 	processtest.Prometheus(t, t.TempDir(), config)
 

@@ -77,7 +77,7 @@ func newProcedure(t *testing.T, page, name string) *procedure {
 	t.Cleanup(func() {
 		require.Empty(t, s.steps, "the test did not run all steps of the documented procedure")
 		if s.duramen != nil {
-			processtest.End(t, s.duramen)
+			processtest.Cleanup(t, s.duramen)
 		}
 	})
 	return s
@@ -153,7 +153,7 @@ func (s *procedure) write(n int) {
 func (s *procedure) values() (values []float64) {
 	s.t.Helper()
 	c := client.Duramen(s.duramen.URL, "team-a")
-	c.Warned = s.onWarning
+	c.OnWarning = s.onWarning
 	defer c.CloseIdle()
 	got, err := c.Samples(s.t.Context(), "m", s.begin+3_600_000, 7_200_000)
 	require.NoError(s.t, err)

@@ -143,7 +143,7 @@ func formatLabels(lset map[string]string) string {
 func querySeries(t *testing.T, c *client.Client, selector string, from, to int64) []string {
 	t.Helper()
 	var result []map[string]string
-	require.NoError(t, c.Ask(t.Context(), "/api/v1/series?"+encodeParams(selector, from, to), &result), selector)
+	require.NoError(t, c.GetAPI(t.Context(), "/api/v1/series?"+encodeParams(selector, from, to), &result), selector)
 	lines := make([]string, 0, len(result))
 	for _, lset := range result {
 		lines = append(lines, formatLabels(lset))
@@ -165,7 +165,7 @@ func queryLabelValues(t *testing.T, c *client.Client, name, selector string, fro
 func queryStringList(t *testing.T, c *client.Client, path string) []string {
 	t.Helper()
 	var result []string
-	require.NoError(t, c.Ask(t.Context(), path, &result), path)
+	require.NoError(t, c.GetAPI(t.Context(), path, &result), path)
 	require.True(t, slices.IsSorted(result), path)
 	return append([]string{}, result...)
 }

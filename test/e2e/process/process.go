@@ -187,10 +187,10 @@ func (p *Process) Faults() (found []string) {
 }
 
 // Usage returns the CPU time and the memory usage of the process.
-func (p *Process) Usage() (procstat.Usage, error) { return procstat.Of(p.PID()) }
+func (p *Process) Usage() (procstat.Usage, error) { return procstat.Read(p.PID()) }
 
 // ResetPeakMemory resets the peak memory that Usage reports to the current resident set size.
-func (p *Process) ForgetPeak() error {
+func (p *Process) ResetPeakMemory() error {
 	return os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", p.PID()), []byte("5"), 0)
 }
 
@@ -291,7 +291,7 @@ func Duramen(binary, dir string, args ...string) (Spec, error) {
 
 // SelfAddress is a placeholder in a configuration passed to Prometheus. It is replaced with the
 // server's own host:port address.
-const Self = "SELF_ADDRESS"
+const SelfAddress = "SELF_ADDRESS"
 
 // Prometheus returns a Spec for a Prometheus server on a free loopback port, with its data under
 // dir. It writes config to the server's configuration file.
@@ -306,7 +306,7 @@ func Prometheus(binary, dir, config string, args ...string) (Spec, error) {
 
 	address := "127.0.0.1:" + strconv.Itoa(port)
 	file := filepath.Join(dir, "prometheus.yml")
-	if err := os.WriteFile(file, []byte(strings.ReplaceAll(config, Self, address)), 0o644); err != nil {
+	if err := os.WriteFile(file, []byte(strings.ReplaceAll(config, SelfAddress, address)), 0o644); err != nil {
 		return Spec{}, err
 	}
 

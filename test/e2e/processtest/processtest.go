@@ -26,13 +26,13 @@ func Start(t testing.TB, spec process.Spec) *process.Process {
 	defer cancel()
 	p, _, err := process.StartReady(ctx, spec)
 	require.NoError(t, err)
-	t.Cleanup(func() { End(t, p) })
+	t.Cleanup(func() { Cleanup(t, p) })
 	return p
 }
 
 // Cleanup kills the process if it is still running, and fails the test if the log contains a data
 // race or a panic. If the test has failed, Cleanup prints the end of the log.
-func End(t testing.TB, p *process.Process) {
+func Cleanup(t testing.TB, p *process.Process) {
 	t.Helper()
 	p.Kill()
 	for _, fault := range p.Faults() {

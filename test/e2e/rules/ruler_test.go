@@ -52,13 +52,13 @@ func store(t *testing.T, c *client.Client, namespace, definition string) {
 func firing(t *testing.T, c *client.Client) (count int, complete bool) {
 	t.Helper()
 	complete = true
-	c.Warned = func(string) { complete = false }
+	c.OnWarning = func(string) { complete = false }
 	var resp struct {
 		Groups []struct {
 			Rules []struct{ State, Health string }
 		}
 	}
-	require.NoError(t, c.Ask(t.Context(), "/api/v1/rules?type=alert", &resp))
+	require.NoError(t, c.GetAPI(t.Context(), "/api/v1/rules?type=alert", &resp))
 	for _, g := range resp.Groups {
 		for _, r := range g.Rules {
 			if r.State == "firing" && r.Health == "ok" {

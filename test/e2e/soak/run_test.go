@@ -49,20 +49,20 @@ type soakRun struct {
 	queryRetries  atomic.Int64
 
 	mu       sync.Mutex
-	outcomes map[request]loadledger.Fate
+	outcomes map[request]loadledger.Outcome
 }
 
 // request identifies a write request: one scrape of one chunk (a group of series) of a tenant.
 type request struct{ tenant, chunk, scrape int }
 
 // Fate implements loadverify.Fates.
-func (l *soakRun) Fate(tenant, chunk, scrape int) loadledger.Fate {
+func (l *soakRun) Outcome(tenant, chunk, scrape int) loadledger.Outcome {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.outcomes[request{tenant, chunk, scrape}]
 }
 
-func (l *soakRun) recordOutcome(r request, f loadledger.Fate) {
+func (l *soakRun) recordOutcome(r request, f loadledger.Outcome) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.outcomes[r] = f
@@ -134,7 +134,7 @@ func (l *soakRun) push(ctx context.Context, r request) error {
 			return nil
 		case err == nil && a.Status == http.StatusGone && l.tenantDeleted.Load():
 			return nil
-		case err == nil && !a.Retry():
+		case err == nil && !a.Retryable():
 			return fmt.Errorf("%s, chunk %d, scrape %d: unexpected status %d: %s", l.plan.Tenants()[r.tenant], r.chunk, r.scrape, a.Status, a.Body)
 		}
 		if err := l.wait(ctx, 10*time.Second); err != nil {
@@ -164,14 +164,14 @@ type retainedOutcomes struct {
 }
 
 // Fate implements loadverify.Fates.
-func (s retainedOutcomes) Fate(tenant, chunk, scrape int) loadledger.Fate {
+func (s retainedOutcomes) Outcome(tenant, chunk, scrape int) loadledger.Outcome {
 	switch {
 	case scrape < s.expiredBefore:
 		return loadledger.NeverSent
 	case scrape < s.retainedFrom:
 		return loadledger.Unknown
 	}
-	return s.soakRun.Fate(tenant, chunk, scrape)
+	return s.soakRun.Outcome(tenant, chunk, scrape)
 }
 
 // scrapeAt returns the index of the scrape interval that contains the given time.
@@ -193,7 +193,7 @@ func (l *soakRun) verifyPart(part loadverify.Part) error {
 		cutoff := begin.Add(-l.retention[part.Tenant])
 		outcomes := retainedOutcomes{l, l.scrapeAt(cutoff.Add(-scrapeInterval)), l.scrapeAt(cutoff.Add(queryTimeout))}
 		found, warnings, err := loadverify.SpotCheck(l.t.Context(), l.plan, outcomes, server, part)
-		var respErr *loadverify.AnswerError
+		var respErr *loadverify.StatusError
 		switch {
 		case errors.As(err, &respErr) && respErr.Status != http.StatusServiceUnavailable:
 			return err

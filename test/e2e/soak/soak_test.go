@@ -100,7 +100,7 @@ func newSoakRun(t *testing.T) *soakRun {
 	binary, err := buildFastBinary(t.Context(), t.TempDir())
 	require.NoError(t, err)
 	l := &soakRun{
-		t: t, clock: fastClock{*speed, time.Now().Truncate(time.Second)}, outcomes: map[request]loadledger.Fate{},
+		t: t, clock: fastClock{*speed, time.Now().Truncate(time.Second)}, outcomes: map[request]loadledger.Outcome{},
 	}
 	l.retention = [...]time.Duration{l.fractionOfRun(1. / 6), l.fractionOfRun(1. / 2), 10 * l.fractionOfRun(1)}
 	l.plan, err = loadplan.New(loadplan.Config{
@@ -132,7 +132,7 @@ func newSoakRun(t *testing.T) *soakRun {
 	}
 	l.start()
 	t.Cleanup(func() {
-		processtest.End(t, l.server)
+		processtest.Cleanup(t, l.server)
 		for _, c := range l.clients {
 			c.CloseIdle()
 		}

@@ -60,13 +60,13 @@ func TestAddressesExchanged(t *testing.T) {
 
 	f.kill(c)
 	s.logf("gossip does not reach %s", d.Name)
-	s.forEachHost(hosts(a, b, fourth), func(h *cluster.Host) error { return h.LoseGossip(d.Host) })
+	s.forEachHost(hosts(a, b, fourth), func(h *cluster.Host) error { return h.DropGossip(d.Host) })
 	f.remove(b, fourth)
 	b, fourth = f.addMoved(b, fourth.Host), f.addMoved(fourth, b.Host)
 	f.start(b, fourth)
 	f.setTargets([]*cluster.Node{d}, f.presentWithRole("querier"))
 	s.sleep(8 * time.Second)
-	s.forEachHost(hosts(a, b, fourth), (*cluster.Host).LoseNothing)
+	s.forEachHost(hosts(a, b, fourth), (*cluster.Host).RestoreGossip)
 	f.start(c)
 	f.awaitComplete()
 	f.queryWithoutZone("a")
@@ -88,7 +88,7 @@ func TestDuplicateInstanceName(t *testing.T) {
 	f.awaitComplete()
 
 	s.logf("%s is disconnected", c.Name)
-	require.NoError(t, c.Host.Silence())
+	require.NoError(t, c.Host.Disconnect())
 	s.sleep(s.deadAfter)
 	f.start(f.addReplacement(c, s.net.Host(3)))
 	f.kill(b)
@@ -165,11 +165,11 @@ func TestQuerierWithoutGossip(t *testing.T) {
 	for i := range 6 {
 		otherHosts = append(otherHosts, s.net.Host(i))
 	}
-	s.forEachHost(otherHosts, func(h *cluster.Host) error { return h.LoseGossip(q.Host) })
+	s.forEachHost(otherHosts, func(h *cluster.Host) error { return h.DropGossip(q.Host) })
 	f.start(f.addPerZone(1, 3)...)
 	s.sleep(2 * s.deadAfter)
 	s.logf("gossip is restored")
-	s.forEachHost(otherHosts, (*cluster.Host).LoseNothing)
+	s.forEachHost(otherHosts, (*cluster.Host).RestoreGossip)
 	f.awaitComplete()
 }
 
@@ -189,7 +189,7 @@ func TestZoneReturnsAfterLongPartition(t *testing.T) {
 	f.start(append(slices.Clone(three), q)...)
 	f.awaitComplete()
 	s.logf("zone c is partitioned")
-	s.forEachHost(hosts(three[2], q), (*cluster.Host).Apart)
+	s.forEachHost(hosts(three[2], q), (*cluster.Host).Partition)
 	s.sleep(gossipToTheDead)
 	f.start(f.addMember("a", 1, 4), f.addMember("b", 1, 5))
 	s.sleep(2 * time.Second)
@@ -215,7 +215,7 @@ func TestPartitionedStartupMerges(t *testing.T) {
 	for i, zone := range zones {
 		near, far = append(near, f.addMember(zone, 0, 2*i)), append(far, f.addMember(zone, 1, 2*i+1))
 	}
-	s.forEachHost(hosts(far...), (*cluster.Host).Apart)
+	s.forEachHost(hosts(far...), (*cluster.Host).Partition)
 	f.launch(append(slices.Clone(near), far...)...)
 	s.sleep(s.deadAfter)
 	s.logf("the two groups are connected")

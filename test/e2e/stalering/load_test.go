@@ -132,7 +132,7 @@ func (l *load) write(ctx context.Context, writer int) {
 				l.record(writer, last, true)
 				break
 			}
-			if err == nil && !a.Retry() {
+			if err == nil && !a.Retryable() {
 				l.reportWrong(fmt.Sprintf("%s rejected samples permanently: %d %s", n.Name, a.Status, a.Body))
 				break
 			}
@@ -167,7 +167,7 @@ func (l *load) check(ctx context.Context, n *cluster.Node, q query) string {
 		return fmt.Sprintf("%s is not ready: %s %v", n.Name, a.Body, err)
 	}
 	c, warning := l.client(n), ""
-	c.Warned = func(text string) { warning = text }
+	c.OnWarning = func(text string) { warning = text }
 	result, err := c.Samples(ctx, q.selector(), q.at, q.back)
 	if err != nil {
 		l.count(&l.failedQueries, err.Error())

@@ -49,7 +49,7 @@ func TestMain(m *testing.M) {
 // wait.
 func enterNamespace(t *testing.T) bool {
 	t.Helper()
-	if !cluster.Alone() {
+	if !cluster.InNamespace() {
 		t.Parallel()
 	}
 	return cluster.RunInNamespace(t, "-e2e.seed="+strconv.FormatUint(*seedFlag, 10), "-e2e.stories="+strconv.Itoa(*scenarioCount), "-e2e.keep="+*keep)

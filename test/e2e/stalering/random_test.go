@@ -145,7 +145,7 @@ func (m *randomScenario) heal() {
 	m.t.Helper()
 	m.logf("restore the network and restart all stopped members")
 	for i := range 20 {
-		require.NoError(m.t, m.net.Host(i).LoseNothing())
+		require.NoError(m.t, m.net.Host(i).RestoreGossip())
 		require.NoError(m.t, m.net.Host(i).Reconnect())
 	}
 	m.first.remove(m.superseded...)
@@ -256,7 +256,7 @@ func (m *randomScenario) duplicateName() bool {
 	if x == nil || len(m.freeHosts) == 0 {
 		return false
 	}
-	require.NoError(m.t, x.Host.Silence())
+	require.NoError(m.t, x.Host.Disconnect())
 	m.sleep(m.deadAfter)
 	m.superseded = append(m.superseded, x)
 	m.start(m.first, m.first.addReplacement(x, m.takeHost()))
@@ -327,10 +327,10 @@ func (m *randomScenario) dropGossip() bool {
 	}
 	m.logf("%s %s", []string{"from", "to", "from and to"}[direction], strings.Join(names, ", "))
 	if direction != 1 {
-		m.forEachHost(here, func(h *cluster.Host) error { return h.LoseGossip(there...) })
+		m.forEachHost(here, func(h *cluster.Host) error { return h.DropGossip(there...) })
 	}
 	if direction != 0 {
-		m.forEachHost(there, func(h *cluster.Host) error { return h.LoseGossip(here...) })
+		m.forEachHost(there, func(h *cluster.Host) error { return h.DropGossip(here...) })
 	}
 	return true
 }
@@ -341,7 +341,7 @@ func (m *randomScenario) partitionZone() bool {
 		return n.Zone != zone && (n.Zone != "" || m.rnd.IntN(2) == 0)
 	})
 	m.logf("zone %s, with %d members", zone, len(far))
-	m.forEachHost(hosts(far...), (*cluster.Host).Apart)
+	m.forEachHost(hosts(far...), (*cluster.Host).Partition)
 	m.sleep(m.deadAfter)
 	return true
 }

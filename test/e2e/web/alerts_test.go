@@ -33,7 +33,7 @@ func TestWhoIsOnFire(t *testing.T) {
 	p.reads("Nobody is told of these alerts")
 	p.await("the alert", `all("button.alert", "SlowHandler")[0]?.matches(".firing")`)
 	p.click("button.alert", "SlowHandler")
-	p.reads("The p99 latency of " + shop.Slow + " is")
+	p.reads("The p99 latency of " + shop.SlowHandler + " is")
 	p.await("its graph", `all("figcaption", "it fired").length && all("figcaption", "its threshold").length && all(".u-over").length`)
 	for _, l := range []look{desk, night, phone, bed, {"whole", 1280, 1900, false}} {
 		p.see(l)

@@ -82,7 +82,7 @@ func (w world) run() (code int, err error) {
 }
 
 // day is what tenants of package shop saw.
-var day = shop.Day{Begin: time.Now().Add(-2 * time.Hour), Trouble: time.Now().Add(-30 * time.Minute)}
+var day = shop.Scenario{Begin: time.Now().Add(-2 * time.Hour), IncidentStart: time.Now().Add(-30 * time.Minute)}
 
 // archive is a tenant that has a block on each of two days of March.
 const archive = "archive"
@@ -97,14 +97,14 @@ func seed(spec process.Spec) (err error) {
 	if server, _, err = process.StartReady(ctx, spec); err != nil {
 		return err
 	}
-	err = errors.Join(tell(ctx, day.Begin, day.Trouble), march(ctx), metrics(ctx), server.Terminate(patience))
+	err = errors.Join(tell(ctx, day.Begin, day.IncidentStart), march(ctx), metrics(ctx), server.Terminate(patience))
 	if err != nil {
 		return err
 	}
 	if server, _, err = process.StartReady(ctx, spec); err != nil {
 		return err
 	}
-	return tell(ctx, day.Trouble, time.Now())
+	return tell(ctx, day.IncidentStart, time.Now())
 }
 
 func tell(ctx context.Context, from, to time.Time) error {

@@ -29,11 +29,11 @@ func TestFindTheEndpointThatGotSlow(t *testing.T) {
 	p.await("the metric", `all("article a[title^=http_request_duration_seconds]").length`)
 	p.picture("task-slow-2-changed")
 	p.click(`article:has([title^="http_request_duration_seconds"]) .which`, "Which part?")
-	p.await("the endpoint first", fmt.Sprintf(`all("dialog td")[0]?.innerText === "handler=%s"`, shop.Slow))
+	p.await("the endpoint first", fmt.Sprintf(`all("dialog td")[0]?.innerText === "handler=%s"`, shop.SlowHandler))
 	p.picture("task-slow-3-part")
 	var around []string
 	for minutes := range 9 {
-		around = append(around, day.Trouble.Add(time.Duration(minutes-3)*time.Minute).Format("15:04"))
+		around = append(around, day.IncidentStart.Add(time.Duration(minutes-3)*time.Minute).Format("15:04"))
 	}
 	require.Contains(t, around, eval[string](p, `all("dialog td")[3].innerText`))
 }

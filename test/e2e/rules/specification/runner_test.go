@@ -152,7 +152,7 @@ func (w *runner) push(ctx context.Context, request *prompb.WriteRequest) error {
 		switch {
 		case err == nil && resp.OK():
 			return nil
-		case err == nil && !resp.Retry():
+		case err == nil && !resp.Retryable():
 			return fmt.Errorf("write failed with status %d: %s", resp.Status, resp.Body)
 		}
 		if err := service.Wait(ctx, 200*time.Millisecond); err != nil {
@@ -225,7 +225,7 @@ func (w *runner) record(name string, s observation) {
 func (w *runner) observeRules(ctx context.Context, c *client.Client) error {
 	s := observation{view: viewRules, requestedAt: client.Now()}
 	var resp struct{ Groups []apiGroup }
-	if err := c.Ask(ctx, s.view, &resp); err != nil {
+	if err := c.GetAPI(ctx, s.view, &resp); err != nil {
 		return w.recordIfPartial(s, err)
 	}
 	for _, g := range resp.Groups {
@@ -257,7 +257,7 @@ func (w *runner) recordIfPartial(s observation, err error) error {
 func (w *runner) observeAlerts(ctx context.Context, c *client.Client) error {
 	s := observation{view: viewAlerts, requestedAt: client.Now()}
 	var resp struct{ Alerts []apiAlert }
-	if err := c.Ask(ctx, s.view, &resp); err != nil {
+	if err := c.GetAPI(ctx, s.view, &resp); err != nil {
 		return w.recordIfPartial(s, err)
 	}
 	byRule := map[string][]apiAlert{}
