@@ -59,7 +59,7 @@ func TestBucketIdentityMismatch(t *testing.T) {
 	require.False(t, flush(t.Context(), c))
 	// The node has not read the bucket since it started.
 	if got, err := c.Samples(t.Context(), "recent", recent, 1); err != nil {
-		require.ErrorContains(t, err, "answered 200, warnings: deleted samples may be shown")
+		require.ErrorContains(t, err, "query failed with status 200, warnings: deleted samples may be shown")
 	} else {
 		require.Len(t, got, 1)
 	}
