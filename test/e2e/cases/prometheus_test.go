@@ -26,10 +26,10 @@ func TestPrometheusClientCompatibility(t *testing.T) {
 		"/api/v1/query?query=1%2B1": `"2"`, // A data source URL without the /prometheus prefix.
 
 		// Some remote-write clients probe the write URL with a GET request.
-		"/api/v1/push":             "remote write",
-		"/api/v1/write":            "remote write",
-		"/api/prom/push":           "remote write",
-		"/prometheus/api/v1/write": "remote write",
+		"/api/v1/push":             "remote-write endpoint",
+		"/api/v1/write":            "remote-write endpoint",
+		"/api/prom/push":           "remote-write endpoint",
+		"/prometheus/api/v1/write": "remote-write endpoint",
 
 		// Rule linters compare query ranges with the retention reported here.
 		"/prometheus/api/v1/status/flags":       `"storage.tsdb.retention.time":"100y"`,
