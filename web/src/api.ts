@@ -44,7 +44,7 @@ async function send(path: string, params: Params, how: Ask): Promise<Response> {
   const query = form.toString();
   const headers = { ...tenantHeaders(how.tenant), ...how.headers };
   if (/[^ -~]/.test(headers["X-Scope-OrgID"] ?? "")) {
-    throw new Failure("No tenant is called so: letters, digits and !-_.*'() are allowed.", 400);
+    throw new Failure("Invalid tenant ID. Allowed characters are letters, digits and !-_.*'().", 400);
   }
   let answer: Response;
   try {
@@ -53,7 +53,7 @@ async function send(path: string, params: Params, how: Ask): Promise<Response> {
     });
   } catch (err) {
     if (how.signal?.aborted) throw err;
-    throw new Failure("The server does not answer.", 0, 2);
+    throw new Failure("The server is unreachable.", 0, 2);
   }
   if (answer.ok) return answer;
   const text = await answer.text(), retry = Number(answer.headers.get("Retry-After") ?? 0);
@@ -62,8 +62,8 @@ async function send(path: string, params: Params, how: Ask): Promise<Response> {
     said = JSON.parse(text);
   } catch { /* The body is plain text. */ }
   // The server's message recommends setting a header, which a browser user cannot do.
-  if (answer.status === 401 && /^no tenant/.test(said.error ?? text))
-    said.error = "Whose metrics? Name a tenant in the field at the top.";
+  if (answer.status === 401 && /^missing tenant ID/.test(said.error ?? text))
+    said.error = "No tenant selected. Enter a tenant ID at the top of the page.";
   throw new Failure(said.error ?? (text.trim() || answer.statusText), answer.status, retry, said.errorType);
 }
 

@@ -115,7 +115,7 @@ function recentQueries(recent: () => string[]) {
     const options = recent().map((label, i) => ({
       label,
       type: "text",
-      detail: "lately",
+      detail: "history",
       boost: context.pos ? -60 - i : 99 - i,
     }));
     return options.length ? { from: 0, options, validFor: () => true } : null;
@@ -194,7 +194,7 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Use)
         EditorView.lineWrapping,
         syntaxHighlighting(colours),
         look,
-        placeholder("A metric or an expression. Enter runs it, ↓ shows your last ones."),
+        placeholder("Enter a PromQL expression. Press Enter to run it, or ↓ for the query history."),
         promql.asExtension(),
         EditorState.languageData.of(() => lately),
         keymap.of([

@@ -43,8 +43,8 @@ function Tenant() {
   const chosen = param("tenant");
   return (
     <label class="tenant">
-      <span class="dim">tenant</span>
-      <input list="tenants" value={chosen} placeholder={who?.tenant || "which?"} size={Math.min(24, (chosen || who?.tenant || "which?").length + 4)}
+      <span class="dim">Tenant</span>
+      <input list="tenants" value={chosen} placeholder={who?.tenant || "ID"} size={Math.min(24, (chosen || who?.tenant || "ID").length + 4)}
         onFocus={e => e.currentTarget.select()} onChange={e => setParams({ tenant: e.currentTarget.value.trim() })} spellcheck={false} />
       <datalist id="tenants">{all?.map(t => <option key={t} value={t}>{visible(t)}</option>)}</datalist>
     </label>
@@ -59,8 +59,8 @@ function Theme() {
     if (theme) localStorage.setItem("theme", theme);
     else localStorage.removeItem("theme");
   }, [theme]);
-  const next = { "": "light", light: "dark", dark: "" }[theme] ?? "", name = theme || "as the system";
-  return <button class="plain" title={`Colours: ${name}`} aria-label={`Colours: ${name}`} onClick={() => setTheme(next)}>{{ light: "☀", dark: "☾" }[theme] ?? "◐"}</button>;
+  const next = { "": "light", light: "dark", dark: "" }[theme] ?? "", name = theme || "system";
+  return <button class="plain" title={`Theme: ${name}`} aria-label={`Theme: ${name}`} onClick={() => setTheme(next)}>{{ light: "☀", dark: "☾" }[theme] ?? "◐"}</button>;
 }
 
 /** Health holds the summary fields of the api/v1/cluster response. */

@@ -58,8 +58,8 @@ export function Fault({ failure, again }: { failure?: Failure | undefined; again
   return (
     <p class="fault" role="alert">
       {visible(failure.message)}
-      {failure.retryAfter > 0 && <span class="dim"> Asking again in <Countdown key={failure} from={failure.retryAfter} />.</span>}
-      {again && <button onClick={again}>Try again</button>}
+      {failure.retryAfter > 0 && <span class="dim"> Retrying in <Countdown key={failure} from={failure.retryAfter} />.</span>}
+      {again && <button onClick={again}>Retry</button>}
     </p>
   );
 }
@@ -69,7 +69,7 @@ export function Missing({ members }: { members?: { member: string; zone?: string
   if (!members?.length) return null;
   return (
     <p class="warning" role="status">
-      Not whole: {members.map(m => `${visible(m.member)} does not answer (${visible(m.reason)})`).join("; ")}.
+      Partial results: {members.map(m => `${visible(m.member)} is unreachable (${visible(m.reason)})`).join("; ")}.
     </p>
   );
 }

@@ -7,6 +7,8 @@ import { param, setParams, useURL } from "./url";
 export interface Column<T> {
   /** name identifies the column in the URL parameter for the sort order. */
   name: string;
+  /** heading is the column title. By default it is the name with a capital first letter. */
+  heading?: string;
   /** value returns the sort key of a row. */
   value: (row: T) => number | string;
   /** render returns the content of a cell. By default the cell shows the sort key. */
@@ -34,8 +36,10 @@ export interface TableProps<T> {
 
 const page = 100;
 
+const headingOf = <T,>(c: Column<T>) => c.heading ?? c.name.replace(/^./, first => first.toUpperCase());
+
 /** Table renders sortable rows. It stores the sort order in the URL. */
-export function Table<T>({ rows, columns, id, sort = "", name = "sort", onRow, open, empty = "Nothing here." }: TableProps<T>) {
+export function Table<T>({ rows, columns, id, sort = "", name = "sort", onRow, open, empty = "No data." }: TableProps<T>) {
   useURL();
   const [shown, setShown] = useState(page);
   const chosen = param(name) || sort, up = chosen.startsWith("-"), by = columns.find(c => c.name === (up ? chosen.slice(1) : chosen));
@@ -57,7 +61,7 @@ export function Table<T>({ rows, columns, id, sort = "", name = "sort", onRow, o
           <tr>
             {columns.map(c => (
               <th key={c.name} class={c.wide ? "wide" : ""} title={c.hint} aria-sort={order(c)}>
-                <button onClick={() => setParams({ [name]: c.name === by?.name && !up ? "-" + c.name : c.name }, "replace")}>{c.name}</button>
+                <button onClick={() => setParams({ [name]: c.name === by?.name && !up ? "-" + c.name : c.name }, "replace")}>{headingOf(c)}</button>
               </th>
             ))}
           </tr>
@@ -83,7 +87,7 @@ export function Table<T>({ rows, columns, id, sort = "", name = "sort", onRow, o
       </table>
       {sorted.length > shown && (
         <button class="more" onClick={() => setShown(shown + 5 * page)}>
-          {exact(sorted.length - shown)} more
+          Show more ({exact(sorted.length - shown)} remaining)
         </button>
       )}
     </>

@@ -147,11 +147,11 @@ export const stored = ({ name, kind }: Metric) => name + (kind === "classic" ? "
 
 /** valueLabels holds the caption of a tile's value for each metric kind. */
 export const says: Record<Kind, string> = {
-  counter: "per second",
+  counter: "rate",
   gauge: "average",
-  native: "99 % are below",
-  classic: "99 % are below",
+  native: "p99",
+  classic: "p99",
   summary: "highest quantile",
-  mean: "average of each",
-  info: "how many",
+  mean: "mean",
+  info: "count",
 };

@@ -47,7 +47,7 @@ export function measured(v: number | null | undefined, unit = "", perSecond = fa
     case "seconds":
       return span(v);
     case "time":
-      return v > 1e9 && v < 1e11 ? `${about(Math.abs(now() - v))} ${v > now() ? "ahead" : "ago"}` : short(v);
+      return v > 1e9 && v < 1e11 ? `${about(Math.abs(now() - v))} ${v > now() ? "from now" : "ago"}` : short(v);
     case "bytes":
       return bytes(v);
     case "ratio":

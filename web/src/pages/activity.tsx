@@ -18,10 +18,10 @@ interface Answer<T> {
 /** summarize returns the status line for the running and queued queries. */
 function sentence(all: Running[]): string {
   const waiting = all.filter(q => q.doing === "permit").length, running = all.length - waiting;
-  if (!all.length) return "No query runs.";
+  if (!all.length) return "No running queries.";
   const oldest = Math.max(...all.map(q => q.seconds));
-  return `${count(running, "query runs", "queries run")}${waiting ? `, ${waiting} ${waiting === 1 ? "waits" : "wait"} for a permit` : ""}. ` +
-    `The oldest came ${about(oldest)} ago.`;
+  const queued = waiting ? `, ${waiting} queued` : "";
+  return `${count(running, "query", "queries")} running${queued}. The oldest started ${about(oldest)} ago.`;
 }
 
 export default function Activity() {
@@ -48,7 +48,7 @@ export default function Activity() {
         <span class="dim" role="status">{running.data && sentence(all)}</span>
         <span class="grow" />
         {who?.may_operate && own && (
-          <Choice of={{ all: "all tenants", one: `only ${middle(own, 24)}` }} value={one ? "one" : "all"} label="Whose queries"
+          <Choice of={{ all: "All tenants", one: `Only ${middle(own, 24)}` }} value={one ? "one" : "all"} label="Tenant filter"
             onChoose={v => setParams({ of: v === "one" ? v : "" })} />
         )}
       </div>
@@ -60,11 +60,11 @@ export default function Activity() {
           <Table rows={all} columns={runningColumns({ own, stop, stopOwn, stopped })} id={q => q.member + q.id} name="running" sort="since" />
         </div>
       )}
-      <h2>Heavy in the last hour</h2>
+      <h2>Top queries in the last hour</h2>
       <Fault failure={heavy.failure} again={heavy.again} />
       <Missing members={heavy.data?.missing} />
       {heavy.data && <Table rows={heavy.data.queries} columns={heavyColumns(heavy.data.queries)} id={q => `${q.tenant} ${q.kind} ${q.query}`}
-        name="heavy" sort="CPU" empty="Nobody has asked anything." />}
+        name="heavy" sort="CPU" empty="No queries in the last hour." />}
     </>
   );
 }

@@ -28,10 +28,10 @@ function Row({ rule, open }: { rule: Watch; open: boolean }) {
         <b><Text most={60}>{rule.name}</Text></b>
         <span class="labels"><Labelled of={rule.labels} /></span>
         <span class="says">
-          {place > 0 || n > 0 ? rule.state.replace("inactive", "quiet") : ""}
+          {place > 0 || n > 0 ? rule.state : ""}
           {n > 0 && <> · {count(n, "series", "series")} · since {when(rule.since)}</>}
         </span>
-        {place === 0 && !open && <span class="summary bad">cannot be evaluated: <Text>{begin(rule.lastError ?? "")}</Text></span>}
+        {place === 0 && !open && <span class="summary bad">Evaluation failed: <Text>{begin(rule.lastError ?? "")}</Text></span>}
         {!open && summary && <span class="summary"><Text most={200}>{summary}</Text></span>}
       </button>
       {open && <Details rule={rule} />}
@@ -46,14 +46,14 @@ function Late({ of }: { of: Known["late"] }) {
     <>
       {worst && (
         <div class="fault">
-          <b>{count(behind.length, "group")} of rules cannot be evaluated</b>, for {about(worst.behind_seconds!)} now:{" "}
-          {behind.slice(0, few).map((g, i) => <>{i > 0 && ", "}<Text most={40}>{g.name}</Text></>)}{behind.length > few && " and others"}
+          <b>{count(behind.length, "rule group")} behind schedule</b> by up to {about(worst.behind_seconds!)}:{" "}
+          {behind.slice(0, few).map((g, i) => <>{i > 0 && ", "}<Text most={40}>{g.name}</Text></>)}{behind.length > few && " and more"}
           <div>{visible(worst.error)}</div>
         </div>
       )}
       {missed.length > 0 && (
         <div class="warning">
-          <b>{count(missed.reduce((n, m) => n + m.slots, 0), "evaluation")} given up in the last day</b>
+          <b>{count(missed.reduce((n, m) => n + m.slots, 0), "evaluation")} missed in the last 24 hours</b>
           {missed.slice(0, few).map(m => (
             <div key={m.name + m.from}><Text most={40}>{m.name}</Text>, {when(m.from)} to {when(m.to)}: {visible(m.reason)}</div>
           ))}
@@ -70,7 +70,7 @@ function Recording({ of }: { of: Known["recording"] }) {
   return (
     <>
       <h2>Recording rules</h2>
-      <p class="dim">{count(of.length, "rule")}, {failing.length ? `${exact(failing.length)} of which cannot be evaluated:` : "none fails."}</p>
+      <p class="dim">{count(of.length, "rule")}, {failing.length ? `${exact(failing.length)} failing:` : "none failing."}</p>
       {failing.length > 0 && <Table rows={failing} id={r => `${r.group.file}/${r.group.name}/${r.name}/${r.query}`} sort="rule" columns={[
         { name: "rule", value: r => r.name, show: r => <Text most={60}>{r.name}</Text> },
         { name: "group", value: r => r.group.name, show: r => <Text most={40}>{r.group.name}</Text>, wide: true },
@@ -99,25 +99,25 @@ export default function Alerts() {
         <h1>Alerts</h1>
         {data && (
           <span role="status">
-            <b class={firing ? "bad" : ""}>{exact(firing)} firing</b> · {exact(are("pending"))} pending · {exact(quiet)} quiet ·{" "}
+            <b class={firing ? "bad" : ""}>{exact(firing)} firing</b> · {exact(are("pending"))} pending · {exact(quiet)} inactive ·{" "}
             {unknown > 0 && <><b class="warn">{exact(unknown)} unknown</b> · </>}
-            <span class={failing.length ? "bad" : ""}>{exact(failing.length)} cannot be evaluated</span>
+            <span class={failing.length ? "bad" : ""}>{exact(failing.length)} failing</span>
           </span>
         )}
         <span class="grow" />
-        <Find value={find} onInput={text => setParams({ find: text }, "replace")} placeholder="Find an alert" />
+        <Find value={find} onInput={text => setParams({ find: text }, "replace")} placeholder="Search alerts" />
       </div>
       <Fault failure={failure} again={again} />
       {data?.warnings.map(w => <p key={w} class="warning">{visible(w)}</p>)}
       {data && !data.told && all.length > 0 && (
         <p class="warning">
-          Nobody is told of these alerts: no Alertmanager is named. <code>-ruler.alertmanager-urls=http://…:9093</code> changes that.
+No Alertmanager is configured, so no notifications are sent. Set <code>-ruler.alertmanager-urls=http://…:9093</code>.
         </p>
       )}
       {data && <Late of={data.late} />}
       {found.slice(0, shown).map(r => <Row key={r.id} rule={r} open={r.id === open} />)}
-      {found.length > shown && <p class="dim">and {exact(found.length - shown)} more: find them by name</p>}
-      {data && !found.length && <p class="dim">{all.length ? "No alert is called so." : "No alerting rules."}</p>}
+      {found.length > shown && <p class="dim">{exact(found.length - shown)} more not shown. Use the search to find them.</p>}
+      {data && !found.length && <p class="dim">{all.length ? "No alerts match the search." : "No alerting rules."}</p>}
       {data && <Recording of={data.recording} />}
     </>
   );

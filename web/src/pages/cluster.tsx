@@ -1,7 +1,7 @@
 // The Cluster page. It shows the overall health, whether a zone can be restarted, and the state of each instance.
 import { ask } from "../api";
 import { useAsk } from "../ask";
-import { count, percent } from "../format";
+import { percent } from "../format";
 import { Fault, Text } from "../parts";
 import { param, setParams, useURL } from "../url";
 import { Alone, condition, Details, Disk, type Member } from "./parts/member";
@@ -28,8 +28,8 @@ function Row({ member, here, open }: { member: Member; here: boolean; open: bool
   return (
     <button class={`member ${level}`} aria-expanded={open} onClick={() => setParams({ member: open ? "" : member.member })}>
       <span class={`dot ${level}`} />
-      <span class="name"><Text most={34}>{member.member}</Text>{here && <span class="dim"> answers you</span>}</span>
-      <span class="dim" title="It has a copy of so many of all series">{member.share > 0 && `${percent(member.share)} of series`}</span>
+      <span class="name"><Text most={34}>{member.member}</Text>{here && <span class="dim"> (this instance)</span>}</span>
+      <span class="dim" title="Fraction of all series of which this instance holds a replica">{member.share > 0 && `${percent(member.share)} of series`}</span>
       <span class="what dim">{member.roles.length === 5 ? "all roles" : member.roles.join(", ")}</span>
       <span class="what">{says ? <span class={level}>{says}</span> : <Disk health={member.health} short />}</span>
     </button>
@@ -39,7 +39,7 @@ function Row({ member, here, open }: { member: Member; here: boolean; open: bool
 export default function Cluster() {
   useURL();
   const { data, failure, again } = useAsk(signal => ask<ClusterHealth>("api/v1/cluster", {}, { signal }), [], 10);
-  if (!data) return <><h1>Cluster</h1><Fault failure={failure} again={again} />{!failure && <p class="dim">Asking every process…</p>}</>;
+  if (!data) return <><h1>Cluster</h1><Fault failure={failure} again={again} />{!failure && <p class="dim">Loading cluster status…</p>}</>;
   const alone = data.self === "", chosen = data.members.find(m => m.member === param("member"));
   const { level, sentence } = data, [first, ...rest] = sentence.split(/(?<=\.) /), more = data.reasons.filter(r => !sentence.includes(r));
   return (
@@ -52,7 +52,7 @@ export default function Cluster() {
         </div>
         {!alone && (
           <p class="dim copies">
-            {count(data.replication_factor, "copy", "copies")} of each series{data.quorum > 1 && `, ${data.quorum} must answer`}
+Replication factor {data.replication_factor}{data.quorum > 1 && `, quorum ${data.quorum}`}
           </p>
         )}
       </section>
@@ -62,7 +62,7 @@ export default function Cluster() {
         <div class="zones">
           {byZone(data.members).map(([zone, members]) => (
             <section key={zone} class="panel">
-              <h2>{zone ? <>zone <Text>{zone}</Text></> : "in no zone"}</h2>
+              <h2>{zone ? <>Zone <Text>{zone}</Text></> : "No zone"}</h2>
               {members.map(m => <Row key={m.member} member={m} here={m.member === data.self} open={m === chosen} />)}
             </section>
           ))}
@@ -70,7 +70,7 @@ export default function Cluster() {
       )}
       {alone && <Alone member={data.members[0]!} again={again} />}
       {!alone && chosen && <Details member={chosen} here={chosen.member === data.self} again={again} />}
-      {!alone && !chosen && <p class="dim">Choose a process to see its checks and what can be done with it.</p>}
+      {!alone && !chosen && <p class="dim">Select an instance to see its health checks and actions.</p>}
     </>
   );
 }

@@ -17,7 +17,7 @@ import { Where, where } from "./parts/metrics/where";
 import { times } from "./parts/query/state";
 
 const ranges = ["5m", "15m", "1h", "6h", "1d", "7d"];
-const orders = { prefix: "by prefix", name: "by name", series: "by series", changed: "most changed" };
+const orders = { prefix: "Group by prefix", name: "Sort by name", series: "Sort by series count", changed: "Most changed" };
 
 export default function Metrics() {
   useURL();
@@ -84,7 +84,7 @@ function Browse() {
   return (
     <>
       <div class="row tools">
-        <Find value={text} onInput={t => setParams({ find: t }, "replace")} placeholder="Find by name or by what it is about" />
+        <Find value={text} onInput={t => setParams({ find: t }, "replace")} placeholder="Search metric names and help text" />
         <Where of={labels} />
         <span class="grow" />
         {!different && (
@@ -134,8 +134,8 @@ const often = ({ nothing, more, since }: Known) => (nothing ? 2 : more ? 0 : sin
 
 function told({ more, names }: Known, shown: number, text: string): string {
   if (!shown)
-    return text ? "No metric is called so, and no help text says it." : "No samples in this time: a longer one may have some.";
+    return text ? "No metrics match the search." : "No samples in this time range. Try a longer range.";
   return more
-    ? `${exact(shown)} metrics of ${exact(names)} names: type to find any`
+    ? `Showing ${exact(shown)} metrics. Use the search to cover all ${exact(names)} metric names.`
     : `${exact(shown)} ${shown === 1 ? "metric" : "metrics"}`;
 }

@@ -24,11 +24,11 @@ export default function Query() {
     const link = fixed();
     try {
       await navigator.clipboard.writeText(link);
-      setSaid("Copied: a link that shows the same next month.");
+      setSaid("Permalink copied.");
     } catch {
       // The clipboard API requires HTTPS. Put the permalink in the address bar instead.
       history.replaceState(null, "", link);
-      setSaid("The address above now shows the same next month.");
+      setSaid("Clipboard unavailable. Copy the permalink from the address bar.");
     }
     setTimeout(() => setSaid(""), 4000);
   };
@@ -55,7 +55,7 @@ export default function Query() {
           onRemove={all.length > 1 ? () => save(all.filter((_, i) => i !== n)) : undefined}
         />
       ))}
-      <button onClick={() => save([...all, { ...all.at(-1)!, expr: "" }])}>+ another query</button>
+      <button onClick={() => save([...all, { ...all.at(-1)!, expr: "" }])}>+ Add query</button>
       {said && (
         <p class="toast" role="status">
           {said}

@@ -21,7 +21,7 @@ function Summary({ v }: { v: Inventory }) {
   if (since === Infinity && !v.missing.length)
     return (
       <h1>
-        Nothing is stored for <Text>{v.tenant}</Text>.
+        No data stored for tenant <Text>{v.tenant}</Text>.
       </h1>
     );
   return (
@@ -32,7 +32,7 @@ function Summary({ v }: { v: Inventory }) {
         {v.lost.length ? (
           <>
             {" · "}
-            <span class="bad">samples were lost</span>
+            <span class="bad">data loss</span>
           </>
         ) : (
           !v.doubts.length &&
@@ -40,7 +40,7 @@ function Summary({ v }: { v: Inventory }) {
           v.compared && (
             <>
               {" · "}
-              <span class="good">nothing lost</span>
+              <span class="good">no data loss</span>
             </>
           )
         )}
@@ -48,14 +48,14 @@ function Summary({ v }: { v: Inventory }) {
       {v.deleting ? (
         <p class="warning">This tenant is being deleted.</p>
       ) : (
-        !v.compared && <p class="dim">The blocks are yet to be compared with what the bucket has.</p>
+        !v.compared && <p class="dim">The block list has not been checked against the bucket yet.</p>
       )}
       {v.lost.map(l => (
         <p key={l.min_time} class="fault">
-          Samples of {times(l)} were lost: {visible(l.reason)}
+          Data loss in {times(l)}: {visible(l.reason)}
         </p>
       ))}
-      {v.doubts.length > 0 && <p class="warning">Not known to be whole: {visible(v.doubts.join("; "))}.</p>}
+      {v.doubts.length > 0 && <p class="warning">Data may be incomplete: {visible(v.doubts.join("; "))}.</p>}
     </>
   );
 }
@@ -67,7 +67,7 @@ const shell = (name: string) => (/^[\w.-]+$/.test(name) ? name : `'${name.replac
 function Detail({ block: b, v }: { block: Block; v: Inventory }) {
   const job = [...v.running, ...v.jobs].find(j => j.id === b.job);
   return (
-    <section class="panel" aria-label="The chosen block">
+    <section class="panel" aria-label="Block details">
       <p class="row">
         <b>
           <i class={"key " + look(b)} />
@@ -80,23 +80,23 @@ function Detail({ block: b, v }: { block: Block; v: Inventory }) {
         </button>
       </p>
       <p>
-        {visible(b.why[0]!.toUpperCase() + b.why.slice(1))}.{b.by && b.by > v.now ? ` By ${at(b.by / 1000)} at the latest.` : ""}
+        {visible(b.why[0]!.toUpperCase() + b.why.slice(1))}.{b.by && b.by > v.now ? ` Compaction is expected by ${at(b.by / 1000)}.` : ""}
       </p>
       <Facts
         of={{
-          Merge:
+          "Compaction job":
             job &&
-            `of ${count(job.inputs, "block")}, ${bytes(job.bytes)}` +
-              ((job.retry_at ?? 0) > v.now ? `; tried again in ${about((job.retry_at! - v.now) / 1000)}` : ""),
+            `${count(job.inputs, "block")}, ${bytes(job.bytes)}` +
+              ((job.retry_at ?? 0) > v.now ? `; next retry in ${about((job.retry_at! - v.now) / 1000)}` : ""),
           Block: <span class="mono">{b.ulid}</span>,
           Series: exact(b.series),
           Samples: exact(b.samples),
           Size: bytes(b.bytes),
-          "Made of": count(b.sources, "block") + " of ingesters" + (b.out_of_order ? ", samples out of order" : ""),
+          Sources: count(b.sources, "ingester block") + (b.out_of_order ? ", out-of-order samples" : ""),
           Writer: b.writer && <Text>{b.writer}</Text>,
-          "In the bucket": "since " + at(b.added_at / 1000),
+          Added: at(b.added_at / 1000),
           Expires: b.expires_at && at(b.expires_at / 1000),
-          Deletions: b.deletions && `${count(b.deletions, "deletion")} of series: hidden from queries, and still in the block`,
+          Deletions: b.deletions && `${count(b.deletions, "series deletion")} pending (hidden from queries, still in the block)`,
           Labels: b.labels && (
             <Text>
               {Object.entries(b.labels)
@@ -132,12 +132,12 @@ function Reasons({ v }: { v: Inventory }) {
   if (!groups.length) return null;
   return (
     <>
-      <h2>What becomes of them</h2>
+      <h2>Compaction</h2>
       <ul class="fates">
         {v.running.map(r => (
           <li key={r.id}>
             <i class="key planned" />
-            Being merged since {about((v.now - r.began) / 1000)}: {count(r.inputs, "block")} of {times(r)}
+            Compacting for {about((v.now - r.began) / 1000)}: {count(r.inputs, "block")} ({times(r)})
             {r.progress.bytes_total > 0 && `, ${percent(Math.min(1, r.progress.bytes_read / r.progress.bytes_total))} read`}
           </li>
         ))}
@@ -147,11 +147,11 @@ function Reasons({ v }: { v: Inventory }) {
             <button class="link" onClick={() => setParams({ block: of[0]!.ulid })}>
               {count(of.length, "block")}
             </button>{" "}
-            of {times({ min_time: of[0]!.min_time, max_time: Math.max(...of.map(b => b.max_time)) })}: {visible(of[0]!.why)}
+            ({times({ min_time: of[0]!.min_time, max_time: Math.max(...of.map(b => b.max_time)) })}): {visible(of[0]!.why)}
           </li>
         ))}
       </ul>
-      {groups.length > 20 && <p class="dim">{count(groups.length - 20, "more reason")}: zoom in to see them.</p>}
+      {groups.length > 20 && <p class="dim">{count(groups.length - 20, "more group")} not shown. Zoom in for details.</p>}
     </>
   );
 }
@@ -170,12 +170,12 @@ function Leaving({ v }: { v: Inventory }) {
   const pending = data?.data.filter(d => d.pending_blocks) ?? [];
   return (
     <>
-      <h2>What leaves</h2>
+      <h2>Retention</h2>
       <p>
         {v.retention_ms
-          ? `Samples are kept for ${duration(v.retention_ms / 1000)}, their blocks ${duration(v.expiry_grace_ms / 1000)} longer` +
-            ", should that have been a mistake."
-          : "Samples are kept for ever."}
+? `Samples are retained for ${duration(v.retention_ms / 1000)} (limits.retention_period). ` +
+`Expired blocks are deleted after a grace period of ${duration(v.expiry_grace_ms / 1000)} ` + "(limits.expiry_grace)."
+          : "Samples are retained forever. To change this, set limits.retention_period."}
       </p>
       {pending.map(d => (
         <p key={d.id}>
@@ -183,7 +183,7 @@ function Leaving({ v }: { v: Inventory }) {
           <code>
             <Text most={200}>{d.match.join(", ")}</Text>
           </code>{" "}
-          are hidden, and still in {count(d.pending_blocks, "block")}.
+          are hidden from queries but still stored in {count(d.pending_blocks, "block")}.
         </p>
       ))}
     </>
@@ -226,9 +226,9 @@ export default function Storage() {
         <input
           class="find"
           value={typed ?? text}
-          aria-label="Time"
+          aria-label="Time range"
           aria-invalid={unreadable}
-          placeholder="which time? 2026-03, 2026-03-12, -7d"
+          placeholder="Time range, such as 2026-03, 2026-03-12, -7d"
           spellcheck={false}
           onInput={e => setTyped(e.currentTarget.value)}
           onBlur={() => setTyped(null)}
@@ -237,7 +237,7 @@ export default function Storage() {
         <Choice
           of={{ "": "All", "-90d": "90 d", "-30d": "30 d", "-7d": "7 d" }}
           value={text}
-          label="Range"
+          label="Quick ranges"
           onChoose={time => setParams({ time })}
         />
         <span class="choice">
@@ -256,7 +256,7 @@ export default function Storage() {
         </span>
       </div>
       {(unreadable || !range) && (
-        <p class="warning">That is no time: write 2026-03 for a month, 2026-03-12 for a day, -7d, or 2026-03-01..2026-03-15.</p>
+        <p class="warning">Invalid time range. Enter a month (2026-03), a day (2026-03-12), a relative time (-7d) or a range (2026-03-01..2026-03-15).</p>
       )}
       {v && drawn && oldest(v) < Infinity && (
         <>
@@ -283,19 +283,19 @@ export default function Storage() {
           {chosen && <Detail block={chosen} v={v} />}
           <Reasons v={v} />
           <Leaving v={v} />
-          <h2>{text ? `${count(v.blocks.length, "block")} of ${text}` : "All blocks"}</h2>
+          <h2>{text ? `${count(v.blocks.length, "block")} in ${text}` : "All blocks"}</h2>
           <Table
             rows={v.blocks}
             id={b => b.ulid}
             sort="from"
-            empty="None in the bucket."
+            empty="No blocks in the bucket."
             onRow={b => {
               setParams({ block: b.ulid });
               scrollTo({ top: 0, behavior: "smooth" });
             }}
             columns={[
-              { name: "from", value: b => b.min_time, show: b => at(b.min_time / 1000) },
-              { name: "length", value: b => b.max_time - b.min_time, show: length },
+              { name: "from", heading: "Start", value: b => b.min_time, show: b => at(b.min_time / 1000) },
+              { name: "length", heading: "Duration", value: b => b.max_time - b.min_time, show: length },
               { name: "series", value: b => b.series, show: b => short(b.series), wide: true },
               { name: "samples", value: b => b.samples, show: b => short(b.samples), wide: true },
               { name: "size", value: b => b.bytes, show: b => bytes(b.bytes) },

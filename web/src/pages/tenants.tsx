@@ -28,22 +28,22 @@ const orders: Record<string, string> = {
 
 const columns: Column<Use>[] = [
   { name: "tenant", value: t => t.tenant, show: t => <b><Text most={48}>{t.tenant}</Text></b> },
-  { name: "series", value: t => t.series, show: t => short(t.series), hint: "in memory; copies are not counted" },
+  { name: "series", heading: "Active series", value: t => t.series, show: t => short(t.series), hint: "Series in memory, not counting replicas" },
   {
-    name: "of its limit", value: t => (t.max_series ? t.series / t.max_series : 0), wide: true,
-    show: t => (t.max_series ? <Bar share={t.series / t.max_series}>{percent(t.series / t.max_series)}</Bar> : <span class="dim">no limit</span>),
+    name: "of its limit", heading: "Limit usage", hint: "Active series relative to limits.max_series", value: t => (t.max_series ? t.series / t.max_series : 0), wide: true,
+    show: t => (t.max_series ? <Bar share={t.series / t.max_series}>{percent(t.series / t.max_series)}</Bar> : <span class="dim">No limit</span>),
   },
-  { name: "growth", value: t => t.growth, show: t => <Growth of={t} />, hint: "of its series since the time above; fewer than 100 count as 100" },
-  { name: "samples/s", value: t => t.samples_per_second, show: t => short(t.samples_per_second), hint: "over the last whole minute", wide: true },
+  { name: "growth", value: t => t.growth, show: t => <Growth of={t} />, hint: "Change in active series over the selected period, relative to at least 100 series" },
+  { name: "samples/s", value: t => t.samples_per_second, show: t => short(t.samples_per_second), hint: "Ingestion rate in the last full minute", wide: true },
   {
-    name: "refused/min", value: t => t.refused_per_minute + t.limited_per_minute, show: t => <Refused of={t} />,
-    hint: "samples refused for good, and requests answered with 429",
+    name: "refused/min", heading: "Rejected/min", value: t => t.refused_per_minute + t.limited_per_minute, show: t => <Refused of={t} />,
+    hint: "Discarded samples, and requests rejected with HTTP 429",
   },
   {
-    name: "query CPU", value: t => t.query_cpu_seconds, hint: "of its queries in the last hour", wide: true,
+    name: "query CPU", value: t => t.query_cpu_seconds, hint: "CPU time of queries in the last hour", wide: true,
     show: t => (t.queries ? <span title={count(t.queries, "query", "queries")}>{about(t.query_cpu_seconds)}</span> : <span class="dim">–</span>),
   },
-  { name: "bucket", value: t => t.size_bytes, show: t => bytes(t.size_bytes), hint: "size of its blocks", wide: true },
+  { name: "bucket", heading: "Storage", value: t => t.size_bytes, show: t => bytes(t.size_bytes), hint: "Total size of the blocks in object storage", wide: true },
   { name: "last write", value: t => t.last_write, show: t => (t.last_write ? ago(t.last_write) : <span class="dim">–</span>), wide: true },
 ];
 
@@ -56,7 +56,7 @@ function Growth({ of: { growth, series, series_before: before } }: { of: Use }) 
 
 function Refused({ of: { refused_per_minute: samples, limited_per_minute: requests, refusals } }: { of: Use }) {
   if (samples + requests === 0) return <span class="dim">0</span>;
-  const why = (refusals ?? []).filter(r => r.per_minute > 0).map(r => r.reason).join(", ") || "over its rate";
+  const why = (refusals ?? []).filter(r => r.per_minute > 0).map(r => r.reason).join(", ") || "Ingestion rate limit exceeded";
   return <span class="refused" title={why}>{samples > 0 && short(samples)}{samples > 0 && requests > 0 && " + "}{requests > 0 && `${short(requests)} × 429`}</span>;
 }
 
@@ -79,22 +79,22 @@ export default function Tenants() {
         )}
       </div>
       <div class="row">
-        <Find value={text} onInput={find => setParams({ find }, "replace")} placeholder="Find a tenant" />
+        <Find value={text} onInput={find => setParams({ find }, "replace")} placeholder="Search tenants" />
         <span class="grow" />
         <span>
-          <span class="dim">growth in </span>
-          <Choice of={{ "1h": "an hour", "24h": "a day" }} value={since} onChoose={v => setParams({ since: v === "1h" ? "" : v })} label="growth in" />
+          <span class="dim">Growth over </span>
+          <Choice of={{ "1h": "1 hour", "24h": "24 hours" }} value={since} onChoose={v => setParams({ since: v === "1h" ? "" : v })} label="Growth period" />
         </span>
-        {data && known < (since === "1h" ? 3600 : 86400) - 60 && <span class="dim">since the last start, {about(known)} ago</span>}
+        {data && known < (since === "1h" ? 3600 : 86400) - 60 && <span class="dim">since the last restart, {about(known)} ago</span>}
       </div>
       <Fault failure={failure} again={again} />
       <Missing members={data?.missing} />
       {data && (
-        <Table rows={data.tenants} columns={columns} id={t => t.tenant} sort="series" empty={text ? "No tenant has this in its name." : "Nobody has written yet."}
+        <Table rows={data.tenants} columns={columns} id={t => t.tenant} sort="series" empty={text ? "No tenants match the search." : "No tenant has written samples yet."}
           onRow={t => setParams({ open: t.tenant === open ? "" : t.tenant })}
           open={t => (t.tenant === open || t.tenant === only ? <Tenant of={t} /> : undefined)} />
       )}
-      {data && data.found > data.tenants.length && <p class="dim">The first {listed} of {short(data.found)} are listed. Find others by their name.</p>}
+      {data && data.found > data.tenants.length && <p class="dim">Showing {listed} of {short(data.found)} tenants. Use the search to find the rest.</p>}
     </>
   );
 }

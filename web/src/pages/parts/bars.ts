@@ -29,27 +29,27 @@ export function ends(v: Inventory, range: { from?: number; to?: number }): [numb
 export function rows(v: Inventory, from: number, to: number): Row[] {
   const found: Row[] = [
     {
-      name: "memory",
-      brief: "mem",
+      name: "In memory",
+      brief: "Head",
       bars: v.unshipped
         .filter(u => u.memory.max_time > 0)
         .map(u => ({
           ...u.memory,
           id: "",
           look: "memory",
-          text: () => `${times(u.memory)} · in memory${u.member ? " of " + visible(u.member) : ""}, in no block yet`,
+          text: () => `${times(u.memory)} · in memory${u.member ? " on " + visible(u.member) : ""}, not yet in a block`,
         })),
     },
     {
-      name: "this disk only",
-      brief: "disk",
+      name: "Local disk",
+      brief: "Disk",
       bars: v.unshipped.flatMap(u =>
         u.blocks.map(b => ({
           ...b,
           id: "",
           look: "memory",
           text: () =>
-            `${times(b)} · ${bytes(b.bytes)} on the disk${u.member ? " of " + visible(u.member) : ""}, not in the bucket yet`,
+            `${times(b)} · ${bytes(b.bytes)} on local disk${u.member ? " of " + visible(u.member) : ""}, not yet uploaded`,
         })),
       ),
     },
@@ -59,8 +59,8 @@ export function rows(v: Inventory, from: number, to: number): Row[] {
       bars: r.of.map(b => ({ ...b, id: b.ulid, look: look(b), text: () => aside(b) })),
     })),
     {
-      name: "replaced",
-      brief: "old",
+      name: "Replaced",
+      brief: "Old",
       bars: v.removed
         .filter(r => r.replaced_by && r.objects_until > v.now)
         .map(r => ({
@@ -68,8 +68,8 @@ export function rows(v: Inventory, from: number, to: number): Row[] {
           id: r.replaced_by!,
           look: "replaced",
           text: () =>
-            `${times(r)} · ${count(r.total, "block")} merged into one ${ago(r.removed_at)}; ` +
-            `gone in ${about((r.objects_until - v.now) / 1000)}`,
+            `${times(r)} · ${count(r.total, "block")} compacted into one ${ago(r.removed_at)}; ` +
+            `deletion in ${about((r.objects_until - v.now) / 1000)}`,
         })),
     },
   ];
@@ -78,25 +78,25 @@ export function rows(v: Inventory, from: number, to: number): Row[] {
 
 /** legend pairs each CSS class of the timeline with its label. */
 export const legend = [
-  ["memory", "not in the bucket yet"],
-  ["done", "listed"],
-  ["planned", "planned for a merge"],
-  ["left_alone", "left alone"],
-  ["damaged", "damaged"],
-  ["replaced", "replaced, soon gone"],
-  ["gap", "no samples"],
-  ["lost", "samples were lost"],
-  ["omitted", "blocks that are not drawn: zoom in"],
+  ["memory", "Not yet uploaded"],
+  ["done", "In the bucket"],
+  ["planned", "Compaction planned"],
+  ["left_alone", "Skipped by compaction"],
+  ["damaged", "Corrupt"],
+  ["replaced", "Replaced, pending deletion"],
+  ["gap", "No samples"],
+  ["lost", "Data loss"],
+  ["omitted", "Blocks not shown (zoom in)"],
 ] as const;
 
 /** timelineMarks returns the time ranges with gaps, lost samples, or blocks that the response omits. */
 export const marks = (v: Inventory): Mark[] => [
   ...v.gaps.map(g => {
     const name = about((g.max_time - g.min_time) / 1000);
-    return { ...g, look: "gap", name, text: () => `${times(g)} · no samples for ${name}: none were sent, or they were deleted` };
+    return { ...g, look: "gap", name, text: () => `${times(g)} · no samples for ${name} (not written, or deleted)` };
   }),
   ...v.lost.map(l => {
-    return { ...l, look: "lost", name: "lost", text: () => `${times(l)} · samples were lost: ${visible(l.reason)}` };
+    return { ...l, look: "lost", name: "Data loss", text: () => `${times(l)} · data loss: ${visible(l.reason)}` };
   }),
   ...(v.omitted
     ? [
@@ -104,7 +104,7 @@ export const marks = (v: Inventory): Mark[] => [
           ...v.omitted,
           look: "omitted",
           name: `${exact(v.omitted.blocks)} older blocks`,
-          text: () => "Too many blocks to draw all: zoom in to see these",
+          text: () => "Too many blocks to show. Zoom in to see them.",
         },
       ]
     : []),

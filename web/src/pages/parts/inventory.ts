@@ -87,11 +87,11 @@ export interface Inventory {
  * neither needs attention.
  */
 export const fates: Record<Fate, string> = {
-  done: "listed",
-  waiting: "listed",
-  planned: "planned",
-  left_alone: "left alone",
-  damaged: "damaged",
+  done: "OK",
+  waiting: "OK",
+  planned: "Compaction planned",
+  left_alone: "Skipped",
+  damaged: "Corrupt",
 };
 
 const [hour, day] = [3600_000, 86400_000];
@@ -151,9 +151,9 @@ export interface Row<T extends Range> {
 export function rowsOf(blocks: Block[]): Row<Block>[] {
   const lengths: [string, string, number][] = [
     ["≤ 2 hours", "≤ 2 h", 2 * hour],
-    ["part of a day", "< 1 d", day - 1],
+    ["< 1 day", "< 1 d", day - 1],
     ["1 day", "1 d", day],
-    ["longer", "> 1 d", Infinity],
+    ["> 1 day", "> 1 d", Infinity],
   ];
   let above = 0;
   return lengths

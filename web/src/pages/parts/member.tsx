@@ -56,12 +56,12 @@ const gone = (m: Member) => !m.alive && !m.health;
 export function condition(m: Member): { level: string; says: string } {
   // The checks "peers" and "zones" are about other members.
   const problems = m.health?.checks.filter(c => c.error && c.name !== "peers" && c.name !== "zones") ?? [];
-  if (gone(m)) return { level: "bad", says: `silent for ${about((Date.now() - m.last_heard) / 1000)}` };
+  if (gone(m)) return { level: "bad", says: `down for ${about((Date.now() - m.last_heard) / 1000)}` };
   if (m.state === "JOINING") return { level: "warn", says: "starting" };
-  if (!m.health) return { level: "bad", says: "does not answer" };
+  if (!m.health) return { level: "bad", says: "unreachable" };
   if (m.state === "ACTIVE" && m.health.refuses_writes) return { level: "bad", says: "writes are failing" };
   if (problems.length) return { level: "warn", says: problems.map(c => `${c.name}: ${c.state}`).join(", ") };
-  if (m.state === "READ_ONLY") return { level: "warn", says: "read-only, may be taken away" };
+  if (m.state === "READ_ONLY") return { level: "warn", says: "read-only, can be removed" };
   if (m.state !== "ACTIVE") return { level: "warn", says: m.state.toLowerCase() };
   return { level: "ok", says: "" };
 }
@@ -71,7 +71,7 @@ export function Disk({ health, short }: { health?: Health | undefined; short?: b
   if (!health?.disk_size_bytes) return null;
   const share = 1 - health.disk_free_bytes / health.disk_size_bytes;
   return (
-    <span title={`${bytes(health.disk_free_bytes)} of ${bytes(health.disk_size_bytes)} free on the disk`}>
+    <span title={`${bytes(health.disk_free_bytes)} of ${bytes(health.disk_size_bytes)} disk space free`}>
       <Bar share={share}><span class="dim">{bytes(health.disk_free_bytes)} free{!short && ` of ${bytes(health.disk_size_bytes)}`}</span></Bar>
     </span>
   );
@@ -81,12 +81,12 @@ function Checks({ checks }: { checks: Check[] }) {
   const failing = checks.filter(c => c.error), fine = checks.filter(c => !c.error);
   return (
     <>
-      <h2>Checks</h2>
+      <h2>Health checks</h2>
       {failing.map(c => (
         <p key={c.name} class={c.state === "failing" ? "fault" : "warning"}><b>{c.name}: {c.state}</b> <Text>{c.error!}</Text></p>
       ))}
       <ul class="checks">
-        {fine.map(c => <li key={c.name} title={`took ${about(c.duration_seconds)}`}><span class="good">✓</span> {c.name}</li>)}
+        {fine.map(c => <li key={c.name} title={`Took ${about(c.duration_seconds)}`}><span class="good">✓</span> {c.name}</li>)}
       </ul>
     </>
   );
@@ -115,35 +115,34 @@ function Steps({ member: m, alone, again }: { member: Member; alone?: boolean; a
   const forget = () => say("ring/forget", { instance: m.member, "data-loss": kept.length ? "accept" : undefined }).then(again);
   return (
     <>
-      <h2>What can be done</h2>
+      <h2>Actions</h2>
       {gone(m) && (
         <>
-          <p>Start it again: it goes on where it stopped.{ingests && " What it had is asked for meanwhile in the other zones."}</p>
-          {kept.length > 0 && <p>It is not forgotten by itself: <Text>{kept.join("; ")}</Text>.</p>}
+          <p>Restart the instance to recover.{ingests && " Until then, queries read its data from the replicas in other zones."}</p>
+          {kept.length > 0 && <p>The instance is not removed from the ring automatically: <Text>{kept.join("; ")}</Text>.</p>}
           <p>
-            <Confirm name="Forget it" onConfirm={forget} what={kept.length
-              ? <><b>Samples may be lost.</b> All members take <Text>{m.member}</Text> for gone for good, and queries no longer wait for what only it
-                has. That nothing is lost is not certain: <Text>{kept.join("; ")}</Text>.</>
-              : <>All members take <Text>{m.member}</Text> for gone. {ingests ? "Everything that it had is in the bucket. " : ""}When it starts again, it is a member again.</>} />
-            <span class="dim"> when it will not come back</span>
+            <Confirm name="Forget" onConfirm={forget} what={kept.length
+? <><b>Samples may be lost.</b> This removes <Text>{m.member}</Text> from the ring. Queries no longer wait for data that only this instance has. Data at risk: <Text>{kept.join("; ")}</Text>.</>
+: <>This removes <Text>{m.member}</Text> from the ring. {ingests ? "All its samples are in the bucket. " : ""}If the instance restarts, it rejoins the ring.</>} />
+            <span class="dim"> Use this only if the instance will not return.</span>
           </p>
         </>
       )}
       {m.health && ingests && (
         <>
-          <Step name="Bring what it holds to the bucket now">
+          <Step name="Flush to object storage">
             <Copy text={`curl -X POST '${base}ingester/flush?wait=true'`} />
           </Step>
           {!alone && (
-            <Step name="Take it away for good">
-              <p class="dim">It takes no more samples, and queries still ask it. When it is stopped then, it ships everything and leaves. DELETE takes this back.</p>
+            <Step name="Prepare for scale-down">
+              <p class="dim">The ingester stops accepting writes but still serves queries. On shutdown, it uploads all its data and leaves the ring. To undo this, send DELETE to the same URL.</p>
               <Copy text={`curl -X POST '${base}ingester/prepare-shutdown'`} />
             </Step>
           )}
         </>
       )}
-      {m.health && <Step name="Have it log more"><Copy text={`curl -X POST '${base}log-level?level=debug'`} /></Step>}
-      {m.health && <Step name="See what takes its CPU"><Copy text={`go tool pprof '${base}debug/pprof/profile?seconds=10'`} /></Step>}
+      {m.health && <Step name="Enable debug logging"><Copy text={`curl -X POST '${base}log-level?level=debug'`} /></Step>}
+      {m.health && <Step name="Capture a CPU profile"><Copy text={`go tool pprof '${base}debug/pprof/profile?seconds=10'`} /></Step>}
     </>
   );
 }
@@ -155,17 +154,17 @@ function Figure({ name, children, below }: { name: string; children: ComponentCh
 /** SingleInstance shows the status of an instance that runs without a cluster. */
 export function Alone({ member: m, again }: { member: Member; again: () => void }) {
   const h = m.health;
-  if (!h) return <p class="fault"><Text>{m.silent ?? "It does not say how it is."}</Text></p>;
+  if (!h) return <p class="fault"><Text>{m.silent ?? "The instance returned no health status."}</Text></p>;
   const passing = h.checks.filter(c => !c.error).length;
   return (
     <>
       <div class="figures">
-        <Figure name="running for" below={`since ${at(h.started / 1000)}`}>{about((Date.now() - h.started) / 1000)}</Figure>
-        <Figure name="free on the disk" below={h.disk_size_bytes > 0 && <Bar share={1 - h.disk_free_bytes / h.disk_size_bytes}>of {bytes(h.disk_size_bytes)}</Bar>}>
+        <Figure name="Uptime" below={`since ${at(h.started / 1000)}`}>{about((Date.now() - h.started) / 1000)}</Figure>
+        <Figure name="Free disk space" below={h.disk_size_bytes > 0 && <Bar share={1 - h.disk_free_bytes / h.disk_size_bytes}>of {bytes(h.disk_size_bytes)}</Bar>}>
           {bytes(h.disk_free_bytes)}
         </Figure>
-        <Figure name="checks" below={<CheckSummary checks={h.checks} />}>{passing} of {h.checks.length}</Figure>
-        <Figure name="version" below={m.roles.join(", ")}><Text most={14}>{m.version}</Text></Figure>
+        <Figure name="Health checks" below={<CheckSummary checks={h.checks} />}>{passing} of {h.checks.length}</Figure>
+        <Figure name="Version" below={m.roles.join(", ")}><Text most={14}>{m.version}</Text></Figure>
       </div>
       <section class="panel details halves">
         <div><Checks checks={h.checks} /></div>
@@ -188,17 +187,17 @@ export function Details({ member: m, here, again }: { member: Member; here: bool
       <div class="halves">
         <div>
           <Facts of={{
-            roles: m.roles.join(", "),
-            version: <Text>{m.version}</Text>,
-            running: h && <span title={at(h.started / 1000)}>for {about((Date.now() - h.started) / 1000)}</span>,
-            disk: h && <Disk health={h} />,
-            state: m.state.toLowerCase().replace("_", "-"),
-            "of all series": m.share > 0 && percent(m.share),
-            "in the bucket": m.shipped_up_to ? <>everything before {at(m.shipped_up_to / 1000)}</> : null,
-            "last heard": !m.alive && `${ago(m.last_heard)}`,
-            answer: m.silent && <Text>{m.silent}</Text>,
-            clock: h && !here && (Math.abs(off) > clockLimit ? <span class="bad">{about(Math.abs(off) / 1000)} {off > 0 ? "ahead" : "behind"}</span> : "right"),
-            address: m.http_address && <a href={`http://${m.http_address}/`} target="_blank" rel="noreferrer"><Text>{m.http_address}</Text></a>,
+            Roles: m.roles.join(", "),
+            Version: <Text>{m.version}</Text>,
+            Uptime: h && <span title={at(h.started / 1000)}>{about((Date.now() - h.started) / 1000)}</span>,
+            Disk: h && <Disk health={h} />,
+            State: m.state.toLowerCase().replace("_", "-"),
+            "Series ownership": m.share > 0 && percent(m.share),
+            "Uploaded up to": m.shipped_up_to ? at(m.shipped_up_to / 1000) : null,
+            "Last seen": !m.alive && `${ago(m.last_heard)}`,
+            Error: m.silent && <Text>{m.silent}</Text>,
+            Clock: h && !here && (Math.abs(off) > clockLimit ? <span class="bad">{about(Math.abs(off) / 1000)} {off > 0 ? "ahead" : "behind"}</span> : "in sync"),
+            Address: m.http_address && <a href={`http://${m.http_address}/`} target="_blank" rel="noreferrer"><Text>{m.http_address}</Text></a>,
           }} />
         </div>
         <div><Steps member={m} again={again} /></div>

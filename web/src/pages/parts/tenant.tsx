@@ -45,13 +45,24 @@ interface Deletion {
 
 type Limits = Record<string, number>;
 
+/** SettingName shows the name under which a limit is set in the limits section or in the overrides file. */
+function SettingName({ name }: { name: string }) {
+return <code class="setting" title={`Setting: limits.${name}`}>{name}</code>;
+}
+
+/** Limit shows the value of a limit and the name of its setting. It renders nothing until the value has loaded. */
+function Limit({ label, setting, value }: { label: string; setting: string; value: string | number | undefined }) {
+if (value === undefined) return null;
+return <><dt>{label} <SettingName name={setting} /></dt><dd>{value}</dd></>;
+}
+
 /** LimitUsage shows the current usage of a limit and the name of its setting. */
-function Used({ of, use, limit, unit }: { of: string; use: number; limit: number; unit: string }) {
+function Used({ of, setting, use, limit, unit }: { of: string; setting: string; use: number; limit: number; unit: string }) {
   return (
     <div class="used">
-      <span class="dim">{of}</span>
+      <span class="dim">{of} <SettingName name={setting} /></span>
       <div>
-        {limit > 0 ? <Bar share={use / limit}>{percent(use / limit)}</Bar> : <span class="dim">no limit</span>}
+        {limit > 0 ? <Bar share={use / limit}>{percent(use / limit)}</Bar> : <span class="dim">No limit</span>}
         <span>{short(use)}{limit > 0 && ` of ${short(limit)}`}{unit}</span>
       </div>
     </div>
@@ -68,7 +79,7 @@ function Largest({ title, of, whole, show }: { title: string; of: Count[] | unde
           {show(c)}<span title={exact(c.value)}>{short(c.value)}</span>
         </div>
       ))}
-      {of?.length === 0 && <p class="dim">Nothing is in memory.</p>}
+      {of?.length === 0 && <p class="dim">No active series.</p>}
     </section>
   );
 }
@@ -86,29 +97,31 @@ export function Tenant({ of: t }: { of: Use }) {
     <div class="columns">
       <section>
         <h2>Limits</h2>
-        <Used of="series" use={t.series} limit={t.max_series} unit="" />
-        <Used of="samples" use={t.samples_per_second} limit={t.ingestion_rate} unit="/s" />
-        <Used of="deletions" use={deleted.length} limit={l.max_deletions ?? 0} unit="" />
-        <Facts of={{
-          "kept for": l.compactor_blocks_retention_period_seconds ? duration(l.compactor_blocks_retention_period_seconds) : "ever",
-          "series of a query": l.max_fetched_series_per_query && short(l.max_fetched_series_per_query),
-          "bytes of a query": l.max_fetched_chunk_bytes_per_query && bytes(l.max_fetched_chunk_bytes_per_query),
-          "labels of a series": l.max_label_names,
-          "late by": l.out_of_order_window_seconds && duration(l.out_of_order_window_seconds),
-          "being deleted": running.length > 0 && running.map(d => (
+        <Used of="Active series" setting="max_series" use={t.series} limit={t.max_series} unit="" />
+        <Used of="Ingestion rate" setting="ingestion_rate" use={t.samples_per_second} limit={t.ingestion_rate} unit="/s" />
+        <Used of="Series deletions" setting="max_deletions" use={deleted.length} limit={l.max_deletions ?? 0} unit="" />
+<dl class="facts limits">
+<Limit label="Retention" setting="retention_period" value={l.compactor_blocks_retention_period_seconds ? duration(l.compactor_blocks_retention_period_seconds) : "forever"} />
+<Limit label="Series per query" setting="max_fetched_series_per_query" value={l.max_fetched_series_per_query && short(l.max_fetched_series_per_query)} />
+<Limit label="Chunk bytes per query" setting="max_fetched_chunk_bytes_per_query" value={l.max_fetched_chunk_bytes_per_query && bytes(l.max_fetched_chunk_bytes_per_query)} />
+<Limit label="Labels per series" setting="max_label_names" value={l.max_label_names} />
+<Limit label="Out-of-order window" setting="out_of_order_window" value={l.out_of_order_window_seconds && duration(l.out_of_order_window_seconds)} />
+</dl>
+<Facts of={{
+          "Pending deletions": running.length > 0 && running.map(d => (
             <div key={d.id}><code><Text most={60}>{d.match.join(" ")}</Text></code> in {count(d.pending_blocks, "block")}</div>
           )),
-          "in the bucket": `${count(t.blocks, "block")}, ${bytes(t.size_bytes)}`,
+          "Object storage": `${count(t.blocks, "block")}, ${bytes(t.size_bytes)}`,
         }} />
         <p>
-          <a href={link("", { tenant: t.tenant })}>Its metrics</a> · <a href={link("storage", { tenant: t.tenant })}>Its blocks</a>
-          {" · "}<a href={link("activity", { tenant: t.tenant })}>Its queries</a>
-          {" · "}<a href={query('topk(10, count by (__name__) ({__name__!=""}))', "6h")}>What grew?</a>
+          <a href={link("", { tenant: t.tenant })}>Metrics</a> · <a href={link("storage", { tenant: t.tenant })}>Blocks</a>
+          {" · "}<a href={link("activity", { tenant: t.tenant })}>Queries</a>
+          {" · "}<a href={query('topk(10, count by (__name__) ({__name__!=""}))', "6h")}>Series growth</a>
         </p>
       </section>
-      <Largest title="Largest metrics" of={head?.seriesCountByMetricName} whole={t.series}
+      <Largest title="Top metrics by series count" of={head?.seriesCountByMetricName} whole={t.series}
         show={c => <a href={query(`count(${selector(c.name)})`)}><Text most={200}>{c.name}</Text></a>} />
-      <Largest title="Labels with most values" of={head?.labelValueCountByLabelName} whole={0}
+      <Largest title="Top labels by value count" of={head?.labelValueCountByLabelName} whole={0}
         show={c => <a href={query(`topk(20, count by (${/^\w+$/.test(c.name) ? c.name : JSON.stringify(c.name)}) ({__name__!=""}))`)}><Text most={200}>{c.name}</Text></a>} />
       <Refusals of={t} />
       <Fault failure={limits.failure ?? status.failure ?? deletions.failure} />
@@ -120,15 +133,15 @@ function Refusals({ of: t }: { of: Use }) {
   if (!t.refusals?.length && !t.limited_per_minute) return null;
   return (
     <section class="across">
-      <h2>Refused</h2>
+      <h2>Rejected writes</h2>
       {t.limited_per_minute > 0 && (
         <p>
-          {short(t.limited_per_minute)} requests a minute get 429: more than {short(t.ingestion_rate)} samples a second. Senders try again, or drop them.
+{short(t.limited_per_minute)} requests per minute are rejected with HTTP 429, because the tenant exceeds <code>limits.ingestion_rate</code> ({short(t.ingestion_rate)} samples/s). Clients may retry or drop them.
         </p>
       )}
       {t.refusals?.map(r => (
         <div key={r.reason} class="refusal">
-          <b>{r.reason}</b> {r.per_minute > 0 ? `${short(r.per_minute)} samples a minute` : <span class="dim">last {ago(r.last)}</span>}
+          <b>{r.reason}</b> {r.per_minute > 0 ? `${short(r.per_minute)} samples per minute` : <span class="dim">last seen {ago(r.last)}</span>}
           <br /><code><Text>{r.example}</Text></code>
         </div>
       ))}

@@ -161,7 +161,7 @@ export function Timeline({ rows, marks, from, to, chosen, onChoose, onZoom }: Ti
   const picture = useMemo(
     () => (
       // The SVG is memoized, because it may have thousands of bars and pointer moves re-render the component.
-      <svg width={width} height={height + axis} role="img" aria-label="Blocks over time; the table below names them">
+      <svg width={width} height={height + axis} role="img" aria-label="Timeline of blocks. The table below lists the same blocks.">
         <defs>
           <pattern id="hatch" width="6" height="6" patternUnits="userSpaceOnUse" patternTransform="rotate(45)">
             <path d="M0 0V6" />
@@ -238,7 +238,7 @@ export function Timeline({ rows, marks, from, to, chosen, onChoose, onZoom }: Ti
         <i class="drag" style={`left:${Math.min(...drag)}px;width:${Math.abs(drag[1] - drag[0])}px;height:${height}px`} />
       )}
       <p class="readout dim">
-        <span>{text || `Drag to zoom, ${narrow ? "tap" : "click"} a block for more`}</span>
+        <span>{text || `Drag to zoom. ${narrow ? "Tap" : "Click"} a block for details.`}</span>
         <span>{zone()}</span>
       </p>
     </div>

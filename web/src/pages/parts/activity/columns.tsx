@@ -36,7 +36,7 @@ export interface Heavy extends Query {
 }
 
 const kinds: Record<string, string> = {
-  series: "list of series", labels: "names of labels", label_values: "values of a label", federate: "federation", read: "remote read",
+  series: "series", labels: "label names", label_values: "label values", federate: "federation", read: "remote read",
 };
 
 /** renderQuery renders a query as a link that opens it on the Query page with its original time range. */
@@ -44,7 +44,7 @@ function asked(q: Query) {
   const instant = q.kind === "query" || q.kind === "rule";
   const long = q.start > 0 ? (q.end - q.start) / 1000 : 0, range = long > 60 ? Math.round(long) : long;
   const end = new Date(q.end).toISOString().slice(0, 19).replace("T", " ");
-  const over = range > 0 ? duration(range) : instant ? "at one time" : "of all times";
+  const over = range > 0 ? duration(range) : instant ? "Instant query" : "all time";
   const what = [kinds[q.kind], over, q.step && `step ${duration(q.step / 1000)}`].filter(Boolean).join(", ");
   const url = link("graph", {
     tenant: q.tenant, "g0.expr": q.query, "g0.range_input": duration(range || 3600), "g0.end_input": end,
@@ -64,19 +64,19 @@ const tenant: Column<Query> = {
 
 /** renderSource renders the origin of a query: a rule group, a Grafana dashboard or a user agent. */
 function sender({ from }: Query) {
-  if (from.rule_group) return <>rules <Text most={40}>{from.rule_group}</Text></>;
-  if (!from.dashboard && from.user_agent?.startsWith("Mozilla/")) return <span title={visible(from.user_agent)}>a browser</span>;
+  if (from.rule_group) return <>Rule group <Text most={40}>{from.rule_group}</Text></>;
+  if (!from.dashboard && from.user_agent?.startsWith("Mozilla/")) return <span title={visible(from.user_agent)}>Browser</span>;
   if (!from.dashboard) return <Text most={40}>{from.user_agent || "–"}</Text>;
-  return <>dashboard <Text most={24}>{from.dashboard}</Text>{from.panel && <>, panel <Text most={12}>{from.panel}</Text></>}</>;
+  return <>Dashboard <Text most={24}>{from.dashboard}</Text>{from.panel && <>, panel <Text most={12}>{from.panel}</Text></>}</>;
 }
 
-const waits: Record<string, string> = { permit: "waits for a permit", ingesters: "waits for ingesters", client: "sends the answer" };
+const waits: Record<string, string> = { permit: "Queued", ingesters: "Waiting for ingesters", client: "Sending response" };
 
 function doing(q: Running) {
   if (q.doing === "blocks" || q.blocks_read < q.blocks) {
-    return <span class="doing">reads blocks, {exact(q.blocks_read)} of {exact(q.blocks)} open<Bar share={0.79 * (q.blocks ? q.blocks_read / q.blocks : 0)} /></span>;
+    return <span class="doing">Reading blocks, {exact(q.blocks_read)} of {exact(q.blocks)} open<Bar share={0.79 * (q.blocks ? q.blocks_read / q.blocks : 0)} /></span>;
   }
-  return <span class="whose">{waits[q.doing] ?? "evaluates"}</span>;
+  return <span class="whose">{waits[q.doing] ?? "Evaluating"}</span>;
 }
 
 /**
@@ -91,10 +91,10 @@ export interface Stops {
 }
 
 function stopButton(q: Running, { own, stopped, stop, stopOwn }: Stops) {
-  if (stopped.has(q.id)) return <span class="dim">stopping</span>;
+  if (stopped.has(q.id)) return <span class="dim">Stopping…</span>;
   if (q.tenant === own) return <button class="stop" onClick={() => stopOwn(q)}>Stop</button>;
   const what = (
-    <>This query of tenant <b><Text>{q.tenant}</Text></b> ends, and its sender gets an error that says that somebody stopped it:
+    <>Stop this query of tenant <b><Text>{q.tenant}</Text></b>? The client receives an error.
       <code class="asked"><Text most={400}>{q.query || kinds[q.kind] || q.kind}</Text></code></>
   );
   return <Confirm name="Stop" what={what} onConfirm={() => stop(q)} />;
@@ -104,12 +104,12 @@ export const runningColumns = (stops: Stops): Column<Running>[] => [
   { name: " ", value: () => "", show: q => stopButton(q, stops) },
   { name: "query", value: q => q.query, show: asked },
   tenant,
-  { name: "since", value: q => q.seconds, show: q => about(q.seconds) },
-  { name: "doing", value: q => q.doing, show: doing, wide: true },
-  { name: "CPU", value: q => q.cpu_seconds, show: q => about(q.cpu_seconds), hint: "time in which goroutines of the querier worked for it" },
+  { name: "since", heading: "Duration", value: q => q.seconds, show: q => about(q.seconds) },
+  { name: "doing", heading: "State", value: q => q.doing, show: doing, wide: true },
+  { name: "CPU", value: q => q.cpu_seconds, show: q => about(q.cpu_seconds), hint: "Querier CPU time" },
   { name: "samples", value: q => q.samples, show: q => short(q.samples), wide: true },
-  { name: "read", value: q => q.bytes_read, show: q => bytes(q.bytes_read), wide: true, hint: "from the bucket, the disk and other processes" },
-  { name: "from", value: q => q.from.rule_group ?? q.from.dashboard ?? q.from.user_agent ?? "", show: sender, wide: true },
+  { name: "read", heading: "Bytes read", value: q => q.bytes_read, show: q => bytes(q.bytes_read), wide: true, hint: "Bytes read from the bucket, the local disk and other instances" },
+  { name: "from", heading: "Source", value: q => q.from.rule_group ?? q.from.dashboard ?? q.from.user_agent ?? "", show: sender, wide: true },
 ];
 
 /** sortParams maps column names to values of the sort parameter of api/v1/queries/heavy. */
@@ -127,13 +127,13 @@ export function heavyColumns(all: Heavy[]): Column<Heavy>[] {
   return [
     { name: "query", value: q => q.query, show: asked },
     tenant,
-    { name: "CPU", value: q => q.cpu_seconds, show: cpu, hint: "time in which goroutines of the queriers worked for it, of all times together" },
-    { name: "times", value: q => q.times, show: q => exact(q.times) },
-    { name: "time", value: q => q.seconds, show: q => about(q.seconds), wide: true, hint: "from question to answer, of all times together" },
+    { name: "CPU", value: q => q.cpu_seconds, show: cpu, hint: "Querier CPU time, summed over all executions" },
+    { name: "times", heading: "Count", value: q => q.times, show: q => exact(q.times) },
+    { name: "time", heading: "Duration", value: q => q.seconds, show: q => about(q.seconds), wide: true, hint: "Response time, summed over all executions" },
     { name: "samples", value: q => q.samples, show: q => short(q.samples), wide: true },
-    { name: "read", value: q => q.bytes_read, show: q => bytes(q.bytes_read), wide: true, hint: "from the bucket, the disk and other processes" },
+    { name: "read", heading: "Bytes read", value: q => q.bytes_read, show: q => bytes(q.bytes_read), wide: true, hint: "Bytes read from the bucket, the local disk and other instances" },
     { name: "bucket requests", value: q => q.bucket_requests, show: q => exact(q.bucket_requests), wide: true },
-    { name: "last", value: q => q.last, show: q => ago(q.last), wide: true },
-    { name: "from", value: q => q.from.rule_group ?? q.from.dashboard ?? q.from.user_agent ?? "", show: sender, wide: true, hint: "who asked last" },
+    { name: "last", heading: "Last run", value: q => q.last, show: q => ago(q.last), wide: true },
+    { name: "from", heading: "Source", value: q => q.from.rule_group ?? q.from.dashboard ?? q.from.user_agent ?? "", show: sender, wide: true, hint: "Source of the last execution" },
   ];
 }

@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { Choice, Copy } from "../../../parts";
 import { param } from "../../../url";
 
-const ways = { post: "curl", file: "A file", mimirtool: "mimirtool", grafana: "Grafana" };
+const ways = { post: "curl", file: "Rule file", mimirtool: "mimirtool", grafana: "Grafana" };
 
 const first = `name: first
 rules:
@@ -25,19 +25,19 @@ export function Begin() {
     grafana: url,
   }[way];
   const says = {
-    post: "This stores a rule that fires when a target is down:",
-    file: "A single server reads rule files of Prometheus, and again when they change:",
-    mimirtool: "Files with namespaces and groups, as Mimir and Cortex take them:",
-    grafana: "Add a data source of type Prometheus with this URL, then a rule under Alerting that is managed by it:",
+    post: "Create a rule that fires when a target is down:",
+    file: "A single-node server loads Prometheus rule files and reloads them when they change:",
+    mimirtool: "Upload rule files in the Mimir and Cortex format:",
+    grafana: "Add a Prometheus data source with this URL. Then create a data source-managed rule under Alerting:",
   }[way];
   return (
     <section class="welcome panel">
-      <h1>No rules{tenant && " of this tenant"} yet</h1>
-      <p>A rule asks a query again and again, and an alert is sent while it finds something.</p>
-      <Choice of={ways} value={way} onChoose={setWay} label="How to write rules" />
+      <h1>No rules{tenant && " for this tenant"} yet</h1>
+      <p>An alerting rule evaluates a query at regular intervals and fires while the query returns series.</p>
+      <Choice of={ways} value={way} onChoose={setWay} label="Setup method" />
       <p class="dim">{says}</p>
       <Copy key={way} text={text} />
-      <p class="dim">From a rule to a message in ten minutes: docs/alerting.md.</p>
+      <p class="dim">For a step-by-step tutorial, see docs/tutorials/first-alert.md.</p>
     </section>
   );
 }

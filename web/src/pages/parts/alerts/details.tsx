@@ -45,7 +45,7 @@ export function Details({ rule }: { rule: Watch }) {
     <div class="details">
       {rule.lastError && <p class="fault">{visible(rule.lastError)}</p>}
       {rule.state === "unknown" && (
-        <p class="warning">Nobody knows whether this fires: it has not been evaluated yet, or the ruler that does so is silent.</p>
+        <p class="warning">State unknown: the rule has not been evaluated yet, or its ruler is unreachable.</p>
       )}
       <Graph rule={rule} />
       {alerts.slice(0, shown).map((a, i) => (
@@ -60,12 +60,12 @@ export function Details({ rule }: { rule: Watch }) {
       {alerts.length > shown && <p class="dim">and {exact(alerts.length - shown)} more</p>}
       {!alerts.length && <Notes of={rule.annotations} />}
       <Facts of={{
-        expression: <a class="mono" href={link("graph", { "g0.expr": rule.query, "g0.tab": 0 })}><Text>{rule.query}</Text></a>,
-        for: rule.duration > 0 && duration(rule.duration),
-        "keeps firing for": rule.keepFiringFor > 0 && duration(rule.keepFiringFor),
-        labels: Object.keys(rule.labels ?? {}).length > 0 && <Labelled of={rule.labels} />,
-        group: <><Text>{rule.group.name}</Text> in <Text>{rule.group.file}</Text>, every {duration(rule.group.interval)}</>,
-        evaluated: evaluated > 0 ? `${ago(evaluated)}, in ${about(rule.evaluationTime)}` : "not yet",
+        Expression: <a class="mono" href={link("graph", { "g0.expr": rule.query, "g0.tab": 0 })}><Text>{rule.query}</Text></a>,
+        For: rule.duration > 0 && duration(rule.duration),
+        "Keep firing for": rule.keepFiringFor > 0 && duration(rule.keepFiringFor),
+        Labels: Object.keys(rule.labels ?? {}).length > 0 && <Labelled of={rule.labels} />,
+        Group: <><Text>{rule.group.name}</Text> in <Text>{rule.group.file}</Text>, every {duration(rule.group.interval)}</>,
+        "Last evaluation": evaluated > 0 ? `${ago(evaluated)}, took ${about(rule.evaluationTime)}` : "never",
       }} />
     </div>
   );

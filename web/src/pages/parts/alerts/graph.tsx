@@ -98,9 +98,9 @@ export function Graph({ rule }: { rule: Watch }) {
         <Plot lines={lines!} span={data.span} stacked={false} came={data.came} write={short} onSpan={look} under={under!} bound={bound} />
       )}
       <figcaption class="dim">
-        {data && !data.rows.length && "No sample in this time. "}
-        {data?.fired && <><i class="key fired" />it fired </>}
-        {bound !== undefined && <><i class="key bound" />its threshold </>}
+        {data && !data.rows.length && "No samples in this time range. "}
+        {data?.fired && <><i class="key fired" />Firing </>}
+        {bound !== undefined && <><i class="key bound" />Threshold </>}
       </figcaption>
     </figure>
   );

@@ -106,17 +106,17 @@ export function Changes({
       <div class="row changes panel">
         <span>
           <b>
-            What changed from {clock(from)} to {clock(to)}
+            Changes from {clock(from)} to {clock(to)}
           </b>
-          , compared with the {duration(3 * (to - from))} before
+          , compared with the previous {duration(3 * (to - from))}
           <span class="dim">
             {" "}
             ·{" "}
             {busy
               ? `${exact(done)} of ${exact(metrics.length)} metrics compared`
-              : `${exact(found.length)} of ${exact(done)} metrics`}
-            {failed > 0 && `, ${exact(failed)} could not be read`}
-            {left > 0 && `, ${exact(left)} left out: too many, or of more than ${exact(costly)} series`}
+              : `${exact(found.length)} of ${exact(done)} metrics changed`}
+            {failed > 0 && `, ${exact(failed)} failed to load`}
+            {left > 0 && `, ${exact(left)} skipped (limits: ${most} metrics, ${exact(costly)} series each)`}
           </span>
         </span>
         <span class="grow" />
@@ -124,13 +124,13 @@ export function Changes({
         {busy && <button onClick={stop}>Stop</button>}
         <button onClick={() => setParams({ changed: "" })}>All metrics</button>
       </div>
-      {!busy && !found.length && <p class="dim">Nothing is different from what it was before.</p>}
+      {!busy && !found.length && <p class="dim">No significant changes in this time range.</p>}
       {open && <Pieces key={open.name} metric={open} setting={setting} range={range} onClose={() => setOpen(null)} />}
       <Grid of={found.length} name={n => found[n]!.metric.name}>
         {(n, seen) => (
           <Tile metric={found[n]!.metric} setting={setting} seen={seen} note={says(found[n]!, clock)}>
             <button class="which" onClick={() => setOpen(found[n]!.metric)}>
-              Which part?
+              Breakdown
             </button>
           </Tile>
         )}
@@ -143,6 +143,6 @@ export function Changes({
 function says({ metric: { unit, kind }, change: { before, inside, since } }: Found, clock: (t: number) => string): string {
   const write = (v: number) => measured(v, unit, kind === "counter");
   if (before === null) return "new";
-  if (inside === null) return `gone, was ${write(before)}`;
+  if (inside === null) return `absent, was ${write(before)}`;
   return `${write(before)} → ${write(inside)}${since ? ` since ${clock(since)}` : ""}`;
 }

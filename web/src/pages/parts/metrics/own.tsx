@@ -28,7 +28,7 @@ export function Own() {
   if (!data || !metrics.length) return null;
   return (
     <>
-      <h2>Meanwhile, this server’s own</h2>
+      <h2>Self-monitoring metrics</h2>
       <Tiles metrics={metrics} range={usual(data)} labels={{}} tenant={own} />
     </>
   );

@@ -107,23 +107,23 @@ export function Pieces({
       class="pieces"
       onClose={onClose}
       onClick={e => e.target === e.currentTarget && e.currentTarget.close()}
-      aria-label="Which part changed"
+      aria-label="Breakdown by label"
     >
       <h2>
-        Which part of <Text most={60}>{metric.name}</Text> changed
+        Changes in <Text most={60}>{metric.name}</Text> by label
       </h2>
       {failure instanceof Failure && <Fault failure={failure} />}
-      {busy && <p class="dim">Comparing it by each of its labels…</p>}
+      {busy && <p class="dim">Comparing label values…</p>}
       {data && (
         <Table
           rows={data}
           id={p => JSON.stringify([p.label, p.value])}
           name="part"
           onRow={open}
-          empty="All parts alike, or it has no labels that differ."
+          empty="No individual label value accounts for the change."
           columns={[
             {
-              name: "part",
+              name: "part", heading: "Label",
               value: p => p.label + p.value,
               show: p => (
                 <>
@@ -135,7 +135,7 @@ export function Pieces({
               ),
             },
             { name: "before", value: p => p.change.before ?? 0, show: p => write(p.change.before) },
-            { name: "then", value: p => p.change.inside ?? 0, show: p => write(p.change.inside) },
+            { name: "then", heading: "During", value: p => p.change.inside ?? 0, show: p => write(p.change.inside) },
             {
               name: "since",
               value: p => p.change.since ?? 0,

@@ -71,14 +71,14 @@ export function Tile({ metric, setting, seen, note, children }: TileProps) {
           <Spark drawing={shown} kind={kind} paint={paint} mark={mark} onPoint={setPoint} />
         ) : (
           <div class="spark">
-            {shown && <span>{kind in rates ? "no two samples in this time" : "no samples in this time"}</span>}
+            {shown && <span>{kind in rates ? "Not enough samples for a rate" : "No samples in this time range"}</span>}
           </div>
         )}
         <p>{visible(metric.help)}</p>
       </a>
       {!paid && (
         <button class="price" onClick={() => setPaid(true)}>
-          Read {count(metric.series!, "series", "series")}
+          Load {count(metric.series!, "series", "series")}
         </button>
       )}
       {children}

@@ -35,11 +35,11 @@ function Lines() {
   const tenant = param("tenant") || (who && !who.tenant ? "my-team" : "");
   return (
     <>
-      <Choice of={senders} value={sender} onChoose={setSender} label="Who sends" />
+      <Choice of={senders} value={sender} onChoose={setSender} label="Remote-write client" />
       <p class="dim">
         {sender === "prometheus"
-          ? "Add this to prometheus.yml, and have Prometheus read it again:"
-          : "Add this to the collector’s configuration:"}
+          ? "Add this to prometheus.yml and reload Prometheus:"
+          : "Add this to the Collector configuration:"}
       </p>
       <Copy key={sender} text={lines(sender, url.origin + url.pathname, tenant)} />
     </>
@@ -50,12 +50,12 @@ function Lines() {
 export function Welcome() {
   return (
     <section class="welcome panel">
-      <h1>Nothing has been written{param("tenant") && " to this tenant"} yet</h1>
-      <p>Send your metrics here, and they appear on this page by themselves, a few seconds after the first ones arrive.</p>
+      <h1>No metrics{param("tenant") && " for this tenant"} yet</h1>
+      <p>Send metrics with remote write. They appear on this page a few seconds after they arrive.</p>
       <Lines />
       <p class="waiting">
         <i />
-        Looking every two seconds
+        Waiting for samples
       </p>
     </section>
   );
@@ -70,10 +70,10 @@ export function Whose({ who }: { who: Whoami }) {
   );
   return (
     <section class="welcome panel">
-      <h1>Whose metrics?</h1>
+      <h1>Select a tenant</h1>
       <p>
-        Each tenant of this server sees its own.{" "}
-        {data?.length ? "Choose one, or write its name above." : "Write the name of yours above."}
+        This server stores metrics separately for each tenant.{" "}
+        {data?.length ? "Select a tenant, or enter a tenant ID at the top of the page." : "Enter your tenant ID at the top of the page."}
       </p>
       {data && data.length > 0 && (
         <p class="row">
@@ -84,7 +84,7 @@ export function Whose({ who }: { who: Whoami }) {
           ))}
         </p>
       )}
-      <p>A new one is there with its first samples:</p>
+      <p>To create a tenant, send samples with a new tenant ID:</p>
       <Lines />
     </section>
   );

@@ -21,13 +21,13 @@ export function Where({ of }: { of: Record<string, string> }) {
   return (
     <>
       {Object.entries(of).map(([label, value]) => (
-        <button key={label} class="chip" title="Remove" onClick={() => setParams({ [`label.${label}`]: "" })}>
+        <button key={label} class="chip" title="Remove filter" onClick={() => setParams({ [`label.${label}`]: "" })}>
           <Text most={20}>{label}</Text>=<Text most={30}>{value}</Text> ×
         </button>
       ))}
       {text === null ? (
         <button class="plain" onClick={() => setText("")}>
-          + label
+          + Label filter
         </button>
       ) : (
         <More of={of} text={text} onText={setText} />
@@ -82,7 +82,7 @@ function More({ of, text, onText }: { of: Record<string, string>; text: string; 
         list="labels"
         value={text}
         placeholder="label=value"
-        aria-label="label=value"
+        aria-label="Label filter (label=value)"
         ref={field}
         spellcheck={false}
         onInput={e => {

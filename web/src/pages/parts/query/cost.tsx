@@ -20,24 +20,24 @@ export function Cost({ of: { rows, samples, span, use, took, type } }: { of: Sho
   const time = (s: number) => s > 0 && about(s);
   return (
     <>
-      <button class="cost plain dim" title="Where the time went" onClick={() => more.current?.showPopover()}>
+      <button class="cost plain dim" title="Query statistics" onClick={() => more.current?.showPopover()}>
         {line}
       </button>
       <div ref={more} popover="auto" class="spent">
         <Facts
           of={{
-            "there and back": about(took / 1000),
-            "on the server": about(use.seconds),
-            "waiting for its turn": time(use.permit_seconds),
-            "waiting for recent samples": time(use.ingesters_seconds),
-            "waiting for blocks": time(use.blocks_seconds),
-            calculating: time(use.cpu_seconds),
-            "series read": exact(use.series),
-            "samples read": exact(use.samples),
-            "read in all": bytes(use.bytes_read),
-            "from the bucket":
+            "Total time": about(took / 1000),
+            "Server time": about(use.seconds),
+            "Queue time": time(use.permit_seconds),
+            "Ingester wait time": time(use.ingesters_seconds),
+            "Block wait time": time(use.blocks_seconds),
+            "CPU time": time(use.cpu_seconds),
+            "Series read": exact(use.series),
+            "Samples read": exact(use.samples),
+            "Bytes read": bytes(use.bytes_read),
+            "Read from bucket":
               use.bucket_requests > 0 && `${bytes(use.bucket_bytes)} in ${count(use.bucket_requests, "request")}`,
-            "from the disk's cache": use.cached_bytes > 0 && bytes(use.cached_bytes),
+            "Read from disk cache": use.cached_bytes > 0 && bytes(use.cached_bytes),
           }}
         />
       </div>

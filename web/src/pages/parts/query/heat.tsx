@@ -45,7 +45,7 @@ export function Heats({
     <>
       {common.size > 0 && (
         <p class="common">
-          <span class="dim">all: </span>
+          <span class="dim">Common labels: </span>
           <bdi class="mono">{visible(seriesName(same))}</bdi>
         </p>
       )}
@@ -56,7 +56,7 @@ export function Heats({
       </div>
       {of.length > most && !all && (
         <button class="more" onClick={() => setAll(true)}>
-          {exact(of.length - most)} more
+          Show {exact(of.length - most)} more
         </button>
       )}
     </>
@@ -148,7 +148,7 @@ function One({
                 <span>{short(under.cell.count)}</span>
               </div>
             ) : (
-              <div class="dim">nothing here</div>
+              <div class="dim">No observations</div>
             )}
           </div>
         )}

@@ -25,12 +25,12 @@ async function hints({ expr, said, span, rows, found: any }: Shown, names: Names
     const text = remark.replace(/^PromQL (info|warning): /, "");
     if (/truncated/.test(text))
       found.push({
-        text: `There are more series: these are the first ${exact(most)}.`,
-        name: "Show the 20 highest",
+        text: `The result is truncated to the first ${exact(most)} series.`,
+        name: "Show top 20",
         expr: `topk(20, ${expr.trim()})`,
       });
     else if (/bucket label "le" is missing/.test(text) && keepLe(expr) !== expr)
-      found.push({ text: "A quantile needs the label le, which the sum takes away.", name: "Keep le", expr: keepLe(expr) });
+      found.push({ text: "The aggregation drops the le label, which histogram_quantile() requires.", name: "Keep le", expr: keepLe(expr) });
     else found.push({ text });
   }
   if (!any) return found;
@@ -39,15 +39,15 @@ async function hints({ expr, said, span, rows, found: any }: Shown, names: Names
     : 0;
   if (histograms > 1)
     found.push({
-      text: `${exact(histograms)} histograms.`,
-      name: "Add them up",
+      text: `The result contains ${exact(histograms)} histograms.`,
+      name: "Sum histograms",
       expr: rows[0]!.histograms ? `sum(${expr.trim()})` : split(expr, "le"),
     });
   const short = (window: string) => seconds(window) < span.step;
   const narrow = selectors(expr).find(s => s.window && short(s.window))?.window;
   if (narrow && span.end > span.start) {
     const step = duration(span.step);
-    found.push({ text: `Each point shows ${narrow} of ${step}.`, name: "Show all of the time", expr: widen(expr, short, step) });
+    found.push({ text: `The ${narrow} range is shorter than the ${step} step, so samples are skipped.`, name: `Use ${step}`, expr: widen(expr, short, step) });
   }
   const plain = selectors(expr).filter(s => s.plain && s.metric);
   if (!plain.length) return found;
@@ -59,8 +59,8 @@ async function hints({ expr, said, span, rows, found: any }: Shown, names: Names
     if (type !== "counter" && whole !== "histogram" && whole !== "summary" && (type || !/_(total|bucket)$/.test(metric)))
       continue;
     found.push({
-      text: `${metric} is a counter: it only rises.`,
-      name: "Show it per second",
+      text: `${metric} is a counter. Its rate is usually more useful than its raw value.`,
+      name: "Apply rate()",
       expr: perSecond(expr, metric, duration(Math.max(300, span.step))),
     });
   }
@@ -102,8 +102,8 @@ export function Nothing({
       span ? onSpan(...span) : onAsk(expr!);
   return (
     <div class="nothing" role="status">
-      <b>Nothing found</b>
-      <p>{data ? data.text.replace(/^./, c => c.toUpperCase()) : failure ? "" : "Looking why …"}</p>
+      <b>No data</b>
+      <p>{data ? data.text.replace(/^./, c => c.toUpperCase()) : failure ? "" : "Checking the cause…"}</p>
       <p class="row">
         {data?.ways.map(way => (
           <button key={way.name} onClick={go(way)}>

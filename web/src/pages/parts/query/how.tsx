@@ -9,11 +9,11 @@ import { change, type One } from "./state";
 const views = { graph: "Graph", table: "Table", json: "JSON" };
 
 const offsets: Record<string, string> = {
-  "": "compare with",
-  "1h": "an hour before",
-  "1d": "a day before",
-  "1w": "a week before",
-  "4w": "4 weeks before",
+  "": "Compare with",
+  "1h": "1 hour earlier",
+  "1d": "1 day earlier",
+  "1w": "1 week earlier",
+  "4w": "4 weeks earlier",
 };
 
 export interface HowProps {
@@ -26,7 +26,7 @@ export interface HowProps {
 }
 
 export function How({ one, n, expr, names, onSplit }: HowProps) {
-  const choices = one.before in offsets ? offsets : { ...offsets, [one.before]: `${one.before} before` };
+  const choices = one.before in offsets ? offsets : { ...offsets, [one.before]: `${one.before} earlier` };
   return (
     <>
       <Choice of={views} value={one.view} label="View" onChoose={view => change(n, { view })} />
@@ -40,8 +40,8 @@ export function How({ one, n, expr, names, onSplit }: HowProps) {
               </option>
             ))}
           </select>
-          <Check name="stacked" on={one.stacked} onChange={stacked => change(n, { stacked })} />
-          <Check name="exemplars" on={one.exemplars} onChange={exemplars => change(n, { exemplars })} />
+          <Check name="Stacked" on={one.stacked} onChange={stacked => change(n, { stacked })} />
+          <Check name="Exemplars" on={one.exemplars} onChange={exemplars => change(n, { exemplars })} />
         </>
       )}
     </>
@@ -65,8 +65,8 @@ function SplitBy({ expr, names, onSplit }: Pick<HowProps, "expr" | "names" | "on
   }, [expr, names]);
   if (!data?.length) return null;
   return (
-    <select aria-label="Split by" value="" onChange={e => onSplit(e.currentTarget.value)}>
-      <option value="">split by</option>
+    <select aria-label="Group by" value="" onChange={e => onSplit(e.currentTarget.value)}>
+      <option value="">Group by</option>
       {data.map(l => (
         <option key={l} value={l}>
           {visible(l)}

@@ -19,6 +19,9 @@ export interface Entry {
 /** maxLength limits the displayed length of label names and values, which can have thousands of characters. */
 const most = 160;
 
+/** lastValueColumns are the names, as used in the URL, of the column with the value at the end of the range. */
+const lastValueColumns = ["now", "at the end"];
+
 /** LabelAction is a query change in the label menu: filter for the value, exclude the value, or group by the label. */
 export type Change = "only" | "without" | "by";
 
@@ -75,6 +78,7 @@ export function Legend({ entries, columns, write, name, hidden, onRow, onLabel }
     },
     ...columns.map((column, i): Column<Entry> => ({
       name: column,
+...(lastValueColumns.includes(column) ? { heading: "Last" } : {}),
       value: e => (Number.isNaN(e.values[i]) ? null : e.values[i]) ?? -Infinity, // NaN would break the sort order.
       show: e =>
         i === 0 && e.text !== undefined ? (
@@ -89,7 +93,7 @@ export function Legend({ entries, columns, write, name, hidden, onRow, onLabel }
     <div class="legend">
       {Object.keys(common).length > 0 && (
         <p class="common">
-          <span class="dim">all: </span>
+          <span class="dim">Common labels: </span>
           <LabelList of={common} without={{}} twins={new Map()} onChoose={setChosen} />
         </p>
       )}
@@ -149,7 +153,7 @@ function LabelList({
           </span>
         </button>
       ))}
-      {!named && !names.length && <span class="dim">{Object.keys(without).length ? "no other label" : "no labels"}</span>}
+      {!named && !names.length && <span class="dim">{Object.keys(without).length ? "no other labels" : "no labels"}</span>}
     </span>
   );
 }
@@ -176,19 +180,19 @@ function LabelMenu({ chosen, onLabel }: { chosen: Chosen | null; onLabel: Legend
       class="menu"
       style={chosen ? { left: `${Math.min(chosen.left, innerWidth - 260)}px`, top: `${chosen.top + 4}px` } : {}}>
       <button onClick={act("only")}>
-        only{" "}
+        Filter for{" "}
         <bdi>
           {label}="{value}"
         </bdi>
       </button>
       <button onClick={act("without")}>
-        without{" "}
+        Filter out{" "}
         <bdi>
           {label}="{value}"
         </bdi>
       </button>
       <button onClick={act("by")}>
-        split by <bdi>{label}</bdi>
+        Group by <bdi>{label}</bdi>
       </button>
     </div>
   );

@@ -81,7 +81,7 @@ export function Panel({ one, n, names, turn, onTurn, onRemove }: PanelProps) {
           </button>
         )}
         {onRemove && (
-          <button class="plain" title="Take this query away" aria-label="Take this query away" onClick={onRemove}>
+          <button class="plain" title="Remove query" aria-label="Remove query" onClick={onRemove}>
             ✕
           </button>
         )}
@@ -94,13 +94,13 @@ export function Panel({ one, n, names, turn, onTurn, onRemove }: PanelProps) {
       </div>
       {part && (
         <p class="dim">
-          Only the marked part: <code>{visible(part)}</code>
+          Result of the selected text: <code>{visible(part)}</code>
         </p>
       )}
       {failure?.kind === expensive ? (
         <p class="hint" role="alert">
           <span>{failure.message}</span>
-          <button onClick={run.agree}>Read it</button>
+          <button onClick={run.agree}>Run anyway</button>
         </p>
       ) : (
         <Fault failure={failure} {...(failure && failure.status >= 400 && failure.status < 500 ? {} : { again: onTurn })} />
@@ -140,9 +140,9 @@ function Begin({ onAsk }: { onAsk: (expr: string) => void }) {
   return (
     <div class="begin">
       <p>
-        {last.length ? "Your last queries" : "Write the name of a metric."}{" "}
+        {last.length ? "Query history." : "Enter a metric name or a PromQL expression."}{" "}
         <span class="dim">
-          Or look at all <a href={link("")}>metrics</a> first.
+          You can also <a href={link("")}>browse all metrics</a>.
         </span>
       </p>
       {last.map(q => (

@@ -127,7 +127,7 @@ export function shade(newest: number | undefined): (u: uPlot) => void {
     u.ctx.globalAlpha = 0.13;
     u.ctx.fillStyle = tone;
     u.ctx.fillRect(from, top, left + width - from, height);
-    const text = `last sample ${at(newest, { timeStyle: "short" })}`;
+    const text = `Last sample ${at(newest, { timeStyle: "short" })}`;
     const scale = devicePixelRatio;
     u.ctx.font = `${12 * scale}px system-ui, sans-serif`;
     u.ctx.textAlign = "right";
@@ -322,8 +322,8 @@ function Tip({
           <span>{write(value)}</span>
         </div>
       ))}
-      {values.length > listed && <div class="dim">{values.length} series here</div>}
-      {!values.length && <div class="dim">no sample</div>}
+      {values.length > listed && <div class="dim">{values.length} series in total</div>}
+      {!values.length && <div class="dim">No data</div>}
     </div>
   );
 }

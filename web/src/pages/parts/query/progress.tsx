@@ -15,11 +15,11 @@ interface Running {
 }
 
 const doing: Record<string, string> = {
-  permit: "waits for its turn",
-  ingesters: "reads recent samples",
-  blocks: "reads blocks",
-  client: "sends the answer",
-  evaluating: "calculates",
+  permit: "Queued",
+  ingesters: "Waiting for ingesters",
+  blocks: "Reading blocks",
+  client: "Sending response",
+  evaluating: "Evaluating",
 };
 
 /** Progress appears after one second. It shows the elapsed time, and the query's state if the server reports one. */

@@ -6,7 +6,7 @@ import { move, times } from "./state";
 
 const ranges = ["15m", "1h", "6h", "1d", "7d", "30d"] as const;
 type Range = (typeof ranges)[number];
-const refreshes = { "": "no refresh", 5: "every 5 s", 15: "every 15 s", 60: "every minute", 300: "every 5 min" };
+const refreshes = { "": "Refresh off", 5: "Every 5 s", 15: "Every 15 s", 60: "Every 1 min", 300: "Every 5 min" };
 /** pan shifts the time range by a fraction of its length, but not past the current time. */
 export function pan(share: number) {
   const { range, end = now() } = times();
@@ -24,7 +24,7 @@ export function zoom(by: number) {
 export const show = (start: number, end: number) =>
   move({ range: Math.max(10, Math.ceil(end) - Math.floor(start)), end: Math.ceil(end), step: undefined });
 
-const typed = "like 14:05, -3h, 2026-03-01, 2026-03-01 14:05, now or Unix seconds";
+const typed = "such as 14:05, -3h, 2026-03-01, 2026-03-01 14:05, now or Unix seconds";
 
 /** TimeInput is a validated text field for a time or a duration. */
 function Typed({
@@ -43,7 +43,7 @@ function Typed({
   const change = (field: HTMLInputElement) => {
     if (field.value.trim() === value) return;
     const found = read(field.value.trim());
-    field.setCustomValidity(Number.isNaN(found) ? `Write ${hint}.` : "");
+    field.setCustomValidity(Number.isNaN(found) ? `Enter ${hint}.` : "");
     if (field.reportValidity()) onChange(found);
   };
   return (
@@ -82,7 +82,7 @@ export function Range({ onHelp, onZone, onCopy }: { onHelp: () => void; onZone: 
       <Choice
         of={ranges}
         value={ranges.find(r => seconds(r) === range) ?? ("" as Range)}
-        label="Range"
+        label="Time range"
         onChoose={r => move({ range: seconds(r), step: undefined })}
       />
       <span class="choice">
@@ -103,22 +103,22 @@ export function Range({ onHelp, onZone, onCopy }: { onHelp: () => void; onZone: 
         />
         <span class="dim">to</span>
         <Typed
-          label="Until"
+          label="To"
           value={end === undefined ? "now" : clock(end)}
           read={moment}
           hint={`a time ${typed}`}
           onChange={until => change(end === undefined ? until - range : start, until)}
         />
-        {end !== undefined && <button onClick={() => move({ end: undefined })}>now</button>}
+        {end !== undefined && <button onClick={() => move({ end: undefined })}>Now</button>}
       </span>
       <span class="grow" />
       <label class="dim wide">
-        step{" "}
+        Step{" "}
         <Typed
           label="Step"
           value={step ? duration(step) : "auto"}
           read={text => (/^(auto)?$/.test(text) ? 0 : seconds(text) || NaN)}
-          hint="a duration like 15s or 5m, or auto"
+          hint="a duration such as 15s or 5m, or auto"
           onChange={s => move({ step: s || undefined })}
         />
       </label>
@@ -131,7 +131,7 @@ export function Range({ onHelp, onZone, onCopy }: { onHelp: () => void; onZone: 
       </select>
       {local !== "UTC" && (
         <button
-          title="Change between UTC and this browser's zone"
+          title="Switch between UTC and the browser time zone"
           onClick={() => {
             setUTC(zone() !== "UTC");
             onZone();
@@ -139,10 +139,10 @@ export function Range({ onHelp, onZone, onCopy }: { onHelp: () => void; onZone: 
           {zone()}
         </button>
       )}
-      <button title="Copy a link that shows the same next month (y)" onClick={onCopy}>
-        link
+      <button title="Copy a link with an absolute time range (y)" onClick={onCopy}>
+        Copy permalink
       </button>
-      <button class="wide" title="Keys (?)" aria-label="Keys" onClick={onHelp}>
+      <button class="wide" title="Keyboard shortcuts (?)" aria-label="Keyboard shortcuts" onClick={onHelp}>
         ?
       </button>
     </div>

@@ -91,7 +91,7 @@ export function ResultOf({ shown, one, n, hidden, setHidden, onSpan, onLabel }: 
   return (
     <>
       <Plot write={write} lines={lines} span={span} stacked={one.stacked} came={came} newest={last} dots={dots} onSpan={onSpan} />
-      {rows.length > drawn && <p class="dim">The {drawn} series with the highest values are drawn.</p>}
+      {rows.length > drawn && <p class="dim">The graph shows only the {drawn} series with the highest values.</p>}
       <Legend
         write={write}
         entries={entries}
@@ -125,12 +125,12 @@ function summary(n: number, { metric, values = [] }: Shown["rows"][number], end:
 
 /** samplesEntry returns a table row that lists the last 20 samples of a range vector series. */
 function listing(n: number, { metric, values = [] }: Shown["rows"][number]): Entry {
-  const shown = values.slice(-20).map(([t, v]) => `${v} at ${at(t, { timeStyle: "medium" })}`);
+  const shown = values.slice(-20).map(([t, v]) => `${v} @ ${at(t, { timeStyle: "medium" })}`);
   return {
     n,
     metric,
     values: [values.length],
-    text: (values.length > 20 ? `${values.length} samples, the last: ` : "") + shown.join(", "),
+    text: (values.length > 20 ? `${values.length} samples, last 20: ` : "") + shown.join(", "),
   };
 }
 
@@ -142,6 +142,6 @@ function single(n: number, { metric, value, histogram }: NonNullable<Shown["samp
     n,
     metric,
     values: [parseValue(count)],
-    text: `${short(parseValue(count))} values, ${short(parseValue(sum) / parseValue(count))} on average`,
+    text: `count ${short(parseValue(count))}, mean ${short(parseValue(sum) / parseValue(count))}`,
   };
 }

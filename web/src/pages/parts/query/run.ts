@@ -72,7 +72,8 @@ export function align({ range, end = now(), step }: Times, width: number): Span 
   if (range / by > mostPoints) {
     const least = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600, 21600, 86400].find(s => range / s <= mostPoints) ?? 604800;
     throw new Failure(
-      `A step of ${duration(by)} gives ${Math.floor(range / by)} points. ${mostPoints} are the most: take ${duration(least)} or more.`,
+`Too many points: a step of ${duration(by)} gives ${Math.floor(range / by)}, ` +
+`and the limit is ${mostPoints}. Use a step of at least ${duration(least)}.`,
       400,
     );
   }
@@ -133,7 +134,7 @@ async function weigh(expr: string, { start, end, step }: Span, { signal }: { sig
     { signal },
   ).catch(() => null);
   if (!found || found.bytes < muchToRead) return;
-  throw new Failure(`This would read ${bytes(found.bytes)} of ${count(found.blocks, "block")}.`, 0, 0, expensive);
+  throw new Failure(`Expensive query: it would read ${bytes(found.bytes)} from ${count(found.blocks, "block")}.`, 0, 0, expensive);
 }
 
 async function range(
@@ -217,7 +218,7 @@ export function useRun(one: One, expr: string, times: Times, width: () => number
           took: came - mine.since,
         };
       } catch (err) {
-        if (mine.stop.signal.aborted) throw new Failure(`Stopped after ${about((performance.now() - mine.since) / 1000)}.`, 0);
+        if (mine.stop.signal.aborted) throw new Failure(`Query stopped after ${about((performance.now() - mine.since) / 1000)}.`, 0);
         throw err;
       } finally {
         if (under.current === mine) under.current = null;

@@ -62,7 +62,7 @@ export async function why(expr: string, span: Span, names: Names, signal: AbortS
     if (reason) return reason;
   }
   return {
-    text: "its series exist, but what it makes of them is empty.",
+    text: "the selectors match series, but the expression returns none.",
     ways: all.slice(0, 3).map(s => ({ name: s.text, expr: s.text })),
   };
 }
@@ -74,17 +74,17 @@ async function whyNoMatch(expr: string, { left, operator, right }: Sides, asking
   const number = !(await editor()).selectors(right).length;
   const [l, r] = await Promise.all([most(left, asking), number ? 1 : most(right, asking)]);
   if (l && r && /^(==|!=|<|>|<=|>=)$/.test(operator)) {
-    const none = number ? `is ${operator} ${right}` : "of them fits";
-    const text = `${count(l, "series", "series")} on the left of ${operator}, but none ${none}.`;
-    return { text, ways: [{ name: "Without the comparison", expr: left }] };
+    const none = number ? `is ${operator} ${right}` : "satisfies the comparison";
+    const text = `${count(l, "series", "series")} on the left side of ${operator}, but none ${none}.`;
+    return { text, ways: [{ name: "Remove comparison", expr: left }] };
   }
   const [onlyLeft, onlyRight] = [
-    { name: "Only the left side", expr: left },
-    { name: "Only the right side", expr: right },
+    { name: "Run left side", expr: left },
+    { name: "Run right side", expr: right },
   ] as const;
   if (l && r) {
     return {
-      text: `there are series on both sides of “${operator}”, but no two with the same labels.`,
+      text: `both sides of “${operator}” return series, but their labels do not match.`,
       ways: [onlyLeft, onlyRight],
     };
   }
@@ -127,7 +127,7 @@ async function whyNoName(expr: string, { metric }: Selector, { names, signal }: 
   const { rename } = await editor();
   const like = closest(metric, known);
   return {
-    text: `no metric is called ${visible(metric)}.${like.length ? " Did you mean" : ""}`,
+    text: `metric ${visible(metric)} does not exist.${like.length ? " Did you mean:" : ""}`,
     ways: like.map(name => ({ name, expr: rename(expr, metric, name) })),
   };
 }
@@ -143,15 +143,15 @@ async function whyNoValue(expr: string, { metric, matchers }: Selector, { names 
         .replace(/, *}/, "}")
         .replace(/{ *, */, "{");
       return {
-        text: `${visible(metric) || "no series"} has no label ${visible(label)} lately.`,
-        ways: [{ name: "Without it", expr: without }],
+        text: `no recent series${metric && ` of ${visible(metric)}`} has the label ${visible(label)}.`,
+        ways: [{ name: "Remove matcher", expr: without }],
       };
     }
     const like = closest(value, values);
     const ways = [...new Set([...like, ...values])]
       .slice(0, 5)
       .map(v => ({ name: v, expr: expr.replace(text, () => matcher(label, v)) }));
-    return { text: `no ${visible(label)} is “${visible(value)}”.${like.length ? " Did you mean" : " There is"}`, ways };
+    return { text: `label ${visible(label)} has no value “${visible(value)}”.${like.length ? " Did you mean:" : " Existing values:"}`, ways };
   }
   return undefined;
 }
@@ -164,11 +164,11 @@ async function whyNoSample(expr: string, s: Selector, asking: Asking): Promise<R
     if (!s.window || seconds(s.window) >= 2 * apart) return undefined;
     const wide = duration(Math.ceil((4 * apart) / 60) * 60);
     return {
-      text: `${s.window} is too short: samples are ${duration(Math.round(apart))} apart, and it takes two.`,
-      ways: [{ name: `Take ${wide}`, expr: (await editor()).widen(expr, w => w === s.window, wide) }],
+      text: `the range ${s.window} is too short to contain two samples. ` + `Samples are ${duration(Math.round(apart))} apart.`,
+      ways: [{ name: `Use ${wide}`, expr: (await editor()).widen(expr, w => w === s.window, wide) }],
     };
   }
-  if (!s.metric) return { text: `no series fits ${visible(s.text)} in this time.`, ways: [] };
+  if (!s.metric) return { text: `no series matches ${visible(s.text)} in this time range.`, ways: [] };
   const when = (fold: string, time: number, window: string) =>
     value(`${fold}(${fold}_over_time(timestamp(${s.text})[${window}]))`, time, asking);
   const range = end - start || 3600;
@@ -177,17 +177,17 @@ async function whyNoSample(expr: string, s: Selector, asking: Asking): Promise<R
   const last = recent ?? (roughly && ((await when("max", Math.min(end, roughly + 3900), "2h:5m")) ?? roughly));
   if (last) {
     return {
-      text: `the last sample came on ${at(last)}.`,
-      ways: [{ name: "Go there", span: [last - range * 0.8, last + range * 0.2] }],
+      text: `the last sample is from ${at(last)}.`,
+      ways: [{ name: "Go to last sample", span: [last - range * 0.8, last + range * 0.2] }],
     };
   }
   const later = Math.min(now(), end + 30 * day);
   const first = end < now() - 600 ? ((await when("min", later, "30d:1h")) ?? (await when("min", later, "2h:5m"))) : undefined;
   if (first)
     return {
-      text: `the first sample came on ${at(first)}.`,
-      ways: [{ name: "Go there", span: [first - 600, first - 600 + range] }],
+      text: `the first sample is from ${at(first)}.`,
+      ways: [{ name: "Go to first sample", span: [first - 600, first - 600 + range] }],
     };
-  const several = s.matchers.length > 1 ? "each of its labels exists, but no series has all of them" : "no sample came";
-  return { text: `${several} in these 30 days.`, ways: [] };
+  const several = s.matchers.length > 1 ? "each label value exists, but no series matches all of them" : "no samples found";
+  return { text: `${several} within 30 days of this time range.`, ways: [] };
 }
