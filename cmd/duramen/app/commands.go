@@ -2,7 +2,6 @@ package app
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -57,21 +56,6 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 	}
 
 	_, err = fmt.Fprintln(stdout, warnings.String()+"configuration is valid")
-	return err
-}
-
-// writeHelp lists what may be set, and how.
-func writeHelp(w io.Writer) error {
-	var b strings.Builder
-	b.WriteString("Duramen stores Prometheus metrics for years, for many tenants, on object storage.\n\n" +
-		"Usage: duramen [flags]\n\nWithout flags it runs everything in one process, on port 9009, with its data in " +
-		"./data.\nA setting may be given as a flag, as an environment variable or in a YAML file, in this order of " +
-		"precedence.\n\n")
-	l := newLayers()
-	l.Commands.VisitAll(func(f *flag.Flag) { fmt.Fprintf(&b, "  -%s\n        %s\n", f.Name, f.Usage) })
-	b.WriteByte('\n')
-	l.Settings.VisitAll(func(f *flag.Flag) { fmt.Fprintf(&b, "  -%s  (default %q)\n        %s\n", f.Name, f.DefValue, f.Usage) })
-	_, err := io.WriteString(w, b.String())
 	return err
 }
 

@@ -53,7 +53,8 @@ type Config struct {
 
 // section is a top-level section of the configuration file.
 type section struct {
-	name   string
+	name   string // YAML key
+	title  string // heading in the output of -h
 	config interface {
 		RegisterFlags(f *flag.FlagSet)
 		Validate() error
@@ -62,24 +63,24 @@ type section struct {
 
 func (c *Config) sections() []section {
 	return []section{
-		{"server", &c.Server},
-		{"tenancy", &c.Tenancy},
-		{"limits", &c.Limits},
-		{"distributor", &c.Distributor},
-		{"ingester", &c.Ingester},
-		{"querier", &c.Querier},
-		{"chunkstore", &c.Chunkstore},
-		{"bucket", &c.Bucket},
-		{"manifest", &c.Manifest},
-		{"compactor", &c.Compactor},
-		{"ruler", &c.Ruler},
-		{"ring", &c.Ring},
-		{"grpc_client", &c.GRPCClient},
-		{"memberlist", &c.Memberlist},
-		{"tracing", &c.Tracing},
-		{"web", &c.Web},
-		{"own_metrics", &c.OwnMetrics},
-		{"log", &c.Log},
+		{"server", "HTTP and gRPC servers", &c.Server},
+		{"tenancy", "Multi-tenancy", &c.Tenancy},
+		{"limits", "Tenant limits", &c.Limits},
+		{"distributor", "Distributor", &c.Distributor},
+		{"ingester", "Ingester", &c.Ingester},
+		{"querier", "Querier", &c.Querier},
+		{"chunkstore", "Block reads and caches (querier, store-gateway)", &c.Chunkstore},
+		{"bucket", "Object storage", &c.Bucket},
+		{"manifest", "Block manifests and cleanup (compactor)", &c.Manifest},
+		{"compactor", "Compactor", &c.Compactor},
+		{"ruler", "Ruler", &c.Ruler},
+		{"ring", "Ring", &c.Ring},
+		{"grpc_client", "gRPC client", &c.GRPCClient},
+		{"memberlist", "Memberlist (gossip)", &c.Memberlist},
+		{"tracing", "Tracing", &c.Tracing},
+		{"web", "Web UI", &c.Web},
+		{"own_metrics", "Self-monitoring", &c.OwnMetrics},
+		{"log", "Logging", &c.Log},
 	}
 }
 

@@ -405,14 +405,6 @@ func TestActions(t *testing.T) {
 	require.NoError(t, err)
 }
 
-func TestHelpNamesEverySetting(t *testing.T) {
-	var help strings.Builder
-	require.NoError(t, writeHelp(&help))
-	for _, s := range allSettings(t) {
-		require.Contains(t, help.String(), "  -"+s.Flag+"  (default ")
-	}
-}
-
 // TestEveryRoleHasItsComponents checks that each role enables the components that no other
 // component would pull in.
 func TestEveryRoleHasItsComponents(t *testing.T) {
