@@ -198,7 +198,7 @@ func TestInvalidSettings(t *testing.T) {
 		{name: "several errors", args: []string{"-a", "-b"}, want: []string{"-a: ", "-b: "}},
 		{
 			name: "limit out of range", args: []string{"-limits.max-series=-1"},
-			want: []string{"limits.max_series is -1; use"},
+			want: []string{"limits.max_series is -1; must be positive"},
 		},
 		{
 			name: "future", args: []string{"-limits.future-tolerance=31m"},
@@ -245,7 +245,7 @@ func TestInvalidSettings(t *testing.T) {
 		{
 			name: "s3 without bucket and endpoint", args: []string{"-bucket.backend=s3", "-bucket.s3.sse=AES"},
 			want: []string{
-				"bucket.s3.bucket_name is empty", "bucket.s3.endpoint is empty", `bucket.s3.sse is "AES"; use none`,
+				"bucket.s3.bucket_name is empty", "bucket.s3.endpoint is empty", `bucket.s3.sse is "AES"; must be none`,
 			},
 		},
 		{

@@ -23,7 +23,7 @@ import (
 // TestMetricNamesAndHelp lints the name and the help text of every registered metric, including
 // metrics that have no series yet.
 func TestMetricNamesAndHelp(t *testing.T) {
-	all, err := Metrics(onS3(), asGateway(), withGateways(), inCluster())
+	all, err := describeMetrics(onS3(), asGateway(), withGateways(), inCluster())
 	require.NoError(t, err)
 	types := map[string]dto.MetricType{
 		"counter": dto.MetricType_COUNTER, "gauge": dto.MetricType_GAUGE, "histogram": dto.MetricType_HISTOGRAM,
@@ -51,7 +51,7 @@ func TestMetricNamesAndHelp(t *testing.T) {
 // TestEveryServedMetricIsDescribed checks that describeMetrics finds every metric that a running
 // process exposes.
 func TestEveryServedMetricIsDescribed(t *testing.T) {
-	all, err := Metrics()
+	all, err := describeMetrics()
 	require.NoError(t, err)
 	types := map[string]string{}
 	for _, m := range all {
@@ -74,7 +74,7 @@ func TestParseMetricDescriptions(t *testing.T) {
 	d := prometheus.NewDesc("x_total", `A "quoted" {help}, with all.`, []string{"b", "a"}, prometheus.Labels{"c": `"=,}`})
 	m, err := parseDesc(d.String())
 	require.NoError(t, err)
-	require.Equal(t, Metric{Name: "x_total", Labels: []string{"c", "b", "a"}, Help: `A "quoted" {help}, with all.`}, m)
+	require.Equal(t, metricInfo{Name: "x_total", Labels: []string{"c", "b", "a"}, Help: `A "quoted" {help}, with all.`}, m)
 	_, err = parseDesc("Desc{other}")
 	require.Error(t, err)
 
@@ -82,7 +82,7 @@ func TestParseMetricDescriptions(t *testing.T) {
 	reg.MustRegister(prometheus.NewCounterVec(prometheus.CounterOpts{Name: "v_total", Help: "No series."}, []string{"l"}))
 	got, err := reg.describe()
 	require.NoError(t, err)
-	require.Equal(t, []Metric{{Name: "v_total", Type: "counter", Labels: []string{"l"}, Help: "No series."}}, got)
+	require.Equal(t, []metricInfo{{Name: "v_total", Type: "counter", Labels: []string{"l"}, Help: "No series."}}, got)
 }
 
 func TestSplitHelp(t *testing.T) {
@@ -99,7 +99,7 @@ func TestSplitHelp(t *testing.T) {
 }
 
 // metricInfo describes a registered metric, which may not have any series yet.
-type Metric struct {
+type metricInfo struct {
 	Name string
 	// Type is counter, gauge, histogram or summary.
 	Type string
@@ -111,8 +111,8 @@ type Metric struct {
 
 // describeMetrics returns the metrics that a process registers with the default configuration or
 // with any of configs, sorted by name.
-func Metrics(configs ...Config) ([]Metric, error) {
-	byName := map[string]Metric{}
+func describeMetrics(configs ...Config) ([]metricInfo, error) {
+	byName := map[string]metricInfo{}
 	for _, cfg := range append([]Config{DefaultConfig()}, configs...) {
 		seen, err := registeredMetrics(cfg)
 		if err != nil {
@@ -122,11 +122,11 @@ func Metrics(configs ...Config) ([]Metric, error) {
 			byName[m.Name] = m
 		}
 	}
-	all := make([]Metric, 0, len(byName))
+	all := make([]metricInfo, 0, len(byName))
 	for _, m := range byName {
 		all = append(all, m)
 	}
-	slices.SortFunc(all, func(a, b Metric) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(all, func(a, b metricInfo) int { return cmp.Compare(a.Name, b.Name) })
 	return all, nil
 }
 
@@ -160,7 +160,7 @@ func withGateways() Config {
 
 // registeredMetrics builds an App in an empty directory, without starting it, and returns the
 // metrics that it registered.
-func registeredMetrics(cfg Config) (_ []Metric, err error) {
+func registeredMetrics(cfg Config) (_ []metricInfo, err error) {
 	dir, err := os.MkdirTemp("", "duramen-metrics-*")
 	if err != nil {
 		return nil, err
@@ -197,8 +197,8 @@ func (r *describingRegistry) MustRegister(cs ...prometheus.Collector) {
 	r.collectors = append(r.collectors, cs...)
 }
 
-func (r *describingRegistry) describe() ([]Metric, error) {
-	var all []Metric
+func (r *describingRegistry) describe() ([]metricInfo, error) {
+	var all []metricInfo
 	for _, c := range r.collectors {
 		types, err := collectedTypes(c)
 		if err != nil {
@@ -291,20 +291,20 @@ var (
 )
 
 // parseDesc parses the output of prometheus.Desc.String, because Desc has no accessors.
-func parseDesc(text string) (Metric, error) {
+func parseDesc(text string) (metricInfo, error) {
 	parts := descText.FindStringSubmatch(text)
 	if parts == nil {
-		return Metric{}, fmt.Errorf("unexpected format of description %s", text)
+		return metricInfo{}, fmt.Errorf("unexpected format of description %s", text)
 	}
 	name, err := strconv.Unquote(parts[1])
 	if err != nil {
-		return Metric{}, fmt.Errorf("description %s: %w", text, err)
+		return metricInfo{}, fmt.Errorf("description %s: %w", text, err)
 	}
 	help, err := strconv.Unquote(parts[2])
 	if err != nil {
-		return Metric{}, fmt.Errorf("description %s: %w", text, err)
+		return metricInfo{}, fmt.Errorf("description %s: %w", text, err)
 	}
-	m := Metric{Name: name, Help: help}
+	m := metricInfo{Name: name, Help: help}
 	for _, l := range constLabel.FindAllStringSubmatch(parts[3], -1) {
 		m.Labels = append(m.Labels, l[1])
 	}
@@ -316,7 +316,7 @@ func parseDesc(text string) (Metric, error) {
 
 // metricsReference returns the generated metrics reference in Markdown.
 func metricsReference(t *testing.T) string {
-	all, err := Metrics(onS3(), asGateway(), withGateways(), inCluster())
+	all, err := describeMetrics(onS3(), asGateway(), withGateways(), inCluster())
 	require.NoError(t, err)
 	var b strings.Builder
 	b.WriteString(introduction(t, "metrics.md"))
