@@ -194,7 +194,7 @@ fuzz: ## fuzz each decoder for FUZZTIME, then run the randomized tests
 		./compactor/merge ./distributor/replication
 	TEST_SEED=$(SEED) TEST_ROUNDS=50 $(GO) test -timeout 0 -run TestAnswersArePrometheus ./querier/leaf
 
-# See docs/benchmarks.md for the arguments and results of the benchmark targets.
+# See docs/evaluate/benchmarks.md for the arguments and results of the benchmark targets.
 bench: $(TOOLS) ## benchmark hot paths, ingestion and long-term storage (BENCHARGS, STOREARGS)
 	$(GO) test -run '^$$' -bench . -benchmem $$($(GO) list ./... | grep -v -E '/duramen/test/e2e(/|$$)') | grep -E '^(Benchmark|pkg:|ok|FAIL)'
 	$(GO) run ./test/bench/ingest $(BENCHARGS)

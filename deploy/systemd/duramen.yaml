@@ -1,5 +1,5 @@
 # /etc/duramen/duramen.yaml for one node of a three-zone cluster. Only the ring section differs
-# between nodes. The instance ID defaults to the host name. See docs/configuration.md for all settings.
+# between nodes. The instance ID defaults to the host name. See docs/reference/configuration.md for all settings.
 server:
   http_listen_address: 0.0.0.0:9009
   grpc_listen_address: 0.0.0.0:9095

@@ -76,7 +76,7 @@ func anchors(text string) []string {
 func TestDocumentedMakeTargetsExist(t *testing.T) {
 	makefile, err := os.ReadFile(filepath.Join(root, "Makefile"))
 	require.NoError(t, err)
-	for _, name := range []string{"README.md", "CONTRIBUTING.md", "docs/benchmarks.md"} {
+	for _, name := range []string{"README.md", "CONTRIBUTING.md", "docs/evaluate/benchmarks.md"} {
 		data, err := os.ReadFile(filepath.Join(root, name))
 		require.NoError(t, err)
 		code := strings.Join(append(fencedBlockPattern.FindAllString(string(data), -1), inlineCodePattern.FindAllString(string(data), -1)...), "\n")
@@ -111,7 +111,7 @@ func TestDocumentedLogMessagesAndMetricsExist(t *testing.T) {
 			check(file, `"`+m[1], source.String())
 		}
 		for _, name := range metricPattern.FindAllString(text, -1) {
-			check(file, "`"+name, documents["docs/metrics.md"])
+			check(file, "`"+name, documents["docs/reference/metrics.md"])
 		}
 	}
 	require.Greater(t, len(checked), 200)

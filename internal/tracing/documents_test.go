@@ -33,7 +33,7 @@ func TestEverySpanIsDocumented(t *testing.T) {
 			}
 		}
 	}
-	data, err := os.ReadFile(filepath.Join(root, "docs", "tracing.md"))
+	data, err := os.ReadFile(filepath.Join(root, "docs", "how-to", "tracing.md"))
 	require.NoError(t, err)
 	var documented []string
 	for _, m := range name.FindAllStringSubmatch(string(data), -1) {

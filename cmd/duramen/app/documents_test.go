@@ -15,7 +15,7 @@ import (
 
 // TestObjectStorageExamples checks that the examples in the object storage documentation are valid.
 func TestObjectStorageExamples(t *testing.T) {
-	doc, err := os.ReadFile("../../../docs/object-storage.md")
+	doc, err := os.ReadFile("../../../docs/how-to/object-storage.md")
 	require.NoError(t, err)
 	seen := map[string]int{}
 	for _, m := range regexp.MustCompile("(?ms)^```(\\w+)\n(.*?)^```").FindAllStringSubmatch(string(doc), -1) {
@@ -37,7 +37,7 @@ func TestObjectStorageExamples(t *testing.T) {
 	}
 	require.Equal(t, map[string]int{"yaml": 3, "json": 2, "promql": 1}, seen)
 	for _, s := range regexp.MustCompile("`(duramen_[a-z0-9_]+)`").FindAllStringSubmatch(string(doc), -1) {
-		metrics, err := os.ReadFile("../../../docs/metrics.md")
+		metrics, err := os.ReadFile("../../../docs/reference/metrics.md")
 		require.NoError(t, err)
 		require.Contains(t, string(metrics), "| `"+s[1]+"` |")
 	}
@@ -46,7 +46,7 @@ func TestObjectStorageExamples(t *testing.T) {
 // TestClusterExamples checks that the three documented commands start distinct members that can
 // join each other.
 func TestClusterExamples(t *testing.T) {
-	doc, err := os.ReadFile("../../../docs/cluster.md")
+	doc, err := os.ReadFile("../../../docs/tutorials/three-zone-cluster.md")
 	require.NoError(t, err)
 	ids, zones, listeners := map[string]bool{}, map[string]bool{}, map[string]bool{}
 	for _, m := range regexp.MustCompile("(?ms)^```sh\nduramen (.*?)^```").FindAllStringSubmatch(string(doc), -1) {

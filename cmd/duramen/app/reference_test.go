@@ -16,11 +16,11 @@ import (
 )
 
 // update makes TestReferencesAreFresh rewrite the generated references. go generate sets it.
-var update = flag.Bool("update", false, "regenerate docs/configuration.md and docs/metrics.md")
+var update = flag.Bool("update", false, "regenerate docs/reference/configuration.md and docs/reference/metrics.md")
 
 func TestReferencesAreFresh(t *testing.T) {
 	for file, want := range map[string]string{"configuration.md": configurationReference(t), "metrics.md": metricsReference(t)} {
-		file = "../../../docs/" + file
+		file = "../../../docs/reference/" + file
 		if *update {
 			require.NoError(t, os.WriteFile(file, []byte(want), 0o644))
 		}

@@ -299,7 +299,7 @@ func TestEveryRouteIsDocumented(t *testing.T) {
 	a, err := New(testConfig(t.TempDir()), io.Discard)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, a.close()) }()
-	doc, err := os.ReadFile("../../../docs/api.md")
+	doc, err := os.ReadFile("../../../docs/reference/http-api.md")
 	require.NoError(t, err)
 	gateway, err := New(testConfig(t.TempDir(), "-target=store-gateway"), io.Discard)
 	require.NoError(t, err)
@@ -311,13 +311,13 @@ func TestEveryRouteIsDocumented(t *testing.T) {
 	for _, r := range slices.Concat(a.routeTable, gateway.routeTable, member.routeTable) {
 		path := strings.TrimSuffix(r.Path, "{$}")
 		paths[path] = true
-		require.Contains(t, string(doc), "`"+path+"`", "docs/api.md does not describe it")
+		require.Contains(t, string(doc), "`"+path+"`", "docs/reference/http-api.md does not describe it")
 	}
 	for line := range strings.Lines(string(doc)) {
 		if heading, ok := strings.CutPrefix(line, "### "); ok {
 			for word := range strings.FieldsSeq(heading) {
 				if path := strings.Trim(word, "`,"); strings.HasPrefix(path, "/") && !strings.HasPrefix(path, apiPrefix) {
-					require.True(t, paths[path], "docs/api.md describes %s, which is not served", path)
+					require.True(t, paths[path], "docs/reference/http-api.md describes %s, which is not served", path)
 				}
 			}
 		}

@@ -75,7 +75,7 @@ func expandVariables(expr string) string {
 // _bucket, _sum and _count series of histograms.
 func documentedMetrics(t *testing.T) map[string]bool {
 	t.Helper()
-	data, err := os.ReadFile(filepath.Join(repoRoot, "docs/metrics.md"))
+	data, err := os.ReadFile(filepath.Join(repoRoot, "docs/reference/metrics.md"))
 	require.NoError(t, err)
 	out := map[string]bool{"up": true}
 	line := regexp.MustCompile("(?m)^\\| `([a-z0-9_]+)` \\| ([a-z]+) ")

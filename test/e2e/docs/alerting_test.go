@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/rules/alertmanager"
 )
 
-const alertingPage = "docs/alerting.md"
+const alertingPage = "docs/tutorials/first-alert.md"
 
 // TestRuleFiresAlertmanagerNotification follows the alerting page from a rule file to a
 // notification. It shortens the page's wait times.

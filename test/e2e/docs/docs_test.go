@@ -50,8 +50,9 @@ func TestMain(m *testing.M) {
 func TestPages(t *testing.T) {
 	root, err := repo.Root()
 	require.NoError(t, err)
-	names, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
+	names, err := filepath.Glob(filepath.Join(root, "docs", "*", "*.md"))
 	require.NoError(t, err)
+	names = append(names, filepath.Join(root, "docs", "README.md"))
 	for _, path := range append(names, filepath.Join(root, "README.md"), filepath.Join(root, "CONTRIBUTING.md")) {
 		name, err := filepath.Rel(root, path)
 		require.NoError(t, err)

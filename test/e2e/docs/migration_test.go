@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/test/repo"
 )
 
-const migrationPage = "docs/migration.md"
+const migrationPage = "docs/how-to/migrate.md"
 
 // copyFixtureBucket copies the named test bucket, which Cortex or Thanos wrote, to a path under the
 // working directory.

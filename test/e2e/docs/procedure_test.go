@@ -17,7 +17,7 @@ import (
 	"github.com/duramendb/duramen/test/repo"
 )
 
-const operationsPage = "docs/operations.md"
+const operationsPage = "docs/operations/troubleshooting.md"
 
 // proceduresOf returns the names that are valid in the <!-- run in: … --> directives of a page.
 func proceduresOf(page string) []string {
