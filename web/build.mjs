@@ -16,8 +16,8 @@ const shared = {
   setup(build) {
     build.onResolve({ filter: /.*/ }, args => {
       if (args.kind === "entry-point") return undefined;
-      const ours = args.path.startsWith(".") && relative("src/pages", join(args.resolveDir, args.path)).startsWith("..");
-      return ours || libraries.includes(args.path) ? { path: "./main.js", external: true } : undefined;
+      const isShared = args.path.startsWith(".") && relative("src/pages", join(args.resolveDir, args.path)).startsWith("..");
+      return isShared || libraries.includes(args.path) ? { path: "./main.js", external: true } : undefined;
     });
   },
 };
@@ -61,7 +61,7 @@ function hash() {
 }
 
 // licenses concatenates the license texts of all packages that are bundled in dist/.
-function licences(results) {
+function licenses(results) {
   const names = new Set();
   for (const r of results) {
     for (const input of Object.keys(r.metafile.inputs)) {
@@ -70,9 +70,9 @@ function licences(results) {
     }
   }
   return [...names].sort().map(name => {
-    const dir = join("node_modules", name), about = JSON.parse(readFileSync(join(dir, "package.json"), "utf8"));
+    const dir = join("node_modules", name), manifest = JSON.parse(readFileSync(join(dir, "package.json"), "utf8"));
     const file = readdirSync(dir).find(f => /^licen[cs]e/i.test(f));
-    return `${name} ${about.version} (${about.license})\n\n${file ? readFileSync(join(dir, file), "utf8").trim() : ""}\n`;
+    return `${name} ${manifest.version} (${manifest.license})\n\n${file ? readFileSync(join(dir, file), "utf8").trim() : ""}\n`;
   }).join("\n----\n\n");
 }
 
@@ -84,6 +84,6 @@ if (process.argv.includes("--watch")) {
   const results = [];
   for (const b of builds) results.push(await esbuild.build(b));
   for (const file of ["index.html", "favicon.svg"]) copyFileSync(join("src", file), join("dist", file));
-  writeFileSync("dist/licences.txt", licences(results));
+  writeFileSync("dist/licences.txt", licenses(results));
   writeFileSync("dist/sources.sha256", hash());
 }

@@ -1,8 +1,8 @@
 // HTTP client of the web UI. All requests to the server go through this module.
-import { param } from "./url";
+import { getParam } from "./url";
 
 /** RequestError describes a failed request. If the server sent an error text, that text is the message. */
-export class Failure extends Error {
+export class RequestError extends Error {
   constructor(
     message: string,
     /** status is the HTTP status code, or 0 if no response arrived. */
@@ -16,7 +16,7 @@ export class Failure extends Error {
   }
 }
 
-export interface Ask {
+export interface RequestOptions {
   method?: "GET" | "POST" | "DELETE";
   signal?: AbortSignal;
   /** tenant overrides the tenant in the page URL. */
@@ -26,7 +26,7 @@ export interface Ask {
 
 export type Params = Record<string, string | number | undefined> | [string, string][];
 
-function search(params: Params): URLSearchParams {
+function toSearchParams(params: Params): URLSearchParams {
   if (Array.isArray(params)) return new URLSearchParams(params);
   return new URLSearchParams(Object.entries(params).filter(([, v]) => v !== undefined && v !== "").map(([k, v]) => [k, String(v)]));
 }
@@ -35,61 +35,61 @@ function search(params: Params): URLSearchParams {
  * tenantHeaders returns the X-Scope-OrgID header. Without a tenant it returns no header, and the server
  * uses its default tenant.
  */
-export function tenantHeaders(tenant = param("tenant")): Record<string, string> {
+export function tenantHeaders(tenant = getParam("tenant")): Record<string, string> {
   return tenant ? { "X-Scope-OrgID": tenant } : {};
 }
 
-async function send(path: string, params: Params, how: Ask): Promise<Response> {
-  const form = search(params), method = how.method ?? "GET", inBody = method === "POST";
+async function send(path: string, params: Params, options: RequestOptions): Promise<Response> {
+  const form = toSearchParams(params), method = options.method ?? "GET", paramsInBody = method === "POST";
   const query = form.toString();
-  const headers = { ...tenantHeaders(how.tenant), ...how.headers };
+  const headers = { ...tenantHeaders(options.tenant), ...options.headers };
   if (/[^ -~]/.test(headers["X-Scope-OrgID"] ?? "")) {
-    throw new Failure("Invalid tenant ID. Allowed characters are letters, digits and !-_.*'().", 400);
+    throw new RequestError("Invalid tenant ID. Allowed characters are letters, digits and !-_.*'().", 400);
   }
-  let answer: Response;
+  let response: Response;
   try {
-    answer = await fetch(path + (inBody || !query ? "" : "?" + query), {
-      method, signal: how.signal ?? null, headers, ...(inBody ? { body: form } : {}),
+    response = await fetch(path + (paramsInBody || !query ? "" : "?" + query), {
+      method, signal: options.signal ?? null, headers, ...(paramsInBody ? { body: form } : {}),
     });
   } catch (err) {
-    if (how.signal?.aborted) throw err;
-    throw new Failure("The server is unreachable.", 0, 2);
+    if (options.signal?.aborted) throw err;
+    throw new RequestError("The server is unreachable.", 0, 2);
   }
-  if (answer.ok) return answer;
-  const text = await answer.text(), retry = Number(answer.headers.get("Retry-After") ?? 0);
-  let said: { error?: string; errorType?: string } = {};
+  if (response.ok) return response;
+  const text = await response.text(), retry = Number(response.headers.get("Retry-After") ?? 0);
+  let body: { error?: string; errorType?: string } = {};
   try {
-    said = JSON.parse(text);
+    body = JSON.parse(text);
   } catch { /* The body is plain text. */ }
   // The server's message recommends setting a header, which a browser user cannot do.
-  if (answer.status === 401 && /^missing tenant ID/.test(said.error ?? text))
-    said.error = "No tenant selected. Enter a tenant ID at the top of the page.";
-  throw new Failure(said.error ?? (text.trim() || answer.statusText), answer.status, retry, said.errorType);
+  if (response.status === 401 && /^missing tenant ID/.test(body.error ?? text))
+    body.error = "No tenant selected. Enter a tenant ID at the top of the page.";
+  throw new RequestError(body.error ?? (text.trim() || response.statusText), response.status, retry, body.errorType);
 }
 
 /**
  * fetchJSON requests an endpoint such as api/v1/cluster and decodes the JSON response. It throws a
  * RequestError on failure.
  */
-export async function ask<T>(path: string, params: Params = {}, how: Ask = {}): Promise<T> {
-  return (await send(path, params, how)).json() as Promise<T>;
+export async function fetchJSON<T>(path: string, params: Params = {}, options: RequestOptions = {}): Promise<T> {
+  return (await send(path, params, options)).json() as Promise<T>;
 }
 
 /** fetchText sends a request, by default a POST, and returns the response body. It throws a RequestError on failure. */
-export async function say(path: string, params: Params = {}, how: Ask = {}): Promise<string> {
-  return (await send(path, params, { method: "POST", ...how })).text();
+export async function fetchText(path: string, params: Params = {}, options: RequestOptions = {}): Promise<string> {
+  return (await send(path, params, { method: "POST", ...options })).text();
 }
 
 /** APIResponse is the response envelope of the Prometheus HTTP API. */
-export interface Answer<T> {
+export interface APIResponse<T> {
   data: T;
   warnings?: string[];
   infos?: string[];
 }
 
 /** fetchPrometheus calls the Prometheus HTTP API. path is relative to /api/v1/. It throws a RequestError on failure. */
-export async function prometheus<T>(path: string, params: Params = {}, how: Ask = {}): Promise<Answer<T>> {
-  return ask("prometheus/api/v1/" + path, params, { method: "POST", ...how });
+export async function fetchPrometheus<T>(path: string, params: Params = {}, options: RequestOptions = {}): Promise<APIResponse<T>> {
+  return fetchJSON("prometheus/api/v1/" + path, params, { method: "POST", ...options });
 }
 
 /** parseValue parses a sample value or bucket bound of the Prometheus API. Number() alone returns NaN for "+Inf". */
@@ -112,7 +112,7 @@ export interface Series {
 }
 
 /** RangeResult is the data field of a query_range response. */
-export interface Result {
+export interface RangeResult {
   resultType: string;
   result: Series[];
   stats?: { timings: Record<string, number>; samples: Record<string, number>; [more: string]: unknown };

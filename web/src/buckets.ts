@@ -7,20 +7,20 @@ import { bucketsOf, type Cell } from "./graph";
  * bucket and the +Inf bucket are unbounded on a logarithmic axis, so they get the same height as the
  * adjacent bucket.
  */
-export function bucketCells(rows: Series[]): Cell[] {
-  const steps = rows
+export function classicCells(rows: Series[]): Cell[] {
+  const buckets = rows
     .map(row => ({ le: parseValue(row.metric.le), values: row.values ?? [] }))
     .filter(s => s.le > 0)
     .sort((a, b) => a.le - b.le);
-  const edges = steps.map(s => s.le);
-  const below = new Map<number, number>();
-  return steps.flatMap(({ le, values }, i) => {
+  const edges = buckets.map(s => s.le);
+  const cumulativeBelow = new Map<number, number>();
+  return buckets.flatMap(({ le, values }, i) => {
     const low = edges[i - 1] ?? (edges[1]! < Infinity ? (le * le) / edges[1]! : le / 2);
     const high = le < Infinity ? le : low * (i > 1 ? low / edges[i - 2]! : 2);
     return values.flatMap(([time, text]) => {
-      const upTo = parseValue(text);
-      const count = upTo - (below.get(time) ?? 0);
-      below.set(time, upTo);
+      const cumulative = parseValue(text);
+      const count = cumulative - (cumulativeBelow.get(time) ?? 0);
+      cumulativeBelow.set(time, cumulative);
       return count > 0 && high < Infinity ? { time, low, high, count } : [];
     });
   });
@@ -31,25 +31,25 @@ export function bucketCells(rows: Series[]): Cell[] {
  * observations. rows must be one native histogram or the le series of one classic histogram.
  */
 export function quantiles(rows: Series[], q: number, times: ArrayLike<number>): (number | null)[] {
-  const at = new Map<number, Omit<Cell, "time">[]>();
+  const bucketsByTime = new Map<number, Omit<Cell, "time">[]>();
   const native = rows[0]?.histograms;
   for (const [time, h] of native ?? []) {
-    at.set(time, bucketsOf(h));
+    bucketsByTime.set(time, bucketsOf(h));
   }
-  for (const cell of native ? [] : bucketCells(rows)) {
-    if (!at.has(cell.time)) at.set(cell.time, []);
-    at.get(cell.time)!.push(cell);
+  for (const cell of native ? [] : classicCells(rows)) {
+    if (!bucketsByTime.has(cell.time)) bucketsByTime.set(cell.time, []);
+    bucketsByTime.get(cell.time)!.push(cell);
   }
   return Array.from(times, time => {
-    const buckets = at.get(time) ?? [];
-    let rest = q * buckets.reduce((sum, b) => sum + b.count, 0);
-    const found = buckets.find(b => b.count > 0 && (rest -= b.count) <= 1e-9);
-    if (!found) return null;
-    const share = 1 + rest / found.count;
-    const { low, high } = found;
+    const buckets = bucketsByTime.get(time) ?? [];
+    let remaining = q * buckets.reduce((sum, b) => sum + b.count, 0);
+    const bucket = buckets.find(b => b.count > 0 && (remaining -= b.count) <= 1e-9);
+    if (!bucket) return null;
+    const fraction = 1 + remaining / bucket.count;
+    const { low, high } = bucket;
     // An unbounded bucket cannot be interpolated. Like histogram_quantile, use its finite bound, or start it at 0.
     if (high === Infinity) return low;
-    if (low === -Infinity) return high > 0 ? high * share : high;
-    return low > 0 ? low * (high / low) ** share : low + (high - low) * share;
+    if (low === -Infinity) return high > 0 ? high * fraction : high;
+    return low > 0 ? low * (high / low) ** fraction : low + (high - low) * fraction;
   });
 }

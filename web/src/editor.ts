@@ -23,24 +23,24 @@ import { labelMatchersToString } from "@prometheus-io/codemirror-promql/dist/esm
 export * from "./promql";
 
 /** CompletionSource supplies the editor's autocomplete suggestions. */
-export interface Names {
+export interface CompletionSource {
   /** metrics returns metric names. prefix is the text typed so far. */
   metrics(prefix: string): Promise<string[]>;
   /** metadata returns the type and help text of each metric, keyed by metric name. */
-  about(): Promise<Record<string, { type: string; help: string }[]>>;
+  metadata(): Promise<Record<string, { type: string; help: string }[]>>;
   /** labels returns the label names of a metric, or of all metrics if metric is empty. */
   labels(metric: string): Promise<string[]>;
   /** values returns the values of a label in the series that match selector, or in all series if selector is empty. */
-  values(label: string, of: string): Promise<string[]>;
+  values(label: string, selector: string): Promise<string[]>;
   /** recent returns the query history, newest first. */
   recent(): string[];
 }
 
 /** EditorOptions connects the editor to the page. */
-export interface Use {
-  names: Names;
+export interface EditorOptions {
+  names: CompletionSource;
   /** run executes text. isSelection is true if text is only the selected part of the query. */
-  run: (text: string, part: boolean) => void;
+  run: (text: string, isSelection: boolean) => void;
   /** stop cancels the running query and reports whether one was running. */
   stop: () => boolean;
 }
@@ -55,11 +55,11 @@ export interface Editor {
    * markError underlines the position of a server-side parse error until the text changes. An empty message
    * removes the mark.
    */
-  fault(message: string, line?: number, column?: number): void;
+  markError(message: string, line?: number, column?: number): void;
   close(): void;
 }
 
-const colours = HighlightStyle.define([
+const highlightStyle = HighlightStyle.define([
   { tag: tags.number, color: "var(--number)" },
   { tag: tags.string, color: "var(--string)" },
   { tag: [tags.keyword, tags.modifier], color: "var(--keyword)", fontWeight: "600" },
@@ -69,7 +69,7 @@ const colours = HighlightStyle.define([
   { tag: tags.invalid, color: "var(--bad)" },
 ]);
 
-const look = EditorView.theme({
+const theme = EditorView.theme({
   "&": { fontSize: "15px", background: "transparent", color: "var(--text)" },
   "&.cm-focused": { outline: "none" },
   ".cm-scroller": { fontFamily: "var(--mono)", lineHeight: "1.5", maxHeight: "40vh" },
@@ -126,34 +126,34 @@ function recentQueries(recent: () => string[]) {
  * isCompletionTyped reports whether the selected suggestion is already typed in full. In that case Enter
  * runs the query.
  */
-function typedWhole(view: EditorView): boolean {
-  const chosen = selectedCompletion(view.state);
-  const at = view.state.selection.main.head;
-  if (!chosen || (chosen.type !== "constant" && chosen.type !== "text")) return false;
-  return view.state.sliceDoc(Math.max(0, at - chosen.label.length), at) === chosen.label;
+function isCompletionTyped(view: EditorView): boolean {
+  const selected = selectedCompletion(view.state);
+  const cursor = view.state.selection.main.head;
+  if (!selected || (selected.type !== "constant" && selected.type !== "text")) return false;
+  return view.state.sliceDoc(Math.max(0, cursor - selected.label.length), cursor) === selected.label;
 }
 
 /**
  * mount creates an editor in the shadow root of host. In a shadow root CodeMirror needs no <style> element,
  * which the Content Security Policy would block.
  */
-export function mount(host: HTMLElement, doc: string, { names, run, stop }: Use): Editor {
+export function mount(host: HTMLElement, doc: string, { names, run, stop }: EditorOptions): Editor {
   const root = host.shadowRoot ?? host.attachShadow({ mode: "open" });
   root.replaceChildren();
-  let said: Diagnostic[] = [];
-  const checks = newLintStrategy();
+  let serverErrors: Diagnostic[] = [];
+  const linter = newLintStrategy();
   const promql = new PromQLExtension()
     .setLinter({
       promQL: () => async view => {
         // An incomplete syntax tree would be reported as an error.
         forceParsing(view, view.state.doc.length, 1000);
-        return said.length ? said : checks.promQL()(view);
+        return serverErrors.length ? serverErrors : linter.promQL()(view);
       },
     })
     .setComplete({
       remote: {
         metricNames: (prefix = "") => names.metrics(prefix),
-        metricMetadata: () => names.about(),
+        metricMetadata: () => names.metadata(),
         labelNames: (metric = "") => names.labels(metric),
         labelValues: (label, metric, matchers) =>
           names.values(label, metric || matchers?.length ? labelMatchersToString(metric ?? "", matchers, label) : ""),
@@ -162,13 +162,13 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Use)
       },
     });
   // Create the source once. CodeMirror would treat a new function as a new source on every keystroke.
-  const lately = [{ autocomplete: recentQueries(names.recent) }];
+  const historyCompletion = [{ autocomplete: recentQueries(names.recent) }];
   const execute = (view: EditorView) => {
-    if (completionStatus(view.state) === "active" && !typedWhole(view) && acceptCompletion(view)) return true;
+    if (completionStatus(view.state) === "active" && !isCompletionTyped(view) && acceptCompletion(view)) return true;
     run(view.state.doc.toString(), false);
     return true;
   };
-  const part = (view: EditorView) => {
+  const runSelection = (view: EditorView) => {
     const { from, to } = view.state.selection.main;
     run(from === to ? view.state.doc.toString() : view.state.sliceDoc(from, to), from !== to);
     return true;
@@ -183,7 +183,7 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Use)
           keymap.of([
             { key: "Enter", run: execute },
             { key: "Shift-Enter", run: insertNewlineAndIndent },
-            { key: "Mod-Enter", run: part },
+            { key: "Mod-Enter", run: runSelection },
             { key: "Tab", run: acceptCompletion },
           ]),
         ),
@@ -192,11 +192,11 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Use)
         closeBrackets(),
         bracketMatching(),
         EditorView.lineWrapping,
-        syntaxHighlighting(colours),
-        look,
+        syntaxHighlighting(highlightStyle),
+        theme,
         placeholder("Enter a PromQL expression. Press Enter to run it, or ↓ for the query history."),
         promql.asExtension(),
-        EditorState.languageData.of(() => lately),
+        EditorState.languageData.of(() => historyCompletion),
         keymap.of([
           { key: "Escape", run: stop },
           { key: "ArrowDown", run: v => !v.state.doc.length && startCompletion(v) },
@@ -206,7 +206,7 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Use)
         ]),
         EditorView.contentAttributes.of({ "aria-label": "Query", autocapitalize: "off", spellcheck: "false" }),
         EditorView.updateListener.of(u => {
-          if (u.docChanged) said = [];
+          if (u.docChanged) serverErrors = [];
         }),
       ],
     }),
@@ -218,12 +218,12 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Use)
         view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert: text }, selection: { anchor: text.length } });
     },
     focus: () => view.focus(),
-    fault(message, line = 1, column = 1) {
-      if (!message && !said.length) return;
+    markError(message, line = 1, column = 1) {
+      if (!message && !serverErrors.length) return;
       const { doc } = view.state;
-      const at = doc.line(Math.min(Math.max(line, 1), doc.lines));
-      const from = Math.min(at.from + column - 1, at.to);
-      said = message
+      const errorLine = doc.line(Math.min(Math.max(line, 1), doc.lines));
+      const from = Math.min(errorLine.from + column - 1, errorLine.to);
+      serverErrors = message
         ? [
             {
               from: Math.max(0, from === doc.length ? from - 1 : from),

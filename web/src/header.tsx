@@ -1,9 +1,9 @@
 // The page header: navigation, cluster health indicator, tenant selector and theme toggle.
 import { useEffect, useState } from "preact/hooks";
-import { ask, Failure } from "./api";
-import { useAsk } from "./ask";
-import { visible } from "./format";
-import { go, link, page, param, setParams, useURL } from "./url";
+import { fetchJSON, RequestError } from "./api";
+import { useRequest } from "./request";
+import { escapeInvisible } from "./format";
+import { navigate, pageURL, currentPage, getParam, setParams, useURL } from "./url";
 
 /** pages maps the last URL path segment of each page to its title in the navigation bar. */
 export const pages: Record<string, string> = {
@@ -21,38 +21,38 @@ export interface Whoami {
   trace_url?: string;
 }
 
-let known: Promise<Whoami> | undefined;
+let cachedWhoami: Promise<Whoami> | undefined;
 
 /** whoami fetches api/v1/whoami and caches a successful response until the page is reloaded. */
 export function whoami(): Promise<Whoami> {
-  known ??= ask<Whoami>("api/v1/whoami").catch((err: unknown) => {
-    known = undefined;
-    if (err instanceof Failure && err.status === 404) return { tenant: "", may_operate: false, version: "" };
+  cachedWhoami ??= fetchJSON<Whoami>("api/v1/whoami").catch((err: unknown) => {
+    cachedWhoami = undefined;
+    if (err instanceof RequestError && err.status === 404) return { tenant: "", may_operate: false, version: "" };
     throw err;
   });
-  return known;
+  return cachedWhoami;
 }
 
-function Tenant() {
-  const { data: who } = useAsk(whoami, []);
-  const { data: all } = useAsk(async signal => {
+function TenantSelector() {
+  const { data: identity } = useRequest(whoami, []);
+  const { data: tenantIDs } = useRequest(async signal => {
     if (!(await whoami()).may_operate) return [];
-    const { tenants } = await ask<{ tenants: { tenant: string }[] }>("api/v1/tenants", { limit: 100 }, { signal });
+    const { tenants } = await fetchJSON<{ tenants: { tenant: string }[] }>("api/v1/tenants", { limit: 100 }, { signal });
     return tenants.map(t => t.tenant);
   }, []);
-  const chosen = param("tenant");
+  const selected = getParam("tenant");
   return (
     <label class="tenant">
       <span class="dim">Tenant</span>
-      <input list="tenants" value={chosen} placeholder={who?.tenant || "ID"} size={Math.min(24, (chosen || who?.tenant || "ID").length + 4)}
+      <input list="tenants" value={selected} placeholder={identity?.tenant || "ID"} size={Math.min(24, (selected || identity?.tenant || "ID").length + 4)}
         onFocus={e => e.currentTarget.select()} onChange={e => setParams({ tenant: e.currentTarget.value.trim() })} spellcheck={false} />
-      <datalist id="tenants">{all?.map(t => <option key={t} value={t}>{visible(t)}</option>)}</datalist>
+      <datalist id="tenants">{tenantIDs?.map(t => <option key={t} value={t}>{escapeInvisible(t)}</option>)}</datalist>
     </label>
   );
 }
 
 /** ThemeToggle cycles through the system, light and dark themes. */
-function Theme() {
+function ThemeToggle() {
   const [theme, setTheme] = useState(localStorage.getItem("theme") ?? "");
   useEffect(() => {
     document.documentElement.dataset.theme = theme;
@@ -70,37 +70,37 @@ interface Health {
   level: string;
 }
 
-function Dot() {
-  const { data, failure } = useAsk(signal => ask<Health>("api/v1/cluster", {}, { signal }), [], 30);
-  const sentence = visible(failure ? failure.message : data?.sentence ?? "…");
-  return <a class={`dot ${failure ? "bad" : data?.level ?? ""}`} href={link("cluster")} title={sentence} aria-label={sentence} />;
+function HealthIndicator() {
+  const { data, failure } = useRequest(signal => fetchJSON<Health>("api/v1/cluster", {}, { signal }), [], 30);
+  const summary = escapeInvisible(failure ? failure.message : data?.sentence ?? "…");
+  return <a class={`dot ${failure ? "bad" : data?.level ?? ""}`} href={pageURL("cluster")} title={summary} aria-label={summary} />;
 }
 
 /** Header is shown above every page. */
 export function Header() {
   useURL();
-  const here = page();
+  const current = currentPage();
   return (
     <header>
-      <a class="brand" href={link("")}><img src="assets/favicon.svg" alt="" width={20} height={20} />Duramen</a>
+      <a class="brand" href={pageURL("")}><img src="assets/favicon.svg" alt="" width={20} height={20} />Duramen</a>
       <nav>
-        {Object.entries(pages).map(([path, name]) => <a key={path} href={link(path)} aria-current={path === here ? "page" : undefined}>{name}</a>)}
+        {Object.entries(pages).map(([path, name]) => <a key={path} href={pageURL(path)} aria-current={path === current ? "page" : undefined}>{name}</a>)}
       </nav>
       <span class="grow" />
-      <Dot />
-      <Tenant />
-      <Theme />
+      <HealthIndicator />
+      <TenantSelector />
+      <ThemeToggle />
     </header>
   );
 }
 
 /** handleLinkClick opens links to other pages of the UI without reloading the document. */
-export function follow(e: MouseEvent) {
+export function handleLinkClick(e: MouseEvent) {
   const a = (e.target as Element | null)?.closest?.("a");
   if (!a || e.defaultPrevented || e.button || e.ctrlKey || e.metaKey || e.shiftKey || a.target || a.origin !== location.origin) return;
   const folder = location.pathname.slice(0, location.pathname.lastIndexOf("/") + 1);
   if (!a.pathname.startsWith(folder) || !(a.pathname.slice(folder.length) in pages)) return;
   e.preventDefault();
-  go(a.href);
+  navigate(a.href);
   scrollTo(0, 0);
 }

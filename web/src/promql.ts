@@ -2,7 +2,7 @@
 // editor bundle.
 import type { SyntaxNode } from "@lezer/common";
 import { parser } from "@prometheus-io/lezer-promql";
-import { matcher } from "./format";
+import { formatMatcher } from "./format";
 
 /** Selector is a vector selector in a query. from and to are offsets in the query text. */
 export interface Selector {
@@ -34,12 +34,12 @@ const children = (node: SyntaxNode): SyntaxNode[] => {
 };
 
 /** findAll returns all nodes with the given name in the subtree of node, in source order. */
-const every = (node: SyntaxNode, name: string): SyntaxNode[] => [
+const findAll = (node: SyntaxNode, name: string): SyntaxNode[] => [
   ...(node.name === name ? [node] : []),
-  ...children(node).flatMap(c => every(c, name)),
+  ...children(node).flatMap(c => findAll(c, name)),
 ];
 
-const top = (text: string) => parser.parse(text).topNode;
+const parse = (text: string) => parser.parse(text).topNode;
 
 const unquote = (text: string): string => {
   try {
@@ -50,25 +50,25 @@ const unquote = (text: string): string => {
   }
 };
 
-const edit = (text: string, edits: Edit[]) =>
+const applyEdits = (text: string, edits: Edit[]) =>
   edits.sort((a, b) => b.from - a.from).reduce((t, e) => t.slice(0, e.from) + e.insert + t.slice(e.to), text);
 
 /** isValid reports whether text is a non-empty query without syntax errors. */
-export const valid = (text: string) => text.trim() !== "" && !every(top(text), "⚠").length;
+export const isValid = (text: string) => text.trim() !== "" && !findAll(parse(text), "⚠").length;
 
 /** selectors returns all vector selectors of a query. */
 export function selectors(text: string): Selector[] {
   const slice = (n: SyntaxNode | null) => (n ? text.slice(n.from, n.to) : "");
-  return every(top(text), "VectorSelector").map(node => {
+  return findAll(parse(text), "VectorSelector").map(node => {
     let metric = slice(node.getChild("Identifier"));
     const matchers: Selector["matchers"] = [];
     for (const m of children(node.getChild("LabelMatchers") ?? node)) {
       if (m.name === "QuotedLabelName") metric = unquote(slice(m));
       if (!m.name.endsWith("LabelMatcher")) continue;
       const label = m.name === "QuotedLabelMatcher" ? unquote(slice(m.firstChild)) : slice(m.firstChild);
-      const one = { label, operator: slice(m.getChild("MatchOp")), value: unquote(slice(m.lastChild)), text: slice(m) };
-      if (label === "__name__" && one.operator === "=") metric = one.value;
-      else matchers.push(one);
+      const parsed = { label, operator: slice(m.getChild("MatchOp")), value: unquote(slice(m.lastChild)), text: slice(m) };
+      if (label === "__name__" && parsed.operator === "=") metric = parsed.value;
+      else matchers.push(parsed);
     }
     const range = node.parent?.name === "MatrixSelector" ? node.parent : null;
     let plain = !range;
@@ -96,8 +96,8 @@ export function selectors(text: string): Selector[] {
  * binaryOperands returns the outermost binary operator of a query and its operands, or undefined if the
  * query is not a binary expression.
  */
-export function sides(text: string): { left: string; operator: string; right: string } | undefined {
-  let node: SyntaxNode | null = top(text).firstChild;
+export function binaryOperands(text: string): { left: string; operator: string; right: string } | undefined {
+  let node: SyntaxNode | null = parse(text).firstChild;
   while (node?.name === "ParenExpr") node = children(node).find(c => /Expr$|Selector$|Call$|Literal$/.test(c.name)) ?? null;
   if (node?.name !== "BinaryExpr" || !node.firstChild || !node.lastChild) return undefined;
   const operator = children(node)[1]!;
@@ -109,7 +109,7 @@ export function sides(text: string): { left: string; operator: string; right: st
  * labelSources returns the selectors from which a result label originates. It returns undefined if the
  * query creates the label, for example with label_replace.
  */
-function carriers(text: string, node: SyntaxNode, label: string): SyntaxNode[] | undefined {
+function labelSources(text: string, node: SyntaxNode, label: string): SyntaxNode[] | undefined {
   const slice = (n: SyntaxNode | null | undefined) => (n ? text.slice(n.from, n.to) : "");
   if (node.name === "VectorSelector") return [node];
   const strings =
@@ -128,14 +128,14 @@ function carriers(text: string, node: SyntaxNode, label: string): SyntaxNode[] |
     const operator = slice(inside[1]).toLowerCase();
     const clause = node.getChild("MatchingModifierClause");
     const [matched, included] = clause?.getChildren("GroupingLabels").map(g => children(g).map(l => slice(l))) ?? [];
-    const many = clause?.getChild("GroupLeft") ? left : clause?.getChild("GroupRight") ? right : undefined;
-    const one = many === left ? right : left;
+    const manySide = clause?.getChild("GroupLeft") ? left : clause?.getChild("GroupRight") ? right : undefined;
+    const oneSide = manySide === left ? right : left;
     if (operator === "and" || operator === "unless") inside = [left];
-    else if (many && included?.includes(label)) inside = [one];
-    else if (many && matched && matched.includes(label) !== Boolean(clause?.getChild("On"))) inside = [many];
+    else if (manySide && included?.includes(label)) inside = [oneSide];
+    else if (manySide && matched && matched.includes(label) !== Boolean(clause?.getChild("On"))) inside = [manySide];
     else inside = [left, right];
   }
-  const found = inside.map(c => carriers(text, c, label));
+  const found = inside.map(c => labelSources(text, c, label));
   return found.includes(undefined) ? undefined : (found.flat() as SyntaxNode[]);
 }
 
@@ -143,26 +143,26 @@ function carriers(text: string, node: SyntaxNode, label: string): SyntaxNode[] |
  * addMatcher adds a label matcher to the selectors that supply the label, which filters the query result.
  * It returns undefined if the query needs no change or no matcher can express the filter.
  */
-export function narrow(text: string, label: string, value: string, operator: "=" | "!="): string | undefined {
-  const wanted = matcher(label, value, operator);
+export function addMatcher(text: string, label: string, value: string, operator: "=" | "!="): string | undefined {
+  const newMatcher = formatMatcher(label, value, operator);
   const edits: Edit[] = [];
-  for (const node of carriers(text, top(text), label) ?? []) {
+  for (const node of labelSources(text, parse(text), label) ?? []) {
     const list = node.getChild("LabelMatchers");
     const all = list ? children(list) : [];
     const named = node.getChild("Identifier") ?? all.find(m => m.name === "QuotedLabelName");
-    if (all.some(m => text.slice(m.from, m.to) === wanted) || (label === "__name__" && named)) continue;
-    if (!list) edits.push({ from: node.to, to: node.to, insert: `{${wanted}}` });
-    else edits.push({ from: all.at(-1)?.to ?? list.from + 1, to: list.to, insert: `${all.length ? ", " : ""}${wanted}}` });
+    if (all.some(m => text.slice(m.from, m.to) === newMatcher) || (label === "__name__" && named)) continue;
+    if (!list) edits.push({ from: node.to, to: node.to, insert: `{${newMatcher}}` });
+    else edits.push({ from: all.at(-1)?.to ?? list.from + 1, to: list.to, insert: `${all.length ? ", " : ""}${newMatcher}}` });
   }
-  return edits.length ? edit(text, edits) : undefined;
+  return edits.length ? applyEdits(text, edits) : undefined;
 }
 
 /**
  * groupBy rewrites the aggregations of a query to group by label. A query without an aggregation is wrapped
  * in a sum.
  */
-export function split(text: string, label: string): string {
-  const by = matcher(label, "").split("=")[0]!;
+export function groupBy(text: string, label: string): string {
+  const by = formatMatcher(label, "").split("=")[0]!;
   const edits: Edit[] = [];
   const visit = (node: SyntaxNode) => {
     if (node.name !== "AggregateExpr" || /^(top|bottom|limit)/i.test(text.slice(node.from, node.to)))
@@ -179,15 +179,15 @@ export function split(text: string, label: string): string {
         : { from: operator.to, to: operator.to, insert: ` by (${by}) ` },
     );
   };
-  visit(top(text));
-  return edits.length ? edit(text, edits) : `sum by (${by}) (${text.trim()})`;
+  visit(parse(text));
+  return edits.length ? applyEdits(text, edits) : `sum by (${by}) (${text.trim()})`;
 }
 
 /** keepLe adds le to the grouping labels of aggregations inside histogram functions. */
 export function keepLe(text: string): string {
   const edits: Edit[] = [];
-  for (const call of every(top(text), "FunctionCall").filter(c => /^histogram_/.test(text.slice(c.from, c.to)))) {
-    const sum = every(call, "AggregateExpr")[0];
+  for (const call of findAll(parse(text), "FunctionCall").filter(c => /^histogram_/.test(text.slice(c.from, c.to)))) {
+    const sum = findAll(call, "AggregateExpr")[0];
     const modifier = sum?.getChild("AggregateModifier");
     const labels = modifier?.getChild("GroupingLabels");
     if (!sum) continue;
@@ -196,12 +196,12 @@ export function keepLe(text: string): string {
       edits.push({ from: labels.from + 1, to: labels.from + 1, insert: labels.firstChild ? "le, " : "le" });
     }
   }
-  return edit(text, edits);
+  return applyEdits(text, edits);
 }
 
 /** wrapInRate wraps each plain selector of a counter in rate(). */
-export const perSecond = (text: string, metric: string, window: string) =>
-  edit(
+export const wrapInRate = (text: string, metric: string, window: string) =>
+  applyEdits(
     text,
     selectors(text)
       .filter(s => s.plain && s.metric === metric)
@@ -209,45 +209,45 @@ export const perSecond = (text: string, metric: string, window: string) =>
   );
 
 /** renameMetric replaces a metric name in all selectors of a query. */
-export const rename = (text: string, from: string, to: string) =>
-  edit(
+export const renameMetric = (text: string, from: string, to: string) =>
+  applyEdits(
     text,
-    every(top(text), "VectorSelector")
+    findAll(parse(text), "VectorSelector")
       .flatMap(n => n.getChild("Identifier") ?? [])
       .filter(n => text.slice(n.from, n.to) === from)
       .map(n => ({ from: n.from, to: n.to, insert: to })),
   );
 
 /** widenWindows replaces the duration of each range selector for which isTooShort returns true. */
-export const widen = (text: string, short: (window: string) => boolean, window: string) =>
-  edit(
+export const widenWindows = (text: string, isTooShort: (window: string) => boolean, window: string) =>
+  applyEdits(
     text,
-    every(top(text), "MatrixSelector")
+    findAll(parse(text), "MatrixSelector")
       .flatMap(n => n.getChild("DurationExpr") ?? [])
-      .filter(n => short(text.slice(n.from, n.to)))
+      .filter(n => isTooShort(text.slice(n.from, n.to)))
       .map(n => ({ from: n.from, to: n.to, insert: window })),
   );
 
 /** ResultUnit is the unit of a query result, in the form that formatValue in unit.ts expects. */
-export interface Measure {
+export interface ResultUnit {
   unit: string;
   perSecond: boolean;
 }
 
-const plain: Measure = { unit: "", perSecond: false };
+const noUnit: ResultUnit = { unit: "", perSecond: false };
 
 /** unitlessFunctions matches the functions whose result does not have the unit of their argument. */
-const unmeasured =
+const unitlessFunctions =
   /^(count|absent|present|changes|resets|stdvar|histogram|time|scalar|vector|hour|minute|day|month|year|ln|log|exp|sqrt|sgn)/;
 
 /**
  * inferUnit derives the unit of a query result from the units of its metrics. The unit is empty if it
  * cannot be determined.
  */
-export function measure(text: string, unitOf: (metric: string) => string): Measure {
+export function inferUnit(text: string, unitOf: (metric: string) => string): ResultUnit {
   const slice = (n: SyntaxNode | null | undefined) => (n ? text.slice(n.from, n.to) : "");
   const isNumber = (n: SyntaxNode) => /^(NumberDurationLiteral|UnaryExpr)$/.test(n.name);
-  const of = (node: SyntaxNode): Measure | undefined => {
+  const unitOfNode = (node: SyntaxNode): ResultUnit | undefined => {
     const inside = children(node).filter(c => /(Expr|Selector|Call)$/.test(c.name));
     const call = slice(node.firstChild).toLowerCase();
     const operands = children(node.getChild("FunctionCallBody") ?? node).filter(c => /(Expr|Selector|Call)$/.test(c.name));
@@ -255,45 +255,45 @@ export function measure(text: string, unitOf: (metric: string) => string): Measu
     switch (node.name) {
       case "VectorSelector": {
         const metric = slice(node.getChild("Identifier"));
-        return /_(count|bucket)$/.test(metric) ? plain : { unit: unitOf(metric), perSecond: false };
+        return /_(count|bucket)$/.test(metric) ? noUnit : { unit: unitOf(metric), perSecond: false };
       }
       case "AggregateExpr":
-        return /^(count|group|stdvar)/.test(call) || !last ? plain : of(last);
+        return /^(count|group|stdvar)/.test(call) || !last ? noUnit : unitOfNode(last);
       case "FunctionCall": {
         if (call === "histogram_quantile" || call === "histogram_avg") {
-          const metric = slice(every(node, "Identifier")[0]);
+          const metric = slice(findAll(node, "Identifier")[0]);
           return { unit: unitOf(metric), perSecond: false };
         }
         if (
           !last ||
-          unmeasured.test(
+          unitlessFunctions.test(
             call,
           )
         )
-          return plain;
-        const operand = of(/^(label_|clamp|round|predict)/.test(call) ? operands[0]! : last);
+          return noUnit;
+        const operand = unitOfNode(/^(label_|clamp|round|predict)/.test(call) ? operands[0]! : last);
         return operand && { ...operand, perSecond: /^(i?rate|deriv)$/.test(call) };
       }
       case "BinaryExpr": {
         const [left, right] = [node.firstChild!, node.lastChild!];
         const operator = slice(children(node)[1]);
-        if (node.getChild("BoolModifier")) return plain;
-        const compares = /^([=!<>]=?|and|or|unless|\+|-)/i.test(operator);
-        if (isNumber(left) || isNumber(right)) return compares ? of(isNumber(left) ? right : left) : undefined;
-        const [l, r] = [of(left), of(right)];
+        if (node.getChild("BoolModifier")) return noUnit;
+        const keepsUnit = /^([=!<>]=?|and|or|unless|\+|-)/i.test(operator);
+        if (isNumber(left) || isNumber(right)) return keepsUnit ? unitOfNode(isNumber(left) ? right : left) : undefined;
+        const [l, r] = [unitOfNode(left), unitOfNode(right)];
         if (!l || !r) return undefined;
-        if (compares) return l.unit === r.unit && l.perSecond === r.perSecond ? l : undefined;
+        if (keepsUnit) return l.unit === r.unit && l.perSecond === r.perSecond ? l : undefined;
         return operator !== "/"
           ? undefined
           : l.unit === r.unit
-            ? plain
+            ? noUnit
             : r.unit === ""
               ? { ...l, perSecond: l.perSecond && !r.perSecond }
               : undefined;
       }
       default:
-        return inside[0] ? of(inside[0]) : undefined;
+        return inside[0] ? unitOfNode(inside[0]) : undefined;
     }
   };
-  return of(top(text)) ?? plain;
+  return unitOfNode(parse(text)) ?? noUnit;
 }

@@ -1,32 +1,32 @@
 // The app shell. It selects the page from the URL and loads the page's bundle on first use.
 import { render, type ComponentType } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { follow, Header, pages } from "./header";
-import { page, useURL } from "./url";
+import { handleLinkClick, Header, pages } from "./header";
+import { currentPage, useURL } from "./url";
 
 function Shell() {
   useURL();
-  const here = page(), [shown, setShown] = useState<{ name: string; Page: ComponentType } | null>(null), [fault, setFault] = useState("");
+  const current = currentPage(), [loaded, setLoaded] = useState<{ name: string; Page: ComponentType } | null>(null), [loadError, setLoadError] = useState("");
   useEffect(() => {
-    let wanted = true;
-    document.title = `${pages[here] ?? "?"} – Duramen`;
-    const file = `./${(pages[here] ?? "").toLowerCase()}.js`;
-    import(file).then((m: { default: ComponentType }) => wanted && setShown({ name: here, Page: m.default }))
-      .catch((err: unknown) => wanted && setFault(String(err)));
+    let active = true;
+    document.title = `${pages[current] ?? "?"} – Duramen`;
+    const file = `./${(pages[current] ?? "").toLowerCase()}.js`;
+    import(file).then((m: { default: ComponentType }) => active && setLoaded({ name: current, Page: m.default }))
+      .catch((err: unknown) => active && setLoadError(String(err)));
     return () => {
-      wanted = false;
+      active = false;
     };
-  }, [here]);
+  }, [current]);
   return (
     <>
       <Header />
-      <main class={(pages[here] ?? "").toLowerCase()}>{fault ? <p class="fault">{fault}</p> : shown?.name === here && <shown.Page />}</main>
+      <main class={(pages[current] ?? "").toLowerCase()}>{loadError ? <p class="error">{loadError}</p> : loaded?.name === current && <loaded.Page />}</main>
     </>
   );
 }
 
 /** start renders the app and intercepts clicks on internal links. */
 export function start() {
-  addEventListener("click", follow);
+  addEventListener("click", handleLinkClick);
   render(<Shell />, document.getElementById("app")!);
 }

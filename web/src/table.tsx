@@ -1,8 +1,8 @@
 // A sortable table that renders further rows on demand.
 import { Fragment, type ComponentChildren } from "preact";
 import { useMemo, useState } from "preact/hooks";
-import { exact } from "./format";
-import { param, setParams, useURL } from "./url";
+import { formatExact } from "./format";
+import { getParam, setParams, useURL } from "./url";
 
 export interface Column<T> {
   /** name identifies the column in the URL parameter for the sort order. */
@@ -12,11 +12,11 @@ export interface Column<T> {
   /** value returns the sort key of a row. */
   value: (row: T) => number | string;
   /** render returns the content of a cell. By default the cell shows the sort key. */
-  show?: (row: T) => ComponentChildren;
+  render?: (row: T) => ComponentChildren;
   /** tooltip explains the column when the user hovers over its heading. */
-  hint?: string;
+  tooltip?: string;
   /** wideOnly hides the column on narrow screens. */
-  wide?: boolean;
+  wideOnly?: boolean;
 }
 
 export interface TableProps<T> {
@@ -28,66 +28,66 @@ export interface TableProps<T> {
   sort?: string;
   /** name is the URL parameter for the sort order. Tables on the same page must use different names. */
   name?: string;
-  onRow?: (row: T, event: MouseEvent | KeyboardEvent) => void;
+  onRowClick?: (row: T, event: MouseEvent | KeyboardEvent) => void;
   /** renderDetails returns the content to show below a row, or nothing if the row is collapsed. */
-  open?: (row: T) => ComponentChildren;
+  renderDetails?: (row: T) => ComponentChildren;
   empty?: string;
 }
 
-const page = 100;
+const pageSize = 100;
 
 const headingOf = <T,>(c: Column<T>) => c.heading ?? c.name.replace(/^./, first => first.toUpperCase());
 
 /** Table renders sortable rows. It stores the sort order in the URL. */
-export function Table<T>({ rows, columns, id, sort = "", name = "sort", onRow, open, empty = "No data." }: TableProps<T>) {
+export function Table<T>({ rows, columns, id, sort = "", name = "sort", onRowClick, renderDetails, empty = "No data." }: TableProps<T>) {
   useURL();
-  const [shown, setShown] = useState(page);
-  const chosen = param(name) || sort, up = chosen.startsWith("-"), by = columns.find(c => c.name === (up ? chosen.slice(1) : chosen));
+  const [rowLimit, setRowLimit] = useState(pageSize);
+  const sortParam = getParam(name) || sort, reversed = sortParam.startsWith("-"), sortColumn = columns.find(c => c.name === (reversed ? sortParam.slice(1) : sortParam));
   const sorted = useMemo(() => {
-    if (!by) return rows;
-    const keyed = rows.map(row => ({ row, key: by.value(row) }));
+    if (!sortColumn) return rows;
+    const keyed = rows.map(row => ({ row, key: sortColumn.value(row) }));
     keyed.sort((a, b) => {
       const order = typeof a.key === "number" && typeof b.key === "number" ? b.key - a.key : String(a.key).localeCompare(String(b.key), "en");
-      return up ? -order : order;
+      return reversed ? -order : order;
     });
     return keyed.map(k => k.row);
-  }, [rows, by?.name, up]);
+  }, [rows, sortColumn?.name, reversed]);
   if (!rows.length) return <p class="dim">{empty}</p>;
-  const order = (c: Column<T>) => (c.name !== by?.name ? "none" : (typeof c.value(rows[0]!) === "number") !== up ? "descending" : "ascending");
+  const ariaSort = (c: Column<T>) => (c.name !== sortColumn?.name ? "none" : (typeof c.value(rows[0]!) === "number") !== reversed ? "descending" : "ascending");
   return (
     <>
-      <table class={onRow ? "choosable" : ""}>
+      <table class={onRowClick ? "clickable" : ""}>
         <thead>
           <tr>
             {columns.map(c => (
-              <th key={c.name} class={c.wide ? "wide" : ""} title={c.hint} aria-sort={order(c)}>
-                <button onClick={() => setParams({ [name]: c.name === by?.name && !up ? "-" + c.name : c.name }, "replace")}>{headingOf(c)}</button>
+              <th key={c.name} class={c.wideOnly ? "wide" : ""} title={c.tooltip} aria-sort={ariaSort(c)}>
+                <button onClick={() => setParams({ [name]: c.name === sortColumn?.name && !reversed ? "-" + c.name : c.name }, "replace")}>{headingOf(c)}</button>
               </th>
             ))}
           </tr>
         </thead>
         <tbody>
-          {sorted.slice(0, shown).map(row => {
-            const below = open?.(row);
+          {sorted.slice(0, rowLimit).map(row => {
+            const details = renderDetails?.(row);
             return (
               <Fragment key={id(row)}>
-                <tr tabIndex={onRow ? 0 : undefined} onClick={onRow && (e => onRow(row, e))}
-                  onKeyDown={onRow && (e => e.key === "Enter" && e.target === e.currentTarget && onRow(row, e))}>
+                <tr tabIndex={onRowClick ? 0 : undefined} onClick={onRowClick && (e => onRowClick(row, e))}
+                  onKeyDown={onRowClick && (e => e.key === "Enter" && e.target === e.currentTarget && onRowClick(row, e))}>
                   {columns.map(c => (
-                    <td key={c.name} class={(c.wide ? "wide " : "") + (typeof c.value(row) === "number" ? "number" : "")}>
-                      {c.show ? c.show(row) : c.value(row)}
+                    <td key={c.name} class={(c.wideOnly ? "wide " : "") + (typeof c.value(row) === "number" ? "number" : "")}>
+                      {c.render ? c.render(row) : c.value(row)}
                     </td>
                   ))}
                 </tr>
-                {below && <tr class="open"><td colSpan={columns.length}>{below}</td></tr>}
+                {details && <tr class="open"><td colSpan={columns.length}>{details}</td></tr>}
               </Fragment>
             );
           })}
         </tbody>
       </table>
-      {sorted.length > shown && (
-        <button class="more" onClick={() => setShown(shown + 5 * page)}>
-          Show more ({exact(sorted.length - shown)} remaining)
+      {sorted.length > rowLimit && (
+        <button class="more" onClick={() => setRowLimit(rowLimit + 5 * pageSize)}>
+          Show more ({formatExact(sorted.length - rowLimit)} remaining)
         </button>
       )}
     </>

@@ -1,6 +1,6 @@
 // Pure functions that group series names into metric families and build the default query of each metric.
-import { labelName, matcher, selector } from "./format";
-import { duration } from "./time";
+import { formatLabelName, formatMatcher, formatSelector } from "./format";
+import { formatDuration } from "./time";
 import { unitOf } from "./unit";
 
 /**
@@ -21,7 +21,7 @@ export interface Metric {
 }
 
 /** Metadata is the response data of the metadata API, keyed by metric family. */
-export type Described = Record<string, { type: string; help: string; unit: string }[] | undefined>;
+export type Metadata = Record<string, { type: string; help: string; unit: string }[] | undefined>;
 
 /**
  * metricsOf groups series names into metric families and preserves their order. series returns the series
@@ -29,23 +29,23 @@ export type Described = Record<string, { type: string; help: string; unit: strin
  */
 export function metricsOf(
   names: string[],
-  described: Described = {},
+  metadata: Metadata = {},
   series: (name: string) => number | undefined = () => undefined,
 ): Metric[] {
-  const has = new Set(names);
-  const about = (name: string) => described[name]?.[0] ?? described[name.replace(/_total$/, "")]?.[0];
-  const metric = (name: string, kind: Kind, stored = name): Metric => {
-    const { help = "", unit = "" } = about(name) ?? {};
-    return { name, kind, help, unit: unitOf(name) || unit, series: series(stored) };
+  const nameSet = new Set(names);
+  const metadataOf = (name: string) => metadata[name]?.[0] ?? metadata[name.replace(/_total$/, "")]?.[0];
+  const metric = (name: string, kind: Kind, seriesName = name): Metric => {
+    const { help = "", unit = "" } = metadataOf(name) ?? {};
+    return { name, kind, help, unit: unitOf(name) || unit, series: series(seriesName) };
   };
   return names.flatMap(name => {
-    const [, base = "", part = ""] = /^([^]+)_(bucket|sum|count|created)$/.exec(name) ?? [];
-    const summed = has.has(base + "_sum") && has.has(base + "_count");
-    if (base && has.has(base) && (summed || part === "created" || about(base)?.type === "histogram")) return [];
-    if (part === "bucket") return metric(base, "classic", name);
-    if ((base && has.has(base + "_bucket")) || (part === "created" && (summed || has.has(base + "_total")))) return [];
-    if (part && summed) return part === "count" ? metric(base, "mean", name) : [];
-    return metric(name, kindOf(name, about(name)?.type, has));
+    const [, base = "", suffix = ""] = /^([^]+)_(bucket|sum|count|created)$/.exec(name) ?? [];
+    const hasSumAndCount = nameSet.has(base + "_sum") && nameSet.has(base + "_count");
+    if (base && nameSet.has(base) && (hasSumAndCount || suffix === "created" || metadataOf(base)?.type === "histogram")) return [];
+    if (suffix === "bucket") return metric(base, "classic", name);
+    if ((base && nameSet.has(base + "_bucket")) || (suffix === "created" && (hasSumAndCount || nameSet.has(base + "_total")))) return [];
+    if (suffix && hasSumAndCount) return suffix === "count" ? metric(base, "mean", name) : [];
+    return metric(name, kindOf(name, metadataOf(name)?.type, nameSet));
   });
 }
 
@@ -53,35 +53,35 @@ export function metricsOf(
  * kindOf returns the kind of a metric from its metadata type. If the type is unknown, it infers the kind
  * from the name.
  */
-function kindOf(name: string, type = "", has: Set<string>): Kind {
+function kindOf(name: string, type = "", nameSet: Set<string>): Kind {
   if (/_info$/.test(name) || type === "info") return "info";
   if (type === "histogram" || type === "gaugehistogram") return "native";
-  if (type === "summary" || (has.has(name + "_sum") && has.has(name + "_count")))
-    return has.has(name + "_bucket") ? "native" : "summary";
+  if (type === "summary" || (nameSet.has(name + "_sum") && nameSet.has(name + "_count")))
+    return nameSet.has(name + "_bucket") ? "native" : "summary";
   return type === "counter" || ((!type || type === "unknown") && /_(total|count|sum|bucket)$/.test(name)) ? "counter" : "gauge";
 }
 
-type Where = Record<string, string>;
+type Filters = Record<string, string>;
 
 /** rateWindow returns the range of rate() in seconds: 5 minutes, or the step if that is longer. */
-const windowOf = (step: number) => Math.max(300, step);
+const rateWindow = (step: number) => Math.max(300, step);
 
 /**
  * rateLag returns the delay in seconds with which a change appears in a metric's graph. A rate lags by half
  * its window.
  */
-export const lagOf = ({ kind }: Metric, step: number) => (["gauge", "summary", "info"].includes(kind) ? 0 : windowOf(step) / 2);
+export const rateLag = ({ kind }: Metric, step: number) => (["gauge", "summary", "info"].includes(kind) ? 0 : rateWindow(step) / 2);
 
 /** queryBuilders returns functions that build the selector and the rate() expression of a metric for a name suffix. */
-function part({ name }: Metric, where: Where, step: number) {
-  const matchers = Object.entries(where).map(([label, value]) => matcher(label, value));
-  const of = (suffix = "") => selector(name + suffix, matchers);
-  return { of, rate: (suffix = "") => `rate(${of(suffix)}[${duration(windowOf(step))}])` };
+function queryBuilders({ name }: Metric, filters: Filters, step: number) {
+  const matchers = Object.entries(filters).map(([label, value]) => formatMatcher(label, value));
+  const select = (suffix = "") => formatSelector(name + suffix, matchers);
+  return { of: select, rate: (suffix = "") => `rate(${select(suffix)}[${formatDuration(rateWindow(step))}])` };
 }
 
 /** defaultQuery returns the query that graphs a metric. filters holds required label values, and step is in seconds. */
-export function expression(metric: Metric, where: Where = {}, step = 0): string {
-  const { of, rate } = part(metric, where, step);
+export function defaultQuery(metric: Metric, filters: Filters = {}, step = 0): string {
+  const { of: select, rate } = queryBuilders(metric, filters, step);
   switch (metric.kind) {
     case "counter":
     case "native":
@@ -89,15 +89,15 @@ export function expression(metric: Metric, where: Where = {}, step = 0): string 
     case "classic":
       return `sum by (le) (${rate("_bucket")})`;
     case "summary":
-      return `avg by (quantile) (${of()})`;
+      return `avg by (quantile) (${select()})`;
     case "mean":
       return `sum(${rate("_sum")}) / sum(${rate("_count")})`;
     case "info":
-      return `count(${of()})`;
+      return `count(${select()})`;
     case "gauge":
       return metric.series === 1
-        ? of()
-        : ["avg", "min", "max"].map(f => `label_replace(${f}(${of()}), "of", "${f}", "", "")`).join(" or ");
+        ? select()
+        : ["avg", "min", "max"].map(f => `label_replace(${f}(${select()}), "of", "${f}", "", "")`).join(" or ");
   }
 }
 
@@ -109,44 +109,44 @@ export function expression(metric: Metric, where: Where = {}, step = 0): string 
  * choice applies to the whole metric. If it applied to each series, a replaced series and its successor
  * would both be counted for one window.
  */
-export function tileExpression(metric: Metric, where: Where = {}, step = 0): string {
-  const query = expression(metric, where, step);
+export function tileQuery(metric: Metric, filters: Filters = {}, step = 0): string {
+  const query = defaultQuery(metric, filters, step);
   if (metric.kind !== "counter") return query;
-  const { of } = part(metric, where, step);
-  const window = duration(windowOf(step));
-  return `${query} and count(${of()} offset ${window}) or sum(irate(${of()}[${window}]))`;
+  const { of: select } = queryBuilders(metric, filters, step);
+  const window = formatDuration(rateWindow(step));
+  return `${query} and count(${select()} offset ${window}) or sum(irate(${select()}[${window}]))`;
 }
 
 /** tileQuantile is the quantile that a histogram tile shows. A lower quantile would hide rare slow requests. */
-export const share = 0.99;
+export const tileQuantile = 0.99;
 
 /** breakdownQuery returns a query that computes a tile's value separately for each value of a label. */
-export function split(metric: Metric, label: string, where: Where = {}, step = 0): string {
-  const { of, rate } = part(metric, where, step);
-  const by = labelName(label);
+export function breakdownQuery(metric: Metric, label: string, filters: Filters = {}, step = 0): string {
+  const { of: select, rate } = queryBuilders(metric, filters, step);
+  const by = formatLabelName(label);
   switch (metric.kind) {
     case "counter":
       return `sum by (${by}) (${rate()})`;
     case "native":
-      return `histogram_quantile(${share}, sum by (${by}) (${rate()}))`;
+      return `histogram_quantile(${tileQuantile}, sum by (${by}) (${rate()}))`;
     case "classic":
-      return `histogram_quantile(${share}, sum by (${by}, le) (${rate("_bucket")}))`;
+      return `histogram_quantile(${tileQuantile}, sum by (${by}, le) (${rate("_bucket")}))`;
     case "summary":
-      return `max by (${by}) (${of()})`;
+      return `max by (${by}) (${select()})`;
     case "mean":
       return `sum by (${by}) (${rate("_sum")}) / sum by (${by}) (${rate("_count")})`;
     case "info":
-      return `count by (${by}) (${of()})`;
+      return `count by (${by}) (${select()})`;
     case "gauge":
-      return `avg by (${by}) (${of()})`;
+      return `avg by (${by}) (${select()})`;
   }
 }
 
 /** seriesNameOf returns the __name__ under which a metric's series are stored. */
-export const stored = ({ name, kind }: Metric) => name + (kind === "classic" ? "_bucket" : kind === "mean" ? "_count" : "");
+export const seriesNameOf = ({ name, kind }: Metric) => name + (kind === "classic" ? "_bucket" : kind === "mean" ? "_count" : "");
 
 /** valueLabels holds the caption of a tile's value for each metric kind. */
-export const says: Record<Kind, string> = {
+export const valueLabels: Record<Kind, string> = {
   counter: "rate",
   gauge: "average",
   native: "p99",

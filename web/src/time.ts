@@ -1,5 +1,5 @@
 // Parsing and formatting of times and durations. Times are in seconds since the Unix epoch unless stated otherwise.
-import { count } from "./format";
+import { formatCount } from "./format";
 
 const units: Record<string, number> = { ms: 0.001, s: 1, m: 60, h: 3600, d: 86400, w: 604800, y: 31536000 };
 
@@ -7,14 +7,14 @@ const units: Record<string, number> = { ms: 0.001, s: 1, m: 60, h: 3600, d: 8640
  * parseDuration converts a Prometheus duration such as 1h30m, or a plain number, to seconds. It returns NaN
  * for invalid input.
  */
-export function seconds(text: string): number {
+export function parseDuration(text: string): number {
   if (/^\d+(\.\d+)?$/.test(text)) return Number(text);
   if (!/^(\d+(ms|[smhdwy]))+$/.test(text)) return NaN;
   return [...text.matchAll(/(\d+)(ms|[smhdwy])/g)].reduce((sum, [, n, unit]) => sum + Number(n) * units[unit!]!, 0);
 }
 
 /** formatDuration formats seconds as a Prometheus duration, such as 1h30m. */
-export function duration(s: number): string {
+export function formatDuration(s: number): string {
   let text = "", rest = Math.round(s * 1000);
   for (const unit of ["w", "d", "h", "m", "s", "ms"]) {
     const size = units[unit]! * 1000, n = Math.floor(rest / size);
@@ -27,7 +27,7 @@ export function duration(s: number): string {
 }
 
 /** formatRoughDuration formats seconds rounded to a single unit: 41 s, 3 min, 5 h, 12 d. */
-export function about(s: number): string {
+export function formatRoughDuration(s: number): string {
   if (s < 1) return `${Math.round(s * 1000)} ms`;
   if (s < 90) return `${s < 10 ? Number(s.toPrecision(2)) : Math.round(s)} s`;
   if (s < 5400) return `${Math.round(s / 60)} min`;
@@ -37,13 +37,13 @@ export function about(s: number): string {
 const unitNames: [string, number][] = [["day", 86400], ["hour", 3600], ["minute", 60], ["second", 1]];
 
 /** formatDurationInWords formats seconds rounded to the two largest units: "1 minute", "1 hour 30 minutes". */
-export function inWords(s: number): string {
-  if (s < 1) return about(s);
+export function formatDurationInWords(s: number): string {
+  if (s < 1) return formatRoughDuration(s);
   const precision = s >= 86400 ? 3600 : s >= 3600 ? 60 : 1;
   let rest = Math.round(s / precision) * precision;
   const parts = [];
   for (const [name, size] of unitNames) {
-    if (rest >= size) parts.push(count(Math.floor(rest / size), name));
+    if (rest >= size) parts.push(formatCount(Math.floor(rest / size), name));
     rest %= size;
   }
   return parts.join(" ");
@@ -53,28 +53,28 @@ export function inWords(s: number): string {
 export const now = () => Date.now() / 1000;
 
 /** formatAgo formats a timestamp in milliseconds relative to the current time, such as "2 h ago". 0 becomes "never". */
-export const ago = (ms: number) => (ms > 0 ? `${about(Math.max(0, Date.now() - ms) / 1000)} ago` : "never");
+export const formatAgo = (ms: number) => (ms > 0 ? `${formatRoughDuration(Math.max(0, Date.now() - ms) / 1000)} ago` : "never");
 
-const stored = "utc";
-let utc = localStorage.getItem(stored) === "1";
+const storageKey = "utc";
+let utc = localStorage.getItem(storageKey) === "1";
 
 /** setUTC selects UTC or the browser's time zone for formatting and parsing. The choice is saved in localStorage. */
 export function setUTC(on: boolean) {
   utc = on;
-  localStorage.setItem(stored, on ? "1" : "");
+  localStorage.setItem(storageKey, on ? "1" : "");
 }
 
 /** timeZone returns the name of the selected time zone. */
-export const zone = () => (utc ? "UTC" : Intl.DateTimeFormat().resolvedOptions().timeZone);
+export const timeZone = () => (utc ? "UTC" : Intl.DateTimeFormat().resolvedOptions().timeZone);
 
 /** Formatters are cached, because creating one costs more than formatting a hundred times. */
-const writers = new Map<string, Intl.DateTimeFormat>();
+const formatters = new Map<string, Intl.DateTimeFormat>();
 
 /** formatTime formats a time in the selected time zone. The default format is the date and a 24-hour time. */
-export function at(time: number, how: Intl.DateTimeFormatOptions = { dateStyle: "medium", timeStyle: "short" }): string {
-  const key = JSON.stringify([how, utc]), writer = writers.get(key) ?? new Intl.DateTimeFormat("en-GB", { ...how, ...(utc ? { timeZone: "UTC" } : {}) });
-  writers.set(key, writer);
-  return writer.format(time * 1000);
+export function formatTime(time: number, options: Intl.DateTimeFormatOptions = { dateStyle: "medium", timeStyle: "short" }): string {
+  const key = JSON.stringify([options, utc]), formatter = formatters.get(key) ?? new Intl.DateTimeFormat("en-GB", { ...options, ...(utc ? { timeZone: "UTC" } : {}) });
+  formatters.set(key, formatter);
+  return formatter.format(time * 1000);
 }
 
 /**
@@ -83,10 +83,10 @@ export function at(time: number, how: Intl.DateTimeFormatOptions = { dateStyle: 
  * The accepted forms are now, -3h, 14:05 (the most recent occurrence), 2026-03, 2026-03-01, 2026-03-01
  * 14:05, and Unix time in seconds or milliseconds.
  */
-export function moment(text: string): number {
+export function parseTime(text: string): number {
   text = text.trim();
   if (text === "now") return now();
-  if (/^-./.test(text)) return now() - seconds(text.slice(1));
+  if (/^-./.test(text)) return now() - parseDuration(text.slice(1));
   if (/^\d{9,10}(\.\d+)?$/.test(text)) return Number(text);
   if (/^\d{12,13}$/.test(text)) return Number(text) / 1000;
   const clock = /^(\d{1,2}):(\d{2})(?::(\d{2}))?$/.exec(text);

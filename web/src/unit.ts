@@ -1,6 +1,6 @@
 // Detection of a metric's unit from its name, and formatting of values in that unit.
-import { bytes, percent, short } from "./format";
-import { about, now } from "./time";
+import { formatBytes, formatPercent, formatCompact } from "./format";
+import { formatRoughDuration, now } from "./time";
 
 const symbols: Record<string, string> = {
   seconds: "s",
@@ -29,30 +29,30 @@ export function unitOf(metric: string): string {
 }
 
 /** formatSeconds formats a duration of any magnitude: 35 µs, 2.1 ms, 41 s. */
-function span(s: number): string {
+function formatSeconds(s: number): string {
   const size = Math.abs(s);
   if (size === 0) return "0 s";
-  if (size < 1) return size < 1e-3 ? `${short(s * 1e6)} µs` : `${short(s * 1e3)} ms`;
-  return s < 0 ? "-" + about(size) : about(s);
+  if (size < 1) return size < 1e-3 ? `${formatCompact(s * 1e6)} µs` : `${formatCompact(s * 1e3)} ms`;
+  return s < 0 ? "-" + formatRoughDuration(size) : formatRoughDuration(s);
 }
 
 /**
  * formatValue formats a value in its unit. If perSecond is true, the value is a rate. A rate of seconds per
  * second is shown as a percentage.
  */
-export function measured(v: number | null | undefined, unit = "", perSecond = false): string {
-  if (v == null || !Number.isFinite(v)) return short(v);
-  if (perSecond) return unit === "seconds" ? percent(v) : `${unit === "bytes" ? bytes(v) : short(v)}/s`;
+export function formatValue(v: number | null | undefined, unit = "", perSecond = false): string {
+  if (v == null || !Number.isFinite(v)) return formatCompact(v);
+  if (perSecond) return unit === "seconds" ? formatPercent(v) : `${unit === "bytes" ? formatBytes(v) : formatCompact(v)}/s`;
   switch (unit) {
     case "seconds":
-      return span(v);
+      return formatSeconds(v);
     case "time":
-      return v > 1e9 && v < 1e11 ? `${about(Math.abs(now() - v))} ${v > now() ? "from now" : "ago"}` : short(v);
+      return v > 1e9 && v < 1e11 ? `${formatRoughDuration(Math.abs(now() - v))} ${v > now() ? "from now" : "ago"}` : formatCompact(v);
     case "bytes":
-      return bytes(v);
+      return formatBytes(v);
     case "ratio":
-      return percent(v);
+      return formatPercent(v);
     default:
-      return unit in symbols ? `${short(v)} ${symbols[unit]}` : short(v);
+      return unit in symbols ? `${formatCompact(v)} ${symbols[unit]}` : formatCompact(v);
   }
 }

@@ -1,17 +1,17 @@
 // Access to the page state, which is stored in the URL so that links can be shared and the Back button works.
 import { useEffect, useState } from "preact/hooks";
 
-const changed = "urlchange";
+const changeEvent = "urlchange";
 
 /** getParam returns a query parameter of the page URL, or "" if it is not set. */
-export function param(name: string): string {
+export function getParam(name: string): string {
   return new URLSearchParams(location.search).get(name) ?? "";
 }
 
 /** pageURL returns the relative URL of a page. It keeps the current tenant and omits empty or undefined parameters. */
-export function link(page: string, params: Record<string, string | number | undefined> = {}): string {
+export function pageURL(page: string, params: Record<string, string | number | undefined> = {}): string {
   const search = new URLSearchParams();
-  for (const [name, value] of Object.entries({ tenant: param("tenant"), ...params })) {
+  for (const [name, value] of Object.entries({ tenant: getParam("tenant"), ...params })) {
     if (value !== undefined && value !== "") search.set(name, String(value));
   }
   const text = search.toString();
@@ -19,9 +19,9 @@ export function link(page: string, params: Record<string, string | number | unde
 }
 
 /** navigate opens another page of the UI without reloading the document. */
-export function go(href: string) {
+export function navigate(href: string) {
   history.pushState(null, "", href);
-  dispatchEvent(new Event(changed));
+  dispatchEvent(new Event(changeEvent));
 }
 
 /**
@@ -39,26 +39,26 @@ export function setParams(params: Record<string, string | number | undefined>, e
   if (url.href === location.href) return;
   if (entry === "step") history.pushState(null, "", url);
   else history.replaceState(null, "", url);
-  dispatchEvent(new Event(changed));
+  dispatchEvent(new Event(changeEvent));
 }
 
 /** useURL re-renders the component whenever the URL changes. It returns the query string. */
 export function useURL(): string {
-  const [, draw] = useState(location.href);
+  const [, setHref] = useState(location.href);
   useEffect(() => {
-    const now = () => draw(location.href);
-    now(); // The URL may have changed between rendering and this effect.
-    addEventListener("popstate", now);
-    addEventListener(changed, now);
+    const update = () => setHref(location.href);
+    update(); // The URL may have changed between rendering and this effect.
+    addEventListener("popstate", update);
+    addEventListener(changeEvent, update);
     return () => {
-      removeEventListener("popstate", now);
-      removeEventListener(changed, now);
+      removeEventListener("popstate", update);
+      removeEventListener(changeEvent, update);
     };
   }, []);
   return location.search;
 }
 
 /** currentPage returns the last path segment of the URL. It is empty for the start page. */
-export function page(): string {
+export function currentPage(): string {
   return location.pathname.slice(location.pathname.lastIndexOf("/") + 1);
 }

@@ -1,69 +1,69 @@
 // The Activity page. It lists running queries and top queries, and lets the user stop a query.
 import { useState } from "preact/hooks";
-import { ask, Failure } from "../api";
-import { useAsk } from "../ask";
-import { count, middle } from "../format";
+import { fetchJSON, RequestError } from "../api";
+import { useRequest } from "../request";
+import { formatCount, truncateMiddle } from "../format";
 import { whoami } from "../header";
-import { Choice, Fault, Missing } from "../parts";
+import { ButtonGroup, ErrorMessage, PartialResultWarning } from "../components";
 import { Table } from "../table";
-import { about } from "../time";
-import { param, setParams, useURL } from "../url";
-import { byName, heavyColumns, runningColumns, type Heavy, type Running } from "./parts/activity/columns";
+import { formatRoughDuration } from "../time";
+import { getParam, setParams, useURL } from "../url";
+import { sortParams, topQueryColumns, runningColumns, type TopQuery, type RunningQuery } from "./parts/activity/columns";
 
-interface Answer<T> {
+interface QueryList<T> {
   queries: T[];
   missing?: { member: string; reason: string }[];
 }
 
 /** summarize returns the status line for the running and queued queries. */
-function sentence(all: Running[]): string {
-  const waiting = all.filter(q => q.doing === "permit").length, running = all.length - waiting;
-  if (!all.length) return "No running queries.";
-  const oldest = Math.max(...all.map(q => q.seconds));
+function summarize(queries: RunningQuery[]): string {
+  const waiting = queries.filter(q => q.doing === "permit").length, running = queries.length - waiting;
+  if (!queries.length) return "No running queries.";
+  const oldest = Math.max(...queries.map(q => q.seconds));
   const queued = waiting ? `, ${waiting} queued` : "";
-  return `${count(running, "query", "queries")} running${queued}. The oldest started ${about(oldest)} ago.`;
+  return `${formatCount(running, "query", "queries")} running${queued}. The oldest started ${formatRoughDuration(oldest)} ago.`;
 }
 
 export default function Activity() {
   useURL();
-  const { data: who } = useAsk(whoami, []);
-  const chosen = param("tenant"), own = chosen || who?.tenant || "", one = !who?.may_operate || param("of") === "one", tenant = one ? own : undefined;
-  const running = useAsk(signal => ask<Answer<Running>>("api/v1/queries", { tenant }, { signal }), [tenant], 2);
-  const order = (param("heavy") || "CPU").replace(/^-/, "");
-  const heavy = useAsk(signal => ask<Answer<Heavy>>("api/v1/queries/heavy", { tenant, sort: byName[order], limit: 100 }, { signal }), [tenant, order], 15);
-  const [stopped, setStopped] = useState<Set<string>>(new Set()), [failure, setFailure] = useState<Failure>();
+  const { data: identity } = useRequest(whoami, []);
+  const selected = getParam("tenant"), currentTenant = selected || identity?.tenant || "", singleTenant = !identity?.may_operate || getParam("of") === "one", tenant = singleTenant ? currentTenant : undefined;
+  const running = useRequest(signal => fetchJSON<QueryList<RunningQuery>>("api/v1/queries", { tenant }, { signal }), [tenant], 2);
+  const order = (getParam("heavy") || "CPU").replace(/^-/, "");
+  const top = useRequest(signal => fetchJSON<QueryList<TopQuery>>("api/v1/queries/heavy", { tenant, sort: sortParams[order], limit: 100 }, { signal }), [tenant, order], 15);
+  const [stopped, setStopped] = useState<Set<string>>(new Set()), [failure, setFailure] = useState<RequestError>();
 
-  const stop = async (q: Running) => {
+  const stop = async (q: RunningQuery) => {
     setFailure(undefined);
-    await ask(`api/v1/queries/${q.id}`, { tenant: q.tenant }, { method: "DELETE", tenant: q.tenant });
+    await fetchJSON(`api/v1/queries/${q.id}`, { tenant: q.tenant }, { method: "DELETE", tenant: q.tenant });
     setStopped(before => new Set(before).add(q.id));
-    running.again();
+    running.reload();
   };
-  const stopOwn = (q: Running) => stop(q).catch((err: unknown) => setFailure(err instanceof Failure ? err : new Failure(String(err), 0)));
-  const all = running.data?.queries ?? [];
+  const stopOwn = (q: RunningQuery) => stop(q).catch((err: unknown) => setFailure(err instanceof RequestError ? err : new RequestError(String(err), 0)));
+  const queries = running.data?.queries ?? [];
   return (
     <>
       <div class="row headline">
         <h1>Activity</h1>
-        <span class="dim" role="status">{running.data && sentence(all)}</span>
+        <span class="dim" role="status">{running.data && summarize(queries)}</span>
         <span class="grow" />
-        {who?.may_operate && own && (
-          <Choice of={{ all: "All tenants", one: `Only ${middle(own, 24)}` }} value={one ? "one" : "all"} label="Tenant filter"
-            onChoose={v => setParams({ of: v === "one" ? v : "" })} />
+        {identity?.may_operate && currentTenant && (
+          <ButtonGroup choices={{ all: "All tenants", one: `Only ${truncateMiddle(currentTenant, 24)}` }} value={singleTenant ? "one" : "all"} label="Tenant filter"
+            onSelect={v => setParams({ of: v === "one" ? v : "" })} />
         )}
       </div>
-      <Fault failure={failure} />
-      <Fault failure={running.failure} again={running.again} />
-      <Missing members={running.data?.missing} />
-      {all.length > 0 && (
+      <ErrorMessage failure={failure} />
+      <ErrorMessage failure={running.failure} onRetry={running.reload} />
+      <PartialResultWarning members={running.data?.missing} />
+      {queries.length > 0 && (
         <div class="running">
-          <Table rows={all} columns={runningColumns({ own, stop, stopOwn, stopped })} id={q => q.member + q.id} name="running" sort="since" />
+          <Table rows={queries} columns={runningColumns({ currentTenant, stop, stopOwn, stopped })} id={q => q.member + q.id} name="running" sort="since" />
         </div>
       )}
       <h2>Top queries in the last hour</h2>
-      <Fault failure={heavy.failure} again={heavy.again} />
-      <Missing members={heavy.data?.missing} />
-      {heavy.data && <Table rows={heavy.data.queries} columns={heavyColumns(heavy.data.queries)} id={q => `${q.tenant} ${q.kind} ${q.query}`}
+      <ErrorMessage failure={top.failure} onRetry={top.reload} />
+      <PartialResultWarning members={top.data?.missing} />
+      {top.data && <Table rows={top.data.queries} columns={topQueryColumns(top.data.queries)} id={q => `${q.tenant} ${q.kind} ${q.query}`}
         name="heavy" sort="CPU" empty="No queries in the last hour." />}
     </>
   );

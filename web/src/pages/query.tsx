@@ -1,36 +1,36 @@
 // The Query page. It runs PromQL queries and keeps its state in the URL.
 import { useEffect, useMemo, useState } from "preact/hooks";
-import { useKeys } from "../parts";
-import { param, useURL } from "../url";
-import { Keys } from "./parts/query/keys";
-import { namesOf } from "./parts/query/names";
+import { useKeys } from "../components";
+import { getParam, useURL } from "../url";
+import { ShortcutsDialog } from "./parts/query/shortcuts";
+import { newCompletionSource } from "./parts/query/completion";
 import { Panel } from "./parts/query/panel";
-import { pan, Range, zoom } from "./parts/query/range";
-import { fixed, queries, save } from "./parts/query/state";
+import { pan, RangeToolbar, zoom } from "./parts/query/range";
+import { permalink, readPanels, savePanels } from "./parts/query/state";
 
 export default function Query() {
   useURL();
-  const [turn, setTurn] = useState(0);
+  const [generation, setGeneration] = useState(0);
   const [help, setHelp] = useState(false);
-  const [said, setSaid] = useState("");
-  const all = queries();
-  const tenant = param("tenant");
-  const names = useMemo(() => namesOf(tenant), [tenant]);
+  const [toast, setToast] = useState("");
+  const panels = readPanels();
+  const tenant = getParam("tenant");
+  const names = useMemo(() => newCompletionSource(tenant), [tenant]);
   useEffect(() => {
-    document.title = `${all[0]!.expr.trim() || "Query"} – Duramen`;
-  }, [all[0]!.expr]);
-  const again = () => setTurn(t => t + 1);
+    document.title = `${panels[0]!.expr.trim() || "Query"} – Duramen`;
+  }, [panels[0]!.expr]);
+  const rerun = () => setGeneration(t => t + 1);
   const copy = async () => {
-    const link = fixed();
+    const link = permalink();
     try {
       await navigator.clipboard.writeText(link);
-      setSaid("Permalink copied.");
+      setToast("Permalink copied.");
     } catch {
       // The clipboard API requires HTTPS. Put the permalink in the address bar instead.
       history.replaceState(null, "", link);
-      setSaid("Clipboard unavailable. Copy the permalink from the address bar.");
+      setToast("Clipboard unavailable. Copy the permalink from the address bar.");
     }
-    setTimeout(() => setSaid(""), 4000);
+    setTimeout(() => setToast(""), 4000);
   };
   useKeys({
     "?": () => setHelp(true),
@@ -43,25 +43,25 @@ export default function Query() {
   });
   return (
     <>
-      <Range onHelp={() => setHelp(true)} onZone={again} onCopy={() => void copy()} />
-      {all.map((one, n) => (
+      <RangeToolbar onHelp={() => setHelp(true)} onZone={rerun} onCopy={() => void copy()} />
+      {panels.map((panel, n) => (
         <Panel
           key={n}
-          one={one}
+          panel={panel}
           n={n}
           names={names}
-          turn={turn}
-          onTurn={again}
-          onRemove={all.length > 1 ? () => save(all.filter((_, i) => i !== n)) : undefined}
+          generation={generation}
+          onRerun={rerun}
+          onRemove={panels.length > 1 ? () => savePanels(panels.filter((_, i) => i !== n)) : undefined}
         />
       ))}
-      <button onClick={() => save([...all, { ...all.at(-1)!, expr: "" }])}>+ Add query</button>
-      {said && (
+      <button onClick={() => savePanels([...panels, { ...panels.at(-1)!, expr: "" }])}>+ Add query</button>
+      {toast && (
         <p class="toast" role="status">
-          {said}
+          {toast}
         </p>
       )}
-      <Keys open={help} onClose={() => setHelp(false)} />
+      <ShortcutsDialog open={help} onClose={() => setHelp(false)} />
     </>
   );
 }

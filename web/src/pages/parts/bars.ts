@@ -1,24 +1,24 @@
 // Conversion of a block inventory to the rows, bars and marks of the storage timeline.
-import { bytes, count, exact, visible } from "../../format";
-import { about, ago } from "../../time";
-import { fates, rowsOf, times, type Block, type Inventory } from "./inventory";
+import { formatBytes, formatCount, formatExact, escapeInvisible } from "../../format";
+import { formatRoughDuration, formatAgo } from "../../time";
+import { stateLabels, groupByDuration, formatRange, type Block, type Inventory } from "./inventory";
 import type { Mark, Row } from "./timeline";
 
 /** blockClass returns the CSS class for a block's color. The states "waiting" and "done" share one color. */
-export const look = (b: Block) => (b.state === "waiting" ? "done" : b.state);
-const aside = (b: Block) => `${times(b)} · ${count(b.series, "series", "series")}, ${bytes(b.bytes)} · ${fates[b.state]}`;
+export const blockClass = (b: Block) => (b.state === "waiting" ? "done" : b.state);
+const describeBlock = (b: Block) => `${formatRange(b)} · ${formatCount(b.series, "series", "series")}, ${formatBytes(b.bytes)} · ${stateLabels[b.state]}`;
 
 /** oldestSample returns the timestamp of the tenant's oldest sample, or Infinity if there are no samples. */
-export const oldest = (v: Inventory) =>
+export const oldestSample = (inventory: Inventory) =>
   Math.min(
-    v.all.blocks ? v.all.min_time : Infinity,
-    ...v.unshipped.flatMap(u => [u.memory, ...u.blocks]).map(r => r.min_time || Infinity),
+    inventory.all.blocks ? inventory.all.min_time : Infinity,
+    ...inventory.unshipped.flatMap(u => [u.memory, ...u.blocks]).map(r => r.min_time || Infinity),
   );
 
 /** timelineBounds returns the start and end of the timeline. An open range extends to cover all data. */
-export function ends(v: Inventory, range: { from?: number; to?: number }): [number, number] {
-  const first = Math.min(oldest(v), v.now - 3600_000),
-    to = range.to ?? Math.max(v.now, (range.from ?? 0) + 1);
+export function timelineBounds(inventory: Inventory, range: { from?: number; to?: number }): [number, number] {
+  const first = Math.min(oldestSample(inventory), inventory.now - 3600_000),
+    to = range.to ?? Math.max(inventory.now, (range.from ?? 0) + 1);
   return [range.from ?? Math.min(first, to - 1) - Math.max(0, to - first) / 100, to];
 }
 
@@ -26,54 +26,54 @@ export function ends(v: Inventory, range: { from?: number; to?: number }): [numb
  * timelineRows returns the rows that have bars between from and to: the head, local blocks, uploaded blocks
  * by duration, and replaced blocks.
  */
-export function rows(v: Inventory, from: number, to: number): Row[] {
-  const found: Row[] = [
+export function timelineRows(inventory: Inventory, from: number, to: number): Row[] {
+  const rows: Row[] = [
     {
       name: "In memory",
-      brief: "Head",
-      bars: v.unshipped
+      shortName: "Head",
+      bars: inventory.unshipped
         .filter(u => u.memory.max_time > 0)
         .map(u => ({
           ...u.memory,
           id: "",
-          look: "memory",
-          text: () => `${times(u.memory)} · in memory${u.member ? " on " + visible(u.member) : ""}, not yet in a block`,
+          cssClass: "memory",
+          text: () => `${formatRange(u.memory)} · in memory${u.member ? " on " + escapeInvisible(u.member) : ""}, not yet in a block`,
         })),
     },
     {
       name: "Local disk",
-      brief: "Disk",
-      bars: v.unshipped.flatMap(u =>
+      shortName: "Disk",
+      bars: inventory.unshipped.flatMap(u =>
         u.blocks.map(b => ({
           ...b,
           id: "",
-          look: "memory",
+          cssClass: "memory",
           text: () =>
-            `${times(b)} · ${bytes(b.bytes)} on local disk${u.member ? " of " + visible(u.member) : ""}, not yet uploaded`,
+            `${formatRange(b)} · ${formatBytes(b.bytes)} on local disk${u.member ? " of " + escapeInvisible(u.member) : ""}, not yet uploaded`,
         })),
       ),
     },
-    ...rowsOf(v.blocks).map(r => ({
+    ...groupByDuration(inventory.blocks).map(r => ({
       name: r.name,
-      brief: r.brief,
-      bars: r.of.map(b => ({ ...b, id: b.ulid, look: look(b), text: () => aside(b) })),
+      shortName: r.shortName,
+      bars: r.items.map(b => ({ ...b, id: b.ulid, cssClass: blockClass(b), text: () => describeBlock(b) })),
     })),
     {
       name: "Replaced",
-      brief: "Old",
-      bars: v.removed
-        .filter(r => r.replaced_by && r.objects_until > v.now)
+      shortName: "Old",
+      bars: inventory.removed
+        .filter(r => r.replaced_by && r.objects_until > inventory.now)
         .map(r => ({
           ...r,
           id: r.replaced_by!,
-          look: "replaced",
+          cssClass: "replaced",
           text: () =>
-            `${times(r)} · ${count(r.total, "block")} compacted into one ${ago(r.removed_at)}; ` +
-            `deletion in ${about((r.objects_until - v.now) / 1000)}`,
+            `${formatRange(r)} · ${formatCount(r.total, "block")} compacted into one ${formatAgo(r.removed_at)}; ` +
+            `deletion in ${formatRoughDuration((r.objects_until - inventory.now) / 1000)}`,
         })),
     },
   ];
-  return found.map(r => ({ ...r, bars: r.bars.filter(b => b.min_time < to && from < b.max_time) })).filter(r => r.bars.length);
+  return rows.map(r => ({ ...r, bars: r.bars.filter(b => b.min_time < to && from < b.max_time) })).filter(r => r.bars.length);
 }
 
 /** legend pairs each CSS class of the timeline with its label. */
@@ -90,20 +90,20 @@ export const legend = [
 ] as const;
 
 /** timelineMarks returns the time ranges with gaps, lost samples, or blocks that the response omits. */
-export const marks = (v: Inventory): Mark[] => [
-  ...v.gaps.map(g => {
-    const name = about((g.max_time - g.min_time) / 1000);
-    return { ...g, look: "gap", name, text: () => `${times(g)} · no samples for ${name} (not written, or deleted)` };
+export const timelineMarks = (inventory: Inventory): Mark[] => [
+  ...inventory.gaps.map(g => {
+    const name = formatRoughDuration((g.max_time - g.min_time) / 1000);
+    return { ...g, cssClass: "gap", name, text: () => `${formatRange(g)} · no samples for ${name} (not written, or deleted)` };
   }),
-  ...v.lost.map(l => {
-    return { ...l, look: "lost", name: "Data loss", text: () => `${times(l)} · data loss: ${visible(l.reason)}` };
+  ...inventory.lost.map(l => {
+    return { ...l, cssClass: "lost", name: "Data loss", text: () => `${formatRange(l)} · data loss: ${escapeInvisible(l.reason)}` };
   }),
-  ...(v.omitted
+  ...(inventory.omitted
     ? [
         {
-          ...v.omitted,
-          look: "omitted",
-          name: `${exact(v.omitted.blocks)} older blocks`,
+          ...inventory.omitted,
+          cssClass: "omitted",
+          name: `${formatExact(inventory.omitted.blocks)} older blocks`,
           text: () => "Too many blocks to show. Zoom in to see them.",
         },
       ]

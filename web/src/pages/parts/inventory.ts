@@ -1,5 +1,5 @@
 // Types and formatting helpers for the response of api/v1/blocks. Times are in milliseconds since the Unix epoch.
-import { at, inWords, moment } from "../../time";
+import { formatTime, formatDurationInWords, parseTime } from "../../time";
 
 export interface Range {
   min_time: number;
@@ -7,11 +7,11 @@ export interface Range {
 }
 
 /** BlockState is the compaction state of a block. */
-export type Fate = "done" | "waiting" | "planned" | "left_alone" | "damaged";
+export type BlockState = "done" | "waiting" | "planned" | "left_alone" | "damaged";
 
 export interface Block extends Range {
   ulid: string;
-  state: Fate;
+  state: BlockState;
   why: string;
   job?: string;
   by?: number;
@@ -40,7 +40,7 @@ export interface Job extends Range {
   last_error?: string;
 }
 
-export interface Running extends Job {
+export interface RunningJob extends Job {
   began: number;
   progress: { phase: string; bytes_total: number; bytes_read: number };
 }
@@ -73,7 +73,7 @@ export interface Inventory {
   deleting?: boolean;
   blocks: Block[];
   omitted?: Range & { blocks: number };
-  running: Running[];
+  running: RunningJob[];
   jobs: Job[];
   jobs_total: number;
   removed: Removal[];
@@ -86,7 +86,7 @@ export interface Inventory {
  * stateLabels holds the display name of each block state. "done" and "waiting" share a name, because
  * neither needs attention.
  */
-export const fates: Record<Fate, string> = {
+export const stateLabels: Record<BlockState, string> = {
   done: "OK",
   waiting: "OK",
   planned: "Compaction planned",
@@ -97,15 +97,15 @@ export const fates: Record<Fate, string> = {
 const [hour, day] = [3600_000, 86400_000];
 
 /** formatBlockDuration formats the length of a block's time range. */
-export const length = ({ min_time, max_time }: Range) => inWords((max_time - min_time) / 1000);
+export const formatBlockDuration = ({ min_time, max_time }: Range) => formatDurationInWords((max_time - min_time) / 1000);
 
 /**
  * formatRange formats a time range, and prints the date only once if the range is within one day. An end at
  * midnight belongs to the preceding day.
  */
-export function times({ min_time, max_time }: Range): string {
-  const date = (t: number) => at(t / 1000, { day: "numeric", month: "short", year: "numeric" });
-  const clock = (t: number) => at(t / 1000, { hour: "2-digit", minute: "2-digit" });
+export function formatRange({ min_time, max_time }: Range): string {
+  const date = (t: number) => formatTime(t / 1000, { day: "numeric", month: "short", year: "numeric" });
+  const clock = (t: number) => formatTime(t / 1000, { hour: "2-digit", minute: "2-digit" });
   const [from, to] = [date(min_time), date(max_time - 1)];
   const wholeDays = clock(min_time) === "00:00" && clock(max_time) === "00:00" && max_time - min_time > hour;
   if (wholeDays) return from === to ? from : `${from} – ${to}`;
@@ -118,51 +118,51 @@ export function times({ min_time, max_time }: Range): string {
  * parseRange parses a time range such as 2026-03, -7d or 2026-03-01..2026-03-15. An open end is undefined.
  * It returns null for invalid input.
  */
-export function span(text: string): { from?: number; to?: number } | null {
-  const known = (t: number) => (Number.isNaN(t) ? undefined : Math.round(t * 1000));
+export function parseRange(text: string): { from?: number; to?: number } | null {
+  const toMillis = (t: number) => (Number.isNaN(t) ? undefined : Math.round(t * 1000));
   const [first = "", last] = text.split("..").map(t => t.trim());
   if (!text.trim()) return {};
   if (last !== undefined) {
-    const from = known(moment(first)),
-      to = known(moment(last));
+    const from = toMillis(parseTime(first)),
+      to = toMillis(parseTime(last));
     if ((from === undefined && first) || (to === undefined && last) || from! >= to!) return null;
     return { ...(from === undefined ? {} : { from }), ...(to === undefined ? {} : { to }) };
   }
   const date = /^(\d{4})(?:-(\d{2}))?(?:-(\d{2}))?$/.exec(first);
-  const from = known(moment(date ? `${date[1]}-${date[2] ?? "01"}-${date[3] ?? "01"}` : first));
+  const from = toMillis(parseTime(date ? `${date[1]}-${date[2] ?? "01"}-${date[3] ?? "01"}` : first));
   if (from === undefined || !date) return from === undefined ? null : { from };
   const [y, m, d] = [Number(date[1]), Number(date[2] ?? 1), Number(date[3] ?? 1)];
   const next = date[3] ? Date.UTC(y, m - 1, d + 1) : date[2] ? Date.UTC(y, m, 1) : Date.UTC(y + 1, 0, 1);
-  return { from, to: known(moment(new Date(next).toISOString().slice(0, 10)))! };
+  return { from, to: toMillis(parseTime(new Date(next).toISOString().slice(0, 10)))! };
 }
 
 /** encodeRange formats a range in UTC, in the syntax that parseRange accepts. */
-export const written = (from: number, to: number) => [from, to].map(t => new Date(t).toISOString().slice(0, 16) + "Z").join("..");
+export const encodeRange = (from: number, to: number) => [from, to].map(t => new Date(t).toISOString().slice(0, 16) + "Z").join("..");
 
 /** Row is a row of the timeline. */
 export interface Row<T extends Range> {
   name: string;
   /** shortName replaces name on narrow screens. */
-  brief: string;
-  of: T[];
+  shortName: string;
+  items: T[];
 }
 
 /** groupByDuration divides blocks into timeline rows by the length of their time range. */
-export function rowsOf(blocks: Block[]): Row<Block>[] {
+export function groupByDuration(blocks: Block[]): Row<Block>[] {
   const lengths: [string, string, number][] = [
     ["≤ 2 hours", "≤ 2 h", 2 * hour],
     ["< 1 day", "< 1 d", day - 1],
     ["1 day", "1 d", day],
     ["> 1 day", "> 1 d", Infinity],
   ];
-  let above = 0;
+  let minDuration = 0;
   return lengths
-    .map(([name, brief, most]) => {
-      const of = blocks.filter(
-        b => (b.max_time - b.min_time > above && b.max_time - b.min_time <= most) || (!above && b.max_time === b.min_time),
+    .map(([name, shortName, maxDuration]) => {
+      const items = blocks.filter(
+        b => (b.max_time - b.min_time > minDuration && b.max_time - b.min_time <= maxDuration) || (!minDuration && b.max_time === b.min_time),
       );
-      above = most;
-      return { name, brief, of };
+      minDuration = maxDuration;
+      return { name, shortName, items };
     })
-    .filter(r => r.of.length);
+    .filter(r => r.items.length);
 }

@@ -1,10 +1,10 @@
 // The status of one instance on the Cluster page, and the actions available for it.
 import type { ComponentChildren } from "preact";
 import { useEffect, useRef } from "preact/hooks";
-import { say } from "../../api";
-import { bytes, percent } from "../../format";
-import { Bar, Confirm, Copy, Facts, Text } from "../../parts";
-import { about, ago, at } from "../../time";
+import { fetchText } from "../../api";
+import { formatBytes, formatPercent } from "../../format";
+import { UsageBar, ConfirmButton, Copy, PropertyList, Text } from "../../components";
+import { formatRoughDuration, formatAgo, formatTime } from "../../time";
 
 interface Check {
   name: string;
@@ -44,49 +44,49 @@ export interface Member {
  * maxClockSkew is the largest clock offset, in milliseconds, that is not reported as skew. It allows for
  * request latency.
  */
-const clockLimit = 5000;
+const maxClockSkew = 5000;
 
 /** isDown reports whether an instance is neither alive in gossip nor responding to health requests. */
-const gone = (m: Member) => !m.alive && !m.health;
+const isDown = (m: Member) => !m.alive && !m.health;
 
 /**
  * memberStatus returns the severity and a short description of an instance's problem. The text is empty if
  * the instance is healthy.
  */
-export function condition(m: Member): { level: string; says: string } {
+export function memberStatus(m: Member): { level: string; text: string } {
   // The checks "peers" and "zones" are about other members.
   const problems = m.health?.checks.filter(c => c.error && c.name !== "peers" && c.name !== "zones") ?? [];
-  if (gone(m)) return { level: "bad", says: `down for ${about((Date.now() - m.last_heard) / 1000)}` };
-  if (m.state === "JOINING") return { level: "warn", says: "starting" };
-  if (!m.health) return { level: "bad", says: "unreachable" };
-  if (m.state === "ACTIVE" && m.health.refuses_writes) return { level: "bad", says: "writes are failing" };
-  if (problems.length) return { level: "warn", says: problems.map(c => `${c.name}: ${c.state}`).join(", ") };
-  if (m.state === "READ_ONLY") return { level: "warn", says: "read-only, can be removed" };
-  if (m.state !== "ACTIVE") return { level: "warn", says: m.state.toLowerCase() };
-  return { level: "ok", says: "" };
+  if (isDown(m)) return { level: "bad", text: `down for ${formatRoughDuration((Date.now() - m.last_heard) / 1000)}` };
+  if (m.state === "JOINING") return { level: "warn", text: "starting" };
+  if (!m.health) return { level: "bad", text: "unreachable" };
+  if (m.state === "ACTIVE" && m.health.refuses_writes) return { level: "bad", text: "writes are failing" };
+  if (problems.length) return { level: "warn", text: problems.map(c => `${c.name}: ${c.state}`).join(", ") };
+  if (m.state === "READ_ONLY") return { level: "warn", text: "read-only, can be removed" };
+  if (m.state !== "ACTIVE") return { level: "warn", text: m.state.toLowerCase() };
+  return { level: "ok", text: "" };
 }
 
 /** DiskUsage shows the usage of the volume that holds the data directory. */
-export function Disk({ health, short }: { health?: Health | undefined; short?: boolean }) {
+export function DiskUsage({ health, compact }: { health?: Health | undefined; compact?: boolean }) {
   if (!health?.disk_size_bytes) return null;
-  const share = 1 - health.disk_free_bytes / health.disk_size_bytes;
+  const usedFraction = 1 - health.disk_free_bytes / health.disk_size_bytes;
   return (
-    <span title={`${bytes(health.disk_free_bytes)} of ${bytes(health.disk_size_bytes)} disk space free`}>
-      <Bar share={share}><span class="dim">{bytes(health.disk_free_bytes)} free{!short && ` of ${bytes(health.disk_size_bytes)}`}</span></Bar>
+    <span title={`${formatBytes(health.disk_free_bytes)} of ${formatBytes(health.disk_size_bytes)} disk space free`}>
+      <UsageBar fraction={usedFraction}><span class="dim">{formatBytes(health.disk_free_bytes)} free{!compact && ` of ${formatBytes(health.disk_size_bytes)}`}</span></UsageBar>
     </span>
   );
 }
 
 function Checks({ checks }: { checks: Check[] }) {
-  const failing = checks.filter(c => c.error), fine = checks.filter(c => !c.error);
+  const failing = checks.filter(c => c.error), passing = checks.filter(c => !c.error);
   return (
     <>
       <h2>Health checks</h2>
       {failing.map(c => (
-        <p key={c.name} class={c.state === "failing" ? "fault" : "warning"}><b>{c.name}: {c.state}</b> <Text>{c.error!}</Text></p>
+        <p key={c.name} class={c.state === "failing" ? "error" : "warning"}><b>{c.name}: {c.state}</b> <Text>{c.error!}</Text></p>
       ))}
       <ul class="checks">
-        {fine.map(c => <li key={c.name} title={`Took ${about(c.duration_seconds)}`}><span class="good">✓</span> {c.name}</li>)}
+        {passing.map(c => <li key={c.name} title={`Took ${formatRoughDuration(c.duration_seconds)}`}><span class="good">✓</span> {c.name}</li>)}
       </ul>
     </>
   );
@@ -101,7 +101,7 @@ function CheckSummary({ checks }: { checks: Check[] }) {
   return <span class={counts[0]!.state === "failing" ? "bad" : "warn"}>{counts.map(({ state, n }) => `${n} ${state}`).join(", ")}</span>;
 }
 
-function Step({ name, children }: { name: string; children: ComponentChildren }) {
+function Action({ name, children }: { name: string; children: ComponentChildren }) {
   return <details><summary>{name}</summary>{children}</details>;
 }
 
@@ -109,98 +109,98 @@ function Step({ name, children }: { name: string; children: ComponentChildren })
  * Actions lists the operator actions for an instance. The page itself performs only Forget, after
  * confirmation. The other actions are commands to copy.
  */
-function Steps({ member: m, alone, again }: { member: Member; alone?: boolean; again: () => void }) {
-  const base = alone || !m.http_address ? new URL(".", location.href).href : `http://${m.http_address}/`;
-  const ingests = m.roles.includes("ingester"), kept = m.kept ?? [];
-  const forget = () => say("ring/forget", { instance: m.member, "data-loss": kept.length ? "accept" : undefined }).then(again);
+function Actions({ member: m, singleNode, onChange }: { member: Member; singleNode?: boolean; onChange: () => void }) {
+  const base = singleNode || !m.http_address ? new URL(".", location.href).href : `http://${m.http_address}/`;
+  const isIngester = m.roles.includes("ingester"), risks = m.kept ?? [];
+  const forget = () => fetchText("ring/forget", { instance: m.member, "data-loss": risks.length ? "accept" : undefined }).then(onChange);
   return (
     <>
       <h2>Actions</h2>
-      {gone(m) && (
+      {isDown(m) && (
         <>
-          <p>Restart the instance to recover.{ingests && " Until then, queries read its data from the replicas in other zones."}</p>
-          {kept.length > 0 && <p>The instance is not removed from the ring automatically: <Text>{kept.join("; ")}</Text>.</p>}
+          <p>Restart the instance to recover.{isIngester && " Until then, queries read its data from the replicas in other zones."}</p>
+          {risks.length > 0 && <p>The instance is not removed from the ring automatically: <Text>{risks.join("; ")}</Text>.</p>}
           <p>
-            <Confirm name="Forget" onConfirm={forget} what={kept.length
-? <><b>Samples may be lost.</b> This removes <Text>{m.member}</Text> from the ring. Queries no longer wait for data that only this instance has. Data at risk: <Text>{kept.join("; ")}</Text>.</>
-: <>This removes <Text>{m.member}</Text> from the ring. {ingests ? "All its samples are in the bucket. " : ""}If the instance restarts, it rejoins the ring.</>} />
+            <ConfirmButton name="Forget" onConfirm={forget} description={risks.length
+? <><b>Samples may be lost.</b> This removes <Text>{m.member}</Text> from the ring. Queries no longer wait for data that only this instance has. Data at risk: <Text>{risks.join("; ")}</Text>.</>
+: <>This removes <Text>{m.member}</Text> from the ring. {isIngester ? "All its samples are in the bucket. " : ""}If the instance restarts, it rejoins the ring.</>} />
             <span class="dim"> Use this only if the instance will not return.</span>
           </p>
         </>
       )}
-      {m.health && ingests && (
+      {m.health && isIngester && (
         <>
-          <Step name="Flush to object storage">
+          <Action name="Flush to object storage">
             <Copy text={`curl -X POST '${base}ingester/flush?wait=true'`} />
-          </Step>
-          {!alone && (
-            <Step name="Prepare for scale-down">
+          </Action>
+          {!singleNode && (
+            <Action name="Prepare for scale-down">
               <p class="dim">The ingester stops accepting writes but still serves queries. On shutdown, it uploads all its data and leaves the ring. To undo this, send DELETE to the same URL.</p>
               <Copy text={`curl -X POST '${base}ingester/prepare-shutdown'`} />
-            </Step>
+            </Action>
           )}
         </>
       )}
-      {m.health && <Step name="Enable debug logging"><Copy text={`curl -X POST '${base}log-level?level=debug'`} /></Step>}
-      {m.health && <Step name="Capture a CPU profile"><Copy text={`go tool pprof '${base}debug/pprof/profile?seconds=10'`} /></Step>}
+      {m.health && <Action name="Enable debug logging"><Copy text={`curl -X POST '${base}log-level?level=debug'`} /></Action>}
+      {m.health && <Action name="Capture a CPU profile"><Copy text={`go tool pprof '${base}debug/pprof/profile?seconds=10'`} /></Action>}
     </>
   );
 }
 
-function Figure({ name, children, below }: { name: string; children: ComponentChildren; below?: ComponentChildren }) {
-  return <div class="panel figure"><span class="dim">{name}</span><b>{children}</b><span class="dim">{below}</span></div>;
+function StatCard({ name, children, footer }: { name: string; children: ComponentChildren; footer?: ComponentChildren }) {
+  return <div class="panel figure"><span class="dim">{name}</span><b>{children}</b><span class="dim">{footer}</span></div>;
 }
 
 /** SingleInstance shows the status of an instance that runs without a cluster. */
-export function Alone({ member: m, again }: { member: Member; again: () => void }) {
+export function SingleInstance({ member: m, onChange }: { member: Member; onChange: () => void }) {
   const h = m.health;
-  if (!h) return <p class="fault"><Text>{m.silent ?? "The instance returned no health status."}</Text></p>;
+  if (!h) return <p class="error"><Text>{m.silent ?? "The instance returned no health status."}</Text></p>;
   const passing = h.checks.filter(c => !c.error).length;
   return (
     <>
       <div class="figures">
-        <Figure name="Uptime" below={`since ${at(h.started / 1000)}`}>{about((Date.now() - h.started) / 1000)}</Figure>
-        <Figure name="Free disk space" below={h.disk_size_bytes > 0 && <Bar share={1 - h.disk_free_bytes / h.disk_size_bytes}>of {bytes(h.disk_size_bytes)}</Bar>}>
-          {bytes(h.disk_free_bytes)}
-        </Figure>
-        <Figure name="Health checks" below={<CheckSummary checks={h.checks} />}>{passing} of {h.checks.length}</Figure>
-        <Figure name="Version" below={m.roles.join(", ")}><Text most={14}>{m.version}</Text></Figure>
+        <StatCard name="Uptime" footer={`since ${formatTime(h.started / 1000)}`}>{formatRoughDuration((Date.now() - h.started) / 1000)}</StatCard>
+        <StatCard name="Free disk space" footer={h.disk_size_bytes > 0 && <UsageBar fraction={1 - h.disk_free_bytes / h.disk_size_bytes}>of {formatBytes(h.disk_size_bytes)}</UsageBar>}>
+          {formatBytes(h.disk_free_bytes)}
+        </StatCard>
+        <StatCard name="Health checks" footer={<CheckSummary checks={h.checks} />}>{passing} of {h.checks.length}</StatCard>
+        <StatCard name="Version" footer={m.roles.join(", ")}><Text maxLength={14}>{m.version}</Text></StatCard>
       </div>
       <section class="panel details halves">
         <div><Checks checks={h.checks} /></div>
-        <div><Steps member={m} alone again={again} /></div>
+        <div><Actions member={m} singleNode onChange={onChange} /></div>
       </section>
     </>
   );
 }
 
 /** MemberDetails shows the status, actions and health checks of one cluster member. */
-export function Details({ member: m, here, again }: { member: Member; here: boolean; again: () => void }) {
-  const { level, says } = condition(m), h = m.health, off = h?.clock_ahead_ms ?? 0, shown = useRef<HTMLElement>(null);
+export function MemberDetails({ member: m, isSelf, onChange }: { member: Member; isSelf: boolean; onChange: () => void }) {
+  const { level, text } = memberStatus(m), h = m.health, clockOffset = h?.clock_ahead_ms ?? 0, panel = useRef<HTMLElement>(null);
   useEffect(() => {
     // On a narrow screen the panel is far below the selected row.
-    shown.current?.scrollIntoView({ block: "nearest" });
+    panel.current?.scrollIntoView({ block: "nearest" });
   }, [m.member]);
   return (
-    <section class="panel details" ref={shown}>
-      <h1><span class={`dot ${level}`} /> <Text>{m.member}</Text> {says && <span class={level}>{says}</span>}</h1>
+    <section class="panel details" ref={panel}>
+      <h1><span class={`dot ${level}`} /> <Text>{m.member}</Text> {text && <span class={level}>{text}</span>}</h1>
       <div class="halves">
         <div>
-          <Facts of={{
+          <PropertyList items={{
             Roles: m.roles.join(", "),
             Version: <Text>{m.version}</Text>,
-            Uptime: h && <span title={at(h.started / 1000)}>{about((Date.now() - h.started) / 1000)}</span>,
-            Disk: h && <Disk health={h} />,
+            Uptime: h && <span title={formatTime(h.started / 1000)}>{formatRoughDuration((Date.now() - h.started) / 1000)}</span>,
+            Disk: h && <DiskUsage health={h} />,
             State: m.state.toLowerCase().replace("_", "-"),
-            "Series ownership": m.share > 0 && percent(m.share),
-            "Uploaded up to": m.shipped_up_to ? at(m.shipped_up_to / 1000) : null,
-            "Last seen": !m.alive && `${ago(m.last_heard)}`,
+            "Series ownership": m.share > 0 && formatPercent(m.share),
+            "Uploaded up to": m.shipped_up_to ? formatTime(m.shipped_up_to / 1000) : null,
+            "Last seen": !m.alive && `${formatAgo(m.last_heard)}`,
             Error: m.silent && <Text>{m.silent}</Text>,
-            Clock: h && !here && (Math.abs(off) > clockLimit ? <span class="bad">{about(Math.abs(off) / 1000)} {off > 0 ? "ahead" : "behind"}</span> : "in sync"),
+            Clock: h && !isSelf && (Math.abs(clockOffset) > maxClockSkew ? <span class="bad">{formatRoughDuration(Math.abs(clockOffset) / 1000)} {clockOffset > 0 ? "ahead" : "behind"}</span> : "in sync"),
             Address: m.http_address && <a href={`http://${m.http_address}/`} target="_blank" rel="noreferrer"><Text>{m.http_address}</Text></a>,
           }} />
         </div>
-        <div><Steps member={m} again={again} /></div>
+        <div><Actions member={m} onChange={onChange} /></div>
       </div>
       {h && <Checks checks={h.checks} />}
     </section>

@@ -1,35 +1,35 @@
 // The expanded view of an alerting rule: its graph, active alerts, annotations and definition.
 import { parseValue } from "../../../api";
 import type { Labels } from "../../../api";
-import { exact, short, visible } from "../../../format";
-import { colour } from "../../../graph";
-import { Facts, Text } from "../../../parts";
-import { about, ago, duration } from "../../../time";
-import { link } from "../../../url";
-import { Graph } from "./graph";
-import { when, type Watch } from "./rules";
+import { formatExact, formatCompact, escapeInvisible } from "../../../format";
+import { seriesColor } from "../../../graph";
+import { PropertyList, Text } from "../../../components";
+import { formatRoughDuration, formatAgo, formatDuration } from "../../../time";
+import { pageURL } from "../../../url";
+import { RuleGraph } from "./graph";
+import { formatEventTime, type AlertingRuleEntry } from "./rules";
 
 /** LabelChips shows labels as name=value pairs. It omits the pairs that are also in without. */
-export function Labelled({ of = {}, without = {} }: { of?: Labels | undefined; without?: Labels }) {
+export function LabelChips({ labels = {}, without = {} }: { labels?: Labels | undefined; without?: Labels }) {
   return (
     <>
-      {Object.entries(of).filter(([l, v]) => without[l] !== v).map(([l, v]) => (
-        <span key={l} class="label"><Text most={40}>{l}</Text>=<Text most={60}>{v}</Text></span>
+      {Object.entries(labels).filter(([l, v]) => without[l] !== v).map(([l, v]) => (
+        <span key={l} class="label"><Text maxLength={40}>{l}</Text>=<Text maxLength={60}>{v}</Text></span>
       ))}
     </>
   );
 }
 
 /** priorityAnnotations are shown before all other annotations, in reverse order of this list. */
-const first = ["description", "summary"];
+const priorityAnnotations = ["description", "summary"];
 
 /** Annotations shows the annotations of a rule or an alert. HTTP and HTTPS URLs become links. */
-function Notes({ of = {} }: { of?: Labels | undefined }) {
+function Annotations({ annotations = {} }: { annotations?: Labels | undefined }) {
   return (
     <>
-      {Object.entries(of).sort(([a], [b]) => first.indexOf(b) - first.indexOf(a)).map(([name, v]) => (
+      {Object.entries(annotations).sort(([a], [b]) => priorityAnnotations.indexOf(b) - priorityAnnotations.indexOf(a)).map(([name, v]) => (
         <p key={name} class="note">
-          <span class="dim"><Text most={40}>{name}</Text></span>{" "}
+          <span class="dim"><Text maxLength={40}>{name}</Text></span>{" "}
           {/^https?:\/\/\S+$/.test(v) ? <a href={v} target="_blank" rel="noreferrer"><Text>{v}</Text></a> : <Text>{v}</Text>}
         </p>
       ))}
@@ -37,35 +37,35 @@ function Notes({ of = {} }: { of?: Labels | undefined }) {
   );
 }
 
-const shown = 50;
+const maxAlerts = 50;
 
-export function Details({ rule }: { rule: Watch }) {
-  const alerts = rule.alerts ?? [], own = { ...rule.labels, alertname: rule.name }, evaluated = Date.parse(rule.lastEvaluation);
+export function RuleDetails({ rule }: { rule: AlertingRuleEntry }) {
+  const alerts = rule.alerts ?? [], ruleLabels = { ...rule.labels, alertname: rule.name }, evaluated = Date.parse(rule.lastEvaluation);
   return (
     <div class="details">
-      {rule.lastError && <p class="fault">{visible(rule.lastError)}</p>}
+      {rule.lastError && <p class="error">{escapeInvisible(rule.lastError)}</p>}
       {rule.state === "unknown" && (
         <p class="warning">State unknown: the rule has not been evaluated yet, or its ruler is unreachable.</p>
       )}
-      <Graph rule={rule} />
-      {alerts.slice(0, shown).map((a, i) => (
+      <RuleGraph rule={rule} />
+      {alerts.slice(0, maxAlerts).map((a, i) => (
         <section key={JSON.stringify(a.labels)} class={a.state}>
           <p>
-            <i class="swatch" style={{ "--tone": colour(i) }} /> <b>{short(parseValue(a.value))}</b> <Labelled of={a.labels} without={own} />{" "}
-            <span class="dim">{a.state}{a.activeAt && `, active since ${when(a.activeAt)}`}</span>
+            <i class="swatch" style={{ "--tone": seriesColor(i) }} /> <b>{formatCompact(parseValue(a.value))}</b> <LabelChips labels={a.labels} without={ruleLabels} />{" "}
+            <span class="dim">{a.state}{a.activeAt && `, active since ${formatEventTime(a.activeAt)}`}</span>
           </p>
-          <Notes of={a.annotations} />
+          <Annotations annotations={a.annotations} />
         </section>
       ))}
-      {alerts.length > shown && <p class="dim">and {exact(alerts.length - shown)} more</p>}
-      {!alerts.length && <Notes of={rule.annotations} />}
-      <Facts of={{
-        Expression: <a class="mono" href={link("graph", { "g0.expr": rule.query, "g0.tab": 0 })}><Text>{rule.query}</Text></a>,
-        For: rule.duration > 0 && duration(rule.duration),
-        "Keep firing for": rule.keepFiringFor > 0 && duration(rule.keepFiringFor),
-        Labels: Object.keys(rule.labels ?? {}).length > 0 && <Labelled of={rule.labels} />,
-        Group: <><Text>{rule.group.name}</Text> in <Text>{rule.group.file}</Text>, every {duration(rule.group.interval)}</>,
-        "Last evaluation": evaluated > 0 ? `${ago(evaluated)}, took ${about(rule.evaluationTime)}` : "never",
+      {alerts.length > maxAlerts && <p class="dim">and {formatExact(alerts.length - maxAlerts)} more</p>}
+      {!alerts.length && <Annotations annotations={rule.annotations} />}
+      <PropertyList items={{
+        Expression: <a class="mono" href={pageURL("graph", { "g0.expr": rule.query, "g0.tab": 0 })}><Text>{rule.query}</Text></a>,
+        For: rule.duration > 0 && formatDuration(rule.duration),
+        "Keep firing for": rule.keepFiringFor > 0 && formatDuration(rule.keepFiringFor),
+        Labels: Object.keys(rule.labels ?? {}).length > 0 && <LabelChips labels={rule.labels} />,
+        Group: <><Text>{rule.group.name}</Text> in <Text>{rule.group.file}</Text>, every {formatDuration(rule.group.interval)}</>,
+        "Last evaluation": evaluated > 0 ? `${formatAgo(evaluated)}, took ${formatRoughDuration(rule.evaluationTime)}` : "never",
       }} />
     </div>
   );

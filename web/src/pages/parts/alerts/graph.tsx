@@ -1,41 +1,41 @@
 // The graph of an alerting rule's expression. The threshold is a dashed line, and firing periods are shaded.
 import { useMemo, useRef } from "preact/hooks";
 import type uPlot from "uplot";
-import { prometheus, type Labels, type Result, type Series } from "../../../api";
-import { useAsk } from "../../../ask";
-import { matcher, short } from "../../../format";
-import { resolve, type Span } from "../../../graph";
-import { Fault } from "../../../parts";
-import { duration, now, stepFor } from "../../../time";
-import { go, link } from "../../../url";
-import { stamp } from "../query/state";
+import { fetchPrometheus, type Labels, type RangeResult, type Series } from "../../../api";
+import { useRequest } from "../../../request";
+import { formatMatcher, formatCompact } from "../../../format";
+import { resolveColor, type QueryRange } from "../../../graph";
+import { ErrorMessage } from "../../../components";
+import { formatDuration, now, stepFor } from "../../../time";
+import { navigate, pageURL } from "../../../url";
+import { formatURLTime } from "../query/state";
 import { Plot, type Line } from "../query/plot";
-import type { Watch } from "./rules";
-import { threshold } from "./threshold";
+import type { AlertingRuleEntry } from "./rules";
+import { splitThreshold } from "./threshold";
 
 const hour = 3600;
 
 /** graphRange returns a time range in seconds that also covers some time before the first alert became active. */
-const rangeOf = (since: number) => [hour, 3 * hour, 12 * hour, 48 * hour].find(r => since === 0 || now() - since < 0.8 * r) ?? 168 * hour;
+const graphRange = (since: number) => [hour, 3 * hour, 12 * hour, 48 * hour].find(r => since === 0 || now() - since < 0.8 * r) ?? 168 * hour;
 
 /**
  * firingQuery returns a query for the ALERTS series of a rule. It skips templated labels, because their
  * values differ between alerts.
  */
-function firing({ name, labels = {} }: Watch): string {
+function firingQuery({ name, labels = {} }: AlertingRuleEntry): string {
   const fixed = Object.entries({ ...labels, alertname: name, alertstate: "firing" }).filter(([, v]) => !v.includes("{{"));
-  return `count(ALERTS{${fixed.map(([l, v]) => matcher(l, v))}})`;
+  return `count(ALERTS{${fixed.map(([l, v]) => formatMatcher(l, v))}})`;
 }
 
 /** drawOverlay returns a uPlot hook that shades the steps at which the rule fired and draws the threshold. */
-function paint(fired: Series | undefined, { step }: Span, bound: number | undefined) {
+function drawOverlay(fired: Series | undefined, { step }: QueryRange, bound: number | undefined) {
   return (u: uPlot) => {
-    const { ctx, bbox: { left, top, width, height } } = u, scale = devicePixelRatio, tone = resolve("var(--bad)");
+    const { ctx, bbox: { left, top, width, height } } = u, scale = devicePixelRatio, color = resolveColor("var(--bad)");
     ctx.save();
     ctx.beginPath();
     ctx.rect(left, top, width, height);
     ctx.clip();
-    ctx.fillStyle = ctx.strokeStyle = tone;
+    ctx.fillStyle = ctx.strokeStyle = color;
     ctx.globalAlpha = 0.13;
     for (const [t] of fired?.values ?? []) {
       const x = Math.round(u.valToPos(t, "x", true));
@@ -54,7 +54,7 @@ function paint(fired: Series | undefined, { step }: Span, bound: number | undefi
       ctx.font = `600 ${12 * scale}px system-ui, sans-serif`;
       ctx.textAlign = "left";
       ctx.textBaseline = y - top < 20 * scale ? "top" : "bottom";
-      ctx.fillText(short(bound), left + 6 * scale, y + (y - top < 20 * scale ? 4 : -3) * scale);
+      ctx.fillText(formatCompact(bound), left + 6 * scale, y + (y - top < 20 * scale ? 4 : -3) * scale);
     }
     ctx.restore();
   };
@@ -64,38 +64,38 @@ function paint(fired: Series | undefined, { step }: Span, bound: number | undefi
  * colorLines gives the series of the nth alert the nth color. Series without an alert are dimmed and drawn
  * first. Matching ignores the rule's labels, because they override series labels.
  */
-function coloured(rows: Series[], alerts: Labels[], own: Labels): Line[] {
+function colorLines(rows: Series[], alerts: Labels[], ruleLabels: Labels): Line[] {
   const lines = rows.map((row, i) => {
-    const labels = Object.entries(row.metric).filter(([l]) => l !== "__name__" && !(l in own));
+    const labels = Object.entries(row.metric).filter(([l]) => l !== "__name__" && !(l in ruleLabels));
     const n = alerts.findIndex(a => labels.every(([l, v]) => a[l] === v));
-    return n < 0 ? { row, colour: alerts.length + i, pale: alerts.length > 0 } : { row, colour: n };
+    return n < 0 ? { row, color: alerts.length + i, dimmed: alerts.length > 0 } : { row, color: n };
   });
-  return lines.sort((a, b) => Number(b.pale ?? false) - Number(a.pale ?? false));
+  return lines.sort((a, b) => Number(b.dimmed ?? false) - Number(a.dimmed ?? false));
 }
 
 /**
  * RuleGraph graphs a rule and refreshes every 30 seconds. Dragging over a time range opens that range on
  * the Query page.
  */
-export function Graph({ rule }: { rule: Watch }) {
-  const host = useRef<HTMLElement>(null), { expr, bound } = threshold(rule.query), range = rangeOf(rule.since);
-  const { data, failure, again } = useAsk(async signal => {
+export function RuleGraph({ rule }: { rule: AlertingRuleEntry }) {
+  const host = useRef<HTMLElement>(null), { expr, bound } = splitThreshold(rule.query), range = graphRange(rule.since);
+  const { data, failure, reload } = useRequest(async signal => {
     const step = stepFor(range, host.current!.clientWidth), end = Math.floor(now() / step) * step;
     const span = { start: end - Math.floor(range / step) * step, end, step };
-    const query = (query: string) => prometheus<Result>("query_range", { ...span, query, limit: 100 }, { signal });
-    const [lines, fired] = await Promise.all([query(expr), query(firing(rule))]);
-    return { span, rows: lines.data.result, fired: fired.data.result[0], came: performance.now() };
+    const query = (query: string) => fetchPrometheus<RangeResult>("query_range", { ...span, query, limit: 100 }, { signal });
+    const [lines, fired] = await Promise.all([query(expr), query(firingQuery(rule))]);
+    return { span, rows: lines.data.result, fired: fired.data.result[0], receivedAt: performance.now() };
   }, [expr, range], 30);
   const active = JSON.stringify(rule.alerts?.map(a => a.labels) ?? []);
-  const lines = useMemo(() => data && coloured(data.rows, JSON.parse(active) as Labels[], rule.labels ?? {}), [data, active]);
-  const under = useMemo(() => data && paint(data.fired, data.span, bound), [data, bound]);
-  const look = (start: number, end: number) =>
-    go(link("graph", { "g0.expr": expr, "g0.range_input": duration(Math.round(end - start)), "g0.end_input": stamp(end), "g0.tab": 0 }));
+  const lines = useMemo(() => data && colorLines(data.rows, JSON.parse(active) as Labels[], rule.labels ?? {}), [data, active]);
+  const underlay = useMemo(() => data && drawOverlay(data.fired, data.span, bound), [data, bound]);
+  const openInQueryPage = (start: number, end: number) =>
+    navigate(pageURL("graph", { "g0.expr": expr, "g0.range_input": formatDuration(Math.round(end - start)), "g0.end_input": formatURLTime(end), "g0.tab": 0 }));
   return (
     <figure ref={host}>
-      <Fault failure={failure} again={again} />
+      <ErrorMessage failure={failure} onRetry={reload} />
       {data && (
-        <Plot lines={lines!} span={data.span} stacked={false} came={data.came} write={short} onSpan={look} under={under!} bound={bound} />
+        <Plot lines={lines!} span={data.span} stacked={false} receivedAt={data.receivedAt} format={formatCompact} onSelectRange={openInQueryPage} underlay={underlay!} bound={bound} />
       )}
       <figcaption class="dim">
         {data && !data.rows.length && "No samples in this time range. "}

@@ -1,6 +1,6 @@
 // Loading and sorting of rules for the Alerts page.
-import { ask, prometheus, type Labels } from "../../../api";
-import { at, now } from "../../../time";
+import { fetchJSON, fetchPrometheus, type Labels } from "../../../api";
+import { formatTime, now } from "../../../time";
 
 /** Alert is a pending or firing alert of a rule. */
 export interface Alert {
@@ -21,11 +21,11 @@ interface Rule {
   evaluationTime: number;
 }
 
-interface Recording extends Rule {
+interface RecordingRule extends Rule {
   type: "recording";
 }
 
-interface Alerting extends Rule {
+interface AlertingRule extends Rule {
   type: "alerting";
   /**
    * state is firing, pending or inactive. It is unknown if the rule has not been evaluated yet or its ruler
@@ -43,11 +43,11 @@ interface Group {
   name: string;
   file: string;
   interval: number;
-  rules: (Recording | Alerting)[];
+  rules: (RecordingRule | AlertingRule)[];
 }
 
 /** GroupProgress is the evaluation progress of a rule group, as returned by api/v1/rule_groups. */
-export interface Progress {
+export interface GroupProgress {
   namespace: string;
   name: string;
   evaluated_up_to?: string;
@@ -57,7 +57,7 @@ export interface Progress {
 }
 
 /** AlertingRuleEntry is an alerting rule together with its group. id identifies the rule in the URL. */
-export interface Watch extends Alerting {
+export interface AlertingRuleEntry extends AlertingRule {
   id: string;
   group: Group;
   /** since is the time in seconds at which the oldest alert became active, or 0 if there are no alerts. */
@@ -65,28 +65,28 @@ export interface Watch extends Alerting {
 }
 
 /** RulesOverview holds all data of the Alerts page. */
-export interface Known {
-  alerts: Watch[];
-  recording: (Recording & { group: Group })[];
+export interface RulesOverview {
+  alerts: AlertingRuleEntry[];
+  recording: (RecordingRule & { group: Group })[];
   /** late lists the groups that are more than one interval behind or have missed evaluations in the last 24 hours. */
-  late: (Progress & { behind: boolean; error: string })[];
+  late: (GroupProgress & { behind: boolean; error: string })[];
   warnings: string[];
   /** alertmanagers is the number of active Alertmanagers. */
-  told: number;
+  alertmanagers: number;
 }
 
 /** rank returns the sort position of a rule by urgency: evaluation error, firing, pending, unknown, inactive. */
-export const rank = (r: Alerting) => (r.health === "err" ? 0 : 1 + ["firing", "pending", "unknown", "inactive"].indexOf(r.state));
+export const rank = (r: AlertingRule) => (r.health === "err" ? 0 : 1 + ["firing", "pending", "unknown", "inactive"].indexOf(r.state));
 
 /** fetchRules loads the rules of the current tenant and their evaluation state. */
-export async function known(signal: AbortSignal): Promise<Known> {
-  const how = { signal, method: "GET" as const };
+export async function fetchRules(signal: AbortSignal): Promise<RulesOverview> {
+  const options = { signal, method: "GET" as const };
   const [{ data, warnings = [] }, { groups: progress }, { data: managers }] = await Promise.all([
-    prometheus<{ groups: Group[] }>("rules", {}, how),
-    ask<{ groups: Progress[] | null }>("api/v1/rule_groups", {}, how),
-    prometheus<{ activeAlertmanagers: unknown[] }>("alertmanagers", {}, how),
+    fetchPrometheus<{ groups: Group[] }>("rules", {}, options),
+    fetchJSON<{ groups: GroupProgress[] | null }>("api/v1/rule_groups", {}, options),
+    fetchPrometheus<{ activeAlertmanagers: unknown[] }>("alertmanagers", {}, options),
   ]);
-  const alerts: Watch[] = [], recording: Known["recording"] = [], ids = new Map<string, number>();
+  const alerts: AlertingRuleEntry[] = [], recording: RulesOverview["recording"] = [], ids = new Map<string, number>();
   for (const group of data.groups) {
     for (const r of group.rules) {
       if (r.type === "recording") {
@@ -109,13 +109,13 @@ export async function known(signal: AbortSignal): Promise<Known> {
   });
   return {
     alerts: alerts.sort((a, b) => rank(a) - rank(b) || b.since - a.since || a.name.localeCompare(b.name, "en")),
-    recording, warnings, told: managers.activeAlertmanagers.length,
+    recording, warnings, alertmanagers: managers.activeAlertmanagers.length,
     late: late.sort((a, b) => (b.behind_seconds ?? 0) - (a.behind_seconds ?? 0)),
   };
 }
 
 /** formatEventTime formats an RFC 3339 string or a time in seconds. It includes the date only if that is not today. */
-export function when(time: string | number): string {
+export function formatEventTime(time: string | number): string {
   const t = typeof time === "string" ? Date.parse(time) / 1000 : time, day = { day: "numeric", month: "short" } as const;
-  return at(t, { hour: "2-digit", minute: "2-digit", ...(at(t, day) === at(now(), day) ? {} : day) });
+  return formatTime(t, { hour: "2-digit", minute: "2-digit", ...(formatTime(t, day) === formatTime(now(), day) ? {} : day) });
 }

@@ -1,6 +1,6 @@
 // Extraction of the threshold from an alert expression. It uses a small tokenizer, because the PromQL
 // grammar is too large for the Alerts bundle.
-import { seconds } from "../../../time";
+import { parseDuration } from "../../../time";
 
 const tokens = /#.*|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|`[^`]*`|[\w:.]+|[<>=!]+|\S/g;
 
@@ -8,36 +8,36 @@ const tokens = /#.*|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|`[^`]*`|[\w:.]+|[<>=!]+|
  * parseConstant evaluates a number, a duration, or a product or quotient such as 14.4 * 0.001. It returns
  * NaN for other input.
  */
-function number(text: string): number {
+function parseConstant(text: string): number {
   const plain = text.replace(/#.*|\s/g, "").replace(/^\((.*)\)$/, "$1");
-  const one = (t: string) => (t && !isNaN(Number(t)) ? Number(t) : seconds(t));
-  return plain.split(/(?=[*/])/).reduce((v, t) => (t[0] === "*" ? v * one(t.slice(1)) : t[0] === "/" ? v / one(t.slice(1)) : one(t)), NaN);
+  const parseFactor = (t: string) => (t && !isNaN(Number(t)) ? Number(t) : parseDuration(t));
+  return plain.split(/(?=[*/])/).reduce((v, t) => (t[0] === "*" ? v * parseFactor(t.slice(1)) : t[0] === "/" ? v / parseFactor(t.slice(1)) : parseFactor(t)), NaN);
 }
 
 /**
  * splitThreshold splits a top-level comparison with a constant into the expression and the threshold. It
  * returns any other expression whole, without a bound.
  */
-export function threshold(text: string): { expr: string; bound?: number } {
-  const whole = { expr: text.trim() };
-  let depth = 0, inside = 0, outside = 0, found: RegExpExecArray | undefined;
+export function splitThreshold(text: string): { expr: string; bound?: number } {
+  const unchanged = { expr: text.trim() };
+  let depth = 0, topLevelGroups = 0, topLevelTokens = 0, comparison: RegExpExecArray | undefined;
   for (const token of text.matchAll(tokens)) {
     const [t] = token;
     if (t[0] === "#") continue;
     if (")]}".includes(t)) depth--;
-    else if ("([{".includes(t)) inside += depth++ ? 0 : 1;
+    else if ("([{".includes(t)) topLevelGroups += depth++ ? 0 : 1;
     else if (!depth) {
-      outside++;
-      if (/^(and|or|unless|bool)$/i.test(t)) return whole;
+      topLevelTokens++;
+      if (/^(and|or|unless|bool)$/i.test(t)) return unchanged;
       if (/^([<>]=?|[=!]=)$/.test(t)) {
-        if (found) return whole;
-        found = token;
+        if (comparison) return unchanged;
+        comparison = token;
       }
     }
   }
-  if (!outside && inside === 1 && /^\(.*\)$/s.test(whole.expr)) return threshold(whole.expr.slice(1, -1));
-  if (!found) return whole;
-  const left = text.slice(0, found.index).trim(), right = text.slice(found.index + found[0].length).trim();
-  if (!isNaN(number(right))) return { expr: left, bound: number(right) };
-  return isNaN(number(left)) ? whole : { expr: right, bound: number(left) };
+  if (!topLevelTokens && topLevelGroups === 1 && /^\(.*\)$/s.test(unchanged.expr)) return splitThreshold(unchanged.expr.slice(1, -1));
+  if (!comparison) return unchanged;
+  const left = text.slice(0, comparison.index).trim(), right = text.slice(comparison.index + comparison[0].length).trim();
+  if (!isNaN(parseConstant(right))) return { expr: left, bound: parseConstant(right) };
+  return isNaN(parseConstant(left)) ? unchanged : { expr: right, bound: parseConstant(left) };
 }

@@ -12,8 +12,8 @@ export interface Change {
 
 type Line = ArrayLike<number | null | undefined>;
 
-function median(of: number[]): number | null {
-  const sorted = of.toSorted((a, b) => a - b);
+function median(values: number[]): number | null {
+  const sorted = values.toSorted((a, b) => a - b);
   return sorted[sorted.length >> 1] ?? null;
 }
 
@@ -28,28 +28,28 @@ export function changeOf(times: ArrayLike<number>, level: Line, [from, to]: [num
   const points = Array.from(times, (time, i) => ({ time, v: level[i] })).filter(
     (p): p is { time: number; v: number } => Number.isFinite(p.v),
   );
-  const old = points.filter(p => p.time < from).map(p => p.v);
-  const before = median(old);
+  const baseline = points.filter(p => p.time < from).map(p => p.v);
+  const before = median(baseline);
   const inside = median(points.filter(p => p.time >= from && p.time <= to).map(p => p.v));
   if (before === null || inside === null) return { score: before === inside ? 0 : 20, before, inside };
-  const unrest = median(old.map(v => Math.abs(v - before))) ?? 0;
-  const far = Math.abs(inside - before);
-  const half = (inside + before) / 2;
-  const left = points.findLastIndex(p => p.time <= from && (p.v - half) * (inside - half) < 0);
-  const since = points.slice(left + 1).find(p => (p.v - half) * (inside - half) > 0)?.time;
+  const deviation = median(baseline.map(v => Math.abs(v - before))) ?? 0;
+  const difference = Math.abs(inside - before);
+  const midpoint = (inside + before) / 2;
+  const lastUnchanged = points.findLastIndex(p => p.time <= from && (p.v - midpoint) * (inside - midpoint) < 0);
+  const since = points.slice(lastUnchanged + 1).find(p => (p.v - midpoint) * (inside - midpoint) > 0)?.time;
   return {
-    score: far === 0 ? 0 : far / (unrest + Math.max(Math.abs(before), Math.abs(inside)) / 20),
+    score: difference === 0 ? 0 : difference / (deviation + Math.max(Math.abs(before), Math.abs(inside)) / 20),
     before,
     inside,
-    since: far && since ? since - lag : undefined,
+    since: difference && since ? since - lag : undefined,
   };
 }
 
 /** changeFactor returns the ratio of the larger median to the smaller one, capped at one million. */
-export function factor({ before, inside }: Change): number {
+export function changeFactor({ before, inside }: Change): number {
   const [small, large] = [before ?? 0, inside ?? 0].map(Math.abs).sort((a, b) => a - b) as [number, number];
   return large === 0 ? 1 : large / Math.max(small, large / 1e6);
 }
 
 /** minScore is the lowest score that counts as a change. */
-export const worth = 2;
+export const minScore = 2;

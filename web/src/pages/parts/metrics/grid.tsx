@@ -1,11 +1,11 @@
 // A virtualized grid of tiles. Only rows near the viewport are rendered, because a tenant may have 50,000 metrics.
 import type { ComponentChildren } from "preact";
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
-import { count, visible } from "../../../format";
-import { useKeys } from "../../../parts";
+import { formatCount, escapeInvisible } from "../../../format";
+import { useKeys } from "../../../components";
 
-const height = 168;
-const narrowest = 272;
+const tileHeight = 168;
+const minTileWidth = 272;
 const gap = 12;
 const headingHeight = 28;
 
@@ -35,7 +35,7 @@ function layOut(sections: Section[], across: number): Row[] {
   for (const section of sections) {
     const end = start + section.size;
     if (section.title) add(headingHeight, { from: start, to: start, heading: section });
-    for (let from = start; from < end; from += across) add(height, { from, to: Math.min(end, from + across) });
+    for (let from = start; from < end; from += across) add(tileHeight, { from, to: Math.min(end, from + across) });
     start = end;
   }
   return rows;
@@ -46,59 +46,59 @@ function layOut(sections: Section[], across: number): Row[] {
  * is visible. The arrow keys move the focus.
  */
 export function Grid({
-  of,
+  tileCount,
   sections,
   name,
   children,
 }: {
-  of: number;
+  tileCount: number;
   /** sections divide the tiles. Their sizes must add up to tileCount. */
   sections?: Section[] | undefined;
   name: (n: number) => string;
-  children: (n: number, seen: boolean) => ComponentChildren;
+  children: (n: number, inView: boolean) => ComponentChildren;
 }) {
   const host = useRef<HTMLDivElement>(null);
-  const wanted = useRef(-1);
+  const pendingFocus = useRef(-1);
   const [view, setView] = useState({ across: 1, first: 0, last: 0 });
   const { across } = view;
-  const rows = useMemo(() => layOut(sections ?? [{ title: "", size: of }], across), [sections, of, across]);
-  const look = () => {
+  const rows = useMemo(() => layOut(sections ?? [{ title: "", size: tileCount }], across), [sections, tileCount, across]);
+  const measureViewport = () => {
     const box = host.current?.getBoundingClientRect();
     if (!box) return;
     const next = {
-      across: Math.max(1, Math.floor((box.width + gap) / (narrowest + gap))),
+      across: Math.max(1, Math.floor((box.width + gap) / (minTileWidth + gap))),
       first: Math.max(0, rows.findLastIndex(row => row.top <= -box.top)),
       last: Math.max(0, rows.findLastIndex(row => row.top <= innerHeight - box.top)),
     };
     setView(v => (v.across === next.across && v.first === next.first && v.last === next.last ? v : next));
   };
-  useLayoutEffect(look);
+  useLayoutEffect(measureViewport);
   useEffect(() => {
-    const size = new ResizeObserver(look);
-    size.observe(host.current!);
-    addEventListener("scroll", look, { passive: true });
-    addEventListener("resize", look);
+    const observer = new ResizeObserver(measureViewport);
+    observer.observe(host.current!);
+    addEventListener("scroll", measureViewport, { passive: true });
+    addEventListener("resize", measureViewport);
     return () => {
-      size.disconnect();
-      removeEventListener("scroll", look);
-      removeEventListener("resize", look);
+      observer.disconnect();
+      removeEventListener("scroll", measureViewport);
+      removeEventListener("resize", measureViewport);
     };
   }, [rows]);
 
   const focus = () => {
-    const tile = host.current?.querySelector<HTMLElement>(`[data-n="${wanted.current}"] a`);
+    const tile = host.current?.querySelector<HTMLElement>(`[data-n="${pendingFocus.current}"] a`);
     if (!tile) return;
-    wanted.current = -1;
+    pendingFocus.current = -1;
     tile.focus({ preventScroll: true });
     tile.scrollIntoView({ block: "nearest" });
   };
   useEffect(() => {
-    if (wanted.current >= 0) focus();
+    if (pendingFocus.current >= 0) focus();
   });
   const move = (next: (n: number) => number) => () => {
-    const here = document.activeElement?.closest<HTMLElement>("[data-n]")?.dataset.n;
-    const n = here === undefined ? (rows[view.first]?.from ?? 0) : next(Number(here));
-    wanted.current = Math.max(0, Math.min(of - 1, n));
+    const focused = document.activeElement?.closest<HTMLElement>("[data-n]")?.dataset.n;
+    const n = focused === undefined ? (rows[view.first]?.from ?? 0) : next(Number(focused));
+    pendingFocus.current = Math.max(0, Math.min(tileCount - 1, n));
     focus();
   };
   const vertical = (by: number) => (n: number) => {
@@ -115,18 +115,18 @@ export function Grid({
   });
 
   const first = Math.max(0, view.first - 2);
-  const shown = [];
+  const elements = [];
   for (let i = first; i < Math.min(rows.length, view.last + 3); i++) {
     const { from, to, heading } = rows[i]!;
     if (heading) {
-      shown.push(
+      elements.push(
         <h2 key={"\n" + heading.title}>
-          <bdi>{visible(heading.title)}</bdi> <span class="dim">{count(heading.size, "metric")}</span>
+          <bdi>{escapeInvisible(heading.title)}</bdi> <span class="dim">{formatCount(heading.size, "metric")}</span>
         </h2>,
       );
     }
     for (let n = from; n < to; n++) {
-      shown.push(
+      elements.push(
         <div key={name(n)} data-n={n}>
           {children(n, i >= view.first && i <= view.last)}
         </div>,
@@ -136,7 +136,7 @@ export function Grid({
   const gridTemplateColumns = `repeat(${across}, minmax(0, 1fr))`;
   return (
     <div class="tiles" ref={host} style={{ height: `${rows.at(-1)?.bottom ?? 0}px` }}>
-      <div style={{ gridTemplateColumns, transform: `translateY(${rows[first]?.top ?? 0}px)` }}>{shown}</div>
+      <div style={{ gridTemplateColumns, transform: `translateY(${rows[first]?.top ?? 0}px)` }}>{elements}</div>
     </div>
   );
 }

@@ -2,26 +2,26 @@
 import { useEffect, useRef, useState } from "preact/hooks";
 import type { Metric } from "../../../tile";
 import { now, stepFor } from "../../../time";
-import type { Setting } from "./answers";
+import type { TileContext } from "./load";
 import { Grid, type Section } from "./grid";
-import type { Known } from "./known";
-import { usePaints } from "./paints";
+import type { MetricList } from "./list";
+import { usePalette } from "./palette";
 import { Tile } from "./tile";
-import { Turns } from "./turns";
+import { Limiter } from "./limiter";
 
 /**
  * defaultRange returns the initial time range in seconds. It is one hour, or shorter if the tenant has less
  * than 15 minutes of data.
  */
-export const usual = (all?: Known) => [60, 120, 300, 900].find(range => all && all.since > now() - range) ?? 3600;
+export const defaultRange = (list?: MetricList) => [60, 120, 300, 900].find(range => list && list.since > now() - range) ?? 3600;
 
 /** useClock returns the current time in seconds. It updates every interval seconds while the page is visible. */
-function useClock(every: number): number {
+function useClock(interval: number): number {
   const [time, setTime] = useState(now);
   useEffect(() => {
-    const timer = setInterval(() => document.hidden || setTime(now()), every * 1000);
+    const timer = setInterval(() => document.hidden || setTime(now()), interval * 1000);
     return () => clearInterval(timer);
-  }, [every]);
+  }, [interval]);
   return time;
 }
 
@@ -30,7 +30,7 @@ export function Tiles({
   metrics,
   sections,
   range,
-  end: fixed,
+  end: fixedEnd,
   labels,
   tenant,
 }: {
@@ -43,21 +43,21 @@ export function Tiles({
 }) {
   const step = stepFor(range, 340);
   const time = useClock(Math.max(range > 300 ? 15 : 5, step));
-  const paint = usePaints();
-  const end = Math.floor((fixed || time) / step) * step;
-  const turns = useRef(new Turns(4));
-  const drawn = useRef<Setting["drawn"]>(new Map());
-  const setting: Setting = {
+  const palette = usePalette();
+  const end = Math.floor((fixedEnd || time) / step) * step;
+  const limiter = useRef(new Limiter(4));
+  const cache = useRef<TileContext["cache"]>(new Map());
+  const context: TileContext = {
     span: { start: end - Math.floor(range / step) * step, end, step },
-    where: labels,
+    filters: labels,
     tenant,
-    turns: turns.current,
-    paint,
-    drawn: drawn.current,
+    limiter: limiter.current,
+    palette,
+    cache: cache.current,
   };
   return (
-    <Grid of={metrics.length} sections={sections} name={n => metrics[n]!.name}>
-      {(n, seen) => <Tile metric={metrics[n]!} setting={setting} seen={seen} />}
+    <Grid tileCount={metrics.length} sections={sections} name={n => metrics[n]!.name}>
+      {(n, inView) => <Tile metric={metrics[n]!} context={context} inView={inView} />}
     </Grid>
   );
 }

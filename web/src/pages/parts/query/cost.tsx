@@ -1,43 +1,43 @@
 // Query statistics: a summary line and a popover with timings and bytes read.
 import { useRef } from "preact/hooks";
-import { bytes, count, exact, short } from "../../../format";
-import { Facts } from "../../../parts";
-import { about, duration } from "../../../time";
-import type { Shown } from "./run";
+import { formatBytes, formatCount, formatExact, formatCompact } from "../../../format";
+import { PropertyList } from "../../../components";
+import { formatRoughDuration, formatDuration } from "../../../time";
+import type { QueryResult } from "./run";
 
-export function Cost({ of: { rows, samples, span, use, took, type } }: { of: Shown }) {
-  const more = useRef<HTMLDivElement>(null);
-  const found = type === "scalar" || type === "string" ? type : `${exact(samples?.length ?? rows.length)} series`;
+export function QueryCost({ result: { rows, samples, span, stats, elapsedMs, type } }: { result: QueryResult }) {
+  const popover = useRef<HTMLDivElement>(null);
+  const resultSize = type === "scalar" || type === "string" ? type : `${formatExact(samples?.length ?? rows.length)} series`;
   const parts = [
-    found,
-    span.end > span.start && `step ${duration(span.step)}`,
-    use && `${short(use.samples)} samples`,
-    use && use.blocks > 0 && `${count(use.blocks, "block")}, ${bytes(use.bytes_read)}`,
-    about(took / 1000),
+    resultSize,
+    span.end > span.start && `step ${formatDuration(span.step)}`,
+    stats && `${formatCompact(stats.samples)} samples`,
+    stats && stats.blocks > 0 && `${formatCount(stats.blocks, "block")}, ${formatBytes(stats.bytes_read)}`,
+    formatRoughDuration(elapsedMs / 1000),
   ];
   const line = parts.filter(Boolean).join(" · ");
-  if (!use) return <span class="cost dim">{line}</span>;
-  const time = (s: number) => s > 0 && about(s);
+  if (!stats) return <span class="cost dim">{line}</span>;
+  const time = (s: number) => s > 0 && formatRoughDuration(s);
   return (
     <>
-      <button class="cost plain dim" title="Query statistics" onClick={() => more.current?.showPopover()}>
+      <button class="cost plain dim" title="Query statistics" onClick={() => popover.current?.showPopover()}>
         {line}
       </button>
-      <div ref={more} popover="auto" class="spent">
-        <Facts
-          of={{
-            "Total time": about(took / 1000),
-            "Server time": about(use.seconds),
-            "Queue time": time(use.permit_seconds),
-            "Ingester wait time": time(use.ingesters_seconds),
-            "Block wait time": time(use.blocks_seconds),
-            "CPU time": time(use.cpu_seconds),
-            "Series read": exact(use.series),
-            "Samples read": exact(use.samples),
-            "Bytes read": bytes(use.bytes_read),
+      <div ref={popover} popover="auto" class="query-stats">
+        <PropertyList
+          items={{
+            "Total time": formatRoughDuration(elapsedMs / 1000),
+            "Server time": formatRoughDuration(stats.seconds),
+            "Queue time": time(stats.permit_seconds),
+            "Ingester wait time": time(stats.ingesters_seconds),
+            "Block wait time": time(stats.blocks_seconds),
+            "CPU time": time(stats.cpu_seconds),
+            "Series read": formatExact(stats.series),
+            "Samples read": formatExact(stats.samples),
+            "Bytes read": formatBytes(stats.bytes_read),
             "Read from bucket":
-              use.bucket_requests > 0 && `${bytes(use.bucket_bytes)} in ${count(use.bucket_requests, "request")}`,
-            "Read from disk cache": use.cached_bytes > 0 && bytes(use.cached_bytes),
+              stats.bucket_requests > 0 && `${formatBytes(stats.bucket_bytes)} in ${formatCount(stats.bucket_requests, "request")}`,
+            "Read from disk cache": stats.cached_bytes > 0 && formatBytes(stats.cached_bytes),
           }}
         />
       </div>

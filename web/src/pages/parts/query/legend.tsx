@@ -1,9 +1,9 @@
 // The legend: a table of result series with a menu of query actions for each label.
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Labels } from "../../../api";
-import { middle, seriesName, visible } from "../../../format";
-import { colour } from "../../../graph";
-import { Text } from "../../../parts";
+import { truncateMiddle, formatSeries, escapeInvisible } from "../../../format";
+import { seriesColor } from "../../../graph";
+import { Text } from "../../../components";
 import { Table, type Column } from "../../../table";
 
 /** Entry is a legend row for the nth series of a result. */
@@ -17,28 +17,28 @@ export interface Entry {
 }
 
 /** maxLength limits the displayed length of label names and values, which can have thousands of characters. */
-const most = 160;
+const maxLength = 160;
 
 /** lastValueColumns are the names, as used in the URL, of the column with the value at the end of the range. */
 const lastValueColumns = ["now", "at the end"];
 
 /** LabelAction is a query change in the label menu: filter for the value, exclude the value, or group by the label. */
-export type Change = "only" | "without" | "by";
+export type LabelAction = "only" | "without" | "by";
 
 export interface LegendProps {
   entries: Entry[];
   columns: string[];
-  write: (v: number | null | undefined) => string;
+  format: (v: number | null | undefined) => string;
   /** name is the URL parameter for the sort order. */
   name: string;
   /** hidden holds the indexes of the series that the user has hidden. It is undefined if there is no graph. */
   hidden?: Set<number>;
-  onRow?: (n: number, control: boolean) => void;
-  onLabel: (change: Change, label: string, value: string) => void;
+  onRowClick?: (n: number, toggle: boolean) => void;
+  onLabel: (action: LabelAction, label: string, value: string) => void;
 }
 
 /** commonLabels returns the labels that have the same value in all entries. It is empty for fewer than two entries. */
-export function shared(entries: { metric: Labels }[]): Labels {
+export function commonLabels(entries: { metric: Labels }[]): Labels {
   const [first, ...rest] = entries;
   return first && rest.length
     ? Object.fromEntries(Object.entries(first.metric).filter(([l, v]) => rest.every(e => e.metric[l] === v)))
@@ -49,30 +49,30 @@ export function shared(entries: { metric: Labels }[]): Labels {
  * equalLabels groups label names that have equal values in every row, keyed by the first name. The legend
  * shows a group as job=service="api".
  */
-function twins(entries: Entry[]): Map<string, string[]> {
-  const found = new Map<string, string[]>();
-  const firsts: string[] = [];
-  if (entries.length < 2) return found;
+function equalLabels(entries: Entry[]): Map<string, string[]> {
+  const groups = new Map<string, string[]>();
+  const groupKeys: string[] = [];
+  if (entries.length < 2) return groups;
   for (const l of Object.keys(entries[0]!.metric).sort()) {
-    const first = firsts.find(f => entries.every(e => e.metric[f] === e.metric[l]));
-    if (first === undefined) firsts.push(l);
-    found.set(first ?? l, [...(found.get(first ?? l) ?? []), l]);
+    const first = groupKeys.find(f => entries.every(e => e.metric[f] === e.metric[l]));
+    if (first === undefined) groupKeys.push(l);
+    groups.set(first ?? l, [...(groups.get(first ?? l) ?? []), l]);
   }
-  return found;
+  return groups;
 }
 
-export function Legend({ entries, columns, write, name, hidden, onRow, onLabel }: LegendProps) {
-  const [chosen, setChosen] = useState<Chosen | null>(null);
-  const common = useMemo(() => shared(entries), [entries]);
-  const same = useMemo(() => twins(entries), [entries]);
-  const shown: Column<Entry>[] = [
+export function Legend({ entries, columns, format, name, hidden, onRowClick, onLabel }: LegendProps) {
+  const [selection, setSelection] = useState<LabelSelection | null>(null);
+  const common = useMemo(() => commonLabels(entries), [entries]);
+  const labelGroups = useMemo(() => equalLabels(entries), [entries]);
+  const tableColumns: Column<Entry>[] = [
     {
       name: "series",
-      value: e => seriesName(e.metric),
-      show: e => (
+      value: e => formatSeries(e.metric),
+      render: e => (
         <span class={hidden?.has(e.n) ? "series off" : "series"}>
-          {hidden && <i class="swatch" style={{ "--tone": colour(e.n) }} />}
-          <LabelList of={e.metric} without={common} twins={same} onChoose={setChosen} />
+          {hidden && <i class="swatch" style={{ "--tone": seriesColor(e.n) }} />}
+          <LabelList labels={e.metric} without={common} groupsByLabel={labelGroups} onSelect={setSelection} />
         </span>
       ),
     },
@@ -80,13 +80,13 @@ export function Legend({ entries, columns, write, name, hidden, onRow, onLabel }
       name: column,
 ...(lastValueColumns.includes(column) ? { heading: "Last" } : {}),
       value: e => (Number.isNaN(e.values[i]) ? null : e.values[i]) ?? -Infinity, // NaN would break the sort order.
-      show: e =>
+      render: e =>
         i === 0 && e.text !== undefined ? (
-          <span class={e.text.length > 40 ? "long" : ""}>{visible(e.text)}</span>
+          <span class={e.text.length > 40 ? "long" : ""}>{escapeInvisible(e.text)}</span>
         ) : (
-          write(e.values[i])
+          format(e.values[i])
         ),
-      wide: i > 0 && i < 3,
+      wideOnly: i > 0 && i < 3,
     })),
   ];
   return (
@@ -94,22 +94,22 @@ export function Legend({ entries, columns, write, name, hidden, onRow, onLabel }
       {Object.keys(common).length > 0 && (
         <p class="common">
           <span class="dim">Common labels: </span>
-          <LabelList of={common} without={{}} twins={new Map()} onChoose={setChosen} />
+          <LabelList labels={common} without={{}} groupsByLabel={new Map()} onSelect={setSelection} />
         </p>
       )}
       <Table
         rows={entries}
-        columns={shown}
+        columns={tableColumns}
         id={e => String(e.n)}
         name={name}
-        {...(onRow ? { onRow: (e: Entry, event: MouseEvent | KeyboardEvent) => onRow(e.n, event.ctrlKey || event.metaKey) } : {})}
+        {...(onRowClick ? { onRowClick: (e: Entry, event: MouseEvent | KeyboardEvent) => onRowClick(e.n, event.ctrlKey || event.metaKey) } : {})}
       />
-      <LabelMenu chosen={chosen} onLabel={onLabel} />
+      <LabelMenu selection={selection} onLabel={onLabel} />
     </div>
   );
 }
 
-interface Chosen {
+interface LabelSelection {
   label: string;
   value: string;
   left: number;
@@ -117,39 +117,39 @@ interface Chosen {
 }
 
 function LabelList({
-  of,
+  labels,
   without,
-  twins,
-  onChoose,
+  groupsByLabel,
+  onSelect,
 }: {
-  of: Labels;
+  labels: Labels;
   without: Labels;
-  twins: Map<string, string[]>;
-  onChoose: (chosen: Chosen) => void;
+  groupsByLabel: Map<string, string[]>;
+  onSelect: (selection: LabelSelection) => void;
 }) {
-  const { __name__: metric, ...rest } = of;
-  const second = new Set([...twins.values()].flatMap(all => all.slice(1)));
+  const { __name__: metric, ...rest } = labels;
+  const merged = new Set([...groupsByLabel.values()].flatMap(all => all.slice(1)));
   const names = Object.keys(rest)
-    .filter(l => !Object.hasOwn(without, l) && !second.has(l))
+    .filter(l => !Object.hasOwn(without, l) && !merged.has(l))
     .sort();
-  const choose = (label: string) => (e: MouseEvent & { currentTarget: HTMLButtonElement }) => {
+  const select = (label: string) => (e: MouseEvent & { currentTarget: HTMLButtonElement }) => {
     e.stopPropagation();
     const { left, bottom } = e.currentTarget.getBoundingClientRect();
-    onChoose({ label, value: of[label]!, left, top: bottom });
+    onSelect({ label, value: labels[label]!, left, top: bottom });
   };
   const named = metric !== undefined && !Object.hasOwn(without, "__name__");
   return (
     <span class="labels">
       {named && (
-        <button class="name" onClick={choose("__name__")}>
-          <Text most={most}>{metric}</Text>
+        <button class="name" onClick={select("__name__")}>
+          <Text maxLength={maxLength}>{metric}</Text>
         </button>
       )}
       {names.map(l => (
-        <button key={l} onClick={choose(l)}>
-          <Text most={most}>{(twins.get(l) ?? [l]).join("=")}</Text>=
+        <button key={l} onClick={select(l)}>
+          <Text maxLength={maxLength}>{(groupsByLabel.get(l) ?? [l]).join("=")}</Text>=
           <span class="value">
-            "<Text most={most}>{rest[l]!}</Text>"
+            "<Text maxLength={maxLength}>{rest[l]!}</Text>"
           </span>
         </button>
       ))}
@@ -162,23 +162,23 @@ function LabelList({
  * LabelMenu opens whenever selection changes. Closing the menu does not clear the selection, because a
  * click on another label also closes it.
  */
-function LabelMenu({ chosen, onLabel }: { chosen: Chosen | null; onLabel: LegendProps["onLabel"] }) {
+function LabelMenu({ selection, onLabel }: { selection: LabelSelection | null; onLabel: LegendProps["onLabel"] }) {
   const menu = useRef<HTMLDivElement>(null);
   useEffect(() => {
-    if (chosen) menu.current?.togglePopover(true);
-  }, [chosen]);
-  const act = (change: Change) => () => {
+    if (selection) menu.current?.togglePopover(true);
+  }, [selection]);
+  const act = (action: LabelAction) => () => {
     menu.current?.hidePopover();
-    onLabel(change, chosen!.label, chosen!.value);
+    onLabel(action, selection!.label, selection!.value);
   };
-  const label = middle(visible(chosen?.label === "__name__" ? "metric" : (chosen?.label ?? "")), most);
-  const value = middle(visible(chosen?.value ?? ""), most);
+  const label = truncateMiddle(escapeInvisible(selection?.label === "__name__" ? "metric" : (selection?.label ?? "")), maxLength);
+  const value = truncateMiddle(escapeInvisible(selection?.value ?? ""), maxLength);
   return (
     <div
       ref={menu}
       popover="auto"
       class="menu"
-      style={chosen ? { left: `${Math.min(chosen.left, innerWidth - 260)}px`, top: `${chosen.top + 4}px` } : {}}>
+      style={selection ? { left: `${Math.min(selection.left, innerWidth - 260)}px`, top: `${selection.top + 4}px` } : {}}>
       <button onClick={act("only")}>
         Filter for{" "}
         <bdi>

@@ -1,82 +1,82 @@
 // A query panel: the editor, the statistics and the result of one query.
 import { useCallback, useEffect, useRef, useState } from "preact/hooks";
-import type { Editor, Names } from "../../../editor";
-import { visible } from "../../../format";
-import { Fault, useKeys } from "../../../parts";
-import { link, go, param } from "../../../url";
-import { Cost } from "./cost";
-import { editor, Field } from "./field";
-import { Hints, Nothing } from "./hints";
-import type { Change } from "./legend";
-import { recent, remember } from "./names";
-import { How } from "./how";
+import type { Editor, CompletionSource } from "../../../editor";
+import { escapeInvisible } from "../../../format";
+import { ErrorMessage, useKeys } from "../../../components";
+import { pageURL, navigate, getParam } from "../../../url";
+import { QueryCost } from "./cost";
+import { loadEditor, QueryField } from "./field";
+import { Hints, EmptyResult } from "./hints";
+import type { LabelAction } from "./legend";
+import { queryHistory, addToHistory } from "./completion";
+import { DisplayOptions } from "./options";
 import { ResponseJSON } from "./json";
 import { Progress } from "./progress";
-import { show } from "./range";
-import { ResultOf } from "./result";
-import { expensive, useRun } from "./run";
-import { change, times, type One } from "./state";
+import { selectRange } from "./range";
+import { ResultView } from "./result";
+import { expensiveKind, useQuery } from "./run";
+import { updatePanel, readTimeSettings, type PanelState } from "./state";
 
 export interface PanelProps {
-  one: One;
+  panel: PanelState;
   /** n is the index of the query on the page. */
   n: number;
-  names: Names;
+  names: CompletionSource;
   /** generation changes whenever all queries must run again. */
-  turn: number;
-  onTurn: () => void;
+  generation: number;
+  onRerun: () => void;
   onRemove?: (() => void) | undefined;
 }
 
-export function Panel({ one, n, names, turn, onTurn, onRemove }: PanelProps) {
-  const place = useRef<HTMLDivElement>(null);
+export function Panel({ panel, n, names, generation, onRerun, onRemove }: PanelProps) {
+  const resultElement = useRef<HTMLDivElement>(null);
   const field = useRef<Editor | null>(null);
-  const [part, setPart] = useState("");
+  const [selection, setSelection] = useState("");
   const [hidden, setHidden] = useState<Set<number>>(new Set());
-  const expr = part || one.expr;
-  const run = useRun(one, expr, times(), () => place.current?.clientWidth ?? innerWidth, turn, Number(param("refresh")));
-  const { data: shown, failure } = run;
-  const busy = useLate(run.busy && expr.trim() !== "");
-  useEffect(() => setPart(""), [one.expr]);
-  useEffect(() => setHidden(old => (old.size ? new Set() : old)), [shown?.expr]);
+  const expr = selection || panel.expr;
+  const run = useQuery(panel, expr, readTimeSettings(), () => resultElement.current?.clientWidth ?? innerWidth, generation, Number(getParam("refresh")));
+  const { data: result, failure } = run;
+  const busy = useDelayedFlag(run.busy && expr.trim() !== "");
+  useEffect(() => setSelection(""), [panel.expr]);
+  useEffect(() => setHidden(old => (old.size ? new Set() : old)), [result?.expr]);
 
-  const ask = (typed: string, marked: boolean) => {
+  const submit = (typed: string, isSelection: boolean) => {
     const text = typed.trim();
-    remember(text);
-    setPart(marked ? text : "");
-    if (!marked && text !== one.expr) change(n, { expr: text });
-    else onTurn();
+    addToHistory(text);
+    setSelection(isSelection ? text : "");
+    if (!isSelection && text !== panel.expr) updatePanel(n, { expr: text });
+    else onRerun();
   };
-  const again = (text: string) => ask(text, false);
-  const onLabel = async (what: Change, label: string, value: string) => {
-    const { narrow, split } = await editor();
-    const text = field.current?.text() ?? one.expr;
-    const next = what === "by" ? split(text, label) : narrow(text, label, value, what === "only" ? "=" : "!=");
-    if (next) again(next);
+  const runQuery = (text: string) => submit(text, false);
+  const onLabel = async (action: LabelAction, label: string, value: string) => {
+    const { addMatcher, groupBy } = await loadEditor();
+    const text = field.current?.text() ?? panel.expr;
+    const next = action === "by" ? groupBy(text, label) : addMatcher(text, label, value, action === "only" ? "=" : "!=");
+    if (next) runQuery(next);
   };
-  const onSpan = useCallback((start: number, end: number, shift: boolean) => {
-    if (shift) go(link("", { changed: `${Math.floor(start)}-${Math.ceil(end)}` }));
-    else show(start, end);
+  const onSelectRange = useCallback((start: number, end: number, shift: boolean) => {
+    if (shift) navigate(pageURL("", { changed: `${Math.floor(start)}-${Math.ceil(end)}` }));
+    else selectRange(start, end);
   }, []);
   useKeys(n ? {} : { "/": () => field.current?.focus(), Escape: run.stop });
   return (
     <section class="panel query" aria-busy={run.busy}>
-      <div class="ask">
-        <Field
-          text={one.expr}
+      <div class="query-input">
+        <QueryField
+          text={panel.expr}
           names={names}
-          field={field}
-          onRun={ask}
+          editorRef={field}
+          onRun={submit}
           onStop={run.stop}
-          fault={failure?.message ?? ""}
-          focus={!one.expr}
+          error={failure?.message ?? ""}
+          focus={!panel.expr}
         />
         {busy ? (
           <button class="stop" onClick={run.stop}>
             Stop
           </button>
         ) : (
-          <button class="main" onClick={() => ask(field.current?.text() ?? one.expr, false)}>
+          <button class="main" onClick={() => submit(field.current?.text() ?? panel.expr, false)}>
             Run
           </button>
         )}
@@ -86,35 +86,35 @@ export function Panel({ one, n, names, turn, onTurn, onRemove }: PanelProps) {
           </button>
         )}
       </div>
-      <div class="row how">
-        <How one={one} n={n} expr={shown?.expr ?? ""} names={names} onSplit={label => void onLabel("by", label, "")} />
+      <div class="row display-options">
+        <DisplayOptions panel={panel} n={n} expr={result?.expr ?? ""} names={names} onGroupBy={label => void onLabel("by", label, "")} />
         <span class="grow" />
         {busy && <Progress key={run.id} id={run.id} since={run.since} />}
-        {!busy && !failure && shown && <Cost of={shown} />}
+        {!busy && !failure && result && <QueryCost result={result} />}
       </div>
-      {part && (
+      {selection && (
         <p class="dim">
-          Result of the selected text: <code>{visible(part)}</code>
+          Result of the selected text: <code>{escapeInvisible(selection)}</code>
         </p>
       )}
-      {failure?.kind === expensive ? (
+      {failure?.kind === expensiveKind ? (
         <p class="hint" role="alert">
           <span>{failure.message}</span>
-          <button onClick={run.agree}>Run anyway</button>
+          <button onClick={run.confirm}>Run anyway</button>
         </p>
       ) : (
-        <Fault failure={failure} {...(failure && failure.status >= 400 && failure.status < 500 ? {} : { again: onTurn })} />
+        <ErrorMessage failure={failure} {...(failure && failure.status >= 400 && failure.status < 500 ? {} : { onRetry: onRerun })} />
       )}
-      <div ref={place} class={busy || failure ? "result old" : "result"}>
-        {!one.expr && n === 0 && <Begin onAsk={again} />}
-        {shown && <Hints of={shown} names={names} onAsk={again} />}
-        {shown?.response && <ResponseJSON of={shown.response} />}
-        {shown &&
-          !shown.response &&
-          (shown.found ? (
-            <ResultOf shown={shown} one={one} n={n} hidden={hidden} setHidden={setHidden} onSpan={onSpan} onLabel={onLabel} />
+      <div ref={resultElement} class={busy || failure ? "result old" : "result"}>
+        {!panel.expr && n === 0 && <EmptyPanel onRun={runQuery} />}
+        {result && <Hints result={result} names={names} onRun={runQuery} />}
+        {result?.response && <ResponseJSON response={result.response} />}
+        {result &&
+          !result.response &&
+          (result.hasData ? (
+            <ResultView result={result} panel={panel} n={n} hidden={hidden} setHidden={setHidden} onSelectRange={onSelectRange} onLabel={onLabel} />
           ) : (
-            <Nothing expr={shown.expr} span={shown.span} names={names} onAsk={again} onSpan={show} />
+            <EmptyResult expr={result.expr} span={result.span} names={names} onRun={runQuery} onSelectRange={selectRange} />
           ))}
       </div>
     </section>
@@ -125,29 +125,29 @@ export function Panel({ one, n, names, turn, onTurn, onRemove }: PanelProps) {
  * useDelayedFlag returns true once flag has been true for 330 ms. The delay keeps fast queries from causing
  * flicker.
  */
-function useLate(now: boolean): boolean {
-  const [late, setLate] = useState(false);
+function useDelayedFlag(flag: boolean): boolean {
+  const [delayed, setDelayed] = useState(false);
   useEffect(() => {
-    const timer = setTimeout(() => setLate(now), now ? 330 : 0);
+    const timer = setTimeout(() => setDelayed(flag), flag ? 330 : 0);
     return () => clearTimeout(timer);
-  }, [now]);
-  return now && late;
+  }, [flag]);
+  return flag && delayed;
 }
 
 /** EmptyPanel shows the query history while no query is entered. */
-function Begin({ onAsk }: { onAsk: (expr: string) => void }) {
-  const last = recent().slice(0, 8);
+function EmptyPanel({ onRun }: { onRun: (expr: string) => void }) {
+  const history = queryHistory().slice(0, 8);
   return (
-    <div class="begin">
+    <div class="empty-panel">
       <p>
-        {last.length ? "Query history." : "Enter a metric name or a PromQL expression."}{" "}
+        {history.length ? "Query history." : "Enter a metric name or a PromQL expression."}{" "}
         <span class="dim">
-          You can also <a href={link("")}>browse all metrics</a>.
+          You can also <a href={pageURL("")}>browse all metrics</a>.
         </span>
       </p>
-      {last.map(q => (
-        <button key={q} class="plain" onClick={() => onAsk(q)}>
-          <code>{visible(q)}</code>
+      {history.map(q => (
+        <button key={q} class="plain" onClick={() => onRun(q)}>
+          <code>{escapeInvisible(q)}</code>
         </button>
       ))}
     </div>

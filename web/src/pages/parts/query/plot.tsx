@@ -2,23 +2,23 @@
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 import type { Labels, Series } from "../../../api";
-import { seriesName, short, visible } from "../../../format";
+import { formatSeries, formatCompact, escapeInvisible } from "../../../format";
 import { whoami } from "../../../header";
-import { axes, colour, colours, columns, drawable, resolve, type Span } from "../../../graph";
-import { at } from "../../../time";
+import { makeAxes, seriesColor, paletteSize, toColumns, toPlotData, resolveColor, type QueryRange } from "../../../graph";
+import { formatTime } from "../../../time";
 
 /** Line is a series in the graph. If earlier is set, it is the time-shifted series of a comparison. */
 export interface Line {
   row: Series;
   /** color is the index of the series in the result, so hiding other series does not change it. */
-  colour: number;
+  color: number;
   earlier?: boolean;
   /** dimmed lines are drawn semi-transparent, as context for the other lines. */
-  pale?: boolean;
+  dimmed?: boolean;
 }
 
 /** Exemplar is an exemplar to mark in the graph. trace is its trace ID, or empty if it has none. */
-export interface Dot {
+export interface Exemplar {
   time: number;
   value: number;
   trace: string;
@@ -27,40 +27,40 @@ export interface Dot {
 
 export interface PlotProps {
   lines: Line[];
-  span: Span;
+  span: QueryRange;
   stacked: boolean;
   /**
    * lastSampleTime is the time of the last sample. The graph is shaded after it, because later values are
    * not backed by new data.
    */
-  newest?: number | undefined;
+  lastSampleTime?: number | undefined;
   /** underlay is a uPlot hook that draws below the lines. */
-  under?: (u: uPlot) => void;
+  underlay?: (u: uPlot) => void;
   /** bound is a value that the value axis must include. */
   bound?: number | undefined;
-  dots?: Dot[] | undefined;
+  exemplars?: Exemplar[] | undefined;
   /** format formats a value in the unit of the result. */
-  write: (v: number | null | undefined) => string;
+  format: (v: number | null | undefined) => string;
   /** receivedAt is the performance.now() time at which the response arrived. */
-  came: number;
-  onSpan: (start: number, end: number, shift: boolean) => void;
+  receivedAt: number;
+  onSelectRange: (start: number, end: number, shift: boolean) => void;
 }
 
 /** useThemeKey returns a string that changes with the theme. A canvas must be redrawn when the key changes. */
-export function useLook(): string {
-  const [look, setLook] = useState("");
+export function useThemeKey(): string {
+  const [themeKey, setThemeKey] = useState("");
   useEffect(() => {
     const dark = matchMedia("(prefers-color-scheme: dark)");
-    const now = () => setLook(`${dark.matches} ${document.documentElement.dataset.theme ?? ""}`);
-    const theme = new MutationObserver(now);
+    const update = () => setThemeKey(`${dark.matches} ${document.documentElement.dataset.theme ?? ""}`);
+    const theme = new MutationObserver(update);
     theme.observe(document.documentElement, { attributeFilter: ["data-theme"] });
-    dark.addEventListener("change", now);
+    dark.addEventListener("change", update);
     return () => {
       theme.disconnect();
-      dark.removeEventListener("change", now);
+      dark.removeEventListener("change", update);
     };
   }, []);
-  return look;
+  return themeKey;
 }
 
 /**
@@ -81,14 +81,14 @@ function stack(data: uPlot.AlignedData, lines: Line[]): uPlot.AlignedData {
  * isolatedPoints returns the indexes of samples with a gap on both sides. A line alone would not show these
  * samples.
  */
-const lone = (line: ArrayLike<number | null | undefined>) =>
+const isolatedPoints = (line: ArrayLike<number | null | undefined>) =>
   Array.from({ length: line.length }, (_, i) => i).filter(i => line[i] != null && line[i - 1] == null && line[i + 1] == null);
 
 /**
  * dragOptions returns uPlot options that call onSelectRange with the dragged time range and the state of
  * the Shift key.
  */
-export function drag(onSpan: PlotProps["onSpan"]): Pick<uPlot.Options, "cursor" | "hooks"> {
+export function dragOptions(onSelectRange: PlotProps["onSelectRange"]): Pick<uPlot.Options, "cursor" | "hooks"> {
   let shift = false;
   return {
     cursor: {
@@ -108,7 +108,7 @@ export function drag(onSpan: PlotProps["onSpan"]): Pick<uPlot.Options, "cursor" 
           const { left, width } = u.select;
           if (width < 4) return;
           u.setSelect({ left: 0, top: 0, width: 0, height: 0 }, false);
-          onSpan(u.posToVal(left, "x"), u.posToVal(left + width, "x"), shift);
+          onSelectRange(u.posToVal(left, "x"), u.posToVal(left + width, "x"), shift);
         },
       ],
     },
@@ -116,18 +116,18 @@ export function drag(onSpan: PlotProps["onSpan"]): Pick<uPlot.Options, "cursor" 
 }
 
 /** shadeAfter returns a uPlot hook that shades and labels the graph after the last sample. */
-export function shade(newest: number | undefined): (u: uPlot) => void {
-  const tone = resolve("var(--dim)");
+export function shadeAfter(lastSampleTime: number | undefined): (u: uPlot) => void {
+  const color = resolveColor("var(--dim)");
   return u => {
     const { left, top, width, height } = u.bbox;
-    if (newest === undefined) return;
-    const from = Math.max(left, u.valToPos(newest, "x", true));
+    if (lastSampleTime === undefined) return;
+    const from = Math.max(left, u.valToPos(lastSampleTime, "x", true));
     if (from >= left + width - 1) return;
     u.ctx.save();
     u.ctx.globalAlpha = 0.13;
-    u.ctx.fillStyle = tone;
+    u.ctx.fillStyle = color;
     u.ctx.fillRect(from, top, left + width - from, height);
-    const text = `Last sample ${at(newest, { timeStyle: "short" })}`;
+    const text = `Last sample ${formatTime(lastSampleTime, { timeStyle: "short" })}`;
     const scale = devicePixelRatio;
     u.ctx.font = `${12 * scale}px system-ui, sans-serif`;
     u.ctx.textAlign = "right";
@@ -142,21 +142,21 @@ export function shade(newest: number | undefined): (u: uPlot) => void {
  * drawExemplars adds exemplar markers to a graph. height maps a value to a vertical position from 0 to 1.
  * If the server has a trace URL, the markers link to traces.
  */
-export async function mark(u: uPlot, dots: Dot[], { start, end }: Span, height: (value: number) => number) {
-  if (!dots.length) return;
+export async function drawExemplars(u: uPlot, exemplars: Exemplar[], { start, end }: QueryRange, height: (value: number) => number) {
+  if (!exemplars.length) return;
   const { trace_url: url } = await whoami();
   u.over.append(
-    ...dots
+    ...exemplars
       .filter(d => d.time >= start && d.time <= end)
       .map(({ time, value, trace, labels }) => {
-        const dot = document.createElement("a");
-        dot.className = "exemplar";
-        dot.style.left = `${(100 * (time - start)) / (end - start)}%`;
-        dot.style.bottom = `${100 * Math.max(0, Math.min(1, height(value)))}%`;
-        dot.title = `${at(time, { timeStyle: "medium" })}  ${short(value)}  ${visible(seriesName(labels))}`;
+        const marker = document.createElement("a");
+        marker.className = "exemplar";
+        marker.style.left = `${(100 * (time - start)) / (end - start)}%`;
+        marker.style.bottom = `${100 * Math.max(0, Math.min(1, height(value)))}%`;
+        marker.title = `${formatTime(time, { timeStyle: "medium" })}  ${formatCompact(value)}  ${escapeInvisible(formatSeries(labels))}`;
         if (url && trace)
-          Object.assign(dot, { href: url.replace("{trace_id}", encodeURIComponent(trace)), target: "_blank", rel: "noreferrer" });
-        return dot;
+          Object.assign(marker, { href: url.replace("{trace_id}", encodeURIComponent(trace)), target: "_blank", rel: "noreferrer" });
+        return marker;
       }),
   );
 }
@@ -168,58 +168,58 @@ export async function mark(u: uPlot, dots: Dot[], { start, end }: Span, height: 
 export function usePlot(make: (host: HTMLElement) => uPlot, inputs: unknown[]) {
   const host = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
-  const look = useLook();
+  const themeKey = useThemeKey();
   useLayoutEffect(() => {
     const u = (plot.current = make(host.current!));
-    const size = new ResizeObserver(() => {
+    const observer = new ResizeObserver(() => {
       const width = host.current?.clientWidth ?? 0;
       if (width && width !== u.width) u.setSize({ width, height: u.height });
     });
-    size.observe(host.current!);
+    observer.observe(host.current!);
     return () => {
-      size.disconnect();
+      observer.disconnect();
       u.destroy();
     };
-  }, [...inputs, look]);
+  }, [...inputs, themeKey]);
   return { host, plot };
 }
 
-export const height = () => (innerWidth < 720 ? 250 : 340);
+export const plotHeight = () => (innerWidth < 720 ? 250 : 340);
 
-const none: Dot[] = [];
+const noExemplars: Exemplar[] = [];
 
-interface Under {
+interface Hover {
   index: number;
   left: number;
   top: number;
   nearest: number | null;
 }
 
-export function Plot({ lines, span, stacked, newest, dots = none, came, onSpan, write, under: paint, bound }: PlotProps) {
-  const [under, setUnder] = useState<Under | null>(null);
-  const latest = useRef(onSpan);
-  latest.current = onSpan;
+export function Plot({ lines, span, stacked, lastSampleTime, exemplars = noExemplars, receivedAt, onSelectRange, format, underlay, bound }: PlotProps) {
+  const [hover, setHover] = useState<Hover | null>(null);
+  const latest = useRef(onSelectRange);
+  latest.current = onSelectRange;
   const data = useMemo(
     () =>
-      columns(
+      toColumns(
         lines.map(l => l.row),
         span,
       ),
     [lines, span],
   );
   const { host } = usePlot(
-    where => {
-      const panel = resolve("var(--panel)");
-      const dragged = drag((...range) => latest.current(...range));
-      const strokes = Array.from({ length: colours }, (_, n) => resolve(colour(n)));
-      const fills = stacked ? strokes.map(s => resolve(`color-mix(in srgb, ${s} 45%, ${panel})`)) : [];
+    container => {
+      const panel = resolveColor("var(--panel)");
+      const dragged = dragOptions((...range) => latest.current(...range));
+      const strokes = Array.from({ length: paletteSize }, (_, n) => resolveColor(seriesColor(n)));
+      const fills = stacked ? strokes.map(s => resolveColor(`color-mix(in srgb, ${s} 45%, ${panel})`)) : [];
       let nearest: number | null = null;
       const u = new uPlot(
         {
-          width: where.clientWidth,
-          height: height(),
+          width: container.clientWidth,
+          height: plotHeight(),
           legend: { show: false },
-          axes: axes(write),
+          axes: makeAxes(format),
           padding: [12, 20, 0, 0],
           scales: {
             x: { range: () => [span.start, span.end > span.start ? span.end : span.start + 1] },
@@ -231,20 +231,20 @@ export function Plot({ lines, span, stacked, newest, dots = none, came, onSpan, 
           series: [
             {},
             ...lines.map((l): uPlot.Series => {
-              const stroke = strokes[l.colour % strokes.length]!;
+              const stroke = strokes[l.color % strokes.length]!;
               return {
                 stroke,
                 width: l.earlier ? 1.25 : 1.75,
-                ...(l.earlier ? { dash: [5, 5], alpha: 0.75 } : l.pale ? { alpha: 0.35 } : {}),
-                ...(stacked && !l.earlier ? { fill: fills[l.colour % fills.length]! } : {}),
-                points: { size: 5, fill: stroke, filter: (_u, i, show) => (show ? null : lone(u.data[i]!)) },
+                ...(l.earlier ? { dash: [5, 5], alpha: 0.75 } : l.dimmed ? { alpha: 0.35 } : {}),
+                ...(stacked && !l.earlier ? { fill: fills[l.color % fills.length]! } : {}),
+                points: { size: 5, fill: stroke, filter: (_u, i, show) => (show ? null : isolatedPoints(u.data[i]!)) },
               };
             }),
           ],
           cursor: { ...dragged.cursor!, focus: { prox: stacked ? 1e6 : 24 }, points: { size: 7 } },
           hooks: {
             ...dragged.hooks,
-            drawAxes: [shade(newest), ...(paint ? [paint] : [])],
+            drawAxes: [shadeAfter(lastSampleTime), ...(underlay ? [underlay] : [])],
             setSeries: [
               (_, i) => {
                 nearest = i === null ? null : i - 1;
@@ -253,24 +253,24 @@ export function Plot({ lines, span, stacked, newest, dots = none, came, onSpan, 
             setCursor: [
               u => {
                 const { idx, left = -1, top = 0 } = u.cursor;
-                setUnder(idx == null || left < 0 || !u.cursor.event ? null : { index: idx, left, top, nearest });
+                setHover(idx == null || left < 0 || !u.cursor.event ? null : { index: idx, left, top, nearest });
               },
             ],
           },
         },
-        stacked ? stack(drawable(data), lines) : drawable(data),
-        where,
+        stacked ? stack(toPlotData(data), lines) : toPlotData(data),
+        container,
       );
-      performance.measure("graph", { start: came });
+      performance.measure("graph", { start: receivedAt });
       // Exemplar values belong to single events and do not share the scale of the lines, so draw them at the bottom.
-      void mark(u, dots, span, () => 0);
+      void drawExemplars(u, exemplars, span, () => 0);
       return u;
     },
-    [data, stacked, newest, dots, write, paint, bound],
+    [data, stacked, lastSampleTime, exemplars, format, underlay, bound],
   );
   return (
     <div class="plot" ref={host}>
-      {under && <Tip write={write} under={under} lines={lines} data={data} width={host.current?.clientWidth ?? 0} />}
+      {hover && <Tooltip format={format} hover={hover} lines={lines} data={data} width={host.current?.clientWidth ?? 0} />}
     </div>
   );
 }
@@ -279,50 +279,50 @@ export function Plot({ lines, span, stacked, newest, dots = none, came, onSpan, 
  * tooltipPosition places a tooltip on the side of the cursor that has more room. left is the cursor
  * position in pixels, measured from the value axis.
  */
-export function beside(left: number, width: number): Record<string, string> {
+export function tooltipPosition(left: number, width: number): Record<string, string> {
   const x = left + 56;
   return x > width / 2 ? { right: `${width - x + 14}px` } : { left: `${x + 14}px` };
 }
 
-const listed = 9;
+const maxTooltipRows = 9;
 
 /**
  * Tooltip lists the values at the cursor in descending order. A long list is cut to the entries around the
  * nearest line.
  */
-function Tip({
-  write,
-  under,
+function Tooltip({
+  format,
+  hover,
   lines,
   data,
   width,
 }: {
-  write: PlotProps["write"];
-  under: Under;
+  format: PlotProps["format"];
+  hover: Hover;
   lines: Line[];
   data: uPlot.AlignedData;
   width: number;
 }) {
-  const values = lines.map((line, i) => ({ line, i, value: data[i + 1]?.[under.index] })).filter(v => v.value != null);
+  const values = lines.map((line, i) => ({ line, i, value: data[i + 1]?.[hover.index] })).filter(v => v.value != null);
   values.sort((a, b) => b.value! - a.value!);
-  const place = values.findIndex(v => v.i === under.nearest);
-  const from = Math.max(0, Math.min(place - 4, values.length - listed));
-  const same = new Set(
+  const nearestIndex = values.findIndex(v => v.i === hover.nearest);
+  const from = Math.max(0, Math.min(nearestIndex - 4, values.length - maxTooltipRows));
+  const commonNames = new Set(
     Object.keys(lines[0]?.row.metric ?? {}).filter(
       l => lines.length > 1 && lines.every(x => x.row.metric[l] === lines[0]!.row.metric[l]),
     ),
   );
   return (
-    <div class="tip" style={beside(under.left, width)}>
-      <b>{at(data[0][under.index]!, { dateStyle: "medium", timeStyle: "medium" })}</b>
-      {values.slice(from, from + listed).map(({ line, i, value }) => (
-        <div key={i} class={i === under.nearest ? "nearest" : ""}>
-          <i class={line.earlier ? "swatch earlier" : "swatch"} style={{ "--tone": colour(line.colour) }} />
-          <bdi>{visible(seriesName(line.row.metric, same)).replace(/^\{(.*)\}$/, "$1") || "value"}</bdi>
-          <span>{write(value)}</span>
+    <div class="tip" style={tooltipPosition(hover.left, width)}>
+      <b>{formatTime(data[0][hover.index]!, { dateStyle: "medium", timeStyle: "medium" })}</b>
+      {values.slice(from, from + maxTooltipRows).map(({ line, i, value }) => (
+        <div key={i} class={i === hover.nearest ? "nearest" : ""}>
+          <i class={line.earlier ? "swatch earlier" : "swatch"} style={{ "--tone": seriesColor(line.color) }} />
+          <bdi>{escapeInvisible(formatSeries(line.row.metric, commonNames)).replace(/^\{(.*)\}$/, "$1") || "value"}</bdi>
+          <span>{format(value)}</span>
         </div>
       ))}
-      {values.length > listed && <div class="dim">{values.length} series in total</div>}
+      {values.length > maxTooltipRows && <div class="dim">{values.length} series in total</div>}
       {!values.length && <div class="dim">No data</div>}
     </div>
   );

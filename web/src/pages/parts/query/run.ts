@@ -1,22 +1,22 @@
 // Query execution for a panel: step alignment, cost estimation, time-shifted comparison and cancellation.
 import { useRef } from "preact/hooks";
-import { ask, Failure, prometheus, type Answer, type Labels, type Result, type Series } from "../../../api";
-import { useAsk, type Asked } from "../../../ask";
-import { bytes, count } from "../../../format";
-import type { Span } from "../../../graph";
-import { about, duration, now, seconds, stepFor } from "../../../time";
-import { param } from "../../../url";
-import type { One, Times } from "./state";
+import { fetchJSON, RequestError, fetchPrometheus, type APIResponse, type Labels, type RangeResult, type Series } from "../../../api";
+import { useRequest, type RequestState } from "../../../request";
+import { formatBytes, formatCount } from "../../../format";
+import type { QueryRange } from "../../../graph";
+import { formatRoughDuration, formatDuration, now, parseDuration, stepFor } from "../../../time";
+import { getParam } from "../../../url";
+import type { PanelState, TimeSettings } from "./state";
 
 /** maxSeries is the series limit sent with each query. */
-export const most = 1000;
+export const maxSeries = 1000;
 /** maxDrawnSeries is the highest number of series that a graph draws. */
-export const drawn = 100;
+export const maxDrawnSeries = 100;
 
-const mostPoints = 11000;
+const maxPoints = 11000;
 
 /** QueryStats is the cost of a query. The fields have the same names as in api/v1/queries. */
-export interface Use {
+export interface QueryStats {
   seconds: number;
   cpu_seconds: number;
   permit_seconds: number;
@@ -39,9 +39,9 @@ export interface Sample {
 }
 
 /** QueryResult is a query response together with the expression and time range that produced it. */
-export interface Shown {
+export interface QueryResult {
   expr: string;
-  span: Span;
+  span: QueryRange;
   type: string;
   rows: Series[];
   /** earlier holds the series of the comparison query, shifted into the displayed time range. */
@@ -49,122 +49,122 @@ export interface Shown {
   /** samples holds the result of an instant query that returned a vector. */
   samples?: Sample[];
   /** hasData is false if the result is empty. */
-  found: boolean;
+  hasData: boolean;
   /** text is the value of a scalar or string result. */
   text?: string;
   /** response is the whole API response. It is set only for the JSON tab. */
   response?: object | undefined;
   /** annotations holds the warnings and infos of the response. */
-  said: string[];
-  use?: Use | undefined;
+  annotations: string[];
+  stats?: QueryStats | undefined;
   /** elapsedMs is the duration of the request as measured in the browser. */
-  took: number;
+  elapsedMs: number;
   /** receivedAt is the performance.now() time at which the response arrived. */
-  came: number;
+  receivedAt: number;
 }
 
 /**
  * alignRange aligns start and end to multiples of the step, so that a refresh evaluates the same
  * timestamps. It throws if the range has too many points.
  */
-export function align({ range, end = now(), step }: Times, width: number): Span {
-  const by = step ?? stepFor(range, width);
-  if (range / by > mostPoints) {
-    const least = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600, 21600, 86400].find(s => range / s <= mostPoints) ?? 604800;
-    throw new Failure(
-`Too many points: a step of ${duration(by)} gives ${Math.floor(range / by)}, ` +
-`and the limit is ${mostPoints}. Use a step of at least ${duration(least)}.`,
+export function alignRange({ range, end = now(), step }: TimeSettings, width: number): QueryRange {
+  const alignedStep = step ?? stepFor(range, width);
+  if (range / alignedStep > maxPoints) {
+    const minStep = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600, 21600, 86400].find(s => range / s <= maxPoints) ?? 604800;
+    throw new RequestError(
+`Too many points: a step of ${formatDuration(alignedStep)} gives ${Math.floor(range / alignedStep)}, ` +
+`and the limit is ${maxPoints}. Use a step of at least ${formatDuration(minStep)}.`,
       400,
     );
   }
-  const last = Math.floor(end / by) * by;
-  return { start: last - Math.floor(range / by) * by, end: last, step: by };
+  const last = Math.floor(end / alignedStep) * alignedStep;
+  return { start: last - Math.floor(range / alignedStep) * alignedStep, end: last, step: alignedStep };
 }
 
-interface Instant {
+interface InstantResult {
   resultType: string;
   result: unknown;
-  stats?: { storage?: Use };
+  stats?: { storage?: QueryStats };
 }
 
-async function instant(
+async function runInstant(
   expr: string,
-  times: Times,
-  how: object,
+  times: TimeSettings,
+  options: object,
   keepResponse: boolean,
-): Promise<Omit<Shown, "took" | "came" | "found">> {
+): Promise<Omit<QueryResult, "elapsedMs" | "receivedAt" | "hasData">> {
   const time = times.end ?? now();
-  const params = { query: expr, time: time.toFixed(3), limit: most, stats: "storage" };
-  const response = await prometheus<Instant>("query", params, how);
+  const params = { query: expr, time: time.toFixed(3), limit: maxSeries, stats: "storage" };
+  const response = await fetchPrometheus<InstantResult>("query", params, options);
   const { data, warnings = [], infos = [] } = response;
-  const shown = {
+  const result = {
     expr,
     span: { start: time, end: time, step: 1 },
     type: data.resultType,
     rows: [],
     response: keepResponse ? response : undefined,
-    said: [...warnings, ...infos],
-    use: data.stats?.storage,
+    annotations: [...warnings, ...infos],
+    stats: data.stats?.storage,
   };
   if (data.resultType === "scalar" || data.resultType === "string")
-    return { ...shown, text: (data.result as [number, string])[1] };
+    return { ...result, text: (data.result as [number, string])[1] };
   return data.resultType === "matrix"
-    ? { ...shown, rows: data.result as Series[] }
-    : { ...shown, samples: data.result as Sample[] };
+    ? { ...result, rows: data.result as Series[] }
+    : { ...result, samples: data.result as Sample[] };
 }
 
-const muchToRead = 1e9;
-const longRange = 86400;
+const expensiveBytes = 1e9;
+const minEstimatedRange = 86400;
 
 /**
  * expensiveKind is the RequestError kind for a query that would read 1 GB or more. Such a query runs only
  * after the user confirms.
  */
-export const expensive = "expensive";
+export const expensiveKind = "expensive";
 
 /**
  * checkCost throws if a query over one day or more is estimated to read 1 GB or more. If the estimate
  * fails, the query is allowed.
  */
-async function weigh(expr: string, { start, end, step }: Span, { signal }: { signal: AbortSignal }) {
-  if (end - start < longRange) return;
-  const found = await ask<{ bytes: number; blocks: number }>(
+async function checkCost(expr: string, { start, end, step }: QueryRange, { signal }: { signal: AbortSignal }) {
+  if (end - start < minEstimatedRange) return;
+  const estimate = await fetchJSON<{ bytes: number; blocks: number }>(
     "api/v1/estimate",
     { query: expr, start, end, step },
     { signal },
   ).catch(() => null);
-  if (!found || found.bytes < muchToRead) return;
-  throw new Failure(`Expensive query: it would read ${bytes(found.bytes)} from ${count(found.blocks, "block")}.`, 0, 0, expensive);
+  if (!estimate || estimate.bytes < expensiveBytes) return;
+  throw new RequestError(`Expensive query: it would read ${formatBytes(estimate.bytes)} from ${formatCount(estimate.blocks, "block")}.`, 0, 0, expensiveKind);
 }
 
-async function range(
+async function runRange(
   expr: string,
-  times: Times,
+  times: TimeSettings,
   before: string,
   width: number,
-  how: { signal: AbortSignal },
-  agreed: boolean,
-): Promise<Omit<Shown, "took" | "came" | "found">> {
-  const span = align(times, width);
-  const back = seconds(before) || 0;
-  if (!agreed) await weigh(expr, span, how);
-  const at = (by: number): Promise<Answer<Result>> =>
-    prometheus<Result>(
+  options: { signal: AbortSignal },
+  confirmed: boolean,
+): Promise<Omit<QueryResult, "elapsedMs" | "receivedAt" | "hasData">> {
+  const span = alignRange(times, width);
+  const offset = parseDuration(before) || 0;
+  if (!confirmed) await checkCost(expr, span, options);
+  const queryAt = (shift: number): Promise<APIResponse<RangeResult>> =>
+    fetchPrometheus<RangeResult>(
       "query_range",
       {
         query: expr,
-        start: span.start - by,
-        end: span.end - by,
+        start: span.start - shift,
+        end: span.end - shift,
         step: span.step,
-        limit: most,
-        ...(by ? {} : { stats: "storage" }),
+        limit: maxSeries,
+        ...(shift ? {} : { stats: "storage" }),
       },
-      by ? { ...how, headers: {} } : how,
+      shift ? { ...options, headers: {} } : options,
     );
-  const [{ data, warnings = [], infos = [] }, then] = await Promise.all([at(0), back ? at(back) : undefined]);
-  const earlier = then?.data.result.map(row => ({
+  const [{ data, warnings = [], infos = [] }, shifted] = await Promise.all([queryAt(0), offset ? queryAt(offset) : undefined]);
+  const earlier = shifted?.data.result.map(row => ({
     ...row,
-    ...(row.values ? { values: row.values.map(([t, v]): [number, string] => [t + back, v]) } : {}),
+    ...(row.values ? { values: row.values.map(([t, v]): [number, string] => [t + offset, v]) } : {}),
   }));
   return {
     expr,
@@ -172,8 +172,8 @@ async function range(
     type: data.resultType,
     rows: data.result,
     earlier,
-    said: [...warnings, ...infos],
-    use: data.stats?.storage as Use | undefined,
+    annotations: [...warnings, ...infos],
+    stats: data.stats?.storage as QueryStats | undefined,
   };
 }
 
@@ -181,63 +181,63 @@ async function range(
  * newQueryID returns a random ID with which the page polls a query's progress. crypto.randomUUID would
  * require HTTPS.
  */
-const newID = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), b => b.toString(16).padStart(2, "0")).join("");
+const newQueryID = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), b => b.toString(16).padStart(2, "0")).join("");
 
 /** QueryRun holds the state of a panel's running query and its last result. */
-export interface Run extends Asked<Shown | null> {
+export interface QueryRun extends RequestState<QueryResult | null> {
   id: string;
   since: number;
   stop: () => boolean;
   /** confirm runs a query that was held back as expensive. */
-  agree: () => void;
+  confirm: () => void;
 }
 
 /**
  * useQuery runs a query whenever the expression, view, time range, tenant or generation changes. It also
  * repeats the query every interval seconds.
  */
-export function useRun(one: One, expr: string, times: Times, width: () => number, turn: number, every: number): Run {
-  const agreed = useRef("");
-  const under = useRef<{ id: string; since: number; stop: AbortController } | null>(null);
-  const asked = useAsk<Shown | null>(
+export function useQuery(panel: PanelState, expr: string, times: TimeSettings, width: () => number, generation: number, interval: number): QueryRun {
+  const confirmed = useRef("");
+  const inFlight = useRef<{ id: string; since: number; stop: AbortController } | null>(null);
+  const request = useRequest<QueryResult | null>(
     async signal => {
       if (!expr.trim()) return null;
-      const mine = { id: newID(), since: performance.now(), stop: new AbortController() };
-      under.current = mine;
-      const how = { signal: AbortSignal.any([signal, mine.stop.signal]), headers: { "X-Duramen-Query": mine.id } };
+      const attempt = { id: newQueryID(), since: performance.now(), stop: new AbortController() };
+      inFlight.current = attempt;
+      const options = { signal: AbortSignal.any([signal, attempt.stop.signal]), headers: { "X-Duramen-Query": attempt.id } };
       try {
-        const shown =
-          one.view !== "graph"
-            ? await instant(expr, times, how, one.view === "json")
-            : await range(expr, times, one.before, width(), how, agreed.current === expr);
-        const came = performance.now();
+        const result =
+          panel.view !== "graph"
+            ? await runInstant(expr, times, options, panel.view === "json")
+            : await runRange(expr, times, panel.before, width(), options, confirmed.current === expr);
+        const receivedAt = performance.now();
         return {
-          ...shown,
-          found: shown.text !== undefined || shown.rows.length > 0 || (shown.samples?.length ?? 0) > 0,
-          came,
-          took: came - mine.since,
+          ...result,
+          hasData: result.text !== undefined || result.rows.length > 0 || (result.samples?.length ?? 0) > 0,
+          receivedAt,
+          elapsedMs: receivedAt - attempt.since,
         };
       } catch (err) {
-        if (mine.stop.signal.aborted) throw new Failure(`Query stopped after ${about((performance.now() - mine.since) / 1000)}.`, 0);
+        if (attempt.stop.signal.aborted) throw new RequestError(`Query stopped after ${formatRoughDuration((performance.now() - attempt.since) / 1000)}.`, 0);
         throw err;
       } finally {
-        if (under.current === mine) under.current = null;
+        if (inFlight.current === attempt) inFlight.current = null;
       }
     },
-    [expr, one.view, one.before, times.range, times.end, times.step, param("tenant"), turn],
-    every,
+    [expr, panel.view, panel.before, times.range, times.end, times.step, getParam("tenant"), generation],
+    interval,
   );
   return {
-    ...asked,
-    id: under.current?.id ?? "",
-    since: under.current?.since ?? 0,
-    agree() {
-      agreed.current = expr;
-      asked.again();
+    ...request,
+    id: inFlight.current?.id ?? "",
+    since: inFlight.current?.since ?? 0,
+    confirm() {
+      confirmed.current = expr;
+      request.reload();
     },
     stop() {
-      under.current?.stop.abort();
-      return under.current !== null;
+      inFlight.current?.stop.abort();
+      return inFlight.current !== null;
     },
   };
 }

@@ -1,8 +1,8 @@
 // The dialog that lists keyboard and mouse shortcuts.
 import { useEffect, useRef } from "preact/hooks";
-import { Facts } from "../../../parts";
+import { PropertyList } from "../../../components";
 
-const keys = {
+const shortcuts = {
 "/": "Focus the query editor",
 Enter: "Run the query",
 "Shift+Enter": "Insert a new line",
@@ -20,13 +20,13 @@ Drag: "Zoom to a time range",
 "Click a label": "Filter or group by this label",
 };
 
-export function Keys({ open, onClose }: { open: boolean; onClose: () => void }) {
+export function ShortcutsDialog({ open, onClose }: { open: boolean; onClose: () => void }) {
   const dialog = useRef<HTMLDialogElement>(null);
   useEffect(() => (open ? dialog.current?.showModal() : dialog.current?.close()), [open]);
   return (
     <dialog ref={dialog} aria-label="Keyboard shortcuts" onClose={onClose} onClick={e => e.target === dialog.current && onClose()}>
       <h2>Keyboard shortcuts</h2>
-      <Facts of={keys} />
+      <PropertyList items={shortcuts} />
       <p class="row end">
         <button onClick={onClose}>Close</button>
       </p>

@@ -1,21 +1,21 @@
 // Small components that all pages share.
 import type { ComponentChildren, JSX } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import type { Failure } from "./api";
-import { middle, visible } from "./format";
-import { about } from "./time";
+import type { RequestError } from "./api";
+import { truncateMiddle, escapeInvisible } from "./format";
+import { formatRoughDuration } from "./time";
 
 /**
  * Text renders untrusted text such as a label value. It escapes invisible characters and isolates the text
  * direction.
  */
-export function Text({ children, most }: { children: string; most?: number }) {
-  const text = visible(children);
-  return <bdi title={most && text.length > most ? text : undefined}>{most ? middle(text, most) : text}</bdi>;
+export function Text({ children, maxLength }: { children: string; maxLength?: number }) {
+  const text = escapeInvisible(children);
+  return <bdi title={maxLength && text.length > maxLength ? text : undefined}>{maxLength ? truncateMiddle(text, maxLength) : text}</bdi>;
 }
 
 /** SearchField is the search input of a page. The "/" key focuses it. */
-export function Find({ value, onInput, placeholder }: { value: string; onInput: (text: string) => void; placeholder: string }) {
+export function SearchField({ value, onInput, placeholder }: { value: string; onInput: (text: string) => void; placeholder: string }) {
   const field = useRef<HTMLInputElement>(null);
   useKeys({ "/": () => field.current?.focus() });
   return (
@@ -29,47 +29,47 @@ export function useKeys(keys: Record<string, (e: KeyboardEvent) => void>) {
   const latest = useRef(keys);
   latest.current = keys;
   useEffect(() => {
-    const press = (e: KeyboardEvent) => {
-      const where = e.composedPath()[0];
-      const typing = where instanceof HTMLElement && (where.isContentEditable || /^(INPUT|TEXTAREA|SELECT)$/.test(where.tagName));
-      const call = latest.current[e.key];
-      if (!call || typing || e.ctrlKey || e.metaKey || e.altKey || document.querySelector("dialog[open], :popover-open")) return;
+    const onKeyDown = (e: KeyboardEvent) => {
+      const target = e.composedPath()[0];
+      const typing = target instanceof HTMLElement && (target.isContentEditable || /^(INPUT|TEXTAREA|SELECT)$/.test(target.tagName));
+      const handler = latest.current[e.key];
+      if (!handler || typing || e.ctrlKey || e.metaKey || e.altKey || document.querySelector("dialog[open], :popover-open")) return;
       e.preventDefault();
-      call(e);
+      handler(e);
     };
-    addEventListener("keydown", press);
-    return () => removeEventListener("keydown", press);
+    addEventListener("keydown", onKeyDown);
+    return () => removeEventListener("keydown", onKeyDown);
   }, []);
 }
 
 /** Countdown shows the remaining time, starting at from seconds. */
 function Countdown({ from }: { from: number }) {
-  const [left, setLeft] = useState(from);
+  const [remaining, setRemaining] = useState(from);
   useEffect(() => {
-    const end = performance.now() + from * 1000, clock = setInterval(() => setLeft(Math.max(0, (end - performance.now()) / 1000)), 250);
-    return () => clearInterval(clock);
+    const end = performance.now() + from * 1000, timer = setInterval(() => setRemaining(Math.max(0, (end - performance.now()) / 1000)), 250);
+    return () => clearInterval(timer);
   }, [from]);
-  return <>{about(Math.ceil(left))}</>;
+  return <>{formatRoughDuration(Math.ceil(remaining))}</>;
 }
 
 /** ErrorMessage shows a request error and the time until the automatic retry, if there is one. */
-export function Fault({ failure, again }: { failure?: Failure | undefined; again?: () => void }) {
+export function ErrorMessage({ failure, onRetry }: { failure?: RequestError | undefined; onRetry?: () => void }) {
   if (!failure) return null;
   return (
-    <p class="fault" role="alert">
-      {visible(failure.message)}
+    <p class="error" role="alert">
+      {escapeInvisible(failure.message)}
       {failure.retryAfter > 0 && <span class="dim"> Retrying in <Countdown key={failure} from={failure.retryAfter} />.</span>}
-      {again && <button onClick={again}>Retry</button>}
+      {onRetry && <button onClick={onRetry}>Retry</button>}
     </p>
   );
 }
 
 /** PartialResultWarning lists the ring members that did not respond. Their data is missing from the page. */
-export function Missing({ members }: { members?: { member: string; zone?: string; reason: string }[] | undefined }) {
+export function PartialResultWarning({ members }: { members?: { member: string; zone?: string; reason: string }[] | undefined }) {
   if (!members?.length) return null;
   return (
     <p class="warning" role="status">
-      Partial results: {members.map(m => `${visible(m.member)} is unreachable (${visible(m.reason)})`).join("; ")}.
+      Partial results: {members.map(m => `${escapeInvisible(m.member)} is unreachable (${escapeInvisible(m.reason)})`).join("; ")}.
     </p>
   );
 }
@@ -97,32 +97,32 @@ export function Copy({ text, shown = text }: { text: string; shown?: string }) {
 }
 
 /** UsageBar shows a fraction as a meter. It has the warning color from 0.8 and the error color from 0.95. */
-export function Bar({ share, children }: { share: number; children?: ComponentChildren }) {
-  const level = share >= 0.95 ? "bad" : share >= 0.8 ? "warn" : "";
+export function UsageBar({ fraction, children }: { fraction: number; children?: ComponentChildren }) {
+  const level = fraction >= 0.95 ? "bad" : fraction >= 0.8 ? "warn" : "";
   return (
     <span class="share">
-      <meter class={level} min={0} max={1} value={Math.min(1, share)} />
+      <meter class={level} min={0} max={1} value={Math.min(1, fraction)} />
       {children}
     </span>
   );
 }
 
 /** ButtonGroup is a row of buttons, of which at most one is selected. */
-export function Choice<T extends string>({ of, value, onChoose, label }: {
-  of: readonly T[] | Record<T, string>; value: T; onChoose: (value: T) => void; label: string;
+export function ButtonGroup<T extends string>({ choices, value, onSelect, label }: {
+  choices: readonly T[] | Record<T, string>; value: T; onSelect: (value: T) => void; label: string;
 }) {
-  const options = Array.isArray(of) ? of.map(v => [v, v]) : Object.entries(of);
+  const options = Array.isArray(choices) ? choices.map(v => [v, v]) : Object.entries(choices);
   return (
     <span class="choice" role="group" aria-label={label}>
-      {options.map(([v, name]) => <button key={v} aria-pressed={v === value} onClick={() => onChoose(v as T)}>{name as string}</button>)}
+      {options.map(([v, name]) => <button key={v} aria-pressed={v === value} onClick={() => onSelect(v as T)}>{name as string}</button>)}
     </span>
   );
 }
 
 /** ConfirmButton opens a dialog that describes an action, and runs the action if the user confirms. */
-export function Confirm({ name, what, onConfirm }: { name: string; what: ComponentChildren; onConfirm: () => Promise<unknown> }) {
+export function ConfirmButton({ name, description, onConfirm }: { name: string; description: ComponentChildren; onConfirm: () => Promise<unknown> }) {
   const dialog = useRef<HTMLDialogElement>(null), [failure, setFailure] = useState("");
-  const act = async () => {
+  const confirm = async () => {
     try {
       await onConfirm();
       dialog.current?.close();
@@ -134,11 +134,11 @@ export function Confirm({ name, what, onConfirm }: { name: string; what: Compone
     <>
       <button onClick={() => dialog.current?.showModal()}>{name}</button>
       <dialog ref={dialog} aria-label={name}>
-        <p>{what}</p>
-        {failure && <p class="fault">{visible(failure)}</p>}
+        <p>{description}</p>
+        {failure && <p class="error">{escapeInvisible(failure)}</p>}
         <p class="row end">
           <button onClick={() => dialog.current?.close()}>Cancel</button>
-          <button class="main" onClick={act}>{name}</button>
+          <button class="main" onClick={confirm}>{name}</button>
         </p>
       </dialog>
     </>
@@ -146,10 +146,10 @@ export function Confirm({ name, what, onConfirm }: { name: string; what: Compone
 }
 
 /** PropertyList shows name-value pairs. It omits values that are null, undefined, empty or false. */
-export function Facts({ of }: { of: Record<string, ComponentChildren> }): JSX.Element {
+export function PropertyList({ items }: { items: Record<string, ComponentChildren> }): JSX.Element {
   return (
     <dl class="facts">
-      {Object.entries(of).filter(([, v]) => v != null && v !== "" && v !== false).map(([name, v]) => <><dt>{name}</dt><dd>{v}</dd></>)}
+      {Object.entries(items).filter(([, v]) => v != null && v !== "" && v !== false).map(([name, v]) => <><dt>{name}</dt><dd>{v}</dd></>)}
     </dl>
   );
 }

@@ -1,13 +1,13 @@
 // Label filters of the start page. They are stored in the URL as label.job=api.
 import { useEffect, useRef, useState } from "preact/hooks";
-import { prometheus } from "../../../api";
-import { useAsk } from "../../../ask";
-import { matcher, visible } from "../../../format";
-import { Text } from "../../../parts";
+import { fetchPrometheus } from "../../../api";
+import { useRequest } from "../../../request";
+import { formatMatcher, escapeInvisible } from "../../../format";
+import { Text } from "../../../components";
 import { setParams } from "../../../url";
 
 /** filtersFromURL returns the label filters in the URL. */
-export function where(): Record<string, string> {
+export function filtersFromURL(): Record<string, string> {
   return Object.fromEntries(
     [...new URLSearchParams(location.search)]
       .filter(([name]) => name.startsWith("label."))
@@ -16,13 +16,13 @@ export function where(): Record<string, string> {
 }
 
 /** LabelFilters shows the active filters as removable chips, and a button that adds a filter. */
-export function Where({ of }: { of: Record<string, string> }) {
+export function LabelFilters({ filters }: { filters: Record<string, string> }) {
   const [text, setText] = useState<string | null>(null);
   return (
     <>
-      {Object.entries(of).map(([label, value]) => (
+      {Object.entries(filters).map(([label, value]) => (
         <button key={label} class="chip" title="Remove filter" onClick={() => setParams({ [`label.${label}`]: "" })}>
-          <Text most={20}>{label}</Text>=<Text most={30}>{value}</Text> ×
+          <Text maxLength={20}>{label}</Text>=<Text maxLength={30}>{value}</Text> ×
         </button>
       ))}
       {text === null ? (
@@ -30,48 +30,48 @@ export function Where({ of }: { of: Record<string, string> }) {
           + Label filter
         </button>
       ) : (
-        <More of={of} text={text} onText={setText} />
+        <FilterInput filters={filters} text={text} onText={setText} />
       )}
     </>
   );
 }
 
-function More({ of, text, onText }: { of: Record<string, string>; text: string; onText: (text: string | null) => void }) {
-  const cut = text.indexOf("=");
-  const label = cut < 0 ? "" : text.slice(0, cut);
-  const begun = text.slice(cut + 1);
+function FilterInput({ filters, text, onText }: { filters: Record<string, string>; text: string; onText: (text: string | null) => void }) {
+  const equalsIndex = text.indexOf("=");
+  const label = equalsIndex < 0 ? "" : text.slice(0, equalsIndex);
+  const partialValue = text.slice(equalsIndex + 1);
   const field = useRef<HTMLInputElement>(null);
   useEffect(() => field.current?.focus(), []);
-  const others = Object.entries(of).map(([l, v]) => matcher(l, v));
-  const { data: offered = [] } = useAsk(
+  const activeMatchers = Object.entries(filters).map(([l, v]) => formatMatcher(l, v));
+  const { data: suggestions = [] } = useRequest(
     async signal => {
-      const how = { signal, method: "GET" as const };
-      const match: [string, string][] = others.length ? [["match[]", `{${others}}`]] : [];
+      const options = { signal, method: "GET" as const };
+      const match: [string, string][] = activeMatchers.length ? [["match[]", `{${activeMatchers}}`]] : [];
       if (!label)
-        return (await prometheus<string[]>("labels", match, how)).data
-          .filter(l => l !== "__name__" && !Object.hasOwn(of, l))
+        return (await fetchPrometheus<string[]>("labels", match, options)).data
+          .filter(l => l !== "__name__" && !Object.hasOwn(filters, l))
           .map(l => l + "=");
       // A selector needs a matcher that rejects the empty string. Both matchers also select only series
       // that have the label.
-      const like = begun
-        ? matcher(label, ".*" + begun.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&") + ".*", "=~")
-        : matcher(label, "", "!=");
-      const values = await prometheus<string[]>(
+      const valueMatcher = partialValue
+        ? formatMatcher(label, ".*" + partialValue.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&") + ".*", "=~")
+        : formatMatcher(label, "", "!=");
+      const values = await fetchPrometheus<string[]>(
         `label/${encodeURIComponent(label)}/values`,
         [
-          ["match[]", `{${[...others, like]}}`],
+          ["match[]", `{${[...activeMatchers, valueMatcher]}}`],
           ["limit", "100"],
         ],
-        how,
+        options,
       );
       return values.data.map(v => `${label}=${v}`);
     },
-    [label, label && begun],
+    [label, label && partialValue],
   );
-  const take = (whole: string) => {
-    const at = whole.indexOf("=");
-    if (at < 1 || at === whole.length - 1) return false;
-    setParams({ [`label.${whole.slice(0, at)}`]: whole.slice(at + 1) });
+  const applyFilter = (input: string) => {
+    const separator = input.indexOf("=");
+    if (separator < 1 || separator === input.length - 1) return false;
+    setParams({ [`label.${input.slice(0, separator)}`]: input.slice(separator + 1) });
     onText(null);
     return true;
   };
@@ -89,18 +89,18 @@ function More({ of, text, onText }: { of: Record<string, string>; text: string; 
           const { value } = e.currentTarget;
           // Do not apply a value while the user types, because "/" may be the start of "/cart".
           const typing = /^(insertText|delete)/.test(e.inputType ?? "");
-          if (typing || !offered.includes(value) || !take(value)) onText(value);
+          if (typing || !suggestions.includes(value) || !applyFilter(value)) onText(value);
         }}
         onKeyDown={e => {
-          if (e.key === "Enter" && !take(text) && text && cut < 0) onText(text + "=");
+          if (e.key === "Enter" && !applyFilter(text) && text && equalsIndex < 0) onText(text + "=");
           if (e.key === "Escape") onText(null);
         }}
         onBlur={() => !text && onText(null)}
       />
       <datalist id="labels">
-        {offered.map(o => (
+        {suggestions.map(o => (
           <option key={o} value={o}>
-            {visible(o)}
+            {escapeInvisible(o)}
           </option>
         ))}
       </datalist>

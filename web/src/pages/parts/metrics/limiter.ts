@@ -1,7 +1,7 @@
 // A concurrency limit for requests.
 
 /** Limiter runs a fixed number of calls concurrently. Further calls wait in FIFO order. */
-export class Turns {
+export class Limiter {
   private readonly waiting: (() => void)[] = [];
 
   constructor(private free: number) {}
@@ -9,7 +9,7 @@ export class Turns {
   /** run waits for a free slot and then runs call. If signal was aborted in the meantime, it throws instead. */
   async run<T>(call: () => Promise<T>, signal: AbortSignal): Promise<T> {
     if (this.free > 0) this.free--;
-    else await new Promise<void>(go => this.waiting.push(go));
+    else await new Promise<void>(resolve => this.waiting.push(resolve));
     try {
       signal.throwIfAborted();
       return await call();
