@@ -363,7 +363,7 @@ func TestQueueTimeoutIsRetryable(t *testing.T) {
 	q, err := newStack(cfg, recent, nil, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		// The outer query holds the only concurrency slot.
 		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute), "timeout=0.001"))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)

@@ -19,7 +19,7 @@ import (
 func newInterruptedQuerier(t *testing.T, times int) (*stack, *querytest.Recent) {
 	t.Helper()
 	rec := &querytest.Recent{TB: t}
-	rec.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		q := &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)}
 		if len(rec.Views) <= times {
 			q.Err = errkind.New(errkind.Unavailable, "ingester-1 stopped responding: %w", tiered.ErrRetry)
@@ -35,8 +35,8 @@ func TestInterruptedIngesterReadIsRetried(t *testing.T) {
 	want := whole.Handler("/prometheus")
 	times := 0
 	q, rec := newInterruptedQuerier(t, 0)
-	original := rec.Answer
-	rec.Answer = func(v ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	original := rec.Respond
+	rec.Respond = func(v ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		list, held, err := original(v, mint, maxt)
 		if len(rec.Views) <= times {
 			list.Err = errkind.New(errkind.Unavailable, "ingester-1 stopped responding: %w", tiered.ErrRetry)

@@ -16,7 +16,7 @@ import (
 // newLimitedQuerier returns a querier with the given tenant limits and three recent series.
 func newLimitedQuerier(t *testing.T, v tenant.Values) (*stack, http.Handler) {
 	t.Helper()
-	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: querytest.RecentPoints(3, 5)}, ingesterapi.Coverage{}, nil
 	}}
 	q, err := newStack(testConfig(t), recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, tenant.StaticLimits(v), clock, nopLog)

@@ -23,7 +23,7 @@ import (
 // Its ingester has the given number of series, with 60 samples each.
 func withMemory(t *testing.T, series int, bytes int64) (*stack, http.Handler) {
 	t.Helper()
-	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: querytest.RecentPoints(series, 60)}, ingesterapi.Coverage{}, nil
 	}}
 	cfg := testConfig(t)

@@ -21,7 +21,7 @@ func TestUnavailableSetsRetryAfter(t *testing.T) {
 	unavailable := func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return nil, ingesterapi.Coverage{}, errkind.New(errkind.Unavailable, "no quorum of ingesters")
 	}
-	q := newQuerier(t, &querytest.Recent{TB: t, Answer: unavailable}, querytest.BrokenStore{}, &querytest.Manifests{})
+	q := newQuerier(t, &querytest.Recent{TB: t, Respond: unavailable}, querytest.BrokenStore{}, &querytest.Manifests{})
 	h := q.Handler("/prometheus")
 	for _, w := range []*httptest.ResponseRecorder{
 		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(0))),
@@ -48,7 +48,7 @@ func TestTenantQueueIsLimited(t *testing.T) {
 		tenant.StaticLimits(tenant.Values{MaxQueuedQueries: 2}), clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	for i, acquire := range []func(context.Context, string) (func(), error){q.takeSlot, q.takeRemoteReadSlot} {

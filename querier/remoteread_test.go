@@ -354,7 +354,7 @@ func withReads(t testing.TB, points []querytest.Point, change func(*Config)) *st
 	t.Helper()
 	cfg := testConfig(t)
 	change(&cfg)
-	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: points}, ingesterapi.Coverage{}, nil
 	}}
 	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
@@ -391,7 +391,7 @@ func TestRemoteReadQueueTimeoutIsRetryable(t *testing.T) {
 	body := readRequest(t, nil, readQuery(defaultCut, now.UnixMilli(), matchAll))
 	late, cancel := context.WithTimeout(tenant.WithID(t.Context(), tenantID), 0)
 	defer cancel()
-	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		// The outer read holds the only slot.
 		r := httptest.NewRequestWithContext(late, http.MethodPost, "/prometheus/api/v1/read", bytes.NewReader(body))
 		w := httptest.NewRecorder()
@@ -401,7 +401,7 @@ func TestRemoteReadQueueTimeoutIsRetryable(t *testing.T) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	require.Equal(t, http.StatusOK, read(t, h, body).Code)
-	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	require.Equal(t, http.StatusOK, read(t, h, body).Code, "the slot was not released")

@@ -96,7 +96,7 @@ func newMissingBlockQuerier(t *testing.T, late, unchanged bool) (*stack, *queryt
 	if unchanged {
 		manifests.Fresh = nil
 	}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: querytest.Points(defaultCut, defaultCut+hour, hour/60)}, ingesterapi.Coverage{}, nil
 	}}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{merged.ULID: pts, left.ULID: pts}}
@@ -183,7 +183,7 @@ func TestFederationRetriesMissingBlock(t *testing.T) {
 		Latest: &manifest.Manifest{Version: 1, Blocks: []manifest.Block{left}},
 		Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{merged}},
 	}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{Floor: now.UnixMilli()}, nil // an ingester with a new disk
 	}}
 	q := newQuerier(t, rec, store, manifests)
@@ -210,7 +210,7 @@ func TestStreamedReadReplansLaterQuery(t *testing.T) {
 			Latest: &manifest.Manifest{Version: 1},
 			Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 		}
-		rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 			return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: defaultCut - 2*hour, DeletedVersion: deleted}, nil
 		}}
 		h := newQuerier(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, manifests).Handler("/prometheus")

@@ -20,7 +20,7 @@ import (
 // newQuerier returns a querier whose ingester has 60 samples per series and calls onSelect for each Select.
 func newQuerier(t *testing.T, series int, onSelect func()) *querier.Querier {
 	t.Helper()
-	recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: querytest.RecentPoints(series, 60), OnSelect: onSelect}, ingesterapi.Coverage{}, nil
 	}}
 	cfg := querier.Config{Leaves: true, Timeout: time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 4}

@@ -36,7 +36,7 @@ type countingRecent struct {
 
 func newCountingRecent(t *testing.T) *countingRecent {
 	c := &countingRecent{}
-	c.Recent = querytest.Recent{TB: t, Answer: func(_ ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	c.Recent = querytest.Recent{TB: t, Respond: func(_ ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		s := ingesterapi.CommitCounts{Life: 1, From: ingesterapi.StoredInterval(mint)}
 		for n := s.From; n <= ingesterapi.StoredInterval(maxt) && len(s.Counts) < len(c.counts); n++ {
 			s.Counts = append(s.Counts, c.counts[uint64(n)%256])

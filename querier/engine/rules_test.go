@@ -53,7 +53,7 @@ func TestQueryRuleErrorKinds(t *testing.T) {
 				if c.change != nil {
 					c.change(&cfg, &limits)
 				}
-				recent := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+				recent := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 					return &querytest.ListQuerier{Points: []querytest.Point{{Series: 0, Time: now.UnixMilli(), Value: 1}, {Series: 1, Time: now.UnixMilli(), Value: 2}}}, ingesterapi.Coverage{}, c.recent
 				}}
 				manifests := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "the bucket is unreachable")}
@@ -107,7 +107,7 @@ func TestRuleAndAPILanesAreIndependent(t *testing.T) {
 func TestRuleQueryAppearsInActivity(t *testing.T) {
 	recent := &querytest.Recent{TB: t}
 	q := newEngine(t, recent, querytest.BrokenStore{}, &querytest.Manifests{})
-	recent.Answer = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		running := q.Activity().Running(tenantID, "")
 		require.Len(t, running, 1)
 		require.Equal(t, "rule", running[0].Kind)

@@ -34,7 +34,7 @@ func newDepartureFixture(t *testing.T) *departureFixture {
 		},
 		held: ingesterapi.Coverage{Floor: defaultCut - hour}, all: append(old, recent...),
 	}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: recent}, l.held, nil
 	}}
 	l.Storage = newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, l.manifests)

@@ -359,7 +359,7 @@ func (s *recordingStore) has(id ulid.ULID) bool {
 // must apply the known deletions without a bucket request.
 func TestRecentQueriesApplyDeletions(t *testing.T) {
 	recent := querytest.Points(defaultCut, now.UnixMilli(), hour/4)
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{}, nil
 	}}
 	manifests := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}

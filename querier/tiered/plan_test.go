@@ -46,7 +46,7 @@ func TestBlockDeletedAfterPlanningCausesReplan(t *testing.T) {
 		Latest: &manifest.Manifest{Version: 1},
 		Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 	}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: defaultCut - 2*hour, DeletedVersion: 2}, nil
 	}}
 	q := newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, manifests)
@@ -63,7 +63,7 @@ func TestFloorAboveTheCutRaisesTheCut(t *testing.T) {
 	old, recent := querytest.Points(defaultCut-4*hour, floor, hour/4), querytest.Points(floor, now.UnixMilli(), hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), old)
 	m := &manifest.Manifest{Version: 7, Blocks: []manifest.Block{b}}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: floor, DeletedVersion: 7}, nil
 	}}
 	q := newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}},
@@ -83,7 +83,7 @@ func TestFloorAboveTheCutRaisesTheCut(t *testing.T) {
 
 func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 	recent := querytest.Points(defaultCut-hour, now.UnixMilli(), hour/4)
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: defaultCut - hour, DeletedVersion: 99}, nil
 	}}
 	manifests := &querytest.Manifests{Err: errors.New("bucket: connection refused")}
@@ -104,7 +104,7 @@ func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 }
 
 func TestPlanningFailsAfterMaxAttempts(t *testing.T) {
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: querytest.Points(defaultCut, now.UnixMilli(), hour)}, ingesterapi.Coverage{DeletedVersion: 5}, nil
 	}}
 	m := &manifest.Manifest{Version: 4}
@@ -121,7 +121,7 @@ func TestStoreIsReadOnlyBeforeCut(t *testing.T) {
 	block := querytest.Points(defaultCut-hour, defaultCut+hour, hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), block)
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}}
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: block}, ingesterapi.Coverage{}, nil // Both tiers hold the same samples.
 	}}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: block}}
@@ -247,7 +247,7 @@ func TestQueriesSeeAllSamplesWhileBlocksMove(t *testing.T) {
 		l.head = querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/4)
 		l.all = append(l.all, l.head...)
 
-		rec := &querytest.Recent{TB: t, Answer: l.recent}
+		rec := &querytest.Recent{TB: t, Respond: l.recent}
 		q := newStorage(t, rec, l.store, l)
 		for range 20 {
 			l.steps = 10

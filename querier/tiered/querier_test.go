@@ -26,7 +26,7 @@ import (
 func twoTiers(t testing.TB, recent *querytest.ListQuerier, stored []querytest.Point) (*Storage, *querytest.Recent, *querytest.Store) {
 	t.Helper()
 	b := querytest.BlockOf(querytest.BlockID(1), stored)
-	rec := &querytest.Recent{TB: t, Answer: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return recent, ingesterapi.Coverage{}, nil
 	}}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: stored}}

@@ -17,10 +17,10 @@ import (
 // Recent is a fake ingester. It records the pinned manifests that it receives and the
 // queriers that it returns.
 type Recent struct {
-	TB     testing.TB
-	Answer func(view ingesterapi.PinnedManifest, mint, maxt int64) (*ListQuerier, ingesterapi.Coverage, error)
-	Views  []ingesterapi.PinnedManifest
-	Opened []*ListQuerier
+	TB      testing.TB
+	Respond func(view ingesterapi.PinnedManifest, mint, maxt int64) (*ListQuerier, ingesterapi.Coverage, error)
+	Views   []ingesterapi.PinnedManifest
+	Opened  []*ListQuerier
 }
 
 // ChunkQuerier implements tiered.Recent.
@@ -29,7 +29,7 @@ func (f *Recent) ChunkQuerier(
 ) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	require.Equal(f.TB, TenantID, id)
 	f.Views = append(f.Views, view)
-	q, held, err := f.Answer(view, mint, maxt)
+	q, held, err := f.Respond(view, mint, maxt)
 	if err != nil {
 		return nil, held, err
 	}
