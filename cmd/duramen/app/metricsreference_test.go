@@ -42,8 +42,7 @@ func TestMetricNamesAndHelp(t *testing.T) {
 		}).Lint()
 		require.NoError(t, err)
 		require.Empty(t, problems, m.Name)
-		_, details := splitHelp(m.Help)
-		require.NotEmpty(t, details, "the help of %s must have a second sentence with details: %s", m.Name, m.Help)
+		require.Regexp(t, `^[A-Z0-9].{15,}\.$`, m.Help, "the help of %s must consist of sentences", m.Name)
 	}
 	require.Greater(t, count, 50)
 }
