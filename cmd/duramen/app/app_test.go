@@ -254,7 +254,7 @@ func TestShutdownDuringStartup(t *testing.T) {
 	require.Eventually(t, func() bool { return a.http.Address() != "" && a.ring.NotActive() != "" }, time.Minute, time.Millisecond)
 	cancel()
 	require.NoError(t, <-exited)
-	require.NotContains(t, log.String(), "level=error")
+	require.NotContains(t, log.String(), "level=ERROR")
 	require.NotContains(t, log.String(), "claim")
 }
 
