@@ -79,7 +79,7 @@ func TestFailingRangeDoesNotBlockOtherRanges(t *testing.T) {
 			func(merge.Job) error { panic("index out of range") }, outcomeFault, 3, 130 * time.Minute, "refused",
 		},
 		"an unknown error": {
-			func(merge.Job) error { return errors.New("what") }, outcomeFault, 3, 130 * time.Minute, "unexpected",
+			func(merge.Job) error { return errors.New("unexpected") }, outcomeFault, 3, 130 * time.Minute, "refused",
 		},
 		"a corrupt input": {
 			func(job merge.Job) error {

@@ -331,10 +331,10 @@ func TestTooFewZones(t *testing.T) {
 		began := time.Now()
 		err := r.Push(t.Context(), "t", batch(0, 1, 1), &res)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err))
-		require.ErrorContains(t, err, "zones [a]")
+		require.ErrorContains(t, err, "found 1 [a]")
 		require.Equal(t, 2*time.Second, time.Since(began))
 		require.ErrorContains(t, r.Push(t.Context(), "t",
-			&ingesterapi.Batch{Metadata: []ingesterapi.Metadata{{Family: "x"}}}, &res), "zones [a]")
+			&ingesterapi.Batch{Metadata: []ingesterapi.Metadata{{Family: "x"}}}, &res), "found 1 [a]")
 		require.Zero(t, r.inflight.Load())
 
 		// A second zone joins before the deadline.

@@ -66,7 +66,7 @@ func (a *App) probeBucket(ctx context.Context) error {
 	if err == nil || errors.Is(err, bucket.ErrUnconditional) || errors.Is(err, identity.ErrMismatch) || ctx.Err() != nil {
 		return err
 	}
-	a.logger("bucket unavailable, starting without it; blocks stay on local disk until it recovers").Error("bucket unavailable, starting without it: blocks stay local until it is back",
+	a.logger("bucket").Error("bucket unavailable, starting without it; blocks stay on local disk until it recovers",
 		"bucket", a.bucket.Name(), "err", err)
 	return nil
 }

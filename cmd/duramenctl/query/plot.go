@@ -70,7 +70,7 @@ func writePlot(env cli.Env, value model.Value, rng queryRange, width, height int
 		asciigraph.XAxisValueFormatter(func(ms float64) string { return time.UnixMilli(int64(ms)).UTC().Format(layout) }))
 
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s\n\n%s to %s, %s per column\n", drawn, formatTime(rng.start), formatTime(rng.end),
+	fmt.Fprintf(&b, "%s\n\n%s to %s, %s/column\n", drawn, formatTime(rng.start), formatTime(rng.end),
 		(rng.end.Sub(rng.start) / time.Duration(columns)).Round(time.Millisecond))
 	for i, s := range lines {
 		mark := "─"

@@ -57,7 +57,7 @@ func TestPlotOfOneSeries(t *testing.T) {
       └┬───────────┬────────────┬───────────┬───────────┬
      12:00       12:15        12:30       12:45       13:00
 
-2026-07-30T12:00:00Z to 2026-07-30T13:00:00Z, 1m12s per column
+2026-07-30T12:00:00Z to 2026-07-30T13:00:00Z, 1m12s/column
 ─ ramp
 `, "\n"), out)
 	for line := range strings.SplitSeq(out, "\n") {
