@@ -32,8 +32,8 @@ type Process struct {
 	Roles     []ring.Role
 	StartTime time.Time
 	DataDir   string
-	// DeleteDelay is how long a block stays in the bucket after its removal from the manifest.
-	DeleteDelay time.Duration
+	// DeletionDelay is how long a block stays in the bucket after its removal from the manifest.
+	DeletionDelay time.Duration
 	// HTTPAddress returns the advertised address of the HTTP server.
 	HTTPAddress func() string
 	// FiringAlerts returns the names of the self-monitoring alerts that are firing.

@@ -79,9 +79,9 @@ func (a *API) inventory(r *http.Request) (*Inventory, error) {
 // responded, unreachable compactors are not reported.
 func (a *API) collectBlockState(ctx context.Context, id string) (compactor.InventoryInput, []memberrpc.Unreachable) {
 	cluster, params := a.proc.Cluster, url.Values{"tenant": {id}}
-	known := compactor.InventoryInput{DeleteDelay: a.proc.DeleteDelay, Limits: plan.Limits{
-		ShippedUpTo: cluster.ShippedUpTo(), OutOfOrderWindow: a.proc.Limits.OutOfOrderWindow(id), Retention: a.proc.Limits.RetentionPeriod(id),
-		ExpiryGrace: a.proc.Limits.ExpiryGrace(id), Replicas: cluster.Replicas(), RewriteDelay: plan.DefaultRewriteDelay,
+	known := compactor.InventoryInput{DeletionDelay: a.proc.DeletionDelay, Limits: plan.Limits{
+		ShippedUpTo: cluster.ShippedUpTo(), OutOfOrderTimeWindow: a.proc.Limits.OutOfOrderTimeWindow(id), Retention: a.proc.Limits.RetentionPeriod(id),
+		RetentionGracePeriod: a.proc.Limits.RetentionGracePeriod(id), Replicas: cluster.Replicas(), RewriteDelay: plan.DefaultRewriteDelay,
 	}}
 
 	unshipped, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, params, ring.RoleIngester)

@@ -40,11 +40,11 @@ import (
 type Limits interface {
 	// RetentionPeriod returns how long samples are kept. 0 means forever.
 	RetentionPeriod(tenantID string) time.Duration
-	// ExpiryGrace returns how long blocks stay in the manifest after they exceed RetentionPeriod.
-	ExpiryGrace(tenantID string) time.Duration
-	// OutOfOrderWindow returns the maximum age of an accepted sample, relative to the tenant's
+	// RetentionGracePeriod returns how long blocks stay in the manifest after they exceed RetentionPeriod.
+	RetentionGracePeriod(tenantID string) time.Duration
+	// OutOfOrderTimeWindow returns the maximum age of an accepted sample, relative to the tenant's
 	// newest sample.
-	OutOfOrderWindow(tenantID string) time.Duration
+	OutOfOrderTimeWindow(tenantID string) time.Duration
 }
 
 // Cluster provides the compactor with tenant ownership and the state of the ingesters.

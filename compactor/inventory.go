@@ -40,10 +40,10 @@ type Inventory struct {
 	// blocks. The check runs a few seconds after startup, and within one reconciler interval for a
 	// new tenant.
 	Compared bool `json:"compared"`
-	// Retention and ExpiryGrace are in milliseconds. A retention of 0 means forever.
-	Retention   int64 `json:"retention_ms"`
-	ExpiryGrace int64 `json:"expiry_grace_ms"`
-	Deleting    bool  `json:"deleting,omitempty"` // true if the tenant is being deleted
+	// Retention and RetentionGracePeriod are in milliseconds. A retention of 0 means forever.
+	Retention            int64 `json:"retention_ms"`
+	RetentionGracePeriod int64 `json:"retention_grace_period_ms"`
+	Deleting             bool  `json:"deleting,omitempty"` // true if the tenant is being deleted
 
 	// Blocks are the blocks in the range, sorted by MinTime. If there are too many, the oldest are
 	// left out and summed up in Omitted.
@@ -142,8 +142,8 @@ type InventoryInput struct {
 	// not respond, Limits is used instead.
 	View   *View
 	Limits plan.Limits
-	// DeleteDelay is how long the objects of a removed block stay in the bucket.
-	DeleteDelay time.Duration
+	// DeletionDelay is how long the objects of a removed block stay in the bucket.
+	DeletionDelay time.Duration
 	// Unshipped holds the reports of the ingesters that responded.
 	Unshipped []IngesterData
 }
@@ -159,7 +159,7 @@ func NewInventory(k InventoryInput, from, to int64) *Inventory {
 	m := k.Manifest
 	v := &Inventory{
 		Tenant: m.Tenant, Version: m.Version, Now: k.Now.UnixMilli(), Deleting: m.Deleting(),
-		Retention: k.Limits.Retention.Milliseconds(), ExpiryGrace: k.Limits.ExpiryGrace.Milliseconds(),
+		Retention: k.Limits.Retention.Milliseconds(), RetentionGracePeriod: k.Limits.RetentionGracePeriod.Milliseconds(),
 		Lost: append([]manifest.LostRange{}, m.Lost...), Blocks: []ListedBlock{}, Running: []RunningJob{}, Jobs: []JobStatus{},
 		Unshipped: []IngesterData{},
 	}
@@ -209,7 +209,7 @@ func (k *InventoryInput) listed(b *manifest.Block, fate plan.Disposition) Listed
 		Bytes: b.SizeBytes, Sources: len(b.Sources), Writer: b.Writer, AddedAt: b.AddedAt, OutOfOrder: b.OutOfOrder, Labels: b.Labels,
 		Shard: b.Shard, Deletions: len(k.Manifest.DeletionsOf(b)),
 	}
-	if retention, grace := k.Limits.Retention.Milliseconds(), k.Limits.ExpiryGrace.Milliseconds(); retention > 0 {
+	if retention, grace := k.Limits.Retention.Milliseconds(), k.Limits.RetentionGracePeriod.Milliseconds(); retention > 0 {
 		l.ExpiresAt = max(b.MaxTime+retention, k.Now.UnixMilli()-b.ExpiredFor) + grace
 	}
 	return l
@@ -258,7 +258,7 @@ func (k *InventoryInput) removed() []Removal {
 	}
 	places, all := map[group]int{}, []Removal{}
 	for _, r := range k.Manifest.Removed {
-		g := group{at: r.RemovedAt, until: max(r.KeepUntil, r.RemovedAt+k.DeleteDelay.Milliseconds()), dropped: r.Dropped}
+		g := group{at: r.RemovedAt, until: max(r.KeepUntil, r.RemovedAt+k.DeletionDelay.Milliseconds()), dropped: r.Dropped}
 		var by *manifest.Block
 		if !r.Dropped {
 			by = cmp.Or(sources[r.ULID], swaps[r.RemovedAt])

@@ -74,7 +74,7 @@ func TestInventory(t *testing.T) {
 		},
 	}
 	k := InventoryInput{
-		Manifest: m, Now: time.UnixMilli(31 * slotMillis), DeleteDelay: 2 * time.Hour, View: &View{Incomplete: map[ulid.ULID]string{}},
+		Manifest: m, Now: time.UnixMilli(31 * slotMillis), DeletionDelay: 2 * time.Hour, View: &View{Incomplete: map[ulid.ULID]string{}},
 		Unshipped: []IngesterData{{Member: "a-0", Unshipped: ingesterapi.Unshipped{
 			Memory: slots(30, 31),
 			Blocks: []ingesterapi.LocalBlock{{ULID: ulid.ULID{15: 4}}, {ULID: ulid.ULID{15: 5}, TimeRange: slots(25, 30)}},

@@ -54,7 +54,7 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 		expired: counter("duramen_compactor_expired_blocks_total",
 			"Total number of blocks removed from a manifest because all their samples were older than the tenant's retention. A sudden increase means that a retention period was shortened."),
 		expiredEarly: counter("duramen_compactor_expired_early_blocks_total",
-			"Total number of blocks past the tenant's retention that were removed before the end of limits.expiry_grace. Any increase means that the disk of the bucket is nearly full, and that a retention set by mistake cannot be undone."),
+			"Total number of blocks past the tenant's retention that were removed before the end of limits.retention_grace_period. Any increase means that the disk of the bucket is nearly full, and that a retention set by mistake cannot be undone."),
 	}
 
 	c.registerGauges(reg)
@@ -113,7 +113,7 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		"Number of series deletions that are hidden from queries but not yet applied to all blocks. A sustained increase means that block rewrites are falling behind.", nil, func(t *tenantState) int { return t.sum.PendingDeletions })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
-			"Number of blocks that compaction skips, by reason. foreign_compactor: another system compacts the same bucket. oversized: the tenant has too many series. excluded: a block is corrupt. refused: a job failed permanently. /compactor shows the remedy. A sudden increase of expiring means that a retention period was shortened or the clock is wrong. No data is lost until limits.expiry_grace has passed.", prometheus.Labels{"reason": string(reason)},
+			"Number of blocks that compaction skips, by reason. foreign_compactor: another system compacts the same bucket. oversized: the tenant has too many series. excluded: a block is corrupt. refused: a job failed permanently. /compactor shows the remedy. A sudden increase of expiring means that a retention period was shortened or the clock is wrong. No data is lost until limits.retention_grace_period has passed.", prometheus.Labels{"reason": string(reason)},
 			func(t *tenantState) int { return t.sum.skipped[reason] })
 	}
 }

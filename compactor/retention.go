@@ -22,7 +22,7 @@ const expirySteps = 12
 // bucket is nearly full, it also drops blocks early, provided that an earlier scan marked them. It
 // returns the latest known manifest, even on error.
 func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest.Manifest) (*manifest.Manifest, error) {
-	retained, grace := int64(math.MinInt64), c.limits.ExpiryGrace(t.id)
+	retained, grace := int64(math.MinInt64), c.limits.RetentionGracePeriod(t.id)
 	if retention := c.limits.RetentionPeriod(t.id); retention > 0 {
 		retained = c.now().Add(-retention).UnixMilli()
 	}
@@ -58,7 +58,7 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 		return m, nil
 	}
 
-	c.log.Warn("bucket disk is nearly full, dropping expired blocks before the end of limits.expiry_grace",
+	c.log.Warn("bucket disk is nearly full, dropping expired blocks before the end of limits.retention_grace_period",
 		"tenant", m.Tenant, "blocks", len(early), "free_bytes", free, "needed_bytes", c.cfg.BucketMinFreeBytes)
 	c.metrics.expiredEarly.Add(float64(len(early)))
 	return c.drop(ctx, m, early, 1)

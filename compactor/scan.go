@@ -251,8 +251,8 @@ func (c *Compactor) known(m *manifest.Manifest) *manifest.Manifest {
 // read, so that ShippedUpTo is not newer than the manifest.
 func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 	l := plan.Limits{
-		ShippedUpTo: c.cluster.ShippedUpTo(), OutOfOrderWindow: c.limits.OutOfOrderWindow(t.id),
-		Retention: c.limits.RetentionPeriod(t.id), ExpiryGrace: c.limits.ExpiryGrace(t.id), Replicas: c.cluster.Replicas(),
+		ShippedUpTo: c.cluster.ShippedUpTo(), OutOfOrderTimeWindow: c.limits.OutOfOrderTimeWindow(t.id),
+		Retention: c.limits.RetentionPeriod(t.id), RetentionGracePeriod: c.limits.RetentionGracePeriod(t.id), Replicas: c.cluster.Replicas(),
 		MaxIndexBytes: c.cfg.MaxIndexBytes, RewriteDelay: c.cfg.RewriteDelay,
 		Refused: map[string]string{}, Excluded: map[ulid.ULID]string{},
 	}

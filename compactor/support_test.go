@@ -135,9 +135,9 @@ func (l *fakeLimits) setRetention(tenantID string, d time.Duration) {
 	l.retention = map[string]time.Duration{tenantID: d}
 }
 
-func (l *fakeLimits) ExpiryGrace(string) time.Duration { return l.grace }
+func (l *fakeLimits) RetentionGracePeriod(string) time.Duration { return l.grace }
 
-func (l *fakeLimits) OutOfOrderWindow(string) time.Duration { return 3 * time.Hour }
+func (l *fakeLimits) OutOfOrderTimeWindow(string) time.Duration { return 3 * time.Hour }
 
 // fakeCluster is a cluster whose ingesters have uploaded all their samples.
 type fakeCluster struct {

@@ -93,21 +93,21 @@ type Limits interface {
 	// Epoch returns a number that changes whenever one of the tenant's limits changes. The results
 	// of label validation are cached until the epoch changes.
 	Epoch(tenantID string) uint64
-	// IngestionRate is the rate limit in samples per second. IngestionBurst is the burst size in
+	// IngestionRate is the rate limit in samples per second. IngestionBurstSize is the burst size in
 	// samples.
 	IngestionRate(tenantID string) float64
-	IngestionBurst(tenantID string) int
-	MaxLabelNames(tenantID string) int
+	IngestionBurstSize(tenantID string) int
+	MaxLabelNamesPerSeries(tenantID string) int
 	// MaxLabelNameLength and MaxLabelValueLength are in bytes.
 	MaxLabelNameLength(tenantID string) int
 	MaxLabelValueLength(tenantID string) int
 	// MaxRequestBytes is the maximum size of a request body after decompression.
 	MaxRequestBytes(tenantID string) int
-	MaxHistogramBuckets(tenantID string) int
+	MaxNativeHistogramBuckets(tenantID string) int
 	// MaxExemplars is 0 if exemplar storage is disabled.
 	MaxExemplars(tenantID string) int
-	// FutureTolerance is how far a sample timestamp may be ahead of the local clock.
-	FutureTolerance(tenantID string) time.Duration
+	// CreationGracePeriod is how far a sample timestamp may be ahead of the local clock.
+	CreationGracePeriod(tenantID string) time.Duration
 }
 
 // Distributor validates write requests, applies per-tenant limits, and pushes the accepted samples

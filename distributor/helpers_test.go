@@ -35,16 +35,16 @@ type testLimits struct {
 	future                         time.Duration
 }
 
-func (l *testLimits) Epoch(string) uint64                  { return l.epoch }
-func (l *testLimits) IngestionRate(string) float64         { return l.rate }
-func (l *testLimits) IngestionBurst(string) int            { return l.burst }
-func (l *testLimits) MaxLabelNames(string) int             { return l.names }
-func (l *testLimits) MaxLabelNameLength(string) int        { return l.nameLength }
-func (l *testLimits) MaxLabelValueLength(string) int       { return l.valueLength }
-func (l *testLimits) MaxRequestBytes(string) int           { return l.requestBytes }
-func (l *testLimits) MaxHistogramBuckets(string) int       { return l.buckets }
-func (l *testLimits) MaxExemplars(string) int              { return l.exemplars }
-func (l *testLimits) FutureTolerance(string) time.Duration { return l.future }
+func (l *testLimits) Epoch(string) uint64                      { return l.epoch }
+func (l *testLimits) IngestionRate(string) float64             { return l.rate }
+func (l *testLimits) IngestionBurstSize(string) int            { return l.burst }
+func (l *testLimits) MaxLabelNamesPerSeries(string) int        { return l.names }
+func (l *testLimits) MaxLabelNameLength(string) int            { return l.nameLength }
+func (l *testLimits) MaxLabelValueLength(string) int           { return l.valueLength }
+func (l *testLimits) MaxRequestBytes(string) int               { return l.requestBytes }
+func (l *testLimits) MaxNativeHistogramBuckets(string) int     { return l.buckets }
+func (l *testLimits) MaxExemplars(string) int                  { return l.exemplars }
+func (l *testLimits) CreationGracePeriod(string) time.Duration { return l.future }
 
 func permissiveLimits() *testLimits {
 	return &testLimits{epoch: 1, exemplars: 100, requestBytes: 64 << 20, future: 5 * time.Minute}

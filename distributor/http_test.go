@@ -365,7 +365,7 @@ func TestRejectionReportsReasonSeriesAndLimit(t *testing.T) {
 		{series("a", "x", "__name__", "up", "a", ""), []string{"duplicate_label_name"}},
 		{series("__name__", "up", "a", "1", "b", "2", "c", "3", "d", "4"), []string{
 			"too_many_labels", "5 labels",
-			"max_label_names is 4",
+			"max_label_names_per_series is 4",
 		}},
 		{series("__name__", "up", "long_name_11", "1"), []string{
 			"label_name_too_long", "12 bytes",
@@ -377,7 +377,7 @@ func TestRejectionReportsReasonSeriesAndLimit(t *testing.T) {
 		}},
 		{prompb.TimeSeries{
 			Labels: lset("__name__", "up"), Samples: []prompb.Sample{{Timestamp: now + 3600_000}},
-		}, []string{"too_far_in_future", "future_tolerance", `{__name__="up"}`}},
+		}, []string{"too_far_in_future", "creation_grace_period", `{__name__="up"}`}},
 		{
 			prompb.TimeSeries{Labels: lset("__name__", "up"), Samples: []prompb.Sample{{Timestamp: math.MaxInt64}}},
 			[]string{"too_far_in_future", "9223372036854775807"},
@@ -401,7 +401,7 @@ func TestRejectionReportsReasonSeriesAndLimit(t *testing.T) {
 		{histogram(prompb.Histogram{
 			Count:         &prompb.Histogram_CountInt{CountInt: 3},
 			PositiveSpans: []prompb.BucketSpan{{Length: 3}}, PositiveDeltas: []int64{1, 0, 0},
-		}), []string{"histogram_too_many_buckets", "3 buckets", "max_histogram_buckets is 2"}},
+		}), []string{"histogram_too_many_buckets", "3 buckets", "max_native_histogram_buckets is 2"}},
 	} {
 		w := &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{tc.series, series("__name__", "fine")}}
 		for _, message := range []any{w, toFormat2(w)} {

@@ -20,7 +20,7 @@ const prefetchBlock = 16
 
 // process validates the series and samples of a decoded request and pushes the valid ones.
 func (r *request) process(ctx context.Context, now time.Time) error {
-	r.maxT = now.Add(min(r.d.limits.FutureTolerance(r.tenant.id), tenant.MaxFutureTolerance)).UnixMilli()
+	r.maxT = now.Add(min(r.d.limits.CreationGracePeriod(r.tenant.id), tenant.MaxFutureTolerance)).UnixMilli()
 	r.cache = r.tenant.cache(r.d.limits.Epoch(r.tenant.id))
 
 	r.makeKeys()
@@ -50,7 +50,7 @@ func (r *request) process(ctx context.Context, now time.Time) error {
 // exceeded.
 func (r *request) takeRate(now time.Time, n int) error {
 	rate := r.d.limits.IngestionRate(r.tenant.id)
-	wait := r.rate().take(now, rate, float64(r.d.limits.IngestionBurst(r.tenant.id)), n)
+	wait := r.rate().take(now, rate, float64(r.d.limits.IngestionBurstSize(r.tenant.id)), n)
 	if wait == 0 {
 		return nil
 	}
@@ -190,7 +190,7 @@ func (r *request) buildMissing() error {
 
 func (r *request) labelLimits() labelLimits {
 	l, id := r.d.limits, r.tenant.id
-	return labelLimits{l.MaxLabelNames(id), l.MaxLabelNameLength(id), l.MaxLabelValueLength(id)}
+	return labelLimits{l.MaxLabelNamesPerSeries(id), l.MaxLabelNameLength(id), l.MaxLabelValueLength(id)}
 }
 
 // store pushes the batch. If the ingester reports stale references, store pushes the affected

@@ -148,7 +148,7 @@ func (r *request) rejectTimestamp(i int, t int64) bool {
 	case t > r.maxT:
 		r.hasFutureSamples = true
 		r.rejected.add(ingesterapi.ReasonTooFarInFuture, 1, i, func() string {
-			return fmt.Sprintf("%s: timestamp %s is too far in the future, the latest accepted timestamp is %s (limit future_tolerance)",
+			return fmt.Sprintf("%s: timestamp %s is too far in the future, the latest accepted timestamp is %s (limit creation_grace_period)",
 				r.describe(i), formatTimestamp(t), formatTimestamp(r.maxT))
 		})
 	case t < oldestTimestamp:
@@ -173,7 +173,7 @@ func formatTimestamp(t int64) string {
 // valid exemplars. It works in place and preserves the order.
 func (r *request) filter() error {
 	b := &r.Batch
-	maxBuckets := r.d.limits.MaxHistogramBuckets(r.tenant.id)
+	maxBuckets := r.d.limits.MaxNativeHistogramBuckets(r.tenant.id)
 	limits := r.labelLimits()
 	var (
 		f, h, e    int // read positions: floats, histograms, exemplars

@@ -49,7 +49,7 @@ func checkLabels(ls []labels.Label, limits labelLimits) ([]labels.Label, *violat
 		return nil, newViolation(ingesterapi.ReasonMissingName, "missing label %s", model.MetricNameLabel)
 	}
 	if limits.names > 0 && len(ls) > limits.names {
-		return nil, newViolation(ingesterapi.ReasonTooManyLabels, "series has %d labels, limit max_label_names is %d", len(ls), limits.names)
+		return nil, newViolation(ingesterapi.ReasonTooManyLabels, "series has %d labels, limit max_label_names_per_series is %d", len(ls), limits.names)
 	}
 	return ls, nil
 }
@@ -131,7 +131,7 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 		return &violation{ingesterapi.ReasonInvalidHistogram, err.Error()}
 	}
 	if maxBuckets > 0 && buckets > maxBuckets {
-		return newViolation(ingesterapi.ReasonHistogramTooLarge, "histogram has %d buckets, limit max_histogram_buckets is %d", buckets, maxBuckets)
+		return newViolation(ingesterapi.ReasonHistogramTooLarge, "histogram has %d buckets, limit max_native_histogram_buckets is %d", buckets, maxBuckets)
 	}
 	return nil
 }

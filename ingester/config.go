@@ -81,13 +81,13 @@ type Config struct {
 	// VolumeSpace replaces fsutil.Space if it is set. Tests use it to simulate a full disk.
 	VolumeSpace func(dir string) (free, size int64, err error) `yaml:"-"`
 
-	WALSync         SyncMode      `yaml:"wal_sync"`
-	WALCompression  string        `yaml:"wal_compression"`
-	MinFreeBytes    uint64        `yaml:"min_free_bytes"`
-	IdleTimeout     time.Duration `yaml:"idle_timeout"`
-	BlockRetention  time.Duration `yaml:"block_retention"`
-	ShipInterval    time.Duration `yaml:"ship_interval"`
-	StartTimestamps bool          `yaml:"start_timestamps"`
+	WALSync              SyncMode      `yaml:"wal_sync"`
+	WALCompression       string        `yaml:"wal_compression"`
+	MinFreeBytes         uint64        `yaml:"min_free_bytes"`
+	IdleTimeout          time.Duration `yaml:"idle_timeout"`
+	LocalRetentionPeriod time.Duration `yaml:"local_retention_period"`
+	ShipInterval         time.Duration `yaml:"ship_interval"`
+	StartTimestamps      bool          `yaml:"start_timestamps"`
 }
 
 // RegisterFlags registers the ingester's flags with f, and sets the defaults.
@@ -101,7 +101,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Minimum free disk space. Below it, writes are rejected with HTTP 503, but queries and block uploads continue. 0 means 2 GiB or 5% of the volume, whichever is larger, which is recommended for a cluster.")
 	duration.Var(f, &c.IdleTimeout, "ingester.idle-timeout", time.Hour,
 		"Time without writes after which a tenant is flushed to the bucket and its memory is released.")
-	duration.Var(f, &c.BlockRetention, "ingester.block-retention", 12*time.Hour,
+	duration.Var(f, &c.LocalRetentionPeriod, "ingester.local-retention-period", 12*time.Hour,
 		"Minimum age of a local block before it is deleted. The block must also have been in the bucket for one hour. Must be at least 12h, because queries rely on it.")
 	duration.Var(f, &c.ShipInterval, "ingester.ship-interval", time.Minute, "Interval between checks for local blocks to upload.")
 	f.BoolVar(&c.StartTimestamps, "ingester.start-timestamps", false,
@@ -121,8 +121,8 @@ func (c *Config) Validate() error {
 	if c.IdleTimeout < time.Minute {
 		errs = append(errs, fmt.Errorf("ingester.idle-timeout is %s, must be at least 1m", duration.Text(c.IdleTimeout)))
 	}
-	if c.BlockRetention < 12*time.Hour {
-		errs = append(errs, fmt.Errorf("ingester.block-retention is %s, must be at least 12h", duration.Text(c.BlockRetention)))
+	if c.LocalRetentionPeriod < 12*time.Hour {
+		errs = append(errs, fmt.Errorf("ingester.local-retention-period is %s, must be at least 12h", duration.Text(c.LocalRetentionPeriod)))
 	}
 	if c.ShipInterval < time.Second {
 		errs = append(errs, fmt.Errorf("ingester.ship-interval is %s, must be at least 1s", duration.Text(c.ShipInterval)))
@@ -176,9 +176,9 @@ type Limits interface {
 	MaxMetadata(tenant string) int
 	// MaxExemplars returns the capacity of the tenant's exemplar storage.
 	MaxExemplars(tenant string) int
-	// OutOfOrderWindow returns how much older than the tenant's newest sample an accepted sample
+	// OutOfOrderTimeWindow returns how much older than the tenant's newest sample an accepted sample
 	// may be.
-	OutOfOrderWindow(tenant string) time.Duration
+	OutOfOrderTimeWindow(tenant string) time.Duration
 }
 
 // seriesLimiter rejects new series that would exceed the tenant's limit. Prometheus calls it for
@@ -230,7 +230,7 @@ func (inst *tsdbInstance) applyLimits(hasExemplars bool) error {
 		return nil
 	}
 
-	window, exemplars := limits.OutOfOrderWindow(inst.tenant.id).Milliseconds(), 0
+	window, exemplars := limits.OutOfOrderTimeWindow(inst.tenant.id).Milliseconds(), 0
 	if inst.hasExemplarStorage || needsExemplarStorage {
 		exemplars = limits.MaxExemplars(inst.tenant.id)
 	}

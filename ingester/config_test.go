@@ -19,11 +19,11 @@ func TestConfigDefaultsAreValid(t *testing.T) {
 
 func TestValidateNamesInvalidSetting(t *testing.T) {
 	for name, invalidate := range map[string]func(*Config){
-		"ingester.wal-sync":        func(c *Config) { c.WALSync = "sometimes" },
-		"ingester.wal-compression": func(c *Config) { c.WALCompression = "gzip" },
-		"ingester.idle-timeout":    func(c *Config) { c.IdleTimeout = time.Second },
-		"ingester.block-retention": func(c *Config) { c.BlockRetention = time.Hour },
-		"ingester.ship-interval":   func(c *Config) { c.ShipInterval = 0 },
+		"ingester.wal-sync":               func(c *Config) { c.WALSync = "sometimes" },
+		"ingester.wal-compression":        func(c *Config) { c.WALCompression = "gzip" },
+		"ingester.idle-timeout":           func(c *Config) { c.IdleTimeout = time.Second },
+		"ingester.local-retention-period": func(c *Config) { c.LocalRetentionPeriod = time.Hour },
+		"ingester.ship-interval":          func(c *Config) { c.ShipInterval = 0 },
 	} {
 		var c Config
 		c.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))

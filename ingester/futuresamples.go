@@ -18,7 +18,7 @@ import (
 )
 
 // maxClockSkew is how far in the future a sample can be if all clocks are correct. It is the
-// maximum of limits.future_tolerance, plus ten minutes of skew between two machines.
+// maximum of limits.creation_grace_period, plus ten minutes of skew between two machines.
 const maxClockSkew = tenant.MaxFutureTolerance + 10*time.Minute
 
 // farFutureQuietPeriod is the time after the last far-future sample at which the ingester assumes
@@ -66,7 +66,7 @@ func (inst *tsdbInstance) blockedByFutureSamples(t int64, appendErr error) bool 
 		return false
 	}
 
-	now, window := inst.tenant.ing.now(), inst.tenant.ing.limits.OutOfOrderWindow(inst.tenant.id)
+	now, window := inst.tenant.ing.now(), inst.tenant.ing.limits.OutOfOrderTimeWindow(inst.tenant.id)
 	return isFarFuture(max(inst.maxTime.Load(), inst.minValidTime), now) && t >= now.Add(-max(window, blockRange/2)).UnixMilli()
 }
 

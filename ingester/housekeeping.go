@@ -117,7 +117,7 @@ func (i *Ingester) canClose(inst *tsdbInstance) bool {
 
 	due := int64(math.MaxInt64)
 	for _, b := range blocks {
-		due = min(due, b.MaxTime()+i.cfg.BlockRetention.Milliseconds())
+		due = min(due, b.MaxTime()+i.cfg.LocalRetentionPeriod.Milliseconds())
 	}
 	if due <= now.UnixMilli() {
 		return false // The block will be deleted once the manifest has listed it for an hour.

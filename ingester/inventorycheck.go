@@ -82,7 +82,7 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 // were not uploaded.
 func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Corruption, err error) {
 	// The record lags, so a lost log may also have held any sample that was accepted later.
-	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.OutOfOrderWindow(t.id)).Milliseconds())
+	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.OutOfOrderTimeWindow(t.id)).Milliseconds())
 	newest := t.ing.now().Add(tenant.MaxFutureTolerance).UnixMilli()
 
 	otherWAL := r.LogID != "" && logID != "" && r.LogID != logID

@@ -78,7 +78,7 @@ func (i *Ingester) recordPendingLoss(ctx context.Context, inst *tsdbInstance) er
 		return nil
 	}
 	id, head := inst.tenant.id, inst.db.Head()
-	err := recordLoss(ctx, i.catalog, id, inst.report.LostWAL, i.limits.OutOfOrderWindow(id), head.MinTime(), head.MaxTime())
+	err := recordLoss(ctx, i.catalog, id, inst.report.LostWAL, i.limits.OutOfOrderTimeWindow(id), head.MinTime(), head.MaxTime())
 	inst.lossUnrecorded.Store(err != nil)
 	return err
 }
@@ -89,7 +89,7 @@ func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 	if !inst.lossUnrecorded.Load() {
 		return nil
 	}
-	head, window := inst.db.Head(), inst.tenant.ing.limits.OutOfOrderWindow(inst.tenant.id)
+	head, window := inst.db.Head(), inst.tenant.ing.limits.OutOfOrderTimeWindow(inst.tenant.id)
 	for i := range inst.report.LostWAL {
 		lost, err := lostRange(&inst.report.LostWAL[i], window, head.MinTime(), head.MaxTime())
 		if err == nil && mint < lost.MaxTime && maxt >= lost.MinTime {

@@ -243,7 +243,7 @@ const detailDuplicate = "a different value is already stored at this timestamp"
 // message for the client. The reason is empty if the error is not specific to the sample.
 func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string) {
 	newest := p.instance.db.Head().MaxTime()
-	window := duration.Text(p.instance.tenant.ing.limits.OutOfOrderWindow(p.instance.tenant.id))
+	window := duration.Text(p.instance.tenant.ing.limits.OutOfOrderTimeWindow(p.instance.tenant.id))
 	switch {
 	case errors.Is(err, errSeriesLimit):
 		return ingesterapi.ReasonSeriesLimit, err.Error()

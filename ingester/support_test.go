@@ -58,11 +58,11 @@ func readLimit[T any](l *testLimits, v *T) T {
 	return *v
 }
 
-func (l *testLimits) Epoch(string) uint64                   { return readLimit(l, &l.epoch) }
-func (l *testLimits) MaxSeries(string) int                  { return readLimit(l, &l.series) }
-func (l *testLimits) MaxMetadata(string) int                { return readLimit(l, &l.metadata) }
-func (l *testLimits) MaxExemplars(string) int               { return readLimit(l, &l.exemplars) }
-func (l *testLimits) OutOfOrderWindow(string) time.Duration { return readLimit(l, &l.window) }
+func (l *testLimits) Epoch(string) uint64                       { return readLimit(l, &l.epoch) }
+func (l *testLimits) MaxSeries(string) int                      { return readLimit(l, &l.series) }
+func (l *testLimits) MaxMetadata(string) int                    { return readLimit(l, &l.metadata) }
+func (l *testLimits) MaxExemplars(string) int                   { return readLimit(l, &l.exemplars) }
+func (l *testLimits) OutOfOrderTimeWindow(string) time.Duration { return readLimit(l, &l.window) }
 
 // testCatalog implements Catalog in memory. If err is set, its methods return that error.
 type testCatalog struct {
@@ -175,7 +175,7 @@ func newStoppedFixture(t testing.TB) *fixture {
 func testConfig(dir string) Config {
 	return Config{
 		Dir: dir, InventoryDir: dir + "-inventory", Writer: "test", WALSync: SyncInterval, WALCompression: "none", MinFreeBytes: 1,
-		IdleTimeout: time.Hour, BlockRetention: 12 * time.Hour, ShipInterval: time.Hour,
+		IdleTimeout: time.Hour, LocalRetentionPeriod: 12 * time.Hour, ShipInterval: time.Hour,
 	}
 }
 

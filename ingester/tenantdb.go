@@ -268,7 +268,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 
 	if t.blocks == nil {
-		blocks, err := shipper.OpenLocalBlocks(t.dir, ing.now, ing.cfg.ClockCheck, ing.cfg.BlockRetention)
+		blocks, err := shipper.OpenLocalBlocks(t.dir, ing.now, ing.cfg.ClockCheck, ing.cfg.LocalRetentionPeriod)
 		if err != nil {
 			return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
 		}
@@ -298,7 +298,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 
 	epoch, exemplars := limits.Epoch(t.id), limits.MaxExemplars(t.id)
 	queriers := &tsdbquery.Opener{}
-	options := ing.cfg.tsdbOptions(limits.OutOfOrderWindow(t.id), exemplars, t.blocks.Deletable, limiter)
+	options := ing.cfg.tsdbOptions(limits.OutOfOrderTimeWindow(t.id), exemplars, t.blocks.Deletable, limiter)
 	options.BlockChunkQuerierFunc = queriers.OpenBlock
 	opened, err := recovery.Open(ctx, recovery.Options{
 		Dir: t.dir, Log: ing.log.With("tenant", t.id), SyncFailed: unsynced, TSDB: options,

@@ -131,7 +131,7 @@ func newServerPair(t testing.TB) *serverPair {
 	fill(t, part, floor)
 	p := &serverPair{whole: full, recent: &querytest.TSDBRecent{DB: part, Floor: floor}, bkt: bucket.NewInMemory()}
 	p.manifests = &querytest.Manifests{Latest: upload(t, full, p.bkt, now.UnixMilli()-9*hour)}
-	memory := budget.Config{LimitBytes: 1 << 30, DirectoriesShare: 0.05, PagesShare: 0.1, ChunksShare: 0.25, QueryShare: 0.25}
+	memory := budget.Config{LimitBytes: 1 << 30, DirectoriesFraction: 0.05, PagesFraction: 0.1, ChunksFraction: 0.25, QueryFraction: 0.25}
 	store, err := bucketstore.Open(
 		bucketstore.Config{Memory: memory}, t.TempDir(), p.bkt, nil, noLimits, time.Now, nopLog, nil)
 	require.NoError(t, err)

@@ -29,8 +29,8 @@ type Config struct {
 	EnablePromQLExtendedRangeSelectors bool          `yaml:"enable_promql_extended_range_selectors"`
 	EnablePromQLFillModifiers          bool          `yaml:"enable_promql_fill_modifiers"`
 	EnablePromQLDelayedNameRemoval     bool          `yaml:"enable_promql_delayed_name_removal"`
-	MemoryShare                        float64       `yaml:"memory_share"`
-	Leaves                             bool          `yaml:"leaves"`
+	MemoryFraction                     float64       `yaml:"memory_fraction"`
+	Leaves                             bool          `yaml:"enable_array_evaluation"`
 	ResultCacheShare                   float64       `yaml:"result_cache_share"`
 
 	// RemoteReadSampleLimit limits the samples in a non-streamed remote read response.
@@ -46,7 +46,7 @@ type Config struct {
 	// EvaluationInterval is the step of subqueries that do not specify one, as in Prometheus. It is
 	// a copy of the ruler's setting. 0 means one minute.
 	EvaluationInterval time.Duration `yaml:"-"`
-	// MemoryBytes is MemoryShare converted to bytes. 0 means no limit.
+	// MemoryBytes is MemoryFraction converted to bytes. 0 means no limit.
 	MemoryBytes int64 `yaml:"-"`
 	// ResultCacheBytes is ResultCacheShare converted to bytes. 0 disables the result cache.
 	ResultCacheBytes int64 `yaml:"-"`
@@ -134,7 +134,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Maximum duration of a query, including the time in the queue.")
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
-	f.Float64Var(&c.MemoryShare, "querier.memory-share", 0.3,
+	f.Float64Var(&c.MemoryFraction, "querier.memory-fraction", 0.3,
 		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for the series and samples of running queries. Half is divided among the querier.max_concurrent regular slots. The other half is divided among the large slots, of which there are one eighth as many. A query that outgrows a regular slot waits for a large slot. A query that outgrows a large slot fails with HTTP 422. Rule queries get an additional 25% of this memory. 0 disables the limit, so that only querier.max_samples applies.")
 	duration.Var(f, &c.LookbackDelta, "querier.lookback-delta", 5*time.Minute,
 		"Maximum age of the sample that an instant vector selector returns for a series.")
@@ -148,7 +148,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Enable the binary operator modifiers fill, fill_left and fill_right, like the Prometheus feature flag promql-binop-fill-modifiers.")
 	f.BoolVar(&c.EnablePromQLDelayedNameRemoval, "querier.enable-promql-delayed-name-removal", false,
 		"Remove metric names at the end of a query instead of at each operation, like the Prometheus feature flag promql-delayed-name-removal. Functions over several metrics then no longer fail because of duplicate label sets.")
-	f.BoolVar(&c.Leaves, "querier.leaves", true,
+	f.BoolVar(&c.Leaves, "querier.enable-array-evaluation", true,
 		"Evaluate common subexpressions, such as sum by (job) (rate(x[5m])), with an optimized evaluator that uses all CPU cores. The results are identical. If false, the Prometheus engine evaluates every query alone.")
 	f.Float64Var(&c.ResultCacheShare, "querier.result-cache-share", 0.05,
 		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. A repeated query evaluates only the steps whose samples have changed, including late and deleted samples. The request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")
@@ -162,8 +162,8 @@ func (c *Config) Validate() error {
 		return fmt.Errorf("querier.timeout is %s, must be positive (for example 2m)", duration.Text(c.Timeout))
 	case c.MaxSamples <= 0:
 		return fmt.Errorf("querier.max_samples is %d, must be positive (for example 50000000)", c.MaxSamples)
-	case !(c.MemoryShare >= 0 && c.MemoryShare <= 0.6):
-		return fmt.Errorf("querier.memory_share is %g, must be between 0 and 0.6 (for example 0.3)", c.MemoryShare)
+	case !(c.MemoryFraction >= 0 && c.MemoryFraction <= 0.6):
+		return fmt.Errorf("querier.memory_fraction is %g, must be between 0 and 0.6 (for example 0.3)", c.MemoryFraction)
 	case !(c.ResultCacheShare >= 0 && c.ResultCacheShare <= 0.3):
 		return fmt.Errorf("querier.result_cache_share is %g, must be between 0 and 0.3 (for example 0.05)", c.ResultCacheShare)
 	case c.LookbackDelta <= 0:

@@ -59,7 +59,7 @@ func TestLabelValuesHonorMemoryLimit(t *testing.T) {
 		require.Equal(t, c.status, w.Code, w.Body)
 		require.InDelta(t, c.retries, q.metric(t, "memory_retries_total"), 0)
 		if c.status != http.StatusOK {
-			require.Contains(t, w.Body.String(), "bytes of memory, which exceeds the limit of 25650 (querier.memory_share)")
+			require.Contains(t, w.Body.String(), "bytes of memory, which exceeds the limit of 25650 (querier.memory_fraction)")
 		}
 		require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "labels", querytest.Form("start="+querytest.Ago(11*time.Hour))).Code)
 		requireNoneRunning(t, q)

@@ -41,7 +41,7 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 // shippingMargin returns how far past a time t an ingester must have shipped blocks, so that every
 // sample it accepted before t is in the bucket.
 func (r *Ring) shippingMargin() time.Duration {
-	return max(r.cfg.OutOfOrderWindow, tenant.MaxFutureTolerance)
+	return max(r.cfg.OutOfOrderTimeWindow, tenant.MaxFutureTolerance)
 }
 
 // forgetBlockers returns the reasons why the samples of the unreachable ingester m are not proven

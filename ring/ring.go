@@ -224,9 +224,9 @@ type Config struct {
 	// HeartbeatTimeout is the time without a heartbeat after which a member is considered dead.
 	// Writes do not wait for this timeout, because they detect a dead ingester by its connection.
 	HeartbeatTimeout time.Duration `yaml:"heartbeat_timeout"`
-	// OutOfOrderWindow is the largest out-of-order time window of any tenant. The application sets
+	// OutOfOrderTimeWindow is the largest out-of-order time window of any tenant. The application sets
 	// it, not the operator. 0 means 3 hours.
-	OutOfOrderWindow time.Duration `yaml:"-"`
+	OutOfOrderTimeWindow time.Duration `yaml:"-"`
 }
 
 // RegisterFlags registers the ring flags and sets their defaults.
@@ -256,8 +256,8 @@ func (c Config) withDefaults() Config {
 	if c.HeartbeatTimeout <= 0 {
 		c.HeartbeatTimeout = defaultHeartbeatTimeout
 	}
-	if c.OutOfOrderWindow <= 0 {
-		c.OutOfOrderWindow = defaultOutOfOrderWindow
+	if c.OutOfOrderTimeWindow <= 0 {
+		c.OutOfOrderTimeWindow = defaultOutOfOrderWindow
 	}
 	return c
 }

@@ -34,7 +34,7 @@ type LimitsConfig struct {
 func (c *LimitsConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Values.RegisterFlags(f)
 	f.StringVar(&c.OverridesFile, "limits.overrides-file", "",
-		`Path of a YAML file with per-tenant limits, such as "overrides: {<tenant>: {max_series: 100000}}". The file is reloaded at runtime. An invalid file is rejected as a whole, and the previous limits stay in effect.`)
+		`Path of a YAML file with per-tenant limits, such as "overrides: {<tenant>: {max_global_series_per_user: 100000}}". The file is reloaded at runtime. An invalid file is rejected as a whole, and the previous limits stay in effect.`)
 	duration.Var(f, &c.ReloadPeriod, "limits.reload-period", 10*time.Second,
 		"Interval between reloads of the overrides file.")
 }

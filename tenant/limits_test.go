@@ -32,30 +32,30 @@ func newTestLimits(t *testing.T, overrides string) (*Limits, func(string)) {
 }
 
 func TestOverridesChangeOneTenant(t *testing.T) {
-	l, _ := newTestLimits(t, "overrides:\n  a: {max_series: 7, out_of_order_window: 30m}\n")
+	l, _ := newTestLimits(t, "overrides:\n  a: {max_global_series_per_user: 7, out_of_order_time_window: 30m}\n")
 	require.Zero(t, l.MaxSeries("a"), "defaults until loaded")
 	require.NoError(t, l.Reload())
 	require.Equal(t, 7, l.MaxSeries("a"))
-	require.Equal(t, 30*time.Minute, l.OutOfOrderWindow("a"))
-	require.Equal(t, DefaultValues().MaxLabelNames, l.MaxLabelNames("a"), "omitted settings must have the default value")
+	require.Equal(t, 30*time.Minute, l.OutOfOrderTimeWindow("a"))
+	require.Equal(t, DefaultValues().MaxLabelNamesPerSeries, l.MaxLabelNamesPerSeries("a"), "omitted settings must have the default value")
 	require.Equal(t, DefaultValues(), l.Values("b"))
 }
 
 func TestEpochChangesWithTheTenantsLimitsOnly(t *testing.T) {
-	l, write := newTestLimits(t, "overrides: {a: {max_series: 7}, b: {max_series: 8}}")
+	l, write := newTestLimits(t, "overrides: {a: {max_global_series_per_user: 7}, b: {max_global_series_per_user: 8}}")
 	before := l.Epoch("a")
 	require.NoError(t, l.Reload())
 	a, b, c := l.Epoch("a"), l.Epoch("b"), l.Epoch("c")
 	require.NotEqual(t, before, a)
 
-	write("overrides: {a: {max_series: 7}, b: {max_series: 9}} # a is as it was")
+	write("overrides: {a: {max_global_series_per_user: 7}, b: {max_global_series_per_user: 9}} # a is as it was")
 	require.NoError(t, l.Reload())
 	require.Equal(t, a, l.Epoch("a"))
 	require.NotEqual(t, b, l.Epoch("b"))
 	require.Equal(t, c, l.Epoch("c"))
 
 	seen := map[uint64]bool{before: true, a: true}
-	for _, file := range []string{"{}", "overrides: {a: {max_series: 1}}", "{}", "overrides: {a: {max_series: 7}}"} {
+	for _, file := range []string{"{}", "overrides: {a: {max_global_series_per_user: 1}}", "{}", "overrides: {a: {max_global_series_per_user: 7}}"} {
 		write(file)
 		require.NoError(t, l.Reload())
 		require.False(t, seen[l.Epoch("a")], "epoch was reused after %q", file)
@@ -68,17 +68,17 @@ func TestEpochChangesWithTheTenantsLimitsOnly(t *testing.T) {
 }
 
 func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
-	l, write := newTestLimits(t, "overrides: {a: {max_series: 7}}")
+	l, write := newTestLimits(t, "overrides: {a: {max_global_series_per_user: 7}}")
 	require.NoError(t, l.Reload())
 	epoch := l.Epoch("a")
 	for _, tc := range []struct{ name, file, want string }{
-		{"unknown limit", "overrides: {a: {max_serie: 1}}", `overrides.a.max_serie: unknown setting; did you mean max_series?`},
-		{"unknown section", "override: {a: {max_series: 1}}", "line 1: field override not found"},
-		{"wrong type", "overrides: {a: {max_series: many}}", `overrides.a.max_series is "many"; use a whole number`},
-		{"out of range", "overrides: {a: {max_series: -1}}", "overrides.a: max_series is -1; must be positive, or 0"},
-		{"future", "overrides: {a: {future_tolerance: 2h}}", "future_tolerance is 2h; must be between 0s and 30m"},
-		{"not a tenant", "overrides: {../a: {max_series: 1}}", "tenant ID"},
-		{"one bad among good", "overrides: {a: {max_series: 1}, b: {max_series: -1}}", "overrides.b"},
+		{"unknown limit", "overrides: {a: {max_global_series_per_usr: 1}}", `overrides.a.max_global_series_per_usr: unknown setting; did you mean max_global_series_per_user?`},
+		{"unknown section", "override: {a: {max_global_series_per_user: 1}}", "line 1: field override not found"},
+		{"wrong type", "overrides: {a: {max_global_series_per_user: many}}", `overrides.a.max_global_series_per_user is "many"; use a whole number`},
+		{"out of range", "overrides: {a: {max_global_series_per_user: -1}}", "overrides.a: max_global_series_per_user is -1; must be positive, or 0"},
+		{"future", "overrides: {a: {creation_grace_period: 2h}}", "creation_grace_period is 2h; must be between 0s and 30m"},
+		{"not a tenant", "overrides: {../a: {max_global_series_per_user: 1}}", "tenant ID"},
+		{"one bad among good", "overrides: {a: {max_global_series_per_user: 1}, b: {max_global_series_per_user: -1}}", "overrides.b"},
 		{"emptied", "", "file is empty"},
 		{"not YAML", "overrides: {", "parse YAML"},
 	} {
@@ -94,14 +94,14 @@ func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
 	require.NoError(t, os.Remove(l.cfg.OverridesFile))
 	require.ErrorIs(t, l.Reload(), os.ErrNotExist)
 	require.ErrorIs(t, l.Check(t.Context()), os.ErrNotExist)
-	write("overrides: {a: {max_series: 7}}")
+	write("overrides: {a: {max_global_series_per_user: 7}}")
 	require.NoError(t, l.Reload())
 	require.NoError(t, l.Check(t.Context()))
 	require.Equal(t, 7, l.MaxSeries("a"))
 }
 
 func TestRunReloadsOverridesFile(t *testing.T) {
-	l, write := newTestLimits(t, "overrides: {a: {max_series: 7}}")
+	l, write := newTestLimits(t, "overrides: {a: {max_global_series_per_user: 7}}")
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		ended := make(chan error, 1)
@@ -109,12 +109,12 @@ func TestRunReloadsOverridesFile(t *testing.T) {
 		time.Sleep(11 * time.Second) // advances the fake clock of synctest
 		synctest.Wait()
 		require.Equal(t, 7, l.MaxSeries("a"))
-		write("overrides: {a: {max_series: x}}")
+		write("overrides: {a: {max_global_series_per_user: x}}")
 		time.Sleep(20 * time.Second)
 		synctest.Wait()
 		require.Equal(t, 7, l.MaxSeries("a"))
 		require.InDelta(t, 2, testutil.ToFloat64(l.metrics.reloadFailures), 0)
-		write("overrides: {a: {max_series: 8}}")
+		write("overrides: {a: {max_global_series_per_user: 8}}")
 		time.Sleep(10 * time.Second)
 		synctest.Wait()
 		require.Equal(t, 8, l.MaxSeries("a"))
@@ -124,9 +124,9 @@ func TestRunReloadsOverridesFile(t *testing.T) {
 }
 
 func TestServiceFailsToStartWithInvalidFile(t *testing.T) {
-	l, _ := newTestLimits(t, "overrides: {a: {max_series: -1}}")
+	l, _ := newTestLimits(t, "overrides: {a: {max_global_series_per_user: -1}}")
 	s := l.Service()
-	require.ErrorContains(t, s.Start(t.Context()), "max_series is -1")
+	require.ErrorContains(t, s.Start(t.Context()), "max_global_series_per_user is -1")
 	<-s.Done()
 
 	l, _ = newTestLimits(t, "")
@@ -136,7 +136,7 @@ func TestServiceFailsToStartWithInvalidFile(t *testing.T) {
 }
 
 func TestConcurrentReadsSeeOldOrNewLimits(t *testing.T) {
-	l, write := newTestLimits(t, "overrides: {a: {max_series: 7}}")
+	l, write := newTestLimits(t, "overrides: {a: {max_global_series_per_user: 7}}")
 	require.NoError(t, l.Reload())
 	var wg sync.WaitGroup
 	for range 2 {
@@ -148,7 +148,7 @@ func TestConcurrentReadsSeeOldOrNewLimits(t *testing.T) {
 			}
 		})
 	}
-	write("overrides: {a: {max_series: 8}}")
+	write("overrides: {a: {max_global_series_per_user: 8}}")
 	require.NoError(t, l.Reload())
 	wg.Wait()
 }
@@ -157,11 +157,11 @@ func TestValidateChecksEveryField(t *testing.T) {
 	defaults := DefaultValues()
 	require.NoError(t, defaults.Validate())
 	bad := Values{
-		IngestionRate: -1, IngestionBurst: -1, MaxSeries: -1, MaxHistogramBuckets: -1, OutOfOrderWindow: -1,
-		FutureTolerance: time.Hour, MaxMetadata: -1, MaxExemplars: -1, IngestionTenantShardSize: -1,
+		IngestionRate: -1, IngestionBurstSize: -1, MaxSeries: -1, MaxNativeHistogramBuckets: -1, OutOfOrderTimeWindow: -1,
+		CreationGracePeriod: time.Hour, MaxMetadata: -1, MaxExemplars: -1, IngestionTenantShardSize: -1,
 		MaxFetchedSeriesPerQuery: -1, MaxFetchedChunkBytesPerQuery: -1, MaxQueryLength: -1, MaxQueuedQueries: -1,
-		RetentionPeriod: -1, ExpiryGrace: -1, MaxDeletions: -1, AlertmanagerURLs: "alertmanager:9093",
-		MaxRuleGroups: -1, MaxRulesPerGroup: -1, MaxAlertsPerRule: -1, RuleQueryOffset: -1,
+		RetentionPeriod: -1, RetentionGracePeriod: -1, MaxDeletions: -1, AlertmanagerURLs: "alertmanager:9093",
+		MaxRuleGroupsPerTenant: -1, MaxRulesPerRuleGroup: -1, MaxAlertsPerRule: -1, RuleQueryOffset: -1,
 		ExternalLabels: "north", AlertRelabelConfigs: "[null]",
 	}
 	err := bad.Validate()
@@ -180,13 +180,13 @@ func TestValidateChecksEveryField(t *testing.T) {
 
 func TestIngestionBurst(t *testing.T) {
 	v := DefaultValues()
-	require.Zero(t, StaticLimits(v).IngestionBurst("a"))
+	require.Zero(t, StaticLimits(v).IngestionBurstSize("a"))
 	v.IngestionRate = 0.01
-	require.Equal(t, 1, StaticLimits(v).IngestionBurst("a"))
+	require.Equal(t, 1, StaticLimits(v).IngestionBurstSize("a"))
 	v.IngestionRate = 100
-	require.Equal(t, 1000, StaticLimits(v).IngestionBurst("a"))
-	v.IngestionBurst = 50
-	require.Equal(t, 50, StaticLimits(v).IngestionBurst("a"))
+	require.Equal(t, 1000, StaticLimits(v).IngestionBurstSize("a"))
+	v.IngestionBurstSize = 50
+	require.Equal(t, 50, StaticLimits(v).IngestionBurstSize("a"))
 }
 
 func TestFlagsSetTheDefaults(t *testing.T) {
@@ -194,14 +194,14 @@ func TestFlagsSetTheDefaults(t *testing.T) {
 	f.SetOutput(io.Discard)
 	var cfg LimitsConfig
 	cfg.RegisterFlags(f)
-	require.NoError(t, f.Parse([]string{"-limits.max-series=5", "-limits.future-tolerance=1m"}))
+	require.NoError(t, f.Parse([]string{"-limits.max-global-series-per-user=5", "-limits.creation-grace-period=1m"}))
 	require.Equal(t, 5, cfg.MaxSeries)
-	require.Equal(t, time.Minute, cfg.FutureTolerance)
+	require.Equal(t, time.Minute, cfg.CreationGracePeriod)
 	require.NoError(t, cfg.Validate())
 }
 
 func TestGettersDoNotAllocate(t *testing.T) {
-	l, _ := newTestLimits(t, "overrides: {a: {max_series: 7}}")
+	l, _ := newTestLimits(t, "overrides: {a: {max_global_series_per_user: 7}}")
 	require.NoError(t, l.Reload())
-	require.Zero(t, testing.AllocsPerRun(100, func() { _ = l.MaxSeries("a") + l.MaxLabelNames("b") }))
+	require.Zero(t, testing.AllocsPerRun(100, func() { _ = l.MaxSeries("a") + l.MaxLabelNamesPerSeries("b") }))
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/duramendb/duramen/internal/secret"
 )
 
-// MaxFutureTolerance is the highest allowed value of Values.FutureTolerance. A sample from the far
+// MaxFutureTolerance is the highest allowed value of Values.CreationGracePeriod. A sample from the far
 // future advances the maximum time of the TSDB head, after which current samples are rejected as
 // too old. Other packages rely on this constant to bound the timestamps that an ingester can hold.
 const MaxFutureTolerance = 30 * time.Minute
@@ -20,18 +20,18 @@ const MaxFutureTolerance = 30 * time.Minute
 // Values holds the limits of one tenant, as configured by flags or YAML. The flag help describes
 // each field, including whether 0 means no limit.
 type Values struct {
-	IngestionRate       float64       `yaml:"ingestion_rate"`
-	IngestionBurst      int           `yaml:"ingestion_burst"`
-	MaxRequestBytes     int           `yaml:"max_request_bytes"`
-	MaxSeries           int           `yaml:"max_series"`
-	MaxLabelNames       int           `yaml:"max_label_names"`
-	MaxLabelNameLength  int           `yaml:"max_label_name_length"`
-	MaxLabelValueLength int           `yaml:"max_label_value_length"`
-	MaxHistogramBuckets int           `yaml:"max_histogram_buckets"`
-	OutOfOrderWindow    time.Duration `yaml:"out_of_order_window"`
-	FutureTolerance     time.Duration `yaml:"future_tolerance"`
-	MaxMetadata         int           `yaml:"max_metadata"`
-	MaxExemplars        int           `yaml:"max_exemplars"`
+	IngestionRate             float64       `yaml:"ingestion_rate"`
+	IngestionBurstSize        int           `yaml:"ingestion_burst_size"`
+	MaxRequestBytes           int           `yaml:"max_request_bytes"`
+	MaxSeries                 int           `yaml:"max_global_series_per_user"`
+	MaxLabelNamesPerSeries    int           `yaml:"max_label_names_per_series"`
+	MaxLabelNameLength        int           `yaml:"max_label_name_length"`
+	MaxLabelValueLength       int           `yaml:"max_label_value_length"`
+	MaxNativeHistogramBuckets int           `yaml:"max_native_histogram_buckets"`
+	OutOfOrderTimeWindow      time.Duration `yaml:"out_of_order_time_window"`
+	CreationGracePeriod       time.Duration `yaml:"creation_grace_period"`
+	MaxMetadata               int           `yaml:"max_metadata_per_user"`
+	MaxExemplars              int           `yaml:"max_exemplars_per_user"`
 
 	IngestionTenantShardSize int `yaml:"ingestion_tenant_shard_size"`
 
@@ -40,15 +40,15 @@ type Values struct {
 	MaxQueryLength               time.Duration `yaml:"max_query_length"`
 	MaxQueuedQueries             int           `yaml:"max_queued_queries"`
 
-	RetentionPeriod time.Duration `yaml:"retention_period"`
-	ExpiryGrace     time.Duration `yaml:"expiry_grace"`
-	MaxDeletions    int           `yaml:"max_deletions"`
+	RetentionPeriod      time.Duration `yaml:"retention_period"`
+	RetentionGracePeriod time.Duration `yaml:"retention_grace_period"`
+	MaxDeletions         int           `yaml:"max_deletions"`
 
-	MaxRuleGroups    int           `yaml:"max_rule_groups"`
-	MaxRulesPerGroup int           `yaml:"max_rules_per_group"`
-	MaxAlertsPerRule int           `yaml:"max_alerts_per_rule"`
-	RuleQueryOffset  time.Duration `yaml:"rule_query_offset"`
-	AlertmanagerURLs secret.URLs   `yaml:"alertmanager_urls"`
+	MaxRuleGroupsPerTenant int           `yaml:"max_rule_groups_per_tenant"`
+	MaxRulesPerRuleGroup   int           `yaml:"max_rules_per_rule_group"`
+	MaxAlertsPerRule       int           `yaml:"max_alerts_per_rule"`
+	RuleQueryOffset        time.Duration `yaml:"rule_query_offset"`
+	AlertmanagerURLs       secret.URLs   `yaml:"alertmanager_urls"`
 
 	ExternalLabels      LabelSet       `yaml:"external_labels"`
 	AlertRelabelConfigs RelabelConfigs `yaml:"alert_relabel_configs"`
@@ -58,27 +58,27 @@ type Values struct {
 func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.Float64Var(&v.IngestionRate, "limits.ingestion-rate", 0,
 		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are rejected with 429 and Retry-After. In a cluster, each distributor enforces its fraction of the limit, so balance clients across distributors. Rule results have a separate limit of the same size, and are written later if they exceed it.")
-	f.IntVar(&v.IngestionBurst, "limits.ingestion-burst", 0,
+	f.IntVar(&v.IngestionBurstSize, "limits.ingestion-burst-size", 0,
 		"Ingestion burst size per tenant, in samples. 0 means 10 seconds of the ingestion rate. A request that is larger than the remaining burst is still accepted, and later requests are rejected until the rate has made up for it.")
 	bytesize.Var(f, &v.MaxRequestBytes, "limits.max-request-bytes", 100<<20,
 		"Maximum size in bytes of a write request after decompression. Larger requests are rejected with 413 before they are decompressed.")
-	f.IntVar(&v.MaxSeries, "limits.max-series", 0,
+	f.IntVar(&v.MaxSeries, "limits.max-global-series-per-user", 0,
 		"Maximum number of active series per tenant, before replication. 0 means no limit. Samples of additional series are rejected with 400 and reason series_limit. Existing series are not affected. In a cluster, each ingester enforces its fraction of the limit.")
-	f.IntVar(&v.MaxLabelNames, "limits.max-label-names", 100,
+	f.IntVar(&v.MaxLabelNamesPerSeries, "limits.max-label-names-per-series", 100,
 		"Maximum number of labels per series, including the metric name. Series with more labels are rejected with 400 and reason too_many_labels.")
 	f.IntVar(&v.MaxLabelNameLength, "limits.max-label-name-length", 1024,
 		"Maximum length of a label name in bytes. Series with a longer name are rejected with 400 and reason label_name_too_long.")
 	f.IntVar(&v.MaxLabelValueLength, "limits.max-label-value-length", 4096,
 		"Maximum length of a label value in bytes. Series with a longer value are rejected with 400 and reason label_value_too_long.")
-	f.IntVar(&v.MaxHistogramBuckets, "limits.max-histogram-buckets", 1000,
+	f.IntVar(&v.MaxNativeHistogramBuckets, "limits.max-native-histogram-buckets", 1000,
 		"Maximum number of buckets per native histogram, counting negative, positive and custom buckets. 0 means no limit. Larger histograms are rejected with 400 and reason histogram_too_many_buckets.")
-	duration.Var(f, &v.OutOfOrderWindow, "limits.out-of-order-window", 3*time.Hour,
+	duration.Var(f, &v.OutOfOrderTimeWindow, "limits.out-of-order-time-window", 3*time.Hour,
 		"Maximum age of an out-of-order sample, relative to the tenant's newest sample. 0 disables out-of-order ingestion. Older samples are rejected with 400 and reason too_old.")
-	duration.Var(f, &v.FutureTolerance, "limits.future-tolerance", 10*time.Minute,
+	duration.Var(f, &v.CreationGracePeriod, "limits.creation-grace-period", 10*time.Minute,
 		"Maximum time that a sample timestamp may be ahead of the server clock. Must be at most 30m. Later samples are rejected with 400 and reason too_far_in_future, or with 503 if the server clock may be wrong.")
-	f.IntVar(&v.MaxMetadata, "limits.max-metadata", 10_000,
+	f.IntVar(&v.MaxMetadata, "limits.max-metadata-per-user", 10_000,
 		"Maximum number of metric families per tenant whose metadata (type, help, unit) is kept in memory. 0 disables metadata storage. Above the limit, the metadata of new families is dropped and counted. Samples are not affected.")
-	f.IntVar(&v.MaxExemplars, "limits.max-exemplars", 500,
+	f.IntVar(&v.MaxExemplars, "limits.max-exemplars-per-user", 500,
 		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables exemplar storage. At the limit, new exemplars replace the oldest and are not rejected.")
 	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", 0,
 		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all ingesters. The value is rounded up to an equal number per zone. A smaller shard makes a small tenant cheaper, and keeps an overloaded tenant from affecting the other ingesters.")
@@ -87,9 +87,9 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 }
 
 func (v *Values) registerRuleFlags(f *flag.FlagSet) {
-	f.IntVar(&v.MaxRuleGroups, "limits.max-rule-groups", 10_000,
+	f.IntVar(&v.MaxRuleGroupsPerTenant, "limits.max-rule-groups-per-tenant", 10_000,
 		"Maximum number of rule groups that a tenant can store. 0 means no limit. Additional groups are rejected with 422. The limit does not apply to rule files.")
-	f.IntVar(&v.MaxRulesPerGroup, "limits.max-rules-per-group", 5_000,
+	f.IntVar(&v.MaxRulesPerRuleGroup, "limits.max-rules-per-rule-group", 5_000,
 		"Maximum number of rules in a stored rule group. 0 means no limit. Larger groups are rejected with 422. The rules of a group are evaluated sequentially within the group's interval.")
 	f.IntVar(&v.MaxAlertsPerRule, "limits.max-alerts-per-rule", 10_000,
 		"Maximum number of active alerts per alerting rule. 0 means no limit. If the expression returns more series, the evaluation fails and the rule keeps its previous alerts.")
@@ -115,8 +115,8 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxQueuedQueries, "limits.max-queued-queries", 200,
 		"Maximum number of queued queries per tenant. The same limit applies separately to remote reads. 0 means no limit. Additional requests are rejected with 429 and Retry-After. Tenants are scheduled fairly, regardless of their queue lengths.")
 	duration.Var(f, &v.RetentionPeriod, "limits.retention-period", 0,
-		"Retention period of samples. 0 means that samples are kept forever. Queries do not return older samples, with millisecond precision. The compactor deletes blocks that contain only older samples after limits.expiry-grace. Increasing the period makes samples visible again if they have not been deleted yet.")
-	duration.Var(f, &v.ExpiryGrace, "limits.expiry-grace", 72*time.Hour,
+		"Retention period of samples. 0 means that samples are kept forever. Queries do not return older samples, with millisecond precision. The compactor deletes blocks that contain only older samples after limits.retention-grace-period. Increasing the period makes samples visible again if they have not been deleted yet.")
+	duration.Var(f, &v.RetentionGracePeriod, "limits.retention-grace-period", 72*time.Hour,
 		"Grace period before blocks beyond limits.retention-period are deleted from object storage. It allows a wrong retention period or clock to be corrected without data loss. 0 means no grace period. Only time during which a compactor is running counts. The grace period ends early if a bucket on the local filesystem is nearly full.")
 	f.IntVar(&v.MaxDeletions, "limits.max-deletions", 1000,
 		"Maximum number of series deletion requests per tenant. Requests count if they are not yet applied to all blocks, or are from the last 30 days. 0 means no limit. Additional requests are rejected with 422. Every query must match its series against each deletion request.")
@@ -135,21 +135,21 @@ func (v *Values) Validate() error {
 	}
 	const nonNegative = "must be positive, or 0 for no limit"
 	rejectIf(!(v.IngestionRate >= 0), "ingestion_rate", v.IngestionRate, nonNegative)
-	rejectIf(v.IngestionBurst < 0, "ingestion_burst", v.IngestionBurst,
+	rejectIf(v.IngestionBurstSize < 0, "ingestion_burst_size", v.IngestionBurstSize,
 		"must be positive, or 0 for 10 seconds of the ingestion rate")
 	rejectIf(v.MaxRequestBytes < 1024, "max_request_bytes", v.MaxRequestBytes, "must be at least 1024, such as 104857600")
-	rejectIf(v.MaxSeries < 0, "max_series", v.MaxSeries, nonNegative)
-	rejectIf(v.MaxLabelNames < 1, "max_label_names", v.MaxLabelNames, "must be at least 1")
+	rejectIf(v.MaxSeries < 0, "max_global_series_per_user", v.MaxSeries, nonNegative)
+	rejectIf(v.MaxLabelNamesPerSeries < 1, "max_label_names_per_series", v.MaxLabelNamesPerSeries, "must be at least 1")
 	rejectIf(v.MaxLabelNameLength < 8, "max_label_name_length", v.MaxLabelNameLength,
 		"must be at least 8, the length of __name__")
 	rejectIf(v.MaxLabelValueLength < 1, "max_label_value_length", v.MaxLabelValueLength, "must be at least 1")
-	rejectIf(v.MaxHistogramBuckets < 0, "max_histogram_buckets", v.MaxHistogramBuckets, nonNegative)
-	rejectIf(v.OutOfOrderWindow < 0, "out_of_order_window", duration.Text(v.OutOfOrderWindow),
+	rejectIf(v.MaxNativeHistogramBuckets < 0, "max_native_histogram_buckets", v.MaxNativeHistogramBuckets, nonNegative)
+	rejectIf(v.OutOfOrderTimeWindow < 0, "out_of_order_time_window", duration.Text(v.OutOfOrderTimeWindow),
 		"must be positive, such as 3h, or 0 to disable out-of-order ingestion")
-	rejectIf(v.FutureTolerance < 0 || v.FutureTolerance > MaxFutureTolerance, "future_tolerance",
-		duration.Text(v.FutureTolerance), "must be between 0s and 30m, because a sample from the far future makes current samples too old")
-	rejectIf(v.MaxMetadata < 0, "max_metadata", v.MaxMetadata, "must be positive, or 0 to disable metadata storage")
-	rejectIf(v.MaxExemplars < 0, "max_exemplars", v.MaxExemplars, "must be positive, or 0 to disable exemplar storage")
+	rejectIf(v.CreationGracePeriod < 0 || v.CreationGracePeriod > MaxFutureTolerance, "creation_grace_period",
+		duration.Text(v.CreationGracePeriod), "must be between 0s and 30m, because a sample from the far future makes current samples too old")
+	rejectIf(v.MaxMetadata < 0, "max_metadata_per_user", v.MaxMetadata, "must be positive, or 0 to disable metadata storage")
+	rejectIf(v.MaxExemplars < 0, "max_exemplars_per_user", v.MaxExemplars, "must be positive, or 0 to disable exemplar storage")
 	rejectIf(v.IngestionTenantShardSize < 0, "ingestion_tenant_shard_size", v.IngestionTenantShardSize,
 		"must be positive, or 0 for all ingesters")
 	rejectIf(v.MaxFetchedSeriesPerQuery < 0, "max_fetched_series_per_query", v.MaxFetchedSeriesPerQuery,
@@ -159,10 +159,10 @@ func (v *Values) Validate() error {
 	rejectIf(v.MaxQueryLength < 0, "max_query_length", duration.Text(v.MaxQueryLength), nonNegative)
 	rejectIf(v.MaxQueuedQueries < 0, "max_queued_queries", v.MaxQueuedQueries, nonNegative)
 	rejectIf(v.RetentionPeriod < 0, "retention_period", duration.Text(v.RetentionPeriod), "must be positive, such as 400d, or 0 to keep samples forever")
-	rejectIf(v.ExpiryGrace < 0, "expiry_grace", duration.Text(v.ExpiryGrace), "must be positive, such as 72h, or 0 for no grace period")
+	rejectIf(v.RetentionGracePeriod < 0, "retention_grace_period", duration.Text(v.RetentionGracePeriod), "must be positive, such as 72h, or 0 for no grace period")
 	rejectIf(v.MaxDeletions < 0, "max_deletions", v.MaxDeletions, nonNegative)
-	rejectIf(v.MaxRuleGroups < 0, "max_rule_groups", v.MaxRuleGroups, nonNegative)
-	rejectIf(v.MaxRulesPerGroup < 0, "max_rules_per_group", v.MaxRulesPerGroup, nonNegative)
+	rejectIf(v.MaxRuleGroupsPerTenant < 0, "max_rule_groups_per_tenant", v.MaxRuleGroupsPerTenant, nonNegative)
+	rejectIf(v.MaxRulesPerRuleGroup < 0, "max_rules_per_rule_group", v.MaxRulesPerRuleGroup, nonNegative)
 	rejectIf(v.MaxAlertsPerRule < 0, "max_alerts_per_rule", v.MaxAlertsPerRule, nonNegative)
 	rejectIf(v.RuleQueryOffset < 0, "rule_query_offset", duration.Text(v.RuleQueryOffset), "must be positive, such as 1m, or 0s for no offset")
 
@@ -203,40 +203,42 @@ func (l *limitsByTenant) Epoch(tenant string) uint64 { return l.forTenant(tenant
 // getter instead.
 func (l *limitsByTenant) Values(tenant string) Values { return l.forTenant(tenant).Values }
 
-// IngestionBurst returns the tenant's burst size in samples. The result is 0 if the tenant has no
+// IngestionBurstSize returns the tenant's burst size in samples. The result is 0 if the tenant has no
 // rate limit, and at least 1 otherwise.
-func (l *limitsByTenant) IngestionBurst(tenant string) int {
+func (l *limitsByTenant) IngestionBurstSize(tenant string) int {
 	v := l.forTenant(tenant)
 	switch {
 	case v.IngestionRate == 0:
 		return 0
-	case v.IngestionBurst > 0:
-		return v.IngestionBurst
+	case v.IngestionBurstSize > 0:
+		return v.IngestionBurstSize
 	default:
 		return max(1, int(min(10*v.IngestionRate, 1<<53)))
 	}
 }
 
-func (l *limitsByTenant) IngestionRate(id string) float64  { return l.forTenant(id).IngestionRate }
-func (l *limitsByTenant) MaxRequestBytes(id string) int    { return l.forTenant(id).MaxRequestBytes }
-func (l *limitsByTenant) MaxSeries(id string) int          { return l.forTenant(id).MaxSeries }
-func (l *limitsByTenant) MaxLabelNames(id string) int      { return l.forTenant(id).MaxLabelNames }
+func (l *limitsByTenant) IngestionRate(id string) float64 { return l.forTenant(id).IngestionRate }
+func (l *limitsByTenant) MaxRequestBytes(id string) int   { return l.forTenant(id).MaxRequestBytes }
+func (l *limitsByTenant) MaxSeries(id string) int         { return l.forTenant(id).MaxSeries }
+func (l *limitsByTenant) MaxLabelNamesPerSeries(id string) int {
+	return l.forTenant(id).MaxLabelNamesPerSeries
+}
 func (l *limitsByTenant) MaxLabelNameLength(id string) int { return l.forTenant(id).MaxLabelNameLength }
 
 func (l *limitsByTenant) MaxLabelValueLength(id string) int {
 	return l.forTenant(id).MaxLabelValueLength
 }
 
-func (l *limitsByTenant) MaxHistogramBuckets(id string) int {
-	return l.forTenant(id).MaxHistogramBuckets
+func (l *limitsByTenant) MaxNativeHistogramBuckets(id string) int {
+	return l.forTenant(id).MaxNativeHistogramBuckets
 }
 
-func (l *limitsByTenant) OutOfOrderWindow(id string) time.Duration {
-	return l.forTenant(id).OutOfOrderWindow
+func (l *limitsByTenant) OutOfOrderTimeWindow(id string) time.Duration {
+	return l.forTenant(id).OutOfOrderTimeWindow
 }
 
-func (l *limitsByTenant) FutureTolerance(id string) time.Duration {
-	return l.forTenant(id).FutureTolerance
+func (l *limitsByTenant) CreationGracePeriod(id string) time.Duration {
+	return l.forTenant(id).CreationGracePeriod
 }
 func (l *limitsByTenant) MaxMetadata(id string) int  { return l.forTenant(id).MaxMetadata }
 func (l *limitsByTenant) MaxExemplars(id string) int { return l.forTenant(id).MaxExemplars }
@@ -259,11 +261,17 @@ func (l *limitsByTenant) MaxQueuedQueries(id string) int { return l.forTenant(id
 func (l *limitsByTenant) RetentionPeriod(id string) time.Duration {
 	return l.forTenant(id).RetentionPeriod
 }
-func (l *limitsByTenant) ExpiryGrace(id string) time.Duration { return l.forTenant(id).ExpiryGrace }
-func (l *limitsByTenant) MaxDeletions(id string) int          { return l.forTenant(id).MaxDeletions }
+func (l *limitsByTenant) RetentionGracePeriod(id string) time.Duration {
+	return l.forTenant(id).RetentionGracePeriod
+}
+func (l *limitsByTenant) MaxDeletions(id string) int { return l.forTenant(id).MaxDeletions }
 
-func (l *limitsByTenant) MaxRuleGroups(id string) int    { return l.forTenant(id).MaxRuleGroups }
-func (l *limitsByTenant) MaxRulesPerGroup(id string) int { return l.forTenant(id).MaxRulesPerGroup }
+func (l *limitsByTenant) MaxRuleGroupsPerTenant(id string) int {
+	return l.forTenant(id).MaxRuleGroupsPerTenant
+}
+func (l *limitsByTenant) MaxRulesPerRuleGroup(id string) int {
+	return l.forTenant(id).MaxRulesPerRuleGroup
+}
 
 func (l *limitsByTenant) MaxAlertsPerRule(id string) int { return l.forTenant(id).MaxAlertsPerRule }
 

@@ -36,13 +36,13 @@ type Config struct {
 	// LimitBytes is the memory limit from which the budgets are calculated. If it is 0, the result
 	// of MemoryLimit is used.
 	LimitBytes int64 `yaml:"limit_bytes"`
-	// DirectoriesShare, PagesShare and ChunksShare are the fractions of the memory limit for the
+	// DirectoriesFraction, PagesFraction and ChunksFraction are the fractions of the memory limit for the
 	// directory cache, the page cache and the chunk buffers. Each is between 0 and 1.
-	DirectoriesShare float64 `yaml:"directories_share"`
-	PagesShare       float64 `yaml:"pages_share"`
-	ChunksShare      float64 `yaml:"chunks_share"`
-	// QueryShare is the fraction of the chunk buffers that one query may hold.
-	QueryShare float64 `yaml:"query_share"`
+	DirectoriesFraction float64 `yaml:"directories_fraction"`
+	PagesFraction       float64 `yaml:"pages_fraction"`
+	ChunksFraction      float64 `yaml:"chunks_fraction"`
+	// QueryFraction is the fraction of the chunk buffers that one query may hold.
+	QueryFraction float64 `yaml:"query_fraction"`
 	// MaxWait is how long a query waits for chunk buffers before it is rejected. If it is 0, the
 	// query waits until its context is done.
 	MaxWait time.Duration `yaml:"max_wait"`
@@ -53,13 +53,13 @@ type Config struct {
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.LimitBytes, "chunkstore.memory.limit-bytes", 0,
 		"Memory limit in bytes from which the chunkstore's cache and buffer sizes are calculated. If 0, the smallest of the container limit (cgroup v1 or v2), GOMEMLIMIT and physical memory is used. It does not limit the memory of the whole process.")
-	f.Float64Var(&c.DirectoriesShare, "chunkstore.memory.directories-share", 0.05,
+	f.Float64Var(&c.DirectoriesFraction, "chunkstore.memory.directories-fraction", 0.05,
 		"Fraction of the memory limit for caching series index directories. A directory locates the series of each metric in a block.")
-	f.Float64Var(&c.PagesShare, "chunkstore.memory.pages-share", 0.10,
+	f.Float64Var(&c.PagesFraction, "chunkstore.memory.pages-fraction", 0.10,
 		"Fraction of the memory limit for caching decoded series index pages.")
-	f.Float64Var(&c.ChunksShare, "chunkstore.memory.chunks-share", 0.25,
+	f.Float64Var(&c.ChunksFraction, "chunkstore.memory.chunks-fraction", 0.25,
 		"Fraction of the memory limit for buffering chunks that queries read from the bucket or the disk cache. Queries wait if all buffers are in use.")
-	f.Float64Var(&c.QueryShare, "chunkstore.memory.query-share", 0.25,
+	f.Float64Var(&c.QueryFraction, "chunkstore.memory.query-fraction", 0.25,
 		"Fraction of the chunk buffers that one query may hold at a time. A query that needs more is rejected with HTTP 422.")
 	duration.Var(f, &c.MaxWait, "chunkstore.memory.max-wait", 20*time.Second,
 		"Maximum time that a query waits for chunk buffers before it is rejected with HTTP 429. If 0, the query waits until it is canceled or times out.")
@@ -77,17 +77,17 @@ func (c *Config) Validate() error {
 		value     float64
 		allowZero bool // 0 is valid and disables the cache
 	}{
-		{"directories_share", c.DirectoriesShare, true},
-		{"pages_share", c.PagesShare, true},
-		{"chunks_share", c.ChunksShare, false},
-		{"query_share", c.QueryShare, false},
+		{"directories_fraction", c.DirectoriesFraction, true},
+		{"pages_fraction", c.PagesFraction, true},
+		{"chunks_fraction", c.ChunksFraction, false},
+		{"query_fraction", c.QueryFraction, false},
 	} {
 		if !(s.value >= 0 && s.value <= 1) || s.value == 0 && !s.allowZero { // The negated comparison also rejects NaN.
 			errs = append(errs, fmt.Errorf("chunkstore.memory.%s is %g: must be a fraction between 0 and 1, such as 0.1 (only the cache fractions may be 0)", s.name, s.value))
 		}
 	}
-	if sum := c.DirectoriesShare + c.PagesShare + c.ChunksShare; sum > maxFractionSum && errs == nil {
-		errs = append(errs, fmt.Errorf("chunkstore.memory: directories_share, pages_share and chunks_share together are %g: must be at most %g to leave memory for the rest of the process", sum, maxFractionSum))
+	if sum := c.DirectoriesFraction + c.PagesFraction + c.ChunksFraction; sum > maxFractionSum && errs == nil {
+		errs = append(errs, fmt.Errorf("chunkstore.memory: directories_fraction, pages_fraction and chunks_fraction together are %g: must be at most %g to leave memory for the rest of the process", sum, maxFractionSum))
 	}
 	if c.MaxWait < 0 {
 		errs = append(errs, fmt.Errorf("chunkstore.memory.max_wait is %s: must be positive, or 0 for no limit", duration.Text(c.MaxWait)))
@@ -114,12 +114,12 @@ func (c *Config) Budgets() Budgets {
 	if limit == 0 {
 		limit, source = MemoryLimit()
 	}
-	pool := max(fractionOf(limit, c.ChunksShare), minPoolBytes)
+	pool := max(fractionOf(limit, c.ChunksFraction), minPoolBytes)
 	return Budgets{
 		Limit: limit, Source: source,
-		Directories: fractionOf(limit, c.DirectoriesShare),
-		Pages:       fractionOf(limit, c.PagesShare),
-		Pool:        PoolConfig{Bytes: pool, QueryBytes: max(fractionOf(pool, c.QueryShare), minPoolBytes/2), MaxWait: c.MaxWait},
+		Directories: fractionOf(limit, c.DirectoriesFraction),
+		Pages:       fractionOf(limit, c.PagesFraction),
+		Pool:        PoolConfig{Bytes: pool, QueryBytes: max(fractionOf(pool, c.QueryFraction), minPoolBytes/2), MaxWait: c.MaxWait},
 	}
 }
 
@@ -252,7 +252,7 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 	}
 	if n > p.cfg.QueryBytes {
 		p.rejected.WithLabelValues("size").Inc()
-		return nil, errkind.New(errkind.Unprocessable, "the query needs %d bytes of chunk buffers, but the per-query limit is %d (chunkstore.memory.query_share): select fewer series or a shorter time range", n, p.cfg.QueryBytes)
+		return nil, errkind.New(errkind.Unprocessable, "the query needs %d bytes of chunk buffers, but the per-query limit is %d (chunkstore.memory.query_fraction): select fewer series or a shorter time range", n, p.cfg.QueryBytes)
 	}
 
 	waitCtx, cancel := ctx, func() {}

@@ -78,13 +78,13 @@ func TestBudgetsAreFractionsOfLimit(t *testing.T) {
 
 func TestValidate(t *testing.T) {
 	for name, change := range map[string]func(*Config){
-		"limit_bytes":       func(c *Config) { c.LimitBytes = -1 },
-		"directories_share": func(c *Config) { c.DirectoriesShare = -0.1 },
-		"pages_share":       func(c *Config) { c.PagesShare = math.NaN() },
-		"chunks_share":      func(c *Config) { c.ChunksShare = 0 },
-		"query_share":       func(c *Config) { c.QueryShare = 1.5 },
-		"together":          func(c *Config) { c.PagesShare = 0.7 },
-		"max_wait":          func(c *Config) { c.MaxWait = -1 },
+		"limit_bytes":          func(c *Config) { c.LimitBytes = -1 },
+		"directories_fraction": func(c *Config) { c.DirectoriesFraction = -0.1 },
+		"pages_fraction":       func(c *Config) { c.PagesFraction = math.NaN() },
+		"chunks_fraction":      func(c *Config) { c.ChunksFraction = 0 },
+		"query_fraction":       func(c *Config) { c.QueryFraction = 1.5 },
+		"together":             func(c *Config) { c.PagesFraction = 0.7 },
+		"max_wait":             func(c *Config) { c.MaxWait = -1 },
 	} {
 		c := defaultConfig()
 		change(&c)

@@ -20,7 +20,7 @@ func TestPoolRejectsOversizedReservation(t *testing.T) {
 	_, err := pool.Acquire(t.Context(), "a", 401)
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err))
 	require.ErrorContains(t, err, "401 bytes")
-	require.ErrorContains(t, err, "400 (chunkstore.memory.query_share)")
+	require.ErrorContains(t, err, "400 (chunkstore.memory.query_fraction)")
 	release, err := pool.Acquire(t.Context(), "a", 400)
 	require.NoError(t, err)
 	release()

@@ -83,7 +83,7 @@ type Block struct {
 	DeletedThrough uint64 `json:"deleted,omitempty"`
 	// ExpiredFor is how long compactors have observed the whole block to be outside the tenant's
 	// retention period, in milliseconds. It is 0 while any sample is within retention. The block
-	// stays listed until ExpiredFor reaches the tenant's limits.expiry_grace.
+	// stays listed until ExpiredFor reaches the tenant's limits.retention_grace_period.
 	ExpiredFor int64 `json:"expired_for,omitempty"`
 	// AddedAt is when the block was added to the manifest, in milliseconds since the Unix epoch. It
 	// uses the clock of the process that wrote the manifest version.

@@ -398,8 +398,8 @@ func (sel *selection) checkEstimate() error {
 // error if the total exceeds half of the selection's memory.
 func (sel *selection) retain(n int64) error {
 	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
-		sel.s.l.metrics.rejected.WithLabelValues("query_share").Inc()
-		return errkind.New(errkind.Unprocessable, "query needs more than %d bytes to track its series, which is over half of its memory limit of %d (chunkstore.memory.query_share): select fewer series or a shorter time range", kept, got)
+		sel.s.l.metrics.rejected.WithLabelValues("query_fraction").Inc()
+		return errkind.New(errkind.Unprocessable, "query needs more than %d bytes to track its series, which is over half of its memory limit of %d (chunkstore.memory.query_fraction): select fewer series or a shorter time range", kept, got)
 	}
 	return nil
 }

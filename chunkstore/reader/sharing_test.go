@@ -141,7 +141,7 @@ func TestSelectRejectsSeriesExceedingMemory(t *testing.T) {
 	s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 	_, err := s.Select(t.Context(), nil, everything)
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err), "%v", err)
-	require.ErrorContains(t, err, "500000 (chunkstore.memory.query_share)")
+	require.ErrorContains(t, err, "500000 (chunkstore.memory.query_fraction)")
 	_, err = s.Select(t.Context(), nil, equal(labels.MetricName, g.grid.Metric(1)), equal("zone", "a"))
 	require.NoError(t, err)
 	require.NoError(t, s.Close())

@@ -191,7 +191,7 @@ func TestErrorsKeepTheirKindAcrossTheNetwork(t *testing.T) {
 	blocks := blockList(3)
 	for name, want := range map[string]error{
 		"gone": errkind.New(errkind.Unavailable, "block x: %w", reader.ErrGone),
-		"over": errkind.New(errkind.Unprocessable, "limit max_series is 5, the query needs 7"),
+		"over": errkind.New(errkind.Unprocessable, "limit max_global_series_per_user is 5, the query needs 7"),
 		"late": &errkind.Error{Kind: errkind.Limited, RetryAfter: 3 * time.Second, Err: errors.New("no memory in time")},
 		"bad":  errkind.New(errkind.Corrupt, "block y is corrupt"),
 		"ours": errInternal,

@@ -153,7 +153,7 @@ func do(t *testing.T, method, url string, body io.Reader) response {
 
 func TestExitCodes(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "a-file")
-	require.NoError(t, os.WriteFile(file, []byte("overrides: {a: {max_series: -1}}"), 0o600))
+	require.NoError(t, os.WriteFile(file, []byte("overrides: {a: {max_global_series_per_user: -1}}"), 0o600))
 	for _, tc := range []struct {
 		name           string
 		args           []string
@@ -169,7 +169,7 @@ func TestExitCodes(t *testing.T) {
 		{
 			"check reads the overrides",
 			[]string{"-config.check", "-limits.overrides-file=" + file},
-			exitUsage, "", "overrides.a: max_series is -1",
+			exitUsage, "", "overrides.a: max_global_series_per_user is -1",
 		},
 		{"print", []string{"-config.print", "-log.level=warn"}, 0, "  level: warn\n", ""},
 		{"cannot start", []string{"-data-dir=" + file + "/x"}, exitFailed, "", "data directory"},

@@ -117,8 +117,8 @@ type noLimits struct{}
 func (noLimits) MaxFetchedSeriesPerQuery(string) int       { return 0 }
 func (noLimits) MaxFetchedChunkBytesPerQuery(string) int64 { return 0 }
 func (noLimits) RetentionPeriod(string) time.Duration      { return 0 }
-func (noLimits) ExpiryGrace(string) time.Duration          { return 0 }
-func (noLimits) OutOfOrderWindow(string) time.Duration     { return 3 * time.Hour }
+func (noLimits) RetentionGracePeriod(string) time.Duration { return 0 }
+func (noLimits) OutOfOrderTimeWindow(string) time.Duration { return 3 * time.Hour }
 
 // limits provides the retention settings of a fixture.
 type limits struct {
@@ -127,8 +127,8 @@ type limits struct {
 	w *fixture
 }
 
-func (l limits) RetentionPeriod(string) time.Duration { return l.w.retention }
-func (l limits) ExpiryGrace(string) time.Duration     { return l.w.grace }
+func (l limits) RetentionPeriod(string) time.Duration      { return l.w.retention }
+func (l limits) RetentionGracePeriod(string) time.Duration { return l.w.grace }
 
 // singleProcess is a cluster of one process whose ingesters have uploaded all samples.
 type singleProcess struct{ clock *clock }
@@ -154,7 +154,7 @@ func (w *fixture) start(t testing.TB, bkt bucket.Bucket, name string) *process {
 	}
 	c, err := compactor.New(cfg, bkt, owner, limits{w: w}, singleProcess{w.clock}, w.clock.now, nopLog, nil)
 	require.NoError(t, err)
-	r, err := reconcile.New(reconcile.Config{DeleteDelay: 2 * time.Hour, BucketIndex: true}, bkt, owner, w.clock.now, nopLog, nil)
+	r, err := reconcile.New(reconcile.Config{DeletionDelay: 2 * time.Hour, BucketIndex: true}, bkt, owner, w.clock.now, nopLog, nil)
 	require.NoError(t, err)
 	p := &process{c, r, c.Service()}
 	require.NoError(t, p.service.Start(context.Background()))
@@ -246,6 +246,6 @@ func (w *fixture) jobs(t testing.TB) []plan.Job {
 	t.Helper()
 	now := w.clock.now()
 	return plan.Make(w.newest(t), now, plan.Limits{
-		ShippedUpTo: now.UnixMilli(), OutOfOrderWindow: 3 * time.Hour, Replicas: 1,
+		ShippedUpTo: now.UnixMilli(), OutOfOrderTimeWindow: 3 * time.Hour, Replicas: 1,
 	}).Jobs
 }

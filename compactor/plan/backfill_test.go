@@ -21,7 +21,7 @@ func backfill(t *testing.T, gap time.Duration, replicas int, hasBase, dontWait b
 		simulation: &simulation{
 			t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli() + 10*dayLength, rng: rand.New(rand.NewPCG(7, 6)),
 		},
-		limits:  Limits{OutOfOrderWindow: 3 * time.Hour, Replicas: replicas, DontWait: dontWait},
+		limits:  Limits{OutOfOrderTimeWindow: 3 * time.Hour, Replicas: replicas, DontWait: dontWait},
 		content: map[ulid.ULID]part{}, jobs: map[Kind]int{},
 	}
 	day := t0.UnixMilli()

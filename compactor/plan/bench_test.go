@@ -44,7 +44,7 @@ func benchmarkMake(b *testing.B, m *manifest.Manifest) {
 	b.ReportAllocs()
 	now := time.UnixMilli(m.Blocks[len(m.Blocks)-1].MaxTime).Add(5 * time.Hour)
 	for b.Loop() {
-		if p := Make(m, now, Limits{OutOfOrderWindow: 3 * time.Hour}); len(p.Jobs) == 0 {
+		if p := Make(m, now, Limits{OutOfOrderTimeWindow: 3 * time.Hour}); len(p.Jobs) == 0 {
 			b.Fatal("no jobs")
 		}
 	}

@@ -92,7 +92,7 @@ func dayOf(b *manifest.Block) dayKey {
 // is the number of compactable blocks in the block's group.
 func (p *planner) pending(b *manifest.Block, ofDay int) Disposition {
 	slot, day := aligned(b.MinTime, rangeLength), aligned(b.MinTime, dayLength)
-	window := p.limits.OutOfOrderWindow
+	window := p.limits.OutOfOrderTimeWindow
 	switch {
 	case p.complete(day, window) && ofDay == 1:
 		return Disposition{State: DispositionDone, Reason: "the day has no other block to compact this block with"}

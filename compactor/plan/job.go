@@ -128,7 +128,7 @@ func (p *planner) planRewrites() {
 	for i := range p.manifest.Blocks {
 		b := &p.manifest.Blocks[i]
 		_, excluded := p.limits.Excluded[b.ULID]
-		leaves := p.expires(saturatingAdd(b.MaxTime, p.limits.ExpiryGrace.Milliseconds()))
+		leaves := p.expires(saturatingAdd(b.MaxTime, p.limits.RetentionGracePeriod.Milliseconds()))
 		if merged[b.ULID] || excluded || b.NoCompact != "" || leaves {
 			continue
 		}

@@ -216,15 +216,15 @@ type Limits struct {
 	// Unix epoch. All accepted samples older than this are in the bucket. The caller must read it
 	// before reading the manifest. ShippedUnknown or 0 means unknown.
 	ShippedUpTo int64
-	// OutOfOrderWindow is the maximum age of an accepted sample, relative to the tenant's newest
+	// OutOfOrderTimeWindow is the maximum age of an accepted sample, relative to the tenant's newest
 	// sample.
-	OutOfOrderWindow time.Duration
+	OutOfOrderTimeWindow time.Duration
 	// Retention is how long samples are kept. 0 means forever. Blocks that expire soon are not
 	// compacted.
 	Retention time.Duration
-	// ExpiryGrace is how long blocks stay in the manifest after they exceed Retention. Deletions
+	// RetentionGracePeriod is how long blocks stay in the manifest after they exceed Retention. Deletions
 	// are still applied to blocks during this period.
-	ExpiryGrace time.Duration
+	RetentionGracePeriod time.Duration
 	// Replicas is the replication factor, at least 1. It is used to estimate the size of output
 	// blocks.
 	Replicas int

@@ -139,7 +139,7 @@ func (p *planner) expires(maxt int64) bool {
 // planDay plans one group. It plans the two-hour ranges separately if the day is incomplete, has
 // too many blocks for one job, or cannot be compacted as a whole.
 func (p *planner) planDay(g *group) {
-	if !p.complete(g.span, p.limits.OutOfOrderWindow) {
+	if !p.complete(g.span, p.limits.OutOfOrderTimeWindow) {
 		p.planRanges(g, false)
 		return
 	}

@@ -74,7 +74,7 @@ func (s *simulation) randomBlock() manifest.Block {
 func (s *simulation) randomLimits() Limits {
 	r := s.rng
 	l := Limits{
-		ShippedUpTo: s.now - r.Int64N(dayLength), OutOfOrderWindow: time.Duration(r.IntN(4)) * time.Hour,
+		ShippedUpTo: s.now - r.Int64N(dayLength), OutOfOrderTimeWindow: time.Duration(r.IntN(4)) * time.Hour,
 		Replicas: r.IntN(4), RewriteDelay: time.Duration(r.IntN(2)) * time.Hour, MaxInputs: r.IntN(12),
 		Excluded: map[ulid.ULID]string{},
 	}

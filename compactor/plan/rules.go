@@ -55,7 +55,7 @@ func (p *planner) dayWork(g *group) *work {
 	}
 	base := baseOf(g.blocks, isDay)
 	if base == nil {
-		usual := saturatingAdd(g.span.maxt, (p.limits.OutOfOrderWindow + shipGrace).Milliseconds())
+		usual := saturatingAdd(g.span.maxt, (p.limits.OutOfOrderTimeWindow + shipGrace).Milliseconds())
 		all := p.settledAt(g.blocks, usual, firstQuiet)
 		if p.now < all {
 			return overlapWork(g.span, g.blocks)

@@ -39,7 +39,7 @@ func TestDayWaitsForTheOutOfOrderWindow(t *testing.T) {
 	require.Equal(t, []Kind{KindDay}, kinds(p))
 	require.Equal(t, 3, p.Jobs[0].Level)
 	require.Equal(t, 4*time.Hour, p.Age(), "measured from the arrival of the second block")
-	require.Equal(t, []Kind{KindDay}, kinds(w.at(24.5, 24.5, func(l *Limits) { l.OutOfOrderWindow = 0 })))
+	require.Equal(t, []Kind{KindDay}, kinds(w.at(24.5, 24.5, func(l *Limits) { l.OutOfOrderTimeWindow = 0 })))
 }
 
 func TestRangeMergesLargeLateDataImmediately(t *testing.T) {

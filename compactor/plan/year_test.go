@@ -142,7 +142,7 @@ func TestStreamOfBlocks(t *testing.T) {
 				t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli(), rng: rand.New(rand.NewPCG(7, 6)),
 			},
 			limits: Limits{
-				OutOfOrderWindow: 3 * time.Hour, Replicas: 3, Retention: time.Duration(tt.retention) * 24 * time.Hour,
+				OutOfOrderTimeWindow: 3 * time.Hour, Replicas: 3, Retention: time.Duration(tt.retention) * 24 * time.Hour,
 			},
 			usual: tt.usual, content: map[ulid.ULID]part{}, jobs: map[Kind]int{},
 		}

@@ -154,7 +154,7 @@ groups:
         annotations:
           summary: Tenant {{ $labels.tenant }} has reached its active series limit.
           description: >-
-            Samples of new series are discarded. Existing series are not affected. Raise max_series for the tenant, or
+            Samples of new series are discarded. Existing series are not affected. Raise max_global_series_per_user for the tenant, or
             send fewer series.
 
       - alert: DuramenBucketIdentityMismatch

@@ -177,7 +177,7 @@ func TestCommitErrorKinds(t *testing.T) {
 // requests.
 func TestRuleResultsAreRateLimited(t *testing.T) {
 	values := tenant.DefaultValues()
-	values.IngestionRate, values.IngestionBurst = 1, 1
+	values.IngestionRate, values.IngestionBurstSize = 1, 1
 	_, r, _ := newTest(t, values)
 	commit := func() error {
 		app := r.Appendable("team").Appender(t.Context())

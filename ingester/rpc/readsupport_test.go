@@ -26,11 +26,11 @@ import (
 // noLimits provides the same generous limits for every tenant.
 type noLimits struct{}
 
-func (noLimits) Epoch(string) uint64                   { return 0 }
-func (noLimits) MaxSeries(string) int                  { return 0 }
-func (noLimits) MaxMetadata(string) int                { return 10_000 }
-func (noLimits) MaxExemplars(string) int               { return 10_000 }
-func (noLimits) OutOfOrderWindow(string) time.Duration { return 6 * time.Hour }
+func (noLimits) Epoch(string) uint64                       { return 0 }
+func (noLimits) MaxSeries(string) int                      { return 0 }
+func (noLimits) MaxMetadata(string) int                    { return 10_000 }
+func (noLimits) MaxExemplars(string) int                   { return 10_000 }
+func (noLimits) OutOfOrderTimeWindow(string) time.Duration { return 6 * time.Hour }
 
 // memoryManifests stores the manifests of tenants in memory.
 type memoryManifests struct {
@@ -75,7 +75,7 @@ func newIngester(t testing.TB, startTimestamps bool) *ingester.Ingester {
 	i, err := ingester.New(ingester.Config{
 		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
 		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
-		MinFreeBytes: 1, IdleTimeout: time.Hour, BlockRetention: 12 * time.Hour, ShipInterval: time.Hour,
+		MinFreeBytes: 1, IdleTimeout: time.Hour, LocalRetentionPeriod: 12 * time.Hour, ShipInterval: time.Hour,
 		StartTimestamps: startTimestamps,
 	}, bucket.NewInMemory(), &memoryManifests{m: map[string]*manifest.Manifest{}}, noLimits{},
 		func() time.Time { return testStart }, slog.New(slog.DiscardHandler), prometheus.NewRegistry())

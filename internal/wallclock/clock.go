@@ -149,7 +149,7 @@ func (c *Clock) History() History {
 
 const (
 	// maxSkew is the largest difference at which two clocks are considered to agree. It equals the
-	// default of limits.future_tolerance.
+	// default of limits.creation_grace_period.
 	maxSkew = 10 * time.Minute
 	// day is the largest forward jump of the clock that is trusted immediately, because a machine
 	// may be off or suspended overnight. It is also the longest time for which a suspect clock must

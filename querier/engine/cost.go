@@ -205,7 +205,7 @@ func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) cr
 func (c *cost) check(maxSteps int64) error {
 	switch {
 	case c.steps > maxSteps:
-		return errkind.New(errkind.Unprocessable, "%s is evaluated at %d steps, including enclosing subqueries, which exceeds the limit of %d (querier.memory_share, querier.max_samples); increase the step or reduce the range",
+		return errkind.New(errkind.Unprocessable, "%s is evaluated at %d steps, including enclosing subqueries, which exceeds the limit of %d (querier.memory_fraction, querier.max_samples); increase the step or reduce the range",
 			excerpt(c.stepsOf), c.steps, maxSteps)
 	case c.visits > maxVisits:
 		return errkind.New(errkind.Unprocessable, "%s visits %.0f subquery steps per series, which exceeds the limit of %.0f; increase the step or reduce the range", excerpt(c.visitsOf), c.visits, float64(maxVisits))

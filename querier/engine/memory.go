@@ -57,7 +57,7 @@ type memoryLimitError struct {
 }
 
 func (e memoryLimitError) Error() string {
-	text := fmt.Sprintf("the query needs at least %d bytes of memory, which exceeds the limit of %d (querier.memory_share)",
+	text := fmt.Sprintf("the query needs at least %d bytes of memory, which exceeds the limit of %d (querier.memory_fraction)",
 		e.needs, e.limit)
 	if e.derived > e.needs/2 {
 		text += fmt.Sprintf("; %d bytes are for labels that functions create and for the per-group buffers of topk and similar operations",
@@ -90,7 +90,7 @@ func (e *Engine) rejectTooLarge(l *lane, err error) error {
 	e.metrics.tooLarge.Inc()
 	limit := e.maxSamples(l)
 	if errors.As(err, new(promql.ErrTooManySamples)) && limit < e.cfg.MaxSamples {
-		err = fmt.Errorf("%w: the limit is %d samples (querier.memory_share), although querier.max_samples is %d", err, limit, e.cfg.MaxSamples)
+		err = fmt.Errorf("%w: the limit is %d samples (querier.memory_fraction), although querier.max_samples is %d", err, limit, e.cfg.MaxSamples)
 	}
 	return errkind.Wrap(errkind.Unprocessable, Cause(err))
 }

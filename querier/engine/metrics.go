@@ -43,13 +43,13 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		missingBlocks:    counter("missing_blocks", "Total number of query retries with a fresh manifest because a planned block was missing from the bucket. A high rate means that blocks are deleted manually or too early."),
 		interruptedReads: counter("broken_answers", "Total number of query retries because a read from an ingester was interrupted. The ingester became unreachable or deleted blocks that the query plan relied on."),
-		memoryRetries:    counter("memory_retries", "Total number of queries that were retried with a large slot because they exceeded the memory limit of a regular slot. If large queries also wait, increase the memory or querier.memory-share."),
+		memoryRetries:    counter("memory_retries", "Total number of queries that were retried with a large slot because they exceeded the memory limit of a regular slot. If large queries also wait, increase the memory or querier.memory-fraction."),
 		queueFull:        counter("queue_full", "Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full (max_queued_queries)."),
 		tooLarge:         counter("too_large_queries", "Total number of queries rejected because they exceeded the memory or cost limits of a large slot."),
 		memoryAborts:     counter("memory_aborts", "Total number of queries aborted with HTTP 422 because they were the largest query when the process neared its memory limit."),
 		withoutLeaves: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_repeated_evaluations_total",
-			Help: "Total number of queries that the Prometheus engine evaluated again because the optimized evaluation (querier.leaves) could not produce the result, by reason. Each repetition wastes CPU; more than 1% of queries is high.",
+			Help: "Total number of queries that the Prometheus engine evaluated again because the optimized evaluation (querier.enable-array-evaluation) could not produce the result, by reason. Each repetition wastes CPU; more than 1% of queries is high.",
 		}, []string{"reason"}),
 		steps: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_range_steps_total",

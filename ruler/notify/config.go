@@ -21,7 +21,7 @@ import (
 type Config struct {
 	URLs         secret.URLs   `yaml:"alertmanager_urls"`
 	ClientFile   string        `yaml:"alertmanager_client_file"`
-	Timeout      time.Duration `yaml:"alertmanager_timeout"`
+	Timeout      time.Duration `yaml:"notification_timeout"`
 	TenantLabel  string        `yaml:"alertmanager_tenant_label"`
 	ExternalURL  string        `yaml:"external_url"`
 	GeneratorURL string        `yaml:"generator_url"`
@@ -34,7 +34,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Comma-separated URLs of the Alertmanagers that receive the alerts of all tenants, such as http://alertmanager:9093. Every alert is sent to every URL and to every address that its host name resolves to. An Alertmanager cluster deduplicates the notifications. Use user:password@ before the host for basic authentication. limits.alertmanager-urls overrides the list per tenant. The tenant ID is sent in the X-Scope-OrgID header.")
 	f.StringVar(&c.ClientFile, "ruler.alertmanager-client-file", "",
 		"Path of a YAML file with HTTP client settings for Alertmanagers, in the format of Prometheus' alerting section: basic_auth, authorization, tls_config, http_headers, proxy_url. The file is read at startup. Files that it references are reloaded when they change.")
-	duration.Var(f, &c.Timeout, "ruler.alertmanager-timeout", 10*time.Second,
+	duration.Var(f, &c.Timeout, "ruler.notification-timeout", 10*time.Second,
 		"Timeout for a request to an Alertmanager. After a timeout, the alerts are sent again.")
 	f.StringVar(&c.TenantLabel, "ruler.alertmanager-tenant-label", "",
 		"Name of a label, such as tenant, that is set to the tenant ID on every alert sent to Alertmanagers. Set it if several tenants share an Alertmanager. Without the label, Alertmanager merges identical alerts of different tenants and cannot route by tenant. If empty, no label is added.")
@@ -51,7 +51,7 @@ func (c *Config) Validate() error {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s; %w", c.URLs, err))
 	}
 	if c.Timeout <= 0 {
-		errs = append(errs, fmt.Errorf("alertmanager_timeout is %s; must be a positive duration such as 10s", duration.Text(c.Timeout)))
+		errs = append(errs, fmt.Errorf("notification_timeout is %s; must be a positive duration such as 10s", duration.Text(c.Timeout)))
 	}
 	for _, u := range []struct{ name, value string }{
 		{"external_url", c.ExternalURL}, {"generator_url", expandURL(c.GeneratorURL, "up", "a")},

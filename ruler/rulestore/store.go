@@ -29,8 +29,8 @@ func tenantPrefix(tenantID string) string { return Prefix + tenantID + "/" }
 // Limits provides the per-tenant limits on the number of rule groups and rules. Zero means no
 // limit.
 type Limits interface {
-	MaxRuleGroups(tenantID string) int
-	MaxRulesPerGroup(tenantID string) int
+	MaxRuleGroupsPerTenant(tenantID string) int
+	MaxRulesPerRuleGroup(tenantID string) int
 }
 
 // Store keeps the rules of all tenants in a bucket. Any number of Stores in any number of processes

@@ -288,17 +288,17 @@ func TestWriteSucceedsIfSupersededImmediately(t *testing.T) {
 
 func TestLimits(t *testing.T) {
 	v := tenant.DefaultValues()
-	v.MaxRuleGroups, v.MaxRulesPerGroup = 2, 1
+	v.MaxRuleGroupsPerTenant, v.MaxRulesPerRuleGroup = 2, 1
 	bkt := bucket.NewInMemory()
 	unlimited, s := newStore(bkt), newStore(bkt)
 	s.limits = tenant.StaticLimits(v)
 	store(t, s, "t", group("n", "1", "up"))
 	_, err := s.Update(t.Context(), "t", addGroup(group("n", "2", "up", "up")))
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err))
-	require.EqualError(t, err, `rule group "2" would have 2 rules, but the limit for tenant t is 1 (max_rules_per_group)`)
+	require.EqualError(t, err, `rule group "2" would have 2 rules, but the limit for tenant t is 1 (max_rules_per_rule_group)`)
 	store(t, unlimited, "t", group("n", "2", "up", "up"))
 	_, err = s.Update(t.Context(), "t", addGroup(group("n", "3", "up")))
-	require.EqualError(t, err, "tenant t would have 3 rule groups, which exceeds the limit of 2 (max_rule_groups)")
+	require.EqualError(t, err, "tenant t would have 3 rule groups, which exceeds the limit of 2 (max_rule_groups_per_tenant)")
 	store(t, unlimited, "t", group("n", "3", "up"))
 	_, err = s.Update(t.Context(), "t", func(groups []Group) ([]Group, error) {
 		groups[0].Interval = model.Duration(time.Hour)

@@ -115,19 +115,19 @@ func (s *Store) DeleteTenant(ctx context.Context, tenantID string) error {
 // checkLimits returns an error if the change from old to next increases a count beyond its limit. A
 // tenant that is already above a lowered limit can still edit and remove rules.
 func (s *Store) checkLimits(tenantID string, old, next []Group) error {
-	if limit := s.limits.MaxRuleGroups(tenantID); limit > 0 && len(next) > limit && len(next) > len(old) {
-		return errkind.New(errkind.Unprocessable, "tenant %s would have %d rule groups, which exceeds the limit of %d (max_rule_groups)",
+	if limit := s.limits.MaxRuleGroupsPerTenant(tenantID); limit > 0 && len(next) > limit && len(next) > len(old) {
+		return errkind.New(errkind.Unprocessable, "tenant %s would have %d rule groups, which exceeds the limit of %d (max_rule_groups_per_tenant)",
 			tenantID, len(next), limit)
 	}
 
-	limit := s.limits.MaxRulesPerGroup(tenantID)
+	limit := s.limits.MaxRulesPerRuleGroup(tenantID)
 	for i := range next {
 		g := &next[i]
 		if limit <= 0 || len(g.Rules) <= limit {
 			continue
 		}
 		if at := find(old, g.Namespace, g.Name); at < 0 || len(old[at].Rules) < len(g.Rules) {
-			return errkind.New(errkind.Unprocessable, "rule group %q would have %d rules, but the limit for tenant %s is %d (max_rules_per_group)", g.Name, len(g.Rules), tenantID, limit)
+			return errkind.New(errkind.Unprocessable, "rule group %q would have %d rules, but the limit for tenant %s is %d (max_rules_per_rule_group)", g.Name, len(g.Rules), tenantID, limit)
 		}
 	}
 	return nil

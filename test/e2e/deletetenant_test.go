@@ -64,7 +64,7 @@ func tenantObjects(t *testing.T, n *node, tenant string) []string {
 // be used again. Tenant "ab", whose ID starts with the deleted ID "a", loses no data.
 func TestTenantDeletion(t *testing.T) {
 	t.Parallel() // The test mostly waits.
-	n := startNode(t, t.TempDir(), "-manifest.tenant-deletion-grace=10s", "-manifest.reconcile-interval=1s")
+	n := startNode(t, t.TempDir(), "-manifest.tenant-deletion-grace-period=10s", "-manifest.reconcile-interval=1s")
 	now := client.Now()
 	push := func(tenant string, at int64) int {
 		c := client.Duramen(n.URL, tenant)

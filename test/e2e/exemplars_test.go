@@ -33,7 +33,7 @@ import (
 // node.
 func TestExemplarsAndMetadata(t *testing.T) {
 	t.Parallel() // The test mostly waits.
-	n := startNode(t, t.TempDir(), "-limits.max-exemplars=10000")
+	n := startNode(t, t.TempDir(), "-limits.max-exemplars-per-user=10000")
 	var frozen atomic.Bool
 	prom := startExemplarPrometheus(t, n.URL, startExemplarTarget(t, &frozen, "One version."),
 		startExemplarTarget(t, &frozen, "Another version."))

@@ -65,9 +65,9 @@ func TestObjectStorageFaults(t *testing.T) {
 	store := startStore(t)
 	store.proxy.SetPlan(faultproxy.Seeded(rnd.Uint64(), 0.2, 0.3))
 	n := startNode(t, t.TempDir(), store.args("-bucket.s3.stall-timeout=300ms", "-bucket.s3.part-size-bytes=5242880",
-		"-querier.timeout=20s", "-chunkstore.disk-cache.max-bytes=0", "-chunkstore.memory.directories-share=0.0001",
+		"-querier.timeout=20s", "-chunkstore.disk-cache.max-bytes=0", "-chunkstore.memory.directories-fraction=0.0001",
 		// Without compaction, every manifest version adds a block.
-		"-limits.out-of-order-window=3h", "-compactor.interval=0")...)
+		"-limits.out-of-order-time-window=3h", "-compactor.interval=0")...)
 	c := client.Duramen(n.URL, "faults")
 	defer c.CloseIdle()
 	l := newHistoryLedger(t, rnd, 400, 16)

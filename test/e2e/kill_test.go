@@ -37,7 +37,7 @@ func newHistoryLedger(t *testing.T, rnd *rand.Rand, scrapes, pods int) *ledger {
 func TestKillUnderLoad(t *testing.T) {
 	t.Parallel() // The test mostly waits.
 	rnd := newRand(t)
-	n := startNode(t, t.TempDir(), "-limits.out-of-order-window=3h")
+	n := startNode(t, t.TempDir(), "-limits.out-of-order-time-window=3h")
 	c := client.Duramen(n.URL, "killed")
 	defer c.CloseIdle()
 	l := newHistoryLedger(t, rnd, 600, 32)

@@ -26,7 +26,7 @@ func TestSlowObjectStorageKeepsMemoryBounded(t *testing.T) {
 	store := startStore(t)
 	n := startNode(t, t.TempDir(), store.args("-querier.timeout=3s", "-querier.max-concurrent=64",
 		"-bucket.s3.stall-timeout=2s", "-chunkstore.disk-cache.max-bytes=0",
-		"-chunkstore.memory.directories-share=0", "-chunkstore.memory.pages-share=0")...)
+		"-chunkstore.memory.directories-fraction=0", "-chunkstore.memory.pages-fraction=0")...)
 	c := client.Duramen(n.URL, "slow")
 	defer c.CloseIdle()
 	l := newHistoryLedger(t, newRand(t), 150, concurrentQueries)

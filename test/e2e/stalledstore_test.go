@@ -44,7 +44,7 @@ func TestStalledObjectStorage(t *testing.T) {
 	store := startStore(t)
 	n := startNode(t, t.TempDir(), store.args("-querier.timeout="+stalledTimeout.String(),
 		"-server.shutdown-timeout="+stalledShutdown.String(), "-bucket.s3.stall-timeout=5s", "-chunkstore.disk-cache.max-bytes=0",
-		"-chunkstore.memory.directories-share=0", "-chunkstore.memory.pages-share=0",
+		"-chunkstore.memory.directories-fraction=0", "-chunkstore.memory.pages-fraction=0",
 		// Disable compaction, so that every manifest version adds a block at any time of day.
 		"-compactor.interval=0")...)
 	c := client.Duramen(n.URL, "stalled")

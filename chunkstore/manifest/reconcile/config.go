@@ -29,12 +29,12 @@ type Config struct {
 	// objects and forgets no removed blocks.
 	ClockCheck wallclock.Check `yaml:"-"`
 
-	ReconcileInterval       time.Duration `yaml:"reconcile_interval"`
-	IdleReconcileInterval   time.Duration `yaml:"idle_reconcile_interval"`
-	DeleteDelay             time.Duration `yaml:"delete_delay"`
-	BucketIndex             bool          `yaml:"bucket_index"`
-	IdleBucketIndexInterval time.Duration `yaml:"idle_bucket_index_interval"`
-	TenantDeletionGrace     time.Duration `yaml:"tenant_deletion_grace"`
+	ReconcileInterval         time.Duration `yaml:"reconcile_interval"`
+	IdleReconcileInterval     time.Duration `yaml:"idle_reconcile_interval"`
+	DeletionDelay             time.Duration `yaml:"deletion_delay"`
+	BucketIndex               bool          `yaml:"bucket_index"`
+	IdleBucketIndexInterval   time.Duration `yaml:"idle_bucket_index_interval"`
+	TenantDeletionGracePeriod time.Duration `yaml:"tenant_deletion_grace_period"`
 }
 
 // RegisterFlags registers the flags and sets the defaults.
@@ -43,13 +43,13 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Interval at which the bucket directory of each active tenant is compared with its manifest. A scan adds blocks that are missing from the manifest, including blocks from Cortex, Mimir and Thanos, and deletes objects that are no longer needed. 0 disables scans for all tenants.")
 	duration.Var(f, &c.IdleReconcileInterval, "manifest.idle-reconcile-interval", 24*time.Hour,
 		"Maximum interval between bucket scans for an idle tenant. The interval is a twelfth of the time since the tenant's last block was added, up to this limit. 0 scans idle tenants as often as active tenants. Use 0 if Cortex, Mimir or Thanos occasionally write blocks to the bucket. Each scan costs at least one request.")
-	duration.Var(f, &c.DeleteDelay, "manifest.delete-delay", 2*time.Hour,
+	duration.Var(f, &c.DeletionDelay, "manifest.deletion-delay", 2*time.Hour,
 		"Delay between the removal of a block from the manifest and the deletion of its objects. The effective minimum is 1h. If Cortex, Mimir or Thanos read the same bucket, set it higher than the time they take to act on deletion marks.")
 	f.BoolVar(&c.BucketIndex, "manifest.bucket-index", true,
 		"Write bucket-index.json.gz for each tenant. Cortex and Mimir read this file to find a tenant's blocks.")
 	duration.Var(f, &c.IdleBucketIndexInterval, "manifest.idle-bucket-index-interval", 24*time.Hour,
 		"Interval at which bucket-index.json.gz is rewritten for a tenant that has had no new blocks for a day. The index of an active tenant is rewritten every 20m. 0 uses that interval for idle tenants too, which costs 72 requests per tenant and day. Use 0 while Cortex or Mimir queriers read this bucket, because they reject an index that is older than 1h.")
-	duration.Var(f, &c.TenantDeletionGrace, "manifest.tenant-deletion-grace", 24*time.Hour,
+	duration.Var(f, &c.TenantDeletionGracePeriod, "manifest.tenant-deletion-grace-period", 24*time.Hour,
 		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and queries are rejected and its data is kept. A change applies only to later deletion requests, and to deletion marks from Cortex or Mimir that are found later.")
 }
 
@@ -59,12 +59,12 @@ func (c *Config) Validate() error {
 	if c.ReconcileInterval != 0 && c.ReconcileInterval < time.Second {
 		errs = append(errs, fmt.Errorf("reconcile_interval is %v, must be at least 1s, or 0 to disable scans", duration.Text(c.ReconcileInterval)))
 	}
-	if c.DeleteDelay <= 0 {
-		errs = append(errs, fmt.Errorf("delete_delay is %v, must be positive", duration.Text(c.DeleteDelay)))
+	if c.DeletionDelay <= 0 {
+		errs = append(errs, fmt.Errorf("deletion_delay is %v, must be positive", duration.Text(c.DeletionDelay)))
 	}
 	for name, d := range map[string]time.Duration{
 		"idle_reconcile_interval": c.IdleReconcileInterval, "idle_bucket_index_interval": c.IdleBucketIndexInterval,
-		"tenant_deletion_grace": c.TenantDeletionGrace,
+		"tenant_deletion_grace_period": c.TenantDeletionGracePeriod,
 	} {
 		if d < 0 {
 			errs = append(errs, fmt.Errorf("%s is %v, must not be negative", name, duration.Text(d)))

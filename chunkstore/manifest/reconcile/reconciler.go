@@ -258,7 +258,7 @@ func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTi
 		t.nextScan, t.lastAdded = r.nextScan(started, p), p.manifest.LastAddedAt()
 		if p.listing.tenantMark && !p.manifest.Deleting() {
 			t.nextScan = time.Time{}
-			_, err = r.owner.MarkTenantDeleted(ctx, tenantID, r.cfg.TenantDeletionGrace)
+			_, err = r.owner.MarkTenantDeleted(ctx, tenantID, r.cfg.TenantDeletionGracePeriod)
 		}
 		if err == nil {
 			err = r.writeIndex(ctx, t, p.manifest)

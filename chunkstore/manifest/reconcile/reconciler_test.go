@@ -138,10 +138,10 @@ func TestConfig(t *testing.T) {
 	var c Config
 	c.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
 	require.NoError(t, c.Validate())
-	c.ReconcileInterval, c.DeleteDelay = time.Millisecond, -time.Minute
+	c.ReconcileInterval, c.DeletionDelay = time.Millisecond, -time.Minute
 	err := c.Validate()
 	require.ErrorContains(t, err, "reconcile_interval is 1ms")
-	require.ErrorContains(t, err, "delete_delay is -1m")
+	require.ErrorContains(t, err, "deletion_delay is -1m")
 	_, err = New(c, nil, nil, nil, nil, nil)
 	require.Error(t, err)
 }

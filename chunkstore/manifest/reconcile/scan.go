@@ -92,7 +92,7 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	if err != nil {
 		return nil, err
 	}
-	in := &planInput{listing: l, now: s.now.Time, clockSkewed: s.now.clockSkewed, deleteDelay: s.cfg.DeleteDelay}
+	in := &planInput{listing: l, now: s.now.Time, clockSkewed: s.now.clockSkewed, deleteDelay: s.cfg.DeletionDelay}
 	if l.isBlock {
 		return in, nil
 	}

@@ -36,7 +36,7 @@ func newFixture(t *testing.T) *fixture {
 
 func (f *fixture) reconciler(o *manifest.Owner) *Reconciler {
 	f.t.Helper()
-	cfg := Config{ReconcileInterval: time.Minute, IdleReconcileInterval: time.Minute, TenantDeletionGrace: 24 * time.Hour, DeleteDelay: 2 * time.Hour, BucketIndex: true}
+	cfg := Config{ReconcileInterval: time.Minute, IdleReconcileInterval: time.Minute, TenantDeletionGracePeriod: 24 * time.Hour, DeletionDelay: 2 * time.Hour, BucketIndex: true}
 	r, err := New(cfg, f.bkt, o, f.now, discardLogger(), nil)
 	require.NoError(f.t, err)
 	return r

@@ -58,7 +58,7 @@ func (r *Reconciler) resolveMark(
 	case mark.Duramen != nil:
 		return m, tenantdeletion.RemoveMark(ctx, r.bkt, tenantID)
 	}
-	d, err := r.owner.MarkTenantDeleted(ctx, tenantID, r.cfg.TenantDeletionGrace)
+	d, err := r.owner.MarkTenantDeleted(ctx, tenantID, r.cfg.TenantDeletionGracePeriod)
 	if err != nil {
 		return nil, err
 	}

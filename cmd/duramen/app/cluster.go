@@ -51,7 +51,7 @@ func buildRing(a *App) (*service.Service, error) {
 		cfg.NewClusterID, self.BootID = a.newClusterID, a.bootID()
 	}
 	ringCfg := a.cfg.Ring.Config
-	ringCfg.OutOfOrderWindow = a.cfg.Limits.OutOfOrderWindow
+	ringCfg.OutOfOrderTimeWindow = a.cfg.Limits.OutOfOrderTimeWindow
 	a.ring, err = gossip.New(cfg, ringCfg, self, filepath.Join(a.dataDir.Path(), "ring"), time.Now,
 		a.logger("ring"), a.reg)
 	if err != nil {

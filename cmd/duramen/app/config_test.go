@@ -65,12 +65,12 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 		"target": "all", "bucket.backend": "filesystem", "server.http_listen_address": "127.0.0.1:1",
 		"server.grpc_listen_address": "127.0.0.1:2", "memberlist.bind_address": "127.0.0.1:3", "web.trace_url": "http://traces/TRACE_ID", "log.level": "debug",
 		"log.format": "json", "ingester.wal_sync": "commit", "ingester.wal_compression": "zstd",
-		"ingester.idle_timeout": "2h", "ingester.block_retention": "13h", "memberlist.join": "a:7946",
+		"ingester.idle_timeout": "2h", "ingester.local_retention_period": "13h", "memberlist.join": "a:7946",
 		"tracing.otlp_endpoint": "localhost:4317", "tracing.otlp_headers": "a=b", "tracing.sample_ratio": "0.5",
-		"chunkstore.disk_cache.max_bytes": "16777216", "chunkstore.memory.directories_share": "0.06",
-		"chunkstore.memory.pages_share": "0.06", "chunkstore.memory.chunks_share": "0.06", "chunkstore.memory.query_share": "0.06",
+		"chunkstore.disk_cache.max_bytes": "16777216", "chunkstore.memory.directories_fraction": "0.06",
+		"chunkstore.memory.pages_fraction": "0.06", "chunkstore.memory.chunks_fraction": "0.06", "chunkstore.memory.query_fraction": "0.06",
 		"querier.store_gateway_addresses": "a:1",
-		"querier.memory_share":            "0.06",
+		"querier.memory_fraction":         "0.06",
 		"querier.result_cache_share":      "0.06",
 		"memberlist.encryption_keys":      "MDEyMzQ1Njc4OWFiY2RlZg==",
 		"ring.replication_factor":         "5",
@@ -174,16 +174,16 @@ func TestInvalidSettings(t *testing.T) {
 			want: []string{"DURAMEN_LOG_LEVLE: unknown environment variable; did you mean DURAMEN_LOG_LEVEL?"},
 		},
 		{
-			name: "flag not a number", args: []string{"-limits.max-series=many"},
-			want: []string{`-limits.max-series is "many"; use a whole number`},
+			name: "flag not a number", args: []string{"-limits.max-global-series-per-user=many"},
+			want: []string{`-limits.max-global-series-per-user is "many"; use a whole number`},
 		},
 		{
-			name: "variable not a duration", env: []string{"DURAMEN_LIMITS_OUT_OF_ORDER_WINDOW=3"},
-			want: []string{`DURAMEN_LIMITS_OUT_OF_ORDER_WINDOW is "3"; use a duration such as`},
+			name: "variable not a duration", env: []string{"DURAMEN_LIMITS_OUT_OF_ORDER_TIME_WINDOW=3"},
+			want: []string{`DURAMEN_LIMITS_OUT_OF_ORDER_TIME_WINDOW is "3"; use a duration such as`},
 		},
 		{
-			name: "file not a duration", file: "limits: {out_of_order_window: 3}",
-			want: []string{`limits.out_of_order_window is "3"; use a duration`},
+			name: "file not a duration", file: "limits: {out_of_order_time_window: 3}",
+			want: []string{`limits.out_of_order_time_window is "3"; use a duration`},
 		},
 		{
 			name: "value missing", args: []string{"-data-dir"},
@@ -197,22 +197,22 @@ func TestInvalidSettings(t *testing.T) {
 		},
 		{name: "several errors", args: []string{"-a", "-b"}, want: []string{"-a: ", "-b: "}},
 		{
-			name: "limit out of range", args: []string{"-limits.max-series=-1"},
-			want: []string{"limits.max_series is -1; must be positive"},
+			name: "limit out of range", args: []string{"-limits.max-global-series-per-user=-1"},
+			want: []string{"limits.max_global_series_per_user is -1; must be positive"},
 		},
 		{
-			name: "future", args: []string{"-limits.future-tolerance=31m"},
-			want: []string{"limits.future_tolerance is 31m; must be between 0s and 30m"},
+			name: "future", args: []string{"-limits.creation-grace-period=31m"},
+			want: []string{"limits.creation_grace_period is 31m; must be between 0s and 30m"},
 		},
 		{
-			name: "two sections", args: []string{"-limits.max-series=-1", "-log.level=loud", "-log.format=xml"},
+			name: "two sections", args: []string{"-limits.max-global-series-per-user=-1", "-log.level=loud", "-log.format=xml"},
 			want: []string{
-				"limits.max_series is -1", `log.level is "loud"; must be debug`, `log.format is "xml"; must be logfmt or json`,
+				"limits.max_global_series_per_user is -1", `log.level is "loud"; must be debug`, `log.format is "xml"; must be logfmt or json`,
 			},
 		},
 		{
-			name: "ingester", args: []string{"-ingester.block-retention=1h"},
-			want: []string{"ingester.block-retention is 1h"},
+			name: "ingester", args: []string{"-ingester.local-retention-period=1h"},
+			want: []string{"ingester.local-retention-period is 1h"},
 		},
 		{
 			name: "distributor", args: []string{"-distributor.series-cache-bytes=-1"},
@@ -347,18 +347,18 @@ func TestListFlagsAccumulateOnlyWithinLayer(t *testing.T) {
 
 func TestPrintedConfigRoundTrips(t *testing.T) {
 	cmd, err := Parse([]string{
-		"-config.print", "-data-dir=/x", "-limits.max-series=7", "-limits.out-of-order-window=90m", "-log.format=json",
+		"-config.print", "-data-dir=/x", "-limits.max-global-series-per-user=7", "-limits.out-of-order-time-window=90m", "-log.format=json",
 		"-ingester.wal-sync=commit", "-bucket.filesystem.directory=/y", "-querier.timeout=3m",
 	}, nil)
 	require.NoError(t, err)
 	require.Equal(t, Print, cmd.Action)
 	var text strings.Builder
 	require.NoError(t, Execute(cmd, &text))
-	require.Contains(t, text.String(), "out_of_order_window: 1h30m\n")
+	require.Contains(t, text.String(), "out_of_order_time_window: 1h30m\n")
 	again, err := Parse([]string{"-config.file=" + writeFile(t, text.String())}, nil)
 	require.NoError(t, err)
 	require.Equal(t, cmd.Config, again.Config)
-	require.Equal(t, 90*time.Minute, again.Config.Limits.OutOfOrderWindow)
+	require.Equal(t, 90*time.Minute, again.Config.Limits.OutOfOrderTimeWindow)
 }
 
 // TestEveryDurationAcceptsDays sets each duration to "3d" in all three ways, and checks how it is

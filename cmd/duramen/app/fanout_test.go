@@ -45,11 +45,11 @@ var replicaStart = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 // fixedLimits returns the same ingester limits for every tenant.
 type fixedLimits struct{}
 
-func (fixedLimits) Epoch(string) uint64                   { return 0 }
-func (fixedLimits) MaxSeries(string) int                  { return 0 }
-func (fixedLimits) MaxMetadata(string) int                { return 100 }
-func (fixedLimits) MaxExemplars(string) int               { return 100 }
-func (fixedLimits) OutOfOrderWindow(string) time.Duration { return 6 * time.Hour }
+func (fixedLimits) Epoch(string) uint64                       { return 0 }
+func (fixedLimits) MaxSeries(string) int                      { return 0 }
+func (fixedLimits) MaxMetadata(string) int                    { return 100 }
+func (fixedLimits) MaxExemplars(string) int                   { return 100 }
+func (fixedLimits) OutOfOrderTimeWindow(string) time.Duration { return 6 * time.Hour }
 
 // replicaIngester starts an ingester with an empty data directory.
 func replicaIngester(t testing.TB, clock func() time.Time) *ingester.Ingester {
@@ -58,7 +58,7 @@ func replicaIngester(t testing.TB, clock func() time.Time) *ingester.Ingester {
 	i, err := ingester.New(ingester.Config{
 		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
 		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
-		MinFreeBytes: 1, IdleTimeout: time.Hour, BlockRetention: 12 * time.Hour, ShipInterval: time.Hour,
+		MinFreeBytes: 1, IdleTimeout: time.Hour, LocalRetentionPeriod: 12 * time.Hour, ShipInterval: time.Hour,
 	}, objects, manifest.NewOwner(objects, clock, log, nil), fixedLimits{}, clock, log, prometheus.NewRegistry())
 	require.NoError(t, err)
 	s := i.Service()

@@ -351,7 +351,7 @@ func TestDegradedNodeIsReadyAndReportsFailedCheck(t *testing.T) {
 	overrides := filepath.Join(dir, "overrides.yaml")
 	require.NoError(t, os.WriteFile(overrides, nil, 0o600))
 	n := startNode(t, testConfig(dir, "-limits.overrides-file="+overrides))
-	require.NoError(t, os.WriteFile(overrides, []byte("overrides: {a: {max_series: -1}}"), 0o600))
+	require.NoError(t, os.WriteFile(overrides, []byte("overrides: {a: {max_global_series_per_user: -1}}"), 0o600))
 	require.Error(t, n.limits.Reload())
 	res := n.do("GET", "/healthz", nil)
 	require.Equal(t, http.StatusServiceUnavailable, res.status)
@@ -364,7 +364,7 @@ func TestDegradedNodeIsReadyAndReportsFailedCheck(t *testing.T) {
 	require.Len(t, report.Checks, len(n.healthChecks()))
 	for _, c := range report.Checks {
 		if c.Name == "limits" {
-			require.Contains(t, c.Error, "max_series is -1")
+			require.Contains(t, c.Error, "max_global_series_per_user is -1")
 			continue
 		}
 		require.Equal(t, health.OK, c.State, c.Name)

@@ -36,7 +36,7 @@ func TestTenantsSortedByGrowth(t *testing.T) {
 	push("large", 0, 40)
 	push("doubles", 0, 10)
 	n.stop()
-	n = startNode(t, testConfig(dir, "-limits.max-label-value-length=20", "-limits.max-series=100"))
+	n = startNode(t, testConfig(dir, "-limits.max-label-value-length=20", "-limits.max-global-series-per-user=100"))
 	push("large", 40, 45)
 	push("doubles", 10, 20)
 	require.Equal(t, http.StatusBadRequest, n.push("/api/v1/push", "doubles", "a_name_that_is_far_too_long", 1, now).status)

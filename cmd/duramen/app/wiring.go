@@ -124,7 +124,7 @@ func buildReconciler(a *App) (*service.Service, error) {
 	}
 
 	a.reconciler = r
-	a.tenantDeletions = tenantdeletion.NewRequests(a.guardedBucket, a.manifests, cfg.TenantDeletionGrace, func() {
+	a.tenantDeletions = tenantdeletion.NewRequests(a.guardedBucket, a.manifests, cfg.TenantDeletionGracePeriod, func() {
 		if a.ingester != nil {
 			a.ingester.CheckTenantDeletions()
 		}
@@ -181,7 +181,7 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	cfg.CORSOrigin, _ = a.cfg.Server.corsOrigin() // Validate has checked the pattern.
 
 	limit := float64(a.cfg.Chunkstore.Memory.Budgets().Limit)
-	cfg.MemoryBytes = int64(cfg.MemoryShare * limit)
+	cfg.MemoryBytes = int64(cfg.MemoryFraction * limit)
 	if a.cfg.hasRole(roleQuerier) { // A ruler runs no range queries, so it needs no result cache.
 		cfg.ResultCacheBytes = int64(cfg.ResultCacheShare * limit)
 	}
@@ -263,7 +263,7 @@ func buildClock(a *App) (*service.Service, error) {
 func (a *App) newAdminAPI() *admin.API {
 	p := admin.Process{
 		Version: a.build.Version, Roles: a.cfg.ringRoles(), StartTime: a.startTime, DataDir: a.dataDir.Path(),
-		DeleteDelay: a.cfg.Manifest.DeleteDelay, FiringAlerts: a.firingBuiltInAlerts, QueryLog: a.logger("querier"),
+		DeletionDelay: a.cfg.Manifest.DeletionDelay, FiringAlerts: a.firingBuiltInAlerts, QueryLog: a.logger("querier"),
 		Members: a.members, Monitor: a.monitor, Limits: a.limits, Cluster: compactorCluster{a},
 		Gossip: a.ring, Peers: a.peerSync,
 		Manifests: a.manifests, Ingester: a.ingester, Distributor: a.distributor, Compactor: a.compactor,

@@ -42,9 +42,9 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 	s.RegisterFlags(f)
 	f.StringVar(&s.at, "at", "now", "Time to plan for, such as +3h. The plan assumes that no new blocks arrive.")
 	f.StringVar(&s.shipped, "shipped-up-to", "", "Time up to which all ingesters have uploaded their blocks, as shown on the ring page.\nIf unset, a range counts as complete two hours after its end.")
-	duration.Var(f, &s.limits.OutOfOrderWindow, "out-of-order-window", 3*time.Hour, "Out-of-order window of the server.")
+	duration.Var(f, &s.limits.OutOfOrderTimeWindow, "out-of-order-time-window", 3*time.Hour, "Out-of-order window of the server.")
 	duration.Var(f, &s.limits.Retention, "retention", 0, "Retention period of the tenant. 0 means forever.")
-	duration.Var(f, &s.limits.ExpiryGrace, "expiry-grace", tenant.DefaultValues().ExpiryGrace, "Value of limits.expiry_grace for the tenant.")
+	duration.Var(f, &s.limits.RetentionGracePeriod, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod, "Value of limits.retention_grace_period for the tenant.")
 	f.IntVar(&s.limits.Replicas, "replicas", 1, "Replication factor, used to estimate block sizes.")
 	bytesize.Var(f, &s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes, "Maximum index size of a compacted block.")
 }

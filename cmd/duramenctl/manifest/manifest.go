@@ -89,8 +89,8 @@ If the latest version is corrupt, prints the error and the number of the latest 
 duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
-			duration.Var(f, &grace, "expiry-grace", tenant.DefaultValues().ExpiryGrace,
-				"Value of the tenant's limits.expiry_grace setting. Used to show when expired blocks are removed.")
+			duration.Var(f, &grace, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod,
+				"Value of the tenant's limits.retention_grace_period setting. Used to show when expired blocks are removed.")
 			f.Uint64Var(&number, "version", 0, "Manifest version to show. 0 means the latest version.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {

@@ -128,7 +128,7 @@ func TestShowPrintsRemovalTimeOfExpiredBlocks(t *testing.T) {
 	written := time.Date(2026, 5, 1, 0, 0, 0, 0, time.UTC)
 	require.NoError(t, os.Chtimes(name, written, written))
 	for grace, until := range map[string]string{"72h": "2026-05-03 23:00:00", "0s": "2026-05-01 00:00:00"} {
-		code, out, errs := invoke(t, "show", "-bucket="+dir, "-expiry-grace="+grace, "a")
+		code, out, errs := invoke(t, "show", "-bucket="+dir, "-retention-grace-period="+grace, "a")
 		require.Equal(t, cli.ExitOK, code, errs)
 		require.Contains(t, out, "past retention, kept until "+until)
 	}

@@ -53,11 +53,11 @@ var (
 
 type noLimits struct{}
 
-func (noLimits) Epoch(string) uint64                   { return 0 }
-func (noLimits) MaxSeries(string) int                  { return 0 }
-func (noLimits) MaxMetadata(string) int                { return 10_000 }
-func (noLimits) MaxExemplars(string) int               { return 10_000 }
-func (noLimits) OutOfOrderWindow(string) time.Duration { return 6 * time.Hour }
+func (noLimits) Epoch(string) uint64                       { return 0 }
+func (noLimits) MaxSeries(string) int                      { return 0 }
+func (noLimits) MaxMetadata(string) int                    { return 10_000 }
+func (noLimits) MaxExemplars(string) int                   { return 10_000 }
+func (noLimits) OutOfOrderTimeWindow(string) time.Duration { return 6 * time.Hour }
 
 // fakeManifest keeps a tenant's manifest in memory.
 type fakeManifest struct {
@@ -97,7 +97,7 @@ func newIngester(t *testing.T) *ingester.Ingester {
 	i, err := ingester.New(ingester.Config{
 		Dir: filepath.Join(t.TempDir(), "ingester"), InventoryDir: t.TempDir(),
 		Writer: "test", WALSync: ingester.SyncInterval, WALCompression: "none",
-		MinFreeBytes: 1, IdleTimeout: time.Hour, BlockRetention: 12 * time.Hour, ShipInterval: time.Hour,
+		MinFreeBytes: 1, IdleTimeout: time.Hour, LocalRetentionPeriod: 12 * time.Hour, ShipInterval: time.Hour,
 	}, bucket.NewInMemory(), &fakeManifest{m: &manifest.Manifest{Tenant: tenantID}}, noLimits{},
 		clock, discardLogger, prometheus.NewRegistry())
 	require.NoError(t, err)

@@ -60,11 +60,11 @@ func (s nodeStore) ChunkQuerier(id string, blocks []manifest.Block, hidden *tomb
 	return s.w.node.store.Reader.ChunkQuerier(id, blocks, hidden, mint, maxt)
 }
 
-func (d *cacheEnv) RetentionPeriod(string) time.Duration { return d.retention }
-func (d *cacheEnv) ExpiryGrace(string) time.Duration     { return time.Hour }
-func (d *cacheEnv) Owner(string) (string, bool)          { return "", true }
-func (d *cacheEnv) ShippedUpTo() int64                   { return d.w.nowMs() }
-func (d *cacheEnv) Replicas() int                        { return 1 }
+func (d *cacheEnv) RetentionPeriod(string) time.Duration      { return d.retention }
+func (d *cacheEnv) RetentionGracePeriod(string) time.Duration { return time.Hour }
+func (d *cacheEnv) Owner(string) (string, bool)               { return "", true }
+func (d *cacheEnv) ShippedUpTo() int64                        { return d.w.nowMs() }
+func (d *cacheEnv) Replicas() int                             { return 1 }
 
 func newCacheEnv(t *testing.T, w *testEnv) *cacheEnv {
 	log := slog.New(slog.DiscardHandler)

@@ -60,7 +60,7 @@ func newStack(t testing.TB, startTimestamps bool, reads *atomic.Int64) *stack {
 	owner := manifest.NewOwner(bkt, time.Now, log, nil)
 	values := tenant.DefaultValues()
 	// Scripts load the same series again from time zero without clearing the earlier samples.
-	values.OutOfOrderWindow = 100 * 365 * 24 * time.Hour
+	values.OutOfOrderTimeWindow = 100 * 365 * 24 * time.Hour
 	limits := tenant.StaticLimits(values)
 
 	var icfg ingester.Config
