@@ -16,7 +16,8 @@ const shared = {
   setup(build) {
     build.onResolve({ filter: /.*/ }, args => {
       if (args.kind === "entry-point") return undefined;
-      const isShared = args.path.startsWith(".") && relative("src/pages", join(args.resolveDir, args.path)).startsWith("..");
+      const isShared =
+        args.path.startsWith(".") && relative("src/pages", join(args.resolveDir, args.path)).startsWith("..");
       return isShared || libraries.includes(args.path) ? { path: "./main.js", external: true } : undefined;
     });
   },
@@ -35,10 +36,22 @@ const unused = {
 };
 
 const common = {
-  bundle: true, format: "esm", target: "es2022", minify: true, legalComments: "none", charset: "utf8", logLevel: "info",
-  jsx: "automatic", jsxImportSource: "preact", outdir: "dist", metafile: true,
+  bundle: true,
+  format: "esm",
+  target: "es2022",
+  minify: true,
+  legalComments: "none",
+  charset: "utf8",
+  logLevel: "info",
+  jsx: "automatic",
+  jsxImportSource: "preact",
+  outdir: "dist",
+  metafile: true,
 };
-const pages = readdirSync("src/pages").filter(f => f.endsWith(".tsx")).sort().map(f => "src/pages/" + f);
+const pages = readdirSync("src/pages")
+  .filter(f => f.endsWith(".tsx"))
+  .sort()
+  .map(f => "src/pages/" + f);
 const builds = [
   { ...common, entryPoints: ["src/main.ts", "src/style.css"] },
   { ...common, entryPoints: pages, plugins: [shared] },
@@ -47,7 +60,8 @@ const builds = [
 
 // sources returns all files below dir in a fixed order.
 function sources(dir = "src") {
-  return readdirSync(dir, { withFileTypes: true }).sort((a, b) => (a.name < b.name ? -1 : 1))
+  return readdirSync(dir, { withFileTypes: true })
+    .sort((a, b) => (a.name < b.name ? -1 : 1))
     .flatMap(e => (e.isDirectory() ? sources(join(dir, e.name)) : [join(dir, e.name)]));
 }
 
@@ -55,7 +69,10 @@ function sources(dir = "src") {
 function hash() {
   const sum = createHash("sha256");
   for (const file of ["package.json", "package-lock.json", "build.mjs", "tsconfig.json", ...sources()]) {
-    sum.update(file + "\n").update(readFileSync(file)).update("\n");
+    sum
+      .update(file + "\n")
+      .update(readFileSync(file))
+      .update("\n");
   }
   return sum.digest("hex") + "\n";
 }
@@ -69,11 +86,16 @@ function licenses(results) {
       if (found) names.add(found[1]);
     }
   }
-  return [...names].sort().map(name => {
-    const dir = join("node_modules", name), manifest = JSON.parse(readFileSync(join(dir, "package.json"), "utf8"));
-    const file = readdirSync(dir).find(f => /^licen[cs]e/i.test(f));
-    return `${name} ${manifest.version} (${manifest.license})\n\n${file ? readFileSync(join(dir, file), "utf8").trim() : ""}\n`;
-  }).join("\n----\n\n");
+  return [...names]
+    .sort()
+    .map(name => {
+      const dir = join("node_modules", name);
+      const manifest = JSON.parse(readFileSync(join(dir, "package.json"), "utf8"));
+      const file = readdirSync(dir).find(f => /^licen[cs]e/i.test(f));
+      const text = file ? readFileSync(join(dir, file), "utf8").trim() : "";
+      return `${name} ${manifest.version} (${manifest.license})\n\n${text}\n`;
+    })
+    .join("\n----\n\n");
 }
 
 if (process.argv.includes("--watch")) {

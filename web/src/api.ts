@@ -28,7 +28,11 @@ export type Params = Record<string, string | number | undefined> | [string, stri
 
 function toSearchParams(params: Params): URLSearchParams {
   if (Array.isArray(params)) return new URLSearchParams(params);
-  return new URLSearchParams(Object.entries(params).filter(([, v]) => v !== undefined && v !== "").map(([k, v]) => [k, String(v)]));
+  return new URLSearchParams(
+    Object.entries(params)
+      .filter(([, v]) => v !== undefined && v !== "")
+      .map(([k, v]) => [k, String(v)]),
+  );
 }
 
 /**
@@ -40,30 +44,42 @@ export function tenantHeaders(tenant = getParam("tenant")): Record<string, strin
 }
 
 async function send(path: string, params: Params, options: RequestOptions): Promise<Response> {
-  const form = toSearchParams(params), method = options.method ?? "GET", paramsInBody = method === "POST";
+  const form = toSearchParams(params);
+  const method = options.method ?? "GET";
+  const paramsInBody = method === "POST";
   const query = form.toString();
   const headers = { ...tenantHeaders(options.tenant), ...options.headers };
   if (/[^ -~]/.test(headers["X-Scope-OrgID"] ?? "")) {
     throw new RequestError("Invalid tenant ID. Allowed characters are letters, digits and !-_.*'().", 400);
   }
   let response: Response;
+
   try {
     response = await fetch(path + (paramsInBody || !query ? "" : "?" + query), {
-      method, signal: options.signal ?? null, headers, ...(paramsInBody ? { body: form } : {}),
+      method,
+      signal: options.signal ?? null,
+      headers,
+      ...(paramsInBody ? { body: form } : {}),
     });
   } catch (err) {
     if (options.signal?.aborted) throw err;
     throw new RequestError("The server is unreachable.", 0, 2);
   }
+
   if (response.ok) return response;
-  const text = await response.text(), retry = Number(response.headers.get("Retry-After") ?? 0);
+  const text = await response.text();
+  const retry = Number(response.headers.get("Retry-After") ?? 0);
   let body: { error?: string; errorType?: string } = {};
   try {
     body = JSON.parse(text);
-  } catch { /* The body is plain text. */ }
+  } catch {
+    /* The body is plain text. */
+  }
+
   // The server's message recommends setting a header, which a browser user cannot do.
-  if (response.status === 401 && /^missing tenant ID/.test(body.error ?? text))
+  if (response.status === 401 && /^missing tenant ID/.test(body.error ?? text)) {
     body.error = "No tenant selected. Enter a tenant ID at the top of the page.";
+  }
   throw new RequestError(body.error ?? (text.trim() || response.statusText), response.status, retry, body.errorType);
 }
 
@@ -88,7 +104,11 @@ export interface APIResponse<T> {
 }
 
 /** fetchPrometheus calls the Prometheus HTTP API. path is relative to /api/v1/. It throws a RequestError on failure. */
-export async function fetchPrometheus<T>(path: string, params: Params = {}, options: RequestOptions = {}): Promise<APIResponse<T>> {
+export async function fetchPrometheus<T>(
+  path: string,
+  params: Params = {},
+  options: RequestOptions = {},
+): Promise<APIResponse<T>> {
   return fetchJSON("prometheus/api/v1/" + path, params, { method: "POST", ...options });
 }
 

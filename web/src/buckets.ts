@@ -14,6 +14,7 @@ export function classicCells(rows: Series[]): Cell[] {
     .sort((a, b) => a.le - b.le);
   const edges = buckets.map(s => s.le);
   const cumulativeBelow = new Map<number, number>();
+
   return buckets.flatMap(({ le, values }, i) => {
     const low = edges[i - 1] ?? (edges[1]! < Infinity ? (le * le) / edges[1]! : le / 2);
     const high = le < Infinity ? le : low * (i > 1 ? low / edges[i - 2]! : 2);
@@ -40,6 +41,7 @@ export function quantiles(rows: Series[], q: number, times: ArrayLike<number>): 
     if (!bucketsByTime.has(cell.time)) bucketsByTime.set(cell.time, []);
     bucketsByTime.get(cell.time)!.push(cell);
   }
+
   return Array.from(times, time => {
     const buckets = bucketsByTime.get(time) ?? [];
     let remaining = q * buckets.reduce((sum, b) => sum + b.count, 0);

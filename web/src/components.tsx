@@ -11,16 +11,37 @@ import { formatRoughDuration } from "./time";
  */
 export function Text({ children, maxLength }: { children: string; maxLength?: number }) {
   const text = escapeInvisible(children);
-  return <bdi title={maxLength && text.length > maxLength ? text : undefined}>{maxLength ? truncateMiddle(text, maxLength) : text}</bdi>;
+  return (
+    <bdi title={maxLength && text.length > maxLength ? text : undefined}>
+      {maxLength ? truncateMiddle(text, maxLength) : text}
+    </bdi>
+  );
 }
 
 /** SearchField is the search input of a page. The "/" key focuses it. */
-export function SearchField({ value, onInput, placeholder }: { value: string; onInput: (text: string) => void; placeholder: string }) {
+export function SearchField({
+  value,
+  onInput,
+  placeholder,
+}: {
+  value: string;
+  onInput: (text: string) => void;
+  placeholder: string;
+}) {
   const field = useRef<HTMLInputElement>(null);
   useKeys({ "/": () => field.current?.focus() });
   return (
-    <input ref={field} type="search" class="find" value={value} placeholder={placeholder} aria-label={placeholder} spellcheck={false}
-      onInput={e => onInput(e.currentTarget.value)} onKeyDown={e => e.key === "Escape" && e.currentTarget.blur()} />
+    <input
+      ref={field}
+      type="search"
+      class="find"
+      value={value}
+      placeholder={placeholder}
+      aria-label={placeholder}
+      spellcheck={false}
+      onInput={e => onInput(e.currentTarget.value)}
+      onKeyDown={e => e.key === "Escape" && e.currentTarget.blur()}
+    />
   );
 }
 
@@ -31,9 +52,13 @@ export function useKeys(keys: Record<string, (e: KeyboardEvent) => void>) {
   useEffect(() => {
     const onKeyDown = (e: KeyboardEvent) => {
       const target = e.composedPath()[0];
-      const typing = target instanceof HTMLElement && (target.isContentEditable || /^(INPUT|TEXTAREA|SELECT)$/.test(target.tagName));
+      const typing =
+        target instanceof HTMLElement && (target.isContentEditable || /^(INPUT|TEXTAREA|SELECT)$/.test(target.tagName));
       const handler = latest.current[e.key];
-      if (!handler || typing || e.ctrlKey || e.metaKey || e.altKey || document.querySelector("dialog[open], :popover-open")) return;
+      const hasModifier = e.ctrlKey || e.metaKey || e.altKey;
+      if (!handler || typing || hasModifier) return;
+      if (document.querySelector("dialog[open], :popover-open")) return;
+
       e.preventDefault();
       handler(e);
     };
@@ -46,7 +71,8 @@ export function useKeys(keys: Record<string, (e: KeyboardEvent) => void>) {
 function Countdown({ from }: { from: number }) {
   const [remaining, setRemaining] = useState(from);
   useEffect(() => {
-    const end = performance.now() + from * 1000, timer = setInterval(() => setRemaining(Math.max(0, (end - performance.now()) / 1000)), 250);
+    const end = performance.now() + from * 1000;
+    const timer = setInterval(() => setRemaining(Math.max(0, (end - performance.now()) / 1000)), 250);
     return () => clearInterval(timer);
   }, [from]);
   return <>{formatRoughDuration(Math.ceil(remaining))}</>;
@@ -58,26 +84,38 @@ export function ErrorMessage({ failure, onRetry }: { failure?: RequestError | un
   return (
     <p class="error" role="alert">
       {escapeInvisible(failure.message)}
-      {failure.retryAfter > 0 && <span class="dim"> Retrying in <Countdown key={failure} from={failure.retryAfter} />.</span>}
+      {failure.retryAfter > 0 && (
+        <span class="dim">
+          {" "}
+          Retrying in <Countdown key={failure} from={failure.retryAfter} />.
+        </span>
+      )}
       {onRetry && <button onClick={onRetry}>Retry</button>}
     </p>
   );
 }
 
 /** PartialResultWarning lists the ring members that did not respond. Their data is missing from the page. */
-export function PartialResultWarning({ members }: { members?: { member: string; zone?: string; reason: string }[] | undefined }) {
+export function PartialResultWarning({
+  members,
+}: {
+  members?: { member: string; zone?: string; reason: string }[] | undefined;
+}) {
   if (!members?.length) return null;
   return (
     <p class="warning" role="status">
-      Partial results: {members.map(m => `${escapeInvisible(m.member)} is unreachable (${escapeInvisible(m.reason)})`).join("; ")}.
+      Partial results:{" "}
+      {members.map(m => `${escapeInvisible(m.member)} is unreachable (${escapeInvisible(m.reason)})`).join("; ")}.
     </p>
   );
 }
 
 /** Copy shows a text with a button that copies it. If shown is set, it is displayed instead of the whole text. */
 export function Copy({ text, shown = text }: { text: string; shown?: string }) {
-  const [copied, setCopied] = useState(false), line = useRef<HTMLElement>(null);
+  const [copied, setCopied] = useState(false);
+  const line = useRef<HTMLElement>(null);
   useEffect(() => setCopied(false), [text]);
+
   const copy = async () => {
     try {
       await navigator.clipboard.writeText(text);
@@ -88,9 +126,12 @@ export function Copy({ text, shown = text }: { text: string; shown?: string }) {
     }
     setCopied(true);
   };
+
   return (
     <div class="copy">
-      <pre><code ref={line}>{shown}</code></pre>
+      <pre>
+        <code ref={line}>{shown}</code>
+      </pre>
       <button onClick={copy}>{copied ? "Copied" : "Copy"}</button>
     </div>
   );
@@ -108,20 +149,42 @@ export function UsageBar({ fraction, children }: { fraction: number; children?: 
 }
 
 /** ButtonGroup is a row of buttons, of which at most one is selected. */
-export function ButtonGroup<T extends string>({ choices, value, onSelect, label }: {
-  choices: readonly T[] | Record<T, string>; value: T; onSelect: (value: T) => void; label: string;
+export function ButtonGroup<T extends string>({
+  choices,
+  value,
+  onSelect,
+  label,
+}: {
+  choices: readonly T[] | Record<T, string>;
+  value: T;
+  onSelect: (value: T) => void;
+  label: string;
 }) {
   const options = Array.isArray(choices) ? choices.map(v => [v, v]) : Object.entries(choices);
   return (
     <span class="choice" role="group" aria-label={label}>
-      {options.map(([v, name]) => <button key={v} aria-pressed={v === value} onClick={() => onSelect(v as T)}>{name as string}</button>)}
+      {options.map(([v, name]) => (
+        <button key={v} aria-pressed={v === value} onClick={() => onSelect(v as T)}>
+          {name as string}
+        </button>
+      ))}
     </span>
   );
 }
 
 /** ConfirmButton opens a dialog that describes an action, and runs the action if the user confirms. */
-export function ConfirmButton({ name, description, onConfirm }: { name: string; description: ComponentChildren; onConfirm: () => Promise<unknown> }) {
-  const dialog = useRef<HTMLDialogElement>(null), [failure, setFailure] = useState("");
+export function ConfirmButton({
+  name,
+  description,
+  onConfirm,
+}: {
+  name: string;
+  description: ComponentChildren;
+  onConfirm: () => Promise<unknown>;
+}) {
+  const dialog = useRef<HTMLDialogElement>(null);
+  const [failure, setFailure] = useState("");
+
   const confirm = async () => {
     try {
       await onConfirm();
@@ -130,6 +193,7 @@ export function ConfirmButton({ name, description, onConfirm }: { name: string; 
       setFailure(err instanceof Error ? err.message : String(err));
     }
   };
+
   return (
     <>
       <button onClick={() => dialog.current?.showModal()}>{name}</button>
@@ -138,7 +202,9 @@ export function ConfirmButton({ name, description, onConfirm }: { name: string; 
         {failure && <p class="error">{escapeInvisible(failure)}</p>}
         <p class="row end">
           <button onClick={() => dialog.current?.close()}>Cancel</button>
-          <button class="main" onClick={confirm}>{name}</button>
+          <button class="main" onClick={confirm}>
+            {name}
+          </button>
         </p>
       </dialog>
     </>
@@ -149,7 +215,14 @@ export function ConfirmButton({ name, description, onConfirm }: { name: string; 
 export function PropertyList({ items }: { items: Record<string, ComponentChildren> }): JSX.Element {
   return (
     <dl class="facts">
-      {Object.entries(items).filter(([, v]) => v != null && v !== "" && v !== false).map(([name, v]) => <><dt>{name}</dt><dd>{v}</dd></>)}
+      {Object.entries(items)
+        .filter(([, v]) => v != null && v !== "" && v !== false)
+        .map(([name, v]) => (
+          <>
+            <dt>{name}</dt>
+            <dd>{v}</dd>
+          </>
+        ))}
     </dl>
   );
 }

@@ -99,7 +99,12 @@ const theme = EditorView.theme({
   ".cm-tooltip.cm-tooltip-autocomplete > ul > li[aria-selected]": { background: "var(--soft)", color: "var(--text)" },
   ".cm-completionLabel": { flex: "1", overflow: "hidden", textOverflow: "ellipsis" },
   ".cm-completionMatchedText": { textDecoration: "none", color: "var(--accent)", fontWeight: "700" },
-  ".cm-completionDetail": { fontStyle: "normal", fontFamily: "system-ui, sans-serif", color: "var(--dim)", marginLeft: "auto" },
+  ".cm-completionDetail": {
+    fontStyle: "normal",
+    fontFamily: "system-ui, sans-serif",
+    color: "var(--dim)",
+    marginLeft: "auto",
+  },
   ".cm-tooltip.cm-completionInfo": { padding: "8px 12px", maxWidth: "30em", overflowWrap: "anywhere" },
   ".cm-diagnostic": { padding: "6px 10px", borderLeft: "3px solid var(--bad)", fontFamily: "system-ui, sans-serif" },
   ".cm-diagnostic-warning": { borderLeftColor: "var(--warn)" },
@@ -142,6 +147,7 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Edit
   root.replaceChildren();
   let serverErrors: Diagnostic[] = [];
   const linter = newLintStrategy();
+
   const promql = new PromQLExtension()
     .setLinter({
       promQL: () => async view => {
@@ -161,6 +167,7 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Edit
         flags: async () => ({}),
       },
     });
+
   // Create the source once. CodeMirror would treat a new function as a new source on every keystroke.
   const historyCompletion = [{ autocomplete: recentQueries(names.recent) }];
   const execute = (view: EditorView) => {
@@ -168,11 +175,13 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Edit
     run(view.state.doc.toString(), false);
     return true;
   };
+
   const runSelection = (view: EditorView) => {
     const { from, to } = view.state.selection.main;
     run(from === to ? view.state.doc.toString() : view.state.sliceDoc(from, to), from !== to);
     return true;
   };
+
   const view = new EditorView({
     parent: root,
     root: root as ShadowRoot,
@@ -211,11 +220,16 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Edit
       ],
     }),
   });
+
   return {
     text: () => view.state.doc.toString(),
     set(text) {
-      if (text !== view.state.doc.toString())
-        view.dispatch({ changes: { from: 0, to: view.state.doc.length, insert: text }, selection: { anchor: text.length } });
+      if (text !== view.state.doc.toString()) {
+        view.dispatch({
+          changes: { from: 0, to: view.state.doc.length, insert: text },
+          selection: { anchor: text.length },
+        });
+      }
     },
     focus: () => view.focus(),
     markError(message, line = 1, column = 1) {
@@ -223,6 +237,7 @@ export function mount(host: HTMLElement, doc: string, { names, run, stop }: Edit
       const { doc } = view.state;
       const errorLine = doc.line(Math.min(Math.max(line, 1), doc.lines));
       const from = Math.min(errorLine.from + column - 1, errorLine.to);
+
       serverErrors = message
         ? [
             {

@@ -72,7 +72,9 @@ const preciseFormat = new Intl.NumberFormat("en", { notation: "compact", maximum
 function formatTicks(splits: (number | null)[], format: (v: number) => string): string[] {
   const texts = splits.map(v => (v === null ? "" : format(v)));
   const nonEmpty = texts.filter(Boolean);
-  return new Set(nonEmpty).size === nonEmpty.length ? texts : splits.map(v => (v === null ? "" : preciseFormat.format(v)));
+  return new Set(nonEmpty).size === nonEmpty.length
+    ? texts
+    : splits.map(v => (v === null ? "" : preciseFormat.format(v)));
 }
 
 /**
@@ -88,17 +90,21 @@ export function makeAxes(format: (v: number) => string = formatCompact): uPlot.A
     grid: { stroke: line, width: 1 },
     ticks: { stroke: line, width: 1, size: 4 },
   };
+
   const formatTimeTicks = (_: uPlot, splits: number[], _axis: number, _space: number, step: number) => {
     let last = "";
     return splits.map(t => {
       const day = formatTime(t, { day: "numeric", month: "short" });
       const clock =
-        step >= 86400 ? day : formatTime(t, { hour: "2-digit", minute: "2-digit", ...(step < 60 ? { second: "2-digit" } : {}) });
+        step >= 86400
+          ? day
+          : formatTime(t, { hour: "2-digit", minute: "2-digit", ...(step < 60 ? { second: "2-digit" } : {}) });
       const label = day === last || step >= 86400 ? clock : `${clock}\n${day}`;
       last = day;
       return label;
     });
   };
+
   return [
     { ...style, values: formatTimeTicks, size: 42, space: 60 },
     { ...style, values: (_, splits) => formatTicks(splits, format), size: 60 },

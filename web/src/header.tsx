@@ -7,7 +7,13 @@ import { navigate, pageURL, currentPage, getParam, setParams, useURL } from "./u
 
 /** pages maps the last URL path segment of each page to its title in the navigation bar. */
 export const pages: Record<string, string> = {
-  "": "Metrics", graph: "Query", alerts: "Alerts", tenants: "Tenants", activity: "Activity", storage: "Storage", cluster: "Cluster",
+  "": "Metrics",
+  graph: "Query",
+  alerts: "Alerts",
+  tenants: "Tenants",
+  activity: "Activity",
+  storage: "Storage",
+  cluster: "Cluster",
 };
 
 /** Whoami is the response of api/v1/whoami. It describes the client's tenant and permissions. */
@@ -37,16 +43,34 @@ function TenantSelector() {
   const { data: identity } = useRequest(whoami, []);
   const { data: tenantIDs } = useRequest(async signal => {
     if (!(await whoami()).may_operate) return [];
-    const { tenants } = await fetchJSON<{ tenants: { tenant: string }[] }>("api/v1/tenants", { limit: 100 }, { signal });
+    const { tenants } = await fetchJSON<{ tenants: { tenant: string }[] }>(
+      "api/v1/tenants",
+      { limit: 100 },
+      { signal },
+    );
     return tenants.map(t => t.tenant);
   }, []);
+
   const selected = getParam("tenant");
   return (
     <label class="tenant">
       <span class="dim">Tenant</span>
-      <input list="tenants" value={selected} placeholder={identity?.tenant || "ID"} size={Math.min(24, (selected || identity?.tenant || "ID").length + 4)}
-        onFocus={e => e.currentTarget.select()} onChange={e => setParams({ tenant: e.currentTarget.value.trim() })} spellcheck={false} />
-      <datalist id="tenants">{tenantIDs?.map(t => <option key={t} value={t}>{escapeInvisible(t)}</option>)}</datalist>
+      <input
+        list="tenants"
+        value={selected}
+        placeholder={identity?.tenant || "ID"}
+        size={Math.min(24, (selected || identity?.tenant || "ID").length + 4)}
+        onFocus={e => e.currentTarget.select()}
+        onChange={e => setParams({ tenant: e.currentTarget.value.trim() })}
+        spellcheck={false}
+      />
+      <datalist id="tenants">
+        {tenantIDs?.map(t => (
+          <option key={t} value={t}>
+            {escapeInvisible(t)}
+          </option>
+        ))}
+      </datalist>
     </label>
   );
 }
@@ -59,8 +83,13 @@ function ThemeToggle() {
     if (theme) localStorage.setItem("theme", theme);
     else localStorage.removeItem("theme");
   }, [theme]);
-  const next = { "": "light", light: "dark", dark: "" }[theme] ?? "", name = theme || "system";
-  return <button class="plain" title={`Theme: ${name}`} aria-label={`Theme: ${name}`} onClick={() => setTheme(next)}>{{ light: "☀", dark: "☾" }[theme] ?? "◐"}</button>;
+  const next = { "": "light", light: "dark", dark: "" }[theme] ?? "";
+  const name = theme || "system";
+  return (
+    <button class="plain" title={`Theme: ${name}`} aria-label={`Theme: ${name}`} onClick={() => setTheme(next)}>
+      {{ light: "☀", dark: "☾" }[theme] ?? "◐"}
+    </button>
+  );
 }
 
 /** Health holds the summary fields of the api/v1/cluster response. */
@@ -72,8 +101,15 @@ interface Health {
 
 function HealthIndicator() {
   const { data, failure } = useRequest(signal => fetchJSON<Health>("api/v1/cluster", {}, { signal }), [], 30);
-  const summary = escapeInvisible(failure ? failure.message : data?.sentence ?? "…");
-  return <a class={`dot ${failure ? "bad" : data?.level ?? ""}`} href={pageURL("cluster")} title={summary} aria-label={summary} />;
+  const summary = escapeInvisible(failure ? failure.message : (data?.sentence ?? "…"));
+  return (
+    <a
+      class={`dot ${failure ? "bad" : (data?.level ?? "")}`}
+      href={pageURL("cluster")}
+      title={summary}
+      aria-label={summary}
+    />
+  );
 }
 
 /** Header is shown above every page. */
@@ -82,9 +118,16 @@ export function Header() {
   const current = currentPage();
   return (
     <header>
-      <a class="brand" href={pageURL("")}><img src="assets/favicon.svg" alt="" width={20} height={20} />Duramen</a>
+      <a class="brand" href={pageURL("")}>
+        <img src="assets/favicon.svg" alt="" width={20} height={20} />
+        Duramen
+      </a>
       <nav>
-        {Object.entries(pages).map(([path, name]) => <a key={path} href={pageURL(path)} aria-current={path === current ? "page" : undefined}>{name}</a>)}
+        {Object.entries(pages).map(([path, name]) => (
+          <a key={path} href={pageURL(path)} aria-current={path === current ? "page" : undefined}>
+            {name}
+          </a>
+        ))}
       </nav>
       <span class="grow" />
       <HealthIndicator />
@@ -97,7 +140,10 @@ export function Header() {
 /** handleLinkClick opens links to other pages of the UI without reloading the document. */
 export function handleLinkClick(e: MouseEvent) {
   const a = (e.target as Element | null)?.closest?.("a");
-  if (!a || e.defaultPrevented || e.button || e.ctrlKey || e.metaKey || e.shiftKey || a.target || a.origin !== location.origin) return;
+  const isPlainClick = !e.button && !e.ctrlKey && !e.metaKey && !e.shiftKey;
+  if (!a || e.defaultPrevented || !isPlainClick) return;
+  if (a.target || a.origin !== location.origin) return;
+
   const folder = location.pathname.slice(0, location.pathname.lastIndexOf("/") + 1);
   if (!a.pathname.startsWith(folder) || !(a.pathname.slice(folder.length) in pages)) return;
   e.preventDefault();

@@ -66,10 +66,16 @@ export function selectors(text: string): Selector[] {
       if (m.name === "QuotedLabelName") metric = unquote(slice(m));
       if (!m.name.endsWith("LabelMatcher")) continue;
       const label = m.name === "QuotedLabelMatcher" ? unquote(slice(m.firstChild)) : slice(m.firstChild);
-      const parsed = { label, operator: slice(m.getChild("MatchOp")), value: unquote(slice(m.lastChild)), text: slice(m) };
+      const parsed = {
+        label,
+        operator: slice(m.getChild("MatchOp")),
+        value: unquote(slice(m.lastChild)),
+        text: slice(m),
+      };
       if (label === "__name__" && parsed.operator === "=") metric = parsed.value;
       else matchers.push(parsed);
     }
+
     const range = node.parent?.name === "MatrixSelector" ? node.parent : null;
     let plain = !range;
     for (let p = node.parent; p; p = p.parent) {
@@ -77,9 +83,11 @@ export function selectors(text: string): Selector[] {
         p.name === "FunctionCall" ||
         p.name === "SubqueryExpr" ||
         (p.name === "AggregateExpr" && /^(count|group)/i.test(slice(p.firstChild)))
-      )
+      ) {
         plain = false;
+      }
     }
+
     return {
       from: node.from,
       to: node.to,
@@ -98,7 +106,8 @@ export function selectors(text: string): Selector[] {
  */
 export function binaryOperands(text: string): { left: string; operator: string; right: string } | undefined {
   let node: SyntaxNode | null = parse(text).firstChild;
-  while (node?.name === "ParenExpr") node = children(node).find(c => /Expr$|Selector$|Call$|Literal$/.test(c.name)) ?? null;
+  while (node?.name === "ParenExpr")
+    node = children(node).find(c => /Expr$|Selector$|Call$|Literal$/.test(c.name)) ?? null;
   if (node?.name !== "BinaryExpr" || !node.firstChild || !node.lastChild) return undefined;
   const operator = children(node)[1]!;
   const slice = (n: SyntaxNode) => text.slice(n.from, n.to);
@@ -120,8 +129,10 @@ function labelSources(text: string, node: SyntaxNode, label: string): SyntaxNode
     /^(label_replace|label_join|count_values)$/i.test(slice(node.firstChild)) &&
     strings[0] &&
     unquote(slice(strings[0])) === label
-  )
+  ) {
     return undefined;
+  }
+
   let inside = children(node);
   if (node.name === "BinaryExpr") {
     const [left, right] = [node.firstChild!, node.lastChild!];
@@ -135,6 +146,7 @@ function labelSources(text: string, node: SyntaxNode, label: string): SyntaxNode
     else if (manySide && matched && matched.includes(label) !== Boolean(clause?.getChild("On"))) inside = [manySide];
     else inside = [left, right];
   }
+
   const found = inside.map(c => labelSources(text, c, label));
   return found.includes(undefined) ? undefined : (found.flat() as SyntaxNode[]);
 }
@@ -152,7 +164,12 @@ export function addMatcher(text: string, label: string, value: string, operator:
     const named = node.getChild("Identifier") ?? all.find(m => m.name === "QuotedLabelName");
     if (all.some(m => text.slice(m.from, m.to) === newMatcher) || (label === "__name__" && named)) continue;
     if (!list) edits.push({ from: node.to, to: node.to, insert: `{${newMatcher}}` });
-    else edits.push({ from: all.at(-1)?.to ?? list.from + 1, to: list.to, insert: `${all.length ? ", " : ""}${newMatcher}}` });
+    else
+      edits.push({
+        from: all.at(-1)?.to ?? list.from + 1,
+        to: list.to,
+        insert: `${all.length ? ", " : ""}${newMatcher}}`,
+      });
   }
   return edits.length ? applyEdits(text, edits) : undefined;
 }
@@ -164,21 +181,28 @@ export function addMatcher(text: string, label: string, value: string, operator:
 export function groupBy(text: string, label: string): string {
   const by = formatMatcher(label, "").split("=")[0]!;
   const edits: Edit[] = [];
+
   const visit = (node: SyntaxNode) => {
-    if (node.name !== "AggregateExpr" || /^(top|bottom|limit)/i.test(text.slice(node.from, node.to)))
+    if (node.name !== "AggregateExpr" || /^(top|bottom|limit)/i.test(text.slice(node.from, node.to))) {
       return children(node).forEach(visit);
+    }
     const modifier = node.getChild("AggregateModifier");
     const operator = node.firstChild!;
     const le =
-      modifier && !modifier.getChild("Without") && /\ble\b/.test(text.slice(modifier.from, modifier.to)) && label !== "le"
+      modifier &&
+      !modifier.getChild("Without") &&
+      /\ble\b/.test(text.slice(modifier.from, modifier.to)) &&
+      label !== "le"
         ? "le, "
         : "";
+
     edits.push(
       modifier
         ? { from: modifier.from, to: modifier.to, insert: `by (${le}${by})` }
         : { from: operator.to, to: operator.to, insert: ` by (${by}) ` },
     );
   };
+
   visit(parse(text));
   return edits.length ? applyEdits(text, edits) : `sum by (${by}) (${text.trim()})`;
 }
@@ -237,8 +261,10 @@ export interface ResultUnit {
 const noUnit: ResultUnit = { unit: "", perSecond: false };
 
 /** unitlessFunctions matches the functions whose result does not have the unit of their argument. */
-const unitlessFunctions =
-  /^(count|absent|present|changes|resets|stdvar|histogram|time|scalar|vector|hour|minute|day|month|year|ln|log|exp|sqrt|sgn)/;
+const unitlessFunctions = new RegExp(
+  "^(count|absent|present|changes|resets|stdvar|histogram|time|scalar|vector|" +
+    "hour|minute|day|month|year|ln|log|exp|sqrt|sgn)",
+);
 
 /**
  * inferUnit derives the unit of a query result from the units of its metrics. The unit is empty if it
@@ -247,11 +273,15 @@ const unitlessFunctions =
 export function inferUnit(text: string, unitOf: (metric: string) => string): ResultUnit {
   const slice = (n: SyntaxNode | null | undefined) => (n ? text.slice(n.from, n.to) : "");
   const isNumber = (n: SyntaxNode) => /^(NumberDurationLiteral|UnaryExpr)$/.test(n.name);
+
   const unitOfNode = (node: SyntaxNode): ResultUnit | undefined => {
     const inside = children(node).filter(c => /(Expr|Selector|Call)$/.test(c.name));
     const call = slice(node.firstChild).toLowerCase();
-    const operands = children(node.getChild("FunctionCallBody") ?? node).filter(c => /(Expr|Selector|Call)$/.test(c.name));
+    const operands = children(node.getChild("FunctionCallBody") ?? node).filter(c =>
+      /(Expr|Selector|Call)$/.test(c.name),
+    );
     const last = operands.at(-1);
+
     switch (node.name) {
       case "VectorSelector": {
         const metric = slice(node.getChild("Identifier"));
@@ -264,13 +294,7 @@ export function inferUnit(text: string, unitOf: (metric: string) => string): Res
           const metric = slice(findAll(node, "Identifier")[0]);
           return { unit: unitOf(metric), perSecond: false };
         }
-        if (
-          !last ||
-          unitlessFunctions.test(
-            call,
-          )
-        )
-          return noUnit;
+        if (!last || unitlessFunctions.test(call)) return noUnit;
         const operand = unitOfNode(/^(label_|clamp|round|predict)/.test(call) ? operands[0]! : last);
         return operand && { ...operand, perSecond: /^(i?rate|deriv)$/.test(call) };
       }
@@ -283,13 +307,10 @@ export function inferUnit(text: string, unitOf: (metric: string) => string): Res
         const [l, r] = [unitOfNode(left), unitOfNode(right)];
         if (!l || !r) return undefined;
         if (keepsUnit) return l.unit === r.unit && l.perSecond === r.perSecond ? l : undefined;
-        return operator !== "/"
-          ? undefined
-          : l.unit === r.unit
-            ? noUnit
-            : r.unit === ""
-              ? { ...l, perSecond: l.perSecond && !r.perSecond }
-              : undefined;
+
+        if (operator !== "/") return undefined;
+        if (l.unit === r.unit) return noUnit;
+        return r.unit === "" ? { ...l, perSecond: l.perSecond && !r.perSecond } : undefined;
       }
       default:
         return inside[0] ? unitOfNode(inside[0]) : undefined;

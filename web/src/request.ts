@@ -23,17 +23,26 @@ export interface RequestState<T> {
  * The interval may be a function of the last response. If an error has a Retry-After delay, the request is
  * retried after that delay.
  */
-export function useRequest<T>(load: (signal: AbortSignal) => Promise<T>, inputs: unknown[], interval: number | ((data: T) => number) = 0): RequestState<T> {
+export function useRequest<T>(
+  load: (signal: AbortSignal) => Promise<T>,
+  inputs: unknown[],
+  interval: number | ((data: T) => number) = 0,
+): RequestState<T> {
   const [state, setState] = useState<{ data?: T; failure?: RequestError; busy: boolean }>({ busy: true });
-  const [generation, setGeneration] = useState(0), latest = useRef({ load, interval });
+  const [generation, setGeneration] = useState(0);
+  const latest = useRef({ load, interval });
   latest.current = { load, interval };
   const loaded = useMemo(() => ({ forInputs: false }), inputs);
+
   useEffect(() => {
     const controller = new AbortController();
     let timer = 0;
     const schedule = (seconds: number) => {
-      if (seconds > 0) timer = window.setTimeout(() => (document.hidden ? schedule(seconds) : void run()), seconds * 1000);
+      if (seconds > 0) {
+        timer = window.setTimeout(() => (document.hidden ? schedule(seconds) : void run()), seconds * 1000);
+      }
     };
+
     const run = async () => {
       setState(s => ({ ...s, busy: true }));
       try {
@@ -50,6 +59,7 @@ export function useRequest<T>(load: (signal: AbortSignal) => Promise<T>, inputs:
         schedule(failure.retryAfter || (typeof interval === "number" ? interval : 10));
       }
     };
+
     void run();
     return () => {
       controller.abort();

@@ -6,21 +6,28 @@ import { currentPage, useURL } from "./url";
 
 function Shell() {
   useURL();
-  const current = currentPage(), [loaded, setLoaded] = useState<{ name: string; Page: ComponentType } | null>(null), [loadError, setLoadError] = useState("");
+  const current = currentPage();
+  const [loaded, setLoaded] = useState<{ name: string; Page: ComponentType } | null>(null);
+  const [loadError, setLoadError] = useState("");
+
   useEffect(() => {
     let active = true;
     document.title = `${pages[current] ?? "?"} – Duramen`;
     const file = `./${(pages[current] ?? "").toLowerCase()}.js`;
-    import(file).then((m: { default: ComponentType }) => active && setLoaded({ name: current, Page: m.default }))
+    import(file)
+      .then((m: { default: ComponentType }) => active && setLoaded({ name: current, Page: m.default }))
       .catch((err: unknown) => active && setLoadError(String(err)));
     return () => {
       active = false;
     };
   }, [current]);
+
   return (
     <>
       <Header />
-      <main class={(pages[current] ?? "").toLowerCase()}>{loadError ? <p class="error">{loadError}</p> : loaded?.name === current && <loaded.Page />}</main>
+      <main class={(pages[current] ?? "").toLowerCase()}>
+        {loadError ? <p class="error">{loadError}</p> : loaded?.name === current && <loaded.Page />}
+      </main>
     </>
   );
 }

@@ -39,21 +39,43 @@ const pageSize = 100;
 const headingOf = <T,>(c: Column<T>) => c.heading ?? c.name.replace(/^./, first => first.toUpperCase());
 
 /** Table renders sortable rows. It stores the sort order in the URL. */
-export function Table<T>({ rows, columns, id, sort = "", name = "sort", onRowClick, renderDetails, empty = "No data." }: TableProps<T>) {
+export function Table<T>({
+  rows,
+  columns,
+  id,
+  sort = "",
+  name = "sort",
+  onRowClick,
+  renderDetails,
+  empty = "No data.",
+}: TableProps<T>) {
   useURL();
   const [rowLimit, setRowLimit] = useState(pageSize);
-  const sortParam = getParam(name) || sort, reversed = sortParam.startsWith("-"), sortColumn = columns.find(c => c.name === (reversed ? sortParam.slice(1) : sortParam));
+  const sortParam = getParam(name) || sort;
+  const reversed = sortParam.startsWith("-");
+  const sortColumn = columns.find(c => c.name === (reversed ? sortParam.slice(1) : sortParam));
+
   const sorted = useMemo(() => {
     if (!sortColumn) return rows;
     const keyed = rows.map(row => ({ row, key: sortColumn.value(row) }));
     keyed.sort((a, b) => {
-      const order = typeof a.key === "number" && typeof b.key === "number" ? b.key - a.key : String(a.key).localeCompare(String(b.key), "en");
+      const order =
+        typeof a.key === "number" && typeof b.key === "number"
+          ? b.key - a.key
+          : String(a.key).localeCompare(String(b.key), "en");
       return reversed ? -order : order;
     });
     return keyed.map(k => k.row);
   }, [rows, sortColumn?.name, reversed]);
+
   if (!rows.length) return <p class="dim">{empty}</p>;
-  const ariaSort = (c: Column<T>) => (c.name !== sortColumn?.name ? "none" : (typeof c.value(rows[0]!) === "number") !== reversed ? "descending" : "ascending");
+  const ariaSort = (c: Column<T>) =>
+    c.name !== sortColumn?.name
+      ? "none"
+      : (typeof c.value(rows[0]!) === "number") !== reversed
+        ? "descending"
+        : "ascending";
+
   return (
     <>
       <table class={onRowClick ? "clickable" : ""}>
@@ -61,7 +83,13 @@ export function Table<T>({ rows, columns, id, sort = "", name = "sort", onRowCli
           <tr>
             {columns.map(c => (
               <th key={c.name} class={c.wideOnly ? "wide" : ""} title={c.tooltip} aria-sort={ariaSort(c)}>
-                <button onClick={() => setParams({ [name]: c.name === sortColumn?.name && !reversed ? "-" + c.name : c.name }, "replace")}>{headingOf(c)}</button>
+                <button
+                  onClick={() =>
+                    setParams({ [name]: c.name === sortColumn?.name && !reversed ? "-" + c.name : c.name }, "replace")
+                  }
+                >
+                  {headingOf(c)}
+                </button>
               </th>
             ))}
           </tr>
@@ -71,15 +99,27 @@ export function Table<T>({ rows, columns, id, sort = "", name = "sort", onRowCli
             const details = renderDetails?.(row);
             return (
               <Fragment key={id(row)}>
-                <tr tabIndex={onRowClick ? 0 : undefined} onClick={onRowClick && (e => onRowClick(row, e))}
-                  onKeyDown={onRowClick && (e => e.key === "Enter" && e.target === e.currentTarget && onRowClick(row, e))}>
+                <tr
+                  tabIndex={onRowClick ? 0 : undefined}
+                  onClick={onRowClick && (e => onRowClick(row, e))}
+                  onKeyDown={
+                    onRowClick && (e => e.key === "Enter" && e.target === e.currentTarget && onRowClick(row, e))
+                  }
+                >
                   {columns.map(c => (
-                    <td key={c.name} class={(c.wideOnly ? "wide " : "") + (typeof c.value(row) === "number" ? "number" : "")}>
+                    <td
+                      key={c.name}
+                      class={(c.wideOnly ? "wide " : "") + (typeof c.value(row) === "number" ? "number" : "")}
+                    >
                       {c.render ? c.render(row) : c.value(row)}
                     </td>
                   ))}
                 </tr>
-                {details && <tr class="open"><td colSpan={columns.length}>{details}</td></tr>}
+                {details && (
+                  <tr class="open">
+                    <td colSpan={columns.length}>{details}</td>
+                  </tr>
+                )}
               </Fragment>
             );
           })}

@@ -38,12 +38,26 @@ export function metricsOf(
     const { help = "", unit = "" } = metadataOf(name) ?? {};
     return { name, kind, help, unit: unitOf(name) || unit, series: series(seriesName) };
   };
+
   return names.flatMap(name => {
     const [, base = "", suffix = ""] = /^([^]+)_(bucket|sum|count|created)$/.exec(name) ?? [];
     const hasSumAndCount = nameSet.has(base + "_sum") && nameSet.has(base + "_count");
-    if (base && nameSet.has(base) && (hasSumAndCount || suffix === "created" || metadataOf(base)?.type === "histogram")) return [];
+    if (
+      base &&
+      nameSet.has(base) &&
+      (hasSumAndCount || suffix === "created" || metadataOf(base)?.type === "histogram")
+    ) {
+      return [];
+    }
+
     if (suffix === "bucket") return metric(base, "classic", name);
-    if ((base && nameSet.has(base + "_bucket")) || (suffix === "created" && (hasSumAndCount || nameSet.has(base + "_total")))) return [];
+    if (
+      (base && nameSet.has(base + "_bucket")) ||
+      (suffix === "created" && (hasSumAndCount || nameSet.has(base + "_total")))
+    ) {
+      return [];
+    }
+
     if (suffix && hasSumAndCount) return suffix === "count" ? metric(base, "mean", name) : [];
     return metric(name, kindOf(name, metadataOf(name)?.type, nameSet));
   });
@@ -56,9 +70,12 @@ export function metricsOf(
 function kindOf(name: string, type = "", nameSet: Set<string>): Kind {
   if (/_info$/.test(name) || type === "info") return "info";
   if (type === "histogram" || type === "gaugehistogram") return "native";
-  if (type === "summary" || (nameSet.has(name + "_sum") && nameSet.has(name + "_count")))
+  if (type === "summary" || (nameSet.has(name + "_sum") && nameSet.has(name + "_count"))) {
     return nameSet.has(name + "_bucket") ? "native" : "summary";
-  return type === "counter" || ((!type || type === "unknown") && /_(total|count|sum|bucket)$/.test(name)) ? "counter" : "gauge";
+  }
+  return type === "counter" || ((!type || type === "unknown") && /_(total|count|sum|bucket)$/.test(name))
+    ? "counter"
+    : "gauge";
 }
 
 type Filters = Record<string, string>;
@@ -70,7 +87,8 @@ const rateWindow = (step: number) => Math.max(300, step);
  * rateLag returns the delay in seconds with which a change appears in a metric's graph. A rate lags by half
  * its window.
  */
-export const rateLag = ({ kind }: Metric, step: number) => (["gauge", "summary", "info"].includes(kind) ? 0 : rateWindow(step) / 2);
+export const rateLag = ({ kind }: Metric, step: number) =>
+  ["gauge", "summary", "info"].includes(kind) ? 0 : rateWindow(step) / 2;
 
 /** queryBuilders returns functions that build the selector and the rate() expression of a metric for a name suffix. */
 function queryBuilders({ name }: Metric, filters: Filters, step: number) {
@@ -143,7 +161,8 @@ export function breakdownQuery(metric: Metric, label: string, filters: Filters =
 }
 
 /** seriesNameOf returns the __name__ under which a metric's series are stored. */
-export const seriesNameOf = ({ name, kind }: Metric) => name + (kind === "classic" ? "_bucket" : kind === "mean" ? "_count" : "");
+export const seriesNameOf = ({ name, kind }: Metric) =>
+  name + (kind === "classic" ? "_bucket" : kind === "mean" ? "_count" : "");
 
 /** valueLabels holds the caption of a tile's value for each metric kind. */
 export const valueLabels: Record<Kind, string> = {

@@ -15,9 +15,11 @@ export function parseDuration(text: string): number {
 
 /** formatDuration formats seconds as a Prometheus duration, such as 1h30m. */
 export function formatDuration(s: number): string {
-  let text = "", rest = Math.round(s * 1000);
+  let text = "";
+  let rest = Math.round(s * 1000);
   for (const unit of ["w", "d", "h", "m", "s", "ms"]) {
-    const size = units[unit]! * 1000, n = Math.floor(rest / size);
+    const size = units[unit]! * 1000;
+    const n = Math.floor(rest / size);
     if (n > 0 && !(unit === "w" && rest % size !== 0)) {
       text += n + unit;
       rest -= n * size;
@@ -34,7 +36,12 @@ export function formatRoughDuration(s: number): string {
   return s < 2 * 86400 ? `${Math.round(s / 3600)} h` : `${Math.round(s / 86400)} d`;
 }
 
-const unitNames: [string, number][] = [["day", 86400], ["hour", 3600], ["minute", 60], ["second", 1]];
+const unitNames: [string, number][] = [
+  ["day", 86400],
+  ["hour", 3600],
+  ["minute", 60],
+  ["second", 1],
+];
 
 /** formatDurationInWords formats seconds rounded to the two largest units: "1 minute", "1 hour 30 minutes". */
 export function formatDurationInWords(s: number): string {
@@ -53,7 +60,8 @@ export function formatDurationInWords(s: number): string {
 export const now = () => Date.now() / 1000;
 
 /** formatAgo formats a timestamp in milliseconds relative to the current time, such as "2 h ago". 0 becomes "never". */
-export const formatAgo = (ms: number) => (ms > 0 ? `${formatRoughDuration(Math.max(0, Date.now() - ms) / 1000)} ago` : "never");
+export const formatAgo = (ms: number) =>
+  ms > 0 ? `${formatRoughDuration(Math.max(0, Date.now() - ms) / 1000)} ago` : "never";
 
 const storageKey = "utc";
 let utc = localStorage.getItem(storageKey) === "1";
@@ -71,8 +79,13 @@ export const timeZone = () => (utc ? "UTC" : Intl.DateTimeFormat().resolvedOptio
 const formatters = new Map<string, Intl.DateTimeFormat>();
 
 /** formatTime formats a time in the selected time zone. The default format is the date and a 24-hour time. */
-export function formatTime(time: number, options: Intl.DateTimeFormatOptions = { dateStyle: "medium", timeStyle: "short" }): string {
-  const key = JSON.stringify([options, utc]), formatter = formatters.get(key) ?? new Intl.DateTimeFormat("en-GB", { ...options, ...(utc ? { timeZone: "UTC" } : {}) });
+export function formatTime(
+  time: number,
+  options: Intl.DateTimeFormatOptions = { dateStyle: "medium", timeStyle: "short" },
+): string {
+  const key = JSON.stringify([options, utc]);
+  const formatter =
+    formatters.get(key) ?? new Intl.DateTimeFormat("en-GB", { ...options, ...(utc ? { timeZone: "UTC" } : {}) });
   formatters.set(key, formatter);
   return formatter.format(time * 1000);
 }
@@ -91,21 +104,33 @@ export function parseTime(text: string): number {
   if (/^\d{12,13}$/.test(text)) return Number(text) / 1000;
   const clock = /^(\d{1,2}):(\d{2})(?::(\d{2}))?$/.exec(text);
   if (clock) {
-    const d = new Date(), [h, m, s] = [Number(clock[1]), Number(clock[2]), Number(clock[3] ?? 0)];
+    const d = new Date();
+    const [h, m, s] = [Number(clock[1]), Number(clock[2]), Number(clock[3] ?? 0)];
     if (h > 23 || m > 59 || s > 59) return NaN;
     if (utc) d.setUTCHours(h, m, s, 0);
     else d.setHours(h, m, s, 0);
     return (d.getTime() > Date.now() ? d.getTime() - 86400_000 : d.getTime()) / 1000;
   }
+
   const date = /^(\d{4})-(\d{2})(?:-(\d{2}))?(?:[ T](\d{2}):(\d{2})(?::(\d{2}))?)?(Z)?$/.exec(text);
   if (!date) return NaN;
-  const [y, mo, d, h, mi, s] = date.slice(1, 7).map((v, i) => Number(v ?? (i === 2 ? 1 : 0))) as [number, number, number, number, number, number];
+  const [y, mo, d, h, mi, s] = date.slice(1, 7).map((v, i) => Number(v ?? (i === 2 ? 1 : 0))) as [
+    number,
+    number,
+    number,
+    number,
+    number,
+    number,
+  ];
+
   const day = new Date(Date.UTC(y, mo - 1, d));
   if (day.getUTCMonth() !== mo - 1 || day.getUTCDate() !== d || h > 23 || mi > 59 || s > 59) return NaN;
   return (utc || date[7] ? Date.UTC(y, mo - 1, d, h, mi, s) : new Date(y, mo - 1, d, h, mi, s).getTime()) / 1000;
 }
 
-const steps = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10800, 21600, 43200, 86400, 172800, 604800];
+const steps = [
+  1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10800, 21600, 43200, 86400, 172800, 604800,
+];
 
 /** stepFor returns the smallest round step, in seconds, that yields at most one point per two pixels of graph width. */
 export function stepFor(range: number, width: number): number {

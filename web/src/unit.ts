@@ -24,7 +24,9 @@ const symbols: Record<string, string> = {
 export function unitOf(metric: string): string {
   const words = metric.replace(/_(total|sum|count|bucket|created)$/, "").split(/[_:.]/);
   const last = words.at(-1) ?? "";
-  if (last === "seconds" && /^(timestamp|time|date)$/.test(words.at(-2) ?? "") && !metric.endsWith("_total")) return "time";
+  if (last === "seconds" && /^(timestamp|time|date)$/.test(words.at(-2) ?? "") && !metric.endsWith("_total")) {
+    return "time";
+  }
   return Object.hasOwn(symbols, last) ? last : "";
 }
 
@@ -42,12 +44,16 @@ function formatSeconds(s: number): string {
  */
 export function formatValue(v: number | null | undefined, unit = "", perSecond = false): string {
   if (v == null || !Number.isFinite(v)) return formatCompact(v);
-  if (perSecond) return unit === "seconds" ? formatPercent(v) : `${unit === "bytes" ? formatBytes(v) : formatCompact(v)}/s`;
+  if (perSecond) {
+    return unit === "seconds" ? formatPercent(v) : `${unit === "bytes" ? formatBytes(v) : formatCompact(v)}/s`;
+  }
   switch (unit) {
     case "seconds":
       return formatSeconds(v);
     case "time":
-      return v > 1e9 && v < 1e11 ? `${formatRoughDuration(Math.abs(now() - v))} ${v > now() ? "from now" : "ago"}` : formatCompact(v);
+      return v > 1e9 && v < 1e11
+        ? `${formatRoughDuration(Math.abs(now() - v))} ${v > now() ? "from now" : "ago"}`
+        : formatCompact(v);
     case "bytes":
       return formatBytes(v);
     case "ratio":

@@ -8,7 +8,13 @@ import { ButtonGroup, ErrorMessage, PartialResultWarning } from "../components";
 import { Table } from "../table";
 import { formatRoughDuration } from "../time";
 import { getParam, setParams, useURL } from "../url";
-import { sortParams, topQueryColumns, runningColumns, type TopQuery, type RunningQuery } from "./parts/activity/columns";
+import {
+  sortParams,
+  topQueryColumns,
+  runningColumns,
+  type TopQuery,
+  type RunningQuery,
+} from "./parts/activity/columns";
 
 interface QueryList<T> {
   queries: T[];
@@ -17,21 +23,42 @@ interface QueryList<T> {
 
 /** summarize returns the status line for the running and queued queries. */
 function summarize(queries: RunningQuery[]): string {
-  const waiting = queries.filter(q => q.doing === "permit").length, running = queries.length - waiting;
+  const waiting = queries.filter(q => q.doing === "permit").length;
+  const running = queries.length - waiting;
   if (!queries.length) return "No running queries.";
   const oldest = Math.max(...queries.map(q => q.seconds));
   const queued = waiting ? `, ${waiting} queued` : "";
-  return `${formatCount(running, "query", "queries")} running${queued}. The oldest started ${formatRoughDuration(oldest)} ago.`;
+  const age = formatRoughDuration(oldest);
+  return `${formatCount(running, "query", "queries")} running${queued}. The oldest started ${age} ago.`;
 }
 
 export default function Activity() {
   useURL();
   const { data: identity } = useRequest(whoami, []);
-  const selected = getParam("tenant"), currentTenant = selected || identity?.tenant || "", singleTenant = !identity?.may_operate || getParam("of") === "one", tenant = singleTenant ? currentTenant : undefined;
-  const running = useRequest(signal => fetchJSON<QueryList<RunningQuery>>("api/v1/queries", { tenant }, { signal }), [tenant], 2);
+  const selected = getParam("tenant");
+  const currentTenant = selected || identity?.tenant || "";
+  const singleTenant = !identity?.may_operate || getParam("of") === "one";
+  const tenant = singleTenant ? currentTenant : undefined;
+  const running = useRequest(
+    signal => fetchJSON<QueryList<RunningQuery>>("api/v1/queries", { tenant }, { signal }),
+    [tenant],
+    2,
+  );
+
   const order = (getParam("heavy") || "CPU").replace(/^-/, "");
-  const top = useRequest(signal => fetchJSON<QueryList<TopQuery>>("api/v1/queries/heavy", { tenant, sort: sortParams[order], limit: 100 }, { signal }), [tenant, order], 15);
-  const [stopped, setStopped] = useState<Set<string>>(new Set()), [failure, setFailure] = useState<RequestError>();
+  const top = useRequest(
+    signal =>
+      fetchJSON<QueryList<TopQuery>>(
+        "api/v1/queries/heavy",
+        { tenant, sort: sortParams[order], limit: 100 },
+        { signal },
+      ),
+    [tenant, order],
+    15,
+  );
+
+  const [stopped, setStopped] = useState<Set<string>>(new Set());
+  const [failure, setFailure] = useState<RequestError>();
 
   const stop = async (q: RunningQuery) => {
     setFailure(undefined);
@@ -39,17 +66,26 @@ export default function Activity() {
     setStopped(before => new Set(before).add(q.id));
     running.reload();
   };
-  const stopOwn = (q: RunningQuery) => stop(q).catch((err: unknown) => setFailure(err instanceof RequestError ? err : new RequestError(String(err), 0)));
+
+  const stopOwn = (q: RunningQuery) =>
+    stop(q).catch((err: unknown) => setFailure(err instanceof RequestError ? err : new RequestError(String(err), 0)));
   const queries = running.data?.queries ?? [];
+
   return (
     <>
       <div class="row headline">
         <h1>Activity</h1>
-        <span class="dim" role="status">{running.data && summarize(queries)}</span>
+        <span class="dim" role="status">
+          {running.data && summarize(queries)}
+        </span>
         <span class="grow" />
         {identity?.may_operate && currentTenant && (
-          <ButtonGroup choices={{ all: "All tenants", one: `Only ${truncateMiddle(currentTenant, 24)}` }} value={singleTenant ? "one" : "all"} label="Tenant filter"
-            onSelect={v => setParams({ of: v === "one" ? v : "" })} />
+          <ButtonGroup
+            choices={{ all: "All tenants", one: `Only ${truncateMiddle(currentTenant, 24)}` }}
+            value={singleTenant ? "one" : "all"}
+            label="Tenant filter"
+            onSelect={v => setParams({ of: v === "one" ? v : "" })}
+          />
         )}
       </div>
       <ErrorMessage failure={failure} />
@@ -57,14 +93,28 @@ export default function Activity() {
       <PartialResultWarning members={running.data?.missing} />
       {queries.length > 0 && (
         <div class="running">
-          <Table rows={queries} columns={runningColumns({ currentTenant, stop, stopOwn, stopped })} id={q => q.member + q.id} name="running" sort="since" />
+          <Table
+            rows={queries}
+            columns={runningColumns({ currentTenant, stop, stopOwn, stopped })}
+            id={q => q.member + q.id}
+            name="running"
+            sort="since"
+          />
         </div>
       )}
       <h2>Top queries in the last hour</h2>
       <ErrorMessage failure={top.failure} onRetry={top.reload} />
       <PartialResultWarning members={top.data?.missing} />
-      {top.data && <Table rows={top.data.queries} columns={topQueryColumns(top.data.queries)} id={q => `${q.tenant} ${q.kind} ${q.query}`}
-        name="heavy" sort="CPU" empty="No queries in the last hour." />}
+      {top.data && (
+        <Table
+          rows={top.data.queries}
+          columns={topQueryColumns(top.data.queries)}
+          id={q => `${q.tenant} ${q.kind} ${q.query}`}
+          name="heavy"
+          sort="CPU"
+          empty="No queries in the last hour."
+        />
+      )}
     </>
   );
 }

@@ -20,19 +20,43 @@ const maxListed = 8;
 const truncateError = (text: string) => (text.length > 90 ? text.slice(0, 89) + "…" : text);
 
 function RuleRow({ rule, open }: { rule: AlertingRuleEntry; open: boolean }) {
-  const position = rank(rule), n = rule.alerts?.length ?? 0, summary = rule.alerts?.[0]?.annotations?.summary;
+  const position = rank(rule);
+  const n = rule.alerts?.length ?? 0;
+  const summary = rule.alerts?.[0]?.annotations?.summary;
+
   return (
     <>
-      <button class={`alert ${rule.state}`} aria-expanded={open} onClick={() => setParams({ open: open ? "" : rule.id })}>
+      <button
+        class={`alert ${rule.state}`}
+        aria-expanded={open}
+        onClick={() => setParams({ open: open ? "" : rule.id })}
+      >
         <span class={`dot ${levels[position]}`} />
-        <b><Text maxLength={60}>{rule.name}</Text></b>
-        <span class="labels"><LabelChips labels={rule.labels} /></span>
+        <b>
+          <Text maxLength={60}>{rule.name}</Text>
+        </b>
+        <span class="labels">
+          <LabelChips labels={rule.labels} />
+        </span>
         <span class="rule-state">
           {position > 0 || n > 0 ? rule.state : ""}
-          {n > 0 && <> · {formatCount(n, "series", "series")} · since {formatEventTime(rule.since)}</>}
+          {n > 0 && (
+            <>
+              {" "}
+              · {formatCount(n, "series", "series")} · since {formatEventTime(rule.since)}
+            </>
+          )}
         </span>
-        {position === 0 && !open && <span class="summary bad">Evaluation failed: <Text>{truncateError(rule.lastError ?? "")}</Text></span>}
-        {!open && summary && <span class="summary"><Text maxLength={200}>{summary}</Text></span>}
+        {position === 0 && !open && (
+          <span class="summary bad">
+            Evaluation failed: <Text>{truncateError(rule.lastError ?? "")}</Text>
+          </span>
+        )}
+        {!open && summary && (
+          <span class="summary">
+            <Text maxLength={200}>{summary}</Text>
+          </span>
+        )}
       </button>
       {open && <RuleDetails rule={rule} />}
     </>
@@ -41,21 +65,40 @@ function RuleRow({ rule, open }: { rule: AlertingRuleEntry; open: boolean }) {
 
 /** EvaluationProblems lists the rule groups that are behind schedule or have missed evaluations. */
 function EvaluationProblems({ groups }: { groups: RulesOverview["late"] }) {
-  const behind = groups.filter(g => g.behind), missed = groups.flatMap(g => g.missed!.map(m => ({ ...m, name: g.name }))), [worst] = behind;
+  const behind = groups.filter(g => g.behind);
+  const missed = groups.flatMap(g => g.missed!.map(m => ({ ...m, name: g.name })));
+  const [worst] = behind;
+
   return (
     <>
       {worst && (
         <div class="error">
-          <b>{formatCount(behind.length, "rule group")} behind schedule</b> by up to {formatRoughDuration(worst.behind_seconds!)}:{" "}
-          {behind.slice(0, maxListed).map((g, i) => <>{i > 0 && ", "}<Text maxLength={40}>{g.name}</Text></>)}{behind.length > maxListed && " and more"}
+          <b>{formatCount(behind.length, "rule group")} behind schedule</b> by up to{" "}
+          {formatRoughDuration(worst.behind_seconds!)}:{" "}
+          {behind.slice(0, maxListed).map((g, i) => (
+            <>
+              {i > 0 && ", "}
+              <Text maxLength={40}>{g.name}</Text>
+            </>
+          ))}
+          {behind.length > maxListed && " and more"}
           <div>{escapeInvisible(worst.error)}</div>
         </div>
       )}
       {missed.length > 0 && (
         <div class="warning">
-          <b>{formatCount(missed.reduce((n, m) => n + m.slots, 0), "evaluation")} missed in the last 24 hours</b>
+          <b>
+            {formatCount(
+              missed.reduce((n, m) => n + m.slots, 0),
+              "evaluation",
+            )}{" "}
+            missed in the last 24 hours
+          </b>
           {missed.slice(0, maxListed).map(m => (
-            <div key={m.name + m.from}><Text maxLength={40}>{m.name}</Text>, {formatEventTime(m.from)} to {formatEventTime(m.to)}: {escapeInvisible(m.reason)}</div>
+            <div key={m.name + m.from}>
+              <Text maxLength={40}>{m.name}</Text>, {formatEventTime(m.from)} to {formatEventTime(m.to)}:{" "}
+              {escapeInvisible(m.reason)}
+            </div>
           ))}
           {missed.length > maxListed && <div>and more</div>}
         </div>
@@ -70,54 +113,112 @@ function RecordingRules({ rules }: { rules: RulesOverview["recording"] }) {
   return (
     <>
       <h2>Recording rules</h2>
-      <p class="dim">{formatCount(rules.length, "rule")}, {failing.length ? `${formatExact(failing.length)} failing:` : "none failing."}</p>
-      {failing.length > 0 && <Table rows={failing} id={r => `${r.group.file}/${r.group.name}/${r.name}/${r.query}`} sort="rule" columns={[
-        { name: "rule", value: r => r.name, render: r => <Text maxLength={60}>{r.name}</Text> },
-        { name: "group", value: r => r.group.name, render: r => <Text maxLength={40}>{r.group.name}</Text>, wideOnly: true },
-        { name: "error", value: r => r.lastError ?? "", render: r => <Text maxLength={300}>{r.lastError ?? ""}</Text> },
-      ]} />}
+      <p class="dim">
+        {formatCount(rules.length, "rule")},{" "}
+        {failing.length ? `${formatExact(failing.length)} failing:` : "none failing."}
+      </p>
+      {failing.length > 0 && (
+        <Table
+          rows={failing}
+          id={r => `${r.group.file}/${r.group.name}/${r.name}/${r.query}`}
+          sort="rule"
+          columns={[
+            { name: "rule", value: r => r.name, render: r => <Text maxLength={60}>{r.name}</Text> },
+            {
+              name: "group",
+              value: r => r.group.name,
+              render: r => <Text maxLength={40}>{r.group.name}</Text>,
+              wideOnly: true,
+            },
+            {
+              name: "error",
+              value: r => r.lastError ?? "",
+              render: r => <Text maxLength={300}>{r.lastError ?? ""}</Text>,
+            },
+          ]}
+        />
+      )}
     </>
   );
 }
 
 export default function Alerts() {
   useURL();
-  const search = getParam("find"), open = getParam("open"), { data, failure, reload } = useRequest(fetchRules, [getParam("tenant")], d => (d.alerts.length ? 15 : 3));
-  const rules = data?.alerts ?? [], countInState = (state: string) => rules.filter(r => r.state === state).length, failing = rules.filter(r => rank(r) === 0);
-  const firing = countInState("firing"), unknown = countInState("unknown"), inactive = countInState("inactive") - failing.filter(r => r.state === "inactive").length;
+  const search = getParam("find");
+  const open = getParam("open");
+  const { data, failure, reload } = useRequest(fetchRules, [getParam("tenant")], d => (d.alerts.length ? 15 : 3));
+  const rules = data?.alerts ?? [];
+  const countInState = (state: string) => rules.filter(r => r.state === state).length;
+  const failing = rules.filter(r => rank(r) === 0);
+  const firing = countInState("firing");
+  const pending = countInState("pending");
+  const unknown = countInState("unknown");
+  const inactive = countInState("inactive") - failing.filter(r => r.state === "inactive").length;
   useEffect(() => {
     document.title = `${firing ? `(${firing}) ` : ""}Alerts – Duramen`;
   }, [firing]);
-  const words = search.toLowerCase().split(/\s+/), found = rules.filter(r => {
-    const text = [r.name, r.group.name, r.group.file, ...Object.entries(r.labels ?? {}).map(l => l.join("="))].join(" ").toLowerCase();
+  const words = search.toLowerCase().split(/\s+/);
+  const found = rules.filter(r => {
+    const text = [r.name, r.group.name, r.group.file, ...Object.entries(r.labels ?? {}).map(l => l.join("="))]
+      .join(" ")
+      .toLowerCase();
     return r.id === open || words.every(w => text.includes(w));
   });
-  if (data && !rules.length && !data.recording.length && !data.warnings.length) return <><ErrorMessage failure={failure} onRetry={reload} /><NoRules /></>;
+
+  if (data && !rules.length && !data.recording.length && !data.warnings.length) {
+    return (
+      <>
+        <ErrorMessage failure={failure} onRetry={reload} />
+        <NoRules />
+      </>
+    );
+  }
+
   return (
     <>
       <div class="row headline">
         <h1>Alerts</h1>
         {data && (
           <span role="status">
-            <b class={firing ? "bad" : ""}>{formatExact(firing)} firing</b> · {formatExact(countInState("pending"))} pending · {formatExact(inactive)} inactive ·{" "}
-            {unknown > 0 && <><b class="warn">{formatExact(unknown)} unknown</b> · </>}
+            <b class={firing ? "bad" : ""}>{formatExact(firing)} firing</b> · {formatExact(pending)} pending ·{" "}
+            {formatExact(inactive)} inactive ·{" "}
+            {unknown > 0 && (
+              <>
+                <b class="warn">{formatExact(unknown)} unknown</b> ·{" "}
+              </>
+            )}
             <span class={failing.length ? "bad" : ""}>{formatExact(failing.length)} failing</span>
           </span>
         )}
         <span class="grow" />
-        <SearchField value={search} onInput={text => setParams({ find: text }, "replace")} placeholder="Search alerts" />
+        <SearchField
+          value={search}
+          onInput={text => setParams({ find: text }, "replace")}
+          placeholder="Search alerts"
+        />
       </div>
       <ErrorMessage failure={failure} onRetry={reload} />
-      {data?.warnings.map(w => <p key={w} class="warning">{escapeInvisible(w)}</p>)}
+      {data?.warnings.map(w => (
+        <p key={w} class="warning">
+          {escapeInvisible(w)}
+        </p>
+      ))}
       {data && !data.alertmanagers && rules.length > 0 && (
         <p class="warning">
-No Alertmanager is configured, so no notifications are sent. Set <code>-ruler.alertmanager-urls=http://…:9093</code>.
+          No Alertmanager is configured, so no notifications are sent. Set{" "}
+          <code>-ruler.alertmanager-urls=http://…:9093</code>.
         </p>
       )}
       {data && <EvaluationProblems groups={data.late} />}
-      {found.slice(0, maxRows).map(r => <RuleRow key={r.id} rule={r} open={r.id === open} />)}
-      {found.length > maxRows && <p class="dim">{formatExact(found.length - maxRows)} more not shown. Use the search to find them.</p>}
-      {data && !found.length && <p class="dim">{rules.length ? "No alerts match the search." : "No alerting rules."}</p>}
+      {found.slice(0, maxRows).map(r => (
+        <RuleRow key={r.id} rule={r} open={r.id === open} />
+      ))}
+      {found.length > maxRows && (
+        <p class="dim">{formatExact(found.length - maxRows)} more not shown. Use the search to find them.</p>
+      )}
+      {data && !found.length && (
+        <p class="dim">{rules.length ? "No alerts match the search." : "No alerting rules."}</p>
+      )}
       {data && <RecordingRules rules={data.recording} />}
     </>
   );

@@ -26,50 +26,106 @@ function groupByZone(members: Member[]): [string, Member[]][] {
 function MemberRow({ member, isSelf, open }: { member: Member; isSelf: boolean; open: boolean }) {
   const { level, text } = memberStatus(member);
   return (
-    <button class={`member ${level}`} aria-expanded={open} onClick={() => setParams({ member: open ? "" : member.member })}>
+    <button
+      class={`member ${level}`}
+      aria-expanded={open}
+      onClick={() => setParams({ member: open ? "" : member.member })}
+    >
       <span class={`dot ${level}`} />
-      <span class="name"><Text maxLength={34}>{member.member}</Text>{isSelf && <span class="dim"> (this instance)</span>}</span>
-      <span class="dim" title="Fraction of all series of which this instance holds a replica">{member.share > 0 && `${formatPercent(member.share)} of series`}</span>
+      <span class="name">
+        <Text maxLength={34}>{member.member}</Text>
+        {isSelf && <span class="dim"> (this instance)</span>}
+      </span>
+      <span class="dim" title="Fraction of all series of which this instance holds a replica">
+        {member.share > 0 && `${formatPercent(member.share)} of series`}
+      </span>
       <span class="member-info dim">{member.roles.length === 5 ? "all roles" : member.roles.join(", ")}</span>
-      <span class="member-info">{text ? <span class={level}>{text}</span> : <DiskUsage health={member.health} compact />}</span>
+      <span class="member-info">
+        {text ? <span class={level}>{text}</span> : <DiskUsage health={member.health} compact />}
+      </span>
     </button>
   );
 }
 
 export default function Cluster() {
   useURL();
-  const { data, failure, reload } = useRequest(signal => fetchJSON<ClusterHealth>("api/v1/cluster", {}, { signal }), [], 10);
-  if (!data) return <><h1>Cluster</h1><ErrorMessage failure={failure} onRetry={reload} />{!failure && <p class="dim">Loading cluster status…</p>}</>;
-  const singleNode = data.self === "", selected = data.members.find(m => m.member === getParam("member"));
-  const { level, sentence } = data, [first, ...rest] = sentence.split(/(?<=\.) /), otherReasons = data.reasons.filter(r => !sentence.includes(r));
+  const { data, failure, reload } = useRequest(
+    signal => fetchJSON<ClusterHealth>("api/v1/cluster", {}, { signal }),
+    [],
+    10,
+  );
+
+  if (!data) {
+    return (
+      <>
+        <h1>Cluster</h1>
+        <ErrorMessage failure={failure} onRetry={reload} />
+        {!failure && <p class="dim">Loading cluster status…</p>}
+      </>
+    );
+  }
+
+  const singleNode = data.self === "";
+  const selected = data.members.find(m => m.member === getParam("member"));
+  const { level, sentence } = data;
+  const [first, ...rest] = sentence.split(/(?<=\.) /);
+  const otherReasons = data.reasons.filter(r => !sentence.includes(r));
+
   return (
     <>
       <section class={`health-summary ${level}`}>
         <span class={`dot ${level}`} />
         <div>
-          <h1><Text>{first!}</Text></h1>
-          {rest.length > 0 && <p><Text>{rest.join(" ")}</Text></p>}
+          <h1>
+            <Text>{first!}</Text>
+          </h1>
+          {rest.length > 0 && (
+            <p>
+              <Text>{rest.join(" ")}</Text>
+            </p>
+          )}
         </div>
         {!singleNode && (
           <p class="dim replication">
-Replication factor {data.replication_factor}{data.quorum > 1 && `, quorum ${data.quorum}`}
+            Replication factor {data.replication_factor}
+            {data.quorum > 1 && `, quorum ${data.quorum}`}
           </p>
         )}
       </section>
       <ErrorMessage failure={failure} />
-      {otherReasons.length > 0 && <ul class="reasons">{otherReasons.map(r => <li key={r}><Text>{r}</Text></li>)}</ul>}
+      {otherReasons.length > 0 && (
+        <ul class="reasons">
+          {otherReasons.map(r => (
+            <li key={r}>
+              <Text>{r}</Text>
+            </li>
+          ))}
+        </ul>
+      )}
       {!singleNode && (
         <div class="zones">
           {groupByZone(data.members).map(([zone, members]) => (
             <section key={zone} class="panel">
-              <h2>{zone ? <>Zone <Text>{zone}</Text></> : "No zone"}</h2>
-              {members.map(m => <MemberRow key={m.member} member={m} isSelf={m.member === data.self} open={m === selected} />)}
+              <h2>
+                {zone ? (
+                  <>
+                    Zone <Text>{zone}</Text>
+                  </>
+                ) : (
+                  "No zone"
+                )}
+              </h2>
+              {members.map(m => (
+                <MemberRow key={m.member} member={m} isSelf={m.member === data.self} open={m === selected} />
+              ))}
             </section>
           ))}
         </div>
       )}
       {singleNode && <SingleInstance member={data.members[0]!} onChange={reload} />}
-      {!singleNode && selected && <MemberDetails member={selected} isSelf={selected.member === data.self} onChange={reload} />}
+      {!singleNode && selected && (
+        <MemberDetails member={selected} isSelf={selected.member === data.self} onChange={reload} />
+      )}
       {!singleNode && !selected && <p class="dim">Select an instance to see its health checks and actions.</p>}
     </>
   );

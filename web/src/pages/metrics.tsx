@@ -17,7 +17,12 @@ import { LabelFilters, filtersFromURL } from "./parts/metrics/filters";
 import { readTimeSettings } from "./parts/query/state";
 
 const ranges = ["5m", "15m", "1h", "6h", "1d", "7d"];
-const orders = { prefix: "Group by prefix", name: "Sort by name", series: "Sort by series count", changed: "Most changed" };
+const orders = {
+  prefix: "Group by prefix",
+  name: "Sort by name",
+  series: "Sort by series count",
+  changed: "Most changed",
+};
 
 export default function Metrics() {
   useURL();
@@ -50,19 +55,24 @@ function MetricBrowser() {
   const [limit, setLimit] = useState(maxNames);
   const [searchOnServer, setSearchOnServer] = useState(false);
   const find = searchOnServer ? text.split(/\s+/).reduce((a, b) => (b.length > a.length ? b : a), "") : "";
+
   const list = useRequest(
     async signal => {
       const end = changedRange?.[1] ?? fixedEnd ?? now();
       const start = changedRange ? changedRange[0] * 4 - end * 3 : end - Math.max(requestedRange, 3600);
       if (find) await new Promise(r => setTimeout(r, 150)); // Debounce typing.
       signal.throwIfAborted();
-      const result = await fetchMetricList({ start, end, filters: labels, find, limit, largest: order === "series" }, { signal });
+      const result = await fetchMetricList(
+        { start, end, filters: labels, find, limit, largest: order === "series" },
+        { signal },
+      );
       setSearchOnServer(was => was || result.truncated);
       return result;
     },
     [JSON.stringify(labels), fixedEnd, requestedRange, find, limit, order === "series", getParam("changed")],
     pollInterval,
   );
+
   const { metrics, sections } = useMemo(() => {
     const found = filterMetrics(list.data?.metrics ?? [], text, order);
     return order === "prefix" ? groupByPrefix(found) : { metrics: found, sections: undefined };
@@ -75,16 +85,22 @@ function MetricBrowser() {
       </>
     );
   }
+
   const range = requestedRange || defaultRange(list.data);
   const sort = (order: string) => {
     const end = Math.floor(fixedEnd ?? now());
     const lastQuarter = order === "changed" ? `${end - Math.ceil(range / 4)}-${end}` : "";
     setParams({ order: order === "series" || order === "name" ? order : "", changed: lastQuarter });
   };
+
   return (
     <>
       <div class="row tools">
-        <SearchField value={text} onInput={t => setParams({ find: t }, "replace")} placeholder="Search metric names and help text" />
+        <SearchField
+          value={text}
+          onInput={t => setParams({ find: t }, "replace")}
+          placeholder="Search metric names and help text"
+        />
         <LabelFilters filters={labels} />
         <span class="grow" />
         {!changedRange && (
@@ -130,11 +146,11 @@ function MetricBrowser() {
  * pollInterval returns the seconds between reloads of the metric list. It is short for an empty or new
  * tenant. A truncated list is not reloaded.
  */
-const pollInterval = ({ tenantEmpty, truncated, since }: MetricList) => (tenantEmpty ? 2 : truncated ? 0 : since > now() - 300 ? 5 : 30);
+const pollInterval = ({ tenantEmpty, truncated, since }: MetricList) =>
+  tenantEmpty ? 2 : truncated ? 0 : since > now() - 300 ? 5 : 30;
 
 function summarize({ truncated, totalNames }: MetricList, shown: number, text: string): string {
-  if (!shown)
-    return text ? "No metrics match the search." : "No samples in this time range. Try a longer range.";
+  if (!shown) return text ? "No metrics match the search." : "No samples in this time range. Try a longer range.";
   return truncated
     ? `Showing ${formatExact(shown)} metrics. Use the search to cover all ${formatExact(totalNames)} metric names.`
     : `${formatExact(shown)} ${shown === 1 ? "metric" : "metrics"}`;

@@ -20,6 +20,7 @@ export default function Query() {
     document.title = `${panels[0]!.expr.trim() || "Query"} – Duramen`;
   }, [panels[0]!.expr]);
   const rerun = () => setGeneration(t => t + 1);
+
   const copy = async () => {
     const link = permalink();
     try {
@@ -32,6 +33,7 @@ export default function Query() {
     }
     setTimeout(() => setToast(""), 4000);
   };
+
   useKeys({
     "?": () => setHelp(true),
     y: () => void copy(),
@@ -41,6 +43,7 @@ export default function Query() {
     "-": () => zoom(2),
     "−": () => zoom(2),
   });
+
   return (
     <>
       <RangeToolbar onHelp={() => setHelp(true)} onZone={rerun} onCopy={() => void copy()} />

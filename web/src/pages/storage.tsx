@@ -9,7 +9,15 @@ import { Table } from "../table";
 import { formatRoughDuration, formatTime, formatDuration } from "../time";
 import { getParam, setParams, useURL } from "../url";
 import { timelineBounds, legend, blockClass, timelineMarks, oldestSample, timelineRows } from "./parts/bars";
-import { stateLabels, formatBlockDuration, parseRange, formatRange, encodeRange, type Block, type Inventory } from "./parts/inventory";
+import {
+  stateLabels,
+  formatBlockDuration,
+  parseRange,
+  formatRange,
+  encodeRange,
+  type Block,
+  type Inventory,
+} from "./parts/inventory";
 import { Timeline } from "./parts/timeline";
 
 /**
@@ -18,12 +26,13 @@ import { Timeline } from "./parts/timeline";
  */
 function Summary({ inventory }: { inventory: Inventory }) {
   const since = oldestSample(inventory);
-  if (since === Infinity && !inventory.missing.length)
+  if (since === Infinity && !inventory.missing.length) {
     return (
       <h1>
         No data stored for tenant <Text>{inventory.tenant}</Text>.
       </h1>
     );
+  }
   return (
     <>
       <h1>
@@ -55,7 +64,9 @@ function Summary({ inventory }: { inventory: Inventory }) {
           Data loss in {formatRange(l)}: {escapeInvisible(l.reason)}
         </p>
       ))}
-      {inventory.doubts.length > 0 && <p class="warning">Data may be incomplete: {escapeInvisible(inventory.doubts.join("; "))}.</p>}
+      {inventory.doubts.length > 0 && (
+        <p class="warning">Data may be incomplete: {escapeInvisible(inventory.doubts.join("; "))}.</p>
+      )}
     </>
   );
 }
@@ -66,6 +77,7 @@ const shellQuote = (name: string) => (/^[\w.-]+$/.test(name) ? name : `'${name.r
 /** BlockDetails shows the properties and compaction state of one block. */
 function BlockDetails({ block: b, inventory }: { block: Block; inventory: Inventory }) {
   const job = [...inventory.running, ...inventory.jobs].find(j => j.id === b.job);
+  const command = b.state === "damaged" ? "repair" : "blocks check";
   return (
     <section class="panel" aria-label="Block details">
       <p class="row">
@@ -80,14 +92,17 @@ function BlockDetails({ block: b, inventory }: { block: Block; inventory: Invent
         </button>
       </p>
       <p>
-        {escapeInvisible(b.why[0]!.toUpperCase() + b.why.slice(1))}.{b.by && b.by > inventory.now ? ` Compaction is expected by ${formatTime(b.by / 1000)}.` : ""}
+        {escapeInvisible(b.why[0]!.toUpperCase() + b.why.slice(1))}.
+        {b.by && b.by > inventory.now ? ` Compaction is expected by ${formatTime(b.by / 1000)}.` : ""}
       </p>
       <PropertyList
         items={{
           "Compaction job":
             job &&
             `${formatCount(job.inputs, "block")}, ${formatBytes(job.bytes)}` +
-              ((job.retry_at ?? 0) > inventory.now ? `; next retry in ${formatRoughDuration((job.retry_at! - inventory.now) / 1000)}` : ""),
+              ((job.retry_at ?? 0) > inventory.now
+                ? `; next retry in ${formatRoughDuration((job.retry_at! - inventory.now) / 1000)}`
+                : ""),
           Block: <span class="mono">{b.ulid}</span>,
           Series: formatExact(b.series),
           Samples: formatExact(b.samples),
@@ -96,7 +111,9 @@ function BlockDetails({ block: b, inventory }: { block: Block; inventory: Invent
           Writer: b.writer && <Text>{b.writer}</Text>,
           Added: formatTime(b.added_at / 1000),
           Expires: b.expires_at && formatTime(b.expires_at / 1000),
-          Deletions: b.deletions && `${formatCount(b.deletions, "series deletion")} pending (hidden from queries, still in the block)`,
+          Deletions:
+            b.deletions &&
+            `${formatCount(b.deletions, "series deletion")} pending (hidden from queries, still in the block)`,
           Labels: b.labels && (
             <Text>
               {Object.entries(b.labels)
@@ -107,9 +124,7 @@ function BlockDetails({ block: b, inventory }: { block: Block; inventory: Invent
           Shard: b.shard && <Text>{b.shard}</Text>,
         }}
       />
-      <Copy
-        text={`duramenctl ${b.state === "damaged" ? "repair" : "blocks check"} -config=duramen.yaml ${shellQuote(inventory.tenant)} ${b.ulid}`}
-      />
+      <Copy text={`duramenctl ${command} -config=duramen.yaml ${shellQuote(inventory.tenant)} ${b.ulid}`} />
     </section>
   );
 }
@@ -127,8 +142,11 @@ function CompactionStatus({ inventory }: { inventory: Inventory }) {
       if (group) group.push(b);
       else byReason.set(b.state + b.why, [b]);
     }
-    return [...byReason.values()].sort((a, b) => order.indexOf(a[0]!.state) - order.indexOf(b[0]!.state) || b.length - a.length);
+    return [...byReason.values()].sort(
+      (a, b) => order.indexOf(a[0]!.state) - order.indexOf(b[0]!.state) || b.length - a.length,
+    );
   }, [inventory.blocks]);
+
   if (!groups.length) return null;
   return (
     <>
@@ -137,8 +155,10 @@ function CompactionStatus({ inventory }: { inventory: Inventory }) {
         {inventory.running.map(r => (
           <li key={r.id}>
             <i class="key planned" />
-            Compacting for {formatRoughDuration((inventory.now - r.began) / 1000)}: {formatCount(r.inputs, "block")} ({formatRange(r)})
-            {r.progress.bytes_total > 0 && `, ${formatPercent(Math.min(1, r.progress.bytes_read / r.progress.bytes_total))} read`}
+            Compacting for {formatRoughDuration((inventory.now - r.began) / 1000)}: {formatCount(r.inputs, "block")} (
+            {formatRange(r)})
+            {r.progress.bytes_total > 0 &&
+              `, ${formatPercent(Math.min(1, r.progress.bytes_read / r.progress.bytes_total))} read`}
           </li>
         ))}
         {groups.slice(0, 20).map(blocks => (
@@ -147,11 +167,14 @@ function CompactionStatus({ inventory }: { inventory: Inventory }) {
             <button class="link" onClick={() => setParams({ block: blocks[0]!.ulid })}>
               {formatCount(blocks.length, "block")}
             </button>{" "}
-            ({formatRange({ min_time: blocks[0]!.min_time, max_time: Math.max(...blocks.map(b => b.max_time)) })}): {escapeInvisible(blocks[0]!.why)}
+            ({formatRange({ min_time: blocks[0]!.min_time, max_time: Math.max(...blocks.map(b => b.max_time)) })}):{" "}
+            {escapeInvisible(blocks[0]!.why)}
           </li>
         ))}
       </ul>
-      {groups.length > 20 && <p class="dim">{formatCount(groups.length - 20, "more group")} not shown. Zoom in for details.</p>}
+      {groups.length > 20 && (
+        <p class="dim">{formatCount(groups.length - 20, "more group")} not shown. Zoom in for details.</p>
+      )}
     </>
   );
 }
@@ -166,15 +189,19 @@ interface Deletion {
 
 /** Retention shows the retention period and the pending series deletions. */
 function Retention({ inventory }: { inventory: Inventory }) {
-  const { data } = useRequest(signal => fetchPrometheus<Deletion[]>("admin/tsdb/deletions", {}, { signal, method: "GET" }), [inventory.tenant]);
+  const { data } = useRequest(
+    signal => fetchPrometheus<Deletion[]>("admin/tsdb/deletions", {}, { signal, method: "GET" }),
+    [inventory.tenant],
+  );
   const pending = data?.data.filter(d => d.pending_blocks) ?? [];
   return (
     <>
       <h2>Retention</h2>
       <p>
         {inventory.retention_ms
-? `Samples are retained for ${formatDuration(inventory.retention_ms / 1000)} (limits.retention_period). ` +
-`Expired blocks are deleted after a grace period of ${formatDuration(inventory.expiry_grace_ms / 1000)} ` + "(limits.expiry_grace)."
+          ? `Samples are retained for ${formatDuration(inventory.retention_ms / 1000)} (limits.retention_period). ` +
+            `Expired blocks are deleted after a grace period of ${formatDuration(inventory.expiry_grace_ms / 1000)} ` +
+            "(limits.expiry_grace)."
           : "Samples are retained forever. To change this, set limits.retention_period."}
       </p>
       {pending.map(d => (
@@ -192,21 +219,33 @@ function Retention({ inventory }: { inventory: Inventory }) {
 
 export default function Storage() {
   useURL();
-  const text = getParam("time"),
-    range = parseRange(text),
-    tenant = getParam("tenant"),
-    [typed, setTyped] = useState<string | null>(null);
+  const text = getParam("time");
+  const range = parseRange(text);
+  const tenant = getParam("tenant");
+  const [typed, setTyped] = useState<string | null>(null);
+
   const {
     data: inventory,
     failure,
     busy,
     reload,
-  } = useRequest(signal => fetchJSON<Inventory>("api/v1/blocks", parseRange(text) ?? {}, { signal }), [text, tenant], 30);
+  } = useRequest(
+    signal => fetchJSON<Inventory>("api/v1/blocks", parseRange(text) ?? {}, { signal }),
+    [text, tenant],
+    30,
+  );
+
   const [from, to] = inventory ? timelineBounds(inventory, range ?? {}) : [0, 1];
-  const timeline = useMemo(() => inventory && { rows: timelineRows(inventory, from, to), marks: timelineMarks(inventory) }, [inventory, from, to]);
-  const zoom = (a: number, b: number) => setParams({ time: encodeRange(Math.floor(a / 60_000) * 60_000, Math.max(a + 3600_000, b)) });
+  const timeline = useMemo(
+    () => inventory && { rows: timelineRows(inventory, from, to), marks: timelineMarks(inventory) },
+    [inventory, from, to],
+  );
+  const zoom = (a: number, b: number) =>
+    setParams({ time: encodeRange(Math.floor(a / 60_000) * 60_000, Math.max(a + 3600_000, b)) });
   const shift = (by: number) => () => zoom(from + by * (to - from), to + by * (to - from));
-  const scale = (by: number) => () => zoom((from + to) / 2 - ((to - from) * by) / 2, (from + to) / 2 + ((to - from) * by) / 2);
+  const scale = (by: number) => () =>
+    zoom((from + to) / 2 - ((to - from) * by) / 2, (from + to) / 2 + ((to - from) * by) / 2);
+
   useKeys({
     ArrowLeft: shift(-0.5),
     ArrowRight: shift(0.5),
@@ -215,6 +254,7 @@ export default function Storage() {
     "0": () => setParams({ time: "" }),
     Escape: () => setParams({ block: "" }),
   });
+
   const selected = inventory?.blocks.find(b => b.ulid === getParam("block"));
   const invalidInput = typed !== null && !parseRange(typed);
   return (
@@ -256,7 +296,10 @@ export default function Storage() {
         </span>
       </div>
       {(invalidInput || !range) && (
-        <p class="warning">Invalid time range. Enter a month (2026-03), a day (2026-03-12), a relative time (-7d) or a range (2026-03-01..2026-03-15).</p>
+        <p class="warning">
+          Invalid time range. Enter a month (2026-03), a day (2026-03-12), a relative time (-7d) or a range
+          (2026-03-01..2026-03-15).
+        </p>
       )}
       {inventory && timeline && oldestSample(inventory) < Infinity && (
         <>
@@ -271,7 +314,9 @@ export default function Storage() {
             />
             <p class="timeline-legend">
               {legend
-                .filter(([kind]) => [...timeline.rows.flatMap(r => r.bars), ...timeline.marks].some(b => b.cssClass === kind))
+                .filter(([kind]) =>
+                  [...timeline.rows.flatMap(r => r.bars), ...timeline.marks].some(b => b.cssClass === kind),
+                )
                 .map(([kind, name]) => (
                   <span key={kind}>
                     <i class={"key " + kind} />

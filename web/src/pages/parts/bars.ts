@@ -6,7 +6,9 @@ import type { Mark, Row } from "./timeline";
 
 /** blockClass returns the CSS class for a block's color. The states "waiting" and "done" share one color. */
 export const blockClass = (b: Block) => (b.state === "waiting" ? "done" : b.state);
-const describeBlock = (b: Block) => `${formatRange(b)} · ${formatCount(b.series, "series", "series")}, ${formatBytes(b.bytes)} · ${stateLabels[b.state]}`;
+const onMember = (member?: string) => (member ? " on " + escapeInvisible(member) : "");
+const describeBlock = (b: Block) =>
+  `${formatRange(b)} · ${formatCount(b.series, "series", "series")}, ${formatBytes(b.bytes)} · ${stateLabels[b.state]}`;
 
 /** oldestSample returns the timestamp of the tenant's oldest sample, or Infinity if there are no samples. */
 export const oldestSample = (inventory: Inventory) =>
@@ -17,8 +19,8 @@ export const oldestSample = (inventory: Inventory) =>
 
 /** timelineBounds returns the start and end of the timeline. An open range extends to cover all data. */
 export function timelineBounds(inventory: Inventory, range: { from?: number; to?: number }): [number, number] {
-  const first = Math.min(oldestSample(inventory), inventory.now - 3600_000),
-    to = range.to ?? Math.max(inventory.now, (range.from ?? 0) + 1);
+  const first = Math.min(oldestSample(inventory), inventory.now - 3600_000);
+  const to = range.to ?? Math.max(inventory.now, (range.from ?? 0) + 1);
   return [range.from ?? Math.min(first, to - 1) - Math.max(0, to - first) / 100, to];
 }
 
@@ -37,7 +39,7 @@ export function timelineRows(inventory: Inventory, from: number, to: number): Ro
           ...u.memory,
           id: "",
           cssClass: "memory",
-          text: () => `${formatRange(u.memory)} · in memory${u.member ? " on " + escapeInvisible(u.member) : ""}, not yet in a block`,
+          text: () => `${formatRange(u.memory)} · in memory${onMember(u.member)}, not yet in a block`,
         })),
     },
     {
@@ -48,8 +50,7 @@ export function timelineRows(inventory: Inventory, from: number, to: number): Ro
           ...b,
           id: "",
           cssClass: "memory",
-          text: () =>
-            `${formatRange(b)} · ${formatBytes(b.bytes)} on local disk${u.member ? " of " + escapeInvisible(u.member) : ""}, not yet uploaded`,
+          text: () => `${formatRange(b)} · ${formatBytes(b.bytes)} on disk${onMember(u.member)}, not yet uploaded`,
         })),
       ),
     },
@@ -73,7 +74,9 @@ export function timelineRows(inventory: Inventory, from: number, to: number): Ro
         })),
     },
   ];
-  return rows.map(r => ({ ...r, bars: r.bars.filter(b => b.min_time < to && from < b.max_time) })).filter(r => r.bars.length);
+  return rows
+    .map(r => ({ ...r, bars: r.bars.filter(b => b.min_time < to && from < b.max_time) }))
+    .filter(r => r.bars.length);
 }
 
 /** legend pairs each CSS class of the timeline with its label. */
@@ -93,10 +96,20 @@ export const legend = [
 export const timelineMarks = (inventory: Inventory): Mark[] => [
   ...inventory.gaps.map(g => {
     const name = formatRoughDuration((g.max_time - g.min_time) / 1000);
-    return { ...g, cssClass: "gap", name, text: () => `${formatRange(g)} · no samples for ${name} (not written, or deleted)` };
+    return {
+      ...g,
+      cssClass: "gap",
+      name,
+      text: () => `${formatRange(g)} · no samples for ${name} (not written, or deleted)`,
+    };
   }),
   ...inventory.lost.map(l => {
-    return { ...l, cssClass: "lost", name: "Data loss", text: () => `${formatRange(l)} · data loss: ${escapeInvisible(l.reason)}` };
+    return {
+      ...l,
+      cssClass: "lost",
+      name: "Data loss",
+      text: () => `${formatRange(l)} · data loss: ${escapeInvisible(l.reason)}`,
+    };
   }),
   ...(inventory.omitted
     ? [

@@ -97,7 +97,8 @@ export const stateLabels: Record<BlockState, string> = {
 const [hour, day] = [3600_000, 86400_000];
 
 /** formatBlockDuration formats the length of a block's time range. */
-export const formatBlockDuration = ({ min_time, max_time }: Range) => formatDurationInWords((max_time - min_time) / 1000);
+export const formatBlockDuration = ({ min_time, max_time }: Range) =>
+  formatDurationInWords((max_time - min_time) / 1000);
 
 /**
  * formatRange formats a time range, and prints the date only once if the range is within one day. An end at
@@ -122,12 +123,14 @@ export function parseRange(text: string): { from?: number; to?: number } | null 
   const toMillis = (t: number) => (Number.isNaN(t) ? undefined : Math.round(t * 1000));
   const [first = "", last] = text.split("..").map(t => t.trim());
   if (!text.trim()) return {};
+
   if (last !== undefined) {
-    const from = toMillis(parseTime(first)),
-      to = toMillis(parseTime(last));
+    const from = toMillis(parseTime(first));
+    const to = toMillis(parseTime(last));
     if ((from === undefined && first) || (to === undefined && last) || from! >= to!) return null;
     return { ...(from === undefined ? {} : { from }), ...(to === undefined ? {} : { to }) };
   }
+
   const date = /^(\d{4})(?:-(\d{2}))?(?:-(\d{2}))?$/.exec(first);
   const from = toMillis(parseTime(date ? `${date[1]}-${date[2] ?? "01"}-${date[3] ?? "01"}` : first));
   if (from === undefined || !date) return from === undefined ? null : { from };
@@ -137,7 +140,8 @@ export function parseRange(text: string): { from?: number; to?: number } | null 
 }
 
 /** encodeRange formats a range in UTC, in the syntax that parseRange accepts. */
-export const encodeRange = (from: number, to: number) => [from, to].map(t => new Date(t).toISOString().slice(0, 16) + "Z").join("..");
+export const encodeRange = (from: number, to: number) =>
+  [from, to].map(t => new Date(t).toISOString().slice(0, 16) + "Z").join("..");
 
 /** Row is a row of the timeline. */
 export interface Row<T extends Range> {
@@ -159,7 +163,9 @@ export function groupByDuration(blocks: Block[]): Row<Block>[] {
   return lengths
     .map(([name, shortName, maxDuration]) => {
       const items = blocks.filter(
-        b => (b.max_time - b.min_time > minDuration && b.max_time - b.min_time <= maxDuration) || (!minDuration && b.max_time === b.min_time),
+        b =>
+          (b.max_time - b.min_time > minDuration && b.max_time - b.min_time <= maxDuration) ||
+          (!minDuration && b.max_time === b.min_time),
       );
       minDuration = maxDuration;
       return { name, shortName, items };

@@ -72,21 +72,35 @@ export function DiskUsage({ health, compact }: { health?: Health | undefined; co
   const usedFraction = 1 - health.disk_free_bytes / health.disk_size_bytes;
   return (
     <span title={`${formatBytes(health.disk_free_bytes)} of ${formatBytes(health.disk_size_bytes)} disk space free`}>
-      <UsageBar fraction={usedFraction}><span class="dim">{formatBytes(health.disk_free_bytes)} free{!compact && ` of ${formatBytes(health.disk_size_bytes)}`}</span></UsageBar>
+      <UsageBar fraction={usedFraction}>
+        <span class="dim">
+          {formatBytes(health.disk_free_bytes)} free{!compact && ` of ${formatBytes(health.disk_size_bytes)}`}
+        </span>
+      </UsageBar>
     </span>
   );
 }
 
 function Checks({ checks }: { checks: Check[] }) {
-  const failing = checks.filter(c => c.error), passing = checks.filter(c => !c.error);
+  const failing = checks.filter(c => c.error);
+  const passing = checks.filter(c => !c.error);
   return (
     <>
       <h2>Health checks</h2>
       {failing.map(c => (
-        <p key={c.name} class={c.state === "failing" ? "error" : "warning"}><b>{c.name}: {c.state}</b> <Text>{c.error!}</Text></p>
+        <p key={c.name} class={c.state === "failing" ? "error" : "warning"}>
+          <b>
+            {c.name}: {c.state}
+          </b>{" "}
+          <Text>{c.error!}</Text>
+        </p>
       ))}
       <ul class="checks">
-        {passing.map(c => <li key={c.name} title={`Took ${formatRoughDuration(c.duration_seconds)}`}><span class="good">✓</span> {c.name}</li>)}
+        {passing.map(c => (
+          <li key={c.name} title={`Took ${formatRoughDuration(c.duration_seconds)}`}>
+            <span class="good">✓</span> {c.name}
+          </li>
+        ))}
       </ul>
     </>
   );
@@ -98,11 +112,20 @@ function CheckSummary({ checks }: { checks: Check[] }) {
     .map(state => ({ state, n: checks.filter(c => c.state === state).length }))
     .filter(({ n }) => n > 0);
   if (!counts.length) return <>all passing</>;
-  return <span class={counts[0]!.state === "failing" ? "bad" : "warn"}>{counts.map(({ state, n }) => `${n} ${state}`).join(", ")}</span>;
+  return (
+    <span class={counts[0]!.state === "failing" ? "bad" : "warn"}>
+      {counts.map(({ state, n }) => `${n} ${state}`).join(", ")}
+    </span>
+  );
 }
 
 function Action({ name, children }: { name: string; children: ComponentChildren }) {
-  return <details><summary>{name}</summary>{children}</details>;
+  return (
+    <details>
+      <summary>{name}</summary>
+      {children}
+    </details>
+  );
 }
 
 /**
@@ -111,19 +134,44 @@ function Action({ name, children }: { name: string; children: ComponentChildren 
  */
 function Actions({ member: m, singleNode, onChange }: { member: Member; singleNode?: boolean; onChange: () => void }) {
   const base = singleNode || !m.http_address ? new URL(".", location.href).href : `http://${m.http_address}/`;
-  const isIngester = m.roles.includes("ingester"), risks = m.kept ?? [];
-  const forget = () => fetchText("ring/forget", { instance: m.member, "data-loss": risks.length ? "accept" : undefined }).then(onChange);
+  const isIngester = m.roles.includes("ingester");
+  const risks = m.kept ?? [];
+  const forget = () =>
+    fetchText("ring/forget", { instance: m.member, "data-loss": risks.length ? "accept" : undefined }).then(onChange);
+
   return (
     <>
       <h2>Actions</h2>
       {isDown(m) && (
         <>
-          <p>Restart the instance to recover.{isIngester && " Until then, queries read its data from the replicas in other zones."}</p>
-          {risks.length > 0 && <p>The instance is not removed from the ring automatically: <Text>{risks.join("; ")}</Text>.</p>}
           <p>
-            <ConfirmButton name="Forget" onConfirm={forget} description={risks.length
-? <><b>Samples may be lost.</b> This removes <Text>{m.member}</Text> from the ring. Queries no longer wait for data that only this instance has. Data at risk: <Text>{risks.join("; ")}</Text>.</>
-: <>This removes <Text>{m.member}</Text> from the ring. {isIngester ? "All its samples are in the bucket. " : ""}If the instance restarts, it rejoins the ring.</>} />
+            Restart the instance to recover.
+            {isIngester && " Until then, queries read its data from the replicas in other zones."}
+          </p>
+          {risks.length > 0 && (
+            <p>
+              The instance is not removed from the ring automatically: <Text>{risks.join("; ")}</Text>.
+            </p>
+          )}
+          <p>
+            <ConfirmButton
+              name="Forget"
+              onConfirm={forget}
+              description={
+                risks.length ? (
+                  <>
+                    <b>Samples may be lost.</b> This removes <Text>{m.member}</Text> from the ring. Queries no longer
+                    wait for data that only this instance has. Data at risk: <Text>{risks.join("; ")}</Text>.
+                  </>
+                ) : (
+                  <>
+                    This removes <Text>{m.member}</Text> from the ring.{" "}
+                    {isIngester ? "All its samples are in the bucket. " : ""}If the instance restarts, it rejoins the
+                    ring.
+                  </>
+                )
+              }
+            />
             <span class="dim"> Use this only if the instance will not return.</span>
           </p>
         </>
@@ -135,72 +183,156 @@ function Actions({ member: m, singleNode, onChange }: { member: Member; singleNo
           </Action>
           {!singleNode && (
             <Action name="Prepare for scale-down">
-              <p class="dim">The ingester stops accepting writes but still serves queries. On shutdown, it uploads all its data and leaves the ring. To undo this, send DELETE to the same URL.</p>
+              <p class="dim">
+                The ingester stops accepting writes but still serves queries. On shutdown, it uploads all its data and
+                leaves the ring. To undo this, send DELETE to the same URL.
+              </p>
               <Copy text={`curl -X POST '${base}ingester/prepare-shutdown'`} />
             </Action>
           )}
         </>
       )}
-      {m.health && <Action name="Enable debug logging"><Copy text={`curl -X POST '${base}log-level?level=debug'`} /></Action>}
-      {m.health && <Action name="Capture a CPU profile"><Copy text={`go tool pprof '${base}debug/pprof/profile?seconds=10'`} /></Action>}
+      {m.health && (
+        <Action name="Enable debug logging">
+          <Copy text={`curl -X POST '${base}log-level?level=debug'`} />
+        </Action>
+      )}
+      {m.health && (
+        <Action name="Capture a CPU profile">
+          <Copy text={`go tool pprof '${base}debug/pprof/profile?seconds=10'`} />
+        </Action>
+      )}
     </>
   );
 }
 
-function StatCard({ name, children, footer }: { name: string; children: ComponentChildren; footer?: ComponentChildren }) {
-  return <div class="panel figure"><span class="dim">{name}</span><b>{children}</b><span class="dim">{footer}</span></div>;
+function StatCard({
+  name,
+  children,
+  footer,
+}: {
+  name: string;
+  children: ComponentChildren;
+  footer?: ComponentChildren;
+}) {
+  return (
+    <div class="panel figure">
+      <span class="dim">{name}</span>
+      <b>{children}</b>
+      <span class="dim">{footer}</span>
+    </div>
+  );
 }
 
 /** SingleInstance shows the status of an instance that runs without a cluster. */
 export function SingleInstance({ member: m, onChange }: { member: Member; onChange: () => void }) {
   const h = m.health;
-  if (!h) return <p class="error"><Text>{m.silent ?? "The instance returned no health status."}</Text></p>;
+  if (!h) {
+    return (
+      <p class="error">
+        <Text>{m.silent ?? "The instance returned no health status."}</Text>
+      </p>
+    );
+  }
+
   const passing = h.checks.filter(c => !c.error).length;
   return (
     <>
       <div class="figures">
-        <StatCard name="Uptime" footer={`since ${formatTime(h.started / 1000)}`}>{formatRoughDuration((Date.now() - h.started) / 1000)}</StatCard>
-        <StatCard name="Free disk space" footer={h.disk_size_bytes > 0 && <UsageBar fraction={1 - h.disk_free_bytes / h.disk_size_bytes}>of {formatBytes(h.disk_size_bytes)}</UsageBar>}>
+        <StatCard name="Uptime" footer={`since ${formatTime(h.started / 1000)}`}>
+          {formatRoughDuration((Date.now() - h.started) / 1000)}
+        </StatCard>
+        <StatCard
+          name="Free disk space"
+          footer={
+            h.disk_size_bytes > 0 && (
+              <UsageBar fraction={1 - h.disk_free_bytes / h.disk_size_bytes}>
+                of {formatBytes(h.disk_size_bytes)}
+              </UsageBar>
+            )
+          }
+        >
           {formatBytes(h.disk_free_bytes)}
         </StatCard>
-        <StatCard name="Health checks" footer={<CheckSummary checks={h.checks} />}>{passing} of {h.checks.length}</StatCard>
-        <StatCard name="Version" footer={m.roles.join(", ")}><Text maxLength={14}>{m.version}</Text></StatCard>
+        <StatCard name="Health checks" footer={<CheckSummary checks={h.checks} />}>
+          {passing} of {h.checks.length}
+        </StatCard>
+        <StatCard name="Version" footer={m.roles.join(", ")}>
+          <Text maxLength={14}>{m.version}</Text>
+        </StatCard>
       </div>
       <section class="panel details halves">
-        <div><Checks checks={h.checks} /></div>
-        <div><Actions member={m} singleNode onChange={onChange} /></div>
+        <div>
+          <Checks checks={h.checks} />
+        </div>
+        <div>
+          <Actions member={m} singleNode onChange={onChange} />
+        </div>
       </section>
     </>
   );
 }
 
 /** MemberDetails shows the status, actions and health checks of one cluster member. */
-export function MemberDetails({ member: m, isSelf, onChange }: { member: Member; isSelf: boolean; onChange: () => void }) {
-  const { level, text } = memberStatus(m), h = m.health, clockOffset = h?.clock_ahead_ms ?? 0, panel = useRef<HTMLElement>(null);
+export function MemberDetails({
+  member: m,
+  isSelf,
+  onChange,
+}: {
+  member: Member;
+  isSelf: boolean;
+  onChange: () => void;
+}) {
+  const { level, text } = memberStatus(m);
+  const h = m.health;
+  const clockOffset = h?.clock_ahead_ms ?? 0;
+  const panel = useRef<HTMLElement>(null);
   useEffect(() => {
     // On a narrow screen the panel is far below the selected row.
     panel.current?.scrollIntoView({ block: "nearest" });
   }, [m.member]);
+
   return (
     <section class="panel details" ref={panel}>
-      <h1><span class={`dot ${level}`} /> <Text>{m.member}</Text> {text && <span class={level}>{text}</span>}</h1>
+      <h1>
+        <span class={`dot ${level}`} /> <Text>{m.member}</Text> {text && <span class={level}>{text}</span>}
+      </h1>
       <div class="halves">
         <div>
-          <PropertyList items={{
-            Roles: m.roles.join(", "),
-            Version: <Text>{m.version}</Text>,
-            Uptime: h && <span title={formatTime(h.started / 1000)}>{formatRoughDuration((Date.now() - h.started) / 1000)}</span>,
-            Disk: h && <DiskUsage health={h} />,
-            State: m.state.toLowerCase().replace("_", "-"),
-            "Series ownership": m.share > 0 && formatPercent(m.share),
-            "Uploaded up to": m.shipped_up_to ? formatTime(m.shipped_up_to / 1000) : null,
-            "Last seen": !m.alive && `${formatAgo(m.last_heard)}`,
-            Error: m.silent && <Text>{m.silent}</Text>,
-            Clock: h && !isSelf && (Math.abs(clockOffset) > maxClockSkew ? <span class="bad">{formatRoughDuration(Math.abs(clockOffset) / 1000)} {clockOffset > 0 ? "ahead" : "behind"}</span> : "in sync"),
-            Address: m.http_address && <a href={`http://${m.http_address}/`} target="_blank" rel="noreferrer"><Text>{m.http_address}</Text></a>,
-          }} />
+          <PropertyList
+            items={{
+              Roles: m.roles.join(", "),
+              Version: <Text>{m.version}</Text>,
+              Uptime: h && (
+                <span title={formatTime(h.started / 1000)}>{formatRoughDuration((Date.now() - h.started) / 1000)}</span>
+              ),
+              Disk: h && <DiskUsage health={h} />,
+              State: m.state.toLowerCase().replace("_", "-"),
+              "Series ownership": m.share > 0 && formatPercent(m.share),
+              "Uploaded up to": m.shipped_up_to ? formatTime(m.shipped_up_to / 1000) : null,
+              "Last seen": !m.alive && `${formatAgo(m.last_heard)}`,
+              Error: m.silent && <Text>{m.silent}</Text>,
+              Clock:
+                h &&
+                !isSelf &&
+                (Math.abs(clockOffset) > maxClockSkew ? (
+                  <span class="bad">
+                    {formatRoughDuration(Math.abs(clockOffset) / 1000)} {clockOffset > 0 ? "ahead" : "behind"}
+                  </span>
+                ) : (
+                  "in sync"
+                )),
+              Address: m.http_address && (
+                <a href={`http://${m.http_address}/`} target="_blank" rel="noreferrer">
+                  <Text>{m.http_address}</Text>
+                </a>
+              ),
+            }}
+          />
         </div>
-        <div><Actions member={m} onChange={onChange} /></div>
+        <div>
+          <Actions member={m} onChange={onChange} />
+        </div>
       </div>
       {h && <Checks checks={h.checks} />}
     </section>

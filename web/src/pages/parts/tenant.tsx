@@ -47,36 +47,80 @@ type Limits = Record<string, number>;
 
 /** SettingName shows the name under which a limit is set in the limits section or in the overrides file. */
 function SettingName({ name }: { name: string }) {
-return <code class="setting" title={`Setting: limits.${name}`}>{name}</code>;
+  return (
+    <code class="setting" title={`Setting: limits.${name}`}>
+      {name}
+    </code>
+  );
 }
 
 /** Limit shows the value of a limit and the name of its setting. It renders nothing until the value has loaded. */
 function Limit({ label, setting, value }: { label: string; setting: string; value: string | number | undefined }) {
-if (value === undefined) return null;
-return <><dt>{label} <SettingName name={setting} /></dt><dd>{value}</dd></>;
+  if (value === undefined) return null;
+  return (
+    <>
+      <dt>
+        {label} <SettingName name={setting} />
+      </dt>
+      <dd>{value}</dd>
+    </>
+  );
 }
 
 /** LimitUsage shows the current usage of a limit and the name of its setting. */
-function LimitUsage({ label, setting, usage, limit, unit }: { label: string; setting: string; usage: number; limit: number; unit: string }) {
+function LimitUsage({
+  label,
+  setting,
+  usage,
+  limit,
+  unit,
+}: {
+  label: string;
+  setting: string;
+  usage: number;
+  limit: number;
+  unit: string;
+}) {
   return (
     <div class="used">
-      <span class="dim">{label} <SettingName name={setting} /></span>
+      <span class="dim">
+        {label} <SettingName name={setting} />
+      </span>
       <div>
-        {limit > 0 ? <UsageBar fraction={usage / limit}>{formatPercent(usage / limit)}</UsageBar> : <span class="dim">No limit</span>}
-        <span>{formatCompact(usage)}{limit > 0 && ` of ${formatCompact(limit)}`}{unit}</span>
+        {limit > 0 ? (
+          <UsageBar fraction={usage / limit}>{formatPercent(usage / limit)}</UsageBar>
+        ) : (
+          <span class="dim">No limit</span>
+        )}
+        <span>
+          {formatCompact(usage)}
+          {limit > 0 && ` of ${formatCompact(limit)}`}
+          {unit}
+        </span>
       </div>
     </div>
   );
 }
 
-function TopList({ title, counts, total, render }: { title: string; counts: Count[] | undefined; total: number; render: (c: Count) => ComponentChildren }) {
+function TopList({
+  title,
+  counts,
+  total,
+  render,
+}: {
+  title: string;
+  counts: Count[] | undefined;
+  total: number;
+  render: (c: Count) => ComponentChildren;
+}) {
   const scale = total || Math.max(1, ...(counts ?? []).map(c => c.value));
   return (
     <section>
       <h2>{title}</h2>
       {counts?.map(c => (
         <div key={c.name} class="largest" style={{ "--part": String(Math.min(1, c.value / scale)) }}>
-          {render(c)}<span title={formatExact(c.value)}>{formatCompact(c.value)}</span>
+          {render(c)}
+          <span title={formatExact(c.value)}>{formatCompact(c.value)}</span>
         </div>
       ))}
       {counts?.length === 0 && <p class="dim">No active series.</p>}
@@ -88,41 +132,115 @@ function TopList({ title, counts, total, render }: { title: string; counts: Coun
 export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
   const options = { tenant: t.tenant };
   const limits = useRequest(signal => fetchJSON<Limits>("api/v1/user_limits", {}, { ...options, signal }), [t.tenant]);
-  const status = useRequest(signal => fetchPrometheus<Status>("status/tsdb", { limit: 10 }, { ...options, signal, method: "GET" }), [t.tenant]);
-  const deletions = useRequest(signal => fetchPrometheus<Deletion[]>("admin/tsdb/deletions", {}, { ...options, signal, method: "GET" }), [t.tenant]);
-  const l = limits.data ?? {}, head = status.data?.data, deleted = deletions.data?.data ?? [];
+  const status = useRequest(
+    signal => fetchPrometheus<Status>("status/tsdb", { limit: 10 }, { ...options, signal, method: "GET" }),
+    [t.tenant],
+  );
+  const deletions = useRequest(
+    signal => fetchPrometheus<Deletion[]>("admin/tsdb/deletions", {}, { ...options, signal, method: "GET" }),
+    [t.tenant],
+  );
+  const l = limits.data ?? {};
+  const head = status.data?.data;
+  const deleted = deletions.data?.data ?? [];
   const running = deleted.filter(d => d.pending_blocks > 0);
-  const query = (expr: string, range = "1h") => pageURL("graph", { tenant: t.tenant, "g0.expr": expr, "g0.range_input": range });
+  const query = (expr: string, range = "1h") =>
+    pageURL("graph", { tenant: t.tenant, "g0.expr": expr, "g0.range_input": range });
+
   return (
     <div class="columns">
       <section>
         <h2>Limits</h2>
         <LimitUsage label="Active series" setting="max_series" usage={t.series} limit={t.max_series} unit="" />
-        <LimitUsage label="Ingestion rate" setting="ingestion_rate" usage={t.samples_per_second} limit={t.ingestion_rate} unit="/s" />
-        <LimitUsage label="Series deletions" setting="max_deletions" usage={deleted.length} limit={l.max_deletions ?? 0} unit="" />
-<dl class="facts limits">
-<Limit label="Retention" setting="retention_period" value={l.compactor_blocks_retention_period_seconds ? formatDuration(l.compactor_blocks_retention_period_seconds) : "forever"} />
-<Limit label="Series per query" setting="max_fetched_series_per_query" value={l.max_fetched_series_per_query && formatCompact(l.max_fetched_series_per_query)} />
-<Limit label="Chunk bytes per query" setting="max_fetched_chunk_bytes_per_query" value={l.max_fetched_chunk_bytes_per_query && formatBytes(l.max_fetched_chunk_bytes_per_query)} />
-<Limit label="Labels per series" setting="max_label_names" value={l.max_label_names} />
-<Limit label="Out-of-order window" setting="out_of_order_window" value={l.out_of_order_window_seconds && formatDuration(l.out_of_order_window_seconds)} />
-</dl>
-<PropertyList items={{
-          "Pending deletions": running.length > 0 && running.map(d => (
-            <div key={d.id}><code><Text maxLength={60}>{d.match.join(" ")}</Text></code> in {formatCount(d.pending_blocks, "block")}</div>
-          )),
-          "Object storage": `${formatCount(t.blocks, "block")}, ${formatBytes(t.size_bytes)}`,
-        }} />
+        <LimitUsage
+          label="Ingestion rate"
+          setting="ingestion_rate"
+          usage={t.samples_per_second}
+          limit={t.ingestion_rate}
+          unit="/s"
+        />
+        <LimitUsage
+          label="Series deletions"
+          setting="max_deletions"
+          usage={deleted.length}
+          limit={l.max_deletions ?? 0}
+          unit=""
+        />
+        <dl class="facts limits">
+          <Limit
+            label="Retention"
+            setting="retention_period"
+            value={
+              l.compactor_blocks_retention_period_seconds
+                ? formatDuration(l.compactor_blocks_retention_period_seconds)
+                : "forever"
+            }
+          />
+          <Limit
+            label="Series per query"
+            setting="max_fetched_series_per_query"
+            value={l.max_fetched_series_per_query && formatCompact(l.max_fetched_series_per_query)}
+          />
+          <Limit
+            label="Chunk bytes per query"
+            setting="max_fetched_chunk_bytes_per_query"
+            value={l.max_fetched_chunk_bytes_per_query && formatBytes(l.max_fetched_chunk_bytes_per_query)}
+          />
+          <Limit label="Labels per series" setting="max_label_names" value={l.max_label_names} />
+          <Limit
+            label="Out-of-order window"
+            setting="out_of_order_window"
+            value={l.out_of_order_window_seconds && formatDuration(l.out_of_order_window_seconds)}
+          />
+        </dl>
+        <PropertyList
+          items={{
+            "Pending deletions":
+              running.length > 0 &&
+              running.map(d => (
+                <div key={d.id}>
+                  <code>
+                    <Text maxLength={60}>{d.match.join(" ")}</Text>
+                  </code>{" "}
+                  in {formatCount(d.pending_blocks, "block")}
+                </div>
+              )),
+            "Object storage": `${formatCount(t.blocks, "block")}, ${formatBytes(t.size_bytes)}`,
+          }}
+        />
         <p>
-          <a href={pageURL("", { tenant: t.tenant })}>Metrics</a> · <a href={pageURL("storage", { tenant: t.tenant })}>Blocks</a>
-          {" · "}<a href={pageURL("activity", { tenant: t.tenant })}>Queries</a>
-          {" · "}<a href={query('topk(10, count by (__name__) ({__name__!=""}))', "6h")}>Series growth</a>
+          <a href={pageURL("", { tenant: t.tenant })}>Metrics</a> ·{" "}
+          <a href={pageURL("storage", { tenant: t.tenant })}>Blocks</a>
+          {" · "}
+          <a href={pageURL("activity", { tenant: t.tenant })}>Queries</a>
+          {" · "}
+          <a href={query('topk(10, count by (__name__) ({__name__!=""}))', "6h")}>Series growth</a>
         </p>
       </section>
-      <TopList title="Top metrics by series count" counts={head?.seriesCountByMetricName} total={t.series}
-        render={c => <a href={query(`count(${formatSelector(c.name)})`)}><Text maxLength={200}>{c.name}</Text></a>} />
-      <TopList title="Top labels by value count" counts={head?.labelValueCountByLabelName} total={0}
-        render={c => <a href={query(`topk(20, count by (${/^\w+$/.test(c.name) ? c.name : JSON.stringify(c.name)}) ({__name__!=""}))`)}><Text maxLength={200}>{c.name}</Text></a>} />
+      <TopList
+        title="Top metrics by series count"
+        counts={head?.seriesCountByMetricName}
+        total={t.series}
+        render={c => (
+          <a href={query(`count(${formatSelector(c.name)})`)}>
+            <Text maxLength={200}>{c.name}</Text>
+          </a>
+        )}
+      />
+      <TopList
+        title="Top labels by value count"
+        counts={head?.labelValueCountByLabelName}
+        total={0}
+        render={c => (
+          <a
+            href={query(
+              `topk(20, count by (${/^\w+$/.test(c.name) ? c.name : JSON.stringify(c.name)}) ({__name__!=""}))`,
+            )}
+          >
+            <Text maxLength={200}>{c.name}</Text>
+          </a>
+        )}
+      />
       <Rejections usage={t} />
       <ErrorMessage failure={limits.failure ?? status.failure ?? deletions.failure} />
     </div>
@@ -136,13 +254,23 @@ function Rejections({ usage: t }: { usage: TenantUsage }) {
       <h2>Rejected writes</h2>
       {t.limited_per_minute > 0 && (
         <p>
-{formatCompact(t.limited_per_minute)} requests per minute are rejected with HTTP 429, because the tenant exceeds <code>limits.ingestion_rate</code> ({formatCompact(t.ingestion_rate)} samples/s). Clients may retry or drop them.
+          {formatCompact(t.limited_per_minute)} requests per minute are rejected with HTTP 429, because the tenant
+          exceeds <code>limits.ingestion_rate</code> ({formatCompact(t.ingestion_rate)} samples/s). Clients may retry or
+          drop them.
         </p>
       )}
       {t.refusals?.map(r => (
         <div key={r.reason} class="rejection">
-          <b>{r.reason}</b> {r.per_minute > 0 ? `${formatCompact(r.per_minute)} samples per minute` : <span class="dim">last seen {formatAgo(r.last)}</span>}
-          <br /><code><Text>{r.example}</Text></code>
+          <b>{r.reason}</b>{" "}
+          {r.per_minute > 0 ? (
+            `${formatCompact(r.per_minute)} samples per minute`
+          ) : (
+            <span class="dim">last seen {formatAgo(r.last)}</span>
+          )}
+          <br />
+          <code>
+            <Text>{r.example}</Text>
+          </code>
         </div>
       ))}
     </section>

@@ -45,15 +45,21 @@ function assignLanes(bars: Bar[]): { bar: Bar; lane: number }[] {
 function layout(rows: Row[]) {
   let y = 4;
   const all = rows.map(row => {
-    const bars = assignLanes(row.bars),
-      lanes = Math.max(1, ...bars.map(b => b.lane + 1)),
-      height = Math.max(barHeight, lanes * (minLaneHeight + 1));
+    const bars = assignLanes(row.bars);
+    const lanes = Math.max(1, ...bars.map(b => b.lane + 1));
+    const height = Math.max(barHeight, lanes * (minLaneHeight + 1));
+
     const placedRow = {
       row,
       y,
       height,
-      bars: bars.map(({ bar, lane }) => ({ bar, y: y + (lane * height) / lanes, height: height / lanes - (lanes > 1 ? 1 : 0) })),
+      bars: bars.map(({ bar, lane }) => ({
+        bar,
+        y: y + (lane * height) / lanes,
+        height: height / lanes - (lanes > 1 ? 1 : 0),
+      })),
     };
+
     y += height + rowGap;
     return placedRow;
   });
@@ -62,28 +68,29 @@ function layout(rows: Row[]) {
 
 /** ticks returns about maxTicks labeled axis ticks at round calendar times. */
 function ticks(from: number, to: number, maxTicks: number): { time: number; label: string }[] {
-  const utc = timeZone() === "UTC",
-    start = new Date(from),
-    hour = 3600_000;
+  const utc = timeZone() === "UTC";
+  const start = new Date(from);
+  const hour = 3600_000;
   const [y, m, d] = utc
     ? [start.getUTCFullYear(), start.getUTCMonth(), start.getUTCDate()]
     : [start.getFullYear(), start.getMonth(), start.getDate()];
   const date = (...[year, month, day, h]: [number, number, number, number]) =>
     utc ? Date.UTC(year, month, day, h) : new Date(year, month, day, h).getTime();
-  const minSpacing = (to - from) / Math.max(1, maxTicks),
-    hours = [1, 2, 3, 6, 12].find(h => h * hour >= minSpacing);
-  const days = [1, 2, 7, 14].find(n => n * 24 * hour >= minSpacing),
-    months = [1, 2, 3, 6, 12, 24, 60, 120].find(n => n * 30 * 24 * hour >= minSpacing) ?? 1200;
+  const minSpacing = (to - from) / Math.max(1, maxTicks);
+  const hours = [1, 2, 3, 6, 12].find(h => h * hour >= minSpacing);
+  const days = [1, 2, 7, 14].find(n => n * 24 * hour >= minSpacing);
+  const months = [1, 2, 3, 6, 12, 24, 60, 120].find(n => n * 30 * 24 * hour >= minSpacing) ?? 1200;
   const nth = (n: number) =>
     hours
       ? date(y, m, d, n * hours)
       : days
         ? date(y, m, d + n * days, 0)
         : date(y, m - (m % Math.min(12, months)) + n * months, 1, 0);
+
   const result = [];
   for (let n = 0, time = nth(0); time <= to && n < 1000; time = nth(++n)) {
-    const midnight = formatTime(time / 1000, { hour: "2-digit", minute: "2-digit" }) === "00:00",
-      january = formatTime(time / 1000, { month: "numeric" }) === "1";
+    const midnight = formatTime(time / 1000, { hour: "2-digit", minute: "2-digit" }) === "00:00";
+    const january = formatTime(time / 1000, { month: "numeric" }) === "1";
     const format: Intl.DateTimeFormatOptions =
       hours && !midnight
         ? { hour: "2-digit", minute: "2-digit" }
@@ -109,22 +116,23 @@ export interface TimelineProps {
 
 /** Timeline draws the rows between from and to, which are in milliseconds. */
 export function Timeline({ rows, marks, from, to, selectedID, onSelect, onZoom }: TimelineProps) {
-  const box = useRef<HTMLDivElement>(null),
-    [width, setWidth] = useState(0);
-  const [drag, setDrag] = useState<[number, number] | null>(null),
-    [text, setText] = useState("");
+  const box = useRef<HTMLDivElement>(null);
+  const [width, setWidth] = useState(0);
+  const [drag, setDrag] = useState<[number, number] | null>(null);
+  const [text, setText] = useState("");
   useEffect(() => {
     const observer = new ResizeObserver(([entry]) => setWidth(entry!.contentRect.width));
     observer.observe(box.current!);
     return () => observer.disconnect();
   }, []);
+
   const { all, height } = useMemo(() => layout(rows), [rows]);
-  const narrow = width < 600,
-    left = narrow ? 52 : 104,
-    plotWidth = Math.max(1, width - left),
-    scale = plotWidth / Math.max(1, to - from);
-  const x = (t: number) => left + (Math.min(to, Math.max(from, t)) - from) * scale,
-    time = (px: number) => from + (px - left) / scale;
+  const narrow = width < 600;
+  const left = narrow ? 52 : 104;
+  const plotWidth = Math.max(1, width - left);
+  const scale = plotWidth / Math.max(1, to - from);
+  const x = (t: number) => left + (Math.min(to, Math.max(from, t)) - from) * scale;
+  const time = (px: number) => from + (px - left) / scale;
   const shape = (r: Range) => ({
     x: x(r.min_time),
     width: Math.max(1.5, x(r.max_time) - x(r.min_time) - (x(r.max_time) - x(r.min_time) > 5 ? 1 : 0)),
@@ -135,23 +143,29 @@ export function Timeline({ rows, marks, from, to, selectedID, onSelect, onZoom }
     const r = box.current!.getBoundingClientRect();
     return [Math.min(width, Math.max(left, e.clientX - r.left)), e.clientY - r.top] as const;
   };
+
   /** nearest returns the bar within 12 pixels of a position. The tolerance makes thin bars selectable by touch. */
   const nearest = (px: number, py: number) => {
-    const row = all.find(r => py >= r.y - rowGap / 2 && py < r.y + r.height + rowGap / 2),
-      t = time(px);
+    const row = all.find(r => py >= r.y - rowGap / 2 && py < r.y + r.height + rowGap / 2);
+    const t = time(px);
     const distance = ({ bar, y, height }: { bar: Bar; y: number; height: number }) =>
       Math.max(0, bar.min_time - t, t - bar.max_time) * scale + Math.max(0, y - py, py - y - height) / 4;
-    const best = row?.bars.reduce<(typeof row.bars)[0] | undefined>((a, b) => (a && distance(a) <= distance(b) ? a : b), undefined);
+    const best = row?.bars.reduce<(typeof row.bars)[0] | undefined>(
+      (a, b) => (a && distance(a) <= distance(b) ? a : b),
+      undefined,
+    );
     return best && distance(best) < 12 ? best.bar : undefined;
   };
+
   const move = (e: PointerEvent) => {
     const [px, py] = pointerPosition(e);
     if (drag) setDrag([drag[0], px]);
     else setText((nearest(px, py) ?? marks.find(m => m.min_time <= time(px) && time(px) < m.max_time))?.text() ?? "");
   };
+
   const drop = (e: PointerEvent) => {
-    const [px, py] = pointerPosition(e),
-      start = drag?.[0] ?? px;
+    const [px, py] = pointerPosition(e);
+    const start = drag?.[0] ?? px;
     setDrag(null);
     if (Math.abs(px - start) > 6) onZoom(time(Math.min(px, start)), time(Math.max(px, start)));
     else onSelect(nearest(px, py)?.id ?? "");
@@ -161,7 +175,12 @@ export function Timeline({ rows, marks, from, to, selectedID, onSelect, onZoom }
   const svg = useMemo(
     () => (
       // The SVG is memoized, because it may have thousands of bars and pointer moves re-render the component.
-      <svg width={width} height={height + axisHeight} role="img" aria-label="Timeline of blocks. The table below lists the same blocks.">
+      <svg
+        width={width}
+        height={height + axisHeight}
+        role="img"
+        aria-label="Timeline of blocks. The table below lists the same blocks."
+      >
         <defs>
           <pattern id="hatch" width="6" height="6" patternUnits="userSpaceOnUse" patternTransform="rotate(45)">
             <path d="M0 0V6" />
@@ -218,6 +237,7 @@ export function Timeline({ rows, marks, from, to, selectedID, onSelect, onZoom }
     ),
     [all, marks, from, to, width, selectedID],
   );
+
   return (
     <div
       class="timeline"
@@ -235,7 +255,10 @@ export function Timeline({ rows, marks, from, to, selectedID, onSelect, onZoom }
     >
       {svg}
       {drag && drag[0] !== drag[1] && (
-        <i class="drag" style={`left:${Math.min(...drag)}px;width:${Math.abs(drag[1] - drag[0])}px;height:${height}px`} />
+        <i
+          class="drag"
+          style={`left:${Math.min(...drag)}px;width:${Math.abs(drag[1] - drag[0])}px;height:${height}px`}
+        />
       )}
       <p class="readout dim">
         <span>{text || `Drag to zoom. ${narrow ? "Tap" : "Click"} a block for details.`}</span>

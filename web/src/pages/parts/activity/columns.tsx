@@ -36,45 +36,102 @@ export interface TopQuery extends Query {
 }
 
 const kindLabels: Record<string, string> = {
-  series: "series", labels: "label names", label_values: "label values", federate: "federation", read: "remote read",
+  series: "series",
+  labels: "label names",
+  label_values: "label values",
+  federate: "federation",
+  read: "remote read",
 };
 
 /** renderQuery renders a query as a link that opens it on the Query page with its original time range. */
 function renderQuery(q: Query) {
   const instant = q.kind === "query" || q.kind === "rule";
-  const seconds = q.start > 0 ? (q.end - q.start) / 1000 : 0, range = seconds > 60 ? Math.round(seconds) : seconds;
+  const seconds = q.start > 0 ? (q.end - q.start) / 1000 : 0;
+  const range = seconds > 60 ? Math.round(seconds) : seconds;
   const end = new Date(q.end).toISOString().slice(0, 19).replace("T", " ");
   const rangeText = range > 0 ? formatDuration(range) : instant ? "Instant query" : "all time";
-  const details = [kindLabels[q.kind], rangeText, q.step && `step ${formatDuration(q.step / 1000)}`].filter(Boolean).join(", ");
+  const details = [kindLabels[q.kind], rangeText, q.step && `step ${formatDuration(q.step / 1000)}`]
+    .filter(Boolean)
+    .join(", ");
+
   const url = pageURL("graph", {
-    tenant: q.tenant, "g0.expr": q.query, "g0.range_input": formatDuration(range || 3600), "g0.end_input": end,
-    "g0.step_input": q.step && q.step / 1000, "g0.tab": instant ? 1 : 0,
+    tenant: q.tenant,
+    "g0.expr": q.query,
+    "g0.range_input": formatDuration(range || 3600),
+    "g0.end_input": end,
+    "g0.step_input": q.step && q.step / 1000,
+    "g0.tab": instant ? 1 : 0,
   });
+
   return (
     <>
-      {q.query && <a class="query-text" href={url} title={escapeInvisible(q.query)}><Text maxLength={240}>{q.query}</Text></a>}
-      <span class="query-meta"><span class="secondary"><Text maxLength={24}>{q.tenant}</Text></span>{details}</span>
+      {q.query && (
+        <a class="query-text" href={url} title={escapeInvisible(q.query)}>
+          <Text maxLength={240}>{q.query}</Text>
+        </a>
+      )}
+      <span class="query-meta">
+        <span class="secondary">
+          <Text maxLength={24}>{q.tenant}</Text>
+        </span>
+        {details}
+      </span>
     </>
   );
 }
 
 const tenantColumn: Column<Query> = {
-  name: "tenant", value: q => q.tenant, render: q => <span class="secondary"><Text maxLength={24}>{q.tenant}</Text></span>, wideOnly: true,
+  name: "tenant",
+  value: q => q.tenant,
+  render: q => (
+    <span class="secondary">
+      <Text maxLength={24}>{q.tenant}</Text>
+    </span>
+  ),
+  wideOnly: true,
 };
 
 /** renderSource renders the origin of a query: a rule group, a Grafana dashboard or a user agent. */
 function renderSource({ from }: Query) {
-  if (from.rule_group) return <>Rule group <Text maxLength={40}>{from.rule_group}</Text></>;
-  if (!from.dashboard && from.user_agent?.startsWith("Mozilla/")) return <span title={escapeInvisible(from.user_agent)}>Browser</span>;
+  if (from.rule_group) {
+    return (
+      <>
+        Rule group <Text maxLength={40}>{from.rule_group}</Text>
+      </>
+    );
+  }
+
+  if (!from.dashboard && from.user_agent?.startsWith("Mozilla/")) {
+    return <span title={escapeInvisible(from.user_agent)}>Browser</span>;
+  }
   if (!from.dashboard) return <Text maxLength={40}>{from.user_agent || "–"}</Text>;
-  return <>Dashboard <Text maxLength={24}>{from.dashboard}</Text>{from.panel && <>, panel <Text maxLength={12}>{from.panel}</Text></>}</>;
+
+  return (
+    <>
+      Dashboard <Text maxLength={24}>{from.dashboard}</Text>
+      {from.panel && (
+        <>
+          , panel <Text maxLength={12}>{from.panel}</Text>
+        </>
+      )}
+    </>
+  );
 }
 
-const stateLabels: Record<string, string> = { permit: "Queued", ingesters: "Waiting for ingesters", client: "Sending response" };
+const stateLabels: Record<string, string> = {
+  permit: "Queued",
+  ingesters: "Waiting for ingesters",
+  client: "Sending response",
+};
 
 function renderState(q: RunningQuery) {
   if (q.doing === "blocks" || q.blocks_read < q.blocks) {
-    return <span class="query-state">Reading blocks, {formatExact(q.blocks_read)} of {formatExact(q.blocks)} open<UsageBar fraction={0.79 * (q.blocks ? q.blocks_read / q.blocks : 0)} /></span>;
+    return (
+      <span class="query-state">
+        Reading blocks, {formatExact(q.blocks_read)} of {formatExact(q.blocks)} open
+        <UsageBar fraction={0.79 * (q.blocks ? q.blocks_read / q.blocks : 0)} />
+      </span>
+    );
   }
   return <span class="secondary">{stateLabels[q.doing] ?? "Evaluating"}</span>;
 }
@@ -92,10 +149,25 @@ export interface StopActions {
 
 function stopButton(q: RunningQuery, { currentTenant, stopped, stop, stopOwn }: StopActions) {
   if (stopped.has(q.id)) return <span class="dim">Stopping…</span>;
-  if (q.tenant === currentTenant) return <button class="stop" onClick={() => stopOwn(q)}>Stop</button>;
+  if (q.tenant === currentTenant) {
+    return (
+      <button class="stop" onClick={() => stopOwn(q)}>
+        Stop
+      </button>
+    );
+  }
+
   const description = (
-    <>Stop this query of tenant <b><Text>{q.tenant}</Text></b>? The client receives an error.
-      <code class="query-text"><Text maxLength={400}>{q.query || kindLabels[q.kind] || q.kind}</Text></code></>
+    <>
+      Stop this query of tenant{" "}
+      <b>
+        <Text>{q.tenant}</Text>
+      </b>
+      ? The client receives an error.
+      <code class="query-text">
+        <Text maxLength={400}>{q.query || kindLabels[q.kind] || q.kind}</Text>
+      </code>
+    </>
   );
   return <ConfirmButton name="Stop" description={description} onConfirm={() => stop(q)} />;
 }
@@ -106,15 +178,39 @@ export const runningColumns = (actions: StopActions): Column<RunningQuery>[] => 
   tenantColumn,
   { name: "since", heading: "Duration", value: q => q.seconds, render: q => formatRoughDuration(q.seconds) },
   { name: "doing", heading: "State", value: q => q.doing, render: renderState, wideOnly: true },
-  { name: "CPU", value: q => q.cpu_seconds, render: q => formatRoughDuration(q.cpu_seconds), tooltip: "Querier CPU time" },
+  {
+    name: "CPU",
+    value: q => q.cpu_seconds,
+    render: q => formatRoughDuration(q.cpu_seconds),
+    tooltip: "Querier CPU time",
+  },
   { name: "samples", value: q => q.samples, render: q => formatCompact(q.samples), wideOnly: true },
-  { name: "read", heading: "Bytes read", value: q => q.bytes_read, render: q => formatBytes(q.bytes_read), wideOnly: true, tooltip: "Bytes read from the bucket, the local disk and other instances" },
-  { name: "from", heading: "Source", value: q => q.from.rule_group ?? q.from.dashboard ?? q.from.user_agent ?? "", render: renderSource, wideOnly: true },
+  {
+    name: "read",
+    heading: "Bytes read",
+    value: q => q.bytes_read,
+    render: q => formatBytes(q.bytes_read),
+    wideOnly: true,
+    tooltip: "Bytes read from the bucket, the local disk and other instances",
+  },
+  {
+    name: "from",
+    heading: "Source",
+    value: q => q.from.rule_group ?? q.from.dashboard ?? q.from.user_agent ?? "",
+    render: renderSource,
+    wideOnly: true,
+  },
 ];
 
 /** sortParams maps column names to values of the sort parameter of api/v1/queries/heavy. */
 export const sortParams: Record<string, string> = {
-  CPU: "cpu", time: "seconds", times: "times", samples: "samples", read: "bytes", "bucket requests": "requests", last: "last",
+  CPU: "cpu",
+  time: "seconds",
+  times: "times",
+  samples: "samples",
+  read: "bytes",
+  "bucket requests": "requests",
+  last: "last",
 };
 
 /**
@@ -123,17 +219,48 @@ export const sortParams: Record<string, string> = {
  */
 export function topQueryColumns(queries: TopQuery[]): Column<TopQuery>[] {
   const maxCPU = Math.max(...queries.map(q => q.cpu_seconds), 1e-9);
-  const cpu = (q: TopQuery) => <>{formatRoughDuration(q.cpu_seconds)}<span class="weight" style={{ width: `${(100 * q.cpu_seconds) / maxCPU}%` }} /></>;
+  const cpu = (q: TopQuery) => (
+    <>
+      {formatRoughDuration(q.cpu_seconds)}
+      <span class="weight" style={{ width: `${(100 * q.cpu_seconds) / maxCPU}%` }} />
+    </>
+  );
   return [
     { name: "query", value: q => q.query, render: renderQuery },
     tenantColumn,
     { name: "CPU", value: q => q.cpu_seconds, render: cpu, tooltip: "Querier CPU time, summed over all executions" },
     { name: "times", heading: "Count", value: q => q.times, render: q => formatExact(q.times) },
-    { name: "time", heading: "Duration", value: q => q.seconds, render: q => formatRoughDuration(q.seconds), wideOnly: true, tooltip: "Response time, summed over all executions" },
+    {
+      name: "time",
+      heading: "Duration",
+      value: q => q.seconds,
+      render: q => formatRoughDuration(q.seconds),
+      wideOnly: true,
+      tooltip: "Response time, summed over all executions",
+    },
     { name: "samples", value: q => q.samples, render: q => formatCompact(q.samples), wideOnly: true },
-    { name: "read", heading: "Bytes read", value: q => q.bytes_read, render: q => formatBytes(q.bytes_read), wideOnly: true, tooltip: "Bytes read from the bucket, the local disk and other instances" },
-    { name: "bucket requests", value: q => q.bucket_requests, render: q => formatExact(q.bucket_requests), wideOnly: true },
+    {
+      name: "read",
+      heading: "Bytes read",
+      value: q => q.bytes_read,
+      render: q => formatBytes(q.bytes_read),
+      wideOnly: true,
+      tooltip: "Bytes read from the bucket, the local disk and other instances",
+    },
+    {
+      name: "bucket requests",
+      value: q => q.bucket_requests,
+      render: q => formatExact(q.bucket_requests),
+      wideOnly: true,
+    },
     { name: "last", heading: "Last run", value: q => q.last, render: q => formatAgo(q.last), wideOnly: true },
-    { name: "from", heading: "Source", value: q => q.from.rule_group ?? q.from.dashboard ?? q.from.user_agent ?? "", render: renderSource, wideOnly: true, tooltip: "Source of the last execution" },
+    {
+      name: "from",
+      heading: "Source",
+      value: q => q.from.rule_group ?? q.from.dashboard ?? q.from.user_agent ?? "",
+      render: renderSource,
+      wideOnly: true,
+      tooltip: "Source of the last execution",
+    },
   ];
 }

@@ -13,9 +13,13 @@ import { formatEventTime, type AlertingRuleEntry } from "./rules";
 export function LabelChips({ labels = {}, without = {} }: { labels?: Labels | undefined; without?: Labels }) {
   return (
     <>
-      {Object.entries(labels).filter(([l, v]) => without[l] !== v).map(([l, v]) => (
-        <span key={l} class="label"><Text maxLength={40}>{l}</Text>=<Text maxLength={60}>{v}</Text></span>
-      ))}
+      {Object.entries(labels)
+        .filter(([l, v]) => without[l] !== v)
+        .map(([l, v]) => (
+          <span key={l} class="label">
+            <Text maxLength={40}>{l}</Text>=<Text maxLength={60}>{v}</Text>
+          </span>
+        ))}
     </>
   );
 }
@@ -27,12 +31,22 @@ const priorityAnnotations = ["description", "summary"];
 function Annotations({ annotations = {} }: { annotations?: Labels | undefined }) {
   return (
     <>
-      {Object.entries(annotations).sort(([a], [b]) => priorityAnnotations.indexOf(b) - priorityAnnotations.indexOf(a)).map(([name, v]) => (
-        <p key={name} class="note">
-          <span class="dim"><Text maxLength={40}>{name}</Text></span>{" "}
-          {/^https?:\/\/\S+$/.test(v) ? <a href={v} target="_blank" rel="noreferrer"><Text>{v}</Text></a> : <Text>{v}</Text>}
-        </p>
-      ))}
+      {Object.entries(annotations)
+        .sort(([a], [b]) => priorityAnnotations.indexOf(b) - priorityAnnotations.indexOf(a))
+        .map(([name, v]) => (
+          <p key={name} class="note">
+            <span class="dim">
+              <Text maxLength={40}>{name}</Text>
+            </span>{" "}
+            {/^https?:\/\/\S+$/.test(v) ? (
+              <a href={v} target="_blank" rel="noreferrer">
+                <Text>{v}</Text>
+              </a>
+            ) : (
+              <Text>{v}</Text>
+            )}
+          </p>
+        ))}
     </>
   );
 }
@@ -40,7 +54,10 @@ function Annotations({ annotations = {} }: { annotations?: Labels | undefined })
 const maxAlerts = 50;
 
 export function RuleDetails({ rule }: { rule: AlertingRuleEntry }) {
-  const alerts = rule.alerts ?? [], ruleLabels = { ...rule.labels, alertname: rule.name }, evaluated = Date.parse(rule.lastEvaluation);
+  const alerts = rule.alerts ?? [];
+  const ruleLabels = { ...rule.labels, alertname: rule.name };
+  const evaluated = Date.parse(rule.lastEvaluation);
+
   return (
     <div class="details">
       {rule.lastError && <p class="error">{escapeInvisible(rule.lastError)}</p>}
@@ -51,22 +68,38 @@ export function RuleDetails({ rule }: { rule: AlertingRuleEntry }) {
       {alerts.slice(0, maxAlerts).map((a, i) => (
         <section key={JSON.stringify(a.labels)} class={a.state}>
           <p>
-            <i class="swatch" style={{ "--tone": seriesColor(i) }} /> <b>{formatCompact(parseValue(a.value))}</b> <LabelChips labels={a.labels} without={ruleLabels} />{" "}
-            <span class="dim">{a.state}{a.activeAt && `, active since ${formatEventTime(a.activeAt)}`}</span>
+            <i class="swatch" style={{ "--tone": seriesColor(i) }} /> <b>{formatCompact(parseValue(a.value))}</b>{" "}
+            <LabelChips labels={a.labels} without={ruleLabels} />{" "}
+            <span class="dim">
+              {a.state}
+              {a.activeAt && `, active since ${formatEventTime(a.activeAt)}`}
+            </span>
           </p>
           <Annotations annotations={a.annotations} />
         </section>
       ))}
       {alerts.length > maxAlerts && <p class="dim">and {formatExact(alerts.length - maxAlerts)} more</p>}
       {!alerts.length && <Annotations annotations={rule.annotations} />}
-      <PropertyList items={{
-        Expression: <a class="mono" href={pageURL("graph", { "g0.expr": rule.query, "g0.tab": 0 })}><Text>{rule.query}</Text></a>,
-        For: rule.duration > 0 && formatDuration(rule.duration),
-        "Keep firing for": rule.keepFiringFor > 0 && formatDuration(rule.keepFiringFor),
-        Labels: Object.keys(rule.labels ?? {}).length > 0 && <LabelChips labels={rule.labels} />,
-        Group: <><Text>{rule.group.name}</Text> in <Text>{rule.group.file}</Text>, every {formatDuration(rule.group.interval)}</>,
-        "Last evaluation": evaluated > 0 ? `${formatAgo(evaluated)}, took ${formatRoughDuration(rule.evaluationTime)}` : "never",
-      }} />
+      <PropertyList
+        items={{
+          Expression: (
+            <a class="mono" href={pageURL("graph", { "g0.expr": rule.query, "g0.tab": 0 })}>
+              <Text>{rule.query}</Text>
+            </a>
+          ),
+          For: rule.duration > 0 && formatDuration(rule.duration),
+          "Keep firing for": rule.keepFiringFor > 0 && formatDuration(rule.keepFiringFor),
+          Labels: Object.keys(rule.labels ?? {}).length > 0 && <LabelChips labels={rule.labels} />,
+          Group: (
+            <>
+              <Text>{rule.group.name}</Text> in <Text>{rule.group.file}</Text>, every{" "}
+              {formatDuration(rule.group.interval)}
+            </>
+          ),
+          "Last evaluation":
+            evaluated > 0 ? `${formatAgo(evaluated)}, took ${formatRoughDuration(rule.evaluationTime)}` : "never",
+        }}
+      />
     </div>
   );
 }

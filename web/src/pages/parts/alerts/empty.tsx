@@ -17,19 +17,25 @@ const shellQuote = (text: string) => (/^[\w.-]+$/.test(text) ? text : `'${text.r
 /** NoRules explains how to create a first rule. */
 export function NoRules() {
   const [method, setMethod] = useState<keyof typeof methods>("post");
-  const base = new URL("prometheus", location.href), url = base.origin + base.pathname, tenant = getParam("tenant");
+  const base = new URL("prometheus", location.href);
+  const url = base.origin + base.pathname;
+  const tenant = getParam("tenant");
+  const headerFlag = tenant && `-H ${shellQuote(`X-Scope-OrgID: ${tenant}`)} \\\n  `;
+  const address = new URL(".", location.href).href;
   const text = {
-    post: `curl ${tenant && `-H ${shellQuote(`X-Scope-OrgID: ${tenant}`)} \\\n  `}${url}/config/v1/rules/first --data-binary '\n${exampleGroup}'`,
+    post: `curl ${headerFlag}${url}/config/v1/rules/first --data-binary '\n${exampleGroup}'`,
     file: "duramen -ruler.rule-files=rules.yml -ruler.alertmanager-urls=http://localhost:9093",
-    mimirtool: `mimirtool rules load rules.yml --address=${new URL(".", location.href).href} --id=${shellQuote(tenant || "anonymous")}`,
+    mimirtool: `mimirtool rules load rules.yml --address=${address} --id=${shellQuote(tenant || "anonymous")}`,
     grafana: url,
   }[method];
+
   const instructions = {
     post: "Create a rule that fires when a target is down:",
     file: "A single-node server loads Prometheus rule files and reloads them when they change:",
     mimirtool: "Upload rule files in the Mimir and Cortex format:",
     grafana: "Add a Prometheus data source with this URL. Then create a data source-managed rule under Alerting:",
   }[method];
+
   return (
     <section class="welcome panel">
       <h1>No rules{tenant && " for this tenant"} yet</h1>

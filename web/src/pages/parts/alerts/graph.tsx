@@ -16,21 +16,29 @@ import { splitThreshold } from "./threshold";
 const hour = 3600;
 
 /** graphRange returns a time range in seconds that also covers some time before the first alert became active. */
-const graphRange = (since: number) => [hour, 3 * hour, 12 * hour, 48 * hour].find(r => since === 0 || now() - since < 0.8 * r) ?? 168 * hour;
+const graphRange = (since: number) =>
+  [hour, 3 * hour, 12 * hour, 48 * hour].find(r => since === 0 || now() - since < 0.8 * r) ?? 168 * hour;
 
 /**
  * firingQuery returns a query for the ALERTS series of a rule. It skips templated labels, because their
  * values differ between alerts.
  */
 function firingQuery({ name, labels = {} }: AlertingRuleEntry): string {
-  const fixed = Object.entries({ ...labels, alertname: name, alertstate: "firing" }).filter(([, v]) => !v.includes("{{"));
+  const fixed = Object.entries({ ...labels, alertname: name, alertstate: "firing" }).filter(
+    ([, v]) => !v.includes("{{"),
+  );
   return `count(ALERTS{${fixed.map(([l, v]) => formatMatcher(l, v))}})`;
 }
 
 /** drawOverlay returns a uPlot hook that shades the steps at which the rule fired and draws the threshold. */
 function drawOverlay(fired: Series | undefined, { step }: QueryRange, bound: number | undefined) {
   return (u: uPlot) => {
-    const { ctx, bbox: { left, top, width, height } } = u, scale = devicePixelRatio, color = resolveColor("var(--bad)");
+    const {
+      ctx,
+      bbox: { left, top, width, height },
+    } = u;
+    const scale = devicePixelRatio;
+    const color = resolveColor("var(--bad)");
     ctx.save();
     ctx.beginPath();
     ctx.rect(left, top, width, height);
@@ -42,6 +50,7 @@ function drawOverlay(fired: Series | undefined, { step }: QueryRange, bound: num
       // Round to whole pixels to avoid gaps.
       ctx.fillRect(x, top, Math.round(u.valToPos(t + step, "x", true)) - x, height);
     }
+
     ctx.globalAlpha = 1;
     if (bound !== undefined) {
       const y = Math.round(u.valToPos(bound, "y", true));
@@ -78,29 +87,70 @@ function colorLines(rows: Series[], alerts: Labels[], ruleLabels: Labels): Line[
  * the Query page.
  */
 export function RuleGraph({ rule }: { rule: AlertingRuleEntry }) {
-  const host = useRef<HTMLElement>(null), { expr, bound } = splitThreshold(rule.query), range = graphRange(rule.since);
-  const { data, failure, reload } = useRequest(async signal => {
-    const step = stepFor(range, host.current!.clientWidth), end = Math.floor(now() / step) * step;
-    const span = { start: end - Math.floor(range / step) * step, end, step };
-    const query = (query: string) => fetchPrometheus<RangeResult>("query_range", { ...span, query, limit: 100 }, { signal });
-    const [lines, fired] = await Promise.all([query(expr), query(firingQuery(rule))]);
-    return { span, rows: lines.data.result, fired: fired.data.result[0], receivedAt: performance.now() };
-  }, [expr, range], 30);
+  const host = useRef<HTMLElement>(null);
+  const { expr, bound } = splitThreshold(rule.query);
+  const range = graphRange(rule.since);
+
+  const { data, failure, reload } = useRequest(
+    async signal => {
+      const step = stepFor(range, host.current!.clientWidth);
+      const end = Math.floor(now() / step) * step;
+      const span = { start: end - Math.floor(range / step) * step, end, step };
+      const query = (query: string) =>
+        fetchPrometheus<RangeResult>("query_range", { ...span, query, limit: 100 }, { signal });
+      const [lines, fired] = await Promise.all([query(expr), query(firingQuery(rule))]);
+      return { span, rows: lines.data.result, fired: fired.data.result[0], receivedAt: performance.now() };
+    },
+    [expr, range],
+    30,
+  );
+
   const active = JSON.stringify(rule.alerts?.map(a => a.labels) ?? []);
-  const lines = useMemo(() => data && colorLines(data.rows, JSON.parse(active) as Labels[], rule.labels ?? {}), [data, active]);
+  const lines = useMemo(
+    () => data && colorLines(data.rows, JSON.parse(active) as Labels[], rule.labels ?? {}),
+    [data, active],
+  );
   const underlay = useMemo(() => data && drawOverlay(data.fired, data.span, bound), [data, bound]);
+
   const openInQueryPage = (start: number, end: number) =>
-    navigate(pageURL("graph", { "g0.expr": expr, "g0.range_input": formatDuration(Math.round(end - start)), "g0.end_input": formatURLTime(end), "g0.tab": 0 }));
+    navigate(
+      pageURL("graph", {
+        "g0.expr": expr,
+        "g0.range_input": formatDuration(Math.round(end - start)),
+        "g0.end_input": formatURLTime(end),
+        "g0.tab": 0,
+      }),
+    );
+
   return (
     <figure ref={host}>
       <ErrorMessage failure={failure} onRetry={reload} />
       {data && (
-        <Plot lines={lines!} span={data.span} stacked={false} receivedAt={data.receivedAt} format={formatCompact} onSelectRange={openInQueryPage} underlay={underlay!} bound={bound} />
+        <Plot
+          lines={lines!}
+          span={data.span}
+          stacked={false}
+          receivedAt={data.receivedAt}
+          format={formatCompact}
+          onSelectRange={openInQueryPage}
+          underlay={underlay!}
+          bound={bound}
+        />
       )}
       <figcaption class="dim">
         {data && !data.rows.length && "No samples in this time range. "}
-        {data?.fired && <><i class="key fired" />Firing </>}
-        {bound !== undefined && <><i class="key bound" />Threshold </>}
+        {data?.fired && (
+          <>
+            <i class="key fired" />
+            Firing{" "}
+          </>
+        )}
+        {bound !== undefined && (
+          <>
+            <i class="key bound" />
+            Threshold{" "}
+          </>
+        )}
       </figcaption>
     </figure>
   );

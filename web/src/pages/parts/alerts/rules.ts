@@ -76,7 +76,8 @@ export interface RulesOverview {
 }
 
 /** rank returns the sort position of a rule by urgency: evaluation error, firing, pending, unknown, inactive. */
-export const rank = (r: AlertingRule) => (r.health === "err" ? 0 : 1 + ["firing", "pending", "unknown", "inactive"].indexOf(r.state));
+export const rank = (r: AlertingRule) =>
+  r.health === "err" ? 0 : 1 + ["firing", "pending", "unknown", "inactive"].indexOf(r.state);
 
 /** fetchRules loads the rules of the current tenant and their evaluation state. */
 export async function fetchRules(signal: AbortSignal): Promise<RulesOverview> {
@@ -86,20 +87,27 @@ export async function fetchRules(signal: AbortSignal): Promise<RulesOverview> {
     fetchJSON<{ groups: GroupProgress[] | null }>("api/v1/rule_groups", {}, options),
     fetchPrometheus<{ activeAlertmanagers: unknown[] }>("alertmanagers", {}, options),
   ]);
-  const alerts: AlertingRuleEntry[] = [], recording: RulesOverview["recording"] = [], ids = new Map<string, number>();
+
+  const alerts: AlertingRuleEntry[] = [];
+  const recording: RulesOverview["recording"] = [];
+  const ids = new Map<string, number>();
   for (const group of data.groups) {
     for (const r of group.rules) {
       if (r.type === "recording") {
         recording.push({ ...r, group });
         continue;
       }
-      const name = `${group.file}/${group.name}/${r.name}`, n = (ids.get(name) ?? 0) + 1;
+      const name = `${group.file}/${group.name}/${r.name}`;
+      const n = (ids.get(name) ?? 0) + 1;
       ids.set(name, n);
-      r.alerts?.sort((a, b) => JSON.stringify(a.labels).localeCompare(JSON.stringify(b.labels), "en", { numeric: true }));
+      r.alerts?.sort((a, b) =>
+        JSON.stringify(a.labels).localeCompare(JSON.stringify(b.labels), "en", { numeric: true }),
+      );
       const active = (r.alerts ?? []).map(a => Date.parse(a.activeAt ?? "") / 1000).filter(t => t > 0);
       alerts.push({ ...r, group, id: n > 1 ? `${name}/${n}` : name, since: active.length ? Math.min(...active) : 0 });
     }
   }
+
   const late = (progress ?? []).flatMap(p => {
     const group = data.groups.find(g => g.name === p.name && g.file === p.namespace);
     const behind = (p.behind_seconds ?? 0) > (group?.interval ?? 60);
@@ -107,15 +115,23 @@ export async function fetchRules(signal: AbortSignal): Promise<RulesOverview> {
     const error = p.waiting ?? group?.rules.find(r => r.lastError)?.lastError ?? "";
     return behind || missed.length ? { ...p, missed, behind, error } : [];
   });
+
   return {
     alerts: alerts.sort((a, b) => rank(a) - rank(b) || b.since - a.since || a.name.localeCompare(b.name, "en")),
-    recording, warnings, alertmanagers: managers.activeAlertmanagers.length,
+    recording,
+    warnings,
+    alertmanagers: managers.activeAlertmanagers.length,
     late: late.sort((a, b) => (b.behind_seconds ?? 0) - (a.behind_seconds ?? 0)),
   };
 }
 
 /** formatEventTime formats an RFC 3339 string or a time in seconds. It includes the date only if that is not today. */
 export function formatEventTime(time: string | number): string {
-  const t = typeof time === "string" ? Date.parse(time) / 1000 : time, day = { day: "numeric", month: "short" } as const;
-  return formatTime(t, { hour: "2-digit", minute: "2-digit", ...(formatTime(t, day) === formatTime(now(), day) ? {} : day) });
+  const t = typeof time === "string" ? Date.parse(time) / 1000 : time;
+  const day = { day: "numeric", month: "short" } as const;
+  return formatTime(t, {
+    hour: "2-digit",
+    minute: "2-digit",
+    ...(formatTime(t, day) === formatTime(now(), day) ? {} : day),
+  });
 }

@@ -11,7 +11,13 @@ const tokens = /#.*|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|`[^`]*`|[\w:.]+|[<>=!]+|
 function parseConstant(text: string): number {
   const plain = text.replace(/#.*|\s/g, "").replace(/^\((.*)\)$/, "$1");
   const parseFactor = (t: string) => (t && !isNaN(Number(t)) ? Number(t) : parseDuration(t));
-  return plain.split(/(?=[*/])/).reduce((v, t) => (t[0] === "*" ? v * parseFactor(t.slice(1)) : t[0] === "/" ? v / parseFactor(t.slice(1)) : parseFactor(t)), NaN);
+  return plain
+    .split(/(?=[*/])/)
+    .reduce(
+      (v, t) =>
+        t[0] === "*" ? v * parseFactor(t.slice(1)) : t[0] === "/" ? v / parseFactor(t.slice(1)) : parseFactor(t),
+      NaN,
+    );
 }
 
 /**
@@ -20,7 +26,10 @@ function parseConstant(text: string): number {
  */
 export function splitThreshold(text: string): { expr: string; bound?: number } {
   const unchanged = { expr: text.trim() };
-  let depth = 0, topLevelGroups = 0, topLevelTokens = 0, comparison: RegExpExecArray | undefined;
+  let depth = 0;
+  let topLevelGroups = 0;
+  let topLevelTokens = 0;
+  let comparison: RegExpExecArray | undefined;
   for (const token of text.matchAll(tokens)) {
     const [t] = token;
     if (t[0] === "#") continue;
@@ -35,9 +44,13 @@ export function splitThreshold(text: string): { expr: string; bound?: number } {
       }
     }
   }
-  if (!topLevelTokens && topLevelGroups === 1 && /^\(.*\)$/s.test(unchanged.expr)) return splitThreshold(unchanged.expr.slice(1, -1));
+
+  if (!topLevelTokens && topLevelGroups === 1 && /^\(.*\)$/s.test(unchanged.expr)) {
+    return splitThreshold(unchanged.expr.slice(1, -1));
+  }
   if (!comparison) return unchanged;
-  const left = text.slice(0, comparison.index).trim(), right = text.slice(comparison.index + comparison[0].length).trim();
+  const left = text.slice(0, comparison.index).trim();
+  const right = text.slice(comparison.index + comparison[0].length).trim();
   if (!isNaN(parseConstant(right))) return { expr: left, bound: parseConstant(right) };
   return isNaN(parseConstant(left)) ? unchanged : { expr: right, bound: parseConstant(left) };
 }

@@ -36,6 +36,7 @@ async function fetchBreakdown(
   const selector = formatSeries({ __name__: seriesNameOf(metric), ...filters });
   const { start, end, step } = span;
   const { data: labels } = await fetchPrometheus<string[]>("labels", { "match[]": selector, start, end }, { signal });
+
   const found = await Promise.all(
     labels
       .filter(l => !["__name__", "le", "quantile"].includes(l) && !(l in filters))
@@ -58,6 +59,7 @@ async function fetchBreakdown(
             ),
           signal,
         );
+
         if (result.length < 2) return []; // A single value is the same as the whole metric.
         const [times, ...lines] = toColumns(result, span);
         return lines.map((line, i) => ({
@@ -67,6 +69,7 @@ async function fetchBreakdown(
         }));
       }),
   );
+
   return found
     .flat()
     .filter(p => p.change.score >= minScore)
@@ -88,11 +91,15 @@ export function Breakdown({
   range: [number, number];
   onClose: () => void;
 }) {
-  const { data, failure, busy } = useRequest(signal => fetchBreakdown(metric, context, range, signal), [metric.name, ...range]);
+  const { data, failure, busy } = useRequest(
+    signal => fetchBreakdown(metric, context, range, signal),
+    [metric.name, ...range],
+  );
   const dialog = useRef<HTMLDialogElement>(null);
   useEffect(() => dialog.current?.showModal(), []);
   const format = (v: number | null) => formatValue(v, metric.unit, metric.kind === "counter");
   const { span, filters } = context;
+
   const open = ({ label }: LabelChange) =>
     navigate(
       pageURL("graph", {
@@ -101,6 +108,7 @@ export function Breakdown({
         "g0.end_input": formatURLTime(span.end),
       }),
     );
+
   return (
     <dialog
       ref={dialog}
@@ -123,7 +131,8 @@ export function Breakdown({
           empty="No individual label value accounts for the change."
           columns={[
             {
-              name: "part", heading: "Label",
+              name: "part",
+              heading: "Label",
               value: p => p.label + p.value,
               render: p => (
                 <>

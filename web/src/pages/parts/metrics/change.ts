@@ -25,8 +25,8 @@ function median(values: number[]): number | null {
  * with rate().
  */
 export function changeOf(times: ArrayLike<number>, level: Line, [from, to]: [number, number], lag = 0): Change {
-  const points = Array.from(times, (time, i) => ({ time, v: level[i] })).filter(
-    (p): p is { time: number; v: number } => Number.isFinite(p.v),
+  const points = Array.from(times, (time, i) => ({ time, v: level[i] })).filter((p): p is { time: number; v: number } =>
+    Number.isFinite(p.v),
   );
   const baseline = points.filter(p => p.time < from).map(p => p.v);
   const before = median(baseline);
@@ -37,6 +37,7 @@ export function changeOf(times: ArrayLike<number>, level: Line, [from, to]: [num
   const midpoint = (inside + before) / 2;
   const lastUnchanged = points.findLastIndex(p => p.time <= from && (p.v - midpoint) * (inside - midpoint) < 0);
   const since = points.slice(lastUnchanged + 1).find(p => (p.v - midpoint) * (inside - midpoint) > 0)?.time;
+
   return {
     score: difference === 0 ? 0 : difference / (deviation + Math.max(Math.abs(before), Math.abs(inside)) / 20),
     before,

@@ -37,6 +37,7 @@ interface ChangedMetric {
 function useChanges(metrics: Metric[], context: TileContext, [from, to]: [number, number]) {
   const [state, setState] = useState({ found: [] as ChangedMetric[], done: 0, failed: 0, busy: true });
   const stop = useRef<() => void>(() => {});
+
   useEffect(() => {
     const controller = new AbortController();
     const found: ChangedMetric[] = [];
@@ -47,6 +48,7 @@ function useChanges(metrics: Metric[], context: TileContext, [from, to]: [number
     const timer = setInterval(() => publish(true), 1000);
     stop.current = () => controller.abort();
     publish(true);
+
     void Promise.all(
       metrics.map(async metric => {
         try {
@@ -83,6 +85,7 @@ export function Changes({
   const names = all.map(m => m.name).join("\n");
   const cheap = all.filter(m => (m.series ?? 0) <= maxAutoLoadSeries);
   const metrics = useMemo(() => cheap.slice(0, maxCompared), [names]);
+
   const context = useMemo((): TileContext => {
     const start = from - 3 * (to - from);
     const end = Math.min(now(), to + (to - from) / 2);
@@ -97,10 +100,17 @@ export function Changes({
       highlight: range,
     };
   }, [from, to, JSON.stringify(filters), palette]);
+
   const { found, done, failed, busy, stop } = useChanges(metrics, context, range);
   const skipped = all.length - metrics.length;
+  const limits = `${maxCompared} metrics, ${formatExact(maxAutoLoadSeries)} series each`;
   const formatClock = (t: number) =>
-    formatTime(t, { hour: "2-digit", minute: "2-digit", ...(now() - t > 86400 ? { day: "numeric", month: "short" } : {}) });
+    formatTime(t, {
+      hour: "2-digit",
+      minute: "2-digit",
+      ...(now() - t > 86400 ? { day: "numeric", month: "short" } : {}),
+    });
+
   return (
     <>
       <div class="row changes panel">
@@ -116,7 +126,7 @@ export function Changes({
               ? `${formatExact(done)} of ${formatExact(metrics.length)} metrics compared`
               : `${formatExact(found.length)} of ${formatExact(done)} metrics changed`}
             {failed > 0 && `, ${formatExact(failed)} failed to load`}
-            {skipped > 0 && `, ${formatExact(skipped)} skipped (limits: ${maxCompared} metrics, ${formatExact(maxAutoLoadSeries)} series each)`}
+            {skipped > 0 && `, ${formatExact(skipped)} skipped (limits: ${limits})`}
           </span>
         </span>
         <span class="grow" />
@@ -125,10 +135,17 @@ export function Changes({
         <button onClick={() => setParams({ changed: "" })}>All metrics</button>
       </div>
       {!busy && !found.length && <p class="dim">No significant changes in this time range.</p>}
-      {open && <Breakdown key={open.name} metric={open} context={context} range={range} onClose={() => setOpen(null)} />}
+      {open && (
+        <Breakdown key={open.name} metric={open} context={context} range={range} onClose={() => setOpen(null)} />
+      )}
       <Grid tileCount={found.length} name={n => found[n]!.metric.name}>
         {(n, inView) => (
-          <Tile metric={found[n]!.metric} context={context} inView={inView} note={describeChange(found[n]!, formatClock)}>
+          <Tile
+            metric={found[n]!.metric}
+            context={context}
+            inView={inView}
+            note={describeChange(found[n]!, formatClock)}
+          >
             <button class="breakdown-button" onClick={() => setOpen(found[n]!.metric)}>
               Breakdown
             </button>
@@ -140,7 +157,10 @@ export function Changes({
 }
 
 /** describeChange returns the caption of a changed metric, such as "60 ms → 380 ms since 14:02". */
-function describeChange({ metric: { unit, kind }, change: { before, inside, since } }: ChangedMetric, formatClock: (t: number) => string): string {
+function describeChange(
+  { metric: { unit, kind }, change: { before, inside, since } }: ChangedMetric,
+  formatClock: (t: number) => string,
+): string {
   const format = (v: number) => formatValue(v, unit, kind === "counter");
   if (before === null) return "new";
   if (inside === null) return `absent, was ${format(before)}`;

@@ -36,26 +36,38 @@ export function LabelFilters({ filters }: { filters: Record<string, string> }) {
   );
 }
 
-function FilterInput({ filters, text, onText }: { filters: Record<string, string>; text: string; onText: (text: string | null) => void }) {
+function FilterInput({
+  filters,
+  text,
+  onText,
+}: {
+  filters: Record<string, string>;
+  text: string;
+  onText: (text: string | null) => void;
+}) {
   const equalsIndex = text.indexOf("=");
   const label = equalsIndex < 0 ? "" : text.slice(0, equalsIndex);
   const partialValue = text.slice(equalsIndex + 1);
   const field = useRef<HTMLInputElement>(null);
   useEffect(() => field.current?.focus(), []);
   const activeMatchers = Object.entries(filters).map(([l, v]) => formatMatcher(l, v));
+
   const { data: suggestions = [] } = useRequest(
     async signal => {
       const options = { signal, method: "GET" as const };
       const match: [string, string][] = activeMatchers.length ? [["match[]", `{${activeMatchers}}`]] : [];
-      if (!label)
+      if (!label) {
         return (await fetchPrometheus<string[]>("labels", match, options)).data
           .filter(l => l !== "__name__" && !Object.hasOwn(filters, l))
           .map(l => l + "=");
+      }
+
       // A selector needs a matcher that rejects the empty string. Both matchers also select only series
       // that have the label.
       const valueMatcher = partialValue
         ? formatMatcher(label, ".*" + partialValue.replace(/[\\^$.*+?()[\]{}|]/g, "\\$&") + ".*", "=~")
         : formatMatcher(label, "", "!=");
+
       const values = await fetchPrometheus<string[]>(
         `label/${encodeURIComponent(label)}/values`,
         [
@@ -68,6 +80,7 @@ function FilterInput({ filters, text, onText }: { filters: Record<string, string
     },
     [label, label && partialValue],
   );
+
   const applyFilter = (input: string) => {
     const separator = input.indexOf("=");
     if (separator < 1 || separator === input.length - 1) return false;
@@ -75,6 +88,7 @@ function FilterInput({ filters, text, onText }: { filters: Record<string, string
     onText(null);
     return true;
   };
+
   return (
     <>
       <input

@@ -61,17 +61,29 @@ export function Grid({
   const pendingFocus = useRef(-1);
   const [view, setView] = useState({ across: 1, first: 0, last: 0 });
   const { across } = view;
-  const rows = useMemo(() => layOut(sections ?? [{ title: "", size: tileCount }], across), [sections, tileCount, across]);
+  const rows = useMemo(
+    () => layOut(sections ?? [{ title: "", size: tileCount }], across),
+    [sections, tileCount, across],
+  );
+
   const measureViewport = () => {
     const box = host.current?.getBoundingClientRect();
     if (!box) return;
+
     const next = {
       across: Math.max(1, Math.floor((box.width + gap) / (minTileWidth + gap))),
-      first: Math.max(0, rows.findLastIndex(row => row.top <= -box.top)),
-      last: Math.max(0, rows.findLastIndex(row => row.top <= innerHeight - box.top)),
+      first: Math.max(
+        0,
+        rows.findLastIndex(row => row.top <= -box.top),
+      ),
+      last: Math.max(
+        0,
+        rows.findLastIndex(row => row.top <= innerHeight - box.top),
+      ),
     };
     setView(v => (v.across === next.across && v.first === next.first && v.last === next.last ? v : next));
   };
+
   useLayoutEffect(measureViewport);
   useEffect(() => {
     const observer = new ResizeObserver(measureViewport);
@@ -92,21 +104,25 @@ export function Grid({
     tile.focus({ preventScroll: true });
     tile.scrollIntoView({ block: "nearest" });
   };
+
   useEffect(() => {
     if (pendingFocus.current >= 0) focus();
   });
+
   const move = (next: (n: number) => number) => () => {
     const focused = document.activeElement?.closest<HTMLElement>("[data-n]")?.dataset.n;
     const n = focused === undefined ? (rows[view.first]?.from ?? 0) : next(Number(focused));
     pendingFocus.current = Math.max(0, Math.min(tileCount - 1, n));
     focus();
   };
+
   const vertical = (by: number) => (n: number) => {
     const tileRows = rows.filter(row => !row.heading);
     const i = tileRows.findIndex(row => n < row.to);
     const target = tileRows[i + by];
     return target ? Math.min(target.to - 1, target.from + n - tileRows[i]!.from) : n;
   };
+
   useKeys({
     ArrowLeft: move(n => n - 1),
     ArrowRight: move(n => n + 1),
@@ -116,6 +132,7 @@ export function Grid({
 
   const first = Math.max(0, view.first - 2);
   const elements = [];
+
   for (let i = first; i < Math.min(rows.length, view.last + 3); i++) {
     const { from, to, heading } = rows[i]!;
     if (heading) {
@@ -133,6 +150,7 @@ export function Grid({
       );
     }
   }
+
   const gridTemplateColumns = `repeat(${across}, minmax(0, 1fr))`;
   return (
     <div class="tiles" ref={host} style={{ height: `${rows.at(-1)?.bottom ?? 0}px` }}>

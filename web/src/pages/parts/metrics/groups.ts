@@ -34,6 +34,7 @@ export function groupByPrefix(all: Metric[]): { metrics: Metric[]; sections: Sec
     if (single.length) shared.push([title, single]);
     return shared;
   });
+
   return {
     metrics: groups.flatMap(([, metrics]) => metrics),
     sections: groups.map(([title, metrics]) => ({ title, size: metrics.length })),

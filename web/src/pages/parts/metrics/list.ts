@@ -33,9 +33,16 @@ export interface MetricListRequest {
 async function searchNames({ find, limit, ...rest }: MetricListRequest, options: RequestOptions): Promise<string[]> {
   const lines = await fetchText(
     "prometheus/api/v1/search/metric_names",
-    [...rangeParams(rest), ["search[]", find], ["fuzz_alg", "jarowinkler"], ["case_sensitive", "false"], ["limit", String(limit + 1)]],
+    [
+      ...rangeParams(rest),
+      ["search[]", find],
+      ["fuzz_alg", "jarowinkler"],
+      ["case_sensitive", "false"],
+      ["limit", String(limit + 1)],
+    ],
     options,
   );
+
   const found: string[] = [];
   for (const line of lines.trim().split("\n")) {
     const batch = JSON.parse(line) as { results?: { name: string }[]; error?: string };
@@ -45,7 +52,11 @@ async function searchNames({ find, limit, ...rest }: MetricListRequest, options:
   return found;
 }
 
-const rangeParams = ({ start, end, filters }: Pick<MetricListRequest, "start" | "end" | "filters">): [string, string][] => {
+const rangeParams = ({
+  start,
+  end,
+  filters,
+}: Pick<MetricListRequest, "start" | "end" | "filters">): [string, string][] => {
   const matchers = Object.entries(filters).map(([label, value]) => formatMatcher(label, value));
   return [
     ["start", String(start)],
@@ -69,23 +80,30 @@ export async function fetchMetricList(request: MetricListRequest, options: Reque
   const [found, { data: status }, { data: metadata }] = await Promise.all([
     request.find
       ? searchNames(request, options)
-      : fetchPrometheus<string[]>("label/__name__/values", [...rangeParams(request), ["limit", String(request.limit + 1)]], get).then(
-          a => a.data,
-        ),
+      : fetchPrometheus<string[]>(
+          "label/__name__/values",
+          [...rangeParams(request), ["limit", String(request.limit + 1)]],
+          get,
+        ).then(a => a.data),
     fetchPrometheus<Status>("status/tsdb", { limit: maxStatusLimit }, get),
     // For metrics beyond this limit, the type is inferred from the name.
     fetchPrometheus<Metadata>("metadata", { limit: maxNames }, get),
   ]);
+
   const hasMetrics =
     Object.keys(request.filters).length ||
     request.find ||
     found.length ||
     (await fetchPrometheus<string[]>("label/__name__/values", { limit: 1 }, get)).data.length;
+
   const truncated = found.length > request.limit;
   const seriesCounts = new Map(status.seriesCountByMetricName.map(s => [s.name, s.value]));
-  const names = truncated && request.largest && !request.find ? [...seriesCounts.keys()] : found.slice(0, request.limit);
+  const names =
+    truncated && request.largest && !request.find ? [...seriesCounts.keys()] : found.slice(0, request.limit);
   // If the list of series counts is truncated, its last entry is an upper bound for all other metrics.
-  const seriesUpperBound = seriesCounts.size < maxStatusLimit ? undefined : status.seriesCountByMetricName.at(-1)?.value;
+  const seriesUpperBound =
+    seriesCounts.size < maxStatusLimit ? undefined : status.seriesCountByMetricName.at(-1)?.value;
+
   return {
     metrics: metricsOf(names, metadata, name => seriesCounts.get(name) ?? seriesUpperBound),
     truncated,

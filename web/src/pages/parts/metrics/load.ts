@@ -39,6 +39,7 @@ export const cacheKey = (metric: Metric, { tenant, filters, span }: TileContext)
 export async function loadTile(metric: Metric, context: TileContext, signal: AbortSignal): Promise<TileData> {
   const { span, filters, tenant, limiter, cache } = context;
   const key = cacheKey(metric, context);
+
   const run = (m: Metric) =>
     limiter.run(
       () =>
@@ -54,6 +55,7 @@ export async function loadTile(metric: Metric, context: TileContext, signal: Abo
         ),
       signal,
     );
+
   let { kind } = metric;
   let { data } = await run(metric);
   if (kind !== "native" && data.result.some(row => row.histograms)) {

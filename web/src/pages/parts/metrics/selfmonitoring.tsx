@@ -8,23 +8,32 @@ import { Tiles, defaultRange } from "./tiles";
 /** selfMonitoringTenant is the tenant that stores the server's own metrics. */
 const selfMonitoringTenant = "duramen";
 /** featuredMetrics matches the metrics that are shown first: throughput and resource usage. */
-const featuredMetrics =
-  /^(duramen_(distributor_received_samples|http_request|ingester_(samples_total|series))|go_goroutines|process_(cpu|resident))/;
+const featuredMetrics = new RegExp(
+  "^(duramen_(distributor_received_samples|http_request|ingester_(samples_total|series))|" +
+    "go_goroutines|process_(cpu|resident))",
+);
 
 /** SelfMonitoring shows the server's own metrics while the selected tenant is empty. */
 export function SelfMonitoring() {
   const { data } = useRequest(
     signal => {
       const end = now();
-      return fetchMetricList({ start: end - 3600, end, filters: {}, find: "", limit: maxNames, largest: false }, { signal, tenant: selfMonitoringTenant });
+      return fetchMetricList(
+        { start: end - 3600, end, filters: {}, find: "", limit: maxNames, largest: false },
+        { signal, tenant: selfMonitoringTenant },
+      );
     },
     [],
     15,
   );
+
   const metrics = useMemo(
-    () => data?.metrics.toSorted((a, b) => Number(featuredMetrics.test(b.name)) - Number(featuredMetrics.test(a.name))) ?? [],
+    () =>
+      data?.metrics.toSorted((a, b) => Number(featuredMetrics.test(b.name)) - Number(featuredMetrics.test(a.name))) ??
+      [],
     [data],
   );
+
   if (!data || !metrics.length) return null;
   return (
     <>

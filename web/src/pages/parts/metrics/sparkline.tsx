@@ -30,6 +30,7 @@ export function toDrawing(kind: Kind, { result }: RangeResult, span: QueryRange)
       level,
     };
   }
+
   const order = (row: Series) =>
     row.metric.quantile ? -Number(row.metric.quantile) : ["avg", "min", "max"].indexOf(row.metric.of ?? "");
   const data = toColumns(
@@ -42,18 +43,29 @@ export function toDrawing(kind: Kind, { result }: RangeResult, span: QueryRange)
   return { span, data: toPlotData(data), level: numbers.some(v => v !== null) ? numbers : line };
 }
 
-function plotOptions({ span, data, cells }: Drawing, kind: Kind, palette: Palette, width: number, height: number): uPlot.Options {
+function plotOptions(
+  { span, data, cells }: Drawing,
+  kind: Kind,
+  palette: Palette,
+  width: number,
+  height: number,
+): uPlot.Options {
   const line = (stroke: string, overrides: Partial<uPlot.Series> = {}): uPlot.Series => ({
     stroke,
     width: 1.5,
     points: { size: 3 },
     ...overrides,
   });
+
   const lines = data.slice(1).map((_, i) => {
     if (cells) return line(palette.text, { width: 1, alpha: 0.75 });
     if (kind === "gauge" && i > 0) return line(palette.soft, { width: 1 });
-    return line(i ? palette.extraLines[(i - 1) % palette.extraLines.length]! : palette.line, data.length === 2 ? { fill: palette.soft } : {});
+    return line(
+      i ? palette.extraLines[(i - 1) % palette.extraLines.length]! : palette.line,
+      data.length === 2 ? { fill: palette.soft } : {},
+    );
   });
+
   let y: uPlot.Scale = { range: (_, low, high) => paddedRange(low, high, kind !== "gauge") };
   if (cells?.length) {
     const edges: [number, number] = [
@@ -62,6 +74,7 @@ function plotOptions({ span, data, cells }: Drawing, kind: Kind, palette: Palett
     ];
     y = { distr: 3, range: () => edges };
   }
+
   return {
     width,
     height,
@@ -116,11 +129,17 @@ export function Sparkline({
   const host = useRef<HTMLDivElement>(null);
   const hoverHandler = useRef(onHover);
   hoverHandler.current = onHover;
+
   useEffect(() => {
     const { clientWidth, clientHeight } = host.current!;
     const options = plotOptions(drawing, kind, palette, clientWidth, clientHeight);
-    if (highlight) options.hooks = { drawClear: [shadeRange(highlight, palette.highlight), ...(options.hooks?.drawClear ?? [])] };
-    options.hooks = { ...options.hooks, setCursor: [u => hoverHandler.current(u.cursor.left! >= 0 ? (u.cursor.idx ?? null) : null)] };
+    if (highlight) {
+      options.hooks = { drawClear: [shadeRange(highlight, palette.highlight), ...(options.hooks?.drawClear ?? [])] };
+    }
+    options.hooks = {
+      ...options.hooks,
+      setCursor: [u => hoverHandler.current(u.cursor.left! >= 0 ? (u.cursor.idx ?? null) : null)],
+    };
     const plot = new uPlot(options, drawing.data, host.current!);
     const observer = new ResizeObserver(
       () => host.current && plot.setSize({ width: host.current.clientWidth, height: host.current.clientHeight }),

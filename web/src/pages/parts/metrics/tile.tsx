@@ -29,6 +29,7 @@ export function Tile({ metric, context, inView, note, children }: TileProps) {
   const [failure, setFailure] = useState("");
   const [point, setPoint] = useState<number | null>(null);
   const [loadAllowed, setLoadAllowed] = useState((metric.series ?? 0) <= maxAutoLoadSeries || cache.has(key));
+
   useEffect(() => {
     if (!inView || !loadAllowed || cache.get(key)?.span.end === span.end) return;
     const controller = new AbortController();
@@ -61,6 +62,7 @@ export function Tile({ metric, context, inView, note, children }: TileProps) {
     "g0.range_input": formatDuration(length),
     "g0.end_input": span.end < now() - 2 * span.step ? formatURLTime(span.end) : "",
   });
+
   return (
     <article class="tile" aria-label={escapeInvisible(metric.name)}>
       <a href={href} title={title} aria-label={[escapeInvisible(metric.name), valueText, caption].join(", ")}>
@@ -71,7 +73,9 @@ export function Tile({ metric, context, inView, note, children }: TileProps) {
           <Sparkline drawing={data} kind={kind} palette={palette} highlight={highlight} onHover={setPoint} />
         ) : (
           <div class="spark">
-            {data && <span>{kind in rateKinds ? "Not enough samples for a rate" : "No samples in this time range"}</span>}
+            {data && (
+              <span>{kind in rateKinds ? "Not enough samples for a rate" : "No samples in this time range"}</span>
+            )}
           </div>
         )}
         <p>{escapeInvisible(metric.help)}</p>

@@ -13,7 +13,8 @@ import { Limiter } from "./limiter";
  * defaultRange returns the initial time range in seconds. It is one hour, or shorter if the tenant has less
  * than 15 minutes of data.
  */
-export const defaultRange = (list?: MetricList) => [60, 120, 300, 900].find(range => list && list.since > now() - range) ?? 3600;
+export const defaultRange = (list?: MetricList) =>
+  [60, 120, 300, 900].find(range => list && list.since > now() - range) ?? 3600;
 
 /** useClock returns the current time in seconds. It updates every interval seconds while the page is visible. */
 function useClock(interval: number): number {
@@ -47,6 +48,7 @@ export function Tiles({
   const end = Math.floor((fixedEnd || time) / step) * step;
   const limiter = useRef(new Limiter(4));
   const cache = useRef<TileContext["cache"]>(new Map());
+
   const context: TileContext = {
     span: { start: end - Math.floor(range / step) * step, end, step },
     filters: labels,
@@ -55,6 +57,7 @@ export function Tiles({
     palette,
     cache: cache.current,
   };
+
   return (
     <Grid tileCount={metrics.length} sections={sections} name={n => metrics[n]!.name}>
       {(n, inView) => <Tile metric={metrics[n]!} context={context} inView={inView} />}

@@ -33,6 +33,7 @@ function ClientConfig() {
   const { data: identity } = useRequest(whoami, []);
   const url = new URL("api/v1/push", location.href);
   const tenant = getParam("tenant") || (identity && !identity.tenant ? "my-team" : "");
+
   return (
     <>
       <ButtonGroup choices={clients} value={client} onSelect={setClient} label="Remote-write client" />
@@ -65,7 +66,9 @@ export function Welcome() {
 export function TenantPrompt({ identity }: { identity: Whoami }) {
   const { data } = useRequest(
     async signal =>
-      identity.may_operate ? (await fetchJSON<{ tenants: { tenant: string }[] }>("api/v1/tenants", { limit: 50 }, { signal })).tenants : [],
+      identity.may_operate
+        ? (await fetchJSON<{ tenants: { tenant: string }[] }>("api/v1/tenants", { limit: 50 }, { signal })).tenants
+        : [],
     [],
   );
   return (
@@ -73,7 +76,9 @@ export function TenantPrompt({ identity }: { identity: Whoami }) {
       <h1>Select a tenant</h1>
       <p>
         This server stores metrics separately for each tenant.{" "}
-        {data?.length ? "Select a tenant, or enter a tenant ID at the top of the page." : "Enter your tenant ID at the top of the page."}
+        {data?.length
+          ? "Select a tenant, or enter a tenant ID at the top of the page."
+          : "Enter your tenant ID at the top of the page."}
       </p>
       {data && data.length > 0 && (
         <p class="row">

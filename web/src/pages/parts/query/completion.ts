@@ -20,7 +20,12 @@ export function queryHistory(): string[] {
 
 /** addToHistory moves a query to the front of the query history. */
 export function addToHistory(query: string) {
-  if (query.trim()) localStorage.setItem(storageKey, JSON.stringify([query, ...queryHistory().filter(q => q !== query)].slice(0, historySize)));
+  if (query.trim()) {
+    localStorage.setItem(
+      storageKey,
+      JSON.stringify([query, ...queryHistory().filter(q => q !== query)].slice(0, historySize)),
+    );
+  }
 }
 
 /**
@@ -34,9 +39,10 @@ export function newCompletionSource(tenant: string): CompletionSource {
     const cached = cache.get(key);
     if (cached && Date.now() - cached.at < cacheTTLMs) return cached.response as Promise<T>;
     const start = Math.floor(now()) - lookback;
-    const response = fetchPrometheus<T>(path, path === "metadata" ? params : { start, ...params }, { tenant, method: "GET" }).then(
-      a => a.data,
-    );
+    const response = fetchPrometheus<T>(path, path === "metadata" ? params : { start, ...params }, {
+      tenant,
+      method: "GET",
+    }).then(a => a.data);
     cache.set(key, { at: Date.now(), response });
     return response.catch(() => {
       cache.delete(key);
@@ -50,13 +56,17 @@ export function newCompletionSource(tenant: string): CompletionSource {
       try {
         return await searchNames(prefix, tenant);
       } catch (err) {
-        if (err instanceof RequestError && err.status === 404) return fetchCached<string[]>("label/__name__/values", {}, all);
+        if (err instanceof RequestError && err.status === 404) {
+          return fetchCached<string[]>("label/__name__/values", {}, all);
+        }
         return all;
       }
     },
     metadata: () => fetchCached("metadata", {}, {}),
     labels: metric =>
-      fetchCached<string[]>("labels", metric ? { "match[]": metric } : {}, []).then(all => all.filter(l => l !== "__name__")),
+      fetchCached<string[]>("labels", metric ? { "match[]": metric } : {}, []).then(all =>
+        all.filter(l => l !== "__name__"),
+      ),
     values: (label, of) =>
       fetchCached<string[]>(
         `label/${encodeURIComponent(label)}/values`,

@@ -7,7 +7,8 @@ import type { QueryResult } from "./run";
 
 export function QueryCost({ result: { rows, samples, span, stats, elapsedMs, type } }: { result: QueryResult }) {
   const popover = useRef<HTMLDivElement>(null);
-  const resultSize = type === "scalar" || type === "string" ? type : `${formatExact(samples?.length ?? rows.length)} series`;
+  const resultSize =
+    type === "scalar" || type === "string" ? type : `${formatExact(samples?.length ?? rows.length)} series`;
   const parts = [
     resultSize,
     span.end > span.start && `step ${formatDuration(span.step)}`,
@@ -15,9 +16,11 @@ export function QueryCost({ result: { rows, samples, span, stats, elapsedMs, typ
     stats && stats.blocks > 0 && `${formatCount(stats.blocks, "block")}, ${formatBytes(stats.bytes_read)}`,
     formatRoughDuration(elapsedMs / 1000),
   ];
+
   const line = parts.filter(Boolean).join(" · ");
   if (!stats) return <span class="cost dim">{line}</span>;
   const time = (s: number) => s > 0 && formatRoughDuration(s);
+
   return (
     <>
       <button class="cost plain dim" title="Query statistics" onClick={() => popover.current?.showPopover()}>
@@ -36,7 +39,8 @@ export function QueryCost({ result: { rows, samples, span, stats, elapsedMs, typ
             "Samples read": formatExact(stats.samples),
             "Bytes read": formatBytes(stats.bytes_read),
             "Read from bucket":
-              stats.bucket_requests > 0 && `${formatBytes(stats.bucket_bytes)} in ${formatCount(stats.bucket_requests, "request")}`,
+              stats.bucket_requests > 0 &&
+              `${formatBytes(stats.bucket_bytes)} in ${formatCount(stats.bucket_requests, "request")}`,
             "Read from disk cache": stats.cached_bytes > 0 && formatBytes(stats.cached_bytes),
           }}
         />

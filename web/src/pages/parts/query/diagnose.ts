@@ -50,7 +50,12 @@ async function maxSeriesCount(query: string, context: Context): Promise<number> 
 }
 
 /** diagnose checks the likely causes of an empty result in order, and returns the first that applies. */
-export async function diagnose(expr: string, span: QueryRange, names: CompletionSource, signal: AbortSignal): Promise<Diagnosis> {
+export async function diagnose(
+  expr: string,
+  span: QueryRange,
+  names: CompletionSource,
+  signal: AbortSignal,
+): Promise<Diagnosis> {
   const { selectors, binaryOperands } = await loadEditor();
   const context = { span, names, signal };
   const operands = binaryOperands(expr);
@@ -58,9 +63,12 @@ export async function diagnose(expr: string, span: QueryRange, names: Completion
   const all = selectors(expr);
   for (const s of all) {
     const diagnosis =
-      (await diagnoseMetricName(expr, s, context)) ?? (await diagnoseMatchers(expr, s, context)) ?? (await diagnoseSamples(expr, s, context));
+      (await diagnoseMetricName(expr, s, context)) ??
+      (await diagnoseMatchers(expr, s, context)) ??
+      (await diagnoseSamples(expr, s, context));
     if (diagnosis) return diagnosis;
   }
+
   return {
     text: "the selectors match series, but the expression returns none.",
     suggestions: all.slice(0, 3).map(s => ({ name: s.text, expr: s.text })),
@@ -78,6 +86,7 @@ async function diagnoseBinary(expr: string, { left, operator, right }: Operands,
     const text = `${formatCount(l, "series", "series")} on the left side of ${operator}, but none ${condition}.`;
     return { text, suggestions: [{ name: "Remove comparison", expr: left }] };
   }
+
   const [onlyLeft, onlyRight] = [
     { name: "Run left side", expr: left },
     { name: "Run right side", expr: right },
@@ -88,6 +97,7 @@ async function diagnoseBinary(expr: string, { left, operator, right }: Operands,
       suggestions: [onlyLeft, onlyRight],
     };
   }
+
   const empty = l ? right : left;
   const { text, suggestions } = await diagnose(empty, context.span, context.names, context.signal);
   const inPlace = suggestions.map(w => (w.expr === undefined ? w : { ...w, expr: expr.replace(empty, () => w.expr!) }));
@@ -114,7 +124,11 @@ function closest(target: string, names: string[], limit = 3): string[] {
     .map(n => n.name);
 }
 
-async function diagnoseMetricName(expr: string, { metric }: Selector, { names, signal }: Context): Promise<Diagnosis | undefined> {
+async function diagnoseMetricName(
+  expr: string,
+  { metric }: Selector,
+  { names, signal }: Context,
+): Promise<Diagnosis | undefined> {
   const known = await names.metrics(metric);
   if (!known.length) return { text: "this tenant has no metrics in the last 6 hours.", suggestions: [] };
   if (!metric || known.includes(metric)) return undefined;
@@ -123,6 +137,7 @@ async function diagnoseMetricName(expr: string, { metric }: Selector, { names, s
     { "match[]": `{${formatMatcher("__name__", metric)}}`, limit: 1 },
     { signal, method: "GET" },
   );
+
   if (allTime.data.length) return undefined;
   const { renameMetric } = await loadEditor();
   const similar = closest(metric, known);
@@ -132,11 +147,16 @@ async function diagnoseMetricName(expr: string, { metric }: Selector, { names, s
   };
 }
 
-async function diagnoseMatchers(expr: string, { metric, matchers }: Selector, { names }: Context): Promise<Diagnosis | undefined> {
+async function diagnoseMatchers(
+  expr: string,
+  { metric, matchers }: Selector,
+  { names }: Context,
+): Promise<Diagnosis | undefined> {
   for (const { label, operator, value, text } of matchers) {
     if (operator !== "=" || value === "") continue;
     const values = await names.values(label, metric);
     if (values.includes(value)) continue;
+
     if (!values.length) {
       const without = expr
         .replace(text, "")
@@ -147,11 +167,17 @@ async function diagnoseMatchers(expr: string, { metric, matchers }: Selector, { 
         suggestions: [{ name: "Remove matcher", expr: without }],
       };
     }
+
     const similar = closest(value, values);
     const suggestions = [...new Set([...similar, ...values])]
       .slice(0, 5)
       .map(v => ({ name: v, expr: expr.replace(text, () => formatMatcher(label, v)) }));
-    return { text: `label ${escapeInvisible(label)} has no value “${escapeInvisible(value)}”.${similar.length ? " Did you mean:" : " Existing values:"}`, suggestions };
+    return {
+      text:
+        `label ${escapeInvisible(label)} has no value “${escapeInvisible(value)}”. ` +
+        (similar.length ? "Did you mean:" : "Existing values:"),
+      suggestions,
+    };
   }
   return undefined;
 }
@@ -164,10 +190,15 @@ async function diagnoseSamples(expr: string, s: Selector, context: Context): Pro
     if (!s.window || parseDuration(s.window) >= 2 * sampleInterval) return undefined;
     const widerWindow = formatDuration(Math.ceil((4 * sampleInterval) / 60) * 60);
     return {
-      text: `the range ${s.window} is too short to contain two samples. ` + `Samples are ${formatDuration(Math.round(sampleInterval))} apart.`,
-      suggestions: [{ name: `Use ${widerWindow}`, expr: (await loadEditor()).widenWindows(expr, w => w === s.window, widerWindow) }],
+      text:
+        `the range ${s.window} is too short to contain two samples. ` +
+        `Samples are ${formatDuration(Math.round(sampleInterval))} apart.`,
+      suggestions: [
+        { name: `Use ${widerWindow}`, expr: (await loadEditor()).widenWindows(expr, w => w === s.window, widerWindow) },
+      ],
     };
   }
+
   if (!s.metric) return { text: `no series matches ${escapeInvisible(s.text)} in this time range.`, suggestions: [] };
   const sampleTime = (aggregation: string, time: number, window: string) =>
     queryValue(`${aggregation}(${aggregation}_over_time(timestamp(${s.text})[${window}]))`, time, context);
@@ -181,13 +212,20 @@ async function diagnoseSamples(expr: string, s: Selector, context: Context): Pro
       suggestions: [{ name: "Go to last sample", span: [last - range * 0.8, last + range * 0.2] }],
     };
   }
+
   const later = Math.min(now(), end + 30 * day);
-  const first = end < now() - 600 ? ((await sampleTime("min", later, "30d:1h")) ?? (await sampleTime("min", later, "2h:5m"))) : undefined;
-  if (first)
+  const first =
+    end < now() - 600
+      ? ((await sampleTime("min", later, "30d:1h")) ?? (await sampleTime("min", later, "2h:5m")))
+      : undefined;
+  if (first) {
     return {
       text: `the first sample is from ${formatTime(first)}.`,
       suggestions: [{ name: "Go to first sample", span: [first - 600, first - 600 + range] }],
     };
-  const problem = s.matchers.length > 1 ? "each label value exists, but no series matches all of them" : "no samples found";
+  }
+
+  const problem =
+    s.matchers.length > 1 ? "each label value exists, but no series matches all of them" : "no samples found";
   return { text: `${problem} within 30 days of this time range.`, suggestions: [] };
 }

@@ -44,6 +44,7 @@ export function QueryField({ text, names, onRun, onStop, error = "", focus, edit
   const latest = useRef({ onRun, onStop });
   const [ready, setReady] = useState(false);
   latest.current = { onRun, onStop };
+
   useEffect(() => {
     let active = true;
     void loadEditor().then(({ mount }) => {
@@ -62,6 +63,7 @@ export function QueryField({ text, names, onRun, onStop, error = "", focus, edit
       editorRef.current = null;
     };
   }, [names]);
+
   useEffect(() => editorRef.current?.set(text), [text]);
   useEffect(() => {
     const match = parseErrorPosition.exec(error);
@@ -71,6 +73,7 @@ export function QueryField({ text, names, onRun, onStop, error = "", focus, edit
       Number(match?.[2] ?? 1),
     );
   }, [error, ready]);
+
   // Prefetch suggestions on focus, so that they are ready when the user starts typing.
   return (
     <div class="field" ref={host} onFocusIn={() => void Promise.all([names.metrics(""), names.metadata()])}>

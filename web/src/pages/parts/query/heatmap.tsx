@@ -17,7 +17,9 @@ export interface HeatmapData {
 
 /** toHeatmaps returns one heatmap per histogram. It returns an empty list if any series is not part of a histogram. */
 export function toHeatmaps(rows: Series[]): HeatmapData[] {
-  if (rows.length && rows.every(r => r.histograms)) return rows.map(r => ({ metric: r.metric, cells: nativeCells(r.histograms!) }));
+  if (rows.length && rows.every(r => r.histograms)) {
+    return rows.map(r => ({ metric: r.metric, cells: nativeCells(r.histograms!) }));
+  }
   if (rows.length < 2 || !rows.every(r => r.metric.le !== undefined && r.values)) return [];
   const byLabels = new Map<string, { metric: Labels; rows: Series[] }>();
   for (const row of rows) {
@@ -26,6 +28,7 @@ export function toHeatmaps(rows: Series[]): HeatmapData[] {
     group.rows.push(row);
     byLabels.set(formatSeries(metric), group);
   }
+
   const all = [...byLabels.values()].map(({ metric, rows }) => ({ metric, cells: classicCells(rows) }));
   // Empty heatmaps go last.
   return [...all.filter(h => h.cells.length), ...all.filter(h => !h.cells.length)];
@@ -36,13 +39,11 @@ type SharedPlotProps = Pick<PlotProps, "lastSampleTime" | "exemplars" | "receive
 const maxHeatmaps = 12;
 
 /** Heatmaps draws a single heatmap at full size, or several heatmaps in a grid. */
-export function Heatmaps({
-  heatmaps,
-  ...rest
-}: { heatmaps: HeatmapData[]; span: QueryRange } & SharedPlotProps) {
+export function Heatmaps({ heatmaps, ...rest }: { heatmaps: HeatmapData[]; span: QueryRange } & SharedPlotProps) {
   const [showAll, setShowAll] = useState(false);
   const same = commonLabels(heatmaps);
   const common = new Set(Object.keys(same));
+
   return (
     <>
       {common.size > 0 && (
@@ -53,7 +54,12 @@ export function Heatmaps({
       )}
       <div class={heatmaps.length > 1 ? "heatmaps" : ""}>
         {heatmaps.slice(0, showAll ? heatmaps.length : maxHeatmaps).map(h => (
-          <Heatmap key={formatSeries(h.metric)} heatmap={h} name={heatmaps.length > 1 ? formatSeries(h.metric, common) : ""} {...rest} />
+          <Heatmap
+            key={formatSeries(h.metric)}
+            heatmap={h}
+            name={heatmaps.length > 1 ? formatSeries(h.metric, common) : ""}
+            {...rest}
+          />
         ))}
       </div>
       {heatmaps.length > maxHeatmaps && !showAll && (
@@ -78,6 +84,7 @@ function Heatmap({
   const [hover, setHover] = useState<{ cell: Cell | undefined; left: number; time: number } | null>(null);
   const latest = useRef(onSelectRange);
   latest.current = onSelectRange;
+
   const columns = useMemo(() => {
     const found = new Map<number, Cell[]>();
     for (const c of heatmap.cells) {
@@ -86,6 +93,7 @@ function Heatmap({
     }
     return found;
   }, [heatmap, span]);
+
   const { host } = usePlot(
     container => {
       const low = heatmap.cells.reduce((m, c) => Math.min(m, c.low), Infinity);
@@ -93,6 +101,7 @@ function Heatmap({
       const bounds = low < high ? [low, high] : [0.1, 10];
       const dragged = dragOptions((...range) => latest.current(...range));
       const [times, values] = makeAxes(format);
+
       const u = new uPlot(
         {
           width: container.clientWidth,
@@ -100,7 +109,10 @@ function Heatmap({
           legend: { show: false },
           axes: [times!, logAxis(values!)],
           padding: [12, 20, 0, 0],
-          scales: { x: { range: () => [span.start, span.end] }, y: { distr: 3, range: () => bounds as [number, number] } },
+          scales: {
+            x: { range: () => [span.start, span.end] },
+            y: { distr: 3, range: () => bounds as [number, number] },
+          },
           series: [{}, { stroke: "transparent", points: { show: false } }],
           cursor: { ...dragged.cursor!, points: { show: false } },
           hooks: {
@@ -125,12 +137,14 @@ function Heatmap({
         [[span.start, span.end], bounds],
         container,
       );
+
       performance.measure("graph", { start: receivedAt });
       void drawExemplars(u, exemplars ?? [], span, v => Math.log(v / bounds[0]!) / Math.log(bounds[1]! / bounds[0]!));
       return u;
     },
     [heatmap, span, lastSampleTime, exemplars, name, format],
   );
+
   return (
     <figure>
       {name && (

@@ -18,7 +18,10 @@ interface Hint {
  * findHints derives hints from the response's warnings and infos, and from common mistakes such as graphing
  * a counter without rate().
  */
-async function findHints({ expr, annotations, span, rows, hasData }: QueryResult, names: CompletionSource): Promise<Hint[]> {
+async function findHints(
+  { expr, annotations, span, rows, hasData }: QueryResult,
+  names: CompletionSource,
+): Promise<Hint[]> {
   const { keepLe, wrapInRate, selectors, groupBy, widenWindows } = await loadEditor();
   const hints: Hint[] = [];
   for (const annotation of annotations) {
@@ -30,25 +33,37 @@ async function findHints({ expr, annotations, span, rows, hasData }: QueryResult
         expr: `topk(20, ${expr.trim()})`,
       });
     else if (/bucket label "le" is missing/.test(text) && keepLe(expr) !== expr)
-      hints.push({ text: "The aggregation drops the le label, which histogram_quantile() requires.", name: "Keep le", expr: keepLe(expr) });
+      hints.push({
+        text: "The aggregation drops the le label, which histogram_quantile() requires.",
+        name: "Keep le",
+        expr: keepLe(expr),
+      });
     else hints.push({ text });
   }
+
   if (!hasData) return hints;
   const histograms = rows.every(r => r.histograms || r.metric.le !== undefined)
     ? new Set(rows.map(r => JSON.stringify({ ...r.metric, le: "" }))).size
     : 0;
-  if (histograms > 1)
+  if (histograms > 1) {
     hints.push({
       text: `The result contains ${formatExact(histograms)} histograms.`,
       name: "Sum histograms",
       expr: rows[0]!.histograms ? `sum(${expr.trim()})` : groupBy(expr, "le"),
     });
+  }
+
   const isTooShort = (window: string) => parseDuration(window) < span.step;
   const shortWindow = selectors(expr).find(s => s.window && isTooShort(s.window))?.window;
   if (shortWindow && span.end > span.start) {
     const step = formatDuration(span.step);
-    hints.push({ text: `The ${shortWindow} range is shorter than the ${step} step, so samples are skipped.`, name: `Use ${step}`, expr: widenWindows(expr, isTooShort, step) });
+    hints.push({
+      text: `The ${shortWindow} range is shorter than the ${step} step, so samples are skipped.`,
+      name: `Use ${step}`,
+      expr: widenWindows(expr, isTooShort, step),
+    });
   }
+
   const plain = selectors(expr).filter(s => s.plain && s.metric);
   if (!plain.length) return hints;
   const metadata = await names.metadata();
@@ -56,8 +71,10 @@ async function findHints({ expr, annotations, span, rows, hasData }: QueryResult
     const type = metadata[metric]?.[0]?.type;
     const suffixMatch = /^(.+)_(bucket|sum|count)$/.exec(metric);
     const familyType = suffixMatch && metadata[suffixMatch[1]!]?.[0]?.type;
-    if (type !== "counter" && familyType !== "histogram" && familyType !== "summary" && (type || !/_(total|bucket)$/.test(metric)))
-      continue;
+    const declaredCounter = type === "counter" || familyType === "histogram" || familyType === "summary";
+    const namedLikeCounter = !type && /_(total|bucket)$/.test(metric);
+    if (!declaredCounter && !namedLikeCounter) continue;
+
     hints.push({
       text: `${metric} is a counter. Its rate is usually more useful than its raw value.`,
       name: "Apply rate()",
@@ -67,7 +84,15 @@ async function findHints({ expr, annotations, span, rows, hasData }: QueryResult
   return hints;
 }
 
-export function Hints({ result, names, onRun }: { result: QueryResult; names: CompletionSource; onRun: (expr: string) => void }) {
+export function Hints({
+  result,
+  names,
+  onRun,
+}: {
+  result: QueryResult;
+  names: CompletionSource;
+  onRun: (expr: string) => void;
+}) {
   const { data } = useRequest(() => findHints(result, names), [result]);
   return (
     <>

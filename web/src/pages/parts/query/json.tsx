@@ -10,7 +10,10 @@ const maxShown = 200_000;
 const sample = /\[\n +([-\d.]+),\n +("[^"\n]*")\n *\]/g;
 
 export function ResponseJSON({ response }: { response: object }) {
-  const text = useMemo(() => escapeInvisibleJSON(JSON.stringify(response, null, 2).replace(sample, "[$1, $2]")), [response]);
+  const text = useMemo(
+    () => escapeInvisibleJSON(JSON.stringify(response, null, 2).replace(sample, "[$1, $2]")),
+    [response],
+  );
   return (
     <div class="json">
       {text.length > maxShown && (

@@ -65,6 +65,7 @@ export function Legend({ entries, columns, format, name, hidden, onRowClick, onL
   const [selection, setSelection] = useState<LabelSelection | null>(null);
   const common = useMemo(() => commonLabels(entries), [entries]);
   const labelGroups = useMemo(() => equalLabels(entries), [entries]);
+
   const tableColumns: Column<Entry>[] = [
     {
       name: "series",
@@ -78,7 +79,7 @@ export function Legend({ entries, columns, format, name, hidden, onRowClick, onL
     },
     ...columns.map((column, i): Column<Entry> => ({
       name: column,
-...(lastValueColumns.includes(column) ? { heading: "Last" } : {}),
+      ...(lastValueColumns.includes(column) ? { heading: "Last" } : {}),
       value: e => (Number.isNaN(e.values[i]) ? null : e.values[i]) ?? -Infinity, // NaN would break the sort order.
       render: e =>
         i === 0 && e.text !== undefined ? (
@@ -89,6 +90,7 @@ export function Legend({ entries, columns, format, name, hidden, onRowClick, onL
       wideOnly: i > 0 && i < 3,
     })),
   ];
+
   return (
     <div class="legend">
       {Object.keys(common).length > 0 && (
@@ -102,7 +104,12 @@ export function Legend({ entries, columns, format, name, hidden, onRowClick, onL
         columns={tableColumns}
         id={e => String(e.n)}
         name={name}
-        {...(onRowClick ? { onRowClick: (e: Entry, event: MouseEvent | KeyboardEvent) => onRowClick(e.n, event.ctrlKey || event.metaKey) } : {})}
+        {...(onRowClick
+          ? {
+              onRowClick: (e: Entry, event: MouseEvent | KeyboardEvent) =>
+                onRowClick(e.n, event.ctrlKey || event.metaKey),
+            }
+          : {})}
       />
       <LabelMenu selection={selection} onLabel={onLabel} />
     </div>
@@ -137,6 +144,7 @@ function LabelList({
     const { left, bottom } = e.currentTarget.getBoundingClientRect();
     onSelect({ label, value: labels[label]!, left, top: bottom });
   };
+
   const named = metric !== undefined && !Object.hasOwn(without, "__name__");
   return (
     <span class="labels">
@@ -153,7 +161,9 @@ function LabelList({
           </span>
         </button>
       ))}
-      {!named && !names.length && <span class="dim">{Object.keys(without).length ? "no other labels" : "no labels"}</span>}
+      {!named && !names.length && (
+        <span class="dim">{Object.keys(without).length ? "no other labels" : "no labels"}</span>
+      )}
     </span>
   );
 }
@@ -171,14 +181,21 @@ function LabelMenu({ selection, onLabel }: { selection: LabelSelection | null; o
     menu.current?.hidePopover();
     onLabel(action, selection!.label, selection!.value);
   };
-  const label = truncateMiddle(escapeInvisible(selection?.label === "__name__" ? "metric" : (selection?.label ?? "")), maxLength);
+  const label = truncateMiddle(
+    escapeInvisible(selection?.label === "__name__" ? "metric" : (selection?.label ?? "")),
+    maxLength,
+  );
   const value = truncateMiddle(escapeInvisible(selection?.value ?? ""), maxLength);
+
   return (
     <div
       ref={menu}
       popover="auto"
       class="menu"
-      style={selection ? { left: `${Math.min(selection.left, innerWidth - 260)}px`, top: `${selection.top + 4}px` } : {}}>
+      style={
+        selection ? { left: `${Math.min(selection.left, innerWidth - 260)}px`, top: `${selection.top + 4}px` } : {}
+      }
+    >
       <button onClick={act("only")}>
         Filter for{" "}
         <bdi>

@@ -33,7 +33,11 @@ export function DisplayOptions({ panel, n, expr, names, onGroupBy }: DisplayOpti
       <GroupBySelect expr={expr} names={names} onGroupBy={onGroupBy} />
       {panel.view === "graph" && (
         <>
-          <select aria-label="Compare with" value={panel.before} onChange={e => updatePanel(n, { before: e.currentTarget.value })}>
+          <select
+            aria-label="Compare with"
+            value={panel.before}
+            onChange={e => updatePanel(n, { before: e.currentTarget.value })}
+          >
             {Object.entries(choices).map(([offset, name]) => (
               <option key={offset} value={offset}>
                 {name}
@@ -48,7 +52,15 @@ export function DisplayOptions({ panel, n, expr, names, onGroupBy }: DisplayOpti
   );
 }
 
-function Checkbox({ name, checked, onChange }: { name: string; checked: boolean; onChange: (checked: boolean) => void }) {
+function Checkbox({
+  name,
+  checked,
+  onChange,
+}: {
+  name: string;
+  checked: boolean;
+  onChange: (checked: boolean) => void;
+}) {
   return (
     <label class="check">
       <input type="checkbox" checked={checked} onChange={e => onChange(e.currentTarget.checked)} />

@@ -14,7 +14,10 @@ const maxSelectors = 4;
  * Selectors without a metric name are skipped. timestamp() drops the name, which could produce duplicate
  * series.
  */
-export async function fetchLastSampleTime({ expr, span, rows }: QueryResult, signal: AbortSignal): Promise<number | undefined> {
+export async function fetchLastSampleTime(
+  { expr, span, rows }: QueryResult,
+  signal: AbortSignal,
+): Promise<number | undefined> {
   if (!rows.length) return undefined;
   const { selectors } = await loadEditor();
   const texts = [
@@ -24,20 +27,22 @@ export async function fetchLastSampleTime({ expr, span, rows }: QueryResult, sig
         .map(s => s.text),
     ),
   ].slice(0, maxSelectors);
+
   const queryValue = async (query: string, time: number): Promise<number | undefined> => {
-    const value = (await fetchPrometheus<{ result: Sample[] }>("query", { query, time }, { signal })).data.result[0]?.value;
+    const value = (await fetchPrometheus<{ result: Sample[] }>("query", { query, time }, { signal })).data.result[0]
+      ?.value;
     return value && parseValue(value[1]);
   };
+
+  const subqueryRange = `${Math.ceil(span.end - span.start) || 1}s:${Math.max(60, span.step)}s`;
   const last = await Promise.all(
     texts.map(
       async text =>
         (await queryValue(`max(timestamp(${text}))`, span.end)) ??
-        (await queryValue(
-          `max(max_over_time(timestamp(${text})[${Math.ceil(span.end - span.start) || 1}s:${Math.max(60, span.step)}s]))`,
-          span.end,
-        )),
+        (await queryValue(`max(max_over_time(timestamp(${text})[${subqueryRange}]))`, span.end)),
     ),
   );
+
   const first = Math.min(...last.filter(t => t !== undefined));
   return first < span.end - Math.max(45, span.step) ? first : undefined;
 }

@@ -34,7 +34,16 @@ export function Panel({ panel, n, names, generation, onRerun, onRemove }: PanelP
   const [selection, setSelection] = useState("");
   const [hidden, setHidden] = useState<Set<number>>(new Set());
   const expr = selection || panel.expr;
-  const run = useQuery(panel, expr, readTimeSettings(), () => resultElement.current?.clientWidth ?? innerWidth, generation, Number(getParam("refresh")));
+
+  const run = useQuery(
+    panel,
+    expr,
+    readTimeSettings(),
+    () => resultElement.current?.clientWidth ?? innerWidth,
+    generation,
+    Number(getParam("refresh")),
+  );
+
   const { data: result, failure } = run;
   const busy = useDelayedFlag(run.busy && expr.trim() !== "");
   useEffect(() => setSelection(""), [panel.expr]);
@@ -47,18 +56,22 @@ export function Panel({ panel, n, names, generation, onRerun, onRemove }: PanelP
     if (!isSelection && text !== panel.expr) updatePanel(n, { expr: text });
     else onRerun();
   };
+
   const runQuery = (text: string) => submit(text, false);
   const onLabel = async (action: LabelAction, label: string, value: string) => {
     const { addMatcher, groupBy } = await loadEditor();
     const text = field.current?.text() ?? panel.expr;
-    const next = action === "by" ? groupBy(text, label) : addMatcher(text, label, value, action === "only" ? "=" : "!=");
+    const next =
+      action === "by" ? groupBy(text, label) : addMatcher(text, label, value, action === "only" ? "=" : "!=");
     if (next) runQuery(next);
   };
+
   const onSelectRange = useCallback((start: number, end: number, shift: boolean) => {
     if (shift) navigate(pageURL("", { changed: `${Math.floor(start)}-${Math.ceil(end)}` }));
     else selectRange(start, end);
   }, []);
   useKeys(n ? {} : { "/": () => field.current?.focus(), Escape: run.stop });
+
   return (
     <section class="panel query" aria-busy={run.busy}>
       <div class="query-input">
@@ -87,7 +100,13 @@ export function Panel({ panel, n, names, generation, onRerun, onRemove }: PanelP
         )}
       </div>
       <div class="row display-options">
-        <DisplayOptions panel={panel} n={n} expr={result?.expr ?? ""} names={names} onGroupBy={label => void onLabel("by", label, "")} />
+        <DisplayOptions
+          panel={panel}
+          n={n}
+          expr={result?.expr ?? ""}
+          names={names}
+          onGroupBy={label => void onLabel("by", label, "")}
+        />
         <span class="grow" />
         {busy && <Progress key={run.id} id={run.id} since={run.since} />}
         {!busy && !failure && result && <QueryCost result={result} />}
@@ -103,7 +122,10 @@ export function Panel({ panel, n, names, generation, onRerun, onRemove }: PanelP
           <button onClick={run.confirm}>Run anyway</button>
         </p>
       ) : (
-        <ErrorMessage failure={failure} {...(failure && failure.status >= 400 && failure.status < 500 ? {} : { onRetry: onRerun })} />
+        <ErrorMessage
+          failure={failure}
+          {...(failure && failure.status >= 400 && failure.status < 500 ? {} : { onRetry: onRerun })}
+        />
       )}
       <div ref={resultElement} class={busy || failure ? "result old" : "result"}>
         {!panel.expr && n === 0 && <EmptyPanel onRun={runQuery} />}
@@ -112,9 +134,23 @@ export function Panel({ panel, n, names, generation, onRerun, onRemove }: PanelP
         {result &&
           !result.response &&
           (result.hasData ? (
-            <ResultView result={result} panel={panel} n={n} hidden={hidden} setHidden={setHidden} onSelectRange={onSelectRange} onLabel={onLabel} />
+            <ResultView
+              result={result}
+              panel={panel}
+              n={n}
+              hidden={hidden}
+              setHidden={setHidden}
+              onSelectRange={onSelectRange}
+              onLabel={onLabel}
+            />
           ) : (
-            <EmptyResult expr={result.expr} span={result.span} names={names} onRun={runQuery} onSelectRange={selectRange} />
+            <EmptyResult
+              expr={result.expr}
+              span={result.span}
+              names={names}
+              onRun={runQuery}
+              onSelectRange={selectRange}
+            />
           ))}
       </div>
     </section>

@@ -4,7 +4,15 @@ import uPlot from "uplot";
 import type { Labels, Series } from "../../../api";
 import { formatSeries, formatCompact, escapeInvisible } from "../../../format";
 import { whoami } from "../../../header";
-import { makeAxes, seriesColor, paletteSize, toColumns, toPlotData, resolveColor, type QueryRange } from "../../../graph";
+import {
+  makeAxes,
+  seriesColor,
+  paletteSize,
+  toColumns,
+  toPlotData,
+  resolveColor,
+  type QueryRange,
+} from "../../../graph";
 import { formatTime } from "../../../time";
 
 /** Line is a series in the graph. If earlier is set, it is the time-shifted series of a comparison. */
@@ -71,8 +79,9 @@ function stack(data: uPlot.AlignedData, lines: Line[]): uPlot.AlignedData {
   const [times, ...values] = data as [number[], ...(number | null)[][]];
   for (let i = values.length - 2; i >= 0; i--) {
     const below = values[i + 1]!;
-    if (lines[i]!.earlier === lines[i + 1]!.earlier)
+    if (lines[i]!.earlier === lines[i + 1]!.earlier) {
       values[i] = values[i]!.map((v, t) => (v === null && below[t] === null ? null : (v ?? 0) + (below[t] ?? 0)));
+    }
   }
   return [times, ...values];
 }
@@ -82,7 +91,9 @@ function stack(data: uPlot.AlignedData, lines: Line[]): uPlot.AlignedData {
  * samples.
  */
 const isolatedPoints = (line: ArrayLike<number | null | undefined>) =>
-  Array.from({ length: line.length }, (_, i) => i).filter(i => line[i] != null && line[i - 1] == null && line[i + 1] == null);
+  Array.from({ length: line.length }, (_, i) => i).filter(
+    i => line[i] != null && line[i - 1] == null && line[i + 1] == null,
+  );
 
 /**
  * dragOptions returns uPlot options that call onSelectRange with the dragged time range and the state of
@@ -142,7 +153,12 @@ export function shadeAfter(lastSampleTime: number | undefined): (u: uPlot) => vo
  * drawExemplars adds exemplar markers to a graph. height maps a value to a vertical position from 0 to 1.
  * If the server has a trace URL, the markers link to traces.
  */
-export async function drawExemplars(u: uPlot, exemplars: Exemplar[], { start, end }: QueryRange, height: (value: number) => number) {
+export async function drawExemplars(
+  u: uPlot,
+  exemplars: Exemplar[],
+  { start, end }: QueryRange,
+  height: (value: number) => number,
+) {
   if (!exemplars.length) return;
   const { trace_url: url } = await whoami();
   u.over.append(
@@ -153,9 +169,18 @@ export async function drawExemplars(u: uPlot, exemplars: Exemplar[], { start, en
         marker.className = "exemplar";
         marker.style.left = `${(100 * (time - start)) / (end - start)}%`;
         marker.style.bottom = `${100 * Math.max(0, Math.min(1, height(value)))}%`;
-        marker.title = `${formatTime(time, { timeStyle: "medium" })}  ${formatCompact(value)}  ${escapeInvisible(formatSeries(labels))}`;
-        if (url && trace)
-          Object.assign(marker, { href: url.replace("{trace_id}", encodeURIComponent(trace)), target: "_blank", rel: "noreferrer" });
+        marker.title = [
+          formatTime(time, { timeStyle: "medium" }),
+          formatCompact(value),
+          escapeInvisible(formatSeries(labels)),
+        ].join("  ");
+        if (url && trace) {
+          Object.assign(marker, {
+            href: url.replace("{trace_id}", encodeURIComponent(trace)),
+            target: "_blank",
+            rel: "noreferrer",
+          });
+        }
         return marker;
       }),
   );
@@ -169,6 +194,7 @@ export function usePlot(make: (host: HTMLElement) => uPlot, inputs: unknown[]) {
   const host = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const themeKey = useThemeKey();
+
   useLayoutEffect(() => {
     const u = (plot.current = make(host.current!));
     const observer = new ResizeObserver(() => {
@@ -195,10 +221,22 @@ interface Hover {
   nearest: number | null;
 }
 
-export function Plot({ lines, span, stacked, lastSampleTime, exemplars = noExemplars, receivedAt, onSelectRange, format, underlay, bound }: PlotProps) {
+export function Plot({
+  lines,
+  span,
+  stacked,
+  lastSampleTime,
+  exemplars = noExemplars,
+  receivedAt,
+  onSelectRange,
+  format,
+  underlay,
+  bound,
+}: PlotProps) {
   const [hover, setHover] = useState<Hover | null>(null);
   const latest = useRef(onSelectRange);
   latest.current = onSelectRange;
+
   const data = useMemo(
     () =>
       toColumns(
@@ -207,6 +245,7 @@ export function Plot({ lines, span, stacked, lastSampleTime, exemplars = noExemp
       ),
     [lines, span],
   );
+
   const { host } = usePlot(
     container => {
       const panel = resolveColor("var(--panel)");
@@ -214,6 +253,7 @@ export function Plot({ lines, span, stacked, lastSampleTime, exemplars = noExemp
       const strokes = Array.from({ length: paletteSize }, (_, n) => resolveColor(seriesColor(n)));
       const fills = stacked ? strokes.map(s => resolveColor(`color-mix(in srgb, ${s} 45%, ${panel})`)) : [];
       let nearest: number | null = null;
+
       const u = new uPlot(
         {
           width: container.clientWidth,
@@ -225,7 +265,12 @@ export function Plot({ lines, span, stacked, lastSampleTime, exemplars = noExemp
             x: { range: () => [span.start, span.end > span.start ? span.end : span.start + 1] },
             ...(bound === undefined
               ? {}
-              : { y: { range: (_, low, high) => uPlot.rangeNum(Math.min(low ?? bound, bound), Math.max(high ?? bound, bound), 0.1, true) } }),
+              : {
+                  y: {
+                    range: (_, low, high) =>
+                      uPlot.rangeNum(Math.min(low ?? bound, bound), Math.max(high ?? bound, bound), 0.1, true),
+                  },
+                }),
           },
           focus: { alpha: lines.length > 1 ? 0.25 : 1 },
           series: [
@@ -261,6 +306,7 @@ export function Plot({ lines, span, stacked, lastSampleTime, exemplars = noExemp
         stacked ? stack(toPlotData(data), lines) : toPlotData(data),
         container,
       );
+
       performance.measure("graph", { start: receivedAt });
       // Exemplar values belong to single events and do not share the scale of the lines, so draw them at the bottom.
       void drawExemplars(u, exemplars, span, () => 0);
@@ -268,9 +314,12 @@ export function Plot({ lines, span, stacked, lastSampleTime, exemplars = noExemp
     },
     [data, stacked, lastSampleTime, exemplars, format, underlay, bound],
   );
+
   return (
     <div class="plot" ref={host}>
-      {hover && <Tooltip format={format} hover={hover} lines={lines} data={data} width={host.current?.clientWidth ?? 0} />}
+      {hover && (
+        <Tooltip format={format} hover={hover} lines={lines} data={data} width={host.current?.clientWidth ?? 0} />
+      )}
     </div>
   );
 }
@@ -312,13 +361,16 @@ function Tooltip({
       l => lines.length > 1 && lines.every(x => x.row.metric[l] === lines[0]!.row.metric[l]),
     ),
   );
+
   return (
     <div class="tip" style={tooltipPosition(hover.left, width)}>
       <b>{formatTime(data[0][hover.index]!, { dateStyle: "medium", timeStyle: "medium" })}</b>
       {values.slice(from, from + maxTooltipRows).map(({ line, i, value }) => (
         <div key={i} class={i === hover.nearest ? "nearest" : ""}>
           <i class={line.earlier ? "swatch earlier" : "swatch"} style={{ "--tone": seriesColor(line.color) }} />
-          <bdi>{escapeInvisible(formatSeries(line.row.metric, commonNames)).replace(/^\{(.*)\}$/, "$1") || "value"}</bdi>
+          <bdi>
+            {escapeInvisible(formatSeries(line.row.metric, commonNames)).replace(/^\{(.*)\}$/, "$1") || "value"}
+          </bdi>
           <span>{format(value)}</span>
         </div>
       ))}

@@ -39,7 +39,12 @@ export function Progress({ id, since }: { id: string; since: number }) {
 }
 
 function QueryState({ id }: { id: string }) {
-  const { data } = useRequest(signal => fetchJSON<{ queries: RunningQuery[] }>("api/v1/queries", { id }, { signal }), [id], 1);
+  const { data } = useRequest(
+    signal => fetchJSON<{ queries: RunningQuery[] }>("api/v1/queries", { id }, { signal }),
+    [id],
+    1,
+  );
+
   const q = data?.queries[0];
   if (!q) return null;
   return (

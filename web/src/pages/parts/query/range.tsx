@@ -64,19 +64,36 @@ function TimeInput({
 
 /** formatInputTime formats a time in a form that parseTime accepts. */
 const formatInputTime = (time: number) =>
-  formatTime(time, { year: "numeric", month: "2-digit", day: "2-digit", hour: "2-digit", minute: "2-digit", second: "2-digit" }).replace(
-    /^(\d+)\/(\d+)\/(\d+), (.*?)(:00)?$/,
-    "$3-$2-$1 $4",
-  );
+  formatTime(time, {
+    year: "numeric",
+    month: "2-digit",
+    day: "2-digit",
+    hour: "2-digit",
+    minute: "2-digit",
+    second: "2-digit",
+  }).replace(/^(\d+)\/(\d+)\/(\d+), (.*?)(:00)?$/, "$3-$2-$1 $4");
 
 const localZone = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
 /** RangeToolbar is the toolbar above the query panels. */
-export function RangeToolbar({ onHelp, onZone, onCopy }: { onHelp: () => void; onZone: () => void; onCopy: () => void }) {
+export function RangeToolbar({
+  onHelp,
+  onZone,
+  onCopy,
+}: {
+  onHelp: () => void;
+  onZone: () => void;
+  onCopy: () => void;
+}) {
   const { range, end, step } = readTimeSettings();
   const start = (end ?? now()) - range;
   const change = (from: number, until: number) =>
-    updateTimeSettings({ range: until > from ? Math.max(1, Math.round(until - from)) : range, end: until, step: undefined });
+    updateTimeSettings({
+      range: until > from ? Math.max(1, Math.round(until - from)) : range,
+      end: until,
+      step: undefined,
+    });
+
   return (
     <div class="row range">
       <ButtonGroup
@@ -122,7 +139,11 @@ export function RangeToolbar({ onHelp, onZone, onCopy }: { onHelp: () => void; o
           onChange={s => updateTimeSettings({ step: s || undefined })}
         />
       </label>
-      <select aria-label="Refresh" value={getParam("refresh")} onChange={e => setParams({ refresh: e.currentTarget.value })}>
+      <select
+        aria-label="Refresh"
+        value={getParam("refresh")}
+        onChange={e => setParams({ refresh: e.currentTarget.value })}
+      >
         {Object.entries(refreshes).map(([s, name]) => (
           <option key={s} value={s}>
             {name}
@@ -135,7 +156,8 @@ export function RangeToolbar({ onHelp, onZone, onCopy }: { onHelp: () => void; o
           onClick={() => {
             setUTC(timeZone() !== "UTC");
             onZone();
-          }}>
+          }}
+        >
           {timeZone()}
         </button>
       )}

@@ -36,6 +36,7 @@ export function ResultView({ result, panel, n, hidden, setHidden, onSelectRange,
       ),
     [result],
   );
+
   const heatmaps = useMemo(() => (samples ? [] : toHeatmaps(rows)), [result]);
   const drawnRows = useMemo(
     () =>
@@ -49,8 +50,11 @@ export function ResultView({ result, panel, n, hidden, setHidden, onSelectRange,
       ),
     [entries],
   );
+
   const lines = useMemo(() => {
-    const current = rows.map((row, color): Line => ({ row, color })).filter(l => drawnRows.has(l.color) && !hidden.has(l.color));
+    const current = rows
+      .map((row, color): Line => ({ row, color }))
+      .filter(l => drawnRows.has(l.color) && !hidden.has(l.color));
     const before = new Map(result.earlier?.map(row => [JSON.stringify(row.metric), row]));
     return [
       ...current,
@@ -61,6 +65,7 @@ export function ResultView({ result, panel, n, hidden, setHidden, onSelectRange,
       ),
     ];
   }, [result, hidden, drawnRows]);
+
   const { data: lastSampleTime } = useRequest(
     signal => (samples || text !== undefined ? Promise.resolve(undefined) : fetchLastSampleTime(result, signal)),
     [result],
@@ -74,12 +79,29 @@ export function ResultView({ result, panel, n, hidden, setHidden, onSelectRange,
     const { unit, perSecond } = bundle?.inferUnit(result.expr, unitOf) ?? { unit: "", perSecond: false };
     // The axis of a heatmap has the unit of the observations, not of their rate.
     const bucketUnit = unitOf(bundle?.selectors(result.expr)[0]?.metric ?? "");
-    return (v: number | null | undefined) => (heatmaps.length ? formatValue(v, bucketUnit) : formatValue(v, unit, perSecond));
+    return (v: number | null | undefined) =>
+      heatmaps.length ? formatValue(v, bucketUnit) : formatValue(v, unit, perSecond);
   }, [bundle, result.expr, heatmaps.length > 0]);
+
   if (text !== undefined) return <p class="scalar">{escapeInvisible(text)}</p>;
-  if (samples || span.start === span.end)
+  if (samples || span.start === span.end) {
     return <Legend format={format} entries={entries} columns={["value"]} name={`g${n}.sort`} onLabel={onLabel} />;
-  if (heatmaps.length) return <Heatmaps format={format} heatmaps={heatmaps} span={span} receivedAt={receivedAt} lastSampleTime={lastSampleTime} exemplars={exemplars} onSelectRange={onSelectRange} />;
+  }
+
+  if (heatmaps.length) {
+    return (
+      <Heatmaps
+        format={format}
+        heatmaps={heatmaps}
+        span={span}
+        receivedAt={receivedAt}
+        lastSampleTime={lastSampleTime}
+        exemplars={exemplars}
+        onSelectRange={onSelectRange}
+      />
+    );
+  }
+
   const onRowClick = (row: number, toggle: boolean) => {
     const otherRows = [...rows.keys()].filter(i => i !== row);
     const isOnlyVisible = !hidden.has(row) && otherRows.every(i => hidden.has(i));
@@ -88,10 +110,22 @@ export function ResultView({ result, panel, n, hidden, setHidden, onSelectRange,
     if (!next.delete(row)) next.add(row);
     setHidden(next);
   };
+
   return (
     <>
-      <Plot format={format} lines={lines} span={span} stacked={panel.stacked} receivedAt={receivedAt} lastSampleTime={lastSampleTime} exemplars={exemplars} onSelectRange={onSelectRange} />
-      {rows.length > maxDrawnSeries && <p class="dim">The graph shows only the {maxDrawnSeries} series with the highest values.</p>}
+      <Plot
+        format={format}
+        lines={lines}
+        span={span}
+        stacked={panel.stacked}
+        receivedAt={receivedAt}
+        lastSampleTime={lastSampleTime}
+        exemplars={exemplars}
+        onSelectRange={onSelectRange}
+      />
+      {rows.length > maxDrawnSeries && (
+        <p class="dim">The graph shows only the {maxDrawnSeries} series with the highest values.</p>
+      )}
       <Legend
         format={format}
         entries={entries}

@@ -1,6 +1,14 @@
 // Query execution for a panel: step alignment, cost estimation, time-shifted comparison and cancellation.
 import { useRef } from "preact/hooks";
-import { fetchJSON, RequestError, fetchPrometheus, type APIResponse, type Labels, type RangeResult, type Series } from "../../../api";
+import {
+  fetchJSON,
+  RequestError,
+  fetchPrometheus,
+  type APIResponse,
+  type Labels,
+  type RangeResult,
+  type Series,
+} from "../../../api";
 import { useRequest, type RequestState } from "../../../request";
 import { formatBytes, formatCount } from "../../../format";
 import type { QueryRange } from "../../../graph";
@@ -70,10 +78,11 @@ export interface QueryResult {
 export function alignRange({ range, end = now(), step }: TimeSettings, width: number): QueryRange {
   const alignedStep = step ?? stepFor(range, width);
   if (range / alignedStep > maxPoints) {
-    const minStep = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600, 21600, 86400].find(s => range / s <= maxPoints) ?? 604800;
+    const minStep =
+      [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 1800, 3600, 21600, 86400].find(s => range / s <= maxPoints) ?? 604800;
     throw new RequestError(
-`Too many points: a step of ${formatDuration(alignedStep)} gives ${Math.floor(range / alignedStep)}, ` +
-`and the limit is ${maxPoints}. Use a step of at least ${formatDuration(minStep)}.`,
+      `Too many points: a step of ${formatDuration(alignedStep)} gives ${Math.floor(range / alignedStep)}, ` +
+        `and the limit is ${maxPoints}. Use a step of at least ${formatDuration(minStep)}.`,
       400,
     );
   }
@@ -97,6 +106,7 @@ async function runInstant(
   const params = { query: expr, time: time.toFixed(3), limit: maxSeries, stats: "storage" };
   const response = await fetchPrometheus<InstantResult>("query", params, options);
   const { data, warnings = [], infos = [] } = response;
+
   const result = {
     expr,
     span: { start: time, end: time, step: 1 },
@@ -106,8 +116,10 @@ async function runInstant(
     annotations: [...warnings, ...infos],
     stats: data.stats?.storage,
   };
-  if (data.resultType === "scalar" || data.resultType === "string")
+
+  if (data.resultType === "scalar" || data.resultType === "string") {
     return { ...result, text: (data.result as [number, string])[1] };
+  }
   return data.resultType === "matrix"
     ? { ...result, rows: data.result as Series[] }
     : { ...result, samples: data.result as Sample[] };
@@ -134,7 +146,12 @@ async function checkCost(expr: string, { start, end, step }: QueryRange, { signa
     { signal },
   ).catch(() => null);
   if (!estimate || estimate.bytes < expensiveBytes) return;
-  throw new RequestError(`Expensive query: it would read ${formatBytes(estimate.bytes)} from ${formatCount(estimate.blocks, "block")}.`, 0, 0, expensiveKind);
+  throw new RequestError(
+    `Expensive query: it would read ${formatBytes(estimate.bytes)} from ${formatCount(estimate.blocks, "block")}.`,
+    0,
+    0,
+    expensiveKind,
+  );
 }
 
 async function runRange(
@@ -148,6 +165,7 @@ async function runRange(
   const span = alignRange(times, width);
   const offset = parseDuration(before) || 0;
   if (!confirmed) await checkCost(expr, span, options);
+
   const queryAt = (shift: number): Promise<APIResponse<RangeResult>> =>
     fetchPrometheus<RangeResult>(
       "query_range",
@@ -161,11 +179,16 @@ async function runRange(
       },
       shift ? { ...options, headers: {} } : options,
     );
-  const [{ data, warnings = [], infos = [] }, shifted] = await Promise.all([queryAt(0), offset ? queryAt(offset) : undefined]);
+
+  const [{ data, warnings = [], infos = [] }, shifted] = await Promise.all([
+    queryAt(0),
+    offset ? queryAt(offset) : undefined,
+  ]);
   const earlier = shifted?.data.result.map(row => ({
     ...row,
     ...(row.values ? { values: row.values.map(([t, v]): [number, string] => [t + offset, v]) } : {}),
   }));
+
   return {
     expr,
     span,
@@ -181,7 +204,8 @@ async function runRange(
  * newQueryID returns a random ID with which the page polls a query's progress. crypto.randomUUID would
  * require HTTPS.
  */
-const newQueryID = () => Array.from(crypto.getRandomValues(new Uint8Array(16)), b => b.toString(16).padStart(2, "0")).join("");
+const newQueryID = () =>
+  Array.from(crypto.getRandomValues(new Uint8Array(16)), b => b.toString(16).padStart(2, "0")).join("");
 
 /** QueryRun holds the state of a panel's running query and its last result. */
 export interface QueryRun extends RequestState<QueryResult | null> {
@@ -196,15 +220,27 @@ export interface QueryRun extends RequestState<QueryResult | null> {
  * useQuery runs a query whenever the expression, view, time range, tenant or generation changes. It also
  * repeats the query every interval seconds.
  */
-export function useQuery(panel: PanelState, expr: string, times: TimeSettings, width: () => number, generation: number, interval: number): QueryRun {
+export function useQuery(
+  panel: PanelState,
+  expr: string,
+  times: TimeSettings,
+  width: () => number,
+  generation: number,
+  interval: number,
+): QueryRun {
   const confirmed = useRef("");
   const inFlight = useRef<{ id: string; since: number; stop: AbortController } | null>(null);
+
   const request = useRequest<QueryResult | null>(
     async signal => {
       if (!expr.trim()) return null;
       const attempt = { id: newQueryID(), since: performance.now(), stop: new AbortController() };
       inFlight.current = attempt;
-      const options = { signal: AbortSignal.any([signal, attempt.stop.signal]), headers: { "X-Duramen-Query": attempt.id } };
+      const options = {
+        signal: AbortSignal.any([signal, attempt.stop.signal]),
+        headers: { "X-Duramen-Query": attempt.id },
+      };
+
       try {
         const result =
           panel.view !== "graph"
@@ -218,7 +254,12 @@ export function useQuery(panel: PanelState, expr: string, times: TimeSettings, w
           elapsedMs: receivedAt - attempt.since,
         };
       } catch (err) {
-        if (attempt.stop.signal.aborted) throw new RequestError(`Query stopped after ${formatRoughDuration((performance.now() - attempt.since) / 1000)}.`, 0);
+        if (attempt.stop.signal.aborted) {
+          throw new RequestError(
+            `Query stopped after ${formatRoughDuration((performance.now() - attempt.since) / 1000)}.`,
+            0,
+          );
+        }
         throw err;
       } finally {
         if (inFlight.current === attempt) inFlight.current = null;
@@ -227,6 +268,7 @@ export function useQuery(panel: PanelState, expr: string, times: TimeSettings, w
     [expr, panel.view, panel.before, times.range, times.end, times.step, getParam("tenant"), generation],
     interval,
   );
+
   return {
     ...request,
     id: inFlight.current?.id ?? "",

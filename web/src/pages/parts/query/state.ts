@@ -24,7 +24,8 @@ export interface PanelState {
 /** maxRange keeps the start of the range after 1970 when the user zooms out. */
 const maxRange = 50 * 365 * 86400;
 
-const parseURLTime = (text: string) => parseTime(/^\d{4}-\d{2}-\d{2}[ T]\d/.test(text) ? text.replace(/(\.\d+)?Z?$/, "Z") : text);
+const parseURLTime = (text: string) =>
+  parseTime(/^\d{4}-\d{2}-\d{2}[ T]\d/.test(text) ? text.replace(/(\.\d+)?Z?$/, "Z") : text);
 
 /** formatURLTime formats a time as the Prometheus UI does in URLs: in UTC, with whole seconds. */
 export const formatURLTime = (time: number) => new Date(time * 1000).toISOString().slice(0, 19).replace("T", " ");
@@ -58,9 +59,14 @@ export function readPanels(): PanelState[] {
 }
 
 /** savePanels writes the queries and the time settings to the URL. */
-export function savePanels(panels: PanelState[], { range, end, step }: TimeSettings = readTimeSettings(), entry: "step" | "replace" = "step") {
+export function savePanels(
+  panels: PanelState[],
+  { range, end, step }: TimeSettings = readTimeSettings(),
+  entry: "step" | "replace" = "step",
+) {
   const params: Record<string, string | undefined> = {};
   for (const name of new URLSearchParams(location.search).keys()) if (/^g\d+\./.test(name)) params[name] = undefined;
+
   panels.forEach((panel, i) => {
     const set = (name: string, value: string | false | undefined) => (params[`g${i}.${name}`] = value || undefined);
     set("expr", panel.expr || (i > 0 && " "));
@@ -76,7 +82,8 @@ export function savePanels(panels: PanelState[], { range, end, step }: TimeSetti
 }
 
 /** updatePanel changes the state of the query with index i. */
-export const updatePanel = (i: number, changes: Partial<PanelState>) => savePanels(readPanels().map((panel, k) => (k === i ? { ...panel, ...changes } : panel)));
+export const updatePanel = (i: number, changes: Partial<PanelState>) =>
+  savePanels(readPanels().map((panel, k) => (k === i ? { ...panel, ...changes } : panel)));
 
 /** updateTimeSettings changes the time range of all queries. An end in the future is replaced with "now". */
 export function updateTimeSettings(changes: Partial<TimeSettings>) {
