@@ -14,7 +14,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/cluster"
 )
 
-// watch stores a group of rules, in YAML.
+// storeRuleGroup stores a rule group, given as YAML, in the namespace "team".
 func watch(t *testing.T, url, tenant, group string) {
 	t.Helper()
 	c := client.Duramen(url, tenant)
@@ -24,10 +24,12 @@ func watch(t *testing.T, url, tenant, group string) {
 	require.True(t, answer.OK(), answer.Body)
 }
 
-// TestWhoIsOnFire: the rule that fires stands first; a click shows what it looks at, its threshold, and when it fired.
+// TestAlertsPageShowsFiringRule checks that a click on a firing rule shows its annotations and its
+// graph with the threshold and firing periods. The URL must restore the open rule.
 func TestWhoIsOnFire(t *testing.T) {
-	// A new server evaluates no time before its first start, so the default offset would delay the alert by a minute.
-	// The offset must still cover one step of the graph, or the graph may end before the first ALERTS sample.
+	// A new server does not evaluate rules for times before its first start, so the default offset
+	// would delay the alert by a minute. The offset must still cover one step of the graph, or the
+	// graph may end before the first ALERTS sample.
 	watch(t, server.URL, shop.Shop, strings.Replace(shop.Rules, "interval: 15s", "interval: 5s\nquery_offset: 10s", 1))
 	p := open(t, server.URL, "/alerts?tenant="+shop.Shop, desk)
 	p.reads("Nobody is told of these alerts")
@@ -45,7 +47,8 @@ func TestWhoIsOnFire(t *testing.T) {
 	other.await("the same alert open, and what is found", `all("button.alert").length === 3 && all(".details").length === 1`)
 }
 
-// TestAFirstRule: a page without rules has a command that stores one, and then shows it by itself.
+// TestAlertsPageEmptyStateCommandCreatesRule runs the command that the empty Alerts page shows. The
+// new rule must appear without a reload.
 func TestAFirstRule(t *testing.T) {
 	p := open(t, server.URL, "/alerts?tenant="+`o'neill`, phone)
 	p.reads("No rules of this tenant yet")
@@ -58,7 +61,8 @@ func TestAFirstRule(t *testing.T) {
 	p.await("the rule", `all("button.alert", "TargetDown").length`)
 }
 
-// TestRulesWithoutTheirRulers: a page that says what nobody knows, in the outage that it is for.
+// TestAlertsPageWithUnreachableRulers checks that the page reports unknown rule states and delayed
+// groups while two of three rulers are paused.
 func TestRulesWithoutTheirRulers(t *testing.T) {
 	c, err := cluster.New(cluster.Config{Binary: duramenBinary, Dir: t.TempDir(), Args: []string{"-log.level=warn"}, Members: []cluster.Member{
 		{Name: "node-a-0", Target: "all", Zone: "a"}, {Name: "node-b-0", Target: "all", Zone: "b"}, {Name: "node-c-0", Target: "all", Zone: "c"},
@@ -68,7 +72,8 @@ func TestRulesWithoutTheirRulers(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
 	defer cancel()
 	require.NoError(t, c.Start(ctx, c.Nodes...))
-	for _, name := range []string{"one", "two", "three", "four", "five", "six", "seven", "eight"} { // some for each ruler
+	// Enough groups that each ruler owns some.
+	for _, name := range []string{"one", "two", "three", "four", "five", "six", "seven", "eight"} {
 		group, err := json.Marshal(map[string]any{"name": name, "interval": "5s", "rules": []any{
 			map[string]any{"alert": "Always", "expr": "vector(1)"}, map[string]any{"record": "one", "expr": "vector(1)"},
 		}})

@@ -17,7 +17,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// TestBars: what comes over the wire, and how long people wait.
+// TestAssetSizeAndLatencyBudgets checks the transferred size of the assets and the time until the
+// first graphs appear.
 func TestBars(t *testing.T) {
 	begin := time.Now()
 	p := open(t, server.URL, "/?tenant="+shop.Shop, desk)
@@ -42,7 +43,8 @@ func TestBars(t *testing.T) {
 	within(t, "graph after the answer", time.Duration(eval[float64](p, `performance.getEntriesByName("graph")[0].duration`)*1e6), 100*time.Millisecond)
 }
 
-// TestProposalsFollowTheKeys measures from a key to the list that belongs to it, with 5,000 metrics.
+// TestAutocompleteLatency measures the time from a keystroke to the updated suggestions for a
+// tenant with 5,000 metrics.
 func TestProposalsFollowTheKeys(t *testing.T) {
 	p := open(t, server.URL, "/graph?tenant="+many, desk)
 	p.await("the editor", `all(".cm-editor.cm-focused").length`)
@@ -73,10 +75,11 @@ func TestProposalsFollowTheKeys(t *testing.T) {
 	within(t, "key to list", slices.Min(latencies), 50*time.Millisecond)
 }
 
-// hostile is what somebody writes who wants to be more than text.
+// hostile combines HTML, quotes, a text direction override and template syntax.
 const hostile = `<img src=x onerror="window.hacked=1">'"--` + "\u202e" + `{{7*7}}`
 
-// TestHostileNamesStayText: of metrics, labels, values, help texts and senders, wherever they are shown.
+// TestHostileNamesAreRenderedAsText checks that no page interprets markup in metric names, labels,
+// help texts, queries or rules.
 func TestHostileNamesStayText(t *testing.T) {
 	const tenant = "hostile"
 	r := prompb.WriteRequest{Metadata: []prompb.MetricMetadata{{MetricFamilyName: hostile, Type: prompb.MetricMetadata_GAUGE, Help: hostile}}}
@@ -92,7 +95,7 @@ func TestHostileNamesStayText(t *testing.T) {
 	answer, err := c.Get(t.Context(), "/prometheus/api/v1/query?query="+url.QueryEscape(fmt.Sprintf("count({%q}) # %s", hostile, hostile)))
 	require.NoError(t, err)
 	require.True(t, answer.OK(), answer.Body)
-	text, _, _ := strings.Cut(hostile, "{{") // a template with a fault is refused
+	text, _, _ := strings.Cut(hostile, "{{") // The ruler rejects invalid templates.
 	group, err := json.Marshal(map[string]any{"name": hostile, "interval": "5s", "rules": []any{map[string]any{
 		"alert": hostile, "expr": "vector(1) > 0",
 		"labels": map[string]string{"team": text}, "annotations": map[string]string{"summary": text, "runbook": "javascript:" + text},

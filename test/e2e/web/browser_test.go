@@ -22,10 +22,10 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// patience is for what has to come at last; a busy machine needs it.
+// waitTimeout bounds each wait for a condition. It is long so that tests pass on a busy machine.
 const patience = 30 * time.Second
 
-// startBrowser starts a Chromium without a window, which asks nobody on its own account.
+// startBrowser starts a headless Chromium with background network requests disabled.
 func startBrowser() (context.Context, context.CancelFunc, error) {
 	path, err := exec.LookPath("chromium")
 	if err != nil {
@@ -43,7 +43,7 @@ func startBrowser() (context.Context, context.CancelFunc, error) {
 	return ctx, func() { cancel(); end() }, nil
 }
 
-// look is how somebody sees a page.
+// viewport is the window size and color scheme in which a page is shown.
 type look struct {
 	name          string
 	width, height int64
@@ -57,23 +57,25 @@ var (
 	bed   = look{"phone-night", 390, 844, true}
 )
 
-// tab is a page that somebody has open, in a browser that was never here before. Its end fails the test if the console has said
-// anything, or if anybody but the server was asked.
+// tab is a page in a fresh browser profile. At cleanup, it fails the test if the page logged to the
+// console or sent a request to another origin.
 type tab struct {
 	t    *testing.T
 	ctx  context.Context
-	site string // the only origin that may be asked
-	// expected are parts of messages that the story provokes, such as the status of an answer.
+	site string // the only origin that the page may request
+	// expected holds substrings of the console messages that the test causes on purpose, such as an
+	// HTTP error status.
 	expected []string
 
 	mu    sync.Mutex
 	said  []string
-	open  map[network.RequestID]bool // requests that run
-	last  time.Time                  // when one began or ended
-	bytes float64                    // of all answers, as they came over the wire
+	open  map[network.RequestID]bool // requests in flight
+	last  time.Time                  // when a request last started or finished
+	bytes float64                    // total size of all responses on the wire
 }
 
-// open opens a URL of a server: origin is http://host:port, path what follows.
+// open opens origin+path in a new tab. origin has the form http://host:port. Console messages that
+// contain one of the expected strings do not fail the test.
 func open(t *testing.T, origin, path string, l look, expected ...string) *tab {
 	t.Helper()
 	p := &tab{t: t, site: origin, expected: expected, open: map[network.RequestID]bool{}}
@@ -83,7 +85,8 @@ func open(t *testing.T, origin, path string, l look, expected ...string) *tab {
 		if t.Failed() {
 			t.Logf("%s shows:\n%s", eval[string](p, `location.href`), eval[string](p, `words()`))
 		}
-		_ = chromedp.Do(ctx, chromedp.Evaluate[chromedp.Void](`0`)) // what was said before has been heard now
+		// Wait until earlier browser events have been delivered.
+		_ = chromedp.Do(ctx, chromedp.Evaluate[chromedp.Void](`0`))
 		cancel()
 		p.mu.Lock()
 		defer p.mu.Unlock()
@@ -96,7 +99,7 @@ func open(t *testing.T, origin, path string, l look, expected ...string) *tab {
 	return p
 }
 
-// see changes the size of the window and the system's colours.
+// setViewport changes the window size and the preferred color scheme.
 func (p *tab) see(l look) {
 	p.t.Helper()
 	scheme := map[bool]string{false: "light", true: "dark"}[l.dark]
@@ -109,7 +112,7 @@ func (p *tab) see(l look) {
 		})))
 }
 
-// hear takes what the browser tells, in order.
+// handleEvent records console messages and network activity. The browser delivers events in order.
 func (p *tab) hear(event any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -139,6 +142,7 @@ func (p *tab) hear(event any) {
 	}
 }
 
+// recordProblem records a console message unless the test expects it. The caller must hold p.mu.
 func (p *tab) note(text string) {
 	for _, part := range p.expected {
 		if strings.Contains(text, part) {
@@ -148,8 +152,9 @@ func (p *tab) note(text string) {
 	p.said = append(p.said, text)
 }
 
-// prelude is what expressions of stories may use: all finds elements, inside of shadow roots, too, by a selector and a part of the text
-// or name that people see; words is all text of the page.
+// prelude defines helpers for the JavaScript expressions of tests. all returns the visible elements
+// that match a CSS selector and contain a text, including elements in shadow roots. words returns
+// all text of the page.
 const prelude = `
 const all = (css, text = "", root = document) => [...root.querySelectorAll("*")].flatMap(e => [
   ...(e.matches(css) && (e.innerText + " " + (e.ariaLabel ?? "") + " " + (e.placeholder ?? "")).includes(text) && e.checkVisibility() ? [e] : []),
@@ -157,14 +162,14 @@ const all = (css, text = "", root = document) => [...root.querySelectorAll("*")]
 const words = () => document.body.innerText + all("*").filter(e => e.shadowRoot).map(e => "\n" + e.shadowRoot.textContent).join("");
 `
 
-// try evaluates an expression in the page.
+// try evaluates a JavaScript expression in the page and returns its value.
 func try[T any](p *tab, expression string) (T, error) {
 	ctx, cancel := context.WithTimeout(p.ctx, patience)
 	defer cancel()
 	return chromedp.Run(ctx, chromedp.Evaluate[T]("(async () => {"+prelude+"return ("+expression+")})()", chromedp.EvalAwaitPromise))
 }
 
-// eval evaluates an expression that has a value.
+// eval evaluates a JavaScript expression in the page and fails the test on an error.
 func eval[T any](p *tab, expression string) T {
 	p.t.Helper()
 	value, err := try[T](p, expression)
@@ -174,7 +179,7 @@ func eval[T any](p *tab, expression string) T {
 	return value
 }
 
-// await waits until an expression is true, and returns how long that took.
+// await waits until a JavaScript expression is truthy and returns the elapsed time.
 func (p *tab) await(what, expression string) time.Duration {
 	p.t.Helper()
 	begin := time.Now()
@@ -193,13 +198,13 @@ func (p *tab) await(what, expression string) time.Duration {
 	}
 }
 
-// reads waits until the page shows a text.
+// awaitText waits until the page contains text and returns the elapsed time.
 func (p *tab) reads(text string) time.Duration {
 	p.t.Helper()
 	return p.await(fmt.Sprintf("%q", text), fmt.Sprintf("words().includes(%q)", text))
 }
 
-// settle waits until the page has what it asked for and has drawn it.
+// settle waits until the page's requests have finished and the results have been drawn.
 func (p *tab) settle() {
 	p.t.Helper()
 	p.await("a page", `all("main > *").length`)
@@ -212,7 +217,7 @@ func (p *tab) settle() {
 	p.await("two frames", `await new Promise(done => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))`)
 }
 
-// click clicks with the mouse on the first element that a selector and a part of its text find.
+// click clicks the first element that matches a CSS selector and contains text.
 func (p *tab) click(css, text string) {
 	p.t.Helper()
 	element := fmt.Sprintf("all(%q, %q)[0]", css, text)
@@ -226,20 +231,20 @@ func (p *tab) click(css, text string) {
 	require.NoError(p.t, chromedp.Do(p.ctx, chromedp.MouseClickXY(at[0], at[1])))
 }
 
-// press presses keys: text as it is typed, and those of package kb.
+// press sends key events. keys may contain text and the constants of package kb.
 func (p *tab) press(keys string, options ...chromedp.KeyOption) {
 	p.t.Helper()
 	require.NoError(p.t, chromedp.Do(p.ctx, chromedp.KeyEvent(keys, options...)))
 }
 
-// enter types a text as a keyboard does, and then Enter.
+// enter types text and then presses Enter.
 func (p *tab) enter(text string) {
 	p.t.Helper()
 	p.press(text)
 	p.press(kb.Enter)
 }
 
-// drag drags over a part of the first graph, from one share of its width to another.
+// drag drags the mouse across the first graph. from and to are fractions of the graph's width.
 func (p *tab) drag(from, to float64, options ...chromedp.MouseOption) {
 	p.t.Helper()
 	at := eval[[]float64](p, `(r => [r.left, r.width, r.top + r.height / 2])(all(".u-over")[0].getBoundingClientRect())`)

@@ -1,4 +1,5 @@
-// Package web holds the stories of the web pages: a real browser, a real server, and what people see, click and type. Whatever the
-// console says and whoever else is asked fails a test. It refuses to look into the scripts but for their pure functions. Read
-// ../../../web/README.md for how the pages are built.
+// Package web tests the web UI end to end, with a real browser and a real server. Tests read, click
+// and type as a user would, and call scripts directly only to test pure functions. Any unexpected
+// console message or request to another origin fails a test. See web/README.md for how the UI is
+// built.
 package web

@@ -24,19 +24,19 @@ import (
 
 var pictures = flag.String("web.pictures", "", "folder that gets a picture of each page")
 
-// One browser and one server for all stories; each story has a tenant of its own.
+// All tests share one browser and one server. Tests that write data use their own tenants.
 var (
 	browser       context.Context
 	server        *process.Process
 	duramenBinary string
 )
 
-// world is there while the tests run.
+// suite wraps testing.M to run the browser and the server for the duration of the tests.
 type world struct{ m *testing.M }
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(world{m}) }
 
-// Run starts the browser and the server, and ends both.
+// Run starts the browser and the server, runs the tests, and returns the exit code.
 func (w world) Run() int {
 	flag.Parse()
 	code, err := w.run()
@@ -81,16 +81,17 @@ func (w world) run() (code int, err error) {
 	return code, err
 }
 
-// day is what tenants of package shop saw.
+// scenario defines the demo data of the tenants in package shop.
 var day = shop.Scenario{Begin: time.Now().Add(-2 * time.Hour), IncidentStart: time.Now().Add(-30 * time.Minute)}
 
-// archive is a tenant that has a block on each of two days of March.
+// archive is a tenant with two blocks, on different days in March 2026.
 const archive = "archive"
 
-// many is a tenant with 5,000 metrics.
+// largeTenant is a tenant with 5,000 metrics.
 const many = "many"
 
-// seed has the server know of a bad day. In the middle of it the server starts again, since growth is told from its start on.
+// seed starts the server and writes the test data. It restarts the server when the incident begins,
+// because a new server measures series growth from its start.
 func seed(spec process.Spec) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*patience)
 	defer cancel()
@@ -153,7 +154,7 @@ func march(ctx context.Context) error {
 	return err
 }
 
-// send writes requests and insists that all of them is stored.
+// send pushes remote-write requests and returns an error if any request fails.
 func send(ctx context.Context, c *client.Client, requests ...[]byte) error {
 	defer c.CloseIdle()
 	for _, raw := range requests {
@@ -168,7 +169,7 @@ func send(ctx context.Context, c *client.Client, requests ...[]byte) error {
 	return nil
 }
 
-// picture writes what the tab shows to the folder of -web.pictures.
+// screenshot saves a screenshot of the tab if -web.pictures is set.
 func (p *tab) picture(name string) {
 	p.t.Helper()
 	if *pictures == "" {

@@ -12,7 +12,8 @@ var pages = map[string]string{
 	"alerts": "/alerts?tenant=shop&open=team/shop/RequestsRejected",
 }
 
-// TestEveryPageFitsEveryScreen: nothing is wider than the window, and all that one can click or type into has a name.
+// TestEveryPageFitsEveryScreen checks that no page is wider than the window and that every control
+// has an accessible name.
 func TestEveryPageFitsEveryScreen(t *testing.T) {
 	for name, path := range pages {
 		t.Run(name, func(t *testing.T) {

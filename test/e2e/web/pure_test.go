@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestPureParts: what turns numbers, names, times, URLs and queries into one another, as the browser has it. m is all that pages
-// share, q what the editor's bundle knows of queries.
+// TestPureFunctions runs the UI's parsing, formatting and query rewriting functions in the browser.
+// In the expressions, m is the main bundle, q is the editor bundle, and a is the Alerts bundle.
 func TestPureParts(t *testing.T) {
 	p := open(t, server.URL, "/tenants?tenant=team-a&sort=series", desk)
 	require.NoError(t, chromedp.Do(p.ctx, chromedp.Func(func(ctx context.Context, target *chromedp.Target) error {
@@ -56,7 +56,7 @@ func TestPureParts(t *testing.T) {
 		},
 		"times": {
 			{`m.moment("2026-03-01 14:05")`, `1772373900`},
-			{`m.moment("2026-07-01 14:05")`, `1782911100`}, // summer time
+			{`m.moment("2026-07-01 14:05")`, `1782911100`}, // daylight saving time
 			{`m.moment("2026-07-01T14:05:30Z")`, `1782914730`},
 			{`m.moment("2026-03")`, `1772323200`},
 			{`m.moment(" 1772373900 ")`, `1772373900`},
@@ -142,7 +142,8 @@ func TestPureParts(t *testing.T) {
 			{`q.narrow("x * on (b) group_left (c) y", "a", "1", "=")`, `"x{a=\"1\"} * on (b) group_left (c) y"`},
 			{`q.narrow("x * on (b) group_left (c) y", "b", "1", "=")`, `"x{b=\"1\"} * on (b) group_left (c) y{b=\"1\"}"`},
 			{`q.narrow("x * on (b) group_left (c) y", "c", "1", "=")`, `"x * on (b) group_left (c) y{c=\"1\"}"`},
-			{`q.narrow('label_replace(x, "a", "$1", "b", "(.*)")', "a", "1", "=")`, `null`}, // no matcher can find what the query makes
+			// A matcher cannot filter on a label that the query creates.
+			{`q.narrow('label_replace(x, "a", "$1", "b", "(.*)")', "a", "1", "=")`, `null`},
 			{`q.narrow('{b="2"}', "__name__", "x", "=")`, `"{b=\"2\", __name__=\"x\"}"`},
 			{`q.narrow("x", "__name__", "x", "=")`, `null`},
 		},

@@ -11,8 +11,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-// TestFromNothingToALink: a page without metrics, the first write, a tile, a query by keyboard, a zoom, and a link that shows somebody else
-// the same picture.
+// TestFirstWriteToSharedLink follows a new user from the empty start page through the first write,
+// a typed query and a zoom. The resulting URL must show the same graph in another browser profile.
 func TestFromNothingToALink(t *testing.T) {
 	const tenant = "story"
 	p := open(t, server.URL, "/?tenant="+tenant, desk)
@@ -51,7 +51,7 @@ func TestFromNothingToALink(t *testing.T) {
 	require.Equal(t, eval[string](p, drawing), eval[string](other, drawing), "the link shows another picture")
 }
 
-// push writes as a Prometheus does.
+// push sends a remote-write request for a tenant and fails the test on an error.
 func push(t *testing.T, tenant string, r *prompb.WriteRequest) {
 	t.Helper()
 	raw, err := r.Marshal()
@@ -59,7 +59,8 @@ func push(t *testing.T, tenant string, r *prompb.WriteRequest) {
 	require.NoError(t, send(t.Context(), client.Duramen(server.URL, tenant), raw))
 }
 
-// within prints how long something took. Only much more than the bar is an error: other tests run beside this one.
+// requireWithinBudget logs a latency. It fails only at five times the budget, because other tests
+// run concurrently.
 func within(t *testing.T, what string, took, bar time.Duration) {
 	t.Helper()
 	t.Logf("%s: %s, the bar is %s", what, took.Round(time.Millisecond), bar)

@@ -16,12 +16,14 @@ import (
 	"github.com/duramendb/duramen/test/e2e/cluster"
 )
 
-// What the pages are for: each task is done with the page alone, by somebody who sees, clicks and types as it says here.
+// Each test in this file completes an operator task using only the web UI.
 
-// TestFindTheEndpointThatGotSlow: a tile, a drag with Shift over what is odd in its graph, and the question which part of it changed.
+// TestFindSlowEndpoint opens a metric from its tile, Shift-drags over the anomaly, and finds the
+// slow endpoint in the breakdown by label.
 func TestFindTheEndpointThatGotSlow(t *testing.T) {
 	p := open(t, server.URL, "/?tenant="+shop.Shop, desk)
-	p.click(`article a[title^="http_request_duration_seconds"]`, "") // since half an hour some requests take a second
+	// Some requests have taken a second for the last 30 minutes.
+	p.click(`article a[title^="http_request_duration_seconds"]`, "")
 	p.await("a heat map", `all(".u-over").length`)
 	p.settle()
 	p.picture("task-slow-1-graph")
@@ -38,7 +40,7 @@ func TestFindTheEndpointThatGotSlow(t *testing.T) {
 	require.Contains(t, around, eval[string](p, `all("dialog td")[3].innerText`))
 }
 
-// TestFindTheTenantThatDoubled: one click on a heading, one on the row.
+// TestFindTenantWithSeriesGrowth sorts the tenants by growth and expands the first row.
 func TestFindTheTenantThatDoubled(t *testing.T) {
 	p := open(t, server.URL, "/tenants", desk)
 	p.click("th button", "growth")
@@ -49,7 +51,7 @@ func TestFindTheTenantThatDoubled(t *testing.T) {
 	p.picture("task-doubled-tenant")
 }
 
-// TestWhichBlocksHoldMarch: the month typed into the field, then a block.
+// TestFindBlocksByMonth filters the Storage page by month and opens the details of a block.
 func TestWhichBlocksHoldMarch(t *testing.T) {
 	p := open(t, server.URL, "/storage?tenant="+archive, desk)
 	p.settle()
@@ -61,11 +63,11 @@ func TestWhichBlocksHoldMarch(t *testing.T) {
 	p.picture("task-march")
 }
 
-// TestStopTheQueryThatHurts: the oldest query, its button, and the question whether one is sure.
+// TestStopExpensiveQuery stops a running query on the Activity page and confirms the dialog.
 func TestStopTheQueryThatHurts(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	// Some 20 minutes of one core, over what every tenant has.
+	// This query would take about 20 minutes of CPU time.
 	hurts := url.Values{"query": {`sum(quantile_over_time(0.5, (http_requests_total * 1.5)[2h:1s]))`}, "step": {"1"}}
 	hurts.Set("start", fmt.Sprint(time.Now().Add(-time.Hour).Unix()))
 	hurts.Set("end", fmt.Sprint(time.Now().Unix()))
@@ -99,7 +101,8 @@ func TestStopTheQueryThatHurts(t *testing.T) {
 	p.await("that it is gone", `!all(".running tr", "quantile_over_time").length`)
 }
 
-// TestMayAZoneBeRestarted: the first sentence of the page Cluster, while all is well and when a zone is away.
+// TestClusterPageShowsZoneRestartSafety checks the summary of the Cluster page with all zones up
+// and with one zone down.
 func TestMayAZoneBeRestarted(t *testing.T) {
 	c, err := cluster.New(cluster.Config{Binary: duramenBinary, Dir: t.TempDir(), Args: []string{"-log.level=warn"}, Members: []cluster.Member{
 		{Name: "node-a-0", Target: "all", Zone: "a"}, {Name: "node-b-0", Target: "all", Zone: "b"}, {Name: "node-c-0", Target: "all", Zone: "c"},
