@@ -32,11 +32,11 @@ func TestWhoIsOnFire(t *testing.T) {
 	// graph may end before the first ALERTS sample.
 	watch(t, server.URL, shop.Shop, strings.Replace(shop.Rules, "interval: 15s", "interval: 5s\nquery_offset: 10s", 1))
 	p := open(t, server.URL, "/alerts?tenant="+shop.Shop, desk)
-	p.reads("Nobody is told of these alerts")
+	p.reads("No Alertmanager is configured, so no notifications are sent")
 	p.await("the alert", `all("button.alert", "SlowHandler")[0]?.matches(".firing")`)
 	p.click("button.alert", "SlowHandler")
 	p.reads("The p99 latency of " + shop.SlowHandler + " is")
-	p.await("its graph", `all("figcaption", "it fired").length && all("figcaption", "its threshold").length && all(".u-over").length`)
+	p.await("its graph", `all("figcaption", "Firing").length && all("figcaption", "Threshold").length && all(".u-over").length`)
 	for _, l := range []look{desk, night, phone, bed, {"whole", 1280, 1900, false}} {
 		p.see(l)
 		p.settle()
@@ -44,14 +44,14 @@ func TestWhoIsOnFire(t *testing.T) {
 		require.LessOrEqual(t, eval[int64](p, `document.documentElement.scrollWidth`), l.width, "%s: the page scrolls sideways", l.name)
 	}
 	other := open(t, server.URL, eval[string](p, `location.pathname + location.search`)+"&find=severity%3Dticket", desk)
-	other.await("the same alert open, and what is found", `all("button.alert").length === 3 && all(".details").length === 1`)
+	other.await("the open rule and the search results", `all("button.alert").length === 3 && all(".details").length === 1`)
 }
 
 // TestAlertsPageEmptyStateCommandCreatesRule runs the command that the empty Alerts page shows. The
 // new rule must appear without a reload.
 func TestAFirstRule(t *testing.T) {
 	p := open(t, server.URL, "/alerts?tenant="+`o'neill`, phone)
-	p.reads("No rules of this tenant yet")
+	p.reads("No rules for this tenant yet")
 	p.picture("alerts-none")
 	command := eval[string](p, `all(".copy code")[0].innerText`)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -81,14 +81,14 @@ func TestRulesWithoutTheirRulers(t *testing.T) {
 		watch(t, c.Nodes[0].URL(), "a", string(group))
 	}
 	p := open(t, c.Nodes[0].URL(), "/alerts?tenant=a", desk)
-	p.reads("8 firing · 0 pending · 0 quiet · 0 cannot be evaluated")
-	p.reads("8 rules, none fails")
+	p.reads("8 firing · 0 pending · 0 inactive · 0 failing")
+	p.reads("8 rules, none failing")
 	for _, n := range c.Nodes[1:] {
 		require.NoError(t, n.Pause())
 	}
 	p.reads("because these rulers did not respond")
 	p.reads("unknown · ")
-	p.await("groups that cannot be evaluated", `all(".fault", "of rules cannot be evaluated").length`)
+	p.await("the delayed groups", `all(".error", "behind schedule").length`)
 	p.settle()
 	p.picture("alerts-outage")
 }

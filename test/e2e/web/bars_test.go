@@ -27,7 +27,7 @@ func TestBars(t *testing.T) {
 	p.settle()
 	scripts := `performance.getEntriesByType("resource").filter(e => /assets/.test(e.name)).reduce((sum, e) => sum + e.encodedBodySize, 0)`
 	first := eval[int](p, scripts)
-	t.Logf("the first page: %d bytes, the bar is 60,000", first)
+	t.Logf("the first page: %d bytes, budget 60,000", first)
 	require.Less(t, first, 60_000)
 
 	for _, name := range []string{"Query", "Alerts", "Tenants", "Activity", "Storage", "Cluster"} {
@@ -35,12 +35,12 @@ func TestBars(t *testing.T) {
 		p.settle()
 	}
 	all := eval[int](p, scripts)
-	t.Logf("all pages: %d bytes, the bar is 250,000", all)
+	t.Logf("all pages: %d bytes, budget 250,000", all)
 	require.Less(t, all, 250_000)
 
 	p = open(t, server.URL, "/graph?tenant="+shop.Shop+"&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))", desk)
 	p.await("the graph", `performance.getEntriesByName("graph").length`)
-	within(t, "graph after the answer", time.Duration(eval[float64](p, `performance.getEntriesByName("graph")[0].duration`)*1e6), 100*time.Millisecond)
+	within(t, "graph after the response", time.Duration(eval[float64](p, `performance.getEntriesByName("graph")[0].duration`)*1e6), 100*time.Millisecond)
 }
 
 // TestAutocompleteLatency measures the time from a keystroke to the updated suggestions for a
@@ -116,7 +116,7 @@ func TestHostileNamesStayText(t *testing.T) {
 			p.settle()
 			p.picture("hostile-" + page)
 			require.False(t, eval[bool](p, `"hacked" in window || !!document.querySelector("img[src=x]")`))
-			require.False(t, eval[bool](p, `words().includes("\u202e")`), "a character turns the text around")
+			require.False(t, eval[bool](p, `words().includes("\u202e")`), "the text direction override must be escaped")
 			require.LessOrEqual(t, eval[int64](p, `document.documentElement.scrollWidth`), phone.width, "the page scrolls sideways")
 		})
 	}

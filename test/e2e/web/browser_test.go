@@ -51,10 +51,10 @@ type look struct {
 }
 
 var (
-	desk  = look{"desk", 1280, 800, false}
-	night = look{"night", 1280, 800, true}
+	desk  = look{"desktop", 1280, 800, false}
+	night = look{"desktop-dark", 1280, 800, true}
 	phone = look{"phone", 390, 844, false}
-	bed   = look{"phone-night", 390, 844, true}
+	bed   = look{"phone-dark", 390, 844, true}
 )
 
 // tab is a page in a fresh browser profile. At cleanup, it fails the test if the page logged to the
@@ -91,7 +91,7 @@ func open(t *testing.T, origin, path string, l look, expected ...string) *tab {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		for _, text := range p.said {
-			t.Errorf("the console says: %s", text)
+			t.Errorf("unexpected browser event: %s", text)
 		}
 	})
 	p.see(l)
@@ -129,7 +129,7 @@ func (p *tab) hear(event any) {
 		p.note(e.Entry.Text + " " + e.Entry.URL)
 	case *network.EventRequestWillBeSent:
 		if url := e.Request.URL; !strings.HasPrefix(url, p.site+"/") && !strings.HasPrefix(url, "data:") {
-			p.said = append(p.said, "another host was asked: "+url)
+			p.said = append(p.said, "request to another origin: "+url)
 		}
 		p.open[e.RequestID], p.last = true, time.Now()
 	case *network.EventLoadingFinished:
@@ -189,7 +189,7 @@ func (p *tab) await(what, expression string) time.Duration {
 			return time.Since(begin)
 		}
 		if time.Since(begin) > patience || p.ctx.Err() != nil {
-			require.FailNow(p.t, "waited in vain for "+what, "%s\n%v", expression, errors.Join(err, p.ctx.Err()))
+			require.FailNow(p.t, "timed out waiting for "+what, "%s\n%v", expression, errors.Join(err, p.ctx.Err()))
 		}
 		select {
 		case <-p.ctx.Done():
@@ -213,7 +213,7 @@ func (p *tab) settle() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return len(p.open) == 0 && time.Since(p.last) > quiet
-	}, patience, 10*time.Millisecond, "requests go on and on")
+	}, patience, 10*time.Millisecond, "the page did not stop sending requests")
 	p.await("two frames", `await new Promise(done => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))`)
 }
 

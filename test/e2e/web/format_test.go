@@ -12,7 +12,7 @@ import (
 )
 
 // wrappedNumbers lists the texts in which a number, or a number and its unit, spans several lines.
-const wrappedNumbers = `all("main td, main td *").filter(e => !e.closest("bdi, code, .refusal, p")).flatMap(e => {
+const wrappedNumbers = `all("main td, main td *").filter(e => !e.closest("bdi, code, .rejection, p")).flatMap(e => {
 	const nodes = [...e.childNodes].filter(n => n.nodeType === Node.TEXT_NODE);
 	if (!nodes.some(n => /\d/.test(n.data))) return [];
 	const tops = nodes.flatMap(n => {

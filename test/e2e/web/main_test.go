@@ -22,7 +22,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-var pictures = flag.String("web.pictures", "", "folder that gets a picture of each page")
+var pictures = flag.String("web.pictures", "", "Directory in which to save a screenshot of each page.")
 
 // All tests share one browser and one server. Tests that write data use their own tenants.
 var (
@@ -50,7 +50,7 @@ func (w world) Run() int {
 func (w world) run() (code int, err error) {
 	ctx, end, err := startBrowser()
 	if errors.Is(err, exec.ErrNotFound) && os.Getenv("CI") == "" {
-		fmt.Println("web: skipped, for there is no chromium")
+		fmt.Println("web: skipped because chromium is not installed")
 		return 0, nil
 	}
 	if err != nil {
@@ -76,7 +76,7 @@ func (w world) run() (code int, err error) {
 	defer server.Kill()
 	code = w.m.Run()
 	if faults := server.Faults(); len(faults) > 0 {
-		err = fmt.Errorf("the server's log says:\n%s", strings.Join(faults, "\n"))
+		err = fmt.Errorf("server logged errors:\n%s", strings.Join(faults, "\n"))
 	}
 	return code, err
 }
@@ -160,7 +160,7 @@ func send(ctx context.Context, c *client.Client, requests ...[]byte) error {
 	for _, raw := range requests {
 		answer, err := c.Push(ctx, client.V1, raw)
 		if err == nil && !answer.OK() {
-			err = fmt.Errorf("a write is answered %d: %s", answer.Status, answer.Body)
+			err = fmt.Errorf("push returned status %d: %s", answer.Status, answer.Body)
 		}
 		if err != nil {
 			return err

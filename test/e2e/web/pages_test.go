@@ -25,7 +25,7 @@ func TestEveryPageFitsEveryScreen(t *testing.T) {
 				require.LessOrEqual(t, eval[int64](p, `document.documentElement.scrollWidth`), l.width, "%s: the page scrolls sideways", l.name)
 				require.Empty(t, eval[[]string](p, `all("button, a, input, select, textarea")
 					.filter(e => !(e.innerText || e.ariaLabel || e.title || e.placeholder || e.labels?.length)).map(e => e.outerHTML)`),
-					"nobody can tell what these are")
+					"controls without an accessible name")
 			}
 		})
 	}

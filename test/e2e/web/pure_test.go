@@ -132,7 +132,7 @@ func TestPureParts(t *testing.T) {
 				[0, "-Inf", "2", "1"], [0, "2", "+Inf", "1"]] }]] }], q, [60]))`, `[1, 2]`},
 			{`m.quantiles([["1", "1"], ["2", "3"], ["+Inf", "4"]].map(([le, v]) => ({ metric: { le }, values: [[60, v]] })), 0.5, [60, 120])`, `[1.4142135623730951, null]`},
 		},
-		"queries narrowed to a label": {
+		"adding matchers": {
 			{`q.narrow("sum by (a) (rate(x[5m]))", "a", "1", "=")`, `"sum by (a) (rate(x{a=\"1\"}[5m]))"`},
 			{`q.narrow('x{b="2",}', "a b", 'q"', "!=")`, `"x{b=\"2\", \"a b\"!=\"q\\\"\"}"`},
 			{`q.narrow('x{a="1"}', "a", "1", "=")`, `null`},
@@ -147,14 +147,14 @@ func TestPureParts(t *testing.T) {
 			{`q.narrow('{b="2"}', "__name__", "x", "=")`, `"{b=\"2\", __name__=\"x\"}"`},
 			{`q.narrow("x", "__name__", "x", "=")`, `null`},
 		},
-		"queries split by a label": {
+		"grouping by a label": {
 			{`q.split("x", "a")`, `"sum by (a) (x)"`},
 			{`q.split("sum(x)", "a")`, `"sum by (a) (x)"`},
 			{`q.split("sum without (b) (x) / sum(y)", "a")`, `"sum by (a) (x) / sum by (a) (y)"`},
 			{`q.split("histogram_quantile(0.9, sum by (le) (x))", "a")`, `"histogram_quantile(0.9, sum by (le, a) (x))"`},
 			{`q.keepLe("histogram_quantile(0.9, sum by (a) (x))")`, `"histogram_quantile(0.9, sum by (le, a) (x))"`},
 		},
-		"queries read": {
+		"query analysis": {
 			{`q.selectors('rate(x{a="1"}[5m]) + y').map(s => [s.metric, s.text, s.window, s.plain])`, `[["x","x{a=\"1\"}","5m",false],["y","y","",true]]`},
 			{`q.selectors('{"my metric", a!~"b.*"}').map(s => [s.metric, s.matchers[0].operator, s.matchers[0].value])`, `[["my metric","!~","b.*"]]`},
 			{`q.sides("(x + y) > 3")`, `{"left":"(x + y)","operator":">","right":"3"}`},
@@ -167,7 +167,7 @@ func TestPureParts(t *testing.T) {
 			{`q.measure("x_bytes / y_bytes", m.unitOf)`, `{"unit":"","perSecond":false}`},
 			{`q.measure("x_bytes / 1024", m.unitOf)`, `{"unit":"","perSecond":false}`},
 		},
-		"thresholds of alerts": {
+		"alert thresholds": {
 			{`a.threshold("sum by (a) (rate(x[5m])) == 0")`, `{"expr":"sum by (a) (rate(x[5m]))","bound":0}`},
 			{`a.threshold('(x{a="> 1", b="\\\""} >= 2 * 60 # > 3\n)')`, `{"expr":"x{a=\"> 1\", b=\"\\\"\"}","bound":120}`},
 			{`a.threshold("-0.5 < x")`, `{"expr":"x","bound":-0.5}`},

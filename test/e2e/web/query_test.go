@@ -41,7 +41,7 @@ func TestFailedQueryClearsPreviousResult(t *testing.T) {
 	p.await("the statistics", `all(".cost").length && all(".legend").length`)
 	p.click(".cm-content", "")
 	p.enter(" +")
-	p.await("the error", `all(".fault", "parse error").length`)
+	p.await("the error", `all(".error", "parse error").length`)
 	p.picture("query-failed")
 	require.Empty(t, eval[[]string](p, `all(".cost, .legend").map(e => e.innerText)`))
 }

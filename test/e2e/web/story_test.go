@@ -34,7 +34,7 @@ func TestFromNothingToALink(t *testing.T) {
 	p.click("nav a", "Query")
 	p.await("the editor", `all(".cm-editor.cm-focused").length`)
 	p.press("visi")
-	p.await("a proposal", `all(".cm-tooltip-autocomplete li", "visits_total").length`)
+	p.await("a suggestion", `all(".cm-tooltip-autocomplete li", "visits_total").length`)
 	p.press(kb.Escape)
 	p.enter("ts_total")
 	p.await("a graph", `all(".u-over").length && all(".legend tbody tr", "front").length`)
@@ -48,7 +48,7 @@ func TestFromNothingToALink(t *testing.T) {
 	other := open(t, server.URL, eval[string](p, `location.pathname + location.search`), desk)
 	other.await("a graph", `all(".u-over").length && all(".legend tbody tr", "front").length`)
 	other.settle()
-	require.Equal(t, eval[string](p, drawing), eval[string](other, drawing), "the link shows another picture")
+	require.Equal(t, eval[string](p, drawing), eval[string](other, drawing), "the link must show the same graph")
 }
 
 // push sends a remote-write request for a tenant and fails the test on an error.
@@ -63,6 +63,6 @@ func push(t *testing.T, tenant string, r *prompb.WriteRequest) {
 // run concurrently.
 func within(t *testing.T, what string, took, bar time.Duration) {
 	t.Helper()
-	t.Logf("%s: %s, the bar is %s", what, took.Round(time.Millisecond), bar)
+	t.Logf("%s: %s, budget %s", what, took.Round(time.Millisecond), bar)
 	require.Less(t, took, 5*bar, what)
 }

@@ -30,7 +30,7 @@ func TestFindTheEndpointThatGotSlow(t *testing.T) {
 	p.drag(0.55, 0.98, chromedp.ButtonModifiers(chromedp.ModifierShift))
 	p.await("the metric", `all("article a[title^=http_request_duration_seconds]").length`)
 	p.picture("task-slow-2-changed")
-	p.click(`article:has([title^="http_request_duration_seconds"]) .which`, "Which part?")
+	p.click(`article:has([title^="http_request_duration_seconds"]) .breakdown-button`, "Breakdown")
 	p.await("the endpoint first", fmt.Sprintf(`all("dialog td")[0]?.innerText === "handler=%s"`, shop.SlowHandler))
 	p.picture("task-slow-3-part")
 	var around []string
@@ -43,7 +43,7 @@ func TestFindTheEndpointThatGotSlow(t *testing.T) {
 // TestFindTenantWithSeriesGrowth sorts the tenants by growth and expands the first row.
 func TestFindTheTenantThatDoubled(t *testing.T) {
 	p := open(t, server.URL, "/tenants", desk)
-	p.click("th button", "growth")
+	p.click("th button", "Growth")
 	p.await("the tenant", fmt.Sprintf(`all("tbody tr")[0].innerText.includes(%q)`, shop.Games))
 	require.Contains(t, eval[string](p, `all("tbody tr")[0].innerText`), "+100 %")
 	p.click("tbody tr", shop.Games)
@@ -55,11 +55,11 @@ func TestFindTheTenantThatDoubled(t *testing.T) {
 func TestWhichBlocksHoldMarch(t *testing.T) {
 	p := open(t, server.URL, "/storage?tenant="+archive, desk)
 	p.settle()
-	p.click(`input[aria-label="Time"]`, "")
+	p.click(`input[aria-label="Time range"]`, "")
 	p.enter("2026-03")
-	p.reads("2 blocks of 2026-03")
+	p.reads("2 blocks in 2026-03")
 	p.click("tbody tr", "12 Mar 2026")
-	p.await("why it is as it is", `all("[aria-label='The chosen block']", "the day has no other block").length`)
+	p.await("the compaction state", `all("[aria-label='Block details']", "the day has no other block").length`)
 	p.picture("task-march")
 }
 
@@ -96,9 +96,9 @@ func TestStopTheQueryThatHurts(t *testing.T) {
 	case status := <-answered:
 		require.GreaterOrEqual(t, status, 400)
 	case <-time.After(patience):
-		require.Fail(t, "the query goes on")
+		require.Fail(t, "the query was not stopped")
 	}
-	p.await("that it is gone", `!all(".running tr", "quantile_over_time").length`)
+	p.await("the query to disappear", `!all(".running tr", "quantile_over_time").length`)
 }
 
 // TestClusterPageShowsZoneRestartSafety checks the summary of the Cluster page with all zones up
@@ -118,6 +118,6 @@ func TestMayAZoneBeRestarted(t *testing.T) {
 	p.picture("task-cluster")
 	c.Nodes[2].Kill()
 	p.reads("Do not restart another zone")
-	p.reads("silent")
-	p.picture("task-cluster-zone-away")
+	p.reads("down for")
+	p.picture("task-cluster-zone-down")
 }
