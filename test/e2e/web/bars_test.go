@@ -19,11 +19,11 @@ import (
 
 // TestAssetSizeAndLatencyBudgets checks the transferred size of the assets and the time until the
 // first graphs appear.
-func TestBars(t *testing.T) {
+func TestAssetSizeAndLatencyBudgets(t *testing.T) {
 	begin := time.Now()
-	p := open(t, server.URL, "/?tenant="+shop.Shop, desk)
+	p := open(t, server.URL, "/?tenant="+shop.Shop, desktop)
 	p.await("the first tile", `all("article").some(tile => tile.querySelector("canvas, svg"))`)
-	within(t, "first tile after opening", time.Since(begin), 2*time.Second)
+	requireWithinBudget(t, "first tile after opening", time.Since(begin), 2*time.Second)
 	p.settle()
 	scripts := `performance.getEntriesByType("resource").filter(e => /assets/.test(e.name)).reduce((sum, e) => sum + e.encodedBodySize, 0)`
 	first := eval[int](p, scripts)
@@ -38,15 +38,15 @@ func TestBars(t *testing.T) {
 	t.Logf("all pages: %d bytes, budget 250,000", all)
 	require.Less(t, all, 250_000)
 
-	p = open(t, server.URL, "/graph?tenant="+shop.Shop+"&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))", desk)
+	p = open(t, server.URL, "/graph?tenant="+shop.Shop+"&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))", desktop)
 	p.await("the graph", `performance.getEntriesByName("graph").length`)
-	within(t, "graph after the response", time.Duration(eval[float64](p, `performance.getEntriesByName("graph")[0].duration`)*1e6), 100*time.Millisecond)
+	requireWithinBudget(t, "graph after the response", time.Duration(eval[float64](p, `performance.getEntriesByName("graph")[0].duration`)*1e6), 100*time.Millisecond)
 }
 
 // TestAutocompleteLatency measures the time from a keystroke to the updated suggestions for a
 // tenant with 5,000 metrics.
-func TestProposalsFollowTheKeys(t *testing.T) {
-	p := open(t, server.URL, "/graph?tenant="+many, desk)
+func TestAutocompleteLatency(t *testing.T) {
+	p := open(t, server.URL, "/graph?tenant="+largeTenant, desktop)
 	p.await("the editor", `all(".cm-editor.cm-focused").length`)
 	p.press("shop")
 	p.await("a list", `all(".cm-tooltip-autocomplete li", "shop_").length`)
@@ -72,7 +72,7 @@ func TestProposalsFollowTheKeys(t *testing.T) {
 		latencies = append(latencies, time.Duration(eval[float64](p, `window.listed`)*1e6))
 		p.press(kb.Backspace)
 	}
-	within(t, "key to list", slices.Min(latencies), 50*time.Millisecond)
+	requireWithinBudget(t, "key to list", slices.Min(latencies), 50*time.Millisecond)
 }
 
 // hostile combines HTML, quotes, a text direction override and template syntax.
@@ -80,7 +80,7 @@ const hostile = `<img src=x onerror="window.hacked=1">'"--` + "\u202e" + `{{7*7}
 
 // TestHostileNamesAreRenderedAsText checks that no page interprets markup in metric names, labels,
 // help texts, queries or rules.
-func TestHostileNamesStayText(t *testing.T) {
+func TestHostileNamesAreRenderedAsText(t *testing.T) {
 	const tenant = "hostile"
 	r := prompb.WriteRequest{Metadata: []prompb.MetricMetadata{{MetricFamilyName: hostile, Type: prompb.MetricMetadata_GAUGE, Help: hostile}}}
 	for i := range 3 {
@@ -92,16 +92,16 @@ func TestHostileNamesStayText(t *testing.T) {
 	push(t, tenant, &r)
 	c := client.Duramen(server.URL, tenant)
 	defer c.CloseIdle()
-	answer, err := c.Get(t.Context(), "/prometheus/api/v1/query?query="+url.QueryEscape(fmt.Sprintf("count({%q}) # %s", hostile, hostile)))
+	resp, err := c.Get(t.Context(), "/prometheus/api/v1/query?query="+url.QueryEscape(fmt.Sprintf("count({%q}) # %s", hostile, hostile)))
 	require.NoError(t, err)
-	require.True(t, answer.OK(), answer.Body)
+	require.True(t, resp.OK(), resp.Body)
 	text, _, _ := strings.Cut(hostile, "{{") // The ruler rejects invalid templates.
 	group, err := json.Marshal(map[string]any{"name": hostile, "interval": "5s", "rules": []any{map[string]any{
 		"alert": hostile, "expr": "vector(1) > 0",
 		"labels": map[string]string{"team": text}, "annotations": map[string]string{"summary": text, "runbook": "javascript:" + text},
 	}}})
 	require.NoError(t, err)
-	watch(t, server.URL, tenant, string(group))
+	storeRuleGroup(t, server.URL, tenant, string(group))
 	name := `%7B__name__%3D~".*img.*"%7D`
 	for page, path := range map[string]string{
 		"metrics": "/?", "query": "/graph?g0.expr=" + name + "&", "table": "/graph?g0.tab=1&g0.expr=" + name + "&",
@@ -111,10 +111,10 @@ func TestHostileNamesStayText(t *testing.T) {
 		t.Run(page, func(t *testing.T) {
 			p := open(t, server.URL, path+"tenant="+tenant, phone)
 			if page != "storage" {
-				p.reads("<img src=x")
+				p.awaitText("<img src=x")
 			}
 			p.settle()
-			p.picture("hostile-" + page)
+			p.screenshot("hostile-" + page)
 			require.False(t, eval[bool](p, `"hacked" in window || !!document.querySelector("img[src=x]")`))
 			require.False(t, eval[bool](p, `words().includes("\u202e")`), "the text direction override must be escaped")
 			require.LessOrEqual(t, eval[int64](p, `document.documentElement.scrollWidth`), phone.width, "the page scrolls sideways")

@@ -23,7 +23,7 @@ import (
 )
 
 // waitTimeout bounds each wait for a condition. It is long so that tests pass on a busy machine.
-const patience = 30 * time.Second
+const waitTimeout = 30 * time.Second
 
 // startBrowser starts a headless Chromium with background network requests disabled.
 func startBrowser() (context.Context, context.CancelFunc, error) {
@@ -33,28 +33,28 @@ func startBrowser() (context.Context, context.CancelFunc, error) {
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.DisableGPU,
 		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true), chromedp.Flag("no-sandbox", os.Geteuid() == 0))
-	allocator, end := chromedp.NewExecAllocator(context.Background(), options...)
+	allocator, stopAllocator := chromedp.NewExecAllocator(context.Background(), options...)
 	ctx, cancel := chromedp.NewContext(allocator)
 	if err := chromedp.Do(ctx); err != nil {
 		cancel()
-		end()
+		stopAllocator()
 		return nil, nil, fmt.Errorf("start %s: %w", path, err)
 	}
-	return ctx, func() { cancel(); end() }, nil
+	return ctx, func() { cancel(); stopAllocator() }, nil
 }
 
 // viewport is the window size and color scheme in which a page is shown.
-type look struct {
+type viewport struct {
 	name          string
 	width, height int64
 	dark          bool
 }
 
 var (
-	desk  = look{"desktop", 1280, 800, false}
-	night = look{"desktop-dark", 1280, 800, true}
-	phone = look{"phone", 390, 844, false}
-	bed   = look{"phone-dark", 390, 844, true}
+	desktop     = viewport{"desktop", 1280, 800, false}
+	desktopDark = viewport{"desktop-dark", 1280, 800, true}
+	phone       = viewport{"phone", 390, 844, false}
+	phoneDark   = viewport{"phone-dark", 390, 844, true}
 )
 
 // tab is a page in a fresh browser profile. At cleanup, it fails the test if the page logged to the
@@ -67,19 +67,19 @@ type tab struct {
 	// HTTP error status.
 	expected []string
 
-	mu    sync.Mutex
-	said  []string
-	open  map[network.RequestID]bool // requests in flight
-	last  time.Time                  // when a request last started or finished
-	bytes float64                    // total size of all responses on the wire
+	mu       sync.Mutex
+	problems []string
+	open     map[network.RequestID]bool // requests in flight
+	last     time.Time                  // when a request last started or finished
+	bytes    float64                    // total size of all responses on the wire
 }
 
 // open opens origin+path in a new tab. origin has the form http://host:port. Console messages that
 // contain one of the expected strings do not fail the test.
-func open(t *testing.T, origin, path string, l look, expected ...string) *tab {
+func open(t *testing.T, origin, path string, l viewport, expected ...string) *tab {
 	t.Helper()
 	p := &tab{t: t, site: origin, expected: expected, open: map[network.RequestID]bool{}}
-	ctx, cancel := chromedp.NewContext(browser, chromedp.WithNewBrowserContext(), chromedp.WithListener(p.hear))
+	ctx, cancel := chromedp.NewContext(browser, chromedp.WithNewBrowserContext(), chromedp.WithListener(p.handleEvent))
 	p.ctx = ctx
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -90,17 +90,17 @@ func open(t *testing.T, origin, path string, l look, expected ...string) *tab {
 		cancel()
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		for _, text := range p.said {
+		for _, text := range p.problems {
 			t.Errorf("unexpected browser event: %s", text)
 		}
 	})
-	p.see(l)
+	p.setViewport(l)
 	require.NoError(t, chromedp.Do(ctx, chromedp.Navigate(origin+path)))
 	return p
 }
 
 // setViewport changes the window size and the preferred color scheme.
-func (p *tab) see(l look) {
+func (p *tab) setViewport(l viewport) {
 	p.t.Helper()
 	scheme := map[bool]string{false: "light", true: "dark"}[l.dark]
 	require.NoError(p.t, chromedp.Do(p.ctx, chromedp.EmulateViewport(l.width, l.height),
@@ -113,7 +113,7 @@ func (p *tab) see(l look) {
 }
 
 // handleEvent records console messages and network activity. The browser delivers events in order.
-func (p *tab) hear(event any) {
+func (p *tab) handleEvent(event any) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch e := event.(type) {
@@ -122,14 +122,14 @@ func (p *tab) hear(event any) {
 		for _, arg := range e.Args {
 			text += " " + string(arg.Value) + arg.Description
 		}
-		p.note(text)
+		p.recordProblem(text)
 	case *runtime.EventExceptionThrown:
-		p.note((&chromedp.ExceptionError{ExceptionDetails: e.ExceptionDetails}).Error())
+		p.recordProblem((&chromedp.ExceptionError{ExceptionDetails: e.ExceptionDetails}).Error())
 	case *log.EventEntryAdded:
-		p.note(e.Entry.Text + " " + e.Entry.URL)
+		p.recordProblem(e.Entry.Text + " " + e.Entry.URL)
 	case *network.EventRequestWillBeSent:
 		if url := e.Request.URL; !strings.HasPrefix(url, p.site+"/") && !strings.HasPrefix(url, "data:") {
-			p.said = append(p.said, "request to another origin: "+url)
+			p.problems = append(p.problems, "request to another origin: "+url)
 		}
 		p.open[e.RequestID], p.last = true, time.Now()
 	case *network.EventLoadingFinished:
@@ -143,13 +143,13 @@ func (p *tab) hear(event any) {
 }
 
 // recordProblem records a console message unless the test expects it. The caller must hold p.mu.
-func (p *tab) note(text string) {
+func (p *tab) recordProblem(text string) {
 	for _, part := range p.expected {
 		if strings.Contains(text, part) {
 			return
 		}
 	}
-	p.said = append(p.said, text)
+	p.problems = append(p.problems, text)
 }
 
 // prelude defines helpers for the JavaScript expressions of tests. all returns the visible elements
@@ -164,7 +164,7 @@ const words = () => document.body.innerText + all("*").filter(e => e.shadowRoot)
 
 // try evaluates a JavaScript expression in the page and returns its value.
 func try[T any](p *tab, expression string) (T, error) {
-	ctx, cancel := context.WithTimeout(p.ctx, patience)
+	ctx, cancel := context.WithTimeout(p.ctx, waitTimeout)
 	defer cancel()
 	return chromedp.Run(ctx, chromedp.Evaluate[T]("(async () => {"+prelude+"return ("+expression+")})()", chromedp.EvalAwaitPromise))
 }
@@ -180,7 +180,7 @@ func eval[T any](p *tab, expression string) T {
 }
 
 // await waits until a JavaScript expression is truthy and returns the elapsed time.
-func (p *tab) await(what, expression string) time.Duration {
+func (p *tab) await(description, expression string) time.Duration {
 	p.t.Helper()
 	begin := time.Now()
 	for {
@@ -188,8 +188,8 @@ func (p *tab) await(what, expression string) time.Duration {
 		if done {
 			return time.Since(begin)
 		}
-		if time.Since(begin) > patience || p.ctx.Err() != nil {
-			require.FailNow(p.t, "timed out waiting for "+what, "%s\n%v", expression, errors.Join(err, p.ctx.Err()))
+		if time.Since(begin) > waitTimeout || p.ctx.Err() != nil {
+			require.FailNow(p.t, "timed out waiting for "+description, "%s\n%v", expression, errors.Join(err, p.ctx.Err()))
 		}
 		select {
 		case <-p.ctx.Done():
@@ -199,7 +199,7 @@ func (p *tab) await(what, expression string) time.Duration {
 }
 
 // awaitText waits until the page contains text and returns the elapsed time.
-func (p *tab) reads(text string) time.Duration {
+func (p *tab) awaitText(text string) time.Duration {
 	p.t.Helper()
 	return p.await(fmt.Sprintf("%q", text), fmt.Sprintf("words().includes(%q)", text))
 }
@@ -213,7 +213,7 @@ func (p *tab) settle() {
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		return len(p.open) == 0 && time.Since(p.last) > quiet
-	}, patience, 10*time.Millisecond, "the page did not stop sending requests")
+	}, waitTimeout, 10*time.Millisecond, "the page did not stop sending requests")
 	p.await("two frames", `await new Promise(done => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))`)
 }
 
@@ -248,8 +248,8 @@ func (p *tab) enter(text string) {
 func (p *tab) drag(from, to float64, options ...chromedp.MouseOption) {
 	p.t.Helper()
 	at := eval[[]float64](p, `(r => [r.left, r.width, r.top + r.height / 2])(all(".u-over")[0].getBoundingClientRect())`)
-	mouse := func(kind input.DispatchMouseEventType, share float64) chromedp.Action[chromedp.Void] {
-		return chromedp.MouseEvent(kind, at[0]+share*at[1], at[2], append([]chromedp.MouseOption{chromedp.ButtonLeft, chromedp.ClickCount(1)}, options...)...)
+	mouse := func(kind input.DispatchMouseEventType, fraction float64) chromedp.Action[chromedp.Void] {
+		return chromedp.MouseEvent(kind, at[0]+fraction*at[1], at[2], append([]chromedp.MouseOption{chromedp.ButtonLeft, chromedp.ClickCount(1)}, options...)...)
 	}
 	require.NoError(p.t, chromedp.Do(p.ctx, mouse(chromedp.MouseMoved, from), mouse(chromedp.MousePressed, from),
 		mouse(chromedp.MouseMoved, (from+to)/2), mouse(chromedp.MouseMoved, to), mouse(chromedp.MouseReleased, to)))

@@ -33,12 +33,12 @@ func TestNumbersOnTenantsPageDoNotWrap(t *testing.T) {
 	}
 	push(t, tenant, &r)
 
-	p := open(t, server.URL, "/tenants?open="+tenant, desk)
+	p := open(t, server.URL, "/tenants?open="+tenant, desktop)
 	p.await("the details", `all(".largest").length && all(".facts dd").length > 2`)
-	for _, l := range []look{desk, {"laptop", 1080, 800, false}, phone} {
-		p.see(l)
+	for _, l := range []viewport{desktop, {"laptop", 1080, 800, false}, phone} {
+		p.setViewport(l)
 		p.settle()
-		p.picture("tenants-numbers-" + l.name)
+		p.screenshot("tenants-numbers-" + l.name)
 		require.Empty(t, eval[[]string](p, wrappedNumbers), l.name)
 		require.LessOrEqual(t, eval[int64](p, `document.documentElement.scrollWidth`), l.width, l.name)
 	}
@@ -54,8 +54,8 @@ func TestShortBlockShowsItsLength(t *testing.T) {
 	require.NoError(t, err)
 	require.True(t, response.OK(), response.Body)
 
-	p := open(t, server.URL, "/storage?tenant="+tenant, desk)
+	p := open(t, server.URL, "/storage?tenant="+tenant, desktop)
 	p.await("the block", `all("tbody td").length`)
-	p.picture("storage-short-block")
+	p.screenshot("storage-short-block")
 	require.Equal(t, "1 minute", eval[string](p, `all("tbody td")[1].innerText`))
 }

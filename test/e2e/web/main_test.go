@@ -22,7 +22,7 @@ import (
 	"github.com/duramendb/duramen/test/e2e/process"
 )
 
-var pictures = flag.String("web.pictures", "", "Directory in which to save a screenshot of each page.")
+var screenshotDir = flag.String("web.pictures", "", "Directory in which to save a screenshot of each page.")
 
 // All tests share one browser and one server. Tests that write data use their own tenants.
 var (
@@ -32,12 +32,12 @@ var (
 )
 
 // suite wraps testing.M to run the browser and the server for the duration of the tests.
-type world struct{ m *testing.M }
+type suite struct{ m *testing.M }
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(world{m}) }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(suite{m}) }
 
 // Run starts the browser and the server, runs the tests, and returns the exit code.
-func (w world) Run() int {
+func (w suite) Run() int {
 	flag.Parse()
 	code, err := w.run()
 	if err != nil {
@@ -47,8 +47,8 @@ func (w world) Run() int {
 	return code
 }
 
-func (w world) run() (code int, err error) {
-	ctx, end, err := startBrowser()
+func (w suite) run() (code int, err error) {
+	ctx, stopBrowser, err := startBrowser()
 	if errors.Is(err, exec.ErrNotFound) && os.Getenv("CI") == "" {
 		fmt.Println("web: skipped because chromium is not installed")
 		return 0, nil
@@ -56,7 +56,7 @@ func (w world) run() (code int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer end()
+	defer stopBrowser()
 	browser = ctx
 	if duramenBinary, err = process.Build(context.Background(), false); err != nil {
 		return 0, err
@@ -82,35 +82,35 @@ func (w world) run() (code int, err error) {
 }
 
 // scenario defines the demo data of the tenants in package shop.
-var day = shop.Scenario{Begin: time.Now().Add(-2 * time.Hour), IncidentStart: time.Now().Add(-30 * time.Minute)}
+var scenario = shop.Scenario{Begin: time.Now().Add(-2 * time.Hour), IncidentStart: time.Now().Add(-30 * time.Minute)}
 
 // archive is a tenant with two blocks, on different days in March 2026.
 const archive = "archive"
 
 // largeTenant is a tenant with 5,000 metrics.
-const many = "many"
+const largeTenant = "many"
 
 // seed starts the server and writes the test data. It restarts the server when the incident begins,
 // because a new server measures series growth from its start.
 func seed(spec process.Spec) (err error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), 5*waitTimeout)
 	defer cancel()
 	if server, _, err = process.StartReady(ctx, spec); err != nil {
 		return err
 	}
-	err = errors.Join(tell(ctx, day.Begin, day.IncidentStart), march(ctx), metrics(ctx), server.Terminate(patience))
+	err = errors.Join(pushScenario(ctx, scenario.Begin, scenario.IncidentStart), pushArchiveBlocks(ctx), pushLargeTenant(ctx), server.Terminate(waitTimeout))
 	if err != nil {
 		return err
 	}
 	if server, _, err = process.StartReady(ctx, spec); err != nil {
 		return err
 	}
-	return tell(ctx, day.IncidentStart, time.Now())
+	return pushScenario(ctx, scenario.IncidentStart, time.Now())
 }
 
-func tell(ctx context.Context, from, to time.Time) error {
+func pushScenario(ctx context.Context, from, to time.Time) error {
 	for _, tenant := range []string{shop.Shop, shop.Games} {
-		requests, err := day.Requests(tenant, from, to, 15*time.Second)
+		requests, err := scenario.Requests(tenant, from, to, 15*time.Second)
 		if err != nil {
 			return err
 		}
@@ -121,7 +121,7 @@ func tell(ctx context.Context, from, to time.Time) error {
 	return nil
 }
 
-func metrics(ctx context.Context) error {
+func pushLargeTenant(ctx context.Context) error {
 	var r prompb.WriteRequest
 	for i := range 5000 {
 		r.Timeseries = append(r.Timeseries, prompb.TimeSeries{
@@ -133,10 +133,10 @@ func metrics(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return send(ctx, client.Duramen(server.URL, many), raw)
+	return send(ctx, client.Duramen(server.URL, largeTenant), raw)
 }
 
-func march(ctx context.Context) error {
+func pushArchiveBlocks(ctx context.Context) error {
 	c := client.Duramen(server.URL, archive)
 	for _, at := range []time.Time{time.Date(2026, 3, 12, 10, 30, 0, 0, time.UTC), time.Date(2026, 3, 20, 16, 30, 0, 0, time.UTC)} {
 		raw, err := (&prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
@@ -146,9 +146,9 @@ func march(ctx context.Context) error {
 			return err
 		}
 	}
-	answer, err := c.Post(ctx, "/ingester/flush?wait=true&tenant="+archive)
-	if err == nil && !answer.OK() {
-		err = errors.New(answer.Body)
+	resp, err := c.Post(ctx, "/ingester/flush?wait=true&tenant="+archive)
+	if err == nil && !resp.OK() {
+		err = errors.New(resp.Body)
 	}
 	c.CloseIdle()
 	return err
@@ -158,9 +158,9 @@ func march(ctx context.Context) error {
 func send(ctx context.Context, c *client.Client, requests ...[]byte) error {
 	defer c.CloseIdle()
 	for _, raw := range requests {
-		answer, err := c.Push(ctx, client.V1, raw)
-		if err == nil && !answer.OK() {
-			err = fmt.Errorf("push returned status %d: %s", answer.Status, answer.Body)
+		resp, err := c.Push(ctx, client.V1, raw)
+		if err == nil && !resp.OK() {
+			err = fmt.Errorf("push returned status %d: %s", resp.Status, resp.Body)
 		}
 		if err != nil {
 			return err
@@ -170,13 +170,13 @@ func send(ctx context.Context, c *client.Client, requests ...[]byte) error {
 }
 
 // screenshot saves a screenshot of the tab if -web.pictures is set.
-func (p *tab) picture(name string) {
+func (p *tab) screenshot(name string) {
 	p.t.Helper()
-	if *pictures == "" {
+	if *screenshotDir == "" {
 		return
 	}
 	png, err := chromedp.Run(p.ctx, chromedp.CaptureScreenshot())
 	require.NoError(p.t, err)
-	require.NoError(p.t, os.MkdirAll(*pictures, 0o755))
-	require.NoError(p.t, os.WriteFile(filepath.Join(*pictures, name+".png"), png, 0o644))
+	require.NoError(p.t, os.MkdirAll(*screenshotDir, 0o755))
+	require.NoError(p.t, os.WriteFile(filepath.Join(*screenshotDir, name+".png"), png, 0o644))
 }

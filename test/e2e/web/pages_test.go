@@ -17,11 +17,11 @@ var pages = map[string]string{
 func TestEveryPageFitsEveryScreen(t *testing.T) {
 	for name, path := range pages {
 		t.Run(name, func(t *testing.T) {
-			p := open(t, server.URL, path, desk)
-			for _, l := range []look{desk, night, phone, bed} {
-				p.see(l)
+			p := open(t, server.URL, path, desktop)
+			for _, l := range []viewport{desktop, desktopDark, phone, phoneDark} {
+				p.setViewport(l)
 				p.settle()
-				p.picture(name + "-" + l.name)
+				p.screenshot(name + "-" + l.name)
 				require.LessOrEqual(t, eval[int64](p, `document.documentElement.scrollWidth`), l.width, "%s: the page scrolls sideways", l.name)
 				require.Empty(t, eval[[]string](p, `all("button, a, input, select, textarea")
 					.filter(e => !(e.innerText || e.ariaLabel || e.title || e.placeholder || e.labels?.length)).map(e => e.outerHTML)`),

@@ -24,7 +24,7 @@ func TestPagesBehindProxyPrefix(t *testing.T) {
 	t.Cleanup(proxy.Close)
 
 	// The browser preloads the assets from outside the prefix before it runs the script that adds the slash.
-	p := open(t, proxy.URL, prefix+"/graph?tenant=shop", desk, proxy.URL+"/assets/", proxy.URL+"/favicon.ico")
+	p := open(t, proxy.URL, prefix+"/graph?tenant=shop", desktop, proxy.URL+"/assets/", proxy.URL+"/favicon.ico")
 	p.await("the Query page", `all("main.query .panel").length`)
 	for _, path := range []string{"", "/", "/prometheus", "/prometheus/"} {
 		// Navigate would wait for the load event of a document that replaces itself.

@@ -14,8 +14,8 @@ import (
 
 // TestPureFunctions runs the UI's parsing, formatting and query rewriting functions in the browser.
 // In the expressions, m is the main bundle, q is the editor bundle, and a is the Alerts bundle.
-func TestPureParts(t *testing.T) {
-	p := open(t, server.URL, "/tenants?tenant=team-a&sort=series", desk)
+func TestPureFunctions(t *testing.T) {
+	p := open(t, server.URL, "/tenants?tenant=team-a&sort=series", desktop)
 	require.NoError(t, chromedp.Do(p.ctx, chromedp.Func(func(ctx context.Context, target *chromedp.Target) error {
 		_, err := cdp.Call(ctx, target, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Europe/Lisbon"})
 		return err

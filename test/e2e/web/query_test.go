@@ -20,7 +20,7 @@ func TestQueryPageShowsInfinity(t *testing.T) {
 		series("quota_low", end, 15*time.Minute, constant(math.Inf(-1))),
 		series("quota_used", end, 15*time.Minute, constant(7)),
 	}})
-	p := open(t, server.URL, "/graph?"+until(tenant, end)+"&g0.expr="+url.QueryEscape(`{__name__=~"quota.*"}`), desk)
+	p := open(t, server.URL, "/graph?"+until(tenant, end)+"&g0.expr="+url.QueryEscape(`{__name__=~"quota.*"}`), desktop)
 	p.await("the graph", `all(".u-over").length && all(".legend tbody tr").length`)
 	require.Equal(t, []string{"+Inf", "+Inf", "+Inf", "-Inf", "-Inf", "-Inf", "7", "7", "7"},
 		eval[[]string](p, `all(".legend td.number").map(e => e.innerText)`))
@@ -29,29 +29,29 @@ func TestQueryPageShowsInfinity(t *testing.T) {
 	at := eval[[]float64](p, `(r => [r.x + r.width / 2, r.y + r.height / 2])(all(".u-over")[0].getBoundingClientRect())`)
 	require.NoError(t, chromedp.Do(p.ctx, chromedp.MouseEvent(chromedp.MouseMoved, at[0], at[1])))
 	p.await("the tooltip", `all(".tip span").map(e => e.innerText).join() === "+Inf,7,-Inf"`)
-	p.picture("query-infinity")
+	p.screenshot("query-infinity")
 
-	watch(t, server.URL, tenant, `{name: g, interval: 5s, rules: [{alert: Unbounded, expr: "vector(1) / 0"}]}`)
-	p = open(t, server.URL, "/alerts?tenant="+tenant+"&open=team/g/Unbounded", desk)
+	storeRuleGroup(t, server.URL, tenant, `{name: g, interval: 5s, rules: [{alert: Unbounded, expr: "vector(1) / 0"}]}`)
+	p = open(t, server.URL, "/alerts?tenant="+tenant+"&open=team/g/Unbounded", desktop)
 	p.await("the value of the alert", `all(".details b", "+Inf").length`)
 }
 
 func TestFailedQueryClearsPreviousResult(t *testing.T) {
-	p := open(t, server.URL, "/graph?tenant=shop&g0.expr=carts", desk, "status of 400")
+	p := open(t, server.URL, "/graph?tenant=shop&g0.expr=carts", desktop, "status of 400")
 	p.await("the statistics", `all(".cost").length && all(".legend").length`)
 	p.click(".cm-content", "")
 	p.enter(" +")
 	p.await("the error", `all(".error", "parse error").length`)
-	p.picture("query-failed")
+	p.screenshot("query-failed")
 	require.Empty(t, eval[[]string](p, `all(".cost, .legend").map(e => e.innerText)`))
 }
 
 func TestJSONTab(t *testing.T) {
 	expr := url.QueryEscape(`label_replace(vector(1.5), "text", "<b>\u202e", "", "")`)
-	p := open(t, server.URL, "/graph?tenant=shop&g0.expr="+expr, desk)
+	p := open(t, server.URL, "/graph?tenant=shop&g0.expr="+expr, desktop)
 	p.click("button", "JSON")
 	p.await("the response", `all(".json code").length`)
-	p.picture("query-json")
+	p.screenshot("query-json")
 
 	text := eval[string](p, `all(".json code")[0].textContent`)
 	require.NotContains(t, text, "\u202e", "characters that reverse the text direction must be escaped")
@@ -73,5 +73,5 @@ func TestJSONTab(t *testing.T) {
 
 	large := url.QueryEscape("vector(1)[3h:1s]")
 	require.NoError(t, chromedp.Do(p.ctx, chromedp.Navigate(server.URL+"/graph?tenant=shop&g0.tab=json&g0.expr="+large)))
-	p.reads("Only the first 200,000 of")
+	p.awaitText("Only the first 200,000 of")
 }

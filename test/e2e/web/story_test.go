@@ -13,14 +13,14 @@ import (
 
 // TestFirstWriteToSharedLink follows a new user from the empty start page through the first write,
 // a typed query and a zoom. The resulting URL must show the same graph in another browser profile.
-func TestFromNothingToALink(t *testing.T) {
+func TestFirstWriteToSharedLink(t *testing.T) {
 	const tenant = "story"
-	p := open(t, server.URL, "/?tenant="+tenant, desk)
-	p.reads("remote_write:")
-	p.reads("X-Scope-OrgID: " + tenant)
+	p := open(t, server.URL, "/?tenant="+tenant, desktop)
+	p.awaitText("remote_write:")
+	p.awaitText("X-Scope-OrgID: " + tenant)
 	p.click("button", "OpenTelemetry")
-	p.reads("prometheusremotewrite:")
-	p.picture("story-empty")
+	p.awaitText("prometheusremotewrite:")
+	p.screenshot("story-empty")
 
 	now := time.Now()
 	ts := prompb.TimeSeries{Labels: []prompb.Label{{Name: "__name__", Value: "visits_total"}, {Name: "door", Value: "front"}}}
@@ -29,7 +29,7 @@ func TestFromNothingToALink(t *testing.T) {
 	}
 	push(t, tenant, &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{ts}})
 	p.await("a tile", `all("article", "visits_total").some(tile => tile.querySelector("canvas, svg"))`)
-	within(t, "first tile after the first write", time.Since(now), 5*time.Second)
+	requireWithinBudget(t, "first tile after the first write", time.Since(now), 5*time.Second)
 
 	p.click("nav a", "Query")
 	p.await("the editor", `all(".cm-editor.cm-focused").length`)
@@ -42,10 +42,10 @@ func TestFromNothingToALink(t *testing.T) {
 	p.drag(0.6, 0.9)
 	p.await("a zoom", `new URLSearchParams(location.search).get("g0.end_input")`)
 	p.settle()
-	p.picture("story-zoomed")
+	p.screenshot("story-zoomed")
 
 	const drawing = `all(".plot canvas")[0].toDataURL()`
-	other := open(t, server.URL, eval[string](p, `location.pathname + location.search`), desk)
+	other := open(t, server.URL, eval[string](p, `location.pathname + location.search`), desktop)
 	other.await("a graph", `all(".u-over").length && all(".legend tbody tr", "front").length`)
 	other.settle()
 	require.Equal(t, eval[string](p, drawing), eval[string](other, drawing), "the link must show the same graph")
@@ -61,8 +61,8 @@ func push(t *testing.T, tenant string, r *prompb.WriteRequest) {
 
 // requireWithinBudget logs a latency. It fails only at five times the budget, because other tests
 // run concurrently.
-func within(t *testing.T, what string, took, bar time.Duration) {
+func requireWithinBudget(t *testing.T, description string, took, budget time.Duration) {
 	t.Helper()
-	t.Logf("%s: %s, budget %s", what, took.Round(time.Millisecond), bar)
-	require.Less(t, took, 5*bar, what)
+	t.Logf("%s: %s, budget %s", description, took.Round(time.Millisecond), budget)
+	require.Less(t, took, 5*budget, description)
 }

@@ -56,7 +56,7 @@ func TestTileValues(t *testing.T) {
 		series("undefined", end, time.Minute, constant(math.NaN())),
 	}})
 
-	p := open(t, server.URL, "/?"+until(tenant, end), desk)
+	p := open(t, server.URL, "/?"+until(tenant, end), desktop)
 	for name, c := range map[string]struct{ metric, want string }{
 		"a new counter has its full rate":        {"new_total", "10/s"},
 		"an old counter is averaged over 5m":     {"burst_total", "1/s"},
@@ -67,7 +67,7 @@ func TestTileValues(t *testing.T) {
 	} {
 		require.Equal(t, c.want, p.tileValue(c.metric), name)
 	}
-	p.picture("tile-values")
+	p.screenshot("tile-values")
 }
 
 func TestStartPageLayout(t *testing.T) {
@@ -86,11 +86,11 @@ func TestStartPageLayout(t *testing.T) {
 		r.Timeseries = append(r.Timeseries, series(name, end, 15*time.Minute, math.Sqrt))
 	}
 	push(t, tenant, &r)
-	tall := look{"tall", 1200, 1600, false} // At this width, the tiles are the narrowest.
+	tall := viewport{"tall", 1200, 1600, false} // At this width, the tiles are the narrowest.
 	p := open(t, server.URL, "/?"+until(tenant, end), tall)
 	p.tileValue("up")
 	p.settle()
-	p.picture("tile-groups")
+	p.screenshot("tile-groups")
 
 	require.Empty(t, eval[[]string](p, `all(".tile").filter(tile => {
 		const name = tile.querySelector(".name"), range = document.createRange();
@@ -115,12 +115,12 @@ func TestStartPageLayout(t *testing.T) {
 	}
 
 	// Only the rows near the window exist, so the last row must appear after scrolling.
-	p.see(phone)
+	p.setViewport(phone)
 	p.await("the last tile at the end of the page", `(scrollTo(0, document.body.scrollHeight),
 		Math.abs(all('article[aria-label="up"]')[0]?.getBoundingClientRect().bottom -
 			all(".tiles")[0].getBoundingClientRect().bottom) < 1)`)
 
-	p.see(tall)
+	p.setViewport(tall)
 	eval[bool](p, `(e => (e.value = "name", e.dispatchEvent(new Event("change"))))(all("select", "Order")[0])`)
 	p.await("the order by name", headings+`.length === 0 && all(".tile")[0].ariaLabel === "ALERTS"`)
 }
