@@ -59,11 +59,11 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 		requests: vec("requests_total", "Total number of write requests by format and result. A result other than ok means that some or all samples of the request were not stored.",
 			"format", "result"),
 		seconds: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "duramen_distributor_push_seconds", Buckets: []float64{.001, .005, .01, .05, .1, .5, 1, 5, 30},
+			Name: "duramen_distributor_push_duration_seconds", Buckets: []float64{.001, .005, .01, .05, .1, .5, 1, 5, 30},
 			Help: "Time to process a write request after its body was received. An increase usually means that ingesters are slow.",
 		}),
 		received: vec("received_samples_total", "Total number of samples received, including rejected samples. The rate is the tenant's write load.", "tenant"),
-		discarded: vec("refused_samples_total", "Total number of samples discarded, by reason. Clients do not retry these samples, so they are lost.",
+		discarded: vec("discarded_samples_total", "Total number of samples discarded, by reason. Clients do not retry these samples, so they are lost.",
 			"tenant", "reason"),
 		rateLimited: vec("rate_limited_samples_total", "Samples rejected with 429 by the limit ingestion_rate. "+
 			"They are lost unless the client retries them.", "tenant"),

@@ -30,7 +30,7 @@ func TestCollectorGauges(t *testing.T) {
 	}
 	empty := gauges()
 	for _, name := range []string{
-		"series", "longest_head_seconds", "local_blocks", "unshipped_blocks", "oldest_unshipped_block_age_seconds", "wal_bytes",
+		"memory_series", "max_head_range_seconds", "local_blocks", "unshipped_blocks", "oldest_unshipped_block_age_seconds", "wal_bytes",
 	} {
 		require.Contains(t, empty, name)
 		require.Zero(t, empty[name], name)
@@ -44,8 +44,8 @@ func TestCollectorGauges(t *testing.T) {
 		f.push(new(batch).floats(named(fmt.Sprintf("m%d", i)), 1, t0-60_000, t0))
 	}
 	got := gauges()
-	require.EqualValues(t, 10, got["series"])
-	require.EqualValues(t, 60, got["longest_head_seconds"])
+	require.EqualValues(t, 10, got["memory_series"])
+	require.EqualValues(t, 60, got["max_head_range_seconds"])
 	require.Positive(t, got["wal_bytes"])
 
 	f.catalog.fail(errors.New("bucket unavailable"))

@@ -97,7 +97,7 @@ func TestWaitingLargeQueriesHoldNoSlot(t *testing.T) {
 			}
 		})
 	}
-	require.Eventually(t, func() bool { return q.metric(t, "waiting_queries") == 8 }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return q.metric(t, "queued_queries") == 8 }, time.Minute, time.Millisecond)
 	require.Zero(t, q.metric(t, "running_queries"))
 	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1", "time="+querytest.Ago(0))).Code)
 	release()

@@ -67,7 +67,7 @@ func TestTenantQueueIsLimited(t *testing.T) {
 			})
 		}
 		require.Eventually(t, func() bool {
-			return q.metric(t, "waiting_queries") == float64(2*(i+1))
+			return q.metric(t, "queued_queries") == float64(2*(i+1))
 		}, time.Minute, time.Millisecond)
 	}
 	for _, r := range []request{

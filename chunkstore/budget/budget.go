@@ -221,13 +221,13 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 				Help: "Number of queries waiting for chunk buffers.",
 			}),
 			WaitSeconds: f.NewHistogram(prometheus.HistogramOpts{
-				Name:    "duramen_chunk_pool_wait_seconds",
+				Name:    "duramen_chunk_pool_wait_duration_seconds",
 				Help:    "Time that queries waited to reserve chunk buffers.",
 				Buckets: prometheus.ExponentialBuckets(0.001, 4, 9),
 			}),
 		}),
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
-			Name: "duramen_chunk_pool_refused_total",
+			Name: "duramen_chunk_pool_rejected_reservations_total",
 			Help: "Total number of chunk buffer reservations that were not granted. The reason is size (above the per-query limit), timeout (waited too long) or canceled (the query was canceled).",
 		}, []string{"reason"}),
 	}

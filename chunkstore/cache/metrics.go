@@ -117,7 +117,7 @@ func newDiskMetrics(reg prometheus.Registerer, disabled func() bool) *diskMetric
 			Help: "Total number of files evicted from the disk cache to make room.",
 		}),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
-			Name: "duramen_cache_disk_damaged_total",
+			Name: "duramen_cache_disk_corruptions_total",
 			Help: "Total number of disk cache ranges that failed checksum verification and were read from the bucket instead. Corruption is expected only after a crash or on a faulty disk.",
 		}),
 		failures: f.NewCounterVec(prometheus.CounterOpts{

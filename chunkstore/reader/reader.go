@@ -307,7 +307,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Total number of reads that were retried because the data was truncated or failed validation. The data was corrupted in transit, in the disk cache or, if failures of kind corrupt also increase, in the bucket.",
 		}),
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
-			Name: "duramen_reader_refused_total",
+			Name: "duramen_reader_rejected_queries_total",
 			Help: "Total number of block queries rejected for exceeding a limit, by limit name.",
 		}, []string{"limit"}),
 		failures: f.NewCounterVec(prometheus.CounterOpts{

@@ -210,7 +210,7 @@ Query with curl:
 Or query with duramenctl, as a table or a plot:
 
   bin/duramenctl query -url=%[1]s 'up'
-  bin/duramenctl query -url=%[1]s -start=-10m -format=plot 'sum(rate(duramen_ingester_samples_total[1m]))'
+  bin/duramenctl query -url=%[1]s -start=-10m -format=plot 'sum(rate(duramen_ingester_ingested_samples_total[1m]))'
 
 Grafana     add a data source of type Prometheus with this URL: %[1]s/prometheus
             then import deploy/grafana/dashboards/duramen-node.json

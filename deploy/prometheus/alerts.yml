@@ -148,7 +148,7 @@ groups:
             client retries on 429. Raise ingestion_rate for the tenant, or send fewer samples.
 
       - alert: DuramenTenantSeriesLimit
-        expr: sum by (tenant) (rate(duramen_distributor_refused_samples_total{reason="series_limit"}[3m])) > 0
+        expr: sum by (tenant) (rate(duramen_distributor_discarded_samples_total{reason="series_limit"}[3m])) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -181,7 +181,7 @@ groups:
             and the log for the upload error.
 
       - alert: DuramenHeadCompactionStalled
-        expr: duramen_ingester_longest_head_seconds > 6 * 3600
+        expr: duramen_ingester_max_head_range_seconds > 6 * 3600
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -192,7 +192,7 @@ groups:
             "head compaction failed".
 
       - alert: DuramenTenantDataCorrupt
-        expr: duramen_ingester_damaged_tenants > 0
+        expr: duramen_ingester_corrupt_tenants > 0
         labels: {severity: critical}
         annotations:
           summary: Ingester {{ $labels.instance }} has corrupt or missing data for {{ $value }} tenants.
@@ -211,7 +211,7 @@ groups:
             is reopened. Check the kernel log and the free disk space. Replace the disk if it is faulty.
 
       - alert: DuramenSamplesDiscarded
-        expr: sum by (tenant, reason) (rate(duramen_distributor_refused_samples_total{reason!="series_limit"}[5m])) > 0
+        expr: sum by (tenant, reason) (rate(duramen_distributor_discarded_samples_total{reason!="series_limit"}[5m])) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -261,7 +261,7 @@ groups:
             "duramenctl manifest rebuild". Report the corruption with the log from that time.
 
       - alert: DuramenBlockMissing
-        expr: duramen_reconcile_damaged_blocks > 0
+        expr: duramen_reconcile_corrupt_blocks > 0
         for: 15m
         labels: {severity: critical}
         annotations:
@@ -330,7 +330,7 @@ groups:
             Check /compactor for the affected tenants, the skipped blocks and the last error.
 
       - alert: DuramenRuleEvaluationLagging
-        expr: duramen_ruler_behind_seconds > 120
+        expr: duramen_ruler_evaluation_lag_seconds > 120
         for: 3m
         labels: {severity: critical}
         annotations:

@@ -83,8 +83,8 @@ tests:
   - name: discarded samples fire an alert per tenant and reason
     interval: 1m
     input_series:
-      - {series: 'duramen_distributor_refused_samples_total{tenant="x", reason="too_old", instance="a:9009"}', values: 0+5x30}
-      - {series: 'duramen_distributor_refused_samples_total{tenant="y", reason="too_old", instance="a:9009"}', values: 7x30}
+      - {series: 'duramen_distributor_discarded_samples_total{tenant="x", reason="too_old", instance="a:9009"}', values: 0+5x30}
+      - {series: 'duramen_distributor_discarded_samples_total{tenant="y", reason="too_old", instance="a:9009"}', values: 7x30}
     promql_expr_test:
       - expr: ALERTS{alertname="DuramenSamplesDiscarded", alertstate="firing"}
         eval_time: 25m
@@ -107,9 +107,9 @@ tests:
   - name: corrupt tenant data and WAL sync failures fire alerts, but a head of less than 6 hours does not
     interval: 1m
     input_series:
-      - {series: 'duramen_ingester_damaged_tenants{instance="a:9009"}', values: 0x3 2x10}
+      - {series: 'duramen_ingester_corrupt_tenants{instance="a:9009"}', values: 0x3 2x10}
       - {series: 'duramen_ingester_wal_sync_failures_total{instance="a:9009"}', values: 0x3 1x10}
-      - {series: 'duramen_ingester_longest_head_seconds{instance="a:9009"}', values: 20000x60}
+      - {series: 'duramen_ingester_max_head_range_seconds{instance="a:9009"}', values: 20000x60}
     promql_expr_test:
       - expr: >-
           count by (alertname) (
@@ -201,7 +201,7 @@ tests:
   - name: differences between the bucket and its manifests fire alerts, as do failed or stalled scans
     interval: 1m
     input_series:
-      - {series: 'duramen_reconcile_damaged_blocks{instance="a:9009"}', values: 0x3 2x100}
+      - {series: 'duramen_reconcile_corrupt_blocks{instance="a:9009"}', values: 0x3 2x100}
       - {series: 'duramen_reconcile_foreign_deletions{instance="a:9009"}', values: 0x3 2x100}
       - {series: 'duramen_reconcile_excluded_blocks{reason="uncovered_output", instance="a:9009"}', values: 1x100}
       - {series: 'duramen_reconcile_excluded_blocks{reason="covered", instance="a:9009"}', values: 9x100}
@@ -270,8 +270,8 @@ tests:
   - name: growing evaluation lag fires an alert, but brief lag after a takeover does not
     interval: 1m
     input_series:
-      - {series: 'duramen_ruler_behind_seconds{instance="a:9009"}', values: 0x3 60+60x20}
-      - {series: 'duramen_ruler_behind_seconds{instance="b:9009"}', values: 0x3 300 200 0x20}
+      - {series: 'duramen_ruler_evaluation_lag_seconds{instance="a:9009"}', values: 0x3 60+60x20}
+      - {series: 'duramen_ruler_evaluation_lag_seconds{instance="b:9009"}', values: 0x3 300 200 0x20}
     promql_expr_test:
       - expr: ALERTS{alertname="DuramenRuleEvaluationLagging", alertstate="firing"}
         eval_time: 7m

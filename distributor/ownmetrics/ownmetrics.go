@@ -60,7 +60,7 @@ func New(
 ) *service.Service {
 	w := &writer{gatherer: gatherer, distributor: d, instance: instance, log: log}
 	w.failures = promauto.With(reg).NewCounter(prometheus.CounterOpts{
-		Name: "duramen_own_metrics_failures_total",
+		Name: "duramen_self_monitoring_failures_total",
 		Help: "Total number of self-monitoring scrapes that could not be gathered or written completely. An increase only means gaps in the self-monitoring data. The log has the cause.",
 	})
 	return service.NewService("own metrics", service.Phases{Running: w.running})

@@ -56,9 +56,9 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 	return &metrics{
 		noQuorum: counter("no_quorum_total",
 			"Total number of batches that failed because some samples did not reach a quorum of replicas. An increase usually means that ingesters in two zones are unavailable."),
-		late:        vec("late_answers_total", "Total number of ingester responses that arrived after the write request had completed, by result. The results failed and stale (unknown series reference) mean that the replica is missing samples.", "result"),
+		late:        vec("late_responses_total", "Total number of ingester responses that arrived after the write request had completed, by result. The results failed and stale (unknown series reference) mean that the replica is missing samples.", "result"),
 		retries:     vec("retries_total", "Total number of retries, by cause. The value failed counts subrequests that were resent to reach a quorum, and moved counts batches that were rerouted after a ring change. An increase means that ingesters are unavailable.", "why"),
-		unaccounted: counter("unaccounted_replies_total", "Total number of ingester responses that did not account for every sample exactly once. Any increase is a bug. The subrequest is treated as failed."),
+		unaccounted: counter("unaccounted_responses_total", "Total number of ingester responses that did not account for every sample exactly once. Any increase is a bug. The subrequest is treated as failed."),
 		staleRing:   counter("stale_ring_responses_total", "Total number of ingester responses that were ignored because this process still routed writes to a forgotten ingester. A steady increase means that gossip does not reach this process."),
 		sends:       vec("subrequests_total", "Total number of subrequests sent, by ingester. A subrequest is the part of a write request that goes to one ingester.", "member"),
 		fails: vec("subrequest_failures_total",

@@ -51,7 +51,7 @@ func NewReadServer(ingester Readable, self Self, log *slog.Logger, reg prometheu
 		})),
 		self: self,
 		rejected: promauto.With(reg).NewCounter(prometheus.CounterOpts{
-			Name: prefix + "refused_total",
+			Name: prefix + "rejected_total",
 			Help: "Total number of read requests rejected because the ingester reached its overall or per-tenant concurrency limit. An increase means that queries arrive faster than they complete.",
 		}),
 	}

@@ -62,11 +62,11 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 	return &Shipper{
 		bkt: bkt, catalog: catalog, Upload: block.Upload, writer: writer, tracing: tracer, now: now, log: log,
 		shipped: promauto.With(reg).NewCounter(prometheus.CounterOpts{
-			Name: "duramen_ingester_blocks_shipped_total",
+			Name: "duramen_ingester_shipper_uploads_total",
 			Help: "Total number of local blocks that were uploaded and added to the manifest.",
 		}),
 		failures: promauto.With(reg).NewCounter(prometheus.CounterOpts{
-			Name: "duramen_ingester_block_ship_failures_total",
+			Name: "duramen_ingester_shipper_upload_failures_total",
 			Help: "Total number of attempts to upload the blocks of a tenant that failed for at least one block. Failed attempts are retried. A steady increase usually means that the bucket is unreachable.",
 		}),
 	}

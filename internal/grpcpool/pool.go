@@ -262,7 +262,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	f := promauto.With(reg)
 	return &metrics{
 		failing: f.NewGauge(prometheus.GaugeOpts{
-			Name: "duramen_grpcpool_failing",
+			Name: "duramen_grpcpool_failing_peers",
 			Help: "Number of peers that are currently unreachable or unresponsive. Calls to these peers fail immediately.",
 		}),
 		silences: f.NewCounter(prometheus.CounterOpts{

@@ -58,7 +58,7 @@ func New(h History, now, built time.Time, log *slog.Logger, reg prometheus.Regis
 	return &Clock{
 		began: now, built: built, log: log, history: h, observations: map[string]Observation{},
 		gauge: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
-			Name: "duramen_clock_untrusted",
+			Name: "duramen_clock_skew_detected",
 			Help: "1 if clock skew is detected on this instance, 0 otherwise. While it is 1, no data is deleted based on its age. See /healthz for details.",
 		}),
 	}

@@ -20,7 +20,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Number of Prometheus API requests that are currently being served.",
 		}),
 		seconds: f.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "duramen_querier_request_seconds", Buckets: buckets,
+			Name: "duramen_querier_request_duration_seconds", Buckets: buckets,
 			Help: "Duration of Prometheus API requests in seconds, by route.",
 		}, []string{"route"}),
 		errors: f.NewCounterVec(prometheus.CounterOpts{

@@ -34,15 +34,15 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		running:      gauge("running_queries", "Number of running queries, including federation and series and label listings. At querier.max-concurrent, further queries wait."),
 		large:        gauge("running_large_queries", "Number of running queries that hold a large slot. At one eighth of querier.max-concurrent, further large queries wait."),
 		reads:        gauge("running_remote_reads", "Number of running remote reads. At 10, further remote reads wait."),
-		waiting:      gauge("waiting_queries", "Number of queries and remote reads that are waiting for a concurrency slot."),
+		waiting:      gauge("queued_queries", "Number of queries and remote reads that are waiting for a concurrency slot."),
 		rules:        gauge("running_rule_queries", "Number of running rule queries. At one quarter of querier.max-concurrent (at least 4), further rule queries wait."),
-		waitingRules: gauge("waiting_rule_queries", "Number of rule queries that are waiting for a concurrency slot. If it stays above 0, rules are evaluated late because they are slow or there are too few rulers."),
+		waitingRules: gauge("queued_rule_queries", "Number of rule queries that are waiting for a concurrency slot. If it stays above 0, rules are evaluated late because they are slow or there are too few rulers."),
 		waitSeconds: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "duramen_querier_wait_seconds", Buckets: buckets,
+			Name: "duramen_querier_queue_duration_seconds", Buckets: buckets,
 			Help: "Time that queries and remote reads waited for a concurrency slot, in seconds.",
 		}),
 		missingBlocks:    counter("missing_blocks", "Total number of query retries with a fresh manifest because a planned block was missing from the bucket. A high rate means that blocks are deleted manually or too early."),
-		interruptedReads: counter("broken_answers", "Total number of query retries because a read from an ingester was interrupted. The ingester became unreachable or deleted blocks that the query plan relied on."),
+		interruptedReads: counter("interrupted_responses", "Total number of query retries because a read from an ingester was interrupted. The ingester became unreachable or deleted blocks that the query plan relied on."),
 		memoryRetries:    counter("memory_retries", "Total number of queries that were retried with a large slot because they exceeded the memory limit of a regular slot. If large queries also wait, increase the memory or querier.memory-fraction."),
 		queueFull:        counter("queue_full", "Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full (max_queued_queries)."),
 		tooLarge:         counter("too_large_queries", "Total number of queries rejected because they exceeded the memory or cost limits of a large slot."),
@@ -55,6 +55,6 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "duramen_querier_range_steps_total",
 			Help: "Total number of steps of cacheable range queries, by source: cache (served from the result cache) or engine (evaluated).",
 		}, []string{"from"}),
-		resultsEvicted: counter("result_evictions", "Total number of range query results evicted from the result cache to make room. A high rate means that querier.result-cache-share is too small."),
+		resultsEvicted: counter("result_cache_evictions", "Total number of range query results evicted from the result cache to make room. A high rate means that querier.result-cache-share is too small."),
 	}
 }

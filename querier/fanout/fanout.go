@@ -339,7 +339,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	f := promauto.With(reg)
 	return &metrics{
 		openSeconds: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "duramen_fanout_open_seconds", Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9), // 0.5 ms to 33 s
+			Name: "duramen_fanout_open_duration_seconds", Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9), // 0.5 ms to 33 s
 			Help: "Time taken to plan a query with the ingesters of a quorum of zones. High values indicate slow or unavailable ingesters.",
 		}),
 		hedges: f.NewCounter(prometheus.CounterOpts{
@@ -359,7 +359,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Total number of attempts to query ingesters in which too few zones responded. A query retries for two seconds and then fails. An increase means that more zones are unavailable than the replication factor tolerates.",
 		}),
 		interrupted: f.NewCounter(prometheus.CounterOpts{
-			Name: "duramen_fanout_broken_answers_total",
+			Name: "duramen_fanout_interrupted_responses_total",
 			Help: "Total number of ingester response streams that ended before they were complete. An increase indicates ingesters that stop or hang during queries.",
 		}),
 		staleRings: f.NewCounter(prometheus.CounterOpts{

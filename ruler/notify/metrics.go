@@ -42,7 +42,7 @@ func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
 			Help: "Total number of requests to Alertmanagers that failed and are retried. An increase indicates that an Alertmanager is unavailable, and the log identifies it.",
 		}),
 		duration: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "duramen_ruler_notification_seconds", Buckets: []float64{.005, .05, .5, 5, 30},
+			Name: "duramen_ruler_notification_duration_seconds", Buckets: []float64{.005, .05, .5, 5, 30},
 			Help: "Duration of requests to Alertmanagers in seconds. An increase indicates that an Alertmanager is overloaded.",
 		}),
 	}

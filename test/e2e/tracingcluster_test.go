@@ -54,7 +54,7 @@ func TestWriteTraceSpansAllReplicas(t *testing.T) {
 		}
 		open, err := front.Metric(ctx, "duramen_replication_inflight_bytes")
 		for _, other := range peers {
-			stored, err := other.Metric(ctx, "duramen_ingester_samples_total")
+			stored, err := other.Metric(ctx, "duramen_ingester_ingested_samples_total")
 			if err != nil || stored == 0 {
 				return false
 			}

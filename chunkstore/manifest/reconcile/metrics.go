@@ -50,7 +50,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Name: "duramen_reconcile_excluded_blocks",
 			Help: "Number of blocks in the bucket that no manifest lists and that were not adopted, by reason. Blocks with reason uncovered_output or doubtful may contain samples that queries do not return. The log identifies these blocks.",
 		}, []string{"reason"}),
-		corrupt: gauge("duramen_reconcile_damaged_blocks",
+		corrupt: gauge("duramen_reconcile_corrupt_blocks",
 			"Number of blocks in manifests that have missing objects. Queries that read these blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
 			"Number of listed Duramen blocks that another system has deleted or marked for deletion, and whose samples are in no other block. A value above 0 means that a Cortex, Mimir or Thanos compactor is running on the bucket and must be stopped."),
@@ -64,7 +64,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Unix timestamp of the last completed scan of all tenants owned by this process."),
 		peerFiles: counter("duramen_reconcile_bucket_indexes_written_total",
 			"Total number of bucket indexes written for Cortex and Mimir. By default, their queriers reject an index that is older than one hour."),
-		peerFailures: counter("duramen_reconcile_peer_file_failures_total",
+		peerFailures: counter("duramen_reconcile_compatibility_file_failures_total",
 			"Total number of failed writes of bucket indexes and block deletion marks. The writes are retried. Failures affect only Cortex, Mimir and Thanos readers, which see outdated blocks."),
 	}
 	for _, reason := range excludedReasons {

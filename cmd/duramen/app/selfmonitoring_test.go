@@ -40,8 +40,8 @@ func TestSelfMonitoring(t *testing.T) {
 		var metadata struct {
 			Data map[string][]struct{ Type, Help string }
 		}
-		get(n, "metadata?metric=duramen_distributor_push_seconds", &metadata)
-		described := metadata.Data["duramen_distributor_push_seconds"]
+		get(n, "metadata?metric=duramen_distributor_push_duration_seconds", &metadata)
+		described := metadata.Data["duramen_distributor_push_duration_seconds"]
 		require.Len(t, described, 1)
 		require.Equal(t, "histogram", described[0].Type)
 		require.Contains(t, described[0].Help, "Time to process a write request")

@@ -39,7 +39,7 @@ func TestRecoverFromCorruptWAL(t *testing.T) {
 	s.duramen.Kill()
 	corruptFile(t, filepath.Join(s.work, "data", "ingester", "team-a", "wal", "00000000"))
 	s.startNode("")
-	require.EqualValues(t, 1, s.metric("duramen_ingester_damaged_tenants"))
+	require.EqualValues(t, 1, s.metric("duramen_ingester_corrupt_tenants"))
 	require.Contains(t, s.duramen.LogTail(1<<20), "WAL corruption detected, acknowledged samples may be lost")
 	warning := ""
 	s.onWarning = func(text string) { warning = text }
@@ -60,7 +60,7 @@ func TestRecoverFromCorruptWAL(t *testing.T) {
 	s.stop()
 	s.step()
 	s.startNode("")
-	require.Zero(t, s.metric("duramen_ingester_damaged_tenants"))
+	require.Zero(t, s.metric("duramen_ingester_corrupt_tenants"))
 	require.Len(t, s.values(), len(have)+3)
 }
 
