@@ -114,7 +114,7 @@ func TestCorruptBlocksDoNotBlockCompaction(t *testing.T) {
 	}
 	cfg := Config{
 		Dir: t.TempDir(), Writer: manifest.CompactorWriter + "test", Concurrency: 2, MaxIndexBytes: plan.DefaultMaxIndexBytes,
-		Repair: repair.Config{Keep: repair.DefaultKeep},
+		Repair: repair.Config{CorruptBlockRetention: repair.DefaultKeep},
 	}
 	reg := prometheus.NewRegistry()
 	c, err := New(cfg, bkt, owner, &fakeLimits{}, &fakeCluster{}, func() time.Time { return now }, slog.New(slog.DiscardHandler), reg)

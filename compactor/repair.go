@@ -34,7 +34,7 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corru
 		return err
 	}
 
-	cfg := repair.Config{Merge: c.cfg.mergeConfig(), Keep: c.cfg.Repair.Keep}
+	cfg := repair.Config{Merge: c.cfg.mergeConfig(), CorruptBlockRetention: c.cfg.Repair.CorruptBlockRetention}
 	res, err := repair.Run(ctx, cfg, c.bkt, repair.Request{
 		Tenant: m.Tenant, Corrupt: corrupt, Parents: parents, Writer: c.cfg.Writer, ULID: id, Cause: cause.Error(), Now: now,
 	})

@@ -30,7 +30,7 @@ type Config struct {
 	EnablePromQLFillModifiers          bool          `yaml:"enable_promql_fill_modifiers"`
 	EnablePromQLDelayedNameRemoval     bool          `yaml:"enable_promql_delayed_name_removal"`
 	MemoryFraction                     float64       `yaml:"memory_fraction"`
-	Leaves                             bool          `yaml:"enable_array_evaluation"`
+	EnableArrayEvaluation              bool          `yaml:"enable_array_evaluation"`
 	ResultCacheShare                   float64       `yaml:"result_cache_share"`
 
 	// RemoteReadSampleLimit limits the samples in a non-streamed remote read response.
@@ -91,7 +91,7 @@ func (c *Config) engineConfig() engine.Config {
 		RemoteReadConcurrentLimit:      c.RemoteReadConcurrentLimit,
 		MemoryBytes:                    c.MemoryBytes,
 		ResultCacheBytes:               c.ResultCacheBytes,
-		Leaves:                         c.Leaves,
+		Leaves:                         c.EnableArrayEvaluation,
 		EnablePromQLDelayedNameRemoval: c.EnablePromQLDelayedNameRemoval,
 		UseStartTimestamps:             c.UseStartTimestamps,
 	}
@@ -148,7 +148,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Enable the binary operator modifiers fill, fill_left and fill_right, like the Prometheus feature flag promql-binop-fill-modifiers.")
 	f.BoolVar(&c.EnablePromQLDelayedNameRemoval, "querier.enable-promql-delayed-name-removal", false,
 		"Remove metric names at the end of a query instead of at each operation, like the Prometheus feature flag promql-delayed-name-removal. Functions over several metrics then no longer fail because of duplicate label sets.")
-	f.BoolVar(&c.Leaves, "querier.enable-array-evaluation", true,
+	f.BoolVar(&c.EnableArrayEvaluation, "querier.enable-array-evaluation", true,
 		"Evaluate common subexpressions, such as sum by (job) (rate(x[5m])), with an optimized evaluator that uses all CPU cores. The results are identical. If false, the Prometheus engine evaluates every query alone.")
 	f.Float64Var(&c.ResultCacheShare, "querier.result-cache-share", 0.05,
 		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. A repeated query evaluates only the steps whose samples have changed, including late and deleted samples. The request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")

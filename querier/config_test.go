@@ -15,7 +15,7 @@ func TestConfig(t *testing.T) {
 	require.Equal(t, Config{
 		Timeout: 2 * time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 20,
 		RemoteReadSampleLimit: 50_000_000, RemoteReadConcurrentLimit: 10, RemoteReadMaxBytesInFrame: 40 << 20,
-		MemoryFraction: 0.3, Leaves: true, ResultCacheShare: 0.05,
+		MemoryFraction: 0.3, EnableArrayEvaluation: true, ResultCacheShare: 0.05,
 	}, cfg)
 	for field, invalidate := range map[string]func(*Config){
 		"querier.timeout":            func(c *Config) { c.Timeout = 0 },

@@ -38,8 +38,8 @@ func clock() time.Time { return now }
 func testConfig(t testing.TB) Config {
 	t.Helper()
 	return Config{
-		Leaves:  true,
-		Timeout: time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 4,
+		EnableArrayEvaluation: true,
+		Timeout:               time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 4,
 		RemoteReadSampleLimit: 50_000_000, RemoteReadConcurrentLimit: 10, RemoteReadMaxBytesInFrame: 40 << 20,
 	}
 }

@@ -157,8 +157,8 @@ func TestValidateChecksEveryField(t *testing.T) {
 	defaults := DefaultValues()
 	require.NoError(t, defaults.Validate())
 	bad := Values{
-		IngestionRate: -1, IngestionBurstSize: -1, MaxSeries: -1, MaxNativeHistogramBuckets: -1, OutOfOrderTimeWindow: -1,
-		CreationGracePeriod: time.Hour, MaxMetadata: -1, MaxExemplars: -1, IngestionTenantShardSize: -1,
+		IngestionRate: -1, IngestionBurstSize: -1, MaxGlobalSeriesPerUser: -1, MaxNativeHistogramBuckets: -1, OutOfOrderTimeWindow: -1,
+		CreationGracePeriod: time.Hour, MaxMetadataPerUser: -1, MaxExemplarsPerUser: -1, IngestionTenantShardSize: -1,
 		MaxFetchedSeriesPerQuery: -1, MaxFetchedChunkBytesPerQuery: -1, MaxQueryLength: -1, MaxQueuedQueries: -1,
 		RetentionPeriod: -1, RetentionGracePeriod: -1, MaxDeletions: -1, AlertmanagerURLs: "alertmanager:9093",
 		MaxRuleGroupsPerTenant: -1, MaxRulesPerRuleGroup: -1, MaxAlertsPerRule: -1, RuleQueryOffset: -1,
@@ -195,7 +195,7 @@ func TestFlagsSetTheDefaults(t *testing.T) {
 	var cfg LimitsConfig
 	cfg.RegisterFlags(f)
 	require.NoError(t, f.Parse([]string{"-limits.max-global-series-per-user=5", "-limits.creation-grace-period=1m"}))
-	require.Equal(t, 5, cfg.MaxSeries)
+	require.Equal(t, 5, cfg.MaxGlobalSeriesPerUser)
 	require.Equal(t, time.Minute, cfg.CreationGracePeriod)
 	require.NoError(t, cfg.Validate())
 }

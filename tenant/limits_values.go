@@ -23,15 +23,15 @@ type Values struct {
 	IngestionRate             float64       `yaml:"ingestion_rate"`
 	IngestionBurstSize        int           `yaml:"ingestion_burst_size"`
 	MaxRequestBytes           int           `yaml:"max_request_bytes"`
-	MaxSeries                 int           `yaml:"max_global_series_per_user"`
+	MaxGlobalSeriesPerUser    int           `yaml:"max_global_series_per_user"`
 	MaxLabelNamesPerSeries    int           `yaml:"max_label_names_per_series"`
 	MaxLabelNameLength        int           `yaml:"max_label_name_length"`
 	MaxLabelValueLength       int           `yaml:"max_label_value_length"`
 	MaxNativeHistogramBuckets int           `yaml:"max_native_histogram_buckets"`
 	OutOfOrderTimeWindow      time.Duration `yaml:"out_of_order_time_window"`
 	CreationGracePeriod       time.Duration `yaml:"creation_grace_period"`
-	MaxMetadata               int           `yaml:"max_metadata_per_user"`
-	MaxExemplars              int           `yaml:"max_exemplars_per_user"`
+	MaxMetadataPerUser        int           `yaml:"max_metadata_per_user"`
+	MaxExemplarsPerUser       int           `yaml:"max_exemplars_per_user"`
 
 	IngestionTenantShardSize int `yaml:"ingestion_tenant_shard_size"`
 
@@ -62,7 +62,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Ingestion burst size per tenant, in samples. 0 means 10 seconds of the ingestion rate. A request that is larger than the remaining burst is still accepted, and later requests are rejected until the rate has made up for it.")
 	bytesize.Var(f, &v.MaxRequestBytes, "limits.max-request-bytes", 100<<20,
 		"Maximum size in bytes of a write request after decompression. Larger requests are rejected with 413 before they are decompressed.")
-	f.IntVar(&v.MaxSeries, "limits.max-global-series-per-user", 0,
+	f.IntVar(&v.MaxGlobalSeriesPerUser, "limits.max-global-series-per-user", 0,
 		"Maximum number of active series per tenant, before replication. 0 means no limit. Samples of additional series are rejected with 400 and reason series_limit. Existing series are not affected. In a cluster, each ingester enforces its fraction of the limit.")
 	f.IntVar(&v.MaxLabelNamesPerSeries, "limits.max-label-names-per-series", 100,
 		"Maximum number of labels per series, including the metric name. Series with more labels are rejected with 400 and reason too_many_labels.")
@@ -76,9 +76,9 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Maximum age of an out-of-order sample, relative to the tenant's newest sample. 0 disables out-of-order ingestion. Older samples are rejected with 400 and reason too_old.")
 	duration.Var(f, &v.CreationGracePeriod, "limits.creation-grace-period", 10*time.Minute,
 		"Maximum time that a sample timestamp may be ahead of the server clock. Must be at most 30m. Later samples are rejected with 400 and reason too_far_in_future, or with 503 if the server clock may be wrong.")
-	f.IntVar(&v.MaxMetadata, "limits.max-metadata-per-user", 10_000,
+	f.IntVar(&v.MaxMetadataPerUser, "limits.max-metadata-per-user", 10_000,
 		"Maximum number of metric families per tenant whose metadata (type, help, unit) is kept in memory. 0 disables metadata storage. Above the limit, the metadata of new families is dropped and counted. Samples are not affected.")
-	f.IntVar(&v.MaxExemplars, "limits.max-exemplars-per-user", 500,
+	f.IntVar(&v.MaxExemplarsPerUser, "limits.max-exemplars-per-user", 500,
 		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables exemplar storage. At the limit, new exemplars replace the oldest and are not rejected.")
 	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", 0,
 		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all ingesters. The value is rounded up to an equal number per zone. A smaller shard makes a small tenant cheaper, and keeps an overloaded tenant from affecting the other ingesters.")
@@ -138,7 +138,7 @@ func (v *Values) Validate() error {
 	rejectIf(v.IngestionBurstSize < 0, "ingestion_burst_size", v.IngestionBurstSize,
 		"must be positive, or 0 for 10 seconds of the ingestion rate")
 	rejectIf(v.MaxRequestBytes < 1024, "max_request_bytes", v.MaxRequestBytes, "must be at least 1024, such as 104857600")
-	rejectIf(v.MaxSeries < 0, "max_global_series_per_user", v.MaxSeries, nonNegative)
+	rejectIf(v.MaxGlobalSeriesPerUser < 0, "max_global_series_per_user", v.MaxGlobalSeriesPerUser, nonNegative)
 	rejectIf(v.MaxLabelNamesPerSeries < 1, "max_label_names_per_series", v.MaxLabelNamesPerSeries, "must be at least 1")
 	rejectIf(v.MaxLabelNameLength < 8, "max_label_name_length", v.MaxLabelNameLength,
 		"must be at least 8, the length of __name__")
@@ -148,8 +148,8 @@ func (v *Values) Validate() error {
 		"must be positive, such as 3h, or 0 to disable out-of-order ingestion")
 	rejectIf(v.CreationGracePeriod < 0 || v.CreationGracePeriod > MaxFutureTolerance, "creation_grace_period",
 		duration.Text(v.CreationGracePeriod), "must be between 0s and 30m, because a sample from the far future makes current samples too old")
-	rejectIf(v.MaxMetadata < 0, "max_metadata_per_user", v.MaxMetadata, "must be positive, or 0 to disable metadata storage")
-	rejectIf(v.MaxExemplars < 0, "max_exemplars_per_user", v.MaxExemplars, "must be positive, or 0 to disable exemplar storage")
+	rejectIf(v.MaxMetadataPerUser < 0, "max_metadata_per_user", v.MaxMetadataPerUser, "must be positive, or 0 to disable metadata storage")
+	rejectIf(v.MaxExemplarsPerUser < 0, "max_exemplars_per_user", v.MaxExemplarsPerUser, "must be positive, or 0 to disable exemplar storage")
 	rejectIf(v.IngestionTenantShardSize < 0, "ingestion_tenant_shard_size", v.IngestionTenantShardSize,
 		"must be positive, or 0 for all ingesters")
 	rejectIf(v.MaxFetchedSeriesPerQuery < 0, "max_fetched_series_per_query", v.MaxFetchedSeriesPerQuery,
@@ -219,7 +219,7 @@ func (l *limitsByTenant) IngestionBurstSize(tenant string) int {
 
 func (l *limitsByTenant) IngestionRate(id string) float64 { return l.forTenant(id).IngestionRate }
 func (l *limitsByTenant) MaxRequestBytes(id string) int   { return l.forTenant(id).MaxRequestBytes }
-func (l *limitsByTenant) MaxSeries(id string) int         { return l.forTenant(id).MaxSeries }
+func (l *limitsByTenant) MaxSeries(id string) int         { return l.forTenant(id).MaxGlobalSeriesPerUser }
 func (l *limitsByTenant) MaxLabelNamesPerSeries(id string) int {
 	return l.forTenant(id).MaxLabelNamesPerSeries
 }
@@ -240,8 +240,8 @@ func (l *limitsByTenant) OutOfOrderTimeWindow(id string) time.Duration {
 func (l *limitsByTenant) CreationGracePeriod(id string) time.Duration {
 	return l.forTenant(id).CreationGracePeriod
 }
-func (l *limitsByTenant) MaxMetadata(id string) int  { return l.forTenant(id).MaxMetadata }
-func (l *limitsByTenant) MaxExemplars(id string) int { return l.forTenant(id).MaxExemplars }
+func (l *limitsByTenant) MaxMetadata(id string) int  { return l.forTenant(id).MaxMetadataPerUser }
+func (l *limitsByTenant) MaxExemplars(id string) int { return l.forTenant(id).MaxExemplarsPerUser }
 func (l *limitsByTenant) IngestionTenantShardSize(id string) int {
 	return l.forTenant(id).IngestionTenantShardSize
 }

@@ -121,7 +121,7 @@ func Aggregate(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, n
 		t.Series, t.SeriesBefore = uint64(series[t]+0.5), uint64(before[t]+0.5)
 		t.Growth = (float64(t.Series) - float64(t.SeriesBefore)) / max(minGrowthBase, float64(t.SeriesBefore))
 		v := limits.Values(t.Tenant)
-		t.MaxSeries, t.IngestionRate = v.MaxSeries, v.IngestionRate
+		t.MaxSeries, t.IngestionRate = v.MaxGlobalSeriesPerUser, v.IngestionRate
 	}
 	return all, slices.Concat(earlier.zones...).since()
 }

@@ -55,7 +55,7 @@ func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manife
 		}
 	}
 
-	change := manifest.Change{KeepUntil: map[ulid.ULID]int64{old: r.WrittenAt + cfg.Keep.Milliseconds()}}
+	change := manifest.Change{KeepUntil: map[ulid.ULID]int64{old: r.WrittenAt + cfg.CorruptBlockRetention.Milliseconds()}}
 	if res.Empty {
 		change.Drop = []ulid.ULID{old}
 	} else {

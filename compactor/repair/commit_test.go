@@ -16,7 +16,7 @@ import (
 	"github.com/duramendb/duramen/test/blockgen"
 )
 
-var keep = Config{Keep: DefaultKeep}
+var keep = Config{CorruptBlockRetention: DefaultKeep}
 
 func (w *fixture) owner(t testing.TB) *manifest.Owner {
 	t.Helper()

@@ -164,7 +164,7 @@ func (w *mergedFixture) deleteBlock(id ulid.ULID) {
 
 // commit commits the result and returns the manifest and its only block.
 func (w *mergedFixture) commit(res *Result) (*manifest.Manifest, manifest.Block) {
-	require.NoError(w.t, Commit(w.t.Context(), Config{Keep: DefaultKeep}, w.bkt, w.owner, res))
+	require.NoError(w.t, Commit(w.t.Context(), Config{CorruptBlockRetention: DefaultKeep}, w.bkt, w.owner, res))
 	m := w.manifest()
 	require.Len(w.t, m.Blocks, 1)
 	b := m.Blocks[0]
@@ -272,7 +272,7 @@ func TestMissingBlockRequiresAcceptLoss(t *testing.T) {
 	res, err = Run(t.Context(), Config{Merge: merge.Config{Scratch: t.TempDir()}}, w.bkt, r)
 	require.NoError(t, err)
 	require.True(t, res.Empty)
-	require.NoError(t, Commit(t.Context(), Config{Keep: DefaultKeep}, w.bkt, w.owner, res))
+	require.NoError(t, Commit(t.Context(), Config{CorruptBlockRetention: DefaultKeep}, w.bkt, w.owner, res))
 	require.Empty(t, w.manifest().Blocks)
 }
 

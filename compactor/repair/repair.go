@@ -51,18 +51,18 @@ type Config struct {
 	// MaxSymbolBytes also limits the memory of the repair itself.
 	Merge merge.Config `yaml:"-"`
 	// Keep is how long the objects of a corrupt block stay in the bucket after the repair.
-	Keep time.Duration `yaml:"corrupt_block_retention"`
+	CorruptBlockRetention time.Duration `yaml:"corrupt_block_retention"`
 }
 
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
-	duration.Var(f, &c.Keep, "compactor.corrupt-block-retention", DefaultKeep,
+	duration.Var(f, &c.CorruptBlockRetention, "compactor.corrupt-block-retention", DefaultKeep,
 		"Time for which the objects of a corrupt block stay in the bucket after a repaired block has replaced it.")
 }
 
 // Validate returns an error if the configuration is invalid.
 func (c *Config) Validate() error {
-	if c.Keep < 0 {
+	if c.CorruptBlockRetention < 0 {
 		return errors.New("-compactor.corrupt-block-retention must not be negative")
 	}
 	return nil

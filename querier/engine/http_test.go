@@ -23,7 +23,7 @@ func newQuerier(t *testing.T, series int, onSelect func()) *querier.Querier {
 	recent := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{Points: querytest.RecentPoints(series, 60), OnSelect: onSelect}, ingesterapi.Coverage{}, nil
 	}}
-	cfg := querier.Config{Leaves: true, Timeout: time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 4}
+	cfg := querier.Config{EnableArrayEvaluation: true, Timeout: time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 4}
 	q, err := querier.New(cfg, recent, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}},
 		tenant.StaticLimits(tenant.Values{}), querytest.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)

@@ -165,7 +165,7 @@ func newCluster(t testing.TB, seed uint64, rf, zones, each int) *cluster {
 	}
 	w.gossip()
 	w.fanout = New(w, w, "zone-a", time.Now, nopLog, nil)
-	w.querier = w.newQuerier(querier.Config{Leaves: true, ResultCacheBytes: 8 << 20})
+	w.querier = w.newQuerier(querier.Config{EnableArrayEvaluation: true, ResultCacheBytes: 8 << 20})
 	return w
 }
 

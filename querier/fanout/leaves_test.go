@@ -22,7 +22,7 @@ func TestLeavesOverReplicas(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newCluster(t, seed, 3, 3, 1+int(seed%2))
 			defer w.end()
-			alone, together := w.newQuerier(querier.Config{}), w.newQuerier(querier.Config{Leaves: true})
+			alone, together := w.newQuerier(querier.Config{}), w.newQuerier(querier.Config{EnableArrayEvaluation: true})
 			for step := range 40 {
 				w.step()
 				for range 20 {

@@ -34,7 +34,7 @@ func ringOf(zones, each int) *ring.Ring {
 
 func TestLimitsAreDividedAmongInstances(t *testing.T) {
 	v := tenant.DefaultValues()
-	v.MaxSeries, v.IngestionRate = 1000, 600
+	v.MaxGlobalSeriesPerUser, v.IngestionRate = 1000, 600
 	limits := tenant.StaticLimits(v)
 	views := &fixedRings{ringOf(3, 1)}
 	series, rate := Ingester{limits, views, "i-0-0"}, Distributor{limits, views, ring.RoleDistributor}

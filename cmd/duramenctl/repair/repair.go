@@ -55,14 +55,14 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 			f.BoolVar(&s.accept, "accept-loss", false, "Drop the given blocks if they are missing from the bucket.")
 			bytesize.Var(f, &s.cfg.Merge.MaxSymbolBytes, "max-memory-bytes", merge.DefaultSymbolBytes,
 				"Memory limit for label names and values. Each takes about 200 bytes plus twice its length.\nA block that needs more is not repaired.")
-			duration.Var(f, &s.cfg.Keep, "keep", repair.DefaultKeep, "Time for which the objects of a corrupt block are kept.")
+			duration.Var(f, &s.cfg.CorruptBlockRetention, "keep", repair.DefaultKeep, "Time for which the objects of a corrupt block are kept.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			switch {
 			case s.cfg.Merge.MaxSymbolBytes <= 0:
 				return cli.Usagef("-max-memory-bytes: %d must be greater than zero", s.cfg.Merge.MaxSymbolBytes)
-			case s.cfg.Keep < 0:
-				return cli.Usagef("-keep: %s must not be negative", s.cfg.Keep)
+			case s.cfg.CorruptBlockRetention < 0:
+				return cli.Usagef("-keep: %s must not be negative", s.cfg.CorruptBlockRetention)
 			case len(args) == 0:
 				return cli.Usagef("a tenant is required")
 			case s.accept && (!s.apply || len(args) == 1):

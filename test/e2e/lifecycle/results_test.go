@@ -81,7 +81,7 @@ func newCacheEnv(t *testing.T, w *testEnv) *cacheEnv {
 		return q.Handler("")
 	}
 	d.api = api(d.reg)
-	cfg.Leaves = false
+	cfg.EnableArrayEvaluation = false
 	d.referenceAPI = api(nil)
 	var err error
 	d.compactor, err = compactor.New(compactor.Config{
