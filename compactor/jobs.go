@@ -199,7 +199,7 @@ func (c *Compactor) runJob(ctx context.Context, a *jobRun) (err error) {
 // directly, or recover has no effect.
 func (c *Compactor) recoverPanic(operation, tenantID string, err *error) {
 	if p := recover(); p != nil {
-		c.log.Error("panic while compacting", "what", operation, "tenant", tenantID, "panic", p, "stack", string(debug.Stack()))
+		c.log.Error("panic while compacting", "operation", operation, "tenant", tenantID, "panic", p, "stack", string(debug.Stack()))
 		*err = fmt.Errorf("panic: %v", p)
 	}
 }

@@ -233,7 +233,7 @@ func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *inge
 	if err := res.Check(b); err != nil {
 		r.d.metrics.unaccounted.Inc()
 		r.d.log.ErrorContext(ctx, "push result does not account for every sample", "tenant", r.tenant.id, "floats", len(b.Floats),
-			"stored", res.Floats, "histograms", len(b.Histograms), "stored_histograms", res.Histograms, "refusals", len(res.Rejected))
+			"stored", res.Floats, "histograms", len(b.Histograms), "stored_histograms", res.Histograms, "rejections", len(res.Rejected))
 		return errkind.Wrap(errkind.Internal, err)
 	}
 
@@ -337,7 +337,7 @@ func (r *request) endSpan(span tracing.Span, err error) {
 	span.Int("series.cached", int64(r.cacheHits))
 	span.Int("samples", int64(r.sent.Samples()))
 	span.Int("samples.stored", int64(r.stored.Samples()))
-	span.Int("samples.refused", int64(r.rejected.samples()))
+	span.Int("samples.rejected", int64(r.rejected.samples()))
 	span.Int("exemplars", int64(r.sent.Exemplars))
 	span.Fail(err)
 	span.End()

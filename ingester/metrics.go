@@ -43,7 +43,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		rejected:               vec("discarded_samples_total", "Total number of samples that were permanently rejected, by reason. An increase means that clients are losing data.", "reason"),
 		silentDrops:            counter("silent_drops_total", "Total number of samples that the TSDB accepted and then silently dropped. The ingester stores these samples again or rejects them. Any increase is a bug and should be reported."),
 		exemplars:              counter("ingested_exemplars_total", "Total number of ingested exemplars, including duplicates of stored exemplars. When a tenant's exemplar storage is full, new exemplars replace the oldest."),
-		exemplarsDropped:       vec("exemplars_dropped_total", "Total number of dropped exemplars, by reason. Writes do not fail because of them. The reasons are unknown_series (the series has no samples), out_of_order (too old), invalid (labels too long) and not_kept (the tenant's limit is 0).", "reason"),
+		exemplarsDropped:       vec("exemplars_dropped_total", "Total number of dropped exemplars, by reason. Writes do not fail because of them. The reasons are unknown_series (the series has no samples), out_of_order (too old), invalid (labels too long) and disabled (the tenant's limit is 0).", "reason"),
 		startTimestampsDropped: counter("start_timestamps_dropped_total", "Total number of samples whose start timestamp was dropped because -ingester.start-timestamps is disabled."),
 		metadataDropped:        counter("metadata_dropped_total", "Total number of metadata entries that were dropped because the tenant's limit of metric families was reached. The metadata API does not return these families."),
 		pushSeconds: f.NewHistogram(prometheus.HistogramOpts{
@@ -68,7 +68,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	} {
 		m.rejected.WithLabelValues(string(r))
 	}
-	for _, reason := range []string{dropUnknownSeries, dropOutOfOrder, dropInvalid, dropNotKept} {
+	for _, reason := range []string{dropUnknownSeries, dropOutOfOrder, dropInvalid, dropDisabled} {
 		m.exemplarsDropped.WithLabelValues(reason)
 	}
 	return m
@@ -85,7 +85,7 @@ func endPushSpan(span tracing.Span, tenantID string, r *ingesterapi.PushResult, 
 	}
 	span.String("tenant", tenantID)
 	span.Int("samples.stored", int64(r.Floats+r.Histograms))
-	span.Int("samples.refused", int64(rejected))
+	span.Int("samples.rejected", int64(rejected))
 	span.Int("series.stale", int64(len(r.Stale)))
 	span.Fail(err)
 	span.End()

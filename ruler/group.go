@@ -286,5 +286,5 @@ func (g *group) logSkipped(now time.Time) {
 	g.mu.Unlock()
 
 	g.log.Warn("rule group evaluations skipped", "tenant", g.tenant, "namespace", def.Namespace,
-		"group", def.Name, "from", m.From, "to", m.To, "slots", m.Evaluations, "reason", m.Reason)
+		"group", def.Name, "from", m.From, "to", m.To, "evaluations", m.Evaluations, "reason", m.Reason)
 }

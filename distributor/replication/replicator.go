@@ -166,7 +166,7 @@ func endSpan(span tracing.Span, tenantID string, b *ingesterapi.Batch, res *inge
 	}
 	span.String("tenant", tenantID)
 	span.Int("series", int64(len(b.Series)))
-	span.Int("series.labelled", int64(labeled))
+	span.Int("series.labeled", int64(labeled))
 	span.Int("samples", int64(len(b.Floats)+len(b.Histograms)))
 	span.Int("samples.stored", int64(res.Floats+res.Histograms))
 	span.Fail(err)

@@ -281,7 +281,7 @@ func traceContext(sections []*queuedSection) context.Context {
 		case !s.span.Recording():
 			continue
 		case first.Recording():
-			s.span.String("stored_with", first.TraceID())
+			s.span.String("first_trace_id", first.TraceID())
 		default:
 			first = s.span
 		}

@@ -112,11 +112,11 @@ func TestTracesCrossToIngesters(t *testing.T) {
 			require.Equal(t, section.ID, spans["ingester.push"].Parent)
 			require.Equal(t, spans["ingester.push"].ID, spans["ingester.append"].Parent)
 			require.Equal(t, "a", section.Attributes["tenant"])
-			require.NotContains(t, section.Attributes, "stored_with")
+			require.NotContains(t, section.Attributes, "first_trace_id")
 			require.Equal(t, "3", section.Attributes["sections"])
 			spans = r.spans(two, 2)
 			require.Equal(t, spans["request"].ID, spans["ingester.section"].Parent)
-			require.Equal(t, one.TraceID(), spans["ingester.section"].Attributes["stored_with"])
+			require.Equal(t, one.TraceID(), spans["ingester.section"].Attributes["first_trace_id"])
 
 			gate.failing(func(string, *ingesterapi.Batch) error { return errkind.New(errkind.Unavailable, "no room") })
 			ctx, three := r.begin()

@@ -119,7 +119,7 @@ func (r *Result) RecordLoss(lost ...Corruption) error {
 		d := &lost[i]
 		d.Backup = r.Backup
 		r.log.Error("WAL corruption detected, acknowledged samples may be lost", "dir", r.dir, "log", d.Log,
-			"segment", d.Segment, "offset", d.Offset, "bytes", d.Bytes, "reason", d.Reason, "kept", d.Backup)
+			"segment", d.Segment, "offset", d.Offset, "bytes", d.Bytes, "reason", d.Reason, "backup", d.Backup)
 	}
 	r.Lost = append(r.Lost, lost...)
 	return KeepBackup(r.Backup, lost)

@@ -136,7 +136,7 @@ func (s Span) End() {
 	}
 	if s.a.span == s.a.root.span {
 		if omitted := s.a.root.started.Load() - maxSpans; omitted > 0 {
-			s.a.span.SetAttributes(attribute.Int64("spans.left_out", omitted))
+			s.a.span.SetAttributes(attribute.Int64("spans.omitted", omitted))
 		}
 	}
 	s.a.span.End()

@@ -260,7 +260,7 @@ func TestSpansPerRequestAreLimited(t *testing.T) {
 	n.stop()
 	spans := c.Spans()
 	require.Len(t, spans, maxSpans)
-	require.Equal(t, "10", byName(spans)["r"].Attributes["spans.left_out"])
+	require.Equal(t, "10", byName(spans)["r"].Attributes["spans.omitted"])
 }
 
 // freePort returns a loopback address that has no listener.

@@ -31,7 +31,7 @@ type slotPool struct {
 // acquire waits for a slot until ctx is done. The error has kind Limited if the tenant's queue is
 // full, Unavailable if the deadline expires, and Canceled if ctx is canceled.
 func (p *slotPool) acquire(ctx context.Context, tenantID string, slow bool) (release func(), err error) {
-	_, span := tracing.Start(ctx, "querier.wait_for_permit")
+	_, span := tracing.Start(ctx, "querier.wait_for_slot")
 	defer span.End()
 	defer readcost.Of(ctx).Wait(readcost.ConcurrencySlot)()
 

@@ -15,7 +15,7 @@ import (
 // endPlanSpan records a plan and its error in span, and ends the span.
 func endPlanSpan(span tracing.Span, tenantID string, p plan, err error) {
 	span.String("tenant", tenantID)
-	span.Int("cut_ms", p.view.Cut)
+	span.Int("boundary_ms", p.view.Cut)
 	span.Int("version", int64(p.view.Version))
 	span.Int("blocks", int64(len(p.blocks)))
 	span.Fail(err)

@@ -20,7 +20,7 @@ const (
 	problemZones             = "zones"
 	problemDisk              = "disk"
 	problemReplicationFactor = "replication-factor"
-	problemAlone             = "alone"
+	problemIsolated          = "isolated"
 	problemCluster           = "cluster"
 )
 
@@ -158,7 +158,7 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 		tombstone.Counter = 0 // Cover the whole epoch, including announcements that this member has not received.
 	}
 	n.log.Warn("member forgotten on operator request", "member", id, "epoch", tombstone.Epoch, "loss_accepted",
-		tombstone.LossAccepted, "unproven", reasons)
+		tombstone.LossAccepted, "reasons", reasons)
 	n.merge(ring.ForgetEntry(tombstone))
 	return nil
 }

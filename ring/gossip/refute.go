@@ -121,7 +121,7 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 // change.
 func (n *Node) addLossUntilNow(reason string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
-	n.log.Error("disk may be missing samples, queries use the other zones until the time range is uploaded", append(args, "why", reason,
+	n.log.Error("disk may be missing samples, queries use the other zones until the time range is uploaded", append(args, "reason", reason,
 		"storage", n.member.StorageID, "before", time.UnixMilli(n.id.LostBefore).UTC())...)
 }
 

@@ -131,7 +131,7 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 		require.NotEmpty(t, root.Resource["service.instance.id"])
 		push := spanNamed(t, all, "distributor.push")
 		for key, want := range map[string]string{
-			"series": "1", "series.cached": "1", "samples": "1", "samples.stored": "1", "samples.refused": "0", "format": "1.0",
+			"series": "1", "series.cached": "1", "samples": "1", "samples.stored": "1", "samples.rejected": "0", "format": "1.0",
 		} {
 			require.Equal(t, want, push.Attributes[key], key)
 		}
@@ -145,7 +145,7 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 		root, all := awaitTrace(t, spans, parent)
 		require.Equal(t, "400", root.Attributes["http.response.status_code"])
 		require.False(t, root.Failed, "a client error must not mark the span as failed")
-		require.Equal(t, "1", spanNamed(t, all, "distributor.push").Attributes["samples.refused"])
+		require.Equal(t, "1", spanNamed(t, all, "distributor.push").Attributes["samples.rejected"])
 	})
 
 	t.Run("malformed write", func(t *testing.T) {

@@ -380,7 +380,7 @@ func (g *Guard) checkNotEmpty(ctx context.Context) error {
 func (g *Guard) remember(id string) {
 	if g.known != id && g.known != "" {
 		g.log.Warn("accepted a new bucket identity in place of the previous identity", "bucket", g.Name(), "identity", id,
-			"former", g.known)
+			"previous", g.known)
 	}
 	g.saved = g.saved && g.known == id
 	g.known, g.warned = id, false

@@ -351,7 +351,7 @@ func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDel
 	withinLimit := func() bool { n++; return n <= maxLoggedBlocks }
 	for id, d := range p.foreign {
 		if _, again := known[id]; !again && withinLimit() {
-			r.log.Error("another system is deleting a listed block, compaction of the tenant is paused", "tenant", tenantID, "block", id, "what", d.evidence)
+			r.log.Error("another system is deleting a listed block, compaction of the tenant is paused", "tenant", tenantID, "block", id, "evidence", d.evidence)
 		}
 	}
 	for id, reason := range p.corrupt {

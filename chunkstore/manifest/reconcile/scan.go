@@ -193,18 +193,18 @@ func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 func (s *scan) report(c *manifest.Change) {
 	for i := range c.Add {
 		b := &c.Add[i]
-		writer := "peer"
+		writer := "foreign"
 		if b.Writer != "" {
-			writer = "own"
+			writer = "duramen"
 		}
 		s.metrics.adopted.WithLabelValues(writer).Inc()
 		s.log.Info("block adopted", "tenant", s.tenant, "block", b.ULID, "writer", b.Writer, "level", b.Level,
 			"mint", b.MinTime, "maxt", b.MaxTime, "bytes", b.SizeBytes)
 	}
-	for how, ids := range map[string][]ulid.ULID{"replaced": c.Replace, "unlisted": c.Unlist} {
+	for action, ids := range map[string][]ulid.ULID{"replaced": c.Replace, "unlisted": c.Unlist} {
 		for _, id := range ids {
 			s.log.Info("block removed from the manifest: marked by another system, or its objects are missing",
-				"tenant", s.tenant, "block", id, "how", how)
+				"tenant", s.tenant, "block", id, "action", action)
 		}
 	}
 }
@@ -286,7 +286,7 @@ func (s *scan) deleteBlocks(
 			return err
 		}
 		s.metrics.deleted.WithLabelValues(reason).Inc()
-		s.log.Info("block deleted from the bucket", "tenant", s.tenant, "block", id, "why", reason)
+		s.log.Info("block deleted from the bucket", "tenant", s.tenant, "block", id, "reason", reason)
 	}
 	return nil
 }

@@ -202,7 +202,7 @@ func (a *App) start(ctx context.Context) error {
 		if err := c.service.Start(ctx); err != nil {
 			return err
 		}
-		a.log.Debug("component started", "part", c.name, "duration", time.Since(began))
+		a.log.Debug("component started", "component_name", c.name, "duration", time.Since(began))
 	}
 	a.started.Store(true)
 	a.log.Info("ready", "address", a.http.Address(), "duration", time.Since(a.startTime))
@@ -220,7 +220,7 @@ func (a *App) wait(ctx context.Context) error {
 				return nil
 			case <-c.service.Done():
 				err := cmp.Or(c.service.Err(), fmt.Errorf("%s exited unexpectedly", c.name))
-				a.log.Error("component exited unexpectedly, shutting down", "part", c.name, "err", err)
+				a.log.Error("component exited unexpectedly, shutting down", "component_name", c.name, "err", err)
 				return err
 			}
 		})
