@@ -70,16 +70,16 @@ func TestFailingRangeDoesNotBlockOtherRanges(t *testing.T) {
 			func(merge.Job) error { return errkind.New(errkind.Unavailable, "no route to host") }, outcomeUnavailable, 30, time.Hour, "",
 		},
 		"too large": {
-			func(merge.Job) error { return &merge.TooLarge{Subject: "symbols", Bytes: 2, Max: 1} }, outcomeTooLarge, 1, time.Hour, "refused",
+			func(merge.Job) error { return &merge.TooLarge{Subject: "symbols", Bytes: 2, Max: 1} }, outcomeTooLarge, 1, time.Hour, "failed",
 		},
 		"samples are lost": {
-			func(merge.Job) error { return &merge.OutputMismatch{Reasons: []string{"one sample"}} }, outcomeFault, 3, 130 * time.Minute, "refused",
+			func(merge.Job) error { return &merge.OutputMismatch{Reasons: []string{"one sample"}} }, outcomeFault, 3, 130 * time.Minute, "failed",
 		},
 		"a panic": {
-			func(merge.Job) error { panic("index out of range") }, outcomeFault, 3, 130 * time.Minute, "refused",
+			func(merge.Job) error { panic("index out of range") }, outcomeFault, 3, 130 * time.Minute, "failed",
 		},
 		"an unknown error": {
-			func(merge.Job) error { return errors.New("unexpected") }, outcomeFault, 3, 130 * time.Minute, "refused",
+			func(merge.Job) error { return errors.New("unexpected") }, outcomeFault, 3, 130 * time.Minute, "failed",
 		},
 		"a corrupt input": {
 			func(job merge.Job) error {

@@ -39,7 +39,7 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 		scanFailures: counter("duramen_compactor_scan_failures_total",
 			"Total number of failed scans of a tenant's blocks. A scan fails if the bucket is unavailable or the manifest is unreadable."),
 		jobs: vec("duramen_compactor_jobs_total",
-			"Total number of finished compaction jobs, by kind and outcome. The outcomes stale, moved and stopped are harmless. conflict: two instances work on the same tenant. unavailable: the bucket or the disk failed. damaged, repaired: an input block was corrupt. too_large: the tenant has too many series. fault: a bug or hardware fault that should be reported.", "kind", "outcome"),
+			"Total number of finished compaction jobs, by kind and outcome. The outcomes stale, moved and stopped are harmless. conflict: two instances work on the same tenant. unavailable: the bucket or the disk failed. corrupt, repaired: an input block was corrupt. too_large: the tenant has too many series. fault: a bug or hardware fault that should be reported.", "kind", "outcome"),
 		jobSeconds: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "duramen_compactor_job_duration_seconds",
 			Help:    "Duration of compaction jobs in seconds, including failed jobs. It grows with block size and bucket latency.",

@@ -356,7 +356,7 @@ const (
 	outcomeConflict    outcome = "conflict"
 	outcomeUnavailable outcome = "unavailable" // the bucket or the disk failed
 	outcomeRepaired    outcome = "repaired"    // a corrupt input was replaced with its recoverable data
-	outcomeCorrupt     outcome = "damaged"     // a corrupt or missing input could not be repaired
+	outcomeCorrupt     outcome = "corrupt"     // a corrupt or missing input could not be repaired
 	outcomeTooLarge    outcome = "too_large"   // the output would have exceeded a size limit
 	// outcomeFault means that the output did not match the inputs or the job panicked. It indicates
 	// a bug or a hardware fault.

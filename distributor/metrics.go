@@ -68,7 +68,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 		rateLimited: vec("rate_limited_samples_total", "Samples rejected with 429 by the limit ingestion_rate. "+
 			"They are lost unless the client retries them.", "tenant"),
 		dropped: vec("dropped_total", "Total number of invalid exemplars and metadata entries that were dropped. The request does not fail because of them.",
-			"what"),
+			"type"),
 		hits: counter("series_cache_hits_total", "Total number of series that were found in the series cache and pushed by reference. A lower hit ratio means that writes cost more CPU."),
 		misses: counter("series_cache_misses_total",
 			"Total number of series that were not in the series cache. A steady increase means series churn or a cache that is too small."),

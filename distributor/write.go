@@ -119,7 +119,7 @@ func (r *request) recordResult(format string, v *WriteResult, err error) {
 			r.d.recordRateLimited(r.tenant, v.Sent.Samples())
 		}
 	case len(v.Rejected) > 0:
-		result = "refused"
+		result = "rejected"
 		rejected := v.Rejected
 		// The results of a repeated evaluation are not lost samples. Only the ruler can recognize
 		// repetitions, so it counts the remaining superseded results itself.

@@ -85,7 +85,7 @@ func TestWrite(t *testing.T) {
 			require.Equal(t, labels.FromStrings("__name__", "m0", "zone", "b"), got.Series[0].Labels)
 		}
 	}
-	require.InDelta(t, 2, testutil.ToFloat64(d.metrics.requests.WithLabelValues("other", "refused")), 0)
+	require.InDelta(t, 2, testutil.ToFloat64(d.metrics.requests.WithLabelValues("other", "rejected")), 0)
 	require.InDelta(t, 2, testutil.ToFloat64(d.metrics.discarded.WithLabelValues("team-a", "missing_metric_name")), 0)
 	require.Zero(t, d.inflight.Load())
 }

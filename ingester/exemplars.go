@@ -20,7 +20,7 @@ const (
 	dropUnknownSeries = "unknown_series"
 	dropOutOfOrder    = "out_of_order"
 	dropInvalid       = "invalid"
-	dropNotKept       = "not_kept"
+	dropDisabled      = "disabled"
 )
 
 // storeExemplars appends the exemplars of the batch. All samples of the batch must be committed.
@@ -34,7 +34,7 @@ func (p *pusher) storeExemplars() error {
 		return nil
 	}
 	if !p.instance.hasExemplarStorage {
-		p.dropExemplars(dropNotKept, len(p.b.Exemplars))
+		p.dropExemplars(dropDisabled, len(p.b.Exemplars))
 		return nil
 	}
 	if p.instance.db.Head().MinTime() == math.MaxInt64 {

@@ -192,7 +192,7 @@ func TestExemplarsSurviveRestart(t *testing.T) {
 
 	f.limits.change(func(l *testLimits) { l.exemplars = 0 })
 	require.Zero(t, f.push(new(batch).exemplars(byLabels(named("x")), t0+4)).Exemplars)
-	require.Equal(t, 1.0, f.dropped(dropNotKept))
+	require.Equal(t, 1.0, f.dropped(dropDisabled))
 	require.Empty(t, f.readExemplars())
 }
 

@@ -364,7 +364,7 @@ func TestSwapByPausedOwnerDoesNotForkHistory(t *testing.T) {
 
 	_, err = paused.Swap(t.Context(), "acme", Change{Drop: ids(0, 1)})
 	require.ErrorIs(t, err, ErrConflict, "the change is valid only on the outdated manifest")
-	require.Equal(t, 1, swaps(paused, swapForked))
+	require.Equal(t, 1, swaps(paused, swapOutdated))
 	require.NotContains(t, listedVersions(t, o.bkt), uint64(3))
 	m := current(t, o)
 	require.Equal(t, m, current(t, paused))

@@ -69,7 +69,7 @@ func TestAddRetriesAfterConcurrentWrite(t *testing.T) {
 	added, err := b.Add(t.Context(), "acme", testBlock(2))
 	require.NoError(t, err)
 	require.Equal(t, AddResult{Version: 2}, added, "the loser builds on the winner's version")
-	require.Equal(t, 1, swaps(b, swapLost))
+	require.Equal(t, 1, swaps(b, swapConflict))
 	added, err = b.Add(t.Context(), "acme", testBlock(1))
 	require.NoError(t, err)
 	require.Equal(t, AddResult{Version: 1}, added)

@@ -7,11 +7,11 @@ import (
 
 // Values of the outcome label of duramen_manifest_writes_total.
 const (
-	swapWon       = "won"
+	swapSuccess   = "success"
 	swapRecovered = "recovered"
-	swapLost      = "lost"
+	swapConflict  = "conflict"
 	swapFailed    = "failed"
-	swapForked    = "forked"
+	swapOutdated  = "outdated"
 )
 
 // Values of the reason label of duramen_manifest_blocks_removed_total.
@@ -36,8 +36,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	return &metrics{
 		swaps: counters("duramen_manifest_writes_total",
-			"Total number of attempts to write a new manifest version, by outcome. won: the write succeeded. lost: another process wrote the version first. recovered: the write reported an error but had succeeded. failed: the write failed, usually because of an object storage error. forked: the version was based on an outdated manifest and was deleted again, for example after a long pause of the process or its clock.",
-			"outcome", swapWon, swapRecovered, swapLost, swapFailed, swapForked),
+			"Total number of attempts to write a new manifest version, by outcome. success: the write succeeded. conflict: another process wrote the version first. recovered: the write reported an error but had succeeded. failed: the write failed, usually because of an object storage error. outdated: the version was based on an outdated manifest and was deleted again, for example after a long pause of the process or its clock.",
+			"outcome", swapSuccess, swapRecovered, swapConflict, swapFailed, swapOutdated),
 		added: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_blocks_added_total",
 			Help: "Total number of blocks added to manifests. If it does not increase for hours under write load, blocks are not being uploaded.",

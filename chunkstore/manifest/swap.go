@@ -157,7 +157,7 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 
 	putErr := o.bkt.PutIfAbsent(ctx, Key(c.tenant, next.Version), data)
 	if putErr == nil {
-		o.metrics.swaps.WithLabelValues(swapWon).Inc()
+		o.metrics.swaps.WithLabelValues(swapSuccess).Inc()
 		return true, nil
 	}
 
@@ -176,7 +176,7 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 		o.metrics.swaps.WithLabelValues(swapRecovered).Inc()
 		return true, nil
 	}
-	o.metrics.swaps.WithLabelValues(swapLost).Inc()
+	o.metrics.swaps.WithLabelValues(swapConflict).Inc()
 	c.current.Store(stored)
 	return false, nil
 }
@@ -240,7 +240,7 @@ func forked(entries []Version, version uint64) bool {
 // version is never the highest in a listing, and readers that probe for the next version number do
 // not reach it.
 func (o *Owner) deleteFork(ctx context.Context, tenantID string, forked, newest *Manifest) {
-	o.metrics.swaps.WithLabelValues(swapForked).Inc()
+	o.metrics.swaps.WithLabelValues(swapOutdated).Inc()
 	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))
 	o.log.Warn("discarded manifest version that was based on an outdated manifest",
 		"tenant", tenantID, "version", forked.Version, "newest", newest.Version, "err", err)

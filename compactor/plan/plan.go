@@ -56,7 +56,7 @@ const (
 	SkipExcluded Reason = "excluded"
 	// SkipRefused means that the job for the blocks is in Limits.Refused, because it failed
 	// permanently.
-	SkipRefused Reason = "refused"
+	SkipRefused Reason = "failed"
 	// SkipNoCompact means that the blocks have a no-compact mark.
 	SkipNoCompact Reason = "no_compact"
 	// SkipSpansDays means that the blocks span more than one day. Only other systems write such

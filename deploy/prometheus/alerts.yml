@@ -282,7 +282,7 @@ groups:
             marks from the blocks that the log lists.
 
       - alert: DuramenBlocksNotInManifest
-        expr: sum by (instance, reason) (duramen_reconcile_excluded_blocks{reason=~"uncovered_output|doubtful"}) > 0
+        expr: sum by (instance, reason) (duramen_reconcile_excluded_blocks{reason=~"uncovered_output|invalid_meta"}) > 0
         for: 30m
         labels: {severity: warning}
         annotations:

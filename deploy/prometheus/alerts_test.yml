@@ -309,7 +309,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'duramen_ruler_notification_failures_total{instance="down:9009"}', values: 0x5 1+1x40}
-      - {series: 'duramen_ruler_notifications_dropped_total{instance="rejected:9009", reason="refused"}', values: 0x5 1+1x40}
+      - {series: 'duramen_ruler_notifications_dropped_total{instance="rejected:9009", reason="rejected"}', values: 0x5 1+1x40}
       - {series: 'duramen_ruler_notification_failures_total{instance="partial:9009"}', values: 0x5 1+1x40}
       - {series: 'duramen_ruler_notifications_sent_total{instance="partial:9009"}', values: 0+1x50}
       - {series: 'duramen_ruler_notifications_dropped_total{instance="stopped:9009", reason="stopped"}', values: 0x5 1+1x40}

@@ -135,7 +135,7 @@ func (w *writer) markAllStale(ctx context.Context, last time.Time) {
 // write sends one request with the samples that the add callback produces. The request also has
 // staleness markers for the series that were written before and are now missing.
 func (w *writer) write(ctx context.Context, at time.Time, add func()) error {
-	result, err := w.distributor.Write(ctx, Tenant, "own", func(r *remotewrite.Request) error {
+	result, err := w.distributor.Write(ctx, Tenant, "self_monitoring", func(r *remotewrite.Request) error {
 		w.series.begin(r, at.UnixMilli())
 		add()
 		return w.series.end()

@@ -11,7 +11,7 @@ import (
 // Label values of the metrics for late responses and for retries.
 const (
 	lateStored   = "stored"
-	lateRejected = "refused"
+	lateRejected = "rejected"
 	lateStale    = "stale"
 	lateFailed   = "failed"
 
@@ -57,7 +57,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		noQuorum: counter("no_quorum_total",
 			"Total number of batches that failed because some samples did not reach a quorum of replicas. An increase usually means that ingesters in two zones are unavailable."),
 		late:        vec("late_responses_total", "Total number of ingester responses that arrived after the write request had completed, by result. The results failed and stale (unknown series reference) mean that the replica is missing samples.", "result"),
-		retries:     vec("retries_total", "Total number of retries, by cause. The value failed counts subrequests that were resent to reach a quorum, and moved counts batches that were rerouted after a ring change. An increase means that ingesters are unavailable.", "why"),
+		retries:     vec("retries_total", "Total number of retries, by reason. The value failed counts subrequests that were resent to reach a quorum, and moved counts batches that were rerouted after a ring change. An increase means that ingesters are unavailable.", "reason"),
 		unaccounted: counter("unaccounted_responses_total", "Total number of ingester responses that did not account for every sample exactly once. Any increase is a bug. The subrequest is treated as failed."),
 		staleRing:   counter("stale_ring_responses_total", "Total number of ingester responses that were ignored because this process still routed writes to a forgotten ingester. A steady increase means that gossip does not reach this process."),
 		sends:       vec("subrequests_total", "Total number of subrequests sent, by ingester. A subrequest is the part of a write request that goes to one ingester.", "member"),

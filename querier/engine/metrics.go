@@ -5,7 +5,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// These are the values of the "from" label of duramen_querier_range_steps_total.
+// These are the values of the "source" label of duramen_querier_range_steps_total.
 const (
 	stepCached    = "cache"
 	stepEvaluated = "engine"
@@ -54,7 +54,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		steps: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_range_steps_total",
 			Help: "Total number of steps of cacheable range queries, by source: cache (served from the result cache) or engine (evaluated).",
-		}, []string{"from"}),
+		}, []string{"source"}),
 		resultsEvicted: counter("result_cache_evictions", "Total number of range query results evicted from the result cache to make room. A high rate means that querier.result-cache-share is too small."),
 	}
 }

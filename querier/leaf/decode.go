@@ -46,7 +46,7 @@ func (d *decoder) appendRun(dst []promql.FPoint, r *samplemerge.Run) (_ []promql
 		dst, err = appendFromIterator(dst, r.Iterator(nil))
 	}
 	if err != nil && !errors.Is(err, errNotFloats) {
-		err = fallbackError{"damaged chunk", err} // Prometheus' engine will report the location of the corruption
+		err = fallbackError{"corrupt chunk", err} // Prometheus' engine will report the location of the corruption
 	}
 	return dst, err
 }

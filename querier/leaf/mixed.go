@@ -71,7 +71,7 @@ func (w *mixedWindow) move(after, to int64) error {
 		}
 	}
 	if err := w.samples.Err(); err != nil {
-		return fallbackError{"damaged chunk", err}
+		return fallbackError{"corrupt chunk", err}
 	}
 	w.drop(after)
 	return nil

@@ -80,7 +80,7 @@ func (n *Node) checkAlone(ctx context.Context) {
 	if _, wrongCluster := n.problems[problemCluster]; wrongCluster { // The cluster ID problem is more specific.
 		problem = ""
 	}
-	n.setProblem(problemAlone, problem, logAfter)
+	n.setProblem(problemIsolated, problem, logAfter)
 }
 
 // joinResult summarizes one round of attempts to reach the addresses in the join list.

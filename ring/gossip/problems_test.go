@@ -64,7 +64,7 @@ func TestUnreachableJoinListIsReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestNetwork(t, "a-0", "b-0", "c-0")
 		h := w.at("a-0").activate()
-		w.eventually("the problem is logged", func() bool { return h.log.has("kind=alone") })
+		w.eventually("the problem is logged", func() bool { return h.log.has("kind=isolated") })
 		require.Contains(t, h.Problems()[0], "no member responds at -memberlist.join (127.0.0.1:1, ")
 		w.at("b-0").activate()
 		w.at("c-0").activate()

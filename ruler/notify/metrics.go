@@ -16,10 +16,10 @@ type metrics struct {
 
 // Values of the reason label of duramen_ruler_notifications_dropped_total.
 const (
-	droppedFull     = "full"
-	droppedLate     = "late"
-	droppedRejected = "refused"
-	droppedStopped  = "stopped"
+	droppedQueueFull = "queue_full"
+	droppedExpired   = "expired"
+	droppedRejected  = "rejected"
+	droppedStopped   = "stopped"
 )
 
 func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
@@ -35,7 +35,7 @@ func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
 		}),
 		dropped: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_ruler_notifications_dropped_total",
-			Help: "Total number of alerts that were dropped before an Alertmanager accepted them, by reason: the tenant's queue was full (full), the alert expired in the queue (late), the Alertmanager rejected an alert of the request (refused), or the process stopped (stopped). Rules resend each alert every minute, so only a sustained increase means that notifications are lost.",
+			Help: "Total number of alerts that were dropped before an Alertmanager accepted them, by reason: the tenant's queue was full (queue_full), the alert expired in the queue (expired), the Alertmanager rejected an alert of the request (rejected), or the process stopped (stopped). Rules resend each alert every minute, so only a sustained increase means that notifications are lost.",
 		}, []string{"reason"}),
 		failures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ruler_notification_failures_total",
@@ -46,7 +46,7 @@ func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
 			Help: "Duration of requests to Alertmanagers in seconds. An increase indicates that an Alertmanager is overloaded.",
 		}),
 	}
-	for _, reason := range []string{droppedFull, droppedLate, droppedRejected, droppedStopped} {
+	for _, reason := range []string{droppedQueueFull, droppedExpired, droppedRejected, droppedStopped} {
 		m.dropped.WithLabelValues(reason)
 	}
 	return m

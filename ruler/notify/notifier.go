@@ -217,7 +217,7 @@ func (n *Notifier) enqueue(tenantID string, urls []*url.URL, notifications []not
 		for _, p := range s.endpoints {
 			q := n.queueFor(queueKey{tenantID, p}, s)
 			for _, w := range notifications {
-				n.metrics.drop(droppedFull, q.put(w))
+				n.metrics.drop(droppedQueueFull, q.put(w))
 			}
 		}
 	}

@@ -223,7 +223,7 @@ func TestAlertIsRetriedUntilItExpires(t *testing.T) {
 		got := w.takeReceived()
 		require.Equal(t, "Over", got[len(got)-1].alert, "an alert that resolved 4 minutes ago must still be retried")
 		require.Greater(t, time.Duration(0), got[len(got)-1].at-5*time.Minute)
-		require.EqualValues(t, 1, testutil.ToFloat64(w.metrics.dropped.WithLabelValues(droppedLate)))
+		require.EqualValues(t, 1, testutil.ToFloat64(w.metrics.dropped.WithLabelValues(droppedExpired)))
 
 		w.respondWith(200)
 		<-time.After(15 * time.Second)
@@ -288,7 +288,7 @@ func TestQueuesAreIndependent(t *testing.T) {
 			bytes += q.bytes
 		}
 		require.LessOrEqual(t, bytes, maxQueueBytes+10_000)
-		require.Positive(t, testutil.ToFloat64(w.metrics.dropped.WithLabelValues(droppedFull)))
+		require.Positive(t, testutil.ToFloat64(w.metrics.dropped.WithLabelValues(droppedQueueFull)))
 	})
 }
 

@@ -113,7 +113,7 @@ func (n *Notifier) next(k queueKey, q *queue) []*notification {
 		return nil
 	}
 	batch, expired := q.next(time.Now())
-	n.metrics.drop(droppedLate, expired)
+	n.metrics.drop(droppedExpired, expired)
 	if len(batch) == 0 {
 		delete(n.queues, k)
 	}

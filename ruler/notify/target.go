@@ -111,7 +111,7 @@ func (n *Notifier) moveQueues(s *target, previous []*endpoint) {
 			}
 			to := n.queueFor(queueKey{k.tenant, p}, s)
 			for _, e := range q.entries {
-				n.metrics.drop(droppedFull, to.put(*e.Value.(*notification)))
+				n.metrics.drop(droppedQueueFull, to.put(*e.Value.(*notification)))
 			}
 		}
 	}

@@ -7,10 +7,10 @@ import (
 
 // Values of the outcome label of duramen_rulestore_writes_total.
 const (
-	writeWon    = "won"
-	writeLost   = "lost"
-	writeFailed = "failed"
-	writeForked = "forked"
+	outcomeSuccess  = "success"
+	outcomeConflict = "conflict"
+	outcomeFailed   = "failed"
+	outcomeOutdated = "outdated"
 )
 
 type metrics struct {
@@ -23,7 +23,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		writes: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_rulestore_writes_total",
-			Help: "Total number of attempts to store a new version of a tenant's rules, by outcome: stored (won), retried after a conflict with another writer (lost), error (failed), or undone and retried after a long process pause (forked). An increase of failed indicates object storage problems, and an increase of forked indicates stalled processes.",
+			Help: "Total number of attempts to store a new version of a tenant's rules, by outcome: stored (success), retried after a conflict with another writer (conflict), error (failed), or undone and retried after a long process pause (outdated). An increase of failed indicates object storage problems, and an increase of outdated indicates stalled processes.",
 		}, []string{"outcome"}),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_rulestore_corrupt_total",
@@ -31,7 +31,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 	}
 	// Initialize the series, so that the first write shows as an increase.
-	for _, outcome := range []string{writeWon, writeLost, writeFailed, writeForked} {
+	for _, outcome := range []string{outcomeSuccess, outcomeConflict, outcomeFailed, outcomeOutdated} {
 		m.writes.WithLabelValues(outcome)
 	}
 	return m

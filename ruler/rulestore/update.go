@@ -88,7 +88,7 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 		next := old
 		if !slices.EqualFunc(groups, old.Groups, func(a, b Group) bool { return reflect.DeepEqual(a, b) }) {
 			if next, err = s.write(ctx, old, groups); err != nil {
-				s.metrics.writes.WithLabelValues(writeFailed).Inc()
+				s.metrics.writes.WithLabelValues(outcomeFailed).Inc()
 				return fmt.Errorf("change rules of tenant %s: %w", tenantID, err)
 			}
 		}
@@ -155,7 +155,7 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 		case err != nil:
 			return nil, fmt.Errorf("%w (after: %w)", err, putErr)
 		case existing.WriteID != next.writeID:
-			s.metrics.writes.WithLabelValues(writeLost).Inc()
+			s.metrics.writes.WithLabelValues(outcomeConflict).Inc()
 			s.remember(&existing.Set)
 			return nil, nil //nolint:nilnil // a nil Set requests a retry
 		}
@@ -171,7 +171,7 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 		}
 	}
 
-	s.metrics.writes.WithLabelValues(writeWon).Inc()
+	s.metrics.writes.WithLabelValues(outcomeSuccess).Inc()
 	s.remember(next)
 	for _, fn := range s.onChange {
 		fn(next.Tenant, next.Version)
@@ -193,7 +193,7 @@ func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 		return false, err
 	}
 
-	s.metrics.writes.WithLabelValues(writeForked).Inc()
+	s.metrics.writes.WithLabelValues(outcomeOutdated).Inc()
 	err = s.bkt.Delete(ctx, versions.Key(tenantPrefix(set.Tenant), set.Version))
 	s.log.Warn("rules write was outdated after a long process pause, retrying",
 		"tenant", set.Tenant, "version", set.Version, "err", err)

@@ -20,12 +20,12 @@ type verdict string
 const (
 	// verdictComplete means that the block appears complete, judging by its meta.json and object
 	// sizes.
-	verdictComplete verdict = "whole"
+	verdictComplete verdict = "complete"
 	// verdictIncomplete means that meta.json or another object is missing, or that an object's size
 	// differs from meta.json.
 	verdictIncomplete verdict = "incomplete"
 	// verdictInvalidMeta means that the block's meta.json is corrupt or implausible.
-	verdictInvalidMeta verdict = "doubtful"
+	verdictInvalidMeta verdict = "invalid_meta"
 	// verdictDownsampled means that Thanos downsampled the block, so it does not contain the
 	// original samples.
 	verdictDownsampled verdict = "downsampled"

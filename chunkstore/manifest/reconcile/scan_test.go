@@ -100,7 +100,7 @@ func TestScanAdoptsUnlistedIngesterBlock(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, manifest.AddResult{Version: 2}, added, "a late Add must return the version that adopted the block")
 	require.EqualValues(t, 2, f.scan().Version, "a scan without changes must not write a version")
-	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.adopted.WithLabelValues("own")))
+	require.EqualValues(t, 1, testutil.ToFloat64(f.r.metrics.adopted.WithLabelValues("duramen")))
 }
 
 func TestScanDoesNotAdoptRemovedSamples(t *testing.T) {
