@@ -200,8 +200,8 @@ function Retention({ inventory }: { inventory: Inventory }) {
       <p>
         {inventory.retention_ms
           ? `Samples are retained for ${formatDuration(inventory.retention_ms / 1000)} (limits.retention_period). ` +
-            `Expired blocks are deleted after a grace period of ${formatDuration(inventory.expiry_grace_ms / 1000)} ` +
-            "(limits.expiry_grace)."
+            `Expired blocks are deleted after a grace period of ${formatDuration(inventory.retention_grace_period_ms / 1000)} ` +
+            "(limits.retention_grace_period)."
           : "Samples are retained forever. To change this, set limits.retention_period."}
       </p>
       {pending.map(d => (

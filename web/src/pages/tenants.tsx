@@ -59,7 +59,7 @@ const columns: Column<TenantUsage>[] = [
   {
     name: "of its limit",
     heading: "Limit usage",
-    tooltip: "Active series relative to limits.max_series",
+    tooltip: "Active series relative to limits.max_global_series_per_user",
     value: t => (t.max_series ? t.series / t.max_series : 0),
     wideOnly: true,
     render: t =>

@@ -69,7 +69,7 @@ export interface Inventory {
   doubts: string[];
   compared: boolean;
   retention_ms: number;
-  expiry_grace_ms: number;
+  retention_grace_period_ms: number;
   deleting?: boolean;
   blocks: Block[];
   omitted?: Range & { blocks: number };

@@ -151,7 +151,7 @@ export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
     <div class="columns">
       <section>
         <h2>Limits</h2>
-        <LimitUsage label="Active series" setting="max_series" usage={t.series} limit={t.max_series} unit="" />
+        <LimitUsage label="Active series" setting="max_global_series_per_user" usage={t.series} limit={t.max_series} unit="" />
         <LimitUsage
           label="Ingestion rate"
           setting="ingestion_rate"
@@ -186,11 +186,11 @@ export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
             setting="max_fetched_chunk_bytes_per_query"
             value={l.max_fetched_chunk_bytes_per_query && formatBytes(l.max_fetched_chunk_bytes_per_query)}
           />
-          <Limit label="Labels per series" setting="max_label_names" value={l.max_label_names} />
+          <Limit label="Labels per series" setting="max_label_names_per_series" value={l.max_label_names_per_series} />
           <Limit
             label="Out-of-order window"
-            setting="out_of_order_window"
-            value={l.out_of_order_window_seconds && formatDuration(l.out_of_order_window_seconds)}
+            setting="out_of_order_time_window"
+            value={l.out_of_order_time_window_seconds && formatDuration(l.out_of_order_time_window_seconds)}
           />
         </dl>
         <PropertyList
