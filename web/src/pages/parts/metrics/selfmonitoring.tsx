@@ -9,7 +9,7 @@ import { Tiles, defaultRange } from "./tiles";
 const selfMonitoringTenant = "duramen";
 /** featuredMetrics matches the metrics that are shown first: throughput and resource usage. */
 const featuredMetrics = new RegExp(
-  "^(duramen_(distributor_received_samples|http_request|ingester_(samples_total|series))|" +
+  "^(duramen_(distributor_received_samples|http_request|ingester_(ingested_samples_total|memory_series))|" +
     "go_goroutines|process_(cpu|resident))",
 );
 
