@@ -43,17 +43,17 @@ type ClusterMember struct {
 	// Alive is the result of ring.Ring.Alive. LastHeard is when the last heartbeat arrived, in milliseconds
 	// since the Unix epoch.
 	Alive     bool  `json:"alive"`
-	LastHeard int64 `json:"last_heard"`
+	LastHeard int64 `json:"last_seen"`
 	// Share is the fraction of all series of which the ingester holds a replica, from 0 to 1.
-	Share float64 `json:"share"`
+	Share float64 `json:"ownership"`
 	// ShippedUpTo is a time in milliseconds since the Unix epoch. The ingester has uploaded all its
 	// samples with older timestamps. It is 0 if the ingester has not reported a time yet.
 	ShippedUpTo int64 `json:"shipped_up_to,omitempty"`
 	// NotForgotten lists the reasons why an unreachable ingester is not removed from the ring
 	// automatically. Each reason describes data that the removal could lose.
-	NotForgotten []string `json:"kept,omitempty"`
+	NotForgotten []string `json:"not_forgotten,omitempty"`
 	// CallError is the reason why the member did not respond. If it is set, Health is nil.
-	CallError string         `json:"silent,omitempty"`
+	CallError string         `json:"error,omitempty"`
 	Health    *ProcessHealth `json:"health,omitempty"`
 }
 
@@ -80,7 +80,7 @@ func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
 		cluster.Health = snapshot.Health(conditionOf(cluster.Members))
 		peers := slices.DeleteFunc(slices.Clone(cluster.Members), func(m ClusterMember) bool { return m.Member == cluster.Self })
 		if len(peers) > 0 && !slices.ContainsFunc(peers, func(m ClusterMember) bool { return !m.unreachable() }) {
-			cluster.Sentence += " Instance " + cluster.Self + " cannot reach any other instance, so it may be the one that is isolated."
+			cluster.Summary += " Instance " + cluster.Self + " cannot reach any other instance, so it may be the one that is isolated."
 		}
 	}
 
@@ -146,12 +146,12 @@ func (a *API) singleNodeMember() ClusterMember {
 // singleNodeHealth returns the health summary of a single node, which has no ring to compute it.
 func singleNodeHealth(m ClusterMember) ring.Health {
 	if m.Health == nil {
-		return ring.Health{Level: ring.LevelBad, Sentence: "The health of this instance is unknown: " + m.CallError + ".", Reasons: []string{m.CallError}}
+		return ring.Health{Level: ring.LevelBad, Summary: "The health of this instance is unknown: " + m.CallError + ".", Reasons: []string{m.CallError}}
 	}
 	if m.Health.RejectsWrites != "" { // addFailingChecks adds the cause.
-		return ring.Health{Level: ring.LevelBad, Sentence: "Writes are failing. Clients retry them.", Reasons: []string{}}
+		return ring.Health{Level: ring.LevelBad, Summary: "Writes are failing. Clients retry them.", Reasons: []string{}}
 	}
-	return ring.Health{Level: ring.LevelOK, Sentence: "Single node without replication. During a restart, remote-write clients buffer samples and retry.", Reasons: []string{}}
+	return ring.Health{Level: ring.LevelOK, Summary: "Single node without replication. During a restart, remote-write clients buffer samples and retry.", Reasons: []string{}}
 }
 
 // describeMembers converts the ring members that are among recipients to their API representation.
@@ -223,10 +223,10 @@ func (c *ClusterHealth) addFailingChecks() {
 	switch {
 	case writesFail && c.Level != ring.LevelBad:
 		c.Level, c.Spare = ring.LevelBad, 0
-		c.Sentence = "Writes are failing. Clients retry them. Do not restart a zone."
+		c.Summary = "Writes are failing. Clients retry them. Do not restart a zone."
 	case len(names) > 0 && c.Level == ring.LevelOK:
 		c.Level = ring.LevelWarn
-		c.Sentence = fmt.Sprintf("Needs attention: %s. %s", strings.Join(names, ", "), c.Sentence)
+		c.Summary = fmt.Sprintf("Needs attention: %s. %s", strings.Join(names, ", "), c.Summary)
 	}
 }
 
@@ -239,6 +239,6 @@ func (c *ClusterHealth) addFiringAlerts(names []string) {
 	c.Reasons = append(c.Reasons, "firing alerts of the tenant "+ownmetrics.Tenant+": "+strings.Join(names, ", "))
 	if c.Level == ring.LevelOK {
 		c.Level = ring.LevelWarn
-		c.Sentence = "Needs attention: self-monitoring alerts are firing. " + c.Sentence
+		c.Summary = "Needs attention: self-monitoring alerts are firing. " + c.Summary
 	}
 }

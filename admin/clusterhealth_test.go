@@ -47,7 +47,7 @@ func TestPeerWarningRaisesTheLevel(t *testing.T) {
 	}}
 	page.addFailingChecks()
 	require.Equal(t, ring.LevelWarn, page.Level)
-	require.Contains(t, page.Sentence, "Needs attention: peers.")
+	require.Contains(t, page.Summary, "Needs attention: peers.")
 	require.Equal(t, []string{"b: peers: c cannot be reached"}, page.Reasons)
 	page = ClusterHealth{Missing: []memberrpc.Unreachable{{Member: "c"}}, Members: page.Members}
 	page.addFailingChecks()

@@ -42,7 +42,7 @@ type ProcessHealth struct {
 	DiskFree int64 `json:"disk_free_bytes"`
 	DiskSize int64 `json:"disk_size_bytes"`
 	// RejectsWrites is the reason why the ingester rejects writes, or "" if it accepts them.
-	RejectsWrites string `json:"refuses_writes,omitempty"`
+	RejectsWrites string `json:"rejects_writes,omitempty"`
 	// RingDigest is the digest of the instance's view of the ring, in hexadecimal.
 	RingDigest string `json:"ring_digest,omitempty"`
 }

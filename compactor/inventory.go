@@ -35,7 +35,7 @@ type Inventory struct {
 	// Lost lists all time ranges with known sample loss. Warnings lists reasons why more data may
 	// be lost. No data is lost if both are empty, all ingesters responded, and Compared is true.
 	Lost     []manifest.LostRange `json:"lost"`
-	Warnings []string             `json:"doubts"`
+	Warnings []string             `json:"warnings"`
 	// Compared is true once the compactor has checked that the bucket has all objects of the
 	// blocks. The check runs a few seconds after startup, and within one reconciler interval for a
 	// new tenant.
@@ -79,7 +79,7 @@ func (t *Totals) add(b *manifest.Block) {
 }
 
 // DispositionCorrupt is the state of a block with missing or unreadable objects.
-const DispositionCorrupt plan.DispositionState = "damaged"
+const DispositionCorrupt plan.DispositionState = "corrupt"
 
 // ListedBlock describes one block of the manifest and its compaction state.
 type ListedBlock struct {

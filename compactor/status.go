@@ -122,7 +122,7 @@ type JobFailure struct {
 type RunningJob struct {
 	JobStatus
 
-	Began    int64          `json:"began"`
+	Began    int64          `json:"started_at"`
 	Progress merge.Snapshot `json:"progress"`
 }
 

@@ -23,7 +23,7 @@ type TenantStats struct {
 	State string `json:"state"`
 	// Corrupt is true if the tenant has a corrupt WAL or a quarantined block. The log and the
 	// tenant's directory have the details.
-	Corrupt bool `json:"damaged"`
+	Corrupt bool `json:"corrupt"`
 	// Series is the number of active series.
 	Series uint64 `json:"series"`
 	// SamplesPerSecond is the ingestion rate during the last full minute, excluding rule results.

@@ -45,22 +45,22 @@ func TestStopCancelsRunningAndQueuedQueries(t *testing.T) {
 		running := q.Activity().Running(tenantID, "")
 		require.Len(t, running, 1)
 		require.Equal(t, now.Add(-24*time.Hour).UnixMilli(), running[0].Start)
-		require.Eventually(t, func() bool { return q.Activity().Running("", running[0].ID)[0].Doing == "blocks" }, time.Minute, time.Millisecond)
+		require.Eventually(t, func() bool { return q.Activity().Running("", running[0].ID)[0].State == "blocks" }, time.Minute, time.Millisecond)
 
 		go send()
 		var waiting []activity.Running
 		require.Eventually(t, func() bool {
 			waiting = q.Activity().Running(tenantID, "")
-			return len(waiting) == 2 && (waiting[0].Doing == "permit" || waiting[1].Doing == "permit")
+			return len(waiting) == 2 && (waiting[0].State == "queued" || waiting[1].State == "queued")
 		}, time.Minute, time.Millisecond)
-		for _, doing := range []string{"permit", "blocks"} {
+		for _, state := range []string{"queued", "blocks"} {
 			for _, w := range waiting {
-				if w.Doing == doing {
+				if w.State == state {
 					require.Equal(t, 1, q.Activity().Stop(tenantID, w.ID))
 				}
 			}
 			w := <-ended
-			require.Equal(t, 499, w.Code, "%s %s: %s", r.path, doing, w.Body)
+			require.Equal(t, 499, w.Code, "%s %s: %s", r.path, state, w.Body)
 			if strings.HasPrefix(r.path, "query") { // For other routes, Prometheus reports every error as "execution".
 				require.Contains(t, w.Body.String(), `"errorType":"canceled"`)
 			}

@@ -39,12 +39,12 @@ const (
 // Health summarizes the availability of the cluster and its remaining fault tolerance.
 type Health struct {
 	Level Level `json:"level"`
-	// Sentence is a summary for operators. It lists the available zones and states whether a zone
+	// Summary is a summary for operators. It lists the available zones and states whether a zone
 	// can be restarted now, and if not, why.
-	Sentence string `json:"sentence"`
+	Summary string `json:"summary"`
 	// Spare is the number of additional zones, in any combination, that can fail before a write or
 	// a query fails.
-	Spare int `json:"zones_to_spare"`
+	Spare int `json:"spare_zones"`
 	// Reasons lists all detected problems.
 	Reasons []string `json:"reasons"`
 }
@@ -75,7 +75,7 @@ func (r *Ring) Health(condition func(Member) Condition) Health {
 		h.Spare = 0
 	}
 
-	h.Sentence = v.describeZones() + " " + v.describeTolerance(spare)
+	h.Summary = v.describeZones() + " " + v.describeTolerance(spare)
 	return h
 }
 

@@ -208,7 +208,7 @@ func TestHealth(t *testing.T) {
 			}
 			r := New(Config{ReplicationFactor: c.rf}, entriesOf(members), start.Add(time.Second))
 			h := r.Health(func(m Member) Condition { return conditions[m.ID] })
-			require.Equal(t, c.want, h.Sentence)
+			require.Equal(t, c.want, h.Summary)
 			require.Equal(t, c.level, h.Level)
 			require.Equal(t, c.spare, h.Spare)
 		})
@@ -244,7 +244,7 @@ func TestSpareZonesCanFail(t *testing.T) {
 				}
 				return conditions[m.ID]
 			})
-			require.NotEqual(t, LevelBad, after.Level, "%s, then without %s: %s", before.Sentence, gone, after.Sentence)
+			require.NotEqual(t, LevelBad, after.Level, "%s, then without %s: %s", before.Summary, gone, after.Summary)
 		}
 	}
 	require.Greater(t, spared, 50)

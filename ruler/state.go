@@ -37,7 +37,7 @@ type GroupState struct {
 type Missed struct {
 	From        time.Time `json:"from"`
 	To          time.Time `json:"to"` // last skipped evaluation time, inclusive
-	Evaluations int       `json:"slots"`
+	Evaluations int       `json:"evaluations"`
 	Reason      string    `json:"reason"`
 }
 

@@ -12,7 +12,7 @@ type Totals struct {
 	Tenants            int     `json:"tenants"`
 	Series             uint64  `json:"series"`
 	SamplesPerSecond   float64 `json:"samples_per_second"`
-	DiscardedPerMinute int     `json:"refused_per_minute"`
+	DiscardedPerMinute int     `json:"discarded_per_minute"`
 	SizeBytes          int64   `json:"size_bytes"`
 }
 
@@ -34,13 +34,13 @@ var orders = map[string]func(t *Tenant) float64{
 	"series_used": func(t *Tenant) float64 {
 		return float64(t.Series) / float64(max(1, t.MaxSeries)) * float64(min(1, t.MaxSeries))
 	},
-	"growth":             func(t *Tenant) float64 { return t.Growth },
-	"samples_per_second": func(t *Tenant) float64 { return t.SamplesPerSecond },
-	"refused_per_minute": func(t *Tenant) float64 { return float64(t.DiscardedPerMinute + t.LimitedPerMinute) },
-	"query_cpu_seconds":  func(t *Tenant) float64 { return t.QueryCPUSeconds },
-	"size_bytes":         func(t *Tenant) float64 { return float64(t.SizeBytes) },
-	"last_write":         func(t *Tenant) float64 { return float64(t.LastWrite) },
-	"tenant":             func(*Tenant) float64 { return 0 }, // Sort breaks ties by tenant ID.
+	"growth":               func(t *Tenant) float64 { return t.Growth },
+	"samples_per_second":   func(t *Tenant) float64 { return t.SamplesPerSecond },
+	"discarded_per_minute": func(t *Tenant) float64 { return float64(t.DiscardedPerMinute + t.LimitedPerMinute) },
+	"query_cpu_seconds":    func(t *Tenant) float64 { return t.QueryCPUSeconds },
+	"size_bytes":           func(t *Tenant) float64 { return float64(t.SizeBytes) },
+	"last_write":           func(t *Tenant) float64 { return float64(t.LastWrite) },
+	"tenant":               func(*Tenant) float64 { return 0 }, // Sort breaks ties by tenant ID.
 }
 
 // Orders returns the names of the sort orders that Sort accepts.

@@ -45,9 +45,9 @@ type Tenant struct {
 	IngestionRate    float64 `json:"ingestion_rate"`
 	// DiscardedPerMinute counts discarded samples. LimitedPerMinute counts requests that were
 	// rejected with status 429.
-	DiscardedPerMinute int                            `json:"refused_per_minute"`
+	DiscardedPerMinute int                            `json:"discarded_per_minute"`
 	LimitedPerMinute   int                            `json:"limited_per_minute"`
-	Rejections         []distributor.RejectionSummary `json:"refusals,omitempty"`
+	Rejections         []distributor.RejectionSummary `json:"rejections,omitempty"`
 	// Blocks and SizeBytes describe the tenant's data in the bucket.
 	Blocks    int   `json:"blocks"`
 	SizeBytes int64 `json:"size_bytes"`

@@ -166,7 +166,7 @@ type Call struct {
 	Tenant string    `json:"tenant"`
 	Method string    `json:"method"`
 	Blocks int       `json:"blocks"`
-	Began  time.Time `json:"began"`
+	Began  time.Time `json:"started_at"`
 }
 
 // Calls returns the in-flight requests, oldest first.

@@ -14,7 +14,7 @@ const (
 	DispositionPlanned DispositionState = "planned"
 	// DispositionSkipped means that the block is not compacted, although other blocks of its age
 	// are.
-	DispositionSkipped DispositionState = "left_alone"
+	DispositionSkipped DispositionState = "skipped"
 	// DispositionWaiting means that the block will be compacted later, when its time range is due.
 	DispositionWaiting DispositionState = "waiting"
 	// DispositionDone means that the block stays unchanged because there is no other block to merge
@@ -26,7 +26,7 @@ const (
 type Disposition struct {
 	State DispositionState `json:"state"`
 	// Reason is a human-readable explanation of State.
-	Reason string `json:"why"`
+	Reason string `json:"reason"`
 	// Job is the ID of the job that has the block as an input. It is empty if there is no such job.
 	Job string `json:"job,omitempty"`
 	// By is the latest time at which the block is expected to be compacted, in milliseconds since

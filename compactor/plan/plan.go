@@ -218,13 +218,13 @@ type Limits struct {
 	ShippedUpTo int64
 	// OutOfOrderTimeWindow is the maximum age of an accepted sample, relative to the tenant's newest
 	// sample.
-	OutOfOrderTimeWindow time.Duration
+	OutOfOrderTimeWindow time.Duration `json:"OutOfOrderWindow"` // The key is part of the protocol between members.
 	// Retention is how long samples are kept. 0 means forever. Blocks that expire soon are not
 	// compacted.
 	Retention time.Duration
 	// RetentionGracePeriod is how long blocks stay in the manifest after they exceed Retention. Deletions
 	// are still applied to blocks during this period.
-	RetentionGracePeriod time.Duration
+	RetentionGracePeriod time.Duration `json:"ExpiryGrace"` // The key is part of the protocol between members.
 	// Replicas is the replication factor, at least 1. It is used to estimate the size of output
 	// blocks.
 	Replicas int

@@ -50,7 +50,7 @@ type Config struct {
 	// Merge holds the scratch directory and the limits for writing the new block. Its
 	// MaxSymbolBytes also limits the memory of the repair itself.
 	Merge merge.Config `yaml:"-"`
-	// Keep is how long the objects of a corrupt block stay in the bucket after the repair.
+	// CorruptBlockRetention is how long the objects of a corrupt block stay in the bucket after the repair.
 	CorruptBlockRetention time.Duration `yaml:"corrupt_block_retention"`
 }
 

@@ -236,7 +236,7 @@ type Status struct {
 	Emptied bool `json:"emptied"`
 	// UnshippedTenants lists the tenants that may have samples that are not in the bucket.
 	UnshippedTenants []string `json:"unshipped_tenants"`
-	PushesUnderWay   int      `json:"pushes_under_way"`
+	InflightPushes   int      `json:"inflight_pushes"`
 	ShippedUpToMs    int64    `json:"shipped_up_to_ms"`
 	// Error is the error of the last flush, if it failed.
 	Error string `json:"error,omitempty"`
@@ -327,7 +327,7 @@ func (m *Membership) Status() Status {
 	s := Status{
 		Prepared: m.preparedAt != 0, SinceMs: m.preparedAt, State: m.member.Self().State,
 		Emptied:          m.preparedAt != 0 && len(tenants) == 0 && pushes == 0,
-		UnshippedTenants: tenants, PushesUnderWay: pushes, ShippedUpToMs: shipped,
+		UnshippedTenants: tenants, InflightPushes: pushes, ShippedUpToMs: shipped,
 	}
 	if m.lastErr != nil {
 		s.Error = m.lastErr.Error()

@@ -13,7 +13,7 @@ type Unshipped struct {
 	Blocks []LocalBlock `json:"blocks"`
 	// Corrupt lists the unreadable blocks that the ingester quarantined before any manifest listed
 	// them.
-	Corrupt []LocalBlock `json:"damaged"`
+	Corrupt []LocalBlock `json:"corrupt"`
 }
 
 // TimeRange is the half-open interval [MinTime, MaxTime), in milliseconds since the Unix epoch.

@@ -43,7 +43,7 @@ type Request struct {
 	Start int64  `json:"start"`
 	End   int64  `json:"end"`
 	Step  int64  `json:"step,omitempty"`
-	From  From   `json:"from"`
+	From  From   `json:"source"`
 }
 
 // From identifies the origin of a query. Dashboard and Panel are set for queries from Grafana.
@@ -60,9 +60,9 @@ type Running struct {
 	Request
 	Member string `json:"member,omitempty"`
 	Since  int64  `json:"since"`
-	// Doing is the state of the query. It is permit (a concurrency slot), ingesters, blocks or
+	// State is the state of the query. It is permit (a concurrency slot), ingesters, blocks or
 	// client while the query waits for one of these, and evaluating otherwise.
-	Doing string `json:"doing"`
+	State string `json:"state"`
 	Use
 }
 
@@ -130,7 +130,7 @@ func (q *Queries) Running(tenant, id string) []Running {
 	found := []Running{}
 	for n := range q.running {
 		if n.matches(tenant, id) {
-			found = append(found, Running{Request: n.Request, Since: n.since.UnixMilli(), Doing: queryState(n.cost), Use: UseOf(n.cost)})
+			found = append(found, Running{Request: n.Request, Since: n.since.UnixMilli(), State: queryState(n.cost), Use: UseOf(n.cost)})
 		}
 	}
 	sortRunning(found)
@@ -155,11 +155,11 @@ func (n *running) matches(tenant, id string) bool {
 	return (tenant == "" || tenant == n.Tenant) && (id == "" || id == n.ID)
 }
 
-// queryState returns the value of Running.Doing for a query with the given cost.
+// queryState returns the value of Running.State for a query with the given cost.
 func queryState(c *readcost.Cost) string {
 	switch c.Times().Waiting {
 	case readcost.ConcurrencySlot:
-		return "permit"
+		return "queued"
 	case readcost.Ingesters:
 		return "ingesters"
 	case readcost.BlocksReady:

@@ -26,7 +26,7 @@ func TestRunningAndStop(t *testing.T) {
 	require.Len(t, q.Running("", ""), 2)
 	got := q.Running("a", "")
 	require.Len(t, got, 1)
-	require.Equal(t, "blocks", got[0].Doing)
+	require.Equal(t, "blocks", got[0].State)
 	require.Equal(t, int64(7), got[0].Samples)
 	require.Less(t, len(got[0].Query), 5_000)
 	require.Empty(t, q.Running("b", got[0].ID))

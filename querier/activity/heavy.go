@@ -29,7 +29,7 @@ type Heavy struct {
 	Request
 	Last int64 `json:"last"` // end time of the latest execution, in Unix milliseconds
 	// Times is the number of executions.
-	Times int64 `json:"times"`
+	Times int64 `json:"count"`
 	Use
 }
 
@@ -51,7 +51,7 @@ func (q *Queries) Heavy(tenant string) []Heavy {
 
 // TenantUse is the number and total cost of a tenant's queries in the last hour.
 type TenantUse struct {
-	Times int64 `json:"times"`
+	Times int64 `json:"count"`
 	Use
 }
 
@@ -75,7 +75,7 @@ func (q *Queries) Tenants(tenant string) map[string]TenantUse {
 var orders = map[string]func(*Heavy) float64{
 	"cpu":      func(h *Heavy) float64 { return h.CPUSeconds },
 	"seconds":  func(h *Heavy) float64 { return h.Seconds },
-	"times":    func(h *Heavy) float64 { return float64(h.Times) },
+	"count":    func(h *Heavy) float64 { return float64(h.Times) },
 	"samples":  func(h *Heavy) float64 { return float64(h.Samples) },
 	"bytes":    func(h *Heavy) float64 { return float64(h.BytesRead) },
 	"requests": func(h *Heavy) float64 { return float64(h.BucketRequests) },

@@ -9,10 +9,10 @@ type Use struct {
 	// a busy machine, and excludes work in other processes.
 	Seconds    float64 `json:"seconds"`
 	CPUSeconds float64 `json:"cpu_seconds"`
-	// PermitSeconds, IngestersSeconds and BlocksSeconds are the times spent waiting for a
+	// QueueSeconds, IngestersSeconds and BlocksSeconds are the times spent waiting for a
 	// concurrency slot, for ingesters and for blocks. Reads that overlap with evaluation do not
 	// count as waiting.
-	PermitSeconds    float64 `json:"permit_seconds"`
+	QueueSeconds     float64 `json:"queue_seconds"`
 	IngestersSeconds float64 `json:"ingesters_seconds"`
 	BlocksSeconds    float64 `json:"blocks_seconds"`
 
@@ -35,7 +35,7 @@ type Use struct {
 func UseOf(c *readcost.Cost) Use {
 	t := c.Times()
 	u := Use{
-		Seconds: t.Total.Seconds(), CPUSeconds: t.Worked.Seconds(), PermitSeconds: t.Waited[readcost.ConcurrencySlot].Seconds(),
+		Seconds: t.Total.Seconds(), CPUSeconds: t.Worked.Seconds(), QueueSeconds: t.Waited[readcost.ConcurrencySlot].Seconds(),
 		IngestersSeconds: t.Waited[readcost.Ingesters].Seconds(), BlocksSeconds: t.Waited[readcost.BlocksReady].Seconds(),
 		Series: c.Count(readcost.Series), Samples: c.Count(readcost.Samples),
 		Blocks: c.Count(readcost.Blocks), BlocksRead: c.Count(readcost.BlocksRead),
@@ -50,7 +50,7 @@ func UseOf(c *readcost.Cost) Use {
 func (u *Use) Add(o Use) {
 	u.Seconds += o.Seconds
 	u.CPUSeconds += o.CPUSeconds
-	u.PermitSeconds += o.PermitSeconds
+	u.QueueSeconds += o.QueueSeconds
 	u.IngestersSeconds += o.IngestersSeconds
 	u.BlocksSeconds += o.BlocksSeconds
 	u.Series += o.Series

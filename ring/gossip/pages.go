@@ -35,7 +35,7 @@ type RingMember struct {
 	// HeartbeatAge is the time in seconds since the member's last heartbeat arrived.
 	HeartbeatAge float64 `json:"heartbeat_age_seconds"`
 	// Share is the fraction of all series, from 0 to 1, that the member stores.
-	Share float64 `json:"share"`
+	Share float64 `json:"ownership"`
 	// ClockSkew is how many seconds the member's clock is ahead of this process's clock. It is 0 if
 	// the skew is within tolerance.
 	ClockSkew float64 `json:"clock_skew_seconds"`

@@ -88,7 +88,7 @@ func (a *API) listAlertmanagers(_ *http.Request, tenantID string) (v1.Response, 
 // groupsResponse is the response body of GET /api/v1/rule_groups.
 type groupsResponse struct {
 	Groups      []groupProgress `json:"groups"`
-	Unreachable []string        `json:"silent,omitempty"` // rulers that did not respond
+	Unreachable []string        `json:"unreachable_rulers,omitempty"` // rulers that did not respond
 	Warnings    []string        `json:"warnings,omitempty"`
 }
 

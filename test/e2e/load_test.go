@@ -133,7 +133,7 @@ func (s *loadScenario) awaitRecorded(c *ctlProcess, ledger string, n int) {
 func (s *loadScenario) killDuringLoadWithoutRetries(n int) string {
 	ledger := fmt.Sprintf("given-up-%d", n)
 	l := s.load(ledger, "-tenant=given-up", "-seed="+strconv.Itoa(1000+n), "-samples=40000", "-series=2000", "-attempts=1",
-		"-connections=4", "-request=500", "-rate=20000")
+		"-connections=4", "-samples-per-request=500", "-rate=20000")
 	s.awaitRecorded(l, ledger, 20)
 	s.recordUsage()
 	s.Kill()

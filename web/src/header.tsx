@@ -21,8 +21,8 @@ export interface Whoami {
   /** tenant is the tenant that the server uses if the page selects none. It is empty if there is no default. */
   tenant: string;
   tenant_required?: boolean;
-  /** may_operate is true if the client may view all tenants and stop their queries. */
-  may_operate: boolean;
+  /** admin_api_enabled is true if the client may view all tenants and stop their queries. */
+  admin_api_enabled: boolean;
   version: string;
   trace_url?: string;
 }
@@ -33,7 +33,7 @@ let cachedWhoami: Promise<Whoami> | undefined;
 export function whoami(): Promise<Whoami> {
   cachedWhoami ??= fetchJSON<Whoami>("api/v1/whoami").catch((err: unknown) => {
     cachedWhoami = undefined;
-    if (err instanceof RequestError && err.status === 404) return { tenant: "", may_operate: false, version: "" };
+    if (err instanceof RequestError && err.status === 404) return { tenant: "", admin_api_enabled: false, version: "" };
     throw err;
   });
   return cachedWhoami;
@@ -42,7 +42,7 @@ export function whoami(): Promise<Whoami> {
 function TenantSelector() {
   const { data: identity } = useRequest(whoami, []);
   const { data: tenantIDs } = useRequest(async signal => {
-    if (!(await whoami()).may_operate) return [];
+    if (!(await whoami()).admin_api_enabled) return [];
     const { tenants } = await fetchJSON<{ tenants: { tenant: string }[] }>(
       "api/v1/tenants",
       { limit: 100 },
@@ -94,14 +94,14 @@ function ThemeToggle() {
 
 /** Health holds the summary fields of the api/v1/cluster response. */
 interface Health {
-  sentence: string;
+  summary: string;
   /** level is ok, warn or bad. */
   level: string;
 }
 
 function HealthIndicator() {
   const { data, failure } = useRequest(signal => fetchJSON<Health>("api/v1/cluster", {}, { signal }), [], 30);
-  const summary = escapeInvisible(failure ? failure.message : (data?.sentence ?? "…"));
+  const summary = escapeInvisible(failure ? failure.message : (data?.summary ?? "…"));
   return (
     <a
       class={`dot ${failure ? "bad" : (data?.level ?? "")}`}

@@ -39,7 +39,7 @@ type RebuildResult struct {
 	// Newest is the highest version number before the rebuild, or 0 if there was no version.
 	Newest uint64 `json:"newest"`
 	// Excluded lists the blocks that were left out of the rebuilt manifest, sorted by ULID.
-	Excluded []ExcludedBlock `json:"left_out"`
+	Excluded []ExcludedBlock `json:"excluded"`
 }
 
 // ExcludedBlock is a block that Rebuild left out of the manifest, with the reason.

@@ -93,7 +93,7 @@ func TestRebuildWithoutManifest(t *testing.T) {
 	left := reasons(r)
 	for n, want := range map[int]string{
 		0: "in other blocks", 1: "in other blocks", 10: "in other blocks", 3: "marked for deletion", 4: "marked for deletion",
-		12: "downsampled", 15: "incomplete: chunks/000001 has 11 bytes instead of 12", 6: "meta.json is missing", 16: "doubtful: max time",
+		12: "downsampled", 15: "incomplete: chunks/000001 has 11 bytes instead of 12", 6: "meta.json is missing", 16: "invalid_meta: max time",
 	} {
 		require.Contains(t, left[id(n)], want, "block %d", n)
 	}

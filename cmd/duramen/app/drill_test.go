@@ -181,7 +181,7 @@ func (n *node) requireSymptoms(f fault) {
 	require.Contains(n.t, n.log.String(), f.logged)
 
 	page := n.clusterPage()
-	require.Equal(n.t, f.level, page.Level, page.Sentence)
+	require.Equal(n.t, f.level, page.Level, page.Summary)
 	shown := func(c health.Result) bool { return c.Name == f.check && c.State != health.OK }
 	require.True(n.t, slices.ContainsFunc(page.Members[0].Health.Checks, shown), page.Members[0].Health.Checks)
 

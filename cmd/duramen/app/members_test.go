@@ -130,7 +130,7 @@ func TestClusterHealthReportsZoneFailures(t *testing.T) {
 			page = getHealth(n)
 			return page.Level == ring.LevelOK
 		}, 20*time.Second, 5*time.Millisecond, "%s: %s", name, page.Reasons)
-		require.Equal(t, "Zones a, b and c are available. Any one zone can fail or be restarted.", page.Sentence)
+		require.Equal(t, "Zones a, b and c are available. Any one zone can fail or be restarted.", page.Summary)
 		require.Equal(t, name, page.Self)
 		require.Empty(t, page.Missing)
 		require.Len(t, page.Members, 3)
@@ -144,13 +144,13 @@ func TestClusterHealthReportsZoneFailures(t *testing.T) {
 	c.nodes["c-0"].stop()
 	page := getHealth(c.nodes["a-0"])
 	require.Equal(t, ring.LevelWarn, page.Level)
-	require.Equal(t, "Degraded: only zones a and b are fully available. Do not restart another zone: c-0 is unreachable.", page.Sentence)
+	require.Equal(t, "Degraded: only zones a and b are fully available. Do not restart another zone: c-0 is unreachable.", page.Summary)
 	require.Len(t, page.Missing, 1)
 	require.NotEmpty(t, page.Members[2].CallError)
 	c.nodes["b-0"].stop()
 	page = getHealth(c.nodes["a-0"])
-	require.Equal(t, ring.LevelBad, page.Level, page.Sentence)
-	require.Contains(t, page.Sentence, "Instance a-0 cannot reach any other instance")
+	require.Equal(t, ring.LevelBad, page.Level, page.Summary)
+	require.Contains(t, page.Summary, "Instance a-0 cannot reach any other instance")
 }
 
 // TestClusterHealthRefreshesStaleRing checks that the endpoint fetches ring changes that gossip has
@@ -182,22 +182,22 @@ func TestSingleNodeHealth(t *testing.T) {
 	}
 	getHealth()
 	require.Equal(t, ring.LevelOK, page.Level, page.Reasons)
-	require.Contains(t, page.Sentence, "Single node")
+	require.Contains(t, page.Summary, "Single node")
 	require.Len(t, page.Members, 1)
 	require.NotEmpty(t, page.Members[0].Health.Checks)
 	getHealth("-ingester.min-free-bytes=1000000000000000000")
 	require.Equal(t, ring.LevelBad, page.Level)
-	require.Contains(t, page.Sentence, "Writes are failing.")
+	require.Contains(t, page.Summary, "Writes are failing.")
 	require.Contains(t, page.Reasons[0], "disk space: volume of")
 }
 
 func TestWhoami(t *testing.T) {
 	n := startNode(t, testConfig(t.TempDir(), "-web.trace-url=https://traces/TRACE_ID"))
 	body := n.do(http.MethodGet, "/api/v1/whoami", nil).body
-	require.Contains(t, body, `"tenant":"anonymous","tenant_required":false,"may_operate":true`)
+	require.Contains(t, body, `"tenant":"anonymous","tenant_required":false,"admin_api_enabled":true`)
 	require.Contains(t, body, `"trace_url":"https://traces/TRACE_ID"`)
 	n = startNode(t, testConfig(t.TempDir(), "-tenancy.header-required", "-server.enable-admin-api=false"))
-	require.Contains(t, n.do(http.MethodGet, "/api/v1/whoami", nil).body, `"tenant":"","tenant_required":true,"may_operate":false`)
+	require.Contains(t, n.do(http.MethodGet, "/api/v1/whoami", nil).body, `"tenant":"","tenant_required":true,"admin_api_enabled":false`)
 	for _, wrong := range []string{"https://traces/", "javascript:alert(TRACE_ID)", "traces/TRACE_ID", "https:///TRACE_ID"} {
 		require.ErrorContains(t, (&webConfig{TraceURL: wrong}).Validate(), "trace_url", wrong)
 	}

@@ -47,7 +47,7 @@ func TestClusterPageReportsNoFailureDuringScaleUp(t *testing.T) {
 	defer poll.Stop()
 	for deadline := time.Now().Add(time.Minute); ; <-poll.C {
 		page := observer.clusterPage()
-		require.NotEqual(t, ring.LevelBad, page.Level, page.Sentence)
+		require.NotEqual(t, ring.LevelBad, page.Level, page.Summary)
 		if page.Level == ring.LevelOK && len(observer.ring.Ring().Members(ring.RoleIngester)) == 2*len(zones) {
 			return
 		}

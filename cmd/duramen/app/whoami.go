@@ -45,11 +45,11 @@ func (a *App) serveWhoami(w http.ResponseWriter, r *http.Request) {
 	tenantID := a.cfg.defaultTenant()
 	errkind.WriteJSON(w, http.StatusOK, struct {
 		// Tenant is the default tenant, or "" if requests must specify a tenant.
-		Tenant         string   `json:"tenant"`
-		TenantRequired bool     `json:"tenant_required"`
-		MayOperate     bool     `json:"may_operate"`
-		Version        string   `json:"version"`
-		Roles          []string `json:"roles"`
-		TraceURL       string   `json:"trace_url,omitempty"`
+		Tenant          string   `json:"tenant"`
+		TenantRequired  bool     `json:"tenant_required"`
+		AdminAPIEnabled bool     `json:"admin_api_enabled"`
+		Version         string   `json:"version"`
+		Roles           []string `json:"roles"`
+		TraceURL        string   `json:"trace_url,omitempty"`
 	}{tenantID, tenantID == "", a.isOperator(r), a.build.Version, a.cfg.roles(), a.cfg.Web.TraceURL})
 }

@@ -160,7 +160,7 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 		}
 	}
 
-	return b.Write(map[string]any{"blocks": blocks, "others": otherObjects}, func(w cli.Text) {
+	return b.Write(map[string]any{"blocks": blocks, "other_objects": otherObjects}, func(w cli.Text) {
 		w.Row("TENANT", "BLOCK", "FROM", "TO", "SERIES", "SAMPLES", "SIZE", "LEVEL", "SOURCES", "WRITER", "STATE")
 		for i := range blocks {
 			if b := &blocks[i]; b.State == Unlisted || b.State == Removed {

@@ -319,7 +319,7 @@ func reportUncovered(ctx context.Context, b *target.Bucket, inv *blockcheck.Inve
 	}
 
 	return b.Write(map[string]any{
-		"tenant": m.Tenant, "version": m.Version, "sources": len(sources), "sources_twice": duplicates,
+		"tenant": m.Tenant, "version": m.Version, "sources": len(sources), "duplicate_sources": duplicates,
 		"uncovered": append([]blockcheck.Uncovered{}, uncovered...),
 	}, func(w cli.Text) {
 		for i := range uncovered {

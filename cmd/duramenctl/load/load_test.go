@@ -59,7 +59,7 @@ func run(ctx context.Context, t *testing.T, url string, args ...string) (code in
 
 // small returns the flags for a run of 20 requests, followed by more.
 func small(more ...string) []string {
-	return append([]string{"-series=200", "-request=100", "-samples=2000"}, more...)
+	return append([]string{"-series=200", "-samples-per-request=100", "-samples=2000"}, more...)
 }
 
 func TestLoad(t *testing.T) {
@@ -69,7 +69,7 @@ func TestLoad(t *testing.T) {
 	require.EqualValues(t, 20, r.requests.Load())
 	for _, want := range []string{
 		"1 tenants × 200 series × 10 scrapes = 2.00k samples", "2000 acknowledged, 0 rejected, 0 unknown", "204 × 20", "p99 ",
-		"process    CPU ", "duramenctl verify -url=" + r.URL + " -request=100 -series=200 -from=2",
+		"process    CPU ", "duramenctl verify -url=" + r.URL + " -samples-per-request=100 -series=200 -from=2",
 	} {
 		require.Contains(t, out, want)
 	}

@@ -33,7 +33,7 @@ type runFlags struct {
 // runFlagNames lists the flags that define a run. They must not be set if the run is read from a
 // ledger.
 var runFlagNames = []string{
-	"tenant", "tenants", "seed", "series", "from", "to", "interval", "samples", "histograms", "churn", "request", "protocol",
+	"tenant", "tenants", "seed", "series", "from", "to", "interval", "samples", "histograms", "churn", "samples-per-request", "protocol",
 }
 
 func (r *runFlags) register(f *flag.FlagSet) {
@@ -48,7 +48,7 @@ func (r *runFlags) register(f *flag.FlagSet) {
 	f.BoolVar(&r.cfg.Histograms, "histograms", true, "Generate 4 of the "+strconv.Itoa(seriesgen.SeriesPerPod)+
 		" series of each pod as native histograms: with integer and float\ncounts, and with exponential and custom buckets.")
 	f.Float64Var(&r.cfg.Churn, "churn", 0, "Fraction of the pods that are replaced per hour of sample time, such as 0.3.")
-	f.IntVar(&r.cfg.PerRequest, "request", 2000, "Number of samples per request.")
+	f.IntVar(&r.cfg.PerRequest, "samples-per-request", 2000, "Number of samples per request.")
 	f.StringVar(&r.protocol, "protocol", "both", "Remote write version: 1, 2, or both to alternate between them.")
 }
 

@@ -68,7 +68,7 @@ func TestTimesAndTenants(t *testing.T) {
 		"-tenants=0":                          "tenants",
 		"-samples=100 -series=0":              "-samples",
 		"-churn=-1":                           "churn",
-		"-request=10":                         "request",
+		"-samples-per-request=10":             "request",
 		"-tenant=a/b":                         "-tenant: tenant ID",
 		"-samples=100 -interval=0s -series=5": "-interval",
 	} {
@@ -82,7 +82,7 @@ func TestTimesAndTenants(t *testing.T) {
 func TestArgsDescribeSameRun(t *testing.T) {
 	for _, args := range []string{
 		"", "-tenant=x", "-tenants=3 -tenant=x", "-tenants=2", "-churn=0.3 -histograms=false -seed=18446744073709551615",
-		"-samples=123456 -interval=1500ms -request=50", "-to=2026-07-30T11:59:59.999Z",
+		"-samples=123456 -interval=1500ms -samples-per-request=50", "-to=2026-07-30T11:59:59.999Z",
 	} {
 		r, tenant := parse(t, args)
 		cfg, err := r.config(tenant, now)

@@ -86,15 +86,15 @@ type versionDiff struct {
 	To     uint64 `json:"to"`
 	// Added holds the blocks that only version To lists. Removed holds the blocks that only version
 	// From lists.
-	Added   []manifest.Block `json:"entered"`
-	Removed []removedBlock   `json:"left"`
+	Added   []manifest.Block `json:"added"`
+	Removed []removedBlock   `json:"removed"`
 	// Changed holds the old and new value of each changed field, by block and JSON field name. A
 	// value is null if the field is absent in that version.
 	Changed map[ulid.ULID]map[string][2]json.RawMessage `json:"changed"`
 	// RemovalsAdded holds the block removal records that only version To has. RemovalsDropped holds
 	// the records that only version From has.
-	RemovalsAdded   []ulid.ULID `json:"remembered"`
-	RemovalsDropped []ulid.ULID `json:"forgotten"`
+	RemovalsAdded   []ulid.ULID `json:"removals_added"`
+	RemovalsDropped []ulid.ULID `json:"removals_dropped"`
 	// Lost holds the time ranges of lost samples that only version To records.
 	Lost []manifest.LostRange `json:"lost"`
 }

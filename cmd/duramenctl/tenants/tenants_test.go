@@ -44,8 +44,8 @@ func startServer(t *testing.T, status int, body string) string {
 
 func TestListServerTenants(t *testing.T) {
 	const body = `{"tenants":[
- {"tenant":"a","state":"open","damaged":false,"series":12,"samples_per_second":0.25,"local_blocks":3,"unshipped_blocks":1},
- {"tenant":"b","state":"closed","damaged":false,"series":0,"samples_per_second":0,"local_blocks":0,"unshipped_blocks":0}]}`
+ {"tenant":"a","state":"open","corrupt":false,"series":12,"samples_per_second":0.25,"local_blocks":3,"unshipped_blocks":1},
+ {"tenant":"b","state":"closed","corrupt":false,"series":0,"samples_per_second":0,"local_blocks":0,"unshipped_blocks":0}]}`
 	code, out, errs := invoke(t, "-url="+startServer(t, 200, body))
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, ""+
@@ -54,7 +54,7 @@ func TestListServerTenants(t *testing.T) {
 		"b       closed  0       0.0        –           –           –                 0             0\n", out)
 	_, out, _ = invoke(t, "-url="+startServer(t, 200, body), "-format=json")
 	require.JSONEq(t, body, out)
-	code, out, errs = invoke(t, "-url="+startServer(t, 200, `{"tenants":[{"tenant":"a","state":"open","damaged":true}]}`))
+	code, out, errs = invoke(t, "-url="+startServer(t, 200, `{"tenants":[{"tenant":"a","state":"open","corrupt":true}]}`))
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, "open, corrupt")
 	require.Contains(t, errs, "tenant a:")

@@ -52,7 +52,7 @@ const (
 func run(ctx context.Context, args []string) error {
 	var d dataset
 	f := flag.NewFlagSet("compact", flag.ContinueOnError)
-	f.IntVar(&d.ranges, "slots", 12, "Number of two-hour block ranges.")
+	f.IntVar(&d.ranges, "ranges", 12, "Number of two-hour block ranges.")
 	f.IntVar(&d.replicas, "replicas", 3, "Number of replica blocks per range.")
 	f.IntVar(&d.series, "series", 50_000, "Number of series.")
 	f.Uint64Var(&d.seed, "seed", 1, "Random seed for the sample values.")

@@ -136,7 +136,7 @@ func run(ctx context.Context, args []string) error {
 	versions := f.String("versions", "1,2", "Comma-separated remote-write protocol versions.")
 	f.IntVar(&l.series, "series", 100_000, "Number of active series.")
 	f.IntVar(&l.scrapes, "scrapes", 40, "Number of samples per series.")
-	f.IntVar(&l.perRequest, "request", 2000, "Number of samples per request.")
+	f.IntVar(&l.perRequest, "samples-per-request", 2000, "Number of samples per request.")
 	f.IntVar(&l.connections, "connections", 4, "Number of concurrent requests.")
 	duration.Var(f, &l.interval, "interval", 15*time.Second, "Time between two samples of a series. The last sample is at the current time.")
 	f.Uint64Var(&l.seed, "seed", 1, "Random seed for the series.")

@@ -34,7 +34,7 @@ func main() {
 
 func run(ctx context.Context, args []string) error {
 	f := flag.NewFlagSet("queries", flag.ContinueOnError)
-	workloadName := f.String("ask", "dashboards", "Workload to run. dashboards: queries over six hours. refresh: repeated refreshes of a dashboard over one day. everything: counts and listings of one million series.")
+	workloadName := f.String("workload", "dashboards", "Workload to run. dashboards: queries over six hours. refresh: repeated refreshes of a dashboard over one day. everything: counts and listings of one million series.")
 	serverList := f.String("servers", "", "Comma-separated servers to query, in order. Valid values: duramen, three-queriers, prometheus, victoria-metrics. An entry may specify a binary and arguments, as in 'duramen=/path/to/binary -some.flag=1'.")
 	rounds := f.Int("rounds", 3, "Number of measurements per query. The median is reported.")
 	series := f.Int("series", 0, "Number of active series. If 0, the default of the workload is used.")
@@ -46,7 +46,7 @@ func run(ctx context.Context, args []string) error {
 
 	selected, ok := workloads[*workloadName]
 	if !ok {
-		return fmt.Errorf("invalid -ask value %q: must be dashboards, refresh or everything", *workloadName)
+		return fmt.Errorf("invalid -workload value %q: must be dashboards, refresh or everything", *workloadName)
 	}
 	if *rounds < 1 {
 		return fmt.Errorf("invalid -rounds value %d: must be at least 1", *rounds)

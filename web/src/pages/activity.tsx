@@ -23,7 +23,7 @@ interface QueryList<T> {
 
 /** summarize returns the status line for the running and queued queries. */
 function summarize(queries: RunningQuery[]): string {
-  const waiting = queries.filter(q => q.doing === "permit").length;
+  const waiting = queries.filter(q => q.state === "queued").length;
   const running = queries.length - waiting;
   if (!queries.length) return "No running queries.";
   const oldest = Math.max(...queries.map(q => q.seconds));
@@ -37,7 +37,7 @@ export default function Activity() {
   const { data: identity } = useRequest(whoami, []);
   const selected = getParam("tenant");
   const currentTenant = selected || identity?.tenant || "";
-  const singleTenant = !identity?.may_operate || getParam("of") === "one";
+  const singleTenant = !identity?.admin_api_enabled || getParam("of") === "one";
   const tenant = singleTenant ? currentTenant : undefined;
   const running = useRequest(
     signal => fetchJSON<QueryList<RunningQuery>>("api/v1/queries", { tenant }, { signal }),
@@ -79,7 +79,7 @@ export default function Activity() {
           {running.data && summarize(queries)}
         </span>
         <span class="grow" />
-        {identity?.may_operate && currentTenant && (
+        {identity?.admin_api_enabled && currentTenant && (
           <ButtonGroup
             choices={{ all: "All tenants", one: `Only ${truncateMiddle(currentTenant, 24)}` }}
             value={singleTenant ? "one" : "all"}

@@ -89,7 +89,7 @@ function EvaluationProblems({ groups }: { groups: RulesOverview["late"] }) {
         <div class="warning">
           <b>
             {formatCount(
-              missed.reduce((n, m) => n + m.slots, 0),
+              missed.reduce((n, m) => n + m.evaluations, 0),
               "evaluation",
             )}{" "}
             missed in the last 24 hours

@@ -8,7 +8,7 @@ import { SingleInstance, memberStatus, MemberDetails, DiskUsage, type Member } f
 
 interface ClusterHealth {
   level: string;
-  sentence: string;
+  summary: string;
   reasons: string[];
   replication_factor: number;
   quorum: number;
@@ -37,7 +37,7 @@ function MemberRow({ member, isSelf, open }: { member: Member; isSelf: boolean; 
         {isSelf && <span class="dim"> (this instance)</span>}
       </span>
       <span class="dim" title="Fraction of all series of which this instance holds a replica">
-        {member.share > 0 && `${formatPercent(member.share)} of series`}
+        {member.ownership > 0 && `${formatPercent(member.ownership)} of series`}
       </span>
       <span class="member-info dim">{member.roles.length === 5 ? "all roles" : member.roles.join(", ")}</span>
       <span class="member-info">
@@ -67,9 +67,9 @@ export default function Cluster() {
 
   const singleNode = data.self === "";
   const selected = data.members.find(m => m.member === getParam("member"));
-  const { level, sentence } = data;
-  const [first, ...rest] = sentence.split(/(?<=\.) /);
-  const otherReasons = data.reasons.filter(r => !sentence.includes(r));
+  const { level, summary } = data;
+  const [first, ...rest] = summary.split(/(?<=\.) /);
+  const otherReasons = data.reasons.filter(r => !summary.includes(r));
 
   return (
     <>

@@ -44,7 +44,7 @@ function Summary({ inventory }: { inventory: Inventory }) {
             <span class="bad">data loss</span>
           </>
         ) : (
-          !inventory.doubts.length &&
+          !inventory.warnings.length &&
           !inventory.missing.length &&
           inventory.compared && (
             <>
@@ -64,8 +64,8 @@ function Summary({ inventory }: { inventory: Inventory }) {
           Data loss in {formatRange(l)}: {escapeInvisible(l.reason)}
         </p>
       ))}
-      {inventory.doubts.length > 0 && (
-        <p class="warning">Data may be incomplete: {escapeInvisible(inventory.doubts.join("; "))}.</p>
+      {inventory.warnings.length > 0 && (
+        <p class="warning">Data may be incomplete: {escapeInvisible(inventory.warnings.join("; "))}.</p>
       )}
     </>
   );
@@ -77,7 +77,7 @@ const shellQuote = (name: string) => (/^[\w.-]+$/.test(name) ? name : `'${name.r
 /** BlockDetails shows the properties and compaction state of one block. */
 function BlockDetails({ block: b, inventory }: { block: Block; inventory: Inventory }) {
   const job = [...inventory.running, ...inventory.jobs].find(j => j.id === b.job);
-  const command = b.state === "damaged" ? "repair" : "blocks check";
+  const command = b.state === "corrupt" ? "repair" : "blocks check";
   return (
     <section class="panel" aria-label="Block details">
       <p class="row">
@@ -92,7 +92,7 @@ function BlockDetails({ block: b, inventory }: { block: Block; inventory: Invent
         </button>
       </p>
       <p>
-        {escapeInvisible(b.why[0]!.toUpperCase() + b.why.slice(1))}.
+        {escapeInvisible(b.reason[0]!.toUpperCase() + b.reason.slice(1))}.
         {b.by && b.by > inventory.now ? ` Compaction is expected by ${formatTime(b.by / 1000)}.` : ""}
       </p>
       <PropertyList
@@ -134,13 +134,13 @@ function BlockDetails({ block: b, inventory }: { block: Block; inventory: Invent
  * operator action come first.
  */
 function CompactionStatus({ inventory }: { inventory: Inventory }) {
-  const order = ["damaged", "left_alone", "planned", "waiting", "done"];
+  const order = ["corrupt", "skipped", "planned", "waiting", "done"];
   const groups = useMemo(() => {
     const byReason = new Map<string, Block[]>();
     for (const b of inventory.blocks) {
-      const group = byReason.get(b.state + b.why);
+      const group = byReason.get(b.state + b.reason);
       if (group) group.push(b);
-      else byReason.set(b.state + b.why, [b]);
+      else byReason.set(b.state + b.reason, [b]);
     }
     return [...byReason.values()].sort(
       (a, b) => order.indexOf(a[0]!.state) - order.indexOf(b[0]!.state) || b.length - a.length,
@@ -155,7 +155,7 @@ function CompactionStatus({ inventory }: { inventory: Inventory }) {
         {inventory.running.map(r => (
           <li key={r.id}>
             <i class="key planned" />
-            Compacting for {formatRoughDuration((inventory.now - r.began) / 1000)}: {formatCount(r.inputs, "block")} (
+            Compacting for {formatRoughDuration((inventory.now - r.started_at) / 1000)}: {formatCount(r.inputs, "block")} (
             {formatRange(r)})
             {r.progress.bytes_total > 0 &&
               `, ${formatPercent(Math.min(1, r.progress.bytes_read / r.progress.bytes_total))} read`}
@@ -168,7 +168,7 @@ function CompactionStatus({ inventory }: { inventory: Inventory }) {
               {formatCount(blocks.length, "block")}
             </button>{" "}
             ({formatRange({ min_time: blocks[0]!.min_time, max_time: Math.max(...blocks.map(b => b.max_time)) })}):{" "}
-            {escapeInvisible(blocks[0]!.why)}
+            {escapeInvisible(blocks[0]!.reason)}
           </li>
         ))}
       </ul>

@@ -14,7 +14,7 @@ interface TenantList {
     tenants: number;
     series: number;
     samples_per_second: number;
-    refused_per_minute: number;
+    discarded_per_minute: number;
     size_bytes: number;
   };
   found: number;
@@ -33,7 +33,7 @@ const sortParams: Record<string, string> = {
   "of its limit": "series_used",
   growth: "growth",
   "samples/s": "samples_per_second",
-  "refused/min": "refused_per_minute",
+  "discarded/min": "discarded_per_minute",
   "query CPU": "query_cpu_seconds",
   bucket: "size_bytes",
   "last write": "last_write",
@@ -83,9 +83,9 @@ const columns: Column<TenantUsage>[] = [
     wideOnly: true,
   },
   {
-    name: "refused/min",
+    name: "discarded/min",
     heading: "Rejected/min",
-    value: t => t.refused_per_minute + t.limited_per_minute,
+    value: t => t.discarded_per_minute + t.limited_per_minute,
     render: t => <Rejected usage={t} />,
     tooltip: "Discarded samples, and requests rejected with HTTP 429",
   },
@@ -137,13 +137,13 @@ function Growth({ usage: { growth, series, series_before: before } }: { usage: T
 }
 
 function Rejected({
-  usage: { refused_per_minute: samples, limited_per_minute: requests, refusals },
+  usage: { discarded_per_minute: samples, limited_per_minute: requests, rejections },
 }: {
   usage: TenantUsage;
 }) {
   if (samples + requests === 0) return <span class="dim">0</span>;
   const reasons =
-    (refusals ?? [])
+    (rejections ?? [])
       .filter(r => r.per_minute > 0)
       .map(r => r.reason)
       .join(", ") || "Ingestion rate limit exceeded";

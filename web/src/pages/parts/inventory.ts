@@ -7,12 +7,12 @@ export interface Range {
 }
 
 /** BlockState is the compaction state of a block. */
-export type BlockState = "done" | "waiting" | "planned" | "left_alone" | "damaged";
+export type BlockState = "done" | "waiting" | "planned" | "skipped" | "corrupt";
 
 export interface Block extends Range {
   ulid: string;
   state: BlockState;
-  why: string;
+  reason: string;
   job?: string;
   by?: number;
   level: number;
@@ -41,7 +41,7 @@ export interface Job extends Range {
 }
 
 export interface RunningJob extends Job {
-  began: number;
+  started_at: number;
   progress: { phase: string; bytes_total: number; bytes_read: number };
 }
 
@@ -66,7 +66,7 @@ export interface Inventory {
   now: number;
   all: Range & { blocks: number; samples: number; bytes: number };
   lost: (Range & { reason: string })[];
-  doubts: string[];
+  warnings: string[];
   compared: boolean;
   retention_ms: number;
   retention_grace_period_ms: number;
@@ -77,7 +77,7 @@ export interface Inventory {
   jobs: Job[];
   jobs_total: number;
   removed: Removal[];
-  unshipped: { member?: string; memory: Range; series: number; blocks: LocalBlock[]; damaged: LocalBlock[] }[];
+  unshipped: { member?: string; memory: Range; series: number; blocks: LocalBlock[]; corrupt: LocalBlock[] }[];
   gaps: Range[];
   missing: { member: string; zone?: string; reason: string }[];
 }
@@ -90,8 +90,8 @@ export const stateLabels: Record<BlockState, string> = {
   done: "OK",
   waiting: "OK",
   planned: "Compaction planned",
-  left_alone: "Skipped",
-  damaged: "Corrupt",
+  skipped: "Skipped",
+  corrupt: "Corrupt",
 };
 
 const [hour, day] = [3600_000, 86400_000];

@@ -20,7 +20,7 @@ export interface Health {
   clock_ahead_ms: number;
   disk_free_bytes: number;
   disk_size_bytes: number;
-  refuses_writes?: string;
+  rejects_writes?: string;
 }
 
 /** Member is an instance in the response of api/v1/cluster. */
@@ -32,11 +32,11 @@ export interface Member {
   version: string;
   http_address: string;
   alive: boolean;
-  last_heard: number;
-  share: number;
+  last_seen: number;
+  ownership: number;
   shipped_up_to?: number;
-  kept?: string[];
-  silent?: string;
+  not_forgotten?: string[];
+  error?: string;
   health?: Health;
 }
 
@@ -56,10 +56,10 @@ const isDown = (m: Member) => !m.alive && !m.health;
 export function memberStatus(m: Member): { level: string; text: string } {
   // The checks "peers" and "zones" are about other members.
   const problems = m.health?.checks.filter(c => c.error && c.name !== "peers" && c.name !== "zones") ?? [];
-  if (isDown(m)) return { level: "bad", text: `down for ${formatRoughDuration((Date.now() - m.last_heard) / 1000)}` };
+  if (isDown(m)) return { level: "bad", text: `down for ${formatRoughDuration((Date.now() - m.last_seen) / 1000)}` };
   if (m.state === "JOINING") return { level: "warn", text: "starting" };
   if (!m.health) return { level: "bad", text: "unreachable" };
-  if (m.state === "ACTIVE" && m.health.refuses_writes) return { level: "bad", text: "writes are failing" };
+  if (m.state === "ACTIVE" && m.health.rejects_writes) return { level: "bad", text: "writes are failing" };
   if (problems.length) return { level: "warn", text: problems.map(c => `${c.name}: ${c.state}`).join(", ") };
   if (m.state === "READ_ONLY") return { level: "warn", text: "read-only, can be removed" };
   if (m.state !== "ACTIVE") return { level: "warn", text: m.state.toLowerCase() };
@@ -135,7 +135,7 @@ function Action({ name, children }: { name: string; children: ComponentChildren 
 function Actions({ member: m, singleNode, onChange }: { member: Member; singleNode?: boolean; onChange: () => void }) {
   const base = singleNode || !m.http_address ? new URL(".", location.href).href : `http://${m.http_address}/`;
   const isIngester = m.roles.includes("ingester");
-  const risks = m.kept ?? [];
+  const risks = m.not_forgotten ?? [];
   const forget = () =>
     fetchText("ring/forget", { instance: m.member, "data-loss": risks.length ? "accept" : undefined }).then(onChange);
 
@@ -230,7 +230,7 @@ export function SingleInstance({ member: m, onChange }: { member: Member; onChan
   if (!h) {
     return (
       <p class="error">
-        <Text>{m.silent ?? "The instance returned no health status."}</Text>
+        <Text>{m.error ?? "The instance returned no health status."}</Text>
       </p>
     );
   }
@@ -308,10 +308,10 @@ export function MemberDetails({
               ),
               Disk: h && <DiskUsage health={h} />,
               State: m.state.toLowerCase().replace("_", "-"),
-              "Series ownership": m.share > 0 && formatPercent(m.share),
+              "Series ownership": m.ownership > 0 && formatPercent(m.ownership),
               "Uploaded up to": m.shipped_up_to ? formatTime(m.shipped_up_to / 1000) : null,
-              "Last seen": !m.alive && `${formatAgo(m.last_heard)}`,
-              Error: m.silent && <Text>{m.silent}</Text>,
+              "Last seen": !m.alive && `${formatAgo(m.last_seen)}`,
+              Error: m.error && <Text>{m.error}</Text>,
               Clock:
                 h &&
                 !isSelf &&

@@ -16,9 +16,9 @@ export interface TenantUsage {
   growth: number;
   samples_per_second: number;
   ingestion_rate: number;
-  refused_per_minute: number;
+  discarded_per_minute: number;
   limited_per_minute: number;
-  refusals?: { reason: string; per_minute: number; last: number; example: string }[];
+  rejections?: { reason: string; per_minute: number; last: number; example: string }[];
   queries: number;
   query_cpu_seconds: number;
   blocks: number;
@@ -248,7 +248,7 @@ export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
 }
 
 function Rejections({ usage: t }: { usage: TenantUsage }) {
-  if (!t.refusals?.length && !t.limited_per_minute) return null;
+  if (!t.rejections?.length && !t.limited_per_minute) return null;
   return (
     <section class="across">
       <h2>Rejected writes</h2>
@@ -259,7 +259,7 @@ function Rejections({ usage: t }: { usage: TenantUsage }) {
           drop them.
         </p>
       )}
-      {t.refusals?.map(r => (
+      {t.rejections?.map(r => (
         <div key={r.reason} class="rejection">
           <b>{r.reason}</b>{" "}
           {r.per_minute > 0 ? (

@@ -14,7 +14,7 @@ interface Query {
   start: number;
   end: number;
   step?: number;
-  from: { rule_group?: string; dashboard?: string; panel?: string; user_agent?: string };
+  source: { rule_group?: string; dashboard?: string; panel?: string; user_agent?: string };
   seconds: number;
   cpu_seconds: number;
   series: number;
@@ -25,13 +25,13 @@ interface Query {
 
 export interface RunningQuery extends Query {
   member?: string;
-  doing: string;
+  state: string;
   blocks: number;
   blocks_read: number;
 }
 
 export interface TopQuery extends Query {
-  times: number;
+  count: number;
   last: number;
 }
 
@@ -92,26 +92,26 @@ const tenantColumn: Column<Query> = {
 };
 
 /** renderSource renders the origin of a query: a rule group, a Grafana dashboard or a user agent. */
-function renderSource({ from }: Query) {
-  if (from.rule_group) {
+function renderSource({ source }: Query) {
+  if (source.rule_group) {
     return (
       <>
-        Rule group <Text maxLength={40}>{from.rule_group}</Text>
+        Rule group <Text maxLength={40}>{source.rule_group}</Text>
       </>
     );
   }
 
-  if (!from.dashboard && from.user_agent?.startsWith("Mozilla/")) {
-    return <span title={escapeInvisible(from.user_agent)}>Browser</span>;
+  if (!source.dashboard && source.user_agent?.startsWith("Mozilla/")) {
+    return <span title={escapeInvisible(source.user_agent)}>Browser</span>;
   }
-  if (!from.dashboard) return <Text maxLength={40}>{from.user_agent || "–"}</Text>;
+  if (!source.dashboard) return <Text maxLength={40}>{source.user_agent || "–"}</Text>;
 
   return (
     <>
-      Dashboard <Text maxLength={24}>{from.dashboard}</Text>
-      {from.panel && (
+      Dashboard <Text maxLength={24}>{source.dashboard}</Text>
+      {source.panel && (
         <>
-          , panel <Text maxLength={12}>{from.panel}</Text>
+          , panel <Text maxLength={12}>{source.panel}</Text>
         </>
       )}
     </>
@@ -119,13 +119,13 @@ function renderSource({ from }: Query) {
 }
 
 const stateLabels: Record<string, string> = {
-  permit: "Queued",
+  queued: "Queued",
   ingesters: "Waiting for ingesters",
   client: "Sending response",
 };
 
 function renderState(q: RunningQuery) {
-  if (q.doing === "blocks" || q.blocks_read < q.blocks) {
+  if (q.state === "blocks" || q.blocks_read < q.blocks) {
     return (
       <span class="query-state">
         Reading blocks, {formatExact(q.blocks_read)} of {formatExact(q.blocks)} open
@@ -133,7 +133,7 @@ function renderState(q: RunningQuery) {
       </span>
     );
   }
-  return <span class="secondary">{stateLabels[q.doing] ?? "Evaluating"}</span>;
+  return <span class="secondary">{stateLabels[q.state] ?? "Evaluating"}</span>;
 }
 
 /**
@@ -177,7 +177,7 @@ export const runningColumns = (actions: StopActions): Column<RunningQuery>[] => 
   { name: "query", value: q => q.query, render: renderQuery },
   tenantColumn,
   { name: "since", heading: "Duration", value: q => q.seconds, render: q => formatRoughDuration(q.seconds) },
-  { name: "doing", heading: "State", value: q => q.doing, render: renderState, wideOnly: true },
+  { name: "state", heading: "State", value: q => q.state, render: renderState, wideOnly: true },
   {
     name: "CPU",
     value: q => q.cpu_seconds,
@@ -194,9 +194,9 @@ export const runningColumns = (actions: StopActions): Column<RunningQuery>[] => 
     tooltip: "Bytes read from the bucket, the local disk and other instances",
   },
   {
-    name: "from",
+    name: "source",
     heading: "Source",
-    value: q => q.from.rule_group ?? q.from.dashboard ?? q.from.user_agent ?? "",
+    value: q => q.source.rule_group ?? q.source.dashboard ?? q.source.user_agent ?? "",
     render: renderSource,
     wideOnly: true,
   },
@@ -206,7 +206,7 @@ export const runningColumns = (actions: StopActions): Column<RunningQuery>[] => 
 export const sortParams: Record<string, string> = {
   CPU: "cpu",
   time: "seconds",
-  times: "times",
+  count: "count",
   samples: "samples",
   read: "bytes",
   "bucket requests": "requests",
@@ -229,7 +229,7 @@ export function topQueryColumns(queries: TopQuery[]): Column<TopQuery>[] {
     { name: "query", value: q => q.query, render: renderQuery },
     tenantColumn,
     { name: "CPU", value: q => q.cpu_seconds, render: cpu, tooltip: "Querier CPU time, summed over all executions" },
-    { name: "times", heading: "Count", value: q => q.times, render: q => formatExact(q.times) },
+    { name: "count", heading: "Count", value: q => q.count, render: q => formatExact(q.count) },
     {
       name: "time",
       heading: "Duration",
@@ -255,9 +255,9 @@ export function topQueryColumns(queries: TopQuery[]): Column<TopQuery>[] {
     },
     { name: "last", heading: "Last run", value: q => q.last, render: q => formatAgo(q.last), wideOnly: true },
     {
-      name: "from",
+      name: "source",
       heading: "Source",
-      value: q => q.from.rule_group ?? q.from.dashboard ?? q.from.user_agent ?? "",
+      value: q => q.source.rule_group ?? q.source.dashboard ?? q.source.user_agent ?? "",
       render: renderSource,
       wideOnly: true,
       tooltip: "Source of the last execution",

@@ -53,7 +53,7 @@ export interface GroupProgress {
   evaluated_up_to?: string;
   behind_seconds?: number;
   waiting?: string;
-  missed?: { from: string; to: string; slots: number; reason: string }[];
+  missed?: { from: string; to: string; evaluations: number; reason: string }[];
 }
 
 /** AlertingRuleEntry is an alerting rule together with its group. id identifies the rule in the URL. */

@@ -66,7 +66,7 @@ export function Welcome() {
 export function TenantPrompt({ identity }: { identity: Whoami }) {
   const { data } = useRequest(
     async signal =>
-      identity.may_operate
+      identity.admin_api_enabled
         ? (await fetchJSON<{ tenants: { tenant: string }[] }>("api/v1/tenants", { limit: 50 }, { signal })).tenants
         : [],
     [],

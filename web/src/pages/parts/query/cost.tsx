@@ -31,7 +31,7 @@ export function QueryCost({ result: { rows, samples, span, stats, elapsedMs, typ
           items={{
             "Total time": formatRoughDuration(elapsedMs / 1000),
             "Server time": formatRoughDuration(stats.seconds),
-            "Queue time": time(stats.permit_seconds),
+            "Queue time": time(stats.queue_seconds),
             "Ingester wait time": time(stats.ingesters_seconds),
             "Block wait time": time(stats.blocks_seconds),
             "CPU time": time(stats.cpu_seconds),

@@ -7,7 +7,7 @@ import { formatRoughDuration } from "../../../time";
 
 /** RunningQuery holds the progress fields of a query in the api/v1/queries response. */
 interface RunningQuery {
-  doing: string;
+  state: string;
   samples: number;
   blocks: number;
   blocks_read: number;
@@ -15,7 +15,7 @@ interface RunningQuery {
 }
 
 const stateLabels: Record<string, string> = {
-  permit: "Queued",
+  queued: "Queued",
   ingesters: "Waiting for ingesters",
   blocks: "Reading blocks",
   client: "Sending response",
@@ -50,7 +50,7 @@ function QueryState({ id }: { id: string }) {
   return (
     <span>
       {[
-        stateLabels[q.doing] ?? q.doing,
+        stateLabels[q.state] ?? q.state,
         q.blocks > 0 && `block ${q.blocks_read} of ${q.blocks}`,
         q.samples > 0 && `${formatCompact(q.samples)} samples`,
         q.bytes_read > 0 && formatBytes(q.bytes_read),

@@ -27,7 +27,7 @@ const maxPoints = 11000;
 export interface QueryStats {
   seconds: number;
   cpu_seconds: number;
-  permit_seconds: number;
+  queue_seconds: number;
   ingesters_seconds: number;
   blocks_seconds: number;
   series: number;
