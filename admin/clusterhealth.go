@@ -40,12 +40,12 @@ type ClusterMember struct {
 	Version     string      `json:"version"`
 	Address     string      `json:"address"`
 	HTTPAddress string      `json:"http_address"`
-	// Alive is the result of ring.Ring.Alive. LastHeard is when the last heartbeat arrived, in milliseconds
+	// Alive is the result of ring.Ring.Alive. LastSeen is when the last heartbeat arrived, in milliseconds
 	// since the Unix epoch.
-	Alive     bool  `json:"alive"`
-	LastHeard int64 `json:"last_seen"`
+	Alive    bool  `json:"alive"`
+	LastSeen int64 `json:"last_seen"`
 	// Share is the fraction of all series of which the ingester holds a replica, from 0 to 1.
-	Share float64 `json:"ownership"`
+	Ownership float64 `json:"ownership"`
 	// ShippedUpTo is a time in milliseconds since the Unix epoch. The ingester has uploaded all its
 	// samples with older timestamps. It is 0 if the ingester has not reported a time yet.
 	ShippedUpTo int64 `json:"shipped_up_to,omitempty"`
@@ -137,7 +137,7 @@ func (a *API) syncRing(ctx context.Context, responses []memberrpc.Response[Proce
 
 // singleNodeMember describes this process if it runs as a single node.
 func (a *API) singleNodeMember() ClusterMember {
-	m := ClusterMember{State: ring.Active, Version: a.proc.Version, Share: 1, Alive: true, LastHeard: time.Now().UnixMilli()}
+	m := ClusterMember{State: ring.Active, Version: a.proc.Version, Ownership: 1, Alive: true, LastSeen: time.Now().UnixMilli()}
 	m.HTTPAddress = a.proc.HTTPAddress()
 	m.Roles = a.proc.Roles
 	return m
@@ -160,7 +160,7 @@ func describeMembers(known []gossip.RingMember, recipients []ring.Member) (membe
 		if slices.ContainsFunc(recipients, func(a ring.Member) bool { return a.ID == m.ID }) {
 			members = append(members, ClusterMember{
 				Member: m.ID, Zone: m.EffectiveZone, Roles: m.Roles, State: m.State, Version: m.Version, Address: m.Address,
-				HTTPAddress: m.HTTPAddress, Alive: m.Alive, LastHeard: m.Seen, Share: m.Share, ShippedUpTo: m.ShippedUpTo, NotForgotten: m.NotForgotten,
+				HTTPAddress: m.HTTPAddress, Alive: m.Alive, LastSeen: m.Seen, Ownership: m.Share, ShippedUpTo: m.ShippedUpTo, NotForgotten: m.NotForgotten,
 			})
 		}
 	}
@@ -222,7 +222,7 @@ func (c *ClusterHealth) addFailingChecks() {
 	}
 	switch {
 	case writesFail && c.Level != ring.LevelBad:
-		c.Level, c.Spare = ring.LevelBad, 0
+		c.Level, c.SpareZones = ring.LevelBad, 0
 		c.Summary = "Writes are failing. Clients retry them. Do not restart a zone."
 	case len(names) > 0 && c.Level == ring.LevelOK:
 		c.Level = ring.LevelWarn

@@ -57,12 +57,12 @@ func TestPeerWarningRaisesTheLevel(t *testing.T) {
 func TestFailingWritesOfADistributorMakeTheClusterBad(t *testing.T) {
 	checks := []health.Result{{Name: CheckWrites, State: health.Failing, Error: "the write path is stalled"}}
 	page := ClusterHealth{
-		Health:  ring.Health{Level: ring.LevelOK, Spare: 1},
+		Health:  ring.Health{Level: ring.LevelOK, SpareZones: 1},
 		Members: []ClusterMember{{Member: "d", Health: &ProcessHealth{Checks: checks}}},
 	}
 	page.addFailingChecks()
 	require.Equal(t, ring.LevelBad, page.Level)
-	require.Zero(t, page.Spare)
+	require.Zero(t, page.SpareZones)
 	require.Equal(t, []string{"d: writes: the write path is stalled"}, page.Reasons)
 }
 

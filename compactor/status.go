@@ -122,8 +122,8 @@ type JobFailure struct {
 type RunningJob struct {
 	JobStatus
 
-	Began    int64          `json:"started_at"`
-	Progress merge.Snapshot `json:"progress"`
+	StartedAt int64          `json:"started_at"`
+	Progress  merge.Snapshot `json:"progress"`
 }
 
 // Status returns the status of at most limit tenants of this process, the largest compaction lag
@@ -186,10 +186,10 @@ func (t *tenantState) status(now time.Time) TenantStatus {
 	}
 	for _, a := range t.running {
 		s.Running = append(s.Running, RunningJob{
-			JobStatus: t.jobStatus(&a.job), Began: milli(a.began), Progress: a.progress.Snapshot(),
+			JobStatus: t.jobStatus(&a.job), StartedAt: milli(a.began), Progress: a.progress.Snapshot(),
 		})
 	}
-	slices.SortFunc(s.Running, func(a, b RunningJob) int { return cmp.Compare(a.Began, b.Began) })
+	slices.SortFunc(s.Running, func(a, b RunningJob) int { return cmp.Compare(a.StartedAt, b.StartedAt) })
 	return s
 }
 

@@ -74,7 +74,7 @@ func TestStopCancelsRunningAndQueuedQueries(t *testing.T) {
 	for _, h := range heavy {
 		if h.Query == "up" && h.Kind == "query_range" {
 			require.Equal(t, int64(60_000), h.Step)
-			require.Equal(t, int64(2), h.Times)
+			require.Equal(t, int64(2), h.Count)
 		}
 	}
 }
@@ -126,7 +126,7 @@ func TestActivityRecordsCostAndOrigin(t *testing.T) {
 		require.Equal(t, http.StatusOK, w.Code, w.Body)
 	}
 	for _, found := range q.Activity().Heavy("") {
-		require.Equal(t, "ab12", found.From.Dashboard)
+		require.Equal(t, "ab12", found.Source.Dashboard)
 		require.Positive(t, found.Series, found.Query)
 		require.GreaterOrEqual(t, found.Samples, 60*found.Series, found.Query)
 		require.Positive(t, found.CPUSeconds)

@@ -29,7 +29,7 @@ func TestCardinality(t *testing.T) {
 	heavy := q.Activity().Heavy(tenantID)
 	require.Len(t, heavy, 1, "a cardinality request must be tracked as a query")
 	require.Equal(t, `{job="x"}`, heavy[0].Query)
-	require.Equal(t, int64(2), heavy[0].Times)
+	require.Equal(t, int64(2), heavy[0].Count)
 
 	extras.cardinality = ingesterapi.Cardinality{Series: 9, Labels: []ingesterapi.LabelCardinality{
 		{Name: "a", ValueCount: 3, Series: 7, Values: []ingesterapi.Count{{Name: "y", Value: 1}, {Name: "x", Value: 1}, {Name: "z", Value: 5}}},

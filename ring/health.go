@@ -44,7 +44,7 @@ type Health struct {
 	Summary string `json:"summary"`
 	// Spare is the number of additional zones, in any combination, that can fail before a write or
 	// a query fails.
-	Spare int `json:"spare_zones"`
+	SpareZones int `json:"spare_zones"`
 	// Reasons lists all detected problems.
 	Reasons []string `json:"reasons"`
 }
@@ -64,15 +64,15 @@ func (r *Ring) Health(condition func(Member) Condition) Health {
 	v.checkRoles()
 
 	spare := min(v.spareReads-v.lossy, v.spareWrites, v.spareRoles)
-	h := Health{Level: LevelOK, Spare: max(0, spare), Reasons: append(append([]string{}, v.reasons...), v.otherProblems...)}
+	h := Health{Level: LevelOK, SpareZones: max(0, spare), Reasons: append(append([]string{}, v.reasons...), v.otherProblems...)}
 	switch {
 	case len(v.failing) > 0:
-		h.Level, h.Spare = LevelBad, 0
+		h.Level, h.SpareZones = LevelBad, 0
 	case len(h.Reasons) > 0:
 		h.Level = LevelWarn
 	}
 	if v.needsZone {
-		h.Spare = 0
+		h.SpareZones = 0
 	}
 
 	h.Summary = v.describeZones() + " " + v.describeTolerance(spare)

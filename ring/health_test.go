@@ -210,7 +210,7 @@ func TestHealth(t *testing.T) {
 			h := r.Health(func(m Member) Condition { return conditions[m.ID] })
 			require.Equal(t, c.want, h.Summary)
 			require.Equal(t, c.level, h.Level)
-			require.Equal(t, c.spare, h.Spare)
+			require.Equal(t, c.spare, h.SpareZones)
 		})
 	}
 }
@@ -232,12 +232,12 @@ func TestSpareZonesCanFail(t *testing.T) {
 		}
 		r := New(Config{ReplicationFactor: 1 + rnd.IntN(5)}, entriesOf(members), start)
 		before := r.Health(func(m Member) Condition { return conditions[m.ID] })
-		if before.Spare == 0 {
+		if before.SpareZones == 0 {
 			continue
 		}
 		spared++
 		for i := range zones {
-			gone := slices.Concat(zones, zones)[i : i+min(before.Spare, len(zones))]
+			gone := slices.Concat(zones, zones)[i : i+min(before.SpareZones, len(zones))]
 			after := r.Health(func(m Member) Condition {
 				if slices.Contains(gone, m.Zone) {
 					return Unreachable

@@ -111,7 +111,7 @@ func Aggregate(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, n
 	for _, report := range reports {
 		for id, use := range report.Queries {
 			if t := byID[id]; t != nil { // A query alone does not create a tenant.
-				t.Queries += use.Times
+				t.Queries += use.Count
 				t.QueryCPUSeconds += use.CPUSeconds
 			}
 		}

@@ -37,7 +37,7 @@ func TestSeriesCountOnce(t *testing.T) {
 		for _, unreachable := range []string{"", "0-1"} {
 			r, replicas := ringOf(zones, 2), min(zones, 3)
 			reports := map[string]Report{"querier": {Queries: map[string]activity.TenantUse{
-				"a": {Times: 3, Use: activity.Use{CPUSeconds: 1.5}}, "query-only": {Times: 1},
+				"a": {Count: 3, Use: activity.Use{CPUSeconds: 1.5}}, "query-only": {Count: 1},
 			}}}
 			for z := range zones {
 				for i := range 2 {

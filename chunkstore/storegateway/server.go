@@ -163,10 +163,10 @@ func (s *Server) newHandler(
 
 // Call describes an in-flight request to the store-gateway.
 type Call struct {
-	Tenant string    `json:"tenant"`
-	Method string    `json:"method"`
-	Blocks int       `json:"blocks"`
-	Began  time.Time `json:"started_at"`
+	Tenant    string    `json:"tenant"`
+	Method    string    `json:"method"`
+	Blocks    int       `json:"blocks"`
+	StartedAt time.Time `json:"started_at"`
 }
 
 // Calls returns the in-flight requests, oldest first.
@@ -178,14 +178,14 @@ func (s *Server) Calls() []Call {
 		calls = append(calls, *c)
 	}
 	slices.SortFunc(calls, func(a, b Call) int {
-		return cmp.Or(a.Began.Compare(b.Began), cmp.Compare(a.Tenant, b.Tenant), a.Blocks-b.Blocks)
+		return cmp.Or(a.StartedAt.Compare(b.StartedAt), cmp.Compare(a.Tenant, b.Tenant), a.Blocks-b.Blocks)
 	})
 	return calls
 }
 
 // trackCall records an in-flight request and returns a function that removes the record.
 func (s *Server) trackCall(tenantID, method string, blocks int) func() {
-	c := &Call{Tenant: tenantID, Method: method, Blocks: blocks, Began: s.now()}
+	c := &Call{Tenant: tenantID, Method: method, Blocks: blocks, StartedAt: s.now()}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.calls[c] = struct{}{}

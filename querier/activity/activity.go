@@ -38,12 +38,12 @@ type Request struct {
 	Tenant string `json:"tenant"`
 	// Kind names the API endpoint: query, query_range, series, labels, label_values, metric_names,
 	// label_names, cardinality, federate or read. It is rule for a rule evaluation.
-	Kind  string `json:"kind"`
-	Query string `json:"query"`
-	Start int64  `json:"start"`
-	End   int64  `json:"end"`
-	Step  int64  `json:"step,omitempty"`
-	From  From   `json:"source"`
+	Kind   string `json:"kind"`
+	Query  string `json:"query"`
+	Start  int64  `json:"start"`
+	End    int64  `json:"end"`
+	Step   int64  `json:"step,omitempty"`
+	Source From   `json:"source"`
 }
 
 // From identifies the origin of a query. Dashboard and Panel are set for queries from Grafana.
@@ -189,7 +189,7 @@ func sortRunning(all []Running) {
 // keep the client's whole request in memory.
 func (r *Request) truncateAndClone() {
 	r.Query = truncate(r.Query, maxText)
-	for _, name := range []*string{&r.ID, &r.Tenant, &r.Kind, &r.From.RuleGroup, &r.From.Dashboard, &r.From.Panel, &r.From.UserAgent} {
+	for _, name := range []*string{&r.ID, &r.Tenant, &r.Kind, &r.Source.RuleGroup, &r.Source.Dashboard, &r.Source.Panel, &r.Source.UserAgent} {
 		*name = truncate(*name, maxName)
 	}
 }

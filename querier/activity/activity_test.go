@@ -54,7 +54,7 @@ func TestLargeRequestsAreNotRetained(t *testing.T) {
 		line := strings.Repeat("x", 1<<20)
 		part := line[:16]
 		_, end := q.Begin(t.Context(), Request{
-			ID: part, Tenant: part, Kind: part, Query: fmt.Sprint(i) + line, From: From{part, part, part, part},
+			ID: part, Tenant: part, Kind: part, Query: fmt.Sprint(i) + line, Source: From{part, part, part, part},
 		})
 		end()
 	}
@@ -87,7 +87,7 @@ func TestHeavy(t *testing.T) {
 
 	mine, _ := MergeHeavy("", 10, q.Heavy("b"), q.Heavy("b"))
 	require.Len(t, mine, 1)
-	require.Equal(t, int64(2), mine[0].Times, "each of the two processes ran the query once")
+	require.Equal(t, int64(2), mine[0].Count, "each of the two processes ran the query once")
 	require.Equal(t, int64(10), mine[0].Samples)
 
 	require.Equal(t, int64(12), q.Tenants("")["a"].Samples)

@@ -29,7 +29,7 @@ type Heavy struct {
 	Request
 	Last int64 `json:"last"` // end time of the latest execution, in Unix milliseconds
 	// Times is the number of executions.
-	Times int64 `json:"count"`
+	Count int64 `json:"count"`
 	Use
 }
 
@@ -51,7 +51,7 @@ func (q *Queries) Heavy(tenant string) []Heavy {
 
 // TenantUse is the number and total cost of a tenant's queries in the last hour.
 type TenantUse struct {
-	Times int64 `json:"count"`
+	Count int64 `json:"count"`
 	Use
 }
 
@@ -75,7 +75,7 @@ func (q *Queries) Tenants(tenant string) map[string]TenantUse {
 var orders = map[string]func(*Heavy) float64{
 	"cpu":      func(h *Heavy) float64 { return h.CPUSeconds },
 	"seconds":  func(h *Heavy) float64 { return h.Seconds },
-	"count":    func(h *Heavy) float64 { return float64(h.Times) },
+	"count":    func(h *Heavy) float64 { return float64(h.Count) },
 	"samples":  func(h *Heavy) float64 { return float64(h.Samples) },
 	"bytes":    func(h *Heavy) float64 { return float64(h.BytesRead) },
 	"requests": func(h *Heavy) float64 { return float64(h.BucketRequests) },
@@ -102,7 +102,7 @@ func MergeHeavy(order string, limit int, lists ...[]Heavy) (all []Heavy, err err
 			continue
 		}
 		sum := &all[i]
-		sum.Times += h.Times
+		sum.Count += h.Count
 		sum.Use.Add(h.Use)
 		if h.Last > sum.Last {
 			sum.Last, sum.Request = h.Last, h.Request

@@ -137,7 +137,7 @@ func TestClusterHealthReportsZoneFailures(t *testing.T) {
 		for _, m := range page.Members {
 			require.Positive(t, m.Health.DiskFree)
 			require.Less(t, time.Duration(m.Health.ClockAhead)*time.Millisecond, 10*time.Second)
-			require.InDelta(t, 1, m.Share, 1e-9)
+			require.InDelta(t, 1, m.Ownership, 1e-9)
 			require.NotEmpty(t, m.Health.Checks)
 		}
 	}

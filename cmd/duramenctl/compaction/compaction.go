@@ -177,7 +177,7 @@ func writeTenant(w cli.Text, t *compactor.TenantStatus) {
 			unitfmt.Bytes(j.Bytes), j.Reason)
 		if i := slices.IndexFunc(t.Running, func(r compactor.RunningJob) bool { return r.ID == j.ID }); i >= 0 {
 			r := &t.Running[i]
-			w.Linef("    running since %s, %s: %s of %s read, %s written", target.FormatMinute(r.Began), r.Progress.Phase,
+			w.Linef("    running since %s, %s: %s of %s read, %s written", target.FormatMinute(r.StartedAt), r.Progress.Phase,
 				unitfmt.Bytes(r.Progress.BytesRead), unitfmt.Bytes(r.Progress.BytesTotal), unitfmt.Bytes(r.Progress.BytesWritten))
 		}
 		if j.Failures > 0 {

@@ -169,7 +169,7 @@ func TestPlanOfServer(t *testing.T) {
 			Inputs: 3, Bytes: 3 << 20, JobFailure: compactor.JobFailure{Failures: 2, RetryAt: at + 17_600_000, LastError: "disk full"},
 		}, running},
 		JobsTotal: 4, Running: []compactor.RunningJob{{
-			JobStatus: running, Began: at + 14_400_000,
+			JobStatus: running, StartedAt: at + 14_400_000,
 			Progress: merge.Snapshot{Phase: "merging", BytesTotal: 2 << 20, BytesRead: 1 << 20, BytesWritten: 1024},
 		}},
 		Skips:    []plan.Skip{{Reason: plan.SkipNoCompact, Detail: "marked", MaxTime: 1}},
