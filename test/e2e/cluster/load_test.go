@@ -363,7 +363,7 @@ func newOutcomeTable(chunks, scrapes int) *outcomeTable {
 	return f
 }
 
-// Fate implements loadverify.Fates.
+// Outcome implements loadverify.Outcomes.
 func (f *outcomeTable) Outcome(_, chunk, scrape int) loadledger.Outcome {
 	f.mu.RLock()
 	defer f.mu.RUnlock()

@@ -55,7 +55,7 @@ type soakRun struct {
 // request identifies a write request: one scrape of one chunk (a group of series) of a tenant.
 type request struct{ tenant, chunk, scrape int }
 
-// Fate implements loadverify.Fates.
+// Outcome implements loadverify.Outcomes.
 func (l *soakRun) Outcome(tenant, chunk, scrape int) loadledger.Outcome {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -163,7 +163,7 @@ type retainedOutcomes struct {
 	expiredBefore, retainedFrom int
 }
 
-// Fate implements loadverify.Fates.
+// Outcome implements loadverify.Outcomes.
 func (s retainedOutcomes) Outcome(tenant, chunk, scrape int) loadledger.Outcome {
 	switch {
 	case scrape < s.expiredBefore:
