@@ -44,7 +44,7 @@ type ClusterMember struct {
 	// since the Unix epoch.
 	Alive    bool  `json:"alive"`
 	LastSeen int64 `json:"last_seen"`
-	// Share is the fraction of all series of which the ingester holds a replica, from 0 to 1.
+	// Ownership is the fraction of all series of which the ingester holds a replica, from 0 to 1.
 	Ownership float64 `json:"ownership"`
 	// ShippedUpTo is a time in milliseconds since the Unix epoch. The ingester has uploaded all its
 	// samples with older timestamps. It is 0 if the ingester has not reported a time yet.

@@ -42,7 +42,7 @@ type Health struct {
 	// Summary is a summary for operators. It lists the available zones and states whether a zone
 	// can be restarted now, and if not, why.
 	Summary string `json:"summary"`
-	// Spare is the number of additional zones, in any combination, that can fail before a write or
+	// SpareZones is the number of additional zones, in any combination, that can fail before a write or
 	// a query fails.
 	SpareZones int `json:"spare_zones"`
 	// Reasons lists all detected problems.
@@ -55,7 +55,7 @@ type Health struct {
 // A query needs all members of enough zones to intersect every write quorum, and none of these
 // zones may have lost samples. A write needs a quorum of the replicas of each series. The cluster
 // also needs a distributor, a querier and a store-gateway to serve requests, and a ruler to send
-// alerts. If a zone has the only instance of such a role, the summary names the zone and Spare is
+// alerts. If a zone has the only instance of such a role, the summary names the zone and SpareZones is
 // 0.
 func (r *Ring) Health(condition func(Member) Condition) Health {
 	v := healthEvaluator{ring: r, condition: condition}

@@ -29,7 +29,7 @@ type Manifests interface {
 // Commit replaces the corrupt block with the result of Run. It first writes the report and the
 // no-compact marks for other systems. It then records the lost time ranges, so that no query reads
 // the new block without a warning. Finally it swaps the blocks in the manifest, or drops the
-// corrupt block if nothing was readable. The objects of the corrupt block are kept for cfg.Keep.
+// corrupt block if nothing was readable. The objects of the corrupt block are kept for cfg.CorruptBlockRetention.
 //
 // Commit may be retried after an error. manifest.ErrConflict means that another process has already
 // replaced or removed the block. The caller then has nothing to do, because the orphan cleanup

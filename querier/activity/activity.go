@@ -43,11 +43,11 @@ type Request struct {
 	Start  int64  `json:"start"`
 	End    int64  `json:"end"`
 	Step   int64  `json:"step,omitempty"`
-	Source From   `json:"source"`
+	Source Source `json:"source"`
 }
 
-// From identifies the origin of a query. Dashboard and Panel are set for queries from Grafana.
-type From struct {
+// Source identifies the origin of a query. Dashboard and Panel are set for queries from Grafana.
+type Source struct {
 	// RuleGroup is "namespace/name" of the rule group, if the query belongs to a rule.
 	RuleGroup string `json:"rule_group,omitempty"`
 	Dashboard string `json:"dashboard,omitempty"`

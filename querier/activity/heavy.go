@@ -28,7 +28,7 @@ func keyOf(r *Request) heavyKey { return heavyKey{r.Tenant, r.Kind, r.Query} }
 type Heavy struct {
 	Request
 	Last int64 `json:"last"` // end time of the latest execution, in Unix milliseconds
-	// Times is the number of executions.
+	// Count is the number of executions.
 	Count int64 `json:"count"`
 	Use
 }

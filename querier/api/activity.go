@@ -29,7 +29,7 @@ func (a *API) describeRequest(r *http.Request, tenantID, route string) activity.
 	out := activity.Request{
 		Tenant: tenantID, Kind: route,
 		Query: cmp.Or(r.Form.Get("query"), strings.Join(r.Form["match[]"], " or "), r.Form.Get("selector")),
-		Source: activity.From{
+		Source: activity.Source{
 			Dashboard: r.Header.Get("X-Dashboard-Uid"), Panel: r.Header.Get("X-Panel-Id"), UserAgent: r.UserAgent(),
 		},
 	}

@@ -46,7 +46,7 @@ func (e *Engine) QueryRule(ctx context.Context, tenantID, expr string, at time.T
 	ctx, cancel := context.WithTimeout(tenant.WithID(ctx, tenantID), e.cfg.Timeout)
 	defer cancel()
 	ctx, end := e.activity.Begin(ctx, activity.Request{
-		Tenant: tenantID, Kind: "rule", Query: expr, Start: at.UnixMilli(), End: at.UnixMilli(), Source: activity.From{RuleGroup: ruleGroup(ctx)},
+		Tenant: tenantID, Kind: "rule", Query: expr, Start: at.UnixMilli(), End: at.UnixMilli(), Source: activity.Source{RuleGroup: ruleGroup(ctx)},
 	})
 	defer end()
 

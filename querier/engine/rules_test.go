@@ -112,7 +112,7 @@ func TestRuleQueryAppearsInActivity(t *testing.T) {
 		require.Len(t, running, 1)
 		require.Equal(t, "rule", running[0].Kind)
 		require.Equal(t, "up", running[0].Query)
-		require.Equal(t, activity.From{RuleGroup: "team/a/latency"}, running[0].Source)
+		require.Equal(t, activity.Source{RuleGroup: "team/a/latency"}, running[0].Source)
 		require.Equal(t, 1.0, testutil.ToFloat64(q.metrics.rules))
 		require.Equal(t, 1, q.Activity().Stop(tenantID, running[0].ID))
 		return nil, ingesterapi.Coverage{}, context.Canceled
