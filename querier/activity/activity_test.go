@@ -83,7 +83,7 @@ func TestHeavy(t *testing.T) {
 	require.Equal(t, "down", all[0].Query)
 	require.Equal(t, "b", all[1].Tenant)
 	_, err = MergeHeavy("beauty", 2, q.Heavy(""))
-	require.ErrorContains(t, err, "must be one of bytes, cpu")
+	require.ErrorContains(t, err, "must be one of bytes, count, cpu")
 
 	mine, _ := MergeHeavy("", 10, q.Heavy("b"), q.Heavy("b"))
 	require.Len(t, mine, 1)
