@@ -59,7 +59,7 @@ func TestFindBlocksByMonth(t *testing.T) {
 	p.enter("2026-03")
 	p.awaitText("2 blocks in 2026-03")
 	p.click("tbody tr", "12 Mar 2026")
-	p.await("the compaction state", `all("[aria-label='Block details']", "the day has no other block").length`)
+	p.await("the compaction state", `all("[aria-label='Block details']", "The day has no other block").length`)
 	p.screenshot("task-march")
 }
 
