@@ -155,8 +155,8 @@ function CompactionStatus({ inventory }: { inventory: Inventory }) {
         {inventory.running.map(r => (
           <li key={r.id}>
             <i class="key planned" />
-            Compacting for {formatRoughDuration((inventory.now - r.started_at) / 1000)}: {formatCount(r.inputs, "block")} (
-            {formatRange(r)})
+            Compacting for {formatRoughDuration((inventory.now - r.started_at) / 1000)}:{" "}
+            {formatCount(r.inputs, "block")} ({formatRange(r)})
             {r.progress.bytes_total > 0 &&
               `, ${formatPercent(Math.min(1, r.progress.bytes_read / r.progress.bytes_total))} read`}
           </li>
@@ -200,8 +200,8 @@ function Retention({ inventory }: { inventory: Inventory }) {
       <p>
         {inventory.retention_ms
           ? `Samples are retained for ${formatDuration(inventory.retention_ms / 1000)} (limits.retention_period). ` +
-            `Expired blocks are deleted after a grace period of ${formatDuration(inventory.retention_grace_period_ms / 1000)} ` +
-            "(limits.retention_grace_period)."
+            "Expired blocks are deleted after a grace period of " +
+            `${formatDuration(inventory.retention_grace_period_ms / 1000)} (limits.retention_grace_period).`
           : "Samples are retained forever. To change this, set limits.retention_period."}
       </p>
       {pending.map(d => (

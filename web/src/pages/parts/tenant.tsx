@@ -83,9 +83,7 @@ function LimitUsage({
 }) {
   return (
     <div class="used">
-      <span class="dim">
-        {label} <SettingName name={setting} />
-      </span>
+      <span class="dim">{label}</span>
       <div>
         {limit > 0 ? (
           <UsageBar fraction={usage / limit}>{formatPercent(usage / limit)}</UsageBar>
@@ -98,6 +96,7 @@ function LimitUsage({
           {unit}
         </span>
       </div>
+      <SettingName name={setting} />
     </div>
   );
 }
@@ -151,7 +150,13 @@ export function TenantDetails({ usage: t }: { usage: TenantUsage }) {
     <div class="columns">
       <section>
         <h2>Limits</h2>
-        <LimitUsage label="Active series" setting="max_global_series_per_user" usage={t.series} limit={t.max_series} unit="" />
+        <LimitUsage
+          label="Active series"
+          setting="max_global_series_per_user"
+          usage={t.series}
+          limit={t.max_series}
+          unit=""
+        />
         <LimitUsage
           label="Ingestion rate"
           setting="ingestion_rate"

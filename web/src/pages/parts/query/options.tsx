@@ -9,7 +9,7 @@ import { updatePanel, type PanelState } from "./state";
 const views = { graph: "Graph", table: "Table", json: "JSON" };
 
 const offsets: Record<string, string> = {
-  "": "Compare with",
+  "": "Compare",
   "1h": "1 hour earlier",
   "1d": "1 day earlier",
   "1w": "1 week earlier",
