@@ -1,6 +1,9 @@
-// Package settings owns how a setting gets its value. Each setting is a flag, and whatever names it sets that flag: a command
-// line, the environment, a file in YAML or a URL. So each way takes the same values and answers a wrong one in the same words.
-// Ranges are checked by the owner of the setting. Read cmd/duramen/app, parse.go, next for the order of the ways.
+// Package settings applies configuration from command lines, environment variables, YAML files and
+// URLs. Each setting is a flag, and every source sets that flag. All sources therefore accept the
+// same values and report invalid values with the same message.
+//
+// The package checks only the syntax of a value. The component that owns a setting validates its
+// range.
 package settings
 
 import (
@@ -20,7 +23,8 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 )
 
-// Set gives a flag its value. source is how whoever wrote the value knows the flag.
+// Set sets the flag with the given name. source is the name under which the user supplied the
+// value, such as an environment variable. It appears in errors.
 func Set(f *flag.FlagSet, name, value, source string) error {
 	known := f.Lookup(name)
 	if known == nil {
@@ -33,7 +37,8 @@ func Set(f *flag.FlagSet, name, value, source string) error {
 	return nil
 }
 
-// Expected says in words what a flag takes.
+// Expected describes the values that a flag accepts, for error messages and the configuration
+// reference.
 func Expected(f *flag.Flag) string {
 	if getter, ok := f.Value.(flag.Getter); ok {
 		switch getter.Get().(type) {
@@ -57,7 +62,8 @@ func Expected(f *flag.Flag) string {
 	return "a text"
 }
 
-// Decode reads one YAML document into a struct or a yaml.Node. A key that the struct does not have is an error.
+// Decode decodes a single YAML document into a struct or a yaml.Node. It returns an error for an
+// unknown key or a second document.
 func Decode(data []byte, into any) error {
 	decoder := yaml.NewDecoder(bytes.NewReader(data))
 	decoder.KnownFields(true)
@@ -74,20 +80,22 @@ func Decode(data []byte, into any) error {
 	return nil
 }
 
-// Apply sets the flags that a part of a YAML document names: below the section "server" the key http_listen_address sets
-// -server.http-listen-address. The empty section is that of all flags. path is where the part stands in the document. All
-// faults are returned, joined, each with its line.
+// Apply sets flags from a YAML mapping. For example, the key http_listen_address in the section
+// "server" sets -server.http-listen-address. The empty section is the root. path is the position of
+// node in the document, and appears in errors. Apply returns all errors joined, each with its line
+// number.
 func Apply(f *flag.FlagSet, section string, node *yaml.Node, path string) error {
 	switch {
 	case node.Kind == yaml.DocumentNode:
 		return Apply(f, section, node.Content[0], path)
 	case node.Kind == yaml.AliasNode:
 		return Apply(f, section, node.Alias, path)
-	case node.IsZero() || node.Tag == "!!null": // "server:" with nothing below it: the defaults stand
+	case node.IsZero() || node.Tag == "!!null": // an empty section, such as "server:", keeps the defaults
 		return nil
 	case node.Kind != yaml.MappingNode:
 		return fmt.Errorf("line %d: %s is no section; write its settings below it, as \"key: value\"", node.Line, path)
 	}
+
 	keys := keysOf(f, section)
 	seen := map[string]bool{}
 	var errs []error
@@ -110,12 +118,13 @@ func Apply(f *flag.FlagSet, section string, node *yaml.Node, path string) error 
 		seen[key.Value] = true
 		errs = append(errs, err)
 	}
+
 	return errors.Join(errs...)
 }
 
 func flagName(path string) string { return strings.ReplaceAll(path, "_", "-") }
 
-// keysOf lists what may stand in a section: settings and sections below it.
+// keysOf returns the valid YAML keys of a section: its settings and its subsections.
 func keysOf(f *flag.FlagSet, section string) (keys []string) {
 	f.VisitAll(func(f *flag.Flag) {
 		rest := f.Name
@@ -128,6 +137,7 @@ func keysOf(f *flag.FlagSet, section string) (keys []string) {
 		key, _, _ := strings.Cut(rest, ".")
 		keys = append(keys, strings.ReplaceAll(key, "-", "_"))
 	})
+
 	return slices.Compact(keys) // flags are visited in order
 }
 
@@ -161,6 +171,7 @@ func setNode(f *flag.Flag, node *yaml.Node, path string) error {
 	case node.Kind != yaml.ScalarNode:
 		return fmt.Errorf("line %d: %s is a list or a section; use %s", node.Line, path, Expected(f))
 	}
+
 	if err := f.Value.Set(value); err != nil {
 		return fmt.Errorf("line %d: %s is %q; use %s", node.Line, path, value, Expected(f))
 	}
@@ -201,11 +212,15 @@ func flowText(node *yaml.Node) (string, error) {
 	return strings.TrimSpace(string(text)), err
 }
 
-// minLikeness is how near a name has to be, by Jaro and Winkler, for the writer to have meant it.
+// minSimilarity is the Jaro-Winkler similarity above which a known name is suggested for an unknown
+// name.
 const minLikeness = .84
 
-// DidYouMean returns "; did you mean x?" with the name that the writer of wrong most likely meant, or "" when none is near. "-" and
-// "_" and case count as equal, and words that both begin with do not count: else all names of a section were alike.
+// DidYouMean returns "; did you mean x?", where x is the name that is most similar to wrong. It
+// returns "" if no name is similar enough.
+//
+// The comparison ignores case and treats "-" and "_" as equal. It also ignores common leading
+// words, because otherwise all names in a section would be similar.
 func DidYouMean(wrong string, names []string) string {
 	fold := func(s string) string { return strings.ToLower(strings.ReplaceAll(s, "-", "_")) }
 	best, likeness := "", minLikeness
@@ -220,20 +235,23 @@ func DidYouMean(wrong string, names []string) string {
 			best, likeness = name, l
 		}
 	}
+
 	if best == "" {
 		return ""
 	}
 	return "; did you mean " + best + "?"
 }
 
-// List is a flag.Value over a list: commas separate, and the occurrences on one command line add up.
+// List is a flag.Value for a comma-separated list of strings. If the flag is repeated on a command
+// line, the values are appended.
 type List struct {
 	list *[]string
-	// adding is set while the occurrences of one layer of settings add up; see NextLayer.
+	// adding is true once the current configuration source has set the list. See NextLayer.
 	adding bool
 }
 
-// NewList returns the flag of a list, which it sets to an empty one that is not nil.
+// NewList returns a flag.Value that stores its elements in *list. It initializes *list to an empty,
+// non-nil slice.
 func NewList(list *[]string) *List {
 	*list = []string{}
 	return &List{list: list}
@@ -264,5 +282,6 @@ func (v *List) Set(s string) error {
 	return nil
 }
 
-// NextLayer makes the next Set replace the list: what the environment says goes before what the file says.
+// NextLayer makes the next call to Set replace the list instead of appending to it. This lets a
+// source with higher precedence, such as the environment, override the configuration file.
 func (v *List) NextLayer() { v.adding = false }

@@ -29,7 +29,7 @@ func flagsOf(v *values) *flag.FlagSet {
 	return f
 }
 
-// apply sets flags as a file does.
+// apply sets flags from the YAML document in text.
 func apply(f *flag.FlagSet, text string) error {
 	var doc yaml.Node
 	if err := Decode([]byte(text), &doc); err != nil {
@@ -110,7 +110,7 @@ func TestOccurrencesOfAListAddUpAndLayersReplace(t *testing.T) {
 	require.Equal(t, []string{}, list)
 }
 
-// FuzzApply: whatever a person writes, the answer is a value or an error.
+// FuzzApply checks that Apply does not panic on arbitrary input.
 func FuzzApply(f *testing.F) {
 	for _, seed := range []string{"max_series: 7", "a: &a {b: *a}", "inner: *x", "? [a]\n: b", "names: [{a: 1}]", "<<: {rate: 1}"} {
 		f.Add(seed)
