@@ -32,7 +32,7 @@ func Set(f *flag.FlagSet, name, value, source string) error {
 		return fmt.Errorf("%s: unknown setting%s", source, DidYouMean(source, keysOf(f, section)))
 	}
 	if err := known.Value.Set(value); err != nil {
-		return fmt.Errorf("%s is %q; use %s", source, value, Expected(known))
+		return fmt.Errorf("%s is %q; must be %s", source, value, Expected(known))
 	}
 	return nil
 }
@@ -47,9 +47,9 @@ func Expected(f *flag.Flag) string {
 		case time.Duration:
 			return duration.Expected
 		case int, int64:
-			return "a whole number"
+			return "an integer"
 		case uint, uint64:
-			return "a whole number that is not negative"
+			return "a non-negative integer"
 		case float64:
 			return "a number"
 		case []string:
@@ -59,7 +59,7 @@ func Expected(f *flag.Flag) string {
 	if e, ok := f.Value.(interface{ Expected() string }); ok {
 		return e.Expected()
 	}
-	return "a text"
+	return "a string"
 }
 
 // Decode decodes a single YAML document into a struct or a yaml.Node. It returns an error for an
@@ -73,7 +73,7 @@ func Decode(data []byte, into any) error {
 	var second yaml.Node
 	switch err := decoder.Decode(&second); {
 	case err == nil:
-		return fmt.Errorf("line %d: a second document begins, which would be ignored; keep one", second.Line)
+		return fmt.Errorf("line %d: unexpected second YAML document; the file must contain only one", second.Line)
 	case !errors.Is(err, io.EOF):
 		return fmt.Errorf("parse YAML: %w", err)
 	}
@@ -93,7 +93,7 @@ func Apply(f *flag.FlagSet, section string, node *yaml.Node, path string) error 
 	case node.IsZero() || node.Tag == "!!null": // an empty section, such as "server:", keeps the defaults
 		return nil
 	case node.Kind != yaml.MappingNode:
-		return fmt.Errorf("line %d: %s is no section; write its settings below it, as \"key: value\"", node.Line, path)
+		return fmt.Errorf("line %d: %s must be a mapping; write its settings below it as \"key: value\"", node.Line, path)
 	}
 
 	keys := keysOf(f, section)
@@ -106,10 +106,10 @@ func Apply(f *flag.FlagSet, section string, node *yaml.Node, path string) error 
 		var err error
 		switch {
 		case seen[key.Value]:
-			err = fmt.Errorf("line %d: %s is given twice; keep one", key.Line, at)
+			err = fmt.Errorf("line %d: %s is set more than once", key.Line, at)
 		case !slices.Contains(keys, key.Value):
 			err = fmt.Errorf("line %d: %s: unknown setting%s", key.Line, at,
-				cmp.Or(DidYouMean(key.Value, keys), "; known here: "+strings.Join(keys, ", ")))
+				cmp.Or(DidYouMean(key.Value, keys), "; valid keys: "+strings.Join(keys, ", ")))
 		case f.Lookup(name) == nil:
 			err = Apply(f, name, value, at)
 		default:
@@ -163,17 +163,17 @@ func setNode(f *flag.Flag, node *yaml.Node, path string) error {
 				part = part.Alias
 			}
 			if part.Kind != yaml.ScalarNode || part.Tag == "!!null" || strings.TrimSpace(part.Value) == "" {
-				return fmt.Errorf("line %d: %s has an element that is empty, a list or a section; use %s", node.Content[i].Line, path, Expected(f))
+				return fmt.Errorf("line %d: %s has an element that is empty, a list or a mapping; must be %s", node.Content[i].Line, path, Expected(f))
 			}
 			parts[i] = part.Value
 		}
 		value = strings.Join(parts, ",")
 	case node.Kind != yaml.ScalarNode:
-		return fmt.Errorf("line %d: %s is a list or a section; use %s", node.Line, path, Expected(f))
+		return fmt.Errorf("line %d: %s is a list or a mapping; must be %s", node.Line, path, Expected(f))
 	}
 
 	if err := f.Value.Set(value); err != nil {
-		return fmt.Errorf("line %d: %s is %q; use %s", node.Line, path, value, Expected(f))
+		return fmt.Errorf("line %d: %s is %q; must be %s", node.Line, path, value, Expected(f))
 	}
 	return nil
 }

@@ -55,25 +55,25 @@ func TestAWrongFileSaysWhatWouldBeRight(t *testing.T) {
 	for name, tc := range map[string]struct{ in, want string }{
 		"unknown key":                  {"max_serie: 7", "line 1: max_serie: unknown setting; did you mean max_series?"},
 		"dashes":                       {"max-series: 7", "did you mean max_series?"},
-		"far from all":                 {"inner: {zzz: 1}", "line 1: inner.zzz: unknown setting; known here: enabled, window"},
-		"text for a number":            {"rate: 1\nmax_series: many", `line 2: max_series is "many"; use a whole number`},
-		"fraction for a whole number":  {"max_series: 1.5", `max_series is "1.5"; use a whole number`},
-		"number for a duration":        {"inner: {window: 3}", `inner.window is "3"; use a duration such as 30s, 12h or 90d`},
-		"text for a switch":            {"inner: {enabled: perhaps}", `inner.enabled is "perhaps"; use true or false`},
-		"value for a section":          {"inner: 3h", "line 1: inner is no section"},
-		"list for a number":            {"rate: [1]", "rate is a list or a section; use a number"},
-		"twice":                        {"rate: 1\nrate: 2", "line 2: rate is given twice"},
-		"no mapping at all":            {"just words", "is no section"},
+		"far from all":                 {"inner: {zzz: 1}", "line 1: inner.zzz: unknown setting; valid keys: enabled, window"},
+		"text for a number":            {"rate: 1\nmax_series: many", `line 2: max_series is "many"; must be an integer`},
+		"fraction for a whole number":  {"max_series: 1.5", `max_series is "1.5"; must be an integer`},
+		"number for a duration":        {"inner: {window: 3}", `inner.window is "3"; must be a duration such as 30s, 12h or 90d`},
+		"text for a switch":            {"inner: {enabled: perhaps}", `inner.enabled is "perhaps"; must be true or false`},
+		"value for a section":          {"inner: 3h", "line 1: inner must be a mapping"},
+		"list for a number":            {"rate: [1]", "rate is a list or a mapping; must be a number"},
+		"twice":                        {"rate: 1\nrate: 2", "line 2: rate is set more than once"},
+		"no mapping at all":            {"just words", "must be a mapping"},
 		"broken":                       {"inner: {", "parse YAML: "},
-		"a section that holds itself":  {"inner: &x {window: *x}", "inner.window is a list or a section"},
-		"a second document":            {"rate: 1\n---\nrate: 2\n", "line 2: a second document begins"},
+		"a section that holds itself":  {"inner: &x {window: *x}", "inner.window is a list or a mapping"},
+		"a second document":            {"rate: 1\n---\nrate: 2\n", "line 2: unexpected second YAML document"},
 		"a second document, and wrong": {"rate: 1\n---\nrate: [\n", "parse YAML"},
 	} {
 		require.ErrorContains(t, apply(flagsOf(&values{}), tc.in), tc.want, name)
 	}
 	err := apply(flagsOf(&values{}), "rate: x\nmax_series: y\n")
 	require.ErrorContains(t, err, "rate is")
-	require.ErrorContains(t, err, "max_series is", "all faults are said")
+	require.ErrorContains(t, err, "max_series is", "all errors must be reported")
 }
 
 func TestDecodeKnowsTheFields(t *testing.T) {
@@ -90,7 +90,7 @@ func TestDidYouMean(t *testing.T) {
 	require.Equal(t, "; did you mean http_listen_address?", DidYouMean("http_listen_adress", names))
 	require.Equal(t, "; did you mean target?", DidYouMean("Targets", names))
 	require.Empty(t, DidYouMean("bucket", names))
-	require.Empty(t, DidYouMean("memberlist.tls.enabled", []string{"memberlist.cluster_label", "memberlist.encryption_keys"}), "a section is no likeness")
+	require.Empty(t, DidYouMean("memberlist.tls.enabled", []string{"memberlist.cluster_label", "memberlist.encryption_keys"}), "a common section must not count as similarity")
 	require.Empty(t, DidYouMean("", names))
 }
 
