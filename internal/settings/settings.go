@@ -129,8 +129,8 @@ func keysOf(f *flag.FlagSet, section string) (keys []string) {
 	f.VisitAll(func(f *flag.Flag) {
 		rest := f.Name
 		if section != "" {
-			var below bool
-			if rest, below = strings.CutPrefix(f.Name, section+"."); !below {
+			var inSection bool
+			if rest, inSection = strings.CutPrefix(f.Name, section+"."); !inSection {
 				return
 			}
 		}
@@ -214,7 +214,7 @@ func flowText(node *yaml.Node) (string, error) {
 
 // minSimilarity is the Jaro-Winkler similarity above which a known name is suggested for an unknown
 // name.
-const minLikeness = .84
+const minSimilarity = .84
 
 // DidYouMean returns "; did you mean x?", where x is the name that is most similar to wrong. It
 // returns "" if no name is similar enough.
@@ -223,7 +223,7 @@ const minLikeness = .84
 // words, because otherwise all names in a section would be similar.
 func DidYouMean(wrong string, names []string) string {
 	fold := func(s string) string { return strings.ToLower(strings.ReplaceAll(s, "-", "_")) }
-	best, likeness := "", minLikeness
+	best, similarity := "", minSimilarity
 	for _, name := range names {
 		a, b, from := fold(wrong), fold(name), 0
 		for i := 0; i < min(len(a), len(b)) && a[i] == b[i]; i++ {
@@ -231,8 +231,8 @@ func DidYouMean(wrong string, names []string) string {
 				from = i + 1
 			}
 		}
-		if l := strutil.NewJaroWinklerMatcher(a[from:]).Score(b[from:]); l > likeness {
-			best, likeness = name, l
+		if l := strutil.NewJaroWinklerMatcher(a[from:]).Score(b[from:]); l > similarity {
+			best, similarity = name, l
 		}
 	}
 

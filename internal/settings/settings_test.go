@@ -38,7 +38,7 @@ func apply(f *flag.FlagSet, text string) error {
 	return Apply(f, "", &doc, "")
 }
 
-func TestAFileChangesWhatItNames(t *testing.T) {
+func TestApplyChangesOnlyListedSettings(t *testing.T) {
 	var v values
 	f := flagsOf(&v)
 	require.NoError(t, apply(f, "max_series: 7\ninner: &x\n  window: 3d\nnames: [a, b]\n"))
@@ -51,7 +51,7 @@ func TestAFileChangesWhatItNames(t *testing.T) {
 	require.Zero(t, v.window)
 }
 
-func TestAWrongFileSaysWhatWouldBeRight(t *testing.T) {
+func TestApplyErrorsDescribeValidValues(t *testing.T) {
 	for name, tc := range map[string]struct{ in, want string }{
 		"unknown key":                  {"max_serie: 7", "line 1: max_serie: unknown setting; did you mean max_series?"},
 		"dashes":                       {"max-series: 7", "did you mean max_series?"},
@@ -76,7 +76,7 @@ func TestAWrongFileSaysWhatWouldBeRight(t *testing.T) {
 	require.ErrorContains(t, err, "max_series is", "all errors must be reported")
 }
 
-func TestDecodeKnowsTheFields(t *testing.T) {
+func TestDecodeRejectsUnknownAndDuplicateKeys(t *testing.T) {
 	var file struct {
 		A int `yaml:"a"`
 	}
@@ -94,7 +94,7 @@ func TestDidYouMean(t *testing.T) {
 	require.Empty(t, DidYouMean("", names))
 }
 
-func TestOccurrencesOfAListAddUpAndLayersReplace(t *testing.T) {
+func TestListAppendsWithinLayerAndReplacesAcrossLayers(t *testing.T) {
 	var list []string
 	f := flag.NewFlagSet("test", flag.ContinueOnError)
 	v := NewList(&list)
