@@ -122,7 +122,7 @@ func recordLoss(
 
 	for backup, err := range backups {
 		if err == nil {
-			err = fsutil.WriteFile(filepath.Join(backup, lossRecordedFile), []byte("The manifest says which times are concerned.\n"))
+			err = fsutil.WriteFile(filepath.Join(backup, lossRecordedFile), []byte("The lost time range is recorded in the manifest.\n"))
 		}
 		errs = append(errs, err)
 	}
