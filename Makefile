@@ -119,7 +119,7 @@ migration: $(TOOLS) $(PEERS) ## test bucket compatibility with Thanos and Cortex
 # repeat a run, set SEED to the value that it printed.
 chaos: $(TOOLS) ## run fault injection tests (DURATION, STORIES, SEED)
 	@echo "== chaos: make chaos SEED=$(SEED) DURATION=$(DURATION) STORIES=$(STORIES)"
-	TEST_SEED=$(SEED) TEST_ROUNDS=25 $(GO) test -count=1 -timeout 30m -run TestStories ./ring/gossip
+	TEST_SEED=$(SEED) TEST_ROUNDS=25 $(GO) test -count=1 -timeout 30m -run TestRandomFaultScenarios ./ring/gossip
 	$(GO) test -count=1 -v -timeout 60m ./test/e2e/stalering -args -e2e.seed=$(SEED) -e2e.stories=$(STORIES)
 	$(GO) test -count=1 -v -timeout 0 -race -run OnS3 ./test/e2e/lifecycle -args -e2e.seed=$(SEED) -e2e.duration=$(DURATION)
 	$(GO) test -count=1 -v -timeout 0 ./test/e2e -args -e2e.seed=$(SEED) -e2e.duration=$(DURATION) -e2e.race
@@ -192,7 +192,7 @@ fuzz: ## fuzz each decoder for FUZZTIME, then run the randomized tests
 	@echo "== randomized tests: make fuzz SEED=$(SEED)"
 	TEST_SEED=$(SEED) TEST_ROUNDS=250 $(GO) test -timeout 0 -p 1 ./chunkstore/oracle ./compactor/oracle ./compactor/plan \
 		./compactor/merge ./distributor/replication
-	TEST_SEED=$(SEED) TEST_ROUNDS=50 $(GO) test -timeout 0 -run TestAnswersArePrometheus ./querier/leaf
+	TEST_SEED=$(SEED) TEST_ROUNDS=50 $(GO) test -timeout 0 -run TestResponsesMatchPrometheus ./querier/leaf
 
 # See docs/evaluate/benchmarks.md for the arguments and results of the benchmark targets.
 bench: $(TOOLS) ## benchmark hot paths, ingestion and long-term storage (BENCHARGS, STOREARGS)

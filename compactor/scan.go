@@ -256,8 +256,8 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 		MaxIndexBytes: c.cfg.MaxIndexBytes, RewriteDelay: c.cfg.RewriteDelay,
 		Refused: map[string]string{}, Excluded: map[ulid.ULID]string{},
 	}
-	if c.damageSource != nil {
-		l.Foreign = c.damageSource.ForeignDeletions(t.id)
+	if c.incompleteSource != nil {
+		l.Foreign = c.incompleteSource.ForeignDeletions(t.id)
 	}
 
 	now := c.now()

@@ -28,8 +28,8 @@ func (c *Compactor) View(tenantID string) *View {
 		return nil
 	}
 	v := &View{Limits: c.planLimits(t), Failures: map[string]JobFailure{}}
-	if c.damageSource != nil {
-		v.Incomplete = c.damageSource.DamagedBlocks(tenantID)
+	if c.incompleteSource != nil {
+		v.Incomplete = c.incompleteSource.DamagedBlocks(tenantID)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -33,7 +33,7 @@ func provider(t testing.TB, ratio float64) *tracing.Provider {
 }
 
 // With tracing enabled, a push that is not sampled must not allocate.
-func TestWhatIsNotSampledAllocatesNothing(t *testing.T) {
+func TestUnsampledPushAllocatesNoSpans(t *testing.T) {
 	if raceEnabled {
 		t.Skip("the race detector allocates")
 	}

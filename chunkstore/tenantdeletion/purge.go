@@ -24,26 +24,26 @@ var errBusy = errkind.New(errkind.Unavailable, "new objects are still being writ
 // Purge deletes a tenant's data from the bucket if its deletion grace period has ended at now. Only
 // the newest manifest version and the deletion mark remain, as a record of the time and size of the
 // deletion. finished reports whether the deletion is complete. Errors come from the bucket, the
-// manifest or purgeOthers.
+// manifest or purgeExternal.
 //
 // Purge is idempotent, may be interrupted at any point, and may run in several processes at once.
 // If the deletion has already finished, Purge only repeats the last step. The steps are:
 //  1. Drop all blocks from the manifest.
 //  2. Delete all meta.json files, so that no reader mistakes the remaining objects for blocks.
 //  3. Delete the other objects in the tenant's directory, except manifest versions.
-//  4. Call purgeOthers, if it is not nil, to delete objects outside that directory.
+//  4. Call purgeExternal, if it is not nil, to delete objects outside that directory.
 //  5. Record in the manifest that the deletion has finished.
 //  6. Update the deletion mark and delete the older manifest versions.
 func Purge(
 	ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tenantID string, now time.Time,
-	purgeOthers func(ctx context.Context, tenantID string) error, log *slog.Logger,
+	purgeExternal func(ctx context.Context, tenantID string) error, log *slog.Logger,
 ) (finished bool, _ error) {
 	m, err := owner.Refresh(ctx, tenantID)
 	if err != nil {
 		return false, err
 	}
 
-	p := purge{bkt: bkt, owner: owner, tenant: tenantID, purgeOthers: purgeOthers, log: log}
+	p := purge{bkt: bkt, owner: owner, tenant: tenantID, purgeExternal: purgeExternal, log: log}
 	switch {
 	case m.Deleting() && now.UnixMilli() >= m.TenantDeletion.GraceUntil:
 		err = p.run(ctx, m)
@@ -67,7 +67,7 @@ type purge struct {
 	tenant string
 	log    *slog.Logger
 
-	purgeOthers func(ctx context.Context, tenantID string) error
+	purgeExternal func(ctx context.Context, tenantID string) error
 }
 
 // run deletes all of the tenant's objects except manifest versions, and then records in the
@@ -91,8 +91,8 @@ func (p *purge) run(ctx context.Context, m *manifest.Manifest) error {
 			continue
 		}
 
-		if p.purgeOthers != nil {
-			if err := p.purgeOthers(ctx, p.tenant); err != nil {
+		if p.purgeExternal != nil {
+			if err := p.purgeExternal(ctx, p.tenant); err != nil {
 				return err
 			}
 		}

@@ -284,15 +284,15 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// TestPurgeCallsPurgeOthers checks that purgeOthers runs after the blocks are dropped and before
+// TestPurgeDeletesExternalObjects checks that purgeExternal runs after the blocks are dropped and before
 // the deletion finishes, and that it is retried until it succeeds.
-func TestPurgeCallsPurgeOthers(t *testing.T) {
+func TestPurgeDeletesExternalObjects(t *testing.T) {
 	w := newFixture(t)
 	w.fill("a")
 	_, err := NewRequests(w.inner, w.owner, time.Hour, nil).Delete(t.Context(), "a")
 	require.NoError(t, err)
 	calls, failure := 0, errkind.New(errkind.Unavailable, "not now")
-	purgeOthers := func(_ context.Context, tenantID string) error {
+	purgeExternal := func(_ context.Context, tenantID string) error {
 		calls++
 		require.Equal(t, "a", tenantID)
 		m := w.manifest("a")
@@ -300,15 +300,15 @@ func TestPurgeCallsPurgeOthers(t *testing.T) {
 		require.Zero(t, m.TenantDeletion.FinishedAt)
 		return failure
 	}
-	_, err = Purge(t.Context(), w.inner, w.owner, "a", w.at, purgeOthers, discardLogger())
+	_, err = Purge(t.Context(), w.inner, w.owner, "a", w.at, purgeExternal, discardLogger())
 	require.NoError(t, err)
 	require.Zero(t, calls, "nothing may be deleted during the grace period")
 	w.at = w.at.Add(time.Hour)
-	_, err = Purge(t.Context(), w.inner, w.owner, "a", w.at, purgeOthers, discardLogger())
+	_, err = Purge(t.Context(), w.inner, w.owner, "a", w.at, purgeExternal, discardLogger())
 	require.ErrorIs(t, err, failure)
 	failure = nil
 	for range 2 {
-		finished, err := Purge(t.Context(), w.inner, w.owner, "a", w.at, purgeOthers, discardLogger())
+		finished, err := Purge(t.Context(), w.inner, w.owner, "a", w.at, purgeExternal, discardLogger())
 		require.NoError(t, err)
 		require.True(t, finished)
 		require.Equal(t, 2, calls, "purgeOthers must not run after the deletion has finished")

@@ -216,9 +216,9 @@ func sourceOf(ctx context.Context, q storage.ChunkQuerier, hold func(labels.Labe
 	}}
 }
 
-// TestAnswersArePrometheus checks that random queries return the same results with leaf evaluation
+// TestResponsesMatchPrometheus checks that random queries return the same results with leaf evaluation
 // as with Prometheus' engine alone.
-func TestAnswersArePrometheus(t *testing.T) {
+func TestResultsMatchPrometheus(t *testing.T) {
 	for seed := range testseed.Each(t, 1, 15948527881811109318) {
 		compareRandomQueries(t, rand.New(rand.NewPCG(seed, 0)))
 	}

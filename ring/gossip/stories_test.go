@@ -14,10 +14,10 @@ import (
 // scenarioCount is the default number of random scenarios. `make chaos` runs 200.
 const scenarioCount = 8
 
-// TestStories runs random fault scenarios on one cluster or on two adjacent clusters. The faults
+// TestRandomFaultScenarios runs random fault scenarios on one cluster or on two adjacent clusters. The faults
 // affect addresses, instance IDs, disks, clocks, gossip and zones. No query may miss an
 // acknowledged sample without a warning, or return a sample of the other cluster.
-func TestStories(t *testing.T) {
+func TestRandomFaultScenarios(t *testing.T) {
 	for seed := range testseed.Each(t, scenarioCount, 3908879822) {
 		t.Run(fmt.Sprint("TEST_SEED=", seed), func(t *testing.T) {
 			t.Parallel()

@@ -242,9 +242,9 @@ func sorted(t *testing.T, text string) any {
 	return resp
 }
 
-// TestAnswersArePrometheus compares the responses with Prometheus' for the same rules and all
+// TestResponsesMatchPrometheus compares the responses with Prometheus' for the same rules and all
 // combinations of filters.
-func TestAnswersArePrometheus(t *testing.T) {
+func TestResponsesMatchPrometheus(t *testing.T) {
 	set := testSet()
 	groups := evaluated(t, set)
 	theirs, ours := prometheus(groups), newAPI(&definitions{set: set}, groups.states(t, set.Version))

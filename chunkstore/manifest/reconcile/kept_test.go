@@ -56,7 +56,7 @@ func TestKeptBlockWithoutObjects(t *testing.T) {
 	require.Empty(t, f.scan().Removed)
 }
 
-func TestDamagedBlocksReportsMissingObjects(t *testing.T) {
+func TestIncompleteBlocksReportsMissingObjects(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 1}, spec{n: 2})
 	f.scan()
