@@ -77,9 +77,9 @@ type Compactor struct {
 	merge  func(ctx context.Context, tenantID string, job merge.Job, progress *merge.Progress) (*merge.Result, error)
 	repair func(ctx context.Context, m *manifest.Manifest, corrupt manifest.Block, cause error) error
 
-	incompleteSource DamageSource // may be nil
-	scanWakeup       chan struct{}
-	listAt           time.Time // time of the next tenant listing; used only by scanLoop
+	problemSource DamageSource // may be nil
+	scanWakeup    chan struct{}
+	listAt        time.Time // time of the next tenant listing; used only by scanLoop
 
 	mu          sync.Mutex
 	tenants     map[string]*tenantState

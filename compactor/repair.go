@@ -82,7 +82,7 @@ type DamageSource interface {
 
 // SetDamageSource makes the compactor repair the incomplete blocks that d reports, and pause while
 // another system deletes blocks. It must be called before the service starts.
-func (c *Compactor) SetDamageSource(d DamageSource) { c.incompleteSource = d }
+func (c *Compactor) SetDamageSource(d DamageSource) { c.problemSource = d }
 
 const (
 	// kindRepair is the kind of job that rebuilds a block that is missing more than its meta.json.
@@ -112,11 +112,11 @@ var errRepaired = errors.New("a corrupt input block was repaired")
 func (c *Compactor) restoreJobs(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, excluded map[ulid.ULID]string,
 ) (jobs []plan.Job, failed error) {
-	if c.incompleteSource == nil {
+	if c.problemSource == nil {
 		return nil, nil
 	}
 
-	incomplete := c.incompleteSource.DamagedBlocks(m.Tenant)
+	incomplete := c.problemSource.DamagedBlocks(m.Tenant)
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
 		detail, ok := incomplete[b.ULID]

@@ -256,8 +256,8 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 		MaxIndexBytes: c.cfg.MaxIndexBytes, RewriteDelay: c.cfg.RewriteDelay,
 		Refused: map[string]string{}, Excluded: map[ulid.ULID]string{},
 	}
-	if c.incompleteSource != nil {
-		l.Foreign = c.incompleteSource.ForeignDeletions(t.id)
+	if c.problemSource != nil {
+		l.Foreign = c.problemSource.ForeignDeletions(t.id)
 	}
 
 	now := c.now()

@@ -28,8 +28,8 @@ func (c *Compactor) View(tenantID string) *View {
 		return nil
 	}
 	v := &View{Limits: c.planLimits(t), Failures: map[string]JobFailure{}}
-	if c.incompleteSource != nil {
-		v.Incomplete = c.incompleteSource.DamagedBlocks(tenantID)
+	if c.problemSource != nil {
+		v.Incomplete = c.problemSource.DamagedBlocks(tenantID)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

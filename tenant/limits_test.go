@@ -74,7 +74,7 @@ func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
 	for _, tc := range []struct{ name, file, want string }{
 		{"unknown limit", "overrides: {a: {max_global_series_per_usr: 1}}", `overrides.a.max_global_series_per_usr: unknown setting; did you mean max_global_series_per_user?`},
 		{"unknown section", "override: {a: {max_global_series_per_user: 1}}", "line 1: field override not found"},
-		{"wrong type", "overrides: {a: {max_global_series_per_user: many}}", `overrides.a.max_global_series_per_user is "many"; use a whole number`},
+		{"wrong type", "overrides: {a: {max_global_series_per_user: many}}", `overrides.a.max_global_series_per_user is "many"; must be an integer`},
 		{"out of range", "overrides: {a: {max_global_series_per_user: -1}}", "overrides.a: max_global_series_per_user is -1; must be positive, or 0"},
 		{"future", "overrides: {a: {creation_grace_period: 2h}}", "creation_grace_period is 2h; must be between 0s and 30m"},
 		{"not a tenant", "overrides: {../a: {max_global_series_per_user: 1}}", "tenant ID"},

@@ -54,7 +54,7 @@ const (
 	SkipOversized Reason = "oversized"
 	// SkipExcluded means that the blocks are in Limits.Excluded, usually because they are corrupt.
 	SkipExcluded Reason = "excluded"
-	// SkipRefused means that the job for the blocks is in Limits.Refused, because it failed
+	// SkipRefused means that the job for the blocks is in Limits.Failed, because it failed
 	// permanently.
 	SkipRefused Reason = "failed"
 	// SkipNoCompact means that the blocks have a no-compact mark.
@@ -243,10 +243,10 @@ type Limits struct {
 	// Excluded maps blocks that no job may use to a human-readable reason. An example is a corrupt
 	// block that has not been repaired yet.
 	Excluded map[ulid.ULID]string
-	// Refused maps the IDs of jobs that must not be retried to a human-readable reason. An example
+	// Failed maps the IDs of jobs that must not be retried to a human-readable reason. An example
 	// is a job whose output was too large. If the job for a day is listed, the day is compacted
 	// into two-hour ranges only.
-	Refused map[string]string
+	Refused map[string]string `json:"Refused"`
 	// Foreign maps blocks that another system is deleting to a human-readable description of the
 	// evidence. The plan has no jobs while the manifest lists any of these blocks.
 	Foreign map[ulid.ULID]string

@@ -112,7 +112,7 @@ func (l *Layers) ApplyArgs(args []string) error {
 		case isBool(f):
 			value = "true"
 		case len(args) == 0:
-			errs = append(errs, fmt.Errorf("-%s: a value is missing; use %s", name, Expected(f)))
+			errs = append(errs, fmt.Errorf("-%s: missing value; must be %s", name, Expected(f)))
 			continue
 		default:
 			value, args = args[0], args[1:]

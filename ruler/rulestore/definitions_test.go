@@ -177,7 +177,7 @@ func TestInvalidGroupsAreRejected(t *testing.T) {
 		"name: g\nsource_tenants: [a]":   "source_tenants is not supported",
 		"name: g\nevaluation_delay: 1m":  "use query_offset",
 		"name: g\ninterval: often":       "not a valid duration string",
-		"name: g\n---\nname: h":          "a second document begins",
+		"name: g\n---\nname: h":          "unexpected second YAML document",
 		"name: g\nrules:\n- {alert: A, expr: up, annotations: {a: '{{ x }}'}}": "function \"x\" not defined",
 		"name: g\nalign_evaluation_time_on_interval: true":                     "align_evaluation_time_on_interval is not supported",
 	} {

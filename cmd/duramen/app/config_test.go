@@ -83,9 +83,10 @@ func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 		"ruler.generator_url":             "http://a/explore",
 	}
 	values := map[string]string{
-		"true, false or auto": "true", "duration": "77s", "number": "7.5", "true or false": "true", "text": "x", "secret text": "x",
-		"size":         "2049",
-		"whole number": "2049", // small enough for a port, large enough for a size
+		"true, false or auto": "true", "duration": "77s", "number": "7.5", "true or false": "true", "string": "x", "secret string": "x",
+		"size":                 "2049",
+		"non-negative integer": "2049",
+		"integer":              "2049", // small enough for a port, large enough for a size
 	}
 	for _, s := range allSettings(t) {
 		t.Run(s.Path, func(t *testing.T) {
@@ -175,19 +176,19 @@ func TestInvalidSettings(t *testing.T) {
 		},
 		{
 			name: "flag not a number", args: []string{"-limits.max-global-series-per-user=many"},
-			want: []string{`-limits.max-global-series-per-user is "many"; use a whole number`},
+			want: []string{`-limits.max-global-series-per-user is "many"; must be an integer`},
 		},
 		{
 			name: "variable not a duration", env: []string{"DURAMEN_LIMITS_OUT_OF_ORDER_TIME_WINDOW=3"},
-			want: []string{`DURAMEN_LIMITS_OUT_OF_ORDER_TIME_WINDOW is "3"; use a duration such as`},
+			want: []string{`DURAMEN_LIMITS_OUT_OF_ORDER_TIME_WINDOW is "3"; must be a duration such as`},
 		},
 		{
 			name: "file not a duration", file: "limits: {out_of_order_time_window: 3}",
-			want: []string{`limits.out_of_order_time_window is "3"; use a duration`},
+			want: []string{`limits.out_of_order_time_window is "3"; must be a duration`},
 		},
 		{
 			name: "value missing", args: []string{"-data-dir"},
-			want: []string{"-data-dir: a value is missing; use a text"},
+			want: []string{"-data-dir: missing value; must be a string"},
 		},
 		{name: "argument", args: []string{"run"}, want: []string{`unexpected argument "run"`}},
 		{name: "dash", args: []string{"--", "x"}, want: []string{`unexpected argument "--"`}},

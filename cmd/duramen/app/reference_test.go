@@ -44,10 +44,9 @@ func allSettings(t *testing.T) (all []setting) {
 	settings.Walk(newLayers().Settings, &doc, "", func(path string, f *flag.Flag, value *yaml.Node) {
 		kind := settings.Expected(f)
 		if _, ok := f.Value.(*secret.Text); ok {
-			kind = "a secret text"
+			kind = "a secret string"
 		}
-		kind, _, _ = strings.Cut(strings.TrimPrefix(kind, "a "), " such as ")
-		kind, _, _ = strings.Cut(kind, " that ")
+		kind, _, _ = strings.Cut(strings.TrimPrefix(strings.TrimPrefix(kind, "a "), "an "), " such as ")
 		all = append(all, setting{path, f.Name, settings.EnvName(f.Name), kind, cmp.Or(f.DefValue, value.Value), f.Usage})
 	})
 	return all
