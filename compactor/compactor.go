@@ -77,7 +77,7 @@ type Compactor struct {
 	merge  func(ctx context.Context, tenantID string, job merge.Job, progress *merge.Progress) (*merge.Result, error)
 	repair func(ctx context.Context, m *manifest.Manifest, corrupt manifest.Block, cause error) error
 
-	problemSource DamageSource // may be nil
+	problemSource ProblemSource // may be nil
 	scanWakeup    chan struct{}
 	listAt        time.Time // time of the next tenant listing; used only by scanLoop
 

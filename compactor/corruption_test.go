@@ -231,10 +231,10 @@ func verifySamples(t *testing.T, want, got ledger, m *manifest.Manifest, reports
 	t.Logf("%d reports, %d samples lost, %d of them in all replicas", len(reports), reportedLost, lost)
 }
 
-// missingObjects is a DamageSource that reports a fixed set of blocks.
+// missingObjects is a ProblemSource that reports a fixed set of blocks.
 type missingObjects []ulid.ULID
 
-func (d missingObjects) DamagedBlocks(string) map[ulid.ULID]string {
+func (d missingObjects) IncompleteBlocks(string) map[ulid.ULID]string {
 	out := map[ulid.ULID]string{}
 	for _, id := range d {
 		out[id] = "it has no meta.json"
@@ -257,7 +257,7 @@ func TestMissingMetaIsRewritten(t *testing.T) {
 	require.NoError(t, b.Put(t.Context(), bkt, "acme"))
 	_, err = w.owner.Add(t.Context(), "acme", b.Entry)
 	require.NoError(t, err)
-	w.SetDamageSource(missingObjects{b.Entry.ULID, blockgen.ULID(1, 1)})
+	w.SetProblemSource(missingObjects{b.Entry.ULID, blockgen.ULID(1, 1)})
 	state := w.tenant("acme")
 	w.exclude(state, b.Entry.ULID, repairBlock, exclusionTime, "")
 	for _, scan := range []func(){

@@ -13,13 +13,13 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 )
 
-// deletions is a DamageSource that reports blocks deleted by another system.
+// deletions is a ProblemSource that reports blocks deleted by another system.
 type deletions struct {
 	mu    sync.Mutex
 	found map[ulid.ULID]string
 }
 
-func (d *deletions) DamagedBlocks(string) map[ulid.ULID]string { return nil }
+func (d *deletions) IncompleteBlocks(string) map[ulid.ULID]string { return nil }
 
 func (d *deletions) ForeignDeletions(string) map[ulid.ULID]string {
 	d.mu.Lock()
@@ -41,7 +41,7 @@ func TestForeignDeletionPausesCompaction(t *testing.T) {
 		w.add("acme", 3, midnight(), midnight().Add(4*time.Hour))
 		d := &deletions{}
 		d.set(map[ulid.ULID]string{w.manifest("acme").Blocks[0].ULID: "it bears a mark"})
-		w.SetDamageSource(d)
+		w.SetProblemSource(d)
 		w.start()
 		time.Sleep(time.Hour)
 		require.Empty(t, w.merger.done())

@@ -115,10 +115,10 @@ func TestCorruptReplicaIsRepaired(t *testing.T) {
 	})
 }
 
-// missingBlock is a DamageSource that reports one block with missing objects once id is set.
+// missingBlock is a ProblemSource that reports one block with missing objects once id is set.
 type missingBlock struct{ id atomic.Pointer[ulid.ULID] }
 
-func (d *missingBlock) DamagedBlocks(string) map[ulid.ULID]string {
+func (d *missingBlock) IncompleteBlocks(string) map[ulid.ULID]string {
 	if id := d.id.Load(); id != nil {
 		return map[ulid.ULID]string{*id: "it has no meta.json"}
 	}
@@ -135,7 +135,7 @@ func TestMissingBlockIsRebuiltFromParents(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newRealFixture(t, bucket.NewInMemory())
 				listing := &missingBlock{}
-				w.SetDamageSource(listing)
+				w.SetProblemSource(listing)
 				w.ship("acme", 3, 5, midnight())
 				w.ship("acme", 3, 5, midnight().Add(2*time.Hour))
 				w.start()
@@ -170,7 +170,7 @@ func TestRepairDoesNotBlockOtherTenants(t *testing.T) {
 		w.cfg.Concurrency = 2
 		w.repair = blockingRepair
 		listing := &missingBlock{}
-		w.SetDamageSource(listing)
+		w.SetProblemSource(listing)
 		w.ship("acme", 3, 5, midnight())
 		w.start()
 		time.Sleep(time.Minute)

@@ -69,20 +69,20 @@ func (s swapper) Swap(ctx context.Context, tenantID string, change manifest.Chan
 	return 0, s.c.swap(ctx, tenantID, change)
 }
 
-// DamageSource reports problems with the blocks in a tenant's manifest. It is implemented by the
+// ProblemSource reports problems with the blocks in a tenant's manifest. It is implemented by the
 // reconciler, which compares manifests with bucket listings.
-type DamageSource interface {
-	// DamagedBlocks returns the blocks with missing objects, each with a description. It returns
+type ProblemSource interface {
+	// IncompleteBlocks returns the blocks with missing objects, each with a description. It returns
 	// nil until the tenant has been checked.
-	DamagedBlocks(tenantID string) map[ulid.ULID]string
+	IncompleteBlocks(tenantID string) map[ulid.ULID]string
 	// ForeignDeletions returns the blocks that another system is deleting, each with a description
 	// of the evidence. The tenant must not be compacted while there are any.
 	ForeignDeletions(tenantID string) map[ulid.ULID]string
 }
 
-// SetDamageSource makes the compactor repair the incomplete blocks that d reports, and pause while
+// SetProblemSource makes the compactor repair the incomplete blocks that d reports, and pause while
 // another system deletes blocks. It must be called before the service starts.
-func (c *Compactor) SetDamageSource(d DamageSource) { c.problemSource = d }
+func (c *Compactor) SetProblemSource(d ProblemSource) { c.problemSource = d }
 
 const (
 	// kindRepair is the kind of job that rebuilds a block that is missing more than its meta.json.
@@ -116,7 +116,7 @@ func (c *Compactor) restoreJobs(
 		return nil, nil
 	}
 
-	incomplete := c.problemSource.DamagedBlocks(m.Tenant)
+	incomplete := c.problemSource.IncompleteBlocks(m.Tenant)
 	for i := range m.Blocks {
 		b := &m.Blocks[i]
 		detail, ok := incomplete[b.ULID]

@@ -254,7 +254,7 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 		ShippedUpTo: c.cluster.ShippedUpTo(), OutOfOrderTimeWindow: c.limits.OutOfOrderTimeWindow(t.id),
 		Retention: c.limits.RetentionPeriod(t.id), RetentionGracePeriod: c.limits.RetentionGracePeriod(t.id), Replicas: c.cluster.Replicas(),
 		MaxIndexBytes: c.cfg.MaxIndexBytes, RewriteDelay: c.cfg.RewriteDelay,
-		Refused: map[string]string{}, Excluded: map[ulid.ULID]string{},
+		Failed: map[string]string{}, Excluded: map[ulid.ULID]string{},
 	}
 	if c.problemSource != nil {
 		l.Foreign = c.problemSource.ForeignDeletions(t.id)
@@ -273,7 +273,7 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 		switch {
 		case !f.excluded || !now.Before(f.retryAt):
 		case key.job != "":
-			l.Refused[key.job] = f.err
+			l.Failed[key.job] = f.err
 		default:
 			l.Excluded[key.block] = f.err
 		}

@@ -29,7 +29,7 @@ func (c *Compactor) View(tenantID string) *View {
 	}
 	v := &View{Limits: c.planLimits(t), Failures: map[string]JobFailure{}}
 	if c.problemSource != nil {
-		v.Incomplete = c.problemSource.DamagedBlocks(tenantID)
+		v.Incomplete = c.problemSource.IncompleteBlocks(tenantID)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

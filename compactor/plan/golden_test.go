@@ -127,7 +127,7 @@ func TestPrintedPlans(t *testing.T) {
 			},
 			limits: func(w *fixture, l *Limits) {
 				l.Excluded = map[ulid.ULID]string{w.m.Blocks[3].ULID: "block is corrupt; repair is waiting for the bucket"}
-				l.Refused = map[string]string{w.at(33, 32).Jobs[2].ID: "samples would have been lost"}
+				l.Failed = map[string]string{w.at(33, 32).Jobs[2].ID: "samples would have been lost"}
 			},
 		},
 		"deletions": {now: 31, shipped: 30, build: func(w *fixture) {

@@ -59,8 +59,8 @@ func (j *Job) identity() string {
 // skipReason returns the reason and the explanation if the job must not run. The reason is empty if
 // the job may run.
 func (p *planner) skipReason(j *Job) (Reason, string) {
-	if detail, failed := p.limits.Refused[j.ID]; failed {
-		return SkipRefused, fmt.Sprintf("job %s: %s", j.ID, detail)
+	if detail, failed := p.limits.Failed[j.ID]; failed {
+		return SkipFailed, fmt.Sprintf("job %s: %s", j.ID, detail)
 	}
 	if limit := p.limits.MaxIndexBytes; j.EstimatedIndexBytes > limit {
 		return SkipOversized, fmt.Sprintf("the index of the compacted block would be about %s, which exceeds the limit of %s; reduce the tenant's number of series or raise compactor.max_index_bytes", unitfmt.Bytes(j.EstimatedIndexBytes), unitfmt.Bytes(limit))
@@ -141,8 +141,8 @@ func (p *planner) planRewrites() {
 			kind: KindRewrite, inputs: []*manifest.Block{b}, level: b.Level, deletions: deletions,
 			reason: "remove deleted samples: " + describeDeletions(deletions),
 		})
-		if detail, failed := p.limits.Refused[j.ID]; failed {
-			p.skip(SkipRefused, fmt.Sprintf("job %s: %s", j.ID, detail), true, b)
+		if detail, failed := p.limits.Failed[j.ID]; failed {
+			p.skip(SkipFailed, fmt.Sprintf("job %s: %s", j.ID, detail), true, b)
 			continue
 		}
 		p.plan.Jobs = append(p.plan.Jobs, *j)

@@ -54,9 +54,9 @@ const (
 	SkipOversized Reason = "oversized"
 	// SkipExcluded means that the blocks are in Limits.Excluded, usually because they are corrupt.
 	SkipExcluded Reason = "excluded"
-	// SkipRefused means that the job for the blocks is in Limits.Failed, because it failed
+	// SkipFailed means that the job for the blocks is in Limits.Failed, because it failed
 	// permanently.
-	SkipRefused Reason = "failed"
+	SkipFailed Reason = "failed"
 	// SkipNoCompact means that the blocks have a no-compact mark.
 	SkipNoCompact Reason = "no_compact"
 	// SkipSpansDays means that the blocks span more than one day. Only other systems write such
@@ -69,7 +69,7 @@ const (
 // Reasons returns all skip reasons, from the most to the least severe.
 func Reasons() []Reason {
 	return []Reason{
-		SkipTenantDeletion, SkipForeignCompactor, SkipOversized, SkipExcluded, SkipRefused, SkipNoCompact, SkipSpansDays,
+		SkipTenantDeletion, SkipForeignCompactor, SkipOversized, SkipExcluded, SkipFailed, SkipNoCompact, SkipSpansDays,
 		SkipExpiring,
 	}
 }
@@ -246,7 +246,7 @@ type Limits struct {
 	// Failed maps the IDs of jobs that must not be retried to a human-readable reason. An example
 	// is a job whose output was too large. If the job for a day is listed, the day is compacted
 	// into two-hour ranges only.
-	Refused map[string]string `json:"Refused"`
+	Failed map[string]string `json:"Refused"`
 	// Foreign maps blocks that another system is deleting to a human-readable description of the
 	// evidence. The plan has no jobs while the manifest lists any of these blocks.
 	Foreign map[ulid.ULID]string

@@ -96,7 +96,7 @@ func TestSkippedDayIsCompactedAsRanges(t *testing.T) {
 	require.InDelta(t, 10<<20, whole.EstimatedIndexBytes, 1<<18, "a range, and a quarter of the other")
 	for reason, change := range map[Reason]func(*Limits){
 		SkipOversized: func(l *Limits) { l.MaxIndexBytes = 9 << 20 },
-		SkipRefused:   func(l *Limits) { l.Refused = map[string]string{whole.ID: "it was too large"} },
+		SkipFailed:    func(l *Limits) { l.Failed = map[string]string{whole.ID: "it was too large"} },
 	} {
 		p := w.at(40, 40, change)
 		require.Equal(t, []Kind{KindRange, KindRange}, kinds(p))

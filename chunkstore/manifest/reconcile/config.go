@@ -22,9 +22,9 @@ type Config struct {
 	// reports whether all of them have stopped. The tenant is not purged until Stop returns true.
 	// Stop may be nil if the process has no other writers.
 	Stop func(tenantID string) (stopped bool) `yaml:"-"`
-	// PurgeOthers deletes the objects of a deleted tenant that are outside its directory, such as
+	// PurgeExternalObjects deletes the objects of a deleted tenant that are outside its directory, such as
 	// rules. It may be nil.
-	PurgeOthers func(ctx context.Context, tenantID string) error `yaml:"-"`
+	PurgeExternalObjects func(ctx context.Context, tenantID string) error `yaml:"-"`
 	// ClockCheck is called at the start of each scan. If it detects clock skew, the scan deletes no
 	// objects and forgets no removed blocks.
 	ClockCheck wallclock.Check `yaml:"-"`

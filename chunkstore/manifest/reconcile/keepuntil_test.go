@@ -60,15 +60,15 @@ func TestIncompleteBlocksReportsMissingObjects(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 1}, spec{n: 2})
 	f.scan()
-	require.Empty(t, f.r.DamagedBlocks(testTenant))
-	require.NotNil(t, f.r.DamagedBlocks(testTenant))
+	require.Empty(t, f.r.IncompleteBlocks(testTenant))
+	require.NotNil(t, f.r.IncompleteBlocks(testTenant))
 	require.NoError(t, f.bkt.Delete(t.Context(), block.Key(testTenant, id(2), block.MetaName)))
 	f.advance(time.Hour)
 	f.scan()
-	corrupt := f.r.DamagedBlocks(testTenant)
+	corrupt := f.r.IncompleteBlocks(testTenant)
 	require.Len(t, corrupt, 1)
 	require.Contains(t, corrupt, id(2))
-	require.Nil(t, f.r.DamagedBlocks("nobody"), "the tenant was never scanned")
+	require.Nil(t, f.r.IncompleteBlocks("nobody"), "the tenant was never scanned")
 }
 
 // TestInputsAreKeptWhileOutputIsCorrupt checks that compaction inputs are deleted only while their

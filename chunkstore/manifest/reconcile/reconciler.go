@@ -402,9 +402,9 @@ func (r *Reconciler) findings(tenantID string) findings {
 	return findings{}
 }
 
-// DamagedBlocks returns the tenant's listed blocks that had missing objects in the last scan, each
+// IncompleteBlocks returns the tenant's listed blocks that had missing objects in the last scan, each
 // with a description of the problem. It returns nil before the first scan.
-func (r *Reconciler) DamagedBlocks(tenantID string) map[ulid.ULID]string {
+func (r *Reconciler) IncompleteBlocks(tenantID string) map[ulid.ULID]string {
 	return r.findings(tenantID).corrupt
 }
 

@@ -40,7 +40,7 @@ func (r *Reconciler) scanDeletedTenant(
 		t.purgeFinished = false
 		return true, r.advanceDeletion(ctx, tenantID, t, m, pending, now)
 	case !t.purgeFinished:
-		_, err = tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.cfg.PurgeOthers, r.log)
+		_, err = tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.cfg.PurgeExternalObjects, r.log)
 		t.purgeFinished = err == nil
 	}
 	return false, err
@@ -89,7 +89,7 @@ func (r *Reconciler) advanceDeletion(
 		r.log.Info("tenant purge is waiting for writes to stop", "tenant", tenantID)
 		return nil
 	}
-	finished, err := tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.cfg.PurgeOthers, r.log)
+	finished, err := tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.cfg.PurgeExternalObjects, r.log)
 	if finished {
 		t.purgeFinished = true
 		r.metrics.purged.Inc()

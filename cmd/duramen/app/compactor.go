@@ -32,7 +32,7 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 	if err != nil {
 		return nil, err
 	}
-	a.compactor.SetDamageSource(a.reconciler)
+	a.compactor.SetProblemSource(a.reconciler)
 	return a.compactor.Service(), nil
 }
 

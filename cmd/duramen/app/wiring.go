@@ -116,7 +116,7 @@ func buildReconciler(a *App) (*service.Service, error) {
 	cfg.Stop = func(id string) bool { return a.compactor == nil || a.compactor.Stop(id) }
 	// A compactor without the querier role has no rule store, so it gets its own. Purge needs
 	// neither limits nor a parser.
-	cfg.PurgeOthers = rulestore.New(a.guardedBucket, nil, nil, time.Now, a.logger("rules"), nil).Purge
+	cfg.PurgeExternalObjects = rulestore.New(a.guardedBucket, nil, nil, time.Now, a.logger("rules"), nil).Purge
 
 	r, err := reconcile.New(cfg, a.guardedBucket, a.manifests, time.Now, a.logger("reconciler"), a.reg)
 	if err != nil {

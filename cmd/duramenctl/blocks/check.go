@@ -161,7 +161,7 @@ type report struct {
 	Series     uint64             `json:"series"`
 	Samples    uint64             `json:"samples"`
 	Bytes      int64              `json:"bytes"`
-	Others     []string           `json:"other_files,omitempty"`
+	ExtraFiles []string           `json:"other_files,omitempty"`
 	// NoSeriesIndex is true if the block has no series index file. This is not a fault, because the
 	// first query triggers a build of the file.
 	NoSeriesIndex bool `json:"no_series_index,omitempty"`
@@ -216,8 +216,8 @@ func (c *checker) checkBlock(ctx context.Context, j job) error {
 	}
 	_, hasSeriesIndex := sum.Files[block.SeriesIndexName]
 	r.NoSeriesIndex = !hasSeriesIndex && j.inv.Blocks[j.id] != nil
-	r.Series, r.Samples, r.Bytes, r.Others = sum.Series, sum.Samples(), sum.Bytes, sum.ExtraFiles
-	slices.Sort(r.Others)
+	r.Series, r.Samples, r.Bytes, r.ExtraFiles = sum.Series, sum.Samples(), sum.Bytes, sum.ExtraFiles
+	slices.Sort(r.ExtraFiles)
 
 	c.blocks++
 	c.bytes += r.Bytes
