@@ -14,6 +14,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 	"github.com/duramendb/duramen/internal/readcost"
 	"github.com/duramendb/duramen/querier/leaf"
+	"github.com/duramendb/duramen/tenant"
 )
 
 // leaves are the subexpressions of one query that package leaf evaluates instead of the Prometheus
@@ -64,7 +65,8 @@ func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSe
 		return q.tiers.SelectUntrimmed(ctx, mint, maxt, matchers), q.tiers.RetentionStart()
 	}
 
-	queueKey := q.use.tenantID
+	// q.use.tenantID is not set until the first plan. Planning also reports a missing tenant.
+	queueKey, _ := tenant.FromContext(ctx)
 	if p := q.query.slot; p != nil && p.lane == &q.query.engine.rules {
 		// No tenant ID starts with a slash, so a tenant's rules are scheduled separately from its
 		// API queries.
