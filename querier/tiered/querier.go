@@ -280,18 +280,19 @@ func (q *Querier) CheckLength(ctx context.Context, hints *storage.SelectHints) e
 // SelectUntrimmed returns the merged series of both tiers, in any order. Chunks may have samples
 // outside [mint, maxt] and before RetentionStart, which the caller must skip.
 func (q *Querier) SelectUntrimmed(ctx context.Context, mint, maxt int64, matchers []*labels.Matcher) storage.ChunkSeriesSet {
-	return q.selectBoth(ctx, false, &storage.SelectHints{Start: mint, End: maxt}, matchers, q.accountant.CountSeries)
-}
-
-// selectBoth returns the merged series of both tiers. The set fails if either tier fails, or if
-// count returns an error for a series. A selection that exceeds the maximum query length is
-// rejected before planning.
-func (q *Querier) selectBoth(
-	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher, count func(storage.ChunkSeries) error,
-) storage.ChunkSeriesSet {
+	hints := &storage.SelectHints{Start: mint, End: maxt}
 	if err := q.CheckLength(ctx, hints); err != nil {
 		return storage.ErrChunkSeriesSet(err)
 	}
+	return q.selectBoth(ctx, false, hints, matchers, q.accountant.CountSeries)
+}
+
+// selectBoth returns the merged series of both tiers. The set fails if either tier fails, or if
+// count returns an error for a series. It does not check the maximum query length, because a series
+// list is exempt from that limit even if it has to read samples.
+func (q *Querier) selectBoth(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher, count func(storage.ChunkSeries) error,
+) storage.ChunkSeriesSet {
 	from, err := q.currentPlan(ctx)
 	if err != nil {
 		return storage.ErrChunkSeriesSet(err)
@@ -333,6 +334,9 @@ func (q *Querier) Select(
 	if ListsSeries(hints) {
 		return q.list(ctx, sorted, hints, matchers)
 	}
+	if err := q.CheckLength(ctx, hints); err != nil {
+		return storage.ErrSeriesSet(err)
+	}
 	return q.selectSamples(ctx, sorted, hints, matchers)
 }
 
@@ -361,6 +365,9 @@ func (q *Querier) SelectChunks(
 		chunkHints = *hints
 	}
 	chunkHints.Func = "" // Func "series" would omit the chunks.
+	if err := q.CheckLength(ctx, &chunkHints); err != nil {
+		return storage.ErrChunkSeriesSet(err)
+	}
 	set := q.selectBoth(ctx, sorted, &chunkHints, matchers, q.accountant.CountSeries)
 	mint, maxt := max(q.mint, chunkHints.Start), min(q.maxt, chunkHints.End)
 	if chunkHints.DisableTrimming {
