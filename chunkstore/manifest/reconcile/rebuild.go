@@ -55,9 +55,9 @@ type ExcludedBlock struct {
 // manifest version is corrupt or all versions are lost.
 //
 // The new manifest lists every complete block, except blocks that are marked for deletion,
-// downsampled, or recorded as removed in the last readable version. A compacted block takes
-// precedence over its sources. Rebuild costs one listing and one small read per block. It does not
-// read block contents, so the blocks should be checked afterwards.
+// downsampled, recorded as removed in the last readable version, or uploaded late for a deleted
+// tenant. A compacted block takes precedence over its sources. Rebuild costs one listing and one
+// small read per block. It does not read block contents, so the blocks should be checked afterwards.
 //
 // The cluster can keep running. Attempts to add a block fail until the rebuild is done, and are
 // retried.
@@ -131,6 +131,7 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 	last := r.Readable
 	var complete []manifest.Block
 	for id, c := range candidates {
+		_, listed := last.Find(id)
 		switch {
 		case slices.ContainsFunc(last.Removed, func(b manifest.RemovedBlock) bool { return b.ULID == id }):
 			exclude(id, false, "recorded as removed in version %d", last.Version)
@@ -138,6 +139,8 @@ func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candi
 			exclude(id, false, "marked for deletion")
 		case c.verdict != verdictComplete:
 			exclude(id, false, "%s: %s", c.verdict, c.reason)
+		case !listed && last.PredatesTenantDeletion(&c.block):
+			exclude(id, false, "predates the deletion of the tenant")
 		default:
 			complete = append(complete, c.block)
 		}

@@ -135,6 +135,22 @@ func TestLateBlockOfDeletedTenantIsNotAdopted(t *testing.T) {
 	require.Empty(t, f.objects(1))
 }
 
+func TestRebuildExcludesLateBlockOfDeletedTenant(t *testing.T) {
+	f := newFixture(t)
+	f.add(spec{n: 0, writer: ingester})
+	_, err := f.requests().Delete(t.Context(), testTenant)
+	require.NoError(t, err)
+	f.advance(25 * time.Hour)
+	require.NotZero(t, f.scan().TenantDeletion.FinishedAt)
+	f.put(spec{n: 1, writer: ingester})
+
+	options := RebuildOptions{AcceptLostTombstones: true, Force: true}
+	r, err := Rebuild(t.Context(), f.bkt, newOwner(f.bkt, f.clock), testTenant, options)
+	require.NoError(t, err)
+	require.Empty(t, r.Manifest.Blocks)
+	require.Equal(t, []ExcludedBlock{{ULID: id(1), Reason: "predates the deletion of the tenant"}}, r.Excluded)
+}
+
 // TestNothingIsDeletedDuringClockSkew moves the clock 400 days ahead, and checks that deletions
 // wait until the clock is trusted.
 func TestNothingIsDeletedDuringClockSkew(t *testing.T) {
