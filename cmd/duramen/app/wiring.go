@@ -1,6 +1,7 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"path/filepath"
 	"runtime"
@@ -161,8 +162,7 @@ func buildStore(a *App) (_ *service.Service, err error) {
 	if cfg.DiskCache.MaxBytes == cache.AutoDiskBytes && a.cfg.Bucket.Backend != backend.S3 {
 		cfg.DiskCache.MaxBytes = 0 // Caching a bucket that is on a local disk has no benefit.
 	}
-	// The cache shrinks before the ingester rejects writes.
-	cfg.DiskCache.MinFreeBytes = 2 * int64(a.cfg.Ingester.MinFreeBytes)
+	cfg.DiskCache.MinFreeBytes = diskCacheMinFree(&a.cfg, a.dataDir.Path())
 	a.store, err = bucketstore.Open(cfg, dir, a.guardedBucket, a.manifests, a.limits, time.Now, a.logger("chunkstore"), a.reg)
 	if err != nil {
 		return nil, err
@@ -170,6 +170,16 @@ func buildStore(a *App) (_ *service.Service, err error) {
 	a.onClose(a.store.Close)
 	a.reader = a.store.Reader
 	return nil, nil
+}
+
+// diskCacheMinFree returns the number of bytes that the disk cache must leave free, so that it
+// shrinks before the ingester rejects writes. The automatic threshold is several GiB, so it applies
+// only if this process runs an ingester.
+func diskCacheMinFree(cfg *Config, dataDir string) int64 {
+	if !cfg.hasRole(roleIngester) {
+		return 2 * int64(cfg.Ingester.MinFreeBytes)
+	}
+	return compactorMinFree(cmp.Or(cfg.Chunkstore.DiskCache.Dir, dataDir), cfg.Ingester.MinFreeBytes)
 }
 
 func buildQuerier(a *App) (_ *service.Service, err error) {
