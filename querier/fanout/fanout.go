@@ -12,6 +12,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -254,9 +255,11 @@ func (f *Fanout) syncRing(ctx context.Context, m ring.Member, theirs uint64) err
 }
 
 // avoid makes queries prefer other zones over the zone of the given ingester for avoidDuration.
+// It also removes expired entries, so that ingesters that left the ring do not accumulate.
 func (f *Fanout) avoid(member string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	maps.DeleteFunc(f.avoidedSince, func(_ string, since time.Time) bool { return time.Since(since) >= avoidDuration })
 	f.avoidedSince[member] = time.Now()
 }
 

@@ -3,6 +3,7 @@ package fanout
 import (
 	"log/slog"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -35,4 +36,14 @@ func TestZoneWithRecentlyForgottenIngesterIsQueriedLast(t *testing.T) {
 
 	require.Equal(t, []string{"a", "b", "c"}, order(time.Hour))
 	require.Equal(t, []string{"c", "a", "b"}, order(14*time.Hour), "the querier's own zone comes first again")
+}
+
+func TestAvoidRemovesExpiredEntries(t *testing.T) {
+	f := New(nil, reachableMembers{}, "", time.Now, slog.New(slog.DiscardHandler), nil)
+	synctest.Test(t, func(t *testing.T) {
+		f.avoidedSince["expired"] = time.Now().Add(-avoidDuration)
+		f.avoid("a-0")
+		f.avoid("b-0")
+		require.Equal(t, map[string]time.Time{"a-0": time.Now(), "b-0": time.Now()}, f.avoidedSince)
+	})
 }
