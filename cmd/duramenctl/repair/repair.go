@@ -136,6 +136,9 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 			return err
 		}
 	}
+	if c.lossy > 0 && !c.settings.apply {
+		return cli.CheckFailed(fmt.Errorf("samples of %d blocks cannot be recovered; nothing was written", c.lossy))
+	}
 	if c.lossy > 0 {
 		return cli.CheckFailed(fmt.Errorf("samples of %d blocks are lost", c.lossy))
 	}

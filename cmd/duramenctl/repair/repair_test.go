@@ -64,16 +64,18 @@ func TestRepair(t *testing.T) {
 	data[13] ^= 1
 	require.NoError(t, os.WriteFile(name, data, 0o666))
 
-	code, stdout, _ = invoke(t, append(args, "team-a")...)
+	code, stdout, stderr = invoke(t, append(args, "team-a")...)
 	require.Equal(t, cli.ExitCheckFailed, code)
+	require.Contains(t, stderr, "samples of 1 blocks cannot be recovered; nothing was written")
 	require.Contains(t, stdout, "nothing was written")
 	require.Regexp(t, `in 1 chunks; \d+ series are lost entirely`, stdout)
 	m, err := owner.Refresh(t.Context(), "team-a")
 	require.NoError(t, err)
 	require.EqualValues(t, 1, m.Version, "a dry run changes nothing")
 
-	code, stdout, _ = invoke(t, append(args, "-apply", "-format=json", "team-a", b.Entry.ULID.String())...)
+	code, stdout, stderr = invoke(t, append(args, "-apply", "-format=json", "team-a", b.Entry.ULID.String())...)
 	require.Equal(t, cli.ExitCheckFailed, code)
+	require.Contains(t, stderr, "samples of 1 blocks are lost")
 	var report repair.Report
 	require.NoError(t, json.Unmarshal([]byte(stdout), &report))
 	require.EqualValues(t, 1, report.Lost.Chunks)
