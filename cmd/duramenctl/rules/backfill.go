@@ -141,6 +141,12 @@ func (p *backfiller) load(ctx context.Context, namespace, name string) error {
 		return fmt.Errorf("tenant %s has no rule group %q in namespace %q", p.server.Tenant, name, namespace)
 	}
 
+	for _, record := range p.only {
+		if !slices.ContainsFunc(g.Rules, func(r rulefmt.Rule) bool { return r.Alert == "" && r.Record == record }) {
+			return fmt.Errorf("the group has no recording rule %q", record)
+		}
+	}
+
 	// The server supplies the defaults for settings that the group omits.
 	var state struct {
 		Groups []struct {
