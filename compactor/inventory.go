@@ -3,6 +3,7 @@ package compactor
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -301,7 +302,7 @@ func gaps(m *manifest.Manifest, held []IngesterData) []ingesterapi.TimeRange {
 
 	slices.SortFunc(covered, func(a, b ingesterapi.TimeRange) int { return cmp.Compare(a.MinTime, b.MinTime) })
 	found := []ingesterapi.TimeRange{}
-	for i, end := 0, int64(0); i < len(covered); i++ {
+	for i, end := 0, int64(math.MinInt64); i < len(covered); i++ {
 		if i > 0 && covered[i].MinTime-end >= shortestGap.Milliseconds() {
 			found = append(found, ingesterapi.TimeRange{MinTime: end, MaxTime: covered[i].MinTime})
 		}

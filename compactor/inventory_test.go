@@ -127,3 +127,14 @@ func TestInventoryIsBounded(t *testing.T) {
 	require.LessOrEqual(t, len(v.Jobs), maxJobs)
 	require.Greater(t, v.JobsTotal, maxJobs)
 }
+
+func TestGapsBeforeUnixEpoch(t *testing.T) {
+	const hour = 3_600_000
+	m := &manifest.Manifest{Blocks: []manifest.Block{
+		{MinTime: -5 * hour, MaxTime: -4 * hour},
+		{MinTime: -3 * hour, MaxTime: -hour},
+		{MinTime: hour, MaxTime: 2 * hour},
+	}}
+	want := []ingesterapi.TimeRange{{MinTime: -4 * hour, MaxTime: -3 * hour}, {MinTime: -hour, MaxTime: hour}}
+	require.Equal(t, want, gaps(m, nil))
+}
