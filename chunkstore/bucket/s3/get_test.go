@@ -291,20 +291,15 @@ func TestRequestsPerOperation(t *testing.T) {
 	}
 	for name, c := range map[string]struct {
 		want int
-		err  error
+		call func() error
 	}{
-		"get":  {1, ignore(drain(b.Get(t.Context(), "t/none")))},
-		"stat": {2, ignore(b.Stat(t.Context(), "t/none"))},
+		"get missing":  {1, func() error { return ignore(b.Get(t.Context(), "t/none")) }},
+		"stat missing": {2, func() error { return ignore(b.Stat(t.Context(), "t/none")) }},
 	} {
-		require.ErrorIs(t, c.err, bucket.ErrNotFound, name)
+		p.ClearFaults()
+		require.ErrorIs(t, c.call(), bucket.ErrNotFound, name)
+		require.Equal(t, c.want, p.Total(), name)
 	}
-	p.ClearFaults()
-	_, err := b.Get(t.Context(), "t/none")
-	require.ErrorIs(t, err, bucket.ErrNotFound)
-	require.Equal(t, 1, p.Total())
-	_, err = b.Stat(t.Context(), "t/none")
-	require.ErrorIs(t, err, bucket.ErrNotFound)
-	require.Equal(t, 3, p.Total())
 }
 
 func ignore[T any](_ T, err error) error { return err }

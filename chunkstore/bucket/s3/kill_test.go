@@ -20,14 +20,12 @@ import (
 func TestWriteIsAtomicWhenServerIsKilled(t *testing.T) {
 	t.Parallel()
 	large, small := pattern(3*minPartSize+1), pattern(200_000)
-	put := func(b *Bucket, key string, data []byte) error {
-		return b.Put(t.Context(), key, bytes.NewReader(data), int64(len(data)))
-	}
-	putIfAbsent := func(b *Bucket, key string, data []byte) error { return b.PutIfAbsent(t.Context(), key, data) }
+	type method int
+	const put, putIfAbsent method = 0, 1
 	for _, c := range []struct {
 		name    string
 		data    []byte
-		write   func(*Bucket, string, []byte) error
+		method  method
 		kind    faultproxy.Operation
 		when    killPoint
 		unknown bool // the write may have been applied
@@ -49,15 +47,21 @@ func TestWriteIsAtomicWhenServerIsKilled(t *testing.T) {
 			s := startServer(t)
 			p := startProxy(t, s)
 			b := p.open(t, s, smallParts)
+			write := func(key string) error {
+				if c.method == putIfAbsent {
+					return b.PutIfAbsent(t.Context(), key, c.data)
+				}
+				return b.Put(t.Context(), key, bytes.NewReader(c.data), int64(len(c.data)))
+			}
 			keys := []string{"t/new"}
-			if c.kind != faultproxy.PutObject || c.write == nil {
+			if c.method == put { // PutIfAbsent cannot overwrite an object.
 				keys = append(keys, "t/old")
 			}
 			buckettest.Put(t, b, "t/old", "previous content")
 			for _, key := range keys {
 				p.ClearFaults()
 				p.FailNext(c.kind, killAt(s, c.when))
-				require.Error(t, c.write(b, key, c.data))
+				require.Error(t, write(key))
 				require.NoError(t, s.Restart())
 
 				got, err := drain(b.Get(t.Context(), key))
@@ -71,7 +75,7 @@ func TestWriteIsAtomicWhenServerIsKilled(t *testing.T) {
 					requireMissing(t, b, key)
 				}
 
-				err = c.write(b, key, c.data)
+				err = write(key)
 				if got == string(c.data) && err != nil {
 					require.ErrorIs(t, err, bucket.ErrExists)
 				} else {
