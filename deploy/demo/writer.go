@@ -73,8 +73,12 @@ func (w *scenarioWriter) writeHistory(ctx context.Context) error {
 
 	c := client.Duramen(w.url, "")
 	defer c.CloseIdle()
-	if resp, err := c.Post(ctx, "/ingester/flush?wait=true"); err != nil || !resp.OK() {
-		return fmt.Errorf("flush: %w, %d %s", err, resp.Status, resp.Body)
+	resp, err := c.Post(ctx, "/ingester/flush?wait=true")
+	if err != nil {
+		return fmt.Errorf("flush: %w", err)
+	}
+	if !resp.OK() {
+		return fmt.Errorf("flush: status %d: %s", resp.Status, resp.Body)
 	}
 	return w.write(ctx, w.scenario.IncidentStart, scrapeInterval)
 }
