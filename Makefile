@@ -45,7 +45,7 @@ SLOWEST := ./querier ./ingester ./ring/gossip
 	largecluster manyblocks hostile alerts compliance outage soak bench benchcluster benchqueries benchcompact victoriametrics
 
 help: ## list the targets
-	@grep -hE '^[a-z0-9]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9]+):.*## /\1\t/' | expand -t 12
+	@grep -hE '^[a-z0-9]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z0-9]+):.*## /\1\t/' | expand -t 17
 
 run: ## run a single node on loopback, with its data in ./data
 	$(GO) run ./cmd/duramen -server.http-listen-address=127.0.0.1:9009 -server.grpc-listen-address=127.0.0.1:9095
