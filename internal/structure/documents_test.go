@@ -71,24 +71,35 @@ func anchors(text string) []string {
 	return names
 }
 
-// TestDocumentedMakeTargetsExist checks that the Makefile defines each make target that the main
-// documents mention.
+// isCurrentDocument reports whether a file is a Markdown document that must match the current code.
+// The changelog and the decision records are exempt, because they also mention removed names.
+func isCurrentDocument(file string) bool {
+	return strings.HasSuffix(file, ".md") && file != "CHANGELOG.md" && !strings.HasPrefix(file, "docs/decisions/")
+}
+
+// TestDocumentedMakeTargetsExist checks that the Makefile defines each make target that the
+// documentation mentions in a code block or code span.
 func TestDocumentedMakeTargetsExist(t *testing.T) {
 	makefile, err := os.ReadFile(filepath.Join(root, "Makefile"))
 	require.NoError(t, err)
-	for _, name := range []string{"README.md", "CONTRIBUTING.md", "docs/evaluate/benchmarks.md"} {
-		data, err := os.ReadFile(filepath.Join(root, name))
-		require.NoError(t, err)
-		code := strings.Join(append(fencedBlockPattern.FindAllString(string(data), -1), inlineCodePattern.FindAllString(string(data), -1)...), "\n")
-		for _, m := range makeTargetPattern.FindAllStringSubmatch(code, -1) {
-			require.Regexp(t, `(?m)^`+m[1]+`:`, string(makefile), "%s mentions `make %s`, which is not a target", name, m[1])
+
+	checked := 0
+	forEachFile(t, func(file string, data []byte) {
+		if !isCurrentDocument(file) {
+			return
 		}
-	}
+		code := fencedBlockPattern.FindAllString(string(data), -1)
+		code = append(code, inlineCodePattern.FindAllString(string(data), -1)...)
+		for _, m := range makeTargetPattern.FindAllStringSubmatch(strings.Join(code, "\n"), -1) {
+			checked++
+			require.Regexp(t, `(?m)^`+m[1]+`:`, string(makefile), "%s mentions `make %s`, which is not a target", file, m[1])
+		}
+	})
+	require.Greater(t, checked, 20)
 }
 
 // TestDocumentedLogMessagesAndMetricsExist checks that each log message quoted in the documentation
-// occurs in the source, and that each metric name is in the metrics reference. The changelog and
-// the decision records are exempt, because they also mention removed names.
+// occurs in the source, and that each metric name is in the metrics reference.
 func TestDocumentedLogMessagesAndMetricsExist(t *testing.T) {
 	var source strings.Builder
 	documents := map[string]string{}
@@ -96,7 +107,7 @@ func TestDocumentedLogMessagesAndMetricsExist(t *testing.T) {
 		switch {
 		case strings.HasSuffix(file, ".go") && !strings.HasSuffix(file, "_test.go"):
 			source.Write(stringConcatPattern.ReplaceAll(data, nil))
-		case strings.HasSuffix(file, ".md") && file != "CHANGELOG.md" && !strings.HasPrefix(file, "docs/decisions/"):
+		case isCurrentDocument(file):
 			documents[file] = whitespacePattern.ReplaceAllString(string(data), " ")
 		}
 	})
