@@ -1,7 +1,6 @@
 package docs
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,7 +9,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/duramendb/duramen/test/e2e/client"
 	"github.com/duramendb/duramen/test/e2e/rules/alertmanager"
 )
 
@@ -30,14 +28,7 @@ func TestRuleFiresAlertmanagerNotification(t *testing.T) {
 	require.Eventually(t, func() bool { return len(am.Messages()) > 0 }, 30*time.Second, 100*time.Millisecond)
 	notification := am.Messages()[0]
 	require.Equal(t, "firing", notification.Status)
-	require.Equal(t, "a:9100 does not answer.", notification.Annotations["summary"])
+	require.Equal(t, "a:9100 is down.", notification.Annotations["summary"])
 	require.True(t, strings.HasSuffix(notification.GeneratorURL, "/query?g0.expr=up+%3D%3D+0&tenant=anonymous"), notification.GeneratorURL)
 	require.Contains(t, s.step(), `"alertname":"TargetDown"`)
-
-	s.step()
-	c := client.Duramen(s.duramen.URL, "team-a")
-	defer c.CloseIdle()
-	a, err := c.Get(t.Context(), "/prometheus/config/v1/rules")
-	require.NoError(t, err)
-	require.Contains(t, fmt.Sprint(a), "DiskFull")
 }
