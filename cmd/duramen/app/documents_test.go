@@ -31,11 +31,13 @@ func TestObjectStorageExamples(t *testing.T) {
 		case "promql":
 			_, err := parser.NewParser(parser.Options{}).ParseExpr(text)
 			require.NoError(t, err, text)
+		case "sh":
+			// TestMoveBucketToS3 in test/e2e/docs runs these blocks.
 		default:
 			t.Errorf("no check exists for examples of type %s", kind)
 		}
 	}
-	require.Equal(t, map[string]int{"yaml": 3, "json": 2, "promql": 1}, seen)
+	require.Equal(t, map[string]int{"yaml": 4, "json": 2, "promql": 1, "sh": 2}, seen)
 	for _, s := range regexp.MustCompile("`(duramen_[a-z0-9_]+)`").FindAllStringSubmatch(string(doc), -1) {
 		metrics, err := os.ReadFile("../../../docs/reference/metrics.md")
 		require.NoError(t, err)

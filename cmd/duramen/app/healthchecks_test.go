@@ -45,10 +45,10 @@ func TestEveryHealthCheckHasAnAlertAndIsDocumented(t *testing.T) {
 		}
 	}
 
-	docs, err := os.ReadFile("../../../docs/operations/troubleshooting.md")
+	docs, err := os.ReadFile("../../../docs/operations/monitoring.md")
 	require.NoError(t, err)
 	for _, c := range checks {
 		require.True(t, covered[c.Name], "no alert covers the check %q", c.Name)
-		require.Regexp(t, "(?m)^\\| [^|]*`"+c.Name+"`", string(docs), "docs/operations/troubleshooting.md lacks the check")
+		require.Regexp(t, "(?m)^\\| [^|]*`"+c.Name+"`", string(docs), "docs/operations/monitoring.md lacks the check")
 	}
 }

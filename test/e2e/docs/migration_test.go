@@ -64,7 +64,7 @@ func TestMigrateFromThanos(t *testing.T) {
 }
 
 func TestMigrateBackToPrometheus(t *testing.T) {
-	s := newProcedure(t, migrationPage, "going back")
+	s := newProcedure(t, migrationPage, "to Prometheus")
 	s.startNode("")
 	s.write(20)
 	s.step()

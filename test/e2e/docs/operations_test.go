@@ -15,7 +15,7 @@ import (
 )
 
 func TestMoveBucket(t *testing.T) {
-	s := newOperationsProcedure(t, "move the bucket")
+	s := newProcedure(t, troubleshootingPage, "move the bucket")
 	s.startNode("")
 	s.write(20)
 	s.flush()
@@ -33,7 +33,7 @@ func TestMoveBucket(t *testing.T) {
 }
 
 func TestRecoverFromCorruptWAL(t *testing.T) {
-	s := newOperationsProcedure(t, "damaged log")
+	s := newProcedure(t, storageTroubleshootingPage, "corrupt WAL")
 	s.startNode("")
 	s.write(60)
 	s.duramen.Kill()
@@ -75,7 +75,7 @@ func corruptFile(t *testing.T, path string) {
 }
 
 func TestBackupAndRestore(t *testing.T) {
-	s := newOperationsProcedure(t, "backup")
+	s := newProcedure(t, backupPage, "backup")
 	s.startNode("")
 	s.write(20)
 	s.step()
@@ -95,7 +95,7 @@ func TestMoveBucketToS3(t *testing.T) {
 	bucketName := server.NewBucket(t)
 	t.Setenv("AWS_ACCESS_KEY_ID", s3test.AccessKey)
 	t.Setenv("AWS_SECRET_ACCESS_KEY", s3test.SecretKey)
-	s := newOperationsProcedure(t, "to S3")
+	s := newProcedure(t, objectStoragePage, "to S3")
 	s.startNode("")
 	s.write(20)
 	s.flush()
@@ -127,7 +127,7 @@ func must[T any](v T, err error) T {
 }
 
 func TestUpgrade(t *testing.T) {
-	s := newOperationsProcedure(t, "upgrade")
+	s := newProcedure(t, upgradePage, "upgrade")
 	s.startNode("")
 	s.write(20)
 	require.Equal(t, "configuration is valid\n", s.step(), "the configuration check must work while the old version is running")
@@ -137,7 +137,7 @@ func TestUpgrade(t *testing.T) {
 }
 
 func TestRepairCorruptManifest(t *testing.T) {
-	s := newOperationsProcedure(t, "unreadable manifest")
+	s := newProcedure(t, storageTroubleshootingPage, "corrupt manifest")
 	s.startNode("")
 	for range 3 {
 		s.write(10)
@@ -166,7 +166,7 @@ func TestRepairCorruptManifest(t *testing.T) {
 }
 
 func TestDeleteSeries(t *testing.T) {
-	s := newOperationsProcedure(t, "deletion")
+	s := newProcedure(t, retentionPage, "delete series")
 	s.startNode(s.config())
 	s.write(10)
 	s.flush()

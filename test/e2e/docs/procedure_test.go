@@ -17,15 +17,33 @@ import (
 	"github.com/duramendb/duramen/test/repo"
 )
 
-const operationsPage = "docs/operations/troubleshooting.md"
+// The pages that hold the procedures of operations_test.go.
+const (
+	backupPage                 = "docs/how-to/backup-and-restore.md"
+	objectStoragePage          = "docs/how-to/object-storage.md"
+	retentionPage              = "docs/how-to/retention-and-deletion.md"
+	upgradePage                = "docs/how-to/upgrade.md"
+	troubleshootingPage        = "docs/operations/troubleshooting.md"
+	storageTroubleshootingPage = "docs/operations/troubleshooting-storage.md"
+)
 
 // proceduresOf returns the names that are valid in the <!-- run in: … --> directives of a page.
 func proceduresOf(page string) []string {
 	switch page {
-	case operationsPage:
-		return []string{"move the bucket", "damaged log", "backup", "to S3", "upgrade", "unreadable manifest", "deletion"}
+	case backupPage:
+		return []string{"backup"}
+	case objectStoragePage:
+		return []string{"to S3"}
+	case retentionPage:
+		return []string{"delete series"}
+	case upgradePage:
+		return []string{"upgrade"}
+	case troubleshootingPage:
+		return []string{"move the bucket"}
+	case storageTroubleshootingPage:
+		return []string{"corrupt WAL", "corrupt manifest"}
 	case migrationPage:
-		return []string{"from Cortex", "from Thanos", "going back"}
+		return []string{"from Cortex", "from Thanos", "to Prometheus"}
 	case alertingPage:
 		return []string{"message"}
 	default:
@@ -43,11 +61,6 @@ type procedure struct {
 	sent      int // number of samples written to series m of tenant team-a, one second apart
 	begin     int64
 	onWarning func(text string) // receives query warnings; if nil, warnings are errors
-}
-
-// newOperationsProcedure calls newProcedure for a procedure on the operations page.
-func newOperationsProcedure(t *testing.T, name string) *procedure {
-	return newProcedure(t, operationsPage, name)
 }
 
 // newProcedure loads the code blocks of a page that are marked with the given procedure name. The
