@@ -18,13 +18,13 @@ var shellBlock = regexp.MustCompile("(?ms)^```sh\n(.*?)^```")
 // substitution matches a shell command substitution, $(command).
 var substitution = regexp.MustCompile(`\$\([^)]*\)`)
 
-// TestDocumentedExamplesParse checks that every example in the README and in the help names an
+// TestDocumentedExamplesParse checks that every example in the reference and in the help names an
 // existing command and uses valid flags.
 func TestDocumentedExamplesParse(t *testing.T) {
-	readme, err := os.ReadFile("README.md")
+	reference, err := os.ReadFile("../../docs/reference/duramenctl.md")
 	require.NoError(t, err)
 	var texts []string
-	for _, m := range shellBlock.FindAllStringSubmatch(string(readme), -1) {
+	for _, m := range shellBlock.FindAllStringSubmatch(string(reference), -1) {
 		texts = append(texts, m[1])
 	}
 	require.NotEmpty(t, texts)
@@ -33,7 +33,7 @@ func TestDocumentedExamplesParse(t *testing.T) {
 	walk = func(c cli.Command, path string) {
 		texts = append(texts, c.Example)
 		if c.Run != nil && path != "duramenctl version" {
-			require.Contains(t, shown, path+" ", "README.md must have an example of each command")
+			require.Contains(t, shown, path+" ", "docs/reference/duramenctl.md must have an example of each command")
 		}
 		for _, next := range c.Commands {
 			walk(next, path+" "+next.Name)

@@ -314,8 +314,9 @@ func TestEveryRouteIsDocumented(t *testing.T) {
 		require.Contains(t, string(doc), "`"+path+"`", "docs/reference/http-api.md does not describe it")
 	}
 	for line := range strings.Lines(string(doc)) {
-		if heading, ok := strings.CutPrefix(line, "### "); ok {
-			for word := range strings.FieldsSeq(heading) {
+		// Paths are listed in the heading of each entry and in the table of endpoints.
+		if strings.HasPrefix(line, "### ") || strings.HasPrefix(line, "| `/") {
+			for word := range strings.FieldsSeq(line) {
 				if path := strings.Trim(word, "`,"); strings.HasPrefix(path, "/") && !strings.HasPrefix(path, apiPrefix) {
 					require.True(t, paths[path], "docs/reference/http-api.md describes %s, which is not served", path)
 				}

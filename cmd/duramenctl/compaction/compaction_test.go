@@ -35,7 +35,7 @@ func invoke(t *testing.T, c cli.Command, args ...string) (code int, stdout, stde
 	return code, out.String(), errs.String()
 }
 
-// day is the date of the example plan in the README.
+// day is the date of the example plan in docs/reference/duramenctl.md.
 var day = time.Date(2026, 7, 7, 0, 0, 0, 0, time.UTC)
 
 // newBucket returns a filesystem bucket with the manifest of a tenant that has a compaction
@@ -76,12 +76,12 @@ func newBucket(t *testing.T) (dir string, owner *manifest.Owner) {
 
 const at = "-at=2026-07-07T13:00:00Z"
 
-// TestPlanMatchesREADME checks that the example in the README equals the output of the command.
-func TestPlanMatchesREADME(t *testing.T) {
+// TestPlanMatchesReference checks that the documented example equals the output of the command.
+func TestPlanMatchesReference(t *testing.T) {
 	dir, _ := newBucket(t)
 	code, out, errs := invoke(t, PlanCommand(), "-bucket="+dir, at, "-replicas=3", "team-a")
 	require.Equal(t, cli.ExitOK, code, errs)
-	readme, err := os.ReadFile(filepath.Join("..", "README.md"))
+	reference, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "reference", "duramenctl.md"))
 	require.NoError(t, err)
 	var shown strings.Builder
 	for line := range strings.Lines(out) {
@@ -90,8 +90,8 @@ func TestPlanMatchesREADME(t *testing.T) {
 		}
 		shown.WriteString(line)
 	}
-	if !strings.Contains(string(readme), shown.String()) {
-		t.Errorf("the README does not contain this plan:\n%s", shown.String())
+	if !strings.Contains(string(reference), shown.String()) {
+		t.Errorf("docs/reference/duramenctl.md does not contain this plan:\n%s", shown.String())
 	}
 
 	code, out, errs = invoke(t, PlanCommand(), "-bucket="+dir, at, "-format=json", "-shipped-up-to=2026-07-07T12:00:00Z", "team-a")
