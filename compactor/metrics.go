@@ -46,7 +46,7 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			Buckets: prometheus.ExponentialBuckets(0.1, 4, 9), // 100 ms to 109 min
 		}, []string{"kind"}),
 		samples: vec("duramen_compactor_samples_total",
-			"Total number of samples processed by compaction, by kind. input: read from input blocks. output: written to output blocks. duplicate: dropped because another replica has the sample. deleted: removed by a series deletion. If duplicate does not increase, replicas are not being deduplicated.", "kind"),
+			"Total number of samples processed by compaction, by kind. The kind is input (read), output (written), duplicate (dropped because another replica has the sample) or deleted (removed by a series deletion). If duplicate does not increase, replicas are not being deduplicated.", "kind"),
 		conflicts: counter("duramen_compactor_conflicting_samples_total",
 			"Total number of timestamps at which compacted blocks had different values for the same series. One value is kept. Conflicts occur if several remote-write clients send the same series, such as a Prometheus HA pair without deduplication."),
 		repairs: vec("duramen_compactor_repairs_total",
@@ -113,7 +113,7 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		"Number of series deletions that are hidden from queries but not yet applied to all blocks. A sustained increase means that block rewrites are falling behind.", nil, func(t *tenantState) int { return t.sum.PendingDeletions })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
-			"Number of blocks that compaction skips, by reason. foreign_compactor: another system compacts the same bucket. oversized: the tenant has too many series. excluded: a block is corrupt. refused: a job failed permanently. /compactor shows the remedy. A sudden increase of expiring means that a retention period was shortened or the clock is wrong. No data is lost until limits.retention_grace_period has passed.", prometheus.Labels{"reason": string(reason)},
+			"Number of blocks that compaction skips, by reason. The reasons include foreign_compactor (another system compacts the same bucket), oversized (the tenant has too many series), excluded (a block is corrupt) and failed (a job failed permanently). /compactor shows the remedy. A sudden increase of expiring means that a retention period was shortened or the clock is wrong. No data is lost until limits.retention_grace_period has passed.", prometheus.Labels{"reason": string(reason)},
 			func(t *tenantState) int { return t.sum.skipped[reason] })
 	}
 }

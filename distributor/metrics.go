@@ -65,7 +65,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 		received: vec("received_samples_total", "Total number of samples received, including rejected samples. The rate is the tenant's write load.", "tenant"),
 		discarded: vec("discarded_samples_total", "Total number of samples discarded, by reason. Clients do not retry these samples, so they are lost.",
 			"tenant", "reason"),
-		rateLimited: vec("rate_limited_samples_total", "Samples rejected with 429 by the limit ingestion_rate. "+
+		rateLimited: vec("rate_limited_samples_total", "Total number of samples rejected with 429 because of limits.ingestion_rate. "+
 			"They are lost unless the client retries them.", "tenant"),
 		dropped: vec("dropped_total", "Total number of invalid exemplars and metadata entries that were dropped. The request does not fail because of them.",
 			"type"),

@@ -135,7 +135,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
 	f.Float64Var(&c.MemoryFraction, "querier.memory-fraction", 0.3,
-		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for the series and samples of running queries. Half is divided among the querier.max_concurrent regular slots. The other half is divided among the large slots, of which there are one eighth as many. A query that outgrows a regular slot waits for a large slot. A query that outgrows a large slot fails with HTTP 422. Rule queries get an additional 25% of this memory. 0 disables the limit, so that only querier.max_samples applies.")
+		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for the series and samples of running queries. Half is divided equally among the querier.max_concurrent concurrency slots. A query that needs more memory waits for a large slot. The large slots share the other half, and there is one for every 8 regular slots. A query that exceeds the memory of a large slot fails with HTTP 422. Rule queries get an additional 25% of this memory. 0 disables the limit, so that only querier.max_samples applies.")
 	duration.Var(f, &c.LookbackDelta, "querier.lookback-delta", 5*time.Minute,
 		"Maximum age of the sample that an instant vector selector returns for a series.")
 	f.IntVar(&c.MaxConcurrent, "querier.max-concurrent", 20,

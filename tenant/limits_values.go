@@ -115,13 +115,13 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxQueuedQueries, "limits.max-queued-queries", 200,
 		"Maximum number of queued queries per tenant. The same limit applies separately to remote reads. 0 means no limit. Additional requests are rejected with 429 and Retry-After. Tenants are scheduled fairly, regardless of their queue lengths.")
 	duration.Var(f, &v.RetentionPeriod, "limits.retention-period", 0,
-		"Retention period of samples. 0 means that samples are kept forever. Queries do not return older samples, with millisecond precision. The compactor deletes blocks that contain only older samples after limits.retention-grace-period. Increasing the period makes samples visible again if they have not been deleted yet.")
+		"Retention period of samples. 0 means that samples are kept forever. Queries do not return older samples, with millisecond precision. The compactor deletes blocks that contain only older samples after limits.retention_grace_period. Increasing the period makes samples visible again if they have not been deleted yet.")
 	duration.Var(f, &v.RetentionGracePeriod, "limits.retention-grace-period", 72*time.Hour,
-		"Grace period before blocks beyond limits.retention-period are deleted from object storage. It allows a wrong retention period or clock to be corrected without data loss. 0 means no grace period. Only time during which a compactor is running counts. The grace period ends early if a bucket on the local filesystem is nearly full.")
+		"Grace period before blocks beyond limits.retention_period are deleted from object storage. It allows a wrong retention period or clock to be corrected without data loss. 0 means no grace period. Only time during which a compactor is running counts. The grace period ends early if a bucket on the local filesystem is nearly full.")
 	f.IntVar(&v.MaxDeletions, "limits.max-deletions", 1000,
 		"Maximum number of series deletion requests per tenant. Requests count if they are not yet applied to all blocks, or are from the last 30 days. 0 means no limit. Additional requests are rejected with 422. Every query must match its series against each deletion request.")
 	f.Var(&v.AlertmanagerURLs, "limits.alertmanager-urls",
-		"Alertmanager URLs for a tenant's alerts, in the same format as ruler.alertmanager-urls. If empty, ruler.alertmanager-urls is used.")
+		"Alertmanager URLs for a tenant's alerts, in the same format as ruler.alertmanager_urls. If empty, ruler.alertmanager_urls is used.")
 }
 
 // Validate returns the joined errors for all values that are out of range. Each error names the

@@ -36,14 +36,14 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	return &metrics{
 		swaps: counters("duramen_manifest_writes_total",
-			"Total number of attempts to write a new manifest version, by outcome. success: the write succeeded. conflict: another process wrote the version first. recovered: the write reported an error but had succeeded. failed: the write failed, usually because of an object storage error. outdated: the version was based on an outdated manifest and was deleted again, for example after a long pause of the process or its clock.",
+			"Total number of attempts to write a new manifest version, by outcome. The outcome is success, conflict (another process wrote the version first), recovered (the write returned an error but had succeeded), failed (usually an object storage error) or outdated (the version was based on an old manifest and was deleted, for example after a long pause of the process or its clock).",
 			"outcome", swapSuccess, swapRecovered, swapConflict, swapFailed, swapOutdated),
 		added: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_blocks_added_total",
 			Help: "Total number of blocks added to manifests. If it does not increase for hours under write load, blocks are not being uploaded.",
 		}),
 		removed: counters("duramen_manifest_blocks_removed_total",
-			"Total number of blocks removed from manifests, by reason. replaced: other blocks contain the samples. dropped: the samples are no longer queryable, because of retention, a deletion, or a deletion mark from Cortex, Mimir or Thanos.",
+			"Total number of blocks removed from manifests, by reason. The reason is replaced (other blocks contain the samples) or dropped (the samples are no longer queryable because of retention, a deletion, or a deletion mark from Cortex, Mimir or Thanos).",
 			"reason", removedReplaced, removedDropped),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_corrupt_total",

@@ -31,7 +31,7 @@ type Config struct {
 // the prefix "ruler.".
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(&c.URLs, "ruler.alertmanager-urls",
-		"Comma-separated URLs of the Alertmanagers that receive the alerts of all tenants, such as http://alertmanager:9093. Every alert is sent to every URL and to every address that its host name resolves to. An Alertmanager cluster deduplicates the notifications. Use user:password@ before the host for basic authentication. limits.alertmanager-urls overrides the list per tenant. The tenant ID is sent in the X-Scope-OrgID header.")
+		"Comma-separated URLs of the Alertmanagers that receive the alerts of all tenants, such as http://alertmanager:9093. Every alert is sent to every URL and to every address that its host name resolves to. An Alertmanager cluster deduplicates the notifications. Use user:password@ before the host for basic authentication. limits.alertmanager_urls overrides the list per tenant. The tenant ID is sent in the X-Scope-OrgID header.")
 	f.StringVar(&c.ClientFile, "ruler.alertmanager-client-file", "",
 		"Path of a YAML file with HTTP client settings for Alertmanagers, in the format of Prometheus' alerting section: basic_auth, authorization, tls_config, http_headers, proxy_url. The file is read at startup. Files that it references are reloaded when they change.")
 	duration.Var(f, &c.Timeout, "ruler.notification-timeout", 10*time.Second,
@@ -41,7 +41,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.ExternalURL, "ruler.external-url", "",
 		"External URL of the web UI, such as https://metrics.example.net. It is used for links in notifications, and is available to rule templates as $externalURL. If empty, the host name and the port of the HTTP server are used.")
 	f.StringVar(&c.GeneratorURL, "ruler.generator-url", "",
-		"URL template for the source link (generatorURL) of an alert, such as a link to Grafana Explore. {expr} is replaced by the rule's expression, {expr_json} by the expression escaped for a JSON string, and {tenant} by the tenant ID. All values are URL-escaped. If empty, alerts link to the Query page under ruler.external-url.")
+		"URL template for the source link (generatorURL) of an alert, such as a link to Grafana Explore. {expr} is replaced by the rule's expression, {expr_json} by the expression escaped for a JSON string, and {tenant} by the tenant ID. All values are URL-escaped. If empty, alerts link to the Query page under ruler.external_url.")
 }
 
 // Validate returns an error that lists all invalid settings.

@@ -41,11 +41,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	m := &metrics{
 		scans: counters("duramen_reconcile_tenant_scans_total",
-			"Total number of scans that compared a tenant's bucket directory with its manifest, by outcome. failed: object storage failed or the manifest is unreadable. The log identifies the tenant.", "outcome", scanDone, scanFailed),
+			"Total number of scans that compared a tenant's bucket directory with its manifest, by outcome. The outcome failed means that object storage failed or the manifest is unreadable. The log identifies the tenant.", "outcome", scanDone, scanFailed),
 		adopted: counters("duramen_reconcile_adopted_blocks_total",
-			"Total number of blocks that were found in the bucket and added to a manifest, by writer. duramen: Duramen uploaded the block but did not add it to the manifest. foreign: another system wrote the block.", "writer", "duramen", "foreign"),
+			"Total number of blocks that were found in the bucket and added to a manifest, by writer. The writer is duramen (Duramen uploaded the block but did not add it to the manifest) or foreign (another system wrote the block).", "writer", "duramen", "foreign"),
 		deleted: counters("duramen_reconcile_deleted_blocks_total",
-			"Total number of blocks whose objects were deleted from the bucket, by type. removed: the block had been removed from the manifest. orphan: the block was never in a manifest, for example because an upload or a compaction was interrupted.", "type", deletedRemoved, deletedOrphan),
+			"Total number of blocks whose objects were deleted from the bucket, by type. The type is removed (the block had been removed from the manifest) or orphan (the block was never in a manifest, for example after an interrupted upload or compaction).", "type", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
 			Help: "Number of blocks in the bucket that no manifest lists and that were not adopted, by reason. Blocks with reason uncovered_output or invalid_meta may contain samples that queries do not return. The log identifies these blocks.",
