@@ -23,6 +23,12 @@ function groupByZone(members: Member[]): [string, Member[]][] {
   return [...zones].sort(([a], [b]) => (a ? (b ? a.localeCompare(b, "en", { numeric: true }) : -1) : 1));
 }
 
+/** formatRoles abbreviates the roles of -target=all, which includes the store-gateway only in a cluster. */
+function formatRoles(roles: string[]): string {
+  const all = ["distributor", "ingester", "querier", "compactor", "ruler"].every((role) => roles.includes(role));
+  return all ? "all roles" : roles.join(", ");
+}
+
 function MemberRow({ member, isSelf, open }: { member: Member; isSelf: boolean; open: boolean }) {
   const { level, text } = memberStatus(member);
   return (
@@ -39,7 +45,7 @@ function MemberRow({ member, isSelf, open }: { member: Member; isSelf: boolean; 
       <span class="dim" title="Fraction of all series of which this instance holds a replica">
         {member.ownership > 0 && `${formatPercent(member.ownership)} of series`}
       </span>
-      <span class="member-info dim">{member.roles.length === 5 ? "all roles" : member.roles.join(", ")}</span>
+      <span class="member-info dim">{formatRoles(member.roles)}</span>
       <span class="member-info">
         {text ? <span class={level}>{text}</span> : <DiskUsage health={member.health} compact />}
       </span>
