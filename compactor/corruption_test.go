@@ -72,9 +72,9 @@ func slotSeries(t *testing.T, slot int64, replica int, all ledger) (out []blockg
 }
 
 // corruptBlockCount returns the number of blocks to corrupt. The environment variable
-// DAMAGED_BLOCKS overrides the default.
+// CORRUPT_BLOCKS overrides the default.
 func corruptBlockCount() int {
-	if n, err := strconv.Atoi(os.Getenv("DAMAGED_BLOCKS")); err == nil {
+	if n, err := strconv.Atoi(os.Getenv("CORRUPT_BLOCKS")); err == nil {
 		return n
 	}
 	return 21
