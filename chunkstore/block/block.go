@@ -31,8 +31,9 @@ const (
 	chunksName = "chunks"
 )
 
-// Names of the block markers that Thanos, Cortex and Mimir write. A marker is stored in the block's
-// directory and may have a second copy at MarkKey.
+// Names of the marker files with which Thanos, Cortex and Mimir flag a block for deletion or
+// exclude it from compaction. A marker is stored in the block's directory and may have a second
+// copy at MarkKey.
 const (
 	DeletionMarkName  = "deletion-mark.json"
 	NoCompactMarkName = "no-compact-mark.json"

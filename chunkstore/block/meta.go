@@ -258,8 +258,9 @@ type MetaOptions struct {
 	TSDB tsdb.BlockMeta
 	// Writer is stored as duramen.writer.
 	Writer string
-	// Labels are the block's external labels. Shard identifies the subset of its sources' series
-	// that the block holds. Both have the same format as in a manifest entry.
+	// Labels are the block's external labels. Shard identifies the subset of series that the block
+	// holds if a compactor split the data by series. Both have the same format as in
+	// manifest.Block.
 	Labels map[string]string
 	Shard  string
 	// Files lists the block's objects and their sizes, excluding meta.json.
@@ -292,7 +293,8 @@ var (
 	cortexShardRE = regexp.MustCompile(`^partition ([0-9]+) of ([0-9]+)$`)
 )
 
-// setShard records the block's shard in the format it came from, either as Mimir's shard label or
+// setShard records in meta.json which subset of series the block holds, if a compactor split the
+// data by series. A shard such as "1_of_4" is stored as Mimir's shard label, and "partition 1 of 4"
 // as Cortex's partition info.
 func (m *Meta) setShard(shard string) error {
 	if shard == "" {
@@ -347,8 +349,8 @@ func (m *Meta) TenantLabel() string {
 	return m.Thanos.Labels["__org_id__"]
 }
 
-// shard returns the block's shard, taken from Mimir's shard label or Cortex's partition info. It
-// returns "" if the block holds all series of its sources.
+// shard returns the ID of the subset of series that the block holds, if the Mimir or Cortex
+// compactor split the data by series. It returns "" for a block that was not split.
 func (m *Meta) shard() string {
 	if m.Thanos == nil {
 		return ""
@@ -390,9 +392,9 @@ func parseTree(data []byte) (t map[string]any, err error) {
 	return t, err
 }
 
-// subtract returns the fields of the JSON object all, at any depth, that are not in known. Field
-// names are compared case-insensitively, as encoding/json does. subtract does not descend into
-// arrays.
+// subtract returns the difference of two JSON objects: the fields of the first, at any depth, that
+// the second does not have. Field names are compared case-insensitively, as encoding/json does.
+// subtract does not descend into arrays.
 func subtract(all, known map[string]any) map[string]any {
 	rest := map[string]any{}
 	for name, v := range all {
@@ -415,7 +417,8 @@ func subtract(all, known map[string]any) map[string]any {
 	return rest
 }
 
-// merge recursively combines two JSON objects. Values in known take precedence.
+// merge recursively combines two JSON objects. If both have a field, the value from the first
+// object is used.
 func merge(known, unknown map[string]any) map[string]any {
 	merged := maps.Clone(known)
 	for name, u := range unknown {

@@ -24,8 +24,8 @@ import (
 // delete it together with the block directory.
 const SeriesIndexName = "duramen.idx"
 
-// SeriesIndex holds the sizes in bytes of a series index file and of the directory at the end of
-// that file.
+// SeriesIndex holds the sizes in bytes of a block's series index file and of its directory, the
+// table of contents at the end of the file.
 type SeriesIndex struct{ Bytes, DirectoryBytes int64 }
 
 // Segments holds the sizes in bytes of a block's chunk segment files, starting with chunks/000001.
@@ -43,9 +43,10 @@ func SegmentsOf(files map[string]int64) (s Segments) {
 	}
 }
 
-// OpenSeriesIndex reads the directory of a block's series index from the bucket and checks that it
-// matches the block. It compares the time range, the series and chunk counts if b has them, and the
-// segment sizes unless segments is nil. It takes two or three small requests and reads no pages.
+// OpenSeriesIndex reads the directory (table of contents) of a block's series index from the bucket
+// and checks that it matches the block. It compares the time range, the series and chunk counts if
+// b has them, and the chunk file sizes unless segments is nil. It takes two or three small requests
+// and does not read the rest of the index.
 //
 // If the series index is missing, corrupt or does not match, the error is ErrNoSeriesIndex. A
 // bucket failure is an errkind.Unavailable error.
@@ -59,8 +60,8 @@ func OpenSeriesIndex(
 	return s, d, nil
 }
 
-// tailBytes is the size of the first read from the end of a series index. It covers the whole
-// directory for most blocks that ingesters write.
+// tailBytes is the size of the first read from the end of a series index. For most blocks that
+// ingesters write, it covers the index's whole table of contents.
 const tailBytes = 64 << 10
 
 func openSeriesIndex(
@@ -87,9 +88,10 @@ func openSeriesIndex(
 	return s, d, err
 }
 
-// ReadDirectory reads the directory of a series index of size bytes, and returns the directory and
-// its size. It first reads up to first bytes from the end of the file, and reads again if the
-// directory is larger. read must return n bytes at offset off.
+// ReadDirectory reads the table of contents at the end of a series index, and returns it with its
+// size. The parameter size is the size of the file, and first is the number of trailing bytes to
+// read initially. A larger table needs a second read. The function read must return n bytes at
+// offset off.
 //
 // Corrupt data is reported as seriesindex.ErrCorrupt. Errors from read are returned unchanged.
 func ReadDirectory(
@@ -123,8 +125,9 @@ func ReadDirectory(
 	return d, directoryBytes, err
 }
 
-// CheckDirectory returns an error if the series index directory d does not match block b or refers
-// to pages outside of the file. If segments is nil, chunk segment sizes are not compared.
+// CheckDirectory returns an error if d, the table of contents of a series index, does not match
+// block b or refers to data outside of the index file. If segments is nil, chunk file sizes are not
+// compared.
 func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, segments Segments) error {
 	mismatch := func(field string, got, want any) error {
 		return fmt.Errorf("series index has %s %v, expected %v", field, got, want)

@@ -35,8 +35,8 @@ type Summary struct {
 	Files      map[string]int64
 	ExtraFiles []string
 
-	// DirectoryBytes is the size of the series index directory, or 0 if it is missing or
-	// unreadable.
+	// DirectoryBytes is the size of the table of contents of the block's series index, or 0 if it
+	// is missing or unreadable.
 	DirectoryBytes int64
 
 	Series, Chunks, FloatSamples, HistogramSamples uint64
@@ -62,9 +62,9 @@ type Options struct {
 	Shallow bool
 }
 
-// ChunkSum returns a chunk's contribution to Summary.Sum. series is the stable hash of the series'
-// labels, mint and maxt are the chunk's time range in the index, and sum is the checksum of the
-// chunk's record.
+// ChunkSum hashes one chunk for Summary.Sum, the fingerprint of a block's content. series is the
+// stable hash of the series' labels, mint and maxt are the chunk's time range in the index, and sum
+// is the chunk's stored checksum.
 func ChunkSum(series uint64, mint, maxt int64, samples uint64, sum uint32) uint64 {
 	h := mix(series)
 	h = mix(h ^ uint64(mint)) //nolint:gosec // bits

@@ -43,8 +43,8 @@ func (c *checker) open(name string, size int64) *blockreader.File {
 	return blockreader.NewStream(c.ctx, src, windowBytes, nil, &blockreader.File{Name: name, Size: size}).Files[0]
 }
 
-// openUncounted is like open but does not report progress. It is used for a second reader of a file
-// whose bytes are counted elsewhere.
+// openUncounted returns a reader for a block file whose reads are not reported as progress. It is
+// used if a file is read twice, so that its bytes are counted only once.
 func (c *checker) openUncounted(name string, size int64) *blockreader.File {
 	src := countingSource{c.src, func(int64) {}}
 	return blockreader.NewStream(c.ctx, src, windowBytes, nil, &blockreader.File{Name: name, Size: size}).Files[0]
@@ -117,8 +117,9 @@ func (c *checker) checkTOC(f *blockreader.File) (t blockreader.TOC, ok bool, err
 	return t, true, nil
 }
 
-// reportCorruption reports err as a fault and returns nil if err describes corrupt data. It returns
-// any other error, which is a read failure that ends the check.
+// reportCorruption separates corrupt data from read failures. If err describes corrupt data, it is
+// reported as a fault in the block and the result is nil, so that the check continues. Any other
+// error is returned.
 func (c *checker) reportCorruption(f *blockreader.File, off int64, part string, err error) error {
 	var d blockreader.CorruptionError
 	if !errors.As(err, &d) {

@@ -121,13 +121,13 @@ type Uncovered struct {
 	Fault string `json:"fault,omitempty"`
 }
 
-// Uncovered returns the blocks outside of the manifest that hold samples missing from it, sorted by
-// ULID. A block is covered if each source in its meta.json is either part of a block in the
-// manifest or was deleted intentionally. Blocks without meta.json and downsampled Thanos blocks are
-// ignored.
+// Uncovered finds the blocks in the bucket whose samples queries cannot see, and returns them
+// sorted by ULID. Such a block is not in the manifest, and its data was neither compacted into a
+// block in the manifest nor deleted intentionally. Blocks without meta.json and downsampled Thanos
+// blocks are ignored.
 //
-// Uncovered reads the meta.json of each unlisted block. It returns an error only if the bucket
-// fails.
+// Uncovered reads the meta.json of each block that is not in the manifest. It returns an error only
+// if the bucket fails.
 func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID string) ([]Uncovered, error) {
 	covered, dropped := inv.covered()
 	var found []Uncovered
@@ -164,8 +164,9 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 	return found, nil
 }
 
-// covered returns the sources that the manifest's blocks contain, and the blocks whose samples were
-// deleted intentionally.
+// covered returns the blocks that the manifest accounts for. The first result holds the source
+// blocks (original level 1 blocks) whose data is in a listed block. The second holds the blocks
+// whose samples were deleted intentionally.
 func (inv *Inventory) covered() (covered manifest.Coverage, dropped map[ulid.ULID]struct{}) {
 	covered, dropped = manifest.Coverage{}, map[ulid.ULID]struct{}{}
 	for i := range inv.Manifest.Blocks {
@@ -179,9 +180,10 @@ func (inv *Inventory) covered() (covered manifest.Coverage, dropped map[ulid.ULI
 	return covered, dropped
 }
 
-// DuplicateSources returns the sorted source ULIDs that occur in more than one manifest block of
-// the same shard. Duplicates do not affect query results, because queries deduplicate samples. They
-// only use extra space until the blocks are compacted.
+// DuplicateSources returns the sorted ULIDs of the level 1 blocks whose data is stored more than
+// once, because several blocks of the same shard in the manifest contain it. Duplicates do not
+// affect query results, because queries deduplicate samples. They only use extra space until the
+// blocks are compacted.
 func DuplicateSources(m *manifest.Manifest) []ulid.ULID {
 	type part struct {
 		source ulid.ULID

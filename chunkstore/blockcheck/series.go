@@ -216,8 +216,8 @@ func formatSeries(lset labels.Labels) string {
 }
 
 const (
-	// pageBytes and maxPages limit the symbol cache to 24 MiB of text. The symbols of most blocks
-	// fit completely.
+	// pageBytes and maxPages limit the cache of the index's symbol table to maxPages pieces of
+	// pageBytes each, or 24 MiB. The symbols of most blocks fit completely.
 	pageBytes = 128 << 10
 	maxPages  = 192
 )
@@ -250,8 +250,8 @@ func (c *checker) checkSymbols(f *blockreader.File, t blockreader.TOC) (*symbols
 	return table, nil
 }
 
-// scan validates the symbol table and records its page boundaries. On failure, it returns the
-// offset of the error.
+// scan validates the index's symbol table and records the offsets at which it is split into
+// cacheable pieces. On failure, it returns the offset of the error.
 func (s *symbols) scan(t blockreader.TOC) (at int64, err error) {
 	c, f := s.c, s.f
 	section, err := f.Section(t.Symbols, t.Series)

@@ -16,9 +16,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// CompareSeriesIndex returns a fault for each series index size that differs between a check's
-// summary and the block's manifest entry. It returns nil if the entry has no sizes or the series
-// index is missing, because queries rebuild it on demand.
+// CompareSeriesIndex compares the actual sizes of a block's series index, as measured by Check,
+// with the sizes in the block's manifest entry. It returns one fault per difference. It returns nil
+// if the entry has no sizes or the series index is missing, because queries rebuild it on demand.
 func CompareSeriesIndex(sum *Summary, entry manifest.Block) (faults []Fault) {
 	size, ok := sum.Files[block.SeriesIndexName]
 	if !ok || entry.SeriesIndexBytes == 0 {
@@ -107,8 +107,9 @@ func (c *checker) checkSeriesIndex(indexValid bool) error {
 	return nil
 }
 
-// checkPages decodes all pages of the series index and returns the sums of their series. The pages
-// must fill the file up to offset end. ok is false if any page is unreadable.
+// checkPages decodes all series in the block's series index and returns a checksum per metric, for
+// comparison with the TSDB index. The index's pages (compressed batches of series) must fill the
+// file up to offset end. ok is false if any page is unreadable.
 func (c *checker) checkPages(f *blockreader.File, d *seriesindex.Directory, dec *seriesindex.Decoder, end int64) (sums seriesSums, ok bool, err error) {
 	head, err := f.At(0, int64(len(seriesindex.Magic)))
 	if err != nil {

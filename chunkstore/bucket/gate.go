@@ -28,7 +28,8 @@ type Gate struct {
 	putLock      *semaphore.Weighted // serializes the Stat and Put pairs that emulate PutIfAbsent
 }
 
-// The states of a Gate. Both gateOpen and gateStatThenPut are final.
+// The states of a Gate, which record whether the bucket was found to support conditional puts. Once
+// the state is gateOpen or gateStatThenPut, it does not change again.
 const (
 	gateClosed int32 = iota
 	gateOpen

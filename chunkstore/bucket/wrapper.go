@@ -14,17 +14,19 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// Admit returns an error if bucket operations must not proceed, for example because the bucket's
-// identity has changed. It may reuse the result of an earlier check that is at most maxAge old.
+// Admit returns an error if bucket operations must not proceed, for example because the bucket was
+// emptied or replaced. It may reuse the result of an earlier check that is at most maxAge old.
 type Admit func(ctx context.Context, maxAge time.Duration) error
 
 const (
-	// MaxAdmissionAge is the maximum age of a cached Admit result before a PutIfAbsent. The limit
-	// is short because manifests are written with PutIfAbsent, and local copies of a block are
-	// eventually deleted once a manifest lists the block.
+	// MaxAdmissionAge is how recently the bucket must have been verified as the correct bucket (see
+	// Admit) before a PutIfAbsent. The limit is short because manifests are written with
+	// PutIfAbsent, and local copies of a block are eventually deleted once a manifest lists the
+	// block.
 	MaxAdmissionAge = 10 * time.Second
-	// MaxAdmissionAgeMissing is the maximum age of a cached Admit result when an object is not
-	// found. A missing object may indicate that the bucket was emptied or replaced.
+	// MaxAdmissionAgeMissing is how recently the bucket must have been verified as the correct
+	// bucket (see Admit) before an object is reported as not found. A missing object may indicate
+	// that the bucket was emptied or replaced.
 	MaxAdmissionAgeMissing = time.Minute
 )
 
@@ -147,7 +149,8 @@ type call struct {
 	cost   *readcost.Cost // cost counters of the query that issued the operation
 }
 
-// begin runs the admission check for an operation and starts its trace span and timer.
+// begin checks that the bucket may be used (see Admit), and starts the trace span and timer of an
+// operation.
 func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (context.Context, call, error) {
 	c := call{op: op}
 	if len(keys) > 0 {
@@ -175,8 +178,9 @@ func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (cont
 	return ctx, c, nil
 }
 
-// end records the metrics of an operation, ends its span, and returns err. If err is ErrNotFound
-// and the admission check now fails, end returns the admission error instead.
+// end records the metrics of a bucket operation, ends its trace span, and returns err. If err is
+// ErrNotFound because the bucket was emptied or replaced (see Admit), end returns that error
+// instead.
 func (b *wrapper) end(ctx context.Context, c call, err error) error {
 	if b.admit != nil && errors.Is(err, ErrNotFound) {
 		if admitErr := b.admit(ctx, MaxAdmissionAgeMissing); admitErr != nil {

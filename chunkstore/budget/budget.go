@@ -23,12 +23,12 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxFractionSum is the largest fraction of the memory limit that the directory cache, page cache
-// and chunk buffers may use together.
+// maxFractionSum is the largest fraction of the memory limit that the two series index caches and
+// the chunk buffers may use together.
 const maxFractionSum = 0.90
 
-// minPoolBytes is the minimum size of the chunk buffer pool. It fits two read windows of 8 MiB
-// each.
+// minPoolBytes is the minimum size of the chunk buffer pool. It fits two reads of 8 MiB, the
+// current read and a prefetch.
 const minPoolBytes = 16 << 20
 
 // Config configures the memory budgets for reading blocks.
@@ -36,8 +36,9 @@ type Config struct {
 	// LimitBytes is the memory limit from which the budgets are calculated. If it is 0, the result
 	// of MemoryLimit is used.
 	LimitBytes int64 `yaml:"limit_bytes"`
-	// DirectoriesFraction, PagesFraction and ChunksFraction are the fractions of the memory limit for the
-	// directory cache, the page cache and the chunk buffers. Each is between 0 and 1.
+	// DirectoriesFraction, PagesFraction and ChunksFraction divide the memory limit, and are each
+	// between 0 and 1. The first two size the caches for the tables of contents and the pages of
+	// series indexes. The third sizes the chunk buffers.
 	DirectoriesFraction float64 `yaml:"directories_fraction"`
 	PagesFraction       float64 `yaml:"pages_fraction"`
 	ChunksFraction      float64 `yaml:"chunks_fraction"`
@@ -101,8 +102,8 @@ type Budgets struct {
 	// limit came from.
 	Limit  int64
 	Source string
-	// Directories and Pages are the sizes of the series index directory and page caches. A size of
-	// 0 disables the cache.
+	// Directories and Pages are the sizes of the caches for the tables of contents and the decoded
+	// pages of series indexes. A size of 0 disables the cache.
 	Directories, Pages int64
 	// Pool configures the chunk buffer pool.
 	Pool PoolConfig
@@ -169,9 +170,9 @@ func softLimit(goLimit int64, cgroup func() (uint64, error)) (limit int64, ok bo
 	return int64(n / 10 * 9), true
 }
 
-// reserveDivisor sets aside 1/reserveDivisor of the pool for tenants that hold few bytes. A
-// reservation lasts as long as its query. Without the reserve, one tenant's long queries could
-// block another tenant's small query until they finish.
+// reserveDivisor determines the fraction of the memory pool (1/8) that only tenants with little
+// reserved memory may use. A reservation lasts as long as its query, so one tenant's long queries
+// could otherwise block another tenant's small query until they finish.
 const reserveDivisor = 8
 
 // PoolConfig holds the limits of a Pool.

@@ -425,8 +425,8 @@ func (d *Disk) Write(obj Object, off int64, data []byte, progress func()) {
 	}
 }
 
-// writePart caches data, which must lie within one part of obj. It returns false if the cache is
-// disabled or the volume is full.
+// writePart caches data, which must lie within one of the fixed-size parts (see partBytes) into
+// which obj is divided. It returns false if the cache is disabled or the volume is full.
 func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 	d.writeMu.Lock()
 	defer d.writeMu.Unlock()
@@ -475,8 +475,8 @@ func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 	return true
 }
 
-// append adds the ranges of data that f does not hold yet to the part file. off is the offset of
-// data within the part. The caller must hold writeMu.
+// append writes data to the cache file f, skipping the byte ranges that the file already has. off
+// is the offset of data within the piece of the object that f caches. The caller must hold writeMu.
 func (d *Disk) append(file fileHandle, f *partFile, off int64, data []byte) error {
 	buf := d.buffers.Get().(*[recordHeader + maxExtentBytes]byte) //nolint:forcetypeassert // the pool holds nothing else
 	defer d.buffers.Put(buf)
@@ -501,8 +501,8 @@ func (d *Disk) append(file fileHandle, f *partFile, off int64, data []byte) erro
 	return nil
 }
 
-// Drop removes all cached parts of obj that overlap s. Callers use it if the cached bytes failed
-// validation.
+// Drop removes the cached data of obj that overlaps the byte range s, in units of whole cache
+// files. Callers use it if the cached bytes failed validation.
 func (d *Disk) Drop(obj Object, s Span) {
 	if !d.ready() {
 		return

@@ -14,28 +14,29 @@ import (
 )
 
 const (
-	// partBytes is the size of an object part, which the disk cache stores in one file and evicts
-	// as a unit. Smaller parts would need more files, and larger parts would retain more unused
-	// data.
+	// partBytes is the size of the parts into which the disk cache divides an object. Each part is
+	// stored in one file and evicted as a unit. Smaller parts would need more files, and larger
+	// parts would retain more unused data.
 	partBytes = 256 << 10
 	// maxExtentBytes is the maximum size of an extent, a checksummed byte range in a cache file.
 	// Reading any byte requires reading and verifying the whole extent, which takes about 20
 	// microseconds for 64 KiB in the page cache. Larger extents would only save memory.
 	maxExtentBytes = 64 << 10
-	// minFileWeight and extentWeight are the minimum sizes that a file and each of its extents
-	// count against the cache size. They limit the in-memory index to about 1% of the cache size.
-	// In a cache larger than maxIndexedBytes, the weights grow with the cache size, so that the
-	// index stays below 300 MiB.
+	// minFileWeight and extentWeight are the minimum number of bytes that a cache file, and each
+	// byte range in it, count against the disk cache's size limit. Counting small items as larger
+	// limits the in-memory index to about 1% of the cache size. Above maxIndexedBytes, both
+	// minimums are scaled up so that the index stays below 300 MiB.
 	minFileWeight   = 32 << 10
 	extentWeight    = 4 << 10
 	maxIndexedBytes = 20 << 30
-	// maxFileWeight is the weight above which a cache file is discarded and started again. Only
-	// files with many small or overlapping extents reach it.
+	// maxFileWeight is the most that one cache file may count against the disk cache's size limit.
+	// A file that exceeds it is discarded and started again. Only files with many small or
+	// overlapping byte ranges reach it.
 	maxFileWeight = 8 * partBytes
 )
 
-// fileKey identifies one part of an object and names its cache file. It is a hash of the object's
-// key and size and the part number.
+// fileKey names the cache file for one fixed-size part of a bucket object. It is a hash of the
+// object's key and size and the part number.
 type fileKey [16]byte
 
 func newFileKey(obj Object, off int64) fileKey {
@@ -66,8 +67,8 @@ func isLegacyFile(name string) bool {
 	return err == nil && len(number) == 20 && slices.Contains([]string{"data", "small", "main"}, suffix)
 }
 
-// partFile describes one file of the disk cache. The file is a sequence of records, each of which
-// holds one extent of an object part.
+// partFile describes one file of the disk cache. The file caches one fixed-size part of a bucket
+// object, as a sequence of checksummed byte ranges called extents.
 type partFile struct {
 	key fileKey
 
@@ -77,7 +78,7 @@ type partFile struct {
 	extents []extent // nil until the file is read for the first time
 }
 
-// extent locates a checksummed byte range of an object part in its cache file.
+// extent locates one checksummed byte range of a bucket object in a cache file.
 type extent struct {
 	at     int64  // offset of the data in the file
 	offset uint32 // offset of the data in the part
@@ -95,7 +96,8 @@ func (f *partFile) weight(cacheBytes int64) int64 {
 	return max((f.size+4095)&^4095, indexWeight*(1+cacheBytes/maxIndexedBytes))
 }
 
-// loadExtents returns the file's extents, scanning the file on first use.
+// loadExtents returns the list of byte ranges that the cache file contains. It scans the file on
+// first use.
 func (f *partFile) loadExtents(file io.ReaderAt) []extent {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -105,9 +107,10 @@ func (f *partFile) loadExtents(file io.ReaderAt) []extent {
 	return f.extents
 }
 
-// covering returns the extent that contains offset off and extends farthest, and how many of the
-// next length bytes it holds. If no extent contains off, covering returns nil and the number of
-// missing bytes before the next extent, at most length.
+// covering looks up length bytes at offset off among the cached byte ranges of a file. On a hit, it
+// returns the range that contains off and reaches farthest, and the number of bytes that it
+// supplies. On a miss, it returns nil and the number of bytes until the next cached range, at most
+// length.
 func covering(extents []extent, off, length int64) (x *extent, n int64) {
 	next := off + length
 	for i := range extents {
@@ -131,15 +134,16 @@ const recordHeader = 12
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// checksum returns the CRC-32C of an extent's offset and data.
+// checksum returns the CRC-32C of a cached byte range's offset and data.
 func checksum(offset uint32, data []byte) uint32 {
 	var b [4]byte
 	binary.LittleEndian.PutUint32(b[:], offset)
 	return crc32.Update(crc32.Checksum(b[:], castagnoli), castagnoli, data)
 }
 
-// appendRecord appends a record to dst that holds data, the bytes of a part at offset off. In the
-// returned extent, the field at is relative to the start of the record.
+// appendRecord encodes data as a cache file record and appends it to dst. off is the offset of data
+// within the piece of the object that the file caches. The returned location has its file offset
+// (extent.at) relative to the start of the record.
 func appendRecord(dst []byte, off int64, data []byte) ([]byte, extent) {
 	x := extent{at: recordHeader, offset: uint32(off), length: uint32(len(data)), crc: checksum(uint32(off), data)}
 	for _, v := range []uint32{x.crc, x.offset, x.length} {

@@ -58,7 +58,8 @@ func (r *diskReader) read(off int64, dst []byte) (missing []Span) {
 	return missing
 }
 
-// readPart is like read for a span that lies within one part.
+// readPart copies the cached bytes of the range s into dst and returns the ranges that are not
+// cached. s must lie within the piece of the object that one cache file covers.
 func (r *diskReader) readPart(s Span, dst []byte) (missing []Span) {
 	if !r.openPart(s.Offset) {
 		return []Span{s}
@@ -79,8 +80,8 @@ func (r *diskReader) readPart(s Span, dst []byte) (missing []Span) {
 	return missing
 }
 
-// openPart opens the cache file of the part that contains offset off, unless it is already open. It
-// returns false if the part is not cached or the cache is unavailable.
+// openPart opens the cache file that covers offset off of the object, unless it is already open. It
+// returns false if there is no such file or the cache is unavailable.
 func (r *diskReader) openPart(off int64) bool {
 	if r.part != nil && r.number == off/partBytes {
 		return true
@@ -110,8 +111,8 @@ func (r *diskReader) openPart(off int64) bool {
 	return true
 }
 
-// closePart closes the open part file, if any. If data was read from it, the access counts for the
-// eviction policy.
+// closePart closes the open cache file, if any. If data was read from the file, it is marked as
+// recently used.
 func (r *diskReader) closePart() {
 	if r.part == nil {
 		return
@@ -123,7 +124,8 @@ func (r *diskReader) closePart() {
 	r.part, r.file, r.extents, r.hit, r.checked = nil, nil, nil, false, nil
 }
 
-// fill verifies extent x and copies its bytes, starting at part offset off, into dst.
+// fill verifies the checksum of the cached byte range x and copies its bytes into dst. Copying
+// starts at off, which is relative to the piece of the object that the open file caches.
 func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 	if len(dst) == int(x.length) {
 		return r.readExtent(x, dst)
@@ -143,7 +145,8 @@ func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 	return nil
 }
 
-// readExtent reads all of x into whole and verifies its checksum.
+// readExtent reads the cached byte range x from disk into the given buffer and verifies its
+// checksum.
 func (r *diskReader) readExtent(x *extent, whole []byte) error {
 	if n, err := r.file.ReadAt(whole, x.at); n < len(whole) && !errors.Is(err, io.EOF) {
 		return err
@@ -154,8 +157,8 @@ func (r *diskReader) readExtent(x *extent, whole []byte) error {
 	return nil
 }
 
-// updateWeight recalculates a file's weight after its extents were loaded, and evicts files if
-// necessary.
+// updateWeight recalculates how much a cache file counts against the size limit, once the file has
+// been scanned. It evicts files if the cache is then too large.
 func (d *Disk) updateWeight(key fileKey) {
 	d.writeMu.Lock()
 	defer d.writeMu.Unlock()

@@ -14,7 +14,7 @@ import (
 // the entry, its map slot and the record of an evicted key, measured with 16-byte keys.
 const entryOverhead = 256
 
-// protectedPercent is the percentage of the budget available to entries that were accessed more
+// protectedPercent is the percentage of the cache size available to entries that were accessed more
 // than once. New entries compete for the remainder, so a large scan does not evict frequently used
 // entries.
 const protectedPercent = 80
@@ -275,8 +275,9 @@ func (m *Memory[K, V]) evict() bool {
 	return true
 }
 
-// touch moves e to the front of the protected list and demotes the oldest protected entries if the
-// list is too large. The caller must hold mu.
+// touch records a repeated access to e by moving it to the front of the LRU list of frequently used
+// entries. If that list becomes too large, its oldest entries move to the list that is evicted
+// first. The caller must hold mu.
 func (m *Memory[K, V]) touch(e *entry[K, V]) {
 	e.list.remove(e)
 	m.protected.push(e)

@@ -26,8 +26,8 @@ import (
 // and treat the object as corrupt if the error persists.
 var ErrShort = errors.New("object has an unexpected size")
 
-// ErrSpan indicates that a requested span lies outside of the object. The data from which the span
-// was derived is corrupt or wrong.
+// ErrSpan indicates that a requested byte range lies outside of the object. The index from which
+// the range was taken is corrupt or wrong.
 var ErrSpan = errors.New("span is outside of the object")
 
 // ErrLocked is returned by OpenDisk if another process uses the cache directory.
@@ -124,8 +124,8 @@ func (r *Ranges) read(ctx context.Context, obj Object, spans []Span, refetch boo
 	return out, nil
 }
 
-// fromDisk allocates buffers for the spans and fills them from the disk cache. It returns the
-// buffers and the parts that must still be fetched from the bucket.
+// fromDisk allocates buffers for the requested byte ranges and fills them from the disk cache. It
+// returns the buffers and the ranges that must still be fetched from the bucket.
 func (r *Ranges) fromDisk(obj Object, spans []Span, refetch bool) (into []region, missing []part) {
 	if r.disk != nil {
 		filled := allocRegions(spans)
@@ -142,9 +142,9 @@ func (r *Ranges) fromDisk(obj Object, spans []Span, refetch bool) (into []region
 	return into, missing
 }
 
-// fill copies cached bytes into the regions and returns the parts that are not cached. If refetch
-// is true, it drops the regions from the cache instead. It calls progress after each region,
-// because the regions can total hundreds of megabytes.
+// fill copies bytes from the disk cache into the given buffers and returns the byte ranges that are
+// not cached. If refetch is true, it removes the buffers' ranges from the cache instead. It calls
+// progress after each buffer, because they can total hundreds of megabytes.
 func (r *Ranges) fill(obj Object, into []region, refetch bool, progress func()) (missing []part) {
 	disk := r.disk.reader(obj)
 	defer disk.close()
@@ -168,8 +168,8 @@ func (r *Ranges) fill(obj Object, into []region, refetch bool, progress func()) 
 	return missing
 }
 
-// fetch fills the parts of f from the bucket. Unless refetch is true, it shares an identical
-// request that is already in flight.
+// fetch performs the bucket range request f and fills its destination buffers. Unless refetch is
+// true, it shares an identical request that is already in flight.
 func (r *Ranges) fetch(ctx context.Context, obj Object, f fetch, refetch bool) error {
 	if refetch {
 		return r.get(ctx, obj, f)
@@ -195,7 +195,7 @@ func (r *Ranges) fetch(ctx context.Context, obj Object, f fetch, refetch bool) e
 	return nil
 }
 
-// get sends the bucket request for f and writes the received parts to the disk cache.
+// get sends the bucket range request f and writes the requested bytes to the disk cache.
 func (r *Ranges) get(ctx context.Context, obj Object, f fetch) error {
 	err := r.gets.Acquire(ctx, 1)
 	if err == nil {
@@ -216,8 +216,8 @@ func (r *Ranges) get(ctx context.Context, obj Object, f fetch) error {
 	return nil
 }
 
-// receive requests the span of f from the bucket, copies the response into the parts, and discards
-// the gaps between them.
+// receive sends the bucket range request f and copies the response into f's destination buffers.
+// Bytes in the gaps between the buffers are discarded.
 func (r *Ranges) receive(ctx context.Context, obj Object, f fetch) error {
 	body, err := r.bkt.GetRange(ctx, obj.Key, f.Offset, f.Length)
 	if err != nil {
@@ -261,8 +261,8 @@ const (
 	// maxFetch is the maximum size of one request, so that a long range is downloaded over several
 	// connections in parallel.
 	maxFetch = 8 << 20
-	// gapDivisor limits the gaps in a region to 1/gapDivisor of its requested bytes. Keeping small
-	// gaps results in fewer, larger regions.
+	// gapDivisor limits the memory wasted when nearby byte ranges share one buffer. The gaps
+	// between the ranges may total at most 1/gapDivisor of the requested bytes.
 	gapDivisor = 8
 )
 
@@ -298,17 +298,17 @@ type part struct {
 	data []byte
 }
 
-// fetch describes one bucket request. It covers a span, of which only the listed parts are kept.
-// The parts are sorted by offset.
+// fetch describes one bucket range request, which may combine several nearby byte ranges. parts
+// lists these ranges and their destination buffers, sorted by offset.
 type fetch struct {
 	Span
 
 	parts []part
 }
 
-// allocRegions allocates buffers such that each span lies within one region. Overlapping spans
-// always share a region. Adjacent spans and spans separated by a small gap share a region until it
-// reaches about maxFetch bytes. A region is at most 1/8 larger than its requested bytes.
+// allocRegions allocates the buffers for reading the given byte ranges, so that each range lies
+// within one buffer. Overlapping ranges always share a buffer. Nearby ranges share a buffer until
+// it reaches about maxFetch bytes. A buffer is at most 1/8 larger than its requested bytes.
 func allocRegions(spans []Span) []region {
 	order := slices.Clone(spans)
 	slices.SortFunc(order, func(a, b Span) int { return cmp.Compare(a.Offset, b.Offset) })
@@ -340,8 +340,8 @@ func allocRegions(spans []Span) []region {
 	return out
 }
 
-// sliceSpans returns the bytes of each span from the regions that allocRegions created for the
-// spans.
+// sliceSpans returns the data of each requested byte range, as a slice of the buffers that
+// allocRegions created for these ranges.
 func sliceSpans(in []region, spans []Span) [][]byte {
 	out := make([][]byte, len(spans))
 	for i, s := range spans {
@@ -358,7 +358,8 @@ func sliceSpans(in []region, spans []Span) [][]byte {
 	return out
 }
 
-// planFetches groups parts into bucket requests. The parts must be sorted and must not overlap.
+// planFetches groups the byte ranges to download into bucket requests. The ranges must be sorted
+// and must not overlap.
 func planFetches(parts []part) []fetch {
 	var out []fetch
 	for _, p := range parts {

@@ -10,8 +10,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxErasedGap is the widest gap that is closed when erased intervals are merged. Consecutive blocks
-// are a scrape interval apart, and would otherwise get one interval each.
+// maxErasedGap is the largest gap across which two time ranges of erased samples are recorded as
+// one range. Consecutive blocks are a scrape interval apart, so a series deletion would otherwise
+// record one range per block.
 const maxErasedGap = 5 * time.Minute
 
 // Interval is a range of timestamps in milliseconds since the Unix epoch. Both ends are inclusive.
@@ -20,14 +21,17 @@ type Interval struct {
 	MaxTime int64 `json:"max_time"`
 }
 
-// CancelDeletion makes the samples of a deletion visible again, except in the intervals in which a
-// compactor has already erased them. Ingesters keep their own copies of uploaded blocks for hours,
-// and queries would return the erased samples from those copies. So each erased interval becomes a
-// remainder: a deletion of the ingesters' copies, including those that they upload later. A remainder
-// does not affect the blocks that are already in the bucket.
+// CancelDeletion cancels a series deletion, which makes its samples visible again unless a
+// compactor has already erased them.
 //
-// Cancelling a deletion that was already cancelled or forgotten succeeds. The error is of kind NotFound
-// if the deletion never existed, and of kind Unprocessable for a remainder. Other errors are as for Add.
+// Ingesters keep their own copies of uploaded blocks for hours, and queries would return erased
+// samples from these copies. To prevent this, each erased time range is recorded as a new deletion,
+// called a remainder. A remainder applies only to the ingesters' data, including blocks that they
+// upload later.
+//
+// Cancelling a deletion that is no longer in the manifest succeeds. The error is of kind NotFound
+// if the deletion never existed, and of kind Unprocessable if it is a remainder. Other errors are
+// as for Add.
 func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) error {
 	return o.edit(ctx, tenantID, fmt.Sprintf("cancel deletion %d", id), func(d *draft) error {
 		found := d.next.findDeletion(id)
@@ -47,7 +51,8 @@ func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) 
 	})
 }
 
-// addRemainders adds a deletion for each erased interval of a cancelled deletion.
+// addRemainders keeps the already erased samples of a cancelled series deletion hidden, because
+// ingesters may still have copies of them. It adds one new deletion for each erased time range.
 func (d *draft) addRemainders(cancelled *Deletion) {
 	for _, erased := range cancelled.Erased {
 		d.next.Deletions = append(d.next.Deletions, Deletion{
@@ -58,8 +63,9 @@ func (d *draft) addRemainders(cancelled *Deletion) {
 	}
 }
 
-// recordErased records in each deletion with one of the given IDs the time ranges in which a
-// compaction has erased its samples from the input blocks.
+// recordErased records the time ranges in which a compaction has erased samples, so that cancelling
+// a series deletion later does not restore them. ids are the deletions that the compaction applied,
+// and inputs are its input blocks.
 func (d *draft) recordErased(ids []uint64, inputs []Block) {
 	if len(ids) == 0 {
 		return

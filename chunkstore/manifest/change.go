@@ -22,14 +22,15 @@ type Change struct {
 	// Add lists the blocks to add. Each block must be fully uploaded and must not be known to the
 	// manifest.
 	Add []Block
-	// Replace lists blocks to remove whose samples are preserved in other blocks. Each of their
-	// sources must also be a source of a block in Add or of a block that stays listed.
+	// Replace lists blocks to remove whose samples are preserved in other blocks, for example after
+	// a compaction. Every ULID in their Sources must also be in the Sources of a block that is
+	// added or that stays in the manifest.
 	Replace []ulid.ULID
 	// Drop lists blocks to remove together with their samples. Blocks that are compacted from them
 	// later, by Duramen or by another product, are not added to the manifest.
 	Drop []ulid.ULID
-	// ExpiredFor is the minimum Block.ExpiredFor, in milliseconds, that each block in Drop must
-	// have.
+	// ExpiredFor is how long each block in Drop must have been outside the retention period, in
+	// milliseconds. It is compared with Block.ExpiredFor.
 	ExpiredFor int64
 	// Unlist lists blocks to remove because Cortex, Mimir or Thanos is about to delete them. Swap
 	// does not check that their samples are preserved in other blocks.
@@ -82,7 +83,8 @@ func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint6
 	return version, nil
 }
 
-// changeEdit validates a Change and applies it to a draft.
+// changeEdit validates a Change and applies it to the next manifest version before that version is
+// written.
 type changeEdit struct {
 	Change
 	actions map[ulid.ULID]blockAction // Has an entry for every block in the change.
@@ -104,8 +106,8 @@ func (f blockAction) removes() bool {
 	return f == actionReplace || f == actionDrop || f == actionUnlist
 }
 
-// newChangeEdit performs the checks of c that do not depend on the manifest. Errors are of kind
-// Invalid.
+// newChangeEdit validates c and prepares it for being applied to a manifest. It checks, for
+// example, that no block appears twice. Errors are of kind Invalid.
 func newChangeEdit(c Change) (*changeEdit, error) {
 	e := &changeEdit{Change: c, actions: map[ulid.ULID]blockAction{}}
 	e.Add = make([]Block, len(c.Add))
@@ -135,8 +137,8 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 	return e, nil
 }
 
-// apply checks the change against the draft and applies it. If apply returns an error, the draft is
-// unchanged.
+// apply validates the block additions and removals against d, the manifest version under
+// construction, and applies them. If apply returns an error, d is unchanged.
 func (e *changeEdit) apply(d *draft) error {
 	m, k := d.next, d.next.buildIndex()
 	if e.alreadyApplied(k) {
@@ -195,9 +197,9 @@ func (e *changeEdit) alreadyApplied(k *blockIndex) bool {
 	return true
 }
 
-// check verifies that the change loses no samples, invents none, and is consistent with the
-// manifest's deletions. out holds the blocks to remove. after holds the coverage of the remaining
-// blocks, and check extends it with the added blocks.
+// check verifies that the change neither loses nor invents samples, and that it is consistent with
+// the manifest's series deletions. The parameter out lists the blocks to remove. The parameter
+// after describes the data in the remaining blocks, and check extends it with the added blocks.
 func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 	for i := range e.Add {
 		after.Add(&e.Add[i])
@@ -239,8 +241,8 @@ func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 	return nil
 }
 
-// checkOutput verifies that the sources and the time range of the compactor output b lie within its
-// inputs.
+// checkOutput verifies that the compacted block b claims no data beyond its input blocks. Its time
+// range and its source block ULIDs must all come from the inputs.
 func checkOutput(b *Block, inputs []Block) error {
 	sources, mint, maxt := Coverage{}, int64(math.MaxInt64), int64(math.MinInt64)
 	for i := range inputs {
@@ -258,7 +260,8 @@ func checkOutput(b *Block, inputs []Block) error {
 	return nil
 }
 
-// write applies the checked change to the draft. gone holds the blocks to remove.
+// write applies the validated change to d, the manifest version under construction. The parameter
+// gone lists the blocks to remove.
 func (e *changeEdit) write(d *draft, gone []Block) {
 	if !e.NothingErased {
 		d.recordErased(e.Applied, gone)
@@ -297,8 +300,9 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 	}
 }
 
-// recordRemoved adds r to the draft's removed blocks, or marks the existing entry as dropped. The
-// draft must own d.next.Removed. k must index the draft, and recordRemoved keeps it up to date.
+// recordRemoved records a removed block in the manifest version under construction. If the block is
+// already recorded, the entry can only be upgraded to Dropped. The caller must have cloned
+// d.next.Removed. k is the index of d.next, and is kept up to date.
 func (d *draft) recordRemoved(r RemovedBlock, k *blockIndex) {
 	wasDropped, remembered := k.removed[r.ULID]
 	if !remembered {
@@ -311,8 +315,9 @@ func (d *draft) recordRemoved(r RemovedBlock, k *blockIndex) {
 	k.removed[r.ULID] = r.Dropped || wasDropped
 }
 
-// checkDeletion returns a conflict if replacing inputs by output would reveal samples that d hides,
-// or would hide samples that d does not cover.
+// checkDeletion verifies that a compaction does not change the effect of series deletion d. It
+// returns ErrConflict if replacing the input blocks by the output block would make deleted samples
+// visible again, or would hide samples that were not deleted.
 func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) error {
 	applied, concerned := slices.Contains(e.Applied, d.ID), d.Affects(output)
 	for i := range inputs {
@@ -330,10 +335,10 @@ func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) e
 	return nil
 }
 
-// deletedThrough returns the DeletedThrough value with which output is listed. It starts from the
-// value that the block's writer set. For a compactor output, the value advances over later
-// deletions as long as they affect none of the inputs. These deletions would otherwise hide samples
-// that they never covered, because deletions affect all blocks written by Duramen.
+// deletedThrough returns the ID up to which series deletions no longer apply to a block that is
+// being added. This is normally output.DeletedThrough. For a compacted block, the ID also skips
+// later deletions that affect none of the input blocks. Otherwise, these deletions would start to
+// hide samples that they never covered.
 func (m *Manifest) deletedThrough(output *Block, inputs []Block) uint64 {
 	through := output.DeletedThrough
 	if !output.FromCompactor() || m.NextDeletion == 0 {

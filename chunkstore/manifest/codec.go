@@ -215,23 +215,27 @@ func (d *TenantDeletion) validate() error {
 	}
 }
 
-// compareLost defines the sort order of Manifest.Lost.
+// compareLost orders the time ranges of lost samples in Manifest.Lost by MinTime, MaxTime and
+// Reason.
 func compareLost(a, b LostRange) int {
 	return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), cmp.Compare(a.MaxTime, b.MaxTime), cmp.Compare(a.Reason, b.Reason))
 }
 
 const (
-	// allSourcesEvery is the interval, in manifest versions, at which the sources of all blocks are
-	// stored. The versions in between may omit the sources of older blocks, which make up most of a
-	// large manifest.
+	// allSourcesEvery is the number of manifest versions between two versions that are stored in
+	// full. The versions in between may omit Block.Sources of older blocks, because these ULID
+	// lists make up most of a large manifest.
 	allSourcesEvery = 64
-	// minSourcesToOmit is the number of block sources from which manifest versions omit them. Below
-	// it, the saving does not justify a second read when the manifest is loaded. A tenant with
-	// three replicas exceeds it within a month.
+	// minSourcesToOmit is the total number of ULIDs in Block.Sources from which a manifest version
+	// refers to an earlier version instead of repeating them. For fewer ULIDs, the saving does not
+	// justify a second read when the manifest is loaded. A tenant with three replicas reaches this
+	// number within a month.
 	minSourcesToOmit = 1000
 )
 
-// nextSourcesIn returns the SourcesIn value for the version that follows m.
+// nextSourcesIn returns the earlier manifest version that m's successor refers to for its
+// Block.Sources lists, instead of repeating them. It returns 0 if the successor must store all
+// lists itself.
 func (m *Manifest) nextSourcesIn() uint64 {
 	if (m.Version+1)%allSourcesEvery == 0 {
 		return 0
@@ -250,8 +254,9 @@ func (m *Manifest) nextSourcesIn() uint64 {
 	return m.Version
 }
 
-// withoutSources returns m in its stored form, which omits the block sources that version SourcesIn
-// already stores. It does not modify m.
+// withoutSources returns m in the form that is written to the bucket. To save space, this form
+// omits the Block.Sources lists that the earlier manifest version m.SourcesIn already stores. It
+// does not modify m.
 func (m *Manifest) withoutSources() *Manifest {
 	if m.SourcesIn == 0 {
 		return m
@@ -267,15 +272,18 @@ func (m *Manifest) withoutSources() *Manifest {
 	return &w
 }
 
-// LacksSources reports whether any block has no sources. This can be the case in a manifest
-// returned by Owner.NewestReadable.
+// LacksSources reports whether any block's Sources, the list of level 1 blocks that it was
+// compacted from, is empty. This can be the case in a manifest returned by Owner.NewestReadable.
 func (m *Manifest) LacksSources() bool {
 	return slices.ContainsFunc(m.Blocks, func(b Block) bool { return len(b.Sources) == 0 })
 }
 
-// AddSources fills in the block sources that a decoded manifest omits because version SourcesIn
-// stores them. It calls read at most once. read must return the requested version, or a complete
-// version between that version and m.
+// AddSources completes a decoded manifest. To save space, a stored manifest may omit the
+// Block.Sources lists that the earlier version m.SourcesIn contains, and AddSources copies them
+// from there.
+//
+// It calls the function read at most once. That function must return the requested version, or any
+// complete version between the requested version and m.
 func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) error {
 	var positions map[ulid.ULID]int
 	var base *Manifest

@@ -38,7 +38,9 @@ type Deletion struct {
 	Urgent bool `json:"urgent,omitempty"`
 	// Erased are the intervals in which a compactor has removed the samples from blocks, in order.
 	Erased []Interval `json:"erased,omitempty"`
-	// RemainderOf is the ID of a cancelled deletion if this deletion is one of its erased intervals.
+	// RemainderOf is the ID of the cancelled deletion from which this deletion was derived, or 0. A
+	// derived deletion keeps samples hidden that had already been erased at the time of the
+	// cancellation.
 	RemainderOf uint64 `json:"remainder_of,omitempty"`
 	// CancelledIn is the manifest version in which deletion RemainderOf was cancelled.
 	CancelledIn uint64 `json:"cancelled_in,omitempty"`
@@ -48,8 +50,9 @@ type Deletion struct {
 // does not evaluate the selectors.
 //
 // The time ranges must overlap, and d must not have been applied to b yet. A block that Duramen did
-// not write is affected only if one of its sources was created no later than d. The remainder of a
-// cancelled deletion affects only blocks that ingesters upload after the cancellation.
+// not write is affected only if one of its source blocks was created no later than d. If
+// d.RemainderOf is set, d affects only blocks that ingesters uploaded after the original deletion
+// was cancelled.
 func (d *Deletion) Affects(b *Block) bool {
 	if d.RemainderOf != 0 && !(b.FromIngester() && b.AddedVersion >= d.CancelledIn) {
 		return false
@@ -58,8 +61,9 @@ func (d *Deletion) Affects(b *Block) bool {
 		(b.FromIngester() || b.FromCompactor() || b.createdNoLaterThan(d.CreatedAt))
 }
 
-// createdNoLaterThan reports whether any source of the block was created at or before t, in
-// milliseconds since the Unix epoch. If the block has no sources, its own ULID is used.
+// createdNoLaterThan reports whether any of the source blocks that b was compacted from was created
+// at or before t, in milliseconds since the Unix epoch. The creation time is taken from the ULID.
+// If b lists no sources, its own ULID is used.
 func (b *Block) createdNoLaterThan(t int64) bool {
 	before := func(id ulid.ULID) bool { return int64(id.Time()) <= t } //nolint:gosec // a ULID's time has 48 bits
 	return slices.ContainsFunc(b.Sources, before) || len(b.Sources) == 0 && before(b.ULID)
@@ -200,7 +204,8 @@ func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uin
 	})
 }
 
-// removeDeletions removes the deletions with the given IDs from the draft.
+// removeDeletions removes the series deletions with the given IDs from the manifest version under
+// construction.
 func (d *draft) removeDeletions(ids ...uint64) {
 	before := len(d.next.Deletions)
 	d.next.Deletions = slices.DeleteFunc(slices.Clone(d.next.Deletions), func(each Deletion) bool { return slices.Contains(ids, each.ID) })

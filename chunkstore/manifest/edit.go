@@ -64,7 +64,8 @@ func (d *draft) finish() *Manifest {
 	return d.next
 }
 
-// version returns the number of a manifest version that contains all edits applied so far.
+// version returns the number of the manifest version that contains all edits applied so far. This
+// is the new version if an edit changed anything, and the current version otherwise.
 func (d *draft) version() uint64 {
 	if d.changed {
 		return d.next.Version
@@ -72,7 +73,8 @@ func (d *draft) version() uint64 {
 	return d.base.Version
 }
 
-// addBlock appends b to the draft and sets its AddedAt and AddedVersion.
+// addBlock appends b to the manifest version under construction and sets its AddedAt and
+// AddedVersion.
 func (d *draft) addBlock(b Block) {
 	b.AddedAt, b.AddedVersion = d.at, d.next.Version
 	d.next.Blocks = append(d.next.Blocks, b)
@@ -100,9 +102,9 @@ type AddResult struct {
 }
 
 // Add adds a fully uploaded block to the tenant's manifest and sets its AddedAt and AddedVersion.
-// On success, the block is either listed or reported as covered. Adding the same block again
-// returns the same result. Calls that arrive while a version is being written are batched into the
-// next version.
+// On success, the manifest lists the block, or AddResult.Covered reports that the block is no
+// longer needed. Adding the same block again returns the same result. Calls that arrive while a
+// version is being written are batched into the next version.
 //
 // After an error, the block may or may not be listed, and the caller must retry. An invalid block
 // is an error of kind Invalid. Other errors are as for Current.
@@ -118,8 +120,9 @@ func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (AddResult, e
 	return added, nil
 }
 
-// addEdit returns an edit that lists b and stores the result in added. The edit does not list a
-// block that is already listed, covered or removed, or that belongs to a deleted tenant.
+// addEdit returns an edit that adds block b to the manifest and writes the outcome to *added. The
+// edit skips a block that is already in the manifest, was compacted into another block, was
+// removed, or belongs to a deleted tenant.
 func addEdit(b Block, added *AddResult) edit {
 	return func(d *draft) error {
 		status, known := d.next.blockStatus(b.ULID)
@@ -147,7 +150,8 @@ type Annotation struct {
 	// the field unchanged.
 	NoCompact *string
 	// WasExpiredFor and ExpiredFor are the old and new values for a compare-and-swap of
-	// Block.ExpiredFor. If they are equal, the field is unchanged.
+	// Block.ExpiredFor, the time that the block has been outside the retention period. If they are
+	// equal, the field is unchanged.
 	WasExpiredFor, ExpiredFor int64
 }
 

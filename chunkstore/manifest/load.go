@@ -18,10 +18,11 @@ import (
 )
 
 const (
-	// maxCachedAge is how long after its last confirmation a cached manifest can be refreshed by
-	// probing for the next version number. Within this time, a missing next version proves that the
-	// cached version is the newest. The value must be well below pruneAfter. Otherwise, a paused
-	// process could mistake a pruned version for a version that was never written.
+	// maxCachedAge is how long a cached manifest version N can be refreshed cheaply, by checking
+	// whether version N+1 exists, instead of listing all versions. The age counts from when N was
+	// last known to be the newest. It must be well below pruneAfter, after which old versions are
+	// deleted. Otherwise, a paused process could mistake a deleted N+1 for a version that was never
+	// written.
 	maxCachedAge = pruneAfter / 2
 
 	// maxObjectBytes limits the size of a manifest version that is read. It allows about four
@@ -58,9 +59,9 @@ func (o *Owner) load(ctx context.Context, c *tenantState) (*Manifest, error) {
 	return m, err
 }
 
-// newestListed returns the newest manifest version that a listing shows, and its listing entry. If
-// the entry matches the object from which the cached manifest was read, it returns the cached
-// manifest without a read. The caller must hold the tenant lock.
+// newestListed lists the tenant's manifest versions in the bucket and returns the newest one, with
+// its object metadata. If that object is already cached, it is not read again. The caller must hold
+// the tenant lock.
 func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Version, error) {
 	for range listAttempts {
 		entries, err := o.Versions(ctx, c.tenant)
@@ -105,8 +106,9 @@ func (o *Owner) canProbe(c *tenantState) bool {
 	return c.current.Load() != nil && !c.confirmed.IsZero() && age >= 0 && age <= maxCachedAge
 }
 
-// follow reads the versions after m one by one, caches each, and returns the newest. began is the
-// time at which the lookup started, and becomes the confirmation time of the result.
+// follow brings a cached manifest up to date. It reads and caches the versions after m one by one,
+// and returns the newest. The result is recorded as up to date as of the time began, at which the
+// lookup started.
 func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began time.Time) (*Manifest, error) {
 	c.current.Store(m)
 	for {
@@ -161,8 +163,9 @@ func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Man
 	return m, err
 }
 
-// readOnce reads and decodes a manifest version and loads its omitted block sources. If only the
-// sources cannot be loaded, it returns the incomplete manifest together with the error.
+// readOnce reads and decodes a manifest version. It also loads any Block.Sources lists that are
+// stored in an earlier version. If only that step fails, it returns the incomplete manifest
+// together with the error.
 func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	key := Key(tenantID, version)
 	body, err := o.bkt.Get(ctx, key)
@@ -192,8 +195,9 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	return m, nil
 }
 
-// readSources returns a manifest that has the block sources that m omits and version sourcesIn
-// stores. It uses the cached manifest if possible.
+// readSources returns a manifest from which the Block.Sources lists that are missing in m can be
+// copied. This is the cached manifest if possible, and otherwise the earlier version with the
+// number sourcesIn.
 func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) (*Manifest, error) {
 	if known := o.Known(m.Tenant); known != nil && sourcesIn <= known.Version && known.Version < m.Version {
 		return known, nil
@@ -319,10 +323,10 @@ func (m *Manifest) LastAddedAt() int64 {
 	return last
 }
 
-// pollState holds the per-tenant state of Poll and MarkCompared. It outlives the eviction of the
-// tenant's manifest from memory.
+// pollState records when a tenant's manifest was last polled and last changed, and whether it was
+// compared with the blocks in the bucket. It is kept even if the manifest is evicted from memory.
 type pollState struct {
-	compared bool // True after MarkCompared.
+	compared bool // True once the manifest has been compared with the blocks in the bucket.
 	// polledAt is when the newest version was last confirmed, or the zero time if it never was.
 	// changedAt is when a new version was last found or a block was last added.
 	polledAt, changedAt time.Time

@@ -27,8 +27,8 @@ import (
 )
 
 // Prefixes of Block.Writer for blocks that Duramen wrote. A compactor's block enters a manifest
-// only through Owner.Swap. If such a block is in the bucket but in no manifest, its swap did not
-// succeed.
+// only through Owner.Swap, which replaces the compaction's input blocks. If such a block is in the
+// bucket but in no manifest, that replacement did not succeed.
 const (
 	IngesterWriter  = "ingester/"
 	CompactorWriter = "compactor/"
@@ -77,9 +77,9 @@ type Block struct {
 	// NoCompact is the reason why the block must not be compacted. It is empty if compaction is
 	// allowed.
 	NoCompact string `json:"no_compact,omitempty"`
-	// DeletedThrough is the highest deletion ID that no longer affects the block. Every deletion up
-	// to this ID was either applied to the block's data or did not affect the block's inputs. It is
-	// 0 if no deletion has been applied.
+	// DeletedThrough is the ID up to which series deletions no longer apply to the block. Each of
+	// these deletions has either been applied to the block's data or did not affect the blocks that
+	// it was compacted from. It is 0 if no deletion has been applied.
 	DeletedThrough uint64 `json:"deleted,omitempty"`
 	// ExpiredFor is how long compactors have observed the whole block to be outside the tenant's
 	// retention period, in milliseconds. It is 0 while any sample is within retention. The block
@@ -163,9 +163,9 @@ type Manifest struct {
 	// SwapID is a random value that is unique to each write attempt. After a failed put, the writer
 	// compares it to determine whether the stored version is its own or a concurrent writer's.
 	SwapID string `json:"swap_id"`
-	// SourcesIn is the earlier manifest version that stores Block.Sources for all blocks added up
-	// to that version. The stored form of this version omits these sources to save space. SourcesIn
-	// is 0 if this version stores all sources.
+	// SourcesIn is the number of an earlier manifest version that this version refers to in order
+	// to save space. For blocks added up to that version, Block.Sources is stored only there.
+	// SourcesIn is 0 if this version is stored in full.
 	SourcesIn uint64 `json:"sources_in,omitempty"`
 	// Blocks are sorted by MinTime, then ULID.
 	Blocks []Block `json:"blocks"`
@@ -237,7 +237,8 @@ func (m *Manifest) Find(id ulid.ULID) (*Block, bool) {
 	return nil, false
 }
 
-// LostIn returns the lost ranges that overlap the closed interval [mint, maxt], in manifest order.
+// LostIn returns the recorded time ranges of lost samples that overlap the closed interval [mint,
+// maxt], in manifest order.
 func (m *Manifest) LostIn(mint, maxt int64) (found []LostRange) {
 	for _, l := range m.Lost {
 		if l.MinTime <= maxt && mint < l.MaxTime {
@@ -247,15 +248,17 @@ func (m *Manifest) LostIn(mint, maxt int64) (found []LostRange) {
 	return found
 }
 
-// Knows reports whether the block is listed in m, is a source of a listed unsharded block, or is
-// recorded as removed.
+// Knows reports whether m already accounts for the block with the given ID. This is the case if the
+// block is listed, was compacted into a listed block that is not split by shard, or is recorded as
+// removed.
 func (m *Manifest) Knows(id ulid.ULID) bool {
 	_, known := m.blockStatus(id)
 	return known
 }
 
-// blockStatus returns the result that Owner.Add reports for a block that is listed, covered by a
-// listed block, or removed. known is false if the block is new to m.
+// blockStatus returns the result that Owner.Add reports for a block that m already accounts for,
+// because the block is listed, was compacted into a listed block, or was removed. known is false if
+// the block is new to m.
 func (m *Manifest) blockStatus(id ulid.ULID) (status AddResult, known bool) {
 	if b, ok := m.Find(id); ok {
 		return AddResult{Version: b.AddedVersion}, true
@@ -298,38 +301,42 @@ func (m *Manifest) positions() map[ulid.ULID]int {
 	return positions
 }
 
-// knows is the indexed equivalent of Manifest.Knows.
+// knows reports whether the manifest already accounts for a block, because the block is listed, was
+// compacted into a listed block, or was removed. It is a faster equivalent of Manifest.Knows.
 func (k *blockIndex) knows(id ulid.ULID) bool {
 	_, listed := k.positions[id]
 	_, removed := k.removed[id]
 	return listed || removed || k.coverage.Holds(id, "")
 }
 
-// Coverage records which source blocks a set of blocks contains. It maps each source ULID to the
-// Block.Shard of every block that has this source. An empty shard stands for all series of the
-// source.
+// Coverage records which source blocks (the original level 1 blocks) are contained in a set of
+// possibly compacted blocks. It maps each source block's ULID to the shards of its series that are
+// present. The shard "" stands for all of its series.
 type Coverage map[ulid.ULID][]string
 
-// Add records the sources of b in the coverage.
+// Add records that the data of b's source blocks, the level 1 blocks that b was compacted from, is
+// present.
 func (c Coverage) Add(b *Block) {
 	for _, source := range b.Sources {
 		c[source] = append(c[source], b.Shard)
 	}
 }
 
-// Holds reports whether a single block contains the given shard of source. An unsharded block
-// contains every shard.
+// Holds reports whether the given shard of a source block's series is contained in one of the
+// recorded blocks. A block that was not split into shards contains every shard.
 func (c Coverage) Holds(source ulid.ULID, shard string) bool {
 	return slices.Contains(c[source], "") || slices.Contains(c[source], shard)
 }
 
-// HoldsPart is like Holds, but if shard is empty, it also accepts a block with any shard of source.
-// The number of shards is unknown, so it cannot check that all shards are present.
+// HoldsPart reports whether the given shard of a source block's series is contained in one of the
+// recorded blocks. Unlike in Holds, a request for all series (shard "") is satisfied by any shard.
+// The total number of shards is unknown, so completeness cannot be checked.
 func (c Coverage) HoldsPart(source ulid.ULID, shard string) bool {
 	return c.Holds(source, shard) || shard == "" && len(c[source]) > 0
 }
 
-// HoldsAll reports whether HoldsPart is true for every source of b, using the shard of b.
+// HoldsAll reports whether the recorded blocks contain the data of every source block that b was
+// compacted from. Shards are compared as in HoldsPart.
 func (c Coverage) HoldsAll(b *Block) bool {
 	return !slices.ContainsFunc(b.Sources, func(source ulid.ULID) bool { return !c.HoldsPart(source, b.Shard) })
 }

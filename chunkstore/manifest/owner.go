@@ -19,13 +19,14 @@ import (
 )
 
 const (
-	// maxLoadedWeight limits the total size of the cached manifests. One unit is one manifest
-	// entry. A level 1 block takes about 250 bytes, so the limit is about 250 MB. Above the limit,
-	// the least recently used tenants are evicted and must be loaded again.
+	// maxLoadedWeight limits the total number of entries, such as blocks, in all cached manifests.
+	// The entry of a level 1 block takes about 250 bytes, so the limit is about 250 MB. Above the
+	// limit, the least recently used tenants are evicted and must be loaded again.
 	maxLoadedWeight = 1 << 20
 
-	// tenantWeight is the fixed cache weight of a tenant, in addition to its manifest entries. It
-	// bounds memory use if requests name many tenants that do not exist.
+	// tenantWeight is the number of entries that each cached tenant counts against the manifest
+	// cache's size limit, in addition to its actual entries. It bounds memory use if requests name
+	// many tenants that do not exist.
 	tenantWeight = 4
 )
 
@@ -47,8 +48,8 @@ type Owner struct {
 	tenants map[string]*tenantState
 	recent  *list.List // Holds *tenantState values, most recently used first.
 	weight  int
-	// pollStates holds the per-tenant state of Poll and MarkCompared. Its entries are not evicted
-	// with the manifests.
+	// pollStates holds the manifest polling schedule of each tenant. Its entries are kept even if a
+	// manifest is evicted from the cache.
 	pollStates map[string]*pollState
 
 	// listErr is the error of the last failed tenant listing. listFailures counts consecutive
@@ -114,8 +115,8 @@ type tenantState struct {
 	// confirmed is when current was last known to be the newest version, according to Owner.now.
 	// The zero time means unconfirmed. It is guarded by the tenant lock.
 	confirmed time.Time
-	// listed is the listing entry of the object from which current was read, or the zero value if
-	// unknown. It is guarded by the tenant lock.
+	// listed is the bucket metadata of the object from which the cached manifest was read, or the
+	// zero value if unknown. It is guarded by the tenant lock.
 	listed Version
 	// announced is the highest version that other processes reported since the last refresh.
 	announced atomic.Uint64
@@ -284,8 +285,9 @@ func (o *Owner) acquire(tenantID string) (*tenantState, error) {
 	return c, nil
 }
 
-// release undoes acquire and updates the tenant's cache weight. If the cache is over its limit,
-// release evicts the least recently used tenants that are not in use.
+// release ends a use of the tenant's state that began with acquire, and recalculates the size of
+// its cached manifest. If the cache is over its limit, release evicts the least recently used
+// tenants that are not in use.
 func (o *Owner) release(c *tenantState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

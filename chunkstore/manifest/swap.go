@@ -146,9 +146,11 @@ func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error
 	}
 }
 
-// create writes next with a conditional put and reports whether this Owner got the version number.
-// If the put fails, create reads the stored object and compares its SwapID. The put may have
-// succeeded even though it returned a conflict, an error or no response.
+// create tries to store a new manifest version with a conditional put. It reports false if another
+// writer stored a version with that number first.
+//
+// A put may have succeeded even though it returned an error. After an error, create therefore reads
+// the stored version and checks whether it has the random SwapID of this attempt.
 func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won bool, _ error) {
 	data, err := Encode(next)
 	if err != nil {
@@ -181,12 +183,12 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 	return false, nil
 }
 
-// verifyHistory checks that the version just created from d is part of the tenant's manifest
-// history. A process that was paused for a long time can create a version whose number was used and
-// pruned long ago. Higher versions then exist that do not contain its edits. In that case
-// verifyHistory returns nil results, and the caller must apply the edits again.
+// verifyHistory checks that the manifest version just written from d has taken effect. A process
+// that was paused for a long time can write a version whose number was used and deleted long ago.
+// Higher versions then exist that do not contain its edits. In that case verifyHistory returns nil
+// results, and the caller must apply the edits again.
 //
-// first holds the results of applying the edits to d.
+// The parameter first holds the results of applying the edits to d.
 func (o *Owner) verifyHistory(
 	ctx context.Context, c *tenantState, d *draft, edits []edit, first []error,
 ) (results []error, entries []Version, _ error) {
@@ -228,17 +230,17 @@ func (o *Owner) verifyHistory(
 	return results, entries, nil
 }
 
-// forked reports whether the given version was written outside the manifest history. This is the
-// case if at least keepVersions higher versions exist and the next one is older, according to the
-// object store's timestamps.
+// forked reports whether a manifest version was written too late, reusing the number of an old
+// version that had been deleted, so that no later version builds on it. This is the case if at
+// least keepVersions higher versions exist and the next higher version has an earlier modification
+// time.
 func forked(entries []Version, version uint64) bool {
 	i := slices.IndexFunc(entries, func(e Version) bool { return e.Number == version })
 	return i >= 0 && i+keepVersions < len(entries) && entries[i+1].Written.Before(entries[i].Written)
 }
 
-// deleteFork deletes a version that is not part of the manifest history. A failure is harmless. The
-// version is never the highest in a listing, and readers that probe for the next version number do
-// not reach it.
+// deleteFork deletes a manifest version that was written too late, after higher versions already
+// existed. A failed delete is harmless, because readers only use the highest version.
 func (o *Owner) deleteFork(ctx context.Context, tenantID string, forked, newest *Manifest) {
 	o.metrics.swaps.WithLabelValues(swapOutdated).Inc()
 	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))
@@ -268,9 +270,9 @@ func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 	}
 }
 
-// obsoleteKeys returns the object keys of the manifest versions that can be pruned. entries must be
-// in ascending order. A version that may store block sources for a retained version is also
-// retained.
+// obsoleteKeys returns the object keys of the old manifest versions that can be deleted. entries
+// must be in ascending order. An old version is kept if a retained version may refer to it for its
+// Block.Sources lists.
 func obsoleteKeys(tenantID string, entries []Version) (keys []string) {
 	kept := uint64(0) // The lowest version retained so far.
 	for i, e := range slices.Backward(entries) {

@@ -11,16 +11,18 @@ import (
 )
 
 const (
-	// maxSpeculativeBytes is the maximum amount of a block's chunk data that is fetched
-	// concurrently with its index pages. Fetching both at once saves a round trip to the bucket.
+	// maxSpeculativeBytes is the maximum amount of a block's chunk data that a query fetches before
+	// it knows which series match. Fetching the chunks concurrently with the series index saves a
+	// round trip to the bucket.
 	maxSpeculativeBytes = 4 << 20
-	// estimatedChunkBytes is the most memory reserved up front for a block's chunks if the matching
-	// series are unknown until the index pages are read.
+	// estimatedChunkBytes caps the memory that a query reserves in advance for one block's chunks.
+	// It applies if the number of matching series is unknown until the block's series index has
+	// been read.
 	estimatedChunkBytes = 256 << 10
 	// estimatedLabelBytes is the assumed size of the labels of one series before they are read.
 	estimatedLabelBytes = 200
-	// pickedPageBytes is the memory overhead of one pickedPage, and sortedBytes that of one
-	// sortedSeries.
+	// pickedPageBytes and sortedBytes are the approximate sizes of one pickedPage and one
+	// sortedSeries value. They are used to account for a query's memory.
 	pickedPageBytes = 64
 	sortedBytes     = 64
 	// refBytes is the memory overhead of one chunk in addition to its data.
@@ -34,25 +36,25 @@ type blockSelection struct {
 	sel *selection
 
 	candidates []int // Numbers of the series index pages that may have matching series.
-	// unordered is true if reading the pages in sequence may not yield the series in label order.
-	// External labels can change the order, and a label name that sorts before __name__ makes
-	// metrics interleave.
+	// unordered is true if the block's matching series must be sorted, because the series index may
+	// not list them in label order. This happens if the block has external labels, or if a label
+	// name sorts before __name__ and several metrics match.
 	unordered bool
 	picked    []pickedPage
 	count     int   // Number of matching series.
 	bytes     int64 // Total size of the chunks to read.
 	retained  int64 // Memory that is needed until the session is closed.
 	cost      int64 // Memory needed to hold all chunks at once.
-	// sorted holds the matching series in label order, and order holds their ordinals in the same
-	// order. Both are nil unless unordered is true. The ordinal of a series is its position among
-	// the matches in page order.
+	// sorted holds the matching series in label order. order lists, in the same order, the position
+	// at which each series was found in the series index. Both are nil unless unordered is true.
 	sorted []sortedSeries
 	order  []int
 
 	prefetcher prefetcher
 }
 
-// pickedPage is a series index page that contains matching series.
+// pickedPage is a page of a block's series index (a batch of series of one metric) that has at
+// least one series matching the query.
 type pickedPage struct {
 	number int
 	page   *seriesindex.Page // Nil if the page does not fit in memory and must be read again.
@@ -60,14 +62,16 @@ type pickedPage struct {
 	series []uint16          // Indexes of the matching series within the page.
 }
 
-// sortedSeries is a label set with the ordinals of the block's series that have it. There are
-// several ordinals if external labels make different series equal.
+// sortedSeries is one output series of a block whose series had to be sorted. ordinals holds its
+// position among the block's matching series before sorting. There are several positions if adding
+// the block's external labels gave different series the same labels.
 type sortedSeries struct {
 	lset     labels.Labels
 	ordinals []int
 }
 
-// findCandidates looks up the pages that may have matching series in the block's directory.
+// findCandidates determines which pages of the block's series index the query must read. It uses
+// only the index's table of contents, so some of these pages may have no matching series.
 func (b *blockSelection) findCandidates() (err error) {
 	defer func() { err = b.pages.wrapError(err) }()
 	defer recoverDecodePanic(&err)
@@ -92,8 +96,8 @@ func (b *blockSelection) findCandidates() (err error) {
 	return nil
 }
 
-// estimateMemory returns a conservative estimate of the memory needed for the candidate pages and
-// their chunks.
+// estimateMemory returns a conservative estimate of the bytes that the query needs for this block,
+// separately for the series index pages and for the chunks.
 func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 	for _, number := range b.candidates {
 		e := b.pages.dir.Page(number)
@@ -118,9 +122,10 @@ func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 // size. cache.Ranges may hold up to an eighth more than the requested bytes.
 func chunkMemory(bytes, chunks int64) int64 { return bytes + bytes/8 + chunks*refBytes }
 
-// pick reads the candidate pages and records the series that match. fits reports whether the whole
-// selection fits in memory. If it does and the directory alone determines the chunks, pick fetches
-// the chunks concurrently with the pages.
+// pick finds the block's series that match the query, by reading the series index pages that
+// findCandidates selected. fits must be true if the whole query fits in its memory reservation. In
+// that case, a small query that matches only on the metric name starts fetching its chunks at the
+// same time.
 func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 	for rest := b.candidates; len(rest) > 0; {
 		n := b.pages.batch(rest, b.sel.batch)
@@ -150,7 +155,7 @@ func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 	return nil
 }
 
-// pickAll records the matching series of the given pages.
+// pickAll records the series that match the query in each of the given series index pages.
 func (b *blockSelection) pickAll(ctx context.Context, numbers []int, pages []*seriesindex.Page) error {
 	defer readcost.Of(ctx).Work()()
 	for i, page := range pages {
@@ -161,8 +166,8 @@ func (b *blockSelection) pickAll(ctx context.Context, numbers []int, pages []*se
 	return nil
 }
 
-// pickSeries records the matching series of one page and checks the query limits. It keeps the page
-// in memory if there is room.
+// pickSeries records the series that match the query in one series index page, and checks the query
+// limits. It keeps the page in memory if the query's memory reservation has room.
 func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err error) {
 	defer func() { err = b.pages.wrapError(err) }()
 	defer recoverDecodePanic(&err)
@@ -223,8 +228,9 @@ func overlap(chunks []seriesindex.Chunk, mint, maxt int64) (n int, bytes int64) 
 	return n, bytes
 }
 
-// inShard reports whether series i of the page belongs to the query's shard. The hash includes
-// external labels, so a series belongs to the same shard in every block.
+// inShard reports whether series i of a series index page belongs to the query shard requested in
+// the select hints. The hash includes external labels, so a series belongs to the same shard in
+// every block.
 func (b *blockSelection) inShard(page *seriesindex.Page, i int) bool {
 	count := b.sel.hints.ShardCount
 	if count == 0 {
@@ -238,7 +244,8 @@ func (b *blockSelection) inShard(page *seriesindex.Page, i int) bool {
 	return hash%count == b.sel.hints.ShardIndex
 }
 
-// oneMetric reports whether all candidate pages belong to the same metric.
+// oneMetric reports whether all series index pages that the query reads from this block belong to
+// the same metric name.
 func (b *blockSelection) oneMetric() bool {
 	if len(b.candidates) == 0 {
 		return true
@@ -251,8 +258,8 @@ func (b *blockSelection) oneMetric() bool {
 	return false
 }
 
-// collectLabels appends the label sets of a page's matching series to b.sorted and returns the
-// additional memory that they take.
+// collectLabels appends the label sets of the matching series in a series index page to b.sorted,
+// for later sorting. It returns the additional memory that they take.
 func (b *blockSelection) collectLabels(page *seriesindex.Page, p pickedPage) (bytes int64) {
 	var scratch labels.ScratchBuilder
 	builder := labels.NewBuilder(labels.EmptyLabels())
@@ -267,7 +274,8 @@ func (b *blockSelection) collectLabels(page *seriesindex.Page, p pickedPage) (by
 	return bytes + int64(len(p.series))*sortedBytes
 }
 
-// sort sorts the collected series by labels and combines series that external labels made equal.
+// sort sorts the block's matching series by labels. It combines series whose labels became
+// identical when the block's external labels were added.
 func (b *blockSelection) sort() {
 	slices.SortStableFunc(b.sorted, func(x, y sortedSeries) int { return labels.Compare(x.lset, y.lset) })
 	out := b.sorted[:0]
@@ -285,8 +293,8 @@ func (b *blockSelection) sort() {
 	}
 }
 
-// undo cancels the prefetch and reverts the accounting of pick, so that the block can be read
-// again.
+// undo discards a failed attempt to read the block, so that the attempt can be repeated. It cancels
+// the chunk prefetch and subtracts the block's bytes from the query's memory and limit counters.
 func (b *blockSelection) undo() {
 	b.prefetcher.drop()
 	b.sel.s.chunkBytes.Add(-b.bytes)
@@ -298,7 +306,8 @@ func (b *blockSelection) undo() {
 	}
 }
 
-// unpin releases the references to the decoded pages.
+// unpin drops the references to the block's decoded series index pages, so that they can be garbage
+// collected.
 func (b *blockSelection) unpin() {
 	for i := range b.picked {
 		b.picked[i].page = nil

@@ -26,8 +26,8 @@ type blockSet struct {
 
 	next int // Index of the next series.
 	at   int // Index in b.picked of the page that holds the next series.
-	// position is the number of block series returned from b.sorted so far. A combined series
-	// counts once for each of its ordinals.
+	// position is the position of the next series in the block's sorted output. It can exceed next,
+	// because series with identical labels are returned as one series but counted individually.
 	position int
 	current  storage.ChunkSeries
 	err      error
@@ -154,8 +154,9 @@ func (c *blockChunks) Next() bool {
 	return false
 }
 
-// chunks appends copies of the chunks of the series with the given ordinal to dst. A chunk that
-// fails validation is fetched once more, bypassing the cache.
+// chunks appends copies of one series' chunks to dst. ordinal is the position of the series among
+// the block's matching series. A chunk that fails validation is fetched once more, bypassing the
+// cache.
 func (b *blockSelection) chunks(dst []chunks.Meta, ordinal int) ([]chunks.Meta, error) {
 	if b.sel.s.closed {
 		return nil, ErrClosed

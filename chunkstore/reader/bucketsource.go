@@ -21,10 +21,12 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// BucketSource is a Source that reads blocks directly from object storage. It caches series index
-// directories and decoded pages in memory and object ranges on disk, and reserves query memory from
-// a pool. It is safe for concurrent use. Only its sessions start goroutines, and they wait for them
-// in Close.
+// BucketSource is a Source that reads blocks directly from object storage. It caches parts of the
+// blocks' series indexes in memory and object ranges on disk. Each query reserves its memory from a
+// shared pool.
+//
+// BucketSource is safe for concurrent use. Only its sessions start goroutines, and they wait for
+// them in Close.
 type BucketSource struct {
 	cfg            Config
 	bkt            bucket.Bucket
@@ -40,14 +42,15 @@ type BucketSource struct {
 	directories *cache.Memory[blockKey, *directory]
 	pages       *cache.Memory[pageKey, *seriesindex.Page]
 
-	// corruptIndexes maps a blockKey to the block.SeriesIndex sizes of a series index that was
-	// found corrupt or missing after its directory had been read. The entry is removed once the
-	// IndexEnsurer has rebuilt the index.
+	// corruptIndexes records the blocks whose series index a query found corrupt or missing, so
+	// that the index is rebuilt. It maps a blockKey to the block.SeriesIndex (the file sizes) of
+	// the unusable index. The entry is removed after the rebuild.
 	corruptIndexes sync.Map
 }
 
-// parallelDirectories limits concurrent directory reads across all queries. It equals the default
-// number of blocks that one query reads concurrently.
+// parallelDirectories limits how many series index directories (tables of contents) are read
+// concurrently across all queries. It equals the default number of blocks that one query reads
+// concurrently.
 const parallelDirectories = defaultParallelBlocks
 
 // blockKey identifies a block of a tenant.
@@ -148,20 +151,20 @@ func (l *BucketSource) Session(tenant string, blocks []manifest.Block, mint, max
 	return &session{l: l, tenant: tenant, blocks: blocks, mint: mint, maxt: maxt}
 }
 
-// directory is the parsed directory of a block's series index, together with the identity of the
-// object that it was read from.
+// directory is the parsed table of contents of a block's series index, together with the key, size
+// and version of the index object.
 type directory struct {
 	*seriesindex.Directory
 
 	object cache.Object // The series index object.
 	size   int64        // Size of the directory in bytes.
-	// version is the footer of the series index. Its checksums cover the whole index, so it
-	// distinguishes the pages of a rebuilt index from the pages of the previous index.
+	// version is the footer of the series index, which includes its checksum. It is part of cache
+	// keys, so that data cached from an old index is not used after the index is rebuilt.
 	version [seriesindex.FooterSize]byte
 }
 
-// directory returns the series index directory of a block from the memory cache, or reads it with
-// one request. If the series index is missing or corrupt, it is rebuilt first.
+// directory returns the table of contents of a block's series index from the memory cache, or reads
+// it with one request. If the series index is missing or corrupt, it is rebuilt first.
 func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.Block) (*directory, error) {
 	key := blockKey{tenant, b.ULID}
 	return l.directories.Get(ctx, key, func(ctx context.Context) (*directory, error) {
@@ -189,8 +192,9 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 	})
 }
 
-// markCorrupt schedules a rebuild of the series index that has the directory d. It does nothing if
-// the cache holds a different directory, because the index has then been replaced already.
+// markCorrupt schedules a rebuild of a block's corrupt series index. d is the table of contents
+// that was read from that index. If the cache holds a different one, the index has already been
+// replaced and markCorrupt does nothing.
 func (l *BucketSource) markCorrupt(key blockKey, d *directory) {
 	if known, ok := l.directories.Peek(key); ok && known.version != d.version {
 		return
@@ -199,9 +203,9 @@ func (l *BucketSource) markCorrupt(key blockKey, d *directory) {
 	l.directories.Discard(key)
 }
 
-// readDirectory reads and parses the directory at the end of a series index. If the directory is
-// corrupt, it is read once more, bypassing the cache. If fresh is true, the first read bypasses the
-// cache and there is no retry.
+// readDirectory reads and parses the table of contents at the end of a block's series index. If the
+// data is corrupt, it is read once more, bypassing the cache. If fresh is true, the first read
+// bypasses the cache and there is no retry.
 func (l *BucketSource) readDirectory(
 	ctx context.Context, tenant string, b manifest.Block, index block.SeriesIndex, fresh bool,
 ) (*directory, error) {
@@ -276,7 +280,8 @@ type pageKey struct {
 	offset  int64
 }
 
-// blockPages reads the series index pages of one block.
+// blockPages reads the pages of one block's series index. A page holds the labels and chunk
+// locations of a batch of series.
 type blockPages struct {
 	l      *BucketSource
 	tenant string
@@ -288,12 +293,13 @@ func (p blockPages) key(number int) pageKey {
 	return pageKey{p.dir.object.Key, p.dir.version, p.dir.Page(number).Offset}
 }
 
-// updateDirectorySize updates the directory's size in the cache. The directory grows when label
-// values are decoded.
+// updateDirectorySize makes the memory cache recalculate the size of the block's series index
+// directory (its table of contents). A directory grows after it is cached, because its label values
+// are decoded on first use.
 func (p blockPages) updateDirectorySize() { p.l.directories.UpdateSize(blockKey{p.tenant, p.id}) }
 
-// batch returns how many of the leading pages in numbers fit within limit bytes of memory. It
-// always includes the first page.
+// batch returns how many series index pages, counted from the start of the slice numbers, can be
+// read together within limit bytes of memory. It always includes the first page.
 func (p blockPages) batch(numbers []int, limit int64) int {
 	bytes := int64(0)
 	for n, number := range numbers {
@@ -318,8 +324,9 @@ func (p blockPages) wrapError(err error) error {
 	return objectError(p.tenant, p.id, p.dir.object.Key, err)
 }
 
-// read returns the decoded pages with the given numbers. It fetches all uncached pages in one read.
-// If any page is uncached and beforeFetch is not nil, read calls beforeFetch first.
+// read returns the decoded series index pages with the given page numbers. It fetches all uncached
+// pages in one read. If any page is uncached and beforeFetch is not nil, read calls beforeFetch
+// first.
 func (p blockPages) read(ctx context.Context, numbers []int, beforeFetch func()) ([]*seriesindex.Page, error) {
 	pages := make([]*seriesindex.Page, len(numbers))
 	var missing []int

@@ -7,7 +7,8 @@ import (
 )
 
 // Estimate is the expected amount of block data that a Select reads. It tends to be too high,
-// because it counts whole series index pages even if only some of their series match.
+// because the series index groups series into pages and a page is counted in full even if only some
+// of its series match.
 type Estimate struct {
 	Blocks int `json:"blocks"`
 	// UnknownBlocks is the number of Blocks for which no estimate is available without further
@@ -30,9 +31,10 @@ func (e *Estimate) Add(o Estimate) {
 	e.Bytes += o.Bytes
 }
 
-// Estimate predicts how much data a Select with the given matchers would read. It reads only
-// uncached series index directories, which the Select would also need. If store-gateways read the
-// blocks, all blocks are reported as unknown.
+// Estimate predicts how much data a Select with the given matchers would read. It needs only the
+// table of contents of each block's series index, which the Select would also read. If the blocks
+// are read through store-gateways, no prediction is possible and all blocks are counted in
+// UnknownBlocks.
 func (v *querier) Estimate(ctx context.Context, matchers ...*labels.Matcher) (Estimate, error) {
 	s, ok := v.session.(*session)
 	if !ok {

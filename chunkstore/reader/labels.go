@@ -13,8 +13,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// labelPageBytes is the memory per block that a label name or value query reserves for series index
-// pages. It holds one or two pages.
+// labelPageBytes is the memory that a label name or value query reserves for reading one block's
+// series index. It is enough for one or two pages of the index.
 const labelPageBytes = 256 << 10
 
 // LabelValues implements Session. As in Prometheus, it ignores sample timestamps and returns values
@@ -66,15 +66,17 @@ func (s *session) LabelNames(
 	})
 }
 
-// blockQuery holds the matchers of a query, resolved against the external labels of one block.
+// blockQuery holds the inputs for querying one block: its external labels, its series index, and
+// the matchers that remain after those on external labels have been evaluated.
 type blockQuery struct {
 	external labels.Labels     // External labels, added to every series of the block.
 	matchers []*labels.Matcher // Matchers for labels that are not external.
 	pages    blockPages        // pages.dir is nil if no series of the block can match.
 }
 
-// open resolves the matchers against the external labels of block i and loads the block's
-// directory. It skips the directory if the external labels rule out a match.
+// open prepares a query of block i. It evaluates the matchers on external labels, which are the
+// same for all series of the block. If they match, it loads the table of contents of the block's
+// series index.
 func (s *session) open(ctx context.Context, i int, matchers []*labels.Matcher) (q blockQuery, err error) {
 	b := s.blocks[i]
 	q = blockQuery{external: labels.FromMap(b.Labels).WithoutEmpty(), pages: blockPages{l: s.l, tenant: s.tenant, id: b.ULID}}
@@ -148,8 +150,9 @@ func (s *session) union(
 	return out, nil
 }
 
-// addMatchingValues adds the values of the named label that satisfy all matchers. It reads only the
-// directory, so all matchers must be on that label.
+// addMatchingValues adds the values of the named label that satisfy all matchers to the query's
+// result. It checks only the block's list of values and reads no series, so all matchers must be on
+// that label.
 func (q *labelQuery) addMatchingValues(name string) error {
 	values, err := q.pages.dir.LabelValues(q.s.l.dec, name)
 	q.pages.updateDirectorySize()
@@ -181,8 +184,8 @@ func (q *labelQuery) ifExternalMatch(ctx context.Context, fn func()) error {
 	})
 }
 
-// eachPage calls fn with each page that has matching series and the indexes of these series. It
-// stops when fn returns false.
+// eachPage calls fn for each page of the block's series index that has matching series, passing the
+// positions of these series in the page. It stops when fn returns false.
 func (q *labelQuery) eachPage(ctx context.Context, fn func(page *seriesindex.Page, at []int) bool) error {
 	rest, err := q.pages.dir.Candidates(q.s.l.dec, math.MinInt64, math.MaxInt64, q.matchers...)
 	q.pages.updateDirectorySize()

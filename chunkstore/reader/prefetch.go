@@ -13,9 +13,9 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// prefetcher fetches the chunks of one block in windows of consecutive series. It holds the window
-// that is being read and the next one. If all chunks fit in memory, there is a single window.
-// Series are numbered in the output order of the blockSet.
+// prefetcher downloads one block's chunks ahead of the query that reads them. To bound memory, it
+// splits the matching series into consecutive batches, called windows, and keeps only the current
+// and the next window. If all chunks fit in memory, there is a single window.
 //
 // Only the session's goroutine may call its methods. The fetches run in background goroutines.
 type prefetcher struct {
@@ -29,7 +29,8 @@ type prefetcher struct {
 	next    *window
 }
 
-// window holds the chunks of the series with ordinals in [from, to).
+// window is a batch of consecutive series whose chunks are fetched together. It covers the
+// positions [from, to) among the block's matching series.
 type window struct {
 	from, to int
 	starts   []uint32 // Series from+i has the chunks refs[starts[i]:starts[i+1]].
@@ -60,8 +61,8 @@ func (w *prefetcher) beginEarly(spans []seriesindex.Span) {
 	})
 }
 
-// begin starts fetching the first window, at the most recently read series. gate limits concurrent
-// fetches across blocks.
+// begin starts prefetching the block's chunks, from the series that the query read last or else
+// from the first series. gate is a semaphore that limits concurrent fetches across blocks.
 func (w *prefetcher) begin(gate chan struct{}) {
 	w.gate = gate
 	if w.current == nil {
@@ -83,7 +84,8 @@ func (w *prefetcher) spawn(fn func(context.Context, *fetch) error) *fetch {
 	return f
 }
 
-// load starts fetching a window that begins at the series with ordinal from.
+// load starts fetching the chunks of a batch of consecutive series in the background. The batch
+// begins at position from among the block's matching series.
 func (w *prefetcher) load(from int) *window {
 	win, early, gate := &window{from: from}, w.early, w.gate
 	w.early = nil
@@ -118,8 +120,9 @@ func (w *prefetcher) load(from int) *window {
 	return win
 }
 
-// collect adds the chunk references of consecutive series to the window until their memory would
-// exceed size. It always adds at least one series.
+// collect decides which series belong to this prefetch batch and records their chunk locations. It
+// adds consecutive series until their chunks would need more than size bytes, but always adds at
+// least one series.
 func (win *window) collect(ctx context.Context, b *blockSelection, size int64) error {
 	c, used := cursor{b: b}, int64(0)
 	win.starts = append(win.starts, 0)
@@ -153,8 +156,9 @@ func (win *window) collect(ctx context.Context, b *blockSelection, size int64) e
 	return nil
 }
 
-// series returns the window that holds the chunks of the given series, and waits for its fetch to
-// finish. Requesting series in ascending order is most efficient.
+// series waits until the chunks of a series have been fetched, and returns the prefetched batch
+// that contains them. ordinal is the position of the series among the block's matching series.
+// Requesting series in ascending order is most efficient.
 func (w *prefetcher) series(ordinal int) (*window, error) {
 	if err := w.b.sel.ctx.Err(); err != nil {
 		return nil, w.b.sel.s.l.timeoutError(err)
@@ -205,8 +209,8 @@ func (w *prefetcher) wait(f *fetch) error {
 	}
 }
 
-// drop cancels all fetches, waits for them and discards the windows. The next read starts new
-// fetches.
+// drop cancels all chunk fetches, waits for them to exit and discards the prefetched data. The next
+// read starts new fetches.
 func (w *prefetcher) drop() {
 	all := []*fetch{w.early}
 	for _, win := range []*window{w.current, w.next} {
@@ -225,13 +229,15 @@ func (w *prefetcher) drop() {
 	w.early, w.current, w.next = nil, nil, nil
 }
 
-// chunks returns the chunk references of the series with the given ordinal.
+// chunks returns the chunk locations of one series in this prefetch batch. ordinal is the position
+// of the series among the block's matching series.
 func (win *window) chunks(ordinal int) []seriesindex.Chunk {
 	i := ordinal - win.from
 	return win.refs[win.starts[i]:win.starts[i+1]]
 }
 
-// bytes returns the encoded record of a chunk, or nil if the window's data does not cover it.
+// bytes returns the raw bytes of chunk c as stored in its chunk file, or nil if they are not part
+// of the prefetched data.
 func (win *window) bytes(c seriesindex.Chunk) []byte {
 	at, found := slices.BinarySearchFunc(win.runs, c, func(r run, c seriesindex.Chunk) int {
 		return cmp.Or(cmp.Compare(r.Segment, c.Segment), cmp.Compare(r.Start, c.Offset))
@@ -247,8 +253,8 @@ func (win *window) bytes(c seriesindex.Chunk) []byte {
 	return r.data[c.Offset-r.Start:][:c.Length]
 }
 
-// runsOfChunks returns the sorted, coalesced byte ranges that the chunks occupy. The runs have no
-// data yet.
+// runsOfChunks returns the byte ranges of the chunk files that must be fetched to read the given
+// chunks. The ranges are sorted, and adjacent ranges are merged.
 func runsOfChunks(chunks []seriesindex.Chunk) []run {
 	spans := make([]seriesindex.Span, len(chunks))
 	for i, c := range chunks {
@@ -257,8 +263,8 @@ func runsOfChunks(chunks []seriesindex.Chunk) []run {
 	return runsOf(spans)
 }
 
-// runsOf sorts spans by chunk file and offset, and coalesces adjacent or overlapping spans. The
-// runs have no data yet.
+// runsOf converts byte ranges of chunk files into the ranges to fetch. It sorts them by file and
+// offset, and merges adjacent or overlapping ranges.
 func runsOf(spans []seriesindex.Span) []run {
 	byOffset := func(a, b seriesindex.Span) int {
 		return cmp.Or(cmp.Compare(a.Segment, b.Segment), cmp.Compare(a.Start, b.Start))
@@ -279,7 +285,8 @@ func runsOf(spans []seriesindex.Span) []run {
 	return out
 }
 
-// read fetches the data of all runs. It reads different chunk files concurrently.
+// read fetches the given byte ranges of the block's chunk files and stores the bytes in each
+// element's data field. It reads different files concurrently.
 func (b *blockSelection) read(ctx context.Context, runs []run) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for len(runs) > 0 {
@@ -305,14 +312,15 @@ func (b *blockSelection) read(ctx context.Context, runs []run) error {
 	return g.Wait()
 }
 
-// segment returns the key and size of a chunk file. Page decoding guarantees that number is in
-// range.
+// segment returns the object key and size of the block's chunk file with the given zero-based
+// number. The number must come from the series index, whose decoder checks that it is in range.
 func (b *blockSelection) segment(number uint32) cache.Object {
 	p := b.pages
 	return cache.Object{Key: segmentKey(p.tenant, p.id, number), Size: p.dir.Segments[number]}
 }
 
-// spans returns the byte ranges that hold the chunks of the candidate pages.
+// spans returns the byte ranges of the block's chunk files that the query may need, according to
+// the table of contents of the series index.
 func (b *blockSelection) spans() []seriesindex.Span {
 	var out []seriesindex.Span
 	for _, number := range b.candidates {
@@ -321,7 +329,8 @@ func (b *blockSelection) spans() []seriesindex.Span {
 	return out
 }
 
-// spanBytes returns the total size of the byte ranges that hold the chunks of the candidate pages.
+// spanBytes returns the total size of the chunk file ranges that the query may need from this
+// block, according to the table of contents of the series index.
 func (b *blockSelection) spanBytes() int64 {
 	total := int64(0)
 	for _, r := range runsOf(b.spans()) {
@@ -330,8 +339,8 @@ func (b *blockSelection) spanBytes() int64 {
 	return total
 }
 
-// cursor provides access to the picked pages of a block. It reloads pages that were not kept in
-// memory, in batches.
+// cursor provides access to the series index pages that have matching series in one block. Pages
+// that did not fit in memory are read again, in batches.
 type cursor struct {
 	b *blockSelection
 	// loaded holds the decoded pages for b.picked[from:from+len(loaded)].
@@ -339,13 +348,15 @@ type cursor struct {
 	loaded []*seriesindex.Page
 }
 
-// find returns the index in b.picked of the page that holds the series with the given ordinal.
+// find locates the series index page that contains the block's n-th matching series, where n is
+// ordinal. It returns the page's index in b.picked.
 func (c *cursor) find(ordinal int) int {
 	picked := c.b.picked
 	return sort.Search(len(picked), func(i int) bool { return picked[i].first > ordinal }) - 1
 }
 
-// page returns the decoded page for b.picked[at].
+// page returns the decoded series index page b.picked[at]. It reads the page again if it was not
+// kept in memory.
 func (c *cursor) page(ctx context.Context, at int) (*seriesindex.Page, error) {
 	b := c.b
 	if page := b.picked[at].page; page != nil {
@@ -359,7 +370,8 @@ func (c *cursor) page(ctx context.Context, at int) (*seriesindex.Page, error) {
 	return c.loaded[at-c.from], nil
 }
 
-// load reads a batch of pages, starting with b.picked[at].
+// load reads as many of the query's series index pages as fit in one batch, starting with
+// b.picked[at].
 func (c *cursor) load(ctx context.Context, at int) error {
 	b := c.b
 	c.loaded = nil // Release the previous batch before loading the next.

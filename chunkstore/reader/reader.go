@@ -64,8 +64,9 @@ func (r *Reader) ChunkQuerier(
 // Config configures a BucketSource. Its fields are set by the calling code. Package bucketstore
 // defines the operator settings.
 type Config struct {
-	// DirectoryCacheBytes and PageCacheBytes are the sizes of the in-memory caches for series index
-	// directories and decoded pages.
+	// DirectoryCacheBytes and PageCacheBytes are the sizes of the two in-memory caches for the
+	// blocks' series indexes. The first cache holds their tables of contents, and the second holds
+	// decoded pages of series.
 	DirectoryCacheBytes, PageCacheBytes int64
 	// ParallelBlocks is the number of blocks that one query reads concurrently. Zero means 64,
 	// which covers two months of daily blocks.
@@ -230,7 +231,8 @@ type Limits interface {
 // block's other objects.
 var ErrCorrupt = errors.New("object is corrupt")
 
-// errNoSeriesIndex is returned if a series index was deleted after its directory had been read.
+// errNoSeriesIndex is returned if a block's series index was deleted from the bucket after its
+// table of contents had been read.
 var errNoSeriesIndex = errors.New("series index no longer exists")
 
 // ErrClosed is returned if a querier or session is used after Close.
@@ -241,9 +243,9 @@ func isCorruption(err error) bool {
 	return errors.Is(err, ErrCorrupt) || errors.Is(err, seriesindex.ErrCorrupt) || errors.Is(err, cache.ErrSpan)
 }
 
-// objectError adds the tenant, block, object key and an error kind to a read error. It returns an
-// error that already has a kind unchanged, unless the error reports a missing object and does not
-// wrap ErrGone yet.
+// objectError adds the tenant, block, object key and an error kind, such as errkind.Corrupt, to a
+// read error. An error that already has a kind is returned unchanged, except that an error for a
+// missing object is always made to wrap ErrGone.
 func objectError(tenant string, id ulid.ULID, key string, err error) error {
 	var kinded *errkind.Error
 	gone, kind := errors.Is(err, bucket.ErrNotFound), errkind.Unavailable

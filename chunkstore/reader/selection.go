@@ -67,8 +67,8 @@ func (s *session) Select(
 	return sets, nil
 }
 
-// run finds the matching series of all blocks. It looks up candidate pages in the directories,
-// reserves memory and then scans the pages.
+// run finds the matching series of all blocks. It determines which pages of each block's series
+// index may match, reserves memory for them, and then scans these pages.
 func (sel *selection) run() error {
 	s, cost := sel.s, readcost.Of(sel.ctx)
 	cost.Add(readcost.Blocks, int64(len(s.blocks)))
@@ -129,7 +129,7 @@ func (sel *selection) run() error {
 }
 
 // isIndexError reports whether err indicates a corrupt or missing series index. After such an
-// error, the next load of the block's directory rebuilds the index.
+// error, the index is rebuilt the next time that the block is opened.
 func isIndexError(err error) bool {
 	return errors.Is(err, ErrCorrupt) || errors.Is(err, errNoSeriesIndex)
 }
@@ -143,7 +143,8 @@ func retryWithNewIndex(fn func() error) error {
 	return fn()
 }
 
-// plan loads the directory of block i and determines its candidate pages.
+// plan opens the series index of block i and determines which of its pages may have series that
+// match the query.
 func (sel *selection) plan(ctx context.Context, i int) (err error) {
 	b := &blockSelection{sel: sel}
 	sel.blocks[i] = b
@@ -156,8 +157,8 @@ func (sel *selection) plan(ctx context.Context, i int) (err error) {
 	return b.findCandidates()
 }
 
-// divideMemory splits the selection's available memory among the blocks. It sets the chunk window
-// size and the batch size for reloading pages.
+// divideMemory splits the memory reserved for this Select call among the blocks. It sets how many
+// bytes of chunks each block may prefetch, and how much of a series index may be read at once.
 func (sel *selection) divideMemory() {
 	available := max(sel.s.share(sel.want)-sel.pinned.Load()-sel.retained.Load(), 0)
 	total, blocks := int64(0), int64(0)
@@ -181,8 +182,8 @@ func (sel *selection) divideMemory() {
 	}
 }
 
-// start begins fetching the first chunk window of every block, so that the blocks are not fetched
-// one after another.
+// start begins prefetching the first chunks of all blocks concurrently. Otherwise, each block would
+// be fetched only when the query reaches it.
 func (sel *selection) start() {
 	if sel.started {
 		return
@@ -196,8 +197,8 @@ func (sel *selection) start() {
 	}
 }
 
-// drop releases all pages and chunks, which can be read again later, and resets the memory
-// accounting.
+// drop frees the series index pages and chunks that this Select call has in memory, and resets its
+// memory accounting. The data is fetched again if the query continues.
 func (sel *selection) drop() {
 	sel.releaseData()
 	sel.pinned.Store(0)
@@ -206,7 +207,8 @@ func (sel *selection) drop() {
 	sel.divideMemory()
 }
 
-// releaseData cancels the prefetches of all blocks and releases their chunks and pages.
+// releaseData cancels the chunk prefetches of all blocks and frees their chunks and decoded series
+// index pages.
 func (sel *selection) releaseData() {
 	for _, b := range sel.blocks {
 		if b != nil {
@@ -216,8 +218,8 @@ func (sel *selection) releaseData() {
 	}
 }
 
-// nameOnly reports whether all matchers are on __name__. The directory alone can evaluate such
-// matchers.
+// nameOnly reports whether all matchers are on __name__. The table of contents of a series index is
+// enough to evaluate such matchers, without reading individual series.
 func nameOnly(matchers []*labels.Matcher) bool {
 	return !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return m.Name != labels.MetricName })
 }
@@ -271,8 +273,9 @@ func (s *session) eachBlock(ctx context.Context, fn func(ctx context.Context, i 
 	return g.Wait()
 }
 
-// share returns the memory available to an operation that wants n bytes. If the session holds less
-// than its operations want in total, each gets a proportional share.
+// share returns how many bytes of the session's memory reservation a Select or label query may use,
+// given that it needs n bytes. The result is n unless the reservation is too small for all of the
+// session's calls, in which case each call is scaled down proportionally.
 func (s *session) share(n int64) int64 {
 	if s.held >= s.wanted {
 		return n
@@ -280,9 +283,10 @@ func (s *session) share(n int64) int64 {
 	return int64(float64(s.held) * (float64(n) / float64(s.wanted)))
 }
 
-// reserve registers an operation that wants n bytes and acquires memory for it. If the pool cannot
-// grant the additional memory immediately, the session releases all of its memory and waits for the
-// new total. The caller must call release, even if reserve fails.
+// reserve grows the session's memory reservation by n bytes for a Select or label query, up to the
+// per-query limit. If the shared pool cannot grant the bytes immediately, the session gives up its
+// whole reservation and waits for the new total, which avoids deadlocks. The caller must call
+// release, even if reserve fails.
 func (s *session) reserve(ctx context.Context, n int64) error {
 	s.wanted += n
 	if s.held > 0 && !s.tryHold(s.wanted-s.held) {
@@ -291,15 +295,16 @@ func (s *session) reserve(ctx context.Context, n int64) error {
 	return s.resume(ctx)
 }
 
-// release unregisters an operation that wanted n bytes. The memory returns to the pool when the
-// last operation is released.
+// release undoes a call of reserve for n bytes. The session returns its memory to the shared pool
+// only after all calls of reserve have been undone.
 func (s *session) release(n int64) {
 	if s.wanted -= n; s.wanted == 0 {
 		s.freeAll()
 	}
 }
 
-// tryHold acquires more memory from the pool without blocking, and reports whether it succeeded.
+// tryHold grows the session's memory reservation by the given number of bytes without blocking, and
+// reports whether it succeeded.
 func (s *session) tryHold(more int64) bool {
 	if s.held+more > s.l.pool.QueryBytes() {
 		return false
@@ -318,8 +323,9 @@ func (s *session) freeAll() {
 	s.free, s.held = nil, 0
 }
 
-// Yield discards the session's pages and chunks and returns its memory to the pool. Callers use it
-// while they pause. Later reads wait for memory and fetch the data again.
+// Yield discards the index data and chunks that the session has fetched, and returns its memory
+// reservation to the shared pool. Callers use it while they pause. Later reads wait for memory and
+// fetch the data again.
 func (s *session) Yield() {
 	for _, sel := range s.selections {
 		sel.drop()
@@ -366,9 +372,9 @@ func (s *session) checkLimits(series, bytes int64) error {
 	return nil
 }
 
-// checkEstimate rejects a query early if the directories alone prove that it exceeds a limit. If
-// all matchers are on __name__, every series of a candidate page matches. If the page's time range
-// also lies within the query range, the query reads all of its chunks.
+// checkEstimate rejects a query before any series are read if it is certain to exceed the tenant's
+// limit on series or chunk bytes. It takes lower bounds from the table of contents of each block's
+// series index. This is possible only if all matchers are on __name__.
 func (sel *selection) checkEstimate() error {
 	if sel.hints.ShardCount > 0 || sel.hints.Limit > 0 {
 		return nil
@@ -394,8 +400,8 @@ func (sel *selection) checkEstimate() error {
 	return sel.s.checkLimits(maxSeries, bytes)
 }
 
-// retain accounts for n bytes that stay allocated for the lifetime of the selection. It returns an
-// error if the total exceeds half of the selection's memory.
+// retain counts n bytes of per-series bookkeeping, which cannot be freed until the query ends. It
+// returns an error if the total exceeds half of the memory reserved for this Select call.
 func (sel *selection) retain(n int64) error {
 	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
 		sel.s.l.metrics.rejected.WithLabelValues("query_fraction").Inc()

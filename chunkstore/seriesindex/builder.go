@@ -14,9 +14,9 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Builder writes the series index of one block. It writes pages as series are added and writes the
-// directory in Finish. It keeps the open pages, the distinct label values and a small entry per
-// written page in memory.
+// Builder writes the series index of one block. As series are added, it writes them in compressed
+// batches called pages. Finish then writes the directory, the table of contents of the index. Only
+// unfinished pages, the distinct label values and a small entry per written page stay in memory.
 type Builder struct {
 	w          io.Writer
 	z          *zstd.Encoder
@@ -41,8 +41,8 @@ type builtPage struct {
 	metric string
 }
 
-// labelBuilder collects the values of one label name and the pages in which each value occurs.
-// Pages are numbered in write order until Finish renumbers them.
+// labelBuilder collects the values of one label name and, for each value, the index pages that have
+// series with that value. Pages are numbered in write order until Finish renumbers them.
 type labelBuilder struct {
 	name   string
 	values map[string]*valueBuilder
@@ -118,9 +118,10 @@ func (b *Builder) fail(err error) error {
 	return b.err
 }
 
-// openPage returns the page that is being filled for a metric, creating the page if necessary.
-// Series usually arrive grouped by metric. A label name that sorts before __name__ makes metrics
-// interleave, so in that case the pages of other metrics stay open until they exceed maxOpenBytes.
+// openPage returns the unfinished index page to which series of the given metric are added, and
+// creates it if necessary. Series usually arrive grouped by metric. If a label name sorts before
+// __name__, metrics interleave, and several pages stay unfinished until their total size exceeds
+// maxOpenBytes.
 func (b *Builder) openPage(metric string) (*pageBuilder, error) {
 	if p, ok := b.open[metric]; ok {
 		b.metric = p.metric
@@ -167,7 +168,8 @@ func (b *Builder) flushAll() error {
 	return nil
 }
 
-// flush writes a page and records which label values occur in it.
+// flush writes a page (a batch of series of one metric) to the index, and records which label
+// values occur in it.
 func (b *Builder) flush(p *pageBuilder) error {
 	delete(b.open, p.metric)
 	columns := p.sortedColumns()
@@ -191,8 +193,8 @@ func (b *Builder) flush(p *pageBuilder) error {
 	return b.write(packed)
 }
 
-// newPageEntry returns the directory entry for a page with the given series count and chunks. The
-// caller must set Offset and Length.
+// newPageEntry returns the table-of-contents entry for an index page with the given series count
+// and chunks. The caller must set Offset and Length.
 func newPageEntry(series int, chunks []Chunk) PageEntry {
 	e := PageEntry{Series: uint32(series), Chunks: uint32(len(chunks))}
 	for i, c := range chunks {
@@ -208,8 +210,8 @@ func newPageEntry(series int, chunks []Chunk) PageEntry {
 	return e
 }
 
-// addSpan extends the span for the chunk's file to cover the chunk, or appends a new span. There is
-// at most one span per chunk file.
+// addSpan makes a list of byte ranges, one per chunk file, cover chunk c. It extends the range for
+// c's file, or appends a range if there is none.
 func addSpan(spans []Span, c Chunk) []Span {
 	end := c.Offset + c.Length
 	for i := range spans {
@@ -233,9 +235,10 @@ func (b *Builder) write(p []byte) error {
 	return nil
 }
 
-// Finish writes the remaining pages and the directory. segments holds the size in bytes of each of
-// the block's chunk files, in order. Finish returns the size in bytes of the whole series index and
-// of the directory at its end. The Builder cannot be used afterwards.
+// Finish writes the remaining series and the directory, the table of contents at the end of the
+// index. segments holds the size in bytes of each of the block's chunk files, in order. Finish
+// returns the sizes in bytes of the whole index and of its directory. The Builder cannot be used
+// afterwards.
 func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 	if b.err != nil {
 		return 0, 0, b.err
@@ -285,9 +288,9 @@ func (b *Builder) sortPages() []uint32 {
 	return moved
 }
 
-// encodeCore returns the encoded core, the part of the directory that every query needs. It also
-// appends the compressed section of each label name to sections. moved maps old page numbers to new
-// ones.
+// encodeCore encodes the part of the index's table of contents that every query needs: the lists of
+// metrics, pages and label names. The values of each label are compressed separately and appended
+// to *sections. The slice named moved maps page numbers in write order to the final page numbers.
 func (b *Builder) encodeCore(segments []int64, moved []uint32, sections *[]byte) []byte {
 	out := binary.AppendUvarint(nil, version)
 	out = binary.AppendVarint(out, b.mint)
@@ -347,9 +350,9 @@ func (b *Builder) appendPageTable(out []byte) []byte {
 	return out
 }
 
-// appendLabel appends the directory entry for a label name to out. It appends the label's section,
-// which lists the pages of each value, to sections. The section for __name__ is empty because the
-// metric table has the same information.
+// appendLabel encodes one label name for the index's table of contents. It appends the label's
+// header to out, and the compressed list of its values and their pages to *sections. That list is
+// empty for __name__, because metric names are stored separately.
 func (b *Builder) appendLabel(out []byte, l *labelBuilder, moved []uint32, sections *[]byte) []byte {
 	bytes := 0
 	for value := range l.values {
@@ -391,9 +394,10 @@ func renumber(pages, moved []uint32) []uint32 {
 	return pages
 }
 
-// appendFooter appends the footer of a series index to b. The footer holds the compressed size,
-// uncompressed size and checksum of the directory core, and the size of the directory including the
-// footer. A checksum of these four numbers and Magic follow.
+// appendFooter appends the fixed-size footer of a series index to b. The footer lets a reader
+// locate and verify the index's table of contents. packed, raw and sum are the compressed size,
+// uncompressed size and checksum of the table's main part. directory is the table's total size,
+// including the footer. A checksum of these four numbers and Magic follow.
 func appendFooter(b []byte, packed, raw, sum, directory uint32) []byte {
 	begin := len(b)
 	for _, v := range []uint32{packed, raw, sum, directory} {

@@ -8,9 +8,9 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Candidates returns the sorted numbers of the pages that may contain series that satisfy all
-// matchers and have samples in [mint, maxt]. The result can include pages without a matching
-// series, but it never omits a page that has one.
+// Candidates returns the sorted numbers of the index pages that a query must read to find the
+// series that satisfy all matchers and have samples in [mint, maxt]. The result can include pages
+// without a matching series, but it never omits a page that has one.
 func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labels.Matcher) ([]int, error) {
 	candidates := make(pageSet, len(d.pages))
 	for i := range d.pages {
@@ -40,7 +40,7 @@ func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labe
 	return out, nil
 }
 
-// metricPages returns the pages of all metrics whose name matches m.
+// metricPages returns the index pages that hold the series of all metrics whose name matches m.
 func (d *Directory) metricPages(_ *Decoder, m *labels.Matcher) (pageSet, error) {
 	out := make(pageSet, len(d.pages))
 	add := func(x Metric) { out.add(pageRun{uint32(x.First), uint32(x.First + x.Pages)}) }
@@ -61,7 +61,8 @@ func (d *Directory) metricPages(_ *Decoder, m *labels.Matcher) (pageSet, error) 
 	return out, nil
 }
 
-// labelPages returns the pages that may contain a series that matches m. A nil set means all pages.
+// labelPages returns the index pages that may contain a series that matches m. A nil set means all
+// pages.
 func (d *Directory) labelPages(dec *Decoder, m *labels.Matcher) (pageSet, error) {
 	l, empty := d.label(m.Name), m.Matches("")
 	switch {
@@ -148,8 +149,9 @@ func appendRuns(b []byte, pages []uint32) []byte {
 	return b
 }
 
-// runs decodes a page set written by appendRuns and appends its runs to dst. It fails if a page
-// number is not less than pages.
+// runs decodes a run-length encoded set of page numbers, as written by appendRuns, and appends the
+// ranges to dst. The parameter pages is the total number of pages in the index, and is used for
+// bounds checks.
 func (s *scanner) runs(dst []pageRun, pages int) []pageRun {
 	n, end := s.count(2), uint64(0)
 	for i := range n {

@@ -9,13 +9,13 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// errInconsistent is returned if a page and the directory both pass their checksums but disagree
-// about the page's content.
+// errInconsistent is returned if a page of a series index does not match its description in the
+// index's table of contents, although both pass their checksums.
 var errInconsistent = errors.New("page is inconsistent with the directory")
 
-// Checker verifies that all pages of a series index are consistent with its directory. Queries rely
-// on the directory to select pages, so an inconsistency can make them miss series. A Checker is not
-// safe for concurrent use.
+// Checker verifies that the pages of a series index match the directory, the index's table of
+// contents. Queries rely on the directory to select pages, so an inconsistency can make them miss
+// series. A Checker is not safe for concurrent use.
 type Checker struct {
 	d   *Directory
 	dec *Decoder
@@ -30,13 +30,13 @@ type lastSeries struct {
 	pages int // Number of the metric's pages checked so far.
 }
 
-// NewChecker returns a Checker for the series index that has the directory d.
+// NewChecker returns a Checker for the series index whose table of contents is d.
 func NewChecker(d *Directory, dec *Decoder) *Checker {
 	return &Checker{d: d, dec: dec, last: map[string]lastSeries{}}
 }
 
-// Page checks one page against the directory. It must be called exactly once for each page, in the
-// order of the page offsets.
+// Page checks that a decoded index page matches its entry in the index's table of contents. It must
+// be called exactly once for each page, in file order.
 func (c *Checker) Page(number int, p *Page) error {
 	e := c.d.Page(number)
 	actual := newPageEntry(p.Len(), p.chunks)
@@ -103,8 +103,8 @@ func (d *Directory) metricOf(number int) Metric {
 	return d.metrics[sort.Search(len(d.metrics), func(i int) bool { return d.metrics[i].First > number })-1]
 }
 
-// checkLabels verifies that the directory lists the page under every label value that occurs in the
-// page.
+// checkLabels verifies that a query for any label value in the given index page would find that
+// page. The index's table of contents must list the page under each of these values.
 func (c *Checker) checkLabels(number int, p *Page) error {
 	for i := range p.columns {
 		column := &p.columns[i]
@@ -142,8 +142,8 @@ func inRuns(runs []pageRun, page int) bool {
 	return slices.ContainsFunc(runs, func(r pageRun) bool { return r.from <= uint32(page) && uint32(page) < r.to })
 }
 
-// End returns an error if the directory lists a label value for a page that does not contain the
-// value. It must be called after the last page was checked.
+// End completes the check after the last call of Page. It returns an error if the index's table of
+// contents lists a label value for a page that does not contain the value.
 func (c *Checker) End() error {
 	claimed := uint64(0)
 	for _, l := range c.d.labels {

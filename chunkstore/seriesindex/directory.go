@@ -15,7 +15,8 @@ import (
 // Span is the byte range [Start, End) of the chunk file with the number Segment.
 type Span struct{ Segment, Start, End uint32 }
 
-// PageEntry is the directory's description of one page of a series index.
+// PageEntry describes one page (a compressed batch of series) in the table of contents of a series
+// index.
 type PageEntry struct {
 	// Offset and Length locate the compressed page in the series index, in bytes.
 	Offset, Length int64
@@ -25,8 +26,8 @@ type PageEntry struct {
 	ChunkBytes     int64
 	// MinTime and MaxTime are the inclusive time range of the page's chunks, in milliseconds.
 	MinTime, MaxTime int64
-	// Spans cover all chunks of the page, with one span per chunk file. A span may also cover
-	// chunks of other pages.
+	// Spans are the byte ranges that contain the chunks of the page's series, one per chunk file. A
+	// range may also contain chunks of other pages.
 	Spans []Span
 
 	memory int64
@@ -70,8 +71,8 @@ type Directory struct {
 	decoded atomic.Int64 // Memory size of the decoded label sections.
 }
 
-// labelEntry is the directory entry for one label name. It holds the label's compressed section,
-// which lists the values and is decoded on first use.
+// labelEntry describes one label name in the table of contents of a series index. It holds the
+// label's compressed list of values, which is decoded on first use.
 type labelEntry struct {
 	name       string
 	values     int
@@ -93,14 +94,16 @@ type labelSection struct {
 	runs   []pageRun
 }
 
-// DirectorySize returns the size in bytes of the directory of a series index. tail must hold at
-// least the last FooterSize bytes of the series index.
+// DirectorySize returns the size in bytes of the directory, the table of contents at the end of a
+// series index. tail must hold at least the last FooterSize bytes of the index.
 func DirectorySize(tail []byte) (int64, error) {
 	f, err := parseFooter(tail)
 	return int64(f.directory), err
 }
 
-// footer is the decoded footer of a series index. See appendFooter for its fields.
+// footer is the decoded end of a series index, which locates the index's table of contents. packed,
+// raw and sum are the compressed size, uncompressed size and checksum of the table's main part.
+// directory is the table's total size.
 type footer struct{ packed, raw, sum, directory uint32 }
 
 func parseFooter(tail []byte) (footer, error) {
@@ -121,8 +124,8 @@ func parseFooter(tail []byte) (footer, error) {
 	return f, nil
 }
 
-// ParseDirectory decodes the directory at the end of a series index. Bytes in tail that precede the
-// directory are ignored. The Directory retains tail.
+// ParseDirectory decodes the table of contents of a series index from tail, the last bytes of the
+// file. Any bytes before the table are ignored. The Directory retains tail.
 func ParseDirectory(dec *Decoder, tail []byte) (*Directory, error) {
 	f, err := parseFooter(tail)
 	if err != nil {
@@ -267,9 +270,10 @@ func (d *Directory) Bytes() int64 { return d.bytes + d.decoded.Load() }
 // Metrics returns the block's metrics, sorted by name. The caller must not modify the result.
 func (d *Directory) Metrics() []Metric { return d.metrics }
 
-// Subset returns a directory that contains only the given pages, renumbered from 0 in the given
-// order. The result can decode these pages but has no metrics or labels. It shares only the page
-// spans with d, so a query can hold it without keeping all of d in memory.
+// Subset returns a reduced table of contents that describes only the given index pages, renumbered
+// from 0 in the given order. The result can decode these pages but has no metrics or labels. A
+// query can keep it without keeping all of d in memory, because only the PageEntry.Spans slices are
+// shared.
 func (d *Directory) Subset(numbers []int) *Directory {
 	out := &Directory{MinTime: d.MinTime, MaxTime: d.MaxTime, Segments: slices.Clone(d.Segments), Ordered: d.Ordered}
 	out.pages = make([]pageEntry, len(numbers))
@@ -329,8 +333,8 @@ func (d *Directory) label(name string) *labelEntry {
 	return d.labels[i]
 }
 
-// decode returns the values of a label and their pages. It decodes the label's section on first use
-// and caches the result.
+// decode returns the values of a label and the index pages in which each value occurs. It
+// decompresses them on first use and caches the result.
 func (d *Directory) decode(dec *Decoder, l *labelEntry) (*labelSection, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

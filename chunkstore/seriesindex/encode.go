@@ -33,17 +33,18 @@ const (
 	FooterSize = 4*4 + 4 + len(Magic)
 )
 
-// Page size limits. A query for one series reads a whole page, so a page should not be much larger
-// than the chunks of one series. Small pages cost little in a query for a whole metric, which reads
-// all of its pages in one request.
+// Size limits for a page, the batch of series that is compressed and read as a unit. A query for
+// one series reads a whole page, so a page should not be much larger than the chunks of one series.
+// Small pages cost little in a query for a whole metric, which reads all of its pages in one
+// request.
 const (
 	maxPageSeries = 512
 	maxPageChunks = 8192
 	// maxDecodedSeries is the maximum number of series in a page that a reader accepts. Readers use
 	// 16-bit series numbers.
 	maxDecodedSeries = 1 << 16
-	// maxPageCells limits the product of series and label names in a page. It matters if the series
-	// have few label names in common.
+	// maxPageCells limits the size of a page's label table, which has one row per series and one
+	// column per label name. The limit matters if the series have few label names in common.
 	maxPageCells = 64 << 10
 	// maxOpenBytes limits the memory of unfinished pages when the series of different metrics
 	// interleave.
@@ -71,8 +72,8 @@ type Chunk struct {
 // Overlaps reports whether the chunk's time range overlaps [mint, maxt].
 func (c Chunk) Overlaps(mint, maxt int64) bool { return c.MinTime <= maxt && mint <= c.MaxTime }
 
-// Decoder decompresses the pages and directory sections of a series index. It is safe for
-// concurrent use and does not retain decoded data.
+// Decoder decompresses the zstd-compressed parts of a series index. It is safe for concurrent use
+// and does not retain decoded data.
 type Decoder struct{ z *zstd.Decoder }
 
 // NewDecoder returns a new Decoder. The caller must call Close to release its resources.
@@ -87,8 +88,8 @@ func NewDecoder() (*Decoder, error) {
 // Close releases the decoder's resources.
 func (d *Decoder) Close() { d.z.Close() }
 
-// unpack verifies the checksum of a page or section and decompresses it. raw is the expected
-// uncompressed size, and name identifies the data in errors.
+// unpack verifies the checksum of a compressed part of a series index and decompresses it. raw is
+// the expected uncompressed size, and name identifies the data in errors.
 func (d *Decoder) unpack(name string, packed []byte, raw uint64, sum uint32) ([]byte, error) {
 	if raw > maxRawBytes {
 		return nil, corruptf("%s has an invalid size of %d bytes", name, raw)

@@ -113,8 +113,8 @@ func (p *pageBuilder) encode(b []byte, columns []*column, mint int64) []byte {
 	return p.encodeChunks(b, mint)
 }
 
-// Widths in bytes of the value references of a column. A column has no references if all series
-// have the same value.
+// Widths in bytes of the per-series indexes into a label's list of values in an encoded page. No
+// indexes are stored if all series of the page have the same value.
 const (
 	refsNone  = 0
 	refsByte  = 1

@@ -202,8 +202,8 @@ func (s *session) outgoing(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, tenant.MetadataKey, s.tenant)
 }
 
-// task is one request to a store-gateway. It holds the member index and the indexes of the
-// requested blocks in the session.
+// task is one request to a store-gateway. It identifies the store-gateway and the blocks to read by
+// their indexes in the session's lists.
 type task struct {
 	member int
 	blocks []int
@@ -284,8 +284,9 @@ func (a *failover) plan(blocks []int) ([]task, error) {
 	return tasks, nil
 }
 
-// pick returns the member to try next for a block. This is the assigned member at first. After a
-// failure, it is the most preferred member that has not failed for the block.
+// pick returns the index of the store-gateway to try next for a block. The first attempt uses the
+// store-gateway that the block is assigned to. Retries follow the block's rendezvous hashing order
+// and skip store-gateways that have failed.
 func (a *failover) pick(block int) (member int, err error) {
 	failures := a.failed[block]
 	if len(failures) == 0 && len(a.s.members) > 0 {

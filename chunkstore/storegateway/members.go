@@ -45,10 +45,10 @@ func (s StaticMembers) StoreGateways() []Member {
 	return members
 }
 
-// loadFactor limits the blocks of one session on one store-gateway to this multiple of the mean.
-// Without a limit, a query over 30 daily blocks puts about 1.5 times the mean on one store-gateway
-// and must wait for it. At 1.25, about 10% of the blocks miss their preferred store-gateway, where
-// their data is cached.
+// loadFactor limits how unevenly a query's blocks are spread: a store-gateway gets at most this
+// multiple of the mean number of blocks. Without a limit, a query over 30 daily blocks would wait
+// for one store-gateway with about 1.5 times the mean. The cost is that about 10% of the blocks go
+// to a store-gateway that has not cached them.
 const loadFactor = 1.25
 
 // preference returns the member indexes in the order in which they should be tried for a block. It
@@ -72,8 +72,9 @@ func score(m Member, block ulid.ULID) uint64 {
 	return d.Sum64()
 }
 
-// assignBlocks returns a member index for each block. It picks the most preferred member that is
-// below the load limit. The result is deterministic.
+// assignBlocks selects a store-gateway for each block and returns their indexes in members. Each
+// block goes to the first store-gateway in its rendezvous hashing order that does not have too many
+// blocks yet. The result is deterministic.
 func assignBlocks(members []Member, blocks []manifest.Block) []int {
 	capacity := int(math.Ceil(loadFactor * float64(len(blocks)) / float64(len(members))))
 	load := make([]int, len(members))

@@ -54,7 +54,8 @@ func (s *chunkSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return it
 }
 
-// Cost returns samplemerge.Cost of the underlying series, including its deleted samples.
+// Cost returns the inputs for estimating the cost of merging this series, as defined by
+// samplemerge.Cost. Deleted samples are included.
 func (s *chunkSeries) Cost() (sources, held int) { return samplemerge.Cost(s.ChunkSeries) }
 
 // chunkIterator iterates over the chunks of a series and omits the samples in the deleted

@@ -79,7 +79,8 @@ func newSet(deletions []manifest.Deletion, selectors []selector) *Set {
 	return s
 }
 
-// maxValues limits the number of Set.byValue entries for one selector.
+// maxValues is the maximum number of label values under which one deletion selector is indexed in
+// Set.byValue.
 const maxValues = 1000
 
 // requiredLabel returns a label name and a list of distinct values, such that every series that

@@ -20,8 +20,9 @@ const (
 	// maxSeriesBytes is the maximum size of a series entry in the index. It fits about a million
 	// chunks, far more than one series has in a block.
 	maxSeriesBytes = 16 << 20
-	// maxResyncBytes is the maximum entry size that Resync tries. It is lower than maxSeriesBytes
-	// because the lengths read after a corrupt series may be garbage.
+	// maxResyncBytes is the largest series entry that Resync considers when it searches for the
+	// next valid entry after a corrupt one. It is lower than maxSeriesBytes because the lengths
+	// read during the search may be garbage.
 	maxResyncBytes = 1 << 20
 )
 

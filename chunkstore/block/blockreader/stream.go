@@ -45,10 +45,12 @@ type File struct {
 }
 
 const (
-	// slackBytes is the space reserved before a window for the unread tail of the previous window.
-	// Nearly all records are smaller, so a record that spans two windows needs no extra request.
+	// slackBytes is the spare space at the start of each read buffer, into which the unread end of
+	// the previous buffer is copied. Nearly all records are smaller, so a record that crosses a
+	// buffer boundary needs no extra request.
 	slackBytes = 16 << 10
-	// sideReadBytes is the minimum size of a read outside of the current window.
+	// sideReadBytes is the minimum size of a separate request for data outside of the stream's
+	// buffered range.
 	sideReadBytes = 64 << 10
 )
 
@@ -98,8 +100,9 @@ func (f *File) At(off, n int64) ([]byte, error) {
 // UpTo returns up to n bytes at offset off, stopping at offset limit.
 func (f *File) UpTo(off, n, limit int64) ([]byte, error) { return f.At(off, max(0, min(n, limit-off))) }
 
-// move is the slow path of At. It advances the window to off, or uses a side read if the range is
-// before the window or does not fit into it.
+// move is the slow path of File.At, for bytes that are not buffered. It advances the stream's
+// buffer to offset off. If the bytes lie before the buffer or do not fit into it, it reads them
+// with a separate request.
 func (s *Stream) move(f *File, off, n int64) ([]byte, error) {
 	switch c := s.current; {
 	case off < 0 || n < 0 || n > f.Size-off:
@@ -131,7 +134,7 @@ func (s *Stream) move(f *File, off, n int64) ([]byte, error) {
 	return s.window[off-s.start:][:n:n], nil
 }
 
-// fetch is a read of one window, possibly still in progress.
+// fetch is a read of one buffer's worth of a file, possibly still in progress.
 type fetch struct {
 	file     *File
 	start, n int64
@@ -147,8 +150,8 @@ func (f *fetch) run(ctx context.Context, src Source) {
 	close(f.done)
 }
 
-// loadWindow returns a completed fetch that contains offset off of f. It uses the prefetched window
-// if possible.
+// loadWindow reads the part of f that contains offset off into a buffer, and returns the completed
+// read. It uses prefetched data if possible.
 func (s *Stream) loadWindow(f *File, off int64) (*fetch, error) {
 	if next := s.next; next != nil {
 		<-next.done
@@ -163,8 +166,8 @@ func (s *Stream) loadWindow(f *File, off int64) (*fetch, error) {
 	return now, now.err
 }
 
-// newFetch prepares, but does not start, the read of the window at off. The offset must be within
-// the file.
+// newFetch prepares, but does not start, a read of one buffer's worth of f at offset off. The
+// offset must be within the file.
 func (s *Stream) newFetch(f *File, off int64) *fetch {
 	end := f.Size
 	if s.current == nil && f.Size <= s.windowSize {
@@ -182,7 +185,7 @@ func (s *Stream) newFetch(f *File, off int64) *fetch {
 	return &fetch{file: f, start: off, n: n, buf: buf, done: make(chan struct{})}
 }
 
-// readAhead starts prefetching the next window, if prefetching is enabled.
+// readAhead starts reading the stream's next buffer in the background, if prefetching is enabled.
 func (s *Stream) readAhead() {
 	if s.background == nil {
 		return
@@ -202,7 +205,8 @@ func (s *Stream) readAhead() {
 	}
 }
 
-// sideRead returns n bytes at offset off of f without moving the window.
+// sideRead returns n bytes at offset off of f without changing the stream's position or its main
+// buffer.
 func (s *Stream) sideRead(f *File, off, n int64) ([]byte, error) {
 	if f == s.sideFile && off >= s.sideStart && off+n <= s.sideStart+int64(len(s.side)) {
 		return s.side[off-s.sideStart:][:n:n], nil

@@ -96,8 +96,8 @@ type Config struct {
 	SingleWriter bool   `yaml:"single_writer"`
 	Prefix       string `yaml:"prefix"`
 	RootTenant   string `yaml:"root_tenant"`
-	// AcceptNewIdentity is the identity of the previous bucket. Setting it allows the instance to
-	// start with a different bucket.
+	// AcceptNewIdentity allows an instance with existing data to start with a different bucket. It
+	// must be set to the ID stored in the previous bucket, which the startup error shows.
 	AcceptNewIdentity string `yaml:"accept_new_identity"`
 
 	Filesystem struct {

@@ -41,7 +41,8 @@ const checkTimeout = 10 * time.Second
 // resolve the problem.
 var ErrMismatch = errors.New("bucket identity mismatch")
 
-// Config provides a Guard with the expected bucket identity and the means to store and share it.
+// Config configures a Guard. It provides the identity (a random ID stored in the bucket) that the
+// Guard expects, and callbacks to save that ID locally and to share it with the cluster.
 type Config struct {
 	// Known is the identity that this process stored before its last restart, or "" if there is
 	// none.
@@ -49,14 +50,15 @@ type Config struct {
 	// Remember durably stores an identity, or removes the stored identity if id is "". If Remember
 	// is nil, the process stores no identity and expects the identity of its cluster.
 	Remember func(id string) error
-	// Used means that the data directory may have been used with a bucket whose identity was not recorded. The
-	// process then writes no identity to an empty bucket, because a volume that is not mounted looks the same.
+	// Used is true if the data directory may have been used with a bucket whose ID was not
+	// recorded. The process then does not write an ID to an empty bucket, because that bucket could
+	// be an unmounted volume.
 	Used bool
-	// Create allows this process to write an identity to a bucket that has none. If it is false and
-	// no identity is expected, such a bucket is accepted as one that predates identities.
+	// Create allows this process to write a random ID to a bucket that has none. If it is false and
+	// no ID is expected, such a bucket is accepted, because older releases wrote no ID.
 	Create bool
-	// Former is an identity that the operator allows to be replaced. If the expected identity
-	// equals Former, the Guard accepts a different bucket and expects that bucket from then on.
+	// Former is the ID of a previous bucket that the operator has agreed to replace. If the Guard
+	// expects this ID, it accepts a different bucket and expects that bucket from then on.
 	Former string
 	// Cluster returns the identity that the cluster uses and the member that announced it. id is ""
 	// if none was announced. Cluster is nil if the process is not part of a cluster.
@@ -69,7 +71,8 @@ type Config struct {
 }
 
 // Guard is a bucket.Bucket that rejects all operations unless the underlying bucket has the
-// expected identity. A rejection is an error of kind Unavailable that wraps ErrMismatch.
+// expected identity, a random ID stored in the bucket. A rejection is an error of kind Unavailable
+// that wraps ErrMismatch.
 //
 // Guard checks the identity before the first operation, before a conditional put, and after an
 // empty listing. It also checks at most once a minute if an object is not found. If a check cannot
@@ -173,8 +176,9 @@ func (g *Guard) setState(s *checkResult) {
 	}
 }
 
-// admit implements bucket.Admit. It reuses the last result if that is a rejection or is at most
-// maxAge old. Otherwise, it checks the identity again.
+// admit returns an error if the bucket does not have the expected ID. It implements bucket.Admit.
+// It reuses the last result if that is a rejection or is at most maxAge old, and otherwise reads
+// the ID again.
 func (g *Guard) admit(ctx context.Context, maxAge time.Duration) error {
 	if s := g.state.Load(); s != nil && (s.err != nil || g.now().Sub(s.began) <= maxAge) {
 		return s.err
@@ -236,10 +240,11 @@ func (g *Guard) checkDue(sinceLastCheck time.Duration) bool {
 	}
 }
 
-// announcedID returns the identity to announce to the cluster. A stored identity is announced even
-// while the bucket is rejected or unreachable, so that a member that starts in the meantime does
-// not accept an empty bucket. An identity that was first seen after startup is withheld if the
-// cluster announces a different identity.
+// announcedID returns the bucket ID that this process publishes to the other cluster members.
+//
+// An ID stored on disk is published even while the bucket is rejected or unreachable, so that a
+// member that starts in the meantime does not accept an empty bucket. If this process started
+// without a stored ID and disagrees with the cluster, it publishes nothing.
 func (g *Guard) announcedID() string {
 	if g.cfg.Remember == nil {
 		id, mismatch := g.State()
@@ -316,12 +321,12 @@ func (g *Guard) clusterID() (id, by string) {
 	return g.cfg.Cluster()
 }
 
-// create writes a new identity to the bucket if Config.Create allows it, and returns the identity.
+// create writes a new random ID to the bucket if Config.Create allows it, and returns the ID.
 //
 // If the write fails, for example because the bucket is full, create logs a warning and returns "".
-// The bucket is then used without an identity, and a later check retries. The same applies to an
-// empty bucket if Config.Used is set, because it may be the wrong bucket. If the bucket is
-// replacing a known bucket, a failure is returned as an error instead.
+// The bucket is then used without an ID, and a later check retries. An empty bucket is treated the
+// same way if Config.Used is set, because it may be the wrong bucket. If replacing is true, the
+// operator is switching buckets, and a failure is returned as an error instead.
 func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 	if !g.cfg.Create {
 		return "", nil
@@ -394,8 +399,9 @@ func (g *Guard) remember(id string) {
 	g.saved = true
 }
 
-// forget discards an identity that this process adopted after startup, before it learned the
-// cluster's identity. It keeps an identity that was stored before startup.
+// forget discards the expected bucket ID after it turned out to differ from the cluster's. It does
+// so only if this process started without a stored ID, and so took the ID from a bucket that may be
+// the wrong one.
 func (g *Guard) forget() {
 	if !g.fresh || g.cfg.Remember == nil || g.known == "" {
 		return
@@ -407,9 +413,9 @@ func (g *Guard) forget() {
 	g.known, g.saved = "", false
 }
 
-// mismatchError returns the error that rejects the bucket. found describes the identity in the
-// bucket. If clusterID is not empty, it is the identity that the member by announced. Otherwise,
-// the expected identity is g.known.
+// mismatchError returns the error that rejects a bucket with an unexpected ID. The parameter found
+// describes the ID in the bucket. The expected ID is clusterID, announced by the cluster member
+// named in the parameter by, or g.known if clusterID is empty.
 func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
 	if clusterID != "" {

@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// Key is the object key of a bucket's identity. Its prefix is not a valid tenant ID.
+// Key is the key of the object that stores a bucket's identity, a random ID. Its prefix is not a
+// valid tenant ID.
 const Key = "~duramen/identity.json"
 
 // maxObjectBytes limits how much of the identity object is read. The object normally has about 80
@@ -48,7 +49,8 @@ func decode(data []byte) (string, error) {
 	return o.ID, nil
 }
 
-// Find returns the identity of a bucket, or "" if it has none. It sends one request.
+// Find returns the random ID that is stored in a bucket to identify it, or "" if there is none. It
+// sends one request.
 func Find(ctx context.Context, bkt bucket.Bucket) (string, error) {
 	data, err := read(ctx, bkt)
 	if errors.Is(err, bucket.ErrNotFound) {

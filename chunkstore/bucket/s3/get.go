@@ -87,9 +87,9 @@ func (b *Bucket) getRange(ctx context.Context, key string, off, length int64, et
 	return &body{ReadCloser: r, ctx: ctx, b: b, key: key, etag: info.ETag, off: off, remaining: n}, nil
 }
 
-// rangeLength returns the expected body length of a response to a request for the bytes off to
-// last, both inclusive. It returns ErrNotS3 if the Content-Range or Content-Length header does not
-// match the request.
+// rangeLength validates the response headers of a request for the inclusive byte range [off, last],
+// and returns the expected body length. It returns ErrNotS3 if Content-Range or Content-Length does
+// not match the request.
 func rangeLength(contentRange string, contentLength, off, last int64) (int64, error) {
 	if contentRange == "" && off == 0 && contentLength >= 0 && contentLength-1 <= last {
 		return contentLength, nil // The server sent the whole object, which the range covers.

@@ -44,8 +44,8 @@ type candidate struct {
 }
 
 // futureTolerance is how far a block's time range may extend past the time at which the block was
-// written. Samples are accepted at most 30 minutes into the future, but the writer's clock may be
-// wrong.
+// written, before its meta.json is considered corrupt. Samples are accepted at most 30 minutes into
+// the future, but the writer's clock may be wrong.
 const futureTolerance = 24 * time.Hour
 
 // inspectBlock classifies a block by comparing its meta.json with the objects in its directory. It
@@ -96,7 +96,7 @@ func inspectBlock(ctx context.Context, bkt bucket.Bucket, tenantID string, id ul
 	return c, nil
 }
 
-// reject sets the candidate's verdict and reason, and returns c.
+// reject records why the block cannot be added to the manifest, and returns c.
 func (c *candidate) reject(v verdict, reason string, args ...any) *candidate {
 	c.verdict, c.reason = v, fmt.Sprintf(reason, args...)
 	return c

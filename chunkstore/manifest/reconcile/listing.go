@@ -32,8 +32,8 @@ type listing struct {
 	current ulid.ULID // The block directory being listed. Zero between directories.
 }
 
-// blockDir describes the objects in a block's directory, and the block's marks in the tenant's
-// markers directory. Times come from the object store.
+// blockDir describes the objects in a block's directory, and any deletion or no-compact marker
+// files for the block. Times come from the object store.
 type blockDir struct {
 	files  map[string]bucket.Object // Keyed by name. Excludes marks.
 	newest time.Time                // Latest modification time in files.
@@ -80,8 +80,8 @@ func (f *blockDir) dataBytes() (sum int64) {
 }
 
 // listBlocks lists the objects under prefix and groups them by block. prefix is either the tenant's
-// directory or the directory of one block. A listing of one block does not include its marks in the
-// tenant's markers directory.
+// directory or the directory of one block. In the latter case, the result lacks the block's marker
+// files under <tenant>/markers/.
 func listBlocks(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string) (*listing, error) {
 	l := &listing{dirs: map[ulid.ULID]*blockDir{}}
 	err := bkt.List(ctx, prefix, true, func(o bucket.Object) error {
@@ -95,9 +95,9 @@ func listBlocks(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string)
 	return l, nil
 }
 
-// enter records that the listing has moved on to the directory id. It discards the previous
-// directory if that is not a block. Other programs also name directories by ULID, and may have
-// millions of them.
+// enter is called when a bucket listing reaches the directory named id. It discards the previous
+// directory if that had no block files. This saves memory, because other programs also name
+// directories by ULID and may have millions of them.
 func (l *listing) enter(id ulid.ULID) {
 	if f := l.dirs[l.current]; f != nil && !f.isBlock {
 		delete(l.dirs, l.current)

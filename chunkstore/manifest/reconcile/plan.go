@@ -13,20 +13,21 @@ import (
 )
 
 const (
-	// settleTime is how long the reconciler waits before it acts on a change that may be
-	// incomplete. A block whose meta.json has no file list may still be uploading. A new deletion
-	// mark may belong to a compaction whose output the listing missed, because listings are not
-	// atomic.
+	// settleTime is how long the reconciler waits before it acts on a change in the bucket that may
+	// still be in progress. For example, a block whose meta.json has no file list may still be
+	// uploading. A block that was just marked for deletion may have a compacted replacement that
+	// the bucket listing missed.
 	settleTime = 10 * time.Minute
 
-	// unreplacedWait is how long a foreign block stays listed after it was marked for deletion, if
-	// no other block has its samples. This happens when another system applies retention. Cortex,
-	// Mimir and Thanos keep the objects of a marked block for at least 12 hours.
+	// unreplacedWait is how long a block from Cortex, Mimir or Thanos stays in the manifest after
+	// it was marked for deletion, if no other block has its samples. This happens when these
+	// systems apply retention. They keep the objects of a marked block for at least 12 hours.
 	unreplacedWait = time.Hour
 
-	// orphanAge is how long a block directory must be unchanged before it is deleted as an
-	// abandoned upload or as the output of a failed swap. Active uploads change it much more often.
-	// An ingester retries every few minutes, and a compactor uploads files one after another.
+	// orphanAge is how long a block that is not in the manifest must be unchanged before it is
+	// deleted as the leftover of a failed upload or compaction. Active uploads change it much more
+	// often. An ingester retries every few minutes, and a compactor uploads files one after
+	// another.
 	orphanAge = 24 * time.Hour
 
 	// peerDeleteWait is how long the reconciler waits for Cortex, Mimir or Thanos to delete a block
@@ -46,11 +47,13 @@ const (
 // Reasons why a block in the bucket is not listed in the manifest. They are values of the reason
 // label of duramen_reconcile_excluded_blocks, as are all verdicts except verdictComplete.
 const (
-	excludedCovered    = "covered"     // Its samples are in listed blocks, were dropped, or belong to a deleted tenant.
-	excludedMarked     = "marked"      // The block or its tenant is marked for deletion.
-	excludedSettling   = "settling"    // The block may still be uploading.
-	excludedLostOutput = "lost_output" // A compactor output whose swap failed or has not happened yet.
-	// excludedUncovered is an unlisted compactor output with samples that no listed block has.
+	excludedCovered  = "covered"  // Its samples are in listed blocks, were dropped, or belong to a deleted tenant.
+	excludedMarked   = "marked"   // The block or its tenant is marked for deletion.
+	excludedSettling = "settling" // The block may still be uploading.
+	// A compacted block that has not replaced its inputs in the manifest, or failed to.
+	excludedLostOutput = "lost_output"
+	// excludedUncovered is the reason for a compacted block that was never added to the manifest,
+	// although it has samples that no block in the manifest has.
 	excludedUncovered = "uncovered_output"
 	excludedRemoved   = "removed" // The block was removed, and its objects await deletion.
 	// excludedKept is a removed block whose objects are kept, either for inspection or because its
@@ -63,15 +66,16 @@ var excludedReasons = []string{
 	excludedCovered, excludedMarked, excludedSettling, excludedLostOutput, excludedUncovered, excludedRemoved, excludedKept,
 }
 
-// planInput is the state of one tenant from which makePlan computes a plan.
+// planInput is the state from which makePlan decides how to reconcile one tenant. It mainly
+// consists of the tenant's manifest and a listing of its blocks in the bucket.
 type planInput struct {
 	manifest   *manifest.Manifest
 	listing    *listing
 	candidates map[ulid.ULID]*candidate // The blocks that are neither listed nor removed.
-	// gone holds the listed blocks whose meta.json is missing. Each was confirmed by a direct
-	// request, because a listing can omit objects. The value is when the file was first found
-	// missing. It is the zero time if this process never saw the block intact, so that there is no
-	// evidence of an ongoing deletion.
+	// gone holds the blocks that are in the manifest but whose meta.json is missing from the
+	// bucket, as confirmed by a direct request. The value is when the file was first found missing.
+	// It is the zero time if this process never saw the block intact, and so has no evidence of a
+	// recent deletion.
 	gone map[ulid.ULID]time.Time
 	// now is the earlier of the local time and the object store's time.
 	now         time.Time
@@ -87,16 +91,17 @@ type plan struct {
 	// noCompact holds the listed blocks that have a no-compact mark that the manifest does not
 	// record yet.
 	noCompact []ulid.ULID
-	// suspects holds the listed blocks that have missing objects according to the listing.
+	// suspects holds the blocks that are in the manifest but appear to have missing objects in the
+	// bucket listing.
 	suspects []ulid.ULID
 	// unmarked holds the removed blocks that still have objects and need a deletion mark.
 	unmarked []manifest.RemovedBlock
-	// obsolete holds the removed blocks whose objects are due for deletion. orphans holds the block
-	// directories to delete that no manifest has listed.
+	// obsolete holds the blocks that were removed from the manifest and whose objects are due for
+	// deletion. orphans holds the blocks to delete that were never in the manifest.
 	obsolete, orphans []ulid.ULID
 	withheld          bool // True if deletions were postponed because of clock skew.
-	// nextDue is the earliest time at which a postponed action reaches its minimum age. It is zero
-	// if no action is waiting.
+	// nextDue is the earliest time at which a postponed action, such as deleting a block after its
+	// deletion delay, becomes due. It is zero if no action is waiting.
 	nextDue time.Time
 
 	findings
@@ -121,7 +126,8 @@ type foreignDeletion struct {
 	evidence string
 }
 
-// makePlan computes the plan for one tenant. It sends no requests.
+// makePlan decides which blocks to add to or remove from a tenant's manifest, and which blocks to
+// delete from the bucket. It does no I/O.
 func makePlan(s *planInput) *plan {
 	p := &plan{planInput: s}
 	p.excluded, p.needsReview, p.foreign = map[string]int{}, map[ulid.ULID]string{}, map[ulid.ULID]foreignDeletion{}
@@ -134,8 +140,8 @@ func makePlan(s *planInput) *plan {
 	return p
 }
 
-// reachedAge reports whether at least age has passed since t. If not, it updates p.nextDue with the
-// time at which that will be the case.
+// reachedAge reports whether at least the duration age has passed since t. If not, it records in
+// p.nextDue when that will be the case, so that the tenant is scanned again in time.
 func (p *plan) reachedAge(t time.Time, age time.Duration) bool {
 	if p.now.Sub(t) >= age {
 		return true
@@ -163,8 +169,8 @@ func (f *blockDir) lacksObjects(b *manifest.Block) bool {
 	return !ok || !contiguous || segments == 0 && b.Chunks > 0 || meta.Size+f.dataBytes() < b.SizeBytes
 }
 
-// coverage tracks the source blocks that are accounted for, because a set of blocks contains them
-// or because they were dropped.
+// coverage determines whether a block is redundant. It tracks the source blocks (the original level
+// 1 blocks) whose samples are either contained in other blocks or were deleted on purpose.
 type coverage struct {
 	manifest.Coverage
 
@@ -184,7 +190,8 @@ func newCoverage(removed []manifest.RemovedBlock, blocks ...manifest.Block) cove
 	return c
 }
 
-// covers reports whether all samples of b are in the tracked blocks or were dropped.
+// covers reports whether block b is redundant, because all of its samples are in the blocks
+// recorded in c or were deleted on purpose.
 func (c coverage) covers(b *manifest.Block) bool {
 	return c.Holds(b.ULID, b.Shard) || !slices.ContainsFunc(b.Sources, func(source ulid.ULID) bool {
 		_, gone := c.dropped[source]
@@ -192,13 +199,14 @@ func (c coverage) covers(b *manifest.Block) bool {
 	})
 }
 
-// replaced reports whether the tracked blocks contain all sources of b, so that b can be removed. A
-// single shard of a source counts as the whole source.
+// replaced reports whether b can be removed from the manifest because the blocks recorded in c
+// contain the data of all of its source blocks. If another system split a source block into shards,
+// one shard is accepted as sufficient.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
-// adopt splits blocks into adopted blocks, which it adds to the coverage, and blocks that are
-// already covered. It prefers blocks with more sources, then blocks of a higher level, then newer
-// blocks. It sorts the argument in place.
+// adopt selects the blocks to add to the manifest and records them in c. The remaining blocks are
+// redundant and are returned as covered. Among blocks with the same data, it prefers more source
+// blocks, then a higher compaction level, then the newer block. It sorts the argument in place.
 func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Block) {
 	slices.SortFunc(blocks, func(a, b manifest.Block) int {
 		return cmp.Or(cmp.Compare(len(b.Sources), len(a.Sources)), cmp.Compare(b.Level, a.Level), b.ULID.Compare(a.ULID))
@@ -278,8 +286,9 @@ func (p *plan) recordForeignDeletion(id ulid.ULID) {
 	}
 }
 
-// exclusionReason returns why the candidate must not be adopted, or "" if it is eligible. The
-// caller must still check an eligible block for redundancy with coverage.adopt.
+// exclusionReason returns why a block that was found in the bucket must not be added to the
+// manifest, or "" if it is eligible. The caller must still use coverage.adopt to check that an
+// eligible block is not redundant.
 func (p *plan) exclusionReason(c *candidate, f *blockDir, covered coverage) string {
 	marked := !f.markedAt.IsZero()
 	switch {
@@ -301,7 +310,8 @@ func (p *plan) exclusionReason(c *candidate, f *blockDir, covered coverage) stri
 	}
 }
 
-// sweep selects the orphaned and removed blocks whose objects can be deleted.
+// sweep selects the blocks to delete from the bucket. These are leftovers of failed uploads or
+// compactions, and blocks that were removed from the manifest.
 func (p *plan) sweep() {
 	// The sources of unlisted blocks. If such a source was dropped, its removal record must stay,
 	// or the block could be adopted.
@@ -333,8 +343,9 @@ func (p *plan) sweep() {
 	}
 }
 
-// sweepRemoved plans the next step for a removed block: write its deletion mark, delete its
-// objects, or forget it. f is nil if the listing shows no object of the block.
+// sweepRemoved selects the next cleanup step for a block that was removed from the manifest. The
+// steps are to write its deletion mark, to delete its objects, and finally to delete its entry from
+// Manifest.Removed. f is nil if the bucket listing shows no object of the block.
 func (p *plan) sweepRemoved(r manifest.RemovedBlock, f *blockDir, needed map[ulid.ULID]struct{}) {
 	removed := time.UnixMilli(r.RemovedAt)
 	_, isSource := needed[r.ULID]
@@ -362,8 +373,8 @@ func (p *plan) sweepRemoved(r manifest.RemovedBlock, f *blockDir, needed map[uli
 	}
 }
 
-// mayBeLastCopy reports whether the block that replaced r has missing objects. In that case, r may
-// be the only intact copy of its samples.
+// mayBeLastCopy reports whether the removed block r may be the only intact copy of its samples,
+// because the compacted block that replaced it has missing objects.
 func (p *plan) mayBeLastCopy(r manifest.RemovedBlock) bool {
 	return !r.Dropped && slices.ContainsFunc(p.suspects, func(id ulid.ULID) bool {
 		b, listed := p.manifest.Find(id)
@@ -377,8 +388,8 @@ func (p *plan) changesManifest() bool {
 	return len(c.Add)+len(c.Replace)+len(c.Unlist)+len(c.Forget) > 0
 }
 
-// needsRescan reports whether the plan has actions or corrupt blocks that the next scan must follow
-// up, even if the tenant is idle.
+// needsRescan reports whether the tenant must be scanned again in the next round, even if it is
+// idle. This is the case if this scan changes or postpones anything, or found corrupt blocks.
 func (p *plan) needsRescan() bool {
 	return p.withheld || p.changesManifest() || len(p.corrupt)+len(p.noCompact)+len(p.unmarked)+len(p.obsolete)+len(p.orphans) > 0
 }

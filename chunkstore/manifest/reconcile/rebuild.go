@@ -32,9 +32,10 @@ type RebuildOptions struct {
 type RebuildResult struct {
 	// Manifest is the rebuilt manifest. Its Version is 0 after a dry run.
 	Manifest *manifest.Manifest `json:"manifest"`
-	// Readable is the newest readable version before the rebuild. Its removed blocks, lost ranges,
-	// deletions and block annotations are carried over. If no version was readable, its Version is
-	// 0, and deleted samples that are still in a block become visible again.
+	// Readable is the newest manifest version that could be decoded before the rebuild. Its records
+	// of removed blocks, lost samples and series deletions are carried over, as is its per-block
+	// metadata. If no version was readable, its Version is 0, and deleted samples that are still in
+	// a block become visible again.
 	Readable *manifest.Manifest `json:"-"`
 	// Newest is the highest version number before the rebuild, or 0 if there was no version.
 	Newest uint64 `json:"newest"`

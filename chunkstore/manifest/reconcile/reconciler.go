@@ -152,9 +152,9 @@ func (r *Reconciler) scanLoop(ctx context.Context) error {
 	}
 }
 
-// Scan reconciles the tenants that this process owns and that are due. It distributes their start
-// times evenly over spread. An error in one tenant is logged and counted, and does not stop the
-// scan. Scan returns only errors that affect all tenants.
+// Scan reconciles the tenants that this process owns and that are due. Their start times are
+// distributed evenly over the given duration. An error in one tenant is logged and counted, and
+// does not stop the scan. Scan returns only errors that affect all tenants.
 func (r *Reconciler) Scan(ctx context.Context, spread time.Duration) error {
 	now, err := r.currentScanTime(ctx)
 	if err != nil {
@@ -267,9 +267,9 @@ func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTi
 	r.recordResult(tenantID, t, p, err)
 }
 
-// nextScan returns when the tenant's directory must be listed again, or the zero time for the next
-// scan. The interval grows with the time since the last block was added. It ends early if a
-// postponed action becomes due.
+// nextScan returns when the tenant's bucket directory must be scanned again. The zero time means in
+// the next round. Tenants are scanned less often the longer they have had no new blocks, but no
+// later than when a postponed action, such as a block deletion, becomes due.
 func (r *Reconciler) nextScan(listedAt time.Time, p *plan) time.Time {
 	if p.needsRescan() {
 		return time.Time{}
@@ -316,7 +316,7 @@ func (r *Reconciler) retainTenants(tenants []string) {
 }
 
 // recordResult stores the result of a tenant's scan and reports it in metrics and logs. p is nil if
-// the tenant is being deleted or if the scan failed before it had a plan.
+// the tenant is being deleted or if the scan failed early.
 func (r *Reconciler) recordResult(tenantID string, t *tenantState, p *plan, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -344,8 +344,8 @@ func (r *Reconciler) recordResult(tenantID string, t *tenantState, p *plan, err 
 	r.log.Log(context.Background(), level, "tenant reconciliation failed", "tenant", tenantID, "err", err)
 }
 
-// logFindings logs up to maxLoggedBlocks blocks that an operator should check. It skips the foreign
-// deletions in known, which the previous scan found.
+// logFindings logs up to maxLoggedBlocks blocks that an operator should check. It skips the blocks
+// in the map named known, whose deletion by another system the previous scan has already found.
 func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDeletion, p *findings) {
 	n := 0
 	withinLimit := func() bool { n++; return n <= maxLoggedBlocks }
@@ -392,7 +392,8 @@ func (r *Reconciler) updateGauges() {
 	r.metrics.deleting.Set(float64(deleting))
 }
 
-// findings returns the findings of the tenant's last scan. The returned maps are immutable.
+// findings returns the problems, such as corrupt blocks, that the last scan found for the tenant.
+// The returned maps are immutable.
 func (r *Reconciler) findings(tenantID string) findings {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -17,12 +17,13 @@ import (
 )
 
 const (
-	// planAttempts limits how often a scan makes a plan if concurrent manifest changes cause
-	// conflicts.
+	// planAttempts is the maximum number of attempts to reconcile a tenant's manifest in one scan.
+	// An attempt fails if another process changes the manifest concurrently.
 	planAttempts = 3
 
-	// deletionsPerScan limits the removed blocks, and separately the orphans, that one scan deletes
-	// per tenant. It keeps one tenant from delaying the rest.
+	// deletionsPerScan limits how many blocks one scan deletes from the bucket per tenant, so that
+	// one tenant cannot delay the rest. It applies separately to blocks removed from the manifest
+	// and to leftovers of failed uploads or compactions.
 	deletionsPerScan = 1000
 )
 
@@ -51,8 +52,9 @@ func (s *scan) run(ctx context.Context) (*plan, error) {
 	)
 }
 
-// updateManifest makes a plan and applies its manifest change. After a conflict, it starts again
-// with a new listing.
+// updateManifest compares the tenant's manifest with the blocks in the bucket, and adds or removes
+// blocks accordingly. If the manifest was changed concurrently, it starts again with a new bucket
+// listing.
 func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 	for attempt := 1; ; attempt++ {
 		in, err := s.gather(ctx)
@@ -84,9 +86,10 @@ func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 	}
 }
 
-// gather lists the tenant's directory, refreshes the manifest and inspects the unknown blocks. The
-// listing must come first. Otherwise, a block that was added in between would appear in the listing
-// and be unknown to the manifest.
+// gather collects the state needed to reconcile a tenant. It lists the tenant's bucket directory,
+// refreshes the manifest, and inspects the blocks that the manifest does not record. The listing
+// must come first. Otherwise, a block added between the two steps would wrongly appear to be
+// missing from the manifest.
 func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	l, err := listBlocks(ctx, s.bkt, s.tenant, s.tenant+"/")
 	if err != nil {
@@ -130,9 +133,9 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	return in, nil
 }
 
-// makePlan computes the tenant's plan. It verifies each listed block that has missing objects in
-// the listing with direct requests. If a meta.json is really missing, it plans again with that
-// information.
+// makePlan decides which manifest changes and block deletions the tenant needs. A bucket listing
+// can omit objects, so blocks that appear incomplete are first checked with direct requests. If a
+// meta.json is really missing, the decision is made again with that information.
 func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	p := makePlan(in)
 	in.gone = map[ulid.ULID]time.Time{}
@@ -165,8 +168,9 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	return p, nil
 }
 
-// confirmGone removes from c.Forget the blocks whose meta.json still exists. For the remaining
-// blocks, it deletes the marks in the tenant's markers directory.
+// confirmGone double-checks the removed blocks that the manifest is about to stop tracking
+// (c.Forget). A block whose meta.json still exists is taken out of c.Forget. For the other blocks,
+// it deletes the leftover marker files under <tenant>/markers/.
 func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	var forget []ulid.ULID
 	for _, id := range c.Forget {
@@ -189,7 +193,8 @@ func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	return nil
 }
 
-// report counts the adopted blocks and logs the applied manifest change.
+// report logs the blocks that a scan added to or removed from the manifest, and counts the added
+// blocks in a metric.
 func (s *scan) report(c *manifest.Change) {
 	for i := range c.Add {
 		b := &c.Add[i]
@@ -248,8 +253,8 @@ func (s *scan) deleteRemoved(ctx context.Context, ids []ulid.ULID) error {
 	})
 }
 
-// deleteOrphans deletes orphaned block directories. It lists and inspects each directory again
-// first, in case an upload has resumed.
+// deleteOrphans deletes blocks that are leftovers of failed uploads or compactions. It lists and
+// inspects each block again first, in case an upload has resumed.
 func (s *scan) deleteOrphans(ctx context.Context, ids []ulid.ULID) error {
 	return s.deleteBlocks(ctx, ids, deletedOrphan, func(m *manifest.Manifest, id ulid.ULID) (bool, error) {
 		l, err := listBlocks(ctx, s.bkt, s.tenant, block.Prefix(s.tenant, id))

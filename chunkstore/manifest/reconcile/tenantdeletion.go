@@ -46,9 +46,10 @@ func (r *Reconciler) scanDeletedTenant(
 	return false, err
 }
 
-// resolveMark handles an unfinished deletion mark of a tenant whose manifest records no pending
-// deletion. A Duramen mark is left over from a cancelled or finished deletion. A mark from Cortex
-// or Mimir is a new deletion request. resolveMark returns the resulting manifest.
+// resolveMark handles a tenant that has a deletion marker file in the bucket, although its manifest
+// records no pending deletion. If Duramen wrote the marker, it is left over from a cancelled or
+// finished deletion. If Cortex or Mimir wrote it, it is a new deletion request. resolveMark returns
+// the resulting manifest.
 func (r *Reconciler) resolveMark(
 	ctx context.Context, tenantID string, m *manifest.Manifest, mark tenantdeletion.Mark,
 ) (*manifest.Manifest, error) {

@@ -50,8 +50,9 @@ func (m *Ensurer) listObjects(ctx context.Context, key blockKey) (objectSizes, e
 	return o, errkind.Transient(err)
 }
 
-// build waits for a build slot and builds the block's series index on the local disk. It skips the
-// build if all waiting queries were canceled in the meantime.
+// build builds the block's series index on the local disk, after waiting until fewer than maxBuilds
+// builds are running. It skips the build if all queries that need the index were canceled in the
+// meantime.
 func (m *Ensurer) build(ctx context.Context, key blockKey, b manifest.Block, o objectSizes, j *job) (s block.SeriesIndex, err error) {
 	done, err := m.builds.Acquire(ctx, admission.Request{Tenant: key.tenant})
 	if err != nil {
@@ -178,8 +179,9 @@ func (m *Ensurer) uploadOrKeep(ctx context.Context, key string, s block.SeriesIn
 	return nil
 }
 
-// keep registers a series index as stored on the local disk if it fits within Config.KeepBytes. It
-// returns the bytes used by previously kept series indexes and whether the new one was registered.
+// keep records that a series index whose upload failed stays on the local disk, provided that it
+// fits within Config.KeepBytes. It returns the disk space that other such indexes already use, and
+// whether this index fits.
 func (m *Ensurer) keep(key string, s block.SeriesIndex) (used int64, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
