@@ -314,7 +314,7 @@ func (m *Meta) setShard(shard string) error {
 		m.unknown = map[string]any{"thanos": map[string]any{"extensions": map[string]any{"partition_info": info}}}
 		return nil
 	}
-	return fmt.Errorf("unknown shard format %q", shard)
+	return fmt.Errorf("unknown shard format %q: must be like \"1_of_4\" (Mimir) or \"partition 1 of 4\" (Cortex)", shard)
 }
 
 // shardLabel is the label in which Mimir's split-and-merge compactor records a block's shard, such

@@ -107,7 +107,7 @@ func ReadDirectory(
 		return nil, 0, err
 	}
 	if directoryBytes > size-int64(len(seriesindex.Magic)) {
-		return nil, 0, fmt.Errorf("%w: file of %d bytes is too small for its directory of %d bytes", seriesindex.ErrCorrupt, size, directoryBytes)
+		return nil, 0, fmt.Errorf("%w: file of %d bytes is too small for its directory (table of contents) of %d bytes", seriesindex.ErrCorrupt, size, directoryBytes)
 	}
 
 	if directoryBytes > first {
@@ -175,7 +175,7 @@ func buildSeriesIndex(
 ) (s SeriesIndex, err error) {
 	defer func() { // The decoder may read out of bounds on a corrupt or malicious index.
 		if p := recover(); p != nil {
-			err = fmt.Errorf("decoder panicked: %v", p)
+			err = fmt.Errorf("TSDB index decoder panicked: %v", p)
 		}
 	}()
 

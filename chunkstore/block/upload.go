@@ -127,7 +127,7 @@ func localFiles(dir string) ([]File, error) {
 			continue
 		}
 		if n != len(files)+1 {
-			return nil, errkind.New(errkind.Corrupt, "%s is missing", SegmentName(len(files)+1))
+			return nil, errkind.New(errkind.Corrupt, "chunk file %s is missing", SegmentName(len(files)+1))
 		}
 		files = append(files, File{Name: name})
 	}
@@ -142,7 +142,7 @@ func localFiles(dir string) ([]File, error) {
 			return nil, err
 		}
 		if info.Size() == 0 {
-			return nil, errkind.New(errkind.Corrupt, "%s is empty", files[i].Name)
+			return nil, errkind.New(errkind.Corrupt, "block file %s is empty", files[i].Name)
 		}
 		files[i].SizeBytes = info.Size()
 	}

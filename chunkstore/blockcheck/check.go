@@ -222,7 +222,7 @@ func (c *checker) checkULIDs(meta []byte) {
 		Compaction struct{ Sources []string }
 	}
 	if err := json.Unmarshal(meta, &text); err != nil || text.ULID != c.id.String() {
-		c.fault(block.MetaName, -1, "", "ULID %q does not match the block", text.ULID)
+		c.fault(block.MetaName, -1, "", "ULID %q does not match the block's directory name", text.ULID)
 	}
 	for _, source := range text.Compaction.Sources {
 		if id, err := ulid.ParseStrict(source); err != nil || id.String() != source {
@@ -254,7 +254,7 @@ func (c *checker) checkCounts() {
 		compare("histogram samples", m.Stats.NumHistogramSamples, c.sum.HistogramSamples)
 	}
 	if len(wrong) > 0 {
-		c.fault(block.MetaName, -1, "", "stats list %s", strings.Join(wrong, ", "))
+		c.fault(block.MetaName, -1, "", "block statistics are wrong: stats list %s", strings.Join(wrong, ", "))
 	}
 }
 

@@ -129,7 +129,7 @@ func (c *checker) checkPages(f *blockreader.File, d *seriesindex.Directory, dec 
 	for _, i := range numbers {
 		e := d.Page(i)
 		if e.Offset != at || e.Length > end-at {
-			c.fault(f.Name, at, "", "expected a page that starts here and ends by offset %d, but the next page spans %d to %d", end, e.Offset, e.Offset+e.Length)
+			c.fault(f.Name, at, "", "expected a series index page that starts here and ends by offset %d, but the next page spans %d to %d", end, e.Offset, e.Offset+e.Length)
 			return sums, false, nil
 		}
 		packed, err := f.At(e.Offset, e.Length)
@@ -150,7 +150,7 @@ func (c *checker) checkPages(f *blockreader.File, d *seriesindex.Directory, dec 
 	}
 
 	if at != end {
-		c.fault(f.Name, at, "", "%d bytes are not part of any page", end-at)
+		c.fault(f.Name, at, "", "%d bytes are not part of any page of the series index", end-at)
 	}
 	if ok {
 		if err := pageChecker.End(); err != nil {

@@ -55,9 +55,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.LimitBytes, "chunkstore.memory.limit-bytes", 0,
 		"Memory limit in bytes from which the chunkstore's cache and buffer sizes are calculated. If 0, the smallest of the container limit (cgroup v1 or v2), GOMEMLIMIT and physical memory is used. It does not limit the memory of the whole process.")
 	f.Float64Var(&c.DirectoriesFraction, "chunkstore.memory.directories-fraction", 0.05,
-		"Fraction of the memory limit for caching series index directories. A directory locates the series of each metric in a block.")
+		"Fraction of the memory limit for caching the tables of contents (directories) of the blocks' series indexes. Queries use them to locate the series of each metric in a block.")
 	f.Float64Var(&c.PagesFraction, "chunkstore.memory.pages-fraction", 0.10,
-		"Fraction of the memory limit for caching decoded series index pages.")
+		"Fraction of the memory limit for caching decoded pages of the blocks' series indexes. A page holds the labels and chunk locations of a batch of series.")
 	f.Float64Var(&c.ChunksFraction, "chunkstore.memory.chunks-fraction", 0.25,
 		"Fraction of the memory limit for buffering chunks that queries read from the bucket or the disk cache. Queries wait if all buffers are in use.")
 	f.Float64Var(&c.QueryFraction, "chunkstore.memory.query-fraction", 0.25,

@@ -28,7 +28,7 @@ var ErrShort = errors.New("object has an unexpected size")
 
 // ErrSpan indicates that a requested byte range lies outside of the object. The index from which
 // the range was taken is corrupt or wrong.
-var ErrSpan = errors.New("span is outside of the object")
+var ErrSpan = errors.New("requested byte range is outside of the object")
 
 // ErrLocked is returned by OpenDisk if another process uses the cache directory.
 var ErrLocked = errors.New("directory is in use by another process")

@@ -123,7 +123,7 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 	for f, blocks := range ids {
 		for _, id := range blocks {
 			if e.actions[id] != 0 {
-				return nil, errkind.New(errkind.Invalid, "block %s appears twice in the change", id)
+				return nil, errkind.New(errkind.Invalid, "block %s appears twice in the change to the manifest", id)
 			}
 			e.actions[id] = f
 		}
@@ -131,7 +131,7 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 
 	for id := range c.KeepUntil {
 		if !e.actions[id].removes() {
-			return nil, errkind.New(errkind.Invalid, "block %s has a keep-until time, but the change does not remove it", id)
+			return nil, errkind.New(errkind.Invalid, "block %s has a keep-until time to delay its deletion, but the change does not remove it from the manifest", id)
 		}
 	}
 	return e, nil
@@ -149,11 +149,11 @@ func (e *changeEdit) apply(d *draft) error {
 		i, isListed := k.positions[id]
 		switch {
 		case f == actionAdd && k.knows(id):
-			return conflict("cannot add block %s: already known", id)
+			return conflict("cannot add block %s: already known to the manifest as a listed, compacted or removed block", id)
 		case f.removes() && !isListed:
-			return conflict("cannot remove block %s: not listed", id)
+			return conflict("cannot remove block %s: not listed in the manifest", id)
 		case f == actionDrop && m.Blocks[i].ExpiredFor < e.ExpiredFor:
-			return conflict("cannot drop block %s for retention: expired for only %d ms", id, m.Blocks[i].ExpiredFor)
+			return conflict("cannot drop block %s for retention: expired for only %d ms, less than the retention grace period", id, m.Blocks[i].ExpiredFor)
 		}
 	}
 
@@ -161,9 +161,9 @@ func (e *changeEdit) apply(d *draft) error {
 		switch {
 		case e.actions[r.ULID] != actionForget:
 		case d.at-r.RemovedAt < RememberRemoved.Milliseconds():
-			return conflict("cannot forget block %s: removed less than %v ago", r.ULID, RememberRemoved)
+			return conflict("cannot forget block %s: removed less than %v ago, so the manifest must keep its removal record", r.ULID, RememberRemoved)
 		case d.at < r.KeepUntil:
-			return conflict("cannot forget block %s: it is kept until %d", r.ULID, r.KeepUntil)
+			return conflict("cannot forget block %s: it is kept until %d (Unix milliseconds), so the manifest must keep its removal record", r.ULID, r.KeepUntil)
 		}
 	}
 
@@ -208,20 +208,20 @@ func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 		b := &out[i]
 		for _, source := range b.Sources {
 			if e.actions[b.ULID] == actionReplace && !after.HoldsPart(source, b.Shard) {
-				return conflict("cannot replace blocks: source %s of block %s would be in no block", source, b.ULID)
+				return conflict("cannot replace blocks: the samples from source %s of block %s would be in no block of the manifest", source, b.ULID)
 			}
 		}
 	}
 
 	for _, id := range e.Applied {
 		if m.findDeletion(id) == nil {
-			return conflict("applied deletion %d is no longer in the manifest", id)
+			return conflict("applied deletion %d is no longer in the manifest; the series deletion may have been cancelled during the compaction", id)
 		}
 	}
 
 	for _, b := range e.Add {
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
-			return conflict("applied deletion %d of block %s is not in the manifest yet", b.DeletedThrough, b.ULID)
+			return conflict("series deletion %d, which was applied to block %s, is not in the manifest yet", b.DeletedThrough, b.ULID)
 		}
 		if !b.FromCompactor() {
 			continue
@@ -251,7 +251,7 @@ func checkOutput(b *Block, inputs []Block) error {
 	}
 	for _, source := range b.Sources {
 		if len(sources[source]) == 0 {
-			return conflict("source %s of output block %s is not in any input block", source, b.ULID)
+			return conflict("source %s of output block %s is not in any input block of the compaction", source, b.ULID)
 		}
 	}
 	if b.MinTime < mint || b.MaxTime > maxt {
@@ -327,9 +327,9 @@ func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) e
 		}
 		switch before := d.Affects(input); {
 		case before && !concerned && !applied:
-			return conflict("deletion %d affects input block %s, but would not affect output block %s", d.ID, input.ULID, output.ULID)
+			return conflict("series deletion %d affects input block %s, but would not affect output block %s", d.ID, input.ULID, output.ULID)
 		case !before && concerned && input.DeletedThrough < d.ID:
-			return conflict("deletion %d does not affect input block %s, but would affect output block %s", d.ID, input.ULID, output.ULID)
+			return conflict("series deletion %d does not affect input block %s, but would affect output block %s", d.ID, input.ULID, output.ULID)
 		}
 	}
 	return nil

@@ -94,7 +94,7 @@ func decode(data []byte) (*Manifest, error) {
 
 	m.normalize()
 	if format < 5 && slices.ContainsFunc(m.Deletions, func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
-		return nil, fmt.Errorf("format %d does not support erased intervals", format)
+		return nil, fmt.Errorf("manifest format %d does not support erased intervals in series deletions", format)
 	}
 	return m.withoutSources(), m.validate()
 }
@@ -114,7 +114,7 @@ func headerFormat(head, payload []byte) (format int, _ error) {
 	case n == 3 && sum != crc32.Checksum(payload, castagnoli):
 		return 0, errors.New("checksum does not match")
 	case !bytes.Equal(head, header(format, payload)):
-		return 0, errors.New("invalid header")
+		return 0, errors.New("invalid header line in the manifest")
 	}
 	return format, nil
 }
@@ -147,10 +147,10 @@ func (m *Manifest) normalize() {
 // IDs.
 func (m *Manifest) validate() error {
 	if m.Tenant == "" || m.Version == 0 || m.SwapID == "" {
-		return errors.New("tenant, version or swap ID is missing")
+		return errors.New("tenant, version or swap ID is missing from the manifest")
 	}
 	if m.SourcesIn >= m.Version {
-		return fmt.Errorf("sources of version %d must be in an earlier version, not in version %d", m.Version, m.SourcesIn)
+		return fmt.Errorf("the source block lists omitted from manifest version %d must be in an earlier version, not in version %d", m.Version, m.SourcesIn)
 	}
 
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))
@@ -164,22 +164,22 @@ func (m *Manifest) validate() error {
 		}
 		seen[b.ULID] = struct{}{}
 		if b.AddedVersion > m.Version {
-			return fmt.Errorf("block %s claims to be added in the later version %d", b.ULID, b.AddedVersion)
+			return fmt.Errorf("block %s is recorded as added in version %d, which is later than this manifest version", b.ULID, b.AddedVersion)
 		}
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
-			return fmt.Errorf("block %s has applied deletion %d, which does not exist yet", b.ULID, b.DeletedThrough)
+			return fmt.Errorf("block %s has applied series deletion %d, which does not exist yet", b.ULID, b.DeletedThrough)
 		}
 		if i > 0 && compareBlocks(m.Blocks[i-1], *b) > 0 {
-			return fmt.Errorf("block %s is out of order", b.ULID)
+			return fmt.Errorf("block %s is out of order in the manifest's block list", b.ULID)
 		}
 	}
 
 	for i, l := range m.Lost {
 		if l.MinTime >= l.MaxTime {
-			return fmt.Errorf("lost range from %d to %d is empty", l.MinTime, l.MaxTime)
+			return fmt.Errorf("time range of lost samples from %d to %d is empty", l.MinTime, l.MaxTime)
 		}
 		if i > 0 && compareLost(m.Lost[i-1], l) >= 0 {
-			return fmt.Errorf("lost range from %d to %d is out of order", l.MinTime, l.MaxTime)
+			return fmt.Errorf("time range of lost samples from %d to %d is out of order", l.MinTime, l.MaxTime)
 		}
 	}
 	return errors.Join(m.validateDeletions(), m.TenantDeletion.validate())
@@ -195,7 +195,7 @@ func (m *Manifest) validateDeletions() error {
 		case d.ID == 0 || d.ID >= m.NextDeletion:
 			return fmt.Errorf("deletion ID %d must be positive and below the next ID %d", d.ID, m.NextDeletion)
 		case i > 0 && m.Deletions[i-1].ID >= d.ID:
-			return fmt.Errorf("deletion %d is out of order", d.ID)
+			return fmt.Errorf("deletion %d is out of order in the manifest's list of series deletions", d.ID)
 		}
 	}
 	return nil
@@ -295,13 +295,13 @@ func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) erro
 		if base == nil {
 			var err error
 			if base, err = read(m.SourcesIn); err != nil {
-				return fmt.Errorf("read block sources: %w", err)
+				return fmt.Errorf("read block sources from an earlier manifest version: %w", err)
 			}
 			positions = base.positions()
 		}
 		at, listed := positions[b.ULID]
 		if !listed {
-			return errkind.New(errkind.Corrupt, "version %d does not list the sources of block %s", base.Version, b.ULID)
+			return errkind.New(errkind.Corrupt, "manifest version %d does not list the sources of block %s", base.Version, b.ULID)
 		}
 		b.Sources = base.Blocks[at].Sources
 	}

@@ -194,7 +194,7 @@ func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uin
 			switch existing := d.next.findDeletion(id); {
 			case existing == nil:
 			case d.at-existing.CreatedAt < RememberDeletions.Milliseconds():
-				return conflict("cannot forget deletion %d: created less than %v ago", id, RememberDeletions)
+				return conflict("cannot forget deletion %d: created less than %v ago, so the manifest must keep it for blocks that are uploaded late", id, RememberDeletions)
 			case len(d.next.PendingBlocks(id)) > 0:
 				return conflict("cannot forget deletion %d: it still affects block %s", id, d.next.PendingBlocks(id)[0])
 			}

@@ -157,7 +157,7 @@ type Annotation struct {
 
 // errUnlisted indicates that none of the blocks to annotate is listed. Returning it from an edit
 // makes the Owner check for a newer manifest version.
-var errUnlisted = errors.New("block is not listed")
+var errUnlisted = errors.New("block is not listed in the manifest")
 
 // Annotate updates the metadata of listed blocks in a single manifest version. It writes no version
 // if nothing changes, and it ignores blocks that are not listed. If two annotations set the same

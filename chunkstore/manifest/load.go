@@ -182,7 +182,7 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
-		err = errkind.New(errkind.Corrupt, "object contains version %d of tenant %s", m.Version, m.Tenant)
+		err = errkind.New(errkind.Corrupt, "wrong manifest: object contains version %d of tenant %s", m.Version, m.Tenant)
 	}
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.
@@ -204,7 +204,7 @@ func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) 
 	}
 	found, err := o.read(ctx, m.Tenant, sourcesIn)
 	if errors.Is(err, errAbsent) { // Do not return errAbsent, because m itself exists.
-		return nil, errkind.New(errkind.Corrupt, "version %d is missing", sourcesIn)
+		return nil, errkind.New(errkind.Corrupt, "manifest version %d is missing", sourcesIn)
 	}
 	return found, err
 }

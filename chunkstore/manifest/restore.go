@@ -94,7 +94,7 @@ func (o *Owner) buildRestored(tenantID string, version uint64, m Manifest) (*Man
 func (o *Owner) NewestReadable(ctx context.Context, tenantID string) (m *Manifest, newest uint64, err error) {
 	entries, err := o.Versions(ctx, tenantID)
 	if err != nil {
-		return nil, 0, fmt.Errorf("list versions of tenant %s: %w", tenantID, err)
+		return nil, 0, fmt.Errorf("list manifest versions of tenant %s: %w", tenantID, err)
 	}
 
 	for i, e := range slices.Backward(entries) {
@@ -103,7 +103,7 @@ func (o *Owner) NewestReadable(ctx context.Context, tenantID string) (m *Manifes
 			return m, entries[len(entries)-1].Number, nil
 		}
 		if errkind.Of(err) != errkind.Corrupt && !errors.Is(err, errAbsent) {
-			return nil, 0, fmt.Errorf("read version %d of tenant %s: %w", entries[i].Number, tenantID, err)
+			return nil, 0, fmt.Errorf("read manifest version %d of tenant %s: %w", entries[i].Number, tenantID, err)
 		}
 	}
 

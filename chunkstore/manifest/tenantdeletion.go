@@ -122,7 +122,7 @@ func (o *Owner) FinishTenantDeletion(ctx context.Context, tenantID string) error
 		case t.FinishedAt != 0:
 			return nil
 		case len(d.next.Blocks) > 0:
-			return conflict("%d blocks are still listed", len(d.next.Blocks))
+			return conflict("%d blocks are still listed in the tenant's manifest", len(d.next.Blocks))
 		}
 		finished := *t
 		finished.FinishedAt = max(d.at, t.GraceUntil, 1)

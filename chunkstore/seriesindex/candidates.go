@@ -162,7 +162,7 @@ func (s *scanner) runs(dst []pageRun, pages int) []pageRun {
 		from := end + gap
 		outOfRange := gap > uint64(pages) || more >= uint64(pages) || from+more >= uint64(pages)
 		if i > 0 && gap == 0 || outOfRange {
-			s.fail("page set is out of order or out of range")
+			s.fail("list of series index page numbers is out of order or out of range")
 			return dst
 		}
 		end = from + more + 1

@@ -11,7 +11,7 @@ import (
 
 // errInconsistent is returned if a page of a series index does not match its description in the
 // index's table of contents, although both pass their checksums.
-var errInconsistent = errors.New("page is inconsistent with the directory")
+var errInconsistent = errors.New("series index page is inconsistent with the directory (table of contents)")
 
 // Checker verifies that the pages of a series index match the directory, the index's table of
 // contents. Queries rely on the directory to select pages, so an inconsistency can make them miss
@@ -46,7 +46,7 @@ func (c *Checker) Page(number int, p *Page) error {
 	for _, s := range actual.Spans {
 		covers := func(l Span) bool { return l.Segment == s.Segment && l.Start <= s.Start && s.End <= l.End }
 		if !slices.ContainsFunc(e.Spans, covers) {
-			return fmt.Errorf("%w: chunk lies outside the spans listed for its page", errInconsistent)
+			return fmt.Errorf("%w: chunk lies outside the byte ranges listed for its page", errInconsistent)
 		}
 	}
 	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||
@@ -113,7 +113,7 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 		}
 		l := c.d.label(column.name)
 		if l == nil {
-			return fmt.Errorf("%w: label %s is not listed", errInconsistent, column.name)
+			return fmt.Errorf("%w: label %s is not listed in the label table of the series index", errInconsistent, column.name)
 		}
 		v, err := c.d.decode(c.dec, l)
 		if err != nil {
@@ -130,7 +130,7 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 		for j, value := range column.values {
 			at, ok := v.find(value)
 			if !ok || !inRuns(v.runs[v.starts[at]:v.starts[at+1]], number) || !used[j+1] {
-				return fmt.Errorf("%w: value %q of label %s is not listed, or has no series", errInconsistent, value, column.name)
+				return fmt.Errorf("%w: value %q of label %s is not listed for this page in the series index directory, or has no series", errInconsistent, value, column.name)
 			}
 			c.confirmed++
 		}

@@ -119,7 +119,7 @@ func parseFooter(tail []byte) (footer, error) {
 
 	f := footer{field(0), field(1), field(2), field(3)}
 	if uint64(f.packed)+uint64(FooterSize) > uint64(f.directory) {
-		return footer{}, corruptf("footer sizes are inconsistent")
+		return footer{}, corruptf("footer sizes are inconsistent: the compressed data is larger than the directory that contains it")
 	}
 	return f, nil
 }
@@ -132,7 +132,7 @@ func ParseDirectory(dec *Decoder, tail []byte) (*Directory, error) {
 		return nil, err
 	}
 	if uint64(f.directory) > uint64(len(tail)) {
-		return nil, corruptf("directory is truncated")
+		return nil, corruptf("index directory is truncated")
 	}
 
 	dir := tail[len(tail)-int(f.directory):]
@@ -179,7 +179,7 @@ func (s *scanner) metrics(d *Directory) {
 		d.bytes += int64(len(m.Name)) + int64(unsafe.Sizeof(m))
 	}
 	if s.err == nil && first > len(s.b) {
-		s.fail("page count exceeds the remaining data")
+		s.fail("index page count exceeds the remaining data")
 	}
 }
 
@@ -190,7 +190,7 @@ func (s *scanner) pages(d *Directory) {
 	}
 	n := s.count(10)
 	if s.err == nil && n != want {
-		s.fail("page count does not match the metric table")
+		s.fail("total index page count does not match the sum of the page counts per metric")
 	}
 
 	d.pages = make([]pageEntry, n)
@@ -226,14 +226,14 @@ func (s *scanner) page(e *pageEntry, d *Directory, end int64) {
 	for i := range e.Spans {
 		segment, start, length := s.u32(), s.u32(), s.u32()
 		if s.err == nil && (int(segment) >= len(d.Segments) || int64(start)+int64(length) > d.Segments[segment]) {
-			s.fail("chunk span of a page extends beyond its chunk file")
+			s.fail("chunk byte range of an index page extends beyond its chunk file")
 			return
 		}
 		e.Spans[i] = Span{segment, start, start + length}
 	}
 	invalid := e.Offset < int64(len(Magic)) || e.ChunkBytes < 0 || e.MaxTime < e.MinTime || e.Series == 0
 	if s.err == nil && invalid {
-		s.fail("invalid page entry")
+		s.fail("invalid page entry in the index directory")
 	}
 }
 
@@ -248,7 +248,7 @@ func (s *scanner) labels(d *Directory, sections []byte) {
 		case s.err != nil:
 			return
 		case packed > uint64(len(sections)):
-			s.fail("label section is truncated")
+			s.fail("list of label values is truncated")
 			return
 		case i > 0 && d.labels[i-1].name >= l.name:
 			s.fail("labels are not in order")
@@ -259,7 +259,7 @@ func (s *scanner) labels(d *Directory, sections []byte) {
 		d.bytes += int64(unsafe.Sizeof(*l)) + 8 + int64(len(l.name)) + int64(len(l.absent))*int64(unsafe.Sizeof(pageRun{}))
 	}
 	if len(sections) > 0 {
-		s.fail("unexpected data after the label sections")
+		s.fail("unexpected data after the lists of label values")
 	}
 }
 
@@ -357,7 +357,7 @@ func (l *labelEntry) parse(dec *Decoder, pages int) (*labelSection, error) {
 	}
 	s := &scanner{b: raw}
 	if l.values > len(raw)/3 && l.name != labels.MetricName {
-		return nil, corruptf("label %s has fewer values than the directory lists", l.name)
+		return nil, corruptf("label %s has fewer values than the index directory lists", l.name)
 	}
 
 	v := &labelSection{names: make([]string, l.values), starts: make([]uint32, l.values+1)}
@@ -365,7 +365,7 @@ func (l *labelEntry) parse(dec *Decoder, pages int) (*labelSection, error) {
 	for i := range v.names {
 		shared := s.uvarint()
 		if shared > uint64(len(prev)) {
-			s.fail("shared prefix is longer than the previous value")
+			s.fail("prefix-compressed label value has a shared prefix that is longer than the previous value")
 		}
 		rest := s.bytes(s.uvarint())
 		if s.err != nil {

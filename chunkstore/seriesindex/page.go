@@ -52,7 +52,7 @@ func decodePage(raw []byte, mint int64, series int, segments []int64) (*Page, er
 		s.fail("too many series in page")
 	}
 	if s.err == nil && n != series {
-		s.fail("series count of page does not match the directory")
+		s.fail("series count of an index page does not match the index directory")
 	}
 
 	p := &Page{bytes: int64(unsafe.Sizeof(Page{}))}
@@ -158,14 +158,14 @@ func (s *scanner) chunks(p *Page, mint int64, segments []int64) {
 		switch s.uvarint() {
 		case 0:
 			if i == 0 {
-				s.fail("first chunk has no explicit position")
+				s.fail("first chunk of an index page has no file offset")
 				return
 			}
 		case 1:
 			explicit[i] = true
 			p.chunks[i].Segment, p.chunks[i].Offset = s.u32(), s.u32()
 		default:
-			s.fail("invalid chunk position type")
+			s.fail("invalid encoding of a chunk's file offset")
 			return
 		}
 	}

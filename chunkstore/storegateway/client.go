@@ -305,7 +305,7 @@ func (a *failover) pick(block int) (member int, err error) {
 	}
 
 	if len(failures) == 0 {
-		return 0, errkind.New(errkind.Unavailable, "read block %s of tenant %s: no store-gateway is known", id, a.s.tenant)
+		return 0, errkind.New(errkind.Unavailable, "read block %s of tenant %s: no store-gateway is known to this querier", id, a.s.tenant)
 	}
 	return 0, errkind.New(errkind.Unavailable, "read block %s of tenant %s: all store-gateways failed: %w", id, a.s.tenant,
 		errors.Join(errs...))

@@ -189,7 +189,7 @@ func (f *File) series(off, limit int64, maxBytes uint64) (content []byte, end in
 	n, used := binary.Uvarint(head)
 	end = off + int64(used) + int64(n) + crc32.Size //nolint:gosec // n is bounded below
 	if used <= 0 || n == 0 || n > maxBytes || end > limit {
-		return nil, 0, CorruptionError("invalid length")
+		return nil, 0, CorruptionError("invalid length of series entry")
 	}
 	b, err := f.At(off+int64(used), int64(n)+crc32.Size) //nolint:gosec // bounded above
 	if err != nil {

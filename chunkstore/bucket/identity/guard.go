@@ -172,7 +172,7 @@ func (g *Guard) setState(s *checkResult) {
 		g.log.Error("bucket identity mismatch, all reads and uploads are rejected", "bucket", g.Name(), "err", s.err)
 	case s.err == nil && wasRejected:
 		g.mismatch.Set(0)
-		g.log.Info("bucket identity matches again", "bucket", g.Name(), "identity", s.id)
+		g.log.Info("bucket identity matches again: the bucket has the expected ID, resuming reads and uploads", "bucket", g.Name(), "identity", s.id)
 	}
 }
 
@@ -292,7 +292,7 @@ func (g *Guard) check(ctx context.Context) (id string, mismatch, err error) {
 	if id != g.known {
 		second, err := Find(ctx, g.inner)
 		if err == nil && second != id {
-			err = fmt.Errorf("two reads returned different identities, %s and %q", id, second)
+			err = fmt.Errorf("two reads of the bucket's ID object returned different identities, %s and %q", id, second)
 		}
 		if err != nil {
 			return "", nil, err
@@ -342,13 +342,13 @@ func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 
 	if err != nil && !replacing {
 		if !g.warned {
-			g.log.Warn("bucket identity not written yet", "bucket", g.Name(), "err", err)
+			g.log.Warn("bucket identity not written yet; using the bucket without an ID object and retrying later", "bucket", g.Name(), "err", err)
 		}
 		g.warned = true
 		return "", nil
 	}
 	if err == nil {
-		g.log.Info("bucket identity written", "bucket", g.Name(), "identity", id)
+		g.log.Info("bucket identity written: stored a random ID in the bucket to detect if it is replaced", "bucket", g.Name(), "identity", id)
 	}
 	return id, err
 }

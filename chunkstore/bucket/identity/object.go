@@ -107,11 +107,11 @@ func Copy(ctx context.Context, src, dst bucket.Bucket) (from, to string, err err
 		from, err = decode(data)
 	}
 	if err != nil {
-		return "", "", fmt.Errorf("source: %w", err)
+		return "", "", fmt.Errorf("source bucket: %w", err)
 	}
 	putErr := dst.PutIfAbsent(ctx, Key, data)
 	if to, err = Find(ctx, dst); err != nil || to == "" {
-		return from, "", fmt.Errorf("destination: %w", errors.Join(putErr, err))
+		return from, "", fmt.Errorf("destination bucket: %w", errors.Join(putErr, err))
 	}
 	return from, to, nil
 }

@@ -125,7 +125,7 @@ func hashOf(data []byte) string {
 // buffer.
 func (b *Bucket) readPart(ctx context.Context, r io.Reader, n int64, last bool) (data []byte, release func(), err error) {
 	if n > b.cfg.UploadBufferBytes {
-		return nil, nil, fmt.Errorf("part of %d bytes exceeds upload_buffer_bytes (%d)", n, b.cfg.UploadBufferBytes)
+		return nil, nil, fmt.Errorf("upload part of %d bytes exceeds upload_buffer_bytes (%d)", n, b.cfg.UploadBufferBytes)
 	}
 	if err := b.uploads.Acquire(ctx, n); err != nil {
 		return nil, nil, err

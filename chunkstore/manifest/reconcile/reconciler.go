@@ -145,7 +145,7 @@ func (r *Reconciler) scanLoop(ctx context.Context) error {
 			return err
 		}
 		if err := r.Scan(ctx, spread); err != nil && ctx.Err() == nil {
-			r.log.Warn("reconciliation failed", "err", err)
+			r.log.Warn("manifest reconciliation failed", "err", err)
 		}
 		pause = r.cfg.ReconcileInterval - spread
 		spread = r.cfg.ReconcileInterval / 2
@@ -341,7 +341,7 @@ func (r *Reconciler) recordResult(tenantID string, t *tenantState, p *plan, err 
 	if errkind.Of(err) == errkind.Corrupt {
 		level = slog.LevelError
 	}
-	r.log.Log(context.Background(), level, "tenant reconciliation failed", "tenant", tenantID, "err", err)
+	r.log.Log(context.Background(), level, "tenant reconciliation failed: could not sync the manifest with the blocks in the bucket", "tenant", tenantID, "err", err)
 }
 
 // logFindings logs up to maxLoggedBlocks blocks that an operator should check. It skips the blocks
@@ -351,17 +351,17 @@ func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDel
 	withinLimit := func() bool { n++; return n <= maxLoggedBlocks }
 	for id, d := range p.foreign {
 		if _, again := known[id]; !again && withinLimit() {
-			r.log.Error("another system is deleting a listed block, compaction of the tenant is paused", "tenant", tenantID, "block", id, "evidence", d.evidence)
+			r.log.Error("another system is deleting a block listed in the manifest, compaction of the tenant is paused", "tenant", tenantID, "block", id, "evidence", d.evidence)
 		}
 	}
 	for id, reason := range p.corrupt {
 		if withinLimit() {
-			r.log.Error("objects of a listed block are missing", "tenant", tenantID, "block", id, "reason", reason)
+			r.log.Error("objects of a listed block are missing from the bucket, queries that read the block will fail", "tenant", tenantID, "block", id, "reason", reason)
 		}
 	}
 	for id, reason := range p.needsReview {
 		if withinLimit() {
-			r.log.Warn("block in the bucket not adopted", "tenant", tenantID, "block", id, "reason", reason)
+			r.log.Warn("block in the bucket not adopted into the manifest, so queries do not read it", "tenant", tenantID, "block", id, "reason", reason)
 		}
 	}
 }
