@@ -54,8 +54,8 @@ func (s *chunkSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return it
 }
 
-// Cost returns the inputs for estimating the cost of merging this series, as defined by
-// samplemerge.Cost. Deleted samples are included.
+// Cost returns the number of series that were merged into this series, and the bytes of chunk data
+// that they hold in memory. Deleted samples are included. See samplemerge.Cost.
 func (s *chunkSeries) Cost() (sources, held int) { return samplemerge.Cost(s.ChunkSeries) }
 
 // chunkIterator iterates over the chunks of a series and omits the samples in the deleted
