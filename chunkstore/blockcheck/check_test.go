@@ -260,7 +260,7 @@ func TestCheckDetectsInconsistencies(t *testing.T) {
 		}, []string{"postings of"}},
 		"wrong counts": {func(t *testing.T, f files) {
 			changeMeta(t, f, func(m *block.Meta) { m.Stats.NumSamples--; m.Stats.NumSeries++; m.Stats.NumChunks += 2 })
-		}, []string{fmt.Sprintf("meta.json: stats list 8 series instead of 7, %d chunks instead of %d, 874 samples instead of 875",
+		}, []string{fmt.Sprintf("meta.json: block statistics are wrong: stats list 8 series instead of 7, %d chunks instead of %d, 874 samples instead of 875",
 			stats.NumChunks+2, stats.NumChunks)}},
 		"wrong sample type counts": {func(t *testing.T, f files) {
 			changeMeta(t, f, func(m *block.Meta) { m.Stats.NumFloatSamples--; m.Stats.NumHistogramSamples++ })

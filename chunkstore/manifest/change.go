@@ -221,7 +221,7 @@ func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 
 	for _, b := range e.Add {
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
-			return conflict("series deletion %d, which was applied to block %s, is not in the manifest yet", b.DeletedThrough, b.ULID)
+			return conflict("applied deletion %d of block %s is not in the manifest yet: the block refers to a series deletion that does not exist", b.DeletedThrough, b.ULID)
 		}
 		if !b.FromCompactor() {
 			continue

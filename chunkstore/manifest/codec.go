@@ -164,7 +164,7 @@ func (m *Manifest) validate() error {
 		}
 		seen[b.ULID] = struct{}{}
 		if b.AddedVersion > m.Version {
-			return fmt.Errorf("block %s is recorded as added in version %d, which is later than this manifest version", b.ULID, b.AddedVersion)
+			return fmt.Errorf("block %s is recorded as added in the later version %d, but a manifest cannot refer to versions after itself", b.ULID, b.AddedVersion)
 		}
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
 			return fmt.Errorf("block %s has applied series deletion %d, which does not exist yet", b.ULID, b.DeletedThrough)

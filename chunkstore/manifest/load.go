@@ -182,7 +182,7 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
-		err = errkind.New(errkind.Corrupt, "wrong manifest: object contains version %d of tenant %s", m.Version, m.Tenant)
+		err = errkind.New(errkind.Corrupt, "object contains version %d of tenant %s, which is not the manifest that its key names", m.Version, m.Tenant)
 	}
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.
