@@ -67,7 +67,7 @@ func (s *session) LabelNames(
 }
 
 // blockQuery holds the inputs for querying one block: its external labels, its series index, and
-// the matchers that remain after those on external labels have been evaluated.
+// the query's matchers on all other labels.
 type blockQuery struct {
 	external labels.Labels     // External labels, added to every series of the block.
 	matchers []*labels.Matcher // Matchers for labels that are not external.
