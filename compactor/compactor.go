@@ -92,8 +92,9 @@ type Compactor struct {
 	freedUntil time.Time
 }
 
-// New returns a compactor that is not yet running. manifests must be the Owner through which this
-// process makes all manifest changes, so that the compactor notices them.
+// New returns a compactor that is not yet running. All components of this process must update
+// manifests (the tenants' block lists) through the given manifest.Owner, because it notifies the
+// compactor of new blocks.
 func New(
 	cfg Config, bkt bucket.Bucket, manifests *manifest.Owner, limits Limits, cluster Cluster, now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
@@ -144,8 +145,8 @@ func (c *Compactor) running(ctx context.Context) error {
 	return g.Wait()
 }
 
-// noteChange schedules a scan of the tenant. It is called for each manifest version that this
-// process writes, and it does not block.
+// noteChange schedules a check of the tenant's blocks for new compaction work. It is called
+// whenever this process updates the tenant's manifest, and it does not block.
 func (c *Compactor) noteChange(tenantID string, _ uint64) {
 	c.mu.Lock()
 	c.changed[tenantID] = struct{}{}
@@ -156,12 +157,12 @@ func (c *Compactor) noteChange(tenantID string, _ uint64) {
 	}
 }
 
-// Run triggers the compaction of a tenant now. It retries all failed jobs and stops waiting for
-// further late data. If wait is true, Run returns once no runnable job remains. Otherwise it
-// returns as soon as the jobs are planned.
+// Run triggers the compaction of a tenant now. It retries all failed jobs immediately, and compacts
+// late-arriving blocks without the usual wait for more of them. If wait is true, Run returns once
+// no runnable job remains. Otherwise it returns as soon as the jobs are planned.
 //
 // The error kind is NotFound if the tenant never had a block. It is Misdirected if another process
-// owns the tenant, and the message then includes that process.
+// compacts the tenant, and the message then names that process.
 func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (TenantStatus, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return TenantStatus{}, errkind.Wrap(errkind.Invalid, err)

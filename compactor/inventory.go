@@ -193,8 +193,9 @@ func rangeOf(b *manifest.Block) ingesterapi.TimeRange {
 	return ingesterapi.TimeRange{MinTime: b.MinTime, MaxTime: b.MaxTime}
 }
 
-// listed builds the ListedBlock for b. Failures and corruption reported by the compactor take
-// precedence over the plan.
+// listed returns the inventory entry for block b, including its compaction state. It starts from
+// the state that the compaction plan gives the block, and adds job failures and corruption that the
+// compactor has reported.
 func (k *InventoryInput) listed(b *manifest.Block, fate plan.Disposition) ListedBlock {
 	if f := k.View.Failures[fate.Job]; f.LastError != "" {
 		fate.Reason += "; the job failed and will be retried: " + f.LastError
@@ -216,7 +217,8 @@ func (k *InventoryInput) listed(b *manifest.Block, fate plan.Disposition) Listed
 	return l
 }
 
-// warnings returns the reasons why more data may be lost than the manifest records.
+// warnings returns messages about possible data loss that the manifest does not record yet: corrupt
+// blocks on an ingester's disk or in the bucket.
 func (k *InventoryInput) warnings(held []IngesterData) []string {
 	warnings := []string{}
 	for _, h := range held {
@@ -239,7 +241,8 @@ func (k *InventoryInput) warnings(held []IngesterData) []string {
 	return warnings
 }
 
-// removed groups the removed blocks of the manifest into Removals, the most recent first.
+// removed returns the blocks that were removed from the manifest, grouped by the time and reason of
+// their removal. The most recent removal comes first.
 func (k *InventoryInput) removed() []Removal {
 	sources, swaps := map[ulid.ULID]*manifest.Block{}, map[int64]*manifest.Block{}
 	for i := range k.Manifest.Blocks {
@@ -311,8 +314,8 @@ func gaps(m *manifest.Manifest, held []IngesterData) []ingesterapi.TimeRange {
 	return found
 }
 
-// addJobs adds the running jobs and the planned jobs that are not running, if they overlap the
-// requested range.
+// addJobs adds the running and waiting compaction jobs to the inventory. It omits jobs outside the
+// requested time range.
 func (v *Inventory) addJobs(p *plan.Plan, view *View, in func(ingesterapi.TimeRange) bool) {
 	runs := map[string]bool{}
 	for _, r := range view.Running {
@@ -331,7 +334,8 @@ func (v *Inventory) addJobs(p *plan.Plan, view *View, in func(ingesterapi.TimeRa
 	}
 }
 
-// omit moves the first n blocks from v.Blocks to the v.Omitted totals.
+// omit shortens the inventory by removing its n oldest blocks from v.Blocks. Their sizes are added
+// to the totals in v.Omitted.
 func (v *Inventory) omit(n int) {
 	if n <= 0 {
 		return

@@ -19,10 +19,11 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 )
 
-// pool identifies a group of workers and the kind of jobs that they run. Every uncompacted two-hour
-// range slows down queries. A day compaction is less urgent but can take hours for a large tenant.
-// Separate pools keep either kind from delaying the other. Each pool writes every sample once, so
-// each gets half of the workers.
+// pool identifies one of the two groups of compaction workers. One pool merges the blocks within
+// two-hour ranges, which is urgent because unmerged blocks slow down queries. The other pool runs
+// all remaining jobs, such as merging a whole day, which can take hours. The split keeps either
+// kind of job from delaying the other. Both pools write about the same amount of data, so each gets
+// half of the workers.
 type pool int
 
 const (
@@ -30,7 +31,8 @@ const (
 	otherPool             // days, rewrites and repairs
 )
 
-// rangeLength is the longest time range that a job of rangePool covers.
+// rangeLength is the time range of an ingester block. Compaction jobs that cover at most this range
+// run in their own worker pool, rangePool.
 const rangeLength = 2 * time.Hour
 
 func poolOf(j *plan.Job) pool {
@@ -87,9 +89,10 @@ func waitFor(ctx context.Context, wakeup <-chan struct{}, d time.Duration) error
 	return nil
 }
 
-// take claims the next job of a pool. It picks the tenant that has waited longest for a worker, and
-// that tenant's first runnable job. If there is no job, it returns a channel that is closed when
-// there may be one, and the time until the next retry.
+// take assigns the next compaction job to a worker of pool p. It picks the tenant that has waited
+// longest for a worker, and that tenant's first runnable job. If there is no job, it returns a
+// channel that is closed when new jobs may be available, and the time until a failed job can be
+// retried.
 func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause time.Duration) {
 	now := c.now()
 	pause = longestWait
@@ -121,8 +124,9 @@ func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause 
 	return a, nil, 0
 }
 
-// next returns the tenant's first job of pool p that may run now. If there is none, it returns the
-// time until the next retry, or 0 if no retry is pending. The caller must hold Compactor.mu.
+// next returns the tenant's first compaction job that a worker of pool p may run now. If there is
+// none, it returns the time until a failed job can be retried, or 0 if no retry is pending. The
+// caller must hold Compactor.mu.
 func (t *tenantState) next(now time.Time, p pool) (_ *plan.Job, wait time.Duration) {
 	busy := func(job *plan.Job) bool {
 		for _, a := range t.running {
@@ -165,7 +169,8 @@ func (t *tenantState) stopJobs() {
 	}
 }
 
-// work runs a job, records its outcome, and scans the tenant again.
+// work runs a compaction job and records its outcome. It then plans the tenant's jobs again,
+// because the job may have changed the tenant's blocks.
 func (c *Compactor) work(ctx context.Context, a *jobRun) {
 	c.finish(ctx, a, c.runJob(ctx, a))
 	c.scan(ctx, a.tenant)
@@ -323,8 +328,9 @@ const (
 	swapAttempts = 6
 	swapBackoff  = time.Second
 
-	// sweptAfter is the age, with a safety margin, from which an output block that is not in the
-	// manifest may have been deleted as an orphan.
+	// sweptAfter is the age after which a compaction's output block must be checked for existence
+	// before it is added to the manifest. The bucket cleanup deletes old blocks that no manifest
+	// lists. The value includes a safety margin.
 	sweptAfter = 12 * time.Hour
 )
 
@@ -348,8 +354,9 @@ func (c *Compactor) swap(ctx context.Context, tenantID string, change manifest.C
 	}
 }
 
-// checkOutputs verifies that output blocks older than sweptAfter still exist. The machine may have
-// been suspended for a day between the merge and the manifest update.
+// checkOutputs verifies that a compaction's output blocks still exist before they are added to the
+// manifest. It checks only blocks older than sweptAfter, which the bucket cleanup may have deleted
+// as orphans. Blocks can get that old if the machine was suspended after the merge.
 func (c *Compactor) checkOutputs(ctx context.Context, tenantID string, outputs []manifest.Block) error {
 	for i := range outputs {
 		id := outputs[i].ULID

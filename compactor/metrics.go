@@ -129,8 +129,9 @@ func (c *Compactor) lag() (longest time.Duration) {
 	return longest
 }
 
-// lag returns how long the tenant's oldest range has been due for compaction, or how long its scans
-// have been failing if that is longer. The caller must hold Compactor.mu.
+// lag returns the tenant's compaction lag, the longest time for which any of its blocks have been
+// due for compaction. If the periodic checks of the tenant's blocks have been failing for longer,
+// it returns that duration. The caller must hold Compactor.mu.
 func (t *tenantState) lag(now time.Time) (lag time.Duration) {
 	if t.sum.oldest != 0 {
 		lag = max(0, now.Sub(time.UnixMilli(t.sum.oldest)))

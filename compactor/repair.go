@@ -56,8 +56,8 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corru
 	return nil
 }
 
-// swapper routes the manifest updates of a repair through Compactor.swap, so that they get the same
-// checks and retries as other jobs.
+// swapper adapts the Compactor to the repair.Manifests interface. The manifest update of a block
+// repair then gets the same ownership checks and retries as the updates of other jobs.
 type swapper struct {
 	*manifest.Owner
 
@@ -80,13 +80,15 @@ type ProblemSource interface {
 	ForeignDeletions(tenantID string) map[ulid.ULID]string
 }
 
-// SetProblemSource makes the compactor repair the incomplete blocks that d reports, and pause while
-// another system deletes blocks. It must be called before the service starts.
+// SetProblemSource sets the source of reports about problems in the bucket. The compactor then
+// repairs blocks with missing objects, and pauses a tenant's compaction while another system
+// deletes its blocks. SetProblemSource must be called before the service starts.
 func (c *Compactor) SetProblemSource(d ProblemSource) { c.problemSource = d }
 
 const (
-	// kindRepair is the kind of job that rebuilds a block that is missing more than its meta.json.
-	// The scan creates these jobs, not package plan.
+	// kindRepair is the kind of job that rebuilds a block whose index or chunk objects are missing
+	// from the bucket. Unlike the other kinds, these jobs are created by this package, not by
+	// package plan.
 	kindRepair plan.Kind = "repair"
 
 	// restoreInterval is the minimum time between two attempts to restore the missing objects of a
@@ -98,17 +100,18 @@ const (
 	maxRepairs = 2
 
 	// goneTime is how long a block is excluded from compaction if it is missing from the bucket and
-	// cannot be restored. The bucket listing may be stale, or an operator may restore the block.
+	// cannot be restored. The block is tried again afterwards, because the bucket listing may have
+	// been stale, or an operator may have restored the block.
 	goneTime = time.Hour
 )
 
 // errRepaired means that a corrupt input block was repaired, so the job must be planned again.
 var errRepaired = errors.New("a corrupt input block was repaired")
 
-// restoreJobs handles the blocks with missing objects. It rewrites a missing meta.json immediately,
-// because the reconciler may otherwise mistake it for a deletion by another system. It returns
-// repair jobs for these blocks, oldest first. Other corruption is handled when a merge encounters
-// it.
+// restoreJobs returns a repair job for each block that has missing objects in the bucket, oldest
+// first. If only meta.json is missing, restoreJobs rewrites it immediately, because its absence
+// could be mistaken for a deletion by another system. Other kinds of corruption are repaired when a
+// merge encounters them.
 func (c *Compactor) restoreJobs(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, excluded map[ulid.ULID]string,
 ) (jobs []plan.Job, failed error) {
@@ -162,9 +165,10 @@ func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest
 	return nil
 }
 
-// restore runs a job of kindRepair. If parents of the job's block are still in the bucket, it
-// returns a CorruptInput error, which triggers the repair. Waiting for a merge to find the problem
-// is not safe, because no merge may ever read the block and the parents are eventually deleted.
+// restore starts the repair of a block with missing objects. If the blocks from which it was
+// compacted are still in the bucket, restore returns a CorruptInput error, which makes the caller
+// rebuild the block from them. The repair cannot wait until a merge reads the block, because those
+// source blocks are eventually deleted.
 func (c *Compactor) restore(ctx context.Context, m *manifest.Manifest, job *plan.Job) error {
 	b, listed := m.Find(job.Blocks[0])
 	if !listed {
@@ -195,16 +199,16 @@ func (c *Compactor) handleFailure(ctx context.Context, t *tenantState, err error
 	return &merge.CorruptInput{ULID: corrupt.ULID, File: corrupt.File, Offset: corrupt.Offset, Err: corrupt.Err}
 }
 
-// countAttempt records one attempt of an action on a block and returns the total number of
-// attempts.
+// countAttempt records one attempt of an action on a block, such as a repair, and returns the
+// number of attempts so far.
 func (c *Compactor) countAttempt(t *tenantState, id ulid.ULID, action blockAction) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return t.failures.add(failureKey{block: id, action: action}, c.now()).count
 }
 
-// exclude keeps a block out of all plans for the duration d, so that the other blocks can still be
-// compacted.
+// exclude keeps a block out of all compaction jobs for the duration d, so that the tenant's other
+// blocks can still be compacted.
 func (c *Compactor) exclude(t *tenantState, id ulid.ULID, action blockAction, d time.Duration, reason string) {
 	c.log.Error("block excluded from compaction", "tenant", t.id, "block", id, "retry_in", d, "reason", reason)
 	c.mu.Lock()
@@ -271,8 +275,8 @@ func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULI
 // often, and when to retry them. It is guarded by Compactor.mu.
 type failures map[failureKey]*failure
 
-// failureKey identifies an entry of the retry table: either a job by its ID, or an action on a
-// block.
+// failureKey identifies an operation whose failures are tracked for retries. The operation is
+// either a compaction job or an action on one block, such as a repair.
 type failureKey struct {
 	job    string
 	block  ulid.ULID
@@ -288,7 +292,8 @@ const (
 	rewriteMeta                          // recreate a missing meta.json
 )
 
-// failure is one entry of the retry table. It is removed a day after retryAt.
+// failure records how often a compaction job or an action on a block has failed, the last error,
+// and when to retry. The record is removed a day after retryAt.
 type failure struct {
 	count   int
 	retryAt time.Time
@@ -323,17 +328,17 @@ const (
 	lastRetry  = 10 * time.Minute
 	faultRetry = time.Hour
 
-	// maxFaults is the number of attempts of a job with outcomeFault before the job is excluded
-	// from plans.
+	// maxFaults is how often a compaction job may fail because of a bug or a hardware fault
+	// (outcomeFault). After that, the job is no longer planned until exclusionTime has passed.
 	maxFaults = 3
 
-	// maxConflicts is the number of consecutive manifest conflicts from which a job is reported as
-	// failing. Occasional conflicts are harmless.
+	// maxConflicts is how many times in a row a job's manifest update must conflict with another
+	// writer before the job is reported as failing. Occasional conflicts are harmless.
 	maxConflicts = 3
 
-	// maxUnconfirmed is how often a merge may report corruption that a full check does not confirm.
-	// At that count, corruption in transit is no longer a plausible cause, and the block is
-	// excluded.
+	// maxUnconfirmed is how often a merge may report a block as corrupt although a second read
+	// finds the block intact. After that many reports, a transfer error is no longer a plausible
+	// cause, and the block is excluded from compaction.
 	maxUnconfirmed = 5
 
 	// exclusionTime is how long a permanently failing block or job is excluded from plans, unless
@@ -436,8 +441,9 @@ func (c *Compactor) finish(ctx context.Context, a *jobRun, err error) {
 	}
 }
 
-// backOff records err and returns the log level for the failure and the delay before the retry. It
-// marks permanent failures as excluded.
+// backOff records the error of a failed job and returns the log level for the failure and the delay
+// before the retry. If the failure is permanent, it also excludes the job from compaction plans for
+// that delay.
 func (f *failure) backOff(o outcome, err error) (slog.Level, time.Duration) {
 	f.err = err.Error()
 	pause := min(firstRetry<<min(f.count-1, 10), lastRetry)

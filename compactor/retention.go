@@ -13,8 +13,9 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// expirySteps is the number of times per grace period that the elapsed time of expired blocks is
-// written to the manifest. A restart loses at most one step.
+// expirySteps is how many times during the retention grace period the compactor saves, in the
+// manifest, how long each block has been expired. A restart loses the time since the last save,
+// which extends the grace period by at most 1/expirySteps.
 const expirySteps = 12
 
 // expire enforces retention. It marks blocks whose samples are all older than the tenant's
@@ -64,9 +65,9 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 	return c.drop(ctx, m, early, 1)
 }
 
-// markExpired updates the expiry marks of the blocks to match the retention. It removes no blocks.
-// It clears a mark as soon as the block is within the retention again, for example after a clock
-// correction.
+// markExpired records in the manifest which blocks are past the tenant's retention, and for how
+// long. It removes no blocks. It clears the record of a block that is within the retention again,
+// for example after a clock correction.
 func (c *Compactor) markExpired(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, retained int64, grace time.Duration,
 ) (*manifest.Manifest, error) {
@@ -88,10 +89,13 @@ func (c *Compactor) markExpired(
 	return c.known(m), nil
 }
 
-// expiry computes the changes to the expiry marks of a manifest. Samples before retained are
-// expired, and elapsed is the time since the marks were last written. due is true if the changes
-// must be written now: a mark is added, is cleared or reaches the grace period, or 1/expirySteps of
-// that period has elapsed.
+// expiry computes the updates to each block's ExpiredFor field, which records how long the block
+// has been past the retention. The argument retained is the oldest timestamp within the retention,
+// and elapsed is the time since the fields were last written.
+//
+// The result due is true if the updates must be written now. That is the case if a block has just
+// expired, is no longer expired, or has reached the end of the grace period. It is also the case
+// after every 1/expirySteps of the grace period.
 func expiry(m *manifest.Manifest, retained int64, elapsed, grace time.Duration) (notes []manifest.Annotation, due bool) {
 	due = elapsed >= grace/expirySteps
 	limit := max(1, grace.Milliseconds())
@@ -114,11 +118,13 @@ func expiry(m *manifest.Manifest, retained int64, elapsed, grace time.Duration) 
 	return notes, due
 }
 
-// makeRoom selects enough of the expired blocks in early to free the missing number of bytes,
-// starting with the blocks that expired first. Blocks of any tenant that were already dropped early
-// count as freed space until their objects are deleted. If this process has no record of such
-// blocks, for example after a restart, it assumes that each recently dropped block of the tenant is
-// as large as the first candidate.
+// makeRoom selects expired blocks to remove before their grace period ends, because the bucket's
+// disk is nearly full. It picks the candidates that expired first, until their sizes add up to the
+// missing number of bytes.
+//
+// Blocks of any tenant that were already removed for this reason count as free space, although
+// their objects are deleted only later. After a restart their sizes are unknown, so each recently
+// dropped block of this tenant is assumed to be as large as the first candidate.
 func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, missing int64) []*manifest.Block {
 	now := c.now()
 	c.mu.Lock()

@@ -19,16 +19,17 @@ import (
 )
 
 const (
-	// firstScan is the approximate maximum delay before the first scan. The delay keeps the scan
-	// from competing with the startup.
+	// firstScan is the approximate maximum delay after startup before the compactor first checks
+	// the tenants' blocks for work. The delay keeps that check from slowing down the startup.
 	firstScan = 10 * time.Second
 
-	// roundPause is the minimum time between two rounds of scans. It batches the bursts of manifest
-	// changes that several ingesters cause.
+	// roundPause is the minimum time between two rounds of checking tenants for compaction work.
+	// Several ingesters upload blocks at about the same time, and the pause lets one round handle
+	// all of them.
 	roundPause = time.Second
 
-	// scansAtOnce is the number of tenants that are scanned concurrently. Most scans send no
-	// request and take microseconds.
+	// scansAtOnce is the number of tenants that are checked for compaction work concurrently. Most
+	// checks send no bucket request and take microseconds.
 	scansAtOnce = 4
 
 	// listEvery is the interval between bucket listings that discover new tenants. Tenants whose
@@ -135,9 +136,10 @@ func (c *Compactor) listTenants(ctx context.Context) error {
 	return err
 }
 
-// due returns the tenants that are due for a scan. It first adds newly changed or listed tenants,
-// and removes idle tenants that another process now owns. Running jobs of such a tenant end on
-// their own without changing the manifest.
+// due returns the tenants whose blocks must now be checked for compaction work. It first starts
+// tracking newly discovered tenants, and stops tracking idle tenants that another process now
+// compacts. Jobs that are still running for another process's tenant end without changing the
+// manifest.
 func (c *Compactor) due(now time.Time) (due []*tenantState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -169,8 +171,8 @@ func (c *Compactor) nextScan() time.Duration {
 	return max(0, next.Sub(c.now()))
 }
 
-// scan plans the jobs of a tenant and performs the work that needs no job, such as retention. Only
-// one scan per tenant runs at a time.
+// scan checks a tenant's blocks and plans its compaction jobs. It also performs quick maintenance
+// directly, such as enforcing retention. Only one scan per tenant runs at a time.
 func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 	select {
 	case t.scanLock <- struct{}{}:
@@ -183,9 +185,10 @@ func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 	}
 }
 
-// planTenant returns the latest known manifest and its plan. The manifest is nil if none is known,
-// and the plan is nil if there is nothing to plan. A failing step does not prevent the remaining
-// steps, and all errors are joined.
+// planTenant performs the maintenance of a tenant, such as retention, and plans its compaction
+// jobs. It returns the latest known manifest, or nil if none is known, and the plan, or nil if
+// there is nothing to plan. A failing step does not prevent the remaining steps, and all errors are
+// joined.
 func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest.Manifest, _ *plan.Plan, err error) {
 	defer c.recoverPanic("scan panicked", t.id, &err)
 	limits := c.planLimits(t)
@@ -216,8 +219,9 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 	return m, p, errors.Join(failed, expireErr, forgetErr, restoreErr)
 }
 
-// forgetDeletions removes deletions from the manifest once they are applied to all blocks and older
-// than manifest.RememberDeletions.
+// forgetDeletions removes the records of finished series deletions from the manifest. A record is
+// removed once the deletion has been applied to all blocks and is older than
+// manifest.RememberDeletions.
 func (c *Compactor) forgetDeletions(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
 	oldest, pending := c.now().Add(-manifest.RememberDeletions).UnixMilli(), map[uint64]struct{}{}
 	for _, d := range m.PendingDeletions() {
@@ -247,8 +251,9 @@ func (c *Compactor) known(m *manifest.Manifest) *manifest.Manifest {
 	return m
 }
 
-// planLimits returns the planner inputs for the tenant. It must be called before the manifest is
-// read, so that ShippedUpTo is not newer than the manifest.
+// planLimits returns the tenant's settings and the ingesters' upload progress, which the compaction
+// planner needs. It must be called before the manifest is read. Otherwise the upload progress could
+// cover blocks that the manifest does not list yet.
 func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 	l := plan.Limits{
 		ShippedUpTo: c.cluster.ShippedUpTo(), OutOfOrderTimeWindow: c.limits.OutOfOrderTimeWindow(t.id),

@@ -16,15 +16,17 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Limits on the jobs and skips in a tenant's status, and on the block IDs listed for each of them.
+// Size limits of a tenant's compaction status: the number of jobs, the number of groups of skipped
+// blocks, and the number of block IDs listed for each job or group.
 const (
 	maxJobs  = 50
 	maxSkips = 50
 	maxNamed = 20
 )
 
-// summary is the part of a plan, other than its jobs, that is kept between scans. It must stay
-// small, so that thousands of idle tenants need no more memory than their manifests.
+// summary holds the statistics of a tenant's latest compaction plan: block count and size,
+// compaction backlog, and skipped blocks. The compactor keeps it for status pages and metrics. It
+// must stay small, because there may be thousands of idle tenants.
 type summary struct {
 	TenantStatus // only the fields that are constant between scans
 

@@ -6,8 +6,9 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 )
 
-// View holds the state of a tenant's blocks that only the tenant's compactor knows. With
-// View.Limits, another process can call plan.Make and get the same plan as that compactor.
+// View holds the state of a tenant's compaction that is not stored in the bucket: planner limits,
+// blocks with missing objects, and failed and running jobs. Another process can pass View.Limits to
+// plan.Make to get the same compaction plan as the tenant's compactor.
 type View struct {
 	Limits plan.Limits `json:"limits"`
 	// Incomplete maps each block with missing objects to a description of the missing objects. It

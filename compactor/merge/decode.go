@@ -25,8 +25,9 @@ type timedValue struct {
 	bits uint64
 }
 
-// mergeSamples is the slow path that decodes overlapping chunks, merges their samples and encodes
-// new chunks. Each input block counts as one source, however many chunks it contributes.
+// mergeSamples is the slow path for overlapping chunks of one series. It decodes the chunks, merges
+// their samples and encodes new chunks. If values conflict, each input block has one vote, however
+// many chunks it contributes.
 func (m *merger) mergeSamples(p []inputChunk) error {
 	slices.SortStableFunc(p, func(a, b inputChunk) int { return cmp.Compare(a.in.number, b.in.number) })
 	if err := m.loadRecords(p); err != nil {
@@ -160,9 +161,9 @@ func (m *merger) decodeChunk(p *inputChunk) (err error) {
 	return nil
 }
 
-// distinct sorts and deduplicates m.samples by timestamp. It also returns the number of timestamps
-// with conflicting float values. m.samples must consist of one sorted run per chunk, delimited by
-// m.runs.
+// distinct sorts the decoded samples in m.samples by timestamp and returns one entry per timestamp.
+// It also returns the number of timestamps with conflicting float values. The samples of each chunk
+// must already be sorted, and m.runs must hold the offset at which each chunk's samples end.
 func (m *merger) distinct() (times []timedValue, conflicts uint64) {
 	all := m.samples
 	for len(m.runs) > 1 { // Merge adjacent runs until one run remains.
@@ -203,8 +204,9 @@ func appendMerged(dst, a, b []timedValue) []timedValue {
 	return append(append(dst, a...), b...)
 }
 
-// sources returns one series per input block, without deleted samples. Overlapping chunks of the
-// same input are merged first, so that each input has one vote when values conflict.
+// sources converts overlapping chunks to one storage.Series per input block, without deleted
+// samples. Conflicting values are resolved by majority, so the chunks of one block are merged first
+// to give each block only one vote.
 func (m *merger) sources(p []inputChunk) (series []storage.Series) {
 	for len(p) > 0 {
 		n, in := 0, p[0].in

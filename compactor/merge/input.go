@@ -111,8 +111,9 @@ func (in *input) readError(file string, off int64, err error) error {
 	}
 }
 
-// openInput lists the objects of the block and reads the table of contents of its index. The
-// windows are read-ahead sizes in bytes.
+// openInput prepares an input block for reading. It lists the block's objects and reads the table
+// of contents of its index. indexWindow and chunkWindow are the read-ahead sizes in bytes for the
+// index and the chunks.
 func (j *run) openInput(in *input, indexWindow, chunkWindow int64) error {
 	src := source{blockcheck.InBucket(j.bkt, j.tenant, in.ULID), j.retrier, j.progress.AddRead, nil}
 	sizes, err := src.List(j.ctx)
@@ -179,7 +180,8 @@ func (in *input) count() {
 	in.chunksRead += uint64(len(in.list))
 }
 
-// advanceSalvage implements advance for a corrupt block.
+// advanceSalvage reads the next series of a corrupt input block. The series comes from the data
+// that the repair has recovered, not from the block's index.
 func (in *input) advanceSalvage() error {
 	s, err, more := in.next()
 	if err != nil || !more {
@@ -292,9 +294,9 @@ const (
 	maxRetryTime = 15 * time.Minute
 )
 
-// retrier retries a failed bucket request for at most as long as the job has been running.
-// Restarting the job would take that long to repeat the work done so far. The zero value does not
-// retry.
+// retrier retries failed bucket requests of a merge job. It keeps retrying a request for at most as
+// long as the job has been running so far, because restarting the job would cost that much time.
+// The zero value does not retry.
 type retrier struct{ began time.Time }
 
 // retry calls try until it succeeds, the retry budget is used up, or ctx is done. A not-found error

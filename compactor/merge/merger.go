@@ -97,7 +97,8 @@ func (m *merger) walk(ctx context.Context, fn func(same []*input) error) error {
 	}
 }
 
-// appendSmallest appends to same the inputs whose current series sorts first.
+// appendSmallest finds the input blocks whose current series has the lowest labels, which is the
+// next series to merge. It appends these inputs to the second slice and returns that slice.
 func appendSmallest(inputs, same []*input) []*input {
 	for _, in := range inputs {
 		if in.done {
@@ -198,9 +199,10 @@ func (m *merger) mergeOverlapping(p []inputChunk) error {
 	return m.mergeSamples(p)
 }
 
-// copyIdentical is the fast path that copies one chunk without decoding it. It applies if all
-// chunks are identical and contain no deleted samples, and it reports whether it applied. Each
-// chunk must come from a different input.
+// copyIdentical is the fast path for overlapping chunks that are identical, as is usual for
+// replicas. It copies one of the chunks to the output without decoding it. It returns false and
+// copies nothing if the chunks differ or contain deleted samples. Each chunk must come from a
+// different input block.
 func (m *merger) copyIdentical(p []inputChunk) (bool, error) {
 	first := &p[0]
 	for i := range p {
@@ -258,9 +260,10 @@ func (m *merger) untouched(p *inputChunk) bool {
 	})
 }
 
-// follows reports whether the previous output chunk also directly precedes these chunks in one of
-// the inputs. Only then is a histogram's counter reset hint still valid. It also records the chunks
-// as the most recently copied.
+// follows reports whether the counter reset hint of a histogram chunk stays valid when the chunk is
+// copied. The hint refers to the preceding chunk, so the previous output chunk must also be the
+// preceding chunk in at least one input block. p holds the identical copies of the chunk. follows
+// also records their positions for the next call.
 func (m *merger) follows(p []inputChunk) (follows bool) {
 	for i := range p {
 		in := p[i].in

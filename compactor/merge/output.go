@@ -89,7 +89,8 @@ func (j *run) newOutput(dir string) (*output, error) {
 	return o, errkind.Transient(err)
 }
 
-// symbol adds a symbol to the index. All symbols must be added in sorted order before any series.
+// symbol adds a label name or value to the symbol table of the output index. All symbols must be
+// added in sorted order before any series.
 func (o *output) symbol(s string) error { return o.indexError(o.index.AddSymbol(s)) }
 
 // indexError classifies an error of the index writer as a cancellation, a size limit, a disk
@@ -358,8 +359,9 @@ func (j *run) compareUploaded() error {
 	return nil
 }
 
-// inspect runs a full check of the inputs and returns a CorruptInput for the first corrupt one. It
-// skips a salvaged input, which is known to be corrupt. The bytes read count as progress.
+// inspect reads the given input blocks completely and returns a CorruptInput error for the first
+// corrupt block. It skips a block that is being repaired, which is known to be corrupt. The bytes
+// read count as progress of the job.
 func (j *run) inspect(inputs ...*input) error {
 	for _, in := range inputs {
 		if in.salvage != nil {
@@ -377,9 +379,9 @@ func (j *run) inspect(inputs ...*input) error {
 	return nil
 }
 
-// blockTotals summarizes the content of a block. The merger computes the totals from the inputs,
-// and the output must have the same totals when it is read back. sum is computed as in
-// blockcheck.Summary.
+// blockTotals holds the numbers of series, chunks and samples of a block, and a checksum of its
+// content as in blockcheck.Summary. The merger computes the totals from the inputs, and the output
+// must have the same totals when it is read back.
 type blockTotals struct{ series, chunks, samples, sum uint64 }
 
 func (a *blockTotals) add(series uint64, mint, maxt int64, samples uint64, sum uint32) {

@@ -196,8 +196,9 @@ func (j *run) merge(dir string) (*merger, error) {
 	return m, j.out.finish()
 }
 
-// symbols merges the symbol tables of the inputs. The merger gets all symbols. The output index
-// omits symbols that only deleted series use.
+// symbols merges the symbol tables (label names and values) of the input blocks and writes the
+// result to the output index. Symbols that only deleted series use are left out of the index, but
+// the merger keeps them to read the inputs.
 func (j *run) symbols(m *merger) error {
 	deletes, err := j.prepareDeletions(m)
 	if err == nil {
@@ -215,9 +216,10 @@ func (j *run) symbols(m *merger) error {
 	return err
 }
 
-// account checks that the sample, series and chunk counts of the merge add up, and that each input
-// matches its manifest entry. It does not compare entries without counts, which old versions of
-// other programs wrote.
+// account checks that the merge has lost nothing: every input series, chunk and sample must have
+// been written, deduplicated or deleted. It also compares the counts of each input block with its
+// manifest entry. It skips entries without counts, which belong to blocks from old versions of
+// other programs.
 func (j *run) account(r *Result) error {
 	var reasons []string
 	if sum := r.OutputSamples + r.Duplicates + r.Deleted; r.InputSamples != sum {
@@ -305,8 +307,9 @@ func (j *run) describe(m *merger) block.MetaOptions {
 	return d
 }
 
-// confirmCorruption re-reads the inputs that err implicates, because the data may have been
-// corrupted in transit. It returns the error that the job should fail with.
+// confirmCorruption checks whether a failed merge was caused by a corrupt input block or only by a
+// transfer error. It reads the suspected blocks again and returns the error that the job should
+// fail with.
 func (j *run) confirmCorruption(err error) error {
 	var d *CorruptInput
 	var mismatch *OutputMismatch

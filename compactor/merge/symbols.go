@@ -74,17 +74,18 @@ func (s *symbolCursor) next() (err error) {
 	return nil
 }
 
-// symbolBytes is the memory overhead of one output symbol, excluding its text. The text is held
-// twice, by the merger and by the series index builder. numberBytes is the additional cost per
-// input that contains the symbol.
+// Estimated memory costs, in bytes, of a symbol (a label name or value) during a merge. symbolBytes
+// is the fixed overhead per symbol, in addition to two copies of its text. numberBytes is added for
+// each input block that contains the symbol.
 const (
 	symbolBytes = 200
 	numberBytes = 4
 )
 
-// mergeSymbols returns the sorted union of the inputs' symbols and fills each input's table with
-// references into it. References have the same order as the symbols, so series can be compared by
-// reference. It returns TooLarge if the symbols would take more than limit bytes of memory.
+// mergeSymbols returns the sorted union of the input blocks' symbols (label names and values). For
+// each input, it also builds the table that maps the input's symbol numbers to positions in the
+// union. Positions sort like the strings, so series can be compared without string comparisons. It
+// returns TooLarge if the symbols would take more than limit bytes of memory.
 func mergeSymbols(inputs []*input, limit int64) (symbols []string, err error) {
 	cursors := make([]*symbolCursor, len(inputs))
 	held := int64(0)
@@ -154,9 +155,10 @@ func (m *merger) hiddenOf(in *input, dst tombstones.Intervals) tombstones.Interv
 	return dst
 }
 
-// usedSymbols reports for each symbol whether it is used by a series that may survive the
-// deletions. Label names and values that only deleted series use must not remain in the output's
-// index. This takes an extra pass over the series of all inputs.
+// usedSymbols determines which label names and values must be kept in the output index. A symbol
+// that only deleted series use must not remain there. The result has one element per symbol, which
+// is true if a series that may survive the deletions uses it. This takes an extra pass over the
+// series of all inputs.
 func (m *merger) usedSymbols(ctx context.Context) ([]bool, error) {
 	used := make([]bool, len(m.symbols))
 	var hidden tombstones.Intervals

@@ -15,8 +15,8 @@ import (
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
-// job builds the Job for a piece of work. It derives the time range, level, sizes and ID from the
-// inputs.
+// job turns a candidate compaction into a Job. It derives the job's time range, compaction level,
+// sizes and ID from the input blocks.
 func (p *planner) job(w *work) *Job {
 	first := w.inputs[0]
 	j := &Job{
@@ -75,8 +75,8 @@ const (
 	chunkBytes  = 10
 )
 
-// churn is the assumed series churn for index size estimates: 1/churn of the series of a two-hour
-// range do not occur in earlier ranges.
+// churn is the series churn that index size estimates assume. The value 4 means that a quarter of
+// the series in each two-hour range are new.
 const churn = 4
 
 // estimateIndex estimates the index size in bytes of the block that results from merging the
@@ -108,11 +108,11 @@ func estimateIndex(inputs []*manifest.Block, replicas int) int64 {
 	return max(lowerBound, largestRange+(sum-largestRange)/churn+chunks)
 }
 
-// planRewrites adds rewrite jobs that apply pending deletions to blocks that are not an input of
-// any merge.
+// planRewrites adds jobs that rewrite single blocks to remove deleted samples. It ignores blocks
+// that are inputs of a merge, because the merge removes these samples too.
 //
 // Rewrites are not urgent, because queries hide deleted samples immediately. Waiting lets one
-// rewrite apply several deletions, and a block of a range that is still open is merged soon anyway.
+// rewrite apply several deletions, and a recent block is merged soon anyway.
 func (p *planner) planRewrites() {
 	if len(p.manifest.Deletions) == 0 {
 		return
@@ -207,10 +207,11 @@ func (p *planner) yieldToForeign() {
 	}
 }
 
-// newestForeignBlock returns the newest block that shows recent activity of a foreign compactor, or
-// nil if there is none. A block qualifies if its sources include blocks known to this system, or if
-// it was written after Duramen began to compact the tenant. An imported compacted block does not
-// qualify.
+// newestForeignBlock detects that another system, such as Cortex, Mimir or Thanos, is compacting
+// the tenant's blocks. It returns the newest block that such a compactor wrote recently, or nil.
+//
+// Imported blocks must not count. A block therefore qualifies only if it was compacted from blocks
+// that Duramen knows, or was written after Duramen began to compact the tenant.
 func (p *planner) newestForeignBlock() (youngest *manifest.Block) {
 	var candidates []*manifest.Block
 	for i := range p.manifest.Blocks {
@@ -248,8 +249,8 @@ func (p *planner) newestForeignBlock() (youngest *manifest.Block) {
 	return youngest
 }
 
-// recent reports whether the block's ULID time is within foreignQuiet of now. A ULID from the far
-// future does not count as recent.
+// recent reports whether the block was created within foreignQuiet of the current time, according
+// to the timestamp in its ULID. A timestamp in the far future does not count as recent.
 func (p *planner) recent(b *manifest.Block) bool {
 	at, quiet := int64(b.ULID.Time()), foreignQuiet.Milliseconds()
 	return at > p.now-quiet && at < p.now+quiet

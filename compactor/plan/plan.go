@@ -193,16 +193,16 @@ type Skip struct {
 	Blocking bool `json:"blocking"`
 }
 
-// ShippedUnknown is the value of Limits.ShippedUpTo if the upload progress of the ingesters is
-// unknown.
+// ShippedUnknown is the value of Limits.ShippedUpTo if it is not known up to which time the
+// ingesters have uploaded their samples.
 const ShippedUnknown = math.MinInt64
 
 // DefaultMaxIndexBytes is the default of Limits.MaxIndexBytes. It is well below the 64 GiB limit of
 // the TSDB index format.
 const DefaultMaxIndexBytes = 32 << 30
 
-// DefaultMaxInputs is the default limit on the input blocks of one job, each of which costs memory.
-// A day with three replicas has 36 blocks, and the limit leaves room for two more replicas.
+// DefaultMaxInputs is the default limit on the number of input blocks of one compaction job. The
+// limit bounds the job's memory use. It fits one day of two-hour blocks from five replicas.
 const DefaultMaxInputs = 60
 
 // DefaultRewriteDelay is the default time between a series deletion and the rewrite of the affected
@@ -279,8 +279,8 @@ func (p *Plan) Text(b *strings.Builder) {
 	p.writeRanges(b)
 }
 
-// WriteSkips writes a heading and one human-readable line per skip to b. It writes nothing if there
-// are no skips.
+// WriteSkips writes a human-readable list of the blocks that compaction skips to b, with a heading
+// and one line per Skip. It writes nothing if the list is empty.
 func WriteSkips(b *strings.Builder, skips []Skip) {
 	for i := range skips {
 		s := &skips[i]

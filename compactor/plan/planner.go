@@ -56,11 +56,13 @@ type group struct {
 	blocks []*manifest.Block // in manifest order
 }
 
-// groupKey distinguishes the groups of one day.
+// groupKey holds the external labels and the shard of a block. Blocks of the same day may be merged
+// only if their keys are equal.
 type groupKey struct{ labels, shard string }
 
-// group partitions the compactable blocks into groups, ordered by day. It records all other blocks
-// as skipped.
+// group partitions the blocks into groups that may be merged: blocks with the same day, external
+// labels and shard. The groups are ordered by day. Blocks that cannot be compacted are recorded in
+// the plan as skipped.
 func (p *planner) group() []*group {
 	groups := map[groupKey]*group{} // groups of the current day
 	var ordered []*group
@@ -110,7 +112,8 @@ func (p *planner) exclude(b *manifest.Block, day span) bool {
 	return true
 }
 
-// hold records the range of a block that is due for compaction but cannot be compacted.
+// hold adds the time range of block b to the plan as blocked (StateHeld). The block is due for
+// compaction but cannot be compacted, so it counts toward the compaction lag.
 func (p *planner) hold(b *manifest.Block) {
 	slot := aligned(b.MinTime, rangeLength)
 	slot.maxt = max(slot.maxt, b.MaxTime)
@@ -136,8 +139,10 @@ func (p *planner) expires(maxt int64) bool {
 	return retention > 0 && maxt <= p.now-retention+min(dayLength, retention/4)
 }
 
-// planDay plans one group. It plans the two-hour ranges separately if the day is incomplete, has
-// too many blocks for one job, or cannot be compacted as a whole.
+// planDay plans the compaction of one day's blocks that have the same external labels and shard. It
+// normally merges them into one block. It merges each two-hour range separately instead if more
+// uploads are expected for the day, if there are too many blocks for one job, or if the job for the
+// whole day must not run.
 func (p *planner) planDay(g *group) {
 	if !p.complete(g.span, p.limits.OutOfOrderTimeWindow) {
 		p.planRanges(g, false)
@@ -160,8 +165,8 @@ func (p *planner) planDay(g *group) {
 	}
 }
 
-// planRanges plans each two-hour range of a group separately. dayComplete means that no more
-// uploads are expected for the day in normal operation.
+// planRanges plans the compaction of one day's blocks separately for each two-hour range.
+// dayComplete is true if ingesters are not expected to upload more blocks for the day.
 func (p *planner) planRanges(g *group, dayComplete bool) {
 	for slot, blocks := range byRange(g.blocks) {
 		if !p.complete(slot, 0) {
@@ -174,8 +179,9 @@ func (p *planner) planRanges(g *group, dayComplete bool) {
 	}
 }
 
-// addWork adds a job for w to the plan, or a skip if the job must not run. It reports whether it
-// added the job.
+// addWork adds the candidate compaction w to the plan as a job. If the job must not run, for
+// example because its index would be too large, addWork records its input blocks as skipped
+// instead. It reports whether it added the job.
 func (p *planner) addWork(w *work, slot span, blocks []*manifest.Block) (added bool) {
 	w.inputs = w.inputs[:min(len(w.inputs), p.limits.MaxInputs)]
 	j, state := p.job(w), StateReady
@@ -216,7 +222,8 @@ func (p *planner) addRange(s span, state State, since int64, blocks ...*manifest
 	p.plan.Ranges = append(p.plan.Ranges, entry)
 }
 
-// finish sorts the jobs, ranges and skips of the plan and sets OldestUncompacted.
+// finish sorts the jobs, time ranges and skipped blocks of the plan, and sets
+// Plan.OldestUncompacted.
 func (p *planner) finish() {
 	merge := func(j *Job) int {
 		if j.Kind == KindRewrite {
@@ -319,9 +326,9 @@ const (
 	rangeLength = int64(2 * time.Hour / time.Millisecond)
 	dayLength   = int64(24 * time.Hour / time.Millisecond)
 
-	// shipGrace is the time after its end at which a range counts as complete even if some
-	// ingesters have not reported its upload. Head compaction writes a range about an hour after it
-	// ends. The timeout keeps one stuck ingester from blocking compaction for all tenants.
+	// shipGrace is how long after the end of a time range the compactor waits for all ingesters to
+	// upload their blocks for it. An ingester normally writes its block about an hour after the
+	// range ends. The timeout keeps one stuck ingester from blocking compaction for all tenants.
 	shipGrace = 2 * time.Hour
 )
 
@@ -354,9 +361,10 @@ func saturatingAdd(a, b int64) int64 {
 
 func (s span) contains(mint, maxt int64) bool { return s.mint <= mint && maxt <= s.maxt }
 
-// complete reports whether ingesters are expected to upload no more blocks for the span. The span
-// must have ended at least window ago. In addition, all ingesters must have reported its upload, or
-// shipGrace must have passed.
+// complete reports whether ingesters are expected to upload no more blocks for the time range s.
+// Late samples are accepted for the duration window after the range ends, so that time must have
+// passed. In addition, all ingesters must have reported their upload of the range, or the timeout
+// shipGrace must have expired.
 func (p *planner) complete(s span, window time.Duration) bool {
 	over := saturatingAdd(s.maxt, window.Milliseconds())
 	return p.now >= over && (p.limits.ShippedUpTo >= s.maxt || p.now >= saturatingAdd(over, shipGrace.Milliseconds()))

@@ -10,24 +10,25 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// These constants control when late blocks are merged into an already compacted block, called the
-// base. Each such merge rewrites the whole base, so the decision depends on the size of the late
-// data relative to the base. Merging immediately above a quarter of the base bounds the total cost
-// at five times the late data.
+// These constants control when late-arriving blocks are merged into the already compacted block of
+// their time range, called the base. Each such merge rewrites the whole base, so small amounts of
+// late data wait longer. Late data is merged immediately only if it exceeds a quarter of the base,
+// so that the merge writes at most five times as much as the late data.
 const (
 	lateLargeDivisor    = 4   // merge immediately above 1/4 of the base
 	lateModerateDivisor = 100 // merge once a day above 1/100 of the base
 	lateOverlaps        = 5   // limit on overlapping blocks, each of which slows down queries
 
-	// lateWait is the minimum age of the base before a moderate amount of late data is merged into
-	// it. For a small amount, it is also the minimum time since the last late block arrived.
+	// lateWait delays merging late-arriving blocks into an already compacted block. If the late
+	// data is between 1% and 25% of that block, the block must be at least this old. If the late
+	// data is smaller, the newest late block must also be this old.
 	lateWait = dayLength
-	// lateQuiet is how long no block of a day must have arrived before its late data counts as
-	// complete. lateMaxWait bounds the total wait. As a result, a backfill that is sent range by
-	// range is compacted once, not after every range.
+	// lateQuiet is how long the planner waits after a late block has arrived for an already
+	// compacted day, in case more blocks follow. A backfill that arrives block by block is
+	// therefore compacted only once. lateMaxWait limits the total wait.
 	//
-	// firstQuiet replaces lateQuiet if the day has no base yet. If more data follows in that case,
-	// little work was wasted.
+	// firstQuiet is the shorter wait for a day that has not been compacted yet. Little work is
+	// wasted in that case if more blocks follow.
 	lateQuiet   = int64(2 * time.Hour / time.Millisecond)
 	lateMaxWait = dayLength / 2
 	firstQuiet  = int64(time.Minute / time.Millisecond)
@@ -37,7 +38,8 @@ const (
 	lateFinalDelay = 7 * dayLength
 )
 
-// work is a candidate compaction, from which planner.job builds a Job.
+// work is a candidate compaction: its input blocks, its kind and the reason for it. planner.job
+// turns it into a Job.
 type work struct {
 	kind   Kind
 	inputs []*manifest.Block
@@ -48,7 +50,8 @@ type work struct {
 	deletions []manifest.Deletion // deletions that affect the inputs; nil if not yet looked up
 }
 
-// dayWork returns the compaction that a complete day needs, or nil if it needs none.
+// dayWork returns the compaction for the blocks of a day for which no more regular uploads are
+// expected. It returns nil if no compaction is due.
 func (p *planner) dayWork(g *group) *work {
 	if len(g.blocks) < 2 {
 		return nil
@@ -73,7 +76,8 @@ func (p *planner) dayWork(g *group) *work {
 	return w
 }
 
-// rangeWork returns the compaction that a complete two-hour range needs, or nil if it needs none.
+// rangeWork returns the compaction for the blocks of a two-hour range for which no more regular
+// uploads are expected. It returns nil if no compaction is due.
 func (p *planner) rangeWork(slot span, blocks []*manifest.Block, dayComplete bool) *work {
 	if len(blocks) < 2 {
 		return nil
@@ -88,9 +92,10 @@ func (p *planner) rangeWork(slot span, blocks []*manifest.Block, dayComplete boo
 	return p.lateWork(slot, blocks, base, dayComplete)
 }
 
-// lateWork returns the compaction for blocks that arrived after base, the largest compacted block,
-// was written. It returns nil if none is due yet. Until the day is complete, only a large amount of
-// late data is merged into base, because the compaction of the day includes the rest.
+// lateWork decides how to compact blocks that arrived after their time range had already been
+// compacted into the block base. It returns nil if no compaction is due yet. While more uploads are
+// expected for the day, small amounts of late data are not merged into base, because the later
+// compaction of the whole day includes them.
 func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Block, dayComplete bool) *work {
 	late := slices.DeleteFunc(slices.Clone(blocks), func(b *manifest.Block) bool { return b == base })
 	slices.SortStableFunc(late, func(a, b *manifest.Block) int { return cmp.Compare(a.AddedAt, b.AddedAt) })
@@ -125,10 +130,13 @@ func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Bloc
 	return overlapWork(s, late, base)
 }
 
-// settledAt returns the time, possibly in the future, at which the blocks added after the given
-// time count as complete because no more have arrived for the quiet period. It ignores blocks
-// written by the compactor. It returns math.MinInt64 if there are no such blocks or DontWait is
-// set.
+// settledAt returns the time until which compaction should wait for more late-arriving blocks. That
+// is the arrival time of the newest block plus the duration quiet, but at most lateMaxWait after
+// the first arrival.
+//
+// Only blocks that were added to the manifest later than the argument after, and not by the
+// compactor, count as arrivals. If there are none, or if Limits.DontWait is set, the result is
+// math.MinInt64.
 func (p *planner) settledAt(blocks []*manifest.Block, after, quiet int64) int64 {
 	first, newest := int64(math.MaxInt64), int64(math.MinInt64)
 	for _, b := range blocks {
@@ -143,9 +151,10 @@ func (p *planner) settledAt(blocks []*manifest.Block, after, quiet int64) int64 
 	return min(saturatingAdd(newest, quiet), saturatingAdd(first, lateMaxWait))
 }
 
-// overlapWork returns a merge of the late blocks with each other if more than lateOverlaps blocks
-// overlap, because each overlapping block slows down queries. Otherwise it returns nil. The
-// optional base counts toward the overlap but is not rewritten.
+// overlapWork limits the number of overlapping blocks, because each of them slows down queries. If
+// more than lateOverlaps blocks overlap, it returns a compaction that merges the late-arriving
+// blocks with each other. Otherwise it returns nil. The optional argument base is the already
+// compacted block, which counts as overlapping but is not rewritten.
 func overlapWork(s span, late []*manifest.Block, base ...*manifest.Block) *work {
 	late = slices.SortedFunc(slices.Values(late), compareBlocks)
 	all := slices.SortedFunc(slices.Values(slices.Concat(base, late)), compareBlocks)
@@ -162,8 +171,9 @@ func overlapWork(s span, late []*manifest.Block, base ...*manifest.Block) *work 
 	}
 }
 
-// thresholdTime returns the time at which the total samples of the blocks first exceeded limit, and
-// whether they did. The blocks must be sorted by AddedAt.
+// thresholdTime returns the time at which the late-arriving blocks first held more than limit
+// samples in total. The boolean is false if they hold no more than that. The blocks must be sorted
+// by AddedAt, the time at which they were added to the manifest.
 func thresholdTime(late []*manifest.Block, limit uint64) (addedAt int64, _ bool) {
 	sum := uint64(0)
 	for _, b := range late {
@@ -174,8 +184,8 @@ func thresholdTime(late []*manifest.Block, limit uint64) (addedAt int64, _ bool)
 	return 0, false
 }
 
-// baseOf returns the block with the most samples among the blocks for which kind is true, or nil if
-// there is none.
+// baseOf returns the block into which late-arriving blocks are merged: the block with the most
+// samples that satisfies the predicate. It returns nil if no block satisfies it.
 func baseOf(blocks []*manifest.Block, kind func(*manifest.Block) bool) *manifest.Block {
 	var base *manifest.Block
 	for _, b := range blocks {
@@ -195,8 +205,8 @@ func isDay(b *manifest.Block) bool {
 	return !slot.contains(b.MinTime, b.MaxTime) || b.Level > 2 && b.FromCompactor()
 }
 
-// secondAddedAt returns the time at which the second block was added to the manifest. Before that
-// time there was nothing to merge.
+// secondAddedAt returns the earliest time at which the manifest listed two of the given blocks.
+// From that time on, there was something to merge.
 func secondAddedAt(blocks []*manifest.Block) int64 {
 	added := make([]int64, len(blocks))
 	for i, b := range blocks {

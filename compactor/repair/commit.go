@@ -26,14 +26,17 @@ type Manifests interface {
 	Swap(ctx context.Context, tenantID string, change manifest.Change) (version uint64, err error)
 }
 
-// Commit replaces the corrupt block with the result of Run. It first writes the report and the
-// no-compact marks for other systems. It then records the lost time ranges, so that no query reads
-// the new block without a warning. Finally it swaps the blocks in the manifest, or drops the
-// corrupt block if nothing was readable. The objects of the corrupt block are kept for cfg.CorruptBlockRetention.
+// Commit replaces a corrupt block with the repaired block that Run has written. It takes these
+// steps:
+//  1. It uploads the repair report, and marks the corrupt block as no-compact for other systems.
+//  2. It records the time ranges of lost samples in the manifest, so that queries return a warning.
+//  3. It replaces the corrupt block in the manifest, or only removes it if nothing was readable.
+//
+// The objects of the corrupt block are kept for cfg.CorruptBlockRetention.
 //
 // Commit may be retried after an error. manifest.ErrConflict means that another process has already
-// replaced or removed the block. The caller then has nothing to do, because the orphan cleanup
-// deletes the output of Run.
+// replaced or removed the block. The caller then has nothing to do, because the bucket cleanup
+// deletes the unused output of Run.
 func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manifests, res *Result) (err error) {
 	r := res.Report
 	old := r.Block.ULID
@@ -122,8 +125,8 @@ func RewriteMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b manife
 	return true, putMeta(ctx, bkt, tenant, &b, files)
 }
 
-// maxMetaBytes returns an upper bound on the size of the block's meta.json. It allows for a few
-// objects and for each source to appear twice, as a source and as a parent.
+// maxMetaBytes returns an upper bound on the size of the block's meta.json. The size grows with the
+// number of blocks from which b was compacted, because the file may list each of them twice.
 func maxMetaBytes(b *manifest.Block) int64 { return 8<<10 + 256*int64(len(b.Sources)) }
 
 // putMeta builds the meta.json of a block from its manifest entry and the sizes of its objects,

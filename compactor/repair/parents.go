@@ -60,9 +60,10 @@ func FindParents(
 	return found, nil
 }
 
-// deletionsForgotten reports whether a deletion that was applied to b may have been removed from
-// the manifest. The manifest keeps a deletion for RememberDeletions, and a deletion affects no
-// samples newer than itself.
+// deletionsForgotten reports whether a series deletion that was applied to block b may no longer be
+// recorded in the manifest. Rebuilding b from the blocks that it was compacted from could then
+// bring deleted samples back. The manifest keeps each deletion for manifest.RememberDeletions, so
+// only blocks with older samples can be affected.
 func deletionsForgotten(m *manifest.Manifest, b *manifest.Block, now int64) bool {
 	if b.MinTime >= now-manifest.RememberDeletions.Milliseconds() {
 		return false
@@ -76,8 +77,8 @@ func deletionsForgotten(m *manifest.Manifest, b *manifest.Block, now int64) bool
 	return known < b.DeletedThrough
 }
 
-// loadParent returns the manifest entry for block id. It returns nil if that block is missing,
-// incomplete or not a parent of b.
+// loadParent returns the manifest entry for block id if b was compacted from that block. It returns
+// nil if it was not, or if that block is missing or incomplete in the bucket.
 func loadParent(
 	ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, b *manifest.Block, id ulid.ULID,
 ) (*manifest.Block, error) {
@@ -101,8 +102,9 @@ func loadParent(
 	return &entry, nil
 }
 
-// write creates the new block by merging the readable data of the corrupt block with its parents,
-// which restore lost samples. It does not read the parents if no samples were lost.
+// write creates the repaired block from the readable data of the corrupt block. If samples were
+// lost, it also merges in the parent blocks, from which the corrupt block was compacted, to restore
+// them.
 func (j *job) write(ctx context.Context, res *Result) error {
 	parents := j.Parents.Inputs
 	if j.report.Lossless {
@@ -167,8 +169,9 @@ func (j *job) merge(ctx context.Context, id ulid.ULID, parents []manifest.Block)
 	}, nil)
 }
 
-// reportParents updates the report with the samples that the parents restored. Any remaining loss
-// lies within the data that was unreadable in the corrupt block.
+// reportParents updates the repair report after lost samples were restored from the parent blocks,
+// from which the corrupt block was compacted. It adds the restored samples and reduces the reported
+// loss.
 func (j *job) reportParents(parents []manifest.Block, made *manifest.Block, whole bool) {
 	r, expected := j.report, j.expected.Samples
 	r.Restored = made.Samples - r.Recovered.Samples

@@ -31,18 +31,19 @@ import (
 // the block was replaced.
 const DefaultKeep = 45 * 24 * time.Hour
 
-// Estimated memory in bytes that a repair holds per item. symbolBytes is the map overhead of a
-// symbol, excluding its text. seriesBytes and chunkBytes apply only if the series index is needed
-// and its series must be sorted in memory.
+// Estimated memory use of a repair, in bytes per item. symbolBytes is the overhead per label name
+// or value, excluding its text. seriesBytes and chunkBytes apply per series and chunk, but only if
+// the TSDB index is corrupt. The series are then read from the block's second index, the series
+// index, and sorted in memory.
 const (
 	symbolBytes = 100
 	seriesBytes = 200
 	chunkBytes  = 32
 )
 
-// ErrBlockMissing means that a block in the manifest has no data in the bucket and that its parent
-// blocks cannot restore all of it. The error kind is NotFound. Restore the objects from a backup,
-// or retry with Request.AcceptLoss.
+// ErrBlockMissing means that the manifest lists a block that has no data in the bucket, and that
+// the blocks from which it was compacted cannot restore all of it. The error kind is NotFound.
+// Restore the objects from a backup, or retry with Request.AcceptLoss.
 var ErrBlockMissing = errkind.New(errkind.NotFound, "neither index nor chunks are in the bucket")
 
 // Config holds the settings for repairing corrupt blocks.
@@ -241,8 +242,9 @@ func (j *job) readAll(ctx context.Context) error {
 // corrupted in transit.
 var errChanged = errkind.New(errkind.Unavailable, "readable data of the block changed between two reads")
 
-// remaining yields the readable series for the merge. It ends with errChanged if their counts
-// differ from the pass that produced the report.
+// remaining yields the series that are still readable in the corrupt block, as input for the new
+// block. The block was already read once to produce the repair report. If this second read finds
+// different counts, remaining ends with errChanged.
 func (j *job) remaining(yield func(merge.SalvagedSeries, error) bool) {
 	var secondPass Count
 	for s, err := range j.salvager.readable(func(_ series, _ []Range, read Count) { secondPass.add(read) }) {

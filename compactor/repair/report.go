@@ -180,8 +180,9 @@ func (l *losses) add(r *Report, lset labels.Labels, lost []Range, whole bool) {
 	})
 }
 
-// conclude fills in the report's totals and lost time ranges. block holds the expected counts, and
-// read holds the counts of the readable data.
+// conclude completes the repair report r with the amounts of recovered and lost data and the time
+// ranges of the loss. It computes the loss by comparing the counts in the block's manifest entry
+// with the counts of the data that was readable.
 func (l *losses) conclude(r *Report, block *manifest.Block, read Count) {
 	r.Recovered = read
 	r.Lost = Count{Series: block.Series - min(block.Series, read.Series), Chunks: l.chunks}

@@ -26,8 +26,9 @@ import (
 const (
 	// windowBytes is the size of one range read from a file of the block.
 	windowBytes = 4 << 20
-	// maxRereads is the maximum number of chunks that are read a second time. rereadBytes is the
-	// size of each such read, which is far larger than a typical chunk.
+	// maxRereads is the maximum number of chunks that a repair fetches again after they appeared
+	// corrupt, in case of a transfer error. rereadBytes is the size of each such read, which is far
+	// larger than a typical chunk.
 	maxRereads  = 10_000
 	rereadBytes = 64 << 10
 )
@@ -105,9 +106,10 @@ func (b *salvager) checkMemory(bytes int64) error {
 	return b.ctx.Err()
 }
 
-// readable yields each series that has intact chunks, with these chunks. It first calls observe for
-// every series, including series without intact chunks. observe receives the time ranges of the
-// lost chunks and the counts of the readable data.
+// readable yields each series of the corrupt block that has intact chunks, together with these
+// chunks. It also calls observe for every series, even if all its chunks are lost, so that the
+// caller can report the loss. observe receives the time ranges of the lost chunks and the counts of
+// the readable data.
 func (b *salvager) readable(observe func(s series, lost []Range, read Count)) iter.Seq2[merge.SalvagedSeries, error] {
 	return func(yield func(merge.SalvagedSeries, error) bool) {
 		b.segments, b.rereads = nil, 0 // A Stream only moves forward, and every pass must produce the same result.
@@ -149,8 +151,9 @@ func (b *salvager) readable(observe func(s series, lost []Range, read Count)) it
 	}
 }
 
-// each yields the union of the series of the index and the series index, in label order. If both
-// have a series, the index wins. Iteration stops after an error.
+// each yields every series of the corrupt block that is readable in either of its two indexes, in
+// label order. The indexes are the TSDB index and Duramen's series index (duramen.idx). If both
+// have a series, the TSDB index is used. Iteration stops after an error.
 func (b *salvager) each(yield func(series, error) bool) {
 	next, stop := iter.Pull2(b.fromSeriesIndex)
 	defer stop()
@@ -241,8 +244,9 @@ func decodeSeries(content []byte, symbols []string) (s series, ok bool) {
 	return s, ok && len(d.B) == 0 && !s.lset.IsEmpty()
 }
 
-// fromSeriesIndex yields the series of all intact pages of the series index (duramen.idx), in label
-// order. It yields nothing if the TSDB index is intact.
+// fromSeriesIndex yields, in label order, the series that are still readable in the block's series
+// index (duramen.idx), a second index beside the TSDB index. It skips corrupt parts of that file.
+// It yields nothing if the TSDB index is intact.
 func (b *salvager) fromSeriesIndex(yield func(series, error) bool) {
 	if b.indexIntact {
 		return

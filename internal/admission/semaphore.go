@@ -29,7 +29,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// slowReserve sets the fraction of the capacity, 1/slowReserve, that slow requests can never use.
+// slowReserve keeps a quarter of the capacity (1/slowReserve) away from slow requests, which depend
+// on a service that may hang. See Request.Slow.
 const slowReserve = 4
 
 // Config sets the capacity of a Semaphore and the order in which it serves waiting requests.
@@ -99,8 +100,9 @@ type Semaphore struct {
 	virtualTime int64 // highest tenant.virtualTime at which a request was granted
 }
 
-// Request classes. A request must fit into the capacity of its own class and of every lower class,
-// so a slow request also counts as anyRequest.
+// Request classes. Each class has its own capacity limit. Every request counts against anyRequest,
+// the total capacity. A slow request (see Request.Slow) also counts against the smaller limit for
+// slow requests.
 const (
 	anyRequest = iota
 	slowRequest
@@ -185,7 +187,8 @@ func (s *Semaphore) TryAcquire(r Request) (release func(), ok bool) {
 	return s.releaser(r.Tenant, class, weight), true
 }
 
-// classify returns the class of r and its weight, clamped to the capacity of that class.
+// classify returns the class of r, which depends on whether r.Slow is set, and the weight to
+// acquire. The weight is clamped to the capacity that requests of this class may use.
 func (s *Semaphore) classify(r Request) (class int, weight int64) {
 	if r.Slow {
 		class = slowRequest
@@ -292,8 +295,8 @@ func (s *Semaphore) addWaiting(n int) {
 	s.cfg.Waiting.Add(float64(n))
 }
 
-// hold adds weight, which may be negative, to the capacity in use by t. A slow request counts in
-// both classes.
+// hold adds weight, which may be negative, to the capacity that tenant t has in use. The weight of
+// a slow request counts against both the total limit and the limit for slow requests.
 func (s *Semaphore) hold(t *tenant, class int, weight int64) {
 	for c := range class + 1 {
 		s.held[c] += weight
@@ -302,7 +305,8 @@ func (s *Semaphore) hold(t *tenant, class int, weight int64) {
 	s.cfg.Held.Add(float64(weight))
 }
 
-// take grants weight to t and advances the tenant's virtual time.
+// take grants weight to tenant t. It also advances the tenant's virtual time by that weight, which
+// moves the tenant back in the fair queuing order.
 func (s *Semaphore) take(t *tenant, class int, weight int64) {
 	s.virtualTime = max(s.virtualTime, t.virtualTime)
 	t.virtualTime += weight
@@ -323,9 +327,12 @@ func (s *Semaphore) grant() {
 	}
 }
 
-// next returns the tenant and the request class to serve next, or a nil tenant if no request can be
-// served. If a waiter does not fit yet, later waiters must not take the capacity it needs. They may
-// use capacity that it cannot use, such as the reserve.
+// next picks the queued request to serve next and returns its tenant and request class. The tenant
+// is nil if no request can be served.
+//
+// If the first request in fair order does not fit yet, later requests must not take the capacity
+// that it needs. They may only use capacity that is unavailable to it anyway, such as
+// Config.Reserve.
 func (s *Semaphore) next() (next *tenant, class int) {
 	var claimed [classes]int64 // per class, capacity up to this bound is kept for earlier waiters
 	for {
@@ -350,8 +357,10 @@ func (s *Semaphore) next() (next *tenant, class int) {
 	}
 }
 
-// mayPass reports whether the first queued request of t in the class may overtake the blocked
-// waiters. It may do so only if it can use capacity beyond the amount that they have claimed.
+// mayPass reports whether the first queued request of tenant t in the given class may overtake
+// earlier requests that still wait for capacity. claimed holds, per class, the capacity that is
+// kept for these earlier requests. The request may overtake them only if it is allowed to use
+// capacity beyond that amount.
 func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
 	for c := range class + 1 {
 		if s.bound(t, c, t.waiting[class][0].weight) <= claimed[c] {
@@ -361,8 +370,8 @@ func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
 	return true
 }
 
-// before reports whether the first queued request of t in class must be served before the first
-// queued request of other in otherClass.
+// before defines the fair queuing order. It compares the first queued requests of two tenants, each
+// in the given request class, and reports whether the request of t must be served first.
 func (s *Semaphore) before(t *tenant, class int, other *tenant, otherClass int) bool {
 	held := 0
 	if s.cfg.LeastHeldFirst {
@@ -372,8 +381,9 @@ func (s *Semaphore) before(t *tenant, class int, other *tenant, otherClass int) 
 		cmp.Compare(t.waiting[class][0].arrival, other.waiting[otherClass][0].arrival)) < 0
 }
 
-// exhaustedClass returns the first class that has too little free capacity for the request, or -1
-// if the request fits.
+// exhaustedClass reports which limit keeps a request from being granted. It returns the request
+// class (all requests, or slow requests) that has too little free capacity, or -1 if the request
+// fits.
 func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	for c := range class + 1 {
 		if s.held[c]+weight > s.bound(t, c, weight) {
@@ -383,9 +393,9 @@ func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	return -1
 }
 
-// bound returns the maximum weight that all tenants together may hold in the class after t has
-// acquired weight. It includes the reserve only if t is entitled to it. It is 0 if t would exceed
-// Config.TenantCapacity.
+// bound returns the limit on the total weight in use that applies if tenant t requests weight in
+// the given class. The limit is the full capacity if t holds little or nothing, and excludes
+// Config.Reserve otherwise. It is 0 if t would exceed Config.TenantCapacity.
 func (s *Semaphore) bound(t *tenant, class int, weight int64) int64 {
 	switch held := t.held[class]; {
 	case held == 0:

@@ -18,8 +18,9 @@ type bucketFile struct {
 	ID string `json:"id"`
 }
 
-// initBucketFile records that a new data directory has not been used with any bucket. If the first
-// start cannot reach its bucket, the record lets the next start initialize an empty one.
+// initBucketFile writes a bucket.json without a bucket ID, to record that a new data directory has
+// not been used with any bucket. If the first start cannot reach the bucket, the next start then
+// still knows that an empty bucket is expected and is not a sign of data loss.
 func (d *Dir) initBucketFile() error {
 	if _, err := os.Stat(filepath.Join(d.path, bucketFileName)); !errors.Is(err, os.ErrNotExist) {
 		return err
@@ -27,9 +28,9 @@ func (d *Dir) initBucketFile() error {
 	return d.write(bucketFileName, bucketFile{})
 }
 
-// BucketID returns the identity of the bucket that this directory was used with, or "" if there is
-// none. lost reports that the record is missing or corrupt, so the directory may have been used with
-// a bucket of unknown identity.
+// BucketID returns the unique ID of the bucket that this data directory was used with, or "" if
+// there is none. The result lost is true if the file that stores the ID is missing or corrupt. The
+// directory may then have been used with an unknown bucket.
 func (d *Dir) BucketID(log *slog.Logger) (id string, lost bool, _ error) {
 	var b bucketFile
 	err := fsutil.ReadJSON(filepath.Join(d.path, bucketFileName), &b)

@@ -31,9 +31,9 @@ type Dir struct {
 	instance instance
 }
 
-// Open locks the data directory and loads its identity. It creates both if they do not exist. If
-// another process holds the lock, the error includes the PID of that process. The kernel releases
-// the lock when the process exits, even after a crash.
+// Open locks the data directory and loads its unique ID from instance.json. It creates the
+// directory and the ID if they do not exist. If another process holds the lock, the error includes
+// the PID of that process. The kernel releases the lock when the process exits, even after a crash.
 func Open(path string, log *slog.Logger) (*Dir, error) {
 	if err := os.MkdirAll(path, 0o755); err != nil {
 		return nil, fmt.Errorf("create data directory: %w", err)

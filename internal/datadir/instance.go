@@ -54,8 +54,9 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 // StorageID returns the unique ID that the directory received when it was created.
 func (d *Dir) StorageID() string { return d.instance.StorageID }
 
-// ZoneOrdinal is the position of an ingester in the ring. The ordinal determines which series the
-// ingester holds, and the zone determines which replica of them.
+// ZoneOrdinal is the position of an ingester in the ring: its zone and its number (ordinal) within
+// that zone. The ordinal determines which series the ingester holds. Each zone holds one replica of
+// these series.
 type ZoneOrdinal struct {
 	Zone    string `json:"zone"`
 	Ordinal int    `json:"ordinal"`
@@ -69,13 +70,12 @@ func (p ZoneOrdinal) String() string {
 	return fmt.Sprintf("ordinal %d of zone %s", p.Ordinal, p.Zone)
 }
 
-// CheckZoneOrdinal returns an error if the ingester would start in a different zone or with a
-// different ordinal while its disk holds samples that may not be in the bucket. Queriers would
-// consider the old zone complete without this ingester, and would not look for these samples in the
-// new position.
+// CheckZoneOrdinal returns an error if the ingester's ring position (its zone and its number in
+// that zone) has changed while its disk holds samples that may not be in the bucket. Queriers would
+// miss these samples, because they would not look for them in the new position.
 //
-// A negative ordinal means that the ingester claims its ordinal later. listUnshipped must return
-// the tenants in a directory that have samples which are not uploaded yet.
+// A negative ordinal means that the ordinal is assigned later. listUnshipped must return the
+// tenants in a directory that have samples which are not uploaded yet.
 func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir string) ([]string, error)) error {
 	previous := d.instance.ZoneOrdinal
 	if previous == nil || previous.Zone == zone && (ordinal < 0 || ordinal == previous.Ordinal) {

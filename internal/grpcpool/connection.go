@@ -37,8 +37,9 @@ const (
 	// ioBuffer is the size of the read and write buffers, and so the most that one system call
 	// transfers.
 	ioBuffer = 64 << 10
-	// A connection is checked checksPerTimeout times per silence timeout. A peer is probed once it
-	// has sent nothing for the timeout divided by probesPerTimeout.
+	// These constants divide grpc_client.silence_timeout, the time after which a peer that sends no
+	// data counts as unreachable. Each connection is checked checksPerTimeout times within that
+	// timeout. A peer is sent a probe request after 1/probesPerTimeout of the timeout without data.
 	checksPerTimeout = 8
 	probesPerTimeout = 3
 	// methodProbe is a gRPC method that no server implements. The Unimplemented response shows that
@@ -123,10 +124,12 @@ func (h *countingConn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// markReceived restarts the silence timeout.
+// markReceived records that data was just received from the peer. This restarts the timeout after
+// which a peer that sends no data counts as unreachable.
 func (c *connection) markReceived() { c.lastReceived.Store(int64(time.Since(c.pool.began))) }
 
-// silentFor returns the time since the last call to markReceived.
+// silentFor returns how long the peer has sent no data, measured from the last call to
+// markReceived.
 func (c *connection) silentFor(now time.Time) time.Duration {
 	return now.Sub(c.pool.began) - time.Duration(c.lastReceived.Load())
 }
@@ -186,8 +189,9 @@ func (c *connection) setFailing(failing bool, reason string) {
 	}
 }
 
-// checkSilence probes a peer that has a pending response and has sent nothing for a while. If the
-// silence timeout expires, it closes the TCP connection. A new connection succeeds as soon as the
+// checkSilence detects a peer that has stopped responding. If a response is pending and the peer
+// has sent no data for a while, it sends a probe request. If the peer sends nothing for the whole
+// Config.SilenceTimeout, it closes the TCP connection. A new connection succeeds as soon as the
 // peer is back, whereas the old one might wait for TCP retransmission timers.
 func (c *connection) checkSilence(ctx context.Context, now time.Time) {
 	if c.probeRequested.Swap(false) {
@@ -219,8 +223,8 @@ func (c *connection) abandon() {
 	_ = c.transport.Close() // This fails all streams on the connection.
 }
 
-// probe starts a call in the background that makes the peer send some bytes. The call costs a few
-// dozen bytes. At most one probe runs at a time.
+// probe tests whether the peer is alive. It sends a tiny request in the background, to which a live
+// peer responds. At most one probe runs at a time.
 func (c *connection) probe(ctx context.Context) {
 	if c.probing.Swap(true) {
 		return
@@ -244,8 +248,8 @@ func (c *connection) close() {
 	_ = c.client.Close() // An error only means that the client is already closed.
 }
 
-// maxRequest is the largest message that a server accepts. It is well above a push frame or a
-// request for 10,000 blocks.
+// maxRequest is the size in bytes of the largest gRPC message that a server accepts. It is well
+// above the size of a write request to an ingester, or of a read request that lists 10,000 blocks.
 const maxRequest = 16 << 20
 
 // ServerOptions returns the gRPC server options that match the pool's clients. They set the frame

@@ -99,9 +99,10 @@ type Conn struct {
 	release func()
 }
 
-// Get returns the connection to address for one call. Until Release is called, the pool expects a
-// response and marks the peer as failing if the silence timeout expires. Get returns ErrClosed,
-// ErrFailing if the peer is known to be down, or an error for an invalid address.
+// Get returns the connection to address for one call. The caller must call Release when the call
+// ends. If the peer sends no data for Config.SilenceTimeout before then, the pool marks it as
+// unreachable. Get returns ErrClosed, ErrFailing if the peer is known to be down, or an error for
+// an invalid address.
 func (p *Pool) Get(address string) (*Conn, error) {
 	c, err := p.Open(address)
 	if err != nil {
@@ -119,9 +120,10 @@ func (p *Pool) Get(address string) (*Conn, error) {
 	return c, nil
 }
 
-// Open returns the connection to address for long-lived use. Unlike with Get, the caller must use
-// Expect and Received to mark the periods in which a response is pending. Open succeeds even if the
-// peer is failing.
+// Open returns the connection to address for a long-lived stream, which may be idle at times. The
+// caller must call Expect when it starts to wait for a response and Received when the response
+// arrives, so that the pool can detect an unresponsive peer. Unlike Get, Open succeeds even if the
+// peer is known to be down.
 func (p *Pool) Open(address string) (*Conn, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -166,8 +168,9 @@ func (p *Pool) release(c *connection) {
 // Get or Open.
 func (c *Conn) Release() { c.release() }
 
-// Expect records that a response from the peer is pending, which enables the silence timeout. Each
-// call must be matched by a call to Received.
+// Expect records that a response from the peer is pending. While it is, a peer that sends no data
+// for Config.SilenceTimeout is marked as unreachable. Each call must be matched by a call to
+// Received.
 func (c *Conn) Expect() {
 	if c.shared.pending.Add(1) == 1 {
 		c.shared.markReceived()
@@ -180,9 +183,9 @@ func (c *Conn) Received() { c.shared.pending.Add(-1) }
 // Failing reports whether the peer of this connection is unreachable or unresponsive.
 func (c *Conn) Failing() bool { return c.shared.failing.Load() }
 
-// Failing reports whether the last attempt to connect to address failed or the peer exceeded the
-// silence timeout. It makes no network call. It returns false for an address that has not been
-// used.
+// Failing reports whether the peer at address is known to be down: the last connection attempt
+// failed, or the peer sent no data for Config.SilenceTimeout. It makes no network call. It returns
+// false for an address that has not been used.
 func (p *Pool) Failing(address string) bool {
 	c := p.find(address)
 	return c != nil && c.failing.Load()

@@ -113,7 +113,8 @@ func (m *Monitor) CheckAll(ctx context.Context) []Result {
 	return results
 }
 
-// CheckOne is CheckAll for the check with the given name. An unknown name is Failing.
+// CheckOne runs the health check with the given name and returns its result within 3 seconds. The
+// result for an unknown name has the state Failing.
 func (m *Monitor) CheckOne(ctx context.Context, name string) Result {
 	for _, c := range m.checkers {
 		if c.Name == name {

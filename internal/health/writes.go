@@ -15,19 +15,21 @@ const (
 	// stallTime is how long a write may run before it counts as stalled. It equals the default
 	// timeout of Prometheus' remote write.
 	stallTime = 30 * time.Second
-	// abandonTime is the minimum duration of a canceled write that counts as a client timeout, and
-	// so as a failure. A write that is canceled earlier counts as a harmless disconnect.
+	// abandonTime separates client timeouts from harmless disconnects. If a client cancels a write
+	// after waiting at least this long, the write counts as failed. If it cancels earlier, the
+	// write is ignored.
 	abandonTime = 5 * time.Second
 
-	// A streak of failures fails the check once it has minFailures failures and has lasted for
-	// minStreakTime. Shorter streaks are normal during restarts, and clients retry them.
+	// The write health check fails after a series of at least minFailures failed writes that spans
+	// at least minStreakTime. Shorter series are normal during restarts, and clients retry these
+	// writes.
 	minFailures   = 3
 	minStreakTime = 20 * time.Second
 	// maxFailureGap is the time without failures after which a failure streak ends. It is longer
 	// than the backoff of common clients.
 	maxFailureGap = time.Minute
-	// recoveryTime is the time without failures after which a successful write ends a failure
-	// streak. The write must be from the tenant that failed last.
+	// recoveryTime is how long no write must have failed before the write health check can recover.
+	// Recovery also requires a successful write from the tenant whose write failed last.
 	recoveryTime = 10 * time.Second
 )
 
@@ -117,8 +119,9 @@ func (t *WriteTracker) recordSuccess(tenant string) {
 	}
 }
 
-// Check returns an error if a write has stalled or if writes keep failing. It must be called
-// periodically: a stall is reported at most two calls plus 30 seconds after the write began.
+// Check is the health check of the write path. It returns an error if a write has been running for
+// 30 seconds or if writes keep failing. It must be called periodically, because detecting a stalled
+// write can take two additional calls.
 func (t *WriteTracker) Check() error {
 	now := time.Now()
 	t.mu.Lock()

@@ -58,8 +58,8 @@ func observe(route string, next http.Handler, m *servermetrics.Metrics, traces *
 	})
 }
 
-// traceRequest starts the span of a request. If the request is sampled, the returned request has
-// the span in its context.
+// traceRequest starts the tracing span of an HTTP request. If the request is sampled for tracing,
+// the returned request has the span in its context.
 func traceRequest(traces *tracing.Provider, r *http.Request, route string) (*http.Request, tracing.Span) {
 	ctx, span := traces.Request(r.Context(), r.Header, methodLabel(r.Method)+" "+route)
 	if !span.Recording() {

@@ -40,8 +40,10 @@ type Batch struct {
 	Previous PreviousRefs
 }
 
-// PreviousRefs lists the references that were reported as stale. The replicator keeps no labels, so
-// it needs these references to find its cache entries again. Ingesters ignore them.
+// PreviousRefs lists series references that an ingester no longer recognized, for a batch that
+// resends these series with their labels. The replicator, which forwards batches to the ingesters,
+// caches series by reference and needs the old references to update its cache. Ingesters ignore
+// them.
 type PreviousRefs struct {
 	TSDBEpoch uint64
 	Refs      []uint64 // one per series of the batch, or none
@@ -59,7 +61,8 @@ func (b *Batch) Reset() {
 	}
 }
 
-// Add appends a series, identified by ref or by lset, and copies its samples. Label sets and
+// Add appends a series to the batch and copies its samples. The series is identified by ref, the
+// reference that an ingester returned for it earlier, or else by its labels. Label sets and
 // histograms are shared, not copied. Add is on the hot path and is optimized for a series with a
 // single float sample.
 func (b *Batch) Add(ref uint64, lset labels.Labels, floats []Float, histograms []Histogram, exemplars []Exemplar) {
@@ -146,8 +149,9 @@ type Metadata struct {
 	Family, Type, Help, Unit string
 }
 
-// PushResult is the outcome of pushing a Batch to an ingester. If Push returned no error, every
-// sample is either stored, listed in Rejected, or part of a series listed in Stale.
+// PushResult is the outcome of pushing a Batch to an ingester. If Push returned no error, each
+// sample has one of three outcomes. It was stored, it is listed in Rejected, or its series is
+// listed in Stale and must be resent with labels.
 type PushResult struct {
 	// TSDBEpoch is the current epoch of the tenant's TSDB. Series references are valid until it
 	// changes.
@@ -187,9 +191,9 @@ func (r *PushResult) Reset() {
 // batch.
 var ErrUnaccounted = errors.New("push result does not account for every sample")
 
-// Check returns ErrUnaccounted unless r reports exactly one outcome for each sample of b. A sample
-// must be stored, rejected, or part of a stale series that was sent by reference. Check sorts
-// r.Stale.
+// Check verifies that the push result r reports exactly one outcome for each sample of batch b, and
+// returns ErrUnaccounted otherwise. A sample must be stored, be rejected, or belong to a series
+// whose reference the ingester did not recognize (r.Stale). Check sorts r.Stale.
 func (r *PushResult) Check(b *Batch) error {
 	floats, histograms := r.Floats, r.Histograms
 	slices.Sort(r.Stale)
@@ -221,8 +225,10 @@ func (r *PushResult) Check(b *Batch) error {
 	return nil
 }
 
-// check reports whether f lists only samples of its own series, the series is not stale, and none
-// of the samples is in seen. It adds the samples to seen.
+// check reports whether the rejection is consistent with batch b. The rejected samples must belong
+// to the rejection's series, and that series must not also be listed for resending in the slice
+// stale. The map seen holds the samples of earlier rejections, so that no sample is rejected twice.
+// check adds the samples of f to it.
 func (f *Rejection) check(b *Batch, stale []int, seen map[int32]struct{}) bool {
 	if f.Series < 0 || f.Series >= len(b.Series) || len(f.Samples) != f.Floats+f.Histograms {
 		return false

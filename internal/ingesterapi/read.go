@@ -14,10 +14,10 @@ import (
 // replicas remain. Any other error is the ingester's own response.
 var ErrUnreachable = errors.New("ingester is unreachable")
 
-// PinnedManifest describes how a query is split between the bucket and the ingesters. The query
-// reads samples with t < Cut from the blocks listed in version Version of the tenant's manifest. An
-// ingester must return all samples with t ≥ Cut, and all earlier samples that this manifest version
-// does not list.
+// PinnedManifest describes how a query is split between the bucket and the ingesters. A query uses
+// one fixed version of the tenant's manifest, the list of blocks in the bucket. It reads samples
+// older than the timestamp Cut from these blocks. An ingester must return all samples from Cut on,
+// and also older samples that are not in these blocks.
 type PinnedManifest struct {
 	// Version is the manifest version that the query uses. 0 means that no manifest is available,
 	// so the ingester must return all samples.
@@ -26,9 +26,10 @@ type PinnedManifest struct {
 	Cut int64
 }
 
-// Coverage describes which data an ingester still has. It accompanies each read response, so that
-// the querier can check with Fits that no samples are missing from both its PinnedManifest and the
-// ingester.
+// Coverage describes which data an ingester still has, given that it deletes local blocks after
+// uploading them. The ingester sends it with each read response. The querier then calls Fits to
+// check that no samples fall into a gap between the bucket blocks that it reads and the ingester's
+// data.
 type Coverage struct {
 	// Floor is the time, in milliseconds since the Unix epoch, from which the ingester still has
 	// every sample that it accepted.
@@ -51,9 +52,10 @@ type Coverage struct {
 	Stored []CommitCounts
 }
 
-// CommitCounts counts the commits to an ingester's TSDB per time interval of the committed samples.
-// If two responses have the same count for an interval, the TSDB's samples in that interval did not
-// change in between. The TSDB contributes no samples before interval From.
+// CommitCounts lets a querier detect whether cached query results are still valid. It divides
+// sample time into fixed intervals, and counts how often an ingester's TSDB has committed samples
+// in each interval. If two responses have the same count for an interval, the samples in that
+// interval did not change in between. The TSDB contributes no samples before the interval From.
 type CommitCounts struct {
 	// Life is the TSDB's epoch, a random number that changes at every start.
 	Life uint64
@@ -64,20 +66,22 @@ type CommitCounts struct {
 	Counts []uint32
 }
 
-// StoredInterval returns the number of the CommitCounts interval that contains the timestamp t in
-// milliseconds. An interval is 2^18 ms long, about 4 min 22 s. A late sample invalidates cached
-// query results for its whole interval.
+// StoredInterval returns the number of the time interval that contains the timestamp t, given in
+// milliseconds. Ingesters count writes per interval (see CommitCounts), so a late sample
+// invalidates the cached query results for its whole interval. An interval is 2^18 ms long, about 4
+// min 22 s.
 func StoredInterval(t int64) int64 { return t >> storedBits }
 
-// StoredFrom returns the start of a CommitCounts interval in milliseconds. It is the inverse of
-// StoredInterval.
+// StoredFrom returns the start time, in milliseconds since the Unix epoch, of the numbered interval
+// in which ingesters count writes (see CommitCounts). It is the inverse of StoredInterval.
 func StoredFrom(interval int64) int64 { return interval << storedBits }
 
 const storedBits = 18
 
-// Fits reports whether an ingester response with coverage h, together with the pinned manifest, has
-// all samples for a query that starts at mint. If not, the query must be planned again with a newer
-// manifest and a later cut.
+// Fits reports whether the ingester's data and the blocks in the query's manifest version together
+// contain all samples from mint on. It returns false if the ingester has already deleted samples
+// that the query does not read from the bucket. The query must then be retried with a newer
+// manifest and a later boundary between bucket and ingesters.
 func (h Coverage) Fits(pinned PinnedManifest, mint int64) bool {
 	if mint >= pinned.Cut {
 		return h.Floor <= mint

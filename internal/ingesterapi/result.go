@@ -10,15 +10,16 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// maxSeries and maxSamples are upper bounds for the numbers of series and samples in a section.
+// maxSeries and maxSamples are upper bounds for the numbers of series and samples in one encoded
+// Batch.
 const maxSeries, maxSamples = MaxSectionBytes / 2, MaxSectionBytes
 
-// Part returns the result for the series b.Series[from:to], given that r is the result for all of
-// b. Indexes in the returned result are relative to that range.
+// Part extracts the outcome of the series b.Series[from:to] from r, the push result of the whole
+// batch b. Indexes in the returned result are relative to that range.
 //
-// The result shares memory with r, and Part modifies r. It zeroes the references of series that
-// were sent by reference. Stored exemplars are counted only for the whole batch, so Part moves as
-// many from r to the result as the range can account for.
+// The returned result shares memory with r, and Part modifies r in two ways. It zeroes the entries
+// of r.Refs for series that were sent without labels. It also subtracts the stored exemplars that
+// it attributes to the range, because r counts exemplars only for the whole batch.
 func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 	floats, histograms, exemplars := b.Start(from)
 	endFloats, endHistograms, endExemplars := b.Start(to)
@@ -91,9 +92,9 @@ func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
 	return w.Bytes(), err
 }
 
-// DecodeResult decodes data written by AppendResult into r, reusing the slices of r. Allocations
-// are bounded by the length of data, except for Refs, which is bounded by the maximum number of
-// series in a section.
+// DecodeResult decodes data written by AppendResult into r, reusing the slices of r. Corrupt input
+// cannot cause huge allocations: r.Refs is limited to the maximum number of series in a batch, and
+// all other allocations are bounded by the length of data.
 func DecodeResult(data []byte, r *PushResult) error {
 	r.Reset()
 	d := rpcframe.NewDecoder(data)

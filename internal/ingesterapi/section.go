@@ -14,11 +14,12 @@ import (
 const (
 	// MaxSectionBytes is the maximum size of a section, the wire encoding of a Batch.
 	MaxSectionBytes = 12 << 20
-	// maxSectionLabels limits the total bytes of label strings decoded from one section. The limit
-	// is needed because a short symbol reference can expand to a long string.
+	// maxSectionLabels limits the total bytes of label strings decoded from one encoded Batch. The
+	// encoding refers to repeated strings by number, so a small input could otherwise expand to a
+	// huge size.
 	maxSectionLabels = 256 << 20
-	// maxRetainedSymbols is the size of the largest symbol table that is reused for the next
-	// section.
+	// maxRetainedSymbols is the size of the largest table of label strings that is kept for reuse
+	// with the next batch. A larger table is released to save memory.
 	maxRetainedSymbols = 64 << 10
 )
 
@@ -36,7 +37,8 @@ const (
 	kindMask = 7
 )
 
-// The remaining bits of the first byte of a sample entry.
+// Flags in the first byte of an encoded sample. They use the upper five bits, because the low three
+// bits hold the entry kind.
 const (
 	flagTime    = 1 << 3 // the timestamp differs from that of the previous sample
 	flagStart   = 1 << 4 // the start timestamp differs from that of the previous sample
@@ -56,9 +58,11 @@ type SectionEncoder struct {
 	symbols map[string]int
 }
 
-// Append encodes b as a section and appends it to dst. The section does not include b.TSDBEpoch.
+// Append appends the wire encoding of batch b, called a section, to dst. The encoding does not
+// include b.TSDBEpoch.
 //
-// Append is on the hot path. Once its symbol table is warm, it allocates only to grow dst.
+// Append is on the hot path. Once its table of label strings has grown large enough, it allocates
+// only to grow dst.
 func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	e.buf, e.t, e.st = dst, 0, 0
 	f, h, x, ref := 0, 0, 0, uint64(0)
@@ -110,8 +114,9 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	return dst
 }
 
-// float appends a float sample entry. An entryRefFloat entry also starts a series, and refDelta is
-// the difference from the previous series reference.
+// float encodes one float sample. If entry is entryRefFloat, the sample is the first of a series
+// that is identified by reference, and refDelta is the difference from the previous series'
+// reference.
 //
 // The value encoding is lossless. A small non-negative integer is written as a uvarint. Any other
 // value is written without the low-order zero bytes of its IEEE 754 representation.
@@ -137,8 +142,9 @@ func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
 	e.buf = binary.LittleEndian.AppendUint64(e.buf, v>>(64-8*n))[:at+n]
 }
 
-// timestamps appends the deltas of the timestamps that differ from the previous sample, and sets
-// the matching flags in e.buf[at].
+// timestamps encodes a sample's timestamp t and start timestamp st as deltas from the previous
+// sample. It omits a timestamp that is unchanged. Flags in the sample's first byte, e.buf[at],
+// record which deltas are present.
 func (e *SectionEncoder) timestamps(at int, t, st int64) {
 	if t != e.t {
 		e.buf[at] |= flagTime
@@ -160,8 +166,8 @@ func (e *SectionEncoder) labels(lset labels.Labels) {
 	})
 }
 
-// symbol appends the first occurrence of a string in full, and later occurrences as its 1-based
-// symbol number.
+// symbol encodes a string, such as a label name or value. The first occurrence in a batch is
+// written in full. Later occurrences are written as the string's number, counted from 1.
 func (e *SectionEncoder) symbol(s string) {
 	if n, ok := e.symbols[s]; ok {
 		e.buf = binary.AppendUvarint(e.buf, uint64(n))
@@ -184,16 +190,16 @@ type SectionDecoder struct {
 	labelBytes int
 }
 
-// Decode appends the series, samples, exemplars and metadata of a section to b. The appended data
-// does not reference section, so the caller may reuse it immediately. After an error, b may contain
-// part of the section.
+// Decode decodes a section, the wire encoding of a Batch, and appends its series, samples,
+// exemplars and metadata to b. The appended data does not reference the input bytes, so the caller
+// may reuse them immediately. After an error, b may contain part of the data.
 //
 // Decode allocates only for label sets, histograms and metadata. It allocates at most about ten
-// times the section's size plus 256 MiB of label sets, and returns an error if the label sets are
+// times the input size plus 256 MiB of label sets, and returns an error if the label sets are
 // larger.
 //
-// Decode is on the hot path. A float sample sent by reference takes a few nanoseconds and no
-// allocation.
+// Decode is on the hot path. A float sample of a series that is sent by reference takes a few
+// nanoseconds and no allocation.
 func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 	d.Decoder = rpcframe.NewDecoder(section)
 	d.t, d.st, d.labelBytes = 0, 0, 0
@@ -277,7 +283,8 @@ func (d *SectionDecoder) value(length byte) float64 {
 	return math.Float64frombits(binary.LittleEndian.Uint64(b[:8]) << (64 - 8*n))
 }
 
-// labels decodes a label set that does not reference the section's bytes.
+// labels decodes a label set. The result is a copy and stays valid after the input buffer is
+// reused.
 func (d *SectionDecoder) labels() labels.Labels {
 	d.builder.Reset()
 	last := ""
@@ -295,10 +302,11 @@ func (d *SectionDecoder) labels() labels.Labels {
 	return d.builder.Labels()
 }
 
-// text decodes a symbol and returns a copy of it.
+// text decodes a string and returns a copy that stays valid after the input buffer is reused.
 func (d *SectionDecoder) text() string { return string([]byte(d.symbol())) }
 
-// symbol decodes a symbol. The returned string points into the section's bytes.
+// symbol decodes a string that is encoded either in full or as the number of an earlier string. The
+// result points into the input buffer.
 func (d *SectionDecoder) symbol() (s string) {
 	n := d.Number(len(d.symbols))
 	if n > 0 {

@@ -89,9 +89,9 @@ func (c *Cost) Count(f Counter) int64 {
 	return c.counts[f].Load()
 }
 
-// Wait records that the query's main goroutine waits for the given reason until end is called. That
-// time does not count as its work time. Calls to Wait during an ongoing wait are ignored and count
-// as part of that wait.
+// Wait records that the query's main goroutine starts to wait for the given reason. The caller must
+// call the returned function when the wait ends. The time in between counts as wait time, not as
+// work time. A nested call to Wait is ignored.
 func (c *Cost) Wait(on WaitReason) (end func()) {
 	if c == nil {
 		return func() {}
@@ -121,7 +121,8 @@ func (c *Cost) Wait(on WaitReason) (end func()) {
 	}
 }
 
-// Work records that one more goroutine works for the query until end is called.
+// Work records that one more goroutine starts to work for the query. The caller must call the
+// returned function when that work ends.
 func (c *Cost) Work() (end func()) {
 	if c == nil {
 		return func() {}

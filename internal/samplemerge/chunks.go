@@ -15,9 +15,10 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// Run is a time range of a merged series that overlaps no other Run. If Chunk is not nil, all
-// sources with data in the range hold this identical chunk. If Chunk is nil, the samples must be
-// merged or trimmed from the source chunks when they are read.
+// Run is one piece of a series that is merged from several sources, such as replicas. It covers one
+// chunk or one group of overlapping chunks, and overlaps no other Run. If all of these chunks are
+// identical, Chunk holds that chunk and it can be used as is. If Chunk is nil, the samples must be
+// merged or trimmed when they are read.
 type Run struct {
 	chunks.Meta
 	sources []storage.Series
@@ -77,7 +78,8 @@ func (c mergedChunkSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(c, math.MinInt64, math.MaxInt64, reuse)
 }
 
-// Cost returns the sum of the costs of all sources. See the function Cost.
+// Cost returns the total number of merged sources, such as replicas, and the bytes of chunk data
+// that they hold in memory.
 func (c mergedChunkSeries) Cost() (sources, held int) {
 	for _, s := range c {
 		n, bytes := Cost(s)
@@ -86,8 +88,9 @@ func (c mergedChunkSeries) Cost() (sources, held int) {
 	return sources, held
 }
 
-// Cost returns the number of sources of s and the bytes of chunk data that s holds in memory. A
-// series without a Cost method counts as one source with no chunk data.
+// Cost returns the number of sources, such as replicas or blocks, from which s is merged, and the
+// bytes of chunk data that s holds in memory. A series without a Cost method counts as one source
+// with no chunk data.
 func Cost(s storage.ChunkSeries) (sources, held int) {
 	if s, ok := s.(interface{ Cost() (sources, held int) }); ok {
 		return s.Cost()
@@ -103,7 +106,8 @@ func List(sources ...storage.ChunkSeries) (storage.ChunkSeries, error) {
 	return &runSeries{sources[0].Labels(), runs}, err
 }
 
-// runSeries is a series that is stored as a list of Runs.
+// runSeries is a merged series whose chunks have already been read and grouped into Runs, time
+// ranges that do not overlap.
 type runSeries struct {
 	labels labels.Labels
 	runs   []Run
@@ -115,7 +119,8 @@ func (l *runSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(l, math.MinInt64, math.MaxInt64, reuse)
 }
 
-// Cost returns one source and the total size of the series' chunks. See the function Cost.
+// Cost returns 1 as the number of sources, because the series is already merged, and the bytes of
+// chunk data that the series holds in memory.
 func (l *runSeries) Cost() (sources, held int) {
 	for i := range l.runs {
 		held += l.runs[i].ChunkBytes()
@@ -123,8 +128,9 @@ func (l *runSeries) Cost() (sources, held int) {
 	return 1, held
 }
 
-// Lister splits chunk series into non-overlapping Runs and reuses its buffers between series. The
-// zero value is ready to use. A Lister is not safe for concurrent use.
+// Lister splits a merged chunk series into Runs, each of which is one chunk or one group of
+// overlapping chunks. It reuses its buffers between series. The zero value is ready to use. A
+// Lister is not safe for concurrent use.
 type Lister struct {
 	Cost *readcost.Cost // Receives the number of samples read. May be nil.
 
@@ -133,8 +139,8 @@ type Lister struct {
 	its     []chunks.Iterator
 }
 
-// Append appends the Runs of s to dst in time order. The Runs are valid as long as the chunks of s
-// are.
+// Append splits the series s into Runs (single chunks or groups of overlapping chunks) and appends
+// them to dst in time order. The Runs stay valid as long as the chunks of s do.
 func (l *Lister) Append(dst []Run, s storage.ChunkSeries) ([]Run, error) {
 	from := len(dst)
 	dst, err := l.append(dst, s)
@@ -215,19 +221,21 @@ func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 	return nil
 }
 
-// chunkSource holds the remaining runs of one source. The first taken runs belong to the current
-// group of overlapping runs.
+// chunkSource holds the chunks of one source of a series, such as a replica, that have not been
+// merged yet. Each chunk is stored as a Run. The field taken counts the leading Runs that belong to
+// the group of overlapping chunks that is currently being merged.
 type chunkSource struct {
 	runs         []Run
 	taken        int
 	providedLast bool // True if the previous output Run was a run of this source, or identical to one.
 }
 
-// merger merges the runs of several sources in time order.
+// merger merges the chunks that several sources, such as replicas, hold for one series. It
+// processes them in time order, one group of overlapping chunks at a time.
 type merger []chunkSource
 
-// append appends all remaining runs to dst, and combines each group of overlapping runs into one
-// Run.
+// append merges all remaining chunks of the sources and appends the result to dst, with one Run for
+// each group of overlapping chunks.
 func (m merger) append(dst []Run) []Run {
 	for m.next() {
 		dst = append(dst, m.run())
@@ -235,8 +243,8 @@ func (m merger) append(dst []Run) []Run {
 	return dst
 }
 
-// next selects the next group: the earliest remaining run and all runs that overlap it
-// transitively. It returns false if no runs remain.
+// next selects the next group of chunks to merge: the earliest remaining chunk and all chunks that
+// overlap it, directly or transitively. It returns false if no chunks remain.
 func (m merger) next() bool {
 	maxt, found := int64(math.MaxInt64), false
 	for i := range m {
@@ -258,7 +266,7 @@ func (m merger) next() bool {
 	return found
 }
 
-// run combines the current group of overlapping runs into one Run.
+// run combines the group of overlapping chunks that merger.next has selected into one Run.
 func (m merger) run() Run {
 	r, same := m.identicalRun()
 	r.follows = false
@@ -283,8 +291,9 @@ func (m merger) run() Run {
 	return r
 }
 
-// identicalRun returns the current group's run if the group has only one run, or if its sources
-// each hold one identical chunk. Otherwise it returns false.
+// identicalRun checks whether the current group of overlapping chunks can be used without decoding.
+// That is the case if the group has only one element, or if each of its sources holds the same
+// single chunk. It then returns that element and true.
 func (m merger) identicalRun() (r Run, same bool) {
 	found := false
 	for _, s := range m {
@@ -307,9 +316,10 @@ func (m merger) identicalRun() (r Run, same bool) {
 	return r, true
 }
 
-// appendDecoders appends the runs of one source to dst as a single series, so that the source has
-// one vote in a conflict. Runs of the same source that overlap each other count as separate
-// sources. Stored blocks never contain such runs.
+// appendDecoders appends one storage.Series to dst that decodes the given chunks of one source.
+// Conflicting values are resolved by majority, and using a single series gives the source one vote.
+// Chunks that overlap each other are appended as separate series, but stored blocks never contain
+// such chunks.
 func appendDecoders(dst []storage.Series, taken []Run) []storage.Series {
 	for start := 0; start < len(taken); {
 		end := start + 1
@@ -369,9 +379,10 @@ func encode(s storage.ChunkSeries, mint, maxt int64, reuse chunks.Iterator) chun
 	return e
 }
 
-// encoder is a chunks.Iterator over Runs. It encodes new chunks for Runs that have no chunk or that
-// extend beyond [mint, maxt]. Consumers treat its output as one source, so it also re-encodes a
-// chunk whose counter reset hint refers to a different preceding sample than the one in the output.
+// encoder is a chunks.Iterator over a merged series. It passes existing chunks through where
+// possible. It encodes new chunks if source chunks must be merged or trimmed to [mint, maxt]. It
+// also re-encodes a histogram chunk if the merge has changed the preceding sample, because that
+// invalidates the chunk's counter reset hint.
 type encoder struct {
 	lister     Lister
 	runs       []Run

@@ -162,8 +162,9 @@ func (it *iterator) advance(src *source) chunkenc.ValueType {
 	}
 }
 
-// push inserts src, whose current sample has type typ, into it.ahead. It drops an exhausted source.
-// If the source failed, it records the error, which stops the merge.
+// push inserts the source src into it.ahead, the sorted list of sources that have samples left to
+// merge. typ is the type of the source's current sample. An exhausted source is dropped. If the
+// source failed, push records the error, which stops the merge.
 func (it *iterator) push(src *source, typ chunkenc.ValueType) {
 	src.typ = typ
 	if typ == chunkenc.ValNone {
@@ -181,7 +182,8 @@ func (it *iterator) push(src *source, typ chunkenc.ValueType) {
 	}
 }
 
-// earliest returns the source in it.ahead with the lowest timestamp, or nil if there is none.
+// earliest returns the source whose pending sample has the lowest timestamp, or nil if no source
+// has a pending sample.
 func (it *iterator) earliest() *source {
 	if len(it.ahead) == 0 {
 		return nil
@@ -189,8 +191,8 @@ func (it *iterator) earliest() *source {
 	return it.ahead[len(it.ahead)-1]
 }
 
-// gather moves all sources with the lowest timestamp from it.ahead to it.group and determines the
-// current sample.
+// gather advances the merge to the next timestamp. It moves all sources that have a sample at that
+// timestamp from it.ahead to it.group, and selects the value to return.
 func (it *iterator) gather() chunkenc.ValueType {
 	src := it.earliest()
 	if it.err != nil || src == nil {
@@ -211,7 +213,8 @@ func (it *iterator) gather() chunkenc.ValueType {
 	}
 }
 
-// single makes the sample of src, the only source in the group, the current sample.
+// single makes the sample of src the current sample. It is used if no other source has a sample at
+// that timestamp.
 func (it *iterator) single(src *source) chunkenc.ValueType {
 	it.follows = src.won == it.output
 	it.output++
@@ -220,8 +223,9 @@ func (it *iterator) single(src *source) chunkenc.ValueType {
 	return src.typ
 }
 
-// unanimous is the fast path of elect for the most common overlap, in which all sources hold the
-// same float. It halves the cost per sample. It returns false if the fast path does not apply.
+// unanimous is the fast path for the common case that all sources have the same float value at the
+// current timestamp, so there is no conflict to resolve. It halves the cost per sample. It returns
+// false if the fast path does not apply.
 func (it *iterator) unanimous() bool {
 	first := it.group[0]
 	if first.typ != chunkenc.ValFloat {
@@ -251,8 +255,9 @@ func (it *iterator) unanimous() bool {
 	return true
 }
 
-// elect picks the winning value among the group's sources and makes it the current sample. It moves
-// a source with that value to the front of the group.
+// elect resolves a conflict between sources that have samples at the current timestamp, following
+// the rules documented at Series. It makes the winning value the current sample and moves a source
+// with that value to the front of it.group.
 func (it *iterator) elect() chunkenc.ValueType {
 	for _, src := range it.group {
 		src.load()
@@ -300,7 +305,8 @@ func (it *iterator) elect() chunkenc.ValueType {
 	return it.typ
 }
 
-// votes returns the number of sources in the group that hold the same value as src, including src.
+// votes returns the number of sources, including src, that have the same value as src at the
+// current timestamp.
 func (it *iterator) votes(src *source) int {
 	n := 0
 	for _, other := range it.group {
@@ -390,8 +396,9 @@ func (it *iterator) AtFloatHistogram(reuse *histogram.FloatHistogram) (int64, *h
 	return t, fh
 }
 
-// owned returns a version of h whose hint is safe to modify. Unless h is the caller's reuse buffer,
-// the source may own it, so owned returns a shallow copy.
+// owned returns a histogram whose counter reset hint can be modified safely. If h is the caller's
+// own buffer (reuse), it returns h. Otherwise h may belong to a source iterator, so it returns a
+// shallow copy.
 func owned[H histogram.Histogram | histogram.FloatHistogram](h, reuse *H) *H {
 	if h == reuse {
 		return h
@@ -429,10 +436,10 @@ func (it *iterator) AtST() int64 {
 // with the remaining sources.
 func (it *iterator) Err() error { return it.err }
 
-// electStartTimestamp chooses the start timestamp of a sample among the sources that hold its
-// winning value, identified by their won field. The most common start timestamp wins, and the
-// latest breaks a tie. A zero start timestamp means unknown and has no vote, because some ingestion
-// paths drop start timestamps.
+// electStartTimestamp chooses the start timestamp of a merged sample. Only the sources that hold
+// the sample's value are considered, which are the sources whose won field equals the argument won.
+// The most common start timestamp wins, and the latest breaks a tie. A start timestamp of zero
+// means unknown and is ignored, because some ingestion paths drop start timestamps.
 func electStartTimestamp(group []*source, won uint64) (best int64) {
 	bestVotes := 0
 	for _, src := range group {

@@ -47,8 +47,9 @@ func (s *chunkSamples) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	return it
 }
 
-// SamplesOfRuns returns an iterator over the samples of runs that lie in [mint, maxt]. It is the
-// equivalent of Samples for a series that a Lister has already split into Runs.
+// SamplesOfRuns returns an iterator over the samples in [mint, maxt] of a series. It is like
+// Samples, but takes a series that a Lister has already split into Runs (single chunks or groups of
+// overlapping chunks).
 func SamplesOfRuns(runs []Run, mint, maxt int64, reuse chunkenc.Iterator) chunkenc.Iterator {
 	it := newRunIterator(reuse, mint, maxt)
 	it.runs = append(it.runs, runs...)
@@ -67,7 +68,8 @@ func newRunIterator(reuse chunkenc.Iterator, mint, maxt int64) *runIterator {
 	return it
 }
 
-// runIterator iterates over the samples of consecutive Runs.
+// runIterator iterates over the samples of a merged series that is given as a list of Runs (single
+// chunks or groups of overlapping chunks).
 type runIterator struct {
 	lister     Lister
 	runs       []Run
@@ -110,7 +112,8 @@ func (it *runIterator) Seek(t milliseconds) chunkenc.ValueType {
 	return it.open(t)
 }
 
-// open advances to the first sample at or after t in the remaining runs.
+// open moves on to the following chunks and positions the iterator at the first sample at or after
+// t.
 func (it *runIterator) open(t int64) chunkenc.ValueType {
 	it.typ = chunkenc.ValNone
 	for it.err == nil {
@@ -180,8 +183,8 @@ func (it *runIterator) AtFloatHistogram(reuse *histogram.FloatHistogram) (int64,
 }
 
 // hintUnreliable reports whether the counter reset hint of the histogram at t must be treated as
-// unknown. The hint of a run's first sample refers to the previous sample in its source. After a
-// merge or a deletion, a different sample may precede it.
+// unknown. The hint of a chunk's first sample refers to the previous sample in the chunk's source.
+// After a merge or a deletion, a different sample may precede it.
 func (it *runIterator) hintUnreliable(t int64, hint histogram.CounterResetHint) bool {
 	r := &it.runs[it.next-1]
 	return t == r.MinTime && (hint == histogram.NotCounterReset || hint == histogram.CounterReset && !r.follows)

@@ -151,8 +151,8 @@ func (c *Call) receive() ([]byte, error) {
 	return nil, serverError{c.client.service.decodeError(e)}
 }
 
-// fail converts a server, transport or protocol error into the error that is returned to the
-// caller, and counts the call's outcome.
+// fail converts a server, transport or protocol error into the error for the caller. It also
+// records the call's outcome in the metrics.
 func (c *Call) fail(err error) error {
 	if c.caller.Err() != nil {
 		return context.Cause(c.caller)
@@ -200,7 +200,7 @@ func (c *Call) close() {
 }
 
 // ReadValue decodes the response into v and closes the call. v must be a pointer, or nil if the
-// response consists only of the Opened header.
+// response has only a header and no value.
 func (c *Call) ReadValue(v any) error {
 	defer c.close()
 	var data []byte

@@ -18,8 +18,8 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// seriesSlab and chunkSlab are the number of series and chunk metas that are allocated in one
-// batch.
+// seriesSlab and chunkSlab are the numbers of series and of chunks.Meta values that the client
+// allocates at once, to avoid one allocation per element.
 const seriesSlab, chunkSlab = 64, 512
 
 var (
@@ -31,12 +31,11 @@ var (
 )
 
 // Select is the client side of a series query. It holds series sets that are filled by one or more
-// calls. A single goroutine must read and close it. That goroutine also receives the frames, so
-// gRPC flow control limits how far the servers send ahead.
+// gRPC calls. A single goroutine must read and close it. That goroutine also receives the
+// responses, so gRPC flow control keeps the servers from sending far ahead of the reader.
 //
-// A failed call can be replaced by new calls, which start from the first series. The series that
-// were already received are compared with the new stream, because all servers must return the same
-// series.
+// A failed call can be replaced by calls to other servers, which start again from the first series.
+// The client verifies that they repeat the series that it has already received.
 type Select struct {
 	chunks ChunkMode
 	sets   []*Set
@@ -166,9 +165,10 @@ func (s *Set) Err() error { return s.err }
 // Warnings implements storage.ChunkSeriesSet. The warnings arrive after the last series.
 func (s *Set) Warnings() annotations.Annotations { return s.warnings }
 
-// read returns the chunks of a series once all of them have arrived. The set buffers the chunks of
-// only one series, which is enough for reading in merge order. For any other order, read makes the
-// server seek.
+// read returns the chunks of the given series, and waits until all of them have arrived from the
+// server. The server streams chunks in label order, and the set buffers the chunks of only one
+// series. If series are read in another order, read makes the server restart the stream at the
+// requested series.
 func (s *Set) read(target *series) ([]chunks.Meta, error) {
 	var seekedFeed *feed
 	for s.sel.err == nil {
@@ -196,12 +196,14 @@ func (s *Set) read(target *series) ([]chunks.Meta, error) {
 	return nil, s.sel.err
 }
 
-// isBehind reports whether the current call has not yet repeated all series that the previous call
+// isBehind reports whether the set is still catching up after a failover. The replacement server
+// starts again from the first series, and has not yet resent all series that the failed server had
 // sent.
 func (s *Set) isBehind() bool { return s.seen < s.received }
 
-// addSeries records a series received from the current call. It verifies the order, and compares
-// repeated series with the series that the previous call sent.
+// addSeries records a series received from the server and verifies that series arrive in label
+// order. After a failover, it also verifies that the replacement server repeats the series that the
+// failed server had sent.
 func (s *Set) addSeries(lset labels.Labels) error {
 	if s.seen > 0 && labels.Compare(s.newest, lset) >= 0 {
 		return fmt.Errorf("received series %s out of order after %s", lset, s.newest)
@@ -247,7 +249,8 @@ func chainHash(prev uint64, lset labels.Labels) uint64 {
 	return d.Sum64()
 }
 
-// feed decodes the response of one call and distributes its series and chunks to the sets.
+// feed decodes the response stream of one gRPC call. A call can return several series sets, and
+// feed passes each series and chunk to the Set that it belongs to.
 type feed struct {
 	sel     *Select
 	call    *Call
@@ -268,7 +271,8 @@ type feed struct {
 	slab        []chunks.Meta
 }
 
-// step processes the next item of the response. A returned error terminates the Select.
+// step processes the next item of the response stream, such as a series or a chunk. If it returns
+// an error, the whole Select fails.
 func (f *feed) step() error {
 	if err := f.readItem(); err != nil {
 		return f.fail(err)
@@ -276,8 +280,8 @@ func (f *feed) step() error {
 	return nil
 }
 
-// fail closes the failed call and tries to replace it. If there is no replacement, it terminates
-// the Select and returns the error.
+// fail closes the failed gRPC call and tries to fail over to another server. If that is not
+// possible, it terminates the Select and returns the error.
 func (f *feed) fail(err error) error {
 	err = f.call.fail(err)
 	f.call.close()
@@ -290,7 +294,8 @@ func (f *feed) fail(err error) error {
 	return f.sel.err
 }
 
-// readItem decodes and applies the next item, and receives a new frame if necessary.
+// readItem decodes the next item of the response stream, such as a series or a chunk, and passes it
+// to its series set. It receives the next gRPC message if the current message is used up.
 func (f *feed) readItem() error {
 	d := &f.frame
 	for !d.More() {
@@ -355,14 +360,13 @@ func (f *feed) readItem() error {
 	return d.Err()
 }
 
-// begin starts decoding a new frame of series items.
+// begin starts decoding a new response message (frame) that contains series and chunks.
 func (f *feed) begin(frame []byte) {
 	f.frame = rpcframe.NewDecoder(frame[1:])
 	f.labels.prev, f.list.last = f.labels.prev[:0], f.list.last[:0]
 }
 
-// readChunk decodes one chunk and appends it to the chunks of the current series, which are
-// contiguous in the slab.
+// readChunk decodes one chunk from the response and appends it to the chunks of the current series.
 func (f *feed) readChunk() error {
 	m, err := decodeChunk(&f.frame)
 	if err != nil {
@@ -378,7 +382,8 @@ func (f *feed) readChunk() error {
 	return nil
 }
 
-// isAhead reports whether the chunk stream will still reach the target series without a seek.
+// isAhead reports whether the server has yet to send the chunks of the target series. If not, the
+// client must make the server restart the chunk stream at that series.
 func (f *feed) isAhead(s *Set, target *series) bool {
 	if s.passed >= 0 {
 		return s.passed < target.number
@@ -386,8 +391,8 @@ func (f *feed) isAhead(s *Set, target *series) bool {
 	return labels.Compare(target.lset, f.from) >= 0
 }
 
-// seek makes the server restart the chunk stream at the target series. The stream includes series
-// with equal labels in the other sets.
+// seek makes the server restart the stream of chunks at the target series. The restarted stream
+// also includes the series with the same labels in the call's other series sets.
 func (f *feed) seek(s *Set, target *series) {
 	if f.reading {
 		f.call.client.metrics.seeks.Inc()

@@ -49,7 +49,8 @@ const (
 	frameError     = 5 // A wireError as JSON. It is always the last frame.
 )
 
-// Item types within a frameSeries frame.
+// Item types. A response message of type frameSeries is a sequence of items, each of which starts
+// with one of these bytes.
 const (
 	itemSeries    = 1 // A label set, and the sets for which it is the next series.
 	itemEnd       = 2 // End of a set, with its series count and warnings.
@@ -95,9 +96,9 @@ const (
 	ChunksLater
 )
 
-// command is a control message from the client. The first command selects the ChunkMode. With
-// ChunksLater, each further command makes the chunk stream seek to the given series of the given
-// set.
+// command is a control message that the client sends during a series query. The first command
+// selects when the server sends chunks (ChunkMode). In the mode ChunksLater, each further command
+// makes the server restart its stream of chunks at the given series of the given series set.
 type command struct {
 	Chunks ChunkMode `json:"chunks,omitempty"`
 	Set    int       `json:"set,omitempty"`
@@ -140,8 +141,9 @@ func (e *remoteError) Unwrap() error { return e.sentinel }
 
 func unexpectedFrame(kind byte) error { return fmt.Errorf("unexpected frame type %d", kind) }
 
-// setList encodes and decodes lists of set numbers as a count followed by the numbers. A count of
-// zero repeats the previous list in the frame.
+// setList encodes and decodes the list of series sets to which a series belongs. The encoding is a
+// count followed by the set numbers. A count of zero means the same list as for the previous series
+// in the message.
 type setList struct{ last []int }
 
 func (l *setList) append(dst []byte, list []int) []byte {
@@ -156,7 +158,8 @@ func (l *setList) append(dst []byte, list []int) []byte {
 	return dst
 }
 
-// decode reads a list of set numbers, each less than sets. The result is valid until the next call.
+// decode reads a list of series set numbers. The argument sets is the total number of sets, and
+// every decoded number must be below it. The result is valid until the next call.
 func (l *setList) decode(d *rpcframe.Decoder, sets int) []int {
 	n := d.Number(sets)
 	if n == 0 {

@@ -76,12 +76,14 @@ func (a *ServerCall) receiveCommand() (c command, err error) {
 	return c, nil
 }
 
-// seriesWriter streams the response to a Select. It runs in a single goroutine.
+// seriesWriter streams several sorted series sets to a client that merges them. It runs in a single
+// goroutine.
 //
-// It sends series in the order in which a merge of the sets consumes them. It starts with the first
-// series of each set, called the set's head. It then consumes the smallest heads and sends the next
-// series of these sets. Neither side therefore buffers more than one series per set. Chunks are
-// sent in the order in which their series were consumed, and take priority over further series.
+// It sends series in the order in which the client's merge needs them, so neither side buffers more
+// than one series per set. To find that order, it performs the same merge. It first sends the first
+// series of each set, called the set's head. It then repeatedly consumes the heads with the lowest
+// labels and sends the next series of these sets. Chunks are sent in the order in which their
+// series were consumed, and take priority over further series.
 type seriesWriter struct {
 	call     *ServerCall
 	sets     []storage.ChunkSeriesSet
@@ -137,11 +139,12 @@ func (w *seriesWriter) run(ctx context.Context) error {
 	}
 }
 
-// wait blocks until the current frame is sent or, if sent is nil, until the next command arrives.
+// wait blocks until the current response message has been sent. If the channel sent is nil, it
+// blocks until the client's next command arrives instead.
 //
-// If the client is slow, wait releases the prefetched memory, even before the first chunk is read.
-// A query has one call per selector and server, so it could otherwise hold memory in one call while
-// it waits for memory in another.
+// If the client is slow, wait releases the memory of prefetched data, even before the first chunk
+// is read. This prevents a deadlock: a query makes several calls, and could otherwise hold memory
+// in one call while it waits for memory in another.
 func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 	server := w.call.server
 	var yieldAfter, stalledAfter <-chan time.Time
@@ -174,9 +177,10 @@ func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 	}
 }
 
-// seek restarts the chunk stream at the requested series, or at the first series with equal labels
-// in another set. After a failover, the client can request a series that this server has not
-// consumed yet. The seek is then deferred.
+// seek handles the client's request to restart the stream of chunks at a given series. If another
+// series set has a series with the same labels, the stream restarts at the first of them. After a
+// failover, the client can request a series that this server has not reached yet. The restart is
+// then deferred until it has.
 func (w *seriesWriter) seek(c command) error {
 	if slices.Contains(w.ahead, c.Set) && c.Series == w.heads[c.Set].count-1 {
 		w.reading, w.pendingSeek = false, &c
@@ -195,8 +199,9 @@ func (w *seriesWriter) seek(c command) error {
 	return nil
 }
 
-// nextFrame builds a frame from the items that can be sent now. If there are none, the frame holds
-// only its type byte. The first frames use smaller buffers, because most responses are small.
+// nextFrame builds the next response message from the series and chunks that can be sent now. If
+// there are none, the message holds only its type byte. The first messages use smaller buffers,
+// because most responses are small.
 func (w *seriesWriter) nextFrame() ([]byte, error) {
 	size := w.call.server.FrameBytes
 	capacity := size + size/8
@@ -227,8 +232,9 @@ func (w *seriesWriter) nextFrame() ([]byte, error) {
 	return frame, nil
 }
 
-// mergeStep advances each set whose head was consumed and appends the new heads to frame. It then
-// consumes the smallest heads.
+// mergeStep performs one step of the merge that determines the order in which series are sent. It
+// appends to frame the next series of each set whose previous series was consumed. Among the
+// current series of all sets, it then marks the ones with the lowest labels as consumed.
 func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 	w.fresh = w.fresh[:0]
 	for _, n := range w.next {
@@ -281,7 +287,8 @@ func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 	return frame, nil
 }
 
-// compareHeads orders two sets by the labels of their heads, and then by set number.
+// compareHeads orders two series sets, given by number, by the labels of their most recently sent
+// series. The set number breaks a tie.
 func (w *seriesWriter) compareHeads(a, b int) int {
 	return cmp.Or(labels.Compare(w.heads[a].lset, w.heads[b].lset), a-b)
 }
@@ -315,8 +322,8 @@ func (w *seriesWriter) appendChunks(frame []byte) ([]byte, error) {
 	return frame, nil
 }
 
-// consumedSeries is an entry in the order of the chunk stream. It identifies a series by its set
-// and its index within the set.
+// consumedSeries is an entry in the list that determines the order in which the server sends the
+// chunks of series. It identifies a series by its series set and its index within that set.
 type consumedSeries struct {
 	set, number int
 	series      storage.ChunkSeries

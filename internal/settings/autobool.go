@@ -11,7 +11,7 @@ type AutoBool string
 // Auto is the value of an AutoBool that the operator has not set.
 const Auto = "auto"
 
-// Or returns the configured value, or automatic if the value is "auto".
+// Or returns the configured boolean. If the value is "auto", it returns the argument instead.
 func (b AutoBool) Or(automatic bool) bool { return b == "true" || b != "false" && automatic }
 
 // String implements flag.Value.

@@ -122,7 +122,8 @@ func (l *Layers) ApplyArgs(args []string) error {
 	return errors.Join(errs...)
 }
 
-// nextLayer makes the next value of each list flag replace the list instead of extending it.
+// nextLayer must be called between two configuration sources, such as the file and the environment.
+// It makes the next value of each list flag replace the list instead of extending it.
 func (l *Layers) nextLayer() {
 	l.Settings.VisitAll(func(f *flag.Flag) {
 		if v, ok := f.Value.(*List); ok {

@@ -29,9 +29,9 @@ type Span struct{ a *active }
 
 // active is the context value that holds the current span of a sampled trace.
 //
-// It is stored under its own context key, in addition to OpenTelemetry's key. Prometheus' engine
-// replaces OpenTelemetry's value with spans of the global provider, which record nothing and do not
-// lead back to our tracer.
+// It is stored under its own context key, because OpenTelemetry's key is not reliable. The PromQL
+// engine overwrites that key with spans of the global no-op provider, so child spans would
+// otherwise not be recorded.
 type active struct {
 	span   trace.Span
 	tracer trace.Tracer

@@ -27,9 +27,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promauto"
 )
 
-// Check returns an error if the clock reading now, taken with time.Now, must not be trusted. Before
-// an irreversible action that depends on an age, the caller must pass the reading that it used to
-// compute the age. After an error, it must skip the action. A nil Check trusts every reading.
+// Check is a function that returns an error if the system clock may be wrong. Its argument is a
+// result of time.Now. Before deleting data because of its age, the caller must pass the time that
+// it used to compute the age, and must skip the deletion on error. A nil Check trusts every time.
 type Check func(now time.Time) error
 
 // Trusts reports whether the check accepts the clock reading now. It may be called on a nil Check.
@@ -70,8 +70,9 @@ func (c *Clock) reading(now time.Time) Reading {
 	return Reading{Wall: now.Round(0), Up: now.Sub(c.began)}
 }
 
-// Observe records that the clock called name showed the time theirs when the local clock showed
-// now. sample must be true if theirs is a sample timestamp.
+// Observe records the time of another clock, such as a cluster member's, for comparison with the
+// local clock. name identifies that clock, theirs is its time, and now is the local time at the
+// same moment. sample must be true if theirs is the timestamp of a metric sample.
 //
 // An observation replaces the previous observation with the same name. As an exception, a sample
 // timestamp does not replace an observation from the last hour that is closer to the local clock.
@@ -113,9 +114,9 @@ func (c *Clock) Check(now time.Time) error {
 	return nil
 }
 
-// Ahead reports whether the clock is more than ten minutes ahead of the time that its last trusted
-// reading predicts. After Check fails, it distinguishes a clock that is ahead from a clock that is
-// behind.
+// Ahead reports whether the clock has jumped forward by more than ten minutes since it was last
+// trusted. After Check fails, callers use it to distinguish a clock that is ahead from a clock that
+// is behind.
 func (c *Clock) Ahead(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -152,8 +153,8 @@ const (
 	// default of limits.creation_grace_period.
 	maxSkew = 10 * time.Minute
 	// day is the largest forward jump of the clock that is trusted immediately, because a machine
-	// may be off or suspended overnight. It is also the longest time for which a suspect clock must
-	// run steadily to be trusted without confirmation by another clock.
+	// may be off or suspended overnight. It also limits distrust: a suspect clock that no other
+	// clock contradicts is trusted again after running for a day without jumps.
 	day = 24 * time.Hour
 )
 
@@ -165,8 +166,9 @@ type Reading struct {
 	Up time.Duration `json:"-"`
 }
 
-// ahead returns how far r is ahead of the time predicted by old plus the uptime that has elapsed
-// since old. The result is negative if r is behind.
+// ahead returns how far the wall clock has jumped forward between an earlier reading (old) and r.
+// That is the elapsed wall clock time minus the elapsed process uptime. The result is negative for
+// a backward jump.
 func (r Reading) ahead(old Reading) time.Duration { return r.Wall.Sub(old.Wall) - (r.Up - old.Up) }
 
 // History is the record of past clock readings that is stored in the data directory across
@@ -182,8 +184,8 @@ type History struct {
 	JumpedAt time.Time     `json:"jumped_at,omitzero"`
 }
 
-// undoesJump reports whether a clock that has moved by off has undone a forward jump of the last day.
-// Such a clock agrees with its earlier history again, so it was corrected.
+// undoesJump reports whether a clock change by the offset off reverses a forward jump that happened
+// within the last day. Such a change is a correction of the clock, not a new error.
 func (h History) undoesJump(off time.Duration) bool {
 	return h.Jump > 0 && (off+h.Jump).Abs() <= maxSkew && h.Trusted.Wall.Sub(h.JumpedAt) <= day
 }

@@ -7,12 +7,14 @@ import (
 
 // Durations in milliseconds.
 const (
-	// minOutage is how long all writes of a tenant must fail to count as an outage. Clients recover
-	// from shorter failures well within the query offset of rules.
+	// minOutage is how long all writes of a tenant must fail to count as an outage, for which rule
+	// evaluation waits. After a shorter failure, clients resend their samples before rules need
+	// them, because rules query with an offset.
 	minOutage = 5_000
-	// window is the period over which Tenant.DeliveredUpTo is measured. The value covers one to two
-	// windows. Each remote-write shard of a Prometheus server sends at least every 5 seconds while
-	// it has samples.
+	// window is the length of the periods in which the tracker measures the progress of the slowest
+	// remote-write client (Tenant.DeliveredUpTo). The reported value covers the current and the
+	// previous period. Every active client should appear in it, because each remote-write shard of
+	// Prometheus sends at least every 5 seconds.
 	window = 10_000
 )
 
@@ -32,8 +34,9 @@ type Tenant struct {
 	DeliveredUpTo int64 `json:"delivered_up_to,omitempty"`
 }
 
-// Tracker follows the client writes of one tenant on one distributor. The zero value is ready to use,
-// and is safe for concurrent use.
+// Tracker records the successful and failed writes of one tenant on one distributor, to detect
+// write outages and the clients' progress afterwards. The zero value is ready to use, and is safe
+// for concurrent use.
 type Tracker struct {
 	mu                        sync.Mutex
 	status                    Tenant
@@ -85,7 +88,8 @@ func (t *Tracker) Status(now time.Time) Tenant {
 	return t.status
 }
 
-// rotate advances the measurement windows to the time ms. The caller must hold t.mu.
+// rotate starts a new period for measuring the clients' progress if the time ms, in Unix
+// milliseconds, lies after the current period. The caller must hold t.mu.
 func (t *Tracker) rotate(ms int64) {
 	switch n := ms / window; n - t.window {
 	case 0, -1: // Concurrent requests can finish slightly out of order.

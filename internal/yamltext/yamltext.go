@@ -22,8 +22,9 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// reserved matches plain scalars that the library does not quote in a node, although decoders read
-// them as a merge key, or as a boolean or sexagesimal number of YAML 1.1.
+// reserved matches strings that must be quoted explicitly, such as "yes", "<<" and "1:30". The YAML
+// library would leave them unquoted, and a YAML 1.1 decoder would then read them as a boolean, a
+// merge key or a base-60 number.
 var reserved = regexp.MustCompile(`^((?i)y|n|yes|no|on|off|<<|=|[-+]?[0-9][0-9_]*:[0-9_:.]*)$`)
 
 // Marshal returns v as one YAML document. See Node for the supported types.

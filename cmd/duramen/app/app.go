@@ -123,8 +123,8 @@ type App struct {
 	draining   atomic.Bool
 }
 
-// builtComponent is an entry of the wiring table together with the service that its build function
-// returned.
+// builtComponent is a component of this process, such as the ingester, after it has been built. It
+// pairs the component's definition with the service that starts and stops it.
 type builtComponent struct {
 	component
 	service *service.Service

@@ -49,7 +49,8 @@ func buildBucket(a *App) (_ *service.Service, err error) {
 	return service.NewService("bucket", phases), nil
 }
 
-// writesManifests reports whether this process writes manifests, as ingesters and compactors do.
+// writesManifests reports whether this process writes manifests, the per-tenant lists of blocks in
+// the bucket. Ingesters and compactors do.
 func (a *App) writesManifests() bool {
 	return a.cfg.hasRole(roleIngester) || a.cfg.hasRole(roleCompactor)
 }
@@ -79,8 +80,9 @@ func (a *App) checkBucket(ctx context.Context) error {
 	return a.verifyBucket(ctx)
 }
 
-// verifyBucket checks the identity of the bucket. If this process writes manifests, it also probes
-// for conditional writes.
+// verifyBucket checks that the ID stored in the bucket is the expected ID, which detects a wrong or
+// replaced bucket. If this process writes manifests, it also tests that the bucket supports
+// conditional writes.
 func (a *App) verifyBucket(ctx context.Context) error {
 	err := a.guardedBucket.Verify(ctx)
 	if err == nil && a.writesManifests() {
@@ -89,9 +91,9 @@ func (a *App) verifyBucket(ctx context.Context) error {
 	return err
 }
 
-// bucketIdentity returns the configuration of the bucket identity check. Single nodes, ingesters
-// and compactors store the bucket ID in their data directory. Other cluster members learn it from
-// the ingesters through the ring.
+// bucketIdentity returns the configuration of the check that detects a wrong or replaced bucket by
+// the ID stored in it. Single nodes, ingesters and compactors keep the expected ID in their data
+// directory. Other cluster members learn it from the ingesters through the ring.
 func (a *App) bucketIdentity() (identity.Config, error) {
 	cfg := identity.Config{Create: a.writesManifests(), Former: a.cfg.Bucket.AcceptNewIdentity, Setting: "bucket.filesystem.directory"}
 	if a.cfg.Bucket.Backend == backend.S3 {
@@ -121,9 +123,10 @@ func (a *App) clusterBucket() (id, by string) {
 	return firstIngesterBucket(a.ring.Ring(), a.instanceID)
 }
 
-// firstIngesterBucket returns the bucket ID of the live ingester that registered first, ignoring
-// other ingesters that announce no ID. It returns "" if that ingester is self. The rule lets
-// ingesters with different buckets agree on which bucket is correct.
+// firstIngesterBucket decides which bucket is correct if ingesters are configured with different
+// buckets. It returns the bucket ID and the name of the live ingester that joined the ring first.
+// Other ingesters that have not announced a bucket ID are ignored. Both results are empty if the
+// first ingester is this instance, whose ID is the argument self.
 func firstIngesterBucket(snapshot *ring.Ring, self string) (id, by string) {
 	var first ring.Member
 	for _, m := range snapshot.Members(ring.RoleIngester) {

@@ -50,7 +50,8 @@ func (p pushPeers) Peer(m ring.Member) replication.Peer {
 	return p.client.Peer(m.Address, m.Identity())
 }
 
-// buildFanout builds the fan-out, through which a querier in a cluster reads from the ingesters.
+// buildFanout builds the client that sends a querier's read requests to the ingesters of the
+// cluster and merges their responses.
 func buildFanout(a *App) (*service.Service, error) {
 	members := readMembers{client: rpc.NewReadClient(a.peers, a.reg), peers: a.peers, self: a.ring.Identity()}
 	if a.ingester != nil {
@@ -109,7 +110,8 @@ func buildStoreGatewayServer(a *App) (*service.Service, error) {
 }
 
 const (
-	// memoryOverhead is the ratio of a store-gateway's target memory use to the sum of its budgets.
+	// memoryOverhead is the factor by which a store-gateway's total memory use may exceed the sum
+	// of its configured memory budgets. It is used to compute the Go memory limit.
 	memoryOverhead = 1.2
 	// nonGoBytes estimates the memory that the Go runtime does not account for, mainly the program
 	// code.

@@ -161,8 +161,8 @@ func (a *App) notActive() string {
 	}
 }
 
-// buildPeers builds the connection pool to other ring members, and the components that maintain and
-// use it.
+// buildPeers builds the gRPC connection pool to the other ring members, the client for requests
+// between members, and the service that keeps the connections in sync with the ring.
 func buildPeers(a *App) (_ *service.Service, err error) {
 	if a.peers, err = grpcpool.New(a.cfg.GRPCClient, a.logger("peers"), a.reg); err != nil {
 		return nil, err
@@ -190,9 +190,9 @@ func (g ringGateways) StoreGateways() []storegateway.Member {
 	return members
 }
 
-// bootID returns the kernel's boot ID. By comparing it at the next start, the ring detects that the
-// host went down and may have lost the end of the WAL. bootID returns "" if the ID is unavailable,
-// or if the WAL is synced on every commit.
+// bootID returns the kernel's boot ID, which changes at every reboot. A changed ID at the next
+// start shows that the host went down, so the ingester may have lost the unsynced end of its WAL.
+// bootID returns "" if the ID is unavailable, or if the WAL is synced on every commit.
 func (a *App) bootID() string {
 	if a.cfg.Ingester.WALSync == ingester.SyncCommit {
 		return ""

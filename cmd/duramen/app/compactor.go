@@ -14,8 +14,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// buildCompactor builds the compactor. The reconciler and the local ingester, if there is one, must
-// have been built before.
+// buildCompactor builds the compactor. It must run after the manifest reconciler, which compares
+// manifests with the bucket, and the local ingester, if any, have been built.
 func buildCompactor(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Compactor
 	cfg.Dir = filepath.Join(a.dataDir.Path(), "compactor")
@@ -37,9 +37,9 @@ func buildCompactor(a *App) (_ *service.Service, err error) {
 }
 
 // compactorMinFree returns the number of bytes that the compactor must leave free on the volume of
-// dir. It is twice the ingester's threshold minFree, so that compaction stops before writes are
-// rejected. A minFree of 0 stands for the ingester's default, the larger of 2 GiB and 5% of the
-// volume.
+// dir. minFree is the free space below which the ingester rejects writes. The result is twice that
+// value, so that compaction stops first. If minFree is 0, the ingester's default applies: 2 GiB or
+// 5% of the volume, whichever is larger.
 func compactorMinFree(dir string, minFree uint64) int64 {
 	if minFree == 0 {
 		minFree = 2 << 30
@@ -54,8 +54,9 @@ func compactorMinFree(dir string, minFree uint64) int64 {
 // ingester on a single node.
 type compactorCluster struct{ a *App }
 
-// Owner implements compactor.Cluster. If the ring has no owner for the tenant, every compactor
-// considers itself the owner.
+// Owner implements compactor.Cluster. It returns the name of the compactor that the ring assigns to
+// the tenant, and whether that is this process. If the ring assigns none, every compactor considers
+// itself the owner.
 func (c compactorCluster) Owner(tenantID string) (name string, local bool) {
 	if c.a.ring == nil {
 		return "", true
@@ -71,8 +72,9 @@ func (c compactorCluster) Owner(tenantID string) (name string, local bool) {
 	return name, owner.ID == c.a.instanceID
 }
 
-// ShippedUpTo implements compactor.Cluster. It returns the minimum over all ingesters that may hold
-// samples which are not in the bucket.
+// ShippedUpTo implements compactor.Cluster. It returns the time before which all ingesters have
+// uploaded all their samples to the bucket. Only ingesters that may still hold samples that are not
+// uploaded are considered.
 func (c compactorCluster) ShippedUpTo() int64 {
 	if c.a.ring == nil {
 		if c.a.ingester == nil {

@@ -177,8 +177,9 @@ func expandTarget(name string) []string {
 	return named[name]
 }
 
-// roles returns the distinct roles that -target selects, in display order. "all" does not include
-// the store-gateway role on a single node, or if store-gateway addresses are configured.
+// roles returns the distinct roles that the -target flag selects, in display order. The target
+// "all" omits the store-gateway role in two cases: on a single node, and if
+// querier.store_gateway_addresses is set.
 func (c *Config) roles() []string {
 	var named []string
 	for name := range strings.SplitSeq(c.Target, ",") {
@@ -191,7 +192,7 @@ func (c *Config) roles() []string {
 	return slices.DeleteFunc(allRoles(), func(role string) bool { return !slices.Contains(named, role) })
 }
 
-// ringRoles returns the roles of this process as the ring represents them.
+// ringRoles returns the roles of this process, such as ingester or querier, as ring.Role values.
 func (c *Config) ringRoles() (roles []ring.Role) {
 	for _, role := range c.roles() {
 		roles = append(roles, ring.Role(role))

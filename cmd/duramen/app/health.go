@@ -68,16 +68,16 @@ func serveAlive(w http.ResponseWriter, _ *http.Request) {
 	fmt.Fprintln(w, "alive")
 }
 
-// buildHealth builds the service that runs the health checks in the background. The monitor itself
-// is created after all components are built.
+// buildHealth builds the service that runs the health checks in the background. The health.Monitor
+// that the service uses is created later, once all components have been built.
 func buildHealth(a *App) (*service.Service, error) {
 	run := func(ctx context.Context) error { return a.monitor.Run(ctx) }
 	return service.NewService("health", service.Phases{Running: run}), nil
 }
 
-// watchReadiness reports the readiness of the process to the distributor until ctx is done, so that
-// the distributor can measure its uptime. A process that is not ready gets no requests from a load
-// balancer, so failed writes alone would not reveal the outage.
+// watchReadiness periodically tells the distributor that the process is ready, until ctx is done.
+// The distributor uses this to measure how long it has been able to accept writes. Counting failed
+// writes is not enough, because a load balancer sends no writes to a process that is not ready.
 func (a *App) watchReadiness(ctx context.Context) error {
 	for {
 		interval := time.Second

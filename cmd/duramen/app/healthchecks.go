@@ -21,8 +21,8 @@ const (
 	highDescriptorFraction = 0.8
 )
 
-// healthChecks returns all health checks of this process, including the checks from the wiring
-// table. The bundled alerts select checks by name, so the names must not change.
+// healthChecks returns all health checks of this process: the general checks and the check of each
+// component. The bundled alerting rules select checks by name, so the names must not change.
 func (a *App) healthChecks() []health.Check {
 	checks := []health.Check{
 		{Name: "startup", Run: a.checkStartup},

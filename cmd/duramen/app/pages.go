@@ -50,9 +50,10 @@ func (a *App) serveAbout(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, "%s\nroles: %s\n%s\nThe web UI is served by %s\n", a.build.Line("duramen"), strings.Join(a.cfg.roles(), ", "), state, pages)
 }
 
-// serveBaseURL serves /prometheus, the URL of a data source. Some clients probe that URL and expect
-// a status below 400. The response contains no tenant data, because gateways let every tenant
-// access the prefix. Browsers are redirected to the web UI.
+// serveBaseURL serves /prometheus, the base URL of the Prometheus API. Some clients test that URL
+// and expect a status below 400, so it returns a short text. Browsers are redirected to the web UI.
+// The response must contain no tenant data, because authenticating proxies allow every tenant to
+// access this path.
 func serveBaseURL(w http.ResponseWriter, r *http.Request) {
 	if strings.Contains(r.Header.Get("Accept"), "text/html") {
 		to := "./"

@@ -26,8 +26,9 @@ type Command struct {
 	Config Config
 }
 
-// layers binds a Config to the flags through which the file, the environment and the arguments set
-// it.
+// layers holds the state for building a Config from three sources: the configuration file, the
+// environment and the command line. Each source sets the same flags and overrides the previous
+// source.
 type layers struct {
 	settings.Layers
 

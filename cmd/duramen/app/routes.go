@@ -200,9 +200,9 @@ func acceptProbes(push http.Handler) http.Handler {
 	})
 }
 
-// withoutAlerts wraps the Prometheus API so that /api/v1/alerts returns 404. Cortex and Mimir serve
-// the Alertmanager configuration at that path, and their clients would misinterpret a list of
-// alerts.
+// withoutAlerts wraps the Prometheus API so that /api/v1/alerts returns 404. In Cortex and Mimir,
+// that path serves the Alertmanager configuration. Their clients, such as mimirtool, would misread
+// Prometheus' list of alerts as such a configuration.
 func (a *App) withoutAlerts(api http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if first, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, "/api/v1/"), "/"); first == "alerts" {
@@ -252,8 +252,8 @@ func traceTenant(next http.Handler) http.Handler {
 	})
 }
 
-// activityRoutes returns the routes that list, estimate and stop queries. Operators can list and
-// stop queries without a tenant header.
+// activityRoutes returns the HTTP routes that list running and top queries, stop a query, and
+// estimate the cost of a query. Operators can list and stop queries without a tenant header.
 func (a *App) activityRoutes() []httpserver.Route {
 	get := []string{http.MethodGet}
 	return []httpserver.Route{

@@ -43,8 +43,9 @@ type rulerStore struct {
 	ownCommits *ownmetrics.CommitGate
 }
 
-// QueryRule implements ruler.Store. The built-in alerts read from memory, because their input
-// series cannot be stored while the disk is full or writes fail.
+// QueryRule implements ruler.Store. It evaluates a rule expression at the given time. The built-in
+// self-monitoring alerts are evaluated on an in-memory copy of their input series, so that they
+// still work if the disk is full or writes fail.
 func (s rulerStore) QueryRule(ctx context.Context, tenantID, expr string, at time.Time) (promql.Vector, error) {
 	if s.recent != nil && tenantID == ownmetrics.Tenant && s.recent.Covers(expr, at) {
 		return s.recent.Query(ctx, expr, at)
@@ -52,7 +53,9 @@ func (s rulerStore) QueryRule(ctx context.Context, tenantID, expr string, at tim
 	return s.Querier.QueryRule(ctx, tenantID, expr, at)
 }
 
-// Appendable implements ruler.Store. A stalled write path must not block the built-in alerts.
+// Appendable implements ruler.Store. It returns the storage for a tenant's rule results. For the
+// self-monitoring tenant, the storage is wrapped so that a stalled write does not block the
+// evaluation of the built-in alerts.
 func (s rulerStore) Appendable(tenantID string) storage.Appendable {
 	if s.recent != nil && tenantID == ownmetrics.Tenant {
 		return s.ownCommits.Wrap(s.Writer.Appendable(tenantID))

@@ -81,8 +81,8 @@ func (a *App) alertmanagers(tenantID string) (urls []string) {
 }
 
 // ruleEndpoints returns the handlers of the Prometheus API endpoints for rules, alerts and
-// Alertmanagers. The handlers look up the rules API on each call. It is built after the querier,
-// because it needs the querier's parser.
+// Alertmanagers. The querier needs these handlers before the rules API has been built, so each
+// handler looks up the rules API only when it is called.
 func (a *App) ruleEndpoints() map[string]func(r *http.Request, tenantID string) (v1.Response, error) {
 	endpoints := map[string]func(r *http.Request, tenantID string) (v1.Response, error){}
 	for _, name := range []string{"rules", "alerts", "alertmanagers"} {

@@ -80,9 +80,10 @@ func (c *serverConfig) Validate() error {
 	return errors.Join(append(errs, settings.InSection("grpc_tls", c.GRPCTLS.Validate()))...)
 }
 
-// adminEnabled reports whether the admin API is enabled for a request whose Host header is address.
-// In auto mode the host must be loopback too, because a web page could otherwise reach a loopback
-// listener through DNS rebinding.
+// adminEnabled reports whether the admin API is enabled for a request. The argument is the
+// request's Host header. If server.enable_admin_api is "auto", both the listen address and that
+// header must be loopback addresses. Checking the header keeps a web page from reaching the admin
+// API through DNS rebinding.
 func (c *serverConfig) adminEnabled(address string) bool {
 	return c.EnableAdminAPI.Or(httpserver.IsLoopback(c.HTTPListenAddress) && httpserver.IsLoopback(address))
 }

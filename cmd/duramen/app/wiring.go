@@ -35,7 +35,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// component is one entry of the wiring table.
+// component defines one part of the process, such as the ingester or the HTTP server: its name,
+// whether it is needed, how to build it and how to check its health.
 type component struct {
 	name    string
 	enabled bool
@@ -172,9 +173,10 @@ func buildStore(a *App) (_ *service.Service, err error) {
 	return nil, nil
 }
 
-// diskCacheMinFree returns the number of bytes that the disk cache must leave free, so that it
-// shrinks before the ingester rejects writes. The automatic threshold is several GiB, so it applies
-// only if this process runs an ingester.
+// diskCacheMinFree returns the number of bytes that the disk cache must leave free on its volume.
+// The result is twice the free space below which the ingester rejects writes, so that the cache
+// shrinks first. If that threshold is not configured, its default of several GiB is used only if
+// this process runs an ingester.
 func diskCacheMinFree(cfg *Config, dataDir string) int64 {
 	if !cfg.hasRole(roleIngester) {
 		return 2 * int64(cfg.Ingester.MinFreeBytes)
@@ -211,8 +213,9 @@ func buildQuerier(a *App) (_ *service.Service, err error) {
 	return a.querier.Service(), nil
 }
 
-// seriesCacheLimit returns the memory budget, in bytes, that the series caches of the distributor
-// and the replicator share.
+// seriesCacheLimit returns the memory limit, in bytes, for the two caches of recently written
+// series on the write path. The distributor has one cache, and the replicator, which forwards
+// writes to the ingesters, has the other.
 func (a *App) seriesCacheLimit() int64 {
 	return a.cfg.Distributor.SeriesCacheLimit(a.cfg.Chunkstore.Memory.Budgets().Limit)
 }
@@ -259,8 +262,9 @@ func buildTracing(a *App) (_ *service.Service, err error) {
 	return a.tracing.Service(), nil
 }
 
-// buildClock builds the clock skew detector from the saved clock history. Components consult it
-// before they delete data because of its age.
+// buildClock builds the detector for a wrong system clock, starting from the clock readings that
+// the previous run saved. Components consult the detector before they delete data because of its
+// age.
 func buildClock(a *App) (*service.Service, error) {
 	built, _ := time.Parse(time.RFC3339, a.build.Date) // A build without a date yields the zero time.
 	log := a.logger("clock")

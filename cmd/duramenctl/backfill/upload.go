@@ -28,7 +28,8 @@ import (
 	"github.com/duramendb/duramen/internal/unitfmt"
 )
 
-// writer is the value of duramen.writer in the meta.json of blocks that this command uploads.
+// writer identifies this command as the origin of a block. It is stored in the field duramen.writer
+// of each uploaded block's meta.json.
 const writer = "duramenctl"
 
 // uploader holds the state and the totals of one run of "blocks upload".
@@ -205,8 +206,9 @@ const (
 // errNotQueryable means that a query succeeded but did not return an uploaded sample.
 var errNotQueryable = errors.New("not queryable")
 
-// awaitQueryable polls the server until it returns one sample from each listed block, or until the
-// -wait timeout expires. It skips blocks that have no samples older than ingesterWindow.
+// awaitQueryable waits until the uploaded blocks are visible to queries. It polls the server for
+// one sample of each block, until the -wait timeout expires. It skips blocks whose samples are all
+// so recent that queriers do not read them from the bucket yet.
 func (u *uploader) awaitQueryable(ctx context.Context) error {
 	now, recent := time.Now(), 0
 	for _, l := range u.listed {
@@ -279,9 +281,9 @@ func findSample(ctx context.Context, dir string, before int64) (series labels.La
 	return series, 0, set.Err()
 }
 
-// querySample queries the server once for the sample of series at timestamp at. If a label is both
-// a series label and an external label, the selector omits it, so that the check does not depend on
-// which value takes precedence.
+// querySample checks with one query that the server returns an uploaded sample, given by its series
+// and timestamp. The selector omits labels that the series and the block's external labels both
+// define, because the server may return either value.
 func (u *uploader) querySample(ctx context.Context, series labels.Labels, at int64) error {
 	selected := labels.NewBuilder(series)
 	for name, value := range u.labels {

@@ -266,9 +266,10 @@ func (c *checker) write(r *report) error {
 // retried if that fails.
 const uploadGracePeriod = time.Hour
 
-// Verify checks all blocks of the tenant named by arg. It also checks that the samples of each
-// block outside the manifest are either contained in a listed block or were deleted on purpose. If
-// Verify finds a problem, the error matches cli.ErrCheckFailed.
+// Verify implements "duramenctl verify TENANT", with the tenant ID in arg. It checks all blocks of
+// the tenant for corruption. It also looks for samples that queries cannot see: samples that exist
+// only in blocks that the manifest does not list, and that were not deleted on purpose. If Verify
+// finds a problem, the error matches cli.ErrCheckFailed.
 func (o *CheckOptions) Verify(ctx context.Context, env cli.Env, arg string, now time.Time) error {
 	tenantID, err := target.ParseTenantArg([]string{arg})
 	if err != nil {
@@ -291,8 +292,9 @@ func (o *CheckOptions) Verify(ctx context.Context, env cli.Env, arg string, now 
 	})
 }
 
-// reportUncovered prints the blocks outside the manifest whose samples are not in any listed block.
-// If such a block is older than uploadGracePeriod, the error matches cli.ErrCheckFailed.
+// reportUncovered prints the blocks whose samples are invisible to queries, because the manifest
+// lists neither the block nor another block with its samples. If such a block is older than
+// uploadGracePeriod, the error matches cli.ErrCheckFailed.
 func reportUncovered(ctx context.Context, b *target.Bucket, inv *blockcheck.Inventory, now time.Time) error {
 	m := inv.Manifest
 	uncovered, err := inv.Uncovered(ctx, b, m.Tenant)

@@ -103,8 +103,8 @@ func (s *copyFlags) validate(tenants []string) error {
 	return nil
 }
 
-// isInside reports whether bucket and other are both directories and bucket is equal to or below
-// other.
+// isInside reports whether the path bucket is the same directory as the path other, or a
+// subdirectory of it. It returns false unless both are local directories.
 func isInside(bucket, other string) bool {
 	var dirs [2]string
 	for i, text := range []string{bucket, other} {

@@ -292,9 +292,10 @@ func (c *copier) checkSource(ctx context.Context, j job) error {
 	return nil
 }
 
-// classifyNotFound determines why an object of a block is missing in the source. It returns
-// errIncomplete if the latest manifest still lists the block, and errSourceChanged if not. Errors
-// other than bucket.ErrNotFound are returned unchanged.
+// classifyNotFound determines why an object of a block is missing in the source bucket. If the
+// latest manifest still lists the block, the block is incomplete and the result is errIncomplete.
+// Otherwise the block was removed during the copy and the result is errSourceChanged. Errors other
+// than bucket.ErrNotFound are returned unchanged.
 func (c *copier) classifyNotFound(ctx context.Context, j job, err error) error {
 	if !errors.Is(err, bucket.ErrNotFound) {
 		return err

@@ -15,9 +15,9 @@ import (
 // versions that manifest.Owner keeps.
 const keepVersions = 5
 
-// loadManifests returns the tenant's latest manifests in the source and the destination. A missing
-// manifest has version 0. If the destination's history is not a prefix of the source's,
-// loadManifests returns errDiverged, unless replaceDiverged is set.
+// loadManifests returns the tenant's latest manifests in the source and the destination bucket. A
+// missing manifest has version 0. If the destination has manifest versions that did not come from
+// the source, loadManifests returns errDiverged, unless -replace-diverged is set.
 func (c *copier) loadManifests(ctx context.Context, tenantID string) (from, to *manifest.Manifest, err error) {
 	if from, err = c.srcManifests.Refresh(ctx, tenantID); err != nil {
 		return nil, nil, fmt.Errorf("source: %w", markCorrupt(err))
@@ -50,8 +50,9 @@ func markCorrupt(err error) error {
 	return err
 }
 
-// checkAncestor returns errDiverged unless the destination manifest to is the source manifest from
-// or an earlier version of it.
+// checkAncestor checks that the destination bucket has no changes of its own. The destination's
+// manifest (to) must equal the source's manifest (from) or an earlier version of it. Otherwise
+// checkAncestor returns errDiverged.
 func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest) error {
 	switch {
 	case to.Version == 0:
@@ -109,9 +110,9 @@ func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest)
 	return c.putManifest(ctx, *from)
 }
 
-// putManifest writes m to the destination as a self-contained version that includes all block
-// sources. The result of a failed write is uncertain, so putManifest reads the version back to
-// decide whether the write succeeded.
+// putManifest writes manifest m to the destination bucket in a form that does not depend on earlier
+// manifest versions. A write that reports an error may still have succeeded, so putManifest reads
+// the version back to find out.
 func (c *copier) putManifest(ctx context.Context, m manifest.Manifest) error {
 	m.SourcesIn = 0
 	raw, err := manifest.Encode(&m)

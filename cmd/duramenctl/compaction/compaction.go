@@ -49,8 +49,8 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes, "Maximum index size of a compacted block.")
 }
 
-// withPlan reads the manifest of the tenant in args, computes its plan, and calls do with the
-// results.
+// withPlan reads the manifest of the tenant named in args and computes its compaction plan. It
+// passes the results to the callback.
 func (s *settings) withPlan(
 	ctx context.Context, env cli.Env, args []string, do func(b *target.Bucket, m *manifest.Manifest, p *plan.Plan) error,
 ) error {
@@ -88,7 +88,8 @@ func (s *settings) withPlan(
 	})
 }
 
-// PlanCommand returns the command that prints the plan for a tenant.
+// PlanCommand returns the command that prints a tenant's pending compaction jobs and the blocks
+// that compaction skips.
 func PlanCommand() cli.Command {
 	var s settings
 	var server cli.Server

@@ -142,8 +142,9 @@ func (s *loadFlags) execute(ctx context.Context, env cli.Env, now time.Time) err
 	return nil
 }
 
-// open returns the configuration of the run. If -ledger is set, it also creates or reopens the
-// journal. The returned ledger is non-nil only with -resume.
+// open returns the configuration of the load run. If -ledger is set, it also opens that file as a
+// journal, to which the outcome of each request is written. With -resume, the returned ledger holds
+// the outcomes that the file already records. Otherwise the ledger is nil.
 func (s *loadFlags) open(now time.Time) (j *loadledger.Journal, l *loadledger.Ledger, cfg loadplan.Config, err error) {
 	if s.resume {
 		if s.ledger == "" {
@@ -172,8 +173,9 @@ func (s *loadFlags) open(now time.Time) (j *loadledger.Journal, l *loadledger.Le
 // errorPrintInterval is the minimum time between two printed errors of failed requests.
 const errorPrintInterval = 5 * time.Second
 
-// sendPlan sends the remaining requests of the run and prints the progress. journal and ledger may
-// be nil.
+// sendPlan sends the remote-write requests of the load run that have not been sent yet, and prints
+// the progress. The journal, which records request outcomes, and the ledger, which holds the
+// outcomes of a resumed run, may be nil.
 func (s *loadFlags) sendPlan(
 	ctx context.Context, env cli.Env, plan *loadplan.Plan, journal *loadledger.Journal, ledger *loadledger.Ledger,
 ) (loadgen.Report, error) {
@@ -234,8 +236,9 @@ func samplesAlreadySent(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
 	return samples
 }
 
-// printReport prints the results of the run. If -pid is set, it also prints the CPU time that the
-// process used since the measurement before, and its memory usage.
+// printReport prints the results of the load run. If -pid is set, it also prints the server's
+// memory usage and the CPU time that the server used during the run. The argument before is the
+// server's resource usage at the start of the run.
 func (s *loadFlags) printReport(env cli.Env, r *loadgen.Report, before procstat.Usage) {
 	out := env.Stdout
 	fmt.Fprintf(out, "samples    %d acknowledged, %d rejected, %d unknown\n", r.Acknowledged, r.Rejected, r.Unknown)

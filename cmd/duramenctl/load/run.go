@@ -19,8 +19,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// runFlags holds the flags that define the samples of a run. The load and verify commands share
-// these flags.
+// runFlags holds the flags that define a load run, a deterministic set of synthetic samples. The
+// load and verify commands share these flags.
 type runFlags struct {
 	set      *flag.FlagSet
 	cfg      loadplan.Config // only the fields that map directly to a flag
@@ -30,8 +30,8 @@ type runFlags struct {
 	protocol string
 }
 
-// runFlagNames lists the flags that define a run. They must not be set if the run is read from a
-// ledger.
+// runFlagNames lists the flags that define the synthetic samples of a load run. They must not be
+// set if that definition is read from the ledger file of an earlier run.
 var runFlagNames = []string{
 	"tenant", "tenants", "seed", "series", "from", "to", "interval", "samples", "histograms", "churn", "samples-per-request", "protocol",
 }
@@ -52,8 +52,8 @@ func (r *runFlags) register(f *flag.FlagSet) {
 	f.StringVar(&r.protocol, "protocol", "both", "Remote write version: 1, 2, or both to alternate between them.")
 }
 
-// given returns the run flags that are set on the command line, both as "-name" and as
-// "-name=value".
+// given returns the flags that define the load run and are set on the command line. Each flag
+// appears in names as "-name" and in args as "-name=value".
 func (r *runFlags) given() (names, args []string) {
 	r.set.Visit(func(f *flag.Flag) {
 		if slices.Contains(runFlagNames, f.Name) {
@@ -63,8 +63,8 @@ func (r *runFlags) given() (names, args []string) {
 	return names, args
 }
 
-// config returns the validated run configuration that the flags describe. tenantID is the value of
-// -tenant, which cli.Server registers.
+// config returns the validated configuration of the load run that the flags describe. tenantID is
+// the value of the -tenant flag.
 func (r *runFlags) config(tenantID string, now time.Time) (loadplan.Config, error) {
 	cfg := r.cfg
 	cfg.Tenants = []string{tenantID}

@@ -148,8 +148,8 @@ func verdict(r *loadverify.Report) error {
 	}
 }
 
-// open returns the configuration of the run and the outcomes of its requests. Without a ledger, all
-// requests count as acknowledged.
+// open returns the configuration of the load run to verify and the outcomes of its write requests,
+// as recorded in the -ledger file. Without that file, all requests count as acknowledged.
 func (s *verifyFlags) open(env cli.Env, now time.Time) (loadplan.Config, loadverify.Outcomes, error) {
 	if s.ledger == "" {
 		cfg, err := s.run.config(s.server.Tenant, now)

@@ -153,7 +153,8 @@ func compare(a, b *manifest.Manifest) versionDiff {
 	return c
 }
 
-// removedOnlyIn returns the IDs of the blocks that have a removal record in m but not in other.
+// removedOnlyIn returns the IDs of the blocks that manifest m records as removed, but the second
+// manifest does not.
 func removedOnlyIn(m, other *manifest.Manifest) []ulid.ULID {
 	only := []ulid.ULID{}
 	for _, r := range m.Removed {

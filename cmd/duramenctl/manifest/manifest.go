@@ -161,9 +161,10 @@ func writeLost(w cli.Text, lost []manifest.LostRange) {
 	}
 }
 
-// blockNotes returns the NOTES column for b, which lists uncommon properties such as expiry and
-// external labels. written is the time at which the manifest version was written, and grace is the
-// tenant's expiry grace period.
+// blockNotes returns the NOTES column of "manifest show" for block b. The column lists uncommon
+// properties, such as external labels or the time at which an expired block will be removed. That
+// time is computed from written, the write time of the manifest version, and grace, the tenant's
+// retention grace period.
 func blockNotes(b *manifest.Block, written time.Time, grace time.Duration) string {
 	var parts []string
 	if b.ExpiredFor > 0 {

@@ -114,8 +114,8 @@ func parsePeriod(from, to string, now time.Time) (begin, end time.Time, err erro
 }
 
 // backfiller evaluates recording rules over past time ranges with the Prometheus rule engine. It
-// acts as the engine's query function and storage. Queries are served from a prefetched range query
-// result, and the output is appended to a local block.
+// fetches the results of many evaluations with one range query and passes them to the engine one
+// evaluation at a time. It writes the engine's output to a local block.
 type backfiller struct {
 	server   *cli.Server
 	only     []string       // names of the rules to backfill; empty means all
@@ -195,9 +195,9 @@ func (p *backfiller) load(ctx context.Context, namespace, name string) error {
 	return p.check()
 }
 
-// check rejects rules for which a range query gives different results than a sequence of instant
-// evaluations. Such rules either depend on the query range, or read their own results or the
-// results of a later rule.
+// check returns an error if a rule cannot be backfilled with range queries. That is the case if the
+// rule uses start(), end(), step() or range(), whose values differ in a range query. It is also the
+// case if the rule reads its own output or the output of a later rule in the group.
 func (p *backfiller) check() (err error) {
 	for i, r := range p.rules {
 		rule := r.Rules()[0]
@@ -222,8 +222,8 @@ func (p *backfiller) check() (err error) {
 	return err
 }
 
-// fill evaluates rule group r at every evaluation time whose result timestamp lies in [begin, end).
-// It writes the results to blocks of at most one day and uploads them.
+// fill backfills rule group r for the period [begin, end). It evaluates the group at its usual
+// interval, writes the results to blocks of at most one day, and uploads the blocks.
 func (p *backfiller) fill(ctx context.Context, b *target.Bucket, r *rules.Group, begin, end time.Time, wait time.Duration) (err error) {
 	dir, err := os.MkdirTemp("", "duramenctl-rules-")
 	if err != nil {
@@ -252,8 +252,8 @@ func (p *backfiller) fill(ctx context.Context, b *target.Bucket, r *rules.Group,
 	return backfill.Upload(ctx, b, p.server, wait, dir)
 }
 
-// evaluate evaluates r for the result timestamps from first to last, inclusive. It writes the new
-// samples to a block in dir.
+// evaluate runs all evaluations of rule group r whose output samples have timestamps between first
+// and last, inclusive. It writes the samples that are not stored yet to a block in dir.
 func (p *backfiller) evaluate(ctx context.Context, dir string, r *rules.Group, first, last time.Time) (err error) {
 	rule := r.Rules()[0]
 	seconds := func(ms int64) []string { return []string{strconv.FormatFloat(float64(ms)/1000, 'f', 3, 64)} }

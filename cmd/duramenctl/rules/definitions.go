@@ -71,7 +71,8 @@ func send(ctx context.Context, server *cli.Server, method, body string, names ..
 // nil for a deletion.
 type change struct{ old, new *rulestore.Group }
 
-// findGroup returns the group in all that has the same namespace and name as like, or nil.
+// findGroup searches a list of rule groups for the group with the same namespace and name as the
+// given group. It returns nil if there is none.
 func findGroup(all []rulestore.Group, like *rulestore.Group) *rulestore.Group {
 	for i := range all {
 		if all[i].Namespace == like.Namespace && all[i].Name == like.Name {
@@ -90,9 +91,10 @@ func groupYAML(g *rulestore.Group) string {
 	return string(data)
 }
 
-// planChanges returns the changes that turn the groups in have into the groups in want. Creations
-// and updates come before deletions. With prune, groups are deleted only from the namespaces in
-// want. With pruneAll, they are deleted from all namespaces.
+// planChanges returns the changes that turn the server's rule groups (have) into the desired rule
+// groups (want). Creations and updates come before deletions. If prune is set, groups that are not
+// desired are deleted, but only in namespaces that have a desired group. If pruneAll is set, they
+// are deleted in all namespaces.
 func planChanges(have, want []rulestore.Group, prune, pruneAll bool) (changes []change) {
 	for i := range want {
 		if old := findGroup(have, &want[i]); old == nil || groupYAML(old) != groupYAML(&want[i]) {
@@ -129,8 +131,9 @@ func printChanges(w io.Writer, changes []change) error {
 	return cli.CheckFailed(diffErr)
 }
 
-// printUnique prints the rules of g that other does not have, with mark before each line. It also
-// prints the group's settings if they differ.
+// printUnique prints one side of a diff between two versions of a rule group. It prints the rules
+// that only g has, and the settings of g if they differ. Each line starts with the string mark,
+// such as "+" or "-".
 func printUnique(w io.Writer, mark string, g, other *rulestore.Group) {
 	const item = "\n    - "
 	otherParts := strings.Split(strings.TrimSpace(groupYAML(other)), item)

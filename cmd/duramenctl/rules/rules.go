@@ -167,8 +167,8 @@ func (l *loader) run(ctx context.Context, env cli.Env, names []string) error {
 	return l.sync(ctx, env, want)
 }
 
-// sync updates the tenant's rule groups on the server to match want. In a dry run, it only prints
-// the changes.
+// sync updates the tenant's rule groups on the server to match the given groups. In a dry run, it
+// only prints the changes.
 func (l *loader) sync(ctx context.Context, env cli.Env, want []rulestore.Group) error {
 	have, err := fetchGroups(ctx, &l.server)
 	if err != nil {

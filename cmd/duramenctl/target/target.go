@@ -64,9 +64,9 @@ func (s *Flags) HasBucket() bool { return s.Bucket != "" || s.Config != "" }
 // Output selects the output format of a command: human-readable text or JSON.
 type Output struct{ JSON bool }
 
-// Write prints a command's result to env.Stdout. In JSON mode it prints v on one line, and
-// otherwise it calls text. If printing succeeds, Write returns the given problems as one error that
-// matches cli.ErrCheckFailed, or nil if there are none.
+// Write prints a command's result to env.Stdout. In JSON mode it prints v on one line. Otherwise it
+// calls the function text to print the human-readable form. If printing succeeds, Write returns the
+// given problems as one error that matches cli.ErrCheckFailed, or nil if there are none.
 func (o *Output) Write(env cli.Env, v any, text func(w cli.Text), problems ...error) error {
 	var b bytes.Buffer
 	var err error
@@ -167,8 +167,8 @@ func readConfig(name string) (cfg backend.Config, defaultDir string, err error) 
 	return cfg, filepath.Join(file.DataDir, "bucket"), err
 }
 
-// Tenants returns the IDs of all tenants in the bucket. If only is not empty, Tenants returns just
-// that ID, or an error if the bucket has no data for that tenant.
+// Tenants returns the IDs of all tenants in the bucket. If a tenant ID is given, Tenants returns
+// just that ID, or an error if the bucket has no data for that tenant.
 func (b *Bucket) Tenants(ctx context.Context, only string) ([]string, error) {
 	all, err := b.Manifests.Tenants(ctx)
 	if err != nil || only == "" {
