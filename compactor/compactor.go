@@ -257,7 +257,7 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.Concurrency, "compactor.concurrency", 2,
-		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one core and up to 512 MiB of memory, plus up to 2 GiB for label names and values. Half of the workers compact two-hour ranges and the rest run all other jobs, so that a long day compaction does not delay any tenant's two-hour ranges.")
+		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one core and up to 512 MiB of memory, plus up to 2 GiB for label names and values. Half of the workers are reserved for merging the blocks of two-hour ranges, so that longer jobs, such as merging a whole day, do not delay them.")
 	duration.Var(f, &c.Interval, "compactor.interval", 5*time.Minute,
 		"Interval between checks of each tenant's blocks for compaction, rewrites and retention. A tenant is also checked as soon as this process changes its blocks. 0 disables the checks, except on POST /compactor/run. Use 0 while a Cortex, Mimir or Thanos compactor works on the same bucket.")
 	bytesize.Var(f, &c.MaxIndexBytes, "compactor.max-index-bytes", plan.DefaultMaxIndexBytes,

@@ -39,7 +39,7 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 		scanFailures: counter("duramen_compactor_scan_failures_total",
 			"Total number of failed scans of a tenant's blocks. A scan fails if the bucket is unavailable or the manifest is unreadable."),
 		jobs: vec("duramen_compactor_jobs_total",
-			"Total number of finished compaction jobs, by kind and outcome. The outcomes stale, moved and stopped are harmless. conflict: two instances work on the same tenant. unavailable: the bucket or the disk failed. corrupt, repaired: an input block was corrupt. too_large: the tenant has too many series. fault: a bug or hardware fault that should be reported.", "kind", "outcome"),
+			"Total number of finished compaction jobs, by kind and outcome. Harmless outcomes are stale (the job was no longer needed), moved (another instance now compacts the tenant) and stopped (shutdown). Failures are conflict (two instances work on the same tenant), unavailable (the bucket or the disk failed), corrupt and repaired (an input block was corrupt), too_large (the tenant has too many series) and fault (a bug or hardware fault that should be reported).", "kind", "outcome"),
 		jobSeconds: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name:    "duramen_compactor_job_duration_seconds",
 			Help:    "Duration of compaction jobs in seconds, including failed jobs. It grows with block size and bucket latency.",
@@ -85,7 +85,7 @@ func (m *metrics) count(r *merge.Result) {
 func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_compactor_oldest_uncompacted_range_age_seconds",
-		Help: "Time in seconds since the oldest uncompacted range of any tenant became due, or since scans of a tenant began to fail. It is 0 if there is no backlog. More than a few hours means that compaction is falling behind or a job is blocked. /compactor shows the cause. Queries stay correct but become slower.",
+		Help: "Compaction lag in seconds: the longest time that any tenant's blocks have been due for compaction, or that checks of a tenant's blocks have been failing. It is 0 if there is no backlog. More than a few hours means that compaction is falling behind or a job is blocked. /compactor shows the cause. Queries stay correct but become slower.",
 	}, func() float64 { return c.lag().Seconds() })
 
 	// sum registers a gauge that sums a value over the tenants of this process.
@@ -113,7 +113,7 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		"Number of series deletions that are hidden from queries but not yet applied to all blocks. A sustained increase means that block rewrites are falling behind.", nil, func(t *tenantState) int { return t.sum.PendingDeletions })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
-			"Number of blocks that compaction skips, by reason. The reasons include foreign_compactor (another system compacts the same bucket), oversized (the tenant has too many series), excluded (a block is corrupt) and failed (a job failed permanently). /compactor shows the remedy. A sudden increase of expiring means that a retention period was shortened or the clock is wrong. No data is lost until limits.retention_grace_period has passed.", prometheus.Labels{"reason": string(reason)},
+			"Number of blocks that compaction skips, by reason. The reasons include foreign_compactor (another system compacts the same bucket), oversized (the tenant has too many series), excluded (a block is corrupt) and failed (a job failed permanently). /compactor shows the remedy. The reason expiring applies to blocks that retention will remove soon. Its sudden increase means that a retention period was shortened or the clock is wrong. No data is lost until limits.retention_grace_period has passed.", prometheus.Labels{"reason": string(reason)},
 			func(t *tenantState) int { return t.sum.skipped[reason] })
 	}
 }

@@ -270,7 +270,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		silences: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_grpcpool_silence_timeouts_total",
-			Help: "Total number of times that a peer with a pending request sent no data within the silence timeout. An increase indicates a hung process or packet loss.",
+			Help: "Total number of times that a peer with a pending request sent no data within grpc_client.silence_timeout. An increase indicates a hung process or packet loss.",
 		}),
 		connects: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_grpcpool_connects_total",

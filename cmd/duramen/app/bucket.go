@@ -161,7 +161,7 @@ func (a *App) newClusterID(ctx context.Context) (string, error) {
 	}
 	id, err := a.guardedBucket.State()
 	if id == "" && err == nil {
-		err = errors.New("the bucket has no identity yet")
+		err = errors.New("the bucket has no ID yet, so the cluster ID cannot be derived from it")
 	}
 	return id, err
 }

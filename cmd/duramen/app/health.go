@@ -75,7 +75,7 @@ func buildHealth(a *App) (*service.Service, error) {
 	return service.NewService("health", service.Phases{Running: run}), nil
 }
 
-// watchReadiness periodically tells the distributor that the process is ready, until ctx is done.
+// watchReadiness periodically notifies the distributor that the process is ready, until ctx is done.
 // The distributor uses this to measure how long it has been able to accept writes. Counting failed
 // writes is not enough, because a load balancer sends no writes to a process that is not ready.
 func (a *App) watchReadiness(ctx context.Context) error {

@@ -52,7 +52,7 @@ func (s *copyFlags) registerFlags(f *flag.FlagSet) {
 	f.IntVar(&s.parallel, "parallel", 4, "Number of blocks to copy concurrently.")
 	f.BoolVar(&s.dryRun, "dry-run", false, "Print the amount of data to copy without copying it.")
 	f.BoolVar(&s.replaceDiverged, "replace-diverged", false, "Replace the destination's manifest if it has diverged from the source. Blocks that exist\nonly in the destination are no longer queried. Stop all writers to the destination first.")
-	f.BoolVar(&s.newIdentity, "new-identity", false, "Do not copy the bucket identity. Set this if the copy is for a separate cluster.")
+	f.BoolVar(&s.newIdentity, "new-identity", false, "Do not copy the bucket identity, the unique ID by which a cluster recognizes its bucket.\nSet this if the copy is for a separate cluster.")
 	f.BoolVar(&s.acceptIncomplete, "accept-incomplete", false, "Copy a tenant's manifest even if some of its blocks have missing objects in the source.")
 }
 

@@ -40,11 +40,11 @@ type settings struct {
 
 func (s *settings) registerFlags(f *flag.FlagSet) {
 	s.RegisterFlags(f)
-	f.StringVar(&s.at, "at", "now", "Time to plan for, such as +3h. The plan assumes that no new blocks arrive.")
-	f.StringVar(&s.shipped, "shipped-up-to", "", "Time up to which all ingesters have uploaded their blocks, as shown on the ring page.\nIf unset, a range counts as complete two hours after its end.")
-	duration.Var(f, &s.limits.OutOfOrderTimeWindow, "out-of-order-time-window", 3*time.Hour, "Out-of-order window of the server.")
+	f.StringVar(&s.at, "at", "now", "Time for which to compute the compaction plan, such as +3h. The plan assumes that no new blocks arrive.")
+	f.StringVar(&s.shipped, "shipped-up-to", "", "Time up to which all ingesters have uploaded their blocks, as shown on the ring page.\nIf unset, the blocks of a time range are assumed to be uploaded two hours after its end.")
+	duration.Var(f, &s.limits.OutOfOrderTimeWindow, "out-of-order-time-window", 3*time.Hour, "Maximum age of a sample that the server accepts, relative to the tenant's newest sample.")
 	duration.Var(f, &s.limits.Retention, "retention", 0, "Retention period of the tenant. 0 means forever.")
-	duration.Var(f, &s.limits.RetentionGracePeriod, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod, "Value of limits.retention_grace_period for the tenant.")
+	duration.Var(f, &s.limits.RetentionGracePeriod, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod, "Time for which blocks are kept after they exceed the retention period. Set it to the\ntenant's limits.retention_grace_period.")
 	f.IntVar(&s.limits.Replicas, "replicas", 1, "Replication factor, used to estimate block sizes.")
 	bytesize.Var(f, &s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes, "Maximum index size of a compacted block.")
 }
@@ -202,7 +202,7 @@ action.`,
 		Example: `duramenctl status -bucket=./data/bucket -max-age=6h -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.registerFlags(f)
-			duration.Var(f, &maxAge, "max-age", 12*time.Hour, "Maximum time for which a range may be due for compaction.")
+			duration.Var(f, &maxAge, "max-age", 12*time.Hour, "Maximum compaction lag. The command reports a problem if the blocks of a time range have\nbeen due for compaction for longer.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			return s.withPlan(ctx, env, args, func(b *target.Bucket, m *manifest.Manifest, p *plan.Plan) error {

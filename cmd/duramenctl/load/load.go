@@ -53,7 +53,7 @@ func (s *loadFlags) registerFlags(f *flag.FlagSet) {
 	duration.Var(f, &s.send.Spread, "spread", 10*time.Minute, "Maximum difference in sample time between the fastest and the slowest connection.")
 	duration.Var(f, &s.timeout, "timeout", time.Minute, "Timeout of a single request.")
 	f.StringVar(&s.ledger, "ledger", "", "File in which to record the outcome of each request, for \"duramenctl verify\". The file\nmust not exist, unless -resume is set.")
-	f.BoolVar(&s.resume, "resume", false, "Resume the interrupted run that is recorded in -ledger.")
+	f.BoolVar(&s.resume, "resume", false, "Resume the interrupted load run that is recorded in the -ledger file.")
 	f.IntVar(&s.pid, "pid", 0, "Process ID of the server. If set, the command reports the server's CPU and memory usage.")
 }
 

@@ -33,7 +33,7 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	s.server.RegisterFlags(f)
 	s.run.register(f)
 	f.StringVar(&s.prefix, "prefix", "/prometheus", "Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
-	f.StringVar(&s.ledger, "ledger", "", "Ledger file written by \"duramenctl load\". Without a ledger, pass the flags of the run with\nabsolute times. All samples then count as acknowledged.")
+	f.StringVar(&s.ledger, "ledger", "", "Ledger file in which \"duramenctl load\" recorded the outcome of each request. Without it, pass\nthe same flags as to the load command, with absolute times. All samples then count as\nacknowledged.")
 	f.StringVar(&s.via, "via", "both", "API to read the samples with: query (values as PromQL returns them), remote-read (exact\nbits), or both.")
 	f.IntVar(&s.read.Connections, "connections", 2, "Number of concurrent read requests.")
 	f.IntVar(&s.read.PerQuery, "samples-per-query", 200_000, "Approximate number of samples per read request. Limits memory use in client and server.")

@@ -90,7 +90,7 @@ duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
 			duration.Var(f, &grace, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod,
-				"Value of the tenant's limits.retention_grace_period setting. Used to show when expired blocks are removed.")
+				"Time for which blocks are kept after they exceed the retention period. Set it to the tenant's\nlimits.retention_grace_period to show when expired blocks are removed.")
 			f.Uint64Var(&number, "version", 0, "Manifest version to show. 0 means the latest version.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
