@@ -45,9 +45,9 @@ func poolOf(j *plan.Job) pool {
 var (
 	errNotOwner = errors.New("another instance now owns the tenant")
 	// errStale means that the job is no longer needed.
-	errStale         = errors.New("job is obsolete in the latest manifest")
+	errStale         = errors.New("compaction job is no longer needed for the tenant's current blocks")
 	errTenantDeleted = fmt.Errorf("%w: the tenant is marked for deletion", errStale)
-	errStalled       = errkind.New(errkind.Unavailable, "job stalled: no progress within the timeout")
+	errStalled       = errkind.New(errkind.Unavailable, "compaction job stalled: no progress within the timeout")
 )
 
 // jobRun is a job that a worker is currently running.

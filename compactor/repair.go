@@ -430,7 +430,7 @@ func (c *Compactor) finish(ctx context.Context, a *jobRun, err error) {
 		if o != outcomeConflict || f.count >= maxConflicts {
 			t.jobErr = fmt.Sprintf("%s job for the range starting at %s: %v", a.job.Kind, time.UnixMilli(a.job.MinTime).UTC().Format(time.RFC3339), err)
 		}
-		c.log.Log(ctx, level, "job failed", "tenant", t.id, "job", a.job.ID, "kind", a.job.Kind, "blocks", a.job.Blocks,
+		c.log.Log(ctx, level, "compaction job failed", "tenant", t.id, "job", a.job.ID, "kind", a.job.Kind, "blocks", a.job.Blocks,
 			"min_time", time.UnixMilli(a.job.MinTime).UTC(), "outcome", string(o), "retry_in", pause, "err", err)
 	}
 

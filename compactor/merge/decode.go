@@ -62,7 +62,7 @@ func (m *merger) mergeSamples(p []inputChunk) error {
 		return err
 	}
 	if err := verifyTimes(metas, times, nil); err != nil {
-		return &OutputMismatch{Reasons: []string{fmt.Sprintf("re-encoded chunks of %s: %v", m.lset, err)}}
+		return &OutputMismatch{Reasons: []string{fmt.Sprintf("verify re-encoded chunks of series %s: %v", m.lset, err)}}
 	}
 
 	for _, c := range metas {
@@ -82,10 +82,10 @@ func (m *merger) mergeSamples(p []inputChunk) error {
 func (m *merger) encodeMerged(p []inputChunk, floats chunkenc.Encoding) (metas []chunks.Meta, err error) {
 	defer func() {
 		if e := recover(); e != nil {
-			err = fmt.Errorf("encoder panicked: %v", e)
+			err = fmt.Errorf("chunk encoder panicked: %v", e)
 		}
 		if err != nil {
-			err = &OutputMismatch{Reasons: []string{fmt.Sprintf("encode chunks of %s: %v", m.lset, err)}}
+			err = &OutputMismatch{Reasons: []string{fmt.Sprintf("encode chunks of series %s: %v", m.lset, err)}}
 		}
 	}()
 	return m.encode(samplemerge.Series(m.sources(p)...), floats)

@@ -138,7 +138,7 @@ func (j *run) openInput(in *input, indexWindow, chunkWindow int64) error {
 	blockreader.NewStream(j.ctx, src, indexWindow, &j.reading, in.index)
 
 	if in.toc, err = in.index.TOC(); err != nil {
-		return in.readError(block.IndexName, -1, fmt.Errorf("table of contents: %w", err))
+		return in.readError(block.IndexName, -1, fmt.Errorf("read index table of contents: %w", err))
 	}
 	in.index.Until, in.off = in.toc.LabelIndices, in.toc.Series
 
@@ -165,7 +165,7 @@ func (in *input) advance() error {
 
 	b, end, err := in.index.Series(off, in.toc.LabelIndices)
 	if err != nil {
-		return in.readError(block.IndexName, off, fmt.Errorf("series: %w", err))
+		return in.readError(block.IndexName, off, fmt.Errorf("read series: %w", err))
 	}
 	if err := in.decode(off, b); err != nil {
 		return err
@@ -198,7 +198,7 @@ func (in *input) advanceSalvage() error {
 		}
 	})
 	if len(in.refs) != 2*s.Labels.Len() {
-		return errkind.New(errkind.Unavailable, "series %s of the corrupt block has labels that were not found when its symbols were read", s.Labels)
+		return errkind.New(errkind.Unavailable, "series %s of the corrupt block has labels that an earlier read of the block did not return", s.Labels)
 	}
 	in.count()
 	return nil
@@ -252,11 +252,11 @@ func (in *input) record(c blockreader.Chunk) (blockreader.Record, error) {
 		return in.records[slices.Index(in.list, c)], nil
 	}
 	if c.Segment > len(in.chunks.Files) {
-		return blockreader.Record{}, in.corruption(block.SegmentName(c.Segment), -1, "segment is referenced by the index but missing")
+		return blockreader.Record{}, in.corruption(block.SegmentName(c.Segment), -1, "chunk segment is referenced by the index but missing")
 	}
 	r, err := in.chunks.Files[c.Segment-1].Record(c.Offset)
 	if err != nil {
-		return r, in.readError(block.SegmentName(c.Segment), c.Offset, fmt.Errorf("chunk: %w", err))
+		return r, in.readError(block.SegmentName(c.Segment), c.Offset, fmt.Errorf("read chunk: %w", err))
 	}
 	return r, nil
 }

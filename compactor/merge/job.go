@@ -270,5 +270,5 @@ func (e *OutputMismatch) Error() string {
 
 // Unwrap returns an error that carries the error kind.
 func (e *OutputMismatch) Unwrap() error {
-	return errkind.New(errkind.Internal, "samples are not accounted for")
+	return errkind.New(errkind.Internal, "output samples do not match the input samples")
 }

@@ -330,7 +330,7 @@ func (j *run) check(meta []byte, expected blockTotals) (reasons []string, err er
 		return nil, errkind.Transient(err)
 	}
 	if found := (blockTotals{sum.Series, sum.Chunks, sum.Samples(), sum.Sum}); found != expected {
-		reasons = append(reasons, fmt.Sprintf("output has series, chunks, samples and checksum %v, expected %v", found, expected))
+		reasons = append(reasons, fmt.Sprintf("output block totals (series, chunks, samples, checksum) are %v, expected %v", found, expected))
 	}
 	if len(reasons) == 0 && sum.DirectoryBytes != j.out.seriesIndex.DirectoryBytes {
 		reasons = append(reasons, "series index of the output is missing or unreadable")

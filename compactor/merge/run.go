@@ -64,7 +64,7 @@ func (j *run) prepare() error {
 		return err
 	}
 	if len(j.job.Inputs) == 0 {
-		return errkind.New(errkind.Invalid, "job has no inputs")
+		return errkind.New(errkind.Invalid, "merge job has no input blocks")
 	}
 
 	j.mint, j.maxt = math.MaxInt64, math.MinInt64
@@ -229,7 +229,7 @@ func (j *run) account(r *Result) error {
 
 	for _, in := range j.inputs {
 		if !in.done || in.seriesRead != in.seriesUsed || in.chunksRead != in.chunksUsed {
-			reasons = append(reasons, fmt.Sprintf("block %s: merged %d of %d series and %d of %d chunks",
+			reasons = append(reasons, fmt.Sprintf("block %s: merged only %d of %d series and %d of %d chunks",
 				in.ULID, in.seriesUsed, in.seriesRead, in.chunksUsed, in.chunksRead))
 		}
 	}

@@ -31,11 +31,11 @@ func (in *input) symbols() (*symbolCursor, error) {
 	}
 	section, err := in.index.Section(in.toc.Symbols, in.toc.Series)
 	if err != nil {
-		return nil, in.readError(block.IndexName, in.toc.Symbols, fmt.Errorf("symbols: %w", err))
+		return nil, in.readError(block.IndexName, in.toc.Symbols, fmt.Errorf("read symbols: %w", err))
 	}
 	s := &symbolCursor{Section: section, in: in}
 	if s.left, err = s.Uint32(); err != nil {
-		return nil, in.readError(block.IndexName, in.toc.Symbols, fmt.Errorf("symbols: %w", err))
+		return nil, in.readError(block.IndexName, in.toc.Symbols, fmt.Errorf("read symbols: %w", err))
 	}
 	in.table = make([]uint32, 0, min(s.left, 1<<16)) // The count may be corrupt, so cap the allocation.
 	return s, s.next()
@@ -58,7 +58,7 @@ func (s *symbolCursor) next() (err error) {
 			return s.in.corruption(block.IndexName, off, "%d unexpected bytes after the last symbol", s.End-off)
 		}
 		if err := s.Close(); err != nil {
-			return s.in.readError(block.IndexName, s.in.toc.Symbols, fmt.Errorf("symbols: %w", err))
+			return s.in.readError(block.IndexName, s.in.toc.Symbols, fmt.Errorf("read symbols: %w", err))
 		}
 		return nil
 	}
@@ -66,7 +66,7 @@ func (s *symbolCursor) next() (err error) {
 	s.left--
 	s.last = append(s.last[:0], s.current...)
 	if s.current, err = s.Text(); err != nil {
-		return s.in.readError(block.IndexName, off, fmt.Errorf("symbol: %w", err))
+		return s.in.readError(block.IndexName, off, fmt.Errorf("read symbol: %w", err))
 	}
 	if len(s.in.table) > 0 && bytes.Compare(s.last, s.current) >= 0 {
 		return s.in.corruption(block.IndexName, off, "symbols are out of order")

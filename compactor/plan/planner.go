@@ -160,7 +160,7 @@ func (p *planner) planDay(g *group) {
 			p.planRanges(g, true)
 		}
 	} else if !p.forceRanges(g, w.since) {
-		w.reason += "; more jobs follow"
+		w.reason += "; the blocks that do not fit into this job are compacted later"
 		p.addWork(w, g.span, g.blocks)
 	}
 }

@@ -14,7 +14,7 @@ func RecoverFault(err *error) func() {
 	return func() {
 		debug.SetPanicOnFault(before)
 		if r := recover(); r != nil {
-			*err = errors.Join(*err, fmt.Errorf("reader failed: %v", r))
+			*err = errors.Join(*err, fmt.Errorf("panic or memory fault while reading data: %v", r))
 		}
 	}
 }

@@ -219,7 +219,7 @@ func (c *connection) abandon() {
 	}
 	c.abandoned = c.dials
 	c.pool.metrics.silences.Inc()
-	c.setFailing(true, "no data received within the silence timeout")
+	c.setFailing(true, "no data received within grpc_client.silence_timeout")
 	_ = c.transport.Close() // This fails all streams on the connection.
 }
 

@@ -252,7 +252,7 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 	d.Decoder, d.symbols = rpcframe.Decoder{}, d.symbols[:0]
 	d.builder.Reset()
 	if err != nil {
-		return fmt.Errorf("decode push section: %w", err)
+		return fmt.Errorf("decode series batch of push request: %w", err)
 	}
 	return nil
 }

@@ -21,7 +21,7 @@ type Frame []byte
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-var errChecksum = errors.New("frame checksum mismatch")
+var errChecksum = errors.New("checksum mismatch in received gRPC message")
 
 // Codec is a gRPC codec for *Frame messages. It appends the frame's CRC-32C as four little-endian
 // bytes and verifies it on receipt.
@@ -56,7 +56,7 @@ func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 }
 
 // ErrMalformed is returned if a frame ends in the middle of a field or contains an invalid value.
-var ErrMalformed = errors.New("frame is truncated or malformed")
+var ErrMalformed = errors.New("gRPC message is truncated or malformed")
 
 // Decoder reads the fields of a frame in sequence. After an error, all reads return zero values, so
 // callers only need to check Err before they use the fields.

@@ -24,7 +24,7 @@ const seriesSlab, chunkSlab = 64, 512
 
 var (
 	// errClosed is returned when a Select is read after Close.
-	errClosed = errors.New("select is closed")
+	errClosed = errors.New("series set was read after its query was closed")
 	// errSeriesMismatch is returned if a replacement server sends different series for a block than
 	// the failed server did. Blocks are immutable, so one of the servers is wrong.
 	errSeriesMismatch = errors.New("two servers returned different series for the same block")
@@ -227,7 +227,7 @@ func (s *Set) addSeries(lset labels.Labels) error {
 // end marks the set as complete after verifying the series count that the server sent.
 func (s *Set) end(series uint64) error {
 	if uint64(s.seen) != series {
-		return fmt.Errorf("received %d of %d series", s.seen, series)
+		return fmt.Errorf("incomplete response: received %d of %d series", s.seen, series)
 	}
 	if s.isBehind() {
 		return errSeriesMismatch
@@ -335,20 +335,20 @@ func (f *feed) readItem() error {
 	case itemChunks:
 		set, number := d.Number(len(f.sets)-1), d.Number(math.MaxInt)
 		if d.Err() == nil && (f.into != nil || number >= f.sets[set].seen || !f.seekPending && number <= f.sets[set].passed) {
-			return fmt.Errorf("received chunks of series %d of set %d out of order", number, set)
+			return fmt.Errorf("received chunks of series %d of series set %d out of order", number, set)
 		}
 		if d.Err() == nil {
 			f.into, f.series, f.chunks = f.sets[set], number, nil
 		}
 	case itemChunk, itemChunksEnd:
 		if f.into == nil {
-			return errors.New("received chunks outside of a series")
+			return errors.New("malformed response: received chunks that belong to no series")
 		}
 		if item == itemChunk {
 			return f.readChunk()
 		}
 		if count := d.Uvarint(); d.Err() == nil && count != uint64(len(f.chunks)) {
-			return fmt.Errorf("received %d of %d chunks", len(f.chunks), count)
+			return fmt.Errorf("incomplete response: received %d of %d chunks", len(f.chunks), count)
 		}
 		if d.Err() == nil && !f.seekPending {
 			f.into.passed, f.into.buffered, f.into.chunks = f.series, f.series+1, f.chunks

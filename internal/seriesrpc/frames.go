@@ -139,7 +139,9 @@ func (e *remoteError) Error() string { return e.text }
 // Unwrap returns Service.Sentinel if the server's error wrapped it, and nil otherwise.
 func (e *remoteError) Unwrap() error { return e.sentinel }
 
-func unexpectedFrame(kind byte) error { return fmt.Errorf("unexpected frame type %d", kind) }
+func unexpectedFrame(kind byte) error {
+	return fmt.Errorf("unexpected frame type %d in the gRPC response", kind)
+}
 
 // setList encodes and decodes the list of series sets to which a series belongs. The encoding is a
 // count followed by the set numbers. A count of zero means the same list as for the previous series

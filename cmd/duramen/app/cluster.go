@@ -157,7 +157,7 @@ func (a *App) notActive() string {
 	case ring.Active, ring.ReadOnly, ring.Joining:
 		return a.ring.NotActive()
 	default:
-		return "the member is " + self.State.String()
+		return "this instance's state in the ring is " + self.State.String()
 	}
 }
 

@@ -204,7 +204,7 @@ const (
 )
 
 // errNotQueryable means that a query succeeded but did not return an uploaded sample.
-var errNotQueryable = errors.New("not queryable")
+var errNotQueryable = errors.New("not queryable yet")
 
 // awaitQueryable waits until the uploaded blocks are visible to queries. It polls the server for
 // one sample of each block, until the -wait timeout expires. It skips blocks whose samples are all

@@ -266,7 +266,7 @@ func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, mad
 // problems returns one error for each condition that needs operator action.
 func (st *status) problems(maxAge time.Duration) (wrong []error) {
 	if age := st.Plan.Age(); age > maxAge {
-		wrong = append(wrong, fmt.Errorf("a range of tenant %s has been due for compaction for %v", st.Tenant, age.Round(time.Minute)))
+		wrong = append(wrong, fmt.Errorf("a time range of tenant %s has been due for compaction for %v", st.Tenant, age.Round(time.Minute)))
 	}
 	for i := range st.Plan.Skips {
 		if s := &st.Plan.Skips[i]; s.Blocking {

@@ -156,14 +156,14 @@ func (s *verifyFlags) open(env cli.Env, now time.Time) (loadplan.Config, loadver
 		return cfg, loadverify.AllAcknowledged{}, err
 	}
 	if given, _ := s.run.given(); len(given) > 0 {
-		return loadplan.Config{}, nil, cli.Usagef("%s cannot be used with -ledger, because the ledger defines the run", strings.Join(given, ", "))
+		return loadplan.Config{}, nil, cli.Usagef("%s cannot be used with -ledger, because that file already defines the samples to verify", strings.Join(given, ", "))
 	}
 	ledger, err := loadledger.Read(s.ledger)
 	if err != nil {
 		return loadplan.Config{}, nil, err
 	}
 	if !ledger.Closed() {
-		fmt.Fprintln(env.Stderr, "warning: the ledger is not closed, so the load command is still running or was killed; its last requests count as unknown")
+		fmt.Fprintln(env.Stderr, "warning: the -ledger file has no end marker, so the load command is still running or was killed; the outcome of its last write requests is unknown")
 	}
 	return ledger.Config(), ledger, nil
 }

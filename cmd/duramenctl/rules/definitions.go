@@ -115,7 +115,7 @@ func planChanges(have, want []rulestore.Group, prune, pruneAll bool) (changes []
 func printChanges(w io.Writer, changes []change) error {
 	var diffErr error
 	for _, c := range changes {
-		diffErr = fmt.Errorf("%d groups differ", len(changes))
+		diffErr = fmt.Errorf("%d rule groups differ from the server", len(changes))
 		mark, g := "~", c.new
 		if c.old == nil {
 			mark = "+"
