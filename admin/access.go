@@ -18,8 +18,9 @@ type Access struct {
 	Setting string
 }
 
-// ScopedHandler returns the JSON response to a request about one tenant, or about all tenants if
-// tenantID is empty. The caller has checked the permission.
+// ScopedHandler is an API handler that reports on one tenant, or on all tenants if tenantID is
+// empty. It returns the value to send as JSON. [Access.Scope] has already checked that the request
+// may see these tenants.
 type ScopedHandler func(ctx context.Context, r *http.Request, tenantID string) (any, error)
 
 // Scope returns an HTTP handler that determines which tenants a request may see and then calls

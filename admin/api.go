@@ -25,8 +25,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Process holds the identity and the components of this process, from which the API reads its
-// status. A component is nil if the process does not run it.
+// Process describes the running Duramen process to the status API: its instance ID and the
+// components, such as the ingester, whose status is reported. A component is nil if the process
+// does not run it.
 type Process struct {
 	Version   string
 	Roles     []ring.Role

@@ -17,8 +17,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Methods that collect the state of a tenant's data for the block inventory. Ingesters return the
-// data that they have not uploaded yet, and compactors return their compaction state.
+// These are the remote calls with which GET /api/v1/blocks collects the state of a tenant's data
+// from other instances. Ingesters return the data that they have not uploaded yet, and compactors
+// return their compaction state.
 const (
 	unshippedMethod  memberrpc.Method[ingesterapi.Unshipped] = "unshipped"
 	compactionMethod memberrpc.Method[*compactor.View]       = "compaction"
@@ -32,7 +33,8 @@ func (a *API) reportCompaction(_ context.Context, params url.Values) (*compactor
 	return a.proc.Compactor.View(params.Get("tenant")), nil
 }
 
-// Inventory is the response of GET /api/v1/blocks.
+// Inventory is the response of GET /api/v1/blocks. It lists a tenant's blocks and the data that
+// ingesters have not uploaded yet.
 type Inventory struct {
 	*compactor.Inventory
 

@@ -57,8 +57,9 @@ type ClusterMember struct {
 	Health    *ProcessHealth `json:"health,omitempty"`
 }
 
-// unreachable reports whether the member did not respond. A member that is JOINING and sends
-// heartbeats does not count, because it does not listen yet.
+// unreachable reports whether the cluster member failed to respond to the health request. A member
+// that is still joining the ring and sends heartbeats is not considered unreachable, because it
+// does not accept requests yet.
 func (m *ClusterMember) unreachable() bool {
 	return m.Health == nil && (m.State != ring.Joining || !m.Alive)
 }
@@ -116,9 +117,10 @@ func (a *API) collectHealth(ctx context.Context) (cluster ClusterHealth, snapsho
 	return cluster, snapshot, responses
 }
 
-// syncRing exchanges the ring with each ingester whose ring digest differs from the local digest,
-// and reports whether the local ring changed. Without the exchange, an instance that gossip does
-// not reach could report a healthy cluster although an ingester has lost its disk.
+// syncRing updates the local view of the hash ring from each ingester that reported a different
+// ring digest (a hash of its view). It reports whether the local view changed. Without this update,
+// an instance that gossip does not reach could report a healthy cluster although an ingester has
+// lost its disk.
 func (a *API) syncRing(ctx context.Context, responses []memberrpc.Response[ProcessHealth]) bool {
 	if a.proc.Gossip == nil {
 		return false
@@ -154,7 +156,8 @@ func singleNodeHealth(m ClusterMember) ring.Health {
 	return ring.Health{Level: ring.LevelOK, Summary: "Single node without replication. During a restart, remote-write clients buffer samples and retry.", Reasons: []string{}}
 }
 
-// describeMembers converts the ring members that are among recipients to their API representation.
+// describeMembers converts ring members to their representation in the cluster health response. It
+// includes only the members to which the health request was sent, which are listed in recipients.
 func describeMembers(known []gossip.RingMember, recipients []ring.Member) (members []ClusterMember) {
 	for _, m := range known {
 		if slices.ContainsFunc(recipients, func(a ring.Member) bool { return a.ID == m.ID }) {
@@ -186,7 +189,8 @@ func conditionOf(members []ClusterMember) func(ring.Member) ring.Condition {
 	}
 }
 
-// addFailingChecks lists every check that is not OK as a reason, and raises the level to match.
+// addFailingChecks adds the failed health checks of all members to the reasons in the cluster
+// health response, and raises the overall severity level accordingly.
 func (c *ClusterHealth) addFailingChecks() {
 	var faults, names []string
 	members := map[string][]string{} // member IDs by fault
@@ -230,8 +234,9 @@ func (c *ClusterHealth) addFailingChecks() {
 	}
 }
 
-// addFiringAlerts adds the firing self-monitoring alerts as a reason and raises the level to at
-// least a warning. Some alerts concern stored data or queries and have no health check.
+// addFiringAlerts adds the names of the firing self-monitoring alerts to the reasons in the cluster
+// health response, and raises the severity level to at least a warning. These alerts cover problems
+// with stored data or queries that no health check detects.
 func (c *ClusterHealth) addFiringAlerts(names []string) {
 	if len(names) == 0 {
 		return

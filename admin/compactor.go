@@ -9,15 +9,16 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Methods that forward an HTTP request to the compactor that owns a tenant.
+// These are the remote calls that forward an HTTP request to the compactor that is responsible for
+// a tenant.
 const (
 	compactorStatusMethod memberrpc.Method[memberrpc.HTTPResponse] = "compactor status"
 	compactorRunMethod    memberrpc.Method[memberrpc.HTTPResponse] = "compactor run"
 )
 
 // forwardToOwner returns a handler that forwards a request to the compactor that owns the tenant in
-// the "tenant" parameter. Clients can therefore send the request to any compactor. The handler
-// local serves the request if this instance is the owner or if there is no owner.
+// the "tenant" parameter. Clients can therefore send the request to any compactor. If this instance
+// is the owner, or if there is no owner, the request goes to the handler passed as local.
 func (a *API) forwardToOwner(method memberrpc.Method[memberrpc.HTTPResponse], local http.HandlerFunc) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id := r.FormValue("tenant")

@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// Names of the health checks that the cluster health summary treats specially.
+// These are the names of the health checks whose failure changes the cluster health summary, for
+// example by showing that an ingester rejects writes.
 const (
 	CheckIngester       = "ingester"
 	CheckDiskSpace      = "disk space"

@@ -65,16 +65,16 @@ func sinceParameter(params url.Values) (time.Duration, error) {
 
 // TenantList is the response of GET /api/v1/tenants.
 type TenantList struct {
-	// Total sums up all tenants. Found is the number of tenants that match the "find" parameter,
-	// and Tenants holds the first of them, up to the limit.
+	// Total is the usage summed over all tenants. Found is the number of tenants that match the
+	// "find" parameter. Tenants lists the matching tenants, truncated to the "limit" parameter.
 	Total   usage.Totals    `json:"total"`
 	Found   int             `json:"found"`
 	Tenants []*usage.Tenant `json:"tenants"`
 	// Since is the time of the earlier series count from which growth is computed, in milliseconds
 	// since the Unix epoch.
 	Since int64 `json:"since"`
-	// Missing lists the instances that did not respond. The usage that only they know is not
-	// included.
+	// Missing lists the instances that did not respond. The reported usage may be too low if it is
+	// not empty.
 	Missing []memberrpc.Unreachable `json:"missing,omitempty"`
 }
 

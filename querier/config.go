@@ -50,7 +50,8 @@ type Config struct {
 	MemoryBytes int64 `yaml:"-"`
 	// ResultCacheBytes is ResultCacheShare converted to bytes. 0 disables the result cache.
 	ResultCacheBytes int64 `yaml:"-"`
-	// ClockCheck must accept the current time before the retention period hides any samples.
+	// ClockCheck detects a wrong system clock. Queries hide samples beyond the retention period
+	// only while it reports the clock as trustworthy.
 	ClockCheck wallclock.Check `yaml:"-"`
 	// UseStartTimestamps makes rate, irate, increase, resets and start_timestamp use the start
 	// timestamps of samples. It is set if ingesters store start timestamps.

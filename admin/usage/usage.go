@@ -66,10 +66,11 @@ type Tenant struct {
 const minGrowthBase = 100
 
 // Aggregate merges the usage reports of all instances, keyed by instance ID, into one entry per
-// tenant. r is nil on a single node. The result includes the tenants in named even if no report
-// mentions them.
+// tenant. The ring r is nil on a single node. Tenant IDs that are passed as trailing arguments get
+// an entry even if no report mentions them.
 //
-// since is the time to which SeriesBefore refers, in milliseconds since the Unix epoch.
+// The result since is the time of the earlier series count (Tenant.SeriesBefore) from which growth
+// is computed, in milliseconds since the Unix epoch.
 func Aggregate(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named ...string) (_ []*Tenant, since int64) {
 	byID, all := map[string]*Tenant{}, []*Tenant{}
 	entry := func(id string) *Tenant {

@@ -34,11 +34,13 @@ func (c weightedZones) each(fn func(u ingester.TenantUsage, weight float64)) {
 	}
 }
 
-// selectZones chooses the zones whose reports are summed.
+// selectZones chooses the availability zones whose ingester reports are summed to compute tenant
+// usage.
 //
-// current holds the zones in which every ingester responded. If there is no such zone, it holds all
-// zones with a response. earlier is the subset with the longest history of series counts. That
-// excludes zones with a recently started ingester, whose missing history would look like growth.
+// The result current is used for the present usage. It holds the zones in which every ingester
+// responded or, if there is no such zone, all zones with a response. The result earlier is used for
+// the past series count from which growth is computed. It omits zones with a recently started
+// ingester, whose missing history would look like growth.
 func selectZones(r *ring.Ring, reports map[string]Report) (current, earlier weightedZones) {
 	if r == nil {
 		for _, report := range reports {

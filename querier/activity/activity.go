@@ -60,8 +60,8 @@ type Running struct {
 	Request
 	Member string `json:"member,omitempty"`
 	Since  int64  `json:"since"`
-	// State is the state of the query. It is permit (a concurrency slot), ingesters, blocks or
-	// client while the query waits for one of these, and evaluating otherwise.
+	// State tells what the query is doing. It is "evaluating", or names the resource that the query
+	// waits for: "permit" (a concurrency slot), "ingesters", "blocks" or "client".
 	State string `json:"state"`
 	Use
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// intervalLength is the granularity with which query costs expire. A total for the last hour
-// therefore covers 60 to 70 minutes.
+// intervalLength is the width of the time buckets in which query costs are summed. Costs expire one
+// time bucket at a time, so a total for the last hour covers 60 to 70 minutes.
 const intervalLength = 10 * time.Minute
 
 // hourlyTotals sums query costs by key over the last hour. If it reaches its key limit, it evicts

@@ -24,8 +24,9 @@ type queryKey struct{}
 // It directs each call to the engine.Query of the request.
 type adapter struct{ engine *engine.Engine }
 
-// query returns the query of a request. A request without a tenant was not admitted, so it gets a
-// new query, whose first read reports the missing tenant.
+// query returns the per-request query state that admission stored in ctx. A request without a
+// tenant skips admission. It gets a new, empty state, and its first read fails with a
+// missing-tenant error.
 func (a adapter) query(ctx context.Context) *engine.Query {
 	if query, ok := ctx.Value(queryKey{}).(*engine.Query); ok {
 		return query

@@ -108,7 +108,8 @@ type listedDeletion struct {
 	MaxTime   int64    `json:"max_time"`
 	CreatedAt int64    `json:"created_at"`
 	Urgent    bool     `json:"urgent"`
-	// RemainderOf is the ID of the canceled deletion that had already erased these samples, or 0.
+	// RemainderOf is set if this entry is left over from a canceled deletion, and covers the
+	// samples that were erased before the cancellation. It is the ID of that deletion, or 0.
 	RemainderOf uint64 `json:"remainder_of,omitempty"`
 	// PendingBlocks is the number of blocks that may still contain deleted samples.
 	PendingBlocks int `json:"pending_blocks"`

@@ -278,12 +278,12 @@ func (a *API) newPrometheusAPI() *v1.API {
 	return api
 }
 
-// overrideStatus returns the hook with which the Prometheus API maps errors to status codes. An
-// error with an errkind.Kind gets the status of that kind. Other errors keep the status that
+// overrideStatus returns the hook with which the Prometheus API maps errors to HTTP status codes.
+// An error with an errkind.Kind gets the status of that kind. Other errors keep the status that
 // Prometheus chose. The hook also counts every error.
 //
-// Prometheus does not export the type of its error numbers, so the caller passes any such number to
-// infer N.
+// The unnamed argument exists only for type inference: N is Prometheus' unexported error number
+// type, which cannot be written out here.
 func overrideStatus[N ~int](m *metrics, _ N) func(N, error) (code int, override bool) {
 	return func(num N, err error) (int, bool) {
 		err = engine.Cause(err)

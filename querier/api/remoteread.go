@@ -304,8 +304,9 @@ func (r *readResponse) flush() error {
 	return wrapWriteError(err)
 }
 
-// truncatedFrame is an incomplete frame. It has the length 2, a checksum, and only one byte of
-// data.
+// truncatedFrame is a deliberately incomplete frame of the streamed remote read format. It is
+// appended to a failed response so that the client reports an error. It announces two bytes of data
+// but contains only one.
 const truncatedFrame = "\x02\x00\x00\x00\x00\x00"
 
 // markTruncated appends truncatedFrame to an incomplete streamed response, so that no client

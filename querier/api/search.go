@@ -27,9 +27,9 @@ func (q *lazyQuerier) SearchLabelValues(
 	return search(hints, all, warnings, err)
 }
 
-// search applies the search hints to a complete list of label names or values. The limit is not
-// passed to the storage, because ingesters would return an arbitrary subset instead of the first
-// entries.
+// search filters and limits a complete list of label names or values according to the search hints.
+// The limit is applied here and not in the storage, because ingesters would return an arbitrary
+// subset instead of the first entries.
 func search(hints *storage.SearchHints, all []string, warnings annotations.Annotations, err error) storage.SearchResultSet {
 	if err != nil {
 		return storage.NewSearchResultSetFromSliceAndError(nil, warnings, err)

@@ -16,9 +16,9 @@ import (
 const (
 	statsTrue = "true"
 	statsAll  = "all"
-	// statsStorage requests only the storage statistics, which do not slow the query down. The
-	// statistics of the Prometheus engine require it to evaluate the whole query, without leaves or
-	// the result cache.
+	// statsStorage requests only the storage statistics, which do not slow the query down. In
+	// contrast, the statistics of the Prometheus engine disable the optimized evaluator (package
+	// leaf) and the result cache.
 	statsStorage = "storage"
 )
 

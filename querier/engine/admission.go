@@ -19,17 +19,19 @@ import (
 // queue is full.
 const queueFullRetryAfter = 5 * time.Second
 
-// slotPool limits the number of concurrent queries. A free slot goes to the waiting tenant with the
-// fewest running queries. Queries that read the bucket are admitted as slow and cannot take all
-// slots, so that queries of recent samples continue if the bucket hangs.
+// slotPool limits the number of concurrent queries. Each running query holds one concurrency slot,
+// and a free slot goes to the waiting tenant with the fewest running queries. Queries that read
+// object storage cannot take all slots, so that queries of recent samples continue if object
+// storage hangs.
 type slotPool struct {
 	*admission.Semaphore
 	name     string // the kind of queries, for error messages
 	rejected prometheus.Counter
 }
 
-// acquire waits for a slot until ctx is done. The error has kind Limited if the tenant's queue is
-// full, Unavailable if the deadline expires, and Canceled if ctx is canceled.
+// acquire waits for a concurrency slot until ctx is done. Set slow if the query reads object
+// storage. The error has kind Limited if the tenant's queue is full, Unavailable if the deadline
+// expires, and Canceled if ctx is canceled.
 func (p *slotPool) acquire(ctx context.Context, tenantID string, slow bool) (release func(), err error) {
 	_, span := tracing.Start(ctx, "querier.wait_for_slot")
 	defer span.End()
@@ -60,12 +62,12 @@ func newSlotPool(name string, n int, limits Limits, m *metrics, running promethe
 	})}
 }
 
-// memoryClasses holds the memory limits of small and large queries.
+// memoryClasses holds the two per-query memory limits, for small and for large queries.
 //
-// Every query starts as a small query. Half of the query memory is divided among the regular slots,
-// and the other half among a few large slots. A query that exceeds the small limit releases its
-// slot, waits for a large slot and runs again. A query that exceeds the large limit is rejected.
-// Large queries therefore wait for each other without blocking small queries.
+// Half of the query memory is divided among the regular concurrency slots, and the other half among
+// a few large slots. Every query starts in a regular slot. A query that exceeds the small limit
+// releases its slot, waits for a large slot and runs again. A query that exceeds the large limit is
+// rejected. Large queries therefore wait for each other without blocking small queries.
 type memoryClasses struct {
 	small, large int64 // bytes per query; 0 means no limit
 	largeSlots   int
@@ -79,8 +81,8 @@ func newMemoryClasses(memory int64, n int) memoryClasses {
 	return memoryClasses{small: memory / 2 / int64(n), large: memory / 2 / int64(largeSlots), largeSlots: largeSlots}
 }
 
-// lane is a group of queries that share concurrency slots and memory. API queries and rule queries
-// have separate lanes.
+// lane holds the concurrency slots and memory limits for one class of queries. API queries and rule
+// queries have separate lanes, so that neither class delays the other.
 type lane struct {
 	memoryClasses memoryClasses
 	queries       *slotPool
@@ -88,8 +90,9 @@ type lane struct {
 	small, large  *promql.Engine // engines with the sample limit of each memory class
 }
 
-// newLane returns a lane for n concurrent queries that share memory bytes. If memory is 0, there is
-// no memory limit and no pool of large slots.
+// newLane returns the concurrency slots and memory limits for one class of queries. Up to n queries
+// run concurrently, and the memory argument is their combined limit in bytes. If it is 0, memory is
+// unlimited and there are no separate slots for large queries.
 func (e *Engine) newLane(n int, memory int64, queries *slotPool, large func(n int) *slotPool) lane {
 	l := lane{memoryClasses: newMemoryClasses(memory, n), queries: queries}
 	l.large = e.newPromQLEngine(l.memoryClasses.large)
@@ -132,7 +135,8 @@ func (p *slot) memoryLimit() int64 {
 	}
 }
 
-// exchange releases the current slot and waits for a slot of the given class. The query holds no
+// exchange releases the query's concurrency slot and waits for a slot of another type. Set slow if
+// the query reads object storage, and large if it needs the higher memory limit. The query holds no
 // slot while it waits.
 func (p *slot) exchange(ctx context.Context, slow, large bool) (err error) {
 	p.release()

@@ -16,13 +16,16 @@ import (
 )
 
 const (
-	// maxVisits limits the subquery steps that one function visits for one series, summed over all
-	// windows. The Prometheus engine checks for cancellation only between series. This many visits
-	// take about 10 seconds, or 30 seconds if the function sorts.
+	// maxVisits limits the work of a range function over a subquery, such as
+	// max_over_time(x[1h:1s]). The work is the number of subquery points that the function reads
+	// for one series, summed over all windows. The Prometheus engine cannot be canceled within a
+	// series, and this many points take about 10 seconds, or 30 seconds if the function sorts.
 	maxVisits = 4e9
-	// sortFactor is the relative cost of a function that sorts each window.
+	// sortFactor multiplies the estimated work of range functions that sort each window, such as
+	// quantile_over_time.
 	sortFactor = 16
-	// maxGroups is the limit for cost.groups.
+	// maxGroups limits the complexity of a regular expression in label_replace, measured as its
+	// capture groups times its compiled instructions.
 	maxGroups = 4 << 20
 	// maxExcerptBytes limits the length of an expression that is quoted in an error.
 	maxExcerptBytes = 200
@@ -37,8 +40,8 @@ type cost struct {
 	// these subqueries.
 	steps   int64
 	stepsOf parser.Expr
-	// visits is the highest number of subquery steps that one function call visits for one series.
-	// visitsOf is that call.
+	// visits is the highest number of subquery points that one range function reads for one series,
+	// summed over all windows. visitsOf is that function call.
 	visits   float64
 	visitsOf parser.Expr
 	// longWindow is true if a range selector is so long, and evaluated so often, that its iterators
@@ -62,7 +65,8 @@ type cost struct {
 	subqueryStep time.Duration // default step of subqueries
 }
 
-// grid is the duration and step of an evaluation, in milliseconds.
+// grid describes the timestamps at which an expression is evaluated: the length of the time range
+// and the step between timestamps, both in milliseconds.
 type grid struct{ span, interval int64 }
 
 func (g grid) steps() int64 { return max(0, g.span)/max(1, g.interval) + 1 }
@@ -80,8 +84,10 @@ func estimateCost(s *parser.EvalStmt, subqueryStep time.Duration) *cost {
 	return c
 }
 
-// walk adds the cost of evaluating e over g. held is the number of steps that the engine holds for
-// e and its enclosing expressions. walk returns the labels that functions create within e.
+// walk adds the estimated cost of the expression e, evaluated at the timestamps g, and of its
+// subexpressions. The argument held is the number of steps that the Prometheus engine keeps in
+// memory for e and its enclosing expressions. The result describes the labels that functions such
+// as label_replace create within e.
 func (c *cost) walk(e parser.Expr, g grid, held int64) (created createdLabels) {
 	switch n := e.(type) {
 	case *parser.StepInvariantExpr:
@@ -114,8 +120,9 @@ func (c *cost) walk(e parser.Expr, g grid, held int64) (created createdLabels) {
 	return created
 }
 
-// subqueryGrid returns the grid of a subquery that is evaluated over g. An offset or @ modifier
-// only shifts the grid, so it is ignored.
+// subqueryGrid returns the time range and step of the subquery n, given that the enclosing
+// expression is evaluated at the timestamps g. An offset or @ modifier only shifts the range, so it
+// is ignored.
 func (c *cost) subqueryGrid(g grid, n *parser.SubqueryExpr) grid {
 	interval := n.Step.Milliseconds()
 	if n.Step == 0 {
@@ -124,7 +131,8 @@ func (c *cost) subqueryGrid(g grid, n *parser.SubqueryExpr) grid {
 	return grid{max(0, g.span) + n.Range.Milliseconds(), interval}
 }
 
-// addWindows adds the cost of the range and subquery arguments of a function call.
+// addWindows estimates how many points a function call reads from its range selector and subquery
+// arguments, and records the result in c.
 func (c *cost) addWindows(call *parser.Call, g grid) {
 	factor := 1.0
 	if call.Func.Name == "quantile_over_time" || call.Func.Name == "mad_over_time" {
@@ -145,7 +153,8 @@ func (c *cost) addWindows(call *parser.Call, g grid) {
 	}
 }
 
-// addFunction adds the cost of a function call, and returns the created labels after the call.
+// addFunction adds the estimated cost of a PromQL function call. It returns the map passed as
+// created, extended by any label that the function adds to its series.
 func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels {
 	arg := func(i int) string { return stringLiteral(n.Args[i]) }
 	switch n.Func.Name {
@@ -182,8 +191,8 @@ func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels 
 	return created
 }
 
-// addAggregation adds the memory that an aggregation needs in addition to its result, and returns
-// the created labels after the aggregation.
+// addAggregation adds the estimated working memory of a PromQL aggregation, such as the buffers of
+// topk. It returns the map passed as created, extended by the label that count_values adds.
 func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) createdLabels {
 	switch n.Op { //nolint:exhaustive // Other aggregations keep one value per group.
 	case parser.COUNT_VALUES:
@@ -200,8 +209,8 @@ func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) cr
 	return created
 }
 
-// check returns an error if the expression is too expensive even for a large query. maxSteps is the
-// limit for c.steps.
+// check returns an error if the estimated cost of the expression is so high that the query must be
+// rejected. maxSteps limits the number of evaluation steps, including the steps of subqueries.
 func (c *cost) check(maxSteps int64) error {
 	switch {
 	case c.steps > maxSteps:
@@ -267,8 +276,8 @@ func unwrapExpr(e parser.Expr) parser.Expr {
 }
 
 const (
-	// maxUncountedK is the largest k of topk, bottomk and limitk whose buffers are too small to be
-	// counted.
+	// maxUncountedK is the largest parameter k of topk, bottomk and limitk for which the memory
+	// estimate ignores the per-group buffers, because they are negligible.
 	maxUncountedK = 10
 	// topBytes is the memory that topk, bottomk and limitk reserve per series in each group, even
 	// if the group has fewer than k series.
@@ -283,8 +292,9 @@ const (
 	numberBytes = 32
 )
 
-// labelSize is an upper bound for the size of a label that a function creates: a number of copies
-// of the series' longest label value, plus a constant number of bytes.
+// labelSize is an upper bound for the size of a label that a function such as label_join creates.
+// The size depends on the input series: it is copies times the length of the series' longest label
+// value, plus bytes.
 type labelSize struct{ copies, bytes float64 }
 
 func (l labelSize) plus(m labelSize) labelSize {
@@ -313,8 +323,9 @@ func (m createdLabels) size(name string) labelSize {
 	return labelSize{copies: 1}
 }
 
-// set records a created label and returns the map. It keeps the larger size if the label exists,
-// because a series may keep its previous value.
+// set records that a PromQL function creates the named label with the estimated size l, and returns
+// the map. If the label is already recorded, the larger size is kept, because a series may keep its
+// previous value.
 func (m createdLabels) set(name string, l labelSize) createdLabels {
 	if m == nil {
 		m = createdLabels{}
@@ -335,9 +346,9 @@ func (m createdLabels) merge(other createdLabels) createdLabels {
 
 var templateReference = regexp.MustCompile(`\$(?:\$|([\pL\p{Nd}_]+)|\{([\pL\p{Nd}_]+)\})`)
 
-// maxSourceCopies returns the maximum number of times that a label_replace template can repeat any
-// byte of the source label. Sibling capture groups match different bytes, but nested groups match
-// the same bytes.
+// maxSourceCopies returns how many times longer than the source label the output of label_replace
+// can be, ignoring literal text. For example, the replacement "$1$1" yields 2. References to nested
+// capture groups add up, because they repeat the same bytes. References to sibling groups do not.
 func maxSourceCopies(template string, re *syntax.Regexp) int {
 	references := map[string]int{}
 	for _, found := range templateReference.FindAllStringSubmatch(template, -1) {
@@ -360,8 +371,9 @@ func maxSourceCopies(template string, re *syntax.Regexp) int {
 	return references["0"] + deepest(re)
 }
 
-// groupBuffer describes an operation that reserves k entries per group, or one entry per input
-// series if there are fewer than k series.
+// groupBuffer describes, for the memory estimate, a PromQL operation such as topk that allocates a
+// buffer for each aggregation group. A buffer has k entries, or one entry per input series if there
+// are fewer than k series.
 type groupBuffer struct {
 	k, size   float64  // entries per group, and bytes per entry
 	labels    []string // grouping labels, sorted
@@ -369,8 +381,9 @@ type groupBuffer struct {
 	perSeries bool // true if a function creates a grouping label, so that each series may form its own group
 }
 
-// growth estimates the memory and regex work that the functions of a query need for the series
-// selected so far.
+// growth is a running estimate of the query costs that grow with each selected series. These are
+// the memory for labels that functions create, the buffers of operations such as topk, and the
+// regex work of label_replace.
 type growth struct {
 	cost    cost
 	series  int
@@ -379,8 +392,8 @@ type growth struct {
 	buf     []byte
 }
 
-// newGrowth returns a growth that accounts for the series that the expression creates without
-// selecting any.
+// newGrowth starts the running estimate of a query's per-series costs. The estimate initially
+// covers only the series that the expression can create without selecting any, as vector(1) does.
 func newGrowth(c *cost) growth {
 	g := growth{cost: *c, series: 1, groups: make([]map[uint64]struct{}, len(c.groupBuffers))}
 	if c.seriesPerStep {
@@ -390,7 +403,7 @@ func newGrowth(c *cost) growth {
 	return g
 }
 
-// add accounts for a selected series.
+// add updates the estimated memory and regex work of the query for one more selected series.
 func (g *growth) add(lset labels.Labels) {
 	// This also rules out label_replace, which always creates a label.
 	if g.cost.labels == (labelSize{}) && len(g.cost.groupBuffers) == 0 {
@@ -430,7 +443,8 @@ func (g *growth) matchSteps() float64 {
 	return g.cost.matching.copies*float64(g.longest) + g.cost.matching.bytes*float64(g.series)
 }
 
-// bytes returns the memory of created labels and group buffers for the series so far.
+// bytes returns the estimated memory for labels that functions create and for the buffers of
+// operations such as topk, given the series selected so far.
 func (g *growth) bytes() int64 {
 	total := g.cost.labels.copies*float64(g.longest) + g.cost.labels.bytes*float64(g.series)
 	for i, t := range g.cost.groupBuffers {

@@ -139,9 +139,9 @@ func (a queryable) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) 
 	return a.engine.NewQuery(Options{}).ChunkQuerier(mint, maxt)
 }
 
-// NewInstantQuery implements promql.QueryEngine. The query takes a concurrency slot only if it
-// turns out to be large. The optimized evaluation of package leaf is used only if from is
-// e.Queryable().
+// NewInstantQuery implements promql.QueryEngine. The query runs without a concurrency slot, unless
+// it exceeds the regular memory limit and must wait for a slot for large queries. The optimized
+// evaluator (package leaf) is used only if the storage argument is e.Queryable().
 func (e *Engine) NewInstantQuery(
 	ctx context.Context, from storage.Queryable, opts promql.QueryOpts, qs string, ts time.Time,
 ) (promql.Query, error) {
@@ -149,7 +149,7 @@ func (e *Engine) NewInstantQuery(
 }
 
 // NewRangeQuery implements promql.QueryEngine. It is like NewInstantQuery. The result cache is used
-// only if from is e.Queryable().
+// only if the storage argument is e.Queryable().
 func (e *Engine) NewRangeQuery(
 	ctx context.Context, from storage.Queryable, opts promql.QueryOpts, qs string, start, end time.Time, step time.Duration,
 ) (promql.Query, error) {

@@ -11,8 +11,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// estimateTimeout limits how long an estimate may wait for a slot and for series index directories
-// that are not cached. An estimate is only useful if it arrives before the query's result.
+// estimateTimeout limits the time to estimate how much data a query would read. The estimate may
+// have to wait for a concurrency slot and for index data from object storage, and is useful only if
+// it arrives before the query's result.
 const estimateTimeout = 5 * time.Second
 
 // EstimateReads returns how much all selectors of a range query would read from blocks. It does not

@@ -32,8 +32,8 @@ const (
 	// maxRegexOperators limits the total number of metacharacters. Each takes 150 bytes when
 	// parsed.
 	maxRegexOperators = 250_000
-	// maxRegexGrowth limits by how much the number of instructions may exceed the number of
-	// characters.
+	// maxRegexGrowth limits how much repetitions such as a{1000} may enlarge regular expressions.
+	// It is the number of compiled instructions that are allowed in addition to one per character.
 	maxRegexGrowth = 100_000
 )
 

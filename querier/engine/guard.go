@@ -61,8 +61,9 @@ func newMemoryGuard(minWeight int64, log *slog.Logger, aborts prometheus.Counter
 	}
 }
 
-// enter registers an evaluation until the caller calls leave. If the guard aborts the evaluation,
-// it cancels the returned context with an abortedError.
+// enter registers a running query with the memory guard, which may abort it if the process nears
+// its memory limit. An abort cancels the returned context with an abortedError. The caller must
+// call leave when the query ends.
 func (g *memoryGuard) enter(ctx context.Context, e *evaluation) (_ context.Context, leave func()) {
 	e.tenant, _ = tenant.FromContext(ctx)
 	ctx, e.cancel = context.WithCancelCause(ctx)
@@ -127,8 +128,8 @@ func (g *memoryGuard) run(ctx context.Context) error {
 	}
 }
 
-// abortLargest aborts the evaluation with the highest weight, if that weight exceeds minWeight. It
-// reports whether it aborted an evaluation.
+// abortLargest aborts the running query with the highest estimated memory use, unless that estimate
+// is at most g.minWeight. It reports whether it aborted a query.
 func (g *memoryGuard) abortLargest(used, limit int64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -17,15 +17,17 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// leaves are the subexpressions of one query that package leaf evaluates instead of the Prometheus
-// engine. Each leaf is replaced by a selector, through which the engine reads the leaf's result.
+// leaves holds the subexpressions of one query, such as sum(rate(x[5m])), that the optimized
+// evaluator in package leaf computes instead of the Prometheus engine. Each is replaced by a
+// placeholder selector, through which the engine reads its result.
 type leaves struct {
 	*leaf.Plan
 	mint, maxt int64 // time range of the original query, including the selectors inside leaves
 }
 
-// extractLeaves replaces the leaves of a query with selectors. It must be called before the query
-// is executed. It returns nil if the query has no leaves.
+// extractLeaves finds the subexpressions of a query that the optimized evaluator (package leaf)
+// supports, and replaces them with placeholder selectors. It must be called before the query is
+// executed. It returns nil if there are no such subexpressions.
 func extractLeaves(q promql.Query, subqueryStep time.Duration) *leaves {
 	s, ok := q.Statement().(*parser.EvalStmt)
 	if !ok {
@@ -39,9 +41,10 @@ func extractLeaves(q promql.Query, subqueryStep time.Duration) *leaves {
 	return &leaves{plan, mint, maxt}
 }
 
-// needsFallback reports whether a failed query must be evaluated again without leaves, and returns
-// the reason for the metric. This is necessary if a leaf could not be evaluated exactly. It is also
-// necessary after a PromQL error, so that the message refers to the original expression.
+// needsFallback reports whether a failed query must be repeated with the Prometheus engine alone,
+// without the optimized evaluator (package leaf). That is necessary if the optimized evaluator
+// could not compute the exact result. It is also necessary after a PromQL error, so that the
+// message refers to the original expression. The reason is a metric label value.
 func needsFallback(err error) (reason string, fallback bool) {
 	if err == nil {
 		return "", false
@@ -55,8 +58,8 @@ func needsFallback(err error) (reason string, fallback bool) {
 	return "error", !final
 }
 
-// selectLeaf returns the result of a leaf as a series set. The leaf is evaluated by the first call
-// of Next.
+// selectLeaf returns the result of the subexpression l, computed by the optimized evaluator, as a
+// series set for the Prometheus engine. The first call of Next starts the computation.
 func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSet {
 	selectSeries := func(mint, maxt int64, matchers []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
 		if err := q.planSelect(ctx, &storage.SelectHints{Start: mint, End: maxt}); err != nil {

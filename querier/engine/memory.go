@@ -26,8 +26,9 @@ const (
 	// additional cost of each block that contains the series. The blocks share one copy of the
 	// labels.
 	seriesBytes, sourceBytes = 200, 120
-	// stringBytes is the fixed cost of a listed label name or value. The string also counts three
-	// times its length: for the tier's list, the merged list and the response.
+	// stringBytes is the estimated fixed memory of one string in a label names or label values
+	// response. Its text is counted three times in addition, for the copies in the storage result,
+	// the merged list and the response.
 	stringBytes = 48
 	// bucketBytes is the cost of a native histogram bucket in a response: about 60 bytes of JSON,
 	// copied once. The Prometheus engine counts a bucket as only half a sample.
@@ -50,7 +51,7 @@ func sampleLimit(bytes int64, maxSamples int) int {
 	return int(max(1, min(int64(maxSamples), bytes/sampleBytes)))
 }
 
-// memoryLimitError indicates that a query needs more memory than its slot allows.
+// memoryLimitError indicates that a query needs more memory than the per-query limit allows.
 type memoryLimitError struct {
 	needs, limit int64
 	derived      int64 // the part of needs that is for created labels and group buffers
@@ -66,11 +67,12 @@ func (e memoryLimitError) Error() string {
 	return text
 }
 
-// maxSamples returns the sample limit of a large query in lane l.
+// maxSamples returns the highest number of samples that any query of the class l (API or rule
+// queries) may hold in memory.
 func (e *Engine) maxSamples(l *lane) int { return sampleLimit(l.memoryClasses.large, e.cfg.MaxSamples) }
 
-// withinLimits reports whether a query with usage u satisfies all limits of the tenant's API
-// queries.
+// withinLimits reports whether the resource usage u is within the series, memory, sample and regex
+// limits that apply to one API query of the tenant.
 func (e *Engine) withinLimits(tenantID string, u resultcache.Usage) bool {
 	series, bytes := e.limits.MaxFetchedSeriesPerQuery(tenantID), e.memoryClasses.large
 	seriesOK := series <= 0 || u.Series <= series
@@ -78,14 +80,14 @@ func (e *Engine) withinLimits(tenantID string, u resultcache.Usage) bool {
 	return seriesOK && bytesOK && u.Samples <= e.maxSamples(&e.lane) && u.Matched <= maxVisits
 }
 
-// isTooLarge reports whether a query failed because it exceeded the memory or sample limit of its
-// slot.
+// isTooLarge reports whether a query failed because it exceeded its memory limit or sample limit.
 func isTooLarge(err error) bool {
 	return errors.As(Cause(err), new(memoryLimitError)) || errors.As(err, new(promql.ErrTooManySamples))
 }
 
-// rejectTooLarge counts a query that exceeds even the limits of a large slot in lane l, and returns
-// the error for the client.
+// rejectTooLarge returns the error for the client if a query exceeds even the higher limits for
+// large queries, and counts the rejection in a metric. l is the query's class (API or rule
+// queries).
 func (e *Engine) rejectTooLarge(l *lane, err error) error {
 	e.metrics.tooLarge.Inc()
 	limit := e.maxSamples(l)
@@ -154,8 +156,9 @@ func (u *memoryUse) HoldSeries(series storage.ChunkSeries) error {
 	return u.holdRow(series.Labels(), int64(sources)*sourceBytes+int64(held))
 }
 
-// holdRow counts the memory of a series with labels lset and the given number of additional bytes.
-// It does not apply the series limit, so it also serves for the output series of a leaf.
+// holdRow adds the memory of one series to the query's usage: the labels lset plus the given number
+// of bytes. It enforces the memory limit but not the series limit, so it also suits computed
+// series.
 func (u *memoryUse) holdRow(lset labels.Labels, bytes int64) error {
 	u.growth.add(lset)
 	if err := u.growth.checkMatching(); err != nil {
@@ -164,8 +167,9 @@ func (u *memoryUse) holdRow(lset labels.Labels, bytes int64) error {
 	return u.spend(seriesBytes + int64(lset.ByteSize()) + bytes)
 }
 
-// HoldStrings counts the memory of label names or values. If they do not fit, it counts nothing and
-// returns a memoryLimitError.
+// HoldStrings adds the memory of the label names or values from ingesters (recent) and blocks
+// (store) to the query's usage. If that would exceed the limit, it adds nothing and returns a
+// memoryLimitError.
 func (u *memoryUse) HoldStrings(recent, store []string) error {
 	needs := u.bytes
 	for _, list := range [][]string{recent, store} {
@@ -187,9 +191,10 @@ func (u *memoryUse) Checkpoint() (restore func()) {
 	return func() { u.series, u.bytes = series, bytes }
 }
 
-// LimitLabelHints limits a label listing to one string more than can fit into the remaining memory.
-// The extra string makes HoldStrings fail, and neither tier has to build the full list. hints may
-// be nil.
+// LimitLabelHints lowers the limit of a label names or values request, so that the storage does not
+// build a list that is far larger than the query's remaining memory. The new limit allows one
+// string too many, so that an oversized list fails in HoldStrings instead of being truncated
+// silently. hints may be nil.
 func (u *memoryUse) LimitLabelHints(hints *storage.LabelHints) *storage.LabelHints {
 	if u.maxBytes == 0 {
 		return hints

@@ -47,7 +47,8 @@ func (q *Query) source() storage.Queryable {
 	return q
 }
 
-// prepare parses a PromQL query by calling prepare with the Prometheus engine for small queries.
+// prepare creates a PromQL query that can be retried. The callback parses the expression qs. It is
+// first called with the Prometheus engine that has the regular, lower memory limit.
 func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 	queryLane := &q.engine.lane
 	if p := q.slot; p != nil { // The API, or the code that stored the rule, has already checked the expression.
@@ -71,9 +72,9 @@ func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 // prepareFunc creates a PromQL query in the given Prometheus engine.
 type prepareFunc func(*promql.Engine) (promql.Query, error)
 
-// retryingQuery is a PromQL query that is executed again if its plan is outdated or it needs more
-// memory. This is safe because no part of a result is sent before it is complete. The embedded
-// query belongs to the latest attempt.
+// retryingQuery is a PromQL query that is executed again if the blocks or ingesters that it reads
+// have changed, or if it needs a higher memory limit. This is safe because no part of a result is
+// sent before it is complete. The embedded query belongs to the latest attempt.
 type retryingQuery struct {
 	promql.Query
 	state     *Query

@@ -44,8 +44,9 @@ func (q *Query) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) {
 	return chunkQuerier{q.NewQuerier(mint, maxt)}, nil
 }
 
-// plan ensures that the underlying querier has a plan for the current attempt. Outside of
-// Query.Retry, it retries the planning itself.
+// plan selects the blocks and ingesters to read, unless that was already done for the current
+// attempt of the query. If the query is not running inside Query.Retry, plan retries failures
+// itself.
 func (q *Querier) plan(ctx context.Context) error {
 	query := q.query
 	if query.attempt == nil {
@@ -70,7 +71,8 @@ func (q *Querier) plan(ctx context.Context) error {
 	return nil
 }
 
-// planSelect is like plan, but first rejects a selection that exceeds the maximum query length.
+// planSelect rejects a Select whose time range exceeds the tenant's maximum query length. Otherwise
+// it selects the blocks and ingesters to read.
 func (q *Querier) planSelect(ctx context.Context, hints *storage.SelectHints) error {
 	if err := q.tiers.CheckLength(ctx, hints); err != nil {
 		return err
@@ -78,8 +80,8 @@ func (q *Querier) planSelect(ctx context.Context, hints *storage.SelectHints) er
 	return q.plan(ctx)
 }
 
-// readWithRetry plans and calls read, and retries both on failure. read must consume all of its
-// data before it returns.
+// readWithRetry selects the blocks and ingesters to query and then calls read. It repeats both
+// steps after a retryable failure. The callback must consume all of its data before it returns.
 func (q *Querier) readWithRetry(ctx context.Context, read func() error) error {
 	series, bytes := q.use.series, q.use.bytes
 	return q.query.Retry(ctx, q.mint, nil, func() error {

@@ -10,8 +10,9 @@ import (
 
 // Options are the choices that a client makes for one query.
 type Options struct {
-	// EngineStats requests the statistics of the Prometheus engine. They are only correct if that
-	// engine evaluates the whole query, so this option disables leaves and the result cache.
+	// EngineStats requests the statistics of the Prometheus engine. They are correct only if that
+	// engine evaluates the whole query, so this option disables the optimized evaluator (package
+	// leaf) and the result cache.
 	EngineStats bool
 	// NoCache bypasses the result cache.
 	NoCache bool

@@ -32,8 +32,9 @@ type cachedQuery struct {
 	part func(start, end time.Time) (promql.Query, error)
 }
 
-// withCache wraps a range query so that it uses the result cache. It returns whole unchanged if the
-// cache is disabled, or if evaluating the query in parts could change its result.
+// withCache wraps a range query so that it uses the result cache. The callback prepares the same
+// query for a sub-range. The query is returned unwrapped if the cache is disabled, or if evaluating
+// it in sub-ranges could change its result.
 func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (promql.Query, error)) promql.Query {
 	e := q.engine
 	s, ok := whole.Statement().(*parser.EvalStmt)
@@ -186,9 +187,9 @@ func (n *partialEvaluation) add(ctx context.Context, run resultcache.Steps) bool
 	return err == nil
 }
 
-// evaluate returns the result for the steps from start to end. It moves annotations that carry step
-// times out of the result's warnings and returns them separately. The result is nil if the
-// evaluation fails, or if these annotations cannot be merged with the annotations of other steps.
+// evaluate evaluates the query for the steps from start to end. Annotations that name the steps
+// they apply to are returned separately from the result's warnings, because they must be merged
+// across sub-ranges. The result is nil if the evaluation fails or if that merge is not possible.
 func (n *partialEvaluation) evaluate(ctx context.Context, start, end int64) (*promql.Result, []resultcache.TimedAnnotation) {
 	part, err := n.query.part(time.UnixMilli(start), time.UnixMilli(end))
 	if err != nil {
@@ -227,9 +228,9 @@ func (r *cachedQuery) isCacheable(s *cacheInputs, matrix promql.Matrix) bool {
 	return !s.incomplete && s.content != nil && r.isSmall(matrix)
 }
 
-// store adds a result to the cache if it is cacheable, and returns the value for the response. If
-// the result has many float samples, that value includes their JSON encoding, which reuses the
-// encoding in old.
+// store adds a range query result to the cache if it is cacheable, and returns the value for the
+// response. For a result with many float samples, the value also carries their JSON encoding.
+// Samples that the previous cache entry has already encoded are not encoded again.
 func (r *cachedQuery) store(
 	s *cacheInputs, old *resultcache.Result, matrix promql.Matrix, warnings annotations.Annotations, dated []resultcache.TimedAnnotation,
 ) parser.Value {
@@ -266,7 +267,8 @@ type cacheInputs struct {
 	used       resultcache.Usage   // usage of all evaluations, including failed attempts
 }
 
-// addPlan records the latest plan of a querier that covers times.
+// addPlan records a fingerprint of the blocks and ingester data that q reads in the given time
+// range. The result cache later compares fingerprints to detect changed samples.
 func (s *cacheInputs) addPlan(q *tiered.Querier, times resultcache.Times) {
 	content := q.Content()
 	s.incomplete = s.incomplete || q.HasWarnings() || content == nil

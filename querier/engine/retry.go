@@ -14,19 +14,22 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Retry calls do, and calls it again if the query failed for one of these reasons:
-//   - The query exceeded the memory limit of its slot. It is retried once, with a large slot.
-//   - A planned block was missing from the bucket. Blocks are deleted hours after they leave the
-//     manifest, but the plan may have used an old manifest. The query is retried with a fresh
-//     manifest. If that manifest still lists the block, the error has kind Corrupt.
+// Retry runs a query by calling do, and repeats the call if the query failed for one of these
+// reasons:
+//   - The query exceeded the regular memory limit. It is retried once, with the limit for large
+//     queries.
+//   - A block was missing from the bucket, probably because the query used an old manifest. The
+//     query is retried with a fresh manifest. If that manifest still lists the block, the error has
+//     kind Corrupt.
 //   - A read from ingesters was interrupted. The next attempt can use other ingesters.
 //
-// mint is the oldest timestamp that the query reads. If it requires the bucket, Retry first
-// exchanges the query's slot for a slow slot. mayRetry must return false once a part of the
-// response has been sent. If mayRetry is nil, a retry is always allowed.
+// mint is the oldest timestamp that the query reads. If it is old enough to require the bucket,
+// Retry first waits for one of the concurrency slots that may read the bucket. mayRetry must return
+// false once a part of the response has been sent. If mayRetry is nil, a retry is always allowed.
 //
 // A nested call of Retry calls do once, and leaves retries to the outer call. No other code repeats
-// a query, although tiered.Querier.Plan replaces an outdated plan before any data is read.
+// a query, although tiered.Querier.Plan may select blocks and ingesters again before any data is
+// read.
 func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do func() error) (err error) {
 	if q.attempt != nil {
 		return do()
@@ -81,7 +84,8 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 	}
 }
 
-// isBlockMissing reports whether err means that an object of a planned block was not in the bucket.
+// isBlockMissing reports whether err means that a file of a block that the query tried to read was
+// not in the bucket.
 func isBlockMissing(err error) bool { return errors.Is(Cause(err), reader.ErrGone) }
 
 // MarkStopped replaces err with the cancellation error of Prometheus if the query was stopped

@@ -19,9 +19,10 @@ import (
 )
 
 const (
-	// ruleLaneDivisor sizes the rule lane. Rule queries get a quarter of querier.max_concurrent and
-	// of the query memory, in addition to the API queries. One core evaluates about 1,500 small
-	// rules per second, so five concurrent queries keep several cores busy.
+	// ruleLaneDivisor determines the resources for rule queries. They get a quarter of
+	// querier.max_concurrent and of the query memory, in addition to the resources of API queries.
+	// One core evaluates about 1,500 small rules per second, so five concurrent queries keep
+	// several cores busy.
 	ruleLaneDivisor = 4
 	// minRuleSlots is the minimum number of concurrent rule queries. It lets some rules continue
 	// while other rules wait for the bucket.

@@ -68,10 +68,9 @@ func mergeLabel(parts []ingesterapi.LabelCardinality, weight float64) ingesterap
 // countDistinct returns the number of distinct values of one label across all ingesters, based on
 // the value hashes that they returned.
 //
-// If a list of hashes is truncated, the result is an estimate. All lists are complete up to the
-// smallest of their cut-off points, and hashes are uniformly distributed. The distinct hashes up to
-// that point are therefore a known fraction of all values. With lists of k hashes, the standard
-// error is 1/sqrt(k).
+// If an ingester returned only its k smallest hashes, the result is an estimate with a standard
+// error of 1/sqrt(k). Hashes are uniformly distributed, so the function counts them in the part of
+// the hash range that all lists cover, and scales the count to the whole range.
 func countDistinct(parts []ingesterapi.LabelCardinality) (count uint64, approximate bool) {
 	var hashes []uint64
 	cutoff, atLeast := uint64(math.MaxUint64), uint64(0)

@@ -14,8 +14,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// errTooSlow means that an ingester did not respond to a lightweight request within
-// lightweightTimeout.
+// errTooSlow means that an ingester did not respond within lightweightTimeout to a request that it
+// normally serves almost immediately.
 var errTooSlow = fmt.Errorf("request timed out: %w", ingesterapi.ErrUnreachable)
 
 // retryAfter is the retry delay that clients receive if a query finds no quorum. Remote-write

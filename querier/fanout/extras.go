@@ -15,7 +15,8 @@ import (
 
 // gatherCurrent sends a request about the current state of the ingesters, such as metadata, to a
 // quorum of zones. The request has no time range, so a zone that lost a disk earlier still counts
-// as complete. See request for the meaning of op and lightweight.
+// as complete. op names the operation in errors. Set lightweight if ingesters normally respond
+// almost immediately, so that a slow request is hedged.
 func gatherCurrent[T any](
 	ctx context.Context, f *Fanout, tenantID, op string, lightweight bool, call func(context.Context, member) (T, error),
 ) (gathered[T], error) {
@@ -104,8 +105,9 @@ func mergeMetadata(lists [][]ingesterapi.Metadata) (all []ingesterapi.Metadata) 
 	return all
 }
 
-// topListFactor is the factor by which HeadStats raises the list limit in its requests to
-// ingesters. An entry of the overall top list may rank lower on an individual ingester.
+// topListFactor is how many times more entries HeadStats requests from each ingester than it
+// returns in its top-N lists. The margin is needed because an entry of the overall top N may rank
+// lower on an individual ingester.
 const topListFactor = 3
 
 // replicaWeight returns the factor by which a sum over all responses must be multiplied, so that a
@@ -152,8 +154,8 @@ func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out
 	return out, nil
 }
 
-// largest combines the counts of equal names in lists with add, and returns the top limit counts in
-// descending order.
+// largest merges several lists of named counts and returns the highest counts in descending order,
+// at most limit of them. Counts with the same name are combined by the function add.
 func largest(limit int, lists [][]ingesterapi.Count, add func(a, b float64) float64) []ingesterapi.Count {
 	byName := map[string]float64{}
 	for _, c := range slices.Concat(lists...) {

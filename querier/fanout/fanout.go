@@ -35,8 +35,9 @@ import (
 )
 
 const (
-	// maxPlans is the maximum number of attempts to plan a query while the ring's membership keeps
-	// changing. Two attempts are enough unless more ingesters join in the meantime.
+	// maxPlans is the maximum number of attempts to select the ingesters for a query while the
+	// ring's membership keeps changing. Two attempts are enough unless more ingesters join in the
+	// meantime.
 	maxPlans = 3
 	// exchangeTimeout bounds how long query planning waits to exchange ring state with an ingester.
 	// Other zones can respond in the meantime.
@@ -44,8 +45,8 @@ const (
 	// avoidDuration is how long queries prefer other zones after an ingester's response was
 	// interrupted or slow to start.
 	avoidDuration = 30 * time.Second
-	// maxDigests limits the number of ring digests that a Fanout remembers. Each membership change
-	// produces a new digest.
+	// maxDigests limits the number of ring digests (hashes of the ring membership) that a Fanout
+	// remembers. Each membership change produces a new digest.
 	maxDigests = 10_000
 )
 
@@ -138,8 +139,9 @@ func (f *Fanout) Close() error {
 	return nil
 }
 
-// combineHeld merges the ingesters' reports of which data they still have. It also includes the
-// floor of ingesters that have left the ring, whose samples are now only in the bucket.
+// combineHeld merges the ingesters' reports of which samples they still hold into one report for
+// the query. It also accounts for ingesters that have left the ring, whose samples are now only in
+// the bucket.
 func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Coverage) ingesterapi.Coverage {
 	all := ingesterapi.Coverage{Floor: r.Floor(f.now()), Departures: departures(r)}
 	for _, held := range replies {
@@ -167,8 +169,9 @@ func (f *Fanout) StableChunkQuerier(ctx context.Context, tenantID string, view i
 	return f.open(ctx, tenantID, view, mint, maxt, xxhash.Sum64String(tenantID))
 }
 
-// open plans a query with a quorum of ingesters and returns its session. A nonzero rotation fixes
-// the order of the zones.
+// open selects a quorum of ingesters for a query, and returns a querier over them together with a
+// report of which samples they hold. Calls with the same nonzero rotation try the zones in the same
+// order.
 func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, rotation uint64) (
 	tiered.StableQuerier, ingesterapi.Coverage, error,
 ) {
@@ -209,8 +212,9 @@ func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.Pin
 	}
 }
 
-// covers reports whether this process knows all members of the ring with the digest theirs. It also
-// records the digest ours as known.
+// covers reports whether this process already knows all ring members that an ingester knows, so
+// that no ring exchange is needed. The arguments are the ring digests (hashes of the membership) of
+// the ingester and of this process. The digest of this process is remembered as known.
 func (f *Fanout) covers(theirs, ours uint64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -221,9 +225,10 @@ func (f *Fanout) covers(theirs, ours uint64) bool {
 	return theirs == 0 || f.digests[theirs]
 }
 
-// syncRing exchanges ring state with the ingester m if its ring digest, theirs, is unknown to this
-// process. Digests differ if one side was cut off from gossip or was paused. If the exchange fails,
-// the ingester counts as unreachable.
+// syncRing exchanges ring state with the ingester m if that ingester may know ring members that
+// this process does not. It detects this from the ingester's ring digest (a hash of the
+// membership). Digests differ if one side was cut off from gossip or was paused. If the exchange
+// fails, the ingester counts as unreachable.
 func (f *Fanout) syncRing(ctx context.Context, m ring.Member, theirs uint64) error {
 	if f.covers(theirs, f.rings.Ring().Digest()) {
 		return nil
@@ -310,9 +315,12 @@ func (f *Fanout) Check(context.Context) error {
 }
 
 // departures returns a hash of the set of ingesters whose former samples are now only in the
-// bucket. These ingesters left the ring, were forgotten, or lost a disk whose time range the other
-// zones have since uploaded. The hash includes each ingester's floor, because an instance may
-// rejoin and leave again. The ring keeps these entries for longer than queries depend on them.
+// bucket. A change of the hash means that queries must refresh the manifest to find these samples.
+//
+// The set consists of ingesters that left the ring, were removed from it, or lost a disk whose time
+// range the other zones have since uploaded. The hash includes the time up to which each ingester's
+// samples moved to the bucket, because an instance may rejoin and leave again. The ring keeps these
+// entries for longer than queries depend on them.
 func departures(r *ring.Ring) (sum uint64) {
 	for _, e := range r.Entries() {
 		if floor := r.FloorOf(&e); floor != 0 {

@@ -12,12 +12,12 @@ import (
 )
 
 const (
-	// hedgeAfter is how long to wait for the response to a lightweight request before also sending
-	// it to another zone. It is long enough to ignore garbage collection pauses, and short enough
-	// that a dashboard user barely notices it.
+	// hedgeAfter is how long to wait for an ingester to respond to a normally fast request before
+	// also sending the request to another zone. It is long enough to ignore garbage collection
+	// pauses, and short enough that a dashboard user barely notices it.
 	hedgeAfter = 250 * time.Millisecond
-	// lightweightTimeout is the timeout of a lightweight request to an ingester. It leaves time for
-	// the ingester to reopen a tenant's closed TSDB.
+	// lightweightTimeout is the timeout of ingester requests that are normally served almost
+	// immediately. It leaves time for the ingester to reopen a tenant's closed TSDB.
 	lightweightTimeout = 10 * time.Second
 	// minBackoff and maxBackoff bound the delay between attempts to reach a quorum of zones.
 	minBackoff, maxBackoff = 25 * time.Millisecond, 200 * time.Millisecond
@@ -64,9 +64,9 @@ type gathered[T any] struct {
 	end       func() // cancels the contexts of the responses
 }
 
-// gatherWithRetry calls gather with the current ring, and retries for up to Fanout.QuorumWait if
-// there is no quorum. If necessary, it also accepts zones that lost only their last unsynced
-// samples.
+// gatherWithRetry sends a request to the ingesters of a quorum of zones, and retries for up to
+// Fanout.QuorumWait if too few zones respond. As a last resort, it also uses zones in which a
+// crashed ingester lost the samples that it had not yet synced to disk.
 func gatherWithRetry[T any](ctx context.Context, f *Fanout, q request[T]) (gathered[T], error) {
 	until, backoff := time.Now().Add(f.QuorumWait), minBackoff
 	for {
@@ -111,8 +111,8 @@ type response[T any] struct {
 	err   error
 }
 
-// gathering holds the state of one call of gather. Only the goroutine that runs gather may modify
-// it.
+// gathering holds the state of one request to a quorum of ingester zones while the responses
+// arrive. Only the goroutine that runs gather may modify it.
 type gathering[T any] struct {
 	request[T]
 	f         *Fanout

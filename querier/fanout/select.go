@@ -18,10 +18,10 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// session is the storage.ChunkQuerier of one query over the ingesters. It is bound to the query's
-// manifest version and to the ring that the query was planned with. Each call gathers a new quorum
-// from that ring, so if an ingester fails between two calls, only its zone is replaced. A session
-// is not safe for concurrent use.
+// session is the storage.ChunkQuerier of one query over the ingesters. It keeps the manifest
+// version and the ring snapshot from the start of the query. Each call contacts a quorum of zones
+// from that snapshot, so an ingester that fails between two calls is replaced by another zone. A
+// session is not safe for concurrent use.
 type session struct {
 	f          *Fanout
 	tenantID   string
@@ -38,8 +38,8 @@ type session struct {
 }
 
 // Cacheable implements tiered.StableQuerier. It reports whether the query's result may be cached.
-// That requires the write counts of every zone that the query read, and no zone may have lost
-// samples.
+// That requires that no queried zone has lost samples, and that all of them reported their write
+// counters, from which the cache detects new samples.
 func (s *session) Cacheable() bool { return !s.uncacheable }
 
 // Close closes all series sets that Select returned, even if they have not been read. Their series
@@ -90,9 +90,9 @@ func (s *session) list(
 	return slices.Compact(all), tailLossWarnings(got.ring, got.zones, s.mint), nil
 }
 
-// gatherInSession sends a request to a quorum of the session's ring. If there is no quorum, the
-// error wraps tiered.ErrRetry. The query must then be planned again, because planning uses the
-// current ring and waits for unavailable ingesters.
+// gatherInSession sends a request to a quorum of ingester zones, using the ring snapshot from the
+// start of the query. If too few zones respond, the error wraps tiered.ErrRetry. The caller must
+// then restart the query, which uses the current ring and waits for unavailable ingesters.
 func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got gathered[T], err error) {
 	if s.closed {
 		return got, tiered.ErrClosed
@@ -105,9 +105,10 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 	return got, err
 }
 
-// check returns an error if an ingester's response no longer matches the query plan. That is the
-// case if the ingester has since deleted blocks that the plan relies on. It is also the case if its
-// ring digest is new, because it may have restarted from an older copy of its disk.
+// check returns an error if an ingester may no longer hold the samples that it held when the query
+// started. That is the case if it has since deleted local blocks that the query needs. It is also
+// the case if its view of the ring has changed, because it may have restarted from an older copy of
+// its disk.
 func (s *session) check(held ingesterapi.Coverage) error {
 	if !slices.Contains(s.digests, held.RingDigest) {
 		return errkind.New(errkind.Unavailable, "the ingester's ring changed after the query was planned")

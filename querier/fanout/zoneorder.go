@@ -25,7 +25,7 @@ type candidates struct {
 	tailLoss bool
 }
 
-// missing is a zone that cannot return a complete response, and the reason.
+// missing names an ingester zone that cannot return a complete response to a query, and the reason.
 type missing struct{ zone, why string }
 
 // orderZones decides in which order to call the zones of r for a query that starts at mint. Zones

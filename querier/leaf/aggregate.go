@@ -48,8 +48,9 @@ func newAggregation(l *Leaf, source Source) *aggregation {
 	}
 }
 
-// add adds the row of one series to its group, and creates the group if necessary. histograms is
-// nil if the series has no histograms.
+// add adds one input series to its aggregation group, and creates the group if necessary. row and
+// histograms hold the series' value at each query step. histograms is nil if the series has no
+// histograms.
 func (a *aggregation) add(lset labels.Labels, row []float64, histograms []*histogram.FloatHistogram) error {
 	var hash uint64
 	switch {
@@ -134,7 +135,8 @@ func (g *group) add(op parser.ItemType, row []float64) error {
 	return nil
 }
 
-// finish computes the final values of all groups and appends them to r as rows.
+// finish computes the final values of all aggregation groups, and appends one output series per
+// group to r.
 func (a *aggregation) finish(r *Rows) error {
 	for _, g := range a.groups {
 		var histograms []*histogram.FloatHistogram

@@ -37,8 +37,9 @@ type decoder struct {
 	plain reflect.Type
 }
 
-// appendRun decodes the visible samples of r and appends them to dst. It returns errNotFloats if r
-// is not a plain float run, and a fallbackError if r cannot be decoded.
+// appendRun decodes the samples of r, one time range of a series, and appends them to dst. It
+// returns errNotFloats if r contains histograms or start timestamps, and a fallbackError if r
+// cannot be decoded.
 func (d *decoder) appendRun(dst []promql.FPoint, r *samplemerge.Run) (_ []promql.FPoint, err error) {
 	if r.Chunk != nil {
 		dst, err = d.append(dst, r.Chunk)
@@ -51,8 +52,8 @@ func (d *decoder) appendRun(dst []promql.FPoint, r *samplemerge.Run) (_ []promql
 	return dst, err
 }
 
-// append decodes the visible samples of c and appends them to dst. It returns errNotFloats,
-// errCorruptChunk, or the error of the chunk's iterator.
+// append decodes the committed samples of the chunk c and appends them to dst. It returns
+// errNotFloats, errCorruptChunk, or the error of the chunk's iterator.
 func (d *decoder) append(dst []promql.FPoint, c chunkenc.Chunk) ([]promql.FPoint, error) {
 	if c.Encoding() != chunkenc.EncXOR {
 		return dst, errNotFloats

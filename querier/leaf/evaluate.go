@@ -35,8 +35,9 @@ func FallbackReason(err error) (reason string, ok bool) {
 }
 
 const (
-	// batchBytes and batchSeries limit the size of a batch: the memory of its rows and chunks, and
-	// its number of series. A batch may exceed batchBytes by one series.
+	// batchBytes and batchSeries limit a batch of series that one worker evaluates: the memory of
+	// its chunks and results, and its number of series. A batch may exceed batchBytes by one
+	// series.
 	batchBytes, batchSeries = 256 << 10, 512
 	// maxInFlightBytes limits the total memory of the batches that one evaluation has in flight,
 	// because the query's memory limit does not cover them yet. A single batch may exceed it.
@@ -61,9 +62,9 @@ type Source struct {
 	AcquireCPU func(context.Context) (end func(), err error)
 }
 
-// Evaluate computes the result of the leaf expression from the series in source. Other leaves of
-// the query that share these series are computed in the same pass, and keep their result for their
-// own Evaluate call.
+// Evaluate computes the result of the subexpression l from the series in source. Other
+// subexpressions of the query that select the same series are computed in the same pass, and keep
+// their result for their own Evaluate call.
 //
 // The calling goroutine lists the series and chunks and collects the results. Up to GOMAXPROCS
 // worker goroutines decode and evaluate the series. All workers exit before Evaluate returns.
@@ -78,7 +79,8 @@ func (l *Leaf) Evaluate(ctx context.Context, source Source) (*Rows, error) {
 	return rows, nil
 }
 
-// evaluate reads the series of l once and stores the result of each leaf in l.shared.
+// evaluate reads the series that l selects once, and computes the results of all subexpressions
+// that share these series (l.shared).
 func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 	e := &evaluation{
 		leaf: l, hold: source.Hold, acquireCPU: source.AcquireCPU, cost: readcost.Of(ctx), steps: l.grid.steps(),
@@ -189,8 +191,8 @@ func (e *evaluation) newBatch() *batch {
 	return &batch{}
 }
 
-// start waits for an idle evaluator and registers b as running. It returns the function that
-// evaluates b, which the caller must call.
+// start waits for an idle worker and registers the batch of series b as running. The caller must
+// call the returned function, which evaluates the batch.
 func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 	if need := len(b.ends) * e.steps; cap(b.rows) < need {
 		b.rows = make([]float64, need)
@@ -218,7 +220,8 @@ func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 	}
 }
 
-// collect waits for the oldest running batch, adds its rows to the results, and recycles the batch.
+// collect waits for the oldest running batch of series, adds its values to the results, and
+// recycles the batch.
 func (e *evaluation) collect() error {
 	b := e.running[0]
 	waited := e.cost.Wait(readcost.Evaluation)

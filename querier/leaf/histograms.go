@@ -125,8 +125,8 @@ func (a *aggregation) finishHistogram(s *histogramSum, n float64) *histogram.Flo
 	return s.sum.Compact(0)
 }
 
-// histogramRowBytes returns the memory used by a row of histograms. A histogram that consecutive
-// steps share is counted once.
+// histogramRowBytes returns the memory used by the histograms of one series, given as one entry per
+// query step. A histogram that consecutive steps share is counted once.
 func histogramRowBytes(row []*histogram.FloatHistogram) (n int64) {
 	var last *histogram.FloatHistogram
 	for _, h := range row {

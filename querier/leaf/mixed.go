@@ -26,12 +26,14 @@ type mixedWindow struct {
 	noBuckets  bool // decode only the count and sum of histograms
 }
 
-// hasHistograms reports whether a run is a chunk of histograms.
+// hasHistograms reports whether r, one time range of a series, consists of a native histogram
+// chunk.
 func hasHistograms(r *samplemerge.Run) bool {
 	return r.Chunk != nil && r.Chunk.Encoding() != chunkenc.EncXOR
 }
 
-// reset starts a new series and ignores its samples before from.
+// reset prepares the window for a new series. Samples with timestamps before the argument from are
+// ignored.
 func (w *mixedWindow) reset(runs []samplemerge.Run, from int64) {
 	w.drop(math.MaxInt64)
 	w.runs = samplemerge.SamplesOfRuns(runs, from, math.MaxInt64, w.runs)
@@ -41,7 +43,7 @@ func (w *mixedWindow) reset(runs []samplemerge.Run, from int64) {
 	w.typ = w.samples.Next()
 }
 
-// drop removes the samples with a timestamp less than or equal to after.
+// drop removes the samples up to and including the given timestamp from the window.
 func (w *mixedWindow) drop(after int64) {
 	n := 0
 	for n < len(w.floats) && w.floats[n].T <= after {
@@ -95,8 +97,8 @@ func (w *mixedWindow) addHistogram() {
 	w.histograms = append(w.histograms, promql.HPoint{T: t, H: h})
 }
 
-// newest returns the latest sample in the window, either as f or as h. f.F is noValue if the latest
-// sample is a histogram or the window is empty.
+// newest returns the latest sample in the window: a float in f, or a histogram in h. If the latest
+// sample is a histogram or the window is empty, f.F is the staleness marker.
 func (w *mixedWindow) newest() (f promql.FPoint, h promql.HPoint) {
 	f.F = noValue()
 	if n := len(w.floats); n > 0 {
@@ -108,9 +110,10 @@ func (w *mixedWindow) newest() (f promql.FPoint, h promql.HPoint) {
 	return f, h
 }
 
-// applyMixed evaluates all steps of a series that may contain native histograms. Each step yields a
-// float in row, a histogram in histograms, or nothing. values is the number of steps with a result.
-// histograms is nil if no step yields a histogram.
+// applyMixed evaluates the selector or range function at every query step, for a series that may
+// contain native histograms. Float results are stored in the slice row, and histogram results are
+// returned, indexed by step. The histogram slice is nil if there are none. The returned count is
+// the number of steps with a result.
 func (e *evaluator) applyMixed(
 	row []float64, runs []samplemerge.Run, lset labels.Labels, annos *annotations.Annotations,
 ) (values int, histograms []*histogram.FloatHistogram, err error) {

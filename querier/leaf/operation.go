@@ -158,9 +158,9 @@ func operate(operator parser.ItemType, a, b float64) float64 {
 // the name.
 func (o *operation) dropsName() bool { return o.returnBool || !o.operator.IsComparisonOperator() }
 
-// applyOperations copies row to dst, applies ops to the copy, and returns it. It returns a
-// fallbackError if histograms is not nil, because only Prometheus' engine applies operations to
-// histograms.
+// applyOperations applies per-value operations, such as abs or * 2, to a copy of one series'
+// values. The copy is stored in dst and returned. If the series has histograms, it returns a
+// fallbackError, because only Prometheus' engine applies operations to histograms.
 func applyOperations(dst, row []float64, histograms []*histogram.FloatHistogram, ops []*operation, g grid) ([]float64, error) {
 	if histograms != nil {
 		return nil, fallbackError{reason: "operation on histograms"}
@@ -172,8 +172,8 @@ func applyOperations(dst, row []float64, histograms []*histogram.FloatHistogram,
 	return dst, nil
 }
 
-// apply transforms the values of row in place. g provides the timestamps of the steps. Steps
-// without a value are not changed.
+// apply applies the operation in place to one series' values, one per query step. g provides the
+// timestamps of the steps. Steps without a value are not changed.
 func (o *operation) apply(row []float64, g grid) {
 	if o.function != nil {
 		o.applyFunction(row)
@@ -202,8 +202,9 @@ func (o *operation) apply(row []float64, g grid) {
 	}
 }
 
-// applyFunction transforms all values of row with one call of Prometheus' function, by passing them
-// as the samples of one vector.
+// applyFunction applies a PromQL function such as abs in place to all values of one series. It
+// passes the values as the samples of one vector, so that Prometheus' implementation is called only
+// once.
 func (o *operation) applyFunction(row []float64) {
 	in := o.arguments[0][:0]
 	for _, f := range row {

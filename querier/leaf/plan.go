@@ -36,9 +36,9 @@ func (g grid) steps() int {
 
 func (g grid) at(step int) int64 { return g.start + int64(step)*g.step }
 
-// Leaf is a lower part of a PromQL expression, such as sum(rate(x[5m])), that is evaluated over
-// arrays instead of by Prometheus' engine. It includes the timestamps at which the engine needs the
-// result.
+// Leaf is a PromQL subexpression over a single selector, such as sum(rate(x[5m])), that this
+// package evaluates as a faster replacement for Prometheus' engine. It includes the timestamps at
+// which the engine needs the result.
 type Leaf struct {
 	reading
 	selector *parser.VectorSelector
@@ -56,8 +56,8 @@ type Leaf struct {
 	rows   *Rows   // result computed by the reader, kept until Evaluate returns it
 }
 
-// reading describes the first stage of a leaf expression, which turns the samples of each series
-// into one value per step. Leaves with equal readings can share that work.
+// reading describes how a subexpression turns the samples of each series into one value per step,
+// for example with rate over a 5m window. Subexpressions for which it is equal can share that work.
 type reading struct {
 	grid grid
 	// window is the length of the time window of each step: the selector's range, or else the
@@ -96,8 +96,8 @@ func NewPlan(s *parser.EvalStmt, subqueryStep int64) *Plan {
 // for times that do not fit into int64 nanoseconds.
 func millis(t time.Time) int64 { return t.UnixNano() / int64(time.Millisecond) }
 
-// Leaf returns the leaf whose placeholder selector has the given matchers. It returns nil for an
-// ordinary selector, or if p is nil.
+// Leaf returns the subexpression that NewPlan replaced with a placeholder selector, given the
+// matchers of that selector. It returns nil for an ordinary selector, or if p is nil.
 func (p *Plan) Leaf(matchers []*labels.Matcher) *Leaf {
 	if p == nil || len(matchers) != 1 {
 		return nil
@@ -105,15 +105,16 @@ func (p *Plan) Leaf(matchers []*labels.Matcher) *Leaf {
 	return p.leaves[matchers[0]]
 }
 
-// planner collects the leaves of a statement for NewPlan.
+// planner finds the subexpressions of a PromQL statement that this package can evaluate. It is used
+// by NewPlan.
 type planner struct {
 	lookback, subqueryStep int64
 	leaves                 map[*labels.Matcher]*Leaf
 	all                    []*Leaf
 }
 
-// walk replaces each leaf in *e with a placeholder selector. g holds the timestamps at which *e is
-// evaluated.
+// walk replaces each subexpression of *e that this package can evaluate with a placeholder
+// selector. g holds the timestamps at which *e is evaluated.
 func (p *planner) walk(e *parser.Expr, g grid, inSubquery bool) {
 	if g.steps() == 0 {
 		return
@@ -187,7 +188,8 @@ var aggregations = []parser.ItemType{
 	parser.SUM, parser.AVG, parser.MIN, parser.MAX, parser.COUNT, parser.GROUP, parser.STDDEV, parser.STDVAR,
 }
 
-// leaf converts e to a Leaf. It returns nil if e does not have the supported form.
+// leaf prepares e for optimized evaluation. It returns nil unless e is a selector, optionally
+// inside a supported range function, aggregation and per-value operations.
 func (p *planner) leaf(e parser.Expr, g grid, inSubquery bool) *Leaf {
 	e, after := splitOperations(e)
 	l := &Leaf{reading: reading{grid: g, window: p.lookback}, after: after}

@@ -2,9 +2,10 @@ package leaf
 
 import "github.com/prometheus/prometheus/promql"
 
-// extrapolation is the kernel for rate, increase and delta. It performs the same floating-point
-// operations in the same order as Prometheus, so the results are bit-for-bit identical. It is
-// faster because counter resets are detected once per sample instead of once per window.
+// extrapolation is the optimized implementation of rate, increase and delta. It performs the same
+// floating-point operations in the same order as Prometheus, so the results are bit-for-bit
+// identical. It is faster because counter resets are detected once per sample instead of once per
+// window.
 type extrapolation struct {
 	counter bool    // false for delta
 	rate    bool    // divide by seconds to get a per-second rate

@@ -44,7 +44,8 @@ func newResult(l *Leaf, source Source) *result {
 	return r
 }
 
-// selects reports whether a series from the shared read also matches this leaf's selector.
+// selects reports whether a series matches the selector of this result's subexpression. The check
+// is needed because several subexpressions may share the series of one broader selector.
 func (r *result) selects(lset labels.Labels) bool {
 	for _, m := range r.extraMatchers {
 		if !m.Matches(lset.Get(m.Name)) {
@@ -54,8 +55,8 @@ func (r *result) selects(lset labels.Labels) bool {
 	return true
 }
 
-// add adds the row of one series to the result. It never modifies row, but retains it if the leaf
-// has no aggregation.
+// add adds one input series to the result. row holds its value at each query step. add never
+// modifies row, but retains it if the expression has no aggregation.
 func (r *result) add(lset labels.Labels, row []float64, histograms []*histogram.FloatHistogram) (err error) {
 	if histograms == nil || slices.ContainsFunc(row, isValue) {
 		r.warnIfNotCounter(lset)
@@ -79,7 +80,8 @@ func (r *result) add(lset labels.Labels, row []float64, histograms []*histogram.
 	return r.aggregation.add(lset, row, histograms)
 }
 
-// finish completes the aggregation, if any, and stores the final rows in the Leaf.
+// finish completes the aggregation, if any, and stores the output series in the Leaf, from which
+// Leaf.Evaluate returns them.
 func (r *result) finish(warnings annotations.Annotations) (err error) {
 	r.rows.warnings.Merge(warnings)
 	r.leaf.rows = r.rows
@@ -104,9 +106,9 @@ func (r *result) finish(warnings annotations.Annotations) (err error) {
 var keepsName = map[string]bool{"first_over_time": true, "last_over_time": true}
 
 // dropName removes the metric name and the other metadata labels from lset. It returns a
-// fallbackError if two series could end up with the same labels. seen holds the hashes of the
-// earlier results. seen is nil if all series have the same metric name, because their other labels
-// then differ.
+// fallbackError if two series could end up with the same labels. To detect this, the map seen
+// collects the hashes of the label sets returned so far. The map may be nil if all series have the
+// same metric name, because duplicates are then impossible.
 func dropName(lset labels.Labels, seen map[uint64]struct{}) (labels.Labels, error) {
 	short := lset.DropReserved(schema.IsMetadataLabel)
 	if seen == nil {

@@ -59,7 +59,7 @@ func (s *rowSet) At() storage.Series {
 func (s *rowSet) Err() error                        { return nil }
 func (s *rowSet) Warnings() annotations.Annotations { return s.rows.warnings }
 
-// row implements storage.Series for one row of Rows.
+// row implements storage.Series for one output series of an evaluated subexpression.
 type row struct {
 	rows       *Rows
 	labels     labels.Labels
@@ -69,8 +69,8 @@ type row struct {
 
 func (r *row) Labels() labels.Labels { return r.labels }
 
-// errReadTwice is the error for a second iteration over a row, whose values have already been
-// released.
+// errReadTwice is the error for a second iteration over a result series. The first iteration
+// releases its values.
 var errReadTwice = errors.New("result series of a leaf expression can be read only once")
 
 // Iterator implements storage.Series.
@@ -90,8 +90,9 @@ func (r *row) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	return it
 }
 
-// rowIterator iterates over the steps of a row as samples. A step without a value yields a
-// staleness marker, so that Prometheus' engine does not look back to an earlier step.
+// rowIterator iterates over one output series and yields one sample per query step. A step without
+// a value yields a staleness marker, so that Prometheus' engine does not look back to an earlier
+// step.
 type rowIterator struct {
 	grid       grid
 	values     []float64

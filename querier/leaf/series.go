@@ -14,8 +14,8 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// evaluator converts the chunks of each series in a batch to a row with one value per step. Only
-// one goroutine may use it at a time.
+// evaluator decodes the chunks of a series and computes the value of a selector or range function
+// at each query step. Only one goroutine may use it at a time.
 type evaluator struct {
 	ctx     context.Context //nolint:containedctx // The evaluator does not outlive the evaluation.
 	visited int             // samples processed since ctx was last checked
@@ -28,7 +28,8 @@ type evaluator struct {
 	helper promql.EvalNodeHelper
 }
 
-// newEvaluator returns an evaluator for l that ignores samples before from.
+// newEvaluator returns an evaluator for the subexpression l. It ignores samples with timestamps
+// before the argument from.
 func newEvaluator(ctx context.Context, l *Leaf, from int64) *evaluator {
 	e := &evaluator{ctx: ctx, leaf: l, in: make(promql.Matrix, 1)}
 	e.window.from, e.window.keepStale = from, l.call == nil
@@ -68,7 +69,8 @@ func recoverError(err *error) {
 	}
 }
 
-// evaluate computes the rows of all series in b. It stores any error in b.err.
+// evaluate computes the value of each series in the batch at each query step. It stores the values
+// in b.rows and any error in b.err.
 func (e *evaluator) evaluate(b *batch) {
 	defer recoverError(&b.err)
 	steps, begin := e.leaf.grid.steps(), 0
@@ -102,9 +104,9 @@ func (e *evaluator) evaluate(b *batch) {
 	}
 }
 
-// newest evaluates a plain selector by filling row with the latest sample of each lookback window.
-// A step has no value if that sample is a staleness marker. newest returns the number of steps with
-// a value.
+// newest evaluates an instant vector selector for one series. For each query step, it stores the
+// latest sample of the lookback window in the slice row. A step has no value if that sample is a
+// staleness marker. newest returns the number of steps with a value.
 func (e *evaluator) newest(row []float64) (values int, err error) {
 	l := e.leaf
 	to := l.grid.start - l.offset
@@ -124,8 +126,9 @@ func (e *evaluator) newest(row []float64) (values int, err error) {
 	return values, nil
 }
 
-// slide fills row with the kernel's result for each window, and returns the number of steps with a
-// value.
+// slide evaluates a range function for one series with this package's optimized sliding-window
+// implementation. It stores one value per query step in the slice row, and returns the number of
+// steps with a value.
 func (e *evaluator) slide(row []float64, lset labels.Labels, annos *annotations.Annotations) (values int, err error) {
 	l := e.leaf
 	e.kernel.reset()
@@ -161,8 +164,8 @@ const (
 	// samplesPerContextCheck is the number of samples to process between two checks for
 	// cancellation. That takes a few milliseconds, or ten times as long for functions that sort.
 	samplesPerContextCheck = 1 << 20
-	// histogramCost is the number of float samples that one histogram counts as towards
-	// samplesPerContextCheck.
+	// histogramCost makes histograms trigger cancellation checks more often, because they are
+	// slower to process. One histogram counts as this many float samples.
 	histogramCost = 256
 )
 
@@ -176,8 +179,9 @@ func (e *evaluator) countSamples(samples int) error {
 	return context.Cause(e.ctx)
 }
 
-// apply fills row by calling Prometheus' own function for each non-empty window, and returns the
-// number of steps with a value.
+// apply evaluates a range function for one series by calling Prometheus' implementation for each
+// non-empty window. It stores one value per query step in the slice row, and returns the number of
+// steps with a value.
 func (e *evaluator) apply(row []float64, lset labels.Labels, annos *annotations.Annotations) (values int, err error) {
 	l := e.leaf
 	e.in[0].Metric = lset

@@ -6,8 +6,10 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// assignReaders lets leaf expressions share one read of their series. A leaf can use the read of
-// another leaf if their readings are equal and its matchers include all matchers of the other leaf.
+// assignReaders lets subexpressions share one read of their series. For example,
+// rate(x{job="a"}[5m]) can filter the results of rate(x[5m]) instead of reading the series again.
+// Both must have the same function, window and steps, and the first must have all matchers of the
+// second.
 func assignReaders(all []*Leaf) {
 	slices.SortStableFunc(all, func(a, b *Leaf) int { return len(a.selector.LabelMatchers) - len(b.selector.LabelMatchers) })
 	var readers []*Leaf

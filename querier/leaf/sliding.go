@@ -47,7 +47,7 @@ func newKernel(l *Leaf) kernel {
 	return nil
 }
 
-// extreme is the kernel for max_over_time (sign 1) and min_over_time (sign -1).
+// extreme is the optimized implementation of max_over_time (sign 1) and min_over_time (sign -1).
 type extreme struct {
 	sign float64
 	// candidates is a monotonic queue of the samples that no later sample exceeds, in time order.
@@ -85,7 +85,7 @@ func (x *extreme) value(w *window, points []promql.FPoint, _, _ int64) (float64,
 	return x.candidates[x.passed].F, true
 }
 
-// total is the kernel for sum_over_time and, if mean is true, for avg_over_time.
+// total is the optimized implementation of sum_over_time and, if mean is true, of avg_over_time.
 type total struct{ mean bool }
 
 func (total) reset() {}
@@ -119,15 +119,16 @@ func kahanAdd(f, sum, compensation float64) (newSum, newCompensation float64) {
 
 func isFinite(f float64) bool { return f-f == 0 }
 
-// quantile is the kernel for quantile_over_time with 0 ≤ q ≤ 1.
+// quantile is the optimized implementation of quantile_over_time for 0 ≤ q ≤ 1.
 type quantile struct {
 	q      float64
 	zeros  bool      // a negative zero was seen; the sort order of -0 and +0 is unspecified
 	sorted []float64 // the window's values in ascending order, with NaN first
 }
 
-// maxIncrementalUpdates is the number of insertions and deletions above which sorting the whole
-// window is faster. Each update moves half of the window on average.
+// maxIncrementalUpdates determines how quantile_over_time keeps its window sorted. If more samples
+// than this enter or leave the window in one step, sorting it again is faster than inserting and
+// deleting them one by one. Each insertion or deletion moves half of the window on average.
 const maxIncrementalUpdates = 128
 
 func (x *quantile) reset() { x.sorted, x.zeros = x.sorted[:0], false }

@@ -31,7 +31,8 @@ type window struct {
 	useReference       bool // set by a kernel if Prometheus' own function must compute this window
 }
 
-// reset starts a new series that consists of runs.
+// reset prepares the window for a new series, whose samples are given as consecutive time ranges
+// (runs).
 func (w *window) reset(runs []samplemerge.Run) {
 	w.runs, w.points, w.begin, w.end = runs, w.points[:0], 0, 0
 	w.resets, w.passed = w.resets[:0], 0
@@ -68,8 +69,8 @@ func (w *window) entered() []promql.FPoint { return w.points[max(w.prevEnd, w.be
 // left returns the samples that were in the previous window but are not in the current window.
 func (w *window) left() []promql.FPoint { return w.points[w.prevBegin:min(w.begin, w.prevEnd)] }
 
-// read discards the samples that have left the window, then decodes r and appends its samples to
-// w.points.
+// read discards the samples that have left the window. It then decodes r, the next time range of
+// the series, and appends its samples to w.points.
 func (w *window) read(r *samplemerge.Run) (err error) {
 	if w.begin > 0 {
 		w.points = w.points[:copy(w.points, w.points[w.begin:])]

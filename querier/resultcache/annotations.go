@@ -17,10 +17,10 @@ type TimedAnnotation struct {
 	annotation error // never modified
 }
 
-// countedSteps is the number of trailing steps of a query that affect the count in a
-// TimedAnnotation. After the first affected step, Prometheus' engine merges the annotation with
-// itself at every step. This doubles the count each time, so earlier contributions overflow the
-// 64-bit integer.
+// countedSteps is the number of final query steps that must be evaluated to reproduce the sample
+// count in the histogram_quantile monotonicity annotation. Prometheus' engine doubles that count at
+// every step, because it merges the annotation with itself. Contributions from earlier steps are
+// therefore shifted out of the 64-bit integer.
 //
 // If the engine is fixed to count correctly, countedSteps and NeedsFirstStep become unnecessary,
 // and AddTo only has to merge.
@@ -44,9 +44,10 @@ func ExtractTimedAnnotations(annos annotations.Annotations) (timed []TimedAnnota
 	return timed, true
 }
 
-// AddTo merges d into annos, the annotations of the whole query over s. d must come from the
-// evaluation of a sub-range that ended at upTo. AddTo repeats the merge once per later step, so
-// that the count in the annotation matches an uncached evaluation.
+// AddTo adds an annotation from a sub-range of a query to annos, the annotations of the whole
+// query. The sub-range ended at the time upTo, and s holds the steps of the whole query. Like
+// Prometheus' engine, AddTo merges the annotation again for each later step, so that the count in
+// its text matches an uncached evaluation.
 func (d TimedAnnotation) AddTo(annos *annotations.Annotations, upTo int64, s Steps) {
 	var alone annotations.Annotations
 	anno := cloneAnnotation(d.annotation) // merging modifies the annotation
@@ -56,16 +57,18 @@ func (d TimedAnnotation) AddTo(annos *annotations.Annotations, upTo int64, s Ste
 	annos.Merge(alone)
 }
 
-// NeedsFirstStep reports whether the first step of d must be evaluated and merged once more to get
-// the count of an uncached evaluation. Prometheus' engine counts the first affected step half as
-// much as later steps. That is wrong for d if an annotation in existing starts earlier.
+// NeedsFirstStep reports whether the first step that the annotation applies to must be evaluated
+// and merged once more, so that the count in its text matches an uncached evaluation. Prometheus'
+// engine counts the first affected step of an evaluation only half. That needs correcting if one of
+// the given annotations from other sub-ranges starts earlier.
 func (d TimedAnnotation) NeedsFirstStep(s Steps, existing []TimedAnnotation) bool {
 	return d.Mint+countedSteps*s.Step > s.End && slices.ContainsFunc(existing, func(o TimedAnnotation) bool { return o.Mint < d.Mint })
 }
 
-// stillValid reports whether the cached annotation can be reused for a query over s in which runs
-// are evaluated again. All steps of d must lie within s, outside every run, and before the last
-// countedSteps steps.
+// stillValid reports whether the cached annotation can be reused for a query with the steps s. The
+// annotation's steps must lie within s and must not overlap the sub-ranges that are evaluated again
+// (runs). They must also precede the last countedSteps steps, which determine the count in its
+// text.
 func (d TimedAnnotation) stillValid(s Steps, runs []Steps) bool {
 	return s.Start <= d.Mint && d.Maxt+countedSteps*s.Step <= s.End &&
 		!slices.ContainsFunc(runs, func(run Steps) bool { return run.Start <= d.Maxt && d.Mint <= run.End })

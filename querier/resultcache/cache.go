@@ -64,7 +64,8 @@ func (c *Cache) Get(key Key) *Result {
 }
 
 // Put stores a result and removes any earlier result for key. One result may use at most 10% of the
-// cache. A larger result is stored without its Texts, or is not stored if it is still too large.
+// cache. A larger result is stored without its pre-encoded JSON, or is not stored if it is still
+// too large.
 func (c *Cache) Put(key Key, a *Result) {
 	e := &entry{key, a, a.bytes() + 2*int64(len(key.Query))}
 	if e.bytes > c.maxBytes/10 && a.Texts != nil {

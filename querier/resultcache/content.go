@@ -22,9 +22,10 @@ type Part struct {
 	ID uint64
 }
 
-// Content is a fingerprint of the stored samples as a function of time. If two Contents have the
-// same fingerprint at a timestamp, the samples at that timestamp are equal. It is stored as the
-// sorted list of the timestamps at which the fingerprint changes.
+// Content is a fingerprint of a tenant's stored samples for each point in time, which shows where a
+// cached result is outdated. If two Contents have the same fingerprint at a timestamp, the samples
+// at that timestamp are equal. It is stored as the sorted list of the timestamps at which the
+// fingerprint changes.
 type Content []change
 
 // change records that the fingerprint has the value to from the timestamp at onward.
@@ -33,8 +34,9 @@ type change struct {
 	to uint64
 }
 
-// NewContent returns the fingerprint of the given parts, which may be in any order. The fingerprint
-// at a timestamp is the sum of the IDs of the parts that cover it.
+// NewContent returns the fingerprint of the stored data that consists of the given sample sources,
+// such as blocks, in any order. The fingerprint at a timestamp is the sum of the IDs of the sources
+// that cover it.
 func NewContent(parts []Part) Content {
 	all := make(Content, 0, 2*len(parts))
 	for _, p := range parts {
@@ -71,8 +73,8 @@ func (c Content) fingerprintAt(t int64) (fingerprint uint64, maxt int64) {
 	return fingerprint, c[next].at - 1
 }
 
-// Changed returns the sorted time ranges inside within in which c and other have different
-// fingerprints.
+// Changed returns the sorted time ranges in which the stored samples differ between the
+// fingerprints c and other. Only the given time range is compared.
 func (c Content) Changed(other Content, within Times) (changed []Times) {
 	for t := within.Mint; t <= within.Maxt; {
 		a, maxt := c.fingerprintAt(t)

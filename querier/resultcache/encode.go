@@ -39,9 +39,9 @@ func manyFloats(matrix promql.Matrix) bool {
 	return points > manyPoints*len(matrix)
 }
 
-// EncodePoints returns the JSON encoding of the points of each series. It copies the text of points
-// that the earlier result old has already encoded. It returns nil if the matrix contains histograms
-// or has too few points per series to benefit.
+// EncodePoints returns the JSON encoding of the points of each series. To save time, it copies the
+// text of points that the previous cached result has already encoded. It returns nil if the matrix
+// contains histograms or has too few points per series to benefit.
 func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 	if !manyFloats(matrix) {
 		return nil
@@ -64,8 +64,9 @@ func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 	return texts
 }
 
-// reuseText finds the longest prefix of points that also occurs in old, whose JSON encoding is
-// text. It returns the encoding of that prefix, and the remaining points.
+// reuseText avoids encoding points as JSON again. The arguments old and text are the previously
+// cached points and their JSON encoding. reuseText returns the part of that encoding that matches
+// the first points of the new result, and the points that still need encoding.
 func reuseText(points, old []promql.FPoint, text []byte) (_ []byte, rest []promql.FPoint) {
 	skipped, _ := slices.BinarySearchFunc(old, points[0], func(a, b promql.FPoint) int { return cmp.Compare(a.T, b.T) })
 	old = old[skipped:]

@@ -76,10 +76,13 @@ func (u *Usage) Add(v Usage) {
 // samples.
 const maxMergeGap = int64(time.Hour / time.Millisecond)
 
-// Outdated returns the sub-ranges of s that must be evaluated again, because a does not cover them
-// or because their samples differ in now. The sub-ranges are sorted and aligned with the steps of
-// a. There are gaps between them, except where a long sub-range was split (see SplitsLongRanges).
-// valid lists the cached timed annotations that still apply to the remaining steps.
+// Outdated returns the sub-ranges of the query steps s that must be evaluated, because the cached
+// result does not cover them or their samples have changed. The argument now is the fingerprint of
+// the current data. The second result lists the cached annotations that still apply to the other
+// steps.
+//
+// The sub-ranges are sorted and aligned with the cached steps. There are gaps between them, except
+// where a long sub-range was split (see SplitsLongRanges).
 func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnnotation) {
 	add := func(mint, maxt int64) {
 		if run := s.within(mint, maxt); run.Start <= run.End {
@@ -123,19 +126,20 @@ func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnno
 	return parts, valid
 }
 
-// SplitsLongRanges reports whether Outdated splits a long sub-range of s into up to three parts.
-// Each timed annotation then covers fewer steps, so the annotation of the middle part stays valid
-// when the query range moves forward. At first, such a sub-range may cover the whole query range.
+// SplitsLongRanges reports whether a long outdated range of the steps s is evaluated in up to three
+// parts instead of at once. This is done if the result has annotations that apply to a range of
+// steps. One annotation for the whole range would become invalid whenever the query range moves
+// forward, whereas the annotation of the middle part stays reusable.
 func (a *Result) SplitsLongRanges(s Steps) bool {
 	return len(a.TimedAnnotations) > 0 && s.End-s.Start > 6*s.minSplitLength()
 }
 
-// minSplitLength returns the minimum length, in milliseconds, of the parts into which a sub-range
-// is split. Shorter parts cost more than they save.
+// minSplitLength returns the minimum length, in milliseconds, of the parts into which a long
+// outdated step range is split for evaluation. Shorter parts cost more than they save.
 func (s Steps) minSplitLength() int64 { return max(maxMergeGap, countedSteps*s.Step) }
 
-// mergeNearby sorts runs and merges the ones that overlap or are separated by a small gap. It
-// reuses the memory of runs.
+// mergeNearby sorts the given step ranges and merges the ranges that overlap or are separated by a
+// small gap. It reuses the memory of its argument.
 func (s Steps) mergeNearby(runs []Steps) []Steps {
 	slices.SortFunc(runs, func(a, b Steps) int { return cmp.Compare(a.Start, b.Start) })
 	n := 0
@@ -157,9 +161,9 @@ type Piece struct {
 	Matrix promql.Matrix
 }
 
-// Join builds the result for all steps of s. It takes the points from pieces, which must be in time
-// order, and fills the remaining steps from a. The returned matrix shares only labels and
-// histograms with its inputs.
+// Join builds the query result for all steps of s from newly evaluated sub-ranges and the cached
+// result. The sub-ranges in pieces must be in time order, and the cached result fills the remaining
+// steps. The returned matrix shares only labels and histograms with its inputs.
 func (a *Result) Join(s Steps, pieces []Piece) promql.Matrix {
 	var all []Piece // in time order
 	for _, p := range pieces {

@@ -4,13 +4,14 @@ import (
 	"errors"
 )
 
-// ErrRetry indicates that a response from Recent was incomplete, and that executing the query again
-// may succeed. This happens if an ingester becomes unreachable during the read, or deletes blocks
-// that the plan relies on. Implementations of Recent wrap ErrRetry.
+// ErrRetry indicates that a response from the ingesters was incomplete, and that executing the
+// query again may succeed. This happens if an ingester becomes unreachable during the read, or
+// deletes local blocks that the query needs. Implementations of Recent wrap ErrRetry.
 var ErrRetry = errors.New("read from ingesters was interrupted")
 
-// errOutdatedPlan indicates that ingesters have deleted local blocks that the pinned manifest
-// version does not list.
+// errOutdatedPlan indicates that a query must start over with a newer manifest. Ingesters have
+// deleted local blocks that the query's manifest version does not list yet, so the query would miss
+// their samples.
 var errOutdatedPlan = errors.New("retry the query")
 
 // MaxAttempts limits how often a query is executed or planned. Even a second plan is rare.

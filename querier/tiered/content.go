@@ -10,30 +10,33 @@ import (
 	"github.com/duramendb/duramen/querier/resultcache"
 )
 
-// HasWarnings reports whether the latest plan has warnings, for example about lost samples.
+// HasWarnings reports whether the query has warnings about its data sources, for example that
+// samples in its time range were lost.
 func (q *Querier) HasWarnings() bool { return len(q.tiers.warnings) > 0 }
 
-// Cacheable reports whether Content accounts for all series that ingesters have returned so far.
-// Any read can make it false, so call it after the last read. It may be called after Close.
+// Cacheable reports whether the query's result may be cached. That is the case if the fingerprint
+// from Content describes all series that ingesters have returned so far. Any read can make it
+// false, so call it after the last read. It may be called after Close.
 func (q *Querier) Cacheable() bool {
 	return q.cacheable && !slices.ContainsFunc(q.stable, func(s StableQuerier) bool { return !s.Cacheable() })
 }
 
-// maxIntervals limits the ingester write-count intervals that Content examines. It equals about two
-// weeks. Beyond that, the comparison costs more than the cache saves.
+// maxIntervals limits the time range of ingester data that is fingerprinted for the result cache.
+// Ingesters count their writes per time interval, and this many intervals cover about two weeks.
+// Beyond that, comparing the counts costs more than the cache saves.
 const maxIntervals = 4096
 
-// Content returns a fingerprint, by time range, of the data that the latest plan reads. The result
-// cache compares fingerprints to find the steps that it must evaluate again. Content returns nil if
-// the range has more than maxIntervals intervals in the ingesters.
+// Content returns a fingerprint, by time range, of the data that the query reads. The result cache
+// compares fingerprints to find the steps that it must evaluate again. Content returns nil if the
+// range of the ingester data is too long (see maxIntervals).
 //
 // Blocks are identified by their ULIDs, so a compaction changes the fingerprint. This is necessary
 // because compacting some blocks can resolve conflicting samples differently than merging all of
 // them at query time.
 //
-// Ingester data is identified by write counts. Every read quorum contains an ingester that
-// acknowledged each write, so there is no new sample if all counts of one quorum are unchanged.
-// Times outside the retention period have no content.
+// Ingester data is identified by the number of writes per time interval. Every read quorum contains
+// an ingester that acknowledged each write, so there is no new sample if all counts of one quorum
+// are unchanged. Times outside the retention period have no content.
 func (q *Querier) Content() resultcache.Content {
 	from, parts := max(q.mint, q.tiers.retentionStart), []resultcache.Part(nil)
 	add := func(mint, maxt int64, id uint64) {

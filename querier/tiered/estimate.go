@@ -14,8 +14,8 @@ type estimator interface {
 	Estimate(ctx context.Context, matchers ...*labels.Matcher) (reader.Estimate, error)
 }
 
-// Estimate returns how much a selection would read from blocks. It returns zero if the plan has no
-// blocks or the Store cannot estimate.
+// Estimate returns how much data a Select with these matchers would read from blocks. It returns
+// zero if the query reads no blocks or the Store cannot estimate.
 func (q *Querier) Estimate(ctx context.Context, matchers ...*labels.Matcher) (reader.Estimate, error) {
 	from, err := q.currentPlan(ctx)
 	blocks, ok := from.store.(estimator)

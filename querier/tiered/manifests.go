@@ -25,14 +25,15 @@ const (
 	// freshnessPeriod is how long queries use a refreshed manifest without another refresh, unless
 	// a newer version was announced.
 	freshnessPeriod = pollInterval + 2*time.Second
-	// refreshBackoff is how long queries skip optional refreshes after a refresh has failed.
+	// refreshBackoff is how long queries keep using the manifest in memory, without trying the
+	// bucket, after a manifest refresh has failed.
 	refreshBackoff = 3 * time.Second
 	// maxManifestAge is how long a manifest may be used while it cannot be refreshed. The objects
 	// of a block stay in the bucket for longer than this after the block is removed from the
 	// manifest.
 	maxManifestAge = 30 * time.Minute
-	// refreshWait limits how long a query waits for an optional refresh. pollTimeout limits one
-	// round of polling.
+	// refreshWait limits how long a query waits for a manifest refresh if it can fall back to the
+	// manifest in memory. pollTimeout limits one round of background refreshes.
 	refreshWait, pollTimeout = time.Second, 10 * time.Second
 	// pollIdleTimeout is how long a tenant is polled after its last query.
 	pollIdleTimeout = 5 * time.Minute
@@ -64,15 +65,15 @@ type manifestTracker struct {
 	mu           sync.Mutex
 	tenants      map[string]*manifestState
 	lastSequence sequence
-	// departures identifies the set of ingesters that have permanently left the ring, and
+	// departures is a hash of the set of ingesters that have permanently left the ring, and
 	// departedAt is when this process learned of it. The data of these ingesters exists only in the
 	// bucket, so queries must not use a manifest that was refreshed before departedAt.
 	departures uint64
 	departedAt sequence
 }
 
-// sequence is a logical clock. It orders the starts of manifest refreshes relative to the reports
-// of ingesters.
+// sequence is a logical clock. It shows whether a manifest refresh started after an ingester
+// reported that samples had moved to the bucket, in which case the manifest lists these samples.
 type sequence uint64
 
 // manifestState is the refresh state of one tenant's manifest. A zero time means never.
@@ -85,8 +86,8 @@ type manifestState struct {
 	seenEmpty    time.Time // last time that the tenant had neither a manifest nor a block
 	version      uint64    // result of the last refresh; 0 if the tenant has no manifest
 
-	// floor is the highest floor that an ingester has reported, and floorAt is when it did. Since
-	// then, samples older than floor may exist only in the bucket.
+	// floor is the latest time from which an ingester has reported that it still holds all samples,
+	// and floorAt is when it reported this. Older samples may exist only in the bucket.
 	floor   int64
 	floorAt sequence
 	// deletions caches the parsed series deletions of the manifest deletionsOf, because parsing
@@ -108,12 +109,13 @@ func (v *manifestTracker) nextSequence() sequence {
 	return v.lastSequence
 }
 
-// cut returns the boundary between the tiers, as far as it is known before planning. Ingesters
-// alone serve all samples at or after the cut. It also returns the known departures, and the
-// logical time after which the manifest of a query below the cut must have been refreshed.
+// cut returns the timestamp that divides a query between blocks and ingesters. Ingesters alone
+// serve all samples at or after it. The result departures is a hash of the ingesters that are known
+// to have left the ring. A query for older samples needs a manifest that was refreshed after the
+// logical time in the last result.
 //
-// If stable is true, the cut advances only every 30 minutes. Samples that the cut passes are read
-// from blocks from then on, which invalidates cached results for their time range.
+// If stable is true, the timestamp advances only every 30 minutes. Each advance moves samples from
+// ingesters to blocks, which invalidates cached results for their time range.
 func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departures uint64, since sequence) {
 	cut = v.now().Add(-recentRange).UnixMilli()
 	if stable {
@@ -129,8 +131,9 @@ func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departur
 	return cut, v.departures, since
 }
 
-// recordCoverage records the floor and the departures that ingesters reported when they could not
-// serve a plan.
+// recordCoverage records that ingesters no longer hold samples that a query expected from them,
+// because they deleted local blocks or left the ring. Later queries then refresh the manifest and
+// read these samples from the bucket.
 func (v *manifestTracker) recordCoverage(tenantID string, coverage ingesterapi.Coverage) {
 	now := v.nextSequence()
 	v.update(tenantID, func(k *manifestState) {
@@ -168,13 +171,13 @@ func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*to
 	return set.InRange(mint, maxt), nil
 }
 
-// pin returns the manifest for a query that reads blocks. It uses the manifest in memory if that
-// was refreshed within freshnessPeriod and no newer version was announced. Otherwise it refreshes
-// the manifest.
+// pin returns the manifest version that a query uses to find its blocks. It uses the manifest in
+// memory if that was refreshed within freshnessPeriod and no newer version was announced. Otherwise
+// it refreshes the manifest.
 //
-// If the refresh fails, pin falls back to a manifest of up to maxManifestAge. It never returns a
-// manifest that was refreshed before since. If there is no usable manifest, it returns the error of
-// the bucket.
+// If the refresh fails, pin falls back to a manifest that is at most maxManifestAge old. The
+// argument since is a logical time, and a manifest that was refreshed before it is never returned.
+// If there is no usable manifest, pin returns the error of the bucket.
 func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequence) (*manifest.Manifest, error) {
 	now := v.now()
 	k := v.recordQuery(tenantID, now)
@@ -205,9 +208,9 @@ func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequen
 }
 
 // peek returns the manifest for a query that reads only from ingesters. Such a query needs the
-// manifest only for series deletions and lost ranges, so peek waits at most refreshWait for the
-// bucket. If the refresh fails, it returns the manifest in memory, or an empty manifest. warning is
-// not nil if the result may lack deletions.
+// manifest only to hide deleted series and to warn about lost samples, so peek waits at most
+// refreshWait for the bucket. If the refresh fails, it returns the manifest in memory, or an empty
+// manifest. The warning is not nil if the result may lack deletions.
 func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifest.Manifest, warning error) {
 	now := v.now()
 	k := v.recordQuery(tenantID, now)

@@ -20,12 +20,13 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// recentRange is how far back queries read from ingesters alone. Ingesters keep 12 hours. The
-// remaining hour lets them delete local blocks without affecting running queries. The stable cut of
-// a cacheable query uses up to half of that hour.
+// recentRange is how far back queries read from ingesters alone, without blocks. Ingesters keep 12
+// hours. The margin of one hour lets them delete local blocks without affecting running queries.
+// Cacheable queries round the boundary down by up to 30 minutes, which uses half of the margin.
 const recentRange = 11 * time.Hour
 
-// plan describes which tier serves which part of a query's time range.
+// plan describes which part of a query's time range is read from blocks and which part from
+// ingesters.
 type plan struct {
 	view ingesterapi.PinnedManifest
 	// blocks are the blocks of the manifest that overlap [mint, storeMaxt]. If there are none, the
@@ -43,9 +44,9 @@ type plan struct {
 	lost     bool // true if samples in the time range are known to be lost
 }
 
-// makePlan splits [mint, maxt] at cut, the time from which ingesters serve all samples, and selects
-// the blocks for the older part. It is a pure function. m may be nil only if mint is at or after
-// cut.
+// makePlan divides the query range [mint, maxt] between blocks and ingesters. Ingesters serve all
+// samples from the timestamp cut onward, and the blocks for the older part are selected from the
+// manifest m. It is a pure function. m may be nil only if there is no older part.
 func makePlan(m *manifest.Manifest, cut, mint, maxt int64) plan {
 	p := plan{view: ingesterapi.PinnedManifest{Cut: cut}}
 	if m == nil {
@@ -65,7 +66,8 @@ func makePlan(m *manifest.Manifest, cut, mint, maxt int64) plan {
 	return p
 }
 
-// tiers is a plan together with the open queriers of both tiers.
+// tiers holds the open queriers for the two sources of a query, ingesters and blocks, and the plan
+// that divides the time range between them.
 type tiers struct {
 	plan
 
@@ -86,9 +88,9 @@ func (t tiers) Close() error {
 	return err
 }
 
-// open makes a plan and opens both tiers. It opens the ingesters first, because they report whether
-// they still hold all samples that the plan expects from them. If they do not, open returns
-// errOutdatedPlan.
+// open divides the query's time range between ingesters and blocks, and opens a querier for each.
+// It contacts the ingesters first, because they report whether they still hold all samples that are
+// expected from them. If they do not, open returns errOutdatedPlan.
 //
 // If fresh is true, the manifest is refreshed from the bucket first. Samples outside the tenant's
 // retention period are excluded.
@@ -138,7 +140,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 	return out, nil
 }
 
-// openRecent opens the querier of the recent tier.
+// openRecent opens the querier that reads recent samples from ingesters.
 func (q *Querier) openRecent(
 	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
@@ -154,10 +156,10 @@ func (q *Querier) openRecent(
 	return recent, coverage, nil
 }
 
-// plan makes the plan for [mint, maxt]. If the range starts before cut, plan pins a manifest that
-// was refreshed after since. Otherwise it requires no manifest, so that recent samples can be
-// queried while the bucket is unavailable. Known series deletions and lost ranges apply in both
-// cases.
+// plan decides which blocks a query over [mint, maxt] reads. Ingesters serve all samples from the
+// timestamp cut onward. A query that starts earlier needs a manifest that was refreshed after the
+// logical time passed as since. Other queries need no manifest, so they work while the bucket is
+// unavailable. In both cases, known series deletions and warnings about lost samples apply.
 func (s *Storage) plan(ctx context.Context, tenantID string, cut, mint, maxt int64, since sequence) (p plan, err error) {
 	var (
 		m       *manifest.Manifest
@@ -191,7 +193,8 @@ func (s *Storage) plan(ctx context.Context, tenantID string, cut, mint, maxt int
 	return p, err
 }
 
-// pin returns the manifest for reading samples before cut. It fails if the tenant has blocks but no
+// pin returns the manifest version with which a query reads samples from blocks. The timestamp cut,
+// at which ingesters take over, is used in errors. pin fails if the tenant has blocks but no
 // manifest.
 func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since sequence) (*manifest.Manifest, error) {
 	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
@@ -260,9 +263,9 @@ func formatRange(mint, maxt int64) string {
 
 func formatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// Reads from the bucket time out before the query does, by a tenth of the remaining time and by at
-// most 2 seconds. The query then fails with the store's error, which names the slow operation,
-// instead of a generic PromQL timeout.
+// Reads from the bucket time out shortly before the query does. The query then fails with an error
+// that names the slow operation, instead of a generic PromQL timeout. The margin is a tenth of the
+// remaining time, and at most 2 seconds.
 const (
 	storeMargin    = 10
 	maxStoreMargin = 2 * time.Second

@@ -36,14 +36,16 @@ type Accountant interface {
 	HoldSeries(storage.ChunkSeries) error
 	// LimitLabelHints lowers the limit in hints, which may be nil, according to the available memory.
 	LimitLabelHints(hints *storage.LabelHints) *storage.LabelHints
-	// HoldStrings counts the label names or values that the two tiers returned.
+	// HoldStrings counts the memory of the label names or values that ingesters (recent) and blocks
+	// (store) returned.
 	HoldStrings(recent, store []string) error
 	// Checkpoint returns a function that resets the counts to their current values.
 	Checkpoint() (restore func())
 }
 
-// Querier is a storage.Querier over both tiers. It takes the tenant from the context of its first
-// call. Only one goroutine may use it, because a querier of a TSDB head has the same restriction.
+// Querier is a storage.Querier that merges samples from ingesters and from blocks in the bucket. It
+// takes the tenant from the context of its first call. Only one goroutine may use it, because a
+// querier of a TSDB head has the same restriction.
 type Querier struct {
 	storage    *Storage
 	mint, maxt int64
@@ -63,17 +65,19 @@ type Querier struct {
 
 // NewQuerier returns a querier for samples in [mint, maxt], in milliseconds since the Unix epoch.
 //
-// Set cacheable if the result may be cached. The querier then returns sorted series, moves the
-// boundary between the tiers less often, and prefers the same replicas for each query.
+// Set cacheable if the result may be cached. The querier then returns sorted series. To keep cached
+// results valid for longer, it also moves the time boundary between blocks and ingesters less
+// often, and prefers the same replicas for each query.
 func (s *Storage) NewQuerier(mint, maxt int64, accountant Accountant, cacheable bool) *Querier {
 	return &Querier{storage: s, mint: mint, maxt: maxt, accountant: accountant, cacheable: cacheable}
 }
 
-// Plan pins a manifest and opens both tiers for an attempt. It reports whether it made a new plan,
-// which it does on the first call and once for each retry. If ingesters report that the plan is
-// outdated, Plan starts over with a fresh manifest. After an error, the next call tries again.
+// Plan selects the blocks and ingesters that one attempt of the query reads, and opens their
+// queriers. It reports whether it made a new selection, which it does on the first call and once
+// for each retry. If ingesters report that the manifest is outdated, Plan starts over with a fresh
+// manifest. After an error, the next call tries again.
 //
-// Reads use the latest plan. If there is none, they plan a first attempt.
+// Reads use the latest selection, and call Plan themselves if there is none.
 func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err error) {
 	id, err := tenant.FromContext(ctx)
 	switch {
@@ -106,7 +110,8 @@ func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err e
 	return true, nil
 }
 
-// currentPlan returns the tiers of the latest plan, and plans a first attempt if there is none.
+// currentPlan returns the open ingester and block queriers of the current query attempt. It opens
+// them if Plan has not been called yet.
 func (q *Querier) currentPlan(ctx context.Context) (tiers, error) {
 	attempt := q.attempt
 	if !q.planned {
@@ -116,13 +121,15 @@ func (q *Querier) currentPlan(ctx context.Context) (tiers, error) {
 	return q.tiers, err
 }
 
-// RetentionStart returns the oldest timestamp that the latest plan shows, or math.MinInt64.
+// RetentionStart returns the oldest timestamp that the tenant's retention period allows this query
+// to return, or math.MinInt64 if there is no limit.
 func (q *Querier) RetentionStart() int64 { return q.tiers.retentionStart }
 
-// HasDeletions reports whether a series deletion overlaps the time range of the latest plan.
+// HasDeletions reports whether a series deletion overlaps the query's time range, according to the
+// manifest that the last call of Plan used.
 func (q *Querier) HasDeletions() bool { return !q.tiers.deletions.Empty() }
 
-// Close closes both tiers. Further calls do nothing.
+// Close closes the ingester and block queriers. Further calls do nothing.
 func (q *Querier) Close() error {
 	if q.closed {
 		return nil
@@ -177,9 +184,9 @@ func (q *Querier) LabelNames(
 	})
 }
 
-// mergeLabels reads label names or values from both tiers, and returns their sorted union up to the
-// limit in hints. It copies the strings of ingesters, because they may point into a memory-mapped
-// file that is unmapped after Close.
+// mergeLabels reads label names or values from ingesters and blocks, and returns their sorted union
+// up to the limit in hints. It copies the strings of ingesters, because they may point into a
+// memory-mapped file that is unmapped after Close.
 func (q *Querier) mergeLabels(
 	ctx context.Context, hints *storage.LabelHints,
 	read func(context.Context, storage.ChunkQuerier, *storage.LabelHints) ([]string, annotations.Annotations, error),
@@ -240,10 +247,10 @@ const (
 	storeTier
 )
 
-// readBoth calls read for both tiers concurrently and waits for both results. The recent tier is
-// read on the calling goroutine, which is the only goroutine that may use its querier. A panic
-// while reading blocks is converted to a result by failed, so that it fails the query and not the
-// process.
+// readBoth calls read concurrently for ingesters and for blocks, and returns both results.
+// Ingesters are read on the calling goroutine, which is the only goroutine that may use their
+// querier. If reading blocks panics, the callback failed turns the panic into an error result, so
+// that the query fails and not the process.
 func readBoth[A any](ctx context.Context, t tiers, read func(tier, storage.ChunkQuerier) A, failed func(error) A) (recent, store A) {
 	if !t.both {
 		return read(recentTier, t.recent), store
@@ -277,8 +284,8 @@ func (q *Querier) CheckLength(ctx context.Context, hints *storage.SelectHints) e
 	return checkLength(q.storage.limits, id, q.storage.cfg.LookbackDelta, q.mint, q.maxt, hints)
 }
 
-// SelectUntrimmed returns the merged series of both tiers, in any order. Chunks may have samples
-// outside [mint, maxt] and before RetentionStart, which the caller must skip.
+// SelectUntrimmed returns the merged series of ingesters and blocks, in any order. Chunks may have
+// samples outside [mint, maxt] and before RetentionStart, which the caller must skip.
 func (q *Querier) SelectUntrimmed(ctx context.Context, mint, maxt int64, matchers []*labels.Matcher) storage.ChunkSeriesSet {
 	hints := &storage.SelectHints{Start: mint, End: maxt}
 	if err := q.CheckLength(ctx, hints); err != nil {
@@ -287,9 +294,9 @@ func (q *Querier) SelectUntrimmed(ctx context.Context, mint, maxt int64, matcher
 	return q.selectBoth(ctx, false, hints, matchers, q.accountant.CountSeries)
 }
 
-// selectBoth returns the merged series of both tiers. The set fails if either tier fails, or if
-// count returns an error for a series. It does not check the maximum query length, because a series
-// list is exempt from that limit even if it has to read samples.
+// selectBoth returns the merged series of ingesters and blocks. The set fails if either source
+// fails, or if the callback count rejects a series. The maximum query length is not checked here,
+// because requests to the series API are exempt from that limit even if they have to read samples.
 func (q *Querier) selectBoth(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher, count func(storage.ChunkSeries) error,
 ) storage.ChunkSeriesSet {

@@ -54,8 +54,9 @@ func (q *Querier) listIndexed(
 	return found, set.Warnings(), set.Err()
 }
 
-// maxDeletionSelectors is the highest number of deletion selectors for which withoutDeleted runs
-// separate selections.
+// maxDeletionSelectors determines how a series listing checks for deleted series. Up to this many
+// deletion selectors are queried one by one. If there are more, the samples of all listed series
+// are read in a single Select.
 const maxDeletionSelectors = 8
 
 // withoutDeleted removes the series whose samples in the range of hints are all deleted. Indexes do

@@ -21,19 +21,20 @@ import (
 	"github.com/duramendb/duramen/internal/wallclock"
 )
 
-// Recent reads samples from ingesters. For a given view, it must return every sample with t ≥
-// view.Cut, and every sample of any age that manifest version view.Version does not list. It may
-// return more, because the merge removes duplicates.
+// Recent reads samples from ingesters. The argument view describes which samples the query reads
+// from blocks, and Recent must return the rest. That is every sample at or after view.Cut, and
+// every older sample that is in no block of manifest version view.Version. It may return more,
+// because the merge removes duplicates.
 //
 // One goroutine uses and closes the returned querier. The returned Coverage reports whether the
-// ingesters still hold all samples that the view requires.
+// ingesters still hold all required samples.
 type Recent interface {
 	ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
 		storage.ChunkQuerier, ingesterapi.Coverage, error)
 }
 
-// ReplicatedRecent is an optional interface of a Recent that can choose between replicas. Storage
-// uses it for queries whose result will be cached.
+// ReplicatedRecent is an optional interface of an ingester reader ([Recent]) that can choose
+// between replicas. Storage uses it for queries whose result will be cached.
 type ReplicatedRecent interface {
 	// StableChunkQuerier is like Recent.ChunkQuerier, but prefers the same replicas for every query of
 	// a tenant. A cached result stays valid only while the same replicas report the same write counts.
@@ -41,18 +42,20 @@ type ReplicatedRecent interface {
 		StableQuerier, ingesterapi.Coverage, error)
 }
 
-// StableQuerier is the querier of a ReplicatedRecent.
+// StableQuerier is an ingester querier that prefers the same replicas for every query of a tenant,
+// so that cached results stay valid. ReplicatedRecent returns it.
 type StableQuerier interface {
 	storage.ChunkQuerier
-	// Cacheable reports whether the write counts in Coverage.Stored describe all series returned so far.
-	// It is false if other replicas responded, if samples may be missing, or if a replica does not
-	// count its writes. It may be called after Close.
+	// Cacheable reports whether the result may be cached. That requires that the ingesters' write
+	// counters (Coverage.Stored) describe all series returned so far. It is false if other replicas
+	// responded, if samples may be missing, or if a replica does not count its writes. It may be
+	// called after Close.
 	Cacheable() bool
 }
 
 // Store reads samples from blocks in the bucket. Its querier must return the samples of exactly the
-// given blocks, or an error. It must omit samples covered by the deletions in hidden that apply to
-// a block. It must stay within [mint, maxt] regardless of the hints.
+// given blocks, or an error. It must omit the samples that the given series deletions cover, and
+// must stay within [mint, maxt] regardless of the hints.
 type Store interface {
 	ChunkQuerier(tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (
 		storage.ChunkQuerier, error)
@@ -63,8 +66,9 @@ type Store interface {
 type Manifests interface {
 	// Known returns the manifest in memory, or nil. It performs no I/O.
 	Known(tenant string) *manifest.Manifest
-	// Unlisted returns the ID of a complete block of a tenant that has no manifest and has not been
-	// reconciled yet. It returns the zero ULID if there is no such block.
+	// FindUnlistedBlock checks whether a tenant without a manifest has blocks that still have to be
+	// added to one. It returns the ID of one such complete block, or the zero ULID if there is
+	// none.
 	FindUnlistedBlock(ctx context.Context, tenant string) (ulid.ULID, error)
 	// Current returns the newest known manifest. It reads from the bucket only if no manifest is in
 	// memory.
@@ -90,12 +94,13 @@ type Limits interface {
 type Config struct {
 	// LookbackDelta is added to Limits.MaxQueryLength, because PromQL adds it to every selector.
 	LookbackDelta time.Duration
-	// ClockCheck must accept the current time before retention hides any samples.
+	// ClockCheck detects a wrong system clock. Queries hide samples beyond the retention period
+	// only while it reports the clock as trustworthy.
 	ClockCheck wallclock.Check
 }
 
-// Storage creates queriers over both tiers and keeps the manifests of queried tenants up to date.
-// It is safe for concurrent use.
+// Storage creates queriers that merge samples from ingesters and blocks, and keeps the manifests of
+// queried tenants up to date. It is safe for concurrent use.
 type Storage struct {
 	cfg       Config
 	recent    Recent

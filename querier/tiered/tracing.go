@@ -12,7 +12,8 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// endPlanSpan records a plan and its error in span, and ends the span.
+// endPlanSpan ends the trace span of query planning, after recording the plan p and any error in
+// it.
 func endPlanSpan(span tracing.Span, tenantID string, p plan, err error) {
 	span.String("tenant", tenantID)
 	span.Int("boundary_ms", p.view.Cut)
@@ -22,9 +23,9 @@ func endPlanSpan(span tracing.Span, tenantID string, p plan, err error) {
 	span.End()
 }
 
-// tierSpan is the trace span of a Select on one tier. It ends when the last series has been
-// returned. Samples in blocks are read later, during iteration, so child spans for bucket requests
-// may end after it.
+// tierSpan is the trace span of a Select on either ingesters or blocks. It ends when the last
+// series has been returned. Samples in blocks are read later, during iteration, so child spans for
+// bucket requests may end after it.
 type tierSpan struct {
 	ctx    context.Context //nolint:containedctx // The context belongs to one Select.
 	span   tracing.Span
@@ -49,8 +50,8 @@ func (s *tierSpan) end(err error) {
 	s.span.End()
 }
 
-// startSelects returns the context and span of a Select for each tier. Querier.Close ends the spans
-// of sets that were not read to the end.
+// startSelects starts the trace spans of a Select, one for ingesters and one for blocks.
+// Querier.Close ends the spans of series sets that were not read to the end.
 func (q *Querier) startSelects(ctx context.Context, both bool, matchers []*labels.Matcher) [2]*tierSpan {
 	spans := [2]*tierSpan{{ctx: ctx}, {ctx: ctx}}
 	if both {
@@ -76,7 +77,8 @@ func (q *Querier) startSelects(ctx context.Context, both bool, matchers []*label
 	return spans
 }
 
-// traced wraps a set so that it counts its series in s, and ends s after the last series.
+// traced wraps a series set so that it counts its series in the trace span s, and ends the span
+// after the last series.
 func traced(ctx context.Context, s *tierSpan, from storage.ChunkSeriesSet) storage.ChunkSeriesSet {
 	if !s.span.Recording() {
 		return from
