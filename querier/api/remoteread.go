@@ -119,7 +119,7 @@ func decodeReadRequest(body io.Reader) (*prompb.ReadRequest, error) {
 		return nil, err
 	}
 	if size > maxReadRequestBytes || len(compressed) > maxCompressed {
-		return nil, fmt.Errorf("the request exceeds the limit of %d bytes", maxReadRequestBytes)
+		return nil, fmt.Errorf("the remote read request exceeds the limit of %d bytes", maxReadRequestBytes)
 	}
 
 	raw, err := snappy.Decode(nil, compressed)

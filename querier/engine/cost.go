@@ -433,7 +433,7 @@ func (g *growth) add(lset labels.Labels) {
 // far. The Prometheus engine does not check for cancellation during this work.
 func (g *growth) checkMatching() error {
 	if steps := g.matchSteps(); steps > maxVisits {
-		return errkind.New(errkind.Unprocessable, "the regular expressions of label_replace need at least %.0f steps, which exceeds the limit of %.0f; simplify them or select fewer series", steps, float64(maxVisits))
+		return errkind.New(errkind.Unprocessable, "the regular expressions of label_replace need at least %.0f matching steps, which exceeds the limit of %.0f; simplify them or select fewer series", steps, float64(maxVisits))
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ import (
 
 // errTooSlow means that an ingester did not respond within lightweightTimeout to a request that it
 // normally serves almost immediately.
-var errTooSlow = fmt.Errorf("request timed out: %w", ingesterapi.ErrUnreachable)
+var errTooSlow = fmt.Errorf("ingester request timed out: %w", ingesterapi.ErrUnreachable)
 
 // retryAfter is the retry delay that clients receive if a query finds no quorum. Remote-write
 // clients receive the same delay.

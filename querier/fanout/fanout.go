@@ -190,7 +190,7 @@ func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.Pin
 			},
 		})
 		if err != nil {
-			return nil, ingesterapi.Coverage{Floor: math.MinInt64}, fmt.Errorf("plan with ingesters: %w", err)
+			return nil, ingesterapi.Coverage{Floor: math.MinInt64}, fmt.Errorf("select ingesters for the query: %w", err)
 		}
 
 		if f.rings.Ring().Digest() == got.ring.Digest() {
@@ -208,7 +208,7 @@ func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.Pin
 
 	return nil, ingesterapi.Coverage{Floor: math.MinInt64}, &errkind.Error{
 		Kind: errkind.Unavailable, RetryAfter: retryAfter,
-		Err: fmt.Errorf("plan with ingesters: ring membership changed %d times during planning", maxPlans),
+		Err: fmt.Errorf("select ingesters for the query: ring membership changed %d times during the selection", maxPlans),
 	}
 }
 
@@ -351,7 +351,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		openSeconds: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_fanout_open_duration_seconds", Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9), // 0.5 ms to 33 s
-			Help: "Time taken to plan a query with the ingesters of a quorum of zones. High values indicate slow or unavailable ingesters.",
+			Help: "Time taken to select a quorum of ingesters for a query and check which samples they hold. High values indicate slow or unavailable ingesters.",
 		}),
 		hedges: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_hedges_total",
@@ -375,7 +375,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		staleRings: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_stale_rings_total",
-			Help: "Total number of times that a query was planned again because an ingester knew ring members that this process did not. A steady increase means that gossip does not reach this process.",
+			Help: "Total number of times that the ingesters for a query were selected again because an ingester knew ring members that this process did not. A steady increase means that gossip does not reach this process.",
 		}),
 	}
 }

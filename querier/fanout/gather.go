@@ -146,7 +146,7 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 
 	for _, m := range g.c.missing {
 		f.metrics.missing.WithLabelValues(reasonLostDisk).Inc()
-		f.log.DebugContext(ctx, "zone excluded from query", "zone", m.zone, "reason", m.why)
+		f.log.DebugContext(ctx, "ingester zone excluded from query", "zone", m.zone, "reason", m.why)
 	}
 	for len(g.called) < g.c.need && g.callNextZone() {
 	}
@@ -280,7 +280,7 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 	why := missing{z.name, fmt.Sprintf("ingester %s (%s): %s", resp.from.ID, resp.from.Address, resp.err)}
 	g.failed = append(g.failed, why)
 	g.f.metrics.missing.WithLabelValues(reasonUnreachable).Inc()
-	g.f.log.DebugContext(g.ctx, "incomplete response from zone", "zone", why.zone, "reason", why.why)
+	g.f.log.DebugContext(g.ctx, "incomplete query response from the ingesters of a zone", "zone", why.zone, "reason", why.why)
 
 	g.abandon(z)
 	if !z.hedged && g.callNextZone() { // a hedged zone already has a replacement

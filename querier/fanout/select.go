@@ -111,7 +111,7 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 // its disk.
 func (s *session) check(held ingesterapi.Coverage) error {
 	if !slices.Contains(s.digests, held.RingDigest) {
-		return errkind.New(errkind.Unavailable, "the ingester's ring changed after the query was planned")
+		return errkind.New(errkind.Unavailable, "the ingester's view of the ring changed after the query was planned, so it may lack samples")
 	}
 	if held.Fits(s.view, s.mint) {
 		return nil

@@ -22,7 +22,7 @@ type fallbackError struct {
 }
 
 func (a fallbackError) Error() string {
-	return "query must be evaluated again without leaf evaluation: " + a.reason
+	return "query must be evaluated again by the Prometheus engine, without the optimized evaluator: " + a.reason
 }
 func (a fallbackError) Unwrap() error { return a.cause }
 

@@ -125,7 +125,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 		if err := out.recent.Close(); err != nil {
 			return out, fmt.Errorf("close ingester querier for tenant %s: %w", tenantID, err)
 		}
-		return out, errkind.New(errkind.Unavailable, "query tenant %s: ingesters deleted blocks that the manifest does not list yet (floor %d, deleted up to manifest version %d); %w", tenantID, coverage.Floor, coverage.DeletedVersion, errOutdatedPlan)
+		return out, errkind.New(errkind.Unavailable, "query tenant %s: ingesters deleted blocks that the manifest does not list yet (ingesters hold all samples only from timestamp %d, deleted up to manifest version %d); %w", tenantID, coverage.Floor, coverage.DeletedVersion, errOutdatedPlan)
 	}
 
 	if len(out.blocks) > 0 {
