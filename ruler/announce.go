@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	// saveInterval is how often the announced progress is written to disk. After a crash, up to
-	// this much time is evaluated again.
+	// saveInterval is how often the ruler saves the time up to which it has evaluated its rules.
+	// After a crash, up to this much time is evaluated again.
 	saveInterval = 10 * time.Second
-	// holdTime is how long a rule group that has moved to another ruler still limits the progress
-	// that this ruler announces. The new owner resumes the group at the announced time. Gossip
-	// normally reaches it within seconds.
+	// holdTime is how long a ruler keeps announcing the evaluation progress of a rule group that
+	// has moved to another ruler. The new owner resumes the group at the announced time, and
+	// normally receives it through gossip within seconds.
 	holdTime = 3 * time.Minute
 )
 
@@ -40,9 +40,9 @@ type announcedProgress struct {
 	moved    []progressHold // progress of groups that have moved to other rulers
 }
 
-// progressHold keeps the announced progress from advancing beyond UpTo until the time Until. It
-// represents rule groups that are not running in this process, but whose next owner still has to
-// resume them.
+// progressHold keeps a ruler from announcing evaluation progress beyond the time UpTo, and expires
+// at the time Until. It stands in for rule groups that are not running in this process, so that
+// their next owner resumes them at the right evaluation.
 type progressHold struct {
 	UpTo  time.Time `json:"up_to"`
 	Until time.Time `json:"until"`
@@ -56,8 +56,9 @@ type progressFile struct {
 	Held          []progressHold `json:"held,omitempty"`
 }
 
-// takeoverStart returns the time before which all evaluations of a newly assigned group are known
-// to be complete. peersUpTo is the earliest progress that the other rulers have announced.
+// takeoverStart returns the time from which this ruler resumes a newly assigned rule group. All
+// earlier evaluations are known to be complete. peersUpTo is the earliest evaluation progress that
+// the other rulers have announced.
 //
 // The result is zero if this ruler's own progress is unknown. The ruler may have lost its disk, and
 // may itself have been the group's previous owner.
@@ -96,8 +97,10 @@ func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) er
 	return nil
 }
 
-// applyHolds removes the expired holds of moved groups. It returns the earliest of upTo and the
-// times of all unexpired holds.
+// applyHolds returns the evaluation progress that this ruler may announce, at most upTo. A rule
+// group that has moved to another ruler, or that ran before a restart, holds the progress back for
+// a while, so that its next owner resumes at the right evaluation. Expired entries for moved groups
+// are removed.
 func (a *announcedProgress) applyHolds(upTo, now time.Time) time.Time {
 	a.moved = slices.DeleteFunc(a.moved, func(h progressHold) bool { return !now.Before(h.Until) })
 	for _, h := range append(slices.Clone(a.moved), a.previous) {
@@ -190,8 +193,8 @@ func (g *group) lag(now time.Time) (_ time.Duration, held bool) {
 	return max(0, now.Sub(g.schedule.first(g.done))), g.hold.reason != ""
 }
 
-// upTo returns the time before which the results of all of the group's evaluations are stored or
-// dropped. Broken rules are ignored. The result is at most limit.
+// upTo returns the rule group's evaluation progress, at most limit. The results of all earlier
+// evaluations have been stored or dropped. Rules that keep failing are ignored.
 func (g *group) upTo(limit time.Time) time.Time {
 	g.mu.Lock()
 	defer g.mu.Unlock()

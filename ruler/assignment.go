@@ -109,7 +109,8 @@ func (r *Ruler) assign(ctx context.Context, results <-chan pollResult) error {
 type tenantRules struct {
 	set  *rulestore.Set
 	keys []string
-	// producers returns the index of all the tenant's rules. It is built on first use, after an outage.
+	// producers returns an index from metric names to the tenant's rules that write them. It is
+	// built on first use, because it is needed only after a write outage.
 	producers func() producers
 }
 

@@ -38,7 +38,8 @@ func (p producers) add(group *rulefmt.RuleGroup, key string) {
 	}
 }
 
-// readBy yields the rules whose results expr may select. A rule may be yielded more than once.
+// readBy yields the rules whose output series the expression expr may select. A rule may be yielded
+// more than once.
 func (p producers) readBy(expr parser.Expr) iter.Seq[producer] {
 	return func(yield func(producer) bool) {
 		for _, selector := range parser.ExtractSelectors(expr) {
@@ -58,8 +59,9 @@ func (p producers) readBy(expr parser.Expr) iter.Seq[producer] {
 	}
 }
 
-// mayMatch reports whether the rule's results with the given metric name can match the selector. Only
-// the labels that the rule sets to a constant are known.
+// mayMatch reports whether the selector can match series that the rule writes under the given
+// metric name. It compares only the labels that the rule sets to a constant, because the other
+// labels are not known before evaluation.
 func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {
 	rule := &p.group.Rules[p.ruleIndex]
 	for _, m := range selector {
@@ -81,8 +83,9 @@ func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {
 	return true
 }
 
-// inputRules returns the indexes of the rules whose results expr reads. p must index a single rule
-// group. If there are more than maxInputs such rules, it returns no indexes and sets all to true.
+// inputRules returns the positions, within their rule group, of the rules whose output series expr
+// reads. p must contain the rules of a single group. If there are more than maxInputs such rules,
+// the second result is true, which means that expr is treated as depending on every rule.
 func (p producers) inputRules(expr parser.Expr) (indexes []int32, all bool) {
 	for rule := range p.readBy(expr) {
 		if i := int32(rule.ruleIndex); !slices.Contains(indexes, i) {

@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	// minQueryTimeout is the lower bound of the timeout of a rule's query, which is otherwise the
-	// interval of the group. The whole evaluation, including templates and the write, may take
-	// three times the query timeout.
+	// minQueryTimeout is the minimum timeout of a rule's query. Groups with a longer evaluation
+	// interval use the interval as the timeout. The whole evaluation, including templates and the
+	// write, may take three times the query timeout.
 	minQueryTimeout = time.Minute
 	// alertWriteTimeout bounds how long a stalled write delays the next evaluation of an alerting rule.
 	alertWriteTimeout = 10 * time.Second
@@ -256,8 +256,9 @@ func (e *evaluation) write(ctx context.Context, samples promql.Vector) (err erro
 	return err
 }
 
-// withStaleMarkers appends a stale marker with the timestamp at for each series in previous that is
-// missing from samples. It also returns the label sets of the original samples.
+// withStaleMarkers marks series as stale that the previous evaluation of a rule returned but the
+// current one did not. It appends the stale markers to samples, with the given timestamp. It also
+// returns the label sets of the current series, for the next evaluation.
 func withStaleMarkers(samples promql.Vector, previous []labels.Labels, at time.Time) (promql.Vector, []labels.Labels) {
 	series, present := make([]labels.Labels, len(samples)), make(map[uint64]bool, len(samples))
 	for i, s := range samples {

@@ -65,7 +65,8 @@ type group struct {
 	progress
 }
 
-// progress summarizes the evaluation progress of all tasks of a rule group.
+// progress records how far the evaluation of a rule group has advanced, summarized over all of its
+// rules.
 type progress struct {
 	done        time.Time     // all evaluations before this time are complete or skipped
 	evaluated   time.Time     // last evaluation time that all rules have completed
@@ -86,11 +87,12 @@ type progress struct {
 	resentAt    time.Time
 }
 
-// newGroup creates a rule group whose evaluations before done are complete. See schedule.takeOver
-// for where it resumes. Evaluation times before notBefore are ignored.
+// newGroup creates the evaluation state of a rule group that this ruler takes over. The argument
+// done is the time before which all evaluations are complete, and schedule.takeOver determines
+// where the group resumes. Evaluation times before notBefore are ignored.
 //
-// alone must be true only if no other ruler can have run the evaluations that are now too old. They
-// are then recorded as missed.
+// Set alone only if no other ruler can have evaluated the group in the meantime. Evaluations that
+// are too old to run are then recorded as missed.
 func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Time, alone bool) *group {
 	now := d.now()
 	g := &group{deps: d, tenant: tenantID, created: now, suppressUntil: now.Add(maxNotifyDelay), progress: progress{evaluatedAt: now}}
@@ -112,9 +114,9 @@ func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Tim
 	return g
 }
 
-// apply replaces the group's definition. A rule inherits the alerts and series of the old rule with
-// the same name and labels. The series of the remaining old rules get stale markers at the next
-// evaluation. The caller must hold g.mu, and no task may be busy.
+// apply replaces the rule group's definition. A new rule inherits the alerts and series of the old
+// rule with the same name and labels. The series of the remaining old rules get stale markers at
+// the next evaluation. The caller must hold g.mu, and no rule may be evaluating.
 func (g *group) apply(def definition) {
 	oldRules, oldTasks, oldSchedule := g.rules, g.tasks, g.schedule
 	g.load(def)
@@ -158,8 +160,9 @@ func ruleIdentity(rule rules.Rule) string {
 	return rule.Name() + rule.Labels().String()
 }
 
-// inherit takes over the state of the task old, whose definition was replaced at the time changed.
-// If the expression is unchanged, the task also takes over the overdue evaluations of old.
+// inherit copies the evaluation state from the previous version of a rule after its group was
+// edited. The argument changed is the time of the edit. If the expression is the same, the new
+// version also runs the evaluations that were overdue at that time.
 func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 	t.taskState = old.taskState
 	overdue := oldSchedule.first(old.done).Before(changed)
@@ -177,7 +180,8 @@ func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 	}
 }
 
-// release subtracts the alerts and buffered samples of a removed task from the tenant's counts.
+// release subtracts the alerts and unwritten samples of a removed rule from the counts to which the
+// tenant's limits apply.
 func (g *group) release(t *task) {
 	g.alerts.add(g.tenant, -t.results.alerts)
 	for _, b := range t.results.unwritten {
@@ -208,9 +212,9 @@ func (g *group) change(def definition) bool {
 	return true
 }
 
-// deletedDefinition returns the definition that replaces the current one if the group is deleted
-// now. Its ChangedAt is one millisecond in the future, so that the stale markers are later than the
-// samples of an evaluation that has just run.
+// deletedDefinition returns a definition without rules, which replaces the current definition when
+// the rule group is deleted. It takes effect one millisecond from now, so that the stale markers
+// are later than the samples of an evaluation that has just run.
 func (g *group) deletedDefinition() definition {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -220,9 +224,9 @@ func (g *group) deletedDefinition() definition {
 	}}
 }
 
-// summarize updates the group's progress from its tasks. Broken rules are ignored unless all rules
-// are broken. Their health already shows the failure, and they must not make the whole group count
-// as late. The caller must hold g.mu.
+// summarize computes the rule group's evaluation progress from the progress of its rules. Rules
+// that keep failing are ignored, unless all rules do. Their health already shows the failure, and
+// they must not make the whole group count as late. The caller must hold g.mu.
 func (g *group) summarize() {
 	allBroken := !slices.ContainsFunc(g.tasks, func(t *task) bool { return !t.broken() })
 	var evaluated time.Time

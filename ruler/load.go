@@ -40,7 +40,7 @@ func newDefinition(all *tenantRules, i int, now time.Time) definition {
 	return definition{Group: group, version: all.set.Version, tenantRules: all}
 }
 
-// load sets the group's definition and builds its rules and tasks, without any evaluation state. An
+// load sets the rule group's definition and builds its rules, without any evaluation state. An
 // expression that does not parse is passed to the querier unchanged, so that only the affected rule
 // fails.
 func (g *group) load(def definition) {

@@ -13,19 +13,19 @@ import (
 
 const (
 	// maxIngestionWait bounds how long rules wait for remote-write clients to resend their samples
-	// after an outage. The remainder of writestatus.MaxWait is reserved for rules that wait for the
-	// results of other groups.
+	// after a write outage. It is 30 seconds less than the total allowed wait, which leaves time
+	// for rules that also need the results of other rule groups.
 	maxIngestionWait = writestatus.MaxWait - 30*time.Second
 
-	// minRetryWait and maxRetryWait bound the minimum wait after a write outage. A remote-write
-	// client cannot be observed until it retries, so rules wait until every client must have
-	// retried. With exponential backoff, that takes about as long as the outage did. The longest
-	// default backoff of common clients is one minute.
+	// minRetryWait and maxRetryWait bound how long rules wait after a write outage for remote-write
+	// clients to send their first retry. Within these bounds, the wait equals the duration of the
+	// outage, because clients back off exponentially. The longest default backoff of common clients
+	// is one minute.
 	minRetryWait = 15 * time.Second
 	maxRetryWait = time.Minute
 
-	// maxOutageReplay bounds how much of a long write outage is evaluated afterwards, because the
-	// replay delays current alerts.
+	// maxOutageReplay limits how far back rules catch up on the evaluations that they missed during
+	// a write outage, because catching up delays current alerts.
 	maxOutageReplay = time.Hour
 
 	// These constants determine how often a ruler polls the write status of the distributors. Each
@@ -33,9 +33,9 @@ const (
 	minStatusInterval            = time.Second
 	maxStatusInterval            = 10 * time.Second
 	statusIntervalPerDistributor = 100 * time.Millisecond
-	// maxStatusAge is the age at which the last write status poll no longer confirms that writes
-	// are accepted. This matters after the process was suspended, because its groups wake up before
-	// the next poll.
+	// maxStatusAge is how long a successful poll of the distributors counts as proof that writes
+	// are accepted. The limit matters after the process was suspended, because rule groups then
+	// wake up before the next poll.
 	maxStatusAge = 30 * time.Second
 
 	// clusterStartupTime is how long a new cluster may take to accept its first write.
@@ -68,8 +68,8 @@ type outageTracker struct {
 	progress map[string]time.Time // by group key, see Ruler.Progress
 }
 
-// hold describes why an evaluation must wait during or after a write outage. The zero value means
-// that it may run.
+// hold describes why a rule evaluation must be postponed during or after a write outage. The zero
+// value means that the evaluation may run.
 type hold struct {
 	reason string
 	// outageEnd is the end of the outage, or the current time while it lasts.
@@ -78,8 +78,9 @@ type hold struct {
 	suspected bool
 }
 
-// check decides whether a rule must postpone its evaluation at evalTime, which queries samples at
-// queryTime. inputs returns the keys of the other groups whose results the rule reads. inputs is
+// check decides whether a rule evaluation must be postponed because a write outage may have delayed
+// its input samples. The evaluation is scheduled for evalTime and queries samples at queryTime. The
+// callback inputs returns the keys of the other rule groups whose results the rule reads, and is
 // called without o.mu held.
 func (o *outageTracker) check(tenantID string, evalTime, queryTime, now time.Time, inputs func() []string) hold {
 	if tenantID == o.exemptTenant {
@@ -118,8 +119,8 @@ func (o *outageTracker) unconfirmed(now time.Time) bool {
 	return !o.confirmed.IsZero() && (o.down || !o.polled || now.Sub(o.confirmed) > maxStatusAge)
 }
 
-// confirmedUpTo returns the start of the write outage that may be in progress, or now if there is
-// none.
+// confirmedUpTo returns the time up to which distributors are known to have accepted writes. That
+// is the current time, unless a write outage may be in progress.
 func (o *outageTracker) confirmedUpTo(now time.Time) time.Time {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
@@ -129,8 +130,9 @@ func (o *outageTracker) confirmedUpTo(now time.Time) time.Time {
 	return now
 }
 
-// ingestedUpTo returns the time before which no rule of any tenant has to wait, or zero if that is
-// unknown. Unlike the progress of the groups, it does not depend on rules that fail.
+// ingestedUpTo returns the time up to which ingestion is complete for all tenants, so that no
+// earlier rule evaluation has to wait for delayed samples. It returns zero if that time is unknown.
+// Unlike the evaluation progress, it is not held back by failing rules.
 func (o *outageTracker) ingestedUpTo(now time.Time) time.Time {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
@@ -148,9 +150,10 @@ func (o *outageTracker) ingestedUpTo(now time.Time) time.Time {
 	return upTo
 }
 
-// horizon returns the reference time for the age of a tenant's overdue evaluations. It is normally
-// now. From the start of a write outage until the groups have had time to catch up, the horizon
-// does not advance, so that waiting does not make evaluations too old to run.
+// horizon returns the time against which the age of a tenant's overdue rule evaluations is
+// measured, to decide whether they are too old to run. It is normally the current time. It stays at
+// the start of a write outage until the rule groups have had time to catch up, so that waiting does
+// not cause skipped evaluations.
 func (o *outageTracker) horizon(tenantID string, now time.Time) time.Time {
 	if tenantID == o.exemptTenant {
 		return now
@@ -187,7 +190,9 @@ func (o *outageTracker) setIdle(idle bool) {
 	o.idle = idle
 }
 
-// skipPoll reports whether polling is suspended. Outages are not detected across a suspension.
+// skipPoll reports whether polling the distributors for write outages is suspended, because no
+// tenant has rules that would wait. If so, it also resets the tracker, so that the suspension is
+// not mistaken for an outage.
 func (o *outageTracker) skipPoll() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -197,8 +202,9 @@ func (o *outageTracker) skipPoll() bool {
 	return o.idle
 }
 
-// update applies the distributors' reports from a poll that started at now. It reports whether
-// rules may be waiting.
+// update records write outages from the status reports that the distributors returned to a poll.
+// The argument now is the start time of the poll. It reports whether rules may have to wait because
+// of an outage.
 func (o *outageTracker) update(now time.Time, reports []writestatus.Report) (waiting bool) {
 	var uptime time.Duration
 	for _, report := range reports {
@@ -227,8 +233,9 @@ func (o *outageTracker) update(now time.Time, reports []writestatus.Report) (wai
 	return waiting
 }
 
-// updateUptime records a write outage of all tenants, unless a distributor has been up since the
-// last confirmation. uptime is the longest uptime of all distributors. The caller must hold o.mu.
+// updateUptime detects a write outage that affected all tenants. It records an outage if no
+// distributor has accepted writes continuously since the last successful poll. uptime is the
+// longest uptime of all distributors. The caller must hold o.mu.
 func (o *outageTracker) updateUptime(now time.Time, uptime time.Duration) (out outage, detected bool) {
 	o.all = dropExpired(o.all, now)
 	if o.down = uptime == 0; o.down {
@@ -268,9 +275,9 @@ func (o *outageTracker) updateTenants(now time.Time, tenants map[string]writesta
 	return added
 }
 
-// dropExpired removes the outages that no longer affect check or horizon. If the clock was set
-// back, an outage may end in the future. Its end is then set to now, so that the wait stays
-// bounded.
+// dropExpired removes the write outages that are too old to affect rule evaluation. If the clock
+// was set back, an outage may end in the future. Its end is then set to the current time, so that
+// rules do not wait indefinitely.
 func dropExpired(known []outage, now time.Time) []outage {
 	for i := range known {
 		known[i].end = earlier(known[i].end, now)
@@ -318,10 +325,10 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 	}
 }
 
-// progressBeforeStart returns the time up to which no rule had to wait for ingestion before this
-// process started. Rules do not advance during a write outage, so an outage can only have begun
-// after that time. The result is zero for a new installation, because its first start is not the
-// end of an outage.
+// progressBeforeStart returns the last time before this process started at which writes are known
+// to have worked. It is derived from the saved or announced rule evaluation progress, which does
+// not advance during a write outage. The result is zero for a new installation, whose first start
+// must not be mistaken for the end of an outage.
 func (r *Ruler) progressBeforeStart() time.Time {
 	peersUpTo := r.cluster.EvaluatedUpTo()
 	if !r.savedProgress.IsZero() {

@@ -12,8 +12,8 @@ import (
 
 // The caller of any group method in this file must hold the group's lock.
 
-// scan holds the state of one pass over the tasks of a rule group. It collects the reasons why
-// tasks cannot run yet.
+// scan holds the state of one search through a rule group for a rule that can be evaluated now. It
+// collects the reasons why rules must wait, and when to search again.
 type scan struct {
 	now, horizon time.Time
 	// changeAt is when the next definition takes effect, or zero if there is none.
@@ -32,9 +32,10 @@ func (s *scan) wakeAt(t time.Time) {
 	}
 }
 
-// plan returns the next evaluation to run, and applies pending definitions that have become
-// effective. If no task can run, plan returns nil and the time at which to call it again. That time
-// is zero if only the end of a running evaluation can make a task runnable.
+// plan returns the next rule evaluation that the group can start. It also applies edits of the
+// group that have become effective. If no rule can run, plan returns nil and the time at which to
+// call it again. That time is zero if the rules are waiting only for a running evaluation to
+// finish.
 func (g *group) plan() (*evaluation, time.Time) {
 	for {
 		now := g.now()
@@ -80,15 +81,15 @@ func (g *group) plan() (*evaluation, time.Time) {
 	}
 }
 
-// waitsForBacklog reports whether the group is waiting because of a write outage that lasted at
-// least until this ruler took the group over. No other ruler can have run the overdue evaluations
-// in that case, so their notifications are new. After an older outage, the evaluations may be
-// repetitions.
+// waitsForBacklog reports whether the rule group is waiting for a write outage that was still in
+// progress when this ruler took the group over. In that case, no other ruler can have run the
+// overdue evaluations, so their notifications are not duplicates and need not be suppressed.
 func (g *group) waitsForBacklog() bool {
 	return g.hold.reason != "" && !g.hold.suspected && g.hold.outageEnd.After(g.created.Add(-maxStatusAge))
 }
 
-// planTask returns the evaluation that the task at index i can start now, or nil.
+// planTask returns the evaluation or write retry that the group's rule at index i can start now, or
+// nil.
 func (g *group) planTask(i int, s *scan) *evaluation {
 	t := g.tasks[i]
 	if t.busy {
@@ -110,8 +111,8 @@ func (g *group) planTask(i int, s *scan) *evaluation {
 	return e
 }
 
-// runnableEvalTime returns the next evaluation time of the task at index i, and whether that
-// evaluation can start now.
+// runnableEvalTime returns the next evaluation time of the group's rule at index i, and whether
+// that evaluation can start now.
 func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 	t := g.tasks[i]
 	evalTime, due := g.nextEvalTime(t, s)
@@ -153,8 +154,9 @@ func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 	return evalTime, !t.throttled || !g.throttling
 }
 
-// nextEvalTime skips the evaluations of a task that are too old. It returns the task's next
-// evaluation time and the time at which that evaluation is due.
+// nextEvalTime returns the next evaluation time of the rule t, and the wall-clock time at which
+// that evaluation may start. It first skips the evaluations that are too old, and records them as
+// missed.
 func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 	if g.definition.deleted {
 		// A renamed group may continue the series within two intervals. The stale markers are then dropped.
@@ -176,13 +178,13 @@ func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 	return evalTime, evalTime
 }
 
-// checkInputs reports whether the task at index i must wait for another task before its evaluation
-// at evalTime. From the rules above it, a rule needs the results of the same evaluation time. From
-// the rules below it, it needs the results of the previous evaluation time.
+// checkInputs reports whether the rule at index i must wait for a rule whose results it reads,
+// before its evaluation at evalTime. It needs the same evaluation time from rules earlier in the
+// group, and the previous evaluation time from rules later in the group.
 //
-// A task does not wait for a broken input. If the task is failing too, both probably have the same
-// cause. The task is then retried only right after the input has failed again, which retryNow
-// signals. Otherwise the task could be the first to succeed after the recovery, and would store
+// A rule does not wait for an input rule that keeps failing. If both are failing, the cause is
+// probably the same, so the dependent rule is retried only right after the input rule has failed
+// again. retryNow signals that moment. Otherwise the dependent rule could recover first and store
 // results computed without its input.
 func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) {
 	t := g.tasks[i]
@@ -213,7 +215,7 @@ func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) 
 	return false, retryNow
 }
 
-// inputGroups returns the keys of the tenant's other groups whose results the task reads.
+// inputGroups returns the keys of the tenant's other rule groups whose results the rule t reads.
 func (g *group) inputGroups(t *task) []string {
 	if all := g.definition.tenantRules; all != t.inputGroupsOf && all != nil {
 		t.inputGroups, t.inputGroupsOf = nil, all
@@ -224,7 +226,8 @@ func (g *group) inputGroups(t *task) []string {
 	return t.inputGroups
 }
 
-// begin marks a task as busy and returns its evaluation. The caller must pass the outcome to finish.
+// begin marks the rule t as running and returns its evaluation for evalTime. The caller must pass
+// the outcome to finish.
 func (g *group) begin(t *task, evalTime time.Time, s *scan) *evaluation {
 	t.busy = true
 	g.busy++
@@ -245,7 +248,8 @@ func (g *group) begin(t *task, evalTime time.Time, s *scan) *evaluation {
 	}
 }
 
-// finish records the outcome of an evaluation, and either advances the task or schedules a retry.
+// finish records the outcome of a rule evaluation. It either advances the rule to its next
+// evaluation time or schedules a retry.
 func (g *group) finish(e *evaluation, out outcome) {
 	t, now := e.task, g.now()
 	t.busy, t.cancel = false, nil
@@ -282,7 +286,8 @@ func (g *group) finish(e *evaluation, out outcome) {
 	}
 }
 
-// finishWrite updates the task's write backoff according to the results that are still buffered.
+// finishWrite updates the backoff for writing a rule's ALERTS and ALERTS_FOR_STATE samples,
+// depending on whether unwritten samples remain after an evaluation.
 func (g *group) finishWrite(t *task, out outcome, now time.Time) {
 	g.metrics.missed.Add(float64(out.dropped))
 	t.unwrittenFrom = time.Time{}

@@ -75,8 +75,9 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 	return e.evaluate(ctx, e.evalTime)
 }
 
-// findKeptAlerts returns the alerts in wanted that are still firing, keyed by their labels. The
-// rule must already have been evaluated at e.evalTime.
+// findKeptAlerts reconstructs, after a restart, the alerts that must still fire because of
+// keep_firing_for. It searches for the label sets in the map wanted, and returns the alerts keyed
+// by their labels. The rule must already have been evaluated at e.evalTime.
 //
 // No sample records an alert's annotations or when its condition ended. The rule is therefore
 // evaluated at earlier evaluation times, newest first, until all alerts are found or
@@ -126,14 +127,16 @@ type alertState struct {
 	since float64
 }
 
-// wasFiring reports whether the alert had been active for the duration hold at the last sample.
+// wasFiring reports whether the alert was firing at its last stored sample. The argument hold is
+// the rule's "for" duration.
 func (s alertState) wasFiring(hold time.Duration) bool {
 	return time.UnixMilli(s.t).Sub(time.Unix(int64(s.since), 0)) >= hold
 }
 
-// activeAt returns the ActiveAt time of an alert that is restored from s at the time at, in
-// milliseconds. If evaluations were missed while the alert was pending, the gap does not count
-// toward the "for" duration hold.
+// activeAt returns the ActiveAt time for an alert that is restored from its stored state. The
+// arguments are the group's schedule, the current evaluation time in milliseconds, and the rule's
+// "for" duration. If evaluations were missed while the alert was pending, the gap does not count
+// toward the "for" duration.
 func (s alertState) activeAt(sched schedule, at int64, hold time.Duration) time.Time {
 	since := time.Unix(int64(s.since), 0).UTC()
 	if evalTime := sched.first(since); evalTime.Sub(since) < time.Second {

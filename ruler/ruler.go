@@ -140,9 +140,10 @@ type deps struct {
 }
 
 const (
-	// maxEvaluations limits the number of concurrent rule evaluations. reservedEvaluations of that
-	// capacity is reserved for tenants with no running evaluation. An evaluation mostly waits for
-	// its query, and queries have their own concurrency limit.
+	// maxEvaluations limits the number of concurrent rule evaluations. Of these,
+	// reservedEvaluations are reserved for tenants with no running evaluation. The limit can be
+	// high because an evaluation mostly waits for its query, and queries have their own concurrency
+	// limit.
 	maxEvaluations      = 64
 	reservedEvaluations = 16
 	// maxThrottled limits the concurrent retries of rules that keep failing slowly, as during an

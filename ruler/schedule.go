@@ -16,8 +16,9 @@ const (
 	minInterval = time.Second
 )
 
-// schedule defines the evaluation times of a rule group. There is one evaluation per interval, at
-// the offset phase within the interval. All rulers compute the same schedule for a group.
+// schedule defines the evaluation times of a rule group. There is one evaluation per interval, and
+// phase is its offset from the start of the interval. All rulers compute the same schedule for a
+// group.
 type schedule struct{ interval, phase time.Duration }
 
 // last returns the latest evaluation time that is not after t.
@@ -32,8 +33,9 @@ func (s schedule) last(t time.Time) time.Time {
 // first returns the earliest evaluation time that is not before t.
 func (s schedule) first(t time.Time) time.Time { return s.last(t.Add(s.interval - 1)) }
 
-// oldest returns the earliest evaluation time that is still within the catch-up window at now. slow
-// selects the shorter window for groups that cannot keep up with their interval.
+// oldest returns the earliest overdue evaluation time that a rule group may still catch up on.
+// Earlier evaluations are skipped. Set slow for a group that cannot keep up with its interval,
+// which may lag less.
 func (s schedule) oldest(now time.Time, slow bool) time.Time {
 	if slow {
 		return s.first(now.Add(-slowCatchUpIntervals * s.interval))
@@ -41,8 +43,9 @@ func (s schedule) oldest(now time.Time, slow bool) time.Time {
 	return s.first(now.Add(-max(catchUpTime, catchUpIntervals*s.interval)))
 }
 
-// next returns the next evaluation time, given that all evaluations before done are complete. It
-// also returns the number of evaluations that are skipped because they are before oldest.
+// next returns the next evaluation time of a rule. The argument done is the time before which all
+// evaluations are complete, and oldest is the earliest time that may still be evaluated. The second
+// result is the number of evaluations that are skipped because they are too old.
 func (s schedule) next(done, now, oldest time.Time) (evalTime time.Time, skipped int) {
 	evalTime = s.first(done)
 	if evalTime.After(now.Add(s.interval)) {
@@ -55,10 +58,11 @@ func (s schedule) next(done, now, oldest time.Time) (evalTime time.Time, skipped
 }
 
 // takeOver returns the evaluation time at which a ruler resumes a rule group after a change of
-// ownership or a restart. All evaluations before done are complete, and a zero done means that the
-// progress is unknown. Evaluation times before changed belong to an earlier definition of the
-// group. skipped is the number of pending evaluations that are before oldest and will not be run by
-// this ruler.
+// ownership or a restart, and the number of pending evaluations that are too old to run.
+//
+// The argument done is the time before which all evaluations are complete, or zero if that is
+// unknown. The argument changed is when the group's current definition took effect, and oldest is
+// the earliest time that may still be evaluated.
 //
 // The ruler resumes by repeating the last completed evaluation. The duplicate samples are dropped,
 // but the repetition restores the group's set of series and alerts.

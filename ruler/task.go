@@ -16,21 +16,24 @@ const (
 	// overdue evaluations become too old.
 	maxTimeouts    = 2
 	maxFailingTime = catchUpTime * 8 / 10
-	// throttleAfter is the number of consecutive failures after which a rule is throttled, which
-	// subjects its retries to the maxThrottled concurrency limit. A rule is also throttled after
-	// maxTimeouts timeouts. In both cases the last attempt must have taken longer than
-	// handOffDelay. Throttling after a single timeout could postpone the second attempt
-	// indefinitely, while dependent rules wait for it.
+	// throttleAfter is the number of consecutive failures after which a slow rule is throttled.
+	// Only maxThrottled throttled rules are retried at a time, so that they cannot use up the query
+	// capacity.
+	//
+	// A rule is slow if its last attempt took longer than handOffDelay. A slow rule is also
+	// throttled after maxTimeouts timeouts. Throttling after a single timeout could postpone the
+	// second attempt indefinitely, while dependent rules wait for it.
 	throttleAfter = 3
 	// maxBackoff is the longest delay between two attempts to evaluate a rule or to write its
 	// results.
 	maxBackoff = 30 * time.Second
 )
 
-// task is one rule of a group, with its own position in the schedule. A task without a rule only
-// writes stale markers for its series, which belong to rules that were removed.
+// task holds one rule of a group and the rule's own evaluation progress. If rule is nil, the task
+// only writes stale markers for the series of rules that were removed from the group.
 //
-// The group's mutex guards all fields, except that results belongs to the worker while busy is set.
+// The group's mutex guards all fields. The exception is the field results, which belongs to the
+// evaluating goroutine while busy is set.
 type task struct {
 	rule rules.Rule
 	// inputs are the indexes of the tasks whose results the rule reads. readsAll stands for all tasks.
@@ -44,7 +47,8 @@ type task struct {
 	taskState
 }
 
-// taskState is the part of a task that survives a change of the group's definition.
+// taskState is the evaluation state of a rule that is preserved when its group is edited: the
+// progress, the retry backoff and the earlier results.
 type taskState struct {
 	done      time.Time // all evaluations before this time are complete or skipped
 	evaluated time.Time // last evaluation time that was run, even if the rule was invalid
@@ -65,7 +69,8 @@ type taskState struct {
 	results results
 }
 
-// results holds the data that a task keeps from its earlier evaluations.
+// results holds the data that a rule keeps from its earlier evaluations: the series that it last
+// wrote, the samples that still have to be written, and its number of alerts.
 type results struct {
 	series []labels.Labels // series of the last evaluation, which get stale markers when they disappear
 	// unwritten buffers the ALERTS and ALERTS_FOR_STATE samples whose write failed, oldest first.
@@ -86,8 +91,8 @@ func (t *task) broken() bool {
 	return t.timeouts >= maxTimeouts || t.retry.duration() >= maxFailingTime
 }
 
-// written returns the time before which the results of all of the task's evaluations are stored or
-// dropped.
+// written returns the rule's write progress. The results of all evaluations before that time have
+// been stored or dropped.
 func (t *task) written() time.Time {
 	if t.unwrittenFrom.IsZero() || t.writeRetry.duration() >= maxFailingTime {
 		return t.done
@@ -118,5 +123,6 @@ func (b *backoff) fail(now time.Time) {
 	b.last, b.next = now, now.Add(longest/2+rand.N(longest/2))
 }
 
-// duration returns the time from the first to the last consecutive failure, excluding pauses.
+// duration returns how long the operation has been failing, from the first to the last consecutive
+// failure. Time spent waiting for a write outage is excluded.
 func (b *backoff) duration() time.Duration { return b.last.Sub(b.first) }

@@ -38,8 +38,8 @@ func (g *group) stop() {
 	g.timer.Reset(0)
 }
 
-// work runs evaluations until no task is runnable. It returns true if the group has stopped and
-// this was its last worker.
+// work is the loop of a worker goroutine. It evaluates the group's rules until none is ready to
+// run. It returns true if the group has stopped and this was its last worker.
 func (g *group) work(ctx context.Context) (last bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -97,7 +97,8 @@ func (g *group) acquireAndRun(ctx context.Context, e *evaluation) outcome {
 	return e.run(ctx)
 }
 
-// armHandOff schedules another worker to start after handOffDelay.
+// armHandOff schedules another worker goroutine to start after handOffDelay, so that a slow rule
+// does not block the other rules of the group.
 func (g *group) armHandOff() {
 	g.mu.Lock()
 	defer g.mu.Unlock()

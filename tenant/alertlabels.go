@@ -28,7 +28,7 @@ func (s *LabelSet) Set(text string) error {
 // String implements flag.Value.
 func (s *LabelSet) String() string { return string(*s) }
 
-// Expected describes the syntax in error messages and in the reference.
+// Expected describes the accepted syntax, for error messages and the configuration reference.
 func (*LabelSet) Expected() string { return "a mapping" }
 
 // AcceptsYAML implements settings.Structured.
@@ -76,7 +76,7 @@ func (c *RelabelConfigs) Set(text string) error {
 // String implements flag.Value.
 func (c *RelabelConfigs) String() string { return string(*c) }
 
-// Expected describes the syntax in error messages and in the reference.
+// Expected describes the accepted syntax, for error messages and the configuration reference.
 func (*RelabelConfigs) Expected() string { return "a YAML list" }
 
 // AcceptsYAML implements settings.Structured.

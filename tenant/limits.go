@@ -63,8 +63,9 @@ type Limits struct {
 	lastErr error      // result of the last Reload
 }
 
-// limitsState is an immutable snapshot of the limits of all tenants. A tenant that has never been
-// in the overrides file has the default limits and epoch 1.
+// limitsState is an immutable snapshot of the limits of all tenants. Each tenant's limits have a
+// version number, called the epoch. A tenant that has never been in the overrides file has the
+// default limits and epoch 1.
 type limitsState struct {
 	defaults *tenantLimits
 	tenants  map[string]*tenantLimits
@@ -229,9 +230,10 @@ func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
 	return overrides, errors.Join(errs...)
 }
 
-// with returns a new state in which the given overrides apply. A tenant keeps its epoch if its
-// limits are unchanged. A tenant that was removed from the file stays in the map, with the default
-// limits and a new epoch. This ensures that an epoch never identifies two different sets of limits.
+// with returns a new snapshot of all limits in which the given overrides apply. A tenant keeps its
+// epoch (the version number of its limits) if its limits are unchanged. A tenant that was removed
+// from the file stays in the map, with the default limits and a new epoch. An epoch therefore never
+// identifies two different sets of limits.
 func (s *limitsState) with(overrides map[string]Values) *limitsState {
 	next := &limitsState{defaults: s.defaults, tenants: make(map[string]*tenantLimits, len(overrides)), epoch: s.epoch}
 	put := func(id string, v Values) {

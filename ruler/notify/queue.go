@@ -91,8 +91,9 @@ type queue struct {
 func newQueue() *queue { return &queue{entries: map[string]*list.Element{}, batchSize: maxBatch} }
 
 // put adds a notification and replaces any queued notification for the same alert. If the queue is
-// full, resends are evicted to make room for a state change. Otherwise the new notification is
-// dropped. put returns the number of dropped notifications.
+// full, a notification that an alert has fired or resolved evicts periodic resends of other alerts.
+// A new notification for which there is no room is dropped. put returns the number of dropped
+// notifications.
 func (q *queue) put(w notification) (dropped int) {
 	if old, ok := q.entries[w.key()]; ok {
 		previous := old.Value.(*notification)

@@ -104,8 +104,8 @@ func (n *Notifier) sendBatch(ctx context.Context, k queueKey, q *queue) (int, er
 	return len(batch), nil
 }
 
-// next returns the next batch of q. The batch is empty if the queue's Alertmanager has been
-// removed, or if the queue is empty. An empty queue is deleted.
+// next returns the next batch of notifications to send from the queue q. The batch is empty if the
+// queue's Alertmanager has been removed, or if the queue is empty. An empty queue is deleted.
 func (n *Notifier) next(k queueKey, q *queue) []*notification {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -130,7 +130,8 @@ func (n *Notifier) dropQueue(k queueKey, q *queue) {
 	}
 }
 
-// post sends batch to the Alertmanager of k in one HTTP request.
+// post sends a batch of notifications in one HTTP request, to the Alertmanager and for the tenant
+// that k identifies.
 func (n *Notifier) post(ctx context.Context, k queueKey, batch []*notification) error {
 	client, err := k.endpoint.httpClient(n.connect)
 	if err != nil {

@@ -97,8 +97,9 @@ func (n *Notifier) resolve(ctx context.Context, s *target) {
 	n.moveQueues(s, previous)
 }
 
-// moveQueues moves the queued notifications of a target's removed endpoints to its new endpoints.
-// The caller must hold n.mu.
+// moveQueues keeps undelivered notifications when the DNS addresses of an Alertmanager change. It
+// moves them from the queues of the removed addresses to the queues of the new addresses. The
+// caller must hold n.mu.
 func (n *Notifier) moveQueues(s *target, previous []*endpoint) {
 	for k, q := range n.queues {
 		if !slices.Contains(previous, k.endpoint) || slices.Contains(s.endpoints, k.endpoint) {

@@ -38,7 +38,8 @@ func (c *Cluster) Close() error {
 	return nil
 }
 
-// CreatedAt implements ruler.Cluster. It returns the creation time of the oldest ingester disk.
+// CreatedAt implements ruler.Cluster. It returns when the cluster first started, which it takes
+// from the creation time of the oldest ingester data directory.
 func (c *Cluster) CreatedAt() (created time.Time) {
 	if c.node == nil {
 		if id, err := ulid.Parse(c.storageID); err == nil {

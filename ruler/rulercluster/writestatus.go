@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// Requests with which rulers follow a write outage and the catch-up after it.
+// These are the remote calls with which rulers detect a write outage, and check whether other rule
+// groups have caught up after it.
 const (
 	// writeStatusMethod goes to distributors and returns a writestatus.Report.
 	writeStatusMethod memberrpc.Method[writestatus.Report] = "write status"

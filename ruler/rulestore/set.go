@@ -101,8 +101,9 @@ func find(groups []Group, namespace, name string) int {
 	return slices.IndexFunc(groups, func(g Group) bool { return g.Namespace == namespace && g.Name == name })
 }
 
-// revise returns a copy of next that is sorted by namespace. Groups that are unchanged from old
-// keep their ChangedAt, and new or modified groups get changedAt.
+// revise prepares the rule groups for a new version of a tenant's rules. It returns a copy of the
+// slice next, sorted by namespace. Groups that are the same as in the previous version keep their
+// ChangedAt time, and new or modified groups get changedAt.
 func revise(old, next []Group, changedAt int64) []Group {
 	type key struct{ namespace, name string }
 	before := make(map[key]*Group, len(old))

@@ -136,8 +136,8 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 	return sets, errors.Join(errs...)
 }
 
-// announcedTenants returns the tenants for which another process has announced a version, each
-// mapped to 0.
+// announcedTenants returns the tenants whose rules another process has reported as changed. The map
+// has the form of a bucket listing, from tenant ID to version, with every version set to 0.
 func (s *Store) announcedTenants() map[string]uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -60,8 +60,8 @@ type Store struct {
 	polls pollState
 }
 
-// New returns a Store for bkt, without accessing the bucket. The parser expressions determines
-// which PromQL syntax is accepted in rules.
+// New returns a Store for bkt, without accessing the bucket. The given parser determines which
+// PromQL syntax is accepted in rules.
 func New(
 	bkt bucket.Bucket, limits Limits, expressions parser.Parser, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) *Store {
@@ -126,8 +126,8 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 	return nil, errkind.New(errkind.Unavailable, "latest rules version was deleted between listing and reading, %d times in a row", listAttempts)
 }
 
-// newestOf returns the latest rules of a tenant, given that listed is the highest version in a
-// bucket listing, or 0 if there is none. If that version is already in memory, it is not read
+// newestOf returns the latest rules of a tenant. The argument listed is the highest version that a
+// bucket listing found, or 0 if it found none. If that version is already in memory, it is not read
 // again. The error wraps bucket.ErrNotFound if the version has been deleted.
 func (s *Store) newestOf(ctx context.Context, tenantID string, listed uint64) (*Set, error) {
 	s.mu.Lock()

@@ -16,11 +16,11 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Update replaces the rule groups of a tenant with the result of change, and returns once the new
-// version is visible to all readers. change receives a copy of the slice, and is called again if
-// another writer stores a version first. If change returns an error, Update returns that error
-// unchanged. Updates that arrive while a version is being written are batched into the next
-// version.
+// Update changes the rule groups of a tenant, and returns once the new version is visible to all
+// readers. The callback receives a copy of the current groups and returns the new groups. It is
+// called again if another writer stores a version first. If it returns an error, Update returns
+// that error unchanged. Updates that arrive while a version is being written are batched into the
+// next version.
 //
 // An error of the kind Unprocessable names an exceeded limit, and the kind Gone means that the
 // tenant is being deleted. After an error of the kind Unavailable, or if ctx was canceled, the
@@ -61,9 +61,10 @@ func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group
 	return r.set, err
 }
 
-// applyBatch applies the changes in batch to the latest version and writes the result. It retries
-// for as long as other writers win. It stores the outcome of each change in its request. The
-// returned error applies to all requests that have no error of their own.
+// applyBatch applies several pending updates to the latest version of a tenant's rules, and writes
+// the result as one new version. It starts over whenever another writer stores a version first. It
+// stores the outcome of each update in its request. The returned error applies to all requests that
+// have no error of their own.
 func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*request) error {
 	for {
 		old, err := s.newest(ctx, tenantID)
@@ -133,8 +134,9 @@ func (s *Store) checkLimits(tenantID string, old, next []Group) error {
 	return nil
 }
 
-// write tries to store groups as the version that follows old. It returns nil, nil if another
-// writer has created that version, in which case the caller must retry the change.
+// write tries to store groups as the next version of a tenant's rules, after the version passed as
+// old. It returns nil, nil if another writer has created that version first, in which case the
+// caller must retry the change.
 func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, error) {
 	next := &Set{Tenant: old.Tenant, Version: old.Version + 1, Groups: groups, writeID: rand.Text()}
 	data, err := encode(object{WriteID: next.writeID, After: old.writeID, Set: *next})
@@ -180,10 +182,10 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 	return next, nil
 }
 
-// isFollowed reports whether the version after set, which was just written, was derived from set. A
-// process that was paused for a long time can write a version number that had already been used and
-// pruned. Later versions then do not include its change, so isFollowed deletes that version and
-// returns false.
+// isFollowed checks that a rules version that was just written is part of the version history, by
+// verifying that the next version was derived from it. A process that was paused for a long time
+// can write a version number that had already been used and deleted. Later versions then lack its
+// change, so isFollowed deletes the outdated version and returns false.
 func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 	successor, err := s.readObject(ctx, set.Tenant, set.Version+1)
 	if err == nil && successor.After == set.writeID {

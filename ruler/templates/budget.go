@@ -27,8 +27,8 @@ const (
 	// maxTemplates limits the number of labels and the number of annotations of a rule. Prometheus
 	// parses each template again for every alert, and parsing cannot be interrupted.
 	maxTemplates = 64
-	// simpleLabelBytes limits the estimated total size of a rule's labels that Prometheus expands
-	// without metering.
+	// simpleLabelBytes limits the estimated total size of a rule's label templates that Prometheus
+	// expands itself. Further label templates are expanded by this package, with resource limits.
 	simpleLabelBytes = 2 << 10
 )
 
@@ -72,7 +72,8 @@ func (a *costBudget) spend(cost time.Duration, size int) error {
 	return a.err
 }
 
-// query charges one query to the budget.
+// query counts one PromQL query of a template against the budget. It returns an error if the query
+// limit is exceeded.
 func (a *costBudget) query() error {
 	a.queries--
 	if a.parent != nil && a.err == nil {

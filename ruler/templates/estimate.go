@@ -8,23 +8,25 @@ import (
 )
 
 const (
-	// typicalInputSize is the assumed size in bytes of an alert's labels. The output of a simple
-	// template grows at most linearly with that size.
+	// typicalInputSize is the assumed size in bytes of an alert's labels, for estimating the output
+	// size of a template. The output of a template without loops or expensive functions grows at
+	// most linearly with that size.
 	typicalInputSize = 256
-	// maxSimpleText and maxSimpleOutput are the maximum sizes in bytes of a template that
-	// Prometheus expands without metering, and of its output for a typical alert.
+	// maxSimpleText and maxSimpleOutput limit the templates that Prometheus may expand without
+	// resource limits. They are the maximum sizes in bytes of the template text, and of its output
+	// for a typical alert.
 	maxSimpleText   = 4 << 10
 	maxSimpleOutput = 16 << 10
 	// maxScalarSize is the maximum length in bytes of a formatted number, time or duration.
 	maxScalarSize = 40
-	// unbounded is the size estimate of a template construct whose cost has no static bound, and
-	// which must therefore be metered.
+	// unbounded is the size estimate of a template construct, such as a loop, whose cost cannot be
+	// bounded in advance. A template that contains one must run with resource limits.
 	unbounded = 1 << 40
 )
 
-// growthFactor returns the maximum ratio between the size of a template function's result and the
-// size of its arguments. bounded is false if there is no such ratio, in which case the template
-// must be metered.
+// growthFactor returns how many times larger than its arguments the result of a template function
+// can be. bounded is false if there is no such maximum, in which case the template must run with
+// resource limits.
 func growthFactor(function string) (times int, bounded bool) {
 	switch function {
 	case "humanize", "humanize1024", "humanizeDuration", "humanizePercentage", "humanizeTimestamp", "toTime", "toDuration", "now",
@@ -58,8 +60,9 @@ func inputSize(s promql.Sample) int {
 }
 
 // sizeEstimator computes an upper bound for the output size of a template for a typical alert. It
-// sums the output of all branches, and assumes that each node runs at most once. Loops, template
-// calls, functions without a growth factor and methods with arguments therefore count as unbounded.
+// sums the output of all branches, and assumes that each node runs at most once. It therefore
+// reports no bound for loops, template calls, methods with arguments, and functions whose result
+// can be arbitrarily large.
 type sizeEstimator struct {
 	variables map[string]int
 	dot       int // upper bound for the size of dot
@@ -111,8 +114,8 @@ func (m *sizeEstimator) pipe(pipe *parse.PipeNode) int {
 	return size
 }
 
-// command estimates the result size of a command. piped is the size of the value that is piped into
-// it.
+// command estimates the result size, in bytes, of one command in a template pipeline. piped is the
+// size of the value that the previous command passes to it.
 func (m *sizeEstimator) command(command *parse.CommandNode, piped int, isPiped bool) int {
 	function, ok := command.Args[0].(*parse.IdentifierNode)
 	if !ok {

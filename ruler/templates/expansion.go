@@ -13,8 +13,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// expansion expands either all labels or all annotations of one rule evaluation, with a shared
-// budget.
+// expansion expands either all label templates or all annotation templates of one alerting rule
+// evaluation. The templates share one budget of time, memory and queries.
 type expansion struct {
 	programs []*program
 	isLabels bool
@@ -28,8 +28,9 @@ type expansion struct {
 	unavailable map[*program]error
 }
 
-// run stores the output of each program for each alert in texts, by program key. It returns an
-// error if ctx is canceled, or if a query in a label template fails with a retryable error.
+// run expands each template for each alert, and stores the output in the map texts, by template key
+// and alert index. It returns an error if ctx is canceled, or if a query in a label template fails
+// with a retryable error.
 func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[string][]string) error {
 	e.budget = costBudget{time: ruleTime, bytes: ruleBytes, queries: ruleQueries}
 	e.unavailable = map[*program]error{}
@@ -85,7 +86,8 @@ func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample)
 	return text
 }
 
-// query runs a query for the program p and charges it to the budget own.
+// query runs a PromQL query on behalf of the template p, and counts its cost against the given
+// budget.
 func (e *expansion) query(
 	ctx context.Context, p *program, own *costBudget, expr string, at time.Time,
 ) (promql.Vector, error) {

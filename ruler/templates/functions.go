@@ -40,8 +40,9 @@ func functions(ctx context.Context, at time.Time, query template.QueryFunc, exte
 	return all
 }
 
-// meter wraps the template function f so that each call is charged to the budget. The wrapper has
-// the same parameters and result as f, and always has an additional error result.
+// meter wraps the template function f so that the time and memory of each call count against the
+// template's resource budget. The wrapper has the same parameters and result as f, and always has
+// an additional error result.
 func (a *costBudget) meter(name string, f any) any {
 	function := reflect.ValueOf(f)
 	t := function.Type()
@@ -70,7 +71,8 @@ func (a *costBudget) meter(name string, f any) any {
 	return reflect.MakeFunc(reflect.FuncOf(in, out, t.IsVariadic()), metered).Interface()
 }
 
-// check charges the result of a method call to the budget and returns the result unchanged.
+// check counts the result of a method call in a template against the resource budget, and returns
+// the result unchanged. It returns an error if a limit is exceeded.
 func (a *costBudget) check(value any) (any, error) {
 	return value, a.chargeResult(reflect.ValueOf(value))
 }

@@ -32,9 +32,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ErrMeterAll means that a rule has so many alerts that its unmetered annotations could exceed the
-// memory limit. The caller must load the group again with Options.MeterAll set and repeat the
-// evaluation.
+// ErrMeterAll means that a rule has so many alerts that even its cheap annotation templates, which
+// normally run without resource limits, could use too much memory. The caller must load the group
+// again with Options.MeterAll set and repeat the evaluation.
 var ErrMeterAll = errors.New("annotations are too large to expand without resource limits")
 
 // Options configures the template expansion for one rule group. The function fields are called at
@@ -48,8 +48,8 @@ type Options struct {
 	QueryOffset func() time.Duration
 	// MaxAlerts returns the maximum number of alerts per rule. Zero means no limit.
 	MaxAlerts func() int
-	// MeterAll makes the Guard also expand the simple annotations that it would otherwise leave to
-	// Prometheus. See ErrMeterAll.
+	// MeterAll applies resource limits even to the cheap annotation templates that Prometheus would
+	// otherwise expand itself. See ErrMeterAll.
 	MeterAll bool
 }
 
@@ -61,15 +61,16 @@ type Guard struct {
 	rules   map[ruleKey]*ruleTemplates
 }
 
-// ruleKey identifies an alerting rule by the information that is available in the context of its
-// query. Rules with the same key share their templates, so some templates may be expanded
-// unnecessarily.
+// ruleKey identifies an alerting rule by its name and labels, which are available in the context of
+// its query. Rules with the same key cannot be told apart, so the templates of all of them are
+// expanded, even if only one rule needs the output.
 type ruleKey struct {
 	name   string
 	labels uint64 // hash of the rule's labels
 }
 
-// ruleTemplates holds the metered label and annotation templates of a rule.
+// ruleTemplates holds the label and annotation templates of a rule that this package expands with
+// resource limits.
 type ruleTemplates struct {
 	labels, annotations []*program
 	// simpleBytes is the maximum total size of the annotations that Prometheus expands, for an
@@ -78,9 +79,10 @@ type ruleTemplates struct {
 }
 
 // New analyzes the templates of a rule group. It returns a Guard and the rewritten group that
-// Prometheus must load, in which metered templates are replaced. Equal definitions produce equal
-// results in every process. The argument definition is not modified, and users must be shown the
-// definition rather than the rewritten group.
+// Prometheus must load. In that group, each potentially expensive template is replaced with a
+// lookup of the output that the Guard computes within resource limits. Equal definitions produce
+// equal results in every process. The original group is not modified, and is the version that users
+// must be shown.
 func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGroup) {
 	g := &Guard{options: options, offset: definition.QueryOffset, rules: map[ruleKey]*ruleTemplates{}}
 	funcs := functions(context.Background(), time.Time{}, nil, options.ExternalURL)
@@ -116,10 +118,10 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 	return g, group
 }
 
-// rewrite returns the templates that Prometheus gets in place of texts. Simple templates stay
-// unchanged until their estimated output, which is returned as size, reaches budget. Every other
-// template is compiled into a program, and its replacement fetches the program's output with a
-// query.
+// rewrite returns the label or annotation templates that Prometheus loads in place of the
+// originals. Cheap templates stay unchanged until their total estimated output, returned as size,
+// reaches budget bytes. Every other template is compiled to run with resource limits, and is
+// replaced with a template that fetches its output through the query function.
 func rewrite(
 	alert, kind string, texts map[string]string, budget int, funcs texttemplate.FuncMap,
 ) (rewritten map[string]string, programs []*program, size int) {
@@ -157,7 +159,8 @@ func rewrite(
 	return rewritten, programs, size
 }
 
-// join adds the annotation templates of other, which belongs to a rule with the same ruleKey.
+// join adds the annotation templates of another rule with the same name and labels, because the
+// Guard cannot distinguish such rules during evaluation.
 func (r *ruleTemplates) join(other *ruleTemplates) {
 	// Rules with the same key have the same labels.
 	for _, p := range other.annotations {
@@ -168,19 +171,21 @@ func (r *ruleTemplates) join(other *ruleTemplates) {
 	r.simpleBytes = max(r.simpleBytes, other.simpleBytes)
 }
 
-// outputs holds the expanded templates of one evaluation, by program key and index of the alert.
+// outputs holds the expanded template texts of one rule evaluation, by template key and alert
+// index.
 type outputs struct {
 	alerts map[string]int // index of each alert, by the quoted labels of its series
 	texts  map[string][]string
 }
 
-// Query wraps the query function next for evaluating the rules of the group. The returned function
-// is not safe for concurrent use, so concurrent evaluations must each call Query.
+// Query wraps the query function with which the group's rules are evaluated, so that it also
+// expands their expensive templates within resource limits. The returned function is not safe for
+// concurrent use, so concurrent evaluations must each call Query.
 //
-// As soon as the expression of an alerting rule has a result, the function expands all metered
-// templates for all alerts. If a query in a label template fails with a retryable error, the
-// function returns that error, because an error message in a label would create a different alert.
-// If the rule has too many alerts, the error has the kind errkind.Unprocessable.
+// The templates are expanded for all alerts as soon as the expression of an alerting rule has a
+// result. If a query in a label template fails with a retryable error, the function returns that
+// error, because an error message in a label would create a different alert. If the rule has too
+// many alerts, the error has the kind errkind.Unprocessable.
 func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 	var out outputs
 	return func(ctx context.Context, query string, at time.Time) (promql.Vector, error) {
@@ -209,7 +214,7 @@ func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 	}
 }
 
-// expand runs the metered templates of a rule for each alert in vector.
+// expand expands the resource-limited templates of a rule for each alert in vector.
 func (g *Guard) expand(
 	ctx context.Context, texts *ruleTemplates, vector promql.Vector, at time.Time, next rules.QueryFunc,
 ) (outputs, error) {

@@ -16,8 +16,9 @@ import (
 // the column numbers in error messages include it.
 const declarations = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels}}{{$externalURL := .ExternalURL}}{{$value := .Value}}"
 
-// These are the names of the metering functions that are inserted into a program. Errors from
-// text/template quote the surrounding code, so the inserted calls are removed from error messages.
+// These are the names of the functions that are inserted into a template to enforce its resource
+// limits. Errors from text/template quote the surrounding code, so the inserted calls are removed
+// from error messages.
 const (
 	iterationFunction = "duramen_turn"  // called in each loop iteration
 	enterFunction     = "duramen_enter" // called at the start of a template
@@ -37,9 +38,10 @@ type program struct {
 	forbiddenMethod string // a disallowed method that the template calls, if any
 }
 
-// analyze returns a program if the template text must be metered. For a simple template, it returns
-// nil and an upper bound for the output size. A template that does not parse counts as simple, so
-// that Prometheus reports the error.
+// analyze decides whether a template needs resource limits. If it does, analyze returns the
+// compiled template. If the template is provably cheap, it returns nil and an upper bound for the
+// output size. A template that does not parse counts as cheap, so that Prometheus reports the
+// error.
 func analyze(alert, text string, funcs texttemplate.FuncMap) (*program, int) {
 	if len(text) > maxText || !strings.Contains(text, "{{") {
 		return nil, len(text)
@@ -78,8 +80,8 @@ func compile(alert, text string, funcs texttemplate.FuncMap) (*program, error) {
 	return p, nil
 }
 
-// list records the functions and nesting depth that the nodes in list use, and inserts the metering
-// calls.
+// list instruments a list of template nodes by inserting the calls that enforce resource limits. It
+// also records the functions that the nodes call and their nesting depth.
 func (p *program) list(list *parse.ListNode, depth int) {
 	if list == nil {
 		return
@@ -179,8 +181,8 @@ func action(function string) *parse.ActionNode {
 	}
 }
 
-// run executes the program and charges its cost to a. The output and errors are the same as
-// Prometheus', unless a limit is exceeded.
+// run executes the template and counts its time and memory against the given budget. The output and
+// errors are the same as Prometheus', unless a limit is exceeded.
 func (p *program) run(data any, all texttemplate.FuncMap, a *costBudget) (text string, err error) {
 	defer func() {
 		if r := recover(); r != nil {
