@@ -242,7 +242,7 @@ func (e *evaluation) write(ctx context.Context, samples promql.Vector) (err erro
 			_, err = app.Append(0, s.Metric, s.T, s.F)
 		}
 		if err != nil {
-			return errors.Join(fmt.Errorf("append result: %w", err), app.Rollback())
+			return errors.Join(fmt.Errorf("append rule result sample: %w", err), app.Rollback())
 		}
 	}
 

@@ -131,8 +131,8 @@ func newLibraryMetrics() *rules.Metrics {
 	gauge := func() *prometheus.GaugeVec {
 		return prometheus.V2.NewGaugeVec(prometheus.GaugeVecOpts{GaugeOpts: prometheus.GaugeOpts{Name: "g"}, VariableLabels: sharedLabel})
 	}
-	summary := prometheus.NewSummary(prometheus.SummaryOpts{Name: "s", Help: "Not exported."})
-	histogram := prometheus.NewHistogram(prometheus.HistogramOpts{Name: "h", Help: "Not exported.", Buckets: []float64{1}})
+	summary := prometheus.NewSummary(prometheus.SummaryOpts{Name: "s", Help: "Placeholder that the Prometheus rules package requires. It is never exposed."})
+	histogram := prometheus.NewHistogram(prometheus.HistogramOpts{Name: "h", Help: "Placeholder that the Prometheus rules package requires. It is never exposed.", Buckets: []float64{1}})
 
 	return &rules.Metrics{
 		EvalDuration: summary, EvalDurationHistogram: histogram, IterationDuration: summary, IterationDurationHistogram: histogram,

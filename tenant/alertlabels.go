@@ -96,10 +96,10 @@ func (c RelabelConfigs) parse() ([]*relabel.Config, error) {
 	}
 	for i, config := range configs {
 		if config == nil {
-			return nil, fmt.Errorf("rule %d is empty", i+1)
+			return nil, fmt.Errorf("relabeling rule %d is empty", i+1)
 		}
 		if err := config.Validate(model.UTF8Validation); err != nil {
-			return nil, fmt.Errorf("rule %d: %w", i+1, err)
+			return nil, fmt.Errorf("relabeling rule %d: %w", i+1, err)
 		}
 	}
 	return configs, nil

@@ -176,7 +176,7 @@ func (l *Limits) reload() error {
 		return nil
 	}
 	if len(data) == 0 && len(l.loaded) > 0 { // Some file systems leave an empty file after a power failure.
-		return errors.New("file is empty, keeping the previous limits; write {} to the file to remove all overrides")
+		return errors.New("overrides file is empty, keeping the previous limits; write {} to the file to remove all overrides")
 	}
 
 	overrides, err := parseOverrides(data, l.cfg.Values)
@@ -189,7 +189,7 @@ func (l *Limits) reload() error {
 	l.loaded = append([]byte{}, data...)
 	// A float64 holds 53 bits exactly.
 	l.metrics.hash.Set(float64(xxhash.Sum64(data) >> 11))
-	l.log.Info("limits loaded", "file", l.cfg.OverridesFile, "tenants", len(overrides))
+	l.log.Info("per-tenant limits loaded", "file", l.cfg.OverridesFile, "tenants", len(overrides))
 	return nil
 }
 

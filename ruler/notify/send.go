@@ -27,10 +27,10 @@ const (
 
 // errRejected means that an Alertmanager rejected an invalid alert. It has accepted the valid
 // alerts of the request.
-var errRejected = errors.New("alert rejected")
+var errRejected = errors.New("alert rejected as invalid")
 
 // errTooLarge means that a proxy rejected the size of the request. No alert of the request arrived.
-var errTooLarge = errors.New("request too large")
+var errTooLarge = errors.New("alertmanager request too large")
 
 // errUnreachable means that there was no response, or that a proxy could not reach the Alertmanager.
 var errUnreachable = errors.New("unreachable")

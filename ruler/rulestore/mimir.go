@@ -72,7 +72,7 @@ func eachField(data []byte, fn func(field) error) error {
 		case protowire.BytesType:
 			f.bytes, n = protowire.ConsumeBytes(data)
 		default:
-			return fmt.Errorf("field %d has unsupported wire type %d", number, kind)
+			return fmt.Errorf("protobuf field %d has unsupported wire type %d", number, kind)
 		}
 		if n < 0 {
 			return protowire.ParseError(n)
@@ -118,7 +118,7 @@ func decodeMimirGroup(data []byte) (g Group, _ error) {
 		case f.number == 12:
 			unsupported = append(unsupported, errors.New("align_evaluation_time_on_interval is not supported"))
 		default:
-			unsupported = append(unsupported, fmt.Errorf("unknown field %d", f.number))
+			unsupported = append(unsupported, fmt.Errorf("unknown field %d in the protobuf message of a rule group", f.number))
 		}
 		return err
 	})
@@ -143,7 +143,7 @@ func decodeMimirRule(data []byte) (r rulefmt.Rule, _ error) {
 		case 13:
 			r.KeepFiringFor, err = decodeDuration(f.bytes)
 		default:
-			err = fmt.Errorf("unknown field %d in rule", f.number)
+			err = fmt.Errorf("unknown field %d in the protobuf message of a rule", f.number)
 		}
 		return err
 	})
@@ -155,7 +155,7 @@ func decodeLabel(data []byte, labels *map[string]string) error {
 	var pair [3]string
 	err := eachField(data, func(f field) error {
 		if f.number < 1 || f.number > 2 {
-			return fmt.Errorf("unknown field %d in label", f.number)
+			return fmt.Errorf("unknown field %d in the protobuf message of a label", f.number)
 		}
 		pair[f.number] = string(f.bytes)
 		return nil
@@ -177,7 +177,7 @@ func decodeDuration(data []byte) (model.Duration, error) {
 		case 2:
 			d += time.Duration(f.varint) //nolint:gosec // the value was encoded from a signed integer
 		default:
-			return fmt.Errorf("unknown field %d in duration", f.number)
+			return fmt.Errorf("unknown field %d in the protobuf message of a duration", f.number)
 		}
 		return nil
 	})

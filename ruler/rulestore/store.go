@@ -123,7 +123,7 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 			return set, err
 		}
 	}
-	return nil, errkind.New(errkind.Unavailable, "latest rules version was deleted between listing and reading, %d times in a row", listAttempts)
+	return nil, errkind.New(errkind.Unavailable, "the latest version of the tenant's rules was deleted from the bucket between listing and reading, %d times in a row", listAttempts)
 }
 
 // newestOf returns the latest rules of a tenant. The argument listed is the highest version that a
@@ -223,7 +223,7 @@ func (s *Store) readOnce(ctx context.Context, tenantID string, version uint64) (
 
 	o, err := decode(data)
 	if err == nil && (o.Tenant != tenantID || o.Version != version) {
-		err = errkind.New(errkind.Corrupt, "object contains version %d of tenant %s, which does not match its key", o.Version, o.Tenant)
+		err = errkind.New(errkind.Corrupt, "rules object contains version %d of tenant %s, which does not match its key", o.Version, o.Tenant)
 	}
 	if err != nil {
 		return object{}, fmt.Errorf("read %s: %w", key, err)

@@ -155,7 +155,7 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 		case errors.Is(err, bucket.ErrNotFound):
 			return nil, errkind.Transient(putErr)
 		case err != nil:
-			return nil, fmt.Errorf("%w (after: %w)", err, putErr)
+			return nil, fmt.Errorf("%w (after the upload of the rules failed: %w)", err, putErr)
 		case existing.WriteID != next.writeID:
 			s.metrics.writes.WithLabelValues(outcomeConflict).Inc()
 			s.remember(&existing.Set)
@@ -197,7 +197,7 @@ func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 
 	s.metrics.writes.WithLabelValues(outcomeOutdated).Inc()
 	err = s.bkt.Delete(ctx, versions.Key(tenantPrefix(set.Tenant), set.Version))
-	s.log.Warn("rules write was outdated after a long process pause, retrying",
+	s.log.Warn("rule change was based on an outdated version after a long process pause, retrying",
 		"tenant", set.Tenant, "version", set.Version, "err", err)
 	return false, nil // If the deletion failed, the version is harmless because it is never the latest.
 }
