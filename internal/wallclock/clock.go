@@ -105,7 +105,7 @@ func (c *Clock) Check(now time.Time) error {
 		c.log.Error("clock skew detected, age-based deletion is paused", "reason", reason)
 		c.gauge.Set(1)
 	case reason == "" && c.reason != "":
-		c.log.Info("clock skew resolved, age-based deletion resumes", "previous_reason", c.reason)
+		c.log.Info("system clock is trusted again, age-based deletion resumes", "previous_reason", c.reason)
 		c.gauge.Set(0)
 	}
 	if c.reason = reason; reason != "" {

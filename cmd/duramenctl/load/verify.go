@@ -163,7 +163,7 @@ func (s *verifyFlags) open(env cli.Env, now time.Time) (loadplan.Config, loadver
 		return loadplan.Config{}, nil, err
 	}
 	if !ledger.Closed() {
-		fmt.Fprintln(env.Stderr, "warning: the -ledger file has no end marker, so the load command is still running or was killed; the outcome of its last write requests is unknown")
+		fmt.Fprintln(env.Stderr, "warning: the -ledger file was not closed, so the load command is still running or was killed; the outcome of its last write requests is unknown")
 	}
 	return ledger.Config(), ledger, nil
 }
