@@ -167,7 +167,7 @@ func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest
 
 // restore starts the repair of a block with missing objects. If the blocks from which it was
 // compacted are still in the bucket, restore returns a CorruptInput error, which makes the caller
-// rebuild the block from them. The repair cannot wait until a merge reads the block, because those
+// rebuild the block from them. The repair cannot wait until a merge reads the block, because the
 // source blocks are eventually deleted.
 func (c *Compactor) restore(ctx context.Context, m *manifest.Manifest, job *plan.Job) error {
 	b, listed := m.Find(job.Blocks[0])
