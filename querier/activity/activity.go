@@ -60,8 +60,8 @@ type Running struct {
 	Request
 	Member string `json:"member,omitempty"`
 	Since  int64  `json:"since"`
-	// State tells what the query is doing. It is "evaluating", or names the resource that the query
-	// waits for: "permit" (a concurrency slot), "ingesters", "blocks" or "client".
+	// State is the current phase of the query. It is "evaluating", or names the resource that the
+	// query waits for: "permit" (a concurrency slot), "ingesters", "blocks" or "client".
 	State string `json:"state"`
 	Use
 }

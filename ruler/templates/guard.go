@@ -62,7 +62,7 @@ type Guard struct {
 }
 
 // ruleKey identifies an alerting rule by its name and labels, which are available in the context of
-// its query. Rules with the same key cannot be told apart, so the templates of all of them are
+// its query. Rules with the same key cannot be distinguished, so the templates of all of them are
 // expanded, even if only one rule needs the output.
 type ruleKey struct {
 	name   string
