@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	// hardMaxRequestBytes limits a decoded body if the tenant has no lower limit. It is half of the
-	// size that the decoder can address, because the decoder appends copies of non-contiguous label
-	// fields to the body.
+	// hardMaxRequestBytes limits the size of a decompressed request body if the tenant has no lower
+	// limit. It is half of remotewrite.MaxBody, because decoding may append a copy of the labels to
+	// the body's buffer and so double its size.
 	hardMaxRequestBytes = remotewrite.MaxBody / 2
 	// maxReadStep is the largest number of bytes that are allocated for a request body before they
 	// arrive. The Content-Length header is not trusted beyond this size.
@@ -55,9 +55,10 @@ func (r *request) reserve(n int64) error {
 	return nil
 }
 
-// Grant implements remotewrite.Memory. It limits the memory that a decoded request uses in addition
-// to its body, and counts that memory as in flight. The limit is needed because a malicious body
-// can encode a series in only two bytes.
+// Grant reserves n more bytes of memory for decoding the request, and counts them against the limit
+// for in-flight requests. It returns an error if decoding needs too much memory. That check is
+// necessary because a malicious body can encode a series in only two bytes. Grant implements
+// remotewrite.Memory.
 func (r *request) Grant(n int) (int, error) {
 	const step = 256 << 10
 	n = max(n, step)

@@ -17,9 +17,9 @@ const (
 	minEntries = 16
 	// entryBytes is the size of one cache entry in bytes. A test compares it with the type.
 	entryBytes = 32
-	// tagStale is the entry.tag of a series whose reference is no longer valid. A single entry
-	// cannot be removed from the open-addressing table, so lookups treat the entry as a miss until
-	// it is overwritten or expires.
+	// tagStale marks a series cache entry whose series reference the ingester no longer recognizes.
+	// It is stored in entry.tag. The open-addressing table cannot remove a single entry, so lookups
+	// treat a marked entry as a miss until it is overwritten or expires.
 	tagStale = ^uint32(0)
 )
 
@@ -43,12 +43,12 @@ type entry struct {
 	seen atomic.Uint32 // minute of the last lookup
 }
 
-// cache maps the series of one tenant to their ingester references. On a hit, the distributor skips
-// building and validating labels, and the ingester skips its lookup by labels. A cache is valid for
-// one epoch of the tenant's limits and one epoch of the tenant's TSDB.
+// cache maps the series of one tenant to the series references that the ingester has assigned. On a
+// hit, the distributor skips building and validating labels, and the ingester skips its lookup by
+// labels. A cache must be replaced when the tenant's limits change or its TSDB is reopened.
 //
 // The cache is a sharded hash table with linear probing. Entries are removed only when a shard is
-// rebuilt, which happens when the shard grows and when the memory budget is reclaimed.
+// rebuilt, which happens when the shard grows and when the caches reach their memory limit.
 type cache struct {
 	limitsEpoch, tsdbEpoch uint64
 	bytes                  *tenantcache.Account
@@ -171,8 +171,9 @@ func (c *cache) rebuild(s *shard, minute uint32, maxAge int32, slots int) {
 	c.bytes.Add(int64(len(s.entries)-len(old)) * entryBytes)
 }
 
-// evict drops the entries that were unseen for tenantcache.EvictMinutes and returns their number.
-// A shard keeps its size unless the remaining entries fit into a smaller table.
+// evict frees memory by dropping the series that were not written for tenantcache.EvictMinutes, and
+// returns their number. minute is the current time in minutes since the Unix epoch. A shard keeps
+// its size unless the remaining entries fit into a smaller table.
 func (c *cache) evict(minute uint32) (dropped int) {
 	for i := range c.shards {
 		s := &c.shards[i]
@@ -220,7 +221,8 @@ func (c *cache) close() {
 }
 
 // tenantCache holds the current series cache of a tenant. It replaces the cache with an empty one
-// when the epoch of the tenant's limits or TSDB changes.
+// when the tenant's limits change or its TSDB is reopened, because the cached validation results or
+// series references are then invalid.
 type tenantCache struct {
 	bytes *tenantcache.Account
 	// restarts is the latest PushResult.Restarts. It is mixed into the cached metadata hashes, so
@@ -238,8 +240,9 @@ func newTenantCache(bytes *tenantcache.Account) *tenantCache {
 	return t
 }
 
-// cache returns the tenant's current cache. If that cache belongs to a different limits epoch, it
-// is first replaced with an empty one.
+// cache returns the tenant's current series cache. limitsEpoch is the current version of the
+// tenant's limits. If the cache was filled under other limits, it is first replaced with an empty
+// one.
 func (t *tenantCache) cache(limitsEpoch uint64) *cache {
 	for {
 		c := t.current.Load()
@@ -249,10 +252,11 @@ func (t *tenantCache) cache(limitsEpoch uint64) *cache {
 	}
 }
 
-// cacheForResult returns the cache in which to store the references from a push result. c is the
-// cache that the request used, and tsdbEpoch is the TSDB epoch in the result. A new TSDB epoch
-// replaces c with an empty cache. cacheForResult returns nil if the references belong to an
-// outdated epoch.
+// cacheForResult returns the cache in which to store the series references that an ingester has
+// returned, or nil if they are outdated. c is the cache that the request used.
+//
+// A reference is valid only until the TSDB is reopened, and tsdbEpoch identifies the open that
+// assigned it. If the TSDB was reopened since c was filled, an empty cache replaces c.
 func (t *tenantCache) cacheForResult(c *cache, tsdbEpoch uint64) *cache {
 	if c.tsdbEpoch == tsdbEpoch {
 		return c
@@ -266,8 +270,9 @@ func (t *tenantCache) cacheForResult(c *cache, tsdbEpoch uint64) *cache {
 	return nil
 }
 
-// replace swaps old for an empty cache with the given epochs, unless another request has already
-// replaced old. It returns false if t is closed.
+// replace installs an empty series cache for the given versions (epochs) of the tenant's limits and
+// TSDB. It does nothing if another request has already replaced the cache named old. It returns
+// false if t is closed.
 func (t *tenantCache) replace(old *cache, limitsEpoch, tsdbEpoch uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -67,7 +67,8 @@ func (c *Config) Validate() error {
 	return nil
 }
 
-// SeriesCacheLimit returns the budget of the series caches in a process with the given memory limit.
+// SeriesCacheLimit returns the maximum memory in bytes for all series caches, in a process with the
+// given memory limit.
 func (c *Config) SeriesCacheLimit(memoryLimit int64) int64 {
 	return cmp.Or(c.SeriesCacheBytes, memoryLimit/4)
 }
@@ -79,9 +80,10 @@ type Pusher interface {
 	Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 }
 
-// CachingPusher is a Pusher that has its own series cache. A series takes the fast path only if it
-// is in both that cache and the distributor's. The distributor therefore shares the Pusher's memory
-// budget and ignores Config.SeriesCacheBytes.
+// CachingPusher is a Pusher that has its own series cache, such as the replicator of a cluster. The
+// distributor then uses the Pusher's memory limit for both caches and ignores
+// Config.SeriesCacheBytes. One shared limit is needed because a series is only cheap to write if
+// both caches contain it.
 type CachingPusher interface {
 	Pusher
 	SeriesCacheBudget() *tenantcache.Budget
@@ -236,8 +238,9 @@ func (b *rateBucket) take(now time.Time, rate, burst float64, n int) (wait time.
 	return 0
 }
 
-// refund returns the n tokens of a request that failed with a retryable error. Without the refund,
-// the retry could be rejected with 429, and clients drop such requests by default.
+// refund returns n tokens to the rate limiter after a request of n samples has failed with a
+// retryable error. Without the refund, the retry could be rejected with HTTP 429, and clients drop
+// such requests by default.
 func (b *rateBucket) refund(n int) {
 	b.mu.Lock()
 	b.tokens += float64(n)

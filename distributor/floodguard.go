@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// countedBytesPerSecond bounds the compressed bytes of a tenant's rate-limited requests that are
-// decoded each second.
+// countedBytesPerSecond limits the work spent on a tenant that is above its rate limit. Rejected
+// requests are decoded to count their samples, but only up to this many compressed bytes per
+// second.
 const countedBytesPerSecond = 1 << 20
 
 // floodGuard bounds the cost of a tenant that is above its rate limit. It is safe for concurrent use.
@@ -20,7 +21,8 @@ type floodGuard struct {
 	bytes, samples int64
 }
 
-// add records a rejected request that was decoded.
+// add records the compressed size and the number of samples of a rate-limited request. The totals
+// are used to estimate the samples of further requests without decoding them.
 func (g *floodGuard) add(bytes, samples int, now time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -31,8 +33,10 @@ func (g *floodGuard) add(bytes, samples int, now time.Time) {
 	g.samples += int64(samples)
 }
 
-// estimate returns the probable number of samples in a request of the given compressed size, which
-// may be unknown (-1). It returns false if the request may still be decoded.
+// estimate estimates the number of samples in a rate-limited request from its compressed size, so
+// that the request can be rejected without being decoded. bytes is -1 if the size is unknown.
+// exceeded is false if the tenant has not used up countedBytesPerSecond, in which case the caller
+// decodes the request instead.
 func (g *floodGuard) estimate(bytes int64, now time.Time) (samples int, exceeded bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

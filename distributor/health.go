@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	// limitWindow is how long CheckLimits warns after a tenant has exceeded a limit. It spans two
-	// writes of a client that writes once a minute.
+	// limitWindow is how long the health check CheckLimits keeps warning after a tenant has
+	// exceeded a limit. It is long enough that the warning does not flap if a client writes only
+	// once a minute.
 	limitWindow = 2 * time.Minute
 	// limitLogInterval is the minimum time between log lines for one tenant and limit.
 	limitLogInterval = time.Minute
@@ -79,7 +80,9 @@ type limitHits struct {
 	unlogged     int // samples rejected since the last log line
 }
 
-// add records rejected samples. If a log line is due, it returns the samples since the previous line.
+// add records that the limit rejected some samples. due reports whether enough time has passed to
+// log the rejections again. If so, unlogged is the number of samples rejected since the previous
+// log line.
 func (h *limitHits) add(samples int, now time.Time) (unlogged int, due bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

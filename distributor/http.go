@@ -81,9 +81,9 @@ func (r *request) receive(req *http.Request, now time.Time) error {
 	return r.read(req.Context(), req.Body, req.ContentLength)
 }
 
-// begin prepares r for a request of the given tenant. It does not apply the rate limit. That
-// normally happens after decoding, so that the samples of a rejected request can be counted (see
-// floodGuard).
+// begin prepares r for a write request of the tenant with the given ID. It does not apply the
+// ingestion rate limit. That limit is normally applied after decoding, when the number of samples
+// is known.
 func (r *request) begin(id string, now time.Time) {
 	// The tenant lookup takes locks and can stall, so the write health check tracks it. Reading the
 	// body is not tracked, because a slow client is not a server failure.
@@ -178,8 +178,9 @@ type Clock interface {
 // before the first request.
 func (d *Distributor) SetClock(c Clock, clustered bool) { d.clock, d.clustered = c, clustered }
 
-// observeClientClock reports the timestamp of the request's last float sample to d.clock, at most
-// once per second. It ignores clients on the same host, because they share the local clock.
+// observeClientClock helps to detect that the local clock is wrong. It passes the timestamp of the
+// request's last float sample to the clock skew detector d.clock, at most once per second. It
+// ignores clients on the same host, because they share the local clock.
 func (d *Distributor) observeClientClock(r *request, req *http.Request, now time.Time) {
 	local, _ := req.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	if d.clock == nil || r.lastTimestamp == 0 || local == nil {

@@ -60,18 +60,19 @@ func (h *hasher) symbolHashes(dst []key, r *remotewrite.Request) []key {
 	return dst
 }
 
-// maxRefs is the number of symbol references that refKey hashes in one round. It corresponds to 32
-// labels.
+// maxRefs is the number of remote write 2.0 symbol references that refKey hashes at a time when it
+// computes the cache key of a series. It corresponds to 32 labels. Longer label sets are hashed in
+// several rounds.
 const maxRefs = 64
 
-// refKeys appends the cache key of each series in a remote write 2.0 request to dst. The key is a
-// seeded hash of the series' 128-bit symbol hashes, and depends on their order and number. A series
-// with a reference outside the symbol table gets the zero key. refKeys is on the hot path.
+// refKeys appends the cache key of each series in a remote write 2.0 request to dst. symbols holds
+// the 128-bit hash of each string in the request's symbol table. A key combines the hashes of the
+// series' label names and values, in order. A series with a reference outside the symbol table gets
+// the zero key. refKeys is on the hot path.
 //
-// The sequence is hashed with two independent sums of products, Σ (hi+k)·(lo+k'), with random keys
-// for each position. This is the NH hash of UMAC (J. Black et al., CRYPTO 1999), and both sums
-// collide with a probability of 2^-128. The multiplications do not depend on each other, so NH
-// takes a third of the time of hashing the bytes.
+// The hashes are combined with the NH hash of UMAC (J. Black et al., CRYPTO 1999), which takes a
+// third of the time of hashing the label bytes. Each half of the key is a sum of products with
+// random keys for each position. Both halves collide with a probability of 2^-128.
 func (h *hasher) refKeys(dst []key, r *remotewrite.Request, symbols []key) []key {
 	for _, s := range r.Labels {
 		dst = append(dst, h.refKey(r.Refs[s.From:s.To], symbols))

@@ -114,8 +114,8 @@ func (r *request) makeKeys() {
 	}
 }
 
-// lookup looks up all series in the cache and records the disposition of each. Cache misses are
-// collected in r.uncached.
+// lookup looks up each series of the request in the series cache, and records whether it is pushed
+// by reference, pushed with labels, or dropped. Cache misses are collected in r.uncached.
 func (r *request) lookup() {
 	r.cache.rlock()
 	defer r.cache.runlock()
@@ -193,8 +193,8 @@ func (r *request) labelLimits() labelLimits {
 	return labelLimits{l.MaxLabelNamesPerSeries(id), l.MaxLabelNameLength(id), l.MaxLabelValueLength(id)}
 }
 
-// store pushes the batch. If the ingester reports stale references, store pushes the affected
-// series once more with labels.
+// store sends the request's samples to the ingester. If the ingester no longer recognizes some
+// cached series references, store sends the affected series once more with their labels.
 func (r *request) store(ctx context.Context) error {
 	if err := r.pushBatch(ctx, &r.Batch, &r.result, nil); err != nil {
 		return err
@@ -216,8 +216,9 @@ func (r *request) store(ctx context.Context) error {
 	return nil
 }
 
-// pushBatch pushes b and adds the result to the request's totals. origin maps each series index of
-// b to its index in r.Batch. It is nil if b is r.Batch.
+// pushBatch sends batch b to the ingester, and adds the stored and rejected samples to the
+// request's totals. If b is a retry of some series, origin[i] is the index in r.Batch of series i
+// of b. origin is nil if b is r.Batch.
 func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult, origin []int32) error {
 	res.Reset()
 	b.InOrderOnly = r.fromRules
@@ -292,8 +293,9 @@ func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, s
 	}
 }
 
-// buildRetryBatch fills r.retryBatch with the series whose references were stale. The series keep
-// their order and carry labels instead of references.
+// buildRetryBatch fills r.retryBatch with the series whose cached references the ingester did not
+// recognize, so that they can be sent again. The series keep their order and carry labels instead
+// of references.
 func (r *request) buildRetryBatch() error {
 	limits := r.labelLimits()
 	b, retry := &r.Batch, &r.retryBatch

@@ -22,7 +22,8 @@ func (f format) String() string {
 	return "1.0"
 }
 
-// disposition describes how one series of a request is handled.
+// disposition states whether a series of a write request is sent to the ingester by its cached
+// reference, sent with its labels, or dropped.
 type disposition uint8
 
 const (
@@ -104,8 +105,9 @@ func (d *Distributor) newRequest(f format) *request {
 	return r
 }
 
-// release frees the request's in-flight reservation and returns r to the pool. Afterwards r and its
-// data must not be used, except for label sets and histograms that a Pusher retained.
+// release frees the memory that the request has reserved from the limit for in-flight requests, and
+// returns r to the pool. Afterwards r and its data must not be used, except for label sets and
+// histograms that a Pusher retained.
 func (r *request) release() {
 	d := r.d
 	d.inflight.Add(-r.reserved)

@@ -16,8 +16,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// parseLabels returns the labels in s, unsorted and unvalidated. The strings point into the request
-// body. The slice is valid until the next call.
+// parseLabels decodes the labels of one series or exemplar, which s locates in the request body.
+// The labels are neither sorted nor validated. Their strings point into the body, and the slice is
+// valid until the next call.
 func (r *request) parseLabels(s remotewrite.Span) (ls []labels.Label, err error) {
 	if r.format == format2 {
 		ls, err = remotewrite.AppendLabels2(r.labels[:0], &r.Request, s)
@@ -28,8 +29,9 @@ func (r *request) parseLabels(s remotewrite.Span) (ls []labels.Label, err error)
 	return ls, err
 }
 
-// buildLabels parses, validates and builds the labels of series i. A non-nil p means that only this
-// series is rejected. An error means that the whole request is malformed or needs too much memory.
+// buildLabels parses and validates the labels of series i, and returns them as a label set. If the
+// labels are invalid, it returns a violation, and only this series is rejected. An error means that
+// the whole request is malformed or needs too much memory.
 func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p *violation, err error) {
 	ls, err := r.parseLabels(r.Labels[i])
 	if err == nil {

@@ -41,8 +41,8 @@ type Rejection struct {
 	Series int
 }
 
-// Superseded reports whether the samples were rejected because their series has another sample at the
-// same time or later.
+// Superseded reports whether the samples were rejected as duplicate or out of order, that is,
+// because their series already has another sample with the same or a later timestamp.
 func (f Rejection) Superseded() bool {
 	return f.Reason == ingesterapi.ReasonDuplicate || f.Reason == ingesterapi.ReasonOutOfOrder
 }
@@ -69,14 +69,14 @@ func (v *WriteResult) Explain() string {
 // Write stores samples that do not arrive through remote write. tenantID must be valid. All of the
 // tenant's limits apply. format is the value of the format label in the request metrics.
 //
-// fill must add the series, samples, exemplars and metadata to the empty request (see
-// remotewrite.Request.EndSeries). It must account for any memory that it allocates itself,
-// including a request body, with Request.Charge. The request and slices of its buffer must not be
-// used after fill returns.
+// Write calls fill with an empty request, to which fill must add the series, samples, exemplars and
+// metadata (see remotewrite.Request.EndSeries). fill must report any memory that it allocates
+// itself, including a request body, with Request.Charge. The request and slices of its buffer must
+// not be used after fill returns.
 //
-// If Write returns an error, samples that the result does not count as stored or rejected may not
-// be stored. The kind of the error (see package errkind) indicates whether and when to retry. An
-// error from fill is returned unchanged.
+// If Write returns an error, only the samples that the result counts as stored are known to be
+// stored. The kind of the error (see package errkind) indicates whether and when to retry. An error
+// from fill is returned unchanged.
 func (d *Distributor) Write(
 	ctx context.Context, tenantID, format string, fill func(*remotewrite.Request) error,
 ) (v WriteResult, err error) {
@@ -154,9 +154,9 @@ func (r *request) write(ctx context.Context, decode func() error) (WriteResult, 
 	return v, err
 }
 
-// push applies the rate limit to a decoded request, validates it, and sends it to the Pusher. It
-// records the outcome in r.stored and r.rejected. If push returns an error, some samples may be in
-// neither.
+// push applies the rate limit to a decoded request, validates it, and sends it to the ingesters. It
+// counts the samples in r.stored and r.rejected. After an error, these counts omit the samples
+// whose outcome is unknown.
 func (r *request) push(ctx context.Context, now time.Time) error {
 	r.sent = Counts{len(r.Batch.Floats), len(r.Batch.Histograms), len(r.Exemplars)}
 	r.tenant.received.Add(float64(r.sent.Samples()))

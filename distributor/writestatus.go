@@ -40,8 +40,9 @@ func (r *request) newestTimestamp() (newest int64) {
 	return newest
 }
 
-// ObserveReady records that clients can reach this distributor. The caller must call it every
-// writestatus.ObserveInterval while the process is ready.
+// ObserveReady records that this distributor is ready to receive writes at the current time.
+// WriteStatus uses these observations to report how long it has been available. The caller must
+// call ObserveReady every writestatus.ObserveInterval while the process is ready.
 func (d *Distributor) ObserveReady() { d.uptime.Observe(d.now()) }
 
 // WriteStatus reports whether this distributor accepts writes. Report.Tenants is only set if

@@ -159,8 +159,8 @@ func (m *metrics) observePush(b *ingesterapi.Batch, r *ingesterapi.PushResult, s
 	m.startTimestampsDropped.Add(float64(n))
 }
 
-// append appends a batch to the TSDB. It holds appendMu from the first AppenderV2 to the last
-// Commit.
+// append appends a batch of samples to the TSDB and commits it. It holds appendMu throughout, so
+// that a tenant has only one open appender at a time.
 func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	inst.lockAppend(ctx)
 	defer inst.appendMu.Unlock()
@@ -195,8 +195,8 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	return err
 }
 
-// fail marks the instance as broken after a failed WAL write, and reopens the tenant. Later writes
-// to the same WAL could not be trusted. The caller must hold appendMu.
+// fail makes this TSDB reject all further writes after a failed WAL write, and starts reopening it.
+// Later writes to the same WAL could not be trusted. The caller must hold appendMu.
 func (inst *tsdbInstance) fail(err error) error {
 	inst.broken = err
 	inst.tenant.fail(inst, err)
@@ -434,9 +434,9 @@ func (p *pusher) handleAppendError(at sampleIndex, err error) error {
 	return nil
 }
 
-// commit commits the open appender and counts its samples as stored. If Prometheus stored fewer
-// samples than it accepted, commit defers all of them to handleOOO. That function distinguishes
-// harmless duplicates from dropped samples.
+// commit commits the open appender and counts its samples as stored. Prometheus' Commit can
+// silently drop samples that Append has accepted. If that happens, commit passes all of the samples
+// to handleOOO, which looks up each one to find out whether it was stored.
 func (p *pusher) commit() error {
 	if p.app == nil {
 		return nil
@@ -557,8 +557,9 @@ func (s *seenTable) clear() {
 	}
 }
 
-// find returns the entry for ref. If there is none, it returns a free entry, which has an old epoch
-// and which the caller may fill. A free entry is valid only until another entry is filled.
+// find returns the hash table entry of the series ref. If the series is not in the table, find
+// returns an unused entry, which the caller may fill. An unused entry is recognized by its outdated
+// epoch field, and is valid only until another entry is filled.
 func (s *seenTable) find(ref storage.SeriesRef) *seenEntry {
 	mask := uint64(len(s.entries) - 1)
 	for i := uint64(ref) * 0x9E3779B97F4A7C15 >> 20 & mask; ; i = (i + 1) & mask {

@@ -61,22 +61,23 @@ const (
 type Config struct {
 	// Dir holds one subdirectory per tenant. The application derives it from the data directory.
 	Dir string `yaml:"-"`
-	// InventoryDir holds the records that are used to detect missing data in Dir. It must be
-	// outside of Dir.
+	// InventoryDir holds the inventory, which lists the files that each tenant's directory must
+	// contain so that deleted data is detected. It must be outside of Dir.
 	InventoryDir string `yaml:"-"`
 	// ReportLoss is called before a tenant with lost samples serves queries. All lost samples are
 	// older than the timestamp before, in milliseconds since the Unix epoch. It is nil outside of a
 	// cluster.
 	ReportLoss func(before int64) error `yaml:"-"`
-	// Replicated means that other ingesters hold replicas of all acknowledged samples. Otherwise a
-	// loss is also recorded in the manifest, so that queries return a warning.
+	// Replicated means that other ingesters hold replicas of all acknowledged samples. If it is
+	// false, the time range of any lost samples is recorded in the tenant's manifest, so that
+	// queries over that range return a warning.
 	Replicated bool `yaml:"-"`
 	// Writer identifies this ingester in the meta.json of its blocks.
 	Writer string `yaml:"-"`
 	// Tracing starts the traces of head compactions and uploads. It may be nil.
 	Tracing *tracing.Provider `yaml:"-"`
-	// ClockCheck detects clock skew. While it fails, local blocks are not deleted, and samples far
-	// in the future are accepted.
+	// ClockCheck detects clock skew. While it reports skew, local blocks are not deleted, and
+	// samples far in the future are accepted.
 	ClockCheck wallclock.Check `yaml:"-"`
 	// VolumeSpace replaces fsutil.Space if it is set. Tests use it to simulate a full disk.
 	VolumeSpace func(dir string) (free, size int64, err error) `yaml:"-"`
@@ -210,11 +211,11 @@ func (g *seriesLimiter) PostCreation(labels.Labels) {}
 // PostDeletion implements tsdb.SeriesLifecycleCallback.
 func (g *seriesLimiter) PostDeletion(map[chunks.HeadSeriesRef]labels.Labels) {}
 
-// applyLimits reconfigures the TSDB if the tenant's limits have changed, or if the first exemplar
-// requires the exemplar storage. The caller must hold appendMu.
+// applyLimits reconfigures the TSDB if the tenant's limits have changed. It also allocates the
+// exemplar storage when the first exemplar arrives. The caller must hold appendMu.
 //
 // During a head compaction, the change is deferred to a later push, because Prometheus replaces its
-// WBL without a lock.
+// out-of-order WAL without a lock.
 func (inst *tsdbInstance) applyLimits(hasExemplars bool) error {
 	limits := inst.tenant.ing.limits
 	epoch := limits.Epoch(inst.tenant.id)

@@ -258,12 +258,13 @@ func (inst *tsdbInstance) setMinValidTime(t int64) {
 	inst.db.Head().SetMinValidTime(inst.minValidTime)
 }
 
-// checkTruncation returns errTruncating if committing samples with timestamps from lowest to
-// highest could hide some of them from queries. The caller must hold appendMu.
+// checkTruncation keeps a commit from racing with a running head truncation. It returns
+// errTruncating if committing samples with timestamps from lowest to highest could hide some of
+// them from queries. The caller must hold appendMu.
 //
-// A head truncation first collects garbage. It then raises the head's minimum time to the oldest
-// chunk that it saw, but at most to one hour before the newest sample. All samples that are
-// committed after the garbage collection must therefore lie within one hour.
+// A head truncation raises the head's minimum time to the oldest chunk that its garbage collection
+// saw, but at most to one hour before the newest sample. Samples that are committed after the
+// garbage collection are therefore only safe if they all lie within one hour.
 func (inst *tsdbInstance) checkTruncation(lowest, highest int64) error {
 	if !inst.compacting.Load() || lowest > highest {
 		return nil

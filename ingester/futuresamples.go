@@ -21,17 +21,17 @@ import (
 // maximum of limits.creation_grace_period, plus ten minutes of skew between two machines.
 const maxClockSkew = tenant.MaxFutureTolerance + 10*time.Minute
 
-// farFutureQuietPeriod is the time after the last far-future sample at which the ingester assumes
-// that no more will arrive.
+// farFutureQuietPeriod is how long the ingester must receive no samples with timestamps far in the
+// future before it assumes that the wrong clock that caused them has been corrected.
 const farFutureQuietPeriod = 2 * time.Minute
 
 // isFarFuture reports whether the timestamp t is more than maxClockSkew after now.
 func isFarFuture(t int64, now time.Time) bool { return t > now.Add(maxClockSkew).UnixMilli() }
 
-// flushEnd returns the timestamp up to which a flush compacts the head. Samples slightly in the
-// future stay in the head, because more samples for that time will arrive. If there are far-future
-// samples, the flush includes everything, because they would otherwise stay in memory for a long
-// time.
+// flushEnd returns the timestamp up to which a flush compacts the head into blocks. That is
+// normally the current time, because more samples will arrive for later timestamps. If the head has
+// samples far in the future, the flush includes them, because they would otherwise stay in memory
+// for a long time.
 func (inst *tsdbInstance) flushEnd(now time.Time) int64 {
 	if highest := inst.maxTime.Load(); isFarFuture(highest, now) || highest < now.UnixMilli() {
 		return highest
@@ -70,13 +70,14 @@ func (inst *tsdbInstance) blockedByFutureSamples(t int64, appendErr error) bool 
 	return isFarFuture(max(inst.maxTime.Load(), inst.minValidTime), now) && t >= now.Add(-max(window, blockRange/2)).UnixMilli()
 }
 
-// resetHead compacts the head into blocks and reopens the tenant with an empty head, because the
-// maximum time of a head never decreases. The caller must hold appendMu.
+// resetHead lets a tenant accept current samples again after samples far in the future have made
+// them look too old. The maximum time of a head never decreases, so resetHead compacts the head
+// into blocks and reopens the TSDB with an empty head. The caller must hold appendMu.
 //
-// resetHead deletes no samples, so it also runs while the clock is untrusted. That state can last
-// for hours after a clock correction on a single node. There is one exception: if the clock is
-// untrusted and far-future samples are still arriving, resetHead does nothing. The clock may then
-// be behind, and the next such sample would block the head again.
+// resetHead deletes no samples, so it also runs while clock skew is suspected, which can last for
+// hours after a clock correction on a single node. It does nothing if future samples are still
+// arriving during that time. The local clock may then be behind, and the next such sample would
+// cause the same problem again.
 func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	now := t.ing.now()
 	if now.Sub(inst.lastFarFuture).Abs() < farFutureQuietPeriod && !t.ing.cfg.ClockCheck.Trusts(now) {
@@ -106,9 +107,10 @@ func (inst *tsdbInstance) flushAndClose(ctx context.Context) error {
 	return inst.tenant.discardWAL()
 }
 
-// markOutOfOrder marks all blocks in dir that end after the timestamp from as out-of-order blocks.
-// Prometheus accepts in-order samples only after the end of the newest unmarked block, so this lets
-// it accept samples from that timestamp on.
+// markOutOfOrder lets the TSDB in dir accept in-order samples at the given timestamp again,
+// although it has blocks with later samples. Prometheus accepts in-order samples only after the end
+// of its newest block, but ignores out-of-order blocks. markOutOfOrder therefore marks every block
+// that ends after the timestamp as out-of-order.
 func markOutOfOrder(dir string, from int64) error {
 	blocks, err := recovery.BlockDirs(dir)
 	if err != nil {

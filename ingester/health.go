@@ -7,9 +7,9 @@ import (
 	"github.com/duramendb/duramen/internal/health"
 )
 
-// lowSpaceFraction is the headroom above the minimum free space, as a fraction of the volume, below
-// which CheckSpace warns. With the default minimum of 64 MiB, a large volume warns when it is 95%
-// full.
+// lowSpaceFraction determines when the health check warns about low disk space. It warns if less
+// than this fraction of the volume is left before writes are rejected. With the default
+// -ingester.min-free-bytes, a large volume warns when it is 95% full.
 const lowSpaceFraction = 0.05
 
 // CheckSpace is the health check of the data volume. It fails while writes are rejected for lack of
@@ -33,9 +33,9 @@ func (i *Ingester) CheckSpace() error {
 // CheckWrites is the health check that fails if pushes keep failing or make no progress.
 func (i *Ingester) CheckWrites() error { return i.writes.Check() }
 
-// CheckBlocks is the health check of local blocks. It fails if a head compaction has failed. It
-// warns about quarantined data. It also only warns about failed uploads, because the bucket checks
-// report their usual cause.
+// CheckBlocks is the health check of local blocks. It fails if a head compaction has failed, and
+// warns if a corrupt WAL or block was quarantined. A failed block upload is also only a warning,
+// because the usual cause is a bucket outage, which has its own health check.
 func (i *Ingester) CheckBlocks() error {
 	var uncompacted, unshipped, corrupt int
 	for inst := range i.tenants.openInstances() {

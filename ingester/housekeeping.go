@@ -105,9 +105,10 @@ func (i *Ingester) idle(inst *tsdbInstance, now time.Time) bool {
 	return now.Sub(time.UnixMilli(inst.lastAppend.Load())).Abs() >= i.cfg.IdleTimeout
 }
 
-// canClose reports whether a TSDB can be closed: it is idle, all samples are in uploaded blocks,
-// and no block is due for deletion. If so, canClose records when the tenant must be reopened to
-// delete its oldest block. It is called while the TSDB has no handles, so no push is running.
+// canClose reports whether an idle tenant's TSDB can be closed to free memory. All of its samples
+// must be in uploaded blocks, and no block may be due for deletion. If so, canClose records when
+// the TSDB must be reopened to delete its oldest block. It is called while no request uses the
+// TSDB.
 func (i *Ingester) canClose(inst *tsdbInstance) bool {
 	blocks := inst.db.Blocks()
 	now := i.now()

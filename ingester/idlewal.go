@@ -16,7 +16,9 @@ import (
 // discardedDir returns the directory that holds a tenant's discarded WAL until it is deleted.
 func discardedDir(dir string) string { return filepath.Join(dir, "discarded") }
 
-// discardWAL removes the logs from the tenant's inventory record, and then discards them.
+// discardWAL moves the WAL of a tenant whose samples are all in blocks out of the TSDB directory,
+// for deletion. It first removes the WAL from the inventory (the list of expected files), so that
+// the missing WAL is not reported as data loss.
 func (t *tenantDB) discardWAL() error {
 	r, err := t.inventory.read()
 	if err == nil && len(r.Logs) > 0 { // Usually, closeClean has removed them already.
@@ -51,8 +53,9 @@ func discardWALDirs(dir string) error {
 	return fsutil.SyncDir(dir)
 }
 
-// createWALDir creates the tenant's WAL directory and deletes any discarded WAL. The tenant is then
-// no longer idle. It also removes the "idle" marker file of earlier versions.
+// createWALDir creates the tenant's WAL directory, whose presence means that the tenant must be
+// opened at startup. It also deletes the WAL that was discarded when the tenant was last closed,
+// and the "idle" marker file that earlier versions wrote.
 func createWALDir(dir string) error {
 	if err := fsutil.Remove(filepath.Join(dir, "idle")); err != nil {
 		return err

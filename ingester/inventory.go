@@ -33,17 +33,20 @@ import (
 
 const (
 	inventorySuffix = ".json"
-	// maxRefreshes is the number of tenants whose inventory record is refreshed with each WAL sync.
-	// It limits the cost on an ingester with thousands of tenants.
+	// maxRefreshes limits how many tenants have their inventory record (the list of files that
+	// their directory must contain) rewritten with each periodic WAL sync. It bounds the cost on an
+	// ingester with thousands of tenants.
 	maxRefreshes = 32
-	// logIDName is the file in the WAL directory that holds inventoryRecord.LogID.
+	// logIDName is the name of a file in the WAL directory that holds a unique ID of that
+	// directory. The ID reveals whether the WAL was replaced. See inventoryRecord.LogID.
 	logIDName = "duramen-id"
 )
 
 var errBlockVanished = errors.New("a local block was removed by another program")
 
-// inventoryRecord is the content of a tenant's file in the inventory. Times are in milliseconds since
-// the Unix epoch.
+// inventoryRecord lists the WAL segments and blocks that a tenant's directory must contain. It is
+// stored outside of that directory, so that the ingester can detect deleted or rolled-back data
+// when it opens the TSDB. Times are in milliseconds since the Unix epoch.
 type inventoryRecord struct {
 	// Logs holds the ends of the WAL and the out-of-order WAL, by directory name. It is empty
 	// while all samples are in blocks.
@@ -57,19 +60,21 @@ type inventoryRecord struct {
 	// OldestInMemory is the lowest timestamp that may not be in a block yet.
 	OldestInMemory int64            `json:"oldest_in_memory"`
 	Blocks         []inventoryBlock `json:"blocks,omitempty"`
-	// Floor is a copy of shipper.State.Floor. Samples before it may exist only in the bucket.
+	// Floor is the highest end time of any block that was deleted locally, copied from
+	// shipper.State. Samples before it may exist only in the bucket.
 	Floor int64 `json:"floor"`
 	// RecordedAt is the time of the last change.
 	RecordedAt int64 `json:"recorded_at"`
 }
 
-// logPosition is the end of a log: the number of its last segment and the size of that segment.
+// logPosition is the end of a WAL: the number of its last segment and the size of that segment.
 type logPosition struct {
 	Segment int   `json:"segment"`
 	Bytes   int64 `json:"bytes"`
 }
 
-// inventoryBlock describes a local block in an inventory record. MaxTime is exclusive.
+// inventoryBlock is the ID and time range of a local block that a tenant's directory is expected to
+// contain. MaxTime is exclusive.
 type inventoryBlock struct {
 	ULID    ulid.ULID `json:"ulid"`
 	MinTime int64     `json:"min_time"`
@@ -88,7 +93,8 @@ func (p logPosition) before(other logPosition) bool {
 	return p.Segment < other.Segment || p.Segment == other.Segment && p.Bytes < other.Bytes
 }
 
-// logEnd returns the end of the log in dir. The segment is -1 if the log has no segment.
+// logEnd returns the number and size of the last segment of the WAL in dir. The number is -1 if the
+// WAL has no segment.
 func logEnd(dir string) (logPosition, error) {
 	numbers, err := wal.SegmentNumbers(dir)
 	if err != nil || len(numbers) == 0 {
@@ -114,7 +120,8 @@ func logID(tenantDir string) (string, error) {
 	return string(id), err
 }
 
-// inventoryTenants returns the tenants that have a record in dir, and creates dir if necessary.
+// inventoryTenants returns the IDs of the tenants that have an inventory record (a list of their
+// expected files) in dir. It creates dir if necessary.
 func inventoryTenants(dir string) (ids []string, err error) {
 	if err := os.MkdirAll(dir, 0o777); err != nil {
 		return nil, fmt.Errorf("create inventory: %w", err)
@@ -131,7 +138,8 @@ func inventoryTenants(dir string) (ids []string, err error) {
 	return ids, nil
 }
 
-// inventoryFile manages the inventory record of one tenant. It is safe for concurrent use.
+// inventoryFile reads and writes the inventory record of one tenant, which lists the WAL segments
+// and blocks that the tenant's directory must contain. It is safe for concurrent use.
 type inventoryFile struct {
 	path string
 
@@ -142,8 +150,8 @@ type inventoryFile struct {
 	written *inventoryRecord
 }
 
-// read returns the record on disk. If there is none, it returns the zero record, which requires no
-// files.
+// read returns the tenant's list of expected files from disk. If the list does not exist, read
+// returns an empty record, so that no file counts as missing.
 func (f *inventoryFile) read() (r inventoryRecord, err error) {
 	if err := fsutil.ReadJSON(f.path, &r); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return inventoryRecord{}, err
@@ -151,7 +159,8 @@ func (f *inventoryFile) read() (r inventoryRecord, err error) {
 	return r, nil
 }
 
-// store durably writes the record of an open TSDB, and enables its refreshes.
+// store durably writes r, the list of files that the tenant's directory must contain. From then on,
+// the list is periodically updated from the open TSDB inst.
 func (f *inventoryFile) store(inst *tsdbInstance, r *inventoryRecord) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -165,14 +174,16 @@ func (f *inventoryFile) store(inst *tsdbInstance, r *inventoryRecord) error {
 	return nil
 }
 
-// current returns the record of the open TSDB, or an empty record.
+// current returns the list of expected files that was last written for the tenant's open TSDB. It
+// returns an empty record if the TSDB is not open.
 func (f *inventoryFile) current() *inventoryRecord {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return cmp.Or(f.written, &inventoryRecord{})
 }
 
-// detach stops refreshing the record from the open TSDB, and returns the last record.
+// detach stops the periodic updates of the tenant's list of expected files, before the TSDB is
+// closed. It returns the list that was last written.
 func (f *inventoryFile) detach() *inventoryRecord {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -181,10 +192,11 @@ func (f *inventoryFile) detach() *inventoryRecord {
 	return last
 }
 
-// prepareRefresh compares the record with the open TSDB. If the record is out of date, it writes
-// the new record to a temporary file and returns a function that renames the file. The caller must
-// sync the volume before it calls that function, so that a power failure leaves a complete record
-// that is not ahead of the WAL.
+// prepareRefresh starts updating the tenant's inventory record, the list of WAL segments and blocks
+// that its directory must contain. If the record is out of date, it writes a temporary file and
+// returns a function that renames it into place. The caller must sync the volume before it calls
+// that function. After a power failure, the record could otherwise list WAL data that never reached
+// the disk.
 func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 	f.mu.Lock()
 	inst, written := f.instance, f.written
@@ -231,9 +243,10 @@ func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 	}, nil
 }
 
-// inventoryRecord builds a record of the tenant's directory, without the positions of its logs.
+// inventoryRecord builds the list of blocks that the tenant's directory must contain, which is used
+// to detect data loss. The WAL is added separately, by addLogs.
 //
-// If a block of the previous record has disappeared although retention did not delete it, the block
+// If a block in the previous record has disappeared although retention did not delete it, the block
 // stays in the result, so that the next open detects the loss. vanished reports whether there is
 // such a block.
 func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryRecord, vanished bool) {
@@ -262,8 +275,9 @@ func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *invento
 	return r, vanished
 }
 
-// addLogs adds the ends of the logs and the sizes of their segments to r. It never records a
-// smaller size than the previous record.
+// addLogs adds the current segment sizes of the WAL and the out-of-order WAL to r, the list of
+// files that the tenant's directory must contain. It never records a smaller size than the previous
+// record, so that a truncated WAL is detected at the next open.
 func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 	if r.Logs, err = inst.logEnds(previous.Logs); err != nil {
 		return err
@@ -284,8 +298,9 @@ func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 	return nil
 }
 
-// logEnds returns the ends of the tenant's logs, but never an end before the recorded one. If a log
-// is removed while the TSDB is open, the next open must detect the loss.
+// logEnds returns the current end positions of the tenant's WAL and out-of-order WAL. If a WAL ends
+// before its previously recorded position, logEnds returns the recorded position. The next open
+// then detects that the WAL was removed or truncated.
 func (inst *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
 	ends := map[string]logPosition{}
 	maps.Copy(ends, recorded)
@@ -301,7 +316,8 @@ func (inst *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]l
 	return ends, nil
 }
 
-// recordOpen stores the inventory record of a TSDB that was just opened and synced.
+// recordOpen writes the inventory record (the list of expected WAL segments and blocks) of a TSDB
+// that was just opened and synced.
 func (inst *tsdbInstance) recordOpen() (err error) {
 	r, _ := inst.inventoryRecord(&inventoryRecord{})
 	if inst.logsRecorded = r.OldestInMemory != everythingShipped; inst.logsRecorded {
@@ -312,7 +328,8 @@ func (inst *tsdbInstance) recordOpen() (err error) {
 	return inst.tenant.inventory.store(inst, r)
 }
 
-// recordLogs adds the logs to the inventory record before the first sample enters an empty head.
+// recordLogs adds the WAL to the tenant's inventory (the list of expected files), so that a missing
+// WAL is reported as data loss from now on. It runs before the first sample enters an empty head.
 // The caller must hold appendMu.
 func (inst *tsdbInstance) recordLogs() (err error) {
 	r, _ := inst.inventoryRecord(inst.tenant.inventory.current())
@@ -331,8 +348,9 @@ func (inst *tsdbInstance) recordLogs() (err error) {
 	return err
 }
 
-// recordFlush removes the logs from the inventory record if a flush has moved all samples into
-// blocks. An operator may then remove the WAL, even after a crash, without causing a loss.
+// recordFlush removes the WAL from the tenant's inventory (the list of expected files) if a flush
+// has moved all samples into blocks. An operator may then delete the WAL, even after a crash,
+// without the ingester reporting data loss.
 func (inst *tsdbInstance) recordFlush() {
 	inst.appendMu.Lock()
 	defer inst.appendMu.Unlock()
@@ -344,8 +362,9 @@ func (inst *tsdbInstance) recordFlush() {
 	inst.tenant.logRefreshFailure(inst.tenant.inventory.store(inst, r))
 }
 
-// finalRecord returns the inventory record for a TSDB that is about to be closed cleanly. If all
-// samples are in blocks, the record requires no logs, so that they can be discarded.
+// finalRecord returns the list of files that the tenant's directory must contain after the TSDB has
+// been closed cleanly. If all samples are in blocks, the list omits the WAL, so that the WAL can be
+// deleted.
 func (inst *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
 	last := inst.tenant.inventory.detach()
 	if r, _ = inst.inventoryRecord(last); r.OldestInMemory != everythingShipped {
@@ -354,18 +373,19 @@ func (inst *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
 	return r, err
 }
 
-// logRefreshFailure logs a failed update of the inventory record. The previous record stays valid,
-// so the operation does not fail.
+// logRefreshFailure logs a failure to update the tenant's inventory record (the list of expected
+// files). The previous record stays valid, so the caller can continue.
 func (t *tenantDB) logRefreshFailure(err error) {
 	if err != nil {
 		t.ing.log.Warn("inventory refresh failed", "tenant", t.id, "err", err)
 	}
 }
 
-// prepareInventoryRefresh is the Observe callback of the wal.Syncer. It prepares new inventory
-// records for the next maxRefreshes open tenants, in rotation. It returns their directories, which
-// must be synced, and a function that then installs the records. Only the Syncer's goroutine may
-// call it.
+// prepareInventoryRefresh keeps the inventory records (the lists of expected WAL segments and
+// blocks) of open tenants up to date. Each call prepares new records for the next maxRefreshes
+// tenants. It returns the directories that must be synced, and a function that installs the records
+// after that sync. It is the Observe callback of the wal.Syncer, and only the Syncer's goroutine
+// may call it.
 func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
 	if len(s.toRefresh) == 0 {
 		s.toRefresh = slices.DeleteFunc(s.all(), func(t *tenantDB) bool { return t.currentState() != tenantOpen })

@@ -15,8 +15,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// matchesInventory reports whether the directory of a tenant without a WAL contains all files that
-// its inventory record requires. Such a tenant need not be opened at startup.
+// matchesInventory reports whether the directory of a tenant without a WAL still contains all files
+// in its inventory record, the list of expected files. If so, no data was lost, and the tenant need
+// not be opened at startup.
 func (t *tenantDB) matchesInventory() bool {
 	r, err := t.inventory.read()
 	return err == nil && len(r.Logs) == 0 && fsutil.Exists(t.dir) && !slices.ContainsFunc(r.Blocks, t.lacksBlock)
@@ -28,12 +29,13 @@ func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 	return !fsutil.Exists(filepath.Join(t.dir, name)) && !fsutil.Exists(filepath.Join(t.dir, recovery.QuarantineDirName, name))
 }
 
-// checkInventory compares the tenant's directory with its inventory record before the TSDB is
-// opened. It returns the blocks of the record.
+// checkInventory detects data that was deleted from the tenant's directory. Before the TSDB is
+// opened, it compares the directory with the inventory record, the list of expected WAL segments
+// and blocks. It returns the blocks in that list.
 //
-// A missing block that was uploaded only raises the floor, so that queries read the block from the
-// bucket. For any other missing data, checkInventory writes the same kind of report as for a
-// corrupt WAL, which recovery.Open then returns.
+// If a missing block was already uploaded, queries are directed to the bucket for its time range.
+// For any other missing data, checkInventory writes the same kind of loss report as for a corrupt
+// WAL, which recovery.Open then returns.
 func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	r, err := t.inventory.read()
 	if errors.Is(err, fsutil.ErrCorrupt) {
@@ -78,8 +80,9 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	return r.Blocks, err
 }
 
-// findLosses returns the logs that end before their recorded position, and the missing blocks that
-// were not uploaded.
+// findLosses compares the tenant's directory with r, the list of expected files. It returns one
+// entry for each WAL that is shorter than recorded, and for each missing block that was not
+// uploaded.
 func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Corruption, err error) {
 	// The record lags, so a lost log may also have held any sample that was accepted later.
 	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.OutOfOrderTimeWindow(t.id)).Milliseconds())
@@ -111,8 +114,9 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Co
 	return losses, nil
 }
 
-// hasShrunkSegment reports whether a segment of a log is shorter than recorded. It ignores missing
-// segments, because only the WAL repair knows whether a checkpoint has replaced them.
+// hasShrunkSegment reports whether a segment of the given WAL directory is smaller than the size
+// recorded in r. It ignores missing segments, because a checkpoint may have replaced them, which
+// only the WAL repair can determine.
 func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
 	for path, size := range r.Segments {
 		if filepath.Dir(path) != log {
@@ -140,8 +144,9 @@ func (t *tenantDB) rescueHead(inst *tsdbInstance) {
 	}
 }
 
-// writeLossReport creates a permanent backup of the tenant's logs that contains a report of the
-// losses.
+// writeLossReport records the given data losses on disk. It stores them as a report in a new backup
+// of the tenant's WAL, so that every later open of the TSDB reports them until an operator removes
+// the backup.
 func (t *tenantDB) writeLossReport(losses []wal.Corruption) error {
 	backup, err := wal.NewBackup(t.dir)
 	if err != nil {

@@ -19,16 +19,17 @@ import (
 // three hours before it is compacted.
 const headSpan = 3 * time.Hour
 
-// lossRecordedFile is a marker file in a WAL backup. It exists once the manifest has recorded the
-// loss.
+// lossRecordedFile is the name of a marker file in the backup of a corrupt WAL. The file is created
+// once the time range of the lost samples has been recorded in the tenant's manifest.
 const lossRecordedFile = "recorded"
 
 // recordLossTimeout limits how long startup waits for the manifest to record one tenant's loss.
 const recordLossTimeout = 5 * time.Second
 
-// reportLoss passes the data loss that recovery.Open has found to Config.ReportLoss, before the
-// tenant serves queries. A cluster then treats the ingester as if it had lost its disk. Without
-// replication, reportLoss also schedules recording the loss in the manifest.
+// reportLoss announces that samples were found to be lost when the TSDB was opened, before the
+// tenant serves queries. In a cluster, it calls Config.ReportLoss, so that queries read the
+// affected time range from other zones. Without replication, it also schedules recording that range
+// in the tenant's manifest.
 func (inst *tsdbInstance) reportLoss() error {
 	cfg := &inst.tenant.ing.cfg
 	var before int64
@@ -53,8 +54,9 @@ func (inst *tsdbInstance) reportLoss() error {
 	return nil
 }
 
-// recordLossAtStart records a tenant's loss in the manifest before the ingester serves queries.
-// After a failure, each upload attempt retries it.
+// recordLossAtStart records the time range of a tenant's lost samples in its manifest before the
+// ingester serves queries, so that queries over that range return a warning. If that fails, it is
+// retried with each block upload.
 func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
 	if !inst.lossUnrecorded.Load() {
 		return
@@ -71,8 +73,9 @@ func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
 	}
 }
 
-// recordPendingLoss records the tenant's losses in the manifest. It does nothing if they are
-// already recorded, or if other replicas have the samples.
+// recordPendingLoss records the time ranges of the tenant's lost samples in its manifest, so that
+// queries over them return a warning. It does nothing if they are already recorded, or if other
+// replicas have the samples.
 func (i *Ingester) recordPendingLoss(ctx context.Context, inst *tsdbInstance) error {
 	if !inst.lossUnrecorded.Load() {
 		return nil
@@ -100,9 +103,12 @@ func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 	return nil
 }
 
-// recordLoss adds the time range of each corruption to the tenant's manifest. It marks each WAL
-// backup as recorded, and skips backups that are already marked. window is the out-of-order window.
-// mint and maxt are the inclusive bounds of the head, and mint exceeds maxt if the head is empty.
+// recordLoss adds the time range that each WAL corruption may have affected to the tenant's
+// manifest, so that queries over it return a warning. It then puts a marker file into the backup of
+// the corrupt WAL, so that the range is recorded only once.
+//
+// window is the out-of-order window. mint and maxt are the inclusive bounds of the head, and mint
+// exceeds maxt if the head is empty.
 func recordLoss(
 	ctx context.Context, catalog Catalog, tenantID string, corruptions []wal.Corruption, window time.Duration, mint, maxt int64,
 ) error {

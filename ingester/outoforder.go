@@ -66,9 +66,11 @@ func (p *pusher) handleOOO() error {
 	return nil
 }
 
-// resolveOOORefs looks up the series reference of each sample in p.ooo, and returns these samples
-// together with retry. The result is sorted by series and time, and keeps the batch order of equal
-// samples. A series that was sent by reference and has left the head is marked as stale.
+// resolveOOORefs prepares the out-of-order samples of a push for lookup in the TSDB. It finds the
+// series reference of each sample in p.ooo, and adds the samples in retry, which are left from an
+// earlier round. The result is sorted by series and time, and keeps the batch order of equal
+// samples. If a series was sent by reference and has left the head, the client must resend it with
+// labels.
 func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	index, err := p.instance.db.Head().Index()
 	if err != nil {
@@ -117,9 +119,9 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	return out, nil
 }
 
-// markCollected marks a series as stale because its reference is unknown, although Append did not
-// report that. If any sample of the series was already handled, it fails the push instead, because
-// the client must be able to resend the whole series.
+// markCollected handles a series that was sent by reference and has since been garbage collected
+// from the head. It reports the reference as stale, so that the client resends the whole series
+// with labels. If some samples of the series were already handled, it fails the whole push instead.
 func (p *pusher) markCollected(series int) error {
 	handled := p.b.Series[series].FloatsEnd + p.b.Series[series].HistogramsEnd
 	if series > 0 {
@@ -279,16 +281,15 @@ type sample struct {
 	fh *histogram.FloatHistogram
 }
 
-// sampleLookup finds individual samples in the head and the blocks of a TSDB. It sees only
-// committed samples. The caller must therefore commit first, and must hold appendMu until it has
-// acted on the results.
+// sampleLookup checks whether individual samples are already stored in a TSDB, so that the samples
+// of a retried write are recognized as duplicates. It sees only committed samples. The caller must
+// therefore commit first, and must hold appendMu until it has acted on the results.
 //
-// A retried request causes about 2,000 lookups, so a series in the head is read by its reference,
-// in about 2 µs per sample. That requires head readers that Prometheus does not track, and
-// Prometheus may free chunks under such readers. Two conditions make it safe. First, any later
-// truncation waits for the tracked querier. Second, no head compaction was running when that
-// querier was opened. During a head compaction, and for samples in blocks, the tracked querier
-// selects the series by labels, in about 30 µs.
+// A retried request causes about 2,000 lookups. For speed, a series in the head is read directly by
+// its reference (2 µs per sample) instead of through a querier (30 µs). Prometheus does not protect
+// such reads from head truncation. sampleLookup therefore keeps a regular querier open, for which
+// any later truncation waits. It uses that querier for samples in blocks, and for all samples if a
+// head compaction was already running.
 type sampleLookup struct {
 	tracked storage.Querier
 	direct  bool // true if the head may be read by reference, because no head compaction was running
@@ -369,8 +370,9 @@ func (k *sampleLookup) findInChunk(m chunks.Meta, s sample) (lookupResult, error
 	return k.compareAt(k.it, s)
 }
 
-// findByLabels compares s with the stored samples by using the tracked querier, which covers the
-// head and the blocks.
+// findByLabels compares s with the stored sample of the series lset at the same timestamp. It uses
+// a regular querier, which is slower than a lookup by reference but covers both the head and the
+// blocks.
 func (k *sampleLookup) findByLabels(lset labels.Labels, s sample) (lookupResult, error) {
 	if lset.IsEmpty() {
 		return foundNone, errkind.Wrap(errkind.Unavailable, errSeriesCollected)

@@ -13,13 +13,15 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// ChunkQuerier returns a querier for the samples that a query cannot read from the bucket. These
-// are all local samples at or after pinned.Cut, and all earlier local samples that manifest version
-// pinned.Version does not list. The querier may return additional local samples. mint and maxt are
-// inclusive, in milliseconds. An unknown tenant gets an empty querier.
+// ChunkQuerier returns a querier for the samples that a query cannot read from the bucket. pinned
+// describes the part that the query does read from the bucket: the samples before the time
+// pinned.Cut, in the blocks that manifest version pinned.Version lists. The querier returns at
+// least all other local samples. mint and maxt are inclusive, in milliseconds. An unknown tenant
+// gets an empty querier.
 //
 // The second result describes which blocks the ingester has deleted locally. Before it uses the
-// querier, the caller must check that this result is compatible with pinned.
+// querier, the caller must check with Coverage.Fits that the query reads these blocks from the
+// bucket.
 //
 // The caller must close the querier. Until then, it blocks head compactions, block deletions and
 // the closing of the TSDB. The querier is not safe for concurrent use, but its chunks may be
@@ -54,8 +56,8 @@ func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ing
 	})}, current, nil
 }
 
-// releasingQuerier releases its handle on the TSDB when it is closed. Further calls of Close have
-// no effect.
+// releasingQuerier wraps a querier and keeps the tenant's TSDB open until the querier is closed.
+// Close may be called more than once.
 type releasingQuerier struct {
 	storage.ChunkQuerier
 	closeOnce func() error
@@ -63,8 +65,9 @@ type releasingQuerier struct {
 
 func (q *releasingQuerier) Close() error { return q.closeOnce() }
 
-// Plan returns the same description of the local data as ChunkQuerier, without opening a querier.
-// It returns the same errors.
+// Plan reports from which time on the ingester still has a tenant's samples, without reading any
+// series. A querier uses the result to check that the bucket and the ingester together cover a
+// query. The result and the errors are the same as for ChunkQuerier.
 func (i *Ingester) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Coverage, error,
 ) {
@@ -85,9 +88,10 @@ func (i *Ingester) acquireForRead(ctx context.Context, tenantID string) (*tsdbIn
 	return t.acquire(ctx)
 }
 
-// planRead acquires a handle on a tenant's TSDB, and returns the lowest timestamp that this
-// ingester must serve for the pinned manifest. The instance is nil for an unknown tenant and after
-// an error.
+// planRead determines which part of the range from mint to maxt this ingester must serve. It
+// returns the tenant's TSDB and the start of that part. The query reads earlier samples from the
+// bucket, as described by pinned. The caller must release the TSDB, which is nil for an unknown
+// tenant and after an error.
 func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	inst *tsdbInstance, from int64, held ingesterapi.Coverage, err error,
 ) {
@@ -112,18 +116,17 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 	return inst, from, held, nil
 }
 
-// lowestUnlisted returns the lowest timestamp of any local sample that the given manifest version
-// may not list.
+// lowestUnlisted returns the timestamp of the oldest local sample that a query cannot read from the
+// bucket if it uses the given manifest version. Such a sample is in the head, or in a block that
+// this version may not list.
 //
-// The order of the steps matters. A head compaction loads the new block before it raises the head's
-// minimum time, so lowestUnlisted reads the head first and the blocks second. Samples that moved
-// before the head was read are found in the blocks, and samples that move later were seen in the
-// head. The caller opens the querier afterwards, so it finds the samples in either place. A sample
-// that arrives below the result in the meantime was not acknowledged before the query started.
+// The head must be read before the blocks, because a concurrent head compaction loads the new block
+// before it truncates the head. The caller opens the querier afterwards, so it finds the samples in
+// either place. An older sample that arrives in the meantime was not acknowledged before the query
+// started.
 //
-// A block that is deleted before the querier opens is also detected. shipper.LocalBlocks durably
-// raises its floor and version before the deletion, and ChunkQuerier reads them after it has opened
-// the querier.
+// A block that is deleted before the querier opens is also detected. shipper.LocalBlocks records
+// each deletion in advance, and ChunkQuerier reads that record after it has opened the querier.
 func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
 	head := inst.db.Head()
 	lowest := head.MinTime() // math.MaxInt64 if the head is empty
@@ -138,8 +141,9 @@ func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
 	return lowest
 }
 
-// localState returns the current floor and manifest versions, which a querier needs to validate its
-// pinned manifest.
+// localState returns the time from which the ingester still has all of the tenant's samples, and
+// the manifest versions that it knows of. A querier uses the result to check that its own manifest
+// version lists all blocks that were deleted locally.
 func (inst *tsdbInstance) localState() ingesterapi.Coverage {
 	deleted := inst.blocks.Deleted()
 	return ingesterapi.Coverage{

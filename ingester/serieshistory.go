@@ -56,8 +56,9 @@ func (h *seriesHistory) record(now time.Time, count func() map[string]uint32) {
 	}
 }
 
-// countsAgo returns the newest counts that are at least ago old, or the oldest counts if there are
-// none, together with their time. It omits tenants that had no series at that time.
+// countsAgo returns the number of active series that each tenant had at the time now minus ago, and
+// the time at which they were counted. It uses the last count before that time, or the oldest count
+// if the history is shorter. It omits tenants that had no series then.
 func (h *seriesHistory) countsAgo(now time.Time, ago time.Duration) (at time.Time, series map[string]uint32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -93,9 +94,10 @@ type TenantUsage struct {
 	LastWrite int64 `json:"last_write"`
 }
 
-// Usage returns the write load of each tenant, and the time to which TenantUsage.SeriesBefore
-// refers. That time lies between ago and ago plus HistoryStep in the past, or is more recent
-// shortly after startup. Usage opens no tenant. It omits tenants for which all values are zero.
+// Usage returns the active series and the ingestion rate of each tenant. For comparison,
+// TenantUsage.SeriesBefore holds an earlier series count, from roughly the duration ago in the
+// past. The result since is the exact time of that count. Usage does not open closed TSDBs, and
+// omits tenants for which all values are zero.
 func (i *Ingester) Usage(ago time.Duration) (since time.Time, all []TenantUsage) {
 	now := i.now()
 	since, before := i.history.countsAgo(now, ago)

@@ -11,8 +11,8 @@ import (
 	"slices"
 )
 
-// everythingShipped is the oldest unshipped timestamp of a tenant whose samples are all in the
-// bucket.
+// everythingShipped is a sentinel for the timestamp of a tenant's oldest sample that is not
+// uploaded yet. It means that all samples are in the bucket.
 const everythingShipped = math.MaxInt64
 
 // ShippedUpTo returns a timestamp before which all accepted samples are in the bucket, in
@@ -90,8 +90,9 @@ func UnshippedOnDisk(dir string) ([]string, error) {
 	return slices.DeleteFunc(tenantDirs(entries), func(id string) bool { return isIdle(filepath.Join(dir, id)) }), nil
 }
 
-// SetReadOnly controls whether new pushes fail with an error of kind Unavailable. Queries, head
-// compactions and uploads continue. A running push may still succeed, and Unshipped counts it.
+// SetReadOnly makes the ingester reject or accept new writes. Rejected writes fail with an error of
+// kind Unavailable. Queries, head compactions and uploads continue. A write that is already running
+// may still succeed.
 func (i *Ingester) SetReadOnly(readOnly bool) { i.readOnly.Store(readOnly) }
 
 // Unshipped returns the sorted IDs of the tenants whose samples may not all be in the bucket, and
@@ -126,10 +127,11 @@ func (i *Ingester) FlushAll(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// LeaveFloor returns the floor that an ingester announces when it leaves the ring, in milliseconds.
-// The floor is later than all samples on this ingester, and not earlier than the current time.
-// Closed tenants are skipped, because they have only older samples. If the clock is trusted,
-// far-future samples are ignored, because leaving cannot wait until their time.
+// LeaveFloor returns the timestamp, in milliseconds, before which queries must read the bucket once
+// this ingester has left the ring. It is later than all samples on this ingester, and not earlier
+// than the current time. Closed tenants are skipped, because they have only older samples. Unless
+// clock skew is suspected, samples far in the future are ignored, because leaving cannot wait until
+// their time.
 func (i *Ingester) LeaveFloor() int64 {
 	now := i.now()
 	end, trusted := now.UnixMilli(), i.cfg.ClockCheck.Trusts(now)

@@ -41,7 +41,8 @@ type TenantStats struct {
 	UnshippedBlocks int `json:"unshipped_blocks"`
 }
 
-// TenantStats returns the statistics of all tenants, sorted by ID. It opens no tenant.
+// TenantStats returns the statistics of all tenants, sorted by ID. It does not open the TSDBs of
+// idle tenants.
 func (i *Ingester) TenantStats() []TenantStats {
 	all := i.tenants.all()
 	out := make([]TenantStats, 0, len(all))
@@ -133,7 +134,7 @@ func toCounts(stats []index.Stat) []ingesterapi.Count {
 }
 
 // TenantsHandler returns the handler for GET /ingester/tenants. The response is {"tenants":
-// [TenantStats, ...]}, sorted by tenant ID. The handler opens no tenant.
+// [TenantStats, ...]}, sorted by tenant ID. The handler does not open the TSDBs of idle tenants.
 func (i *Ingester) TenantsHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		errkind.WriteJSON(w, http.StatusOK, map[string][]TenantStats{"tenants": i.TenantStats()})

@@ -7,8 +7,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// storedCounts counts commits by the time interval of their samples. Queriers compare the counts to
-// detect new samples in a cached time range. See ingesterapi.Stored.
+// storedCounts lets queriers detect that a cached query result is outdated. It divides time into
+// intervals of about four minutes, and counts the commits that added samples to each interval. See
+// ingesterapi.CommitCounts.
 //
 // Intervals that are about 18 hours apart share a counter, which only causes unnecessary cache
 // misses. Writers must hold appendMu. Readers need no lock.
@@ -18,9 +19,10 @@ func (c *storedCounts) counter(interval int64) *atomic.Uint32 {
 	return &c[uint64(interval)%uint64(len(c))]
 }
 
-// countCommit increments the counters for the samples of the last commit. It runs after the samples
-// have become visible, and before they are acknowledged. A query that reads the counts first and
-// the samples second therefore sees every counted sample, and every acknowledged sample is counted.
+// countCommit increments the counter of each time interval to which the last commit added samples,
+// which invalidates cached query results for these intervals. It must run after the samples have
+// become visible and before they are acknowledged. A query that reads the counters before the
+// samples then never caches a result that lacks a counted sample.
 func (p *pusher) countCommit() {
 	counts := &p.instance.storedCounts
 	if first := ingesterapi.StoredInterval(p.lowest); first == ingesterapi.StoredInterval(p.highest) {
@@ -38,7 +40,8 @@ func (p *pusher) countCommit() {
 	}
 }
 
-// commitCounts returns the commit counts for the intervals from mint to maxt, inclusive.
+// commitCounts returns how many commits have added samples to each time interval from mint to maxt,
+// inclusive. Queriers compare these counts to check whether a cached query result is still valid.
 func (inst *tsdbInstance) commitCounts(mint, maxt int64) []ingesterapi.CommitCounts {
 	if mint > maxt {
 		return []ingesterapi.CommitCounts{}

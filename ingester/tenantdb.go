@@ -46,8 +46,8 @@ const (
 )
 
 // tenantDB manages the TSDB of one tenant. It opens the TSDB on demand, closes it when the tenant
-// is idle, and reopens it after a failed write. Each open creates a new tsdbInstance with a new
-// epoch.
+// is idle, and reopens it after a failed write. Each open creates a new tsdbInstance, which
+// invalidates earlier series references.
 type tenantDB struct {
 	id, dir  string
 	ing      *Ingester
@@ -76,8 +76,9 @@ type tenantDB struct {
 	stopped  bool          // true if no new handles or opens are allowed
 }
 
-// tsdbInstance is a tenant's TSDB between one open and the following close. Each user must hold a
-// handle from tenantDB.acquire or tenantDB.tryAcquire.
+// tsdbInstance is a tenant's TSDB between one open and the following close. It is reference
+// counted. Callers must obtain it from tenantDB.acquire or tenantDB.tryAcquire and release it after
+// use.
 type tsdbInstance struct {
 	tenant    *tenantDB
 	db        *tsdb.DB
@@ -85,8 +86,9 @@ type tsdbInstance struct {
 	queriers  *tsdbquery.Opener
 	blocks    *shipper.LocalBlocks
 	report    recovery.Report
-	// blocksAtOpen holds the blocks of the inventory record at the time of the open. It identifies
-	// the uploaded blocks until the manifest has been read.
+	// blocksAtOpen holds the blocks that the inventory (the list of expected files) contained when
+	// the TSDB was opened. It shows which blocks were already uploaded, until the manifest has been
+	// read.
 	blocksAtOpen []inventoryBlock
 	logID        string // see inventoryRecord.LogID
 
@@ -134,14 +136,14 @@ type tsdbInstance struct {
 	// lowestSinceCompaction is the lowest in-order timestamp since a head compaction last held
 	// appendMu.
 	lowestSinceCompaction int64
-	// logsRecorded is set while the inventory record requires the logs.
+	// logsRecorded is true while the inventory (the list of expected files) includes the WAL.
 	logsRecorded bool
 	// lastFarFuture is the last time that a far-future sample was accepted because the clock was
 	// untrusted.
 	lastFarFuture time.Time
 }
 
-// acquire returns the tenant's open TSDB with a handle, which the caller must release. If the TSDB
+// acquire returns the tenant's TSDB and keeps it open until the caller calls release. If the TSDB
 // is closed, acquire opens it and waits until it is open or ctx is canceled. Errors are of kind
 // Unavailable.
 func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
@@ -173,8 +175,8 @@ func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 	}
 }
 
-// tryAcquire returns the tenant's TSDB with a handle if it is open, and nil otherwise. It never
-// opens the TSDB.
+// tryAcquire returns the tenant's TSDB and keeps it open until the caller calls release. If the
+// TSDB is not open, it returns nil instead of opening it.
 func (t *tenantDB) tryAcquire() *tsdbInstance {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -185,8 +187,8 @@ func (t *tenantDB) tryAcquire() *tsdbInstance {
 	return t.instance
 }
 
-// release returns a handle. It must be called exactly once for each successful acquire or
-// tryAcquire.
+// release ends one use of the TSDB, which can be closed once it has no users. It must be called
+// exactly once for each successful acquire or tryAcquire.
 func (inst *tsdbInstance) release() {
 	t := inst.tenant
 	t.mu.Lock()
@@ -364,9 +366,9 @@ func (t *tenantDB) fail(inst *tsdbInstance, cause error) {
 	}
 }
 
-// restart closes the TSDB with closeOld after all handles are released, and then opens it again. It
-// does not wait for these steps. It returns false if the instance is already closed or closing. The
-// caller must hold mu.
+// restart reopens the tenant's TSDB in the background. It waits for all users to release the TSDB,
+// closes it with closeOld, and opens it again. It returns false if the TSDB is already closed or
+// closing. The caller must hold mu.
 func (t *tenantDB) restart(inst *tsdbInstance, closeOld func(context.Context) error) bool {
 	if t.instance != inst || t.state != tenantOpen || t.stopped {
 		return false
@@ -381,8 +383,8 @@ func (t *tenantDB) restart(inst *tsdbInstance, closeOld func(context.Context) er
 	return true
 }
 
-// waitReopened blocks while the tenant is being reopened, or until ctx is canceled. The caller must
-// not hold a handle.
+// waitReopened blocks while the tenant's TSDB is being reopened, or until ctx is canceled. The
+// caller must have released the TSDB, because reopening waits for all users.
 func (t *tenantDB) waitReopened(ctx context.Context) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -421,8 +423,8 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 	}
 }
 
-// closeIdle closes the TSDB and deletes its WAL if it has no handles and idle returns true. The
-// next startup then need not open the tenant.
+// closeIdle closes the TSDB and deletes its WAL, provided that no request uses it and the function
+// idle returns true. The next startup then need not open the TSDB.
 func (t *tenantDB) closeIdle(inst *tsdbInstance, idle func() bool) error {
 	t.mu.Lock()
 	if t.instance != inst || t.state != tenantOpen || t.handles > 0 || t.stopped || !idle() {
@@ -446,8 +448,8 @@ func (t *tenantDB) closeIdle(inst *tsdbInstance, idle func() bool) error {
 	return err
 }
 
-// stop prevents new handles, waits for running opens and for all handles, and closes the TSDB.
-// Samples that are not in a block remain in the WAL.
+// stop closes the tenant's TSDB for good. It rejects new requests, and waits for a running open and
+// for all current users. Samples that are not in a block remain in the WAL.
 func (t *tenantDB) stop() error {
 	t.mu.Lock()
 	t.stopped = true
@@ -464,7 +466,8 @@ func (t *tenantDB) stop() error {
 	return inst.closeClean()
 }
 
-// close closes the TSDB without marking the shutdown as clean, so the next open runs all checks.
+// close closes the TSDB without marking the shutdown as clean, so the next open checks the WAL and
+// the blocks as it does after a crash.
 func (inst *tsdbInstance) close() error {
 	inst.tenant.inventory.detach()
 	inst.beginClose()
@@ -475,8 +478,9 @@ func (inst *tsdbInstance) close() error {
 	return inst.db.Close()
 }
 
-// closeClean closes the TSDB. Unless a write or sync has failed, it marks the shutdown as clean and
-// writes the final inventory record.
+// closeClean closes the TSDB. Unless a write or sync has failed, it marks the shutdown as clean,
+// which speeds up the next open. It then also records which files the tenant's directory must
+// contain.
 func (inst *tsdbInstance) closeClean() error {
 	record, recordErr := inst.finalRecord()
 	err := inst.close()

@@ -24,11 +24,12 @@ import (
 // later for a new tenant with the same ID.
 
 const (
-	// marksInterval is the interval between reads of the deletion marks while no deletion is
-	// pending. Each read lists the marks and checks the bucket's identity.
+	// marksInterval is how often the ingester checks the bucket for tenants that are marked for
+	// deletion, while no deletion is pending. Each check lists the deletion marks and verifies the
+	// bucket's ID.
 	marksInterval = time.Minute
-	// pendingInterval is the interval between reads while a deletion is pending, so that a canceled
-	// deletion takes effect quickly.
+	// pendingInterval is how often the ingester rereads the tenant deletion marks in the bucket
+	// while a deletion is pending. It is short so that canceling a deletion takes effect quickly.
 	pendingInterval = 15 * time.Second
 
 	// deletedPrefix starts the name of a tenant directory that is being removed. No valid tenant ID
@@ -83,9 +84,10 @@ func (d *tenantDeletions) finishedAt(tenantID string) int64 {
 	return m.FinishedAt()
 }
 
-// predatesDeletion reports whether a tenant's directory was created before the deletion of that
-// tenant ID finished. It returns false while the tenant is being opened, because a new directory
-// may not have its creation time yet.
+// predatesDeletion reports whether a tenant's directory belongs to a deleted tenant, rather than to
+// a new tenant with the same ID. That is the case if the directory was created before the deletion
+// finished. It returns false while the TSDB is being opened, because a new directory may not have
+// its creation time yet.
 func (d *tenantDeletions) predatesDeletion(t *tenantDB) bool {
 	at := d.finishedAt(t.id)
 	t.mu.Lock()
@@ -96,8 +98,9 @@ func (d *tenantDeletions) predatesDeletion(t *tenantDB) bool {
 // CheckTenantDeletions triggers an immediate read of the deletion marks in the background.
 func (i *Ingester) CheckTenantDeletions() { wake(i.deletionWake) }
 
-// loadDeletionMarkers rejects the requests of tenants that have a deletion marker on disk, until
-// the marks in the bucket have been read.
+// loadDeletionMarkers restores at startup which tenants are being deleted, from the marker files in
+// their local directories. The requests of these tenants are rejected until the authoritative
+// deletion marks in the bucket have been read.
 func (i *Ingester) loadDeletionMarkers() {
 	pending := map[string]tenantdeletion.Mark{}
 	for _, t := range i.tenants.all() {
@@ -224,8 +227,9 @@ func (i *Ingester) flushDeletedTenants(ctx context.Context) {
 	}
 }
 
-// removeDeletedTenants removes the directories of tenants whose deletion has finished, unless a
-// directory was created afterwards.
+// removeDeletedTenants removes the local directories of tenants whose deletion has finished. It
+// keeps a directory that was created after the deletion, because that belongs to a new tenant with
+// the same ID.
 func (i *Ingester) removeDeletedTenants() {
 	for _, t := range i.tenants.all() {
 		if !i.tenantDeletions.predatesDeletion(t) {
@@ -240,7 +244,8 @@ func (i *Ingester) removeDeletedTenants() {
 	}
 }
 
-// remove waits for all handles of a tenant, closes its TSDB, and durably removes its directory.
+// remove waits for all running requests of a tenant, closes its TSDB, and durably removes its
+// directory.
 func (s *tenantSet) remove(t *tenantDB) error {
 	t.mu.Lock()
 	if t.instance != nil {

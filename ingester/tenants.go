@@ -93,8 +93,8 @@ func (s *tenantSet) all() []*tenantDB {
 	return slices.Collect(maps.Values(s.byID))
 }
 
-// openInstances iterates over the TSDBs of all open tenants. It holds a handle on each TSDB until
-// the loop body returns.
+// openInstances iterates over the TSDBs of all open tenants. It keeps each TSDB from being closed
+// until the loop body returns.
 func (s *tenantSet) openInstances() iter.Seq[*tsdbInstance] {
 	return func(yield func(*tsdbInstance) bool) {
 		for _, t := range s.all() {
@@ -111,9 +111,9 @@ func (s *tenantSet) openInstances() iter.Seq[*tsdbInstance] {
 	}
 }
 
-// start finds the tenants on disk, and opens each tenant that has a WAL or does not match its
-// inventory record. A tenant that fails to open does not fail the startup. The error is logged, and
-// the next request for that tenant retries the open.
+// start finds the tenants on disk. It opens the TSDB of each tenant that has a WAL to replay, or
+// whose directory lacks expected files. A TSDB that fails to open does not fail the startup. The
+// error is logged, and the next request for that tenant retries the open.
 func (s *tenantSet) start(ctx context.Context) error {
 	if err := os.MkdirAll(s.ing.cfg.Dir, 0o777); err != nil {
 		return fmt.Errorf("create ingester directory: %w", err)
@@ -205,10 +205,9 @@ const firstUseFileName = "born.json"
 // readFirstUse returns the time at which the ingester's directory was first used, in milliseconds
 // since the Unix epoch. On first use, it records the current time.
 //
-// This time is the floor for tenants without a directory: queries must read all earlier samples
-// from the bucket. The ingester may have accepted such samples on a previous disk. Later samples
-// are either still stored, or covered by the floor of their tenant. If the file is corrupt, the
-// directory counts as new, which only causes unnecessary bucket reads.
+// For a tenant without a local directory, queries must read all samples before this time from the
+// bucket, because the ingester may have accepted them on a previous disk. If the file is corrupt,
+// the directory counts as new, which only causes unnecessary bucket reads.
 func (s *tenantSet) readFirstUse() (int64, error) {
 	var state struct {
 		BornMs int64 `json:"born_ms"`

@@ -10,21 +10,25 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// CommitGate makes commits return when their context ends, even if the write path ignores the context.
+// CommitGate keeps a stalled write path from blocking the evaluation of the built-in alerts. It
+// makes Appender.Commit return when its context ends, even if the underlying write ignores the
+// context.
 //
-// An alerting rule writes its state after every evaluation. If that write blocked on a deadlocked mutex,
-// the alert about stalled writes would stay pending forever. The gate runs one commit at a time, so a
-// deadlock holds only one goroutine. It is safe for concurrent use.
+// An alerting rule writes its state after every evaluation. If that write blocked on a deadlocked
+// mutex, the alert about stalled writes would stay pending forever. The gate runs one commit at a
+// time, so a deadlock blocks only one goroutine. It is safe for concurrent use.
 type CommitGate struct {
 	slot    chan struct{}
 	commits sync.WaitGroup
 }
 
-// NewCommitGate returns a gate. The caller must call Wait after the last commit.
+// NewCommitGate returns a CommitGate, which makes commits return when their context ends. The
+// caller must call Wait after the last commit.
 func NewCommitGate() *CommitGate { return &CommitGate{slot: make(chan struct{}, 1)} }
 
-// Wrap returns an Appendable whose commits pass through the gate. A commit that returns an error of kind
-// Unavailable may still be stored later.
+// Wrap returns an Appendable whose Commit returns when the appender's context ends, even if next is
+// still blocked. The error then has the kind errkind.Unavailable, and the samples may still be
+// stored later.
 func (g *CommitGate) Wrap(next storage.Appendable) storage.Appendable {
 	return gatedAppendable{g, next}
 }

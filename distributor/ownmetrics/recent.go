@@ -24,19 +24,22 @@ import (
 )
 
 const (
-	// maxRange is the longest range that an expression may select, and maxLag is how far an evaluation
-	// may lie in the past. Samples are kept for the sum of both.
+	// maxRange is the longest range selector that a built-in alert may use. maxLag is how far in
+	// the past an alert may be evaluated. Recent keeps samples for the sum of both durations.
 	maxRange = 15 * time.Minute
 	maxLag   = 15 * time.Minute
-	// gatherTimeout is how long a scrape waits for all collectors before it uses the fallback.
+	// gatherTimeout is how long a self-monitoring scrape waits for all metric collectors. After the
+	// timeout, it gathers only the fallback metrics, whose collectors never block.
 	gatherTimeout = interval / 2
-	// maxQuerySamples is Prometheus' default.
+	// maxQuerySamples limits the samples that one query may load into memory. It equals Prometheus'
+	// default.
 	maxQuerySamples = 50_000_000
 )
 
-// Recent keeps the metrics that the built-in alerts select in memory, and evaluates the expressions
-// of these alerts. It does not use the disk, the bucket or the write path, because the alerts must
-// fire when these fail. It supports counters and gauges. Recent is safe for concurrent use.
+// Recent is a small in-memory store for this process's own metrics, over which the built-in alerts
+// are evaluated. It keeps only the counters and gauges that these alerts use. It does not use the
+// disk, the bucket or the write path, because the alerts must fire when these fail. Recent is safe
+// for concurrent use.
 type Recent struct {
 	engine      *promql.Engine
 	expressions map[string]bool // as printed by the parser
@@ -46,7 +49,8 @@ type Recent struct {
 	series map[string]*promql.Series // by labels; points are only appended, so readers can share them
 }
 
-// NewRecent returns an empty store for the rules of the groups. Every selector must name its metric.
+// NewRecent returns an empty in-memory store for the metrics that the given alerting rules use. It
+// returns an error if a rule has a selector without a metric name, or is otherwise unsupported.
 func NewRecent(groups []rulefmt.RuleGroup) (*Recent, error) {
 	p := parser.NewParser(parser.Options{})
 	r := &Recent{
@@ -91,9 +95,10 @@ func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.
 	return names, nil
 }
 
-// Service returns a service that records the metrics from the gatherer all every 15 seconds. If a
-// collector hangs, as in a deadlock, the service gathers from fallback instead, which must never
-// block. instance returns the value of the instance label.
+// Service returns a service that scrapes this process's metrics into r every 15 seconds. It
+// normally uses the first gatherer, which has all metrics. If a collector hangs, as in a deadlock,
+// it uses the fallback gatherer instead, which must never block. instance returns the value of the
+// instance label.
 func (r *Recent) Service(all, fallback prometheus.Gatherer, instance func() string, log *slog.Logger) *service.Service {
 	return service.NewService("recent metrics", service.Phases{Running: func(ctx context.Context) error {
 		target := labels.FromStrings(model.JobLabel, Tenant, model.InstanceLabel, instance())
@@ -134,7 +139,8 @@ func (r *Recent) Service(all, fallback prometheus.Gatherer, instance func() stri
 	}})
 }
 
-// Record stores one scrape, with the labels of target added. Series that the scrape lacks become stale.
+// Record stores the samples of one scrape with the timestamp at, and adds the target labels to each
+// series. Series that are missing from this scrape get a staleness marker.
 func (r *Recent) Record(at time.Time, target labels.Labels, families []*dto.MetricFamily) {
 	t := at.UnixMilli()
 	builder := labels.NewBuilder(target)
@@ -183,7 +189,8 @@ func (r *Recent) append(lset labels.Labels, p promql.FPoint) {
 	s.Floats = append(s.Floats, p)
 }
 
-// Covers reports whether expr is a built-in alert expression, and at is recent enough for Query.
+// Covers reports whether Query can evaluate expr at the given time. That requires expr to be the
+// expression of a built-in alert, and the time to be recent enough for the samples in memory.
 func (r *Recent) Covers(expr string, at time.Time) bool {
 	return r.expressions[expr] && time.Since(at) <= maxLag
 }

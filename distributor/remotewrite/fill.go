@@ -23,8 +23,8 @@ func AppendLabel(dst []byte, name, value string) []byte {
 // lengthSize returns the size in bytes of the varint that encodes the length of s.
 func lengthSize(s string) int { return (bits.Len(uint(len(s))|1) + 6) / 7 }
 
-// CopyToBuf appends encoded labels or a string to r.Buf, charges their memory, and returns their
-// span.
+// CopyToBuf appends b, which holds encoded labels or a string, to r.Buf and returns its position
+// there. It counts the bytes against the request's memory limit.
 func CopyToBuf[T string | []byte](r *Request, b T) (Span, error) {
 	from := len(r.Buf)
 	if len(b) > MaxBody-from {

@@ -17,8 +17,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// MaxBody is the size in bytes of the largest body that can be decoded. Spans hold 32-bit offsets,
-// and copying non-contiguous label fields can double the size of the buffer.
+// MaxBody is the size in bytes of the largest request body that can be decoded. Positions in the
+// body's buffer are 32-bit offsets, and decoding can double the size of that buffer by copying
+// labels.
 const MaxBody = math.MaxInt32
 
 // Estimated memory in bytes per element of a Request, including the distributor's cache keys and
@@ -45,8 +46,8 @@ type Exemplar struct {
 	Labels Span
 }
 
-// Metadata is the metadata of one metric family in remote write 1.0. Its spans refer to
-// Request.Buf.
+// Metadata is the metadata of one metric family in remote write 1.0. Its strings are stored as byte
+// ranges of Request.Buf.
 type Metadata struct {
 	Type               int32
 	Family, Help, Unit Span
@@ -66,8 +67,9 @@ type Memory interface {
 	Grant(n int) (int, error)
 }
 
-// Request is a decoded remote-write request. Its spans and references point into Buf and Refs, and
-// are valid as long as these slices are unchanged.
+// Request is a decoded remote-write request. To avoid copies, it stores labels and strings as index
+// ranges (see [Span]) of Buf and Refs. These ranges are valid as long as the two slices are
+// unchanged.
 //
 // A Request is meant to be reused. Reset keeps the capacity of its slices.
 type Request struct {
@@ -94,8 +96,8 @@ type Request struct {
 	remaining int
 }
 
-// Reset prepares r to decode body. The request may use remaining bytes of memory before it requests
-// more from memory.
+// Reset clears r and prepares it to decode body. The parameter remaining is the number of bytes
+// that decoding may allocate at first. If it needs more, it calls memory.Grant.
 func (r *Request) Reset(body []byte, remaining int, memory Memory) {
 	r.Batch.Reset()
 	*r = Request{
@@ -106,8 +108,8 @@ func (r *Request) Reset(body []byte, remaining int, memory Memory) {
 	}
 }
 
-// Charge accounts for n bytes of memory that the request uses. It returns an error if the request's
-// Memory does not grant them. Charge is kept small enough to be inlined.
+// Charge counts n bytes against the request's memory limit. It returns an error if the limit is
+// exceeded. Charge is kept small enough to be inlined.
 func (r *Request) Charge(n int) error {
 	if r.remaining -= n; r.remaining < 0 {
 		return r.requestMemory()
@@ -207,9 +209,9 @@ func (r *Request) decodeHistogram(b []byte, from int, m histogramMessage) error 
 	return r.AddHistogram(h)
 }
 
-// extendSpan returns a span that holds the bytes of s followed by the field r.Buf[from:to]. If the
-// field is not adjacent to s, it is copied to the end of r.Buf. The bytes of s are copied there
-// first, unless they are already at the end.
+// extendSpan keeps the encoded labels of a series in one contiguous range of r.Buf. s is the range
+// of the labels found so far, and r.Buf[from:to] is the next label field. The result covers both.
+// If the two are not adjacent, they are copied to the end of r.Buf.
 func (r *Request) extendSpan(s Span, from, to int) (Span, error) {
 	if s.Len() == 0 {
 		return Span{uint32(from), uint32(to)}, nil

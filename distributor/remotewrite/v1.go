@@ -88,8 +88,8 @@ func decodeSeries1(r *Request, b []byte, i int) error {
 	return r.EndSeries(lset)
 }
 
-// decodeOtherField1 decodes any field of a remote write 1.0 TimeSeries at b[i], and returns the
-// index after it.
+// decodeOtherField1 is the slow path for decoding a remote write 1.0 TimeSeries message. It decodes
+// the field at b[i], whatever its type, and returns the index after it.
 func decodeOtherField1(r *Request, lset *Span, b []byte, i int) (int, error) {
 	f, next, err := readField(b, i, seriesTypes1)
 	if err != nil {
@@ -181,6 +181,6 @@ func AppendLabels1(dst []labels.Label, buf []byte, s Span) ([]labels.Label, erro
 	return dst, nil
 }
 
-// view returns span s of b as a string without copying. The string is valid as long as b is not
-// modified.
+// view returns the byte range s of b as a string without copying. The string is valid as long as b
+// is not modified.
 func view(b []byte, s Span) string { return unsafe.String(unsafe.SliceData(b[s.From:s.To]), s.Len()) }

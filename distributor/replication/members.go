@@ -35,9 +35,10 @@ type Limits interface {
 
 // snapshot is an immutable list of the ingesters in one version of the ring.
 //
-// Each member has a number that stays the same across ring versions, unlike its slot in the ring.
-// Cached references to a member therefore stay valid when other members join or leave. The number
-// of a member that has left is reused for the next member that joins.
+// It assigns each ingester a member number that stays the same across ring versions, unlike the
+// ingester's index in the ring. The series cache identifies ingesters by this number, so its
+// entries stay valid when other ingesters join or leave. The number of an ingester that has left is
+// reused.
 type snapshot struct {
 	ring    *ring.Ring
 	members []*member // indexed by member number; nil if the number is unused
@@ -78,8 +79,9 @@ func (r *Replicator) snapshot() *snapshot {
 	return r.current.Load()
 }
 
-// newSnapshot builds the snapshot of the ring latest. Members keep the numbers that they had in
-// old, which is nil for the first snapshot. The caller must hold r.snapshotMu.
+// newSnapshot builds the list of ingesters for a new version of the ring. old is the previous
+// snapshot, or nil. Ingesters that appear in both keep their member numbers, by which the series
+// cache identifies them. The caller must hold r.snapshotMu.
 func (r *Replicator) newSnapshot(old *snapshot, latest *ring.Ring) *snapshot {
 	v, ingesters := &snapshot{ring: latest}, latest.Ingesters()
 	if old != nil {
@@ -128,7 +130,9 @@ func (r *Replicator) newSnapshot(old *snapshot, latest *ring.Ring) *snapshot {
 	return v
 }
 
-// placement maps the partitions of one tenant to members, for one ring snapshot and shard size.
+// placement determines which ingesters store each series of one tenant. Series are hashed into
+// partitions, and each partition maps to a set of ingesters. A placement is valid for one version
+// of the ring and one shuffle shard size.
 type placement struct {
 	epoch    uint32 // incremented for each new placement of the tenant; never 0
 	shard    int
@@ -136,8 +140,9 @@ type placement struct {
 	ring     *ring.Placement
 }
 
-// replicas appends the member numbers of a partition's replicas to dst. It returns an error if the
-// ring has too few replicas for the partition.
+// replicas appends to dst the numbers of the ingesters that store the series of a hash partition.
+// The numbers are indexes into snapshot.members. It returns an error if too few ingesters are
+// writable.
 func (p *placement) replicas(dst []uint32, partition uint16) ([]uint32, error) {
 	found := p.ring.Replicas(partition)
 	if found.Err != nil {
@@ -149,9 +154,9 @@ func (p *placement) replicas(dst []uint32, partition uint16) ([]uint32, error) {
 	return dst, nil
 }
 
-// placementFor returns the tenant's placement for snapshot v and the given shard size. If either
-// has changed, it creates a placement with a new epoch. Cache entries are updated to the new
-// placement when they are next used.
+// placementFor returns the mapping from the tenant's series to ingesters, for ring snapshot v and
+// the given shuffle shard size. It computes a new mapping if either has changed. Cached series are
+// moved to their new ingesters when they are next written.
 func (t *seriesCache) placementFor(v *snapshot, shard int) *placement {
 	if p := t.placement.Load(); p != nil && p.snapshot == v && p.shard == shard {
 		return p
@@ -172,8 +177,9 @@ func (t *seriesCache) placementFor(v *snapshot, shard int) *placement {
 	return next
 }
 
-// placeEntry updates the replicas of a cache entry to placement p. Members that remain replicas
-// keep their series references. The caller must hold the cache's write lock.
+// placeEntry recomputes which ingesters store the cached series e after a ring change, using the
+// new mapping p. The cached series reference of an ingester that still stores the series is kept.
+// The caller must hold the cache's write lock.
 func (t *seriesCache) placeEntry(e *entry, replicas []replica, p *placement) error {
 	if e.placementEpoch == p.epoch {
 		return nil

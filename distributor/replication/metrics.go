@@ -68,7 +68,8 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 	}
 }
 
-// countLate counts a subrequest response that arrived after its push attempt had ended.
+// countLate counts an ingester response that arrived after the write no longer waited for it, for
+// example because a quorum had already responded.
 func (m *metrics) countLate(res *ingesterapi.PushResult, err error) {
 	result := lateStored
 	switch {

@@ -10,12 +10,13 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// maxPooledItems is the capacity, in tracker items or series handles, above which a push is not
-// returned to the pool.
+// maxPooledItems keeps the buffers of a very large write from staying in memory. A push whose
+// per-series buffers have room for more elements than this is not returned to the pool.
 const maxPooledItems = 32 << 10
 
-// push holds the state of one attempt to replicate a batch. It returns to a pool when its last
-// subrequest completes, which may be after Replicator.Push has returned.
+// push holds the state of one attempt to write a batch of samples to its ingesters. It is returned
+// to a sync.Pool when the last ingester request completes, which may be after Replicator.Push has
+// returned.
 type push struct {
 	r        *Replicator
 	tenantID string
@@ -45,8 +46,9 @@ type push struct {
 	ended       bool // true after the attempt has ended
 }
 
-// attempt routes a batch, sends the subrequests, and waits for a quorum. It returns errReroute if
-// the caller must make a new attempt.
+// attempt makes one attempt to replicate a batch. It splits the batch into one subrequest per
+// ingester, sends these, and waits for a quorum. It returns errReroute if the batch must be split
+// again, for example after a ring change.
 func (r *Replicator) attempt(
 	ctx context.Context, tenantID string, b *ingesterapi.Batch, deadline time.Time, res *ingesterapi.PushResult,
 ) (err error) {
@@ -132,8 +134,9 @@ func (p *push) send(subrequests []*subrequest) {
 	}
 }
 
-// recordResponse records the result of a subrequest, and wakes the goroutine in wait if it has to
-// act. The caller must hold p.mu.
+// recordResponse records one ingester's response or error. It wakes the goroutine that waits for
+// the quorum if that goroutine has to finish the write or schedule a retry. The caller must hold
+// p.mu.
 func (p *push) recordResponse(s *subrequest, res *ingesterapi.PushResult, err error) {
 	if s.err = err; err == nil {
 		p.tracker.recordResponse(s.items, &s.batch, res)
@@ -151,7 +154,8 @@ func (p *push) recordResponse(s *subrequest, res *ingesterapi.PushResult, err er
 	}
 }
 
-// fillResult writes the outcome of the push to res. All samples must be decided.
+// fillResult writes to res which samples were stored and which were rejected. It must only be
+// called once enough replicas have responded to determine the outcome of every sample.
 func (p *push) fillResult(res *ingesterapi.PushResult) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -6,7 +6,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// tsdbEpoch is the state of a tenant's TSDB on the member with a given number.
+// tsdbEpoch records which open of a tenant's TSDB is current on one ingester. The ingester reports
+// a new epoch each time it opens the TSDB, which invalidates all cached series references for that
+// ingester.
 type tsdbEpoch struct {
 	epoch uint64 // as reported by the member; 0 if unknown
 	short uint32 // number of epoch changes, across all members that have had this number
@@ -17,14 +19,15 @@ type tsdbEpoch struct {
 	failedIn uint32
 }
 
-// accepts reports whether the replica's reference belongs to this epoch of the TSDB.
+// accepts reports whether the series reference cached in r is still valid, that is, whether the
+// ingester has not reopened the TSDB since it returned the reference.
 func (e *tsdbEpoch) accepts(r *replica) bool {
 	return r.ref != 0 && r.shortTSDBEpoch == e.short && e.epoch != 0
 }
 
-// tsdbEpochOf returns the state of the tenant's TSDB on member m. The epoch in the result is 0 if
-// it was reported before m restarted, or by a previous member with the same number. The caller must
-// hold t.mu.
+// tsdbEpochOf returns the last known epoch of the tenant's TSDB on ingester m, which determines
+// whether cached series references are valid. The epoch is 0 (unknown) if m has not responded since
+// it joined or restarted. The caller must hold t.mu.
 func (t *seriesCache) tsdbEpochOf(m *member) tsdbEpoch {
 	if m == nil || int(m.number) >= len(t.tsdbEpochs) {
 		return tsdbEpoch{}
@@ -46,7 +49,9 @@ func (t *seriesCache) stateOf(m *member) *tsdbEpoch {
 	return &t.tsdbEpochs[m.number]
 }
 
-// setFailedIn records whether the member of a subrequest is failing. See tsdbEpoch.failedIn.
+// setFailedIn records whether the last request to the ingester of s failed for this tenant, so that
+// later writes can skip a failing replica. placementEpoch is the version of the tenant's series
+// placement in which the request failed, or 0 after a success.
 func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
 	if s.tsdbEpoch.failedIn == placementEpoch {
 		return
@@ -59,8 +64,9 @@ func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
 	}
 }
 
-// updateRefs updates the cache from a member's response to s. It records the member's TSDB epoch,
-// stores the references of series that were sent with labels, and clears stale references.
+// updateRefs updates the cached series references from an ingester's response to subrequest s. It
+// stores the references of series that were sent with labels, and clears references that the
+// ingester did not recognize. It also records whether the ingester has reopened the TSDB.
 func (t *seriesCache) updateRefs(s *subrequest, res *ingesterapi.PushResult) {
 	unchanged := !s.needsRefs && len(res.Stale) == 0 && res.TSDBEpoch == s.tsdbEpoch.epoch
 	if res.TSDBEpoch == 0 || unchanged {
@@ -106,8 +112,8 @@ func (t *seriesCache) updateRefs(s *subrequest, res *ingesterapi.PushResult) {
 	}
 }
 
-// dropCreated drops the entries that a failed push has created. The caller of Push never receives
-// their handles, so each retry would otherwise add another entry per series.
+// dropCreated removes the series cache entries that a failed write has added. The caller of Push
+// never learns of these entries, so each retry would otherwise add another entry per series.
 func (p *push) dropCreated() {
 	if len(p.created) == 0 {
 		return
@@ -122,9 +128,9 @@ func (p *push) dropCreated() {
 	}
 }
 
-// dropRejected drops the cache entries of rejected series for which no replica has a reference, and
-// removes their handles from res. Series above the series limit therefore use no cache memory, and
-// are not reported as stale in every request.
+// dropRejected removes the series that every ingester has rejected from the series cache, and
+// clears their references in res. As a result, series above the series limit use no cache memory,
+// and need not be resent with labels in every request.
 func (p *push) dropRejected(res *ingesterapi.PushResult) {
 	if len(res.Rejected) == 0 || len(p.labeled) == 0 {
 		return

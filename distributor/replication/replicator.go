@@ -26,8 +26,8 @@ import (
 const (
 	// maxReplicas is the highest supported replication factor. It is far above any practical value.
 	maxReplicas = 16
-	// lateTimeout is the timeout of a subrequest. It also applies after the write request has
-	// completed and no longer waits for the replica.
+	// lateTimeout is the timeout of a request to one ingester. The request to a slow replica keeps
+	// running for up to this long, even after a quorum has completed the write.
 	lateTimeout = 10 * time.Second
 )
 
@@ -102,8 +102,9 @@ func New(cfg Config, rings RingProvider, peers PeerProvider, limits Limits, now 
 	return r
 }
 
-// SeriesCacheBudget returns the budget that the distributor shares with the replicator. The
-// distributor reclaims it.
+// SeriesCacheBudget returns the memory limit that the series caches of the replicator and the
+// distributor share. The distributor triggers the eviction from both caches when the limit is
+// reached.
 func (r *Replicator) SeriesCacheBudget() *tenantcache.Budget { return r.budget }
 
 // Push stores b on a quorum of each series' replicas. If Push returns nil, res accounts for every

@@ -9,9 +9,10 @@ import (
 )
 
 const (
-	// fullSubrequest is the size in bytes at which a subrequest stops accepting series. It is small
-	// relative to the in-flight limit, but large enough for the per-subrequest overhead to be
-	// negligible. The encoded size is smaller, and stays below ingesterapi.MaxSectionBytes.
+	// fullSubrequest is the size in bytes at which the batch for one ingester is full, so that
+	// further series go into another subrequest. It is small relative to the limit for in-flight
+	// bytes, but large enough for the overhead of a request to be negligible. The encoded batch is
+	// smaller, and stays below ingesterapi.MaxSectionBytes.
 	fullSubrequest = 4 << 20
 	// maxPooledFloats is the capacity, in floats or series, above which a subrequest is not
 	// returned to the pool.
@@ -40,8 +41,9 @@ type subrequest struct {
 	done func(*ingesterapi.PushResult, error) // s.handleResponse, bound once to avoid an allocation per send
 }
 
-// subrequestFor returns the subrequest that is being filled for the member with the given number.
-// It starts a new subrequest if there is none or the current one is full.
+// subrequestFor returns the subrequest that collects the series for one ingester. number is the
+// ingester's index in the ring snapshot. A new subrequest is started if there is none or the
+// current one is full.
 func (p *push) subrequestFor(number uint32) *subrequest {
 	if s := p.filling[number]; s != nil && s.bytes < fullSubrequest {
 		return s
@@ -61,8 +63,9 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 	return s
 }
 
-// add appends the samples of tracker item i from batch b to the subrequest. The series is
-// identified by ref, or by its labels if ref is 0. add is on the hot path.
+// add copies the samples of one series from batch b into this request to an ingester. The item
+// locates the samples in b, and i is its index in the quorum tracker. The series is sent by its
+// reference ref, or with its labels if ref is 0. add is on the hot path.
 func (s *subrequest) add(i int32, it *item, b *ingesterapi.Batch, ref uint64) {
 	lset := labels.EmptyLabels()
 	s.items = append(s.items, i)
@@ -157,22 +160,25 @@ const (
 	// prefetchBlock is the number of series whose cache entries are prefetched together to hide
 	// memory latency.
 	prefetchBlock = 16
-	// maxItemFloats, maxItemHistograms and maxItemExemplars limit the size of a tracker item.
-	// Larger series are split into several items, so that the size of a subrequest stays bounded.
+	// maxItemFloats, maxItemHistograms and maxItemExemplars limit how much data of one series is
+	// routed as a unit (an item). A larger series is split into several items, so that the size of
+	// a request to an ingester stays bounded.
 	maxItemFloats     = 16 << 10
 	maxItemHistograms = 64
 	maxItemExemplars  = 4 << 10
 )
 
-// labeledSeries is a series of the batch that has labels instead of a cache handle.
+// labeledSeries is a series of the batch that the distributor sent with its labels, because it had
+// no cached reference for the series.
 type labeledSeries struct {
 	series    int32
 	partition uint16
 }
 
-// route splits the batch into subrequests for the replicas of each series. A series that is
-// identified by a handle is reported as stale if the handle is unknown or a replica needs the
-// labels. No replica receives any part of such a series.
+// route splits the batch into one subrequest per ingester, so that each series goes to all of its
+// replicas. The distributor may identify a series by a cached reference instead of labels. If that
+// reference is unknown, or a replica needs the labels, the series is sent to no replica. It is
+// reported as stale, and the distributor resends it with labels.
 func (p *push) route() error {
 	r := p.r
 	v := r.snapshot()
@@ -200,9 +206,10 @@ func (p *push) route() error {
 	return p.routeMetadata()
 }
 
-// routeKnown routes the series whose cache entries have the current placement. It collects the
-// remaining series in p.labeled and p.unplaced, or marks them as stale. It takes only the cache's
-// read lock, and is on the hot path.
+// routeKnown is the fast path of routing. It adds each cached series whose list of ingesters is up
+// to date to the subrequests for these ingesters. Series with labels go to p.labeled, series
+// affected by a ring change go to p.unplaced, and unknown references are reported as stale. It
+// takes only the cache's read lock.
 func (p *push) routeKnown() {
 	t := p.cache
 	t.mu.RLock()
@@ -247,8 +254,9 @@ func (p *push) routeKnown() {
 	}
 }
 
-// updateCache updates and routes the series whose cache entries have an outdated placement. It also
-// finds or creates the entries of labeled series, if the cache has room.
+// updateCache is the part of routing that needs the series cache's write lock. It recomputes the
+// ingesters of cached series after a ring change, and routes these series. It also adds the series
+// that arrived with labels to the cache, if there is room.
 func (p *push) updateCache() error {
 	t := p.cache
 	t.mu.Lock()
@@ -283,8 +291,9 @@ func (p *push) updateCache() error {
 	return nil
 }
 
-// entryFor returns the cache handle of a labeled series, or 0 if the cache has no room. A series
-// that is resent after it was stale keeps its entry. The caller must hold the cache's write lock.
+// entryFor adds a series that arrived with labels to the series cache, and returns the handle of
+// its entry, or 0 if the cache is full. If the distributor is resending a series that is already
+// cached, the existing entry is reused. The caller must hold the cache's write lock.
 func (p *push) entryFor(l labeledSeries) handle {
 	t := p.cache
 	if previous := &p.b.Previous; previous.TSDBEpoch == t.epoch && len(previous.Refs) == len(p.b.Series) {
@@ -301,9 +310,9 @@ func (p *push) entryFor(l labeledSeries) handle {
 	return h
 }
 
-// routeLabeled routes the series that have labels. The labels are sent to all replicas, even to
-// replicas with a cached reference. That reference may be stale too, and the distributor resends a
-// series only once.
+// routeLabeled adds each series that arrived with labels to the subrequests for its ingesters. All
+// replicas receive the labels, even if a series reference is cached for them. That reference may be
+// outdated, and the distributor resends a series only once.
 func (p *push) routeLabeled() error {
 	var numbers [maxReplicas]uint32
 	var replicas [maxReplicas]replica
@@ -361,9 +370,9 @@ func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 	p.add(i, usable[:n], uint8(len(replicas)-n))
 }
 
-// add adds series i to the subrequests of the given replicas, split into tracker items of bounded
-// size. A replica without a reference receives the labels. skipped is the number of additional
-// replicas that do not receive the series.
+// add adds the samples of series i to the subrequest for each of the given replicas. A replica for
+// which no series reference is cached receives the labels. A series with very many samples is split
+// into several parts. skipped is the number of failing replicas that do not receive the series.
 func (p *push) add(i int32, replicas []replica, skipped uint8) {
 	s := &p.b.Series[i]
 	f, h, x := p.b.Start(int(i))
@@ -387,9 +396,9 @@ func (p *push) add(i int32, replicas []replica, skipped uint8) {
 	}
 }
 
-// routeMetadata sends the metadata of each metric family to the replicas of one partition, which is
-// chosen by the family name. These replicas are in different zones, so a query that reads a quorum
-// of zones finds the metadata. Delivery of metadata is best effort.
+// routeMetadata adds the metadata of each metric family to the subrequests for a set of ingesters,
+// which is chosen by hashing the family name. These ingesters are in different zones, so a query
+// that reads a quorum of zones finds the metadata. Delivery of metadata is best effort.
 func (p *push) routeMetadata() error {
 	if len(p.b.Metadata) == 0 {
 		return nil

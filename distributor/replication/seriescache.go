@@ -10,28 +10,31 @@ import (
 )
 
 const (
-	// slabSize is the number of entries by which a cache grows. It equals the number of bits in
-	// slab.used.
+	// slabSize is the number of series cache entries that are allocated together, as one slab. It
+	// equals the number of bits in the bitmap slab.used.
 	slabSize = 64
-	// fullSlab is slab.used if no slot is free.
+	// fullSlab is the value of the bitmap slab.used if all entries of the slab are in use.
 	fullSlab = ^uint64(0)
 	// minSweep is the number of series that a cache must hold before growth triggers a search for
 	// expired entries.
 	minSweep = 1024
-	// slabsPerEviction is how many slabs Evict visits before it lets waiting pushes take the lock.
+	// slabsPerEviction is how many slabs (groups of 64 cache entries) Evict scans before it
+	// releases the lock, so that eviction does not stall writes.
 	slabsPerEviction = 256
 
 	// Sizes in bytes for memory accounting. A test compares them with the types.
 	entryBytes     = 16
 	replicaBytes   = 16
 	tsdbEpochBytes = 24
-	// slabOverheadBytes covers the other fields of a slab, its pointer and the allocator's rounding.
+	// slabOverheadBytes is the memory that a slab (a group of 64 cache entries) uses in addition to
+	// its entries and replicas. It covers the remaining fields, the pointer to the slab and the
+	// allocator's rounding.
 	slabOverheadBytes = 144
 )
 
 // handle is the series reference that the Replicator returns to the distributor. The upper 32 bits
-// are the index of the cache entry, and the lower 32 bits are the entry's epoch. Entry epochs are
-// unique within one epoch of the cache, so the handle of an evicted series never matches another
+// are the index of the series cache entry. The lower 32 bits are a generation number (entry.epoch)
+// that changes when the entry is reused, so the handle of an evicted series never matches another
 // series.
 type handle uint64
 
@@ -60,23 +63,22 @@ type replica struct {
 	shortTSDBEpoch uint32 // tsdbEpoch.short when ref was cached; ref is valid while the two are equal
 }
 
-// slab is the unit in which a series cache allocates memory. It holds slabSize entries, and one
-// replica slot per entry and replica.
+// slab is the unit in which a series cache allocates memory. It holds the entries of slabSize
+// series, and the ingesters that store each of them.
 type slab struct {
 	entries  [slabSize]entry
 	replicas []replica
 	used     uint64 // bit i is set if entries[i] holds a series
 }
 
-// seriesCache maps the series handles of one tenant to the partition, replicas and ingester
-// references of each series. A cache hit does not allocate.
+// seriesCache remembers, for each series of one tenant, which ingesters store the series and the
+// series reference that each of them has assigned. Entries are looked up by a [handle], which the
+// distributor caches. A cache hit does not allocate.
 //
-// The cache stores no labels and has no index by labels. If a replica needs labels, the series is
+// The cache stores no labels and has no index by labels. If an ingester needs labels, the series is
 // reported as stale and the distributor resends it. A series that is added twice has two entries,
-// and the unused entry expires.
-//
-// A free slot gets a new entry epoch when it is reused. After a ring change, the replicas of each
-// series are recomputed when the series is next written.
+// and the unused entry expires. After a ring change, the ingesters of each series are recomputed
+// when the series is next written.
 type seriesCache struct {
 	id          string
 	rf          int
@@ -160,8 +162,9 @@ func (t *seriesCache) add(partition uint16, minute uint32) handle {
 	return makeHandle(at*slabSize+slot, e.epoch)
 }
 
-// makeRoom ensures that the last slab of t.partial has a free slot. It returns false if that needs
-// memory and the budget is full.
+// makeRoom ensures that the series cache has a free entry, in the slab (group of entries) that
+// t.partial lists last. It returns false if the cache would have to grow but has reached its memory
+// limit.
 func (t *seriesCache) makeRoom(minute uint32) bool {
 	if t.used >= t.sweepAt {
 		t.dropExpired(0, len(t.slabs), minute, tenantcache.UnseenMinutes)
@@ -191,8 +194,8 @@ func (t *seriesCache) makeRoom(minute uint32) bool {
 	return true
 }
 
-// drop frees a used slot, and also its slab if that becomes empty. The caller must hold the write
-// lock.
+// drop removes the series with the given index from the cache. If its slab (group of entries)
+// becomes empty, the slab is freed. The caller must hold the write lock.
 func (t *seriesCache) drop(entryIndex uint32) {
 	at, slot := entryIndex/slabSize, entryIndex%slabSize
 	s := t.slabs[at]
@@ -208,8 +211,8 @@ func (t *seriesCache) drop(entryIndex uint32) {
 	}
 }
 
-// dropExpired drops the entries in slabs [from, to) that were not used for more than maxAge
-// minutes, and returns their number. The caller must hold the write lock.
+// dropExpired removes the series that were not written for more than maxAge minutes, and returns
+// their number. It scans only the entries in t.slabs[from:to]. The caller must hold the write lock.
 func (t *seriesCache) dropExpired(from, to int, minute uint32, maxAge int32) (dropped int) {
 	for at := from; at < min(to, len(t.slabs)); at++ {
 		s := t.slabs[at]
@@ -235,8 +238,8 @@ func (t *seriesCache) slabBytes() int64 {
 	return slabOverheadBytes + slabSize*int64(entryBytes+replicaBytes*t.rf)
 }
 
-// reset drops all series and starts a new cache epoch, which invalidates all handles. The caller
-// must hold the write lock.
+// reset empties the series cache and invalidates all series references (handles) that it has
+// returned. The caller must hold the write lock.
 func (t *seriesCache) reset() {
 	t.charge(int64(len(t.tsdbEpochs))*tsdbEpochBytes - t.bytes)
 	t.slabs, t.partial, t.holes = nil, nil, nil

@@ -17,12 +17,13 @@ func (r *Replicator) signalStaleRing() {
 	}
 }
 
-// checkForgotten returns an error if a replica reported a forgotten ingester that is still a member
-// of the ring that routed the write.
+// checkForgotten returns an error if a write was routed with an outdated ring that still contains a
+// removed ingester. routedBy is that ring. forgotten lists the members that were removed from the
+// ring according to the responding replica.
 //
-// Queriers do not read from a forgotten ingester. If its response and this replica's formed a quorum,
-// only one readable zone would hold the acknowledged samples. So the response must not count until
-// this process and the replica agree on the ring.
+// Queriers do not read from a removed ingester. If it counted towards the quorum, only one readable
+// zone might hold the acknowledged samples. The response therefore must not count until this
+// process and the replica agree on the ring.
 func (r *Replicator) checkForgotten(routedBy *ring.Ring, forgotten []string) error {
 	for _, id := range forgotten {
 		if m, ok := routedBy.Get(id); ok && m.Has(ring.RoleIngester) && m.Writable() {

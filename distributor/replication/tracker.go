@@ -9,8 +9,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// errUndecided means that the result of a push was requested before all samples were decided. It
-// indicates a bug.
+// errUndecided means that the result of a write was requested before enough replicas had responded
+// to determine the outcome of every sample. It indicates a bug.
 var errUndecided = errors.New("internal error: replication result requested for an undecided sample")
 
 // item is the unit for which the tracker counts replica responses. It is one occurrence of a series
@@ -66,7 +66,8 @@ type tracker struct {
 	stale []int32
 }
 
-// begin sets the quorum and marks all items as undecided. It must be called after routing.
+// begin starts counting replica responses. It sets the required quorum and marks the outcome of all
+// samples as unknown. It must be called after all series of the batch have been added.
 func (l *tracker) begin(quorum int) { l.quorum, l.undecided = quorum, len(l.items) }
 
 // reset empties the tracker and keeps its memory.
@@ -75,9 +76,10 @@ func (l *tracker) reset() {
 	clear(l.rejected)
 }
 
-// recordResponse records one replica's response to the subrequest batch b. items holds the item
-// indexes of b's series, in order, followed by the item indexes of its metadata. res must account
-// for every sample of b. recordResponse is on the hot path.
+// recordResponse counts one ingester's response towards the quorum of each series that it was sent.
+// b is the batch that the ingester received, and res must account for every sample of b. items
+// holds the tracker's index for each series of b, followed by the index for each metadata entry.
+// recordResponse is on the hot path.
 func (l *tracker) recordResponse(items []int32, b *ingesterapi.Batch, res *ingesterapi.PushResult) {
 	for n := range res.Rejected {
 		l.recordRejection(items[res.Rejected[n].Series], b, &res.Rejected[n])
@@ -124,8 +126,9 @@ func (l *tracker) markStale(it *item) {
 	l.settle(it)
 }
 
-// resendSkipping marks the undecided items that skip a replica as stale. The skipped replica may
-// have recovered, and could complete the quorum if it gets the labels.
+// resendSkipping makes the distributor resend, with labels, the series that lack a quorum and were
+// not sent to one of their replicas because it was failing. That replica may have recovered, and
+// could complete the quorum.
 func (l *tracker) resendSkipping() {
 	for i := range l.items {
 		if it := &l.items[i]; it.skipsReplica && !it.decided {
@@ -134,8 +137,8 @@ func (l *tracker) resendSkipping() {
 	}
 }
 
-// recordRejection records the samples of item i that one replica rejected. The sample indexes in r
-// refer to the subrequest batch b.
+// recordRejection records that one ingester rejected some samples of the series at index i of the
+// tracker. The sample indexes in r refer to b, the batch that this ingester received.
 func (l *tracker) recordRejection(i int32, b *ingesterapi.Batch, r *ingesterapi.Rejection) {
 	if l.rejected == nil {
 		l.rejected = map[int32]*rejection{}
@@ -157,8 +160,8 @@ func (l *tracker) recordRejection(i int32, b *ingesterapi.Batch, r *ingesterapi.
 	}
 }
 
-// recordFailure records that the subrequest with the given items failed on one replica. The
-// subrequest may be retried.
+// recordFailure records that a request to one ingester failed. items holds the tracker's indexes of
+// the series in that request. The request may be retried.
 func (l *tracker) recordFailure(items []int32) {
 	for _, i := range items {
 		it := &l.items[i]
@@ -172,16 +175,17 @@ func (l *tracker) recordFailure(items []int32) {
 	}
 }
 
-// recordRetry records that a failed subrequest with the given items is being sent again.
+// recordRetry undoes recordFailure when a failed request to an ingester is sent again. items holds
+// the tracker's indexes of the series in that request.
 func (l *tracker) recordRetry(items []int32) {
 	for _, i := range items {
 		l.items[i].failed--
 	}
 }
 
-// decide settles an item if the outcome of all its samples is known. An item without samples is
-// settled once a quorum has responded or no response is pending, because it does not require a
-// quorum.
+// decide marks an item (the samples of one series in the batch) as finished if enough replicas have
+// responded to determine the outcome of all its samples. An item with only metadata or exemplars
+// needs no quorum, so it is also finished once no response is pending.
 func (l *tracker) decide(it *item) {
 	done := true
 	if it.samples() == 0 {
@@ -201,8 +205,8 @@ func (l *tracker) decide(it *item) {
 	}
 }
 
-// forEachSample calls f for each sample of an item, with the numbers of replicas that stored and
-// rejected the sample.
+// forEachSample calls f for each sample of an item (one series of the batch). It passes the number
+// of replicas that stored the sample and the number that rejected it.
 func (l *tracker) forEachSample(it *item, f func(sample int32, stored, rejected int, r *rejection)) {
 	visit := func(sample int32) {
 		r, rejected := l.rejected[sample], 0
@@ -219,8 +223,8 @@ func (l *tracker) forEachSample(it *item, f func(sample int32, stored, rejected 
 	}
 }
 
-// worstUndecided returns the undecided item with the fewest responses, and the total number of
-// samples in undecided items.
+// worstUndecided collects the details for a quorum error. Among the series that still lack a
+// quorum, it returns the one with the fewest replica responses, and their total number of samples.
 func (l *tracker) worstUndecided() (worst *item, samples int) {
 	for i := range l.items {
 		it := &l.items[i]
@@ -235,7 +239,8 @@ func (l *tracker) worstUndecided() (worst *item, samples int) {
 	return worst, samples
 }
 
-// anyUndecided reports whether any of the given items is undecided.
+// anyUndecided reports whether any of the given series still needs more replica responses. items
+// holds their indexes in the tracker.
 func (l *tracker) anyUndecided(items []int32) bool {
 	for _, i := range items {
 		if !l.items[i].decided {
@@ -245,8 +250,8 @@ func (l *tracker) anyUndecided(items []int32) bool {
 	return false
 }
 
-// fillResult adds the stored, rejected and stale samples of b to res. It returns errUndecided
-// unless all items are settled.
+// fillResult writes to res which samples of b were stored or rejected, and which series must be
+// resent with labels. It returns errUndecided if any sample still needs more replica responses.
 func (l *tracker) fillResult(b *ingesterapi.Batch, res *ingesterapi.PushResult) error {
 	if l.undecided != 0 {
 		return errUndecided
@@ -290,9 +295,10 @@ type rejectionKey struct {
 	reason ingesterapi.Reason
 }
 
-// fillResultBySample adds the outcome of each sample to res, for an item in which a replica
-// rejected samples. indexes maps a series and reason to their entry in res.Rejected. Responses that
-// arrived after the item was settled can only change a sample's outcome to stored.
+// fillResultBySample is the slow path of fillResult, for a series of which some replica rejected
+// samples. It determines for each sample whether a quorum stored it, and adds the outcome to res.
+// indexes maps a series and a rejection reason to their entry in res.Rejected. A late response can
+// only change an outcome from rejected to stored.
 func (l *tracker) fillResultBySample(it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, indexes map[rejectionKey]int) (err error) {
 	l.forEachSample(it, func(sample int32, stored, rejected int, r *rejection) {
 		replicas := int(it.replicas)

@@ -33,9 +33,10 @@ func backoff(attempts int) time.Duration {
 	return d - rand.N(d/2)
 }
 
-// wait blocks until all samples are decided or can no longer be decided. It retries failed
-// subrequests as long as undecided samples depend on them. If the ring has changed when a retry is
-// due, wait returns errReroute, because the samples may have other replicas now.
+// wait blocks until a quorum of replicas has stored or rejected every sample, or until that has
+// become impossible. It retries the failed ingester requests that are still needed for a quorum. If
+// the ring has changed when a retry is due, wait returns errReroute, because the samples may now
+// belong to other ingesters.
 func (p *push) wait(ctx context.Context) error {
 	if p.timer == nil {
 		p.timer = time.NewTimer(time.Until(p.deadline))
@@ -68,8 +69,9 @@ func (p *push) wait(ctx context.Context) error {
 	}
 }
 
-// dueRetries returns the failed subrequests that must be retried now, and the latest time at which
-// to call it again. finished is true if all samples are decided or can no longer be decided.
+// dueRetries returns the failed ingester requests that must be retried now, and the time at which
+// to call dueRetries again. finished is true if every sample has reached a quorum, or if a quorum
+// has become impossible.
 func (p *push) dueRetries(now time.Time) (due []*subrequest, next time.Time, finished bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -103,9 +105,9 @@ func permanent(err error) bool {
 	return kind == errkind.Invalid || kind == errkind.TooLarge || kind == errkind.Gone
 }
 
-// anyResponse reports whether the push has samples, received a response, or had only stale series.
-// It is false if a push of only metadata or exemplars reached no replica. Such a push needs no
-// quorum, but the client should retry if no replica received it.
+// anyResponse reports whether the write may count as delivered. It returns false only if the write
+// has just metadata or exemplars and no ingester received it. Such a write needs no quorum, but the
+// client should retry it in that case.
 func (p *push) anyResponse() bool {
 	empty := true
 	for i := range p.tracker.items {
@@ -118,8 +120,8 @@ func (p *push) anyResponse() bool {
 	return empty // no items, because all series were stale
 }
 
-// outcome returns nil if all samples are decided. Otherwise it returns an error that states how
-// many samples lack a quorum and which members did not respond.
+// outcome returns nil if a quorum of replicas has stored or rejected every sample. Otherwise it
+// returns an error that states how many samples lack a quorum and which ingesters did not respond.
 func (p *push) outcome() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -144,8 +146,9 @@ func (p *push) outcome() error {
 	return errkind.New(errkind.Unavailable, "%s; %s", text, strings.Join(p.failedMembers(), "; "))
 }
 
-// permanentError returns the error of a subrequest that failed permanently. It returns nil if
-// undecided samples also depend on a subrequest that is in flight or failed transiently.
+// permanentError returns the non-retryable error of an ingester that kept the write from reaching a
+// quorum. It returns nil if a retry could still succeed, because another required ingester has not
+// responded yet or has failed only temporarily.
 func (p *push) permanentError() (err error) {
 	for _, s := range p.subrequests {
 		switch {
@@ -159,8 +162,8 @@ func (p *push) permanentError() (err error) {
 	return err
 }
 
-// failedMembers lists the members that did not respond for undecided samples, each with its zone
-// and error.
+// failedMembers lists the ingesters whose missing response kept samples from reaching a quorum,
+// each with its zone and error. The list is used in the error for the client.
 func (p *push) failedMembers() (out []string) {
 	for _, s := range p.subrequests {
 		succeeded := s.err == nil && !s.inflight

@@ -58,20 +58,24 @@ func (b *Budget) register(evict func(minute uint32)) {
 	b.evictors = append(b.evictors, evict)
 }
 
-// firstInMinute stores minute in last and reports whether the caller is the first in that minute.
-// A request that started in the previous minute does not count. A larger step back is a clock change.
+// firstInMinute limits a periodic task to one run per minute. last holds the minute of the previous
+// run. If the task is due, firstInMinute updates last and returns true. A minute that is one less
+// than last comes from a slow request and is ignored. An even earlier minute means that the clock
+// was set back, so the task is due.
 func firstInMinute(last *atomic.Uint32, minute uint32) bool {
 	seen := last.Load()
 	return seen != minute && seen != minute+1 && last.CompareAndSwap(seen, minute)
 }
 
-// Account tracks the part of a Budget that one kind of cache uses. It is safe for concurrent use.
+// Account tracks how much of the shared memory limit (the Budget) one kind of series cache uses,
+// such as the caches of the distributor. It is safe for concurrent use.
 type Account struct {
 	budget *Budget
 	used   atomic.Int64
 }
 
-// NewAccount returns an empty account of b.
+// NewAccount returns an Account that tracks the memory of one kind of cache and counts it against
+// b.
 func (b *Budget) NewAccount() *Account { return &Account{budget: b} }
 
 // Add records that n bytes were allocated, or freed if n is negative.
@@ -80,8 +84,9 @@ func (a *Account) Add(n int64) {
 	a.budget.used.Add(n)
 }
 
-// Used returns the bytes that the account holds.
+// Used returns the bytes of cache memory that are recorded in this account.
 func (a *Account) Used() int64 { return a.used.Load() }
 
-// Full reports whether the whole budget is full.
+// Full reports whether all caches together, including the caches of other accounts, have reached
+// the shared memory limit.
 func (a *Account) Full() bool { return a.budget.Full() }

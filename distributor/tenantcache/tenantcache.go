@@ -11,8 +11,9 @@ import (
 	"sync/atomic"
 )
 
-// UnseenMinutes is how long an unused series or an idle tenant stays cached while the budget is not
-// full. A series that returns later is sent with labels once.
+// UnseenMinutes is how long a series or a tenant stays cached after its last write, unless the
+// caches reach their memory limit first. A series that is written again later must be sent to the
+// ingester with its labels once.
 const UnseenMinutes = 30
 
 // Cache is the cache of one tenant. It records its memory in the Account that it was created with.
@@ -77,7 +78,9 @@ func (c *Caches[C]) Get(tenantID string, minute uint32) C {
 	}
 }
 
-// slot returns the slot of a tenant. If the channel is not nil, the slot is being removed.
+// slot returns the map entry that holds a tenant's cache, and adds the entry if there is none. If
+// the tenant's previous cache is still being closed, slot returns a channel on which the caller
+// must wait before it tries again.
 func (c *Caches[C]) slot(tenantID string, minute uint32) (t *cached[C], closing <-chan struct{}) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -141,8 +144,10 @@ func (c *Caches[C]) Count() (tenants, entries int) {
 	return len(caches), entries
 }
 
-// Expired reports whether an entry that was last used in minute seen is older than maxAge minutes.
-// An entry that far in the future is expired too, because the clock was set back since its last use.
+// Expired reports whether a cache entry was last used more than maxAge minutes ago. seen is the
+// time of its last use and minute is the current time, both in minutes since the Unix epoch. An
+// entry whose last use is more than maxAge in the future also expires, because the clock was set
+// back.
 func Expired(seen, minute uint32, maxAge int32) bool {
 	age := int32(minute - seen)
 	return age > maxAge || age < -maxAge

@@ -55,9 +55,10 @@ type Member interface {
 	Update(fn func(m *ring.Member))
 }
 
-// Membership keeps an ingester's ring entry up to date and carries out a prepared shutdown. Its
-// service must start after the member is ACTIVE. It must stop before all other services, because a
-// leaving ingester still serves queries. Membership is safe for concurrent use.
+// Membership publishes an ingester's upload progress in the ring and handles scale-down, in which
+// the ingester uploads all samples and then leaves the ring. Its service must start after the
+// member is ACTIVE. It must stop before all other services, because a leaving ingester still serves
+// queries. Membership is safe for concurrent use.
 type Membership struct {
 	ingester   Ingester
 	member     Member
@@ -122,7 +123,9 @@ func (m *Membership) running(ctx context.Context) error {
 	}
 }
 
-// tick flushes a draining ingester and announces the upload progress if that is due.
+// tick does the periodic work. If the ingester is being scaled down, it uploads the remaining
+// samples. It also publishes the ingester's upload progress in the ring if announceInterval has
+// passed.
 func (m *Membership) tick(ctx context.Context) {
 	m.mtx.Lock()
 	prepared := m.preparedAt != 0
@@ -158,8 +161,9 @@ func (m *Membership) flushAll(ctx context.Context) error {
 	return err
 }
 
-// stopping leaves the ring if a shutdown was prepared. Otherwise it assumes a restart, so the
-// samples stay on disk and the ingester stays in the ring.
+// stopping uploads all samples and leaves the ring if an operator has requested a scale-down (see
+// Prepare). Otherwise it assumes a restart, so the samples stay on disk and the ingester stays in
+// the ring.
 func (m *Membership) stopping(error) error {
 	m.mtx.Lock()
 	if m.preparedAt == 0 {
@@ -217,15 +221,16 @@ func (m *Membership) leave(ctx context.Context) error {
 	return nil
 }
 
-// markerName is the name of the file that marks a prepared shutdown, so that the preparation
-// survives a restart.
+// markerName is the name of the file that records that an operator has requested a scale-down of
+// this ingester, so that the request survives a restart.
 const markerName = "prepare-shutdown.json"
 
 type shutdownMarker struct {
 	SinceMs int64 `json:"since_ms"`
 }
 
-// Status describes the progress of a prepared shutdown.
+// Status describes the progress of an ingester's scale-down, as reported by
+// /ingester/prepare-shutdown.
 type Status struct {
 	Prepared bool `json:"prepared"`
 	// SinceMs is the time at which the shutdown was prepared, in milliseconds since the Unix epoch.
@@ -242,8 +247,8 @@ type Status struct {
 	Error string `json:"error,omitempty"`
 }
 
-// LoadPrepared checks whether a shutdown was prepared before this start and, if so, makes the
-// ingester read-only. Call it once, before the ingester can receive requests.
+// LoadPrepared makes the ingester read-only if an operator requested a scale-down (see Prepare)
+// before the last restart. Call it once, before the ingester can receive requests.
 func (m *Membership) LoadPrepared() error {
 	var marker shutdownMarker
 	err := fsutil.ReadJSON(m.markerPath, &marker)
@@ -315,7 +320,7 @@ func (m *Membership) checkActive() error {
 	return nil
 }
 
-// Status returns the progress of a prepared shutdown.
+// Status returns the progress of the scale-down that Prepare started.
 func (m *Membership) Status() Status {
 	tenants, pushes := m.ingester.Unshipped()
 	shipped := m.ingester.ShippedUpTo()

@@ -63,8 +63,8 @@ type Report struct {
 	// held no acknowledged samples.
 	TornTails []wal.Corruption
 	// LostWAL is WAL corruption that a crash cannot explain, so acknowledged samples may be lost.
-	// The replica must be treated as if it had lost its disk until an operator removes the Backup
-	// directory. LostWAL includes the findings of earlier opens whose backups still exist.
+	// Queries must not rely on this ingester for these samples until an operator removes the backup
+	// of the corrupt WAL. LostWAL includes the findings of earlier opens whose backups still exist.
 	LostWAL []wal.Corruption
 	// Quarantined lists all blocks in quarantine, including blocks from earlier opens. A query over
 	// the time range of such a block must fail, unless the manifest lists the block.
@@ -125,9 +125,9 @@ func (r *Result) open(ctx context.Context, o Options) error {
 	return nil
 }
 
-// replay opens the Prometheus TSDB. If Prometheus still repairs the WAL, replay makes the backup
-// permanent and opens the TSDB a second time, because Prometheus does not replay the WBL after a
-// repair.
+// replay opens the Prometheus TSDB, which replays the WAL. The WAL has already been repaired at
+// this point. If Prometheus finds corruption anyway, replay keeps the backup of the WAL and opens
+// the TSDB a second time, because Prometheus skips the out-of-order WAL after its own repair.
 func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error {
 	options := *o.TSDB
 	if !r.Exemplars {

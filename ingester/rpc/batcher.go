@@ -15,8 +15,9 @@ import (
 )
 
 const (
-	// maxBatchBytes limits the size of a combined push. Above this size, the fixed cost of a push
-	// is negligible compared with the cost of its samples.
+	// maxBatchBytes limits how many bytes of queued write requests are combined into one append to
+	// a tenant's TSDB. Above this size, the fixed cost of an append is negligible compared with the
+	// cost of its samples.
 	maxBatchBytes = 1 << 20
 	// maxConcurrentPushes limits the number of concurrent pushes. The pushes of one queue always
 	// run sequentially. The concurrency keeps a push that waits for one tenant's disk I/O from
@@ -36,8 +37,8 @@ type Pusher interface {
 	Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 }
 
-// queueKey identifies the sections that can be combined into one push, because they have the same
-// tenant and ordering mode.
+// queueKey identifies a queue of write requests that can be combined into one append. The requests
+// have the same tenant, and either all or none of them allow out-of-order samples.
 type queueKey struct {
 	tenant      string
 	inOrderOnly bool
@@ -57,8 +58,8 @@ type queuedSection struct {
 	done      func(*ingesterapi.PushResult, error) // the result is valid only during the call
 }
 
-// size returns the encoded size of the section, or the estimated memory size of a local batch, in
-// bytes.
+// size returns the size in bytes of the queued batch of samples. That is its encoded size, or its
+// estimated memory size if it comes from this process.
 func (s *queuedSection) size() int {
 	if s.batch == nil {
 		return len(s.data)
@@ -66,8 +67,8 @@ func (s *queuedSection) size() int {
 	return sampleBytes * (len(s.batch.Floats) + len(s.batch.Histograms) + len(s.batch.Exemplars))
 }
 
-// failIfExpired completes the section with a timeout error if its deadline has passed, and reports
-// whether it did.
+// failIfExpired fails the queued batch of samples with a timeout error if its deadline has passed,
+// and reports whether it did.
 func (s *queuedSection) failIfExpired() bool {
 	if time.Now().Before(s.deadline) {
 		return false
@@ -76,7 +77,8 @@ func (s *queuedSection) failIfExpired() bool {
 	return true
 }
 
-// complete ends the section's span and delivers the result or error to its client.
+// complete delivers the result or error of a queued batch of samples to the client that sent it,
+// and ends its tracing span.
 func (s *queuedSection) complete(r *ingesterapi.PushResult, err error) {
 	if s.span.Recording() {
 		s.span.String("tenant", s.tenant)
@@ -86,9 +88,10 @@ func (s *queuedSection) complete(r *ingesterapi.PushResult, err error) {
 	s.done(r, err)
 }
 
-// batcher combines the sections that arrive for a tenant while a push for that tenant is running.
-// The combined push needs only one append lock, one commit and one WAL record. Tenants are served
-// concurrently, and in-order-only sections have their own queue.
+// batcher combines the batches of samples (sections) that arrive for a tenant while an append for
+// that tenant is running. The combined batch needs only one lock acquisition, one commit and one
+// WAL record. Tenants are served concurrently. Batches that forbid out-of-order samples have their
+// own queue.
 type batcher struct {
 	pusher    Pusher
 	log       *slog.Logger
@@ -107,8 +110,8 @@ func newBatcher(pusher Pusher, log *slog.Logger) *batcher {
 	}
 }
 
-// put queues a section and takes ownership of it. It never blocks, so the caller must limit the
-// amount of queued data.
+// put queues a batch of samples for the ingester and takes ownership of it. It never blocks, so the
+// caller must limit the amount of queued data.
 func (c *batcher) put(s *queuedSection) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -122,8 +125,8 @@ func (c *batcher) put(s *queuedSection) {
 	}
 }
 
-// pushWaiting pushes all sections that are waiting in queue q. If there are none, it removes the
-// queue and returns false.
+// pushWaiting stores all batches of samples that are waiting in queue q. If there are none, it
+// removes the queue and returns false.
 func (c *batcher) pushWaiting(q queueKey) bool {
 	c.pushSlots <- struct{}{}
 	defer func() { <-c.pushSlots }()
@@ -151,8 +154,9 @@ func (c *batcher) pushWaiting(q queueKey) bool {
 	}
 }
 
-// countCombinable returns how many leading sections can be combined into one batch. They must fit
-// into maxBatchBytes and must not have references from different TSDB epochs.
+// countCombinable returns how many of the queued batches, starting with the first, can be combined
+// into one append. Together they must fit into maxBatchBytes, and their series references must stem
+// from the same open of the TSDB.
 func countCombinable(sections []*queuedSection) int {
 	size, epoch := 0, uint64(0)
 	for i, s := range sections {
@@ -165,9 +169,9 @@ func countCombinable(sections []*queuedSection) int {
 	return len(sections)
 }
 
-// push stores sections of one queue as a single batch and completes each of them. If the batch
-// fails with a non-retryable error, push retries the sections one by one, so that a bad section
-// does not fail the rest.
+// push combines queued batches of one tenant into a single append, and delivers each result to its
+// client. If the append fails with a non-retryable error, push retries the batches one by one, so
+// that a bad batch does not fail the rest.
 func (c *batcher) push(sections []*queuedSection) {
 	w, _ := c.pool.Get().(*combinedPush)
 	err := c.store(w, sections)
@@ -193,7 +197,8 @@ func (c *batcher) push(sections []*queuedSection) {
 	}
 }
 
-// combinedPush holds the reusable buffers for pushing several sections as one batch.
+// combinedPush holds the reusable buffers for merging the batches of several write requests into
+// one append.
 type combinedPush struct {
 	decoder ingesterapi.SectionDecoder
 	batch   ingesterapi.Batch
@@ -201,9 +206,9 @@ type combinedPush struct {
 	result  ingesterapi.PushResult
 }
 
-// store pushes sections as one batch and fills in their results. The push uses the latest of their
-// deadlines. store converts a panic into an error, so that it does not crash the process or affect
-// other tenants.
+// store merges the queued batches into one, pushes it to the ingester, and fills in the result of
+// each. The push uses the latest of their deadlines. store converts a panic into an error, so that
+// it does not crash the process or affect other tenants.
 func (c *batcher) store(w *combinedPush, sections []*queuedSection) (err error) {
 	tenantID := sections[0].tenant
 	defer func() {
@@ -243,9 +248,9 @@ func (c *batcher) store(w *combinedPush, sections []*queuedSection) (err error) 
 	return nil
 }
 
-// add appends a section to the combined batch. It copies the histograms of a local batch, because
-// the TSDB modifies and retains appended histograms while the client may still be encoding them for
-// other replicas.
+// add appends the samples of one queued write request to the combined batch. If the request comes
+// from this process, add copies its histograms. The TSDB modifies and retains appended histograms,
+// while the sender may still be encoding them for other replicas.
 func (w *combinedPush) add(s *queuedSection) error {
 	if s.batch == nil {
 		return w.decoder.Decode(s.data, &w.batch)
@@ -271,9 +276,9 @@ func (w *combinedPush) add(s *queuedSection) error {
 	return nil
 }
 
-// traceContext returns a context with the span of the first traced section, so that the push
-// appears in that trace. The spans of the other traced sections get the ID of that trace as an
-// attribute.
+// traceContext returns the tracing context for an append that combines several write requests. The
+// append appears in the trace of the first traced request. The spans of the other traced requests
+// get the ID of that trace as an attribute.
 func traceContext(sections []*queuedSection) context.Context {
 	var first tracing.Span
 	for _, s := range sections {

@@ -36,9 +36,10 @@ const (
 	// pushService includes the protocol version, so a server of another version rejects the call as
 	// unimplemented.
 	pushService, pushName, pushInOrderName = "duramen.v4.IngesterPush", "Push", "PushInOrder"
-	// PushMethod is the full gRPC method name of the push stream. One stream carries the sections
-	// of many tenants, and each section has its own tenant ID, which the server validates. An
-	// interceptor that requires a tenant in the metadata must exempt this method.
+	// PushMethod is the full gRPC method name of the stream that sends samples to an ingester. One
+	// stream carries the batches of many tenants, and each batch has its own tenant ID, which the
+	// server validates. An interceptor that requires a tenant in the metadata must exempt this
+	// method.
 	PushMethod = "/" + pushService + "/" + pushName
 	// PushInOrderMethod is like PushMethod, but for batches that have InOrderOnly set.
 	PushInOrderMethod = "/" + pushService + "/" + pushInOrderName
@@ -46,13 +47,14 @@ const (
 	// maxTimeout is the timeout of a push whose context has no earlier deadline. It is effectively
 	// unlimited.
 	maxTimeout = time.Hour
-	// idleTimeout is the time without a section after which the client closes a push stream.
+	// idleTimeout is the time without writes after which the client closes its stream to an
+	// ingester.
 	idleTimeout = time.Minute
 
-	// With more than collectAbove ingesters, a stream collects the sections that arrive within
-	// collectDelay of its last write. In such a cluster a section has few samples, and its cost is
-	// mostly system calls and commits. Sections that are written together share both.
-	// BenchmarkSmallSections measures the gain.
+	// collectAbove is the number of ingesters above which the client delays each batch by up to
+	// collectDelay, so that it can send several batches together. In a large cluster, each batch
+	// has few samples, and its cost is mostly system calls and commits, which combined batches
+	// share. BenchmarkSmallSections measures the gain.
 	collectAbove = 30
 	collectDelay = 5 * time.Millisecond
 )
@@ -106,9 +108,9 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// Peer returns a handle for pushing to the ingester at address. identity is the expected
-// ring.Member.Identity. If a different ingester has the address, it stores nothing and the push
-// fails as unavailable.
+// Peer returns a handle for pushing samples to the ingester at address. identity is the instance
+// ID, disk and zone of the expected ingester (see ring.Member.Identity). If a different ingester
+// now has the address, it stores nothing and the push fails with errkind.Unavailable.
 func (c *Client) Peer(address, identity string) *Peer {
 	inOrder := &Peer{client: c, address: address, identity: identity, method: PushInOrderMethod}
 	return &Peer{client: c, address: address, identity: identity, method: PushMethod, inOrder: inOrder}
@@ -204,15 +206,16 @@ func (p *Peer) open() error {
 	return nil
 }
 
-// unreachable wraps a transport error as errkind.Unavailable. The section may or may not have been
+// unreachable wraps a transport error as errkind.Unavailable. The samples may or may not have been
 // stored, and it is safe to retry.
 func (p *Peer) unreachable(err error) error {
 	return errkind.New(errkind.Unavailable, "ingester %s: %w", p.address, err)
 }
 
-// appendHeader appends the header that precedes a section in a push frame. The header has the
-// section's sequence number, four bytes reserved for setTimeout, the TSDB epoch, the parent span if
-// it is sampled, and the tenant ID.
+// appendHeader appends the header that precedes each encoded batch of samples on the gRPC stream.
+// The header has the batch's sequence number, four bytes that setTimeout fills in later, the TSDB
+// epoch to which the series references belong, the tracing span if it is sampled, and the tenant
+// ID.
 func appendHeader(ctx context.Context, frame []byte, number uint64, tenantID string, tsdbEpoch uint64) []byte {
 	frame = append(binary.AppendUvarint(frame, number), 0, 0, 0, 0)
 	frame = binary.LittleEndian.AppendUint64(frame, tsdbEpoch)
@@ -255,8 +258,8 @@ type clientStream struct {
 	ending  bool                    // true once the stream accepts no more sections
 }
 
-// sentSection is a section that awaits a response. The goroutine that removes it from
-// clientStream.pending must call done.
+// sentSection is a batch of samples that was queued for sending to an ingester and awaits a
+// response. The goroutine that removes it from clientStream.pending must call its done callback.
 type sentSection struct {
 	frame    rpcframe.Frame
 	deadline time.Time
@@ -271,8 +274,8 @@ func (s *clientStream) signal() {
 	}
 }
 
-// end detaches the stream from its peer, so that the next section opens a new stream. This stream
-// closes after all of its pending sections have a response.
+// end closes the stream gracefully. New batches of samples go to a new stream, and this stream
+// closes once all of its batches have a response.
 func (s *clientStream) end() {
 	s.peer.mu.Lock()
 	defer s.peer.mu.Unlock()
@@ -283,8 +286,8 @@ func (s *clientStream) end() {
 	s.signal()
 }
 
-// run sends sections and receives responses until the stream ends. It then fails all sections that
-// are still pending.
+// run sends batches of samples and receives responses until the stream ends. It then fails all
+// batches that have no response.
 func (s *clientStream) run() {
 	defer s.conn.Release()
 	c := s.peer.client
@@ -313,8 +316,8 @@ func (s *clientStream) run() {
 	}
 }
 
-// exchange opens the gRPC stream and sends queued sections until the stream ends. It returns the
-// cause.
+// exchange opens the gRPC stream and sends the queued batches of samples until the stream ends. It
+// returns the reason why the stream ended.
 func (s *clientStream) exchange() error {
 	ctx, cancel := context.WithCancel(s.peer.client.ctx)
 	defer cancel()
@@ -350,7 +353,8 @@ func (s *clientStream) exchange() error {
 	}
 }
 
-// collect waits for more sections if the cluster is large. See collectAbove.
+// collect briefly delays sending in a large cluster, so that several small batches of samples are
+// written to the stream together. See collectAbove.
 func (s *clientStream) collect(ctx context.Context) {
 	c := s.peer.client
 	if c.ingesters.Load() <= c.collectAbove {
@@ -372,8 +376,8 @@ func (s *clientStream) collect(ctx context.Context) {
 	}
 }
 
-// nextFrame returns the frame of the next section to send, or nil if the queue is empty. The
-// boolean is true if the queue is empty and the stream is ending.
+// nextFrame returns the next encoded batch of samples to send, or nil if the queue is empty. The
+// boolean is true if the queue is empty and the stream is closing.
 func (s *clientStream) nextFrame() (rpcframe.Frame, bool) {
 	s.peer.mu.Lock()
 	defer s.peer.mu.Unlock()
@@ -391,8 +395,8 @@ func (s *clientStream) nextFrame() (rpcframe.Frame, bool) {
 	return nil, s.ending
 }
 
-// receive delivers responses to their pending sections until the stream ends, and returns the
-// cause.
+// receive reads the ingester's responses and delivers each to the callback of its batch. It returns
+// the reason why the stream ended.
 func (s *clientStream) receive(stream grpc.ClientStream) error {
 	var r ingesterapi.PushResult
 	var forgotten []string
@@ -426,8 +430,8 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 	}
 }
 
-// complete delivers a result or error to the pending section with the given number. It does nothing
-// if the section has already completed.
+// complete delivers a result or error to the callback of the batch with the given sequence number.
+// It does nothing if that batch has already completed.
 func (s *clientStream) complete(number uint64, r *ingesterapi.PushResult, err error) {
 	s.peer.mu.Lock()
 	sent := s.pending[number]

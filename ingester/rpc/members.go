@@ -19,13 +19,16 @@ import (
 // Self is this process's membership in the ring, as implemented by *gossip.Node. Implementations
 // must be safe for concurrent use.
 type Self interface {
-	// Identity returns the ring.Member.Identity of this ingester.
+	// Identity returns a string that identifies this ingester by disk, instance ID and zone. See
+	// ring.Member.Identity.
 	Identity() string
 	// CheckWritable returns an error if this ingester must not accept writes.
 	CheckWritable() error
-	// Forgotten returns the IDs of the forgotten members of the ring, as ring.Ring.Forgotten does.
+	// Forgotten returns the IDs of the members that were removed from the ring after becoming
+	// unreachable.
 	Forgotten() []string
-	// Digest returns the ring.Ring.Digest of the current ring.
+	// Digest returns a hash of this member's view of the ring, which queriers use to detect that
+	// their own view is outdated. See ring.Ring.Digest.
 	Digest() uint64
 	// LocalState returns the encoded ring table.
 	LocalState() []byte
@@ -33,12 +36,14 @@ type Self interface {
 	MergeRemoteState(state []byte)
 }
 
-// targetKey is the gRPC metadata key under which a client sends the identity of the ingester that
-// it expects.
+// targetKey is the gRPC metadata key under which a client names the ingester that it wants to
+// reach, by disk, instance ID and zone. Another ingester that has taken over the address rejects
+// the call.
 const targetKey = "duramen-meant"
 
-// withTarget adds the expected ingester identity to the outgoing metadata. An empty identity
-// matches any ingester.
+// withTarget names the intended ingester in the outgoing gRPC metadata, so that another ingester at
+// the same address rejects the call. identity is a ring.Member.Identity, or "" to accept any
+// ingester.
 func withTarget(ctx context.Context, identity string) context.Context {
 	if identity == "" {
 		return ctx
@@ -61,14 +66,17 @@ func checkTarget(ctx context.Context, self Self) error {
 }
 
 const (
-	// forgottenKind marks a frame of a push stream that lists the members that were forgotten
-	// (removed from the ring). The list applies to all following responses.
+	// forgottenKind marks a message on the push stream in which the ingester lists the members that
+	// were removed from the ring. The distributor uses the list to detect that its ring is
+	// outdated. The list applies to all following responses.
 	forgottenKind = "forgotten"
-	// forgottenSeparator separates the IDs. An instance ID contains no control characters.
+	// forgottenSeparator separates the instance IDs in an encoded list of removed ring members. An
+	// instance ID contains no control characters.
 	forgottenSeparator = '\n'
 )
 
-// forgottenFrame encodes a list of forgotten members. Its section number belongs to no section.
+// forgottenFrame encodes the IDs of the members that were removed from the ring as a message for
+// the push stream. The message looks like a response, but its sequence number matches no batch.
 func forgottenFrame(ids []string) rpcframe.Frame {
 	frame := rpcframe.AppendText(binary.AppendUvarint(nil, math.MaxUint64), forgottenKind)
 	return append(frame, strings.Join(ids, string(forgottenSeparator))...)
@@ -88,9 +96,9 @@ func RegisterMembers(r grpc.ServiceRegistrar, self Self) {
 	})
 }
 
-// ExchangeMembers sends the local ring table to the member at address and returns that member's
-// table. Both are in the format of Self.LocalState. The call does not check the member's identity,
-// because merging verifies the cluster ID.
+// ExchangeMembers sends the local list of ring members to the member at address, and returns that
+// member's list. Both are encoded as by Self.LocalState. The call does not check which member
+// responds, because merging a list verifies that it comes from the same cluster.
 func ExchangeMembers(ctx context.Context, conns *grpcpool.Pool, address string, local []byte) ([]byte, error) {
 	remote, err := conns.Exchange(ctx, address, MembersMethod, local)
 	if err != nil {

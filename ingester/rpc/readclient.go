@@ -78,8 +78,9 @@ func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, reque
 	return v, held, nil
 }
 
-// Plan returns the coverage that the ingester has for a query, without reading series. It leaves no
-// querier open on the ingester.
+// Plan reports from which time on the ingester still has the tenant's samples, without reading any
+// series. A querier uses the result to check that the bucket and the ingester together cover a
+// query.
 func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Coverage, error,
 ) {
@@ -93,12 +94,13 @@ func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.P
 	return call.Held, nil
 }
 
-// Select returns the series that match all matchers, with the samples that the pinned manifest
-// leaves to the ingester. hints may be nil. If it is set, its time range applies, which may be
-// narrower than [mint, maxt]. If hints.Func is "series", the series have no chunks.
+// Select returns the series that match all matchers. It returns the samples that the query does not
+// read from the bucket, as described by pinned (a manifest version and a boundary time). hints may
+// be nil. If it is set, its time range applies, which may be narrower than [mint, maxt]. If
+// hints.Func is "series", the series have no chunks.
 //
 // The ingester delays the tenant's head compactions while it streams the series. Labels are copied,
-// but chunks reference the frames in which they were received.
+// but chunks point into the received gRPC messages.
 func (r *Reader) Select(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
 	matchers ...*labels.Matcher,
@@ -174,7 +176,8 @@ func (r *Reader) UserStats(ctx context.Context, tenantID string) (ingesterapi.Us
 	return stats, err
 }
 
-// Cardinality describes the named labels, or all labels if none is named. It lists at most limit values of a label.
+// Cardinality returns cardinality statistics for the given label names among the tenant's matching
+// in-memory series, or for all labels if names is empty. It lists at most limit values per label.
 func (r *Reader) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
 	ingesterapi.Cardinality, error,
 ) {

@@ -136,8 +136,9 @@ func (s *ReadServer) Register(r grpc.ServiceRegistrar) {
 	})
 }
 
-// handler wraps work with the steps common to all read methods. It checks the tenant and the target
-// identity, acquires a concurrency slot, and decodes the request.
+// handler wraps the function work with the steps common to all read methods. It checks the tenant
+// ID, verifies that the call is meant for this ingester, enforces the concurrency limit, and
+// decodes the request.
 func (s *ReadServer) handler(work func(context.Context, *readCall) error) seriesrpc.Handler {
 	return func(ctx context.Context, a *seriesrpc.ServerCall) (err error) {
 		r := &readCall{ServerCall: a}
@@ -165,7 +166,9 @@ func (s *ReadServer) handler(work func(context.Context, *readCall) error) series
 	}
 }
 
-// opened returns the response header for the given coverage, with this member's ring digest added.
+// opened builds the first message of a read response. It states which data the ingester still has,
+// and includes a hash of the ingester's ring, so that the querier can detect that its own ring is
+// outdated.
 func (s *ReadServer) opened(held ingesterapi.Coverage) seriesrpc.Opened {
 	if s.self != nil {
 		held.RingDigest = s.self.Digest()

@@ -23,8 +23,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// bufferBytes limits the total size of received sections that are waiting to be stored, across all
-// push streams.
+// bufferBytes limits the total size of received batches of samples that are waiting to be stored,
+// across all clients.
 const bufferBytes = 64 << 20
 
 // maxUnread limits the bytes of responses queued for one client. Above the limit, the server stops
@@ -43,16 +43,17 @@ type Server struct {
 	buffered    prometheus.Gauge
 	traces      *tracing.Provider
 
-	// Drain rejects new streams and makes open streams end once their received sections have a
-	// response. It does not block. Call it before GracefulStop, because a stream otherwise stays
-	// open as long as its client uses it.
+	// Drain rejects new streams, and makes each open stream end once all batches received on it
+	// have a response. It does not block. Call it before GracefulStop, because a stream otherwise
+	// stays open as long as its client uses it.
 	Drain    func()
 	draining chan struct{} // closed by Drain
 }
 
-// NewServer returns a Server that pushes to pusher. If self is not nil, the server rejects streams
-// that are meant for a different ingester, and rejects writes while self is not writable. If traces
-// is not nil, it continues the traces of sampled sections.
+// NewServer returns a Server that stores received samples in pusher. self is this ingester's ring
+// membership, or nil outside of a cluster. With it, the server rejects streams that are meant for a
+// different ingester, and rejects writes while the ingester is not writable. traces may be nil to
+// disable tracing.
 //
 // NewServer starts no goroutines. Register the server with a gRPC server that uses the rpcframe
 // codec.
@@ -169,8 +170,8 @@ func (p *serverStream) sendResponses() {
 	}
 }
 
-// receive reads sections from the stream and queues them for the ingester, until the client closes
-// the stream. It blocks while the server's buffer is full.
+// receive reads batches of samples from the stream and queues them for the ingester, until the
+// client closes the stream. It blocks while the server's buffer is full.
 func (p *serverStream) receive() error {
 	s, ctx := p.server, p.stream.Context()
 	for {
@@ -223,8 +224,9 @@ func (p *serverStream) receive() error {
 	}
 }
 
-// check returns err, the error from decoding the header, or else any reason why the section must be
-// rejected.
+// check returns an error if a received batch of samples must be rejected, because its header is
+// malformed, its tenant ID is invalid, or the ingester is not writable. err is the result of
+// decoding the header.
 func (p *serverStream) check(section *queuedSection, err error) error {
 	if err != nil {
 		return err
@@ -235,9 +237,9 @@ func (p *serverStream) check(section *queuedSection, err error) error {
 	return p.server.self.CheckWritable()
 }
 
-// encodeResponse returns the response frame for the section with the given number. The number is
-// followed by the name of the error kind, the retry delay in milliseconds and the error text. On
-// success, the name is empty and the encoded result follows.
+// encodeResponse encodes the ingester's response to the batch of samples with the given sequence
+// number. The number is followed by the name of the error kind, the retry delay in milliseconds and
+// the error text. On success, the name is empty and the encoded result follows.
 func encodeResponse(number uint64, r *ingesterapi.PushResult, err error) (frame rpcframe.Frame) {
 	frame = binary.AppendUvarint(nil, number)
 	if err == nil {

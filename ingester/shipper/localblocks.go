@@ -20,7 +20,8 @@ import (
 )
 
 const (
-	// StateFileName is the file in a tenant's directory that stores the State.
+	// StateFileName is the file in a tenant's directory that records up to which time local blocks
+	// have been deleted. See [State].
 	StateFileName = "duramen.json"
 
 	// minListedDuration is how long the manifest must have listed a block before the local copy may
@@ -28,8 +29,8 @@ const (
 	// queriers know the new version.
 	minListedDuration = time.Hour
 
-	// maxReleased is the number of deleted blocks that WasReleased remembers, in addition to the
-	// blocks of the most recent deletion.
+	// maxReleased is how many IDs of blocks deleted by retention are remembered, in addition to the
+	// blocks of the most recent deletion. The IDs distinguish these deletions from data loss.
 	maxReleased = 64
 )
 
@@ -61,7 +62,8 @@ type LocalBlocks struct {
 	released []ulid.ULID
 }
 
-// State describes the local blocks that were deleted. It is the content of the state file.
+// State records up to which time a tenant's local blocks have been deleted, so that queries read
+// older samples from the bucket. It is stored in the file StateFileName.
 type State struct {
 	// Floor is the highest end time of any deleted block, in milliseconds. Samples before it may
 	// exist only in the bucket.
@@ -71,7 +73,8 @@ type State struct {
 	DeletedVersion uint64 `json:"deleted_version"`
 }
 
-// listing records since when the manifest lists a block.
+// listing records the manifest version and the time at which an uploaded block was first known to
+// be in the tenant's manifest.
 type listing struct {
 	// version is the first manifest version that is known to list the block.
 	version uint64
@@ -80,14 +83,13 @@ type listing struct {
 	at, seen time.Time
 }
 
-// OpenLocalBlocks reads the state file of the tenant in dir. retention is the minimum age of a
-// block's newest sample before the block may be deleted. No block is deleted while clock reports
-// clock skew.
+// OpenLocalBlocks returns the LocalBlocks of the tenant in dir, and reads the file that records
+// which blocks were deleted. retention is the minimum age of a block's newest sample before the
+// block may be deleted. No block is deleted while clock reports clock skew.
 //
-// If the file is missing or corrupt, the floor becomes the current time, so that queries read all
-// earlier samples from the bucket. The disk may have been replaced, and the bucket may then hold
-// blocks that are unknown to this ingester. The ingester still returns local samples that are not
-// in the bucket.
+// If the file is missing or corrupt, queries must read all samples before the current time from the
+// bucket. The disk may have been replaced, and the bucket may then hold blocks that are unknown to
+// this ingester. The ingester still returns local samples that are not in the bucket.
 func OpenLocalBlocks(dir string, now func() time.Time, clock wallclock.Check, retention time.Duration) (*LocalBlocks, error) {
 	l := &LocalBlocks{
 		path: filepath.Join(dir, StateFileName), now: now, clock: clock, retention: retention, listed: map[ulid.ULID]listing{},
@@ -106,16 +108,18 @@ func OpenLocalBlocks(dir string, now func() time.Time, clock wallclock.Check, re
 	return l, l.write(State{Floor: now().UnixMilli()})
 }
 
-// Corruption returns the reason why OpenLocalBlocks could not decode the state file, or nil.
-// If it is not nil, the file was replaced and the floor is the time of that call.
+// Corruption returns the error from decoding the file that records deleted blocks, or nil if the
+// file was intact. After such an error, OpenLocalBlocks has replaced the file, and queries read all
+// earlier samples from the bucket.
 func (l *LocalBlocks) Corruption() error { return l.corruption }
 
-// Deletable is a tsdb.BlocksToDeleteFunc. It returns the blocks that are older than the retention
-// and have been listed in the manifest for at least an hour. Prometheus then deletes them.
+// Deletable returns the local blocks that are older than the retention and have been listed in the
+// manifest for at least an hour. Prometheus then deletes them. Deletable is a
+// tsdb.BlocksToDeleteFunc.
 //
-// Deletable writes the new State to disk before it returns. A crash before the deletion leaves the
-// floor too high, which only causes unnecessary bucket reads. If the State cannot be written,
-// Deletable returns no blocks, and the next Ship returns the error.
+// It records the deletion on disk before it returns, so that queries read the time range from the
+// bucket. A crash before the actual deletion only causes unnecessary bucket reads. If the record
+// cannot be written, Deletable returns no blocks, and the next Ship returns the error.
 func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -155,22 +159,24 @@ func (l *LocalBlocks) WasReleased(id ulid.ULID) bool {
 	return slices.Contains(l.released, id)
 }
 
-// oldEnough reports whether the block has been listed for minListedDuration by both clocks. The
-// clock of the manifest's writer may be ahead of or behind the local clock, so neither is
-// sufficient alone.
+// oldEnough reports whether the block has been in the manifest for minListedDuration, so that its
+// local copy may be deleted. The duration must have passed both since the manifest's timestamp and
+// since this process first saw the block there, because the two clocks may differ.
 func (g listing) oldEnough(now time.Time) bool {
 	return now.Sub(g.seen) >= minListedDuration && (g.at.IsZero() || now.Sub(g.at) >= minListedDuration)
 }
 
-// write updates the state in memory, and then the file. After an error, the file may hold the old
-// or the new state, so memory keeps the new state, which has the higher floor.
+// write stores the record of deleted blocks in memory and then on disk. After an error, the file
+// may hold the old or the new record. Memory keeps the new record, which is the safe choice because
+// it only makes queries read more from the bucket.
 func (l *LocalBlocks) write(next State) error {
 	l.state = next
 	return fsutil.WriteJSON(l.path, next)
 }
 
-// RaiseFloor durably raises State.Floor to at least floor. The ingester calls it if shipped blocks
-// are missing from the local disk.
+// RaiseFloor durably records that queries must read the samples before the timestamp floor from the
+// bucket. It never lowers that boundary. The ingester calls it if uploaded blocks are missing from
+// the local disk.
 func (l *LocalBlocks) RaiseFloor(floor int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -199,11 +205,12 @@ func (l *LocalBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
 	l.listed[id] = listing{version: version, at: at, seen: l.now()}
 }
 
-// updateListings replaces the listings with the local blocks that m contains, either directly, as
-// removed blocks, or as sources of compacted blocks.
+// updateListings determines which local blocks have been uploaded, according to the manifest m. A
+// block counts as uploaded if m lists it as a current block, a removed block, or a source of a
+// compacted block.
 //
-// A quarantined block counts as listed only after the State on disk covers it, like a deleted
-// block. An operator may remove its directory at any time.
+// A quarantined block counts as uploaded only after it has been recorded on disk like a deleted
+// block, because an operator may remove its directory at any time.
 func (l *LocalBlocks) updateListings(m *manifest.Manifest, blocks []*tsdb.Block) {
 	known := make(map[ulid.ULID]listing, len(m.Blocks))
 	record := func(id ulid.ULID, version uint64, at int64) {
@@ -258,8 +265,8 @@ func (l *LocalBlocks) updateListings(m *manifest.Manifest, blocks []*tsdb.Block)
 	l.listed = listed
 }
 
-// SetQuarantined records the tenant's quarantined blocks. Lost returns each of them until Ship
-// finds the block in the manifest and raises the floor above it.
+// SetQuarantined records the tenant's corrupt local blocks. Each of them counts as lost (see Lost)
+// until Ship finds it in the manifest and directs queries for its time range to the bucket.
 func (l *LocalBlocks) SetQuarantined(blocks []recovery.QuarantinedBlock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

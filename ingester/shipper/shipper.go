@@ -72,9 +72,9 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 	}
 }
 
-// Ship updates l from the tenant's manifest. It then uploads every block that the manifest does not
-// list, oldest first, and adds it to the manifest. A failed block does not stop the remaining
-// blocks, and the returned error joins all failures.
+// Ship uploads each of the given blocks that the tenant's manifest does not list yet, oldest first,
+// and adds it to the manifest. It records in l which blocks are uploaded. A failed block does not
+// stop the remaining blocks, and the returned error joins all failures.
 //
 // The caller should retry after an error, but not before l.NextShip. Calls for the same tenant must
 // not overlap, and the blocks must stay open until Ship returns.
@@ -113,7 +113,7 @@ func (s *Shipper) shipAll(ctx context.Context, tenantID string, l *LocalBlocks, 
 	return errors.Join(errs...)
 }
 
-// shipOne uploads one block, adds it to the manifest, and records the listing in l.
+// shipOne uploads one block, adds it to the tenant's manifest, and marks it as uploaded in l.
 func (s *Shipper) shipOne(ctx context.Context, tenantID string, l *LocalBlocks, b *tsdb.Block) (err error) {
 	begin, id := s.now(), b.Meta().ULID
 	ctx, span := s.tracing.Task(ctx, "ingester.ship")

@@ -27,8 +27,9 @@ type blockQuerier struct {
 
 func (q *blockQuerier) Close() error { return errors.Join(q.index.Close(), q.ChunkQuerier.Close()) }
 
-// selectSeries returns the matching series, sorted by labels, with their chunks that overlap the
-// time range of hints. See blockSeriesSet for lastLabels.
+// selectSeries returns the matching series of the block, sorted by labels, with their chunks that
+// overlap the time range of hints. lastLabels is shared by all blocks of one query, so that a
+// series that is in several blocks allocates its labels only once.
 func (q *blockQuerier) selectSeries(ctx context.Context, hints *storage.SelectHints, lastLabels *labels.Labels, matchers []*labels.Matcher,
 ) storage.ChunkSeriesSet {
 	if q.files == nil {

@@ -31,9 +31,10 @@ type Opener struct {
 	opening *tsdbQuerier // the querier that Open is building; nil for other callers of the TSDB
 }
 
-// OpenBlock is a tsdb.BlockChunkQuerierFunc. During Open, it adds the block to the new querier and
-// returns an empty querier to Prometheus. For the head, and outside of Open, it returns Prometheus'
-// own querier.
+// OpenBlock is the tsdb.BlockChunkQuerierFunc through which this package takes over reading blocks
+// from Prometheus. While Opener.Open is running, it adds the block to the querier that Open is
+// building, and gives Prometheus an empty querier. For the head, and for other callers of the TSDB,
+// it returns Prometheus' own querier.
 func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQuerier, error) {
 	q, err := tsdb.NewBlockChunkQuerier(b, mint, maxt)
 	block, ok := b.(*tsdb.Block)
@@ -112,8 +113,9 @@ func (q *tsdbQuerier) Select(ctx context.Context, sorted bool, hints *storage.Se
 	return samplemerge.Sets(sets, selectHints.Limit)
 }
 
-// headSeriesSet wraps the series set of the head. It calls At only once per series, and stores the
-// labels for reuse by the blockSeriesSets of the same Select.
+// headSeriesSet wraps the series set of the head. It remembers the labels of the current series, so
+// that the same series in a local block can share them instead of allocating a copy. It calls the
+// wrapped At only once per series.
 type headSeriesSet struct {
 	storage.ChunkSeriesSet
 	current    storage.ChunkSeries

@@ -17,8 +17,9 @@ import (
 const (
 	// BackupPrefix starts the name of each WAL backup directory within a tenant's directory.
 	BackupPrefix = "wal-aside-"
-	// reportName is the file that lists the corruption in a backup. It is written before any
-	// repair, and its presence makes the backup permanent.
+	// reportName is the name of the file in a WAL backup that lists the corruption found in the
+	// WAL. It is written before the repair. A backup that has this file is never deleted
+	// automatically.
 	reportName = "report.json"
 )
 
@@ -38,8 +39,9 @@ func NewBackup(dir string) (backup string, err error) {
 	return backup, nil
 }
 
-// KeepBackup makes a backup permanent by durably writing a report of the corruption into it. Every
-// later call of Repair returns this corruption until an operator removes the backup.
+// KeepBackup writes a report of the corruption into a WAL backup, which keeps the backup from being
+// deleted automatically. Every later call of Repair returns this corruption until an operator
+// removes the backup.
 func KeepBackup(backup string, corruptions []Corruption) error {
 	return errors.Join(fsutil.WriteJSON(filepath.Join(backup, reportName), corruptions), SyncVolume(backup))
 }
@@ -52,8 +54,8 @@ func ReleaseBackup(backup string) error {
 	return os.RemoveAll(backup)
 }
 
-// linkTree recreates the directory tree from at the path to, and hard-links its files. It does
-// nothing if from does not exist.
+// linkTree copies a directory tree by hard-linking its files. It does nothing if the source
+// directory does not exist.
 func linkTree(from, to string) error {
 	return filepath.WalkDir(from, func(path string, e fs.DirEntry, err error) error {
 		switch {
@@ -68,11 +70,13 @@ func linkTree(from, to string) error {
 	})
 }
 
-// loadBackups returns the corruption that the permanent backups in dir report.
+// loadBackups returns the WAL corruption that earlier repairs have reported in the WAL backups in
+// dir.
 //
-// A backup without a report stems from an interrupted open, and loadBackups removes it. There is
-// one exception: if the backup has a segment that the logs no longer have, Prometheus was repairing
-// the logs when the open was interrupted. Such a backup gets a report and becomes permanent.
+// A backup without a report is left over from an interrupted TSDB open, and loadBackups removes it.
+// There is one exception. If the backup has a segment that the WAL no longer has, Prometheus
+// deleted that segment during its own repair. loadBackups then reports the loss and keeps the
+// backup.
 func loadBackups(dir string) (out []Corruption, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -112,8 +116,8 @@ func loadBackups(dir string) (out []Corruption, err error) {
 	return out, nil
 }
 
-// findDeletedSegments returns, for each log, the first segment that exists in the backup but no
-// longer in the tenant's directory.
+// findDeletedSegments compares the tenant's WAL and out-of-order WAL with their backup. For each of
+// them, it returns the first segment that exists only in the backup.
 func findDeletedSegments(dir, backup string) (lost []Corruption, err error) {
 	for _, log := range []string{DirName, wlog.WblDirName} {
 		numbers, err := SegmentNumbers(filepath.Join(backup, log))

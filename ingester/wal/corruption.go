@@ -22,8 +22,8 @@ type Corruption struct {
 	Bytes   int64 `json:"bytes"`
 	// Reason describes the fault. It is usually the error of the WAL reader.
 	Reason string `json:"reason"`
-	// MinTime and MaxTime bound the lost samples if the ingester's inventory check detected the
-	// loss, and are 0 otherwise. They are in milliseconds since the Unix epoch, and MaxTime is
+	// MinTime and MaxTime bound the lost samples if expected files were found to be missing, and
+	// are 0 for unreadable WAL data. They are in milliseconds since the Unix epoch, and MaxTime is
 	// exclusive.
 	MinTime int64 `json:"min_time,omitempty"`
 	MaxTime int64 `json:"max_time,omitempty"`

@@ -89,14 +89,14 @@ func (t *tenantLogs) rewrite(path string) error {
 	return os.RemoveAll(tmp)
 }
 
-// reserveRefs prevents Prometheus from reusing the reference of a series whose definition was lost.
-// inHeadChunks is the highest reference in the head chunk files.
+// reserveRefs prevents Prometheus from reusing the reference of a series whose series record was
+// lost from the WAL. inHeadChunks is the highest reference in the head chunk files.
 //
-// A power failure can destroy the record that defines a series, and leave samples or head chunks
-// that refer to it. Prometheus skips these samples, and numbers new series from the highest defined
-// reference. The next replay then adds the old samples to an unrelated new series. To prevent that,
-// reserveRefs logs a guard series without samples, whose reference is above all used references.
-// The head drops the guard series at the end of the replay.
+// A power failure can destroy a series record but leave samples or head chunks that refer to it.
+// Prometheus would assign the same reference to a new series, and the next replay would add the old
+// samples to that series. To prevent this, reserveRefs writes a placeholder series to the WAL whose
+// reference is above all used references. The placeholder has no samples, so the head drops it
+// after the replay.
 func (t *tenantLogs) reserveRefs(inHeadChunks uint64) error {
 	used := max(t.refs.used, inHeadChunks)
 	if used <= t.refs.defined {

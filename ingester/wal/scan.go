@@ -156,9 +156,9 @@ func (t *tenantLogs) size() (n int64) {
 	return n
 }
 
-// classify divides the corrupt ranges into two groups. torn holds incomplete records at the end of
-// the WAL or the WBL, which are normal after a crash. lost holds all other corruption, which may
-// have destroyed acknowledged samples.
+// classify separates harmless WAL corruption from possible data loss. The first result holds
+// incomplete records at the end of a log, which are normal after a crash. The second holds all
+// other corruption, which may have destroyed acknowledged samples.
 func (t *tenantLogs) classify() (torn, lost []Corruption) {
 	for i, s := range t.segments {
 		for _, b := range s.corrupt {

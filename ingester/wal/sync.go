@@ -152,8 +152,9 @@ func (w *Syncer) Close() error {
 	return w.volume.Close()
 }
 
-// Run syncs the volume once per second until ctx is canceled, and then a last time. If
-// SyncerOptions.OnCommit is set, these syncs only serve SyncerOptions.Observe.
+// Run syncs the WAL volume once per second until ctx is canceled, and then a last time. If
+// SyncerOptions.OnCommit is set, commits are already synced, so Run only syncs the directories that
+// SyncerOptions.Observe returns.
 func (w *Syncer) Run(ctx context.Context) error {
 	ticks := w.ticks
 	if ticks == nil {

@@ -26,8 +26,9 @@ const replayReserve = 1 << 20
 
 // RepairOptions configure Repair.
 type RepairOptions struct {
-	// Deep makes Repair decode every record, and reserve the references of series whose definition
-	// was lost. It must be set after an unclean shutdown or a failed sync.
+	// Deep makes Repair decode every WAL record instead of only verifying checksums. Repair then
+	// also keeps Prometheus from reusing the references of series whose series record was lost. It
+	// must be set after an unclean shutdown or a failed sync.
 	Deep bool
 	// SyncFailed makes Repair rewrite the newest segments. It must be set after a Syncer has passed
 	// the tenant to SyncerOptions.OnError.
@@ -108,7 +109,8 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 	return r, logs.reserveRefs(inHeadChunks)
 }
 
-// RecordLoss logs the given corruption, adds it to r.Lost, and makes the backup permanent. It does
+// RecordLoss reports WAL corruption that may have destroyed acknowledged samples. It logs the
+// corruption, adds it to r.Lost, and keeps the WAL backup for an operator to inspect. It does
 // nothing if lost is empty.
 func (r *Result) RecordLoss(lost ...Corruption) error {
 	if len(lost) == 0 {
