@@ -211,7 +211,7 @@ func (r *request) store(ctx context.Context) error {
 		return err
 	}
 	if n := len(r.retryResult.Stale); n > 0 {
-		return overloaded("ingester reported stale series references twice; %d series were not stored", n)
+		return overloaded("ingester did not recognize the cached series references, even after a retry with labels; %d series were not stored", n)
 	}
 	return nil
 }

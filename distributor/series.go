@@ -102,7 +102,7 @@ func (r *request) rejectSeries(i int, reason ingesterapi.Reason) {
 	floats, histograms, _ := r.Batch.Start(i)
 	s := &r.Batch.Series[i]
 	r.rejected.add(reason, s.FloatsEnd-floats+s.HistogramsEnd-histograms, i, func() string {
-		detail := "rejected by a limit that has since changed"
+		detail := "the labels were rejected by a tenant limit that has since changed"
 		ls, err := r.parseLabels(r.Labels[i])
 		if err != nil {
 			detail = err.Error()

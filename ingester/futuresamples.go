@@ -87,7 +87,7 @@ func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.restart(inst, inst.flushAndClose) {
-		t.ing.log.Warn("samples far in the future block current ones, compacting the head", "tenant", t.id,
+		t.ing.log.Warn("samples far in the future cause current samples to be rejected as too old, compacting the head", "tenant", t.id,
 			"newest", time.UnixMilli(inst.maxTime.Load()).UTC())
 	}
 }
@@ -126,7 +126,7 @@ func markOutOfOrder(dir string, from int64) error {
 			err = fsutil.WriteJSON(name, meta)
 		}
 		if err != nil {
-			return fmt.Errorf("mark future block %s as out of order: %w", id, err)
+			return fmt.Errorf("mark block %s, which has future timestamps, as an out-of-order block: %w", id, err)
 		}
 	}
 	return nil

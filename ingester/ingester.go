@@ -224,13 +224,13 @@ var (
 	errReadOnly = errors.New("ingester is read-only because it is being drained")
 	// errReopening means that the tenant's TSDB is being reopened after a failed WAL write or to
 	// reset its head. The client should retry.
-	errReopening = errors.New("tenant is being reopened")
+	errReopening = errors.New("the TSDB of the tenant is being reopened; retry later")
 	// errTruncating means that a batch must wait until a head compaction has finished. See
 	// checkTruncation.
-	errTruncating = errors.New("samples span more than one hour during head truncation")
+	errTruncating = errors.New("samples span more than one hour and cannot be appended during head truncation; retry later")
 	// errFutureSamples means that far-future samples in the head blocked current samples. The
 	// tenant is reopened with an empty head, and the client should retry.
-	errFutureSamples = errors.New("samples far in the future are being moved out of the head")
+	errFutureSamples = errors.New("samples far in the future are being moved out of the head so that current samples can be accepted; retry later")
 	// errWBL means that Prometheus failed to write to the WBL, the log for out-of-order samples.
 	// Prometheus only logs that failure.
 	errWBL = errors.New("write to the out-of-order WAL failed")

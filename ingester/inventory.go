@@ -124,11 +124,11 @@ func logID(tenantDir string) (string, error) {
 // expected files) in dir. It creates dir if necessary.
 func inventoryTenants(dir string) (ids []string, err error) {
 	if err := os.MkdirAll(dir, 0o777); err != nil {
-		return nil, fmt.Errorf("create inventory: %w", err)
+		return nil, fmt.Errorf("create the directory for the inventory of local files: %w", err)
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return nil, fmt.Errorf("list inventory: %w", err)
+		return nil, fmt.Errorf("list the tenants in the inventory of local files: %w", err)
 	}
 	for _, e := range entries {
 		if id, ok := strings.CutSuffix(e.Name(), inventorySuffix); ok && tenant.ValidateID(id) == nil {
@@ -307,7 +307,7 @@ func (inst *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]l
 	for _, name := range []string{wal.DirName, wlog.WblDirName} {
 		end, err := logEnd(filepath.Join(inst.tenant.dir, name))
 		if err != nil {
-			return nil, fmt.Errorf("find the end of %s: %w", name, err)
+			return nil, fmt.Errorf("find the last segment of WAL directory %s: %w", name, err)
 		}
 		if end.Segment >= 0 && !end.before(ends[name]) {
 			ends[name] = end
@@ -377,7 +377,7 @@ func (inst *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
 // files). The previous record stays valid, so the caller can continue.
 func (t *tenantDB) logRefreshFailure(err error) {
 	if err != nil {
-		t.ing.log.Warn("inventory refresh failed", "tenant", t.id, "err", err)
+		t.ing.log.Warn("updating the inventory of local files failed", "tenant", t.id, "err", err)
 	}
 }
 
@@ -410,7 +410,7 @@ func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
 		// A full disk fails every refresh, so only the first of consecutive failures is logged.
 		err := errors.Join(errs...)
 		if err != nil && !s.refreshFailing {
-			s.ing.log.Warn("inventory refresh failed", "err", err)
+			s.ing.log.Warn("updating the inventory of local files failed", "err", err)
 		}
 		s.refreshFailing = err != nil
 	}

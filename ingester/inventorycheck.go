@@ -39,7 +39,7 @@ func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	r, err := t.inventory.read()
 	if errors.Is(err, fsutil.ErrCorrupt) {
-		t.ing.log.Warn("inventory record is corrupt, skipping the check for lost samples", "tenant", t.id, "err", err)
+		t.ing.log.Warn("inventory of local files is corrupt, skipping the check for lost samples", "tenant", t.id, "err", err)
 		return nil, nil
 	}
 	if err != nil {

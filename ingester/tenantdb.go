@@ -170,7 +170,7 @@ func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 		err := t.await(ctx, func() bool { return t.state != tenantOpening && t.state != tenantClosing })
 		span.End()
 		if err != nil {
-			return nil, errkind.Wrap(errkind.Unavailable, fmt.Errorf("wait for tenant to open: %w", err))
+			return nil, errkind.Wrap(errkind.Unavailable, fmt.Errorf("wait for the TSDB of the tenant to open: %w", err))
 		}
 	}
 }
@@ -251,7 +251,7 @@ func (t *tenantDB) open(ctx context.Context) {
 		inst, err = t.openTSDB(ctx)
 	}
 	if err != nil {
-		t.ing.log.Error("opening tenant failed", "tenant", t.id, "err", err)
+		t.ing.log.Error("opening the TSDB of a tenant failed", "tenant", t.id, "err", err)
 		t.endTransition(tenantClosed, nil, err)
 		return
 	}
@@ -275,7 +275,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 			return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
 		}
 		if err := blocks.Corruption(); err != nil {
-			ing.log.Warn("state of deleted local blocks is corrupt, older samples will be read from the bucket", "tenant", t.id,
+			ing.log.Warn("file that records the deleted local blocks is corrupt, older samples will be read from the bucket", "tenant", t.id,
 				"err", err)
 		}
 		t.blocks = blocks
@@ -287,7 +287,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	}
 	recordedBlocks, err := t.checkInventory(walID)
 	if err != nil {
-		return nil, fmt.Errorf("check inventory of tenant %s: %w", t.id, err)
+		return nil, fmt.Errorf("check the directory of tenant %s for missing files: %w", t.id, err)
 	}
 
 	limiter := &seriesLimiter{tenant: t.id, limits: limits}
@@ -399,7 +399,7 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 	t.mu.Unlock()
 
 	if err := closeOld(ctx); err != nil {
-		t.ing.log.Warn("closing tenant before reopening failed", "tenant", t.id, "err", err)
+		t.ing.log.Warn("closing the TSDB of a tenant before reopening it failed", "tenant", t.id, "err", err)
 	}
 
 	for backoff := time.Second; ; backoff = min(2*backoff, reopenBackoffMax) {
@@ -407,13 +407,13 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 		inst, err := t.openTSDB(ctx)
 		<-t.ing.tenants.replays
 		if err == nil {
-			t.ing.log.Info("tenant reopened", "tenant", t.id)
+			t.ing.log.Info("TSDB of tenant reopened", "tenant", t.id)
 			t.endTransition(tenantOpen, inst, nil)
 			wake(t.ing.shipWake) // As in open, let the shipper read the manifest.
 			return
 		}
 
-		t.ing.log.Error("reopening tenant failed", "tenant", t.id, "err", err)
+		t.ing.log.Error("reopening the TSDB of a tenant failed", "tenant", t.id, "err", err)
 		select {
 		case <-time.After(backoff):
 		case <-ctx.Done():

@@ -218,9 +218,9 @@ func (s *tenantSet) readFirstUse() (int64, error) {
 	case err == nil && state.BornMs != 0:
 		return state.BornMs, nil
 	case err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrCorrupt):
-		return 0, fmt.Errorf("read first-use time of the ingester directory: %w", err)
+		return 0, fmt.Errorf("read the file that records when the ingester directory was first used: %w", err)
 	case !errors.Is(err, fs.ErrNotExist):
-		s.ing.log.Warn("first-use time of the ingester directory is corrupt, resetting it to the current time", "file", path, "err", err)
+		s.ing.log.Warn("file that records when the ingester directory was first used is corrupt, resetting it to the current time", "file", path, "err", err)
 	}
 
 	state.BornMs = s.ing.now().UnixMilli()

@@ -28,7 +28,7 @@ func lengthSize(s string) int { return (bits.Len(uint(len(s))|1) + 6) / 7 }
 func CopyToBuf[T string | []byte](r *Request, b T) (Span, error) {
 	from := len(r.Buf)
 	if len(b) > MaxBody-from {
-		return Span{}, malformed(from, "request exceeds the maximum addressable size")
+		return Span{}, malformed(from, "request exceeds the maximum addressable size of the decoder's buffer")
 	}
 	if err := r.Charge(len(b)); err != nil {
 		return Span{}, err

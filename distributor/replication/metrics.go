@@ -59,7 +59,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		late:        vec("late_responses_total", "Total number of ingester responses that arrived after the write request had completed, by result. The results failed and stale (unknown series reference) mean that the replica is missing samples.", "result"),
 		retries:     vec("retries_total", "Total number of retries, by reason. The value failed counts subrequests that were resent to reach a quorum, and moved counts batches that were rerouted after a ring change. An increase means that ingesters are unavailable.", "reason"),
 		unaccounted: counter("unaccounted_responses_total", "Total number of ingester responses that did not account for every sample exactly once. Any increase is a bug. The subrequest is treated as failed."),
-		staleRing:   counter("stale_ring_responses_total", "Total number of ingester responses that were ignored because this process still routed writes to a forgotten ingester. A steady increase means that gossip does not reach this process."),
+		staleRing:   counter("stale_ring_responses_total", "Total number of ingester responses that were ignored because this process still routed writes to an ingester that was removed from the ring. A steady increase means that gossip does not reach this process."),
 		sends:       vec("subrequests_total", "Total number of subrequests sent, by ingester. A subrequest is the part of a write request that goes to one ingester.", "member"),
 		fails: vec("subrequest_failures_total",
 			"Total number of failed subrequests, by ingester. An increase means that the ingester is down, slow or unreachable.", "member"),

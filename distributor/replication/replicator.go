@@ -37,12 +37,12 @@ var (
 	errClosed = errors.New("distributor is shutting down")
 	// errBehind means that a subrequest was not sent, because memory is low and the ingester has
 	// more in-flight bytes than the average member.
-	errBehind = errors.New("ingester has too many bytes in flight")
+	errBehind = errors.New("ingester has too many bytes in flight; skipping it until it catches up")
 	// errInflight means that the in-flight subrequests have reached Config.MaxInflightBytes.
 	errInflight = errors.New("too many bytes in flight to ingesters")
 	// errReroute means that the batch must be routed again, because the ring has changed or the
 	// series cache was reset. Push never returns this error.
-	errReroute = errors.New("the ring has changed")
+	errReroute = errors.New("the ring has changed, so the batch must be routed again")
 )
 
 // Config holds the memory and time limits of a Replicator. The values are chosen to work together

@@ -60,18 +60,18 @@ func (a appendable) write(ctx context.Context, results []result) error {
 	case kind == errkind.Internal: // It is unknown whether the results were stored, so the caller must retry.
 		return errkind.Wrap(errkind.Unavailable, err)
 	default:
-		return errkind.New(errkind.Unprocessable, "results were discarded: %w", err)
+		return errkind.New(errkind.Unprocessable, "rule results were discarded: %w", err)
 	}
 
 	for _, f := range v.Rejected {
 		if !f.Superseded() {
-			return errkind.New(errkind.Unprocessable, "%d of %d results were discarded, %s: %s", f.Samples,
+			return errkind.New(errkind.Unprocessable, "%d of %d rule results were discarded, %s: %s", f.Samples,
 				len(results), f.Reason, f.Example)
 		}
 	}
 	if len(v.Rejected) > 0 {
 		f := v.Rejected[0]
-		return errkind.New(errkind.Unprocessable, "%d of %d results were discarded: %w: %s",
+		return errkind.New(errkind.Unprocessable, "%d of %d rule results were discarded: %w: %s",
 			f.Samples, len(results), storage.ErrOutOfOrderSample, f.Example)
 	}
 	return nil

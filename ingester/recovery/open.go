@@ -180,7 +180,7 @@ func (r *Result) finish(o Options, backup string) error {
 		delete(missing, b.Meta().ULID)
 	}
 	for id := range missing {
-		return errkind.New(errkind.Corrupt, "block %s and %d more blocks passed the check, but the TSDB did not load them", id, len(missing)-1)
+		return errkind.New(errkind.Corrupt, "block %s and %d more blocks passed the integrity check, but the TSDB did not load them", id, len(missing)-1)
 	}
 
 	if r.Report.Quarantined, err = listQuarantined(o.Dir); err != nil {

@@ -247,7 +247,7 @@ func scanRecords(f io.ReaderAt, size int64, visit func(rec []byte) error) (corru
 		if pos < size {
 			if reason == nil {
 				// Prometheus does not detect a torn record that is followed by zeros.
-				reason = errors.New("last record is torn")
+				reason = errors.New("last record is torn (incompletely written)")
 			}
 			markCorrupt(pos, reason)
 			pos = next
