@@ -14,8 +14,9 @@ import (
 const (
 	maxEntryBytes = 64 << 10
 	maxIDBytes    = 255
-	// maxEpoch is the highest accepted epoch. It is far below the maximum of uint64, so a member
-	// can supersede a forged epoch without overflow.
+	// maxEpoch is the highest accepted value of Member.Epoch, the number that increases with each
+	// start of an instance. It is far below the maximum of uint64, so a member can always supersede
+	// a forged entry with a higher epoch.
 	maxEpoch = 1 << 53
 )
 
@@ -31,8 +32,9 @@ type Entry struct {
 	raw []byte
 }
 
-// Tombstone records that a member was forgotten, that is, removed from the ring because it did not
-// return. If the member returns later, it announces a higher epoch, which supersedes the tombstone.
+// Tombstone records that a member was forgotten, that is, removed from the ring because it stayed
+// unreachable. If the member returns later, it announces a newer entry, which supersedes the
+// tombstone.
 type Tombstone struct {
 	ID string `json:"-"`
 	// Epoch and Counter identify the last announcement that the tombstone supersedes. A partitioned
@@ -43,12 +45,12 @@ type Tombstone struct {
 	// At is the creation time in Unix milliseconds, by the clock of the process that wrote the
 	// tombstone.
 	At int64 `json:"at"`
-	// Zone is the zone of the forgotten member. Floor has the same meaning as Member.Floor.
+	// Zone is the zone of the removed member. Floor is the timestamp before which queries must read
+	// the member's samples from the bucket.
 	Zone  string `json:"zone,omitempty"`
 	Floor int64  `json:"floor,omitempty"`
 	// LossAccepted is true if an operator accepted the loss of the samples that only this member
-	// held. A member that receives such a tombstone for itself starts a new epoch without
-	// LostBefore.
+	// held. If the member returns, it no longer reports that loss in Member.LostBefore.
 	LossAccepted bool `json:"loss_accepted,omitempty"`
 }
 
@@ -61,7 +63,8 @@ func ForgetEntry(t Tombstone) Entry { return Entry{Member: Member{ID: t.ID}, For
 // ID returns the ID of the instance that the entry describes.
 func (e *Entry) ID() string { return e.Member.ID }
 
-// Epoch returns the epoch of the entry's announcement or tombstone.
+// Epoch returns the epoch of the entry. An instance increases its epoch with each start, so an
+// entry with a higher epoch supersedes the earlier entries of that instance.
 func (e *Entry) Epoch() uint64 {
 	if e.Forgotten != nil {
 		return e.Forgotten.Epoch
@@ -128,8 +131,8 @@ func validateID(id string) error {
 	return nil
 }
 
-// counter returns the counter that orders the entry within its epoch. A tombstone that covers the
-// whole epoch has the maximum counter.
+// counter returns the sequence number that orders the entries from one run (epoch) of an instance.
+// For a tombstone that supersedes all entries of that run, it returns the maximum value.
 func (e *Entry) counter() uint64 {
 	switch {
 	case e.Forgotten == nil:
@@ -141,11 +144,12 @@ func (e *Entry) counter() uint64 {
 	}
 }
 
-// Newer reports whether entry a supersedes entry b of the same instance.
+// Newer reports whether ring entry a supersedes entry b of the same instance.
 //
-// The higher epoch wins, then the higher counter, then a tombstone over an announcement. A
-// remaining tie can only come from two processes with the same identity. The encoded bytes break
-// that tie, so that all members choose the same entry.
+// It compares the epochs, which increase with each restart, and then the counters, which increase
+// with each announcement. If both are equal, a tombstone supersedes an announcement. A remaining
+// tie can only come from two processes with the same instance ID. The encoded bytes break that tie,
+// so that all members choose the same entry.
 func Newer(a, b *Entry) bool {
 	if a.Epoch() != b.Epoch() {
 		return a.Epoch() > b.Epoch()

@@ -7,16 +7,15 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Forget checks whether an unreachable member can be removed from the ring without an operator's
-// approval. This requires proof that all acknowledged samples of the member are in the bucket.
-// Forget returns the tombstone to announce and the reasons why the proof fails, for display. The
-// reasons are empty if and only if the proof holds. Forget does not modify the ring.
+// Forget checks whether an unreachable member can be removed from the ring without losing
+// acknowledged samples. It returns the tombstone that would remove the member, and the reasons why
+// the removal is not safe. The removal is safe if and only if there are no reasons. Forget does not
+// modify the ring.
 //
-// An acknowledged sample is in a quorum of zones, so at least one other zone has it. The timestamp
-// of a sample that arrived before the member's last heartbeat is at most the out-of-order window
-// before that heartbeat, and at most the future tolerance after it. The sample is in the bucket
-// once all ingesters of all other zones have shipped blocks past that range, provided that they are
-// alive and have not lost data themselves.
+// Every acknowledged sample has a replica in another zone. The removal is therefore safe once all
+// ingesters of the other zones have uploaded their samples up to the member's last heartbeat, plus
+// a margin for out-of-order and future samples. These ingesters must be alive and must not have
+// lost data themselves.
 func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) {
 	m, ok := r.Get(id)
 	if !ok {
@@ -38,14 +37,15 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	return t, r.forgetBlockers(&m, now)
 }
 
-// shippingMargin returns how far past a time t an ingester must have shipped blocks, so that every
-// sample it accepted before t is in the bucket.
+// shippingMargin returns the margin for out-of-order and future samples when upload progress is
+// checked. All samples that an ingester accepted before time t are in the bucket once its upload
+// progress has passed t plus this margin.
 func (r *Ring) shippingMargin() time.Duration {
 	return max(r.cfg.OutOfOrderTimeWindow, tenant.MaxFutureTolerance)
 }
 
-// forgetBlockers returns the reasons why the samples of the unreachable ingester m are not proven
-// to be in the bucket.
+// forgetBlockers returns the reasons why the unreachable ingester m cannot be safely removed from
+// the ring. It returns none if all samples of m are known to be in the bucket.
 func (r *Ring) forgetBlockers(m *Member, now time.Time) (reasons []string) {
 	if r.Quorum() < 2 {
 		return []string{"the replication factor is 1, so no other replica can prove that the ingester's samples are in the bucket"}
@@ -95,9 +95,10 @@ func (r *Ring) countLiveZones(now time.Time) int {
 	return len(zones)
 }
 
-// peerBlocker returns why other, an ingester of another zone, prevents forgetting a member whose
-// last heartbeat was at lastHeartbeat. The ingester must have shipped blocks up to need, unless it
-// registered after lastHeartbeat. The result is "" if other is no obstacle.
+// peerBlocker checks one ingester of another zone before an unreachable member is removed from the
+// ring. It returns why that ingester cannot confirm that the member's samples are in the bucket, or
+// "" if it can. The ingester must be alive and must not have lost data. It must also have uploaded
+// its samples up to the timestamp need, unless it registered after the member's lastHeartbeat.
 func (r *Ring) peerBlocker(other *Member, lastHeartbeat, need int64, now time.Time) string {
 	zone := zoneOf(r.cfg, other)
 	switch {

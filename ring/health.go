@@ -49,14 +49,13 @@ type Health struct {
 	Reasons []string `json:"reasons"`
 }
 
-// Health evaluates the cluster against the quorum rules. The condition function supplies the
-// observed condition of each member.
+// Health reports whether writes and queries currently succeed, and how many more zones may fail.
+// The condition function supplies the observed condition of each member.
 //
-// A query needs all members of enough zones to intersect every write quorum, and none of these
-// zones may have lost samples. A write needs a quorum of the replicas of each series. The cluster
-// also needs a distributor, a querier and a store-gateway to serve requests, and a ruler to send
-// alerts. If a zone has the only instance of such a role, the summary names the zone and SpareZones is
-// 0.
+// A write needs a quorum of the replicas of each series. A query needs enough complete zones to
+// find every acknowledged sample. A zone is complete if all of its ingesters respond and none has
+// lost samples. The cluster also needs a distributor, a querier, a store-gateway and a ruler. If
+// one zone has the only instance of such a role, the summary names that zone and SpareZones is 0.
 func (r *Ring) Health(condition func(Member) Condition) Health {
 	v := healthEvaluator{ring: r, condition: condition}
 	v.checkReads()
@@ -191,8 +190,8 @@ func (v *healthEvaluator) checkWrites() {
 }
 
 // everySeriesHasQuorum reports whether every series has a quorum of replicas that accept writes.
-// The accepting slice is indexed by slot, the position in Ring.Ingesters. Failures in several zones
-// break a quorum only if the failed ingesters share series.
+// accepting[i] is true if ingester i of Ring.Ingesters accepts writes. Failures in several zones
+// break a quorum only if the failed ingesters store the same series.
 func (r *Ring) everySeriesHasQuorum(accepting []bool) bool {
 	p := r.Placement("", 0)
 	for partition := range Partitions {
@@ -240,10 +239,12 @@ func (v *healthEvaluator) checkRoles() {
 	}
 }
 
-// locationsOf returns the zones, or the members without a zone, in which role is available. Each
-// key is the start of a message, such as "zone a has". Its value is true if the location also has
-// ingesters. known is true if any member in the ring has the role. Unavailable members are added to
-// otherProblems.
+// locationsOf finds where a role is available, in order to detect single points of failure. known
+// is true if any member in the ring has the role.
+//
+// places has one key for each zone with an available instance, and for each available instance
+// without a zone. The key is the start of a health message, such as "zone a has". The value is true
+// if that zone also has ingesters. Unavailable instances are added to v.otherProblems.
 func (v *healthEvaluator) locationsOf(role Role) (known bool, places map[string]bool) {
 	places = map[string]bool{}
 	for i := range v.ring.members {

@@ -18,8 +18,9 @@ const (
 	RoleRuler        Role = "ruler"
 )
 
-// NoOrdinal is the ordinal of an ingester that has not claimed an ordinal yet, and of every member
-// that is not an ingester.
+// NoOrdinal is the value of Member.Ordinal for a member that has no ordinal, the number that
+// determines which series an ingester stores. That applies to members that are not ingesters, and
+// to new ingesters that have not chosen a number yet.
 const NoOrdinal = -1
 
 // Member is the information that an instance announces about itself in the ring. Times are in
@@ -44,8 +45,9 @@ type Member struct {
 	// Fresh is true if this data directory has never been ACTIVE. A Joining member that is Fresh
 	// holds no samples.
 	Fresh bool `json:"fresh,omitempty"`
-	// Unintroduced is set while a Joining ingester has not yet introduced itself to a read quorum.
-	// Queriers may not know it, so it cannot vouch for another new ingester.
+	// Unintroduced is true while a joining ingester has not yet sent its ring entry to enough zones
+	// for every query to find it. Queriers may not know such an ingester, so informing it does not
+	// help another new ingester to become known.
 	Unintroduced bool `json:"unintroduced,omitempty"`
 	// Epoch increases with each start of the instance, and Counter with each announcement within an
 	// epoch. Together they order the instance's entries.
@@ -54,8 +56,8 @@ type Member struct {
 	// Heartbeat is the time of this announcement by the member's own clock. It is displayed and
 	// compared with other clocks, but is not used to order entries.
 	Heartbeat int64 `json:"heartbeat"`
-	// Interval is the time until the member's next heartbeat in milliseconds, if the size of the cluster
-	// has stretched it. It is 0 if the member uses the configured interval.
+	// Interval is the time until the member's next heartbeat in milliseconds, if a large cluster
+	// uses a longer interval than the configured one. It is 0 otherwise.
 	Interval int64 `json:"interval,omitempty"`
 	// RunID identifies the process that made this announcement. It changes at every start.
 	RunID string `json:"life,omitempty"`
@@ -101,9 +103,9 @@ type Member struct {
 	Reachable bool `json:"-"`
 }
 
-// heartbeatLag bounds, in milliseconds, how long the member may have run after its last known
-// heartbeat in addition to the heartbeat timeout. Gossip can lose heartbeats in a large cluster,
-// so it allows for three intervals.
+// heartbeatLag returns how much longer than the heartbeat timeout the member may have kept running
+// after its last known heartbeat, in milliseconds. It is 0 in a small cluster. In a large cluster,
+// gossip can lose heartbeats, so it is three heartbeat intervals.
 func (m *Member) heartbeatLag() int64 { return 3 * m.Interval }
 
 // Has reports whether the member runs the given role.
@@ -140,8 +142,8 @@ const (
 	// Leaving means that the member is being removed. It serves queries until all of its samples
 	// are in the bucket.
 	Leaving
-	// Left means that the member is gone and all of its samples are in the bucket. Its entry is
-	// kept for Member.Floor.
+	// Left means that the member is gone and all of its samples are in the bucket. Its entry stays
+	// in the ring, so that queries know to read these samples from the bucket.
 	Left
 	// Unknown stands for a state that only a newer version knows. Such a member receives no writes
 	// and may hold samples.

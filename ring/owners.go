@@ -11,17 +11,19 @@ import (
 // TestOwnershipIsBalanced checks the property.
 const scoreSeed = 443
 
-// ordinalHash returns the ingester's input to the rendezvous score. It depends only on the
-// ingester's ordinal within its zone.
+// ordinalHash returns the hash that represents an ingester in the rendezvous hashing that assigns
+// series to ingesters. It depends only on the ingester's number (ordinal) within its zone.
 func ordinalHash(number int) uint64 {
 	return mix(scoreSeed + uint64(number)*0x9e3779b97f4a7c15) //nolint:gosec // not negative
 }
 
-// partitionHash returns the partition's input to the rendezvous score.
+// partitionHash returns the hash that represents a partition (a hash bucket of series) in the
+// rendezvous hashing that assigns partitions to ingesters.
 func partitionHash(partition uint16) uint64 { return (uint64(partition) + 1) * 0xd6e8feb86659fd93 }
 
-// owner returns the index in z.members of the ingester that owns the partition with the given hash.
-// Scores never tie, because ordinal hashes are distinct and mix is a permutation.
+// owner returns the index in z.members of the ingester that stores a partition (a hash bucket of
+// series) in this zone. The argument is the result of partitionHash. The ingester with the highest
+// rendezvous hashing score wins, and scores never tie.
 func (z *zone) owner(partition uint64) int {
 	if z.shardSize == 0 {
 		return highestScore(z.members, partition, false)
@@ -44,8 +46,9 @@ func highestScore(members []zoneMember, partition uint64, writableOnly bool) int
 	return best
 }
 
-// appendReplicas appends the slots (indexes into Ring.Ingesters) of a partition's replicas to dst.
-// Every zone must have at least one member.
+// appendReplicas appends to dst the ingesters that store a partition (a hash bucket of series), as
+// indexes into Ring.Ingesters. rf is the replication factor. Every zone must have at least one
+// member.
 func appendReplicas(dst []int32, zones []zone, rf int, partition uint16) []int32 {
 	hash := partitionHash(partition)
 	if len(zones) <= rf {
@@ -60,8 +63,9 @@ func appendReplicas(dst []int32, zones []zone, rf int, partition uint16) []int32
 	return dst
 }
 
-// topZones returns the indexes of the rf zones that store a partition if there are more zones than
-// replicas. It stores the result in order, which must have the same length as zones.
+// topZones chooses the zones that store a partition of series if there are more zones than the
+// replication factor rf. It returns the indexes of the rf zones with the highest rendezvous hashing
+// scores. The slice named order is used as the buffer for the result, and must be as long as zones.
 func topZones(order []int, zones []zone, rf int, partition uint64) []int {
 	for i := range order {
 		order[i] = i
@@ -72,8 +76,10 @@ func topZones(order []int, zones []zone, rf int, partition uint64) []int {
 	return order[:rf]
 }
 
-// computeReplicaTable returns the replica slots of all partitions, concatenated in partition order.
-// Zones with identical ordinals, the usual case, share one computation of the owners.
+// computeReplicaTable computes which ingesters store each partition (hash bucket) of series. The
+// result is one flat slice of indexes into Ring.Ingesters: the replicas of partition 0, then of
+// partition 1, and so on. Zones whose ingesters have the same ordinals, the usual case, share one
+// computation.
 func (l *layout) computeReplicaTable() []int32 {
 	owners := make([][]uint16, len(l.zones))
 	sameOrdinal := func(a, b zoneMember) bool { return a.ordinal == b.ordinal }
@@ -104,7 +110,8 @@ func (l *layout) computeReplicaTable() []int32 {
 	return table
 }
 
-// owners returns, for each partition, the index of its owner in z.members.
+// owners returns, for each partition (hash bucket) of series, the index in z.members of the
+// ingester that stores it in this zone.
 func (z *zone) owners() []uint16 {
 	owners := make([]uint16, Partitions)
 	for p := range owners {
@@ -127,10 +134,10 @@ func (l *layout) shardZones(seed uint64, shardSize int) []zone {
 	return zones
 }
 
-// shardOf returns a copy of the zone that is reduced to the size ingesters with the highest scores
-// for the tenant's seed. For each of these that accepts no writes, the next ingester by score is
-// added as a substitute. Substitutes receive only the partitions of the ingesters that they
-// replace, so a restart moves few series.
+// shardOf returns a copy of the zone that contains only the ingesters of a tenant's shuffle shard.
+// It selects size ingesters by rendezvous hashing with the tenant's seed. For each selected
+// ingester that is not writable, the next best ingester is added as a substitute. A substitute
+// receives only the series of the ingester that it replaces, so a restart moves few series.
 func (z zone) shardOf(seed uint64, size int) zone {
 	members := slices.Clone(z.allMembers)
 	slices.SortFunc(members, func(a, b zoneMember) int { return cmp.Compare(mix(seed^b.hash), mix(seed^a.hash)) })

@@ -16,11 +16,11 @@ import (
 const (
 	// Partitions is the number of hash partitions into which each tenant's series are divided.
 	Partitions = 1 << 16
-	// MaxOrdinal is the largest valid ingester ordinal. It prevents a mistyped number from being
-	// used as an ordinal.
+	// MaxOrdinal is the largest valid ordinal, the number of an ingester within its zone. The limit
+	// keeps a mistyped number in an instance ID from being used as an ordinal.
 	MaxOrdinal = 1<<16 - 1
-	// maxPlacements limits the number of cached tenant placements. A placement uses a few hundred
-	// bytes and takes microseconds to recompute.
+	// maxPlacements limits the number of cached per-tenant mappings from series to ingesters. A
+	// mapping uses a few hundred bytes and takes microseconds to recompute.
 	maxPlacements = 10_000
 )
 
@@ -46,8 +46,9 @@ type layout struct {
 	cache *placementCache
 }
 
-// placementCache holds the lazily computed replica table and tenant placements. Rings with the same
-// layout version share it.
+// placementCache holds the lazily computed mappings from series to ingesters, both the default
+// mapping and the shuffle shards of tenants. Successive rings share the cache as long as their
+// ingesters are unchanged.
 type placementCache struct {
 	once  sync.Once
 	table []int32 // the replica slots of each partition, in partition order
@@ -98,8 +99,9 @@ func newLayout(cfg Config, members []Member) *layout {
 	return l
 }
 
-// zonesOf groups ingesters, which must be sorted by zone, into zones. It skips ingesters that have
-// never been ACTIVE or do not own an ordinal, and omits zones without a writable ingester.
+// zonesOf groups the ingesters by zone for series placement. The input must be sorted by zone. It
+// skips ingesters that have never been ACTIVE or have no unique ordinal (number within the zone),
+// and omits zones without a writable ingester.
 func zonesOf(cfg Config, ingesters []Member) (zones []zone) {
 	owners := ordinalOwners(cfg, ingesters)
 	for i := range ingesters {
@@ -122,7 +124,8 @@ func zonesOf(cfg Config, ingesters []Member) (zones []zone) {
 	return slices.DeleteFunc(zones, func(z zone) bool { return len(z.members) == 0 })
 }
 
-// zoneOrdinal is a pair of zone and ordinal. At most one ingester owns each pair.
+// zoneOrdinal identifies an ingester's position in the ring by its zone and its number (ordinal)
+// within that zone. At most one ingester owns each position.
 type zoneOrdinal struct {
 	zone   string
 	number int
@@ -132,8 +135,9 @@ func zoneOrdinalOf(cfg Config, m *Member) zoneOrdinal {
 	return zoneOrdinal{zone: zoneOf(cfg, m), number: ordinalInZone(cfg, m)}
 }
 
-// ordinalOwners returns the owner of each claimed ordinal. If several ingesters claim an ordinal,
-// the earliest registration wins.
+// ordinalOwners returns the ingester that owns each ordinal (number within a zone), and thus the
+// series assigned to that number. If several ingesters announce the same ordinal, the one that
+// registered first owns it.
 func ordinalOwners(cfg Config, ingesters []Member) map[zoneOrdinal]*Member {
 	owners := map[zoneOrdinal]*Member{}
 	for i := range ingesters {
@@ -149,7 +153,8 @@ func ordinalOwners(cfg Config, ingesters []Member) map[zoneOrdinal]*Member {
 	return owners
 }
 
-// winsOrdinal reports whether a has priority over b if both claim the same ordinal.
+// winsOrdinal resolves a conflict between two ingesters that announce the same ordinal (number
+// within a zone). It reports whether a keeps the ordinal.
 func winsOrdinal(a, b *Member) bool {
 	if a.Registered != b.Registered {
 		return a.Registered < b.Registered
@@ -157,9 +162,9 @@ func winsOrdinal(a, b *Member) bool {
 	return a.ID < b.ID
 }
 
-// OrdinalOwner returns the ingester that owns an ordinal in a zone, or false if the ordinal is
-// free. The zone is "" if zones are not configured. If several ingesters claim the ordinal, the
-// earliest registration wins.
+// OrdinalOwner returns the ingester that has the given ordinal (number within a zone), or false if
+// no ingester has it. The zone is "" if zones are not configured. If several ingesters announce the
+// same ordinal, the one that registered first is returned.
 func (r *Ring) OrdinalOwner(zone string, number int) (Member, bool) {
 	probe := Member{Zone: zone, Ordinal: number}
 	owner, ok := ordinalOwners(r.cfg, r.layout.ingesters)[zoneOrdinalOf(r.cfg, &probe)]
@@ -169,8 +174,8 @@ func (r *Ring) OrdinalOwner(zone string, number int) (Member, bool) {
 	return *owner, true
 }
 
-// versionOf returns a hash of all ingester fields that affect series placement or the state that
-// callers keep per slot.
+// versionOf computes the value of Ring.Version. It hashes the ingester fields that determine where
+// series are placed or how an ingester is reached, and ignores heartbeats.
 func versionOf(cfg Config, ingesters []Member) uint64 {
 	h := fnv.New64a()
 	var buf []byte
@@ -244,8 +249,8 @@ func (p *Placement) Seed() uint64 { return p.seed }
 // Version returns the Ring.Version for which the placement was computed.
 func (p *Placement) Version() uint64 { return p.layout.version }
 
-// Ingesters returns the ingesters that the slots in Replicas refer to. Fields that do not affect
-// placement, such as Heartbeat, may be older than in the current ring.
+// Ingesters returns the list of ingesters into which Replicas.Members indexes. Fields that do not
+// affect series placement, such as Heartbeat, may be older than in the current ring.
 func (p *Placement) Ingesters() []Member { return p.layout.ingesters }
 
 // Partition returns the partition of the series whose labels.StableHash is stableHash.
@@ -253,9 +258,10 @@ func (p *Placement) Partition(stableHash uint64) uint16 {
 	return uint16(mix(p.seed^mix(stableHash)) >> 48)
 }
 
-// Replicas returns the ingesters that store a partition. In each zone, it selects the ingester with
-// the highest rendezvous score, which depends on the ordinal but not on the zone. If there are more
-// zones than replicas, it selects the zones with the highest scores.
+// Replicas returns the ingesters that store a partition (a hash bucket of the tenant's series). It
+// selects one ingester per zone by rendezvous hashing, so that ingesters with the same ordinal
+// store the same series in every zone. If there are more zones than replicas, it selects the zones
+// in the same way.
 func (p *Placement) Replicas(partition uint16) Replicas {
 	l := p.layout
 	if l.err != nil {
@@ -271,13 +277,13 @@ func (p *Placement) Replicas(partition uint16) Replicas {
 	return Replicas{Members: l.cache.table[at : at+width : at+width]}
 }
 
-// virtualPrefix is the name prefix of the zones that the ring derives from ordinals if no zones are
-// configured.
+// virtualPrefix starts the names of virtual zones. If no zones are configured, the ring distributes
+// the ingesters over virtual zones according to their numbers (ordinals).
 const virtualPrefix = "virtual-"
 
-// zoneOf returns the member's effective zone. Without a configured zone, it derives a virtual zone
-// from the ordinal, so that consecutive instances are in different zones. It returns "" if the
-// member has neither a zone nor an ordinal.
+// zoneOf returns the member's configured zone. An ingester without one is assigned a virtual zone
+// based on its number (ordinal), so that consecutively numbered ingesters are in different zones.
+// zoneOf returns "" if the member has neither a zone nor an ordinal.
 func zoneOf(cfg Config, m *Member) string {
 	if m.Zone != "" {
 		return m.Zone
@@ -297,8 +303,9 @@ func ordinalInZone(cfg Config, m *Member) int {
 	return m.Ordinal / cfg.ReplicationFactor
 }
 
-// ZoneOf returns the member's configured zone, or a virtual zone derived from its ordinal. It
-// returns "" if the member has neither.
+// ZoneOf returns the member's configured zone. For an ingester without one, it returns a virtual
+// zone that is derived from the ingester's number (ordinal). It returns "" if the member has
+// neither.
 func (r *Ring) ZoneOf(m Member) string { return zoneOf(r.cfg, &m) }
 
 // Share returns the fraction of the tenant's series, from 0 to 1, that the ingester with the given

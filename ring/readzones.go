@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// floorRetention is how long the Floor of a departed ingester affects queries. It is longer than
-// the local block retention of ingesters. Queriers read older data from the bucket in any case.
+// floorRetention is how long queries read recent samples from the bucket because an ingester has
+// left the ring (see Member.Floor). It is longer than the local block retention of ingesters.
+// Queriers read older data from the bucket in any case.
 const floorRetention = 13 * time.Hour
 
 // Zone lists the ingesters that a query must read in one zone, and the time ranges that the zone
@@ -21,8 +22,8 @@ type Zone struct {
 	// CompleteFrom is the time, in Unix milliseconds, from which the zone has all of its samples. A
 	// disk in the zone may have lost earlier samples. It is math.MinInt64 if no disk lost data.
 	CompleteFrom int64
-	// TailLossFrom is the time from which the zone is missing at most the samples that were not
-	// synced when a machine crashed. It is never after CompleteFrom.
+	// TailLossFrom is like CompleteFrom, but ignores the loss of the last unsynced samples in a
+	// machine crash. It is never after CompleteFrom.
 	TailLossFrom int64
 }
 
@@ -65,16 +66,18 @@ func (r *Ring) ReadZones() []Zone {
 	return zones
 }
 
-// ReplicaWeight returns the factor that turns a sum over ingesters, such as a number of series, into
-// an estimate that counts each series once. The series are spread over total zones, and the sum
-// covers all ingesters of counted zones.
+// ReplicaWeight returns the factor that removes replication from a sum over ingesters, such as
+// their number of series. total is the number of zones in the cluster, and counted is the number of
+// zones that the sum covers. For example, the factor is 1/2 for a sum over two of three zones with
+// replication factor 3.
 func (r *Ring) ReplicaWeight(total, counted int) float64 {
 	replicas := min(max(1, total), r.RF())
 	return float64(total) / float64(max(1, counted)) / float64(replicas)
 }
 
-// RecentlyForgot reports whether an ingester of the zone was forgotten within the last 13 hours.
-// Samples that the ingester acknowledged shortly before may exist in only one other zone.
+// RecentlyForgot reports whether an unreachable ingester of the zone was removed from the ring
+// within the last 13 hours. Queries should then prefer other zones, because this zone lacks the
+// recent samples of that ingester.
 func (r *Ring) RecentlyForgot(zone string, now time.Time) bool {
 	since := now.Add(-floorRetention).UnixMilli()
 	return len(r.forgotten) > 0 && slices.ContainsFunc(r.entries, func(e Entry) bool {
@@ -92,13 +95,14 @@ func (r *Ring) MaxUnavailableZones() int {
 	return r.Quorum() - 1 - max(0, r.RF()-len(r.ReadZones()))
 }
 
-// lossCleared reports whether the data loss of an ingester no longer affects queries. Every sample
-// acknowledged before the loss has a replica in another zone. The loss is therefore cleared once
-// all other zones have shipped blocks past LostBefore plus a margin for out-of-order samples.
+// lossCleared reports whether the samples that an ingester may have lost are now in the bucket, so
+// that queries can use its zone again. Every acknowledged sample has a replica in another zone. The
+// result is therefore true once all other zones have uploaded their samples past the time of the
+// loss, plus a margin for out-of-order samples.
 //
 // If another zone has also lost a disk, samples may be missing from both, and an operator must
-// accept the loss. A loss of only the unsynced WAL tail in another zone does not block clearing.
-// Samples that both machines lost in that way cannot be recovered, so waiting would not help.
+// accept the loss. That does not apply if the other zone lost only its last unsynced samples in a
+// crash. Such samples cannot be recovered, so waiting would not help.
 func (r *Ring) lossCleared(lost *Member) bool {
 	if r.Quorum() < 2 {
 		return false
@@ -126,9 +130,9 @@ func (r *Ring) lossCleared(lost *Member) bool {
 // that m can reset LostBefore. Queries use the zone again without waiting for that reset.
 func (r *Ring) LossCleared(m Member) bool { return m.LostBefore > 0 && r.lossCleared(&m) }
 
-// Floor returns the time, in Unix milliseconds, below which queries must read the bucket because
-// ingesters may no longer have the samples. It is the highest FloorOf value that lies within the
-// last 13 hours or later, or math.MinInt64 if there is none.
+// Floor returns the time, in Unix milliseconds, before which queries must read the bucket because
+// ingesters have left the ring or lost their disks. It is the maximum of FloorOf over all entries,
+// ignoring values that are more than 13 hours old. It is math.MinInt64 if there is no such value.
 func (r *Ring) Floor(now time.Time) int64 {
 	floor, since := int64(math.MinInt64), now.Add(-floorRetention).UnixMilli()
 	for i := range r.entries {
@@ -139,11 +143,13 @@ func (r *Ring) Floor(now time.Time) int64 {
 	return floor
 }
 
-// FloorOf returns the time, in Unix milliseconds, below which samples that the entry's ingester
-// once held may be only in the bucket. It returns 0 if there is no such time.
+// FloorOf returns the time, in Unix milliseconds, before which queries must read the samples of the
+// ingester in e from the bucket, because the ingester may no longer have them. It returns 0 if
+// there is no such time.
 //
-// An ingester has a floor if it left or was forgotten, even if it has rejoined since. It also has a
-// floor if it lost a disk and the other zones have uploaded the lost time range.
+// Such a time exists if the ingester left or was removed from the ring, even if it has rejoined
+// since. It also exists if the ingester lost a disk and the other zones have uploaded the lost time
+// range.
 func (r *Ring) FloorOf(e *Entry) int64 {
 	m := &e.Member
 	switch {

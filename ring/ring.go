@@ -44,9 +44,9 @@ func New(cfg Config, entries []Entry, now time.Time) *Ring {
 	return build(cfg.withDefaults(), entries, now, nil)
 }
 
-// Next returns a ring with the configuration of r and updated entries. It reuses the replica sets
-// of r if the placement is unchanged. Only changes to the set of ingesters or to their identities,
-// states, zones and addresses affect the placement.
+// Next returns a new ring with the configuration of r and the given entries. It is cheaper than
+// New, because it reuses the mapping from series to ingesters if no ingester was added or removed,
+// or changed its disk, state, zone or address.
 func (r *Ring) Next(entries []Entry, now time.Time) *Ring {
 	return build(r.cfg, entries, now, r.layout)
 }
@@ -92,10 +92,12 @@ func (r *Ring) Config() Config { return r.cfg }
 // Entries returns all entries, including tombstones, sorted by ID. The slice must not be modified.
 func (r *Ring) Entries() []Entry { return r.entries }
 
-// Forgotten returns the IDs of the forgotten members, in order. The slice must not be modified.
+// Forgotten returns the sorted IDs of the members that were removed from the ring after becoming
+// unreachable. The slice must not be modified.
 func (r *Ring) Forgotten() []string { return r.forgotten }
 
-// Get returns the member with the given instance ID, or false if it is unknown or forgotten.
+// Get returns the member with the given instance ID, or false if it is unknown or was removed from
+// the ring.
 func (r *Ring) Get(id string) (Member, bool) {
 	i, ok := slices.BinarySearchFunc(r.members, id, func(m Member, id string) int { return cmp.Compare(m.ID, id) })
 	if !ok {
@@ -120,13 +122,14 @@ func (r *Ring) usable(m *Member, role Role) bool {
 	return m.Has(role) && (m.State == Active || m.State == ReadOnly) && r.Alive(*m, r.now)
 }
 
-// Alive reports whether the member has a fresh heartbeat or is reachable.
+// Alive reports whether the member is considered running. That is the case if it has sent a
+// heartbeat within the heartbeat timeout or, in a large cluster, responds to gossip probes.
 func (r *Ring) Alive(m Member, now time.Time) bool {
 	return m.State != Left && m.Reachable || r.HeartbeatFresh(m, now)
 }
 
-// HeartbeatFresh reports whether the member has not left and its entry advanced within the heartbeat
-// timeout, by the clock of this process.
+// HeartbeatFresh reports whether this process has received a heartbeat from the member within the
+// heartbeat timeout, measured by the local clock. It returns false for a member that has left.
 func (r *Ring) HeartbeatFresh(m Member, now time.Time) bool {
 	return m.State != Left && m.Seen >= now.Add(-r.cfg.HeartbeatTimeout).UnixMilli()
 }
@@ -170,12 +173,13 @@ func (r *Ring) Placement(tenant string, shardSize int) *Placement {
 // address can reject the request.
 func (m *Member) Identity() string { return m.StorageID + " of " + m.ID + " in zone " + m.Zone }
 
-// Digest returns a hash of the ring's view of where samples are stored. It covers the ingesters
-// that may hold samples, their data loss markers, and the floors of departed ingesters. Queriers
-// compare digests to detect that their ring is stale.
+// Digest returns a hash of this ring's view of where samples are stored. Queriers compare it with
+// the digests of ingesters to detect that their own ring is outdated. It covers which ingesters may
+// hold samples, which have lost data, and which time ranges must be read from the bucket because an
+// ingester has left.
 //
 // Heartbeats and most state changes do not change the digest. A restart does, which lets queriers
-// notice a rolled-back disk before the ingester itself does.
+// notice a disk that was restored from a snapshot before the ingester itself does.
 func (r *Ring) Digest() uint64 { return r.digest }
 
 func digestOf(entries []Entry) uint64 {
@@ -207,8 +211,8 @@ func digestOf(entries []Entry) uint64 {
 }
 
 const (
-	// defaultReplicationFactor applies to clusters. A single node stores one replica and has no
-	// ring.
+	// defaultReplicationFactor is the number of replicas of each series in a cluster if none is
+	// configured. A single node always stores one replica.
 	defaultReplicationFactor = 3
 	maxReplicationFactor     = 9
 	defaultHeartbeatTimeout  = 30 * time.Second

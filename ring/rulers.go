@@ -7,10 +7,10 @@ import "time"
 // announcement of progress.
 const rulerTakeoverDelay = 5 * time.Minute
 
-// EvaluatedUpTo returns the earliest evaluation progress announced by any ruler other than self.
-// These rulers have completed all of their evaluations before that time. The result is the zero
-// time if none has announced progress. A dead ruler counts until another ruler has progressed past
-// the time at which its groups were taken over.
+// EvaluatedUpTo returns the time before which all other rulers have completed their rule
+// evaluations. self is the instance ID of the calling ruler. The result is the zero time if no
+// other ruler has announced its progress. A dead ruler holds the result back until the remaining
+// rulers have had time to take over its rule groups.
 func (r *Ring) EvaluatedUpTo(self string) time.Time {
 	var latest, earliest int64
 	for i := range r.members {

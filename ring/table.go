@@ -7,8 +7,8 @@ import (
 )
 
 // Retention periods of ring entries that are no longer updated. A process that was partitioned for
-// longer can reintroduce an ingester that has left. The ingester then appears unreachable until an
-// operator forgets it.
+// longer can reintroduce the entry of an ingester that has left. That ingester then appears
+// unreachable until an operator removes it from the ring.
 const (
 	// leftRetention is how long tombstones and the entries of LEFT ingesters are kept. They are few
 	// and small.
@@ -45,9 +45,9 @@ func Merge(into *Table, now time.Time, entries ...Entry) (changed []Entry) {
 	return changed
 }
 
-// seenTime returns the Member.Seen value for entry e, which replaces old in a table. The first
-// entry of a member may be an old one that another process kept, so its heartbeat time is used
-// instead of now.
+// seenTime returns the time at which a member was last known to be alive, for Member.Seen. That is
+// normally now, the time at which its entry e arrived. If the table has no previous entry (old is
+// nil), e may have been relayed long after it was written, so its heartbeat time is used instead.
 func seenTime(e, old *Entry, now int64) int64 {
 	if e.Forgotten != nil {
 		return 0

@@ -18,7 +18,8 @@ const (
 	// repeatAfter is the delay after which a member repeats its first ACTIVE announcement, in case
 	// a member missed it.
 	repeatAfter = time.Second
-	// reactivateRetry is the pause after a disk error has kept a forgotten ingester from becoming ACTIVE.
+	// reactivateRetry is the delay between attempts of an ingester to become ACTIVE again after it
+	// was removed from the ring. An attempt fails if the member's state cannot be written to disk.
 	reactivateRetry = 5 * time.Second
 )
 
@@ -51,9 +52,9 @@ func (n *Node) Activate(ctx context.Context) error {
 	return n.becomeActive(ctx)
 }
 
-// isFirst reports whether this is a new ingester that is alone although the join list names other
-// members. Such an ingester cannot form a quorum alone, and must introduce itself to the other
-// members before it accepts writes.
+// isFirst reports whether this is the first ingester of a new cluster: it has never been ACTIVE,
+// and none of the other members in its join list is reachable yet. Such an ingester must wait for
+// another member before it accepts writes, because it cannot form a quorum alone.
 func (n *Node) isFirst(ctx context.Context) bool {
 	n.mtx.Lock()
 	first := n.isIngester && !n.id.Served && n.Ring().Quorum() > 1 && n.activationBlocker() == ""
@@ -86,9 +87,9 @@ func (n *Node) activateLater(ctx context.Context) {
 	}
 }
 
-// leaveActiveState returns an ACTIVE ingester to JOINING after the cluster has forgotten it.
-// Queriers no longer read from it, so it must introduce itself again before it accepts writes. The
-// caller holds the mutex and announces the change.
+// leaveActiveState moves an ACTIVE ingester back to JOINING after the other members have removed it
+// from the ring. Queriers no longer read from it, so it must make itself known to them again before
+// it accepts writes. The caller must hold n.mtx and announce the change.
 func (n *Node) leaveActiveState() {
 	if !n.isIngester || n.member.State != ring.Active {
 		return
@@ -101,7 +102,8 @@ func (n *Node) leaveActiveState() {
 	}
 }
 
-// reactivate makes the member ACTIVE again after each leaveActiveState, until ctx ends.
+// reactivate runs until ctx ends. Whenever the other members have removed this ingester from the
+// ring although it is running, reactivate rejoins the ring and makes the ingester ACTIVE again.
 func (n *Node) reactivate(ctx context.Context) {
 	for {
 		select {
@@ -212,9 +214,9 @@ func (n *Node) activationBlocker() string {
 	return ""
 }
 
-// saveActivated records on disk that this data directory may hold samples from now on, and clears
-// Member.Fresh. If served is true, it also records that the member is ACTIVE. The caller must hold
-// n.mtx.
+// saveActivated records on disk that this data directory may hold samples from now on, so that the
+// member is no longer treated as new and empty. If served is true, it also records that the member
+// has become ACTIVE. The caller must hold n.mtx.
 func (n *Node) saveActivated(served bool) error {
 	err := n.saveIdentity(func(id *identity) {
 		id.Activated, id.Served = true, id.Served || served
@@ -243,23 +245,23 @@ func (n *Node) activate() error {
 }
 
 const (
-	// introduceMergeIntervals is the number of gossip intervals that introduce waits for the last
-	// contacted member to merge the new entry. A member responds to a join before it merges the
-	// received state.
+	// introduceMergeIntervals is the number of gossip intervals that a new ingester waits after it
+	// has sent its ring entry to the other members, before it accepts writes. The wait is needed
+	// because memberlist responds to a join before it merges the received state.
 	introduceMergeIntervals = 2
-	// introduceSaveDelay is the time that introduce allows other members to write the new entry to
-	// disk, so that the entry survives a crash of all processes.
+	// introduceSaveDelay is how long a new ingester waits for the other members to write its ring
+	// entry to disk before it accepts writes. The entry then survives a crash of all processes.
 	introduceSaveDelay = time.Second
 )
 
-// introduce sends this member's entry to every member that gossip considers alive. It returns when
-// every read quorum includes an ingester that has received the entry.
+// introduce makes a new ingester known to the cluster before it accepts writes. It sends the
+// ingester's ring entry to every live member, and returns when enough zones have the entry that
+// every query contacts an ingester that knows it.
 //
-// A new ingester may receive writes as soon as one distributor sees it as ACTIVE. A querier that
-// does not know the ingester would treat the rest of its zone as complete and miss acknowledged
-// samples. A querier that was unreachable during the introduction learns of the new ingester from
-// the ring digest in query responses. Therefore introduce does not wait for unreachable members.
-// While it waited for a crashed ingester, writes would lack two replicas.
+// A querier that does not know the new ingester would treat the rest of its zone as complete and
+// miss acknowledged samples. A querier that was unreachable during the introduction notices from
+// the ring hash in query responses that its ring is outdated. introduce therefore does not wait for
+// unreachable members. While it waited for a crashed ingester, writes would lack two replicas.
 func (n *Node) introduce(ctx context.Context) error {
 	informed := map[string]string{n.address: n.instance.ID} // instance IDs by gossip address
 	tried := map[string]bool{}
@@ -298,12 +300,13 @@ func (n *Node) introduce(ctx context.Context) error {
 	}
 }
 
-// unreachedQuorum returns why a query could still miss this ingester although the informed members
-// know of it. It returns "" if every read quorum includes an informed member.
+// unreachedQuorum checks whether enough zones know this new ingester for every query to find it.
+// informed maps the addresses of the members that have received its ring entry to their IDs. The
+// result is a message for operators, or "" if enough zones are informed.
 //
-// The condition must hold both among all ingesters and among the established ingesters alone.
-// Without the second check, new ingesters on one side of a partition could vouch for each other,
-// while queriers on the other side still reach a quorum of old ingesters that know none of them.
+// The check is made twice, with and without the ingesters that are new themselves. Otherwise new
+// ingesters on one side of a network partition could inform only each other, while queriers on the
+// other side reach a quorum of old ingesters that know none of them.
 func (n *Node) unreachedQuorum(informed map[string]string) string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -319,8 +322,10 @@ func (n *Node) unreachedQuorum(informed map[string]string) string {
 	return ""
 }
 
-// countWitnessZones returns the number of zones that have an ingester whose ID is in informed, and
-// the number of such zones that is required. The caller must hold n.mtx.
+// countWitnessZones returns how many zones know this new ingester, and how many must know it before
+// it may accept writes. A zone counts if one of its ingesters is in informed, the IDs of the
+// members that have received this ingester's ring entry. If establishedOnly is true, other new
+// ingesters are ignored. The caller must hold n.mtx.
 func (n *Node) countWitnessZones(informed []string, establishedOnly bool) (met, need int) {
 	r := n.Ring()
 	zones, witnessed := map[string]bool{}, map[string]bool{}

@@ -80,12 +80,12 @@ func clusterFromJoinError(err error) (cluster string, ok bool) {
 	return strings.TrimSpace(strings.SplitN(id, "\n", 2)[0]), ok
 }
 
-// chooseCluster selects the cluster ID from the result of a join round and reports whether the ID
-// changed.
+// chooseCluster decides which cluster this member belongs to, based on the cluster IDs that the
+// addresses in its join list have reported. It reports whether the member's cluster ID changed.
 //
-// It adopts an ID if at least half of the join list belongs to that cluster, or if the ID matches
-// the bucket's. One address out of several is not enough, because another cluster may have reused
-// the address. A member keeps an existing ID, unless it took the ID from the bucket and has not met
+// It adopts an ID that at least half of the addresses report, or that matches the ID in the bucket.
+// One address out of several is not enough, because another cluster may have reused the address. A
+// member that already has an ID keeps it, unless it took the ID from the bucket and has not met
 // another member since.
 func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 	own, id := n.Cluster(), ""
@@ -130,8 +130,8 @@ func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 	return found
 }
 
-// minCalls is the minimum number of incoming connections from a cluster before clusterOfCallers
-// selects it.
+// minCalls is the number of incoming gossip connections that a member without a cluster ID must
+// receive from one cluster before it may adopt that cluster's ID.
 const minCalls = 3
 
 // clusterOfCallers returns the ID of the cluster from which more than half of the incoming
@@ -200,13 +200,14 @@ func (n *Node) takeClusterID(ctx context.Context) error {
 	return nil
 }
 
-// bootstrapBlocker returns why this new ingester must not complete the first write quorum of a new
-// cluster, or "" if it may proceed.
+// bootstrapBlocker prevents a split brain when a new cluster starts. It returns why this new
+// ingester must not become ACTIVE yet, or "" if it may proceed.
 //
-// The ingester must wait while half or more of the join list is unreachable, because these members
-// may be starting a second cluster. An ingester that claims its ordinal must wait even if it would
-// not complete the quorum. The check is repeated after the introduction. If two ingesters complete
-// a quorum at the same time, at least one of them knows of the other by then.
+// If the ingester would complete the cluster's first write quorum, it must wait until more than
+// half of the join list is reachable. The unreachable members could otherwise start a second
+// cluster. An ingester whose instance ID does not end in an ordinal must wait even if it would not
+// complete the quorum. The check is repeated after the ingester has sent its entry to the other
+// members, so of two ingesters that start together, at least one sees the other.
 func (n *Node) bootstrapBlocker() string {
 	n.mtx.Lock()
 	r := n.Ring()

@@ -20,8 +20,9 @@ import (
 
 // Config holds the gossip settings, which form the memberlist section of the configuration file.
 type Config struct {
-	// Clock receives the heartbeat times of other members, and is checked for skew before a member
-	// is forgotten automatically. The application sets it. It may be nil in tests.
+	// Clock detects clock skew from the heartbeat times of other members. While it reports skew,
+	// unreachable members are not removed from the ring automatically. The application sets it. It
+	// may be nil in tests.
 	Clock Clock `yaml:"-"`
 	// NewClusterID returns the ID for a new cluster that starts with this ingester. The ID comes
 	// from the bucket, which all of the first ingesters share. The application sets it. It is nil

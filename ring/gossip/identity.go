@@ -22,8 +22,9 @@ const (
 	heartbeatName = "heartbeat.json"
 )
 
-// identity is the member's persistent state. Changes must be written to disk before they are
-// announced. Otherwise an epoch could be reused after a crash, and an entry of the earlier run
+// identity is the state that a ring member keeps on disk across restarts, such as its restart
+// counter (epoch) and any known data loss. Changes must be written to disk before they are
+// gossiped. Otherwise an epoch could be reused after a crash, and a ring entry of the earlier run
 // could supersede the current entry.
 type identity struct {
 	StorageID string `json:"storage_id"`
@@ -36,8 +37,8 @@ type identity struct {
 	Activated bool `json:"activated"`
 	// Served is true if the member has been ACTIVE. Activated is always set first.
 	Served bool `json:"served,omitempty"`
-	// Claimed is the ordinal claimed by an ingester whose instance ID does not end in one. It is
-	// valid only in ClaimedZone.
+	// Claimed is the ordinal (number within the zone) that the ingester chose because its instance
+	// ID does not end in a number. It is valid only in ClaimedZone.
 	Claimed     *int   `json:"claimed_ordinal,omitempty"`
 	ClaimedZone string `json:"claimed_zone,omitempty"`
 	// LostBefore and LostTailOnly are the values announced in ring.Member. LostEpoch is the last
@@ -52,9 +53,9 @@ type identity struct {
 	BootID string `json:"boot,omitempty"`
 }
 
-// addLoss records that samples with timestamps below before, in Unix milliseconds, may be missing
-// from this disk. It does nothing if before is 0. tailOnly has the meaning of
-// ring.Member.LostTailOnly.
+// addLoss records that samples with timestamps earlier than the argument before, in Unix
+// milliseconds, may be missing from this disk. It does nothing if that argument is 0. tailOnly
+// means that only the last unsynced samples were lost, in a machine crash.
 func (id *identity) addLoss(before int64, tailOnly bool) {
 	if before == 0 {
 		return
@@ -63,9 +64,9 @@ func (id *identity) addLoss(before int64, tailOnly bool) {
 	id.LostBefore = max(id.LostBefore, before)
 }
 
-// tableFile is the on-disk copy of the ring table. It lets the cluster detect a disk that was
-// replaced while all members were down. It also preserves the floors of members that left or
-// crashed.
+// tableFile is the on-disk copy of all ring entries. It lets the cluster detect a disk that was
+// replaced while all members were down. It also preserves which time ranges queries must read from
+// the bucket because an ingester left or crashed.
 type tableFile struct {
 	// Cluster is the ID of the cluster to which the entries belong.
 	Cluster string       `json:"cluster,omitempty"`
@@ -172,8 +173,9 @@ func (n *Node) noteUncleanStop() {
 	n.id.BootID = n.instance.BootID
 }
 
-// resetIfLeft resets the identity to that of a new member if the previous run uploaded all samples
-// and left the ring. Another instance may have taken its ordinal since. The caller must hold n.mtx.
+// resetIfLeft makes this instance start as a new ring member if its previous run uploaded all
+// samples and left the ring. It must not resume its old position, because another ingester may have
+// taken its ordinal (number within the zone). The caller must hold n.mtx.
 func (n *Node) resetIfLeft(now time.Time) {
 	e, ok := n.table.Get(n.instance.ID)
 	if !ok || e.Forgotten != nil || e.Member.State != ring.Left || e.Member.StorageID != n.id.StorageID ||
@@ -186,8 +188,9 @@ func (n *Node) resetIfLeft(now time.Time) {
 	n.clusterID.Store(new(string)) // The member may now join a different cluster.
 }
 
-// saveIdentity applies change to the identity and writes it to disk. If the write succeeds, it
-// updates n.id and the loss markers in n.member. The caller must hold n.mtx.
+// saveIdentity applies change to the member's persistent state and writes that state to disk. Only
+// if the write succeeds does it update n.id and the data loss fields of the member's ring entry.
+// The caller must hold n.mtx.
 func (n *Node) saveIdentity(change func(id *identity)) error {
 	next := n.id
 	change(&next)
@@ -198,8 +201,9 @@ func (n *Node) saveIdentity(change func(id *identity)) error {
 	return nil
 }
 
-// takeEpoch starts an epoch that is higher than above and than every epoch used so far. It writes
-// the epoch to disk before using it. The caller must hold n.mtx.
+// takeEpoch increases the member's epoch, so that its next ring entry supersedes all earlier
+// entries of this instance. The new epoch exceeds both the argument and every epoch used so far,
+// and is written to disk before it is used. The caller must hold n.mtx.
 func (n *Node) takeEpoch(above uint64) error {
 	err := n.saveIdentity(func(id *identity) { id.Epoch = max(id.Epoch, n.member.Epoch, above) + 1 })
 	if err == nil {
@@ -209,7 +213,8 @@ func (n *Node) takeEpoch(above uint64) error {
 	return err
 }
 
-// raiseEpoch announces this member's entry with an epoch higher than the given one. The caller must
+// raiseEpoch gossips this member's ring entry with an epoch (restart counter) higher than the given
+// one, in order to supersede a tombstone or an outdated entry of this instance. The caller must
 // hold n.mtx.
 func (n *Node) raiseEpoch(epoch uint64) {
 	if n.recordDiskResult(n.takeEpoch(epoch)) {
@@ -217,8 +222,9 @@ func (n *Node) raiseEpoch(epoch uint64) {
 	}
 }
 
-// recordDiskResult sets or clears the disk problem according to err, and reports whether err is
-// nil. The caller must hold n.mtx.
+// recordDiskResult records the result of writing the member's state to disk. An error is shown to
+// operators as a problem until a later write succeeds. It reports whether err is nil. The caller
+// must hold n.mtx.
 func (n *Node) recordDiskResult(err error) bool {
 	problem := ""
 	if err != nil {

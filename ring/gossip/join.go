@@ -90,9 +90,9 @@ type joinResult struct {
 	missing   []string       // addresses and names that did not respond
 }
 
-// joinMissing connects to every listed or remembered address that is not a current gossip member.
-// While the cluster ID is unknown, it connects to all addresses. It calls joined after a successful
-// attempt only if another member is visible, because an address may lead back to this member.
+// joinMissing tries to connect to each address that is not yet a gossip member, from the join list
+// and from earlier runs. While the cluster ID is unknown, it connects to all addresses. It calls
+// the callback joined once a connection has reached a member other than this process.
 func (n *Node) joinMissing(ctx context.Context, joined func()) *joinResult {
 	own := n.Cluster()
 	seen := map[string]bool{}

@@ -12,7 +12,8 @@ import (
 const (
 	// maxSmallCluster is the largest cluster in which heartbeats alone decide liveness.
 	maxSmallCluster = 50
-	// beatPerMember limits a large cluster to 10 heartbeats per second in total.
+	// beatPerMember determines the heartbeat interval in a large cluster, which is this duration
+	// times the number of members. That limits the whole cluster to 10 heartbeats per second.
 	beatPerMember = 100 * time.Millisecond
 )
 
@@ -32,8 +33,10 @@ func (n *Node) beatInterval() time.Duration {
 	return max(n.cfg.HeartbeatInterval, time.Duration(n.member.Interval)*time.Millisecond)
 }
 
-// markReachable sets ring.Member.Reachable in entries and returns them. A member with a stretched
-// interval needs the failure detector even if this process knows only a small cluster.
+// markReachable records in each entry whether the member responds to memberlist's probes, and
+// returns the entries. It does so only in a large cluster, where heartbeats are too rare to decide
+// whether a member is alive. A member that announces a longer heartbeat interval is treated as part
+// of a large cluster.
 func (n *Node) markReachable(entries []ring.Entry) []ring.Entry {
 	large := len(entries) > maxSmallCluster
 	for i := range entries {

@@ -12,9 +12,9 @@ import (
 )
 
 const (
-	// retransmitMult, multiplied by the number of digits of the cluster size, is how often a member
-	// retransmits an update. With memberlist's default of 4, a member of a six-member cluster
-	// missed one in a few hundred updates until the next heartbeat.
+	// retransmitMult is memberlist's RetransmitMult, which scales how often a member retransmits a
+	// gossip update. With the default of 4, a member of a six-member cluster missed one in a few
+	// hundred updates until the next heartbeat.
 	retransmitMult = 6
 	// tagBytes is the size of the cluster ID hash that precedes each gossip message.
 	tagBytes = 8

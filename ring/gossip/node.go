@@ -35,12 +35,14 @@ const (
 	// tickInterval is how often the node checks for due periodic work. Placement changes are
 	// published immediately and do not wait for a tick.
 	tickInterval = 250 * time.Millisecond
-	// saveInterval is the minimum time between routine writes of the ring table to disk.
-	// beatSaveInterval applies if only heartbeats have changed. The check for forgetting a crashed
-	// member tolerates a last heartbeat that is stale by this much.
+	// saveInterval is the minimum time between routine writes of the ring entries to disk. The
+	// longer beatSaveInterval applies if only heartbeats have changed. After a restart, a saved
+	// heartbeat may be outdated by that much, which the check for removing a crashed member
+	// tolerates.
 	saveInterval     = 5 * time.Second
 	beatSaveInterval = 15 * time.Second
-	// forgetInterval is how often the node checks whether unreachable members can be forgotten.
+	// forgetInterval is how often the node checks whether unreachable members can be safely removed
+	// from the ring.
 	forgetInterval = time.Minute
 	// streamTimeout is the timeout of gossip TCP connections.
 	streamTimeout = 5 * time.Second
@@ -192,9 +194,9 @@ func (n *Node) Self() ring.Member {
 	return n.member
 }
 
-// Update applies fn to this member's ring entry and announces the result. Changes that fn makes to
-// the identity, epoch, counter, Fresh or LostBefore are ignored. Update does nothing before the
-// service has started or after it has stopped.
+// Update applies fn to this member's ring entry and gossips the result. The node manages some
+// fields itself and ignores changes to them: the fields that identify the member, Epoch, Counter,
+// Fresh and LostBefore. Update does nothing before the service has started or after it has stopped.
 func (n *Node) Update(fn func(m *ring.Member)) {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -233,10 +235,12 @@ func (n *Node) CheckWritable() error {
 	return errkind.New(errkind.Unavailable, "ingester %s is not accepting writes: %s", n.instance.ID, n.NotActive())
 }
 
-// Forgotten returns the IDs of the forgotten members, as ring.Ring.Forgotten does.
+// Forgotten returns the IDs of the members that were removed from the ring after becoming
+// unreachable.
 func (n *Node) Forgotten() []string { return n.Ring().Forgotten() }
 
-// Digest returns ring.Ring.Digest of the current ring.
+// Digest returns a hash of this member's view of the ring, which queriers use to detect that their
+// own view is outdated. See ring.Ring.Digest.
 func (n *Node) Digest() uint64 { return n.Ring().Digest() }
 
 // LocalState returns the encoded ring table, which another member can pass to MergeRemoteState.
@@ -269,17 +273,17 @@ func (n *Node) Isolated() bool {
 	return hasPeers
 }
 
-// staleHeartbeatAge is the heartbeat age above which StaleIngesters returns an ingester. It must be
-// well below 30 minutes, the minimum time without a heartbeat before an ingester can be forgotten
-// automatically.
+// staleHeartbeatAge is the time without a heartbeat after which an ingester is contacted over gRPC,
+// in case only gossip fails to reach it. It must be well below 30 minutes, the earliest time at
+// which a silent ingester is removed from the ring automatically.
 const staleHeartbeatAge = 5 * time.Minute
 
 // StaleIngesters returns the writable ingesters whose last heartbeat arrived more than 5 minutes
 // ago.
 //
-// The caller must try to exchange the ring with them. An ingester that is cut off only from gossip
-// still accepts writes. The cluster would otherwise forget it, on the assumption that it has
-// accepted nothing since its last heartbeat.
+// The caller must try to exchange the ring with them over gRPC. An ingester that is cut off only
+// from gossip still accepts writes. The cluster would otherwise remove it from the ring, on the
+// wrong assumption that it has accepted no samples since its last heartbeat.
 func (n *Node) StaleIngesters() (stale []ring.Member) {
 	since := n.now().Add(-staleHeartbeatAge).UnixMilli()
 	for _, m := range n.Ring().Ingesters() {
@@ -367,8 +371,8 @@ func (n *Node) tick(ctx context.Context) {
 	}
 }
 
-// runDueTasks sends a heartbeat, publishes the ring, forgets members and saves the table, each if
-// its interval has passed.
+// runDueTasks performs each periodic task whose interval has passed: sending a heartbeat, updating
+// the ring snapshot, removing dead members from the ring, and saving the ring entries to disk.
 func (n *Node) runDueTasks() {
 	now := n.now()
 	n.mtx.Lock()
@@ -410,8 +414,8 @@ func (n *Node) runDueTasks() {
 	}
 }
 
-// announce increments the counter of this member's entry and gossips the entry, unless
-// announcements are suspended. The caller must hold n.mtx.
+// announce gossips a new version of this member's ring entry. It sends nothing while announcements
+// are suspended because an older process uses the same instance ID. The caller must hold n.mtx.
 func (n *Node) announce() {
 	n.last.beat = n.now()
 	n.writable.Store(n.notAnnounced == "" && n.member.State != ring.Joining)
@@ -428,8 +432,9 @@ func (n *Node) announce() {
 	n.merge(ring.MemberEntry(n.member))
 }
 
-// merge adds entries to the ring table and gossips the ones that are new. It publishes the ring
-// immediately if an entry affects placement. The caller must hold n.mtx.
+// merge adds received ring entries to the local table and gossips the ones that are new. If an
+// entry changes where series are stored, it also updates the snapshot that Ring returns
+// immediately. The caller must hold n.mtx.
 func (n *Node) merge(entries ...ring.Entry) {
 	for _, e := range entries {
 		old, known := n.table.Get(e.ID())
@@ -458,8 +463,8 @@ func (n *Node) merge(entries ...ring.Entry) {
 	}
 }
 
-// movesPlacement reports whether e differs from old in a field that affects writes or queries,
-// rather than being only a heartbeat.
+// movesPlacement reports whether the new ring entry e of a member changes how writes or queries are
+// routed, compared with its previous entry old. It returns false for a plain heartbeat.
 func movesPlacement(old, e *ring.Entry) bool {
 	a, b := old.Member, e.Member
 	return (old.Forgotten == nil) != (e.Forgotten == nil) || a.State != b.State || a.Epoch != b.Epoch ||

@@ -11,18 +11,20 @@ import (
 )
 
 const (
-	// claimTimeout is how long a new ingester without an ordinal waits for other members before it
-	// assumes that it is the first. Ingesters that start at the same time find each other within
-	// this period.
+	// claimTimeout is how long a new ingester waits for other members before it assumes that it is
+	// the first and chooses its ordinal (its number within the zone). Ingesters that start at the
+	// same time find each other within this period.
 	claimTimeout = 5 * time.Second
-	// claimWaitIntervals is the number of gossip intervals that an ingester waits for a competing
-	// claim to its ordinal.
+	// claimWaitIntervals is the number of gossip intervals that an ingester waits after choosing an
+	// ordinal (its number within the zone), to find out whether another ingester chose the same
+	// one.
 	claimWaitIntervals = 5
 )
 
-// OrdinalFromID returns the number after the last dash of an instance ID, such as 3 for
-// "ingester-zone-a-3". It returns ring.NoOrdinal if the ID does not end in a valid ordinal. Such an
-// ingester must claim an ordinal.
+// OrdinalFromID returns the ordinal that an instance ID implies, which is the number after the last
+// dash, such as 3 for "ingester-zone-a-3". The ordinal determines which series an ingester stores.
+// If the ID does not end in a valid number, it returns ring.NoOrdinal, and the ingester must choose
+// a free ordinal itself.
 func OrdinalFromID(id string) int {
 	i := strings.LastIndexByte(id, '-')
 	if i < 0 {
@@ -35,7 +37,8 @@ func OrdinalFromID(id string) int {
 	return int(n)
 }
 
-// lowestFreeOrdinal returns the lowest ordinal of the zone that no ingester other than self owns.
+// lowestFreeOrdinal returns the lowest ordinal (ingester number) that is unused in the zone. An
+// ordinal that belongs to the instance with the ID self counts as unused.
 func lowestFreeOrdinal(r *ring.Ring, zone, self string) int {
 	for ordinal := 0; ; ordinal++ {
 		if owner, taken := r.OrdinalOwner(zone, ordinal); !taken || owner.ID == self {
@@ -44,8 +47,10 @@ func lowestFreeOrdinal(r *ring.Ring, zone, self string) int {
 	}
 }
 
-// claimOrdinal claims an ordinal for an ingester whose instance ID does not provide one. If another
-// ingester wins the ordinal before this ingester has been ACTIVE, it claims the next free ordinal.
+// claimOrdinal chooses and announces a free ordinal (the number that determines which series an
+// ingester stores) if the instance ID does not end in one. If another ingester with priority
+// chooses the same ordinal before this ingester has been ACTIVE, it moves on to the next free
+// ordinal.
 func (n *Node) claimOrdinal(ctx context.Context) error {
 	if !n.claimsOrdinal {
 		return nil
@@ -88,7 +93,8 @@ func (n *Node) claimOrdinal(ctx context.Context) error {
 	}
 }
 
-// ownsOrdinal reports whether the member owns the ordinal that it has claimed. The caller holds the mutex.
+// ownsOrdinal reports whether this ingester may keep the ordinal (number within the zone) that it
+// announced, because no ingester with priority announces the same one. The caller must hold n.mtx.
 func (n *Node) ownsOrdinal() bool {
 	owner, taken := n.Ring().OrdinalOwner(n.member.Zone, n.member.Ordinal)
 	return n.member.Ordinal >= 0 && (!taken || owner.ID == n.member.ID)

@@ -25,16 +25,17 @@ const (
 )
 
 const (
-	// zonesGracePeriod is how long a zone problem must last before it is logged, because a cluster
-	// starts one zone at a time.
+	// zonesGracePeriod is how long the number of zones may mismatch the replication factor before
+	// that is logged as a problem. The delay avoids false alarms while a cluster starts one zone at
+	// a time.
 	zonesGracePeriod = 30 * time.Second
 	// problemLogInterval is the minimum time between log messages for a problem whose text keeps
 	// changing, for example because it includes a request ID from the bucket.
 	problemLogInterval = time.Minute
 )
 
-// problem holds the current description of a problem, the last logged description, and the earliest
-// time of the next log message.
+// problem is a condition of the ring member that needs operator action, such as a duplicate
+// instance ID. It holds the description and the state for rate-limiting the log messages about it.
 type problem struct {
 	text, logged string
 	due          time.Time
@@ -163,9 +164,9 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 	return nil
 }
 
-// forgetProven forgets the dead ingesters whose samples are proven to be in the bucket. It does
-// nothing while clock skew is detected. Every member runs it, and all produce equivalent
-// tombstones.
+// forgetProven removes dead ingesters from the ring once all of their samples are known to be in
+// the bucket. It does nothing while clock skew is detected. Every member runs it, and all produce
+// equivalent tombstones.
 func (n *Node) forgetProven(now time.Time) {
 	if n.cfg.Clock != nil && n.cfg.Clock.Check(now) != nil {
 		return

@@ -24,9 +24,11 @@ func newQueues(members func() int) *queues {
 	return &queues{entries: queue(), changes: queue(), manifests: queue()}
 }
 
-// fill returns the messages for one packet of limit bytes. Each message costs overhead extra bytes.
+// fill returns the queued gossip messages for one packet of limit bytes. Each message costs
+// overhead extra bytes.
 //
-// Changes go first in half of the packets and manifests in one of eight, so that no queue starves.
+// The queues take turns to go first, so that none starves. Changes of a member's state go first in
+// half of the packets, and manifest announcements in one of eight.
 func (q *queues) fill(overhead, limit int) (messages [][]byte) {
 	order := []*memberlist.TransmitLimitedQueue{q.entries, q.manifests}
 	switch packet := q.packets.Add(1); {

@@ -20,12 +20,13 @@ import (
 // process can be distinguished from its successor.
 const runSeparator = "#"
 
-// receiveOwnEntry inspects a received entry that has this member's instance ID, before the entry is
-// merged. The caller must hold n.mtx.
+// receiveOwnEntry handles a gossiped ring entry that has this member's own instance ID, before the
+// entry is merged. The caller must hold n.mtx.
 //
-// Usually the entry is an echo of this member's own announcement. It can also be a tombstone, come
-// from an earlier run whose epoch was lost with its disk, or come from another process with the
-// same ID. runTasks distinguishes the last two cases, because that requires network probes.
+// Usually the entry is an echo of this member's announcement. A tombstone means that the member was
+// removed from the ring and must rejoin. The entry can also come from an earlier run on a lost
+// disk, or from another process with the same ID. runTasks distinguishes these two cases, because
+// that requires network probes.
 func (n *Node) receiveOwnEntry(e *ring.Entry) {
 	if n.member.ID == "" {
 		return
@@ -68,17 +69,20 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 	n.wake()
 }
 
-// learnProgress copies a ruler's evaluation progress from an earlier run until the current run
-// reports its own. A ruler that takes over the rule groups in the meantime needs it. The caller
-// must hold n.mtx.
+// learnProgress copies the time up to which this ruler had evaluated its rules from the ring entry
+// of its previous run, unless the current run has already reported progress. Another ruler that
+// takes over the rule groups in the meantime needs that time to resume them. The caller must hold
+// n.mtx.
 func (n *Node) learnProgress(earlier *ring.Member) {
 	if n.member.EvaluatedUpTo == 0 && n.member.Has(ring.RoleRuler) {
 		n.member.EvaluatedUpTo = earlier.EvaluatedUpTo
 	}
 }
 
-// learnFromOwnEntry adopts the floor, progress and data loss recorded in e, an entry or tombstone
-// of an earlier run of this instance. The caller must hold n.mtx.
+// learnFromOwnEntry restores state from e, the ring entry or tombstone of an earlier run of this
+// instance. That state is the time before which queries must read the bucket, the rule evaluation
+// progress, and any data loss. If the earlier run used another disk that may hold samples, it
+// records these samples as lost. The caller must hold n.mtx.
 func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 	m := &e.Member
 	// Keep the old floor: this member may have returned with an empty disk, so older samples are only in the bucket.
@@ -125,17 +129,18 @@ func (n *Node) addLossUntilNow(reason string, args ...any) {
 		"storage", n.member.StorageID, "before", time.UnixMilli(n.id.LostBefore).UTC())...)
 }
 
-// maxRollbacks limits the number of disk rollbacks recorded in one run. Without a limit, two live
-// processes with copies of the same disk would raise their epochs forever. resolveConflict decides
-// between such processes.
+// maxRollbacks limits how often one process reacts to evidence that its disk was restored from a
+// snapshot. Two live processes with copies of the same disk would otherwise supersede each other's
+// ring entries forever. After the limit, resolveConflict treats them as a duplicate instance ID.
 const maxRollbacks = 3
 
-// detectRollback reports whether entry m shows that this disk was restored from a snapshot. If so,
-// it records and announces the data loss. The caller must hold n.mtx.
+// detectRollback reports whether m, a gossiped ring entry of this instance, shows that the local
+// disk was restored from a snapshot. If so, it records and announces the data loss. The caller must
+// hold n.mtx.
 //
-// The disk was rolled back if another run with the same storage ID announced an epoch that the disk
-// does not know, or a saved counter higher than the disk has for its last epoch. A querier that
-// notices the rollback first, through the ring digest, sends the entry to this member.
+// The disk was restored if m comes from an earlier run on the same disk, but is newer than the last
+// announcement that the disk has recorded. A querier that notices the mismatch first sends the
+// entry to this member.
 func (n *Node) detectRollback(m *ring.Member) bool {
 	aheadInEpoch := m.RunID == n.previous.RunID && m.Epoch == n.previous.Epoch && m.SavedCounter > n.previous.Counter
 	otherRunOfDisk := m.StorageID == n.member.StorageID && m.RunID != n.member.RunID && !m.Fresh
@@ -267,9 +272,10 @@ func instanceOf(name string) string {
 	return name
 }
 
-// noteReplaced detects that an ingester announces a new disk without reporting data loss. It queues
-// the old disk's entry for sendReplaced, because the ingester needs that entry to learn of the
-// loss. The caller must hold n.mtx.
+// noteReplaced detects that another ingester has restarted with a new disk, but does not know that
+// it lost the samples on the old disk. old and e are its previous and new ring entries. The
+// previous entry is queued for sending to that ingester, which then reports the loss. The caller
+// must hold n.mtx.
 func (n *Node) noteReplaced(old, e *ring.Entry) {
 	a, b := &old.Member, &e.Member
 	if old.Forgotten == nil && e.Forgotten == nil && e.ID() != n.instance.ID && a.StorageID != b.StorageID &&
@@ -279,8 +285,9 @@ func (n *Node) noteReplaced(old, e *ring.Entry) {
 	}
 }
 
-// sendReplaced sends the queued entries of replaced disks to their ingesters. It uses TCP and
-// retries failed deliveries, because no other member may still have these entries.
+// sendReplaced informs ingesters that restarted with a new disk of their data loss, by sending each
+// the ring entry of its old disk. It uses TCP and retries failed deliveries, because no other
+// member may still have these entries.
 func (n *Node) sendReplaced() {
 	n.mtx.Lock()
 	waiting := n.replaced
@@ -302,9 +309,9 @@ func (n *Node) sendReplaced() {
 	}
 }
 
-// clearLoss resets LostBefore once the other zones have uploaded the lost time range. The old value
-// becomes the member's floor, so queries read earlier samples from the bucket instead of from
-// ingesters. The caller must hold n.mtx.
+// clearLoss stops announcing this ingester's data loss once the other zones have uploaded the
+// affected time range. From then on, queries read that range from the bucket, and can use this
+// ingester's zone again. The caller must hold n.mtx.
 func (n *Node) clearLoss() {
 	if n.member.LostBefore == 0 || !n.Ring().LossCleared(n.member) {
 		return
@@ -318,13 +325,13 @@ func (n *Node) clearLoss() {
 	n.announce()
 }
 
-// ReportLoss announces that accepted samples with timestamps below before, in Unix milliseconds,
-// may be missing from this disk, for example after WAL corruption. The loss persists across
-// restarts and is cleared when the other zones have uploaded the time range.
+// ReportLoss announces to the cluster that this ingester may have lost samples, for example because
+// of WAL corruption. The argument is a time in Unix milliseconds, and all lost samples are older.
+// Queries use the other zones for that time range until these zones have uploaded it. The
+// announcement persists across restarts.
 //
-// ReportLoss ignores a time that the announced loss already covers, unless that loss is limited to
-// the unsynced WAL tail. It also ignores a time at or below the floor, because such a loss was
-// cleared before.
+// ReportLoss does nothing if the time range is already announced as lost or is already read from
+// the bucket. An announced loss of only the last unsynced samples does not count.
 func (n *Node) ReportLoss(before int64) error {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

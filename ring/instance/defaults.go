@@ -11,11 +11,12 @@ import (
 // IDs.
 const defaultGRPCPort = "9095"
 
-// ID returns the instance ID of this process, which is configured unless that is empty.
+// ID returns the instance ID of this process. If the argument configured is not empty, it is
+// returned as is.
 //
 // The default is the host name. A non-default gRPC port is appended, because it distinguishes
-// processes on the same host. Port 0 changes with every start, so the end of the data directory's
-// storage ID is appended instead.
+// processes on the same host. Port 0 selects a different port at every start, so a suffix of
+// storageID, the ID of the data directory, is appended instead.
 func ID(configured, hostname, grpcListenAddress, storageID string) (string, error) {
 	if configured != "" {
 		return configured, nil
@@ -37,10 +38,11 @@ func ID(configured, hostname, grpcListenAddress, storageID string) (string, erro
 	}
 }
 
-// AdvertisedAddress returns the host:port at which other members reach a listener. configured is a
-// host, a host:port or empty, and takes precedence over the listen address and the actual port.
+// AdvertisedAddress returns the host:port at which other members reach a listener of this process.
+// The first argument is the operator's setting, which is a host, a host:port or empty. The parts
+// that it omits are taken from the listen address and the actual port.
 //
-// The returned host is empty if configured is empty and listen is a wildcard address. The caller
+// The returned host is empty if the setting is empty and listen is a wildcard address. The caller
 // must then use the host that is advertised for gossip.
 func AdvertisedAddress(configured, listen, port string) string {
 	if _, _, err := net.SplitHostPort(configured); err == nil {

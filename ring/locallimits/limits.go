@@ -61,8 +61,9 @@ func (l Ingester) fraction(tenantID string) float64 {
 	return cmp.Or(l.rings.Ring().Placement(tenantID, shard).Share(l.self), 1)
 }
 
-// fractionSteps is the resolution at which Epoch encodes the fraction. It exceeds the number of
-// distinct fractions, which is 65,536 ordinals times a few zones.
+// fractionSteps converts an ingester's fraction of a tenant's series to an integer, so that Epoch
+// changes whenever the fraction does. It exceeds the number of distinct fractions, which is 65,536
+// ingesters times a few zones.
 const fractionSteps = 1 << 20
 
 // Epoch returns a value that changes whenever the tenant's limits or this ingester's fraction of
@@ -72,9 +73,9 @@ func (l Ingester) Epoch(tenantID string) uint64 {
 	return l.Limits.Epoch(tenantID)*fractionSteps + fraction
 }
 
-// Distributor provides the tenant limits of one distributor. It replaces the cluster-wide ingestion
-// rate with this instance's fraction of it. Epoch does not change with that fraction, because
-// cached series validation results do not depend on the rate.
+// Distributor provides the tenant limits that one distributor enforces. It replaces the
+// cluster-wide ingestion rate with this instance's fraction of it. A change of that fraction does
+// not change Epoch, the version of the limits, so it does not invalidate the series cache.
 type Distributor struct {
 	*tenant.Limits
 

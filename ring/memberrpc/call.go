@@ -19,8 +19,9 @@ const (
 	// callAllTimeout is how long CallAll waits for the slowest member. A call to an address whose
 	// connection has already failed returns immediately.
 	callAllTimeout = 5 * time.Second
-	// newMemberGrace is how long a new member that is still JOINING gets no requests. A member that takes
-	// longer is stuck, and its health checks report why.
+	// newMemberGrace is how long after its first start a JOINING member is reported as starting
+	// instead of being called. A member that is still JOINING after that is probably stuck, so it
+	// is called in order to obtain its health checks.
 	newMemberGrace = time.Minute
 )
 
@@ -69,8 +70,8 @@ func CallAll[T any](
 
 // Recipients returns the members that have one of the roles, or all members if roles is empty.
 //
-// It omits members that have left or were forgotten. It includes a LEAVING member only if that
-// member is an ingester, which may still hold samples that are not in the bucket.
+// It omits members that have left or were removed from the ring. It includes a LEAVING member only
+// if that member is an ingester, which may still hold samples that are not in the bucket.
 func Recipients(r *ring.Ring, roles ...ring.Role) []ring.Member {
 	var members []ring.Member
 	for _, e := range r.Entries() {
@@ -83,7 +84,8 @@ func Recipients(r *ring.Ring, roles ...ring.Role) []ring.Member {
 	return members
 }
 
-// Call calls one member. It has no timeout other than that of ctx.
+// Call sends a request to ring member m and returns its decoded response. It has no timeout other
+// than that of ctx.
 func Call[T any](ctx context.Context, n *Node, m ring.Member, method Method[T], params url.Values) (value T, err error) {
 	var body []byte
 	if m.ID == n.self {

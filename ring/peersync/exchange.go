@@ -24,8 +24,9 @@ func (s *Syncer) Exchange(ctx context.Context, m ring.Member) error {
 	return err
 }
 
-// exchangeWith exchanges the ring with reachable ingesters in random order. It stops once a quorum
-// of them has responded.
+// exchangeWith updates the local ring over gRPC by exchanging ring entries with the given
+// ingesters. It tries the reachable ones in random order, and stops once a quorum of them has
+// responded.
 func (s *Syncer) exchangeWith(ctx context.Context, ingesters []ring.Member) {
 	responses := 0
 	ingesters = slices.DeleteFunc(slices.Clone(ingesters), func(m ring.Member) bool { return s.conns.Failing(m.Address) })

@@ -44,8 +44,9 @@ func (s *Syncer) Run(ctx context.Context, misdirected, stale <-chan struct{}) er
 // Ring returns the current snapshot of the ring.
 func (s *Syncer) Ring() *ring.Ring { return s.node.Ring() }
 
-// syncInterval is how often the connection pool is compared with the ring if no ingester changes.
-// It is also the minimum pause between triggered ring exchanges.
+// syncInterval is how often the gRPC connection pool is checked for members that have left or
+// restarted, in addition to the check after each ring change. It is also the minimum pause between
+// two ring exchanges that failed writes trigger.
 const syncInterval = time.Second
 
 // syncConnections closes the connections to instances that have left the ring, until ctx is done.
