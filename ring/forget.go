@@ -30,7 +30,7 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	case m.State == Left:
 		return t, []string{"the member left after uploading all samples, and its entry is kept so that queries read them from the bucket"}
 	case r.Alive(m, now):
-		return t, []string{"the member is alive"}
+		return t, []string{"the member is alive, so it cannot be removed from the ring"}
 	case !m.Has(RoleIngester):
 		return t, nil
 	}
@@ -56,7 +56,7 @@ func (r *Ring) forgetBlockers(m *Member, now time.Time) (reasons []string) {
 
 	if !m.HoldsData() {
 		if zones := r.countLiveZones(now); zones < r.Quorum() {
-			reasons = append(reasons, fmt.Sprintf("the ingester was still joining at its last heartbeat; live ingesters in %d zones must confirm that it has accepted no samples since, but only %d zones have one", r.Quorum(), zones))
+			reasons = append(reasons, fmt.Sprintf("the ingester was still joining at its last heartbeat and may have accepted samples since; ruling that out requires live ingesters in %d zones, but only %d zones have one", r.Quorum(), zones))
 		}
 		return reasons
 	}

@@ -206,7 +206,7 @@ func (n *Node) activationBlocker() string {
 	case !n.isIngester:
 		return ""
 	case n.member.Ordinal < 0:
-		return "the ingester has not claimed an ordinal yet"
+		return "the ingester has not claimed an ordinal (its number within its zone) yet"
 	}
 	if owner, ok := n.Ring().OrdinalOwner(n.member.Zone, n.member.Ordinal); ok && owner.ID != n.member.ID {
 		return fmt.Sprintf("ordinal %d of zone %q belongs to %s at %s, which registered first; set a different -ring.instance-id on one of the two ingesters", n.member.Ordinal, n.Ring().ZoneOf(n.member), owner.ID, owner.Address)
@@ -225,7 +225,7 @@ func (n *Node) saveActivated(served bool) error {
 		}
 	})
 	if err != nil {
-		return fmt.Errorf("become ACTIVE: %w", err)
+		return fmt.Errorf("become ACTIVE in the ring: %w", err)
 	}
 	n.member.Fresh = false
 	return nil

@@ -170,7 +170,7 @@ func (n *Node) setCluster(id string) {
 // announceCluster broadcasts the current cluster ID as memberlist node metadata.
 func (n *Node) announceCluster() {
 	if err := n.list.Load().UpdateNode(updateTimeout); err != nil {
-		n.log.Debug("cluster ID not confirmed by any member", "err", err)
+		n.log.Debug("broadcasting the cluster ID to other members failed", "err", err)
 	}
 }
 
@@ -229,7 +229,7 @@ func (n *Node) bootstrapBlocker() string {
 	case exempt:
 		return ""
 	case result == nil:
-		return "trying the addresses in -memberlist.join"
+		return "waiting for the first attempt to reach the addresses in -memberlist.join"
 	case result.total == 0 || 2*(result.byCluster[n.Cluster()]+result.byCluster[""]) > result.total:
 		return ""
 	}

@@ -168,7 +168,7 @@ func (n *Node) load() error {
 func (n *Node) noteUncleanStop() {
 	if n.instance.BootID != "" && n.id.BootID != "" && n.id.BootID != n.instance.BootID && n.id.Activated {
 		n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), true)
-		n.log.Warn("machine crash may have lost unsynced samples, queries use the other zones until the time range is uploaded", "before", time.UnixMilli(n.id.LostBefore).UTC())
+		n.log.Warn("machine crash may have lost unsynced samples, queries use the other zones until they have uploaded the affected time range", "before", time.UnixMilli(n.id.LostBefore).UTC())
 	}
 	n.id.BootID = n.instance.BootID
 }
@@ -195,7 +195,7 @@ func (n *Node) saveIdentity(change func(id *identity)) error {
 	next := n.id
 	change(&next)
 	if err := fsutil.WriteJSON(filepath.Join(n.dir, identityName), next); err != nil {
-		return fmt.Errorf("save identity: %w", err)
+		return fmt.Errorf("save the state file of this ring member: %w", err)
 	}
 	n.id, n.member.LostBefore, n.member.LostTailOnly = next, next.LostBefore, next.LostTailOnly
 	return nil
@@ -250,7 +250,7 @@ func (n *Node) saveTable() error {
 	defer n.mtx.Unlock()
 	if err != nil {
 		n.unsaved = true
-		return fmt.Errorf("save members: %w", err)
+		return fmt.Errorf("save the list of ring members: %w", err)
 	}
 	if n.member.Epoch == own.Epoch {
 		n.savedCounter = max(n.savedCounter, own.Counter)

@@ -156,5 +156,5 @@ func (n *Node) ServeForget(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	fmt.Fprintf(w, "member %q is forgotten\n", id)
+	fmt.Fprintf(w, "member %q is forgotten (removed from the ring)\n", id)
 }

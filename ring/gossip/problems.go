@@ -158,7 +158,7 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 	if tombstone.LossAccepted = len(reasons) > 0; tombstone.LossAccepted {
 		tombstone.Counter = 0 // Cover the whole epoch, including announcements that this member has not received.
 	}
-	n.log.Warn("member forgotten on operator request", "member", id, "epoch", tombstone.Epoch, "loss_accepted",
+	n.log.Warn("member forgotten (removed from the ring) on operator request", "member", id, "epoch", tombstone.Epoch, "loss_accepted",
 		tombstone.LossAccepted, "reasons", reasons)
 	n.merge(ring.ForgetEntry(tombstone))
 	return nil

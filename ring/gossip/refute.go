@@ -45,7 +45,7 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 		floor, cleared := n.member.Floor, n.id.ClearedEpoch
 		n.learnFromOwnEntry(e)
 		if superseded {
-			n.log.Warn("this instance was forgotten by the cluster, rejoining", "epoch", e.Epoch())
+			n.log.Warn("this instance was forgotten by the cluster (removed from the ring), rejoining", "epoch", e.Epoch())
 			n.leaveActiveState()
 			n.raiseEpoch(e.Epoch())
 		} else if n.member.Floor != floor || n.id.ClearedEpoch != cleared {
@@ -125,7 +125,7 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 // change.
 func (n *Node) addLossUntilNow(reason string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
-	n.log.Error("disk may be missing samples, queries use the other zones until the time range is uploaded", append(args, "reason", reason,
+	n.log.Error("disk may be missing samples, queries use the other zones until they have uploaded the affected time range", append(args, "reason", reason,
 		"storage", n.member.StorageID, "before", time.UnixMilli(n.id.LostBefore).UTC())...)
 }
 
