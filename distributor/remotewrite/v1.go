@@ -89,7 +89,7 @@ func decodeSeries1(r *Request, b []byte, i int) error {
 }
 
 // decodeOtherField1 is the slow path for decoding a remote write 1.0 TimeSeries message. It decodes
-// the field at b[i], whatever its type, and returns the index after it.
+// the field at b[i], which may be of any type, and returns the index after it.
 func decodeOtherField1(r *Request, lset *Span, b []byte, i int) (int, error) {
 	f, next, err := readField(b, i, seriesTypes1)
 	if err != nil {

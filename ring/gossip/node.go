@@ -275,7 +275,7 @@ func (n *Node) Isolated() bool {
 
 // staleHeartbeatAge is the time without a heartbeat after which an ingester is contacted over gRPC,
 // in case only gossip fails to reach it. It must be well below 30 minutes, the earliest time at
-// which a silent ingester is removed from the ring automatically.
+// which an unreachable ingester is removed from the ring automatically.
 const staleHeartbeatAge = 5 * time.Minute
 
 // StaleIngesters returns the writable ingesters whose last heartbeat arrived more than 5 minutes

@@ -27,8 +27,8 @@ func newQueues(members func() int) *queues {
 // fill returns the queued gossip messages for one packet of limit bytes. Each message costs
 // overhead extra bytes.
 //
-// The queues take turns to go first, so that none starves. Changes of a member's state go first in
-// half of the packets, and manifest announcements in one of eight.
+// The order of the queues rotates, so that no queue starves. Changes of a member's state go first
+// in half of the packets, and manifest announcements in one of eight.
 func (q *queues) fill(overhead, limit int) (messages [][]byte) {
 	order := []*memberlist.TransmitLimitedQueue{q.entries, q.manifests}
 	switch packet := q.packets.Add(1); {
