@@ -75,9 +75,9 @@ func (c *cache) runlock() {
 	}
 }
 
-// prefetch loads the first slot that find would probe for k into the CPU cache. Prefetching a group
-// of keys overlaps their memory latency, whereas consecutive calls of find wait for each load in
-// turn. The caller must hold the read locks (see rlock).
+// prefetch loads the hash table entry for the series key k into the CPU cache, ahead of a call of
+// find. Prefetching a group of keys overlaps their memory latency, whereas consecutive calls of
+// find wait for each load in turn. The caller must hold the read locks (see rlock).
 func (c *cache) prefetch(k key) uint64 {
 	s := c.shards[k.shard()].entries
 	if len(s) == 0 {

@@ -10,10 +10,12 @@ import (
 // second.
 const countedBytesPerSecond = 1 << 20
 
-// floodGuard bounds the cost of a tenant that is above its rate limit. It is safe for concurrent use.
+// floodGuard limits the CPU and memory that a tenant above its rate limit can consume. It is safe
+// for concurrent use.
 //
-// A rejected request must be decoded to count its samples, which costs CPU and memory that all tenants
-// share. Beyond countedBytesPerSecond, requests are rejected unread and their samples are estimated.
+// A rejected request must be decoded to count its samples for the metrics. Once a tenant's rejected
+// requests exceed countedBytesPerSecond, further requests are rejected without being read, and
+// their number of samples is estimated.
 type floodGuard struct {
 	mu     sync.Mutex
 	second int64 // since the Unix epoch

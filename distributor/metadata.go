@@ -26,9 +26,9 @@ const (
 	maxUnit = 128
 )
 
-// addMetadata adds the request's metadata to the batch. For remote write 1.0, it adds all metadata.
-// Remote write 2.0 clients repeat the metadata with every sample, so it is only added for series
-// that are not cached or whose metadata has changed.
+// addMetadata adds the request's metric metadata to the batch for the ingester. For remote write
+// 1.0, it adds all metadata. Remote write 2.0 clients repeat the metadata with every sample, so it
+// is only added for series that are not cached or whose metadata has changed.
 func (r *request) addMetadata() error {
 	for _, m := range r.Metadata {
 		if err := r.appendMetadata(&r.Batch, m.Type, r.text(m.Family), r.text(m.Help), r.text(m.Unit)); err != nil {

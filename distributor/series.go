@@ -113,9 +113,9 @@ func (r *request) rejectSeries(i int, reason ingesterapi.Reason) {
 	})
 }
 
-// needsFilter reports whether the batch must be passed through filter. That is the case if it has
-// rejected or empty series, timestamps out of range, or histograms or exemplars, which need
-// validation.
+// needsFilter reports whether some series or samples may have to be removed from the batch before
+// it is pushed. That is the case if it has rejected or empty series, or timestamps out of range.
+// Histograms and exemplars also count, because they have not been validated yet.
 func (r *request) needsFilter() bool {
 	b := &r.Batch
 	if len(b.Histograms)+len(r.Exemplars) > 0 {

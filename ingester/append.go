@@ -514,8 +514,8 @@ func (p *pusher) reject(at sampleIndex, reason ingesterapi.Reason, detail string
 	}
 }
 
-// undoRejections removes the rejections of the series that is being appended. They are the last
-// entries of the push result.
+// undoRejections removes the rejected samples of the given series from the push result. The series
+// must be the one that is currently being appended, so its rejections are the last entries.
 func (p *pusher) undoRejections(series int) {
 	for n := len(p.r.Rejected); n > 0 && p.r.Rejected[n-1].Series == series; n-- {
 		delete(p.rejections, rejectionKey{int32(series), p.r.Rejected[n-1].Reason})

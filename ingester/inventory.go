@@ -54,8 +54,8 @@ type inventoryRecord struct {
 	// Segments holds the sizes of the log segments, by their path in the tenant's directory. A backup that
 	// is unpacked over the directory replaces earlier segments, and leaves the last one in place.
 	Segments map[string]int64 `json:"segments,omitempty"`
-	// LogID identifies the WAL directory. Segment numbers start at 0 again after the logs were discarded,
-	// so positions are comparable only within one directory.
+	// LogID is a unique ID of the WAL directory. Segment numbers restart at 0 when a new WAL is
+	// created, so the recorded positions are only meaningful for the directory with this ID.
 	LogID string `json:"log_id,omitempty"`
 	// OldestInMemory is the lowest timestamp that may not be in a block yet.
 	OldestInMemory int64            `json:"oldest_in_memory"`

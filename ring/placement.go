@@ -34,8 +34,8 @@ type Replicas struct {
 	Err error
 }
 
-// layout is the part of a ring that determines which ingesters own which series. Heartbeats do not
-// change the assignment.
+// layout is the part of a ring that determines which ingesters store which series: the ingesters,
+// grouped by zone, and the replication factor. Heartbeats do not change it.
 type layout struct {
 	rf, quorum int
 	version    uint64

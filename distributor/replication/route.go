@@ -329,8 +329,9 @@ func (p *push) routeLabeled() error {
 	return nil
 }
 
-// addByRef routes series i using the cached references of its replicas. It is on the hot path. If a
-// reference is missing, it falls back to addWithMissingRefs.
+// addByRef adds series i to the subrequest of each replica, identified by the series reference that
+// is cached for that ingester. If a reference is missing, it falls back to addWithMissingRefs.
+// addByRef is on the hot path.
 func (p *push) addByRef(i int32, replicas []replica) {
 	for k := range replicas {
 		if at := &replicas[k]; !p.tsdbs[at.member].accepts(at) {

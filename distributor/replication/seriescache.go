@@ -55,8 +55,8 @@ type entry struct {
 	replicas       uint8
 }
 
-// replica is one replica of a cached series. It holds the ingester's member number and that
-// ingester's reference for the series.
+// replica describes one ingester that stores a cached series. It holds the ingester's index in the
+// ring snapshot, and the series reference that the ingester has assigned.
 type replica struct {
 	ref            uint64
 	member         uint32

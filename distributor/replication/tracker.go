@@ -13,9 +13,9 @@ import (
 // to determine the outcome of every sample. It indicates a bug.
 var errUndecided = errors.New("internal error: replication result requested for an undecided sample")
 
-// item is the unit for which the tracker counts replica responses. It is one occurrence of a series
-// in a batch with its samples, or a part of a series that has very many samples. Each metadata
-// entry is an item without samples.
+// item is the unit for which the quorum tracker counts replica responses. It is normally one series
+// of a batch together with its samples. A series with very many samples is split into several
+// items, and each metadata entry is an item without samples.
 //
 // Each replica responds at most once for an item. After the response, every sample of the item is
 // either stored or explicitly rejected on that replica.

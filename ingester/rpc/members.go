@@ -16,8 +16,8 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// Self is this process's membership in the ring, as implemented by *gossip.Node. Implementations
-// must be safe for concurrent use.
+// Self gives the gRPC servers access to this process's ring state. It is implemented by
+// *gossip.Node. Implementations must be safe for concurrent use.
 type Self interface {
 	// Identity returns a string that identifies this ingester by disk, instance ID and zone. See
 	// ring.Member.Identity.

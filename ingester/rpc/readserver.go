@@ -38,9 +38,12 @@ type ReadServer struct {
 	rejected  prometheus.Counter
 }
 
-// NewReadServer returns a ReadServer for ingester. If self is not nil, the server rejects calls
-// that are meant for a different ingester. It starts no goroutines. Register it with a gRPC server
-// that uses the rpcframe codec and has an interceptor that puts the tenant ID into the context.
+// NewReadServer returns a ReadServer that serves queries from ingester. self is the ingester's ring
+// membership, with which the server rejects calls that are meant for a different ingester. It is
+// nil outside of a cluster.
+//
+// NewReadServer starts no goroutines. Register the server with a gRPC server that uses the rpcframe
+// codec and has an interceptor that puts the tenant ID into the context.
 func NewReadServer(ingester Readable, self Self, log *slog.Logger, reg prometheus.Registerer) *ReadServer {
 	const prefix = "duramen_ingester_server_read_"
 	s := &ReadServer{

@@ -134,10 +134,10 @@ func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 // receive from one cluster before it may adopt that cluster's ID.
 const minCalls = 3
 
-// clusterOfCallers returns the ID of the cluster from which more than half of the incoming
-// connections came, or "" if there is none. It is used only if no member in the join list has a
-// cluster ID. That happens if the list names no ingesters, so that the ingesters connect to the
-// listed members instead.
+// clusterOfCallers infers the cluster ID from incoming gossip connections. It returns the ID that
+// more than half of them carried, or "" if there is none. It is used only if no member in the join
+// list has a cluster ID. That happens if the list names no ingesters, so that the ingesters connect
+// to the listed members instead.
 func (n *Node) clusterOfCallers() (id string) {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

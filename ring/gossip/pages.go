@@ -94,7 +94,8 @@ type MemberlistPage struct {
 	Missing []MemberlistMember `json:"missing"`
 }
 
-// MemberlistMember is a memberlist node, which represents one run of an instance.
+// MemberlistMember describes one gossip node in the response of GET /memberlist. An instance
+// appears as a new node after each restart.
 type MemberlistMember struct {
 	Name     string `json:"name"`
 	Instance string `json:"instance"`

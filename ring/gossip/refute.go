@@ -15,9 +15,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// runSeparator separates the instance ID from the run ID in a memberlist node name. Each run has
-// its own name. A restart with a new address is therefore no conflict for memberlist, and a dead
-// process can be distinguished from its successor.
+// runSeparator separates the instance ID from the ID of the process run in a memberlist node name.
+// Each restart thus gets a new node name. memberlist then sees no conflict if an instance restarts
+// with a new address, and a dead process can be distinguished from its successor.
 const runSeparator = "#"
 
 // receiveOwnEntry handles a gossiped ring entry that has this member's own instance ID, before the
