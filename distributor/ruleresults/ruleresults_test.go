@@ -133,7 +133,7 @@ func TestCommitReportsDiscardedResults(t *testing.T) {
 		g.Eval(t.Context(), time.Now())
 
 		err := rule.LastError()
-		require.ErrorContains(t, err, "1 of 2 results were discarded", reason)
+		require.ErrorContains(t, err, "1 of 2 rule results were discarded", reason)
 		require.ErrorContains(t, err, `{__name__="r", of="b"}`)
 		require.False(t, errkind.Of(err).Retry())
 		require.Equal(t, superseded, errors.Is(err, storage.ErrOutOfOrderSample), reason)
