@@ -245,8 +245,8 @@ func (p *Pool) QueryBytes() int64 { return p.cfg.QueryBytes }
 // full, Acquire waits. If n is not positive, it reserves nothing.
 //
 // Acquire returns an errkind.Unprocessable error if n exceeds the per-query limit, and an
-// errkind.Limited error if the wait exceeds MaxWait. If ctx is done, it returns the context's
-// error.
+// errkind.Limited error if the wait exceeds MaxWait or the deadline of ctx. If ctx is canceled, or
+// was done before the call, Acquire returns the context's error.
 func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release func(), err error) {
 	if n <= 0 {
 		return func() {}, nil
@@ -256,21 +256,29 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		return nil, errkind.New(errkind.Unprocessable, "the query needs %d bytes of chunk buffers, but the per-query limit is %d (chunkstore.memory.query_fraction): select fewer series or a shorter time range", n, p.cfg.QueryBytes)
 	}
 
+	// A deadline that has already passed was caused by something else, such as a slow bucket.
+	if err := ctx.Err(); err != nil {
+		p.rejected.WithLabelValues("canceled").Inc()
+		return nil, err
+	}
+
 	waitCtx, cancel := ctx, func() {}
 	if p.cfg.MaxWait > 0 {
 		waitCtx, cancel = context.WithTimeout(ctx, p.cfg.MaxWait)
 	}
 	defer cancel()
-	if err = ctx.Err(); err == nil {
-		release, err = p.bytes.Acquire(waitCtx, admission.Request{Tenant: tenant, Weight: n})
-	}
 
+	release, err = p.bytes.Acquire(waitCtx, admission.Request{Tenant: tenant, Weight: n})
 	switch {
 	case err == nil:
 		return release, nil
 	case ctx.Err() != nil:
 		p.rejected.WithLabelValues("canceled").Inc()
-		return nil, fmt.Errorf("wait for %d bytes of chunk buffers: other queries are using the pool of %d bytes (chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
+		err = fmt.Errorf("wait for %d bytes of chunk buffers: other queries are using the pool of %d bytes (chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
+		if errors.Is(err, context.DeadlineExceeded) {
+			return nil, &errkind.Error{Kind: errkind.Limited, Err: err}
+		}
+		return nil, err
 	default:
 		p.rejected.WithLabelValues("timeout").Inc()
 		return nil, &errkind.Error{

@@ -42,6 +42,28 @@ func TestAcquireTimesOut(t *testing.T) {
 	})
 }
 
+// TestOnlyWaitingCountsAsOverload checks that a query that has used up its time elsewhere, for
+// example on a slow bucket, is not rejected with HTTP 429 while the pool is empty.
+func TestOnlyWaitingCountsAsOverload(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		pool := NewPool(PoolConfig{Bytes: 10, QueryBytes: 10}, nil)
+		release, err := pool.Acquire(t.Context(), "a", 10)
+		require.NoError(t, err)
+
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		_, err = pool.Acquire(ctx, "b", 1)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.Equal(t, errkind.Limited, errkind.Of(err))
+
+		release()
+		_, err = pool.Acquire(ctx, "b", 1)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.NotEqual(t, errkind.Limited, errkind.Of(err))
+		require.NotContains(t, err.Error(), "other queries")
+	})
+}
+
 func TestCanceledWaiterLeavesQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		pool := NewPool(PoolConfig{Bytes: 10, QueryBytes: 10}, nil)

@@ -3,6 +3,7 @@ package reader
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"sync"
@@ -342,11 +343,8 @@ func (s *session) resume(ctx context.Context) error {
 
 	n := min(s.wanted, s.l.pool.QueryBytes())
 	free, err := s.l.pool.Acquire(ctx, s.tenant, n)
-	if errors.Is(err, context.DeadlineExceeded) {
-		return errkind.New(errkind.Limited, "query blocks of tenant %s: %w", s.tenant, err)
-	}
 	if err != nil {
-		return err
+		return fmt.Errorf("query blocks of tenant %s: %w", s.tenant, err)
 	}
 
 	s.free, s.held = append(s.free, free), n

@@ -2,6 +2,7 @@ package reader
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 	"unsafe"
@@ -107,19 +108,27 @@ func TestMemoryWaitTimeoutReturnsLimited(t *testing.T) {
 	s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
 	_, err := s.Select(t.Context(), nil, everything)
 	require.Equal(t, errkind.Limited, errkind.Of(err), "%v", err)
-	late, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-	defer cancel()
+
 	noMaxWait := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: 1 << 20} })
 	release, ok := noMaxWait.pool.TryAcquire("another", 1<<20)
 	require.True(t, ok)
-	waiting := noMaxWait.local.Session(tenantID, g.blocks[:1], 0, 1<<60)
-	_, err = waiting.LabelValues(t.Context(), "pod", nil) // Load the directory into the cache.
-	require.NoError(t, err)
-	_, err = waiting.Select(late, nil, everything)
+
+	// On a busy machine the deadline may pass before the query starts to wait, so extend it.
+	for timeout := time.Millisecond; timeout < time.Minute; timeout *= 2 {
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		waiting := noMaxWait.local.Session(tenantID, g.blocks[:1], 0, 1<<60)
+		_, err = waiting.Select(ctx, nil, everything)
+		cancel()
+		require.NoError(t, waiting.Close())
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		if strings.Contains(err.Error(), "chunk buffers") {
+			break
+		}
+	}
 	require.Equal(t, errkind.Limited, errkind.Of(err), "%v", err)
 	require.NotContains(t, err.Error(), g.bkt.Name())
-	require.NoError(t, waiting.Close())
 	release()
+
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	_, err = s.LabelValues(ctx, "pod", nil, everything)
