@@ -481,7 +481,7 @@ func (w *simulation) pushOne(rnd *rand.Rand, at int64, known *refCache, sending 
 		w.sum.unavailable++
 		switch {
 		case canceled && errkind.Of(err) == errkind.Canceled:
-		case strings.Contains(err.Error(), "zones ["):
+		case strings.Contains(err.Error(), "not enough zones"):
 		default:
 			require.Equal(t, errkind.Unavailable, errkind.Of(err), err)
 			require.Equal(t, 2*time.Second, now.Sub(began), "%s", err)
