@@ -23,7 +23,7 @@ type Report struct {
 	// since the Unix epoch.
 	Since    int64                          `json:"since,omitempty"`
 	Written  []ingester.TenantUsage         `json:"written,omitempty"`
-	Rejected []distributor.TenantRejections `json:"refused,omitempty"`
+	Rejected []distributor.TenantRejections `json:"rejected,omitempty"`
 	Stored   []compactor.TenantSize         `json:"stored,omitempty"`
 	// Queries holds the query statistics of the last hour, by tenant ID.
 	Queries map[string]activity.TenantUse `json:"queries,omitempty"`

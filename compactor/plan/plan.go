@@ -218,13 +218,13 @@ type Limits struct {
 	ShippedUpTo int64
 	// OutOfOrderTimeWindow is the maximum age of an accepted sample, relative to the tenant's newest
 	// sample.
-	OutOfOrderTimeWindow time.Duration `json:"OutOfOrderWindow"` // The key is part of the protocol between members.
+	OutOfOrderTimeWindow time.Duration
 	// Retention is how long samples are kept. 0 means forever. Blocks that expire soon are not
 	// compacted.
 	Retention time.Duration
 	// RetentionGracePeriod is how long blocks stay in the manifest after they exceed Retention. Deletions
 	// are still applied to blocks during this period.
-	RetentionGracePeriod time.Duration `json:"ExpiryGrace"` // The key is part of the protocol between members.
+	RetentionGracePeriod time.Duration
 	// Replicas is the replication factor, at least 1. It is used to estimate the size of output
 	// blocks.
 	Replicas int
@@ -246,7 +246,7 @@ type Limits struct {
 	// Failed maps the IDs of jobs that must not be retried to a human-readable reason. An example
 	// is a job whose output was too large. If the job for a day is listed, the day is compacted
 	// into two-hour ranges only.
-	Failed map[string]string `json:"Refused"`
+	Failed map[string]string
 	// Foreign maps blocks that another system is deleting to a human-readable description of the
 	// evidence. The plan has no jobs while the manifest lists any of these blocks.
 	Foreign map[ulid.ULID]string
