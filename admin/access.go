@@ -42,7 +42,8 @@ func (a Access) Scope(handler ScopedHandler) http.Handler {
 	restricted := a.ResolveTenant(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id, err := tenant.FromContext(r.Context())
 		if requested := r.FormValue("tenant"); err == nil && requested != "" && requested != id {
-			err = errkind.New(errkind.Forbidden, "access to other tenants requires the admin API (server.enable_admin_api is %s)", a.Setting)
+			err = errkind.New(errkind.Forbidden,
+				"access to other tenants requires the admin API (server.enable_admin_api is %s)", a.Setting)
 		}
 		if err != nil {
 			errkind.WriteError(w, err)

@@ -74,7 +74,8 @@ func New(p Process) *API {
 	}
 	if p.Compactor != nil {
 		memberrpc.Handle(p.Members, compactionMethod, a.reportCompaction)
-		memberrpc.Handle(p.Members, compactorStatusMethod, memberrpc.HTTPHandler(http.MethodGet, p.Compactor.ServeStatus))
+		memberrpc.Handle(p.Members, compactorStatusMethod,
+			memberrpc.HTTPHandler(http.MethodGet, p.Compactor.ServeStatus))
 		memberrpc.Handle(p.Members, compactorRunMethod, memberrpc.HTTPHandler(http.MethodPost, p.Compactor.ServeRun))
 	}
 	if p.Queries != nil {

@@ -82,8 +82,12 @@ func (a *API) inventory(r *http.Request) (*Inventory, error) {
 func (a *API) collectBlockState(ctx context.Context, id string) (compactor.InventoryInput, []memberrpc.Unreachable) {
 	cluster, params := a.proc.Cluster, url.Values{"tenant": {id}}
 	known := compactor.InventoryInput{DeletionDelay: a.proc.DeletionDelay, Limits: plan.Limits{
-		ShippedUpTo: cluster.ShippedUpTo(), OutOfOrderTimeWindow: a.proc.Limits.OutOfOrderTimeWindow(id), Retention: a.proc.Limits.RetentionPeriod(id),
-		RetentionGracePeriod: a.proc.Limits.RetentionGracePeriod(id), Replicas: cluster.Replicas(), RewriteDelay: plan.DefaultRewriteDelay,
+		ShippedUpTo:          cluster.ShippedUpTo(),
+		OutOfOrderTimeWindow: a.proc.Limits.OutOfOrderTimeWindow(id),
+		Retention:            a.proc.Limits.RetentionPeriod(id),
+		RetentionGracePeriod: a.proc.Limits.RetentionGracePeriod(id),
+		Replicas:             cluster.Replicas(),
+		RewriteDelay:         plan.DefaultRewriteDelay,
 	}}
 
 	unshipped, missing := memberrpc.CallAll(ctx, a.proc.Members, unshippedMethod, params, ring.RoleIngester)
@@ -112,7 +116,11 @@ func (a *API) collectBlockState(ctx context.Context, id string) (compactor.Inven
 func forgottenWithDataLoss(entries []ring.Entry) (missing []memberrpc.Unreachable) {
 	for _, e := range entries {
 		if f := e.Forgotten; f != nil && f.LossAccepted {
-			missing = append(missing, memberrpc.Unreachable{Member: e.ID(), Zone: f.Zone, Reason: "the ingester was removed from the ring; samples that only it held are lost"})
+			missing = append(missing, memberrpc.Unreachable{
+				Member: e.ID(),
+				Zone:   f.Zone,
+				Reason: "the ingester was removed from the ring; samples that only it held are lost",
+			})
 		}
 	}
 	return missing
@@ -127,7 +135,8 @@ func timeParameter(r *http.Request, name string, fallback int64) (int64, error) 
 	}
 	ms, err := strconv.ParseInt(text, 10, 64)
 	if err != nil {
-		return 0, errkind.New(errkind.Invalid, "parameter %s is %q; must be milliseconds since the Unix epoch", name, text)
+		return 0, errkind.New(errkind.Invalid,
+			"parameter %s is %q; must be milliseconds since the Unix epoch", name, text)
 	}
 	return ms, nil
 }

@@ -79,9 +79,11 @@ func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
 		cluster.Health = singleNodeHealth(cluster.Members[0])
 	} else {
 		cluster.Health = snapshot.Health(conditionOf(cluster.Members))
-		peers := slices.DeleteFunc(slices.Clone(cluster.Members), func(m ClusterMember) bool { return m.Member == cluster.Self })
+		peers := slices.DeleteFunc(slices.Clone(cluster.Members),
+			func(m ClusterMember) bool { return m.Member == cluster.Self })
 		if len(peers) > 0 && !slices.ContainsFunc(peers, func(m ClusterMember) bool { return !m.unreachable() }) {
-			cluster.Summary += " Instance " + cluster.Self + " cannot reach any other instance, so it may be the one that is isolated."
+			cluster.Summary += " Instance " + cluster.Self +
+				" cannot reach any other instance, so it may be the one that is isolated."
 		}
 	}
 
@@ -92,7 +94,9 @@ func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
 
 // collectHealth requests the health of all members. It also returns the ring snapshot from before
 // the requests, or nil on a single node. The caller must still compute cluster.Health.
-func (a *API) collectHealth(ctx context.Context) (cluster ClusterHealth, snapshot *ring.Ring, responses []memberrpc.Response[ProcessHealth]) {
+func (a *API) collectHealth(ctx context.Context) (
+	cluster ClusterHealth, snapshot *ring.Ring, responses []memberrpc.Response[ProcessHealth],
+) {
 	cluster = ClusterHealth{ReplicationFactor: 1, Quorum: 1}
 	if a.proc.Gossip == nil {
 		cluster.Members = []ClusterMember{a.singleNodeMember()}
@@ -104,13 +108,16 @@ func (a *API) collectHealth(ctx context.Context) (cluster ClusterHealth, snapsho
 	}
 
 	now := strconv.FormatInt(time.Now().UnixMilli(), 10)
-	responses, cluster.Missing = memberrpc.CallAll(ctx, a.proc.Members, healthMethod, url.Values{callerTimeParam: {now}})
+	responses, cluster.Missing = memberrpc.CallAll(ctx, a.proc.Members, healthMethod,
+		url.Values{callerTimeParam: {now}})
 	for i := range cluster.Members {
 		m := &cluster.Members[i]
-		if at := slices.IndexFunc(responses, func(s memberrpc.Response[ProcessHealth]) bool { return s.Member == m.Member }); at >= 0 {
+		if at := slices.IndexFunc(responses,
+			func(s memberrpc.Response[ProcessHealth]) bool { return s.Member == m.Member }); at >= 0 {
 			m.Health = &responses[at].Value
 		}
-		if at := slices.IndexFunc(cluster.Missing, func(s memberrpc.Unreachable) bool { return s.Member == m.Member }); at >= 0 {
+		if at := slices.IndexFunc(cluster.Missing,
+			func(s memberrpc.Unreachable) bool { return s.Member == m.Member }); at >= 0 {
 			m.CallError = cluster.Missing[at].Reason
 		}
 	}
@@ -139,7 +146,9 @@ func (a *API) syncRing(ctx context.Context, responses []memberrpc.Response[Proce
 
 // singleNodeMember describes this process if it runs as a single node.
 func (a *API) singleNodeMember() ClusterMember {
-	m := ClusterMember{State: ring.Active, Version: a.proc.Version, Ownership: 1, Alive: true, LastSeen: time.Now().UnixMilli()}
+	m := ClusterMember{
+		State: ring.Active, Version: a.proc.Version, Ownership: 1, Alive: true, LastSeen: time.Now().UnixMilli(),
+	}
 	m.HTTPAddress = a.proc.HTTPAddress()
 	m.Roles = a.proc.Roles
 	return m
@@ -148,12 +157,22 @@ func (a *API) singleNodeMember() ClusterMember {
 // singleNodeHealth returns the health summary of a single node, which has no ring to compute it.
 func singleNodeHealth(m ClusterMember) ring.Health {
 	if m.Health == nil {
-		return ring.Health{Level: ring.LevelBad, Summary: "The health of this instance is unknown: " + m.CallError + ".", Reasons: []string{m.CallError}}
+		return ring.Health{
+			Level:   ring.LevelBad,
+			Summary: "The health of this instance is unknown: " + m.CallError + ".",
+			Reasons: []string{m.CallError},
+		}
 	}
 	if m.Health.RejectsWrites != "" { // addFailingChecks adds the cause.
-		return ring.Health{Level: ring.LevelBad, Summary: "Writes are failing. Clients retry them.", Reasons: []string{}}
+		return ring.Health{
+			Level: ring.LevelBad, Summary: "Writes are failing. Clients retry them.", Reasons: []string{},
+		}
 	}
-	return ring.Health{Level: ring.LevelOK, Summary: "Single node without replication. During a restart, remote-write clients buffer samples and retry.", Reasons: []string{}}
+	return ring.Health{
+		Level:   ring.LevelOK,
+		Summary: "Single node without replication. During a restart, remote-write clients buffer samples and retry.",
+		Reasons: []string{},
+	}
 }
 
 // describeMembers converts ring members to their representation in the cluster health response. It
@@ -162,8 +181,18 @@ func describeMembers(known []gossip.RingMember, recipients []ring.Member) (membe
 	for _, m := range known {
 		if slices.ContainsFunc(recipients, func(a ring.Member) bool { return a.ID == m.ID }) {
 			members = append(members, ClusterMember{
-				Member: m.ID, Zone: m.EffectiveZone, Roles: m.Roles, State: m.State, Version: m.Version, Address: m.Address,
-				HTTPAddress: m.HTTPAddress, Alive: m.Alive, LastSeen: m.Seen, Ownership: m.Share, ShippedUpTo: m.ShippedUpTo, NotForgotten: m.NotForgotten,
+				Member:       m.ID,
+				Zone:         m.EffectiveZone,
+				Roles:        m.Roles,
+				State:        m.State,
+				Version:      m.Version,
+				Address:      m.Address,
+				HTTPAddress:  m.HTTPAddress,
+				Alive:        m.Alive,
+				LastSeen:     m.Seen,
+				Ownership:    m.Share,
+				ShippedUpTo:  m.ShippedUpTo,
+				NotForgotten: m.NotForgotten,
 			})
 		}
 	}

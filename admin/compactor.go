@@ -34,7 +34,8 @@ func (a *API) forwardToOwner(method memberrpc.Method[memberrpc.HTTPResponse], lo
 
 		response, err := memberrpc.Call(r.Context(), a.proc.Members, owner, method, r.Form)
 		if err != nil {
-			errkind.WriteError(w, errkind.New(errkind.Unavailable, "tenant %s is owned by compactor %s, which is unreachable: %w", id, owner.ID, err))
+			errkind.WriteError(w, errkind.New(errkind.Unavailable,
+				"tenant %s is owned by compactor %s, which is unreachable: %w", id, owner.ID, err))
 			return
 		}
 		response.CopyTo(w)

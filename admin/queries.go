@@ -24,9 +24,10 @@ const (
 // registerQueryHandlers serves the requests of other members about the queries of this instance.
 func (a *API) registerQueryHandlers() {
 	queries := a.proc.Queries
-	memberrpc.Handle(a.proc.Members, runningQueriesMethod, func(_ context.Context, p url.Values) ([]activity.Running, error) {
-		return queries.Running(p.Get("tenant"), p.Get("id")), nil
-	})
+	memberrpc.Handle(a.proc.Members,
+		runningQueriesMethod, func(_ context.Context, p url.Values) ([]activity.Running, error) {
+			return queries.Running(p.Get("tenant"), p.Get("id")), nil
+		})
 	memberrpc.Handle(a.proc.Members, topQueriesMethod, func(_ context.Context, p url.Values) ([]activity.Heavy, error) {
 		return queries.Heavy(p.Get("tenant")), nil
 	})
@@ -45,7 +46,8 @@ type runningQueriesResponse struct {
 // on all queriers and rulers.
 func (a *API) RunningQueries(ctx context.Context, r *http.Request, tenantID string) (any, error) {
 	params := url.Values{"tenant": {tenantID}, "id": {r.FormValue("id")}}
-	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, runningQueriesMethod, params, ring.RoleQuerier, ring.RoleRuler)
+	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, runningQueriesMethod, params,
+		ring.RoleQuerier, ring.RoleRuler)
 	lists := make([][]activity.Running, len(responses))
 	for i, response := range responses {
 		for j := range response.Value {
@@ -76,7 +78,8 @@ func (a *API) TopQueries(ctx context.Context, r *http.Request, tenantID string) 
 		}
 	}
 
-	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, topQueriesMethod, url.Values{"tenant": {tenantID}}, ring.RoleQuerier, ring.RoleRuler)
+	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, topQueriesMethod, url.Values{"tenant": {tenantID}},
+		ring.RoleQuerier, ring.RoleRuler)
 	lists := make([][]activity.Heavy, len(responses))
 	for i, response := range responses {
 		lists[i] = response.Value
@@ -89,7 +92,8 @@ func (a *API) TopQueries(ctx context.Context, r *http.Request, tenantID string) 
 // querier or ruler runs it.
 func (a *API) StopQuery(ctx context.Context, r *http.Request, tenantID string) (any, error) {
 	id := r.PathValue("id")
-	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, stopQueriesMethod, url.Values{"tenant": {tenantID}, "id": {id}}, ring.RoleQuerier, ring.RoleRuler)
+	responses, missing := memberrpc.CallAll(ctx, a.proc.Members, stopQueriesMethod,
+		url.Values{"tenant": {tenantID}, "id": {id}}, ring.RoleQuerier, ring.RoleRuler)
 	stopped := 0
 	for _, response := range responses {
 		stopped += response.Value
@@ -100,8 +104,9 @@ func (a *API) StopQuery(ctx context.Context, r *http.Request, tenantID string) (
 		a.proc.QueryLog.Info("query stopped by request", "id", id, "queries", stopped)
 		return map[string]int{"stopped": stopped}, nil
 	case len(missing) > 0:
-		return nil, errkind.New(errkind.Unavailable, "query %q not found on any reachable querier or ruler; %s is unreachable: %s", id,
-			missing[0].Member, missing[0].Reason)
+		return nil, errkind.New(errkind.Unavailable,
+			"query %q not found on any reachable querier or ruler; %s is unreachable: %s",
+			id, missing[0].Member, missing[0].Reason)
 	}
 
 	ofTenant := ""

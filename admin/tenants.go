@@ -47,9 +47,12 @@ func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Rep
 	}
 
 	if tenantID := params.Get("tenant"); tenantID != "" {
-		report.Written = slices.DeleteFunc(report.Written, func(u ingester.TenantUsage) bool { return u.Tenant != tenantID })
-		report.Rejected = slices.DeleteFunc(report.Rejected, func(r distributor.TenantRejections) bool { return r.Tenant != tenantID })
-		report.Stored = slices.DeleteFunc(report.Stored, func(s compactor.TenantSize) bool { return s.Tenant != tenantID })
+		report.Written = slices.DeleteFunc(report.Written,
+			func(u ingester.TenantUsage) bool { return u.Tenant != tenantID })
+		report.Rejected = slices.DeleteFunc(report.Rejected,
+			func(r distributor.TenantRejections) bool { return r.Tenant != tenantID })
+		report.Stored = slices.DeleteFunc(report.Stored,
+			func(s compactor.TenantSize) bool { return s.Tenant != tenantID })
 	}
 	return report, nil
 }
@@ -58,7 +61,8 @@ func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Rep
 func sinceParameter(params url.Values) (time.Duration, error) {
 	lookback, err := duration.Parse(cmp.Or(params.Get("since"), "1h"))
 	if err != nil || lookback <= 0 || lookback > 24*time.Hour {
-		return 0, errkind.New(errkind.Invalid, "parameter since is %q; must be a positive duration of at most 24h", params.Get("since"))
+		return 0, errkind.New(errkind.Invalid, "parameter since is %q; must be a positive duration of at most 24h",
+			params.Get("since"))
 	}
 	return lookback, nil
 }
@@ -89,9 +93,11 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 	limit, err := strconv.Atoi(cmp.Or(r.FormValue("limit"), strconv.Itoa(defaultTenants)))
 	switch {
 	case err != nil || limit < 1 || limit > maxTenants:
-		err = errkind.New(errkind.Invalid, "parameter limit is %q; must be between 1 and %d", r.FormValue("limit"), maxTenants)
+		err = errkind.New(errkind.Invalid, "parameter limit is %q; must be between 1 and %d",
+			r.FormValue("limit"), maxTenants)
 	case !slices.Contains(usage.Orders(), strings.TrimPrefix(order, "-")):
-		err = errkind.New(errkind.Invalid, "parameter sort is %q; must be one of %s", order, strings.Join(usage.Orders(), ", "))
+		err = errkind.New(errkind.Invalid, "parameter sort is %q; must be one of %s",
+			order, strings.Join(usage.Orders(), ", "))
 	case tenantID != "":
 		err = tenant.ValidateID(tenantID)
 	}
@@ -122,6 +128,10 @@ func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (an
 	found := usage.Find(all, r.FormValue("find"))
 	usage.Sort(found, order)
 	return TenantList{
-		Total: usage.Sum(all), Found: len(found), Tenants: found[:min(limit, len(found))], Since: since, Missing: missing,
+		Total:   usage.Sum(all),
+		Found:   len(found),
+		Tenants: found[:min(limit, len(found))],
+		Since:   since,
+		Missing: missing,
 	}, nil
 }

@@ -43,14 +43,27 @@ func (a *API) ServeUserLimits(w http.ResponseWriter, r *http.Request) {
 	}
 	v := a.proc.Limits.Values(id)
 	errkind.WriteJSON(w, http.StatusOK, userLimits{
-		RetentionSeconds: int64(v.RetentionPeriod.Seconds()), IngestionRate: v.IngestionRate, IngestionBurstSize: a.proc.Limits.IngestionBurstSize(id),
-		MaxSeries: v.MaxGlobalSeriesPerUser, MaxExemplars: v.MaxExemplarsPerUser, MaxFetchedSeries: v.MaxFetchedSeriesPerQuery,
-		MaxFetchedBytes: v.MaxFetchedChunkBytesPerQuery, MaxRuleGroupsPerTenant: v.MaxRuleGroupsPerTenant, MaxRulesPerRuleGroup: v.MaxRulesPerRuleGroup,
+		RetentionSeconds:       int64(v.RetentionPeriod.Seconds()),
+		IngestionRate:          v.IngestionRate,
+		IngestionBurstSize:     a.proc.Limits.IngestionBurstSize(id),
+		MaxSeries:              v.MaxGlobalSeriesPerUser,
+		MaxExemplars:           v.MaxExemplarsPerUser,
+		MaxFetchedSeries:       v.MaxFetchedSeriesPerQuery,
+		MaxFetchedBytes:        v.MaxFetchedChunkBytesPerQuery,
+		MaxRuleGroupsPerTenant: v.MaxRuleGroupsPerTenant,
+		MaxRulesPerRuleGroup:   v.MaxRulesPerRuleGroup,
 
-		MaxRequestBytes: v.MaxRequestBytes, MaxLabelNamesPerSeries: v.MaxLabelNamesPerSeries, MaxLabelNameLength: v.MaxLabelNameLength,
-		MaxLabelValueLength: v.MaxLabelValueLength, MaxNativeHistogramBuckets: v.MaxNativeHistogramBuckets, MaxMetadata: v.MaxMetadataPerUser,
-		MaxQueuedQueries: v.MaxQueuedQueries, MaxDeletions: v.MaxDeletions,
-		OutOfOrderTimeWindowSeconds: int64(v.OutOfOrderTimeWindow.Seconds()), CreationGracePeriodSeconds: int64(v.CreationGracePeriod.Seconds()),
-		MaxQueryLengthSeconds: int64(v.MaxQueryLength.Seconds()), RuleQueryOffsetSeconds: int64(v.RuleQueryOffset.Seconds()),
+		MaxRequestBytes:             v.MaxRequestBytes,
+		MaxLabelNamesPerSeries:      v.MaxLabelNamesPerSeries,
+		MaxLabelNameLength:          v.MaxLabelNameLength,
+		MaxLabelValueLength:         v.MaxLabelValueLength,
+		MaxNativeHistogramBuckets:   v.MaxNativeHistogramBuckets,
+		MaxMetadata:                 v.MaxMetadataPerUser,
+		MaxQueuedQueries:            v.MaxQueuedQueries,
+		MaxDeletions:                v.MaxDeletions,
+		OutOfOrderTimeWindowSeconds: int64(v.OutOfOrderTimeWindow.Seconds()),
+		CreationGracePeriodSeconds:  int64(v.CreationGracePeriod.Seconds()),
+		MaxQueryLengthSeconds:       int64(v.MaxQueryLength.Seconds()),
+		RuleQueryOffsetSeconds:      int64(v.RuleQueryOffset.Seconds()),
 	})
 }

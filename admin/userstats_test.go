@@ -32,12 +32,14 @@ func TestUserStats(t *testing.T) {
 	}))
 	get := func(id string) *httptest.ResponseRecorder {
 		w := httptest.NewRecorder()
-		h.ServeHTTP(w, httptest.NewRequestWithContext(tenant.WithID(t.Context(), id), http.MethodGet, "/api/v1/user_stats", nil))
+		h.ServeHTTP(w,
+			httptest.NewRequestWithContext(tenant.WithID(t.Context(), id), http.MethodGet, "/api/v1/user_stats", nil))
 		return w
 	}
 	a := get("a")
 	require.Equal(t, http.StatusOK, a.Code)
-	require.JSONEq(t, `{"ingestionRate":0.75,"numSeries":2,"APIIngestionRate":0.5,"RuleIngestionRate":0.25}`, a.Body.String())
+	require.JSONEq(t, `{"ingestionRate":0.75,"numSeries":2,"APIIngestionRate":0.5,"RuleIngestionRate":0.25}`,
+		a.Body.String())
 	b := get("b")
 	require.Equal(t, http.StatusServiceUnavailable, b.Code)
 	require.Equal(t, "3", b.Header().Get("Retry-After"))

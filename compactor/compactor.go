@@ -168,7 +168,8 @@ func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (Tenant
 		return TenantStatus{}, errkind.Wrap(errkind.Invalid, err)
 	}
 	if owner, here := c.cluster.Owner(tenantID); !here {
-		return TenantStatus{}, errkind.New(errkind.Misdirected, "tenant %s is compacted by %s: send the request to that instance", tenantID, owner)
+		return TenantStatus{}, errkind.New(errkind.Misdirected,
+			"tenant %s is compacted by %s: send the request to that instance", tenantID, owner)
 	}
 
 	m, err := c.manifests.Refresh(ctx, tenantID)
@@ -257,11 +258,17 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.Concurrency, "compactor.concurrency", 2,
-		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one core and up to 512 MiB of memory, plus up to 2 GiB for label names and values. Half of the workers are reserved for merging the blocks of two-hour ranges, so that longer jobs, such as merging a whole day, do not delay them.")
+		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one core and up to 512 MiB of "+
+			"memory, plus up to 2 GiB for label names and values. Half of the workers are reserved for merging the "+
+			"blocks of two-hour ranges, so that longer jobs, such as merging a whole day, do not delay them.")
 	duration.Var(f, &c.Interval, "compactor.interval", 5*time.Minute,
-		"Interval between checks of each tenant's blocks for compaction, rewrites and retention. A tenant is also checked as soon as this process changes its blocks. 0 disables the checks, except on POST /compactor/run. Use 0 while a Cortex, Mimir or Thanos compactor works on the same bucket.")
+		"Interval between checks of each tenant's blocks for compaction, rewrites and retention. A tenant is also "+
+			"checked as soon as this process changes its blocks. 0 disables the checks, except on POST "+
+			"/compactor/run. Use 0 while a Cortex, Mimir or Thanos compactor works on the same bucket.")
 	bytesize.Var(f, &c.MaxIndexBytes, "compactor.max-index-bytes", plan.DefaultMaxIndexBytes,
-		"Maximum index size of a compacted block, in bytes. It is checked against an estimate and again while the index is written. Blocks that would produce a larger index are not compacted. The index format is limited to 64 GiB.")
+		"Maximum index size of a compacted block, in bytes. It is checked against an estimate and again while the "+
+			"index is written. Blocks that would produce a larger index are not compacted. The index format is "+
+			"limited to 64 GiB.")
 	c.MaxSymbolBytes, c.RewriteDelay = merge.DefaultSymbolBytes, plan.DefaultRewriteDelay
 	c.Repair.RegisterFlags(f)
 }
@@ -273,11 +280,12 @@ func (c *Config) Validate() error {
 		errs = append(errs, fmt.Errorf("concurrency is %d; must be at least 2", c.Concurrency))
 	}
 	if c.Interval != 0 && c.Interval < time.Second {
-		errs = append(errs, fmt.Errorf("interval is %v; must be at least 1s, such as 5m, or 0 to disable", duration.Text(c.Interval)))
+		errs = append(errs, fmt.Errorf("interval is %v; must be at least 1s, such as 5m, or 0 to disable",
+			duration.Text(c.Interval)))
 	}
 	if c.MaxIndexBytes < 1<<20 || c.MaxIndexBytes > 64<<30 {
-		errs = append(errs, fmt.Errorf("max_index_bytes is %d; must be between 1048576 and 68719476736, such as %d", c.MaxIndexBytes,
-			int64(plan.DefaultMaxIndexBytes)))
+		errs = append(errs, fmt.Errorf("max_index_bytes is %d; must be between 1048576 and 68719476736, such as %d",
+			c.MaxIndexBytes, int64(plan.DefaultMaxIndexBytes)))
 	}
 	return errors.Join(errs...)
 }

@@ -67,13 +67,19 @@ func TestFailingRangeDoesNotBlockOtherRanges(t *testing.T) {
 		skip    string
 	}{
 		"the bucket fails": {
-			func(merge.Job) error { return errkind.New(errkind.Unavailable, "no route to host") }, outcomeUnavailable, 30, time.Hour, "",
+			func(merge.Job) error {
+				return errkind.New(errkind.Unavailable, "no route to host")
+			}, outcomeUnavailable, 30, time.Hour, "",
 		},
 		"too large": {
-			func(merge.Job) error { return &merge.TooLarge{Subject: "symbols", Bytes: 2, Max: 1} }, outcomeTooLarge, 1, time.Hour, "failed",
+			func(merge.Job) error {
+				return &merge.TooLarge{Subject: "symbols", Bytes: 2, Max: 1}
+			}, outcomeTooLarge, 1, time.Hour, "failed",
 		},
 		"samples are lost": {
-			func(merge.Job) error { return &merge.OutputMismatch{Reasons: []string{"one sample"}} }, outcomeFault, 3, 130 * time.Minute, "failed",
+			func(merge.Job) error {
+				return &merge.OutputMismatch{Reasons: []string{"one sample"}}
+			}, outcomeFault, 3, 130 * time.Minute, "failed",
 		},
 		"a panic": {
 			func(merge.Job) error { panic("index out of range") }, outcomeFault, 3, 130 * time.Minute, "failed",
@@ -88,7 +94,9 @@ func TestFailingRangeDoesNotBlockOtherRanges(t *testing.T) {
 		},
 		"unconfirmed corruption": {
 			func(job merge.Job) error {
-				return &merge.CorruptInput{ULID: job.Inputs[0].ULID, File: "index", Err: errors.New("checksum"), Unconfirmed: true}
+				return &merge.CorruptInput{
+					ULID: job.Inputs[0].ULID, File: "index", Err: errors.New("checksum"), Unconfirmed: true,
+				}
 			}, outcomeUnavailable, maxUnconfirmed, 30 * time.Minute, "excluded",
 		},
 		"a missing input": {
@@ -140,7 +148,9 @@ func TestFailingRangeDoesNotBlockOtherRanges(t *testing.T) {
 func TestTransientFailuresAreRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newFixture(t, bucket.NewInMemory())
-		w.merger.setFault(func(context.Context, string, merge.Job) error { return errkind.New(errkind.Unavailable, "unavailable") })
+		w.merger.setFault(func(context.Context, string, merge.Job) error {
+			return errkind.New(errkind.Unavailable, "unavailable")
+		})
 		w.add("acme", 3, midnight(), midnight().Add(2*time.Hour))
 		w.start()
 		time.Sleep(2 * time.Hour)
@@ -275,7 +285,8 @@ func TestFailedManifestWriteIsRetried(t *testing.T) {
 				time.Sleep(2 * time.Minute)
 				require.Len(t, w.manifest("acme").Blocks, 1)
 				require.Len(t, w.merger.done(), 1)
-				require.EqualValues(t, 1, testutil.ToFloat64(w.metrics.jobs.WithLabelValues("range", string(outcomeDone))))
+				require.EqualValues(t, 1,
+					testutil.ToFloat64(w.metrics.jobs.WithLabelValues("range", string(outcomeDone))))
 			})
 		})
 	}

@@ -63,7 +63,11 @@ func slotSeries(t *testing.T, slot int64, replica int, all ledger) (out []blockg
 				last = at
 			}
 			s.Chunks = append(s.Chunks, blockgen.Chunk{
-				MinTime: from, MaxTime: last, Encoding: c.Encoding(), Data: slices.Clone(c.Bytes()), Samples: c.NumSamples(),
+				MinTime:  from,
+				MaxTime:  last,
+				Encoding: c.Encoding(),
+				Data:     slices.Clone(c.Bytes()),
+				Samples:  c.NumSamples(),
 			})
 		}
 		out = append(out, s)
@@ -97,7 +101,10 @@ func TestCorruptBlocksDoNotBlockCompaction(t *testing.T) {
 		slot := first + int64(i)*slotMillis
 		for replica := range replicas {
 			b, err := blockgen.Build(blockgen.Options{
-				ULID: blockgen.ULID(slot+slotMillis, uint64(n)), MinTime: slot, MaxTime: slot + slotMillis, SeriesIndex: true,
+				ULID:        blockgen.ULID(slot+slotMillis, uint64(n)),
+				MinTime:     slot,
+				MaxTime:     slot + slotMillis,
+				SeriesIndex: true,
 			}, slotSeries(t, slot, replica, all))
 			require.NoError(t, err)
 			if n++; n <= corrupt {
@@ -113,11 +120,15 @@ func TestCorruptBlocksDoNotBlockCompaction(t *testing.T) {
 		}
 	}
 	cfg := Config{
-		Dir: t.TempDir(), Writer: manifest.CompactorWriter + "test", Concurrency: 2, MaxIndexBytes: plan.DefaultMaxIndexBytes,
-		Repair: repair.Config{CorruptBlockRetention: repair.DefaultKeep},
+		Dir:           t.TempDir(),
+		Writer:        manifest.CompactorWriter + "test",
+		Concurrency:   2,
+		MaxIndexBytes: plan.DefaultMaxIndexBytes,
+		Repair:        repair.Config{CorruptBlockRetention: repair.DefaultKeep},
 	}
 	reg := prometheus.NewRegistry()
-	c, err := New(cfg, bkt, owner, &fakeLimits{}, &fakeCluster{}, func() time.Time { return now }, slog.New(slog.DiscardHandler), reg)
+	c, err := New(cfg, bkt, owner, &fakeLimits{}, &fakeCluster{}, func() time.Time { return now },
+		slog.New(slog.DiscardHandler), reg)
 	require.NoError(t, err)
 	s := c.Service()
 	require.NoError(t, s.Start(t.Context()))
@@ -166,8 +177,8 @@ func samplesOf(t *testing.T, bkt bucket.Bucket, m *manifest.Manifest) ledger {
 	log := slog.New(slog.DiscardHandler)
 	sidecars := indexbuild.New(indexbuild.Config{Dir: t.TempDir()}, bkt, nil, time.Now, log, nil)
 	cfg := reader.Config{ParallelBlocks: 4, DirectoryCacheBytes: 1 << 20, PageCacheBytes: 1 << 20}
-	local, err := reader.NewBucketSource(cfg, sidecars.Bucket(), sidecars, nil, budget.NewPool(budget.PoolConfig{Bytes: 64 << 20}, nil),
-		noFetchLimits{}, log, nil)
+	local, err := reader.NewBucketSource(cfg, sidecars.Bucket(), sidecars, nil,
+		budget.NewPool(budget.PoolConfig{Bytes: 64 << 20}, nil), noFetchLimits{}, log, nil)
 	require.NoError(t, err)
 	rd := reader.New(local)
 	defer func() {
@@ -317,8 +328,14 @@ func TestRepairAfterSuspend(t *testing.T) {
 		require.NotZero(t, made)
 		require.NoError(t, block.Delete(t.Context(), inner, "acme", made))
 	}}
-	cfg := Config{Dir: t.TempDir(), Writer: manifest.CompactorWriter + "test", Concurrency: 2, MaxIndexBytes: plan.DefaultMaxIndexBytes}
-	c, err := New(cfg, bkt, owner, &fakeLimits{}, &fakeCluster{}, func() time.Time { return now }, slog.New(slog.DiscardHandler), nil)
+	cfg := Config{
+		Dir:           t.TempDir(),
+		Writer:        manifest.CompactorWriter + "test",
+		Concurrency:   2,
+		MaxIndexBytes: plan.DefaultMaxIndexBytes,
+	}
+	c, err := New(cfg, bkt, owner, &fakeLimits{}, &fakeCluster{}, func() time.Time { return now },
+		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	m, err := owner.Refresh(t.Context(), "acme")
 	require.NoError(t, err)

@@ -159,10 +159,17 @@ func NewInventory(k InventoryInput, from, to int64) *Inventory {
 
 	m := k.Manifest
 	v := &Inventory{
-		Tenant: m.Tenant, Version: m.Version, Now: k.Now.UnixMilli(), Deleting: m.Deleting(),
-		Retention: k.Limits.Retention.Milliseconds(), RetentionGracePeriod: k.Limits.RetentionGracePeriod.Milliseconds(),
-		Lost: append([]manifest.LostRange{}, m.Lost...), Blocks: []ListedBlock{}, Running: []RunningJob{}, Jobs: []JobStatus{},
-		Unshipped: []IngesterData{},
+		Tenant:               m.Tenant,
+		Version:              m.Version,
+		Now:                  k.Now.UnixMilli(),
+		Deleting:             m.Deleting(),
+		Retention:            k.Limits.Retention.Milliseconds(),
+		RetentionGracePeriod: k.Limits.RetentionGracePeriod.Milliseconds(),
+		Lost:                 append([]manifest.LostRange{}, m.Lost...),
+		Blocks:               []ListedBlock{},
+		Running:              []RunningJob{},
+		Jobs:                 []JobStatus{},
+		Unshipped:            []IngesterData{},
 	}
 
 	in := func(r ingesterapi.TimeRange) bool { return r.MinTime < to && from < r.MaxTime }
@@ -207,11 +214,23 @@ func (k *InventoryInput) listed(b *manifest.Block, fate plan.Disposition) Listed
 	}
 
 	l := ListedBlock{
-		Disposition: fate, TimeRange: rangeOf(b), ULID: b.ULID, Level: b.Level, Series: b.Series, Samples: b.Samples,
-		Bytes: b.SizeBytes, Sources: len(b.Sources), Writer: b.Writer, AddedAt: b.AddedAt, OutOfOrder: b.OutOfOrder, Labels: b.Labels,
-		Shard: b.Shard, Deletions: len(k.Manifest.DeletionsOf(b)),
+		Disposition: fate,
+		TimeRange:   rangeOf(b),
+		ULID:        b.ULID,
+		Level:       b.Level,
+		Series:      b.Series,
+		Samples:     b.Samples,
+		Bytes:       b.SizeBytes,
+		Sources:     len(b.Sources),
+		Writer:      b.Writer,
+		AddedAt:     b.AddedAt,
+		OutOfOrder:  b.OutOfOrder,
+		Labels:      b.Labels,
+		Shard:       b.Shard,
+		Deletions:   len(k.Manifest.DeletionsOf(b)),
 	}
-	if retention, grace := k.Limits.Retention.Milliseconds(), k.Limits.RetentionGracePeriod.Milliseconds(); retention > 0 {
+	if retention, grace := k.Limits.Retention.Milliseconds(),
+		k.Limits.RetentionGracePeriod.Milliseconds(); retention > 0 {
 		l.ExpiresAt = max(b.MaxTime+retention, k.Now.UnixMilli()-b.ExpiredFor) + grace
 	}
 	return l
@@ -223,8 +242,9 @@ func (k *InventoryInput) warnings(held []IngesterData) []string {
 	warnings := []string{}
 	for _, h := range held {
 		for _, b := range h.Corrupt {
-			warnings = append(warnings, fmt.Sprintf("block %s could not be read on the disk of %s and is not in the bucket: %s", b.ULID,
-				cmp.Or(h.Member, "this ingester"), b.Reason))
+			warnings = append(warnings,
+				fmt.Sprintf("block %s could not be read on the disk of %s and is not in the bucket: %s",
+					b.ULID, cmp.Or(h.Member, "this ingester"), b.Reason))
 		}
 	}
 
@@ -262,7 +282,9 @@ func (k *InventoryInput) removed() []Removal {
 	}
 	places, all := map[group]int{}, []Removal{}
 	for _, r := range k.Manifest.Removed {
-		g := group{at: r.RemovedAt, until: max(r.KeepUntil, r.RemovedAt+k.DeletionDelay.Milliseconds()), dropped: r.Dropped}
+		g := group{
+			at: r.RemovedAt, until: max(r.KeepUntil, r.RemovedAt+k.DeletionDelay.Milliseconds()), dropped: r.Dropped,
+		}
 		var by *manifest.Block
 		if !r.Dropped {
 			by = cmp.Or(sources[r.ULID], swaps[r.RemovedAt])

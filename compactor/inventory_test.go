@@ -37,7 +37,8 @@ func TestInventoryFromCompactorView(t *testing.T) {
 		var view *View
 		require.NoError(t, json.Unmarshal(text, &view))
 		require.Equal(t, w.View("acme"), view)
-		v := NewInventory(InventoryInput{Manifest: w.manifest("acme"), Now: time.Now(), View: view}, math.MinInt64, math.MaxInt64)
+		v := NewInventory(InventoryInput{Manifest: w.manifest("acme"), Now: time.Now(), View: view},
+			math.MinInt64, math.MaxInt64)
 		require.Len(t, v.Blocks, 4)
 		require.Len(t, v.Jobs, 1)
 		require.Equal(t, w.status("acme").Jobs, v.Jobs)
@@ -53,8 +54,14 @@ func TestInventoryFromCompactorView(t *testing.T) {
 func listedBlock(n byte, from, to int64) manifest.Block {
 	id := ulid.ULID{15: n}
 	return manifest.Block{
-		ULID: id, MinTime: from * slotMillis, MaxTime: to * slotMillis, Level: 1, Sources: []ulid.ULID{id}, Samples: 10, SizeBytes: 100,
-		Writer: "ingester/a",
+		ULID:      id,
+		MinTime:   from * slotMillis,
+		MaxTime:   to * slotMillis,
+		Level:     1,
+		Sources:   []ulid.ULID{id},
+		Samples:   10,
+		SizeBytes: 100,
+		Writer:    "ingester/a",
 	}
 }
 
@@ -64,7 +71,8 @@ func slots(from, to int64) ingesterapi.TimeRange {
 
 func TestInventory(t *testing.T) {
 	merged := listedBlock(3, 12, 24)
-	merged.Writer, merged.AddedAt, merged.Level, merged.Sources = "compactor/a", 30*slotMillis, 3, []ulid.ULID{{15: 1}, {15: 2}}
+	merged.Writer, merged.AddedAt, merged.Level, merged.Sources = "compactor/a", 30*slotMillis, 3,
+		[]ulid.ULID{{15: 1}, {15: 2}}
 	m := &manifest.Manifest{
 		Tenant: "acme", Version: 7, Blocks: []manifest.Block{listedBlock(9, 0, 6), merged, listedBlock(4, 24, 25)},
 		Removed: []manifest.RemovedBlock{
@@ -74,10 +82,15 @@ func TestInventory(t *testing.T) {
 		},
 	}
 	k := InventoryInput{
-		Manifest: m, Now: time.UnixMilli(31 * slotMillis), DeletionDelay: 2 * time.Hour, View: &View{Incomplete: map[ulid.ULID]string{}},
+		Manifest:      m,
+		Now:           time.UnixMilli(31 * slotMillis),
+		DeletionDelay: 2 * time.Hour,
+		View:          &View{Incomplete: map[ulid.ULID]string{}},
 		Unshipped: []IngesterData{{Member: "a-0", Unshipped: ingesterapi.Unshipped{
 			Memory: slots(30, 31),
-			Blocks: []ingesterapi.LocalBlock{{ULID: ulid.ULID{15: 4}}, {ULID: ulid.ULID{15: 5}, TimeRange: slots(25, 30)}},
+			Blocks: []ingesterapi.LocalBlock{
+				{ULID: ulid.ULID{15: 4}}, {ULID: ulid.ULID{15: 5}, TimeRange: slots(25, 30)},
+			},
 		}}},
 	}
 	v := NewInventory(k, math.MinInt64, math.MaxInt64)
@@ -86,8 +99,12 @@ func TestInventory(t *testing.T) {
 	require.Equal(t, []ingesterapi.TimeRange{slots(6, 12)}, v.Gaps)
 	require.Equal(t, []Removal{
 		{
-			RemovedAt: merged.AddedAt, ObjectsUntil: 31 * slotMillis, ReplacedBy: &merged.ULID, TimeRange: slots(12, 24), Total: 2,
-			Blocks: []ulid.ULID{{15: 1}, {15: 7}},
+			RemovedAt:    merged.AddedAt,
+			ObjectsUntil: 31 * slotMillis,
+			ReplacedBy:   &merged.ULID,
+			TimeRange:    slots(12, 24),
+			Total:        2,
+			Blocks:       []ulid.ULID{{15: 1}, {15: 7}},
 		},
 		{RemovedAt: 5, ObjectsUntil: 5 + slotMillis, Dropped: true, Total: 1, Blocks: []ulid.ULID{{15: 8}}},
 	}, v.Removed)
@@ -102,13 +119,16 @@ func TestInventory(t *testing.T) {
 
 	k.View.Incomplete[merged.ULID] = "index"
 	v = NewInventory(k, math.MinInt64, math.MaxInt64)
-	require.Equal(t, plan.Disposition{State: DispositionCorrupt, Reason: "objects of the block are missing: index"}, v.Blocks[1].Disposition)
+	require.Equal(t, plan.Disposition{State: DispositionCorrupt, Reason: "objects of the block are missing: index"},
+		v.Blocks[1].Disposition)
 	require.Equal(t, []string{"corrupt blocks in the bucket: 1"}, v.Warnings)
 
 	k.View = nil
 	k.Unshipped[0].Corrupt = []ingesterapi.LocalBlock{{ULID: ulid.ULID{15: 6}, Reason: "bad index"}}
 	v = NewInventory(k, 0, 1)
-	require.Equal(t, []string{"block 00000000000000000000000006 could not be read on the disk of a-0 and is not in the bucket: bad index"}, v.Warnings)
+	require.Equal(t, []string{
+		"block 00000000000000000000000006 could not be read on the disk of a-0 and is not in the bucket: bad index",
+	}, v.Warnings)
 	require.False(t, v.Compared, "the bucket has not been checked yet")
 }
 

@@ -204,7 +204,8 @@ func (c *Compactor) runJob(ctx context.Context, a *jobRun) (err error) {
 // directly, or recover has no effect.
 func (c *Compactor) recoverPanic(operation, tenantID string, err *error) {
 	if p := recover(); p != nil {
-		c.log.Error("panic while compacting", "operation", operation, "tenant", tenantID, "panic", p, "stack", string(debug.Stack()))
+		c.log.Error("panic while compacting", "operation", operation, "tenant", tenantID, "panic", p,
+			"stack", string(debug.Stack()))
 		*err = fmt.Errorf("panic: %v", p)
 	}
 }
@@ -303,10 +304,10 @@ func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	}
 
 	c.metrics.count(res)
-	c.log.Info("blocks compacted", "tenant", id, "kind", a.job.Kind, "block", res.Block.ULID, "inputs", len(a.job.Blocks),
-		"min_time", time.UnixMilli(a.job.MinTime).UTC(), "max_time", time.UnixMilli(a.job.MaxTime).UTC(),
-		"samples", res.OutputSamples, "duplicates", res.Duplicates, "deleted", res.Deleted, "bytes", res.Block.SizeBytes,
-		"duration", c.now().Sub(a.began))
+	c.log.Info("blocks compacted", "tenant", id, "kind", a.job.Kind, "block", res.Block.ULID,
+		"inputs", len(a.job.Blocks), "min_time", time.UnixMilli(a.job.MinTime).UTC(),
+		"max_time", time.UnixMilli(a.job.MaxTime).UTC(), "samples", res.OutputSamples, "duplicates", res.Duplicates,
+		"deleted", res.Deleted, "bytes", res.Block.SizeBytes, "duration", c.now().Sub(a.began))
 	return nil
 }
 
@@ -318,7 +319,9 @@ func newBlockID(now time.Time) (ulid.ULID, error) {
 	return id, nil
 }
 
-func (c *Compactor) mergeBlocks(ctx context.Context, tenantID string, job merge.Job, p *merge.Progress) (*merge.Result, error) {
+func (c *Compactor) mergeBlocks(
+	ctx context.Context, tenantID string, job merge.Job, p *merge.Progress,
+) (*merge.Result, error) {
 	return merge.Run(ctx, c.cfg.mergeConfig(), c.bkt, tenantID, job, p)
 }
 

@@ -35,26 +35,41 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 	}
 	m := &metrics{
 		scans: counter("duramen_compactor_scans_total",
-			"Total number of scans of a tenant's blocks for compaction work. If it stops increasing, no compaction or retention runs."),
+			"Total number of scans of a tenant's blocks for compaction work. If it stops increasing, no compaction "+
+				"or retention runs."),
 		scanFailures: counter("duramen_compactor_scan_failures_total",
-			"Total number of failed scans of a tenant's blocks. A scan fails if the bucket is unavailable or the manifest is unreadable."),
+			"Total number of failed scans of a tenant's blocks. A scan fails if the bucket is unavailable or the "+
+				"manifest is unreadable."),
 		jobs: vec("duramen_compactor_jobs_total",
-			"Total number of finished compaction jobs, by kind and outcome. Harmless outcomes are stale (the job was no longer needed), moved (another instance now compacts the tenant) and stopped (shutdown). Failures are conflict (two instances work on the same tenant), unavailable (the bucket or the disk failed), corrupt and repaired (an input block was corrupt), too_large (the tenant has too many series) and fault (a bug or hardware fault that should be reported).", "kind", "outcome"),
+			"Total number of finished compaction jobs, by kind and outcome. Harmless outcomes are stale (the job was "+
+				"no longer needed), moved (another instance now compacts the tenant) and stopped (shutdown). "+
+				"Failures are conflict (two instances work on the same tenant), unavailable (the bucket or the disk "+
+				"failed), corrupt and repaired (an input block was corrupt), too_large (the tenant has too many "+
+				"series) and fault (a bug or hardware fault that should be reported).", "kind", "outcome"),
 		jobSeconds: f.NewHistogramVec(prometheus.HistogramOpts{
-			Name:    "duramen_compactor_job_duration_seconds",
-			Help:    "Duration of compaction jobs in seconds, including failed jobs. It grows with block size and bucket latency.",
+			Name: "duramen_compactor_job_duration_seconds",
+			Help: "Duration of compaction jobs in seconds, including failed jobs. It grows with block size and " +
+				"bucket latency.",
 			Buckets: prometheus.ExponentialBuckets(0.1, 4, 9), // 100 ms to 109 min
 		}, []string{"kind"}),
 		samples: vec("duramen_compactor_samples_total",
-			"Total number of samples processed by compaction, by kind. The kind is input (read), output (written), duplicate (dropped because another replica has the sample) or deleted (removed by a series deletion). If duplicate does not increase, replicas are not being deduplicated.", "kind"),
+			"Total number of samples processed by compaction, by kind. The kind is input (read), output (written), "+
+				"duplicate (dropped because another replica has the sample) or deleted (removed by a series "+
+				"deletion). If duplicate does not increase, replicas are not being deduplicated.", "kind"),
 		conflicts: counter("duramen_compactor_conflicting_samples_total",
-			"Total number of timestamps at which compacted blocks had different values for the same series. One value is kept. Conflicts occur if several remote-write clients send the same series, such as a Prometheus HA pair without deduplication."),
+			"Total number of timestamps at which compacted blocks had different values for the same series. One "+
+				"value is kept. Conflicts occur if several remote-write clients send the same series, such as a "+
+				"Prometheus HA pair without deduplication."),
 		repairs: vec("duramen_compactor_repairs_total",
-			"Total number of repair attempts for corrupt blocks, by outcome. Any increase means that the bucket has corrupt objects. The log and the repair report list the lost data.", "outcome"),
+			"Total number of repair attempts for corrupt blocks, by outcome. Any increase means that the bucket has "+
+				"corrupt objects. The log and the repair report list the lost data.", "outcome"),
 		expired: counter("duramen_compactor_expired_blocks_total",
-			"Total number of blocks removed from a manifest because all their samples were older than the tenant's retention. A sudden increase means that a retention period was shortened."),
+			"Total number of blocks removed from a manifest because all their samples were older than the tenant's "+
+				"retention. A sudden increase means that a retention period was shortened."),
 		expiredEarly: counter("duramen_compactor_expired_early_blocks_total",
-			"Total number of blocks past the tenant's retention that were removed before the end of limits.retention_grace_period. Any increase means that the disk of the bucket is nearly full, and that a retention set by mistake cannot be undone."),
+			"Total number of blocks past the tenant's retention that were removed before the end of "+
+				"limits.retention_grace_period. Any increase means that the disk of the bucket is nearly full, and "+
+				"that a retention set by mistake cannot be undone."),
 	}
 
 	c.registerGauges(reg)
@@ -85,7 +100,10 @@ func (m *metrics) count(r *merge.Result) {
 func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_compactor_oldest_uncompacted_range_age_seconds",
-		Help: "Compaction lag in seconds: the longest time that any tenant's blocks have been due for compaction, or that checks of a tenant's blocks have been failing. It is 0 if there is no backlog. More than a few hours means that compaction is falling behind or a job is blocked. /compactor shows the cause. Queries stay correct but become slower.",
+		Help: "Compaction lag in seconds: the longest time that any tenant's blocks have been due for compaction, or " +
+			"that checks of a tenant's blocks have been failing. It is 0 if there is no backlog. More than a few " +
+			"hours means that compaction is falling behind or a job is blocked. /compactor shows the cause. Queries " +
+			"stay correct but become slower.",
 	}, func() float64 { return c.lag().Seconds() })
 
 	// sum registers a gauge that sums a value over the tenants of this process.
@@ -101,19 +119,30 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		})
 	}
 	sum("duramen_compactor_failing_tenants",
-		"Number of tenants whose manifest could not be read or updated in the last scan, because the bucket is unavailable or the manifest is corrupt. /compactor and the log show the tenants.", nil, func(t *tenantState) int {
+		"Number of tenants whose manifest could not be read or updated in the last scan, because the bucket is "+
+			"unavailable or the manifest is corrupt. /compactor and the log show the tenants.",
+		nil, func(t *tenantState) int {
 			if t.failedAt.IsZero() {
 				return 0
 			}
 			return 1
 		})
 	sum("duramen_compactor_pending_jobs",
-		"Number of planned compaction jobs, including running jobs and jobs waiting for a retry. A sustained increase means that compaction is falling behind and needs a higher compactor.concurrency or more compactors.", nil, func(t *tenantState) int { return len(t.jobs) })
+		"Number of planned compaction jobs, including running jobs and jobs waiting for a retry. A sustained "+
+			"increase means that compaction is falling behind and needs a higher compactor.concurrency or more "+
+			"compactors.", nil, func(t *tenantState) int { return len(t.jobs) })
 	sum("duramen_compactor_pending_deletions",
-		"Number of series deletions that are hidden from queries but not yet applied to all blocks. A sustained increase means that block rewrites are falling behind.", nil, func(t *tenantState) int { return t.sum.PendingDeletions })
+		"Number of series deletions that are hidden from queries but not yet applied to all blocks. A sustained "+
+			"increase means that block rewrites are falling behind.", nil,
+		func(t *tenantState) int { return t.sum.PendingDeletions })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
-			"Number of blocks that compaction skips, by reason. The reasons include foreign_compactor (another system compacts the same bucket), oversized (the tenant has too many series), excluded (a block is corrupt) and failed (a job failed permanently). /compactor shows the remedy. The reason expiring applies to blocks that retention will remove soon. Its sudden increase means that a retention period was shortened or the clock is wrong. No data is lost until limits.retention_grace_period has passed.", prometheus.Labels{"reason": string(reason)},
+			"Number of blocks that compaction skips, by reason. The reasons include foreign_compactor (another "+
+				"system compacts the same bucket), oversized (the tenant has too many series), excluded (a block is "+
+				"corrupt) and failed (a job failed permanently). /compactor shows the remedy. The reason expiring "+
+				"applies to blocks that retention will remove soon. Its sudden increase means that a retention "+
+				"period was shortened or the clock is wrong. No data is lost until limits.retention_grace_period "+
+				"has passed.", prometheus.Labels{"reason": string(reason)},
 			func(t *tenantState) int { return t.sum.skipped[reason] })
 	}
 }

@@ -51,7 +51,10 @@ func (w *fixture) ship(tenantID string, replicas, series int, slot time.Time) (b
 	}
 	for i := range replicas {
 		b, err := blockgen.Build(blockgen.Options{
-			ULID: blockgen.ULID(mint+slotMillis, uint64(i)), MinTime: mint, MaxTime: mint + slotMillis, SeriesIndex: true,
+			ULID:        blockgen.ULID(mint+slotMillis, uint64(i)),
+			MinTime:     mint,
+			MaxTime:     mint + slotMillis,
+			SeriesIndex: true,
 		}, all)
 		require.NoError(w.t, err)
 		require.NoError(w.t, b.Put(w.t.Context(), w.bkt, tenantID))
@@ -65,8 +68,8 @@ func (w *fixture) ship(tenantID string, replicas, series int, slot time.Time) (b
 // check runs a full check of every block in the manifest and returns their total number of samples.
 func (w *fixture) check(tenantID string) (samples uint64) {
 	for _, b := range w.manifest(tenantID).Blocks {
-		_, err := blockcheck.Check(w.t.Context(), blockcheck.InBucket(w.bkt, tenantID, b.ULID), b.ULID, blockcheck.Options{},
-			func(f blockcheck.Fault) { w.t.Errorf("block %s: %v", b.ULID, f) })
+		_, err := blockcheck.Check(w.t.Context(), blockcheck.InBucket(w.bkt, tenantID, b.ULID), b.ULID,
+			blockcheck.Options{}, func(f blockcheck.Fault) { w.t.Errorf("block %s: %v", b.ULID, f) })
 		require.NoError(w.t, err)
 		samples += b.Samples
 	}
@@ -232,7 +235,9 @@ func TestDeletionsAreAppliedToBlocks(t *testing.T) {
 		slot := midnight()
 		w.ship("acme", 1, 5, slot)
 		d, err := w.owner.Delete(t.Context(), "acme", manifest.Deletion{
-			Selectors: []string{`up{instance="host-001"}`}, MinTime: math.MinInt64, MaxTime: slot.Add(time.Hour).UnixMilli() - 1,
+			Selectors: []string{`up{instance="host-001"}`},
+			MinTime:   math.MinInt64,
+			MaxTime:   slot.Add(time.Hour).UnixMilli() - 1,
 		})
 		require.NoError(t, err)
 		w.start()

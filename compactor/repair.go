@@ -36,7 +36,13 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corru
 
 	cfg := repair.Config{Merge: c.cfg.mergeConfig(), CorruptBlockRetention: c.cfg.Repair.CorruptBlockRetention}
 	res, err := repair.Run(ctx, cfg, c.bkt, repair.Request{
-		Tenant: m.Tenant, Corrupt: corrupt, Parents: parents, Writer: c.cfg.Writer, ULID: id, Cause: cause.Error(), Now: now,
+		Tenant:  m.Tenant,
+		Corrupt: corrupt,
+		Parents: parents,
+		Writer:  c.cfg.Writer,
+		ULID:    id,
+		Cause:   cause.Error(),
+		Now:     now,
 	})
 	if err == nil {
 		err = repair.Commit(ctx, cfg, c.bkt, swapper{c.manifests, c}, res)
@@ -50,8 +56,8 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corru
 		level = slog.LevelError
 	}
 	c.log.Log(ctx, level, "corrupt block replaced with its recoverable data", "tenant", m.Tenant, "block", corrupt.ULID,
-		"new_block", r.NewBlock, "lossless", r.Lossless, "recovered_samples", r.Recovered.Samples, "restored_samples", r.Restored,
-		"lost_samples", r.Lost.Samples, "lost_series", r.Lost.Series,
+		"new_block", r.NewBlock, "lossless", r.Lossless, "recovered_samples", r.Recovered.Samples,
+		"restored_samples", r.Restored, "lost_samples", r.Lost.Samples, "lost_series", r.Lost.Series,
 		"report", repair.ReportKey(m.Tenant, corrupt.ULID))
 	return nil
 }
@@ -234,7 +240,8 @@ func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULI
 	case !listed:
 		return errStale // Another process has already replaced or removed the block.
 	case c.countAttempt(t, id, repairBlock) > maxRepairs:
-		c.exclude(t, id, repairBlock, exclusionTime, fmt.Sprintf("%v; the block is still corrupt after %d repairs", cause, maxRepairs))
+		c.exclude(t, id, repairBlock, exclusionTime,
+			fmt.Sprintf("%v; the block is still corrupt after %d repairs", cause, maxRepairs))
 		return cause
 	}
 
@@ -263,7 +270,9 @@ func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULI
 		c.metrics.repairs.WithLabelValues(repairFailed).Inc()
 		return err
 	case gone:
-		c.exclude(t, id, repairBlock, goneTime, "the block is in the manifest but missing from the bucket, so queries over its time range fail; restore its objects from a backup, or drop it with duramenctl repair -apply -accept-loss")
+		c.exclude(t, id, repairBlock, goneTime,
+			"the block is in the manifest but missing from the bucket, so queries over its time range fail; restore "+
+				"its objects from a backup, or drop it with duramenctl repair -apply -accept-loss")
 	default:
 		c.exclude(t, id, repairBlock, exclusionTime, fmt.Sprintf("%v; repair failed: %v", cause, err))
 	}
@@ -428,10 +437,12 @@ func (c *Compactor) finish(ctx context.Context, a *jobRun, err error) {
 		level, pause := f.backOff(o, err)
 		f.retryAt = now.Add(pause)
 		if o != outcomeConflict || f.count >= maxConflicts {
-			t.jobErr = fmt.Sprintf("%s job for the range starting at %s: %v", a.job.Kind, time.UnixMilli(a.job.MinTime).UTC().Format(time.RFC3339), err)
+			t.jobErr = fmt.Sprintf("%s job for the range starting at %s: %v",
+				a.job.Kind, time.UnixMilli(a.job.MinTime).UTC().Format(time.RFC3339), err)
 		}
-		c.log.Log(ctx, level, "compaction job failed", "tenant", t.id, "job", a.job.ID, "kind", a.job.Kind, "blocks", a.job.Blocks,
-			"min_time", time.UnixMilli(a.job.MinTime).UTC(), "outcome", string(o), "retry_in", pause, "err", err)
+		c.log.Log(ctx, level, "compaction job failed", "tenant", t.id, "job", a.job.ID, "kind", a.job.Kind,
+			"blocks", a.job.Blocks, "min_time", time.UnixMilli(a.job.MinTime).UTC(), "outcome", string(o),
+			"retry_in", pause, "err", err)
 	}
 
 	// The reconciler may not have seen the result of the repair yet.

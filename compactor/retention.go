@@ -96,7 +96,9 @@ func (c *Compactor) markExpired(
 // The result due is true if the updates must be written now. That is the case if a block has just
 // expired, is no longer expired, or has reached the end of the grace period. It is also the case
 // after every 1/expirySteps of the grace period.
-func expiry(m *manifest.Manifest, retained int64, elapsed, grace time.Duration) (notes []manifest.Annotation, due bool) {
+func expiry(
+	m *manifest.Manifest, retained int64, elapsed, grace time.Duration,
+) (notes []manifest.Annotation, due bool) {
 	due = elapsed >= grace/expirySteps
 	limit := max(1, grace.Milliseconds())
 	for i := range m.Blocks {
@@ -137,7 +139,8 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 		return cmp.Or(cmp.Compare(b.ExpiredFor, a.ExpiredFor), cmp.Compare(a.MaxTime, b.MaxTime))
 	})
 	for i := range m.Removed {
-		if r := &m.Removed[i]; c.freedBytes == 0 && r.Dropped && now.Sub(time.UnixMilli(r.RemovedAt)) < c.cfg.ObjectDeleteDelay {
+		if r := &m.Removed[i]; c.freedBytes == 0 && r.Dropped &&
+			now.Sub(time.UnixMilli(r.RemovedAt)) < c.cfg.ObjectDeleteDelay {
 			missing -= early[0].SizeBytes
 		}
 	}

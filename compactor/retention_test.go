@@ -144,7 +144,8 @@ func TestFullDiskEndsGracePeriod(t *testing.T) {
 		w.cfg.BucketMinFreeBytes = 1 << 60
 		w.limits.setRetention("acme", 24*time.Hour)
 		w.scanOnce("acme", false)
-		require.Len(t, w.manifest("acme").Blocks, 14, "the first scan drops nothing, because the retention may be a typo")
+		require.Len(t, w.manifest("acme").Blocks, 14,
+			"the first scan drops nothing, because the retention may be a typo")
 		w.scanOnce("acme", false)
 		require.Len(t, w.manifest("acme").Blocks, 2)
 		require.EqualValues(t, 12, testutil.ToFloat64(w.metrics.expiredEarly))
@@ -158,7 +159,9 @@ func TestFullDiskDropsOnlyRequiredBlocks(t *testing.T) {
 		m := &manifest.Manifest{Removed: []manifest.RemovedBlock{{Dropped: true, RemovedAt: time.Now().UnixMilli()}}}
 		blocks := func() []*manifest.Block {
 			return []*manifest.Block{
-				{SizeBytes: 10, ExpiredFor: 5, MaxTime: 2}, {SizeBytes: 20, ExpiredFor: 9}, {SizeBytes: 30, ExpiredFor: 5, MaxTime: 1},
+				{SizeBytes: 10, ExpiredFor: 5, MaxTime: 2},
+				{SizeBytes: 20, ExpiredFor: 9},
+				{SizeBytes: 30, ExpiredFor: 5, MaxTime: 1},
 			}
 		}
 		sizes := func(missing int64) (sizes []int64) {

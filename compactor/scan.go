@@ -256,10 +256,15 @@ func (c *Compactor) known(m *manifest.Manifest) *manifest.Manifest {
 // cover blocks that the manifest does not list yet.
 func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 	l := plan.Limits{
-		ShippedUpTo: c.cluster.ShippedUpTo(), OutOfOrderTimeWindow: c.limits.OutOfOrderTimeWindow(t.id),
-		Retention: c.limits.RetentionPeriod(t.id), RetentionGracePeriod: c.limits.RetentionGracePeriod(t.id), Replicas: c.cluster.Replicas(),
-		MaxIndexBytes: c.cfg.MaxIndexBytes, RewriteDelay: c.cfg.RewriteDelay,
-		Failed: map[string]string{}, Excluded: map[ulid.ULID]string{},
+		ShippedUpTo:          c.cluster.ShippedUpTo(),
+		OutOfOrderTimeWindow: c.limits.OutOfOrderTimeWindow(t.id),
+		Retention:            c.limits.RetentionPeriod(t.id),
+		RetentionGracePeriod: c.limits.RetentionGracePeriod(t.id),
+		Replicas:             c.cluster.Replicas(),
+		MaxIndexBytes:        c.cfg.MaxIndexBytes,
+		RewriteDelay:         c.cfg.RewriteDelay,
+		Failed:               map[string]string{},
+		Excluded:             map[ulid.ULID]string{},
 	}
 	if c.problemSource != nil {
 		l.Foreign = c.problemSource.ForeignDeletions(t.id)

@@ -36,7 +36,11 @@ type summary struct {
 
 func summarize(m *manifest.Manifest, p *plan.Plan) summary {
 	s := summary{TenantStatus: TenantStatus{
-		Version: m.Version, Blocks: len(m.Blocks), PendingDeletions: len(m.PendingDeletions()), Deleting: m.Deleting(), Skips: []plan.Skip{},
+		Version:          m.Version,
+		Blocks:           len(m.Blocks),
+		PendingDeletions: len(m.PendingDeletions()),
+		Deleting:         m.Deleting(),
+		Skips:            []plan.Skip{},
 	}, skipped: map[plan.Reason]int{}}
 	for i := range m.Blocks {
 		s.Bytes += m.Blocks[i].SizeBytes
@@ -136,7 +140,8 @@ func (c *Compactor) Status(limit int) Status {
 	defer c.mu.Unlock()
 	s := Status{Tenants: []TenantStatus{}, TenantsTotal: len(c.tenants)}
 	all := slices.SortedFunc(maps.Values(c.tenants), func(a, b *tenantState) int {
-		return cmp.Or(cmp.Compare(b.lag(now), a.lag(now)), cmp.Compare(len(b.running), len(a.running)), cmp.Compare(a.id, b.id))
+		return cmp.Or(cmp.Compare(b.lag(now), a.lag(now)), cmp.Compare(len(b.running), len(a.running)),
+			cmp.Compare(a.id, b.id))
 	})
 	for _, t := range all[:min(limit, len(all))] {
 		s.Tenants = append(s.Tenants, t.status(now))

@@ -54,7 +54,8 @@ func TestTenantDeletionCancelsJobs(t *testing.T) {
 				time.Sleep(5 * time.Second)
 				require.Empty(t, w.status("acme").Running)
 				require.True(t, w.Stop("acme"))
-				require.EqualValues(t, 1, testutil.ToFloat64(w.metrics.jobs.WithLabelValues("range", string(outcomeStale))))
+				require.EqualValues(t, 1,
+					testutil.ToFloat64(w.metrics.jobs.WithLabelValues("range", string(outcomeStale))))
 
 				w.add("other", 3, midnight(), midnight().Add(2*time.Hour))
 				require.NoError(t, w.owner.UndeleteTenant(t.Context(), "acme"))

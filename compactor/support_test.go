@@ -72,8 +72,15 @@ func (w *fixture) add(tenantID string, replicas int, mint, maxt time.Time) {
 	for slot := mint.UnixMilli(); slot < maxt.UnixMilli(); slot += slotMillis {
 		for i := range replicas {
 			b := manifest.Block{
-				ULID: newULID(slot + slotMillis), MinTime: slot, MaxTime: slot + slotMillis, Level: 1, Series: 10, Samples: 1000,
-				Chunks: 10, SizeBytes: 10_000, Writer: fmt.Sprintf("ingester/%d", i),
+				ULID:      newULID(slot + slotMillis),
+				MinTime:   slot,
+				MaxTime:   slot + slotMillis,
+				Level:     1,
+				Series:    10,
+				Samples:   1000,
+				Chunks:    10,
+				SizeBytes: 10_000,
+				Writer:    fmt.Sprintf("ingester/%d", i),
 			}
 			b.Sources = []ulid.ULID{b.ULID}
 			_, err := w.owner.Add(w.t.Context(), tenantID, b)
@@ -200,8 +207,17 @@ func (f *fakeMerger) Merge(
 		}
 	}
 	b := manifest.Block{
-		ULID: job.ULID, MinTime: job.Inputs[0].MinTime, MaxTime: job.Inputs[0].MaxTime, Level: job.Level, Writer: job.Writer,
-		Labels: job.Labels, Shard: job.Shard, DeletedThrough: job.DeletedThrough, Series: 10, Chunks: 10, SizeBytes: 10_000,
+		ULID:           job.ULID,
+		MinTime:        job.Inputs[0].MinTime,
+		MaxTime:        job.Inputs[0].MaxTime,
+		Level:          job.Level,
+		Writer:         job.Writer,
+		Labels:         job.Labels,
+		Shard:          job.Shard,
+		DeletedThrough: job.DeletedThrough,
+		Series:         10,
+		Chunks:         10,
+		SizeBytes:      10_000,
 	}
 	for _, in := range job.Inputs {
 		b.MinTime, b.MaxTime = min(b.MinTime, in.MinTime), max(b.MaxTime, in.MaxTime)

@@ -46,8 +46,8 @@ func (r *request) reserve(n int64) error {
 	}
 	if now := r.d.inflight.Add(n); now > limit {
 		r.d.inflight.Add(-n)
-		err := overloaded("distributor overloaded: in-flight requests use %d bytes, limit -distributor.max-inflight-bytes is %d",
-			now-n, limit)
+		err := overloaded("distributor overloaded: in-flight requests use %d bytes, limit "+
+			"-distributor.max-inflight-bytes is %d", now-n, limit)
 		r.d.writes.RecordFailure(r.tenant.id, err)
 		return err
 	}
@@ -148,8 +148,8 @@ func (r *request) decompress() error {
 }
 
 func (r *request) tooLarge(form string, n int64) error {
-	return errkind.New(errkind.TooLarge, "request too large: %s body has %d bytes, limit max_request_bytes is %d", form, n,
-		r.maxBytes)
+	return errkind.New(errkind.TooLarge, "request too large: %s body has %d bytes, limit max_request_bytes is %d",
+		form, n, r.maxBytes)
 }
 
 // overloaded returns an Unavailable error that makes the client retry after a short delay.

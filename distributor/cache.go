@@ -276,7 +276,8 @@ func (t *tenantCache) cacheForResult(c *cache, tsdbEpoch uint64) *cache {
 func (t *tenantCache) replace(old *cache, limitsEpoch, tsdbEpoch uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !t.closed && t.current.CompareAndSwap(old, &cache{limitsEpoch: limitsEpoch, tsdbEpoch: tsdbEpoch, bytes: t.bytes}) {
+	if !t.closed && t.current.CompareAndSwap(old,
+		&cache{limitsEpoch: limitsEpoch, tsdbEpoch: tsdbEpoch, bytes: t.bytes}) {
 		old.close()
 	}
 	return !t.closed

@@ -120,8 +120,8 @@ func TestCacheDropsUnusedEntriesFirst(t *testing.T) {
 func TestFullCacheEvictsOnlyInactiveSeries(t *testing.T) {
 	const budget, series = 256 << 10, 20_000
 	var logged bytes.Buffer
-	d, err := New(Config{SeriesCacheBytes: budget, MaxInflightBytes: 1 << 30}, pusherFunc(acceptAll), permissiveLimits(),
-		slog.New(slog.NewTextHandler(&logged, nil)), nil)
+	d, err := New(Config{SeriesCacheBytes: budget, MaxInflightBytes: 1 << 30}, pusherFunc(acceptAll),
+		permissiveLimits(), slog.New(slog.NewTextHandler(&logged, nil)), nil)
 	require.NoError(t, err)
 	now := time.Now()
 	d.now = func() time.Time { return now }
@@ -153,17 +153,18 @@ func TestFullCacheEvictsOnlyInactiveSeries(t *testing.T) {
 func TestStaleSeriesWithoutNewReferenceIsPushedOnce(t *testing.T) {
 	var pushes int
 	var previous []uint64
-	d, _ := newTestDistributor(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
-		err := acceptAll(ctx, id, b, r)
-		previous = append(previous, b.Previous.Refs...)
-		if pushes++; pushes > 1 {
-			r.Refs[0] = 0
-		}
-		if b.Series[0].Ref != 0 {
-			r.Stale, r.Floats = []int{0}, 0
-		}
-		return err
-	}), permissiveLimits())
+	d, _ := newTestDistributor(t,
+		pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
+			err := acceptAll(ctx, id, b, r)
+			previous = append(previous, b.Previous.Refs...)
+			if pushes++; pushes > 1 {
+				r.Refs[0] = 0
+			}
+			if b.Series[0].Ref != 0 {
+				r.Stale, r.Floats = []int{0}, 0
+			}
+			return err
+		}), permissiveLimits())
 	for _, want := range []int{1, 3, 4, 5} {
 		require.Less(t, post(t, d, oneSample("__name__", "up")).Code, 300)
 		require.Equal(t, want, pushes)

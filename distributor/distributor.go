@@ -53,7 +53,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"process. An active series takes up to 86 bytes on a single node, and up to 160 bytes in a cluster with "+
 			"3 replicas.")
 	bytesize.Var(f, &c.MaxInflightBytes, "distributor.max-inflight-bytes", 1<<30,
-		"Memory limit in bytes for the compressed and decoded bodies of all in-flight write requests. Above the limit, writes are rejected with 503.")
+		"Memory limit in bytes for the compressed and decoded bodies of all in-flight write requests. Above the "+
+			"limit, writes are rejected with 503.")
 }
 
 // Validate returns an error that names the first invalid setting, its value and the allowed range.

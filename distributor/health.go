@@ -42,7 +42,8 @@ func (d *Distributor) CheckLimits() error {
 		}
 		return fmt.Errorf("samples are rejected by the limit %s (tenants: %d); see the Tenants page", limit, tenants)
 	}
-	return health.AsWarning(errors.Join(describe("ingestion_rate", rateLimited), describe("max_global_series_per_user", seriesLimited)))
+	return health.AsWarning(errors.Join(describe("ingestion_rate", rateLimited),
+		describe("max_global_series_per_user", seriesLimited)))
 }
 
 // recordRateLimited counts and logs a request that was rejected with 429.

@@ -111,7 +111,8 @@ func negotiate(h http.Header) (format, error) {
 	}
 	media, params, err := mime.ParseMediaType(contentType)
 	if err != nil || media != mediaType {
-		return 0, errkind.New(errkind.UnsupportedMedia, "Content-Type %q is not supported; use %s", contentType, mediaType)
+		return 0, errkind.New(errkind.UnsupportedMedia, "Content-Type %q is not supported; use %s",
+			contentType, mediaType)
 	}
 
 	switch message := params["proto"]; message {
@@ -120,8 +121,9 @@ func negotiate(h http.Header) (format, error) {
 	case remotewrite.Message2:
 		return format2, nil
 	default:
-		return 0, errkind.New(errkind.UnsupportedMedia, "protobuf message %q in Content-Type is not supported; use %s or %s", message,
-			remotewrite.Message1, remotewrite.Message2)
+		return 0, errkind.New(errkind.UnsupportedMedia,
+			"protobuf message %q in Content-Type is not supported; use %s or %s",
+			message, remotewrite.Message1, remotewrite.Message2)
 	}
 }
 
@@ -204,10 +206,12 @@ func (r *request) checkFuture(now time.Time) error {
 		return nil
 	}
 	if err := r.d.clock.Check(now); err != nil && !r.d.clock.Ahead(now) {
-		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("sample timestamps are ahead of the server clock, which may be wrong: %w", err))
+		return errkind.Wrap(errkind.Unavailable,
+			fmt.Errorf("sample timestamps are ahead of the server clock, which may be wrong: %w", err))
 	}
 	if r.d.clustered && !r.d.clock.Confirmed(now) {
-		return errkind.New(errkind.Unavailable, "sample timestamps are ahead of the server clock, which no other ring member has confirmed yet")
+		return errkind.New(errkind.Unavailable,
+			"sample timestamps are ahead of the server clock, which no other ring member has confirmed yet")
 	}
 	return nil
 }

@@ -228,7 +228,8 @@ func TestInflightLimit(t *testing.T) {
 	})
 	d, _ := newTestDistributor(t, slow, permissiveLimits())
 	body := string(snappy.Encode(nil, marshal1(t, scrape(1000, 0))))
-	first := httptest.NewRequestWithContext(tenant.WithID(t.Context(), "t"), http.MethodPost, "/", strings.NewReader(body))
+	first := httptest.NewRequestWithContext(tenant.WithID(t.Context(), "t"), http.MethodPost, "/",
+		strings.NewReader(body))
 	done := make(chan int)
 	go func() { done <- serve(d, first).Code }()
 	<-entered
@@ -249,9 +250,10 @@ func TestInflightLimit(t *testing.T) {
 
 func TestPusherErrorStatusCodes(t *testing.T) {
 	var fail error
-	d, _ := newTestDistributor(t, pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
-		return fail
-	}), permissiveLimits())
+	d, _ := newTestDistributor(t,
+		pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
+			return fail
+		}), permissiveLimits())
 	for _, tc := range []struct {
 		err    error
 		status int
@@ -271,9 +273,10 @@ func TestPusherErrorStatusCodes(t *testing.T) {
 }
 
 func TestClientCancellation(t *testing.T) {
-	d, _ := newTestDistributor(t, pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
-		return errors.New("canceled request was pushed")
-	}), permissiveLimits())
+	d, _ := newTestDistributor(t,
+		pusherFunc(func(context.Context, string, *ingesterapi.Batch, *ingesterapi.PushResult) error {
+			return errors.New("canceled request was pushed")
+		}), permissiveLimits())
 	ctx, cancel := context.WithCancel(tenant.WithID(t.Context(), "t"))
 	cancel()
 	body := snappy.Encode(nil, marshal1(t, oneSample("__name__", "up")))
@@ -314,7 +317,8 @@ func TestRateLimit(t *testing.T) {
 
 	stored = false
 	for range 5 {
-		require.Equal(t, http.StatusServiceUnavailable, post(t, d, scrape(900, 0)).Code, "failed requests must not count against the rate limit")
+		require.Equal(t, http.StatusServiceUnavailable, post(t, d, scrape(900, 0)).Code,
+			"failed requests must not count against the rate limit")
 	}
 	stored = true
 	require.Equal(t, http.StatusOK, post(t, d, scrape(900, 0)).Code)
@@ -386,7 +390,10 @@ func TestRejectionReportsReasonSeriesAndLimit(t *testing.T) {
 			prompb.TimeSeries{Labels: lset("__name__", "up"), Samples: []prompb.Sample{{Timestamp: math.MinInt64}}},
 			[]string{"too_old", "-9223372036854775808 ms"},
 		},
-		{prompb.TimeSeries{Labels: lset("__name__", "up"), Samples: []prompb.Sample{{Timestamp: oldestTimestamp}}}, nil},
+		{
+			prompb.TimeSeries{Labels: lset("__name__", "up"), Samples: []prompb.Sample{{Timestamp: oldestTimestamp}}},
+			nil,
+		},
 		{histogram(prompb.Histogram{Count: &prompb.Histogram_CountInt{CountInt: 0}}), nil},
 		{
 			histogram(prompb.Histogram{Count: &prompb.Histogram_CountInt{CountInt: 5}}),

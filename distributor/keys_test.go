@@ -54,9 +54,11 @@ func TestKeysDifferBetweenFormats(t *testing.T) {
 	require.NotEqual(t, k1, k2)
 
 	// The same bytes hash differently as 1.0 labels and as a 2.0 symbol.
-	raw := remotewrite.Request{Buf: []byte("job"), Labels: []remotewrite.Span{{From: 0, To: 3}}, Symbols: []remotewrite.Span{{
-		From: 0,
-		To:   3,
-	}}}
+	raw := remotewrite.Request{
+		Buf: []byte("job"), Labels: []remotewrite.Span{{From: 0, To: 3}}, Symbols: []remotewrite.Span{{
+			From: 0,
+			To:   3,
+		}},
+	}
 	require.NotEqual(t, d.hasher.labelKeys(nil, &raw)[0], d.hasher.symbolHashes(nil, &raw)[0])
 }

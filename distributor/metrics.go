@@ -37,47 +37,63 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 	gauge := func(name, help string, value func() float64) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_distributor_" + name, Help: help}, value)
 	}
-	gauge("inflight_bytes", "Memory in bytes used by in-flight write requests. Near -distributor.max-inflight-bytes, writes are rejected with 503.",
-		func() float64 { return float64(d.inflight.Load()) })
-	gauge("series_cache_budget_bytes", "Memory limit in bytes for the series caches of the distributor and the replicator. It changes only on restart.",
-		func() float64 { return float64(d.budget.Limit()) })
-	gauge("series_cache_budget_used_bytes", "Memory in bytes used by the series caches of the distributor and the replicator. At the limit, new series are not cached and cost more CPU.",
-		func() float64 { return float64(d.budget.Used()) })
-	gauge("series_cache_bytes", "Memory in bytes used by the distributor's series caches. It grows with the number of active series.",
-		func() float64 { return float64(d.tenants.Bytes()) })
-	gauge("series_cache_entries", "Number of series in the distributor's caches, across all tenants. It grows with the number of active series.",
+	gauge("inflight_bytes", "Memory in bytes used by in-flight write requests. Near -distributor.max-inflight-bytes, "+
+		"writes are rejected with 503.", func() float64 { return float64(d.inflight.Load()) })
+	gauge("series_cache_budget_bytes", "Memory limit in bytes for the series caches of the distributor and the "+
+		"replicator. It changes only on restart.", func() float64 { return float64(d.budget.Limit()) })
+	gauge("series_cache_budget_used_bytes",
+		"Memory in bytes used by the series caches of the distributor and the replicator. At the limit, new series "+
+			"are not cached and cost more CPU.", func() float64 { return float64(d.budget.Used()) })
+	gauge("series_cache_bytes", "Memory in bytes used by the distributor's series caches. It grows with the number "+
+		"of active series.", func() float64 { return float64(d.tenants.Bytes()) })
+	gauge("series_cache_entries",
+		"Number of series in the distributor's caches, across all tenants. It grows with the number of active series.",
 		func() float64 {
 			_, entries := d.tenants.Count()
 			return float64(entries)
 		})
-	gauge("tenants", "Number of tenants that sent a write request in the last 30 minutes. A decrease means that a tenant has stopped writing.",
+	gauge("tenants", "Number of tenants that sent a write request in the last 30 minutes. A decrease means that a "+
+		"tenant has stopped writing.",
 		func() float64 {
 			tenants, _ := d.tenants.Count()
 			return float64(tenants)
 		})
 	return &metrics{
-		requests: vec("requests_total", "Total number of write requests by format and result. A result other than ok means that some or all samples of the request were not stored.",
-			"format", "result"),
+		requests: vec("requests_total", "Total number of write requests by format and result. A result other than ok "+
+			"means that some or all samples of the request were not stored.", "format", "result"),
 		seconds: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "duramen_distributor_push_duration_seconds", Buckets: []float64{.001, .005, .01, .05, .1, .5, 1, 5, 30},
-			Help: "Time to process a write request after its body was received. An increase usually means that ingesters are slow.",
+			Name:    "duramen_distributor_push_duration_seconds",
+			Buckets: []float64{.001, .005, .01, .05, .1, .5, 1, 5, 30},
+			Help: "Time to process a write request after its body was received. An increase usually means that " +
+				"ingesters are slow.",
 		}),
-		received: vec("received_samples_total", "Total number of samples received, including rejected samples. The rate is the tenant's write load.", "tenant"),
-		discarded: vec("discarded_samples_total", "Total number of samples discarded, by reason. Clients do not retry these samples, so they are lost.",
+		received: vec("received_samples_total",
+			"Total number of samples received, including rejected samples. The rate is the tenant's write load.",
+			"tenant"),
+		discarded: vec("discarded_samples_total",
+			"Total number of samples discarded, by reason. Clients do not retry these samples, so they are lost.",
 			"tenant", "reason"),
-		rateLimited: vec("rate_limited_samples_total", "Total number of samples rejected with 429 because of limits.ingestion_rate. "+
-			"They are lost unless the client retries them.", "tenant"),
-		dropped: vec("dropped_total", "Total number of invalid exemplars and metadata entries that were dropped. The request does not fail because of them.",
-			"type"),
-		hits: counter("series_cache_hits_total", "Total number of series that were found in the series cache and pushed by reference. A lower hit ratio means that writes cost more CPU."),
+		rateLimited: vec("rate_limited_samples_total",
+			"Total number of samples rejected with 429 because of limits.ingestion_rate. They are lost unless the "+
+				"client retries them.", "tenant"),
+		dropped: vec("dropped_total",
+			"Total number of invalid exemplars and metadata entries that were dropped. The request does not fail "+
+				"because of them.", "type"),
+		hits: counter("series_cache_hits_total",
+			"Total number of series that were found in the series cache and pushed by reference. A lower hit ratio "+
+				"means that writes cost more CPU."),
 		misses: counter("series_cache_misses_total",
-			"Total number of series that were not in the series cache. A steady increase means series churn or a cache that is too small."),
+			"Total number of series that were not in the series cache. A steady increase means series churn or a "+
+				"cache that is too small."),
 		stale: counter("stale_series_total",
-			"Total number of series that were resent with labels because the ingester did not recognize their cached reference. It increases when a TSDB is reopened."),
+			"Total number of series that were resent with labels because the ingester did not recognize their cached "+
+				"reference. It increases when a TSDB is reopened."),
 		evictions: counter("series_cache_evictions_total",
-			"Total number of inactive series evicted from the distributor's series caches. An increase means that the caches reached their memory limit."),
+			"Total number of inactive series evicted from the distributor's series caches. An increase means that "+
+				"the caches reached their memory limit."),
 		unaccounted: counter("unaccounted_pushes_total",
-			"Total number of pushes whose result did not account for every sample. Any increase is a bug. The client retries the request."),
+			"Total number of pushes whose result did not account for every sample. Any increase is a bug. The client "+
+				"retries the request."),
 	}
 }
 

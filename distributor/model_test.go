@@ -91,7 +91,9 @@ func (m *modelIngester) Push(_ context.Context, _ string, b *ingesterapi.Batch, 
 		}
 		if m.rnd.IntN(40) == 0 && len(floats) > 0 {
 			n := m.rnd.IntN(len(floats)) + 1
-			rejection := ingesterapi.Rejection{Series: i, Reason: ingesterapi.ReasonTooOld, Floats: n, Detail: "random rejection"}
+			rejection := ingesterapi.Rejection{
+				Series: i, Reason: ingesterapi.ReasonTooOld, Floats: n, Detail: "random rejection",
+			}
 			for at := range n {
 				rejection.Samples = append(rejection.Samples, int32(f-len(floats)+at))
 			}

@@ -55,7 +55,8 @@ func (r *request) takeRate(now time.Time, n int) error {
 		return nil
 	}
 	return &errkind.Error{Kind: errkind.Limited, RetryAfter: wait, Err: fmt.Errorf(
-		"ingestion rate limit exceeded (ingestion_rate of %g samples per second); no samples of this request were stored", rate)}
+		"ingestion rate limit exceeded (ingestion_rate of %g samples per second); no samples of this request "+
+			"were stored", rate)}
 }
 
 func (r *request) rate() *rateBucket {
@@ -211,7 +212,8 @@ func (r *request) store(ctx context.Context) error {
 		return err
 	}
 	if n := len(r.retryResult.Stale); n > 0 {
-		return overloaded("ingester did not recognize the cached series references, even after a retry with labels; %d series were not stored", n)
+		return overloaded("ingester did not recognize the cached series references, even after a retry with labels; "+
+			"%d series were not stored", n)
 	}
 	return nil
 }
@@ -219,7 +221,9 @@ func (r *request) store(ctx context.Context) error {
 // pushBatch sends batch b to the ingester, and adds the stored and rejected samples to the
 // request's totals. If b is a retry of some series, origin[i] is the index in r.Batch of series i
 // of b. origin is nil if b is r.Batch.
-func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult, origin []int32) error {
+func (r *request) pushBatch(
+	ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult, origin []int32,
+) error {
 	res.Reset()
 	b.InOrderOnly = r.fromRules
 	if err := r.d.pusher.Push(ctx, r.tenant.id, b, res); err != nil {
@@ -233,8 +237,9 @@ func (r *request) pushBatch(ctx context.Context, b *ingesterapi.Batch, res *inge
 
 	if err := res.Check(b); err != nil {
 		r.d.metrics.unaccounted.Inc()
-		r.d.log.ErrorContext(ctx, "push result does not account for every sample", "tenant", r.tenant.id, "floats", len(b.Floats),
-			"stored", res.Floats, "histograms", len(b.Histograms), "stored_histograms", res.Histograms, "rejections", len(res.Rejected))
+		r.d.log.ErrorContext(ctx, "push result does not account for every sample", "tenant", r.tenant.id,
+			"floats", len(b.Floats), "stored", res.Floats, "histograms", len(b.Histograms),
+			"stored_histograms", res.Histograms, "rejections", len(res.Rejected))
 		return errkind.Wrap(errkind.Internal, err)
 	}
 
@@ -310,7 +315,8 @@ func (r *request) buildRetryBatch() error {
 			return err
 		}
 		if p != nil { // The limits have changed since the series was cached.
-			r.rejected.add(p.reason, s.FloatsEnd-f+s.HistogramsEnd-h, i, func() string { return r.describe(i) + ": " + p.text })
+			r.rejected.add(p.reason, s.FloatsEnd-f+s.HistogramsEnd-h,
+				i, func() string { return r.describe(i) + ": " + p.text })
 			continue
 		}
 

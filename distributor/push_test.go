@@ -261,11 +261,12 @@ func TestExemplarWithoutSeriesIsRejectedInRemoteWrite2(t *testing.T) {
 		Labels:    lset("__name__", "unknown"),
 		Exemplars: []prompb.Exemplar{{Labels: lset("trace_id", "1"), Timestamp: time.Now().UnixMilli()}},
 	}}}
-	dropExemplars := pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
-		err := acceptAll(ctx, id, b, r)
-		r.Exemplars = 0
-		return err
-	})
+	dropExemplars := pusherFunc(
+		func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
+			err := acceptAll(ctx, id, b, r)
+			r.Exemplars = 0
+			return err
+		})
 	limits := permissiveLimits()
 	d, _ := newTestDistributor(t, dropExemplars, limits)
 
@@ -276,10 +277,11 @@ func TestExemplarWithoutSeriesIsRejectedInRemoteWrite2(t *testing.T) {
 
 	require.Equal(t, http.StatusOK, post(t, d, request).Code, "a 1.0 client would count all samples as failed")
 
-	noQuorum, _ := newTestDistributor(t, pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
-		defer func() { r.UnconfirmedExemplars = 1 }()
-		return dropExemplars(ctx, id, b, r)
-	}), limits)
+	noQuorum, _ := newTestDistributor(t,
+		pusherFunc(func(ctx context.Context, id string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
+			defer func() { r.UnconfirmedExemplars = 1 }()
+			return dropExemplars(ctx, id, b, r)
+		}), limits)
 	require.Equal(t, http.StatusNoContent, post(t, noQuorum, toFormat2(request)).Code, "the client is not at fault")
 
 	limits.exemplars = 0

@@ -45,7 +45,8 @@ func TestTimestampsBeforeQueryableRangeAreRejected(t *testing.T) {
 			}
 			require.Equal(t, http.StatusBadRequest, response.Code)
 			require.Contains(t, response.Body.String(), "2 of 3 samples were discarded, the rest were stored")
-			require.Contains(t, response.Body.String(), `too_old: 2 samples, for example {__name__="a"}: timestamp -9223`)
+			require.Contains(t, response.Body.String(),
+				`too_old: 2 samples, for example {__name__="a"}: timestamp -9223`)
 			require.Equal(t, []int64{5}, got)
 		}
 	}

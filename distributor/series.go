@@ -150,13 +150,13 @@ func (r *request) rejectTimestamp(i int, t int64) bool {
 	case t > r.maxT:
 		r.hasFutureSamples = true
 		r.rejected.add(ingesterapi.ReasonTooFarInFuture, 1, i, func() string {
-			return fmt.Sprintf("%s: timestamp %s is too far in the future, the latest accepted timestamp is %s (limit creation_grace_period)",
-				r.describe(i), formatTimestamp(t), formatTimestamp(r.maxT))
+			return fmt.Sprintf("%s: timestamp %s is too far in the future, the latest accepted timestamp is %s "+
+				"(limit creation_grace_period)", r.describe(i), formatTimestamp(t), formatTimestamp(r.maxT))
 		})
 	case t < oldestTimestamp:
 		r.rejected.add(ingesterapi.ReasonTooOld, 1, i, func() string {
-			return fmt.Sprintf("%s: timestamp %d ms is before the earliest supported timestamp, %d ms", r.describe(i), t,
-				int64(oldestTimestamp))
+			return fmt.Sprintf("%s: timestamp %d ms is before the earliest supported timestamp, %d ms",
+				r.describe(i), t, int64(oldestTimestamp))
 		})
 	default:
 		return false
@@ -240,7 +240,9 @@ func (r *request) originOf(j int) int {
 func (r *request) rejectHistogram(i int, h *ingesterapi.Histogram, maxBuckets int) bool {
 	p := checkHistogram(h, maxBuckets)
 	if p != nil {
-		r.rejected.add(p.reason, 1, i, func() string { return r.describe(i) + " at " + formatTimestamp(h.T) + ": " + p.text })
+		r.rejected.add(p.reason, 1, i, func() string {
+			return r.describe(i) + " at " + formatTimestamp(h.T) + ": " + p.text
+		})
 	}
 	return p != nil
 }

@@ -49,7 +49,8 @@ func checkLabels(ls []labels.Label, limits labelLimits) ([]labels.Label, *violat
 		return nil, newViolation(ingesterapi.ReasonMissingName, "missing label %s", model.MetricNameLabel)
 	}
 	if limits.names > 0 && len(ls) > limits.names {
-		return nil, newViolation(ingesterapi.ReasonTooManyLabels, "series has %d labels, limit max_label_names_per_series is %d", len(ls), limits.names)
+		return nil, newViolation(ingesterapi.ReasonTooManyLabels,
+			"series has %d labels, limit max_label_names_per_series is %d", len(ls), limits.names)
 	}
 	return ls, nil
 }
@@ -80,8 +81,8 @@ func checkLabel(l labels.Label, limits labelLimits) *violation {
 	case !utf8.ValidString(l.Name):
 		return newViolation(ingesterapi.ReasonInvalidLabelName, "label name %s is not valid UTF-8", quote(l.Name))
 	case len(l.Name) > nameLimit:
-		return newViolation(ingesterapi.ReasonLabelNameTooLong, "label name %s has %d bytes, limit max_label_name_length is %d",
-			quote(l.Name), len(l.Name), nameLimit)
+		return newViolation(ingesterapi.ReasonLabelNameTooLong,
+			"label name %s has %d bytes, limit max_label_name_length is %d", quote(l.Name), len(l.Name), nameLimit)
 	case len(l.Value) > valueLimit:
 		return newViolation(ingesterapi.ReasonLabelValueTooLong,
 			"value %s of label %s has %d bytes, limit max_label_value_length is %d",
@@ -131,7 +132,8 @@ func checkHistogram(h *ingesterapi.Histogram, maxBuckets int) *violation {
 		return &violation{ingesterapi.ReasonInvalidHistogram, err.Error()}
 	}
 	if maxBuckets > 0 && buckets > maxBuckets {
-		return newViolation(ingesterapi.ReasonHistogramTooLarge, "histogram has %d buckets, limit max_native_histogram_buckets is %d", buckets, maxBuckets)
+		return newViolation(ingesterapi.ReasonHistogramTooLarge,
+			"histogram has %d buckets, limit max_native_histogram_buckets is %d", buckets, maxBuckets)
 	}
 	return nil
 }

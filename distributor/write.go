@@ -88,7 +88,9 @@ func (d *Distributor) Write(
 //
 // Rule results have a separate rate limiter with the same rate as other writes. A tenant that
 // exceeds its ingestion rate therefore does not lose its alerts.
-func (d *Distributor) WriteRuleResults(ctx context.Context, tenantID string, fill func(*remotewrite.Request) error) (WriteResult, error) {
+func (d *Distributor) WriteRuleResults(
+	ctx context.Context, tenantID string, fill func(*remotewrite.Request) error,
+) (WriteResult, error) {
 	return d.writeAs(ctx, tenantID, "rules", true, fill)
 }
 

@@ -65,7 +65,9 @@ func TestWrite(t *testing.T) {
 		require.NoError(t, r.AddExemplar(remotewrite.Exemplar{T: at, V: 3, Labels: f.labels("trace_id", "abc")}))
 		require.NoError(t, r.AddHistogram(ingesterapi.Histogram{T: at, H: &histogram.Histogram{Schema: 1, Count: 0}}))
 		require.NoError(t, r.EndSeries(f.labels("__name__", "h")))
-		return r.AddMetadata(remotewrite.Metadata{Type: typeHistogram, Family: f.text("h"), Help: f.text("Sizes."), Unit: f.text("bytes")})
+		return r.AddMetadata(remotewrite.Metadata{
+			Type: typeHistogram, Family: f.text("h"), Help: f.text("Sizes."), Unit: f.text("bytes"),
+		})
 	}
 	for _, known := range []bool{false, true} {
 		v, err := d.Write(t.Context(), "team-a", "other", fill)
@@ -77,7 +79,8 @@ func TestWrite(t *testing.T) {
 		require.Contains(t, v.Rejected[0].Example, `{no="name"}`)
 		require.Equal(t, []any{ingesterapi.ReasonTooFarInFuture, 1}, []any{v.Rejected[1].Reason, v.Rejected[1].Samples})
 		require.Contains(t, v.Explain(), fmt.Sprintf("2 of %d samples were discarded", many+3))
-		require.Equal(t, []ingesterapi.Metadata{{Family: "h", Type: "histogram", Help: "Sizes.", Unit: "bytes"}}, got.Metadata)
+		require.Equal(t, []ingesterapi.Metadata{{Family: "h", Type: "histogram", Help: "Sizes.", Unit: "bytes"}},
+			got.Metadata)
 		require.Equal(t, labels.FromStrings("trace_id", "abc"), got.Exemplars[0].Labels)
 		require.Len(t, got.Series, many+1)
 		require.Equal(t, known, got.Series[0].Ref != 0)

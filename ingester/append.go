@@ -42,7 +42,9 @@ func (i *Ingester) Push(ctx context.Context, tenantID string, b *ingesterapi.Bat
 	return err
 }
 
-func (i *Ingester) push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) (err error) {
+func (i *Ingester) push(
+	ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult,
+) (err error) {
 	r.Reset()
 	begin := time.Now()
 	if err := i.checkServing(); err != nil {
@@ -139,7 +141,8 @@ func (m *metrics) observePush(b *ingesterapi.Batch, r *ingesterapi.PushResult, s
 	m.samples.WithLabelValues("histogram").Add(float64(r.Histograms))
 	m.exemplars.Add(float64(r.Exemplars))
 	for i := range r.Rejected {
-		m.rejected.WithLabelValues(string(r.Rejected[i].Reason)).Add(float64(r.Rejected[i].Floats + r.Rejected[i].Histograms))
+		m.rejected.WithLabelValues(string(r.Rejected[i].Reason)).
+			Add(float64(r.Rejected[i].Floats + r.Rejected[i].Histograms))
 	}
 
 	if storesST {
@@ -407,7 +410,9 @@ func (p *pusher) sampleAt(at sampleIndex) sample {
 }
 
 // sampleFields returns the timestamp, the start timestamp and the value of a sample of the batch.
-func (p *pusher) sampleFields(at sampleIndex) (t, st int64, v float64, h *histogram.Histogram, fh *histogram.FloatHistogram) {
+func (p *pusher) sampleFields(at sampleIndex) (
+	t, st int64, v float64, h *histogram.Histogram, fh *histogram.FloatHistogram,
+) {
 	if at.histogram {
 		s := &p.b.Histograms[at.index]
 		return s.T, s.ST, 0, s.H, s.FH

@@ -113,8 +113,9 @@ func TestInvalidHistogramDoesNotRejectOtherSamples(t *testing.T) {
 	bad := testHistogram(1, 0)
 	bad.Count = 1
 	b := &batch{}
-	b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t0, H: testHistogram(1, 0)},
-		ingesterapi.Histogram{T: t0 + 1, H: bad}, ingesterapi.Histogram{T: t0 + 2, FH: testHistogram(1, 0).ToFloat(nil)})
+	b.Histograms = append(b.Histograms, ingesterapi.Histogram{
+		T: t0, H: testHistogram(1, 0),
+	}, ingesterapi.Histogram{T: t0 + 1, H: bad}, ingesterapi.Histogram{T: t0 + 2, FH: testHistogram(1, 0).ToFloat(nil)})
 	b.end(ingesterapi.Series{Labels: named("x")})
 	r := f.push(b)
 	require.Equal(t, 2, r.Histograms)

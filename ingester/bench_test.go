@@ -18,8 +18,9 @@ import (
 
 func benchIngester(b *testing.B) *Ingester {
 	b.Helper()
-	i, err := New(testConfig(b.TempDir()), bucket.NewInMemory(), &testCatalog{manifests: map[string]*manifest.Manifest{}},
-		&testLimits{window: 3 * time.Hour}, time.Now, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
+	i, err := New(testConfig(b.TempDir()), bucket.NewInMemory(), &testCatalog{
+		manifests: map[string]*manifest.Manifest{},
+	}, &testLimits{window: 3 * time.Hour}, time.Now, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
 	require.NoError(b, err)
 	i.shipper.Upload = fakeUpload
 	s := i.Service()
@@ -29,8 +30,9 @@ func benchIngester(b *testing.B) *Ingester {
 }
 
 func benchLabels(i int) labels.Labels {
-	return labels.FromStrings("__name__", fmt.Sprintf("http_requests_%d_total", i%100), "cluster", "eu-1", "namespace", "shop",
-		"pod", fmt.Sprintf("cart-%d", i/100), "container", "cart", "code", "200", "method", "GET", "path", "/cart/checkout")
+	return labels.FromStrings("__name__", fmt.Sprintf("http_requests_%d_total", i%100), "cluster", "eu-1",
+		"namespace", "shop", "pod", fmt.Sprintf("cart-%d",
+			i/100), "container", "cart", "code", "200", "method", "GET", "path", "/cart/checkout")
 }
 
 // benchBatches returns batches of size series each, which together cover the given number of

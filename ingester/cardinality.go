@@ -28,7 +28,9 @@ const cancelCheckInterval = 4096
 //
 // The error is of kind Unavailable while the ingester is starting, stopping or reopening the
 // tenant.
-func (i *Ingester) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
+func (i *Ingester) Cardinality(
+	ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher,
+) (
 	out ingesterapi.Cardinality, err error,
 ) {
 	inst, err := i.acquireForRead(ctx, tenantID)
@@ -141,7 +143,9 @@ func postingsLength(p index.Postings) (n uint64) {
 }
 
 // countMatching computes the statistics by reading the labels of each matching series.
-func (c *cardinalityCounter) countMatching(names []string, matchers []*labels.Matcher) (out []ingesterapi.LabelCardinality, err error) {
+func (c *cardinalityCounter) countMatching(
+	names []string, matchers []*labels.Matcher,
+) (out []ingesterapi.LabelCardinality, err error) {
 	p, err := tsdb.PostingsForMatchers(c.ctx, c.head, slices.Clone(matchers)...)
 	if err != nil {
 		return out, err

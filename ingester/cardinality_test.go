@@ -18,7 +18,8 @@ func TestCardinality(t *testing.T) {
 	f := newFixture(t)
 	b := &batch{}
 	for i := range 30 {
-		b.floats(labels.FromStrings("__name__", fmt.Sprint("m", i%3), "i", fmt.Sprint(i), "half", []string{"", "x"}[i%2]), 1, testStart.UnixMilli())
+		b.floats(labels.FromStrings("__name__", fmt.Sprint("m", i%3), "i", fmt.Sprint(i),
+			"half", []string{"", "x"}[i%2]), 1, testStart.UnixMilli())
 	}
 	f.push(b)
 	cardinality := func(names []string, limit int, matchers ...*labels.Matcher) (ingesterapi.Cardinality, error) {
@@ -40,7 +41,9 @@ func TestCardinality(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, found.Labels, 3)
 		require.Len(t, found.Labels[0].Hashes, 3, "names")
-		require.Equal(t, ingesterapi.LabelCardinality{Name: "half", ValueCount: 1, Hashes: []uint64{xxhash.Sum64String("x")}}, found.Labels[1])
+		require.Equal(t, ingesterapi.LabelCardinality{
+			Name: "half", ValueCount: 1, Hashes: []uint64{xxhash.Sum64String("x")},
+		}, found.Labels[1])
 		require.Len(t, found.Labels[2].Hashes, 30)
 
 		truncated, err := cardinality([]string{"i"}, 5, matchers...)

@@ -30,7 +30,8 @@ func TestCollectorGauges(t *testing.T) {
 	}
 	empty := gauges()
 	for _, name := range []string{
-		"memory_series", "max_head_range_seconds", "local_blocks", "unshipped_blocks", "oldest_unshipped_block_age_seconds", "wal_bytes",
+		"memory_series", "max_head_range_seconds", "local_blocks", "unshipped_blocks",
+		"oldest_unshipped_block_age_seconds", "wal_bytes",
 	} {
 		require.Contains(t, empty, name)
 		require.Zero(t, empty[name], name)

@@ -94,39 +94,52 @@ type Config struct {
 // RegisterFlags registers the ingester's flags with f, and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	c.WALSync, c.WALCompression = SyncInterval, compression.None
-	f.Func("ingester.wal-sync", `When to sync the WAL to disk: "interval" (once per second; a power failure loses up to one second) or "commit" (before each write is acknowledged). A process crash loses no data in either mode. (default "interval")`,
-		func(s string) error { c.WALSync = SyncMode(s); return nil })
+	f.Func("ingester.wal-sync",
+		`When to sync the WAL to disk: "interval" (once per second; a power failure loses up to one second) or `+
+			`"commit" (before each write is acknowledged). A process crash loses no data in either mode. (default `+
+			`"interval")`, func(s string) error { c.WALSync = SyncMode(s); return nil })
 	f.StringVar(&c.WALCompression, "ingester.wal-compression", c.WALCompression,
-		"WAL compression: none, snappy or zstd. Compression reduces disk writes and uses about 30% more CPU per sample.")
+		"WAL compression: none, snappy or zstd. Compression reduces disk writes and uses about 30% more CPU "+
+			"per sample.")
 	bytesize.Var(f, &c.MinFreeBytes, "ingester.min-free-bytes", 64<<20,
-		"Minimum free disk space. Below it, writes are rejected with HTTP 503, but queries and block uploads continue. 0 means 2 GiB or 5% of the volume, whichever is larger, which is recommended for a cluster.")
+		"Minimum free disk space. Below it, writes are rejected with HTTP 503, but queries and block uploads "+
+			"continue. 0 means 2 GiB or 5% of the volume, whichever is larger, which is recommended for a cluster.")
 	duration.Var(f, &c.IdleTimeout, "ingester.idle-timeout", time.Hour,
 		"Time without writes after which a tenant is flushed to the bucket and its memory is released.")
 	duration.Var(f, &c.LocalRetentionPeriod, "ingester.local-retention-period", 12*time.Hour,
-		"Minimum age of a local block before it is deleted. The block must also have been in the bucket for one hour. Must be at least 12h, because queries rely on it.")
-	duration.Var(f, &c.ShipInterval, "ingester.ship-interval", time.Minute, "Interval between checks for local blocks to upload.")
+		"Minimum age of a local block before it is deleted. The block must also have been in the bucket for one "+
+			"hour. Must be at least 12h, because queries rely on it.")
+	duration.Var(f, &c.ShipInterval, "ingester.ship-interval", time.Minute,
+		"Interval between checks for local blocks to upload.")
 	f.BoolVar(&c.StartTimestamps, "ingester.start-timestamps", false,
-		"Store the start timestamps of remote write 2.0, and use them in rate, irate, increase, resets and start_timestamp. Equivalent to the Prometheus features st-storage and use-start-timestamps. The WAL and blocks then use encodings that Prometheus before 3.14 and other block readers may not support. If false, start timestamps are counted and dropped.")
+		"Store the start timestamps of remote write 2.0, and use them in rate, irate, increase, resets and "+
+			"start_timestamp. Equivalent to the Prometheus features st-storage and use-start-timestamps. The WAL and "+
+			"blocks then use encodings that Prometheus before 3.14 and other block readers may not support. If "+
+			"false, start timestamps are counted and dropped.")
 }
 
 // Validate returns an error that lists every invalid setting and its valid values.
 func (c *Config) Validate() error {
 	var errs []error
 	if c.WALSync != SyncInterval && c.WALSync != SyncCommit {
-		errs = append(errs, fmt.Errorf("ingester.wal-sync is %q, must be %q or %q", c.WALSync, SyncInterval, SyncCommit))
+		errs = append(errs, fmt.Errorf("ingester.wal-sync is %q, must be %q or %q",
+			c.WALSync, SyncInterval, SyncCommit))
 	}
 	if !slices.Contains(compression.Types(), c.WALCompression) {
 		errs = append(errs, fmt.Errorf("ingester.wal-compression is %q, must be one of %s", c.WALCompression,
 			strings.Join(compression.Types(), ", ")))
 	}
 	if c.IdleTimeout < time.Minute {
-		errs = append(errs, fmt.Errorf("ingester.idle-timeout is %s, must be at least 1m", duration.Text(c.IdleTimeout)))
+		errs = append(errs, fmt.Errorf("ingester.idle-timeout is %s, must be at least 1m",
+			duration.Text(c.IdleTimeout)))
 	}
 	if c.LocalRetentionPeriod < 12*time.Hour {
-		errs = append(errs, fmt.Errorf("ingester.local-retention-period is %s, must be at least 12h", duration.Text(c.LocalRetentionPeriod)))
+		errs = append(errs, fmt.Errorf("ingester.local-retention-period is %s, must be at least 12h",
+			duration.Text(c.LocalRetentionPeriod)))
 	}
 	if c.ShipInterval < time.Second {
-		errs = append(errs, fmt.Errorf("ingester.ship-interval is %s, must be at least 1s", duration.Text(c.ShipInterval)))
+		errs = append(errs, fmt.Errorf("ingester.ship-interval is %s, must be at least 1s",
+			duration.Text(c.ShipInterval)))
 	}
 	return errors.Join(errs...)
 }

@@ -43,7 +43,8 @@ func TestTSDBOptions(t *testing.T) {
 	require.True(t, o.IsolationDisabled)
 	require.True(t, o.EnableSharding)
 	require.Equal(t, 64<<10, o.HeadChunksWriteBufferSize)
-	require.LessOrEqual(t, uint64(o.MaxBlockChunkSegmentSize), c.MinFreeBytes/2, "a head compaction must fit into the space that remains when writes are rejected")
+	require.LessOrEqual(t, uint64(o.MaxBlockChunkSegmentSize), c.MinFreeBytes/2,
+		"a head compaction must fit into the space that remains when writes are rejected")
 	require.Equal(t, (3 * time.Hour).Milliseconds(), o.OutOfOrderTimeWindow)
 	require.False(t, o.EnableSTStorage)
 }

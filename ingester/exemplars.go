@@ -73,7 +73,9 @@ func (p *pusher) storeExemplars() error {
 // appendExemplars appends the exemplars of entry i of the batch, and returns how many were
 // accepted. If noSamples is set, an unknown reference is reported as stale, so that the client
 // resends the entry with labels.
-func (p *pusher) appendExemplars(app storage.ExemplarAppender, i int, es []ingesterapi.Exemplar, noSamples bool) (accepted int) {
+func (p *pusher) appendExemplars(
+	app storage.ExemplarAppender, i int, es []ingesterapi.Exemplar, noSamples bool,
+) (accepted int) {
 	s := &p.b.Series[i]
 	for n := range es {
 		_, err := app.AppendExemplar(storage.SeriesRef(p.r.Refs[i]), s.Labels, exemplar.Exemplar{

@@ -29,7 +29,9 @@ func (b *batch) exemplars(s ingesterapi.Series, ts ...int64) *batch {
 }
 
 func exemplarAt(t int64) ingesterapi.Exemplar {
-	return ingesterapi.Exemplar{T: t, V: float64(t), Labels: labels.FromStrings("trace_id", time.UnixMilli(t).UTC().String())}
+	return ingesterapi.Exemplar{
+		T: t, V: float64(t), Labels: labels.FromStrings("trace_id", time.UnixMilli(t).UTC().String()),
+	}
 }
 
 func byLabels(lset labels.Labels) ingesterapi.Series { return ingesterapi.Series{Labels: lset} }
@@ -132,7 +134,8 @@ func TestExemplarsAreIndependentOfSamples(t *testing.T) {
 	require.Equal(t, 1.0, f.dropped(dropUnknownSeries))
 
 	b = &batch{}
-	b.Exemplars = append(b.Exemplars, ingesterapi.Exemplar{T: t0, Labels: labels.FromStrings("trace_id", strings.Repeat("x", 300))})
+	b.Exemplars = append(b.Exemplars,
+		ingesterapi.Exemplar{T: t0, Labels: labels.FromStrings("trace_id", strings.Repeat("x", 300))})
 	r = f.push(b.floats(named("x"), 1, t0+1))
 	require.Equal(t, 1, r.Floats, "an invalid exemplar must not cause a sample to be rejected")
 	require.Zero(t, r.Exemplars)
@@ -200,7 +203,8 @@ func TestExemplarsSelect(t *testing.T) {
 	f := newFixture(t)
 	t0 := ms(testStart)
 	f.push(new(batch).floats(named("x"), 1, t0).floats(named("y"), 1, t0).floats(named("z"), 1, t0).
-		exemplars(byLabels(named("z")), t0, t0+1).exemplars(byLabels(named("x")), t0, t0+1).exemplars(byLabels(named("y")), t0))
+		exemplars(byLabels(named("z")), t0, t0+1).exemplars(byLabels(named("x")), t0,
+		t0+1).exemplars(byLabels(named("y")), t0))
 	matchName := func(name string) []*labels.Matcher {
 		return []*labels.Matcher{labels.MustNewMatcher(labels.MatchEqual, "__name__", name)}
 	}

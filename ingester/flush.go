@@ -149,7 +149,8 @@ func (i *Ingester) ship(ctx context.Context, inst *tsdbInstance) error {
 	if len(inst.blocks.Unshipped(inst.db.Blocks())) > 0 {
 		defer inst.tenant.ing.gc.begin()()
 	}
-	return errors.Join(i.shipper.Ship(ctx, inst.tenant.id, inst.blocks, inst.db.Blocks()), i.recordPendingLoss(ctx, inst))
+	return errors.Join(i.shipper.Ship(ctx, inst.tenant.id, inst.blocks, inst.db.Blocks()),
+		i.recordPendingLoss(ctx, inst))
 }
 
 // needsCompaction reports whether the head spans more than three hours. Its oldest two-hour range

@@ -219,7 +219,8 @@ func TestFullHeadIsCompacted(t *testing.T) {
 	for n := range int64(10) {
 		f.push(new(batch).floats(named("x"), 1, t0+n*30*60_000))
 	}
-	require.Eventually(t, func() bool { return f.TenantStats()[0].LocalBlocks == 1 }, 10*time.Second, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return f.TenantStats()[0].LocalBlocks == 1 }, 10*time.Second,
+		10*time.Millisecond)
 	require.Equal(t, t0+2*60*60_000, f.tenants.byID["a"].instance.db.Head().MinTime())
 	require.Len(t, f.read()[`{__name__="x"}`], 10)
 }
@@ -240,7 +241,8 @@ func TestStaleMarkerBeforeHistogramInOneBatch(t *testing.T) {
 	r := f.push(b)
 	require.Empty(t, r.Rejected)
 	require.Equal(t, 2, r.Floats+r.Histograms)
-	require.Len(t, f.read()[`{__name__="x"}`], 3, "Commit converts the stale marker to a histogram, and must not drop it as out of order")
+	require.Len(t, f.read()[`{__name__="x"}`], 3,
+		"Commit converts the stale marker to a histogram, and must not drop it as out of order")
 	r = f.push(b)
 	require.Empty(t, r.Rejected, "stale markers of different types must be equal")
 }

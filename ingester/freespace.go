@@ -55,8 +55,8 @@ func (f *freeSpaceGuard) check() error {
 
 	free, size, err := f.space(f.root)
 	if required := f.requiredFree(size); err == nil && free < required {
-		err = unavailable(fmt.Errorf("volume of %s has %d bytes free, writes need at least %d (-ingester.min-free-bytes)",
-			f.root, free, required), freeSpaceRetryAfter)
+		err = unavailable(fmt.Errorf("volume of %s has %d bytes free, writes need at least %d "+
+			"(-ingester.min-free-bytes)", f.root, free, required), freeSpaceRetryAfter)
 	}
 	f.checkedAt, f.err = now, err
 	return err

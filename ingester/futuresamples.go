@@ -53,8 +53,9 @@ func (p *pusher) checkFuture(t int64) error {
 		p.instance.lastFarFuture = now
 		return nil
 	}
-	return unavailable(fmt.Errorf("sample timestamp %s is far ahead of this ingester's clock (%s); check the distributor's clock",
-		time.UnixMilli(t).UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339)), time.Minute)
+	return unavailable(fmt.Errorf("sample timestamp %s is far ahead of this ingester's clock (%s); check the "+
+		"distributor's clock", time.UnixMilli(t).UTC().Format(time.RFC3339),
+		now.UTC().Format(time.RFC3339)), time.Minute)
 }
 
 // blockedByFutureSamples reports whether Prometheus rejected a sample at t only because the head
@@ -67,7 +68,8 @@ func (inst *tsdbInstance) blockedByFutureSamples(t int64, appendErr error) bool 
 	}
 
 	now, window := inst.tenant.ing.now(), inst.tenant.ing.limits.OutOfOrderTimeWindow(inst.tenant.id)
-	return isFarFuture(max(inst.maxTime.Load(), inst.minValidTime), now) && t >= now.Add(-max(window, blockRange/2)).UnixMilli()
+	return isFarFuture(max(inst.maxTime.Load(), inst.minValidTime), now) &&
+		t >= now.Add(-max(window, blockRange/2)).UnixMilli()
 }
 
 // resetHead lets a tenant accept current samples again after samples far in the future have made
@@ -87,8 +89,8 @@ func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.restart(inst, inst.flushAndClose) {
-		t.ing.log.Warn("samples far in the future cause current samples to be rejected as too old, compacting the head", "tenant", t.id,
-			"newest", time.UnixMilli(inst.maxTime.Load()).UTC())
+		t.ing.log.Warn("samples far in the future cause current samples to be rejected as too old, compacting the head",
+			"tenant", t.id, "newest", time.UnixMilli(inst.maxTime.Load()).UTC())
 	}
 }
 

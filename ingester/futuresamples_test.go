@@ -114,7 +114,9 @@ func TestQueryDuringHeadReset(t *testing.T) {
 		_ = f.Push(context.Background(), "a", &new(batch).floats(x, 2, now+1).Batch, r)
 		pushed <- r.Floats
 	}()
-	require.Eventually(t, func() bool { return f.tenants.byID["a"].currentState() == tenantReopening }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool {
+		return f.tenants.byID["a"].currentState() == tenantReopening
+	}, time.Minute, time.Millisecond)
 	_, _, err = f.ChunkQuerier(t.Context(), "a", noManifest, math.MinInt64, math.MaxInt64)
 	require.ErrorIs(t, err, errReopening, "a new query must fail instead of returning partial data")
 	require.Len(t, readAll(t, samples.Of(q, math.MinInt64, math.MaxInt64))[x.String()], 2)

@@ -26,7 +26,9 @@ const (
 
 // runPeriodically calls work at every interval and after every signal on wake, until ctx is
 // canceled.
-func runPeriodically(ctx context.Context, interval time.Duration, wake <-chan struct{}, work func(context.Context)) error {
+func runPeriodically(
+	ctx context.Context, interval time.Duration, wake <-chan struct{}, work func(context.Context),
+) error {
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {

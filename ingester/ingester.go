@@ -101,7 +101,10 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 	i.setUnavailable(errStarting)
 	i.tenants = newTenantSet(i)
 	i.wal = wal.NewSyncer(wal.SyncerOptions{
-		Dir: cfg.Dir, OnCommit: cfg.WALSync == SyncCommit, OnError: i.syncFailed, Observe: i.tenants.prepareInventoryRefresh,
+		Dir:      cfg.Dir,
+		OnCommit: cfg.WALSync == SyncCommit,
+		OnError:  i.syncFailed,
+		Observe:  i.tenants.prepareInventoryRefresh,
 	}, log, reg)
 
 	if reg != nil {
@@ -227,10 +230,12 @@ var (
 	errReopening = errors.New("the TSDB of the tenant is being reopened; retry later")
 	// errTruncating means that a batch must wait until a head compaction has finished. See
 	// checkTruncation.
-	errTruncating = errors.New("samples span more than one hour and cannot be appended during head truncation; retry later")
+	errTruncating = errors.New(
+		"samples span more than one hour and cannot be appended during head truncation; retry later")
 	// errFutureSamples means that far-future samples in the head blocked current samples. The
 	// tenant is reopened with an empty head, and the client should retry.
-	errFutureSamples = errors.New("samples far in the future are being moved out of the head so that current samples can be accepted; retry later")
+	errFutureSamples = errors.New("samples far in the future are being moved out of the head so that current samples " +
+		"can be accepted; retry later")
 	// errWBL means that Prometheus failed to write to the WBL, the log for out-of-order samples.
 	// Prometheus only logs that failure.
 	errWBL = errors.New("write to the out-of-order WAL failed")

@@ -262,7 +262,8 @@ func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *invento
 	for _, b := range inst.db.Blocks() {
 		meta := b.Meta()
 		_, listed := inst.blocks.ListedVersion(meta.ULID)
-		shipped := listed || slices.Contains(inst.blocksAtOpen, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, true})
+		shipped := listed || slices.Contains(inst.blocksAtOpen,
+			inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, true})
 		r.Blocks = append(r.Blocks, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, shipped})
 	}
 
@@ -290,7 +291,8 @@ func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 		}
 		for _, number := range numbers {
 			path := wlog.SegmentName(name, number)
-			if info, err := os.Stat(filepath.Join(inst.tenant.dir, path)); err == nil { // A checkpoint may have removed it.
+			// A checkpoint may have removed it.
+			if info, err := os.Stat(filepath.Join(inst.tenant.dir, path)); err == nil {
 				r.Segments[path] = max(info.Size(), previous.Segments[path])
 			}
 		}

@@ -176,7 +176,11 @@ func TestInventoryAcceptsIntendedRemovals(t *testing.T) {
 			f.mark(finished, func() bool { return missing(f.tenantDir()) })
 			f.stop()
 		},
-		"WAL removed after a flush":                   func(f *fixture) { f.flush(true); f.stop(); f.remove("a", wal.DirName) },
+		"WAL removed after a flush": func(f *fixture) {
+			f.flush(true)
+			f.stop()
+			f.remove("a", wal.DirName)
+		},
 		"directory removed after a flush and a crash": func(f *fixture) { f.flush(true); f.crash(); f.remove() },
 		"directory removed after a flush and a restart": func(f *fixture) {
 			f.flush(true)

@@ -26,7 +26,8 @@ func (t *tenantDB) matchesInventory() bool {
 // lacksBlock reports whether a block is neither in the tenant's directory nor in quarantine.
 func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 	name := b.ULID.String()
-	return !fsutil.Exists(filepath.Join(t.dir, name)) && !fsutil.Exists(filepath.Join(t.dir, recovery.QuarantineDirName, name))
+	return !fsutil.Exists(filepath.Join(t.dir, name)) &&
+		!fsutil.Exists(filepath.Join(t.dir, recovery.QuarantineDirName, name))
 }
 
 // checkInventory detects data that was deleted from the tenant's directory. Before the TSDB is
@@ -39,7 +40,8 @@ func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	r, err := t.inventory.read()
 	if errors.Is(err, fsutil.ErrCorrupt) {
-		t.ing.log.Warn("inventory of local files is corrupt, skipping the check for lost samples", "tenant", t.id, "err", err)
+		t.ing.log.Warn("inventory of local files is corrupt, skipping the check for lost samples",
+			"tenant", t.id, "err", err)
 		return nil, nil
 	}
 	if err != nil {

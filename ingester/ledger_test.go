@@ -134,7 +134,8 @@ func (l *ledger) verify(t *testing.T, got map[string][]sample) {
 		return ok && equalSamples(s, e.s)
 	}
 	for _, e := range l.acked {
-		require.True(t, isStored(e), "%s at %d was acknowledged as %+v and is %+v", e.series, e.s.t, e.s, stored[e.series][e.s.t])
+		require.True(t, isStored(e), "%s at %d was acknowledged as %+v and is %+v",
+			e.series, e.s.t, e.s, stored[e.series][e.s.t])
 	}
 	for _, e := range l.conflicts {
 		_, ok := stored[e.series][e.s.t]
@@ -162,7 +163,8 @@ func (g *generator) sample(b *batch, t int64) {
 	case 0, 1:
 		b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, H: testHistogram(int(v), g.rnd.IntN(3))})
 	case 2:
-		b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, FH: testHistogram(int(v), g.rnd.IntN(3)).ToFloat(nil)})
+		b.Histograms = append(b.Histograms,
+			ingesterapi.Histogram{T: t, FH: testHistogram(int(v), g.rnd.IntN(3)).ToFloat(nil)})
 	case 3:
 		b.Floats = append(b.Floats, ingesterapi.Float{T: t, V: math.Float64frombits(value.StaleNaN)})
 	default:

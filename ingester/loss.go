@@ -81,7 +81,8 @@ func (i *Ingester) recordPendingLoss(ctx context.Context, inst *tsdbInstance) er
 		return nil
 	}
 	id, head := inst.tenant.id, inst.db.Head()
-	err := recordLoss(ctx, i.catalog, id, inst.report.LostWAL, i.limits.OutOfOrderTimeWindow(id), head.MinTime(), head.MaxTime())
+	err := recordLoss(ctx, i.catalog, id, inst.report.LostWAL, i.limits.OutOfOrderTimeWindow(id),
+		head.MinTime(), head.MaxTime())
 	inst.lossUnrecorded.Store(err != nil)
 	return err
 }
@@ -96,8 +97,9 @@ func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 	for i := range inst.report.LostWAL {
 		lost, err := lostRange(&inst.report.LostWAL[i], window, head.MinTime(), head.MaxTime())
 		if err == nil && mint < lost.MaxTime && maxt >= lost.MinTime {
-			return errkind.New(errkind.Unavailable, "samples of tenant %s were lost, and the loss is not recorded in the "+
-				"bucket yet: %s", inst.tenant.id, lost.Reason)
+			return errkind.New(errkind.Unavailable,
+				"samples of tenant %s were lost, and the loss is not recorded in the bucket yet: %s",
+				inst.tenant.id, lost.Reason)
 		}
 	}
 	return nil
@@ -110,7 +112,8 @@ func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 // window is the out-of-order window. mint and maxt are the inclusive bounds of the head, and mint
 // exceeds maxt if the head is empty.
 func recordLoss(
-	ctx context.Context, catalog Catalog, tenantID string, corruptions []wal.Corruption, window time.Duration, mint, maxt int64,
+	ctx context.Context, catalog Catalog, tenantID string, corruptions []wal.Corruption,
+	window time.Duration, mint, maxt int64,
 ) error {
 	var errs []error
 	backups := map[string]error{}
@@ -128,7 +131,8 @@ func recordLoss(
 
 	for backup, err := range backups {
 		if err == nil {
-			err = fsutil.WriteFile(filepath.Join(backup, lossRecordedFile), []byte("The lost time range is recorded in the manifest.\n"))
+			err = fsutil.WriteFile(filepath.Join(backup, lossRecordedFile),
+				[]byte("The lost time range is recorded in the manifest.\n"))
 		}
 		errs = append(errs, err)
 	}
@@ -149,7 +153,8 @@ func lostRange(d *wal.Corruption, window time.Duration, mint, maxt int64) (manif
 
 	begin, end, err := d.WritePeriod()
 	if err != nil {
-		return manifest.LostRange{}, fmt.Errorf("find the time range of corrupt %s segment %d: %w", d.Log, d.Segment, err)
+		return manifest.LostRange{}, fmt.Errorf("find the time range of corrupt %s segment %d: %w",
+			d.Log, d.Segment, err)
 	}
 
 	l := manifest.LostRange{

@@ -113,7 +113,8 @@ func TestLossIsReportedUntilBackupIsRemoved(t *testing.T) {
 	f.start()
 	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.lostBefore.Load())
 	f.restart()
-	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.lostBefore.Load(), "the reported time must not grow with each restart")
+	require.Equal(t, written.Add(tenant.MaxFutureTolerance).UnixMilli()+1, f.lostBefore.Load(),
+		"the reported time must not grow with each restart")
 	f.stop()
 	backups, err := filepath.Glob(filepath.Join(dir, "*aside*"))
 	require.NoError(t, err)

@@ -19,7 +19,8 @@ func (f *fixture) pushMetadata(familyHelp ...string) {
 	f.t.Helper()
 	b := &batch{}
 	for i := 0; i < len(familyHelp); i += 2 {
-		b.Metadata = append(b.Metadata, ingesterapi.Metadata{Family: familyHelp[i], Type: "counter", Help: familyHelp[i+1]})
+		b.Metadata = append(b.Metadata,
+			ingesterapi.Metadata{Family: familyHelp[i], Type: "counter", Help: familyHelp[i+1]})
 	}
 	f.push(b)
 }
@@ -51,7 +52,8 @@ func TestMetadata(t *testing.T) {
 	f.pushMetadata("x", "two", "x", "three")
 	f.clock.advance(time.Millisecond)
 	f.pushMetadata("x", "three")
-	require.Equal(t, []string{"x three", "x two", "y one"}, f.readMetadata(""), "the only entry of a family must not expire")
+	require.Equal(t, []string{"x three", "x two", "y one"}, f.readMetadata(""),
+		"the only entry of a family must not expire")
 
 	for i := range 2 * maxEntriesPerFamily {
 		f.pushMetadata("x", fmt.Sprint(i))
@@ -122,7 +124,9 @@ func TestHeadStats(t *testing.T) {
 	require.Equal(t, int64(6), got.Chunks)
 	require.Equal(t, want.IndexPostingStats.NumLabelPairs, got.LabelPairs)
 	require.Equal(t, []int64{t0, t0 + 7}, []int64{got.MinTime, got.MaxTime})
-	for _, list := range [][]ingesterapi.Count{got.SeriesByMetric, got.SeriesByPair, got.ValuesByLabel, got.BytesByLabel} {
+	for _, list := range [][]ingesterapi.Count{
+		got.SeriesByMetric, got.SeriesByPair, got.ValuesByLabel, got.BytesByLabel,
+	} {
 		require.Len(t, list, 2)
 	}
 	require.Equal(t, ingesterapi.Count{Name: "__name__", Value: 6}, got.ValuesByLabel[0])

@@ -39,31 +39,52 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 
 	m := &metrics{
-		samples:                vec("ingested_samples_total", "Total number of ingested samples by type, including duplicates of stored samples.", "type"),
-		rejected:               vec("discarded_samples_total", "Total number of samples that were permanently rejected, by reason. An increase means that clients are losing data.", "reason"),
-		silentDrops:            counter("silent_drops_total", "Total number of samples that the TSDB accepted and then silently dropped. The ingester stores these samples again or rejects them. Any increase is a bug and should be reported."),
-		exemplars:              counter("ingested_exemplars_total", "Total number of ingested exemplars, including duplicates of stored exemplars. When a tenant's exemplar storage is full, new exemplars replace the oldest."),
-		exemplarsDropped:       vec("exemplars_dropped_total", "Total number of dropped exemplars, by reason. Writes do not fail because of them. The reasons are unknown_series (the series has no samples), out_of_order (too old), invalid (labels too long) and disabled (the tenant's limit is 0).", "reason"),
-		startTimestampsDropped: counter("start_timestamps_dropped_total", "Total number of samples whose start timestamp was dropped because -ingester.start-timestamps is disabled."),
-		metadataDropped:        counter("metadata_dropped_total", "Total number of metadata entries that were dropped because the tenant's limit of metric families was reached. The metadata API does not return these families."),
+		samples: vec("ingested_samples_total",
+			"Total number of ingested samples by type, including duplicates of stored samples.", "type"),
+		rejected: vec("discarded_samples_total",
+			"Total number of samples that were permanently rejected, by reason. An increase means that clients are "+
+				"losing data.", "reason"),
+		silentDrops: counter("silent_drops_total",
+			"Total number of samples that the TSDB accepted and then silently dropped. The ingester stores these "+
+				"samples again or rejects them. Any increase is a bug and should be reported."),
+		exemplars: counter("ingested_exemplars_total",
+			"Total number of ingested exemplars, including duplicates of stored exemplars. When a tenant's exemplar "+
+				"storage is full, new exemplars replace the oldest."),
+		exemplarsDropped: vec("exemplars_dropped_total",
+			"Total number of dropped exemplars, by reason. Writes do not fail because of them. The reasons are "+
+				"unknown_series (the series has no samples), out_of_order (too old), invalid (labels too long) and "+
+				"disabled (the tenant's limit is 0).", "reason"),
+		startTimestampsDropped: counter("start_timestamps_dropped_total",
+			"Total number of samples whose start timestamp was dropped because -ingester.start-timestamps "+
+				"is disabled."),
+		metadataDropped: counter("metadata_dropped_total",
+			"Total number of metadata entries that were dropped because the tenant's limit of metric families was "+
+				"reached. The metadata API does not return these families."),
 		pushSeconds: f.NewHistogram(prometheus.HistogramOpts{
-			Name:    "duramen_ingester_push_duration_seconds",
-			Help:    "Duration of appending one batch in seconds, including the WAL sync. An increase means a slow disk or contention for a tenant's append lock.",
+			Name: "duramen_ingester_push_duration_seconds",
+			Help: "Duration of appending one batch in seconds, including the WAL sync. An increase means a slow " +
+				"disk or contention for a tenant's append lock.",
 			Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9),
 		}),
 		openTenants: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_open_tenants", Help: "Number of tenants with an open TSDB.",
 		}),
-		reopens:         counter("reopens_total", "Total number of times that a TSDB was reopened because a write failed. Any increase means that a disk is failing or full."),
-		headCompactions: vec("head_compactions_total", "Total number of head compactions, by outcome. While compactions fail, memory usage and the WAL grow.", "outcome"),
+		reopens: counter("reopens_total",
+			"Total number of times that a TSDB was reopened because a write failed. Any increase means that a disk "+
+				"is failing or full."),
+		headCompactions: vec("head_compactions_total",
+			"Total number of head compactions, by outcome. While compactions fail, memory usage and the WAL grow.",
+			"outcome"),
 		corruptTenants: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_corrupt_tenants",
-			Help: "Number of open tenants with a corrupt WAL or a quarantined block. Any value above 0 requires operator action.",
+			Help: "Number of open tenants with a corrupt WAL or a quarantined block. Any value above 0 requires " +
+				"operator action.",
 		}),
 	}
 
 	for _, r := range []ingesterapi.Reason{
-		ingesterapi.ReasonTooOld, ingesterapi.ReasonOutOfOrder, ingesterapi.ReasonDuplicate, ingesterapi.ReasonSeriesLimit,
+		ingesterapi.ReasonTooOld, ingesterapi.ReasonOutOfOrder, ingesterapi.ReasonDuplicate,
+		ingesterapi.ReasonSeriesLimit,
 		ingesterapi.ReasonInvalidHistogram, ingesterapi.ReasonDuplicateLabel,
 	} {
 		m.rejected.WithLabelValues(string(r))
@@ -115,16 +136,27 @@ func newCollector(ing *Ingester) *collector {
 		return prometheus.NewDesc("duramen_ingester_"+name, help, nil, nil)
 	}
 	return &collector{
-		ing:        ing,
-		series:     desc("memory_series", "Number of active series of all tenants."),
-		head:       desc("max_head_range_seconds", "Largest time range of any tenant's head in seconds. A lasting value above 3 hours means that head compaction is not running."),
-		blocks:     desc("local_blocks", "Number of local blocks of all open tenants. A tenant normally has 6, or up to 20 with out-of-order samples. A higher value means that blocks cannot be deleted, usually because they are not uploaded."),
-		unshipped:  desc("unshipped_blocks", "Number of local blocks that are not known to be in the bucket. A lasting increase means that the bucket is unreachable."),
-		age:        desc("oldest_unshipped_block_age_seconds", "Age in seconds of the oldest local block that is not known to be in the bucket, or 0 if there is none. A value above a few minutes means that uploads are failing."),
-		logs:       desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenants. More than three hours of data means that head compaction is not running."),
-		volumeFree: desc("volume_free_bytes", "Free space on the ingester's volume in bytes. Writes are rejected below duramen_ingester_volume_min_free_bytes."),
-		volume:     desc("volume_size_bytes", "Size of the ingester's volume in bytes."),
-		minFree:    desc("volume_min_free_bytes", "Free space in bytes below which the ingester rejects writes."),
+		ing:    ing,
+		series: desc("memory_series", "Number of active series of all tenants."),
+		head: desc("max_head_range_seconds",
+			"Largest time range of any tenant's head in seconds. A lasting value above 3 hours means that head "+
+				"compaction is not running."),
+		blocks: desc("local_blocks",
+			"Number of local blocks of all open tenants. A tenant normally has 6, or up to 20 with out-of-order "+
+				"samples. A higher value means that blocks cannot be deleted, usually because they are not uploaded."),
+		unshipped: desc("unshipped_blocks",
+			"Number of local blocks that are not known to be in the bucket. A lasting increase means that the bucket "+
+				"is unreachable."),
+		age: desc("oldest_unshipped_block_age_seconds",
+			"Age in seconds of the oldest local block that is not known to be in the bucket, or 0 if there is none. "+
+				"A value above a few minutes means that uploads are failing."),
+		logs: desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenants. More than "+
+			"three hours of data means that head compaction is not running."),
+		volumeFree: desc("volume_free_bytes",
+			"Free space on the ingester's volume in bytes. Writes are rejected below "+
+				"duramen_ingester_volume_min_free_bytes."),
+		volume:  desc("volume_size_bytes", "Size of the ingester's volume in bytes."),
+		minFree: desc("volume_min_free_bytes", "Free space in bytes below which the ingester rejects writes."),
 	}
 }
 

@@ -55,7 +55,8 @@ func (p *pusher) handleOOO() error {
 		}
 		if round == maxOOORounds {
 			for _, s := range pending {
-				p.reject(s.sampleIndex, ingesterapi.ReasonOutOfOrder, "the TSDB accepted the sample but repeatedly dropped it")
+				p.reject(s.sampleIndex, ingesterapi.ReasonOutOfOrder,
+					"the TSDB accepted the sample but repeatedly dropped it")
 			}
 			return nil
 		}
@@ -250,9 +251,12 @@ func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string
 	case errors.Is(err, errSeriesLimit):
 		return ingesterapi.ReasonSeriesLimit, err.Error()
 	case errors.Is(err, storage.ErrTooOldSample), errors.Is(err, storage.ErrOutOfBounds):
-		return ingesterapi.ReasonTooOld, fmt.Sprintf("sample is %s older than the tenant's newest sample (timestamp %d); the out-of-order window is %s", duration.Text(time.Duration(newest-t)*time.Millisecond), newest, window)
+		return ingesterapi.ReasonTooOld,
+			fmt.Sprintf("sample is %s older than the tenant's newest sample (timestamp %d); the out-of-order "+
+				"window is %s", duration.Text(time.Duration(newest-t)*time.Millisecond), newest, window)
 	case errors.Is(err, storage.ErrOutOfOrderSample):
-		return ingesterapi.ReasonOutOfOrder, "sample is older than the newest sample of its series; the out-of-order window is " + window
+		return ingesterapi.ReasonOutOfOrder,
+			"sample is older than the newest sample of its series; the out-of-order window is " + window
 	case errors.Is(err, storage.ErrDuplicateSampleForTimestamp):
 		return ingesterapi.ReasonDuplicate, detailDuplicate
 	case errors.Is(err, tsdb.ErrInvalidSample):

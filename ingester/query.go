@@ -45,7 +45,8 @@ func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ing
 	q, err := inst.queriers.Open(inst.db, mint, maxt)
 	if err != nil {
 		inst.release()
-		return empty, held, errkind.Wrap(errkind.Unavailable, fmt.Errorf("query recent samples of tenant %s: %w", tenantID, err))
+		return empty, held, errkind.Wrap(errkind.Unavailable,
+			fmt.Errorf("query recent samples of tenant %s: %w", tenantID, err))
 	}
 
 	current := inst.localState()
@@ -157,7 +158,9 @@ func (inst *tsdbInstance) localState() ingesterapi.Coverage {
 func (inst *tsdbInstance) checkQuarantine(mint, maxt int64) error {
 	for _, q := range inst.blocks.Lost() {
 		if maxt >= q.MinTime && mint < q.MaxTime {
-			return errkind.New(errkind.Corrupt, "local block %s of tenant %s is corrupt and is not known to be in the bucket: %s", q.ULID, inst.tenant.id, q.Reason)
+			return errkind.New(errkind.Corrupt,
+				"local block %s of tenant %s is corrupt and is not known to be in the bucket: %s",
+				q.ULID, inst.tenant.id, q.Reason)
 		}
 	}
 	return nil

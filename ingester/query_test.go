@@ -28,7 +28,8 @@ func (f *fixture) count(pinned ingesterapi.PinnedManifest, mint, maxt int64) (in
 	require.NoError(f.t, err)
 	defer func() { require.NoError(f.t, q.Close()) }()
 	n := 0
-	for _, s := range selectSamples(f.t, q, mint, maxt, nil, labels.MustNewMatcher(labels.MatchRegexp, "__name__", ".+")) {
+	for _, s := range selectSamples(f.t, q, mint, maxt,
+		nil, labels.MustNewMatcher(labels.MatchRegexp, "__name__", ".+")) {
 		n += len(s.samples)
 	}
 	return n, held
@@ -63,7 +64,8 @@ func TestCorruptUploadedBlockIsReadFromBucket(t *testing.T) {
 				require.NoError(t, q.Close())
 				require.False(t, held.Fits(pinned, math.MinInt64))
 			} else {
-				require.Equal(t, errkind.Corrupt, errkind.Of(err), "the query must fail until the block is known to be in the bucket")
+				require.Equal(t, errkind.Corrupt, errkind.Of(err),
+					"the query must fail until the block is known to be in the bucket")
 			}
 			f.shipAll(t.Context())
 			_, held = f.count(pinned, math.MinInt64, math.MaxInt64)
@@ -98,7 +100,8 @@ func TestQuerierReturnsSamplesMissingFromPinnedManifest(t *testing.T) {
 	}
 	n, held := f.count(noManifest, math.MinInt64, math.MaxInt64)
 	require.Zero(t, n, "an unknown tenant has no data")
-	require.Equal(t, ingesterapi.Coverage{Floor: t0, Stored: []ingesterapi.CommitCounts{}}, held, "on a new disk, all earlier samples must be read from the bucket")
+	require.Equal(t, ingesterapi.Coverage{Floor: t0, Stored: []ingesterapi.CommitCounts{}}, held,
+		"on a new disk, all earlier samples must be read from the bucket")
 
 	f.push(new(batch).floats(named("x"), 1, t0-2000, t0-1000))
 	n, _ = f.count(pin(7, t0+5000), math.MinInt64, math.MaxInt64)

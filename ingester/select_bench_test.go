@@ -17,10 +17,11 @@ import (
 
 // twelveLabels returns a realistic label set with twelve labels for series i.
 func twelveLabels(i int) labels.Labels {
-	return labels.FromStrings("__name__", fmt.Sprintf("http_request_duration_seconds_%d_bucket", i/10_000), "cluster", "eu-1",
-		"code", "200", "container", "cart", "endpoint", "/cart/checkout", "instance", fmt.Sprintf("10.2.%d.%d:9090", i/10%100, i/1000%10),
-		"job", "shop/cart", "le", fmt.Sprintf("%d", i%10), "method", "GET", "namespace", "shop", "node", fmt.Sprintf("node-%d", i/10%100),
-		"pod", fmt.Sprintf("cart-7f5b9c-%d", i/10))
+	return labels.FromStrings("__name__", fmt.Sprintf("http_request_duration_seconds_%d_bucket", i/10_000),
+		"cluster", "eu-1", "code", "200", "container", "cart", "endpoint", "/cart/checkout",
+		"instance", fmt.Sprintf("10.2.%d.%d:9090", i/10%100, i/1000%10), "job", "shop/cart", "le", fmt.Sprintf("%d",
+			i%10), "method", "GET", "namespace", "shop", "node", fmt.Sprintf("node-%d",
+			i/10%100), "pod", fmt.Sprintf("cart-7f5b9c-%d", i/10))
 }
 
 // fill pushes one sample per step in [mint, maxt) to each of the given number of series.
@@ -50,7 +51,9 @@ func (f *fixture) fill(series int, mint, maxt, step int64) {
 
 // countSeriesAndChunks reads the labels and chunks of all matching series, and returns their
 // numbers.
-func countSeriesAndChunks(b testing.TB, q storage.ChunkQuerier, hints *storage.SelectHints, m ...*labels.Matcher) (series, n int) {
+func countSeriesAndChunks(
+	b testing.TB, q storage.ChunkQuerier, hints *storage.SelectHints, m ...*labels.Matcher,
+) (series, n int) {
 	set := q.Select(context.Background(), false, hints, m...)
 	var lister samplemerge.Lister
 	var runs []samplemerge.Run
@@ -116,7 +119,8 @@ func BenchmarkList(b *testing.B) {
 				}, c.hints, series)
 			})
 			b.Run("tsdb", func(b *testing.B) {
-				benchmarkSelect(b, func() (storage.ChunkQuerier, error) { return db.ChunkQuerier(c.mint, c.maxt) }, c.hints, series)
+				benchmarkSelect(b, func() (storage.ChunkQuerier, error) { return db.ChunkQuerier(c.mint, c.maxt) },
+					c.hints, series)
 			})
 		})
 	}

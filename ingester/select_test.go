@@ -38,7 +38,8 @@ func seriesLabels(i int) labels.Labels {
 func (b *batch) addSample(i int, t int64) {
 	s := ingesterapi.Series{Labels: seriesLabels(i)}
 	if (int64(i)+t/(90*minuteMs))%5 == 0 {
-		b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, H: testHistogram(i+int(t/minuteMs%1000), int(t/(40*minuteMs)%2))})
+		b.Histograms = append(b.Histograms,
+			ingesterapi.Histogram{T: t, H: testHistogram(i+int(t/minuteMs%1000), int(t/(40*minuteMs)%2))})
 	} else {
 		b.Floats = append(b.Floats, ingesterapi.Float{T: t, V: float64(int64(i) * t)})
 	}
@@ -128,7 +129,8 @@ func (f *fixture) compareWithTSDB(t *testing.T, rnd *rand.Rand, begin, end int64
 		require.NoError(t, err)
 		theirs, err := f.openInstance().db.ChunkQuerier(mint, maxt)
 		require.NoError(t, err)
-		got, want := selectSamples(t, ours, mint, maxt, hints, matchers...), selectSamples(t, theirs, mint, maxt, hints, matchers...)
+		got, want := selectSamples(t, ours, mint, maxt, hints, matchers...), selectSamples(t, theirs, mint, maxt,
+			hints, matchers...)
 		if n := hints.Limit; n > 0 { // Prometheus does not apply the limit if it reads only one block.
 			got, want = got[:min(n, len(got))], want[:min(n, len(got), len(want))]
 		}
@@ -137,8 +139,8 @@ func (f *fixture) compareWithTSDB(t *testing.T, rnd *rand.Rand, begin, end int64
 			require.Equal(t, want[i].labels, got[i].labels)
 			require.Len(t, got[i].samples, len(want[i].samples), want[i].labels)
 			for j := range want[i].samples {
-				require.True(t, want[i].samples[j].t == got[i].samples[j].t && equalSamples(want[i].samples[j], got[i].samples[j]),
-					"%s: %v, not %v", want[i].labels, got[i].samples[j], want[i].samples[j])
+				require.True(t, want[i].samples[j].t == got[i].samples[j].t && equalSamples(want[i].samples[j],
+					got[i].samples[j]), "%s: %v, not %v", want[i].labels, got[i].samples[j], want[i].samples[j])
 			}
 		}
 		for _, name := range []string{"i", "even"} {

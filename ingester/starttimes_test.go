@@ -28,14 +28,16 @@ func batchWithStartTimestamps(t0 int64) (b *batch, want map[string]map[int64]int
 		lset := named(kind)
 		byTime := map[int64]int64{}
 		starts := []int64{
-			t0 - 5000, t0 - 5000, t0 - 1, t0 + 3000, 0, -7, t0 + 999_999, math.MinInt64, math.MaxInt64, t0 + 8500, t0 + 9000,
+			t0 - 5000, t0 - 5000, t0 - 1, t0 + 3000, 0, -7, t0 + 999_999, math.MinInt64, math.MaxInt64,
+			t0 + 8500, t0 + 9000,
 		}
 		for i, st := range starts {
 			t := t0 + int64(i)*1000
 			byTime[t] = st
 			switch {
 			case kind == "histogram":
-				b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, ST: st, H: tsdbutil.GenerateTestHistogram(int64(i))})
+				b.Histograms = append(b.Histograms,
+					ingesterapi.Histogram{T: t, ST: st, H: tsdbutil.GenerateTestHistogram(int64(i))})
 			case kind == "float histogram":
 				b.Histograms = append(b.Histograms,
 					ingesterapi.Histogram{T: t, ST: st, FH: tsdbutil.GenerateTestFloatHistogram(int64(i))})
@@ -124,7 +126,8 @@ func TestStartTimestampsAreKept(t *testing.T) {
 		again.Floats[i].ST++
 	}
 	r = f.push(again)
-	require.Equal(t, 33, r.Floats+r.Histograms, "a duplicate sample must count as stored, regardless of its start timestamp")
+	require.Equal(t, 33, r.Floats+r.Histograms,
+		"a duplicate sample must count as stored, regardless of its start timestamp")
 	f.requireStarts(want, "after a retry: the first start timestamp stays")
 
 	res, err := f.Flush(context.Background(), "a", false)

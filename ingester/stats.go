@@ -65,7 +65,9 @@ func (i *Ingester) UserStats(_ context.Context, tenantID string) (ingesterapi.Us
 	}
 	s := t.stats(i.now())
 	ruleRate, _ := t.ruleRate.Add(0, i.now())
-	return ingesterapi.UserStats{Series: s.Series, SamplesPerSecond: s.SamplesPerSecond, ResultsPerSecond: ruleRate}, nil
+	return ingesterapi.UserStats{
+		Series: s.Series, SamplesPerSecond: s.SamplesPerSecond, ResultsPerSecond: ruleRate,
+	}, nil
 }
 
 func (t *tenantDB) stats(now time.Time) TenantStats {

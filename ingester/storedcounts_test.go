@@ -47,7 +47,8 @@ func TestStoredCounts(t *testing.T) {
 		require.Empty(t, f.push(b).Rejected)
 		for _, at := range times {
 			n := ingesterapi.StoredInterval(at)
-			require.Equal(t, slices.Contains(changed, n), before[n] != f.storedAt(at), "interval %d, changed %v", n, changed)
+			require.Equal(t, slices.Contains(changed, n), before[n] != f.storedAt(at),
+				"interval %d, changed %v", n, changed)
 		}
 	}
 }

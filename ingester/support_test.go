@@ -174,8 +174,15 @@ func newStoppedFixture(t testing.TB) *fixture {
 
 func testConfig(dir string) Config {
 	return Config{
-		Dir: dir, InventoryDir: dir + "-inventory", Writer: "test", WALSync: SyncInterval, WALCompression: "none", MinFreeBytes: 1,
-		IdleTimeout: time.Hour, LocalRetentionPeriod: 12 * time.Hour, ShipInterval: time.Hour,
+		Dir:                  dir,
+		InventoryDir:         dir + "-inventory",
+		Writer:               "test",
+		WALSync:              SyncInterval,
+		WALCompression:       "none",
+		MinFreeBytes:         1,
+		IdleTimeout:          time.Hour,
+		LocalRetentionPeriod: 12 * time.Hour,
+		ShipInterval:         time.Hour,
 	}
 }
 
@@ -215,7 +222,12 @@ func fakeUpload(_ context.Context, _ bucket.Bucket, _, dir, writer string) (mani
 	var meta tsdb.BlockMeta
 	err := fsutil.ReadJSON(filepath.Join(dir, block.MetaName), &meta)
 	return manifest.Block{
-		ULID: meta.ULID, MinTime: meta.MinTime, MaxTime: meta.MaxTime, Writer: writer, Level: 1, Sources: []ulid.ULID{meta.ULID},
+		ULID:    meta.ULID,
+		MinTime: meta.MinTime,
+		MaxTime: meta.MaxTime,
+		Writer:  writer,
+		Level:   1,
+		Sources: []ulid.ULID{meta.ULID},
 	}, err
 }
 

@@ -170,7 +170,8 @@ func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 		err := t.await(ctx, func() bool { return t.state != tenantOpening && t.state != tenantClosing })
 		span.End()
 		if err != nil {
-			return nil, errkind.Wrap(errkind.Unavailable, fmt.Errorf("wait for the TSDB of the tenant to open: %w", err))
+			return nil, errkind.Wrap(errkind.Unavailable,
+				fmt.Errorf("wait for the TSDB of the tenant to open: %w", err))
 		}
 	}
 }
@@ -275,8 +276,9 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 			return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
 		}
 		if err := blocks.Corruption(); err != nil {
-			ing.log.Warn("file that records the deleted local blocks is corrupt, older samples will be read from the bucket", "tenant", t.id,
-				"err", err)
+			ing.log.Warn(
+				"file that records the deleted local blocks is corrupt, older samples will be read from the bucket",
+				"tenant", t.id, "err", err)
 		}
 		t.blocks = blocks
 	}

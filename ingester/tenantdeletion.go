@@ -218,7 +218,8 @@ func (t *tenantDB) setDeletionMarker(marked bool) error {
 func (i *Ingester) flushDeletedTenants(ctx context.Context) {
 	for id := range *i.tenantDeletions.pending.Load() {
 		t := i.tenants.get(id)
-		if t == nil || i.tenantDeletions.predatesDeletion(t) || ctx.Err() != nil || t.refreshShippedUpTo() == everythingShipped {
+		if t == nil || i.tenantDeletions.predatesDeletion(t) || ctx.Err() != nil ||
+			t.refreshShippedUpTo() == everythingShipped {
 			continue
 		}
 		if _, err := i.Flush(ctx, id, true); err != nil && ctx.Err() == nil {

@@ -36,7 +36,8 @@ func (f *fixture) unmark() {
 	f.t.Helper()
 	require.NoError(f.t, tenantdeletion.RemoveMark(f.t.Context(), f.bkt, "a"))
 	f.CheckTenantDeletions()
-	require.Eventually(f.t, func() bool { return f.tenantDeletions.checkNotDeleted("a") == nil }, 30*time.Second, time.Millisecond)
+	require.Eventually(f.t, func() bool { return f.tenantDeletions.checkNotDeleted("a") == nil },
+		30*time.Second, time.Millisecond)
 }
 
 func (f *fixture) isRejected() bool { return f.tenantDeletions.checkNotDeleted("a") != nil }
@@ -84,14 +85,15 @@ func TestTenantMarkedForDeletionKeepsItsData(t *testing.T) {
 	// One sample is in the future.
 	f.push((&batch{}).floats(named("x"), 1, ms(testStart)-2000, ms(testStart)-1000, ms(testStart)+60_000))
 	before := f.read()
-	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)).Batch, &ingesterapi.PushResult{}))
+	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)).Batch,
+		&ingesterapi.PushResult{}))
 
 	f.mark(requested, func() bool {
 		return f.isRejected() && f.manifestBlocks() == 1 && !missing(deletionMarker(f.tenantDir()))
 	})
 	f.requireGone()
-	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)+1).Batch, &ingesterapi.PushResult{}),
-		"other tenants must not be affected")
+	require.NoError(t, f.Push(t.Context(), "ab", &(&batch{}).floats(named("x"), 1, ms(testStart)+1).Batch,
+		&ingesterapi.PushResult{}), "other tenants must not be affected")
 
 	// The bucket is unavailable during a restart, so the marker on disk must suffice.
 	working := f.bkt
@@ -149,7 +151,8 @@ func TestTenantDeletedWhileIngesterWasDown(t *testing.T) {
 	require.Zero(t, f.manifestBlocks())
 	f.bkt.(*faultbucket.Bucket).SetPlan(nil)
 	f.CheckTenantDeletions()
-	require.Eventually(t, func() bool { return missing(f.tenantDir()) && !f.isRejected() }, 30*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return missing(f.tenantDir()) && !f.isRejected() },
+		30*time.Second, time.Millisecond)
 	require.Zero(t, f.manifestBlocks())
 	require.Empty(t, f.read())
 }
@@ -161,7 +164,8 @@ func TestReadingMarksTakesOneListRequest(t *testing.T) {
 	counted := faultbucket.New(bucket.NewInMemory(), nil)
 	f.bkt = counted
 	f.start()
-	require.Eventually(t, func() bool { return f.tenantDeletions.marks.Load() != nil }, 30*time.Second, time.Millisecond)
+	require.Eventually(t, func() bool { return f.tenantDeletions.marks.Load() != nil },
+		30*time.Second, time.Millisecond)
 	f.stop()
 	require.Len(t, counted.Ops(), 1)
 }

@@ -47,7 +47,9 @@ type tenantSet struct {
 
 func newTenantSet(ing *Ingester) *tenantSet {
 	ctx, cancel := context.WithCancel(context.Background())
-	return &tenantSet{ing: ing, ctx: ctx, cancel: cancel, byID: map[string]*tenantDB{}, replays: make(chan struct{}, openConcurrency)}
+	return &tenantSet{
+		ing: ing, ctx: ctx, cancel: cancel, byID: map[string]*tenantDB{}, replays: make(chan struct{}, openConcurrency),
+	}
 }
 
 // spawn runs f in a goroutine that stop waits for. The caller must hold a tenant's lock, and must
@@ -220,7 +222,9 @@ func (s *tenantSet) readFirstUse() (int64, error) {
 	case err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fsutil.ErrCorrupt):
 		return 0, fmt.Errorf("read the file that records when the ingester directory was first used: %w", err)
 	case !errors.Is(err, fs.ErrNotExist):
-		s.ing.log.Warn("file that records when the ingester directory was first used is corrupt, resetting it to the current time", "file", path, "err", err)
+		s.ing.log.Warn(
+			"file that records when the ingester directory was first used is corrupt, resetting it to the current time",
+			"file", path, "err", err)
 	}
 
 	state.BornMs = s.ing.now().UnixMilli()

@@ -98,7 +98,8 @@ func TestFailedWALWriteReopens(t *testing.T) {
 	require.ErrorIs(t, err, unix.ENOSPC)
 	require.Zero(t, r.Floats)
 
-	require.Equal(t, map[string][]sample{`{__name__="x"}`: floatsOf(1, t0)}, f.readWhenOpen(), "samples of the failed push must not be visible")
+	require.Equal(t, map[string][]sample{`{__name__="x"}`: floatsOf(1, t0)}, f.readWhenOpen(),
+		"samples of the failed push must not be visible")
 	after := f.push(b)
 	require.NotEqual(t, before.TSDBEpoch, after.TSDBEpoch)
 	require.Equal(t, 1, after.Floats)
@@ -193,7 +194,8 @@ func TestIdleTenantIsFlushedShippedAndClosed(t *testing.T) {
 	require.NotEqual(t, before.TSDBEpoch, after.TSDBEpoch)
 
 	f.restart()
-	require.Equal(t, tenantOpen, f.tenants.byID["a"].currentState(), "startup must open a tenant with samples in its WAL")
+	require.Equal(t, tenantOpen, f.tenants.byID["a"].currentState(),
+		"startup must open a tenant with samples in its WAL")
 }
 
 func TestTenantStaysNonIdleWhileWALDirIsCreated(t *testing.T) {
@@ -227,8 +229,10 @@ func TestExpiredBlocksOfIdleTenantAreDeleted(t *testing.T) {
 	f.housekeep(t.Context())
 	require.Equal(t, tenantClosed, a.currentState(), "no block has expired yet")
 	f.clock.advance(2 * time.Hour)
-	require.Eventually(t, func() bool { f.housekeep(t.Context()); return a.currentState() == tenantOpen }, 20*time.Second,
-		10*time.Millisecond, "the tenant must be opened when its block expires")
+	require.Eventually(t, func() bool {
+		f.housekeep(t.Context())
+		return a.currentState() == tenantOpen
+	}, 20*time.Second, 10*time.Millisecond, "the tenant must be opened when its block expires")
 	f.shipAll(t.Context())
 	// This triggers the block reload that Prometheus runs every minute.
 	require.NoError(t, f.tenants.byID["a"].instance.db.CompactOOOHead(t.Context()))

@@ -73,7 +73,8 @@ func TestSamplesSpanningHoursDuringTruncation(t *testing.T) {
 			f.clock.advance(24 * time.Hour)
 			_, err = f.Flush(t.Context(), "a", false)
 			require.NoError(t, err)
-			require.Equal(t, floatsOf(1, t0+minute, t0+90*minute), f.read()[named("y").String()], "a later compaction must not drop any sample")
+			require.Equal(t, floatsOf(1, t0+minute, t0+90*minute), f.read()[named("y").String()],
+				"a later compaction must not drop any sample")
 		})
 	}
 }
@@ -90,7 +91,8 @@ func TestPushWaitsOnlyBrieflyForHeadCompaction(t *testing.T) {
 	inst.compacting.Store(true)
 	// The first sample of x is committed before the second, older one. Series y then makes the
 	// batch span more than an hour.
-	b := new(batch).floats(named("x"), 1, t0+2*minute).floats(named("x"), 1, t0+minute).floats(named("y"), 1, t0, t0+90*minute)
+	b := new(batch).floats(named("x"), 1, t0+2*minute).floats(named("x"), 1, t0+minute).floats(named("y"),
+		1, t0, t0+90*minute)
 	canceled, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, ctx := range []context.Context{canceled, t.Context()} {

@@ -24,7 +24,8 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 	inst := t.tryAcquire()
 	if inst == nil {
 		if t.shippedUpTo.Load() != everythingShipped {
-			return u, errkind.New(errkind.Unavailable, "the TSDB of the tenant is being opened and may have samples that are not uploaded yet")
+			return u, errkind.New(errkind.Unavailable,
+				"the TSDB of the tenant is being opened and may have samples that are not uploaded yet")
 		}
 		return u, nil
 	}
@@ -34,7 +35,9 @@ func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, erro
 	// Read the head before the blocks, as in oldestUnshipped. The series count is checked because
 	// an empty head reports the end of the last block as its minimum time.
 	if oldest := inst.oldestInMemory(); oldest != everythingShipped && u.Series > 0 {
-		u.Memory = ingesterapi.TimeRange{MinTime: oldest, MaxTime: max(oldest, inst.maxTime.Load(), inst.db.Head().MaxOOOTime()) + 1}
+		u.Memory = ingesterapi.TimeRange{
+			MinTime: oldest, MaxTime: max(oldest, inst.maxTime.Load(), inst.db.Head().MaxOOOTime()) + 1,
+		}
 	}
 
 	for _, b := range inst.blocks.Unshipped(inst.db.Blocks()) {

@@ -24,7 +24,9 @@ func TestStopCancelsRunningAndQueuedQueries(t *testing.T) {
 	cfg.MaxConcurrent = 1
 	store := newHangingStore()
 	block := manifest.Block{ULID: querytest.BlockID(1), MinTime: 0, MaxTime: defaultCut}
-	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}}}
+	listing := querytest.FixedManifest{
+		Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}},
+	}
 	q, err := newStack(cfg, querytest.EmptyRecent{TB: t}, nil, store, listing, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
@@ -45,7 +47,9 @@ func TestStopCancelsRunningAndQueuedQueries(t *testing.T) {
 		running := q.Activity().Running(tenantID, "")
 		require.Len(t, running, 1)
 		require.Equal(t, now.Add(-24*time.Hour).UnixMilli(), running[0].Start)
-		require.Eventually(t, func() bool { return q.Activity().Running("", running[0].ID)[0].State == "blocks" }, time.Minute, time.Millisecond)
+		require.Eventually(t, func() bool {
+			return q.Activity().Running("", running[0].ID)[0].State == "blocks"
+		}, time.Minute, time.Millisecond)
 
 		go send()
 		var waiting []activity.Running
@@ -84,11 +88,13 @@ func TestStopCancelsRunningAndQueuedQueries(t *testing.T) {
 func TestStorageStatistics(t *testing.T) {
 	db := querytest.OpenDB(t)
 	fill(t, db, 0)
-	q := newQuerier(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
+		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	for _, path := range []string{"query", "query_range"} {
 		for stats, fields := range map[string]int{"true": 2, "all": 2, "storage": 1} {
-			params := querytest.Form("query=sum(rate(requests_total[5m]))", "time="+querytest.Ago(0), "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60", "stats="+stats)
+			params := querytest.Form("query=sum(rate(requests_total[5m]))", "time="+querytest.Ago(0),
+				"start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60", "stats="+stats)
 			for range 2 { // The second request could use a cached result.
 				w := querytest.Do(t, h, http.MethodGet, path, params)
 				var got struct {
@@ -115,11 +121,14 @@ func TestStorageStatistics(t *testing.T) {
 func TestActivityRecordsCostAndOrigin(t *testing.T) {
 	db := querytest.OpenDB(t)
 	fill(t, db, 0)
-	q := newQuerier(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
+		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	for _, query := range []string{`sum(rate(requests_total[5m]))`, `requests_total + 0`} {
-		r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet, "/prometheus/api/v1/query_range?"+
-			querytest.Form("query="+query, "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60").Encode(), nil)
+		r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet,
+			"/prometheus/api/v1/query_range?"+
+				querytest.Form("query="+query, "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0),
+					"step=60").Encode(), nil)
 		r.Header.Set("X-Dashboard-Uid", "ab12")
 		w := httptest.NewRecorder()
 		h.ServeHTTP(w, r)
@@ -141,12 +150,15 @@ func TestSearchLimitReturnsFirstValues(t *testing.T) {
 	db := querytest.OpenDB(t)
 	app := db.AppenderV2(t.Context())
 	for _, name := range []string{"c", "d", "b", "a"} {
-		_, err := app.Append(0, labels.FromStrings("__name__", name), 0, now.UnixMilli(), 1, nil, nil, storage.AOptions{})
+		_, err := app.Append(0, labels.FromStrings("__name__", name), 0, now.UnixMilli(), 1, nil,
+			nil, storage.AOptions{})
 		require.NoError(t, err)
 	}
 	require.NoError(t, app.Commit())
-	q := newQuerier(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
-	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "search/metric_names", querytest.Form("limit=1", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0)))
+	q := newQuerier(t, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
+		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}})
+	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "search/metric_names",
+		querytest.Form("limit=1", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0)))
 	require.Contains(t, w.Body.String(), `{"name":"a"}`)
 	require.Contains(t, w.Body.String(), `"has_more":true`)
 }

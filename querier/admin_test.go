@@ -86,7 +86,8 @@ func TestQueriesAfterDeletionMatchPrometheus(t *testing.T) {
 		got := querytest.Do(t, p.duramen, http.MethodGet, r.path, r.form)
 		require.Equal(t, want.Code, got.Code, "%s %v: %s", r.path, r.form, got.Body)
 		unordered := !strings.Contains(r.form.Get("query"), "sort")
-		require.Equal(t, normalize(t, want.Body.Bytes(), unordered), normalize(t, got.Body.Bytes(), unordered), "%v", r.form)
+		require.Equal(t, normalize(t, want.Body.Bytes(), unordered), normalize(t, got.Body.Bytes(), unordered), "%v",
+			r.form)
 		compared++
 	}
 	require.Greater(t, compared, 100)
@@ -94,18 +95,33 @@ func TestQueriesAfterDeletionMatchPrometheus(t *testing.T) {
 		window []string
 		want   string
 	}{
-		{nil, `["fhist","hist","hist","only_new","requests_total","requests_total","requests_total","special","special",` +
-			`"special","special","up","up","up"]`},
-		{[]string{"start=" + querytest.Ago(20*time.Hour), "end=" + querytest.Ago(16*time.Hour)}, `["fhist","hist","hist","requests_total",` +
-			`"requests_total","requests_total","special","special","special","special","up","up"]`},
-		{[]string{"start=" + querytest.Ago(150*time.Minute), "end=" + querytest.Ago(130*time.Minute), "limit=3"}, `["fhist","requests_total","special"]`},
-		{[]string{"start=" + querytest.Ago(16*time.Hour-time.Second), "end=" + querytest.Ago(16*time.Hour-89*time.Second), "match[]=fhist"}, `[]`},
+		{
+			nil,
+			`["fhist","hist","hist","only_new","requests_total","requests_total","requests_total","special","special",` +
+				`"special","special","up","up","up"]`,
+		},
+		{
+			[]string{"start=" + querytest.Ago(20*time.Hour), "end=" + querytest.Ago(16*time.Hour)},
+			`["fhist","hist","hist","requests_total",` +
+				`"requests_total","requests_total","special","special","special","special","up","up"]`,
+		},
+		{
+			[]string{"start=" + querytest.Ago(150*time.Minute), "end=" + querytest.Ago(130*time.Minute), "limit=3"},
+			`["fhist","requests_total","special"]`,
+		},
+		{
+			[]string{
+				"start=" + querytest.Ago(16*time.Hour-time.Second),
+				"end=" + querytest.Ago(16*time.Hour-89*time.Second), "match[]=fhist",
+			}, `[]`,
+		},
 	} {
 		f := querytest.Form(append([]string{`match[]={__name__=~".+"}`}, w.window...)...)
 		if f.Has("match[]") && len(f["match[]"]) > 1 {
 			f["match[]"] = f["match[]"][1:]
 		}
-		require.JSONEq(t, w.want, metricNames(t, querytest.Do(t, p.duramen, http.MethodGet, "series", f)), "%v", w.window)
+		require.JSONEq(t, w.want, metricNames(t, querytest.Do(t, p.duramen, http.MethodGet, "series", f)), "%v",
+			w.window)
 	}
 }
 
@@ -115,7 +131,8 @@ func tryRequest(t *testing.T, h http.Handler, r request) (w *httptest.ResponseRe
 	t.Helper()
 	defer func() { _ = recover() }()
 	w = querytest.Do(t, h, http.MethodGet, r.path, r.form)
-	return w, !strings.Contains(w.Body.String(), "index out of range") && !strings.Contains(w.Body.String(), "unexpected error")
+	return w, !strings.Contains(w.Body.String(), "index out of range") && !strings.Contains(w.Body.String(),
+		"unexpected error")
 }
 
 // metricNames returns the metric names in a response of the series endpoint, as JSON.
@@ -158,7 +175,8 @@ func testRemoteReadOfDeletedSeries(t *testing.T, p *serverPair) {
 		seriesCount += len(got)
 	}
 	require.Greater(t, seriesCount, 150)
-	require.Equal(t, http.StatusNoContent, querytest.Do(t, p.duramen, http.MethodDelete, "admin/tsdb/deletions/1", nil).Code)
+	require.Equal(t, http.StatusNoContent,
+		querytest.Do(t, p.duramen, http.MethodDelete, "admin/tsdb/deletions/1", nil).Code)
 }
 
 // The subtests share one fixture, because it is slow to build.
@@ -175,25 +193,30 @@ func testDeletionLifecycle(t *testing.T, p *serverPair) {
 		f := querytest.Form("query=requests_total", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0))
 		return querytest.Do(t, p.duramen, http.MethodGet, "query_exemplars", f).Body.String()
 	}
-	before, all := exemplars(), querytest.Do(t, p.duramen, http.MethodGet, "query", querytest.Form("query=count_over_time(requests_total[20h])", "time="+querytest.Ago(0)))
+	before, all := exemplars(), querytest.Do(t, p.duramen, http.MethodGet, "query",
+		querytest.Form("query=count_over_time(requests_total[20h])", "time="+querytest.Ago(0)))
 	p.delete(t, ago(25*time.Hour), ago(5*time.Minute), `requests_total{instance="1"}`)
 	after := exemplars()
 	require.Equal(t, 11, strings.Count(before, "é<1"))
 	require.Equal(t, 5, strings.Count(after, "é<1"))
 	require.Equal(t, strings.Count(before, "é<2"), strings.Count(after, "é<2"))
-	now := querytest.Do(t, p.duramen, http.MethodGet, "query", querytest.Form("query=count_over_time(requests_total[20h])", "time="+querytest.Ago(0)))
+	now := querytest.Do(t, p.duramen, http.MethodGet, "query",
+		querytest.Form("query=count_over_time(requests_total[20h])", "time="+querytest.Ago(0)))
 	require.NotEqual(t, all.Body.String(), now.Body.String())
 
 	list := querytest.Do(t, p.duramen, http.MethodGet, "admin/tsdb/deletions", nil)
 	require.JSONEq(t, fmt.Sprintf(`{"status":"success","data":[{"id":2,"match":["requests_total{instance=\"1\"}"],
 		"min_time":%d,"max_time":%d,"created_at":%d,"urgent":false,"pending_blocks":%d}]}`,
 		ago(25*time.Hour), ago(5*time.Minute), ago(0), len(p.manifests.Latest.Blocks)), list.Body.String())
-	require.Equal(t, http.StatusNoContent, querytest.Do(t, p.duramen, http.MethodPut, "admin/tsdb/clean_tombstones", nil).Code)
+	require.Equal(t, http.StatusNoContent,
+		querytest.Do(t, p.duramen, http.MethodPut, "admin/tsdb/clean_tombstones", nil).Code)
 	require.True(t, p.manifests.Latest.Deletions[0].Urgent)
 
-	require.Equal(t, http.StatusNoContent, querytest.Do(t, p.duramen, http.MethodDelete, "admin/tsdb/deletions/2", nil).Code)
+	require.Equal(t, http.StatusNoContent,
+		querytest.Do(t, p.duramen, http.MethodDelete, "admin/tsdb/deletions/2", nil).Code)
 	require.Equal(t, before, exemplars())
-	again := querytest.Do(t, p.duramen, http.MethodGet, "query", querytest.Form("query=count_over_time(requests_total[20h])", "time="+querytest.Ago(0)))
+	again := querytest.Do(t, p.duramen, http.MethodGet, "query",
+		querytest.Form("query=count_over_time(requests_total[20h])", "time="+querytest.Ago(0)))
 	require.Equal(t, all.Body.String(), again.Body.String())
 	for id, code := range map[string]int{"2": http.StatusNotFound, "x": http.StatusBadRequest} {
 		w := querytest.Do(t, p.duramen, http.MethodPost, "admin/tsdb/deletions/"+id, nil)
@@ -204,13 +227,18 @@ func testDeletionLifecycle(t *testing.T, p *serverPair) {
 // TestInvalidDeletionRequestsMatchPrometheus compares the status codes and error messages.
 func TestInvalidDeletionRequestsMatchPrometheus(t *testing.T) {
 	db := querytest.OpenDB(t)
-	duramen := newAdminHandler(t, db, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}, &adminLimits{Limits: noLimits})
+	duramen := newAdminHandler(t, db, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}},
+		&adminLimits{Limits: noLimits})
 	reference := referenceHandlerWith(db, nil, nil, true)
 	for _, f := range []url.Values{
-		nil, querytest.Form("match[]="), querytest.Form("match[]=up{"), querytest.Form("match[]=sum(up)"), querytest.Form("match[]={}"), querytest.Form("match[]=up", "match[]=}"),
-		querytest.Form("match[]=up", "start=x"), querytest.Form("match[]=up", "end=2026-13-01T00:00:00Z"), querytest.Form("match[]=up", "start=2", "end=1"),
-		querytest.Form("match[]=nothing", "start="+v1.MinTime.Format(time.RFC3339Nano), "end="+v1.MaxTime.Format(time.RFC3339Nano)),
-		querytest.Form("match[]=nothing", "start=-1e300", "end=1e300"), querytest.Form("match[]=nothing", "start=1.5"), querytest.Form("start=x"),
+		nil, querytest.Form("match[]="), querytest.Form("match[]=up{"), querytest.Form("match[]=sum(up)"),
+		querytest.Form("match[]={}"), querytest.Form("match[]=up", "match[]=}"),
+		querytest.Form("match[]=up", "start=x"), querytest.Form("match[]=up", "end=2026-13-01T00:00:00Z"),
+		querytest.Form("match[]=up", "start=2", "end=1"),
+		querytest.Form("match[]=nothing", "start="+v1.MinTime.Format(time.RFC3339Nano),
+			"end="+v1.MaxTime.Format(time.RFC3339Nano)),
+		querytest.Form("match[]=nothing", "start=-1e300", "end=1e300"), querytest.Form("match[]=nothing", "start=1.5"),
+		querytest.Form("start=x"),
 	} {
 		want := querytest.Do(t, reference, http.MethodPost, "admin/tsdb/delete_series", f)
 		got := querytest.Do(t, duramen, http.MethodPost, "admin/tsdb/delete_series", f)
@@ -226,17 +254,20 @@ func TestInvalidDeletionRequestsMatchPrometheus(t *testing.T) {
 }
 
 func TestDeletionLimits(t *testing.T) {
-	manifests, limits := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}, &adminLimits{Limits: noLimits, deletions: 2}
+	manifests, limits := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}},
+		&adminLimits{Limits: noLimits, deletions: 2}
 	h := newAdminHandler(t, querytest.OpenDB(t), manifests, limits)
 	for range 2 {
-		require.Equal(t, http.StatusNoContent, querytest.Do(t, h, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up")).Code)
+		require.Equal(t, http.StatusNoContent,
+			querytest.Do(t, h, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up")).Code)
 	}
 	w := querytest.Do(t, h, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up"))
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code)
 	require.Contains(t, w.Body.String(), "tenant t1 has 2 deletions")
 	require.Contains(t, w.Body.String(), "the limit is 2 (max_deletions)")
 	limits.deletions = 3
-	require.Equal(t, http.StatusNoContent, querytest.Do(t, h, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up")).Code)
+	require.Equal(t, http.StatusNoContent,
+		querytest.Do(t, h, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up")).Code)
 
 	limits.deletions = 0
 	many := url.Values{}
@@ -287,7 +318,8 @@ func testRetentionIsExact(t *testing.T, p *serverPair) {
 			if plus < 0 {
 				want = want.Add(time.Minute) // the next sample
 			}
-			require.InDelta(t, float64(want.UnixMilli())/1000, response.Data.Result[0].Values[0][0], 0.0001, "%v", p.limits.retention)
+			require.InDelta(t, float64(want.UnixMilli())/1000, response.Data.Result[0].Values[0][0], 0.0001, "%v",
+				p.limits.retention)
 		}
 	}
 	p.limits.retention = 2 * time.Hour
@@ -295,19 +327,25 @@ func testRetentionIsExact(t *testing.T, p *serverPair) {
 		"series":                querytest.Form("match[]=only_old"),
 		"query":                 querytest.Form("query=only_old", "time="+querytest.Ago(20*time.Hour)),
 		"label/__name__/values": querytest.Form("match[]=only_old"),
-		"query_exemplars":       querytest.Form("query=requests_total", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(3*time.Hour)),
-		"labels":                querytest.Form("start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(3*time.Hour)),
-		"label/instance/values": querytest.Form("start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(3*time.Hour)),
-		"query_range":           querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(3*time.Hour), "step=60"),
+		"query_exemplars": querytest.Form("query=requests_total", "start="+querytest.Ago(24*time.Hour),
+			"end="+querytest.Ago(3*time.Hour)),
+		"labels": querytest.Form("start="+querytest.Ago(24*time.Hour),
+			"end="+querytest.Ago(3*time.Hour)),
+		"label/instance/values": querytest.Form("start="+querytest.Ago(24*time.Hour),
+			"end="+querytest.Ago(3*time.Hour)),
+		"query_range": querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour),
+			"end="+querytest.Ago(3*time.Hour), "step=60"),
 	} {
 		w := querytest.Do(t, p.duramen, http.MethodGet, path, f)
 		require.Equal(t, http.StatusOK, w.Code, path)
 		require.Regexp(t, `"(data|result)":\[\]`, w.Body.String(), path)
 	}
 	p.clockErr = errors.New("the clock is ahead")
-	require.Equal(t, `["only_old"]`, metricNames(t, querytest.Do(t, p.duramen, http.MethodGet, "series", querytest.Form("match[]=only_old"))))
+	require.Equal(t, `["only_old"]`,
+		metricNames(t, querytest.Do(t, p.duramen, http.MethodGet, "series", querytest.Form("match[]=only_old"))))
 	p.clockErr, p.limits.retention = nil, 0
-	require.Equal(t, `["only_old"]`, metricNames(t, querytest.Do(t, p.duramen, http.MethodGet, "series", querytest.Form("match[]=only_old"))))
+	require.Equal(t, `["only_old"]`,
+		metricNames(t, querytest.Do(t, p.duramen, http.MethodGet, "series", querytest.Form("match[]=only_old"))))
 }
 
 // testDeletionSparesLaterBackfill checks that a deletion does not apply to a block that is
@@ -315,11 +353,14 @@ func testRetentionIsExact(t *testing.T, p *serverPair) {
 func testDeletionSparesLaterBackfill(t *testing.T, p *serverPair) {
 	// The blocks count as backfilled. They were created at the real time, which is long after the
 	// querier's fixed clock.
-	before := querytest.Do(t, p.duramen, http.MethodGet, "query_range", querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(14*time.Hour), "step=60"))
+	before := querytest.Do(t, p.duramen, http.MethodGet, "query_range",
+		querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(14*time.Hour), "step=60"))
 	f := querytest.Form("match[]=up")
-	require.Equal(t, http.StatusNoContent, querytest.Do(t, p.duramen, http.MethodPost, "admin/tsdb/delete_series", f).Code)
+	require.Equal(t, http.StatusNoContent,
+		querytest.Do(t, p.duramen, http.MethodPost, "admin/tsdb/delete_series", f).Code)
 	require.Len(t, p.manifests.Latest.Deletions, 1)
-	after := querytest.Do(t, p.duramen, http.MethodGet, "query_range", querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(14*time.Hour), "step=60"))
+	after := querytest.Do(t, p.duramen, http.MethodGet, "query_range",
+		querytest.Form("query=up", "start="+querytest.Ago(24*time.Hour), "end="+querytest.Ago(14*time.Hour), "step=60"))
 	require.Equal(t, before.Body.String(), after.Body.String())
 	recent := querytest.Do(t, p.duramen, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(0)))
 	require.Contains(t, recent.Body.String(), `"result":[]`)
@@ -328,7 +369,8 @@ func testDeletionSparesLaterBackfill(t *testing.T, p *serverPair) {
 // newAdminHandler returns the API of a querier that has only recent samples.
 func newAdminHandler(t *testing.T, db *tsdb.DB, m Manifests, limits Limits) http.Handler {
 	t.Helper()
-	q, err := newStack(testConfig(t), &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, m, limits, clock, nopLog)
+	q, err := newStack(testConfig(t), &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{},
+		m, limits, clock, nopLog)
 	require.NoError(t, err)
 	return q.Handler("/prometheus")
 }
@@ -337,7 +379,9 @@ func newAdminHandler(t *testing.T, db *tsdb.DB, m Manifests, limits Limits) http
 // restored.
 func TestAdminAPIRejectsDeletedTenant(t *testing.T) {
 	pending := manifest.Deletion{ID: 1, Selectors: []string{"up"}, MaxTime: now.UnixMilli()}
-	m := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1, NextDeletion: 2, Deletions: []manifest.Deletion{pending}}}
+	m := &querytest.Manifests{
+		Latest: &manifest.Manifest{Version: 1, NextDeletion: 2, Deletions: []manifest.Deletion{pending}},
+	}
 	h := newAdminHandler(t, querytest.OpenDB(t), m, &adminLimits{Limits: noLimits})
 	for _, c := range []struct{ method, path string }{
 		{http.MethodPost, "delete_series"},
@@ -345,7 +389,9 @@ func TestAdminAPIRejectsDeletedTenant(t *testing.T) {
 		{http.MethodGet, "deletions"},
 		{http.MethodDelete, "deletions/1"},
 	} {
-		m.Change(func(m *manifest.Manifest) { m.TenantDeletion = &manifest.TenantDeletion{RequestedAt: 1, GraceUntil: 2} })
+		m.Change(func(m *manifest.Manifest) {
+			m.TenantDeletion = &manifest.TenantDeletion{RequestedAt: 1, GraceUntil: 2}
+		})
 		w := querytest.Do(t, h, c.method, "admin/tsdb/"+c.path, querytest.Form("match[]=up"))
 		require.Equal(t, http.StatusGone, w.Code, "%s: %s", c.path, w.Body)
 		require.Equal(t, []manifest.Deletion{pending}, m.Latest.Deletions, c.path)

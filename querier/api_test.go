@@ -83,7 +83,9 @@ func fill(t testing.TB, db *tsdb.DB, from int64) {
 	app := db.Appender(t.Context())
 	for ts := end - 10*60_000; ts <= end; ts += 60_000 {
 		for i := range 3 {
-			e := exemplar.Exemplar{Labels: labels.FromStrings("trace_id", fmt.Sprint(ts, "é<", i)), Value: float64(i) / 3, Ts: ts}
+			e := exemplar.Exemplar{
+				Labels: labels.FromStrings("trace_id", fmt.Sprint(ts, "é<", i)), Value: float64(i) / 3, Ts: ts,
+			}
 			_, err := app.AppendExemplar(0, labels.FromStrings(
 				labels.MetricName, "requests_total", "code", "200", "instance", fmt.Sprint(i)), e)
 			require.NoError(t, err)
@@ -131,7 +133,9 @@ func newServerPair(t testing.TB) *serverPair {
 	fill(t, part, floor)
 	p := &serverPair{whole: full, recent: &querytest.TSDBRecent{DB: part, Floor: floor}, bkt: bucket.NewInMemory()}
 	p.manifests = &querytest.Manifests{Latest: upload(t, full, p.bkt, now.UnixMilli()-9*hour)}
-	memory := budget.Config{LimitBytes: 1 << 30, DirectoriesFraction: 0.05, PagesFraction: 0.1, ChunksFraction: 0.25, QueryFraction: 0.25}
+	memory := budget.Config{
+		LimitBytes: 1 << 30, DirectoriesFraction: 0.05, PagesFraction: 0.1, ChunksFraction: 0.25, QueryFraction: 0.25,
+	}
 	store, err := bucketstore.Open(
 		bucketstore.Config{Memory: memory}, t.TempDir(), p.bkt, nil, noLimits, time.Now, nopLog, nil)
 	require.NoError(t, err)
@@ -217,18 +221,26 @@ func comparisonRequests() []request {
 	var out []request
 	instant := func(query string, more ...string) {
 		for _, ago := range []time.Duration{5 * time.Minute, 11 * time.Hour, 20 * time.Hour} {
-			out = append(out, request{"query", querytest.Form(append(more, "query="+query, "time="+querytest.Ago(ago))...)})
+			out = append(out,
+				request{"query", querytest.Form(append(more, "query="+query, "time="+querytest.Ago(ago))...)})
 		}
 	}
 	ranges := func(query string, more ...string) {
-		day := append([]string{"query=" + query, "start=" + querytest.Ago(24*time.Hour), "end=" + querytest.Ago(0), "step=600"}, more...)
-		cut := append([]string{"query=" + query, "start=" + querytest.Ago(12*time.Hour), "end=" + querytest.Ago(10*time.Hour), "step=1m"}, more...)
-		out = append(out, request{"query_range", querytest.Form(day...)}, request{"query_range", querytest.Form(cut...)})
+		day := append([]string{
+			"query=" + query, "start=" + querytest.Ago(24*time.Hour), "end=" + querytest.Ago(0), "step=600",
+		}, more...)
+		cut := append([]string{
+			"query=" + query, "start=" + querytest.Ago(12*time.Hour), "end=" + querytest.Ago(10*time.Hour), "step=1m",
+		}, more...)
+		out = append(out, request{"query_range", querytest.Form(day...)},
+			request{"query_range", querytest.Form(cut...)})
 	}
 	for _, query := range []string{
-		`up`, `sum by (job) (up)`, `special`, `hist`, `fhist`, `{"weird.name"}`, `{__name__=~".+_total", instance!="1"}`,
+		`up`, `sum by (job) (up)`, `special`, `hist`, `fhist`, `{"weird.name"}`,
+		`{__name__=~".+_total", instance!="1"}`,
 		`rate(requests_total[5m])`, `histogram_quantile(0.9, rate(hist[10m]))`, `histogram_count(fhist)`,
-		`max_over_time(rate(requests_total[5m])[1h:])`, `up offset 3h`, `up @ ` + querytest.Ago(15*time.Hour), `requests_total[3m]`,
+		`max_over_time(rate(requests_total[5m])[1h:])`, `up offset 3h`, `up @ ` + querytest.Ago(15*time.Hour),
+		`requests_total[3m]`,
 		`topk(2, requests_total)`, `count_values("v", up)`, `absent(nothing)`, `special == special`, `1 + 1`, `"text"`,
 		`sum(rate(hist{le_kind="exponential"}[30m]))`, `label_replace(up, "x", "$1", "job", "(.*)")`, `time()`,
 		`only_old`, `only_new or only_old`, `rate(only_old[2h])`, `changes(up[12h])`, `requests_total[6h:30m]`,
@@ -303,7 +315,9 @@ func comparisonRequests() []request {
 	add("parse_query", "query=(")
 	add("parse_query")
 	add("status/buildinfo")
-	for _, query := range []string{"requests_total", `rate(requests_total{code="200"}[5m]) / on() up`, "up", "1", "x{", ""} {
+	for _, query := range []string{
+		"requests_total", `rate(requests_total{code="200"}[5m]) / on() up`, "up", "1", "x{", "",
+	} {
 		add("query_exemplars", "query="+query)
 		add("query_exemplars", "query="+query, "start="+querytest.Ago(3*time.Minute), "end="+querytest.Ago(time.Minute))
 	}
@@ -329,12 +343,14 @@ func testResponsesMatchPrometheus(t *testing.T, p *serverPair) {
 			methods = append(methods, http.MethodPost)
 		}
 		for _, method := range methods {
-			want, got := querytest.Do(t, p.reference, method, r.path, r.form), querytest.Do(t, p.duramen, method, r.path, r.form)
+			want, got := querytest.Do(t, p.reference, method, r.path, r.form), querytest.Do(t, p.duramen,
+				method, r.path, r.form)
 			name := fmt.Sprintf("%s %s %v", method, r.path, r.form)
 			require.Equal(t, want.Code, got.Code, "%s: %s", name, got.Body)
 			require.Equal(t, want.Header(), got.Header(), name)
 			unordered := strings.HasPrefix(r.form.Get("query"), "count_values") // The engine iterates over a map.
-			require.Equal(t, normalize(t, want.Body.Bytes(), unordered), normalize(t, got.Body.Bytes(), unordered), name)
+			require.Equal(t, normalize(t, want.Body.Bytes(), unordered),
+				normalize(t, got.Body.Bytes(), unordered), name)
 			statuses[got.Code]++
 		}
 	}
@@ -363,9 +379,12 @@ func TestQueueTimeoutIsRetryable(t *testing.T) {
 	q, err := newStack(cfg, recent, nil, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	recent.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent.Respond = func(
+		ingesterapi.PinnedManifest, int64, int64,
+	) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		// The outer query holds the only concurrency slot.
-		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute), "timeout=0.001"))
+		w := querytest.Do(t, h, http.MethodGet, "query",
+			querytest.Form("query=up", "time="+querytest.Ago(time.Minute), "timeout=0.001"))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 		require.Contains(t, w.Body.String(), "timed out in the queue for queries")
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
@@ -378,7 +397,10 @@ func TestQueueTimeoutIsRetryable(t *testing.T) {
 func testErrorStatusCodes(t *testing.T, p *serverPair) {
 	all := []request{
 		{"query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute))},
-		{"query_range", querytest.Form("query=rate(up[5m])", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60")},
+		{
+			"query_range", querytest.Form("query=rate(up[5m])", "start="+querytest.Ago(time.Hour),
+				"end="+querytest.Ago(0), "step=60"),
+		},
 		{"series", querytest.Form("match[]=up", "start="+querytest.Ago(time.Hour))},
 		{"series", querytest.Form("match[]=up", "match[]=special")},
 		{"labels", querytest.Form("start=" + querytest.Ago(time.Hour))},
@@ -417,10 +439,12 @@ func testErrorStatusCodes(t *testing.T, p *serverPair) {
 	// If the bucket is unavailable, queries of recent samples succeed, and older ranges get status
 	// 503.
 	p.manifests.Err = errkind.New(errkind.Unavailable, "filesystem bucket /b: input/output error")
-	w = querytest.Do(t, p.duramen, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour)))
+	w = querytest.Do(t, p.duramen, http.MethodGet, "query",
+		querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour)))
 	require.Equal(t, http.StatusServiceUnavailable, w.Code)
 	require.Contains(t, w.Body.String(), "filesystem bucket /b")
-	require.Equal(t, http.StatusOK, querytest.Do(t, p.duramen, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Hour))).Code)
+	require.Equal(t, http.StatusOK, querytest.Do(t, p.duramen, http.MethodGet, "query",
+		querytest.Form("query=up", "time="+querytest.Ago(time.Hour))).Code)
 
 	// A request without a tenant is unauthorized.
 	r := httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/prometheus/api/v1/labels", nil)
@@ -430,7 +454,8 @@ func testErrorStatusCodes(t *testing.T, p *serverPair) {
 }
 
 func TestHandlersOfOneQuerierAreIndependent(t *testing.T) {
-	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{},
+		&querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	for _, prefix := range []string{"/prometheus", "/api/prom/", ""} {
 		r := httptest.NewRequestWithContext(t.Context(), http.MethodGet,
 			strings.TrimSuffix(prefix, "/")+"/api/v1/status/config", nil)

@@ -23,7 +23,8 @@ func TestCardinality(t *testing.T) {
 		w := querytest.Do(t, h, method, "cardinality/label_names", querytest.Form("limit=2", `selector={job="x"}`))
 		require.Equal(t, http.StatusOK, w.Code, w.Body)
 		require.JSONEq(t, `{"label_values_count_total":5,"label_names_count":3,"cardinality":[
-			{"label_name":"b","label_values_count":2,"approximate":true},{"label_name":"c","label_values_count":2}]}`, w.Body.String())
+			{"label_name":"b","label_values_count":2,"approximate":true},{"label_name":"c","label_values_count":2}]}`,
+			w.Body.String())
 		require.Equal(t, `[] 100000 [job="x"]`, extras.lastArgs)
 	}
 	heavy := q.Activity().Heavy(tenantID)
@@ -32,11 +33,17 @@ func TestCardinality(t *testing.T) {
 	require.Equal(t, int64(2), heavy[0].Count)
 
 	extras.cardinality = ingesterapi.Cardinality{Series: 9, Labels: []ingesterapi.LabelCardinality{
-		{Name: "a", ValueCount: 3, Series: 7, Values: []ingesterapi.Count{{Name: "y", Value: 1}, {Name: "x", Value: 1}, {Name: "z", Value: 5}}},
+		{
+			Name:       "a",
+			ValueCount: 3,
+			Series:     7,
+			Values:     []ingesterapi.Count{{Name: "y", Value: 1}, {Name: "x", Value: 1}, {Name: "z", Value: 5}},
+		},
 		{Name: "b"},
 		{Name: "c", ValueCount: 1, Series: 9, Values: []ingesterapi.Count{{Name: "v", Value: 9}}},
 	}}
-	w := querytest.Do(t, h, http.MethodGet, "cardinality/label_values", querytest.Form("label_names[]=a", "label_names[]=c", "limit=2"))
+	w := querytest.Do(t, h, http.MethodGet, "cardinality/label_values",
+		querytest.Form("label_names[]=a", "label_names[]=c", "limit=2"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.JSONEq(t, `{"series_count_total":9,"labels":[
 		{"label_name":"c","label_values_count":1,"series_count":9,"cardinality":[{"label_value":"v","series_count":9}]},

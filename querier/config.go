@@ -136,23 +136,37 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
 	f.Float64Var(&c.MemoryFraction, "querier.memory-fraction", 0.3,
-		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for the series and samples of running queries. Half is divided equally among the querier.max_concurrent concurrency slots. A query that needs more memory waits for a large slot. The large slots share the other half, and there is one for every 8 regular slots. A query that exceeds the memory of a large slot fails with HTTP 422. Rule queries get an additional 25% of this memory. 0 disables the limit, so that only querier.max_samples applies.")
+		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for the series and samples of running queries. "+
+			"Half is divided equally among the querier.max_concurrent concurrency slots. A query that needs more "+
+			"memory waits for a large slot. The large slots share the other half, and there is one for every 8 "+
+			"regular slots. A query that exceeds the memory of a large slot fails with HTTP 422. Rule queries get an "+
+			"additional 25% of this memory. 0 disables the limit, so that only querier.max_samples applies.")
 	duration.Var(f, &c.LookbackDelta, "querier.lookback-delta", 5*time.Minute,
 		"Maximum age of the sample that an instant vector selector returns for a series.")
 	f.IntVar(&c.MaxConcurrent, "querier.max-concurrent", 20,
-		"Maximum number of concurrent queries, including federation and series and label listings. At most 75% may read object storage. If the limit is 8 or more, one tenant may use at most 87.5%. Further queries wait until their timeout, in a queue that is fair between tenants. Rule queries have separate slots: 25% of this limit, and at least 4.")
+		"Maximum number of concurrent queries, including federation and series and label listings. At most 75% may "+
+			"read object storage. If the limit is 8 or more, one tenant may use at most 87.5%. Further queries wait "+
+			"until their timeout, in a queue that is fair between tenants. Rule queries have separate slots: 25% of "+
+			"this limit, and at least 4.")
 	f.BoolVar(&c.EnablePromQLExperimentalFunctions, "querier.enable-promql-experimental-functions", false,
 		"Enable the experimental PromQL functions of Prometheus. They may change or be removed.")
 	f.BoolVar(&c.EnablePromQLExtendedRangeSelectors, "querier.enable-promql-extended-range-selectors", false,
-		"Enable the range selector modifiers anchored and smoothed, like the Prometheus feature flag promql-extended-range-selectors.")
+		"Enable the range selector modifiers anchored and smoothed, like the Prometheus feature flag "+
+			"promql-extended-range-selectors.")
 	f.BoolVar(&c.EnablePromQLFillModifiers, "querier.enable-promql-fill-modifiers", false,
-		"Enable the binary operator modifiers fill, fill_left and fill_right, like the Prometheus feature flag promql-binop-fill-modifiers.")
+		"Enable the binary operator modifiers fill, fill_left and fill_right, like the Prometheus feature flag "+
+			"promql-binop-fill-modifiers.")
 	f.BoolVar(&c.EnablePromQLDelayedNameRemoval, "querier.enable-promql-delayed-name-removal", false,
-		"Remove metric names at the end of a query instead of at each operation, like the Prometheus feature flag promql-delayed-name-removal. Functions over several metrics then no longer fail because of duplicate label sets.")
+		"Remove metric names at the end of a query instead of at each operation, like the Prometheus feature flag "+
+			"promql-delayed-name-removal. Functions over several metrics then no longer fail because of duplicate "+
+			"label sets.")
 	f.BoolVar(&c.EnableArrayEvaluation, "querier.enable-array-evaluation", true,
-		"Evaluate common subexpressions, such as sum by (job) (rate(x[5m])), with an optimized evaluator that uses all CPU cores. The results are identical. If false, the Prometheus engine evaluates every query alone.")
+		"Evaluate common subexpressions, such as sum by (job) (rate(x[5m])), with an optimized evaluator that uses "+
+			"all CPU cores. The results are identical. If false, the Prometheus engine evaluates every query alone.")
 	f.Float64Var(&c.ResultCacheShare, "querier.result-cache-share", 0.05,
-		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. A repeated query evaluates only the steps whose samples have changed, including late and deleted samples. The request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")
+		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. A "+
+			"repeated query evaluates only the steps whose samples have changed, including late and deleted samples. "+
+			"The request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")
 	c.RemoteReadSampleLimit, c.RemoteReadConcurrentLimit, c.RemoteReadMaxBytesInFrame = 50_000_000, 10, 40<<20
 }
 
@@ -164,11 +178,14 @@ func (c *Config) Validate() error {
 	case c.MaxSamples <= 0:
 		return fmt.Errorf("querier.max_samples is %d, must be positive (for example 50000000)", c.MaxSamples)
 	case !(c.MemoryFraction >= 0 && c.MemoryFraction <= 0.6):
-		return fmt.Errorf("querier.memory_fraction is %g, must be between 0 and 0.6 (for example 0.3)", c.MemoryFraction)
+		return fmt.Errorf("querier.memory_fraction is %g, must be between 0 and 0.6 (for example 0.3)",
+			c.MemoryFraction)
 	case !(c.ResultCacheShare >= 0 && c.ResultCacheShare <= 0.3):
-		return fmt.Errorf("querier.result_cache_share is %g, must be between 0 and 0.3 (for example 0.05)", c.ResultCacheShare)
+		return fmt.Errorf("querier.result_cache_share is %g, must be between 0 and 0.3 (for example 0.05)",
+			c.ResultCacheShare)
 	case c.LookbackDelta <= 0:
-		return fmt.Errorf("querier.lookback_delta is %s, must be positive (for example 5m)", duration.Text(c.LookbackDelta))
+		return fmt.Errorf("querier.lookback_delta is %s, must be positive (for example 5m)",
+			duration.Text(c.LookbackDelta))
 	case c.MaxConcurrent <= 0:
 		return fmt.Errorf("querier.max_concurrent is %d, must be positive (for example 20)", c.MaxConcurrent)
 	default:

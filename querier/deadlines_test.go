@@ -25,7 +25,9 @@ type hangingStore struct{ entered chan struct{} }
 
 func newHangingStore() hangingStore { return hangingStore{make(chan struct{}, 100)} }
 
-func (s hangingStore) ChunkQuerier(string, []manifest.Block, *tombstone.Set, int64, int64) (storage.ChunkQuerier, error) {
+func (s hangingStore) ChunkQuerier(
+	string, []manifest.Block, *tombstone.Set, int64, int64,
+) (storage.ChunkQuerier, error) {
 	return hangingQuerier(s), nil
 }
 
@@ -65,7 +67,9 @@ func newHangingStoreHandler(t *testing.T, timeout time.Duration) (http.Handler, 
 	cfg.Timeout = timeout
 	store := newHangingStore()
 	block := manifest.Block{ULID: querytest.BlockID(1), MinTime: 0, MaxTime: defaultCut}
-	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}}}
+	listing := querytest.FixedManifest{
+		Manifest: &manifest.Manifest{Tenant: tenantID, Version: 1, Blocks: []manifest.Block{block}},
+	}
 	q, err := newStack(cfg, querytest.EmptyRecent{TB: t}, nil, store, listing, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	return q.Handler("/prometheus"), store
@@ -80,7 +84,10 @@ func TestHangingStoreErrorIsReported(t *testing.T) {
 		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1"))
 		for _, r := range []request{
 			{"query", querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour))},
-			{"query_range", querytest.Form("query=up", "start="+querytest.Ago(20*time.Hour), "end="+querytest.Ago(0), "step=60")},
+			{
+				"query_range", querytest.Form("query=up", "start="+querytest.Ago(20*time.Hour),
+					"end="+querytest.Ago(0), "step=60"),
+			},
 			{"series", querytest.Form("match[]=up", "start="+querytest.Ago(20*time.Hour))},
 			{"labels", querytest.Form("start=" + querytest.Ago(20*time.Hour))},
 			{"label/job/values", querytest.Form("start=" + querytest.Ago(20*time.Hour))},
@@ -104,7 +111,8 @@ func TestHangingStoreLeavesSlotForRecentQueries(t *testing.T) {
 		begin := time.Now()
 		for range 12 { // There are 4 slots.
 			done.Go(func() {
-				w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour)))
+				w := querytest.Do(t, h, http.MethodGet, "query",
+					querytest.Form("query=up", "time="+querytest.Ago(20*time.Hour)))
 				if w.Code != http.StatusServiceUnavailable {
 					t.Errorf("%d: %s", w.Code, w.Body)
 				}
@@ -114,7 +122,8 @@ func TestHangingStoreLeavesSlotForRecentQueries(t *testing.T) {
 			<-store.entered
 		}
 		for range 10 {
-			w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(time.Minute)))
+			w := querytest.Do(t, h, http.MethodGet, "query",
+				querytest.Form("query=up", "time="+querytest.Ago(time.Minute)))
 			require.Equal(t, http.StatusOK, w.Code, w.Body)
 		}
 		require.Less(t, time.Since(begin), timeout, "recent queries must not wait for the store")

@@ -17,7 +17,8 @@ import (
 func TestEstimate(t *testing.T) {
 	p := newServerPair(t)
 	estimate := func(params ...string) (reader.Estimate, error) {
-		r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet, "/?"+querytest.Form(params...).Encode(), nil)
+		r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet,
+			"/?"+querytest.Form(params...).Encode(), nil)
 		require.NoError(t, r.ParseForm())
 		return p.querier.Estimate(r, tenantID)
 	}
@@ -36,11 +37,14 @@ func TestEstimate(t *testing.T) {
 	none, err := estimate("query=nothing", start, end, "step=60")
 	require.NoError(t, err)
 	require.Zero(t, none.Samples)
-	recent, err := estimate("query=requests_total", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60")
+	recent, err := estimate("query=requests_total", "start="+querytest.Ago(time.Hour),
+		"end="+querytest.Ago(0), "step=60")
 	require.NoError(t, err)
 	require.Zero(t, recent, "a recent range reads no blocks")
 
-	for _, wrong := range [][]string{{"query=sum(", start, end}, {"query=up", end}, {"query=up", "start=" + querytest.Ago(0), end}} {
+	for _, wrong := range [][]string{
+		{"query=sum(", start, end}, {"query=up", end}, {"query=up", "start=" + querytest.Ago(0), end},
+	} {
 		_, err := estimate(wrong...)
 		require.Equal(t, errkind.Invalid, errkind.Of(err))
 	}

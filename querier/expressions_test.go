@@ -17,7 +17,8 @@ import (
 // Without the limit, each of these expressions takes between seconds and hours, and no timeout
 // interrupts it.
 func TestDeepExpressionsAreRejectedQuickly(t *testing.T) {
-	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{},
+		&querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	const n = 400_000
 	deep := []string{
@@ -47,22 +48,26 @@ func TestDeepExpressionsAreRejectedQuickly(t *testing.T) {
 func TestEngineAppliesLimitsWithoutHTTP(t *testing.T) {
 	q := newQuerier(t, nil, querytest.BrokenStore{}, nil)
 	for query, wantErr := range map[string]string{
-		strings.Repeat("-", engine.MaxOperators+1) + "x":                                      "operators, parentheses and square brackets; at most 2000 are accepted",
-		`x{a=~"(b.){1000}", c=~"(b.){1000}", ` + strings.Repeat(`d=~"(b.){1000}",`, 70) + `}`: "repetitions expand the regular expressions",
+		strings.Repeat("-",
+			engine.MaxOperators+1) + "x": "operators, parentheses and square brackets; at most 2000 are accepted",
+		`x{a=~"(b.){1000}", c=~"(b.){1000}", ` + strings.Repeat(`d=~"(b.){1000}",`,
+			70) + `}`: "repetitions expand the regular expressions",
 	} {
 		_, err := q.NewInstantQuery(t.Context(), q.Queryable(), nil, query, now)
 		require.ErrorContains(t, err, wantErr)
 		_, err = q.NewRangeQuery(t.Context(), q.Queryable(), nil, query, now, now, time.Minute)
 		require.ErrorContains(t, err, wantErr)
 	}
-	query, err := q.NewInstantQuery(tenantContext(t, tenantID), q.Queryable(), nil, "max_over_time(vector(1)[40d:1ms])", now)
+	query, err := q.NewInstantQuery(tenantContext(t, tenantID), q.Queryable(), nil,
+		"max_over_time(vector(1)[40d:1ms])", now)
 	require.NoError(t, err)
 	defer query.Close()
 	require.ErrorContains(t, query.Exec(tenantContext(t, tenantID)).Err, "is evaluated at 3456000002 steps")
 }
 
 func TestMalformedParametersAreReported(t *testing.T) {
-	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{},
+		&querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	post := func(contentType, path, body string) *httptest.ResponseRecorder {
 		r := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodPost, "/prometheus/api/v1/"+path,
@@ -79,7 +84,8 @@ func TestMalformedParametersAreReported(t *testing.T) {
 		{urlencoded, "query", "query=" + strings.Repeat("a", maxFormBytes+1), "too large"},
 		{
 			"multipart/form-data; boundary=B", "query",
-			"--B\r\nContent-Disposition: form-data; name=\"query\"\r\n\r\n" + strings.Repeat("(", maxFormBytes), "too large",
+			"--B\r\nContent-Disposition: form-data; name=\"query\"\r\n\r\n" + strings.Repeat("(",
+				maxFormBytes), "too large",
 		},
 		{urlencoded, "query_range", "query=1&start=0&end=0&step=0.0001", "step"},
 	} {
@@ -96,15 +102,17 @@ func TestMalformedParametersAreReported(t *testing.T) {
 func TestExpensiveExpressionsAreRejected(t *testing.T) {
 	q, h := withMemory(t, 50, 64<<20)
 	for query, wantErr := range map[string]string{
-		"max_over_time(m[40d:1ms])":                                                      "m[40d:1ms] is evaluated at 3456000002 steps",
-		"sum_over_time(vector(1)[2y:1s])":                                                "vector(1)[2y:1s] is evaluated at 63072002 steps",
-		"sum_over_time(max_over_time(m[1d:1s])[1d:1s])":                                  "max_over_time(m[1d:1s]) visits 7465132801 subquery steps",
-		"label_replace(vector(1), `a`, ``, `b`, `" + strings.Repeat("(.?)", 8000) + "`)": "which exceeds the limit of 4194304; use (?:…) for groups",
-		doubleLabel(40, "vector(1)"):                                                     "bytes of memory, which exceeds the limit",
-		doubleLabel(20, "m"):                                                             "bytes of memory, which exceeds the limit",
-		"topk by (a) (1e9, label_join(m, \"a\", \"\", \"n\"))":                           "",
+		"max_over_time(m[40d:1ms])":                     "m[40d:1ms] is evaluated at 3456000002 steps",
+		"sum_over_time(vector(1)[2y:1s])":               "vector(1)[2y:1s] is evaluated at 63072002 steps",
+		"sum_over_time(max_over_time(m[1d:1s])[1d:1s])": "max_over_time(m[1d:1s]) visits 7465132801 subquery steps",
+		"label_replace(vector(1), `a`, ``, `b`, `" + strings.Repeat("(.?)",
+			8000) + "`)": "which exceeds the limit of 4194304; use (?:…) for groups",
+		doubleLabel(40, "vector(1)"):                           "bytes of memory, which exceeds the limit",
+		doubleLabel(20, "m"):                                   "bytes of memory, which exceeds the limit",
+		"topk by (a) (1e9, label_join(m, \"a\", \"\", \"n\"))": "",
 	} {
-		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query="+query, "time="+querytest.Ago(10*time.Hour+30*time.Minute)))
+		w := querytest.Do(t, h, http.MethodGet, "query",
+			querytest.Form("query="+query, "time="+querytest.Ago(10*time.Hour+30*time.Minute)))
 		if wantErr == "" {
 			require.Equal(t, http.StatusOK, w.Code, w.Body)
 			continue

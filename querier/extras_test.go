@@ -188,11 +188,13 @@ func TestMetadataMatchesPrometheus(t *testing.T) {
 		duramen, reference := q.Handler("/prometheus"), referenceHandler(nil, newMetadataTargets(stored), nil)
 		for _, params := range []string{
 			"", "metric=a", "metric=nothing", "metric=d.dots", "limit=2", "limit=0", "limit=-1", "limit=x", "limit=100",
-			"limit_per_metric=1", "limit_per_metric=0", "limit_per_metric=-3", "limit_per_metric=x", "limit=1&limit_per_metric=2",
+			"limit_per_metric=1", "limit_per_metric=0", "limit_per_metric=-3", "limit_per_metric=x",
+			"limit=1&limit_per_metric=2",
 			"limit=&limit_per_metric=", "metric=a&limit=0", "metric=a&limit_per_metric=2",
 		} {
 			target := "metadata?" + params
-			want, got := querytest.Do(t, reference, http.MethodGet, target, nil), querytest.Do(t, duramen, http.MethodGet, target, nil)
+			want, got := querytest.Do(t, reference, http.MethodGet, target, nil), querytest.Do(t, duramen,
+				http.MethodGet, target, nil)
 			require.Equal(t, want.Code, got.Code, "%s: %s", params, got.Body)
 			require.Equal(t, want.Header(), got.Header(), params)
 			if want.Code != http.StatusOK {
@@ -266,9 +268,12 @@ func TestTSDBStatusMatchesPrometheus(t *testing.T) {
 	q, err := newStack(testConfig(t), nil, &tsdbExtras{t: t, db: db, chunks: 190}, nil, nil, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	duramen, reference := q.Handler("/prometheus"), referenceHandler(db, nil, reg)
-	for _, params := range []string{"", "limit=1", "limit=3", "limit=10000", "limit=10001", "limit=0", "limit=-1", "limit=x", "limit="} {
+	for _, params := range []string{
+		"", "limit=1", "limit=3", "limit=10000", "limit=10001", "limit=0", "limit=-1", "limit=x", "limit=",
+	} {
 		target := "status/tsdb?" + params
-		want, got := querytest.Do(t, reference, http.MethodGet, target, nil), querytest.Do(t, duramen, http.MethodGet, target, nil)
+		want, got := querytest.Do(t, reference, http.MethodGet, target, nil), querytest.Do(t, duramen,
+			http.MethodGet, target, nil)
 		require.Equal(t, want.Code, got.Code, "%s: %s", params, got.Body)
 		require.Equal(t, want.Header(), got.Header(), params)
 		if want.Code == http.StatusOK {
@@ -281,7 +286,8 @@ func TestTSDBStatusMatchesPrometheus(t *testing.T) {
 	q, err = newStack(testConfig(t), nil, &tsdbExtras{t: t}, nil, nil, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "status/tsdb", nil)
-	require.JSONEq(t, `{"status":"success","data":{"headStats":{"numSeries":0,"numLabelPairs":0,"chunkCount":0,"minTime":0,`+
-		`"maxTime":0},"seriesCountByMetricName":[],"labelValueCountByLabelName":[],"memoryInBytesByLabelName":[],`+
-		`"seriesCountByLabelValuePair":[]}}`, w.Body.String(), "a tenant without data")
+	require.JSONEq(t,
+		`{"status":"success","data":{"headStats":{"numSeries":0,"numLabelPairs":0,"chunkCount":0,"minTime":0,`+
+			`"maxTime":0},"seriesCountByMetricName":[],"labelValueCountByLabelName":[],"memoryInBytesByLabelName":[],`+
+			`"seriesCountByLabelValuePair":[]}}`, w.Body.String(), "a tenant without data")
 }

@@ -77,8 +77,8 @@ func newFederationHandler(t *testing.T, change func(*Config)) (http.Handler, *qu
 	cfg := testConfig(t)
 	change(&cfg)
 	recent := &querytest.TSDBRecent{DB: newFederationDB(t)}
-	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}},
-		noLimits, clock, nopLog)
+	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{},
+		&querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	return q.Federate(), recent, q
 }
@@ -184,8 +184,8 @@ func TestFederationFailsOnReadError(t *testing.T) {
 		if name == "the timeout" {
 			cfg.Timeout = 50 * time.Millisecond
 		}
-		q, err := newStack(cfg, &scriptedRecent{next: next}, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits,
-			clock, nopLog)
+		q, err := newStack(cfg, &scriptedRecent{next: next}, &tsdbExtras{t: t}, querytest.BrokenStore{},
+			&querytest.Manifests{}, noLimits, clock, nopLog)
 		require.NoError(t, err)
 		get := func() int { return getFederate(t.Context(), q.Federate(), nil, `{__name__=~".+"}`).Code }
 		if name == "a panic" {

@@ -139,7 +139,8 @@ func (q *stack) takeLargeSlot(ctx context.Context, id string) (release func(), e
 func requireNoneRunning(t testing.TB, q *stack) {
 	t.Helper()
 	for _, name := range []string{
-		"running_queries", "running_large_queries", "running_remote_reads", "queued_queries", "running_rule_queries", "queued_rule_queries",
+		"running_queries", "running_large_queries", "running_remote_reads", "queued_queries", "running_rule_queries",
+		"queued_rule_queries",
 	} {
 		require.Zero(t, q.metric(t, name), name)
 	}

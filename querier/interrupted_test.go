@@ -36,7 +36,9 @@ func TestInterruptedIngesterReadIsRetried(t *testing.T) {
 	times := 0
 	q, rec := newInterruptedQuerier(t, 0)
 	original := rec.Respond
-	rec.Respond = func(v ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	rec.Respond = func(
+		v ingesterapi.PinnedManifest, mint, maxt int64,
+	) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		list, held, err := original(v, mint, maxt)
 		if len(rec.Views) <= times {
 			list.Err = errkind.New(errkind.Unavailable, "ingester-1 stopped responding: %w", tiered.ErrRetry)

@@ -23,7 +23,8 @@ func TestLeavesFallBackToPrometheusEngine(t *testing.T) {
 		{"avg(m * 0 + 1)", "", http.StatusOK, `"1"]`},
 	} {
 		q, h := withMemory(t, 2, 0)
-		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query="+c.query, "time="+querytest.Ago(10*time.Hour)))
+		w := querytest.Do(t, h, http.MethodGet, "query",
+			querytest.Form("query="+c.query, "time="+querytest.Ago(10*time.Hour)))
 		require.Equal(t, c.status, w.Code, w.Body)
 		require.Contains(t, w.Body.String(), c.wantBody)
 		repeated := 0

@@ -23,19 +23,24 @@ import (
 // Its ingester has the given number of series, with 60 samples each.
 func withMemory(t *testing.T, series int, bytes int64) (*stack, http.Handler) {
 	t.Helper()
-	recent := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: querytest.RecentPoints(series, 60)}, ingesterapi.Coverage{}, nil
-	}}
+	recent := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: querytest.RecentPoints(series, 60)}, ingesterapi.Coverage{}, nil
+		},
+	}
 	cfg := testConfig(t)
 	cfg.MemoryBytes = bytes
 	listing := querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}} // safe for concurrent queries
-	q, err := newStack(cfg, &serializedRecent{Recent: recent}, &tsdbExtras{t: t}, querytest.BrokenStore{}, listing, noLimits, clock, nopLog)
+	q, err := newStack(cfg, &serializedRecent{Recent: recent}, &tsdbExtras{t: t}, querytest.BrokenStore{}, listing,
+		noLimits, clock, nopLog)
 	require.NoError(t, err)
 	return q, q.Handler("/prometheus")
 }
 
 func TestQueryIsRetriedWithLargeSlot(t *testing.T) {
-	wide := querytest.Form("query=m", "start="+querytest.Ago(11*time.Hour), "end="+querytest.Ago(10*time.Hour), "step=60")
+	wide := querytest.Form("query=m", "start="+querytest.Ago(11*time.Hour),
+		"end="+querytest.Ago(10*time.Hour), "step=60")
 	list := querytest.Form("match[]=m", "start="+querytest.Ago(11*time.Hour))
 	for _, c := range []struct {
 		name    string
@@ -50,7 +55,8 @@ func TestQueryIsRetriedWithLargeSlot(t *testing.T) {
 		{"too many samples for a small slot", 50, 8 * 50 * 61 * sampleBytes / 2, 200, 1, ""},
 		{
 			"too many samples", 50, 2 * 50 * 50 * sampleBytes, 422, 1,
-			"query processing would load too many samples into memory in query execution: the limit is 2500 samples (querier.memory_fraction), although querier.max_samples is 50000000",
+			"query processing would load too many samples into memory in query execution: the limit is 2500 samples " +
+				"(querier.memory_fraction), although querier.max_samples is 50000000",
 		},
 		{
 			"too many series", 50, 2 * 50 * seriesBytes, 422, 1,
@@ -91,7 +97,8 @@ func TestWaitingLargeQueriesHoldNoSlot(t *testing.T) {
 	var wg sync.WaitGroup
 	for range 8 { // There are 4 regular slots.
 		wg.Go(func() {
-			w := querytest.Do(t, h, http.MethodGet, "query_range", querytest.Form("query=m", "start="+querytest.Ago(11*time.Hour), "end="+querytest.Ago(10*time.Hour), "step=60"))
+			w := querytest.Do(t, h, http.MethodGet, "query_range", querytest.Form("query=m",
+				"start="+querytest.Ago(11*time.Hour), "end="+querytest.Ago(10*time.Hour), "step=60"))
 			if w.Code != http.StatusOK {
 				t.Errorf("%d: %s", w.Code, w.Body)
 			}
@@ -99,7 +106,8 @@ func TestWaitingLargeQueriesHoldNoSlot(t *testing.T) {
 	}
 	require.Eventually(t, func() bool { return q.metric(t, "queued_queries") == 8 }, time.Minute, time.Millisecond)
 	require.Zero(t, q.metric(t, "running_queries"))
-	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1", "time="+querytest.Ago(0))).Code)
+	require.Equal(t, http.StatusOK,
+		querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=1", "time="+querytest.Ago(0))).Code)
 	release()
 	wg.Wait()
 	requireNoneRunning(t, q)
@@ -109,7 +117,9 @@ func TestWaitingLargeQueriesHoldNoSlot(t *testing.T) {
 // that.
 func TestEncodedHistogramsCountTowardsMemoryLimit(t *testing.T) {
 	db := querytest.OpenDB(t)
-	h := &histogram.FloatHistogram{PositiveSpans: []histogram.Span{{Length: 1000}}, PositiveBuckets: make([]float64, 1000)}
+	h := &histogram.FloatHistogram{
+		PositiveSpans: []histogram.Span{{Length: 1000}}, PositiveBuckets: make([]float64, 1000),
+	}
 	for i := range h.PositiveBuckets {
 		h.PositiveBuckets[i] = 1
 		h.Count++
@@ -118,17 +128,23 @@ func TestEncodedHistogramsCountTowardsMemoryLimit(t *testing.T) {
 	_, err := app.Append(0, labels.FromStrings("__name__", "m"), 0, now.UnixMilli(), 0, nil, h, storage.AOptions{})
 	require.NoError(t, err)
 	require.NoError(t, app.Commit())
-	for memory, status := range map[int64]int{2 * 1100 * bucketBytes: http.StatusOK, 2 * 900 * bucketBytes: http.StatusUnprocessableEntity} {
+	for memory, status := range map[int64]int{
+		2 * 1100 * bucketBytes: http.StatusOK, 2 * 900 * bucketBytes: http.StatusUnprocessableEntity,
+	} {
 		cfg := testConfig(t)
 		cfg.MemoryBytes = memory
-		q, err := newStack(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog)
+		q, err := newStack(cfg, &querytest.TSDBRecent{DB: db}, nil, querytest.BrokenStore{},
+			querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits, clock, nopLog)
 		require.NoError(t, err)
-		w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=m", "time="+querytest.Ago(0)))
+		w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query",
+			querytest.Form("query=m", "time="+querytest.Ago(0)))
 		require.Equal(t, status, w.Code, w.Body)
 		if status != http.StatusOK {
-			require.Contains(t, w.Body.String(), "the query needs at least 120000 bytes of memory, which exceeds the limit of 108000 (")
+			require.Contains(t, w.Body.String(),
+				"the query needs at least 120000 bytes of memory, which exceeds the limit of 108000 (")
 		}
-		w = querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=histogram_count(m)", "time="+querytest.Ago(0)))
+		w = querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query",
+			querytest.Form("query=histogram_count(m)", "time="+querytest.Ago(0)))
 		require.Equal(t, http.StatusOK, w.Code, w.Body)
 	}
 }

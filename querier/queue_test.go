@@ -18,7 +18,9 @@ import (
 
 // Every route must set Retry-After with status 503, unless the query's own timeout has expired.
 func TestUnavailableSetsRetryAfter(t *testing.T) {
-	unavailable := func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	unavailable := func(
+		ingesterapi.PinnedManifest, int64, int64,
+	) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return nil, ingesterapi.Coverage{}, errkind.New(errkind.Unavailable, "no quorum of ingesters")
 	}
 	q := newQuerier(t, &querytest.Recent{TB: t, Respond: unavailable}, querytest.BrokenStore{}, &querytest.Manifests{})
@@ -34,7 +36,8 @@ func TestUnavailableSetsRetryAfter(t *testing.T) {
 		require.Equal(t, "2", w.Header().Get("Retry-After"))
 	}
 	for _, timeout := range []string{"0", "-1", "NaN", "0s"} {
-		w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=up", "time="+querytest.Ago(0), "timeout="+timeout))
+		w := querytest.Do(t, h, http.MethodGet, "query",
+			querytest.Form("query=up", "time="+querytest.Ago(0), "timeout="+timeout))
 		require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 		require.Empty(t, w.Header().Get("Retry-After"), timeout)
 	}
@@ -48,7 +51,9 @@ func TestTenantQueueIsLimited(t *testing.T) {
 		tenant.StaticLimits(tenant.Values{MaxQueuedQueries: 2}), clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	recent.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent.Respond = func(
+		ingesterapi.PinnedManifest, int64, int64,
+	) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	for i, acquire := range []func(context.Context, string) (func(), error){q.takeSlot, q.takeRemoteReadSlot} {
@@ -72,7 +77,10 @@ func TestTenantQueueIsLimited(t *testing.T) {
 	}
 	for _, r := range []request{
 		{"query", querytest.Form("query=up", "time="+querytest.Ago(0))},
-		{"query_range", querytest.Form("query=up", "start="+querytest.Ago(time.Hour), "end="+querytest.Ago(0), "step=60")},
+		{
+			"query_range", querytest.Form("query=up", "start="+querytest.Ago(time.Hour),
+				"end="+querytest.Ago(0), "step=60"),
+		},
 		{"series", querytest.Form("match[]=up", "start="+querytest.Ago(time.Hour))},
 		{"labels", querytest.Form("start=" + querytest.Ago(time.Hour))},
 		{"label/job/values", querytest.Form("start=" + querytest.Ago(time.Hour))},
@@ -89,6 +97,8 @@ func TestTenantQueueIsLimited(t *testing.T) {
 	w = read(t, h, readRequest(t, nil, readQuery(defaultCut, now.UnixMilli(), matchAll)))
 	require.Equal(t, http.StatusTooManyRequests, w.Code)
 	require.Equal(t, "5", w.Header().Get("Retry-After"))
-	require.Contains(t, w.Body.String(), "tenant t1 has 2 remote reads in the queue, and the limit is 2 (max_queued_queries)")
-	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "format_query", querytest.Form("query=up")).Code, "format_query needs no slot")
+	require.Contains(t, w.Body.String(),
+		"tenant t1 has 2 remote reads in the queue, and the limit is 2 (max_queued_queries)")
+	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "format_query", querytest.Form("query=up")).Code,
+		"format_query needs no slot")
 }

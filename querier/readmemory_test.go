@@ -41,7 +41,8 @@ func TestNonStreamedRemoteReadHonorsMemoryLimit(t *testing.T) {
 				require.Contains(t, w.Body.String(), "bytes of memory, which exceeds the limit of")
 				require.InDelta(t, 1, q.metric(t, "too_large_queries_total"), 0)
 			}
-			require.Equal(t, http.StatusOK, read(t, h, readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, query)).Code)
+			require.Equal(t, http.StatusOK,
+				read(t, h, readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, query)).Code)
 			requireNoneRunning(t, q)
 		})
 	}
@@ -59,9 +60,11 @@ func TestLabelValuesHonorMemoryLimit(t *testing.T) {
 		require.Equal(t, c.status, w.Code, w.Body)
 		require.InDelta(t, c.retries, q.metric(t, "memory_retries_total"), 0)
 		if c.status != http.StatusOK {
-			require.Contains(t, w.Body.String(), "bytes of memory, which exceeds the limit of 25650 (querier.memory_fraction)")
+			require.Contains(t, w.Body.String(),
+				"bytes of memory, which exceeds the limit of 25650 (querier.memory_fraction)")
 		}
-		require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "labels", querytest.Form("start="+querytest.Ago(11*time.Hour))).Code)
+		require.Equal(t, http.StatusOK,
+			querytest.Do(t, h, http.MethodGet, "labels", querytest.Form("start="+querytest.Ago(11*time.Hour))).Code)
 		requireNoneRunning(t, q)
 	}
 }

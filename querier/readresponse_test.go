@@ -141,7 +141,8 @@ func serveReads(t *testing.T, recent tiered.Recent, timeout time.Duration) *url.
 	t.Helper()
 	cfg := testConfig(t)
 	cfg.Timeout = timeout
-	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
+	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{},
+		noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	server := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -234,8 +235,10 @@ func plainRead(t *testing.T, u *url.URL, proto string) error {
 	conn, err := (&net.Dialer{}).DialContext(t.Context(), "tcp", u.Host)
 	require.NoError(t, err)
 	defer conn.Close()
-	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(defaultCut, now.UnixMilli(), matchAll))
-	fmt.Fprintf(conn, "POST %s %s\r\nHost: x\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s", u.Path, proto, len(body), body)
+	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed},
+		readQuery(defaultCut, now.UnixMilli(), matchAll))
+	fmt.Fprintf(conn, "POST %s %s\r\nHost: x\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%s",
+		u.Path, proto, len(body), body)
 	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
 		return err
@@ -261,7 +264,8 @@ func TestStalledClientIsDisconnected(t *testing.T) {
 	require.NoError(t, err)
 	defer conn.Close()
 	require.NoError(t, conn.(*net.TCPConn).SetReadBuffer(16<<10))
-	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed}, readQuery(defaultCut, now.UnixMilli(), matchAll))
+	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed},
+		readQuery(defaultCut, now.UnixMilli(), matchAll))
 	fmt.Fprintf(conn, "POST %s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", u.Path, len(body), body)
 	select { // The client reads nothing.
 	case <-closed:
@@ -278,7 +282,8 @@ func TestErrorBeforeFirstFrameSetsStatus(t *testing.T) {
 		recent := &scriptedRecent{next: func(context.Context, int) (storage.Series, error) { return nil, err }}
 		u := serveReads(t, recent, time.Minute)
 		for _, form := range []prompb.ReadRequest_ResponseType{samples, streamed} {
-			body := readRequest(t, []prompb.ReadRequest_ResponseType{form}, readQuery(defaultCut, now.UnixMilli(), matchAll))
+			body := readRequest(t, []prompb.ReadRequest_ResponseType{form},
+				readQuery(defaultCut, now.UnixMilli(), matchAll))
 			req, rerr := http.NewRequestWithContext(t.Context(), http.MethodPost, u.String(), bytes.NewReader(body))
 			require.NoError(t, rerr)
 			resp, rerr := http.DefaultClient.Do(req)

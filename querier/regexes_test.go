@@ -17,7 +17,8 @@ import (
 )
 
 func TestExpensiveRegexesAreRejected(t *testing.T) {
-	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
+	q := newQuerier(t, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{},
+		&querytest.Manifests{Latest: &manifest.Manifest{Version: 1}})
 	h := q.Handler("/prometheus")
 	long := strings.Repeat("a{1000}", 60) + "." + strings.Repeat("b{1000}", 60)
 	hosts := strings.Repeat("some-host.example.net:9100|", 10_000) + "x"

@@ -97,7 +97,9 @@ func decodeSamples(t testing.TB, w *httptest.ResponseRecorder) (out []readSeries
 			}
 			out = append(out, s)
 		}
-		slices.SortFunc(out[from:], func(a, b readSeries) int { return bytes.Compare([]byte(a.labels), []byte(b.labels)) })
+		slices.SortFunc(out[from:], func(a, b readSeries) int {
+			return bytes.Compare([]byte(a.labels), []byte(b.labels))
+		})
 	}
 	return append(out, readSeries{query: len(resp.Results)}) // Record the number of results, including empty results.
 }
@@ -218,7 +220,9 @@ func readQueries() map[string][]*prompb.Query {
 			q := readQuery(r[0], r[1], m...)
 			out[selector+" "+window] = []*prompb.Query{q}
 			hinted := *q
-			hinted.Hints = &prompb.ReadHints{StartMs: r[0] + 600_000, EndMs: r[1] - 600_000, StepMs: 60_000, Func: "rate", RangeMs: 1}
+			hinted.Hints = &prompb.ReadHints{
+				StartMs: r[0] + 600_000, EndMs: r[1] - 600_000, StepMs: 60_000, Func: "rate", RangeMs: 1,
+			}
 			out[selector+" "+window+" hinted"] = []*prompb.Query{&hinted}
 			series := hinted
 			series.Hints = &prompb.ReadHints{StartMs: r[0], EndMs: r[1], Func: "series"}
@@ -276,7 +280,8 @@ func testHintsOnlyNarrow(t *testing.T, p *serverPair) {
 		hinted.Hints = hints
 		for _, form := range []prompb.ReadRequest_ResponseType{samples, streamed} {
 			accept := []prompb.ReadRequest_ResponseType{form}
-			want, got := read(t, p.duramen, readRequest(t, accept, plain)), read(t, p.duramen, readRequest(t, accept, &hinted))
+			want, got := read(t, p.duramen, readRequest(t, accept, plain)), read(t, p.duramen,
+				readRequest(t, accept, &hinted))
 			require.Positive(t, want.Body.Len())
 			require.Equal(t, want.Body.Bytes(), got.Body.Bytes(), "%s %s", name, form)
 		}
@@ -285,7 +290,8 @@ func testHintsOnlyNarrow(t *testing.T, p *serverPair) {
 
 func testResponseTypeNegotiation(t *testing.T, p *serverPair) {
 	stock := referenceReadHandler(p)
-	q := readQuery(now.UnixMilli()-hour, now.UnixMilli(), labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "up"))
+	q := readQuery(now.UnixMilli()-hour, now.UnixMilli(),
+		labels.MustNewMatcher(labels.MatchEqual, labels.MetricName, "up"))
 	for _, accept := range [][]prompb.ReadRequest_ResponseType{
 		nil, {samples}, {streamed}, {samples, streamed}, {streamed, samples}, {7, streamed}, {7},
 	} {
@@ -323,7 +329,8 @@ func testReadErrors(t *testing.T, p *serverPair) {
 		require.Equal(t, "text/plain; charset=utf-8", got.Header().Get("Content-Type"))
 	}
 
-	huge := readRequest(t, nil, readQuery(0, 1, labels.MustNewMatcher(labels.MatchEqual, "a", string(make([]byte, 1<<20)))))
+	huge := readRequest(t, nil,
+		readQuery(0, 1, labels.MustNewMatcher(labels.MatchEqual, "a", string(make([]byte, 1<<20)))))
 	w := read(t, p.duramen, huge)
 	require.Equal(t, http.StatusBadRequest, w.Code)
 	require.Contains(t, w.Body.String(), "exceeds the limit of 1048576 bytes")
@@ -333,7 +340,8 @@ func testReadErrors(t *testing.T, p *serverPair) {
 	} {
 		p.recent.Err = errkind.New(kind, "ingester error: %s", kind)
 		for _, form := range []prompb.ReadRequest_ResponseType{samples, streamed} {
-			w := read(t, p.duramen, readRequest(t, []prompb.ReadRequest_ResponseType{form}, readQuery(0, now.UnixMilli(), up)))
+			w := read(t, p.duramen,
+				readRequest(t, []prompb.ReadRequest_ResponseType{form}, readQuery(0, now.UnixMilli(), up)))
 			require.Equal(t, status, w.Code, "%s", w.Body)
 			require.Contains(t, w.Body.String(), "ingester error: "+kind.String())
 			require.Empty(t, w.Header().Get("Content-Encoding"))
@@ -346,7 +354,8 @@ func testReadErrors(t *testing.T, p *serverPair) {
 	p.duramen.ServeHTTP(rec, r)
 	require.Equal(t, http.StatusUnauthorized, rec.Code)
 	require.Equal(t, http.StatusMethodNotAllowed, querytest.Do(t, p.duramen, http.MethodGet, "read", nil).Code)
-	require.Equal(t, querytest.Do(t, p.reference, http.MethodGet, "read", nil).Header(), querytest.Do(t, p.duramen, http.MethodGet, "read", nil).Header())
+	require.Equal(t, querytest.Do(t, p.reference, http.MethodGet, "read", nil).Header(),
+		querytest.Do(t, p.duramen, http.MethodGet, "read", nil).Header())
 }
 
 // withReads returns a querier over the given points. change can modify the remote read limits.
@@ -354,10 +363,14 @@ func withReads(t testing.TB, points []querytest.Point, change func(*Config)) *st
 	t.Helper()
 	cfg := testConfig(t)
 	change(&cfg)
-	recent := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: points}, ingesterapi.Coverage{}, nil
-	}}
-	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
+	recent := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: points}, ingesterapi.Coverage{}, nil
+		},
+	}
+	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{},
+		noLimits, clock, nopLog)
 	require.NoError(t, err)
 	return q
 }
@@ -368,7 +381,8 @@ func TestRemoteReadSampleLimitCoversAllQueries(t *testing.T) {
 		limit, queries int
 		ok             bool
 	}{{0, 3, true}, {30, 3, true}, {29, 3, false}, {10, 1, true}, {9, 1, false}, {10, 2, false}, {1, 1, false}} {
-		h := withReads(t, querytest.RecentPoints(2, 5), func(cfg *Config) { cfg.RemoteReadSampleLimit = c.limit }).Handler("/prometheus")
+		h := withReads(t, querytest.RecentPoints(2, 5),
+			func(cfg *Config) { cfg.RemoteReadSampleLimit = c.limit }).Handler("/prometheus")
 		w := read(t, h, readRequest(t, nil, slices.Repeat([]*prompb.Query{q}, c.queries)...))
 		if c.ok {
 			require.Equal(t, http.StatusOK, w.Code, "%+v: %s", c, w.Body)
@@ -385,13 +399,16 @@ func TestRemoteReadQueueTimeoutIsRetryable(t *testing.T) {
 	cfg := testConfig(t)
 	cfg.RemoteReadConcurrentLimit = 1
 	recent := &querytest.Recent{TB: t}
-	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{}, noLimits, clock, nopLog)
+	q, err := newStack(cfg, recent, &tsdbExtras{t: t}, querytest.BrokenStore{}, &querytest.Manifests{},
+		noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	body := readRequest(t, nil, readQuery(defaultCut, now.UnixMilli(), matchAll))
 	late, cancel := context.WithTimeout(tenant.WithID(t.Context(), tenantID), 0)
 	defer cancel()
-	recent.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent.Respond = func(
+		ingesterapi.PinnedManifest, int64, int64,
+	) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		// The outer read holds the only slot.
 		r := httptest.NewRequestWithContext(late, http.MethodPost, "/prometheus/api/v1/read", bytes.NewReader(body))
 		w := httptest.NewRecorder()
@@ -401,7 +418,9 @@ func TestRemoteReadQueueTimeoutIsRetryable(t *testing.T) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	require.Equal(t, http.StatusOK, read(t, h, body).Code)
-	recent.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent.Respond = func(
+		ingesterapi.PinnedManifest, int64, int64,
+	) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
 	}
 	require.Equal(t, http.StatusOK, read(t, h, body).Code, "the slot was not released")

@@ -23,20 +23,24 @@ func TestConcurrentRequestsShareCachedResults(t *testing.T) {
 		app := db.AppenderV2(t.Context())
 		for n := range 5 {
 			lset := labels.FromStrings("__name__", "m", "i", fmt.Sprint(n))
-			_, err := app.Append(0, lset, 0, start.Add(time.Duration(i)*time.Minute).UnixMilli(), float64(n*i)/7, nil, nil, storage.AOptions{})
+			_, err := app.Append(0, lset, 0, start.Add(time.Duration(i)*time.Minute).UnixMilli(), float64(n*i)/7, nil,
+				nil, storage.AOptions{})
 			require.NoError(t, err)
 		}
 		require.NoError(t, app.Commit())
 	}
 	cfg := testConfig(t)
 	cfg.ResultCacheBytes = 8 << 20
-	q, err := newStack(cfg, &querytest.UnchangedRecent{TSDBRecent: querytest.TSDBRecent{DB: db}}, nil, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits, clock, nopLog)
+	q, err := newStack(cfg, &querytest.UnchangedRecent{TSDBRecent: querytest.TSDBRecent{DB: db}},
+		nil, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits, clock, nopLog)
 	require.NoError(t, err)
 	h := q.Handler("")
 	get := func(from, limit int, control string) string {
 		begin := start.Add(time.Duration(from) * time.Minute)
-		url := fmt.Sprintf("/api/v1/query_range?query=m&step=60&start=%d&end=%d&limit=%d", begin.Unix(), begin.Add(2*time.Hour).Unix(), limit)
-		r, w := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet, url, nil), httptest.NewRecorder()
+		url := fmt.Sprintf("/api/v1/query_range?query=m&step=60&start=%d&end=%d&limit=%d",
+			begin.Unix(), begin.Add(2*time.Hour).Unix(), limit)
+		r, w := httptest.NewRequestWithContext(tenantContext(t, tenantID), http.MethodGet, url,
+			nil), httptest.NewRecorder()
 		r.Header.Set("Cache-Control", control)
 		h.ServeHTTP(w, r)
 		return w.Body.String()

@@ -69,9 +69,11 @@ type lateSet struct {
 }
 
 func (s lateSet) At() storage.ChunkSeries {
-	return &storage.ChunkSeriesEntry{Lset: s.ChunkSeriesSet.At().Labels(), ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
-		return failingIterator{storage.NewListChunkSeriesIterator(), s.err}
-	}}
+	return &storage.ChunkSeriesEntry{
+		Lset: s.ChunkSeriesSet.At().Labels(), ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
+			return failingIterator{storage.NewListChunkSeriesIterator(), s.err}
+		},
+	}
 }
 
 // failingIterator returns no chunks and an error.
@@ -96,9 +98,13 @@ func newMissingBlockQuerier(t *testing.T, late, unchanged bool) (*stack, *queryt
 	if unchanged {
 		manifests.Fresh = nil
 	}
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: querytest.Points(defaultCut, defaultCut+hour, hour/60)}, ingesterapi.Coverage{}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: querytest.Points(defaultCut, defaultCut+hour, hour/60)},
+				ingesterapi.Coverage{}, nil
+		},
+	}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{merged.ULID: pts, left.ULID: pts}}
 	q := newQuerier(t, rec, missingBlockStore{store, map[ulid.ULID]bool{left.ULID: true}, late}, manifests)
 	return q, manifests, store
@@ -160,7 +166,8 @@ func TestMissingBlockInNewestManifestIsCorruption(t *testing.T) {
 			store.Opened, manifests.Calls = nil, 0
 			w := request(h)
 			require.Equal(t, http.StatusInternalServerError, w.Code, "%s, late %t: %s", name, late, w.Body)
-			require.Contains(t, w.Body.String(), "tenant t1: the newest manifest lists a block that is not in the bucket: ", name)
+			require.Contains(t, w.Body.String(),
+				"tenant t1: the newest manifest lists a block that is not in the bucket: ", name)
 			require.Contains(t, w.Body.String(), "block "+querytest.BlockID(1).String(), name)
 			require.LessOrEqual(t, len(store.Opened), 2, "%s: no third attempt", name)
 			require.Equal(t, 2, manifests.Calls, name)
@@ -183,9 +190,13 @@ func TestFederationRetriesMissingBlock(t *testing.T) {
 		Latest: &manifest.Manifest{Version: 1, Blocks: []manifest.Block{left}},
 		Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{merged}},
 	}
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Coverage{Floor: now.UnixMilli()}, nil // an ingester with a new disk
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			// An ingester with a new disk.
+			return &querytest.ListQuerier{}, ingesterapi.Coverage{Floor: now.UnixMilli()}, nil
+		},
+	}
 	q := newQuerier(t, rec, store, manifests)
 	// The first request makes the querier record the floor. The second request starts with the old
 	// manifest.
@@ -201,7 +212,8 @@ func TestFederationRetriesMissingBlock(t *testing.T) {
 // A later query of a streamed request can be planned again after frames of the first query were
 // sent, because none of its own data has been read.
 func TestStreamedReadReplansLaterQuery(t *testing.T) {
-	old, recent := querytest.Points(defaultCut-4*hour, defaultCut-2*hour, hour/4), querytest.Points(defaultCut-2*hour, now.UnixMilli(), hour/4)
+	old, recent := querytest.Points(defaultCut-4*hour, defaultCut-2*hour, hour/4), querytest.Points(defaultCut-2*hour,
+		now.UnixMilli(), hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), old)
 	body := readRequest(t, []prompb.ReadRequest_ResponseType{streamed},
 		readQuery(defaultCut, now.UnixMilli(), matchAll), readQuery(0, now.UnixMilli(), matchAll))
@@ -210,10 +222,17 @@ func TestStreamedReadReplansLaterQuery(t *testing.T) {
 			Latest: &manifest.Manifest{Version: 1},
 			Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 		}
-		rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-			return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: defaultCut - 2*hour, DeletedVersion: deleted}, nil
-		}}
-		h := newQuerier(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, manifests).Handler("/prometheus")
+		rec := &querytest.Recent{
+			TB: t,
+			Respond: func(
+				ingesterapi.PinnedManifest, int64, int64,
+			) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+				return &querytest.ListQuerier{Points: recent},
+					ingesterapi.Coverage{Floor: defaultCut - 2*hour, DeletedVersion: deleted}, nil
+			},
+		}
+		h := newQuerier(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}},
+			manifests).Handler("/prometheus")
 		if deleted == 3 {
 			require.PanicsWithValue(t, http.ErrAbortHandler, func() { read(t, h, body) })
 			require.Len(t, rec.Opened, 1+tiered.MaxAttempts)

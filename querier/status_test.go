@@ -71,7 +71,8 @@ func TestRuleEndpointsUseConfiguredHandlers(t *testing.T) {
 		"status/buildinfo": `{"status":"success","data":{"version":"3.15.0","revision":"abc","branch":"","buildUser":"","buildDate":"",
 			"goVersion":"go1.26","features":{"ruler_config_api":"true"}}}`,
 	} {
-		require.JSONEq(t, want, querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, path, nil).Body.String(), path)
+		require.JSONEq(t, want,
+			querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, path, nil).Body.String(), path)
 	}
 }
 

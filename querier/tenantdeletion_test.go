@@ -15,9 +15,12 @@ import (
 // While the manifest marks a tenant for deletion, queries of both tiers must fail. After the
 // deletion has finished, they must succeed.
 func TestTenantBeingDeletedIsRejected(t *testing.T) {
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
+		},
+	}
 	for _, c := range []struct {
 		deletion *manifest.TenantDeletion
 		status   int

@@ -22,12 +22,16 @@ func TestLostRangesCauseWarning(t *testing.T) {
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}, Lost: []manifest.LostRange{{
 		MinTime: defaultCut - 4*hour, MaxTime: defaultCut - 2*hour, Reason: "block 01ABC was corrupt",
 	}}}
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
+		},
+	}
 	var log bytes.Buffer
-	q, err := newStack(testConfig(t), rec, nil, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: pts}}, &querytest.Manifests{Latest: m},
-		noLimits, clock, slog.New(slog.NewTextHandler(&log, nil)))
+	q, err := newStack(testConfig(t), rec, nil, &querytest.Store{
+		TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: pts},
+	}, &querytest.Manifests{Latest: m}, noLimits, clock, slog.New(slog.NewTextHandler(&log, nil)))
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
 	const warning = `"samples from 2026-02-28T21:00:00Z to 2026-02-28T23:00:00Z may be missing: they were lost: ` +
@@ -43,8 +47,16 @@ func TestLostRangesCauseWarning(t *testing.T) {
 		// The lookback reaches the lost range.
 		{"query", []string{"query=m", "time=" + querytest.Ago(13*time.Hour-time.Second)}, true},
 		{"query", []string{"query=m", "time=" + querytest.Ago(12*time.Hour)}, false},
-		{"query_range", []string{"query=m", "start=" + querytest.Ago(20*time.Hour), "end=" + querytest.Ago(0), "step=600"}, true},
-		{"query_range", []string{"query=m", "start=" + querytest.Ago(12*time.Hour), "end=" + querytest.Ago(0), "step=600"}, false},
+		{
+			"query_range", []string{
+				"query=m", "start=" + querytest.Ago(20*time.Hour), "end=" + querytest.Ago(0), "step=600",
+			}, true,
+		},
+		{
+			"query_range", []string{
+				"query=m", "start=" + querytest.Ago(12*time.Hour), "end=" + querytest.Ago(0), "step=600",
+			}, false,
+		},
 		{"series", []string{"match[]=m"}, true},
 		{"series", []string{"match[]=m", "start=" + querytest.Ago(12*time.Hour)}, false},
 		{"labels", nil, true},
@@ -67,11 +79,16 @@ func TestLostRangesCauseWarning(t *testing.T) {
 
 // If the list of deletions could never be read, the response must carry a warning.
 func TestUnknownDeletionsCauseWarning(t *testing.T) {
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-hour, now.UnixMilli(), hour/60)}, ingesterapi.Coverage{}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-hour, now.UnixMilli(), hour/60)},
+				ingesterapi.Coverage{}, nil
+		},
+	}
 	unavailable := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")}
-	w := querytest.Do(t, newQuerier(t, rec, querytest.BrokenStore{}, unavailable).Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=count(m)"))
+	w := querytest.Do(t, newQuerier(t, rec, querytest.BrokenStore{}, unavailable).Handler("/prometheus"),
+		http.MethodGet, "query", querytest.Form("query=count(m)"))
 	require.Equal(t, http.StatusOK, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `"warnings":["deleted samples may be shown`)
 }
@@ -81,9 +98,12 @@ func TestLostRecentSamplesCauseWarning(t *testing.T) {
 	m := &manifest.Manifest{Version: 1, Lost: []manifest.LostRange{{
 		MinTime: now.UnixMilli() - 3*hour, MaxTime: now.UnixMilli() - 2*hour, Reason: "the WAL was corrupt",
 	}}}
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
+		},
+	}
 	manifests := &querytest.Manifests{Latest: m}
 	q := newQuerier(t, rec, &querytest.Store{TB: t}, manifests)
 	h := q.Handler("/prometheus")
@@ -93,26 +113,32 @@ func TestLostRecentSamplesCauseWarning(t *testing.T) {
 	require.Zero(t, manifests.Calls, "the manifest must not be refreshed")
 	w = querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=m", "time="+querytest.Ago(time.Hour)))
 	require.NotContains(t, w.Body.String(), "warnings")
-	w = querytest.Do(t, h, http.MethodGet, "query_range", querytest.Form("query=m", "start="+querytest.Ago(20*time.Hour), "end="+querytest.Ago(0), "step=600"))
+	w = querytest.Do(t, h, http.MethodGet, "query_range",
+		querytest.Form("query=m", "start="+querytest.Ago(20*time.Hour), "end="+querytest.Ago(0), "step=600"))
 	require.Contains(t, w.Body.String(), warning)
 }
 
 // If a tenant has blocks but no manifest, queries must fail instead of silently omitting the
 // blocks.
 func TestBlocksWithoutManifestFailQuery(t *testing.T) {
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{}, ingesterapi.Coverage{}, nil
+		},
+	}
 	manifests := &querytest.Manifests{Latest: &manifest.Manifest{}, UnlistedBlock: querytest.BlockID(7)}
 	q := newQuerier(t, rec, &querytest.Store{TB: t}, manifests)
 	h := q.Handler("/prometheus")
-	old, recent := querytest.Form("query=m", "time="+querytest.Ago(20*time.Hour)), querytest.Form("query=m", "time="+querytest.Ago(time.Hour))
+	old, recent := querytest.Form("query=m", "time="+querytest.Ago(20*time.Hour)), querytest.Form("query=m",
+		"time="+querytest.Ago(time.Hour))
 
 	w := querytest.Do(t, h, http.MethodGet, "query", old)
 	require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), "block "+querytest.BlockID(7).String()+" is in the bucket")
 	require.Contains(t, w.Body.String(), "manifest.reconcile_interval")
-	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", recent).Code, "a recent query needs no manifest")
+	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", recent).Code,
+		"a recent query needs no manifest")
 
 	manifests.UnlistedBlock = ulid.ULID{}
 	require.Equal(t, http.StatusOK, querytest.Do(t, h, http.MethodGet, "query", old).Code)

@@ -105,7 +105,8 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	if w.Ordinal < NoOrdinal || w.Ordinal > MaxOrdinal {
-		return fmt.Errorf("invalid ring entry of %q: ordinal %d must be between %d and %d", w.ID, w.Ordinal, NoOrdinal, MaxOrdinal)
+		return fmt.Errorf("invalid ring entry of %q: ordinal %d must be between %d and %d",
+			w.ID, w.Ordinal, NoOrdinal, MaxOrdinal)
 	}
 	if w.Epoch > maxEpoch || w.Forgotten != nil && w.Forgotten.Epoch > maxEpoch {
 		return fmt.Errorf("invalid ring entry of %q: epoch must be at most %d", w.ID, maxEpoch)
@@ -126,7 +127,8 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 
 func validateID(id string) error {
 	if id == "" || len(id) > maxIDBytes || !utf8.ValidString(id) || strings.ContainsFunc(id, unicode.IsControl) {
-		return fmt.Errorf("invalid ring entry: instance ID must be 1 to %d bytes of UTF-8 without control characters, got %.300q", maxIDBytes, id)
+		return fmt.Errorf("invalid ring entry: instance ID must be 1 to %d bytes of UTF-8 without control "+
+			"characters, got %.300q", maxIDBytes, id)
 	}
 	return nil
 }

@@ -28,7 +28,10 @@ func (r *Ring) Forget(id string, now time.Time) (t Tombstone, reasons []string) 
 	}
 	switch {
 	case m.State == Left:
-		return t, []string{"the member left after uploading all samples, and its entry is kept so that queries read them from the bucket"}
+		return t, []string{
+			"the member left after uploading all samples, and its entry is kept so that queries read them " +
+				"from the bucket",
+		}
 	case r.Alive(m, now):
 		return t, []string{"the member is alive, so it cannot be removed from the ring"}
 	case !m.Has(RoleIngester):
@@ -48,15 +51,21 @@ func (r *Ring) shippingMargin() time.Duration {
 // the ring. It returns none if all samples of m are known to be in the bucket.
 func (r *Ring) forgetBlockers(m *Member, now time.Time) (reasons []string) {
 	if r.Quorum() < 2 {
-		return []string{"the replication factor is 1, so no other replica can prove that the ingester's samples are in the bucket"}
+		return []string{
+			"the replication factor is 1, so no other replica can prove that the ingester's samples are in the bucket",
+		}
 	}
 	if m.LostBefore > 0 && !r.lossCleared(m) {
-		reasons = append(reasons, "the ingester lost data earlier, and the other zones have not uploaded that time range yet")
+		reasons = append(reasons,
+			"the ingester lost data earlier, and the other zones have not uploaded that time range yet")
 	}
 
 	if !m.HoldsData() {
 		if zones := r.countLiveZones(now); zones < r.Quorum() {
-			reasons = append(reasons, fmt.Sprintf("the ingester was still joining at its last heartbeat and may have accepted samples since; ruling that out requires live ingesters in %d zones, but only %d zones have one", r.Quorum(), zones))
+			reasons = append(reasons,
+				fmt.Sprintf("the ingester was still joining at its last heartbeat and may have accepted samples "+
+					"since; ruling that out requires live ingesters in %d zones, but only %d zones have one",
+					r.Quorum(), zones))
 		}
 		return reasons
 	}
@@ -79,7 +88,8 @@ func (r *Ring) forgetBlockers(m *Member, now time.Time) (reasons []string) {
 
 	if have, want := len(otherZones), r.RF()-1; have < want {
 		reasons = append(reasons, fmt.Sprintf(
-			"only %d other zones have ingesters that were registered at the last heartbeat, but the samples may be in any of %d other zones", have, want))
+			"only %d other zones have ingesters that were registered at the last heartbeat, but the samples may be "+
+				"in any of %d other zones", have, want))
 	}
 	return reasons
 }

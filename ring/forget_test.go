@@ -29,7 +29,12 @@ func TestForgetWithProof(t *testing.T) {
 	tomb, reasons := New(Config{}, entriesOf(members), now).Forget("ingester-a-0", now)
 	require.Empty(t, reasons)
 	require.Equal(t, Tombstone{
-		ID: "ingester-a-0", Epoch: 7, Counter: 1, At: ms(now), Zone: "a", Floor: ms(start.Add(defaultHeartbeatTimeout + tenant.MaxFutureTolerance)),
+		ID:      "ingester-a-0",
+		Epoch:   7,
+		Counter: 1,
+		At:      ms(now),
+		Zone:    "a",
+		Floor:   ms(start.Add(defaultHeartbeatTimeout + tenant.MaxFutureTolerance)),
 	}, tomb)
 	table := merged(entriesOf(members), []Entry{ForgetEntry(tomb)})
 	r := New(Config{}, table.Entries(), now)
@@ -71,16 +76,25 @@ func TestForgetRequiresEveryCondition(t *testing.T) {
 		f          func(*Member)
 		wantReason string
 	}{
-		"alive":                 {3, id, func(m *Member) { m.Seen = ms(now) }, "alive"},
-		"left":                  {3, id, func(m *Member) { m.State = Left }, "left after uploading all samples"},
-		"own data loss":         {3, id, func(m *Member) { m.LostBefore = ms(now) }, "lost data earlier"},
-		"single replica":        {1, id, func(*Member) {}, "replication factor is 1"},
-		"not shipped":           {3, "ingester-b-1", func(m *Member) { m.ShippedUpTo-- }, "ingester-b-1 in zone b has uploaded"},
-		"never shipped":         {3, "ingester-b-1", func(m *Member) { m.ShippedUpTo = 0 }, "up to the beginning of time"},
-		"peer unreachable":      {3, "ingester-c-0", func(m *Member) { m.Seen = ms(start) }, "ingester-c-0 in zone c is also unreachable"},
-		"another lost its disk": {3, "ingester-c-0", func(m *Member) { m.LostBefore = ms(start) }, "ingester-c-0 in zone c has lost data"},
+		"alive":          {3, id, func(m *Member) { m.Seen = ms(now) }, "alive"},
+		"left":           {3, id, func(m *Member) { m.State = Left }, "left after uploading all samples"},
+		"own data loss":  {3, id, func(m *Member) { m.LostBefore = ms(now) }, "lost data earlier"},
+		"single replica": {1, id, func(*Member) {}, "replication factor is 1"},
+		"not shipped": {
+			3, "ingester-b-1", func(m *Member) { m.ShippedUpTo-- }, "ingester-b-1 in zone b has uploaded",
+		},
+		"never shipped": {
+			3, "ingester-b-1", func(m *Member) { m.ShippedUpTo = 0 }, "up to the beginning of time",
+		},
+		"peer unreachable": {
+			3, "ingester-c-0", func(m *Member) { m.Seen = ms(start) }, "ingester-c-0 in zone c is also unreachable",
+		},
+		"another lost its disk": {
+			3, "ingester-c-0", func(m *Member) { m.LostBefore = ms(start) }, "ingester-c-0 in zone c has lost data",
+		},
 		"more replicas than zones": {
-			5, id, func(*Member) {}, "only 2 other zones have ingesters that were registered at the last heartbeat, but the samples may be in any of 4 other zones",
+			5, id, func(*Member) {}, "only 2 other zones have ingesters that were registered at the last heartbeat, " +
+				"but the samples may be in any of 4 other zones",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -63,7 +63,11 @@ func (r *Ring) Health(condition func(Member) Condition) Health {
 	v.checkRoles()
 
 	spare := min(v.spareReads-v.lossy, v.spareWrites, v.spareRoles)
-	h := Health{Level: LevelOK, SpareZones: max(0, spare), Reasons: append(append([]string{}, v.reasons...), v.otherProblems...)}
+	h := Health{
+		Level:      LevelOK,
+		SpareZones: max(0, spare),
+		Reasons:    append(append([]string{}, v.reasons...), v.otherProblems...),
+	}
 	switch {
 	case len(v.failing) > 0:
 		h.Level, h.SpareZones = LevelBad, 0
@@ -129,12 +133,16 @@ func (v *healthEvaluator) checkReads() {
 			if z.TailLossFrom > math.MinInt64 {
 				lost = append(lost, z.TailLossFrom)
 			}
-			v.reasons = append(v.reasons, fmt.Sprintf("zone %s may be missing samples before %s that the other zones have not uploaded yet", z.Name, formatTime(z.CompleteFrom)))
+			v.reasons = append(v.reasons,
+				fmt.Sprintf("zone %s may be missing samples before %s that the other zones have not uploaded yet",
+					z.Name, formatTime(z.CompleteFrom)))
 		}
 	}
 
 	if known := v.ring.RF(); len(v.zones) < known {
-		v.reasons = append(v.reasons, fmt.Sprintf("the replication factor of %d requires that many zones, but ingesters are known in only %d", known, len(v.zones)))
+		v.reasons = append(v.reasons,
+			fmt.Sprintf("the replication factor of %d requires that many zones, but ingesters are known in only %d",
+				known, len(v.zones)))
 	}
 
 	slices.SortFunc(lost, func(a, b int64) int { return cmp.Compare(b, a) })
@@ -185,7 +193,8 @@ func (v *healthEvaluator) checkWrites() {
 		v.failing = append(v.failing, "writes")
 	}
 	if len(l.zones) < len(v.zones) && len(l.zones) < l.rf {
-		v.reasons = append(v.reasons, fmt.Sprintf("ingesters accept writes in only %d of %d zones", len(l.zones), len(v.zones)))
+		v.reasons = append(v.reasons,
+			fmt.Sprintf("ingesters accept writes in only %d of %d zones", len(l.zones), len(v.zones)))
 	}
 }
 
@@ -215,7 +224,8 @@ func (v *healthEvaluator) checkRoles() {
 	v.spareRoles = math.MaxInt
 	for _, role := range []Role{RoleDistributor, RoleQuerier, RoleStoreGateway, RoleRuler, RoleCompactor} {
 		known, places := v.locationsOf(role)
-		if role == RoleCompactor || role == RoleRuler && !known || role == RoleStoreGateway && (!known || v.queriersReadBlocks()) {
+		if role == RoleCompactor || role == RoleRuler && !known ||
+			role == RoleStoreGateway && (!known || v.queriersReadBlocks()) {
 			continue // No request depends on this role, or queriers use store-gateways outside the ring.
 		}
 		switch len(places) {
@@ -272,7 +282,9 @@ func (v *healthEvaluator) locationsOf(role Role) (known bool, places map[string]
 // queriersReadBlocks reports whether every querier also has the store-gateway role and so reads
 // blocks itself.
 func (v *healthEvaluator) queriersReadBlocks() bool {
-	return !slices.ContainsFunc(v.ring.members, func(m Member) bool { return m.Has(RoleQuerier) && !m.Has(RoleStoreGateway) })
+	return !slices.ContainsFunc(v.ring.members, func(m Member) bool {
+		return m.Has(RoleQuerier) && !m.Has(RoleStoreGateway)
+	})
 }
 
 // describeZones returns a sentence that lists the fully available zones.
@@ -328,7 +340,8 @@ func (v *healthEvaluator) describeTolerance(spare int) string {
 	case v.spareReads > 0:
 		return strings.TrimSpace("Writes need all replicas and are delayed while a zone restarts. " + why)
 	default:
-		return strings.TrimSpace("The replication factor is 1, so writes are delayed and queries fail while an ingester restarts. " + why)
+		return strings.TrimSpace(
+			"The replication factor is 1, so writes are delayed and queries fail while an ingester restarts. " + why)
 	}
 }
 

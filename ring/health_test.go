@@ -38,25 +38,32 @@ func TestHealth(t *testing.T) {
 		want        string
 	}{
 		"healthy": {
-			members: three, level: LevelOK, spare: 1, want: "Zones a, b and c are available. Any one zone can fail or be restarted.",
+			members: three,
+			level:   LevelOK,
+			spare:   1,
+			want:    "Zones a, b and c are available. Any one zone can fail or be restarted.",
 		},
 		"one zone down": {
 			members: three, unreachable: []string{"ingester-c-0", "ingester-c-1"}, level: LevelWarn,
-			want: "Degraded: only zones a and b are fully available. Do not restart another zone: ingester-c-0 is unreachable, ingester-c-1 is unreachable.",
+			want: "Degraded: only zones a and b are fully available. Do not restart another zone: ingester-c-0 is " +
+				"unreachable, ingester-c-1 is unreachable.",
 		},
 		"one zone partly down": {
 			members: three, unreachable: []string{"ingester-c-1"}, level: LevelWarn,
-			want: "Degraded: only zones a and b are fully available. Do not restart another zone: ingester-c-1 is unreachable.",
+			want: "Degraded: only zones a and b are fully available. Do not restart another zone: ingester-c-1 is " +
+				"unreachable.",
 		},
 		"ingester replays its WAL": {
 			members: with(three, "ingester-b-0", set(Joining)), starting: []string{"ingester-b-0"}, level: LevelWarn,
-			want: "Degraded: only zones a and c are fully available. Do not restart another zone: ingester-b-0 is starting.",
+			want: "Degraded: only zones a and c are fully available. Do not restart another zone: ingester-b-0 " +
+				"is starting.",
 		},
 		"a scale-up adds an ingester to every zone": {
 			members: with(cluster(2, "a", "b", "c"),
 				"ingester-a-1", set(Joining), "ingester-b-1", set(Joining), "ingester-c-1", set(Joining)),
 			level: LevelWarn, spare: 1,
-			want: "Zones a, b and c are available. Any one zone can fail or be restarted. ingester-a-1 is starting, ingester-b-1 is starting, and 1 more.",
+			want: "Zones a, b and c are available. Any one zone can fail or be restarted. ingester-a-1 is starting, " +
+				"ingester-b-1 is starting, and 1 more.",
 		},
 		"new ingester without samples": {
 			members: with(three, "ingester-b-0", fresh), level: LevelOK, spare: 1,
@@ -67,12 +74,16 @@ func TestHealth(t *testing.T) {
 			want: "Zones a, b and c are available. Any one zone can fail or be restarted.",
 		},
 		"ingester has left": {
-			members: with(three, "ingester-b-0", set(Left)), unreachable: []string{"ingester-b-0"}, level: LevelOK, spare: 1,
-			want: "Zones a, b and c are available. Any one zone can fail or be restarted.",
+			members:     with(three, "ingester-b-0", set(Left)),
+			unreachable: []string{"ingester-b-0"},
+			level:       LevelOK,
+			spare:       1,
+			want:        "Zones a, b and c are available. Any one zone can fail or be restarted.",
 		},
 		"whole zone drained": {
 			members: with(three, "ingester-b-0", set(ReadOnly), "ingester-b-1", set(Leaving)), level: LevelWarn,
-			want: "Zones a, b and c are available. Do not restart any zone: ingesters accept writes in only 2 of 3 zones.",
+			want: "Zones a, b and c are available. Do not restart any zone: ingesters accept writes in only 2 " +
+				"of 3 zones.",
 		},
 		"full disk": {
 			members: three, full: []string{"ingester-a-1"}, level: LevelWarn,
@@ -80,27 +91,35 @@ func TestHealth(t *testing.T) {
 		},
 		"full disk and another zone down": {
 			members: three, full: []string{"ingester-a-1"}, unreachable: []string{"ingester-b-1"}, level: LevelBad,
-			want: "Degraded: only zones a and c are fully available. Writes are failing: ingester-b-1 is unreachable, ingester-a-1 rejects writes.",
+			want: "Degraded: only zones a and c are fully available. Writes are failing: ingester-b-1 is " +
+				"unreachable, ingester-a-1 rejects writes.",
 		},
 		"ingesters with different series down in two zones": {
 			members: three, unreachable: []string{"ingester-a-0", "ingester-b-1"}, level: LevelBad,
-			want: "Degraded: only zone c is fully available. Queries are failing: ingester-a-0 is unreachable, ingester-b-1 is unreachable.",
+			want: "Degraded: only zone c is fully available. Queries are failing: ingester-a-0 is unreachable, " +
+				"ingester-b-1 is unreachable.",
 		},
 		"two zones down": {
 			members: cluster(1, "a", "b", "c"), unreachable: []string{"ingester-a-0", "ingester-b-0"}, level: LevelBad,
-			want: "Degraded: only zone c is fully available. Queries and writes are failing: ingester-a-0 is unreachable, ingester-b-0 is unreachable.",
+			want: "Degraded: only zone c is fully available. Queries and writes are failing: ingester-a-0 is " +
+				"unreachable, ingester-b-0 is unreachable.",
 		},
 		"lost disk not yet covered by uploads": {
 			members: with(three, "ingester-b-0", lost), level: LevelWarn,
-			want: "Zones a, b and c are available. Do not restart any zone: zone b may be missing samples before 2026-03-01T12:00:00Z that the other zones have not uploaded yet.",
+			want: "Zones a, b and c are available. Do not restart any zone: zone b may be missing samples before " +
+				"2026-03-01T12:00:00Z that the other zones have not uploaded yet.",
 		},
 		"lost disk and another zone down": {
 			members: with(three, "ingester-b-0", lost), unreachable: []string{"ingester-a-0"}, level: LevelBad,
-			want: "Degraded: only zones b and c are fully available. Queries for data before 2026-03-01T12:00:00Z are failing: ingester-a-0 is unreachable, zone b may be missing samples before 2026-03-01T12:00:00Z that the other zones have not uploaded yet.",
+			want: "Degraded: only zones b and c are fully available. Queries for data before 2026-03-01T12:00:00Z " +
+				"are failing: ingester-a-0 is unreachable, zone b may be missing samples before 2026-03-01T12:00:00Z " +
+				"that the other zones have not uploaded yet.",
 		},
 		"lost WAL tail and another zone down": {
 			members: with(three, "ingester-b-0", tail), unreachable: []string{"ingester-a-0"}, level: LevelWarn,
-			want: "Degraded: only zones b and c are fully available. Do not restart another zone: ingester-a-0 is unreachable, zone b may be missing samples before 2026-03-01T12:00:00Z that the other zones have not uploaded yet.",
+			want: "Degraded: only zones b and c are fully available. Do not restart another zone: ingester-a-0 is " +
+				"unreachable, zone b may be missing samples before 2026-03-01T12:00:00Z that the other zones have " +
+				"not uploaded yet.",
 		},
 		"more zones than replicas": {
 			members: cluster(1, "a", "b", "c", "d"), level: LevelOK, spare: 1,
@@ -108,15 +127,22 @@ func TestHealth(t *testing.T) {
 		},
 		"more zones than replicas, one down": {
 			members: cluster(1, "a", "b", "c", "d"), unreachable: []string{"ingester-d-0"}, level: LevelWarn,
-			want: "Degraded: only zones a, b and c are fully available. Do not restart another zone: ingester-d-0 is unreachable.",
+			want: "Degraded: only zones a, b and c are fully available. Do not restart another zone: ingester-d-0 is " +
+				"unreachable.",
 		},
 		"fewer zones than replicas": {
 			members: cluster(1, "a", "b"), level: LevelWarn,
-			want: "Zones a and b are available. Do not restart any zone: the replication factor of 3 requires that many zones, but ingesters are known in only 2.",
+			want: "Zones a and b are available. Do not restart any zone: the replication factor of 3 requires that " +
+				"many zones, but ingesters are known in only 2.",
 		},
 		"one of five zones down": {
-			rf: 5, members: cluster(1, "a", "b", "c", "d", "e"), unreachable: []string{"ingester-a-0"}, level: LevelWarn, spare: 1,
-			want: "Degraded: only zones b, c, d and e are fully available. Any one zone can fail or be restarted. ingester-a-0 is unreachable.",
+			rf:          5,
+			members:     cluster(1, "a", "b", "c", "d", "e"),
+			unreachable: []string{"ingester-a-0"},
+			level:       LevelWarn,
+			spare:       1,
+			want: "Degraded: only zones b, c, d and e are fully available. Any one zone can fail or be " +
+				"restarted. ingester-a-0 is unreachable.",
 		},
 		"five replicas": {
 			rf: 5, members: cluster(1, "a", "b", "c", "d", "e"), level: LevelOK, spare: 2,
@@ -128,64 +154,102 @@ func TestHealth(t *testing.T) {
 		},
 		"one replica": {
 			rf: 1, members: cluster(2, "a"), level: LevelOK,
-			want: "Zone a is available. The replication factor is 1, so writes are delayed and queries fail while an ingester restarts.",
+			want: "Zone a is available. The replication factor is 1, so writes are delayed and queries fail while an " +
+				"ingester restarts.",
 		},
-		"no ingesters": {level: LevelBad, want: "No ingesters are in the ring. Queries and writes are failing: the replication factor of 3 requires that many zones, but ingesters are known in only 0."},
+		"no ingesters": {
+			level: LevelBad,
+			want: "No ingesters are in the ring. Queries and writes are failing: the replication factor of 3 " +
+				"requires that many zones, but ingesters are known in only 0.",
+		},
 		"single querier": {
-			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor), role("d-1", "b", RoleDistributor), role("q-0", "", RoleQuerier, RoleStoreGateway)),
-			level:   LevelOK, spare: 1, want: "Zones a, b and c are available. Any one zone can fail or be restarted, but q-0 is the only querier.",
+			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor),
+				role("d-1", "b", RoleDistributor), role("q-0", "", RoleQuerier, RoleStoreGateway)),
+			level: LevelOK,
+			spare: 1,
+			want: "Zones a, b and c are available. Any one zone can fail or be restarted, but q-0 is the " +
+				"only querier.",
 		},
 		"roles available in one zone only": {
-			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor), role("d-1", "b", RoleDistributor),
-				role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier), role("s-0", "a", RoleStoreGateway), role("s-1", "a", RoleStoreGateway)),
+			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor),
+				role("d-1", "b", RoleDistributor), role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier),
+				role("s-0", "a", RoleStoreGateway), role("s-1", "a", RoleStoreGateway)),
 			unreachable: []string{"q-1"}, level: LevelWarn,
-			want: "Zones a, b and c are available. Any one zone can fail or be restarted, but zone a has the only querier and store-gateway. q-1 is unreachable.",
+			want: "Zones a, b and c are available. Any one zone can fail or be restarted, but zone a has the only " +
+				"querier and store-gateway. q-1 is unreachable.",
 		},
 		"zone and querier down": {
-			members:     append(cluster(1, "a", "b", "c"), role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier), role("q-2", "c", RoleQuerier)),
+			members: append(cluster(1, "a", "b", "c"), role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier),
+				role("q-2", "c", RoleQuerier)),
 			unreachable: []string{"q-1", "ingester-c-0"}, level: LevelWarn,
-			want: "Degraded: only zones a and b are fully available. Do not restart another zone: ingester-c-0 is unreachable.",
+			want: "Degraded: only zones a and b are fully available. Do not restart another zone: ingester-c-0 is " +
+				"unreachable.",
 		},
 		"no distributor": {
-			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor)), unreachable: []string{"d-0"}, level: LevelBad,
-			want: "Zones a, b and c are available. Writes are failing: no distributor is available.",
+			members:     append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor)),
+			unreachable: []string{"d-0"},
+			level:       LevelBad,
+			want:        "Zones a, b and c are available. Writes are failing: no distributor is available.",
 		},
 		"no ruler": {
-			members: append(cluster(1, "a", "b", "c"), role("r-0", "a", RoleRuler)), unreachable: []string{"r-0"}, level: LevelBad,
-			want: "Zones a, b and c are available. Rule evaluations are failing: no ruler is available.",
+			members:     append(cluster(1, "a", "b", "c"), role("r-0", "a", RoleRuler)),
+			unreachable: []string{"r-0"},
+			level:       LevelBad,
+			want:        "Zones a, b and c are available. Rule evaluations are failing: no ruler is available.",
 		},
 		"zone with the only distributor down": {
-			members: append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor)), unreachable: []string{"d-0", "ingester-a-0"}, level: LevelBad,
-			want: "Degraded: only zones b and c are fully available. Writes are failing: no distributor is available, ingester-a-0 is unreachable.",
+			members:     append(cluster(1, "a", "b", "c"), role("d-0", "a", RoleDistributor)),
+			unreachable: []string{"d-0", "ingester-a-0"},
+			level:       LevelBad,
+			want: "Degraded: only zones b and c are fully available. Writes are failing: no distributor is " +
+				"available, ingester-a-0 is unreachable.",
 		},
 		"only querier is leaving": {
-			members: with(append(cluster(1, "a", "b", "c"), role("q-0", "a", RoleQuerier)), "q-0", set(Leaving)), level: LevelBad,
-			want: "Zones a, b and c are available. Queries are failing: no querier is available.",
+			members: with(append(cluster(1, "a", "b", "c"), role("q-0", "a", RoleQuerier)), "q-0", set(Leaving)),
+			level:   LevelBad,
+			want:    "Zones a, b and c are available. Queries are failing: no querier is available.",
 		},
 		"the other querier is starting": {
-			members: with(append(cluster(1, "a", "b", "c"), role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier)), "q-1", set(Joining)),
-			level:   LevelWarn,
-			want:    "Zones a, b and c are available. Any one zone can fail or be restarted, but zone a has the only querier. q-1 is starting.",
+			members: with(append(cluster(1, "a", "b", "c"), role("q-0", "a", RoleQuerier),
+				role("q-1", "b", RoleQuerier)), "q-1", set(Joining)),
+			level: LevelWarn,
+			want: "Zones a, b and c are available. Any one zone can fail or be restarted, but zone a has the only " +
+				"querier. q-1 is starting.",
 		},
 		"virtual zones with all queriers in one zone": {
 			members: with(cluster(6, ""), "ingester--0", queries, "ingester--3", queries), level: LevelOK,
-			want: "Zones virtual-0, virtual-1 and virtual-2 are available. Any one zone can fail or be restarted, but zone virtual-0 has the only querier.",
+			want: "Zones virtual-0, virtual-1 and virtual-2 are available. Any one zone can fail or be restarted, " +
+				"but zone virtual-0 has the only querier.",
 		},
 		"drained ingester may reject writes": {
-			members: with(three, "ingester-b-0", set(ReadOnly)), full: []string{"ingester-b-0"}, level: LevelOK, spare: 1,
-			want: "Zones a, b and c are available. Any one zone can fail or be restarted.",
+			members: with(three, "ingester-b-0", set(ReadOnly)),
+			full:    []string{"ingester-b-0"},
+			level:   LevelOK,
+			spare:   1,
+			want:    "Zones a, b and c are available. Any one zone can fail or be restarted.",
 		},
 		"lost disk, lost WAL tail and a zone down": {
-			rf: 5, members: with(cluster(1, "a", "b", "c", "d", "e"), "ingester-a-0", lost, "ingester-b-0", tail), unreachable: []string{"ingester-c-0"},
-			level: LevelWarn, want: "Degraded: only zones a, b, d and e are fully available. Do not restart another zone: zone a may be missing samples before 2026-03-01T12:00:00Z that the other zones have not uploaded yet, zone b may be missing samples before 2026-03-01T12:00:00Z that the other zones have not uploaded yet, and 1 more.",
+			rf:          5,
+			members:     with(cluster(1, "a", "b", "c", "d", "e"), "ingester-a-0", lost, "ingester-b-0", tail),
+			unreachable: []string{"ingester-c-0"},
+			level:       LevelWarn,
+			want: "Degraded: only zones a, b, d and e are fully available. Do not restart another zone: zone " +
+				"a may be missing samples before 2026-03-01T12:00:00Z that the other zones have not uploaded yet, " +
+				"zone b may be missing samples before 2026-03-01T12:00:00Z that the other zones have not uploaded " +
+				"yet, and 1 more.",
 		},
 		"five replicas and queriers in two zones": {
-			rf: 5, members: append(cluster(1, "a", "b", "c", "d", "e"), role("q-0", "a", RoleQuerier), role("q-1", "b", RoleQuerier)),
-			level: LevelOK, spare: 1, want: "Zones a, b, c, d and e are available. Any one zone can fail or be restarted.",
+			rf: 5,
+			members: append(cluster(1, "a", "b", "c", "d", "e"), role("q-0", "a", RoleQuerier),
+				role("q-1", "b", RoleQuerier)),
+			level: LevelOK,
+			spare: 1,
+			want:  "Zones a, b, c, d and e are available. Any one zone can fail or be restarted.",
 		},
 		"two replicas and one querier": {
 			rf: 2, members: append(cluster(1, "a", "b"), role("q-0", "a", RoleQuerier)), level: LevelOK,
-			want: "Zones a and b are available. Writes need all replicas and are delayed while a zone restarts, but zone a has the only querier.",
+			want: "Zones a and b are available. Writes need all replicas and are delayed while a zone restarts, but " +
+				"zone a has the only querier.",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -203,7 +267,8 @@ func TestHealth(t *testing.T) {
 			// Add healthy instances of the roles that the case does not define.
 			for _, of := range []Role{RoleDistributor, RoleQuerier} {
 				if !slices.ContainsFunc(members, func(m Member) bool { return m.Has(of) }) {
-					members = append(members, role(string(of)+"-0", "", of), role(string(of)+"-1", "", of), role(string(of)+"-2", "", of))
+					members = append(members, role(string(of)+"-0", "", of), role(string(of)+"-1", "", of),
+						role(string(of)+"-2", "", of))
 				}
 			}
 			r := New(Config{ReplicationFactor: c.rf}, entriesOf(members), start.Add(time.Second))
@@ -224,7 +289,14 @@ func TestSpareZonesCanFail(t *testing.T) {
 		members, conditions := cluster(1+rnd.IntN(3), zones...), map[string]Condition{}
 		for i := range 4 + rnd.IntN(8) {
 			at, role := zones[rnd.IntN(len(zones))], []Role{RoleDistributor, RoleQuerier}[i%2]
-			members = append(members, Member{ID: fmt.Sprint("other-", i), Zone: at, Roles: []Role{role}, State: Active, Ordinal: NoOrdinal, Seen: ms(start)})
+			members = append(members, Member{
+				ID:      fmt.Sprint("other-", i),
+				Zone:    at,
+				Roles:   []Role{role},
+				State:   Active,
+				Ordinal: NoOrdinal,
+				Seen:    ms(start),
+			})
 		}
 		for range rnd.IntN(4) {
 			m := &members[rnd.IntN(len(members))]

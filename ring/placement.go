@@ -81,14 +81,17 @@ type zoneMember struct {
 }
 
 func newLayout(cfg Config, members []Member) *layout {
-	l := &layout{rf: cfg.ReplicationFactor, quorum: cfg.quorum(), cache: &placementCache{tenants: map[tenantKey]*Placement{}}}
+	l := &layout{
+		rf: cfg.ReplicationFactor, quorum: cfg.quorum(), cache: &placementCache{tenants: map[tenantKey]*Placement{}},
+	}
 	for i := range members {
 		if members[i].Has(RoleIngester) && members[i].State != Left {
 			l.ingesters = append(l.ingesters, members[i])
 		}
 	}
 	slices.SortFunc(l.ingesters, func(a, b Member) int {
-		return cmp.Or(cmp.Compare(zoneOf(cfg, &a), zoneOf(cfg, &b)), cmp.Compare(a.Ordinal, b.Ordinal), cmp.Compare(a.ID, b.ID))
+		return cmp.Or(cmp.Compare(zoneOf(cfg, &a), zoneOf(cfg, &b)), cmp.Compare(a.Ordinal, b.Ordinal),
+			cmp.Compare(a.ID, b.ID))
 	})
 
 	l.version = versionOf(cfg, l.ingesters)

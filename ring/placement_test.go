@@ -183,7 +183,8 @@ func TestTwoZonesWithReplicationFactorThree(t *testing.T) {
 		require.Equal(t, NoQuorum, QuorumOutcome(1, 0, 1, 0, 2, r.Quorum()))
 	}
 	one := ringOf(3, cluster(5, "a")...)
-	require.ErrorContains(t, one.Placement("t", 0).Replicas(0).Err, "replication factor 3 requires 2", "one zone must not hold two replicas")
+	require.ErrorContains(t, one.Placement("t", 0).Replicas(0).Err, "replication factor 3 requires 2",
+		"one zone must not hold two replicas")
 }
 
 // TestNonWritableIngesterIsSubstituted checks that only the partitions of an ingester in a
@@ -352,7 +353,11 @@ func TestMembersAndOwner(t *testing.T) {
 	var members []Member
 	for i := range 10 {
 		members = append(members, Member{
-			ID: fmt.Sprintf("c-%d", i), Roles: []Role{RoleCompactor}, State: Active, Heartbeat: ms(start), Seen: ms(start),
+			ID:        fmt.Sprintf("c-%d", i),
+			Roles:     []Role{RoleCompactor},
+			State:     Active,
+			Heartbeat: ms(start),
+			Seen:      ms(start),
 		})
 	}
 	dead := change(t, members, "c-3", func(m *Member) { m.Seen = ms(start.Add(-time.Hour)) })

@@ -74,7 +74,8 @@ func TestQuorumOutcomeExamples(t *testing.T) {
 		require.Equal(t, c.want, QuorumOutcome(c.stored, c.rejected, c.transient, c.pending, 3, 2), "%+v", c)
 	}
 	require.Equal(t, NoQuorum, QuorumOutcome(1, 0, 0, 0, 1, 2), "a replica set below quorum acknowledges nothing")
-	require.Equal(t, NoQuorum, QuorumOutcome(1, 0, 0, 0, 3, 2), "replicas that are not counted must be treated as failed")
+	require.Equal(t, NoQuorum, QuorumOutcome(1, 0, 0, 0, 3, 2),
+		"replicas that are not counted must be treated as failed")
 	require.Equal(t, Stored, QuorumOutcome(1, 0, 0, 0, 1, 1))
 	require.Equal(t, Rejected, QuorumOutcome(0, 1, 0, 0, 1, 1))
 }

@@ -39,7 +39,8 @@ func (r *Ring) ReadZones() []Zone {
 		}
 
 		name := zoneOf(r.cfg, m)
-		at, ok := slices.BinarySearchFunc(zones, name, func(z Zone, name string) int { return strings.Compare(z.Name, name) })
+		at, ok := slices.BinarySearchFunc(zones, name,
+			func(z Zone, name string) int { return strings.Compare(z.Name, name) })
 		if !ok {
 			zones = slices.Insert(zones, at, Zone{Name: name, CompleteFrom: math.MinInt64, TailLossFrom: math.MinInt64})
 		}

@@ -119,7 +119,8 @@ func TestLostDisk(t *testing.T) {
 			shipped[i].ShippedUpTo = ms(start.Add(3 * time.Hour))
 		}
 	}
-	require.Equal(t, int64(math.MinInt64), completeFrom(shipped), "the upload progress of the affected zone must not matter")
+	require.Equal(t, int64(math.MinInt64), completeFrom(shipped),
+		"the upload progress of the affected zone must not matter")
 	r := ringOf(3, shipped...)
 	m, _ := r.Get(id)
 	require.True(t, r.LossCleared(m))
@@ -158,7 +159,8 @@ func TestLostDisk(t *testing.T) {
 	require.Equal(t, lost, zone.CompleteFrom)
 	require.Equal(t, 1, ringOf(3, gone...).MaxUnavailableZones())
 	gone = change(t, shipped, "ingester-b-1", func(m *Member) { m.LostBefore, m.State = lost, Left })
-	require.Equal(t, lost, ringOf(3, gone...).ReadZones()[0].CompleteFrom, "the loss of a LEFT ingester must block clearing in other zones")
+	require.Equal(t, lost, ringOf(3, gone...).ReadZones()[0].CompleteFrom,
+		"the loss of a LEFT ingester must block clearing in other zones")
 
 	// A wiped ingester that is still joining is not queried, but its loss counts.
 	wiped := change(t, cluster(1, "a", "b", "c"), "ingester-a-0", func(m *Member) {
@@ -196,11 +198,13 @@ func TestFloorPersistsAfterRejoin(t *testing.T) {
 	for i := range lost {
 		lost[i].ShippedUpTo = 0
 	}
-	require.Equal(t, int64(math.MinInt64), ringOf(3, lost...).Floor(start), "no floor applies while queries skip the zone")
+	require.Equal(t, int64(math.MinInt64), ringOf(3, lost...).Floor(start),
+		"no floor applies while queries skip the zone")
 	for i := range lost {
 		lost[i].ShippedUpTo = ms(start.Add(2 * time.Hour))
 	}
-	require.Equal(t, floor, ringOf(3, lost...).Floor(start), "the floor must cover the loss once queries use the zone again")
+	require.Equal(t, floor, ringOf(3, lost...).Floor(start),
+		"the floor must cover the loss once queries use the zone again")
 }
 
 // readZone returns the zone with the given name.

@@ -236,9 +236,12 @@ type Config struct {
 // RegisterFlags registers the ring flags and sets their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.ReplicationFactor, "ring.replication-factor", 0,
-		"Number of ingesters, each in a different zone, that store each series. 0 means 3 in a cluster and 1 on a single node.")
+		"Number of ingesters, each in a different zone, that store each series. 0 means 3 in a cluster and 1 on a "+
+			"single node.")
 	duration.Var(f, &c.HeartbeatTimeout, "ring.heartbeat-timeout", defaultHeartbeatTimeout,
-		"Time without a heartbeat after which a member is considered dead and its work moves to other members. A dead ingester stays in the ring, because it may hold samples that are not uploaded yet. With more than 50 members, a member is also considered alive while it responds to gossip probes.")
+		"Time without a heartbeat after which a member is considered dead and its work moves to other members. A "+
+			"dead ingester stays in the ring, because it may hold samples that are not uploaded yet. With more than "+
+			"50 members, a member is also considered alive while it responds to gossip probes.")
 }
 
 // Validate returns an error if a ring setting is out of range.

@@ -28,8 +28,11 @@ func TestPlacementShare(t *testing.T) {
 				}))
 			}
 		}
-		drained := Member{ID: "drained", Zone: "z0", Ordinal: 9, Roles: []Role{RoleIngester}, State: ReadOnly, Epoch: 1, Counter: 1}
-		p := New(Config{ReplicationFactor: 3}, append(entries, MemberEntry(drained)), time.UnixMilli(0)).Placement("a", c.shard)
+		drained := Member{
+			ID: "drained", Zone: "z0", Ordinal: 9, Roles: []Role{RoleIngester}, State: ReadOnly, Epoch: 1, Counter: 1,
+		}
+		p := New(Config{ReplicationFactor: 3}, append(entries, MemberEntry(drained)),
+			time.UnixMilli(0)).Placement("a", c.shard)
 		sum := 0.
 		for _, m := range p.Ingesters() {
 			f := p.Share(m.ID)
@@ -38,7 +41,8 @@ func TestPlacementShare(t *testing.T) {
 				sum += f
 			}
 		}
-		require.InDelta(t, float64(min(3, c.zones)), sum, 1e-9, "the fractions must add up to the number of replicas: %v", c)
+		require.InDelta(t, float64(min(3, c.zones)), sum, 1e-9,
+			"the fractions must add up to the number of replicas: %v", c)
 		require.Zero(t, p.Share(drained.ID))
 	}
 }

@@ -15,11 +15,17 @@ func randomEntries(rnd *rand.Rand, n int) (entries []Entry) {
 		id := string(rune('a' + rnd.IntN(4)))
 		epoch, counter := uint64(rnd.IntN(3)), uint64(rnd.IntN(3))
 		if rnd.IntN(4) == 0 {
-			entries = append(entries, ForgetEntry(Tombstone{ID: id, Epoch: epoch, At: int64(rnd.IntN(3)), LossAccepted: rnd.IntN(2) == 0}))
+			entries = append(entries,
+				ForgetEntry(Tombstone{ID: id, Epoch: epoch, At: int64(rnd.IntN(3)), LossAccepted: rnd.IntN(2) == 0}))
 			continue
 		}
 		entries = append(entries, MemberEntry(Member{
-			ID: id, Roles: []Role{RoleIngester}, Epoch: epoch, Counter: counter, State: State(rnd.IntN(5)), Address: string(rune('x' + rnd.IntN(2))),
+			ID:        id,
+			Roles:     []Role{RoleIngester},
+			Epoch:     epoch,
+			Counter:   counter,
+			State:     State(rnd.IntN(5)),
+			Address:   string(rune('x' + rnd.IntN(2))),
 			Heartbeat: rnd.Int64N(1000) - 500, // Clocks must not affect the merge.
 		}))
 	}
@@ -108,7 +114,8 @@ func TestSeen(t *testing.T) {
 			m.Heartbeat += 5000
 			now := start.Add(5 * time.Second)
 			require.Len(t, Merge(table, now, MemberEntry(m)), 1)
-			require.Empty(t, Merge(table, now.Add(time.Minute), MemberEntry(m)), "a duplicate must not change the table")
+			require.Empty(t, Merge(table, now.Add(time.Minute), MemberEntry(m)),
+				"a duplicate must not change the table")
 			r := New(cfg, table.Entries(), now)
 			seen := r.Ingesters()[0]
 			require.True(t, r.Alive(seen, now))
@@ -122,7 +129,8 @@ func TestExpire(t *testing.T) {
 	crashed, left, stateless := ingester("a", 0), ingester("a", 1), ingester("a", 2)
 	left.State, left.Floor = Left, ms(start)
 	stateless.Roles, stateless.State = []Role{RoleQuerier}, Left
-	old := merged(entriesOf([]Member{crashed, left, stateless}), []Entry{ForgetEntry(Tombstone{ID: "f", At: ms(start)})})
+	old := merged(entriesOf([]Member{crashed, left, stateless}),
+		[]Entry{ForgetEntry(Tombstone{ID: "f", At: ms(start)})})
 	known := func(after time.Duration) (ids []string) {
 		old.Expire(start.Add(after))
 		for _, e := range old.Entries() {

@@ -18,7 +18,9 @@ func TestResolvedAlertsDoNotAccumulate(t *testing.T) {
 		w := newTestEnv(t)
 		group := alwaysGroup(w)
 		group.Interval = model.Duration(time.Second)
-		group.Rules[0] = rulefmt.Rule{Alert: "New", Expr: "vector(time())", Labels: map[string]string{"value": "{{ $value }}"}}
+		group.Rules[0] = rulefmt.Rule{
+			Alert: "New", Expr: "vector(time())", Labels: map[string]string{"value": "{{ $value }}"},
+		}
 		w.define(group)
 		w.maxAlerts = 100
 		m := w.startMember("a", w.dir())

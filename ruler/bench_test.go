@@ -98,12 +98,15 @@ func newStubBackend(tb testing.TB, groups int) *stubBackend {
 			for r := range 10 {
 				rule := rulefmt.Rule{
 					Record: fmt.Sprintf("job:requests_%d:rate5m", r),
-					Expr:   fmt.Sprintf("sum by(job) (rate(http_requests_total{group=\"%d\",tenant=\"%d\"}[5m])) > %d", g, t, r),
+					Expr: fmt.Sprintf("sum by(job) (rate(http_requests_total{group=\"%d\",tenant=\"%d\"}[5m])) > %d",
+						g, t, r),
 				}
 				if r%4 == 0 {
 					rule.Alert, rule.Record, rule.For = fmt.Sprintf("Requests%d", r), "", model.Duration(5*time.Minute)
 					rule.Labels = map[string]string{"severity": "page"}
-					rule.Annotations = map[string]string{"summary": fmt.Sprintf("{{ $labels.job }} has more than %d requests in %d", r, g)}
+					rule.Annotations = map[string]string{
+						"summary": fmt.Sprintf("{{ $labels.job }} has more than %d requests in %d", r, g),
+					}
 				}
 				group.Rules = append(group.Rules, rule)
 			}
@@ -142,7 +145,8 @@ func measureStart(tb testing.TB, groups int) (seconds, cpu, heap, stacks float64
 	w, dir := newStubBackend(tb, groups), tb.TempDir()
 	require.NoError(tb, (&announcedProgress{ownUpTo: time.Now().Add(-time.Hour)}).save(dir))
 	start, cpu := time.Now(), cputime.Used().Seconds()
-	r, err := New(Config{EvaluationInterval: time.Hour, Dir: dir}, w, w, w, w, w, time.Now, slog.New(slog.DiscardHandler), nil)
+	r, err := New(Config{EvaluationInterval: time.Hour, Dir: dir}, w, w, w, w, w, time.Now,
+		slog.New(slog.DiscardHandler), nil)
 	require.NoError(tb, err)
 	s := r.Service()
 	require.NoError(tb, s.Start(tb.Context()))

@@ -44,7 +44,8 @@ func (c *Config) externalURL() *url.URL {
 // RegisterFlags registers the ruler's flags with f and sets their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.EvaluationInterval, "ruler.evaluation-interval", time.Minute,
-		"Default evaluation interval of rule groups, like Prometheus' evaluation_interval. It is also the default step of subqueries, both in rules and in other queries. It must be the same on all rulers and queriers.")
+		"Default evaluation interval of rule groups, like Prometheus' evaluation_interval. It is also the default "+
+			"step of subqueries, both in rules and in other queries. It must be the same on all rulers and queriers.")
 }
 
 // Validate returns an error if a setting is invalid.

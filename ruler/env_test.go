@@ -82,7 +82,13 @@ type sentAlert struct {
 // start to 90 minutes after it. Queries do not see samples that are later than their evaluation
 // time.
 func newTestEnv(t *testing.T) *testEnv {
-	w := &testEnv{t: t, db: teststorage.New(t), start: time.Now(), disks: t.TempDir(), set: &rulestore.Set{Tenant: testTenant, Version: 1}}
+	w := &testEnv{
+		t:     t,
+		db:    teststorage.New(t),
+		start: time.Now(),
+		disks: t.TempDir(),
+		set:   &rulestore.Set{Tenant: testTenant, Version: 1},
+	}
 	w.created = w.start.Add(-time.Hour)
 	w.distributor = testDistributor{upSince: w.created, tracker: &writestatus.Tracker{}}
 	w.engine = promql.NewEngine(promql.EngineOpts{
@@ -98,7 +104,8 @@ func newTestEnv(t *testing.T) *testEnv {
 				continue
 			}
 			lset := labels.FromStrings("__name__", "load", "job", string(rune('a'+job)))
-			_, err := app.Append(0, lset, w.start.Add(time.Duration(s)*time.Second).UnixMilli(), float64(minute%13*8+s%7))
+			_, err := app.Append(0, lset, w.start.Add(time.Duration(s)*time.Second).UnixMilli(),
+				float64(minute%13*8+s%7))
 			require.NoError(t, err)
 		}
 	}
@@ -180,9 +187,11 @@ type member struct {
 func (w *testEnv) startMember(name, dir string) *member {
 	m := &member{testEnv: w, name: name, dir: dir, joined: time.Now()}
 	var err error
-	cfg := Config{EvaluationInterval: time.Minute, Dir: dir, SelfMonitoringTenant: w.selfMonitoring, ExternalURL: func() string {
-		return testURL
-	}}
+	cfg := Config{
+		EvaluationInterval: time.Minute, Dir: dir, SelfMonitoringTenant: w.selfMonitoring, ExternalURL: func() string {
+			return testURL
+		},
+	}
 	m.ruler, err = New(cfg, m, m, m, m, m, time.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(w.t, err)
 	m.ruler.alerts.limit = cmp.Or(w.maxAlerts, maxAlerts)
@@ -240,7 +249,8 @@ func (m *member) Owns(key string) bool {
 	}
 	owner := m
 	for _, other := range m.members {
-		known := now.Sub(other.joined) >= joinDetectionDelay && (other.died.IsZero() || now.Sub(other.died) < failureDetectionDelay)
+		known := now.Sub(other.joined) >= joinDetectionDelay &&
+			(other.died.IsZero() || now.Sub(other.died) < failureDetectionDelay)
 		if known && cmp.Compare(hashOf(other.name+key), hashOf(owner.name+key)) > 0 {
 			owner = other
 		}
@@ -344,7 +354,9 @@ type inOrderAppender struct {
 	ctx     context.Context //nolint:containedctx // Commit has no context parameter
 }
 
-func (a *inOrderAppender) Append(ref storage.SeriesRef, lset labels.Labels, t int64, v float64) (storage.SeriesRef, error) {
+func (a *inOrderAppender) Append(
+	ref storage.SeriesRef, lset labels.Labels, t int64, v float64,
+) (storage.SeriesRef, error) {
 	ref, err := a.Appender.Append(ref, lset, t, v)
 	if errors.Is(err, storage.ErrOutOfOrderSample) || errors.Is(err, storage.ErrDuplicateSampleForTimestamp) {
 		a.dropped = a.dropped || !value.IsStaleNaN(v)

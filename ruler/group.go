@@ -95,7 +95,13 @@ type progress struct {
 // are too old to run are then recorded as missed.
 func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Time, alone bool) *group {
 	now := d.now()
-	g := &group{deps: d, tenant: tenantID, created: now, suppressUntil: now.Add(maxNotifyDelay), progress: progress{evaluatedAt: now}}
+	g := &group{
+		deps:          d,
+		tenant:        tenantID,
+		created:       now,
+		suppressUntil: now.Add(maxNotifyDelay),
+		progress:      progress{evaluatedAt: now},
+	}
 	g.load(def)
 
 	oldest := g.schedule.oldest(d.outages.horizon(tenantID, now), false)
@@ -220,7 +226,9 @@ func (g *group) deletedDefinition() definition {
 	defer g.mu.Unlock()
 	return definition{deleted: true, Group: &rulestore.Group{
 		Namespace: g.definition.Namespace, ChangedAt: g.now().UnixMilli() + 1,
-		RuleGroup: rulefmt.RuleGroup{Name: g.definition.Name, Interval: g.definition.Interval, QueryOffset: g.definition.QueryOffset},
+		RuleGroup: rulefmt.RuleGroup{
+			Name: g.definition.Name, Interval: g.definition.Interval, QueryOffset: g.definition.QueryOffset,
+		},
 	}}
 }
 

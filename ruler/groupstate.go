@@ -15,9 +15,16 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	state := GroupState{
-		Tenant: g.tenant, Namespace: g.definition.Namespace, Name: g.definition.Name, Version: g.definition.version,
-		EvaluatedUpTo: g.evaluated, BehindSeconds: max(0, now.Sub(g.schedule.first(g.done)).Seconds()), Missed: slices.Clone(g.missed),
-		LastEvaluation: g.lastStarted, EvaluationTime: g.lastTook.Seconds(), Waiting: g.hold.reason,
+		Tenant:         g.tenant,
+		Namespace:      g.definition.Namespace,
+		Name:           g.definition.Name,
+		Version:        g.definition.version,
+		EvaluatedUpTo:  g.evaluated,
+		BehindSeconds:  max(0, now.Sub(g.schedule.first(g.done)).Seconds()),
+		Missed:         slices.Clone(g.missed),
+		LastEvaluation: g.lastStarted,
+		EvaluationTime: g.lastTook.Seconds(),
+		Waiting:        g.hold.reason,
 	}
 	for _, rule := range g.rules.Rules() {
 		state.Rules = append(state.Rules, ruleState(rule))
@@ -28,8 +35,11 @@ func (g *group) state(now time.Time) (GroupState, bool) {
 // ruleState returns a snapshot of a rule's health and, for an alerting rule, of its active alerts.
 func ruleState(rule rules.Rule) RuleState {
 	state := RuleState{
-		Name: rule.Name(), Query: rule.Query().String(),
-		Health: string(rule.Health()), LastEvaluation: rule.GetEvaluationTimestamp(), EvaluationTime: rule.GetEvaluationDuration().Seconds(),
+		Name:           rule.Name(),
+		Query:          rule.Query().String(),
+		Health:         string(rule.Health()),
+		LastEvaluation: rule.GetEvaluationTimestamp(),
+		EvaluationTime: rule.GetEvaluationDuration().Seconds(),
 	}
 	if err := rule.LastError(); err != nil {
 		state.LastError = err.Error()
@@ -42,8 +52,11 @@ func ruleState(rule rules.Rule) RuleState {
 	state.State = alerting.State().String()
 	for _, alert := range alerting.ActiveAlerts() {
 		apiAlert := &v1.Alert{
-			Labels: alert.Labels, Annotations: alert.Annotations, State: alert.State.String(), ActiveAt: &alert.ActiveAt,
-			Value: strconv.FormatFloat(alert.Value, 'e', -1, 64),
+			Labels:      alert.Labels,
+			Annotations: alert.Annotations,
+			State:       alert.State.String(),
+			ActiveAt:    &alert.ActiveAt,
+			Value:       strconv.FormatFloat(alert.Value, 'e', -1, 64),
 		}
 		if !alert.KeepFiringSince.IsZero() {
 			apiAlert.KeepFiringSince = &alert.KeepFiringSince

@@ -23,12 +23,14 @@ const phase = 10 * time.Minute
 func ledgerGroups(w *testEnv, number int) []rulestore.Group {
 	at := w.start.Add(time.Duration(number) * phase)
 	steady := []rulestore.Group{
-		testGroup("fast", 10*time.Second, w.start), testGroup("normal", 15*time.Second, w.start), testGroup("slow", 3*time.Minute, w.start),
+		testGroup("fast", 10*time.Second, w.start), testGroup("normal", 15*time.Second, w.start),
+		testGroup("slow", 3*time.Minute, w.start),
 	}
 	changing := testGroup("changing", 30*time.Second, at)
 	changing.Rules[1].Expr = fmt.Sprintf("sum by (job) (load) + %d", number)
 	varyingInterval := testGroup("pace", time.Duration(10+7*number)*time.Second, at)
-	temporary := testGroup(fmt.Sprintf("passing%d", number/2), 10*time.Second, w.start.Add(time.Duration(number/2*2)*phase))
+	temporary := testGroup(fmt.Sprintf("passing%d", number/2), 10*time.Second,
+		w.start.Add(time.Duration(number/2*2)*phase))
 	return append(steady, changing, varyingInterval, temporary)
 }
 
@@ -118,7 +120,10 @@ func requireEveryEvaluation(w *testEnv, group string, interval, during time.Dura
 	w.t.Helper()
 	name := fmt.Sprintf(`{__name__="evaluated:time", group="%s"}`, group)
 	s := scheduleOf(rules.NewGroup(rules.GroupOptions{
-		Name: group, File: testTenant + "/ns", Interval: interval, Opts: &rules.ManagerOptions{Metrics: newLibraryMetrics()},
+		Name:     group,
+		File:     testTenant + "/ns",
+		Interval: interval,
+		Opts:     &rules.ManagerOptions{Metrics: newLibraryMetrics()},
 	}))
 	evaluations, found := 0, map[string]bool{}
 	for line := range strings.Lines(w.results()) {

@@ -126,18 +126,39 @@ func (exprText) PromQLExpr() {}
 func newLibraryMetrics() *rules.Metrics {
 	sharedLabel := prometheus.ConstrainedLabels{{Name: "rule_group", Constraint: func(string) string { return "" }}}
 	counter := func() *prometheus.CounterVec {
-		return prometheus.V2.NewCounterVec(prometheus.CounterVecOpts{CounterOpts: prometheus.CounterOpts{Name: "c"}, VariableLabels: sharedLabel})
+		return prometheus.V2.NewCounterVec(prometheus.CounterVecOpts{
+			CounterOpts: prometheus.CounterOpts{Name: "c"}, VariableLabels: sharedLabel,
+		})
 	}
 	gauge := func() *prometheus.GaugeVec {
-		return prometheus.V2.NewGaugeVec(prometheus.GaugeVecOpts{GaugeOpts: prometheus.GaugeOpts{Name: "g"}, VariableLabels: sharedLabel})
+		return prometheus.V2.NewGaugeVec(prometheus.GaugeVecOpts{
+			GaugeOpts: prometheus.GaugeOpts{Name: "g"}, VariableLabels: sharedLabel,
+		})
 	}
-	summary := prometheus.NewSummary(prometheus.SummaryOpts{Name: "s", Help: "Placeholder that the Prometheus rules package requires. It is never exposed."})
-	histogram := prometheus.NewHistogram(prometheus.HistogramOpts{Name: "h", Help: "Placeholder that the Prometheus rules package requires. It is never exposed.", Buckets: []float64{1}})
+	summary := prometheus.NewSummary(prometheus.SummaryOpts{
+		Name: "s", Help: "Placeholder that the Prometheus rules package requires. It is never exposed.",
+	})
+	histogram := prometheus.NewHistogram(prometheus.HistogramOpts{
+		Name:    "h",
+		Help:    "Placeholder that the Prometheus rules package requires. It is never exposed.",
+		Buckets: []float64{1},
+	})
 
 	return &rules.Metrics{
-		EvalDuration: summary, EvalDurationHistogram: histogram, IterationDuration: summary, IterationDurationHistogram: histogram,
-		IterationsMissed: counter(), IterationsScheduled: counter(), EvalTotal: counter(), EvalFailures: counter(),
-		GroupInterval: gauge(), GroupLastEvalTime: gauge(), GroupLastDuration: gauge(), GroupLastRuleDurationSum: gauge(),
-		GroupLastRestoreDuration: gauge(), GroupRules: gauge(), GroupSamples: gauge(),
+		EvalDuration:               summary,
+		EvalDurationHistogram:      histogram,
+		IterationDuration:          summary,
+		IterationDurationHistogram: histogram,
+		IterationsMissed:           counter(),
+		IterationsScheduled:        counter(),
+		EvalTotal:                  counter(),
+		EvalFailures:               counter(),
+		GroupInterval:              gauge(),
+		GroupLastEvalTime:          gauge(),
+		GroupLastDuration:          gauge(),
+		GroupLastRuleDurationSum:   gauge(),
+		GroupLastRestoreDuration:   gauge(),
+		GroupRules:                 gauge(),
+		GroupSamples:               gauge(),
 	}
 }

@@ -24,22 +24,32 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		groups: gauge("duramen_ruler_groups",
 			"Number of rule groups that this ruler evaluates. If it is 0 on all rulers, no alerts are sent."),
 		waiting: gauge("duramen_ruler_waiting_groups",
-			"Number of rule groups that are waiting because writes are not accepted, or because remote-write clients are still resending samples after an outage. The alerts of these groups are delayed."),
+			"Number of rule groups that are waiting because writes are not accepted, or because remote-write clients "+
+				"are still resending samples after an outage. The alerts of these groups are delayed."),
 		discarded: counter("duramen_ruler_discarded_writes_total",
-			"Total number of writes of rule results in which samples were discarded. Recorded series then have gaps, and the rule's last error gives the reason."),
+			"Total number of writes of rule results in which samples were discarded. Recorded series then have gaps, "+
+				"and the rule's last error gives the reason."),
 		behind: gauge("duramen_ruler_evaluation_lag_seconds",
-			"Time in seconds for which the oldest pending rule group evaluation has been due. If there are several tenants, the tenant with the largest lag is excluded, because it is notified by a separate alert. Lag delays alerts, and evaluations are skipped after 10 minutes."),
+			"Time in seconds for which the oldest pending rule group evaluation has been due. If there are several "+
+				"tenants, the tenant with the largest lag is excluded, because it is notified by a separate alert. "+
+				"Lag delays alerts, and evaluations are skipped after 10 minutes."),
 		evaluated: counter("duramen_ruler_evaluations_total",
-			"Total number of completed rule group evaluations. If it stops increasing while there are rule groups, alerts are delayed."),
+			"Total number of completed rule group evaluations. If it stops increasing while there are rule groups, "+
+				"alerts are delayed."),
 		missed: counter("duramen_ruler_missed_evaluations_total",
-			"Total number of rule group evaluations that were skipped because they were overdue for too long or a rule kept failing. Recorded series then have gaps. The log and the state of the rule group list the skipped evaluations."),
+			"Total number of rule group evaluations that were skipped because they were overdue for too long or a "+
+				"rule kept failing. Recorded series then have gaps. The log and the state of the rule group list the "+
+				"skipped evaluations."),
 		retries: counter("duramen_ruler_retries_total",
-			"Total number of rule evaluations and result writes that failed with a temporary error and are retried. An increase indicates that queries or writes are unavailable."),
+			"Total number of rule evaluations and result writes that failed with a temporary error and are retried. "+
+				"An increase indicates that queries or writes are unavailable."),
 		resentAlerts: counter("duramen_ruler_resent_alerts_total",
-			"Total number of firing alerts that were resent without an evaluation, so that Alertmanager does not resolve them. An increase indicates that rules cannot be evaluated."),
+			"Total number of firing alerts that were resent without an evaluation, so that Alertmanager does not "+
+				"resolve them. An increase indicates that rules cannot be evaluated."),
 		duration: with.NewHistogram(prometheus.HistogramOpts{
-			Name:    "duramen_ruler_evaluation_duration_seconds",
-			Help:    "Duration of rule group evaluations in seconds. If an evaluation takes longer than the interval of its group, the group's alerts are delayed.",
+			Name: "duramen_ruler_evaluation_duration_seconds",
+			Help: "Duration of rule group evaluations in seconds. If an evaluation takes longer than the interval " +
+				"of its group, the group's alerts are delayed.",
 			Buckets: []float64{.01, .1, 1, 10, 60},
 		}),
 	}

@@ -309,7 +309,8 @@ func TestOutageOnlyDelaysResults(t *testing.T) {
 						require.Zero(t, testutil.ToFloat64(m.ruler.metrics.waiting))
 					}
 					killed := strings.Contains(name, "killed")
-					require.Equal(t, killed, len(w.firingSpans(lateAlertName)) == 0, "only an ongoing outage fires the late-groups alert")
+					require.Equal(t, killed, len(w.firingSpans(lateAlertName)) == 0,
+						"only an ongoing outage fires the late-groups alert")
 				})
 			})
 		}

@@ -140,7 +140,8 @@ func (g *group) runnableEvalTime(i int, s *scan) (evalTime time.Time, ok bool) {
 
 	if t.rule != nil {
 		inputs := func() []string { return g.inputGroups(t) }
-		if h := g.outages.check(g.tenant, evalTime, evalTime.Add(-g.rules.QueryOffset()), s.now, inputs); h.reason != "" {
+		if h := g.outages.check(g.tenant, evalTime, evalTime.Add(-g.rules.QueryOffset()), s.now,
+			inputs); h.reason != "" {
 			s.hold = h
 			t.retry.paused = true // Waiting for ingestion must not make the rule count as broken.
 			s.wakeAt(s.now.Add(minStatusInterval))
@@ -165,7 +166,8 @@ func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 
 	oldest, reason := g.schedule.oldest(s.horizon, false), cmp.Or(g.reason, g.hold.reason)
 	if slow := max(t.avgDuration, g.avgDuration) > g.schedule.interval*9/10; slow {
-		oldest, reason = g.schedule.oldest(s.now, true), "evaluations take about as long as the group's interval, or longer"
+		oldest, reason = g.schedule.oldest(s.now,
+			true), "evaluations take about as long as the group's interval, or longer"
 	}
 
 	evalTime, skipped := g.schedule.next(t.done, s.now, oldest)
@@ -239,12 +241,13 @@ func (g *group) begin(t *task, evalTime time.Time, s *scan) *evaluation {
 	return &evaluation{
 		deps: g.deps, tenant: g.tenant, group: g.rules, guard: g.guard, task: t, evalTime: evalTime,
 
-		offset:         g.rules.QueryOffset(),
-		deferWrite:     t.writeRetry.next.After(s.now),
-		oldest:         g.schedule.oldest(s.horizon, false),
-		suppressNotify: s.now.Before(g.suppressUntil) && evalTime.Before(g.created) && !evalTime.Add(g.schedule.interval).After(s.now),
-		repeated:       evalTime.Before(g.created) || t.retry.failures > 0 || t.writeRetry.failures > 0,
-		throttled:      t.throttled,
+		offset:     g.rules.QueryOffset(),
+		deferWrite: t.writeRetry.next.After(s.now),
+		oldest:     g.schedule.oldest(s.horizon, false),
+		suppressNotify: s.now.Before(g.suppressUntil) && evalTime.Before(g.created) &&
+			!evalTime.Add(g.schedule.interval).After(s.now),
+		repeated:  evalTime.Before(g.created) || t.retry.failures > 0 || t.writeRetry.failures > 0,
+		throttled: t.throttled,
 	}
 }
 

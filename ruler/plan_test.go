@@ -110,7 +110,8 @@ func TestFailedWriteDoesNotDelayAlerts(t *testing.T) {
 			require.Zero(t, m.ruler.unwritten.add(testTenant, 0))
 		}
 	}
-	require.Empty(t, differences(runScenario(t, scenario(false)), runScenario(t, scenario(true))), "the samples are written later")
+	require.Empty(t, differences(runScenario(t, scenario(false)), runScenario(t, scenario(true))),
+		"the samples are written later")
 }
 
 func TestUnwrittenAlertStateIsBounded(t *testing.T) {

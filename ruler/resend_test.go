@@ -97,7 +97,8 @@ func TestOneLateAlertCoversAllGroups(t *testing.T) {
 		for _, s := range w.sent {
 			if s.Labels.Get(labels.AlertName) == lateAlertName {
 				lateAlerts[s.Labels.String()]++
-				require.Regexp(t, `^\d+ rule groups are late, such as "g\d+" in "ns": .*no quorum`, s.Annotations.Get("description"))
+				require.Regexp(t, `^\d+ rule groups are late, such as "g\d+" in "ns": .*no quorum`,
+					s.Annotations.Get("description"))
 			}
 		}
 		require.Len(t, lateAlerts, 1)
@@ -145,7 +146,8 @@ func TestAlertsOfFailingRuleKeepFiring(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestEnv(t)
 		group := alwaysGroup(w)
-		group.Rules[0].Expr = fmt.Sprintf("vector(1) + on() (vector(0) or load and on() vector(time()) > %d)", w.start.Add(5*time.Minute).Unix())
+		group.Rules[0].Expr = fmt.Sprintf("vector(1) + on() (vector(0) or load and on() vector(time()) > %d)",
+			w.start.Add(5*time.Minute).Unix())
 		w.define(group)
 		m := w.startMember("a", w.dir())
 		w.sleep(30 * time.Minute)

@@ -155,7 +155,8 @@ const (
 // New validates cfg and returns a Ruler. No rules are evaluated until the Ruler's Service is
 // started.
 func New(
-	cfg Config, source Source, cluster Cluster, store Store, notifier Notifier, limits Limits, now func() time.Time, log *slog.Logger,
+	cfg Config, source Source, cluster Cluster, store Store, notifier Notifier, limits Limits,
+	now func() time.Time, log *slog.Logger,
 	reg prometheus.Registerer,
 ) (*Ruler, error) {
 	if err := cfg.Validate(); err != nil {

@@ -51,14 +51,35 @@ func TestTakeOver(t *testing.T) {
 		skipped       int
 		unknown       bool
 	}{
-		{name: "repeats the last completed evaluation", done: 59*time.Minute + 1, changed: never, first: 59 * time.Minute},
+		{
+			name:    "repeats the last completed evaluation",
+			done:    59*time.Minute + 1,
+			changed: never,
+			first:   59 * time.Minute,
+		},
 		{name: "done equals an evaluation time", done: 59 * time.Minute, changed: never, first: 58 * time.Minute},
 		{name: "unknown progress", unknown: true, changed: never, first: 50 * time.Minute},
 		{name: "clock was ahead", done: 90 * time.Minute, changed: never, first: 59 * time.Minute},
 		{name: "long downtime", done: 10*time.Minute + 1, changed: never, first: 50 * time.Minute, skipped: 39},
-		{name: "long downtime with a new group", done: 10 * time.Minute, changed: 48*time.Minute - 1, first: 50 * time.Minute, skipped: 2},
-		{name: "changed right after the last evaluation", done: 57*time.Minute + 1, changed: 57*time.Minute + 2, first: 58 * time.Minute},
-		{name: "changed after a missed evaluation", done: 56*time.Minute + 1, changed: 57*time.Minute + 2, first: 58 * time.Minute},
+		{
+			name:    "long downtime with a new group",
+			done:    10 * time.Minute,
+			changed: 48*time.Minute - 1,
+			first:   50 * time.Minute,
+			skipped: 2,
+		},
+		{
+			name:    "changed right after the last evaluation",
+			done:    57*time.Minute + 1,
+			changed: 57*time.Minute + 2,
+			first:   58 * time.Minute,
+		},
+		{
+			name:    "changed after a missed evaluation",
+			done:    56*time.Minute + 1,
+			changed: 57*time.Minute + 2,
+			first:   58 * time.Minute,
+		},
 		{name: "group was just stored", unknown: true, changed: time.Hour - 1, first: time.Hour},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -81,7 +102,10 @@ func TestScheduleMatchesPrometheus(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		interval := time.Duration(1+random.IntN(7200)) * time.Second / 2
 		group := rules.NewGroup(rules.GroupOptions{
-			Name: string(rune('a' + random.IntN(26))), File: "f", Interval: interval, Opts: &rules.ManagerOptions{Metrics: newLibraryMetrics()},
+			Name:     string(rune('a' + random.IntN(26))),
+			File:     "f",
+			Interval: interval,
+			Opts:     &rules.ManagerOptions{Metrics: newLibraryMetrics()},
 		})
 		s, now := scheduleOf(group), noon.Add(time.Duration(random.Int64N(int64(24*time.Hour))))
 		require.Equal(t, group.EvalTimestamp(now.UnixNano()), s.last(now))

@@ -25,10 +25,16 @@ func testGroup(name string, interval time.Duration, changed time.Time) rulestore
 			{Record: "job:load", Expr: "sum by (job) (load)"},
 			{Record: "job:double", Expr: fmt.Sprintf(`2 * job:load{group="%s"}`, name)},
 			{
-				Alert: "High", Expr: fmt.Sprintf(`job:double{group="%s"} > 60`, name), For: model.Duration(5 * time.Minute),
+				Alert:       "High",
+				Expr:        fmt.Sprintf(`job:double{group="%s"} > 60`, name),
+				For:         model.Duration(5 * time.Minute),
 				Annotations: map[string]string{"summary": "{{ $labels.job }} has {{ $value }}"},
 			},
-			{Alert: "Now", Expr: fmt.Sprintf(`job:double{group="%s"} > 150`, name), Labels: map[string]string{"severity": "page"}},
+			{
+				Alert:  "Now",
+				Expr:   fmt.Sprintf(`job:double{group="%s"} > 150`, name),
+				Labels: map[string]string{"severity": "page"},
+			},
 			{Record: "alerts:count", Expr: fmt.Sprintf(`count by (alertname, alertstate) (ALERTS{group="%s"})`, name)},
 		},
 	}}

@@ -24,7 +24,8 @@ func TestWaitingGroupsHaveNoGoroutine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const groups = 100
 		before, w := runtime.NumGoroutine(), newStubBackend(t, groups)
-		r, err := New(Config{EvaluationInterval: time.Hour}, w, w, w, w, w, time.Now, slog.New(slog.DiscardHandler), nil)
+		r, err := New(Config{EvaluationInterval: time.Hour}, w, w, w, w, w, time.Now,
+			slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, err)
 		s := r.Service()
 		require.NoError(t, s.Start(t.Context()))
@@ -43,7 +44,8 @@ func TestWaitingGroupsHaveNoGoroutine(t *testing.T) {
 func TestChangeAndStopAtEvaluationTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newStubBackend(t, 100)
-		r, err := New(Config{EvaluationInterval: time.Minute}, w, w, w, w, w, time.Now, slog.New(slog.DiscardHandler), nil)
+		r, err := New(Config{EvaluationInterval: time.Minute}, w, w, w, w, w, time.Now,
+			slog.New(slog.DiscardHandler), nil)
 		require.NoError(t, err)
 		begin := time.Now()
 		define := func(version int) definition {

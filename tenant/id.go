@@ -62,7 +62,9 @@ func ValidateID(id string) error {
 	for i, c := range id {
 		allowed := unicode.IsLetter(c) || unicode.IsDigit(c) || strings.ContainsRune("!-_.*'()", c)
 		if c > unicode.MaxASCII || !allowed {
-			return errkind.New(errkind.Invalid, "tenant ID %q has invalid character %q at byte %d; only ASCII letters, digits and !-_.*'() are allowed", id, c, i)
+			return errkind.New(errkind.Invalid,
+				"tenant ID %q has invalid character %q at byte %d; only ASCII letters, digits and !-_.*'() are allowed",
+				id, c, i)
 		}
 	}
 	return nil
@@ -93,8 +95,8 @@ func Middleware(defaultID string, next http.Handler) http.Handler {
 		// Reject multiple values. If a proxy adds its header without removing the client's, the
 		// client could otherwise choose the tenant. Some proxies join both values with a comma.
 		if names := strings.Join(r.Header.Values(HeaderName), ", "); strings.Contains(names, ",") {
-			http.Error(w, fmt.Sprintf("header %s is set more than once or lists several tenants: %.400q; set it once, with one tenant ID",
-				HeaderName, names), http.StatusBadRequest)
+			http.Error(w, fmt.Sprintf("header %s is set more than once or lists several tenants: %.400q; set it "+
+				"once, with one tenant ID", HeaderName, names), http.StatusBadRequest)
 			return
 		}
 

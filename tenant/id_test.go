@@ -16,7 +16,8 @@ func TestValidateID(t *testing.T) {
 		require.NoError(t, ValidateID(id), "ID %q", id)
 	}
 	for _, id := range []string{
-		".", "..", "a/b", "../x", "a|b", "a b", "a\x00", "ü", `a\b`, "...", ".snapshot", ".Trash-1000", "@eaDir", "lost+found",
+		".", "..", "a/b", "../x", "a|b", "a b", "a\x00", "ü", `a\b`, "...", ".snapshot", ".Trash-1000",
+		"@eaDir", "lost+found",
 		"__mimir_cluster", "user-index.json.gz", "born.json", strings.Repeat("x", MaxIDLength+1),
 	} {
 		require.Equal(t, errkind.Invalid, errkind.Of(ValidateID(id)), "ID %q", id)
@@ -40,7 +41,10 @@ func TestMiddleware(t *testing.T) {
 		{"default", "", "fake", http.StatusOK, "fake"},
 		{"required", "", "", http.StatusUnauthorized, HeaderName},
 		{"a path", "a/../../etc", Anonymous, http.StatusBadRequest, "allowed"},
-		{"joined by a proxy", "team-a, team-b", Anonymous, http.StatusBadRequest, "several tenants: \"team-a, team-b\""},
+		{
+			"joined by a proxy", "team-a, team-b", Anonymous, http.StatusBadRequest,
+			"several tenants: \"team-a, team-b\"",
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			r := httptest.NewRequest(http.MethodGet, "/", nil)

@@ -34,7 +34,9 @@ type LimitsConfig struct {
 func (c *LimitsConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Values.RegisterFlags(f)
 	f.StringVar(&c.OverridesFile, "limits.overrides-file", "",
-		`Path of a YAML file with per-tenant limits, such as "overrides: {<tenant>: {max_global_series_per_user: 100000}}". The file is reloaded at runtime. An invalid file is rejected as a whole, and the previous limits stay in effect.`)
+		`Path of a YAML file with per-tenant limits, such as "overrides: {<tenant>: {max_global_series_per_user: `+
+			`100000}}". The file is reloaded at runtime. An invalid file is rejected as a whole, and the previous `+
+			`limits stay in effect.`)
 	duration.Var(f, &c.ReloadPeriod, "limits.reload-period", 10*time.Second,
 		"Interval between reloads of the overrides file.")
 }
@@ -44,7 +46,8 @@ func (c *LimitsConfig) RegisterFlags(f *flag.FlagSet) {
 func (c *LimitsConfig) Validate() error {
 	err := c.Values.Validate()
 	if c.ReloadPeriod <= 0 {
-		err = errors.Join(err, fmt.Errorf("reload_period is %v; must be positive, such as 10s", duration.Text(c.ReloadPeriod)))
+		err = errors.Join(err,
+			fmt.Errorf("reload_period is %v; must be positive, such as 10s", duration.Text(c.ReloadPeriod)))
 	}
 	return err
 }
@@ -176,7 +179,8 @@ func (l *Limits) reload() error {
 		return nil
 	}
 	if len(data) == 0 && len(l.loaded) > 0 { // Some file systems leave an empty file after a power failure.
-		return errors.New("overrides file is empty, keeping the previous limits; write {} to the file to remove all overrides")
+		return errors.New(
+			"overrides file is empty, keeping the previous limits; write {} to the file to remove all overrides")
 	}
 
 	overrides, err := parseOverrides(data, l.cfg.Values)
@@ -273,7 +277,8 @@ func newLimitsMetrics(reg prometheus.Registerer) *limitsMetrics {
 	return &limitsMetrics{
 		reloadFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_limits_reload_failures_total",
-			Help: "Total number of failed reloads of the overrides file. After a failure, the previous limits stay in effect and the log has the cause.",
+			Help: "Total number of failed reloads of the overrides file. After a failure, the previous limits stay " +
+				"in effect and the log has the cause.",
 		}),
 		hash: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_limits_overrides_hash",

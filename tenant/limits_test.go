@@ -37,7 +37,8 @@ func TestOverridesChangeOneTenant(t *testing.T) {
 	require.NoError(t, l.Reload())
 	require.Equal(t, 7, l.MaxSeries("a"))
 	require.Equal(t, 30*time.Minute, l.OutOfOrderTimeWindow("a"))
-	require.Equal(t, DefaultValues().MaxLabelNamesPerSeries, l.MaxLabelNamesPerSeries("a"), "omitted settings must have the default value")
+	require.Equal(t, DefaultValues().MaxLabelNamesPerSeries, l.MaxLabelNamesPerSeries("a"),
+		"omitted settings must have the default value")
 	require.Equal(t, DefaultValues(), l.Values("b"))
 }
 
@@ -55,7 +56,10 @@ func TestEpochChangesWithTheTenantsLimitsOnly(t *testing.T) {
 	require.Equal(t, c, l.Epoch("c"))
 
 	seen := map[uint64]bool{before: true, a: true}
-	for _, file := range []string{"{}", "overrides: {a: {max_global_series_per_user: 1}}", "{}", "overrides: {a: {max_global_series_per_user: 7}}"} {
+	for _, file := range []string{
+		"{}", "overrides: {a: {max_global_series_per_user: 1}}", "{}",
+		"overrides: {a: {max_global_series_per_user: 7}}",
+	} {
 		write(file)
 		require.NoError(t, l.Reload())
 		require.False(t, seen[l.Epoch("a")], "epoch was reused after %q", file)
@@ -72,13 +76,28 @@ func TestInvalidOverridesKeepPreviousLimits(t *testing.T) {
 	require.NoError(t, l.Reload())
 	epoch := l.Epoch("a")
 	for _, tc := range []struct{ name, file, want string }{
-		{"unknown limit", "overrides: {a: {max_global_series_per_usr: 1}}", `overrides.a.max_global_series_per_usr: unknown setting; did you mean max_global_series_per_user?`},
+		{
+			"unknown limit", "overrides: {a: {max_global_series_per_usr: 1}}",
+			`overrides.a.max_global_series_per_usr: unknown setting; did you mean max_global_series_per_user?`,
+		},
 		{"unknown section", "override: {a: {max_global_series_per_user: 1}}", "line 1: field override not found"},
-		{"wrong type", "overrides: {a: {max_global_series_per_user: many}}", `overrides.a.max_global_series_per_user is "many"; must be an integer`},
-		{"out of range", "overrides: {a: {max_global_series_per_user: -1}}", "overrides.a: max_global_series_per_user is -1; must be positive, or 0"},
-		{"future", "overrides: {a: {creation_grace_period: 2h}}", "creation_grace_period is 2h; must be between 0s and 30m"},
+		{
+			"wrong type", "overrides: {a: {max_global_series_per_user: many}}",
+			`overrides.a.max_global_series_per_user is "many"; must be an integer`,
+		},
+		{
+			"out of range", "overrides: {a: {max_global_series_per_user: -1}}",
+			"overrides.a: max_global_series_per_user is -1; must be positive, or 0",
+		},
+		{
+			"future", "overrides: {a: {creation_grace_period: 2h}}",
+			"creation_grace_period is 2h; must be between 0s and 30m",
+		},
 		{"not a tenant", "overrides: {../a: {max_global_series_per_user: 1}}", "tenant ID"},
-		{"one bad among good", "overrides: {a: {max_global_series_per_user: 1}, b: {max_global_series_per_user: -1}}", "overrides.b"},
+		{
+			"one bad among good",
+			"overrides: {a: {max_global_series_per_user: 1}, b: {max_global_series_per_user: -1}}", "overrides.b",
+		},
 		{"emptied", "", "file is empty"},
 		{"not YAML", "overrides: {", "parse YAML"},
 	} {
@@ -157,12 +176,29 @@ func TestValidateChecksEveryField(t *testing.T) {
 	defaults := DefaultValues()
 	require.NoError(t, defaults.Validate())
 	bad := Values{
-		IngestionRate: -1, IngestionBurstSize: -1, MaxGlobalSeriesPerUser: -1, MaxNativeHistogramBuckets: -1, OutOfOrderTimeWindow: -1,
-		CreationGracePeriod: time.Hour, MaxMetadataPerUser: -1, MaxExemplarsPerUser: -1, IngestionTenantShardSize: -1,
-		MaxFetchedSeriesPerQuery: -1, MaxFetchedChunkBytesPerQuery: -1, MaxQueryLength: -1, MaxQueuedQueries: -1,
-		RetentionPeriod: -1, RetentionGracePeriod: -1, MaxDeletions: -1, AlertmanagerURLs: "alertmanager:9093",
-		MaxRuleGroupsPerTenant: -1, MaxRulesPerRuleGroup: -1, MaxAlertsPerRule: -1, RuleQueryOffset: -1,
-		ExternalLabels: "north", AlertRelabelConfigs: "[null]",
+		IngestionRate:                -1,
+		IngestionBurstSize:           -1,
+		MaxGlobalSeriesPerUser:       -1,
+		MaxNativeHistogramBuckets:    -1,
+		OutOfOrderTimeWindow:         -1,
+		CreationGracePeriod:          time.Hour,
+		MaxMetadataPerUser:           -1,
+		MaxExemplarsPerUser:          -1,
+		IngestionTenantShardSize:     -1,
+		MaxFetchedSeriesPerQuery:     -1,
+		MaxFetchedChunkBytesPerQuery: -1,
+		MaxQueryLength:               -1,
+		MaxQueuedQueries:             -1,
+		RetentionPeriod:              -1,
+		RetentionGracePeriod:         -1,
+		MaxDeletions:                 -1,
+		AlertmanagerURLs:             "alertmanager:9093",
+		MaxRuleGroupsPerTenant:       -1,
+		MaxRulesPerRuleGroup:         -1,
+		MaxAlertsPerRule:             -1,
+		RuleQueryOffset:              -1,
+		ExternalLabels:               "north",
+		AlertRelabelConfigs:          "[null]",
 	}
 	err := bad.Validate()
 	var fields map[string]any

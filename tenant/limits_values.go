@@ -57,44 +57,67 @@ type Values struct {
 // RegisterFlags registers one flag for each value and sets v to the defaults.
 func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.Float64Var(&v.IngestionRate, "limits.ingestion-rate", 0,
-		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are rejected with 429 and Retry-After. In a cluster, each distributor enforces its fraction of the limit, so balance clients across distributors. Rule results have a separate limit of the same size, and are written later if they exceed it.")
+		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are "+
+			"rejected with 429 and Retry-After. In a cluster, each distributor enforces its fraction of the limit, "+
+			"so balance clients across distributors. Rule results have a separate limit of the same size, and are "+
+			"written later if they exceed it.")
 	f.IntVar(&v.IngestionBurstSize, "limits.ingestion-burst-size", 0,
-		"Ingestion burst size per tenant, in samples. 0 means 10 seconds of the ingestion rate. A request that is larger than the remaining burst is still accepted, and later requests are rejected until the rate has made up for it.")
+		"Ingestion burst size per tenant, in samples. 0 means 10 seconds of the ingestion rate. A request that is "+
+			"larger than the remaining burst is still accepted, and later requests are rejected until the rate has "+
+			"made up for it.")
 	bytesize.Var(f, &v.MaxRequestBytes, "limits.max-request-bytes", 100<<20,
-		"Maximum size in bytes of a write request after decompression. Larger requests are rejected with 413 before they are decompressed.")
+		"Maximum size in bytes of a write request after decompression. Larger requests are rejected with 413 before "+
+			"they are decompressed.")
 	f.IntVar(&v.MaxGlobalSeriesPerUser, "limits.max-global-series-per-user", 0,
-		"Maximum number of active series per tenant, before replication. 0 means no limit. Samples of additional series are rejected with 400 and reason series_limit. Existing series are not affected. In a cluster, each ingester enforces its fraction of the limit.")
+		"Maximum number of active series per tenant, before replication. 0 means no limit. Samples of additional "+
+			"series are rejected with 400 and reason series_limit. Existing series are not affected. In a cluster, "+
+			"each ingester enforces its fraction of the limit.")
 	f.IntVar(&v.MaxLabelNamesPerSeries, "limits.max-label-names-per-series", 100,
-		"Maximum number of labels per series, including the metric name. Series with more labels are rejected with 400 and reason too_many_labels.")
+		"Maximum number of labels per series, including the metric name. Series with more labels are rejected with "+
+			"400 and reason too_many_labels.")
 	f.IntVar(&v.MaxLabelNameLength, "limits.max-label-name-length", 1024,
-		"Maximum length of a label name in bytes. Series with a longer name are rejected with 400 and reason label_name_too_long.")
+		"Maximum length of a label name in bytes. Series with a longer name are rejected with 400 and reason "+
+			"label_name_too_long.")
 	f.IntVar(&v.MaxLabelValueLength, "limits.max-label-value-length", 4096,
-		"Maximum length of a label value in bytes. Series with a longer value are rejected with 400 and reason label_value_too_long.")
+		"Maximum length of a label value in bytes. Series with a longer value are rejected with 400 and reason "+
+			"label_value_too_long.")
 	f.IntVar(&v.MaxNativeHistogramBuckets, "limits.max-native-histogram-buckets", 1000,
-		"Maximum number of buckets per native histogram, counting negative, positive and custom buckets. 0 means no limit. Larger histograms are rejected with 400 and reason histogram_too_many_buckets.")
+		"Maximum number of buckets per native histogram, counting negative, positive and custom buckets. 0 means no "+
+			"limit. Larger histograms are rejected with 400 and reason histogram_too_many_buckets.")
 	duration.Var(f, &v.OutOfOrderTimeWindow, "limits.out-of-order-time-window", 3*time.Hour,
-		"Maximum age of an out-of-order sample, relative to the tenant's newest sample. 0 disables out-of-order ingestion. Older samples are rejected with 400 and reason too_old.")
+		"Maximum age of an out-of-order sample, relative to the tenant's newest sample. 0 disables out-of-order "+
+			"ingestion. Older samples are rejected with 400 and reason too_old.")
 	duration.Var(f, &v.CreationGracePeriod, "limits.creation-grace-period", 10*time.Minute,
-		"Maximum time that a sample timestamp may be ahead of the server clock. Must be at most 30m. Later samples are rejected with 400 and reason too_far_in_future, or with 503 if the server clock may be wrong.")
+		"Maximum time that a sample timestamp may be ahead of the server clock. Must be at most 30m. Later samples "+
+			"are rejected with 400 and reason too_far_in_future, or with 503 if the server clock may be wrong.")
 	f.IntVar(&v.MaxMetadataPerUser, "limits.max-metadata-per-user", 10_000,
-		"Maximum number of metric families per tenant whose metadata (type, help, unit) is kept in memory. 0 disables metadata storage. Above the limit, the metadata of new families is dropped and counted. Samples are not affected.")
+		"Maximum number of metric families per tenant whose metadata (type, help, unit) is kept in memory. 0 "+
+			"disables metadata storage. Above the limit, the metadata of new families is dropped and counted. "+
+			"Samples are not affected.")
 	f.IntVar(&v.MaxExemplarsPerUser, "limits.max-exemplars-per-user", 500,
-		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables exemplar storage. At the limit, new exemplars replace the oldest and are not rejected.")
+		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables "+
+			"exemplar storage. At the limit, new exemplars replace the oldest and are not rejected.")
 	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", 0,
-		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all ingesters. The value is rounded up to an equal number per zone. A smaller shard makes a small tenant cheaper, and keeps an overloaded tenant from affecting the other ingesters.")
+		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all "+
+			"ingesters. The value is rounded up to an equal number per zone. A smaller shard makes a small tenant "+
+			"cheaper, and keeps an overloaded tenant from affecting the other ingesters.")
 	v.registerQueryFlags(f)
 	v.registerRuleFlags(f)
 }
 
 func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxRuleGroupsPerTenant, "limits.max-rule-groups-per-tenant", 10_000,
-		"Maximum number of rule groups that a tenant can store. 0 means no limit. Additional groups are rejected with 422. The limit does not apply to rule files.")
+		"Maximum number of rule groups that a tenant can store. 0 means no limit. Additional groups are rejected "+
+			"with 422. The limit does not apply to rule files.")
 	f.IntVar(&v.MaxRulesPerRuleGroup, "limits.max-rules-per-rule-group", 5_000,
-		"Maximum number of rules in a stored rule group. 0 means no limit. Larger groups are rejected with 422. The rules of a group are evaluated sequentially within the group's interval.")
+		"Maximum number of rules in a stored rule group. 0 means no limit. Larger groups are rejected with 422. The "+
+			"rules of a group are evaluated sequentially within the group's interval.")
 	f.IntVar(&v.MaxAlertsPerRule, "limits.max-alerts-per-rule", 10_000,
-		"Maximum number of active alerts per alerting rule. 0 means no limit. If the expression returns more series, the evaluation fails and the rule keeps its previous alerts.")
+		"Maximum number of active alerts per alerting rule. 0 means no limit. If the expression returns more series, "+
+			"the evaluation fails and the rule keeps its previous alerts.")
 	duration.Var(f, &v.RuleQueryOffset, "limits.rule-query-offset", time.Minute,
-		"Offset into the past at which rules are evaluated, so that delayed samples have arrived. Alerts are delayed by the same duration. The query_offset of a rule group overrides this setting.")
+		"Offset into the past at which rules are evaluated, so that delayed samples have arrived. Alerts are delayed "+
+			"by the same duration. The query_offset of a rule group overrides this setting.")
 	f.Var(&v.ExternalLabels, "limits.external-labels",
 		"Labels that are added to alerts that lack them when they are sent to Alertmanager, like Prometheus' "+
 			"external_labels. Templates read them as $externalLabels. They are not added to stored series. "+
@@ -107,21 +130,36 @@ func (v *Values) registerRuleFlags(f *flag.FlagSet) {
 
 func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	f.IntVar(&v.MaxFetchedSeriesPerQuery, "limits.max-fetched-series-per-query", 1_000_000,
-		"Maximum number of series that one query can select, across all its selectors. 0 means no limit. Larger queries are rejected with 422. For blocks in object storage, the limit is checked before samples are read.")
+		"Maximum number of series that one query can select, across all its selectors. 0 means no limit. Larger "+
+			"queries are rejected with 422. For blocks in object storage, the limit is checked before "+
+			"samples are read.")
 	bytesize.Var(f, &v.MaxFetchedChunkBytesPerQuery, "limits.max-fetched-chunk-bytes-per-query", 16<<30,
-		"Maximum size in bytes of the chunks that one query can fetch from object storage. 0 means no limit. Larger queries are rejected with 422 before the chunks are read.")
+		"Maximum size in bytes of the chunks that one query can fetch from object storage. 0 means no limit. Larger "+
+			"queries are rejected with 422 before the chunks are read.")
 	duration.Var(f, &v.MaxQueryLength, "limits.max-query-length", 0,
-		"Maximum time range that a selector in a query can cover, not counting querier.lookback_delta. 0 means no limit. Longer queries are rejected with 422. The limit does not apply to series and label requests.")
+		"Maximum time range that a selector in a query can cover, not counting querier.lookback_delta. 0 means no "+
+			"limit. Longer queries are rejected with 422. The limit does not apply to series and label requests.")
 	f.IntVar(&v.MaxQueuedQueries, "limits.max-queued-queries", 200,
-		"Maximum number of queued queries per tenant. The same limit applies separately to remote reads. 0 means no limit. Additional requests are rejected with 429 and Retry-After. Tenants are scheduled fairly, regardless of their queue lengths.")
+		"Maximum number of queued queries per tenant. The same limit applies separately to remote reads. 0 means no "+
+			"limit. Additional requests are rejected with 429 and Retry-After. Tenants are scheduled fairly, "+
+			"regardless of their queue lengths.")
 	duration.Var(f, &v.RetentionPeriod, "limits.retention-period", 0,
-		"Retention period of samples. 0 means that samples are kept forever. Queries do not return older samples, with millisecond precision. The compactor deletes blocks that contain only older samples after limits.retention_grace_period. Increasing the period makes samples visible again if they have not been deleted yet.")
+		"Retention period of samples. 0 means that samples are kept forever. Queries do not return older samples, "+
+			"with millisecond precision. The compactor deletes blocks that contain only older samples after "+
+			"limits.retention_grace_period. Increasing the period makes samples visible again if they have not been "+
+			"deleted yet.")
 	duration.Var(f, &v.RetentionGracePeriod, "limits.retention-grace-period", 72*time.Hour,
-		"Grace period before blocks beyond limits.retention_period are deleted from object storage. It allows a wrong retention period or clock to be corrected without data loss. 0 means no grace period. Only time during which a compactor is running counts. The grace period ends early if a bucket on the local filesystem is nearly full.")
+		"Grace period before blocks beyond limits.retention_period are deleted from object storage. It allows a "+
+			"wrong retention period or clock to be corrected without data loss. 0 means no grace period. Only time "+
+			"during which a compactor is running counts. The grace period ends early if a bucket on the local "+
+			"filesystem is nearly full.")
 	f.IntVar(&v.MaxDeletions, "limits.max-deletions", 1000,
-		"Maximum number of series deletion requests per tenant. Requests count if they are not yet applied to all blocks, or are from the last 30 days. 0 means no limit. Additional requests are rejected with 422. Every query must match its series against each deletion request.")
+		"Maximum number of series deletion requests per tenant. Requests count if they are not yet applied to all "+
+			"blocks, or are from the last 30 days. 0 means no limit. Additional requests are rejected with 422. "+
+			"Every query must match its series against each deletion request.")
 	f.Var(&v.AlertmanagerURLs, "limits.alertmanager-urls",
-		"Alertmanager URLs for a tenant's alerts, in the same format as ruler.alertmanager_urls. If empty, ruler.alertmanager_urls is used.")
+		"Alertmanager URLs for a tenant's alerts, in the same format as ruler.alertmanager_urls. If empty, "+
+			"ruler.alertmanager_urls is used.")
 }
 
 // Validate returns the joined errors for all values that are out of range. Each error names the
@@ -137,7 +175,8 @@ func (v *Values) Validate() error {
 	rejectIf(!(v.IngestionRate >= 0), "ingestion_rate", v.IngestionRate, nonNegative)
 	rejectIf(v.IngestionBurstSize < 0, "ingestion_burst_size", v.IngestionBurstSize,
 		"must be positive, or 0 for 10 seconds of the ingestion rate")
-	rejectIf(v.MaxRequestBytes < 1024, "max_request_bytes", v.MaxRequestBytes, "must be at least 1024, such as 104857600")
+	rejectIf(v.MaxRequestBytes < 1024, "max_request_bytes", v.MaxRequestBytes,
+		"must be at least 1024, such as 104857600")
 	rejectIf(v.MaxGlobalSeriesPerUser < 0, "max_global_series_per_user", v.MaxGlobalSeriesPerUser, nonNegative)
 	rejectIf(v.MaxLabelNamesPerSeries < 1, "max_label_names_per_series", v.MaxLabelNamesPerSeries, "must be at least 1")
 	rejectIf(v.MaxLabelNameLength < 8, "max_label_name_length", v.MaxLabelNameLength,
@@ -147,9 +186,12 @@ func (v *Values) Validate() error {
 	rejectIf(v.OutOfOrderTimeWindow < 0, "out_of_order_time_window", duration.Text(v.OutOfOrderTimeWindow),
 		"must be positive, such as 3h, or 0 to disable out-of-order ingestion")
 	rejectIf(v.CreationGracePeriod < 0 || v.CreationGracePeriod > MaxFutureTolerance, "creation_grace_period",
-		duration.Text(v.CreationGracePeriod), "must be between 0s and 30m, because a sample from the far future makes current samples too old")
-	rejectIf(v.MaxMetadataPerUser < 0, "max_metadata_per_user", v.MaxMetadataPerUser, "must be positive, or 0 to disable metadata storage")
-	rejectIf(v.MaxExemplarsPerUser < 0, "max_exemplars_per_user", v.MaxExemplarsPerUser, "must be positive, or 0 to disable exemplar storage")
+		duration.Text(v.CreationGracePeriod),
+		"must be between 0s and 30m, because a sample from the far future makes current samples too old")
+	rejectIf(v.MaxMetadataPerUser < 0, "max_metadata_per_user", v.MaxMetadataPerUser,
+		"must be positive, or 0 to disable metadata storage")
+	rejectIf(v.MaxExemplarsPerUser < 0, "max_exemplars_per_user", v.MaxExemplarsPerUser,
+		"must be positive, or 0 to disable exemplar storage")
 	rejectIf(v.IngestionTenantShardSize < 0, "ingestion_tenant_shard_size", v.IngestionTenantShardSize,
 		"must be positive, or 0 for all ingesters")
 	rejectIf(v.MaxFetchedSeriesPerQuery < 0, "max_fetched_series_per_query", v.MaxFetchedSeriesPerQuery,
@@ -158,13 +200,16 @@ func (v *Values) Validate() error {
 		nonNegative)
 	rejectIf(v.MaxQueryLength < 0, "max_query_length", duration.Text(v.MaxQueryLength), nonNegative)
 	rejectIf(v.MaxQueuedQueries < 0, "max_queued_queries", v.MaxQueuedQueries, nonNegative)
-	rejectIf(v.RetentionPeriod < 0, "retention_period", duration.Text(v.RetentionPeriod), "must be positive, such as 400d, or 0 to keep samples forever")
-	rejectIf(v.RetentionGracePeriod < 0, "retention_grace_period", duration.Text(v.RetentionGracePeriod), "must be positive, such as 72h, or 0 for no grace period")
+	rejectIf(v.RetentionPeriod < 0, "retention_period", duration.Text(v.RetentionPeriod),
+		"must be positive, such as 400d, or 0 to keep samples forever")
+	rejectIf(v.RetentionGracePeriod < 0, "retention_grace_period", duration.Text(v.RetentionGracePeriod),
+		"must be positive, such as 72h, or 0 for no grace period")
 	rejectIf(v.MaxDeletions < 0, "max_deletions", v.MaxDeletions, nonNegative)
 	rejectIf(v.MaxRuleGroupsPerTenant < 0, "max_rule_groups_per_tenant", v.MaxRuleGroupsPerTenant, nonNegative)
 	rejectIf(v.MaxRulesPerRuleGroup < 0, "max_rules_per_rule_group", v.MaxRulesPerRuleGroup, nonNegative)
 	rejectIf(v.MaxAlertsPerRule < 0, "max_alerts_per_rule", v.MaxAlertsPerRule, nonNegative)
-	rejectIf(v.RuleQueryOffset < 0, "rule_query_offset", duration.Text(v.RuleQueryOffset), "must be positive, such as 1m, or 0s for no offset")
+	rejectIf(v.RuleQueryOffset < 0, "rule_query_offset", duration.Text(v.RuleQueryOffset),
+		"must be positive, such as 1m, or 0s for no offset")
 
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s; %w", v.AlertmanagerURLs, err))
@@ -220,9 +265,11 @@ func (l *limitsByTenant) IngestionBurstSize(tenant string) int {
 func (l *limitsByTenant) IngestionRate(id string) float64 { return l.forTenant(id).IngestionRate }
 func (l *limitsByTenant) MaxRequestBytes(id string) int   { return l.forTenant(id).MaxRequestBytes }
 func (l *limitsByTenant) MaxSeries(id string) int         { return l.forTenant(id).MaxGlobalSeriesPerUser }
+
 func (l *limitsByTenant) MaxLabelNamesPerSeries(id string) int {
 	return l.forTenant(id).MaxLabelNamesPerSeries
 }
+
 func (l *limitsByTenant) MaxLabelNameLength(id string) int { return l.forTenant(id).MaxLabelNameLength }
 
 func (l *limitsByTenant) MaxLabelValueLength(id string) int {
@@ -253,6 +300,7 @@ func (l *limitsByTenant) MaxFetchedSeriesPerQuery(id string) int {
 func (l *limitsByTenant) MaxFetchedChunkBytesPerQuery(id string) int64 {
 	return l.forTenant(id).MaxFetchedChunkBytesPerQuery
 }
+
 func (l *limitsByTenant) MaxQueryLength(id string) time.Duration {
 	return l.forTenant(id).MaxQueryLength
 }
@@ -261,6 +309,7 @@ func (l *limitsByTenant) MaxQueuedQueries(id string) int { return l.forTenant(id
 func (l *limitsByTenant) RetentionPeriod(id string) time.Duration {
 	return l.forTenant(id).RetentionPeriod
 }
+
 func (l *limitsByTenant) RetentionGracePeriod(id string) time.Duration {
 	return l.forTenant(id).RetentionGracePeriod
 }
@@ -269,6 +318,7 @@ func (l *limitsByTenant) MaxDeletions(id string) int { return l.forTenant(id).Ma
 func (l *limitsByTenant) MaxRuleGroupsPerTenant(id string) int {
 	return l.forTenant(id).MaxRuleGroupsPerTenant
 }
+
 func (l *limitsByTenant) MaxRulesPerRuleGroup(id string) int {
 	return l.forTenant(id).MaxRulesPerRuleGroup
 }

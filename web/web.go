@@ -25,8 +25,8 @@ var dist embed.FS
 // policy is the Content-Security-Policy of the web UI. It lets a page load resources and send
 // requests only to its own origin. It also forbids scripts to write HTML, so that untrusted label
 // names and values are always shown as text.
-const policy = "default-src 'none'; script-src 'self'; style-src 'self'; style-src-attr 'unsafe-inline'; connect-src 'self'; " +
-	"img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
+const policy = "default-src 'none'; script-src 'self'; style-src 'self'; style-src-attr 'unsafe-inline'; connect-src " +
+	"'self'; img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; " +
 	"require-trusted-types-for 'script'; trusted-types 'none'"
 
 // addSlash is a script that reloads the page with a slash at the end of its path. The referrer check
@@ -44,7 +44,8 @@ func Page() http.Handler { return newFile("index.html", read("index.html"), poli
 // links work only from the second URL. Only the browser can distinguish them, so the document has
 // a script that adds the slash. The script is inline because the assets cannot be loaded yet.
 func StartPage() http.Handler {
-	document := bytes.Replace(read("index.html"), []byte("<title>"), []byte("<script>"+addSlash+"</script>\n<title>"), 1)
+	document := bytes.Replace(read("index.html"), []byte("<title>"),
+		[]byte("<script>"+addSlash+"</script>\n<title>"), 1)
 	sum := sha256.Sum256([]byte(addSlash))
 	allowed := "script-src 'sha256-" + base64.StdEncoding.EncodeToString(sum[:]) + "'"
 	return newFile("index.html", document, strings.Replace(policy, "script-src", allowed, 1))

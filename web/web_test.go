@@ -37,14 +37,16 @@ func TestPagesAreBuiltFromTheirSources(t *testing.T) {
 		return len(a) < len(b)
 	})
 	sum := sha256.New()
-	for _, name := range append([]string{"package.json", "package-lock.json", "build.mjs", "tsconfig.json"}, sources...) {
+	for _, name := range append([]string{"package.json", "package-lock.json", "build.mjs", "tsconfig.json"},
+		sources...) {
 		text, err := os.ReadFile(name)
 		require.NoError(t, err)
 		_, _ = sum.Write([]byte(name + "\n" + string(text) + "\n"))
 	}
 	built, err := os.ReadFile("dist/sources.sha256")
 	require.NoError(t, err)
-	require.Equal(t, hex.EncodeToString(sum.Sum(nil)), strings.TrimSpace(string(built)), "run `make web` and commit web/dist")
+	require.Equal(t, hex.EncodeToString(sum.Sum(nil)), strings.TrimSpace(string(built)),
+		"run `make web` and commit web/dist")
 }
 
 func TestFiles(t *testing.T) {

@@ -62,5 +62,7 @@ func Sort(all []*Tenant, order string) {
 // Find returns the tenants whose ID contains text, ignoring case.
 func Find(all []*Tenant, text string) []*Tenant {
 	text = strings.ToLower(text)
-	return slices.DeleteFunc(slices.Clone(all), func(t *Tenant) bool { return !strings.Contains(strings.ToLower(t.Tenant), text) })
+	return slices.DeleteFunc(slices.Clone(all), func(t *Tenant) bool {
+		return !strings.Contains(strings.ToLower(t.Tenant), text)
+	})
 }

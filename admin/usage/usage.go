@@ -71,7 +71,9 @@ const minGrowthBase = 100
 //
 // The result since is the time of the earlier series count (Tenant.SeriesBefore) from which growth
 // is computed, in milliseconds since the Unix epoch.
-func Aggregate(r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named ...string) (_ []*Tenant, since int64) {
+func Aggregate(
+	r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named ...string,
+) (_ []*Tenant, since int64) {
 	byID, all := map[string]*Tenant{}, []*Tenant{}
 	entry := func(id string) *Tenant {
 		t := byID[id]
@@ -133,7 +135,8 @@ func (t *Tenant) addRejections(rejected distributor.TenantRejections) {
 	t.LimitedPerMinute += rejected.LimitedPerMinute
 	for _, r := range rejected.Reasons {
 		t.DiscardedPerMinute += r.PerMinute
-		i := slices.IndexFunc(t.Rejections, func(known distributor.RejectionSummary) bool { return known.Reason == r.Reason })
+		i := slices.IndexFunc(t.Rejections,
+			func(known distributor.RejectionSummary) bool { return known.Reason == r.Reason })
 		if i < 0 {
 			t.Rejections = append(t.Rejections, r)
 			continue
@@ -146,6 +149,7 @@ func (t *Tenant) addRejections(rejected distributor.TenantRejections) {
 	}
 
 	slices.SortFunc(t.Rejections, func(a, b distributor.RejectionSummary) int {
-		return cmp.Or(cmp.Compare(b.PerMinute, a.PerMinute), cmp.Compare(b.Last, a.Last), cmp.Compare(a.Reason, b.Reason))
+		return cmp.Or(cmp.Compare(b.PerMinute, a.PerMinute), cmp.Compare(b.Last, a.Last),
+			cmp.Compare(a.Reason, b.Reason))
 	})
 }

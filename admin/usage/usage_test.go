@@ -22,8 +22,14 @@ func ringOf(zones, each int) *ring.Ring {
 	for z := range zones {
 		for i := range each {
 			ring.Merge(table, now, ring.MemberEntry(ring.Member{
-				ID: fmt.Sprintf("%d-%d", z, i), Zone: fmt.Sprint("z", z), Ordinal: i, State: ring.Active, Epoch: 1, Counter: 1,
-				Roles: []ring.Role{ring.RoleIngester}, Heartbeat: now.UnixMilli(),
+				ID:        fmt.Sprintf("%d-%d", z, i),
+				Zone:      fmt.Sprint("z", z),
+				Ordinal:   i,
+				State:     ring.Active,
+				Epoch:     1,
+				Counter:   1,
+				Roles:     []ring.Role{ring.RoleIngester},
+				Heartbeat: now.UnixMilli(),
 			}))
 		}
 	}
@@ -45,7 +51,11 @@ func TestSeriesCountOnce(t *testing.T) {
 						// The replicas of 1200 series are spread evenly.
 						n := uint64(1200 * replicas / zones / 2)
 						reports[id] = Report{Since: 5, Written: []ingester.TenantUsage{{
-							Tenant: "a", Series: 2 * n, SeriesBefore: n, SamplesPerSecond: float64(n), LastWrite: int64(z),
+							Tenant:           "a",
+							Series:           2 * n,
+							SeriesBefore:     n,
+							SamplesPerSecond: float64(n),
+							LastWrite:        int64(z),
 						}}}
 					}
 				}
@@ -76,7 +86,9 @@ func TestIngesterRestartIsNotGrowth(t *testing.T) {
 		return []ingester.TenantUsage{{Tenant: "a", Series: 1000, SeriesBefore: before}}
 	}
 	all, since := Aggregate(ringOf(3, 1), map[string]Report{
-		"0-0": {Since: hour, Written: use(1000)}, "1-0": {Since: 2 * hour, Written: use(0)}, "2-0": {Since: hour + 1, Written: use(1000)},
+		"0-0": {Since: hour, Written: use(1000)},
+		"1-0": {Since: 2 * hour, Written: use(0)},
+		"2-0": {Since: hour + 1, Written: use(1000)},
 	}, tenant.StaticLimits(tenant.DefaultValues()))
 	require.Equal(t, hour+1, since)
 	require.Zero(t, all[0].Growth)
@@ -85,9 +97,11 @@ func TestIngesterRestartIsNotGrowth(t *testing.T) {
 
 func TestAggregateMergesRejectionsAndSizes(t *testing.T) {
 	rejected := func(perMinute int, last int64) []distributor.TenantRejections {
-		return []distributor.TenantRejections{{Tenant: "a", LimitedPerMinute: 1, Reasons: []distributor.RejectionSummary{
-			{Reason: "too_old", PerMinute: perMinute, Last: last, Example: fmt.Sprint(last)},
-		}}}
+		return []distributor.TenantRejections{
+			{Tenant: "a", LimitedPerMinute: 1, Reasons: []distributor.RejectionSummary{
+				{Reason: "too_old", PerMinute: perMinute, Last: last, Example: fmt.Sprint(last)},
+			}},
+		}
 	}
 	size := func(version uint64, blocks int) []compactor.TenantSize {
 		return []compactor.TenantSize{{Tenant: "a", Version: version, Blocks: blocks, Bytes: int64(blocks)}}
@@ -96,7 +110,8 @@ func TestAggregateMergesRejectionsAndSizes(t *testing.T) {
 		"x": {Rejected: rejected(2, 9), Stored: size(7, 70)}, "y": {Rejected: rejected(3, 8), Stored: size(6, 60)},
 	}, tenant.StaticLimits(tenant.DefaultValues()), "a", "b")
 	require.Len(t, all, 2)
-	require.Equal(t, []distributor.RejectionSummary{{Reason: "too_old", PerMinute: 5, Last: 9, Example: "9"}}, all[0].Rejections)
+	require.Equal(t, []distributor.RejectionSummary{{Reason: "too_old", PerMinute: 5, Last: 9, Example: "9"}},
+		all[0].Rejections)
 	require.Equal(t, 5, all[0].DiscardedPerMinute)
 	require.Equal(t, 2, all[0].LimitedPerMinute)
 	require.Equal(t, 70, all[0].Blocks)
@@ -104,7 +119,10 @@ func TestAggregateMergesRejectionsAndSizes(t *testing.T) {
 
 func TestOrders(t *testing.T) {
 	all := []*Tenant{
-		{Tenant: "b", Series: 5}, {Tenant: "c", Series: 9, MaxSeries: 90}, {Tenant: "Ab", Series: 5, MaxSeries: 5}, {Tenant: "d", Growth: 1},
+		{Tenant: "b", Series: 5},
+		{Tenant: "c", Series: 9, MaxSeries: 90},
+		{Tenant: "Ab", Series: 5, MaxSeries: 5},
+		{Tenant: "d", Growth: 1},
 	}
 	names := func(all []*Tenant) (out string) {
 		for _, t := range all {
@@ -113,7 +131,11 @@ func TestOrders(t *testing.T) {
 		return out
 	}
 	for order, want := range map[string]string{
-		"series": "c Ab b d ", "series_used": "Ab c b d ", "growth": "d Ab b c ", "tenant": "Ab b c d ", "-series": "d b Ab c ",
+		"series":      "c Ab b d ",
+		"series_used": "Ab c b d ",
+		"growth":      "d Ab b c ",
+		"tenant":      "Ab b c d ",
+		"-series":     "d b Ab c ",
 	} {
 		Sort(all, order)
 		require.Equal(t, want, names(all), order)

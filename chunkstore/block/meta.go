@@ -284,7 +284,10 @@ func NewMeta(d MetaOptions) (*Meta, error) {
 func (m *Meta) setSections(writer string, external map[string]string, files []File) {
 	m.Duramen = &Duramen{Writer: writer, Version: duramenVersion}
 	m.Thanos = &Thanos{
-		Version: thanosVersion, Labels: maps.Clone(external), Source: sourceName, Files: append(slices.Clone(files), File{Name: MetaName}),
+		Version: thanosVersion,
+		Labels:  maps.Clone(external),
+		Source:  sourceName,
+		Files:   append(slices.Clone(files), File{Name: MetaName}),
 	}
 }
 
@@ -314,7 +317,8 @@ func (m *Meta) setShard(shard string) error {
 		m.unknown = map[string]any{"thanos": map[string]any{"extensions": map[string]any{"partition_info": info}}}
 		return nil
 	}
-	return fmt.Errorf("unknown shard format %q: must be like \"1_of_4\" (Mimir) or \"partition 1 of 4\" (Cortex)", shard)
+	return fmt.Errorf("unknown shard format %q: must be like \"1_of_4\" (Mimir) or \"partition 1 of 4\" (Cortex)",
+		shard)
 }
 
 // shardLabel is the label in which Mimir's split-and-merge compactor records a block's shard, such
@@ -400,7 +404,8 @@ func subtract(all, known map[string]any) map[string]any {
 	for name, v := range all {
 		k, found := known[name]
 		if !found {
-			if !slices.ContainsFunc(slices.Collect(maps.Keys(known)), func(k string) bool { return strings.EqualFold(k, name) }) {
+			if !slices.ContainsFunc(slices.Collect(maps.Keys(known)),
+				func(k string) bool { return strings.EqualFold(k, name) }) {
 				rest[name] = v
 			}
 			continue

@@ -130,20 +130,21 @@ func TestMetaIsCompatibleWithThanos(t *testing.T) {
 
 func TestParseMetaRejectsInvalidInput(t *testing.T) {
 	for name, data := range map[string]string{
-		"empty":              ``,
-		"null":               `null`,
-		"array":              `[]`,
-		"truncated":          stockMeta[:len(stockMeta)/2],
-		"two values":         stockMeta + stockMeta,
-		"no version":         `{"ulid": "01JB2X0000000000000000000A"}`,
-		"future version":     `{"ulid": "01JB2X0000000000000000000A", "version": 2}`,
-		"no ULID":            `{"version": 1}`,
-		"bad ULID":           `{"ulid": "01JB2X", "version": 1}`,
-		"times":              `{"ulid": "01JB2X0000000000000000000A", "version": 1, "minTime": 2, "maxTime": 1}`,
-		"level":              `{"ulid": "01JB2X0000000000000000000A", "version": 1, "compaction": {"level": -1}}`,
-		"file path escapes":  `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": [{"rel_path": "../x"}]}}`,
-		"file is absolute":   `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": [{"rel_path": "/x"}]}}`,
-		"negative file size": `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": [{"rel_path": "x", "size_bytes": -1}]}}`,
+		"empty":             ``,
+		"null":              `null`,
+		"array":             `[]`,
+		"truncated":         stockMeta[:len(stockMeta)/2],
+		"two values":        stockMeta + stockMeta,
+		"no version":        `{"ulid": "01JB2X0000000000000000000A"}`,
+		"future version":    `{"ulid": "01JB2X0000000000000000000A", "version": 2}`,
+		"no ULID":           `{"version": 1}`,
+		"bad ULID":          `{"ulid": "01JB2X", "version": 1}`,
+		"times":             `{"ulid": "01JB2X0000000000000000000A", "version": 1, "minTime": 2, "maxTime": 1}`,
+		"level":             `{"ulid": "01JB2X0000000000000000000A", "version": 1, "compaction": {"level": -1}}`,
+		"file path escapes": `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": [{"rel_path": "../x"}]}}`,
+		"file is absolute":  `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": [{"rel_path": "/x"}]}}`,
+		"negative file size": `{"ulid": "01JB2X0000000000000000000A", "version": 1, "thanos": {"files": ` +
+			`[{"rel_path": "x", "size_bytes": -1}]}}`,
 	} {
 		_, err := ParseMeta([]byte(data))
 		require.Error(t, err, name)
@@ -162,7 +163,9 @@ func TestReadMeta(t *testing.T) {
 }
 
 func FuzzParseMeta(f *testing.F) {
-	for _, seed := range []string{stockMeta, foreignMeta, `{}`, `null`, `{"ULID":"01JB2X0000000000000000000A","version":1}`} {
+	for _, seed := range []string{
+		stockMeta, foreignMeta, `{}`, `null`, `{"ULID":"01JB2X0000000000000000000A","version":1}`,
+	} {
 		f.Add([]byte(seed))
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -200,7 +203,8 @@ func TestManifestBlockFromForeignMeta(t *testing.T) {
 	require.Empty(t, b.Shard, "a block without a partition count must not be sharded")
 	require.Len(t, m.Thanos.Labels, 3, "ManifestBlock must not modify the labels")
 
-	m, err = ParseMeta([]byte(strings.Replace(foreignMeta, `{"id": 1}`, `{"partition_id": 1, "partition_count": 4}`, 1)))
+	m, err = ParseMeta([]byte(strings.Replace(foreignMeta, `{"id": 1}`,
+		`{"partition_id": 1, "partition_count": 4}`, 1)))
 	require.NoError(t, err)
 	delete(m.Thanos.Labels, "__compactor_shard_id__")
 	require.Equal(t, "partition 1 of 4", m.ManifestBlock(7).Shard)

@@ -107,7 +107,8 @@ func ReadDirectory(
 		return nil, 0, err
 	}
 	if directoryBytes > size-int64(len(seriesindex.Magic)) {
-		return nil, 0, fmt.Errorf("%w: file of %d bytes is too small for its directory (table of contents) of %d bytes", seriesindex.ErrCorrupt, size, directoryBytes)
+		return nil, 0, fmt.Errorf("%w: file of %d bytes is too small for its directory (table of contents) of %d bytes",
+			seriesindex.ErrCorrupt, size, directoryBytes)
 	}
 
 	if directoryBytes > first {

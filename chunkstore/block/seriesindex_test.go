@@ -68,11 +68,13 @@ func tempFiles(t *testing.T, dir string) []string {
 // yields ErrNoSeriesIndex.
 func TestOpenSeriesIndexRejectsInvalidIndex(t *testing.T) {
 	for name, change := range map[string]func(data []byte, b *manifest.Block, s *Segments) []byte{
-		"none":             func([]byte, *manifest.Block, *Segments) []byte { return nil },
-		"empty":            func([]byte, *manifest.Block, *Segments) []byte { return []byte{} },
-		"truncated end":    func(d []byte, _ *manifest.Block, _ *Segments) []byte { return d[:len(d)-1] },
-		"truncated start":  func(d []byte, _ *manifest.Block, _ *Segments) []byte { return d[1:] },
-		"directory only":   func(d []byte, b *manifest.Block, _ *Segments) []byte { return d[len(d)-int(b.DirectoryBytes):] },
+		"none":            func([]byte, *manifest.Block, *Segments) []byte { return nil },
+		"empty":           func([]byte, *manifest.Block, *Segments) []byte { return []byte{} },
+		"truncated end":   func(d []byte, _ *manifest.Block, _ *Segments) []byte { return d[:len(d)-1] },
+		"truncated start": func(d []byte, _ *manifest.Block, _ *Segments) []byte { return d[1:] },
+		"directory only": func(d []byte, b *manifest.Block, _ *Segments) []byte {
+			return d[len(d)-int(b.DirectoryBytes):]
+		},
 		"a flipped footer": func(d []byte, _ *manifest.Block, _ *Segments) []byte { d[len(d)-20] ^= 1; return d },
 		"a flipped directory": func(d []byte, b *manifest.Block, _ *Segments) []byte {
 			d[len(d)-int(b.DirectoryBytes)+3] ^= 1
@@ -136,7 +138,9 @@ func TestOpenSeriesIndexReadsLargeDirectory(t *testing.T) {
 // corrupt series index.
 func TestUploadRebuildsSeriesIndex(t *testing.T) {
 	for name, corrupt := range map[string]func(t *testing.T, bkt bucket.Bucket, key string){
-		"none":    func(t *testing.T, bkt bucket.Bucket, key string) { require.NoError(t, bkt.Delete(t.Context(), key)) },
+		"none": func(t *testing.T, bkt bucket.Bucket, key string) {
+			require.NoError(t, bkt.Delete(t.Context(), key))
+		},
 		"corrupt": func(t *testing.T, bkt bucket.Bucket, key string) { buckettest.Put(t, bkt, key, "DRMNIDX1") },
 	} {
 		t.Run(name, func(t *testing.T) {

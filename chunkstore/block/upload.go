@@ -55,7 +55,9 @@ type Options struct {
 
 // UploadWithOptions is like Upload but takes Options. It returns ErrDiffers if the block is already
 // in the bucket with different external labels.
-func UploadWithOptions(ctx context.Context, bkt bucket.Bucket, tenantID, dir string, o Options) (manifest.Block, error) {
+func UploadWithOptions(
+	ctx context.Context, bkt bucket.Bucket, tenantID, dir string, o Options,
+) (manifest.Block, error) {
 	u, err := newUpload(bkt, tenantID, dir, o)
 	if err == nil {
 		err = u.run(ctx)
@@ -97,7 +99,8 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	}
 	if meta.Stats.NumTombstones > 0 {
 		// Blocks in the bucket have no tombstones file, so the deleted samples would reappear.
-		return nil, errkind.New(errkind.Invalid, "block has %d tombstones; compact the block to apply them before uploading it", meta.Stats.NumTombstones)
+		return nil, errkind.New(errkind.Invalid,
+			"block has %d tombstones; compact the block to apply them before uploading it", meta.Stats.NumTombstones)
 	}
 
 	files, err := localFiles(dir)
@@ -108,7 +111,9 @@ func newUpload(bkt bucket.Bucket, tenantID, dir string, o Options) (*upload, err
 	if _, complete := meta.Files(); !complete {
 		return nil, errkind.New(errkind.Corrupt, "block directory has no index or no chunks")
 	}
-	return &upload{bkt: bkt, tenant: tenantID, dir: dir, sent: o.OnSent, createTemp: createUnlinkedTemp, meta: meta}, nil
+	return &upload{
+		bkt: bkt, tenant: tenantID, dir: dir, sent: o.OnSent, createTemp: createUnlinkedTemp, meta: meta,
+	}, nil
 }
 
 // localFiles returns the chunk segments and the index of a local block, in upload order. It ignores
@@ -200,12 +205,15 @@ func (u *upload) run(ctx context.Context) error {
 func (u *upload) compare(remote *Meta) error {
 	theirs, _ := remote.Files()
 	ours, _ := u.meta.Files()
-	if !slices.EqualFunc(theirs, ours, func(a, b File) bool { return a.Name == b.Name && a.SizeBytes == b.SizeBytes }) ||
+	if !slices.EqualFunc(theirs, ours, func(a, b File) bool {
+		return a.Name == b.Name && a.SizeBytes == b.SizeBytes
+	}) ||
 		!u.meta.sameContent(remote) {
 		return errkind.Wrap(errkind.Corrupt, ErrDiffers)
 	}
 	if !maps.Equal(remote.Thanos.Labels, u.meta.Thanos.Labels) { // Thanos is not nil, because the file lists matched.
-		return errkind.New(errkind.Invalid, "%w: the block in the bucket has external labels %v", ErrDiffers, remote.Thanos.Labels)
+		return errkind.New(errkind.Invalid, "%w: the block in the bucket has external labels %v",
+			ErrDiffers, remote.Thanos.Labels)
 	}
 	return nil
 }

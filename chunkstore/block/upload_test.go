@@ -131,7 +131,8 @@ func TestUploadedBlockOpensInPrometheus(t *testing.T) {
 	_, err = Upload(t.Context(), bkt, testTenant, dir, testWriter)
 	require.NoError(t, err)
 
-	b, err := tsdb.OpenBlock(slog.New(slog.DiscardHandler), filepath.Join(root, testTenant, filepath.Base(dir)), nil, nil)
+	b, err := tsdb.OpenBlock(slog.New(slog.DiscardHandler),
+		filepath.Join(root, testTenant, filepath.Base(dir)), nil, nil)
 	require.NoError(t, err)
 	defer func() { require.NoError(t, b.Close()) }()
 	q, err := tsdb.NewBlockQuerier(b, 0, 1<<62)
@@ -425,7 +426,8 @@ func TestDeleteRemovesMetaFirst(t *testing.T) {
 			require.Equal(t, errkind.Unavailable, errkind.Of(err))
 			_, err := inner.Stat(t.Context(), Key(testTenant, id, MetaName))
 			if err == nil {
-				require.NoError(t, Verify(t.Context(), inner, testTenant, id), "the block must be complete as long as meta.json exists")
+				require.NoError(t, Verify(t.Context(), inner, testTenant, id),
+					"the block must be complete as long as meta.json exists")
 			}
 		} else {
 			ops := bkt.Ops()
@@ -445,7 +447,8 @@ func TestKeys(t *testing.T) {
 	require.True(t, ok)
 	require.Equal(t, []any{"acme", id, "chunks/000012"}, []any{tenantID, got, name})
 	for _, key := range []string{
-		"", "acme", "acme/01JB2X0000000000000000000A", "acme/01JB2X0000000000000000000A/", "/01JB2X0000000000000000000A/index",
+		"", "acme", "acme/01JB2X0000000000000000000A", "acme/01JB2X0000000000000000000A/",
+		"/01JB2X0000000000000000000A/index",
 		"acme/01jb2x0000000000000000000a/index", "acme/duramen/manifest/1", "acme/01JB2X/index",
 	} {
 		_, _, _, ok := ParseKey(key)
@@ -456,7 +459,9 @@ func TestKeys(t *testing.T) {
 		require.True(t, ok, name)
 		require.Equal(t, want, n)
 	}
-	for _, name := range []string{"chunks/0", "chunks/000000", "chunks/1", "chunks/00001x", "000001", "x/chunks/000001"} {
+	for _, name := range []string{
+		"chunks/0", "chunks/000000", "chunks/1", "chunks/00001x", "000001", "x/chunks/000001",
+	} {
 		_, ok := ParseSegmentName(name)
 		require.False(t, ok, name)
 	}

@@ -80,7 +80,9 @@ func ChunkSum(series uint64, mint, maxt int64, samples uint64, sum uint32) uint6
 // A missing series index is not a fault, because queries rebuild it on demand.
 func Check(ctx context.Context, src Source, id ulid.ULID, o Options, report func(Fault)) (*Summary, error) {
 	sum := &Summary{MinTime: math.MaxInt64, MaxTime: math.MinInt64}
-	c := &checker{ctx: ctx, src: src, id: id, report: report, sum: sum, labelPairs: pairSums{}, read: o.Read, shallow: o.Shallow}
+	c := &checker{
+		ctx: ctx, src: src, id: id, report: report, sum: sum, labelPairs: pairSums{}, read: o.Read, shallow: o.Shallow,
+	}
 	if c.read == nil {
 		c.read = func(int64) {}
 	}
@@ -328,7 +330,8 @@ const maxReadAttempts = 3
 
 func (s bucketSource) ReadAt(ctx context.Context, name string, p []byte, off int64) (err error) {
 	for range maxReadAttempts {
-		if err = block.ReadRange(ctx, s.bkt, s.prefix+name, p, off); err == nil || errors.Is(err, bucket.ErrNotFound) || ctx.Err() != nil {
+		if err = block.ReadRange(ctx, s.bkt, s.prefix+name, p, off); err == nil || errors.Is(err, bucket.ErrNotFound) ||
+			ctx.Err() != nil {
 			return err
 		}
 	}

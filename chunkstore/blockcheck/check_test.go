@@ -41,7 +41,8 @@ func TestCheckAcceptsValidBlocks(t *testing.T) {
 			bkt, id := upload(t, dir)
 			for _, src := range []Source{InBucket(bkt, tenantID, id), InDirectory(dir)} {
 				read := int64(0)
-				sum, err := Check(t.Context(), src, id, Options{Read: func(n int64) { read += n }}, func(f Fault) { t.Error(f) })
+				sum, err := Check(t.Context(), src, id, Options{Read: func(n int64) { read += n }},
+					func(f Fault) { t.Error(f) })
 				require.NoError(t, err)
 				require.EqualValues(t, s.series, sum.Series)
 				require.EqualValues(t, s.series*s.samples, sum.Samples())
@@ -64,7 +65,9 @@ func TestCheckAcceptsCompactedBlock(t *testing.T) {
 		writeBlock(t, dir, blockSpec{series: 50, samples: 300, step: 1700}),
 	}
 	c, err := tsdb.NewLeveledCompactorWithOptions(t.Context(), nil, slog.New(slog.DiscardHandler), []int64{1 << 40},
-		chunkenc.NewPool(), tsdb.LeveledCompactorOptions{MaxBlockChunkSegmentSize: 8 << 10, EnableOverlappingCompaction: true})
+		chunkenc.NewPool(), tsdb.LeveledCompactorOptions{
+			MaxBlockChunkSegmentSize: 8 << 10, EnableOverlappingCompaction: true,
+		})
 	require.NoError(t, err)
 	ids, err := c.Compact(dir, dirs, nil)
 	require.NoError(t, err)
@@ -135,8 +138,9 @@ func TestCheckDetectsBitFlipsInMeta(t *testing.T) {
 		line := string(data[strings.LastIndexByte(string(data[:i]), '\n')+1:])
 		line, _, _ = strings.Cut(line, "\n")
 		if !found && strings.TrimSpace(line) != "" {
-			require.Regexp(t, `"(version|sources|labels|downsample|resolution|source|thanos|duramen|compaction|stats|files)"|^\t*[\]{}]|"meta.json"`, line,
-				"byte %d", i)
+			require.Regexp(t,
+				`"(version|sources|labels|downsample|resolution|source|thanos|duramen|compaction|stats|files)"|^\t*[\]{}]|"meta.json"`,
+				line, "byte %d", i)
 		}
 	}
 }
@@ -182,7 +186,8 @@ func TestCheckContinuesAfterFault(t *testing.T) {
 	lines := f.check(t, id)
 	requireFault(t, lines, "chunks/000001 at byte 8", `{__name__="m0", i="000000", mod="0"}`, "chunk checksum mismatch")
 	requireFault(t, lines, "chunks/000001 at byte", `{__name__="m4", i="000004", mod="1"}`, "chunk checksum mismatch")
-	requireFault(t, lines, fmt.Sprintf("index at byte %d: corrupt series entry: checksum mismatch: no series is readable up to byte %d", at[4], at[5]))
+	requireFault(t, lines, fmt.Sprintf(
+		"index at byte %d: corrupt series entry: checksum mismatch: no series is readable up to byte %d", at[4], at[5]))
 	requireFault(t, lines, "chunks/000001", "are not referenced by any readable series in the index")
 	require.Len(t, lines, 4)
 }
@@ -260,8 +265,10 @@ func TestCheckDetectsInconsistencies(t *testing.T) {
 		}, []string{"postings of"}},
 		"wrong counts": {func(t *testing.T, f files) {
 			changeMeta(t, f, func(m *block.Meta) { m.Stats.NumSamples--; m.Stats.NumSeries++; m.Stats.NumChunks += 2 })
-		}, []string{fmt.Sprintf("meta.json: block statistics are wrong: stats list 8 series instead of 7, %d chunks instead of %d, 874 samples instead of 875",
-			stats.NumChunks+2, stats.NumChunks)}},
+		}, []string{
+			fmt.Sprintf("meta.json: block statistics are wrong: stats list 8 series instead of 7, %d chunks instead "+
+				"of %d, 874 samples instead of 875", stats.NumChunks+2, stats.NumChunks),
+		}},
 		"wrong sample type counts": {func(t *testing.T, f files) {
 			changeMeta(t, f, func(m *block.Meta) { m.Stats.NumFloatSamples--; m.Stats.NumHistogramSamples++ })
 		}, []string{"float samples instead of", "histogram samples instead of"}},
@@ -273,7 +280,10 @@ func TestCheckDetectsInconsistencies(t *testing.T) {
 		}, []string{"meta.json: ULID", "does not match the block"}},
 		"unreferenced segment": {func(t *testing.T, f files) {
 			f[block.SegmentName(2)] = slices.Clone(f[block.SegmentName(1)])
-		}, []string{fmt.Sprintf("chunks/000002 at byte 8: %d chunks (", stats.NumChunks), "not referenced by any readable series"}},
+		}, []string{
+			fmt.Sprintf("chunks/000002 at byte 8: %d chunks (",
+				stats.NumChunks), "not referenced by any readable series",
+		}},
 		"the index's version": {func(_ *testing.T, f files) { f[ix][4] = 3 }, []string{"unsupported index version 3"}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -329,9 +339,11 @@ func singleSeriesBlock(t *testing.T, metas func(refs []int64) [][4]int64, chunks
 	body = binary.AppendUvarint(body, uint64(len(list)))
 	for i, m := range list {
 		if i == 0 {
-			body = binary.AppendUvarint(binary.AppendUvarint(binary.AppendVarint(body, m[0]), uint64(m[1]-m[0])), uint64(m[2]))
+			body = binary.AppendUvarint(binary.AppendUvarint(binary.AppendVarint(body, m[0]), uint64(m[1]-m[0])),
+				uint64(m[2]))
 		} else {
-			body = binary.AppendVarint(binary.AppendUvarint(binary.AppendUvarint(body, uint64(m[0]-maxt)), uint64(m[1]-m[0])), m[2]-ref)
+			body = binary.AppendVarint(binary.AppendUvarint(binary.AppendUvarint(body, uint64(m[0]-maxt)),
+				uint64(m[1]-m[0])), m[2]-ref)
 		}
 		maxt, ref = m[1], m[2]
 	}
@@ -347,7 +359,9 @@ func singleSeriesBlock(t *testing.T, metas func(refs []int64) [][4]int64, chunks
 	out = append(out, ix[blockreader.AlignUp(c.Postings, 4):]...)
 	end := int64(len(out)) - blockreader.TOCBytes
 	postings := int64(len(ix[:at]) + len(entry))
-	for i, v := range []int64{c.Symbols, c.Series, postings, c.LabelIndicesTable + shift, postings, c.PostingsTable + shift} {
+	for i, v := range []int64{
+		c.Symbols, c.Series, postings, c.LabelIndicesTable + shift, postings, c.PostingsTable + shift,
+	} {
 		binary.BigEndian.PutUint64(out[end+int64(i)*8:], uint64(v))
 	}
 	reseal(out, end, end+48)
@@ -358,7 +372,8 @@ func singleSeriesBlock(t *testing.T, metas func(refs []int64) [][4]int64, chunks
 		out[i] += byte(shift)
 	}
 	reseal(out, table+4, table+4+int64(binary.BigEndian.Uint32(out[table:])))
-	meta := fmt.Sprintf(`{"ulid":%q,"minTime":0,"maxTime":1000,"version":1,"compaction":{"level":1},"stats":{"numSeries":1,"numChunks":%d,"numSamples":%d}}`,
+	meta := fmt.Sprintf(
+		`{"ulid":%q,"minTime":0,"maxTime":1000,"version":1,"compaction":{"level":1},"stats":{"numSeries":1,"numChunks":%d,"numSamples":%d}}`,
 		id, len(list), len(list)*2)
 	return files{block.IndexName: out, block.SegmentName(1): segment, block.MetaName: []byte(meta)}, id
 }
@@ -377,8 +392,11 @@ func TestCheckValidatesChunkReferences(t *testing.T) {
 	overlapping := func(refs []int64) [][4]int64 { return [][4]int64{{1, 6, refs[0]}, {6, 9, refs[1]}} }
 	f, id = singleSeriesBlock(t, overlapping, early, late)
 	require.Empty(t, f.check(t, id), "overlapping chunks from other writers must be accepted")
-	changeMeta(t, f, func(m *block.Meta) { m.Duramen = &block.Duramen{Writer: manifest.CompactorWriter + "a", Version: 1} })
-	requireFault(t, f.check(t, id), `index at byte`, `{a="b"}`, "chunk from 6 to 9 does not start after the previous chunk from 1 to 6")
+	changeMeta(t, f, func(m *block.Meta) {
+		m.Duramen = &block.Duramen{Writer: manifest.CompactorWriter + "a", Version: 1}
+	})
+	requireFault(t, f.check(t, id), `index at byte`, `{a="b"}`,
+		"chunk from 6 to 9 does not start after the previous chunk from 1 to 6")
 
 	for name, tt := range map[string]struct {
 		metas  func(refs []int64) [][4]int64
@@ -388,7 +406,10 @@ func TestCheckValidatesChunkReferences(t *testing.T) {
 		"narrow": {
 			func(refs []int64) [][4]int64 { return [][4]int64{{1, 4, refs[0]}, {6, 9, refs[1]}} },
 			[][]byte{early, late},
-			[]string{`chunks/000001 at byte 8, series {a="b"}: the chunk has samples from 1 to 5, but its range in the index is 1 to 4`},
+			[]string{
+				`chunks/000001 at byte 8, series {a="b"}: the chunk has samples from 1 to 5, but its range in the ` +
+					`index is 1 to 4`,
+			},
 		},
 		"swapped": {
 			func(refs []int64) [][4]int64 { return [][4]int64{{1, 5, refs[1]}, {6, 9, refs[0]}} },
@@ -410,11 +431,19 @@ func TestCheckValidatesChunkReferences(t *testing.T) {
 			[][]byte{early, xorChunk(t, sample{6, 1}, sample{1001, 2})},
 			[]string{`{a="b"}: the chunk has samples from 6 to 1001, outside of the block's range from 0 to 1000`},
 		},
-		"no samples":   {right, [][]byte{{0, 0}, late}, []string{"the chunk has no samples"}},
-		"undecodable":  {right, [][]byte{{0, 9, 1}, late}, []string{"the chunk cannot be decoded"}},
-		"no chunks":    {func([]int64) [][4]int64 { return nil }, nil, []string{`index at byte`, "series has no chunks"}},
-		"no segment":   {func([]int64) [][4]int64 { return [][4]int64{{1, 5, 7 << 32}} }, nil, []string{"chunks/000008: file is missing, but the index refers to it"}},
-		"past the end": {func([]int64) [][4]int64 { return [][4]int64{{1, 5, 900}} }, nil, []string{"extends past the end of the file"}},
+		"no samples":  {right, [][]byte{{0, 0}, late}, []string{"the chunk has no samples"}},
+		"undecodable": {right, [][]byte{{0, 9, 1}, late}, []string{"the chunk cannot be decoded"}},
+		"no chunks": {
+			func([]int64) [][4]int64 { return nil }, nil, []string{`index at byte`, "series has no chunks"},
+		},
+		"no segment": {
+			func([]int64) [][4]int64 { return [][4]int64{{1, 5, 7 << 32}} }, nil,
+			[]string{"chunks/000008: file is missing, but the index refers to it"},
+		},
+		"past the end": {
+			func([]int64) [][4]int64 { return [][4]int64{{1, 5, 900}} }, nil,
+			[]string{"extends past the end of the file"},
+		},
 		"unreferenced chunk": {
 			func(refs []int64) [][4]int64 { return [][4]int64{{6, 9, refs[1]}} },
 			[][]byte{early, late},
@@ -517,7 +546,8 @@ func resealAll(t *testing.T, f files) {
 	}
 	for at := int64(0); at+blockreader.SeriesAlign < end; at += blockreader.SeriesAlign {
 		n, used := binary.Uvarint(data[at:end])
-		if from := at + int64(used); used > 0 && n > 0 && n < 1000 && from+int64(n)+4 < end && looksLikeSeries(data, from, int64(n)) {
+		if from := at + int64(used); used > 0 && n > 0 && n < 1000 && from+int64(n)+4 < end &&
+			looksLikeSeries(data, from, int64(n)) {
 			reseal(data, from, from+int64(n))
 		}
 	}

@@ -98,7 +98,8 @@ func (c *checker) checkIndex(segs *segmentWalk) error {
 func (c *checker) checkTOC(f *blockreader.File) (t blockreader.TOC, ok bool, err error) {
 	t, err = f.TOC()
 	if err != nil {
-		return t, false, c.reportCorruption(f, max(0, f.Size-blockreader.TOCBytes), "table of contents (the rest of the index cannot be checked)", err)
+		return t, false, c.reportCorruption(f, max(0, f.Size-blockreader.TOCBytes),
+			"table of contents (the rest of the index cannot be checked)", err)
 	}
 
 	b, err := f.At(0, blockreader.HeaderBytes)
@@ -112,7 +113,8 @@ func (c *checker) checkTOC(f *blockreader.File) (t blockreader.TOC, ok bool, err
 		c.fault(f.Name, 4, "", "unsupported index version %d, expected %d", v, index.FormatV2)
 	}
 	if t.Symbols != blockreader.HeaderBytes {
-		c.fault(f.Name, blockreader.HeaderBytes, "", "%d unexpected bytes between index sections", t.Symbols-blockreader.HeaderBytes)
+		c.fault(f.Name, blockreader.HeaderBytes, "", "%d unexpected bytes between index sections",
+			t.Symbols-blockreader.HeaderBytes)
 	}
 	return t, true, nil
 }
@@ -229,7 +231,9 @@ func (c *checker) checkPostings(f, lists *blockreader.File, t blockreader.TOC) (
 		return nil, false, c.reportCorruption(f, t.PostingsTable, "postings table", err)
 	}
 
-	w := &postingsWalk{c: c, f: f, table: table, lists: lists, at: t.Postings, end: t.LabelIndicesTable, sums: pairSums{}}
+	w := &postingsWalk{
+		c: c, f: f, table: table, lists: lists, at: t.Postings, end: t.LabelIndicesTable, sums: pairSums{},
+	}
 	count, err := table.Uint32()
 	for range count {
 		if err == nil {
@@ -238,7 +242,8 @@ func (c *checker) checkPostings(f, lists *blockreader.File, t blockreader.TOC) (
 	}
 
 	if err != nil {
-		return nil, false, c.reportCorruption(f, table.Off, "postings table entry (later entries cannot be checked)", err)
+		return nil, false, c.reportCorruption(f, table.Off,
+			"postings table entry (later entries cannot be checked)", err)
 	}
 	if table.Off != table.End {
 		c.fault(f.Name, table.Off, "", "%d bytes follow the last entry of the postings table", table.End-table.Off)
@@ -294,7 +299,8 @@ func (w *postingsWalk) next() error {
 		w.c.fault(w.f.Name, off, "", "postings table entry has %d keys, expected 2", keys)
 	}
 	if by := strings.Compare(w.name, name); w.hasPrevious && (by > 0 || by == 0 && w.value >= value) {
-		w.c.fault(w.f.Name, off, "", "postings of %s are out of order: the previous entry is %s", formatLabel(name, value), formatLabel(w.name, w.value))
+		w.c.fault(w.f.Name, off, "", "postings of %s are out of order: the previous entry is %s",
+			formatLabel(name, value), formatLabel(w.name, w.value))
 	}
 	w.name, w.value, w.hasPrevious = name, value, true
 	return w.checkList(off, int64(listOff)) //nolint:gosec // checkList validates the offset
@@ -333,7 +339,8 @@ func (w *postingsWalk) checkRefs(s *blockreader.Section, label string) error {
 		return err
 	}
 	if s.End-s.Off != 4*int64(n) {
-		w.c.fault(w.lists.Name, at, "", "postings of %s have %d entries, which does not match their size of %d bytes", label, n, s.End-at)
+		w.c.fault(w.lists.Name, at, "", "postings of %s have %d entries, which does not match their size of %d bytes",
+			label, n, s.End-at)
 		return s.Close()
 	}
 

@@ -51,7 +51,8 @@ func (s *segmentWalk) expect(m blockreader.Chunk, series func() string) (end int
 	s.seen.samples = 0
 
 	if m.Segment < s.current || m.Segment == s.current && m.Offset < s.pos && !s.badLength {
-		s.c.fault(block.IndexName, -1, series(), "chunk at offset %d of %s is out of order or overlaps the previous chunk",
+		s.c.fault(block.IndexName, -1, series(),
+			"chunk at offset %d of %s is out of order or overlaps the previous chunk",
 			m.Offset, block.SegmentName(m.Segment))
 		if m.Segment <= len(s.files) {
 			_, err = s.checkChunk(s.files[m.Segment-1], m, series)
@@ -157,7 +158,8 @@ func (s *segmentWalk) checkUnreferenced(to int64) error {
 	}
 
 	for at := from; at < s.pos; {
-		end, err := s.checkChunk(s.f, blockreader.Chunk{Segment: s.current, Offset: at, MinTime: minTime, MaxTime: maxTime}, nil)
+		end, err := s.checkChunk(s.f,
+			blockreader.Chunk{Segment: s.current, Offset: at, MinTime: minTime, MaxTime: maxTime}, nil)
 		if err != nil {
 			return err
 		}
@@ -168,7 +170,8 @@ func (s *segmentWalk) checkUnreferenced(to int64) error {
 		n, at = n+1, end
 	}
 	if n > 0 && !s.c.noIndex {
-		s.c.fault(s.f.Name, from, "", "%d chunks (%d bytes) are not referenced by any readable series in the index", n, s.pos-from)
+		s.c.fault(s.f.Name, from, "",
+			"%d chunks (%d bytes) are not referenced by any readable series in the index", n, s.pos-from)
 	}
 	return nil
 }
@@ -181,7 +184,9 @@ const (
 
 // checkChunk checks one chunk record and returns its end offset, or 0 if its length is unreliable.
 // series is nil for an unreferenced chunk, whose samples are checked but not counted.
-func (s *segmentWalk) checkChunk(f *blockreader.File, m blockreader.Chunk, series func() string) (end int64, err error) {
+func (s *segmentWalk) checkChunk(
+	f *blockreader.File, m blockreader.Chunk, series func() string,
+) (end int64, err error) {
 	fault := func(format string, args ...any) {
 		s.c.incomplete = true
 		name := ""
@@ -220,7 +225,9 @@ func (s *segmentWalk) checkChunk(f *blockreader.File, m blockreader.Chunk, serie
 
 // checkSamples compares a chunk's samples with the time ranges in the index and in meta.json. If
 // counts is true, it adds the samples to the summary.
-func (s *segmentWalk) checkSamples(found blockreader.Samples, m blockreader.Chunk, counts bool, fault func(string, ...any)) {
+func (s *segmentWalk) checkSamples(
+	found blockreader.Samples, m blockreader.Chunk, counts bool, fault func(string, ...any),
+) {
 	sum := s.c.sum
 	if found.Count() == 0 {
 		fault("the chunk has no samples")
@@ -230,7 +237,8 @@ func (s *segmentWalk) checkSamples(found blockreader.Samples, m blockreader.Chun
 		fault("sample timestamps in the chunk are not strictly increasing")
 	}
 	if found.MinTime < m.MinTime || found.MaxTime > m.MaxTime {
-		fault("the chunk has samples from %d to %d, but its range in the index is %d to %d", found.MinTime, found.MaxTime, m.MinTime, m.MaxTime)
+		fault("the chunk has samples from %d to %d, but its range in the index is %d to %d",
+			found.MinTime, found.MaxTime, m.MinTime, m.MaxTime)
 	}
 	if meta := sum.Meta; meta != nil && (found.MinTime < meta.MinTime || found.MaxTime > meta.MaxTime) {
 		fault("the chunk has samples from %d to %d, outside of the block's range from %d to %d",

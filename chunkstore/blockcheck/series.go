@@ -96,8 +96,8 @@ func (w *seriesWalk) checkEntry(off int64, b []byte) error {
 
 	for i, m := range w.chunks {
 		if i > 0 && m.MinTime <= w.chunks[i-1].MaxTime && w.c.fromCompactor() {
-			w.c.fault(w.f.Name, off, name(), "chunk from %d to %d does not start after the previous chunk from %d to %d",
-				m.MinTime, m.MaxTime, w.chunks[i-1].MinTime, w.chunks[i-1].MaxTime)
+			w.c.fault(w.f.Name, off, name(), "chunk from %d to %d does not start after the previous chunk "+
+				"from %d to %d", m.MinTime, m.MaxTime, w.chunks[i-1].MinTime, w.chunks[i-1].MaxTime)
 		}
 		if m.MaxTime < m.MinTime {
 			w.c.fault(w.f.Name, off, name(), "chunk has an invalid time range from %d to %d", m.MinTime, m.MaxTime)
@@ -155,7 +155,8 @@ func (w *seriesWalk) checkLabels(off int64, d *blockreader.Cursor) (name func() 
 		}
 
 		if len(prevName) > 0 && bytes.Compare(prevName, []byte(label)) >= 0 {
-			w.c.fault(w.f.Name, off, "", "label %s is out of order: the previous label is %q", formatLabel(label, value), prevName)
+			w.c.fault(w.f.Name, off, "", "label %s is out of order: the previous label is %q",
+				formatLabel(label, value), prevName)
 			valid = false
 		}
 		if label == "" || value == "" || !utf8.ValidString(label) || !utf8.ValidString(value) {

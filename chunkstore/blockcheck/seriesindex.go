@@ -87,7 +87,8 @@ func (c *checker) checkSeriesIndex(indexValid bool) error {
 		segments = block.SegmentsOf(c.files)
 	}
 	if m := c.sum.Meta; m != nil {
-		if err := block.CheckDirectory(d, block.SeriesIndex{Bytes: size, DirectoryBytes: directory}, m.ManifestBlock(0), segments); err != nil {
+		if err := block.CheckDirectory(d, block.SeriesIndex{Bytes: size, DirectoryBytes: directory}, m.ManifestBlock(0),
+			segments); err != nil {
 			fault(-1, "%v", err)
 		}
 	}
@@ -110,7 +111,9 @@ func (c *checker) checkSeriesIndex(indexValid bool) error {
 // checkPages decodes all series in the block's series index and returns a checksum per metric, for
 // comparison with the TSDB index. The index's pages (compressed batches of series) must fill the
 // file up to offset end. ok is false if any page is unreadable.
-func (c *checker) checkPages(f *blockreader.File, d *seriesindex.Directory, dec *seriesindex.Decoder, end int64) (sums seriesSums, ok bool, err error) {
+func (c *checker) checkPages(
+	f *blockreader.File, d *seriesindex.Directory, dec *seriesindex.Decoder, end int64,
+) (sums seriesSums, ok bool, err error) {
 	head, err := f.At(0, int64(len(seriesindex.Magic)))
 	if err != nil {
 		return sums, false, err
@@ -129,7 +132,8 @@ func (c *checker) checkPages(f *blockreader.File, d *seriesindex.Directory, dec 
 	for _, i := range numbers {
 		e := d.Page(i)
 		if e.Offset != at || e.Length > end-at {
-			c.fault(f.Name, at, "", "expected a series index page that starts here and ends by offset %d, but the next page spans %d to %d", end, e.Offset, e.Offset+e.Length)
+			c.fault(f.Name, at, "", "expected a series index page that starts here and ends by offset %d, but the "+
+				"next page spans %d to %d", end, e.Offset, e.Offset+e.Length)
 			return sums, false, nil
 		}
 		packed, err := f.At(e.Offset, e.Length)

@@ -73,7 +73,10 @@ func TestCheckDetectsMismatchedSeriesIndex(t *testing.T) {
 		want   string
 	}{
 		"missing series": {func(e []entry) []entry { return e[1:] }, "series index has series and chunk counts"},
-		"another name":   {func(e []entry) []entry { e[6].lset = labels.FromStrings("__name__", "zzz"); return e }, `metric "zzz"`},
+		"another name": {func(e []entry) []entry {
+			e[6].lset = labels.FromStrings("__name__", "zzz")
+			return e
+		}, `metric "zzz"`},
 		"another label": {func(e []entry) []entry {
 			e[0].lset = labels.NewBuilder(e[0].lset).Set("mod", "9").Labels()
 			return e
@@ -113,9 +116,11 @@ func TestCompareSeriesIndex(t *testing.T) {
 	require.Empty(t, sum.ExtraFiles)
 	size := int64(len(f[block.SeriesIndexName]))
 	require.Positive(t, sum.DirectoryBytes)
-	require.Empty(t, CompareSeriesIndex(sum, manifest.Block{SeriesIndexBytes: size, DirectoryBytes: sum.DirectoryBytes}))
+	require.Empty(t, CompareSeriesIndex(sum,
+		manifest.Block{SeriesIndexBytes: size, DirectoryBytes: sum.DirectoryBytes}))
 	require.Empty(t, CompareSeriesIndex(sum, manifest.Block{}), "an entry without sizes must not be a fault")
 	got := CompareSeriesIndex(sum, manifest.Block{SeriesIndexBytes: size + 1, DirectoryBytes: sum.DirectoryBytes - 1})
 	require.Len(t, got, 2)
-	require.Equal(t, fmt.Sprintf("duramen.idx: file size is %d bytes in the block but %d in the manifest", size, size+1), got[0].String())
+	require.Equal(t, fmt.Sprintf("duramen.idx: file size is %d bytes in the block but %d in the manifest",
+		size, size+1), got[0].String())
 }

@@ -44,7 +44,8 @@ func writeBlock(t testing.TB, dir string, s blockSpec) string {
 	defer func() { require.NoError(t, w.Close()) }()
 	app := w.AppenderV2(t.Context())
 	for i := range s.series {
-		lset := labels.FromStrings(labels.MetricName, fmt.Sprintf("m%d", i%5), "i", fmt.Sprintf("%06d%s", i, s.pad), "mod", fmt.Sprint(i%3))
+		lset := labels.FromStrings(labels.MetricName, fmt.Sprintf("m%d", i%5), "i", fmt.Sprintf("%06d%s", i, s.pad),
+			"mod", fmt.Sprint(i%3))
 		for n := range s.samples {
 			var h *histogram.Histogram
 			var fh *histogram.FloatHistogram

@@ -96,7 +96,8 @@ var ErrInvalidKey = errors.New("invalid object key")
 // either overwrote an existing key or reported that it lacks the feature. On such a store, two
 // writers could overwrite each other's manifest versions. The operator must choose another store or
 // guarantee a single writer.
-var ErrUnconditional = errors.New("the bucket does not support conditional writes (put-if-absent); use an object store that does, or set bucket.single_writer if only one process ever writes to the bucket")
+var ErrUnconditional = errors.New("the bucket does not support conditional writes (put-if-absent); use an object " +
+	"store that does, or set bucket.single_writer if only one process ever writes to the bucket")
 
 // maxKeyBytes is the maximum key length that S3 allows.
 const maxKeyBytes = 1024

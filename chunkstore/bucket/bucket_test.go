@@ -18,7 +18,9 @@ func TestInMemory(t *testing.T) {
 }
 
 func TestWithPrefix(t *testing.T) {
-	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket { return bucket.WithPrefix(bucket.NewInMemory(), "teams/metrics") })
+	buckettest.RunAcceptance(t, func(*testing.T) bucket.Bucket {
+		return bucket.WithPrefix(bucket.NewInMemory(), "teams/metrics")
+	})
 }
 
 func TestFilesystem(t *testing.T) {

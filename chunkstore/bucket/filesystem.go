@@ -138,7 +138,8 @@ func (b *Filesystem) Check() error {
 		return fmt.Errorf("bucket directory %s no longer exists: %s", b.dir, err.Error())
 	}
 	if !os.SameFile(opened, found) {
-		return fmt.Errorf("bucket directory %s was replaced while in use: restore the original directory or restart the process", b.dir)
+		return fmt.Errorf("bucket directory %s was replaced while in use: restore the original directory or restart "+
+			"the process", b.dir)
 	}
 	return nil
 }

@@ -54,8 +54,9 @@ func (g *Gate) Probe(ctx context.Context) error {
 		g.state.Store(gateOpen)
 	case g.singleWriter && errors.Is(err, ErrUnconditional):
 		if g.state.CompareAndSwap(gateClosed, gateStatThenPut) {
-			g.log.Warn("bucket does not support conditional writes (put-if-absent); data will be lost if a second process writes to it",
-				"bucket", g.Name())
+			g.log.Warn(
+				"bucket does not support conditional writes (put-if-absent); data will be lost if a second process "+
+					"writes to it", "bucket", g.Name())
 		}
 	default:
 		return err

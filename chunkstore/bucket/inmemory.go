@@ -190,7 +190,8 @@ type body struct {
 // range is invalid, newBody closes c and returns an error.
 func newBody(ctx context.Context, key string, r io.ReaderAt, off, length int64, c io.Closer) (io.ReadCloser, error) {
 	if off < 0 || length < 0 {
-		return nil, errors.Join(fmt.Errorf("get %s: offset %d and length %d must not be negative", key, off, length), c.Close())
+		return nil, errors.Join(fmt.Errorf("get %s: offset %d and length %d must not be negative", key, off, length),
+			c.Close())
 	}
 	return body{ContextReader{ctx, io.NewSectionReader(r, off, length)}, c}, nil
 }

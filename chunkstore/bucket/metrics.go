@@ -35,8 +35,9 @@ func newMetrics(now func() time.Time, reg prometheus.Registerer) *metrics {
 	f := promauto.With(reg)
 	return &metrics{
 		seconds: f.NewHistogramVec(prometheus.HistogramOpts{
-			Name:    "duramen_bucket_operation_duration_seconds",
-			Help:    "Duration of object storage operations. For get and get_range, this is the time until the response body starts.",
+			Name: "duramen_bucket_operation_duration_seconds",
+			Help: "Duration of object storage operations. For get and get_range, this is the time until the " +
+				"response body starts.",
 			Buckets: prometheus.ExponentialBuckets(0.001, 4, 9), // 1 ms to 65 s
 		}, []string{"operation"}),
 		vecs: newCounterVecs(f, "duramen_bucket_", "", "operation", "kind"),
@@ -69,7 +70,8 @@ func newCounterVecs(f promauto.Factory, prefix, scope string, labels ...string) 
 		operations: vec("operations_total", "Total number of object storage operations"+scope+"."),
 		failures: vec("operation_failures_total", "Total number of failed object storage operations"+scope+". Missing "+
 			"objects, put-if-absent conflicts and canceled requests do not count as failures."),
-		bytes: vec("transferred_bytes_total", "Total number of object bytes sent to and received from object storage"+scope+"."),
+		bytes: vec("transferred_bytes_total",
+			"Total number of object bytes sent to and received from object storage"+scope+"."),
 	}
 }
 

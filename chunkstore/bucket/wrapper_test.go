@@ -113,13 +113,15 @@ duramen_bucket_operations_total{kind="other",operation="stat"} 1
 `)
 	value := func(v counterVecs, labels ...string) []float64 {
 		return []float64{
-			testutil.ToFloat64(v.operations.WithLabelValues(labels...)), testutil.ToFloat64(v.failures.WithLabelValues(labels...)),
+			testutil.ToFloat64(v.operations.WithLabelValues(labels...)),
+			testutil.ToFloat64(v.failures.WithLabelValues(labels...)),
 			testutil.ToFloat64(v.bytes.WithLabelValues(labels...)),
 		}
 	}
 	byKind, byTenant := b.m.vecs, b.m.tenants.vecs
 	require.Equal(t, []float64{1, 0, 10}, value(byKind, "get", "index"))
-	require.Equal(t, []float64{1, 1, 4}, value(byKind, "get", "manifest"), "a read error in the body must count as a failure")
+	require.Equal(t, []float64{1, 1, 4}, value(byKind, "get", "manifest"),
+		"a read error in the body must count as a failure")
 	require.Equal(t, []float64{1, 1, 0}, value(byKind, "delete", "index"))
 	require.Equal(t, []float64{1, 0, 0}, value(byKind, "stat", "other"), "a missing object must not count as a failure")
 	require.Equal(t, []float64{2, 0, 4}, value(byKind, "put_if_absent", "manifest"))
@@ -166,7 +168,8 @@ func TestIdleTenantMetricsAreDeleted(t *testing.T) {
 		require.Equal(t, 2, testutil.CollectAndCount(vec), "only put and stat of the active tenant must remain")
 	}
 	put(t, b, "idle/duramen/manifest/2", "x")
-	require.InDelta(t, 1, testutil.ToFloat64(b.m.tenants.vecs.operations.WithLabelValues("idle", "put")), 0, "the counter must restart from zero")
+	require.InDelta(t, 1, testutil.ToFloat64(b.m.tenants.vecs.operations.WithLabelValues("idle", "put")), 0,
+		"the counter must restart from zero")
 }
 
 func TestInstrumentCountsConcurrently(t *testing.T) {

@@ -50,7 +50,8 @@ type Store struct {
 // are being built, and the disk cache unless cfg sets another directory. annotator may be nil. The
 // caller must close all sessions of Store.Source before closing the Store.
 func Open(
-	cfg Config, dir string, bkt bucket.Bucket, annotator indexbuild.Annotator, limits reader.Limits, now func() time.Time,
+	cfg Config, dir string, bkt bucket.Bucket, annotator indexbuild.Annotator, limits reader.Limits,
+	now func() time.Time,
 	log *slog.Logger, reg prometheus.Registerer,
 ) (_ *Store, err error) {
 	s := &Store{}
@@ -79,7 +80,8 @@ func Open(
 	s.closers = append(s.closers, builder.Close)
 
 	rcfg := reader.Config{DirectoryCacheBytes: budgets.Directories, PageCacheBytes: budgets.Pages}
-	local, err := reader.NewBucketSource(rcfg, builder.Bucket(), builder, disk, budget.NewPool(budgets.Pool, reg), limits, log, reg)
+	local, err := reader.NewBucketSource(rcfg, builder.Bucket(), builder, disk,
+		budget.NewPool(budgets.Pool, reg), limits, log, reg)
 	if err != nil {
 		return nil, err
 	}

@@ -53,25 +53,32 @@ type Config struct {
 // memory for the ingester's TSDB heads, the PromQL engine and uncollected garbage.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.LimitBytes, "chunkstore.memory.limit-bytes", 0,
-		"Memory limit in bytes from which the chunkstore's cache and buffer sizes are calculated. If 0, the smallest of the container limit (cgroup v1 or v2), GOMEMLIMIT and physical memory is used. It does not limit the memory of the whole process.")
+		"Memory limit in bytes from which the chunkstore's cache and buffer sizes are calculated. If 0, the smallest "+
+			"of the container limit (cgroup v1 or v2), GOMEMLIMIT and physical memory is used. It does not limit the "+
+			"memory of the whole process.")
 	f.Float64Var(&c.DirectoriesFraction, "chunkstore.memory.directories-fraction", 0.05,
-		"Fraction of the memory limit for caching the tables of contents (directories) of the blocks' series indexes. Queries use them to locate the series of each metric in a block.")
+		"Fraction of the memory limit for caching the tables of contents (directories) of the blocks' series "+
+			"indexes. Queries use them to locate the series of each metric in a block.")
 	f.Float64Var(&c.PagesFraction, "chunkstore.memory.pages-fraction", 0.10,
-		"Fraction of the memory limit for caching decoded pages of the blocks' series indexes. A page holds the labels and chunk locations of a batch of series.")
+		"Fraction of the memory limit for caching decoded pages of the blocks' series indexes. A page holds the "+
+			"labels and chunk locations of a batch of series.")
 	f.Float64Var(&c.ChunksFraction, "chunkstore.memory.chunks-fraction", 0.25,
-		"Fraction of the memory limit for buffering chunks that queries read from the bucket or the disk cache. Queries wait if all buffers are in use.")
+		"Fraction of the memory limit for buffering chunks that queries read from the bucket or the disk cache. "+
+			"Queries wait if all buffers are in use.")
 	f.Float64Var(&c.QueryFraction, "chunkstore.memory.query-fraction", 0.25,
-		"Fraction of the chunk buffers that one query may hold at a time. A query that needs more is rejected with HTTP 422.")
+		"Fraction of the chunk buffers that one query may hold at a time. A query that needs more is rejected "+
+			"with HTTP 422.")
 	duration.Var(f, &c.MaxWait, "chunkstore.memory.max-wait", 20*time.Second,
-		"Maximum time that a query waits for chunk buffers before it is rejected with HTTP 429. If 0, the query waits until it is canceled or times out.")
+		"Maximum time that a query waits for chunk buffers before it is rejected with HTTP 429. If 0, the query "+
+			"waits until it is canceled or times out.")
 }
 
 // Validate returns the joined errors of all invalid settings.
 func (c *Config) Validate() error {
 	var errs []error
 	if c.LimitBytes < 0 {
-		errs = append(errs, fmt.Errorf("chunkstore.memory.limit_bytes is %d: must be positive, or 0 to detect the limit",
-			c.LimitBytes))
+		errs = append(errs,
+			fmt.Errorf("chunkstore.memory.limit_bytes is %d: must be positive, or 0 to detect the limit", c.LimitBytes))
 	}
 	for _, s := range []struct {
 		name      string
@@ -84,14 +91,17 @@ func (c *Config) Validate() error {
 		{"query_fraction", c.QueryFraction, false},
 	} {
 		if !(s.value >= 0 && s.value <= 1) || s.value == 0 && !s.allowZero { // The negated comparison also rejects NaN.
-			errs = append(errs, fmt.Errorf("chunkstore.memory.%s is %g: must be a fraction between 0 and 1, such as 0.1 (only the cache fractions may be 0)", s.name, s.value))
+			errs = append(errs, fmt.Errorf("chunkstore.memory.%s is %g: must be a fraction between 0 and 1, such as "+
+				"0.1 (only the cache fractions may be 0)", s.name, s.value))
 		}
 	}
 	if sum := c.DirectoriesFraction + c.PagesFraction + c.ChunksFraction; sum > maxFractionSum && errs == nil {
-		errs = append(errs, fmt.Errorf("chunkstore.memory: directories_fraction, pages_fraction and chunks_fraction together are %g: must be at most %g to leave memory for the rest of the process", sum, maxFractionSum))
+		errs = append(errs, fmt.Errorf("chunkstore.memory: directories_fraction, pages_fraction and chunks_fraction "+
+			"together are %g: must be at most %g to leave memory for the rest of the process", sum, maxFractionSum))
 	}
 	if c.MaxWait < 0 {
-		errs = append(errs, fmt.Errorf("chunkstore.memory.max_wait is %s: must be positive, or 0 for no limit", duration.Text(c.MaxWait)))
+		errs = append(errs, fmt.Errorf("chunkstore.memory.max_wait is %s: must be positive, or 0 for no limit",
+			duration.Text(c.MaxWait)))
 	}
 	return errors.Join(errs...)
 }
@@ -120,7 +130,9 @@ func (c *Config) Budgets() Budgets {
 		Limit: limit, Source: source,
 		Directories: fractionOf(limit, c.DirectoriesFraction),
 		Pages:       fractionOf(limit, c.PagesFraction),
-		Pool:        PoolConfig{Bytes: pool, QueryBytes: max(fractionOf(pool, c.QueryFraction), minPoolBytes/2), MaxWait: c.MaxWait},
+		Pool: PoolConfig{
+			Bytes: pool, QueryBytes: max(fractionOf(pool, c.QueryFraction), minPoolBytes/2), MaxWait: c.MaxWait,
+		},
 	}
 }
 
@@ -143,7 +155,9 @@ func memoryLimit(goLimit int64, cgroup, system func() (uint64, error)) (limit in
 		source string
 		find   func() (uint64, error)
 	}{
-		{"cgroup", cgroup}, {"GOMEMLIMIT", func() (uint64, error) { return uint64(goLimit), nil }}, {"physical memory", system},
+		{"cgroup", cgroup},
+		{"GOMEMLIMIT", func() (uint64, error) { return uint64(goLimit), nil }},
+		{"physical memory", system},
 	} {
 		if n, err := l.find(); err == nil && n > 0 && n < uint64(limit) {
 			limit, source = int64(n), l.source
@@ -207,7 +221,8 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 	f := promauto.With(reg)
 	f.NewGauge(prometheus.GaugeOpts{
 		Name: "duramen_chunk_pool_limit_bytes",
-		Help: "Maximum number of chunk buffer bytes that all queries together may reserve. Calculated from the memory limit at startup.",
+		Help: "Maximum number of chunk buffer bytes that all queries together may reserve. Calculated from the " +
+			"memory limit at startup.",
 	}).Set(float64(cfg.Bytes))
 	p := &Pool{
 		cfg: cfg,
@@ -215,7 +230,8 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 			Capacity: cfg.Bytes, Reserve: min(cfg.Bytes/reserveDivisor, cfg.Bytes-cfg.QueryBytes),
 			Held: f.NewGauge(prometheus.GaugeOpts{
 				Name: "duramen_chunk_pool_used_bytes",
-				Help: "Number of chunk buffer bytes reserved by running queries. Further queries wait when the limit is reached.",
+				Help: "Number of chunk buffer bytes reserved by running queries. Further queries wait when the limit " +
+					"is reached.",
 			}),
 			Waiting: f.NewGauge(prometheus.GaugeOpts{
 				Name: "duramen_chunk_pool_waiting_queries",
@@ -229,7 +245,8 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 		}),
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_chunk_pool_rejected_reservations_total",
-			Help: "Total number of chunk buffer reservations that were not granted. The reason is size (above the per-query limit), timeout (waited too long) or canceled (the query was canceled).",
+			Help: "Total number of chunk buffer reservations that were not granted. The reason is size (above the " +
+				"per-query limit), timeout (waited too long) or canceled (the query was canceled).",
 		}, []string{"reason"}),
 	}
 	for _, reason := range []string{"size", "timeout", "canceled"} {
@@ -253,7 +270,9 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 	}
 	if n > p.cfg.QueryBytes {
 		p.rejected.WithLabelValues("size").Inc()
-		return nil, errkind.New(errkind.Unprocessable, "the query needs %d bytes of chunk buffers, but the per-query limit is %d (chunkstore.memory.query_fraction): select fewer series or a shorter time range", n, p.cfg.QueryBytes)
+		return nil, errkind.New(errkind.Unprocessable,
+			"the query needs %d bytes of chunk buffers, but the per-query limit is %d "+
+				"(chunkstore.memory.query_fraction): select fewer series or a shorter time range", n, p.cfg.QueryBytes)
 	}
 
 	// A deadline that has already passed was caused by something else, such as a slow bucket.
@@ -274,7 +293,8 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		return release, nil
 	case ctx.Err() != nil:
 		p.rejected.WithLabelValues("canceled").Inc()
-		err = fmt.Errorf("wait for %d bytes of chunk buffers: other queries are using the pool of %d bytes (chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
+		err = fmt.Errorf("wait for %d bytes of chunk buffers: other queries are using the pool of %d bytes "+
+			"(chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
 		if errors.Is(err, context.DeadlineExceeded) {
 			return nil, &errkind.Error{Kind: errkind.Limited, Err: err}
 		}
@@ -283,7 +303,8 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		p.rejected.WithLabelValues("timeout").Inc()
 		return nil, &errkind.Error{
 			Kind: errkind.Limited, RetryAfter: p.cfg.MaxWait,
-			Err: fmt.Errorf("waited %s (chunkstore.memory.max_wait) for %d bytes of chunk buffers: other queries are using the pool of %d bytes", p.cfg.MaxWait, n, p.cfg.Bytes),
+			Err: fmt.Errorf("waited %s (chunkstore.memory.max_wait) for %d bytes of chunk buffers: other queries are "+
+				"using the pool of %d bytes", p.cfg.MaxWait, n, p.cfg.Bytes),
 		}
 	}
 }

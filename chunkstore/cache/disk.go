@@ -70,9 +70,13 @@ type DiskConfig struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *DiskConfig) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Dir, "chunkstore.disk-cache.dir", "",
-		"Directory on a local disk for caching byte ranges read from the bucket. If empty, chunkstore/cache in -data-dir is used. Only one process can use the directory at a time. It is safe to delete while no process uses it.")
+		"Directory on a local disk for caching byte ranges read from the bucket. If empty, chunkstore/cache in "+
+			"-data-dir is used. Only one process can use the directory at a time. It is safe to delete while no "+
+			"process uses it.")
 	bytesize.Var(f, &c.MaxBytes, "chunkstore.disk-cache.max-bytes", AutoDiskBytes,
-		"Maximum size of the disk cache in bytes. 0 disables the cache. -1 uses 10 GiB or 20% of the volume's free space at startup, whichever is less, and disables the cache for the filesystem backend. The cache shrinks if the volume is nearly full.")
+		"Maximum size of the disk cache in bytes. 0 disables the cache. -1 uses 10 GiB or 20% of the volume's free "+
+			"space at startup, whichever is less, and disables the cache for the filesystem backend. The cache "+
+			"shrinks if the volume is nearly full.")
 }
 
 // Validate returns an error if MaxBytes is invalid.
@@ -190,7 +194,8 @@ func lockDir(dir string) (*os.File, error) {
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		_ = f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("%s: %w: stop that process or set a different -chunkstore.disk-cache.dir", dir, ErrLocked)
+			return nil, fmt.Errorf("%s: %w: stop that process or set a different -chunkstore.disk-cache.dir",
+				dir, ErrLocked)
 		}
 		return nil, fmt.Errorf("lock %s: %w", dir, err)
 	}
@@ -360,7 +365,8 @@ func (d *Disk) runWithTimeout(op func(progress func())) bool {
 		defer close(done)
 		defer func() {
 			if panicked = recover(); panicked != nil {
-				d.log.Error("disk cache operation panicked", "dir", d.dir, "panic", panicked, "stack", string(debug.Stack()))
+				d.log.Error("disk cache operation panicked", "dir", d.dir, "panic", panicked,
+					"stack", string(debug.Stack()))
 			}
 			if !timer.Stop() {
 				<-late
@@ -392,7 +398,8 @@ func (d *Disk) recordFailure(operation string, err error) {
 	d.metrics.failures.WithLabelValues(operation).Inc()
 	if d.failures.Add(1) >= maxFailures {
 		d.disableTemporarily()
-		d.log.Warn("disk cache disabled for one minute after repeated failures; reading from the bucket", "operation", operation, "err", err)
+		d.log.Warn("disk cache disabled for one minute after repeated failures; reading from the bucket",
+			"operation", operation, "err", err)
 	}
 }
 

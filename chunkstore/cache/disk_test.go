@@ -123,7 +123,8 @@ func TestDiskReturnsCachedRanges(t *testing.T) {
 	require.EqualValues(t, 5<<20, cachedBytes(t, d, obj, 100_000, 5<<20), "range spanning many extents")
 	require.EqualValues(t, 1<<20, cachedBytes(t, d, obj, 3<<20+7, 1<<20))
 
-	require.Zero(t, cachedBytes(t, d, Object{obj.Key, obj.Size + 1}, 1000, 100), "a different size must identify a different object")
+	require.Zero(t, cachedBytes(t, d, Object{obj.Key, obj.Size + 1}, 1000, 100),
+		"a different size must identify a different object")
 	require.Zero(t, cachedBytes(t, d, Object{"other", obj.Size}, 1000, 100))
 
 	d.Drop(obj, Span{1150, 1})
@@ -475,7 +476,8 @@ func TestDiskConfig(t *testing.T) {
 func TestDiskRemovesLegacyFiles(t *testing.T) {
 	dir := t.TempDir()
 	unrelated := []string{"1.data", "0000000000000000000x.data", "00000000000000000001.txt", "00000000000000000001"}
-	for _, name := range append(unrelated, "00000000000000000001.data", "00000000000000000002.small", "00000000000000000003.main") {
+	for _, name := range append(unrelated, "00000000000000000001.data", "00000000000000000002.small",
+		"00000000000000000003.main") {
 		require.NoError(t, os.WriteFile(filepath.Join(dir, name), nil, 0o644))
 	}
 	mustOpen(t, dir, 16<<20, largeVolume())

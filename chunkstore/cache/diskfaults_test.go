@@ -224,7 +224,8 @@ func TestReadBypassesHangingDisk(t *testing.T) {
 			close(unblock)
 			synctest.Wait()
 			require.Zero(t, took(cached, uncached))
-			require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.disabled), "the cache must stay disabled after the disk recovers")
+			require.Equal(t, 1.0, testutil.ToFloat64(d.metrics.disabled),
+				"the cache must stay disabled after the disk recovers")
 			time.Sleep(disableDuration)
 			s.takeRequests()
 			require.Zero(t, took(cached))

@@ -63,7 +63,8 @@ func TestDiskIndexUsesLittleMemory(t *testing.T) {
 		heap := heapGrowth(func() any {
 			d = mustOpen(t, dir, 32<<20, largeVolume())
 			for i := range 32 << 20 / size {
-				d.Write(Object{fmt.Sprint("tenant/01K000000000000000000000000/chunks/", i/100), 1 << 30}, i%100*maxExtentBytes, pattern[:size], func() {})
+				d.Write(Object{fmt.Sprint("tenant/01K000000000000000000000000/chunks/", i/100), 1 << 30},
+					i%100*maxExtentBytes, pattern[:size], func() {})
 			}
 			return d
 		})

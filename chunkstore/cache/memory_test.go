@@ -98,7 +98,8 @@ func TestMemoryDeduplicatesConcurrentLoads(t *testing.T) {
 		var wg sync.WaitGroup
 		for range 50 {
 			wg.Go(func() {
-				v, err := m.Get(t.Context(), "key", func(context.Context) (int64, error) { loads++; <-begin; return 7, nil })
+				v, err := m.Get(t.Context(), "key",
+					func(context.Context) (int64, error) { loads++; <-begin; return 7, nil })
 				if err != nil || v != 7 {
 					t.Errorf("%d, %v", v, err)
 				}
@@ -119,7 +120,8 @@ func TestMemorySharesLoadErrorWithoutCaching(t *testing.T) {
 		var wg sync.WaitGroup
 		for range 10 {
 			wg.Go(func() {
-				_, err := m.Get(t.Context(), "key", func(context.Context) (int64, error) { loads++; <-begin; return 0, broken })
+				_, err := m.Get(t.Context(), "key",
+					func(context.Context) (int64, error) { loads++; <-begin; return 0, broken })
 				if !errors.Is(err, broken) {
 					t.Error(err)
 				}
@@ -223,7 +225,8 @@ func TestMemoryUnderConcurrency(t *testing.T) {
 			r := rand.New(rand.NewPCG(1, uint64(seed)))
 			for range 2000 {
 				key := r.IntN(60)
-				v, err := m.Get(t.Context(), key, func(context.Context) (int, error) { loads.Add(1); return key * 3, nil })
+				v, err := m.Get(t.Context(), key,
+					func(context.Context) (int, error) { loads.Add(1); return key * 3, nil })
 				if err != nil || v != key*3 {
 					t.Errorf("%d: %d, %v", key, v, err)
 				}

@@ -50,7 +50,8 @@ func newRangesMetrics(reg prometheus.Registerer) *rangesMetrics {
 	return &rangesMetrics{
 		coalesced: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_coalesced_requests_total",
-			Help: "Total number of bucket range requests avoided because a concurrent read was already fetching the same bytes.",
+			Help: "Total number of bucket range requests avoided because a concurrent read was already fetching the " +
+				"same bytes.",
 		}),
 		requested: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_requested_bytes_total",
@@ -58,7 +59,8 @@ func newRangesMetrics(reg prometheus.Registerer) *rangesMetrics {
 		}),
 		fetched: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_fetched_bytes_total",
-			Help: "Total number of bytes fetched from the bucket by range reads, including the gaps between merged ranges.",
+			Help: "Total number of bytes fetched from the bucket by range reads, including the gaps between " +
+				"merged ranges.",
 		}),
 		fromDisk: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_disk_bytes_total",
@@ -89,7 +91,8 @@ func newDiskMetrics(reg prometheus.Registerer, disabled func() bool) *diskMetric
 		}),
 		disabled: gaugefunc.Register(reg, prometheus.GaugeOpts{
 			Name: "duramen_cache_disk_disabled",
-			Help: "Whether the disk cache is temporarily disabled (1) because the disk failed repeatedly or is not responding, or in use (0).",
+			Help: "Whether the disk cache is temporarily disabled (1) because the disk failed repeatedly or is not " +
+				"responding, or in use (0).",
 		}, func() float64 {
 			if disabled() {
 				return 1
@@ -118,11 +121,13 @@ func newDiskMetrics(reg prometheus.Registerer, disabled func() bool) *diskMetric
 		}),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_corruptions_total",
-			Help: "Total number of disk cache ranges that failed checksum verification and were read from the bucket instead. Corruption is expected only after a crash or on a faulty disk.",
+			Help: "Total number of disk cache ranges that failed checksum verification and were read from the bucket " +
+				"instead. Corruption is expected only after a crash or on a faulty disk.",
 		}),
 		failures: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_cache_disk_failures_total",
-			Help: "Total number of failed disk cache operations, by operation. Queries fall back to the bucket if the disk is faulty, full or missing.",
+			Help: "Total number of failed disk cache operations, by operation. Queries fall back to the bucket if " +
+				"the disk is faulty, full or missing.",
 		}, []string{"operation"}),
 	}
 }

@@ -94,7 +94,8 @@ func (r *Ranges) Refetch(ctx context.Context, obj Object, spans []Span) ([][]byt
 func (r *Ranges) read(ctx context.Context, obj Object, spans []Span, refetch bool) ([][]byte, error) {
 	for _, s := range spans {
 		if s.Offset < 0 || s.Length < 0 || s.Offset > obj.Size || s.Length > obj.Size-s.Offset {
-			return nil, fmt.Errorf("read %s, offset %d, length %d: %w of %d bytes", obj.Key, s.Offset, s.Length, ErrSpan, obj.Size)
+			return nil, fmt.Errorf("read %s, offset %d, length %d: %w of %d bytes",
+				obj.Key, s.Offset, s.Length, ErrSpan, obj.Size)
 		}
 	}
 
@@ -349,7 +350,8 @@ func sliceSpans(in []region, spans []Span) [][]byte {
 			out[i] = []byte{}
 			continue
 		}
-		at, found := slices.BinarySearchFunc(in, s.Offset, func(r region, at int64) int { return cmp.Compare(r.offset, at) })
+		at, found := slices.BinarySearchFunc(in, s.Offset,
+			func(r region, at int64) int { return cmp.Compare(r.offset, at) })
 		if !found {
 			at-- // Use the last region that starts before the span.
 		}

@@ -252,7 +252,10 @@ func TestTenants(t *testing.T) {
 		_, err := o.Add(t.Context(), id, testBlock(1))
 		require.NoError(t, err)
 	}
-	for _, key := range []string{"file-at-the-top", "__mimir_cluster/seed.json", "~duramen/probe/x", "with blank/x", "lost+found/x", ".snapshot/x"} {
+	for _, key := range []string{
+		"file-at-the-top", "__mimir_cluster/seed.json", "~duramen/probe/x", "with blank/x",
+		"lost+found/x", ".snapshot/x",
+	} {
 		buckettest.Put(t, bkt, key, "x")
 	}
 	tenants, err = o.Tenants(t.Context())

@@ -41,7 +41,8 @@ func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) 
 		case found == nil:
 			return nil
 		case found.RemainderOf != 0:
-			return errkind.New(errkind.Unprocessable, "the samples of deletion %d are already erased and cannot be restored", id)
+			return errkind.New(errkind.Unprocessable,
+				"the samples of deletion %d are already erased and cannot be restored", id)
 		}
 
 		cancelled := *found

@@ -33,7 +33,8 @@ func TestCancelKeepsErasedIntervalsDeleted(t *testing.T) {
 	require.NoError(t, err)
 	unmatched := testOutput(14, 4)
 	unmatched.DeletedThrough = d.ID
-	_, err = o.Swap(t.Context(), "acme", Change{Add: []Block{unmatched}, Replace: ids(4), Applied: []uint64{d.ID}, NothingErased: true})
+	_, err = o.Swap(t.Context(), "acme",
+		Change{Add: []Block{unmatched}, Replace: ids(4), Applied: []uint64{d.ID}, NothingErased: true})
 	require.NoError(t, err)
 	replica := testBlock(20) // It overlaps an erased interval, and still has the samples.
 	replica.MinTime, replica.MaxTime, replica.Writer = 0, 2*hour, IngesterWriter+"1"
@@ -43,8 +44,24 @@ func TestCancelKeepsErasedIntervalsDeleted(t *testing.T) {
 
 	m := current(t, newTestOwner(o.bkt, o.now))
 	require.Equal(t, []Deletion{
-		{ID: 2, Selectors: d.Selectors, MinTime: hour, MaxTime: 4*hour - 1, CreatedAt: d.CreatedAt, RemainderOf: d.ID, CancelledIn: m.Version},
-		{ID: 3, Selectors: d.Selectors, MinTime: 6 * hour, MaxTime: 8*hour - 1, CreatedAt: d.CreatedAt, RemainderOf: d.ID, CancelledIn: m.Version},
+		{
+			ID:          2,
+			Selectors:   d.Selectors,
+			MinTime:     hour,
+			MaxTime:     4*hour - 1,
+			CreatedAt:   d.CreatedAt,
+			RemainderOf: d.ID,
+			CancelledIn: m.Version,
+		},
+		{
+			ID:          3,
+			Selectors:   d.Selectors,
+			MinTime:     6 * hour,
+			MaxTime:     8*hour - 1,
+			CreatedAt:   d.CreatedAt,
+			RemainderOf: d.ID,
+			CancelledIn: m.Version,
+		},
 	}, m.Deletions)
 	require.Empty(t, m.PendingDeletions(), "nothing more is erased")
 	require.ErrorIs(t, rewrite(2), ErrConflict, "a job that was running must not erase more")

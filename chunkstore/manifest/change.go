@@ -70,7 +70,8 @@ func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint6
 		return 0, err
 	}
 
-	operation := fmt.Sprintf("swap %d blocks for %d", len(change.Replace)+len(change.Drop)+len(change.Unlist), len(change.Add))
+	operation := fmt.Sprintf("swap %d blocks for %d",
+		len(change.Replace)+len(change.Drop)+len(change.Unlist), len(change.Add))
 	var version uint64 // Not a named result, because the edit may run and write to it after a failed call has returned.
 	err = o.edit(ctx, tenantID, operation, func(d *draft) error {
 		err := e.apply(d)
@@ -111,7 +112,9 @@ func (f blockAction) removes() bool {
 func newChangeEdit(c Change) (*changeEdit, error) {
 	e := &changeEdit{Change: c, actions: map[ulid.ULID]blockAction{}}
 	e.Add = make([]Block, len(c.Add))
-	ids := map[blockAction][]ulid.ULID{actionReplace: c.Replace, actionDrop: c.Drop, actionUnlist: c.Unlist, actionForget: c.Forget}
+	ids := map[blockAction][]ulid.ULID{
+		actionReplace: c.Replace, actionDrop: c.Drop, actionUnlist: c.Unlist, actionForget: c.Forget,
+	}
 	for i, b := range c.Add {
 		var err error
 		if e.Add[i], err = b.normalized(); err != nil {
@@ -131,7 +134,9 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 
 	for id := range c.KeepUntil {
 		if !e.actions[id].removes() {
-			return nil, errkind.New(errkind.Invalid, "block %s has a keep-until time to delay its deletion, but the change does not remove it from the manifest", id)
+			return nil, errkind.New(errkind.Invalid,
+				"block %s has a keep-until time to delay its deletion, but the change does not remove it from "+
+					"the manifest", id)
 		}
 	}
 	return e, nil
@@ -149,11 +154,13 @@ func (e *changeEdit) apply(d *draft) error {
 		i, isListed := k.positions[id]
 		switch {
 		case f == actionAdd && k.knows(id):
-			return conflict("cannot add block %s: already known to the manifest as a listed, compacted or removed block", id)
+			return conflict(
+				"cannot add block %s: already known to the manifest as a listed, compacted or removed block", id)
 		case f.removes() && !isListed:
 			return conflict("cannot remove block %s: not listed in the manifest", id)
 		case f == actionDrop && m.Blocks[i].ExpiredFor < e.ExpiredFor:
-			return conflict("cannot drop block %s for retention: expired for only %d ms, less than the retention grace period", id, m.Blocks[i].ExpiredFor)
+			return conflict("cannot drop block %s for retention: expired for only %d ms, less than the retention "+
+				"grace period", id, m.Blocks[i].ExpiredFor)
 		}
 	}
 
@@ -161,9 +168,11 @@ func (e *changeEdit) apply(d *draft) error {
 		switch {
 		case e.actions[r.ULID] != actionForget:
 		case d.at-r.RemovedAt < RememberRemoved.Milliseconds():
-			return conflict("cannot forget block %s: removed less than %v ago, so the manifest must keep its removal record", r.ULID, RememberRemoved)
+			return conflict("cannot forget block %s: removed less than %v ago, so the manifest must keep its "+
+				"removal record", r.ULID, RememberRemoved)
 		case d.at < r.KeepUntil:
-			return conflict("cannot forget block %s: it is kept until %d (Unix milliseconds), so the manifest must keep its removal record", r.ULID, r.KeepUntil)
+			return conflict("cannot forget block %s: it is kept until %d (Unix milliseconds), so the manifest must "+
+				"keep its removal record", r.ULID, r.KeepUntil)
 		}
 	}
 
@@ -208,20 +217,23 @@ func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 		b := &out[i]
 		for _, source := range b.Sources {
 			if e.actions[b.ULID] == actionReplace && !after.HoldsPart(source, b.Shard) {
-				return conflict("cannot replace blocks: the samples from source %s of block %s would be in no block of the manifest", source, b.ULID)
+				return conflict("cannot replace blocks: the samples from source %s of block %s would be in no block "+
+					"of the manifest", source, b.ULID)
 			}
 		}
 	}
 
 	for _, id := range e.Applied {
 		if m.findDeletion(id) == nil {
-			return conflict("applied deletion %d is no longer in the manifest; the series deletion may have been cancelled during the compaction", id)
+			return conflict("applied deletion %d is no longer in the manifest; the series deletion may have been "+
+				"cancelled during the compaction", id)
 		}
 	}
 
 	for _, b := range e.Add {
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
-			return conflict("applied deletion %d of block %s is not in the manifest yet: the block refers to a series deletion that does not exist", b.DeletedThrough, b.ULID)
+			return conflict("applied deletion %d of block %s is not in the manifest yet: the block refers to a "+
+				"series deletion that does not exist", b.DeletedThrough, b.ULID)
 		}
 		if !b.FromCompactor() {
 			continue
@@ -255,7 +267,8 @@ func checkOutput(b *Block, inputs []Block) error {
 		}
 	}
 	if b.MinTime < mint || b.MaxTime > maxt {
-		return conflict("time range of output block %s (%d to %d) exceeds that of its inputs (%d to %d)", b.ULID, b.MinTime, b.MaxTime, mint, maxt)
+		return conflict("time range of output block %s (%d to %d) exceeds that of its inputs (%d to %d)",
+			b.ULID, b.MinTime, b.MaxTime, mint, maxt)
 	}
 	return nil
 }
@@ -272,12 +285,14 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 		b.DeletedThrough = d.next.deletedThrough(&b, gone)
 		// The output has been expired only as long as its most recently expired input.
 		if b.FromCompactor() && len(gone) > 0 {
-			b.ExpiredFor = slices.MinFunc(gone, func(a, b Block) int { return cmp.Compare(a.ExpiredFor, b.ExpiredFor) }).ExpiredFor
+			b.ExpiredFor = slices.MinFunc(gone,
+				func(a, b Block) int { return cmp.Compare(a.ExpiredFor, b.ExpiredFor) }).ExpiredFor
 		}
 		d.addBlock(b)
 	}
 
-	d.next.Removed = slices.DeleteFunc(slices.Clone(d.next.Removed), func(r RemovedBlock) bool { return e.actions[r.ULID] == actionForget })
+	d.next.Removed = slices.DeleteFunc(slices.Clone(d.next.Removed),
+		func(r RemovedBlock) bool { return e.actions[r.ULID] == actionForget })
 	d.changed = true
 
 	// Record the removed blocks. Also record the sources of dropped blocks, unless a listed block
@@ -308,7 +323,8 @@ func (d *draft) recordRemoved(r RemovedBlock, k *blockIndex) {
 	if !remembered {
 		d.next.Removed = append(d.next.Removed, r)
 	} else if r.Dropped && !wasDropped {
-		existing := &d.next.Removed[slices.IndexFunc(d.next.Removed, func(other RemovedBlock) bool { return other.ULID == r.ULID })]
+		existing := &d.next.Removed[slices.IndexFunc(d.next.Removed,
+			func(other RemovedBlock) bool { return other.ULID == r.ULID })]
 		// RemovedAt must not change, because it determines when the objects are deleted.
 		existing.Dropped, existing.KeepUntil = true, max(r.KeepUntil, existing.KeepUntil)
 	}
@@ -327,9 +343,11 @@ func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) e
 		}
 		switch before := d.Affects(input); {
 		case before && !concerned && !applied:
-			return conflict("series deletion %d affects input block %s, but would not affect output block %s", d.ID, input.ULID, output.ULID)
+			return conflict("series deletion %d affects input block %s, but would not affect output block %s",
+				d.ID, input.ULID, output.ULID)
 		case !before && concerned && input.DeletedThrough < d.ID:
-			return conflict("series deletion %d does not affect input block %s, but would affect output block %s", d.ID, input.ULID, output.ULID)
+			return conflict("series deletion %d does not affect input block %s, but would affect output block %s",
+				d.ID, input.ULID, output.ULID)
 		}
 	}
 	return nil

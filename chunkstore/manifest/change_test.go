@@ -69,7 +69,9 @@ func TestSwapIsOneVersion(t *testing.T) {
 	require.EqualValues(t, 5, m.Blocks[0].AddedVersion)
 	at := clock.t.UnixMilli()
 	require.Equal(t, []RemovedBlock{
-		{ULID: ids(0)[0], RemovedAt: at}, {ULID: ids(1)[0], RemovedAt: at}, {ULID: ids(2)[0], RemovedAt: at, Dropped: true},
+		{ULID: ids(0)[0], RemovedAt: at},
+		{ULID: ids(1)[0], RemovedAt: at},
+		{ULID: ids(2)[0], RemovedAt: at, Dropped: true},
 	}, m.Removed)
 
 	// Removed blocks cannot be added again.
@@ -98,17 +100,23 @@ func TestSwapRejectsConflictingChange(t *testing.T) {
 		change Change
 		want   string
 	}{
-		"removed block is unknown":  {Change{Drop: ids(7)}, ": not listed"},
-		"one of two is unknown":     {Change{Unlist: ids(0, 7)}, ": not listed"},
-		"added block is listed":     {Change{Add: []Block{testBlock(0)}, Drop: ids(1)}, ": already known"},
-		"a source is lost":          {Change{Add: []Block{testOutput(9, 0)}, Replace: ids(0, 1)}, "would be in no block"},
-		"no replacement":            {Change{Replace: ids(0)}, "would be in no block"},
-		"a source is invented":      {Change{Add: []Block{testOutput(9, 0, 1)}, Replace: ids(0)}, "is not in any input block"},
+		"removed block is unknown": {Change{Drop: ids(7)}, ": not listed"},
+		"one of two is unknown":    {Change{Unlist: ids(0, 7)}, ": not listed"},
+		"added block is listed":    {Change{Add: []Block{testBlock(0)}, Drop: ids(1)}, ": already known"},
+		"a source is lost": {
+			Change{Add: []Block{testOutput(9, 0)}, Replace: ids(0, 1)}, "would be in no block",
+		},
+		"no replacement": {Change{Replace: ids(0)}, "would be in no block"},
+		"a source is invented": {
+			Change{Add: []Block{testOutput(9, 0, 1)}, Replace: ids(0)}, "is not in any input block",
+		},
 		"output range too wide":     {Change{Add: []Block{wide}, Replace: ids(0, 1)}, "exceeds that of its inputs"},
 		"output without inputs":     {Change{Add: []Block{testOutput(9, 5)}}, "is not in any input block"},
 		"forgets too early":         {Change{Forget: ids(6)}, ": removed less than 48h0m0s ago"},
 		"forgets and drops at once": {Change{Drop: ids(0), Forget: ids(6)}, ": removed less than 48h0m0s ago"},
-		"replaced by another shard": {Change{Add: []Block{inShard(testOutput(9, 4), "2_of_2")}, Replace: ids(4)}, "would be in no block"},
+		"replaced by another shard": {
+			Change{Add: []Block{inShard(testOutput(9, 4), "2_of_2")}, Replace: ids(4)}, "would be in no block",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o, _ := ownerWith(t, testBlock(0), testBlock(1), testBlock(2), testBlock(3),
@@ -237,7 +245,8 @@ func TestConflictCheckUsesNewestVersion(t *testing.T) {
 	_, err = b.Swap(t.Context(), "acme", Change{Drop: ids(1)})
 	require.NoError(t, err)
 	c := newTestOwner(a.bkt, func() time.Time { return a.now().Add(-time.Minute) })
-	require.NoError(t, c.Annotate(t.Context(), "acme", Annotation{ULID: ids(2)[0], SeriesIndexBytes: 5, DirectoryBytes: 2}))
+	require.NoError(t, c.Annotate(t.Context(), "acme",
+		Annotation{ULID: ids(2)[0], SeriesIndexBytes: 5, DirectoryBytes: 2}))
 	m := current(t, b)
 	require.Equal(t, ids(0, 2), listed(m))
 	require.EqualValues(t, 5, m.Blocks[1].SeriesIndexBytes)
@@ -269,8 +278,10 @@ func TestAnnotate(t *testing.T) {
 	require.EqualValues(t, 6, current(t, o).Version, "each of the four changes must write exactly one version")
 
 	require.NoError(t, o.Annotate(t.Context(), "acme"))
-	require.NoError(t, o.Annotate(t.Context(), "acme", Annotation{ULID: ids(7)[0], SeriesIndexBytes: 1, DirectoryBytes: 1}))
-	require.NoError(t, o.Annotate(t.Context(), "nobody", Annotation{ULID: ids(7)[0], SeriesIndexBytes: 1, DirectoryBytes: 1}))
+	require.NoError(t, o.Annotate(t.Context(), "acme",
+		Annotation{ULID: ids(7)[0], SeriesIndexBytes: 1, DirectoryBytes: 1}))
+	require.NoError(t, o.Annotate(t.Context(), "nobody",
+		Annotation{ULID: ids(7)[0], SeriesIndexBytes: 1, DirectoryBytes: 1}))
 	err := o.Annotate(t.Context(), "acme", Annotation{ULID: id, SeriesIndexBytes: 1, DirectoryBytes: 2})
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 	require.EqualValues(t, 6, current(t, o).Version)
@@ -279,7 +290,14 @@ func TestAnnotate(t *testing.T) {
 func TestRecordLostRange(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0))
 	for _, l := range []LostRange{
-		{10, 20, "a"}, {30, 40, "a"}, {10, 20, "a"}, {12, 15, "a"}, {12, 15, "b"}, {40, 50, "a"}, {60, 70, "a"}, {15, 35, "a"},
+		{10, 20, "a"},
+		{30, 40, "a"},
+		{10, 20, "a"},
+		{12, 15, "a"},
+		{12, 15, "b"},
+		{40, 50, "a"},
+		{60, 70, "a"},
+		{15, 35, "a"},
 	} {
 		for range 2 {
 			require.NoError(t, o.RecordLostRange(t.Context(), "acme", l))
@@ -293,7 +311,8 @@ func TestRecordLostRange(t *testing.T) {
 	require.Empty(t, m.LostIn(50, 59))
 	require.Len(t, m.LostIn(0, 60), 3)
 	require.Equal(t, errkind.Invalid, errkind.Of(o.RecordLostRange(t.Context(), "acme", LostRange{5, 5, "x"})))
-	require.NoError(t, o.RecordLostRange(t.Context(), "new-tenant", LostRange{5, 6, "x"}), "a tenant without blocks can have lost samples")
+	require.NoError(t, o.RecordLostRange(t.Context(), "new-tenant", LostRange{5, 6, "x"}),
+		"a tenant without blocks can have lost samples")
 }
 
 // TestChangesCanBeRetriedAfterAnyBucketFailure injects a fault into each bucket operation of Swap,
@@ -306,7 +325,8 @@ func TestChangesCanBeRetriedAfterAnyBucketFailure(t *testing.T) {
 			return err
 		},
 		"annotate": func(ctx context.Context, o *Owner) error {
-			return o.Annotate(ctx, "acme", Annotation{ULID: ids(0)[0], SeriesIndexBytes: 9, DirectoryBytes: 3, NoCompact: &reason})
+			return o.Annotate(ctx, "acme",
+				Annotation{ULID: ids(0)[0], SeriesIndexBytes: 9, DirectoryBytes: 3, NoCompact: &reason})
 		},
 		"lost": func(ctx context.Context, o *Owner) error {
 			return o.RecordLostRange(ctx, "acme", LostRange{MinTime: 1, MaxTime: 2, Reason: reason})

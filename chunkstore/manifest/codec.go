@@ -36,7 +36,8 @@ func Encode(m *Manifest) ([]byte, error) {
 	payload, err := json.Marshal(m.withoutSources())
 	if err == nil && len(payload) >= compressionThreshold {
 		var z *zstd.Encoder
-		if z, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest)); err == nil {
+		if z, err = zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1),
+			zstd.WithEncoderLevel(zstd.SpeedFastest)); err == nil {
 			payload = z.EncodeAll(payload, nil)
 		}
 	}
@@ -93,7 +94,8 @@ func decode(data []byte) (*Manifest, error) {
 	}
 
 	m.normalize()
-	if format < 5 && slices.ContainsFunc(m.Deletions, func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
+	if format < 5 && slices.ContainsFunc(m.Deletions,
+		func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
 		return nil, fmt.Errorf("manifest format %d does not support erased intervals in series deletions", format)
 	}
 	return m.withoutSources(), m.validate()
@@ -150,7 +152,8 @@ func (m *Manifest) validate() error {
 		return errors.New("tenant, version or swap ID is missing from the manifest")
 	}
 	if m.SourcesIn >= m.Version {
-		return fmt.Errorf("the source block lists omitted from manifest version %d must be in an earlier version, not in version %d", m.Version, m.SourcesIn)
+		return fmt.Errorf("the source block lists omitted from manifest version %d must be in an earlier version, "+
+			"not in version %d", m.Version, m.SourcesIn)
 	}
 
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))
@@ -164,10 +167,12 @@ func (m *Manifest) validate() error {
 		}
 		seen[b.ULID] = struct{}{}
 		if b.AddedVersion > m.Version {
-			return fmt.Errorf("block %s is recorded as added in the later version %d, but a manifest cannot refer to versions after itself", b.ULID, b.AddedVersion)
+			return fmt.Errorf("block %s is recorded as added in the later version %d, but a manifest cannot refer to "+
+				"versions after itself", b.ULID, b.AddedVersion)
 		}
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
-			return fmt.Errorf("block %s has applied series deletion %d, which does not exist yet", b.ULID, b.DeletedThrough)
+			return fmt.Errorf("block %s has applied series deletion %d, which does not exist yet",
+				b.ULID, b.DeletedThrough)
 		}
 		if i > 0 && compareBlocks(m.Blocks[i-1], *b) > 0 {
 			return fmt.Errorf("block %s is out of order in the manifest's block list", b.ULID)
@@ -301,7 +306,8 @@ func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) erro
 		}
 		at, listed := positions[b.ULID]
 		if !listed {
-			return errkind.New(errkind.Corrupt, "manifest version %d does not list the sources of block %s", base.Version, b.ULID)
+			return errkind.New(errkind.Corrupt, "manifest version %d does not list the sources of block %s",
+				base.Version, b.ULID)
 		}
 		b.Sources = base.Blocks[at].Sources
 	}

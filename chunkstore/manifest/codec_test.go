@@ -13,7 +13,8 @@ import (
 )
 
 func testManifest() *Manifest {
-	m, _ := (&Manifest{Tenant: "acme"}).withBlocks([]Block{testBlock(1), testBlock(2)}, 1_700_000_000_000, "0123456789abcdef")
+	m, _ := (&Manifest{Tenant: "acme"}).withBlocks([]Block{testBlock(1), testBlock(2)}, 1_700_000_000_000,
+		"0123456789abcdef")
 	m.Removed = []RemovedBlock{{ULID: testBlock(3).ULID, RemovedAt: 1_700_000_000_001}}
 	return m
 }
@@ -25,7 +26,9 @@ func format2Manifest() *Manifest {
 	m.Blocks[0].Labels = map[string]string{"replica": "a", "cluster": "eu"}
 	m.Blocks[1].Shard, m.Blocks[1].NoCompact = "1_of_4", "index is too large"
 	m.Removed = append(m.Removed, RemovedBlock{ULID: testBlock(4).ULID, RemovedAt: 1_700_000_000_002, Dropped: true})
-	m.Lost = []LostRange{{MinTime: 5, MaxTime: 10, Reason: "log of ingester/a damaged"}, {MinTime: 5, MaxTime: 11, Reason: "x"}}
+	m.Lost = []LostRange{
+		{MinTime: 5, MaxTime: 10, Reason: "log of ingester/a damaged"}, {MinTime: 5, MaxTime: 11, Reason: "x"},
+	}
 	return m
 }
 
@@ -48,10 +51,24 @@ func format4Manifest() *Manifest {
 func format3Manifest() *Manifest {
 	m := format2Manifest()
 	m.Blocks[0].IndexBytes, m.Blocks[0].DeletedThrough = 200, 2
-	m.Removed = append(m.Removed, RemovedBlock{ULID: testBlock(5).ULID, RemovedAt: 1_700_000_000_003, KeepUntil: 1_800_000_000_000})
+	m.Removed = append(m.Removed,
+		RemovedBlock{ULID: testBlock(5).ULID, RemovedAt: 1_700_000_000_003, KeepUntil: 1_800_000_000_000})
 	m.Deletions = []Deletion{
-		{ID: 2, Selectors: []string{`up`, `{job="a"}`}, MinTime: -5, MaxTime: 1_700_000_000_000, CreatedAt: 1_700_000_000_000},
-		{ID: 3, Selectors: []string{`{__name__=~".+"}`}, MinTime: 7, MaxTime: 7, CreatedAt: 1_700_000_000_001, Urgent: true},
+		{
+			ID:        2,
+			Selectors: []string{`up`, `{job="a"}`},
+			MinTime:   -5,
+			MaxTime:   1_700_000_000_000,
+			CreatedAt: 1_700_000_000_000,
+		},
+		{
+			ID:        3,
+			Selectors: []string{`{__name__=~".+"}`},
+			MinTime:   7,
+			MaxTime:   7,
+			CreatedAt: 1_700_000_000_001,
+			Urgent:    true,
+		},
 	}
 	m.NextDeletion = 5
 	m.TenantDeletion = &TenantDeletion{RequestedAt: 10, GraceUntil: 20, FinishedAt: 30, Blocks: 4, Bytes: 5}
@@ -157,9 +174,10 @@ func TestDecodeErrorMessages(t *testing.T) {
 		"unsupported format 0,":                         strings.Replace(data, "manifest 5 ", "manifest 0 ", 1),
 		"payload has":                                   data[:len(data)-1],
 		"checksum does not match":                       strings.Replace(data, "acme", "acne", 1),
-		"unknown field":                                 with(strings.Replace(data[strings.IndexByte(data, '\n')+1:], `"swap_id"`, `"tombstones":[],"swap_id"`, 1)),
-		"is missing":                                    with(`{}`),
-		"unexpected data after the JSON":                with(data[strings.IndexByte(data, '\n')+1:] + "{}"),
+		"unknown field": with(strings.Replace(data[strings.IndexByte(data, '\n')+1:],
+			`"swap_id"`, `"tombstones":[],"swap_id"`, 1)),
+		"is missing":                     with(`{}`),
+		"unexpected data after the JSON": with(data[strings.IndexByte(data, '\n')+1:] + "{}"),
 	} {
 		_, err := Decode([]byte(object))
 		require.ErrorContains(t, err, want)
@@ -184,11 +202,15 @@ func TestDecodeErrorMessages(t *testing.T) {
 		"has no selector":                                        func(m *Manifest) { m.Deletions[0].Selectors = nil },
 		"after max time":                                         func(m *Manifest) { m.Deletions[1].MinTime = 8 },
 		"after the creation time":                                func(m *Manifest) { m.Deletions[0].MaxTime++ },
-		"times: requested at 21":                                 func(m *Manifest) { m.TenantDeletion.RequestedAt = 21 },
-		"grace period until 20, finish":                          func(m *Manifest) { m.TenantDeletion.FinishedAt = 9 },
-		"totals: 4 blocks, -1 bytes":                             func(m *Manifest) { m.TenantDeletion.Bytes = -1 },
-		"expired for -1 ms":                                      func(m *Manifest) { m.Blocks[0].ExpiredFor = -1 },
-		"index size":                                             func(m *Manifest) { m.Blocks[0].IndexBytes = m.Blocks[0].SizeBytes + 1 },
+		"times: requested at 21": func(m *Manifest) {
+			m.TenantDeletion.RequestedAt = 21
+		},
+		"grace period until 20, finish": func(m *Manifest) { m.TenantDeletion.FinishedAt = 9 },
+		"totals: 4 blocks, -1 bytes":    func(m *Manifest) { m.TenantDeletion.Bytes = -1 },
+		"expired for -1 ms":             func(m *Manifest) { m.Blocks[0].ExpiredFor = -1 },
+		"index size": func(m *Manifest) {
+			m.Blocks[0].IndexBytes = m.Blocks[0].SizeBytes + 1
+		},
 	} {
 		m := fullManifest()
 		change(m)
@@ -213,7 +235,10 @@ func TestVersionKeys(t *testing.T) {
 		require.True(t, ok)
 		require.Equal(t, version, got)
 	}
-	for _, name := range []string{"", "1", "00000000000000000000", "0000000000000000000x", "99999999999999999999", "00000000000000000001/", "+0000000000000000001"} {
+	for _, name := range []string{
+		"", "1", "00000000000000000000", "0000000000000000000x", "99999999999999999999", "00000000000000000001/",
+		"+0000000000000000001",
+	} {
 		_, ok := ParseKey("acme", Prefix("acme")+name)
 		require.False(t, ok, name)
 	}

@@ -157,18 +157,30 @@ func TestSwapWithAppliedDeletions(t *testing.T) {
 		"none applied":              {swapOf(0, nil, ingesterBlock(0), ingesterBlock(1)), "", 0},
 		"first applied":             {swapOf(1, []uint64{1}, ingesterBlock(0), ingesterBlock(1)), "", 2},
 		"skips unrelated deletions": {swapOf(0, nil, ingesterBlock(0)), "", 2},
-		"claims unapplied deletion": {swapOf(3, []uint64{1}, ingesterBlock(0), ingesterBlock(1)), "deletion 3 affects input block", 0},
-		"cancelled":                 {swapOf(3, []uint64{1, 2, 3}, ingesterBlock(0), ingesterBlock(1)), "applied deletion 2 is no longer", 0},
-		"unknown deletion":          {swapOf(4, []uint64{1, 3}, ingesterBlock(0), ingesterBlock(1)), "applied deletion 4 of block", 0},
-		"backfilled":                {swapOf(0, nil, backfilled), "", 3},
-		"mixed inputs":              {swapOf(0, nil, ingesterBlock(1), backfilled), "deletion 1 does not affect input block", 0},
+		"claims unapplied deletion": {
+			swapOf(3, []uint64{1}, ingesterBlock(0), ingesterBlock(1)), "deletion 3 affects input block", 0,
+		},
+		"cancelled": {
+			swapOf(3, []uint64{1, 2, 3}, ingesterBlock(0), ingesterBlock(1)), "applied deletion 2 is no longer", 0,
+		},
+		"unknown deletion": {
+			swapOf(4, []uint64{1, 3}, ingesterBlock(0), ingesterBlock(1)), "applied deletion 4 of block", 0,
+		},
+		"backfilled": {swapOf(0, nil, backfilled), "", 3},
+		"mixed inputs": {
+			swapOf(0, nil, ingesterBlock(1), backfilled), "deletion 1 does not affect input block", 0,
+		},
 		"mixed inputs, all applied": {swapOf(3, []uint64{1, 3}, ingesterBlock(1), backfilled), "", 3},
 		"empty output":              {Change{Drop: ids(1), Applied: []uint64{1, 3}}, "", 0},
-		"empty output, cancelled":   {Change{Drop: ids(1), Applied: []uint64{1, 2}}, "applied deletion 2 is no longer", 0},
+		"empty output, cancelled": {
+			Change{Drop: ids(1), Applied: []uint64{1, 2}}, "applied deletion 2 is no longer", 0,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			o, _ := ownerWith(t, ingesterBlock(0), ingesterBlock(1), backfilled)
-			for _, d := range []Deletion{deletionOf(1, "up"), deletionOf(1, "down"), {Selectors: []string{"x"}, MaxTime: 1 << 60}} {
+			for _, d := range []Deletion{
+				deletionOf(1, "up"), deletionOf(1, "down"), {Selectors: []string{"x"}, MaxTime: 1 << 60},
+			} {
 				_, err := o.Delete(t.Context(), "acme", d)
 				require.NoError(t, err)
 			}
@@ -210,7 +222,8 @@ func TestCancelAndSwapRace(t *testing.T) {
 		var cancelled, swapped error
 		done.Go(func() { cancelled = a.CancelDeletion(t.Context(), "acme", d.ID) })
 		done.Go(func() {
-			_, swapped = b.Swap(t.Context(), "acme", Change{Add: []Block{out}, Replace: ids(2 * n), Applied: []uint64{d.ID}})
+			_, swapped = b.Swap(t.Context(), "acme",
+				Change{Add: []Block{out}, Replace: ids(2 * n), Applied: []uint64{d.ID}})
 		})
 		done.Wait()
 		require.NoError(t, cancelled)

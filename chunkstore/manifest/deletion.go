@@ -78,11 +78,13 @@ func (d *Deletion) validate() error {
 	case d.MinTime > d.MaxTime:
 		return errkind.New(errkind.Invalid, "deletion %d: min time %d is after max time %d", d.ID, d.MinTime, d.MaxTime)
 	case d.MaxTime > d.CreatedAt:
-		return errkind.New(errkind.Invalid, "deletion %d: max time %d is after the creation time %d", d.ID, d.MaxTime, d.CreatedAt)
+		return errkind.New(errkind.Invalid, "deletion %d: max time %d is after the creation time %d",
+			d.ID, d.MaxTime, d.CreatedAt)
 	}
 	for _, erased := range d.Erased {
 		if erased.MinTime < d.MinTime || erased.MinTime > erased.MaxTime || erased.MaxTime > d.MaxTime {
-			return errkind.New(errkind.Invalid, "deletion %d: invalid erased interval from %d to %d", d.ID, erased.MinTime, erased.MaxTime)
+			return errkind.New(errkind.Invalid, "deletion %d: invalid erased interval from %d to %d",
+				d.ID, erased.MinTime, erased.MaxTime)
 		}
 	}
 	return nil
@@ -194,7 +196,8 @@ func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uin
 			switch existing := d.next.findDeletion(id); {
 			case existing == nil:
 			case d.at-existing.CreatedAt < RememberDeletions.Milliseconds():
-				return conflict("cannot forget deletion %d: created less than %v ago, so the manifest must keep it for blocks that are uploaded late", id, RememberDeletions)
+				return conflict("cannot forget deletion %d: created less than %v ago, so the manifest must keep it "+
+					"for blocks that are uploaded late", id, RememberDeletions)
 			case len(d.next.PendingBlocks(id)) > 0:
 				return conflict("cannot forget deletion %d: it still affects block %s", id, d.next.PendingBlocks(id)[0])
 			}
@@ -208,7 +211,8 @@ func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uin
 // construction.
 func (d *draft) removeDeletions(ids ...uint64) {
 	before := len(d.next.Deletions)
-	d.next.Deletions = slices.DeleteFunc(slices.Clone(d.next.Deletions), func(each Deletion) bool { return slices.Contains(ids, each.ID) })
+	d.next.Deletions = slices.DeleteFunc(slices.Clone(d.next.Deletions),
+		func(each Deletion) bool { return slices.Contains(ids, each.ID) })
 	d.changed = d.changed || len(d.next.Deletions) < before
 	d.next.normalize()
 }
@@ -222,7 +226,8 @@ func (o *Owner) MarkDeletionsUrgent(ctx context.Context, tenantID string, ids ..
 		deletions := slices.Clone(d.next.Deletions)
 		for i := range deletions {
 			deletion := &deletions[i]
-			if !deletion.Urgent && (len(ids) == 0 || slices.Contains(ids, deletion.ID)) && len(d.next.PendingBlocks(deletion.ID)) > 0 {
+			if !deletion.Urgent && (len(ids) == 0 || slices.Contains(ids, deletion.ID)) &&
+				len(d.next.PendingBlocks(deletion.ID)) > 0 {
 				deletion.Urgent, d.changed = true, true
 			}
 		}

@@ -9,7 +9,9 @@ import (
 // TestDeletionAffects checks which blocks are affected by a deletion that was requested when test
 // block 4 was created.
 func TestDeletionAffects(t *testing.T) {
-	d := Deletion{ID: 3, Selectors: []string{"up"}, MinTime: 7_200_000, MaxTime: 14_399_999, CreatedAt: int64(ids(4)[0].Time())}
+	d := Deletion{
+		ID: 3, Selectors: []string{"up"}, MinTime: 7_200_000, MaxTime: 14_399_999, CreatedAt: int64(ids(4)[0].Time()),
+	}
 	for name, c := range map[string]struct {
 		change func(*Block)
 		want   bool
@@ -35,9 +37,12 @@ func TestDeletionAffects(t *testing.T) {
 }
 
 func TestDeletionsOfAndPendingBlocks(t *testing.T) {
-	m := &Manifest{Tenant: "acme", Version: 1, Blocks: []Block{testBlock(0), testBlock(1), testBlock(2)}, NextDeletion: 9}
+	m := &Manifest{
+		Tenant: "acme", Version: 1, Blocks: []Block{testBlock(0), testBlock(1), testBlock(2)}, NextDeletion: 9,
+	}
 	for i, times := range [][2]int64{{0, 7_200_000}, {7_200_000, 9_000_000}, {-5, -1}, {0, 1 << 40}} {
-		m.Deletions = append(m.Deletions, Deletion{ID: uint64(2*i + 1), MinTime: times[0], MaxTime: times[1], CreatedAt: 1 << 40})
+		m.Deletions = append(m.Deletions,
+			Deletion{ID: uint64(2*i + 1), MinTime: times[0], MaxTime: times[1], CreatedAt: 1 << 40})
 	}
 	m.Blocks[1].DeletedThrough = 3
 	numbers := func(ds []Deletion) (out []uint64) {

@@ -172,19 +172,20 @@ func (o *Owner) Annotate(ctx context.Context, tenantID string, annotations ...An
 		}
 	}
 
-	err := o.edit(ctx, tenantID, fmt.Sprintf("annotate block %s and %d more", annotations[0].ULID, len(annotations)-1), func(d *draft) error {
-		positions, found := d.next.positions(), false
-		for _, n := range annotations {
-			if i, listed := positions[n.ULID]; listed {
-				found = true
-				d.changed = n.apply(&d.next.Blocks[i]) || d.changed
+	err := o.edit(ctx, tenantID,
+		fmt.Sprintf("annotate block %s and %d more", annotations[0].ULID, len(annotations)-1), func(d *draft) error {
+			positions, found := d.next.positions(), false
+			for _, n := range annotations {
+				if i, listed := positions[n.ULID]; listed {
+					found = true
+					d.changed = n.apply(&d.next.Blocks[i]) || d.changed
+				}
 			}
-		}
-		if !found {
-			return errUnlisted
-		}
-		return nil
-	})
+			if !found {
+				return errUnlisted
+			}
+			return nil
+		})
 	if errors.Is(err, errUnlisted) {
 		return nil
 	}
@@ -210,7 +211,8 @@ func (n *Annotation) apply(b *Block) (changed bool) {
 // Recording a range that is already covered changes nothing. Errors are as for Add.
 func (o *Owner) RecordLostRange(ctx context.Context, tenantID string, lost LostRange) error {
 	if lost.MinTime >= lost.MaxTime {
-		return errkind.New(errkind.Invalid, "record lost samples of tenant %s: range from %d to %d is empty", tenantID, lost.MinTime, lost.MaxTime)
+		return errkind.New(errkind.Invalid, "record lost samples of tenant %s: range from %d to %d is empty",
+			tenantID, lost.MinTime, lost.MaxTime)
 	}
 	return o.edit(ctx, tenantID, "record lost samples", func(d *draft) error {
 		merged, kept := lost, []LostRange(nil)

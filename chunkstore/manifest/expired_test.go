@@ -44,7 +44,8 @@ func TestDropRequiresMinimumExpiredFor(t *testing.T) {
 // expired blocks nor expires newer samples early.
 func TestOutputInheritsLowestExpiredFor(t *testing.T) {
 	o, _ := ownerWith(t, testBlock(0), testBlock(1), testBlock(2))
-	require.NoError(t, o.Annotate(t.Context(), "acme", Annotation{ULID: ids(0)[0], ExpiredFor: 5}, Annotation{ULID: ids(1)[0], ExpiredFor: 3}))
+	require.NoError(t, o.Annotate(t.Context(), "acme", Annotation{ULID: ids(0)[0], ExpiredFor: 5},
+		Annotation{ULID: ids(1)[0], ExpiredFor: 3}))
 	_, err := o.Swap(t.Context(), "acme", Change{Add: []Block{testOutput(9, 0, 1)}, Replace: ids(0, 1)})
 	require.NoError(t, err)
 	require.EqualValues(t, 3, current(t, o).Blocks[0].ExpiredFor)

@@ -188,7 +188,8 @@ func TestUnreadableNewestVersionIsNeverSkipped(t *testing.T) {
 					_, err := o.Refresh(t.Context(), "acme")
 					require.Equal(t, errkind.Corrupt, errkind.Of(err), "%v", err)
 					_, err = o.Current(t.Context(), "acme")
-					require.Equal(t, errkind.Corrupt, errkind.Of(err), "an older cached version must not hide the corruption")
+					require.Equal(t, errkind.Corrupt, errkind.Of(err),
+						"an older cached version must not hide the corruption")
 					_, err = o.Add(t.Context(), "acme", testBlock(9))
 					require.Equal(t, errkind.Corrupt, errkind.Of(err))
 				}
@@ -207,7 +208,9 @@ func TestAddCanBeRetriedAfterAnyBucketFailure(t *testing.T) {
 		require.NoError(t, err)
 		return len(bkt.Ops())
 	}()
-	for _, fault := range []faultbucket.Fault{faultbucket.Before, faultbucket.After, faultbucket.Stall, faultbucket.Truncate} {
+	for _, fault := range []faultbucket.Fault{
+		faultbucket.Before, faultbucket.After, faultbucket.Stall, faultbucket.Truncate,
+	} {
 		for k := range operations {
 			inner := bucket.NewInMemory()
 			_, err := newTestOwner(inner, time.Now).Add(t.Context(), "acme", testBlock(0))

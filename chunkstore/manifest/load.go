@@ -182,14 +182,18 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
-		err = errkind.New(errkind.Corrupt, "object contains version %d of tenant %s, which is not the manifest that its key names", m.Version, m.Tenant)
+		err = errkind.New(errkind.Corrupt,
+			"object contains version %d of tenant %s, which is not the manifest that its key names",
+			m.Version, m.Tenant)
 	}
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.
 		return nil, fmt.Errorf("read %s: %w", key, cmp.Or(o.checkObjectSize(ctx, key, len(data)), err))
 	}
 
-	if err := m.AddSources(func(sourcesIn uint64) (*Manifest, error) { return o.readSources(ctx, m, sourcesIn) }); err != nil {
+	if err := m.AddSources(func(sourcesIn uint64) (*Manifest, error) {
+		return o.readSources(ctx, m, sourcesIn)
+	}); err != nil {
 		return m, fmt.Errorf("read %s: %w", key, err) // Only NewestReadable uses the incomplete m.
 	}
 	return m, nil
@@ -290,7 +294,8 @@ func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.UL
 		return errFound
 	})
 	if err != nil && !errors.Is(err, errFound) {
-		return ulid.ULID{}, fmt.Errorf("list blocks of tenant %s, which has no manifest: %w", tenantID, errkind.Transient(err))
+		return ulid.ULID{}, fmt.Errorf("list blocks of tenant %s, which has no manifest: %w",
+			tenantID, errkind.Transient(err))
 	}
 	return found, nil
 }

@@ -36,18 +36,24 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	return &metrics{
 		swaps: counters("duramen_manifest_writes_total",
-			"Total number of attempts to write a new manifest version, by outcome. The outcome is success, conflict (another process wrote the version first), recovered (the write returned an error but had succeeded), failed (usually an object storage error) or outdated (the version was based on an old manifest and was deleted, for example after a long pause of the process or its clock).",
-			"outcome", swapSuccess, swapRecovered, swapConflict, swapFailed, swapOutdated),
+			"Total number of attempts to write a new manifest version, by outcome. The outcome is success, conflict "+
+				"(another process wrote the version first), recovered (the write returned an error but had "+
+				"succeeded), failed (usually an object storage error) or outdated (the version was based on an old "+
+				"manifest and was deleted, for example after a long pause of the process or its clock).", "outcome",
+			swapSuccess, swapRecovered, swapConflict, swapFailed, swapOutdated),
 		added: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_blocks_added_total",
-			Help: "Total number of blocks added to manifests. If it does not increase for hours under write load, blocks are not being uploaded.",
+			Help: "Total number of blocks added to manifests. If it does not increase for hours under write load, " +
+				"blocks are not being uploaded.",
 		}),
 		removed: counters("duramen_manifest_blocks_removed_total",
-			"Total number of blocks removed from manifests, by reason. The reason is replaced (other blocks contain the samples) or dropped (the samples are no longer queryable because of retention, a deletion, or a deletion mark from Cortex, Mimir or Thanos).",
-			"reason", removedReplaced, removedDropped),
+			"Total number of blocks removed from manifests, by reason. The reason is replaced (other blocks contain "+
+				"the samples) or dropped (the samples are no longer queryable because of retention, a deletion, or a "+
+				"deletion mark from Cortex, Mimir or Thanos).", "reason", removedReplaced, removedDropped),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_corrupt_total",
-			Help: "Total number of manifest reads that failed because the manifest is corrupt. Only the recent data of an affected tenant can be queried.",
+			Help: "Total number of manifest reads that failed because the manifest is corrupt. Only the recent data " +
+				"of an affected tenant can be queried.",
 		}),
 	}
 }

@@ -172,7 +172,9 @@ func (o *Owner) Current(ctx context.Context, tenantID string) (*Manifest, error)
 }
 
 // withLock calls fn while it holds the tenant lock. operation describes fn in error messages.
-func (o *Owner) withLock(ctx context.Context, c *tenantState, operation string, fn func() (*Manifest, error)) (*Manifest, error) {
+func (o *Owner) withLock(
+	ctx context.Context, c *tenantState, operation string, fn func() (*Manifest, error),
+) (*Manifest, error) {
 	if err := c.lock(ctx); err != nil {
 		return nil, fmt.Errorf("%s manifest of tenant %s: wait for %s: %w", operation, c.tenant, o.bkt.Name(), err)
 	}

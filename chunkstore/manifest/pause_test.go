@@ -42,7 +42,8 @@ func TestOldVersionsAreDeleted(t *testing.T) {
 	addVersions(t, o, clock, 8, 1, pruneAfter-time.Second)
 	require.Equal(t, []uint64{5, 6, 7, 8, 9}, listedVersions(t, bkt))
 	addVersions(t, o, clock, 9, 1, 24*time.Hour)
-	require.Equal(t, []uint64{6, 7, 8, 9, 10}, listedVersions(t, bkt), "the five newest versions must be kept at any age")
+	require.Equal(t, []uint64{6, 7, 8, 9, 10}, listedVersions(t, bkt),
+		"the five newest versions must be kept at any age")
 	addVersions(t, o, clock, 10, 5, time.Minute)
 	require.Equal(t, []uint64{9, 10, 11, 12, 13, 14, 15}, listedVersions(t, bkt),
 		"version 9 is a day old, but was replaced only minutes ago")

@@ -56,7 +56,8 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 		return nil, err
 	}
 	if !won {
-		return nil, errkind.New(errkind.Unavailable, "version %d was written concurrently by another process", next.Version)
+		return nil, errkind.New(errkind.Unavailable,
+			"version %d was written concurrently by another process", next.Version)
 	}
 
 	c.current.Store(next)

@@ -45,10 +45,12 @@ func TestSourcesAreWrittenOnce(t *testing.T) {
 		require.Equal(t, want, current(t, newTestOwner(o.bkt, clock.now)), "version %d", want.Version)
 		m, err := Decode([]byte(buckettest.Get(t, o.bkt, Key("acme", want.Version))))
 		require.NoError(t, err)
-		require.Equal(t, want.Version > allSourcesEvery && want.Version%allSourcesEvery > 0, m.Blocks[0].Sources == nil, "version %d", want.Version)
+		require.Equal(t, want.Version > allSourcesEvery && want.Version%allSourcesEvery > 0, m.Blocks[0].Sources == nil,
+			"version %d", want.Version)
 	}
 	require.Less(t, len(listedVersions(t, o.bkt)), allSourcesEvery)
-	added, err := newTestOwner(o.bkt, clock.now).Add(t.Context(), "acme", Block{ULID: old.Sources[7], MaxTime: 1, Level: 1})
+	added, err := newTestOwner(o.bkt, clock.now).Add(t.Context(), "acme",
+		Block{ULID: old.Sources[7], MaxTime: 1, Level: 1})
 	require.NoError(t, err)
 	require.True(t, added.Covered)
 

@@ -169,7 +169,8 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 		// The version existed but has been pruned, so the cached manifest is far behind. Force a
 		// listing.
 		c.confirmed = time.Time{}
-		return false, errkind.New(errkind.Unavailable, "manifest version %d existed but was deleted before it could be read: %w", next.Version, putErr)
+		return false, errkind.New(errkind.Unavailable,
+			"manifest version %d existed but was deleted before it could be read: %w", next.Version, putErr)
 	case errors.Is(err, errAbsent):
 		return false, errkind.Transient(putErr) // The put may still complete. The next attempt then finds the version.
 	case err != nil:

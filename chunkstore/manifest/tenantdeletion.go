@@ -37,7 +37,8 @@ func (m *Manifest) PredatesTenantDeletion(b *Block) bool {
 func (o *Owner) MarkTenantDeleted(ctx context.Context, tenantID string, grace time.Duration) (TenantDeletion, error) {
 	if o.clockCheck != nil {
 		if err := o.clockCheck(o.now()); err != nil {
-			return TenantDeletion{}, errkind.Wrap(errkind.Unavailable, fmt.Errorf("delete tenant %s: %w", tenantID, err))
+			return TenantDeletion{}, errkind.Wrap(errkind.Unavailable,
+				fmt.Errorf("delete tenant %s: %w", tenantID, err))
 		}
 	}
 
@@ -68,7 +69,8 @@ func (o *Owner) UndeleteTenant(ctx context.Context, tenantID string) error {
 		case t.FinishedAt != 0:
 			return conflict("tenant deletion already finished at %s", formatMillis(t.FinishedAt))
 		case t.Blocks > 0:
-			return conflict("grace period ended at %s and the tenant's blocks are being deleted", formatMillis(t.GraceUntil))
+			return conflict("grace period ended at %s and the tenant's blocks are being deleted",
+				formatMillis(t.GraceUntil))
 		}
 		d.next.TenantDeletion = nil
 		d.changed = true

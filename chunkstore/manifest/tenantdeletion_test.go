@@ -26,7 +26,8 @@ func TestTenantDeletion(t *testing.T) {
 
 	first, err := o.MarkTenantDeleted(ctx, "acme", time.Hour)
 	require.NoError(t, err)
-	require.Equal(t, TenantDeletion{RequestedAt: clock.t.UnixMilli(), GraceUntil: clock.t.Add(time.Hour).UnixMilli()}, first)
+	require.Equal(t, TenantDeletion{RequestedAt: clock.t.UnixMilli(), GraceUntil: clock.t.Add(time.Hour).UnixMilli()},
+		first)
 	require.True(t, current(t, o).Deleting())
 	version := current(t, o).Version
 	clock.t = clock.t.Add(time.Minute)

@@ -190,9 +190,11 @@ func requireEqual(t testing.TB, want, got [][]byte, format string, args ...any) 
 	for i := range max(len(want), len(got)) {
 		switch {
 		case i >= len(got):
-			t.Fatalf("%s: got %d of %d series; first missing series: %s", fmt.Sprintf(format, args...), len(got), len(want), want[i])
+			t.Fatalf("%s: got %d of %d series; first missing series: %s",
+				fmt.Sprintf(format, args...), len(got), len(want), want[i])
 		case i >= len(want):
-			t.Fatalf("%s: got %d series, want %d; first extra series: %s", fmt.Sprintf(format, args...), len(got), len(want), got[i])
+			t.Fatalf("%s: got %d series, want %d; first extra series: %s",
+				fmt.Sprintf(format, args...), len(got), len(want), got[i])
 		case !bytes.Equal(want[i], got[i]):
 			t.Fatalf("%s: series %d differs: %s", fmt.Sprintf(format, args...), i, difference(want[i], got[i]))
 		}

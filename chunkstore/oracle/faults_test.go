@@ -19,7 +19,8 @@ import (
 
 // readFaults are the bucket faults that can affect a read.
 var readFaults = []faultbucket.Fault{
-	faultbucket.Before, faultbucket.Stall, faultbucket.Truncate, faultbucket.BreakOff, faultbucket.Flip, faultbucket.Missing,
+	faultbucket.Before, faultbucket.Stall, faultbucket.Truncate, faultbucket.BreakOff, faultbucket.Flip,
+	faultbucket.Missing,
 }
 
 // queryAll returns a query for all samples of the fixture.
@@ -108,7 +109,8 @@ func TestTransientFault(t *testing.T) {
 				closeStore()
 				cancel()
 				if !injected {
-					require.Greater(t, n, 2*len(w.blocks), "each block needs at least a directory read and a chunk read")
+					require.Greater(t, n, 2*len(w.blocks),
+						"each block needs at least a directory read and a chunk read")
 					break
 				}
 			}
@@ -138,8 +140,11 @@ func requireNamed(t testing.TB, w *fixture, err error) {
 // TestPersistentFault injects a fault into every read of one object.
 func TestPersistentFault(t *testing.T) {
 	kinds := map[faultbucket.Fault]errkind.Kind{
-		faultbucket.Before: errkind.Unavailable, faultbucket.Truncate: errkind.Unavailable,
-		faultbucket.BreakOff: errkind.Unavailable, faultbucket.Flip: errkind.Corrupt, faultbucket.Missing: errkind.Unavailable,
+		faultbucket.Before:   errkind.Unavailable,
+		faultbucket.Truncate: errkind.Unavailable,
+		faultbucket.BreakOff: errkind.Unavailable,
+		faultbucket.Flip:     errkind.Corrupt,
+		faultbucket.Missing:  errkind.Unavailable,
 	}
 	w := multiBlockFixture(t, 77)
 	defer w.close(t)

@@ -117,10 +117,12 @@ func (w *fixture) compareLabels(t *testing.T, st store, a testQuery, r *rand.Ran
 			got, err := get(q, nil)
 			require.NoError(t, err, "seed %d: %s: %s", seed, desc, labelQuery)
 			slices.Sort(want)
-			require.Equal(t, append([]string{}, want...), append([]string{}, got...), "seed %d: %s: %s", seed, desc, labelQuery)
+			require.Equal(t, append([]string{}, want...), append([]string{}, got...), "seed %d: %s: %s",
+				seed, desc, labelQuery)
 			limited, err := get(q, limit)
 			require.NoError(t, err)
-			require.Len(t, limited, min(limit.Limit, len(want)), "seed %d: %s, limit %d: %s", seed, desc, limit.Limit, labelQuery)
+			require.Len(t, limited, min(limit.Limit, len(want)), "seed %d: %s, limit %d: %s",
+				seed, desc, limit.Limit, labelQuery)
 			require.Subset(t, want, limited)
 		}
 		for _, name := range []string{"__name__", "i", "mod", "pod", "rare0", "Zone", "absent", "replica"} {

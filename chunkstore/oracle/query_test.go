@@ -35,7 +35,8 @@ func (a testQuery) String() string {
 	if a.hints != nil {
 		h = fmt.Sprintf("%+v", *a.hints)
 	}
-	return fmt.Sprintf("%v in [%d, %d], sorted %t, read %d, hints %s", a.matchers, a.mint, a.maxt, a.sorted, a.readMode, h)
+	return fmt.Sprintf("%v in [%d, %d], sorted %t, read %d, hints %s",
+		a.matchers, a.mint, a.maxt, a.sorted, a.readMode, h)
 }
 
 // cloneMatchers returns a copy of the matchers for one call, because Prometheus sorts them in

@@ -62,7 +62,8 @@ func TestCorruptChunks(t *testing.T) {
 			if err != nil {
 				failed++
 				requireNamed(t, w, err)
-				require.Contains(t, []errkind.Kind{errkind.Corrupt, errkind.Unavailable}, errkind.Of(err), "seed %d: %v", seed, err)
+				require.Contains(t, []errkind.Kind{errkind.Corrupt, errkind.Unavailable}, errkind.Of(err),
+					"seed %d: %v", seed, err)
 				continue
 			}
 			requireEqual(t, w.queryReference(t, a), got, "seed %d: %s", seed, a)

@@ -21,7 +21,9 @@ import (
 type store struct{ *reader.Reader }
 
 // Querier returns a sample querier on top of ChunkQuerier.
-func (s store) Querier(tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (storage.Querier, error) {
+func (s store) Querier(
+	tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64,
+) (storage.Querier, error) {
 	q, err := s.ChunkQuerier(tenant, blocks, hidden, mint, maxt)
 	return samples.Of(q, mint, maxt), err
 }
@@ -58,8 +60,8 @@ func newStore(t testing.TB, bkt bucket.Bucket, s storeOptions) (st store, closeS
 		disk, err = cache.OpenDisk(cache.DiskConfig{Dir: s.disk, MaxBytes: 32 << 20}, nopLog, nil)
 		require.NoError(t, err)
 	}
-	local, err := reader.NewBucketSource(cfg, indexes.Bucket(), indexes, disk, budget.NewPool(budget.PoolConfig{Bytes: memory}, nil),
-		noLimits{}, nopLog, nil)
+	local, err := reader.NewBucketSource(cfg, indexes.Bucket(), indexes, disk,
+		budget.NewPool(budget.PoolConfig{Bytes: memory}, nil), noLimits{}, nopLog, nil)
 	require.NoError(t, err)
 	return store{reader.New(local)}, func() {
 		require.NoError(t, local.Close())

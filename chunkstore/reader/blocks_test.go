@@ -65,7 +65,8 @@ func writeBlock(t testing.TB, r *rand.Rand, dir string, series int, mint, maxt, 
 		if r.IntN(4) == 0 && series > 3 {
 			continue
 		}
-		lset := labels.FromStrings(labels.MetricName, fmt.Sprintf("m%d", i%4), "i", fmt.Sprint(i), "mod", fmt.Sprint(i%3))
+		lset := labels.FromStrings(labels.MetricName, fmt.Sprintf("m%d", i%4), "i", fmt.Sprint(i),
+			"mod", fmt.Sprint(i%3))
 		app := w.AppenderV2(t.Context())
 		for ts := mint; ts < maxt; ts += step {
 			if r.IntN(10) == 0 {
@@ -152,7 +153,9 @@ func (f *fixture) reader(t testing.TB, bkt bucket.Bucket, change ...func(*reader
 }
 
 // Querier returns a sample querier on top of ChunkQuerier.
-func (s *testReader) Querier(tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (storage.Querier, error) {
+func (s *testReader) Querier(
+	tenant string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64,
+) (storage.Querier, error) {
 	q, err := s.ChunkQuerier(tenant, blocks, hidden, mint, maxt)
 	return samples.Of(q, mint, maxt), err
 }
@@ -206,7 +209,8 @@ func (s *testIndexEnsurer) Ensure(ctx context.Context, tenant string, b manifest
 	if err != nil {
 		return block.SeriesIndex{}, err
 	}
-	return block.SeriesIndex{Bytes: size, DirectoryBytes: directory}, s.bkt.Put(ctx, seriesIndexKey(tenant, b.ULID), &out, size)
+	return block.SeriesIndex{Bytes: size, DirectoryBytes: directory}, s.bkt.Put(ctx, seriesIndexKey(tenant, b.ULID),
+		&out, size)
 }
 
 // byteSlice adapts a []byte to the ByteSlice interface of the TSDB index reader.

@@ -239,7 +239,8 @@ func (b *blockSelection) inShard(page *seriesindex.Page, i int) bool {
 	hash := page.Hash(i)
 	if !b.external.IsEmpty() {
 		var scratch labels.ScratchBuilder
-		hash = labels.StableHash(withExternal(b.external, page.Labels(i, &scratch), labels.NewBuilder(labels.EmptyLabels())))
+		hash = labels.StableHash(withExternal(b.external, page.Labels(i, &scratch),
+			labels.NewBuilder(labels.EmptyLabels())))
 	}
 	return hash%count == b.sel.hints.ShardIndex
 }

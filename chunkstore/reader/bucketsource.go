@@ -177,7 +177,8 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 			if err == nil || !errors.Is(err, ErrGone) && !errors.Is(err, ErrCorrupt) {
 				return d, err
 			}
-			l.log.Warn("series index is missing or corrupt, rebuilding it", "tenant", tenant, "block", b.ULID, "err", err)
+			l.log.Warn("series index is missing or corrupt, rebuilding it", "tenant", tenant,
+				"block", b.ULID, "err", err)
 		}
 
 		built, err := l.indexes.Ensure(ctx, tenant, b)
@@ -238,7 +239,8 @@ func (l *BucketSource) readDirectory(
 // it is used instead of the first read. If parse fails, the range is read once more, bypassing the
 // cache. If fresh is true, the first read bypasses the cache and there is no retry.
 func readChecked[T any](
-	ctx context.Context, p blockPages, obj cache.Object, span cache.Span, data []byte, fresh bool, parse func([]byte) (T, error),
+	ctx context.Context, p blockPages, obj cache.Object, span cache.Span, data []byte, fresh bool,
+	parse func([]byte) (T, error),
 ) (v T, err error) {
 	for ; ; data, fresh = nil, true {
 		if data == nil {
@@ -355,10 +357,11 @@ func (p blockPages) read(ctx context.Context, numbers []int, beforeFetch func())
 
 	for n, i := range missing {
 		pages[i], err = p.l.pages.Get(ctx, p.key(numbers[i]), func(ctx context.Context) (*seriesindex.Page, error) {
-			return readChecked(ctx, p, p.dir.object, spans[n], bufs[n], false, func(data []byte) (*seriesindex.Page, error) {
-				defer cost.Work()()
-				return p.dir.DecodePage(p.l.dec, numbers[i], data)
-			})
+			return readChecked(ctx, p, p.dir.object, spans[n], bufs[n],
+				false, func(data []byte) (*seriesindex.Page, error) {
+					defer cost.Work()()
+					return p.dir.DecodePage(p.l.dec, numbers[i], data)
+				})
 		})
 		if err != nil {
 			return nil, err

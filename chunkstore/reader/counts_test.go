@@ -50,7 +50,9 @@ func openDisk(t testing.TB) *cache.Disk {
 
 // read reads all matching series like the PromQL engine: first all series, then their samples. It
 // returns the counts.
-func (g *gridFixture) read(t testing.TB, r *testReader, hints *storage.SelectHints, matchers ...*labels.Matcher) (series, samples int) {
+func (g *gridFixture) read(
+	t testing.TB, r *testReader, hints *storage.SelectHints, matchers ...*labels.Matcher,
+) (series, samples int) {
 	t.Helper()
 	q, err := r.Querier(tenantID, g.blocks, nil, 0, math.MaxInt64)
 	require.NoError(t, err)
@@ -149,7 +151,8 @@ func testColdQueryRequestCounts(t *testing.T) {
 // newReader returns a Reader for the grid's bucket.
 func (g *gridFixture) newReader(t testing.TB, change ...func(*readerOptions)) *testReader {
 	t.Helper()
-	return (&fixture{}).reader(t, g.bkt, append([]func(*readerOptions){func(o *readerOptions) { o.parallel = 64 }}, change...)...)
+	return (&fixture{}).reader(t, g.bkt,
+		append([]func(*readerOptions){func(o *readerOptions) { o.parallel = 64 }}, change...)...)
 }
 
 // With little memory, chunks are fetched in several windows. The result must be the same.

@@ -41,7 +41,9 @@ func (v *querier) Estimate(ctx context.Context, matchers ...*labels.Matcher) (Es
 		return Estimate{Blocks: len(v.blocks), UnknownBlocks: len(v.blocks)}, nil
 	}
 
-	sel := &selection{s: s, ctx: ctx, mint: v.mint, maxt: v.maxt, matchers: matchers, blocks: make([]*blockSelection, len(s.blocks))}
+	sel := &selection{
+		s: s, ctx: ctx, mint: v.mint, maxt: v.maxt, matchers: matchers, blocks: make([]*blockSelection, len(s.blocks)),
+	}
 	err := s.eachBlock(ctx, func(ctx context.Context, i int) error {
 		if s.blocks[i].DirectoryBytes == 0 {
 			return nil // Do not trigger a series index build for an estimate.

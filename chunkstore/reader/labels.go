@@ -79,7 +79,9 @@ type blockQuery struct {
 // series index.
 func (s *session) open(ctx context.Context, i int, matchers []*labels.Matcher) (q blockQuery, err error) {
 	b := s.blocks[i]
-	q = blockQuery{external: labels.FromMap(b.Labels).WithoutEmpty(), pages: blockPages{l: s.l, tenant: s.tenant, id: b.ULID}}
+	q = blockQuery{
+		external: labels.FromMap(b.Labels).WithoutEmpty(), pages: blockPages{l: s.l, tenant: s.tenant, id: b.ULID},
+	}
 	for _, m := range matchers {
 		switch value := q.external.Get(m.Name); {
 		case value == "":

@@ -57,7 +57,12 @@ func (f *fixture) addForeign(t *testing.T, id ulid.ULID, times ...[]int64) {
 	require.NoError(t, err)
 	put(t, f.bkt, seriesIndexKey(tenantID, id), out.Bytes())
 	f.blocks = append(f.blocks, manifest.Block{
-		ULID: id, MinTime: 0, MaxTime: 1000, Sources: []ulid.ULID{id}, SeriesIndexBytes: size, DirectoryBytes: directory,
+		ULID:             id,
+		MinTime:          0,
+		MaxTime:          1000,
+		Sources:          []ulid.ULID{id},
+		SeriesIndexBytes: size,
+		DirectoryBytes:   directory,
 	})
 }
 
@@ -91,7 +96,8 @@ func TestChunksOutOfOrderInABlock(t *testing.T) {
 					require.Equal(t, want, got, "[%d, %d]", mint, maxt)
 					require.NoError(t, q.Close())
 					cq := must(rd.ChunkQuerier(tenantID, f.blocks, nil, mint, maxt))
-					require.Equal(t, want, dumpChunks(t, cq.Select(t.Context(), true, hints, everything), mint, maxt), "[%d, %d]", mint, maxt)
+					require.Equal(t, want, dumpChunks(t, cq.Select(t.Context(), true, hints, everything), mint, maxt),
+						"[%d, %d]", mint, maxt)
 					require.NoError(t, cq.Close())
 				}
 			}

@@ -58,7 +58,9 @@ func (r *Reader) ChunkQuerier(
 	}
 
 	session := r.source.Session(tenant, overlapping, mint, maxt)
-	return &querier{tenant: tenant, blocks: overlapping, deletions: deletions, mint: mint, maxt: maxt, session: session}, nil
+	return &querier{
+		tenant: tenant, blocks: overlapping, deletions: deletions, mint: mint, maxt: maxt, session: session,
+	}, nil
 }
 
 // Config configures a BucketSource. Its fields are set by the calling code. Package bucketstore
@@ -192,7 +194,9 @@ type Session interface {
 	// Reading in another order is correct but slow. ctx also applies to these fetches. Series are
 	// valid until Close. Labels and chunk data are copies and remain valid afterwards. Iterators
 	// return the errors described for Session.
-	Select(ctx context.Context, hints *storage.SelectHints, matchers ...*labels.Matcher) ([]storage.ChunkSeriesSet, error)
+	Select(
+		ctx context.Context, hints *storage.SelectHints, matchers ...*labels.Matcher,
+	) ([]storage.ChunkSeriesSet, error)
 
 	// LabelValues returns the sorted, distinct values of a label among the matching series, up to
 	// the limit in hints. Without matchers, it considers all series.
@@ -294,11 +298,13 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		pages: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_pages_total",
-			Help: "Total number of series index pages (batches of series in a block's index) that queries scanned. An increase at a constant query rate indicates less selective matchers.",
+			Help: "Total number of series index pages (batches of series in a block's index) that queries scanned. " +
+				"An increase at a constant query rate indicates less selective matchers.",
 		}),
 		series: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_series_total",
-			Help: "Total number of series that matched queries. A series is counted once for each block that contains it.",
+			Help: "Total number of series that matched queries. A series is counted once for each block that " +
+				"contains it.",
 		}),
 		chunkBytes: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_chunk_bytes_total",
@@ -306,7 +312,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		refetches: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_refetches_total",
-			Help: "Total number of reads that were retried because the data was truncated or failed validation. The data was corrupted in transit, in the disk cache or, if failures of kind corrupt also increase, in the bucket.",
+			Help: "Total number of reads that were retried because the data was truncated or failed validation. The " +
+				"data was corrupted in transit, in the disk cache or, if failures of kind corrupt also increase, in " +
+				"the bucket.",
 		}),
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_rejected_queries_total",
@@ -314,7 +322,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"limit"}),
 		failures: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_failures_total",
-			Help: "Total number of failed reads of block objects, by error kind. The kind corrupt indicates a corrupt block.",
+			Help: "Total number of failed reads of block objects, by error kind. The kind corrupt indicates a " +
+				"corrupt block.",
 		}, []string{"kind"}),
 	}
 }

@@ -47,9 +47,9 @@ func TestReaderMatchesPrometheusBlockQuerier(t *testing.T) {
 			require.Equal(t, wantText, gotText, "seed %d: %v in [%d, %d]", seed, matchers, mint, maxt)
 
 			hints.Func = ""
-			require.Equal(t,
-				dumpWithoutHints(t, want.Select(t.Context(), true, hints, slices.Clone(matchers)...)),
-				dumpChunks(t, chunks.Select(t.Context(), true, hints, matchers...), mint, maxt), "seed %d: chunks", seed)
+			require.Equal(t, dumpWithoutHints(t, want.Select(t.Context(), true, hints, slices.Clone(matchers)...)),
+				dumpChunks(t, chunks.Select(t.Context(), true, hints, matchers...), mint, maxt),
+				"seed %d: chunks", seed)
 
 			for _, name := range []string{"i", "mod", labels.MetricName, "absent"} {
 				wantValues, _, err := want.LabelValues(t.Context(), name, nil, slices.Clone(matchers)...)

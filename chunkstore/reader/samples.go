@@ -169,8 +169,10 @@ func splitOverlaps(metas []chunks.Meta) []storage.ChunkSeries {
 	out := make([]storage.ChunkSeries, len(lists))
 	for i, list := range lists {
 		out[i] = &storage.ChunkSeriesEntry{
-			Lset:            labels.EmptyLabels(),
-			ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator { return storage.NewListChunkSeriesIterator(list...) },
+			Lset: labels.EmptyLabels(),
+			ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
+				return storage.NewListChunkSeriesIterator(list...)
+			},
 		}
 	}
 	return out

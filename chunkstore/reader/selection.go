@@ -47,7 +47,9 @@ func (s *session) Select(
 		return nil, ErrClosed
 	}
 
-	sel := &selection{s: s, mint: s.mint, maxt: s.maxt, matchers: matchers, blocks: make([]*blockSelection, len(s.blocks))}
+	sel := &selection{
+		s: s, mint: s.mint, maxt: s.maxt, matchers: matchers, blocks: make([]*blockSelection, len(s.blocks)),
+	}
 	if hints != nil {
 		sel.hints = *hints
 		sel.mint, sel.maxt = max(s.mint, hints.Start), min(s.maxt, hints.End)
@@ -178,7 +180,8 @@ func (sel *selection) divideMemory() {
 	for _, b := range sel.blocks {
 		b.prefetcher.size = math.MaxInt64
 		if total > available {
-			b.prefetcher.size = max(available/blocks/2, 1) // Each block holds two windows, the current one and the next.
+			// Each block holds two windows, the current one and the next.
+			b.prefetcher.size = max(available/blocks/2, 1)
 		}
 	}
 }
@@ -359,7 +362,9 @@ func (s *session) resume(ctx context.Context) error {
 func (s *session) checkLimits(series, bytes int64) error {
 	reject := func(unit string, n, limit int64, setting string) error {
 		s.l.metrics.rejected.WithLabelValues(setting).Inc()
-		return errkind.New(errkind.Unprocessable, "query reads at least %d %s, but the limit for tenant %s is %d (%s): select fewer series or a shorter time range", n, unit, s.tenant, limit, setting)
+		return errkind.New(errkind.Unprocessable,
+			"query reads at least %d %s, but the limit for tenant %s is %d (%s): select fewer series or a "+
+				"shorter time range", n, unit, s.tenant, limit, setting)
 	}
 	if limit := int64(s.l.limits.MaxFetchedSeriesPerQuery(s.tenant)); limit > 0 && series > limit {
 		return reject("series", series, limit, "max_fetched_series_per_query")
@@ -403,7 +408,9 @@ func (sel *selection) checkEstimate() error {
 func (sel *selection) retain(n int64) error {
 	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
 		sel.s.l.metrics.rejected.WithLabelValues("query_fraction").Inc()
-		return errkind.New(errkind.Unprocessable, "query needs more than %d bytes to track its series, which is over half of its memory limit of %d (chunkstore.memory.query_fraction): select fewer series or a shorter time range", kept, got)
+		return errkind.New(errkind.Unprocessable,
+			"query needs more than %d bytes to track its series, which is over half of its memory limit of %d "+
+				"(chunkstore.memory.query_fraction): select fewer series or a shorter time range", kept, got)
 	}
 	return nil
 }

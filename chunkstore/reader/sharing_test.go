@@ -102,7 +102,9 @@ func TestYieldReleasesAllMemory(t *testing.T) {
 
 func TestMemoryWaitTimeoutReturnsLimited(t *testing.T) {
 	g := newGrid(t, smallGrid, 2)
-	r := g.newReader(t, func(o *readerOptions) { o.pool = budget.PoolConfig{Bytes: 1 << 20, MaxWait: time.Millisecond} })
+	r := g.newReader(t, func(o *readerOptions) {
+		o.pool = budget.PoolConfig{Bytes: 1 << 20, MaxWait: time.Millisecond}
+	})
 	all, ok := r.pool.TryAcquire("another", 1<<20)
 	require.True(t, ok)
 	s := r.local.Session(tenantID, g.blocks, 0, 1<<60)
@@ -197,9 +199,19 @@ func TestLimits(t *testing.T) {
 		message  string
 	}{
 		{"series by name", series, []*labels.Matcher{name}, nil, false, "at least 300 series"},
-		{"series by other labels", series, []*labels.Matcher{name, pod}, nil, true, "series, but the limit for tenant t1 is 299"},
+		{
+			"series by other labels", series,
+			[]*labels.Matcher{name, pod},
+			nil, true,
+			"series, but the limit for tenant t1 is 299",
+		},
 		{"bytes by name", bytes, []*labels.Matcher{name}, nil, false, "bytes of chunks"},
-		{"bytes by other labels", bytes, []*labels.Matcher{name, pod}, nil, true, "is 10000 (max_fetched_chunk_bytes_per_query)"},
+		{
+			"bytes by other labels", bytes,
+			[]*labels.Matcher{name, pod},
+			nil, true,
+			"is 10000 (max_fetched_chunk_bytes_per_query)",
+		},
 		{"series alone", bytes, []*labels.Matcher{name}, &storage.SelectHints{End: 1 << 60, Func: "series"}, true, ""},
 		{"few series", series, []*labels.Matcher{name, equal("zone", "a")}, nil, true, ""},
 	} {

@@ -26,7 +26,9 @@ type IndexReader interface {
 // The TSDB index does not record chunk lengths, so Build assumes that a chunk ends where the next
 // chunk in its file starts, or at the end of the file. This takes two passes over the series and
 // eight bytes of memory per chunk.
-func Build(ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, segments []int64) (size, directory int64, err error) {
+func Build(
+	ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, segments []int64,
+) (size, directory int64, err error) {
 	b, err := NewBuilder(w, mint, maxt)
 	if err != nil {
 		return 0, 0, err
@@ -37,7 +39,8 @@ func Build(ctx context.Context, w io.Writer, ix IndexReader, mint, maxt int64, s
 		for _, m := range metas {
 			segment, offset := chunks.BlockChunkRef(m.Ref).Unpack()
 			if segment >= len(segments) {
-				return fmt.Errorf("series %s references chunk file %d, but the block has %d chunk files", lset, segment+1, len(segments))
+				return fmt.Errorf("series %s references chunk file %d, but the block has %d chunk files",
+					lset, segment+1, len(segments))
 			}
 			starts[segment] = append(starts[segment], uint32(offset))
 		}

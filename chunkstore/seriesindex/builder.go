@@ -63,7 +63,13 @@ func NewBuilder(w io.Writer, mint, maxt int64) (*Builder, error) {
 		return nil, err
 	}
 	b := &Builder{
-		w: w, z: z, mint: mint, maxt: maxt, ordered: true, open: map[string]*pageBuilder{}, labels: map[string]*labelBuilder{},
+		w:       w,
+		z:       z,
+		mint:    mint,
+		maxt:    maxt,
+		ordered: true,
+		open:    map[string]*pageBuilder{},
+		labels:  map[string]*labelBuilder{},
 	}
 	return b, b.write([]byte(Magic))
 }
@@ -245,7 +251,8 @@ func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 	}
 	for i, end := range b.ends {
 		if i >= len(segments) || end > segments[i] {
-			return 0, 0, b.fail(fmt.Errorf("chunk ends at offset %d of chunk file %d, but the chunk file sizes are %v", end, i+1, segments))
+			return 0, 0, b.fail(fmt.Errorf("chunk ends at offset %d of chunk file %d, but the chunk file sizes are %v",
+				end, i+1, segments))
 		}
 	}
 

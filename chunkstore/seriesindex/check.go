@@ -51,8 +51,9 @@ func (c *Checker) Page(number int, p *Page) error {
 	}
 	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||
 		actual.MinTime != e.MinTime || actual.MaxTime != e.MaxTime {
-		return fmt.Errorf("%w: page has %d series and %d chunks of %d bytes from %d to %d, directory lists %d series and %d chunks of %d bytes from %d to %d", errInconsistent,
-			actual.Series, actual.Chunks, actual.ChunkBytes, actual.MinTime, actual.MaxTime, e.Series, e.Chunks, e.ChunkBytes, e.MinTime, e.MaxTime)
+		return fmt.Errorf("%w: page has %d series and %d chunks of %d bytes from %d to %d, directory lists %d series "+
+			"and %d chunks of %d bytes from %d to %d", errInconsistent, actual.Series, actual.Chunks, actual.ChunkBytes,
+			actual.MinTime, actual.MaxTime, e.Series, e.Chunks, e.ChunkBytes, e.MinTime, e.MaxTime)
 	}
 
 	if err := c.checkSeries(number, p); err != nil {
@@ -113,7 +114,8 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 		}
 		l := c.d.label(column.name)
 		if l == nil {
-			return fmt.Errorf("%w: label %s is not listed in the label table of the series index", errInconsistent, column.name)
+			return fmt.Errorf("%w: label %s is not listed in the label table of the series index",
+				errInconsistent, column.name)
 		}
 		v, err := c.d.decode(c.dec, l)
 		if err != nil {
@@ -125,12 +127,14 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 			used[column.ref(s)] = true
 		}
 		if used[0] && !inRuns(l.absent, number) {
-			return fmt.Errorf("%w: directory does not list the page as having series without label %s", errInconsistent, column.name)
+			return fmt.Errorf("%w: directory does not list the page as having series without label %s",
+				errInconsistent, column.name)
 		}
 		for j, value := range column.values {
 			at, ok := v.find(value)
 			if !ok || !inRuns(v.runs[v.starts[at]:v.starts[at+1]], number) || !used[j+1] {
-				return fmt.Errorf("%w: value %q of label %s is not listed for this page in the series index directory, or has no series", errInconsistent, value, column.name)
+				return fmt.Errorf("%w: value %q of label %s is not listed for this page in the series index "+
+					"directory, or has no series", errInconsistent, value, column.name)
 			}
 			c.confirmed++
 		}
@@ -157,7 +161,8 @@ func (c *Checker) End() error {
 		for i := range v.names {
 			runs := v.runs[v.starts[i]:v.starts[i+1]]
 			if len(runs) == 0 {
-				return fmt.Errorf("%w: value %q of label %s does not occur in any page", errInconsistent, v.names[i], l.name)
+				return fmt.Errorf("%w: value %q of label %s does not occur in any page",
+					errInconsistent, v.names[i], l.name)
 			}
 			for _, r := range runs {
 				claimed += uint64(r.to - r.from)
@@ -166,7 +171,8 @@ func (c *Checker) End() error {
 	}
 
 	if claimed != c.confirmed {
-		return fmt.Errorf("%w: directory lists %d pairs of label value and page, but the pages contain %d", errInconsistent, claimed, c.confirmed)
+		return fmt.Errorf("%w: directory lists %d pairs of label value and page, but the pages contain %d",
+			errInconsistent, claimed, c.confirmed)
 	}
 	return nil
 }

@@ -46,17 +46,20 @@ func TestCheckerDetectsInconsistentDirectory(t *testing.T) {
 		return l
 	}
 	for name, change := range map[string]func(f *fixture){
-		"fewer series":            func(f *fixture) { f.directory.pages[1].Series-- },
-		"fewer chunks":            func(f *fixture) { f.directory.pages[1].Chunks-- },
-		"wrong chunk bytes":       func(f *fixture) { f.directory.pages[1].ChunkBytes++ },
-		"later min time":          func(f *fixture) { f.directory.pages[1].MinTime++ },
-		"earlier max time":        func(f *fixture) { f.directory.pages[1].MaxTime-- },
-		"a shorter span":          func(f *fixture) { f.directory.pages[1].Spans[0].End-- },
-		"wrong span segment":      func(f *fixture) { f.directory.pages[1].Spans[0].Segment++ },
-		"wrong metric name":       func(f *fixture) { f.directory.metrics[1].Name += "x" },
-		"missing value":           func(f *fixture) { pod(f).decoded.names[3] = "other" },
-		"a value in fewer pages":  func(f *fixture) { pod(f).decoded.runs[0].to-- },
-		"a value in no page":      func(f *fixture) { d := pod(f).decoded; d.starts[len(d.starts)-1] = d.starts[len(d.starts)-2] },
+		"fewer series":           func(f *fixture) { f.directory.pages[1].Series-- },
+		"fewer chunks":           func(f *fixture) { f.directory.pages[1].Chunks-- },
+		"wrong chunk bytes":      func(f *fixture) { f.directory.pages[1].ChunkBytes++ },
+		"later min time":         func(f *fixture) { f.directory.pages[1].MinTime++ },
+		"earlier max time":       func(f *fixture) { f.directory.pages[1].MaxTime-- },
+		"a shorter span":         func(f *fixture) { f.directory.pages[1].Spans[0].End-- },
+		"wrong span segment":     func(f *fixture) { f.directory.pages[1].Spans[0].Segment++ },
+		"wrong metric name":      func(f *fixture) { f.directory.metrics[1].Name += "x" },
+		"missing value":          func(f *fixture) { pod(f).decoded.names[3] = "other" },
+		"a value in fewer pages": func(f *fixture) { pod(f).decoded.runs[0].to-- },
+		"a value in no page": func(f *fixture) {
+			d := pod(f).decoded
+			d.starts[len(d.starts)-1] = d.starts[len(d.starts)-2]
+		},
 		"absent label not listed": func(f *fixture) { pod(f).absent = nil },
 		"missing label":           func(f *fixture) { f.directory.label("pod").name = "poc" },
 		"extra value": func(f *fixture) {

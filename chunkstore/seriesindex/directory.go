@@ -119,7 +119,8 @@ func parseFooter(tail []byte) (footer, error) {
 
 	f := footer{field(0), field(1), field(2), field(3)}
 	if uint64(f.packed)+uint64(FooterSize) > uint64(f.directory) {
-		return footer{}, corruptf("footer sizes are inconsistent: the compressed data is larger than the directory that contains it")
+		return footer{},
+			corruptf("footer sizes are inconsistent: the compressed data is larger than the directory that contains it")
 	}
 	return f, nil
 }
@@ -220,7 +221,8 @@ func (s *scanner) page(e *pageEntry, d *Directory, end int64) {
 	e.MaxTime = e.MinTime + int64(s.uvarint())
 	// The factor of 3 allows for growth during decoding: value references double in size, and short
 	// strings grow more.
-	e.memory = int64(unsafe.Sizeof(Page{})) + 3*int64(e.raw) + 12*int64(e.Series) + int64(unsafe.Sizeof(Chunk{}))*int64(e.Chunks)
+	e.memory = int64(unsafe.Sizeof(Page{})) + 3*int64(e.raw) + 12*int64(e.Series) +
+		int64(unsafe.Sizeof(Chunk{}))*int64(e.Chunks)
 
 	e.Spans = make([]Span, s.count(3))
 	for i := range e.Spans {
@@ -256,7 +258,8 @@ func (s *scanner) labels(d *Directory, sections []byte) {
 		}
 		l.packed, sections = sections[:packed], sections[packed:]
 		d.labels[i] = l
-		d.bytes += int64(unsafe.Sizeof(*l)) + 8 + int64(len(l.name)) + int64(len(l.absent))*int64(unsafe.Sizeof(pageRun{}))
+		d.bytes += int64(unsafe.Sizeof(*l)) + 8 + int64(len(l.name)) +
+			int64(len(l.absent))*int64(unsafe.Sizeof(pageRun{}))
 	}
 	if len(sections) > 0 {
 		s.fail("unexpected data after the lists of label values")
@@ -282,7 +285,8 @@ func (d *Directory) Subset(numbers []int) *Directory {
 		out.Series += uint64(out.pages[i].Series)
 		out.Chunks += uint64(out.pages[i].Chunks)
 	}
-	out.bytes = int64(unsafe.Sizeof(Directory{})) + int64(len(numbers))*int64(unsafe.Sizeof(pageEntry{})+unsafe.Sizeof(Span{}))
+	out.bytes = int64(unsafe.Sizeof(Directory{})) +
+		int64(len(numbers))*int64(unsafe.Sizeof(pageEntry{})+unsafe.Sizeof(Span{}))
 	return out
 }
 
@@ -326,7 +330,8 @@ func (d *Directory) LabelValues(dec *Decoder, name string) ([]string, error) {
 }
 
 func (d *Directory) label(name string) *labelEntry {
-	i, ok := slices.BinarySearchFunc(d.labels, name, func(l *labelEntry, name string) int { return strings.Compare(l.name, name) })
+	i, ok := slices.BinarySearchFunc(d.labels, name,
+		func(l *labelEntry, name string) int { return strings.Compare(l.name, name) })
 	if !ok {
 		return nil
 	}

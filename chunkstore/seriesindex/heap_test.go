@@ -33,7 +33,8 @@ func TestBytesMatchesHeapUsage(t *testing.T) {
 			reported += size()
 		}
 		heap := int64(after.HeapAlloc) - int64(before.HeapAlloc)
-		t.Logf("%s: heap %d bytes, Bytes %d: %.2f times", name, heap/copies, reported/copies, float64(heap)/float64(reported))
+		t.Logf("%s: heap %d bytes, Bytes %d: %.2f times",
+			name, heap/copies, reported/copies, float64(heap)/float64(reported))
 		require.LessOrEqual(t, float64(heap), 1.2*float64(reported), name)
 		require.Greater(t, float64(heap), 0.6*float64(reported), name)
 		runtime.KeepAlive(kept)

@@ -192,7 +192,8 @@ func (f *fixture) selectFromTSDB(t testing.TB, matchers ...*labels.Matcher) []st
 		text := b.Labels().String()
 		for _, m := range metas {
 			segment, offset := chunks.BlockChunkRef(m.Ref).Unpack()
-			text += fmt.Sprintf(" %d-%d@%d/%d+%d", m.MinTime, m.MaxTime, segment, offset, f.recordLength(t, segment, offset))
+			text += fmt.Sprintf(" %d-%d@%d/%d+%d",
+				m.MinTime, m.MaxTime, segment, offset, f.recordLength(t, segment, offset))
 		}
 		out = append(out, text)
 	}
@@ -293,13 +294,19 @@ func TestBuilderRejectsInvalidInput(t *testing.T) {
 	}
 	chunk := Chunk{MinTime: 1, MaxTime: 2, Offset: 8, Length: 10}
 	for name, add := range map[string]func(*Builder) error{
-		"series out of order":      func(x *Builder) error { return firstError(x.Add(b, nil), x.Add(a, nil)) },
-		"series twice":             func(x *Builder) error { return firstError(x.Add(a, nil), x.Add(a, nil)) },
-		"unknown segment":          func(x *Builder) error { return finished(x, Chunk{Segment: 1, Offset: 8, Length: 1}) },
-		"beyond the segment":       func(x *Builder) error { return finished(x, Chunk{Offset: 95, Length: 6}) },
-		"too many segments":        func(x *Builder) error { return x.Add(a, []Chunk{{Segment: 1 << 30, Offset: 8, Length: 1}}) },
-		"zero length":              func(x *Builder) error { return x.Add(a, []Chunk{{Offset: 8}}) },
-		"max time before min time": func(x *Builder) error { return x.Add(a, []Chunk{{MinTime: 2, MaxTime: 1, Offset: 8, Length: 1}}) },
+		"series out of order": func(x *Builder) error { return firstError(x.Add(b, nil), x.Add(a, nil)) },
+		"series twice":        func(x *Builder) error { return firstError(x.Add(a, nil), x.Add(a, nil)) },
+		"unknown segment": func(x *Builder) error {
+			return finished(x, Chunk{Segment: 1, Offset: 8, Length: 1})
+		},
+		"beyond the segment": func(x *Builder) error { return finished(x, Chunk{Offset: 95, Length: 6}) },
+		"too many segments": func(x *Builder) error {
+			return x.Add(a, []Chunk{{Segment: 1 << 30, Offset: 8, Length: 1}})
+		},
+		"zero length": func(x *Builder) error { return x.Add(a, []Chunk{{Offset: 8}}) },
+		"max time before min time": func(x *Builder) error {
+			return x.Add(a, []Chunk{{MinTime: 2, MaxTime: 1, Offset: 8, Length: 1}})
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			x, err := NewBuilder(&bytes.Buffer{}, 0, 10)
@@ -410,7 +417,8 @@ func FuzzParseDirectory(f *testing.F) {
 	f.Fuzz(func(t *testing.T, core, sections []byte) {
 		packed := z.EncodeAll(core, nil)
 		dir := append(slices.Clone(packed), sections...)
-		dir = appendFooter(dir, uint32(len(packed)), uint32(len(core)), crc32.Checksum(packed, castagnoli), uint32(len(dir)+FooterSize))
+		dir = appendFooter(dir, uint32(len(packed)), uint32(len(core)), crc32.Checksum(packed, castagnoli),
+			uint32(len(dir)+FooterSize))
 		d, err := ParseDirectory(fix.dec, dir)
 		if err != nil {
 			require.ErrorIs(t, err, ErrCorrupt)

@@ -110,12 +110,13 @@ func (s *session) Select(
 	a.send = func(t task) error {
 		r := s.request(t.blocks, matchers)
 		r.SelectHints = hints
-		_, err := sel.Open(ctx, s.client.rpc, s.members[t.member].Address, methodSelect, r, t.blocks, func(err error) error {
-			if err := a.recordFailure(t, err); err != nil {
-				return err
-			}
-			return a.requestAll(t.blocks)
-		})
+		_, err := sel.Open(ctx, s.client.rpc, s.members[t.member].Address, methodSelect, r,
+			t.blocks, func(err error) error {
+				if err := a.recordFailure(t, err); err != nil {
+					return err
+				}
+				return a.requestAll(t.blocks)
+			})
 		if err == nil {
 			cost.Add(readcost.BlocksRead, int64(len(t.blocks)))
 		}
@@ -305,21 +306,24 @@ func (a *failover) pick(block int) (member int, err error) {
 	}
 
 	if len(failures) == 0 {
-		return 0, errkind.New(errkind.Unavailable, "read block %s of tenant %s: no store-gateway is known to this querier", id, a.s.tenant)
+		return 0, errkind.New(errkind.Unavailable,
+			"read block %s of tenant %s: no store-gateway is known to this querier", id, a.s.tenant)
 	}
-	return 0, errkind.New(errkind.Unavailable, "read block %s of tenant %s: all store-gateways failed: %w", id, a.s.tenant,
-		errors.Join(errs...))
+	return 0, errkind.New(errkind.Unavailable, "read block %s of tenant %s: all store-gateways failed: %w",
+		id, a.s.tenant, errors.Join(errs...))
 }
 
 // recordFailure records that a task's store-gateway failed. It returns an error if the failure is
 // not retryable, because another store-gateway would fail in the same way.
 func (a *failover) recordFailure(t task, err error) error {
 	f := &failure{a.s.members[t.member], err}
-	if errkind.Of(err) != errkind.Unavailable || errors.Is(err, reader.ErrGone) || errors.Is(err, context.DeadlineExceeded) {
+	if errkind.Of(err) != errkind.Unavailable || errors.Is(err, reader.ErrGone) ||
+		errors.Is(err, context.DeadlineExceeded) {
 		return f
 	}
 
-	a.s.client.log.Debug("store-gateway request failed", "tenant", a.s.tenant, "member", f.member.ID, "blocks", len(t.blocks), "err", err)
+	a.s.client.log.Debug("store-gateway request failed", "tenant", a.s.tenant, "member", f.member.ID,
+		"blocks", len(t.blocks), "err", err)
 	for _, b := range t.blocks {
 		a.failed[b] = append(a.failed[b], f)
 	}

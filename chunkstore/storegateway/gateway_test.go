@@ -192,20 +192,24 @@ func TestErrorsKeepTheirKindAcrossTheNetwork(t *testing.T) {
 	for name, want := range map[string]error{
 		"gone": errkind.New(errkind.Unavailable, "block x: %w", reader.ErrGone),
 		"over": errkind.New(errkind.Unprocessable, "limit max_global_series_per_user is 5, the query needs 7"),
-		"late": &errkind.Error{Kind: errkind.Limited, RetryAfter: 3 * time.Second, Err: errors.New("no memory in time")},
+		"late": &errkind.Error{
+			Kind: errkind.Limited, RetryAfter: 3 * time.Second, Err: errors.New("no memory in time"),
+		},
 		"bad":  errkind.New(errkind.Corrupt, "block y is corrupt"),
 		"ours": errInternal,
 	} {
 		for _, at := range []string{"select", "series", "chunk", "labels"} {
 			t.Run(name+" at "+at, func(t *testing.T) {
 				attempts := atomic.Int32{}
-				source := &memorySource{blocks: evenBlocks(3, 3, 3, 10), before: func(_ context.Context, step string) error {
-					if step != at {
-						return nil
-					}
-					attempts.Add(1)
-					return want
-				}}
+				source := &memorySource{
+					blocks: evenBlocks(3, 3, 3, 10), before: func(_ context.Context, step string) error {
+						if step != at {
+							return nil
+						}
+						attempts.Add(1)
+						return want
+					},
+				}
 				c := startClient(t, startMember(t, "a", source), startMember(t, "b", source))
 				session := c.Session("t", blocks, 0, 1<<40)
 				defer session.Close()
@@ -220,11 +224,13 @@ func TestErrorsKeepTheirKindAcrossTheNetwork(t *testing.T) {
 				}
 				requireKind(t, err, errkind.Of(want))
 				require.ErrorContains(t, err, want.Error())
-				require.Regexp(t, `store-gateway [ab] \(127\.0\.0\.1:\d+\)(:| did not find the object in its bucket:) `, err.Error())
+				require.Regexp(t, `store-gateway [ab] \(127\.0\.0\.1:\d+\)(:| did not find the object in its bucket:) `,
+					err.Error())
 				require.Equal(t, errors.Is(want, reader.ErrGone), strings.Contains(err.Error(), "in its bucket"))
 				require.Equal(t, errors.Is(want, reader.ErrGone), errors.Is(err, reader.ErrGone))
 				require.Equal(t, errkind.RetryAfter(want), errkind.RetryAfter(err))
-				require.LessOrEqual(t, attempts.Load(), int32(2), "a non-retryable error must not be retried on another member")
+				require.LessOrEqual(t, attempts.Load(), int32(2),
+					"a non-retryable error must not be retried on another member")
 			})
 		}
 	}
@@ -394,17 +400,18 @@ func TestInconsistentMemberThatFailsIsIgnored(t *testing.T) {
 	other[id] = other[id][1:]
 	third := &memorySource{blocks: data}
 	var listed atomic.Int32
-	session := startClient(t, startInOrder(t, id, &memorySource{blocks: data, before: func(_ context.Context, step string) error {
-		if step == "chunk" {
-			return errBucketUnavailable
-		}
-		return nil
-	}}, &memorySource{blocks: other, before: func(_ context.Context, step string) error {
-		if step == "series" && listed.Add(1) > manySeries*3/4 {
-			return errBucketUnavailable
-		}
-		return nil
-	}}, third)...).Session("t", blocks, 0, 1<<40)
+	session := startClient(t,
+		startInOrder(t, id, &memorySource{blocks: data, before: func(_ context.Context, step string) error {
+			if step == "chunk" {
+				return errBucketUnavailable
+			}
+			return nil
+		}}, &memorySource{blocks: other, before: func(_ context.Context, step string) error {
+			if step == "series" && listed.Add(1) > manySeries*3/4 {
+				return errBucketUnavailable
+			}
+			return nil
+		}}, third)...).Session("t", blocks, 0, 1<<40)
 	defer session.Close()
 	sets, err := session.Select(t.Context(), nil, nameMatcher())
 	require.NoError(t, err)
@@ -418,7 +425,8 @@ func TestLabels(t *testing.T) {
 	for range 10 {
 		blocks := blockList(1 + r.IntN(9))
 		source := &memorySource{blocks: randomBlocks(r, len(blocks), 300, 1)}
-		session := startClient(t, startMember(t, "a", source), startMember(t, "b", source)).Session("t", blocks, 0, 1<<40)
+		session := startClient(t, startMember(t, "a", source),
+			startMember(t, "b", source)).Session("t", blocks, 0, 1<<40)
 		plain := source.Session("t", blocks, 0, 1<<40)
 		for _, limit := range []int{0, 1, 7, 1000} {
 			hints := &storage.LabelHints{Limit: limit}
@@ -448,17 +456,19 @@ func TestCancellationReachesServer(t *testing.T) {
 			}
 			t.Run(at+" "+how, func(t *testing.T) {
 				reached := make(chan struct{}, 1)
-				source := &memorySource{blocks: evenBlocks(2, 3, 3, 10), before: func(ctx context.Context, step string) error {
-					if step != at {
-						return nil
-					}
-					select {
-					case reached <- struct{}{}:
-					default:
-					}
-					<-ctx.Done()
-					return ctx.Err()
-				}}
+				source := &memorySource{
+					blocks: evenBlocks(2, 3, 3, 10), before: func(ctx context.Context, step string) error {
+						if step != at {
+							return nil
+						}
+						select {
+						case reached <- struct{}{}:
+						default:
+						}
+						<-ctx.Done()
+						return ctx.Err()
+					},
+				}
 				member := startMember(t, "a", source)
 				ctx, cancel := context.WithCancel(t.Context())
 				if how == "deadline" {
@@ -483,7 +493,8 @@ func TestCancellationReachesServer(t *testing.T) {
 				}
 				if how != "close" {
 					require.Error(t, err)
-					require.Contains(t, []errkind.Kind{errkind.Canceled, errkind.Unavailable}, errkind.Of(err), "%v", err)
+					require.Contains(t, []errkind.Kind{errkind.Canceled, errkind.Unavailable}, errkind.Of(err), "%v",
+						err)
 				}
 				require.NoError(t, session.Close())
 				eventually(t, "the server's session is closed", func() bool {
@@ -517,7 +528,8 @@ func TestChunksLargerThanFlowControlWindow(t *testing.T) {
 // BucketSource sessions must implement Yielder. Otherwise a slow querier would hold memory that
 // other queries need.
 func TestBucketSourceSessionImplementsYielder(t *testing.T) {
-	local, err := reader.NewBucketSource(reader.Config{}, bucket.NewInMemory(), nil, nil, nil, nil, slog.New(slog.DiscardHandler), nil)
+	local, err := reader.NewBucketSource(reader.Config{}, bucket.NewInMemory(), nil, nil, nil, nil,
+		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	session := local.Session("t", nil, 0, 1)
 	require.Implements(t, (*Yielder)(nil), session)
@@ -529,11 +541,17 @@ func TestRequestRoundTrip(t *testing.T) {
 	b := block(7)
 	b.Labels, b.SeriesIndexBytes, b.DirectoryBytes = map[string]string{"cluster": "eu"}, 123, 45
 	matchers := []*labels.Matcher{
-		labels.MustNewMatcher(labels.MatchEqual, "a\xff", "b\xfe"), labels.MustNewMatcher(labels.MatchNotRegexp, "x", "y.*|z"),
+		labels.MustNewMatcher(labels.MatchEqual, "a\xff", "b\xfe"),
+		labels.MustNewMatcher(labels.MatchNotRegexp, "x", "y.*|z"),
 	}
 	r := (&session{blocks: []manifest.Block{b}, mint: math.MinInt64, maxt: math.MaxInt64}).request([]int{0}, matchers)
 	r.SelectHints = &storage.SelectHints{
-		Start: math.MinInt64, End: 9, Limit: 3, Func: "rate", ShardCount: math.MaxUint64, ShardIndex: math.MaxUint64 - 1,
+		Start:      math.MinInt64,
+		End:        9,
+		Limit:      3,
+		Func:       "rate",
+		ShardCount: math.MaxUint64,
+		ShardIndex: math.MaxUint64 - 1,
 	}
 	r.LabelName, r.LabelHints = []byte("n\xff"), &storage.LabelHints{Limit: 3}
 	data, err := json.Marshal(r)

@@ -35,7 +35,10 @@ var errUnreachable = errors.New("unreachable")
 
 func service() seriesrpc.Service {
 	return seriesrpc.Service{
-		Name: "duramen.v3.StoreGateway", Unreachable: errUnreachable, Sentinel: reader.ErrGone, Tier: readcost.BlocksReady,
+		Name:        "duramen.v3.StoreGateway",
+		Unreachable: errUnreachable,
+		Sentinel:    reader.ErrGone,
+		Tier:        readcost.BlocksReady,
 	}
 }
 
@@ -93,7 +96,10 @@ type Server struct {
 // tenant ID into the context.
 func NewServer(source reader.Source, now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Server {
 	return &Server{
-		rpc: seriesrpc.NewServer(service(), log, "duramen_storegateway_", reg), source: source, now: now, calls: map[*Call]struct{}{},
+		rpc:    seriesrpc.NewServer(service(), log, "duramen_storegateway_", reg),
+		source: source,
+		now:    now,
+		calls:  map[*Call]struct{}{},
 	}
 }
 
@@ -105,7 +111,8 @@ func (s *Server) Wait() { s.rpc.Wait() }
 func (s *Server) Register(r grpc.ServiceRegistrar) {
 	s.rpc.Register(r, map[string]seriesrpc.Handler{
 		methodSelect: s.newHandler(methodSelect, func(
-			ctx context.Context, a *seriesrpc.ServerCall, r *request, session reader.Session, matchers []*labels.Matcher,
+			ctx context.Context, a *seriesrpc.ServerCall, r *request, session reader.Session,
+			matchers []*labels.Matcher,
 		) error {
 			sets, err := session.Select(ctx, r.SelectHints, matchers...)
 			if err != nil {
@@ -118,7 +125,8 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 			return a.SendSeries(ctx, seriesrpc.Opened{}, sets, yield)
 		}),
 		methodLabels: s.newHandler(methodLabels, func(
-			ctx context.Context, a *seriesrpc.ServerCall, r *request, session reader.Session, matchers []*labels.Matcher,
+			ctx context.Context, a *seriesrpc.ServerCall, r *request, session reader.Session,
+			matchers []*labels.Matcher,
 		) (err error) {
 			var found []string
 			if len(r.LabelName) > 0 {
@@ -137,7 +145,8 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 // newHandler returns a handler that validates the request, opens a session for its blocks and calls
 // respond.
 func (s *Server) newHandler(
-	method string, respond func(context.Context, *seriesrpc.ServerCall, *request, reader.Session, []*labels.Matcher) error,
+	method string,
+	respond func(context.Context, *seriesrpc.ServerCall, *request, reader.Session, []*labels.Matcher) error,
 ) seriesrpc.Handler {
 	return func(ctx context.Context, a *seriesrpc.ServerCall) error {
 		id, err := tenant.FromContext(ctx)

@@ -288,7 +288,9 @@ func randomBlocks(r *rand.Rand, blocks, series, maxChunks int) map[ulid.ULID][]m
 			if r.Float64() >= fraction {
 				continue
 			}
-			s := memorySeries{lset: labels.FromStrings("__name__", fmt.Sprintf("m%d", i%3), "i", fmt.Sprintf("%05d", i), "x", "\xff")}
+			s := memorySeries{
+				lset: labels.FromStrings("__name__", fmt.Sprintf("m%d", i%3), "i", fmt.Sprintf("%05d", i), "x", "\xff"),
+			}
 			for c := range r.IntN(maxChunks) {
 				mint := b.MinTime + int64(c)*10
 				s.chunks = append(s.chunks, chunk(mint, mint+9, r.IntN(300), byte(r.IntN(256))))
@@ -330,7 +332,9 @@ type testMember struct {
 
 func startMember(t *testing.T, id string, source *memorySource) *testMember {
 	t.Helper()
-	m := &testMember{Member: Member{ID: id}, source: source, server: NewServer(source, time.Now, slog.New(slog.DiscardHandler), nil)}
+	m := &testMember{
+		Member: Member{ID: id}, source: source, server: NewServer(source, time.Now, slog.New(slog.DiscardHandler), nil),
+	}
 	m.listen(t, "127.0.0.1:0")
 	t.Cleanup(m.stop)
 	return m
@@ -356,7 +360,8 @@ func (m *testMember) listen(t *testing.T, address string) {
 	require.NoError(t, err)
 	m.Address = l.Addr().String()
 	m.grpc = grpc.NewServer(
-		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(tenant.StreamInterceptor), grpc.WaitForHandlers(true),
+		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(tenant.StreamInterceptor),
+		grpc.WaitForHandlers(true),
 	)
 	m.server.Register(m.grpc)
 	served := m.grpc
@@ -407,7 +412,8 @@ func (c *testClient) counterValue(t *testing.T, name, outcome string) (sum float
 	require.NoError(t, err)
 	for _, f := range families {
 		for _, m := range f.GetMetric() {
-			if f.GetName() == "duramen_storegateway_client_"+name && (outcome == "" || m.GetLabel()[0].GetValue() == outcome) {
+			if f.GetName() == "duramen_storegateway_client_"+name &&
+				(outcome == "" || m.GetLabel()[0].GetValue() == outcome) {
 				sum += m.GetCounter().GetValue()
 			}
 		}

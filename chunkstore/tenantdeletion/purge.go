@@ -151,7 +151,8 @@ func (p *purge) finalize(ctx context.Context) error {
 		if err := WriteMark(ctx, p.bkt, p.tenant, NewMark(*m.TenantDeletion)); err != nil {
 			return err
 		}
-		p.log.Info("tenant deleted", "tenant", p.tenant, "blocks", m.TenantDeletion.Blocks, "bytes", m.TenantDeletion.Bytes)
+		p.log.Info("tenant deleted", "tenant", p.tenant, "blocks", m.TenantDeletion.Blocks,
+			"bytes", m.TenantDeletion.Bytes)
 	}
 
 	if len(m.Blocks) > 0 {

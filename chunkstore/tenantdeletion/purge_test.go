@@ -256,7 +256,8 @@ func TestReadForeignMarks(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, counted.Ops(), 1, "unchanged marks must not be read again")
 	w.at = w.at.Add(time.Second)
-	require.NoError(t, WriteMark(ctx, w.inner, "a", NewMark(manifest.TenantDeletion{RequestedAt: 5000, FinishedAt: 6500})))
+	require.NoError(t, WriteMark(ctx, w.inner, "a",
+		NewMark(manifest.TenantDeletion{RequestedAt: 5000, FinishedAt: 6500})))
 	marks, err = cache.Refresh(ctx)
 	require.NoError(t, err)
 	a := marks["a"]

@@ -95,7 +95,9 @@ func (it *chunkIterator) Next() bool {
 		it.current = it.chunks.At()
 		span := tombstones.Interval{Mint: it.current.MinTime, Maxt: it.current.MaxTime}
 		switch {
-		case !slices.ContainsFunc(it.deleted, func(gap tombstones.Interval) bool { return gap.Mint <= span.Maxt && span.Mint <= gap.Maxt }):
+		case !slices.ContainsFunc(it.deleted, func(gap tombstones.Interval) bool {
+			return gap.Mint <= span.Maxt && span.Mint <= gap.Maxt
+		}):
 			return true
 		case !span.IsSubrange(it.deleted):
 			it.encoded = reencodeWithout(it.current, it.deleted)

@@ -165,7 +165,9 @@ func TestCounterResetHintsAfterDeletedSamples(t *testing.T) {
 		parts = append(parts, part)
 	}
 	hints := func(ds ...manifest.Deletion) (out []histogram.CounterResetHint) {
-		set := set(t, ds...).FilterChunks(&singleSeriesSet{ChunkSeries: storage.NewListChunkSeriesFromSamples(lset, parts...)})
+		set := set(t, ds...).FilterChunks(&singleSeriesSet{
+			ChunkSeries: storage.NewListChunkSeriesFromSamples(lset, parts...),
+		})
 		require.True(t, set.Next())
 		it := samplemerge.Samples(set.At(), 0, 99).Iterator(nil)
 		for it.Next() != chunkenc.ValNone {
@@ -177,7 +179,8 @@ func TestCounterResetHintsAfterDeletedSamples(t *testing.T) {
 	}
 	const not, unknown = histogram.NotCounterReset, histogram.UnknownCounterReset
 	require.Equal(t, []histogram.CounterResetHint{unknown, unknown, not}, hints(deletion(1, 10, 11, "up")))
-	require.Equal(t, []histogram.CounterResetHint{unknown, unknown, not, not}, hints(deletion(1, 12, 12, "up")), "the deleted sample was not a counter reset")
+	require.Equal(t, []histogram.CounterResetHint{unknown, unknown, not, not}, hints(deletion(1, 12, 12, "up")),
+		"the deleted sample was not a counter reset")
 }
 
 func TestCostIncludesDeletedSamples(t *testing.T) {

@@ -52,7 +52,8 @@ func New(deletions []manifest.Deletion) (*Set, error) {
 		for _, text := range deletions[i].Selectors {
 			matchers, err := p.ParseMetricSelector(text)
 			if err != nil {
-				return nil, errkind.New(errkind.Corrupt, "parse selector %q of deletion %d: %w", text, deletions[i].ID, err)
+				return nil, errkind.New(errkind.Corrupt, "parse selector %q of deletion %d: %w",
+					text, deletions[i].ID, err)
 			}
 			selectors = append(selectors, selector{i, matchers})
 		}
@@ -149,7 +150,8 @@ func (s *Set) SelectorsOf(series []labels.Labels) (out [][]*labels.Matcher) {
 	for _, lset := range series {
 		s.forEachMatch(lset, func(i int) {
 			matchers := s.selectors[i].matchers
-			if !seen[i] && !slices.ContainsFunc(out, func(other []*labels.Matcher) bool { return equal(matchers, other) }) {
+			if !seen[i] && !slices.ContainsFunc(out,
+				func(other []*labels.Matcher) bool { return equal(matchers, other) }) {
 				out = append(out, matchers)
 			}
 			seen[i] = true

@@ -50,7 +50,8 @@ func TestIntervals(t *testing.T) {
 		}
 		require.Equal(t, want, got, lset)
 	}
-	require.Equal(t, tombstones.Intervals{{Mint: 60, Maxt: 60}}, s.InRange(60, 70).Intervals(labels.FromStrings("job", "a", "instance", "2")))
+	require.Equal(t, tombstones.Intervals{{Mint: 60, Maxt: 60}},
+		s.InRange(60, 70).Intervals(labels.FromStrings("job", "a", "instance", "2")))
 }
 
 func TestSubsets(t *testing.T) {
@@ -59,7 +60,8 @@ func TestSubsets(t *testing.T) {
 	require.Nil(t, s.InRange(21, 29))
 	lset := labels.FromStrings("__name__", "a")
 	require.Len(t, s.InRange(20, 20).SelectorsOf([]labels.Labels{lset}), 1)
-	require.Len(t, s.SelectorsOf([]labels.Labels{lset, labels.FromStrings("__name__", "c")}), 2, "the duplicate selector must be returned once")
+	require.Len(t, s.SelectorsOf([]labels.Labels{lset, labels.FromStrings("__name__", "c")}), 2,
+		"the duplicate selector must be returned once")
 	require.Equal(t, tombstones.Intervals{{Mint: 30, Maxt: 40}}, s.InRange(21, 30).Intervals(lset))
 
 	id := ulid.ULID{0, 0, 0, 0, 0, 1}
@@ -120,7 +122,8 @@ func TestIndexedMatchingEqualsLinearScan(t *testing.T) {
 			for i := range ds {
 				want = want || matched[i] && ds[i].MinTime <= at && at <= ds[i].MaxTime
 			}
-			require.Equal(t, want, tombstones.Interval{Mint: at, Maxt: at}.IsSubrange(gaps), "%v at %d of %v", lset, at, ds)
+			require.Equal(t, want, tombstones.Interval{Mint: at, Maxt: at}.IsSubrange(gaps),
+				"%v at %d of %v", lset, at, ds)
 		}
 	}
 }
@@ -130,7 +133,8 @@ func unrelatedDeletions(t testing.TB) (s *Set, lset labels.Labels) {
 	t.Helper()
 	var ds []manifest.Deletion
 	for id := range uint64(1000) {
-		ds = append(ds, deletion(id+1, 0, 10, fmt.Sprintf(`metric_%d{job="a"}`, id), fmt.Sprintf(`{__name__=~"other_%d|more_%d"}`, id, id)))
+		ds = append(ds, deletion(id+1, 0, 10, fmt.Sprintf(`metric_%d{job="a"}`, id),
+			fmt.Sprintf(`{__name__=~"other_%d|more_%d"}`, id, id)))
 	}
 	return set(t, ds...), labels.FromStrings("__name__", "other", "job", "a", "instance", "x")
 }

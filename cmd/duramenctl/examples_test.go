@@ -51,7 +51,8 @@ func TestDocumentedExamplesParse(t *testing.T) {
 			args := splitArgs(substitution.ReplaceAllString(call, "1"))
 			ran := false
 			var errs strings.Builder
-			code := cli.Main(t.Context(), withStubbedRun(root(), &ran), args, cli.Env{Stdout: io.Discard, Stderr: &errs})
+			code := cli.Main(t.Context(), withStubbedRun(root(), &ran), args,
+				cli.Env{Stdout: io.Discard, Stderr: &errs})
 			require.Equal(t, cli.ExitOK, code, "%s: %s", line, errs.String())
 			require.True(t, ran, line)
 			n++

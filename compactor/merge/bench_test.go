@@ -19,7 +19,8 @@ func BenchmarkDeletions(b *testing.B) {
 	w := &fixture{series: make([][]blockgen.Series, inputs)}
 	chunk := floats(b, []int64{0, 1000}, []float64{1, 2})
 	for i := range series {
-		lset := labels.FromStrings(labels.MetricName, fmt.Sprintf("metric_%03d", i/(series/metrics)), "pod", fmt.Sprintf("%06d", i))
+		lset := labels.FromStrings(labels.MetricName, fmt.Sprintf("metric_%03d", i/(series/metrics)),
+			"pod", fmt.Sprintf("%06d", i))
 		for k := range inputs {
 			w.series[k] = append(w.series[k], blockgen.Series{Labels: lset, Chunks: []blockgen.Chunk{chunk}})
 		}
@@ -33,7 +34,10 @@ func BenchmarkDeletions(b *testing.B) {
 		b.Run(fmt.Sprint(deletions), func(b *testing.B) {
 			for id := range deletions {
 				w.deletions = append(w.deletions, manifest.Deletion{
-					ID: id + 1, Selectors: []string{fmt.Sprintf(`metric_%03d{pod=~".*7"}`, id)}, MinTime: 500, MaxTime: math.MaxInt64,
+					ID:        id + 1,
+					Selectors: []string{fmt.Sprintf(`metric_%03d{pod=~".*7"}`, id)},
+					MinTime:   500,
+					MaxTime:   math.MaxInt64,
 					CreatedAt: math.MaxInt64,
 				})
 			}

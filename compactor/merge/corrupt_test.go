@@ -125,7 +125,8 @@ func TestEachOperationFails(t *testing.T) {
 				require.ErrorIs(t, err, context.Canceled)
 			}
 			_, seen := inner.Stat(t.Context(), block.Key(tenantID, j.ULID, block.MetaName))
-			if ops[n].Key != block.Key(tenantID, j.ULID, block.MetaName) || ops[n].Method == "Put" && fault == faultbucket.Before {
+			if ops[n].Key != block.Key(tenantID, j.ULID, block.MetaName) ||
+				ops[n].Method == "Put" && fault == faultbucket.Before {
 				require.ErrorIs(t, seen, bucket.ErrNotFound, "%s of %+v", fault, ops[n])
 			}
 		}

@@ -135,7 +135,8 @@ func (m *merger) decodeChunk(p *inputChunk) (err error) {
 	for typ := it.Next(); typ != chunkenc.ValNone; typ = it.Next() {
 		s := timedValue{t: it.AtT()}
 		if n > 0 && s.t <= last || s.t < p.MinTime || s.t > p.MaxTime {
-			return p.in.corruptChunk(p.Chunk, errors.New("chunk samples are out of order or outside the time range in the index"))
+			return p.in.corruptChunk(p.Chunk,
+				errors.New("chunk samples are out of order or outside the time range in the index"))
 		}
 		if last, n = s.t, n+1; typ == chunkenc.ValFloat {
 			_, v := it.At()
@@ -250,7 +251,8 @@ func verifyTimes(metas []chunks.Meta, times []timedValue, it chunkenc.Iterator) 
 			return err
 		}
 		if n == first || times[first].t != c.MinTime || times[n-1].t != c.MaxTime || n-first != c.Chunk.NumSamples() {
-			return fmt.Errorf("chunk metadata (%d samples from %d to %d) does not match the chunk's samples", c.Chunk.NumSamples(), c.MinTime, c.MaxTime)
+			return fmt.Errorf("chunk metadata (%d samples from %d to %d) does not match the chunk's samples",
+				c.Chunk.NumSamples(), c.MinTime, c.MaxTime)
 		}
 	}
 	if n != len(times) {

@@ -198,7 +198,8 @@ func (in *input) advanceSalvage() error {
 		}
 	})
 	if len(in.refs) != 2*s.Labels.Len() {
-		return errkind.New(errkind.Unavailable, "series %s of the corrupt block has labels that an earlier read of the block did not return", s.Labels)
+		return errkind.New(errkind.Unavailable,
+			"series %s of the corrupt block has labels that an earlier read of the block did not return", s.Labels)
 	}
 	in.count()
 	return nil
@@ -252,7 +253,8 @@ func (in *input) record(c blockreader.Chunk) (blockreader.Record, error) {
 		return in.records[slices.Index(in.list, c)], nil
 	}
 	if c.Segment > len(in.chunks.Files) {
-		return blockreader.Record{}, in.corruption(block.SegmentName(c.Segment), -1, "chunk segment is referenced by the index but missing")
+		return blockreader.Record{}, in.corruption(block.SegmentName(c.Segment), -1,
+			"chunk segment is referenced by the index but missing")
 	}
 	r, err := in.chunks.Files[c.Segment-1].Record(c.Offset)
 	if err != nil {

@@ -102,7 +102,11 @@ func TestDeletedLabelsAreRemoved(t *testing.T) {
 		require.NoError(t, err)
 	}
 	w.deletions = []manifest.Deletion{{
-		ID: 1, Selectors: []string{`{customer="secret"}`}, MinTime: math.MinInt64, MaxTime: math.MaxInt64, CreatedAt: math.MaxInt64,
+		ID:        1,
+		Selectors: []string{`{customer="secret"}`},
+		MinTime:   math.MinInt64,
+		MaxTime:   math.MaxInt64,
+		CreatedAt: math.MaxInt64,
 	}}
 	want, _ := w.naive(t)
 	bkt, j := w.put(t), w.job(1)
@@ -174,9 +178,15 @@ func TestCounterResetHints(t *testing.T) {
 	unknown, not := chunkenc.UnknownCounterReset, chunkenc.NotCounterReset
 	w := &fixture{series: [][]blockgen.Series{
 		{{Labels: lset, Chunks: []blockgen.Chunk{
-			chunk(10, chunkenc.CounterReset, 0), chunk(20, not, 0), chunk(40, not, 0), chunk(60, chunkenc.GaugeType, histogram.GaugeType),
+			chunk(10, chunkenc.CounterReset, 0), chunk(20, not, 0), chunk(40, not, 0),
+			chunk(60, chunkenc.GaugeType, histogram.GaugeType),
 		}}},
-		{{Labels: lset, Chunks: []blockgen.Chunk{chunk(30, not, 0), chunk(50, chunkenc.GaugeType, histogram.GaugeType)}}},
+		{
+			{
+				Labels: lset,
+				Chunks: []blockgen.Chunk{chunk(30, not, 0), chunk(50, chunkenc.GaugeType, histogram.GaugeType)},
+			},
+		},
 	}}
 	for i, s := range w.series {
 		b, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(5000, uint64(i)), MaxTime: 100}, s) //nolint:gosec // small
@@ -208,7 +218,11 @@ func TestStartTimestamps(t *testing.T) {
 			app.Append(ts-7, ts, float64(ts))
 		}
 		return blockgen.Chunk{
-			MinTime: times[0], MaxTime: times[len(times)-1], Encoding: c.Encoding(), Data: c.Bytes(), Samples: len(times),
+			MinTime:  times[0],
+			MaxTime:  times[len(times)-1],
+			Encoding: c.Encoding(),
+			Data:     c.Bytes(),
+			Samples:  len(times),
 		}
 	}
 	w := &fixture{series: [][]blockgen.Series{

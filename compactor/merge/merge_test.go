@@ -115,15 +115,18 @@ func (w *fixture) naive(t testing.TB) (map[string][]comparableSample, uint64) {
 				require.NoError(t, err)
 				hide := func(ts int64) bool {
 					for _, d := range w.deletions {
-						if d.ID > w.blocks[i].Entry.DeletedThrough && ts >= d.MinTime && ts <= d.MaxTime && matchesDeletion(t, &d, s.Labels) {
+						if d.ID > w.blocks[i].Entry.DeletedThrough && ts >= d.MinTime && ts <= d.MaxTime &&
+							matchesDeletion(t, &d, s.Labels) {
 							return true
 						}
 					}
 					return false
 				}
-				parts = append(parts, &storage.SeriesEntry{Lset: s.Labels, SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
-					return &filterIterator{ch.Iterator(nil), hide}
-				}})
+				parts = append(parts, &storage.SeriesEntry{
+					Lset: s.Labels, SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
+						return &filterIterator{ch.Iterator(nil), hide}
+					},
+				})
 			}
 			sources[s.Labels.String()] = append(sources[s.Labels.String()], samplemerge.Series(parts...))
 		}

@@ -213,7 +213,8 @@ func (m *merger) copyIdentical(p []inputChunk) (bool, error) {
 		if p[i].record, err = p[i].in.record(p[i].Chunk); err != nil {
 			return false, err
 		}
-		if p[i].MinTime != first.MinTime || p[i].MaxTime != first.MaxTime || string(p[i].record.All) != string(first.record.All) {
+		if p[i].MinTime != first.MinTime || p[i].MaxTime != first.MaxTime ||
+			string(p[i].record.All) != string(first.record.All) {
 			return false, nil
 		}
 	}

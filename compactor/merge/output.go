@@ -266,7 +266,9 @@ func (o *output) putFile(name string) error {
 	sum := xxhash.New()
 	err = o.put(name, func() io.Reader {
 		sum.Reset()
-		return &block.CountingReader{Reader: io.TeeReader(io.NewSectionReader(f, 0, size), sum), Count: o.progress.addWritten}
+		return &block.CountingReader{
+			Reader: io.TeeReader(io.NewSectionReader(f, 0, size), sum), Count: o.progress.addWritten,
+		}
 	}, size)
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
@@ -330,7 +332,8 @@ func (j *run) check(meta []byte, expected blockTotals) (reasons []string, err er
 		return nil, errkind.Transient(err)
 	}
 	if found := (blockTotals{sum.Series, sum.Chunks, sum.Samples(), sum.Sum}); found != expected {
-		reasons = append(reasons, fmt.Sprintf("output block totals (series, chunks, samples, checksum) are %v, expected %v", found, expected))
+		reasons = append(reasons,
+			fmt.Sprintf("output block totals (series, chunks, samples, checksum) are %v, expected %v", found, expected))
 	}
 	if len(reasons) == 0 && sum.DirectoryBytes != j.out.seriesIndex.DirectoryBytes {
 		reasons = append(reasons, "series index of the output is missing or unreadable")
@@ -369,9 +372,10 @@ func (j *run) inspect(inputs ...*input) error {
 		}
 		var found error
 		o := blockcheck.Options{Read: j.progress.addVerified}
-		_, err := blockcheck.Check(j.ctx, blockcheck.InBucket(j.bkt, j.tenant, in.ULID), in.ULID, o, func(f blockcheck.Fault) {
-			found = cmp.Or(found, in.corruption(f.File, f.Offset, "%s", f))
-		})
+		_, err := blockcheck.Check(j.ctx, blockcheck.InBucket(j.bkt, j.tenant, in.ULID), in.ULID,
+			o, func(f blockcheck.Fault) {
+				found = cmp.Or(found, in.corruption(f.File, f.Offset, "%s", f))
+			})
 		if err = cmp.Or(errkind.Transient(err), found); err != nil {
 			return err
 		}

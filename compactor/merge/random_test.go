@@ -32,8 +32,12 @@ func TestRandomBlocks(t *testing.T) {
 	}
 	if testseed.Rounds(40) >= 100 {
 		for name, n := range map[string]uint64{
-			"deleted": sum.Deleted, "conflicts": sum.Conflicts, "duplicates": sum.Duplicates, "copied": sum.ChunksCopied,
-			"encoded": sum.ChunksEncoded, "dropped": sum.ChunksDropped,
+			"deleted":    sum.Deleted,
+			"conflicts":  sum.Conflicts,
+			"duplicates": sum.Duplicates,
+			"copied":     sum.ChunksCopied,
+			"encoded":    sum.ChunksEncoded,
+			"dropped":    sum.ChunksDropped,
 		} {
 			require.NotZero(t, n, name)
 		}
@@ -118,6 +122,10 @@ func randomChunk(t testing.TB, r *rand.Rand, mint, maxt int64) blockgen.Chunk {
 		app.Append(0, ts, float64(r.IntN(3)))
 	}
 	return blockgen.Chunk{
-		MinTime: sorted[0], MaxTime: sorted[len(sorted)-1], Encoding: chunkenc.EncXOR, Data: c.Bytes(), Samples: len(sorted),
+		MinTime:  sorted[0],
+		MaxTime:  sorted[len(sorted)-1],
+		Encoding: chunkenc.EncXOR,
+		Data:     c.Bytes(),
+		Samples:  len(sorted),
 	}
 }

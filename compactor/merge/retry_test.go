@@ -100,7 +100,10 @@ func TestRetryBudget(t *testing.T) {
 			p := retrier{time.Now()}
 			time.Sleep(worked)
 			began, tries := time.Now(), 0
-			err := p.retry(t.Context(), func() error { tries++; return errkind.Wrap(errkind.Unavailable, io.ErrUnexpectedEOF) })
+			err := p.retry(t.Context(), func() error {
+				tries++
+				return errkind.Wrap(errkind.Unavailable, io.ErrUnexpectedEOF)
+			})
 			require.ErrorIs(t, err, io.ErrUnexpectedEOF)
 			took := time.Since(began)
 			require.LessOrEqual(t, took, limit)
@@ -108,7 +111,8 @@ func TestRetryBudget(t *testing.T) {
 			require.LessOrEqual(t, tries, 1+10+int(limit/maxBackoff))
 			require.NoError(t, t.Context().Err())
 			tries = 0
-			require.ErrorIs(t, p.retry(t.Context(), func() error { tries++; return bucket.ErrNotFound }), bucket.ErrNotFound)
+			require.ErrorIs(t, p.retry(t.Context(), func() error { tries++; return bucket.ErrNotFound }),
+				bucket.ErrNotFound)
 			require.Equal(t, 1, tries, "a not-found error is not retried")
 		})
 	}

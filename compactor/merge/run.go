@@ -242,7 +242,8 @@ func (j *run) account(r *Result) error {
 			continue
 		}
 		if in.Series != in.seriesRead || in.Chunks != in.chunksRead || in.Samples != in.samplesUsed {
-			return in.corruption(block.MetaName, -1, "manifest lists %d series, %d chunks and %d samples, but the block has %d, %d and %d",
+			return in.corruption(block.MetaName, -1,
+				"manifest lists %d series, %d chunks and %d samples, but the block has %d, %d and %d",
 				in.Series, in.Chunks, in.Samples, in.seriesRead, in.chunksRead, in.samplesUsed)
 		}
 	}

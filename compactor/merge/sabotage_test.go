@@ -59,7 +59,11 @@ func floats(t testing.TB, times []int64, values []float64) blockgen.Chunk {
 		app.Append(0, ts, values[i])
 	}
 	return blockgen.Chunk{
-		MinTime: times[0], MaxTime: times[len(times)-1], Encoding: chunkenc.EncXOR, Data: c.Bytes(), Samples: len(times),
+		MinTime:  times[0],
+		MaxTime:  times[len(times)-1],
+		Encoding: chunkenc.EncXOR,
+		Data:     c.Bytes(),
+		Samples:  len(times),
 	}
 }
 
@@ -143,46 +147,58 @@ func TestVerificationDetectsEveryLoss(t *testing.T) {
 	}
 	var held *blockreader.Record
 	for name, sabotage := range map[string]func(*merger){
-		"a sample of a chunk that is copied":  func(m *merger) { m.out = &faultySink{sink: m.out, onChunk: dropSample(1)} },
-		"a sample of a chunk that is encoded": func(m *merger) { m.out = &faultySink{sink: m.out, onChunk: dropSample(7)} },
+		"a sample of a chunk that is copied": func(m *merger) {
+			m.out = &faultySink{sink: m.out, onChunk: dropSample(1)}
+		},
+		"a sample of a chunk that is encoded": func(m *merger) {
+			m.out = &faultySink{sink: m.out, onChunk: dropSample(7)}
+		},
 		"a value": func(m *merger) {
-			m.out = &faultySink{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
-				if k == 4 {
-					r = reencode(r, func(s []chunkSample) []chunkSample { s[3].v++; return s })
-				}
-				return next.chunk(r, mint, maxt)
-			}}
+			m.out = &faultySink{
+				sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
+					if k == 4 {
+						r = reencode(r, func(s []chunkSample) []chunkSample { s[3].v++; return s })
+					}
+					return next.chunk(r, mint, maxt)
+				},
+			}
 		},
 		"a chunk": func(m *merger) {
-			m.out = &faultySink{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
-				if k == 4 {
-					return nil
-				}
-				return next.chunk(r, mint, maxt)
-			}}
+			m.out = &faultySink{
+				sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
+					if k == 4 {
+						return nil
+					}
+					return next.chunk(r, mint, maxt)
+				},
+			}
 		},
 		"chunks change places within a series": func(m *merger) {
-			m.out = &faultySink{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
-				if k == 1 {
-					held = &blockreader.Record{All: append([]byte(nil), r.All...), Body: r.Body}
-					return nil
-				}
-				if k == 2 {
-					return errors.Join(next.chunk(r, mint, maxt), next.chunk(*held, 0, 900))
-				}
-				return next.chunk(r, mint, maxt)
-			}}
+			m.out = &faultySink{
+				sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
+					if k == 1 {
+						held = &blockreader.Record{All: append([]byte(nil), r.All...), Body: r.Body}
+						return nil
+					}
+					if k == 2 {
+						return errors.Join(next.chunk(r, mint, maxt), next.chunk(*held, 0, 900))
+					}
+					return next.chunk(r, mint, maxt)
+				},
+			}
 		},
 		"chunks change places between series": func(m *merger) {
-			m.out = &faultySink{sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
-				if k == 1 {
-					held = &blockreader.Record{All: append([]byte(nil), r.All...), Body: r.Body}
-				}
-				if k == 3 {
-					r = *held
-				}
-				return next.chunk(r, mint, maxt)
-			}}
+			m.out = &faultySink{
+				sink: m.out, onChunk: func(k int, r blockreader.Record, mint, maxt int64, next sink) error {
+					if k == 1 {
+						held = &blockreader.Record{All: append([]byte(nil), r.All...), Body: r.Body}
+					}
+					if k == 3 {
+						r = *held
+					}
+					return next.chunk(r, mint, maxt)
+				},
+			}
 		},
 		"a series": func(m *merger) {
 			m.out = &faultySink{

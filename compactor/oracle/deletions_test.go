@@ -42,7 +42,10 @@ func (w *fixture) deleteSome(t testing.TB, r *rand.Rand) func(series string, at 
 	mint := firstDay + r.Int64N(2*day)
 	maxt := min(now, mint+r.Int64N(day))
 	_, err := w.owner.Delete(t.Context(), tenantID, manifest.Deletion{
-		Selectors: []string{fmt.Sprintf("{%q=%q}", pair.Name, pair.Value)}, MinTime: mint, MaxTime: maxt, CreatedAt: now,
+		Selectors: []string{fmt.Sprintf("{%q=%q}", pair.Name, pair.Value)},
+		MinTime:   mint,
+		MaxTime:   maxt,
+		CreatedAt: now,
 	})
 	require.NoError(t, err)
 	return func(series string, at int64) bool {
@@ -59,7 +62,9 @@ func TestDeletedSamplesAreGone(t *testing.T) {
 		defer w.close()
 		p := w.start(t, w.bkt, "a")
 		defer p.stop(t)
-		blocks := blockgen.ReplicatedOptions{Start: firstDay, Replicas: 1 + r.IntN(3), Series: 2 + r.IntN(6), Universe: r.Uint64()}
+		blocks := blockgen.ReplicatedOptions{
+			Start: firstDay, Replicas: 1 + r.IntN(3), Series: 2 + r.IntN(6), Universe: r.Uint64(),
+		}
 		var deleted []func(series string, at int64) bool
 		for _, wait := range []time.Duration{0, 30 * time.Hour, 9 * 24 * time.Hour} {
 			w.clock.advance(wait)
@@ -128,7 +133,8 @@ func TestRetentionRemovesOnlyExpiredBlocks(t *testing.T) {
 			for i := range m.Blocks {
 				require.Greater(t, m.Blocks[i].MaxTime, oldest, "seed %d", seed)
 			}
-			w.requireSamples(t, m, nil, oldest, w.sent.without(func(_ string, at int64) bool { return at < oldest }), seed)
+			w.requireSamples(t, m, nil, oldest,
+				w.sent.without(func(_ string, at int64) bool { return at < oldest }), seed)
 		}
 	})
 }
@@ -139,7 +145,8 @@ func TestClockJumpRemovesNoSamples(t *testing.T) {
 	w := newFixture(t, 4)
 	defer w.close()
 	w.retention, w.grace = 720*time.Hour, 72*time.Hour
-	w.putSlots(t, rand.New(rand.NewPCG(1, 7)), blockgen.ReplicatedOptions{Start: firstDay, Count: 12, Replicas: 2, Series: 3, Universe: 1})
+	w.putSlots(t, rand.New(rand.NewPCG(1, 7)),
+		blockgen.ReplicatedOptions{Start: firstDay, Count: 12, Replicas: 2, Series: 3, Universe: 1})
 	scan := func(p *process) {
 		_, err := p.Run(t.Context(), tenantID, true)
 		require.NoError(t, err)

@@ -118,7 +118,8 @@ func (w *fixture) compactAll(ctx context.Context, p *process) error {
 func operationFixture(t testing.TB) *fixture {
 	t.Helper()
 	w := newFixture(t, 2)
-	w.putSlots(t, rand.New(rand.NewPCG(4, 4)), blockgen.ReplicatedOptions{Start: firstDay, Count: 2, Replicas: 3, Series: 4})
+	w.putSlots(t, rand.New(rand.NewPCG(4, 4)),
+		blockgen.ReplicatedOptions{Start: firstDay, Count: 2, Replicas: 3, Series: 4})
 	return w
 }
 

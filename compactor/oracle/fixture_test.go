@@ -74,13 +74,15 @@ type fixture struct {
 // after firstDay.
 func newFixture(t testing.TB, days int) *fixture {
 	t.Helper()
-	w := &fixture{clock: &clock{t: time.UnixMilli(firstDay + int64(days)*day)}, sent: ledger{}, lsets: map[string]labels.Labels{}}
+	w := &fixture{
+		clock: &clock{t: time.UnixMilli(firstDay + int64(days)*day)}, sent: ledger{}, lsets: map[string]labels.Labels{},
+	}
 	w.bkt = bucket.NewInMemoryWithClock(w.clock.now)
 	w.owner = manifest.NewOwner(w.bkt, w.clock.now, nopLog, nil)
 	sidecars := indexbuild.New(indexbuild.Config{Dir: tempDir(t)}, w.bkt, nil, w.clock.now, nopLog, nil)
 	cfg := reader.Config{ParallelBlocks: 4} // No caches, so that a deleted object causes a read error.
-	local, err := reader.NewBucketSource(cfg, sidecars.Bucket(), sidecars, nil, budget.NewPool(budget.PoolConfig{Bytes: 32 << 20}, nil),
-		noLimits{}, nopLog, nil)
+	local, err := reader.NewBucketSource(cfg, sidecars.Bucket(), sidecars, nil,
+		budget.NewPool(budget.PoolConfig{Bytes: 32 << 20}, nil), noLimits{}, nopLog, nil)
 	require.NoError(t, err)
 	w.reads = reader.New(local)
 	w.close = func() {
@@ -150,11 +152,15 @@ func (w *fixture) start(t testing.TB, bkt bucket.Bucket, name string) *process {
 	t.Helper()
 	owner := manifest.NewOwner(bkt, w.clock.now, nopLog, nil)
 	cfg := compactor.Config{
-		Dir: tempDir(t), Writer: manifest.CompactorWriter + name, Concurrency: 2, MaxIndexBytes: plan.DefaultMaxIndexBytes,
+		Dir:           tempDir(t),
+		Writer:        manifest.CompactorWriter + name,
+		Concurrency:   2,
+		MaxIndexBytes: plan.DefaultMaxIndexBytes,
 	}
 	c, err := compactor.New(cfg, bkt, owner, limits{w: w}, singleProcess{w.clock}, w.clock.now, nopLog, nil)
 	require.NoError(t, err)
-	r, err := reconcile.New(reconcile.Config{DeletionDelay: 2 * time.Hour, BucketIndex: true}, bkt, owner, w.clock.now, nopLog, nil)
+	r, err := reconcile.New(reconcile.Config{DeletionDelay: 2 * time.Hour, BucketIndex: true}, bkt, owner,
+		w.clock.now, nopLog, nil)
 	require.NoError(t, err)
 	p := &process{c, r, c.Service()}
 	require.NoError(t, p.service.Start(context.Background()))

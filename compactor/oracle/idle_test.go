@@ -35,7 +35,10 @@ func TestIdleTenantsCostLittle(t *testing.T) {
 		day := before().UnixMilli() / day * day
 		for i := range run {
 			b, err := blockgen.Build(blockgen.Options{
-				ULID: blockgen.ULID(day, uint64(i)), MinTime: day, MaxTime: day + blockgen.BlockRange, SeriesIndex: true,
+				ULID:        blockgen.ULID(day, uint64(i)),
+				MinTime:     day,
+				MaxTime:     day + blockgen.BlockRange,
+				SeriesIndex: true,
 			}, nil)
 			require.NoError(t, err)
 			tenantID := fmt.Sprint("tenant-", i)
@@ -74,7 +77,8 @@ func TestIdleTenantsCostLittle(t *testing.T) {
 				}
 			}
 			total := fixed + each*tenants/run
-			t.Logf("day %d: %.1f requests per tenant and %d fixed, %d in total for %d tenants", day+1, float64(each)/run, fixed, total, tenants)
+			t.Logf("day %d: %.1f requests per tenant and %d fixed, %d in total for %d tenants",
+				day+1, float64(each)/run, fixed, total, tenants)
 			require.LessOrEqual(t, total, maxRequests)
 		}
 		require.NoError(t, compacting.Stop())

@@ -21,7 +21,8 @@ func TestTwoOwners(t *testing.T) {
 		r := rand.New(rand.NewPCG(seed, 2))
 		w := newFixture(t, 2)
 		defer w.close()
-		w.putSlots(t, r, blockgen.ReplicatedOptions{Start: firstDay, Count: 1 + r.IntN(4), Replicas: 3, Series: 1 + r.IntN(4)})
+		w.putSlots(t, r,
+			blockgen.ReplicatedOptions{Start: firstDay, Count: 1 + r.IntN(4), Replicas: 3, Series: 1 + r.IntN(4)})
 		if len(w.newest(t).Blocks) == 0 {
 			return // no series made it into a block
 		}

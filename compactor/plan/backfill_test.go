@@ -19,7 +19,10 @@ func backfill(t *testing.T, gap time.Duration, replicas int, hasBase, dontWait b
 	t.Helper()
 	s := &stream{
 		simulation: &simulation{
-			t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli() + 10*dayLength, rng: rand.New(rand.NewPCG(7, 6)),
+			t:   t,
+			m:   &manifest.Manifest{Tenant: "t"},
+			now: t0.UnixMilli() + 10*dayLength,
+			rng: rand.New(rand.NewPCG(7, 6)),
 		},
 		limits:  Limits{OutOfOrderTimeWindow: 3 * time.Hour, Replicas: replicas, DontWait: dontWait},
 		content: map[ulid.ULID]part{}, jobs: map[Kind]int{},
@@ -28,7 +31,12 @@ func backfill(t *testing.T, gap time.Duration, replicas int, hasBase, dontWait b
 	if hasBase {
 		s.stored += 12 * perSlot
 		s.ship(manifest.Block{
-			MinTime: day, MaxTime: day + dayLength, Level: 3, Samples: 12 * perSlot, Writer: "compactor/x", AddedAt: day + dayLength,
+			MinTime: day,
+			MaxTime: day + dayLength,
+			Level:   3,
+			Samples: 12 * perSlot,
+			Writer:  "compactor/x",
+			AddedAt: day + dayLength,
 		})
 		s.content[s.m.Blocks[0].ULID] = part{"before", 12 * perSlot}
 	}
@@ -59,13 +67,15 @@ func backfill(t *testing.T, gap time.Duration, replicas int, hasBase, dontWait b
 // or faster, is compacted once. The number of overlapping blocks must stay as low as in normal
 // operation.
 func TestBackfillIsWrittenOnce(t *testing.T) {
-	for _, gap := range []time.Duration{time.Minute, 10 * time.Minute, 45 * time.Minute, 110 * time.Minute, 3 * time.Hour} {
+	for _, gap := range []time.Duration{
+		time.Minute, 10 * time.Minute, 45 * time.Minute, 110 * time.Minute, 3 * time.Hour,
+	} {
 		for _, replicas := range []int{1, 3} {
 			for _, hasBase := range []bool{false, true} {
 				before, _ := backfill(t, gap, replicas, hasBase, true)
 				after, overlap := backfill(t, gap, replicas, hasBase, false)
-				t.Logf("one range per %v, %d replicas, existing block: %-5v write amplification %.2f, %.2f without waiting, at most %d overlapping blocks",
-					gap, replicas, hasBase, after, before, overlap)
+				t.Logf("one range per %v, %d replicas, existing block: %-5v write amplification %.2f, %.2f without "+
+					"waiting, at most %d overlapping blocks", gap, replicas, hasBase, after, before, overlap)
 				require.LessOrEqual(t, overlap, lateOverlaps)
 				require.LessOrEqual(t, after, before)
 				if gap < time.Hour {

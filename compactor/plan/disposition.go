@@ -98,7 +98,11 @@ func (p *planner) pending(b *manifest.Block, ofDay int) Disposition {
 	case p.complete(day, window) && ofDay == 1:
 		return Disposition{State: DispositionDone, Reason: "the day has no other block to compact this block with"}
 	case p.complete(day, window):
-		return Disposition{State: DispositionWaiting, Reason: "the day received late samples; compacted once no more have arrived for a while or, if they are few, at the latest a week after the day ended"}
+		return Disposition{
+			State: DispositionWaiting,
+			Reason: "the day received late samples; compacted once no more have arrived for a while or, if they are " +
+				"few, at the latest a week after the day ended",
+		}
 	case p.limits.Replicas > 1 && slot.contains(b.MinTime, b.MaxTime) && !p.complete(slot, 0):
 		return Disposition{
 			State: DispositionWaiting, Reason: "compacted once all ingesters have uploaded this two-hour range",

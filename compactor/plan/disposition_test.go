@@ -36,9 +36,11 @@ func TestDispositions(t *testing.T) {
 	require.Equal(t, DispositionWaiting, fates[base.String()].State)
 	require.Contains(t, fates[late.String()].Reason, "late samples")
 	require.Equal(t, DispositionWaiting, fates[forDay.String()].State)
-	require.Equal(t, t0.Add((48+3+2)*time.Hour).UnixMilli(), fates[forDay.String()].By, "end of the day, plus out-of-order window, plus two hours for uploads")
+	require.Equal(t, t0.Add((48+3+2)*time.Hour).UnixMilli(), fates[forDay.String()].By,
+		"end of the day, plus out-of-order window, plus two hours for uploads")
 	require.Len(t, p.Jobs, 1)
-	require.Equal(t, Disposition{State: DispositionPlanned, Reason: p.Jobs[0].Reason, Job: p.Jobs[0].ID}, fates[first.String()])
+	require.Equal(t, Disposition{State: DispositionPlanned, Reason: p.Jobs[0].Reason, Job: p.Jobs[0].ID},
+		fates[first.String()])
 	require.Equal(t, fates[first.String()], fates[second.String()])
 	require.Equal(t, t0.Add(32*time.Hour).UnixMilli(), fates[open.String()].By)
 

@@ -126,7 +126,9 @@ func TestPrintedPlans(t *testing.T) {
 				w.replicas(30, func(b *manifest.Block) { b.Chunks = 2 << 30 })
 			},
 			limits: func(w *fixture, l *Limits) {
-				l.Excluded = map[ulid.ULID]string{w.m.Blocks[3].ULID: "block is corrupt; repair is waiting for the bucket"}
+				l.Excluded = map[ulid.ULID]string{
+					w.m.Blocks[3].ULID: "block is corrupt; repair is waiting for the bucket",
+				}
 				l.Failed = map[string]string{w.at(33, 32).Jobs[2].ID: "samples would have been lost"}
 			},
 		},
@@ -145,7 +147,9 @@ func TestPrintedPlans(t *testing.T) {
 		"doomed": {now: 31, shipped: 30, build: func(w *fixture) {
 			w.add(0, 24, wholeDay)
 			w.replicas(24)
-			w.m.TenantDeletion = &manifest.TenantDeletion{RequestedAt: t0.UnixMilli(), GraceUntil: t0.UnixMilli() + dayLength}
+			w.m.TenantDeletion = &manifest.TenantDeletion{
+				RequestedAt: t0.UnixMilli(), GraceUntil: t0.UnixMilli() + dayLength,
+			}
 		}},
 		"retention": {
 			now: 24 * 30, shipped: 24 * 30, build: func(w *fixture) {

@@ -63,7 +63,10 @@ func (p *planner) skipReason(j *Job) (Reason, string) {
 		return SkipFailed, fmt.Sprintf("job %s: %s", j.ID, detail)
 	}
 	if limit := p.limits.MaxIndexBytes; j.EstimatedIndexBytes > limit {
-		return SkipOversized, fmt.Sprintf("the index of the compacted block would be about %s, which exceeds the limit of %s; reduce the tenant's number of series or raise compactor.max_index_bytes", unitfmt.Bytes(j.EstimatedIndexBytes), unitfmt.Bytes(limit))
+		return SkipOversized,
+			fmt.Sprintf("the index of the compacted block would be about %s, which exceeds the limit of %s; reduce "+
+				"the tenant's number of series or raise compactor.max_index_bytes",
+				unitfmt.Bytes(j.EstimatedIndexBytes), unitfmt.Bytes(limit))
 	}
 	return "", ""
 }
@@ -166,7 +169,8 @@ func (p *planner) rewriteDue(b *manifest.Block, deletions []manifest.Deletion) b
 	if slot := aligned(b.MinTime, rangeLength); slot.contains(b.MinTime, b.MaxTime) && !p.complete(slot, 0) {
 		return false
 	}
-	return slices.ContainsFunc(deletions, func(d manifest.Deletion) bool { return saturatingAdd(d.CreatedAt, delay) <= p.now })
+	return slices.ContainsFunc(deletions,
+		func(d manifest.Deletion) bool { return saturatingAdd(d.CreatedAt, delay) <= p.now })
 }
 
 // foreignQuiet is how long compaction stays paused after a foreign compactor (Cortex, Mimir or
@@ -181,8 +185,10 @@ func (p *planner) yieldToForeign() {
 	merged := p.newestForeignBlock()
 	if merged != nil {
 		at := ulid.Time(merged.ULID.Time()).UTC()
-		p.skip(SkipForeignCompactor, fmt.Sprintf("another program's compactor wrote block %s at %s; compaction is paused: stop the other compactor, and compaction resumes at %s", merged.ULID, at.Format(time.RFC3339),
-			at.Add(foreignQuiet).Format(time.RFC3339)), true, merged)
+		p.skip(SkipForeignCompactor,
+			fmt.Sprintf("another program's compactor wrote block %s at %s; compaction is paused: stop the other "+
+				"compactor, and compaction resumes at %s", merged.ULID, at.Format(time.RFC3339),
+				at.Add(foreignQuiet).Format(time.RFC3339)), true, merged)
 	}
 
 	deleted := false
@@ -190,8 +196,10 @@ func (p *planner) yieldToForeign() {
 		b := &p.manifest.Blocks[i]
 		if detail, is := p.limits.Foreign[b.ULID]; is {
 			deleted = true
-			p.skip(SkipForeignCompactor, "another program deletes a block whose samples are in no other block: "+detail+"; compaction is "+
-				"paused: stop that program, then delete its deletion mark or restore the block; compaction resumes 24h later", true, b)
+			p.skip(SkipForeignCompactor,
+				"another program deletes a block whose samples are in no other block: "+detail+
+					"; compaction is paused: stop that program, then delete its deletion mark or restore the block; "+
+					"compaction resumes 24h later", true, b)
 			p.hold(b)
 		}
 	}
@@ -242,7 +250,8 @@ func (p *planner) newestForeignBlock() (youngest *manifest.Block) {
 
 	for _, b := range candidates {
 		ofOurs := func(source ulid.ULID) bool { _, is := known[source]; return is }
-		if (youngest == nil || b.ULID.Compare(youngest.ULID) > 0) && (begun < b.ULID.Time() || slices.ContainsFunc(b.Sources, ofOurs)) {
+		if (youngest == nil || b.ULID.Compare(youngest.ULID) > 0) &&
+			(begun < b.ULID.Time() || slices.ContainsFunc(b.Sources, ofOurs)) {
 			youngest = b
 		}
 	}

@@ -268,11 +268,13 @@ const textRows = 20
 // skipped blocks, the next jobs, and the unfinished ranges that have no job. Skips that need
 // operator action are marked with "!".
 func (p *Plan) Text(b *strings.Builder) {
-	fmt.Fprintf(b, "tenant %s, manifest version %d: %d blocks, at %s\n", p.Tenant, p.Version, p.Blocks, formatTime(p.Now))
+	fmt.Fprintf(b, "tenant %s, manifest version %d: %d blocks, at %s\n",
+		p.Tenant, p.Version, p.Blocks, formatTime(p.Now))
 	if p.OldestUncompacted == 0 {
 		b.WriteString("no ranges are due for compaction\n")
 	} else {
-		fmt.Fprintf(b, "ranges due for compaction: %d, the oldest since %s (%v)\n", p.Uncompacted(), formatTime(p.OldestUncompacted), p.Age().Round(time.Minute))
+		fmt.Fprintf(b, "ranges due for compaction: %d, the oldest since %s (%v)\n",
+			p.Uncompacted(), formatTime(p.OldestUncompacted), p.Age().Round(time.Minute))
 	}
 	WriteSkips(b, p.Skips)
 	p.writeJobs(b)
@@ -291,7 +293,8 @@ func WriteSkips(b *strings.Builder, skips []Skip) {
 		if s.Blocking {
 			mark = "!"
 		}
-		fmt.Fprintf(b, "%s %s, %s, %s: %s\n", mark, s.Reason, formatRange(s.MinTime, s.MaxTime), formatBlockCount(len(s.Blocks)), s.Detail)
+		fmt.Fprintf(b, "%s %s, %s, %s: %s\n",
+			mark, s.Reason, formatRange(s.MinTime, s.MaxTime), formatBlockCount(len(s.Blocks)), s.Detail)
 	}
 }
 
@@ -304,8 +307,9 @@ func (p *Plan) writeJobs(b *strings.Builder) {
 	t := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	for i := range p.Jobs[:min(len(p.Jobs), textRows)] {
 		j := &p.Jobs[i]
-		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s\t%s\n", j.Kind, formatRange(j.MinTime, j.MaxTime)+formatGroup(j.Labels, j.Shard),
-			formatBlockCount(len(j.Blocks)), unitfmt.Count(int64(j.InputSamples)), unitfmt.Bytes(j.InputBytes), j.Reason)
+		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s\t%s\n",
+			j.Kind, formatRange(j.MinTime, j.MaxTime)+formatGroup(j.Labels, j.Shard), formatBlockCount(len(j.Blocks)),
+			unitfmt.Count(int64(j.InputSamples)), unitfmt.Bytes(j.InputBytes), j.Reason)
 	}
 	_ = t.Flush() // Writing to memory cannot fail.
 	p.writeOmitted(b, len(p.Jobs))
@@ -336,8 +340,9 @@ func (p *Plan) writeRanges(b *strings.Builder) {
 		if s.Since != 0 {
 			since = "  due since " + formatTime(s.Since)
 		}
-		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s%s\n", s.State, formatRange(s.MinTime, s.MaxTime)+formatGroup(s.Labels, s.Shard),
-			formatBlockCount(s.Blocks), unitfmt.Count(int64(s.Samples)), unitfmt.Bytes(s.Bytes), since)
+		fmt.Fprintf(t, "  %s\t%s\t%s\t%s samples\t%s%s\n",
+			s.State, formatRange(s.MinTime, s.MaxTime)+formatGroup(s.Labels, s.Shard), formatBlockCount(s.Blocks),
+			unitfmt.Count(int64(s.Samples)), unitfmt.Bytes(s.Bytes), since)
 	}
 	_ = t.Flush() // Writing to memory cannot fail.
 	p.writeOmitted(b, len(shown))

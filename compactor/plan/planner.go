@@ -27,7 +27,8 @@ func Make(m *manifest.Manifest, now time.Time, l Limits) *Plan {
 	}
 
 	if d := m.TenantDeletion; d != nil && d.FinishedAt == 0 && len(m.Blocks) > 0 {
-		p.skip(SkipTenantDeletion, "the tenant is marked for deletion; its blocks stay unchanged while the deletion can be canceled",
+		p.skip(SkipTenantDeletion,
+			"the tenant is marked for deletion; its blocks stay unchanged while the deletion can be canceled",
 			false, p.blocks()...)
 	} else {
 		for _, g := range p.group() {
@@ -94,7 +95,8 @@ func (p *planner) exclude(b *manifest.Block, day span) bool {
 	why, excluded := p.limits.Excluded[b.ULID]
 	switch {
 	case b.NoCompact != "":
-		detail := "marked no-compact: " + b.NoCompact + "; the blocks stay unchanged until no-compact-mark.json is deleted"
+		detail := "marked no-compact: " + b.NoCompact +
+			"; the blocks stay unchanged until no-compact-mark.json is deleted"
 		if len(p.manifest.DeletionsOf(b)) > 0 {
 			detail += "; deleted samples also stay in them, hidden from queries"
 		}
@@ -103,9 +105,11 @@ func (p *planner) exclude(b *manifest.Block, day span) bool {
 		p.skip(SkipExcluded, why, true, b)
 		p.hold(b)
 	case p.expires(max(day.maxt, b.MaxTime)):
-		p.skip(SkipExpiring, fmt.Sprintf("the blocks expire soon under the retention of %v", duration.Text(p.limits.Retention)), false, b)
+		p.skip(SkipExpiring, fmt.Sprintf("the blocks expire soon under the retention of %v",
+			duration.Text(p.limits.Retention)), false, b)
 	case !day.contains(b.MinTime, b.MaxTime):
-		p.skip(SkipSpansDays, "the blocks were written by another program and span more than one day; they stay unchanged", false, b)
+		p.skip(SkipSpansDays,
+			"the blocks were written by another program and span more than one day; they stay unchanged", false, b)
 	default:
 		return false
 	}
@@ -203,7 +207,8 @@ func (p *planner) forceRanges(g *group, since int64) bool {
 		if len(blocks) > 1 {
 			p.addWork(&work{
 				kind: KindRange, inputs: blocks, since: since,
-				reason: fmt.Sprintf("the day has %d blocks, too many for one job; two-hour ranges are compacted first", len(g.blocks)),
+				reason: fmt.Sprintf("the day has %d blocks, too many for one job; two-hour ranges are compacted first",
+					len(g.blocks)),
 			}, slot, blocks)
 		}
 	}
@@ -267,7 +272,9 @@ func (p *planner) skip(reason Reason, detail string, blocking bool, blocks ...*m
 	key := skipKey{reason, detail}
 	s, ok := p.skips[key]
 	if !ok {
-		s = &Skip{Reason: reason, Detail: detail, Blocking: blocking, MinTime: blocks[0].MinTime, MaxTime: blocks[0].MaxTime}
+		s = &Skip{
+			Reason: reason, Detail: detail, Blocking: blocking, MinTime: blocks[0].MinTime, MaxTime: blocks[0].MaxTime,
+		}
 		p.skips[key] = s
 	}
 	for _, b := range blocks {

@@ -45,8 +45,10 @@ func (w *fixture) add(from, to float64, change ...func(*manifest.Block)) ulid.UL
 // hours after t0.
 func (w *fixture) at(now, shipped float64, change ...func(*Limits)) *Plan {
 	l := Limits{
-		ShippedUpTo: t0.Add(time.Duration(shipped * float64(time.Hour))).UnixMilli(), OutOfOrderTimeWindow: 3 * time.Hour,
-		Replicas: 3, RewriteDelay: DefaultRewriteDelay,
+		ShippedUpTo:          t0.Add(time.Duration(shipped * float64(time.Hour))).UnixMilli(),
+		OutOfOrderTimeWindow: 3 * time.Hour,
+		Replicas:             3,
+		RewriteDelay:         DefaultRewriteDelay,
 	}
 	for _, c := range change {
 		c(&l)

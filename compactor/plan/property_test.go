@@ -21,7 +21,12 @@ func (s *simulation) randomBlock() manifest.Block {
 	r := s.rng
 	slot := aligned(s.now-r.Int64N(10*dayLength), rangeLength)
 	b := manifest.Block{
-		MinTime: slot.mint, MaxTime: slot.maxt, Level: 1, Samples: r.Uint64N(1e6), Series: r.Uint64N(1e4), Writer: "ingester/a",
+		MinTime: slot.mint,
+		MaxTime: slot.maxt,
+		Level:   1,
+		Samples: r.Uint64N(1e6),
+		Series:  r.Uint64N(1e4),
+		Writer:  "ingester/a",
 		AddedAt: slot.maxt + r.Int64N(dayLength),
 	}
 	b.Chunks = b.Samples / 120
@@ -121,7 +126,9 @@ type dayGroup struct {
 // blocks in the manifest must not affect the plan.
 func TestPlanningTerminates(t *testing.T) {
 	for seed := range testseed.Each(t, 400) {
-		s := &simulation{t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli(), rng: rand.New(rand.NewPCG(seed, 6))}
+		s := &simulation{
+			t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli(), rng: rand.New(rand.NewPCG(seed, 6)),
+		}
 		for range 1 + s.rng.IntN(60) {
 			s.ship(s.randomBlock())
 		}
@@ -135,7 +142,9 @@ func TestPlanningTerminates(t *testing.T) {
 			if seed%16 == 0 {
 				want, err := json.Marshal(p)
 				require.NoError(t, err)
-				s.rng.Shuffle(len(s.m.Blocks), func(i, k int) { s.m.Blocks[i], s.m.Blocks[k] = s.m.Blocks[k], s.m.Blocks[i] })
+				s.rng.Shuffle(len(s.m.Blocks), func(i, k int) {
+					s.m.Blocks[i], s.m.Blocks[k] = s.m.Blocks[k], s.m.Blocks[i]
+				})
 				got, err := json.Marshal(Make(s.m, time.UnixMilli(s.now), limits))
 				require.NoError(t, err)
 				s.must(string(want) == string(got), "seed %d: the plan depends on the order of blocks", seed)
@@ -162,7 +171,8 @@ func TestPlanningTerminates(t *testing.T) {
 		for i := range s.m.Blocks {
 			b := &s.m.Blocks[i]
 			day := aligned(b.MinTime, dayLength)
-			if key := (dayGroup{day.mint, groupKey{labelsKey(b.Labels), b.Shard}}); b.NoCompact == "" && day.contains(b.MinTime, b.MaxTime) &&
+			if key := (dayGroup{day.mint, groupKey{labelsKey(b.Labels), b.Shard}}); b.NoCompact == "" &&
+				day.contains(b.MinTime, b.MaxTime) &&
 				saturatingAdd(day.maxt, lateFinalDelay) < s.now {
 				s.must(days[key] == ulid.ULID{}, "seed %d: two blocks of a day", seed)
 				days[key] = b.ULID

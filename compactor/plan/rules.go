@@ -119,7 +119,8 @@ func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Bloc
 	if dayComplete {
 		since, some := thresholdTime(late, base.Samples/lateModerateDivisor)
 		if since = max(since, saturatingAdd(base.AddedAt, lateWait)); some && p.now >= since {
-			return all(since, "late data exceeds 1/%d of block %s, which is at least a day old", lateModerateDivisor, base.ULID)
+			return all(since, "late data exceeds 1/%d of block %s, which is at least a day old",
+				lateModerateDivisor, base.ULID)
 		}
 		since = max(saturatingAdd(s.maxt, lateFinalDelay), saturatingAdd(max(newest, base.AddedAt), lateWait))
 		if p.now >= since {

@@ -127,10 +127,13 @@ func TestForeignCompactor(t *testing.T) {
 			w.add(0, 2, merged)
 			w.add(2, 4, func(b *manifest.Block) { b.Level, b.Writer = 3, "duramenctl" })
 		}, false},
-		"not compacted": {func(w *fixture) { w.add(0, 2, merged); w.add(2, 4, func(b *manifest.Block) { b.Writer = "" }) }, false},
-		"after ours":    {func(w *fixture) { w.add(0, 2, merged); w.add(2, 4, foreign) }, true},
-		"before ours":   {func(w *fixture) { w.add(0, 2, foreign); w.add(2, 4, merged) }, false},
-		"a day ago":     {func(w *fixture) { w.add(-30, -28, merged); w.add(-26, -24, foreign) }, false},
+		"not compacted": {func(w *fixture) {
+			w.add(0, 2, merged)
+			w.add(2, 4, func(b *manifest.Block) { b.Writer = "" })
+		}, false},
+		"after ours":  {func(w *fixture) { w.add(0, 2, merged); w.add(2, 4, foreign) }, true},
+		"before ours": {func(w *fixture) { w.add(0, 2, foreign); w.add(2, 4, merged) }, false},
+		"a day ago":   {func(w *fixture) { w.add(-30, -28, merged); w.add(-26, -24, foreign) }, false},
 		"made from a removed block": {func(w *fixture) {
 			id := ulid.MustNew(1, nil)
 			w.m.Removed = append(w.m.Removed, manifest.RemovedBlock{ULID: id})
@@ -247,7 +250,8 @@ func TestDeletionsAreApplied(t *testing.T) {
 	require.Equal(t, []ulid.ULID{open}, p.Jobs[2].Blocks)
 
 	w.m.Deletions[0].Urgent = true
-	require.Equal(t, []Kind{KindRange, KindRewrite, KindRewrite}, kinds(w.at(7, 6)), "an urgent deletion is applied immediately")
+	require.Equal(t, []Kind{KindRange, KindRewrite, KindRewrite}, kinds(w.at(7, 6)),
+		"an urgent deletion is applied immediately")
 	w.m.Deletions[0].Urgent = false
 
 	before := p.Jobs[0].ID

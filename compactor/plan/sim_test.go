@@ -71,13 +71,15 @@ func (s *simulation) check(p *Plan) {
 			taken[id] = struct{}{}
 			s.must(!twice, "%s is an input of two jobs", id)
 			b := listed[id]
-			s.must(b != nil && b.ULID == j.Inputs[k].ULID && b.Samples == j.Inputs[k].Samples, "input %s is not listed", id)
+			s.must(b != nil && b.ULID == j.Inputs[k].ULID && b.Samples == j.Inputs[k].Samples,
+				"input %s is not listed", id)
 			s.checkInput(j, b)
 		}
 	}
 	for _, k := range p.Skips {
 		s.must(k.Detail != "" && slices.Contains(Reasons(), k.Reason), "skip %v", k)
-		s.must(k.Reason != SkipForeignCompactor || len(p.Jobs) == 0, "the plan has jobs although a foreign compactor is active")
+		s.must(k.Reason != SkipForeignCompactor || len(p.Jobs) == 0,
+			"the plan has jobs although a foreign compactor is active")
 	}
 	s.must(merges == 0 || p.OldestUncompacted != 0, "the plan has merges but no backlog")
 	s.must(p.OldestUncompacted == 0 || p.Uncompacted() > 0, "the plan has a backlog but no uncompacted range")
@@ -95,7 +97,8 @@ func (s *simulation) checkJob(j *Job) {
 
 func (s *simulation) checkInput(j *Job, b *manifest.Block) {
 	s.must(b.NoCompact == "", "%s is not to be compacted", b.ULID)
-	s.must(labelsKey(j.Labels) == labelsKey(b.Labels) && j.Shard == b.Shard, "%s does not belong into job %v", b.ULID, j)
+	s.must(labelsKey(j.Labels) == labelsKey(b.Labels) && j.Shard == b.Shard,
+		"%s does not belong into job %v", b.ULID, j)
 	s.must(j.MinTime <= b.MinTime && b.MaxTime <= j.MaxTime, "%s reaches beyond job %v", b.ULID, j)
 	for _, d := range s.m.DeletionsOf(b) {
 		named := slices.ContainsFunc(j.Deletions, func(x manifest.Deletion) bool { return x.ID == d.ID })
@@ -162,7 +165,11 @@ func (s *simulation) remaining() int {
 func (s *simulation) delete(mint, maxt int64) {
 	s.m.NextDeletion = max(1, s.m.NextDeletion)
 	s.m.Deletions = append(s.m.Deletions, manifest.Deletion{
-		ID: s.m.NextDeletion, Selectors: []string{`{a="b"}`}, MinTime: mint, MaxTime: min(maxt, s.now), CreatedAt: s.now,
+		ID:        s.m.NextDeletion,
+		Selectors: []string{`{a="b"}`},
+		MinTime:   mint,
+		MaxTime:   min(maxt, s.now),
+		CreatedAt: s.now,
 	})
 	s.m.NextDeletion++
 }

@@ -20,7 +20,9 @@ import (
 // inputs.
 func TestManifestAcceptsPlannedJobs(t *testing.T) {
 	for seed := range testseed.Each(t, 20) {
-		s := &simulation{t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli(), rng: rand.New(rand.NewPCG(seed, 7))}
+		s := &simulation{
+			t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli(), rng: rand.New(rand.NewPCG(seed, 7)),
+		}
 		bkt := bucket.NewInMemory()
 		for range 20 {
 			b := s.randomBlock()
@@ -40,7 +42,8 @@ func TestManifestAcceptsPlannedJobs(t *testing.T) {
 		data, err := manifest.Encode(s.m)
 		require.NoError(t, err)
 		require.NoError(t, bkt.PutIfAbsent(t.Context(), manifest.Key("t", 1), data))
-		owner := manifest.NewOwner(bkt, func() time.Time { return time.UnixMilli(s.now) }, slog.New(slog.DiscardHandler), nil)
+		owner := manifest.NewOwner(bkt, func() time.Time { return time.UnixMilli(s.now) },
+			slog.New(slog.DiscardHandler), nil)
 		for rounds := 0; ; rounds++ {
 			require.Less(t, rounds, 60)
 			m, err := owner.Refresh(t.Context(), "t")
@@ -54,8 +57,15 @@ func TestManifestAcceptsPlannedJobs(t *testing.T) {
 			for i := range p.Jobs {
 				j := &p.Jobs[i]
 				out := manifest.Block{
-					ULID: s.id(), MinTime: j.MinTime, MaxTime: j.MaxTime, Level: j.Level, Samples: j.InputSamples, Writer: "compactor/x",
-					Labels: j.Labels, Shard: j.Shard, DeletedThrough: j.DeletedThrough,
+					ULID:           s.id(),
+					MinTime:        j.MinTime,
+					MaxTime:        j.MaxTime,
+					Level:          j.Level,
+					Samples:        j.InputSamples,
+					Writer:         "compactor/x",
+					Labels:         j.Labels,
+					Shard:          j.Shard,
+					DeletedThrough: j.DeletedThrough,
 				}
 				for k := range j.Inputs {
 					out.Sources = append(out.Sources, j.Inputs[k].Sources...)

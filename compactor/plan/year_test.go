@@ -142,7 +142,9 @@ func TestStreamOfBlocks(t *testing.T) {
 				t: t, m: &manifest.Manifest{Tenant: "t"}, now: t0.UnixMilli(), rng: rand.New(rand.NewPCG(7, 6)),
 			},
 			limits: Limits{
-				OutOfOrderTimeWindow: 3 * time.Hour, Replicas: 3, Retention: time.Duration(tt.retention) * 24 * time.Hour,
+				OutOfOrderTimeWindow: 3 * time.Hour,
+				Replicas:             3,
+				Retention:            time.Duration(tt.retention) * 24 * time.Hour,
 			},
 			usual: tt.usual, content: map[ulid.ULID]part{}, jobs: map[Kind]int{},
 		}
@@ -155,10 +157,11 @@ func TestStreamOfBlocks(t *testing.T) {
 		}
 		days := float64(*streamDays)
 		amplification := 1 + float64(s.compacted)/float64(s.stored)
-		t.Logf("%d days, nothing late: %v, retention %d days: %d blocks shipped, at most %d listed, %d at the end; a sample is written %.2f times; "+
-			"jobs a day: %.1f ranges, %.2f days, %.2f late; the longest wait behind the end of a range %v",
-			*streamDays, tt.usual, tt.retention, len(s.content), s.maxBlocks, len(s.m.Blocks), amplification,
-			float64(s.jobs[KindRange])/days, float64(s.jobs[KindDay])/days, float64(s.jobs[KindLate])/days, s.wait)
+		t.Logf("%d days, nothing late: %v, retention %d days: %d blocks shipped, at most %d listed, %d at the end; a "+
+			"sample is written %.2f times; jobs a day: %.1f ranges, %.2f days, %.2f late; the longest wait behind "+
+			"the end of a range %v", *streamDays, tt.usual, tt.retention, len(s.content), s.maxBlocks, len(s.m.Blocks),
+			amplification, float64(s.jobs[KindRange])/days, float64(s.jobs[KindDay])/days,
+			float64(s.jobs[KindLate])/days, s.wait)
 		require.LessOrEqual(t, amplification, tt.amplification)
 		kept := *streamDays
 		if tt.retention > 0 {

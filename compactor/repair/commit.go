@@ -58,7 +58,9 @@ func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manife
 		}
 	}
 
-	change := manifest.Change{KeepUntil: map[ulid.ULID]int64{old: r.WrittenAt + cfg.CorruptBlockRetention.Milliseconds()}}
+	change := manifest.Change{
+		KeepUntil: map[ulid.ULID]int64{old: r.WrittenAt + cfg.CorruptBlockRetention.Milliseconds()},
+	}
 	if res.Empty {
 		change.Drop = []ulid.ULID{old}
 	} else {
@@ -109,7 +111,8 @@ func RewriteMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b manife
 
 	segments := block.SegmentsOf(files)
 	_, hasMeta := files[block.MetaName]
-	dataMissing := files[block.IndexName] == 0 || len(segments) != lastSegment(files) || len(segments) == 0 && b.Chunks > 0
+	dataMissing := files[block.IndexName] == 0 || len(segments) != lastSegment(files) ||
+		len(segments) == 0 && b.Chunks > 0
 	if hasMeta || dataMissing {
 		return false, nil
 	}

@@ -20,7 +20,8 @@ var keep = Config{CorruptBlockRetention: DefaultKeep}
 
 func (w *fixture) owner(t testing.TB) *manifest.Owner {
 	t.Helper()
-	o := manifest.NewOwner(w.bkt, func() time.Time { return time.UnixMilli(1_700_000_000_000) }, slog.New(slog.DiscardHandler), nil)
+	o := manifest.NewOwner(w.bkt, func() time.Time { return time.UnixMilli(1_700_000_000_000) },
+		slog.New(slog.DiscardHandler), nil)
 	_, err := o.Add(t.Context(), tenant, w.block.Entry)
 	require.NoError(t, err)
 	return o

@@ -36,7 +36,8 @@ func TestOneByte(t *testing.T) {
 				if _, ok := block.ParseSegmentName(f.Name); ok {
 					limit = 1
 				}
-				require.LessOrEqual(t, lost, limit, "seed %d, byte %d of %d of %s: %+v", seed, at, len(f.Data), f.Name, report)
+				require.LessOrEqual(t, lost, limit, "seed %d, byte %d of %d of %s: %+v",
+					seed, at, len(f.Data), f.Name, report)
 			}
 			w.replaceFiles(t, map[string][]byte{f.Name: f.Data})
 		}

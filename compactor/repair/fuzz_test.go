@@ -21,7 +21,11 @@ func FuzzIndex(f *testing.F) {
 	f.Fuzz(func(t *testing.T, index []byte) {
 		w.replaceFiles(t, map[string][]byte{block.IndexName: index})
 		b := &salvager{
-			ctx: t.Context(), bkt: w.bkt, tenant: tenant, entry: &w.block.Entry, files: map[string]int64{block.IndexName: int64(len(index))},
+			ctx:       t.Context(),
+			bkt:       w.bkt,
+			tenant:    tenant,
+			entry:     &w.block.Entry,
+			files:     map[string]int64{block.IndexName: int64(len(index))},
 			maxMemory: 1 << 30,
 		}
 		var last labels.Labels

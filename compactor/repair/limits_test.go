@@ -33,7 +33,8 @@ func TestRepairRespectsMemoryLimit(t *testing.T) {
 	w.corrupt(t)
 	w.replaceFiles(t, map[string][]byte{block.IndexName: w.file(t, block.IndexName)})
 	before := keys(t, w.bkt)
-	_, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir, MaxSymbolBytes: 3 * symbolBytes}}, w.bkt, w.request())
+	_, err := Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir, MaxSymbolBytes: 3 * symbolBytes}},
+		w.bkt, w.request())
 	var large *merge.TooLarge
 	require.ErrorAs(t, err, &large)
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err))

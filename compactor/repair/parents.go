@@ -131,9 +131,11 @@ func (j *job) write(ctx context.Context, res *Result) error {
 		var corrupt *merge.CorruptInput
 		switch {
 		case errors.As(err, &corrupt) && !corrupt.Unconfirmed && corrupt.ULID != j.Corrupt.ULID:
-			parents = slices.DeleteFunc(slices.Clone(parents), func(b manifest.Block) bool { return b.ULID == corrupt.ULID })
+			parents = slices.DeleteFunc(slices.Clone(parents),
+				func(b manifest.Block) bool { return b.ULID == corrupt.ULID })
 			continue
-		case err != nil && len(parents) > 0 && j.AcceptLoss && ctx.Err() == nil && errkind.Of(err) != errkind.Unavailable:
+		case err != nil && len(parents) > 0 && j.AcceptLoss && ctx.Err() == nil &&
+			errkind.Of(err) != errkind.Unavailable:
 			parents = nil // The merge may be too large. Keep at least the readable data.
 			continue
 		case err != nil:

@@ -90,7 +90,9 @@ func newMerged(t *testing.T, deletions ...string) *mergedFixture {
 	if m.NextDeletion > 0 {
 		job.DeletedThrough = m.NextDeletion - 1
 	}
-	fake := manifest.Block{MinTime: slot, MaxTime: slot + 7_200_000, Sources: []ulid.ULID{}, DeletedThrough: job.DeletedThrough}
+	fake := manifest.Block{
+		MinTime: slot, MaxTime: slot + 7_200_000, Sources: []ulid.ULID{}, DeletedThrough: job.DeletedThrough,
+	}
 	for i := range w.inputs {
 		fake.Sources = append(fake.Sources, w.inputs[i].ULID)
 		change.Replace = append(change.Replace, w.inputs[i].ULID)
@@ -129,7 +131,12 @@ func (w *mergedFixture) request() Request {
 	origins, err := FindParents(w.t.Context(), w.bkt, w.manifest(), &w.block, w.now.UnixMilli())
 	require.NoError(w.t, err)
 	return Request{
-		Tenant: tenant, Corrupt: w.block, Parents: origins, Writer: manifest.CompactorWriter + "test", ULID: w.ulid(), Now: w.now,
+		Tenant:  tenant,
+		Corrupt: w.block,
+		Parents: origins,
+		Writer:  manifest.CompactorWriter + "test",
+		ULID:    w.ulid(),
+		Now:     w.now,
 	}
 }
 
@@ -171,7 +178,8 @@ func (w *mergedFixture) commit(res *Result) (*manifest.Manifest, manifest.Block)
 	require.Equal(w.t, res.Block.ULID, b.ULID)
 	require.Equal(w.t, b.ULID.String(), res.Report.NewBlock)
 	require.Equal(w.t, w.block.Sources, b.Sources)
-	require.Equal(w.t, []int64{w.block.MinTime, w.block.MaxTime, int64(w.block.Level)}, []int64{b.MinTime, b.MaxTime, int64(b.Level)})
+	require.Equal(w.t, []int64{w.block.MinTime, w.block.MaxTime, int64(w.block.Level)},
+		[]int64{b.MinTime, b.MaxTime, int64(b.Level)})
 	require.Equal(w.t, w.block.DeletedThrough, b.DeletedThrough)
 	return m, b
 }
@@ -185,7 +193,8 @@ func TestRestoredFromItsInputs(t *testing.T) {
 			require.NoError(w.t, w.bkt.Delete(w.t.Context(), w.key(w.block.ULID, block.SegmentName(1))))
 		},
 		"index and sidecar": func(w *mergedFixture) {
-			require.NoError(w.t, w.bkt.Delete(w.t.Context(), w.key(w.block.ULID, block.IndexName), w.key(w.block.ULID, block.SeriesIndexName)))
+			require.NoError(w.t, w.bkt.Delete(w.t.Context(), w.key(w.block.ULID, block.IndexName),
+				w.key(w.block.ULID, block.SeriesIndexName)))
 		},
 		"everything": func(w *mergedFixture) { w.deleteBlock(w.block.ULID) },
 	} {
@@ -215,7 +224,8 @@ func TestRestoredFromOneInput(t *testing.T) {
 	w.deleteBlock(w.inputs[1].ULID)
 	data := w.get(w.block.ULID, block.SegmentName(1))
 	half := data[:len(data)/2]
-	require.NoError(t, w.bkt.Put(t.Context(), w.key(w.block.ULID, block.SegmentName(1)), newReader(half), int64(len(half))))
+	require.NoError(t, w.bkt.Put(t.Context(), w.key(w.block.ULID, block.SegmentName(1)), newReader(half),
+		int64(len(half))))
 
 	r := w.request()
 	require.Len(t, r.Parents.Inputs, 1)

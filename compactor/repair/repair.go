@@ -142,7 +142,12 @@ type job struct {
 func newJob(cfg Config, bkt bucket.Bucket, r Request) *job {
 	cfg.Merge.MaxSymbolBytes = cmp.Or(cfg.Merge.MaxSymbolBytes, merge.DefaultSymbolBytes)
 	return &job{Request: r, cfg: cfg, bkt: bkt, report: &Report{
-		Version: reportVersion, Tenant: r.Tenant, Block: r.Corrupt, Cause: r.Cause, Writer: r.Writer, WrittenAt: r.Now.UnixMilli(),
+		Version:   reportVersion,
+		Tenant:    r.Tenant,
+		Block:     r.Corrupt,
+		Cause:     r.Cause,
+		Writer:    r.Writer,
+		WrittenAt: r.Now.UnixMilli(),
 	}}
 }
 
@@ -185,7 +190,9 @@ func (j *job) check(ctx context.Context) (err error) {
 			r.addFault(f)
 		}
 		if own := m.ManifestBlock(0); !maps.Equal(own.Labels, d.Labels) || own.Shard != d.Shard {
-			r.addFault(blockcheck.Fault{File: block.MetaName, Offset: -1, Text: "external labels or shard differ from the manifest"})
+			r.addFault(blockcheck.Fault{
+				File: block.MetaName, Offset: -1, Text: "external labels or shard differ from the manifest",
+			})
 		}
 	}
 	slices.SortFunc(r.Files, func(a, b FileFaults) int { return cmp.Compare(a.File, b.File) })
@@ -261,6 +268,7 @@ func (j *job) remaining(yield func(merge.SalvagedSeries, error) bool) {
 // block.
 func (j *job) onlyMeta() bool {
 	r, d, e := j.report, &j.Corrupt, &j.expected
-	counted := d.Series+d.Chunks+d.Samples == 0 || d.Series == e.Series && d.Chunks == e.Chunks && d.Samples == e.Samples
+	counted := d.Series+d.Chunks+d.Samples == 0 ||
+		d.Series == e.Series && d.Chunks == e.Chunks && d.Samples == e.Samples
 	return counted && r.Lossless && len(r.Files) == 1 && r.hasFaults(block.MetaName)
 }

@@ -122,7 +122,8 @@ func (r *Report) LostRanges() (lost []manifest.LostRange) {
 	for _, x := range r.Ranges {
 		lost = append(lost, manifest.LostRange{
 			MinTime: x.MinTime, MaxTime: x.MaxTime,
-			Reason: fmt.Sprintf("block %s was corrupt and only partially repaired; its replicas may have the missing samples", r.Block.ULID),
+			Reason: fmt.Sprintf("block %s was corrupt and only partially repaired; its replicas may have the "+
+				"missing samples", r.Block.ULID),
 		})
 	}
 	return lost

@@ -178,7 +178,9 @@ func TestRewriteMeta(t *testing.T) {
 	require.NoError(t, block.Verify(t.Context(), w.bkt, tenant, w.block.Entry.ULID))
 
 	short := w.file(t, block.SegmentName(1))
-	w.replaceFiles(t, map[string][]byte{block.MetaName: nil, block.SegmentName(1): append(short, make([]byte, 20_000)...)})
+	w.replaceFiles(t, map[string][]byte{
+		block.MetaName: nil, block.SegmentName(1): append(short, make([]byte, 20_000)...),
+	})
 	healed, err = RewriteMeta(t.Context(), w.bkt, tenant, w.block.Entry)
 	require.NoError(t, err)
 	require.False(t, healed, "sizes differ")
@@ -266,7 +268,9 @@ func TestMiscountedEntry(t *testing.T) {
 				[]uint64{res.Block.Series, res.Block.Chunks, res.Block.Samples})
 
 			// Losses are also counted against the index.
-			w.replaceFiles(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader+5)})
+			w.replaceFiles(t, map[string][]byte{
+				block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader+5),
+			})
 			r.ULID[15]++
 			res, err = Run(t.Context(), Config{Merge: merge.Config{Scratch: w.dir}}, w.bkt, r)
 			require.NoError(t, err)
@@ -293,7 +297,8 @@ func TestRepeatedPassesAreIdentical(t *testing.T) {
 			MinTime: i * 3000, MaxTime: i*3000 + 2999, Encoding: c.Encoding(), Data: c.Bytes(), Samples: c.NumSamples(),
 		})
 	}
-	b, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(1, 1), MaxTime: 36_000, SegmentBytes: 150_000}, []blockgen.Series{s})
+	b, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(1, 1), MaxTime: 36_000, SegmentBytes: 150_000},
+		[]blockgen.Series{s})
 	require.NoError(t, err)
 	w := &fixture{bkt: bucket.NewInMemory(), block: b}
 	w.replaceFiles(t, map[string][]byte{block.SegmentName(1): flipped(w.file(t, block.SegmentName(1)), segmentHeader)})
@@ -313,7 +318,8 @@ func TestRepeatedPassesAreIdentical(t *testing.T) {
 	require.EqualValues(t, 12, j.read.Chunks)
 	segments := lastSegment(j.sum.Files)
 	require.Greater(t, segments, 1)
-	require.Equal(t, [2]int{segments + 2, segments + 2}, requests, "one request per file, and one for the corrupt chunk")
+	require.Equal(t, [2]int{segments + 2, segments + 2}, requests,
+		"one request per file, and one for the corrupt chunk")
 }
 
 // TestCorruptChunkLength checks that a chunk is recovered if only its length field, which no
@@ -344,7 +350,9 @@ func TestUnwritableScratch(t *testing.T) {
 func TestResetInALostChunk(t *testing.T) {
 	s := blockgen.Series{Labels: labels.FromStrings("a", "b")}
 	h := tsdbutil.GenerateTestHistogram(3)
-	for i, header := range []chunkenc.CounterResetHeader{chunkenc.UnknownCounterReset, chunkenc.CounterReset, chunkenc.NotCounterReset} {
+	for i, header := range []chunkenc.CounterResetHeader{
+		chunkenc.UnknownCounterReset, chunkenc.CounterReset, chunkenc.NotCounterReset,
+	} {
 		c := chunkenc.NewHistogramChunk()
 		app, err := c.Appender()
 		require.NoError(t, err)

@@ -89,8 +89,11 @@ func (w *fixture) replaceFiles(t testing.TB, files map[string][]byte) {
 
 func (w *fixture) request() Request {
 	return Request{
-		Tenant: tenant, Corrupt: w.block.Entry, Writer: manifest.CompactorWriter + "test", ULID: blockgen.ULID(1e12, 77),
-		Now: time.UnixMilli(1_700_000_000_000),
+		Tenant:  tenant,
+		Corrupt: w.block.Entry,
+		Writer:  manifest.CompactorWriter + "test",
+		ULID:    blockgen.ULID(1e12, 77),
+		Now:     time.UnixMilli(1_700_000_000_000),
 	}
 }
 

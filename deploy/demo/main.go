@@ -70,9 +70,14 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 	d := &demo{out: out}
 	f := flag.NewFlagSet("demo", flag.ContinueOnError)
 	f.StringVar(&d.binDir, "bin", root+"/bin", "Directory that contains the duramen and prometheus binaries.")
-	duramen := f.String("duramen", "127.0.0.1:9009", "Listen address of Duramen, as host:port. If the flag is not set and the default port is in use, a free port is chosen.")
-	prometheus := f.String("prometheus", "127.0.0.1:9090", "Listen address of Prometheus, as host:port. If the flag is not set and the default port is in use, a free port is chosen.")
-	f.StringVar(&d.dir, "dir", "", "Data directory, which is kept on exit. If empty, a temporary directory is used and removed on exit.")
+	duramen := f.String("duramen", "127.0.0.1:9009",
+		"Listen address of Duramen, as host:port. If the flag is not set and the default port is in use, a free "+
+			"port is chosen.")
+	prometheus := f.String("prometheus", "127.0.0.1:9090",
+		"Listen address of Prometheus, as host:port. If the flag is not set and the default port is in use, a free "+
+			"port is chosen.")
+	f.StringVar(&d.dir, "dir", "",
+		"Data directory, which is kept on exit. If empty, a temporary directory is used and removed on exit.")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
@@ -131,7 +136,9 @@ func ensureFreeAddress(address *string, server string, explicit bool, out io.Wri
 
 // launch starts both servers and loads the example data. It waits until a query returns the samples
 // that Prometheus scraped, and then prints usage instructions.
-func (d *demo) launch(ctx context.Context, cancelDemo context.CancelCauseFunc, root, duramen, prometheus, dirNote string) error {
+func (d *demo) launch(
+	ctx context.Context, cancelDemo context.CancelCauseFunc, root, duramen, prometheus, dirNote string,
+) error {
 	running := ctx
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -174,8 +181,8 @@ func (d *demo) launch(ctx context.Context, cancelDemo context.CancelCauseFunc, r
 		return err
 	}
 	fmt.Fprintln(d.out, "Starting Prometheus and waiting for its first samples …")
-	scraper, err := d.spec("prometheus", prometheus, "/-/ready", "--config.file="+config, "--web.listen-address="+prometheus,
-		"--storage.tsdb.path="+filepath.Join(d.dir, "prometheus", "data"),
+	scraper, err := d.spec("prometheus", prometheus, "/-/ready", "--config.file="+config,
+		"--web.listen-address="+prometheus, "--storage.tsdb.path="+filepath.Join(d.dir, "prometheus", "data"),
 		"--enable-feature=exemplar-storage", "--storage.remote.flush-deadline=5s")
 	if err != nil {
 		return err
@@ -191,7 +198,8 @@ func (d *demo) launch(ctx context.Context, cancelDemo context.CancelCauseFunc, r
 	for strings.Count(resp.Body, `,"1"]`) < 2 { // until up is 1 for both targets
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("wait for samples from both scrape targets: %w; last response: %s", context.Cause(ctx), resp.Body)
+			return fmt.Errorf("wait for samples from both scrape targets: %w; last response: %s",
+				context.Cause(ctx), resp.Body)
 		case <-time.After(pollInterval):
 			resp, _ = c.Get(ctx, query)
 		}
@@ -225,8 +233,13 @@ Press Ctrl-C to stop both servers.
 // does not receive the terminal's Ctrl-C, because Prometheus must be stopped before Duramen.
 func (d *demo) spec(name, address, ready string, args ...string) (process.Spec, error) {
 	spec := process.Spec{
-		Name: name, Binary: filepath.Join(d.binDir, name), Dir: filepath.Join(d.dir, name), URL: "http://" + address, Ready: ready,
-		Args: args, OwnGroup: true,
+		Name:     name,
+		Binary:   filepath.Join(d.binDir, name),
+		Dir:      filepath.Join(d.dir, name),
+		URL:      "http://" + address,
+		Ready:    ready,
+		Args:     args,
+		OwnGroup: true,
 	}
 	if _, err := os.Stat(spec.Binary); err != nil {
 		return spec, fmt.Errorf("%w: run `make demo` to build it", err)

@@ -19,7 +19,9 @@ type scenarioWriter struct {
 
 func newScenarioWriter(url string, now time.Time) *scenarioWriter {
 	begin := now.Add(-24 * time.Hour)
-	return &scenarioWriter{url: url, scenario: shop.Scenario{Begin: begin, IncidentStart: now.Add(-25 * time.Minute)}, written: begin}
+	return &scenarioWriter{
+		url: url, scenario: shop.Scenario{Begin: begin, IncidentStart: now.Add(-25 * time.Minute)}, written: begin,
+	}
 }
 
 // write sends the unwritten samples before until for both tenants, with one sample per series and

@@ -19,7 +19,8 @@ func TestSelfMonitoringAlertsOmitOnlyDuramenDown(t *testing.T) {
 			require.NoError(t, err, rule.Alert)
 			for _, selector := range parser.ExtractSelectors(expr) {
 				for _, matcher := range selector {
-					require.NotEqual(t, "up", matcher.Value, "%s cannot fire in self-monitoring, where up is always 1 or absent", rule.Alert)
+					require.NotEqual(t, "up", matcher.Value,
+						"%s cannot fire in self-monitoring, where up is always 1 or absent", rule.Alert)
 				}
 			}
 		}

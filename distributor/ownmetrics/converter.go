@@ -33,7 +33,9 @@ type converter struct {
 
 func newConverter(job, instance string) *converter {
 	target := remotewrite.AppendLabel(nil, model.JobLabel, job)
-	return &converter{target: remotewrite.AppendLabel(target, model.InstanceLabel, instance), lastSeen: map[string]*int64{}}
+	return &converter{
+		target: remotewrite.AppendLabel(target, model.InstanceLabel, instance), lastSeen: map[string]*int64{},
+	}
 }
 
 func (s *converter) begin(r *remotewrite.Request, at int64) {

@@ -56,12 +56,14 @@ type writer struct {
 // write path behind d must stop later. instance returns the value of the instance label. It is
 // called once, when the service starts running.
 func New(
-	gatherer prometheus.Gatherer, d *distributor.Distributor, instance func() string, log *slog.Logger, reg prometheus.Registerer,
+	gatherer prometheus.Gatherer, d *distributor.Distributor, instance func() string, log *slog.Logger,
+	reg prometheus.Registerer,
 ) *service.Service {
 	w := &writer{gatherer: gatherer, distributor: d, instance: instance, log: log}
 	w.failures = promauto.With(reg).NewCounter(prometheus.CounterOpts{
 		Name: "duramen_self_monitoring_failures_total",
-		Help: "Total number of self-monitoring scrapes that could not be gathered or written completely. An increase only means gaps in the self-monitoring data. The log has the cause.",
+		Help: "Total number of self-monitoring scrapes that could not be gathered or written completely. An increase " +
+			"only means gaps in the self-monitoring data. The log has the cause.",
 	})
 	return service.NewService("own metrics", service.Phases{Running: w.running})
 }
@@ -100,7 +102,8 @@ func (w *writer) scrape(ctx context.Context, at time.Time) {
 		}
 		scraped := w.series.samples
 		w.series.add(gauge("up", "1 while the process is running.", 1))
-		w.series.add(gauge("scrape_duration_seconds", "Time in seconds that it took to gather the metrics.", took.Seconds()))
+		w.series.add(gauge("scrape_duration_seconds",
+			"Time in seconds that it took to gather the metrics.", took.Seconds()))
 		w.series.add(gauge("scrape_samples_scraped", "Number of samples gathered.", float64(scraped)))
 	}))
 
@@ -152,6 +155,9 @@ func (w *writer) write(ctx context.Context, at time.Time, add func()) error {
 
 func gauge(name, help string, value float64) *dto.MetricFamily {
 	return &dto.MetricFamily{
-		Name: &name, Help: &help, Type: dto.MetricType_GAUGE.Enum(), Metric: []*dto.Metric{{Gauge: &dto.Gauge{Value: &value}}},
+		Name:   &name,
+		Help:   &help,
+		Type:   dto.MetricType_GAUGE.Enum(),
+		Metric: []*dto.Metric{{Gauge: &dto.Gauge{Value: &value}}},
 	}
 }

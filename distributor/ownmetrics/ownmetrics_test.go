@@ -66,7 +66,9 @@ func (s *store) Push(_ context.Context, id string, b *ingesterapi.Batch, r *inge
 
 // newTest returns a fake store and an unstarted service that writes the metrics from gatherer to
 // it.
-func newTest(t *testing.T, gatherer prometheus.Gatherer, log io.Writer, reg prometheus.Registerer) (*store, *service.Service) {
+func newTest(
+	t *testing.T, gatherer prometheus.Gatherer, log io.Writer, reg prometheus.Registerer,
+) (*store, *service.Service) {
 	t.Helper()
 	var cfg tenant.LimitsConfig
 	cfg.RegisterFlags(flag.NewFlagSet("", flag.ContinueOnError))
@@ -84,15 +86,19 @@ func newTest(t *testing.T, gatherer prometheus.Gatherer, log io.Writer, reg prom
 func TestSeriesMatchPrometheusScrape(t *testing.T) {
 	reg := prometheus.NewRegistry()
 	reg.MustRegister(collectors.NewGoCollector())
-	requests := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "requests_total", Help: "Requests."}, []string{"path", "a"})
+	requests := prometheus.NewCounterVec(prometheus.CounterOpts{Name: "requests_total", Help: "Requests."},
+		[]string{"path", "a"})
 	requests.WithLabelValues("/\"\n\\ä", "").Add(1e9)
 	requests.WithLabelValues("", "b").Inc()
-	latency := prometheus.NewHistogramVec(prometheus.HistogramOpts{Name: "latency", Buckets: []float64{-1, 0, .1, 1, 1e7}}, []string{"z"})
+	latency := prometheus.NewHistogramVec(prometheus.HistogramOpts{
+		Name: "latency", Buckets: []float64{-1, 0, .1, 1, 1e7},
+	}, []string{"z"})
 	latency.WithLabelValues("z").Observe(.5)
 	all := prometheus.NewHistogram(prometheus.HistogramOpts{Name: "with_infinity", Buckets: []float64{1, math.Inf(1)}})
 	size := prometheus.NewSummary(prometheus.SummaryOpts{Name: "size", Objectives: map[float64]float64{.5: .1, 1: 0}})
 	size.Observe(3)
-	untyped := prometheus.NewUntypedFunc(prometheus.UntypedOpts{Name: "untyped"}, func() float64 { return math.Inf(-1) })
+	untyped := prometheus.NewUntypedFunc(prometheus.UntypedOpts{Name: "untyped"},
+		func() float64 { return math.Inf(-1) })
 	reg.MustRegister(requests, latency, all, size, untyped)
 	families, err := reg.Gather()
 	require.NoError(t, err)
@@ -125,7 +131,8 @@ func TestSeriesMatchPrometheusScrape(t *testing.T) {
 	var s *store
 	synctest.Test(t, func(t *testing.T) {
 		var own *service.Service
-		s, own = newTest(t, prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) { return families, nil }), t.Output(), nil)
+		s, own = newTest(t, prometheus.GathererFunc(func() ([]*dto.MetricFamily, error) { return families, nil }),
+			t.Output(), nil)
 		require.NoError(t, own.Start(t.Context()))
 		synctest.Wait()
 		require.NoError(t, own.Stop())
@@ -146,7 +153,8 @@ func TestSeriesMatchPrometheusScrape(t *testing.T) {
 		delete(s.metadata, name)
 	}
 	require.Equal(t, want, got)
-	require.Equal(t, ingesterapi.Metadata{Family: "requests_total", Type: "counter", Help: "Requests."}, s.metadata["requests_total"])
+	require.Equal(t, ingesterapi.Metadata{Family: "requests_total", Type: "counter", Help: "Requests."},
+		s.metadata["requests_total"])
 	for name, typ := range types {
 		require.Equal(t, typ, s.metadata[name].Type, name)
 	}

@@ -129,7 +129,8 @@ func readField(b []byte, i int, declared []int) (f field, next int, err error) {
 // readMessage is a faster readField for messages whose declared fields are all length-delimited. It
 // returns the field number and the range of the value. It is on the hot path.
 func readMessage(b []byte, i int, declared []int) (number int32, from, to int, err error) {
-	if n := int(b[i] >> 3); b[i] < 0x80 && b[i]&7 == wireBytes && n > 0 && n <= len(declared) && declared[n-1] == wireBytes {
+	if n := int(b[i] >> 3); b[i] < 0x80 && b[i]&7 == wireBytes && n > 0 && n <= len(declared) &&
+		declared[n-1] == wireBytes {
 		from, to, err = delimited(b, i+1)
 		return int32(n), from, to, err
 	}

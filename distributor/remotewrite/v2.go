@@ -133,7 +133,9 @@ func decodePackedRefs(r *Request, b []byte, i int) (int, error) {
 // decodeOtherField2 is the slow path for decoding a remote write 2.0 TimeSeries message. It decodes
 // the field at b[i] and returns the index after it. If the field is an exemplar, its label
 // references are appended to exemplarRefs, which is also returned.
-func decodeOtherField2(r *Request, exemplarRefs []uint32, meta *SeriesMetadata, b []byte, i int) (int, []uint32, error) {
+func decodeOtherField2(
+	r *Request, exemplarRefs []uint32, meta *SeriesMetadata, b []byte, i int,
+) (int, []uint32, error) {
 	f, next, err := readField(b, i, seriesTypes2)
 	if err != nil {
 		return 0, nil, err

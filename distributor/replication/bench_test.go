@@ -53,7 +53,9 @@ func benchmarkReplicate(b *testing.B, series, each int) {
 
 // decodeAndAccept returns a serve function that encodes and decodes each subrequest, as the
 // transport would, and then reports success.
-func decodeAndAccept(incarnation uint64) func(context.Context, *ingesterapi.Batch, func(*ingesterapi.PushResult, error)) {
+func decodeAndAccept(incarnation uint64) func(
+	context.Context, *ingesterapi.Batch, func(*ingesterapi.PushResult, error),
+) {
 	var e ingesterapi.SectionEncoder
 	var section []byte
 	var d ingesterapi.SectionDecoder

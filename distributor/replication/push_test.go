@@ -134,7 +134,8 @@ func TestStaleReferencesOfOneMember(t *testing.T) {
 		require.Equal(t, 50, res.Floats)
 		waitIdle(t, r)
 		for i := range 50 {
-			require.GreaterOrEqual(t, c.holders(series(i), round), 2, "only the last member to respond may miss a sample")
+			require.GreaterOrEqual(t, c.holders(series(i), round), 2,
+				"only the last member to respond may miss a sample")
 		}
 	}
 	before := c.peers["ing-b-0"].byReference
@@ -510,7 +511,9 @@ func TestInconsistentResponsesAreFailures(t *testing.T) {
 				r := newTestReplicator(t, c, testConfig())
 				for _, id := range []string{"ing-a-0", "ing-b-0"} {
 					p := c.peers[id]
-					p.serve = func(_ context.Context, in *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
+					p.serve = func(
+						_ context.Context, in *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
+					) {
 						res, err := p.push(in)
 						corrupt(res)
 						done(res, err)

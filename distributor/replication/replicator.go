@@ -92,7 +92,9 @@ type Replicator struct {
 }
 
 // New returns a Replicator that writes to the ingesters in the ring. reg may be nil.
-func New(cfg Config, rings RingProvider, peers PeerProvider, limits Limits, now func() time.Time, reg prometheus.Registerer) *Replicator {
+func New(
+	cfg Config, rings RingProvider, peers PeerProvider, limits Limits, now func() time.Time, reg prometheus.Registerer,
+) *Replicator {
 	r := &Replicator{cfg: cfg, rings: rings, peers: peers, limits: limits, now: now, staleRing: make(chan struct{}, 1)}
 	r.budget = tenantcache.NewBudget(cfg.SeriesCacheBytes)
 	r.metrics = newMetrics(reg, r)
@@ -121,7 +123,9 @@ func (r *Replicator) SeriesCacheBudget() *tenantcache.Budget { return r.budget }
 // Push returns as soon as the outcome of every sample is known. Slower replicas still receive their
 // subrequests, for up to lateTimeout. After Push returns, the Replicator retains the label sets and
 // histograms of b, but no other part of it.
-func (r *Replicator) Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, res *ingesterapi.PushResult) error {
+func (r *Replicator) Push(
+	ctx context.Context, tenantID string, b *ingesterapi.Batch, res *ingesterapi.PushResult,
+) error {
 	ctx, span := tracing.Start(ctx, "replication.push")
 	deadline := time.Now().Add(r.cfg.PushTimeout)
 	err := errReroute

@@ -114,8 +114,17 @@ func newSimulation(t *testing.T, seed uint64, sum *summary) *simulation {
 	zones := []string{"a", "b", "c", "d", "e"}[:[]int{2, 3, 3, 3, 3, 4, 5}[rnd.IntN(7)]]
 	c := newCluster(t, rf, rnd.IntN(3)+1, zones...)
 	w := &simulation{
-		cluster: c, t: t, rnd: rnd, r: newTestReplicator(t, c, testConfig()), began: time.Now(), quorum: rf/2 + 1,
-		modes: map[string]mode{}, names: map[issuedRef]string{}, pushes: map[int64]*pushModel{}, begun: map[context.Context]*pushModel{}, sum: sum,
+		cluster: c,
+		t:       t,
+		rnd:     rnd,
+		r:       newTestReplicator(t, c, testConfig()),
+		began:   time.Now(),
+		quorum:  rf/2 + 1,
+		modes:   map[string]mode{},
+		names:   map[issuedRef]string{},
+		pushes:  map[int64]*pushModel{},
+		begun:   map[context.Context]*pushModel{},
+		sum:     sum,
 	}
 	if rnd.IntN(3) > 0 {
 		w.rejectEvery = uint64(rnd.IntN(30) + 4)
@@ -138,7 +147,9 @@ func (w *simulation) connect(id string, p *peer) {
 }
 
 // serve responds to a subrequest according to the member's mode, and updates the model.
-func (w *simulation) serve(ctx context.Context, id string, p *peer, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
+func (w *simulation) serve(
+	ctx context.Context, id string, p *peer, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
+) {
 	series := w.contents(id, b)
 	w.mu.Lock()
 	push := w.attempt(ctx, series)
@@ -247,7 +258,9 @@ func (w *simulation) attempt(ctx context.Context, series []occurrence) *pushMode
 }
 
 func newPushModel() *pushModel {
-	return &pushModel{stale: map[string]bool{}, samples: map[string]map[string]*replicaState{}, outcome: map[string]ring.Outcome{}}
+	return &pushModel{
+		stale: map[string]bool{}, samples: map[string]map[string]*replicaState{}, outcome: map[string]ring.Outcome{},
+	}
 }
 
 // state returns the state of a sample in the zone of member id. The caller must hold w.mu.
@@ -554,7 +567,8 @@ func (w *simulation) verify(b *ingesterapi.Batch, names []string, model *pushMod
 				zones[w.zoneOf(id)] = true
 			}
 		}
-		require.GreaterOrEqual(t, len(zones), w.quorum, "acknowledged sample is on fewer than a quorum of replicas: %s", name)
+		require.GreaterOrEqual(t, len(zones), w.quorum,
+			"acknowledged sample is on fewer than a quorum of replicas: %s", name)
 	}
 	require.Equal(t, wantFloats, res.Floats)
 	require.Equal(t, wantHistograms, res.Histograms)

@@ -127,7 +127,8 @@ func (t *seriesCache) find(h handle) (*entry, []replica) {
 func (t *seriesCache) prefetch(h handle) uint32 {
 	entryIndex := h.entryIndex()
 	if at := int(entryIndex / slabSize); at < len(t.slabs) && t.slabs[at] != nil {
-		return t.slabs[at].entries[entryIndex%slabSize].epoch ^ t.slabs[at].replicas[int(entryIndex%slabSize)*t.rf].shortTSDBEpoch
+		return t.slabs[at].entries[entryIndex%slabSize].epoch ^
+			t.slabs[at].replicas[int(entryIndex%slabSize)*t.rf].shortTSDBEpoch
 	}
 	return 0
 }

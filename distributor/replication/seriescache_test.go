@@ -177,7 +177,9 @@ func TestFailedAndRejectedSeriesLeaveNoEntries(t *testing.T) {
 		p.serve = func(_ context.Context, _ *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
 			done(&ingesterapi.PushResult{
 				TSDBEpoch: 1, Refs: []uint64{1, 0}, Floats: 1,
-				Rejected: []ingesterapi.Rejection{{Series: 1, Reason: ingesterapi.ReasonTooOld, Floats: 1, Samples: []int32{1}}},
+				Rejected: []ingesterapi.Rejection{
+					{Series: 1, Reason: ingesterapi.ReasonTooOld, Floats: 1, Samples: []int32{1}},
+				},
 			}, nil)
 		}
 	}

@@ -29,7 +29,8 @@ func (r *Replicator) checkForgotten(routedBy *ring.Ring, forgotten []string) err
 		if m, ok := routedBy.Get(id); ok && m.Has(ring.RoleIngester) && m.Writable() {
 			r.metrics.staleRing.Inc()
 			r.signalStaleRing()
-			return unavailable(fmt.Errorf("the ring of this distributor is out of date: ingester %s was forgotten (removed from the ring)", id))
+			return unavailable(fmt.Errorf(
+				"the ring of this distributor is out of date: ingester %s was forgotten (removed from the ring)", id))
 		}
 	}
 	return nil

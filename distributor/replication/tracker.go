@@ -299,7 +299,9 @@ type rejectionKey struct {
 // samples. It determines for each sample whether a quorum stored it, and adds the outcome to res.
 // indexes maps a series and a rejection reason to their entry in res.Rejected. A late response can
 // only change an outcome from rejected to stored.
-func (l *tracker) fillResultBySample(it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, indexes map[rejectionKey]int) (err error) {
+func (l *tracker) fillResultBySample(
+	it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, indexes map[rejectionKey]int,
+) (err error) {
 	l.forEachSample(it, func(sample int32, stored, rejected int, r *rejection) {
 		replicas := int(it.replicas)
 		switch ring.QuorumOutcome(stored, rejected, replicas-stored-rejected, 0, replicas, l.quorum) {

@@ -67,7 +67,8 @@ func newTest(t *testing.T, values tenant.Values) (*store, *Writer, *prometheus.R
 	t.Helper()
 	s := &store{t: t, floats: map[string][]ingesterapi.Float{}, histograms: map[string][]ingesterapi.Histogram{}}
 	reg := prometheus.NewRegistry()
-	d, err := distributor.New(distributor.Config{MaxInflightBytes: 1 << 30}, s, tenant.StaticLimits(values), slog.New(slog.DiscardHandler), reg)
+	d, err := distributor.New(distributor.Config{MaxInflightBytes: 1 << 30}, s, tenant.StaticLimits(values),
+		slog.New(slog.DiscardHandler), reg)
 	require.NoError(t, err)
 	return s, New(d), reg
 }
@@ -109,7 +110,8 @@ func TestRuleWrites(t *testing.T) {
 	g.Eval(t.Context(), now.Add(time.Minute))
 	require.Equal(t, rules.HealthGood, rule.Health())
 	require.Equal(t, 2, s.pushes)
-	require.Equal(t, []ingesterapi.Float{{T: now.Add(time.Minute).UnixMilli(), V: 2}}, s.floats[`{__name__="r", of="b"}`])
+	require.Equal(t, []ingesterapi.Float{{T: now.Add(time.Minute).UnixMilli(), V: 2}},
+		s.floats[`{__name__="r", of="b"}`])
 	a := s.floats[`{__name__="r", of="a"}`]
 	require.Len(t, a, 2)
 	require.InDelta(t, 1, a[0].V, 0)
@@ -159,9 +161,12 @@ func TestLimitViolationsAreRuleErrors(t *testing.T) {
 
 func TestCommitErrorKinds(t *testing.T) {
 	for kind, returned := range map[errkind.Kind]errkind.Kind{
-		errkind.Unavailable: errkind.Unavailable, errkind.Internal: errkind.Unavailable, errkind.Limited: errkind.Limited,
-		errkind.Gone: errkind.Unprocessable, errkind.TooLarge: errkind.Unprocessable,
-		errkind.Invalid: errkind.Unprocessable,
+		errkind.Unavailable: errkind.Unavailable,
+		errkind.Internal:    errkind.Unavailable,
+		errkind.Limited:     errkind.Limited,
+		errkind.Gone:        errkind.Unprocessable,
+		errkind.TooLarge:    errkind.Unprocessable,
+		errkind.Invalid:     errkind.Unprocessable,
 	} {
 		s, r, _ := newTest(t, tenant.DefaultValues())
 		s.err = errkind.Wrap(kind, errors.New("injected failure"))

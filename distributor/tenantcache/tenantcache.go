@@ -52,7 +52,9 @@ type cached[C Cache] struct {
 
 // New returns an empty set of caches that use budget. evicted receives the number of entries that
 // each call of Budget.Reclaim has dropped.
-func New[C Cache](budget *Budget, create func(tenantID string, account *Account) C, evicted func(n float64)) *Caches[C] {
+func New[C Cache](
+	budget *Budget, create func(tenantID string, account *Account) C, evicted func(n float64),
+) *Caches[C] {
 	c := &Caches[C]{account: budget.NewAccount(), create: create, byTenant: map[string]*cached[C]{}}
 	budget.register(func(minute uint32) {
 		for _, cache := range c.All() {

@@ -82,8 +82,13 @@ func New(dir string, ingester Ingester, member Member, onLeft func() error, now 
 	log *slog.Logger,
 ) *Membership {
 	return &Membership{
-		ingester: ingester, member: member, markerPath: filepath.Join(dir, markerName), onLeft: onLeft, now: now, log: log,
-		wake: make(chan struct{}, 1),
+		ingester:   ingester,
+		member:     member,
+		markerPath: filepath.Join(dir, markerName),
+		onLeft:     onLeft,
+		now:        now,
+		log:        log,
+		wake:       make(chan struct{}, 1),
 	}
 }
 
@@ -256,7 +261,8 @@ func (m *Membership) LoadPrepared() error {
 		return nil
 	}
 	if err != nil && !errors.Is(err, fsutil.ErrCorrupt) { // A corrupt file still marks a prepared shutdown.
-		return fmt.Errorf("read shutdown marker %s: %w; remove the file to start as an ACTIVE member", m.markerPath, err)
+		return fmt.Errorf("read shutdown marker %s: %w; remove the file to start as an ACTIVE member",
+			m.markerPath, err)
 	}
 
 	m.mtx.Lock()

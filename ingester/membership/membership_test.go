@@ -120,7 +120,8 @@ func newFixture(t *testing.T) *fixture {
 // start simulates a process start. It loads the shutdown marker and makes the member ACTIVE.
 func (s *fixture) start() {
 	s.member = &fakeMember{self: ring.Member{ID: "i", Roles: []ring.Role{ring.RoleIngester}}}
-	s.Membership = New(s.dir, s.ingester, s.member, func() error { s.left++; return nil }, time.Now, slog.New(slog.DiscardHandler))
+	s.Membership = New(s.dir, s.ingester, s.member, func() error { s.left++; return nil }, time.Now,
+		slog.New(slog.DiscardHandler))
 	require.NoError(s.t, s.LoadPrepared())
 	s.member.Update(func(m *ring.Member) { m.State = ring.Active })
 }

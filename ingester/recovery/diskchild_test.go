@@ -34,7 +34,8 @@ func TestDiskChild(t *testing.T) {
 		require.NoError(t, err)
 		result = fillVolume(t, task[1], seed)
 	case "open":
-		_, err := recovery.Open(t.Context(), recovery.Options{Dir: task[1], TSDB: tsdbtest.Options(), Log: slog.New(slog.DiscardHandler)})
+		_, err := recovery.Open(t.Context(),
+			recovery.Options{Dir: task[1], TSDB: tsdbtest.Options(), Log: slog.New(slog.DiscardHandler)})
 		result = fmt.Sprint(err)
 	case "churn":
 		result = churn(t, task[1])

@@ -20,7 +20,8 @@ import (
 // fullVolumeBatch returns the samples of commit number i. They depend only on i and the state of r.
 func fullVolumeBatch(r *rand.Rand, i int) (batch []tsdbtest.Sample) {
 	for s := range 20 + r.IntN(60) {
-		batch = append(batch, tsdbtest.Sample{Series: fmt.Sprintf("series_%d", s), T: tsdbtest.Start + int64(i)*1000, V: r.Float64()})
+		batch = append(batch,
+			tsdbtest.Sample{Series: fmt.Sprintf("series_%d", s), T: tsdbtest.Start + int64(i)*1000, V: r.Float64()})
 	}
 	return batch
 }

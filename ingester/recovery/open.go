@@ -98,7 +98,8 @@ func (r *Result) open(ctx context.Context, o Options) error {
 	}
 	if r.Report.Unclean = IsUnclean(o.Dir); !r.Report.Unclean {
 		marker := filepath.Join(o.Dir, openMarkerName)
-		if err := fsutil.WriteFile(marker, []byte("This folder is in use, or was when its process ended.\n")); err != nil {
+		if err := fsutil.WriteFile(marker,
+			[]byte("This folder is in use, or was when its process ended.\n")); err != nil {
 			return err
 		}
 	}
@@ -180,7 +181,9 @@ func (r *Result) finish(o Options, backup string) error {
 		delete(missing, b.Meta().ULID)
 	}
 	for id := range missing {
-		return errkind.New(errkind.Corrupt, "block %s and %d more blocks passed the integrity check, but the TSDB did not load them", id, len(missing)-1)
+		return errkind.New(errkind.Corrupt,
+			"block %s and %d more blocks passed the integrity check, but the TSDB did not load them",
+			id, len(missing)-1)
 	}
 
 	if r.Report.Quarantined, err = listQuarantined(o.Dir); err != nil {

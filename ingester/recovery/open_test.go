@@ -156,7 +156,12 @@ func TestFlippedBitInEarlierSegment(t *testing.T) {
 			backups := tsdbtest.Backups(t, dir)
 			require.Len(t, backups, 1)
 			require.Equal(t, wal.Corruption{
-				Log: wal.DirName, Segment: segment, Offset: begin, Bytes: next - begin, Reason: got.Reason, Backup: backups[0],
+				Log:     wal.DirName,
+				Segment: segment,
+				Offset:  begin,
+				Bytes:   next - begin,
+				Reason:  got.Reason,
+				Backup:  backups[0],
 			}, got)
 			lost := ledger.Missing(t, tsdbtest.ReadAll(t, b.DB))
 			require.LessOrEqual(t, lost, 200, "only one record of 200 samples was corrupt")
@@ -167,14 +172,16 @@ func TestFlippedBitInEarlierSegment(t *testing.T) {
 			require.NoError(t, err)
 			flipped[begin+100] ^= 0x10
 			require.Equal(t, flipped, kept, "the backup must hold the WAL as it was before the repair")
-			require.FileExists(t, filepath.Join(backups[0], wal.HeadChunksDirName, "000001"), "the backup must keep the head chunks, which may hold the lost samples")
+			require.FileExists(t, filepath.Join(backups[0], wal.HeadChunksDirName, "000001"),
+				"the backup must keep the head chunks, which may hold the lost samples")
 
 			more := tsdbtest.Ledger{}
 			tsdbtest.Fill(t, b.DB, more, 200, 200, 2)
 			require.NoError(t, b.DB.Close())
 			require.NoError(t, recovery.MarkClean(dir))
 			c := tsdbtest.Open(t, dir)
-			require.Equal(t, b.Report.LostWAL, c.Report.LostWAL, "the loss must be reported until the backup is removed")
+			require.Equal(t, b.Report.LostWAL, c.Report.LostWAL,
+				"the loss must be reported until the backup is removed")
 			tsdbtest.Fill(t, c.DB, more, 200, 202, 1)
 			again := tsdbtest.ReadAll(t, c.DB)
 			require.Zero(t, more.Missing(t, tsdbtest.Intersect(again, more)))
@@ -250,7 +257,8 @@ func TestCorruptWBL(t *testing.T) {
 	require.NoError(t, os.RemoveAll(tsdbtest.Backups(t, dir)[0]))
 	before := tsdbtest.ReadAll(t, b.DB)
 	segments = tsdbtest.Segments(t, dir, wlog.WblDirName)
-	require.NoError(t, os.Truncate(segments[len(segments)-1], tsdbtest.FileSize(t, segments[len(segments)-1])-tsdbtest.PageSize/2-3))
+	require.NoError(t, os.Truncate(segments[len(segments)-1],
+		tsdbtest.FileSize(t, segments[len(segments)-1])-tsdbtest.PageSize/2-3))
 	c := tsdbtest.Open(t, dir)
 	require.Empty(t, c.Report.LostWAL, "%+v", c.Report)
 	before.Missing(t, tsdbtest.ReadAll(t, c.DB))
@@ -297,7 +305,8 @@ func walWithCheckpoint(t *testing.T) (string, tsdbtest.Ledger) {
 	ledger := tsdbtest.Ledger{}
 	a := tsdbtest.Open(t, dir)
 	for i := range 100 { // Write a separate record for each series.
-		tsdbtest.Commit(t, a.DB, ledger, tsdbtest.Sample{Series: fmt.Sprintf("series_%d", i), T: tsdbtest.Start - 1, V: 0})
+		tsdbtest.Commit(t, a.DB, ledger,
+			tsdbtest.Sample{Series: fmt.Sprintf("series_%d", i), T: tsdbtest.Start - 1, V: 0})
 	}
 	tsdbtest.Fill(t, a.DB, ledger, 100, 0, 700) // almost 3 h
 	head := a.DB.Head()
@@ -321,7 +330,8 @@ func TestReferencesOfLostSeriesAreNotReused(t *testing.T) {
 			require.NoError(t, a.DB.Close())
 			// The WBL reached the disk with a sample of series 4, but the definition of that series
 			// did not.
-			w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, filepath.Join(dir, wlog.WblDirName), tsdbtest.SegmentSize, compression.None)
+			w, err := wlog.NewSize(slog.New(slog.DiscardHandler), nil, filepath.Join(dir, wlog.WblDirName),
+				tsdbtest.SegmentSize, compression.None)
 			require.NoError(t, err)
 			var enc record.Encoder
 			stray := record.RefSample{Ref: 4, T: tsdbtest.Start - 1, V: 666}
@@ -346,7 +356,8 @@ func TestReferencesOfLostSeriesAreNotReused(t *testing.T) {
 				require.Zero(t, ledger.Missing(t, got))
 				return
 			}
-			require.Equal(t, 666.0, got["another"][tsdbtest.Start-1], "Prometheus no longer reuses the reference, so the guard series can be removed")
+			require.Equal(t, 666.0, got["another"][tsdbtest.Start-1],
+				"Prometheus no longer reuses the reference, so the guard series can be removed")
 		})
 	}
 }
@@ -372,7 +383,8 @@ func TestStaleMarkersOfHeadChunksAreIgnored(t *testing.T) {
 			db := open()
 			tsdbtest.Fill(t, db, ledger, 500, 0, 200)
 			for i := range 33 { // 32 samples fill a chunk, and the next sample causes it to be written.
-				tsdbtest.Commit(t, db, ledger, tsdbtest.Sample{Series: "series_0", T: tsdbtest.Start + int64(i)*15_000 + 1, V: 1})
+				tsdbtest.Commit(t, db, ledger,
+					tsdbtest.Sample{Series: "series_0", T: tsdbtest.Start + int64(i)*15_000 + 1, V: 1})
 			}
 			dir = tsdbtest.CrashImage(t, dir)
 			require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, open())))
@@ -407,14 +419,18 @@ func TestCorruptHeadChunkFilesLoseNoSamples(t *testing.T) {
 	}
 
 	cases := map[string]func(dir string){
-		"bad magic":         func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), 0) },
-		"gap":               func(dir string) { require.NoError(t, os.Rename(name(dir, 2), name(dir, 4))) },
-		"empty last":        func(dir string) { require.NoError(t, os.WriteFile(name(dir, 3), nil, 0o666)) },
-		"zeros last":        func(dir string) { require.NoError(t, os.WriteFile(name(dir, 3), make([]byte, 4096), 0o666)) },
-		"torn last":         func(dir string) { require.NoError(t, os.Truncate(name(dir, 2), 5000)) },
-		"torn header":       func(dir string) { require.NoError(t, os.Truncate(name(dir, 2), 5)) },
-		"flipped chunk":     func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), 3000) },
-		"no files":          func(dir string) { require.NoError(t, os.RemoveAll(filepath.Join(dir, wal.HeadChunksDirName))) },
+		"bad magic":  func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), 0) },
+		"gap":        func(dir string) { require.NoError(t, os.Rename(name(dir, 2), name(dir, 4))) },
+		"empty last": func(dir string) { require.NoError(t, os.WriteFile(name(dir, 3), nil, 0o666)) },
+		"zeros last": func(dir string) {
+			require.NoError(t, os.WriteFile(name(dir, 3), make([]byte, 4096), 0o666))
+		},
+		"torn last":     func(dir string) { require.NoError(t, os.Truncate(name(dir, 2), 5000)) },
+		"torn header":   func(dir string) { require.NoError(t, os.Truncate(name(dir, 2), 5)) },
+		"flipped chunk": func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), 3000) },
+		"no files": func(dir string) {
+			require.NoError(t, os.RemoveAll(filepath.Join(dir, wal.HeadChunksDirName)))
+		},
 		"corrupt length":    func(dir string) { tsdbtest.FlipBit(t, name(dir, 1), chunks.HeadChunkFileHeaderSize+25) },
 		"corrupt last file": func(dir string) { tsdbtest.FlipBit(t, name(dir, 2), 4000) },
 	}
@@ -427,10 +443,12 @@ func TestCorruptHeadChunkFilesLoseNoSamples(t *testing.T) {
 			require.Empty(t, tsdbtest.Backups(t, dir))
 			require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)))
 			corruptions, err := tsdbmetrics.Find(o.Registry, prometheus.NewCounter(prometheus.CounterOpts{
-				Name: "prometheus_tsdb_mmap_chunk_corruptions_total", Help: "Total number of memory-mapped chunk corruptions.",
+				Name: "prometheus_tsdb_mmap_chunk_corruptions_total",
+				Help: "Total number of memory-mapped chunk corruptions.",
 			}))
 			require.NoError(t, err)
-			require.Zero(t, testutil.ToFloat64(corruptions.(prometheus.Counter)), "Prometheus must find nothing to repair")
+			require.Zero(t, testutil.ToFloat64(corruptions.(prometheus.Counter)),
+				"Prometheus must find nothing to repair")
 			compactOutOfOrder(t, o.DB)
 			require.NoError(t, o.DB.Close())
 			require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, tsdbtest.Open(t, dir).DB)))
@@ -469,7 +487,8 @@ func TestRandomWALCorruptionIsRecoveredOrReported(t *testing.T) {
 		}
 		require.NoError(t, o.DB.Close())
 		o = tsdbtest.Open(t, dir)
-		require.LessOrEqual(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)), lost, "%s at %d: a restart lost more samples", path, off)
+		require.LessOrEqual(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)), lost,
+			"%s at %d: a restart lost more samples", path, off)
 		require.NoError(t, o.DB.Close())
 	}
 }
@@ -491,6 +510,7 @@ func TestFailedSyncRewritesNewestSegments(t *testing.T) {
 	defer func() { require.NoError(t, o.DB.Close()) }()
 	after, err := os.Stat(last)
 	require.NoError(t, err)
-	require.False(t, os.SameFile(before, after), "the segment must be rewritten, because its cached pages may not be on disk")
+	require.False(t, os.SameFile(before, after),
+		"the segment must be rewritten, because its cached pages may not be on disk")
 	require.Zero(t, ledger.Missing(t, tsdbtest.ReadAll(t, o.DB)))
 }

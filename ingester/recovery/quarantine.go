@@ -171,7 +171,8 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 		return fmt.Errorf("%s contains the ID of another block, %s", block.MetaName, meta.ULID)
 	}
 	if meta.MinTime >= meta.MaxTime {
-		return fmt.Errorf("%s has an invalid time range: maxTime %d must be greater than minTime %d", block.MetaName, meta.MaxTime, meta.MinTime)
+		return fmt.Errorf("%s has an invalid time range: maxTime %d must be greater than minTime %d",
+			block.MetaName, meta.MaxTime, meta.MinTime)
 	}
 	return nil
 }

@@ -80,7 +80,10 @@ func TestOnlyCorruptBlockIsQuarantined(t *testing.T) {
 		{"chunk file truncated", "chunks/000001", truncate(0.7), false},
 		{"chunk file flipped", "chunks/000001", flip(0.5), false},
 		{"chunk file magic", "chunks/000001", flip(0), false},
-		{"tombstones garbage", "tombstones", func(t *testing.T, path string) { write(t, path, "not tombstones") }, false},
+		{
+			"tombstones garbage", "tombstones",
+			func(t *testing.T, path string) { write(t, path, "not tombstones") }, false,
+		},
 		{"empty directory", "", func(t *testing.T, path string) {
 			remove(t, path)
 			require.NoError(t, os.Mkdir(path, 0o777))
@@ -112,7 +115,8 @@ func TestOnlyCorruptBlockIsQuarantined(t *testing.T) {
 			require.NoError(t, recovery.MarkClean(dir))
 
 			again := tsdbtest.Open(t, dir)
-			require.Equal(t, o.Report.Quarantined, again.Report.Quarantined, "every open must report the block until it is removed")
+			require.Equal(t, o.Report.Quarantined, again.Report.Quarantined,
+				"every open must report the block until it is removed")
 			require.NoError(t, again.DB.Close())
 			require.NoError(t, os.RemoveAll(filepath.Join(dir, recovery.QuarantineDirName)))
 			require.Empty(t, tsdbtest.Open(t, dir).Report.Quarantined)
@@ -160,7 +164,8 @@ func TestCanceledQuarantineLeavesBlockInPlace(t *testing.T) {
 	cancel()
 	for id, blockDir := range blocks {
 		require.NoError(t, os.Remove(filepath.Join(blockDir, block.MetaName)))
-		require.ErrorIs(t, recovery.Quarantine(ctx, dir, id, blockDir, tsdb.DefaultBlockDuration, errors.New("corrupt")), context.Canceled)
+		require.ErrorIs(t, recovery.Quarantine(ctx, dir, id, blockDir, tsdb.DefaultBlockDuration,
+			errors.New("corrupt")), context.Canceled)
 		require.DirExists(t, blockDir)
 	}
 }

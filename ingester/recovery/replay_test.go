@@ -40,7 +40,8 @@ func churn(t *testing.T, dir string) string {
 	newSeries := func() labels.Labels {
 		created++
 		return labels.FromStrings(labels.MetricName, "http_requests_total", "cluster", "eu-1", "namespace", "shop",
-			"pod", fmt.Sprintf("frontend-%08x-%05d", created*2654435761, created%100_000), "instance", fmt.Sprintf("10.0.%d.%d:8080",
+			"pod", fmt.Sprintf("frontend-%08x-%05d", created*2654435761, created%100_000),
+			"instance", fmt.Sprintf("10.0.%d.%d:8080",
 				created/250%250, created%250), "code", strconv.Itoa(200+created%5), "method", "GET", "job", "frontend")
 	}
 	for i := range lsets {
@@ -81,7 +82,8 @@ func replayAndMeasure(t *testing.T, dir string) string {
 func openForReplay(t *testing.T, dir string) *recovery.Result {
 	options := tsdbtest.Options()
 	options.WALSegmentSize = 0 // Use Prometheus' default size, as in production.
-	o, err := recovery.Open(context.Background(), recovery.Options{Dir: dir, TSDB: options, Log: slog.New(slog.DiscardHandler)})
+	o, err := recovery.Open(context.Background(),
+		recovery.Options{Dir: dir, TSDB: options, Log: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	o.DB.DisableCompactions()
 	return o

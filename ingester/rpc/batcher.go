@@ -105,8 +105,11 @@ type batcher struct {
 
 func newBatcher(pusher Pusher, log *slog.Logger) *batcher {
 	return &batcher{
-		pusher: pusher, log: log, pushSlots: make(chan struct{}, maxConcurrentPushes), waiting: map[queueKey][]*queuedSection{},
-		pool: sync.Pool{New: func() any { return &combinedPush{} }},
+		pusher:    pusher,
+		log:       log,
+		pushSlots: make(chan struct{}, maxConcurrentPushes),
+		waiting:   map[queueKey][]*queuedSection{},
+		pool:      sync.Pool{New: func() any { return &combinedPush{} }},
 	}
 }
 
@@ -305,7 +308,9 @@ func NewLocal(pusher Pusher, log *slog.Logger) *Local { return &Local{newBatcher
 
 // Send is like Peer.Send, but for the local ingester. The push is not started after the deadline of
 // ctx. Once it has started, done is called only when it finishes.
-func (l *Local) Send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
+func (l *Local) Send(
+	ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
+) {
 	err := tenant.ValidateID(tenantID)
 	if ctx.Err() != nil {
 		err = errkind.Wrap(errkind.Unavailable, context.Cause(ctx))
@@ -315,7 +320,13 @@ func (l *Local) Send(ctx context.Context, tenantID string, b *ingesterapi.Batch,
 		return
 	}
 
-	s := &queuedSection{batch: b, queueKey: queueKey{tenantID, b.InOrderOnly}, tsdbEpoch: b.TSDBEpoch, deadline: deadlineOf(ctx), done: done}
+	s := &queuedSection{
+		batch:     b,
+		queueKey:  queueKey{tenantID, b.InOrderOnly},
+		tsdbEpoch: b.TSDBEpoch,
+		deadline:  deadlineOf(ctx),
+		done:      done,
+	}
 	_, s.span = tracing.Start(ctx, "ingester.section")
 	l.batcher.put(s)
 }

@@ -89,7 +89,9 @@ type Client struct {
 // NewClient returns a Client that uses the connections in conns. The client does not close the
 // pool, and starts no goroutines until it is used.
 func NewClient(conns *grpcpool.Pool) *Client {
-	c := &Client{conns: conns, idleTimeout: idleTimeout, collectAbove: collectAbove, wrongIngester: make(chan struct{}, 1)}
+	c := &Client{
+		conns: conns, idleTimeout: idleTimeout, collectAbove: collectAbove, wrongIngester: make(chan struct{}, 1),
+	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	return c
 }
@@ -140,13 +142,17 @@ type Peer struct {
 //
 // Errors from the ingester keep their errkind. Transport errors are errkind.Unavailable. A batch
 // whose encoding exceeds ingesterapi.MaxSectionBytes fails with errkind.TooLarge.
-func (p *Peer) Send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) {
+func (p *Peer) Send(
+	ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
+) {
 	if err := p.send(ctx, tenantID, b, done); err != nil {
 		done(nil, err)
 	}
 }
 
-func (p *Peer) send(ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error)) error {
+func (p *Peer) send(
+	ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
+) error {
 	if ctx.Err() != nil {
 		return p.unreachable(context.Cause(ctx))
 	}
@@ -168,16 +174,20 @@ func (p *Peer) send(ctx context.Context, tenantID string, b *ingesterapi.Batch, 
 
 	frame := appendHeader(ctx, make([]byte, 0, 256+16*len(b.Floats)), s.next, tenantID, b.TSDBEpoch)
 	if frame = p.encoder.Append(frame, b); len(frame) > ingesterapi.MaxSectionBytes {
-		return errkind.New(errkind.TooLarge, "push to ingester: encoded batch of %d bytes exceeds the limit of %d bytes", len(frame), ingesterapi.MaxSectionBytes)
+		return errkind.New(errkind.TooLarge,
+			"push to ingester: encoded batch of %d bytes exceeds the limit of %d bytes",
+			len(frame), ingesterapi.MaxSectionBytes)
 	}
 
 	number := s.next
 	s.next++
 	s.conn.Expect()
 	p.client.working.Add(1)
-	s.pending[number] = &sentSection{frame: frame, deadline: deadlineOf(ctx), done: done, stop: context.AfterFunc(ctx, func() {
-		s.complete(number, nil, p.unreachable(errTimeout))
-	})}
+	s.pending[number] = &sentSection{
+		frame: frame, deadline: deadlineOf(ctx), done: done, stop: context.AfterFunc(ctx, func() {
+			s.complete(number, nil, p.unreachable(errTimeout))
+		}),
+	}
 	s.unsent = append(s.unsent, number)
 	s.signal()
 	return nil
@@ -418,7 +428,9 @@ func (s *clientStream) receive(stream grpc.ClientStream) error {
 		if kind == forgottenKind {
 			forgotten = strings.FieldsFunc(string(d.Rest()), func(c rune) bool { return c == forgottenSeparator })
 		} else if kind != "" {
-			e := &errkind.Error{Kind: errkind.Named(kind), RetryAfter: time.Duration(d.Number(math.MaxInt32)) * time.Millisecond}
+			e := &errkind.Error{
+				Kind: errkind.Named(kind), RetryAfter: time.Duration(d.Number(math.MaxInt32)) * time.Millisecond,
+			}
 			e.Err = errors.New(string(d.Rest()))
 			s.complete(number, nil, e)
 		} else if err := ingesterapi.DecodeResult(d.Rest(), &r); err != nil {

@@ -60,7 +60,8 @@ func checkTarget(ctx context.Context, self Self) error {
 		return nil
 	}
 	if target := metadata.ValueFromIncomingContext(ctx, targetKey); len(target) > 0 && target[0] != self.Identity() {
-		return status.Errorf(codes.FailedPrecondition, "wrong ingester: this is storage %s, but the request is for storage %s", self.Identity(), target[0])
+		return status.Errorf(codes.FailedPrecondition,
+			"wrong ingester: this is storage %s, but the request is for storage %s", self.Identity(), target[0])
 	}
 	return nil
 }

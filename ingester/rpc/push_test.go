@@ -49,7 +49,11 @@ func randomWrite(r *rand.Rand, known map[string]uint64, incarnation uint64) (*in
 			at := testStartMillis() - int64(r.IntN(10))*60_000 - int64(r.IntN(2))*int64(r.IntN(20))*3_600_000
 			if r.IntN(4) == 0 {
 				h := &histogram.Histogram{
-					Schema: 1, Count: 3, Sum: 2, ZeroCount: 1, PositiveSpans: []histogram.Span{{Offset: int32(r.IntN(3)), Length: 1}},
+					Schema:          1,
+					Count:           3,
+					Sum:             2,
+					ZeroCount:       1,
+					PositiveSpans:   []histogram.Span{{Offset: int32(r.IntN(3)), Length: 1}},
 					PositiveBuckets: []int64{2},
 				}
 				b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: at, H: h})
@@ -108,7 +112,8 @@ func TestTenantsSeriesExemplarsAndMetadataArrive(t *testing.T) {
 		var all []*sendResult
 		for n := range 20 {
 			b := labeledBatch("m", 3+n, at)
-			b.Exemplars = append(b.Exemplars, ingesterapi.Exemplar{T: at, V: 1.5, Labels: labels.FromStrings("trace", fmt.Sprint(n))})
+			b.Exemplars = append(b.Exemplars,
+				ingesterapi.Exemplar{T: at, V: 1.5, Labels: labels.FromStrings("trace", fmt.Sprint(n))})
 			b.Series[len(b.Series)-1].ExemplarsEnd = 1
 			b.Metadata = []ingesterapi.Metadata{{Family: "m", Type: "counter", Help: "help", Unit: "s"}}
 			all = append(all, sendBatch(t.Context(), s, fmt.Sprint("tenant", n%7), b))
@@ -180,7 +185,9 @@ func TestQueuedSectionsAreCombined(t *testing.T) {
 			require.Equal(t, first.TSDBEpoch, r.TSDBEpoch)
 		}
 		after, _ := gate.counts()
-		require.Equal(t, 4, after-before, "expected pushes: the blocked one, the sections before the other epoch, that section, and the sections after it")
+		require.Equal(t, 4, after-before,
+			"expected pushes: the blocked one, the sections before the other epoch, that section, and the "+
+				"sections after it")
 	})
 }
 
@@ -251,7 +258,9 @@ func TestErrorsKeepTheirKind(t *testing.T) {
 		gate.failing(func(id string, _ *ingesterapi.Batch) error {
 			switch id {
 			case "limited":
-				return &errkind.Error{Kind: errkind.Limited, RetryAfter: 1500 * time.Millisecond, Err: errors.New("too fast")}
+				return &errkind.Error{
+					Kind: errkind.Limited, RetryAfter: 1500 * time.Millisecond, Err: errors.New("too fast"),
+				}
 			case "panic":
 				panic("of a test")
 			}
@@ -321,7 +330,10 @@ func TestMalformedSectionGetsErrorResponse(t *testing.T) {
 // have given up.
 func TestQueueTimeCountsAgainstDeadline(t *testing.T) {
 	s := &clientStream{peer: &Peer{}, unsent: []uint64{300}, pending: map[uint64]*sentSection{
-		300: {frame: rawFrame(t.Context(), 300, labeledBatch("m", 1, testStartMillis())), deadline: time.Now().Add(time.Second)},
+		300: {
+			frame:    rawFrame(t.Context(), 300, labeledBatch("m", 1, testStartMillis())),
+			deadline: time.Now().Add(time.Second),
+		},
 	}}
 	frame, _ := s.nextFrame()
 	d := rpcframe.NewDecoder(frame)

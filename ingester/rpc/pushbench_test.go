@@ -29,7 +29,8 @@ func newScrapes(first *ingesterapi.PushResult) *scrapes {
 	s := &scrapes{first: *first}
 	r := rand.New(rand.NewPCG(1, 2))
 	for i := range first.Refs {
-		s.values = append(s.values, []float64{float64(r.Int64N(1e9)), r.NormFloat64(), float64(i % 7), float64(r.Int64N(1e7)) / 1000}[i%4])
+		s.values = append(s.values,
+			[]float64{float64(r.Int64N(1e9)), r.NormFloat64(), float64(i % 7), float64(r.Int64N(1e7)) / 1000}[i%4])
 	}
 	return s
 }
@@ -68,7 +69,8 @@ func benchmarkPush(bench *testing.B, senders, samples int) {
 	p := c.Peer(server.address, "")
 	loads := make([]*scrapes, senders)
 	for i := range loads {
-		first, err := sendBatch(bench.Context(), p, "a", labeledBatch(fmt.Sprint("m", i), samples, testStartMillis())).wait(bench)
+		first, err := sendBatch(bench.Context(), p, "a",
+			labeledBatch(fmt.Sprint("m", i), samples, testStartMillis())).wait(bench)
 		require.NoError(bench, err)
 		loads[i] = newScrapes(first)
 	}
@@ -77,7 +79,8 @@ func benchmarkPush(bench *testing.B, senders, samples int) {
 		require.NoError(bench, err)
 		sum := 0.0
 		for _, f := range families {
-			if f.GetName() == "duramen_grpcpool_sent_bytes_total" || f.GetName() == "duramen_grpcpool_received_bytes_total" {
+			if f.GetName() == "duramen_grpcpool_sent_bytes_total" ||
+				f.GetName() == "duramen_grpcpool_received_bytes_total" {
 				sum += f.GetMetric()[0].GetCounter().GetValue()
 			}
 		}
@@ -130,7 +133,8 @@ func benchmarkSmallSections(bench *testing.B, interval, delay time.Duration) {
 	peers, loads := make([]*Peer, ingesters), make([]*scrapes, ingesters)
 	for i := range peers {
 		peers[i] = c.Peer(servePushes(bench, newIngester(bench, false), 0, "127.0.0.1:0").address, "")
-		first, err := sendBatch(bench.Context(), peers[i], "a", labeledBatch("m", samples, testStartMillis())).wait(bench)
+		first, err := sendBatch(bench.Context(), peers[i], "a",
+			labeledBatch("m", samples, testStartMillis())).wait(bench)
 		require.NoError(bench, err)
 		loads[i] = newScrapes(first)
 	}

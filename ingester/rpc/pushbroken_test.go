@@ -38,7 +38,8 @@ func TestBrokenConnectionFailsPendingSectionsOnce(t *testing.T) {
 		open := server.gate.close()
 		var all []*sendResult
 		for n := range 50 {
-			all = append(all, sendBatch(t.Context(), p, fmt.Sprint("t", n%5), labeledBatch("m", 5, at+int64(100*round+n))))
+			all = append(all,
+				sendBatch(t.Context(), p, fmt.Sprint("t", n%5), labeledBatch("m", 5, at+int64(100*round+n))))
 		}
 		waitFor(t, "all sections are sent and a push is running", func() bool {
 			_, inside := server.gate.counts()
@@ -113,7 +114,9 @@ func TestSlowIngesterAppliesBackpressure(t *testing.T) {
 	p := c.Peer(server.address, "")
 	open := server.gate.close()
 	defer open()
-	large := &ingesterapi.Batch{Metadata: []ingesterapi.Metadata{{Family: "m", Type: "counter", Help: strings.Repeat("x", 50<<10)}}}
+	large := &ingesterapi.Batch{
+		Metadata: []ingesterapi.Metadata{{Family: "m", Type: "counter", Help: strings.Repeat("x", 50<<10)}},
+	}
 	var all []*sendResult
 	for range 60 {
 		all = append(all, sendBatch(t.Context(), p, "a", large))
@@ -159,7 +162,9 @@ func TestStalledClientDoesNotBlockOtherClients(t *testing.T) {
 	for n := range int64(10) {
 		send()
 		if n < 2 { // gRPC accepts the first response regardless of its size and blocks on the second.
-			waitFor(t, "the response is queued", func() bool { return rejected.Load() == n+1 && testutil.ToFloat64(server.server.buffered) == 0 })
+			waitFor(t, "the response is queued", func() bool {
+				return rejected.Load() == n+1 && testutil.ToFloat64(server.server.buffered) == 0
+			})
 		}
 	}
 	waitFor(t, "another client can push", func() bool { // A push fails if it is combined with a rejected section.
@@ -191,7 +196,9 @@ func TestExpiredSectionsAreNotSent(t *testing.T) {
 	for range 100 {
 		late = append(late, sendBatch(ctx, p, "a", large("late")))
 	}
-	waitFor(t, "the server's buffer is full", func() bool { return testutil.ToFloat64(server.server.buffered) > 900<<10 })
+	waitFor(t, "the server's buffer is full", func() bool {
+		return testutil.ToFloat64(server.server.buffered) > 900<<10
+	})
 	waiting, _ := unsent(p)
 	require.Positive(t, waiting)
 	cancel()
@@ -300,7 +307,10 @@ func TestPanicFailsOnlyItsSection(t *testing.T) {
 	var sections []*queuedSection
 	for n, section := range [][]byte{good, bad, good} {
 		sections = append(sections, &queuedSection{
-			data: section, queueKey: queueKey{tenant: "a"}, deadline: time.Now().Add(time.Minute), done: func(_ *ingesterapi.PushResult, err error) { errs[n] = err },
+			data:     section,
+			queueKey: queueKey{tenant: "a"},
+			deadline: time.Now().Add(time.Minute),
+			done:     func(_ *ingesterapi.PushResult, err error) { errs[n] = err },
 		})
 	}
 	l.batcher.push(sections)
@@ -455,6 +465,7 @@ func TestIncompatiblePeerIsUnavailable(t *testing.T) {
 	served.Go(func() { _ = server.Serve(listener) }) // ends with Stop
 	defer served.Wait()
 	defer server.Stop()
-	_, err = sendBatch(t.Context(), pushClient(t).Peer(listener.Addr().String(), ""), "a", labeledBatch("m", 1, testStartMillis())).wait(t)
+	_, err = sendBatch(t.Context(), pushClient(t).Peer(listener.Addr().String(), ""),
+		"a", labeledBatch("m", 1, testStartMillis())).wait(t)
 	require.Equal(t, errkind.Unavailable, errkind.Of(err), err)
 }

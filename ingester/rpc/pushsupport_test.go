@@ -116,7 +116,9 @@ func servePushes(t testing.TB, pusher Pusher, buffer int64, address string) *pus
 	return serveAs(t, nil, pusher, buffer, address, nil)
 }
 
-func serveAs(t testing.TB, self Self, pusher Pusher, buffer int64, address string, traces *tracing.Provider) *pushFixture {
+func serveAs(
+	t testing.TB, self Self, pusher Pusher, buffer int64, address string, traces *tracing.Provider,
+) *pushFixture {
 	t.Helper()
 	p := &pushFixture{t: t, gate: &pushGate{Pusher: pusher}}
 	p.server = NewServer(p.gate, self, traces, slog.New(slog.DiscardHandler), nil)

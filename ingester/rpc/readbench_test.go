@@ -28,9 +28,9 @@ func fillBench(b *testing.B) *ingester.Ingester {
 	lsets := make([]labels.Labels, benchSeries)
 	for n := range lsets {
 		lsets[n] = labels.FromStrings("__name__", "http_request_duration_seconds_bucket", "cluster", "eu-west-1a",
-			"handler", fmt.Sprintf("/api/v1/handler-%d", n%20), "instance", fmt.Sprintf("10.0.%d.%d:8080", n/200, n/20%10),
-			"job", "kubernetes-pods", "le", fmt.Sprint(n%12), "method", "GET", "namespace", "production",
-			"pod", fmt.Sprintf("service-%d-6f7c9d7b8-abcde", n/20), "i", fmt.Sprint(n))
+			"handler", fmt.Sprintf("/api/v1/handler-%d", n%20), "instance", fmt.Sprintf("10.0.%d.%d:8080",
+				n/200, n/20%10), "job", "kubernetes-pods", "le", fmt.Sprint(n%12), "method", "GET", "namespace",
+			"production", "pod", fmt.Sprintf("service-%d-6f7c9d7b8-abcde", n/20), "i", fmt.Sprint(n))
 	}
 	begin := testStart.Add(-time.Hour).UnixMilli()
 	for at := 0; at < benchSamples; at += 20 {
@@ -38,7 +38,8 @@ func fillBench(b *testing.B) *ingester.Ingester {
 			p := &batch{}
 			for n := from; n < from+5000; n++ {
 				for s := at; s < at+20; s++ {
-					p.Floats = append(p.Floats, ingesterapi.Float{T: begin + int64(s)*15_000, V: float64(n%100) + float64(s%17)})
+					p.Floats = append(p.Floats,
+						ingesterapi.Float{T: begin + int64(s)*15_000, V: float64(n%100) + float64(s%17)})
 				}
 				p.end(ingesterapi.Series{Labels: lsets[n]})
 			}

@@ -177,7 +177,9 @@ func fillExtras(t testing.TB, i *ingester.Ingester) {
 				T: t0 - 10 + e, V: math.Pi, Labels: labels.FromStrings("trace_id", fmt.Sprint(n, e)),
 			})
 		}
-		b.end(ingesterapi.Series{Labels: labels.FromStrings("__name__", "x", "i", fmt.Sprintf("value %03d of the label", n))})
+		b.end(ingesterapi.Series{
+			Labels: labels.FromStrings("__name__", "x", "i", fmt.Sprintf("value %03d of the label", n)),
+		})
 		b.Metadata = append(b.Metadata, ingesterapi.Metadata{
 			Family: fmt.Sprintf("x%d", n), Type: "counter", Help: "help of \xff", Unit: "seconds",
 		})
@@ -336,7 +338,8 @@ func TestReadErrorsKeepTheirKind(t *testing.T) {
 			require.Equal(t, errkind.Of(want), errkind.Of(err), "%s: %v", q.name, err)
 			require.Equal(t, errkind.RetryAfter(want), errkind.RetryAfter(err), q.name)
 			require.ErrorContains(t, err, want.Error(), q.name)
-			require.NotErrorIs(t, err, ingesterapi.ErrUnreachable, "an error from the ingester must not be reported as unreachable")
+			require.NotErrorIs(t, err, ingesterapi.ErrUnreachable,
+				"an error from the ingester must not be reported as unreachable")
 		}
 		require.InDelta(t, len(readMethods()), w.counterSum(t, "duramen_ingester_client_read_calls_total"), 0)
 	}
@@ -351,7 +354,9 @@ type failingIngester struct {
 	err error
 }
 
-func (f *failingIngester) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Coverage, error) {
+func (f *failingIngester) Plan(
+	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
+) (ingesterapi.Coverage, error) {
 	return ingesterapi.Coverage{}, f.err
 }
 
@@ -379,7 +384,9 @@ func (f *failingIngester) UserStats(context.Context, string) (ingesterapi.UserSt
 	return ingesterapi.UserStats{}, f.err
 }
 
-func (f *failingIngester) Cardinality(context.Context, string, []string, int, ...*labels.Matcher) (ingesterapi.Cardinality, error) {
+func (f *failingIngester) Cardinality(
+	context.Context, string, []string, int, ...*labels.Matcher,
+) (ingesterapi.Cardinality, error) {
 	return ingesterapi.Cardinality{}, f.err
 }
 

@@ -21,7 +21,9 @@ import (
 
 // readService describes the gRPC service for reading from ingesters.
 func readService() seriesrpc.Service {
-	return seriesrpc.Service{Name: "duramen.v3.IngesterRead", Unreachable: ingesterapi.ErrUnreachable, Tier: readcost.Ingesters}
+	return seriesrpc.Service{
+		Name: "duramen.v3.IngesterRead", Unreachable: ingesterapi.ErrUnreachable, Tier: readcost.Ingesters,
+	}
 }
 
 // seriesHintFunc is the value of storage.SelectHints.Func for queries that need only labels and no
@@ -102,7 +104,8 @@ func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.P
 // The ingester delays the tenant's head compactions while it streams the series. Labels are copied,
 // but chunks point into the received gRPC messages.
 func (r *Reader) Select(
-	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
+	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
+	hints *storage.SelectHints,
 	matchers ...*labels.Matcher,
 ) (ingesterapi.Selection, error) {
 	request := newReadRequest(pinned, mint, maxt, matchers)
@@ -124,7 +127,8 @@ func (r *Reader) Select(
 // LabelValues returns the sorted values of a label among the series that match all matchers. hints
 // may be nil.
 func (r *Reader) LabelValues(
-	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, name string, hints *storage.LabelHints,
+	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, name string,
+	hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
 ) ([]string, ingesterapi.Coverage, error) {
 	request := newReadRequest(pinned, mint, maxt, matchers)
@@ -135,7 +139,8 @@ func (r *Reader) LabelValues(
 // LabelNames returns the sorted label names of the series that match all matchers. hints may be
 // nil.
 func (r *Reader) LabelNames(
-	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.LabelHints,
+	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
+	hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
 ) ([]string, ingesterapi.Coverage, error) {
 	request := newReadRequest(pinned, mint, maxt, matchers)
@@ -178,7 +183,9 @@ func (r *Reader) UserStats(ctx context.Context, tenantID string) (ingesterapi.Us
 
 // Cardinality returns cardinality statistics for the given label names among the tenant's matching
 // in-memory series, or for all labels if names is empty. It lists at most limit values per label.
-func (r *Reader) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
+func (r *Reader) Cardinality(
+	ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher,
+) (
 	ingesterapi.Cardinality, error,
 ) {
 	request := newReadRequest(ingesterapi.PinnedManifest{}, 0, 0, matchers)
@@ -189,7 +196,9 @@ func (r *Reader) Cardinality(ctx context.Context, tenantID string, names []strin
 
 // Readable is the query interface of an ingester. It is implemented by *ingester.Ingester.
 type Readable interface {
-	Plan(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Coverage, error)
+	Plan(
+		ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
+	) (ingesterapi.Coverage, error)
 	ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
 		storage.ChunkQuerier, ingesterapi.Coverage, error)
 	Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher) (
@@ -211,7 +220,8 @@ func NewLocalReader(ingester Readable) *LocalReader { return &LocalReader{ingest
 // Select is like Reader.Select. The ingester delays the tenant's head compactions until the
 // selection is closed.
 func (l *LocalReader) Select(
-	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
+	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
+	hints *storage.SelectHints,
 	matchers ...*labels.Matcher,
 ) (ingesterapi.Selection, error) {
 	q, held, err := l.ChunkQuerier(ctx, tenantID, pinned, mint, maxt)
@@ -232,7 +242,8 @@ func (l *LocalReader) Select(
 
 // LabelValues is like Reader.LabelValues, but queries the local ingester.
 func (l *LocalReader) LabelValues(
-	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, name string, hints *storage.LabelHints,
+	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, name string,
+	hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
 ) ([]string, ingesterapi.Coverage, error) {
 	return l.labels(ctx, tenantID, pinned, mint, maxt, func(q storage.ChunkQuerier) ([]string, error) {
@@ -243,7 +254,8 @@ func (l *LocalReader) LabelValues(
 
 // LabelNames is like Reader.LabelNames, but queries the local ingester.
 func (l *LocalReader) LabelNames(
-	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.LabelHints,
+	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
+	hints *storage.LabelHints,
 	matchers ...*labels.Matcher,
 ) ([]string, ingesterapi.Coverage, error) {
 	return l.labels(ctx, tenantID, pinned, mint, maxt, func(q storage.ChunkQuerier) ([]string, error) {

@@ -67,7 +67,9 @@ func (c *countedIngester) read() int {
 	return c.series
 }
 
-func (c *countedIngester) ChunkQuerier(ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+func (c *countedIngester) ChunkQuerier(
+	ctx context.Context, id string, view ingesterapi.PinnedManifest, mint, maxt int64,
+) (
 	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
 	q, held, err := c.Ingester.ChunkQuerier(ctx, id, view, mint, maxt)
@@ -126,7 +128,9 @@ func TestStalledReaderIsDisconnected(t *testing.T) {
 	counted := &countedIngester{Ingester: newIngester(t, false)}
 	const all = manySeries
 	fillWide(t, counted.Ingester)
-	w := startWire(t, counted, func(s *ReadServer) { s.rpc.StallTimeout, s.rpc.FrameBytes = 200*time.Millisecond, 4096 })
+	w := startWire(t, counted, func(s *ReadServer) {
+		s.rpc.StallTimeout, s.rpc.FrameBytes = 200*time.Millisecond, 4096
+	})
 	s, err := w.Select(t.Context(), "a", everything, 0, math.MaxInt64, nil, anyName())
 	require.NoError(t, err)
 	defer s.Close()
@@ -212,11 +216,15 @@ type fixedCoverageIngester struct {
 	held ingesterapi.Coverage
 }
 
-func (h *fixedCoverageIngester) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, int64) (ingesterapi.Coverage, error) {
+func (h *fixedCoverageIngester) Plan(
+	context.Context, string, ingesterapi.PinnedManifest, int64, int64,
+) (ingesterapi.Coverage, error) {
 	return h.held, nil
 }
 
-func (h *fixedCoverageIngester) ChunkQuerier(_ context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+func (h *fixedCoverageIngester) ChunkQuerier(
+	_ context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64,
+) (
 	storage.ChunkQuerier, ingesterapi.Coverage, error,
 ) {
 	if view != (ingesterapi.PinnedManifest{Version: 5, Cut: 9}) || mint != 0 || maxt != 10 {

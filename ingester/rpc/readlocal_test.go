@@ -17,7 +17,8 @@ func TestLocalReaderReadsFromIngester(t *testing.T) {
 	t0 := testStart.UnixMilli()
 	held, err := l.Plan(t.Context(), "a", everything, 0, t0)
 	require.NoError(t, err)
-	require.Equal(t, ingesterapi.Coverage{Floor: t0, Stored: []ingesterapi.CommitCounts{}}, held, "the floor must be the time of the disk's first use")
+	require.Equal(t, ingesterapi.Coverage{Floor: t0, Stored: []ingesterapi.CommitCounts{}}, held,
+		"the floor must be the time of the disk's first use")
 
 	b := new(batch).floats(labels.FromStrings("__name__", "x", "i", "1"), 1, t0, t0+1, t0+2)
 	b.floats(labels.FromStrings("__name__", "x", "i", "2"), 1, t0+1)

@@ -33,7 +33,9 @@ func TestReadRequestRoundTrip(t *testing.T) {
 }
 
 func TestInvalidMatchersAreRejected(t *testing.T) {
-	for _, bad := range []ingesterapi.Matcher{{Type: 9}, {Type: labels.MatchRegexp, Name: []byte("a"), Value: []byte("(")}} {
+	for _, bad := range []ingesterapi.Matcher{
+		{Type: 9}, {Type: labels.MatchRegexp, Name: []byte("a"), Value: []byte("(")},
+	} {
 		_, _, err := (&readRequest{Matchers: [][]ingesterapi.Matcher{{bad}}}).matchers()
 		require.Equal(t, errkind.Invalid, errkind.Of(err))
 	}

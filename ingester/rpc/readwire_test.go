@@ -60,7 +60,8 @@ func startWire(t testing.TB, i Readable, change func(s *ReadServer)) *wire {
 	require.NoError(t, err)
 	w.address = l.Addr().String()
 	w.grpc = grpc.NewServer(
-		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(requireTenantInterceptor), grpc.WaitForHandlers(true),
+		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(requireTenantInterceptor),
+		grpc.WaitForHandlers(true),
 	)
 	w.server.Register(w.grpc)
 	RegisterMembers(w.grpc, member(wireStorage))
@@ -92,7 +93,9 @@ func (w *wire) counterSum(t testing.TB, name string) (sum float64) {
 
 // requireTenantInterceptor requires a tenant for all methods except MembersMethod, as the real
 // server does.
-func requireTenantInterceptor(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+func requireTenantInterceptor(
+	srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler,
+) error {
 	if info.FullMethod == MembersMethod {
 		return next(srv, stream)
 	}
@@ -238,7 +241,9 @@ func (r receivedSet) mergedSamples(t testing.TB, mint, maxt int64) map[string][]
 }
 
 // direct returns the samples from the ingester's own querier, by series.
-func direct(t testing.TB, i *ingester.Ingester, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher) (
+func direct(
+	t testing.TB, i *ingester.Ingester, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
+) (
 	map[string][]point, ingesterapi.Coverage,
 ) {
 	t.Helper()
@@ -301,12 +306,14 @@ func addSamples(b *batch, r *rand.Rand, n int, from int64, startTimes bool) {
 		at := from + int64(s)*15_000 + int64(n%7)
 		switch {
 		case n%5 == 3:
-			b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: at, ST: st, H: tsdbutil.GenerateTestHistogram(at / 1000)})
+			b.Histograms = append(b.Histograms,
+				ingesterapi.Histogram{T: at, ST: st, H: tsdbutil.GenerateTestHistogram(at / 1000)})
 		case n%5 == 4 && r.IntN(30) == 0:
 			h := &histogram.FloatHistogram{Sum: math.Float64frombits(value.StaleNaN)}
 			b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: at, ST: st, FH: h})
 		case n%5 == 4:
-			b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: at, ST: st, FH: tsdbutil.GenerateTestFloatHistogram(at / 1000)})
+			b.Histograms = append(b.Histograms,
+				ingesterapi.Histogram{T: at, ST: st, FH: tsdbutil.GenerateTestFloatHistogram(at / 1000)})
 		case r.IntN(30) == 0:
 			b.Floats = append(b.Floats, ingesterapi.Float{T: at, ST: st, V: math.Float64frombits(value.StaleNaN)})
 		default:
@@ -344,7 +351,9 @@ func TestRemoteSelectMatchesIngester(t *testing.T) {
 			for range 15 {
 				mint := end - int64(r.IntN(int((7 * time.Hour).Milliseconds())))
 				maxt := mint + int64(r.IntN(int((4 * time.Hour).Milliseconds())))
-				view := ingesterapi.PinnedManifest{Version: uint64(r.IntN(4)), Cut: end - int64(r.IntN(int((7 * time.Hour).Milliseconds())))}
+				view := ingesterapi.PinnedManifest{
+					Version: uint64(r.IntN(4)), Cut: end - int64(r.IntN(int((7 * time.Hour).Milliseconds()))),
+				}
 				if r.IntN(3) == 0 {
 					view = everything
 				}

@@ -42,7 +42,8 @@ func TestPushChecksTargetIdentity(t *testing.T) {
 	}
 	require.NoError(t, push(member("a"), "a"))
 	for text, err := range map[string]error{
-		"this is storage a, but the request is for storage b": push(member("a"), "b"), "JOINING": push(joining{"a"}, "a"),
+		"this is storage a, but the request is for storage b": push(member("a"), "b"),
+		"JOINING": push(joining{"a"}, "a"),
 	} {
 		require.ErrorContains(t, err, text)
 		require.Equal(t, errkind.Unavailable, errkind.Of(err), "the error must be retryable")

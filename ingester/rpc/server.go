@@ -57,12 +57,19 @@ type Server struct {
 //
 // NewServer starts no goroutines. Register the server with a gRPC server that uses the rpcframe
 // codec.
-func NewServer(pusher Pusher, self Self, traces *tracing.Provider, log *slog.Logger, reg prometheus.Registerer) *Server {
+func NewServer(
+	pusher Pusher, self Self, traces *tracing.Provider, log *slog.Logger, reg prometheus.Registerer,
+) *Server {
 	s := &Server{
-		self: self, batcher: newBatcher(pusher, log), buffer: semaphore.NewWeighted(bufferBytes), bufferLimit: bufferBytes, traces: traces,
+		self:        self,
+		batcher:     newBatcher(pusher, log),
+		buffer:      semaphore.NewWeighted(bufferBytes),
+		bufferLimit: bufferBytes,
+		traces:      traces,
 		buffered: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_server_buffered_bytes",
-			Help: "Bytes of received write requests that are waiting to be stored. A lasting increase means that the ingester cannot keep up with its load.",
+			Help: "Bytes of received write requests that are waiting to be stored. A lasting increase means that the " +
+				"ingester cannot keep up with its load.",
 		}),
 		draining: make(chan struct{}),
 	}
@@ -189,7 +196,8 @@ func (p *serverStream) receive() error {
 		}
 
 		arrived := time.Now()
-		weight := min(int64(len(f)), s.bufferLimit) // Cap the weight, so that an oversized frame does not block forever.
+		// Cap the weight, so that an oversized frame does not block forever.
+		weight := min(int64(len(f)), s.bufferLimit)
 		if err := s.buffer.Acquire(ctx, weight); err != nil {
 			return err
 		}

@@ -90,9 +90,15 @@ type listing struct {
 // If the file is missing or corrupt, queries must read all samples before the current time from the
 // bucket. The disk may have been replaced, and the bucket may then hold blocks that are unknown to
 // this ingester. The ingester still returns local samples that are not in the bucket.
-func OpenLocalBlocks(dir string, now func() time.Time, clock wallclock.Check, retention time.Duration) (*LocalBlocks, error) {
+func OpenLocalBlocks(
+	dir string, now func() time.Time, clock wallclock.Check, retention time.Duration,
+) (*LocalBlocks, error) {
 	l := &LocalBlocks{
-		path: filepath.Join(dir, StateFileName), now: now, clock: clock, retention: retention, listed: map[ulid.ULID]listing{},
+		path:      filepath.Join(dir, StateFileName),
+		now:       now,
+		clock:     clock,
+		retention: retention,
+		listed:    map[ulid.ULID]listing{},
 	}
 
 	err := fsutil.ReadJSON(l.path, &l.state)

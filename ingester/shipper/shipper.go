@@ -67,7 +67,8 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 		}),
 		failures: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ingester_shipper_upload_failures_total",
-			Help: "Total number of attempts to upload the blocks of a tenant that failed for at least one block. Failed attempts are retried. A steady increase usually means that the bucket is unreachable.",
+			Help: "Total number of attempts to upload the blocks of a tenant that failed for at least one block. " +
+				"Failed attempts are retried. A steady increase usually means that the bucket is unreachable.",
 		}),
 	}
 }
@@ -144,7 +145,7 @@ func (s *Shipper) shipOne(ctx context.Context, tenantID string, l *LocalBlocks, 
 	l.setListed(id, added.Version, time.Time{})
 	s.shipped.Inc()
 	s.log.Info("block shipped", "tenant", tenantID, "block", id, "mint", entry.MinTime, "maxt", entry.MaxTime,
-		"bytes", entry.SizeBytes, "sidecar_bytes", entry.SeriesIndexBytes, "version", added.Version, "covered", added.Covered,
-		"duration", s.now().Sub(begin))
+		"bytes", entry.SizeBytes, "sidecar_bytes", entry.SeriesIndexBytes, "version", added.Version,
+		"covered", added.Covered, "duration", s.now().Sub(begin))
 	return nil
 }

@@ -43,7 +43,9 @@ func New(reg *prometheus.Registry) (*Metrics, error) {
 		return nil, fmt.Errorf("metric of appended samples has unexpected type %T", c)
 	}
 
-	m := &Metrics{Registry: reg, floats: samples.WithLabelValues("float"), histograms: samples.WithLabelValues("histogram")}
+	m := &Metrics{
+		Registry: reg, floats: samples.WithLabelValues("float"), histograms: samples.WithLabelValues("histogram"),
+	}
 	var exemplarsErr, chunksErr error
 	m.oldExemplars, exemplarsErr = Find(reg, prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "prometheus_tsdb_exemplar_out_of_order_exemplars_total",
@@ -64,7 +66,8 @@ func (m *Metrics) FindWBL(required bool) error {
 
 	// The name and the help text must equal Prometheus' own.
 	c, err := Find(m.Registry, prometheus.NewCounter(prometheus.CounterOpts{
-		Name: "prometheus_tsdb_out_of_order_wbl_writes_failed_total", Help: "Total number of write log writes that failed.",
+		Name: "prometheus_tsdb_out_of_order_wbl_writes_failed_total",
+		Help: "Total number of write log writes that failed.",
 	}))
 	if errors.Is(err, errNoSuchMetric) && !required {
 		return nil

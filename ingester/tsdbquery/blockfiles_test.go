@@ -77,7 +77,9 @@ func TestCorruptionIsDetected(t *testing.T) {
 				failures++
 				continue
 			}
-			set := &blockSeriesSet{querier: &blockQuerier{block: block, files: files}, mint: math.MinInt64, maxt: math.MaxInt64}
+			set := &blockSeriesSet{
+				querier: &blockQuerier{block: block, files: files}, mint: math.MinInt64, maxt: math.MaxInt64,
+			}
 			it := (&blockSeries{set: set, chunkList: list.B}).Iterator(nil)
 			for it.Next() {
 				found = append(found, fmt.Sprintf("%s %d %x", scratch.Labels(), it.At().MinTime, it.At().Chunk.Bytes()))
@@ -90,7 +92,8 @@ func TestCorruptionIsDetected(t *testing.T) {
 	}
 	all, baseFailures := read(files) // Most references do not point to a series, so they fail.
 	require.Greater(t, len(all), 64)
-	symbolsEnd := int(files.symbols[len(files.symbols)-1]) + 100 // The TSDB verifies the symbol table, so it stays intact.
+	// The TSDB verifies the symbol table, so it stays intact.
+	symbolsEnd := int(files.symbols[len(files.symbols)-1]) + 100
 	for n := range 100 {
 		corrupted := *files
 		if n%2 == 0 {
@@ -100,6 +103,7 @@ func TestCorruptionIsDetected(t *testing.T) {
 		}
 		found, failures := read(&corrupted)
 		require.Subset(t, all, found)
-		require.True(t, failures > baseFailures || len(found) == len(all) || n%2 == 0 && len(corrupted.index) < len(files.index))
+		require.True(t, failures > baseFailures || len(found) == len(all) ||
+			n%2 == 0 && len(corrupted.index) < len(files.index))
 	}
 }

@@ -159,7 +159,8 @@ func (c *blockChunkIterator) Next() bool {
 		MinTime: at.MinTime, MaxTime: at.MaxTime,
 	}
 	if c.current.Chunk, c.err = c.read(at); c.err != nil {
-		c.err = fmt.Errorf("read chunk at offset %d in segment %d of block %s: %w", at.Offset, at.Segment, c.block.block, c.err)
+		c.err = fmt.Errorf("read chunk at offset %d in segment %d of block %s: %w",
+			at.Offset, at.Segment, c.block.block, c.err)
 	}
 	c.next++
 	return c.err == nil

@@ -105,7 +105,9 @@ func (q *tsdbQuerier) Select(ctx context.Context, sorted bool, hints *storage.Se
 	}
 	selectHints.DisableTrimming = true
 
-	head := &headSeriesSet{ChunkSeriesSet: q.head.Select(ctx, sorted || len(q.blocks) > 0, &selectHints, slices.Clone(matchers)...)}
+	head := &headSeriesSet{
+		ChunkSeriesSet: q.head.Select(ctx, sorted || len(q.blocks) > 0, &selectHints, slices.Clone(matchers)...),
+	}
 	sets := []storage.ChunkSeriesSet{head}
 	for _, b := range q.blocks {
 		sets = append(sets, b.selectSeries(ctx, &selectHints, &head.lastLabels, slices.Clone(matchers)))

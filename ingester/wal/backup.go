@@ -126,7 +126,11 @@ func findDeletedSegments(dir, backup string) (lost []Corruption, err error) {
 		}
 		for _, n := range numbers {
 			if !fsutil.Exists(wlog.SegmentName(filepath.Join(dir, log), n)) {
-				lost = append(lost, Corruption{Log: log, Segment: n, Reason: "WAL segment was deleted while the TSDB was being opened, and the open was interrupted"})
+				lost = append(lost, Corruption{
+					Log:     log,
+					Segment: n,
+					Reason:  "WAL segment was deleted while the TSDB was being opened, and the open was interrupted",
+				})
 				break
 			}
 		}

@@ -174,7 +174,8 @@ func checkRecovery(t *testing.T, dir string, acked, sent tsdbtest.Ledger) {
 	require.Zero(t, acked.Missing(t, tsdbtest.Intersect(got, acked)), "acknowledged samples lost; report %+v", o.Report)
 	more := tsdbtest.Ledger{}
 	for i := range 40 {
-		tsdbtest.Commit(t, o.DB, more, tsdbtest.Sample{Series: fmt.Sprintf("after_%d", i), T: tsdbtest.Start + 10_000_000, V: 1})
+		tsdbtest.Commit(t, o.DB, more,
+			tsdbtest.Sample{Series: fmt.Sprintf("after_%d", i), T: tsdbtest.Start + 10_000_000, V: 1})
 	}
 	require.NoError(t, o.DB.Close())
 	o = tsdbtest.Open(t, dir)
@@ -215,7 +216,8 @@ func TestPowerCutWithSyncCommitLosesNothing(t *testing.T) {
 				inFlight := tsdbtest.Ledger{}
 				load.next(t, inFlight)
 				if i%67 == 13 { // The commit is not acknowledged yet.
-					checkRecovery(t, filepath.Join(p.cutPower(t, root, r, partial), "tenant"), acked, merge(acked, inFlight))
+					checkRecovery(t, filepath.Join(p.cutPower(t, root, r, partial), "tenant"), acked,
+						merge(acked, inFlight))
 				}
 				require.NoError(t, w.Committed(context.Background(), dir))
 				acked = mergeInto(acked, inFlight)
@@ -225,7 +227,8 @@ func TestPowerCutWithSyncCommitLosesNothing(t *testing.T) {
 				if i == commits*3/4 { // Create a block, head chunks and new segments.
 					o.DB.ForceHeadMMap()
 					head := o.DB.Head()
-					require.NoError(t, o.DB.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), tsdbtest.Start+3_600_000-1)))
+					require.NoError(t,
+						o.DB.CompactHead(tsdb.NewRangeHead(head, head.MinTime(), tsdbtest.Start+3_600_000-1)))
 				}
 			}
 			require.Greater(t, len(tsdbtest.Segments(t, dir, wal.DirName)), tsdbtest.Rounds(3, 1))

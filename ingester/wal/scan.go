@@ -166,7 +166,8 @@ func (t *tenantLogs) classify() (torn, lost []Corruption) {
 			// A crash during an open leaves empty segments after the newest one, so these are
 			// ignored. A crash cannot tear a checkpoint, because Prometheus syncs it before it
 			// renames it.
-			newest := !slices.ContainsFunc(t.segments[i+1:], func(n segmentScan) bool { return n.log == s.log && n.size > 0 })
+			newest := !slices.ContainsFunc(t.segments[i+1:],
+				func(n segmentScan) bool { return n.log == s.log && n.size > 0 })
 			if b.tail && newest && !strings.Contains(s.log, "/") {
 				torn = append(torn, d)
 			} else {
@@ -211,7 +212,8 @@ func scanRecords(f io.ReaderAt, size int64, visit func(rec []byte) error) (corru
 	inCorruptRange := false // true while the end of the last corrupt range is unknown
 	markCorrupt := func(off int64, reason error) {
 		if !inCorruptRange {
-			inCorruptRange, corrupt = true, append(corrupt, corruptRange{off: off, end: size, reason: reason, tail: true})
+			inCorruptRange, corrupt = true, append(corrupt,
+				corruptRange{off: off, end: size, reason: reason, tail: true})
 		}
 	}
 
@@ -264,7 +266,8 @@ func newRecordReader(f io.ReaderAt, pos, size int64) *wlog.Reader {
 		placeholder = make([]byte, n)
 		placeholder[0] = logFullRecord
 		binary.BigEndian.PutUint16(placeholder[1:], uint16(n-logHeaderSize))
-		binary.BigEndian.PutUint32(placeholder[3:], crc32.Checksum(placeholder[logHeaderSize:], crc32.MakeTable(crc32.Castagnoli)))
+		binary.BigEndian.PutUint32(placeholder[3:],
+			crc32.Checksum(placeholder[logHeaderSize:], crc32.MakeTable(crc32.Castagnoli)))
 	}
 
 	padding := make([]byte, (logPageSize-size%logPageSize)%logPageSize)

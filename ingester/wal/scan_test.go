@@ -99,7 +99,8 @@ func FuzzScan(f *testing.F) {
 		}
 		if r.Err() == nil {
 			for _, b := range bad {
-				require.ErrorContains(t, b.reason, "torn", "Prometheus may miss only a torn record that is followed by zeros")
+				require.ErrorContains(t, b.reason, "torn",
+					"Prometheus may miss only a torn record that is followed by zeros")
 			}
 			require.True(t, len(bad) > 0 || len(got) == len(want))
 		} else {

@@ -73,13 +73,15 @@ func NewSyncer(opts SyncerOptions, log *slog.Logger, reg prometheus.Registerer) 
 	return &Syncer{
 		opts: opts, log: log, syncfs: syncfs,
 		seconds: promauto.With(reg).NewHistogram(prometheus.HistogramOpts{
-			Name:    "duramen_ingester_wal_sync_duration_seconds",
-			Help:    "Duration of WAL syncs in seconds. With -ingester.wal-sync=interval, a sync runs once per second. With -ingester.wal-sync=commit, every write waits for a sync.",
+			Name: "duramen_ingester_wal_sync_duration_seconds",
+			Help: "Duration of WAL syncs in seconds. With -ingester.wal-sync=interval, a sync runs once per " +
+				"second. With -ingester.wal-sync=commit, every write waits for a sync.",
 			Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9),
 		}),
 		failures: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ingester_wal_sync_failures_total",
-			Help: "Total number of failed WAL syncs. Any increase means that the disk is losing data and must be replaced.",
+			Help: "Total number of failed WAL syncs. Any increase means that the disk is losing data and must " +
+				"be replaced.",
 		}),
 		syncLock: make(chan struct{}, 1), next: newSyncRound(), failed: map[string]error{},
 	}

@@ -27,7 +27,8 @@ const (
 // openSyncer returns a Syncer that stays open until the end of the test.
 func openSyncer(t *testing.T, onCommit bool, root string, onError func([]string, error)) *Syncer {
 	t.Helper()
-	w := NewSyncer(SyncerOptions{Dir: root, OnCommit: onCommit, OnError: onError}, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
+	w := NewSyncer(SyncerOptions{Dir: root, OnCommit: onCommit, OnError: onError}, slog.New(slog.DiscardHandler),
+		prometheus.NewRegistry())
 	require.NoError(t, w.Open())
 	t.Cleanup(func() { require.NoError(t, w.Close()) })
 	return w
@@ -105,7 +106,8 @@ func TestFailedSyncIsNeverRetried(t *testing.T) {
 
 	w.syncfs = func(*os.File) error { return nil }
 	for _, tenant := range []string{"a", "meanwhile"} {
-		require.ErrorIs(t, w.Committed(context.Background(), tenant), failure, "a later successful sync must not clear the error")
+		require.ErrorIs(t, w.Committed(context.Background(), tenant), failure,
+			"a later successful sync must not clear the error")
 	}
 	require.NoError(t, w.Committed(context.Background(), "other"))
 	require.Equal(t, []string{"a", "meanwhile"}, reported[0])

@@ -77,8 +77,8 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 	torn, lost := logs.classify()
 	r.TornTails = torn
 	for _, d := range torn {
-		o.Log.Warn("truncating torn record at the end of the WAL", "dir", dir, "log", d.Log, "segment", d.Segment, "offset", d.Offset,
-			"bytes", d.Bytes, "reason", d.Reason)
+		o.Log.Warn("truncating torn record at the end of the WAL", "dir", dir, "log", d.Log, "segment", d.Segment,
+			"offset", d.Offset, "bytes", d.Bytes, "reason", d.Reason)
 	}
 	if err := r.RecordLoss(lost...); err != nil {
 		return nil, err

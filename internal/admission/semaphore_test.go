@@ -397,7 +397,8 @@ func TestRandomRequestsRespectCapacityAndDoNotLeak(t *testing.T) {
 					for range 5 {
 						time.Sleep(time.Duration(r.IntN(20)) * time.Second)
 						ctx, cancel := context.WithTimeout(t.Context(), time.Duration(1+r.IntN(60))*time.Second)
-						release, err := s.Acquire(ctx, Request{Tenant: fmt.Sprint(i % 7), Weight: r.Int64N(900), Slow: i%2 == 0})
+						release, err := s.Acquire(ctx,
+							Request{Tenant: fmt.Sprint(i % 7), Weight: r.Int64N(900), Slow: i%2 == 0})
 						if err == nil {
 							s.mu.Lock()
 							held := s.held

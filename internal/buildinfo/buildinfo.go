@@ -48,8 +48,8 @@ func Read() Info {
 
 // Line returns the one-line version text that the named command prints.
 func (b Info) Line(command string) string {
-	return fmt.Sprintf("%s %s (revision %s, %s, %s/%s, Prometheus %s)", command, b.Version, b.Revision, runtime.Version(),
-		runtime.GOOS, runtime.GOARCH, b.Prometheus)
+	return fmt.Sprintf("%s %s (revision %s, %s, %s/%s, Prometheus %s)",
+		command, b.Version, b.Revision, runtime.Version(), runtime.GOOS, runtime.GOARCH, b.Prometheus)
 }
 
 // release converts a version of the Prometheus Go module to the Prometheus release number, for

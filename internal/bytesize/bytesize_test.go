@@ -9,7 +9,15 @@ import (
 
 func TestParse(t *testing.T) {
 	for text, want := range map[string]int64{
-		"0": 0, "010": 10, "-1": -1, "1048576": 1 << 20, "10GiB": 10 << 30, "1.5 MiB": 3 << 19, "512Mi": 512 << 20, "2GB": 2e9, "7B": 7,
+		"0":       0,
+		"010":     10,
+		"-1":      -1,
+		"1048576": 1 << 20,
+		"10GiB":   10 << 30,
+		"1.5 MiB": 3 << 19,
+		"512Mi":   512 << 20,
+		"2GB":     2e9,
+		"7B":      7,
 	} {
 		got, err := Parse(text)
 		require.NoError(t, err, text)

@@ -60,7 +60,8 @@ func lockDir(path string) (*os.File, error) {
 		holder, _ := io.ReadAll(io.LimitReader(f, 64)) // The PID is only used in the error message.
 		_ = f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
-			return nil, fmt.Errorf("data directory %s is in use by another process (%s, lock file %s); stop that process or use a different -data-dir", path, strings.TrimSpace(string(holder)), name)
+			return nil, fmt.Errorf("data directory %s is in use by another process (%s, lock file %s); stop that "+
+				"process or use a different -data-dir", path, strings.TrimSpace(string(holder)), name)
 		}
 		return nil, fmt.Errorf("lock data directory %s: %w", path, err)
 	}

@@ -17,7 +17,8 @@ import (
 func TestOpenRecoversStorageIDFromRingState(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "ring"), 0o755))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "ring", "member.json"), []byte(`{"storage_id":"A","epoch":7}`), 0o644))
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "ring", "member.json"),
+		[]byte(`{"storage_id":"A","epoch":7}`), 0o644))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, instanceName), nil, 0o644))
 	for range 2 {
 		d, err := Open(dir, slog.New(slog.DiscardHandler))
@@ -49,7 +50,8 @@ func TestCheckZoneOrdinal(t *testing.T) {
 	d = open()
 	require.Equal(t, id, d.instance.StorageID)
 	require.NoError(t, d.CheckZoneOrdinal("a", 1, ingester.UnshippedOnDisk))
-	require.NoError(t, d.CheckZoneOrdinal("a", ring.NoOrdinal, ingester.UnshippedOnDisk), "the ingester recovers its claimed ordinal later")
+	require.NoError(t, d.CheckZoneOrdinal("a", ring.NoOrdinal, ingester.UnshippedOnDisk),
+		"the ingester recovers its claimed ordinal later")
 	for _, at := range []ZoneOrdinal{{"b", 1}, {"a", 2}, {"", 1}, {"b", ring.NoOrdinal}} {
 		err := d.CheckZoneOrdinal(at.Zone, at.Ordinal, ingester.UnshippedOnDisk)
 		require.ErrorContains(t, err, "ordinal 1 of zone a")
@@ -65,5 +67,6 @@ func TestCheckZoneOrdinal(t *testing.T) {
 	require.NoError(t, d.Close())
 	d = open()
 	require.Equal(t, id, d.instance.StorageID)
-	require.NoError(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk), "the ingester left after uploading all samples")
+	require.NoError(t, d.CheckZoneOrdinal("b", 1, ingester.UnshippedOnDisk),
+		"the ingester left after uploading all samples")
 }

@@ -30,9 +30,18 @@ func TestParseAcceptsPrometheusAndGoSyntax(t *testing.T) {
 
 func TestTextRoundTrip(t *testing.T) {
 	for d, want := range map[time.Duration]string{
-		12 * time.Hour: "12h", 3 * day: "3d", 36 * time.Hour: "1d12h", 400 * day: "400d", 365 * day: "1y", 0: "0s",
-		90 * time.Minute: "1h30m", 200 * time.Millisecond: "200ms", 1500 * time.Microsecond: "1.5ms", -time.Minute: "-1m",
-		math.MaxInt64: "2562047h47m16.854775807s", math.MinInt64: "-2562047h47m16.854775808s",
+		12 * time.Hour:          "12h",
+		3 * day:                 "3d",
+		36 * time.Hour:          "1d12h",
+		400 * day:               "400d",
+		365 * day:               "1y",
+		0:                       "0s",
+		90 * time.Minute:        "1h30m",
+		200 * time.Millisecond:  "200ms",
+		1500 * time.Microsecond: "1.5ms",
+		-time.Minute:            "-1m",
+		math.MaxInt64:           "2562047h47m16.854775807s",
+		math.MinInt64:           "-2562047h47m16.854775808s",
 	} {
 		require.Equal(t, want, Text(d))
 		again, err := Parse(want)

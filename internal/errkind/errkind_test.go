@@ -49,7 +49,8 @@ func TestOf(t *testing.T) {
 	require.ErrorIs(t, err, cause)
 	require.EqualError(t, err, "push: disk full")
 	require.NoError(t, Wrap(Invalid, nil))
-	require.Equal(t, time.Second, RetryAfter(fmt.Errorf("x: %w", &Error{Kind: Limited, RetryAfter: time.Second, Err: cause})))
+	require.Equal(t, time.Second,
+		RetryAfter(fmt.Errorf("x: %w", &Error{Kind: Limited, RetryAfter: time.Second, Err: cause})))
 }
 
 func TestTransientKeepsExistingKind(t *testing.T) {

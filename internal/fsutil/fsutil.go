@@ -106,7 +106,8 @@ func Space(dir string) (free, size int64, err error) {
 func RequireSpace(dir string, need, reserve int64) error {
 	free, _, err := Space(dir)
 	if err == nil && free < need+reserve {
-		err = errkind.New(errkind.Unavailable, "not enough disk space: the volume of %s has %d bytes free, but about %d are needed and %d must stay free",
+		err = errkind.New(errkind.Unavailable,
+			"not enough disk space: the volume of %s has %d bytes free, but about %d are needed and %d must stay free",
 			dir, free, need, reserve)
 	}
 	return err

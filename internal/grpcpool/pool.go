@@ -37,14 +37,16 @@ type Config struct {
 // RegisterFlags registers the gRPC client flags and sets their defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.SilenceTimeout, "grpc-client.silence-timeout", 3*time.Second,
-		"Maximum time that a peer with a pending request may send no data, including responses to probes, before it is considered unreachable. Must be between 100ms and 1m.")
+		"Maximum time that a peer with a pending request may send no data, including responses to probes, before it "+
+			"is considered unreachable. Must be between 100ms and 1m.")
 	c.TLS.RegisterFlags("grpc-client.tls", f)
 }
 
 // Validate returns an error if a setting is invalid.
 func (c *Config) Validate() error {
 	if c.SilenceTimeout < 100*time.Millisecond || c.SilenceTimeout > time.Minute {
-		return fmt.Errorf("grpc_client.silence_timeout: must be between 100ms and 1m, got %s", duration.Text(c.SilenceTimeout))
+		return fmt.Errorf("grpc_client.silence_timeout: must be between 100ms and 1m, got %s",
+			duration.Text(c.SilenceTimeout))
 	}
 	if err := c.TLS.Validate(); err != nil {
 		return fmt.Errorf("grpc_client.tls: %w", err)
@@ -266,15 +268,18 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		failing: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_grpcpool_failing_peers",
-			Help: "Number of peers that are currently unreachable or unresponsive. Calls to these peers fail immediately.",
+			Help: "Number of peers that are currently unreachable or unresponsive. Calls to these peers fail " +
+				"immediately.",
 		}),
 		silences: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_grpcpool_silence_timeouts_total",
-			Help: "Total number of times that a peer with a pending request sent no data within grpc_client.silence_timeout. An increase indicates a hung process or packet loss.",
+			Help: "Total number of times that a peer with a pending request sent no data within " +
+				"grpc_client.silence_timeout. An increase indicates a hung process or packet loss.",
 		}),
 		connects: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_grpcpool_connects_total",
-			Help: "Total number of TCP connections opened to peers. An increase without restarts indicates broken connections.",
+			Help: "Total number of TCP connections opened to peers. An increase without restarts indicates broken " +
+				"connections.",
 		}),
 		sent: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_grpcpool_sent_bytes_total",

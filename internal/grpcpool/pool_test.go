@@ -51,23 +51,25 @@ func (e *echo) start() {
 	require.NoError(e.t, err)
 	e.address = l.Addr().String()
 	e.server = grpc.NewServer(ServerOptions(e.creds)...)
-	e.server.RegisterService(&grpc.ServiceDesc{ServiceName: "echo", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{{
-		StreamName: "Echo", ServerStreams: true, ClientStreams: true,
-		Handler: func(_ any, stream grpc.ServerStream) error {
-			for {
-				var f rpcframe.Frame
-				if err := stream.RecvMsg(&f); err != nil {
-					if errors.Is(err, io.EOF) {
-						return nil
+	e.server.RegisterService(&grpc.ServiceDesc{
+		ServiceName: "echo", HandlerType: (*any)(nil), Streams: []grpc.StreamDesc{{
+			StreamName: "Echo", ServerStreams: true, ClientStreams: true,
+			Handler: func(_ any, stream grpc.ServerStream) error {
+				for {
+					var f rpcframe.Frame
+					if err := stream.RecvMsg(&f); err != nil {
+						if errors.Is(err, io.EOF) {
+							return nil
+						}
+						return err
 					}
-					return err
+					if err := stream.SendMsg(&f); err != nil {
+						return err
+					}
 				}
-				if err := stream.SendMsg(&f); err != nil {
-					return err
-				}
-			}
-		},
-	}}}, nil)
+			},
+		}},
+	}, nil)
 	s := e.server
 	e.serving.Go(func() { _ = s.Serve(l) })
 }
@@ -257,7 +259,8 @@ func TestKeepClosesUnusedConnections(t *testing.T) {
 func TestMutualTLS(t *testing.T) {
 	trusted, untrusted := certtest.New(t), certtest.New(t)
 	cert, key := trusted.Issue(t, "server")
-	creds, err := ServerCredentials(tlsfiles.ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: trusted.File}, slog.New(slog.DiscardHandler))
+	creds, err := ServerCredentials(tlsfiles.ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: trusted.File},
+		slog.New(slog.DiscardHandler))
 	require.NoError(t, err)
 	e := startEcho(t, creds)
 
@@ -271,8 +274,11 @@ func TestMutualTLS(t *testing.T) {
 	wrongName := good
 	wrongName.ServerName = "elsewhere"
 	for name, c := range map[string]tlsfiles.ClientConfig{
-		"no certificate": {Enabled: true, CAFile: trusted.File}, "a foreign certificate": foreign, "a foreign server": {Enabled: true, CAFile: untrusted.File},
-		"another name": wrongName, "no TLS": {},
+		"no certificate":        {Enabled: true, CAFile: trusted.File},
+		"a foreign certificate": foreign,
+		"a foreign server":      {Enabled: true, CAFile: untrusted.File},
+		"another name":          wrongName,
+		"no TLS":                {},
 	} {
 		require.Error(t, call(newPool(t, Config{TLS: c}), e.address), name)
 	}
@@ -295,12 +301,18 @@ func TestChangedCertificateIsUsedForNextHandshake(t *testing.T) {
 
 func TestInvalidSettingsAreRejected(t *testing.T) {
 	for name, c := range map[string]Config{
-		"zero timeout":            {},
-		"timeout too long":        {SilenceTimeout: time.Hour},
-		"certificate without key": {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CertFile: "x"}},
+		"zero timeout":     {},
+		"timeout too long": {SilenceTimeout: time.Hour},
+		"certificate without key": {
+			SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CertFile: "x"},
+		},
 		"files with TLS disabled": {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{CAFile: "x"}},
-		"a missing file":          {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CAFile: "/does/not/exist"}},
-		"not a PEM file":          {SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CAFile: "pool_test.go"}},
+		"a missing file": {
+			SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CAFile: "/does/not/exist"},
+		},
+		"not a PEM file": {
+			SilenceTimeout: time.Second, TLS: tlsfiles.ClientConfig{Enabled: true, CAFile: "pool_test.go"},
+		},
 	} {
 		_, err := New(c, slog.New(slog.DiscardHandler), nil)
 		require.Error(t, err, name)

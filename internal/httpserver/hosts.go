@@ -27,7 +27,8 @@ func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) h
 		_, listenPort, _ := net.SplitHostPort(s.Address())
 		// With TLS, the browser verifies the host name against the certificate.
 		if port == listenPort && r.TLS == nil && isPublicName(host) && !allowed.MatchString("http://"+r.Host) {
-			http.Error(w, fmt.Sprintf("host %s is not allowed on a loopback listener (DNS rebinding protection); use localhost, or add http://%s to server.cors_origin", host, r.Host), http.StatusForbidden)
+			http.Error(w, fmt.Sprintf("host %s is not allowed on a loopback listener (DNS rebinding protection); use "+
+				"localhost, or add http://%s to server.cors_origin", host, r.Host), http.StatusForbidden)
 			return
 		}
 		next.ServeHTTP(w, r)
@@ -40,7 +41,8 @@ func (s *Server) RejectDNSRebinding(allowed *regexp.Regexp, next http.Handler) h
 func isPublicName(host string) bool {
 	host = strings.ToLower(strings.TrimSuffix(host, "."))
 	dot := strings.LastIndexByte(host, '.')
-	if dot < 0 || net.ParseIP(host) != nil || slices.Contains([]string{"localhost", "local", "internal"}, host[dot+1:]) {
+	if dot < 0 || net.ParseIP(host) != nil ||
+		slices.Contains([]string{"localhost", "local", "internal"}, host[dot+1:]) {
 		return false
 	}
 	machine, err := os.Hostname()

@@ -17,7 +17,9 @@ import (
 // If next panics, the handler logs the stack and responds with status 500. If the response has
 // already begun, it aborts the connection instead, so that the client does not mistake a partial
 // response for a complete one. A deliberate http.ErrAbortHandler is not counted as a panic.
-func observe(route string, next http.Handler, m *servermetrics.Metrics, traces *tracing.Provider, log *slog.Logger) http.Handler {
+func observe(
+	route string, next http.Handler, m *servermetrics.Metrics, traces *tracing.Provider, log *slog.Logger,
+) http.Handler {
 	seconds := m.Duration.WithLabelValues(route)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		m.InFlight.Inc()
@@ -32,9 +34,11 @@ func observe(route string, next http.Handler, m *servermetrics.Metrics, traces *
 			aborted := errors.Is(cause, http.ErrAbortHandler)
 			if p != nil && !aborted {
 				m.Panics.Inc()
-				log.ErrorContext(r.Context(), "handler panicked", "route", route, "panic", p, "stack", string(debug.Stack()))
+				log.ErrorContext(r.Context(),
+					"handler panicked", "route", route, "panic", p, "stack", string(debug.Stack()))
 				if aborted = s.status != 0; !aborted {
-					http.Error(s, "internal error: handler panicked; see the server log", http.StatusInternalServerError)
+					http.Error(s, "internal error: handler panicked; see the server log",
+						http.StatusInternalServerError)
 				}
 			}
 

@@ -26,10 +26,14 @@ func TestRouterCountsAndSurvivesPanics(t *testing.T) {
 		{Path: "/panic", Methods: []string{"GET"}, Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 			panic("boom")
 		})},
-		{Path: "/half", Methods: []string{"GET"}, Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			_, _ = io.WriteString(w, "half")
-			panic("boom")
-		})},
+		{
+			Path:    "/half",
+			Methods: []string{"GET"},
+			Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+				_, _ = io.WriteString(w, "half")
+				panic("boom")
+			}),
+		},
 	}
 	notFound := func(w http.ResponseWriter, r *http.Request) { http.NotFound(w, r) }
 	h := NewRouter(routes, RouterOptions{NotFound: notFound}, slog.New(slog.NewTextHandler(log, nil)), reg)

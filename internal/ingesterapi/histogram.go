@@ -13,19 +13,23 @@ import (
 // counts are integer deltas or floats.
 func appendHistogram(dst []byte, s *Histogram) []byte {
 	if h := s.H; h != nil {
-		dst = appendLayout(dst, h.CounterResetHint, h.Schema, h.Sum, h.ZeroThreshold, h.PositiveSpans, h.NegativeSpans, h.CustomValues)
+		dst = appendLayout(dst, h.CounterResetHint, h.Schema, h.Sum, h.ZeroThreshold, h.PositiveSpans,
+			h.NegativeSpans, h.CustomValues)
 		dst = binary.AppendUvarint(binary.AppendUvarint(dst, h.Count), h.ZeroCount)
-		return appendList(appendList(dst, h.PositiveBuckets, binary.AppendVarint), h.NegativeBuckets, binary.AppendVarint)
+		return appendList(appendList(dst, h.PositiveBuckets, binary.AppendVarint), h.NegativeBuckets,
+			binary.AppendVarint)
 	}
 	h := s.FH
-	dst = appendLayout(dst, h.CounterResetHint, h.Schema, h.Sum, h.ZeroThreshold, h.PositiveSpans, h.NegativeSpans, h.CustomValues)
+	dst = appendLayout(dst, h.CounterResetHint, h.Schema, h.Sum, h.ZeroThreshold, h.PositiveSpans,
+		h.NegativeSpans, h.CustomValues)
 	dst = appendFloat(appendFloat(dst, h.Count), h.ZeroCount)
 	return appendList(appendList(dst, h.PositiveBuckets, appendFloat), h.NegativeBuckets, appendFloat)
 }
 
 // appendLayout appends the fields that integer and float histograms have in common.
 func appendLayout(
-	dst []byte, hint histogram.CounterResetHint, schema int32, sum, zeroThreshold float64, positive, negative []histogram.Span,
+	dst []byte, hint histogram.CounterResetHint, schema int32, sum, zeroThreshold float64,
+	positive, negative []histogram.Span,
 	custom []float64,
 ) []byte {
 	dst = binary.AppendVarint(append(dst, byte(hint)), int64(schema))
@@ -60,9 +64,13 @@ func appendList[T any](dst []byte, list []T, appendOne func([]byte, T) []byte) [
 // decoder's buffer.
 func readHistogram(d *rpcframe.Decoder, isFloat bool) Histogram {
 	h := &histogram.FloatHistogram{
-		CounterResetHint: histogram.CounterResetHint(d.Byte()), Schema: int32(d.Varint()), Sum: readFloat(d), ZeroThreshold: readFloat(d),
-		PositiveSpans: readList(d, 2, readSpan), NegativeSpans: readList(d, 2, readSpan),
-		CustomValues: readList(d, 8, readFloat),
+		CounterResetHint: histogram.CounterResetHint(d.Byte()),
+		Schema:           int32(d.Varint()),
+		Sum:              readFloat(d),
+		ZeroThreshold:    readFloat(d),
+		PositiveSpans:    readList(d, 2, readSpan),
+		NegativeSpans:    readList(d, 2, readSpan),
+		CustomValues:     readList(d, 8, readFloat),
 	}
 	if isFloat {
 		h.Count, h.ZeroCount = readFloat(d), readFloat(d)
@@ -70,10 +78,17 @@ func readHistogram(d *rpcframe.Decoder, isFloat bool) Histogram {
 		return Histogram{FH: h}
 	}
 	return Histogram{H: &histogram.Histogram{
-		CounterResetHint: h.CounterResetHint, Schema: h.Schema, Sum: h.Sum, ZeroThreshold: h.ZeroThreshold,
-		PositiveSpans: h.PositiveSpans, NegativeSpans: h.NegativeSpans, CustomValues: h.CustomValues,
-		Count: d.Uvarint(), ZeroCount: d.Uvarint(),
-		PositiveBuckets: readList(d, 1, (*rpcframe.Decoder).Varint), NegativeBuckets: readList(d, 1, (*rpcframe.Decoder).Varint),
+		CounterResetHint: h.CounterResetHint,
+		Schema:           h.Schema,
+		Sum:              h.Sum,
+		ZeroThreshold:    h.ZeroThreshold,
+		PositiveSpans:    h.PositiveSpans,
+		NegativeSpans:    h.NegativeSpans,
+		CustomValues:     h.CustomValues,
+		Count:            d.Uvarint(),
+		ZeroCount:        d.Uvarint(),
+		PositiveBuckets:  readList(d, 1, (*rpcframe.Decoder).Varint),
+		NegativeBuckets:  readList(d, 1, (*rpcframe.Decoder).Varint),
 	}}
 }
 

@@ -128,10 +128,12 @@ type Histogram struct {
 func (h *Histogram) Bytes() int {
 	n := 256
 	if h.H != nil {
-		n += 8 * (len(h.H.PositiveSpans) + len(h.H.NegativeSpans) + len(h.H.PositiveBuckets) + len(h.H.NegativeBuckets) + len(h.H.CustomValues))
+		n += 8 * (len(h.H.PositiveSpans) + len(h.H.NegativeSpans) + len(h.H.PositiveBuckets) +
+			len(h.H.NegativeBuckets) + len(h.H.CustomValues))
 	}
 	if h.FH != nil {
-		n += 8 * (len(h.FH.PositiveSpans) + len(h.FH.NegativeSpans) + len(h.FH.PositiveBuckets) + len(h.FH.NegativeBuckets) +
+		n += 8 * (len(h.FH.PositiveSpans) + len(h.FH.NegativeSpans) + len(h.FH.PositiveBuckets) +
+			len(h.FH.NegativeBuckets) +
 			len(h.FH.CustomValues))
 	}
 	return n

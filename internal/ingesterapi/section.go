@@ -232,7 +232,8 @@ func (d *SectionDecoder) Decode(section []byte, b *Batch) error {
 			b.Histograms = append(b.Histograms, readHistogram(&d.Decoder, first&flagFloat != 0))
 			b.Histograms[len(b.Histograms)-1].T, b.Histograms[len(b.Histograms)-1].ST = d.t, d.st
 		case entryExemplar:
-			b.Exemplars = append(b.Exemplars, Exemplar{T: d.t + d.Varint(), V: readFloat(&d.Decoder), Labels: d.labels()})
+			b.Exemplars = append(b.Exemplars,
+				Exemplar{T: d.t + d.Varint(), V: readFloat(&d.Decoder), Labels: d.labels()})
 		case entryMetadata:
 			b.Metadata = append(b.Metadata, Metadata{d.text(), d.text(), d.text(), d.text()})
 		case kindMask:

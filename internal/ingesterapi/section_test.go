@@ -31,12 +31,14 @@ func bitwise(b *Batch) string {
 	for _, s := range b.Histograms {
 		text += fmt.Sprintln(s.T, s.ST)
 		if h := s.H; h != nil {
-			text += fmt.Sprintln("int", h.CounterResetHint, h.Schema, h.Count, h.ZeroCount, bits([]float64{h.Sum, h.ZeroThreshold}),
-				h.PositiveSpans, h.NegativeSpans, h.PositiveBuckets, h.NegativeBuckets, bits(h.CustomValues))
+			text += fmt.Sprintln("int", h.CounterResetHint, h.Schema, h.Count, h.ZeroCount, bits([]float64{
+				h.Sum, h.ZeroThreshold,
+			}), h.PositiveSpans, h.NegativeSpans, h.PositiveBuckets, h.NegativeBuckets, bits(h.CustomValues))
 		}
 		if h := s.FH; h != nil {
-			text += fmt.Sprintln("float", h.CounterResetHint, h.Schema, bits([]float64{h.Count, h.ZeroCount, h.Sum, h.ZeroThreshold}),
-				h.PositiveSpans, h.NegativeSpans, bits(h.PositiveBuckets), bits(h.NegativeBuckets), bits(h.CustomValues))
+			text += fmt.Sprintln("float", h.CounterResetHint, h.Schema,
+				bits([]float64{h.Count, h.ZeroCount, h.Sum, h.ZeroThreshold}), h.PositiveSpans, h.NegativeSpans,
+				bits(h.PositiveBuckets), bits(h.NegativeBuckets), bits(h.CustomValues))
 		}
 	}
 	for _, x := range b.Exemplars {
@@ -47,8 +49,10 @@ func bitwise(b *Batch) string {
 
 // edgeValues are the edge cases of the value encoding.
 var edgeValues = []float64{
-	0, math.Copysign(0, -1), 1, -1, 0.1, -0.1, 0.001, 123.456, 0.5, -2.25, 1e9, 1 << 49, 1<<49 - 1, -(1<<49 - 1), -(1 << 49),
-	1 << 53, 1 << 62, 1 << 63, 1 << 64, -(1 << 63), 1e15, 1e18, 1e300, -1e300, math.Pi, float64(float32(math.Pi)), math.MaxFloat64,
+	0, math.Copysign(0, -1), 1, -1, 0.1, -0.1, 0.001, 123.456, 0.5, -2.25, 1e9, 1 << 49, 1<<49 - 1,
+	-(1<<49 - 1), -(1 << 49),
+	1 << 53, 1 << 62, 1 << 63, 1 << 64, -(1 << 63), 1e15, 1e18, 1e300, -1e300, math.Pi,
+	float64(float32(math.Pi)), math.MaxFloat64,
 	math.SmallestNonzeroFloat64, math.Inf(1), math.Inf(-1), math.NaN(), math.Float64frombits(value.StaleNaN),
 	math.Float64frombits(value.NormalNaN), math.Float64frombits(0x7ff8_dead_beef_0000), math.Float64frombits(1 << 16),
 	281474976710.655, 281474976710.656, -281474976710.657,
@@ -122,9 +126,17 @@ func randomHistogram(r *rand.Rand) Histogram {
 		}
 	} else {
 		s.FH = &histogram.FloatHistogram{
-			CounterResetHint: hint, Schema: schema, Count: randomValue(r), ZeroCount: randomValue(r), Sum: randomValue(r),
-			ZeroThreshold: randomValue(r), PositiveSpans: spans(), NegativeSpans: spans(), PositiveBuckets: floats(),
-			NegativeBuckets: floats(), CustomValues: floats(),
+			CounterResetHint: hint,
+			Schema:           schema,
+			Count:            randomValue(r),
+			ZeroCount:        randomValue(r),
+			Sum:              randomValue(r),
+			ZeroThreshold:    randomValue(r),
+			PositiveSpans:    spans(),
+			NegativeSpans:    spans(),
+			PositiveBuckets:  floats(),
+			NegativeBuckets:  floats(),
+			CustomValues:     floats(),
 		}
 	}
 	return s
@@ -198,7 +210,8 @@ func TestValuesAreExact(t *testing.T) {
 	var got Batch
 	check := func(v float64) {
 		got.Series, got.Floats = got.Series[:0], got.Floats[:0]
-		require.NoError(t, d.Decode(e.Append(nil, &Batch{Series: []Series{{Ref: 1, FloatsEnd: 1}}, Floats: []Float{{V: v}}}), &got))
+		require.NoError(t,
+			d.Decode(e.Append(nil, &Batch{Series: []Series{{Ref: 1, FloatsEnd: 1}}, Floats: []Float{{V: v}}}), &got))
 		require.Equal(t, math.Float64bits(v), math.Float64bits(got.Floats[0].V), "%v", v)
 	}
 	for _, v := range edgeValues {

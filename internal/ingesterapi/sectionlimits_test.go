@@ -45,8 +45,10 @@ func coldBatch(n int) *Batch {
 	for i := range n {
 		b.Floats = append(b.Floats, Float{T: 1_700_000_000_000, V: float64(i)})
 		b.Series = append(b.Series, Series{FloatsEnd: i + 1, Labels: labels.FromStrings(
-			"__name__", fmt.Sprintf("http_requests_of_kind_%d_total", i%40), "cluster", "europe-west", "code", fmt.Sprint(200+i%7),
-			"instance", fmt.Sprintf("10.1.2.%d:9100", i/400), "job", "node", "namespace", "monitoring", "path", fmt.Sprintf("/api/v1/%d", i/40),
+			"__name__", fmt.Sprintf("http_requests_of_kind_%d_total",
+				i%40), "cluster", "europe-west", "code", fmt.Sprint(200+i%7),
+			"instance", fmt.Sprintf("10.1.2.%d:9100",
+				i/400), "job", "node", "namespace", "monitoring", "path", fmt.Sprintf("/api/v1/%d", i/40),
 		)})
 	}
 	return b
@@ -115,19 +117,20 @@ func TestWarmCodecsAllocateNothing(t *testing.T) {
 // TestDecodeRejectsMalformedSection covers invalid input for each part of a section.
 func TestDecodeRejectsMalformedSection(t *testing.T) {
 	for name, section := range map[string][]byte{
-		"sample without series":        {entryFloat, 5},
-		"histogram without series":     {entryHistogram},
-		"exemplar without series":      {entryExemplar},
-		"an unknown entry":             {entryRef, 2, 7},
-		"a reference of zero":          {entryRef, 0},
-		"no reference":                 {entryRef},
-		"overlong varint":              {entryRef, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1},
-		"truncated value":              {entryRefFloat | 7<<lengthShift, 2, 1, 2, 3},
-		"more labels than bytes":       {entryLabels, 200, 1},
-		"undefined symbol":             {entryLabels, 1, 1, 1},
-		"truncated symbol":             {entryLabels, 1, 0, 9, 'a'},
-		"labels out of order":          {entryLabels, 2, 0, 1, 'b', 0, 1, 'v', 0, 1, 'a', 2},
-		"more spans than bytes":        slices.Concat([]byte{entryRef, 2, entryHistogram}, make([]byte, 18), []byte{0xff, 0xff, 0xff, 0xff, 1}),
+		"sample without series":    {entryFloat, 5},
+		"histogram without series": {entryHistogram},
+		"exemplar without series":  {entryExemplar},
+		"an unknown entry":         {entryRef, 2, 7},
+		"a reference of zero":      {entryRef, 0},
+		"no reference":             {entryRef},
+		"overlong varint":          {entryRef, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1},
+		"truncated value":          {entryRefFloat | 7<<lengthShift, 2, 1, 2, 3},
+		"more labels than bytes":   {entryLabels, 200, 1},
+		"undefined symbol":         {entryLabels, 1, 1, 1},
+		"truncated symbol":         {entryLabels, 1, 0, 9, 'a'},
+		"labels out of order":      {entryLabels, 2, 0, 1, 'b', 0, 1, 'v', 0, 1, 'a', 2},
+		"more spans than bytes": slices.Concat([]byte{entryRef, 2, entryHistogram}, make([]byte, 18),
+			[]byte{0xff, 0xff, 0xff, 0xff, 1}),
 		"a length that would overflow": {entryLabels, 1, 0, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1},
 		"truncated metadata":           {entryMetadata, 0, 1, 'f', 0, 1},
 		"truncated histogram":          {entryRef, 2, entryHistogram | flagFloat, 0, 0, 1, 1},
@@ -202,8 +205,13 @@ func TestResultIsSplitBySection(t *testing.T) {
 					continue
 				case floats > 0 && histograms > 0 && r.IntN(2) == 0:
 					f := Rejection{
-						Series: i, Reason: ReasonTooOld, Floats: 1, Histograms: 1, Timestamp: -5, Detail: fmt.Sprint("detail ", r.IntN(2)),
-						Samples: []int32{int32(f + floats - 1), ^int32(h)},
+						Series:     i,
+						Reason:     ReasonTooOld,
+						Floats:     1,
+						Histograms: 1,
+						Timestamp:  -5,
+						Detail:     fmt.Sprint("detail ", r.IntN(2)),
+						Samples:    []int32{int32(f + floats - 1), ^int32(h)},
 					}
 					whole.Rejected = append(whole.Rejected, f)
 					f.Series, f.Samples = own, []int32{f.Samples[0] - int32(firstFloat), ^int32(h - firstHistogram)}

@@ -55,7 +55,8 @@ func TestDecoderReadsAppendedFields(t *testing.T) {
 	require.Equal(t, []any{byte(7), uint64(math.MaxUint64), int64(math.MinInt64), 9, "copy", "view", "ab", "c"},
 		read(NewDecoder(frame)))
 	for n := range len(frame) - 1 {
-		require.Equal(t, []any{ErrMalformed, []byte(nil), false, 0, "", "", byte(0)}, read(NewDecoder(frame[:n])), "truncated at %d", n)
+		require.Equal(t, []any{ErrMalformed, []byte(nil), false, 0, "", "", byte(0)}, read(NewDecoder(frame[:n])),
+			"truncated at %d", n)
 	}
 }
 

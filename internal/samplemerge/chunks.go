@@ -328,7 +328,8 @@ func appendDecoders(dst []storage.Series, taken []Run) []storage.Series {
 		}
 		series := make([]storage.Series, 0, end-start)
 		for i := start; i < end; i++ {
-			series = append(series, &storage.SeriesEntry{Lset: labels.EmptyLabels(), SampleIteratorFn: taken[i].Iterator})
+			series = append(series,
+				&storage.SeriesEntry{Lset: labels.EmptyLabels(), SampleIteratorFn: taken[i].Iterator})
 		}
 		dst = append(dst, Series(series...))
 		start = end
@@ -359,11 +360,15 @@ func (r Run) trim(mint, maxt int64) Run {
 	if mint <= r.MinTime && r.MaxTime <= maxt {
 		return r
 	}
-	part := &storage.SeriesEntry{Lset: labels.EmptyLabels(), SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
-		return &runIterator{runs: []Run{r}, mint: mint, maxt: maxt}
-	}}
+	part := &storage.SeriesEntry{
+		Lset: labels.EmptyLabels(), SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
+			return &runIterator{runs: []Run{r}, mint: mint, maxt: maxt}
+		},
+	}
 	return Run{
-		Meta: chunks.Meta{MinTime: max(mint, r.MinTime), MaxTime: min(maxt, r.MaxTime)}, sources: []storage.Series{part}, bytes: r.ChunkBytes(),
+		Meta:    chunks.Meta{MinTime: max(mint, r.MinTime), MaxTime: min(maxt, r.MaxTime)},
+		sources: []storage.Series{part},
+		bytes:   r.ChunkBytes(),
 		samples: r.samplesRead(),
 	}
 }
@@ -422,9 +427,11 @@ func (e *encoder) Next() bool {
 			e.current = r.Meta
 			return true
 		default:
-			e.encoded = storage.NewSeriesToChunkEncoder(&storage.SeriesEntry{SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
-				return &runIterator{runs: []Run{r}, mint: e.mint, maxt: e.maxt}
-			}}).Iterator(nil)
+			e.encoded = storage.NewSeriesToChunkEncoder(&storage.SeriesEntry{
+				SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
+					return &runIterator{runs: []Run{r}, mint: e.mint, maxt: e.maxt}
+				},
+			}).Iterator(nil)
 		}
 	}
 	return false

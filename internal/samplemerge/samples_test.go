@@ -150,7 +150,9 @@ func TestFirstHistogramHintInChunk(t *testing.T) {
 func TestResetHintIsDroppedAfterOtherSource(t *testing.T) {
 	of := func(at int64) storage.ChunkSeries {
 		h := tsdbutil.GenerateTestHistogramWithHint(int(at), histogram.CounterReset)
-		c := sharedChunk{HistogramChunk: chunkenc.NewHistogramChunk(), samples: []sample{{t: at, h: h, fh: h.ToFloat(nil)}}}
+		c := sharedChunk{
+			HistogramChunk: chunkenc.NewHistogramChunk(), samples: []sample{{t: at, h: h, fh: h.ToFloat(nil)}},
+		}
 		return &storage.ChunkSeriesEntry{Lset: lset, ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
 			return storage.NewListChunkSeriesIterator(chunks.Meta{MinTime: at, MaxTime: at, Chunk: c})
 		}}
@@ -185,7 +187,9 @@ func BenchmarkSamples(b *testing.B) {
 	t := &testing.T{}
 	one := chunkSeries(t, samples, 120)
 	shifted := append([]storage.ChunkSeries{one}, chunkSeries(t, samples[1:], 120))
-	for name, in := range map[string][]storage.ChunkSeries{"one": {one}, "two equal": {one, one}, "two shifted": shifted} {
+	for name, in := range map[string][]storage.ChunkSeries{
+		"one": {one}, "two equal": {one, one}, "two shifted": shifted,
+	} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			var it chunkenc.Iterator

@@ -233,7 +233,8 @@ func model(sources [][]sample) []sample {
 		var best *sample
 		for i, pos := range byTime[t] {
 			s := sources[i][pos]
-			if best == nil || votes[s.key()] > votes[best.key()] || votes[s.key()] == votes[best.key()] && larger(s, *best) {
+			if best == nil || votes[s.key()] > votes[best.key()] ||
+				votes[s.key()] == votes[best.key()] && larger(s, *best) {
 				best = &s
 			}
 		}
@@ -506,9 +507,11 @@ func TestSeekSkipsSourcesThatAreAhead(t *testing.T) {
 	var days []storage.Series
 	for i := range 365 {
 		s := floatSeries(10, int64(i*100), 10)
-		days = append(days, &storage.SeriesEntry{Lset: lset, SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
-			return countingIterator{s.Iterator(nil), &calls}
-		}})
+		days = append(days, &storage.SeriesEntry{
+			Lset: lset, SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
+				return countingIterator{s.Iterator(nil), &calls}
+			},
+		})
 	}
 	it := Series(days...).Iterator(nil)
 	require.Equal(t, chunkenc.ValFloat, it.Seek(0))

@@ -85,7 +85,8 @@ func (m *mergedSets) add(s *setCursor) {
 		m.ahead = append(m.ahead, s)
 		return
 	}
-	at, _ := slices.BinarySearchFunc(m.ahead, s, func(a, b *setCursor) int { return labels.Compare(b.labels, a.labels) })
+	at, _ := slices.BinarySearchFunc(m.ahead,
+		s, func(a, b *setCursor) int { return labels.Compare(b.labels, a.labels) })
 	m.ahead = slices.Insert(m.ahead, at, s)
 }
 

@@ -33,7 +33,8 @@ func valueOfHistogram(h *histogram.Histogram) histogramValue {
 
 func valueOfFloatHistogram(h *histogram.FloatHistogram) histogramValue {
 	return histogramValue{
-		h.CounterResetHint, h.Schema, h.ZeroThreshold, h.Sum, math.Float64bits(h.ZeroCount), math.Float64bits(h.Count), h.CustomValues,
+		h.CounterResetHint, h.Schema, h.ZeroThreshold, h.Sum, math.Float64bits(h.ZeroCount),
+		math.Float64bits(h.Count), h.CustomValues,
 		buckets{spans: h.PositiveSpans, counts: h.PositiveBuckets},
 		buckets{spans: h.NegativeSpans, counts: h.NegativeBuckets},
 	}

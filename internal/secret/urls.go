@@ -22,11 +22,12 @@ func (u URLs) Parse() ([]*url.URL, error) {
 	for i, part := range parts {
 		var err error // not returned, because it quotes the URL
 		if parsed[i], err = url.Parse(strings.TrimSpace(part)); err != nil {
-			return nil, fmt.Errorf("cannot parse URL %d of %d; in a password, escape the characters / : @ , %% as %%2F %%3A %%40 %%2C %%25",
-				i+1, len(parts))
+			return nil, fmt.Errorf("cannot parse URL %d of %d; in a password, escape the characters / : @ , %% as "+
+				"%%2F %%3A %%40 %%2C %%25", i+1, len(parts))
 		}
 		if scheme := parsed[i].Scheme; scheme != "http" && scheme != "https" || parsed[i].Hostname() == "" {
-			return nil, fmt.Errorf("URL %d of %d must start with http:// or https://, followed by a host", i+1, len(parts))
+			return nil, fmt.Errorf("URL %d of %d must start with http:// or https://, followed by a host",
+				i+1, len(parts))
 		}
 	}
 	return parsed, nil

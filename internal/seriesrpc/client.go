@@ -254,11 +254,14 @@ func newClientMetrics(prefix string, reg prometheus.Registerer) *clientMetrics {
 	m := &clientMetrics{
 		calls: f.NewCounterVec(prometheus.CounterOpts{
 			Name: prefix + "calls_total",
-			Help: "Total number of read calls to other instances, by outcome. The outcome is opened (the response started), rejected (the server returned an error) or unreachable (no response or an incomplete one, because of a server or network failure).",
+			Help: "Total number of read calls to other instances, by outcome. The outcome is opened (the response " +
+				"started), rejected (the server returned an error) or unreachable (no response or an incomplete one, " +
+				"because of a server or network failure).",
 		}, []string{"outcome"}),
 		seeks: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "seeks_total",
-			Help: "Total number of times that a querier made a server restart its stream of chunks at another series, because the query read series out of order. Each restart can waste transferred bytes.",
+			Help: "Total number of times that a querier made a server restart its stream of chunks at another " +
+				"series, because the query read series out of order. Each restart can waste transferred bytes.",
 		}),
 		received: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "received_bytes_total",

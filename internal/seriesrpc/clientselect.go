@@ -334,7 +334,8 @@ func (f *feed) readItem() error {
 		f.seekPending, f.into = false, nil
 	case itemChunks:
 		set, number := d.Number(len(f.sets)-1), d.Number(math.MaxInt)
-		if d.Err() == nil && (f.into != nil || number >= f.sets[set].seen || !f.seekPending && number <= f.sets[set].passed) {
+		if d.Err() == nil &&
+			(f.into != nil || number >= f.sets[set].seen || !f.seekPending && number <= f.sets[set].passed) {
 			return fmt.Errorf("received chunks of series %d of series set %d out of order", number, set)
 		}
 		if d.Err() == nil {

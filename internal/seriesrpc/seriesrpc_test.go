@@ -82,7 +82,9 @@ func opened(sets string) []byte { return append([]byte{frameOpened}, `{"sets":`+
 
 // readAll reads the sets of a Select round-robin, including all chunks. It returns the number of
 // series and chunks.
-func readAll(ctx context.Context, c *Client, address string, which ChunkMode, sets ...int) (series, count int, err error) {
+func readAll(
+	ctx context.Context, c *Client, address string, which ChunkMode, sets ...int,
+) (series, count int, err error) {
 	sel, ctx := NewSelect(ctx, len(sets), which)
 	defer sel.Close()
 	if _, err := sel.Open(ctx, c, address, "Select", nil, sets, func(err error) error { return err }); err != nil {
@@ -165,13 +167,15 @@ func TestIncompleteChunksAreError(t *testing.T) {
 	one := appendChunk(nil, m, m.Chunk.Bytes())
 	all := []byte{frameSeries, itemSeries, 1, labelNew, 1, 'a', 1, 'b', 1, 0, itemEnd, 0, 1, 0}
 	for name, items := range map[string][]byte{
-		"whole":                 slices.Concat([]byte{itemChunks, 0, 0}, one, []byte{itemChunksEnd, 1}),
-		"none":                  {itemChunks, 0, 0},
-		"no end":                slices.Concat([]byte{itemChunks, 0, 0}, one),
-		"one too few":           slices.Concat([]byte{itemChunks, 0, 0}, one, []byte{itemChunksEnd, 2}),
-		"count without chunks":  {itemChunks, 0, 0, itemChunksEnd, 1},
-		"truncated chunk":       slices.Concat([]byte{itemChunks, 0, 0}, one[:len(one)-1]),
-		"times in reverse":      {itemChunks, 0, 0, itemChunk, 2, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1, 1, 3, 0, 1, 0},
+		"whole":                slices.Concat([]byte{itemChunks, 0, 0}, one, []byte{itemChunksEnd, 1}),
+		"none":                 {itemChunks, 0, 0},
+		"no end":               slices.Concat([]byte{itemChunks, 0, 0}, one),
+		"one too few":          slices.Concat([]byte{itemChunks, 0, 0}, one, []byte{itemChunksEnd, 2}),
+		"count without chunks": {itemChunks, 0, 0, itemChunksEnd, 1},
+		"truncated chunk":      slices.Concat([]byte{itemChunks, 0, 0}, one[:len(one)-1]),
+		"times in reverse": {
+			itemChunks, 0, 0, itemChunk, 2, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1, 1, 3, 0, 1, 0,
+		},
 		"data of two bytes":     {itemChunks, 0, 0, itemChunk, 0, 0, 1, 2, 0, 1},
 		"unknown encoding":      {itemChunks, 0, 0, itemChunk, 0, 0, 99, 3, 0, 1, 0},
 		"an unknown item":       {9},
@@ -244,7 +248,8 @@ func TestValueRoundTrip(t *testing.T) {
 	_, err = c.Open(t.Context(), address, "Value", 4)
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 	_, err = c.Open(t.Context(), address, "Unknown", 4)
-	require.ErrorIs(t, err, errUnreachable, "an unknown method must count as unreachable, because another server may support it")
+	require.ErrorIs(t, err, errUnreachable,
+		"an unknown method must count as unreachable, because another server may support it")
 }
 
 func TestErrorsKeepTheirKind(t *testing.T) {
@@ -295,7 +300,11 @@ func TestSeekToUnconsumedHead(t *testing.T) {
 	c, address := serve(t, func(ctx context.Context, a *ServerCall) error {
 		return a.SendSeries(ctx, Opened{}, []storage.ChunkSeriesSet{
 			&listSet{storage.EmptyChunkSeriesSet(), many, labels.EmptyLabels(), chunkOf(t, 1)},
-			&listSet{storage.EmptyChunkSeriesSet(), []labels.Labels{labels.FromStrings("b", "")}, labels.EmptyLabels(), chunkOf(t, 2)},
+			&listSet{
+				storage.EmptyChunkSeriesSet(),
+				[]labels.Labels{labels.FromStrings("b", "")},
+				labels.EmptyLabels(), chunkOf(t, 2),
+			},
 		}, nil)
 	})
 	sel, ctx := NewSelect(t.Context(), 2, ChunksLater)
@@ -314,9 +323,10 @@ func TestSeekToUnconsumedHead(t *testing.T) {
 // If a server omits the chunks of a series, they are fetched from the replacement server.
 func TestMissingChunksTriggerFailover(t *testing.T) {
 	lsets := []labels.Labels{labels.FromStrings("a", "b"), labels.FromStrings("a", "c")}
-	bad, badAddress := serveFrames(t, opened("1"),
-		[]byte{frameSeries, itemSeries, 1, labelNew, 1, 'a', 1, 'b', 1, 0, itemSeries, 1, labelNewValue, 1, 'c', 0, itemEnd, 0, 2, 0},
-		[]byte{frameSeries, itemReading, itemChunks, 0, 1, itemChunksEnd, 0})
+	bad, badAddress := serveFrames(t, opened("1"), []byte{
+		frameSeries, itemSeries, 1, labelNew, 1, 'a', 1, 'b', 1, 0, itemSeries, 1, labelNewValue, 1, 'c',
+		0, itemEnd, 0, 2, 0,
+	}, []byte{frameSeries, itemReading, itemChunks, 0, 1, itemChunksEnd, 0})
 	good, goodAddress := serve(t, func(ctx context.Context, a *ServerCall) error {
 		set := &listSet{storage.EmptyChunkSeriesSet(), lsets, labels.EmptyLabels(), chunkOf(t, 1)}
 		return a.SendSeries(ctx, Opened{}, []storage.ChunkSeriesSet{set}, nil)
@@ -373,7 +383,8 @@ func TestFailoverRejectsDifferentSeries(t *testing.T) {
 		require.ErrorIs(t, it.Err(), errSeriesMismatch)
 		require.Equal(t, errkind.Corrupt, errkind.Of(it.Err()))
 	}
-	require.ErrorIs(t, (&Set{sel: sel, ended: true}).addSeries(first), errSeriesMismatch, "one series more than the first server sent")
+	require.ErrorIs(t, (&Set{sel: sel, ended: true}).addSeries(first), errSeriesMismatch,
+		"one series more than the first server sent")
 }
 
 // Chunks without samples are neither sent nor counted.
@@ -381,9 +392,11 @@ func TestEmptyChunksAreSkipped(t *testing.T) {
 	all := []chunks.Meta{chunkOf(t, 0), chunkOf(t, 1), chunkOf(t, 0), chunkOf(t, 2), chunkOf(t, 3)}
 	w := &seriesWriter{
 		call: &ServerCall{server: &Server{FrameBytes: 1 << 10}},
-		order: []consumedSeries{{series: &storage.ChunkSeriesEntry{ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
-			return storage.NewListChunkSeriesIterator(all...)
-		}}}},
+		order: []consumedSeries{
+			{series: &storage.ChunkSeriesEntry{ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
+				return storage.NewListChunkSeriesIterator(all...)
+			}}},
+		},
 	}
 	frame, err := w.appendChunks(nil)
 	require.NoError(t, err)

@@ -158,11 +158,13 @@ func newServerMetrics(prefix string, reg prometheus.Registerer) *serverMetrics {
 		}),
 		released: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "released_buffers_total",
-			Help: "Total number of times that a query released its prefetch buffers because the querier read too slowly. An increase indicates busy queriers and causes some data to be read twice.",
+			Help: "Total number of times that a query released its prefetch buffers because the querier read too " +
+				"slowly. An increase indicates busy queriers and causes some data to be read twice.",
 		}),
 		stalled: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "stalled_total",
-			Help: "Total number of responses aborted because the querier stopped reading. An increase indicates hanging queriers or slow query clients.",
+			Help: "Total number of responses aborted because the querier stopped reading. An increase indicates " +
+				"hanging queriers or slow query clients.",
 		}),
 	}
 }

@@ -190,7 +190,8 @@ func (w *seriesWriter) seek(c command) error {
 	w.pendingSeek = nil
 	w.at = slices.IndexFunc(w.order, func(t consumedSeries) bool { return t.set == c.Set && t.number == c.Series })
 	if w.at < 0 {
-		return status.Errorf(codes.InvalidArgument, "client requested chunks of unknown series %d of set %d", c.Series, c.Set)
+		return status.Errorf(codes.InvalidArgument,
+			"client requested chunks of unknown series %d of set %d", c.Series, c.Set)
 	}
 	for w.at > 0 && labels.Equal(w.order[w.at-1].series.Labels(), w.order[w.at].series.Labels()) {
 		w.at--
@@ -299,7 +300,8 @@ func (w *seriesWriter) appendChunks(frame []byte) ([]byte, error) {
 	if w.it == nil {
 		next := w.order[w.at]
 		w.it, w.count = next.series.Iterator(w.reuse), 0
-		frame = binary.AppendUvarint(binary.AppendUvarint(append(frame, itemChunks), uint64(next.set)), uint64(next.number))
+		frame = binary.AppendUvarint(binary.AppendUvarint(append(frame, itemChunks), uint64(next.set)),
+			uint64(next.number))
 	}
 
 	for len(frame) < w.call.server.FrameBytes {

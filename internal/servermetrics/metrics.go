@@ -23,20 +23,25 @@ func New(reg prometheus.Registerer, name string, labels ...string) *Metrics {
 	return &Metrics{
 		Requests: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_" + name + "_requests_total",
-			Help: "Total number of completed requests, by status code. The codes 5xx, Unavailable, Internal and DataLoss indicate failures. Canceled is normal, because a querier cancels a call once it has read enough.",
+			Help: "Total number of completed requests, by status code. The codes 5xx, Unavailable, Internal and " +
+				"DataLoss indicate failures. Canceled is normal, because a querier cancels a call once it has " +
+				"read enough.",
 		}, append(labels, "code")),
 		Duration: f.NewHistogramVec(prometheus.HistogramOpts{
-			Name:    "duramen_" + name + "_request_duration_seconds",
-			Help:    "Time from receiving the request headers to the end of the response. It includes the time that the client takes to read the response.",
+			Name: "duramen_" + name + "_request_duration_seconds",
+			Help: "Time from receiving the request headers to the end of the response. It includes the time that " +
+				"the client takes to read the response.",
 			Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 120},
 		}, labels[:1]),
 		InFlight: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_" + name + "_requests_in_flight",
-			Help: "Number of requests that are currently being served. A sustained increase means that requests arrive faster than they complete.",
+			Help: "Number of requests that are currently being served. A sustained increase means that requests " +
+				"arrive faster than they complete.",
 		}),
 		Panics: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_" + name + "_panics_total",
-			Help: "Total number of request handlers that panicked. Any increase indicates a bug, and the log contains the stack trace.",
+			Help: "Total number of request handlers that panicked. Any increase indicates a bug, and the log " +
+				"contains the stack trace.",
 		}),
 	}
 }

@@ -171,7 +171,8 @@ func (s *Service) run(ctx context.Context) {
 		}
 	}
 
-	stopRequested := errors.Is(cause, context.Canceled) && ctx.Err() != nil // the phase returned because a stop was requested
+	// The phase returned because a stop was requested.
+	stopRequested := errors.Is(cause, context.Canceled) && ctx.Err() != nil
 	if stopRequested && !failed {
 		cause = nil
 	}

@@ -93,7 +93,8 @@ func Apply(f *flag.FlagSet, section string, node *yaml.Node, path string) error 
 	case node.IsZero() || node.Tag == "!!null": // an empty section, such as "server:", keeps the defaults
 		return nil
 	case node.Kind != yaml.MappingNode:
-		return fmt.Errorf("line %d: %s must be a mapping; write its settings below it as \"key: value\"", node.Line, path)
+		return fmt.Errorf("line %d: %s must be a mapping; write its settings below it as \"key: value\"",
+			node.Line, path)
 	}
 
 	keys := keysOf(f, section)
@@ -163,7 +164,8 @@ func setNode(f *flag.Flag, node *yaml.Node, path string) error {
 				part = part.Alias
 			}
 			if part.Kind != yaml.ScalarNode || part.Tag == "!!null" || strings.TrimSpace(part.Value) == "" {
-				return fmt.Errorf("line %d: %s has an element that is empty, a list or a mapping; must be %s", node.Content[i].Line, path, Expected(f))
+				return fmt.Errorf("line %d: %s has an element that is empty, a list or a mapping; must be %s",
+					node.Content[i].Line, path, Expected(f))
 			}
 			parts[i] = part.Value
 		}

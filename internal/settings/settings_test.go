@@ -47,19 +47,30 @@ func TestApplyChangesOnlyListedSettings(t *testing.T) {
 		require.NoError(t, apply(f, empty), "%q", empty)
 	}
 	require.Equal(t, 72*time.Hour, v.window)
-	require.NoError(t, apply(f, "inner: {window: 0}\nrate: &r 1.5\nmax_series: 8"), "a bare 0 is a duration, as in a flag")
+	require.NoError(t, apply(f, "inner: {window: 0}\nrate: &r 1.5\nmax_series: 8"),
+		"a bare 0 is a duration, as in a flag")
 	require.Zero(t, v.window)
 }
 
 func TestApplyErrorsDescribeValidValues(t *testing.T) {
 	for name, tc := range map[string]struct{ in, want string }{
-		"unknown key":                  {"max_serie: 7", "line 1: max_serie: unknown setting; did you mean max_series?"},
-		"dashes":                       {"max-series: 7", "did you mean max_series?"},
-		"far from all":                 {"inner: {zzz: 1}", "line 1: inner.zzz: unknown setting; valid keys: enabled, window"},
-		"text for a number":            {"rate: 1\nmax_series: many", `line 2: max_series is "many"; must be an integer`},
-		"fraction for a whole number":  {"max_series: 1.5", `max_series is "1.5"; must be an integer`},
-		"number for a duration":        {"inner: {window: 3}", `inner.window is "3"; must be a duration such as 30s, 12h or 90d`},
-		"text for a switch":            {"inner: {enabled: perhaps}", `inner.enabled is "perhaps"; must be true or false`},
+		"unknown key": {
+			"max_serie: 7", "line 1: max_serie: unknown setting; did you mean max_series?",
+		},
+		"dashes": {"max-series: 7", "did you mean max_series?"},
+		"far from all": {
+			"inner: {zzz: 1}", "line 1: inner.zzz: unknown setting; valid keys: enabled, window",
+		},
+		"text for a number": {
+			"rate: 1\nmax_series: many", `line 2: max_series is "many"; must be an integer`,
+		},
+		"fraction for a whole number": {"max_series: 1.5", `max_series is "1.5"; must be an integer`},
+		"number for a duration": {
+			"inner: {window: 3}", `inner.window is "3"; must be a duration such as 30s, 12h or 90d`,
+		},
+		"text for a switch": {
+			"inner: {enabled: perhaps}", `inner.enabled is "perhaps"; must be true or false`,
+		},
 		"value for a section":          {"inner: 3h", "line 1: inner must be a mapping"},
 		"list for a number":            {"rate: [1]", "rate is a list or a mapping; must be a number"},
 		"twice":                        {"rate: 1\nrate: 2", "line 2: rate is set more than once"},
@@ -90,7 +101,9 @@ func TestDidYouMean(t *testing.T) {
 	require.Equal(t, "; did you mean http_listen_address?", DidYouMean("http_listen_adress", names))
 	require.Equal(t, "; did you mean target?", DidYouMean("Targets", names))
 	require.Empty(t, DidYouMean("bucket", names))
-	require.Empty(t, DidYouMean("memberlist.tls.enabled", []string{"memberlist.cluster_label", "memberlist.encryption_keys"}), "a common section must not count as similarity")
+	require.Empty(t, DidYouMean("memberlist.tls.enabled", []string{
+		"memberlist.cluster_label", "memberlist.encryption_keys",
+	}), "a common section must not count as similarity")
 	require.Empty(t, DidYouMean("", names))
 }
 
@@ -112,7 +125,9 @@ func TestListAppendsWithinLayerAndReplacesAcrossLayers(t *testing.T) {
 
 // FuzzApply checks that Apply does not panic on arbitrary input.
 func FuzzApply(f *testing.F) {
-	for _, seed := range []string{"max_series: 7", "a: &a {b: *a}", "inner: *x", "? [a]\n: b", "names: [{a: 1}]", "<<: {rate: 1}"} {
+	for _, seed := range []string{
+		"max_series: 7", "a: &a {b: *a}", "inner: *x", "? [a]\n: b", "names: [{a: 1}]", "<<: {rate: 1}",
+	} {
 		f.Add(seed)
 	}
 	f.Fuzz(func(_ *testing.T, text string) { _ = apply(flagsOf(&values{}), text) })

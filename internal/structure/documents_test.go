@@ -92,7 +92,8 @@ func TestDocumentedMakeTargetsExist(t *testing.T) {
 		code = append(code, inlineCodePattern.FindAllString(string(data), -1)...)
 		for _, m := range makeTargetPattern.FindAllStringSubmatch(strings.Join(code, "\n"), -1) {
 			checked++
-			require.Regexp(t, `(?m)^`+m[1]+`:`, string(makefile), "%s mentions `make %s`, which is not a target", file, m[1])
+			require.Regexp(t, `(?m)^`+m[1]+`:`, string(makefile),
+				"%s mentions `make %s`, which is not a target", file, m[1])
 		}
 	})
 	require.Greater(t, checked, 20)

@@ -81,7 +81,8 @@ func TestEveryPackageHasDocComment(t *testing.T) {
 			t.Errorf("%s: package comment must begin with %q", p.ImportPath, want)
 		}
 		if strings.Count(doc+" ", ". ") < 2 || len(doc) < 120 {
-			t.Errorf("%s: package comment is too short; state the responsibility and the main entry points: %s", p.ImportPath, doc)
+			t.Errorf("%s: package comment is too short; state the responsibility and the main entry points: %s",
+				p.ImportPath, doc)
 		}
 	}
 }
@@ -92,7 +93,8 @@ func packageDoc(t *testing.T, p goPackage) string {
 	t.Helper()
 	var doc strings.Builder
 	for _, name := range p.GoFiles {
-		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, name), nil, parser.PackageClauseOnly|parser.ParseComments)
+		file, err := parser.ParseFile(token.NewFileSet(), filepath.Join(p.Dir, name),
+			nil, parser.PackageClauseOnly|parser.ParseComments)
 		require.NoError(t, err)
 		doc.WriteString(file.Doc.Text())
 	}
@@ -142,7 +144,8 @@ func TestImportsPointDownward(t *testing.T) {
 			importedLayer, importedDir, known := layerOf(strings.TrimPrefix(imported, module+"/"))
 			require.True(t, known, "%s imports %s, which is not in any layer", p.ImportPath, imported)
 			if layer >= importedLayer && dir != importedDir {
-				t.Errorf("%s imports %s: a package may import only from lower layers, and services must not import each other", p.ImportPath, imported)
+				t.Errorf("%s imports %s: a package may import only from lower layers, and services must not "+
+					"import each other", p.ImportPath, imported)
 			}
 		}
 	}
@@ -173,7 +176,8 @@ func TestModuleHasNoReplace(t *testing.T) {
 		data, err := os.ReadFile(filepath.Join(root, name))
 		require.NoError(t, err)
 		for line := range strings.Lines(string(data)) {
-			require.False(t, strings.HasPrefix(line, "replace"), "%s: %s: `go install` rejects modules with replace directives", name, line)
+			require.False(t, strings.HasPrefix(line, "replace"),
+				"%s: %s: `go install` rejects modules with replace directives", name, line)
 		}
 	}
 }

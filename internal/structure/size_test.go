@@ -59,7 +59,8 @@ func TestPackagesStayWithinSizeLimits(t *testing.T) {
 
 	for dir, n := range lines {
 		if limit := cmp.Or(assemblyPackageLimits[dir], maxPackageLines); n > limit {
-			t.Errorf("%s has %d lines of product code, limit is %d: move a responsibility to its own package", dir, n, limit)
+			t.Errorf("%s has %d lines of product code, limit is %d: move a responsibility to its own package",
+				dir, n, limit)
 		}
 	}
 }

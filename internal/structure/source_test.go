@@ -104,9 +104,12 @@ func TestLinesAndFilesStayShort(t *testing.T) {
 func TestNoGlobalRegistration(t *testing.T) {
 	forbidden := map[string][]string{
 		"prometheus": {"MustRegister", "Register", "DefaultRegisterer", "DefaultGatherer"},
-		"flag":       {"Parse", "String", "Bool", "Int", "Duration", "StringVar", "BoolVar", "IntVar", "DurationVar", "Var", "CommandLine"},
-		"slog":       {"SetDefault", "Default"},
-		"http":       {"Handle", "HandleFunc", "DefaultServeMux"},
+		"flag": {
+			"Parse", "String", "Bool", "Int", "Duration", "StringVar", "BoolVar", "IntVar", "DurationVar",
+			"Var", "CommandLine",
+		},
+		"slog": {"SetDefault", "Default"},
+		"http": {"Handle", "HandleFunc", "DefaultServeMux"},
 	}
 	promauto := map[string]bool{
 		"NewCounter": true, "NewCounterVec": true, "NewGauge": true, "NewGaugeVec": true, "NewHistogram": true,
@@ -133,7 +136,8 @@ func TestNoGlobalRegistration(t *testing.T) {
 				if !ok {
 					return true
 				}
-				global := slices.Contains(forbidden[pkg.Name], n.Sel.Name) || pkg.Name == "promauto" && promauto[n.Sel.Name]
+				global := slices.Contains(forbidden[pkg.Name], n.Sel.Name) ||
+					pkg.Name == "promauto" && promauto[n.Sel.Name]
 				if global && imports(file, pkg.Name) {
 					t.Errorf("%s: %s.%s uses global state", fset.Position(n.Pos()), pkg.Name, n.Sel.Name)
 				}
@@ -183,7 +187,8 @@ func TestNoMachineSpecificPaths(t *testing.T) {
 				if i > len(prefix) {
 					before = data[i-len(prefix)-1]
 				}
-				inner := before >= 'a' && before <= 'z' || before >= 'A' && before <= 'Z' || before >= '0' && before <= '9' ||
+				inner := before >= 'a' && before <= 'z' || before >= 'A' && before <= 'Z' ||
+					before >= '0' && before <= '9' ||
 					strings.IndexByte("._-}/", before) >= 0
 				if !inner {
 					t.Errorf("%s contains the machine-specific path %s at byte %d", path, prefix, i-len(prefix))

@@ -36,9 +36,11 @@ func (c *ClientConfig) RegisterFlags(prefix string, f *flag.FlagSet) {
 		"Path of the PEM client certificate to present to other instances. TLS files are reloaded when they change.")
 	f.StringVar(&c.KeyFile, prefix+".key-file", "", "Path of the PEM private key of the client certificate.")
 	f.StringVar(&c.CAFile, prefix+".ca-file", "",
-		"Path of the PEM CA certificates used to verify other instances. If empty, the system's CA certificates are used.")
+		"Path of the PEM CA certificates used to verify other instances. If empty, the system's CA "+
+			"certificates are used.")
 	f.StringVar(&c.ServerName, prefix+".server-name", "",
-		"Server name that the certificates of other instances must contain. If empty, the host of the instance's address is used.")
+		"Server name that the certificates of other instances must contain. If empty, the host of the instance's "+
+			"address is used.")
 }
 
 // Validate checks that the client TLS settings are consistent. It does not read the files.
@@ -66,10 +68,12 @@ type ServerConfig struct {
 // RegisterFlags registers the server TLS flags under the given prefix.
 func (c *ServerConfig) RegisterFlags(prefix string, f *flag.FlagSet) {
 	f.StringVar(&c.CertFile, prefix+".cert-file", "",
-		"Path of the PEM server certificate. If set, the listener accepts only TLS connections. TLS files are reloaded when they change.")
+		"Path of the PEM server certificate. If set, the listener accepts only TLS connections. TLS files are "+
+			"reloaded when they change.")
 	f.StringVar(&c.KeyFile, prefix+".key-file", "", "Path of the PEM private key of the server certificate.")
 	f.StringVar(&c.ClientCAFile, prefix+".client-ca-file", "",
-		"Path of the PEM CA certificates used to verify clients. If set, clients must present a certificate signed by one of these CAs (mutual TLS).")
+		"Path of the PEM CA certificates used to verify clients. If set, clients must present a certificate signed "+
+			"by one of these CAs (mutual TLS).")
 }
 
 // Enabled reports whether the listener uses TLS.

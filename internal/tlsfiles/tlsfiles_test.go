@@ -102,11 +102,19 @@ func TestFileErrorsIncludeSettingAndPath(t *testing.T) {
 		check func() error
 		want  []string
 	}{
-		"a missing certificate": {(&ClientConfig{Enabled: true, CertFile: "/nowhere", KeyFile: key}).CheckFiles, []string{"cert_file /nowhere"}},
-		"mismatched key":        {(&ServerConfig{CertFile: cert, KeyFile: otherKey}).CheckFiles, []string{cert, otherKey, "does not match"}},
-		"a missing CA file":     {(&ClientConfig{Enabled: true, CAFile: "/nowhere"}).CheckFiles, []string{"ca_file", "/nowhere"}},
+		"a missing certificate": {
+			(&ClientConfig{Enabled: true, CertFile: "/nowhere", KeyFile: key}).CheckFiles,
+			[]string{"cert_file /nowhere"},
+		},
+		"mismatched key": {
+			(&ServerConfig{CertFile: cert, KeyFile: otherKey}).CheckFiles, []string{cert, otherKey, "does not match"},
+		},
+		"a missing CA file": {
+			(&ClientConfig{Enabled: true, CAFile: "/nowhere"}).CheckFiles, []string{"ca_file", "/nowhere"},
+		},
 		"a CA file without PEM": {
-			(&ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: plainText}).CheckFiles, []string{"client_ca_file", plainText, "no certificate"},
+			(&ServerConfig{CertFile: cert, KeyFile: key, ClientCAFile: plainText}).CheckFiles,
+			[]string{"client_ca_file", plainText, "no certificate"},
 		},
 	} {
 		err := c.check()

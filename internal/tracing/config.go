@@ -37,14 +37,18 @@ const defaultSampleRatio = 0.01
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.OTLPEndpoint, "tracing.otlp-endpoint", "",
-		"Address (host:port) of the collector that receives traces via OTLP over gRPC, such as localhost:4317. If empty, tracing is disabled.")
+		"Address (host:port) of the collector that receives traces via OTLP over gRPC, such as localhost:4317. If "+
+			"empty, tracing is disabled.")
 	f.BoolVar(&c.OTLPInsecure, "tracing.otlp-insecure", false, "Connect to the trace collector without TLS.")
 	f.StringVar(&c.OTLPCAFile, "tracing.otlp-ca-file", "",
-		"Path of the PEM CA certificates used to verify the trace collector. If empty, the system's CA certificates are used.")
+		"Path of the PEM CA certificates used to verify the trace collector. If empty, the system's CA "+
+			"certificates are used.")
 	f.Var(&c.OTLPHeaders, "tracing.otlp-headers",
-		"Comma-separated name=value headers to send to the trace collector, such as an API key. Flags are visible to other users of the machine, so prefer the configuration file or an environment variable.")
+		"Comma-separated name=value headers to send to the trace collector, such as an API key. Flags are visible to "+
+			"other users of the machine, so prefer the configuration file or an environment variable.")
 	f.Float64Var(&c.SampleRatio, "tracing.sample-ratio", defaultSampleRatio,
-		"Fraction of requests to trace, from 0 to 1. If a request has a traceparent header, its sampling decision applies instead. Background tasks, such as head compactions and block uploads, are always traced.")
+		"Fraction of requests to trace, from 0 to 1. If a request has a traceparent header, its sampling decision "+
+			"applies instead. Background tasks, such as head compactions and block uploads, are always traced.")
 	f.StringVar(&c.ServiceName, "tracing.service-name", "duramen", "Service name reported in traces.")
 }
 
@@ -53,18 +57,20 @@ func (c *Config) Validate() error {
 	var errs []error
 	if c.OTLPEndpoint != "" {
 		if host, port, err := net.SplitHostPort(c.OTLPEndpoint); err != nil || host == "" || port == "" {
-			errs = append(errs, fmt.Errorf("otlp_endpoint is %q; must be host:port without a scheme, such as localhost:4317",
-				c.OTLPEndpoint))
+			errs = append(errs, fmt.Errorf(
+				"otlp_endpoint is %q; must be host:port without a scheme, such as localhost:4317", c.OTLPEndpoint))
 		}
 	}
 	if c.OTLPInsecure && c.OTLPCAFile != "" {
-		errs = append(errs, fmt.Errorf("otlp_ca_file is %q, but otlp_insecure turns TLS off; set only one of them", c.OTLPCAFile))
+		errs = append(errs, fmt.Errorf("otlp_ca_file is %q, but otlp_insecure turns TLS off; set only one of them",
+			c.OTLPCAFile))
 	}
 	if _, err := parseHeaders(string(c.OTLPHeaders)); err != nil {
 		errs = append(errs, fmt.Errorf("otlp_headers: %w", err))
 	}
 	if !(c.SampleRatio >= 0 && c.SampleRatio <= 1) { // written this way to reject NaN too
-		errs = append(errs, fmt.Errorf("sample_ratio is %g; must be between 0 and 1, such as %g", c.SampleRatio, defaultSampleRatio))
+		errs = append(errs, fmt.Errorf("sample_ratio is %g; must be between 0 and 1, such as %g",
+			c.SampleRatio, defaultSampleRatio))
 	}
 	if c.ServiceName == "" {
 		errs = append(errs, errors.New("service_name is empty; set a name such as duramen"))
@@ -88,7 +94,8 @@ func parseHeaders(s string) (map[string]string, error) {
 	for i, pair := range strings.Split(s, ",") {
 		m := header.FindStringSubmatch(pair)
 		if m == nil || strings.HasSuffix(strings.ToLower(m[1]), "-bin") {
-			return nil, fmt.Errorf("entry %d is not a valid header; must be name=value, with entries separated by commas", i+1)
+			return nil,
+				fmt.Errorf("entry %d is not a valid header; must be name=value, with entries separated by commas", i+1)
 		}
 		headers[strings.ToLower(m[1])] = strings.TrimSpace(m[2]) // gRPC metadata keys are lower case
 	}
@@ -116,7 +123,10 @@ func (c *Config) options() ([]otlptracegrpc.Option, error) {
 		otlptracegrpc.WithEndpoint(c.OTLPEndpoint),
 		otlptracegrpc.WithTimeout(exportTimeout),
 		otlptracegrpc.WithRetry(otlptracegrpc.RetryConfig{
-			Enabled: true, InitialInterval: minRetryBackoff, MaxInterval: maxRetryBackoff, MaxElapsedTime: exportTimeout,
+			Enabled:         true,
+			InitialInterval: minRetryBackoff,
+			MaxInterval:     maxRetryBackoff,
+			MaxElapsedTime:  exportTimeout,
 		}),
 	}
 	if len(headers) > 0 { // otherwise OTEL_EXPORTER_OTLP_HEADERS applies

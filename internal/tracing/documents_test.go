@@ -15,10 +15,12 @@ import (
 // in the code.
 func TestEverySpanIsDocumented(t *testing.T) {
 	const root = "../.."
-	name := regexp.MustCompile(`["\x60]((?:distributor|replication|ingester|querier|manifest|storegateway|bucket)\.[a-z_]+)["\x60]`)
+	name := regexp.MustCompile(
+		`["\x60]((?:distributor|replication|ingester|querier|manifest|storegateway|bucket)\.[a-z_]+)["\x60]`)
 	var inCode []string
 	for _, dir := range []string{
-		"distributor", "distributor/replication", "ingester", "ingester/rpc", "ingester/shipper", "ingester/wal", "querier/api", "querier/engine", "querier/tiered", "chunkstore/bucket", "chunkstore/storegateway",
+		"distributor", "distributor/replication", "ingester", "ingester/rpc", "ingester/shipper", "ingester/wal",
+		"querier/api", "querier/engine", "querier/tiered", "chunkstore/bucket", "chunkstore/storegateway",
 	} {
 		files, err := filepath.Glob(filepath.Join(root, dir, "*.go"))
 		require.NoError(t, err)

@@ -49,11 +49,14 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		exported: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_tracing_exported_spans_total",
-			Help: "Total number of spans that the trace collector accepted. It does not increase for requests that are not sampled.",
+			Help: "Total number of spans that the trace collector accepted. It does not increase for requests that " +
+				"are not sampled.",
 		}),
 		dropped: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_tracing_dropped_spans_total",
-			Help: "Total number of spans dropped, by reason: queue_full (the collector is slow or too many requests are sampled), export_failed (the collector is unreachable or rejected the spans) or stopped (the exporter was not running). Requests are not affected.",
+			Help: "Total number of spans dropped, by reason: queue_full (the collector is slow or too many requests " +
+				"are sampled), export_failed (the collector is unreachable or rejected the spans) or stopped (the " +
+				"exporter was not running). Requests are not affected.",
 		}, []string{"reason"}),
 	}
 	for _, reason := range []string{droppedQueueFull, droppedExport, droppedAtStop} {

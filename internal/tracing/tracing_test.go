@@ -151,7 +151,8 @@ func TestHeadersFromEnvironment(t *testing.T) {
 func TestTraceContinuesInAnotherProcess(t *testing.T) {
 	c := startCollector(t, nil)
 	here := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure"))
-	there := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure", "-tracing.sample-ratio=0"))
+	there := start(t, defaults(t, "-tracing.otlp-endpoint", c.Address(), "-tracing.otlp-insecure",
+		"-tracing.sample-ratio=0"))
 	_, request := here.Request(t.Context(), traceparent("01"), "request")
 	parent := request.Parent()
 	_, remote := there.Continue(t.Context(), parent, "remote")
@@ -207,11 +208,13 @@ func TestSamplingDecision(t *testing.T) {
 		"caller samples":         {"0", traceparent("01"), true},
 		"caller does not sample": {"1", traceparent("00"), false},
 		"malformed traceparent":  {"0", http.Header{"Traceparent": {"00-zz-01"}}, false},
-		"all-zero trace ID":      {"1", http.Header{"Traceparent": {"00-" + strings.Repeat("0", 32) + "-" + callersSpan + "-01"}}, true},
+		"all-zero trace ID": {
+			"1", http.Header{"Traceparent": {"00-" + strings.Repeat("0", 32) + "-" + callersSpan + "-01"}}, true,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			p, err := New(defaults(t, "-tracing.otlp-endpoint=localhost:1", "-tracing.sample-ratio", tc.ratio), Identity{},
-				time.Now, slog.New(slog.DiscardHandler), nil)
+			p, err := New(defaults(t, "-tracing.otlp-endpoint=localhost:1", "-tracing.sample-ratio", tc.ratio),
+				Identity{}, time.Now, slog.New(slog.DiscardHandler), nil)
 			require.NoError(t, err)
 			ctx, s := p.Request(t.Context(), tc.header, "r")
 			require.Equal(t, tc.want, s.Recording())

@@ -8,7 +8,13 @@ import (
 
 func TestBytesAndCount(t *testing.T) {
 	for n, want := range map[int64]string{
-		0: "0 B", 1023: "1023 B", 1024: "1.00 KiB", 10 << 10: "10.0 KiB", 100 << 20: "100 MiB", 3 << 29: "1.50 GiB", -2048: "-2.00 KiB",
+		0:         "0 B",
+		1023:      "1023 B",
+		1024:      "1.00 KiB",
+		10 << 10:  "10.0 KiB",
+		100 << 20: "100 MiB",
+		3 << 29:   "1.50 GiB",
+		-2048:     "-2.00 KiB",
 	} {
 		require.Equal(t, want, Bytes(n))
 	}

@@ -59,7 +59,8 @@ func New(h History, now, built time.Time, log *slog.Logger, reg prometheus.Regis
 		began: now, built: built, log: log, history: h, observations: map[string]Observation{},
 		gauge: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_clock_skew_detected",
-			Help: "1 if clock skew is detected on this instance, 0 otherwise. While it is 1, no data is deleted based on its age. See /healthz for details.",
+			Help: "1 if clock skew is detected on this instance, 0 otherwise. While it is 1, no data is deleted " +
+				"based on its age. See /healthz for details.",
 		}),
 	}
 }
@@ -82,7 +83,8 @@ func (c *Clock) Observe(name string, theirs, now time.Time, sample bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old, known := c.observations[name]
-	if !sample || !known || r.Up-old.Up > maxObservationAge || r.ahead(obs.Reading).Abs() <= r.ahead(old.Reading).Abs() {
+	if !sample || !known || r.Up-old.Up > maxObservationAge ||
+		r.ahead(obs.Reading).Abs() <= r.ahead(old.Reading).Abs() {
 		c.observations[name] = obs
 	}
 }
@@ -96,7 +98,8 @@ func (c *Clock) Check(now time.Time) error {
 
 	r := c.reading(now)
 	maps.DeleteFunc(c.observations, func(_ string, w Observation) bool { return r.Up-w.Up > maxObservationAge })
-	observations := slices.SortedFunc(maps.Values(c.observations), func(a, b Observation) int { return strings.Compare(a.Name, b.Name) })
+	observations := slices.SortedFunc(maps.Values(c.observations),
+		func(a, b Observation) int { return strings.Compare(a.Name, b.Name) })
 	h, reason := Judge(c.history, r, c.built, observations)
 	c.history = h
 
@@ -272,7 +275,8 @@ func Judge(h History, now Reading, built time.Time, observations []Observation) 
 	if len(details) == 0 {
 		details = []string{"no other clock is available for comparison"}
 	}
-	return h, fmt.Sprintf("local clock reads %s and is not trusted: %s; %s", now.Wall.UTC().Format(time.RFC3339), reason, strings.Join(details, ", "))
+	return h, fmt.Sprintf("local clock reads %s and is not trusted: %s; %s",
+		now.Wall.UTC().Format(time.RFC3339), reason, strings.Join(details, ", "))
 }
 
 // checkHistory compares a reading with the build time and the last trusted reading. If they

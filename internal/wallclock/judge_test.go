@@ -135,7 +135,8 @@ func TestJudgeScenarios(t *testing.T) {
 			{off: years, trust: true}, // A new disk has no history.
 			{up: time.Second, off: years, observed: []Observation{clockAt("b", 0), clockAt("c", 0)}},
 			{up: 3 * day, off: years, observed: []Observation{clockAt("b", 0), clockAt("c", 0)}},
-			{up: 3*day + time.Second, observed: []Observation{clockAt("b", 0), clockAt("c", 0)}}, // The clock is corrected.
+			// The clock is corrected.
+			{up: 3*day + time.Second, observed: []Observation{clockAt("b", 0), clockAt("c", 0)}},
 			{up: 3*day + 11*time.Minute, observed: []Observation{clockAt("b", 0), clockAt("c", 0)}, trust: true},
 		}},
 		{"the whole cluster is restarted", false, []step{
@@ -182,8 +183,10 @@ func TestJudgeScenarios(t *testing.T) {
 
 func TestReasonListsOtherClocks(t *testing.T) {
 	at := time.Date(2026, 3, 1, 0, 0, 0, 0, time.UTC)
-	_, reason := Judge(History{Trusted: Reading{Wall: at}, Latest: Reading{Wall: at}}, Reading{Wall: at.Add(400 * day)}, at,
-		[]Observation{{Name: "bucket", Reading: Reading{Wall: at}}, {Name: "member b", Reading: Reading{Wall: at.Add(400 * day)}}})
-	require.Equal(t, "local clock reads 2027-04-05T00:00:00Z and is not trusted: compared with its last trusted reading it is 400 days ahead; "+
-		"bucket is 400 days behind, member b agrees", reason)
+	_, reason := Judge(History{Trusted: Reading{Wall: at}, Latest: Reading{Wall: at}}, Reading{Wall: at.Add(400 * day)},
+		at, []Observation{
+			{Name: "bucket", Reading: Reading{Wall: at}}, {Name: "member b", Reading: Reading{Wall: at.Add(400 * day)}},
+		})
+	require.Equal(t, "local clock reads 2027-04-05T00:00:00Z and is not trusted: compared with its last trusted "+
+		"reading it is 400 days ahead; bucket is 400 days behind, member b agrees", reason)
 }

@@ -299,7 +299,8 @@ func (w *worker) finish(ctx context.Context, r request, outcome loadledger.Outco
 			return err
 		}
 	}
-	if errors.Is(err, ErrUnsupportedVersion) || errors.Is(err, ErrPermanent) || errors.Is(err, writeclient.ErrInvalidRequest) {
+	if errors.Is(err, ErrUnsupportedVersion) || errors.Is(err, ErrPermanent) ||
+		errors.Is(err, writeclient.ErrInvalidRequest) {
 		return err
 	}
 	return ctx.Err()
@@ -322,8 +323,8 @@ func classify(a writeclient.Response, err error, v writeclient.Version, n int) (
 		return loadledger.Unknown, fmt.Errorf("%w: %w", errRetry, err)
 	case a.OK() && v == writeclient.V2:
 		if written, ok := a.Written(); !ok || written != n {
-			return loadledger.Unknown, fmt.Errorf("%w: remote write 2.0 request returned HTTP status %d, but the server confirmed %d of %d samples",
-				ErrUnsupportedVersion, a.Status, written, n)
+			return loadledger.Unknown, fmt.Errorf("%w: remote write 2.0 request returned HTTP status %d, but the "+
+				"server confirmed %d of %d samples", ErrUnsupportedVersion, a.Status, written, n)
 		}
 		return loadledger.Acknowledged, nil
 	case a.OK():

@@ -144,8 +144,14 @@ const scrapes = 20
 func newPlan(t *testing.T, change func(*loadplan.Config)) *loadplan.Plan {
 	t.Helper()
 	cfg := loadplan.Config{
-		Seed: 7, Tenants: []string{"a", "b"}, Series: 400, Start: time.Now().Add(-time.Hour).UnixMilli(), Interval: 15 * time.Second,
-		Scrapes: scrapes, PerRequest: 150, Protocols: []writeclient.Version{writeclient.V1, writeclient.V2},
+		Seed:       7,
+		Tenants:    []string{"a", "b"},
+		Series:     400,
+		Start:      time.Now().Add(-time.Hour).UnixMilli(),
+		Interval:   15 * time.Second,
+		Scrapes:    scrapes,
+		PerRequest: 150,
+		Protocols:  []writeclient.Version{writeclient.V1, writeclient.V2},
 	}
 	if change != nil {
 		change(&cfg)
@@ -236,8 +242,8 @@ func TestRetriesUntilFinalResponse(t *testing.T) {
 		}
 		p := newPlan(t, nil)
 		var failures []string
-		r, err := newSender(t, Config{Connections: 1}, p, Options{OnError: func(text string) { failures = append(failures, text) }},
-			a, b).Run(t.Context())
+		r, err := newSender(t, Config{Connections: 1}, p,
+			Options{OnError: func(text string) { failures = append(failures, text) }}, a, b).Run(t.Context())
 		require.NoError(t, err)
 		requireAll(t, p, a, b)
 		require.Equal(t, p.Samples(), r.Acknowledged)
@@ -262,21 +268,39 @@ func TestRequestOutcomes(t *testing.T) {
 		want     loadledger.Outcome
 		stops    error
 	}{
-		"rejected":           {response: writeclient.Response{Status: 400, Body: "out of order"}, want: loadledger.Rejected},
+		"rejected": {
+			response: writeclient.Response{Status: 400, Body: "out of order"}, want: loadledger.Rejected,
+		},
 		"too large":          {response: writeclient.Response{Status: 413}, want: loadledger.Rejected},
 		"attempts exhausted": {response: writeclient.Response{Status: 503}, attempts: 3, want: loadledger.Unknown},
 		"no response":        {err: errors.New("reset"), attempts: 2, want: loadledger.Unknown},
-		"wrong path":         {response: writeclient.Response{Status: 404}, want: loadledger.Rejected, stops: ErrPermanent},
-		"unauthorized":       {response: writeclient.Response{Status: 401}, want: loadledger.Rejected, stops: ErrPermanent},
-		"redirected":         {response: writeclient.Response{Status: 301}, want: loadledger.Rejected, stops: ErrPermanent},
-		"invalid request":    {err: fmt.Errorf("%w: why", writeclient.ErrInvalidRequest), want: loadledger.Unknown, stops: writeclient.ErrInvalidRequest},
-		"rejects 2.0":        {response: writeclient.Response{Status: 415}, want: loadledger.Rejected, stops: ErrUnsupportedVersion},
+		"wrong path": {
+			response: writeclient.Response{Status: 404}, want: loadledger.Rejected, stops: ErrPermanent,
+		},
+		"unauthorized": {
+			response: writeclient.Response{Status: 401}, want: loadledger.Rejected, stops: ErrPermanent,
+		},
+		"redirected": {
+			response: writeclient.Response{Status: 301}, want: loadledger.Rejected, stops: ErrPermanent,
+		},
+		"invalid request": {
+			err:   fmt.Errorf("%w: why", writeclient.ErrInvalidRequest),
+			want:  loadledger.Unknown,
+			stops: writeclient.ErrInvalidRequest,
+		},
+		"rejects 2.0": {
+			response: writeclient.Response{Status: 415}, want: loadledger.Rejected, stops: ErrUnsupportedVersion,
+		},
 		"ignores 2.0": {
-			response: writeclient.Response{Status: 204, Header: http.Header{"X": nil}}, want: loadledger.Unknown, stops: ErrUnsupportedVersion,
+			response: writeclient.Response{Status: 204, Header: http.Header{"X": nil}},
+			want:     loadledger.Unknown,
+			stops:    ErrUnsupportedVersion,
 		},
 		"partial write": {
-			response: writeclient.Response{Status: 204, Header: http.Header{"X-Prometheus-Remote-Write-Samples-Written": {"1"}}},
-			want:     loadledger.Unknown, stops: ErrUnsupportedVersion,
+			response: writeclient.Response{
+				Status: 204, Header: http.Header{"X-Prometheus-Remote-Write-Samples-Written": {"1"}},
+			},
+			want: loadledger.Unknown, stops: ErrUnsupportedVersion,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -291,7 +315,8 @@ func TestRequestOutcomes(t *testing.T) {
 				p := newPlan(t, func(c *loadplan.Config) {
 					c.Tenants, c.Protocols = c.Tenants[:1], []writeclient.Version{writeclient.V2}
 				})
-				r, err := newSender(t, Config{Connections: 1, Attempts: tc.attempts}, p, Options{Recorder: n}, a).Run(t.Context())
+				r, err := newSender(t, Config{Connections: 1, Attempts: tc.attempts}, p, Options{Recorder: n},
+					a).Run(t.Context())
 				require.ErrorIs(t, err, tc.stops)
 				require.Equal(t, 1, n.count(tc.want))
 				if tc.stops != nil {
@@ -382,7 +407,8 @@ func TestCancelAndResume(t *testing.T) {
 
 		j, ledger, err := loadledger.Resume(path)
 		require.NoError(t, err)
-		again, err := newSender(t, Config{Connections: 2}, p, Options{Recorder: j, Ledger: ledger}, a, b).Run(t.Context())
+		again, err := newSender(t, Config{Connections: 2}, p, Options{Recorder: j, Ledger: ledger},
+			a, b).Run(t.Context())
 		require.NoError(t, err)
 		require.NoError(t, j.Close())
 		require.Equal(t, p.Samples(), r.Acknowledged+again.Acknowledged)
@@ -414,8 +440,12 @@ func TestRecorderErrorStopsRun(t *testing.T) {
 func TestNewRejectsInvalidConfig(t *testing.T) {
 	p := newPlan(t, nil)
 	for name, cfg := range map[string]Config{
-		"connections": {}, "rate": {Connections: 1, Rate: -1}, "attempts": {Connections: 1, Attempts: -1}, "spread": {Connections: 1, Spread: -1},
-		"NaN rate": {Connections: 1, Rate: math.NaN()}, "infinite rate": {Connections: 1, Rate: math.Inf(1)},
+		"connections":   {},
+		"rate":          {Connections: 1, Rate: -1},
+		"attempts":      {Connections: 1, Attempts: -1},
+		"spread":        {Connections: 1, Spread: -1},
+		"NaN rate":      {Connections: 1, Rate: math.NaN()},
+		"infinite rate": {Connections: 1, Rate: math.Inf(1)},
 	} {
 		_, err := New(cfg, p, make([]Pusher, 2), Options{})
 		require.Error(t, err, name)

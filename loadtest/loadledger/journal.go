@@ -246,9 +246,11 @@ func (l *Ledger) apply(r record) error {
 		l.claimed = max(l.claimed, r.Claim)
 	case len(r.Note) == 4:
 		tenant, chunk, scrape, outcome := r.Note[0], r.Note[1], r.Note[2], r.Note[3]
-		if min(tenant, chunk, scrape) < 0 || tenant >= len(cfg.Tenants) || chunk >= l.plan.Chunks() || scrape >= cfg.Scrapes ||
+		if min(tenant, chunk, scrape) < 0 || tenant >= len(cfg.Tenants) || chunk >= l.plan.Chunks() ||
+			scrape >= cfg.Scrapes ||
 			outcome <= int(NeverSent) || outcome > int(Acknowledged) {
-			return fmt.Errorf("tenant %d, chunk %d, scrape %d or outcome %d is out of range", tenant, chunk, scrape, outcome)
+			return fmt.Errorf("tenant %d, chunk %d, scrape %d or outcome %d is out of range",
+				tenant, chunk, scrape, outcome)
 		}
 		return l.set(tenant, chunk, scrape, Outcome(outcome))
 	default:

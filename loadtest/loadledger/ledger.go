@@ -115,7 +115,8 @@ func (l *Ledger) set(tenant, chunk, scrape int, f Outcome) error {
 	}
 	switch at := scrape - r.first; {
 	case at < 0 || at > len(r.outcomes):
-		return fmt.Errorf("scrape %d is out of sequence: scrapes %d to %d are recorded", scrape, r.first, r.first+len(r.outcomes)-1)
+		return fmt.Errorf("scrape %d is out of sequence: scrapes %d to %d are recorded",
+			scrape, r.first, r.first+len(r.outcomes)-1)
 	case at == len(r.outcomes):
 		r.outcomes = append(r.outcomes, f)
 	case r.outcomes[at] != Acknowledged:

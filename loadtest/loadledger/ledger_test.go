@@ -15,8 +15,14 @@ import (
 
 func config() loadplan.Config {
 	return loadplan.Config{
-		Seed: 7, Tenants: []string{"a", "b"}, Series: 500, Start: 1_790_000_000_000, Interval: 15 * time.Second, Scrapes: 240,
-		PerRequest: 150, Protocols: []writeclient.Version{writeclient.V1},
+		Seed:       7,
+		Tenants:    []string{"a", "b"},
+		Series:     500,
+		Start:      1_790_000_000_000,
+		Interval:   15 * time.Second,
+		Scrapes:    240,
+		PerRequest: 150,
+		Protocols:  []writeclient.Version{writeclient.V1},
 	}
 }
 
@@ -212,7 +218,11 @@ func TestCorruptionIsDetected(t *testing.T) {
 
 func TestReadRejectsInvalidRecords(t *testing.T) {
 	for name, note := range map[string][4]int{
-		"tenant": {2, 0, 0, 3}, "chunk": {0, 9, 0, 3}, "scrape": {0, 0, 240, 3}, "no outcome": {0, 0, 0, 0}, "outcome": {0, 0, 0, 4},
+		"tenant":     {2, 0, 0, 3},
+		"chunk":      {0, 9, 0, 3},
+		"scrape":     {0, 0, 240, 3},
+		"no outcome": {0, 0, 0, 0},
+		"outcome":    {0, 0, 0, 4},
 	} {
 		j, path := newJournal(t)
 		require.NoError(t, j.Claim(0))

@@ -69,13 +69,16 @@ func (c *Config) Validate() error {
 	case len(slices.Compact(tenants)) != len(c.Tenants):
 		return fmt.Errorf("tenants must be unique, got %v", c.Tenants)
 	case c.Series < seriesgen.SeriesPerPod || c.Series%seriesgen.SeriesPerPod != 0:
-		return fmt.Errorf("series must be a positive multiple of %d (the series per pod), got %d", seriesgen.SeriesPerPod, c.Series)
+		return fmt.Errorf("series must be a positive multiple of %d (the series per pod), got %d",
+			seriesgen.SeriesPerPod, c.Series)
 	case c.PerRequest < seriesgen.SeriesPerPod || c.PerRequest%seriesgen.SeriesPerPod != 0:
-		return fmt.Errorf("samples per request must be a positive multiple of %d (the series per pod), got %d", seriesgen.SeriesPerPod, c.PerRequest)
+		return fmt.Errorf("samples per request must be a positive multiple of %d (the series per pod), got %d",
+			seriesgen.SeriesPerPod, c.PerRequest)
 	case c.Interval < time.Millisecond || c.Interval%time.Millisecond != 0:
 		return fmt.Errorf("interval must be a positive whole number of milliseconds, got %s", c.Interval)
 	case c.Scrapes <= 0 || int64(c.Scrapes) > math.MaxInt64/4/int64(c.Interval):
-		return fmt.Errorf("%d scrapes every %s: the run must have at least one scrape and last at most 73 years", c.Scrapes, c.Interval)
+		return fmt.Errorf("%d scrapes every %s: the run must have at least one scrape and last at most 73 years",
+			c.Scrapes, c.Interval)
 	case c.Churn < 0 || c.Churn > 100 || math.IsNaN(c.Churn):
 		return fmt.Errorf("churn (the fraction of series replaced per hour) must be between 0 and 100, got %v", c.Churn)
 	case len(c.Protocols) == 0:
@@ -124,8 +127,8 @@ func New(cfg Config) (*Plan, error) {
 	}
 	p.allPods = p.firstPod(cfg.Scrapes-1) + p.pods
 	if p.allPods > maxPods {
-		return nil, fmt.Errorf("the run has %d series per tenant in total, which exceeds the limit of %d", p.allPods*seriesgen.SeriesPerPod,
-			maxPods*seriesgen.SeriesPerPod)
+		return nil, fmt.Errorf("the run has %d series per tenant in total, which exceeds the limit of %d",
+			p.allPods*seriesgen.SeriesPerPod, maxPods*seriesgen.SeriesPerPod)
 	}
 
 	extra := map[string]string{RunLabel: cfg.Run()}
@@ -241,5 +244,6 @@ func (p *Plan) AppendRequest(dst []byte, tenant, chunk, scrape int) []byte {
 func (p *Plan) Forget(tenant, chunk int) { p.gens[tenant].Forget(p.chunkSeries(chunk)) }
 
 func (p *Plan) chunkSeries(chunk int) (from, to int) {
-	return chunk * p.perRequest * seriesgen.SeriesPerPod, min((chunk+1)*p.perRequest, p.allPods) * seriesgen.SeriesPerPod
+	return chunk * p.perRequest * seriesgen.SeriesPerPod, min((chunk+1)*p.perRequest,
+		p.allPods) * seriesgen.SeriesPerPod
 }

@@ -15,8 +15,15 @@ import (
 
 func config() Config {
 	return Config{
-		Seed: 7, Tenants: []string{"a", "b"}, Series: 500, Start: 1_790_000_000_000, Interval: 15 * time.Second, Scrapes: 240,
-		Histograms: true, PerRequest: 150, Protocols: []writeclient.Version{writeclient.V1, writeclient.V2},
+		Seed:       7,
+		Tenants:    []string{"a", "b"},
+		Series:     500,
+		Start:      1_790_000_000_000,
+		Interval:   15 * time.Second,
+		Scrapes:    240,
+		Histograms: true,
+		PerRequest: 150,
+		Protocols:  []writeclient.Version{writeclient.V1, writeclient.V2},
 	}
 }
 

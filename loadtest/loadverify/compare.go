@@ -257,14 +257,22 @@ func (c *comparison) outcomeAt(series int, t int64) loadledger.Outcome {
 
 // addDifference counts a difference. It also keeps the details unless maxKept or maxKeptPerSeries
 // is reached.
-func (c *comparison) addDifference(kind Kind, series func() string, t int64, outcome loadledger.Outcome, expected string, found *sample) {
+func (c *comparison) addDifference(
+	kind Kind, series func() string, t int64, outcome loadledger.Outcome, expected string, found *sample,
+) {
 	c.tally.count(tallyKey{kind, outcome}, 1)
 	if len(c.kept) >= maxKept || c.keptForSeries >= maxKeptPerSeries {
 		return
 	}
 	c.keptForSeries++
 	d := Difference{
-		Kind: kind, Method: c.method, Tenant: c.plan.Tenants()[c.tenant], Series: series(), T: t, Outcome: outcome, Expected: expected,
+		Kind:     kind,
+		Method:   c.method,
+		Tenant:   c.plan.Tenants()[c.tenant],
+		Series:   series(),
+		T:        t,
+		Outcome:  outcome,
+		Expected: expected,
 	}
 	if found != nil {
 		d.Found = found.String()
@@ -330,7 +338,10 @@ func render(fh *histogram.FloatHistogram) *model.SampleHistogram {
 			bounds = 0
 		}
 		r.Buckets = append(r.Buckets, &model.HistogramBucket{
-			Boundaries: bounds, Lower: model.FloatString(b.Lower), Upper: model.FloatString(b.Upper), Count: model.FloatString(b.Count),
+			Boundaries: bounds,
+			Lower:      model.FloatString(b.Lower),
+			Upper:      model.FloatString(b.Upper),
+			Count:      model.FloatString(b.Count),
 		})
 	}
 	return r

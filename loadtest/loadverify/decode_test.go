@@ -23,7 +23,9 @@ func TestMatrix(t *testing.T) {
 		 "histograms": [[1790000000.001, {"count":"3","sum":"-0","buckets":[[0,"1","2","3"],[3,"-1","1","0.5"]]}]]},
 		{"values": [], "metric": {}}
 	]}}`
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, body) }))
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		_, _ = io.WriteString(w, body)
+	}))
 	defer server.Close()
 	s := NewServer(server.URL)
 	defer s.Close()
@@ -46,7 +48,8 @@ func TestMatrix(t *testing.T) {
 	require.Equal(t, "histogram Count: 3.000000, Sum: -0.000000, Buckets: [(1,2]:3 [-1,1]:0.5]", samples[1].String())
 
 	for _, bad := range []string{
-		body + "x", body[:len(body)-1], `3`, `{"status":"error","error":"no"}`, `{}`, strings.Replace(body, `"1"`, `"one"`, 1),
+		body + "x", body[:len(body)-1], `3`, `{"status":"error","error":"no"}`, `{}`,
+		strings.Replace(body, `"1"`, `"one"`, 1),
 		strings.Replace(body, "matrix", "vector", 1),
 	} {
 		body = bad
@@ -89,7 +92,8 @@ func histogramChunk(t testing.TB, at int64) prompb.Chunk {
 func TestStream(t *testing.T) {
 	one := []prompb.Label{{Name: "a", Value: "1"}}
 	two := []prompb.Label{{Name: "a", Value: "2"}}
-	data := frame(t, nil, &prompb.ChunkedSeries{Labels: one, Chunks: []prompb.Chunk{floatChunk(t, 10, 20), floatChunk(t, 30)}})
+	data := frame(t, nil,
+		&prompb.ChunkedSeries{Labels: one, Chunks: []prompb.Chunk{floatChunk(t, 10, 20), floatChunk(t, 30)}})
 	data = frame(t, data, &prompb.ChunkedSeries{Labels: one, Chunks: []prompb.Chunk{histogramChunk(t, 40)}})
 	data = frame(t, data, &prompb.ChunkedSeries{Labels: two, Chunks: []prompb.Chunk{floatChunk(t, 5, 50, 60)}})
 	got := map[string][]int64{}

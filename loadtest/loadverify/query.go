@@ -78,7 +78,9 @@ func (e *StatusError) Error() string {
 
 // post sends a POST request and returns the media type and body of the response. A status other
 // than 200 results in a StatusError.
-func (s *Server) post(ctx context.Context, tenant, path string, header http.Header, body []byte) (media string, respBody []byte, err error) {
+func (s *Server) post(
+	ctx context.Context, tenant, path string, header http.Header, body []byte,
+) (media string, respBody []byte, err error) {
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.URL+path, bytes.NewReader(body))
 	if err != nil {
 		return "", nil, err
@@ -116,7 +118,9 @@ func (s *Server) post(ctx context.Context, tenant, path string, header http.Head
 
 // callAPI posts form to a query API endpoint and decodes the data field of the response into data.
 // It returns the response's warnings.
-func (s *Server) callAPI(ctx context.Context, tenant, path string, form url.Values, data any) (warnings []string, err error) {
+func (s *Server) callAPI(
+	ctx context.Context, tenant, path string, form url.Values, data any,
+) (warnings []string, err error) {
 	header := http.Header{"Content-Type": {"application/x-www-form-urlencoded"}}
 	_, body, err := s.post(ctx, tenant, path, header, []byte(form.Encode()))
 	if err != nil {
@@ -143,12 +147,14 @@ func formatSeconds(ms int64) string { return strconv.FormatFloat(float64(ms)/100
 // returns the response's warnings.
 func (s *Server) query(ctx context.Context, sel selection, each func(labels.Labels, []sample)) ([]string, error) {
 	// Add 1 ms, because the start of a range selector is exclusive.
-	expr := fmt.Sprintf(`{%s=%q,pod=~%q}[%dms]`, loadplan.RunLabel, sel.run, strings.Join(sel.pods, "|"), sel.maxt-sel.mint+1)
+	expr := fmt.Sprintf(`{%s=%q,pod=~%q}[%dms]`,
+		loadplan.RunLabel, sel.run, strings.Join(sel.pods, "|"), sel.maxt-sel.mint+1)
 	var data struct {
 		ResultType string
 		Result     model.Matrix
 	}
-	warnings, err := s.callAPI(ctx, sel.tenant, "/api/v1/query", url.Values{"query": {expr}, "time": {formatSeconds(sel.maxt)}}, &data)
+	warnings, err := s.callAPI(ctx, sel.tenant, "/api/v1/query",
+		url.Values{"query": {expr}, "time": {formatSeconds(sel.maxt)}}, &data)
 	if err != nil {
 		return nil, err
 	}
@@ -189,7 +195,9 @@ func samplesOf(series *model.SampleStream) []sample {
 }
 
 // list returns every series that matches a selector.
-func (s *Server) list(ctx context.Context, tenant, selector string, mint, maxt int64) (series []model.Metric, warnings []string, err error) {
+func (s *Server) list(
+	ctx context.Context, tenant, selector string, mint, maxt int64,
+) (series []model.Metric, warnings []string, err error) {
 	form := url.Values{"match[]": {selector}, "start": {formatSeconds(mint)}, "end": {formatSeconds(maxt)}}
 	warnings, err = s.callAPI(ctx, tenant, "/api/v1/series", form, &series)
 	return series, warnings, err
@@ -265,7 +273,8 @@ func decodeRead(media string, body []byte, mint, maxt int64) (storage.SeriesSet,
 	switch media {
 	case streamedType:
 		stream := io.NopCloser(bytes.NewReader(body))
-		return remote.NewChunkedSeriesSet(remote.NewChunkedReader(stream, maxBody, nil), stream, mint, maxt, func(error) {}), nil
+		return remote.NewChunkedSeriesSet(remote.NewChunkedReader(stream, maxBody, nil), stream, mint, maxt,
+			func(error) {}), nil
 	case sampledType:
 		raw, err := s2.Decode(nil, body)
 		if err != nil {

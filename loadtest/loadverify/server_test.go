@@ -172,7 +172,8 @@ func newAPI(db storage.SampleAndChunkQueryable) http.Handler {
 	router := route.New().WithPrefix("/prometheus/api/v1")
 	v1.NewAPI(
 		engine, db, nil, nil, nil, nil, nil, nil, func() config.Config { return config.Config{} }, nil,
-		v1.GlobalURLOptions{}, func(f http.HandlerFunc) http.HandlerFunc { return f }, nil, "", false, false, 0, log, nil,
+		v1.GlobalURLOptions{}, func(f http.HandlerFunc) http.HandlerFunc { return f }, nil, "", false,
+		false, 0, log, nil,
 		0, 10, 4096, false, regexp.MustCompile("^(?:.*)$"), nil, &v1.PrometheusVersion{},
 		nil, nil, nil, nil, nil, false, nil, false, false, false, false, 5*time.Minute, false, false, nil, nil,
 		v1.OpenAPIOptions{IncludePaths: []string{"/query"}}, p,
@@ -197,7 +198,8 @@ func copyOfFloat(h *histogram.FloatHistogram) *histogram.FloatHistogram {
 // verify verifies a run with both read methods.
 func verify(t *testing.T, p *loadplan.Plan, outcomes Outcomes, s *Server) (*Report, error) {
 	t.Helper()
-	v, err := New(Config{Methods: []string{Query, RemoteRead}, Connections: 2, PerQuery: 1500, Margin: time.Hour}, p, outcomes, s)
+	v, err := New(Config{Methods: []string{Query, RemoteRead}, Connections: 2, PerQuery: 1500, Margin: time.Hour}, p,
+		outcomes, s)
 	require.NoError(t, err)
 	return v.Run(t.Context())
 }

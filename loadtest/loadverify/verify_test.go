@@ -123,15 +123,18 @@ func TestEveryFaultIsDetected(t *testing.T) {
 		outcomes outcomeMap
 		want     map[string]map[Kind]int64
 	}{
-		"a float is lost":     {tamper: func(c content) { remove(c, counterSeries, 7) }, want: both(Missing, 1)},
-		"the first is lost":   {tamper: func(c content) { remove(c, counterSeries, 0) }, want: both(Missing, 1)},
-		"the last is lost":    {tamper: func(c content) { remove(c, counterSeries, scrapes-1) }, want: both(Missing, 1)},
+		"a float is lost":   {tamper: func(c content) { remove(c, counterSeries, 7) }, want: both(Missing, 1)},
+		"the first is lost": {tamper: func(c content) { remove(c, counterSeries, 0) }, want: both(Missing, 1)},
+		"the last is lost": {
+			tamper: func(c content) { remove(c, counterSeries, scrapes-1) }, want: both(Missing, 1),
+		},
 		"a histogram is lost": {tamper: func(c content) { remove(c, intSeries, 7) }, want: both(Missing, 1)},
 		"a stale marker is lost": {
 			tamper: func(c content) { remove(c, flakySeries, stale) }, want: exactOnly(Missing, 1),
 		},
 		"a series is lost": {
-			tamper: func(c content) { delete(c["b"], gen.Labels(counterSeries).String()) }, want: both(Missing, scrapes),
+			tamper: func(c content) { delete(c["b"], gen.Labels(counterSeries).String()) },
+			want:   both(Missing, scrapes),
 		},
 		"a rejected sample is stored": {outcomes: outcomeMap{{1, 0, 7}: loadledger.Rejected}},
 		"an unknown sample is lost": {
@@ -155,10 +158,12 @@ func TestEveryFaultIsDetected(t *testing.T) {
 			want: exactOnly(WrongValue, 1),
 		},
 		"no NaN": {
-			tamper: func(c content) { change(c, nanSeries, nan, func(s *seriesgen.Sample) { s.V = 1 }) }, want: both(WrongValue, 1),
+			tamper: func(c content) { change(c, nanSeries, nan, func(s *seriesgen.Sample) { s.V = 1 }) },
+			want:   both(WrongValue, 1),
 		},
 		"no stale marker": {
-			tamper: func(c content) { change(c, flakySeries, stale, func(s *seriesgen.Sample) { s.V = 1 }) }, want: both(WrongValue, 1),
+			tamper: func(c content) { change(c, flakySeries, stale, func(s *seriesgen.Sample) { s.V = 1 }) },
+			want:   both(WrongValue, 1),
 		},
 		"a stale marker for a value": {
 			tamper: func(c content) {
@@ -190,7 +195,8 @@ func TestEveryFaultIsDetected(t *testing.T) {
 			want: exactOnly(WrongValue, 1),
 		},
 		"a float for a histogram": {
-			tamper: func(c content) { change(c, intSeries, 7, func(s *seriesgen.Sample) { s.H = nil }) }, want: both(WrongValue, 1),
+			tamper: func(c content) { change(c, intSeries, 7, func(s *seriesgen.Sample) { s.H = nil }) },
+			want:   both(WrongValue, 1),
 		},
 		"never sent": {outcomes: outcomeMap{{1, 1, 7}: loadledger.NeverSent}, want: map[string]map[Kind]int64{
 			Query:      {Unexpected: int64(seriesgen.SeriesPerPod) - staleIn(p, 1, 1, 7)},
@@ -288,7 +294,8 @@ func staleIn(p *loadplan.Plan, tenant, pod, scrape int) int64 {
 func TestCorruptResponses(t *testing.T) {
 	p := newPlan(t, nil)
 	s := p.Generator(0).Expected(counterSeries, 7)
-	point := `[` + strings.TrimRight(strings.TrimRight(formatSeconds(s.T), "0"), ".") + `,"` + (&sample{v: s.V}).String() + `"]`
+	point := `[` + strings.TrimRight(strings.TrimRight(formatSeconds(s.T), "0"),
+		".") + `,"` + (&sample{v: s.V}).String() + `"]`
 	for name, tc := range map[string]struct {
 		path   string
 		modify func(body []byte) []byte
@@ -320,7 +327,8 @@ func TestCorruptResponses(t *testing.T) {
 					_, _ = w.Write(body)
 				})
 			})
-			v, err := New(Config{Methods: []string{tc.method}, Connections: 1, PerQuery: 2000}, p, AllAcknowledged{}, server)
+			v, err := New(Config{Methods: []string{tc.method}, Connections: 1, PerQuery: 2000}, p,
+				AllAcknowledged{}, server)
 			require.NoError(t, err)
 			r, err := v.Run(t.Context())
 			require.NoError(t, err)
@@ -355,8 +363,13 @@ func TestReadErrors(t *testing.T) {
 			w.Header().Set("Content-Length", "5000")
 			_, _ = io.WriteString(w, `{"status":`)
 		}, ""},
-		"no such path": {func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "nothing here", 404) }, "returned HTTP status 404: nothing here"},
-		"no JSON":      {func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "<html>") }, "invalid character"},
+		"no such path": {
+			func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "nothing here", 404) },
+			"returned HTTP status 404: nothing here",
+		},
+		"no JSON": {
+			func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, "<html>") }, "invalid character",
+		},
 		"an error": {func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, `{"status":"error","errorType":"execution","error":"broken"}`)
 		}, "execution: broken"},
@@ -444,9 +457,11 @@ func TestConfig(t *testing.T) {
 	good := Config{Methods: []string{Query}, Connections: 1, PerQuery: 1}
 	require.NoError(t, good.Validate())
 	for name, change := range map[string]func(*Config){
-		"no method": func(c *Config) { c.Methods = nil }, "unknown method": func(c *Config) { c.Methods = []string{"guess"} },
-		"connections": func(c *Config) { c.Connections = 0 }, "samples": func(c *Config) { c.PerQuery = 0 },
-		"margin": func(c *Config) { c.Margin = -1 },
+		"no method":      func(c *Config) { c.Methods = nil },
+		"unknown method": func(c *Config) { c.Methods = []string{"guess"} },
+		"connections":    func(c *Config) { c.Connections = 0 },
+		"samples":        func(c *Config) { c.PerQuery = 0 },
+		"margin":         func(c *Config) { c.Margin = -1 },
 	} {
 		cfg := good
 		change(&cfg)
@@ -475,7 +490,8 @@ func TestShardMatchersCoverAllSeries(t *testing.T) {
 				lset := labels.FromStrings(labels.MetricName, metric, "load_run", "x", "pod", pod)
 				matching := 0
 				for _, matchers := range selectors {
-					if !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return !m.Matches(lset.Get(m.Name)) }) {
+					if !slices.ContainsFunc(matchers,
+						func(m *labels.Matcher) bool { return !m.Matches(lset.Get(m.Name)) }) {
 						matching++
 					}
 				}

@@ -96,7 +96,8 @@ var catalog = [50]metric{
 }
 
 var apps = [...]string{
-	"checkout-api", "cart-service", "payments", "catalog-search", "web-frontend", "auth-gateway", "shipping", "recommender",
+	"checkout-api", "cart-service", "payments", "catalog-search", "web-frontend", "auth-gateway",
+	"shipping", "recommender",
 }
 
 var namespaces = [...]string{"shop-prod", "shop-staging", "platform", "data-pipeline", "monitoring"}

@@ -105,7 +105,8 @@ func (g *Generator) frame(from, to int) *frame {
 
 	f, table := &frame{to: to}, writev2.NewSymbolTable()
 	for s := from; s < to; s++ {
-		f.refs = append(f.refs, appendMessage(nil, &writev2.TimeSeries{LabelsRefs: table.SymbolizeLabels(g.Labels(s), nil)}))
+		f.refs = append(f.refs,
+			appendMessage(nil, &writev2.TimeSeries{LabelsRefs: table.SymbolizeLabels(g.Labels(s), nil)}))
 	}
 	f.symbols = appendMessage(nil, &writev2.Request{Symbols: table.Symbols()})
 	g.frames[from] = f

@@ -60,7 +60,8 @@ type pod struct {
 // New validates cfg and returns a Generator. The labels of each pod are built on first use.
 func New(cfg Config) (*Generator, error) {
 	if cfg.Series <= 0 || cfg.Interval < time.Millisecond {
-		return nil, fmt.Errorf("seriesgen: series and interval must be positive, got %d series every %s", cfg.Series, cfg.Interval)
+		return nil, fmt.Errorf("seriesgen: series and interval must be positive, got %d series every %s",
+			cfg.Series, cfg.Interval)
 	}
 	return &Generator{
 		cfg: cfg, frames: map[int]*frame{},

@@ -13,7 +13,9 @@ import (
 )
 
 func newGenerator(t testing.TB, series int, histograms bool) *Generator {
-	g, err := New(Config{Seed: 7, Series: series, Start: 1_790_000_000_000, Interval: 15 * time.Second, Histograms: histograms})
+	g, err := New(Config{
+		Seed: 7, Series: series, Start: 1_790_000_000_000, Interval: 15 * time.Second, Histograms: histograms,
+	})
 	require.NoError(t, err)
 	return g
 }

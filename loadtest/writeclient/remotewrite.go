@@ -94,7 +94,8 @@ func (c *Client) Push(ctx context.Context, v Version, body []byte) (Response, er
 	case err != nil:
 		return Response{}, fmt.Errorf("%w: %w", ErrInvalidRequest, err)
 	case req.URL.Scheme != "http" && req.URL.Scheme != "https" || req.URL.Host == "":
-		return Response{}, fmt.Errorf("%w: %q must be an http:// or https:// URL", ErrInvalidRequest, req.URL.Redacted())
+		return Response{}, fmt.Errorf("%w: %q must be an http:// or https:// URL",
+			ErrInvalidRequest, req.URL.Redacted())
 	case strings.ContainsFunc(c.Tenant, invalidInHeader):
 		return Response{}, fmt.Errorf("%w: tenant %q is not a valid HTTP header value", ErrInvalidRequest, c.Tenant)
 	}

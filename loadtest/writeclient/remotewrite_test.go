@@ -52,7 +52,10 @@ func TestPush(t *testing.T) {
 // error.
 func TestInvalidRequest(t *testing.T) {
 	for _, c := range []Client{
-		{URL: "http://localhost:1/\n"}, {URL: "ftp://localhost:1"}, {URL: "http:///push"}, {URL: "http://localhost:1", Tenant: "a\nb"},
+		{URL: "http://localhost:1/\n"},
+		{URL: "ftp://localhost:1"},
+		{URL: "http:///push"},
+		{URL: "http://localhost:1", Tenant: "a\nb"},
 	} {
 		c.HTTP = http.DefaultClient
 		_, err := c.Push(t.Context(), V1, nil)

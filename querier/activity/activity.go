@@ -88,8 +88,10 @@ type Queries struct {
 // New returns an empty query tracker that uses now as its clock.
 func New(now func() time.Time) *Queries {
 	return &Queries{
-		now: now, running: map[*running]struct{}{},
-		heavy: newHourlyTotals[heavyKey, Request](maxHeavyQueries), tenants: newHourlyTotals[string, struct{}](maxTenants),
+		now:     now,
+		running: map[*running]struct{}{},
+		heavy:   newHourlyTotals[heavyKey, Request](maxHeavyQueries),
+		tenants: newHourlyTotals[string, struct{}](maxTenants),
 	}
 }
 
@@ -130,7 +132,8 @@ func (q *Queries) Running(tenant, id string) []Running {
 	found := []Running{}
 	for n := range q.running {
 		if n.matches(tenant, id) {
-			found = append(found, Running{Request: n.Request, Since: n.since.UnixMilli(), State: queryState(n.cost), Use: UseOf(n.cost)})
+			found = append(found,
+				Running{Request: n.Request, Since: n.since.UnixMilli(), State: queryState(n.cost), Use: UseOf(n.cost)})
 		}
 	}
 	sortRunning(found)
@@ -182,14 +185,18 @@ func Merge(lists ...[]Running) []Running {
 }
 
 func sortRunning(all []Running) {
-	slices.SortFunc(all, func(a, b Running) int { return cmp.Or(cmp.Compare(a.Since, b.Since), cmp.Compare(a.ID, b.ID)) })
+	slices.SortFunc(all, func(a, b Running) int {
+		return cmp.Or(cmp.Compare(a.Since, b.Since), cmp.Compare(a.ID, b.ID))
+	})
 }
 
 // truncateAndClone truncates the strings of r and copies them. Without the copy, a substring would
 // keep the client's whole request in memory.
 func (r *Request) truncateAndClone() {
 	r.Query = truncate(r.Query, maxText)
-	for _, name := range []*string{&r.ID, &r.Tenant, &r.Kind, &r.Source.RuleGroup, &r.Source.Dashboard, &r.Source.Panel, &r.Source.UserAgent} {
+	for _, name := range []*string{
+		&r.ID, &r.Tenant, &r.Kind, &r.Source.RuleGroup, &r.Source.Dashboard, &r.Source.Panel, &r.Source.UserAgent,
+	} {
 		*name = truncate(*name, maxName)
 	}
 }

@@ -110,6 +110,8 @@ func MergeHeavy(order string, limit int, lists ...[]Heavy) (all []Heavy, err err
 		}
 	}
 
-	slices.SortFunc(all, func(a, b Heavy) int { return cmp.Or(cmp.Compare(by(&b), by(&a)), cmp.Compare(a.Query, b.Query)) })
+	slices.SortFunc(all, func(a, b Heavy) int {
+		return cmp.Or(cmp.Compare(by(&b), by(&a)), cmp.Compare(a.Query, b.Query))
+	})
 	return all[:min(limit, len(all))], nil
 }

@@ -35,12 +35,19 @@ type Use struct {
 func UseOf(c *readcost.Cost) Use {
 	t := c.Times()
 	u := Use{
-		Seconds: t.Total.Seconds(), CPUSeconds: t.Worked.Seconds(), QueueSeconds: t.Waited[readcost.ConcurrencySlot].Seconds(),
-		IngestersSeconds: t.Waited[readcost.Ingesters].Seconds(), BlocksSeconds: t.Waited[readcost.BlocksReady].Seconds(),
-		Series: c.Count(readcost.Series), Samples: c.Count(readcost.Samples),
-		Blocks: c.Count(readcost.Blocks), BlocksRead: c.Count(readcost.BlocksRead),
-		BucketRequests: c.Count(readcost.BucketRequests), BucketBytes: c.Count(readcost.BucketBytes),
-		CachedBytes: c.Count(readcost.CachedBytes), CachedPages: c.Count(readcost.CachedPages),
+		Seconds:          t.Total.Seconds(),
+		CPUSeconds:       t.Worked.Seconds(),
+		QueueSeconds:     t.Waited[readcost.ConcurrencySlot].Seconds(),
+		IngestersSeconds: t.Waited[readcost.Ingesters].Seconds(),
+		BlocksSeconds:    t.Waited[readcost.BlocksReady].Seconds(),
+		Series:           c.Count(readcost.Series),
+		Samples:          c.Count(readcost.Samples),
+		Blocks:           c.Count(readcost.Blocks),
+		BlocksRead:       c.Count(readcost.BlocksRead),
+		BucketRequests:   c.Count(readcost.BucketRequests),
+		BucketBytes:      c.Count(readcost.BucketBytes),
+		CachedBytes:      c.Count(readcost.CachedBytes),
+		CachedPages:      c.Count(readcost.CachedPages),
 	}
 	u.BytesRead = u.BucketBytes + u.CachedBytes + c.Count(readcost.ReceivedBytes)
 	return u

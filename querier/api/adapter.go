@@ -41,7 +41,8 @@ func (a adapter) NewInstantQuery(
 }
 
 func (a adapter) NewRangeQuery(
-	ctx context.Context, _ storage.Queryable, opts promql.QueryOpts, qs string, start, end time.Time, step time.Duration,
+	ctx context.Context, _ storage.Queryable, opts promql.QueryOpts, qs string, start, end time.Time,
+	step time.Duration,
 ) (promql.Query, error) {
 	return a.query(ctx).NewRangeQuery(ctx, opts, qs, start, end, step)
 }

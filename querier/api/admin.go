@@ -44,7 +44,8 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 		return nil, err
 	}
 	if limit := a.limits.MaxDeletions(tenantID); limit > 0 && len(m.Deletions) >= limit {
-		return nil, errkind.New(errkind.Unprocessable, "tenant %s has %d deletions that are pending or younger than %s, and the limit is %d (max_deletions)", tenantID, len(m.Deletions), manifest.RememberDeletions, limit)
+		return nil, errkind.New(errkind.Unprocessable, "tenant %s has %d deletions that are pending or younger than "+
+			"%s, and the limit is %d (max_deletions)", tenantID, len(m.Deletions), manifest.RememberDeletions, limit)
 	}
 
 	recorded, err := a.deleter.Delete(r.Context(), tenantID, d)
@@ -82,7 +83,9 @@ func (a *API) parseDeletion(r *http.Request, now int64) (manifest.Deletion, erro
 		size += len(s)
 	}
 	if len(selectors) > maxSelectors || size > maxSelectorBytes {
-		return none, errkind.New(errkind.Invalid, "%d match[] parameters with %d bytes exceed the limit of %d parameters and %d bytes per deletion; split the request", len(selectors), size, maxSelectors, maxSelectorBytes)
+		return none, errkind.New(errkind.Invalid,
+			"%d match[] parameters with %d bytes exceed the limit of %d parameters and %d bytes per deletion; split "+
+				"the request", len(selectors), size, maxSelectors, maxSelectorBytes)
 	}
 
 	return manifest.Deletion{
@@ -125,8 +128,14 @@ func (a *API) listDeletions(r *http.Request, tenantID string) (any, error) {
 	out := make([]listedDeletion, len(m.Deletions))
 	for i, d := range m.Deletions {
 		out[i] = listedDeletion{
-			ID: d.ID, Match: d.Selectors, MinTime: d.MinTime, MaxTime: d.MaxTime, CreatedAt: d.CreatedAt, Urgent: d.Urgent,
-			RemainderOf: d.RemainderOf, PendingBlocks: len(m.PendingBlocks(d.ID)),
+			ID:            d.ID,
+			Match:         d.Selectors,
+			MinTime:       d.MinTime,
+			MaxTime:       d.MaxTime,
+			CreatedAt:     d.CreatedAt,
+			Urgent:        d.Urgent,
+			RemainderOf:   d.RemainderOf,
+			PendingBlocks: len(m.PendingBlocks(d.ID)),
 		}
 	}
 	return out, nil

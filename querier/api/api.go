@@ -41,7 +41,8 @@ import (
 // read. "*" matches one segment. API.endpoints lists the other routes. The remaining Prometheus
 // routes, such as snapshots and remote write, return 404.
 var prometheusRoutes = []string{
-	"query", "query_range", "query_exemplars", "series", "labels", "label/*/values", "format_query", "parse_query", "features",
+	"query", "query_range", "query_exemplars", "series", "labels", "label/*/values", "format_query",
+	"parse_query", "features",
 	"read", "status/config", "search/metric_names", "search/label_names", "search/label_values",
 }
 
@@ -127,7 +128,8 @@ type API struct {
 
 // New returns an API. It adds its own features to the feature registry of e.
 func New(
-	cfg Config, e *engine.Engine, store *tiered.Storage, promQL parser.Parser, extras Extras, deleter Deleter, limits Limits,
+	cfg Config, e *engine.Engine, store *tiered.Storage, promQL parser.Parser, extras Extras,
+	deleter Deleter, limits Limits,
 	now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) *API {
 	cfg.CORSOrigin = cmp.Or(cfg.CORSOrigin, noOrigin)
@@ -196,10 +198,13 @@ func (a *API) Handler(prefix string) http.Handler {
 
 // beginRequest updates the request metrics and applies the query timeout to a request. The caller
 // must call done when the request ends.
-func (a *API) beginRequest(w http.ResponseWriter, r *http.Request, route string) (withTimeout *http.Request, done func()) {
+func (a *API) beginRequest(
+	w http.ResponseWriter, r *http.Request, route string,
+) (withTimeout *http.Request, done func()) {
 	start := time.Now()
 	a.metrics.requests.Inc()
-	clearDeadline := setConnDeadline(w, r, 2*a.cfg.Timeout) // Allow one timeout to compute the response and one to send it.
+	// Allow one timeout to compute the response and one to send it.
+	clearDeadline := setConnDeadline(w, r, 2*a.cfg.Timeout)
 	// The timeout of the Prometheus engine does not cover the wait for a concurrency slot.
 	ctx, cancel := context.WithTimeout(r.Context(), a.cfg.Timeout)
 	return r.WithContext(ctx), func() {

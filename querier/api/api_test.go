@@ -52,7 +52,8 @@ var upstreamRoutes = map[string][]string{
 		"query", "query_range", "query_exemplars", "format_query", "parse_query", "labels", "label/x/values", "series",
 		"scrape_pools", "scrape_pools/config", "targets", "targets/metadata", "targets/relabel_steps", "alertmanagers",
 		"metadata", "status/config", "status/runtimeinfo", "status/buildinfo", "status/flags", "status/tsdb",
-		"status/tsdb/blocks", "status/self_metrics", "features", "status/walreplay", "notifications", "notifications/live",
+		"status/tsdb/blocks", "status/self_metrics", "features", "status/walreplay", "notifications",
+		"notifications/live",
 		"search/metric_names", "search/label_names", "search/label_values", "alerts", "rules", "openapi.yaml",
 	},
 	http.MethodPost: {
@@ -80,7 +81,8 @@ func TestAllPrometheusRoutesAreHandled(t *testing.T) {
 				case !known:
 					require.Equal(t, http.StatusNotFound, w.Code, "%s %s", method, p)
 					require.JSONEq(t, fmt.Sprintf(
-						`{"status":"error","errorType":"not_found","error":"no such endpoint: /prometheus/api/v1/%s"}`, p+notFoundHints[first]),
+						`{"status":"error","errorType":"not_found","error":"no such endpoint: /prometheus/api/v1/%s"}`,
+						p+notFoundHints[first]),
 						w.Body.String())
 				case method == http.MethodDelete:
 					require.Equal(t, http.StatusMethodNotAllowed, w.Code)
@@ -88,7 +90,8 @@ func TestAllPrometheusRoutesAreHandled(t *testing.T) {
 					require.Contains(t, w.Body.String(), `"status":"success"`, "%s %s", method, p)
 					require.NotContains(t, w.Body.String(), ":null}", "%s %s", method, p)
 				default:
-					require.Contains(t, []int{http.StatusNoContent, http.StatusBadRequest}, w.Code, "%s %s: %s", method, p, w.Body)
+					require.Contains(t, []int{http.StatusNoContent, http.StatusBadRequest}, w.Code, "%s %s: %s",
+						method, p, w.Body)
 				}
 			}
 		}
@@ -115,10 +118,14 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // newEmptyAPI returns an API over an empty TSDB. The tests of package querier cover APIs with data.
 func newEmptyAPI(t *testing.T) *API {
 	t.Helper()
-	log, limits, promQL := slog.New(slog.DiscardHandler), tenant.StaticLimits(tenant.Values{}), parser.NewParser(parser.Options{})
-	recent, manifests := &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
+	log, limits, promQL := slog.New(slog.DiscardHandler), tenant.StaticLimits(tenant.Values{}),
+		parser.NewParser(parser.Options{})
+	recent, manifests := &querytest.TSDBRecent{DB: querytest.OpenDB(t)},
+		&querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
 	store := tiered.New(tiered.Config{}, recent, querytest.BrokenStore{}, manifests, limits, querytest.Now, log, nil)
-	cfg := engine.Config{Timeout: time.Minute, SubqueryStep: time.Minute, MaxSamples: 1000, MaxConcurrent: 4, Leaves: true}
+	cfg := engine.Config{
+		Timeout: time.Minute, SubqueryStep: time.Minute, MaxSamples: 1000, MaxConcurrent: 4, Leaves: true,
+	}
 	e := engine.New(cfg, store, promQL, limits, querytest.Now, log, nil)
 	return New(Config{Timeout: time.Minute}, e, store, promQL, noExtras{}, manifests, limits, querytest.Now, log, nil)
 }

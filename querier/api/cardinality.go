@@ -24,7 +24,9 @@ const maxValuesPerLabel = 100_000
 // the ingesters. It supports only count_method=inmemory. Counting only the series that still
 // receive samples would require reading every series, so that method is rejected instead of
 // approximated.
-func (a *API) cardinality(r *http.Request, tenantID string, names []string) (found ingesterapi.Cardinality, limit int, err error) {
+func (a *API) cardinality(
+	r *http.Request, tenantID string, names []string,
+) (found ingesterapi.Cardinality, limit int, err error) {
 	limit, err = intParam(r, "limit", defaultCardinalityLimit)
 	var matchers []*labels.Matcher
 	if selector := r.FormValue("selector"); err == nil && selector != "" {
@@ -105,7 +107,8 @@ type labelSeries struct {
 func (a *API) labelValuesCardinality(r *http.Request, tenantID string) (any, error) {
 	names := r.Form["label_names[]"]
 	if len(names) == 0 || slices.Contains(names, "") {
-		return nil, errkind.New(errkind.Invalid, "label_names[] must name a label; repeat the parameter for several labels")
+		return nil, errkind.New(errkind.Invalid,
+			"label_names[] must name a label; repeat the parameter for several labels")
 	}
 	found, limit, err := a.cardinality(r, tenantID, names)
 	if err != nil {

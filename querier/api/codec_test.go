@@ -20,7 +20,8 @@ import (
 // TestCodecMatchesPrometheus compares the output for random values, times and labels byte for byte.
 func TestCodecMatchesPrometheus(t *testing.T) {
 	special := []float64{
-		0, math.Copysign(0, -1), math.NaN(), math.Inf(1), math.Inf(-1), 1 << 53, 1<<53 + 2, -1 << 53, 1 << 63, -1 << 63, 1e21, 1e20, 1e-6, 9e-7,
+		0, math.Copysign(0, -1), math.NaN(), math.Inf(1), math.Inf(-1), 1 << 53, 1<<53 + 2, -1 << 53, 1 << 63, -1 << 63,
+		1e21, 1e20, 1e-6, 9e-7,
 		math.MaxFloat64, math.SmallestNonzeroFloat64,
 	}
 	written := 0
@@ -74,7 +75,8 @@ func BenchmarkEncode(b *testing.B) {
 	for i := range matrix {
 		matrix[i].Metric = labels.FromStrings("node", fmt.Sprintf("node-%03d", i))
 		for t := range int64(1440) {
-			matrix[i].Floats = append(matrix[i].Floats, promql.FPoint{T: 1798008540000 + t*60_000, F: rnd.Float64() * 1e4})
+			matrix[i].Floats = append(matrix[i].Floats,
+				promql.FPoint{T: 1798008540000 + t*60_000, F: rnd.Float64() * 1e4})
 		}
 	}
 	data := &v1.QueryData{ResultType: parser.ValueTypeMatrix, Result: matrix}

@@ -55,12 +55,14 @@ func (a *API) endpoints() map[string]map[string]endpointFunc {
 		return get(func(*http.Request, string) (any, error) { return json.RawMessage(data), nil })
 	}
 	endpoints := map[string]map[string]endpointFunc{
-		"metadata":                 get(a.metricMetadata),
-		"status/tsdb":              get(a.tsdbStatus),
-		"cardinality/label_names":  {http.MethodGet: a.labelNamesCardinality, http.MethodPost: a.labelNamesCardinality},
-		"cardinality/label_values": {http.MethodGet: a.labelValuesCardinality, http.MethodPost: a.labelValuesCardinality},
-		"status/flags":             get(a.flags),
-		"status/runtimeinfo":       get(a.runtimeInfo),
+		"metadata":                get(a.metricMetadata),
+		"status/tsdb":             get(a.tsdbStatus),
+		"cardinality/label_names": {http.MethodGet: a.labelNamesCardinality, http.MethodPost: a.labelNamesCardinality},
+		"cardinality/label_values": {
+			http.MethodGet: a.labelValuesCardinality, http.MethodPost: a.labelValuesCardinality,
+		},
+		"status/flags":       get(a.flags),
+		"status/runtimeinfo": get(a.runtimeInfo),
 		// The server accepts requests only after WAL replay.
 		"status/walreplay":            fixed(`{"min":0,"max":0,"current":0}`),
 		"rules":                       fixed(`{"groups":[]}`),
@@ -211,7 +213,11 @@ func (a *API) tsdbStatus(r *http.Request, tenantID string) (any, error) {
 	}
 	return v1.TSDBStatus{
 		HeadStats: v1.HeadStats{
-			NumSeries: s.Series, NumLabelPairs: s.LabelPairs, ChunkCount: s.Chunks, MinTime: s.MinTime, MaxTime: s.MaxTime,
+			NumSeries:     s.Series,
+			NumLabelPairs: s.LabelPairs,
+			ChunkCount:    s.Chunks,
+			MinTime:       s.MinTime,
+			MaxTime:       s.MaxTime,
 		},
 		SeriesCountByMetricName: stats(s.SeriesByMetric), LabelValueCountByLabelName: stats(s.ValuesByLabel),
 		MemoryInBytesByLabelName: stats(s.BytesByLabel), SeriesCountByLabelValuePair: stats(s.SeriesByPair),
@@ -254,7 +260,8 @@ func (a *API) assumedConfig() config.Config {
 // registerFeatures adds the features of this API to r, under the names that Prometheus uses.
 func registerFeatures(r features.Collector, startTimestamps, admin bool) {
 	for _, name := range []string{
-		"label_values_match", "query_stats", "query_warnings", "time_range_labels", "time_range_series", "exclude_alerts", "search",
+		"label_values_match", "query_stats", "query_warnings", "time_range_labels", "time_range_series",
+		"exclude_alerts", "search",
 		"search_fuzz_alg_subsequence", "search_fuzz_alg_jarowinkler",
 	} {
 		r.Enable(features.API, name)

@@ -12,6 +12,7 @@ import (
 // the query would.
 func (a *API) Estimate(r *http.Request, tenantID string) (reader.Estimate, error) {
 	req := a.describeRequest(r, tenantID, "estimate")
-	start, end, step := time.UnixMilli(req.Start), time.UnixMilli(req.End), time.Duration(max(1, req.Step))*time.Millisecond
+	start, end, step := time.UnixMilli(req.Start), time.UnixMilli(req.End),
+		time.Duration(max(1, req.Step))*time.Millisecond
 	return a.engine.EstimateReads(r.Context(), tenantID, r.Form.Get("query"), start, end, step)
 }

@@ -31,7 +31,8 @@ func parseAndCheckForm(w http.ResponseWriter, r *http.Request, route string) err
 	if e := r.ParseMultipartForm(maxFormBytes); e != nil && !errors.Is(e, http.ErrNotMultipart) {
 		err = errors.Join(err, e)
 	}
-	if err != nil && (slices.Contains([]string{"series", "delete_series", "rules"}, route) || errors.As(err, new(*http.MaxBytesError))) {
+	if err != nil && (slices.Contains([]string{"series", "delete_series", "rules"}, route) ||
+		errors.As(err, new(*http.MaxBytesError))) {
 		return fmt.Errorf("parse request parameters: %w", err)
 	}
 
@@ -49,5 +50,6 @@ func parseAndCheckForm(w http.ResponseWriter, r *http.Request, route string) err
 			return errSearchMetadata
 		}
 	}
-	return engine.CheckExpressions(r.Form.Get("query"), maxOperators, append(r.Form["selector"], r.Form["match[]"]...)...)
+	return engine.CheckExpressions(r.Form.Get("query"), maxOperators,
+		append(r.Form["selector"], r.Form["match[]"]...)...)
 }

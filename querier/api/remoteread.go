@@ -178,7 +178,9 @@ func (a *API) sendSamples(ctx context.Context, state *engine.Query, out *readRes
 	}
 
 	if snappy.MaxEncodedLen(len(body)) < 0 {
-		return errkind.New(errkind.Invalid, "the response has %d bytes, which exceeds the maximum size for snappy; request less data or use streamed chunks", len(body))
+		return errkind.New(errkind.Invalid,
+			"the response has %d bytes, which exceeds the maximum size for snappy; request less data or use "+
+				"streamed chunks", len(body))
 	}
 	return out.sendWhole("application/x-protobuf", "snappy", snappy.Encode(nil, body))
 }
@@ -231,7 +233,8 @@ func (a *API) readSamples(
 }
 
 func (a *API) errReadLimit() error {
-	return errkind.New(errkind.Invalid, "exceeded sample limit (%d); request less data or use streamed chunks", a.cfg.RemoteReadSampleLimit)
+	return errkind.New(errkind.Invalid, "exceeded sample limit (%d); request less data or use streamed chunks",
+		a.cfg.RemoteReadSampleLimit)
 }
 
 // streamChunks streams the series of all queries as frames while it reads them. The series of each

@@ -11,10 +11,13 @@ import (
 
 // errSearchMetadata rejects the include_metadata parameter, because Prometheus would serve it from
 // one cache for all tenants.
-var errSearchMetadata = errors.New(`invalid parameter "include_metadata": not supported; use /api/v1/metadata for types and help texts`)
+var errSearchMetadata = errors.New(
+	`invalid parameter "include_metadata": not supported; use /api/v1/metadata for types and help texts`)
 
 // SearchLabelNames implements storage.Searcher. It returns the label names that match hints.
-func (q *lazyQuerier) SearchLabelNames(ctx context.Context, hints *storage.SearchHints, matchers ...*labels.Matcher) storage.SearchResultSet {
+func (q *lazyQuerier) SearchLabelNames(
+	ctx context.Context, hints *storage.SearchHints, matchers ...*labels.Matcher,
+) storage.SearchResultSet {
 	all, warnings, err := q.LabelNames(ctx, nil, matchers...)
 	return search(hints, all, warnings, err)
 }
@@ -30,7 +33,9 @@ func (q *lazyQuerier) SearchLabelValues(
 // search filters and limits a complete list of label names or values according to the search hints.
 // The limit is applied here and not in the storage, because ingesters would return an arbitrary
 // subset instead of the first entries.
-func search(hints *storage.SearchHints, all []string, warnings annotations.Annotations, err error) storage.SearchResultSet {
+func search(
+	hints *storage.SearchHints, all []string, warnings annotations.Annotations, err error,
+) storage.SearchResultSet {
 	if err != nil {
 		return storage.NewSearchResultSetFromSliceAndError(nil, warnings, err)
 	}

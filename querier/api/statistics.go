@@ -47,6 +47,6 @@ func statisticsWarning(param string) error {
 	case "", statsTrue, statsAll, statsStorage:
 		return nil
 	}
-	return fmt.Errorf("value %q for parameter \"stats\" is deprecated and will be rejected in the next major release, use %q or %q",
-		param, statsTrue, statsAll)
+	return fmt.Errorf("value %q for parameter \"stats\" is deprecated and will be rejected in the next major "+
+		"release, use %q or %q", param, statsTrue, statsAll)
 }

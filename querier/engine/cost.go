@@ -164,10 +164,14 @@ func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels 
 		}
 		return created.set(arg(1), labelSize{bytes: numberBytes})
 	case "info":
-		matchesManyNames := func(m *labels.Matcher) bool { return m.Name == labels.MetricName && m.Type != labels.MatchEqual }
+		matchesManyNames := func(m *labels.Matcher) bool {
+			return m.Name == labels.MetricName && m.Type != labels.MatchEqual
+		}
 		if len(n.Args) > 1 { // info keeps a signature for each pair of series and info metric name.
-			if selector, ok := n.Args[1].(*parser.VectorSelector); ok && slices.ContainsFunc(selector.LabelMatchers, matchesManyNames) {
-				c.groupBuffers = append(c.groupBuffers, groupBuffer{k: math.Inf(1), size: infoBytes, labels: []string{labels.MetricName}})
+			if selector, ok := n.Args[1].(*parser.VectorSelector); ok && slices.ContainsFunc(selector.LabelMatchers,
+				matchesManyNames) {
+				c.groupBuffers = append(c.groupBuffers,
+					groupBuffer{k: math.Inf(1), size: infoBytes, labels: []string{labels.MetricName}})
 			}
 		}
 		return created.set("", labelSize{copies: infoLabels})
@@ -202,7 +206,8 @@ func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) cr
 		if k := numberLiteral(n.Param); k > maxUncountedK && (n.Without || len(n.Grouping) > 0) {
 			c.groupBuffers = append(c.groupBuffers, groupBuffer{
 				k: k, size: topBytes, without: n.Without, labels: slices.Sorted(slices.Values(n.Grouping)),
-				perSeries: slices.ContainsFunc(n.Grouping, func(name string) bool { _, own := created[name]; return own }),
+				perSeries: slices.ContainsFunc(n.Grouping,
+					func(name string) bool { _, own := created[name]; return own }),
 			})
 		}
 	}
@@ -214,12 +219,18 @@ func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) cr
 func (c *cost) check(maxSteps int64) error {
 	switch {
 	case c.steps > maxSteps:
-		return errkind.New(errkind.Unprocessable, "%s is evaluated at %d steps, including enclosing subqueries, which exceeds the limit of %d (querier.memory_fraction, querier.max_samples); increase the step or reduce the range",
+		return errkind.New(errkind.Unprocessable,
+			"%s is evaluated at %d steps, including enclosing subqueries, which exceeds the limit of %d "+
+				"(querier.memory_fraction, querier.max_samples); increase the step or reduce the range",
 			excerpt(c.stepsOf), c.steps, maxSteps)
 	case c.visits > maxVisits:
-		return errkind.New(errkind.Unprocessable, "%s visits %.0f subquery steps per series, which exceeds the limit of %.0f; increase the step or reduce the range", excerpt(c.visitsOf), c.visits, float64(maxVisits))
+		return errkind.New(errkind.Unprocessable,
+			"%s visits %.0f subquery steps per series, which exceeds the limit of %.0f; increase the step or "+
+				"reduce the range", excerpt(c.visitsOf), c.visits, float64(maxVisits))
 	case c.groups > maxGroups:
-		return errkind.New(errkind.Unprocessable, "a regular expression of label_replace is too complex: instructions times capture groups is %d, which exceeds the limit of %d; use (?:…) for groups that need no capture", c.groups, maxGroups)
+		return errkind.New(errkind.Unprocessable,
+			"a regular expression of label_replace is too complex: instructions times capture groups is %d, which "+
+				"exceeds the limit of %d; use (?:…) for groups that need no capture", c.groups, maxGroups)
 	}
 	return nil
 }
@@ -433,7 +444,9 @@ func (g *growth) add(lset labels.Labels) {
 // far. The Prometheus engine does not check for cancellation during this work.
 func (g *growth) checkMatching() error {
 	if steps := g.matchSteps(); steps > maxVisits {
-		return errkind.New(errkind.Unprocessable, "the regular expressions of label_replace need at least %.0f matching steps, which exceeds the limit of %.0f; simplify them or select fewer series", steps, float64(maxVisits))
+		return errkind.New(errkind.Unprocessable,
+			"the regular expressions of label_replace need at least %.0f matching steps, which exceeds the limit of "+
+				"%.0f; simplify them or select fewer series", steps, float64(maxVisits))
 	}
 	return nil
 }

@@ -120,7 +120,8 @@ func TestGrowthCountsGroupBuffers(t *testing.T) {
 	} {
 		g := newGrowth(parseCost(t, query, 1))
 		for i := range 100 {
-			g.add(labels.FromStrings("__name__", string(rune('x'+i%3)), "job", string(rune('a'+i%2)), "pod", string(rune('A'+i))))
+			g.add(labels.FromStrings("__name__", string(rune('x'+i%3)), "job", string(rune('a'+i%2)),
+				"pod", string(rune('A'+i))))
 		}
 		require.Equal(t, bytes, g.bytes(), query)
 	}
@@ -140,9 +141,10 @@ func TestGrowthCountsLongLabelOnce(t *testing.T) {
 // interrupts it.
 func TestLabelReplaceMatchingIsLimited(t *testing.T) {
 	for query, ok := range map[string]bool{
-		`label_replace(up, "a", "$1", "pod", "(.*)-[0-9a-f]{8,10}-[a-z0-9]{5}")`:                                               true,
-		`label_replace(up, "a", "$1", "pod", "((a|b)*[ab]){90}")`:                                                              true,
-		`label_replace(label_replace(up, "a", "` + strings.Repeat("a", 700) + `", "", ""), "b", "", "a", "((a|b)*[ab]){900}")`: false,
+		`label_replace(up, "a", "$1", "pod", "(.*)-[0-9a-f]{8,10}-[a-z0-9]{5}")`: true,
+		`label_replace(up, "a", "$1", "pod", "((a|b)*[ab]){90}")`:                true,
+		`label_replace(label_replace(up, "a", "` + strings.Repeat("a",
+			700) + `", "", ""), "b", "", "a", "((a|b)*[ab]){900}")`: false,
 	} {
 		g := newGrowth(parseCost(t, query, 1))
 		require.NoError(t, g.checkMatching())
@@ -159,7 +161,8 @@ func TestLabelReplaceMatchingIsLimited(t *testing.T) {
 
 // No query in the PromQL test suite of Prometheus may exceed the cost limits.
 func TestUpstreamQueriesAreWithinCostLimits(t *testing.T) {
-	folder, err := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.Dir}}", "github.com/prometheus/prometheus/promql/promqltest").Output()
+	folder, err := exec.CommandContext(t.Context(), "go", "list", "-f", "{{.Dir}}",
+		"github.com/prometheus/prometheus/promql/promqltest").Output()
 	require.NoError(t, err)
 	scripts, err := filepath.Glob(filepath.Join(strings.TrimSpace(string(folder)), "testdata", "*.test"))
 	require.NoError(t, err)
@@ -197,7 +200,8 @@ func TestUpstreamQueriesAreWithinCostLimits(t *testing.T) {
 func BenchmarkLimits(b *testing.B) {
 	var all []labels.Labels
 	for i := range 500 {
-		all = append(all, labels.FromStrings("__name__", "requests_total", "instance", "10.0.0."+strconv.Itoa(i), "job", "job-"+strconv.Itoa(i%9)))
+		all = append(all, labels.FromStrings("__name__", "requests_total", "instance", "10.0.0."+strconv.Itoa(i),
+			"job", "job-"+strconv.Itoa(i%9)))
 	}
 	const panel = `sum by (job) (rate(requests_total{job=~"job-.*"}[5m]))`
 	q := newEngine(b, nil, querytest.BrokenStore{}, nil)

@@ -92,7 +92,8 @@ func New(
 		newSlotPool("queries", cfg.MaxConcurrent, limits, m, m.running),
 		func(n int) *slotPool { return newSlotPool("large queries", n, limits, m, m.large) })
 	rules := max(minRuleSlots, cfg.MaxConcurrent/ruleLaneDivisor)
-	e.rules = e.newLane(rules, cfg.MemoryBytes/ruleLaneDivisor, newRuleSlotPool(rules, m), func(n int) *slotPool { return newRuleSlotPool(n, m) })
+	e.rules = e.newLane(rules, cfg.MemoryBytes/ruleLaneDivisor, newRuleSlotPool(rules, m),
+		func(n int) *slotPool { return newRuleSlotPool(n, m) })
 	e.guard = newMemoryGuard(e.memoryClasses.small, log, m.memoryAborts)
 	return e
 }
@@ -151,7 +152,8 @@ func (e *Engine) NewInstantQuery(
 // NewRangeQuery implements promql.QueryEngine. It is like NewInstantQuery. The result cache is used
 // only if the storage argument is e.Queryable().
 func (e *Engine) NewRangeQuery(
-	ctx context.Context, from storage.Queryable, opts promql.QueryOpts, qs string, start, end time.Time, step time.Duration,
+	ctx context.Context, from storage.Queryable, opts promql.QueryOpts, qs string, start, end time.Time,
+	step time.Duration,
 ) (promql.Query, error) {
 	return e.newQueryOver(from).NewRangeQuery(ctx, opts, qs, start, end, step)
 }

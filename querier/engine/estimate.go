@@ -30,7 +30,8 @@ func (e *Engine) EstimateReads(
 	defer query.Close()
 	statement, ok := query.Statement().(*parser.EvalStmt)
 	if !ok || start.UnixMilli() == 0 || end.Before(start) {
-		return all, errkind.New(errkind.Invalid, "parameters start and end are required, and end must not be before start")
+		return all, errkind.New(errkind.Invalid,
+			"parameters start and end are required, and end must not be before start")
 	}
 
 	ctx, cancel := context.WithTimeout(ctx, estimateTimeout)

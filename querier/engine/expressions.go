@@ -42,7 +42,8 @@ const (
 // expressions. Call it before the PromQL parser.
 func CheckExpressions(query string, maxOperators int, selectors ...string) error {
 	if n := countOperators(query); n > maxOperators {
-		return fmt.Errorf(`invalid parameter "query": it has %d operators, parentheses and square brackets; at most %d are accepted`, n, maxOperators)
+		return fmt.Errorf(`invalid parameter "query": it has %d operators, parentheses and square brackets; at most `+
+			`%d are accepted`, n, maxOperators)
 	}
 
 	var c regexCost
@@ -119,13 +120,16 @@ func (c *regexCost) add(pattern string) {
 func (c *regexCost) err() error {
 	switch {
 	case c.bytes > maxRegexBytes:
-		return errkind.New(errkind.Invalid, "the request's strings and regular expressions have at least %d bytes; at most %d are accepted",
+		return errkind.New(errkind.Invalid,
+			"the request's strings and regular expressions have at least %d bytes; at most %d are accepted",
 			c.bytes, maxRegexBytes)
 	case c.operators > maxRegexOperators:
-		return errkind.New(errkind.Invalid, "the request's strings and regular expressions have at least %d regex operators; at most %d are accepted",
-			c.operators, maxRegexOperators)
+		return errkind.New(errkind.Invalid, "the request's strings and regular expressions have at least %d regex "+
+			"operators; at most %d are accepted", c.operators, maxRegexOperators)
 	case c.growth > maxRegexGrowth:
-		return errkind.New(errkind.Invalid, "repetitions expand the regular expressions by %d instructions when compiled; at most %d are accepted", c.growth, maxRegexGrowth)
+		return errkind.New(errkind.Invalid,
+			"repetitions expand the regular expressions by %d instructions when compiled; at most %d are accepted",
+			c.growth, maxRegexGrowth)
 	}
 	return nil
 }

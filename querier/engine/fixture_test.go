@@ -46,8 +46,11 @@ func testConfig() Config {
 }
 
 // newEngineWith returns an engine over a new Storage.
-func newEngineWith(cfg Config, recent tiered.Recent, store tiered.Store, manifests tiered.Manifests, limits *tenant.Limits) *Engine {
-	s := tiered.New(tiered.Config{LookbackDelta: cfg.LookbackDelta}, recent, store, manifests, limits, clock, nopLog, nil)
+func newEngineWith(
+	cfg Config, recent tiered.Recent, store tiered.Store, manifests tiered.Manifests, limits *tenant.Limits,
+) *Engine {
+	s := tiered.New(tiered.Config{LookbackDelta: cfg.LookbackDelta}, recent, store, manifests, limits,
+		clock, nopLog, nil)
 	return New(cfg, s, parser.NewParser(parser.Options{ExperimentalDurationExpr: true}), limits, clock, nopLog, nil)
 }
 
@@ -67,7 +70,9 @@ func newEngine(t testing.TB, recent tiered.Recent, store tiered.Store, manifests
 // requireNoneRunning checks that no query holds or waits for a concurrency slot.
 func requireNoneRunning(t testing.TB, q *Engine) {
 	t.Helper()
-	for _, running := range []prometheus.Collector{q.metrics.running, q.metrics.large, q.metrics.reads, q.metrics.waiting, q.metrics.rules, q.metrics.waitingRules} {
+	for _, running := range []prometheus.Collector{
+		q.metrics.running, q.metrics.large, q.metrics.reads, q.metrics.waiting, q.metrics.rules, q.metrics.waitingRules,
+	} {
 		require.Zero(t, testutil.ToFloat64(running))
 	}
 }

@@ -52,12 +52,18 @@ type evaluation struct {
 type abortedError struct{ used, limit, weight int64 }
 
 func (e abortedError) Error() string {
-	return fmt.Sprintf("query aborted: the process uses %d bytes of memory, its limit is %d, and this was the largest query (up to %d bytes); select fewer series, reduce the range or increase the step", e.used, e.limit, e.weight)
+	return fmt.Sprintf("query aborted: the process uses %d bytes of memory, its limit is %d, and this was the "+
+		"largest query (up to %d bytes); select fewer series, reduce the range or increase the step", e.used,
+		e.limit, e.weight)
 }
 
 func newMemoryGuard(minWeight int64, log *slog.Logger, aborts prometheus.Counter) *memoryGuard {
 	return &memoryGuard{
-		minWeight: minWeight, log: log, aborts: aborts, started: make(chan struct{}, 1), running: map[*evaluation]struct{}{},
+		minWeight: minWeight,
+		log:       log,
+		aborts:    aborts,
+		started:   make(chan struct{}, 1),
+		running:   map[*evaluation]struct{}{},
 	}
 }
 
@@ -174,7 +180,9 @@ func readProcessMemory() processMemory {
 		{Name: "/gc/cycles/total:gc-cycles"},
 	}
 	runtimemetrics.Read(s)
-	return processMemory{int64(s[0].Value.Uint64() - s[1].Value.Uint64()), int64(s[2].Value.Uint64()), s[3].Value.Uint64()}
+	return processMemory{
+		int64(s[0].Value.Uint64() - s[1].Value.Uint64()), int64(s[2].Value.Uint64()), s[3].Value.Uint64(),
+	}
 }
 
 // processLimit returns the memory limit of the Go runtime. If none is set, it returns 90% of the

@@ -66,7 +66,11 @@ func TestLongWindowIteratorChecksCancellation(t *testing.T) {
 	require.False(t, parseCost(t, "quantile_over_time(0.9, up[1d])", 60).longWindow)
 	require.True(t, parseCost(t, "quantile_over_time(0.9, up[1y])", 1000).longWindow)
 	ctx, cancel := context.WithCancel(t.Context())
-	set := watchedSet{&querytest.ListSet{Series: (&querytest.ListQuerier{Points: querytest.RecentPoints(1, 3), Maxt: now.UnixMilli()}).Series()}, ctx, nil}
+	set := watchedSet{
+		&querytest.ListSet{
+			Series: (&querytest.ListQuerier{Points: querytest.RecentPoints(1, 3), Maxt: now.UnixMilli()}).Series(),
+		}, ctx, nil,
+	}
 	require.True(t, set.Next())
 	it := set.At().Iterator(nil)
 	require.Equal(t, chunkenc.ValFloat, it.Next())

@@ -20,12 +20,23 @@ import (
 // newQuerier returns a querier whose ingester has 60 samples per series and calls onSelect for each Select.
 func newQuerier(t *testing.T, series int, onSelect func()) *querier.Querier {
 	t.Helper()
-	recent := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: querytest.RecentPoints(series, 60), OnSelect: onSelect}, ingesterapi.Coverage{}, nil
-	}}
-	cfg := querier.Config{EnableArrayEvaluation: true, Timeout: time.Minute, MaxSamples: 50_000_000, LookbackDelta: 5 * time.Minute, MaxConcurrent: 4}
-	q, err := querier.New(cfg, recent, nil, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}},
-		tenant.StaticLimits(tenant.Values{}), querytest.Now, slog.New(slog.DiscardHandler), nil)
+	recent := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: querytest.RecentPoints(series, 60), OnSelect: onSelect},
+				ingesterapi.Coverage{}, nil
+		},
+	}
+	cfg := querier.Config{
+		EnableArrayEvaluation: true,
+		Timeout:               time.Minute,
+		MaxSamples:            50_000_000,
+		LookbackDelta:         5 * time.Minute,
+		MaxConcurrent:         4,
+	}
+	q, err := querier.New(cfg, recent, nil, querytest.BrokenStore{}, querytest.FixedManifest{
+		Manifest: &manifest.Manifest{Version: 1},
+	}, tenant.StaticLimits(tenant.Values{}), querytest.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	return q
 }
@@ -38,7 +49,8 @@ func TestAbortedQueryIsNotRetried(t *testing.T) {
 		selects++
 		require.True(t, q.AbortLargest(11, 10))
 	})
-	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query", querytest.Form("query=sum(m)", "time="+querytest.Ago(time.Hour)))
+	w := querytest.Do(t, q.Handler("/prometheus"), http.MethodGet, "query",
+		querytest.Form("query=sum(m)", "time="+querytest.Ago(time.Hour)))
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), "query aborted: the process uses 11 bytes of memory")
 	require.Equal(t, 1, selects)
@@ -54,7 +66,8 @@ func TestLeafTimeoutMatchesEngineTimeout(t *testing.T) {
 		require.NoError(t, err)
 		defer release()
 	}
-	w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=sum(m)", "time="+querytest.Ago(10*time.Hour), "timeout=0.1"))
+	w := querytest.Do(t, h, http.MethodGet, "query",
+		querytest.Form("query=sum(m)", "time="+querytest.Ago(10*time.Hour), "timeout=0.1"))
 	require.Equal(t, http.StatusServiceUnavailable, w.Code, w.Body)
 	require.Contains(t, w.Body.String(), `"errorType":"timeout"`)
 	require.Contains(t, w.Body.String(), "query timed out in expression evaluation")

@@ -58,11 +58,11 @@ type memoryLimitError struct {
 }
 
 func (e memoryLimitError) Error() string {
-	text := fmt.Sprintf("the query needs at least %d bytes of memory, which exceeds the limit of %d (querier.memory_fraction)",
-		e.needs, e.limit)
+	text := fmt.Sprintf("the query needs at least %d bytes of memory, which exceeds the limit of %d "+
+		"(querier.memory_fraction)", e.needs, e.limit)
 	if e.derived > e.needs/2 {
-		text += fmt.Sprintf("; %d bytes are for labels that functions create and for the per-group buffers of topk and similar operations",
-			e.derived)
+		text += fmt.Sprintf("; %d bytes are for labels that functions create and for the per-group buffers of topk "+
+			"and similar operations", e.derived)
 	}
 	return text
 }
@@ -92,7 +92,8 @@ func (e *Engine) rejectTooLarge(l *lane, err error) error {
 	e.metrics.tooLarge.Inc()
 	limit := e.maxSamples(l)
 	if errors.As(err, new(promql.ErrTooManySamples)) && limit < e.cfg.MaxSamples {
-		err = fmt.Errorf("%w: the limit is %d samples (querier.memory_fraction), although querier.max_samples is %d", err, limit, e.cfg.MaxSamples)
+		err = fmt.Errorf("%w: the limit is %d samples (querier.memory_fraction), although querier.max_samples is %d",
+			err, limit, e.cfg.MaxSamples)
 	}
 	return errkind.Wrap(errkind.Unprocessable, Cause(err))
 }
@@ -141,7 +142,9 @@ type memoryUse struct {
 func (u *memoryUse) CountSeries(storage.ChunkSeries) error {
 	u.cost.Add(readcost.Series, 1)
 	if u.series++; u.maxSeries > 0 && u.series > u.maxSeries {
-		return errkind.New(errkind.Unprocessable, "tenant %s: the query selects at least %d series, which exceeds the limit of %d (max_fetched_series_per_query)", u.tenantID, u.series, u.maxSeries)
+		return errkind.New(errkind.Unprocessable,
+			"tenant %s: the query selects at least %d series, which exceeds the limit of %d "+
+				"(max_fetched_series_per_query)", u.tenantID, u.series, u.maxSeries)
 	}
 	return nil
 }

@@ -31,30 +31,58 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		return f.NewCounter(prometheus.CounterOpts{Name: "duramen_querier_" + name + "_total", Help: help})
 	}
 	return &metrics{
-		running:      gauge("running_queries", "Number of running queries, including federation and series and label listings. At querier.max_concurrent, further queries wait."),
-		large:        gauge("running_large_queries", "Number of running queries that hold a large slot, which is a concurrency slot with a higher memory limit. At one eighth of querier.max_concurrent, further large queries wait."),
-		reads:        gauge("running_remote_reads", "Number of running remote reads. At 10, further remote reads wait."),
-		waiting:      gauge("queued_queries", "Number of queries and remote reads that are waiting for a concurrency slot."),
-		rules:        gauge("running_rule_queries", "Number of running rule queries. At one quarter of querier.max_concurrent (at least 4), further rule queries wait."),
-		waitingRules: gauge("queued_rule_queries", "Number of rule queries that are waiting for a concurrency slot. If it stays above 0, rules are evaluated late because they are slow or there are too few rulers."),
+		running: gauge("running_queries",
+			"Number of running queries, including federation and series and label listings. At "+
+				"querier.max_concurrent, further queries wait."),
+		large: gauge("running_large_queries",
+			"Number of running queries that hold a large slot, which is a concurrency slot with a higher memory "+
+				"limit. At one eighth of querier.max_concurrent, further large queries wait."),
+		reads: gauge("running_remote_reads",
+			"Number of running remote reads. At 10, further remote reads wait."),
+		waiting: gauge("queued_queries",
+			"Number of queries and remote reads that are waiting for a concurrency slot."),
+		rules: gauge("running_rule_queries",
+			"Number of running rule queries. At one quarter of querier.max_concurrent (at least 4), further rule "+
+				"queries wait."),
+		waitingRules: gauge("queued_rule_queries",
+			"Number of rule queries that are waiting for a concurrency slot. If it stays above 0, rules are "+
+				"evaluated late because they are slow or there are too few rulers."),
 		waitSeconds: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_querier_queue_duration_seconds", Buckets: buckets,
 			Help: "Time that queries and remote reads waited for a concurrency slot, in seconds.",
 		}),
-		missingBlocks:    counter("missing_blocks", "Total number of query retries with a fresh manifest because a block listed in the previous manifest was missing from the bucket. A high rate means that blocks are deleted manually or too early."),
-		interruptedReads: counter("interrupted_responses", "Total number of query retries because a read from an ingester was interrupted. The ingester became unreachable or deleted blocks that the query plan relied on."),
-		memoryRetries:    counter("memory_retries", "Total number of queries that were retried with the higher memory limit for large queries because they exceeded the regular per-query memory limit. If large queries also wait, increase the memory or querier.memory_fraction."),
-		queueFull:        counter("queue_full", "Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full (max_queued_queries)."),
-		tooLarge:         counter("too_large_queries", "Total number of queries rejected because they exceeded even the higher memory or cost limits for large queries (see querier.memory_fraction)."),
-		memoryAborts:     counter("memory_aborts", "Total number of queries aborted with HTTP 422 because they were the largest query when the process neared its memory limit."),
+		missingBlocks: counter("missing_blocks",
+			"Total number of query retries with a fresh manifest because a block listed in the previous manifest was "+
+				"missing from the bucket. A high rate means that blocks are deleted manually or too early."),
+		interruptedReads: counter("interrupted_responses",
+			"Total number of query retries because a read from an ingester was interrupted. The ingester became "+
+				"unreachable or deleted blocks that the query plan relied on."),
+		memoryRetries: counter("memory_retries",
+			"Total number of queries that were retried with the higher memory limit for large queries because they "+
+				"exceeded the regular per-query memory limit. If large queries also wait, increase the memory or "+
+				"querier.memory_fraction."),
+		queueFull: counter("queue_full",
+			"Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full "+
+				"(max_queued_queries)."),
+		tooLarge: counter("too_large_queries",
+			"Total number of queries rejected because they exceeded even the higher memory or cost limits for large "+
+				"queries (see querier.memory_fraction)."),
+		memoryAborts: counter("memory_aborts",
+			"Total number of queries aborted with HTTP 422 because they were the largest query when the process "+
+				"neared its memory limit."),
 		withoutLeaves: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_repeated_evaluations_total",
-			Help: "Total number of queries that the Prometheus engine evaluated again because the optimized evaluation (querier.enable-array-evaluation) could not produce the result, by reason. Each repetition wastes CPU; more than 1% of queries is high.",
+			Help: "Total number of queries that the Prometheus engine evaluated again because the optimized " +
+				"evaluation (querier.enable-array-evaluation) could not produce the result, by reason. Each " +
+				"repetition wastes CPU; more than 1% of queries is high.",
 		}, []string{"reason"}),
 		steps: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_range_steps_total",
-			Help: "Total number of steps of cacheable range queries, by source: cache (served from the result cache) or engine (evaluated).",
+			Help: "Total number of steps of cacheable range queries, by source: cache (served from the result cache) " +
+				"or engine (evaluated).",
 		}, []string{"source"}),
-		resultsEvicted: counter("result_cache_evictions", "Total number of range query results evicted from the result cache to make room. A high rate means that querier.result_cache_share is too small."),
+		resultsEvicted: counter("result_cache_evictions",
+			"Total number of range query results evicted from the result cache to make room. A high rate means that "+
+				"querier.result_cache_share is too small."),
 	}
 }

@@ -16,8 +16,12 @@ import (
 )
 
 // NewInstantQuery prepares a PromQL instant query that runs as part of q.
-func (q *Query) NewInstantQuery(ctx context.Context, opts promql.QueryOpts, qs string, ts time.Time) (promql.Query, error) {
-	return q.prepare(qs, func(e *promql.Engine) (promql.Query, error) { return e.NewInstantQuery(ctx, q.source(), opts, qs, ts) })
+func (q *Query) NewInstantQuery(
+	ctx context.Context, opts promql.QueryOpts, qs string, ts time.Time,
+) (promql.Query, error) {
+	return q.prepare(qs, func(e *promql.Engine) (promql.Query, error) {
+		return e.NewInstantQuery(ctx, q.source(), opts, qs, ts)
+	})
 }
 
 // NewRangeQuery prepares a PromQL range query that runs as part of q.

@@ -59,7 +59,9 @@ func (q *Querier) plan(ctx context.Context) error {
 
 	if q.use.tenantID == "" {
 		id, _ := tenant.FromContext(ctx) // Plan has checked it.
-		q.use = memoryUse{tenantID: id, maxSeries: query.engine.limits.MaxFetchedSeriesPerQuery(id), cost: readcost.Of(ctx)}
+		q.use = memoryUse{
+			tenantID: id, maxSeries: query.engine.limits.MaxFetchedSeriesPerQuery(id), cost: readcost.Of(ctx),
+		}
 		if e := query.evaluation; e != nil {
 			q.use.growth, q.use.total = newGrowth(e.cost), &e.held
 		}

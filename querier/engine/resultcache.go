@@ -60,8 +60,11 @@ func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (p
 	mint, maxt := promql.FindMinMaxTime(&firstStep)
 	r.back, r.ahead = r.steps.Start-mint, maxt-r.steps.Start
 	r.key = resultcache.Key{
-		Query: whole.String(), Step: r.steps.Step, Phase: r.steps.Start % r.steps.Step, Lookback: s.LookbackDelta.Milliseconds(),
-		Length: bits.Len64(uint64(r.steps.Count())),
+		Query:    whole.String(),
+		Step:     r.steps.Step,
+		Phase:    r.steps.Start % r.steps.Step,
+		Lookback: s.LookbackDelta.Milliseconds(),
+		Length:   bits.Len64(uint64(r.steps.Count())),
 	}
 	return r
 }
@@ -104,7 +107,8 @@ func (r *cachedQuery) Exec(ctx context.Context) *promql.Result {
 // full evaluation is no more work, or if a problem occurs that the full evaluation must report.
 func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultcache.Result) *promql.Result {
 	mint, maxt := r.steps.Start-r.back, r.steps.End+r.ahead
-	if limit := r.state.engine.limits.MaxQueryLength(r.key.Tenant); limit > 0 && maxt-mint > (limit+r.state.engine.cfg.LookbackDelta).Milliseconds() {
+	if limit := r.state.engine.limits.MaxQueryLength(r.key.Tenant); limit > 0 &&
+		maxt-mint > (limit+r.state.engine.cfg.LookbackDelta).Milliseconds() {
 		return nil // The whole query must be rejected, even if its parts are within the limit.
 	}
 
@@ -120,7 +124,8 @@ func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultca
 		evaluated += run.Count()
 		used.Add(old.Used)
 	}
-	if evaluated > r.steps.Count()/2 && !(old.SplitsLongRanges(r.steps) && r.state.engine.withinLimits(r.key.Tenant, used)) {
+	if evaluated > r.steps.Count()/2 &&
+		!(old.SplitsLongRanges(r.steps) && r.state.engine.withinLimits(r.key.Tenant, used)) {
 		return nil
 	}
 
@@ -148,7 +153,9 @@ func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultca
 	}
 	r.state.engine.metrics.steps.WithLabelValues(stepEvaluated).Add(float64(evaluated))
 	r.state.engine.metrics.steps.WithLabelValues(stepCached).Add(float64(r.steps.Count() - evaluated))
-	return &promql.Result{Value: r.store(s, old, matrix, n.annotations, n.dated), Warnings: n.annotations.Merge(n.merged)}
+	return &promql.Result{
+		Value: r.store(s, old, matrix, n.annotations, n.dated), Warnings: n.annotations.Merge(n.merged),
+	}
 }
 
 // partialEvaluation evaluates sub-ranges of a cachedQuery and collects their results.
@@ -190,7 +197,9 @@ func (n *partialEvaluation) add(ctx context.Context, run resultcache.Steps) bool
 // evaluate evaluates the query for the steps from start to end. Annotations that name the steps
 // they apply to are returned separately from the result's warnings, because they must be merged
 // across sub-ranges. The result is nil if the evaluation fails or if that merge is not possible.
-func (n *partialEvaluation) evaluate(ctx context.Context, start, end int64) (*promql.Result, []resultcache.TimedAnnotation) {
+func (n *partialEvaluation) evaluate(
+	ctx context.Context, start, end int64,
+) (*promql.Result, []resultcache.TimedAnnotation) {
 	part, err := n.query.part(time.UnixMilli(start), time.UnixMilli(end))
 	if err != nil {
 		return nil, nil
@@ -232,13 +241,20 @@ func (r *cachedQuery) isCacheable(s *cacheInputs, matrix promql.Matrix) bool {
 // response. For a result with many float samples, the value also carries their JSON encoding.
 // Samples that the previous cache entry has already encoded are not encoded again.
 func (r *cachedQuery) store(
-	s *cacheInputs, old *resultcache.Result, matrix promql.Matrix, warnings annotations.Annotations, dated []resultcache.TimedAnnotation,
+	s *cacheInputs, old *resultcache.Result, matrix promql.Matrix, warnings annotations.Annotations,
+	dated []resultcache.TimedAnnotation,
 ) parser.Value {
 	if !r.isCacheable(s, matrix) {
 		return matrix
 	}
 	entry := &resultcache.Result{
-		Steps: r.steps, Back: r.back, Ahead: r.ahead, Matrix: matrix, Used: s.used, Content: s.content, Changed: s.changed,
+		Steps:            r.steps,
+		Back:             r.back,
+		Ahead:            r.ahead,
+		Matrix:           matrix,
+		Used:             s.used,
+		Content:          s.content,
+		Changed:          s.changed,
 		TimedAnnotations: dated,
 	}
 	for text, note := range warnings {

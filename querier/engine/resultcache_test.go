@@ -36,13 +36,20 @@ type countingRecent struct {
 
 func newCountingRecent(t *testing.T) *countingRecent {
 	c := &countingRecent{}
-	c.Recent = querytest.Recent{TB: t, Respond: func(_ ingesterapi.PinnedManifest, mint, maxt int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		s := ingesterapi.CommitCounts{Life: 1, From: ingesterapi.StoredInterval(mint)}
-		for n := s.From; n <= ingesterapi.StoredInterval(maxt) && len(s.Counts) < len(c.counts); n++ {
-			s.Counts = append(s.Counts, c.counts[uint64(n)%256])
-		}
-		return &querytest.ListQuerier{Points: c.points}, ingesterapi.Coverage{Floor: math.MinInt64, Stored: []ingesterapi.CommitCounts{s}}, nil
-	}}
+	c.Recent = querytest.Recent{
+		TB: t,
+		Respond: func(
+			_ ingesterapi.PinnedManifest, mint, maxt int64,
+		) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			s := ingesterapi.CommitCounts{Life: 1, From: ingesterapi.StoredInterval(mint)}
+			for n := s.From; n <= ingesterapi.StoredInterval(maxt) && len(s.Counts) < len(c.counts); n++ {
+				s.Counts = append(s.Counts, c.counts[uint64(n)%256])
+			}
+			return &querytest.ListQuerier{Points: c.points}, ingesterapi.Coverage{
+				Floor: math.MinInt64, Stored: []ingesterapi.CommitCounts{s},
+			}, nil
+		},
+	}
 	return c
 }
 
@@ -65,7 +72,9 @@ func queryRange(t *testing.T, q *Engine, query string, start, end time.Time) *pr
 func copyMatrix(r *promql.Result) promql.Matrix {
 	m, _ := r.Value.(promql.Matrix)
 	return (&resultcache.Result{}).Join(resultcache.Steps{Start: math.MinInt64 / 4, End: math.MaxInt64 / 4, Step: 1},
-		[]resultcache.Piece{{Steps: resultcache.Steps{Start: math.MinInt64 / 4, End: math.MaxInt64 / 4, Step: 1}, Matrix: m}})
+		[]resultcache.Piece{
+			{Steps: resultcache.Steps{Start: math.MinInt64 / 4, End: math.MaxInt64 / 4, Step: 1}, Matrix: m},
+		})
 }
 
 func newCachingEngine(t *testing.T, recent tiered.Recent, limits *tenant.Limits) *Engine {
@@ -117,13 +126,16 @@ func TestCachedQueryHonorsSeriesLimit(t *testing.T) {
 // rejects.
 func TestCachedQueryHasSameLimitsAsUncachedQuery(t *testing.T) {
 	db, start, end := querytest.OpenDB(t), now.Add(-4*time.Hour), now.Add(-4*time.Hour+126*time.Minute)
-	h := &histogram.FloatHistogram{Count: 99, PositiveSpans: []histogram.Span{{Length: 99}}, PositiveBuckets: slices.Repeat([]float64{1}, 99)}
+	h := &histogram.FloatHistogram{
+		Count: 99, PositiveSpans: []histogram.Span{{Length: 99}}, PositiveBuckets: slices.Repeat([]float64{1}, 99),
+	}
 	for i := range 127 {
 		app, at := db.AppenderV2(t.Context()), start.Add(time.Duration(i)*time.Minute).UnixMilli()
 		_, err := app.Append(0, labels.FromStrings("__name__", "h"), 0, at, 0, nil, h, storage.AOptions{})
 		require.NoError(t, err)
 		for n := range 10 {
-			_, err := app.Append(0, labels.FromStrings("__name__", "m", "i", fmt.Sprint(n)), 0, at, float64(i), nil, nil, storage.AOptions{})
+			_, err := app.Append(0, labels.FromStrings("__name__", "m", "i", fmt.Sprint(n)), 0, at, float64(i), nil,
+				nil, storage.AOptions{})
 			require.NoError(t, err)
 			// Series churn.
 			lset := labels.FromStrings("__name__", "long", "i", fmt.Sprint(i/4+n), "text", strings.Repeat("b", 100_000))
@@ -138,20 +150,24 @@ func TestCachedQueryHasSameLimitsAsUncachedQuery(t *testing.T) {
 		cfg.MemoryBytes, cfg.MaxSamples, cfg.MaxConcurrent = memory, samples, 1
 		newEngine := func(cache int64) *Engine {
 			cfg.ResultCacheBytes = cache
-			return newEngineWith(cfg, &querytest.UnchangedRecent{TSDBRecent: querytest.TSDBRecent{DB: db}}, &querytest.Store{TB: t}, &querytest.Manifests{}, noLimits)
+			return newEngineWith(cfg, &querytest.UnchangedRecent{TSDBRecent: querytest.TSDBRecent{DB: db}},
+				&querytest.Store{TB: t}, &querytest.Manifests{}, noLimits)
 		}
 		q := newEngine(8 << 20)
 		part, got := queryRange(t, q, query, start, end.Add(-time.Hour)), queryRange(t, q, query, start, end)
 		want := queryRange(t, newEngine(0), query, start, end)
 		require.Equal(t, want.Err == nil, got.Err == nil, "%s: %d %d: %v %v", query, memory, samples, want.Err, got.Err)
-		if cached += testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepCached)); part.Err == nil && want.Err != nil {
+		if cached += testutil.ToFloat64(q.metrics.steps.WithLabelValues(stepCached)); part.Err == nil &&
+			want.Err != nil {
 			wholeOnly++
 		}
 	}
 	const many = 50_000_000
 	for _, query := range []string{
-		"m", "m > 1e9", "m * on (i) m", "max_over_time(m[30m:1m])", "timestamp(m)", "h", "histogram_count(h)", "topk by (i) (99, m)", "none",
-		`label_replace(m, "b", "$1$1$1$1$1$1$1$1$1$1", "i", "(.*)")`, `label_replace(none, "b", "` + strings.Repeat("b", 1000) + `", "i", "")`,
+		"m", "m > 1e9", "m * on (i) m", "max_over_time(m[30m:1m])", "timestamp(m)", "h", "histogram_count(h)",
+		"topk by (i) (99, m)", "none",
+		`label_replace(m, "b", "$1$1$1$1$1$1$1$1$1$1", "i", "(.*)")`,
+		`label_replace(none, "b", "` + strings.Repeat("b", 1000) + `", "i", "")`,
 	} {
 		for limit := 100; limit < 60_000; limit += limit / 8 {
 			check(query, 0, limit)
@@ -172,7 +188,8 @@ func TestCachedQueryHasSameLimitsAsUncachedQuery(t *testing.T) {
 // cache.
 func TestCacheMergesHistogramQuantileAnnotations(t *testing.T) {
 	rnd := rand.New(rand.NewPCG(testseed.New(t), 0))
-	const query = `histogram_quantile(0.5, max by (le) (label_replace(label_replace(m, "le", "$1", "i", "(.*)"), "le", "+Inf", "i", "0")))`
+	const query = `histogram_quantile(0.5, max by (le) (label_replace(label_replace(m, "le", "$1", "i", "(.*)"), ` +
+		`"le", "+Inf", "i", "0")))`
 	for _, every := range []int{100, 30, 5, 1} {
 		c := newCountingRecent(t)
 		q, uncached := newCachingEngine(t, c, noLimits), newCachingEngine(t, c, noLimits)
@@ -191,7 +208,8 @@ func TestCacheMergesHistogramQuantileAnnotations(t *testing.T) {
 		}
 		for range 120 {
 			scrape()
-			got, want := queryRange(t, q, query, end.Add(-12*time.Hour), end), queryRange(t, uncached, query, end.Add(-12*time.Hour), end)
+			got, want := queryRange(t, q, query, end.Add(-12*time.Hour), end), queryRange(t, uncached, query,
+				end.Add(-12*time.Hour), end)
 			require.NoError(t, got.Err)
 			require.Equal(t, want.Value, got.Value)
 			_, gotNotes := got.Warnings.AsStrings(query, 0, 0)
@@ -219,7 +237,9 @@ func TestUncacheableResultIsNotCached(t *testing.T) {
 // uncacheableRecent is a tiered.ReplicatedRecent whose results must never be cached.
 type uncacheableRecent struct{ *countingRecent }
 
-func (d uncacheableRecent) StableChunkQuerier(ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64) (
+func (d uncacheableRecent) StableChunkQuerier(
+	ctx context.Context, id string, v ingesterapi.PinnedManifest, mint, maxt int64,
+) (
 	tiered.StableQuerier, ingesterapi.Coverage, error,
 ) {
 	q, held, err := d.ChunkQuerier(ctx, id, v, mint, maxt)
@@ -242,11 +262,22 @@ func TestOverflowingRangeBypassesCache(t *testing.T) {
 
 func TestIsSplittable(t *testing.T) {
 	for query, want := range map[string]bool{
-		"m": true, "sum(m)": true, "topk(2, rate(m[5m]))": true, `label_replace(m, "a", "b", "c", "d")`: true, "-m": true, "1": false,
-		"m @ end()": false, "m @ 5": false, "rate(m[range()])": false,
-		`{a="b"}`: true, `rate({a="b"}[5m])`: false,
+		"m":                                    true,
+		"sum(m)":                               true,
+		"topk(2, rate(m[5m]))":                 true,
+		`label_replace(m, "a", "b", "c", "d")`: true,
+		"-m":                                   true,
+		"1":                                    false,
+		"m @ end()":                            false,
+		"m @ 5":                                false,
+		"rate(m[range()])":                     false,
+		`{a="b"}`:                              true,
+		`rate({a="b"}[5m])`:                    false,
 		// These operations can make label sets equal, which leaves the series order undefined.
-		`sum(label_replace(m, "a", "b", "c", "d"))`: false, "topk(1, -m)": false, "max(-m)": true, "topk(1, sum by (a) (m))": false,
+		`sum(label_replace(m, "a", "b", "c", "d"))`: false,
+		"topk(1, -m)":             false,
+		"max(-m)":                 true,
+		"topk(1, sum by (a) (m))": false,
 	} {
 		e, err := parser.NewParser(parser.Options{ExperimentalDurationExpr: true}).ParseExpr(query)
 		if err != nil {
@@ -259,10 +290,13 @@ func TestIsSplittable(t *testing.T) {
 
 func TestHasMergeableAnnotations(t *testing.T) {
 	for query, want := range map[string]bool{
-		"histogram_quantile(0.9, m)": true, "1 - histogram_quantiles(m, 'q', 0.5, 0.9) / 2": true, "m": false,
+		"histogram_quantile(0.9, m)":                    true,
+		"1 - histogram_quantiles(m, 'q', 0.5, 0.9) / 2": true,
+		"m": false,
 		// The call that the annotation names depends on the steps.
 		"histogram_quantile(0.9, m) / histogram_quantile(0.5, m)": false,
-		"max_over_time(histogram_quantile(0.9, m)[1h:])":          false, "m > scalar(histogram_quantile(0.9, vector(1)))": false,
+		"max_over_time(histogram_quantile(0.9, m)[1h:])":          false,
+		"m > scalar(histogram_quantile(0.9, vector(1)))":          false,
 	} {
 		e, err := parser.NewParser(parser.Options{EnableExperimentalFunctions: true}).ParseExpr(query)
 		require.NoError(t, err)

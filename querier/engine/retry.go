@@ -80,7 +80,8 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 			return err
 		}
 		a = next
-		e.log.WarnContext(ctx, "retrying query", "tenant", id, "attempt", a.Number, "fresh_manifest", a.FreshManifest, "err", Cause(err))
+		e.log.WarnContext(ctx, "retrying query", "tenant", id, "attempt", a.Number, "fresh_manifest", a.FreshManifest,
+			"err", Cause(err))
 	}
 }
 
@@ -94,7 +95,8 @@ func MarkStopped(ctx context.Context, err error) error {
 	if err == nil || !errors.Is(context.Cause(ctx), activity.ErrStopped) {
 		return err
 	}
-	return errkind.Wrap(errkind.Canceled, fmt.Errorf("%w: %w", promql.ErrQueryCanceled("expression evaluation"), activity.ErrStopped))
+	return errkind.Wrap(errkind.Canceled,
+		fmt.Errorf("%w: %w", promql.ErrQueryCanceled("expression evaluation"), activity.ErrStopped))
 }
 
 // Cause returns the error inside a promql.ErrStorage, which has no Unwrap method. It returns any

@@ -23,7 +23,9 @@ func TestEachInterruptedReadOfQuerierIsRetried(t *testing.T) {
 	require.NoError(t, err)
 	for range 3 {
 		last := len(rec.Views)
-		rec.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+		rec.Respond = func(
+			ingesterapi.PinnedManifest, int64, int64,
+		) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 			return &querytest.ListQuerier{Points: querytest.Points(0, 10, 1)}, ingesterapi.Coverage{}, nil
 		}
 		if len(rec.Opened) > 0 {
@@ -89,7 +91,8 @@ func newEngineWithRecentSamples(t *testing.T) (*Engine, *querytest.Recent) {
 	t.Helper()
 	rec := &querytest.Recent{TB: t}
 	rec.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)}, ingesterapi.Coverage{}, nil
+		return &querytest.ListQuerier{Points: querytest.Points(now.UnixMilli()-2*hour, now.UnixMilli(), hour/60)},
+			ingesterapi.Coverage{}, nil
 	}
 	m := &manifest.Manifest{Version: 1}
 	return newEngine(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m}), rec

@@ -47,7 +47,12 @@ func (e *Engine) QueryRule(ctx context.Context, tenantID, expr string, at time.T
 	ctx, cancel := context.WithTimeout(tenant.WithID(ctx, tenantID), e.cfg.Timeout)
 	defer cancel()
 	ctx, end := e.activity.Begin(ctx, activity.Request{
-		Tenant: tenantID, Kind: "rule", Query: expr, Start: at.UnixMilli(), End: at.UnixMilli(), Source: activity.Source{RuleGroup: ruleGroup(ctx)},
+		Tenant: tenantID,
+		Kind:   "rule",
+		Query:  expr,
+		Start:  at.UnixMilli(),
+		End:    at.UnixMilli(),
+		Source: activity.Source{RuleGroup: ruleGroup(ctx)},
 	})
 	defer end()
 
@@ -62,8 +67,10 @@ func (e *Engine) QueryRule(ctx context.Context, tenantID, expr string, at time.T
 		return nil, errkind.Wrap(errkind.Invalid, err)
 	}
 	defer query.Close()
-	if s, ok := query.Statement().(*parser.EvalStmt); ok && s.Expr.Type() != parser.ValueTypeVector && s.Expr.Type() != parser.ValueTypeScalar {
-		return nil, errkind.New(errkind.Invalid, "a rule expression must return a vector or a scalar, not a %s", s.Expr.Type())
+	if s, ok := query.Statement().(*parser.EvalStmt); ok && s.Expr.Type() != parser.ValueTypeVector &&
+		s.Expr.Type() != parser.ValueTypeScalar {
+		return nil, errkind.New(errkind.Invalid,
+			"a rule expression must return a vector or a scalar, not a %s", s.Expr.Type())
 	}
 
 	result := query.Exec(ctx)
@@ -95,9 +102,11 @@ const readErrorPrefix = "expanding series: "
 // as Unavailable, because disk and network errors may be temporary.
 func errorKind(err error) errkind.Kind {
 	switch inner := Cause(err); {
-	case errors.As(inner, new(*errkind.Error)), errors.Is(inner, context.Canceled), errors.Is(inner, context.DeadlineExceeded):
+	case errors.As(inner, new(*errkind.Error)), errors.Is(inner, context.Canceled), errors.Is(inner,
+		context.DeadlineExceeded):
 		return errkind.Of(inner)
-	case errors.As(err, new(promql.ErrQueryTimeout)), errors.As(err, new(promql.ErrStorage)), strings.HasPrefix(err.Error(), readErrorPrefix):
+	case errors.As(err, new(promql.ErrQueryTimeout)), errors.As(err, new(promql.ErrStorage)),
+		strings.HasPrefix(err.Error(), readErrorPrefix):
 		return errkind.Unavailable
 	case errors.As(err, new(promql.ErrQueryCanceled)):
 		return errkind.Canceled

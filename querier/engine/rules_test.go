@@ -34,12 +34,37 @@ func TestQueryRuleErrorKinds(t *testing.T) {
 		{name: "a string", expr: `"a"`, want: errkind.Invalid},
 		{name: "a matrix", expr: `m[5m]`, want: errkind.Invalid},
 		{name: "duplicate label sets", expr: `label_replace(m, "i", "", "", "")`, want: errkind.Unprocessable},
-		{name: "series", expr: `m`, want: errkind.Unprocessable, change: func(_ *Config, v *tenant.Values) { v.MaxFetchedSeriesPerQuery = 1 }},
-		{name: "samples", expr: `m`, want: errkind.Unprocessable, change: func(c *Config, _ *tenant.Values) { c.MaxSamples = 1 }},
-		{name: "memory", expr: `m`, want: errkind.Unprocessable, change: func(c *Config, _ *tenant.Values) { c.MemoryBytes = 400 }},
+		{
+			name:   "series",
+			expr:   `m`,
+			want:   errkind.Unprocessable,
+			change: func(_ *Config, v *tenant.Values) { v.MaxFetchedSeriesPerQuery = 1 },
+		},
+		{
+			name:   "samples",
+			expr:   `m`,
+			want:   errkind.Unprocessable,
+			change: func(c *Config, _ *tenant.Values) { c.MaxSamples = 1 },
+		},
+		{
+			name:   "memory",
+			expr:   `m`,
+			want:   errkind.Unprocessable,
+			change: func(c *Config, _ *tenant.Values) { c.MemoryBytes = 400 },
+		},
 		{name: "length", expr: `m[2d]`, want: errkind.Invalid},
-		{name: "length of a rate", expr: `rate(m[2d])`, want: errkind.Unprocessable, change: func(_ *Config, v *tenant.Values) { v.MaxQueryLength = time.Hour }},
-		{name: "no quorum", expr: `m`, recent: errkind.New(errkind.Unavailable, "too few ingesters are reachable"), want: errkind.Unavailable},
+		{
+			name:   "length of a rate",
+			expr:   `rate(m[2d])`,
+			want:   errkind.Unprocessable,
+			change: func(_ *Config, v *tenant.Values) { v.MaxQueryLength = time.Hour },
+		},
+		{
+			name:   "no quorum",
+			expr:   `m`,
+			recent: errkind.New(errkind.Unavailable, "too few ingesters are reachable"),
+			want:   errkind.Unavailable,
+		},
 		{name: "overload", expr: `m`, recent: errkind.New(errkind.Limited, "too many reads"), want: errkind.Limited},
 		{name: "corruption", expr: `m`, recent: errkind.New(errkind.Corrupt, "corrupt"), want: errkind.Corrupt},
 		{name: "disk error", expr: `m`, recent: errors.New("read: input/output error"), want: errkind.Unavailable},
@@ -53,9 +78,19 @@ func TestQueryRuleErrorKinds(t *testing.T) {
 				if c.change != nil {
 					c.change(&cfg, &limits)
 				}
-				recent := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-					return &querytest.ListQuerier{Points: []querytest.Point{{Series: 0, Time: now.UnixMilli(), Value: 1}, {Series: 1, Time: now.UnixMilli(), Value: 2}}}, ingesterapi.Coverage{}, c.recent
-				}}
+				recent := &querytest.Recent{
+					TB: t,
+					Respond: func(
+						ingesterapi.PinnedManifest, int64, int64,
+					) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+						return &querytest.ListQuerier{
+							Points: []querytest.Point{
+								{Series: 0, Time: now.UnixMilli(), Value: 1},
+								{Series: 1, Time: now.UnixMilli(), Value: 2},
+							},
+						}, ingesterapi.Coverage{}, c.recent
+					},
+				}
 				manifests := &querytest.Manifests{Err: errkind.New(errkind.Unavailable, "the bucket is unreachable")}
 				q := newEngineWith(cfg, recent, querytest.BrokenStore{}, manifests, tenant.StaticLimits(limits))
 				vector, err := q.QueryRule(t.Context(), tenantID, c.expr, now)
@@ -72,7 +107,8 @@ func TestQueryRuleErrorKinds(t *testing.T) {
 func TestRuleAndAPILanesAreIndependent(t *testing.T) {
 	cfg := testConfig()
 	cfg.MemoryBytes = 16 << 20
-	q := newEngineWith(cfg, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
+	q := newEngineWith(cfg, &querytest.TSDBRecent{DB: querytest.OpenDB(t)}, querytest.BrokenStore{},
+		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
 	for _, c := range []struct{ taken, free *lane }{{&q.lane, &q.rules}, {&q.rules, &q.lane}} {
 		var releases []func()
 		for _, large := range []bool{false, true} {
@@ -107,7 +143,9 @@ func TestRuleAndAPILanesAreIndependent(t *testing.T) {
 func TestRuleQueryAppearsInActivity(t *testing.T) {
 	recent := &querytest.Recent{TB: t}
 	q := newEngine(t, recent, querytest.BrokenStore{}, &querytest.Manifests{})
-	recent.Respond = func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+	recent.Respond = func(
+		ingesterapi.PinnedManifest, int64, int64,
+	) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 		running := q.Activity().Running(tenantID, "")
 		require.Len(t, running, 1)
 		require.Equal(t, "rule", running[0].Kind)
@@ -117,7 +155,8 @@ func TestRuleQueryAppearsInActivity(t *testing.T) {
 		require.Equal(t, 1, q.Activity().Stop(tenantID, running[0].ID))
 		return nil, ingesterapi.Coverage{}, context.Canceled
 	}
-	ctx := promql.NewOriginContext(t.Context(), map[string]any{"ruleGroup": map[string]string{"file": "team/a", "name": "latency"}})
+	ctx := promql.NewOriginContext(t.Context(),
+		map[string]any{"ruleGroup": map[string]string{"file": "team/a", "name": "latency"}})
 	_, err := q.QueryRule(ctx, tenantID, "up", now)
 	require.Equal(t, errkind.Canceled, errkind.Of(err))
 	require.ErrorIs(t, err, activity.ErrStopped)
@@ -143,14 +182,16 @@ func BenchmarkQueryRule(b *testing.B) {
 		app := db.AppenderV2(b.Context())
 		for i := range 50 {
 			lset := labels.FromStrings("__name__", "x", "instance", strconv.Itoa(i), "job", strconv.Itoa(i%5))
-			_, err := app.Append(0, lset, 0, now.Add(time.Duration(minute-9)*time.Minute).UnixMilli(), float64(minute), nil, nil, storage.AOptions{})
+			_, err := app.Append(0, lset, 0, now.Add(time.Duration(minute-9)*time.Minute).UnixMilli(), float64(minute),
+				nil, nil, storage.AOptions{})
 			require.NoError(b, err)
 		}
 		require.NoError(b, app.Commit())
 	}
 	cfg := testConfig()
 	cfg.MemoryBytes = 1 << 30
-	q := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
+	q := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
+		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
 	direct := func(ctx context.Context, _, expr string, at time.Time) (promql.Vector, error) {
 		query, err := q.large.NewInstantQuery(ctx, db, nil, expr, at)
 		if err != nil {
@@ -160,10 +201,13 @@ func BenchmarkQueryRule(b *testing.B) {
 		return query.Exec(ctx).Vector()
 	}
 	cfg.Leaves = false
-	plain := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{}, querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
+	plain := newEngineWith(cfg, &querytest.TSDBRecent{DB: db}, querytest.BrokenStore{},
+		querytest.FixedManifest{Manifest: &manifest.Manifest{Version: 1}}, noLimits)
 	type queryFunc = func(context.Context, string, string, time.Time) (promql.Vector, error)
 	for _, expr := range []string{`vector(1)`, `x{instance="1"} > 0`, `sum by (job) (rate(x[5m]))`} {
-		for name, query := range map[string]queryFunc{"engine": direct, "rule": q.QueryRule, "rule without leaves": plain.QueryRule} {
+		for name, query := range map[string]queryFunc{
+			"engine": direct, "rule": q.QueryRule, "rule without leaves": plain.QueryRule,
+		} {
 			b.Run(expr+"/"+name, func(b *testing.B) {
 				b.ReportAllocs()
 				for b.Loop() {

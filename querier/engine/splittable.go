@@ -50,7 +50,8 @@ func isSplittable(text string, e parser.Expr) bool {
 		case *parser.Call:
 			splittable = splittable && n.Func.Name != "info" && (!strings.HasPrefix(n.Func.Name, "label_") || !inRange)
 		case *parser.AggregateExpr:
-			splittable = splittable && !(slices.Contains(orderSensitiveAggregations, n.Op) && orderDependsOnRange(n.Expr))
+			splittable = splittable &&
+				!(slices.Contains(orderSensitiveAggregations, n.Op) && orderDependsOnRange(n.Expr))
 		}
 		return nil
 	})

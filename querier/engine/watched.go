@@ -62,13 +62,15 @@ func (it *watchedIterator) Next() chunkenc.ValueType {
 
 func (it *watchedIterator) AtHistogram(h *histogram.Histogram) (int64, *histogram.Histogram) {
 	t, h := it.Iterator.AtHistogram(h)
-	it.spendHistogram(len(h.PositiveSpans)+len(h.NegativeSpans), len(h.PositiveBuckets)+len(h.NegativeBuckets), len(h.CustomValues))
+	it.spendHistogram(len(h.PositiveSpans)+len(h.NegativeSpans), len(h.PositiveBuckets)+len(h.NegativeBuckets),
+		len(h.CustomValues))
 	return t, h
 }
 
 func (it *watchedIterator) AtFloatHistogram(h *histogram.FloatHistogram) (int64, *histogram.FloatHistogram) {
 	t, h := it.Iterator.AtFloatHistogram(h)
-	it.spendHistogram(len(h.PositiveSpans)+len(h.NegativeSpans), len(h.PositiveBuckets)+len(h.NegativeBuckets), len(h.CustomValues))
+	it.spendHistogram(len(h.PositiveSpans)+len(h.NegativeSpans), len(h.PositiveBuckets)+len(h.NegativeBuckets),
+		len(h.CustomValues))
 	return t, h
 }
 

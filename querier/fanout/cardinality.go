@@ -13,12 +13,15 @@ import (
 
 // Cardinality implements api.Extras by merging the label cardinalities of a quorum of zones. Each
 // series and each label value is counted once, even if several ingesters have it.
-func (f *Fanout) Cardinality(ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher) (
+func (f *Fanout) Cardinality(
+	ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher,
+) (
 	out ingesterapi.Cardinality, err error,
 ) {
-	got, err := gatherCurrent(ctx, f, tenantID, "cardinality", false, func(ctx context.Context, m member) (ingesterapi.Cardinality, error) {
-		return m.Cardinality(ctx, tenantID, names, limit, matchers...)
-	})
+	got, err := gatherCurrent(ctx, f, tenantID, "cardinality",
+		false, func(ctx context.Context, m member) (ingesterapi.Cardinality, error) {
+			return m.Cardinality(ctx, tenantID, names, limit, matchers...)
+		})
 	if err != nil {
 		return out, err
 	}

@@ -147,18 +147,33 @@ type cluster struct {
 func newCluster(t testing.TB, seed uint64, rf, zones, each int) *cluster {
 	t.Helper()
 	w := &cluster{
-		t: t, r: rand.New(rand.NewPCG(seed, 1)), cfg: ring.Config{ReplicationFactor: rf}, acked: samples{}, unacked: samples{},
-		late:   4,
-		blocks: map[ulid.ULID]samples{}, newest: &manifest.Manifest{}, known: &manifest.Manifest{},
+		t:       t,
+		r:       rand.New(rand.NewPCG(seed, 1)),
+		cfg:     ring.Config{ReplicationFactor: rf},
+		acked:   samples{},
+		unacked: samples{},
+		late:    4,
+		blocks:  map[ulid.ULID]samples{},
+		newest:  &manifest.Manifest{},
+		known:   &manifest.Manifest{},
 	}
 	for z := range zones {
 		for o := range each {
 			w.nodes = append(w.nodes, &node{
-				w: w, data: samples{}, listed: map[key]uint64{}, held: ingesterapi.Coverage{Floor: math.MinInt64}, stored: map[int64]uint32{},
-				delay: func() time.Duration { return time.Millisecond },
+				w:      w,
+				data:   samples{},
+				listed: map[key]uint64{},
+				held:   ingesterapi.Coverage{Floor: math.MinInt64},
+				stored: map[int64]uint32{},
+				delay:  func() time.Duration { return time.Millisecond },
 				m: ring.Member{
-					ID: fmt.Sprintf("%c%d", 'a'+z, o), Zone: fmt.Sprintf("zone-%c", 'a'+z), Ordinal: o, State: ring.Active,
-					Roles: []ring.Role{ring.RoleIngester}, Epoch: 1, Address: fmt.Sprintf("%c%d:1", 'a'+z, o),
+					ID:      fmt.Sprintf("%c%d", 'a'+z, o),
+					Zone:    fmt.Sprintf("zone-%c", 'a'+z),
+					Ordinal: o,
+					State:   ring.Active,
+					Roles:   []ring.Role{ring.RoleIngester},
+					Epoch:   1,
+					Address: fmt.Sprintf("%c%d:1", 'a'+z, o),
 				},
 			})
 		}
@@ -321,7 +336,8 @@ func (n *node) loseDisk() {
 			lost = true
 		}
 	}
-	n.data, n.listed, n.held, n.stored = samples{}, map[key]uint64{}, ingesterapi.Coverage{Floor: now}, map[int64]uint32{}
+	n.data, n.listed, n.held, n.stored = samples{}, map[key]uint64{}, ingesterapi.Coverage{Floor: now},
+		map[int64]uint32{}
 	if lost {
 		n.m.LostBefore = now
 	}
@@ -350,7 +366,9 @@ func (n *node) enter(ctx context.Context, heavy bool) error {
 	case current == corrupt:
 		return errkind.New(errkind.Corrupt, "local block of %s cannot be read", n.m.ID)
 	case current == overloaded:
-		return &errkind.Error{Kind: errkind.Limited, RetryAfter: 2 * time.Second, Err: errors.New("10 reads are in progress")}
+		return &errkind.Error{
+			Kind: errkind.Limited, RetryAfter: 2 * time.Second, Err: errors.New("10 reads are in progress"),
+		}
 	case current == slow && heavy:
 		wait = 3 * time.Second
 	}
@@ -367,7 +385,9 @@ func (n *node) enter(ctx context.Context, heavy bool) error {
 	return nil
 }
 
-func (n *node) Plan(ctx context.Context, id string, _ ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Coverage, error) {
+func (n *node) Plan(
+	ctx context.Context, id string, _ ingesterapi.PinnedManifest, mint, maxt int64,
+) (ingesterapi.Coverage, error) {
 	require.Equal(n.w.t, tenantID, id)
 	if err := n.enter(ctx, false); err != nil {
 		return ingesterapi.Coverage{}, err
@@ -377,7 +397,9 @@ func (n *node) Plan(ctx context.Context, id string, _ ingesterapi.PinnedManifest
 	held := n.held
 	held.Stored = []ingesterapi.CommitCounts{}
 	if len(n.stored) > 0 {
-		s := ingesterapi.CommitCounts{Life: xxhash.Sum64String(fmt.Sprint(n.m.ID, " ", n.m.Epoch)), From: ingesterapi.StoredInterval(mint)}
+		s := ingesterapi.CommitCounts{
+			Life: xxhash.Sum64String(fmt.Sprint(n.m.ID, " ", n.m.Epoch)), From: ingesterapi.StoredInterval(mint),
+		}
 		for i := s.From; i <= ingesterapi.StoredInterval(maxt); i++ {
 			s.Counts = append(s.Counts, n.stored[i])
 		}
@@ -399,7 +421,8 @@ func (n *node) requiredSamples(view ingesterapi.PinnedManifest, mint, maxt int64
 }
 
 func (n *node) Select(
-	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, _ *storage.SelectHints, matchers ...*labels.Matcher,
+	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, _ *storage.SelectHints,
+	matchers ...*labels.Matcher,
 ) (ingesterapi.Selection, error) {
 	if err := n.enter(ctx, true); err != nil {
 		return ingesterapi.Selection{}, err
@@ -498,9 +521,11 @@ func (s *nodeSet) At() storage.ChunkSeries {
 		return s.at
 	}
 	return &storage.ChunkSeriesEntry{Lset: s.at.Labels(), ChunkIteratorFn: func(chunks.Iterator) chunks.Iterator {
-		return storage.NewSeriesToChunkEncoder(&storage.SeriesEntry{SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
-			return brokenSamples{chunkenc.NewNopIterator(), s.n.chunkErr}
-		}}).Iterator(nil)
+		return storage.NewSeriesToChunkEncoder(&storage.SeriesEntry{
+			SampleIteratorFn: func(chunkenc.Iterator) chunkenc.Iterator {
+				return brokenSamples{chunkenc.NewNopIterator(), s.n.chunkErr}
+			},
+		}).Iterator(nil)
 	}}
 }
 func (s *nodeSet) Err() error                        { return s.err }
@@ -515,7 +540,8 @@ type brokenSamples struct {
 func (s brokenSamples) Err() error { return s.err }
 
 func (n *node) LabelValues(
-	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, name string, _ *storage.LabelHints,
+	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, name string,
+	_ *storage.LabelHints,
 	_ ...*labels.Matcher,
 ) ([]string, ingesterapi.Coverage, error) {
 	if err := n.enter(ctx, true); err != nil {
@@ -532,7 +558,8 @@ func (n *node) LabelValues(
 }
 
 func (n *node) LabelNames(
-	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, _ *storage.LabelHints, _ ...*labels.Matcher,
+	ctx context.Context, _ string, view ingesterapi.PinnedManifest, mint, maxt int64, _ *storage.LabelHints,
+	_ ...*labels.Matcher,
 ) ([]string, ingesterapi.Coverage, error) {
 	if err := n.enter(ctx, true); err != nil {
 		return nil, ingesterapi.Coverage{}, err
@@ -579,13 +606,19 @@ func (n *node) HeadStats(ctx context.Context, _ string, limit int) (ingesterapi.
 	defer n.w.mu.Unlock()
 	all := n.data.series()
 	return ingesterapi.HeadStats{
-		Series: uint64(len(all)), Chunks: int64(len(n.data)), LabelPairs: len(all) + 1, MinTime: 1, MaxTime: int64(limit),
+		Series:         uint64(len(all)),
+		Chunks:         int64(len(n.data)),
+		LabelPairs:     len(all) + 1,
+		MinTime:        1,
+		MaxTime:        int64(limit),
 		SeriesByMetric: []ingesterapi.Count{{Name: "m", Value: uint64(len(all))}},
 		ValuesByLabel:  []ingesterapi.Count{{Name: "i", Value: uint64(len(all))}, {Name: "__name__", Value: 1}},
 	}, nil
 }
 
-func (n *node) Cardinality(ctx context.Context, _ string, names []string, _ int, _ ...*labels.Matcher) (ingesterapi.Cardinality, error) {
+func (n *node) Cardinality(
+	ctx context.Context, _ string, names []string, _ int, _ ...*labels.Matcher,
+) (ingesterapi.Cardinality, error) {
 	if err := n.enter(ctx, true); err != nil {
 		return ingesterapi.Cardinality{}, err
 	}

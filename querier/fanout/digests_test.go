@@ -84,7 +84,8 @@ func TestZoneWithTailLossIsLastResort(t *testing.T) {
 	b.m.LostBefore, b.m.LostTailOnly = now+1000, true
 	w.gossip()
 	query := func() (zones []string, warnings int, err error) {
-		s, _, err := w.fanout.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64}, now-1000, now)
+		s, _, err := w.fanout.ChunkQuerier(context.Background(), tenantID,
+			ingesterapi.PinnedManifest{Cut: math.MinInt64}, now-1000, now)
 		if err != nil {
 			return nil, 0, err
 		}

@@ -99,6 +99,8 @@ func interruptedStreamError(member string, err error) error {
 		kind = errkind.Unavailable
 	}
 	return &errkind.Error{
-		Kind: kind, RetryAfter: errkind.RetryAfter(err), Err: fmt.Errorf("%w: ingester %s: %w", tiered.ErrRetry, member, err),
+		Kind:       kind,
+		RetryAfter: errkind.RetryAfter(err),
+		Err:        fmt.Errorf("%w: ingester %s: %w", tiered.ErrRetry, member, err),
 	}
 }

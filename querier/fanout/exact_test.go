@@ -95,7 +95,8 @@ func (w *cluster) check(got samples, mint, maxt int64, desc string) {
 	w.t.Helper()
 	for k, v := range w.acked.within(mint, maxt) {
 		if found, ok := got[k]; !ok || found != v {
-			require.Failf(w.t, "acknowledged sample is missing or wrong", "%s: %v is %v, want %v\n%s", desc, k, found, v, w.locate(k))
+			require.Failf(w.t, "acknowledged sample is missing or wrong", "%s: %v is %v, want %v\n%s",
+				desc, k, found, v, w.locate(k))
 		}
 	}
 	for k, v := range got {
@@ -117,12 +118,13 @@ func hasKey(s samples, k key) bool {
 func (w *cluster) locate(k key) (out string) {
 	for _, n := range w.nodes {
 		seen, _ := w.seen.Get(n.m.ID)
-		out += fmt.Sprintf("%s %s (seen %s): holds %t, listed in %d, %+v, lost before %d, fault %d\n", n.m.ID, n.m.State,
-			seen.State, hasKey(n.data, k), n.listed[k], n.held, n.m.LostBefore, n.fault)
+		out += fmt.Sprintf("%s %s (seen %s): holds %t, listed in %d, %+v, lost before %d, fault %d\n",
+			n.m.ID, n.m.State, seen.State, hasKey(n.data, k), n.listed[k], n.held, n.m.LostBefore, n.fault)
 	}
 	for _, b := range w.newest.Blocks {
 		if hasKey(w.blocks[b.ULID], k) {
-			out += fmt.Sprintf("block of version %d; newest %d, known %d\n", b.AddedVersion, w.newest.Version, w.known.Version)
+			out += fmt.Sprintf("block of version %d; newest %d, known %d\n",
+				b.AddedVersion, w.newest.Version, w.known.Version)
 		}
 	}
 	return out
@@ -152,7 +154,8 @@ func TestQueriesAreExactOrFail(t *testing.T) {
 				if err != nil {
 					failed++
 					kind := errkind.Of(err)
-					require.Contains(t, []errkind.Kind{errkind.Unavailable, errkind.Corrupt, errkind.Limited}, kind, "%s: %s", desc, err)
+					require.Contains(t, []errkind.Kind{errkind.Unavailable, errkind.Corrupt, errkind.Limited}, kind,
+						"%s: %s", desc, err)
 					require.False(t, w.mustSucceed(mint), "%s: %s", desc, err)
 					continue
 				}

@@ -18,7 +18,8 @@ import (
 // as complete. op names the operation in errors. Set lightweight if ingesters normally respond
 // almost immediately, so that a slow request is hedged.
 func gatherCurrent[T any](
-	ctx context.Context, f *Fanout, tenantID, op string, lightweight bool, call func(context.Context, member) (T, error),
+	ctx context.Context, f *Fanout, tenantID, op string, lightweight bool,
+	call func(context.Context, member) (T, error),
 ) (gathered[T], error) {
 	got, err := gatherWithRetry(ctx, f, request[T]{op: op, mint: math.MaxInt64, lightweight: lightweight, call: call})
 	if err != nil {
@@ -32,9 +33,10 @@ func gatherCurrent[T any](
 func (f *Fanout) Exemplars(
 	ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher,
 ) ([]exemplar.QueryResult, error) {
-	got, err := gatherCurrent(ctx, f, tenantID, "exemplars", false, func(ctx context.Context, m member) ([]exemplar.QueryResult, error) {
-		return m.Exemplars(ctx, tenantID, mint, maxt, matchers...)
-	})
+	got, err := gatherCurrent(ctx, f, tenantID, "exemplars",
+		false, func(ctx context.Context, m member) ([]exemplar.QueryResult, error) {
+			return m.Exemplars(ctx, tenantID, mint, maxt, matchers...)
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +46,9 @@ func (f *Fanout) Exemplars(
 // mergeExemplars combines the results that belong to the same series. It sorts the series by
 // labels, and sorts and deduplicates each series' exemplars by time.
 func mergeExemplars(all []exemplar.QueryResult) []exemplar.QueryResult {
-	slices.SortStableFunc(all, func(a, b exemplar.QueryResult) int { return labels.Compare(a.SeriesLabels, b.SeriesLabels) })
+	slices.SortStableFunc(all, func(a, b exemplar.QueryResult) int {
+		return labels.Compare(a.SeriesLabels, b.SeriesLabels)
+	})
 	out := []exemplar.QueryResult{}
 	for _, r := range all {
 		if n := len(out) - 1; n >= 0 && labels.Equal(out[n].SeriesLabels, r.SeriesLabels) {
@@ -69,9 +73,10 @@ func mergeExemplars(all []exemplar.QueryResult) []exemplar.QueryResult {
 // not report when they received an entry, so an entry that is the latest on any ingester comes
 // first within its metric family.
 func (f *Fanout) Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
-	got, err := gatherCurrent(ctx, f, tenantID, "metadata", true, func(ctx context.Context, m member) ([]ingesterapi.Metadata, error) {
-		return m.Metadata(ctx, tenantID, family)
-	})
+	got, err := gatherCurrent(ctx, f, tenantID, "metadata",
+		true, func(ctx context.Context, m member) ([]ingesterapi.Metadata, error) {
+			return m.Metadata(ctx, tenantID, family)
+		})
 	if err != nil {
 		return nil, err
 	}
@@ -123,9 +128,10 @@ func (g gathered[T]) replicaWeight() float64 {
 // ingesters, because ingesters may have the same values. The top lists are merged from the
 // ingesters' top lists, so they miss an entry that is large overall but is in no ingester's list.
 func (f *Fanout) HeadStats(ctx context.Context, tenantID string, limit int) (out ingesterapi.HeadStats, err error) {
-	got, err := gatherCurrent(ctx, f, tenantID, "statistics", false, func(ctx context.Context, m member) (ingesterapi.HeadStats, error) {
-		return m.HeadStats(ctx, tenantID, limit*topListFactor)
-	})
+	got, err := gatherCurrent(ctx, f, tenantID, "statistics",
+		false, func(ctx context.Context, m member) (ingesterapi.HeadStats, error) {
+			return m.HeadStats(ctx, tenantID, limit*topListFactor)
+		})
 	if err != nil {
 		return out, err
 	}
@@ -174,9 +180,10 @@ func largest(limit int, lists [][]ingesterapi.Count, add func(a, b float64) floa
 // UserStats returns a tenant's number of active series and its ingestion rates across the cluster.
 // Replicated series and samples are counted once.
 func (f *Fanout) UserStats(ctx context.Context, tenantID string) (out ingesterapi.UserStats, err error) {
-	got, err := gatherCurrent(ctx, f, tenantID, "statistics", true, func(ctx context.Context, m member) (ingesterapi.UserStats, error) {
-		return m.UserStats(ctx, tenantID)
-	})
+	got, err := gatherCurrent(ctx, f, tenantID, "statistics",
+		true, func(ctx context.Context, m member) (ingesterapi.UserStats, error) {
+			return m.UserStats(ctx, tenantID)
+		})
 	if err != nil {
 		return out, err
 	}

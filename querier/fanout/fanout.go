@@ -71,7 +71,9 @@ type Members interface {
 type Member interface {
 	// Plan reports which data the ingester still has for the time range. It returns the same
 	// information that accompanies a Select response, but is cheap because it reads no series.
-	Plan(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (ingesterapi.Coverage, error)
+	Plan(
+		ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
+	) (ingesterapi.Coverage, error)
 	// Select opens a stream of matching series. The stream ends when ctx is done or when the caller
 	// closes it.
 	Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
@@ -127,8 +129,16 @@ func New(
 	rings Rings, members Members, zone string, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
 ) *Fanout {
 	return &Fanout{
-		QuorumWait: 2 * time.Second, rings: rings, members: members, zone: zone, now: now, log: log, metrics: newMetrics(reg),
-		exchanging: make(chan struct{}, 1), digests: map[uint64]bool{}, avoidedSince: map[string]time.Time{},
+		QuorumWait:   2 * time.Second,
+		rings:        rings,
+		members:      members,
+		zone:         zone,
+		now:          now,
+		log:          log,
+		metrics:      newMetrics(reg),
+		exchanging:   make(chan struct{}, 1),
+		digests:      map[uint64]bool{},
+		avoidedSince: map[string]time.Time{},
 	}
 }
 
@@ -163,7 +173,9 @@ func (f *Fanout) ChunkQuerier(ctx context.Context, tenantID string, view ingeste
 }
 
 // StableChunkQuerier implements tiered.ReplicatedRecent. The tenant ID determines the preferred zones.
-func (f *Fanout) StableChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
+func (f *Fanout) StableChunkQuerier(
+	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
+) (
 	tiered.StableQuerier, ingesterapi.Coverage, error,
 ) {
 	return f.open(ctx, tenantID, view, mint, maxt, xxhash.Sum64String(tenantID))
@@ -172,7 +184,9 @@ func (f *Fanout) StableChunkQuerier(ctx context.Context, tenantID string, view i
 // open selects a quorum of ingesters for a query, and returns a querier over them together with a
 // report of which samples they hold. Calls with the same nonzero rotation try the zones in the same
 // order.
-func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, rotation uint64) (
+func (f *Fanout) open(
+	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, rotation uint64,
+) (
 	tiered.StableQuerier, ingesterapi.Coverage, error,
 ) {
 	began := time.Now()
@@ -190,25 +204,36 @@ func (f *Fanout) open(ctx context.Context, tenantID string, view ingesterapi.Pin
 			},
 		})
 		if err != nil {
-			return nil, ingesterapi.Coverage{Floor: math.MinInt64}, fmt.Errorf("select ingesters for the query: %w", err)
+			return nil, ingesterapi.Coverage{Floor: math.MinInt64}, fmt.Errorf("select ingesters for the query: %w",
+				err)
 		}
 
 		if f.rings.Ring().Digest() == got.ring.Digest() {
-			uncounted := slices.ContainsFunc(got.responses, func(h ingesterapi.Coverage) bool { return h.Stored == nil })
+			uncounted := slices.ContainsFunc(got.responses,
+				func(h ingesterapi.Coverage) bool { return h.Stored == nil })
 			digests := []uint64{0, got.ring.Digest()} // the in-process ingester reports the digest 0
 			for _, held := range got.responses {
 				digests = append(digests, held.RingDigest)
 			}
 			return &session{
-				f: f, tenantID: tenantID, view: view, mint: mint, maxt: maxt, ring: got.ring, digests: digests, zones: got.zones,
-				tailLoss: got.tailLoss, uncacheable: got.tailLoss || uncounted,
+				f:           f,
+				tenantID:    tenantID,
+				view:        view,
+				mint:        mint,
+				maxt:        maxt,
+				ring:        got.ring,
+				digests:     digests,
+				zones:       got.zones,
+				tailLoss:    got.tailLoss,
+				uncacheable: got.tailLoss || uncounted,
 			}, f.combineHeld(got.ring, got.responses), nil
 		}
 	}
 
 	return nil, ingesterapi.Coverage{Floor: math.MinInt64}, &errkind.Error{
 		Kind: errkind.Unavailable, RetryAfter: retryAfter,
-		Err: fmt.Errorf("select ingesters for the query: ring membership changed %d times during the selection", maxPlans),
+		Err: fmt.Errorf("select ingesters for the query: ring membership changed %d times during the selection",
+			maxPlans),
 	}
 }
 
@@ -350,32 +375,43 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	f := promauto.With(reg)
 	return &metrics{
 		openSeconds: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "duramen_fanout_open_duration_seconds", Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9), // 0.5 ms to 33 s
-			Help: "Time taken to select a quorum of ingesters for a query and check which samples they hold. High values indicate slow or unavailable ingesters.",
+			// 0.5 ms to 33 s.
+			Name: "duramen_fanout_open_duration_seconds", Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9),
+			Help: "Time taken to select a quorum of ingesters for a query and check which samples they hold. High " +
+				"values indicate slow or unavailable ingesters.",
 		}),
 		hedges: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_hedges_total",
-			Help: "Total number of hedged requests, sent to an additional zone because an ingester was slow to respond.",
+			Help: "Total number of hedged requests, sent to an additional zone because an ingester was slow " +
+				"to respond.",
 		}),
 		failovers: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_failovers_total",
-			Help: "Total number of times that a query was sent to an additional zone because an ingester in another zone failed.",
+			Help: "Total number of times that a query was sent to an additional zone because an ingester in another " +
+				"zone failed.",
 		}),
 		missing: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_fanout_missing_zones_total",
-			Help: "Total number of times that a query could not use a zone, by reason: unreachable (an ingester in the zone failed) or lost_disk (the zone lost samples in the query's time range). While it increases, the loss of another zone may fail queries.",
+			Help: "Total number of times that a query could not use a zone, by reason: unreachable (an ingester in " +
+				"the zone failed) or lost_disk (the zone lost samples in the query's time range). While it " +
+				"increases, the loss of another zone may fail queries.",
 		}, []string{"reason"}),
 		noQuorum: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_no_quorum_total",
-			Help: "Total number of attempts to query ingesters in which too few zones responded. A query retries for two seconds and then fails. An increase means that more zones are unavailable than the replication factor tolerates.",
+			Help: "Total number of attempts to query ingesters in which too few zones responded. A query retries for " +
+				"two seconds and then fails. An increase means that more zones are unavailable than the replication " +
+				"factor tolerates.",
 		}),
 		interrupted: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_interrupted_responses_total",
-			Help: "Total number of ingester response streams that ended before they were complete. An increase indicates ingesters that stop or hang during queries.",
+			Help: "Total number of ingester response streams that ended before they were complete. An increase " +
+				"indicates ingesters that stop or hang during queries.",
 		}),
 		staleRings: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_stale_rings_total",
-			Help: "Total number of times that the ingesters for a query were selected again because an ingester knew ring members that this process did not. A steady increase means that gossip does not reach this process.",
+			Help: "Total number of times that the ingesters for a query were selected again because an ingester knew " +
+				"ring members that this process did not. A steady increase means that gossip does not reach " +
+				"this process.",
 		}),
 	}
 }

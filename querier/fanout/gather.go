@@ -137,8 +137,13 @@ type gathering[T any] struct {
 // Abandoned calls are canceled, and Fanout.Close waits for their goroutines.
 func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (got gathered[T], err error) {
 	g := &gathering[T]{
-		request: q, f: f, ctx: ctx, c: f.orderZones(r, q.mint, q.tailLoss, q.preferred, q.rotation), responses: make(chan response[T]),
-		done: make(chan struct{}), hedge: time.NewTimer(hedgeAfter),
+		request:   q,
+		f:         f,
+		ctx:       ctx,
+		c:         f.orderZones(r, q.mint, q.tailLoss, q.preferred, q.rotation),
+		responses: make(chan response[T]),
+		done:      make(chan struct{}),
+		hedge:     time.NewTimer(hedgeAfter),
 	}
 	defer readcost.Of(ctx).Wait(readcost.Ingesters)()
 	defer g.hedge.Stop()
@@ -280,7 +285,8 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 	why := missing{z.name, fmt.Sprintf("ingester %s (%s): %s", resp.from.ID, resp.from.Address, resp.err)}
 	g.failed = append(g.failed, why)
 	g.f.metrics.missing.WithLabelValues(reasonUnreachable).Inc()
-	g.f.log.DebugContext(g.ctx, "incomplete query response from the ingesters of a zone", "zone", why.zone, "reason", why.why)
+	g.f.log.DebugContext(g.ctx,
+		"incomplete query response from the ingesters of a zone", "zone", why.zone, "reason", why.why)
 
 	g.abandon(z)
 	if !z.hedged && g.callNextZone() { // a hedged zone already has a replacement

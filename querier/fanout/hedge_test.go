@@ -141,7 +141,8 @@ func TestNoQuorumErrorListsMissingZones(t *testing.T) {
 		require.Equal(t, 2*time.Second, errkind.RetryAfter(err))
 		require.InDelta(t, 2, time.Since(at).Seconds(), 0.2)
 		for _, part := range []string{
-			"no quorum of ingesters: 2 of 3 zones are missing (at most 1 allowed)", "zone zone-a: ingester a1 (a1:1): ingester is unreachable",
+			"no quorum of ingesters: 2 of 3 zones are missing (at most 1 allowed)",
+			"zone zone-a: ingester a1 (a1:1): ingester is unreachable",
 			"zone zone-c: ingester c0 (c0:1): local block of c0 cannot be read",
 		} {
 			require.ErrorContains(t, err, part)
@@ -179,7 +180,8 @@ func TestOverloadedIngesterIsReplaced(t *testing.T) {
 
 		w.setFault("b0", refuses)
 		_, err = w.query(began, began+10_000, false)
-		require.Equal(t, errkind.Unavailable, errkind.Of(err), "an unreachable zone must take precedence over an overloaded zone")
+		require.Equal(t, errkind.Unavailable, errkind.Of(err),
+			"an unreachable zone must take precedence over an overloaded zone")
 	})
 }
 
@@ -201,7 +203,8 @@ func TestAllIngestersMustRespondWithoutReplication(t *testing.T) {
 		w.requireExact(began)
 		w.setFault("b1", refuses)
 		_, err := w.query(began, began+10_000, false)
-		require.ErrorContains(t, err, "no quorum of ingesters: 1 of 2 zones is missing (none allowed); zone zone-b: ingester b1")
+		require.ErrorContains(t, err,
+			"no quorum of ingesters: 1 of 2 zones is missing (none allowed); zone zone-b: ingester b1")
 		require.Error(t, w.fanout.Check(t.Context()))
 	})
 }

@@ -34,7 +34,8 @@ func TestLeavesOverReplicas(t *testing.T) {
 				}
 				end := time.Now()
 				for _, text := range []string{
-					"sum(rate(m[20m]))", "max_over_time(m[1h]) - min_over_time(m[1h])", "avg by (i) (m) > 0", "sum(m offset 9h)",
+					"sum(rate(m[20m]))", "max_over_time(m[1h]) - min_over_time(m[1h])", "avg by (i) (m) > 0",
+					"sum(m offset 9h)",
 					"quantile_over_time(0.9, m[2h])", "sum(increase(m[1h])) / count(m)",
 				} {
 					want, err := w.evaluate(alone, text, end)

@@ -59,7 +59,8 @@ func (w *cluster) checkDashboard(desc string) {
 	const window, step = 10 * time.Minute, 5 * time.Minute
 	end := time.Now().Truncate(step)
 	ctx := tenant.WithID(context.Background(), tenantID)
-	q, err := w.querier.Engine.NewRangeQuery(ctx, w.querier.Queryable(), nil, "count_over_time(m[10m])", end.Add(-16*time.Hour), end, step)
+	q, err := w.querier.Engine.NewRangeQuery(ctx, w.querier.Queryable(), nil, "count_over_time(m[10m])",
+		end.Add(-16*time.Hour), end, step)
 	require.NoError(w.t, err)
 	defer q.Close()
 	result := q.Exec(ctx)
@@ -91,7 +92,8 @@ func (w *cluster) checkDashboard(desc string) {
 				}
 			}
 			if n := got[key{i, at.UnixMilli()}]; n < minCount || n > maxCount {
-				require.Failf(w.t, "wrong sample count", "%s: series %d has %d samples, want %d to %d, before %s", desc, i, n, minCount, maxCount, at)
+				require.Failf(w.t, "wrong sample count", "%s: series %d has %d samples, want %d to %d, before %s",
+					desc, i, n, minCount, maxCount, at)
 			}
 		}
 	}

@@ -74,13 +74,14 @@ func (s *session) LabelNames(
 func (s *session) list(
 	ctx context.Context, op string, call func(context.Context, member) ([]string, ingesterapi.Coverage, error),
 ) ([]string, annotations.Annotations, error) {
-	got, err := gatherInSession(ctx, s, request[[]string]{op: op, call: func(ctx context.Context, m member) ([]string, error) {
-		values, held, err := call(ctx, m)
-		if err == nil {
-			err = s.check(held)
-		}
-		return values, err
-	}})
+	got, err := gatherInSession(ctx,
+		s, request[[]string]{op: op, call: func(ctx context.Context, m member) ([]string, error) {
+			values, held, err := call(ctx, m)
+			if err == nil {
+				err = s.check(held)
+			}
+			return values, err
+		}})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -111,12 +112,15 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 // its disk.
 func (s *session) check(held ingesterapi.Coverage) error {
 	if !slices.Contains(s.digests, held.RingDigest) {
-		return errkind.New(errkind.Unavailable, "the ingester's view of the ring changed after the query was planned, so it may lack samples")
+		return errkind.New(errkind.Unavailable,
+			"the ingester's view of the ring changed after the query was planned, so it may lack samples")
 	}
 	if held.Fits(s.view, s.mint) {
 		return nil
 	}
-	return errkind.New(errkind.Unavailable, "the ingester deleted local blocks after the query was planned (complete only from %s, deleted up to manifest version %d)", formatTime(held.Floor), held.DeletedVersion)
+	return errkind.New(errkind.Unavailable,
+		"the ingester deleted local blocks after the query was planned (complete only from %s, deleted up to "+
+			"manifest version %d)", formatTime(held.Floor), held.DeletedVersion)
 }
 
 // stream is one ingester's response to a Select. Its first series has already been received, so
@@ -176,7 +180,9 @@ func (s *session) Select(
 }
 
 // start opens a series stream to each ingester in a quorum of zones, and merges the streams.
-func (s *session) start(ctx context.Context, hints *storage.SelectHints, matchers []*labels.Matcher) (*selection, error) {
+func (s *session) start(
+	ctx context.Context, hints *storage.SelectHints, matchers []*labels.Matcher,
+) (*selection, error) {
 	sel := &selection{f: s.f, ctx: ctx}
 	got, err := gatherInSession(ctx, s, request[*stream]{
 		op: "select", drop: func(st *stream) { st.Close() },

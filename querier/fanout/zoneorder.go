@@ -58,8 +58,10 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 		switch {
 		case z.CompleteFrom > mint && (!tailLoss || z.TailLossFrom > mint):
 			c.tailLoss = c.tailLoss || z.TailLossFrom <= mint
-			c.missing = append(c.missing, missing{z.Name, "a disk may have lost samples before " + formatTime(z.CompleteFrom) +
-				", and the bucket may not have all of them"})
+			c.missing = append(c.missing, missing{
+				z.Name, "a disk may have lost samples before " + formatTime(z.CompleteFrom) +
+					", and the bucket may not have all of them",
+			})
 		case slices.Contains(preferred, z.Name):
 			c.zones = append(c.zones, z)
 		default:
@@ -83,7 +85,9 @@ func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred [
 			penalties[z.Name] += f.penalty(r, m)
 		}
 	}
-	slices.SortStableFunc(c.zones, func(a, b ring.Zone) int { return cmp.Compare(penalties[a.Name], penalties[b.Name]) })
+	slices.SortStableFunc(c.zones, func(a, b ring.Zone) int {
+		return cmp.Compare(penalties[a.Name], penalties[b.Name])
+	})
 	return c
 }
 
@@ -98,7 +102,9 @@ func tailLossWarnings(r *ring.Ring, zones []string, mint int64) (all annotations
 		}
 	}
 	if len(names) > 0 {
-		all.Add(fmt.Errorf("samples written shortly before %s may be missing: an ingester in zone %s stopped before it synced them to disk, and too few other zones are available", formatTime(before), strings.Join(names, " and ")))
+		all.Add(fmt.Errorf("samples written shortly before %s may be missing: an ingester in zone %s stopped before "+
+			"it synced them to disk, and too few other zones are available", formatTime(before), strings.Join(names,
+			" and ")))
 	}
 	return all
 }

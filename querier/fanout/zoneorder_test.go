@@ -25,7 +25,11 @@ func TestZoneWithRecentlyForgottenIngesterIsQueriedLast(t *testing.T) {
 		}
 		for _, zone := range []string{"a", "b", "c"} {
 			entries = append(entries, ring.MemberEntry(ring.Member{
-				ID: zone + "-0", Zone: zone, Roles: []ring.Role{ring.RoleIngester}, State: ring.Active, Seen: now.UnixMilli(),
+				ID:    zone + "-0",
+				Zone:  zone,
+				Roles: []ring.Role{ring.RoleIngester},
+				State: ring.Active,
+				Seen:  now.UnixMilli(),
 			}))
 		}
 		for _, z := range f.orderZones(ring.New(ring.Config{}, entries, now), 0, false, nil, 2).zones {

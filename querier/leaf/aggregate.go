@@ -43,8 +43,14 @@ func newAggregation(l *Leaf, source Source) *aggregation {
 	names := slices.Clone(l.aggregate.Grouping)
 	slices.Sort(names)
 	return &aggregation{
-		op: l.aggregate.Op, operand: l.aggregate.Expr, without: l.aggregate.Without, grouping: names, steps: l.grid.steps(), source: source,
-		byHash: map[uint64]*group{}, builder: labels.NewBuilder(labels.EmptyLabels()),
+		op:       l.aggregate.Op,
+		operand:  l.aggregate.Expr,
+		without:  l.aggregate.Without,
+		grouping: names,
+		steps:    l.grid.steps(),
+		source:   source,
+		byHash:   map[uint64]*group{},
+		builder:  labels.NewBuilder(labels.EmptyLabels()),
 	}
 }
 

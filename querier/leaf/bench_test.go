@@ -20,11 +20,14 @@ func dashboardDB(b *testing.B) db {
 	stored := openDB(b)
 	var all []labels.Labels
 	for i := range 2400 {
-		more := []string{"pod", fmt.Sprint("pod-", i/4), "ns", fmt.Sprint("ns-", i%20), "zone", "eu-1", "cluster", "main"}
+		more := []string{
+			"pod", fmt.Sprint("pod-", i/4), "ns", fmt.Sprint("ns-", i%20), "zone", "eu-1", "cluster", "main",
+		}
 		all = append(all,
 			labels.FromStrings(append(more, labels.MetricName, "requests_total", "code", fmt.Sprint(200+i%4*100))...),
 			labels.FromStrings(append(more, labels.MetricName, "memory_bytes", "container", fmt.Sprint(i%4))...),
-			labels.FromStrings(labels.MetricName, "seconds_bucket", "job", fmt.Sprint("job-", i/12%10), "pod", fmt.Sprint("pod-", i/12),
+			labels.FromStrings(labels.MetricName, "seconds_bucket", "job", fmt.Sprint("job-", i/12%10),
+				"pod", fmt.Sprint("pod-", i/12),
 				"le", []string{"0.01", "0.05", "0.1", "0.2", "0.5", "1", "2", "5", "10", "20", "50", "+Inf"}[i%12]))
 	}
 	refs := make([]storage.SeriesRef, len(all))
@@ -73,12 +76,26 @@ func BenchmarkLeaves(b *testing.B) {
 	}{
 		{"rate", testQuery{`sum by (ns) (rate(requests_total[5m]))`, start, end, minute, true}},
 		{"rate 1h", testQuery{`sum by (ns) (rate(requests_total[1h]))`, start, end, minute, true}},
-		{"errors", testQuery{`sum(rate(requests_total{code=~"5.."}[5m])) / sum(rate(requests_total[5m])) * 100`, start, end, minute, true}},
-		{"share", testQuery{`sum by (ns) (rate(requests_total[5m])) / ignoring(ns) group_left() sum(rate(requests_total[5m]))`, start, end, minute, true}},
+		{
+			"errors", testQuery{
+				`sum(rate(requests_total{code=~"5.."}[5m])) / sum(rate(requests_total[5m])) * 100`, start,
+				end, minute, true,
+			},
+		},
+		{
+			"share", testQuery{
+				`sum by (ns) (rate(requests_total[5m])) / ignoring(ns) group_left() sum(rate(requests_total[5m]))`,
+				start, end, minute, true,
+			},
+		},
 		{"above", testQuery{`sum by (ns) (rate(requests_total[5m]) > 0.5)`, start, end, minute, true}},
 		{"per minute", testQuery{`rate(requests_total{ns="ns-1"}[5m]) * 60`, start, end, minute, true}},
 		{"topk", testQuery{`topk(5, sum by (pod) (rate(requests_total[5m])))`, start, end, minute, true}},
-		{"quantile", testQuery{`histogram_quantile(0.99, sum by (le, job) (rate(seconds_bucket[5m])))`, start, end, minute, true}},
+		{
+			"quantile", testQuery{
+				`histogram_quantile(0.99, sum by (le, job) (rate(seconds_bucket[5m])))`, start, end, minute, true,
+			},
+		},
 		{"gauge", testQuery{`sum by (ns) (memory_bytes) / 1024 / 1024`, start, end, minute, true}},
 		{"gauges", testQuery{`memory_bytes / 1024`, start, end, minute, true}},
 		{"plain", testQuery{`memory_bytes`, start, end, minute, true}},

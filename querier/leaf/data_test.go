@@ -75,11 +75,16 @@ func randomDB(t testing.TB, r *rand.Rand) *tsdb.DB {
 	var all []*scraped
 	for shape := range shapes {
 		for i := range 3 + r.IntN(12) {
-			lset := []string{labels.MetricName, shapes[shape].name, "pod", fmt.Sprint(i), "ns", fmt.Sprint(i % 3), "code", fmt.Sprint(200 + i%4*100)}
+			lset := []string{
+				labels.MetricName, shapes[shape].name, "pod", fmt.Sprint(i), "ns", fmt.Sprint(i % 3), "code",
+				fmt.Sprint(200 + i%4*100),
+			}
 			if r.IntN(3) == 0 {
 				lset = append(lset[:4], "Zone", "z", "zone", fmt.Sprint(i%2))
 			}
-			all = append(all, &scraped{labels: labels.FromStrings(lset...), shape: shape, value: float64(r.IntN(1e6)), phase: r.Int64N(scrape)})
+			all = append(all, &scraped{
+				labels: labels.FromStrings(lset...), shape: shape, value: float64(r.IntN(1e6)), phase: r.Int64N(scrape),
+			})
 		}
 	}
 	r.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })

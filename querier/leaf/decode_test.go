@@ -93,7 +93,9 @@ func TestDecodeDeltaOfDeltaBoundaries(t *testing.T) {
 
 func TestDecoderRejectsOtherEncodings(t *testing.T) {
 	var d decoder
-	for _, c := range []chunkenc.Chunk{chunkenc.NewHistogramChunk(), chunkenc.NewFloatHistogramChunk(), chunkenc.NewXOR2Chunk()} {
+	for _, c := range []chunkenc.Chunk{
+		chunkenc.NewHistogramChunk(), chunkenc.NewFloatHistogramChunk(), chunkenc.NewXOR2Chunk(),
+	} {
 		_, err := d.append(nil, c)
 		require.ErrorIs(t, err, errNotFloats)
 	}

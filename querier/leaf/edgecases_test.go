@@ -18,7 +18,8 @@ func plainDB(t *testing.T, samples int) db {
 	app := stored.AppenderV2(t.Context())
 	for i := range int64(samples) {
 		for n := range 3 {
-			_, err := app.Append(0, labels.FromStrings(labels.MetricName, "x", "n", fmt.Sprint(n)), 0, begin+1000*i, float64(i), nil, nil, storage.AOptions{})
+			_, err := app.Append(0, labels.FromStrings(labels.MetricName, "x", "n", fmt.Sprint(n)), 0, begin+1000*i,
+				float64(i), nil, nil, storage.AOptions{})
 			require.NoError(t, err)
 		}
 	}

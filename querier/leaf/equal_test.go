@@ -31,9 +31,16 @@ const lookback = 5 * time.Minute
 
 func newPrometheusEngine() *promql.Engine {
 	return promql.NewEngine(promql.EngineOpts{
-		Logger: promslog.NewNopLogger(), MaxSamples: 50_000_000, Timeout: time.Minute, LookbackDelta: lookback,
-		NoStepSubqueryIntervalFn: func(int64) int64 { return minute }, EnableAtModifier: true, EnableNegativeOffset: true,
-		Parser: parser.NewParser(parser.Options{ExperimentalDurationExpr: true, EnableExperimentalFunctions: true}),
+		Logger:                   promslog.NewNopLogger(),
+		MaxSamples:               50_000_000,
+		Timeout:                  time.Minute,
+		LookbackDelta:            lookback,
+		NoStepSubqueryIntervalFn: func(int64) int64 { return minute },
+		EnableAtModifier:         true,
+		EnableNegativeOffset:     true,
+		Parser: parser.NewParser(parser.Options{
+			ExperimentalDurationExpr: true, EnableExperimentalFunctions: true,
+		}),
 	})
 }
 
@@ -48,7 +55,8 @@ func (q testQuery) prepare(e promql.QueryEngine, from storage.Queryable) (promql
 	if q.step == 0 {
 		return e.NewInstantQuery(context.Background(), from, nil, q.text, instant(q.start))
 	}
-	return e.NewRangeQuery(context.Background(), from, nil, q.text, instant(q.start), instant(q.end), time.Duration(q.step)*time.Millisecond)
+	return e.NewRangeQuery(context.Background(), from, nil, q.text, instant(q.start), instant(q.end),
+		time.Duration(q.step)*time.Millisecond)
 }
 
 // run executes the query with Prometheus' engine alone, and returns the result as bit-exact text.
@@ -116,7 +124,8 @@ func (q testQuery) format(r *promql.Result) string {
 		}
 		for _, p := range histograms {
 			h := *p.H
-			h.Sum, h.Count, h.ZeroCount = math.Float64frombits(number(h.Sum)), math.Float64frombits(number(h.Count)), math.Float64frombits(number(h.ZeroCount))
+			h.Sum, h.Count, h.ZeroCount = math.Float64frombits(number(h.Sum)), math.Float64frombits(number(h.Count)),
+				math.Float64frombits(number(h.ZeroCount))
 			fmt.Fprintf(&b, " %d:%x", p.T, h)
 		}
 		lines = append(lines, b.String())
@@ -185,7 +194,9 @@ func (q *plannedQuerier) Close() (err error) {
 	return err
 }
 
-func (q *plannedQuerier) Select(ctx context.Context, sorted bool, hints *storage.SelectHints, ms ...*labels.Matcher) storage.SeriesSet {
+func (q *plannedQuerier) Select(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, ms ...*labels.Matcher,
+) storage.SeriesSet {
 	l := q.plan.Leaf(ms)
 	var err error
 	switch {
@@ -211,9 +222,15 @@ func (q *plannedQuerier) Select(ctx context.Context, sorted bool, hints *storage
 func sourceOf(ctx context.Context, q storage.ChunkQuerier, hold func(labels.Labels, int64) error) Source {
 	acquireCPU := func(context.Context) (func(), error) { return func() {}, nil }
 	spend := func(int64) error { return nil }
-	return Source{Hold: hold, Spend: spend, AcquireCPU: acquireCPU, Select: func(mint, maxt int64, ms []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
-		return q.Select(ctx, false, &storage.SelectHints{Start: mint, End: maxt, DisableTrimming: true}, ms...), math.MinInt64
-	}}
+	return Source{
+		Hold:       hold,
+		Spend:      spend,
+		AcquireCPU: acquireCPU,
+		Select: func(mint, maxt int64, ms []*labels.Matcher) (storage.ChunkSeriesSet, int64) {
+			return q.Select(ctx, false, &storage.SelectHints{Start: mint, End: maxt, DisableTrimming: true},
+				ms...), math.MinInt64
+		},
+	}
 }
 
 // TestResponsesMatchPrometheus checks that random queries return the same results with leaf evaluation
@@ -298,5 +315,6 @@ type replicatedSet struct{ storage.ChunkSeriesSet }
 
 func (s replicatedSet) At() storage.ChunkSeries {
 	one := s.ChunkSeriesSet.At()
-	return samplemerge.ChunkSeries(one, storage.NewSeriesToChunkEncoder(samplemerge.Samples(one, begin+50*minute, math.MaxInt64)))
+	return samplemerge.ChunkSeries(one,
+		storage.NewSeriesToChunkEncoder(samplemerge.Samples(one, begin+50*minute, math.MaxInt64)))
 }

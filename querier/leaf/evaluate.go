@@ -232,7 +232,8 @@ func (e *evaluation) collect() error {
 		return b.err
 	}
 	if len(b.annotations) > 0 && len(e.results) > 1 {
-		return fallbackError{reason: "warnings"} // each leaf would need the annotations with its own position in the query
+		// Each leaf would need the annotations with its own position in the query.
+		return fallbackError{reason: "warnings"}
 	}
 
 	for i, lset := range b.labels {
@@ -260,7 +261,14 @@ func (e *evaluation) collect() error {
 	clear(b.labels)
 	clear(b.runs)
 	clear(b.histograms)
-	*b = batch{labels: b.labels[:0], runs: b.runs[:0], ends: b.ends[:0], rows: b.rows, values: b.values, histograms: b.histograms}
+	*b = batch{
+		labels:     b.labels[:0],
+		runs:       b.runs[:0],
+		ends:       b.ends[:0],
+		rows:       b.rows,
+		values:     b.values,
+		histograms: b.histograms,
+	}
 	e.free = append(e.free, b)
 	return nil
 }

@@ -87,7 +87,9 @@ func chunkOf(t *testing.T, from int64, scrapes int, h *histogram.Histogram) chun
 	return chunks.Meta{MinTime: from, MaxTime: to, Chunk: c}
 }
 
-var oneBucket = &histogram.Histogram{Count: 1, PositiveSpans: []histogram.Span{{Length: 1}}, PositiveBuckets: []int64{1}}
+var oneBucket = &histogram.Histogram{
+	Count: 1, PositiveSpans: []histogram.Span{{Length: 1}}, PositiveBuckets: []int64{1},
+}
 
 // Each running batch may create one histogram per step before the query's memory limit covers it.
 // The number of concurrent batches must therefore be limited even on many cores.
@@ -122,7 +124,9 @@ func TestLongWindowsFallBackToEngine(t *testing.T) {
 		}
 		for divisor, wantFallback := range map[int64]bool{1: true, 2: false} {
 			set := set
-			leaf := onlyLeaf(t, testQuery{text: fmt.Sprintf("count_over_time(x[%dms])", (end-begin)/divisor), start: end, end: end})
+			leaf := onlyLeaf(t, testQuery{
+				text: fmt.Sprintf("count_over_time(x[%dms])", (end-begin)/divisor), start: end, end: end,
+			})
 			err := set.evaluate(t.Context(), leaf, func() {})
 			reason, _ := FallbackReason(err)
 			require.Equal(t, wantFallback, reason == "long window", "%d: %v", divisor, err)
@@ -156,7 +160,9 @@ func TestLongSeriesAreNotBufferedAllAtOnce(t *testing.T) {
 // While all evaluators are busy, the goroutine that lists series waits. That time must not count as
 // work.
 func TestWaitingForEvaluatorsIsNotCountedAsWork(t *testing.T) {
-	set := &sameSet{count: 40 * runtime.GOMAXPROCS(0) * batchSeries / 8, chunks: []chunks.Meta{chunkOf(t, begin, 10, nil)}}
+	set := &sameSet{
+		count: 40 * runtime.GOMAXPROCS(0) * batchSeries / 8, chunks: []chunks.Meta{chunkOf(t, begin, 10, nil)},
+	}
 	leaf := onlyLeaf(t, testQuery{text: "sum(x)", start: begin, end: begin})
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cost := readcost.New(t.Context())

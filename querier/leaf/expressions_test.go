@@ -30,18 +30,21 @@ func (a exprGenerator) selector() string {
 
 // timeModifier returns a random offset or @ modifier for a selector or subquery. It is often empty.
 func (a exprGenerator) timeModifier() string {
-	return a.pick("", "", "", "", "", "", " offset 7m", " offset -3m", " @ end()", " @ start()", " @ 1700003600", " offset 1m @ 1700007200")
+	return a.pick("", "", "", "", "", "", " offset 7m", " offset -3m", " @ end()", " @ start()", " @ 1700003600",
+		" offset 1m @ 1700007200")
 }
 
 func (a exprGenerator) leaf() string {
 	if a.r.IntN(3) == 0 {
 		return a.selector() + a.timeModifier()
 	}
-	samples := a.selector() + a.pick("[1m]", "[2m]", "[5m]", "[5m]", "[7m13s]", "[1h]", "[15s]", "[30s]") + a.timeModifier()
-	switch f := a.pick("rate", "rate", "rate", "rate", "increase", "delta", "irate", "idelta", "sum_over_time", "avg_over_time",
-		"min_over_time", "max_over_time", "count_over_time", "last_over_time", "first_over_time", "present_over_time", "stddev_over_time",
-		"stdvar_over_time", "changes", "resets", "deriv", "quantile_over_time", "predict_linear", "absent_over_time", "mad_over_time",
-		"double_exponential_smoothing", "ts_of_max_over_time"); f {
+	samples := a.selector() + a.pick("[1m]", "[2m]", "[5m]", "[5m]", "[7m13s]", "[1h]", "[15s]",
+		"[30s]") + a.timeModifier()
+	switch f := a.pick("rate", "rate", "rate", "rate", "increase", "delta", "irate", "idelta", "sum_over_time",
+		"avg_over_time", "min_over_time", "max_over_time", "count_over_time", "last_over_time", "first_over_time",
+		"present_over_time", "stddev_over_time", "stdvar_over_time", "changes", "resets", "deriv", "quantile_over_time",
+		"predict_linear", "absent_over_time", "mad_over_time", "double_exponential_smoothing",
+		"ts_of_max_over_time"); f {
 	case "quantile_over_time":
 		return fmt.Sprintf("%s(%s, %s)", f, a.pick("0.5", "0.99", "1.5", "0"), samples)
 	case "predict_linear":
@@ -54,9 +57,10 @@ func (a exprGenerator) leaf() string {
 }
 
 func (a exprGenerator) aggregation(operand string) string {
-	by := a.pick("", "", " by (ns)", " by (ns, code)", " by (__name__)", " without (pod)", " without (pod, ns)", " by (missing)")
-	switch op := a.pick("sum", "sum", "sum", "avg", "avg", "min", "max", "count", "group", "stddev", "stdvar", "topk", "bottomk", "quantile",
-		"count_values"); op {
+	by := a.pick("", "", " by (ns)", " by (ns, code)", " by (__name__)", " without (pod)",
+		" without (pod, ns)", " by (missing)")
+	switch op := a.pick("sum", "sum", "sum", "avg", "avg", "min", "max", "count", "group", "stddev", "stdvar", "topk",
+		"bottomk", "quantile", "count_values"); op {
 	case "topk", "bottomk":
 		return fmt.Sprintf("%s%s(%d, %s)", op, by, 1+a.r.IntN(4), operand)
 	case "quantile":
@@ -70,18 +74,21 @@ func (a exprGenerator) aggregation(operand string) string {
 
 // elementwise wraps operand in a random operation that transforms each value.
 func (a exprGenerator) elementwise(operand string) string {
-	number := a.pick("2", "10", "0", "-0.1", "3", "1e300", "NaN", "Inf", "(1024 * 1024)", "-(7 % 4)", "time()", "(2 > bool 1)")
-	operator := a.pick("+", "-", "*", "*", "/", "/", "%", "^", "atan2", ">", ">", "<", "==", "!=", ">=", "<=", "> bool", "< bool", "== bool",
-		"!= bool", ">= bool", "<= bool")
+	number := a.pick("2", "10", "0", "-0.1", "3", "1e300", "NaN", "Inf", "(1024 * 1024)", "-(7 % 4)",
+		"time()", "(2 > bool 1)")
+	operator := a.pick("+", "-", "*", "*", "/", "/", "%", "^", "atan2", ">", ">", "<", "==", "!=", ">=", "<=", "> bool",
+		"< bool", "== bool", "!= bool", ">= bool", "<= bool")
 	switch a.r.IntN(6) {
 	case 0:
 		return fmt.Sprintf("(%s %s %s)", number, operator, operand)
 	case 1:
 		return "-(" + operand + ")"
 	case 2:
-		return a.pick("abs", "ceil", "floor", "exp", "ln", "log2", "log10", "sqrt", "sgn", "round", "sin", "tanh", "deg", "hour", "year") + "(" + operand + ")"
+		return a.pick("abs", "ceil", "floor", "exp", "ln", "log2", "log10", "sqrt", "sgn", "round", "sin", "tanh",
+			"deg", "hour", "year") + "(" + operand + ")"
 	case 3:
-		return fmt.Sprintf(a.pick("clamp(%s, %s, 1e9)", "clamp_min(%s, %s)", "clamp_max(%s, %s)", "round(%s, %s)"), operand, number)
+		return fmt.Sprintf(a.pick("clamp(%s, %s, 1e9)", "clamp_min(%s, %s)", "clamp_max(%s, %s)", "round(%s, %s)"),
+			operand, number)
 	default:
 		return fmt.Sprintf("(%s %s %s)", operand, operator, number)
 	}
@@ -97,26 +104,33 @@ func (a exprGenerator) vector(levels int) string {
 	case 0, 1:
 		return a.leaf()
 	case 12: // the same subexpression on both sides
-		return fmt.Sprintf("(%s %s %s)", below, a.pick("and", "/", "- ignoring()", "or", "== bool"), a.pick(below, a.elementwise(below), a.aggregation(below)))
+		return fmt.Sprintf("(%s %s %s)", below, a.pick("and", "/", "- ignoring()", "or", "== bool"),
+			a.pick(below, a.elementwise(below), a.aggregation(below)))
 	case 2: // two leaves, where one may select a subset of the other's series
-		f, op := a.pick("rate", "increase", "avg_over_time", "max_over_time"), a.pick("sum", "avg", "count", "max")+a.pick("", " by (ns)", " without (pod)")
+		f, op := a.pick("rate", "increase", "avg_over_time", "max_over_time"), a.pick("sum", "avg", "count",
+			"max")+a.pick("", " by (ns)", " without (pod)")
 		metric := a.pick("requests_total", "memory_bytes", "odd")
 		if a.native {
 			metric = a.pick(nativeMetrics...)
 		}
-		return fmt.Sprintf("(%s(%s(%s%s[5m])) %s %s(%s(%s%s[5m])))", op, f, metric, a.pick(`{ns="1"}`, `{code=~"5.."}`, `{zone=""}`),
-			a.pick("/", "-", "or"), op, f, metric, a.pick("", "", `{code!="200"}`))
+		return fmt.Sprintf("(%s(%s(%s%s[5m])) %s %s(%s(%s%s[5m])))", op, f, metric, a.pick(`{ns="1"}`, `{code=~"5.."}`,
+			`{zone=""}`), a.pick("/", "-", "or"), op, f, metric, a.pick("", "", `{code!="200"}`))
 	case 3:
-		return "(" + below + a.pick(" + ", " - ", " * ", " / ", " > ", " and ", " or ", " unless ") + a.vector(levels-1) + ")"
+		return "(" + below + a.pick(" + ", " - ", " * ", " / ", " > ", " and ", " or ",
+			" unless ") + a.vector(levels-1) + ")"
 	case 4:
 		return a.elementwise(below)
 	case 5:
 		return a.pick("timestamp", "absent", "sort", "+") + "(" + below + ")"
 	case 6:
-		return a.pick("max_over_time", "avg_over_time", "rate", "last_over_time", "sum_over_time") + "((" + below + ")" +
+		return a.pick("max_over_time", "avg_over_time", "rate", "last_over_time",
+			"sum_over_time") + "((" + below + ")" +
 			a.pick("[10m:1m]", "[30m:]", "[7m:50s]") + a.timeModifier() + ")"
 	case 7:
-		calls := []string{"histogram_quantile(0.9, ", "histogram_count(", "histogram_sum(", "histogram_avg(", "histogram_stddev(", "histogram_fraction(0, 0.5, "}
+		calls := []string{
+			"histogram_quantile(0.9, ", "histogram_count(", "histogram_sum(", "histogram_avg(", "histogram_stddev(",
+			"histogram_fraction(0, 0.5, ",
+		}
 		if a.r.IntN(3) == 0 { // one of the two functions may not need the buckets
 			return "(" + a.pick(calls...) + below + ") + " + a.pick(calls...) + below + "))"
 		}

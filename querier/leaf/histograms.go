@@ -86,12 +86,14 @@ func (a *aggregation) addHistogram(s *histogramSum, n float64, h *histogram.Floa
 
 	compensation, _, reconciled, err := s.sum.KahanAdd(h, s.compensation)
 	if s.compensation = compensation; err != nil {
-		a.warnings.Add(annotations.NewMixedExponentialCustomHistogramsWarning(lset.Get(labels.MetricName), a.operand.PositionRange()))
+		a.warnings.Add(annotations.NewMixedExponentialCustomHistogramsWarning(lset.Get(labels.MetricName),
+			a.operand.PositionRange()))
 		*s = histogramSum{incompatible: true, mixed: n > s.count}
 		return nil
 	}
 	if reconciled {
-		a.warnings.Add(annotations.NewMismatchedCustomBucketsHistogramsInfo(a.operand.PositionRange(), annotations.HistogramAgg))
+		a.warnings.Add(annotations.NewMismatchedCustomBucketsHistogramsInfo(a.operand.PositionRange(),
+			annotations.HistogramAgg))
 	}
 	if a.op == parser.AVG && s.sum.HasOverflow() {
 		return fallbackError{reason: "overflow"} // Prometheus' engine switches to an incremental mean
@@ -110,7 +112,8 @@ func (a *aggregation) finishHistogram(s *histogramSum, n float64) *histogram.Flo
 		return nil
 	}
 	if s.reset && s.noReset {
-		a.warnings.Add(annotations.NewHistogramCounterResetCollisionWarning(a.operand.PositionRange(), annotations.HistogramAgg))
+		a.warnings.Add(annotations.NewHistogramCounterResetCollisionWarning(a.operand.PositionRange(),
+			annotations.HistogramAgg))
 	}
 
 	if a.op == parser.AVG {

@@ -26,7 +26,9 @@ type observed struct {
 
 // restart resets the histogram and picks a random bucket layout.
 func (o *observed) restart(r *rand.Rand, custom bool) {
-	*o = observed{schema: int32(r.IntN(6)) - 1, threshold: []float64{0, 0.001, 0.5}[r.IntN(3)], offset: int32(r.IntN(9)) - 4}
+	*o = observed{
+		schema: int32(r.IntN(6)) - 1, threshold: []float64{0, 0.001, 0.5}[r.IntN(3)], offset: int32(r.IntN(9)) - 4,
+	}
 	o.up, o.down = make([]uint64, 3+r.IntN(8)), make([]uint64, []int{0, 0, 3}[r.IntN(3)])
 	if custom {
 		*o = observed{schema: histogram.CustomBucketsSchema, up: o.up}
@@ -56,7 +58,14 @@ func (o *observed) observe(r *rand.Rand) {
 
 // histogram returns the observations so far as an integer histogram.
 func (o *observed) histogram() *histogram.Histogram {
-	h := &histogram.Histogram{Schema: o.schema, Sum: o.sum, Count: o.zero, ZeroCount: o.zero, ZeroThreshold: o.threshold, CustomValues: o.bounds}
+	h := &histogram.Histogram{
+		Schema:        o.schema,
+		Sum:           o.sum,
+		Count:         o.zero,
+		ZeroCount:     o.zero,
+		ZeroThreshold: o.threshold,
+		CustomValues:  o.bounds,
+	}
 	side := func(counts []uint64) (spans []histogram.Span, deltas []int64) {
 		if len(counts) == 0 {
 			return nil, nil
@@ -107,7 +116,9 @@ func (s *scraped) nextHistogram(r *rand.Rand) (*histogram.Histogram, *histogram.
 func TestHistogramMemoryIsAccounted(t *testing.T) {
 	from := db{randomDB(t, rand.New(rand.NewPCG(1, 1)))}
 	for _, text := range []string{"native", "rate(native[5m])", "sum by (pod) (native)", "avg(rate(native[5m]))"} {
-		query, plan, err := testQuery{text: text, start: begin + hour, end: begin + 2*hour, step: 10_000}.plan(newPrometheusEngine(), from)
+		query, plan, err := testQuery{
+			text: text, start: begin + hour, end: begin + 2*hour, step: 10_000,
+		}.plan(newPrometheusEngine(), from)
 		require.NoError(t, err)
 		defer query.Close()
 		q, err := from.ChunkQuerier(math.MinInt64, math.MaxInt64)

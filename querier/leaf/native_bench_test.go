@@ -13,7 +13,10 @@ func nativeDB(b *testing.B) db {
 	head := openDB(b)
 	r, all := rand.New(rand.NewPCG(1, 2)), make([]scraped, 300)
 	for i := range all {
-		all[i] = scraped{labels: labels.FromStrings(labels.MetricName, "native", "ns", string(rune('a'+i%20)), "pod", string(rune('a'+i)))}
+		all[i] = scraped{
+			labels: labels.FromStrings(labels.MetricName, "native", "ns", string(rune('a'+i%20)),
+				"pod", string(rune('a'+i))),
+		}
 		for shapes[all[i].shape].name != "native" {
 			all[i].shape++
 		}
@@ -33,7 +36,8 @@ func nativeDB(b *testing.B) db {
 func BenchmarkNativeHistograms(b *testing.B) {
 	from, engine := nativeDB(b), newPrometheusEngine()
 	for _, text := range []string{
-		"sum by (ns) (rate(native[5m]))", "histogram_quantile(0.9, sum(rate(native[1h])))", "rate(native[5m])", "native", "sum(native)",
+		"sum by (ns) (rate(native[5m]))", "histogram_quantile(0.9, sum(rate(native[1h])))", "rate(native[5m])",
+		"native", "sum(native)",
 		"sum(histogram_count(increase(native[10m])))",
 	} {
 		q := testQuery{text, begin, begin + 6*hour - minute, minute, true}

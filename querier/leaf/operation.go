@@ -52,7 +52,9 @@ func splitOperations(e parser.Expr) (parser.Expr, []*operation) {
 		if !elementwiseFunctions[n.Func.Name] || len(n.Args) == 0 {
 			return n, nil
 		}
-		o = &operation{function: promql.FunctionCalls[n.Func.Name], call: n, arguments: make([]promql.Vector, len(n.Args))}
+		o = &operation{
+			function: promql.FunctionCalls[n.Func.Name], call: n, arguments: make([]promql.Vector, len(n.Args)),
+		}
 		for i, arg := range n.Args[1:] {
 			f, ok := constantValue(arg)
 			if !ok {
@@ -161,7 +163,9 @@ func (o *operation) dropsName() bool { return o.returnBool || !o.operator.IsComp
 // applyOperations applies per-value operations, such as abs or * 2, to a copy of one series'
 // values. The copy is stored in dst and returned. If the series has histograms, it returns a
 // fallbackError, because only Prometheus' engine applies operations to histograms.
-func applyOperations(dst, row []float64, histograms []*histogram.FloatHistogram, ops []*operation, g grid) ([]float64, error) {
+func applyOperations(
+	dst, row []float64, histograms []*histogram.FloatHistogram, ops []*operation, g grid,
+) ([]float64, error) {
 	if histograms != nil {
 		return nil, fallbackError{reason: "operation on histograms"}
 	}

@@ -83,7 +83,9 @@ const placeholderLabel = "__leaf__"
 // default step of subqueries, in milliseconds. If s contains no leaf, NewPlan returns nil and does
 // not modify s.
 func NewPlan(s *parser.EvalStmt, subqueryStep int64) *Plan {
-	p := planner{lookback: s.LookbackDelta.Milliseconds(), subqueryStep: subqueryStep, leaves: map[*labels.Matcher]*Leaf{}}
+	p := planner{
+		lookback: s.LookbackDelta.Milliseconds(), subqueryStep: subqueryStep, leaves: map[*labels.Matcher]*Leaf{},
+	}
 	p.walk(&s.Expr, grid{millis(s.Start), millis(s.End), max(1, s.Interval.Milliseconds())}, false)
 	if len(p.leaves) == 0 {
 		return nil

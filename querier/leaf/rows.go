@@ -32,7 +32,8 @@ func isNoValue(f float64) bool { return value.IsStaleNaN(f) }
 func isValue(f float64) bool   { return !value.IsStaleNaN(f) }
 
 func (r *Rows) add(lset labels.Labels, values []float64, histograms []*histogram.FloatHistogram) {
-	r.labels, r.values, r.histograms = append(r.labels, lset), append(r.values, values), append(r.histograms, histograms)
+	r.labels, r.values, r.histograms = append(r.labels, lset), append(r.values,
+		values), append(r.histograms, histograms)
 }
 
 // Series returns the rows as a series set for Prometheus' engine. Each series can be iterated only

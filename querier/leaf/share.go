@@ -11,7 +11,9 @@ import (
 // Both must have the same function, window and steps, and the first must have all matchers of the
 // second.
 func assignReaders(all []*Leaf) {
-	slices.SortStableFunc(all, func(a, b *Leaf) int { return len(a.selector.LabelMatchers) - len(b.selector.LabelMatchers) })
+	slices.SortStableFunc(all, func(a, b *Leaf) int {
+		return len(a.selector.LabelMatchers) - len(b.selector.LabelMatchers)
+	})
 	var readers []*Leaf
 	for _, l := range all {
 		i := slices.IndexFunc(readers, func(r *Leaf) bool {

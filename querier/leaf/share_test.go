@@ -20,7 +20,9 @@ func TestCompatibleLeavesShareOneRead(t *testing.T) {
 		`max_over_time(x[5m:1m]) / sum(x)`: 2,
 		`quantile_over_time(0.9, x[5m]) / quantile_over_time(0.5, x[5m])`: 2,
 	} {
-		query, err := testQuery{text: text, start: begin, end: begin + hour, step: minute}.prepare(newPrometheusEngine(), nil)
+		query, err := testQuery{
+			text: text, start: begin, end: begin + hour, step: minute,
+		}.prepare(newPrometheusEngine(), nil)
 		require.NoError(t, err)
 		plan := NewPlan(query.Statement().(*parser.EvalStmt), minute)
 		readers := map[*Leaf]bool{}

@@ -26,7 +26,9 @@ type kernel interface {
 func newKernel(l *Leaf) kernel {
 	switch l.call.Func.Name {
 	case "rate":
-		return &extrapolation{counter: true, rate: true, seconds: (time.Duration(l.window) * time.Millisecond).Seconds()}
+		return &extrapolation{
+			counter: true, rate: true, seconds: (time.Duration(l.window) * time.Millisecond).Seconds(),
+		}
 	case "increase":
 		return &extrapolation{counter: true}
 	case "delta":

@@ -62,7 +62,8 @@ func (d TimedAnnotation) AddTo(annos *annotations.Annotations, upTo int64, s Ste
 // engine counts the first affected step of an evaluation only half. That needs correcting if one of
 // the given annotations from other sub-ranges starts earlier.
 func (d TimedAnnotation) NeedsFirstStep(s Steps, existing []TimedAnnotation) bool {
-	return d.Mint+countedSteps*s.Step > s.End && slices.ContainsFunc(existing, func(o TimedAnnotation) bool { return o.Mint < d.Mint })
+	return d.Mint+countedSteps*s.Step > s.End && slices.ContainsFunc(existing,
+		func(o TimedAnnotation) bool { return o.Mint < d.Mint })
 }
 
 // stillValid reports whether the cached annotation can be reused for a query with the steps s. The

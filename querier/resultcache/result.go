@@ -190,12 +190,15 @@ func join(pieces []Piece) (out promql.Matrix) {
 		for i := range pieces {
 			p := &pieces[i]
 			if len(p.Matrix) > 0 && labels.Equal(p.Matrix[0].Metric, s.Metric) {
-				floats = append(floats, pointsOf(p.Steps, p.Matrix[0].Floats, func(f promql.FPoint) int64 { return f.T }))
-				histograms = append(histograms, pointsOf(p.Steps, p.Matrix[0].Histograms, func(h promql.HPoint) int64 { return h.T }))
+				floats = append(floats,
+					pointsOf(p.Steps, p.Matrix[0].Floats, func(f promql.FPoint) int64 { return f.T }))
+				histograms = append(histograms,
+					pointsOf(p.Steps, p.Matrix[0].Histograms, func(h promql.HPoint) int64 { return h.T }))
 				p.Matrix = p.Matrix[1:]
 			}
 		}
-		if s.Floats, s.Histograms = slices.Concat(floats...), slices.Concat(histograms...); len(s.Floats)+len(s.Histograms) > 0 {
+		if s.Floats, s.Histograms = slices.Concat(floats...),
+			slices.Concat(histograms...); len(s.Floats)+len(s.Histograms) > 0 {
 			out = append(out, s)
 		}
 	}
@@ -221,7 +224,8 @@ func (a *Result) bytes() int64 {
 	for _, s := range a.Matrix {
 		n += series + int(s.Metric.ByteSize()) + point*(len(s.Floats)+len(s.Histograms))
 		for _, p := range s.Histograms {
-			n += histogram + bucket*(len(p.H.PositiveBuckets)+len(p.H.NegativeBuckets)+len(p.H.PositiveSpans)+len(p.H.NegativeSpans))
+			n += histogram +
+				bucket*(len(p.H.PositiveBuckets)+len(p.H.NegativeBuckets)+len(p.H.PositiveSpans)+len(p.H.NegativeSpans))
 		}
 	}
 	for _, text := range a.Texts {

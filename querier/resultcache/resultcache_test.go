@@ -58,8 +58,8 @@ func TestChanged(t *testing.T) {
 			last = c.Maxt
 		}
 		for at1 := within.Mint; at1 <= within.Maxt; at1++ {
-			require.Equal(t, !slices.Equal(at(before, at1), at(after, at1)),
-				slices.ContainsFunc(changed, func(c Times) bool { return c.Mint <= at1 && at1 <= c.Maxt }), "%d: %v %v", at1, before, after)
+			require.Equal(t, !slices.Equal(at(before, at1), at(after, at1)), slices.ContainsFunc(changed,
+				func(c Times) bool { return c.Mint <= at1 && at1 <= c.Maxt }), "%d: %v %v", at1, before, after)
 		}
 	}
 }
@@ -90,7 +90,8 @@ func TestCachedEvaluationMatchesFullEvaluation(t *testing.T) {
 				}
 				if int(sum)%100 < noted {
 					diff := math.Exp(float64(int(sum)%1000) - 500)
-					notes.Add(annotations.NewHistogramQuantileForcedMonotonicityInfo("", posrange.PositionRange{}, at, sum/7, sum/3, diff))
+					notes.Add(annotations.NewHistogramQuantileForcedMonotonicityInfo("", posrange.PositionRange{}, at,
+						sum/7, sum/3, diff))
 				}
 				if (int(sum)+series)%3 > 0 { // otherwise the step has no value
 					out.Floats = append(out.Floats, promql.FPoint{T: at, F: sum})
@@ -137,7 +138,8 @@ func TestCachedEvaluationMatchesFullEvaluation(t *testing.T) {
 				d.AddTo(&notes, s.End, s)
 			}
 			for i, run := range runs {
-				require.True(t, s.Start <= run.Start && run.Start <= run.End && run.End <= s.End && (run.Start-s.Start)%s.Step == 0)
+				require.True(t, s.Start <= run.Start && run.Start <= run.End && run.End <= s.End &&
+					(run.Start-s.Start)%s.Step == 0)
 				require.True(t, i == 0 || runs[i-1].End < run.Start)
 				m, more := evaluate(run)
 				pieces = append(pieces, Piece{run, m})
@@ -149,7 +151,14 @@ func TestCachedEvaluationMatchesFullEvaluation(t *testing.T) {
 				computed += run.Count()
 			}
 			requested += s.Count()
-			a = &Result{Steps: s, Back: back, Ahead: ahead, Matrix: a.Join(s, pieces), TimedAnnotations: dated, Content: content()}
+			a = &Result{
+				Steps:            s,
+				Back:             back,
+				Ahead:            ahead,
+				Matrix:           a.Join(s, pieces),
+				TimedAnnotations: dated,
+				Content:          content(),
+			}
 			want, wantNotes := evaluate(s)
 			require.Equal(t, want, a.Matrix)
 			require.Equal(t, text(wantNotes), text(notes))
@@ -180,8 +189,10 @@ func TestExtractTimedAnnotationsRejectsUnknownTypes(t *testing.T) {
 	text := asText("")
 	for _, note := range []error{
 		asValue{1, 2},
-		text, &text, &asPointer{"1", "2"}, (*asPointer)(nil), &embedded{nil}, annotations.HistogramQuantileForcedMonotonicityInfo,
-		fmt.Errorf("wrapped: %w", annotations.NewHistogramQuantileForcedMonotonicityInfo("", posrange.PositionRange{}, 1, 2, 3, 4)),
+		text, &text, &asPointer{"1", "2"}, (*asPointer)(nil), &embedded{nil},
+		annotations.HistogramQuantileForcedMonotonicityInfo,
+		fmt.Errorf("wrapped: %w",
+			annotations.NewHistogramQuantileForcedMonotonicityInfo("", posrange.PositionRange{}, 1, 2, 3, 4)),
 	} {
 		_, ok := ExtractTimedAnnotations(annotations.Annotations{"note": note})
 		require.False(t, ok, "%T", note)

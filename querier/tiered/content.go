@@ -40,7 +40,8 @@ const maxIntervals = 4096
 func (q *Querier) Content() resultcache.Content {
 	from, parts := max(q.mint, q.tiers.retentionStart), []resultcache.Part(nil)
 	add := func(mint, maxt int64, id uint64) {
-		parts = append(parts, resultcache.Part{Times: resultcache.Times{Mint: max(mint, from), Maxt: min(maxt, q.maxt)}, ID: id})
+		parts = append(parts,
+			resultcache.Part{Times: resultcache.Times{Mint: max(mint, from), Maxt: min(maxt, q.maxt)}, ID: id})
 	}
 
 	for i := range q.tiers.blocks {
@@ -53,7 +54,8 @@ func (q *Querier) Content() resultcache.Content {
 
 	if m := q.tiers.manifest; m != nil {
 		for i := range m.Deletions {
-			add(m.Deletions[i].MinTime, m.Deletions[i].MaxTime, hash(m.Deletions[i].ID, uint64(m.Deletions[i].CreatedAt)))
+			add(m.Deletions[i].MinTime, m.Deletions[i].MaxTime,
+				hash(m.Deletions[i].ID, uint64(m.Deletions[i].CreatedAt)))
 		}
 	}
 

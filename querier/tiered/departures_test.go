@@ -25,7 +25,8 @@ type departureFixture struct {
 
 func newDepartureFixture(t *testing.T) *departureFixture {
 	t.Helper()
-	old, recent := querytest.Points(defaultCut-4*hour, defaultCut-2*hour, hour/4), querytest.Points(defaultCut, now.UnixMilli(), hour/4)
+	old, recent := querytest.Points(defaultCut-4*hour, defaultCut-2*hour, hour/4), querytest.Points(defaultCut,
+		now.UnixMilli(), hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), old)
 	l := &departureFixture{
 		manifests: &querytest.Manifests{
@@ -34,17 +35,22 @@ func newDepartureFixture(t *testing.T) *departureFixture {
 		},
 		held: ingesterapi.Coverage{Floor: defaultCut - hour}, all: append(old, recent...),
 	}
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: recent}, l.held, nil
-	}}
-	l.Storage = newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, l.manifests)
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: recent}, l.held, nil
+		},
+	}
+	l.Storage = newStorage(t, rec,
+		&querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, l.manifests)
 	return l
 }
 
 func TestDepartureInvalidatesManifest(t *testing.T) {
 	l := newDepartureFixture(t)
 	before := querytest.DumpPoints(t, l.all, defaultCut-time.Hour.Milliseconds(), now.UnixMilli())
-	require.Equal(t, before, selectAll(t, l.Storage, 0, now.UnixMilli()), "before the departure, the old manifest is used")
+	require.Equal(t, before, selectAll(t, l.Storage, 0, now.UnixMilli()),
+		"before the departure, the old manifest is used")
 
 	// The departed ingester had a lower floor than the remaining ingesters, so the floor does not
 	// change.
@@ -61,7 +67,8 @@ func TestDepartureIsRememberedWhileBucketIsUnavailable(t *testing.T) {
 	errUnavailable := errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
 	l.manifests.Err = errUnavailable
 	require.ErrorIs(t, selectError(t, l.Storage, 0, now.UnixMilli()), errUnavailable)
-	require.ErrorIs(t, selectError(t, l.Storage, 0, now.UnixMilli()), errUnavailable, "the next query must not use the old manifest either")
+	require.ErrorIs(t, selectError(t, l.Storage, 0, now.UnixMilli()), errUnavailable,
+		"the next query must not use the old manifest either")
 	require.NotEmpty(t, selectAll(t, l.Storage, defaultCut, now.UnixMilli()), "recent samples need no manifest")
 	l.manifests.Err = nil
 	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), selectAll(t, l.Storage, 0, now.UnixMilli()))
@@ -73,7 +80,8 @@ func TestRaisedFloorRequiresFreshManifest(t *testing.T) {
 	errUnavailable := errkind.New(errkind.Unavailable, "bucket in Hamburg: connection refused")
 	l.manifests.Err = errUnavailable
 	require.ErrorIs(t, selectError(t, l.Storage, 0, now.UnixMilli()), errUnavailable)
-	require.ErrorIs(t, selectError(t, l.Storage, 0, now.UnixMilli()), errUnavailable, "the next query must not use the old manifest either")
+	require.ErrorIs(t, selectError(t, l.Storage, 0, now.UnixMilli()), errUnavailable,
+		"the next query must not use the old manifest either")
 	l.manifests.Err = nil
 	require.Equal(t, querytest.DumpPoints(t, l.all, 0, now.UnixMilli()), selectAll(t, l.Storage, 0, now.UnixMilli()))
 }

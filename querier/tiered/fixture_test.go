@@ -59,7 +59,9 @@ func (s queryable) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) 
 
 type chunkQuerier struct{ *Querier }
 
-func (q chunkQuerier) Select(ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher) storage.ChunkSeriesSet {
+func (q chunkQuerier) Select(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
+) storage.ChunkSeriesSet {
 	return q.SelectChunks(ctx, sorted, hints, matchers...)
 }
 

@@ -47,8 +47,10 @@ const (
 // These warnings are added to queries that could not read the newest manifest, and may therefore
 // miss series deletions.
 var (
-	errManifestBehind  = errors.New("recently deleted series may be shown: could not read the newest list of deletions from the bucket")
-	errManifestUnknown = errors.New("deleted samples may be shown: could not read the list of deletions from the bucket since this process started")
+	errManifestBehind = errors.New(
+		"recently deleted series may be shown: could not read the newest list of deletions from the bucket")
+	errManifestUnknown = errors.New(
+		"deleted samples may be shown: could not read the list of deletions from the bucket since this process started")
 )
 
 // manifestTracker keeps the manifests of queried tenants up to date. It refreshes a manifest when a
@@ -256,7 +258,8 @@ func (v *manifestTracker) behindWarning(tenantID string) error {
 // failing reports whether a refresh has failed within refreshBackoff, or has been running for
 // longer than refreshWait.
 func (k manifestState) failing(now time.Time) bool {
-	return !k.failed.IsZero() && now.Sub(k.failed) <= refreshBackoff || !k.refreshStart.IsZero() && now.Sub(k.refreshStart) > refreshWait
+	return !k.failed.IsZero() && now.Sub(k.failed) <= refreshBackoff ||
+		!k.refreshStart.IsZero() && now.Sub(k.refreshStart) > refreshWait
 }
 
 // refresh reads the tenant's newest manifest from the bucket and records the outcome.
@@ -299,7 +302,9 @@ func (v *manifestTracker) checkUnlisted(ctx context.Context, tenantID string) er
 	case err != nil:
 		return err
 	case id != ulid.ULID{}:
-		return errkind.New(errkind.Unavailable, "no manifest exists, but block %s is in the bucket; wait until the tenant's blocks are reconciled with the manifest (manifest.reconcile_interval)", id)
+		return errkind.New(errkind.Unavailable,
+			"no manifest exists, but block %s is in the bucket; wait until the tenant's blocks are reconciled with "+
+				"the manifest (manifest.reconcile_interval)", id)
 	}
 	v.update(tenantID, func(k *manifestState) { k.seenEmpty = now })
 	return nil

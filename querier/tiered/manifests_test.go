@@ -272,7 +272,9 @@ func (b *slowBucket) List(ctx context.Context, prefix string, recursive bool, fn
 // in a second process. The second process either receives announcements or shares only the bucket.
 func TestBlockIsVisibleToAnotherProcessWithinSeconds(t *testing.T) {
 	for _, polled := range []bool{true, false} {
-		for announced, maxDelay := range map[bool]time.Duration{true: 2 * time.Second, false: freshnessPeriod + 2*time.Second} {
+		for announced, maxDelay := range map[bool]time.Duration{
+			true: 2 * time.Second, false: freshnessPeriod + 2*time.Second,
+		} {
 			t.Run(fmt.Sprintf("polled %t announced %t", polled, announced), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) { testBlockVisibility(t, polled, announced, maxDelay) })
 			})
@@ -312,7 +314,8 @@ func testBlockVisibility(t *testing.T, polled, announced bool, maxDelay time.Dur
 		}
 		id := querytest.BlockID(uint64(i + 1))
 		uploaded := time.Now()
-		_, err := writer.Add(t.Context(), tenantID, manifest.Block{ULID: id, MinTime: old, MaxTime: old + hour, Level: 1})
+		_, err := writer.Add(t.Context(), tenantID,
+			manifest.Block{ULID: id, MinTime: old, MaxTime: old + hour, Level: 1})
 		require.NoError(t, err)
 		if r.IntN(4) == 0 {
 			time.Sleep(time.Duration(r.IntN(4000)) * time.Millisecond)
@@ -359,20 +362,27 @@ func (s *recordingStore) has(id ulid.ULID) bool {
 // must apply the known deletions without a bucket request.
 func TestRecentQueriesApplyDeletions(t *testing.T) {
 	recent := querytest.Points(defaultCut, now.UnixMilli(), hour/4)
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{}, nil
+		},
+	}
 	manifests := &querytest.Manifests{Latest: &manifest.Manifest{Version: 1}}
 	q := newStorage(t, rec, &querytest.Store{TB: t}, manifests)
-	require.Equal(t, querytest.DumpPoints(t, recent, defaultCut, now.UnixMilli()), selectAll(t, q, defaultCut, now.UnixMilli()))
+	require.Equal(t, querytest.DumpPoints(t, recent, defaultCut, now.UnixMilli()),
+		selectAll(t, q, defaultCut, now.UnixMilli()))
 	require.Equal(t, []string{tenantID}, q.manifests.due())
 	_, err := manifests.Delete(t.Context(), tenantID, manifest.Deletion{
 		Selectors: []string{`m{i="1"}`}, MaxTime: now.UnixMilli() - 3*hour, CreatedAt: now.UnixMilli(),
 	})
 	require.NoError(t, err)
-	shown := slices.DeleteFunc(slices.Clone(recent), func(p querytest.Point) bool { return p.Series == 1 && p.Time <= now.UnixMilli()-3*hour })
+	shown := slices.DeleteFunc(slices.Clone(recent), func(p querytest.Point) bool {
+		return p.Series == 1 && p.Time <= now.UnixMilli()-3*hour
+	})
 	require.Less(t, len(shown), len(recent))
-	require.Equal(t, querytest.DumpPoints(t, shown, defaultCut, now.UnixMilli()), selectAll(t, q, defaultCut, now.UnixMilli()))
+	require.Equal(t, querytest.DumpPoints(t, shown, defaultCut, now.UnixMilli()),
+		selectAll(t, q, defaultCut, now.UnixMilli()))
 	require.Zero(t, manifests.Calls)
 
 	// A deletion with an invalid selector must fail the query instead of being ignored.

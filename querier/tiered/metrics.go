@@ -16,10 +16,21 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		return f.NewCounter(prometheus.CounterOpts{Name: "duramen_querier_" + name + "_total", Help: help})
 	}
 	return &metrics{
-		replans:                 counter("replans", "Total number of times that a query was planned again because an ingester had deleted local blocks that the querier's version of the manifest did not list yet. A high rate means that manifests are refreshed late."),
-		lost:                    counter("lost_range_warnings", "Total number of queries that were given a warning because their time range overlaps samples that are known to be lost."),
-		manifestRefreshes:       counter("manifest_refreshes", "Total number of manifest refreshes from the bucket, by polling or by a query. The rate grows with the number of queried tenants."),
-		manifestRefreshFailures: counter("manifest_refresh_failures", "Total number of failed manifest refreshes. After a failure, queries use the manifest in memory for up to 30 minutes and do not see blocks that other processes add."),
-		manifestStale:           counter("manifest_too_old", "Total number of queries rejected because the manifest could not be refreshed for 30 minutes. Samples in the bucket cannot be queried until the bucket is reachable again."),
+		replans: counter("replans",
+			"Total number of times that a query was planned again because an ingester had deleted local blocks that "+
+				"the querier's version of the manifest did not list yet. A high rate means that manifests are "+
+				"refreshed late."),
+		lost: counter("lost_range_warnings",
+			"Total number of queries that were given a warning because their time range overlaps samples that are "+
+				"known to be lost."),
+		manifestRefreshes: counter("manifest_refreshes",
+			"Total number of manifest refreshes from the bucket, by polling or by a query. The rate grows with the "+
+				"number of queried tenants."),
+		manifestRefreshFailures: counter("manifest_refresh_failures",
+			"Total number of failed manifest refreshes. After a failure, queries use the manifest in memory for up "+
+				"to 30 minutes and do not see blocks that other processes add."),
+		manifestStale: counter("manifest_too_old",
+			"Total number of queries rejected because the manifest could not be refreshed for 30 minutes. Samples in "+
+				"the bucket cannot be queried until the bucket is reachable again."),
 	}
 }

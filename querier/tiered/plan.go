@@ -125,7 +125,10 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 		if err := out.recent.Close(); err != nil {
 			return out, fmt.Errorf("close ingester querier for tenant %s: %w", tenantID, err)
 		}
-		return out, errkind.New(errkind.Unavailable, "query tenant %s: ingesters deleted blocks that the manifest does not list yet (ingesters hold all samples only from timestamp %d, deleted up to manifest version %d); %w", tenantID, coverage.Floor, coverage.DeletedVersion, errOutdatedPlan)
+		return out, errkind.New(errkind.Unavailable,
+			"query tenant %s: ingesters deleted blocks that the manifest does not list yet (ingesters hold all "+
+				"samples only from timestamp %d, deleted up to manifest version %d); %w", tenantID, coverage.Floor,
+			coverage.DeletedVersion, errOutdatedPlan)
 	}
 
 	if len(out.blocks) > 0 {
@@ -160,7 +163,9 @@ func (q *Querier) openRecent(
 // timestamp cut onward. A query that starts earlier needs a manifest that was refreshed after the
 // logical time passed as since. Other queries need no manifest, so they work while the bucket is
 // unavailable. In both cases, known series deletions and warnings about lost samples apply.
-func (s *Storage) plan(ctx context.Context, tenantID string, cut, mint, maxt int64, since sequence) (p plan, err error) {
+func (s *Storage) plan(
+	ctx context.Context, tenantID string, cut, mint, maxt int64, since sequence,
+) (p plan, err error) {
 	var (
 		m       *manifest.Manifest
 		warning error
@@ -234,7 +239,9 @@ func (s *Storage) RetentionStart(tenantID string) int64 {
 // checkLength returns an error if a selector's time range exceeds the tenant's maximum query
 // length. It adds lookback to the limit, because PromQL extends every selector by that much. mint
 // and maxt are the range of the querier in milliseconds. hints may be nil, or narrow the range.
-func checkLength(limits Limits, tenantID string, lookback time.Duration, mint, maxt int64, hints *storage.SelectHints) error {
+func checkLength(
+	limits Limits, tenantID string, lookback time.Duration, mint, maxt int64, hints *storage.SelectHints,
+) error {
 	limit := limits.MaxQueryLength(tenantID)
 	if limit == 0 || ListsSeries(hints) {
 		return nil

@@ -40,19 +40,26 @@ func selectError(t *testing.T, q *Storage, mint, maxt int64) error {
 }
 
 func TestBlockDeletedAfterPlanningCausesReplan(t *testing.T) {
-	old, recent := querytest.Points(defaultCut-4*hour, defaultCut-2*hour, hour/4), querytest.Points(defaultCut-2*hour, now.UnixMilli(), hour/4)
+	old, recent := querytest.Points(defaultCut-4*hour, defaultCut-2*hour, hour/4), querytest.Points(defaultCut-2*hour,
+		now.UnixMilli(), hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), old)
 	manifests := &querytest.Manifests{
 		Latest: &manifest.Manifest{Version: 1},
 		Fresh:  &manifest.Manifest{Version: 2, Blocks: []manifest.Block{b}},
 	}
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: defaultCut - 2*hour, DeletedVersion: 2}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: recent},
+				ingesterapi.Coverage{Floor: defaultCut - 2*hour, DeletedVersion: 2}, nil
+		},
+	}
 	q := newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}}, manifests)
 
-	require.Equal(t, querytest.DumpPoints(t, append(old, recent...), 0, now.UnixMilli()), selectAll(t, q, 0, now.UnixMilli()))
-	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 1, Cut: defaultCut}, {Version: 2, Cut: defaultCut}}, rec.Views)
+	require.Equal(t, querytest.DumpPoints(t, append(old, recent...), 0, now.UnixMilli()),
+		selectAll(t, q, 0, now.UnixMilli()))
+	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 1, Cut: defaultCut}, {Version: 2, Cut: defaultCut}},
+		rec.Views)
 	for _, o := range rec.Opened {
 		require.Equal(t, 1, o.Closed, "each opened querier is closed once")
 	}
@@ -63,35 +70,47 @@ func TestFloorAboveTheCutRaisesTheCut(t *testing.T) {
 	old, recent := querytest.Points(defaultCut-4*hour, floor, hour/4), querytest.Points(floor, now.UnixMilli(), hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), old)
 	m := &manifest.Manifest{Version: 7, Blocks: []manifest.Block{b}}
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: floor, DeletedVersion: 7}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: floor, DeletedVersion: 7}, nil
+		},
+	}
 	q := newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}},
 		&querytest.Manifests{Latest: m, Fresh: m})
 	for range 2 {
-		require.Equal(t, querytest.DumpPoints(t, append(old, recent...), 0, now.UnixMilli()), selectAll(t, q, 0, now.UnixMilli()))
+		require.Equal(t, querytest.DumpPoints(t, append(old, recent...), 0, now.UnixMilli()),
+			selectAll(t, q, 0, now.UnixMilli()))
 	}
-	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 7, Cut: defaultCut}, {Version: 7, Cut: floor}, {Version: 7, Cut: floor}},
-		rec.Views, "the second query knows the floor")
+	require.Equal(t, []ingesterapi.PinnedManifest{
+		{Version: 7, Cut: defaultCut}, {Version: 7, Cut: floor}, {Version: 7, Cut: floor},
+	}, rec.Views, "the second query knows the floor")
 
 	// A range that starts between the default cut and the floor must also read from the store.
 	mint := defaultCut + hour
 	q = newStorage(t, rec, &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: old}},
 		&querytest.Manifests{Latest: m, Fresh: m})
-	require.Equal(t, querytest.DumpPoints(t, append(old, recent...), mint, now.UnixMilli()), selectAll(t, q, mint, now.UnixMilli()))
+	require.Equal(t, querytest.DumpPoints(t, append(old, recent...), mint, now.UnixMilli()),
+		selectAll(t, q, mint, now.UnixMilli()))
 }
 
 func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 	recent := querytest.Points(defaultCut-hour, now.UnixMilli(), hour/4)
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: recent}, ingesterapi.Coverage{Floor: defaultCut - hour, DeletedVersion: 99}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: recent},
+				ingesterapi.Coverage{Floor: defaultCut - hour, DeletedVersion: 99}, nil
+		},
+	}
 	manifests := &querytest.Manifests{Err: errors.New("bucket: connection refused")}
 	q := newStorage(t, rec, &querytest.Store{TB: t}, manifests)
-	require.Equal(t, querytest.DumpPoints(t, recent, defaultCut, now.UnixMilli()), selectAll(t, q, defaultCut, now.UnixMilli()))
+	require.Equal(t, querytest.DumpPoints(t, recent, defaultCut, now.UnixMilli()),
+		selectAll(t, q, defaultCut, now.UnixMilli()))
 	require.Equal(t, []ingesterapi.PinnedManifest{{Version: 0, Cut: defaultCut}}, rec.Views)
 	require.Equal(t, 1, manifests.Calls, "one refresh is attempted for deletions")
-	require.Equal(t, querytest.DumpPoints(t, recent, defaultCut, now.UnixMilli()), selectAll(t, q, defaultCut, now.UnixMilli()))
+	require.Equal(t, querytest.DumpPoints(t, recent, defaultCut, now.UnixMilli()),
+		selectAll(t, q, defaultCut, now.UnixMilli()))
 	require.Equal(t, 1, manifests.Calls)
 
 	err := selectError(t, q, defaultCut-1, now.UnixMilli())
@@ -104,9 +123,13 @@ func TestRangeAboveTheCutNeedsNoManifest(t *testing.T) {
 }
 
 func TestPlanningFailsAfterMaxAttempts(t *testing.T) {
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: querytest.Points(defaultCut, now.UnixMilli(), hour)}, ingesterapi.Coverage{DeletedVersion: 5}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return &querytest.ListQuerier{Points: querytest.Points(defaultCut, now.UnixMilli(), hour)},
+				ingesterapi.Coverage{DeletedVersion: 5}, nil
+		},
+	}
 	m := &manifest.Manifest{Version: 4}
 	q := newStorage(t, rec, &querytest.Store{TB: t}, &querytest.Manifests{Latest: m, Fresh: m})
 	err := selectError(t, q, 0, now.UnixMilli())
@@ -121,9 +144,13 @@ func TestStoreIsReadOnlyBeforeCut(t *testing.T) {
 	block := querytest.Points(defaultCut-hour, defaultCut+hour, hour/4)
 	b := querytest.BlockOf(querytest.BlockID(1), block)
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}}
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return &querytest.ListQuerier{Points: block}, ingesterapi.Coverage{}, nil // Both tiers hold the same samples.
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			// Both tiers hold the same samples.
+			return &querytest.ListQuerier{Points: block}, ingesterapi.Coverage{}, nil
+		},
+	}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: block}}
 	q := newStorage(t, rec, store, &querytest.Manifests{Latest: m})
 	require.Equal(t, querytest.DumpPoints(t, block, 0, now.UnixMilli()), selectAll(t, q, 0, now.UnixMilli()))
@@ -210,7 +237,9 @@ func (l *blockLifecycle) Refresh(context.Context, string) (*manifest.Manifest, e
 
 // recent returns only the samples that the Recent contract requires: samples at or after view.Cut,
 // and samples that view.Version does not list.
-func (l *blockLifecycle) recent(view ingesterapi.PinnedManifest, _, _ int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+func (l *blockLifecycle) recent(
+	view ingesterapi.PinnedManifest, _, _ int64,
+) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
 	l.step()
 	q := &querytest.ListQuerier{Points: slices.Clone(l.head)}
 	for id, pts := range l.local {
@@ -231,7 +260,10 @@ func TestQueriesSeeAllSamplesWhileBlocksMove(t *testing.T) {
 	for seed := range testseed.Each(t, 80) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		l := &blockLifecycle{
-			t: t, r: r, local: map[ulid.ULID][]querytest.Point{}, store: &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{}},
+			t:        t,
+			r:        r,
+			local:    map[ulid.ULID][]querytest.Point{},
+			store:    &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{}},
 			versions: []*manifest.Manifest{{Version: 1}},
 			held:     ingesterapi.Coverage{Floor: -1 << 62},
 		}
@@ -257,7 +289,8 @@ func TestQueriesSeeAllSamplesWhileBlocksMove(t *testing.T) {
 			l.steps = MaxAttempts - 1
 			mint := now.UnixMilli() - r.Int64N(30*hour)
 			maxt := mint + r.Int64N(30*hour)
-			require.Equal(t, querytest.DumpPoints(t, l.all, mint, maxt), selectAll(t, q, mint, maxt), "seed %d, [%d, %d]", seed, mint, maxt)
+			require.Equal(t, querytest.DumpPoints(t, l.all, mint, maxt), selectAll(t, q, mint, maxt),
+				"seed %d, [%d, %d]", seed, mint, maxt)
 		}
 		for _, o := range append(rec.Opened, l.store.Opened...) {
 			require.Equal(t, 1, o.Closed)
@@ -275,7 +308,12 @@ func TestMakePlan(t *testing.T) {
 		mint, maxt, storeMaxt int64
 		blocks                int
 	}{
-		{0, 1000, 199, 2}, {100, 1000, 199, 1}, {199, 1000, 199, 1}, {0, 50, 50, 1}, {200, 1000, 199, 0}, {50, 40, 40, 0},
+		{0, 1000, 199, 2},
+		{100, 1000, 199, 1},
+		{199, 1000, 199, 1},
+		{0, 50, 50, 1},
+		{200, 1000, 199, 0},
+		{50, 40, 40, 0},
 	} {
 		t.Run(fmt.Sprint(c), func(t *testing.T) {
 			p := makePlan(m, 200, c.mint, c.maxt)

@@ -165,11 +165,12 @@ func (q *Querier) storeContext(ctx context.Context) context.Context {
 func (q *Querier) LabelValues(
 	ctx context.Context, name string, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	return q.mergeLabels(ctx, hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
-		[]string, annotations.Annotations, error,
-	) {
-		return querier.LabelValues(ctx, name, hints, slices.Clone(matchers)...)
-	})
+	return q.mergeLabels(ctx,
+		hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
+			[]string, annotations.Annotations, error,
+		) {
+			return querier.LabelValues(ctx, name, hints, slices.Clone(matchers)...)
+		})
 }
 
 // LabelNames returns the sorted label names. Unlike in Prometheus, the strings stay valid after
@@ -177,11 +178,12 @@ func (q *Querier) LabelValues(
 func (q *Querier) LabelNames(
 	ctx context.Context, hints *storage.LabelHints, matchers ...*labels.Matcher,
 ) ([]string, annotations.Annotations, error) {
-	return q.mergeLabels(ctx, hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
-		[]string, annotations.Annotations, error,
-	) {
-		return querier.LabelNames(ctx, hints, slices.Clone(matchers)...)
-	})
+	return q.mergeLabels(ctx,
+		hints, func(ctx context.Context, querier storage.ChunkQuerier, hints *storage.LabelHints) (
+			[]string, annotations.Annotations, error,
+		) {
+			return querier.LabelNames(ctx, hints, slices.Clone(matchers)...)
+		})
 }
 
 // mergeLabels reads label names or values from ingesters and blocks, and returns their sorted union
@@ -251,7 +253,9 @@ const (
 // Ingesters are read on the calling goroutine, which is the only goroutine that may use their
 // querier. If reading blocks panics, the callback failed turns the panic into an error result, so
 // that the query fails and not the process.
-func readBoth[A any](ctx context.Context, t tiers, read func(tier, storage.ChunkQuerier) A, failed func(error) A) (recent, store A) {
+func readBoth[A any](
+	ctx context.Context, t tiers, read func(tier, storage.ChunkQuerier) A, failed func(error) A,
+) (recent, store A) {
 	if !t.both {
 		return read(recentTier, t.recent), store
 	}
@@ -286,7 +290,9 @@ func (q *Querier) CheckLength(ctx context.Context, hints *storage.SelectHints) e
 
 // SelectUntrimmed returns the merged series of ingesters and blocks, in any order. Chunks may have
 // samples outside [mint, maxt] and before RetentionStart, which the caller must skip.
-func (q *Querier) SelectUntrimmed(ctx context.Context, mint, maxt int64, matchers []*labels.Matcher) storage.ChunkSeriesSet {
+func (q *Querier) SelectUntrimmed(
+	ctx context.Context, mint, maxt int64, matchers []*labels.Matcher,
+) storage.ChunkSeriesSet {
 	hints := &storage.SelectHints{Start: mint, End: maxt}
 	if err := q.CheckLength(ctx, hints); err != nil {
 		return storage.ErrChunkSeriesSet(err)
@@ -298,7 +304,8 @@ func (q *Querier) SelectUntrimmed(ctx context.Context, mint, maxt int64, matcher
 // fails, or if the callback count rejects a series. The maximum query length is not checked here,
 // because requests to the series API are exempt from that limit even if they have to read samples.
 func (q *Querier) selectBoth(
-	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher, count func(storage.ChunkSeries) error,
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher,
+	count func(storage.ChunkSeries) error,
 ) storage.ChunkSeriesSet {
 	from, err := q.currentPlan(ctx)
 	if err != nil {
@@ -319,7 +326,8 @@ func (q *Querier) selectBoth(
 	spans := q.startSelects(ctx, from.both, matchers)
 	merged, store := readBoth(ctx, from, func(of tier, querier storage.ChunkQuerier) storage.ChunkSeriesSet {
 		hints := wanted
-		return traced(ctx, spans[of], querier.Select(spans[of].ctx, sorted || from.both || q.cacheable, &hints, slices.Clone(matchers)...))
+		return traced(ctx, spans[of],
+			querier.Select(spans[of].ctx, sorted || from.both || q.cacheable, &hints, slices.Clone(matchers)...))
 	}, storage.ErrChunkSeriesSet)
 
 	merged = from.deletions.FilterChunks(merged)

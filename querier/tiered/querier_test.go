@@ -23,12 +23,17 @@ import (
 
 // twoTiers returns a Storage whose ingester serves recent, and whose store has one block with the
 // stored points.
-func twoTiers(t testing.TB, recent *querytest.ListQuerier, stored []querytest.Point) (*Storage, *querytest.Recent, *querytest.Store) {
+func twoTiers(
+	t testing.TB, recent *querytest.ListQuerier, stored []querytest.Point,
+) (*Storage, *querytest.Recent, *querytest.Store) {
 	t.Helper()
 	b := querytest.BlockOf(querytest.BlockID(1), stored)
-	rec := &querytest.Recent{TB: t, Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
-		return recent, ingesterapi.Coverage{}, nil
-	}}
+	rec := &querytest.Recent{
+		TB: t,
+		Respond: func(ingesterapi.PinnedManifest, int64, int64) (*querytest.ListQuerier, ingesterapi.Coverage, error) {
+			return recent, ingesterapi.Coverage{}, nil
+		},
+	}
 	store := &querytest.Store{TB: t, Blocks: map[ulid.ULID][]querytest.Point{b.ULID: stored}}
 	m := &manifest.Manifest{Version: 1, Blocks: []manifest.Block{b}}
 	return newStorage(t, rec, store, &querytest.Manifests{Latest: m}), rec, store
@@ -39,7 +44,8 @@ func oldPoint(series int, v float64) querytest.Point {
 }
 
 func TestCloseClosesBothTiersOnce(t *testing.T) {
-	q, rec, store := twoTiers(t, &querytest.ListQuerier{Points: []querytest.Point{oldPoint(1, 1)}}, []querytest.Point{oldPoint(2, 2)})
+	q, rec, store := twoTiers(t, &querytest.ListQuerier{Points: []querytest.Point{oldPoint(1, 1)}},
+		[]querytest.Point{oldPoint(2, 2)})
 	for _, chunks := range []bool{false, true} {
 		var lq storage.LabelQuerier
 		if chunks {
@@ -118,7 +124,9 @@ func goroutineID() string {
 func TestRecentDataIsReadByTheCallersGoroutine(t *testing.T) {
 	var recentG, storeG string
 	met := make(chan struct{})
-	recent := &querytest.ListQuerier{Points: []querytest.Point{oldPoint(1, 1)}, OnSelect: func() { recentG = goroutineID(); <-met }}
+	recent := &querytest.ListQuerier{
+		Points: []querytest.Point{oldPoint(1, 1)}, OnSelect: func() { recentG = goroutineID(); <-met },
+	}
 	q, _, store := twoTiers(t, recent, []querytest.Point{oldPoint(2, 2)})
 	// This deadlocks unless both tiers are read concurrently.
 	store.OnSelect = func() { storeG = goroutineID(); close(met) }
@@ -128,7 +136,9 @@ func TestRecentDataIsReadByTheCallersGoroutine(t *testing.T) {
 }
 
 func TestLabelValuesAreMergedSortedAndLimited(t *testing.T) {
-	recent := &querytest.ListQuerier{Points: []querytest.Point{oldPoint(1, 1), oldPoint(3, 1)}, Warning: errors.New("one zone is away")}
+	recent := &querytest.ListQuerier{
+		Points: []querytest.Point{oldPoint(1, 1), oldPoint(3, 1)}, Warning: errors.New("one zone is away"),
+	}
 	q, _, _ := twoTiers(t, recent, []querytest.Point{oldPoint(2, 2), oldPoint(3, 3)})
 	sq, err := queryable{q}.Querier(0, now.UnixMilli())
 	require.NoError(t, err)
@@ -187,7 +197,10 @@ func TestSelectChunksMergesBothTiers(t *testing.T) {
 	q, _, _ := twoTiers(t, recent, []querytest.Point{oldPoint(1, 1), oldPoint(2, 2)})
 	cq, err := queryable{q}.ChunkQuerier(0, now.UnixMilli())
 	require.NoError(t, err)
-	got := querytest.Dump(t, storage.NewSeriesSetFromChunkSeriesSet(cq.Select(tenantContext(t, tenantID), true, nil, matchAll)))
-	require.Equal(t, querytest.DumpPoints(t, []querytest.Point{oldPoint(1, 1), oldPoint(2, 2), {Series: 2, Time: defaultCut, Value: 5}}, 0, now.UnixMilli()), got)
+	got := querytest.Dump(t,
+		storage.NewSeriesSetFromChunkSeriesSet(cq.Select(tenantContext(t, tenantID), true, nil, matchAll)))
+	require.Equal(t, querytest.DumpPoints(t, []querytest.Point{
+		oldPoint(1, 1), oldPoint(2, 2), {Series: 2, Time: defaultCut, Value: 5},
+	}, 0, now.UnixMilli()), got)
 	require.NoError(t, cq.Close())
 }

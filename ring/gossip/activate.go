@@ -209,7 +209,9 @@ func (n *Node) activationBlocker() string {
 		return "the ingester has not claimed an ordinal (its number within its zone) yet"
 	}
 	if owner, ok := n.Ring().OrdinalOwner(n.member.Zone, n.member.Ordinal); ok && owner.ID != n.member.ID {
-		return fmt.Sprintf("ordinal %d of zone %q belongs to %s at %s, which registered first; set a different -ring.instance-id on one of the two ingesters", n.member.Ordinal, n.Ring().ZoneOf(n.member), owner.ID, owner.Address)
+		return fmt.Sprintf("ordinal %d of zone %q belongs to %s at %s, which registered first; set a different "+
+			"-ring.instance-id on one of the two ingesters", n.member.Ordinal, n.Ring().ZoneOf(n.member),
+			owner.ID, owner.Address)
 	}
 	return ""
 }
@@ -240,7 +242,8 @@ func (n *Node) activate() error {
 	n.announce()
 	// Schedule an early heartbeat, because gossip occasionally misses a member.
 	n.last.beat = n.last.beat.Add(repeatAfter - n.beatInterval())
-	n.log.Info("member is ACTIVE", "zone", n.Ring().ZoneOf(n.member), "ordinal", n.member.Ordinal, "epoch", n.member.Epoch)
+	n.log.Info("member is ACTIVE", "zone", n.Ring().ZoneOf(n.member), "ordinal", n.member.Ordinal,
+		"epoch", n.member.Epoch)
 	return nil
 }
 

@@ -67,7 +67,9 @@ func TestDeadMemberIsNotReportedAsSkewed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		clock := &testClock{ahead: map[string]time.Duration{}}
 		h := newTestNetwork(t, "a-0").at("a-0").start(func(c *Config, _ *Instance) { c.Clock = clock })
-		dead := ring.Member{ID: "b-0", RunID: "gone", Roles: []ring.Role{ring.RoleIngester}, State: ring.Active, Epoch: 1}
+		dead := ring.Member{
+			ID: "b-0", RunID: "gone", Roles: []ring.Role{ring.RoleIngester}, State: ring.Active, Epoch: 1,
+		}
 		for range 3 {
 			dead.Counter++
 			dead.Heartbeat = time.Now().Add(-2 * time.Hour).UnixMilli()

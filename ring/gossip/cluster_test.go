@@ -120,7 +120,9 @@ func TestManifestVersionsReachAll(t *testing.T) {
 		for _, name := range twelveHosts() {
 			w.at(name).start()
 		}
-		w.eventually("the rings converge", func() bool { return w.all(func(h *host) bool { return len(h.Ring().Entries()) == 12 }) })
+		w.eventually("the rings converge", func() bool {
+			return w.all(func(h *host) bool { return len(h.Ring().Entries()) == 12 })
+		})
 		version := w.at("c-3").Ring().Version()
 		for v := range uint64(3) {
 			w.at("a-0").AnnounceManifest("team-a", v+1)
@@ -153,7 +155,8 @@ func TestPartitionHeals(t *testing.T) {
 		w.advance(70 * time.Second)
 		// A last heartbeat may have arrived late at some members.
 		w.eventually("each side sees its own members", func() bool {
-			return len(w.at("a-0").Ring().Members(ring.RoleIngester)) == 7 && len(w.at("a-3").Ring().Members(ring.RoleIngester)) == 5
+			return len(w.at("a-0").Ring().Members(ring.RoleIngester)) == 7 &&
+				len(w.at("a-3").Ring().Members(ring.RoleIngester)) == 5
 		})
 		w.at("a-1").Update(func(m *ring.Member) { m.State = ring.ReadOnly })
 		w.at("b-3").Update(func(m *ring.Member) { m.State = ring.ReadOnly })
@@ -277,7 +280,8 @@ func TestFirstMemberIsNotReadyWhileActivating(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestNetwork(t, "a-0", "b-0", "c-0")
 		first := w.at("a-0").activate()
-		require.Empty(t, first.NotActive(), "the first member must be ready while alone, so that the next member is started")
+		require.Empty(t, first.NotActive(),
+			"the first member must be ready while alone, so that the next member is started")
 
 		w.at("b-0").start()
 		w.eventually("the members meet", func() bool { return first.size() == 2 })

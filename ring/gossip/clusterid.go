@@ -119,9 +119,11 @@ func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 	switch {
 	case n.Cluster() != own || id == "" || own != "" && !(confirmed && alone):
 	case !confirmed:
-		problem = fmt.Sprintf("only %d of %d addresses in -memberlist.join lead to cluster %s; at least half must do so before this member joins it", result.byCluster[id], result.total, id)
+		problem = fmt.Sprintf("only %d of %d addresses in -memberlist.join lead to cluster %s; at least half must do "+
+			"so before this member joins it", result.byCluster[id], result.total, id)
 	case own != "" && !n.founder:
-		problem = fmt.Sprintf("the data directory belongs to cluster %s, but -memberlist.join leads to cluster %s; correct the join list, or use an empty data directory to move this member", own, id)
+		problem = fmt.Sprintf("the data directory belongs to cluster %s, but -memberlist.join leads to cluster %s; "+
+			"correct the join list, or use an empty data directory to move this member", own, id)
 	default:
 		n.setCluster(id)
 		found = true
@@ -233,6 +235,7 @@ func (n *Node) bootstrapBlocker() string {
 	case result.total == 0 || 2*(result.byCluster[n.Cluster()]+result.byCluster[""]) > result.total:
 		return ""
 	}
-	return "a new cluster starts only when more than half of the -memberlist.join addresses are reachable, to prevent a split brain; unreachable: " +
+	return "a new cluster starts only when more than half of the -memberlist.join addresses are reachable, to " +
+		"prevent a split brain; unreachable: " +
 		strings.Join(result.missing, ", ")
 }

@@ -40,7 +40,8 @@ func (w *testNetwork) knownIDs(name string) (ids []string) {
 func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestNetwork(t, "a-0", "b-0", "c-0", "a-5", "b-5", "c-5", "query")
-		first, second := withBucket("first", "127.0.0.1:1", "127.0.0.1:2"), withBucket("second", "127.0.0.1:4", "127.0.0.1:5", "127.0.0.1:6")
+		first, second := withBucket("first", "127.0.0.1:1", "127.0.0.1:2"), withBucket("second", "127.0.0.1:4",
+			"127.0.0.1:5", "127.0.0.1:6")
 		var done []func() bool
 		for _, name := range []string{"a-0", "b-0", "c-0"} {
 			done = append(done, w.runAsync(w.at(name).start(first).Activate))
@@ -66,7 +67,9 @@ func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 		require.Empty(t, w.at("b-0").Problems(), "a reused address must not be reported as a problem")
 
 		// A member whose cluster ID differs from that of its join list reports a problem.
-		querier := func(c *Config, s *Instance) { c.Join, s.Roles = []string{"127.0.0.1:2"}, []ring.Role{ring.RoleQuerier} }
+		querier := func(c *Config, s *Instance) {
+			c.Join, s.Roles = []string{"127.0.0.1:2"}, []ring.Role{ring.RoleQuerier}
+		}
 		w.at("query").activate(querier)
 		w.eventually("the problem is reported", func() bool {
 			return strings.Contains(strings.Join(w.at("query").Problems(), "\n"), "belongs to cluster cluster")
@@ -74,7 +77,9 @@ func TestReusedAddressDoesNotMergeClusters(t *testing.T) {
 		w.at("query").stop()
 		w.at("query").wipe()
 		w.at("query").activate(withBucket("", "127.0.0.1:2"), querier)
-		w.eventually("the member adopts the cluster ID", func() bool { return w.at("query").Cluster() == "first" && len(w.knownIDs("query")) == 4 })
+		w.eventually("the member adopts the cluster ID", func() bool {
+			return w.at("query").Cluster() == "first" && len(w.knownIDs("query")) == 4
+		})
 	})
 }
 
@@ -89,9 +94,10 @@ func TestJoinListWithoutIngesters(t *testing.T) {
 			if !strings.Contains(name, "-") {
 				bucket, role = "", ring.RoleQuerier
 			}
-			done = append(done, w.runAsync(w.at(name).start(withBucket(bucket, "127.0.0.1:1", "127.0.0.1:2"), func(_ *Config, s *Instance) {
-				s.Roles = []ring.Role{role}
-			}).Activate))
+			done = append(done, w.runAsync(w.at(name).start(withBucket(bucket, "127.0.0.1:1", "127.0.0.1:2"),
+				func(_ *Config, s *Instance) {
+					s.Roles = []ring.Role{role}
+				}).Activate))
 		}
 		for _, d := range done {
 			w.eventually("all are ACTIVE", d)
@@ -106,13 +112,15 @@ func TestMinorityOfJoinListDoesNotSetClusterID(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newTestNetwork(t, "a-0", "b-0", "c-0", "write")
 		w.at("a-0").activate(withBucket("other", "127.0.0.1:1"))
-		h := w.at("write").activate(withBucket("", "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"), func(_ *Config, s *Instance) {
-			s.Roles = []ring.Role{ring.RoleDistributor}
-		})
+		h := w.at("write").activate(withBucket("", "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"),
+			func(_ *Config, s *Instance) {
+				s.Roles = []ring.Role{ring.RoleDistributor}
+			})
 		w.advance(5 * time.Minute)
 		require.Empty(t, h.Cluster())
 		require.NotEmpty(t, h.NotActive(), "the member must not be ready")
-		require.Contains(t, strings.Join(h.Problems(), "\n"), "1 of 3 addresses in -memberlist.join lead to cluster other")
+		require.Contains(t, strings.Join(h.Problems(), "\n"),
+			"1 of 3 addresses in -memberlist.join lead to cluster other")
 		var done []func() bool
 		for _, name := range []string{"b-0", "c-0"} {
 			done = append(done, w.runAsync(w.at(name).start(withBucket("ours", "127.0.0.1:2", "127.0.0.1:3")).Activate))
@@ -120,7 +128,9 @@ func TestMinorityOfJoinListDoesNotSetClusterID(t *testing.T) {
 		for _, d := range done {
 			w.eventually("both are ACTIVE", d)
 		}
-		w.eventually("the member joins the right cluster", func() bool { return h.Cluster() == "ours" && len(w.knownIDs("write")) == 3 })
+		w.eventually("the member joins the right cluster", func() bool {
+			return h.Cluster() == "ours" && len(w.knownIDs("write")) == 3
+		})
 	})
 }
 
@@ -150,7 +160,8 @@ func TestPartitionedBootstrapFormsOneCluster(t *testing.T) {
 				w.advance(5 * time.Minute)
 				active := len(w.at("a-0").Ring().Members(ring.RoleIngester))
 				require.True(t, tc.active[0] <= active && active <= tc.active[1], "%d are ACTIVE", active)
-				require.LessOrEqual(t, len(w.at("a-1").Ring().Members(ring.RoleIngester)), 1, "the second half must not form a quorum")
+				require.LessOrEqual(t, len(w.at("a-1").Ring().Members(ring.RoleIngester)), 1,
+					"the second half must not form a quorum")
 				w.partition(0, halves[1]...)
 				for _, d := range done {
 					w.eventually("all are ACTIVE", d)

@@ -54,19 +54,30 @@ const (
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(settings.NewList(&c.Join), "memberlist.join",
-		"Addresses of cluster members to join, as host or host:port. Separate them with commas or repeat the flag. Names are resolved at every attempt, and all of their addresses are tried. The list may include this member. A new cluster accepts writes only after more than half of the addresses have joined, so do not list members that do not exist yet. If this is empty and the replication factor is at most 1, the process runs as a single node.")
+		"Addresses of cluster members to join, as host or host:port. Separate them with commas or repeat the flag. "+
+			"Names are resolved at every attempt, and all of their addresses are tried. The list may include this "+
+			"member. A new cluster accepts writes only after more than half of the addresses have joined, so do not "+
+			"list members that do not exist yet. If this is empty and the replication factor is at most 1, the "+
+			"process runs as a single node.")
 	f.StringVar(&c.BindAddress, "memberlist.bind-address", ":"+defaultPort,
-		"TCP and UDP address to listen on for gossip, as IP:port, or :port for all interfaces. A single node does not gossip.")
+		"TCP and UDP address to listen on for gossip, as IP:port, or :port for all interfaces. A single node does "+
+			"not gossip.")
 	f.StringVar(&c.AdvertiseAddress, "memberlist.advertise-address", "",
-		"Gossip address advertised to other members, as IP, hostname or IP:port. If empty, the bind address is used. If that covers all interfaces, the first private IP is used, or loopback if the machine has no other address.")
+		"Gossip address advertised to other members, as IP, hostname or IP:port. If empty, the bind address is used. "+
+			"If that covers all interfaces, the first private IP is used, or loopback if the machine has no "+
+			"other address.")
 	f.StringVar(&c.ClusterLabel, "memberlist.cluster-label", "duramen",
-		"Label that all members of a cluster must share. Messages with a different label are dropped and counted, which prevents two clusters from merging by accident. The label does not provide authentication.")
+		"Label that all members of a cluster must share. Messages with a different label are dropped and counted, "+
+			"which prevents two clusters from merging by accident. The label does not provide authentication.")
 	f.Var(&c.EncryptionKeys, "memberlist.encryption-keys",
-		"Comma-separated keys that encrypt and authenticate gossip, each 16, 24 or 32 random bytes in base64. The first key encrypts, and all keys decrypt. To rotate, append the new key on all members, then move it to the front on all members, then remove the old key. If empty, gossip is not encrypted.")
+		"Comma-separated keys that encrypt and authenticate gossip, each 16, 24 or 32 random bytes in base64. The "+
+			"first key encrypts, and all keys decrypt. To rotate, append the new key on all members, then move it to "+
+			"the front on all members, then remove the old key. If empty, gossip is not encrypted.")
 	duration.Var(f, &c.HeartbeatInterval, "memberlist.heartbeat-interval", 5*time.Second,
 		"Interval between the heartbeats of a member. With more than 50 members it is at least 100 ms per member.")
 	duration.Var(f, &c.RejoinInterval, "memberlist.rejoin-interval", 30*time.Second,
-		"Interval between attempts to reconnect to missing members in memberlist.join. Attempts never stop. While no other member is reachable, the interval is at most 1s.")
+		"Interval between attempts to reconnect to missing members in memberlist.join. Attempts never stop. While no "+
+			"other member is reachable, the interval is at most 1s.")
 	c.GossipInterval = defaultGossipInterval
 }
 
@@ -75,15 +86,17 @@ func (c *Config) Validate() error {
 	var errs []error
 	for _, address := range c.Join {
 		if host, _, err := splitAddress(address); err != nil || host == "" {
-			errs = append(errs, fmt.Errorf("join has invalid address %q; use host:port, such as duramen-0:%s", address, defaultPort))
+			errs = append(errs, fmt.Errorf("join has invalid address %q; use host:port, such as duramen-0:%s",
+				address, defaultPort))
 		}
 	}
 	if host, _, err := splitAddress(c.BindAddress); err != nil || host != "" && net.ParseIP(host) == nil {
-		errs = append(errs, fmt.Errorf("bind_address is %q; use IP:port or :port, such as :%s", c.BindAddress, defaultPort))
+		errs = append(errs, fmt.Errorf("bind_address is %q; use IP:port or :port, such as :%s",
+			c.BindAddress, defaultPort))
 	}
 	if _, _, err := splitAddress(c.AdvertiseAddress); c.AdvertiseAddress != "" && err != nil {
-		errs = append(errs, fmt.Errorf("advertise_address is %q; use an IP address or a hostname, optionally with :port",
-			c.AdvertiseAddress))
+		errs = append(errs, fmt.Errorf(
+			"advertise_address is %q; use an IP address or a hostname, optionally with :port", c.AdvertiseAddress))
 	}
 	if len(c.ClusterLabel) > memberlist.LabelMaxSize {
 		errs = append(errs, fmt.Errorf("cluster_label has %d bytes; use at most %d", len(c.ClusterLabel),
@@ -93,8 +106,8 @@ func (c *Config) Validate() error {
 		errs = append(errs, fmt.Errorf("encryption_keys: %w", err))
 	}
 	if min(c.HeartbeatInterval, c.RejoinInterval) < minInterval {
-		errs = append(errs, fmt.Errorf("heartbeat_interval is %s and rejoin_interval is %s; use at least %s", duration.Text(c.HeartbeatInterval),
-			duration.Text(c.RejoinInterval), minInterval))
+		errs = append(errs, fmt.Errorf("heartbeat_interval is %s and rejoin_interval is %s; use at least %s",
+			duration.Text(c.HeartbeatInterval), duration.Text(c.RejoinInterval), minInterval))
 	}
 	return errors.Join(errs...)
 }

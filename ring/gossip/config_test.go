@@ -29,13 +29,15 @@ func TestValidateReportsInvalidSetting(t *testing.T) {
 		change func(c *Config)
 		want   string
 	}{
-		"join":        {func(c *Config) { c.Join = []string{"a:7946", "b:port"} }, `join has invalid address "b:port"`},
-		"join port":   {func(c *Config) { c.Join = []string{":7946"} }, `join has invalid address ":7946"`},
-		"bind":        {func(c *Config) { c.BindAddress = "localhost:7946" }, `bind_address is "localhost:7946"`},
-		"no bind":     {func(c *Config) { c.BindAddress = "" }, `bind_address is ""`},
-		"advertise":   {func(c *Config) { c.AdvertiseAddress = "a:b:c" }, `advertise_address is "a:b:c"`},
-		"label":       {func(c *Config) { c.ClusterLabel = strings.Repeat("x", 256) }, "cluster_label has 256 bytes"},
-		"short key":   {func(c *Config) { c.EncryptionKeys = secret.Text(testKey(32, "a") + "," + testKey(15, "b")) }, "key 2 has 15 bytes"},
+		"join":      {func(c *Config) { c.Join = []string{"a:7946", "b:port"} }, `join has invalid address "b:port"`},
+		"join port": {func(c *Config) { c.Join = []string{":7946"} }, `join has invalid address ":7946"`},
+		"bind":      {func(c *Config) { c.BindAddress = "localhost:7946" }, `bind_address is "localhost:7946"`},
+		"no bind":   {func(c *Config) { c.BindAddress = "" }, `bind_address is ""`},
+		"advertise": {func(c *Config) { c.AdvertiseAddress = "a:b:c" }, `advertise_address is "a:b:c"`},
+		"label":     {func(c *Config) { c.ClusterLabel = strings.Repeat("x", 256) }, "cluster_label has 256 bytes"},
+		"short key": {func(c *Config) {
+			c.EncryptionKeys = secret.Text(testKey(32, "a") + "," + testKey(15, "b"))
+		}, "key 2 has 15 bytes"},
 		"garbled key": {func(c *Config) { c.EncryptionKeys = "not base64!" }, "key 1 is not base64"},
 		"interval":    {func(c *Config) { c.RejoinInterval = 0 }, "rejoin_interval is 0s"},
 	} {

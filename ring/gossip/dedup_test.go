@@ -13,7 +13,8 @@ import (
 // TestOnlyNewerManifestsAreBroadcast checks that a late announcement cannot replace a newer version
 // in the queue.
 func TestOnlyNewerManifestsAreBroadcast(t *testing.T) {
-	n, err := New(defaults(), ring.Config{}, Instance{ID: "a", StorageID: "a"}, t.TempDir(), time.Now, slog.New(slog.DiscardHandler), nil)
+	n, err := New(defaults(), ring.Config{}, Instance{ID: "a", StorageID: "a"}, t.TempDir(), time.Now,
+		slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	require.True(t, n.broadcastManifest("a", 11))
 	require.False(t, n.broadcastManifest("a", 10))

@@ -13,7 +13,9 @@ import (
 
 // FuzzGossip feeds arbitrary gossip messages to a node.
 func FuzzGossip(f *testing.F) {
-	member := ring.Member{ID: "other", Roles: []ring.Role{ring.RoleIngester}, Zone: "z", StorageID: "s", Epoch: 3, Counter: 4}
+	member := ring.Member{
+		ID: "other", Roles: []ring.Role{ring.RoleIngester}, Zone: "z", StorageID: "s", Epoch: 3, Counter: 4,
+	}
 	self := member
 	self.ID, self.Epoch = "self", 1<<40
 	tombstone := ring.ForgetEntry(ring.Tombstone{ID: "self", Epoch: 7, At: time.Now().UnixMilli()})
@@ -26,7 +28,8 @@ func FuzzGossip(f *testing.F) {
 	}
 	tag := "\x00\x00\x00\x00\x00\x00\x00\x00"
 	for _, s := range []string{
-		"", "null", "{}", "[]", `{"tenant":"team-a","version":7}`, `{"tenant":"..","version":7}`, `{"entries":[{}]}`, `{"entries":[null,3]}`,
+		"", "null", "{}", "[]", `{"tenant":"team-a","version":7}`, `{"tenant":"..","version":7}`, `{"entries":[{}]}`,
+		`{"entries":[null,3]}`,
 		`{"entries":[{"id":"self","epoch":18446744073709551615}]}`,
 	} {
 		f.Add([]byte(tag + s))

@@ -140,8 +140,14 @@ func (n *Node) load() error {
 		ordinal = *n.id.Claimed
 	}
 	n.member = ring.Member{
-		ID: n.instance.ID, Roles: n.instance.Roles, Zone: n.instance.Zone, Ordinal: ordinal, StorageID: n.instance.StorageID,
-		State: ring.Joining, RunID: strings.TrimPrefix(n.name, n.instance.ID+runSeparator), Version: n.instance.Version,
+		ID:                n.instance.ID,
+		Roles:             n.instance.Roles,
+		Zone:              n.instance.Zone,
+		Ordinal:           ordinal,
+		StorageID:         n.instance.StorageID,
+		State:             ring.Joining,
+		RunID:             strings.TrimPrefix(n.name, n.instance.ID+runSeparator),
+		Version:           n.instance.Version,
 		ReplicationFactor: n.Ring().RF(),
 	}
 	n.noteUncleanStop()
@@ -168,7 +174,9 @@ func (n *Node) load() error {
 func (n *Node) noteUncleanStop() {
 	if n.instance.BootID != "" && n.id.BootID != "" && n.id.BootID != n.instance.BootID && n.id.Activated {
 		n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), true)
-		n.log.Warn("machine crash may have lost unsynced samples, queries use the other zones until they have uploaded the affected time range", "before", time.UnixMilli(n.id.LostBefore).UTC())
+		n.log.Warn(
+			"machine crash may have lost unsynced samples, queries use the other zones until they have uploaded the "+
+				"affected time range", "before", time.UnixMilli(n.id.LostBefore).UTC())
 	}
 	n.id.BootID = n.instance.BootID
 }

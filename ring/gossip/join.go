@@ -73,7 +73,9 @@ func (n *Node) join(ctx context.Context) {
 func (n *Node) checkAlone(ctx context.Context) {
 	problem := ""
 	if n.size() < 2 && n.expectsPeers(ctx) {
-		problem = fmt.Sprintf("no member responds at -memberlist.join (%s); check the addresses, -memberlist.cluster-label and the encryption keys, and that the other members are running", strings.Join(n.cfg.Join, ", "))
+		problem = fmt.Sprintf("no member responds at -memberlist.join (%s); check the addresses, "+
+			"-memberlist.cluster-label and the encryption keys, and that the other members are running",
+			strings.Join(n.cfg.Join, ", "))
 	}
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -255,7 +257,9 @@ func (s *nodes) NotifyJoin(node *memberlist.Node) {
 	if s.byName == nil {
 		s.byName = map[string]memberlist.Node{}
 	}
-	s.byName[node.Name] = memberlist.Node{Name: node.Name, Addr: slices.Clone(node.Addr), Port: node.Port, PMax: node.PMax}
+	s.byName[node.Name] = memberlist.Node{
+		Name: node.Name, Addr: slices.Clone(node.Addr), Port: node.Port, PMax: node.PMax,
+	}
 }
 
 func (s *nodes) NotifyUpdate(node *memberlist.Node) { s.NotifyJoin(node) }

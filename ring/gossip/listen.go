@@ -38,7 +38,8 @@ func (n *Node) memberlistConfig() (*memberlist.Config, error) {
 
 	n.mtx.Lock()
 	n.host = ip.String()
-	n.member.Address, n.member.HTTPAddress = withHost(n.instance.Address, n.host), withHost(n.instance.HTTPAddress, n.host)
+	n.member.Address, n.member.HTTPAddress = withHost(n.instance.Address,
+		n.host), withHost(n.instance.HTTPAddress, n.host)
 	n.mtx.Unlock()
 
 	c := memberlist.DefaultLANConfig()
@@ -120,7 +121,9 @@ func checkReachable(address string, gossip net.IP) error {
 	if gossip.IsLoopback() || host != "localhost" && !net.ParseIP(host).IsLoopback() {
 		return nil
 	}
-	return fmt.Errorf("this member is advertised at %s, but other members cannot reach its gRPC server at %s; set -server.grpc-listen-address to a reachable address, such as :9095, or, if all members run on this machine, set -memberlist.bind-address to 127.0.0.1:%s", gossip, address, defaultPort)
+	return fmt.Errorf("this member is advertised at %s, but other members cannot reach its gRPC server at %s; set "+
+		"-server.grpc-listen-address to a reachable address, such as :9095, or, if all members run on this machine, "+
+		"set -memberlist.bind-address to 127.0.0.1:%s", gossip, address, defaultPort)
 }
 
 // advertisedIP returns the IP to advertise for gossip. In order of preference, this is the
@@ -148,7 +151,8 @@ func advertisedIP(configured, bind string) (net.IP, error) {
 		return net.ParseIP(private), nil
 	}
 	if public, err := sockaddr.GetPublicIP(); err == nil && public != "" {
-		return nil, fmt.Errorf("this machine has the public address %s but no private address; set -memberlist.advertise-address to the address at which other members can reach it", public)
+		return nil, fmt.Errorf("this machine has the public address %s but no private address; set "+
+			"-memberlist.advertise-address to the address at which other members can reach it", public)
 	}
 	return net.IPv4(127, 0, 0, 1), nil
 }

@@ -21,7 +21,8 @@ const (
 // configured interval applies. The caller must hold n.mtx.
 func (n *Node) stretchedInterval() time.Duration {
 	members := n.table.Len()
-	if interval := time.Duration(members) * beatPerMember; members > maxSmallCluster && interval > n.cfg.HeartbeatInterval {
+	if interval := time.Duration(members) * beatPerMember; members > maxSmallCluster &&
+		interval > n.cfg.HeartbeatInterval {
 		return interval
 	}
 	return 0

@@ -59,7 +59,8 @@ func TestLargeClusterLiveness(t *testing.T) {
 				hosts[i].Update(func(m *ring.Member) { m.EvaluatedUpTo = time.Now().UnixMilli() })
 			}
 			for i := range 20 {
-				hosts[(seconds+i)%len(hosts)].AnnounceManifest(fmt.Sprint("team-", (seconds*20+i)%1000), uint64(seconds))
+				hosts[(seconds+i)%len(hosts)].AnnounceManifest(fmt.Sprint("team-", (seconds*20+i)%1000),
+					uint64(seconds))
 			}
 			w.advance(time.Second)
 		}
@@ -95,7 +96,8 @@ func TestLargeClusterLiveness(t *testing.T) {
 		hosts = slices.Delete(hosts, 5, 6)
 		secondsUntil(45, "a killed member is dead everywhere", func() bool {
 			return count(func(r *ring.Ring) bool {
-				return !slices.ContainsFunc(r.Members(ring.RoleQuerier), func(m ring.Member) bool { return m.ID == killed.name })
+				return !slices.ContainsFunc(r.Members(ring.RoleQuerier),
+					func(m ring.Member) bool { return m.ID == killed.name })
 			}) == len(hosts)
 		})
 		require.Equal(t, len(hosts), count(seesAll))

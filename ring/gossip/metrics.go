@@ -33,30 +33,39 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 	m := &metrics{
 		members: factory.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_ring_members",
-			Help: "Number of ring members by role and state, as seen by this member. DEAD means that a member has no recent heartbeat and, above 50 members, also fails gossip probes. A lasting difference between members indicates a network partition.",
+			Help: "Number of ring members by role and state, as seen by this member. DEAD means that a member has no " +
+				"recent heartbeat and, above 50 members, also fails gossip probes. A lasting difference between " +
+				"members indicates a network partition.",
 		}, []string{"role", "state"}),
 		oldest: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ring_oldest_heartbeat_seconds",
-			Help: "Age of the oldest heartbeat among the ring members that have not left. A growing value means that a member is down.",
+			Help: "Age of the oldest heartbeat among the ring members that have not left. A growing value means that " +
+				"a member is down.",
 		}),
 		skewed: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ring_skewed_members",
-			Help: "Number of ring members whose clock differs from this member's by more than one minute. Clock skew can cause rejected samples and head compactions at the wrong time.",
+			Help: "Number of ring members whose clock differs from this member's by more than one minute. Clock skew " +
+				"can cause rejected samples and head compactions at the wrong time.",
 		}),
 		dropped: factory.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_ring_dropped_messages_total",
-			Help: "Total number of dropped gossip messages, by reason. The reasons cluster, cluster_label and encryption_key mean that the sender belongs to another cluster or uses a different key.",
+			Help: "Total number of dropped gossip messages, by reason. The reasons cluster, cluster_label and " +
+				"encryption_key mean that the sender belongs to another cluster or uses a different key.",
 		}, []string{"reason"}),
 		problems: factory.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_ring_problem",
-			Help: "Whether this ring member has a problem of the given kind that needs operator action (1) or not (0). The /ring page and the log describe the problem.",
+			Help: "Whether this ring member has a problem of the given kind that needs operator action (1) or not " +
+				"(0). The /ring page and the log describe the problem.",
 		}, []string{"kind"}),
 	}
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_ring_gossip_members",
-		Help: "Number of members reachable by gossip, including this member. A drop while no member was stopped indicates a network partition.",
+		Help: "Number of members reachable by gossip, including this member. A drop while no member was stopped " +
+			"indicates a network partition.",
 	}, func() float64 { return float64(n.size()) })
-	for _, reason := range []string{reasonLabel, reasonCluster, reasonKey, reasonMalformed, reasonTooLarge, reasonOverload} {
+	for _, reason := range []string{
+		reasonLabel, reasonCluster, reasonKey, reasonMalformed, reasonTooLarge, reasonOverload,
+	} {
 		m.dropped.WithLabelValues(reason)
 	}
 	return m
@@ -90,7 +99,8 @@ func (m *metrics) observe(n *Node, r *ring.Ring, now time.Time) {
 		ring.RoleRuler,
 	} {
 		for _, state := range []string{
-			stateDead, ring.Joining.String(), ring.Active.String(), ring.ReadOnly.String(), ring.Leaving.String(), ring.Unknown.String(),
+			stateDead, ring.Joining.String(), ring.Active.String(), ring.ReadOnly.String(), ring.Leaving.String(),
+			ring.Unknown.String(),
 		} {
 			m.members.WithLabelValues(string(role), state).Set(float64(counts[string(role)+state]))
 		}

@@ -27,7 +27,8 @@ func TestOverLoopback(t *testing.T) {
 			ID: id + "-0", Roles: []ring.Role{ring.RoleIngester}, Zone: id, StorageID: id, Address: ":9095",
 			HTTPAddress: "0.0.0.0:9009",
 		}
-		n, err := New(cfg, ring.Config{}, self, t.TempDir(), time.Now, slog.New(slog.DiscardHandler), prometheus.NewRegistry())
+		n, err := New(cfg, ring.Config{}, self, t.TempDir(), time.Now, slog.New(slog.DiscardHandler),
+			prometheus.NewRegistry())
 		require.NoError(t, err)
 		require.NoError(t, n.Service().Start(t.Context()))
 		t.Cleanup(func() { require.NoError(t, n.Service().Stop()) })
@@ -108,8 +109,8 @@ func TestUnreachableGRPCAddressFailsStartup(t *testing.T) {
 	}
 	cfg := defaults()
 	cfg.BindAddress, cfg.AdvertiseAddress = "127.0.0.1:0", "10.1.2.3"
-	n, err := New(cfg, ring.Config{}, Instance{ID: "a", StorageID: "a", Address: "127.0.0.1:9095"}, t.TempDir(), time.Now,
-		slog.New(slog.DiscardHandler), nil)
+	n, err := New(cfg, ring.Config{}, Instance{ID: "a", StorageID: "a", Address: "127.0.0.1:9095"}, t.TempDir(),
+		time.Now, slog.New(slog.DiscardHandler), nil)
 	require.NoError(t, err)
 	require.ErrorContains(t, n.Service().Start(t.Context()), "cannot reach its gRPC server at 127.0.0.1:9095")
 }

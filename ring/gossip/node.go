@@ -153,12 +153,23 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 	}
 
 	n := &Node{
-		cfg: cfg, instance: self, dir: dir, now: now, log: log,
-		name:   self.ID + runSeparator + rand.Text()[:10],
-		joined: make(chan struct{}), activationDeferred: make(chan struct{}), taskReady: make(chan struct{}, 1),
-		rejoined: make(chan struct{}, 1),
-		table:    ring.NewTable(), peers: map[string]string{}, callers: map[string]int{}, manifests: map[string]uint64{},
-		replaced: map[string]ring.Entry{}, problems: map[string]problem{}, changed: make(chan struct{}),
+		cfg:                cfg,
+		instance:           self,
+		dir:                dir,
+		now:                now,
+		log:                log,
+		name:               self.ID + runSeparator + rand.Text()[:10],
+		joined:             make(chan struct{}),
+		activationDeferred: make(chan struct{}),
+		taskReady:          make(chan struct{}, 1),
+		rejoined:           make(chan struct{}, 1),
+		table:              ring.NewTable(),
+		peers:              map[string]string{},
+		callers:            map[string]int{},
+		manifests:          map[string]uint64{},
+		replaced:           map[string]ring.Entry{},
+		problems:           map[string]problem{},
+		changed:            make(chan struct{}),
 	}
 	n.ring.Store(ring.New(rings, nil, now()))
 	n.clusterID.Store(new(string))
@@ -338,7 +349,8 @@ func (n *Node) stopping(error) error {
 	n.running.Wait()
 
 	n.mtx.Lock()
-	if n.notAnnounced == "" && n.member.State != ring.Left && (!n.member.Has(ring.RoleIngester) || !n.member.HoldsData()) {
+	if n.notAnnounced == "" && n.member.State != ring.Left &&
+		(!n.member.Has(ring.RoleIngester) || !n.member.HoldsData()) {
 		n.member.State = ring.Left
 		n.announce()
 	}
@@ -450,7 +462,8 @@ func (n *Node) merge(entries ...ring.Entry) {
 
 		// If the previous heartbeat of a running member arrived in time, this one was not delayed for long.
 		due := now.Add(-time.Duration(old.Member.Interval) * time.Millisecond)
-		if n.cfg.Clock != nil && e.ID() != n.instance.ID && n.nodes.live(&e.Member) && n.Ring().HeartbeatFresh(old.Member, due) {
+		if n.cfg.Clock != nil && e.ID() != n.instance.ID && n.nodes.live(&e.Member) &&
+			n.Ring().HeartbeatFresh(old.Member, due) {
 			n.cfg.Clock.Observe("member "+e.ID(), time.UnixMilli(e.Member.Heartbeat), now, false)
 		}
 
@@ -468,7 +481,8 @@ func (n *Node) merge(entries ...ring.Entry) {
 func movesPlacement(old, e *ring.Entry) bool {
 	a, b := old.Member, e.Member
 	return (old.Forgotten == nil) != (e.Forgotten == nil) || a.State != b.State || a.Epoch != b.Epoch ||
-		a.Fresh != b.Fresh || a.Ordinal != b.Ordinal || a.Zone != b.Zone || a.Address != b.Address || a.LostBefore != b.LostBefore
+		a.Fresh != b.Fresh || a.Ordinal != b.Ordinal || a.Zone != b.Zone || a.Address != b.Address ||
+		a.LostBefore != b.LostBefore
 }
 
 // publish builds a ring from the table and makes it visible through Ring. The caller must hold

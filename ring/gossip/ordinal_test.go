@@ -77,7 +77,9 @@ func TestLoneMemberIsReadyPromptly(t *testing.T) {
 		"peers down, ordinal in the ID": {[]string{"127.0.0.1:1", "127.0.0.1:2"}, "a-0", time.Second},
 		// The first start waits briefly, so that two ingesters that start together do not claim the
 		// same ordinal.
-		"peers down, no ordinal in the ID": {[]string{"127.0.0.1:1", "127.0.0.1:2"}, "ann", claimTimeout + 3*time.Second},
+		"peers down, no ordinal in the ID": {
+			[]string{"127.0.0.1:1", "127.0.0.1:2"}, "ann", claimTimeout + 3*time.Second,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -87,7 +89,8 @@ func TestLoneMemberIsReadyPromptly(t *testing.T) {
 				require.Less(t, time.Since(began), tc.limit)
 				require.Equal(t, 0, w.at("a").Self().Ordinal)
 				require.Empty(t, w.at("a").NotActive())
-				require.Equal(t, len(tc.join) < 2, w.at("a").CheckWritable() == nil, "an ingester that expects peers must reject writes until they know it")
+				require.Equal(t, len(tc.join) < 2, w.at("a").CheckWritable() == nil,
+					"an ingester that expects peers must reject writes until they know it")
 			})
 		})
 	}

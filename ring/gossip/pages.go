@@ -64,8 +64,11 @@ func (n *Node) RingPage() RingPage {
 			continue
 		}
 		m := RingMember{
-			Member: e.Member, EffectiveZone: r.ZoneOf(e.Member), Alive: r.Alive(e.Member, now),
-			HeartbeatAge: max(0, now.Sub(time.UnixMilli(e.Member.Seen)).Seconds()), ClockSkew: n.skew(&e.Member).Seconds(),
+			Member:        e.Member,
+			EffectiveZone: r.ZoneOf(e.Member),
+			Alive:         r.Alive(e.Member, now),
+			HeartbeatAge:  max(0, now.Sub(time.UnixMilli(e.Member.Seen)).Seconds()),
+			ClockSkew:     n.skew(&e.Member).Seconds(),
 		}
 		if m.Has(ring.RoleIngester) && m.State != ring.Left {
 			m.Share = r.Placement("", 0).Share(m.ID)
@@ -106,8 +109,11 @@ type MemberlistMember struct {
 // MemberlistPage returns the state of gossip as this member sees it.
 func (n *Node) MemberlistPage() MemberlistPage {
 	page := MemberlistPage{
-		Name: n.name, ClusterLabel: n.cfg.ClusterLabel, Join: append([]string{}, n.cfg.Join...), Members: []MemberlistMember{},
-		Missing: []MemberlistMember{},
+		Name:         n.name,
+		ClusterLabel: n.cfg.ClusterLabel,
+		Join:         append([]string{}, n.cfg.Join...),
+		Members:      []MemberlistMember{},
+		Missing:      []MemberlistMember{},
 	}
 	if n.list.Load() == nil {
 		return page

@@ -37,7 +37,8 @@ func TestForgetting(t *testing.T) {
 		require.Equal(t, http.StatusBadRequest, forget("").Code)
 		require.Equal(t, http.StatusBadRequest, forget("instance=a-1&data-loss=yes").Code)
 		require.Equal(t, http.StatusNotFound, forget("instance=a-7&data-loss=accept").Code)
-		require.Equal(t, http.StatusUnprocessableEntity, forget("instance=a-1&data-loss=accept").Code, "a live member must not be forgotten")
+		require.Equal(t, http.StatusUnprocessableEntity, forget("instance=a-1&data-loss=accept").Code,
+			"a live member must not be forgotten")
 
 		w.advance(10 * time.Second) // Send a heartbeat that is later than the registration of all members.
 		w.at("a-1").kill()
@@ -53,7 +54,9 @@ func TestForgetting(t *testing.T) {
 		require.Equal(t, http.StatusUnprocessableEntity, response.Code)
 		require.Contains(t, response.Body.String(), "data-loss=accept")
 		require.Equal(t, http.StatusOK, forget("instance=a-1&data-loss=accept").Code)
-		w.eventually("one is forgotten", func() bool { return w.all(func(h *host) bool { return len(h.Ring().Ingesters()) == 3 }) })
+		w.eventually("one is forgotten", func() bool {
+			return w.all(func(h *host) bool { return len(h.Ring().Ingesters()) == 3 })
+		})
 		require.True(t, w.at("c-0").RingPage().Forgotten[0].LossAccepted)
 
 		for _, name := range []string{"b-0", "c-0"} {
@@ -88,7 +91,8 @@ func TestRingPage(t *testing.T) {
 		require.Equal(t, "a-0", page.Self)
 		require.Equal(t, 3, page.ReplicationFactor)
 		require.Len(t, page.Members, 4)
-		require.Equal(t, 4, strings.Count(response.Body.String(), `"zone":"`), "every member must have a zone field, even if it is empty")
+		require.Equal(t, 4, strings.Count(response.Body.String(), `"zone":"`),
+			"every member must have a zone field, even if it is empty")
 		for _, m := range page.Members {
 			require.True(t, m.Alive, m.ID)
 			require.Less(t, m.HeartbeatAge, 15.)
@@ -105,7 +109,8 @@ func TestRingPage(t *testing.T) {
 		}
 		require.InDelta(t, 1, testutil.ToFloat64(h.metrics.members.WithLabelValues("querier", "ACTIVE")), 0)
 		require.InDelta(t, 1, testutil.ToFloat64(h.metrics.skewed), 0)
-		require.InDelta(t, 3, testutil.ToFloat64(w.at("c-0").metrics.skewed), 0, "c-0 must see all other clocks as skewed")
+		require.InDelta(t, 3, testutil.ToFloat64(w.at("c-0").metrics.skewed), 0,
+			"c-0 must see all other clocks as skewed")
 
 		response = get(t, h.ServeMemberlist, http.MethodGet, "/memberlist")
 		var list MemberlistPage

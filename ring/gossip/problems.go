@@ -99,8 +99,8 @@ func (n *Node) replicationFactorProblem(now time.Time) string {
 			m.ReplicationFactor == r.RF() || !r.Alive(m, now) {
 			continue
 		}
-		return fmt.Sprintf("%s at %s has replication factor %d, but this member has %d; set the same -ring.replication-factor on all members",
-			m.ID, m.Address, m.ReplicationFactor, r.RF())
+		return fmt.Sprintf("%s at %s has replication factor %d, but this member has %d; set the same "+
+			"-ring.replication-factor on all members", m.ID, m.Address, m.ReplicationFactor, r.RF())
 	}
 	return ""
 }
@@ -122,10 +122,12 @@ func zonesProblem(r *ring.Ring) string {
 	case len(zones) == 0 && without == "":
 		return "no ingesters are in the ring, so writes and queries fail with status 503"
 	case len(zones) > 0 && without != "":
-		return fmt.Sprintf("some ingesters have a zone (%s), but %s has none; set -ring.instance-zone on all ingesters or on none",
-			names, without)
+		return fmt.Sprintf("some ingesters have a zone (%s), but %s has none; set -ring.instance-zone on all "+
+			"ingesters or on none", names, without)
 	case len(zones) > 0 && len(zones) < r.RF():
-		return fmt.Sprintf("ingesters are in only %d zones (%s), but replication factor %d requires that many zones, so one zone failure stops writes; add zones, or unset -ring.instance-zone on all ingesters", len(zones), names, r.RF())
+		return fmt.Sprintf("ingesters are in only %d zones (%s), but replication factor %d requires that many zones, "+
+			"so one zone failure stops writes; add zones, or unset -ring.instance-zone on all ingesters",
+			len(zones), names, r.RF())
 	default:
 		return ""
 	}
@@ -146,20 +148,23 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 	case !ok:
 		return errkind.New(errkind.NotFound, "member %q not found in the ring", id)
 	case m.State == ring.Left:
-		return errkind.New(errkind.Unprocessable, "member %q has already uploaded all samples and left; its entry expires after a week", id)
+		return errkind.New(errkind.Unprocessable,
+			"member %q has already uploaded all samples and left; its entry expires after a week", id)
 	case id == n.instance.ID || r.Alive(m, now):
 		return errkind.New(errkind.Unprocessable, "member %q is alive; stop it first", id)
 	}
 
 	tombstone, reasons := r.Forget(id, now)
 	if len(reasons) > 0 && !acceptLoss {
-		return errkind.New(errkind.Unprocessable, "member %q may hold samples that are not in the bucket: %s. To forget it anyway, set data-loss=accept", id, strings.Join(reasons, "; "))
+		return errkind.New(errkind.Unprocessable,
+			"member %q may hold samples that are not in the bucket: %s. To forget it anyway, set data-loss=accept",
+			id, strings.Join(reasons, "; "))
 	}
 	if tombstone.LossAccepted = len(reasons) > 0; tombstone.LossAccepted {
 		tombstone.Counter = 0 // Cover the whole epoch, including announcements that this member has not received.
 	}
-	n.log.Warn("member forgotten (removed from the ring) on operator request", "member", id, "epoch", tombstone.Epoch, "loss_accepted",
-		tombstone.LossAccepted, "reasons", reasons)
+	n.log.Warn("member forgotten (removed from the ring) on operator request", "member", id, "epoch", tombstone.Epoch,
+		"loss_accepted", tombstone.LossAccepted, "reasons", reasons)
 	n.merge(ring.ForgetEntry(tombstone))
 	return nil
 }
@@ -175,7 +180,8 @@ func (n *Node) forgetProven(now time.Time) {
 	defer n.mtx.Unlock()
 	r := n.Ring()
 	for _, e := range r.Entries() {
-		if e.Forgotten != nil || e.ID() == n.instance.ID || !e.Member.Has(ring.RoleIngester) || e.Member.State == ring.Left ||
+		if e.Forgotten != nil || e.ID() == n.instance.ID || !e.Member.Has(ring.RoleIngester) ||
+			e.Member.State == ring.Left ||
 			r.Alive(e.Member, now) {
 			continue
 		}

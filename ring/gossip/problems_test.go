@@ -29,7 +29,8 @@ func TestReplicationFactorMismatch(t *testing.T) {
 				require.Equal(t, ring.Joining, late.Self().State)
 				require.Contains(t, late.Problems()[0], "-ring.replication-factor")
 				require.Contains(t, w.at("a-0").Problems(), "c-1 at "+late.address+
-					" has replication factor 5, but this member has 3; set the same -ring.replication-factor on all members")
+					" has replication factor 5, but this member has 3; set the same -ring.replication-factor on "+
+					"all members")
 				require.Positive(t, w.at("a-0").Ring().Placement("", 0).Share("c-0"))
 
 				late.stop()
@@ -101,7 +102,9 @@ func TestBlockedUDPIsLogged(t *testing.T) {
 		w.noPackets = true
 		a := w.at("a-0").start()
 		w.at("b-0").start()
-		w.eventually("the warning is logged", func() bool { return a.log.has("INFO memberlist text=[WARN] memberlist: Was able to connect") })
+		w.eventually("the warning is logged", func() bool {
+			return a.log.has("INFO memberlist text=[WARN] memberlist: Was able to connect")
+		})
 	})
 }
 

@@ -45,7 +45,8 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 		floor, cleared := n.member.Floor, n.id.ClearedEpoch
 		n.learnFromOwnEntry(e)
 		if superseded {
-			n.log.Warn("this instance was forgotten by the cluster (removed from the ring), rejoining", "epoch", e.Epoch())
+			n.log.Warn("this instance was forgotten by the cluster (removed from the ring), rejoining",
+				"epoch", e.Epoch())
 			n.leaveActiveState()
 			n.raiseEpoch(e.Epoch())
 		} else if n.member.Floor != floor || n.id.ClearedEpoch != cleared {
@@ -115,7 +116,8 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 		n.id.addLoss(m.LostBefore, m.LostTailOnly)
 		// The other disk may have accepted samples after its last announced upload progress.
 		if m.Has(ring.RoleIngester) && m.HoldsData() {
-			n.addLossUntilNow("another disk was used under this instance ID and may hold samples that are not in the bucket", "other", m.StorageID)
+			n.addLossUntilNow("another disk was used under this instance ID and may hold samples that are not "+
+				"in the bucket", "other", m.StorageID)
 		}
 	}
 }
@@ -125,8 +127,10 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 // change.
 func (n *Node) addLossUntilNow(reason string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
-	n.log.Error("disk may be missing samples, queries use the other zones until they have uploaded the affected time range", append(args, "reason", reason,
-		"storage", n.member.StorageID, "before", time.UnixMilli(n.id.LostBefore).UTC())...)
+	n.log.Error(
+		"disk may be missing samples, queries use the other zones until they have uploaded the affected time range",
+		append(args, "reason", reason, "storage", n.member.StorageID, "before",
+			time.UnixMilli(n.id.LostBefore).UTC())...)
 }
 
 // maxRollbacks limits how often one process reacts to evidence that its disk was restored from a
@@ -214,7 +218,8 @@ func (n *Node) resolveConflict() {
 		return
 	}
 	if duplicate != "" && keepsInstanceID(conflicting, &n.member) {
-		n.notAnnounced = fmt.Sprintf("duplicate instance ID: an older process at %s also uses %q, so this process stays out of the ring; set a different -ring.instance-id on one of them", duplicate, n.instance.ID)
+		n.notAnnounced = fmt.Sprintf("duplicate instance ID: an older process at %s also uses %q, so this process "+
+			"stays out of the ring; set a different -ring.instance-id on one of them", duplicate, n.instance.ID)
 		n.setProblem(problemIdentity, n.notAnnounced, 0)
 		n.announce() // This sends nothing, but stops accepting writes.
 		return
@@ -223,7 +228,8 @@ func (n *Node) resolveConflict() {
 	n.conflicting = nil
 	problem := ""
 	if duplicate != "" {
-		problem = fmt.Sprintf("duplicate instance ID: a newer process at %s also uses %q and stays out of the ring", duplicate, n.instance.ID)
+		problem = fmt.Sprintf("duplicate instance ID: a newer process at %s also uses %q and stays out of the ring",
+			duplicate, n.instance.ID)
 	}
 	n.setProblem(problemIdentity, problem, 0)
 	n.learnFromOwnEntry(&ring.Entry{Member: *conflicting})
@@ -297,7 +303,8 @@ func (n *Node) sendReplaced() {
 		sent := false
 		for _, node := range n.nodes.all() {
 			if instanceOf(node.Name) == id {
-				sent = n.list.Load().SendReliable(&node, n.encode(message{Entries: []receivedEntry{{Entry: e}}})) == nil || sent
+				sent = n.list.Load().SendReliable(&node,
+					n.encode(message{Entries: []receivedEntry{{Entry: e}}})) == nil || sent
 			}
 		}
 		n.mtx.Lock()
@@ -320,7 +327,8 @@ func (n *Node) clearLoss() {
 	if !n.recordDiskResult(n.saveIdentity(func(id *identity) { id.LostBefore, id.LostTailOnly = 0, false })) {
 		return
 	}
-	n.log.Info("data loss cleared, the other zones have uploaded the lost time range", "before", time.UnixMilli(before).UTC())
+	n.log.Info("data loss cleared, the other zones have uploaded the lost time range",
+		"before", time.UnixMilli(before).UTC())
 	n.member.Floor = max(n.member.Floor, before)
 	n.announce()
 }

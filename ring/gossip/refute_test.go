@@ -39,14 +39,16 @@ func TestEpochIsNeverUsedTwice(t *testing.T) {
 		h.kill()
 		h.restore(before) // Restore a snapshot whose next epoch would be 2.
 		h.activate()
-		w.eventually("the epoch exceeds all earlier epochs", func() bool { return w.agree(3) && w.epochSeen("b-0", "a-0") == 4 })
+		w.eventually("the epoch exceeds all earlier epochs",
+			func() bool { return w.agree(3) && w.epochSeen("b-0", "a-0") == 4 })
 		lost := h.Self().LostBefore
 		require.Positive(t, lost, "samples after the snapshot must be reported as lost")
 		h.kill()
 		require.NoError(t, os.WriteFile(filepath.Join(h.dir, identityName), []byte("{"), 0o600))
 		require.NoError(t, os.WriteFile(filepath.Join(h.dir, tableName), []byte("["), 0o600))
 		h.activate()
-		w.eventually("the epoch is recovered from other members", func() bool { return w.agree(3) && w.epochSeen("b-0", "a-0") == 5 })
+		w.eventually("the epoch is recovered from other members",
+			func() bool { return w.agree(3) && w.epochSeen("b-0", "a-0") == 5 })
 		require.Equal(t, registered, h.Self().Registered)
 		require.Equal(t, lost, h.Self().LostBefore, "it is the same storage")
 		require.FileExists(t, filepath.Join(h.dir, identityName+".damaged"))
@@ -67,7 +69,8 @@ func TestLostDiskIsAnnounced(t *testing.T) {
 		require.NoError(t, h.Activate(t.Context()))
 		require.Less(t, time.Since(began), 3*time.Second+claimWaitIntervals*h.config().GossipInterval)
 		lost := h.Self().LostBefore
-		require.GreaterOrEqual(t, lost, began.UnixMilli(), "the loss must cover all samples that the old disk may have accepted")
+		require.GreaterOrEqual(t, lost, began.UnixMilli(),
+			"the loss must cover all samples that the old disk may have accepted")
 		seen := func() int64 {
 			m, _ := w.at("b-0").Ring().Get("a-0")
 			return m.LostBefore
@@ -151,7 +154,8 @@ func TestNothingIsLostWhenAllWasShipped(t *testing.T) {
 			disk()
 			h.start()
 			for done := w.runAsync(h.Activate); !done(); w.advance(50 * time.Millisecond) {
-				require.Equal(t, floor, w.at("b-0").Ring().Floor(time.Now()), "the floor must apply throughout the rejoin")
+				require.Equal(t, floor, w.at("b-0").Ring().Floor(time.Now()),
+					"the floor must apply throughout the rejoin")
 			}
 			w.eventually("it is back", func() bool { return w.agree(3) })
 			require.Zero(t, h.Self().LostBefore)
@@ -183,7 +187,9 @@ func TestLostDiskAfterPowerOff(t *testing.T) {
 		// ingester learns of the old disk.
 		w.at("a-0").Update(func(*ring.Member) {})
 		w.at("b-0").activate(meet)
-		w.eventually("the ingester learns of the old disk", func() bool { return w.agree(3) && w.at("a-0").Self().LostBefore > 0 })
+		w.eventually("the ingester learns of the old disk", func() bool {
+			return w.agree(3) && w.at("a-0").Self().LostBefore > 0
+		})
 		w.eventually("the loss is announced", func() bool {
 			m, _ := w.at("b-1").Ring().Get("a-0")
 			return m.LostBefore > 0
@@ -221,7 +227,9 @@ func TestDuplicateInstanceID(t *testing.T) {
 		activateThreeZones(w)
 		twin := w.at("a-9")
 		twin.start(func(_ *Config, s *Instance) { s.ID = "a-0" })
-		w.eventually("the duplicate yields", func() bool { return twin.NotActive() != "" && twin.log.has("this process stays out of the ring") })
+		w.eventually("the duplicate yields", func() bool {
+			return twin.NotActive() != "" && twin.log.has("this process stays out of the ring")
+		})
 		w.advance(time.Minute)
 		require.Equal(t, ring.Joining, twin.Self().State)
 		require.Contains(t, twin.Problems()[0], "-ring.instance-id")
@@ -267,7 +275,9 @@ func TestPreviousRunIsNotDuplicate(t *testing.T) {
 		w.at("a-0").kill()
 		a := w.at("a-0").start()
 		w.eventually("the previous run is visible", func() bool {
-			return slices.ContainsFunc(a.nodes.all(), func(n memberlist.Node) bool { return n.Name != a.Node.name && instanceOf(n.Name) == "a-0" })
+			return slices.ContainsFunc(a.nodes.all(), func(n memberlist.Node) bool {
+				return n.Name != a.Node.name && instanceOf(n.Name) == "a-0"
+			})
 		})
 		require.Empty(t, a.otherRuns())
 	})
@@ -316,7 +326,9 @@ func TestDiskRollbackIsDetected(t *testing.T) {
 		h.stop()
 		h.restore(snapshot)
 		h.activate()
-		w.eventually("the loss is announced", func() bool { return h.Self().LostBefore >= time.Now().UnixMilli() && !h.Self().LostTailOnly })
+		w.eventually("the loss is announced", func() bool {
+			return h.Self().LostBefore >= time.Now().UnixMilli() && !h.Self().LostTailOnly
+		})
 	})
 }
 

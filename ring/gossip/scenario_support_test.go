@@ -92,7 +92,10 @@ var discard = slog.New(slog.DiscardHandler)
 
 func newScenario(t *testing.T, seed uint64) *scenario {
 	s := &scenario{
-		rnd: rand.New(rand.NewPCG(seed, 1)), trafficRnd: rand.New(rand.NewPCG(seed, 2)), rpc: map[string]int{}, listeners: map[string]*process{},
+		rnd:        rand.New(rand.NewPCG(seed, 1)),
+		trafficRnd: rand.New(rand.NewPCG(seed, 2)),
+		rpc:        map[string]int{},
+		listeners:  map[string]*process{},
 	}
 	var names []string
 	for i := range 20 {
@@ -103,7 +106,12 @@ func newScenario(t *testing.T, seed uint64) *scenario {
 		s.spare = append(s.spare, s.testNetwork.at(name))
 	}
 	for i := range 1 + s.rnd.IntN(2) {
-		c := &cluster{name: fmt.Sprintf("cluster-%d", i+1), acked: map[int]int64{}, sent: map[int]bool{}, lossyZones: map[string]bool{}}
+		c := &cluster{
+			name:       fmt.Sprintf("cluster-%d", i+1),
+			acked:      map[int]int64{},
+			sent:       map[int]bool{},
+			lossyZones: map[string]bool{},
+		}
 		s.clusters = append(s.clusters, c)
 		for j := range 3 {
 			c.join = append(c.join, s.spare[j].address)
@@ -324,7 +332,8 @@ func (c call) Plan(context.Context, string, ingesterapi.PinnedManifest, int64, i
 }
 
 func (c call) LabelValues(
-	_ context.Context, _ string, _ ingesterapi.PinnedManifest, mint, _ int64, _ string, _ *storage.LabelHints, _ ...*labels.Matcher,
+	_ context.Context, _ string, _ ingesterapi.PinnedManifest, mint, _ int64, _ string, _ *storage.LabelHints,
+	_ ...*labels.Matcher,
 ) (values []string, held ingesterapi.Coverage, err error) {
 	other, err := c.target()
 	if err != nil {
@@ -364,7 +373,8 @@ func (s *scenario) write() {
 // query reads all samples since from through member m. It fails the test if a sample is missing
 // without a warning or belongs to another cluster.
 func (s *scenario) query(m *member, from int64) error {
-	q, _, err := m.reads.ChunkQuerier(s.t.Context(), "t", ingesterapi.PinnedManifest{Cut: math.MinInt64}, from, math.MaxInt64)
+	q, _, err := m.reads.ChunkQuerier(s.t.Context(), "t", ingesterapi.PinnedManifest{Cut: math.MinInt64},
+		from, math.MaxInt64)
 	if err != nil {
 		return err
 	}
@@ -378,12 +388,14 @@ func (s *scenario) query(m *member, from int64) error {
 		i, _ := strconv.Atoi(v)
 		delete(missing, i)
 		if !m.c.sent[i] {
-			s.t.Fatalf("%s of %s has sample %d of another cluster, after:\n%s", m.id, m.c.name, i, strings.Join(s.steps, "\n"))
+			s.t.Fatalf("%s of %s has sample %d of another cluster, after:\n%s",
+				m.id, m.c.name, i, strings.Join(s.steps, "\n"))
 		}
 	}
 	maps.DeleteFunc(missing, func(_ int, at int64) bool { return at < from })
 	if len(missing) > 0 && len(warnings) == 0 {
-		s.t.Fatalf("%s of %s lacks %v, after:\n%s", m.id, m.c.name, slices.Sorted(maps.Keys(missing)), strings.Join(s.steps, "\n"))
+		s.t.Fatalf("%s of %s lacks %v, after:\n%s",
+			m.id, m.c.name, slices.Sorted(maps.Keys(missing)), strings.Join(s.steps, "\n"))
 	}
 	return nil
 }

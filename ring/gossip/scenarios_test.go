@@ -70,7 +70,8 @@ func runScenario(s *scenario) {
 				}
 			}
 			if err != nil {
-				s.t.Fatalf("%s of %s cannot serve queries: %v; after:\n%s", m.id, c.name, err, strings.Join(s.steps, "\n"))
+				s.t.Fatalf("%s of %s cannot serve queries: %v; after:\n%s",
+					m.id, c.name, err, strings.Join(s.steps, "\n"))
 			}
 		}
 	}
@@ -104,7 +105,8 @@ func (s *scenario) runTraffic(began int64, seconds int) {
 				}
 			}
 			if len(living) > 0 {
-				_ = s.query(living[s.trafficRnd.IntN(len(living))], []int64{began, time.Now().UnixMilli() - 5000}[s.trafficRnd.IntN(2)])
+				_ = s.query(living[s.trafficRnd.IntN(len(living))],
+					[]int64{began, time.Now().UnixMilli() - 5000}[s.trafficRnd.IntN(2)])
 			}
 		}
 	}
@@ -121,7 +123,8 @@ func (s *scenario) pick(c *cluster) *member {
 // events are the faults that a scenario can inject. Each returns a function that reverts it, or
 // nil.
 var events = []func(s *scenario, c *cluster) (undo func()){
-	restart, exchangeAddresses, moveAway, cutOff, grow, growWithoutGossip, newDisk, rollBackDisk, swapDiskTemporarily, replaceHost, powerCut, wrongClock,
+	restart, exchangeAddresses, moveAway, cutOff, grow, growWithoutGossip, newDisk, rollBackDisk, swapDiskTemporarily,
+	replaceHost, powerCut, wrongClock,
 }
 
 func restart(s *scenario, c *cluster) func() {

@@ -27,11 +27,17 @@ type Config struct {
 // RegisterFlags registers the flags of the section and sets c to the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.InstanceID, "ring.instance-id", "",
-		"Instance ID of this ring member. It must be unique and must not change across restarts. Defaults to the host name, followed by the port of server.grpc_listen_address if that is not 9095. If an ingester's ID ends in a dash and a number, such as ingester-2, the number is its ordinal within its zone. Ingesters with the same ordinal hold the same series.")
+		"Instance ID of this ring member. It must be unique and must not change across restarts. Defaults to the "+
+			"host name, followed by the port of server.grpc_listen_address if that is not 9095. If an ingester's ID "+
+			"ends in a dash and a number, such as ingester-2, the number is its ordinal within its zone. Ingesters "+
+			"with the same ordinal hold the same series.")
 	f.StringVar(&c.InstanceZone, "ring.instance-zone", "",
-		"Zone of this instance, such as an availability zone or a rack. The replicas of a series are placed in different zones. Set it on all ingesters or on none. If it is set, the number of zones must be at least the replication factor. Without zones, the ordinal determines the replicas.")
+		"Zone of this instance, such as an availability zone or a rack. The replicas of a series are placed in "+
+			"different zones. Set it on all ingesters or on none. If it is set, the number of zones must be at least "+
+			"the replication factor. Without zones, the ordinal determines the replicas.")
 	f.StringVar(&c.InstanceAddr, "ring.instance-addr", "",
-		"Address (host or host:port) at which other members reach the gRPC server of this instance. Defaults to the host of server.grpc_listen_address or, if that has no specific host, to the host advertised for gossip.")
+		"Address (host or host:port) at which other members reach the gRPC server of this instance. Defaults to the "+
+			"host of server.grpc_listen_address or, if that has no specific host, to the host advertised for gossip.")
 	c.Config.RegisterFlags(f)
 }
 
@@ -42,14 +48,14 @@ func (c *Config) Validate() error {
 		{"instance_id", c.InstanceID}, {"instance_zone", c.InstanceZone},
 	} {
 		if strings.ContainsAny(name.value, " \t\r\n\"'/\\") || len(name.value) > 200 {
-			errs = append(errs, fmt.Errorf("%s is %q; must have at most 200 characters and no spaces, quotes or slashes",
-				name.field, name.value))
+			errs = append(errs, fmt.Errorf(
+				"%s is %q; must have at most 200 characters and no spaces, quotes or slashes", name.field, name.value))
 		}
 	}
 	if c.InstanceAddr != "" {
 		if err := validateInstanceAddr(c.InstanceAddr); err != nil {
-			errs = append(errs, fmt.Errorf("instance_addr is %q: %w; must be a host or host:port that other members can reach",
-				c.InstanceAddr, err))
+			errs = append(errs, fmt.Errorf("instance_addr is %q: %w; must be a host or host:port that other "+
+				"members can reach", c.InstanceAddr, err))
 		}
 	}
 	return errors.Join(append(errs, c.Config.Validate())...)

@@ -24,8 +24,14 @@ func ringOf(zones, each int) *ring.Ring {
 	for z := range zones {
 		for i := range each {
 			ring.Merge(table, now, ring.MemberEntry(ring.Member{
-				ID: fmt.Sprintf("i-%d-%d", z, i), Zone: fmt.Sprint("z", z), Ordinal: i, State: ring.Active, Epoch: 1, Counter: 1,
-				Roles: []ring.Role{ring.RoleIngester, ring.RoleDistributor}, Heartbeat: now.UnixMilli(),
+				ID:        fmt.Sprintf("i-%d-%d", z, i),
+				Zone:      fmt.Sprint("z", z),
+				Ordinal:   i,
+				State:     ring.Active,
+				Epoch:     1,
+				Counter:   1,
+				Roles:     []ring.Role{ring.RoleIngester, ring.RoleDistributor},
+				Heartbeat: now.UnixMilli(),
 			}))
 		}
 	}

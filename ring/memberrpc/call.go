@@ -86,7 +86,9 @@ func Recipients(r *ring.Ring, roles ...ring.Role) []ring.Member {
 
 // Call sends a request to ring member m and returns its decoded response. It has no timeout other
 // than that of ctx.
-func Call[T any](ctx context.Context, n *Node, m ring.Member, method Method[T], params url.Values) (value T, err error) {
+func Call[T any](
+	ctx context.Context, n *Node, m ring.Member, method Method[T], params url.Values,
+) (value T, err error) {
 	var body []byte
 	if m.ID == n.self {
 		body, err = n.serve(ctx, string(method), params)

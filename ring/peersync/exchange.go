@@ -29,7 +29,8 @@ func (s *Syncer) Exchange(ctx context.Context, m ring.Member) error {
 // responded.
 func (s *Syncer) exchangeWith(ctx context.Context, ingesters []ring.Member) {
 	responses := 0
-	ingesters = slices.DeleteFunc(slices.Clone(ingesters), func(m ring.Member) bool { return s.conns.Failing(m.Address) })
+	ingesters = slices.DeleteFunc(slices.Clone(ingesters),
+		func(m ring.Member) bool { return s.conns.Failing(m.Address) })
 	rand.Shuffle(len(ingesters), func(i, j int) { ingesters[i], ingesters[j] = ingesters[j], ingesters[i] })
 	for _, m := range ingesters {
 		if m.Identity() != s.node.Identity() && s.Exchange(ctx, m) == nil {

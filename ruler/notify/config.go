@@ -31,17 +31,30 @@ type Config struct {
 // the prefix "ruler.".
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(&c.URLs, "ruler.alertmanager-urls",
-		"Comma-separated URLs of the Alertmanagers that receive the alerts of all tenants, such as http://alertmanager:9093. Every alert is sent to every URL and to every address that its host name resolves to. An Alertmanager cluster deduplicates the notifications. Use user:password@ before the host for basic authentication. limits.alertmanager_urls overrides the list per tenant. The tenant ID is sent in the X-Scope-OrgID header.")
+		"Comma-separated URLs of the Alertmanagers that receive the alerts of all tenants, such as "+
+			"http://alertmanager:9093. Every alert is sent to every URL and to every address that its host name "+
+			"resolves to. An Alertmanager cluster deduplicates the notifications. Use user:password@ before the host "+
+			"for basic authentication. limits.alertmanager_urls overrides the list per tenant. The tenant ID is sent "+
+			"in the X-Scope-OrgID header.")
 	f.StringVar(&c.ClientFile, "ruler.alertmanager-client-file", "",
-		"Path of a YAML file with HTTP client settings for Alertmanagers, in the format of Prometheus' alerting section: basic_auth, authorization, tls_config, http_headers, proxy_url. The file is read at startup. Files that it references are reloaded when they change.")
+		"Path of a YAML file with HTTP client settings for Alertmanagers, in the format of Prometheus' alerting "+
+			"section: basic_auth, authorization, tls_config, http_headers, proxy_url. The file is read at startup. "+
+			"Files that it references are reloaded when they change.")
 	duration.Var(f, &c.Timeout, "ruler.notification-timeout", 10*time.Second,
 		"Timeout for a request to an Alertmanager. After a timeout, the alerts are sent again.")
 	f.StringVar(&c.TenantLabel, "ruler.alertmanager-tenant-label", "",
-		"Name of a label, such as tenant, that is set to the tenant ID on every alert sent to Alertmanagers. Set it if several tenants share an Alertmanager. Without the label, Alertmanager merges identical alerts of different tenants and cannot route by tenant. If empty, no label is added.")
+		"Name of a label, such as tenant, that is set to the tenant ID on every alert sent to Alertmanagers. Set it "+
+			"if several tenants share an Alertmanager. Without the label, Alertmanager merges identical alerts of "+
+			"different tenants and cannot route by tenant. If empty, no label is added.")
 	f.StringVar(&c.ExternalURL, "ruler.external-url", "",
-		"External URL of the web UI, such as https://metrics.example.net. It is used for links in notifications, and is available to rule templates as $externalURL. If empty, the host name and the port of the HTTP server are used.")
+		"External URL of the web UI, such as https://metrics.example.net. It is used for links in notifications, and "+
+			"is available to rule templates as $externalURL. If empty, the host name and the port of the HTTP "+
+			"server are used.")
 	f.StringVar(&c.GeneratorURL, "ruler.generator-url", "",
-		"URL template for the source link (generatorURL) of an alert, such as a link to Grafana Explore. {expr} is replaced by the rule's expression, {expr_json} by the expression escaped for a JSON string, and {tenant} by the tenant ID. All values are URL-escaped. If empty, alerts link to the Query page under ruler.external_url.")
+		"URL template for the source link (generatorURL) of an alert, such as a link to Grafana Explore. {expr} is "+
+			"replaced by the rule's expression, {expr_json} by the expression escaped for a JSON string, and "+
+			"{tenant} by the tenant ID. All values are URL-escaped. If empty, alerts link to the Query page under "+
+			"ruler.external_url.")
 }
 
 // Validate returns an error that lists all invalid settings.
@@ -51,13 +64,16 @@ func (c *Config) Validate() error {
 		errs = append(errs, fmt.Errorf("alertmanager_urls is %s; %w", c.URLs, err))
 	}
 	if c.Timeout <= 0 {
-		errs = append(errs, fmt.Errorf("notification_timeout is %s; must be a positive duration such as 10s", duration.Text(c.Timeout)))
+		errs = append(errs, fmt.Errorf("notification_timeout is %s; must be a positive duration such as 10s",
+			duration.Text(c.Timeout)))
 	}
 	for _, u := range []struct{ name, value string }{
 		{"external_url", c.ExternalURL}, {"generator_url", expandURL(c.GeneratorURL, "up", "a")},
 	} {
-		if parsed, err := url.Parse(u.value); u.value != "" && (err != nil || parsed.Scheme == "" || parsed.Host == "") {
-			errs = append(errs, fmt.Errorf("%s is %q; must be an absolute URL such as https://metrics.example.net", u.name, u.value))
+		if parsed, err := url.Parse(u.value); u.value != "" &&
+			(err != nil || parsed.Scheme == "" || parsed.Host == "") {
+			errs = append(errs, fmt.Errorf("%s is %q; must be an absolute URL such as https://metrics.example.net",
+				u.name, u.value))
 		}
 	}
 	return errors.Join(errs...)

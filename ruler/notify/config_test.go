@@ -40,15 +40,21 @@ func TestGeneratorURL(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, url.Values{"g0.expr": {expr}, "tenant": {"team a"}}, u.Query())
 
-	u, err = url.Parse(expandURL(`https://g/explore?panes=%7B%22a%22:%7B%22queries%22:%5B%7B%22expr%22:%22{expr_json}%22%7D%5D%7D%7D`, expr, "a"))
+	u, err = url.Parse(
+		expandURL(`https://g/explore?panes=%7B%22a%22:%7B%22queries%22:%5B%7B%22expr%22:%22{expr_json}%22%7D%5D%7D%7D`,
+			expr, "a"))
 	require.NoError(t, err)
 	var panes map[string]struct{ Queries []struct{ Expr string } }
 	require.NoError(t, json.Unmarshal([]byte(u.Query().Get("panes")), &panes))
 	require.Equal(t, expr, panes["a"].Queries[0].Expr)
 
-	n := &Notifier{cfg: Config{ExternalURL: "http://d/", GeneratorURL: "https://g/explore?{expr}"}, defaultURL: func() string { return "" }}
+	n := &Notifier{
+		cfg:        Config{ExternalURL: "http://d/", GeneratorURL: "https://g/explore?{expr}"},
+		defaultURL: func() string { return "" },
+	}
 	require.Equal(t, "https://g/explore?up", n.generatorURL("up", "a"))
-	require.Equal(t, "http://d/alerts?tenant=a", n.generatorURL("", "a"), "an alert without an expression links to the Alerts page")
+	require.Equal(t, "http://d/alerts?tenant=a", n.generatorURL("", "a"),
+		"an alert without an expression links to the Alerts page")
 }
 
 func TestClientFile(t *testing.T) {

@@ -22,7 +22,8 @@ func (n *Notifier) HealthCheck() func(context.Context) error {
 	reachable := time.Now()
 	return func(ctx context.Context) error {
 		if failing := n.failingEndpoints(); failing > 0 {
-			return health.AsWarning(fmt.Errorf("sending notifications to %d Alertmanager(s) is failing; see the log for the cause", failing))
+			return health.AsWarning(fmt.Errorf(
+				"sending notifications to %d Alertmanager(s) is failing; see the log for the cause", failing))
 		}
 		if time.Since(reachable) < probeInterval {
 			return nil

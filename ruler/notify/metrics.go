@@ -26,24 +26,31 @@ func newMetrics(reg prometheus.Registerer, queued func() float64) *metrics {
 	f := promauto.With(reg)
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_ruler_notifications_queued",
-		Help: "Number of alerts that are queued for sending, counted once per Alertmanager. A growing value indicates that an Alertmanager is not accepting alerts.",
+		Help: "Number of alerts that are queued for sending, counted once per Alertmanager. A growing value " +
+			"indicates that an Alertmanager is not accepting alerts.",
 	}, queued)
 	m := &metrics{
 		sent: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ruler_notifications_sent_total",
-			Help: "Total number of alerts that an Alertmanager accepted, including resent alerts. A rate of 0 means that no notifications are delivered.",
+			Help: "Total number of alerts that an Alertmanager accepted, including resent alerts. A rate of 0 means " +
+				"that no notifications are delivered.",
 		}),
 		dropped: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_ruler_notifications_dropped_total",
-			Help: "Total number of alerts that were dropped before an Alertmanager accepted them, by reason: the tenant's queue was full (queue_full), the alert expired in the queue (expired), the Alertmanager rejected an alert of the request (rejected), or the process stopped (stopped). Rules resend each alert every minute, so only a sustained increase means that notifications are lost.",
+			Help: "Total number of alerts that were dropped before an Alertmanager accepted them, by reason: the " +
+				"tenant's queue was full (queue_full), the alert expired in the queue (expired), the Alertmanager " +
+				"rejected an alert of the request (rejected), or the process stopped (stopped). Rules resend each " +
+				"alert every minute, so only a sustained increase means that notifications are lost.",
 		}, []string{"reason"}),
 		failures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ruler_notification_failures_total",
-			Help: "Total number of requests to Alertmanagers that failed and are retried. An increase indicates that an Alertmanager is unavailable, and the log identifies it.",
+			Help: "Total number of requests to Alertmanagers that failed and are retried. An increase indicates that " +
+				"an Alertmanager is unavailable, and the log identifies it.",
 		}),
 		duration: f.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_ruler_notification_duration_seconds", Buckets: []float64{.005, .05, .5, 5, 30},
-			Help: "Duration of requests to Alertmanagers in seconds. An increase indicates that an Alertmanager is overloaded.",
+			Help: "Duration of requests to Alertmanagers in seconds. An increase indicates that an Alertmanager is " +
+				"overloaded.",
 		}),
 	}
 	for _, reason := range []string{droppedQueueFull, droppedExpired, droppedRejected, droppedStopped} {

@@ -82,7 +82,9 @@ type queueKey struct {
 // New validates cfg, loads the client file and returns a Notifier. It starts no goroutines.
 // defaultURL returns the external URL to use if cfg.ExternalURL is empty. It is called only after
 // the HTTP server has started listening.
-func New(cfg Config, defaultURL func() string, limits Limits, log *slog.Logger, reg prometheus.Registerer) (*Notifier, error) {
+func New(
+	cfg Config, defaultURL func() string, limits Limits, log *slog.Logger, reg prometheus.Registerer,
+) (*Notifier, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
@@ -92,8 +94,16 @@ func New(cfg Config, defaultURL func() string, limits Limits, log *slog.Logger, 
 	}
 
 	n := &Notifier{
-		cfg: cfg, defaultURL: defaultURL, limits: limits, log: log, proxied: client.Proxy() != nil, connect: connector(client), lookup: lookupHost,
-		stopping: make(chan struct{}), targets: map[string]*target{}, queues: map[queueKey]*queue{},
+		cfg:        cfg,
+		defaultURL: defaultURL,
+		limits:     limits,
+		log:        log,
+		proxied:    client.Proxy() != nil,
+		connect:    connector(client),
+		lookup:     lookupHost,
+		stopping:   make(chan struct{}),
+		targets:    map[string]*target{},
+		queues:     map[queueKey]*queue{},
 	}
 	if client.HTTPHeaders != nil {
 		for name := range client.HTTPHeaders.Headers {

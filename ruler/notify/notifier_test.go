@@ -74,7 +74,8 @@ func withTestEnv(t *testing.T, urls string, test func(t *testing.T, w *testEnv))
 		cfg.URLs = secret.URLs(urls)
 		var err error
 		limits := tenantURLs{"own": "http://1.1.1.1"}
-		w.Notifier, err = New(cfg, func() string { return "http://d:9009" }, limits, slog.New(slog.NewTextHandler(w, nil)), w.reg)
+		w.Notifier, err = New(cfg, func() string { return "http://d:9009" }, limits,
+			slog.New(slog.NewTextHandler(w, nil)), w.reg)
 		require.NoError(t, err)
 		begin := time.Now()
 		w.connect = func(u *url.URL, address string) (*http.Client, error) {
@@ -117,7 +118,8 @@ func (w *testEnv) receive(r *http.Request, at time.Duration, address string) (*h
 	user, password, _ := r.BasicAuth()
 	for _, a := range alerts {
 		w.got = append(w.got, received{
-			at, address, r.URL.Host, r.Header.Get(tenantHeader), strings.Trim(user+":"+password, ":"), r.URL.Path, a.Labels.Alertname, a.EndsAt, a.Link,
+			at, address, r.URL.Host, r.Header.Get(tenantHeader), strings.Trim(user+":"+password, ":"), r.URL.Path,
+			a.Labels.Alertname, a.EndsAt, a.Link,
 		})
 	}
 	respond := w.respond
@@ -126,7 +128,9 @@ func (w *testEnv) receive(r *http.Request, at time.Duration, address string) (*h
 	if err != nil {
 		return nil, err
 	}
-	return &http.Response{StatusCode: status, Status: fmt.Sprint(status), Body: io.NopCloser(strings.NewReader("{}")), Request: r}, nil
+	return &http.Response{
+		StatusCode: status, Status: fmt.Sprint(status), Body: io.NopCloser(strings.NewReader("{}")), Request: r,
+	}, nil
 }
 
 // respondWith makes all Alertmanagers respond with status. Status 0 simulates a connection failure.
@@ -167,7 +171,9 @@ func (w *testEnv) metric(name string) float64 {
 
 func firing(name string) *rules.Alert {
 	now := time.Now()
-	return &rules.Alert{Labels: labels.FromStrings("alertname", name), FiredAt: now, ValidUntil: now.Add(4 * time.Minute)}
+	return &rules.Alert{
+		Labels: labels.FromStrings("alertname", name), FiredAt: now, ValidUntil: now.Add(4 * time.Minute),
+	}
 }
 
 func resolved(name string) *rules.Alert {
@@ -306,7 +312,8 @@ func TestStopFlushesQueues(t *testing.T) {
 		}
 		begin := time.Now()
 		require.NoError(t, w.service.Stop())
-		require.Equal(t, stopTimeout, time.Since(begin), "Stop must wait exactly stopTimeout for the unresponsive Alertmanager")
+		require.Equal(t, stopTimeout, time.Since(begin),
+			"Stop must wait exactly stopTimeout for the unresponsive Alertmanager")
 		require.Len(t, w.takeReceived(), 2)
 		require.EqualValues(t, 1, w.metric("notifications_sent_total"))
 		require.EqualValues(t, 1, testutil.ToFloat64(w.metrics.dropped.WithLabelValues(droppedStopped)))

@@ -71,7 +71,9 @@ func newNotification(a *rules.Alert, lset labels.Labels, generatorURL string, no
 	}
 
 	text := `{"labels":` + string(labelsJSON) + "," + string(rest[1:])
-	return notification{text: text, keyLen: labelsPrefixLen + len(labelsJSON), expiresAt: until, changed: now.Sub(since) < resendDelay}, nil
+	return notification{
+		text: text, keyLen: labelsPrefixLen + len(labelsJSON), expiresAt: until, changed: now.Sub(since) < resendDelay,
+	}, nil
 }
 
 // queue holds the latest undelivered notification for each alert of one tenant, for one
@@ -97,7 +99,8 @@ func newQueue() *queue { return &queue{entries: map[string]*list.Element{}, batc
 func (q *queue) put(w notification) (dropped int) {
 	if old, ok := q.entries[w.key()]; ok {
 		previous := old.Value.(*notification)
-		if w.changed = w.changed || previous.changed; w.changed == previous.changed && q.bytes+w.size()-previous.size() <= maxQueueBytes {
+		if w.changed = w.changed ||
+			previous.changed; w.changed == previous.changed && q.bytes+w.size()-previous.size() <= maxQueueBytes {
 			q.bytes += w.size() - previous.size()
 			delete(q.entries, w.key()) // The map key would keep the old text in memory.
 			old.Value, q.entries[w.key()] = &w, old

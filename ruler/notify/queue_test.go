@@ -18,13 +18,16 @@ var noon = time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 
 func TestNewNotification(t *testing.T) {
 	a := &rules.Alert{
-		Labels: labels.FromStrings("alertname", "Down", "job", `"a" <b>`), Annotations: labels.FromStrings("summary", "Ünten\n"),
-		FiredAt: noon, ValidUntil: noon.Add(4 * time.Minute),
+		Labels:      labels.FromStrings("alertname", "Down", "job", `"a" <b>`),
+		Annotations: labels.FromStrings("summary", "Ünten\n"),
+		FiredAt:     noon,
+		ValidUntil:  noon.Add(4 * time.Minute),
 	}
 	w, err := newNotification(a, a.Labels, "http://d/query", noon.Add(time.Second))
 	require.NoError(t, err)
 	require.JSONEq(t, `{"labels": {"alertname": "Down", "job": "\"a\" <b>"}, "annotations": {"summary": "Ünten\n"},
-		"startsAt": "2026-01-01T12:00:00.000Z", "endsAt": "2026-01-01T12:04:00.000Z", "generatorURL": "http://d/query"}`, w.text)
+		"startsAt": "2026-01-01T12:00:00.000Z", "endsAt": "2026-01-01T12:04:00.000Z", "generatorURL": "http://d/query"}`,
+		w.text)
 	require.True(t, w.changed)
 	require.Equal(t, a.ValidUntil, w.expiresAt)
 
@@ -60,7 +63,8 @@ func TestStateChangesEvictResends(t *testing.T) {
 	require.Equal(t, 1, q.put(testNotification(101, size, true)), "a state change evicts a resend")
 	require.Contains(t, q.entries, testKey(101))
 	require.NotContains(t, q.entries, testKey(2), "the oldest resend is evicted")
-	require.Zero(t, q.put(testNotification(101, size, false)), "a notification replaces the previous one for the same alert")
+	require.Zero(t, q.put(testNotification(101, size, false)),
+		"a notification replaces the previous one for the same alert")
 	batch, _ := q.next(noon.Add(-1))
 	require.Equal(t, testKey(0), batch[0].key(), "state changes are sent first")
 	for i := range 12 {

@@ -146,7 +146,8 @@ func (n *Notifier) post(ctx context.Context, k queueKey, batch []*notification) 
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.Timeout)
 	defer cancel()
 	postURL := secret.WithoutCredentials(k.endpoint.url).JoinPath(alertsPath).String()
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, postURL, strings.NewReader("["+strings.Join(texts, ",")+"]"))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, postURL,
+		strings.NewReader("["+strings.Join(texts, ",")+"]"))
 	if err != nil {
 		return err
 	}
@@ -206,7 +207,8 @@ func (n *Notifier) warn(k queueKey, err error) {
 		return
 	}
 	p.warnedAt = time.Now()
-	n.log.Warn("failed to send alerts to alertmanager", "alertmanager", secret.WithoutCredentials(p.url), "address", p.address, "tenant", k.tenant, "err", err)
+	n.log.Warn("failed to send alerts to alertmanager", "alertmanager", secret.WithoutCredentials(p.url),
+		"address", p.address, "tenant", k.tenant, "err", err)
 }
 
 func (p *endpoint) httpClient(connect func(*url.URL, string) (*http.Client, error)) (_ *http.Client, err error) {

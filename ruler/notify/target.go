@@ -60,7 +60,12 @@ func (n *Notifier) targetFor(u *url.URL) *target {
 	s, ok := n.targets[u.String()]
 	if !ok { // Targets are never removed. Their number is bounded by the URLs that operators configure.
 		_, err := netip.ParseAddr(u.Hostname())
-		s = &target{url: u, needsLookup: err != nil && !n.proxied, endpoints: []*endpoint{newEndpoint(u, "")}, resolved: make(chan struct{})}
+		s = &target{
+			url:         u,
+			needsLookup: err != nil && !n.proxied,
+			endpoints:   []*endpoint{newEndpoint(u, "")},
+			resolved:    make(chan struct{}),
+		}
 		close(s.resolved)
 		n.targets[u.String()] = s
 	}

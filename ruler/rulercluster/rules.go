@@ -33,7 +33,8 @@ func (c *Cluster) BroadcastRulesChanged(tenantID string, version uint64) {
 // Groups returns the state of a tenant's rule groups from all rulers. It also returns the IDs of
 // the rulers that did not respond and may still own groups.
 func (c *Cluster) Groups(ctx context.Context, tenantID string) (states []ruler.GroupState, unreachable []string) {
-	responses, missing := memberrpc.CallAll(ctx, c.members, ruleGroupsMethod, url.Values{"tenant": {tenantID}}, ring.RoleRuler)
+	responses, missing := memberrpc.CallAll(ctx, c.members, ruleGroupsMethod,
+		url.Values{"tenant": {tenantID}}, ring.RoleRuler)
 	for _, response := range responses {
 		for i := range response.Value {
 			response.Value[i].Ruler = response.Member

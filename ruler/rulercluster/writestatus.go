@@ -57,7 +57,8 @@ func (c *Cluster) GroupProgress(ctx context.Context) map[string]time.Time {
 
 // HandleWriteStatus makes the write status of a local distributor available to all rulers.
 func HandleWriteStatus(members *memberrpc.Node, report func(withTenants bool) writestatus.Report) {
-	memberrpc.Handle(members, writeStatusMethod, func(_ context.Context, params url.Values) (writestatus.Report, error) {
-		return report(params.Get("tenants") == "true"), nil
-	})
+	memberrpc.Handle(members,
+		writeStatusMethod, func(_ context.Context, params url.Values) (writestatus.Report, error) {
+			return report(params.Get("tenants") == "true"), nil
+		})
 }

@@ -18,8 +18,10 @@ func BenchmarkRules(b *testing.B) {
 		g := rulestore.Group{Namespace: fmt.Sprint(i % 20), RuleGroup: rulefmt.RuleGroup{Name: fmt.Sprint(i)}}
 		s := ruler.GroupState{Namespace: g.Namespace, Name: g.Name, Version: 1}
 		for j := range 10 {
-			g.Rules = append(g.Rules, rulefmt.Rule{Alert: fmt.Sprint(j), Expr: `sum by (job) (rate(requests_total{code=~"5.."}[5m])) > 10`})
-			s.Rules = append(s.Rules, ruler.RuleState{Name: fmt.Sprint(j), Query: "up", Health: "ok", State: "inactive"})
+			g.Rules = append(g.Rules,
+				rulefmt.Rule{Alert: fmt.Sprint(j), Expr: `sum by (job) (rate(requests_total{code=~"5.."}[5m])) > 10`})
+			s.Rules = append(s.Rules,
+				ruler.RuleState{Name: fmt.Sprint(j), Query: "up", Health: "ok", State: "inactive"})
 		}
 		set.Groups, states = append(set.Groups, g), append(states, s)
 	}

@@ -43,8 +43,11 @@ func (a *API) parseFilter(r *http.Request) (f filter, err error) {
 	}
 
 	f = filter{
-		files: list("file"), groups: list("rule_group"), names: list("rule_name"), kind: strings.ToLower(r.Form.Get("type")),
-		token: r.Form.Get("group_next_token"),
+		files:  list("file"),
+		groups: list("rule_group"),
+		names:  list("rule_name"),
+		kind:   strings.ToLower(r.Form.Get("type")),
+		token:  r.Form.Get("group_next_token"),
 	}
 
 	if f.matchers, err = a.parser.ParseMetricSelectors(r.Form["match[]"]); err != nil {
@@ -68,7 +71,8 @@ func (a *API) parseFilter(r *http.Request) (f filter, err error) {
 	text := r.Form.Get("group_limit")
 	if text == "" {
 		if f.token != "" {
-			return f, invalidParameter("group_next_token", errors.New("group_limit needs to be present in order to paginate over the groups"))
+			return f, invalidParameter("group_next_token",
+				errors.New("group_limit needs to be present in order to paginate over the groups"))
 		}
 		return f, nil
 	}
@@ -125,7 +129,8 @@ func (a *API) rules(r *http.Request, tenantID string) (v1.Response, error) {
 		found.RuleGroups = append(found.RuleGroups, apiGroup)
 	}
 	if !started {
-		return v1.Response{}, invalidParameter("group_next_token", fmt.Errorf("invalid group_next_token '%v'. were rule groups changed?", f.token))
+		return v1.Response{}, invalidParameter("group_next_token",
+			fmt.Errorf("invalid group_next_token '%v'. were rule groups changed?", f.token))
 	}
 	return success(found, v.warnings), nil
 }
@@ -177,11 +182,19 @@ func (a *API) recordingRule(r rule, lset labels.Labels) v1.RecordingRule {
 func (a *API) alertingRule(r rule, lset labels.Labels, f *filter) v1.AlertingRule {
 	s := r.stateOrUnknown()
 	apiRule := v1.AlertingRule{
-		State: s.State, Name: r.name(), Query: a.query(r), Labels: lset, Health: rules.RuleHealth(s.Health), LastError: s.LastError,
-		EvaluationTime: s.EvaluationTime, LastEvaluation: s.LastEvaluation, Type: "alerting",
+		State:          s.State,
+		Name:           r.name(),
+		Query:          a.query(r),
+		Labels:         lset,
+		Health:         rules.RuleHealth(s.Health),
+		LastError:      s.LastError,
+		EvaluationTime: s.EvaluationTime,
+		LastEvaluation: s.LastEvaluation,
+		Type:           "alerting",
 	}
 	if d := r.definition; d != nil {
-		apiRule.Duration, apiRule.KeepFiringFor = time.Duration(d.For).Seconds(), time.Duration(d.KeepFiringFor).Seconds()
+		apiRule.Duration, apiRule.KeepFiringFor = time.Duration(d.For).Seconds(),
+			time.Duration(d.KeepFiringFor).Seconds()
 		apiRule.Annotations = labels.FromMap(d.Annotations)
 	}
 	if !f.withoutAlerts {

@@ -43,10 +43,16 @@ type API struct {
 
 // New returns an API. alertmanagers returns the URLs to which a tenant's alerts are sent. interval
 // is the default evaluation interval of rule groups.
-func New(definitions Definitions, fetchStates StateFetcher, alertmanagers func(tenantID string) []string, interval time.Duration) *API {
+func New(
+	definitions Definitions, fetchStates StateFetcher, alertmanagers func(tenantID string) []string,
+	interval time.Duration,
+) *API {
 	// Enable all optional syntax that a stored rule may use.
 	return &API{definitions, fetchStates, alertmanagers, interval, parser.NewParser(parser.Options{
-		EnableExperimentalFunctions: true, EnableExtendedRangeSelectors: true, EnableBinopFillModifiers: true, ExperimentalDurationExpr: true,
+		EnableExperimentalFunctions:  true,
+		EnableExtendedRangeSelectors: true,
+		EnableBinopFillModifiers:     true,
+		ExperimentalDurationExpr:     true,
 	})}
 }
 
@@ -78,7 +84,9 @@ func (a *API) alerts(r *http.Request, tenantID string) (v1.Response, error) {
 }
 
 func (a *API) listAlertmanagers(_ *http.Request, tenantID string) (v1.Response, error) {
-	found := v1.AlertmanagerDiscovery{ActiveAlertmanagers: []*v1.AlertmanagerTarget{}, DroppedAlertmanagers: []*v1.AlertmanagerTarget{}}
+	found := v1.AlertmanagerDiscovery{
+		ActiveAlertmanagers: []*v1.AlertmanagerTarget{}, DroppedAlertmanagers: []*v1.AlertmanagerTarget{},
+	}
 	for _, url := range a.alertmanagers(tenantID) {
 		found.ActiveAlertmanagers = append(found.ActiveAlertmanagers, &v1.AlertmanagerTarget{URL: url})
 	}
@@ -122,7 +130,9 @@ func (a *API) ServeGroups(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 
-	resp := groupsResponse{Groups: make([]groupProgress, len(v.groups)), Unreachable: v.unreachable, Warnings: v.warnings}
+	resp := groupsResponse{
+		Groups: make([]groupProgress, len(v.groups)), Unreachable: v.unreachable, Warnings: v.warnings,
+	}
 	for i := range v.groups {
 		resp.Groups[i] = v.groups[i].progress(a.interval)
 	}

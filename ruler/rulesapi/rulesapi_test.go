@@ -48,22 +48,40 @@ func (d *definitions) Get(context.Context, string) (*rulestore.Set, error) { ret
 func testSet() *rulestore.Set {
 	minutes := func(n int) model.Duration { return model.Duration(time.Duration(n) * time.Minute) }
 	return &rulestore.Set{Tenant: "a", Version: 7, Groups: []rulestore.Group{
-		{Namespace: "team b", RuleGroup: rulefmt.RuleGroup{Name: "late", Rules: []rulefmt.Rule{{Record: "later", Expr: `1`}}}},
+		{
+			Namespace: "team b",
+			RuleGroup: rulefmt.RuleGroup{Name: "late", Rules: []rulefmt.Rule{{Record: "later", Expr: `1`}}},
+		},
 		{Namespace: "team/a", RuleGroup: rulefmt.RuleGroup{
-			Name: "é <latency>", Interval: minutes(2), Limit: 5, Labels: map[string]string{"team": "a", "severity": "none"},
+			Name:     "é <latency>",
+			Interval: minutes(2),
+			Limit:    5,
+			Labels:   map[string]string{"team": "a", "severity": "none"},
 			Rules: []rulefmt.Rule{
 				{Record: "job:up:sum", Expr: `sum(up)by(job)`, Labels: map[string]string{"kind": "sum"}},
 				{
-					Alert: "Down", Expr: `up==0`, For: minutes(5), KeepFiringFor: minutes(1),
-					Labels: map[string]string{"severity": "page"}, Annotations: map[string]string{"summary": "{{ $labels.job }} is down"},
+					Alert:         "Down",
+					Expr:          `up==0`,
+					For:           minutes(5),
+					KeepFiringFor: minutes(1),
+					Labels:        map[string]string{"severity": "page"},
+					Annotations:   map[string]string{"summary": "{{ $labels.job }} is down"},
 				},
 				{Alert: "Down", Expr: `up == 1`},
 				{Alert: "Broken", Expr: `broken`},
 				{Alert: "Quiet", Expr: `quiet > 0`, Labels: map[string]string{"severity": "page"}},
 			},
 		}},
-		{Namespace: "team/a", RuleGroup: rulefmt.RuleGroup{Name: "alerts", Rules: []rulefmt.Rule{{Alert: "Always", Expr: `vector(1)`}}}},
-		{Namespace: "team/a", RuleGroup: rulefmt.RuleGroup{Name: "records", Rules: []rulefmt.Rule{{Record: "a", Expr: `1`}, {Record: "b", Expr: `2`}}}},
+		{
+			Namespace: "team/a",
+			RuleGroup: rulefmt.RuleGroup{Name: "alerts", Rules: []rulefmt.Rule{{Alert: "Always", Expr: `vector(1)`}}},
+		},
+		{
+			Namespace: "team/a",
+			RuleGroup: rulefmt.RuleGroup{
+				Name: "records", Rules: []rulefmt.Rule{{Record: "a", Expr: `1`}, {Record: "b", Expr: `2`}},
+			},
+		},
 	}}
 }
 
@@ -103,8 +121,14 @@ func evaluated(t *testing.T, set *rulestore.Set) retriever {
 		return promql.Vector{one("x", 1), one("y", 12345678.9)}, nil
 	}
 	m := rules.NewManager(&rules.ManagerOptions{
-		Context: t.Context(), QueryFunc: query, NotifyFunc: func(context.Context, string, ...*rules.Alert) {}, Appendable: discardAppendable{},
-		Logger: promslog.NewNopLogger(), ExternalURL: &url.URL{}, GroupLoader: loader{set}, Queryable: storage.QueryableFunc(
+		Context:     t.Context(),
+		QueryFunc:   query,
+		NotifyFunc:  func(context.Context, string, ...*rules.Alert) {},
+		Appendable:  discardAppendable{},
+		Logger:      promslog.NewNopLogger(),
+		ExternalURL: &url.URL{},
+		GroupLoader: loader{set},
+		Queryable: storage.QueryableFunc(
 			func(int64, int64) (storage.Querier, error) { return storage.NoopQuerier(), nil }),
 	})
 	loaded, errs := m.LoadGroups(defaultInterval, labels.EmptyLabels(), "", nil, false, "team/a", "team b")
@@ -150,12 +174,21 @@ func (r retriever) states(t *testing.T, version uint64) (all []ruler.GroupState)
 	t.Helper()
 	for _, g := range r {
 		s := ruler.GroupState{
-			Ruler: "ruler-1", Tenant: "a", Namespace: g.File(), Name: g.Name(), Version: version, EvaluatedUpTo: evalTime,
-			LastEvaluation: g.GetLastEvaluation(), EvaluationTime: g.GetEvaluationTime().Seconds(),
+			Ruler:          "ruler-1",
+			Tenant:         "a",
+			Namespace:      g.File(),
+			Name:           g.Name(),
+			Version:        version,
+			EvaluatedUpTo:  evalTime,
+			LastEvaluation: g.GetLastEvaluation(),
+			EvaluationTime: g.GetEvaluationTime().Seconds(),
 		}
 		for _, rule := range g.Rules() {
 			state := ruler.RuleState{
-				Name: rule.Name(), Query: rule.Query().String(), Health: string(rule.Health()), LastEvaluation: rule.GetEvaluationTimestamp(),
+				Name:           rule.Name(),
+				Query:          rule.Query().String(),
+				Health:         string(rule.Health()),
+				LastEvaluation: rule.GetEvaluationTimestamp(),
 				EvaluationTime: rule.GetEvaluationDuration().Seconds(),
 			}
 			if err := rule.LastError(); err != nil {
@@ -165,8 +198,11 @@ func (r retriever) states(t *testing.T, version uint64) (all []ruler.GroupState)
 				state.State = alerting.State().String()
 				for _, alert := range alerting.ActiveAlerts() {
 					state.Alerts = append(state.Alerts, &v1.Alert{
-						Labels: alert.Labels, Annotations: alert.Annotations, State: alert.State.String(), ActiveAt: &alert.ActiveAt,
-						Value: strconv.FormatFloat(alert.Value, 'e', -1, 64),
+						Labels:      alert.Labels,
+						Annotations: alert.Annotations,
+						State:       alert.State.String(),
+						ActiveAt:    &alert.ActiveAt,
+						Value:       strconv.FormatFloat(alert.Value, 'e', -1, 64),
 					})
 				}
 				slices.SortFunc(state.Alerts, func(a, b *v1.Alert) int { return labels.Compare(a.Labels, b.Labels) })
@@ -185,10 +221,13 @@ func (r retriever) states(t *testing.T, version uint64) (all []ruler.GroupState)
 // prometheus returns Prometheus' own API handler for groups.
 func prometheus(groups retriever) http.Handler {
 	api := v1.NewAPI(
-		nil, nil, nil, nil, nil, nil, nil, nil, func() config.Config { return config.Config{} }, nil, v1.GlobalURLOptions{},
+		nil, nil, nil, nil, nil, nil, nil, nil, func() config.Config { return config.Config{} }, nil,
+		v1.GlobalURLOptions{},
 		func(f http.HandlerFunc) http.HandlerFunc { return f }, nil, "", false, true, 0, promslog.NewNopLogger(),
-		func(context.Context) v1.RulesRetriever { return groups }, 0, 1, 0, false, regexp.MustCompile("^$"), nil, nil, nil, nil, nil, nil, nil,
-		false, nil, false, false, false, false, time.Minute, false, false, nil, nil, v1.OpenAPIOptions{IncludePaths: []string{"/query"}},
+		func(context.Context) v1.RulesRetriever { return groups }, 0, 1, 0, false, regexp.MustCompile("^$"), nil, nil,
+		nil, nil, nil, nil, nil,
+		false, nil, false, false, false, false, time.Minute, false, false, nil,
+		nil, v1.OpenAPIOptions{IncludePaths: []string{"/query"}},
 		parser.NewParser(parser.Options{}),
 	)
 	r := route.New()
@@ -230,7 +269,9 @@ func sorted(t *testing.T, text string) any {
 				walk(of)
 			}
 			if alerts, ok := v["alerts"].([]any); ok {
-				slices.SortFunc(alerts, func(a, b any) int { return slices.Compare([]byte(fmt.Sprint(a)), []byte(fmt.Sprint(b))) })
+				slices.SortFunc(alerts, func(a, b any) int {
+					return slices.Compare([]byte(fmt.Sprint(a)), []byte(fmt.Sprint(b)))
+				})
 			}
 		case []any:
 			for _, of := range v {
@@ -251,7 +292,8 @@ func TestResponsesMatchPrometheus(t *testing.T) {
 	token := func(namespace, name string) string { return (&group{namespace: namespace, name: name}).token() }
 	compare := func(path string, form url.Values) string {
 		w := httptest.NewRecorder()
-		theirs.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/"+path+"?"+form.Encode(), nil))
+		theirs.ServeHTTP(w,
+			httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/"+path+"?"+form.Encode(), nil))
 		status, body := get(t, ours, path, form)
 		require.Equal(t, w.Code, status, "%s: %s: %s", form, w.Body, body)
 		require.Equal(t, sorted(t, w.Body.String()), sorted(t, body), form)
@@ -349,7 +391,9 @@ func TestUnreachableRulers(t *testing.T) {
 	set := testSet()
 	states := evaluated(t, set).states(t, set.Version)
 	found, warnings := discovered(t, newAPI(&definitions{set: set}, states[:2], "ruler-2", "ruler-3"))
-	require.Equal(t, []string{"the state of some rules is unknown because these rulers did not respond: ruler-2, ruler-3"}, warnings)
+	require.Equal(t, []string{
+		"the state of some rules is unknown because these rulers did not respond: ruler-2, ruler-3",
+	}, warnings)
 	require.Len(t, found, 4)
 	require.Equal(t, "ok", found["alerts"][0]["health"])
 	require.Equal(t, "unknown", found["records"][0]["health"])
@@ -368,14 +412,17 @@ func TestStateOfOlderVersion(t *testing.T) {
 	newer := testSet()
 	newer.Version++
 	g := &newer.Groups[1]
-	g.Rules = append([]rulefmt.Rule{{Alert: "job:up:sum", Expr: "new"}, {Alert: "Quiet", Expr: "quiet"}}, g.Rules[:3]...)
+	g.Rules = append([]rulefmt.Rule{{Alert: "job:up:sum", Expr: "new"}, {Alert: "Quiet", Expr: "quiet"}},
+		g.Rules[:3]...)
 	found, warnings := discovered(t, newAPI(&definitions{set: newer}, states))
 	require.Empty(t, warnings)
 	var seen []string
 	for _, r := range found[g.Name] {
 		seen = append(seen, fmt.Sprint(r["name"], " ", r["health"], " ", r["state"]))
 	}
-	require.Equal(t, []string{"job:up:sum unknown unknown", "Quiet ok inactive", "job:up:sum ok <nil>", "Down ok pending", "Down ok firing"}, seen)
+	require.Equal(t, []string{
+		"job:up:sum unknown unknown", "Quiet ok inactive", "job:up:sum ok <nil>", "Down ok pending", "Down ok firing",
+	}, seen)
 }
 
 // The API must keep working while the rule definitions cannot be read, because operators need it
@@ -384,7 +431,9 @@ func TestDefinitionsUnavailable(t *testing.T) {
 	set, errBucket := testSet(), errors.New("bucket unavailable")
 	states := evaluated(t, set).states(t, set.Version)
 	found, warnings := discovered(t, newAPI(&definitions{err: errBucket}, states))
-	require.Equal(t, []string{"cannot read the stored rules, showing the rules that are being evaluated: bucket unavailable"}, warnings)
+	require.Equal(t, []string{
+		"cannot read the stored rules, showing the rules that are being evaluated: bucket unavailable",
+	}, warnings)
 	require.Len(t, found, 4)
 	require.Equal(t, "up == 0", found["é <latency>"][1]["query"])
 	require.Equal(t, "alerting", found["é <latency>"][1]["type"])
@@ -402,7 +451,9 @@ func TestNoRules(t *testing.T) {
 	// The rulers must not be contacted.
 	a := New(&definitions{}, nil, func(string) []string { return nil }, defaultInterval)
 	for path, want := range map[string]string{
-		"rules": `{"groups":[]}`, "alerts": `{"alerts":[]}`, "alertmanagers": `{"activeAlertmanagers":[],"droppedAlertmanagers":[]}`,
+		"rules":         `{"groups":[]}`,
+		"alerts":        `{"alerts":[]}`,
+		"alertmanagers": `{"activeAlertmanagers":[],"droppedAlertmanagers":[]}`,
 	} {
 		_, body := get(t, a, path, nil)
 		require.JSONEq(t, `{"status":"success","data":`+want+`}`, body)
@@ -415,7 +466,9 @@ func TestGroups(t *testing.T) {
 	set := testSet()
 	states := evaluated(t, set).states(t, set.Version)[:2]
 	states[1].BehindSeconds = 90
-	states[1].Missed = []ruler.Missed{{From: evalTime, To: evalTime.Add(time.Minute), Evaluations: 2, Reason: "no quorum"}}
+	states[1].Missed = []ruler.Missed{
+		{From: evalTime, To: evalTime.Add(time.Minute), Evaluations: 2, Reason: "no quorum"},
+	}
 	older := states[1]
 	older.Ruler, older.EvaluatedUpTo = "ruler-0", evalTime.Add(-time.Minute)
 	w := httptest.NewRecorder()

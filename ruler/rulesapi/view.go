@@ -54,17 +54,23 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	case err != nil && set == nil && len(states) == 0:
 		return v, errkind.Transient(fmt.Errorf("read rules of tenant %s: %w", tenantID, err))
 	case err != nil && set == nil:
-		v.warnings = append(v.warnings, "cannot read the stored rules, showing the rules that are being evaluated: "+err.Error())
+		v.warnings = append(v.warnings,
+			"cannot read the stored rules, showing the rules that are being evaluated: "+err.Error())
 	case err != nil:
 		v.warnings = append(v.warnings, "the rules shown may be outdated: "+err.Error())
 	}
 
 	v.groups = join(set, states)
 	switch unowned := unevaluated(v.groups); {
-	case len(unreachable) > 0 && slices.ContainsFunc(v.groups, func(g group) bool { return set == nil || g.state == nil }):
-		v.warnings = append(v.warnings, "the state of some rules is unknown because these rulers did not respond: "+strings.Join(unreachable, ", "))
+	case len(unreachable) > 0 && slices.ContainsFunc(v.groups,
+		func(g group) bool { return set == nil || g.state == nil }):
+		v.warnings = append(v.warnings,
+			"the state of some rules is unknown because these rulers did not respond: "+strings.Join(unreachable, ", "))
 	case len(unowned) > 0:
-		v.warnings = append(v.warnings, fmt.Sprintf("no ruler evaluates %d of %d rule groups, such as %q in %q; if a ruler has stopped, the remaining rulers take over within a few minutes; otherwise check that at least one process runs the ruler target", len(unowned), len(v.groups), unowned[0].name, unowned[0].namespace))
+		v.warnings = append(v.warnings,
+			fmt.Sprintf("no ruler evaluates %d of %d rule groups, such as %q in %q; if a ruler has stopped, the "+
+				"remaining rulers take over within a few minutes; otherwise check that at least one process runs the "+
+				"ruler target", len(unowned), len(v.groups), unowned[0].name, unowned[0].namespace))
 	}
 	return v, nil
 }

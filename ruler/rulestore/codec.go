@@ -39,7 +39,9 @@ func encode(o object) ([]byte, error) {
 		return nil, fmt.Errorf("encode rules: %w", err)
 	}
 	if len(data) > maxSetBytes {
-		return nil, errkind.New(errkind.Unprocessable, "the tenant's rules would have a size of %d bytes, which exceeds the limit of %d bytes", len(data), maxSetBytes)
+		return nil, errkind.New(errkind.Unprocessable,
+			"the tenant's rules would have a size of %d bytes, which exceeds the limit of %d bytes",
+			len(data), maxSetBytes)
 	}
 	return compress(data)
 }
@@ -55,7 +57,9 @@ func decode(data []byte) (o object, _ error) {
 	case err != nil:
 		return object{}, errkind.New(errkind.Corrupt, "decode rules: %w", err)
 	case o.Format > formatVersion:
-		return object{}, errkind.New(errkind.Unavailable, "rules are stored in format %d by a newer release; this release supports up to format %d", o.Format, formatVersion)
+		return object{}, errkind.New(errkind.Unavailable,
+			"rules are stored in format %d by a newer release; this release supports up to format %d",
+			o.Format, formatVersion)
 	case o.Format < 1 || o.WriteID == "" || o.Tenant == "" || o.Version == 0:
 		return object{}, errkind.New(errkind.Corrupt, "decode rules: format, tenant, version or write ID is missing")
 	}

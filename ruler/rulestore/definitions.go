@@ -120,7 +120,8 @@ func byNamespace(groups []Group) map[string][]rulefmt.RuleGroup {
 
 func (s *Store) serveStore(w http.ResponseWriter, r *http.Request, tenantID, namespace string) error {
 	if namespace == "" {
-		return errkind.New(errkind.Invalid, "no namespace in the request path; send the rule group to <this URL>/<namespace>")
+		return errkind.New(errkind.Invalid,
+			"no namespace in the request path; send the rule group to <this URL>/<namespace>")
 	}
 	if !utf8.ValidString(namespace) {
 		return errkind.New(errkind.Invalid, "namespace %q is not valid UTF-8", namespace)
@@ -147,7 +148,8 @@ func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID strin
 	if size < 0 {
 		size = maxGroupBytes
 	}
-	release, err := s.bodies.Acquire(r.Context(), admission.Request{Tenant: tenantID, Weight: max(1, min(size, maxGroupBytes))})
+	release, err := s.bodies.Acquire(r.Context(),
+		admission.Request{Tenant: tenantID, Weight: max(1, min(size, maxGroupBytes))})
 	if err != nil {
 		return rulefmt.RuleGroup{}, err
 	}
@@ -157,7 +159,8 @@ func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID strin
 	_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(bodyTimeout))
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxGroupBytes))
 	if tooLarge := (*http.MaxBytesError)(nil); errors.As(err, &tooLarge) {
-		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge, "rule group exceeds the limit of %d bytes; split it into smaller groups", maxGroupBytes)
+		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge,
+			"rule group exceeds the limit of %d bytes; split it into smaller groups", maxGroupBytes)
 	}
 	if err != nil {
 		return rulefmt.RuleGroup{}, errkind.New(errkind.Invalid, "read rule group: %w", err)
@@ -174,7 +177,8 @@ func (s *Store) serveDelete(w http.ResponseWriter, r *http.Request, tenantID str
 			}
 			return slices.Delete(groups, at, at+1), nil
 		}
-		remaining := slices.DeleteFunc(slices.Clone(groups), func(g Group) bool { return len(names) == 1 && g.Namespace == names[0] })
+		remaining := slices.DeleteFunc(slices.Clone(groups),
+			func(g Group) bool { return len(names) == 1 && g.Namespace == names[0] })
 		if len(remaining) == len(groups) {
 			return nil, errNoGroups
 		}
@@ -184,7 +188,9 @@ func (s *Store) serveDelete(w http.ResponseWriter, r *http.Request, tenantID str
 
 // serveChange applies change to the tenant's rules, and responds with status 202 once the result is
 // stored.
-func (s *Store) serveChange(w http.ResponseWriter, r *http.Request, tenantID string, change func([]Group) ([]Group, error)) error {
+func (s *Store) serveChange(
+	w http.ResponseWriter, r *http.Request, tenantID string, change func([]Group) ([]Group, error),
+) error {
 	if _, err := s.Update(r.Context(), tenantID, change); err != nil {
 		return err
 	}

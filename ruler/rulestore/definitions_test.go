@@ -118,8 +118,8 @@ func TestDefinitions(t *testing.T) {
 	}
 	a.requireYAML("/ruler/rule_groups", "{}\n")
 	a.requireAccepted("POST", prefixes[0]+"/n", alerting)
-	a.requireYAML("/ruler/rule_groups", "t: {n: [{name: down, interval: 1m, rules: [{alert: Down, expr: up == 0, for: 5m, "+
-		"labels: {severity: page}, annotations: {summary: '{{ $labels.instance }} is down'}}]}]}")
+	a.requireYAML("/ruler/rule_groups", "t: {n: [{name: down, interval: 1m, rules: [{alert: Down, expr: up == 0, "+
+		"for: 5m, labels: {severity: page}, annotations: {summary: '{{ $labels.instance }} is down'}}]}]}")
 }
 
 // item formats a YAML document as an element of a YAML list.
@@ -161,7 +161,8 @@ func TestNamesWithSpecialCharacters(t *testing.T) {
 }
 
 func TestInvalidGroupsAreRejected(t *testing.T) {
-	s := newStore(faultbucket.New(bucket.NewInMemory(), func(faultbucket.Op) faultbucket.Fault { return faultbucket.Before }))
+	s := newStore(faultbucket.New(bucket.NewInMemory(),
+		func(faultbucket.Op) faultbucket.Fault { return faultbucket.Before }))
 	a := newAPI(t, s)
 	rule := "name: g\nrules:\n- record: r\n  expr: "
 	for body, want := range map[string]string{
@@ -186,7 +187,8 @@ func TestInvalidGroupsAreRejected(t *testing.T) {
 	a.requireError("POST", "/api/v1/rules/n", strings.Repeat("#", maxGroupBytes+1), 413, "split it")
 	long := "name: g\nlabels: {a: &a " + strings.Repeat("x", maxGroupBytes/2) + ", b: *a, c: *a}"
 	a.requireError("POST", "/api/v1/rules/n", long, 413, "split it")
-	a.requireError("POST", "/api/v1/rules/n", "name: g\nsource_tenants: []\nalign_evaluation_time_on_interval: false", 503, "injected")
+	a.requireError("POST", "/api/v1/rules/n",
+		"name: g\nsource_tenants: []\nalign_evaluation_time_on_interval: false", 503, "injected")
 	a.requireError("GET", "/api/v1/rules", "", 503, "injected")
 	a.requireError("GET", "/ruler/rule_groups", "", 503, "injected")
 	a.requireError("POST", "/ruler/delete_tenant_config", "", 503, "injected")
@@ -200,7 +202,8 @@ func TestRequestWithoutTenantIsUnauthorized(t *testing.T) {
 	s := newStore(bucket.NewInMemory())
 	for _, h := range []http.Handler{s.Handler("/x"), s.DeleteTenantHandler()} {
 		w := httptest.NewRecorder()
-		h.ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/x/n", strings.NewReader(alerting)))
+		h.ServeHTTP(w,
+			httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/x/n", strings.NewReader(alerting)))
 		require.Equal(t, http.StatusUnauthorized, w.Code)
 	}
 }

@@ -68,7 +68,8 @@ func NewFiles(
 	return &Files{
 		failed: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ruler_failed_rule_files",
-			Help: "Number of rule files that are missing, unreadable or invalid. If it is above 0, the evaluated rules differ from the rules on disk.",
+			Help: "Number of rule files that are missing, unreadable or invalid. If it is above 0, the evaluated " +
+				"rules differ from the rules on disk.",
 		}),
 		tenant: tenantID, patterns: patterns, expressions: expressions, log: log,
 		files: map[string]*ruleFile{}, set: &Set{Tenant: tenantID},

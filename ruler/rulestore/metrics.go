@@ -23,11 +23,15 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		writes: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_rulestore_writes_total",
-			Help: "Total number of attempts to store a new version of a tenant's rules, by outcome: stored (success), retried after a conflict with another writer (conflict), error (failed), or undone and retried after a long process pause (outdated). An increase of failed indicates object storage problems, and an increase of outdated indicates stalled processes.",
+			Help: "Total number of attempts to store a new version of a tenant's rules, by outcome: stored " +
+				"(success), retried after a conflict with another writer (conflict), error (failed), or undone and " +
+				"retried after a long process pause (outdated). An increase of failed indicates object storage " +
+				"problems, and an increase of outdated indicates stalled processes.",
 		}, []string{"outcome"}),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_rulestore_corrupt_total",
-			Help: "Total number of reads of a tenant's rules that failed because the stored object is corrupt. The affected rules cannot be changed, and newly started rulers do not evaluate them.",
+			Help: "Total number of reads of a tenant's rules that failed because the stored object is corrupt. The " +
+				"affected rules cannot be changed, and newly started rulers do not evaluate them.",
 		}),
 	}
 	// Initialize the series, so that the first write shows as an increase.

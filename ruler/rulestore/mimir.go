@@ -22,7 +22,9 @@ import (
 //
 // If a group uses an unsupported feature, fn receives the fields that could be decoded and an error
 // that names the feature. If fn returns an error, the iteration stops.
-func ReadMimirGroups(ctx context.Context, bkt bucket.Bucket, prefix string, fn func(tenantID string, g Group, err error) error) error {
+func ReadMimirGroups(
+	ctx context.Context, bkt bucket.Bucket, prefix string, fn func(tenantID string, g Group, err error) error,
+) error {
 	return bkt.List(ctx, prefix, true, func(o bucket.Object) error {
 		parts := strings.Split(strings.TrimPrefix(o.Key, prefix), "/")
 		if len(parts) != 3 {
@@ -118,7 +120,8 @@ func decodeMimirGroup(data []byte) (g Group, _ error) {
 		case f.number == 12:
 			unsupported = append(unsupported, errors.New("align_evaluation_time_on_interval is not supported"))
 		default:
-			unsupported = append(unsupported, fmt.Errorf("unknown field %d in the protobuf message of a rule group", f.number))
+			unsupported = append(unsupported,
+				fmt.Errorf("unknown field %d in the protobuf message of a rule group", f.number))
 		}
 		return err
 	})

@@ -39,17 +39,27 @@ func message(fields ...any) (m []byte) {
 func TestReadMimirGroups(t *testing.T) {
 	rules := func() []byte {
 		return message(
-			1, "up == 0", 3, "Down", 4, 5*time.Minute, 5, message(1, "severity", 2, "page"), 6, message(1, "summary", 2, "it is down"),
+			1, "up == 0", 3, "Down", 4, 5*time.Minute, 5, message(1, "severity", 2, "page"), 6, message(1, "summary", 2,
+				"it is down"),
 			13, 1500*time.Millisecond)
 	}
-	common := []any{1, "g/h", 2, "n m", 3, time.Minute, 4, rules(), 4, message(1, "up", 2, "r", 4, time.Duration(0)), 6, "t"}
-	want := Group{Namespace: "n m", RuleGroup: rulefmt.RuleGroup{Name: "g/h", Interval: model.Duration(time.Minute), Rules: []rulefmt.Rule{
-		{
-			Alert: "Down", Expr: "up == 0", For: model.Duration(5 * time.Minute), KeepFiringFor: model.Duration(1500 * time.Millisecond),
-			Labels: map[string]string{"severity": "page"}, Annotations: map[string]string{"summary": "it is down"},
-		},
-		{Record: "r", Expr: "up"},
-	}}}
+	common := []any{
+		1, "g/h", 2, "n m", 3, time.Minute, 4, rules(), 4, message(1, "up", 2, "r", 4, time.Duration(0)), 6, "t",
+	}
+	want := Group{
+		Namespace: "n m",
+		RuleGroup: rulefmt.RuleGroup{Name: "g/h", Interval: model.Duration(time.Minute), Rules: []rulefmt.Rule{
+			{
+				Alert:         "Down",
+				Expr:          "up == 0",
+				For:           model.Duration(5 * time.Minute),
+				KeepFiringFor: model.Duration(1500 * time.Millisecond),
+				Labels:        map[string]string{"severity": "page"},
+				Annotations:   map[string]string{"summary": "it is down"},
+			},
+			{Record: "r", Expr: "up"},
+		}},
+	}
 	offset := model.Duration(2 * time.Minute)
 	for name, c := range map[string]struct {
 		fields []any
@@ -61,15 +71,20 @@ func TestReadMimirGroups(t *testing.T) {
 			[]any{10, 7, 11, 2 * time.Minute, 12, message(1, "team", 2, "a")},
 			func(g *Group) { g.Limit, g.QueryOffset, g.Labels = 7, &offset, map[string]string{"team": "a"} }, "",
 		},
-		"Mimir":           {[]any{11, time.Duration(0), 13, 2 * time.Minute}, func(g *Group) { g.QueryOffset = &offset }, ""},
-		"several tenants": {[]any{10, "a", 10, "b"}, func(*Group) {}, "source_tenants is not supported (source tenant \"a\")"},
-		"aligned":         {[]any{12, 1}, func(*Group) {}, "align_evaluation_time_on_interval is not supported"},
-		"unknown field":   {[]any{99, 1}, func(*Group) {}, "unknown field 99"},
+		"Mimir": {
+			[]any{11, time.Duration(0), 13, 2 * time.Minute}, func(g *Group) { g.QueryOffset = &offset }, "",
+		},
+		"several tenants": {
+			[]any{10, "a", 10, "b"}, func(*Group) {}, "source_tenants is not supported (source tenant \"a\")",
+		},
+		"aligned":       {[]any{12, 1}, func(*Group) {}, "align_evaluation_time_on_interval is not supported"},
+		"unknown field": {[]any{99, 1}, func(*Group) {}, "unknown field 99"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bkt := faultbucket.New(bucket.NewInMemory(), nil)
 			b64 := base64.URLEncoding.EncodeToString
-			buckettest.Put(t, bkt, "rules/t/"+b64([]byte("n m"))+"/"+b64([]byte("g/h")), string(message(append(common, c.fields...)...)))
+			buckettest.Put(t, bkt, "rules/t/"+b64([]byte("n m"))+"/"+b64([]byte("g/h")),
+				string(message(append(common, c.fields...)...)))
 			buckettest.Put(t, bkt, "rules/readme", "x")
 			want := want
 			c.change(&want)
@@ -90,7 +105,8 @@ func TestReadMimirGroups(t *testing.T) {
 			require.ErrorIs(t, ReadMimirGroups(t.Context(), bkt, "rules/", collect), faultbucket.ErrInjected)
 			bkt.SetPlan(nil)
 			stop := errors.New("stop")
-			require.ErrorIs(t, ReadMimirGroups(t.Context(), bkt, "rules/", func(string, Group, error) error { return stop }), stop)
+			require.ErrorIs(t, ReadMimirGroups(t.Context(), bkt, "rules/",
+				func(string, Group, error) error { return stop }), stop)
 		})
 	}
 }
@@ -98,5 +114,6 @@ func TestReadMimirGroups(t *testing.T) {
 func FuzzPeerGroup(f *testing.F) {
 	f.Add(message(1, "g", 4, message(1, "up", 5, message(1, "a"))))
 	f.Add([]byte{0x1d, 1, 2, 3})
-	f.Fuzz(func(_ *testing.T, data []byte) { _, _ = decodeMimirGroup(data) }) // Decoding must terminate without a panic.
+	// Decoding must terminate without a panic.
+	f.Fuzz(func(_ *testing.T, data []byte) { _, _ = decodeMimirGroup(data) })
 }

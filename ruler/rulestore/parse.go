@@ -44,11 +44,13 @@ type postedGroup struct {
 func (g *postedGroup) checkSupported() error {
 	switch {
 	case len(g.SourceTenants) > 0:
-		return errors.New("source_tenants is not supported because rules can only query their own tenant; remove the field")
+		return errors.New(
+			"source_tenants is not supported because rules can only query their own tenant; remove the field")
 	case g.EvaluationDelay != 0:
 		return errors.New("evaluation_delay is not supported; use query_offset, which is equivalent")
 	case g.Align:
-		return errors.New("align_evaluation_time_on_interval is not supported because evaluations are spread over the interval; remove the field")
+		return errors.New("align_evaluation_time_on_interval is not supported because evaluations are spread over " +
+			"the interval; remove the field")
 	}
 	return nil
 }
@@ -67,7 +69,9 @@ func parseGroup(body []byte, expressions parser.Parser) (rulefmt.RuleGroup, erro
 	}
 
 	if textBytes(&g.RuleGroup) > maxGroupBytes { // YAML aliases can make the group larger than the body.
-		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge, "rule group exceeds the limit of %d bytes after expanding YAML aliases; split it into smaller groups", maxGroupBytes)
+		return rulefmt.RuleGroup{}, errkind.New(errkind.TooLarge,
+			"rule group exceeds the limit of %d bytes after expanding YAML aliases; split it into smaller groups",
+			maxGroupBytes)
 	}
 	if err := errors.Join(g.checkSupported(), validateGroup(&g.RuleGroup, nodes.Rules, expressions)); err != nil {
 		return rulefmt.RuleGroup{}, errkind.Wrap(errkind.Invalid, err)
@@ -79,7 +83,8 @@ func parseGroup(body []byte, expressions parser.Parser) (rulefmt.RuleGroup, erro
 // terms that users know.
 func invalidYAML(err error) error {
 	return errkind.New(errkind.Invalid, "%s", strings.NewReplacer(" in type rulestore.postedGroups", " in a rule file",
-		" in type rulestore.postedGroup", " in a rule group", " in type rulefmt.Rule", " in a rule").Replace(err.Error()))
+		" in type rulestore.postedGroup", " in a rule group", " in type rulefmt.Rule",
+		" in a rule").Replace(err.Error()))
 }
 
 // validateGroup checks a rule group with Prometheus' validation and Duramen's additional
@@ -100,7 +105,8 @@ func validateGroup(g *rulefmt.RuleGroup, nodes []rulefmt.RuleNode, expressions p
 		}
 	}
 	for name, value := range g.Labels {
-		if !model.UTF8Validation.IsValidLabelName(name) || name == model.MetricNameLabel || !model.LabelValue(value).IsValid() {
+		if !model.UTF8Validation.IsValidLabelName(name) || name == model.MetricNameLabel ||
+			!model.LabelValue(value).IsValid() {
 			errs = append(errs, errkind.New(errkind.Invalid, "group %q: invalid label %q: %q", g.Name, name, value))
 		}
 	}
@@ -150,8 +156,9 @@ func groupStrings(g *rulefmt.RuleGroup) iter.Seq[string] {
 	}
 }
 
-// ParseFile parses a Prometheus rule file. Like Prometheus, it reads only the first YAML document and logs a warning if there are more.
-// Errors are of kind Invalid and report every problem with its position.
+// ParseFile parses a Prometheus rule file. Like Prometheus, it reads only the first YAML document
+// and logs a warning if there are more. Errors are of kind Invalid and report every problem with
+// its position.
 func ParseFile(content []byte, expressions parser.Parser, log *slog.Logger) ([]rulefmt.RuleGroup, error) {
 	groups, errs := rulefmt.Parse(content, false, model.UTF8Validation, expressions, log)
 	// Prometheus parses the content twice, so a YAML syntax error is reported twice.
@@ -198,7 +205,8 @@ func ParseNamespaces(content []byte, expressions parser.Parser) (found []Group, 
 		for i := range posted.Groups {
 			g := &posted.Groups[i]
 			found = append(found, Group{Namespace: posted.Namespace, RuleGroup: g.RuleGroup})
-			if err := errors.Join(g.checkSupported(), validateGroup(&g.RuleGroup, nodes.Groups[i].Rules, expressions)); err != nil {
+			if err := errors.Join(g.checkSupported(),
+				validateGroup(&g.RuleGroup, nodes.Groups[i].Rules, expressions)); err != nil {
 				errs = append(errs, errkind.Wrap(errkind.Invalid, err))
 			}
 		}

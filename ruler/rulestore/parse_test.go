@@ -15,8 +15,10 @@ import (
 // trip through both the YAML of the API and the stored format.
 func FuzzParseGroup(f *testing.F) {
 	for _, seed := range []string{
-		"", "x", alerting, "name: g\nrules: [null, {}]", "name: g\nrules: [{record: r, expr: up, labels: {a: b}}]", "name: g\nrules: &a [*a]",
-		"name: 'a\n\n b'\nlimit: -1\nquery_offset: 0s", "name: \"\\xff\\0\"", "{name: g, <<: {name: h}}", "name: g\nrules:\n- <<: {record: r}\n  expr: up",
+		"", "x", alerting, "name: g\nrules: [null, {}]", "name: g\nrules: [{record: r, expr: up, labels: {a: b}}]",
+		"name: g\nrules: &a [*a]",
+		"name: 'a\n\n b'\nlimit: -1\nquery_offset: 0s", "name: \"\\xff\\0\"", "{name: g, <<: {name: h}}",
+		"name: g\nrules:\n- <<: {record: r}\n  expr: up",
 		"name: |2\n   x\nlabels: {a: \"\\n \\n\"}",
 	} {
 		f.Add([]byte(seed))
@@ -47,10 +49,12 @@ func FuzzParseGroup(f *testing.F) {
 }
 
 func TestParseFile(t *testing.T) {
-	groups, err := ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up}]"), expressions(), discardLogger())
+	groups, err := ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up}]"),
+		expressions(), discardLogger())
 	require.NoError(t, err)
 	require.Len(t, groups, 1)
-	_, err = ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up +}, {record: r}]"), expressions(), discardLogger())
+	_, err = ParseFile([]byte("groups:\n- name: g\n  rules: [{record: r, expr: up +}, {record: r}]"),
+		expressions(), discardLogger())
 	require.Equal(t, errkind.Invalid, errkind.Of(err))
 	require.ErrorContains(t, err, "could not parse expression")
 	require.ErrorContains(t, err, "'expr' must be set")

@@ -68,7 +68,9 @@ type storedRule struct {
 
 // MarshalJSON implements json.Marshaler.
 func (g Group) MarshalJSON() ([]byte, error) {
-	s := storedGroup{Namespace: g.Namespace, ChangedAt: g.ChangedAt, groupFields: groupFields(g.RuleGroup), Rules: []storedRule{}}
+	s := storedGroup{
+		Namespace: g.Namespace, ChangedAt: g.ChangedAt, groupFields: groupFields(g.RuleGroup), Rules: []storedRule{},
+	}
 	for _, r := range g.RuleGroup.Rules {
 		s.Rules = append(s.Rules, storedRule(r))
 	}
@@ -114,7 +116,8 @@ func revise(old, next []Group, changedAt int64) []Group {
 	next = slices.Clone(next)
 	for i := range next {
 		g := &next[i]
-		if previous := before[key{g.Namespace, g.Name}]; previous != nil && reflect.DeepEqual(previous.RuleGroup, g.RuleGroup) {
+		if previous := before[key{g.Namespace, g.Name}]; previous != nil &&
+			reflect.DeepEqual(previous.RuleGroup, g.RuleGroup) {
 			g.ChangedAt = previous.ChangedAt
 		} else {
 			g.ChangedAt = changedAt

@@ -67,7 +67,8 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	p.last = sets
 	if p.cachePath != "" && !maps.Equal(sets, p.saved) {
 		if err := saveCache(p.cachePath, sets); err != nil {
-			s.log.Warn("failed to cache rules on local disk, a restart during a bucket outage would use older rules", "err", err)
+			s.log.Warn("failed to cache rules on local disk, a restart during a bucket outage would use older rules",
+				"err", err)
 		} else {
 			p.saved = sets
 		}

@@ -63,13 +63,24 @@ type Store struct {
 // New returns a Store for bkt, without accessing the bucket. The given parser determines which
 // PromQL syntax is accepted in rules.
 func New(
-	bkt bucket.Bucket, limits Limits, expressions parser.Parser, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
+	bkt bucket.Bucket, limits Limits, expressions parser.Parser, now func() time.Time, log *slog.Logger,
+	reg prometheus.Registerer,
 ) *Store {
 	return &Store{
-		bkt: bkt, limits: limits, expressions: expressions, now: now, log: log, metrics: newMetrics(reg),
-		bodies: admission.New(admission.Config{Capacity: 4 * maxGroupBytes, Reserve: maxGroupBytes, TenantCapacity: maxGroupBytes}),
-		known:  map[string]*Set{}, announced: map[string]uint64{}, cached: map[string]*Set{}, queues: map[string]*queue{},
-		polls: pollState{marks: tenantdeletion.NewMarkCache(bkt), lock: make(chan struct{}, 1)},
+		bkt:         bkt,
+		limits:      limits,
+		expressions: expressions,
+		now:         now,
+		log:         log,
+		metrics:     newMetrics(reg),
+		bodies: admission.New(admission.Config{
+			Capacity: 4 * maxGroupBytes, Reserve: maxGroupBytes, TenantCapacity: maxGroupBytes,
+		}),
+		known:     map[string]*Set{},
+		announced: map[string]uint64{},
+		cached:    map[string]*Set{},
+		queues:    map[string]*queue{},
+		polls:     pollState{marks: tenantdeletion.NewMarkCache(bkt), lock: make(chan struct{}, 1)},
 	}
 }
 
@@ -123,7 +134,9 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 			return set, err
 		}
 	}
-	return nil, errkind.New(errkind.Unavailable, "the latest version of the tenant's rules was deleted from the bucket between listing and reading, %d times in a row", listAttempts)
+	return nil, errkind.New(errkind.Unavailable,
+		"the latest version of the tenant's rules was deleted from the bucket between listing and reading, %d "+
+			"times in a row", listAttempts)
 }
 
 // newestOf returns the latest rules of a tenant. The argument listed is the highest version that a
@@ -223,7 +236,8 @@ func (s *Store) readOnce(ctx context.Context, tenantID string, version uint64) (
 
 	o, err := decode(data)
 	if err == nil && (o.Tenant != tenantID || o.Version != version) {
-		err = errkind.New(errkind.Corrupt, "rules object contains version %d of tenant %s, which does not match its key", o.Version, o.Tenant)
+		err = errkind.New(errkind.Corrupt,
+			"rules object contains version %d of tenant %s, which does not match its key", o.Version, o.Tenant)
 	}
 	if err != nil {
 		return object{}, fmt.Errorf("read %s: %w", key, err)

@@ -295,10 +295,12 @@ func TestLimits(t *testing.T) {
 	store(t, s, "t", group("n", "1", "up"))
 	_, err := s.Update(t.Context(), "t", addGroup(group("n", "2", "up", "up")))
 	require.Equal(t, errkind.Unprocessable, errkind.Of(err))
-	require.EqualError(t, err, `rule group "2" would have 2 rules, but the limit for tenant t is 1 (max_rules_per_rule_group)`)
+	require.EqualError(t, err,
+		`rule group "2" would have 2 rules, but the limit for tenant t is 1 (max_rules_per_rule_group)`)
 	store(t, unlimited, "t", group("n", "2", "up", "up"))
 	_, err = s.Update(t.Context(), "t", addGroup(group("n", "3", "up")))
-	require.EqualError(t, err, "tenant t would have 3 rule groups, which exceeds the limit of 2 (max_rule_groups_per_tenant)")
+	require.EqualError(t, err,
+		"tenant t would have 3 rule groups, which exceeds the limit of 2 (max_rule_groups_per_tenant)")
 	store(t, unlimited, "t", group("n", "3", "up"))
 	_, err = s.Update(t.Context(), "t", func(groups []Group) ([]Group, error) {
 		groups[0].Interval = model.Duration(time.Hour)
@@ -416,20 +418,29 @@ func TestSets(t *testing.T) {
 func TestStoredFormat(t *testing.T) {
 	offset := model.Duration(0)
 	g := Group{Namespace: "n", ChangedAt: 5, RuleGroup: rulefmt.RuleGroup{
-		Name: "g", Interval: model.Duration(time.Minute), QueryOffset: &offset, Limit: 3, Labels: map[string]string{"a": "b"},
+		Name:        "g",
+		Interval:    model.Duration(time.Minute),
+		QueryOffset: &offset,
+		Limit:       3,
+		Labels:      map[string]string{"a": "b"},
 		Rules: []rulefmt.Rule{
 			{Record: "r", Expr: "up"},
 			{
-				Alert: "A", Expr: "up == 0", For: model.Duration(90 * time.Second), KeepFiringFor: model.Duration(time.Hour),
-				Labels: map[string]string{"severity": "page"}, Annotations: map[string]string{"summary": "é \n{{ $value }}"},
+				Alert:         "A",
+				Expr:          "up == 0",
+				For:           model.Duration(90 * time.Second),
+				KeepFiringFor: model.Duration(time.Hour),
+				Labels:        map[string]string{"severity": "page"},
+				Annotations:   map[string]string{"summary": "é \n{{ $value }}"},
 			},
 		},
 	}}
 	data, err := g.MarshalJSON()
 	require.NoError(t, err)
-	require.JSONEq(t, `{"namespace":"n","changed_at":5,"name":"g","interval":"1m","query_offset":"0s","limit":3,"labels":{"a":"b"},`+
-		`"rules":[{"record":"r","expr":"up"},{"alert":"A","expr":"up == 0","for":"1m30s","keep_firing_for":"1h",`+
-		`"labels":{"severity":"page"},"annotations":{"summary":"é \n{{ $value }}"}}]}`, string(data))
+	require.JSONEq(t,
+		`{"namespace":"n","changed_at":5,"name":"g","interval":"1m","query_offset":"0s","limit":3,"labels":{"a":"b"},`+
+			`"rules":[{"record":"r","expr":"up"},{"alert":"A","expr":"up == 0","for":"1m30s","keep_firing_for":"1h",`+
+			`"labels":{"severity":"page"},"annotations":{"summary":"é \n{{ $value }}"}}]}`, string(data))
 	var got Group
 	require.NoError(t, got.UnmarshalJSON(data))
 	require.Equal(t, g, got)

@@ -29,7 +29,8 @@ const (
 // resource limits.
 func growthFactor(function string) (times int, bounded bool) {
 	switch function {
-	case "humanize", "humanize1024", "humanizeDuration", "humanizePercentage", "humanizeTimestamp", "toTime", "toDuration", "now",
+	case "humanize", "humanize1024", "humanizeDuration", "humanizePercentage", "humanizeTimestamp", "toTime",
+		"toDuration", "now",
 		"parseDuration", "eq", "ne", "lt", "le", "gt", "ge", "not", "len":
 		return 0, true
 	case "and", "or", "index", "slice", "stripPort", "stripDomain", "safeHtml":

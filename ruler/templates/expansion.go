@@ -57,7 +57,9 @@ func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[str
 // expand runs the template p for one alert. Unless a limit is exceeded, it returns the same text as
 // Prometheus, including error messages.
 func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample) string {
-	own := &costBudget{parent: &e.budget, time: setupTime + expansionTime, bytes: expansionBytes, queries: expansionQueries}
+	own := &costBudget{
+		parent: &e.budget, time: setupTime + expansionTime, bytes: expansionBytes, queries: expansionQueries,
+	}
 	var text string
 	err := own.spend(setupTime, 0)
 	if err == nil {

@@ -32,11 +32,13 @@ const (
 // read by reflection. A copy of the roughly forty functions would eventually diverge from
 // Prometheus.
 func functions(ctx context.Context, at time.Time, query template.QueryFunc, externalURL *url.URL) texttemplate.FuncMap {
-	expander := template.NewTemplateExpander(ctx, "", "", nil, model.Time(timestamp.FromTime(at)), query, externalURL, nil)
+	expander := template.NewTemplateExpander(ctx, "", "", nil, model.Time(timestamp.FromTime(at)),
+		query, externalURL, nil)
 	field := reflect.ValueOf(expander).Elem().FieldByName("funcMap")
 	all := *reflect.NewAt(field.Type(), field.Addr().UnsafePointer()).Interface().(*texttemplate.FuncMap)
 	all["print"], all["printf"], all["println"] = fmt.Sprint, fmt.Sprintf, fmt.Sprintln
-	all["html"], all["js"], all["urlquery"] = texttemplate.HTMLEscaper, texttemplate.JSEscaper, texttemplate.URLQueryEscaper
+	all["html"], all["js"], all["urlquery"] = texttemplate.HTMLEscaper, texttemplate.JSEscaper,
+		texttemplate.URLQueryEscaper
 	return all
 }
 

@@ -133,7 +133,8 @@ func rewrite(
 		}
 		text := texts[name]
 		if len(text) > maxText {
-			rewritten[name] = errorText(fmt.Errorf("template has %d bytes, which exceeds the limit of %d", len(text), maxText))
+			rewritten[name] = errorText(fmt.Errorf("template has %d bytes, which exceeds the limit of %d",
+				len(text), maxText))
 			continue
 		}
 
@@ -220,7 +221,8 @@ func (g *Guard) expand(
 ) (outputs, error) {
 	if limit := g.options.MaxAlerts(); limit > 0 && len(vector) > limit {
 		return outputs{}, errkind.New(errkind.Unprocessable,
-			"expression returned %d alerts, which exceeds the limit of %d (max_alerts_per_rule); aggregate the result or select fewer series", len(vector), limit)
+			"expression returned %d alerts, which exceeds the limit of %d (max_alerts_per_rule); aggregate the "+
+				"result or select fewer series", len(vector), limit)
 	}
 
 	simpleBytes := 0

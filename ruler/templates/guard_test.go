@@ -60,7 +60,9 @@ var someAlerts = promql.Vector{
 
 // evaluate evaluates the group's first rule with Prometheus' AlertingRule, with or without a Guard,
 // and returns the alerts.
-func evaluate(tb testing.TB, guarded bool, group rulefmt.RuleGroup, alerts promql.Vector, maxAlerts int) ([]*rules.Alert, error) {
+func evaluate(
+	tb testing.TB, guarded bool, group rulefmt.RuleGroup, alerts promql.Vector, maxAlerts int,
+) ([]*rules.Alert, error) {
 	tb.Helper()
 	if !guarded {
 		return evaluateLoaded(tb, group, stubQuery(alerts))
@@ -122,7 +124,8 @@ var texts = []string{
 	`{{ with query "some" }}{{ . | first | value | humanizeTimestamp }}{{ end }}`,
 	`{{ range query "some" }}{{ .Labels.instance }}={{ .Value }}, {{ end }}`,
 	`{{ range query "none" }}{{ . }}{{ else }}nothing{{ end }}`,
-	`{{ range $i, $s := query "some" | sortByLabel "instance" }}{{ if $i }}, {{ end }}{{ $s.Labels.instance }}{{ end }}`,
+	`{{ range $i, $s := query "some" | sortByLabel "instance" }}{{ if $i }}, {{ end }}{{ $s.Labels.instance ` +
+		`}}{{ end }}`,
 	`{{ range $k, $v := $labels }}{{ if eq $k "job" }}{{ continue }}{{ end }}{{ $k }}={{ $v }} {{ end }}`,
 	`{{ printf "up{instance='%s'}" $labels.instance | query | first | label "instance" }}`,
 	`{{ query "none" | first | value }}`,
@@ -138,16 +141,20 @@ var texts = []string{
 	`{{ reReplaceAll "(" "" "x" }}`,
 	`{{ match "(" "x" }}`,
 	`{{ $labels.job | title | toUpper | toLower | js | html | urlquery }}`,
-	`{{ stripPort $labels.instance }} {{ stripDomain $labels.instance }} {{ safeHtml "<b>" }} {{ graphLink "up" }} {{ tableLink "up" }}`,
-	`{{ humanize $value }} {{ humanize1024 "5000" }} {{ humanizePercentage 0.5 }} {{ parseDuration "1h" }} {{ now }} {{ pathPrefix }}`,
+	`{{ stripPort $labels.instance }} {{ stripDomain $labels.instance }} {{ safeHtml "<b>" }} {{ graphLink "up" }} ` +
+		`{{ tableLink "up" }}`,
+	`{{ humanize $value }} {{ humanize1024 "5000" }} {{ humanizePercentage 0.5 }} {{ parseDuration "1h" }} {{ now }} ` +
+		`{{ pathPrefix }}`,
 	`{{ humanize "x" }}`,
 	`{{ (toTime 1.5e9).Format "2006-01-02" }} {{ (toTime 1.5e9).Year }} {{ (toDuration 90).String }} {{ toTime "x" }}`,
-	`{{ $t := toTime 1e9 }}{{ "15:04" | $t.Format | printf "%q" }} {{ ($t.Add (toDuration 60 | printf "%d" | len)).Foo }}`,
+	`{{ $t := toTime 1e9 }}{{ "15:04" | $t.Format | printf "%q" }} {{ ($t.Add (toDuration 60 | printf "%d" | ` +
+		`len)).Foo }}`,
 	`{{ $value.Sum }} {{ $value.Count }}`,
 	`{{ range $value.PositiveBuckets }}{{ . }},{{ end }}`,
 	`{{ $x := "a" }}{{ range 3 }}{{ $x = print $x $x }}{{ end }}{{ $x }}`,
 	`{{ $x := (args 1 2).foo }}{{ $x }}{{ with $x }}a{{ else with $labels.job }}{{ . }}{{ end }}`,
-	`{{ and 1 0 }} {{ or "" "b" }} {{ not 1 }} {{ len $labels }} {{ index $labels "job" }} {{ slice "abcdef" 1 3 }} {{ lt 1 2 }}`,
+	`{{ and 1 0 }} {{ or "" "b" }} {{ not 1 }} {{ len $labels }} {{ index $labels "job" }} {{ slice "abcdef" 1 3 }} ` +
+		`{{ lt 1 2 }}`,
 	`{{ call $value }}`,
 	`{{ $labels.job "x" }}`,
 	`{{ (query "some" | first).Labels.query | len }} {{ strvalue (query "some" | first) }}`,
@@ -159,13 +166,15 @@ var texts = []string{
 	"multi\nline {{ range 1 }}\n{{ .Foo }}{{ end }}",
 	`{{ if gt (len (query "some")) 2 }}many{{ else if true }}few{{ end }}{{ nil }}`,
 	`{{ printf "%*d|%[1]*d|%6.2f%%" 5 6 $value }}`,
-	`https://grafana.example/d/1000000/x?var={{ printf "%s-100000-%s-%s-%s-%s" "a" "b" "c" "d" $labels.job | urlquery }}`,
+	`https://grafana.example/d/1000000/x?var={{ printf "%s-100000-%s-%s-%s-%s" "a" "b" "c" "d" $labels.job | ` +
+		`urlquery }}`,
 }
 
 var (
 	pointer     = regexp.MustCompile(`0x[0-9a-f]{6,}`)
 	limitErrors = regexp.MustCompile(
-		`: (template ((execution time|memory|query) limit exceeded|(output|nesting) exceeds|calls exceed)|intermediate value exceeds|` +
+		`: (template ((execution time|memory|query) limit exceeded|(output|nesting) exceeds|calls ` +
+			`exceed)|intermediate value exceeds|` +
 			`(arguments|result|regular expression) of function \w+|method \w+ is)|template has \d+ bytes`)
 )
 
@@ -205,7 +214,8 @@ func requireBounded(tb testing.TB, text string, alerts []*rules.Alert) {
 func describe(alerts []*rules.Alert) map[string]string {
 	all := map[string]string{}
 	for _, alert := range alerts {
-		all[alert.Labels.Get("instance")] = pointer.ReplaceAllString(alert.Labels.String()+alert.Annotations.String(), "pointer")
+		all[alert.Labels.Get("instance")] = pointer.ReplaceAllString(alert.Labels.String()+alert.Annotations.String(),
+			"pointer")
 	}
 	return all
 }
@@ -245,7 +255,8 @@ func TestSimpleTemplatesAreNotRewritten(t *testing.T) {
 	require.Equal(t, before, fmt.Sprint(group), "the definition must not be modified")
 	_, again := New(group, Options{ExternalURL: externalURL})
 	require.Equal(t, rewritten, again, "the rewrite must be deterministic")
-	require.Contains(t, rewritten.Rules[0].Labels["text"], "{{", "the label must stay a template, so that restoring alert state ignores it")
+	require.Contains(t, rewritten.Rules[0].Labels["text"], "{{",
+		"the label must stay a template, so that restoring alert state ignores it")
 	require.Equal(t, group.Rules[0].Labels["severity"], rewritten.Rules[0].Labels["severity"])
 }
 
@@ -263,24 +274,29 @@ func hostile() map[string]string {
 		"doubling by escapes": `{{ "\\" ` + strings.Repeat("| js ", 60) + `| len }}`,
 		"doubling by quotes":  `{{ "\\" ` + strings.Repeat(`| printf "%q" `, 60) + `| len }}`,
 		"doubling by dates":   `{{ $t := toTime 1e9 }}{{ $x := "2" }}{{ range 60 }}{{ $x = $t.Format $x }}{{ end }}{{ len $x }}`,
-		"bytes that grow": `{{ $t := toTime 1e9 }}{{ $b := $t.MarshalText }}{{ range 9999 }}{{ $b = $t.AppendFormat $b (printf "%s" $b) }}{{ end }}` +
+		"bytes that grow": `{{ $t := toTime 1e9 }}{{ $b := $t.MarshalText }}{{ range 9999 }}{{ $b = $t.AppendFormat ` +
+			`$b (printf "%s" $b) }}{{ end }}` +
 			`{{ len $b }}`,
-		"maps of maps":          `{{ $x := args 1 1 }}` + strings.Repeat(`{{ $x = args $x $x }}`, 60) + `{{ $x }}`,
-		"wide":                  `{{ len (printf "` + strings.Repeat("%[1]1000000d", 4000) + `" 1) }}`,
-		"wide by arguments":     `{{ len (printf "` + strings.Repeat("%[1]*[1]d", 4000) + `" 1000000) }}`,
-		"precise":               `{{ len (printf "` + strings.Repeat("%[1].1000000f", 4000) + `" 1.5) }}`,
-		"nested printf":         `{{ ` + strings.Repeat(`printf "%[1]s%[1]s" (`, 40) + `"a"` + strings.Repeat(")", 40) + ` }}`,
-		"itself":                `{{ template "__alert_Test" . }}`,
-		"templates, recursive":  `{{ define "a" }}{{ template "a" }}{{ end }}{{ template "a" }}`,
-		"templates, doubling":   `{{ define "a" }}{{ template "a" }}{{ template "a" }}{{ end }}{{ template "a" }}`,
-		"a large expression":    `{{ match "(((x{1,9}){1,9}){1,9}y)*z" "` + long + `" }}`,
-		"many classes":          `{{ match "` + strings.Repeat(`\\pL`, 10_000) + `" "x" }}`,
-		"many replacements":     `{{ reReplaceAll "" "` + long + `" "` + long + `" | len }}`,
-		"expressions in a loop": `{{ $x := "` + long + `" }}{{ range 9999999 }}{{ if match "(x+x+)+y" $x }}{{ end }}{{ end }}`,
-		"sorting in a loop":     `{{ $q := query "some" }}{{ range 99999999 }}{{ $q = sortByLabel "a" $q }}{{ end }}`,
-		"comparisons in a loop": `{{ $a := print "` + long + `" 1 }}{{ $b := print "` + long + `" 2 }}{{ range 99999999 }}{{ if eq $a` +
+		"maps of maps":      `{{ $x := args 1 1 }}` + strings.Repeat(`{{ $x = args $x $x }}`, 60) + `{{ $x }}`,
+		"wide":              `{{ len (printf "` + strings.Repeat("%[1]1000000d", 4000) + `" 1) }}`,
+		"wide by arguments": `{{ len (printf "` + strings.Repeat("%[1]*[1]d", 4000) + `" 1000000) }}`,
+		"precise":           `{{ len (printf "` + strings.Repeat("%[1].1000000f", 4000) + `" 1.5) }}`,
+		"nested printf": `{{ ` + strings.Repeat(`printf "%[1]s%[1]s" (`,
+			40) + `"a"` + strings.Repeat(")", 40) + ` }}`,
+		"itself":               `{{ template "__alert_Test" . }}`,
+		"templates, recursive": `{{ define "a" }}{{ template "a" }}{{ end }}{{ template "a" }}`,
+		"templates, doubling":  `{{ define "a" }}{{ template "a" }}{{ template "a" }}{{ end }}{{ template "a" }}`,
+		"a large expression":   `{{ match "(((x{1,9}){1,9}){1,9}y)*z" "` + long + `" }}`,
+		"many classes":         `{{ match "` + strings.Repeat(`\\pL`, 10_000) + `" "x" }}`,
+		"many replacements":    `{{ reReplaceAll "" "` + long + `" "` + long + `" | len }}`,
+		"expressions in a loop": `{{ $x := "` + long +
+			`" }}{{ range 9999999 }}{{ if match "(x+x+)+y" $x }}{{ end }}{{ end }}`,
+		"sorting in a loop": `{{ $q := query "some" }}{{ range 99999999 }}{{ $q = sortByLabel "a" $q }}{{ end }}`,
+		"comparisons in a loop": `{{ $a := print "` + long + `" 1 }}{{ $b := print "` + long +
+			`" 2 }}{{ range 99999999 }}{{ if eq $a` +
 			strings.Repeat(" $b", 9000) + ` }}{{ end }}{{ end }}`,
-		"maps in a loop":        `{{ $m := args` + strings.Repeat(" 1", 1000) + ` }}{{ range 99999999 }}{{ range $m }}{{ break }}{{ end }}{{ end }}`,
+		"maps in a loop": `{{ $m := args` + strings.Repeat(" 1",
+			1000) + ` }}{{ range 99999999 }}{{ range $m }}{{ break }}{{ end }}{{ end }}`,
 		"queries in a loop":     `{{ range 99999999 }}{{ $q := query "some" }}{{ end }}`,
 		"many values":           `{{ $x := "` + long + `" }}` + strings.Repeat(`{{$y:=print $x 1}}`, 2500),
 		"deep brackets":         `{{ ` + strings.Repeat("(", 9000) + `query "some"` + strings.Repeat(")", 9000) + ` }}`,
@@ -303,7 +319,8 @@ func TestHostileTemplatesTerminate(t *testing.T) {
 			runtime.ReadMemStats(&after)
 			require.NoError(t, err)
 			result := alerts[0].Annotations.Get("text")
-			t.Logf("%v, %d MB allocated, %d bytes of text: %.200s", elapsed, (after.TotalAlloc-before.TotalAlloc)>>20, len(result), result)
+			t.Logf("%v, %d MB allocated, %d bytes of text: %.200s",
+				elapsed, (after.TotalAlloc-before.TotalAlloc)>>20, len(result), result)
 			require.LessOrEqual(t, len(result), maxText)
 			// The template runs twice, as a label and as an annotation. Most allocations are
 			// short-lived garbage from loops.
@@ -400,7 +417,8 @@ func BenchmarkHarmless(b *testing.B) {
 }
 
 func BenchmarkWatched(b *testing.B) {
-	group := groupOf(`{{ reReplaceAll ":.*" "" $labels.instance }}{{ range $k, $v := $labels }}{{ $k }}={{ $v }}{{ end }}`)
+	group := groupOf(
+		`{{ reReplaceAll ":.*" "" $labels.instance }}{{ range $k, $v := $labels }}{{ $k }}={{ $v }}{{ end }}`)
 	for _, guarded := range []bool{false, true} {
 		b.Run(fmt.Sprintf("guarded=%t", guarded), func(b *testing.B) { benchmark(b, group, guarded) })
 	}
@@ -415,7 +433,9 @@ func benchmark(b *testing.B, group rulefmt.RuleGroup, guarded bool) {
 	query := stubQuery(alerts)
 	if guarded {
 		guard, rewritten := New(group, Options{
-			ExternalURL: externalURL, QueryOffset: func() time.Duration { return 0 }, MaxAlerts: func() int { return 1000 },
+			ExternalURL: externalURL,
+			QueryOffset: func() time.Duration { return 0 },
+			MaxAlerts:   func() int { return 1000 },
 		})
 		group, query = rewritten, guard.Query(query)
 	}

@@ -14,7 +14,8 @@ import (
 
 // declarations is the prefix that Prometheus adds to every template. It must be identical, because
 // the column numbers in error messages include it.
-const declarations = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels}}{{$externalURL := .ExternalURL}}{{$value := .Value}}"
+const declarations = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels}}{{$externalURL := " +
+	".ExternalURL}}{{$value := .Value}}"
 
 // These are the names of the functions that are inserted into a template to enforce its resource
 // limits. Errors from text/template quote the surrounding code, so the inserted calls are removed
@@ -50,7 +51,8 @@ func analyze(alert, text string, funcs texttemplate.FuncMap) (*program, int) {
 	// Parsing is much faster without the function map. An unknown function counts as unbounded.
 	tree, trees := parse.New(""), map[string]*parse.Tree{}
 	tree.Mode = parse.SkipFuncCheck
-	if _, err := tree.Parse(declarations+text, "", "", trees); err == nil && len(text) <= maxSimpleText && len(trees) == 1 {
+	if _, err := tree.Parse(declarations+text, "", "", trees); err == nil &&
+		len(text) <= maxSimpleText && len(trees) == 1 {
 		m := &sizeEstimator{variables: map[string]int{}, dot: typicalInputSize}
 		if size := m.list(tree.Root); size <= maxSimpleOutput {
 			return nil, size
@@ -133,7 +135,8 @@ func (p *program) pipe(pipe *parse.PipeNode, depth int) {
 			commands = append(commands, call(checkFunction))
 			// Histogram methods can allocate unbounded memory. For example, Compact can allocate
 			// all empty buckets between two populated buckets.
-			if _, bad := reflect.TypeFor[*histogram.FloatHistogram]().MethodByName(method); bad && method != "Add" && method != "Sub" {
+			if _, bad := reflect.TypeFor[*histogram.FloatHistogram]().MethodByName(method); bad &&
+				method != "Add" && method != "Sub" {
 				p.forbiddenMethod = method
 			}
 		}

@@ -38,8 +38,8 @@ func openBlock(t testing.TB, dir string) *tsdb.Block {
 // tools also use.
 func checkBlock(t testing.TB, bkt bucket.Bucket, b *Block) {
 	t.Helper()
-	sum, err := blockcheck.Check(t.Context(), blockcheck.InBucket(bkt, "t", b.Entry.ULID), b.Entry.ULID, blockcheck.Options{},
-		func(f blockcheck.Fault) { t.Errorf("block %s: %+v", b.Entry.ULID, f) })
+	sum, err := blockcheck.Check(t.Context(), blockcheck.InBucket(bkt, "t", b.Entry.ULID), b.Entry.ULID,
+		blockcheck.Options{}, func(f blockcheck.Fault) { t.Errorf("block %s: %+v", b.Entry.ULID, f) })
 	require.NoError(t, err)
 	require.Equal(t, b.Entry.Series, sum.Series)
 	require.Equal(t, b.Entry.Chunks, sum.Chunks)
@@ -184,9 +184,11 @@ func (b byteSlice) Range(start, end int) []byte { return b[start:end] }
 func TestBuildRejectsInvalidSeries(t *testing.T) {
 	a, z := labels.FromStrings("a", "1"), labels.FromStrings("z", "1")
 	for name, series := range map[string][]Series{
-		"order":    {{Labels: z}, {Labels: a}},
-		"twice":    {{Labels: a}, {Labels: a}},
-		"overlaps": {{Labels: a, Chunks: []Chunk{{MinTime: 1, MaxTime: 5, Encoding: 1}, {MinTime: 5, MaxTime: 6, Encoding: 1}}}},
+		"order": {{Labels: z}, {Labels: a}},
+		"twice": {{Labels: a}, {Labels: a}},
+		"overlaps": {
+			{Labels: a, Chunks: []Chunk{{MinTime: 1, MaxTime: 5, Encoding: 1}, {MinTime: 5, MaxTime: 6, Encoding: 1}}},
+		},
 	} {
 		_, err := Build(Options{ULID: ULID(1, 1), MaxTime: 10}, series)
 		require.Error(t, err, name)

@@ -106,7 +106,8 @@ func (g Grid) Samples() int { return g.Metrics * g.Series * g.PerDay() }
 // timestamp.
 func (g Grid) Days(days int, fn func(day int, b *Block) error) error {
 	if g.Interval <= 0 || dayMillis%g.Interval != 0 || g.Start <= 0 || g.Start%dayMillis != 0 {
-		return fmt.Errorf("invalid grid with interval %d ms and start %d: interval must divide a day, and start must be a positive multiple of a day", g.Interval, g.Start)
+		return fmt.Errorf("invalid grid with interval %d ms and start %d: interval must divide a day, and start must "+
+			"be a positive multiple of a day", g.Interval, g.Start)
 	}
 
 	series, err := g.encode()
@@ -117,7 +118,12 @@ func (g Grid) Days(days int, fn func(day int, b *Block) error) error {
 	for day := range days {
 		mint, maxt := g.Range(day)
 		b, err := Build(Options{
-			ULID: ULID(maxt, g.Seed), MinTime: mint, MaxTime: maxt, Level: 3, SeriesIndex: !g.NoSeriesIndex, SegmentBytes: g.SegmentBytes,
+			ULID:         ULID(maxt, g.Seed),
+			MinTime:      mint,
+			MaxTime:      maxt,
+			Level:        3,
+			SeriesIndex:  !g.NoSeriesIndex,
+			SegmentBytes: g.SegmentBytes,
 		}, series)
 		if err != nil {
 			return err
@@ -203,7 +209,8 @@ func shift(series []Series, by int64) error {
 			_, oldLen := binary.Varint(c.Data[2:])
 			c.MinTime, c.MaxTime = c.MinTime+by, c.MaxTime+by
 			if n := binary.PutVarint(buf[:], c.MinTime); n != oldLen {
-				return fmt.Errorf("shift chunk: timestamp length would change from %d to %d bytes; choose a different start time", oldLen, n)
+				return fmt.Errorf("shift chunk: timestamp length would change from %d to %d bytes; choose a "+
+					"different start time", oldLen, n)
 			}
 			copy(c.Data[2:], buf[:oldLen])
 		}

@@ -111,7 +111,8 @@ func randomUniverse(r *rand.Rand, n int) []randomSeries {
 	style := r.IntN(5)
 	out := make([]randomSeries, 0, n)
 	for i := range n {
-		out = append(out, randomSeries{randomLabels(r, i, metrics, style), int64(i), min(r.IntN(numKinds+3), numKinds+2) % numKinds})
+		out = append(out,
+			randomSeries{randomLabels(r, i, metrics, style), int64(i), min(r.IntN(numKinds+3), numKinds+2) % numKinds})
 	}
 	slices.SortFunc(out, func(a, b randomSeries) int { return labels.Compare(a.lset, b.lset) })
 	return slices.CompactFunc(out, func(a, b randomSeries) bool { return labels.Equal(a.lset, b.lset) })
@@ -335,7 +336,8 @@ func NewReplicated(r *rand.Rand, o ReplicatedOptions) (*Random, error) {
 			switch {
 			case i == replicas:
 				opt.OutOfOrder = true
-				series = sampleSeries(r, all, mint, opt.MaxTime, replicatedStep, 1+r.Int64N(replicatedStep), 1, 3, conflict)
+				series = sampleSeries(r, all, mint, opt.MaxTime, replicatedStep,
+					1+r.Int64N(replicatedStep), 1, 3, conflict)
 			case len(s.Series) > first && r.IntN(2) == 0: // An identical replica.
 				series = s.Series[first+r.IntN(len(s.Series)-first)]
 			default:

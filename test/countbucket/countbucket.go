@@ -214,7 +214,8 @@ func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn fun
 
 // Delete implements bucket.Bucket.
 func (b *Bucket) Delete(ctx context.Context, keys ...string) error {
-	return b.do(ctx, Op{Method: "Delete", Key: strings.Join(keys, " ")}, func() error { return b.bkt.Delete(ctx, keys...) })
+	return b.do(ctx, Op{Method: "Delete", Key: strings.Join(keys, " ")},
+		func() error { return b.bkt.Delete(ctx, keys...) })
 }
 
 func (b *Bucket) do(ctx context.Context, request Op, fn func() error) error {

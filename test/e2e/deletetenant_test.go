@@ -26,7 +26,9 @@ type deletionStatus struct {
 
 // requestDeletionAPI sends a request to a tenant deletion endpoint. It returns the HTTP status code
 // and, if the code is 200, the decoded response.
-func requestDeletionAPI(ctx context.Context, t *testing.T, n *node, tenant, method, path string) (status int, d deletionStatus) {
+func requestDeletionAPI(
+	ctx context.Context, t *testing.T, n *node, tenant, method, path string,
+) (status int, d deletionStatus) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(ctx, method, n.URL+"/compactor/"+path, http.NoBody)
 	require.NoError(t, err)
@@ -69,7 +71,8 @@ func TestTenantDeletion(t *testing.T) {
 	push := func(tenant string, at int64) int {
 		c := client.Duramen(n.URL, tenant)
 		defer c.CloseIdle()
-		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "kept", "of": tenant}, at, float64(at%1000)))
+		a, err := c.Push(t.Context(), client.V1,
+			singleSampleRequest(t, map[string]string{"__name__": "kept", "of": tenant}, at, float64(at%1000)))
 		require.NoError(t, err)
 		return a.Status
 	}
@@ -84,7 +87,9 @@ func TestTenantDeletion(t *testing.T) {
 		require.Len(t, got, 1)
 		return got[0].Values
 	}
-	both := []client.Point{{T: now - 2000, V: float64((now - 2000) % 1000)}, {T: now - 1000, V: float64((now - 1000) % 1000)}}
+	both := []client.Point{
+		{T: now - 2000, V: float64((now - 2000) % 1000)}, {T: now - 1000, V: float64((now - 1000) % 1000)},
+	}
 	for _, tenant := range []string{"a", "ab"} {
 		require.Less(t, push(tenant, now-2000), 300)
 		c := client.Duramen(n.URL, tenant)

@@ -42,7 +42,10 @@ func testFullDisk(t *testing.T, keep int64, args []string) {
 	c := client.Duramen(n.URL, "full")
 	defer c.CloseIdle()
 	l := newLedger(t, seriesgen.Config{
-		Seed: newRand(t).Uint64(), Series: 40 * seriesgen.SeriesPerPod, Start: client.Now() - 3_600_000, Interval: time.Second,
+		Seed:     newRand(t).Uint64(),
+		Series:   40 * seriesgen.SeriesPerPod,
+		Start:    client.Now() - 3_600_000,
+		Interval: time.Second,
 	}, 3000, 40)
 
 	next := 0
@@ -62,12 +65,14 @@ func testFullDisk(t *testing.T, keep int64, args []string) {
 		require.Less(t, next, l.scrapes-200, "writes are still acknowledged although the disk is full")
 	}
 	t.Logf("first rejection after %d of %d requests", next, l.scrapes)
-	rejected, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "x"}, client.Now(), 1))
+	rejected, err := c.Push(t.Context(), client.V1,
+		singleSampleRequest(t, map[string]string{"__name__": "x"}, client.Now(), 1))
 	require.NoError(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, rejected.Status, rejected.Body)
 	require.NotEmpty(t, rejected.Header.Get("Retry-After"))
 	err = l.checkPod(t.Context(), c, 0, 0, l.scrapes-1, l.podOutcomes(0))
-	if queryErr := (*client.QueryError)(nil); keep > 0 || !errors.As(err, &queryErr) || queryErr.Status != http.StatusServiceUnavailable {
+	if queryErr := (*client.QueryError)(nil); keep > 0 || !errors.As(err, &queryErr) ||
+		queryErr.Status != http.StatusServiceUnavailable {
 		require.NoError(t, err, "reads while the disk is full")
 	}
 

@@ -80,7 +80,8 @@ func fetchData(t *testing.T, c *client.Client, path string) string {
 func awaitExemplars(t *testing.T, promClient *client.Client, tenants map[string]*client.Client) {
 	t.Helper()
 	for _, query := range []string{
-		`{job=~".+"}`, `rate(target_text_seconds_bucket{le="0.5"}[1m])`, `histogram_quantile(0.9, target_native_seconds)`,
+		`{job=~".+"}`, `rate(target_text_seconds_bucket{le="0.5"}[1m])`,
+		`histogram_quantile(0.9, target_native_seconds)`,
 		`target_text_total / target_native_seconds`,
 	} {
 		for tenant, c := range tenants {
@@ -128,7 +129,8 @@ func pushMetadataV2(t *testing.T, promClient, c *client.Client) {
 		w       writev2.Request
 		symbols = writev2.NewSymbolTable()
 		parts   = map[model.MetricType][]string{
-			model.MetricTypeHistogram: {"", "_bucket", "_count", "_sum"}, model.MetricTypeSummary: {"", "_count", "_sum"},
+			model.MetricTypeHistogram: {"", "_bucket", "_count", "_sum"},
+			model.MetricTypeSummary:   {"", "_count", "_sum"},
 		}
 	)
 	for family, all := range readMetadata(t, promClient) {
@@ -143,7 +145,9 @@ func pushMetadataV2(t *testing.T, promClient, c *client.Client) {
 					LabelsRefs: symbols.SymbolizeLabels(lset, nil),
 					Samples:    []writev2.Sample{{Value: 1, Timestamp: client.Now()}},
 					Metadata: writev2.Metadata{
-						Type: writev2.FromMetadataType(m.Type), HelpRef: symbols.Symbolize(m.Help), UnitRef: symbols.Symbolize(m.Unit),
+						Type:    writev2.FromMetadataType(m.Type),
+						HelpRef: symbols.Symbolize(m.Help),
+						UnitRef: symbols.Symbolize(m.Unit),
 					},
 				})
 			}
@@ -166,29 +170,33 @@ func startExemplarTarget(t *testing.T, frozen *atomic.Bool, help string) *httpte
 	counter := prometheus.NewCounter(prometheus.CounterOpts{Name: "target_text_total", Help: help})
 	summary := prometheus.NewSummary(prometheus.SummaryOpts{Name: "target_summary_bytes", Help: "Summary."})
 	native := prometheus.NewHistogram(prometheus.HistogramOpts{
-		Name: "target_native_seconds", Help: "Native.", NativeHistogramBucketFactor: 1.5, NativeHistogramMaxExemplars: 5,
+		Name:                        "target_native_seconds",
+		Help:                        "Native.",
+		NativeHistogramBucketFactor: 1.5,
+		NativeHistogramMaxExemplars: 5,
 	})
 	reg.MustRegister(text, counter, summary, native)
 	var (
 		mu sync.Mutex
 		n  int
 	)
-	reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "target_level", Help: "Level."}, func() float64 {
-		mu.Lock()
-		defer mu.Unlock()
-		if frozen.Load() {
+	reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "target_level", Help: "Level."},
+		func() float64 {
+			mu.Lock()
+			defer mu.Unlock()
+			if frozen.Load() {
+				return float64(n)
+			}
+			for range 20 {
+				n++
+				x, labels := float64(n%100)/50, prometheus.Labels{"trace_id": fmt.Sprint(n), "who": "é"}
+				text.(prometheus.ExemplarObserver).ObserveWithExemplar(x, labels)
+				native.(prometheus.ExemplarObserver).ObserveWithExemplar(x, labels)
+				counter.(prometheus.ExemplarAdder).AddWithExemplar(x, labels)
+				summary.Observe(x)
+			}
 			return float64(n)
-		}
-		for range 20 {
-			n++
-			x, labels := float64(n%100)/50, prometheus.Labels{"trace_id": fmt.Sprint(n), "who": "é"}
-			text.(prometheus.ExemplarObserver).ObserveWithExemplar(x, labels)
-			native.(prometheus.ExemplarObserver).ObserveWithExemplar(x, labels)
-			counter.(prometheus.ExemplarAdder).AddWithExemplar(x, labels)
-			summary.Observe(x)
-		}
-		return float64(n)
-	}))
+		}))
 	server := httptest.NewServer(promhttp.HandlerFor(reg, promhttp.HandlerOpts{EnableOpenMetrics: true}))
 	t.Cleanup(server.Close)
 	return server

@@ -77,7 +77,8 @@ func TestObjectStorageFaults(t *testing.T) {
 	var group errgroup.Group
 	var queries, flushes requestCounts
 	kills := 0
-	sendRnd, queryRnd, flushRnd, killRnd, storeRnd := forkRand(rnd), forkRand(rnd), forkRand(rnd), forkRand(rnd), forkRand(rnd)
+	sendRnd, queryRnd, flushRnd, killRnd, storeRnd := forkRand(rnd), forkRand(rnd), forkRand(rnd),
+		forkRand(rnd), forkRand(rnd)
 	group.Go(func() error {
 		defer cancel()
 		return l.sendAll(ctx, c, sendRnd, *duration*3/4)
@@ -120,8 +121,9 @@ func TestObjectStorageFaults(t *testing.T) {
 		return nil
 	})
 	require.NoError(t, group.Wait())
-	t.Logf("%d kills, %d of %d flushes succeeded, %d of %d queries succeeded, %d S3 requests; faults: %v", kills,
-		flushes.succeeded, flushes.attempted, queries.succeeded, queries.attempted, store.proxy.Total(), store.proxy.Faults())
+	t.Logf("%d kills, %d of %d flushes succeeded, %d of %d queries succeeded, %d S3 requests; faults: %v",
+		kills, flushes.succeeded, flushes.attempted, queries.succeeded, queries.attempted, store.proxy.Total(),
+		store.proxy.Faults())
 	require.Positive(t, queries.succeeded)
 
 	store.proxy.SetPlan(nil)

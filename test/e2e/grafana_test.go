@@ -55,12 +55,13 @@ func TestGrafanaRequestsMatchPrometheus(t *testing.T) {
 	calls := readCalls(t, "testdata/grafana.txt", end/1000)
 	require.Greater(t, len(calls), 70)
 	for _, c := range calls {
-		t.Run(fmt.Sprintf("line %d, %s %s", c.line, c.method, strings.TrimPrefix(c.path, "/api/v1/")), func(t *testing.T) {
-			want, got := c.send(t, web, prom.URL), c.send(t, web, n.URL+"/prometheus")
-			require.Equal(t, want.status, got.status, got.body)
-			require.Equal(t, want.header, got.header)
-			require.Equal(t, normalizeBody(t, c, want.body), normalizeBody(t, c, got.body))
-		})
+		t.Run(fmt.Sprintf("line %d, %s %s", c.line, c.method, strings.TrimPrefix(c.path, "/api/v1/")),
+			func(t *testing.T) {
+				want, got := c.send(t, web, prom.URL), c.send(t, web, n.URL+"/prometheus")
+				require.Equal(t, want.status, got.status, got.body)
+				require.Equal(t, want.header, got.header)
+				require.Equal(t, normalizeBody(t, c, want.body), normalizeBody(t, c, got.body))
+			})
 	}
 }
 
@@ -91,7 +92,8 @@ func readCalls(t *testing.T, file string, end int64) (calls []grafanaCall) {
 		case !open:
 			method, path, ok := strings.Cut(line, " ")
 			require.True(t, ok, "line %d", i+1)
-			calls = append(calls, grafanaCall{line: i + 1, method: method, path: path, form: url.Values{}, header: http.Header{}})
+			calls = append(calls,
+				grafanaCall{line: i + 1, method: method, path: path, form: url.Values{}, header: http.Header{}})
 			open = true
 		case strings.HasPrefix(line, "> "):
 			k, v, _ := strings.Cut(line[2:], ": ")
@@ -136,7 +138,8 @@ func (c grafanaCall) send(t *testing.T, web *http.Client, base string) grafanaRe
 	defer resp.Body.Close()
 	a := grafanaResponse{status: resp.StatusCode, header: map[string]string{}}
 	for _, name := range []string{
-		"Content-Type", "Content-Encoding", "Vary", "Allow", "Access-Control-Allow-Origin", "Access-Control-Allow-Methods",
+		"Content-Type", "Content-Encoding", "Vary", "Allow", "Access-Control-Allow-Origin",
+		"Access-Control-Allow-Methods",
 		"Access-Control-Allow-Headers", "Access-Control-Expose-Headers",
 	} {
 		a.header[name] = strings.Join(resp.Header.Values(name), "; ")
@@ -198,7 +201,9 @@ func normalizeBody(t *testing.T, c grafanaCall, body string) string {
 func requireEqualFederation(t *testing.T, web *http.Client, promURL, duramenURL string) {
 	t.Helper()
 	const proto = "application/vnd.google.protobuf;proto=io.prometheus.client.MetricFamily;encoding=delimited"
-	for _, accept := range []string{"", "text/plain;version=0.0.4", proto, "application/openmetrics-text;version=1.0.0", "*/*"} {
+	for _, accept := range []string{
+		"", "text/plain;version=0.0.4", proto, "application/openmetrics-text;version=1.0.0", "*/*",
+	} {
 		for _, match := range []url.Values{
 			nil,
 			{"match[]": {`{__name__=~".+"}`}},
@@ -208,7 +213,9 @@ func requireEqualFederation(t *testing.T, web *http.Client, promURL, duramenURL 
 			{"match[]": {"native_seconds"}},
 			{"match[]": {"nothing"}},
 		} {
-			c := grafanaCall{method: http.MethodGet, path: "/federate", form: match, header: http.Header{"Accept": {accept}}}
+			c := grafanaCall{
+				method: http.MethodGet, path: "/federate", form: match, header: http.Header{"Accept": {accept}},
+			}
 			want := c.send(t, web, promURL)
 			for _, base := range []string{duramenURL, duramenURL + "/prometheus"} {
 				got := c.send(t, web, base)
@@ -242,7 +249,8 @@ func sortedMetrics(t *testing.T, a grafanaResponse) (out []string) {
 		}
 		require.NoError(t, err)
 		for _, m := range family.GetMetric() {
-			out = append(out, strings.Join(strings.Fields(family.GetName()+" "+family.GetType().String()+" "+m.String()), " "))
+			out = append(out,
+				strings.Join(strings.Fields(family.GetName()+" "+family.GetType().String()+" "+m.String()), " "))
 		}
 	}
 }
@@ -269,23 +277,27 @@ func pushDashboard(t *testing.T, c *client.Client, end int64) {
 		}
 		for i := range int64(3) {
 			inst, job := fmt.Sprintf("i%d", i), []string{"api", "db"}[i%2]
-			float(lset("memory_bytes", "instance", inst, "job", job), func(n int64) float64 { return 1e6 + float64((n*n+i)%997)*1.5 })
+			float(lset("memory_bytes", "instance", inst, "job", job),
+				func(n int64) float64 { return 1e6 + float64((n*n+i)%997)*1.5 })
 			for _, code := range []string{"200", "500"} {
 				float(lset("requests_total", "code", code, "instance", inst, "job", job),
 					func(n int64) float64 { return float64((n+1000)*(i+1)) / 3 })
 			}
 			for _, le := range []string{"+Inf", "0.1", "1"} {
-				float(lset("latency_seconds_bucket", "instance", inst, "le", le),
-					func(n int64) float64 { return float64(n+1000) * map[string]float64{"0.1": 1, "1": 2, "+Inf": 3}[le] })
+				float(lset("latency_seconds_bucket", "instance", inst, "le", le), func(n int64) float64 {
+					return float64(n+1000) * map[string]float64{"0.1": 1, "1": 2, "+Inf": 3}[le]
+				})
 			}
 			float(lset("restarts_total", "instance", inst), func(n int64) float64 { return float64((n + 1000) / 100) })
-			float(lset("up", "instance", inst, "job", job), func(n int64) float64 { return float64((n + 1000 + i) % 5 % 2) })
+			float(lset("up", "instance", inst, "job", job),
+				func(n int64) float64 { return float64((n + 1000 + i) % 5 % 2) })
 		}
 		native := prompb.TimeSeries{Labels: lset("native_seconds", "job", "api")}
 		custom := prompb.TimeSeries{Labels: lset("custom_seconds", "job", "api")}
 		for at := begin; at < min(begin+600_000, end+1); at += 15_000 {
 			n := (at-end)/15_000 + 1000
-			native.Histograms = append(native.Histograms, prompb.FromIntHistogram(at, tsdbutil.GenerateTestHistogram(n)))
+			native.Histograms = append(native.Histograms,
+				prompb.FromIntHistogram(at, tsdbutil.GenerateTestHistogram(n)))
 			custom.Histograms = append(custom.Histograms,
 				prompb.FromIntHistogram(at, tsdbutil.GenerateTestCustomBucketsHistogram(n)))
 		}

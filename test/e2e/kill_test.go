@@ -66,7 +66,8 @@ func TestSIGTERMUnderLoad(t *testing.T) {
 	l := newHistoryLedger(t, rnd, 300, 16)
 
 	var exits []error
-	stops, flushes := sendWithRestarts(t, l, c, rnd, func() { exits = append(exits, n.Terminate(startTimeout)) }, n.start)
+	stops, flushes := sendWithRestarts(t, l, c, rnd,
+		func() { exits = append(exits, n.Terminate(startTimeout)) }, n.start)
 	require.Positive(t, stops)
 	t.Logf("%d stops, %d flushes", stops, flushes)
 	for _, err := range exits {
@@ -139,7 +140,8 @@ func checkBlocks(t *testing.T, dir string, l *ledger) {
 		samples += n
 	}
 	chunkSeries := l.chunkPods * seriesgen.SeriesPerPod
-	require.GreaterOrEqual(t, samples, l.count(acknowledged)*chunkSeries, "promtool reports fewer samples than were acknowledged")
+	require.GreaterOrEqual(t, samples, l.count(acknowledged)*chunkSeries,
+		"promtool reports fewer samples than were acknowledged")
 
 	out, err = exec.Command(promtool, "tsdb", "analyze", dir).CombinedOutput()
 	require.NoError(t, err, string(out))

@@ -40,7 +40,9 @@ func TestLedgerDetectsWrongResults(t *testing.T) {
 		"duplicate sample":              {[]client.Point{point(0), point(2), point(2)}, false},
 		"wrong value":                   {[]client.Point{point(0), wrong}, false},
 		"wrong timestamp":               {[]client.Point{point(0), point(2), shifted}, false},
-		"histogram instead of float":    {[]client.Point{point(0), {T: point(2).T, H: &model.SampleHistogram{}}}, false},
+		"histogram instead of float": {
+			[]client.Point{point(0), {T: point(2).T, H: &model.SampleHistogram{}}}, false,
+		},
 	} {
 		err := l.checkSeries(series, 0, 3, l.podOutcomes(0), client.Series{Values: tc.points})
 		require.Equal(t, tc.valid, err == nil, "%s: %v", name, err)

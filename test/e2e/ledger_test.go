@@ -131,7 +131,8 @@ const retryInterval = 30 * time.Millisecond
 func (l *ledger) sendAll(ctx context.Context, c *client.Client, rnd *rand.Rand, over time.Duration) error {
 	begin := time.Now()
 	for scrape := range l.scrapes {
-		if err := service.Wait(ctx, time.Until(begin.Add(over*time.Duration(scrape)/time.Duration(l.scrapes)))); err != nil {
+		if err := service.Wait(ctx,
+			time.Until(begin.Add(over*time.Duration(scrape)/time.Duration(l.scrapes)))); err != nil {
 			return err
 		}
 		var group errgroup.Group
@@ -246,7 +247,8 @@ func (l *ledger) checkSeries(series, from, to int, outcomes []outcome, got clien
 		case found && outcomes[scrape] == neverSent:
 			// The outcomes may predate the query result. A caller that relies on this check must
 			// pass final outcomes.
-			return mismatchf("%s has a sample at %d (scrape %d) that was never sent", l.gen.Labels(series), want.T, scrape)
+			return mismatchf("%s has a sample at %d (scrape %d) that was never sent",
+				l.gen.Labels(series), want.T, scrape)
 		case found:
 			if err := compareSample(want, p); err != nil {
 				return mismatchf("%s at %d (scrape %d): %v", l.gen.Labels(series), want.T, scrape, err)

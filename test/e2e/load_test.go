@@ -132,8 +132,8 @@ func (s *loadScenario) awaitRecorded(c *ctlProcess, ledger string, n int) {
 // sent while the node is down are never stored. It returns the name of the load's ledger file.
 func (s *loadScenario) killDuringLoadWithoutRetries(n int) string {
 	ledger := fmt.Sprintf("given-up-%d", n)
-	l := s.load(ledger, "-tenant=given-up", "-seed="+strconv.Itoa(1000+n), "-samples=40000", "-series=2000", "-attempts=1",
-		"-connections=4", "-samples-per-request=500", "-rate=20000")
+	l := s.load(ledger, "-tenant=given-up", "-seed="+strconv.Itoa(1000+n), "-samples=40000", "-series=2000",
+		"-attempts=1", "-connections=4", "-samples-per-request=500", "-rate=20000")
 	s.awaitRecorded(l, ledger, 20)
 	s.recordUsage()
 	s.Kill()
@@ -176,7 +176,8 @@ func TestLoadAndVerify(t *testing.T) {
 	}
 	scrapes := int(*samples)/series/len(tenants) + 1
 	args := []string{
-		"-tenants=" + strconv.Itoa(len(tenants)), "-series=" + strconv.Itoa(series), "-samples=" + strconv.FormatInt(*samples, 10),
+		"-tenants=" + strconv.Itoa(len(tenants)), "-series=" + strconv.Itoa(series),
+		"-samples=" + strconv.FormatInt(*samples, 10),
 		"-interval=" + (historySpan / time.Duration(scrapes)).Truncate(time.Millisecond).String(), "-churn=0.1",
 		"-seed=" + strconv.FormatUint(rnd.Uint64N(1<<30), 10),
 	}
@@ -209,9 +210,9 @@ func TestLoadAndVerify(t *testing.T) {
 	require.GreaterOrEqual(t, s.kills, *kills)
 	require.Positive(t, s.flushes)
 
-	t.Logf("%d samples of %d series, %d kills of the server, 1 of the load, %d flushes: %s, server CPU %s, peak RSS %d MiB",
-		layout.Samples(), layout.Pods()*seriesgen.SeriesPerPod*len(tenants), s.kills, s.flushes, loaded.Round(time.Millisecond),
-		s.cpu, s.peak>>20)
+	t.Logf("%d samples of %d series, %d kills of the server, 1 of the load, %d flushes: %s, server CPU %s, "+
+		"peak RSS %d MiB", layout.Samples(), layout.Pods()*seriesgen.SeriesPerPod*len(tenants), s.kills, s.flushes,
+		loaded.Round(time.Millisecond), s.cpu, s.peak>>20)
 	s.verify()
 
 	unknown := 0
@@ -247,8 +248,9 @@ func (s *loadScenario) verify() {
 	require.NoError(s.t, err)
 	usage, ok := c.cmd.ProcessState.SysUsage().(*syscall.Rusage)
 	require.True(s.t, ok)
-	s.t.Logf("verified in %s, server CPU %s, peak RSS %d MiB, duramenctl CPU %s, peak RSS %d MiB:\n%s", took.Round(time.Millisecond),
-		after.CPU-before.CPU, after.Peak>>20, c.cmd.ProcessState.UserTime()+c.cmd.ProcessState.SystemTime(), usage.Maxrss>>10, out)
+	s.t.Logf("verified in %s, server CPU %s, peak RSS %d MiB, duramenctl CPU %s, peak RSS %d MiB:\n%s",
+		took.Round(time.Millisecond), after.CPU-before.CPU, after.Peak>>20,
+		c.cmd.ProcessState.UserTime()+c.cmd.ProcessState.SystemTime(), usage.Maxrss>>10, out)
 }
 
 // verifyCanFail checks that "duramenctl verify" detects errors. It first writes a sample that the

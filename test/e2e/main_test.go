@@ -39,7 +39,8 @@ func TestMain(m *testing.M) {
 			panic("BUG: set flag test.parallel: " + err.Error())
 		}
 	}
-	fmt.Printf("e2e: go test ./test/e2e -args -e2e.seed=%d -e2e.duration=%s -e2e.race=%t\n", *seedFlag, *duration, *race)
+	fmt.Printf("e2e: go test ./test/e2e -args -e2e.seed=%d -e2e.duration=%s -e2e.race=%t\n",
+		*seedFlag, *duration, *race)
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), *race); err != nil {
 		fmt.Println(err)

@@ -68,7 +68,8 @@ func TestManyBlocks(t *testing.T) {
 		queryTenants(t, n, grid, days, from, min(from+max(half, 1), tenants))
 		used, err := gateway.Usage()
 		require.NoError(t, err)
-		t.Logf("queries up to tenant %d in %s, resident memory %d MiB", from+half, time.Since(begin).Round(time.Millisecond), used.RSS>>20)
+		t.Logf("queries up to tenant %d in %s, resident memory %d MiB",
+			from+half, time.Since(begin).Round(time.Millisecond), used.RSS>>20)
 	}
 	c := client.Duramen(gateway.URL, "")
 	defer c.CloseIdle()
@@ -109,7 +110,8 @@ func fillBucket(t *testing.T, dir string, grid blockgen.Grid, tenants, days int)
 			}
 			for _, b := range entries {
 				id := b.ULID.String()
-				if err := os.Symlink(filepath.Join("..", tenantName(0), id), filepath.Join(dir, tenantName(i), id)); err != nil {
+				if err := os.Symlink(filepath.Join("..", tenantName(0), id),
+					filepath.Join(dir, tenantName(i), id)); err != nil {
 					return err
 				}
 			}

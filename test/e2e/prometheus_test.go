@@ -131,16 +131,17 @@ func startTarget(t *testing.T) *httptest.Server {
 	}, []string{"code"})
 	levels := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "target_level", Help: "Levels."}, []string{"i"})
 	reg.MustRegister(scrapes, classic, native, levels)
-	reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "target_count", Help: "Changes all."}, func() float64 {
-		scrapes.Inc()
-		for i := range 100 {
-			x := float64(time.Now().UnixNano()%1e6) / float64(i+1)
-			levels.WithLabelValues(fmt.Sprint(i)).Set(x)
-			classic.Observe(x / 1e5)
-			native.WithLabelValues([]string{"200", "500"}[i%2]).Observe(x / 1e5)
-		}
-		return 1
-	}))
+	reg.MustRegister(prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "target_count", Help: "Changes all."},
+		func() float64 {
+			scrapes.Inc()
+			for i := range 100 {
+				x := float64(time.Now().UnixNano()%1e6) / float64(i+1)
+				levels.WithLabelValues(fmt.Sprint(i)).Set(x)
+				classic.Observe(x / 1e5)
+				native.WithLabelValues([]string{"200", "500"}[i%2]).Observe(x / 1e5)
+			}
+			return 1
+		}))
 	server := httptest.NewServer(promhttp.HandlerFor(reg, promhttp.HandlerOpts{}))
 	t.Cleanup(server.Close)
 	return server

@@ -35,7 +35,8 @@ func TestPrometheusRemoteRead(t *testing.T) {
 	pushLong(t, c, newRand(t), end-20*60*longStep+longStep, end)
 	other := client.Duramen(n.URL, "other")
 	defer other.CloseIdle()
-	a, err := other.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "theirs"}, end, 1))
+	a, err := other.Push(t.Context(), client.V1,
+		singleSampleRequest(t, map[string]string{"__name__": "theirs"}, end, 1))
 	require.NoError(t, err)
 	require.True(t, a.OK(), a)
 
@@ -44,12 +45,13 @@ func TestPrometheusRemoteRead(t *testing.T) {
 		"read_recent disabled": "read_recent: false",
 	} {
 		t.Run(name, func(t *testing.T) {
-			config := fmt.Sprintf("remote_read:\n  - url: %s/prometheus/api/v1/read\n    headers: {X-Scope-OrgID: reader}\n    %s\n",
-				n.URL, settings)
+			config := fmt.Sprintf("remote_read:\n  - url: %s/prometheus/api/v1/read\n    headers: {X-Scope-OrgID: "+
+				"reader}\n    %s\n", n.URL, settings)
 			prom := client.Prometheus(processtest.Prometheus(t, t.TempDir(), config).URL)
 			defer prom.CloseIdle()
 			compareReads(t, c, prom, begin, end)
-			chunked, err := prom.Metric(t.Context(), "prometheus_remote_read_client_queries_total", `response_type="chunked"`)
+			chunked, err := prom.Metric(t.Context(), "prometheus_remote_read_client_queries_total",
+				`response_type="chunked"`)
 			require.NoError(t, err)
 			require.Positive(t, chunked, "Prometheus did not use streamed remote read")
 		})
@@ -60,7 +62,8 @@ func TestPrometheusRemoteRead(t *testing.T) {
 func compareReads(t *testing.T, c, prom *client.Client, begin, end int64) {
 	t.Helper()
 	for _, expr := range []string{
-		`long`, `count_over_time(long[2d])`, `sum_over_time(long[2d])`, `sum(rate(counter[5m]))`, `avg_over_time(long[30m] offset 30h)`,
+		`long`, `count_over_time(long[2d])`, `sum_over_time(long[2d])`, `sum(rate(counter[5m]))`,
+		`avg_over_time(long[30m] offset 30h)`,
 		`histogram_quantile(0.9, native)`, `histogram_count(rate(native[1h]))`, `{__name__=~".+"}`, `nothing`, `theirs`,
 	} {
 		for _, at := range []int64{end, end - 60*60*longStep, (begin + end) / 2} {

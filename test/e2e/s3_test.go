@@ -29,7 +29,8 @@ import (
 // address may be that of a server or of a proxy.
 func s3Args(address, bucket string, more ...string) []string {
 	return append([]string{
-		"-bucket.backend=s3", "-bucket.s3.endpoint=" + address, "-bucket.s3.bucket-name=" + bucket, "-bucket.s3.insecure",
+		"-bucket.backend=s3", "-bucket.s3.endpoint=" + address, "-bucket.s3.bucket-name=" + bucket,
+		"-bucket.s3.insecure",
 		"-bucket.s3.region=" + s3test.Region, "-bucket.s3.lookup=path",
 		"-bucket.s3.access-key-id=" + s3test.AccessKey, "-bucket.s3.secret-access-key=" + s3test.SecretKey,
 	}, more...)
@@ -57,7 +58,8 @@ func TestNewNodeServesShippedBlocksOnS3(t *testing.T) {
 	l.verify(t, c, 2)
 	checkBlocks(t, filepath.Join(server.BucketDir(bucket), "team-a"), l)
 	requireHealth(t, c, http.StatusOK, `"name": "bucket",`)
-	shipped, err := c.Metric(t.Context(), "duramen_bucket_tenant_transferred_bytes_total", `tenant="team-a"`, `operation="put"`)
+	shipped, err := c.Metric(t.Context(), "duramen_bucket_tenant_transferred_bytes_total", `tenant="team-a"`,
+		`operation="put"`)
 	require.NoError(t, err)
 	require.Positive(t, shipped)
 	require.NoError(t, old.Terminate(startTimeout))
@@ -66,8 +68,9 @@ func TestNewNodeServesShippedBlocksOnS3(t *testing.T) {
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "")
 	t.Setenv("DURAMEN_BUCKET_S3_SECRET_ACCESS_KEY", s3test.SecretKey)
 	file := filepath.Join(t.TempDir(), "duramen.yaml")
-	require.NoError(t, os.WriteFile(file, []byte("bucket: {backend: s3, s3: {endpoint: '"+server.Address()+"', bucket_name: "+
-		bucket+", access_key_id: "+s3test.AccessKey+", lookup: path, tls_ca_file: "+ca.File+"}}\n"), 0o600))
+	require.NoError(t,
+		os.WriteFile(file, []byte("bucket: {backend: s3, s3: {endpoint: '"+server.Address()+"', bucket_name: "+
+			bucket+", access_key_id: "+s3test.AccessKey+", lookup: path, tls_ca_file: "+ca.File+"}}\n"), 0o600))
 	fresh := startNode(t, t.TempDir(), "-config.file="+file)
 	c2 := client.Duramen(fresh.URL, "team-a")
 	defer c2.CloseIdle()
@@ -75,7 +78,8 @@ func TestNewNodeServesShippedBlocksOnS3(t *testing.T) {
 
 	// The new node can add blocks to the same tenant.
 	now := client.Now()
-	a, err := c2.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "afterwards"}, now, 42))
+	a, err := c2.Push(t.Context(), client.V1,
+		singleSampleRequest(t, map[string]string{"__name__": "afterwards"}, now, 42))
 	require.NoError(t, err)
 	require.True(t, a.OK(), a)
 	require.True(t, flush(t.Context(), c2))
@@ -172,7 +176,8 @@ func TestS3ServerKilledDuringUpload(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, http.StatusServiceUnavailable, a.Status, a.Body)
 	<-killed
-	require.Empty(t, findFiles(t, server.BucketDir(bucket), "chunks", "index", "meta.json", "manifest"), "a partially uploaded block is visible")
+	require.Empty(t, findFiles(t, server.BucketDir(bucket), "chunks", "index", "meta.json", "manifest"),
+		"a partially uploaded block is visible")
 	requireHealth(t, c, http.StatusServiceUnavailable, "S3 bucket "+bucket)
 	requireReady(t, c)
 
@@ -225,7 +230,8 @@ func TestS3UnavailableAtStartup(t *testing.T) {
 	first := createTenant(t, c)
 	push := func(at int64) {
 		t.Helper()
-		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "x"}, at, float64(at)))
+		a, err := c.Push(t.Context(), client.V1,
+			singleSampleRequest(t, map[string]string{"__name__": "x"}, at, float64(at)))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
 	}
@@ -290,12 +296,15 @@ func TestS3ServerHangs(t *testing.T) {
 	bucket := server.NewBucket(t)
 	p := faultproxy.Start(t, server.Address(), nil)
 	p.SetPlan(faultproxy.Always(faultproxy.Stall(nil)))
-	n := startNode(t, t.TempDir(), s3Args(p.Address(), bucket, "-ingester.ship-interval=1s", "-server.shutdown-timeout=2s")...)
+	n := startNode(t, t.TempDir(),
+		s3Args(p.Address(), bucket, "-ingester.ship-interval=1s", "-server.shutdown-timeout=2s")...)
 	c := client.Duramen(n.URL, "patient")
 	defer c.CloseIdle()
 	data := noise{series: 2, samples: 2, begin: createTenant(t, c)}
 	data.push(t, c)
-	c.OnWarning = func(text string) { require.Contains(t, text, "could not read the list of deletions from the bucket") }
+	c.OnWarning = func(text string) {
+		require.Contains(t, text, "could not read the list of deletions from the bucket")
+	}
 	data.verify(t, c)
 	requireReady(t, c)
 	requireHealth(t, c, http.StatusServiceUnavailable, `"name": "bucket",`)
@@ -321,7 +330,8 @@ func TestS3ServerHangs(t *testing.T) {
 // disk may exist only in the bucket, so queries for them need it.
 func createTenant(t *testing.T, c *client.Client) int64 {
 	t.Helper()
-	a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "first"}, client.Now(), 1))
+	a, err := c.Push(t.Context(), client.V1,
+		singleSampleRequest(t, map[string]string{"__name__": "first"}, client.Now(), 1))
 	require.NoError(t, err)
 	require.True(t, a.OK(), a)
 	return client.Now() + 1

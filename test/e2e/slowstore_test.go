@@ -49,21 +49,23 @@ func TestSlowObjectStorageKeepsMemoryBounded(t *testing.T) {
 			}
 			return faultproxy.Pass()
 		},
-		"returns large error pages": faultproxy.Always(faultproxy.Respond(503, strings.Repeat("<p>Overload</p>\n", 1<<18))),
+		"returns large error pages": faultproxy.Always(faultproxy.Respond(503,
+			strings.Repeat("<p>Overload</p>\n", 1<<18))),
 	} {
 		store.proxy.ClearFaults()
 		store.proxy.SetPlan(plan)
 		succeeded := queryConcurrently(t, l, c)
 		used, err := n.Usage()
 		require.NoError(t, err)
-		t.Logf("S3 server %s: %d of %d queries succeeded, %d S3 requests, peak RSS so far %d MiB", name, succeeded, concurrentQueries,
-			store.proxy.Total(), used.Peak>>20)
+		t.Logf("S3 server %s: %d of %d queries succeeded, %d S3 requests, peak RSS so far %d MiB",
+			name, succeeded, concurrentQueries, store.proxy.Total(), used.Peak>>20)
 		if !*race { // The race detector multiplies memory use. `make test` checks the bound without it.
 			require.Less(t, used.Peak, int64(maxRSS))
 		}
 	}
 	store.proxy.SetPlan(nil)
-	require.Eventually(t, func() bool { return store.proxy.Active() == 0 }, startTimeout, retryInterval, "the node must cancel its S3 requests")
+	require.Eventually(t, func() bool { return store.proxy.Active() == 0 }, startTimeout, retryInterval,
+		"the node must cancel its S3 requests")
 	l.verify(t, c, 8)
 }
 

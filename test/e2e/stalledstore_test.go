@@ -43,7 +43,8 @@ func stalledPhase() time.Duration { return max(20*time.Second, *duration) / 8 }
 func TestStalledObjectStorage(t *testing.T) {
 	store := startStore(t)
 	n := startNode(t, t.TempDir(), store.args("-querier.timeout="+stalledTimeout.String(),
-		"-server.shutdown-timeout="+stalledShutdown.String(), "-bucket.s3.stall-timeout=5s", "-chunkstore.disk-cache.max-bytes=0",
+		"-server.shutdown-timeout="+stalledShutdown.String(), "-bucket.s3.stall-timeout=5s",
+		"-chunkstore.disk-cache.max-bytes=0",
 		"-chunkstore.memory.directories-fraction=0", "-chunkstore.memory.pages-fraction=0",
 		// Disable compaction, so that every manifest version adds a block at any time of day.
 		"-compactor.interval=0")...)
@@ -59,11 +60,12 @@ func TestStalledObjectStorage(t *testing.T) {
 		s.bucketErrors.Store(0)
 		s.queueTimeouts.Store(0)
 		require.NoError(t, s.runPhase(t, concurrent))
-		t.Logf("%d writes, each followed by a query for recent samples; %d query errors named the bucket, %d queries timed out in the queue",
-			s.next-n, s.bucketErrors.Load(), s.queueTimeouts.Load())
+		t.Logf("%d writes, each followed by a query for recent samples; %d query errors named the bucket, %d queries "+
+			"timed out in the queue", s.next-n, s.bucketErrors.Load(), s.queueTimeouts.Load())
 		require.Greater(t, s.next, n+1)
 		require.Positive(t, s.bucketErrors.Load())
-		require.True(t, concurrent || s.queueTimeouts.Load() == 0, "the error of a query that was not queued does not name the bucket")
+		require.True(t, concurrent || s.queueTimeouts.Load() == 0,
+			"the error of a query that was not queued does not name the bucket")
 	}
 	require.Eventually(t, func() bool {
 		c.CloseIdle()

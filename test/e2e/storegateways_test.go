@@ -169,7 +169,8 @@ func (q *queryLoad) awaitFailures() { q.awaitMore(&q.unavailable, 4) }
 func (q *queryLoad) awaitMore(count *atomic.Int64, n int64) {
 	q.t.Helper()
 	want := count.Load() + n
-	require.Eventually(q.t, func() bool { return count.Load() >= want || q.ctx.Err() != nil }, startTimeout, time.Millisecond)
+	require.Eventually(q.t, func() bool { return count.Load() >= want || q.ctx.Err() != nil },
+		startTimeout, time.Millisecond)
 	require.NoError(q.t, context.Cause(q.ctx))
 }
 

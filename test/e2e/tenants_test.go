@@ -23,10 +23,12 @@ func TestTenantIsolation(t *testing.T) {
 	for tenant, v := range values {
 		c := client.Duramen(n.URL, tenant)
 		defer c.CloseIdle()
-		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "shared", "job": "x"}, now, v))
+		a, err := c.Push(t.Context(), client.V1,
+			singleSampleRequest(t, map[string]string{"__name__": "shared", "job": "x"}, now, v))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
-		a, err = c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "own", "of": tenant}, now, v))
+		a, err = c.Push(t.Context(), client.V1,
+			singleSampleRequest(t, map[string]string{"__name__": "own", "of": tenant}, now, v))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
 	}
@@ -41,7 +43,8 @@ func TestTenantIsolation(t *testing.T) {
 				require.Equal(t, []client.Point{{T: now, V: v}}, s.Values)
 			}
 			var names []string
-			err = c.GetAPI(t.Context(), fmt.Sprintf("/api/v1/label/of/values?start=%d&end=%d", now/1000-60, now/1000+1), &names)
+			err = c.GetAPI(t.Context(),
+				fmt.Sprintf("/api/v1/label/of/values?start=%d&end=%d", now/1000-60, now/1000+1), &names)
 			require.NoError(t, err)
 			require.Equal(t, []string{tenant}, names)
 		}
@@ -63,11 +66,15 @@ func TestTenantIsolation(t *testing.T) {
 func TestTenantHeaderIsRequired(t *testing.T) {
 	n := startNode(t, t.TempDir(), "-tenancy.header-required")
 	for tenant, status := range map[string]int{
-		"": http.StatusUnauthorized, "../../etc": http.StatusBadRequest, "..": http.StatusBadRequest, "a/b": http.StatusBadRequest,
+		"":          http.StatusUnauthorized,
+		"../../etc": http.StatusBadRequest,
+		"..":        http.StatusBadRequest,
+		"a/b":       http.StatusBadRequest,
 	} {
 		c := client.Duramen(n.URL, tenant)
 		defer c.CloseIdle()
-		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "x"}, client.Now(), 1))
+		a, err := c.Push(t.Context(), client.V1,
+			singleSampleRequest(t, map[string]string{"__name__": "x"}, client.Now(), 1))
 		require.NoError(t, err)
 		require.Equal(t, status, a.Status, "write as %q: %s", tenant, a.Body)
 

@@ -42,7 +42,9 @@ func tracedClient(t *testing.T, url string, number int) (*client.Client, tracing
 
 // awaitTrace waits until the collector has received the request's root span, which is the last span
 // to end. It returns the root span and all spans of the trace.
-func awaitTrace(t *testing.T, c *tracecollector.Collector, parent tracingTransport) (root tracecollector.Span, all []tracecollector.Span) {
+func awaitTrace(
+	t *testing.T, c *tracecollector.Collector, parent tracingTransport,
+) (root tracecollector.Span, all []tracecollector.Span) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -104,7 +106,8 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
 		_, all := awaitTrace(t, spans, parent)
-		require.Contains(t, spanPaths(all), "POST /api/v1/push > distributor.push > ingester.push > ingester.wait_for_tenant")
+		require.Contains(t, spanPaths(all),
+			"POST /api/v1/push > distributor.push > ingester.push > ingester.wait_for_tenant")
 		untraced := client.Duramen(n.URL, "team-a")
 		defer untraced.CloseIdle()
 		require.NoError(t, untraced.Query(t.Context(), "up", old, &[]client.Series{}))
@@ -131,7 +134,12 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 		require.NotEmpty(t, root.Resource["service.instance.id"])
 		push := spanNamed(t, all, "distributor.push")
 		for key, want := range map[string]string{
-			"series": "1", "series.cached": "1", "samples": "1", "samples.stored": "1", "samples.rejected": "0", "format": "1.0",
+			"series":           "1",
+			"series.cached":    "1",
+			"samples":          "1",
+			"samples.stored":   "1",
+			"samples.rejected": "0",
+			"format":           "1.0",
 		} {
 			require.Equal(t, want, push.Attributes[key], key)
 		}
@@ -215,7 +223,8 @@ func TestTracesOfWritesAndQueries(t *testing.T) {
 
 	require.NoError(t, n.Terminate(startTimeout))
 	for _, s := range spans.Spans() {
-		require.True(t, strings.HasPrefix(s.TraceID, "0000"), "only requests with a traceparent header may be traced: %+v", s)
+		require.True(t, strings.HasPrefix(s.TraceID, "0000"),
+			"only requests with a traceparent header may be traced: %+v", s)
 	}
 }
 
@@ -230,7 +239,8 @@ func TestUnreachableCollectorOnlyDropsSpans(t *testing.T) {
 	defer c.CloseIdle()
 	now := client.Now()
 	for i := range int64(3000) { // More spans than the export queue holds.
-		a, err := c.Push(t.Context(), client.V1, singleSampleRequest(t, map[string]string{"__name__": "x"}, now-3000+i, 1))
+		a, err := c.Push(t.Context(), client.V1,
+			singleSampleRequest(t, map[string]string{"__name__": "x"}, now-3000+i, 1))
 		require.NoError(t, err)
 		require.True(t, a.OK(), a)
 	}

@@ -69,7 +69,8 @@ func TestWriteTraceSpansAllReplicas(t *testing.T) {
 	const section = "POST /api/v1/push > distributor.push > replication.push > ingester.section"
 	var all []tracecollector.Span
 	all, err = spans.Trace(ctx, parent.trace, func(got []tracecollector.Span) bool {
-		return len(instancesWithSpan(got, "ingester.section")) == 3 && slices.ContainsFunc(got, func(s tracecollector.Span) bool { return s.Parent == parent.span })
+		return len(instancesWithSpan(got, "ingester.section")) == 3 && slices.ContainsFunc(got,
+			func(s tracecollector.Span) bool { return s.Parent == parent.span })
 	})
 	require.NoError(t, err, spanPaths(all))
 	require.Subset(t, spanPaths(all), []string{

@@ -139,7 +139,12 @@ func (p *Proxy) record(r *http.Request, op Operation) (fault Fault) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	req := Request{
-		N: p.next, Operation: op, Key: keyOf(r), Query: r.URL.RawQuery, Range: r.Header.Get("Range"), Header: r.Header.Clone(),
+		N:         p.next,
+		Operation: op,
+		Key:       keyOf(r),
+		Query:     r.URL.RawQuery,
+		Range:     r.Header.Get("Range"),
+		Header:    r.Header.Clone(),
 	}
 	p.next++
 	p.active[op]++

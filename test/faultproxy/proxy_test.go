@@ -144,7 +144,8 @@ func TestStall(t *testing.T) {
 		_, _, err := send(ctx, client, http.MethodGet, url)
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 		cancel()
-		require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond, "the proxy must detect the disconnect")
+		require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond,
+			"the proxy must detect the disconnect")
 	}
 	for range 2 { // A response without a body is complete, so the second request reuses the connection.
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)

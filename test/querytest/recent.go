@@ -73,7 +73,8 @@ func OpenDB(t testing.TB) *tsdb.DB { return OpenDBWith(t, nil) }
 func OpenDBWith(t testing.TB, reg prometheus.Registerer) *tsdb.DB {
 	t.Helper()
 	opts := tsdb.DefaultOptions()
-	opts.RetentionDuration, opts.MinBlockDuration, opts.MaxBlockDuration = 0, 2*time.Hour.Milliseconds(), 2*time.Hour.Milliseconds()
+	opts.RetentionDuration, opts.MinBlockDuration, opts.MaxBlockDuration = 0, 2*time.Hour.Milliseconds(),
+		2*time.Hour.Milliseconds()
 	opts.EnableOverlappingCompaction = false
 	opts.BlockReloadInterval = 24 * time.Hour // A reload would close blocks that a slow test is still reading.
 	opts.EnableExemplarStorage, opts.MaxExemplars = true, 100

@@ -63,7 +63,8 @@ func Points(from, to, step int64) (out []Point) {
 func RecentPoints(series, n int) (out []Point) {
 	for i := range series {
 		for j := range n {
-			out = append(out, Point{Series: i, Time: Now().Add(-11*time.Hour).UnixMilli() + int64(j)*60_000, Value: float64(i)})
+			out = append(out,
+				Point{Series: i, Time: Now().Add(-11*time.Hour).UnixMilli() + int64(j)*60_000, Value: float64(i)})
 		}
 	}
 	return out

@@ -60,7 +60,8 @@ func Start(t testing.TB, o Options) *Server {
 	require.NoError(t, err)
 
 	s.args = append([]string{
-		"--port", s.address, "--access", AccessKey, "--secret", SecretKey, "--region", Region, "--quiet", "--keep-alive",
+		"--port", s.address, "--access", AccessKey, "--secret", SecretKey, "--region", Region,
+		"--quiet", "--keep-alive",
 	}, o.Args...)
 	if o.TLS != nil {
 		cert, key := o.TLS.Issue(t, "server")

@@ -22,7 +22,9 @@ type querier struct {
 }
 
 // Select implements storage.Querier.
-func (q querier) Select(ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher) storage.SeriesSet {
+func (q querier) Select(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
+) storage.SeriesSet {
 	narrowed := storage.SelectHints{Start: q.mint, End: q.maxt}
 	if hints != nil {
 		narrowed = *hints

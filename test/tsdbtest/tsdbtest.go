@@ -99,7 +99,8 @@ func Options() *tsdb.Options {
 // Open opens the TSDB in dir as the ingester does, and closes it at the end of the test.
 func Open(t testing.TB, dir string) *recovery.Result {
 	t.Helper()
-	o, err := recovery.Open(context.Background(), recovery.Options{Dir: dir, TSDB: Options(), Log: slog.New(slog.DiscardHandler)})
+	o, err := recovery.Open(context.Background(),
+		recovery.Options{Dir: dir, TSDB: Options(), Log: slog.New(slog.DiscardHandler)})
 	require.NoError(t, err)
 	o.DB.DisableCompactions()
 	t.Cleanup(func() { _ = o.DB.Close() })
@@ -140,7 +141,8 @@ func Fill(t testing.TB, db *tsdb.DB, ledger Ledger, series, from, n int) {
 	for i := from; i < from+n; i++ {
 		batch := make([]Sample, 0, series)
 		for s := range series {
-			batch = append(batch, Sample{Series: fmt.Sprintf("series_%d", s), T: Start + int64(i)*15_000, V: float64(i*series + s)})
+			batch = append(batch,
+				Sample{Series: fmt.Sprintf("series_%d", s), T: Start + int64(i)*15_000, V: float64(i*series + s)})
 		}
 		Commit(t, db, ledger, batch...)
 	}

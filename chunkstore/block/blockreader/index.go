@@ -55,7 +55,9 @@ func (f *File) TOC() (t TOC, err error) {
 	}
 
 	d := Cursor{B: b}
-	for _, to := range []*int64{&t.Symbols, &t.Series, &t.LabelIndices, &t.LabelIndicesTable, &t.Postings, &t.PostingsTable} {
+	for _, to := range []*int64{
+		&t.Symbols, &t.Series, &t.LabelIndices, &t.LabelIndicesTable, &t.Postings, &t.PostingsTable,
+	} {
 		*to = int64(d.Uint64()) //nolint:gosec // the order is checked below
 	}
 	if t.LabelIndices == 0 {

@@ -109,18 +109,26 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Backend, "bucket.backend", Filesystem,
-		`Object storage backend. Use "filesystem" for a local directory, or "s3" for Amazon S3 and S3-compatible servers.`)
+		`Object storage backend. Use "filesystem" for a local directory, or "s3" for Amazon S3 and `+
+			`S3-compatible servers.`)
 	f.BoolVar(&c.SingleWriter, "bucket.single-writer", false,
-		"Declare that only one process ever writes to the bucket. Required for object stores that do not support conditional writes (put-if-absent). On such a store, a second writer would cause blocks to be lost from the manifests.")
+		"Declare that only one process ever writes to the bucket. Required for object stores that do not support "+
+			"conditional writes (put-if-absent). On such a store, a second writer would cause blocks to be lost from "+
+			"the manifests.")
 	f.StringVar(&c.Prefix, "bucket.prefix", "",
-		"Key prefix for all objects, such as teams/metrics. Use it to share a bucket with other applications. It corresponds to "+
-			"storage_prefix in Mimir and prefix in Thanos. Set it before the first start.")
+		"Key prefix for all objects, such as teams/metrics. Use it to share a bucket with other applications. It "+
+			"corresponds to storage_prefix in Mimir and prefix in Thanos. Set it before the first start.")
 	f.StringVar(&c.RootTenant, "bucket.root-tenant", "",
-		"Tenant that owns the blocks at the root of the bucket, where Thanos stores them. New blocks of this tenant are also uploaded there. If empty, all blocks are stored in per-tenant directories, as in Cortex and Mimir. Set it before the first start.")
+		"Tenant that owns the blocks at the root of the bucket, where Thanos stores them. New blocks of this tenant "+
+			"are also uploaded there. If empty, all blocks are stored in per-tenant directories, as in Cortex and "+
+			"Mimir. Set it before the first start.")
 	f.StringVar(&c.AcceptNewIdentity, "bucket.accept-new-identity", "",
-		"Identity of the previous bucket, as shown in the startup error. Allows an instance with existing data to start with a different or empty bucket, which is otherwise rejected. The instance records the new bucket's identity, so this applies only once and is safe to leave set.")
+		"Identity of the previous bucket, as shown in the startup error. Allows an instance with existing data to "+
+			"start with a different or empty bucket, which is otherwise rejected. The instance records the new "+
+			"bucket's identity, so this applies only once and is safe to leave set.")
 	f.StringVar(&c.Filesystem.Directory, "bucket.filesystem.directory", "",
-		"Directory of the filesystem bucket. Must be on a local disk. If empty, the bucket subdirectory of the data directory is used.")
+		"Directory of the filesystem bucket. Must be on a local disk. If empty, the bucket subdirectory of the data "+
+			"directory is used.")
 	c.S3.RegisterFlags(f)
 }
 
@@ -141,7 +149,8 @@ func (c *Config) Validate() error {
 			errs = append(errs, fmt.Errorf("root_tenant: %w", err))
 		}
 		if thanoslayout.IsBlockFolder(c.RootTenant) {
-			errs = append(errs, fmt.Errorf("root_tenant %s is a ULID and would be mistaken for a block directory; choose another tenant ID", c.RootTenant))
+			errs = append(errs, fmt.Errorf("root_tenant %s is a ULID and would be mistaken for a block directory; "+
+				"choose another tenant ID", c.RootTenant))
 		}
 	}
 	switch c.Backend {
@@ -192,12 +201,14 @@ func ParseURL(text string) (Config, error) {
 	}
 	target := u.Scheme + "://" + u.Host + u.Path
 	if u.User != nil || u.Fragment != "" {
-		return cfg, fmt.Errorf("bucket %s: URL must not contain user information or a fragment; set credentials in the environment or in credentials_file", target)
+		return cfg, fmt.Errorf("bucket %s: URL must not contain user information or a fragment; set credentials in "+
+			"the environment or in credentials_file", target)
 	}
 
 	switch {
 	case scheme == "file" && (u.Host != "" || u.Path == ""):
-		return cfg, fmt.Errorf("bucket %q: URL must have the form file:///path or file:///path?root_tenant=name", target)
+		return cfg, fmt.Errorf("bucket %q: URL must have the form file:///path or file:///path?root_tenant=name",
+			target)
 	case scheme == "file":
 		cfg.Filesystem.Directory = u.Path
 	case u.Port() != "":
@@ -231,16 +242,19 @@ func applyQuery(flags *flag.FlagSet, scheme, query string) error {
 		case "bucket_name":
 			return fmt.Errorf("bucket_name: must be given as the URL host, as in s3://name")
 		case "access_key_id", "secret_access_key", "session_token":
-			return fmt.Errorf("%s: not allowed in a URL because other users can see the command line; set credentials in the environment or in credentials_file", name)
+			return fmt.Errorf("%s: not allowed in a URL because other users can see the command line; set "+
+				"credentials in the environment or in credentials_file", name)
 		}
 
 		if scheme == "file" && name != "root_tenant" {
-			return fmt.Errorf("%s: unsupported parameter for a directory; only file:///path?root_tenant=name is supported", name)
+			return fmt.Errorf(
+				"%s: unsupported parameter for a directory; only file:///path?root_tenant=name is supported", name)
 		}
 		if len(parameters[name]) > 1 {
 			return fmt.Errorf("parameter %s must not be given more than once", name)
 		}
-		if err := settings.Set(flags, section+strings.ReplaceAll(name, "_", "-"), parameters.Get(name), name); err != nil {
+		if err := settings.Set(flags, section+strings.ReplaceAll(name, "_", "-"), parameters.Get(name),
+			name); err != nil {
 			return err
 		}
 	}

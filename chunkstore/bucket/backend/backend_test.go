@@ -80,7 +80,8 @@ func TestRootTenantUsesThanosLayout(t *testing.T) {
 	require.FileExists(t, filepath.Join(dir, "acme", "duramen", "manifest", "1"))
 
 	for tenant, want := range map[string]string{
-		"a/b": "root_tenant: tenant ID", "01JB2X0000000000000000000A": "root_tenant 01JB2X0000000000000000000A is a ULID",
+		"a/b":                        "root_tenant: tenant ID",
+		"01JB2X0000000000000000000A": "root_tenant 01JB2X0000000000000000000A is a ULID",
 	} {
 		cfg.RootTenant = tenant
 		require.ErrorContains(t, cfg.Validate(), want)

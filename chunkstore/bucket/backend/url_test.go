@@ -28,8 +28,9 @@ func TestParseURL(t *testing.T) {
 	want.S3.BucketName, want.S3.Endpoint, want.S3.Region = "metrics", "minio:9000", "us-east-1"
 	want.S3.Insecure, want.S3.Lookup, want.S3.PartSizeBytes = true, "path", 8<<20
 	want.S3.CredentialsFile = "/etc/keys"
-	got, err = ParseURL("s3://metrics/?endpoint=minio:9000&region=us-east-1&insecure=true&lookup=path&part_size_bytes=8388608" +
-		"&credentials_file=/etc/keys&single_writer=true&root_tenant=thanos")
+	got, err = ParseURL(
+		"s3://metrics/?endpoint=minio:9000&region=us-east-1&insecure=true&lookup=path&part_size_bytes=8388608" +
+			"&credentials_file=/etc/keys&single_writer=true&root_tenant=thanos")
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 	got, err = ParseURL("s3://metrics?endpoint=a")

@@ -128,7 +128,8 @@ func putReplaces(t *testing.T, b bucket.Bucket) {
 	r, err := b.Get(t.Context(), "a")
 	require.NoError(t, err)
 	Put(t, b, "a", "second")
-	require.Contains(t, []string{"a long first object", "second"}, string(readAll(t, r, nil)), "an open body must not mix two versions of the object")
+	require.Contains(t, []string{"a long first object", "second"}, string(readAll(t, r, nil)),
+		"an open body must not mix two versions of the object")
 	require.Equal(t, "second", Get(t, b, "a"))
 }
 
@@ -273,7 +274,9 @@ func listSorted(t *testing.T, b bucket.Bucket) {
 }
 
 func listByPrefix(t *testing.T, b bucket.Bucket) {
-	for _, key := range []string{"t/01A/index", "t/01A/meta.json", "t/01B/meta.json", "t/m/1", "tt/01C/meta.json", "u"} {
+	for _, key := range []string{
+		"t/01A/index", "t/01A/meta.json", "t/01B/meta.json", "t/m/1", "tt/01C/meta.json", "u",
+	} {
 		Put(t, b, key, key)
 	}
 	for _, c := range []struct {
@@ -396,7 +399,9 @@ func keyValidation(t *testing.T, b bucket.Bucket) {
 	for _, prefix := range []string{"/", "/a", "../", "a/../", "a//", "a//b", "a\x00"} {
 		require.ErrorIs(t, b.List(t.Context(), prefix, true, noop), bucket.ErrInvalidKey, "list %q", prefix)
 	}
-	for _, key := range []string{"...", "a b", ".hidden", "..a/b..", "a~", "!-_.*'()", "%2e%2e/%2f", `back\slash`, "日本"} {
+	for _, key := range []string{
+		"...", "a b", ".hidden", "..a/b..", "a~", "!-_.*'()", "%2e%2e/%2f", `back\slash`, "日本",
+	} {
 		Put(t, b, key, "x")
 		require.Equal(t, []string{key}, Keys(t, b, "", true))
 		require.NoError(t, b.Delete(t.Context(), key))
@@ -423,7 +428,8 @@ func canceledContext(t *testing.T, b bucket.Bucket) {
 	ctx, cancel = context.WithCancel(t.Context())
 	defer cancel()
 	late := io.MultiReader(strings.NewReader("half"), readerFunc(func() { cancel() }), strings.NewReader("done"))
-	require.ErrorIs(t, b.Put(ctx, "t/new", late, 8), context.Canceled, "Put must fail if the context is canceled during the upload")
+	require.ErrorIs(t, b.Put(ctx, "t/new", late, 8), context.Canceled,
+		"Put must fail if the context is canceled during the upload")
 	requireAbsent(t, b, "t/new")
 }
 

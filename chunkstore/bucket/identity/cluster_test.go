@@ -26,9 +26,11 @@ func TestStatelessProcessFollowsCluster(t *testing.T) {
 	require.Empty(t, g.known)
 
 	announced = "X"
-	require.False(t, New(cfg, b, time.Now, slog.New(slog.DiscardHandler), nil).checkDue(time.Hour), "a process that has not used the bucket must not check it")
+	require.False(t, New(cfg, b, time.Now, slog.New(slog.DiscardHandler), nil).checkDue(time.Hour),
+		"a process that has not used the bucket must not check it")
 	require.True(t, g.checkDue(0))
-	requireMismatch(t, g.Verify(t.Context()), "found no identity", "ingester a uses identity X", "bucket.s3.bucket_name")
+	requireMismatch(t, g.Verify(t.Context()), "found no identity",
+		"ingester a uses identity X", "bucket.s3.bucket_name")
 	id, err := Create(t.Context(), b, time.Now())
 	require.NoError(t, err)
 	requireMismatch(t, g.Verify(t.Context()), "found identity "+id)

@@ -121,7 +121,9 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 		inner: b, cfg: cfg, now: now, log: log,
 		mismatch: promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_bucket_identity_mismatch",
-			Help: "1 if the bucket is not the one that was used before, 0 otherwise. Typical causes are an unmounted volume, an emptied bucket or a wrong bucket name. While it is 1, queries that need object storage fail with status 503 and no blocks are uploaded. See /healthz for details.",
+			Help: "1 if the bucket is not the one that was used before, 0 otherwise. Typical causes are an unmounted " +
+				"volume, an emptied bucket or a wrong bucket name. While it is 1, queries that need object storage " +
+				"fail with status 503 and no blocks are uploaded. See /healthz for details.",
 		}),
 		checking: semaphore.NewWeighted(1), known: cfg.Known, fresh: cfg.Known == "", saved: cfg.Known != "",
 	}
@@ -172,7 +174,8 @@ func (g *Guard) setState(s *checkResult) {
 		g.log.Error("bucket identity mismatch, all reads and uploads are rejected", "bucket", g.Name(), "err", s.err)
 	case s.err == nil && wasRejected:
 		g.mismatch.Set(0)
-		g.log.Info("bucket identity matches again: the bucket has the expected ID, resuming reads and uploads", "bucket", g.Name(), "identity", s.id)
+		g.log.Info("bucket identity matches again: the bucket has the expected ID, resuming reads and uploads",
+			"bucket", g.Name(), "identity", s.id)
 	}
 }
 
@@ -342,19 +345,22 @@ func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 
 	if err != nil && !replacing {
 		if !g.warned {
-			g.log.Warn("bucket identity not written yet; using the bucket without an ID object and retrying later", "bucket", g.Name(), "err", err)
+			g.log.Warn("bucket identity not written yet; using the bucket without an ID object and retrying later",
+				"bucket", g.Name(), "err", err)
 		}
 		g.warned = true
 		return "", nil
 	}
 	if err == nil {
-		g.log.Info("bucket identity written: stored a random ID in the bucket to detect if it is replaced", "bucket", g.Name(), "identity", id)
+		g.log.Info("bucket identity written: stored a random ID in the bucket to detect if it is replaced",
+			"bucket", g.Name(), "identity", id)
 	}
 	return id, err
 }
 
 var (
-	errEmpty = errors.New("bucket is empty although this instance has been used before, check that it is the correct bucket")
+	errEmpty = errors.New(
+		"bucket is empty although this instance has been used before, check that it is the correct bucket")
 	errFound = errors.New("found")
 )
 
@@ -384,8 +390,8 @@ func (g *Guard) checkNotEmpty(ctx context.Context) error {
 // logged and the next check retries.
 func (g *Guard) remember(id string) {
 	if g.known != id && g.known != "" {
-		g.log.Warn("accepted a new bucket identity in place of the previous identity", "bucket", g.Name(), "identity", id,
-			"previous", g.known)
+		g.log.Warn("accepted a new bucket identity in place of the previous identity", "bucket", g.Name(),
+			"identity", id, "previous", g.known)
 	}
 	g.saved = g.saved && g.known == id
 	g.known, g.warned = id, false
@@ -419,11 +425,12 @@ func (g *Guard) forget() {
 func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
 	if clusterID != "" {
-		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses identity %s; "+causes, ErrMismatch, g.Name(), found,
-			by, clusterID, g.cfg.Setting)
+		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses identity %s; "+causes, ErrMismatch, g.Name(),
+			found, by, clusterID, g.cfg.Setting)
 	}
 	return errkind.New(errkind.Unavailable, "%w: %s: %s, but the previously used identity is %s; "+causes+
-		" and restore the previous bucket, or accept this bucket with bucket.accept_new_identity=%s", ErrMismatch, g.Name(), found,
+		" and restore the previous bucket, or accept this bucket with bucket.accept_new_identity=%s",
+		ErrMismatch, g.Name(), found,
 		g.known, g.cfg.Setting, g.known)
 }
 

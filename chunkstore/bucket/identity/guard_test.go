@@ -61,7 +61,8 @@ func tryAllOperations(ctx context.Context, b bucket.Bucket) (errs []error) {
 	_, err = b.GetRange(ctx, "t/a", 0, 1)
 	errs = append(errs, err)
 	_, err = b.Stat(ctx, "t/a")
-	errs = append(errs, err, b.Put(ctx, "t/b", bytes.NewReader(nil), 0), b.PutIfAbsent(ctx, "t/c", nil), b.Delete(ctx, "t/a"))
+	errs = append(errs, err, b.Put(ctx, "t/b", bytes.NewReader(nil), 0), b.PutIfAbsent(ctx, "t/c", nil),
+		b.Delete(ctx, "t/a"))
 	return append(errs, b.List(ctx, "t/", true, func(bucket.Object) error { return nil }))
 }
 
@@ -76,7 +77,9 @@ func TestAcceptance(t *testing.T) {
 // not expect it.
 type identityHidingBucket struct{ bucket.Bucket }
 
-func (h identityHidingBucket) List(ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error) error {
+func (h identityHidingBucket) List(
+	ctx context.Context, prefix string, recursive bool, fn func(bucket.Object) error,
+) error {
 	return h.Bucket.List(ctx, prefix, recursive, func(o bucket.Object) error {
 		if o.Key == Key || o.Key == "~duramen/" {
 			return nil

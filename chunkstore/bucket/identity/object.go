@@ -40,8 +40,8 @@ func encode(id string, at time.Time) []byte {
 func decode(data []byte) (string, error) {
 	var o object
 	if err := json.Unmarshal(data, &o); err != nil {
-		return "", fmt.Errorf(`decode %s: %w; replace the object with {"id": "…"}, using the identity from bucket.json on an instance that uses this bucket`,
-			Key, err)
+		return "", fmt.Errorf(`decode %s: %w; replace the object with {"id": "…"}, using the identity from `+
+			`bucket.json on an instance that uses this bucket`, Key, err)
 	}
 	if !validID.MatchString(o.ID) {
 		return "", fmt.Errorf("decode %s: id must consist of 1 to 64 letters, digits and dashes", Key)

@@ -66,13 +66,15 @@ func TestCopy(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, []string{id, other}, []string{from, to}, "an existing identity must not be overwritten")
 
-	_, _, err = Copy(t.Context(), src, faultbucket.New(bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.Before)))
+	_, _, err = Copy(t.Context(), src,
+		faultbucket.New(bucket.NewInMemory(), faultbucket.On("PutIfAbsent", faultbucket.Before)))
 	require.ErrorIs(t, err, faultbucket.ErrInjected)
 }
 
 func FuzzDecode(f *testing.F) {
 	for _, seed := range []string{
-		`{"id":"ABC","created_at":1}`, `{"id":"ABC","later":{}}`, `{"id":""}`, `{"id":"a b"}`, `{}`, `[]`, ``, "{\"id\":\"\u00e9\"}",
+		`{"id":"ABC","created_at":1}`, `{"id":"ABC","later":{}}`, `{"id":""}`, `{"id":"a b"}`, `{}`, `[]`, ``,
+		"{\"id\":\"\u00e9\"}",
 		`{"id":"` + strings.Repeat("a", 65) + `"}`,
 	} {
 		f.Add([]byte(seed))

@@ -43,7 +43,12 @@ func TestPutIfAbsentIsSentOnce(t *testing.T) {
 		{name: "key exists", fault: faultproxy.S3Error(412, "PreconditionFailed"), exists: true},
 		{name: "applied but 500", fault: faultproxy.Applied(faultproxy.Respond(500, "")), applied: true},
 		{name: "applied but reset", fault: faultproxy.Applied(faultproxy.Reset()), applied: true},
-		{name: "applied but invalid response", fault: faultproxy.Applied(faultproxy.Respond(200, "")), applied: true, is: ErrNotS3},
+		{
+			name:    "applied but invalid response",
+			fault:   faultproxy.Applied(faultproxy.Respond(200, "")),
+			applied: true,
+			is:      ErrNotS3,
+		},
 		{name: "applied but 404", fault: faultproxy.Applied(faultproxy.Respond(404, "")), applied: true, is: ErrNotS3},
 	} {
 		for _, data := range []string{"mine", ""} { // net/http may retry a request without a body on its own.

@@ -85,42 +85,55 @@ func (c *Config) registerServer(f *flag.FlagSet) {
 	f.StringVar(&c.Endpoint, "bucket.s3.endpoint", "",
 		"Host and port of the S3 server without a scheme, such as s3.eu-central-1.amazonaws.com or minio:9000.")
 	f.StringVar(&c.Region, "bucket.s3.region", "",
-		"Region of the S3 bucket. If empty, the region is derived from the endpoint or requested from the server once, which requires the s3:GetBucketLocation permission.")
+		"Region of the S3 bucket. If empty, the region is derived from the endpoint or requested from the server "+
+			"once, which requires the s3:GetBucketLocation permission.")
 	f.StringVar(&c.Lookup, "bucket.s3.lookup", "auto",
-		"S3 bucket addressing style: path (https://host/bucket/key), virtual (https://bucket.host/key) or auto. auto selects virtual for AWS and path for other servers.")
+		"S3 bucket addressing style: path (https://host/bucket/key), virtual (https://bucket.host/key) or auto. auto "+
+			"selects virtual for AWS and path for other servers.")
 	f.BoolVar(&c.Insecure, "bucket.s3.insecure", false, "Use HTTP instead of HTTPS to connect to the S3 server.")
 	f.StringVar(&c.TLSCAFile, "bucket.s3.tls-ca-file", "",
 		"PEM file with CA certificates for verifying the S3 server, in addition to the system's root certificates.")
-	f.StringVar(&c.TLSCertFile, "bucket.s3.tls-cert-file", "", "PEM file with the client certificate to present to the S3 server.")
-	f.StringVar(&c.TLSKeyFile, "bucket.s3.tls-key-file", "", "PEM file with the private key of the S3 client certificate.")
+	f.StringVar(&c.TLSCertFile, "bucket.s3.tls-cert-file", "",
+		"PEM file with the client certificate to present to the S3 server.")
+	f.StringVar(&c.TLSKeyFile, "bucket.s3.tls-key-file", "",
+		"PEM file with the private key of the S3 client certificate.")
 	f.BoolVar(&c.TLSInsecureSkipVerify, "bucket.s3.tls-insecure-skip-verify", false,
-		"Skip verification of the S3 server's certificate. Use only for testing, because an attacker on the network can read and modify all data.")
+		"Skip verification of the S3 server's certificate. Use only for testing, because an attacker on the network "+
+			"can read and modify all data.")
 }
 
 func (c *Config) registerCredentials(f *flag.FlagSet) {
 	f.StringVar(&c.AccessKeyID, "bucket.s3.access-key-id", "",
-		"S3 access key ID. If empty, credentials are looked up in this order: the environment (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN), the shared credentials file, and the IAM role if -bucket.s3.iam is set.")
+		"S3 access key ID. If empty, credentials are looked up in this order: the environment (AWS_ACCESS_KEY_ID, "+
+			"AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN), the shared credentials file, and the IAM role if "+
+			"-bucket.s3.iam is set.")
 	f.Var(&c.SecretAccessKey, "bucket.s3.secret-access-key",
-		"S3 secret access key. Other users of the machine can see flags, so prefer the configuration file or the environment.")
+		"S3 secret access key. Other users of the machine can see flags, so prefer the configuration file or the "+
+			"environment.")
 	f.Var(&c.SessionToken, "bucket.s3.session-token", "Session token for temporary S3 credentials.")
 	f.StringVar(&c.CredentialsFile, "bucket.s3.credentials-file", "",
 		"Path of the AWS shared credentials file. If empty, AWS_SHARED_CREDENTIALS_FILE or ~/.aws/credentials is used.")
 	f.StringVar(&c.Profile, "bucket.s3.profile", "",
 		"Profile in the AWS shared credentials file. If empty, AWS_PROFILE or the default profile is used.")
 	f.BoolVar(&c.IAM, "bucket.s3.iam", false,
-		"Use IAM credentials (web identity token, ECS, EKS or EC2 instance role) if no other source provides credentials.")
+		"Use IAM credentials (web identity token, ECS, EKS or EC2 instance role) if no other source provides "+
+			"credentials.")
 	f.StringVar(&c.SSE, "bucket.s3.sse", sseNone,
 		"Server-side encryption to request for uploads: none (the bucket's default applies), SSE-S3 or SSE-KMS.")
-	f.StringVar(&c.SSEKMSKeyID, "bucket.s3.sse-kms-key-id", "", "KMS key ID for SSE-KMS. If empty, the account's default key is used.")
+	f.StringVar(&c.SSEKMSKeyID, "bucket.s3.sse-kms-key-id", "",
+		"KMS key ID for SSE-KMS. If empty, the account's default key is used.")
 }
 
 func (c *Config) registerTransfer(f *flag.FlagSet) {
 	bytesize.Var(f, &c.PartSizeBytes, "bucket.s3.part-size-bytes", 16<<20,
-		"Part size for S3 multipart uploads. Must be at least 5 MiB. Objects up to this size are uploaded in one request. Failed parts are retried individually, so smaller parts work better on unreliable networks.")
+		"Part size for S3 multipart uploads. Must be at least 5 MiB. Objects up to this size are uploaded in one "+
+			"request. Failed parts are retried individually, so smaller parts work better on unreliable networks.")
 	bytesize.Var(f, &c.UploadBufferBytes, "bucket.s3.upload-buffer-bytes", 64<<20,
-		"Maximum memory for buffering parts across all S3 uploads. Divided by the part size, it gives the number of parts that are uploaded concurrently.")
+		"Maximum memory for buffering parts across all S3 uploads. Divided by the part size, it gives the number of "+
+			"parts that are uploaded concurrently.")
 	duration.Var(f, &c.StallTimeout, "bucket.s3.stall-timeout", time.Minute,
-		"Maximum time without traffic in either direction before an S3 connection is closed. It limits the wait for a response, but not the duration of a transfer that makes progress.")
+		"Maximum time without traffic in either direction before an S3 connection is closed. It limits the wait for "+
+			"a response, but not the duration of a transfer that makes progress.")
 }
 
 // Validate returns the joined errors of all invalid settings. Each error names the setting and the
@@ -143,12 +156,14 @@ func (c *Config) Validate() error {
 
 	rejectIf((c.AccessKeyID == "") != (c.SecretAccessKey == ""),
 		"only one of access_key_id and secret_access_key is set; set both or neither")
-	rejectIf(c.SessionToken != "" && c.AccessKeyID == "", "session_token is set without access_key_id; set both or neither")
+	rejectIf(c.SessionToken != "" && c.AccessKeyID == "",
+		"session_token is set without access_key_id; set both or neither")
 	for _, s := range []struct {
 		field string
 		value secret.Text
 	}{{"secret_access_key", c.SecretAccessKey}, {"session_token", c.SessionToken}} {
-		rejectIf(s.value == secret.Masked, "%s is %q, which is the placeholder in a printed configuration; set the actual secret",
+		rejectIf(s.value == secret.Masked,
+			"%s is %q, which is the placeholder in a printed configuration; set the actual secret",
 			s.field, secret.Masked)
 	}
 
@@ -160,7 +175,8 @@ func (c *Config) Validate() error {
 	rejectIf(c.SSEKMSKeyID != "" && c.SSE != sseKMS, "sse_kms_key_id is set but sse is %q; sse must be SSE-KMS", c.SSE)
 
 	rejectIf(c.PartSizeBytes < minPartSize || c.PartSizeBytes > maxPartSize,
-		"part_size_bytes is %d; must be between %d (5 MiB) and %d (5 GiB)", c.PartSizeBytes, minPartSize, int64(maxPartSize))
+		"part_size_bytes is %d; must be between %d (5 MiB) and %d (5 GiB)",
+		c.PartSizeBytes, minPartSize, int64(maxPartSize))
 	rejectIf(c.UploadBufferBytes < c.PartSizeBytes,
 		"upload_buffer_bytes is %d; must be at least part_size_bytes (%d)", c.UploadBufferBytes, c.PartSizeBytes)
 	rejectIf(c.StallTimeout <= 0, "stall_timeout is %s; must be positive", duration.Text(c.StallTimeout))
@@ -209,7 +225,10 @@ func newCredentials(cfg Config, transport http.RoundTripper) *credentials.Creden
 	}
 	sources := []source{
 		{"environment", &credentials.EnvAWS{}},
-		{"shared credentials file", &credentials.FileAWSCredentials{Filename: cfg.CredentialsFile, Profile: cfg.Profile}},
+		{
+			"shared credentials file",
+			&credentials.FileAWSCredentials{Filename: cfg.CredentialsFile, Profile: cfg.Profile},
+		},
 	}
 	if cfg.IAM {
 		client := &http.Client{Transport: transport}

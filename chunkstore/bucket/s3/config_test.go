@@ -32,14 +32,16 @@ func TestValidate(t *testing.T) {
 	cfg := validConfig()
 	require.NoError(t, cfg.Validate())
 	for want, change := range map[string]func(*Config){
-		"bucket_name is empty":                 func(c *Config) { c.BucketName = "" },
-		`bucket_name is "a/b"`:                 func(c *Config) { c.BucketName = "a/b" },
-		"endpoint is empty":                    func(c *Config) { c.Endpoint = "" },
-		`endpoint is "https://x"`:              func(c *Config) { c.Endpoint = "https://x" },
-		`lookup is "dns"`:                      func(c *Config) { c.Lookup = "dns" },
-		"only one of access_key_id":            func(c *Config) { c.SecretAccessKey = "x" },
-		"session_token is set":                 func(c *Config) { c.SessionToken = "x" },
-		`secret_access_key is "<secret>"`:      func(c *Config) { c.AccessKeyID, c.SecretAccessKey = "x", secret.Masked },
+		"bucket_name is empty":      func(c *Config) { c.BucketName = "" },
+		`bucket_name is "a/b"`:      func(c *Config) { c.BucketName = "a/b" },
+		"endpoint is empty":         func(c *Config) { c.Endpoint = "" },
+		`endpoint is "https://x"`:   func(c *Config) { c.Endpoint = "https://x" },
+		`lookup is "dns"`:           func(c *Config) { c.Lookup = "dns" },
+		"only one of access_key_id": func(c *Config) { c.SecretAccessKey = "x" },
+		"session_token is set":      func(c *Config) { c.SessionToken = "x" },
+		`secret_access_key is "<secret>"`: func(c *Config) {
+			c.AccessKeyID, c.SecretAccessKey = "x", secret.Masked
+		},
 		`session_token is "<secret>"`:          func(c *Config) { c.SessionToken = secret.Masked },
 		"only one of tls_cert_file":            func(c *Config) { c.TLSCertFile = "x" },
 		"insecure cannot be combined with TLS": func(c *Config) { c.Insecure, c.TLSCAFile = true, "x" },
@@ -76,7 +78,8 @@ func TestSecretsAreMasked(t *testing.T) {
 	cfg := validConfig()
 	cfg.AccessKeyID, cfg.SecretAccessKey, cfg.SessionToken = "key", "hunter2", "hunter2"
 	var out bytes.Buffer
-	fmt.Fprintf(&out, "%v %+v %#v %s %q %x", cfg, cfg, cfg, cfg.SecretAccessKey, cfg.SecretAccessKey, cfg.SecretAccessKey)
+	fmt.Fprintf(&out, "%v %+v %#v %s %q %x",
+		cfg, cfg, cfg, cfg.SecretAccessKey, cfg.SecretAccessKey, cfg.SecretAccessKey)
 	slog.New(slog.NewJSONHandler(&out, nil)).Info("configuration", "secret", cfg.SecretAccessKey, "config", cfg)
 	slog.New(slog.NewTextHandler(&out, nil)).Info("configuration", "secret", cfg.SecretAccessKey, "config", cfg)
 	require.NoError(t, json.NewEncoder(&out).Encode(cfg))
@@ -121,7 +124,11 @@ func TestCredentials(t *testing.T) {
 		},
 		{"then a file", "file", nil, func(c *Config) { c.CredentialsFile = file }},
 		{"a profile", "other", nil, func(c *Config) { c.CredentialsFile, c.Profile = file, "other" }},
-		{"file named in the environment", "file", map[string]string{"AWS_SHARED_CREDENTIALS_FILE": file}, func(*Config) {}},
+		{
+			"file named in the environment", "file",
+			map[string]string{"AWS_SHARED_CREDENTIALS_FILE": file},
+			func(*Config) {},
+		},
 		{
 			"access key without secret is ignored", "file",
 			map[string]string{"AWS_ACCESS_KEY_ID": "env"},

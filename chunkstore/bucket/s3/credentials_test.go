@@ -36,7 +36,9 @@ func TestRejectedCredentialsAreReloaded(t *testing.T) {
 			_, err := b.Get(t.Context(), "t/none")
 			return err
 		},
-		"list":          func() error { return b.List(t.Context(), "", true, func(bucket.Object) error { return nil }) },
+		"list": func() error {
+			return b.List(t.Context(), "", true, func(bucket.Object) error { return nil })
+		},
 		"put if absent": func() error { return b.PutIfAbsent(t.Context(), "t/"+t.Name(), []byte("x")) },
 		"delete":        func() error { return b.Delete(t.Context(), "t/none") },
 	}
@@ -82,7 +84,8 @@ func TestCredentialsFileIsReloadedPeriodically(t *testing.T) {
 	now := time.Now()
 	file := filepath.Join(t.TempDir(), "credentials")
 	keys := credentials.New(&chain{
-		sources: []source{{"file", &credentials.FileAWSCredentials{Filename: file}}}, now: func() time.Time { return now },
+		sources: []source{{"file", &credentials.FileAWSCredentials{Filename: file}}},
+		now:     func() time.Time { return now },
 	})
 	requireKey := func(want string) {
 		t.Helper()
@@ -101,8 +104,9 @@ func TestCredentialsFileIsReloadedPeriodically(t *testing.T) {
 	requireKey("new")
 
 	until := now.Add(time.Hour).UTC().Format(time.RFC3339)
-	require.NoError(t, os.WriteFile(file, []byte("[default]\ncredential_process = echo {\"Version\":1,\"AccessKeyId\":\"role\","+
-		"\"SecretAccessKey\":\"x\",\"Expiration\":\""+until+"\"}\n"), 0o600))
+	require.NoError(t,
+		os.WriteFile(file, []byte("[default]\ncredential_process = echo {\"Version\":1,\"AccessKeyId\":\"role\","+
+			"\"SecretAccessKey\":\"x\",\"Expiration\":\""+until+"\"}\n"), 0o600))
 	keys.Expire()
 	requireKey("role")
 	writeKeys(t, file, "next", "x")

@@ -31,7 +31,8 @@ func (b *Bucket) get(ctx context.Context, key string) (io.ReadCloser, error) {
 		return nil, err
 	}
 	if info.Size < 0 {
-		return nil, errors.Join(fmt.Errorf("%w: object without a length (no Content-Length header)", ErrNotS3), r.Close())
+		return nil, errors.Join(fmt.Errorf("%w: object without a length (no Content-Length header)", ErrNotS3),
+			r.Close())
 	}
 	return &body{ReadCloser: r, ctx: ctx, b: b, key: key, etag: info.ETag, remaining: info.Size}, nil
 }
@@ -183,7 +184,9 @@ func (r *body) resume(err error) bool {
 	}
 
 	r.b.m.retries.Inc()
-	rest, err := retry(r.ctx, r.b, func() (io.ReadCloser, error) { return r.b.getRange(r.ctx, r.key, r.off, r.remaining, r.etag) })
+	rest, err := retry(r.ctx, r.b, func() (io.ReadCloser, error) {
+		return r.b.getRange(r.ctx, r.key, r.off, r.remaining, r.etag)
+	})
 	if err != nil {
 		return false
 	}

@@ -44,43 +44,95 @@ func TestReadsUnderFaults(t *testing.T) {
 		text   string
 	}{
 		{"transient 503", get, faultproxy.Times(maxAttempts-1, faultproxy.Respond(503, "")), content, nil, ""},
-		{"persistent 503", get, faultproxy.Times(maxAttempts, faultproxy.Respond(503, "down")), "", nil, ": 503 Service Unavailable: down"},
-		{"transient SlowDown", get, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(503, "SlowDown")), content, nil, ""},
-		{"transient 500 for a range", getRange, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(500, "InternalError")), content[5:50_005], nil, ""},
+		{
+			"persistent 503", get, faultproxy.Times(maxAttempts, faultproxy.Respond(503, "down")), "", nil,
+			": 503 Service Unavailable: down",
+		},
+		{
+			"transient SlowDown", get,
+			faultproxy.Times(maxAttempts-1, faultproxy.S3Error(503, "SlowDown")), content, nil, "",
+		},
+		{
+			"transient 500 for a range", getRange,
+			faultproxy.Times(maxAttempts-1, faultproxy.S3Error(500, "InternalError")), content[5:50_005], nil, "",
+		},
 		{"transient reset", get, faultproxy.Times(maxAttempts-1, faultproxy.Reset()), content, nil, ""},
 		{"persistent reset", get, faultproxy.Times(2*maxAttempts, faultproxy.Reset()), "", nil, b.Name()},
-		{"a proxy's 404", get, faultproxy.Times(maxAttempts, faultproxy.Respond(404, notFoundPage)), "", ErrNotS3, "404"},
+		{
+			"a proxy's 404", get, faultproxy.Times(maxAttempts, faultproxy.Respond(404, notFoundPage)),
+			"", ErrNotS3, "404",
+		},
 		{"an empty 404", get, faultproxy.Times(maxAttempts, faultproxy.Respond(404, "")), "", ErrNotS3, "404"},
-		{"a proxy's 404 for a range", getRange, faultproxy.Times(maxAttempts, faultproxy.Respond(404, notFoundPage)), "", ErrNotS3, "404"},
-		{"HTML page instead of the object", get, faultproxy.Times(maxAttempts, faultproxy.Respond(200, "<html></html>")), "", ErrNotS3, b.Name()},
+		{
+			"a proxy's 404 for a range", getRange, faultproxy.Times(maxAttempts, faultproxy.Respond(404, notFoundPage)),
+			"", ErrNotS3, "404",
+		},
+		{
+			"HTML page instead of the object", get,
+			faultproxy.Times(maxAttempts, faultproxy.Respond(200, "<html></html>")), "", ErrNotS3, b.Name(),
+		},
 		{"no content", get, faultproxy.Times(maxAttempts, faultproxy.Respond(204, "")), "", ErrNotS3, "204"},
-		{"denied", get, faultproxy.Times(1, faultproxy.S3Error(403, "AccessDenied")), "", ErrDenied, "403 AccessDenied: Injected."},
-		{"signature rejected", get, faultproxy.Times(1, faultproxy.S3Error(403, "SignatureDoesNotMatch")), "", ErrDenied, b.Name()},
-		{"a bad request", get, faultproxy.Times(1, faultproxy.S3Error(400, "Strange")), "", nil, "400 Strange: Injected."},
+		{
+			"denied", get, faultproxy.Times(1, faultproxy.S3Error(403, "AccessDenied")), "", ErrDenied,
+			"403 AccessDenied: Injected.",
+		},
+		{
+			"signature rejected", get, faultproxy.Times(1, faultproxy.S3Error(403, "SignatureDoesNotMatch")),
+			"", ErrDenied, b.Name(),
+		},
+		{
+			"a bad request", get, faultproxy.Times(1, faultproxy.S3Error(400, "Strange")), "", nil,
+			"400 Strange: Injected.",
+		},
 		{"a body cut off", get, faultproxy.Times(1, faultproxy.CutAfter(70_000, faultproxy.Reset())), content, nil, ""},
-		{"a body cut off at the start", get, faultproxy.Times(1, faultproxy.CutAfter(0, faultproxy.Reset())), content, nil, ""},
-		{"a range cut off", getRange, faultproxy.Times(1, faultproxy.CutAfter(49_999, faultproxy.Reset())), content[5:50_005], nil, ""},
-		{"a body cut off repeatedly", get, faultproxy.Times(2*maxAttempts, faultproxy.CutAfter(10, faultproxy.Reset())), "", nil, "read t/object"},
-		{"a short range", getRange, faultproxy.Times(maxAttempts, faultproxy.ShortAfter(10, none)), "", ErrNotS3, "length of 10"},
-		{"a short range that ends properly", getRange, faultproxy.Times(1, faultproxy.ShortAfter(49_999, func(h http.Header) {
-			h.Del("Content-Length")
-		})), content[5:50_005], nil, ""},
-		{"an object without a length", get, faultproxy.Times(maxAttempts, faultproxy.ShortAfter(50_000, func(h http.Header) {
-			h.Del("Content-Length")
-		})), "", ErrNotS3, "without a length"},
-		{"Range header ignored", getRange, faultproxy.Times(maxAttempts, faultproxy.WholeObject()), "", ErrNotS3, "5-50004"},
+		{
+			"a body cut off at the start", get,
+			faultproxy.Times(1, faultproxy.CutAfter(0, faultproxy.Reset())), content, nil, "",
+		},
+		{
+			"a range cut off", getRange, faultproxy.Times(1, faultproxy.CutAfter(49_999, faultproxy.Reset())),
+			content[5:50_005], nil, "",
+		},
+		{
+			"a body cut off repeatedly", get,
+			faultproxy.Times(2*maxAttempts, faultproxy.CutAfter(10, faultproxy.Reset())), "", nil, "read t/object",
+		},
+		{
+			"a short range", getRange, faultproxy.Times(maxAttempts, faultproxy.ShortAfter(10, none)), "",
+			ErrNotS3, "length of 10",
+		},
+		{
+			"a short range that ends properly", getRange,
+			faultproxy.Times(1, faultproxy.ShortAfter(49_999, func(h http.Header) {
+				h.Del("Content-Length")
+			})), content[5:50_005], nil, "",
+		},
+		{
+			"an object without a length", get,
+			faultproxy.Times(maxAttempts, faultproxy.ShortAfter(50_000, func(h http.Header) {
+				h.Del("Content-Length")
+			})), "", ErrNotS3, "without a length",
+		},
+		{
+			"Range header ignored", getRange, faultproxy.Times(maxAttempts, faultproxy.WholeObject()), "",
+			ErrNotS3, "5-50004",
+		},
 		{"another range", getRange, faultproxy.Times(maxAttempts, faultproxy.ShortAfter(50_000, func(h http.Header) {
 			h.Set("Content-Range", "bytes 6-50005/100000")
 		})), "", ErrNotS3, "bytes 6-50005"},
-		{"malformed Content-Range", getRange, faultproxy.Times(maxAttempts, faultproxy.ShortAfter(50_000, func(h http.Header) {
-			h.Set("Content-Range", "bytes x-y/z")
-		})), "", ErrNotS3, "bytes x-y"},
+		{
+			"malformed Content-Range", getRange,
+			faultproxy.Times(maxAttempts, faultproxy.ShortAfter(50_000, func(h http.Header) {
+				h.Set("Content-Range", "bytes x-y/z")
+			})), "", ErrNotS3, "bytes x-y",
+		},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			p.ClearFaults()
 			p.FailNext(faultproxy.GetObject, c.faults...)
 			got, err := c.read(t.Context())
-			require.LessOrEqual(t, p.Count(faultproxy.GetObject), 2*maxAttempts, "net/http may repeat a request once, on a new connection")
+			require.LessOrEqual(t, p.Count(faultproxy.GetObject), 2*maxAttempts,
+				"net/http may repeat a request once, on a new connection")
 			if c.want != "" {
 				require.NoError(t, err)
 				require.Equal(t, c.want, got)
@@ -148,8 +200,12 @@ func TestStalls(t *testing.T) {
 		"put": {faultproxy.PutObject, func(ctx context.Context) error {
 			return b.Put(ctx, "t/new", strings.NewReader("x"), 1)
 		}},
-		"put if absent": {faultproxy.PutObject, func(ctx context.Context) error { return b.PutIfAbsent(ctx, "t/new", nil) }},
-		"delete":        {faultproxy.DeleteObjects, func(ctx context.Context) error { return b.Delete(ctx, "t/object") }},
+		"put if absent": {
+			faultproxy.PutObject, func(ctx context.Context) error { return b.PutIfAbsent(ctx, "t/new", nil) },
+		},
+		"delete": {
+			faultproxy.DeleteObjects, func(ctx context.Context) error { return b.Delete(ctx, "t/object") },
+		},
 		"list": {faultproxy.ListObjects, func(ctx context.Context) error {
 			return b.List(ctx, "", true, func(bucket.Object) error { return nil })
 		}},
@@ -277,7 +333,9 @@ func TestRequestsPerOperation(t *testing.T) {
 		{"put if absent", 1, func() error { return b.PutIfAbsent(t.Context(), "t/3", nil) }},
 		{"get", 1, func() error { return ignore(drain(b.Get(t.Context(), "t/object"))) }},
 		{"get range", 1, func() error { return ignore(drain(b.GetRange(t.Context(), "t/object", 3, 3))) }},
-		{"get range past the end", 1, func() error { return ignore(drain(b.GetRange(t.Context(), "t/object", 10, 3))) }},
+		{"get range past the end", 1, func() error {
+			return ignore(drain(b.GetRange(t.Context(), "t/object", 10, 3)))
+		}},
 		{"get empty range", 1, func() error { return ignore(drain(b.GetRange(t.Context(), "t/object", 3, 0))) }},
 		{"stat", 1, func() error { return ignore(b.Stat(t.Context(), "t/object")) }},
 		{"list", 1, func() error { return b.List(t.Context(), "", true, noop) }},
@@ -375,15 +433,16 @@ func TestSlowDownloadDoesNotTriggerStallTimeout(t *testing.T) {
 	p := startProxy(t, s)
 	b := p.open(t, s, func(c *Config) { c.StallTimeout = stallTimeout })
 	buckettest.Put(t, b, "t/object", strings.Repeat("x", 1000*pieces))
-	p.FailNext(faultproxy.GetObject, faultproxy.Func("slow", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
-		rec := faultproxy.Recorded(r, forward)
-		maps.Copy(w.Header(), rec.Header())
-		for piece := range slices.Chunk(rec.Body.Bytes(), 1000) {
-			time.Sleep(pause)
-			_, _ = w.Write(piece)
-			_ = http.NewResponseController(w).Flush()
-		}
-	}))
+	p.FailNext(faultproxy.GetObject,
+		faultproxy.Func("slow", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
+			rec := faultproxy.Recorded(r, forward)
+			maps.Copy(w.Header(), rec.Header())
+			for piece := range slices.Chunk(rec.Body.Bytes(), 1000) {
+				time.Sleep(pause)
+				_, _ = w.Write(piece)
+				_ = http.NewResponseController(w).Flush()
+			}
+		}))
 	start := time.Now()
 	require.Len(t, buckettest.Get(t, b, "t/object"), 1000*pieces)
 	require.Greater(t, time.Since(start), stallTimeout, "the download must take longer than the stall timeout")
@@ -420,7 +479,8 @@ func TestEndlessResponsesAreLimited(t *testing.T) {
 			for written := int64(0); ; {
 				n, err := w.Write(page)
 				written += int64(n)
-				for longest := sent.Load(); written > longest && !sent.CompareAndSwap(longest, written); longest = sent.Load() {
+				for longest := sent.Load(); written > longest && !sent.CompareAndSwap(longest,
+					written); longest = sent.Load() {
 				}
 				if err != nil {
 					return
@@ -432,7 +492,9 @@ func TestEndlessResponsesAreLimited(t *testing.T) {
 			"put":           func() error { return b.Put(t.Context(), "t/object", strings.NewReader("x"), 1) },
 			"put if absent": func() error { return b.PutIfAbsent(t.Context(), "t/new", nil) },
 			"delete":        func() error { return b.Delete(t.Context(), "t/new") },
-			"list":          func() error { return b.List(t.Context(), "", true, func(bucket.Object) error { return nil }) },
+			"list": func() error {
+				return b.List(t.Context(), "", true, func(bucket.Object) error { return nil })
+			},
 		} {
 			p.SetPlan(faultproxy.Always(endless))
 			err := f()
@@ -440,7 +502,8 @@ func TestEndlessResponsesAreLimited(t *testing.T) {
 			if call != "put" && call != "put if absent" || status != 200 {
 				require.Error(t, err, "%d to %s", status, call)
 			}
-			require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond, "%d to %s", status, call)
+			require.Eventually(t, func() bool { return p.Active() == 0 }, time.Minute, time.Millisecond,
+				"%d to %s", status, call)
 			require.Less(t, sent.Load(), int64(64<<20), "%d to %s", status, call)
 		}
 	}

@@ -54,9 +54,10 @@ type listing struct {
 // l.callbackErr and returns nil.
 func (l *listing) resume(ctx context.Context) error {
 	pages, seen := 0, 0
-	entries := l.b.client.ListObjectsIter(context.WithValue(ctx, pagesKey{}, &pages), l.b.cfg.BucketName, minio.ListObjectsOptions{
-		Prefix: l.prefix, Recursive: l.recursive, StartAfter: l.last, MaxKeys: maxEntries, FetchOwner: new(bool),
-	})
+	entries := l.b.client.ListObjectsIter(context.WithValue(ctx, pagesKey{}, &pages),
+		l.b.cfg.BucketName, minio.ListObjectsOptions{
+			Prefix: l.prefix, Recursive: l.recursive, StartAfter: l.last, MaxKeys: maxEntries, FetchOwner: new(bool),
+		})
 
 	for e := range entries {
 		if e.Err != nil || pages != seen {

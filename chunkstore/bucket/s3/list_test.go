@@ -79,7 +79,8 @@ func TestListPages(t *testing.T) {
 			t.Run(fmt.Sprintf("%s/recursive %t", name, kind), func(t *testing.T) {
 				p.ClearFaults()
 				p.FailNext(faultproxy.ListObjects, f, pass, f, f, pass, f, f)
-				require.Equal(t, want, buckettest.Keys(t, b, "t/", kind), "each key must be listed once despite failed pages")
+				require.Equal(t, want, buckettest.Keys(t, b, "t/", kind),
+					"each key must be listed once despite failed pages")
 
 				p.ClearFaults()
 				p.FailNext(faultproxy.ListObjects, append([]faultproxy.Fault{pass}, faultproxy.Times(50, f)...)...)
@@ -125,10 +126,12 @@ func TestListPages(t *testing.T) {
 	t.Run("unsorted keys", func(t *testing.T) {
 		p.ClearFaults()
 		page := func(token, key string) faultproxy.Fault {
-			return faultproxy.Respond(200, `<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>`+token+
-				`</NextContinuationToken><Contents><Key>`+key+`</Key><Size>1</Size></Contents></ListBucketResult>`)
+			return faultproxy.Respond(200,
+				`<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>`+token+
+					`</NextContinuationToken><Contents><Key>`+key+`</Key><Size>1</Size></Contents></ListBucketResult>`)
 		}
-		p.FailNext(faultproxy.ListObjects, append([]faultproxy.Fault{page("1", "t/b")}, faultproxy.Times(50, page("2", "t/a"))...)...)
+		p.FailNext(faultproxy.ListObjects,
+			append([]faultproxy.Fault{page("1", "t/b")}, faultproxy.Times(50, page("2", "t/a"))...)...)
 		err := b.List(t.Context(), "t/", true, func(bucket.Object) error { return nil })
 		require.ErrorIs(t, err, ErrNotS3)
 		require.ErrorContains(t, err, `not sorted: "t/b" is followed by "t/a"`)
@@ -179,21 +182,26 @@ func TestDelete(t *testing.T) {
 		is   error
 		text string
 	}{
-		"503":              {faultproxy.Respond(503, ""), nil, "503"},
-		"denied":           {faultproxy.S3Error(403, "AccessDenied"), ErrDenied, "AccessDenied"},
-		"HTML page":        {faultproxy.Respond(200, "<html></html>"), ErrNotS3, "<html>"},
-		"empty body":       {faultproxy.Respond(200, ""), ErrNotS3, "not XML"},
-		"no key confirmed": {faultproxy.Respond(200, "<DeleteResult></DeleteResult>"), ErrNotS3, "deletion was not confirmed"},
+		"503":        {faultproxy.Respond(503, ""), nil, "503"},
+		"denied":     {faultproxy.S3Error(403, "AccessDenied"), ErrDenied, "AccessDenied"},
+		"HTML page":  {faultproxy.Respond(200, "<html></html>"), ErrNotS3, "<html>"},
+		"empty body": {faultproxy.Respond(200, ""), ErrNotS3, "not XML"},
+		"no key confirmed": {
+			faultproxy.Respond(200, "<DeleteResult></DeleteResult>"), ErrNotS3, "deletion was not confirmed",
+		},
 		"too few": {
-			faultproxy.Respond(200, "<DeleteResult><Deleted><Key>t/0000</Key></Deleted></DeleteResult>"), ErrNotS3, "and 994 more",
+			faultproxy.Respond(200, "<DeleteResult><Deleted><Key>t/0000</Key></Deleted></DeleteResult>"),
+			ErrNotS3, "and 994 more",
 		},
 		"a proxy's 404": {faultproxy.Respond(404, notFoundPage), ErrNotS3, "404"},
 		"one key denied": {
-			faultproxy.Respond(200, "<DeleteResult><Error><Key>t/0000</Key><Code>AccessDenied</Code></Error></DeleteResult>"),
+			faultproxy.Respond(200,
+				"<DeleteResult><Error><Key>t/0000</Key><Code>AccessDenied</Code></Error></DeleteResult>"),
 			ErrDenied, "t/0000: AccessDenied",
 		},
 		"one key rejected as invalid": {
-			faultproxy.Respond(200, "<DeleteResult><Error><Key>t/0000</Key><Code>InvalidArgument</Code></Error></DeleteResult>"),
+			faultproxy.Respond(200,
+				"<DeleteResult><Error><Key>t/0000</Key><Code>InvalidArgument</Code></Error></DeleteResult>"),
 			nil, "deletion was not confirmed",
 		},
 	} {

@@ -123,9 +123,12 @@ func hashOf(data []byte) string {
 // readPart waits for n bytes of upload buffer and reads the next n bytes of r. If last is true, it
 // also checks that r has no more data. On success, the caller must call release to return the
 // buffer.
-func (b *Bucket) readPart(ctx context.Context, r io.Reader, n int64, last bool) (data []byte, release func(), err error) {
+func (b *Bucket) readPart(
+	ctx context.Context, r io.Reader, n int64, last bool,
+) (data []byte, release func(), err error) {
 	if n > b.cfg.UploadBufferBytes {
-		return nil, nil, fmt.Errorf("upload part of %d bytes exceeds upload_buffer_bytes (%d)", n, b.cfg.UploadBufferBytes)
+		return nil, nil, fmt.Errorf("upload part of %d bytes exceeds upload_buffer_bytes (%d)",
+			n, b.cfg.UploadBufferBytes)
 	}
 	if err := b.uploads.Acquire(ctx, n); err != nil {
 		return nil, nil, err
@@ -253,5 +256,6 @@ func (b *Bucket) abort(ctx context.Context, key, id string) {
 		return
 	}
 	b.m.unabortedUploads.Inc()
-	b.log.Warn("failed to abort multipart upload; its parts remain in the bucket", "bucket", b.name, "key", key, "err", err)
+	b.log.Warn("failed to abort multipart upload; its parts remain in the bucket", "bucket", b.name,
+		"key", key, "err", err)
 }

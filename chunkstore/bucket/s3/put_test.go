@@ -122,29 +122,78 @@ func TestPutsUnderFaults(t *testing.T) {
 		faults []faultproxy.Fault
 		ok     bool
 	}{
-		{"transient 503", small, faultproxy.PutObject, faultproxy.Times(maxAttempts-1, faultproxy.Respond(503, "")), true},
-		{"persistent 503", small, faultproxy.PutObject, faultproxy.Times(maxAttempts, faultproxy.Respond(503, "")), false},
+		{
+			"transient 503", small, faultproxy.PutObject,
+			faultproxy.Times(maxAttempts-1, faultproxy.Respond(503, "")), true,
+		},
+		{
+			"persistent 503", small, faultproxy.PutObject,
+			faultproxy.Times(maxAttempts, faultproxy.Respond(503, "")), false,
+		},
 		{"transient reset", small, faultproxy.PutObject, faultproxy.Times(maxAttempts-1, faultproxy.Reset()), true},
-		{"applied but reset", small, faultproxy.PutObject, faultproxy.Times(1, faultproxy.Applied(faultproxy.Reset())), true},
-		{"applied but 500", small, faultproxy.PutObject, faultproxy.Times(1, faultproxy.Applied(faultproxy.Respond(500, ""))), true},
+		{
+			"applied but reset", small, faultproxy.PutObject,
+			faultproxy.Times(1, faultproxy.Applied(faultproxy.Reset())), true,
+		},
+		{
+			"applied but 500", small, faultproxy.PutObject,
+			faultproxy.Times(1, faultproxy.Applied(faultproxy.Respond(500, ""))), true,
+		},
 		{
 			"concurrent delete", small, faultproxy.PutObject,
 			faultproxy.Times(maxAttempts-1, faultproxy.S3Error(409, "ExistingObjectIsDirectory")), true,
 		},
 		{"denied", small, faultproxy.PutObject, faultproxy.Times(1, faultproxy.S3Error(403, "AccessDenied")), false},
-		{"HTML page", small, faultproxy.PutObject, faultproxy.Times(maxAttempts, faultproxy.Respond(200, "<html></html>")), false},
-		{"create fails permanently", large, faultproxy.CreateUpload, faultproxy.Times(maxAttempts, faultproxy.Respond(500, "")), false},
-		{"create fails transiently", large, faultproxy.CreateUpload, faultproxy.Times(maxAttempts-1, faultproxy.Respond(500, "")), true},
-		{"parts fail transiently", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Respond(503, "")), true},
+		{
+			"HTML page", small, faultproxy.PutObject,
+			faultproxy.Times(maxAttempts, faultproxy.Respond(200, "<html></html>")), false,
+		},
+		{
+			"create fails permanently", large, faultproxy.CreateUpload,
+			faultproxy.Times(maxAttempts, faultproxy.Respond(500, "")), false,
+		},
+		{
+			"create fails transiently", large, faultproxy.CreateUpload,
+			faultproxy.Times(maxAttempts-1, faultproxy.Respond(500, "")), true,
+		},
+		{
+			"parts fail transiently", large, faultproxy.UploadPart,
+			faultproxy.Times(3, faultproxy.Respond(503, "")), true,
+		},
 		{"parts reset transiently", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Reset()), true},
-		{"parts applied but reset", large, faultproxy.UploadPart, faultproxy.Times(3, faultproxy.Applied(faultproxy.Reset())), true},
-		{"a part is rejected", large, faultproxy.UploadPart, []faultproxy.Fault{faultproxy.Pass(), faultproxy.S3Error(403, "AccessDenied")}, false},
-		{"parts fail permanently", large, faultproxy.UploadPart, faultproxy.Times(100, faultproxy.Respond(500, "")), false},
-		{"parts get invalid responses", large, faultproxy.UploadPart, faultproxy.Times(100, faultproxy.Respond(200, "")), false},
-		{"complete fails transiently", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts-1, faultproxy.S3Error(200, "InternalError")), true},
-		{"complete fails permanently", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.S3Error(200, "InternalError")), false},
-		{"complete gets an HTML page", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.Respond(200, "<html></html>")), false},
-		{"complete gets an empty body", large, faultproxy.CompleteUpload, faultproxy.Times(maxAttempts, faultproxy.Respond(200, "")), false},
+		{
+			"parts applied but reset", large, faultproxy.UploadPart,
+			faultproxy.Times(3, faultproxy.Applied(faultproxy.Reset())), true,
+		},
+		{
+			"a part is rejected", large, faultproxy.UploadPart,
+			[]faultproxy.Fault{faultproxy.Pass(), faultproxy.S3Error(403, "AccessDenied")},
+			false,
+		},
+		{
+			"parts fail permanently", large, faultproxy.UploadPart,
+			faultproxy.Times(100, faultproxy.Respond(500, "")), false,
+		},
+		{
+			"parts get invalid responses", large, faultproxy.UploadPart,
+			faultproxy.Times(100, faultproxy.Respond(200, "")), false,
+		},
+		{
+			"complete fails transiently", large, faultproxy.CompleteUpload,
+			faultproxy.Times(maxAttempts-1, faultproxy.S3Error(200, "InternalError")), true,
+		},
+		{
+			"complete fails permanently", large, faultproxy.CompleteUpload,
+			faultproxy.Times(maxAttempts, faultproxy.S3Error(200, "InternalError")), false,
+		},
+		{
+			"complete gets an HTML page", large, faultproxy.CompleteUpload,
+			faultproxy.Times(maxAttempts, faultproxy.Respond(200, "<html></html>")), false,
+		},
+		{
+			"complete gets an empty body", large, faultproxy.CompleteUpload,
+			faultproxy.Times(maxAttempts, faultproxy.Respond(200, "")), false,
+		},
 	}
 	for i := range testseed.Every(3, testseed.New(t), len(cases)) {
 		c := cases[i]
@@ -322,14 +371,15 @@ func TestSlowUploadDoesNotTriggerStallTimeout(t *testing.T) {
 		}
 		return c, err
 	}
-	p.FailNext(faultproxy.PutObject, faultproxy.Func("slow", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
-		start := time.Now()
-		r.Body = pacedBody{r.Body, 20 * time.Millisecond}
-		forward.ServeHTTP(w, r)
-		if time.Since(start) < 2*stallTimeout {
-			t.Error("the upload must take at least twice the stall timeout")
-		}
-	}))
+	p.FailNext(faultproxy.PutObject,
+		faultproxy.Func("slow", func(w http.ResponseWriter, r *http.Request, forward http.Handler) {
+			start := time.Now()
+			r.Body = pacedBody{r.Body, 20 * time.Millisecond}
+			forward.ServeHTTP(w, r)
+			if time.Since(start) < 2*stallTimeout {
+				t.Error("the upload must take at least twice the stall timeout")
+			}
+		}))
 	require.NoError(t, b.Put(t.Context(), "t/object", zeros(6<<20), 6<<20))
 	require.Equal(t, 1, p.Count(faultproxy.PutObject))
 }

@@ -143,19 +143,23 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		requests: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_s3_requests_total",
-			Help: "Total number of requests sent to the S3 server, including retries. The label request is the S3 API operation. The label status is the HTTP status class, or error if no response was received.",
+			Help: "Total number of requests sent to the S3 server, including retries. The label request is the S3 " +
+				"API operation. The label status is the HTTP status class, or error if no response was received.",
 		}, []string{"request", "status"}),
 		retries: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_s3_retries_total",
-			Help: "Total number of S3 requests retried after a transient failure, such as throttling or a network error.",
+			Help: "Total number of S3 requests retried after a transient failure, such as throttling or a " +
+				"network error.",
 		}),
 		unabortedUploads: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_s3_unaborted_uploads_total",
-			Help: "Total number of failed multipart uploads that could not be aborted. Their parts use storage, without appearing in listings, until a bucket lifecycle rule removes them.",
+			Help: "Total number of failed multipart uploads that could not be aborted. Their parts use storage, " +
+				"without appearing in listings, until a bucket lifecycle rule removes them.",
 		}),
 		buffered: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_s3_upload_buffer_bytes",
-			Help: "Number of bytes buffered in memory for S3 uploads in progress. Further uploads wait when the limit is reached.",
+			Help: "Number of bytes buffered in memory for S3 uploads in progress. Further uploads wait when the " +
+				"limit is reached.",
 		}),
 	}
 }

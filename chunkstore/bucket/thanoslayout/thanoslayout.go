@@ -54,7 +54,8 @@ func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 // rootKeyError wraps cause in an error for a key that addresses a root block without the tenant
 // prefix.
 func (b *Bucket) rootKeyError(cause error, key string) error {
-	return fmt.Errorf("%w: %s: blocks at the bucket root belong to tenant %s", cause, key, strings.TrimSuffix(b.tenantPrefix, "/"))
+	return fmt.Errorf("%w: %s: blocks at the bucket root belong to tenant %s",
+		cause, key, strings.TrimSuffix(b.tenantPrefix, "/"))
 }
 
 // Get implements bucket.Bucket.
@@ -154,7 +155,9 @@ const ulidUpperBound = "8"
 // merge calls fn in key order for the union of two listings of the underlying bucket. The first
 // contains the objects of root blocks whose stored keys start with rootPrefix, and is buffered in
 // memory. The second contains all other objects whose keys start with prefix.
-func (b *Bucket) merge(ctx context.Context, prefix, rootPrefix string, recursive bool, fn func(bucket.Object) error) error {
+func (b *Bucket) merge(
+	ctx context.Context, prefix, rootPrefix string, recursive bool, fn func(bucket.Object) error,
+) error {
 	var blocks []bucket.Object
 	err := b.Bucket.List(ctx, rootPrefix, recursive, func(o bucket.Object) error {
 		switch {

@@ -99,10 +99,12 @@ func TestBlocksAreStoredAtRoot(t *testing.T) {
 		blockA + "/meta.json", blockB + "/chunks/000001", "acme/duramen/manifest/1", "other/" + blockA + "/index",
 	}, buckettest.Keys(t, inner, "", true))
 	require.Equal(t, []string{
-		"acme/" + blockA + "/meta.json", "acme/" + blockB + "/chunks/000001", "acme/duramen/manifest/1", "other/" + blockA + "/index",
+		"acme/" + blockA + "/meta.json", "acme/" + blockB + "/chunks/000001", "acme/duramen/manifest/1",
+		"other/" + blockA + "/index",
 	}, buckettest.Keys(t, b, "", true))
 	require.Equal(t, []string{"acme/", "other/"}, buckettest.Keys(t, b, "", false))
-	require.Equal(t, []string{"acme/" + blockA + "/", "acme/" + blockB + "/", "acme/duramen/"}, buckettest.Keys(t, b, "acme/", false))
+	require.Equal(t, []string{"acme/" + blockA + "/", "acme/" + blockB + "/", "acme/duramen/"},
+		buckettest.Keys(t, b, "acme/", false))
 	require.Equal(t, "of Thanos", buckettest.Get(t, b, "acme/"+blockA+"/meta.json"))
 	o, err := b.Stat(t.Context(), "acme/"+blockA+"/meta.json")
 	require.NoError(t, err)
@@ -148,7 +150,8 @@ func TestStoredBlockKeysAreInaccessible(t *testing.T) {
 // and prefixes.
 func TestListMatchesPlainBucket(t *testing.T) {
 	parts := []string{
-		"acme", "acm", "acme0", "acme-", "a", "0", "9", "zz", "~duramen", "debug", blockA, blockB, blockA + "x", "01JB2X", "7ZZZZZZZZZZZZZZZZZZZZZZZZZ",
+		"acme", "acm", "acme0", "acme-", "a", "0", "9", "zz", "~duramen", "debug", blockA, blockB, blockA + "x",
+		"01JB2X", "7ZZZZZZZZZZZZZZZZZZZZZZZZZ",
 		"meta.json", "chunks", "duramen", "01jb2x0000000000000000000a",
 	}
 	for seed := range testseed.Each(t, 60) {

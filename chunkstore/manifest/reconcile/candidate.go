@@ -50,7 +50,9 @@ const futureTolerance = 24 * time.Hour
 
 // inspectBlock classifies a block by comparing its meta.json with the objects in its directory. It
 // returns an error only if the bucket fails.
-func inspectBlock(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID, f *blockDir) (*candidate, error) {
+func inspectBlock(
+	ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID, f *blockDir,
+) (*candidate, error) {
 	c := &candidate{verdict: verdictComplete, inspectedAs: f.fingerprint()}
 	object, ok := f.files[block.MetaName]
 	if !ok {
@@ -125,10 +127,11 @@ func (c *candidate) checkPlausible(tenantID string, m *block.Meta, written time.
 	case b.MaxTime > writtenAt+futureTolerance.Milliseconds():
 		c.reject(verdictInvalidMeta, "max time %d is too far after the write time %d", b.MaxTime, writtenAt)
 	case s.NumSamples > 0 && (s.NumChunks > s.NumSamples || s.NumChunks == 0 || s.NumSeries > s.NumChunks):
-		c.reject(verdictInvalidMeta, "inconsistent counts: %d samples, %d chunks, %d series", s.NumSamples, s.NumChunks, s.NumSeries)
+		c.reject(verdictInvalidMeta, "inconsistent counts: %d samples, %d chunks, %d series",
+			s.NumSamples, s.NumChunks, s.NumSeries)
 	case s.NumFloatSamples+s.NumHistogramSamples > 0 && s.NumFloatSamples+s.NumHistogramSamples != s.NumSamples:
-		c.reject(verdictInvalidMeta, "inconsistent counts: %d floats and %d histograms, but %d samples in total", s.NumFloatSamples, s.NumHistogramSamples,
-			s.NumSamples)
+		c.reject(verdictInvalidMeta, "inconsistent counts: %d floats and %d histograms, but %d samples in total",
+			s.NumFloatSamples, s.NumHistogramSamples, s.NumSamples)
 	case s.NumTombstones > 0:
 		c.reject(verdictInvalidMeta, "block has %d tombstones, which are not supported", s.NumTombstones)
 	case m.TenantLabel() != "" && m.TenantLabel() != tenantID:

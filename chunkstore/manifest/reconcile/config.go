@@ -40,24 +40,36 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.ReconcileInterval, "manifest.reconcile-interval", 10*time.Minute,
-		"Interval at which the bucket directory of each active tenant is compared with its manifest. A scan adds blocks that are missing from the manifest, including blocks from Cortex, Mimir and Thanos, and deletes objects that are no longer needed. 0 disables scans for all tenants.")
+		"Interval at which the bucket directory of each active tenant is compared with its manifest. A scan adds "+
+			"blocks that are missing from the manifest, including blocks from Cortex, Mimir and Thanos, and deletes "+
+			"objects that are no longer needed. 0 disables scans for all tenants.")
 	duration.Var(f, &c.IdleReconcileInterval, "manifest.idle-reconcile-interval", 24*time.Hour,
-		"Maximum interval between bucket scans for an idle tenant. The interval is a twelfth of the time since the tenant's last block was added, up to this limit. 0 scans idle tenants as often as active tenants. Use 0 if Cortex, Mimir or Thanos occasionally write blocks to the bucket. Each scan costs at least one request.")
+		"Maximum interval between bucket scans for an idle tenant. The interval is a twelfth of the time since the "+
+			"tenant's last block was added, up to this limit. 0 scans idle tenants as often as active tenants. Use 0 "+
+			"if Cortex, Mimir or Thanos occasionally write blocks to the bucket. Each scan costs at least one request.")
 	duration.Var(f, &c.DeletionDelay, "manifest.deletion-delay", 2*time.Hour,
-		"Delay between the removal of a block from the manifest and the deletion of its objects. The effective minimum is 1h. If Cortex, Mimir or Thanos read the same bucket, set it higher than the time they take to act on deletion marks.")
+		"Delay between the removal of a block from the manifest and the deletion of its objects. The effective "+
+			"minimum is 1h. If Cortex, Mimir or Thanos read the same bucket, set it higher than the time they take "+
+			"to act on deletion marks.")
 	f.BoolVar(&c.BucketIndex, "manifest.bucket-index", true,
 		"Write bucket-index.json.gz for each tenant. Cortex and Mimir read this file to find a tenant's blocks.")
 	duration.Var(f, &c.IdleBucketIndexInterval, "manifest.idle-bucket-index-interval", 24*time.Hour,
-		"Interval at which bucket-index.json.gz is rewritten for a tenant that has had no new blocks for a day. The index of an active tenant is rewritten every 20m. 0 uses that interval for idle tenants too, which costs 72 requests per tenant and day. Use 0 while Cortex or Mimir queriers read this bucket, because they reject an index that is older than 1h.")
+		"Interval at which bucket-index.json.gz is rewritten for a tenant that has had no new blocks for a day. The "+
+			"index of an active tenant is rewritten every 20m. 0 uses that interval for idle tenants too, which "+
+			"costs 72 requests per tenant and day. Use 0 while Cortex or Mimir queriers read this bucket, because "+
+			"they reject an index that is older than 1h.")
 	duration.Var(f, &c.TenantDeletionGracePeriod, "manifest.tenant-deletion-grace-period", 24*time.Hour,
-		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and queries are rejected and its data is kept. A change applies only to later deletion requests, and to deletion marks from Cortex or Mimir that are found later.")
+		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and "+
+			"queries are rejected and its data is kept. A change applies only to later deletion requests, and to "+
+			"deletion marks from Cortex or Mimir that are found later.")
 }
 
 // Validate checks the settings and returns all problems as one joined error.
 func (c *Config) Validate() error {
 	var errs []error
 	if c.ReconcileInterval != 0 && c.ReconcileInterval < time.Second {
-		errs = append(errs, fmt.Errorf("reconcile_interval is %v, must be at least 1s, or 0 to disable scans", duration.Text(c.ReconcileInterval)))
+		errs = append(errs, fmt.Errorf("reconcile_interval is %v, must be at least 1s, or 0 to disable scans",
+			duration.Text(c.ReconcileInterval)))
 	}
 	if c.DeletionDelay <= 0 {
 		errs = append(errs, fmt.Errorf("deletion_delay is %v, must be positive", duration.Text(c.DeletionDelay)))

@@ -47,7 +47,9 @@ func TestPlanPrefersBlocksWithMostSources(t *testing.T) {
 		for n, sources := range map[int][]int{0: {0}, 1: {1}, 2: {0, 1}, 3: {0, 1, 4}, 4: {4}, 5: {5}} {
 			s.listing.dir(id(n))
 			s.candidates[id(n)] = &candidate{
-				verdict: verdictComplete, hasFileList: true, block: manifest.Block{ULID: id(n), Level: 1, Sources: ids(sources...)},
+				verdict:     verdictComplete,
+				hasFileList: true,
+				block:       manifest.Block{ULID: id(n), Level: 1, Sources: ids(sources...)},
 			}
 		}
 		p := makePlan(s)

@@ -28,7 +28,8 @@ func TestReconcilersOnAFaultyBucket(t *testing.T) {
 		w := newSimulation(t, rand.New(rand.NewPCG(seed, round)))
 		for range 60 {
 			w.step()
-			w.bkt.SetPlan(faultbucket.Seeded(w.rand.Uint64(), 0.05, faultbucket.Before, faultbucket.After, faultbucket.Truncate))
+			w.bkt.SetPlan(faultbucket.Seeded(w.rand.Uint64(), 0.05, faultbucket.Before, faultbucket.After,
+				faultbucket.Truncate))
 			w.bkt.DelayListings(w.rand.IntN(3))
 			for _, r := range w.reconcilers {
 				_ = r.Scan(t.Context(), 0)
@@ -170,7 +171,8 @@ func (w *simulation) checkListedBlocks() {
 			require.False(w.t, w.dropped[source], "source %s came back in block %s", source, m.Blocks[i].ULID)
 		}
 		folder := block.Prefix(testTenant, m.Blocks[i].ULID)
-		if f, err := listBlocks(w.t.Context(), w.bkt, testTenant, folder); err == nil && f.dirs[m.Blocks[i].ULID] == nil {
+		if f, err := listBlocks(w.t.Context(), w.bkt, testTenant, folder); err == nil &&
+			f.dirs[m.Blocks[i].ULID] == nil {
 			continue // Only the foreign compactor deletes a listed block entirely.
 		}
 		require.NoError(w.t, block.Verify(w.t.Context(), w.bkt, testTenant, m.Blocks[i].ULID))

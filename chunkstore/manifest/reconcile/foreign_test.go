@@ -55,7 +55,8 @@ func TestForeignMarkOnOwnBlock(t *testing.T) {
 // deletion, even if the other objects remain.
 func TestForeignDeletionOfOwnBlock(t *testing.T) {
 	f := newFixture(t)
-	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester}, spec{n: 2, writer: ingester}, spec{n: 3, writer: ingester})
+	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester}, spec{n: 2, writer: ingester},
+		spec{n: 3, writer: ingester})
 	// A loss before the first scan counts only as corruption.
 	require.NoError(t, block.Delete(t.Context(), f.bkt, testTenant, id(3)))
 	f.requireListed(0, 1, 2, 3)

@@ -68,7 +68,8 @@ func TestIdleTenantRequestBudget(t *testing.T) {
 				}
 			}
 			total := fixed + each*tenants/simulated
-			t.Logf("day %d: %.1f requests per tenant, %d fixed, %d in total for %d tenants", day+1, float64(each)/simulated, fixed, total, tenants)
+			t.Logf("day %d: %.1f requests per tenant, %d fixed, %d in total for %d tenants",
+				day+1, float64(each)/simulated, fixed, total, tenants)
 			require.LessOrEqual(t, total, limit)
 			require.GreaterOrEqual(t, each, 3*simulated, "idle tenants must still be polled")
 		}
@@ -120,7 +121,8 @@ func TestScanIntervalFollowsTenantActivity(t *testing.T) {
 	other := newOwner(f.bkt, f.clock)
 	_, err := other.Add(t.Context(), testTenant, f.put(spec{n: 1, writer: ingester}))
 	require.NoError(t, err)
-	require.GreaterOrEqual(t, f.listings(bkt, 4*time.Hour), 11, "another process' change must be found within two hours")
+	require.GreaterOrEqual(t, f.listings(bkt, 4*time.Hour), 11,
+		"another process' change must be found within two hours")
 	f.listings(bkt, 30*24*time.Hour)
 	f.add(spec{n: 2, writer: ingester})
 	require.Equal(t, 1, f.listings(bkt, 10*time.Minute), "a local change must trigger the next scan")

@@ -107,7 +107,9 @@ func (l *listing) enter(id ulid.ULID) {
 
 // blockNames are the object names that identify a block directory, in addition to chunk segment
 // names.
-var blockNames = []string{block.MetaName, block.IndexName, block.SeriesIndexName, block.DeletionMarkName, block.NoCompactMarkName}
+var blockNames = []string{
+	block.MetaName, block.IndexName, block.SeriesIndexName, block.DeletionMarkName, block.NoCompactMarkName,
+}
 
 // add records one listed object. It ignores objects that belong to no block, except for the tenant
 // deletion mark.
@@ -127,7 +129,8 @@ func (l *listing) add(tenantID string, o bucket.Object) {
 		l.tenantMark = l.tenantMark || ok && mark == tenantdeletion.MarkName
 		text, kind, _ := strings.Cut(mark, "-")
 		var err error
-		if id, err = ulid.ParseStrict(text); !ok || err != nil || kind != block.DeletionMarkName && kind != block.NoCompactMarkName {
+		if id, err = ulid.ParseStrict(text); !ok || err != nil ||
+			kind != block.DeletionMarkName && kind != block.NoCompactMarkName {
 			return
 		}
 		name = kind
@@ -168,12 +171,17 @@ func (l *listing) dir(id ulid.ULID) *blockDir {
 // bucket indexes are built from. Existing marks are not overwritten.
 func markDeleted(ctx context.Context, bkt bucket.Bucket, tenantID string, r manifest.RemovedBlock) error {
 	data, err := json.Marshal(map[string]any{
-		"id": r.ULID.String(), "version": 1, "details": "no longer in Duramen's manifest", "deletion_time": r.RemovedAt / 1000,
+		"id":            r.ULID.String(),
+		"version":       1,
+		"details":       "no longer in Duramen's manifest",
+		"deletion_time": r.RemovedAt / 1000,
 	})
 	if err != nil {
 		return err
 	}
-	for _, key := range []string{block.Key(tenantID, r.ULID, block.DeletionMarkName), block.MarkKey(tenantID, r.ULID, block.DeletionMarkName)} {
+	for _, key := range []string{
+		block.Key(tenantID, r.ULID, block.DeletionMarkName), block.MarkKey(tenantID, r.ULID, block.DeletionMarkName),
+	} {
 		if err := bkt.PutIfAbsent(ctx, key, data); err != nil && !errors.Is(err, bucket.ErrExists) {
 			return fmt.Errorf("mark block %s as deleted: %w", r.ULID, errkind.Transient(err))
 		}

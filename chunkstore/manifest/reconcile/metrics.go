@@ -41,31 +41,45 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	m := &metrics{
 		scans: counters("duramen_reconcile_tenant_scans_total",
-			"Total number of scans that compared a tenant's bucket directory with its manifest, by outcome. The outcome failed means that object storage failed or the manifest is unreadable. The log identifies the tenant.", "outcome", scanDone, scanFailed),
+			"Total number of scans that compared a tenant's bucket directory with its manifest, by outcome. The "+
+				"outcome failed means that object storage failed or the manifest is unreadable. The log identifies "+
+				"the tenant.", "outcome", scanDone, scanFailed),
 		adopted: counters("duramen_reconcile_adopted_blocks_total",
-			"Total number of blocks that were found in the bucket and added to a manifest, by writer. The writer is duramen (Duramen uploaded the block but did not add it to the manifest) or foreign (another system wrote the block).", "writer", "duramen", "foreign"),
+			"Total number of blocks that were found in the bucket and added to a manifest, by writer. The writer is "+
+				"duramen (Duramen uploaded the block but did not add it to the manifest) or foreign (another system "+
+				"wrote the block).", "writer", "duramen", "foreign"),
 		deleted: counters("duramen_reconcile_deleted_blocks_total",
-			"Total number of blocks whose objects were deleted from the bucket, by type. The type is removed (the block had been removed from the manifest) or orphan (the block was never in a manifest, for example after an interrupted upload or compaction).", "type", deletedRemoved, deletedOrphan),
+			"Total number of blocks whose objects were deleted from the bucket, by type. The type is removed (the "+
+				"block had been removed from the manifest) or orphan (the block was never in a manifest, for example "+
+				"after an interrupted upload or compaction).", "type", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
-			Help: "Number of blocks in the bucket that no manifest lists and that bucket scans did not add to one, by reason. Blocks with reason uncovered_output or invalid_meta may contain samples that queries do not return. The log identifies these blocks.",
+			Help: "Number of blocks in the bucket that no manifest lists and that bucket scans did not add to one, " +
+				"by reason. Blocks with reason uncovered_output or invalid_meta may contain samples that queries do " +
+				"not return. The log identifies these blocks.",
 		}, []string{"reason"}),
 		corrupt: gauge("duramen_reconcile_corrupt_blocks",
 			"Number of blocks in manifests that have missing objects. Queries that read these blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
-			"Number of blocks written by Duramen and listed in a manifest that another system has deleted or marked for deletion, and whose samples are in no other block. A value above 0 means that a Cortex, Mimir or Thanos compactor is running on the bucket and must be stopped."),
+			"Number of blocks written by Duramen and listed in a manifest that another system has deleted or marked "+
+				"for deletion, and whose samples are in no other block. A value above 0 means that a Cortex, Mimir "+
+				"or Thanos compactor is running on the bucket and must be stopped."),
 		failing: gauge("duramen_reconcile_failing_tenants",
-			"Number of tenants whose last bucket scan failed. While scans fail, a tenant's manifest is not reconciled with the bucket."),
+			"Number of tenants whose last bucket scan failed. While scans fail, a tenant's manifest is not "+
+				"reconciled with the bucket."),
 		deleting: gauge("duramen_reconcile_deleting_tenants",
-			"Number of tenants that are marked for deletion and not yet purged. This includes tenants marked by Cortex or Mimir. A deletion can be cancelled until its grace period ends."),
+			"Number of tenants that are marked for deletion and not yet purged. This includes tenants marked by "+
+				"Cortex or Mimir. A deletion can be cancelled until its grace period ends."),
 		purged: counter("duramen_reconcile_deleted_tenants_total",
 			"Total number of tenants whose data was permanently deleted from the bucket on request."),
 		lastScan: gauge("duramen_reconcile_last_scan_timestamp_seconds",
 			"Unix timestamp of the last completed scan of all tenants owned by this process."),
 		peerFiles: counter("duramen_reconcile_bucket_indexes_written_total",
-			"Total number of bucket indexes written for Cortex and Mimir. By default, their queriers reject an index that is older than one hour."),
+			"Total number of bucket indexes written for Cortex and Mimir. By default, their queriers reject an index "+
+				"that is older than one hour."),
 		peerFailures: counter("duramen_reconcile_compatibility_file_failures_total",
-			"Total number of failed writes of bucket indexes and block deletion marks. The writes are retried. Failures affect only Cortex, Mimir and Thanos readers, which see outdated blocks."),
+			"Total number of failed writes of bucket indexes and block deletion marks. The writes are retried. "+
+				"Failures affect only Cortex, Mimir and Thanos readers, which see outdated blocks."),
 	}
 	for _, reason := range excludedReasons {
 		m.excluded.WithLabelValues(reason)

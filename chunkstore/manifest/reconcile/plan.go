@@ -63,7 +63,8 @@ const (
 
 var excludedReasons = []string{
 	string(verdictIncomplete), string(verdictInvalidMeta), string(verdictDownsampled),
-	excludedCovered, excludedMarked, excludedSettling, excludedLostOutput, excludedUncovered, excludedRemoved, excludedKept,
+	excludedCovered, excludedMarked, excludedSettling, excludedLostOutput, excludedUncovered,
+	excludedRemoved, excludedKept,
 }
 
 // planInput is the state from which makePlan decides how to reconcile one tenant. It mainly
@@ -209,7 +210,8 @@ func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 &
 // blocks, then a higher compaction level, then the newer block. It sorts the argument in place.
 func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Block) {
 	slices.SortFunc(blocks, func(a, b manifest.Block) int {
-		return cmp.Or(cmp.Compare(len(b.Sources), len(a.Sources)), cmp.Compare(b.Level, a.Level), b.ULID.Compare(a.ULID))
+		return cmp.Or(cmp.Compare(len(b.Sources), len(a.Sources)), cmp.Compare(b.Level, a.Level),
+			b.ULID.Compare(a.ULID))
 	})
 	for _, b := range blocks {
 		if c.covers(&b) {
@@ -391,5 +393,6 @@ func (p *plan) changesManifest() bool {
 // needsRescan reports whether the tenant must be scanned again in the next round, even if it is
 // idle. This is the case if this scan changes or postpones anything, or found corrupt blocks.
 func (p *plan) needsRescan() bool {
-	return p.withheld || p.changesManifest() || len(p.corrupt)+len(p.noCompact)+len(p.unmarked)+len(p.obsolete)+len(p.orphans) > 0
+	return p.withheld || p.changesManifest() ||
+		len(p.corrupt)+len(p.noCompact)+len(p.unmarked)+len(p.obsolete)+len(p.orphans) > 0
 }

@@ -62,7 +62,9 @@ type ExcludedBlock struct {
 //
 // The cluster can keep running. Attempts to add a block fail until the rebuild is done, and are
 // retried.
-func Rebuild(ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tenantID string, o RebuildOptions) (*RebuildResult, error) {
+func Rebuild(
+	ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tenantID string, o RebuildOptions,
+) (*RebuildResult, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err
 	}
@@ -73,7 +75,9 @@ func Rebuild(ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tena
 	return r, nil
 }
 
-func rebuild(ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tenantID string, o RebuildOptions) (*RebuildResult, error) {
+func rebuild(
+	ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tenantID string, o RebuildOptions,
+) (*RebuildResult, error) {
 	last, newest, err := owner.NewestReadable(ctx, tenantID)
 	if err != nil {
 		return nil, err
@@ -102,7 +106,9 @@ func rebuild(ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tena
 }
 
 // inspectBlocks calls inspectBlock concurrently for each block directory.
-func inspectBlocks(ctx context.Context, bkt bucket.Bucket, tenantID string, dirs map[ulid.ULID]*blockDir) (map[ulid.ULID]*candidate, error) {
+func inspectBlocks(
+	ctx context.Context, bkt bucket.Bucket, tenantID string, dirs map[ulid.ULID]*blockDir,
+) (map[ulid.ULID]*candidate, error) {
 	candidates := make(map[ulid.ULID]*candidate, len(dirs))
 	var mu sync.Mutex
 	g, ctx := errgroup.WithContext(ctx)

@@ -35,13 +35,15 @@ func reasons(r *RebuildResult) map[ulid.ULID]string {
 // Rebuild must read them from meta.json and keep the removed blocks.
 func TestRebuildRecoversSourcesFromMeta(t *testing.T) {
 	f := newFixture(t)
-	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester}, spec{n: 2, writer: ingester, change: func(m *block.Meta) {
-		for n := range 2000 {
-			m.Compaction.Sources = append(m.Compaction.Sources, id(10_000+n))
-		}
-	}})
+	f.add(spec{n: 0, writer: ingester},
+		spec{n: 1, writer: ingester}, spec{n: 2, writer: ingester, change: func(m *block.Meta) {
+			for n := range 2000 {
+				m.Compaction.Sources = append(m.Compaction.Sources, id(10_000+n))
+			}
+		}})
 	for n := range int64(80) {
-		require.NoError(t, f.o.RecordLostRange(t.Context(), testTenant, manifest.LostRange{MinTime: 3 * n, MaxTime: 3*n + 1}))
+		require.NoError(t, f.o.RecordLostRange(t.Context(), testTenant,
+			manifest.LostRange{MinTime: 3 * n, MaxTime: 3*n + 1}))
 	}
 	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Drop: ids(0)})
 	require.NoError(t, err)
@@ -92,8 +94,15 @@ func TestRebuildWithoutManifest(t *testing.T) {
 	require.Equal(t, r.Manifest, newest(t, bkt, c))
 	left := reasons(r)
 	for n, want := range map[int]string{
-		0: "in other blocks", 1: "in other blocks", 10: "in other blocks", 3: "marked for deletion", 4: "marked for deletion",
-		12: "downsampled", 15: "incomplete: chunks/000001 has 11 bytes instead of 12", 6: "meta.json is missing", 16: "invalid_meta: max time",
+		0:  "in other blocks",
+		1:  "in other blocks",
+		10: "in other blocks",
+		3:  "marked for deletion",
+		4:  "marked for deletion",
+		12: "downsampled",
+		15: "incomplete: chunks/000001 has 11 bytes instead of 12",
+		6:  "meta.json is missing",
+		16: "invalid_meta: max time",
 	} {
 		require.Contains(t, left[id(n)], want, "block %d", n)
 	}
@@ -108,8 +117,10 @@ func TestRebuildKeepsStateOfLastReadableVersion(t *testing.T) {
 		_, err := o.Add(t.Context(), testTenant, putBlock(t, bkt, spec{n: n, writer: "ingester/x"}))
 		require.NoError(t, err)
 	}
-	require.NoError(t, o.Annotate(t.Context(), testTenant, manifest.Annotation{ULID: id(0), SeriesIndexBytes: 5, DirectoryBytes: 1}))
-	require.NoError(t, o.RecordLostRange(t.Context(), testTenant, manifest.LostRange{MinTime: 1, MaxTime: 2, Reason: "x"}))
+	require.NoError(t, o.Annotate(t.Context(), testTenant,
+		manifest.Annotation{ULID: id(0), SeriesIndexBytes: 5, DirectoryBytes: 1}))
+	require.NoError(t, o.RecordLostRange(t.Context(), testTenant,
+		manifest.LostRange{MinTime: 1, MaxTime: 2, Reason: "x"}))
 	_, err := o.Swap(t.Context(), testTenant, manifest.Change{Drop: ids(1)})
 	require.NoError(t, err)
 	before := newest(t, bkt, c)
@@ -148,7 +159,8 @@ func TestRebuildKeepsStateOfLastReadableVersion(t *testing.T) {
 
 	_, err = Rebuild(t.Context(), bkt, newOwner(bkt, c), testTenant, accepted())
 	require.ErrorIs(t, err, manifest.ErrReadable, "a second rebuild must be rejected")
-	again, err := Rebuild(t.Context(), bkt, newOwner(bkt, c), testTenant, RebuildOptions{AcceptLostTombstones: true, Force: true})
+	again, err := Rebuild(t.Context(), bkt, newOwner(bkt, c), testTenant,
+		RebuildOptions{AcceptLostTombstones: true, Force: true})
 	require.NoError(t, err)
 	require.Equal(t, listed(r.Manifest), listed(again.Manifest))
 }

@@ -103,7 +103,8 @@ type tenantState struct {
 // Owner through which this process changes manifests, so that these changes trigger bucket index
 // writes.
 func New(
-	cfg Config, bkt bucket.Bucket, owner *manifest.Owner, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
+	cfg Config, bkt bucket.Bucket, owner *manifest.Owner, now func() time.Time, log *slog.Logger,
+	reg prometheus.Registerer,
 ) (*Reconciler, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -217,7 +218,9 @@ func (r *Reconciler) currentScanTime(ctx context.Context) (scanTime, error) {
 }
 
 // scanTenant reconciles one tenant if it is due, and records the result.
-func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTime, marks map[string]tenantdeletion.Mark) {
+func (r *Reconciler) scanTenant(
+	ctx context.Context, tenantID string, now scanTime, marks map[string]tenantdeletion.Mark,
+) {
 	t := r.state(tenantID)
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -235,7 +238,8 @@ func (r *Reconciler) scanTenant(ctx context.Context, tenantID string, now scanTi
 	}
 
 	started := r.now()
-	if m, err := r.owner.Poll(ctx, tenantID); err == nil && started.Before(t.nextScan) && (m == nil || m.LastAddedAt() == t.lastAdded) {
+	if m, err := r.owner.Poll(ctx, tenantID); err == nil && started.Before(t.nextScan) &&
+		(m == nil || m.LastAddedAt() == t.lastAdded) {
 		if m == nil { // The manifest is not cached, and no scan is due.
 			return
 		}
@@ -341,7 +345,9 @@ func (r *Reconciler) recordResult(tenantID string, t *tenantState, p *plan, err 
 	if errkind.Of(err) == errkind.Corrupt {
 		level = slog.LevelError
 	}
-	r.log.Log(context.Background(), level, "tenant reconciliation failed: could not sync the manifest with the blocks in the bucket", "tenant", tenantID, "err", err)
+	r.log.Log(context.Background(), level,
+		"tenant reconciliation failed: could not sync the manifest with the blocks in the bucket",
+		"tenant", tenantID, "err", err)
 }
 
 // logFindings logs up to maxLoggedBlocks blocks that an operator should check. It skips the blocks
@@ -351,17 +357,20 @@ func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDel
 	withinLimit := func() bool { n++; return n <= maxLoggedBlocks }
 	for id, d := range p.foreign {
 		if _, again := known[id]; !again && withinLimit() {
-			r.log.Error("another system is deleting a block listed in the manifest, compaction of the tenant is paused", "tenant", tenantID, "block", id, "evidence", d.evidence)
+			r.log.Error("another system is deleting a block listed in the manifest, compaction of the tenant is paused",
+				"tenant", tenantID, "block", id, "evidence", d.evidence)
 		}
 	}
 	for id, reason := range p.corrupt {
 		if withinLimit() {
-			r.log.Error("objects of a listed block are missing from the bucket, queries that read the block will fail", "tenant", tenantID, "block", id, "reason", reason)
+			r.log.Error("objects of a listed block are missing from the bucket, queries that read the block will fail",
+				"tenant", tenantID, "block", id, "reason", reason)
 		}
 	}
 	for id, reason := range p.needsReview {
 		if withinLimit() {
-			r.log.Warn("block in the bucket not adopted into the manifest, so queries do not read it", "tenant", tenantID, "block", id, "reason", reason)
+			r.log.Warn("block in the bucket not adopted into the manifest, so queries do not read it",
+				"tenant", tenantID, "block", id, "reason", reason)
 		}
 	}
 }

@@ -185,7 +185,8 @@ func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	c.Forget = forget
 	for _, id := range forget {
 		// Once the block is forgotten, nothing else would delete its marks.
-		err := s.bkt.Delete(ctx, block.MarkKey(s.tenant, id, block.DeletionMarkName), block.MarkKey(s.tenant, id, block.NoCompactMarkName))
+		err := s.bkt.Delete(ctx, block.MarkKey(s.tenant, id, block.DeletionMarkName),
+			block.MarkKey(s.tenant, id, block.NoCompactMarkName))
 		if err != nil {
 			return fmt.Errorf("delete marker files of block %s: %w", id, errkind.Transient(err))
 		}
@@ -203,12 +204,13 @@ func (s *scan) report(c *manifest.Change) {
 			writer = "duramen"
 		}
 		s.metrics.adopted.WithLabelValues(writer).Inc()
-		s.log.Info("block adopted: found in the bucket and added to the manifest", "tenant", s.tenant, "block", b.ULID, "writer", b.Writer, "level", b.Level,
-			"mint", b.MinTime, "maxt", b.MaxTime, "bytes", b.SizeBytes)
+		s.log.Info("block adopted: found in the bucket and added to the manifest", "tenant", s.tenant, "block", b.ULID,
+			"writer", b.Writer, "level", b.Level, "mint", b.MinTime, "maxt", b.MaxTime, "bytes", b.SizeBytes)
 	}
 	for action, ids := range map[string][]ulid.ULID{"replaced": c.Replace, "unlisted": c.Unlist} {
 		for _, id := range ids {
-			s.log.Info("block removed from the manifest: marked for deletion by another system, or its objects are missing",
+			s.log.Info(
+				"block removed from the manifest: marked for deletion by another system, or its objects are missing",
 				"tenant", s.tenant, "block", id, "action", action)
 		}
 	}

@@ -36,7 +36,13 @@ func newFixture(t *testing.T) *fixture {
 
 func (f *fixture) reconciler(o *manifest.Owner) *Reconciler {
 	f.t.Helper()
-	cfg := Config{ReconcileInterval: time.Minute, IdleReconcileInterval: time.Minute, TenantDeletionGracePeriod: 24 * time.Hour, DeletionDelay: 2 * time.Hour, BucketIndex: true}
+	cfg := Config{
+		ReconcileInterval:         time.Minute,
+		IdleReconcileInterval:     time.Minute,
+		TenantDeletionGracePeriod: 24 * time.Hour,
+		DeletionDelay:             2 * time.Hour,
+		BucketIndex:               true,
+	}
 	r, err := New(cfg, f.bkt, o, f.now, discardLogger(), nil)
 	require.NoError(f.t, err)
 	return r
@@ -107,7 +113,8 @@ func TestScanDoesNotAdoptRemovedSamples(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0, writer: ingester}, spec{n: 1, writer: ingester}, spec{n: 2, writer: ingester})
 	merged := f.put(spec{n: 10, sources: []int{0, 1}, writer: compactor})
-	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Add: []manifest.Block{merged}, Replace: ids(0, 1), Drop: ids(2)})
+	_, err := f.o.Swap(t.Context(), testTenant,
+		manifest.Change{Add: []manifest.Block{merged}, Replace: ids(0, 1), Drop: ids(2)})
 	require.NoError(t, err)
 	f.requireListed(10)
 	require.Equal(t, 3, f.excludedCount(excludedRemoved))
@@ -122,7 +129,8 @@ func TestScanDoesNotAdoptRemovedSamples(t *testing.T) {
 	}
 	m := f.scan()
 	require.Len(t, m.Removed, 1)
-	require.Equal(t, id(2), m.Removed[0].ULID, "a dropped source must stay recorded while a block compacted from it exists")
+	require.Equal(t, id(2), m.Removed[0].ULID,
+		"a dropped source must stay recorded while a block compacted from it exists")
 	f.put(spec{n: 0})
 	f.requireListed(10)
 	require.Positive(t, f.excludedCount(excludedCovered))
@@ -200,7 +208,9 @@ func TestBlockWithoutFileListMustSettle(t *testing.T) {
 }
 
 func TestPeerCompacts(t *testing.T) {
-	for name, markBlock := range map[string]func(*testing.T, bucket.Bucket, int){"local": mark, "global": markGlobally} {
+	for name, markBlock := range map[string]func(*testing.T, bucket.Bucket, int){
+		"local": mark, "global": markGlobally,
+	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			f.add(spec{n: 0}, spec{n: 1}, spec{n: 2})
@@ -314,7 +324,8 @@ func TestNoCompactMarks(t *testing.T) {
 	f := newFixture(t)
 	f.add(spec{n: 0}, spec{n: 1}, spec{n: 2})
 	put(t, f.bkt, block.Key(testTenant, id(0), block.NoCompactMarkName),
-		`{"id":"x","version":1,"reason":"index-size-exceeding","details":"`+strings.Repeat("ä", 300)+`","no_compact_time":1}`)
+		`{"id":"x","version":1,"reason":"index-size-exceeding","details":"`+strings.Repeat("ä",
+			300)+`","no_compact_time":1}`)
 	put(t, f.bkt, block.MarkKey(testTenant, id(1), block.NoCompactMarkName), `no json`)
 	f.requireListed(0, 1, 2)
 	m := f.scan()
@@ -347,9 +358,12 @@ func TestRemovedBlocksAreSwept(t *testing.T) {
 	_, err := f.o.Swap(t.Context(), testTenant, manifest.Change{Drop: ids(0)})
 	require.NoError(t, err)
 	f.scan()
-	for _, key := range []string{block.Key(testTenant, id(0), block.DeletionMarkName), block.MarkKey(testTenant, id(0), block.DeletionMarkName)} {
-		require.JSONEq(t, `{"id":"`+id(0).String()+`","version":1,"details":"no longer in Duramen's manifest","deletion_time":`+
-			"8640000}", mustGet(t, f.bkt, key))
+	for _, key := range []string{
+		block.Key(testTenant, id(0), block.DeletionMarkName), block.MarkKey(testTenant, id(0), block.DeletionMarkName),
+	} {
+		require.JSONEq(t,
+			`{"id":"`+id(0).String()+`","version":1,"details":"no longer in Duramen's manifest","deletion_time":`+
+				"8640000}", mustGet(t, f.bkt, key))
 	}
 	f.advance(2*time.Hour - time.Second)
 	f.scan()
@@ -518,7 +532,9 @@ func TestOrphanIsKeptIfUploadCompletes(t *testing.T) {
 // TestScanRacesWithAddAndOtherScan lets an Add and a second Reconciler list blocks that the scan is
 // about to adopt.
 func TestScanRacesWithAddAndOtherScan(t *testing.T) {
-	for name, both := range map[string]bool{"both blocks added concurrently": true, "one block added concurrently": false} {
+	for name, both := range map[string]bool{
+		"both blocks added concurrently": true, "one block added concurrently": false,
+	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			a, b := f.put(spec{n: 0, writer: ingester}), f.put(spec{n: 1})

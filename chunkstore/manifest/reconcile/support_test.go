@@ -67,7 +67,10 @@ func (s spec) meta() *block.Meta {
 		sources = []int{s.n}
 	}
 	m := &block.Meta{BlockMeta: tsdb.BlockMeta{
-		ULID: id(s.n), Version: 1, MinTime: int64(sources[0]) * 2 * hour, MaxTime: int64(sources[len(sources)-1]+1) * 2 * hour,
+		ULID:       id(s.n),
+		Version:    1,
+		MinTime:    int64(sources[0]) * 2 * hour,
+		MaxTime:    int64(sources[len(sources)-1]+1) * 2 * hour,
 		Stats:      tsdb.BlockStats{NumSamples: 100, NumFloatSamples: 100, NumChunks: 10, NumSeries: 5},
 		Compaction: tsdb.BlockMetaCompaction{Level: 1, Sources: ids(sources...)},
 	}}
@@ -118,7 +121,8 @@ func put(t *testing.T, bkt bucket.Bucket, key, content string) {
 
 func mark(t *testing.T, bkt bucket.Bucket, n int) {
 	t.Helper()
-	put(t, bkt, block.Key(testTenant, id(n), block.DeletionMarkName), `{"id":"`+id(n).String()+`","version":1,"deletion_time":1}`)
+	put(t, bkt, block.Key(testTenant, id(n), block.DeletionMarkName),
+		`{"id":"`+id(n).String()+`","version":1,"deletion_time":1}`)
 }
 
 func markGlobally(t *testing.T, bkt bucket.Bucket, n int) {

@@ -63,7 +63,8 @@ func (r *Reconciler) resolveMark(
 	if err != nil {
 		return nil, err
 	}
-	r.log.Warn("tenant marked for deletion by another system", "tenant", tenantID, "grace_until", time.UnixMilli(d.GraceUntil).UTC())
+	r.log.Warn("tenant marked for deletion by another system", "tenant", tenantID,
+		"grace_until", time.UnixMilli(d.GraceUntil).UTC())
 	return r.owner.Current(ctx, tenantID)
 }
 
@@ -77,7 +78,8 @@ func (r *Reconciler) advanceDeletion(
 	if !marked && t.markMissing {
 		// Restore the mark only if two consecutive scans found it missing. A single miss may be a
 		// race with a request or a cancellation.
-		if err := tenantdeletion.WriteMark(ctx, r.bkt, tenantID, tenantdeletion.NewMark(*m.TenantDeletion)); err != nil {
+		if err := tenantdeletion.WriteMark(ctx, r.bkt, tenantID,
+			tenantdeletion.NewMark(*m.TenantDeletion)); err != nil {
 			return err
 		}
 	}

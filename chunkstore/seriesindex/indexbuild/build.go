@@ -53,7 +53,9 @@ func (m *Ensurer) listObjects(ctx context.Context, key blockKey) (objectSizes, e
 // build builds the block's series index on the local disk, after waiting until fewer than maxBuilds
 // builds are running. It skips the build if all queries that need the index were canceled in the
 // meantime.
-func (m *Ensurer) build(ctx context.Context, key blockKey, b manifest.Block, o objectSizes, j *job) (s block.SeriesIndex, err error) {
+func (m *Ensurer) build(
+	ctx context.Context, key blockKey, b manifest.Block, o objectSizes, j *job,
+) (s block.SeriesIndex, err error) {
 	done, err := m.builds.Acquire(ctx, admission.Request{Tenant: key.tenant})
 	if err != nil {
 		return s, errkind.Wrap(errkind.Canceled, err)
@@ -91,7 +93,8 @@ func (m *Ensurer) build(ctx context.Context, key blockKey, b manifest.Block, o o
 		m.metrics.ensured.WithLabelValues("corrupt").Inc()
 		// A partially deleted block must not be reported as corrupt. Deletion removes meta.json
 		// first.
-		if _, statErr := m.bkt.Stat(ctx, block.Key(key.tenant, key.id, block.MetaName)); errors.Is(statErr, bucket.ErrNotFound) {
+		if _, statErr := m.bkt.Stat(ctx, block.Key(key.tenant, key.id, block.MetaName)); errors.Is(statErr,
+			bucket.ErrNotFound) {
 			err = errkind.New(errkind.Unavailable, "%w (%s)", statErr, err.Error())
 		}
 		return s, err
@@ -108,7 +111,9 @@ func (m *Ensurer) build(ctx context.Context, key blockKey, b manifest.Block, o o
 
 // buildOnce downloads the block's TSDB index to a temporary file and builds the series index from
 // it.
-func (m *Ensurer) buildOnce(ctx context.Context, key blockKey, b manifest.Block, o objectSizes) (s block.SeriesIndex, err error) {
+func (m *Ensurer) buildOnce(
+	ctx context.Context, key blockKey, b manifest.Block, o objectSizes,
+) (s block.SeriesIndex, err error) {
 	out, err := os.Create(m.path(indexKey(key)))
 	if err != nil {
 		return s, err
@@ -173,7 +178,9 @@ func (m *Ensurer) uploadOrKeep(ctx context.Context, key string, s block.SeriesIn
 		used, ok = m.keep(key, s)
 	}
 	if !ok {
-		return errors.Join(errkind.New(errkind.Unavailable, "upload series index: no room to keep it on the local disk (%d of %d bytes used): %w", used, m.cfg.KeepBytes, err), os.Remove(m.path(key)))
+		return errors.Join(errkind.New(errkind.Unavailable,
+			"upload series index: no room to keep it on the local disk (%d of %d bytes used): %w",
+			used, m.cfg.KeepBytes, err), os.Remove(m.path(key)))
 	}
 	m.log.Warn("series index upload failed, keeping it on the local disk", "key", key, "err", err)
 	return nil

@@ -104,7 +104,8 @@ type job struct {
 // New returns an Ensurer for the blocks in bkt. annotator may be nil. New does not access the
 // bucket or the disk.
 func New(
-	cfg Config, bkt bucket.Bucket, annotator Annotator, now func() time.Time, log *slog.Logger, reg prometheus.Registerer,
+	cfg Config, bkt bucket.Bucket, annotator Annotator, now func() time.Time, log *slog.Logger,
+	reg prometheus.Registerer,
 ) *Ensurer {
 	if cfg.ReserveBytes == 0 {
 		cfg.ReserveBytes = 256 << 20
@@ -113,8 +114,15 @@ func New(
 		cfg.KeepBytes = 2 << 30
 	}
 	m := &Ensurer{
-		cfg: cfg, bkt: bkt, annotator: annotator, now: now, log: log, metrics: newMetrics(reg),
-		builds: admission.New(admission.Config{Capacity: maxBuilds}), jobs: map[blockKey]*job{}, kept: map[string]block.SeriesIndex{},
+		cfg:       cfg,
+		bkt:       bkt,
+		annotator: annotator,
+		now:       now,
+		log:       log,
+		metrics:   newMetrics(reg),
+		builds:    admission.New(admission.Config{Capacity: maxBuilds}),
+		jobs:      map[blockKey]*job{},
+		kept:      map[string]block.SeriesIndex{},
 	}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.clearDir = sync.OnceValue(func() error { return os.RemoveAll(cfg.Dir) })
@@ -166,7 +174,8 @@ func (m *Ensurer) join(key blockKey, b manifest.Block) (*job, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed {
-		return nil, errkind.New(errkind.Unavailable, "series index of block %s of tenant %s: shutting down", key.id, key.tenant)
+		return nil, errkind.New(errkind.Unavailable, "series index of block %s of tenant %s: shutting down",
+			key.id, key.tenant)
 	}
 
 	maps.DeleteFunc(m.jobs, func(_ blockKey, j *job) bool { return !j.retryAt.IsZero() && !m.now().Before(j.retryAt) })
@@ -210,7 +219,8 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	defer cancel()
 	annotation := manifest.Annotation{ULID: key.id, SeriesIndexBytes: s.Bytes, DirectoryBytes: s.DirectoryBytes}
 	if err := m.annotator.Annotate(ctx, key.tenant, annotation); err != nil && m.ctx.Err() == nil {
-		m.log.Warn("recording series index sizes in the manifest failed", "tenant", key.tenant, "block", key.id, "err", err)
+		m.log.Warn("recording series index sizes in the manifest failed", "tenant", key.tenant,
+			"block", key.id, "err", err)
 	}
 }
 
@@ -259,15 +269,20 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		ensured: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_lookups_total",
-			Help: "Total number of series index lookups for queried blocks without a known usable series index. The outcome is found (already in the bucket), built (from the block's TSDB index, normal for imported blocks), corrupt (the TSDB index is corrupt and queries of the block fail) or failed (bucket or disk error).",
+			Help: "Total number of series index lookups for queried blocks without a known usable series index. The " +
+				"outcome is found (already in the bucket), built (from the block's TSDB index, normal for imported " +
+				"blocks), corrupt (the TSDB index is corrupt and queries of the block fail) or failed (bucket or " +
+				"disk error).",
 		}, []string{"outcome"}),
 		uploadFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_upload_failures_total",
-			Help: "Total number of failed uploads of series indexes that were built on demand. Queries still work while the local disk has room for these indexes.",
+			Help: "Total number of failed uploads of series indexes that were built on demand. Queries still work " +
+				"while the local disk has room for these indexes.",
 		}),
 		kept: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_seriesindex_pending_upload_bytes",
-			Help: "Size of the series indexes that are on the local disk because their upload failed. At the limit of 2 GiB, further blocks without a series index cannot be queried.",
+			Help: "Size of the series indexes that are on the local disk because their upload failed. At the limit " +
+				"of 2 GiB, further blocks without a series index cannot be queried.",
 		}),
 	}
 	for _, o := range []string{"found", "built", "corrupt", "failed"} {

@@ -70,7 +70,9 @@ func (n *fakeAnnotator) Annotate(_ context.Context, tenant string, annotations .
 
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	f := &fixture{t: t, inner: bucket.NewInMemory(), annotator: &fakeAnnotator{annotations: map[ulid.ULID]manifest.Annotation{}}}
+	f := &fixture{
+		t: t, inner: bucket.NewInMemory(), annotator: &fakeAnnotator{annotations: map[ulid.ULID]manifest.Annotation{}},
+	}
 	f.bkt = faultbucket.New(f.inner, nil)
 	f.now = time.UnixMilli(0)
 	f.b = f.add(tenantID)
@@ -176,7 +178,8 @@ func TestEnsureRebuildsRejectedSeriesIndex(t *testing.T) {
 		f.b.SeriesIndexBytes, f.b.DirectoryBytes = 0, 0
 		_, err := f.ensure()
 		require.NoError(t, err)
-		require.Equal(t, string(corrupt), buckettest.Get(t, f.inner, f.key), "a series index with a valid directory must be left in place")
+		require.Equal(t, string(corrupt), buckettest.Get(t, f.inner, f.key),
+			"a series index with a valid directory must be left in place")
 		f.b.SeriesIndexBytes, f.b.DirectoryBytes = f.info.Bytes, f.info.DirectoryBytes
 		f.requireEnsured()
 	}

@@ -170,7 +170,9 @@ func newApp(cfg Config, logOutput io.Writer, reg registry) (*App, error) {
 	a.healthMetrics.MustRegister(a.monitor.Collector())
 
 	a.admin = a.newAdminAPI()
-	a.access = admin.Access{IsOperator: a.isOperator, ResolveTenant: a.withTenant, Setting: cfg.Server.EnableAdminAPI.String()}
+	a.access = admin.Access{
+		IsOperator: a.isOperator, ResolveTenant: a.withTenant, Setting: cfg.Server.EnableAdminAPI.String(),
+	}
 	a.http.Handler = a.newRouter()
 	return a, nil
 }

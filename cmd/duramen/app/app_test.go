@@ -58,7 +58,8 @@ func testConfig(dir string, args ...string) Config {
 		"-data-dir=" + dir, "-server.http-listen-address=127.0.0.1:0", "-log.level=debug", "-own-metrics.enabled=false",
 		"-ingester.min-free-bytes=1", // The disk space check must not warn on a nearly full development disk.
 	}
-	if strings.Contains(strings.Join(args, " "), "-target=") || strings.Contains(strings.Join(args, " "), "-memberlist.join=") {
+	if strings.Contains(strings.Join(args, " "), "-target=") ||
+		strings.Contains(strings.Join(args, " "), "-memberlist.join=") {
 		// A cluster requires an explicit bucket directory.
 		common = append(common, "-bucket.filesystem.directory="+filepath.Join(dir, "bucket"))
 	}
@@ -177,7 +178,8 @@ func TestSamplesSurviveFlushAndRestart(t *testing.T) {
 	}
 	n.push("/api/v1/push", "team-a", "m0", 42, now)
 	require.Equal(t, "42", n.query("team-a", "m0", now))
-	require.Equal(t, "1", n.query(tenant.Anonymous, "m0", now), "tenants are isolated, and a request without the header belongs to the anonymous tenant")
+	require.Equal(t, "1", n.query(tenant.Anonymous, "m0", now),
+		"tenants are isolated, and a request without the header belongs to the anonymous tenant")
 
 	res := n.do(http.MethodPost, "/ingester/flush?tenant=anonymous&wait=true", nil)
 	require.Equal(t, http.StatusOK, res.status, res.body)
@@ -244,14 +246,17 @@ func TestShutdownDuringStartup(t *testing.T) {
 
 	// Canceling a member that waits to claim its ordinal must not log an error.
 	var log bytes.Buffer
-	a, err = New(testConfig(t.TempDir(), "-target=ingester", "-memberlist.join=127.0.0.1:1", "-memberlist.bind-address=127.0.0.1:0",
-		"-server.grpc-listen-address=127.0.0.1:0", "-ring.instance-id=without-a-number-x"), &log)
+	a, err = New(testConfig(t.TempDir(), "-target=ingester", "-memberlist.join=127.0.0.1:1",
+		"-memberlist.bind-address=127.0.0.1:0", "-server.grpc-listen-address=127.0.0.1:0",
+		"-ring.instance-id=without-a-number-x"), &log)
 	require.NoError(t, err)
 	ctx, cancel = context.WithCancel(t.Context())
 	defer cancel()
 	exited := make(chan error, 1)
 	go func() { exited <- a.Run(ctx) }()
-	require.Eventually(t, func() bool { return a.http.Address() != "" && a.ring.NotActive() != "" }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool {
+		return a.http.Address() != "" && a.ring.NotActive() != ""
+	}, time.Minute, time.Millisecond)
 	cancel()
 	require.NoError(t, <-exited)
 	require.NotContains(t, log.String(), "level=ERROR")

@@ -64,7 +64,8 @@ func (a *App) probeBucket(ctx context.Context) error {
 	probe, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	err := a.verifyBucket(probe)
-	if err == nil || errors.Is(err, bucket.ErrUnconditional) || errors.Is(err, identity.ErrMismatch) || ctx.Err() != nil {
+	if err == nil || errors.Is(err, bucket.ErrUnconditional) || errors.Is(err, identity.ErrMismatch) ||
+		ctx.Err() != nil {
 		return err
 	}
 	a.logger("bucket").Error("bucket unavailable, starting without it; blocks stay on local disk until it recovers",
@@ -95,7 +96,9 @@ func (a *App) verifyBucket(ctx context.Context) error {
 // the ID stored in it. Single nodes, ingesters and compactors keep the expected ID in their data
 // directory. Other cluster members learn it from the ingesters through the ring.
 func (a *App) bucketIdentity() (identity.Config, error) {
-	cfg := identity.Config{Create: a.writesManifests(), Former: a.cfg.Bucket.AcceptNewIdentity, Setting: "bucket.filesystem.directory"}
+	cfg := identity.Config{
+		Create: a.writesManifests(), Former: a.cfg.Bucket.AcceptNewIdentity, Setting: "bucket.filesystem.directory",
+	}
 	if a.cfg.Bucket.Backend == backend.S3 {
 		cfg.Setting = "bucket.s3.bucket_name"
 	}

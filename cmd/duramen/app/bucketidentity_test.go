@@ -56,7 +56,8 @@ func TestAcceptNewBucketIdentityAppliesOnce(t *testing.T) {
 // directory, and must use its bucket once that is back.
 func TestUpgradeWithUnmountedBucket(t *testing.T) {
 	dir := t.TempDir()
-	bucketDir, moved, idFile := filepath.Join(dir, "bucket"), filepath.Join(dir, "aside"), filepath.Join(dir, "bucket.json")
+	bucketDir, moved, idFile := filepath.Join(dir, "bucket"), filepath.Join(dir,
+		"aside"), filepath.Join(dir, "bucket.json")
 	old := time.Now().Add(-20 * time.Hour)
 	n := startNode(t, testConfig(dir))
 	require.Less(t, n.push("/api/v1/push", "", "m", 7, old).status, 300)
@@ -124,8 +125,14 @@ func TestOldestLiveIngesterDeterminesClusterBucket(t *testing.T) {
 	now := time.Now()
 	member := func(id, bucket string, registered int64, age time.Duration) ring.Entry {
 		return ring.MemberEntry(ring.Member{
-			ID: id, Zone: id, State: ring.Active, Epoch: 1, Roles: []ring.Role{ring.RoleIngester}, Registered: registered,
-			BucketID: bucket, Seen: now.Add(-age).UnixMilli(),
+			ID:         id,
+			Zone:       id,
+			State:      ring.Active,
+			Epoch:      1,
+			Roles:      []ring.Role{ring.RoleIngester},
+			Registered: registered,
+			BucketID:   bucket,
+			Seen:       now.Add(-age).UnixMilli(),
 		})
 	}
 	entries := []ring.Entry{

@@ -17,7 +17,8 @@ func TestConfigCheckReadsTLSFiles(t *testing.T) {
 	_, otherKey := authority.Issue(t, "two")
 	notPEM := writeFile(t, "no certificate and no key")
 	s3 := []string{
-		"-bucket.backend=s3", "-bucket.s3.endpoint=localhost:1", "-bucket.s3.region=x", "-bucket.s3.bucket-name=metrics",
+		"-bucket.backend=s3", "-bucket.s3.endpoint=localhost:1", "-bucket.s3.region=x",
+		"-bucket.s3.bucket-name=metrics",
 		"-bucket.s3.access-key-id=somebody", "-bucket.s3.secret-access-key=x",
 	}
 	tracing := []string{"-tracing.otlp-endpoint=localhost:4317"}
@@ -35,13 +36,21 @@ func TestConfigCheckReadsTLSFiles(t *testing.T) {
 			[]string{"server.grpc_tls.cert_file " + cert, otherKey, "does not match"},
 		},
 		"invalid client CA": {
-			[]string{"-server.grpc-tls.cert-file=" + cert, "-server.grpc-tls.key-file=" + key, "-server.grpc-tls.client-ca-file=" + notPEM},
+			[]string{
+				"-server.grpc-tls.cert-file=" + cert, "-server.grpc-tls.key-file=" + key,
+				"-server.grpc-tls.client-ca-file=" + notPEM,
+			},
 			[]string{"server.grpc_tls.client_ca_file", notPEM},
 		},
-		"grpc client":  {append(client, "-grpc-client.tls.ca-file=/nowhere"), []string{"grpc_client.tls.ca_file", "/nowhere"}},
+		"grpc client": {
+			append(client, "-grpc-client.tls.ca-file=/nowhere"), []string{"grpc_client.tls.ca_file", "/nowhere"},
+		},
 		"s3 authority": {append(s3, "-bucket.s3.tls-ca-file="+notPEM), []string{"bucket.s3.tls_ca_file", notPEM}},
-		"s3 pair":      {append(s3, "-bucket.s3.tls-cert-file="+cert, "-bucket.s3.tls-key-file="+otherKey), []string{"bucket.s3.tls_cert_file " + cert}},
-		"tracing":      {append(tracing, "-tracing.otlp-ca-file="+notPEM), []string{"tracing.otlp_ca_file", notPEM}},
+		"s3 pair": {
+			append(s3, "-bucket.s3.tls-cert-file="+cert, "-bucket.s3.tls-key-file="+otherKey),
+			[]string{"bucket.s3.tls_cert_file " + cert},
+		},
+		"tracing": {append(tracing, "-tracing.otlp-ca-file="+notPEM), []string{"tracing.otlp_ca_file", notPEM}},
 	} {
 		cmd, err := Parse(append([]string{"-config.check"}, tc.args...), nil)
 		require.NoError(t, err, name)
@@ -53,7 +62,8 @@ func TestConfigCheckReadsTLSFiles(t *testing.T) {
 
 	cmd, err := Parse([]string{
 		"-config.check", "-server.grpc-tls.cert-file=" + cert, "-server.grpc-tls.key-file=" + key,
-		"-server.grpc-tls.client-ca-file=" + authority.File, "-grpc-client.tls.enabled", "-grpc-client.tls.ca-file=/nowhere",
+		"-server.grpc-tls.client-ca-file=" + authority.File, "-grpc-client.tls.enabled",
+		"-grpc-client.tls.ca-file=/nowhere",
 		"-server.web-config-file=/nowhere",
 	}, nil)
 	require.NoError(t, err)

@@ -35,7 +35,8 @@ func buildRing(a *App) (*service.Service, error) {
 		return nil, err
 	}
 	if a.cfg.hasRole(roleIngester) {
-		if err := a.dataDir.CheckZoneOrdinal(a.cfg.Ring.InstanceZone, gossip.OrdinalFromID(id), ingester.UnshippedOnDisk); err != nil {
+		if err := a.dataDir.CheckZoneOrdinal(a.cfg.Ring.InstanceZone, gossip.OrdinalFromID(id),
+			ingester.UnshippedOnDisk); err != nil {
 			return nil, err
 		}
 	}
@@ -70,7 +71,8 @@ func buildRing(a *App) (*service.Service, error) {
 // configured ports until the servers listen, and then the actual ports, which differ if port 0 is
 // configured.
 func (a *App) addresses() (address, httpAddress string) {
-	httpAddress = instance.AdvertisedAddress("", a.cfg.Server.HTTPListenAddress, portOf(cmp.Or(a.http.Address(), a.cfg.Server.HTTPListenAddress)))
+	httpAddress = instance.AdvertisedAddress("", a.cfg.Server.HTTPListenAddress,
+		portOf(cmp.Or(a.http.Address(), a.cfg.Server.HTTPListenAddress)))
 	listen := a.cfg.Server.GRPCListenAddress
 	port := portOf(listen)
 	if a.grpc != nil {
@@ -110,7 +112,8 @@ func buildMembership(a *App) (*service.Service, error) {
 				}
 				// An ingester keeps its state across a restart. Removing the ruler role lets other
 				// rulers take over its rule groups immediately.
-				m.Roles = slices.DeleteFunc(slices.Clone(m.Roles), func(r ring.Role) bool { return r == ring.RoleRuler })
+				m.Roles = slices.DeleteFunc(slices.Clone(m.Roles),
+					func(r ring.Role) bool { return r == ring.RoleRuler })
 			})
 			return nil
 		},
@@ -121,8 +124,8 @@ func buildMembership(a *App) (*service.Service, error) {
 // ring and handles prepare-shutdown requests. It starts after the member is ACTIVE and is the first
 // to stop.
 func buildIngesterMembership(a *App) (*service.Service, error) {
-	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring, func() error { return a.dataDir.SetZoneOrdinal(nil) }, time.Now,
-		a.logger("membership"))
+	a.membership = membership.New(a.dataDir.Path(), a.ingester, a.ring,
+		func() error { return a.dataDir.SetZoneOrdinal(nil) }, time.Now, a.logger("membership"))
 	if err := a.membership.LoadPrepared(); err != nil {
 		return nil, err
 	}

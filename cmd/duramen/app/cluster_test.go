@@ -89,7 +89,8 @@ func TestThreeNodeCluster(t *testing.T) {
 	c.waitActive()
 	now := time.Now()
 	first, last := c.nodes["node-a-0"], c.nodes["node-c-0"]
-	require.Equal(t, http.StatusUnauthorized, first.push("/api/v1/push", "", "m", 1, now).status, "a cluster requires the tenant header")
+	require.Equal(t, http.StatusUnauthorized, first.push("/api/v1/push", "", "m", 1, now).status,
+		"a cluster requires the tenant header")
 	for i := range 50 {
 		res := first.push("/api/v1/push", "team-a", fmt.Sprint("m", i), float64(i), now)
 		require.Less(t, res.status, 300, res.body)
@@ -107,8 +108,10 @@ func TestThreeNodeCluster(t *testing.T) {
 	require.Equal(t, http.StatusOK, first.do("POST", "/ingester/flush?tenant=team-a&wait=true", nil).status)
 	for name, n := range c.nodes {
 		run := n.do("POST", "/compactor/run?tenant=team-a&wait=true", nil, "Origin", "http://"+n.http.Address())
-		require.Equal(t, http.StatusOK, run.status, "%s must forward the request to the tenant's owner: %s", name, run.body)
-		form := n.do("POST", "/compactor/run", strings.NewReader("tenant=team-a"), "Content-Type", "application/x-www-form-urlencoded")
+		require.Equal(t, http.StatusOK, run.status,
+			"%s must forward the request to the tenant's owner: %s", name, run.body)
+		form := n.do("POST", "/compactor/run", strings.NewReader("tenant=team-a"), "Content-Type",
+			"application/x-www-form-urlencoded")
 		require.Equal(t, http.StatusAccepted, form.status, "%s: %s", name, form.body)
 		require.Contains(t, n.do("GET", "/compactor?tenant=team-a", nil).body, `"blocks":1`, name)
 	}
@@ -157,7 +160,8 @@ func TestOneProcessPerRole(t *testing.T) {
 	require.Equal(t, http.StatusOK, res.status, res.body)
 	require.Eventually(t, func() bool { // The manifest is refreshed every few seconds.
 		return querier.query("team-a", "m", old) == "7" &&
-			strings.Contains(c.nodes["store-gateway-0"].do("GET", "/metrics", nil).body, "duramen_storegateway_sent_series_total 1")
+			strings.Contains(c.nodes["store-gateway-0"].do("GET", "/metrics", nil).body,
+				"duramen_storegateway_sent_series_total 1")
 	}, 20*time.Second, 50*time.Millisecond)
 	for _, wrong := range []struct{ role, method, path string }{
 		{roleIngester, "POST", "/api/v1/push"},

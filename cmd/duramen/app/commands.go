@@ -43,7 +43,8 @@ func checkConfig(cfg Config, stdout io.Writer) error {
 
 	// A server starts despite an invalid rule file, so checkFiles does not cover rule files.
 	ruleFiles := rulestore.CheckFiles(cfg.Ruler.RuleFiles, cfg.Querier.RuleParser(), log)
-	if err := errors.Join(cfg.checkFiles(), ruleFiles, settings.InSection("ruler", cfg.Ruler.Notify.CheckFiles())); err != nil {
+	if err := errors.Join(cfg.checkFiles(), ruleFiles,
+		settings.InSection("ruler", cfg.Ruler.Notify.CheckFiles())); err != nil {
 		return err
 	}
 

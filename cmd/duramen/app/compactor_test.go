@@ -38,7 +38,8 @@ func TestBlocksAreCompactedUnderQueries(t *testing.T) {
 		require.Equal(t, http.StatusOK, res.status, res.body)
 		require.NoError(t, json.Unmarshal([]byte(res.body), &status))
 		require.Empty(t, status.LastError)
-		require.Equal(t, fmt.Sprint(3*1440), n.query("acme", "sum(count_over_time(up[1d]))", day.Add(24*time.Hour-time.Millisecond)))
+		require.Equal(t, fmt.Sprint(3*1440),
+			n.query("acme", "sum(count_over_time(up[1d]))", day.Add(24*time.Hour-time.Millisecond)))
 	}
 	res := n.do("GET", "/compactor", nil)
 	require.Contains(t, res.body, `"tenant":"acme"`)

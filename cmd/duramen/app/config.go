@@ -87,7 +87,10 @@ func (c *Config) sections() []section {
 // RegisterFlags registers a flag for each setting and sets c to the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Target, "target", roleAll,
-		`Comma-separated list of roles to run: distributor, ingester, querier, store-gateway, compactor, ruler. "all" runs every role, "write" runs distributor and ingester, "read" runs querier and store-gateway, and "backend" runs store-gateway, compactor and ruler. A process that runs only some roles must join a cluster (memberlist.join).`)
+		`Comma-separated list of roles to run: distributor, ingester, querier, store-gateway, compactor, ruler. `+
+			`"all" runs every role, "write" runs distributor and ingester, "read" runs querier and store-gateway, `+
+			`and "backend" runs store-gateway, compactor and ruler. A process that runs only some roles must join a `+
+			`cluster (memberlist.join).`)
 	f.StringVar(&c.DataDir, "data-dir", "./data",
 		"Directory for all local data. It is created if it does not exist. Only one process can use it at a time.")
 	for _, s := range c.sections() {
@@ -107,7 +110,8 @@ func DefaultConfig() Config {
 func (c *Config) Validate() error {
 	errs := []error{c.validateTarget(), c.validateSharedBucket()}
 	if len(c.Ruler.RuleFiles) > 0 && c.clustered() {
-		errs = append(errs, errors.New("ruler.rule_files is not supported in a cluster, which stores rules in the bucket; use POST /prometheus/config/v1/rules"))
+		errs = append(errs, errors.New("ruler.rule_files is not supported in a cluster, which stores rules in the "+
+			"bucket; use POST /prometheus/config/v1/rules"))
 	}
 	if c.DataDir == "" {
 		errs = append(errs, errors.New("data_dir is empty; must be a directory on a local disk, such as ./data"))
@@ -121,8 +125,10 @@ func (c *Config) Validate() error {
 // validateSharedBucket rejects a cluster configuration in which each member would use a separate
 // bucket inside its own data directory.
 func (c *Config) validateSharedBucket() error {
-	if c.clustered() && c.usesBucket() && c.Bucket.Backend == backend.Filesystem && c.Bucket.Filesystem.Directory == "" {
-		return errors.New(`bucket.filesystem.directory is empty, so each cluster member would use a separate bucket in its data directory; set a directory that all members share, or set bucket.backend to "s3"`)
+	if c.clustered() && c.usesBucket() && c.Bucket.Backend == backend.Filesystem &&
+		c.Bucket.Filesystem.Directory == "" {
+		return errors.New(`bucket.filesystem.directory is empty, so each cluster member would use a separate bucket ` +
+			`in its data directory; set a directory that all members share, or set bucket.backend to "s3"`)
 	}
 	return nil
 }
@@ -232,14 +238,16 @@ func (c *Config) clustered() bool {
 }
 
 func (c *Config) validateTarget() error {
-	const validTargets = `must be "all" or a list of distributor, ingester, querier, store-gateway, compactor, ruler, write, read and backend`
+	const validTargets = `must be "all" or a list of distributor, ingester, querier, store-gateway, compactor, ` +
+		`ruler, write, read and backend`
 	for name := range strings.SplitSeq(c.Target, ",") {
 		if expandTarget(name) == nil {
 			return fmt.Errorf("target is %q: unknown role %q; %s", c.Target, name, validTargets)
 		}
 	}
 	if len(c.Querier.StoreGatewayAddresses) > 0 && c.hasRole(roleStoreGateway) {
-		return fmt.Errorf("target is %q, which includes a store-gateway, but querier.store_gateway_addresses is also set; remove one of the two", c.Target)
+		return fmt.Errorf("target is %q, which includes a store-gateway, but querier.store_gateway_addresses is also "+
+			"set; remove one of the two", c.Target)
 	}
 	return nil
 }

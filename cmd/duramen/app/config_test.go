@@ -48,7 +48,11 @@ func TestPrecedence(t *testing.T) {
 			[]string{"DURAMEN_LOG_LEVEL=error"},
 		},
 		{"file named by the environment", "warn", nil, []string{"DURAMEN_CONFIG_FILE=" + file}},
-		{"flag with the default value overrides file", "info", []string{"-log.level=info", "-config.file=" + file}, nil},
+		{
+			"flag with the default value overrides file", "info",
+			[]string{"-log.level=info", "-config.file=" + file},
+			nil,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			cmd, err := Parse(tc.args, tc.env)
@@ -62,28 +66,47 @@ func TestPrecedence(t *testing.T) {
 // same configuration.
 func TestEverySettingWorksInFileEnvironmentAndFlag(t *testing.T) {
 	special := map[string]string{
-		"target": "all", "bucket.backend": "filesystem", "server.http_listen_address": "127.0.0.1:1",
-		"server.grpc_listen_address": "127.0.0.1:2", "memberlist.bind_address": "127.0.0.1:3", "web.trace_url": "http://traces/TRACE_ID", "log.level": "debug",
-		"log.format": "json", "ingester.wal_sync": "commit", "ingester.wal_compression": "zstd",
-		"ingester.idle_timeout": "2h", "ingester.local_retention_period": "13h", "memberlist.join": "a:7946",
-		"tracing.otlp_endpoint": "localhost:4317", "tracing.otlp_headers": "a=b", "tracing.sample_ratio": "0.5",
-		"chunkstore.disk_cache.max_bytes": "16777216", "chunkstore.memory.directories_fraction": "0.06",
-		"chunkstore.memory.pages_fraction": "0.06", "chunkstore.memory.chunks_fraction": "0.06", "chunkstore.memory.query_fraction": "0.06",
-		"querier.store_gateway_addresses": "a:1",
-		"querier.memory_fraction":         "0.06",
-		"querier.result_cache_share":      "0.06",
-		"memberlist.encryption_keys":      "MDEyMzQ1Njc4OWFiY2RlZg==",
-		"ring.replication_factor":         "5",
-		"ring.instance_addr":              "a:9095",
-		"grpc_client.silence_timeout":     "7s",
-		"compactor.max_index_bytes":       "2097152",
-		"limits.alertmanager_urls":        "http://a:9093",
-		"ruler.alertmanager_urls":         "http://a:9093",
-		"ruler.external_url":              "http://a",
-		"ruler.generator_url":             "http://a/explore",
+		"target":                                 "all",
+		"bucket.backend":                         "filesystem",
+		"server.http_listen_address":             "127.0.0.1:1",
+		"server.grpc_listen_address":             "127.0.0.1:2",
+		"memberlist.bind_address":                "127.0.0.1:3",
+		"web.trace_url":                          "http://traces/TRACE_ID",
+		"log.level":                              "debug",
+		"log.format":                             "json",
+		"ingester.wal_sync":                      "commit",
+		"ingester.wal_compression":               "zstd",
+		"ingester.idle_timeout":                  "2h",
+		"ingester.local_retention_period":        "13h",
+		"memberlist.join":                        "a:7946",
+		"tracing.otlp_endpoint":                  "localhost:4317",
+		"tracing.otlp_headers":                   "a=b",
+		"tracing.sample_ratio":                   "0.5",
+		"chunkstore.disk_cache.max_bytes":        "16777216",
+		"chunkstore.memory.directories_fraction": "0.06",
+		"chunkstore.memory.pages_fraction":       "0.06",
+		"chunkstore.memory.chunks_fraction":      "0.06",
+		"chunkstore.memory.query_fraction":       "0.06",
+		"querier.store_gateway_addresses":        "a:1",
+		"querier.memory_fraction":                "0.06",
+		"querier.result_cache_share":             "0.06",
+		"memberlist.encryption_keys":             "MDEyMzQ1Njc4OWFiY2RlZg==",
+		"ring.replication_factor":                "5",
+		"ring.instance_addr":                     "a:9095",
+		"grpc_client.silence_timeout":            "7s",
+		"compactor.max_index_bytes":              "2097152",
+		"limits.alertmanager_urls":               "http://a:9093",
+		"ruler.alertmanager_urls":                "http://a:9093",
+		"ruler.external_url":                     "http://a",
+		"ruler.generator_url":                    "http://a/explore",
 	}
 	values := map[string]string{
-		"true, false or auto": "true", "duration": "77s", "number": "7.5", "true or false": "true", "string": "x", "secret string": "x",
+		"true, false or auto":  "true",
+		"duration":             "77s",
+		"number":               "7.5",
+		"true or false":        "true",
+		"string":               "x",
+		"secret string":        "x",
 		"size":                 "2049",
 		"non-negative integer": "2049",
 		"integer":              "2049", // small enough for a port, large enough for a size
@@ -142,7 +165,8 @@ func TestFlagNamesAreStable(t *testing.T) {
 	l := newLayers()
 	for _, name := range []string{
 		"target", "data-dir", "server.http-listen-address",
-		"server.grpc-listen-address", "memberlist.bind-address", "memberlist.advertise-address", "memberlist.cluster-label", "ring.instance-id", "ring.instance-zone",
+		"server.grpc-listen-address", "memberlist.bind-address", "memberlist.advertise-address",
+		"memberlist.cluster-label", "ring.instance-id", "ring.instance-zone",
 		"ring.replication-factor", "memberlist.join",
 		"bucket.backend", "bucket.filesystem.directory", "bucket.single-writer", "bucket.s3.bucket-name",
 		"bucket.s3.endpoint", "bucket.s3.access-key-id", "bucket.s3.secret-access-key", "log.level",
@@ -206,9 +230,11 @@ func TestInvalidSettings(t *testing.T) {
 			want: []string{"limits.creation_grace_period is 31m; must be between 0s and 30m"},
 		},
 		{
-			name: "two sections", args: []string{"-limits.max-global-series-per-user=-1", "-log.level=loud", "-log.format=xml"},
+			name: "two sections",
+			args: []string{"-limits.max-global-series-per-user=-1", "-log.level=loud", "-log.format=xml"},
 			want: []string{
-				"limits.max_global_series_per_user is -1", `log.level is "loud"; must be debug`, `log.format is "xml"; must be logfmt or json`,
+				"limits.max_global_series_per_user is -1", `log.level is "loud"; must be debug`,
+				`log.format is "xml"; must be logfmt or json`,
 			},
 		},
 		{
@@ -224,18 +250,25 @@ func TestInvalidSettings(t *testing.T) {
 			want: []string{"bucket.filesystem.directory is empty", "all members share"},
 		},
 		{name: "roles", args: []string{"-target=all,alertmanager"}, want: []string{`role "alertmanager"`}},
-		{name: "no role", args: []string{"-target=storage"}, want: []string{`target is "storage": unknown role "storage"; must be "all" or a list of`}},
 		{
-			name: "store-gateway with store-gateway addresses", args: []string{"-target=store-gateway", "-querier.store-gateway-addresses=a:1"},
+			name: "no role",
+			args: []string{"-target=storage"},
+			want: []string{`target is "storage": unknown role "storage"; must be "all" or a list of`},
+		},
+		{
+			name: "store-gateway with store-gateway addresses",
+			args: []string{"-target=store-gateway", "-querier.store-gateway-addresses=a:1"},
 			want: []string{"includes a store-gateway"},
 		},
 		{
 			name: "ring", args: []string{
-				"-ring.instance-id=a b", "-ring.instance-zone=x/y", "-ring.instance-addr=0.0.0.0", "-ring.replication-factor=-1",
+				"-ring.instance-id=a b", "-ring.instance-zone=x/y", "-ring.instance-addr=0.0.0.0",
+				"-ring.replication-factor=-1",
 				"-ring.heartbeat-timeout=1ms",
 			},
 			want: []string{
-				`ring.instance_id is "a b"`, `ring.instance_zone is "x/y"`, `ring.instance_addr is "0.0.0.0": wildcard address`,
+				`ring.instance_id is "a b"`, `ring.instance_zone is "x/y"`,
+				`ring.instance_addr is "0.0.0.0": wildcard address`,
 				"ring.replication-factor is -1, must be",
 			},
 		},
@@ -250,7 +283,8 @@ func TestInvalidSettings(t *testing.T) {
 			},
 		},
 		{
-			name: "a printed secret", file: "bucket: {backend: s3, s3: {access_key_id: x, secret_access_key: <secret>}}",
+			name: "a printed secret",
+			file: "bucket: {backend: s3, s3: {access_key_id: x, secret_access_key: <secret>}}",
 			want: []string{`bucket.s3.secret_access_key is "<secret>"`},
 		},
 		{
@@ -279,7 +313,11 @@ func TestInvalidSettings(t *testing.T) {
 			want: []string{"server.shutdown_timeout is 0s"},
 		},
 		{name: "no data", file: "data_dir: ''", want: []string{"data_dir is empty"}},
-		{name: "TLS of gossip", args: []string{"-memberlist.tls.enabled=true"}, want: []string{"-memberlist.tls.enabled: unknown flag"}},
+		{
+			name: "TLS of gossip",
+			args: []string{"-memberlist.tls.enabled=true"},
+			want: []string{"-memberlist.tls.enabled: unknown flag"},
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			args := tc.args
@@ -331,7 +369,8 @@ func TestTLSSettings(t *testing.T) {
 func TestKubernetesServiceVariablesAreIgnored(t *testing.T) {
 	_, err := Parse(nil, []string{
 		"DURAMEN_SERVICE_HOST=10.0.0.1", "DURAMEN_SERVICE_PORT=9009", "DURAMEN_SERVICE_PORT_HTTP=9009",
-		"DURAMEN_PORT=tcp://10.0.0.1:9009", "DURAMEN_PORT_9009_TCP_ADDR=10.0.0.1", "DURAMEN_QUERY_PORT_9009_TCP_PORT=9009",
+		"DURAMEN_PORT=tcp://10.0.0.1:9009", "DURAMEN_PORT_9009_TCP_ADDR=10.0.0.1",
+		"DURAMEN_QUERY_PORT_9009_TCP_PORT=9009",
 	})
 	require.NoError(t, err)
 }
@@ -348,7 +387,8 @@ func TestListFlagsAccumulateOnlyWithinLayer(t *testing.T) {
 
 func TestPrintedConfigRoundTrips(t *testing.T) {
 	cmd, err := Parse([]string{
-		"-config.print", "-data-dir=/x", "-limits.max-global-series-per-user=7", "-limits.out-of-order-time-window=90m", "-log.format=json",
+		"-config.print", "-data-dir=/x", "-limits.max-global-series-per-user=7", "-limits.out-of-order-time-window=90m",
+		"-log.format=json",
 		"-ingester.wal-sync=commit", "-bucket.filesystem.directory=/y", "-querier.timeout=3m",
 	}, nil)
 	require.NoError(t, err)
@@ -385,7 +425,8 @@ func TestEveryDurationAcceptsDays(t *testing.T) {
 			require.Contains(t, text.String(), path[len(path)-1]+": 3d\n", s.Path)
 		}
 		for _, bare := range []string{"24", "-24"} {
-			require.ErrorContains(t, newLayers().ApplyArgs([]string{"-" + s.Flag + "=" + bare}), "use a duration such as", s.Path)
+			require.ErrorContains(t, newLayers().ApplyArgs([]string{"-" + s.Flag + "=" + bare}),
+				"use a duration such as", s.Path)
 		}
 	}
 }

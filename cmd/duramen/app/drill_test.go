@@ -97,9 +97,13 @@ func TestFaultDrill(t *testing.T) {
 			healthz: http.StatusServiceUnavailable, level: ring.LevelBad,
 		},
 		{
-			name: "rate limit", inject: overrides("overrides: {team-0: {ingestion_rate: 0.02, ingestion_burst_size: 1}}"),
-			check: "tenant limits", logged: `msg="samples rejected by the rate limit"`,
-			alerts: []string{"DuramenTenantRateLimited"}, healthz: http.StatusOK, level: ring.LevelWarn,
+			name:    "rate limit",
+			inject:  overrides("overrides: {team-0: {ingestion_rate: 0.02, ingestion_burst_size: 1}}"),
+			check:   "tenant limits",
+			logged:  `msg="samples rejected by the rate limit"`,
+			alerts:  []string{"DuramenTenantRateLimited"},
+			healthz: http.StatusOK,
+			level:   ring.LevelWarn,
 		},
 		{
 			name: "series limit", inject: overrides("overrides: {team-0: {max_global_series_per_user: 1}}"),

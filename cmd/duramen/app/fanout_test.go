@@ -109,8 +109,14 @@ func newReplicas(t testing.TB, clock func() time.Time) *replicas {
 			reads.Wait()
 		})
 		entries = append(entries, ring.MemberEntry(ring.Member{
-			ID: fmt.Sprint("ingester-", n), Zone: fmt.Sprint("zone-", n), State: ring.Active, Epoch: 1,
-			StorageID: fmt.Sprint("storage-", n), Roles: []ring.Role{ring.RoleIngester}, Address: l.Addr().String(), Seen: time.Now().UnixMilli(),
+			ID:        fmt.Sprint("ingester-", n),
+			Zone:      fmt.Sprint("zone-", n),
+			State:     ring.Active,
+			Epoch:     1,
+			StorageID: fmt.Sprint("storage-", n),
+			Roles:     []ring.Role{ring.RoleIngester},
+			Address:   l.Addr().String(),
+			Seen:      time.Now().UnixMilli(),
 		}))
 		r.zones, r.servers = append(r.zones, i), append(r.servers, g)
 	}
@@ -138,7 +144,8 @@ func (r *replicas) push(t testing.TB, ts int64, series int, skip func(replica, s
 				continue
 			}
 			if s%5 == 4 {
-				b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: ts, H: tsdbutil.GenerateTestHistogram(ts / 15_000 % 50)})
+				b.Histograms = append(b.Histograms,
+					ingesterapi.Histogram{T: ts, H: tsdbutil.GenerateTestHistogram(ts / 15_000 % 50)})
 			} else {
 				b.Floats = append(b.Floats, ingesterapi.Float{T: ts, V: float64(ts/15_000*int64(s+1)) / 7})
 			}
@@ -222,7 +229,10 @@ func TestThreeReplicasMatchOneIngester(t *testing.T) {
 	}
 	compare := func(scenario string) {
 		for _, span := range [][2]int64{
-			{math.MinInt64, math.MaxInt64}, {times[20] + 1, times[120] - 1}, {times[50], times[50]}, {times[140], math.MaxInt64},
+			{math.MinInt64, math.MaxInt64},
+			{times[20] + 1, times[120] - 1},
+			{times[50], times[50]},
+			{times[140], math.MaxInt64},
 		} {
 			want := query(r.reference, span[0], span[1])
 			require.NotEmpty(t, want)
@@ -254,7 +264,9 @@ func BenchmarkReplicas(b *testing.B) {
 	single := fanout.New(&replicas{ring: one, client: r.client}, &replicas{client: r.client}, "", time.Now,
 		slog.New(slog.DiscardHandler), nil)
 	defer func() { require.NoError(b, single.Close()) }()
-	for name, recent := range map[string]tiered.Recent{"in process": r.reference, "one ingester": single, "three replicas": r.fanout} {
+	for name, recent := range map[string]tiered.Recent{
+		"in process": r.reference, "one ingester": single, "three replicas": r.fanout,
+	} {
 		b.Run(name, func(b *testing.B) {
 			b.ReportAllocs()
 			began := cputime.Used().Seconds()

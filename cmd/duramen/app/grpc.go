@@ -51,7 +51,9 @@ func buildGRPC(a *App) (*service.Service, error) {
 
 // requireStreamTenant is an interceptor that rejects calls without a tenant ID. It exempts push
 // streams, which carry many tenants, and the control requests between ring members.
-func requireStreamTenant(srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler) error {
+func requireStreamTenant(
+	srv any, stream grpc.ServerStream, info *grpc.StreamServerInfo, next grpc.StreamHandler,
+) error {
 	switch info.FullMethod {
 	case rpc.PushMethod, rpc.PushInOrderMethod, rpc.MembersMethod, memberrpc.GRPCMethod:
 		return next(srv, stream)

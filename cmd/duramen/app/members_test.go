@@ -29,7 +29,8 @@ func TestMemberCalls(t *testing.T) {
 	c.waitActive()
 	const compactorStatus memberrpc.Method[memberrpc.HTTPResponse] = "compactor status"
 	callAll := func(caller *node, roles ...ring.Role) (responded []string, missing []memberrpc.Unreachable) {
-		responses, missing := memberrpc.CallAll(t.Context(), caller.members, compactorStatus, url.Values{"format": {"json"}}, roles...)
+		responses, missing := memberrpc.CallAll(t.Context(), caller.members, compactorStatus,
+			url.Values{"format": {"json"}}, roles...)
 		for _, response := range responses {
 			require.Contains(t, response.Value.Body, `"tenants":[]`)
 			responded = append(responded, response.Member)
@@ -40,7 +41,9 @@ func TestMemberCalls(t *testing.T) {
 	for _, n := range c.nodes {
 		responded, missing := callAll(n)
 		require.Equal(t, []string{"compactor", "second"}, responded, n.instanceID)
-		require.Equal(t, []memberrpc.Unreachable{{Member: "distributor", Reason: unsupported}, {Member: "querier", Reason: unsupported}}, missing, n.instanceID)
+		require.Equal(t, []memberrpc.Unreachable{
+			{Member: "distributor", Reason: unsupported}, {Member: "querier", Reason: unsupported},
+		}, missing, n.instanceID)
 		responded, missing = callAll(n, ring.RoleCompactor)
 		require.Len(t, responded, 2)
 		require.Empty(t, missing)
@@ -70,7 +73,8 @@ func TestCompactorForwardingWithBasicAuth(t *testing.T) {
 	owner := c.start("a", "", roleCompactor)
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "server")
-	file := writeFile(t, "tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {prom: "+hashOfSecret+"}\n")
+	file := writeFile(t,
+		"tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {prom: "+hashOfSecret+"}\n")
 	b := runProtected(t, c.config("b", "", roleCompactor, "-server.web-config-file="+file))
 	var tenantID string
 	require.Eventually(t, func() bool {
@@ -144,7 +148,8 @@ func TestClusterHealthReportsZoneFailures(t *testing.T) {
 	c.nodes["c-0"].stop()
 	page := getHealth(c.nodes["a-0"])
 	require.Equal(t, ring.LevelWarn, page.Level)
-	require.Equal(t, "Degraded: only zones a and b are fully available. Do not restart another zone: c-0 is unreachable.", page.Summary)
+	require.Equal(t, "Degraded: only zones a and b are fully available. Do not restart another zone: c-0 is "+
+		"unreachable.", page.Summary)
 	require.Len(t, page.Missing, 1)
 	require.NotEmpty(t, page.Members[2].CallError)
 	c.nodes["b-0"].stop()
@@ -197,8 +202,11 @@ func TestWhoami(t *testing.T) {
 	require.Contains(t, body, `"tenant":"anonymous","tenant_required":false,"admin_api_enabled":true`)
 	require.Contains(t, body, `"trace_url":"https://traces/TRACE_ID"`)
 	n = startNode(t, testConfig(t.TempDir(), "-tenancy.header-required", "-server.enable-admin-api=false"))
-	require.Contains(t, n.do(http.MethodGet, "/api/v1/whoami", nil).body, `"tenant":"","tenant_required":true,"admin_api_enabled":false`)
-	for _, wrong := range []string{"https://traces/", "javascript:alert(TRACE_ID)", "traces/TRACE_ID", "https:///TRACE_ID"} {
+	require.Contains(t, n.do(http.MethodGet, "/api/v1/whoami", nil).body,
+		`"tenant":"","tenant_required":true,"admin_api_enabled":false`)
+	for _, wrong := range []string{
+		"https://traces/", "javascript:alert(TRACE_ID)", "traces/TRACE_ID", "https:///TRACE_ID",
+	} {
 		require.ErrorContains(t, (&webConfig{TraceURL: wrong}).Validate(), "trace_url", wrong)
 	}
 }

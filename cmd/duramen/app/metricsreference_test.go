@@ -70,15 +70,18 @@ func TestEveryServedMetricIsDescribed(t *testing.T) {
 }
 
 func TestParseMetricDescriptions(t *testing.T) {
-	d := prometheus.NewDesc("x_total", `A "quoted" {help}, with all.`, []string{"b", "a"}, prometheus.Labels{"c": `"=,}`})
+	d := prometheus.NewDesc("x_total",
+		`A "quoted" {help}, with all.`, []string{"b", "a"}, prometheus.Labels{"c": `"=,}`})
 	m, err := parseDesc(d.String())
 	require.NoError(t, err)
-	require.Equal(t, metricInfo{Name: "x_total", Labels: []string{"c", "b", "a"}, Help: `A "quoted" {help}, with all.`}, m)
+	require.Equal(t, metricInfo{Name: "x_total", Labels: []string{"c", "b", "a"}, Help: `A "quoted" {help}, with all.`},
+		m)
 	_, err = parseDesc("Desc{other}")
 	require.Error(t, err)
 
 	reg := &describingRegistry{Registry: prometheus.NewRegistry()}
-	reg.MustRegister(prometheus.NewCounterVec(prometheus.CounterOpts{Name: "v_total", Help: "No series."}, []string{"l"}))
+	reg.MustRegister(prometheus.NewCounterVec(prometheus.CounterOpts{Name: "v_total", Help: "No series."},
+		[]string{"l"}))
 	got, err := reg.describe()
 	require.NoError(t, err)
 	require.Equal(t, []metricInfo{{Name: "v_total", Type: "counter", Labels: []string{"l"}, Help: "No series."}}, got)
@@ -285,7 +288,8 @@ func vecType(c prometheus.Collector) string {
 }
 
 var (
-	descText   = regexp.MustCompile(`^Desc\{fqName: ("(?:[^"\\]|\\.)*"), help: ("(?:[^"\\]|\\.)*"), .*constLabels: \{(.*)\}, variableLabels: \{(.*)\}\}$`)
+	descText = regexp.MustCompile(`^Desc\{fqName: ("(?:[^"\\]|\\.)*"), help: ("(?:[^"\\]|\\.)*"), .*constLabels: ` +
+		`\{(.*)\}, variableLabels: \{(.*)\}\}$`)
 	constLabel = regexp.MustCompile(`([a-zA-Z_]\w*)="(?:[^"\\]|\\.)*"`)
 )
 
@@ -327,13 +331,16 @@ func metricsReference(t *testing.T) string {
 		}
 		if next, _, _ := strings.Cut(rest, "_"); next != component {
 			component = next
-			fmt.Fprintf(&b, "\n## `%s%s_`\n\n| metric | type | labels | description | details |\n|---|---|---|---|---|\n",
-				metricPrefix, component)
+			fmt.Fprintf(&b, "\n## `%s%s_`\n\n| metric | type | labels | description | details |\n"+
+				"|---|---|---|---|---|\n", metricPrefix, component)
 		}
 		summary, details := splitHelp(m.Help)
-		fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s |\n", m.Name, m.Type, codes(m.Labels), escapeCell(summary), escapeCell(details))
+		fmt.Fprintf(&b, "| `%s` | %s | %s | %s | %s |\n",
+			m.Name, m.Type, codes(m.Labels), escapeCell(summary), escapeCell(details))
 	}
-	b.WriteString("\n## Go runtime and process metrics\n\nThese metrics come from the Prometheus client library. They are the same in every Go program on Linux.\n\n| metric | type | labels | description |\n|---|---|---|---|\n")
+	b.WriteString("\n## Go runtime and process metrics\n\nThese metrics come from the Prometheus client library. " +
+		"They are the same in every Go program on Linux.\n\n| metric | type | labels | description |\n" +
+		"|---|---|---|---|\n")
 	for _, m := range all {
 		if !strings.HasPrefix(m.Name, metricPrefix) {
 			fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", m.Name, m.Type, codes(m.Labels), escapeCell(m.Help))

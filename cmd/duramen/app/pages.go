@@ -47,7 +47,8 @@ func (a *App) serveAbout(w http.ResponseWriter, r *http.Request) {
 			pages = "http://" + m.HTTPAddress + "/"
 		}
 	}
-	fmt.Fprintf(w, "%s\nroles: %s\n%s\nThe web UI is served by %s\n", a.build.Line("duramen"), strings.Join(a.cfg.roles(), ", "), state, pages)
+	fmt.Fprintf(w, "%s\nroles: %s\n%s\nThe web UI is served by %s\n",
+		a.build.Line("duramen"), strings.Join(a.cfg.roles(), ", "), state, pages)
 }
 
 // serveBaseURL serves /prometheus, the base URL of the Prometheus API. Some clients test that URL

@@ -42,7 +42,8 @@ func newLayers() *layers {
 	l.Commands = flag.NewFlagSet("commands", flag.ContinueOnError)
 	l.cfg.RegisterFlags(l.Settings)
 	f := l.Commands
-	f.StringVar(&l.configFile, settings.ConfigFileFlag, "", "Path of the YAML configuration file. Environment variables and flags override it.")
+	f.StringVar(&l.configFile, settings.ConfigFileFlag, "",
+		"Path of the YAML configuration file. Environment variables and flags override it.")
 	f.Bool(string(Check), false, "Validate the configuration and the files that it refers to, then exit.")
 	f.Bool(string(Print), false, "Print the effective configuration as YAML, then exit.")
 	f.Bool(string(Version), false, "Print the version, then exit.")

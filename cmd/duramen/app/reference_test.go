@@ -19,7 +19,9 @@ import (
 var update = flag.Bool("update", false, "regenerate docs/reference/configuration.md and docs/reference/metrics.md")
 
 func TestReferencesAreFresh(t *testing.T) {
-	for file, want := range map[string]string{"configuration.md": configurationReference(t), "metrics.md": metricsReference(t)} {
+	for file, want := range map[string]string{
+		"configuration.md": configurationReference(t), "metrics.md": metricsReference(t),
+	} {
 		file = "../../../docs/reference/" + file
 		if *update {
 			require.NoError(t, os.WriteFile(file, []byte(want), 0o644))
@@ -47,7 +49,8 @@ func allSettings(t *testing.T) (all []setting) {
 			kind = "a secret string"
 		}
 		kind, _, _ = strings.Cut(strings.TrimPrefix(strings.TrimPrefix(kind, "a "), "an "), " such as ")
-		all = append(all, setting{path, f.Name, settings.EnvName(f.Name), kind, cmp.Or(f.DefValue, value.Value), f.Usage})
+		all = append(all,
+			setting{path, f.Name, settings.EnvName(f.Name), kind, cmp.Or(f.DefValue, value.Value), f.Usage})
 	})
 	return all
 }

@@ -71,7 +71,9 @@ func (a *App) routes() (table []httpserver.Route) {
 	if a.cfg.hasRole(roleDistributor) {
 		push := acceptProbes(httpserver.WithBodyTimeout(a.distributor.Handler()))
 		for _, path := range []string{"/api/v1/push", "/api/v1/write", "/api/prom/push", apiPrefix + "/api/v1/write"} {
-			add(httpserver.Route{Path: path, Methods: []string{http.MethodPost, http.MethodGet}, Tenanted: true, Handler: push})
+			add(httpserver.Route{
+				Path: path, Methods: []string{http.MethodPost, http.MethodGet}, Tenanted: true, Handler: push,
+			})
 		}
 	}
 	if queries {
@@ -81,18 +83,28 @@ func (a *App) routes() (table []httpserver.Route) {
 		add(a.ruleRoutes(listAllTenants)...)
 	}
 	if queries || a.compactor != nil {
-		add(httpserver.Route{Path: "/api/v1/blocks", Methods: get, Tenanted: true, Handler: handlerFunc(a.admin.ServeBlocks)})
+		add(httpserver.Route{
+			Path: "/api/v1/blocks", Methods: get, Tenanted: true, Handler: handlerFunc(a.admin.ServeBlocks),
+		})
 	}
 	if a.membership != nil {
 		add(httpserver.Route{
-			Path: "/ingester/prepare-shutdown", Methods: append(getPost, http.MethodDelete), NeedsStart: true, Handler: a.membership,
+			Path:       "/ingester/prepare-shutdown",
+			Methods:    append(getPost, http.MethodDelete),
+			NeedsStart: true,
+			Handler:    a.membership,
 		})
 	}
 	if a.ingester != nil {
 		add(
-			httpserver.Route{Path: "/ingester/flush", Methods: post, NeedsStart: true, Handler: a.ingester.FlushHandler()},
 			httpserver.Route{
-				Path: "/ingester/tenants", Methods: get, NeedsStart: true, Handler: a.access.Require(listAllTenants, always, a.ingester.TenantsHandler()),
+				Path: "/ingester/flush", Methods: post, NeedsStart: true, Handler: a.ingester.FlushHandler(),
+			},
+			httpserver.Route{
+				Path:       "/ingester/tenants",
+				Methods:    get,
+				NeedsStart: true,
+				Handler:    a.access.Require(listAllTenants, always, a.ingester.TenantsHandler()),
 			},
 		)
 	}
@@ -101,26 +113,45 @@ func (a *App) routes() (table []httpserver.Route) {
 		status := a.access.Require(listAllTenants, noTenantParam, handlerFunc(a.admin.ServeCompactorStatus))
 		add(
 			httpserver.Route{Path: "/compactor", Methods: get, Handler: status},
-			httpserver.Route{Path: "/compactor/run", Methods: post, NeedsStart: true, Handler: handlerFunc(a.admin.ServeCompactorRun)},
+			httpserver.Route{
+				Path:       "/compactor/run",
+				Methods:    post,
+				NeedsStart: true,
+				Handler:    handlerFunc(a.admin.ServeCompactorRun),
+			},
 		)
 	}
 	if d := a.tenantDeletions; d != nil { // Any compactor serves these routes, even if it does not own the tenant.
 		for _, prefix := range []string{"/compactor", "/purger"} {
 			add(
-				httpserver.Route{Path: prefix + "/delete_tenant", Methods: post, Tenanted: true, Handler: d.DeleteHandler(), Destroys: always},
-				httpserver.Route{Path: prefix + "/delete_tenant_status", Methods: get, Tenanted: true, Handler: d.StatusHandler()},
+				httpserver.Route{
+					Path:     prefix + "/delete_tenant",
+					Methods:  post,
+					Tenanted: true,
+					Handler:  d.DeleteHandler(),
+					Destroys: always,
+				},
+				httpserver.Route{
+					Path: prefix + "/delete_tenant_status", Methods: get, Tenanted: true, Handler: d.StatusHandler(),
+				},
 			)
 		}
-		add(httpserver.Route{Path: "/compactor/undelete_tenant", Methods: post, Tenanted: true, Handler: d.UndeleteHandler()})
+		add(httpserver.Route{
+			Path: "/compactor/undelete_tenant", Methods: post, Tenanted: true, Handler: d.UndeleteHandler(),
+		})
 	}
 	if a.storeGatewayServer != nil || a.storeGatewayClient != nil {
-		add(httpserver.Route{Path: "/store-gateway/status", Methods: get, Handler: handlerFunc(a.serveStoreGatewayStatus)})
+		add(httpserver.Route{
+			Path: "/store-gateway/status", Methods: get, Handler: handlerFunc(a.serveStoreGatewayStatus),
+		})
 	}
 	if a.ring != nil {
 		losesData := func(r *http.Request) bool { return r.FormValue("data-loss") != "" }
 		add(
 			httpserver.Route{Path: "/ring", Methods: get, Handler: handlerFunc(a.ring.ServeRing)},
-			httpserver.Route{Path: "/ring/forget", Methods: post, Handler: handlerFunc(a.ring.ServeForget), Destroys: losesData},
+			httpserver.Route{
+				Path: "/ring/forget", Methods: post, Handler: handlerFunc(a.ring.ServeForget), Destroys: losesData,
+			},
 			httpserver.Route{Path: "/memberlist", Methods: get, Handler: handlerFunc(a.ring.ServeMemberlist)},
 		)
 	}
@@ -133,7 +164,9 @@ func (a *App) routes() (table []httpserver.Route) {
 		httpserver.Route{Path: "/api/v1/whoami", Methods: get, Handler: handlerFunc(a.serveWhoami)},
 		httpserver.Route{Path: "/metrics", Methods: get, Handler: metrics},
 		httpserver.Route{Path: "/config", Methods: get, Handler: handlerFunc(a.serveConfig)},
-		httpserver.Route{Path: "/log-level", Methods: append(getPost, http.MethodPut), Handler: logging.LevelHandler(a.level, a.log)},
+		httpserver.Route{
+			Path: "/log-level", Methods: append(getPost, http.MethodPut), Handler: logging.LevelHandler(a.level, a.log),
+		},
 		httpserver.Route{Path: "/debug/pprof/", Methods: getPost, Handler: handlerFunc(pprof.Index)},
 		httpserver.Route{Path: "/debug/pprof/cmdline", Methods: get, Handler: handlerFunc(serveCmdline)},
 		httpserver.Route{Path: "/debug/pprof/profile", Methods: getPost, Handler: handlerFunc(pprof.Profile)},
@@ -178,8 +211,11 @@ func (a *App) queryRoutes() []httpserver.Route {
 		table = append(table,
 			httpserver.Route{Path: prefix + "/api/v1/", Methods: getPost, Tenanted: true, ReadOnly: true, Handler: api},
 			httpserver.Route{
-				Path: prefix + "/api/v1/admin/tsdb/", Methods: append(getPost, http.MethodPut, http.MethodDelete), Tenanted: true,
-				Handler: api, Destroys: deletes,
+				Path:     prefix + "/api/v1/admin/tsdb/",
+				Methods:  append(getPost, http.MethodPut, http.MethodDelete),
+				Tenanted: true,
+				Handler:  api,
+				Destroys: deletes,
 			},
 			httpserver.Route{Path: prefix + "/federate", Methods: get, Tenanted: true, Handler: a.querier.Federate()},
 		)
@@ -234,7 +270,8 @@ func (a *App) notFound(w http.ResponseWriter, r *http.Request) {
 		hint = "OTLP is not supported yet; remote write is at /api/v1/push"
 	case strings.HasPrefix(path, "/api/v1/") || strings.HasPrefix(path, "/api/prom/api/v1/"):
 		hint = "the Prometheus API is at " + apiPrefix + "/api/v1/…"
-	case a.ring == nil && slices.Contains([]string{"/ring", "/ring/forget", "/memberlist", "/ingester/prepare-shutdown"}, path):
+	case a.ring == nil &&
+		slices.Contains([]string{"/ring", "/ring/forget", "/memberlist", "/ingester/prepare-shutdown"}, path):
 		hint = "this instance is not part of a cluster"
 	}
 	http.Error(w, "404 not found: "+r.URL.Path+"; "+hint, http.StatusNotFound)
@@ -260,7 +297,12 @@ func (a *App) activityRoutes() []httpserver.Route {
 		{Path: "/api/v1/queries", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.RunningQueries)},
 		{Path: "/api/v1/queries/heavy", Methods: get, NeedsStart: true, Handler: a.access.Scope(a.admin.TopQueries)},
 		{Path: "/api/v1/estimate", Methods: get, Tenanted: true, Handler: handlerFunc(a.serveEstimate)},
-		{Path: "/api/v1/queries/{id}", Methods: []string{http.MethodDelete}, NeedsStart: true, Handler: a.access.Scope(a.admin.StopQuery)},
+		{
+			Path:       "/api/v1/queries/{id}",
+			Methods:    []string{http.MethodDelete},
+			NeedsStart: true,
+			Handler:    a.access.Scope(a.admin.StopQuery),
+		},
 	}
 }
 

@@ -40,7 +40,10 @@ func TestRoutes(t *testing.T) {
 		{"GET", "/prometheus/version", nil, 200, `"goVersion":"go1.`},
 		{"GET", "/prometheus", nil, 200, "base URL"},
 		{"HEAD", "/prometheus/", nil, 200, ""},
-		{"GET", "/api/v1/user_stats", nil, 200, `{"ingestionRate":0,"numSeries":0,"APIIngestionRate":0,"RuleIngestionRate":0}`},
+		{
+			"GET", "/api/v1/user_stats", nil, 200,
+			`{"ingestionRate":0,"numSeries":0,"APIIngestionRate":0,"RuleIngestionRate":0}`,
+		},
 		{"GET", "/api/v1/user_limits", nil, 200, `"max_global_series_per_user":0`},
 		{"GET", "/api/v1/tenants", nil, 200, `"tenants":[]`},
 		{"GET", "/api/v1/tenants?limit=0", nil, 400, "must be between 1 and 10000"},
@@ -127,7 +130,10 @@ func TestRoutes(t *testing.T) {
 	res := n.do("GET", "/prometheus/api/v1/query?query=1", nil, "Accept-Encoding", "gzip")
 	require.Equal(t, "gzip", res.header.Get("Content-Encoding"))
 	for path, want := range map[string]string{ // Redirects must be relative to work behind a proxy.
-		"/prometheus/graph?g0.expr=up": "../graph?g0.expr=up", "/query?tenant=a": "graph?tenant=a", "/prometheus": "./", "/prometheus/": "../",
+		"/prometheus/graph?g0.expr=up": "../graph?g0.expr=up",
+		"/query?tenant=a":              "graph?tenant=a",
+		"/prometheus":                  "./",
+		"/prometheus/":                 "../",
 	} {
 		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, path, nil)
 		r.Header.Set("Accept", "text/html,*/*")
@@ -156,8 +162,8 @@ func TestDestructiveRequestsRequireAdminAPI(t *testing.T) {
 		{":0", "true", true},
 	} {
 		t.Run(tc.address+" "+tc.setting, func(t *testing.T) {
-			a, err := New(testConfig(t.TempDir(), "-memberlist.join=127.0.0.1:1", "-server.http-listen-address="+tc.address,
-				"-server.enable-admin-api="+tc.setting), io.Discard)
+			a, err := New(testConfig(t.TempDir(), "-memberlist.join=127.0.0.1:1",
+				"-server.http-listen-address="+tc.address, "-server.enable-admin-api="+tc.setting), io.Discard)
 			require.NoError(t, err)
 			defer func() { require.NoError(t, a.close()) }()
 			for path, destroys := range map[string]bool{
@@ -179,7 +185,8 @@ func TestDestructiveRequestsRequireAdminAPI(t *testing.T) {
 					r.Host = tc.address
 				}
 				a.http.Handler.ServeHTTP(w, r)
-				require.Equal(t, destroys && !tc.allowed, w.Code == http.StatusForbidden, "%s: %d %s", path, w.Code, w.Body)
+				require.Equal(t, destroys && !tc.allowed, w.Code == http.StatusForbidden, "%s: %d %s",
+					path, w.Code, w.Body)
 				if w.Code == http.StatusForbidden {
 					require.Contains(t, w.Body.String(), "server.enable_admin_api is "+tc.setting)
 				}
@@ -198,7 +205,8 @@ func TestCrossOriginRequestsCannotChangeState(t *testing.T) {
 	for i := range table {
 		// A request that reaches the handler gets 404 instead of 403.
 		table[i].Handler = http.NotFoundHandler()
-		table[i].Tenanted, table[i].NeedsStart, table[i].Destroys = false, false, nil // Only the origin check may reject.
+		// Only the origin check may reject.
+		table[i].Tenanted, table[i].NeedsStart, table[i].Destroys = false, false, nil
 	}
 	h := httpserver.NewRouter(table, httpserver.RouterOptions{NotFound: http.NotFound}, a.log, prometheus.NewRegistry())
 	rejected := func(method, path string, header ...string) bool {
@@ -214,11 +222,13 @@ func TestCrossOriginRequestsCannotChangeState(t *testing.T) {
 	for _, route := range table {
 		path := own + strings.TrimSuffix(route.Path, "{$}")
 		for _, method := range route.Methods {
-			changes := !slices.Contains([]string{http.MethodGet, http.MethodOptions}, method) && !strings.HasSuffix(route.Path, "/api/v1/")
+			changes := !slices.Contains([]string{http.MethodGet, http.MethodOptions}, method) &&
+				!strings.HasSuffix(route.Path, "/api/v1/")
 			name := method + " " + route.Path
 			require.Equal(t, changes, rejected(method, path, "Sec-Fetch-Site", "cross-site", "Origin", page), name)
 			require.Equal(t, changes, rejected(method, path, "Sec-Fetch-Site", "same-site", "Origin", page), name)
-			require.Equal(t, changes, rejected(method, path, "Origin", page), "%s: without TLS browsers send the origin only", name)
+			require.Equal(t, changes, rejected(method, path, "Origin", page),
+				"%s: without TLS browsers send the origin only", name)
 			require.Equal(t, changes, rejected(method, path, "Origin", "null"), name)
 			require.False(t, rejected(method, path, "Sec-Fetch-Site", "same-origin", "Origin", own), name)
 			require.False(t, rejected(method, path, "Origin", own), name)
@@ -231,9 +241,13 @@ func TestCrossOriginRequestsCannotChangeState(t *testing.T) {
 // cross-origin query by POST is served.
 func TestCORSAllowsConfiguredOrigins(t *testing.T) {
 	const grafana = "https://grafana.example"
-	for setting, want := range map[string]string{"": "", `https://grafana\.example`: grafana, "https://grafana": "", ".*": grafana} {
+	for setting, want := range map[string]string{
+		"": "", `https://grafana\.example`: grafana, "https://grafana": "", ".*": grafana,
+	} {
 		n := startNode(t, testConfig(t.TempDir(), "-server.cors-origin="+setting))
-		browser := []string{"Origin", grafana, "Sec-Fetch-Site", "cross-site", "Content-Type", "application/x-www-form-urlencoded"}
+		browser := []string{
+			"Origin", grafana, "Sec-Fetch-Site", "cross-site", "Content-Type", "application/x-www-form-urlencoded",
+		}
 		// Prometheus' handler serves query, and Duramen's handler serves metadata.
 		for _, path := range []string{"query", "metadata"} {
 			res := n.do("GET", "/prometheus/api/v1/"+path+"?query=1", nil, browser...)
@@ -317,7 +331,8 @@ func TestEveryRouteIsDocumented(t *testing.T) {
 		// Paths are listed in the heading of each entry and in the table of endpoints.
 		if strings.HasPrefix(line, "### ") || strings.HasPrefix(line, "| `/") {
 			for word := range strings.FieldsSeq(line) {
-				if path := strings.Trim(word, "`,"); strings.HasPrefix(path, "/") && !strings.HasPrefix(path, apiPrefix) {
+				if path := strings.Trim(word, "`,"); strings.HasPrefix(path, "/") &&
+					!strings.HasPrefix(path, apiPrefix) {
 					require.True(t, paths[path], "docs/reference/http-api.md describes %s, which is not served", path)
 				}
 			}

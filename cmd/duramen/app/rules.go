@@ -56,7 +56,8 @@ func buildRules(a *App) (*service.Service, error) {
 	}
 
 	a.rules = rulestore.Join(sources...)
-	a.rulesAPI = rulesapi.New(a.rules, a.rulerCluster.Groups, a.alertmanagers, a.cfg.Ruler.Evaluation.EvaluationInterval)
+	a.rulesAPI = rulesapi.New(a.rules, a.rulerCluster.Groups, a.alertmanagers,
+		a.cfg.Ruler.Evaluation.EvaluationInterval)
 	return fileWatcher, nil
 }
 
@@ -98,7 +99,9 @@ func (a *App) ruleEndpoints() map[string]func(r *http.Request, tenantID string) 
 // under apiPrefix.
 func (a *App) ruleRoutes(listAllTenants string) (table []httpserver.Route) {
 	get, post := []string{http.MethodGet}, []string{http.MethodPost}
-	for _, path := range []string{apiPrefix + "/config/v1/rules", apiPrefix + "/rules", "/api/prom/rules", "/api/v1/rules"} {
+	for _, path := range []string{
+		apiPrefix + "/config/v1/rules", apiPrefix + "/rules", "/api/prom/rules", "/api/v1/rules",
+	} {
 		definitions := a.ruleStore.Handler(path)
 		for _, path := range []string{path, path + "/"} {
 			methods := []string{http.MethodGet, http.MethodPost, http.MethodDelete}
@@ -109,16 +112,26 @@ func (a *App) ruleRoutes(listAllTenants string) (table []httpserver.Route) {
 		handler := a.querier.Handler(apiPrefix)
 		for name := range a.rulesAPI.Endpoints() {
 			methods := []string{http.MethodGet, http.MethodOptions}
-			table = append(table, httpserver.Route{Path: apiPrefix + "/api/v1/" + name, Methods: methods, Tenanted: true, ReadOnly: true, Handler: handler})
+			table = append(table, httpserver.Route{
+				Path: apiPrefix + "/api/v1/" + name, Methods: methods, Tenanted: true, ReadOnly: true, Handler: handler,
+			})
 		}
 	}
 	always := func(*http.Request) bool { return true }
 	return append(table,
-		httpserver.Route{Path: "/api/v1/rule_groups", Methods: get, Tenanted: true, Handler: handlerFunc(a.rulesAPI.ServeGroups)},
+		httpserver.Route{
+			Path: "/api/v1/rule_groups", Methods: get, Tenanted: true, Handler: handlerFunc(a.rulesAPI.ServeGroups),
+		},
 		httpserver.Route{
 			Path: "/ruler/rule_groups", Methods: get, NeedsStart: true,
 			Handler: a.access.Require(listAllTenants, always, a.ruleStore.AllGroupsHandler()),
 		},
-		httpserver.Route{Path: "/ruler/delete_tenant_config", Methods: post, Tenanted: true, Handler: a.ruleStore.DeleteTenantHandler(), Destroys: always},
+		httpserver.Route{
+			Path:     "/ruler/delete_tenant_config",
+			Methods:  post,
+			Tenanted: true,
+			Handler:  a.ruleStore.DeleteTenantHandler(),
+			Destroys: always,
+		},
 	)
 }

@@ -30,7 +30,11 @@ func TestDedicatedRuler(t *testing.T) {
 		return n.do(method, path, strings.NewReader(body), tenant.HeaderName, "team-a")
 	}
 	for path, method := range map[string]string{
-		"/api/v1/push": "POST", "/prometheus/api/v1/query": "GET", "/federate": "GET", "/api/v1/tenants": "GET", "/graph": "GET",
+		"/api/v1/push":             "POST",
+		"/prometheus/api/v1/query": "GET",
+		"/federate":                "GET",
+		"/api/v1/tenants":          "GET",
+		"/graph":                   "GET",
 	} {
 		require.Equal(t, http.StatusNotFound, request(ruler, method, path, "").status, path)
 	}
@@ -50,19 +54,22 @@ func TestDedicatedRuler(t *testing.T) {
 		require.NotContains(t, state.body, "warnings")
 		require.Contains(t, request(n, "GET", "/api/v1/rule_groups", "").body, `"ruler":"ruler-0"`, n.instanceID)
 	}
-	require.Contains(t, request(querier, "GET", "/api/v1/queries/heavy", "").body, "vector(7)", "rule queries appear among the top queries")
+	require.Contains(t, request(querier, "GET", "/api/v1/queries/heavy", "").body, "vector(7)",
+		"rule queries appear among the top queries")
 }
 
 // TestSingleNodeLoadsRuleFilesAndBuiltInAlerts also checks that a cluster rejects rule files.
 func TestSingleNodeLoadsRuleFilesAndBuiltInAlerts(t *testing.T) {
 	file := writeFile(t, "groups: ["+ruleGroup+"]")
 	n := startNode(t, testConfig(t.TempDir(), "-ruler.rule-files="+file, "-own-metrics.enabled"))
-	require.Eventually(t, func() bool { return n.query("", "seven", time.Now()) == "7" }, 30*time.Second, 10*time.Millisecond)
+	require.Eventually(t, func() bool { return n.query("", "seven", time.Now()) == "7" }, 30*time.Second,
+		10*time.Millisecond)
 	require.Contains(t, n.do("GET", "/prometheus/api/v1/rules", nil).body, file)
 	own := n.do("GET", "/prometheus/api/v1/rules", nil, tenant.HeaderName, "duramen")
 	require.Contains(t, own.body, "DuramenRuleEvaluationLagging")
 
-	_, err := Parse([]string{"-ruler.rule-files=" + file, "-memberlist.join=a:7946", "-bucket.filesystem.directory=b"}, nil)
+	_, err := Parse([]string{"-ruler.rule-files=" + file, "-memberlist.join=a:7946", "-bucket.filesystem.directory=b"},
+		nil)
 	require.ErrorContains(t, err, "ruler.rule_files")
 }
 

@@ -82,5 +82,6 @@ func TestCommandLineMasksSecrets(t *testing.T) {
 	}))
 	require.Equal(t, []string{"-ruler.alertmanager-urls=http://<secret>@am:9093,http://other"},
 		settings.MaskArgs(newLayers().Settings, []string{"-ruler.alertmanager-urls=http://u:p@am:9093,http://other"}))
-	require.Equal(t, []string{"-bucket.s3.session-token"}, settings.MaskArgs(newLayers().Settings, []string{"-bucket.s3.session-token"}))
+	require.Equal(t, []string{"-bucket.s3.session-token"},
+		settings.MaskArgs(newLayers().Settings, []string{"-bucket.s3.session-token"}))
 }

@@ -39,18 +39,30 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.HTTPListenAddress, "server.http-listen-address", ":9009",
 		"Listen address of the HTTP server, which serves remote write, queries, metrics, health checks and the web UI.")
 	f.StringVar(&c.GRPCListenAddress, "server.grpc-listen-address", ":9095",
-		"Listen address of the gRPC server. Only cluster members and store-gateways listen on it. gRPC has no password authentication, so keep the address on a private network or require client certificates (server.grpc_tls.client_ca_file).")
+		"Listen address of the gRPC server. Only cluster members and store-gateways listen on it. gRPC has no "+
+			"password authentication, so keep the address on a private network or require client certificates "+
+			"(server.grpc_tls.client_ca_file).")
 	duration.Var(f, &c.ShutdownDelay, "server.shutdown-delay", 0,
-		"Time to keep serving requests after SIGTERM. During this time /ready returns 503 and each response closes its connection. To restart without failed requests, set it above the time that your load balancer needs to notice, such as 10s.")
+		"Time to keep serving requests after SIGTERM. During this time /ready returns 503 and each response closes "+
+			"its connection. To restart without failed requests, set it above the time that your load balancer needs "+
+			"to notice, such as 10s.")
 	duration.Var(f, &c.ShutdownTimeout, "server.shutdown-timeout", 30*time.Second,
 		"Maximum time to wait for running requests during shutdown. Their connections are closed afterwards.")
 	f.StringVar(&c.WebConfigFile, "server.web-config-file", "",
-		"Path of a web configuration file in the format of Prometheus' --web.config.file. It configures TLS, basic authentication, response headers and a rate limit. It applies to every path, including /ready and /metrics.")
+		"Path of a web configuration file in the format of Prometheus' --web.config.file. It configures TLS, basic "+
+			"authentication, response headers and a rate limit. It applies to every path, including /ready "+
+			"and /metrics.")
 	f.StringVar(&c.CORSOrigin, "server.cors-origin", "",
-		"Regular expression for the origins that may call the Prometheus API from a browser (CORS), like Prometheus' --web.cors.origin. It must match the whole origin, such as https://(grafana|perses)\\.example\\.com. Use .* to allow all origins. Empty allows none. If server.http_listen_address is a loopback address, matching host names are also exempt from the DNS rebinding protection.")
+		"Regular expression for the origins that may call the Prometheus API from a browser (CORS), like Prometheus' "+
+			"--web.cors.origin. It must match the whole origin, such as https://(grafana|perses)\\.example\\.com. "+
+			"Use .* to allow all origins. Empty allows none. If server.http_listen_address is a loopback address, "+
+			"matching host names are also exempt from the DNS rebinding protection.")
 	c.EnableAdminAPI = settings.Auto
 	f.Var(&c.EnableAdminAPI, "server.enable-admin-api",
-		`Enable the admin API: deleting series and tenants, removing an ingester from the ring with data loss, and viewing all tenants. If disabled, these requests get status 403. "auto" enables it only if server.http_listen_address and the host of the request URL are both loopback. Set it to false behind a proxy on the same host, or every client of the proxy may be able to delete data.`)
+		`Enable the admin API: deleting series and tenants, removing an ingester from the ring with data loss, and `+
+			`viewing all tenants. If disabled, these requests get status 403. "auto" enables it only if `+
+			`server.http_listen_address and the host of the request URL are both loopback. Set it to false behind a `+
+			`proxy on the same host, or every client of the proxy may be able to delete data.`)
 	c.GRPCTLS.RegisterFlags("server.grpc-tls", f)
 }
 
@@ -66,16 +78,19 @@ func (c *serverConfig) Validate() error {
 		}
 	}
 	if c.HTTPListenAddress == c.GRPCListenAddress && !strings.HasSuffix(c.HTTPListenAddress, ":0") {
-		errs = append(errs, fmt.Errorf("grpc_listen_address is %q, the same as http_listen_address; use another port, such as :9095", c.GRPCListenAddress))
+		errs = append(errs, fmt.Errorf("grpc_listen_address is %q, the same as http_listen_address; use another "+
+			"port, such as :9095", c.GRPCListenAddress))
 	}
 	if _, err := c.corsOrigin(); err != nil {
-		errs = append(errs, fmt.Errorf("cors_origin is %q: %w; must be a regular expression such as https://grafana\\.example\\.com", c.CORSOrigin, err))
+		errs = append(errs, fmt.Errorf("cors_origin is %q: %w; must be a regular expression such as "+
+			"https://grafana\\.example\\.com", c.CORSOrigin, err))
 	}
 	if c.ShutdownDelay < 0 {
 		errs = append(errs, fmt.Errorf("shutdown_delay is %v; must not be negative", duration.Text(c.ShutdownDelay)))
 	}
 	if c.ShutdownTimeout <= 0 {
-		errs = append(errs, fmt.Errorf("shutdown_timeout is %v; must be positive, such as 30s", duration.Text(c.ShutdownTimeout)))
+		errs = append(errs, fmt.Errorf("shutdown_timeout is %v; must be positive, such as 30s",
+			duration.Text(c.ShutdownTimeout)))
 	}
 	return errors.Join(append(errs, settings.InSection("grpc_tls", c.GRPCTLS.Validate()))...)
 }
@@ -99,7 +114,10 @@ type querierConfig struct {
 func (c *querierConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Config.RegisterFlags(f)
 	f.Var(settings.NewList(&c.StoreGatewayAddresses), "querier.store-gateway-addresses",
-		"Static list of store-gateways (host:port) that read blocks for this querier. Separate addresses with commas or repeat the flag. Each name counts as one store-gateway, even if it resolves to several IP addresses. If empty, the querier reads blocks itself, except that a cluster member without the store-gateway role uses the store-gateways of the ring.")
+		"Static list of store-gateways (host:port) that read blocks for this querier. Separate addresses with commas "+
+			"or repeat the flag. Each name counts as one store-gateway, even if it resolves to several IP addresses. "+
+			"If empty, the querier reads blocks itself, except that a cluster member without the store-gateway role "+
+			"uses the store-gateways of the ring.")
 }
 
 func (c *querierConfig) Validate() error {
@@ -113,8 +131,8 @@ func (c *querierConfig) Validate() error {
 			err = errors.New("duplicate address")
 		}
 		if err != nil {
-			errs = append(errs, fmt.Errorf("store_gateway_addresses has %q: %w; must be host:port, such as gateway-1:9095",
-				address, err))
+			errs = append(errs, fmt.Errorf(
+				"store_gateway_addresses has %q: %w; must be host:port, such as gateway-1:9095", address, err))
 		}
 	}
 	return errors.Join(errs...)
@@ -133,7 +151,10 @@ func (c *rulerConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Evaluation.RegisterFlags(f)
 	c.Notify.RegisterFlags(f)
 	f.Var(settings.NewList(&c.RuleFiles), "ruler.rule-files",
-		"Prometheus rule files for the tenant tenancy.default_tenant, as paths or glob patterns such as rules/*.yml. Separate them with commas or repeat the flag. Files are reloaded when they change, and an invalid file keeps its previous rules. Supported only on a single node. In a cluster, use POST /prometheus/config/v1/rules.")
+		"Prometheus rule files for the tenant tenancy.default_tenant, as paths or glob patterns such as rules/*.yml. "+
+			"Separate them with commas or repeat the flag. Files are reloaded when they change, and an invalid file "+
+			"keeps its previous rules. Supported only on a single node. In a cluster, use POST "+
+			"/prometheus/config/v1/rules.")
 }
 
 func (c *rulerConfig) Validate() error {
@@ -150,9 +171,11 @@ type tenancyConfig struct {
 func (c *tenancyConfig) RegisterFlags(f *flag.FlagSet) {
 	c.HeaderRequired = settings.Auto
 	f.Var(&c.HeaderRequired, "tenancy.header-required",
-		`Reject requests without the X-Scope-OrgID header with status 401. If false, they belong to tenancy.default_tenant. "auto" means true in a cluster and false on a single node.`)
+		`Reject requests without the X-Scope-OrgID header with status 401. If false, they belong to `+
+			`tenancy.default_tenant. "auto" means true in a cluster and false on a single node.`)
 	f.StringVar(&c.DefaultTenant, "tenancy.default-tenant", tenant.Anonymous,
-		`Tenant ID of requests without the X-Scope-OrgID header. Set it to "fake" to use the bucket of a Cortex installation that ran without authentication.`)
+		`Tenant ID of requests without the X-Scope-OrgID header. Set it to "fake" to use the bucket of a Cortex `+
+			`installation that ran without authentication.`)
 }
 
 func (c *tenancyConfig) Validate() error {

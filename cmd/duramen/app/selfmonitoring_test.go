@@ -35,7 +35,8 @@ func TestSelfMonitoring(t *testing.T) {
 			get(n, "query?query=up", &found)
 			return len(found.Data.Result) == 1
 		}, 10*time.Second, time.Millisecond)
-		require.Equal(t, map[string]string{"__name__": "up", "job": "duramen", "instance": address}, found.Data.Result[0].Metric)
+		require.Equal(t, map[string]string{"__name__": "up", "job": "duramen", "instance": address},
+			found.Data.Result[0].Metric)
 
 		var metadata struct {
 			Data map[string][]struct{ Type, Help string }

@@ -22,7 +22,8 @@ func TestBucketWithoutConditionalWrites(t *testing.T) {
 	name := server.NewBucket(t)
 	proxy := faultproxy.Start(t, server.Address(), nil)
 	args := []string{
-		"-bucket.backend=s3", "-bucket.s3.endpoint=" + proxy.Address(), "-bucket.s3.insecure", "-bucket.s3.bucket-name=" + name,
+		"-bucket.backend=s3", "-bucket.s3.endpoint=" + proxy.Address(), "-bucket.s3.insecure",
+		"-bucket.s3.bucket-name=" + name,
 		"-bucket.s3.region=" + s3test.Region, "-bucket.s3.access-key-id=" + s3test.AccessKey,
 		"-bucket.s3.secret-access-key=" + s3test.SecretKey,
 	}

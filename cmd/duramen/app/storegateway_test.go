@@ -33,19 +33,22 @@ func TestQuerierReadsBlocksThroughStoreGateway(t *testing.T) {
 	metrics := gateway.do("GET", "/metrics", nil).body
 	require.Contains(t, metrics, `duramen_storegateway_sent_series_total 1`)
 	require.Contains(t, metrics, `duramen_grpc_requests_total{code="`)
-	require.NotContains(t, n.do("GET", "/metrics", nil).body, "duramen_chunkstore_pool", "the querier must not read blocks itself")
+	require.NotContains(t, n.do("GET", "/metrics", nil).body, "duramen_chunkstore_pool",
+		"the querier must not read blocks itself")
 	require.Contains(t, n.do("GET", "/store-gateway/status", nil).body, `"connection": "ready"`)
 	require.Equal(t, "{}\n", gateway.do("GET", "/store-gateway/status", nil).body)
 
 	address := gateway.grpc.Address()
 	gateway.stop()
-	res := n.do("GET", "/prometheus/api/v1/query?query=up&time="+old.Add(time.Second).UTC().Format(time.RFC3339), nil, "X-Scope-OrgID", "team-a")
+	res := n.do("GET", "/prometheus/api/v1/query?query=up&time="+old.Add(time.Second).UTC().Format(time.RFC3339), nil,
+		"X-Scope-OrgID", "team-a")
 	require.Equal(t, http.StatusServiceUnavailable, res.status, res.body)
 	require.Contains(t, res.body, "store-gateway "+address)
 	require.Equal(t, http.StatusOK, n.do("GET", "/ready", nil).status, "readiness depends only on local state")
 	startGateway(t, bucket, "-server.grpc-listen-address="+address)
 	require.Eventually(t, func() bool {
-		res := n.do("GET", "/prometheus/api/v1/query?query=up&time="+old.Add(time.Second).UTC().Format(time.RFC3339), nil, "X-Scope-OrgID", "team-a")
+		res := n.do("GET", "/prometheus/api/v1/query?query=up&time="+old.Add(time.Second).UTC().Format(time.RFC3339),
+			nil, "X-Scope-OrgID", "team-a")
 		return res.status == http.StatusOK
 	}, 10*time.Second, 10*time.Millisecond)
 }
@@ -88,25 +91,33 @@ func TestComponentOrderOfEachTarget(t *testing.T) {
 		}
 		return strings.Join(list, ", ")
 	}
-	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, reconciler, limits, ingester, compactor, store, "+
-		"querier, distributor, rules, notifier, recent metrics, ruler, own metrics", names("-own-metrics.enabled"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, limits, store, store gateway, grpc server",
-		names("-target=store-gateway"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, reconciler, limits, ingester, "+
-		"compactor, store-gateways, querier, distributor, rules, notifier, ruler", names("-querier.store-gateway-addresses=a:1,b:1"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, reconciler, limits, ingester, "+
-		"compactor, store, fan-out, querier, replicator, distributor, rules, notifier, ruler, store gateway, grpc server, membership, "+
-		"ingester membership",
-		names("-memberlist.join=a:1", "-own-metrics.enabled"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, ring, peers, limits, replicator, distributor, grpc server, "+
-		"membership",
-		names("-target=distributor"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, limits, store-gateways, fan-out, "+
-		"querier, rules, notifier, grpc server, membership", names("-target=querier"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, reconciler, limits, compactor, "+
-		"grpc server, membership", names("-target=compactor"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, limits, store-gateways, fan-out, "+
-		"querier, replicator, distributor, rules, notifier, ruler, grpc server, membership", names("-target=ruler"))
-	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, reconciler, limits, compactor, "+
-		"store, fan-out, querier, replicator, distributor, rules, notifier, ruler, store gateway, grpc server, membership", names("-target=backend"))
+	require.Equal(t,
+		"data directory, clock, http server, health, tracing, bucket, manifests, reconciler, limits, ingester, "+
+			"compactor, store, querier, distributor, rules, notifier, recent metrics, ruler, own metrics",
+		names("-own-metrics.enabled"))
+	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, limits, store, store "+
+		"gateway, grpc server", names("-target=store-gateway"))
+	require.Equal(t,
+		"data directory, clock, http server, health, tracing, bucket, manifests, reconciler, limits, ingester, "+
+			"compactor, store-gateways, querier, distributor, rules, notifier, ruler",
+		names("-querier.store-gateway-addresses=a:1,b:1"))
+	require.Equal(t,
+		"data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, reconciler, limits, "+
+			"ingester, compactor, store, fan-out, querier, replicator, distributor, rules, notifier, ruler, store "+
+			"gateway, grpc server, membership, ingester membership", names("-memberlist.join=a:1",
+			"-own-metrics.enabled"))
+	require.Equal(t, "data directory, clock, http server, health, tracing, ring, peers, limits, replicator, "+
+		"distributor, grpc server, membership", names("-target=distributor"))
+	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, limits, "+
+		"store-gateways, fan-out, querier, rules, notifier, grpc server, membership", names("-target=querier"))
+	require.Equal(t, "data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, "+
+		"reconciler, limits, compactor, grpc server, membership", names("-target=compactor"))
+	require.Equal(t,
+		"data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, limits, "+
+			"store-gateways, fan-out, querier, replicator, distributor, rules, notifier, ruler, grpc "+
+			"server, membership", names("-target=ruler"))
+	require.Equal(t,
+		"data directory, clock, http server, health, tracing, bucket, manifests, ring, peers, reconciler, limits, "+
+			"compactor, store, fan-out, querier, replicator, distributor, rules, notifier, ruler, store gateway, "+
+			"grpc server, membership", names("-target=backend"))
 }

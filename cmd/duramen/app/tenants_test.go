@@ -39,7 +39,8 @@ func TestTenantsSortedByGrowth(t *testing.T) {
 	n = startNode(t, testConfig(dir, "-limits.max-label-value-length=20", "-limits.max-global-series-per-user=100"))
 	push("large", 40, 45)
 	push("doubles", 10, 20)
-	require.Equal(t, http.StatusBadRequest, n.push("/api/v1/push", "doubles", "a_name_that_is_far_too_long", 1, now).status)
+	require.Equal(t, http.StatusBadRequest,
+		n.push("/api/v1/push", "doubles", "a_name_that_is_far_too_long", 1, now).status)
 
 	list := n.tenants("sort=growth&limit=1")
 	require.Len(t, list.Tenants, 1)
@@ -84,7 +85,9 @@ func TestListingOtherTenantsRequiresAdminAPI(t *testing.T) {
 	existing, unknown := get("tenant=b"), get("tenant=c")
 	require.Equal(t, http.StatusForbidden, existing.Code)
 	require.Equal(t, existing.Body.String(), unknown.Body.String())
-	for path, status := range map[string]int{"/ingester/tenants": 403, "/ingester/tenants?tenant=a": 403, "/compactor": 403, "/compactor?tenant=a": 200} {
+	for path, status := range map[string]int{
+		"/ingester/tenants": 403, "/ingester/tenants?tenant=a": 403, "/compactor": 403, "/compactor?tenant=a": 200,
+	} {
 		res := n.do(http.MethodGet, path, nil)
 		require.Equal(t, status, res.status, "%s: %s", path, res.body)
 	}

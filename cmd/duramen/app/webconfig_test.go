@@ -24,8 +24,9 @@ const hashOfSecret = "$2a$04$yRCt2SGk.bXJ3lBwV/kAD.vhvaDOFP0qphLVEw.DfJ9wHELZwpw
 func TestWebConfigFileProtectsEveryPath(t *testing.T) {
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "server")
-	file := writeFile(t, "tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {prom: "+hashOfSecret+"}\n"+
-		"http_server_config: {headers: {X-Frame-Options: deny}}\n")
+	file := writeFile(t,
+		"tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {prom: "+hashOfSecret+"}\n"+
+			"http_server_config: {headers: {X-Frame-Options: deny}}\n")
 	a := runProtected(t, testConfig(t.TempDir(), "-server.web-config-file="+file))
 
 	get := func(path, user, password string) (int, http.Header) {
@@ -46,7 +47,9 @@ func TestWebConfigFileProtectsEveryPath(t *testing.T) {
 		status, header := get("/ready", "prom", "secret")
 		return status == http.StatusOK && header.Get("X-Frame-Options") == "deny"
 	}, 30*time.Second, 10*time.Millisecond)
-	for _, path := range []string{"/", "/ready", "/healthz", "/metrics", "/prometheus/api/v1/query?query=1", "/nowhere"} {
+	for _, path := range []string{
+		"/", "/ready", "/healthz", "/metrics", "/prometheus/api/v1/query?query=1", "/nowhere",
+	} {
 		for _, user := range []string{"", "prom", "nobody"} {
 			status, _ := get(path, user, "wrong")
 			require.Equal(t, http.StatusUnauthorized, status, "%s as %q", path, user)
@@ -55,8 +58,9 @@ func TestWebConfigFileProtectsEveryPath(t *testing.T) {
 	status, _ := get("/prometheus/api/v1/query?query=1", "prom", "secret")
 	require.Equal(t, http.StatusOK, status)
 
-	require.NoError(t, os.WriteFile(file, []byte("tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {other: "+
-		hashOfSecret+"}\n"), 0o600))
+	require.NoError(t, os.WriteFile(file,
+		[]byte("tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {other: "+
+			hashOfSecret+"}\n"), 0o600))
 	status, _ = get("/ready", "prom", "secret")
 	require.Equal(t, http.StatusUnauthorized, status, "the file is reloaded")
 	status, _ = get("/ready", "other", "secret")
@@ -90,10 +94,12 @@ func TestInvalidWebConfigFile(t *testing.T) {
 	cert, key := authority.Issue(t, "one")
 	_, otherKey := authority.Issue(t, "two")
 	for name, tc := range map[string]struct{ file, want string }{
-		"an unknown field":        {"basic_auth: {}", "basic_auth"},
-		"a plain password":        {"basic_auth_users: {prom: secret}", "hash"},
-		"no certificate":          {"tls_server_config: {cert_file: /nowhere, key_file: " + key + "}", "/nowhere"},
-		"mismatched key":          {"tls_server_config: {cert_file: " + cert + ", key_file: " + otherKey + "}", "does not match"},
+		"an unknown field": {"basic_auth: {}", "basic_auth"},
+		"a plain password": {"basic_auth_users: {prom: secret}", "hash"},
+		"no certificate":   {"tls_server_config: {cert_file: /nowhere, key_file: " + key + "}", "/nowhere"},
+		"mismatched key": {
+			"tls_server_config: {cert_file: " + cert + ", key_file: " + otherKey + "}", "does not match",
+		},
 		"certificate without key": {"tls_server_config: {cert_file: " + cert + "}", "key_file"},
 	} {
 		file := writeFile(t, tc.file)

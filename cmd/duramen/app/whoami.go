@@ -20,8 +20,9 @@ const traceIDPlaceholder = "TRACE_ID"
 
 func (c *webConfig) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.TraceURL, "web.trace-url", "",
-		"URL template for links from exemplars to traces in the web UI. "+traceIDPlaceholder+" is replaced with the trace ID, as in "+
-			"https://jaeger.example.com/trace/"+traceIDPlaceholder+". If empty, exemplars have no links.")
+		"URL template for links from exemplars to traces in the web UI. "+traceIDPlaceholder+
+			" is replaced with the trace ID, as in https://jaeger.example.com/trace/"+traceIDPlaceholder+
+			". If empty, exemplars have no links.")
 }
 
 func (c *webConfig) Validate() error {
@@ -29,8 +30,10 @@ func (c *webConfig) Validate() error {
 		return nil
 	}
 	u, err := url.Parse(strings.ReplaceAll(c.TraceURL, traceIDPlaceholder, "0"))
-	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" || !strings.Contains(c.TraceURL, traceIDPlaceholder) {
-		return fmt.Errorf("trace_url is %q; must be an http or https URL that contains %s", c.TraceURL, traceIDPlaceholder)
+	if err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" ||
+		!strings.Contains(c.TraceURL, traceIDPlaceholder) {
+		return fmt.Errorf("trace_url is %q; must be an http or https URL that contains %s",
+			c.TraceURL, traceIDPlaceholder)
 	}
 	return nil
 }

@@ -69,7 +69,10 @@ func wiring(cfg Config) []component {
 		{"health", true, buildHealth, nil},
 		{"tracing", true, buildTracing, nil},
 		{"bucket", cfg.usesBucket(), buildBucket, (*App).checkBucket},
-		{"manifests", cfg.usesBucket(), buildManifests, func(a *App, _ context.Context) error { return a.manifests.Check() }},
+		{
+			"manifests", cfg.usesBucket(), buildManifests,
+			func(a *App, _ context.Context) error { return a.manifests.Check() },
+		},
 		{"ring", clustered, buildRing, (*App).checkRing},
 		{"peers", clustered, buildPeers, func(a *App, _ context.Context) error { return a.peerSync.CheckPeers() }},
 		{"reconciler", compacts, buildReconciler, nil},
@@ -164,7 +167,8 @@ func buildStore(a *App) (_ *service.Service, err error) {
 		cfg.DiskCache.MaxBytes = 0 // Caching a bucket that is on a local disk has no benefit.
 	}
 	cfg.DiskCache.MinFreeBytes = diskCacheMinFree(&a.cfg, a.dataDir.Path())
-	a.store, err = bucketstore.Open(cfg, dir, a.guardedBucket, a.manifests, a.limits, time.Now, a.logger("chunkstore"), a.reg)
+	a.store, err = bucketstore.Open(cfg, dir, a.guardedBucket, a.manifests, a.limits, time.Now,
+		a.logger("chunkstore"), a.reg)
 	if err != nil {
 		return nil, err
 	}
@@ -245,7 +249,8 @@ func buildDistributor(a *App) (_ *service.Service, err error) {
 func registerBuildInfo(reg prometheus.Registerer, b buildinfo.Info) {
 	promauto.With(reg).NewGauge(prometheus.GaugeOpts{
 		Name: "duramen_build_info",
-		Help: "A metric with the constant value 1. Its labels give the version, revision, Go version and Prometheus version of the build.",
+		Help: "A metric with the constant value 1. Its labels give the version, revision, Go version and Prometheus " +
+			"version of the build.",
 		ConstLabels: prometheus.Labels{
 			"version": b.Version, "revision": b.Revision, "goversion": runtime.Version(), "prometheus": b.Prometheus,
 		},

@@ -40,9 +40,12 @@ type uploadFlags struct {
 func (s *uploadFlags) registerFlags(f *flag.FlagSet) {
 	s.bucket.RegisterBucket(f)
 	s.labels = map[string]string{}
-	f.StringVar(&s.server.Tenant, "tenant", "anonymous", "Tenant to upload the blocks for. For a single node, use its tenancy.default-tenant.")
+	f.StringVar(&s.server.Tenant, "tenant", "anonymous",
+		"Tenant to upload the blocks for. For a single node, use its tenancy.default-tenant.")
 	f.Func("external-label", "External label to add to every series, as `name=value`. May be repeated.", s.addLabel)
-	s.server.RegisterURL(f, "", "Base URL of a Duramen server that uses this bucket. If set, the command waits until the\nserver returns a sample from each block.")
+	s.server.RegisterURL(f, "",
+		"Base URL of a Duramen server that uses this bucket. If set, the command waits until the\nserver returns a "+
+			"sample from each block.")
 	duration.Var(f, &s.wait, "wait", time.Minute, "Maximum time to wait for the blocks to become queryable at -url.")
 	f.BoolVar(&s.dryRun, "dry-run", false, "Check the blocks and print the result without uploading them.")
 	f.IntVar(&s.show, "show", 20, "Maximum number of faults to print per block. All faults are counted.")
@@ -162,7 +165,8 @@ func findBlocks(dirs []string) (f localBlocks, _ error) {
 			return f, err
 		}
 		if _, err := os.Stat(filepath.Join(dir, "wal")); err == nil {
-			note("%s is a Prometheus data directory: its most recent samples are only in the WAL and are not uploaded", dir)
+			note("%s is a Prometheus data directory: its most recent samples are only in the WAL and are not uploaded",
+				dir)
 		}
 		for _, folder := range folders {
 			l := localBlock{dir: folder}
@@ -238,6 +242,10 @@ func dirSize(folder string) (bytes int64, _ error) {
 
 // Errors for blocks that cannot be uploaded. Each message explains how to recover the samples.
 var (
-	errFaults     = errors.New("to recover the readable float samples, run promtool tsdb dump-openmetrics DATA >all.txt (DATA is the directory of the blocks and must contain a wal directory), then promtool tsdb create-blocks-from openmetrics all.txt NEW")
-	errTombstones = errors.New("block has tombstones, so deleted samples would reappear; remove the samples in Prometheus (POST /api/v1/admin/tsdb/clean_tombstones, requires --web.enable-admin-api) and upload the rewritten block")
+	errFaults = errors.New("to recover the readable float samples, run promtool tsdb dump-openmetrics DATA " +
+		">all.txt (DATA is the directory of the blocks and must contain a wal directory), then promtool tsdb " +
+		"create-blocks-from openmetrics all.txt NEW")
+	errTombstones = errors.New("block has tombstones, so deleted samples would reappear; remove the samples in " +
+		"Prometheus (POST /api/v1/admin/tsdb/clean_tombstones, requires --web.enable-admin-api) and upload the " +
+		"rewritten block")
 )

@@ -101,9 +101,11 @@ func TestUploadDirectoryIsIdempotent(t *testing.T) {
 	require.Contains(t, out, "2 blocks would be uploaded")
 	require.Empty(t, w.manifest().Blocks)
 
-	code, out, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu", "-external-label=n=1", w.local)
+	code, out, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu",
+		"-external-label=n=1", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
-	require.Less(t, strings.Index(out, first.String()), strings.Index(out, second.String()), "blocks are uploaded in time order")
+	require.Less(t, strings.Index(out, first.String()), strings.Index(out, second.String()),
+		"blocks are uploaded in time order")
 	require.Contains(t, out, first.String()+": 2025-03-01 00:00:00 to 2025-03-01 00:09:00, 3 series, 30 samples, ")
 	require.Contains(t, out, "manifest version 2 lists all 2")
 	require.Contains(t, errs, "its most recent samples are only in the WAL")
@@ -116,8 +118,8 @@ func TestUploadDirectoryIsIdempotent(t *testing.T) {
 	require.Equal(t, map[string]string{"cluster": "eu", "n": "1"}, meta.Thanos.Labels)
 
 	_, third := w.add(longAgo.Add(4*time.Hour), time.Minute)
-	code, out, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu", "-external-label=n=1", w.local,
-		filepath.Join(w.local, third.String()))
+	code, out, errs = invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=cluster=eu", "-external-label=n=1",
+		w.local, filepath.Join(w.local, third.String()))
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, 2, strings.Count(out, ": already uploaded\n"))
 	require.Contains(t, out, "1 blocks uploaded")
@@ -231,7 +233,10 @@ func TestUploadRejectsRemovedBlock(t *testing.T) {
 	w := newFixture(t)
 	_, id := w.add(longAgo, time.Minute)
 	data, err := manifest.Encode(&manifest.Manifest{
-		Tenant: "team-a", Version: 1, SwapID: "x", Removed: []manifest.RemovedBlock{{ULID: id, RemovedAt: longAgo.UnixMilli()}},
+		Tenant:  "team-a",
+		Version: 1,
+		SwapID:  "x",
+		Removed: []manifest.RemovedBlock{{ULID: id, RemovedAt: longAgo.UnixMilli()}},
 	})
 	require.NoError(t, err)
 	require.NoError(t, w.bkt.PutIfAbsent(t.Context(), manifest.Key("team-a", 1), data))
@@ -249,8 +254,12 @@ func TestUploadSkipsBlockCompactedInBucket(t *testing.T) {
 	data, err := manifest.Encode(&manifest.Manifest{
 		Tenant: "team-a", Version: 1, SwapID: "x",
 		Blocks: []manifest.Block{{
-			ULID: ulid.MustNew(ulid.Now(), nil), MinTime: longAgo.UnixMilli(), MaxTime: longAgo.Add(time.Hour).UnixMilli(),
-			Level: 2, Sources: []ulid.ULID{id}, AddedVersion: 1,
+			ULID:         ulid.MustNew(ulid.Now(), nil),
+			MinTime:      longAgo.UnixMilli(),
+			MaxTime:      longAgo.Add(time.Hour).UnixMilli(),
+			Level:        2,
+			Sources:      []ulid.ULID{id},
+			AddedVersion: 1,
 		}},
 		Removed: []manifest.RemovedBlock{{ULID: id, RemovedAt: longAgo.UnixMilli()}},
 	})
@@ -321,7 +330,8 @@ func TestUploadWaitsUntilQueryable(t *testing.T) {
 	s := newServer(t, func(n int) (int, string) {
 		return []int{503, 200, 200}[n-1], []string{"later", empty, full}[n-1]
 	})
-	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=i=external", "-external-label=x y=z", "-url="+s.URL+"/", w.local)
+	code, out, errs := invoke(t, w.bucketFlag, "-tenant=team-a", "-external-label=i=external",
+		"-external-label=x y=z", "-url="+s.URL+"/", w.local)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "queryable now: "+s.URL+" returned a sample from each of 1 blocks")
 	require.Equal(t, 3, s.requests)
@@ -364,7 +374,8 @@ func TestUploadResumesAfterInterruption(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	var out, errs strings.Builder
-	code := cli.Main(ctx, Command(), []string{w.bucketFlag, "-tenant=team-a", w.local}, cli.Env{Stdout: &out, Stderr: &errs})
+	code := cli.Main(ctx, Command(), []string{w.bucketFlag, "-tenant=team-a", w.local},
+		cli.Env{Stdout: &out, Stderr: &errs})
 	require.Equal(t, cli.ExitFailed, code, errs.String())
 	code, _, stderr := invoke(t, w.bucketFlag, "-tenant=team-a", w.local)
 	require.Equal(t, cli.ExitOK, code, stderr)

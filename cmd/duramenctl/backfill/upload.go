@@ -68,8 +68,9 @@ func (u *uploader) uploadAll(ctx context.Context, blocks []localBlock) error {
 		u.progress.Clear()
 		switch {
 		case err == nil:
-			_, err = fmt.Fprintf(u.Env.Stdout, "%s: %s to %s, %d series, %d samples, %s: %s\n", l.ULID, target.FormatTime(l.MinTime),
-				target.FormatTime(l.MaxTime), l.Stats.NumSeries, l.Stats.NumSamples, unitfmt.Bytes(l.bytes), outcome)
+			_, err = fmt.Fprintf(u.Env.Stdout, "%s: %s to %s, %d series, %d samples, %s: %s\n",
+				l.ULID, target.FormatTime(l.MinTime), target.FormatTime(l.MaxTime), l.Stats.NumSeries,
+				l.Stats.NumSamples, unitfmt.Bytes(l.bytes), outcome)
 			if err != nil {
 				return err
 			}
@@ -91,12 +92,17 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 		// A compacted block is also recorded as removed, although its samples still exist, so check
 		// for compaction first. Shards do not count, because a shard holds only some series of its
 		// sources.
-		if slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool { return b.Shard == "" && slices.Contains(b.Sources, l.ULID) }) {
+		if slices.ContainsFunc(m.Blocks, func(b manifest.Block) bool {
+			return b.Shard == "" && slices.Contains(b.Sources, l.ULID)
+		}) {
 			u.covered++
 			return "already compacted into another block", nil
 		}
 		if i := slices.IndexFunc(m.Removed, func(r manifest.RemovedBlock) bool { return r.ULID == l.ULID }); i >= 0 {
-			return "", fmt.Errorf("block %s was removed from the tenant on %s and cannot be uploaded again under the same ULID; use promtool to create a new block from its samples", l.ULID, target.FormatTime(m.Removed[i].RemovedAt))
+			return "",
+				fmt.Errorf("block %s was removed from the tenant on %s and cannot be uploaded again under the same "+
+					"ULID; use promtool to create a new block from its samples", l.ULID,
+					target.FormatTime(m.Removed[i].RemovedAt))
 		}
 		if err := u.check(ctx, l); err != nil {
 			return "", err
@@ -109,7 +115,8 @@ func (u *uploader) uploadBlock(ctx context.Context, m *manifest.Manifest, l loca
 		return "would be uploaded", nil
 	}
 	if !u.dryRun {
-		b, err := block.UploadWithOptions(ctx, u, u.server.Tenant, l.dir, block.Options{Writer: writer, Labels: u.labels, OnSent: u.progress.Add})
+		b, err := block.UploadWithOptions(ctx, u, u.server.Tenant, l.dir,
+			block.Options{Writer: writer, Labels: u.labels, OnSent: u.progress.Add})
 		if errors.Is(err, block.ErrDiffers) {
 			err = fmt.Errorf("%w: an existing block with the same ULID is never overwritten", err)
 		}
@@ -160,7 +167,8 @@ func (u *uploader) check(ctx context.Context, l localBlock) error {
 			fmt.Fprintf(u.Env.Stdout, "%s/%s\n", l.ULID, f)
 		}
 	}
-	_, err = blockcheck.Check(ctx, blockcheck.InDirectory(l.dir), l.ULID, blockcheck.Options{Read: u.progress.Add}, report)
+	_, err = blockcheck.Check(ctx, blockcheck.InDirectory(l.dir), l.ULID,
+		blockcheck.Options{Read: u.progress.Add}, report)
 	if err == nil && count > 0 {
 		err = fmt.Errorf("block %s has %d faults and was not uploaded: %w", l.ULID, count, errFaults)
 	}
@@ -174,10 +182,11 @@ func (u *uploader) finish(ctx context.Context) error {
 	if u.dryRun {
 		verb = "would be uploaded"
 	}
-	text := fmt.Sprintf("tenant %s: %d blocks %s, %s; %d already uploaded, %d contained in other blocks, %d failed\n", u.server.Tenant, u.sent, verb,
-		unitfmt.Bytes(u.bytes), u.existing, u.covered, len(u.problems))
+	text := fmt.Sprintf("tenant %s: %d blocks %s, %s; %d already uploaded, %d contained in other blocks, %d failed\n",
+		u.server.Tenant, u.sent, verb, unitfmt.Bytes(u.bytes), u.existing, u.covered, len(u.problems))
 	if len(u.listed) > 0 && u.server.URL == "" {
-		text += fmt.Sprintf("manifest version %d lists all %d blocks; servers that use this bucket load it within seconds\n", u.version, len(u.listed))
+		text += fmt.Sprintf("manifest version %d lists all %d blocks; servers that use this bucket load it "+
+			"within seconds\n", u.version, len(u.listed))
 	}
 	if _, err := fmt.Fprint(u.Env.Stdout, text); err != nil {
 		return err
@@ -239,7 +248,8 @@ func (u *uploader) awaitQueryable(ctx context.Context) error {
 	if recent > 0 {
 		suffix = fmt.Sprintf("; %d blocks become queryable once their samples are 11 hours old", recent)
 	}
-	_, err := fmt.Fprintf(u.Env.Stdout, "queryable now: %s returned a sample from each of %d blocks%s\n", u.server.URL, len(u.listed)-recent, suffix)
+	_, err := fmt.Fprintf(u.Env.Stdout, "queryable now: %s returned a sample from each of %d blocks%s\n",
+		u.server.URL, len(u.listed)-recent, suffix)
 	return err
 }
 
@@ -292,19 +302,23 @@ func (u *uploader) querySample(ctx context.Context, series labels.Labels, at int
 		}
 	}
 	var matchers []string
-	selected.Labels().Range(func(l labels.Label) { matchers = append(matchers, strconv.Quote(l.Name)+"="+strconv.Quote(l.Value)) })
+	selected.Labels().Range(func(l labels.Label) {
+		matchers = append(matchers, strconv.Quote(l.Name)+"="+strconv.Quote(l.Value))
+	})
 
 	var body struct {
 		Data struct{ Result []json.RawMessage }
 	}
 	err := u.server.RequestJSON(ctx, "/prometheus/api/v1/query", url.Values{
-		"query": {"{" + strings.Join(matchers, ",") + "}[1ms]"}, "time": {strconv.FormatFloat(float64(at)/1000, 'f', 3, 64)},
+		"query": {"{" + strings.Join(matchers, ",") + "}[1ms]"},
+		"time":  {strconv.FormatFloat(float64(at)/1000, 'f', 3, 64)},
 	}, &body)
 	if err != nil {
 		return err
 	}
 	if len(body.Data.Result) == 0 {
-		return fmt.Errorf("%w: %s returned no sample for %s at %s", errNotQueryable, u.server.URL, series, target.FormatTime(at))
+		return fmt.Errorf("%w: %s returned no sample for %s at %s",
+			errNotQueryable, u.server.URL, series, target.FormatTime(at))
 	}
 	return nil
 }

@@ -151,7 +151,8 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 		found := Compare(inv)
 		for i := range found {
 			if found[i].State == Incomplete {
-				problems = append(problems, fmt.Errorf("tenant %s: block %s is in the manifest but has missing objects", id, found[i].ULID))
+				problems = append(problems,
+					fmt.Errorf("tenant %s: block %s is in the manifest but has missing objects", id, found[i].ULID))
 			}
 		}
 		blocks = slices.Concat(blocks, found)
@@ -166,8 +167,8 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 			if b := &blocks[i]; b.State == Unlisted || b.State == Removed {
 				w.Row(b.Tenant, b.ULID, "–", "–", "–", "–", unitfmt.Bytes(b.ObjectBytes), "–", "–", "–", b.State)
 			} else {
-				w.Row(b.Tenant, b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime), b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), b.Level,
-					len(b.Sources), cmp.Or(b.Writer, "another program"), b.State)
+				w.Row(b.Tenant, b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime), b.Series, b.Samples,
+					unitfmt.Bytes(b.SizeBytes), b.Level, len(b.Sources), cmp.Or(b.Writer, "another program"), b.State)
 			}
 		}
 		for _, key := range slices.Sorted(maps.Keys(otherObjects)) {

@@ -93,7 +93,8 @@ func TestListAndCheckHealthyBucket(t *testing.T) {
 	code, out, errs := invoke(t, "list", "-bucket="+dir)
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Regexp(t, `TENANT +BLOCK +FROM +TO +SERIES +SAMPLES +SIZE +LEVEL +SOURCES +WRITER +STATE`, out)
-	require.Regexp(t, `a +`+ids["a"][1].String()+` +1970-01-01 02:00:00 +1970-01-01 02:02:15 +3 +30 +\S+ KiB +1 +1 +ingester-0 +listed`, out)
+	require.Regexp(t, `a +`+ids["a"][1].String()+
+		` +1970-01-01 02:00:00 +1970-01-01 02:02:15 +3 +30 +\S+ KiB +1 +1 +ingester-0 +listed`, out)
 	require.Equal(t, 5, strings.Count(out, "\n"))
 	_, out, _ = invoke(t, "list", "-bucket="+dir, "b")
 	require.NotContains(t, out, ids["a"][0].String())
@@ -131,7 +132,8 @@ func TestCheckSeriesIndex(t *testing.T) {
 	require.NoError(t, os.WriteFile(name, append(data, 0), 0o600))
 	code, out, _ = invoke(t, "check", "-shallow", "-bucket="+dir)
 	require.Equal(t, cli.ExitCheckFailed, code)
-	require.Contains(t, out, fmt.Sprintf("%s/duramen.idx: file size is %d bytes in the block but %d in the manifest", ids["a"][2], len(data)+1, len(data)))
+	require.Contains(t, out, fmt.Sprintf("%s/duramen.idx: file size is %d bytes in the block but %d in the manifest",
+		ids["a"][2], len(data)+1, len(data)))
 	code, out, _ = invoke(t, "check", "-bucket="+dir)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, ids["a"][1].String()+"/duramen.idx at byte 8: page 0: series index is corrupt")
@@ -143,7 +145,8 @@ func TestCheckReportsFaults(t *testing.T) {
 	flipBit(t, dir, "a", ids["a"][2], block.IndexName, -60)
 	code, out, errs := invoke(t, "check", "-bucket="+dir)
 	require.Equal(t, cli.ExitCheckFailed, code)
-	require.Contains(t, out, "a/"+ids["a"][0].String()+`/chunks/000001 at byte 8, series {__name__="m", i="0"}: chunk checksum mismatch`+"\n")
+	require.Contains(t, out, "a/"+ids["a"][0].String()+
+		`/chunks/000001 at byte 8, series {__name__="m", i="0"}: chunk checksum mismatch`+"\n")
 	require.Contains(t, out, "a/"+ids["a"][0].String()+": 1 faults, 3 series, ")
 	require.Contains(t, out, "a/"+ids["a"][1].String()+": OK")
 	require.Contains(t, out, "a/"+ids["a"][2].String()+"/index at byte ")

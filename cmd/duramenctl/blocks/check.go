@@ -41,8 +41,11 @@ uploaded, are left over, or were written by another program.`,
 duramenctl blocks check -bucket=./data/bucket team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`,
 		Flags: func(f *flag.FlagSet) {
 			o.RegisterFlags(f)
-			f.BoolVar(&o.Shallow, "shallow", false, "Compare only the manifest, meta.json and object sizes. Do not read the index and chunks.")
-			f.BoolVar(&o.Unlisted, "unlisted", false, "Also check blocks that are not in a manifest. A block that is still being uploaded is\nreported as faulty.")
+			f.BoolVar(&o.Shallow, "shallow", false,
+				"Compare only the manifest, meta.json and object sizes. Do not read the index and chunks.")
+			f.BoolVar(&o.Unlisted, "unlisted", false,
+				"Also check blocks that are not in a manifest. A block that is still being uploaded is\n"+
+					"reported as faulty.")
 			f.IntVar(&o.Show, "show", 20, "Maximum number of faults to print per block. All faults are counted.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
@@ -50,7 +53,9 @@ duramenctl blocks check -bucket=./data/bucket team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`
 			if err != nil {
 				return err
 			}
-			return o.WithBucket(env, func(b *target.Bucket) error { return (&checker{Bucket: b, o: &o}).run(ctx, tenantID, ids) })
+			return o.WithBucket(env, func(b *target.Bucket) error {
+				return (&checker{Bucket: b, o: &o}).run(ctx, tenantID, ids)
+			})
 		},
 	}
 }
@@ -210,7 +215,8 @@ func (c *checker) checkBlock(ctx context.Context, j job) error {
 	}
 
 	if isListed && sum.Meta != nil {
-		for _, f := range slices.Concat(blockcheck.CompareEntry(sum.Meta, sum.MetaBytes, *entry), blockcheck.CompareSeriesIndex(sum, *entry)) {
+		for _, f := range slices.Concat(blockcheck.CompareEntry(sum.Meta, sum.MetaBytes, *entry),
+			blockcheck.CompareSeriesIndex(sum, *entry)) {
 			add(f)
 		}
 	}
@@ -317,7 +323,8 @@ func reportUncovered(ctx context.Context, b *target.Bucket, inv *blockcheck.Inve
 	duplicates := len(blockcheck.DuplicateSources(m))
 	var problems []error
 	if overdue > 0 {
-		problems = append(problems, fmt.Errorf("%d blocks in the bucket have samples that are not in any listed block", overdue))
+		problems = append(problems,
+			fmt.Errorf("%d blocks in the bucket have samples that are not in any listed block", overdue))
 	}
 
 	return b.Write(map[string]any{
@@ -330,15 +337,18 @@ func reportUncovered(ctx context.Context, b *target.Bucket, inv *blockcheck.Inve
 			switch {
 			case reason != "":
 			case u.Removed:
-				reason = fmt.Sprintf("removed from the manifest, but %d of its source blocks are not in any listed block", len(u.Sources))
+				reason = fmt.Sprintf("removed from the manifest, but %d of its source blocks are not in any "+
+					"listed block", len(u.Sources))
 			case now.Sub(u.Newest) <= uploadGracePeriod:
-				reason = fmt.Sprintf("written %v ago, not yet added to the manifest", now.Sub(u.Newest).Round(time.Second))
+				reason = fmt.Sprintf("written %v ago, not yet added to the manifest",
+					now.Sub(u.Newest).Round(time.Second))
 			default:
-				reason = fmt.Sprintf("not in the manifest, and %d of its source blocks are not in any listed block", len(u.Sources))
+				reason = fmt.Sprintf("not in the manifest, and %d of its source blocks are not in any listed block",
+					len(u.Sources))
 			}
 			w.Linef("%s/%s: %s", m.Tenant, u.Block, reason)
 		}
-		w.Linef("manifest version %d covers %d source blocks, %d of them more than once; %d unlisted blocks have samples that are not in any listed block",
-			m.Version, len(sources), duplicates, len(uncovered))
+		w.Linef("manifest version %d covers %d source blocks, %d of them more than once; %d unlisted blocks have "+
+			"samples that are not in any listed block", m.Version, len(sources), duplicates, len(uncovered))
 	}, problems...)
 }

@@ -35,7 +35,8 @@ func TestVerifyAccountsForSamples(t *testing.T) {
 	out, err := verifyTenant(t, dir, "a", "table", now)
 	require.NoError(t, err, out)
 	require.Contains(t, out, "4 blocks of 1 tenants")
-	require.Contains(t, out, "version 4 covers 4 source blocks, 0 of them more than once; 0 unlisted blocks have samples")
+	require.Contains(t, out,
+		"version 4 covers 4 source blocks, 0 of them more than once; 0 unlisted blocks have samples")
 
 	bkt, err := bucket.NewFilesystem(dir)
 	require.NoError(t, err)
@@ -54,7 +55,8 @@ func TestVerifyAccountsForSamples(t *testing.T) {
 	swap(manifest.Change{Drop: []ulid.ULID{ids["a"][2]}})
 	out, err = verifyTenant(t, dir, "a", "table", now)
 	require.ErrorContains(t, err, "1 of 2 blocks have faults", "the manifest entry does not match meta.json")
-	require.Contains(t, out, "version 6 covers 3 source blocks, 0 of them more than once; 0 unlisted blocks have samples")
+	require.Contains(t, out,
+		"version 6 covers 3 source blocks, 0 of them more than once; 0 unlisted blocks have samples")
 
 	stray := addBlock(t, bkt, "a", 11).ULID
 	out, err = verifyTenant(t, dir, "a", "table", now)
@@ -64,14 +66,16 @@ func TestVerifyAccountsForSamples(t *testing.T) {
 	out, err = verifyTenant(t, dir, "a", "table", now.Add(2*time.Hour))
 	require.ErrorContains(t, err, "1 blocks in the bucket have samples that are not in any listed block")
 	require.ErrorIs(t, err, cli.ErrCheckFailed)
-	require.Contains(t, out, "a/"+stray.String()+": not in the manifest, and 1 of its source blocks are not in any listed block\n")
+	require.Contains(t, out,
+		"a/"+stray.String()+": not in the manifest, and 1 of its source blocks are not in any listed block\n")
 
 	// Another system marked a block for deletion, so the block was unlisted, but its compacted
 	// replacement never appeared.
 	swap(manifest.Change{Unlist: []ulid.ULID{ids["a"][3]}})
 	out, err = verifyTenant(t, dir, "a", "json", now.Add(2*time.Hour))
 	require.ErrorContains(t, err, "2 blocks in the bucket have samples that are not in any listed block")
-	require.Contains(t, out, `{"block":"`+ids["a"][3].String()+`","removed":true,"sources":["`+ids["a"][3].String()+`"],`)
+	require.Contains(t, out,
+		`{"block":"`+ids["a"][3].String()+`","removed":true,"sources":["`+ids["a"][3].String()+`"],`)
 
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "a", stray.String(), block.MetaName), []byte("{"), 0o600))
 	out, err = verifyTenant(t, dir, "a", "table", now.Add(2*time.Hour))

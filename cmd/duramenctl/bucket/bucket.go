@@ -46,14 +46,24 @@ type copyFlags struct {
 }
 
 func (s *copyFlags) registerFlags(f *flag.FlagSet) {
-	f.StringVar(&s.from, "from", "", "Source `bucket`: a directory or an s3:// URL. Both buckets use the same S3 credentials,\nunless their URLs set credentials_file or profile.")
-	f.StringVar(&s.to, "to", "", "Destination `bucket`. A missing directory is created. An S3 bucket must already exist.")
-	f.StringVar(&s.verify, "verify", verifySent, "Verification mode. Object sizes are always compared. \"sent\" also reads back each copied\nobject. \"all\" also compares the objects that already exist in the destination with the\nsource. \"sizes\" reads nothing back.")
+	f.StringVar(&s.from, "from", "", "Source `bucket`: a directory or an s3:// URL. Both buckets use the same S3 "+
+		"credentials,\nunless their URLs set credentials_file or profile.")
+	f.StringVar(&s.to, "to", "",
+		"Destination `bucket`. A missing directory is created. An S3 bucket must already exist.")
+	f.StringVar(&s.verify, "verify", verifySent,
+		"Verification mode. Object sizes are always compared. \"sent\" also reads back each copied\nobject. \"all\" "+
+			"also compares the objects that already exist in the destination with the\nsource. \"sizes\" reads "+
+			"nothing back.")
 	f.IntVar(&s.parallel, "parallel", 4, "Number of blocks to copy concurrently.")
 	f.BoolVar(&s.dryRun, "dry-run", false, "Print the amount of data to copy without copying it.")
-	f.BoolVar(&s.replaceDiverged, "replace-diverged", false, "Replace the destination's manifest if it has diverged from the source. Blocks that exist\nonly in the destination are no longer queried. Stop all writers to the destination first.")
-	f.BoolVar(&s.newIdentity, "new-identity", false, "Do not copy the bucket identity, the unique ID by which a cluster recognizes its bucket.\nSet this if the copy is for a separate cluster.")
-	f.BoolVar(&s.acceptIncomplete, "accept-incomplete", false, "Copy a tenant's manifest even if some of its blocks have missing objects in the source.")
+	f.BoolVar(&s.replaceDiverged, "replace-diverged", false,
+		"Replace the destination's manifest if it has diverged from the source. Blocks that exist\nonly in the "+
+			"destination are no longer queried. Stop all writers to the destination first.")
+	f.BoolVar(&s.newIdentity, "new-identity", false,
+		"Do not copy the bucket identity, the unique ID by which a cluster recognizes its bucket.\nSet this if the "+
+			"copy is for a separate cluster.")
+	f.BoolVar(&s.acceptIncomplete, "accept-incomplete", false,
+		"Copy a tenant's manifest even if some of its blocks have missing objects in the source.")
 }
 
 func copyCommand() cli.Command {
@@ -187,7 +197,8 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 		case err != nil:
 			return errors.Join(append(problems, fmt.Errorf("%w (run the command again to resume)", err))...)
 		case p.from == 0 && p.unlisted > 0:
-			problems = append(problems, fmt.Errorf("tenant %s has %d blocks but no manifest in %s and was not copied", id, p.unlisted, c.src.Name()))
+			problems = append(problems, fmt.Errorf("tenant %s has %d blocks but no manifest in %s and was not copied",
+				id, p.unlisted, c.src.Name()))
 		case p.from == 0 && named:
 			missing = append(missing, fmt.Errorf("tenant %s has no manifest in %s", id, c.src.Name()))
 		default:
@@ -205,7 +216,9 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 			return fmt.Errorf("copy bucket identity: %w (run the command again to resume)", err)
 		}
 		if from != "" && to != from {
-			_, err = fmt.Fprintf(c.env.Stdout, "the destination keeps its existing bucket identity %s; to start a node of the source cluster on it, set bucket.accept_new_identity=%s\n", to, from)
+			_, err = fmt.Fprintf(c.env.Stdout,
+				"the destination keeps its existing bucket identity %s; to start a node of the source cluster on it, "+
+					"set bucket.accept_new_identity=%s\n", to, from)
 		}
 		if err != nil {
 			return err
@@ -248,8 +261,8 @@ func (p *plan) summary(dryRun bool) string {
 	}
 	text := "no manifest, nothing " + nothing
 	if p.from > 0 {
-		text = fmt.Sprintf("%s version %d with %d blocks: %d objects, %s; %d objects, %s, already present", verb, p.from, p.blocks, p.objects,
-			unitfmt.Bytes(p.bytes), p.existingObjects, unitfmt.Bytes(p.existingBytes))
+		text = fmt.Sprintf("%s version %d with %d blocks: %d objects, %s; %d objects, %s, already present", verb,
+			p.from, p.blocks, p.objects, unitfmt.Bytes(p.bytes), p.existingObjects, unitfmt.Bytes(p.existingBytes))
 	}
 	if p.unlisted > 0 {
 		text += fmt.Sprintf("; skipped %d blocks that are not in the manifest", p.unlisted)

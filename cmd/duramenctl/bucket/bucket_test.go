@@ -59,7 +59,8 @@ func TestCopy(t *testing.T) {
 	addBlock(t, from, "b")
 	code, out, errs := invoke(t, "-from="+from, "-to="+to, "-dry-run")
 	require.Equal(t, cli.ExitOK, code, errs)
-	require.Regexp(t, `^a: would copy version 1 with 1 blocks: 3 objects, \d+ B; 0 objects, 0 B, already present\nb: would`, out)
+	require.Regexp(t,
+		`^a: would copy version 1 with 1 blocks: 3 objects, \d+ B; 0 objects, 0 B, already present\nb: would`, out)
 	require.NoDirExists(t, to)
 	code, out, errs = invoke(t, "-from="+from, "-to="+to, "a")
 	require.Equal(t, cli.ExitOK, code, errs)
@@ -129,8 +130,10 @@ func TestCorruptManifestDoesNotBlockOtherTenants(t *testing.T) {
 	}
 	code, out, errs := invoke(t, "-from="+from, "-to="+to)
 	require.Equal(t, cli.ExitCheckFailed, code)
-	require.Contains(t, errs, "copy tenant b: source: corrupt manifest: refresh manifest of tenant b: read "+manifest.Key("b", 1)+": decode manifest: ")
-	require.Contains(t, errs, "copy tenant c: destination: corrupt manifest: refresh manifest of tenant c: read "+manifest.Key("c", 1)+": decode manifest: ")
+	require.Contains(t, errs, "copy tenant b: source: corrupt manifest: refresh manifest of tenant b: read "+
+		manifest.Key("b", 1)+": decode manifest: ")
+	require.Contains(t, errs, "copy tenant c: destination: corrupt manifest: refresh manifest of tenant c: read "+
+		manifest.Key("c", 1)+": decode manifest: ")
 	require.NotContains(t, errs, "run the command again")
 	require.Regexp(t, `^a: copied version 1 .*\nd: copied version 1 `, out)
 
@@ -147,7 +150,8 @@ func TestNothingToCopy(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
 	code, out, errs := invoke(t, "-from="+from, "-to="+to)
 	require.Equal(t, cli.ExitFailed, code)
-	require.Contains(t, errs, from+" does not look like a bucket: no tenant in it has a manifest (for a data directory, use its")
+	require.Contains(t, errs,
+		from+" does not look like a bucket: no tenant in it has a manifest (for a data directory, use its")
 	require.Empty(t, out)
 
 	data := t.TempDir() // the parent directory of the bucket

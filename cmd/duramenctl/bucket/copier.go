@@ -146,7 +146,8 @@ func (c *copier) copyRules(ctx context.Context, tenantID string) error {
 	if err != nil || set.Version == 0 {
 		return err
 	}
-	_, err = rules(c.dst).Update(ctx, tenantID, func([]rulestore.Group) ([]rulestore.Group, error) { return set.Groups, nil })
+	_, err = rules(c.dst).Update(ctx, tenantID,
+		func([]rulestore.Group) ([]rulestore.Group, error) { return set.Groups, nil })
 	return err
 }
 
@@ -257,7 +258,8 @@ func (c *copier) copyBlock(ctx context.Context, j job) error {
 	if err := c.checkSource(ctx, j); !c.accepts(err) {
 		return err
 	}
-	names := slices.DeleteFunc(slices.Sorted(maps.Keys(j.src)), func(name string) bool { return name == block.MetaName })
+	names := slices.DeleteFunc(slices.Sorted(maps.Keys(j.src)),
+		func(name string) bool { return name == block.MetaName })
 	if _, ok := j.src[block.MetaName]; ok {
 		names = append(names, block.MetaName)
 	}
@@ -286,7 +288,8 @@ func (c *copier) checkSource(ctx context.Context, j job) error {
 	files, _ := m.Files()
 	for _, f := range files {
 		if size, ok := j.src[f.Name]; !ok || size != f.SizeBytes {
-			return c.classifyNotFound(ctx, j, fmt.Errorf("%w: %s has %d bytes instead of %d", bucket.ErrNotFound, f.Name, size, f.SizeBytes))
+			return c.classifyNotFound(ctx, j,
+				fmt.Errorf("%w: %s has %d bytes instead of %d", bucket.ErrNotFound, f.Name, size, f.SizeBytes))
 		}
 	}
 	return nil
@@ -339,7 +342,8 @@ func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 	// are atomic, so a mismatch in any other object means corruption, and the corrupt object may be
 	// the one in the source.
 	if ok && name != block.SeriesIndexName {
-		return fmt.Errorf("%w: object %s has a different size or content (%d bytes in the destination, %d in the source)", errDiffers, key, dstSize, size)
+		return fmt.Errorf("%w: object %s has a different size or content (%d bytes in the destination, %d in "+
+			"the source)", errDiffers, key, dstSize, size)
 	}
 	return c.send(ctx, key, size)
 }

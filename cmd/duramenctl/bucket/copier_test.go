@@ -196,7 +196,8 @@ func TestCopiedVersionsAreSelfContained(t *testing.T) {
 	src.add()
 	src.sources = nil
 	for n := range int64(70) {
-		require.NoError(t, src.owner.RecordLostRange(t.Context(), tenantID, manifest.LostRange{MinTime: 3 * n, MaxTime: 3*n + 1}))
+		require.NoError(t, src.owner.RecordLostRange(t.Context(), tenantID,
+			manifest.LostRange{MinTime: 3 * n, MaxTime: 3*n + 1}))
 	}
 	for range 3 {
 		src.add()
@@ -370,7 +371,8 @@ func TestDivergedDestinations(t *testing.T) {
 			requireConsistent(t, dst)
 			want, err := src.owner.Refresh(t.Context(), tenantID)
 			require.NoError(t, err)
-			got, err := manifest.NewOwner(dst, time.Now, slog.New(slog.DiscardHandler), nil).Current(t.Context(), tenantID)
+			got, err := manifest.NewOwner(dst, time.Now, slog.New(slog.DiscardHandler),
+				nil).Current(t.Context(), tenantID)
 			require.NoError(t, err)
 			require.Equal(t, want.Blocks, got.Blocks)
 		})
@@ -530,7 +532,8 @@ func TestCopyRejectsCorruptManifest(t *testing.T) {
 	for name, corrupt := range map[string]func(src, dst *testBucket){
 		"source":      func(src, _ *testBucket) { src.put(manifest.Key(tenantID, 1), []byte("broken")) },
 		"destination": func(_, dst *testBucket) { dst.put(manifest.Key(tenantID, 1), []byte("broken")) },
-		"source: corrupt manifest: refresh manifest of tenant " + tenantID + ": read " + manifest.Key(tenantID, 2) + ": object contains version 1 of": func(src, _ *testBucket) {
+		"source: corrupt manifest: refresh manifest of tenant " + tenantID + ": read " + manifest.Key(tenantID,
+			2) + ": object contains version 1 of": func(src, _ *testBucket) {
 			src.put(manifest.Key(tenantID, 2), []byte(contents(t, src)[manifest.Key(tenantID, 1)]))
 		},
 	} {

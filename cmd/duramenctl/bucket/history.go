@@ -58,9 +58,11 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	case to.Version == 0:
 		return nil
 	case from.Version == 0:
-		return fmt.Errorf("%w: the destination is at version %d, but the source has no manifest", errDiverged, to.Version)
+		return fmt.Errorf("%w: the destination is at version %d, but the source has no manifest",
+			errDiverged, to.Version)
 	case to.Version > from.Version:
-		return fmt.Errorf("%w: the destination is at version %d, but the source is at version %d", errDiverged, to.Version, from.Version)
+		return fmt.Errorf("%w: the destination is at version %d, but the source is at version %d",
+			errDiverged, to.Version, from.Version)
 	}
 
 	same, err := c.srcManifests.ReadVersion(ctx, from.Tenant, to.Version)
@@ -78,8 +80,8 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	for _, b := range to.Blocks {
 		srcBlock, listed := from.Find(b.ULID)
 		if listed && (srcBlock.AddedVersion != b.AddedVersion || srcBlock.AddedAt != b.AddedAt) || !from.Knows(b.ULID) {
-			return fmt.Errorf("%w: destination version %d lists block %s, which the source never had or added at a different time",
-				errDiverged, to.Version, b.ULID)
+			return fmt.Errorf("%w: destination version %d lists block %s, which the source never had or added at a "+
+				"different time", errDiverged, to.Version, b.ULID)
 		}
 	}
 	return nil
@@ -130,7 +132,8 @@ func (c *copier) putManifest(ctx context.Context, m manifest.Manifest) error {
 	case readErr != nil:
 		return errors.Join(err, readErr)
 	case stored.SwapID != m.SwapID:
-		return fmt.Errorf("%w: another writer created version %d in the destination during the copy", errDiverged, m.Version)
+		return fmt.Errorf("%w: another writer created version %d in the destination during the copy",
+			errDiverged, m.Version)
 	}
 	return nil
 }

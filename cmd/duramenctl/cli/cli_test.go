@@ -143,7 +143,9 @@ Flags:
   -colour name
     	The name of a colour. (default "white")
 `
-	for _, args := range [][]string{{"paint", "-h"}, {"paint", "--help"}, {"paint", "wall", "-help"}, {"help", "paint"}, {"-h", "paint"}} {
+	for _, args := range [][]string{
+		{"paint", "-h"}, {"paint", "--help"}, {"paint", "wall", "-help"}, {"help", "paint"}, {"-h", "paint"},
+	} {
 		var c calls
 		code, out, errs := invoke(t, &c, args...)
 		require.Equal(t, ExitOK, code)
@@ -166,8 +168,14 @@ Flags:
 
 func TestServerURL(t *testing.T) {
 	for in, want := range map[string]string{
-		"http://a:1": "http://a:1", "https://a/": "https://a", "http://a/x//": "http://a/x", "a:9009": "", "": "", "ftp://a": "",
-		"http://": "", "http://a b": "",
+		"http://a:1":   "http://a:1",
+		"https://a/":   "https://a",
+		"http://a/x//": "http://a/x",
+		"a:9009":       "",
+		"":             "",
+		"ftp://a":      "",
+		"http://":      "",
+		"http://a b":   "",
 	} {
 		s := Server{URL: in}
 		err := s.Validate()
@@ -195,7 +203,9 @@ func TestServerAuthAndTLSFlags(t *testing.T) {
 	}
 
 	var user, password string
-	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { user, password, _ = r.BasicAuth() }))
+	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		user, password, _ = r.BasicAuth()
+	}))
 	defer server.Close()
 	file := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(file, []byte("with space \r\n"), 0o600))

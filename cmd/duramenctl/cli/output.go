@@ -111,7 +111,8 @@ func (p *Progress) write(last bool) {
 	}
 	done, elapsed := amount(p.done)+unit, now.Sub(p.started)
 	if p.total > 0 {
-		done = fmt.Sprintf("%s/%s%s (%d%%)", amount(p.done), amount(p.total), unit, int(100*float64(p.done)/float64(p.total)))
+		done = fmt.Sprintf("%s/%s%s (%d%%)",
+			amount(p.done), amount(p.total), unit, int(100*float64(p.done)/float64(p.total)))
 	}
 
 	rate := float64(p.done) / max(elapsed.Seconds(), 1e-3)

@@ -33,7 +33,8 @@ type Server struct {
 // RegisterFlags registers the -url, -tenant, basic authentication and TLS flags on f.
 func (s *Server) RegisterFlags(f *flag.FlagSet) {
 	s.RegisterURL(f, DefaultURL, "Base URL of the Duramen server, without an API path.")
-	f.StringVar(&s.Tenant, "tenant", "", "Tenant ID, sent in the X-Scope-OrgID header. If empty, the server uses its default tenant.")
+	f.StringVar(&s.Tenant, "tenant", "",
+		"Tenant ID, sent in the X-Scope-OrgID header. If empty, the server uses its default tenant.")
 }
 
 // RegisterURL registers the same flags as RegisterFlags, except -tenant. value and usage are the
@@ -41,8 +42,10 @@ func (s *Server) RegisterFlags(f *flag.FlagSet) {
 func (s *Server) RegisterURL(f *flag.FlagSet, value, usage string) {
 	f.StringVar(&s.URL, "url", value, usage)
 	f.StringVar(&s.Username, "basic-auth.username", "", "Username for HTTP basic authentication.")
-	f.StringVar(&s.PasswordFile, "basic-auth.password-file", "", "File with the password for HTTP basic authentication. A trailing newline is ignored.")
-	f.StringVar(&s.CAFile, "tls.ca-file", "", "PEM file with the CA certificates for verifying an HTTPS server. If empty, the system CAs are used.")
+	f.StringVar(&s.PasswordFile, "basic-auth.password-file", "",
+		"File with the password for HTTP basic authentication. A trailing newline is ignored.")
+	f.StringVar(&s.CAFile, "tls.ca-file", "",
+		"PEM file with the CA certificates for verifying an HTTPS server. If empty, the system CAs are used.")
 	f.StringVar(&s.CertFile, "tls.cert-file", "", "PEM file with the TLS client certificate.")
 	f.StringVar(&s.KeyFile, "tls.key-file", "", "PEM file with the private key of the TLS client certificate.")
 }
@@ -55,7 +58,8 @@ func (s *Server) Validate() error {
 		err = fmt.Errorf("%q must be an http:// or https:// URL", s.URL)
 	}
 	if err == nil && u.User != nil {
-		err = fmt.Errorf("%q must not contain credentials, because command lines are visible to other users; use -basic-auth.username and -basic-auth.password-file", u.Redacted())
+		err = fmt.Errorf("%q must not contain credentials, because command lines are visible to other users; use "+
+			"-basic-auth.username and -basic-auth.password-file", u.Redacted())
 	}
 	if err != nil {
 		return Usagef("-url: %w", err)

@@ -24,14 +24,17 @@ func ParseTime(text string, now time.Time) (time.Time, error) {
 	if seconds, err := strconv.ParseFloat(text, 64); err == nil && math.Abs(seconds) <= maxSeconds {
 		return time.UnixMilli(int64(math.Round(seconds * 1000))).UTC(), nil
 	}
-	for _, layout := range []string{time.RFC3339Nano, "2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02 15:04", time.DateOnly} {
+	for _, layout := range []string{
+		time.RFC3339Nano, "2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02 15:04", time.DateOnly,
+	} {
 		if t, err := time.Parse(layout, text); err == nil {
 			return t.UTC(), nil
 		}
 	}
 
 	offset := strings.TrimPrefix(text, "now")
-	if d, err := duration.Parse(strings.TrimLeft(offset, "+-")); err == nil && len(offset) > 1 && offset[1] != '-' && offset[1] != '+' {
+	if d, err := duration.Parse(strings.TrimLeft(offset, "+-")); err == nil && len(offset) > 1 && offset[1] != '-' &&
+		offset[1] != '+' {
 		switch offset[0] {
 		case '-':
 			return now.Add(-d), nil
@@ -39,5 +42,6 @@ func ParseTime(text string, now time.Time) (time.Time, error) {
 			return now.Add(d), nil
 		}
 	}
-	return time.Time{}, fmt.Errorf("invalid time %q: use a format such as now, -1h, now-1d, 2026-07-30T12:00:00Z or a Unix timestamp in seconds", text)
+	return time.Time{}, fmt.Errorf("invalid time %q: use a format such as now, -1h, now-1d, 2026-07-30T12:00:00Z or "+
+		"a Unix timestamp in seconds", text)
 }

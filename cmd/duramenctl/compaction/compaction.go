@@ -40,19 +40,28 @@ type settings struct {
 
 func (s *settings) registerFlags(f *flag.FlagSet) {
 	s.RegisterFlags(f)
-	f.StringVar(&s.at, "at", "now", "Time for which to compute the compaction plan, such as +3h. The plan assumes that no new blocks arrive.")
-	f.StringVar(&s.shipped, "shipped-up-to", "", "Time up to which all ingesters have uploaded their blocks, as shown on the ring page.\nIf unset, the blocks of a time range are assumed to be uploaded two hours after its end.")
-	duration.Var(f, &s.limits.OutOfOrderTimeWindow, "out-of-order-time-window", 3*time.Hour, "Maximum age of a sample that the server accepts, relative to the tenant's newest sample.")
+	f.StringVar(&s.at, "at", "now",
+		"Time for which to compute the compaction plan, such as +3h. The plan assumes that no new blocks arrive.")
+	f.StringVar(&s.shipped, "shipped-up-to", "",
+		"Time up to which all ingesters have uploaded their blocks, as shown on the ring page.\nIf unset, the blocks "+
+			"of a time range are assumed to be uploaded two hours after its end.")
+	duration.Var(f, &s.limits.OutOfOrderTimeWindow, "out-of-order-time-window", 3*time.Hour,
+		"Maximum age of a sample that the server accepts, relative to the tenant's newest sample.")
 	duration.Var(f, &s.limits.Retention, "retention", 0, "Retention period of the tenant. 0 means forever.")
-	duration.Var(f, &s.limits.RetentionGracePeriod, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod, "Time for which blocks are kept after they exceed the retention period. Set it to the\ntenant's limits.retention_grace_period.")
+	duration.Var(f, &s.limits.RetentionGracePeriod, "retention-grace-period",
+		tenant.DefaultValues().RetentionGracePeriod,
+		"Time for which blocks are kept after they exceed the retention period. Set it to the\ntenant's "+
+			"limits.retention_grace_period.")
 	f.IntVar(&s.limits.Replicas, "replicas", 1, "Replication factor, used to estimate block sizes.")
-	bytesize.Var(f, &s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes, "Maximum index size of a compacted block.")
+	bytesize.Var(f, &s.limits.MaxIndexBytes, "max-index-bytes", plan.DefaultMaxIndexBytes,
+		"Maximum index size of a compacted block.")
 }
 
 // withPlan reads the manifest of the tenant named in args and computes its compaction plan. It
 // passes the results to the callback.
 func (s *settings) withPlan(
-	ctx context.Context, env cli.Env, args []string, do func(b *target.Bucket, m *manifest.Manifest, p *plan.Plan) error,
+	ctx context.Context, env cli.Env, args []string,
+	do func(b *target.Bucket, m *manifest.Manifest, p *plan.Plan) error,
 ) error {
 	tenantID, err := target.ParseTenantArg(args)
 	if err != nil {
@@ -94,7 +103,9 @@ func PlanCommand() cli.Command {
 	var s settings
 	var server cli.Server
 	return cli.Command{
-		Name: "plan", Args: "[flags] TENANT", Summary: "show the pending compaction jobs and skipped blocks of a tenant",
+		Name:    "plan",
+		Args:    "[flags] TENANT",
+		Summary: "show the pending compaction jobs and skipped blocks of a tenant",
 		Long: `The plan is computed from the latest manifest in the bucket, the time and the flags. The flags supply the values that
 a running compactor gets from its configuration and the ring. The command changes nothing and contacts no server.
 Skipped blocks that need operator action are marked with "!".
@@ -105,7 +116,8 @@ their retry times. All other flags except -format are ignored.`,
 duramenctl plan -url=http://localhost:9009 team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.registerFlags(f)
-			server.RegisterURL(f, "", "URL of a running compactor to query instead of a bucket, such as "+cli.DefaultURL+".")
+			server.RegisterURL(f, "",
+				"URL of a running compactor to query instead of a bucket, such as "+cli.DefaultURL+".")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			if server.URL != "" {
@@ -139,15 +151,16 @@ func (s *settings) planOfServer(ctx context.Context, env cli.Env, server cli.Ser
 		return err
 	}
 	if len(page.Tenants) == 0 {
-		return fmt.Errorf("the compactor at %s does not own tenant %s: another compactor owns it, or the tenant has no blocks",
-			server.URL, tenantID)
+		return fmt.Errorf("the compactor at %s does not own tenant %s: another compactor owns it, or the tenant "+
+			"has no blocks", server.URL, tenantID)
 	}
 	return s.Write(env, &page.Tenants[0], func(w cli.Text) { writeTenant(w, &page.Tenants[0]) })
 }
 
 // writeTenant prints the tenant status reported by a compactor in human-readable form.
 func writeTenant(w cli.Text, t *compactor.TenantStatus) {
-	w.Linef("tenant %s, manifest version %d: %d blocks, last scanned at %s", t.Tenant, t.Version, t.Blocks, target.FormatMinute(t.LastScan))
+	w.Linef("tenant %s, manifest version %d: %d blocks, last scanned at %s",
+		t.Tenant, t.Version, t.Blocks, target.FormatMinute(t.LastScan))
 	if t.UncompactedRanges == 0 {
 		w.Linef("no ranges are due for compaction")
 	} else {
@@ -174,12 +187,13 @@ func writeTenant(w cli.Text, t *compactor.TenantStatus) {
 	w.Linef("\njobs, in execution order, %d of %d:", len(t.Jobs), t.JobsTotal)
 	for i := range t.Jobs {
 		j := &t.Jobs[i]
-		w.Linef("  %s, %s to %s, %d blocks, %s: %s", j.Kind, target.FormatMinute(j.MinTime), target.FormatMinute(j.MaxTime), j.Inputs,
-			unitfmt.Bytes(j.Bytes), j.Reason)
+		w.Linef("  %s, %s to %s, %d blocks, %s: %s", j.Kind, target.FormatMinute(j.MinTime),
+			target.FormatMinute(j.MaxTime), j.Inputs, unitfmt.Bytes(j.Bytes), j.Reason)
 		if i := slices.IndexFunc(t.Running, func(r compactor.RunningJob) bool { return r.ID == j.ID }); i >= 0 {
 			r := &t.Running[i]
-			w.Linef("    running since %s, %s: %s of %s read, %s written", target.FormatMinute(r.StartedAt), r.Progress.Phase,
-				unitfmt.Bytes(r.Progress.BytesRead), unitfmt.Bytes(r.Progress.BytesTotal), unitfmt.Bytes(r.Progress.BytesWritten))
+			w.Linef("    running since %s, %s: %s of %s read, %s written", target.FormatMinute(r.StartedAt),
+				r.Progress.Phase, unitfmt.Bytes(r.Progress.BytesRead), unitfmt.Bytes(r.Progress.BytesTotal),
+				unitfmt.Bytes(r.Progress.BytesWritten))
 		}
 		if j.Failures > 0 {
 			w.Linef("    failed %d times, retry at %s: %s", j.Failures, target.FormatMinute(j.RetryAt), j.LastError)
@@ -202,7 +216,9 @@ action.`,
 		Example: `duramenctl status -bucket=./data/bucket -max-age=6h -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.registerFlags(f)
-			duration.Var(f, &maxAge, "max-age", 12*time.Hour, "Maximum compaction lag. The command reports a problem if the blocks of a time range have\nbeen due for compaction for longer.")
+			duration.Var(f, &maxAge, "max-age", 12*time.Hour,
+				"Maximum compaction lag. The command reports a problem if the blocks of a time range have\nbeen due "+
+					"for compaction for longer.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			return s.withPlan(ctx, env, args, func(b *target.Bucket, m *manifest.Manifest, p *plan.Plan) error {
@@ -241,8 +257,13 @@ type deletion struct {
 
 func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, made *plan.Plan) (*status, error) {
 	st := &status{
-		Summary: target.Summarize(m), Plan: made, TenantDeletion: m.TenantDeletion,
-		Deletions: []deletion{}, Kept: []manifest.RemovedBlock{}, Reports: []string{}, Lost: append([]manifest.LostRange{}, m.Lost...),
+		Summary:        target.Summarize(m),
+		Plan:           made,
+		TenantDeletion: m.TenantDeletion,
+		Deletions:      []deletion{},
+		Kept:           []manifest.RemovedBlock{},
+		Reports:        []string{},
+		Lost:           append([]manifest.LostRange{}, m.Lost...),
 	}
 	for _, d := range m.Deletions {
 		st.Deletions = append(st.Deletions, deletion{d, append([]ulid.ULID{}, m.PendingBlocks(d.ID)...)})
@@ -266,11 +287,13 @@ func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, mad
 // problems returns one error for each condition that needs operator action.
 func (st *status) problems(maxAge time.Duration) (wrong []error) {
 	if age := st.Plan.Age(); age > maxAge {
-		wrong = append(wrong, fmt.Errorf("a time range of tenant %s has been due for compaction for %v", st.Tenant, age.Round(time.Minute)))
+		wrong = append(wrong, fmt.Errorf("a time range of tenant %s has been due for compaction for %v",
+			st.Tenant, age.Round(time.Minute)))
 	}
 	for i := range st.Plan.Skips {
 		if s := &st.Plan.Skips[i]; s.Blocking {
-			wrong = append(wrong, fmt.Errorf("compaction skips %d blocks of tenant %s: %s", len(s.Blocks), st.Tenant, s.Reason))
+			wrong = append(wrong, fmt.Errorf("compaction skips %d blocks of tenant %s: %s",
+				len(s.Blocks), st.Tenant, s.Reason))
 		}
 	}
 	return wrong
@@ -279,7 +302,8 @@ func (st *status) problems(maxAge time.Duration) (wrong []error) {
 // write prints the status in human-readable form.
 func (st *status) write(w cli.Text) {
 	if d := st.TenantDeletion; d != nil && d.FinishedAt != 0 {
-		w.Linef("the tenant was deleted: %d blocks, %s, completed at %s", d.Blocks, unitfmt.Bytes(d.Bytes), target.FormatMinute(d.FinishedAt))
+		w.Linef("the tenant was deleted: %d blocks, %s, completed at %s",
+			d.Blocks, unitfmt.Bytes(d.Bytes), target.FormatMinute(d.FinishedAt))
 	} else if d != nil {
 		w.Linef("the tenant was marked for deletion at %s; the deletion can be canceled without data loss until %s",
 			target.FormatMinute(d.RequestedAt), target.FormatMinute(d.GraceUntil))
@@ -298,8 +322,9 @@ func (st *status) write(w cli.Text) {
 			done++
 			continue
 		}
-		w.Linef("deletion %d of %s from %s to %s: hidden since %s, %d blocks still to be rewritten", d.ID,
-			strings.Join(d.Selectors, ", "), target.FormatMinute(d.MinTime), target.FormatMinute(d.MaxTime), target.FormatMinute(d.CreatedAt), len(d.Pending))
+		w.Linef("deletion %d of %s from %s to %s: hidden since %s, %d blocks still to be rewritten",
+			d.ID, strings.Join(d.Selectors, ", "), target.FormatMinute(d.MinTime), target.FormatMinute(d.MaxTime),
+			target.FormatMinute(d.CreatedAt), len(d.Pending))
 	}
 	if done > 0 {
 		w.Linef("deletions applied to all blocks: %d", done)
@@ -312,6 +337,7 @@ func (st *status) write(w cli.Text) {
 		w.Linef("repair report of block %s: %s", strings.TrimSuffix(path.Base(key), ".json"), key)
 	}
 	for _, l := range st.Lost {
-		w.Linef("lost: samples from %s to %s: %s", target.FormatMinute(l.MinTime), target.FormatMinute(l.MaxTime), l.Reason)
+		w.Linef("lost: samples from %s to %s: %s",
+			target.FormatMinute(l.MinTime), target.FormatMinute(l.MaxTime), l.Reason)
 	}
 }

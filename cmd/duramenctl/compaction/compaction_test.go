@@ -50,9 +50,15 @@ func newBucket(t *testing.T) (dir string, owner *manifest.Owner) {
 	add := func(n int, from, to time.Duration, change func(b *manifest.Block)) {
 		for i := range n {
 			b := manifest.Block{
-				ULID: ulid.MustNew(uint64(day.Add(to).UnixMilli()+int64(i)), nil), MinTime: day.Add(from).UnixMilli(),
-				MaxTime: day.Add(to).UnixMilli(), Level: 1, Series: 1000, Samples: 480_000, Chunks: 4000, SizeBytes: 1 << 20,
-				Writer: "ingester/a",
+				ULID:      ulid.MustNew(uint64(day.Add(to).UnixMilli()+int64(i)), nil),
+				MinTime:   day.Add(from).UnixMilli(),
+				MaxTime:   day.Add(to).UnixMilli(),
+				Level:     1,
+				Series:    1000,
+				Samples:   480_000,
+				Chunks:    4000,
+				SizeBytes: 1 << 20,
+				Writer:    "ingester/a",
 			}
 			if change != nil {
 				change(&b)
@@ -94,7 +100,8 @@ func TestPlanMatchesReference(t *testing.T) {
 		t.Errorf("docs/reference/duramenctl.md does not contain this plan:\n%s", shown.String())
 	}
 
-	code, out, errs = invoke(t, PlanCommand(), "-bucket="+dir, at, "-format=json", "-shipped-up-to=2026-07-07T12:00:00Z", "team-a")
+	code, out, errs = invoke(t, PlanCommand(), "-bucket="+dir, at, "-format=json",
+		"-shipped-up-to=2026-07-07T12:00:00Z", "team-a")
 	require.Equal(t, cli.ExitOK, code, errs)
 	var p plan.Plan
 	require.NoError(t, json.Unmarshal([]byte(out), &p))
@@ -110,7 +117,8 @@ func TestStatus(t *testing.T) {
 	require.Contains(t, out, "total: 300 GiB in 24 blocks, 11.5M samples, from 2026-07-06 00:00 to 2026-07-07 12:00\n")
 	require.Contains(t, errs, "a time range of tenant team-a has been due for compaction for 13h0m0s")
 	require.Contains(t, errs, "compaction skips 3 blocks of tenant team-a: oversized")
-	code, _, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "-max-age=24h", "-max-index-bytes=1000000000000", "team-a")
+	code, _, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "-max-age=24h",
+		"-max-index-bytes=1000000000000", "team-a")
 	require.Equal(t, cli.ExitOK, code, errs)
 
 	m, err := owner.Refresh(t.Context(), "team-a")
@@ -122,13 +130,16 @@ func TestStatus(t *testing.T) {
 		{ID: 2, Selectors: []string{`down`}, MinTime: 0, MaxTime: 1, CreatedAt: day.UnixMilli()},
 	}
 	changed.NextDeletion = 3
-	changed.TenantDeletion = &manifest.TenantDeletion{RequestedAt: day.UnixMilli(), GraceUntil: day.Add(24 * time.Hour).UnixMilli()}
+	changed.TenantDeletion = &manifest.TenantDeletion{
+		RequestedAt: day.UnixMilli(), GraceUntil: day.Add(24 * time.Hour).UnixMilli(),
+	}
 	gone := ulid.MustNew(7, nil)
 	changed.Removed = []manifest.RemovedBlock{{ULID: gone, RemovedAt: 1, KeepUntil: day.Add(time.Hour).UnixMilli()}}
 	changed.Lost = []manifest.LostRange{{MinTime: 0, MaxTime: 1000, Reason: "index was corrupt"}}
 	data, err := manifest.Encode(&changed)
 	require.NoError(t, err)
-	require.NoError(t, os.WriteFile(filepath.Join(dir, filepath.FromSlash(manifest.Key("team-a", changed.Version))), data, 0o600))
+	require.NoError(t,
+		os.WriteFile(filepath.Join(dir, filepath.FromSlash(manifest.Key("team-a", changed.Version))), data, 0o600))
 	report := filepath.Join(dir, "team-a", "duramen", "quarantine", gone.String()+".json")
 	require.NoError(t, os.MkdirAll(filepath.Dir(report), 0o700))
 	require.NoError(t, os.WriteFile(report, []byte("{}"), 0o600))
@@ -136,8 +147,10 @@ func TestStatus(t *testing.T) {
 	code, out, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "team-a")
 	require.Equal(t, cli.ExitOK, code, errs)
 	for _, line := range []string{
-		"the tenant was marked for deletion at 2026-07-07 00:00; the deletion can be canceled without data loss until 2026-07-08 00:00",
-		`deletion 1 of up{job="x"} from 1970-01-01 00:00 to 2026-07-07 00:00: hidden since 2026-07-07 00:00, 13 blocks still to be rewritten`,
+		"the tenant was marked for deletion at 2026-07-07 00:00; the deletion can be canceled without data loss " +
+			"until 2026-07-08 00:00",
+		`deletion 1 of up{job="x"} from 1970-01-01 00:00 to 2026-07-07 00:00: hidden since 2026-07-07 00:00, 13 ` +
+			`blocks still to be rewritten`,
 		"deletions applied to all blocks: 1",
 		"quarantined corrupt block: " + gone.String() + ", kept until 2026-07-07 01:00",
 		"repair report of block " + gone.String() + ": team-a/duramen/quarantine/" + gone.String() + ".json",
@@ -152,7 +165,8 @@ func TestStatus(t *testing.T) {
 	require.Len(t, st.Deletions[0].Pending, 13)
 	require.Equal(t, plan.SkipTenantDeletion, st.Plan.Skips[0].Reason)
 
-	require.NoError(t, os.WriteFile(filepath.Join(dir, filepath.FromSlash(manifest.Key("team-a", changed.Version))), data[1:], 0o600))
+	require.NoError(t,
+		os.WriteFile(filepath.Join(dir, filepath.FromSlash(manifest.Key("team-a", changed.Version))), data[1:], 0o600))
 	code, _, errs = invoke(t, StatusCommand(), "-bucket="+dir, "team-a")
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "decode manifest")
@@ -163,17 +177,30 @@ func TestPlanOfServer(t *testing.T) {
 	at := day.UnixMilli()
 	running := compactor.JobStatus{ID: "b", Kind: plan.KindDay, Reason: "r", MaxTime: 1, Inputs: 2, Bytes: 1}
 	response := compactor.Status{Tenants: []compactor.TenantStatus{{
-		Tenant: "team-a", Version: 7, Blocks: 9, UncompactedRanges: 2, OldestUncompactedRangeAge: 5400, PendingDeletions: 1,
+		Tenant:                    "team-a",
+		Version:                   7,
+		Blocks:                    9,
+		UncompactedRanges:         2,
+		OldestUncompactedRangeAge: 5400,
+		PendingDeletions:          1,
 		Jobs: []compactor.JobStatus{{
-			ID: "a", Kind: plan.KindRange, Reason: "the range is complete and has 3 blocks", MinTime: at, MaxTime: at + 7_200_000,
-			Inputs: 3, Bytes: 3 << 20, JobFailure: compactor.JobFailure{Failures: 2, RetryAt: at + 17_600_000, LastError: "disk full"},
+			ID:         "a",
+			Kind:       plan.KindRange,
+			Reason:     "the range is complete and has 3 blocks",
+			MinTime:    at,
+			MaxTime:    at + 7_200_000,
+			Inputs:     3,
+			Bytes:      3 << 20,
+			JobFailure: compactor.JobFailure{Failures: 2, RetryAt: at + 17_600_000, LastError: "disk full"},
 		}, running},
-		JobsTotal: 4, Running: []compactor.RunningJob{{
+		JobsTotal: 4,
+		Running: []compactor.RunningJob{{
 			JobStatus: running, StartedAt: at + 14_400_000,
 			Progress: merge.Snapshot{Phase: "merging", BytesTotal: 2 << 20, BytesRead: 1 << 20, BytesWritten: 1024},
 		}},
-		Skips:    []plan.Skip{{Reason: plan.SkipNoCompact, Detail: "marked", MaxTime: 1}},
-		LastScan: at + 14_400_000, LastError: "job a: disk full",
+		Skips:     []plan.Skip{{Reason: plan.SkipNoCompact, Detail: "marked", MaxTime: 1}},
+		LastScan:  at + 14_400_000,
+		LastError: "job a: disk full",
 	}}}
 	var requested string
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -46,22 +46,34 @@ type loadFlags struct {
 func (s *loadFlags) registerFlags(f *flag.FlagSet) {
 	s.server.RegisterFlags(f)
 	s.run.register(f)
-	f.StringVar(&s.pushPath, "push-path", "/api/v1/push", "Path of the remote write endpoint. Use /api/v1/write for Prometheus.")
-	f.IntVar(&s.send.Connections, "connections", 4, "Number of concurrent requests. Each series always uses the same connection, so that its\nsamples arrive in order.")
-	f.Float64Var(&s.send.Rate, "rate", 0, "Target rate in samples per second. 0 means no limit. After a stall, the command sends\nfaster until it has caught up.")
-	f.IntVar(&s.send.Attempts, "attempts", 0, "Maximum number of attempts per request. 0 means no limit. Retries are safe.")
-	duration.Var(f, &s.send.Spread, "spread", 10*time.Minute, "Maximum difference in sample time between the fastest and the slowest connection.")
+	f.StringVar(&s.pushPath, "push-path", "/api/v1/push",
+		"Path of the remote write endpoint. Use /api/v1/write for Prometheus.")
+	f.IntVar(&s.send.Connections, "connections", 4,
+		"Number of concurrent requests. Each series always uses the same connection, so that its\nsamples "+
+			"arrive in order.")
+	f.Float64Var(&s.send.Rate, "rate", 0,
+		"Target rate in samples per second. 0 means no limit. After a stall, the command sends\nfaster until it "+
+			"has caught up.")
+	f.IntVar(&s.send.Attempts, "attempts", 0,
+		"Maximum number of attempts per request. 0 means no limit. Retries are safe.")
+	duration.Var(f, &s.send.Spread, "spread", 10*time.Minute,
+		"Maximum difference in sample time between the fastest and the slowest connection.")
 	duration.Var(f, &s.timeout, "timeout", time.Minute, "Timeout of a single request.")
-	f.StringVar(&s.ledger, "ledger", "", "File in which to record the outcome of each request, for \"duramenctl verify\". The file\nmust not exist, unless -resume is set.")
+	f.StringVar(&s.ledger, "ledger", "",
+		"File in which to record the outcome of each request, for \"duramenctl verify\". The file\nmust not exist, "+
+			"unless -resume is set.")
 	f.BoolVar(&s.resume, "resume", false, "Resume the interrupted load run that is recorded in the -ledger file.")
-	f.IntVar(&s.pid, "pid", 0, "Process ID of the server. If set, the command reports the server's CPU and memory usage.")
+	f.IntVar(&s.pid, "pid", 0,
+		"Process ID of the server. If set, the command reports the server's CPU and memory usage.")
 }
 
 // Command returns the "load" command.
 func Command() cli.Command {
 	var s loadFlags
 	return cli.Command{
-		Name: "load", Args: "[flags]", Summary: "send synthetic series by remote write and measure throughput and latency",
+		Name:    "load",
+		Args:    "[flags]",
+		Summary: "send synthetic series by remote write and measure throughput and latency",
 		Long: `Generates series that resemble those of a Kubernetes cluster. The flags determine every sample, so
 "duramenctl verify" can check the stored data later. Requests are retried after a 5xx or 429
 response and after a connection error.
@@ -125,7 +137,8 @@ func (s *loadFlags) execute(ctx context.Context, env cli.Env, now time.Time) err
 	case err != nil:
 		return err
 	case report.Requests > 0 && report.Statuses[0] > 0 && len(report.Statuses) == 1:
-		return fmt.Errorf("%s did not respond to any of %d requests; check that the server is running", s.server.URL, report.Requests)
+		return fmt.Errorf("%s did not respond to any of %d requests; check that the server is running",
+			s.server.URL, report.Requests)
 	}
 
 	args := "-ledger=" + s.ledger
@@ -137,7 +150,8 @@ func (s *loadFlags) execute(ctx context.Context, env cli.Env, now time.Time) err
 	}
 	fmt.Fprintf(env.Stdout, "to verify the stored samples, run:\n  duramenctl verify %s\n", args)
 	if report.Rejected+report.Unknown > 0 {
-		return cli.CheckFailed(fmt.Errorf("%d samples were rejected and %d were dropped after failed attempts", report.Rejected, report.Unknown))
+		return cli.CheckFailed(fmt.Errorf("%d samples were rejected and %d were dropped after failed attempts",
+			report.Rejected, report.Unknown))
 	}
 	return nil
 }
@@ -151,7 +165,8 @@ func (s *loadFlags) open(now time.Time) (j *loadledger.Journal, l *loadledger.Le
 			return nil, nil, cfg, cli.Usagef("-resume requires -ledger")
 		}
 		if given, _ := s.run.given(); len(given) > 0 {
-			return nil, nil, cfg, cli.Usagef("%s cannot be used with -resume, because the -ledger file already defines the samples to send", strings.Join(given, ", "))
+			return nil, nil, cfg, cli.Usagef("%s cannot be used with -resume, because the -ledger file already "+
+				"defines the samples to send", strings.Join(given, ", "))
 		}
 		if j, l, err = loadledger.Resume(s.ledger); err == nil {
 			cfg = l.Config()
@@ -191,7 +206,10 @@ func (s *loadFlags) sendPlan(
 	to := make([]loadgen.Pusher, len(plan.Tenants()))
 	for i, tenant := range plan.Tenants() {
 		to[i] = &writeclient.Client{
-			URL: s.server.URL + s.pushPath, Tenant: tenant, UserAgent: "duramenctl/" + buildinfo.Read().Version, HTTP: client,
+			URL:       s.server.URL + s.pushPath,
+			Tenant:    tenant,
+			UserAgent: "duramenctl/" + buildinfo.Read().Version,
+			HTTP:      client,
 		}
 	}
 
@@ -242,7 +260,8 @@ func samplesAlreadySent(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
 func (s *loadFlags) printReport(env cli.Env, r *loadgen.Report, before procstat.Usage) {
 	out := env.Stdout
 	fmt.Fprintf(out, "samples    %d acknowledged, %d rejected, %d unknown\n", r.Acknowledged, r.Rejected, r.Unknown)
-	fmt.Fprintf(out, "took       %s, %s samples/s\n", r.Took.Round(time.Millisecond), unitfmt.Count(int64(r.PerSecond())))
+	fmt.Fprintf(out, "took       %s, %s samples/s\n",
+		r.Took.Round(time.Millisecond), unitfmt.Count(int64(r.PerSecond())))
 	fmt.Fprintf(out, "requests   %d, %d retries; status codes:", r.Requests, r.Retries)
 	for _, status := range slices.Sorted(maps.Keys(r.Statuses)) {
 		name := fmt.Sprint(status)
@@ -252,7 +271,8 @@ func (s *loadFlags) printReport(env cli.Env, r *loadgen.Report, before procstat.
 		fmt.Fprintf(out, " %s × %d", name, r.Statuses[status])
 	}
 	ms := func(q float64) float64 { return float64(r.Latency.Quantile(q)) / 1e6 }
-	fmt.Fprintf(out, "\nlatency    p50 %.1f ms, p90 %.1f ms, p99 %.1f ms, max %.1f ms\n", ms(0.5), ms(0.9), ms(0.99), ms(1))
+	fmt.Fprintf(out, "\nlatency    p50 %.1f ms, p90 %.1f ms, p99 %.1f ms, max %.1f ms\n",
+		ms(0.5), ms(0.9), ms(0.99), ms(1))
 	if s.pid != 0 {
 		if used, err := procstat.Read(s.pid); err != nil {
 			fmt.Fprintf(env.Stderr, "failed to read the resource usage of process %d: %v\n", s.pid, err)

@@ -68,7 +68,8 @@ func TestLoad(t *testing.T) {
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.EqualValues(t, 20, r.requests.Load())
 	for _, want := range []string{
-		"1 tenants × 200 series × 10 scrapes = 2.00k samples", "2000 acknowledged, 0 rejected, 0 unknown", "204 × 20", "p99 ",
+		"1 tenants × 200 series × 10 scrapes = 2.00k samples", "2000 acknowledged, 0 rejected, 0 unknown",
+		"204 × 20", "p99 ",
 		"process    CPU ", "duramenctl verify -url=" + r.URL + " -samples-per-request=100 -series=200 -from=2",
 	} {
 		require.Contains(t, out, want)
@@ -93,7 +94,8 @@ func TestAttempts(t *testing.T) {
 	code, _, errs := run(t.Context(), t, r.URL, small("-attempts=1")...)
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, errs, "0 samples were rejected and 2000 were dropped")
-	require.Equal(t, 1, strings.Count(errs, "HTTP status 503"), "errors are printed at most once per interval: %s", errs)
+	require.Equal(t, 1, strings.Count(errs, "HTTP status 503"),
+		"errors are printed at most once per interval: %s", errs)
 }
 
 // TestUnreachableServer checks that a server that never responds causes exit code 1, whereas

@@ -33,21 +33,33 @@ type runFlags struct {
 // runFlagNames lists the flags that define the synthetic samples of a load run. They must not be
 // set if that definition is read from the ledger file of an earlier run.
 var runFlagNames = []string{
-	"tenant", "tenants", "seed", "series", "from", "to", "interval", "samples", "histograms", "churn", "samples-per-request", "protocol",
+	"tenant", "tenants", "seed", "series", "from", "to", "interval", "samples", "histograms", "churn",
+	"samples-per-request", "protocol",
 }
 
 func (r *runFlags) register(f *flag.FlagSet) {
 	r.set = f
 	f.Uint64Var(&r.cfg.Seed, "seed", 1, "Seed for the generated label values and sample values.")
-	f.IntVar(&r.tenants, "tenants", 1, "Number of tenants. With more than one, the tenant IDs are the value of -tenant (or \"load\")\nfollowed by -0, -1 and so on.")
-	f.IntVar(&r.cfg.Series, "series", 10_000, "Number of active series per tenant. Must be a multiple of "+strconv.Itoa(seriesgen.SeriesPerPod)+", the number of series per pod.")
-	f.StringVar(&r.from, "from", "-10m", "Start time of the run, such as -1h, now, 2026-07-30T12:00:00Z or a Unix timestamp in seconds.")
-	f.StringVar(&r.to, "to", "now", "End time of the run (exclusive), in the same format as -from. Samples in the future, such\nas with -to=+1h, are sent in real time.")
-	duration.Var(f, &r.cfg.Interval, "interval", 15*time.Second, "Scrape interval: the time between two samples of a series.")
-	f.Int64Var(&r.samples, "samples", 0, "Minimum total number of samples across all tenants. Determines the start time, so it\ncannot be combined with -from.")
+	f.IntVar(&r.tenants, "tenants", 1,
+		"Number of tenants. With more than one, the tenant IDs are the value of -tenant (or \"load\")\nfollowed by "+
+			"-0, -1 and so on.")
+	f.IntVar(&r.cfg.Series, "series", 10_000, "Number of active series per tenant. Must be a multiple of "+
+		strconv.Itoa(seriesgen.SeriesPerPod)+", the number of series per pod.")
+	f.StringVar(&r.from, "from", "-10m",
+		"Start time of the run, such as -1h, now, 2026-07-30T12:00:00Z or a Unix timestamp in seconds.")
+	f.StringVar(&r.to, "to", "now",
+		"End time of the run (exclusive), in the same format as -from. Samples in the future, such\nas with -to=+1h, "+
+			"are sent in real time.")
+	duration.Var(f, &r.cfg.Interval, "interval", 15*time.Second,
+		"Scrape interval: the time between two samples of a series.")
+	f.Int64Var(&r.samples, "samples", 0,
+		"Minimum total number of samples across all tenants. Determines the start time, so it\ncannot be combined "+
+			"with -from.")
 	f.BoolVar(&r.cfg.Histograms, "histograms", true, "Generate 4 of the "+strconv.Itoa(seriesgen.SeriesPerPod)+
-		" series of each pod as native histograms: with integer and float\ncounts, and with exponential and custom buckets.")
-	f.Float64Var(&r.cfg.Churn, "churn", 0, "Fraction of the pods that are replaced per hour of sample time, such as 0.3.")
+		" series of each pod as native histograms: with integer and float\ncounts, and with exponential and "+
+		"custom buckets.")
+	f.Float64Var(&r.cfg.Churn, "churn", 0,
+		"Fraction of the pods that are replaced per hour of sample time, such as 0.3.")
 	f.IntVar(&r.cfg.PerRequest, "samples-per-request", 2000, "Number of samples per request.")
 	f.StringVar(&r.protocol, "protocol", "both", "Remote write version: 1, 2, or both to alternate between them.")
 }
@@ -129,7 +141,8 @@ func (r *runFlags) setTimes(cfg *loadplan.Config, now time.Time) error {
 	cfg.Start = from.UnixMilli()
 	cfg.Scrapes = int((to.UnixMilli() - cfg.Start) / max(1, cfg.Interval.Milliseconds()))
 	if cfg.Scrapes < 1 {
-		return cli.Usagef("the range from -from=%s to -to=%s must be at least one -interval (%s) long", r.from, r.to, cfg.Interval)
+		return cli.Usagef("the range from -from=%s to -to=%s must be at least one -interval (%s) long",
+			r.from, r.to, cfg.Interval)
 	}
 	return nil
 }
@@ -157,6 +170,7 @@ func formatTime(ms int64) string {
 // describe returns a one-line summary of the run.
 func describe(plan *loadplan.Plan) string {
 	cfg := plan.Config()
-	return fmt.Sprintf("run %s: %d tenants × %d series × %d scrapes = %s samples, %s to %s every %s", cfg.Run(), len(cfg.Tenants),
-		cfg.Series, cfg.Scrapes, unitfmt.Count(plan.Samples()), formatTime(cfg.Start), formatTime(endTime(cfg)), cfg.Interval)
+	return fmt.Sprintf("run %s: %d tenants × %d series × %d scrapes = %s samples, %s to %s every %s",
+		cfg.Run(), len(cfg.Tenants), cfg.Series, cfg.Scrapes, unitfmt.Count(plan.Samples()), formatTime(cfg.Start),
+		formatTime(endTime(cfg)), cfg.Interval)
 }

@@ -35,8 +35,15 @@ func TestDefaults(t *testing.T) {
 	cfg, err := config(t, "")
 	require.NoError(t, err)
 	require.Equal(t, loadplan.Config{
-		Seed: 1, Tenants: []string{""}, Series: 10_000, Start: now.Add(-10 * time.Minute).UnixMilli(), Interval: 15 * time.Second,
-		Scrapes: 40, Histograms: true, PerRequest: 2000, Protocols: []writeclient.Version{writeclient.V1, writeclient.V2},
+		Seed:       1,
+		Tenants:    []string{""},
+		Series:     10_000,
+		Start:      now.Add(-10 * time.Minute).UnixMilli(),
+		Interval:   15 * time.Second,
+		Scrapes:    40,
+		Histograms: true,
+		PerRequest: 2000,
+		Protocols:  []writeclient.Version{writeclient.V1, writeclient.V2},
 	}, cfg)
 }
 
@@ -81,7 +88,8 @@ func TestTimesAndTenants(t *testing.T) {
 // that was sent.
 func TestArgsDescribeSameRun(t *testing.T) {
 	for _, args := range []string{
-		"", "-tenant=x", "-tenants=3 -tenant=x", "-tenants=2", "-churn=0.3 -histograms=false -seed=18446744073709551615",
+		"", "-tenant=x", "-tenants=3 -tenant=x", "-tenants=2",
+		"-churn=0.3 -histograms=false -seed=18446744073709551615",
 		"-samples=123456 -interval=1500ms -samples-per-request=50", "-to=2026-07-30T11:59:59.999Z",
 	} {
 		r, tenant := parse(t, args)

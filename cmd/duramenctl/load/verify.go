@@ -32,15 +32,23 @@ type verifyFlags struct {
 func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	s.server.RegisterFlags(f)
 	s.run.register(f)
-	f.StringVar(&s.prefix, "prefix", "/prometheus", "Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
-	f.StringVar(&s.ledger, "ledger", "", "Ledger file in which \"duramenctl load\" recorded the outcome of each request. Without it, pass\nthe same flags as to the load command, with absolute times. All samples then count as\nacknowledged.")
-	f.StringVar(&s.via, "via", "both", "API to read the samples with: query (values as PromQL returns them), remote-read (exact\nbits), or both.")
+	f.StringVar(&s.prefix, "prefix", "/prometheus",
+		"Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
+	f.StringVar(&s.ledger, "ledger", "",
+		"Ledger file in which \"duramenctl load\" recorded the outcome of each request. Without it, pass\nthe same "+
+			"flags as to the load command, with absolute times. All samples then count as\nacknowledged.")
+	f.StringVar(&s.via, "via", "both",
+		"API to read the samples with: query (values as PromQL returns them), remote-read (exact\nbits), or both.")
 	f.IntVar(&s.read.Connections, "connections", 2, "Number of concurrent read requests.")
-	f.IntVar(&s.read.PerQuery, "samples-per-query", 200_000, "Approximate number of samples per read request. Limits memory use in client and server.")
-	duration.Var(f, &s.read.Margin, "margin", time.Hour, "Time before and after the run that is searched for unexpected samples.")
-	f.IntVar(&s.show, "show", 20, "Maximum number of differences to print. With TENANT, maximum number of faults per block.")
+	f.IntVar(&s.read.PerQuery, "samples-per-query", 200_000,
+		"Approximate number of samples per read request. Limits memory use in client and server.")
+	duration.Var(f, &s.read.Margin, "margin", time.Hour,
+		"Time before and after the run that is searched for unexpected samples.")
+	f.IntVar(&s.show, "show", 20,
+		"Maximum number of differences to print. With TENANT, maximum number of faults per block.")
 	s.blocks.RegisterFlags(f)
-	f.BoolVar(&s.blocks.Shallow, "shallow", false, "With TENANT, compare only the manifest, meta.json and object sizes. Do not read the index\nand chunks.")
+	f.BoolVar(&s.blocks.Shallow, "shallow", false,
+		"With TENANT, compare only the manifest, meta.json and object sizes. Do not read the index\nand chunks.")
 }
 
 // VerifyCommand returns the "verify" command, which checks either the samples of a load run or the
@@ -48,7 +56,9 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 func VerifyCommand() cli.Command {
 	var s verifyFlags
 	return cli.Command{
-		Name: "verify", Args: "[flags] [TENANT]", Summary: "verify the blocks of a tenant, or the samples of a load run",
+		Name:    "verify",
+		Args:    "[flags] [TENANT]",
+		Summary: "verify the blocks of a tenant, or the samples of a load run",
 		Long: `With TENANT and a bucket, checks all blocks of the tenant, like "duramenctl blocks check". Also
 checks that the samples of each block outside the manifest are contained in a listed block or were
 deleted on purpose.
@@ -67,7 +77,8 @@ duramenctl verify -seed=1 -series=10000 -from=2026-07-30T11:50:00Z -to=2026-07-3
 			case len(args) > 1:
 				return cli.Usagef("expected at most one tenant ID as argument")
 			case len(args) == 1 && s.ledger != "":
-				return cli.Usagef("-ledger cannot be combined with a tenant argument: verify either a load run or a tenant's blocks")
+				return cli.Usagef(
+					"-ledger cannot be combined with a tenant argument: verify either a load run or a tenant's blocks")
 			case len(args) == 1:
 				s.blocks.Show = s.show
 				return s.blocks.Verify(ctx, env, args[0], time.Now())
@@ -125,7 +136,8 @@ func (s *verifyFlags) verifyRun(ctx context.Context, env cli.Env, now time.Time)
 	if !report.OK() {
 		return cli.CheckFailed(verdict(report))
 	}
-	fmt.Fprintln(env.Stdout, "OK: all acknowledged samples are stored exactly once and unchanged, and no unexpected samples were found")
+	fmt.Fprintln(env.Stdout,
+		"OK: all acknowledged samples are stored exactly once and unchanged, and no unexpected samples were found")
 	return nil
 }
 
@@ -144,7 +156,8 @@ func verdict(r *loadverify.Report) error {
 	case 0:
 		return errors.New("the server returned unexpected samples")
 	default:
-		return errors.New("acknowledged samples are missing or have wrong values, and the server returned unexpected samples")
+		return errors.New(
+			"acknowledged samples are missing or have wrong values, and the server returned unexpected samples")
 	}
 }
 
@@ -156,14 +169,16 @@ func (s *verifyFlags) open(env cli.Env, now time.Time) (loadplan.Config, loadver
 		return cfg, loadverify.AllAcknowledged{}, err
 	}
 	if given, _ := s.run.given(); len(given) > 0 {
-		return loadplan.Config{}, nil, cli.Usagef("%s cannot be used with -ledger, because that file already defines the samples to verify", strings.Join(given, ", "))
+		return loadplan.Config{}, nil, cli.Usagef("%s cannot be used with -ledger, because that file already defines "+
+			"the samples to verify", strings.Join(given, ", "))
 	}
 	ledger, err := loadledger.Read(s.ledger)
 	if err != nil {
 		return loadplan.Config{}, nil, err
 	}
 	if !ledger.Closed() {
-		fmt.Fprintln(env.Stderr, "warning: the -ledger file was not closed, so the load command is still running or was killed; the outcome of its last write requests is unknown")
+		fmt.Fprintln(env.Stderr, "warning: the -ledger file was not closed, so the load command is still running or "+
+			"was killed; the outcome of its last write requests is unknown")
 	}
 	return ledger.Config(), ledger, nil
 }
@@ -185,10 +200,11 @@ func (s *verifyFlags) printReport(env cli.Env, r *loadverify.Report) error {
 		}
 		expected, found := known(loadledger.Acknowledged)
 		table.Row(method, "acknowledged", expected, found, t.Count(loadverify.Missing, loadledger.Acknowledged),
-			t.Count(loadverify.WrongValue, loadledger.Acknowledged), t.Count(loadverify.Duplicate, loadledger.Acknowledged), "")
+			t.Count(loadverify.WrongValue, loadledger.Acknowledged), t.Count(loadverify.Duplicate,
+				loadledger.Acknowledged), "")
 		expected, found = known(loadledger.Rejected, loadledger.Unknown)
-		table.Row("", "rejected or unknown", expected, found, "", t.Count(loadverify.WrongValue, loadledger.Rejected, loadledger.Unknown),
-			t.Count(loadverify.Duplicate, loadledger.Rejected, loadledger.Unknown), "")
+		table.Row("", "rejected or unknown", expected, found, "", t.Count(loadverify.WrongValue, loadledger.Rejected,
+			loadledger.Unknown), t.Count(loadverify.Duplicate, loadledger.Rejected, loadledger.Unknown), "")
 		table.Row("", "never sent", "", "", "", "", t.Count(loadverify.Duplicate, loadledger.NeverSent),
 			t.Count(loadverify.Unexpected, loadledger.NeverSent))
 	}
@@ -214,7 +230,8 @@ func (s *verifyFlags) printReport(env cli.Env, r *loadverify.Report) error {
 			when = fmt.Sprintf("at %s (%d)", time.UnixMilli(d.T).UTC().Format("2006-01-02T15:04:05.000Z07:00"), d.T)
 		}
 		fmt.Fprintf(env.Stdout, "%s, %s, via %s, tenant %q\n  series   %s\n  %s\n  expected %s\n  found    %s\n",
-			d.Kind, d.Outcome, d.Method, d.Tenant, d.Series, when, cmp.Or(d.Expected, "nothing"), cmp.Or(d.Found, "nothing"))
+			d.Kind, d.Outcome, d.Method, d.Tenant, d.Series, when, cmp.Or(d.Expected, "nothing"),
+			cmp.Or(d.Found, "nothing"))
 	}
 	fmt.Fprintf(env.Stdout, "took %s\n", r.Took.Round(time.Millisecond))
 	return nil

@@ -68,7 +68,8 @@ func newLedger(t *testing.T, closed bool, outcomes ...loadledger.Outcome) string
 
 func TestMissingSamplesFailTheCheck(t *testing.T) {
 	url := startEmptyServer(t)
-	file := newLedger(t, true, loadledger.Acknowledged, loadledger.Rejected, loadledger.Unknown, loadledger.Acknowledged)
+	file := newLedger(t, true, loadledger.Acknowledged, loadledger.Rejected, loadledger.Unknown,
+		loadledger.Acknowledged)
 	code, out, errs := verify(t, "-url="+url, "-ledger="+file, "-show=2")
 	require.Equal(t, cli.ExitCheckFailed, code, out)
 	require.Contains(t, errs, "acknowledged samples are missing")
@@ -91,7 +92,9 @@ func TestVerdict(t *testing.T) {
 		{map[loadverify.Kind]int64{loadverify.Unexpected: 2, loadverify.Duplicate: 1}, has},
 		{map[loadverify.Kind]int64{loadverify.Missing: 2, loadverify.Unexpected: 2}, lacks + ", and " + has},
 	} {
-		r := &loadverify.Report{Methods: map[string]*loadverify.Tally{loadverify.Query: {Differences: tc.found}, loadverify.RemoteRead: {}}}
+		r := &loadverify.Report{
+			Methods: map[string]*loadverify.Tally{loadverify.Query: {Differences: tc.found}, loadverify.RemoteRead: {}},
+		}
 		require.EqualError(t, verdict(r), tc.want)
 	}
 }
@@ -110,7 +113,8 @@ func TestVerifyPassesWithoutAcknowledgedSamples(t *testing.T) {
 
 // TestVerifyWithoutLedger checks that all samples count as acknowledged if there is no ledger.
 func TestVerifyWithoutLedger(t *testing.T) {
-	code, out, _ := verify(t, "-url="+startEmptyServer(t), "-series=100", "-samples=1000", "-via=remote-read", "-show=0")
+	code, out, _ := verify(t, "-url="+startEmptyServer(t), "-series=100", "-samples=1000",
+		"-via=remote-read", "-show=0")
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Regexp(t, `remote-read +acknowledged +1000 +0 +1000 `, out)
 	require.NotContains(t, out, "expected")

@@ -24,7 +24,9 @@ import (
 func diffCommand() cli.Command {
 	var s target.Flags
 	return cli.Command{
-		Name: "diff", Args: "[flags] TENANT [V1 [V2]]", Summary: "compare two versions of a manifest, or the latest version with the bucket",
+		Name:    "diff",
+		Args:    "[flags] TENANT [V1 [V2]]",
+		Summary: "compare two versions of a manifest, or the latest version with the bucket",
 		Long: `Shows the changes from manifest version V1 to V2. V2 defaults to the latest version. Blocks are
 marked "+" if added, "-" if removed, and "~" if their metadata changed. For a removed block, the
 output names the compacted blocks that now hold its samples, or notes that the samples are gone.
@@ -189,8 +191,8 @@ func changedFields(a, b *manifest.Block) map[string][2]json.RawMessage {
 // write prints one line for each change.
 func (c *versionDiff) write(w cli.Text) {
 	describe := func(b *manifest.Block) string {
-		return fmt.Sprintf("%s %s to %s, level %d, %d series, %d samples, %s, %s", b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime),
-			b.Level, b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), writerName(b))
+		return fmt.Sprintf("%s %s to %s, level %d, %d series, %d samples, %s, %s", b.ULID, target.FormatTime(b.MinTime),
+			target.FormatTime(b.MaxTime), b.Level, b.Series, b.Samples, unitfmt.Bytes(b.SizeBytes), writerName(b))
 	}
 
 	for i := range c.Added {
@@ -240,15 +242,17 @@ func diffBucket(ctx context.Context, b *target.Bucket, tenantID string) error {
 		}
 	}
 
-	return b.Write(map[string]any{"tenant": tenantID, "version": inv.Manifest.Version, "blocks": found}, func(w cli.Text) {
-		w.Linef("tenant %s, version %d: %d blocks in the manifest, %d incomplete, %d in the bucket but not in the manifest", tenantID, inv.Manifest.Version,
-			len(inv.Manifest.Blocks), len(problems), len(found)-len(problems))
-		for i := range found {
-			if f := &found[i]; f.State == blocks.Incomplete {
-				w.Linef("- %s %s", f.ULID, f.Note)
-			} else {
-				w.Linef("+ %s %d objects, %s; %s", f.ULID, f.Objects, unitfmt.Bytes(f.ObjectBytes), f.Note)
+	return b.Write(map[string]any{"tenant": tenantID, "version": inv.Manifest.Version, "blocks": found},
+		func(w cli.Text) {
+			w.Linef("tenant %s, version %d: %d blocks in the manifest, %d incomplete, %d in the bucket but not in "+
+				"the manifest", tenantID, inv.Manifest.Version, len(inv.Manifest.Blocks), len(problems),
+				len(found)-len(problems))
+			for i := range found {
+				if f := &found[i]; f.State == blocks.Incomplete {
+					w.Linef("- %s %s", f.ULID, f.Note)
+				} else {
+					w.Linef("+ %s %d objects, %s; %s", f.ULID, f.Objects, unitfmt.Bytes(f.ObjectBytes), f.Note)
+				}
 			}
-		}
-	}, problems...)
+		}, problems...)
 }

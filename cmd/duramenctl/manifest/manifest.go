@@ -32,7 +32,8 @@ import (
 func Command() cli.Command {
 	return cli.Command{
 		Name: "manifest", Summary: "show, compare and rebuild the manifests in a bucket",
-		Example:  "duramenctl manifest show -bucket=./data/bucket team-a\nduramenctl manifest diff -bucket=./data/bucket team-a 7 9",
+		Example: "duramenctl manifest show -bucket=./data/bucket team-a\nduramenctl manifest diff " +
+			"-bucket=./data/bucket team-a 7 9",
 		Commands: []cli.Command{showCommand(), diffCommand(), rebuildCommand()},
 	}
 }
@@ -40,7 +41,9 @@ func Command() cli.Command {
 // readVersion returns the given version of a tenant's manifest, or the latest version if number is
 // 0. It also returns the list of versions in the bucket. If the version is corrupt, or the tenant
 // has no latest version, the error matches cli.ErrCheckFailed.
-func readVersion(ctx context.Context, b *target.Bucket, tenantID string, number uint64) (*manifest.Manifest, []manifest.Version, error) {
+func readVersion(
+	ctx context.Context, b *target.Bucket, tenantID string, number uint64,
+) (*manifest.Manifest, []manifest.Version, error) {
 	versions, err := b.Manifests.Versions(ctx, tenantID)
 	if err != nil {
 		return nil, nil, err
@@ -90,7 +93,8 @@ duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
 			duration.Var(f, &grace, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod,
-				"Time for which blocks are kept after they exceed the retention period. Set it to the tenant's\nlimits.retention_grace_period to show when expired blocks are removed.")
+				"Time for which blocks are kept after they exceed the retention period. Set it to the tenant's\n"+
+					"limits.retention_grace_period to show when expired blocks are removed.")
 			f.Uint64Var(&number, "version", 0, "Manifest version to show. 0 means the latest version.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
@@ -136,13 +140,16 @@ func show(ctx context.Context, b *target.Bucket, tenantID string, number uint64,
 	}
 
 	return b.Write(out, func(w cli.Text) {
-		w.Linef("tenant %s, version %d, written %s, %s\nversions in the bucket: %s", m.Tenant, m.Version,
-			target.FormatTime(out.Written.UnixMilli()), unitfmt.Bytes(out.Bytes), strings.Trim(fmt.Sprint(out.Versions), "[]"))
-		w.Row("BLOCK", "FROM", "TO", "LEVEL", "SOURCES", "SERIES", "SAMPLES", "SIZE", "SERIES INDEX", "WRITER", "ADDED", "IN VERSION", "NOTES")
+		w.Linef("tenant %s, version %d, written %s, %s\nversions in the bucket: %s",
+			m.Tenant, m.Version, target.FormatTime(out.Written.UnixMilli()), unitfmt.Bytes(out.Bytes),
+			strings.Trim(fmt.Sprint(out.Versions), "[]"))
+		w.Row("BLOCK", "FROM", "TO", "LEVEL", "SOURCES", "SERIES", "SAMPLES", "SIZE", "SERIES INDEX", "WRITER", "ADDED",
+			"IN VERSION", "NOTES")
 		for i := range m.Blocks {
 			b := &m.Blocks[i]
-			w.Row(b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime), b.Level, len(b.Sources), b.Series, b.Samples,
-				unitfmt.Bytes(b.SizeBytes), unitfmt.Bytes(b.SeriesIndexBytes), writerName(b), target.FormatTime(b.AddedAt), b.AddedVersion, blockNotes(b, out.Written, grace))
+			w.Row(b.ULID, target.FormatTime(b.MinTime), target.FormatTime(b.MaxTime), b.Level, len(b.Sources), b.Series,
+				b.Samples, unitfmt.Bytes(b.SizeBytes), unitfmt.Bytes(b.SeriesIndexBytes), writerName(b),
+				target.FormatTime(b.AddedAt), b.AddedVersion, blockNotes(b, out.Written, grace))
 		}
 		for _, r := range m.Removed {
 			w.Linef("removed: %s at %s", r.ULID, target.FormatTime(r.RemovedAt))
@@ -231,8 +238,8 @@ func PrintOverview(ctx context.Context, b *target.Bucket) error {
 		for _, r := range rows {
 			switch {
 			case r.Error == "":
-				w.Row(r.Tenant, r.Version, r.Blocks, r.Samples, unitfmt.Bytes(r.SizeBytes), target.FormatMinute(r.MinTime), target.FormatMinute(r.MaxTime),
-					r.Removed, r.Lost, "readable")
+				w.Row(r.Tenant, r.Version, r.Blocks, r.Samples, unitfmt.Bytes(r.SizeBytes),
+					target.FormatMinute(r.MinTime), target.FormatMinute(r.MaxTime), r.Removed, r.Lost, "readable")
 			case r.Version == 0:
 				w.Row(r.Tenant, "–", "–", "–", "–", "–", "–", "–", "–", "no manifest")
 			default:

@@ -40,8 +40,18 @@ func id(n byte) ulid.ULID { return ulid.ULID{0, 0, 0, 0, 0, n} }
 // Without sources, the block is its own source.
 func testBlock(n byte, sources ...byte) manifest.Block {
 	b := manifest.Block{
-		ULID: id(n), MinTime: int64(n) * 7_200_000, MaxTime: int64(n+1) * 7_200_000, Level: 1, Series: 10, Samples: 1000, Chunks: 10,
-		SizeBytes: 2048, Writer: "ingester-0", AddedAt: 1000, AddedVersion: 1, Sources: []ulid.ULID{id(n)},
+		ULID:         id(n),
+		MinTime:      int64(n) * 7_200_000,
+		MaxTime:      int64(n+1) * 7_200_000,
+		Level:        1,
+		Series:       10,
+		Samples:      1000,
+		Chunks:       10,
+		SizeBytes:    2048,
+		Writer:       "ingester-0",
+		AddedAt:      1000,
+		AddedVersion: 1,
+		Sources:      []ulid.ULID{id(n)},
 	}
 	if len(sources) > 0 {
 		b.Level, b.Sources = 2, nil
@@ -80,15 +90,23 @@ func putBlock(t *testing.T, dir string, n byte, names ...string) {
 func newTestBucket(t *testing.T) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
-	putVersion(t, dir, &manifest.Manifest{Tenant: "a", Version: 1, Blocks: []manifest.Block{testBlock(1), testBlock(2), testBlock(3)}})
+	putVersion(t, dir,
+		&manifest.Manifest{Tenant: "a", Version: 1, Blocks: []manifest.Block{testBlock(1), testBlock(2), testBlock(3)}})
 	putVersion(t, dir, &manifest.Manifest{
-		Tenant: "a", Version: 3, Blocks: []manifest.Block{testBlock(3), testBlock(4, 1, 2)}, Removed: []manifest.RemovedBlock{{ULID: id(9), RemovedAt: 1}},
+		Tenant:  "a",
+		Version: 3,
+		Blocks:  []manifest.Block{testBlock(3), testBlock(4, 1, 2)},
+		Removed: []manifest.RemovedBlock{{ULID: id(9), RemovedAt: 1}},
 	})
 	updated := testBlock(4, 1, 2)
-	updated.SizeBytes, updated.SeriesIndexBytes, updated.DirectoryBytes, updated.Labels = 4096, 1024, 100, map[string]string{"replica": "x"}
+	updated.SizeBytes, updated.SeriesIndexBytes, updated.DirectoryBytes, updated.Labels = 4096, 1024, 100,
+		map[string]string{"replica": "x"}
 	putVersion(t, dir, &manifest.Manifest{
-		Tenant: "a", Version: 4, Blocks: []manifest.Block{updated}, Removed: []manifest.RemovedBlock{{ULID: id(3), RemovedAt: 1000}},
-		Lost: []manifest.LostRange{{MinTime: 0, MaxTime: 3_600_000, Reason: "segment 7 of block x was damaged"}},
+		Tenant:  "a",
+		Version: 4,
+		Blocks:  []manifest.Block{updated},
+		Removed: []manifest.RemovedBlock{{ULID: id(3), RemovedAt: 1000}},
+		Lost:    []manifest.LostRange{{MinTime: 0, MaxTime: 3_600_000, Reason: "segment 7 of block x was damaged"}},
 	})
 	putVersion(t, dir, &manifest.Manifest{Tenant: "b", Version: 1, Blocks: []manifest.Block{testBlock(1)}})
 	return dir
@@ -98,10 +116,13 @@ func TestShow(t *testing.T) {
 	dir := newTestBucket(t)
 	code, out, errs := invoke(t, "show", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitOK, code, errs)
-	require.Regexp(t, `^tenant a, version 4, written 2\d{3}-.*, \d+ B\nversions in the bucket: 1 3 4\nBLOCK +FROM `, out)
-	require.Regexp(t, id(4).String()+` +1970-01-01 08:00:00 +1970-01-01 10:00:00 +2 +2 +10 +1000 +4.00 KiB +1.00 KiB +ingester-0 +1970-01-01 00:00:01 +1 +{replica="x"}\n`, out)
+	require.Regexp(t, `^tenant a, version 4, written 2\d{3}-.*, \d+ B\nversions in the bucket: 1 3 4\nBLOCK +FROM `,
+		out)
+	require.Regexp(t, id(4).String()+` +1970-01-01 08:00:00 +1970-01-01 10:00:00 +2 +2 +10 +1000 +4.00 KiB +1.00 KiB `+
+		`+ingester-0 +1970-01-01 00:00:01 +1 +{replica="x"}\n`, out)
 	require.Contains(t, out, "removed: "+id(3).String()+" at 1970-01-01 00:00:01\n")
-	require.Contains(t, out, "lost: samples from 1970-01-01 00:00:00 to 1970-01-01 01:00:00: segment 7 of block x was damaged\n")
+	require.Contains(t, out,
+		"lost: samples from 1970-01-01 00:00:00 to 1970-01-01 01:00:00: segment 7 of block x was damaged\n")
 	code, out, _ = invoke(t, "show", "-bucket="+dir, "-version=1", "a")
 	require.Equal(t, cli.ExitOK, code)
 	require.Contains(t, out, id(1).String())
@@ -117,7 +138,8 @@ func TestShow(t *testing.T) {
 
 	code, out, _ = invoke(t, "show", "-bucket="+dir)
 	require.Equal(t, cli.ExitOK, code)
-	require.Regexp(t, `(?m)^a +4 +1 +1000 +4.00 KiB +1970-01-01 08:00 +1970-01-01 10:00 +1 +1 +readable\nb +1 +1 +1000 +2.00 KiB .* 0 +0 +readable$`, out)
+	require.Regexp(t, `(?m)^a +4 +1 +1000 +4.00 KiB +1970-01-01 08:00 +1970-01-01 10:00 +1 +1 +readable\nb +1 +1 `+
+		`+1000 +2.00 KiB .* 0 +0 +readable$`, out)
 }
 
 func TestShowPrintsRemovalTimeOfExpiredBlocks(t *testing.T) {
@@ -177,7 +199,8 @@ func TestDiffBetweenVersions(t *testing.T) {
 	code, out, errs := invoke(t, "diff", "-bucket="+dir, "a", "1", "3")
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Contains(t, out, "tenant a, from version 1 to 3: 1 blocks added, 2 removed, 0 changed\n")
-	require.Contains(t, out, "+ "+id(4).String()+" 1970-01-01 08:00:00 to 1970-01-01 10:00:00, level 2, 10 series, 1000 samples, 2.00 KiB, ingester-0\n")
+	require.Contains(t, out, "+ "+id(4).String()+
+		" 1970-01-01 08:00:00 to 1970-01-01 10:00:00, level 2, 10 series, 1000 samples, 2.00 KiB, ingester-0\n")
 	require.Regexp(t, `(?m)^- `+id(1).String()+` .*; its samples are in `+id(4).String()+`$`, out)
 	require.NotContains(t, out, id(3).String())
 	require.Contains(t, out, "removal record added: "+id(9).String()+"\n")
@@ -191,7 +214,8 @@ func TestDiffBetweenVersions(t *testing.T) {
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "a", "3")
 	require.Equal(t, cli.ExitOK, code)
 	require.Regexp(t, `(?m)^- `+id(3).String()+` .*; its samples are gone$`, out)
-	require.Contains(t, out, "~ "+id(4).String()+`: directory_bytes – → 100, labels – → {"replica":"x"}, sidecar_bytes – → 1024, size_bytes 2048 → 4096`+"\n")
+	require.Contains(t, out, "~ "+id(4).String()+
+		`: directory_bytes – → 100, labels – → {"replica":"x"}, sidecar_bytes – → 1024, size_bytes 2048 → 4096`+"\n")
 	require.Contains(t, out, "lost: samples from 1970-01-01 00:00:00 to 1970-01-01 01:00:00: ")
 	require.Contains(t, out, "removal record added: "+id(3).String()+"\nremoval record dropped: "+id(9).String()+"\n")
 
@@ -209,7 +233,8 @@ func TestDiffAgainstBucket(t *testing.T) {
 	putBlock(t, dir, 4, block.MetaName, block.IndexName, block.SegmentName(1))
 	code, out, errs := invoke(t, "diff", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitOK, code, errs)
-	require.Equal(t, "tenant a, version 4: 1 blocks in the manifest, 0 incomplete, 0 in the bucket but not in the manifest\n", out)
+	require.Equal(t,
+		"tenant a, version 4: 1 blocks in the manifest, 0 incomplete, 0 in the bucket but not in the manifest\n", out)
 
 	require.NoError(t, os.Remove(filepath.Join(dir, "a", id(4).String(), "index")))
 	putBlock(t, dir, 1, block.MetaName)
@@ -223,7 +248,8 @@ func TestDiffAgainstBucket(t *testing.T) {
 	require.Contains(t, out, "+ "+id(1).String()+" 1 objects, 1 B; compacted into a block in the manifest\n")
 	require.Contains(t, out, "+ "+id(3).String()+" 1 objects, 1 B; removed from the manifest\n")
 	require.Contains(t, out, "+ "+id(7).String()+" 1 objects, 1 B; not in the manifest\n")
-	require.Contains(t, out, "+ "+id(8).String()+" 1 objects, 1 B; not in the manifest, no meta.json (upload in progress or aborted)\n")
+	require.Contains(t, out,
+		"+ "+id(8).String()+" 1 objects, 1 B; not in the manifest, no meta.json (upload in progress or aborted)\n")
 	code, out, _ = invoke(t, "diff", "-bucket="+dir, "-format=json", "a")
 	require.Equal(t, cli.ExitCheckFailed, code)
 	var d struct{ Blocks []blocks.Status }
@@ -280,7 +306,8 @@ func bucketOfBlocks(t *testing.T, n int) (dir string, ids []ulid.ULID) {
 		w, err := tsdb.NewBlockWriter(slog.New(slog.DiscardHandler), local, 1<<40)
 		require.NoError(t, err)
 		app := w.AppenderV2(t.Context())
-		_, err = app.Append(0, labels.FromStrings(labels.MetricName, "m"), 0, int64(i)*7_200_000, 1, nil, nil, storage.AOptions{})
+		_, err = app.Append(0, labels.FromStrings(labels.MetricName, "m"), 0, int64(i)*7_200_000, 1, nil, nil,
+			storage.AOptions{})
 		require.NoError(t, err)
 		require.NoError(t, app.Commit())
 		id, err := w.Flush(t.Context())
@@ -305,7 +332,8 @@ func TestRebuild(t *testing.T) {
 	require.NoError(t, os.WriteFile(newest, []byte("damaged"), 0o600))
 	code, out, errs := invoke(t, "rebuild", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitOK, code, errs)
-	require.Contains(t, out, "manifest version 3 is unreadable; changes since the readable version 2:\n+ "+ids[2].String()+" ")
+	require.Contains(t, out,
+		"manifest version 3 is unreadable; changes since the readable version 2:\n+ "+ids[2].String()+" ")
 	require.Contains(t, out, "dry run: use -accept-lost-tombstones to write manifest version 4 with 3 blocks\n")
 	code, _, _ = invoke(t, "show", "-bucket="+dir, "a")
 	require.Equal(t, cli.ExitCheckFailed, code, "a dry run writes nothing")

@@ -16,7 +16,9 @@ func rebuildCommand() cli.Command {
 	var s target.Flags
 	var o reconcile.RebuildOptions
 	return cli.Command{
-		Name: "rebuild", Args: "[flags] TENANT", Summary: "rebuild an unreadable manifest from the blocks in the bucket",
+		Name:    "rebuild",
+		Args:    "[flags] TENANT",
+		Summary: "rebuild an unreadable manifest from the blocks in the bucket",
 		Long: `Builds a new manifest from all blocks that are complete, not marked for deletion, and not
 contained in another block. The records of removed blocks, lost samples and deletions are copied
 from the latest readable version. Data that was removed or deleted after that version can reappear.
@@ -29,7 +31,9 @@ blocks, so run "duramenctl blocks check" afterwards.`,
 duramenctl manifest rebuild -bucket=./data/bucket -accept-lost-tombstones team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
-			f.BoolVar(&o.AcceptLostTombstones, "accept-lost-tombstones", false, "Write the new manifest. Removals, deletions and data loss that were recorded after the\nlatest readable version are forgotten, so deleted data can reappear.")
+			f.BoolVar(&o.AcceptLostTombstones, "accept-lost-tombstones", false,
+				"Write the new manifest. Removals, deletions and data loss that were recorded after the\nlatest "+
+					"readable version are forgotten, so deleted data can reappear.")
 			f.BoolVar(&o.Force, "force", false, "Rebuild the manifest even if its latest version is readable.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
@@ -80,7 +84,8 @@ func (r *rebuildOutput) write(w cli.Text) {
 	case readable == 0:
 		w.Linef("tenant %s: no manifest version is readable; the latest version is %d", tenantID, r.Newest)
 	case readable < r.Newest:
-		w.Linef("tenant %s: manifest version %d is unreadable; changes since the readable version %d:", tenantID, r.Newest, readable)
+		w.Linef("tenant %s: manifest version %d is unreadable; changes since the readable version %d:",
+			tenantID, r.Newest, readable)
 	default:
 		w.Linef("tenant %s: manifest version %d is readable; changes since that version:", tenantID, r.Newest)
 	}
@@ -97,6 +102,7 @@ func (r *rebuildOutput) write(w cli.Text) {
 	if r.Manifest.Version > 0 {
 		w.Linef("wrote manifest version %d with %d blocks", r.Manifest.Version, len(r.Manifest.Blocks))
 	} else {
-		w.Linef("dry run: use -accept-lost-tombstones to write manifest version %d with %d blocks", r.Newest+1, len(r.Manifest.Blocks))
+		w.Linef("dry run: use -accept-lost-tombstones to write manifest version %d with %d blocks",
+			r.Newest+1, len(r.Manifest.Blocks))
 	}
 }

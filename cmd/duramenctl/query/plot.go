@@ -64,10 +64,12 @@ func writePlot(env cli.Env, value model.Value, rng queryRange, width, height int
 	}
 
 	layout := timeLayout(rng)
-	drawn := asciigraph.PlotMany(data, asciigraph.Height(height), asciigraph.LowerBound(low), asciigraph.UpperBound(high),
-		asciigraph.YAxisValueFormatter(label), asciigraph.SeriesChars(letters...),
+	drawn := asciigraph.PlotMany(data, asciigraph.Height(height), asciigraph.LowerBound(low),
+		asciigraph.UpperBound(high), asciigraph.YAxisValueFormatter(label), asciigraph.SeriesChars(letters...),
 		asciigraph.XAxisRange(float64(rng.start.UnixMilli()), float64(rng.end.UnixMilli())),
-		asciigraph.XAxisValueFormatter(func(ms float64) string { return time.UnixMilli(int64(ms)).UTC().Format(layout) }))
+		asciigraph.XAxisValueFormatter(func(ms float64) string {
+			return time.UnixMilli(int64(ms)).UTC().Format(layout)
+		}))
 
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s\n\n%s to %s, %s/column\n", drawn, formatTime(rng.start), formatTime(rng.end),
@@ -101,7 +103,9 @@ func plottable(m model.Matrix) (lines []*model.SampleStream, notes string) {
 			case math.Abs(v) < 1/maxMagnitude:
 				v = 0
 			}
-			values = append(values, model.SamplePair{Timestamp: p.Timestamp, Value: model.SampleValue(min(max(v, -maxMagnitude), maxMagnitude))})
+			values = append(values, model.SamplePair{
+				Timestamp: p.Timestamp, Value: model.SampleValue(min(max(v, -maxMagnitude), maxMagnitude)),
+			})
 		}
 		switch {
 		case len(values) == 0:

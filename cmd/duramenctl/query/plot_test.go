@@ -91,13 +91,15 @@ func TestPlotReportsOmittedData(t *testing.T) {
 // infinite values.
 func TestPlotHandlesExtremeValues(t *testing.T) {
 	values := []float64{
-		0, 1, -1, 1e19, 1e300, 1.7e308, -1.7e308, 5e-324, -5e-324, 1e-290, 1.0000001e-290, 1e18, 1e18 + 128, 1e15, 1e15 + 0.125, 0.1,
+		0, 1, -1, 1e19, 1e300, 1.7e308, -1.7e308, 5e-324, -5e-324, 1e-290, 1.0000001e-290, 1e18, 1e18 + 128, 1e15,
+		1e15 + 0.125, 0.1,
 		math.Inf(1), math.Inf(-1), 123456.789,
 	}
 	for _, a := range values {
 		for _, b := range values {
 			for _, width := range []int{minWidth, 80} {
-				out, _ := plot(t, model.Matrix{stream("x", func(i int) float64 { return []float64{a, b}[i%2] })}, hour, width, 5)
+				out, _ := plot(t, model.Matrix{stream("x", func(i int) float64 { return []float64{a, b}[i%2] })}, hour,
+					width, 5)
 				require.NotEmpty(t, out)
 			}
 		}

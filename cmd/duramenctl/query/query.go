@@ -39,10 +39,14 @@ type queryFlags struct {
 
 func (s *queryFlags) registerFlags(f *flag.FlagSet) {
 	s.server.RegisterFlags(f)
-	f.StringVar(&s.at, "time", "now", "Evaluation time of an instant query, such as now, -1h, 2026-07-30T12:00:00Z or a Unix\ntimestamp in seconds.")
-	f.StringVar(&s.start, "start", "", "Start time of a range query, in the same format as -time. Defaults to 1 hour before -end.\nSetting -start, -end or -step makes the query a range query.")
+	f.StringVar(&s.at, "time", "now",
+		"Evaluation time of an instant query, such as now, -1h, 2026-07-30T12:00:00Z or a Unix\ntimestamp in seconds.")
+	f.StringVar(&s.start, "start", "", "Start time of a range query, in the same format as -time. Defaults to 1 hour "+
+		"before -end.\nSetting -start, -end or -step makes the query a range query.")
 	f.StringVar(&s.end, "end", "", "End time of a range query, in the same format as -time. Defaults to now.")
-	f.StringVar(&s.step, "step", "", "Resolution step of a range query, such as 30s. The default yields about 60 points, or one\npoint per column of a plot.")
+	f.StringVar(&s.step, "step", "",
+		"Resolution step of a range query, such as 30s. The default yields about 60 points, or one\npoint per "+
+			"column of a plot.")
 	f.StringVar(&s.format, "format", "table", "Output format: table, json (the unmodified API response), csv or plot.")
 	f.IntVar(&s.width, "width", 0, "Width of a plot in columns. 0 means the width of the terminal.")
 	f.IntVar(&s.height, "height", defaultHeight, "Height of a plot in rows.")
@@ -54,8 +58,10 @@ func (s *queryFlags) registerFlags(f *flag.FlagSet) {
 func Command() cli.Command {
 	var s queryFlags
 	return cli.Command{
-		Name: "query", Args: "[flags] EXPRESSION", Summary: "run a PromQL query and print the result as a table, JSON, CSV or plot",
-		Long: "Warnings and info annotations in the response are printed to standard error.",
+		Name:    "query",
+		Args:    "[flags] EXPRESSION",
+		Summary: "run a PromQL query and print the result as a table, JSON, CSV or plot",
+		Long:    "Warnings and info annotations in the response are printed to standard error.",
 		Example: `duramenctl query 'up'
 duramenctl query -start=-6h -format=plot 'sum(rate(http_requests_total[5m]))'
 duramenctl query -tenant=team-a -start=-1d -end=now -step=5m -format=csv 'up' > up.csv
@@ -76,7 +82,8 @@ func run(ctx context.Context, env cli.Env, s queryFlags, args []string, now time
 	}
 	s.width = cmp.Or(s.width, env.Width, defaultWidth)
 	if s.width < minWidth || s.height < minHeight || s.width > maxSide || s.height > maxSide {
-		return cli.Usagef("invalid plot size -width=%d -height=%d: width must be between %d and %d, height between %d and %d", s.width, s.height, minWidth, maxSide, minHeight, maxSide)
+		return cli.Usagef("invalid plot size -width=%d -height=%d: width must be between %d and %d, height "+
+			"between %d and %d", s.width, s.height, minWidth, maxSide, minHeight, maxSide)
 	}
 
 	path, form, rng, err := s.request(args[0], now)
@@ -145,7 +152,10 @@ func decode(env cli.Env, resp cli.Response) (model.Value, error) {
 		return nil, fmt.Errorf("%s: %s", body.ErrorType, body.Error)
 	}
 	read := map[string]func([]byte) (model.Value, error){
-		"vector": unmarshalValue[model.Vector], "matrix": unmarshalValue[model.Matrix], "scalar": unmarshalValue[*model.Scalar], "string": unmarshalValue[*model.String],
+		"vector": unmarshalValue[model.Vector],
+		"matrix": unmarshalValue[model.Matrix],
+		"scalar": unmarshalValue[*model.Scalar],
+		"string": unmarshalValue[*model.String],
 	}[body.Data.ResultType]
 	if read == nil {
 		return nil, fmt.Errorf("unknown result type %q in the response", body.Data.ResultType)
@@ -229,7 +239,8 @@ func parseStep(text string) (time.Duration, error) {
 		}
 	}
 	if err != nil || d <= 0 {
-		return 0, cli.Usagef("-step: invalid step %q: must be a positive duration such as 30s or 5m, or a number of seconds", text)
+		return 0, cli.Usagef(
+			"-step: invalid step %q: must be a positive duration such as 30s or 5m, or a number of seconds", text)
 	}
 	return d, nil
 }

@@ -116,7 +116,8 @@ h,2026-07-30T12:02:00.25Z,-Inf
 }
 
 func TestInstantHistogramIsDrawnAsBars(t *testing.T) {
-	s := newServer(t, `{"status":"success","data":{"resultType":"vector","result":[{"metric":{"__name__":"h"},"histogram":[1785412800,
+	s := newServer(t,
+		`{"status":"success","data":{"resultType":"vector","result":[{"metric":{"__name__":"h"},"histogram":[1785412800,
   {"count":"12","sum":"18","buckets":[[3,"-0.001","0.001","0.01"],[0,"0.5","1","8"],[0,"1","2","4"],[0,"2","4","0"]]}]}]}}`)
 	_, out, _ := invoke(t, "-url="+s.URL, "h")
 	require.Equal(t, `at 2026-07-30T12:00:00Z
@@ -168,7 +169,8 @@ func TestServerErrorsAreReported(t *testing.T) {
 	s.status, s.body = 503, "starting: the log is being replayed\n"
 	code, _, errs = invoke(t, "-url="+s.URL, "up")
 	require.Equal(t, cli.ExitFailed, code)
-	require.Equal(t, "query: server returned HTTP status 503 Service Unavailable: starting: the log is being replayed\n", errs)
+	require.Equal(t,
+		"query: server returned HTTP status 503 Service Unavailable: starting: the log is being replayed\n", errs)
 
 	s.status, s.body = 200, "<html>"
 	_, _, errs = invoke(t, "-url="+s.URL, "up")

@@ -9,7 +9,11 @@ import (
 
 func TestStep(t *testing.T) {
 	for text, want := range map[string]time.Duration{
-		"30s": 30 * time.Second, "5m": 5 * time.Minute, "1d": 24 * time.Hour, "15": 15 * time.Second, "0.5": 500 * time.Millisecond,
+		"30s": 30 * time.Second,
+		"5m":  5 * time.Minute,
+		"1d":  24 * time.Hour,
+		"15":  15 * time.Second,
+		"0.5": 500 * time.Millisecond,
 	} {
 		got, err := parseStep(text)
 		require.NoError(t, err, text)

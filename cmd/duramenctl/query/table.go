@@ -38,7 +38,9 @@ func writeTable(w io.Writer, value model.Value) error {
 	case model.Matrix:
 		for _, s := range v {
 			fmt.Fprintln(&b, s.Metric)
-			eachPoint(s, func(t model.Time, text string) { fmt.Fprintf(&b, "  %-24s  %s\n", formatTime(t.Time()), text) })
+			eachPoint(s, func(t model.Time, text string) {
+				fmt.Fprintf(&b, "  %-24s  %s\n", formatTime(t.Time()), text)
+			})
 		}
 	case *model.Scalar:
 		fmt.Fprintf(&b, "at %s\n%s\n", formatTime(v.Timestamp.Time()), formatFloat(float64(v.Value)))

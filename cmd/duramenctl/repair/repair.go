@@ -54,8 +54,10 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 			f.BoolVar(&s.apply, "apply", false, "Write the repaired blocks and replace the corrupt blocks with them.")
 			f.BoolVar(&s.accept, "accept-loss", false, "Drop the given blocks if they are missing from the bucket.")
 			bytesize.Var(f, &s.cfg.Merge.MaxSymbolBytes, "max-memory-bytes", merge.DefaultSymbolBytes,
-				"Memory limit for label names and values. Each takes about 200 bytes plus twice its length.\nA block that needs more is not repaired.")
-			duration.Var(f, &s.cfg.CorruptBlockRetention, "keep", repair.DefaultKeep, "Time for which the objects of a corrupt block are kept.")
+				"Memory limit for label names and values. Each takes about 200 bytes plus twice its length.\nA block "+
+					"that needs more is not repaired.")
+			duration.Var(f, &s.cfg.CorruptBlockRetention, "keep", repair.DefaultKeep,
+				"Time for which the objects of a corrupt block are kept.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			switch {
@@ -170,12 +172,21 @@ func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *mani
 	}
 
 	res, err := repair.Run(ctx, cfg, c, repair.Request{
-		Tenant: c.tenant, Corrupt: *b, Parents: parents, AcceptLoss: c.settings.accept,
-		Writer: manifest.CompactorWriter + "duramenctl", ULID: ulid.Make(), Cause: cause, DryRun: !c.settings.apply, Now: now,
+		Tenant:     c.tenant,
+		Corrupt:    *b,
+		Parents:    parents,
+		AcceptLoss: c.settings.accept,
+		Writer:     manifest.CompactorWriter + "duramenctl",
+		ULID:       ulid.Make(),
+		Cause:      cause,
+		DryRun:     !c.settings.apply,
+		Now:        now,
 	})
 	if errors.Is(err, repair.ErrBlockMissing) {
 		c.lossy++
-		_, err := fmt.Fprintf(c.Env.Stderr, "%s/%s: the block is missing from the bucket: restore it from a backup, or drop it with -accept-loss and its ULID\n", c.tenant, b.ULID)
+		_, err := fmt.Fprintf(c.Env.Stderr,
+			"%s/%s: the block is missing from the bucket: restore it from a backup, or drop it with -accept-loss "+
+				"and its ULID\n", c.tenant, b.ULID)
 		return err
 	}
 	if err != nil {
@@ -216,8 +227,8 @@ func (c *command) writeReport(res *repair.Result) error {
 				w.Linef("%s/%s: %d more faults", name, f.File, f.More)
 			}
 		}
-		w.Linef("%s: recovered %d of %d series, %d of %d chunks, %d of %d samples", name,
-			r.Recovered.Series, r.Block.Series, r.Recovered.Chunks, r.Block.Chunks, r.Recovered.Samples, r.Block.Samples)
+		w.Linef("%s: recovered %d of %d series, %d of %d chunks, %d of %d samples", name, r.Recovered.Series,
+			r.Block.Series, r.Recovered.Chunks, r.Block.Chunks, r.Recovered.Samples, r.Block.Samples)
 		if from := strings.Join(r.RestoredFrom, ", "); from != "" && c.settings.apply {
 			w.Linef("%s: %d samples were restored from parent blocks: %s", name, r.Restored, from)
 		} else if from != "" {
@@ -237,7 +248,8 @@ func writeLost(w cli.Text, name string, r *repair.Report) {
 	if r.SamplesExact {
 		atLeast = ""
 	}
-	w.Linef("%s: lost %s%d samples in %d chunks; %d series are lost entirely", name, atLeast, r.Lost.Samples, r.Lost.Chunks, r.Lost.Series)
+	w.Linef("%s: lost %s%d samples in %d chunks; %d series are lost entirely",
+		name, atLeast, r.Lost.Samples, r.Lost.Chunks, r.Lost.Series)
 	date := func(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04:05.000") }
 	for _, x := range r.Ranges {
 		w.Linef("%s: lost between %s and %s", name, date(x.MinTime), date(x.MaxTime))
@@ -259,7 +271,8 @@ func (c *command) outcome(res *repair.Result) string {
 		done, would = "meta.json was rewritten", "meta.json would be rewritten"
 	case res.Empty && len(res.Report.RestoredFrom) == 0:
 		done = "the block was removed from the manifest"
-		would = "the block would be removed from the manifest; if it is missing from the bucket, only with -accept-loss and its ULID"
+		would = "the block would be removed from the manifest; if it is missing from the bucket, only with " +
+			"-accept-loss and its ULID"
 	}
 	if c.settings.apply {
 		return done

@@ -132,7 +132,8 @@ func TestConcurrentlyRemovedBlock(t *testing.T) {
 	}
 	var errs bytes.Buffer
 	out := &firstWrite{do: merge}
-	cli.Main(t.Context(), Command(), []string{"-bucket=" + dir, "-scratch=" + t.TempDir(), "team-a"}, cli.Env{Stdout: out, Stderr: &errs})
+	cli.Main(t.Context(), Command(), []string{"-bucket=" + dir, "-scratch=" + t.TempDir(), "team-a"},
+		cli.Env{Stdout: out, Stderr: &errs})
 	require.Contains(t, out.String(), "1 of 2 blocks are corrupt", errs.String())
 }
 

@@ -65,10 +65,13 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 		Flags: func(f *flag.FlagSet) {
 			bucket.RegisterBucket(f)
 			server.RegisterURL(f, cli.DefaultURL, "Base URL of a Duramen server that uses this bucket.")
-			f.StringVar(&server.Tenant, "tenant", "anonymous", "Tenant ID. For a single node, use its tenancy.default-tenant.")
+			f.StringVar(&server.Tenant, "tenant", "anonymous",
+				"Tenant ID. For a single node, use its tenancy.default-tenant.")
 			f.StringVar(&from, "from", "", "Start `time` of the backfill, such as -30d or 2026-07-01.")
-			f.StringVar(&to, "to", "-11h1m", "End `time` of the backfill (exclusive). The default is the latest allowed time.")
-			duration.Var(f, &wait, "wait", time.Minute, "Maximum time to wait for the uploaded blocks of a rule to become queryable.")
+			f.StringVar(&to, "to", "-11h1m",
+				"End `time` of the backfill (exclusive). The default is the latest allowed time.")
+			duration.Var(f, &wait, "wait", time.Minute,
+				"Maximum time to wait for the uploaded blocks of a rule to become queryable.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			if len(args) < 2 {
@@ -105,7 +108,8 @@ func parsePeriod(from, to string, now time.Time) (begin, end time.Time, err erro
 		end, err = cli.ParseTime(to, now)
 	}
 	if latest := backfill.QueryableBefore(now); err == nil && (end.After(latest) || !begin.Before(end)) {
-		err = fmt.Errorf("the start must be before the end, and the end must not be after %s, because queries read the last 11 hours only from ingesters", latest.UTC().Format(time.DateTime))
+		err = fmt.Errorf("the start must be before the end, and the end must not be after %s, because queries read "+
+			"the last 11 hours only from ingesters", latest.UTC().Format(time.DateTime))
 	}
 	if err != nil {
 		err = cli.Usagef("-from, -to: %w", err)
@@ -157,7 +161,8 @@ func (p *backfiller) load(ctx context.Context, namespace, name string) error {
 	var limits struct {
 		Offset int64 `json:"rule_query_offset_seconds"`
 	}
-	err = cmp.Or(p.server.RequestJSON(ctx, "/api/v1/rule_groups", nil, &state), p.server.RequestJSON(ctx, "/api/v1/user_limits", nil, &limits))
+	err = cmp.Or(p.server.RequestJSON(ctx, "/api/v1/rule_groups", nil, &state),
+		p.server.RequestJSON(ctx, "/api/v1/user_limits", nil, &limits))
 	if err != nil {
 		return err
 	}
@@ -166,7 +171,9 @@ func (p *backfiller) load(ctx context.Context, namespace, name string) error {
 	if g.QueryOffset != nil {
 		p.offset = time.Duration(*g.QueryOffset)
 	}
-	options := rules.GroupOptions{Name: name, File: ruler.File(p.server.Tenant, namespace), Limit: g.Limit, QueryOffset: &p.offset}
+	options := rules.GroupOptions{
+		Name: name, File: ruler.File(p.server.Tenant, namespace), Limit: g.Limit, QueryOffset: &p.offset,
+	}
 	for _, s := range state.Groups {
 		if s.Namespace == namespace && s.Name == name {
 			// Rulers apply the same minimum.
@@ -202,7 +209,8 @@ func (p *backfiller) check() (err error) {
 	for i, r := range p.rules {
 		rule := r.Rules()[0]
 		reject := func(format string, args ...any) {
-			err = fmt.Errorf("rule %s cannot be backfilled because it "+format+"; select the other rules by name", append([]any{rule.Name()}, args...)...)
+			err = fmt.Errorf("rule %s cannot be backfilled because it "+format+"; select the other rules by name",
+				append([]any{rule.Name()}, args...)...)
 		}
 		for _, name := range []string{"start()", "end()", "step()", "range()"} {
 			if strings.Contains(rule.Query().String(), name) {
@@ -224,7 +232,9 @@ func (p *backfiller) check() (err error) {
 
 // fill backfills rule group r for the period [begin, end). It evaluates the group at its usual
 // interval, writes the results to blocks of at most one day, and uploads the blocks.
-func (p *backfiller) fill(ctx context.Context, b *target.Bucket, r *rules.Group, begin, end time.Time, wait time.Duration) (err error) {
+func (p *backfiller) fill(
+	ctx context.Context, b *target.Bucket, r *rules.Group, begin, end time.Time, wait time.Duration,
+) (err error) {
 	dir, err := os.MkdirTemp("", "duramenctl-rules-")
 	if err != nil {
 		return err
@@ -246,7 +256,8 @@ func (p *backfiller) fill(ctx context.Context, b *target.Bucket, r *rules.Group,
 		samples += p.samples
 	}
 
-	if _, err := fmt.Fprintf(b.Env.Stdout, "%s: %d new samples\n", r.Rules()[0].Name(), samples); err != nil || samples == 0 {
+	if _, err := fmt.Fprintf(b.Env.Stdout, "%s: %d new samples\n",
+		r.Rules()[0].Name(), samples); err != nil || samples == 0 {
 		return err
 	}
 	return backfill.Upload(ctx, b, p.server, wait, dir)
@@ -268,7 +279,8 @@ func (p *backfiller) evaluate(ctx context.Context, dir string, r *rules.Group, f
 	p.results, p.existing, p.samples = map[int64]promql.Vector{}, map[string]map[int64]bool{}, 0
 	for _, s := range found {
 		if len(s.Histograms) > 0 {
-			return errors.New("rule produces native histograms, which cannot be backfilled; select the other rules by name")
+			return errors.New(
+				"rule produces native histograms, which cannot be backfilled; select the other rules by name")
 		}
 		for _, v := range s.Values {
 			t := int64(v.Timestamp)
@@ -277,9 +289,12 @@ func (p *backfiller) evaluate(ctx context.Context, dir string, r *rules.Group, f
 	}
 
 	selector := []string{strconv.Quote(rule.Name())}
-	rule.Labels().Range(func(l labels.Label) { selector = append(selector, strconv.Quote(l.Name)+"="+strconv.Quote(l.Value)) })
+	rule.Labels().Range(func(l labels.Label) {
+		selector = append(selector, strconv.Quote(l.Name)+"="+strconv.Quote(l.Value))
+	})
 	found, err = p.queryMatrix(ctx, "query", url.Values{
-		"query": {fmt.Sprintf("{%s}[%dms]", strings.Join(selector, ","), last.Sub(first).Milliseconds()+1)}, "time": seconds(last.UnixMilli()),
+		"query": {fmt.Sprintf("{%s}[%dms]", strings.Join(selector, ","), last.Sub(first).Milliseconds()+1)},
+		"time":  seconds(last.UnixMilli()),
 	})
 	if err != nil {
 		return err

@@ -24,7 +24,10 @@ import (
 // the features that its configuration does not allow.
 func newParser() parser.Parser {
 	return parser.NewParser(parser.Options{
-		EnableExperimentalFunctions: true, EnableExtendedRangeSelectors: true, EnableBinopFillModifiers: true, ExperimentalDurationExpr: true,
+		EnableExperimentalFunctions:  true,
+		EnableExtendedRangeSelectors: true,
+		EnableBinopFillModifiers:     true,
+		ExperimentalDurationExpr:     true,
 	})
 }
 
@@ -47,7 +50,8 @@ func readRuleFiles(names []string) (all []rulestore.Group, _ error) {
 		for _, g := range groups {
 			g.Namespace = cmp.Or(g.Namespace, strings.TrimSuffix(filepath.Base(name), filepath.Ext(name)))
 			if findGroup(all, &g) != nil {
-				problems = append(problems, fmt.Errorf("%s: group %q in namespace %q is defined more than once", name, g.Name, g.Namespace))
+				problems = append(problems,
+					fmt.Errorf("%s: group %q in namespace %q is defined more than once", name, g.Name, g.Namespace))
 			}
 			all = append(all, g)
 		}
@@ -74,7 +78,8 @@ series. All files are treated as belonging to one tenant.`,
 					key := r.Record + r.Alert + rules.FromMaps(g.Labels, r.Labels).String()
 					place := fmt.Sprintf("group %q in namespace %q", g.Name, g.Namespace)
 					if other, duplicate := first[key]; duplicate {
-						problems = append(problems, fmt.Errorf("duplicate rule %s: defined in %s and in %s", key, other, place))
+						problems = append(problems,
+							fmt.Errorf("duplicate rule %s: defined in %s and in %s", key, other, place))
 					}
 					first[key] = place
 				}
@@ -90,11 +95,14 @@ func importCommand() cli.Command {
 	var l loader
 	var prefix string
 	return cli.Command{
-		Name: "import", Args: "-bucket=BUCKET [flags] [TENANT...]", Summary: "import rule groups from a Cortex or Mimir bucket",
+		Name:    "import",
+		Args:    "-bucket=BUCKET [flags] [TENANT...]",
+		Summary: "import rule groups from a Cortex or Mimir bucket",
 		Long: `Reads the rule groups from the ruler_storage bucket of Cortex or Mimir and stores them on the
 Duramen server for the same tenants. Existing groups with the same name are replaced. Groups that
 use unsupported features are reported and skipped. The bucket is not modified.`,
-		Example: "duramenctl rules import -bucket='s3://rules/?endpoint=localhost:9000&region=us-east-1&insecure=true' -dry-run",
+		Example: "duramenctl rules import " +
+			"-bucket='s3://rules/?endpoint=localhost:9000&region=us-east-1&insecure=true' -dry-run",
 		Flags: func(f *flag.FlagSet) {
 			bucket.RegisterBucket(f)
 			l.server.RegisterURL(f, cli.DefaultURL, "Base URL of the Duramen server, without an API path.")

@@ -23,7 +23,8 @@ func Command() cli.Command {
 		Name: "rules", Summary: "manage and backfill recording and alerting rules",
 		Example: "duramenctl rules load -url=http://localhost:9009 rules.yml",
 		Commands: []cli.Command{
-			checkCommand(), loadCommand(), diffCommand(), listCommand(), getCommand(), deleteCommand(), importCommand(), backfillCommand(),
+			checkCommand(), loadCommand(), diffCommand(), listCommand(), getCommand(), deleteCommand(), importCommand(),
+			backfillCommand(),
 		},
 	}
 }
@@ -31,8 +32,11 @@ func Command() cli.Command {
 func listCommand() cli.Command {
 	var server cli.Server
 	return cli.Command{
-		Name: "list", Args: "[flags]", Summary: "list the rule groups of a tenant", Example: "duramenctl rules list -tenant=team-a",
-		Flags: server.RegisterFlags,
+		Name:    "list",
+		Args:    "[flags]",
+		Summary: "list the rule groups of a tenant",
+		Example: "duramenctl rules list -tenant=team-a",
+		Flags:   server.RegisterFlags,
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			if len(args) > 0 {
 				return cli.Usagef("this command takes no arguments")
@@ -131,7 +135,8 @@ type loader struct {
 
 func (l *loader) registerFlags(f *flag.FlagSet) {
 	l.server.RegisterFlags(f)
-	f.BoolVar(&l.prune, "prune", false, "Delete the groups that are not in the files, but only in namespaces that the files use.")
+	f.BoolVar(&l.prune, "prune", false,
+		"Delete the groups that are not in the files, but only in namespaces that the files use.")
 	f.BoolVar(&l.pruneAll, "prune-all", false, "Delete the groups that are not in the files, in all namespaces.")
 }
 
@@ -154,8 +159,12 @@ are uploaded.`,
 func diffCommand() cli.Command {
 	l := loader{dryRun: true}
 	return cli.Command{
-		Name: "diff", Args: "[flags] FILE...", Summary: "compare rule files with the server; exit with code 3 if they differ",
-		Example: "duramenctl rules diff -tenant=team-a -prune rules/*.yml", Flags: l.registerFlags, Run: l.run,
+		Name:    "diff",
+		Args:    "[flags] FILE...",
+		Summary: "compare rule files with the server; exit with code 3 if they differ",
+		Example: "duramenctl rules diff -tenant=team-a -prune rules/*.yml",
+		Flags:   l.registerFlags,
+		Run:     l.run,
 	}
 }
 

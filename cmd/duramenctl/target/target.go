@@ -55,7 +55,8 @@ func (s *Flags) RegisterBucket(f *flag.FlagSet) {
 		"Other S3 settings are URL parameters, such as region=us-east-1, insecure=true or lookup=path.\n"+
 		"Credentials are read from AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, the shared\n"+
 		"credentials file, or the file given by the credentials_file=PATH parameter.")
-	f.StringVar(&s.Config, "config", "", "Duramen configuration `file` to read the bucket settings from. Alternative to -bucket.")
+	f.StringVar(&s.Config, "config", "",
+		"Duramen configuration `file` to read the bucket settings from. Alternative to -bucket.")
 }
 
 // HasBucket reports whether -bucket or -config is set.
@@ -116,7 +117,8 @@ func (s *Flags) open(env cli.Env) (*backend.Store, error) {
 	case s.Bucket != "":
 		return OpenBucket(env, s.Bucket, false)
 	default:
-		return nil, cli.Usagef("no bucket specified: set -bucket=PATH, -bucket=s3://NAME/?endpoint=HOST or -config=FILE")
+		return nil,
+			cli.Usagef("no bucket specified: set -bucket=PATH, -bucket=s3://NAME/?endpoint=HOST or -config=FILE")
 	}
 }
 
@@ -212,7 +214,8 @@ func Summarize(m *manifest.Manifest) Summary {
 // NoBucketError returns the error for a location in which no tenant has a manifest. The usual cause
 // is that the user passed the wrong directory.
 func NoBucketError(name string) error {
-	return fmt.Errorf(`%s does not look like a bucket: no tenant in it has a manifest (for a data directory, use its "bucket" subdirectory)`, name)
+	return fmt.Errorf(`%s does not look like a bucket: no tenant in it has a manifest (for a data directory, use its `+
+		`"bucket" subdirectory)`, name)
 }
 
 // ParseTenantArg checks that args consists of exactly one valid tenant ID and returns that ID.

@@ -59,7 +59,8 @@ func TestConfigFile(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "filesystem "+dir, b.Name())
 	require.NoError(t, b.Close())
-	b, err = write("bucket: {backend: s3, s3: {bucket_name: m, endpoint: h, access_key_id: a, secret_access_key: hunter2}}\n").open(env)
+	b, err = write("bucket: {backend: s3, s3: {bucket_name: m, endpoint: h, access_key_id: a, secret_access_key: " +
+		"hunter2}}\n").open(env)
 	require.NoError(t, err)
 	require.Equal(t, "S3 bucket m at https://h", b.Name())
 	require.NoError(t, b.Close())

@@ -59,20 +59,22 @@ func listServerTenants(ctx context.Context, env cli.Env, server cli.Server, out 
 	var problems []error
 	for _, t := range list.Tenants {
 		if t.Corrupt {
-			problems = append(problems, fmt.Errorf("tenant %s: corrupt WAL data or a corrupt block was quarantined; see the server log", t.Tenant))
+			problems = append(problems, fmt.Errorf(
+				"tenant %s: corrupt WAL data or a corrupt block was quarantined; see the server log", t.Tenant))
 		}
 	}
 
 	now := time.Now()
 	return out.Write(env, list, func(w cli.Text) {
-		w.Row("TENANT", "STATE", "SERIES", "SAMPLES/S", "LAST WRITE", "LAST FLUSH", "OLDEST IN MEMORY", "LOCAL BLOCKS", "NOT UPLOADED")
+		w.Row("TENANT", "STATE", "SERIES", "SAMPLES/S", "LAST WRITE", "LAST FLUSH", "OLDEST IN MEMORY",
+			"LOCAL BLOCKS", "NOT UPLOADED")
 		for _, t := range list.Tenants {
 			state := t.State
 			if t.Corrupt {
 				state += ", corrupt"
 			}
-			w.Row(t.Tenant, state, t.Series, fmt.Sprintf("%.1f", t.SamplesPerSecond), formatAge(t.LastAppend, now), formatAge(t.LastFlush, now),
-				formatAge(t.OldestInMemory, now), t.LocalBlocks, t.UnshippedBlocks)
+			w.Row(t.Tenant, state, t.Series, fmt.Sprintf("%.1f", t.SamplesPerSecond), formatAge(t.LastAppend, now),
+				formatAge(t.LastFlush, now), formatAge(t.OldestInMemory, now), t.LocalBlocks, t.UnshippedBlocks)
 		}
 	}, problems...)
 }

@@ -54,11 +54,14 @@ func TestListServerTenants(t *testing.T) {
 		"b       closed  0       0.0        –           –           –                 0             0\n", out)
 	_, out, _ = invoke(t, "-url="+startServer(t, 200, body), "-format=json")
 	require.JSONEq(t, body, out)
-	code, out, errs = invoke(t, "-url="+startServer(t, 200, `{"tenants":[{"tenant":"a","state":"open","corrupt":true}]}`))
+	code, out, errs = invoke(t,
+		"-url="+startServer(t, 200, `{"tenants":[{"tenant":"a","state":"open","corrupt":true}]}`))
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, "open, corrupt")
 	require.Contains(t, errs, "tenant a:")
-	for _, url := range []string{startServer(t, 200, "<html>"), startServer(t, 200, "{}"), startServer(t, 503, "starting"), "http://127.0.0.1:1"} {
+	for _, url := range []string{
+		startServer(t, 200, "<html>"), startServer(t, 200, "{}"), startServer(t, 503, "starting"), "http://127.0.0.1:1",
+	} {
 		code, _, _ = invoke(t, "-url="+url)
 		require.Equal(t, cli.ExitFailed, code, url)
 	}
@@ -79,7 +82,12 @@ func TestListBucketTenants(t *testing.T) {
 	owner := manifest.NewOwner(bkt, time.Now, slog.New(slog.DiscardHandler), nil)
 	for i, end := range []int64{7_200_000, 14_400_000} {
 		_, err = owner.Add(t.Context(), "a", manifest.Block{
-			ULID: ulid.MustNew(uint64(i), ulid.DefaultEntropy()), MinTime: end - 7_200_000, MaxTime: end, Level: 1, Samples: 1500, SizeBytes: 1 << 20,
+			ULID:      ulid.MustNew(uint64(i), ulid.DefaultEntropy()),
+			MinTime:   end - 7_200_000,
+			MaxTime:   end,
+			Level:     1,
+			Samples:   1500,
+			SizeBytes: 1 << 20,
 		})
 		require.NoError(t, err)
 	}
@@ -87,7 +95,8 @@ func TestListBucketTenants(t *testing.T) {
 	require.Equal(t, cli.ExitOK, code, errs)
 	require.Equal(t, ""+
 		"TENANT  VERSION  BLOCKS  SAMPLES  SIZE      FROM              TO                REMOVED  LOST RANGES  STATE\n"+
-		"a       2        2       3000     2.00 MiB  1970-01-01 00:00  1970-01-01 04:00  0        0            readable\n", out)
+		"a       2        2       3000     2.00 MiB  1970-01-01 00:00  1970-01-01 04:00  0        0           "+
+		" readable\n", out)
 
 	require.NoError(t, bkt.PutIfAbsent(t.Context(), manifest.Key("b", 1), []byte("broken")))
 	code, out, errs = invoke(t, "-bucket="+dir, "-format=json")

@@ -57,7 +57,8 @@ func (d Scenario) Requests(tenant string, from, to time.Time, interval time.Dura
 			ts := prompb.TimeSeries{Labels: prompb.FromLabels(s.labels, nil)}
 			for at := from; at.Before(to) && at.Before(from.Add(span)); at = at.Add(interval) {
 				if !at.Before(s.since) {
-					ts.Samples = append(ts.Samples, prompb.Sample{Timestamp: at.UnixMilli(), Value: s.value(at.Sub(d.Begin).Seconds())})
+					ts.Samples = append(ts.Samples,
+						prompb.Sample{Timestamp: at.UnixMilli(), Value: s.value(at.Sub(d.Begin).Seconds())})
 				}
 			}
 			if len(ts.Samples) > 0 {
@@ -74,14 +75,34 @@ func (d Scenario) Requests(tenant string, from, to time.Time, interval time.Dura
 }
 
 var shopMetadata = []prompb.MetricMetadata{
-	{MetricFamilyName: "http_requests_total", Type: prompb.MetricMetadata_COUNTER, Help: "Total number of HTTP requests, by handler and status code."},
-	{MetricFamilyName: "http_request_duration_seconds", Type: prompb.MetricMetadata_HISTOGRAM, Help: "Duration of HTTP requests in seconds."},
+	{
+		MetricFamilyName: "http_requests_total",
+		Type:             prompb.MetricMetadata_COUNTER,
+		Help:             "Total number of HTTP requests, by handler and status code.",
+	},
+	{
+		MetricFamilyName: "http_request_duration_seconds",
+		Type:             prompb.MetricMetadata_HISTOGRAM,
+		Help:             "Duration of HTTP requests in seconds.",
+	},
 	{MetricFamilyName: "orders_total", Type: prompb.MetricMetadata_COUNTER, Help: "Total number of paid orders."},
 	{MetricFamilyName: "carts", Type: prompb.MetricMetadata_GAUGE, Help: "Number of non-empty shopping carts."},
-	{MetricFamilyName: "database_connections", Type: prompb.MetricMetadata_GAUGE, Help: "Number of database connections in use. The pool size is 20."},
+	{
+		MetricFamilyName: "database_connections",
+		Type:             prompb.MetricMetadata_GAUGE,
+		Help:             "Number of database connections in use. The pool size is 20.",
+	},
 	{MetricFamilyName: "emails_sent_total", Type: prompb.MetricMetadata_COUNTER, Help: "Total number of emails sent."},
-	{MetricFamilyName: "process_resident_memory_bytes", Type: prompb.MetricMetadata_GAUGE, Help: "Resident memory of the process in bytes."},
-	{MetricFamilyName: "shop_build_info", Type: prompb.MetricMetadata_GAUGE, Help: "Version of the shop, as a label. The value is always 1."},
+	{
+		MetricFamilyName: "process_resident_memory_bytes",
+		Type:             prompb.MetricMetadata_GAUGE,
+		Help:             "Resident memory of the process in bytes.",
+	},
+	{
+		MetricFamilyName: "shop_build_info",
+		Type:             prompb.MetricMetadata_GAUGE,
+		Help:             "Version of the shop, as a label. The value is always 1.",
+	},
 }
 
 // counterAt returns the value of a counter t seconds after the start. The counter's rate oscillates
@@ -103,13 +124,21 @@ func (d Scenario) shopSeries() (all []series) {
 	handlers := []struct {
 		path              string
 		perSecond, median float64
-	}{{"/", 40, 0.02}, {"/cart", 20, 0.035}, {SlowHandler, 12, 0.09}, {"/product", 60, 0.03}, {"/search", 25, 0.07}, {"/static", 40, 0.006}}
+	}{
+		{"/", 40, 0.02},
+		{"/cart", 20, 0.035},
+		{SlowHandler, 12, 0.09},
+		{"/product", 60, 0.03},
+		{"/search", 25, 0.07},
+		{"/static", 40, 0.006},
+	}
 
 	incident := d.IncidentStart.Sub(d.Begin).Seconds()
 	for i := range 3 {
 		phase := float64(i) / 3
 		add := func(value func(t float64) float64, name string, more ...string) {
-			lset := append([]string{"__name__", name, "instance", fmt.Sprintf("shop-%d:8080", i), "job", "shop"}, more...)
+			lset := append([]string{"__name__", name, "instance", fmt.Sprintf("shop-%d:8080", i), "job", "shop"},
+				more...)
 			all = append(all, series{labels: labels.FromStrings(lset...), since: d.Begin, value: value})
 		}
 		// sinceIncident returns the increase of a counter since the start of the incident.
@@ -131,16 +160,26 @@ func (d Scenario) shopSeries() (all []series) {
 				"http_requests_total", "code", "503", "handler", h.path)
 			for _, bound := range bounds {
 				add(func(t float64) float64 {
-					return math.Floor((requests(t)-slow(t))*fractionBelow(bound, h.median) + slow(t)*fractionBelow(bound, 10*h.median))
-				}, "http_request_duration_seconds_bucket", "handler", h.path, "le", labels.FormatOpenMetricsFloat(bound))
+					return math.Floor((requests(t)-slow(t))*fractionBelow(bound,
+						h.median) + slow(t)*fractionBelow(bound, 10*h.median))
+				}, "http_request_duration_seconds_bucket", "handler", h.path, "le",
+					labels.FormatOpenMetricsFloat(bound))
 			}
-			add(func(t float64) float64 { return math.Floor(requests(t)) }, "http_request_duration_seconds_count", "handler", h.path)
-			add(func(t float64) float64 { return 1.2 * h.median * (requests(t) + 9*slow(t)) }, "http_request_duration_seconds_sum", "handler", h.path)
+			add(func(t float64) float64 { return math.Floor(requests(t)) }, "http_request_duration_seconds_count",
+				"handler", h.path)
+			add(func(t float64) float64 { return 1.2 * h.median * (requests(t) + 9*slow(t)) },
+				"http_request_duration_seconds_sum", "handler", h.path)
 		}
 
-		add(func(t float64) float64 { return math.Floor(counterAt(0.8, t, phase) - 0.6*sinceIncident(0.8, t)) }, "orders_total")
-		add(func(t float64) float64 { return math.Round(220 + 60*math.Sin(t/900+phase) + 0.1*max(0, t-incident)) }, "carts")
-		add(func(t float64) float64 { return min(20, math.Round(6+2*math.Sin(t/240+phase)+max(0, t-incident)/8)) }, "database_connections")
+		add(func(t float64) float64 {
+			return math.Floor(counterAt(0.8, t, phase) - 0.6*sinceIncident(0.8, t))
+		}, "orders_total")
+		add(func(t float64) float64 {
+			return math.Round(220 + 60*math.Sin(t/900+phase) + 0.1*max(0, t-incident))
+		}, "carts")
+		add(func(t float64) float64 {
+			return min(20, math.Round(6+2*math.Sin(t/240+phase)+max(0, t-incident)/8))
+		}, "database_connections")
 		add(func(t float64) float64 { return math.Floor(counterAt(1.7, t, phase)) }, "emails_sent_total")
 		add(func(t float64) float64 { return 180e6 + 40e6*math.Mod(t/1700+phase, 1) }, "process_resident_memory_bytes")
 		add(func(float64) float64 { return 1 }, "shop_build_info", "version", "2.4.1")
@@ -149,7 +188,11 @@ func (d Scenario) shopSeries() (all []series) {
 }
 
 var gamesMetadata = []prompb.MetricMetadata{
-	{MetricFamilyName: "room_players", Type: prompb.MetricMetadata_GAUGE, Help: "Number of players in a room, by client version."},
+	{
+		MetricFamilyName: "room_players",
+		Type:             prompb.MetricMetadata_GAUGE,
+		Help:             "Number of players in a room, by client version.",
+	},
 }
 
 // gamesSeries returns the series of the Games tenant. Each room has one series, and gets a second
@@ -157,7 +200,8 @@ var gamesMetadata = []prompb.MetricMetadata{
 func (d Scenario) gamesSeries() (all []series) {
 	for room := range 400 {
 		players := func(t float64) float64 { return math.Round(4 + 3*math.Sin(t/1200+float64(room))) }
-		lset := labels.FromStrings("__name__", "room_players", "client", "1.8", "job", "rooms", "room", fmt.Sprintf("room-%03d", room))
+		lset := labels.FromStrings("__name__", "room_players", "client", "1.8", "job", "rooms",
+			"room", fmt.Sprintf("room-%03d", room))
 		updated := labels.NewBuilder(lset).Set("client", "1.9").Labels()
 		all = append(all, series{lset, d.Begin, players}, series{updated, d.IncidentStart, players})
 	}

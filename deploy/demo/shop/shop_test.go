@@ -36,7 +36,8 @@ func TestRequestsAreIndependentOfRangeSplit(t *testing.T) {
 	}
 	for tenant, series := range map[string][2]int{Shop: {306, 306}, Games: {400, 800}} {
 		whole := read(tenant, 0, 2*time.Hour)
-		require.True(t, reflect.DeepEqual(whole, read(tenant, 0, 7*time.Minute, 7*time.Minute+time.Second, 65*time.Minute, 2*time.Hour)))
+		require.True(t, reflect.DeepEqual(whole,
+			read(tenant, 0, 7*time.Minute, 7*time.Minute+time.Second, 65*time.Minute, 2*time.Hour)))
 		got := [2]int{len(read(tenant, 0, time.Hour)), len(whole)}
 		require.Equal(t, series, got)
 	}

@@ -57,7 +57,8 @@ func run(ctx context.Context, args []string) error {
 	f.IntVar(&d.series, "series", 50_000, "Number of series.")
 	f.Uint64Var(&d.seed, "seed", 1, "Random seed for the sample values.")
 	f.Float64Var(&d.perturbed, "perturbed", 0.02, "Fraction of chunks in which one replica lacks a sample.")
-	rounds := f.Int("rounds", 3, "Number of runs per compactor. The compactors alternate, and the median CPU time is reported.")
+	rounds := f.Int("rounds", 3,
+		"Number of runs per compactor. The compactors alternate, and the median CPU time is reported.")
 	cpu := f.Bool("assert-cpu", true, "Fail if the CPU target is missed.")
 	dir := f.String("dir", "", "Directory for the blocks. If empty, a temporary directory is used.")
 	if err := f.Parse(args); err != nil {
@@ -102,7 +103,8 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	if n, other, err := digest(outputDirs[sidePrometheus]); err != nil || n != samples || other != sum {
-		return errors.Join(err, fmt.Errorf("output blocks differ: Duramen wrote %d samples, Prometheus wrote %d", samples, n))
+		return errors.Join(err,
+			fmt.Errorf("output blocks differ: Duramen wrote %d samples, Prometheus wrote %d", samples, n))
 	}
 	fmt.Printf("output blocks are equal: %d samples\n\n", samples)
 	return report(median(runs[sideDuramen]), median(runs[sidePrometheus]), *cpu)
@@ -130,13 +132,17 @@ func report(duramen, prometheus runStats, assertCPU bool) error {
 	fmt.Printf("| CPU | %.2f s | %.2f s |\n", duramen.cpu.Seconds(), prometheus.cpu.Seconds())
 	fmt.Printf("| wall | %.2f s | %.2f s |\n", duramen.wall.Seconds(), prometheus.wall.Seconds())
 	fmt.Printf("| peak memory | %d MiB | %d MiB |\n", duramen.Memory>>20, prometheus.Memory>>20)
-	fmt.Printf("| peak disk, excluding inputs | %.1f MiB | %.1f MiB |\n", float64(duramen.disk)/(1<<20), float64(prometheus.disk)/(1<<20))
+	fmt.Printf("| peak disk, excluding inputs | %.1f MiB | %.1f MiB |\n",
+		float64(duramen.disk)/(1<<20), float64(prometheus.disk)/(1<<20))
 	fmt.Printf("| index | %.1f MiB | %.1f MiB |\n\n", float64(duramen.Index)/(1<<20), float64(prometheus.Index)/(1<<20))
 	fmt.Printf("chunks copied: %.2f %%; disk: %.2f × index; CPU: %.2f × Prometheus'\n", 100*copied, disk, cpu)
 
 	var missed error
 	for target, ok := range map[string]bool{
-		"chunks copied": copied >= minCopied, "disk": disk <= maxDisk, "memory": duramen.Memory <= maxMemory, "CPU": cpu <= maxCPU || !assertCPU,
+		"chunks copied": copied >= minCopied,
+		"disk":          disk <= maxDisk,
+		"memory":        duramen.Memory <= maxMemory,
+		"CPU":           cpu <= maxCPU || !assertCPU,
 	} {
 		if !ok {
 			missed = errors.Join(missed, fmt.Errorf("%w: %s", errTargetMissed, target))
@@ -200,7 +206,12 @@ func (d *dataset) write(dir string) (bytes int64, err error) {
 
 		for replica, series := range blocks {
 			mint := int64(start + rangeIndex*blockRangeMS)
-			o := blockgen.Options{ULID: blockgen.ULID(mint+blockRangeMS, uint64(replica)), MinTime: mint, MaxTime: mint + blockRangeMS, SeriesIndex: true}
+			o := blockgen.Options{
+				ULID:        blockgen.ULID(mint+blockRangeMS, uint64(replica)),
+				MinTime:     mint,
+				MaxTime:     mint + blockRangeMS,
+				SeriesIndex: true,
+			}
 			b, err := blockgen.Build(o, series)
 			if err != nil {
 				return 0, err

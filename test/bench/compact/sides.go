@@ -191,7 +191,9 @@ func compactWithDuramen(ctx context.Context, dir string) (f runStats, err error)
 	if err != nil {
 		return f, err
 	}
-	return runStats{Block: r.Block.ULID.String(), Copied: r.ChunksCopied, Encoded: r.ChunksEncoded, Index: r.Block.IndexBytes}, nil
+	return runStats{
+		Block: r.Block.ULID.String(), Copied: r.ChunksCopied, Encoded: r.ChunksEncoded, Index: r.Block.IndexBytes,
+	}, nil
 }
 
 func compactWithPrometheus(ctx context.Context, dir string) (f runStats, err error) {
@@ -241,7 +243,8 @@ func digest(dir string) (samples int, sum uint64, err error) {
 		it := all.At().Iterator(nil)
 		for it.Next() != chunkenc.ValNone {
 			t, v := it.At()
-			buf = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(buf[:0], uint64(t)), math.Float64bits(v))
+			buf = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64(buf[:0], uint64(t)),
+				math.Float64bits(v))
 			_, _ = hash.Write(buf)
 			samples++
 		}

@@ -93,7 +93,9 @@ func newServer(ctx context.Context, name, dir string) (server, error) {
 	if err != nil {
 		return server{}, err
 	}
-	c, err := cluster.New(cluster.Config{Binary: binary, Dir: dir, Args: []string{"-log.level=warn"}, Members: topology.members})
+	c, err := cluster.New(cluster.Config{
+		Binary: binary, Dir: dir, Args: []string{"-log.level=warn"}, Members: topology.members,
+	})
 	if err != nil {
 		return server{}, err
 	}
@@ -114,7 +116,8 @@ func newServer(ctx context.Context, name, dir string) (server, error) {
 }
 
 func prometheus(binary, dir string) (server, error) {
-	spec, err := process.Prometheus(binary, dir, "global: {}\n", "--web.enable-remote-write-receiver", "--log.level=warn")
+	spec, err := process.Prometheus(binary, dir,
+		"global: {}\n", "--web.enable-remote-write-receiver", "--log.level=warn")
 	return server{specs: []process.Spec{spec}, frontends: []*client.Client{client.Prometheus(spec.URL)}}, err
 }
 
@@ -130,17 +133,19 @@ func main() {
 func run(ctx context.Context, args []string) error {
 	var l load
 	f := flag.NewFlagSet("ingest", flag.ContinueOnError)
-	servers := f.String("servers", "duramen,prometheus",
-		"Comma-separated servers to measure, in order. Valid values: "+strings.Join(serverNames(), ", ")+". Servers that are not installed are skipped.")
+	servers := f.String("servers", "duramen,prometheus", "Comma-separated servers to measure, in order. Valid values: "+
+		strings.Join(serverNames(), ", ")+". Servers that are not installed are skipped.")
 	rounds := f.Int("rounds", 1, "Number of times to measure the whole list of servers.")
 	versions := f.String("versions", "1,2", "Comma-separated remote-write protocol versions.")
 	f.IntVar(&l.series, "series", 100_000, "Number of active series.")
 	f.IntVar(&l.scrapes, "scrapes", 40, "Number of samples per series.")
 	f.IntVar(&l.perRequest, "samples-per-request", 2000, "Number of samples per request.")
 	f.IntVar(&l.connections, "connections", 4, "Number of concurrent requests.")
-	duration.Var(f, &l.interval, "interval", 15*time.Second, "Time between two samples of a series. The last sample is at the current time.")
+	duration.Var(f, &l.interval, "interval", 15*time.Second,
+		"Time between two samples of a series. The last sample is at the current time.")
 	f.Uint64Var(&l.seed, "seed", 1, "Random seed for the series.")
-	f.BoolVar(&l.flush, "flush", false, "Flush each server after the load and print the memory usage of the flush. Duramen only.")
+	f.BoolVar(&l.flush, "flush", false,
+		"Flush each server after the load and print the memory usage of the flush. Duramen only.")
 	f.BoolVar(&l.profile, "profile", false, "Write a CPU profile of each process to the working directory.")
 	if err := f.Parse(args); err != nil {
 		return err

@@ -51,17 +51,19 @@ type load struct {
 type result struct {
 	series, samples, remoteReplicas int
 	report                          loadgen.Report
-	cpu, frontCPU                   time.Duration // user and system time of all processes, and of the separate distributor
-	peakRSS                         int64
-	heapLive, heapUse               int64 // heap growth in bytes, measured after garbage collection
-	sent, received                  int64 // bytes sent to and received from the ingesters
-	ready, restart                  time.Duration
-	unsupported                     bool // The server does not support this remote-write version.
+	// User and system time of all processes, and of the separate distributor.
+	cpu, frontCPU     time.Duration
+	peakRSS           int64
+	heapLive, heapUse int64 // heap growth in bytes, measured after garbage collection
+	sent, received    int64 // bytes sent to and received from the ingesters
+	ready, restart    time.Duration
+	unsupported       bool // The server does not support this remote-write version.
 }
 
-const header = "| server | remote write | CPU-µs per 1,000 samples | × first server | distributor CPU-µs | samples/s | p50 ms | p99 ms | " +
-	"peak RSS MiB | heap B/series, live (in use) | empty start to ready ms | after kill -9, start to ready ms | " +
-	"request bytes per sample and replica | response bytes |\n|---|---|---|---|---|---|---|---|---|---|---|---|---|---|"
+const header = "| server | remote write | CPU-µs per 1,000 samples | × first server | distributor CPU-µs | samples/s " +
+	"| p50 ms | p99 ms | peak RSS MiB | heap B/series, live (in use) | empty start to ready ms | after kill -9, " +
+	"start to ready ms | request bytes per sample and replica | response bytes |\n" +
+	"|---|---|---|---|---|---|---|---|---|---|---|---|---|---|"
 
 // cpuPerThousand converts cpu to microseconds per 1,000 samples.
 func (r *result) cpuPerThousand(cpu time.Duration) float64 {
@@ -83,10 +85,10 @@ func (r *result) row(name string, v client.Version, baseline float64) string {
 		front = fmt.Sprintf("%.0f", r.cpuPerThousand(r.frontCPU))
 	}
 
-	return fmt.Sprintf("| %s | %d.0 | %.0f | %.2f | %s | %.0f k | %.1f | %.1f | %d | %d (%d) | %.0f | %.0f %s", name, v,
-		r.cpuPerThousand(r.cpu), r.cpuPerThousand(r.cpu)/baseline, front, r.report.PerSecond()/1000, ms(r.report.Latency.Quantile(0.5)),
-		ms(r.report.Latency.Quantile(0.99)), r.peakRSS>>20, r.heapLive/int64(r.series), r.heapUse/int64(r.series), ms(r.ready),
-		ms(r.restart), wire)
+	return fmt.Sprintf("| %s | %d.0 | %.0f | %.2f | %s | %.0f k | %.1f | %.1f | %d | %d (%d) | %.0f | %.0f %s",
+		name, v, r.cpuPerThousand(r.cpu), r.cpuPerThousand(r.cpu)/baseline, front, r.report.PerSecond()/1000,
+		ms(r.report.Latency.Quantile(0.5)), ms(r.report.Latency.Quantile(0.99)), r.peakRSS>>20,
+		r.heapLive/int64(r.series), r.heapUse/int64(r.series), ms(r.ready), ms(r.restart), wire)
 }
 
 // measure starts the named server with an empty data directory and measures it under the load. It
@@ -208,7 +210,9 @@ func (t *roundRobin) Push(ctx context.Context, v writeclient.Version, body []byt
 }
 
 // sendLoad sends the load to the running processes and records their resource usage in r.
-func (l load) sendLoad(ctx context.Context, s *server, processes []*process.Process, plan *loadplan.Plan, r *result) error {
+func (l load) sendLoad(
+	ctx context.Context, s *server, processes []*process.Process, plan *loadplan.Plan, r *result,
+) error {
 	emptyLive, emptyUse, err := heapSize(ctx, s)
 	if err != nil {
 		return err
@@ -218,8 +222,8 @@ func (l load) sendLoad(ctx context.Context, s *server, processes []*process.Proc
 		return err
 	}
 
-	sender, err := loadgen.New(loadgen.Config{Connections: l.connections, Attempts: maxAttempts, Spread: time.Hour}, plan,
-		[]loadgen.Pusher{&roundRobin{targets: s.frontends}}, loadgen.Options{})
+	sender, err := loadgen.New(loadgen.Config{Connections: l.connections, Attempts: maxAttempts, Spread: time.Hour},
+		plan, []loadgen.Pusher{&roundRobin{targets: s.frontends}}, loadgen.Options{})
 	if err != nil {
 		return err
 	}
@@ -311,8 +315,8 @@ func flush(ctx context.Context, c *client.Client, p *process.Process) error {
 	}
 
 	after, err := p.Usage()
-	fmt.Printf("flush: %s, peak RSS %d MiB, %.2f times the %d MiB before\n", time.Since(begin).Round(time.Second), after.Peak>>20,
-		float64(after.Peak)/float64(before.RSS), before.RSS>>20)
+	fmt.Printf("flush: %s, peak RSS %d MiB, %.2f times the %d MiB before\n",
+		time.Since(begin).Round(time.Second), after.Peak>>20, float64(after.Peak)/float64(before.RSS), before.RSS>>20)
 	return err
 }
 
@@ -320,7 +324,8 @@ func flush(ctx context.Context, c *client.Client, p *process.Process) error {
 // error if samples are missing, because the measurement would then be invalid.
 func (l load) check(ctx context.Context, s *server, plan *loadplan.Plan) error {
 	want := float64(l.series / seriesgen.SeriesPerPod * l.scrapes)
-	query := fmt.Sprintf("sum(count_over_time(up[%dms]))", (l.interval*time.Duration(l.scrapes+1) + time.Minute).Milliseconds())
+	query := fmt.Sprintf("sum(count_over_time(up[%dms]))",
+		(l.interval*time.Duration(l.scrapes+1) + time.Minute).Milliseconds())
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second) // Some servers make samples queryable only after a delay.
 	defer cancel()
 	for _, c := range s.frontends {
@@ -374,7 +379,8 @@ func (r *result) measureTraffic(ctx context.Context, servers []string) error {
 		if err != nil {
 			return fmt.Errorf("read TCP byte counters with ss: %w %s", err, out)
 		}
-		r.sent, r.received = r.sent+sumMatches(bytesSent, string(out)), r.received+sumMatches(bytesReceived, string(out))
+		r.sent, r.received = r.sent+sumMatches(bytesSent,
+			string(out)), r.received+sumMatches(bytesReceived, string(out))
 	}
 	return nil
 }

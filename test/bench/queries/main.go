@@ -34,12 +34,19 @@ func main() {
 
 func run(ctx context.Context, args []string) error {
 	f := flag.NewFlagSet("queries", flag.ContinueOnError)
-	workloadName := f.String("workload", "dashboards", "Workload to run. dashboards: queries over six hours. refresh: repeated refreshes of a dashboard over one day. everything: counts and listings of one million series.")
-	serverList := f.String("servers", "", "Comma-separated servers to query, in order. Valid values: duramen, three-queriers, prometheus, victoria-metrics. An entry may specify a binary and arguments, as in 'duramen=/path/to/binary -some.flag=1'.")
+	workloadName := f.String("workload", "dashboards",
+		"Workload to run. dashboards: queries over six hours. refresh: repeated refreshes of a dashboard over one "+
+			"day. everything: counts and listings of one million series.")
+	serverList := f.String("servers", "",
+		"Comma-separated servers to query, in order. Valid values: duramen, three-queriers, prometheus, "+
+			"victoria-metrics. An entry may specify a binary and arguments, as in 'duramen=/path/to/binary "+
+			"-some.flag=1'.")
 	rounds := f.Int("rounds", 3, "Number of measurements per query. The median is reported.")
 	series := f.Int("series", 0, "Number of active series. If 0, the default of the workload is used.")
-	dir := f.String("dir", "", "Data directory. It is kept, so that the next run can skip loading. If empty, a temporary directory is used.")
-	profile := f.Bool("profile", false, "Write a CPU profile of the first 30 seconds of each server to the working directory.")
+	dir := f.String("dir", "",
+		"Data directory. It is kept, so that the next run can skip loading. If empty, a temporary directory is used.")
+	profile := f.Bool("profile", false,
+		"Write a CPU profile of the first 30 seconds of each server to the working directory.")
 	if err := f.Parse(args); err != nil {
 		return err
 	}
@@ -72,7 +79,8 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	cfg := m.plan.Config()
-	fmt.Printf("%d series × %d samples every %s, %d CPUs, %s\n\n", cfg.Series, cfg.Scrapes, cfg.Interval, runtime.NumCPU(), runtime.Version())
+	fmt.Printf("%d series × %d samples every %s, %d CPUs, %s\n\n",
+		cfg.Series, cfg.Scrapes, cfg.Interval, runtime.NumCPU(), runtime.Version())
 
 	var servers []*server
 	defer func() {

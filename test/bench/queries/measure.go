@@ -127,7 +127,8 @@ func (m *measurement) columns(servers []*server) (all []*column) {
 		all = append(all, c)
 		if c.baseline = all[0]; m.refreshed {
 			c.baseline = c
-			all = append(all, &column{server: s, title: s.name + " again", baseline: c, costs: make([][]cost, len(m.queries))})
+			all = append(all,
+				&column{server: s, title: s.name + " again", baseline: c, costs: make([][]cost, len(m.queries))})
 		}
 	}
 	return all
@@ -146,7 +147,8 @@ func (m *measurement) report(columns []*column) {
 		fmt.Printf("| %s |", name)
 		for _, column := range columns {
 			c := costs(column)
-			fmt.Printf(" %.1f | %.3f | %.1f |", float64(c.cpu)/1e6, float64(c.cpu)/float64(costs(column.baseline).cpu), float64(c.latency)/1e6)
+			fmt.Printf(" %.1f | %.3f | %.1f |",
+				float64(c.cpu)/1e6, float64(c.cpu)/float64(costs(column.baseline).cpu), float64(c.latency)/1e6)
 		}
 		fmt.Println()
 	}

@@ -38,7 +38,8 @@ type workload struct {
 }
 
 var workloads = map[string]workload{
-	"dashboards": {dashboardQueries, "prometheus,duramen,victoria-metrics", 20_000, 1560, 15 * time.Second, false}, // 6.5 hours
+	// 6.5 hours.
+	"dashboards": {dashboardQueries, "prometheus,duramen,victoria-metrics", 20_000, 1560, 15 * time.Second, false},
 	// 24 hours and 10 minutes.
 	"refresh":    {refreshQueries, "duramen,three-queriers", 20_000, 5800, 15 * time.Second, true},
 	"everything": {allSeriesQueries, "prometheus,duramen", 1_000_000, 4, 15 * time.Second, false},
@@ -87,7 +88,8 @@ var dashboardQueries = slices.Concat(
 		`container_memory_rss{pod="`+podPlaceholder+`"}`,
 	),
 	panels(time.Hour, 15*time.Second, `db_pool_connections`),
-	panels(0, 0, `count by (node) (up == 1)`, `topk(10, sum by (pod) (rate(container_network_transmit_bytes_total[5m])))`),
+	panels(0, 0, `count by (node) (up == 1)`,
+		`topk(10, sum by (pod) (rate(container_network_transmit_bytes_total[5m])))`),
 	[]query{
 		{"/labels", `{job="payments"}`, time.Hour, 0},
 		{"/label/pod/values", `up`, time.Hour, 0},

@@ -26,7 +26,9 @@ func TestResponseComparison(t *testing.T) {
 	names, err := normalizeResponse(`{"status":"success","data":["pod","job"]}`)
 	require.NoError(t, err)
 	require.Equal(t, "\"job\"\n\"pod\"", names)
-	for _, response := range []string{``, `{"status":"success","data":[]}`, `{"status":"success","data":{"resultType":"matrix","result":[]}}`} {
+	for _, response := range []string{
+		``, `{"status":"success","data":[]}`, `{"status":"success","data":{"resultType":"matrix","result":[]}}`,
+	} {
 		_, err := normalizeResponse(response)
 		require.Error(t, err, response)
 	}

@@ -53,7 +53,9 @@ var threeQueriers = []cluster.Member{
 }
 
 // noCacheFlags maps a server kind to the flag that disables its result cache.
-var noCacheFlags = map[string]string{"duramen": "-querier.result-cache-share=0", "victoria-metrics": "-search.disableCache"}
+var noCacheFlags = map[string]string{
+	"duramen": "-querier.result-cache-share=0", "victoria-metrics": "-search.disableCache",
+}
 
 // start starts a server of the given kind with its data in dir, and names the server after the last
 // element of dir. If binary is empty, it uses the binary built from this repository. If cached is
@@ -161,13 +163,15 @@ func (s *server) load(ctx context.Context, cfg loadplan.Config) error {
 		return errors.Join(err, s.send(ctx, plan, from, cfg.Scrapes))
 	}
 
-	sender, err := loadgen.New(loadgen.Config{Connections: 4, Spread: spread}, plan, []loadgen.Pusher{s.writer.Writer()}, loadgen.Options{})
+	sender, err := loadgen.New(loadgen.Config{Connections: 4, Spread: spread}, plan,
+		[]loadgen.Pusher{s.writer.Writer()}, loadgen.Options{})
 	if err != nil {
 		return err
 	}
 	report, err := sender.Run(ctx)
 	if err == nil && report.Acknowledged != plan.Samples() {
-		err = fmt.Errorf("only %d of %d samples were stored: %s", report.Acknowledged, plan.Samples(), report.FirstRejection)
+		err = fmt.Errorf("only %d of %d samples were stored: %s",
+			report.Acknowledged, plan.Samples(), report.FirstRejection)
 	}
 	if err != nil {
 		return err

@@ -52,14 +52,23 @@ func steps() []step {
 		{name: "another series of that metric", metric: 2, series: 23, dirsCached: true},
 		{name: "one series of a counter, directories cached", metric: 3, series: 17, dirsCached: true},
 		{name: "all series of a counter, directories cached", metric: 6, series: -1, dirsCached: true},
-		{name: "first query repeated after a restart", metric: 0, series: -1, dirsCached: true, repeated: true, restart: true},
+		{
+			name:       "first query repeated after a restart",
+			metric:     0,
+			series:     -1,
+			dirsCached: true,
+			repeated:   true,
+			restart:    true,
+		},
 		{name: "one series of a metric, empty caches", metric: 4, series: 17, fresh: true},
 	}
 }
 
 // runCold runs the steps in order and returns the cost of each step. It checks every result against
 // the formula that generated the samples.
-func (d *dataset) runCold(ctx context.Context, bkt bucket.Bucket, cacheDir string, latency time.Duration) ([]cost, error) {
+func (d *dataset) runCold(
+	ctx context.Context, bkt bucket.Bucket, cacheDir string, latency time.Duration,
+) ([]cost, error) {
 	counting := countbucket.New(bkt)
 	counting.SetLatency(latency)
 	var s *store
@@ -107,7 +116,13 @@ func (d *dataset) runStep(ctx context.Context, s *store, counting *countbucket.B
 	if err != nil {
 		return cost{}, err
 	}
-	c := cost{name: st.name, dirsCached: st.dirsCached, repeated: st.repeated, singleSeries: st.series >= 0, needed: needed * int64(d.days)}
+	c := cost{
+		name:         st.name,
+		dirsCached:   st.dirsCached,
+		repeated:     st.repeated,
+		singleSeries: st.series >= 0,
+		needed:       needed * int64(d.days),
+	}
 
 	runtime.GC()
 	counting.Reset()
@@ -167,11 +182,12 @@ func missedTargets(costs []cost, days int) (out []string) {
 }
 
 func printCosts(costs []cost) {
-	fmt.Println("| query | GETs | max GETs per block | waves | peak concurrency | MiB | × needed | max KiB per block | ms | CPU-ms |")
+	fmt.Println("| query | GETs | max GETs per block | waves | peak concurrency | MiB | × needed | max KiB per block " +
+		"| ms | CPU-ms |")
 	fmt.Println("|---|---|---|---|---|---|---|---|---|---|")
 	for _, c := range costs {
-		fmt.Printf("| %s | %d | %d | %d | %d | %.1f | %.2f | %.0f | %d | %d |\n", c.name, c.gets, c.perBlock, c.waves, c.peak,
-			float64(c.bytes)/(1<<20), float64(c.bytes)/float64(c.needed), float64(c.maxBlockBytes)/(1<<10),
+		fmt.Printf("| %s | %d | %d | %d | %d | %.1f | %.2f | %.0f | %d | %d |\n", c.name, c.gets, c.perBlock, c.waves,
+			c.peak, float64(c.bytes)/(1<<20), float64(c.bytes)/float64(c.needed), float64(c.maxBlockBytes)/(1<<10),
 			c.took.Milliseconds(), c.cpu.Milliseconds())
 	}
 }

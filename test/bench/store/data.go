@@ -111,7 +111,9 @@ func (d *dataset) timeRange() (mint, maxt int64) {
 
 // read reads all samples of the matching series from all blocks. It returns the number of series,
 // the number of samples and the sum of the values.
-func (d *dataset) read(ctx context.Context, s *store, ms []*labels.Matcher) (series, samples int, sum float64, err error) {
+func (d *dataset) read(
+	ctx context.Context, s *store, ms []*labels.Matcher,
+) (series, samples int, sum float64, err error) {
 	mint, maxt := d.timeRange()
 	q, err := s.querier(d.blocks, mint, maxt)
 	if err != nil {

@@ -45,7 +45,8 @@ func run(ctx context.Context, args []string) error {
 	interval := f.Duration("interval", time.Minute, "Time between two samples of a series.")
 	f.Uint64Var(&d.grid.Seed, "seed", 1, "Random seed for the sample values.")
 	latency := f.Duration("latency", 40*time.Millisecond, "Latency added to each bucket operation in the cold queries.")
-	rounds := f.Int("rounds", 5, "Number of runs per warm query and reader. The readers alternate, and the median is reported.")
+	rounds := f.Int("rounds", 5,
+		"Number of runs per warm query and reader. The readers alternate, and the median is reported.")
 	dir := f.String("dir", "", "Directory for the blocks. If empty, a temporary directory is used.")
 	if err := f.Parse(args); err != nil {
 		return err
@@ -71,8 +72,8 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 	if free, _, err := fsutil.Space(*dir); err != nil || free < d.bytes+spareBytes {
-		return errors.Join(err, fmt.Errorf("%s has only %d MiB free: the disk cache would evict entries to keep 5 GiB free",
-			*dir, free>>20))
+		return errors.Join(err, fmt.Errorf(
+			"%s has only %d MiB free: the disk cache would evict entries to keep 5 GiB free", *dir, free>>20))
 	}
 
 	fmt.Printf("\n### Cold and repeated queries, with %s of latency per bucket operation\n\n", *latency)
@@ -114,8 +115,8 @@ func (d *dataset) write(dir string) (bucket.Bucket, error) {
 	}
 
 	samples := d.days * d.grid.Samples()
-	fmt.Printf("generated %d million samples and %d MiB of blocks in %.1f s (%.1f CPU-s): %.1f million samples per second\n",
-		samples/1e6, d.bytes>>20, time.Since(begin).Seconds(), (cputime.Used() - cpu).Seconds(),
+	fmt.Printf("generated %d million samples and %d MiB of blocks in %.1f s (%.1f CPU-s): %.1f million samples "+
+		"per second\n", samples/1e6, d.bytes>>20, time.Since(begin).Seconds(), (cputime.Used() - cpu).Seconds(),
 		float64(samples)/1e6/time.Since(begin).Seconds())
 	return bucket.NewFilesystem(filepath.Join(dir, "bucket"))
 }

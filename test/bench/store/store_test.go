@@ -43,7 +43,9 @@ func cacheTestDir(t *testing.T) string {
 // smallDataset returns 30 small daily blocks in an in-memory bucket.
 func smallDataset(t *testing.T) (*dataset, bucket.Bucket) {
 	t.Helper()
-	d := &dataset{days: 30, grid: blockgen.Grid{Seed: 1, Metrics: minMetrics, Series: 24, Interval: 240_000, Start: start}}
+	d := &dataset{
+		days: 30, grid: blockgen.Grid{Seed: 1, Metrics: minMetrics, Series: 24, Interval: 240_000, Start: start},
+	}
 	bkt := bucket.NewInMemory()
 	require.NoError(t, d.grid.Days(d.days, func(_ int, b *blockgen.Block) error {
 		d.add(b)
@@ -89,11 +91,14 @@ func TestSeriesIndexIsSmall(t *testing.T) {
 // TestWarmQueriesMatchPrometheus checks that warm queries return the same results as Prometheus and
 // do not read from the bucket.
 func TestWarmQueriesMatchPrometheus(t *testing.T) {
-	d := &dataset{days: 3, grid: blockgen.Grid{Seed: 1, Metrics: minMetrics, Series: 50, Interval: 600_000, Start: start}}
+	d := &dataset{
+		days: 3, grid: blockgen.Grid{Seed: 1, Metrics: minMetrics, Series: 50, Interval: 600_000, Start: start},
+	}
 	dir := cacheTestDir(t)
 	bkt, err := d.write(dir)
 	require.NoError(t, err)
-	costs, err := d.runWarm(context.Background(), bkt, filepath.Join(dir, "cache"), filepath.Join(dir, "bucket", tenant), 1)
+	costs, err := d.runWarm(context.Background(), bkt, filepath.Join(dir, "cache"),
+		filepath.Join(dir, "bucket", tenant), 1)
 	require.NoError(t, err)
 	for _, c := range costs {
 		require.Zero(t, c.gets, "%s: a warm query must not read from the bucket", c.query.text)
@@ -130,7 +135,8 @@ func BenchmarkSeriesIndex(b *testing.B) {
 	segment, err := os.Stat(filepath.Join(dir, filepath.FromSlash(block.SegmentName(1))))
 	require.NoError(b, err)
 	for b.Loop() {
-		_, _, err := seriesindex.Build(b.Context(), io.Discard, ix, written[0].Entry.MinTime, written[0].Entry.MaxTime, []int64{segment.Size()})
+		_, _, err := seriesindex.Build(b.Context(), io.Discard, ix, written[0].Entry.MinTime, written[0].Entry.MaxTime,
+			[]int64{segment.Size()})
 		require.NoError(b, err)
 	}
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N)/float64(written[0].Entry.Series), "ns/series")

@@ -35,7 +35,10 @@ func (d *dataset) warmQueries() []warmQuery {
 		{fmt.Sprintf("max by (namespace) (%s)", g.Metric(1)), 1, time.Minute},
 		{fmt.Sprintf("quantile_over_time(0.9, %s{job=\"job-3\"}[1h])", g.Metric(1)), d.days, 6 * time.Hour},
 		{fmt.Sprintf("%s{pod=\"pod-00017\"}", g.Metric(2)), d.days, time.Hour},
-		{"sum by (__name__) ({__name__=~\"grid_metric_00[0-4]\", pod=~\"pod-0001.\"})", min(7, d.days), 30 * time.Minute},
+		{
+			"sum by (__name__) ({__name__=~\"grid_metric_00[0-4]\", pod=~\"pod-0001.\"})",
+			min(7, d.days), 30 * time.Minute,
+		},
 		{fmt.Sprintf("count by (job) (%s)", g.Metric(4)), 1, 0},
 		{"count(count by (__name__) ({pod=\"pod-00042\"}))", 1, 0},
 	}
@@ -64,7 +67,9 @@ func (f blockQueryable) Querier(mint, maxt int64) (storage.Querier, error) { ret
 // runWarm runs each warm query against Duramen's store and against the Prometheus block reader,
 // using the same PromQL engine. An unmeasured first round fills the caches. It returns an error if
 // the two results differ.
-func (d *dataset) runWarm(ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir string, rounds int) ([]warmCost, error) {
+func (d *dataset) runWarm(
+	ctx context.Context, bkt bucket.Bucket, cacheDir, blockDir string, rounds int,
+) ([]warmCost, error) {
 	counting := countbucket.New(bkt)
 	s, err := newStore(counting, cacheDir, memory, d.bytes+1<<30)
 	if err != nil {
@@ -119,7 +124,9 @@ func (d *dataset) runWarm(ctx context.Context, bkt bucket.Bucket, cacheDir, bloc
 }
 
 // runPromQL evaluates q against queryable and returns the result as text.
-func (d *dataset) runPromQL(ctx context.Context, engine *promql.Engine, queryable storage.Queryable, q warmQuery) (string, error) {
+func (d *dataset) runPromQL(
+	ctx context.Context, engine *promql.Engine, queryable storage.Queryable, q warmQuery,
+) (string, error) {
 	_, maxt := d.timeRange()
 	end := time.UnixMilli(maxt)
 	var query promql.Query
@@ -186,16 +193,18 @@ func median(all []timing) (m timing) {
 }
 
 func printWarm(costs []warmCost) {
-	fmt.Println("| query | days | step | operations | ms, Prometheus | ms, Duramen | ratio | CPU-ms, Prometheus | CPU-ms, Duramen | ratio |")
+	fmt.Println("| query | days | step | operations | ms, Prometheus | ms, Duramen | ratio | CPU-ms, Prometheus | " +
+		"CPU-ms, Duramen | ratio |")
 	fmt.Println("|---|---|---|---|---|---|---|---|---|---|")
 	ms := func(d time.Duration) float64 { return float64(d) / 1e6 }
 	ratio := func(a, b time.Duration) float64 { return float64(a) / float64(max(b, 1)) }
 	var all warmCost
 	logs, cpuLogs := 0.0, 0.0
 	for _, c := range costs {
-		fmt.Printf("| `%s` | %d | %s | %d | %.0f | %.0f | %.2f | %.0f | %.0f | %.2f |\n", c.query.text, c.query.days, c.query.step, c.gets,
-			ms(c.prometheus.took), ms(c.duramen.took), ratio(c.duramen.took, c.prometheus.took),
-			ms(c.prometheus.cpu), ms(c.duramen.cpu), ratio(c.duramen.cpu, c.prometheus.cpu))
+		fmt.Printf("| `%s` | %d | %s | %d | %.0f | %.0f | %.2f | %.0f | %.0f | %.2f |\n",
+			c.query.text, c.query.days, c.query.step, c.gets, ms(c.prometheus.took), ms(c.duramen.took),
+			ratio(c.duramen.took, c.prometheus.took), ms(c.prometheus.cpu), ms(c.duramen.cpu), ratio(c.duramen.cpu,
+				c.prometheus.cpu))
 		all.duramen.took, all.prometheus.took = all.duramen.took+c.duramen.took, all.prometheus.took+c.prometheus.took
 		all.duramen.cpu, all.prometheus.cpu = all.duramen.cpu+c.duramen.cpu, all.prometheus.cpu+c.prometheus.cpu
 		logs += math.Log(ratio(c.duramen.took, c.prometheus.took))

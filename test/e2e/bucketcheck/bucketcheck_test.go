@@ -66,7 +66,8 @@ func TestCheckDetectsFaults(t *testing.T) {
 	encode := func(t *testing.T, version uint64, blocks ...int) string {
 		m := &manifest.Manifest{Tenant: tenantID, Version: version, SwapID: "x"}
 		for _, n := range blocks {
-			m.Blocks = append(m.Blocks, manifest.Block{ULID: blockID(n), MaxTime: 1, Level: 1, AddedVersion: min(uint64(n)+1, version)})
+			m.Blocks = append(m.Blocks,
+				manifest.Block{ULID: blockID(n), MaxTime: 1, Level: 1, AddedVersion: min(uint64(n)+1, version)})
 		}
 		data, err := manifest.Encode(m)
 		require.NoError(t, err)
@@ -76,10 +77,16 @@ func TestCheckDetectsFaults(t *testing.T) {
 		"follows version": func(t *testing.T, b bucket.Bucket) {
 			require.NoError(t, b.Delete(t.Context(), manifest.Key(tenantID, 2)))
 		},
-		"lost block":                func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), encode(t, 2, 3, 4)) },
-		"adds no block":             func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), encode(t, 2, 0)) },
-		"contains manifest version": func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), encode(t, 1, 0)) },
-		"decode manifest":           func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), "") },
+		"lost block": func(t *testing.T, b bucket.Bucket) {
+			put(t, b, manifest.Key(tenantID, 2), encode(t, 2, 3, 4))
+		},
+		"adds no block": func(t *testing.T, b bucket.Bucket) {
+			put(t, b, manifest.Key(tenantID, 2), encode(t, 2, 0))
+		},
+		"contains manifest version": func(t *testing.T, b bucket.Bucket) {
+			put(t, b, manifest.Key(tenantID, 2), encode(t, 1, 0))
+		},
+		"decode manifest": func(t *testing.T, b bucket.Bucket) { put(t, b, manifest.Key(tenantID, 2), "") },
 		"no meta.json": func(t *testing.T, b bucket.Bucket) {
 			require.NoError(t, b.Delete(t.Context(), block.Key(tenantID, blockID(1), "meta.json")))
 		},

@@ -24,7 +24,8 @@ import (
 func TestSampleAtBlockMaxTime(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	p := start(t, dir, "-manifest.reconcile-interval=1s", "-manifest.idle-reconcile-interval=1s", "-compactor.interval=1h")
+	p := start(t, dir, "-manifest.reconcile-interval=1s", "-manifest.idle-reconcile-interval=1s",
+		"-compactor.interval=1h")
 	c := newClient(t, p, "")
 	begin := time.Now().Add(-72 * time.Hour).Truncate(2 * time.Hour).UnixMilli()
 	end := begin + 2*time.Hour.Milliseconds()
@@ -37,14 +38,16 @@ func TestSampleAtBlockMaxTime(t *testing.T) {
 	}
 	for n, want := range []int{2, 3} {
 		writeExternalBlock(t, filepath.Join(dir, "data", "bucket", "anonymous"), end, begin+int64(n), end)
-		require.Eventually(t, func() bool { return samples() == want }, time.Minute, 100*time.Millisecond, "%d samples", want)
+		require.Eventually(t, func() bool { return samples() == want }, time.Minute, 100*time.Millisecond,
+			"%d samples", want)
 	}
 	a, err := c.Post(t.Context(), "/compactor/run?tenant=anonymous&wait=true")
 	require.NoError(t, err)
 	require.Equal(t, http.StatusOK, a.Status, a.Body)
 	status, err := c.Get(t.Context(), "/compactor")
 	require.NoError(t, err)
-	require.Contains(t, strings.ReplaceAll(status.Body, " ", ""), `"blocks":1,`, "the blocks must be compacted into one")
+	require.Contains(t, strings.ReplaceAll(status.Body, " ", ""), `"blocks":1,`,
+		"the blocks must be compacted into one")
 	require.Equal(t, 3, samples())
 }
 

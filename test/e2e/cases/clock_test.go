@@ -27,7 +27,9 @@ func TestFutureSampleWithClockSkew(t *testing.T) {
 	file := filepath.Join(dir, "data", "clock.json")
 	now := time.Now()
 	writeClockHistory := func(at time.Time) {
-		data, err := json.Marshal(wallclock.History{Trusted: wallclock.Reading{Wall: at}, Latest: wallclock.Reading{Wall: at}})
+		data, err := json.Marshal(wallclock.History{
+			Trusted: wallclock.Reading{Wall: at}, Latest: wallclock.Reading{Wall: at},
+		})
 		require.NoError(t, err)
 		require.NoError(t, os.MkdirAll(filepath.Dir(file), 0o755))
 		require.NoError(t, os.WriteFile(file, data, 0o644))

@@ -49,7 +49,8 @@ func TestEmptyFiles(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	unreachableBucket := []string{
-		"-bucket.backend=s3", "-bucket.s3.bucket-name=away", "-bucket.s3.endpoint=127.0.0.1:1", "-bucket.s3.insecure=true",
+		"-bucket.backend=s3", "-bucket.s3.bucket-name=away", "-bucket.s3.endpoint=127.0.0.1:1",
+		"-bucket.s3.insecure=true",
 		"-bucket.s3.region=none", "-bucket.s3.access-key-id=a", "-bucket.s3.secret-access-key=b",
 	}
 	p := start(t, dir, unreachableBucket...)

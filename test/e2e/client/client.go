@@ -92,7 +92,8 @@ func (c *Client) Writer() *writeclient.Client {
 // Post sends a POST request to a path of the server, such as /ingester/flush?wait=true. The
 // optional body strings are concatenated.
 func (c *Client) Post(ctx context.Context, path string, body ...string) (Response, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.BaseURL+path, strings.NewReader(strings.Join(body, "")))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, c.BaseURL+path,
+		strings.NewReader(strings.Join(body, "")))
 	if err != nil {
 		return Response{}, err
 	}
@@ -291,7 +292,8 @@ func Difference(want, got []Series) string {
 				return fmt.Sprintf("series %s has %d samples, want %d", name, len(p[1]), len(p[0]))
 			}
 			for j := range p[0] {
-				if text, other := fmt.Sprint(p[0][j].T, p[0][j].V, p[0][j].H), fmt.Sprint(p[1][j].T, p[1][j].V, p[1][j].H); text != other {
+				if text, other := fmt.Sprint(p[0][j].T, p[0][j].V, p[0][j].H), fmt.Sprint(p[1][j].T, p[1][j].V,
+					p[1][j].H); text != other {
 					return fmt.Sprintf("series %s has sample %s, want %s", name, other, text)
 				}
 			}

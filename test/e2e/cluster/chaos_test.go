@@ -90,7 +90,8 @@ func (s *scenario) faults() []fault {
 			}
 		}
 	}
-	disconnect, reconnect := func(n *Node) error { return n.Host.Disconnect() }, func(n *Node) error { return n.Host.Reconnect() }
+	disconnect, reconnect := func(n *Node) error { return n.Host.Disconnect() },
+		func(n *Node) error { return n.Host.Reconnect() }
 	return []fault{
 		{"ingesters of a zone are killed", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
@@ -98,7 +99,10 @@ func (s *scenario) faults() []fault {
 		}},
 		{"ingesters of a zone are paused", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
-			return faultAction{each(nodes, func(n *Node) error { return n.Pause() }), each(nodes, func(n *Node) error { return n.Resume() })}
+			return faultAction{
+				each(nodes, func(n *Node) error { return n.Pause() }),
+				each(nodes, func(n *Node) error { return n.Resume() }),
+			}
 		}},
 		{"hosts of a zone are disconnected", true, func(rnd *rand.Rand) faultAction {
 			nodes := pickIngesters(rnd)
@@ -145,7 +149,9 @@ func (s *scenario) faults() []fault {
 					partitioned = append(partitioned, n)
 				}
 			}
-			return faultAction{each(partitioned, func(n *Node) error { return n.Host.Partition() }), each(partitioned, reconnect)}
+			return faultAction{
+				each(partitioned, func(n *Node) error { return n.Host.Partition() }), each(partitioned, reconnect),
+			}
 		}},
 		{"all processes are killed", false, func(rnd *rand.Rand) faultAction {
 			return faultAction{func() { kill(s.Nodes...) }, func() { s.start(s.Nodes...) }}

@@ -144,7 +144,8 @@ func (c *Cluster) Add(m Member) (*Node, error) {
 func (n *Node) assignAddresses() error {
 	if n.Host != nil {
 		at := func(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
-		n.http, n.rpc, n.gossip = at(n.Host.Service, httpPort), at(n.Host.Address, rpcPort), at(n.Host.Address, gossipPort)
+		n.http, n.rpc, n.gossip = at(n.Host.Service, httpPort), at(n.Host.Address,
+			rpcPort), at(n.Host.Address, gossipPort)
 		return nil
 	}
 	for _, address := range []*string{&n.http, &n.rpc, &n.gossip} {
@@ -205,7 +206,8 @@ func (c *Cluster) Start(ctx context.Context, nodes ...*Node) error {
 func (c *Cluster) Spec(n *Node) process.Spec {
 	spec := n.spec
 	if len(c.Nodes) > 1 || n.Target != "all" {
-		spec.Args = append(slices.Clone(spec.Args), "-memberlist.join="+strings.Join(c.join, ","), "-memberlist.bind-address="+n.gossip)
+		spec.Args = append(slices.Clone(spec.Args), "-memberlist.join="+strings.Join(c.join, ","),
+			"-memberlist.bind-address="+n.gossip)
 	}
 	return spec
 }

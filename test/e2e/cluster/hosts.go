@@ -79,15 +79,18 @@ func NewNetwork(n int) (*Network, error) {
 func (w *Network) build(n int) error {
 	commands := [][]string{{"link", "set", "lo", "up"}}
 	for _, name := range []string{firstSwitch, secondSwitch} {
-		commands = append(commands, []string{"link", "add", name, "type", "bridge"}, []string{"link", "set", name, "up"})
+		commands = append(commands, []string{"link", "add", name, "type", "bridge"},
+			[]string{"link", "set", name, "up"})
 	}
 	if err := ip(commands...); err != nil {
 		return err
 	}
 	for i := 1; i <= n; i++ {
 		h := &Host{
-			Address: fmt.Sprintf("10.200.0.%d", i), Service: fmt.Sprintf("10.201.%d.2", i), link: fmt.Sprintf("cable%d", i),
-			holder: exec.CommandContext(context.Background(), "sleep", "infinity"),
+			Address: fmt.Sprintf("10.200.0.%d", i),
+			Service: fmt.Sprintf("10.201.%d.2", i),
+			link:    fmt.Sprintf("cable%d", i),
+			holder:  exec.CommandContext(context.Background(), "sleep", "infinity"),
 		}
 		h.holder.SysProcAttr = namespaceAttr(false)
 		if err := h.holder.Start(); err != nil {
@@ -170,7 +173,8 @@ func (h *Host) DropGossip(to ...*Host) error {
 		for _, end := range []string{"sport", "dport"} {
 			for _, protocol := range []string{"tcp", "udp"} {
 				rules = append(rules, []string{
-					"rule", "add", "to", other.Address, "ipproto", protocol, end, strconv.Itoa(gossipPort), "table", blackholeTable,
+					"rule", "add", "to", other.Address, "ipproto", protocol, end, strconv.Itoa(gossipPort),
+					"table", blackholeTable,
 				})
 			}
 		}
@@ -183,7 +187,8 @@ func (h *Host) RestoreGossip() error { return h.ip([]string{"rule", "flush", "ta
 
 // wrap returns a command line that runs binary with args in the host's network namespace.
 func (h *Host) wrap(binary string, args []string) (string, []string) {
-	return "nsenter", append([]string{"--net=/proc/" + strconv.Itoa(h.holder.Process.Pid) + "/ns/net", "--", binary}, args...)
+	return "nsenter", append([]string{"--net=/proc/" + strconv.Itoa(h.holder.Process.Pid) + "/ns/net", "--", binary},
+		args...)
 }
 
 // Close removes the hosts and switches. The caller must first stop all processes that run on the

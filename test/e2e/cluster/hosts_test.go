@@ -23,7 +23,8 @@ func TestHosts(t *testing.T) {
 	defer w.Close()
 	port := 9
 	reaches := func(from, to int) bool {
-		binary, args := w.Host(from).wrap("bash", []string{"-c", fmt.Sprintf("exec 3<>/dev/tcp/%s/%d; echo $?", w.Host(to).Address, port)})
+		binary, args := w.Host(from).wrap("bash",
+			[]string{"-c", fmt.Sprintf("exec 3<>/dev/tcp/%s/%d; echo $?", w.Host(to).Address, port)})
 		err := runWithin(500*time.Millisecond, binary, args...)
 		// A connection reset also proves that the host is reachable.
 		return err == nil || err.Error() == "exit status 1"

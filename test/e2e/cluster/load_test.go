@@ -72,16 +72,27 @@ func NewLoad(cfg LoadConfig, writeTo, queryFrom []string) (*Load, error) {
 		cfg.Start = time.Now()
 	}
 	plan, err := loadplan.New(loadplan.Config{
-		Seed: cfg.Seed, Tenants: []string{cfg.Tenant}, Series: cfg.Pods * seriesgen.SeriesPerPod, Histograms: true,
-		Start: cfg.Start.UnixMilli(), Interval: cfg.Interval, Scrapes: cfg.Scrapes,
-		PerRequest: cfg.PerRequest * seriesgen.SeriesPerPod, Protocols: []writeclient.Version{writeclient.V1, writeclient.V2},
+		Seed:       cfg.Seed,
+		Tenants:    []string{cfg.Tenant},
+		Series:     cfg.Pods * seriesgen.SeriesPerPod,
+		Histograms: true,
+		Start:      cfg.Start.UnixMilli(),
+		Interval:   cfg.Interval,
+		Scrapes:    cfg.Scrapes,
+		PerRequest: cfg.PerRequest * seriesgen.SeriesPerPod,
+		Protocols:  []writeclient.Version{writeclient.V1, writeclient.V2},
 	})
 	if err != nil {
 		return nil, err
 	}
 	return &Load{
-		cfg: cfg, plan: plan, outcomes: newOutcomeTable(plan.Chunks(), cfg.Scrapes), writeTo: writeTo, queryFrom: queryFrom,
-		newest: make([]int, plan.Chunks()), unready: map[string]bool{},
+		cfg:       cfg,
+		plan:      plan,
+		outcomes:  newOutcomeTable(plan.Chunks(), cfg.Scrapes),
+		writeTo:   writeTo,
+		queryFrom: queryFrom,
+		newest:    make([]int, plan.Chunks()),
+		unready:   map[string]bool{},
 		http: &http.Client{
 			Timeout:   requestTimeout,
 			Transport: &http.Transport{MaxIdleConnsPerHost: 64, DisableCompression: true},
@@ -236,10 +247,19 @@ func (l *Load) push(ctx context.Context, chunk, scrape int, body []byte) (done b
 	l.outcomes.set(chunk, scrape, loadledger.Unknown)
 	var a Attempt
 	for _, target := range l.targets(&l.writeTo) {
-		c := writeclient.Client{URL: target + "/api/v1/push", Tenant: l.cfg.Tenant, UserAgent: "duramen-e2e", HTTP: l.http}
+		c := writeclient.Client{
+			URL: target + "/api/v1/push", Tenant: l.cfg.Tenant, UserAgent: "duramen-e2e", HTTP: l.http,
+		}
 		begin := time.Now()
 		resp, err := c.Push(ctx, l.plan.Version(chunk, scrape), body)
-		a = Attempt{Begin: begin, Took: time.Since(begin), Target: target, OK: err == nil && resp.OK(), Status: resp.Status, Text: resp.Body}
+		a = Attempt{
+			Begin:  begin,
+			Took:   time.Since(begin),
+			Target: target,
+			OK:     err == nil && resp.OK(),
+			Status: resp.Status,
+			Text:   resp.Body,
+		}
 		if err != nil {
 			a.Text = err.Error()
 			if isDialError(err) {
@@ -298,7 +318,8 @@ func (l *Load) query(ctx context.Context, rnd *rand.Rand) error {
 	var a Attempt
 	for _, target := range l.targets(&l.queryFrom) {
 		begin := time.Now()
-		found, warnings, err := loadverify.SpotCheck(ctx, l.plan, l.outcomes, &loadverify.Server{URL: target + "/prometheus", HTTP: l.http}, part)
+		found, warnings, err := loadverify.SpotCheck(ctx, l.plan, l.outcomes,
+			&loadverify.Server{URL: target + "/prometheus", HTTP: l.http}, part)
 		a = Attempt{Begin: begin, Took: time.Since(begin), Target: target, OK: err == nil, Status: http.StatusOK}
 		if err != nil {
 			a.Status, a.Text = 0, err.Error()
@@ -312,7 +333,8 @@ func (l *Load) query(ctx context.Context, rnd *rand.Rand) error {
 		}
 		warnings = slices.DeleteFunc(warnings, func(w string) bool { return w == l.cfg.Warning })
 		if len(found) > 0 || len(warnings) > 0 {
-			return fmt.Errorf("wrong result from %s for pod %d, scrapes %d to %d: %v %v", target, pod, from, to-1, found, warnings)
+			return fmt.Errorf("wrong result from %s for pod %d, scrapes %d to %d: %v %v",
+				target, pod, from, to-1, found, warnings)
 		}
 		break
 	}
@@ -331,7 +353,10 @@ func (l *Load) query(ctx context.Context, rnd *rand.Rand) error {
 func (l *Load) Verify(ctx context.Context, url string) (*loadverify.Report, error) {
 	server := &loadverify.Server{URL: url + "/prometheus", HTTP: l.http}
 	v, err := loadverify.New(loadverify.Config{
-		Methods: []string{loadverify.Query, loadverify.RemoteRead}, Connections: 2, PerQuery: 100_000, Margin: time.Hour,
+		Methods:     []string{loadverify.Query, loadverify.RemoteRead},
+		Connections: 2,
+		PerQuery:    100_000,
+		Margin:      time.Hour,
 	}, l.plan, l.outcomes, server)
 	if err != nil {
 		return nil, err
@@ -341,8 +366,8 @@ func (l *Load) Verify(ctx context.Context, url string) (*loadverify.Report, erro
 
 // Tally returns a one-line summary of the number of write requests per outcome.
 func (l *Load) Tally() string {
-	return fmt.Sprintf("%d requests acknowledged, %d unknown, %d rejected",
-		l.outcomes.count(loadledger.Acknowledged), l.outcomes.count(loadledger.Unknown), l.outcomes.count(loadledger.Rejected))
+	return fmt.Sprintf("%d requests acknowledged, %d unknown, %d rejected", l.outcomes.count(loadledger.Acknowledged),
+		l.outcomes.count(loadledger.Unknown), l.outcomes.count(loadledger.Rejected))
 }
 
 // Close closes idle HTTP connections.

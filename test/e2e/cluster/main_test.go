@@ -30,7 +30,8 @@ func TestMain(m *testing.M) {
 		fmt.Println("e2e/cluster: skipped in short mode")
 		return
 	}
-	fmt.Printf("e2e/cluster: go test ./test/e2e/cluster -args -e2e.seed=%d -e2e.duration=%s -e2e.race=%t\n", *seedFlag, *duration, *race)
+	fmt.Printf("e2e/cluster: go test ./test/e2e/cluster -args -e2e.seed=%d -e2e.duration=%s -e2e.race=%t\n",
+		*seedFlag, *duration, *race)
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), *race); err != nil {
 		fmt.Println(err)
@@ -53,7 +54,8 @@ func newRand(t *testing.T) *rand.Rand {
 // process.
 func enterNamespace(t *testing.T) bool {
 	t.Helper()
-	return RunInNamespace(t, "-e2e.seed="+fmt.Sprint(*seedFlag), "-e2e.duration="+duration.String(), fmt.Sprintf("-e2e.race=%t", *race))
+	return RunInNamespace(t, "-e2e.seed="+fmt.Sprint(*seedFlag), "-e2e.duration="+duration.String(),
+		fmt.Sprintf("-e2e.race=%t", *race))
 }
 
 const startTimeout = processtest.StartTimeout

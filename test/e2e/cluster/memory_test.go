@@ -24,8 +24,9 @@ const maxMemoryGrowth = 384 << 20
 // distributor's memory must stay bounded, and the distributor must work again once the ingesters
 // resume.
 func TestDistributorMemoryWithHungIngesters(t *testing.T) {
-	s := newScenario(t, nil, append(append(ingesters(1), Member{Name: "distributor-0", Target: "distributor", Zone: "a"}),
-		Member{Name: "querier-0", Target: "querier", Zone: "a"})...)
+	s := newScenario(t, nil, append(append(ingesters(1), Member{
+		Name: "distributor-0", Target: "distributor", Zone: "a",
+	}), Member{Name: "querier-0", Target: "querier", Zone: "a"})...)
 	d := s.Node("distributor-0")
 	writesOnly := defaultLoad
 	writesOnly.QueryConcurrency = 0
@@ -78,8 +79,14 @@ const (
 func startWriterPool(t *testing.T, d *Node) *writerPool {
 	t.Helper()
 	plan, err := loadplan.New(loadplan.Config{
-		Seed: 1, Tenants: []string{"crowd"}, Series: poolSize * 2000, Interval: time.Second, Scrapes: 3600,
-		Start: time.Now().Add(-time.Hour).UnixMilli(), PerRequest: 2000, Protocols: []writeclient.Version{writeclient.V1},
+		Seed:       1,
+		Tenants:    []string{"crowd"},
+		Series:     poolSize * 2000,
+		Interval:   time.Second,
+		Scrapes:    3600,
+		Start:      time.Now().Add(-time.Hour).UnixMilli(),
+		PerRequest: 2000,
+		Protocols:  []writeclient.Version{writeclient.V1},
 	})
 	require.NoError(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -87,7 +94,9 @@ func startWriterPool(t *testing.T, d *Node) *writerPool {
 	t.Cleanup(c.stop)
 	for chunk := range plan.Chunks() {
 		client := &writeclient.Client{
-			URL: d.URL() + "/api/v1/push", Tenant: "crowd", HTTP: &http.Client{Timeout: poolRequestTimeout, Transport: &http.Transport{}},
+			URL:    d.URL() + "/api/v1/push",
+			Tenant: "crowd",
+			HTTP:   &http.Client{Timeout: poolRequestTimeout, Transport: &http.Transport{}},
 		}
 		c.group.Go(func() {
 			defer client.HTTP.CloseIdleConnections()

@@ -28,9 +28,13 @@ func TestNetworkPartition(t *testing.T) {
 	s.lenientPhase("warm-up", nil, 40, 20)
 	before := s.strictPhase("baseline", nil, 80, 40)
 
-	disconnected := s.strictPhase("one host is disconnected", func() { require.NoError(t, s.Node("ingester-b-0").Host.Disconnect()) }, 100, 50)
+	disconnected := s.strictPhase("one host is disconnected", func() {
+		require.NoError(t, s.Node("ingester-b-0").Host.Disconnect())
+	}, 100, 50)
 	s.requireGap(maxGapOnHang, before, disconnected)
-	s.strictPhase("the host is reconnected", func() { require.NoError(t, s.Node("ingester-b-0").Host.Reconnect()) }, reconnectWrites, 20)
+	s.strictPhase("the host is reconnected", func() {
+		require.NoError(t, s.Node("ingester-b-0").Host.Reconnect())
+	}, reconnectWrites, 20)
 
 	minority := []*Node{s.Node("ingester-c-0"), s.Node("front-1")}
 	partitionStart := time.Now()
@@ -39,7 +43,8 @@ func TestNetworkPartition(t *testing.T) {
 			require.NoError(t, n.Host.Partition())
 		}
 		s.waitFor("the minority side rejects requests", func() bool {
-			return countUnavailable(s.load.Writes.Since(partitionStart)) > 2 && countUnavailable(s.load.Queries.Since(partitionStart)) > 2
+			return countUnavailable(s.load.Writes.Since(partitionStart)) > 2 &&
+				countUnavailable(s.load.Queries.Since(partitionStart)) > 2
 		})
 	}, 10, 5)
 	for _, failed := range append(partitioned.writes.Failed, partitioned.queries.Failed...) {
@@ -52,7 +57,8 @@ func TestNetworkPartition(t *testing.T) {
 		}
 		joined := time.Now()
 		s.waitFor("the minority side serves requests", func() bool {
-			return s.load.Writes.ForTarget(minority[1].URL()).Since(joined).OK > 10 && s.load.Queries.ForTarget(minority[1].URL()).Since(joined).OK > 10
+			return s.load.Writes.ForTarget(minority[1].URL()).Since(joined).OK > 10 &&
+				s.load.Queries.ForTarget(minority[1].URL()).Since(joined).OK > 10
 		})
 	}, 1, 1)
 	s.strictPhase("recovered", nil, 40, 20)

@@ -53,7 +53,8 @@ func (a Attempt) End() time.Time { return a.Begin.Add(a.Took) }
 
 // String returns a one-line description of the attempt.
 func (a Attempt) String() string {
-	return fmt.Sprintf("%s %s after %s: %d %s", a.Begin.Format("15:04:05.000"), a.Target, a.Took.Round(time.Millisecond), a.Status, a.Text)
+	return fmt.Sprintf("%s %s after %s: %d %s",
+		a.Begin.Format("15:04:05.000"), a.Target, a.Took.Round(time.Millisecond), a.Status, a.Text)
 }
 
 // Record is a log of request attempts. It is safe for concurrent use.
@@ -116,7 +117,9 @@ func (r *Record) Between(from, to time.Time) Summary {
 		last = end
 	}
 	s.Gap = max(s.Gap, to.Sub(last))
-	slices.SortStableFunc(s.Failed, func(a, b Attempt) int { return cmp.Compare(a.Begin.UnixNano(), b.Begin.UnixNano()) })
+	slices.SortStableFunc(s.Failed, func(a, b Attempt) int {
+		return cmp.Compare(a.Begin.UnixNano(), b.Begin.UnixNano())
+	})
 	return s
 }
 
@@ -124,7 +127,9 @@ func (r *Record) Between(from, to time.Time) Summary {
 func (r *Record) ForTarget(target string) *Record {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return &Record{attempts: slices.DeleteFunc(slices.Clone(r.attempts), func(a Attempt) bool { return a.Target != target })}
+	return &Record{
+		attempts: slices.DeleteFunc(slices.Clone(r.attempts), func(a Attempt) bool { return a.Target != target }),
+	}
 }
 
 // Since summarizes the attempts that ended between from and now.

@@ -27,7 +27,8 @@ func TestScaleIngestersUpAndDown(t *testing.T) {
 		s.start(more...)
 		s.waitFor("all new ingesters receive samples", func() bool {
 			for _, n := range more {
-				if ingested, err := s.client(n).Metric(t.Context(), "duramen_ingester_ingested_samples_total"); err != nil || ingested == 0 {
+				if ingested, err := s.client(n).Metric(t.Context(),
+					"duramen_ingester_ingested_samples_total"); err != nil || ingested == 0 {
 					return false
 				}
 			}

@@ -24,7 +24,8 @@ func ingesters(n int) []Member {
 	var members []Member
 	for ordinal := range n {
 		for _, zone := range zones {
-			members = append(members, Member{Name: fmt.Sprintf("ingester-%s-%d", zone, ordinal), Target: "ingester", Zone: zone})
+			members = append(members,
+				Member{Name: fmt.Sprintf("ingester-%s-%d", zone, ordinal), Target: "ingester", Zone: zone})
 		}
 	}
 	return members
@@ -34,7 +35,8 @@ func ingesters(n int) []Member {
 func frontends(n int) []Member {
 	var members []Member
 	for i := range n {
-		members = append(members, Member{Name: fmt.Sprintf("front-%d", i), Target: "distributor,querier", Zone: zones[i%len(zones)]})
+		members = append(members,
+			Member{Name: fmt.Sprintf("front-%d", i), Target: "distributor,querier", Zone: zones[i%len(zones)]})
 	}
 	return members
 }
@@ -71,7 +73,12 @@ type scenario struct {
 // node's log fails the test. If the test fails, the tail of each log is printed.
 func newScenario(t *testing.T, args []string, members ...Member) *scenario {
 	t.Helper()
-	c, err := New(Config{Binary: duramenBinary, Dir: t.TempDir(), Args: append(append([]string{}, commonArgs...), args...), Members: members})
+	c, err := New(Config{
+		Binary:  duramenBinary,
+		Dir:     t.TempDir(),
+		Args:    append(append([]string{}, commonArgs...), args...),
+		Members: members,
+	})
 	require.NoError(t, err)
 	s := &scenario{Cluster: c, t: t}
 	t.Cleanup(func() {
@@ -164,8 +171,10 @@ func (s *scenario) waitFor(name string, cond func() bool) {
 			s.maxWakeDelay = max(s.maxWakeDelay, time.Since(asleep)-pollInterval)
 		}
 		if time.Now().After(deadline) {
-			writes, queries := s.load.Writes.Since(deadline.Add(-awaitTimeout)), s.load.Queries.Since(deadline.Add(-awaitTimeout))
-			require.FailNow(s.t, "timed out waiting for: "+name, "writes: %s%s\nqueries: %s%s", writes, writes.First(), queries, queries.First())
+			writes, queries := s.load.Writes.Since(deadline.Add(-awaitTimeout)),
+				s.load.Queries.Since(deadline.Add(-awaitTimeout))
+			require.FailNow(s.t, "timed out waiting for: "+name, "writes: %s%s\nqueries: %s%s",
+				writes, writes.First(), queries, queries.First())
 		}
 	}
 }
@@ -192,7 +201,8 @@ func (s *scenario) strictPhase(name string, do func(), writes, queries int) phas
 	s.t.Helper()
 	p := s.runPhase(name, do, writes, queries)
 	mayFail := func(a Attempt) bool { return a.Begin.Before(s.failuresAllowedUntil) }
-	p.writes.Failed, p.queries.Failed = slices.DeleteFunc(p.writes.Failed, mayFail), slices.DeleteFunc(p.queries.Failed, mayFail)
+	p.writes.Failed, p.queries.Failed = slices.DeleteFunc(p.writes.Failed,
+		mayFail), slices.DeleteFunc(p.queries.Failed, mayFail)
 	require.Empty(s.t, p.writes.Failed, "%s: failed writes:%s", name, p.writes.First())
 	require.Empty(s.t, p.queries.Failed, "%s: failed queries:%s", name, p.queries.First())
 	return p
@@ -287,8 +297,8 @@ const (
 func (s *scenario) requireGap(limit time.Duration, before, after phaseResult) {
 	s.t.Helper()
 	if before.writes.Gap > limit/2 {
-		s.t.Logf("machine too busy to check the limit of %s: the largest gap was %s without a fault and %s with the fault",
-			limit, before.writes.Gap, after.writes.Gap)
+		s.t.Logf("machine too busy to check the limit of %s: the largest gap was %s without a fault and %s "+
+			"with the fault", limit, before.writes.Gap, after.writes.Gap)
 		return
 	}
 	if after.writes.Gap > limit && after.maxWakeDelay > limit/10 {

@@ -24,11 +24,13 @@ func TestMutualTLSAndGossipEncryption(t *testing.T) {
 	authority := certtest.New(t)
 	cert, key := authority.Issue(t, "member")
 	web := filepath.Join(t.TempDir(), "web.yml")
-	require.NoError(t, os.WriteFile(web, fmt.Appendf(nil, "tls_server_config: {cert_file: %s, key_file: %s, client_ca_file: %s, "+
-		"client_auth_type: RequireAndVerifyClientCert}\n", cert, key, authority.File), 0o600))
+	require.NoError(t, os.WriteFile(web, fmt.Appendf(nil,
+		"tls_server_config: {cert_file: %s, key_file: %s, client_ca_file: %s, client_auth_type: "+
+			"RequireAndVerifyClientCert}\n", cert, key, authority.File), 0o600))
 	args := []string{
 		"-server.web-config-file=" + web, "-server.grpc-tls.cert-file=" + cert, "-server.grpc-tls.key-file=" + key,
-		"-server.grpc-tls.client-ca-file=" + authority.File, "-grpc-client.tls.enabled", "-grpc-client.tls.cert-file=" + cert,
+		"-server.grpc-tls.client-ca-file=" + authority.File, "-grpc-client.tls.enabled",
+		"-grpc-client.tls.cert-file=" + cert,
 		"-grpc-client.tls.key-file=" + key, "-grpc-client.tls.ca-file=" + authority.File,
 		"-memberlist.encryption-keys=" + base64.StdEncoding.EncodeToString([]byte("0123456789abcdef")),
 	}
@@ -57,7 +59,8 @@ func TestMutualTLSAndGossipEncryption(t *testing.T) {
 		return cl
 	}
 	request := prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
-		Labels: []prompb.Label{{Name: "__name__", Value: "secret"}}, Samples: []prompb.Sample{{Value: 42, Timestamp: client.Now()}},
+		Labels:  []prompb.Label{{Name: "__name__", Value: "secret"}},
+		Samples: []prompb.Sample{{Value: 42, Timestamp: client.Now()}},
 	}}}
 	raw, err := request.Marshal()
 	require.NoError(t, err)
@@ -80,7 +83,8 @@ func TestMutualTLSAndGossipEncryption(t *testing.T) {
 		plain.CloseIdle()
 	}
 	require.Eventually(t, func() bool {
-		dropped, err := clientFor(members[0]).Metric(ctx, "duramen_ring_dropped_messages_total", `reason="encryption_key"`)
+		dropped, err := clientFor(members[0]).Metric(ctx, "duramen_ring_dropped_messages_total",
+			`reason="encryption_key"`)
 		return err == nil && dropped > 0
 	}, startTimeout, 20*time.Millisecond)
 	seen, err := clientFor(members[0]).Metric(ctx, "duramen_ring_gossip_members")

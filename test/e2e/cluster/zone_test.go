@@ -57,11 +57,13 @@ type prometheusWriter struct {
 
 func (s *scenario) startPrometheus() *prometheusWriter {
 	s.t.Helper()
-	config := "global: {scrape_interval: 1s}\nscrape_configs:\n  - job_name: prometheus\n    static_configs: [{targets: ['" +
+	config := "global: {scrape_interval: 1s}\nscrape_configs:\n  - job_name: prometheus\n    static_configs: " +
+		"[{targets: ['" +
 		process.SelfAddress + "']}]\nremote_write:\n"
 	for i, n := range s.With("distributor") {
-		config += fmt.Sprintf("  - url: %s/api/v1/push\n    headers: {X-Scope-OrgID: prometheus-%d}\n    protobuf_message: %s\n"+
-			"    queue_config: {batch_send_deadline: 500ms, max_backoff: 1s}\n", n.URL(), i,
+		config += fmt.Sprintf(
+			"  - url: %s/api/v1/push\n    headers: {X-Scope-OrgID: prometheus-%d}\n    protobuf_message: %s\n"+
+				"    queue_config: {batch_send_deadline: 500ms, max_backoff: 1s}\n", n.URL(), i,
 			[]string{"prometheus.WriteRequest", "io.prometheus.write.v2.Request"}[i%2])
 	}
 	promClient := client.Prometheus(processtest.Prometheus(s.t, s.t.TempDir(), config).URL)
@@ -97,7 +99,9 @@ func (p *prometheusWriter) verify() {
 			require.NoError(t, service.Wait(t.Context(), 100*time.Millisecond))
 		}
 	}
-	for _, name := range []string{"prometheus_remote_storage_samples_failed_total", "prometheus_remote_storage_histograms_failed_total"} {
+	for _, name := range []string{
+		"prometheus_remote_storage_samples_failed_total", "prometheus_remote_storage_histograms_failed_total",
+	} {
 		v, err := p.promClient.Metric(t.Context(), name)
 		require.NoError(t, err)
 		require.Zero(t, v, name)

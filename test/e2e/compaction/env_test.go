@@ -72,7 +72,8 @@ func newTestEnv(t *testing.T) *testEnv {
 	w.blocks = blockgen.ReplicatedOptions{Start: begin, Count: 3, Replicas: 3, Series: 40, Universe: w.rnd.Uint64()}
 	w.ship()
 
-	reader := start(t, t.TempDir(), w.args(w.server.Address(), "-compactor.interval=0", "-manifest.reconcile-interval=0")...)
+	reader := start(t, t.TempDir(),
+		w.args(w.server.Address(), "-compactor.interval=0", "-manifest.reconcile-interval=0")...)
 	w.reader = client.Duramen(reader.URL, tenantID)
 	t.Cleanup(w.reader.CloseIdle)
 	return w
@@ -80,7 +81,8 @@ func newTestEnv(t *testing.T) *testEnv {
 
 func (w *testEnv) args(address string, more ...string) []string {
 	return append([]string{
-		"-bucket.backend=s3", "-bucket.s3.endpoint=" + address, "-bucket.s3.bucket-name=" + w.bucketName, "-bucket.s3.insecure",
+		"-bucket.backend=s3", "-bucket.s3.endpoint=" + address, "-bucket.s3.bucket-name=" + w.bucketName,
+		"-bucket.s3.insecure",
 		"-bucket.s3.region=" + s3test.Region, "-bucket.s3.lookup=path",
 		"-bucket.s3.access-key-id=" + s3test.AccessKey, "-bucket.s3.secret-access-key=" + s3test.SecretKey,
 	}, more...)
@@ -103,7 +105,10 @@ func (w *testEnv) shipDuplicate(i int) {
 	w.t.Helper()
 	first := w.shipped.Blocks[i].Entry
 	b, err := blockgen.Build(blockgen.Options{
-		ULID: blockgen.ULID(time.Now().UnixMilli(), w.rnd.Uint64()), MinTime: first.MinTime, MaxTime: first.MaxTime, SeriesIndex: true,
+		ULID:        blockgen.ULID(time.Now().UnixMilli(), w.rnd.Uint64()),
+		MinTime:     first.MinTime,
+		MaxTime:     first.MaxTime,
+		SeriesIndex: true,
 	}, w.shipped.Series[i])
 	require.NoError(w.t, err)
 	w.upload(b)

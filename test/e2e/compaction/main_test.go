@@ -33,7 +33,8 @@ func TestMain(m *testing.M) {
 		fmt.Println("e2e/compaction: skipped in short mode")
 		return
 	}
-	fmt.Printf("e2e/compaction: go test ./test/e2e/compaction -args -e2e.seed=%d -e2e.duration=%s\n", *seedFlag, *duration)
+	fmt.Printf("e2e/compaction: go test ./test/e2e/compaction -args -e2e.seed=%d -e2e.duration=%s\n",
+		*seedFlag, *duration)
 	var err error
 	if duramenBinary, err = process.Build(context.Background(), false); err != nil {
 		fmt.Println(err)

@@ -34,7 +34,8 @@ func TestBackfill(t *testing.T) {
 	text.WriteString("# TYPE temperature gauge\n")
 	for room := range 3 {
 		for i := range samples {
-			fmt.Fprintf(&text, "temperature{room=\"%d\"} %d %d\n", room, i*room, begin.Add(time.Duration(i)*time.Minute).Unix())
+			fmt.Fprintf(&text, "temperature{room=\"%d\"} %d %d\n",
+				room, i*room, begin.Add(time.Duration(i)*time.Minute).Unix())
 		}
 	}
 	text.WriteString("# EOF\n")
@@ -42,7 +43,8 @@ func TestBackfill(t *testing.T) {
 	require.NoError(t, os.WriteFile(source, []byte(text.String()), 0o600))
 	promtool, err := process.Tool("promtool")
 	require.NoError(t, err)
-	out, err := exec.CommandContext(t.Context(), promtool, "tsdb", "create-blocks-from", "openmetrics", source, blocks).CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), promtool, "tsdb", "create-blocks-from", "openmetrics", source,
+		blocks).CombinedOutput()
 	require.NoError(t, err, string(out))
 
 	s := ctl(t, nil, "blocks", "upload", bucket, "-tenant=team-a", "-external-label=site=north", "-url="+n.URL, blocks)

@@ -43,7 +43,8 @@ func writeAndFlush(t *testing.T, n *process.Process, tenant string, from time.Ti
 	for i := range 5 {
 		var samples []prompb.Sample
 		for s := range 30 {
-			samples = append(samples, prompb.Sample{Timestamp: from.Add(time.Duration(s) * time.Second).UnixMilli(), Value: float64(i * s)})
+			samples = append(samples,
+				prompb.Sample{Timestamp: from.Add(time.Duration(s) * time.Second).UnixMilli(), Value: float64(i * s)})
 		}
 		push(t, c, map[string]string{"__name__": "m", "i": fmt.Sprint(i)}, samples)
 	}
@@ -62,8 +63,10 @@ func TestTenantsAndBlocks(t *testing.T) {
 		bucket string
 		files  string
 	}{
-		"filesystem": {nil, filepath.Join(dir, "filesystem", "data", "bucket"), filepath.Join(dir, "filesystem", "data", "bucket")},
-		"s3":         {s3Args(s3, "metrics"), s3URL(s3, "metrics"), s3.BucketDir("metrics")},
+		"filesystem": {
+			nil, filepath.Join(dir, "filesystem", "data", "bucket"), filepath.Join(dir, "filesystem", "data", "bucket"),
+		},
+		"s3": {s3Args(s3, "metrics"), s3URL(s3, "metrics"), s3.BucketDir("metrics")},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if name == "s3" {

@@ -42,7 +42,8 @@ func TestBucketCopy(t *testing.T) {
 	interruptCopy(t, syscall.SIGINT, s3dir, "-from="+disk, "-to="+s3URL(s3, bucketName), "-parallel=1")
 	s := ctl(t, awsEnv(), "bucket", "copy", "-from="+disk, "-to="+s3URL(s3, bucketName))
 	require.Zero(t, s.code, s.stderr)
-	require.Regexp(t, `team-a: copied version 13 with 13 blocks: \d+ objects, .*; [1-9]\d* objects, .*, already present`, s.out)
+	require.Regexp(t,
+		`team-a: copied version 13 with 13 blocks: \d+ objects, .*; [1-9]\d* objects, .*, already present`, s.out)
 	requireSameObjects(t, disk, s3dir)
 	s = ctl(t, awsEnv(), "blocks", "check", "-bucket="+s3URL(s3, bucketName))
 	require.Zero(t, s.code, s.out)
@@ -117,7 +118,8 @@ func interruptCopy(t *testing.T, sig syscall.Signal, dst string, args ...string)
 		require.Contains(t, errs.String(), "run the command again")
 	}
 	for name := range objectsIn(t, dst) {
-		require.False(t, strings.HasPrefix(name, "team-a/duramen/manifest/"), "the manifest must be copied last: %s", name)
+		require.False(t, strings.HasPrefix(name, "team-a/duramen/manifest/"),
+			"the manifest must be copied last: %s", name)
 	}
 }
 

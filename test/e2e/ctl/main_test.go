@@ -68,7 +68,9 @@ func ctl(t *testing.T, env []string, args ...string) result {
 }
 
 // push writes one series and requires a successful response.
-func push(t *testing.T, c *client.Client, lset map[string]string, samples []prompb.Sample, histograms ...prompb.Histogram) {
+func push(
+	t *testing.T, c *client.Client, lset map[string]string, samples []prompb.Sample, histograms ...prompb.Histogram,
+) {
 	t.Helper()
 	ts := prompb.TimeSeries{Samples: samples, Histograms: histograms}
 	for _, name := range slices.Sorted(maps.Keys(lset)) {

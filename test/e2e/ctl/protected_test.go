@@ -40,7 +40,8 @@ func TestServerWithTLSAndBasicAuth(t *testing.T) {
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o600))
 		return path
 	}
-	web := write("web.yml", "tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {prom: "+passwordHash+"}\n")
+	web := write("web.yml",
+		"tls_server_config: {cert_file: "+cert+", key_file: "+key+"}\nbasic_auth_users: {prom: "+passwordHash+"}\n")
 	password, wrong := write("password", "secret\n"), write("wrong", "guessed")
 	transport := &http.Transport{TLSClientConfig: authority.ClientConfig(t)}
 	defer transport.CloseIdleConnections()
@@ -60,14 +61,20 @@ func TestServerWithTLSAndBasicAuth(t *testing.T) {
     queue_config: {batch_send_deadline: 200ms}`, n.URL, name, passwordFile, authority.File)
 	}
 	config := "global: {scrape_interval: 1s}\nremote_write:" + job("right", password) + job("wrong", wrong) +
-		"\nscrape_configs:\n  - job_name: prometheus\n    static_configs: [{targets: ['" + process.SelfAddress + "']}]\n"
+		"\nscrape_configs:\n  - job_name: prometheus\n    static_configs: [{targets: ['" +
+		process.SelfAddress + "']}]\n"
 	p := processtest.Prometheus(t, filepath.Join(dir, "prometheus"), config)
 
-	access := []string{"-basic-auth.username=prom", "-basic-auth.password-file=" + password, "-tls.ca-file=" + authority.File}
-	query := func(tenant string, access ...string) result {
-		return ctl(t, nil, append([]string{"query", "-url=" + n.URL, "-tenant=" + tenant, "-fail-empty", `up{job="prometheus"}`}, access...)...)
+	access := []string{
+		"-basic-auth.username=prom", "-basic-auth.password-file=" + password, "-tls.ca-file=" + authority.File,
 	}
-	require.Eventually(t, func() bool { return query("right", access...).code == 0 }, 60*time.Second, 200*time.Millisecond)
+	query := func(tenant string, access ...string) result {
+		return ctl(t, nil, append([]string{
+			"query", "-url=" + n.URL, "-tenant=" + tenant, "-fail-empty", `up{job="prometheus"}`,
+		}, access...)...)
+	}
+	require.Eventually(t, func() bool { return query("right", access...).code == 0 }, 60*time.Second,
+		200*time.Millisecond)
 	require.Contains(t, query("right", access...).out, `up{`)
 	prom := client.Prometheus(p.URL)
 	defer prom.CloseIdle()

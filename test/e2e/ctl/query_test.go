@@ -24,10 +24,12 @@ func TestQuery(t *testing.T) {
 	now := time.Now().Truncate(time.Second)
 	var samples []prompb.Sample
 	for i := range 61 {
-		samples = append(samples, prompb.Sample{Timestamp: now.Add(time.Duration(i-60) * time.Minute).UnixMilli(), Value: float64(i)})
+		samples = append(samples,
+			prompb.Sample{Timestamp: now.Add(time.Duration(i-60) * time.Minute).UnixMilli(), Value: float64(i)})
 	}
 	push(t, c, map[string]string{"__name__": "ramp", "job": "a, \"b\""}, samples)
-	push(t, c, map[string]string{"__name__": "flat_total", "job": "x"}, []prompb.Sample{{Timestamp: now.UnixMilli(), Value: 7}})
+	push(t, c, map[string]string{"__name__": "flat_total", "job": "x"},
+		[]prompb.Sample{{Timestamp: now.UnixMilli(), Value: 7}})
 	h := prompb.FromFloatHistogram(now.UnixMilli(), tsdbutil.GenerateTestFloatHistogram(1))
 	push(t, c, map[string]string{"__name__": "native"}, nil, h)
 
@@ -42,7 +44,8 @@ func TestQuery(t *testing.T) {
 	require.Zero(t, s.code, s.stderr)
 	require.Contains(t, s.out, "╭")
 	require.Contains(t, s.out, "─ ramp{")
-	s = query("-format=csv", "-start="+strconv.FormatInt(now.Unix()-3600, 10), "-end="+strconv.FormatInt(now.Unix(), 10), "-step=60", "ramp")
+	s = query("-format=csv", "-start="+strconv.FormatInt(now.Unix()-3600, 10),
+		"-end="+strconv.FormatInt(now.Unix(), 10), "-step=60", "ramp")
 	require.Zero(t, s.code, s.stderr)
 	rows, err := csv.NewReader(strings.NewReader(s.out)).ReadAll()
 	require.NoError(t, err)
@@ -63,7 +66,8 @@ func TestQuery(t *testing.T) {
 	require.Contains(t, s.stderr, "info: PromQL info: metric might not be a counter")
 	s = query("-fail-empty", "nothing_of_that_name")
 	require.Equal(t, result{3, "no series\n", "duramenctl query: query returned no series\n"}, s)
-	require.Equal(t, "no series\n", ctl(t, nil, "query", "-url="+n.URL, "-tenant=team-b", at, "ramp").out, "tenants must be isolated")
+	require.Equal(t, "no series\n", ctl(t, nil, "query", "-url="+n.URL, "-tenant=team-b", at, "ramp").out,
+		"tenants must be isolated")
 	s = query("ramp{")
 	require.Equal(t, 1, s.code)
 	require.Contains(t, s.stderr, `duramenctl query: bad_data: invalid parameter "query": 1:6: parse error`)

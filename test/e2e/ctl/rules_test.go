@@ -30,7 +30,9 @@ func TestRuleFilesRoundTrip(t *testing.T) {
 	for _, namespace := range []string{"a/b", "a%2Fb", "ä ö?#", "1", "- x: &y", "…/"} {
 		fmt.Fprintf(&specialNames, "---\nnamespace: %q\ngroups:\n", namespace)
 		for _, group := range []string{"/", "g/h", "%", "null", "a+b;c,d", "'\"", " x "} {
-			fmt.Fprintf(&specialNames, "- name: %q\n  query_offset: 0s\n  labels: {}\n  rules: [{record: r, expr: \" sum(\\n  up )\", labels: {a: ' b'}}]\n", group)
+			fmt.Fprintf(&specialNames,
+				"- name: %q\n  query_offset: 0s\n  labels: {}\n  rules: [{record: r, expr: \" sum(\\n  up )\", "+
+					"labels: {a: ' b'}}]\n", group)
 		}
 	}
 	tools := file("tools.yml", specialNames.String())
@@ -67,7 +69,8 @@ func TestRuleFilesRoundTrip(t *testing.T) {
 	rules(3, "delete", url, "a/b")
 	require.Contains(t, rules(0, "load", url, saved).out, "7 groups changed")
 
-	changed := file("plain.rules.yml", "groups: [{name: up, interval: 1m, rules: [{record: 'job:up:sum', expr: sum(up)}]}, {name: new}]")
+	changed := file("plain.rules.yml",
+		"groups: [{name: up, interval: 1m, rules: [{record: 'job:up:sum', expr: sum(up)}]}, {name: new}]")
 	s = rules(3, "diff", url, "-prune", changed)
 	require.Contains(t, s.out, "  - record: job:up:sum\n  - expr: sum by (job) (up)\n")
 	require.Contains(t, s.out, "  + record: job:up:sum\n  + expr: sum(up)\n")
@@ -80,9 +83,12 @@ func TestRuleFilesRoundTrip(t *testing.T) {
 		require.Contains(t, s.stderr, invalid+":5:11: group \"g\", rule 1, \"r\": could not parse expression")
 		require.Contains(t, s.stderr, "rule 2, \"r\": field 'expr' must be set")
 	}
-	require.Contains(t, rules(3, "check", file("config.yml", "global: {}")).stderr, "line 1: field global not found in a rule file")
-	duplicate := file("twice.yml", "groups:\n- {name: g, rules: [{record: r, expr: up}]}\n- {name: h, rules: [{record: r, expr: down}]}")
-	require.Contains(t, rules(3, "check", duplicate).stderr, `duplicate rule r{}: defined in group "g" in namespace "twice" and in group "h"`)
+	require.Contains(t, rules(3, "check", file("config.yml", "global: {}")).stderr,
+		"line 1: field global not found in a rule file")
+	duplicate := file("twice.yml",
+		"groups:\n- {name: g, rules: [{record: r, expr: up}]}\n- {name: h, rules: [{record: r, expr: down}]}")
+	require.Contains(t, rules(3, "check", duplicate).stderr,
+		`duplicate rule r{}: defined in group "g" in namespace "twice" and in group "h"`)
 	require.Contains(t, rules(3, "check", duplicate, duplicate).stderr, "is defined more than once")
 	rules(0, "check", changed)
 }
@@ -104,12 +110,14 @@ func TestRulesImport(t *testing.T) {
 	args := []string{"rules", "import", "-bucket=" + sourceBucket, "-url=" + n.URL}
 	s := ctl(t, nil, append(args, "-dry-run")...)
 	require.Equal(t, 3, s.code)
-	require.Equal(t, "tenant team-a:\n+ group \"up\" in namespace \"node/a\", 1 rules\ntenant team-b:\n+ group \"up\" in namespace \"node/a\", 1 rules\n", s.out)
+	require.Equal(t, "tenant team-a:\n+ group \"up\" in namespace \"node/a\", 1 rules\ntenant team-b:\n+ group "+
+		"\"up\" in namespace \"node/a\", 1 rules\n", s.out)
 	s = ctl(t, nil, append(args, "team-b")...)
 	require.Zero(t, s.code, s.stderr)
 	s = ctl(t, nil, args...)
 	require.Equal(t, 3, s.code, "the unsupported group must be skipped")
-	require.Contains(t, s.stderr, `group "aligned" of namespace "node/a": align_evaluation_time_on_interval is not supported`)
+	require.Contains(t, s.stderr,
+		`group "aligned" of namespace "node/a": align_evaluation_time_on_interval is not supported`)
 	require.Contains(t, s.out, "tenant team-a:\n1 groups changed, 0 rejected\ntenant team-b:\n0 groups changed")
 	s = ctl(t, nil, "rules", "get", "-url="+n.URL, "-tenant=team-a", "node/a", "up")
 	require.Contains(t, s.out, "record: up:sum")
@@ -127,15 +135,18 @@ func TestRulesBackfill(t *testing.T) {
 	var text strings.Builder
 	for room := range 2 {
 		for i := range 120 / (room + 1) { // The second series ends after one hour.
-			fmt.Fprintf(&text, "temperature{room=\"%d\"} %d %d\n", room, i*(room+1), begin.Add(time.Duration(i)*time.Minute).Unix())
+			fmt.Fprintf(&text, "temperature{room=\"%d\"} %d %d\n",
+				room, i*(room+1), begin.Add(time.Duration(i)*time.Minute).Unix())
 		}
 	}
 	text.WriteString("# EOF\n")
-	source, blocks, file := filepath.Join(dir, "source.txt"), filepath.Join(dir, "blocks"), filepath.Join(dir, "rooms.yml")
+	source, blocks, file := filepath.Join(dir, "source.txt"), filepath.Join(dir,
+		"blocks"), filepath.Join(dir, "rooms.yml")
 	require.NoError(t, os.WriteFile(source, []byte(text.String()), 0o600))
 	promtool, err := process.Tool("promtool")
 	require.NoError(t, err)
-	out, err := exec.CommandContext(t.Context(), promtool, "tsdb", "create-blocks-from", "openmetrics", source, blocks).CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), promtool, "tsdb", "create-blocks-from", "openmetrics", source,
+		blocks).CombinedOutput()
 	require.NoError(t, err, string(out))
 	s := ctl(t, nil, "blocks", "upload", bucket, "-tenant=team-a", url, blocks)
 	require.Zero(t, s.code, s.out+s.stderr)
@@ -155,15 +166,22 @@ func TestRulesBackfill(t *testing.T) {
 	s = ctl(t, nil, "rules", "load", "-tenant=team-a", url, file)
 	require.Zero(t, s.code, s.stderr)
 	backfill := func(args ...string) result {
-		return ctl(t, nil, append([]string{"rules", "backfill", bucket, "-tenant=team-a", url, "-from=" + begin.Format(time.RFC3339), "rooms", "temperature"}, args...)...)
+		return ctl(t, nil, append([]string{
+			"rules", "backfill", bucket, "-tenant=team-a", url, "-from=" + begin.Format(time.RFC3339),
+			"rooms", "temperature",
+		}, args...)...)
 	}
 	s = backfill()
 	require.Equal(t, 1, s.code)
-	require.Contains(t, s.stderr, "rule itself cannot be backfilled because it reads itself from the previous evaluation")
+	require.Contains(t, s.stderr,
+		"rule itself cannot be backfilled because it reads itself from the previous evaluation")
 	s = backfill("-to=-1h")
 	require.Equal(t, 2, s.code)
 	require.Contains(t, s.stderr, "the last 11 hours only from ingesters")
-	only := []string{"-to=" + begin.Add(3*time.Hour).Format(time.RFC3339), "room:temperature", "temperature:max", "temperature:count"}
+	only := []string{
+		"-to=" + begin.Add(3*time.Hour).Format(time.RFC3339), "room:temperature", "temperature:max",
+		"temperature:count",
+	}
 	s = backfill(only...)
 	require.Zero(t, s.code, s.out+s.stderr)
 	t.Log(s.out)
@@ -180,7 +198,8 @@ func TestRulesBackfill(t *testing.T) {
 	rooms, highest := samples("room:temperature"), samples("temperature:max")
 	require.Len(t, rooms, 2)
 	require.Len(t, highest, 1)
-	require.Equal(t, map[string]string{"__name__": "temperature:max", "site": "north", "kind": "max"}, highest[0].Metric)
+	require.Equal(t, map[string]string{"__name__": "temperature:max", "site": "north", "kind": "max"},
+		highest[0].Metric)
 	// The rules produce two samples per minute while the input series exists, and during the
 	// five-minute lookback after its last sample.
 	require.InDelta(t, 2*(120+4), len(rooms[0].Values), 1)
@@ -197,7 +216,8 @@ func TestRulesBackfill(t *testing.T) {
 	}, time.Minute, 100*time.Millisecond)
 	const interval = 30_000
 	for i, v := range highest[0].Values {
-		require.Equal(t, (state.Groups[0].At.UnixMilli()-60_000)%interval, v.T%interval, "timestamps must be aligned with the server's evaluation times")
+		require.Equal(t, (state.Groups[0].At.UnixMilli()-60_000)%interval, v.T%interval,
+			"timestamps must be aligned with the server's evaluation times")
 		require.Equal(t, rooms[0].Values[i].T, v.T)
 	}
 	// A recorded series goes stale as soon as it ends, so dependent rules do not see it during the
@@ -206,7 +226,8 @@ func TestRulesBackfill(t *testing.T) {
 
 	s = backfill(only...)
 	require.Zero(t, s.code, s.out+s.stderr)
-	require.Equal(t, "room:temperature: 0 new samples\ntemperature:max: 0 new samples\ntemperature:count: 0 new samples\n", s.out)
+	require.Equal(t,
+		"room:temperature: 0 new samples\ntemperature:max: 0 new samples\ntemperature:count: 0 new samples\n", s.out)
 
 	s = backfill("-to="+begin.Add(time.Hour).Format(time.RFC3339), "same")
 	require.Equal(t, 3, s.code, s.out)

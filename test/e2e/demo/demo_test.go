@@ -185,7 +185,8 @@ func TestMakeDemo(t *testing.T) {
 // and exit with code 1.
 func TestDemoExitsWhenServerIsKilled(t *testing.T) {
 	dir, demo := filepath.Join(t.TempDir(), "kept"), buildDemo(t)
-	term := startTerminal(t, demo, "-bin="+serverBinDir(t), "-dir="+dir, "-duramen="+freeAddress(t), "-prometheus="+freeAddress(t))
+	term := startTerminal(t, demo, "-bin="+serverBinDir(t), "-dir="+dir, "-duramen="+freeAddress(t),
+		"-prometheus="+freeAddress(t))
 	term.await(t, "Press Ctrl-C to stop both servers")
 	require.Contains(t, term.text(), dir+", kept;")
 	for _, pid := range processesIn(t, dir) {
@@ -212,8 +213,11 @@ func TestDemoReportsStartupErrors(t *testing.T) {
 	require.NoError(t, err)
 	defer l.Close()
 	for wantErr, args := range map[string][]string{
-		"Duramen cannot listen: listen tcp " + l.Addr().String() + ": bind: address already in use": {"-duramen=" + l.Addr().String()},
-		"run `make demo` to build it": {"-bin=" + t.TempDir(), "-duramen=" + freeAddress(t), "-prometheus=" + freeAddress(t)},
+		"Duramen cannot listen: listen tcp " + l.Addr().String() +
+			": bind: address already in use": {"-duramen=" + l.Addr().String()},
+		"run `make demo` to build it": {
+			"-bin=" + t.TempDir(), "-duramen=" + freeAddress(t), "-prometheus=" + freeAddress(t),
+		},
 	} {
 		term := startTerminal(t, demo, args...)
 		<-term.done

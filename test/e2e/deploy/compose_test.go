@@ -96,8 +96,8 @@ func startCompose(t *testing.T, members map[string][]string) {
 	for name, environment := range members {
 		spec, err := process.Duramen(binary, t.TempDir(), portableFlags(environment)...)
 		require.NoError(t, err)
-		spec.Args = append(spec.Args, "-memberlist.bind-address="+gossip[name], "-memberlist.join="+strings.Join(join, ","),
-			"-bucket.filesystem.directory="+bucket)
+		spec.Args = append(spec.Args, "-memberlist.bind-address="+gossip[name],
+			"-memberlist.join="+strings.Join(join, ","), "-bucket.filesystem.directory="+bucket)
 		p, err := process.Start(spec)
 		require.NoError(t, err)
 		t.Cleanup(p.Kill)
@@ -111,8 +111,8 @@ func startCompose(t *testing.T, members map[string][]string) {
 		defer clients[name].CloseIdle()
 	}
 	for name, c := range clients {
-		require.Eventually(t, func() bool { return countActiveMembers(ctx, t, c) == 3 }, 30*time.Second, 10*time.Millisecond,
-			"%s must see three active ring members", name)
+		require.Eventually(t, func() bool { return countActiveMembers(ctx, t, c) == 3 }, 30*time.Second,
+			10*time.Millisecond, "%s must see three active ring members", name)
 	}
 	raw, err := (&prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
 		Labels:  []prompb.Label{{Name: "__name__", Value: "composed"}},

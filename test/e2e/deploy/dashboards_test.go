@@ -159,8 +159,9 @@ func TestDashboardQueriesReturnData(t *testing.T) {
 
 	c := client.Duramen(node.URL, "anonymous")
 	defer c.CloseIdle()
-	require.Eventually(t, func() bool { return countSeries(ctx, t, c, `count_over_time(up{job="duramen"}[5m]) > 3`) > 0 },
-		time.Minute, 50*time.Millisecond)
+	require.Eventually(t, func() bool {
+		return countSeries(ctx, t, c, `count_over_time(up{job="duramen"}[5m]) > 3`) > 0
+	}, time.Minute, 50*time.Millisecond)
 	require.Eventually(t, func() bool {
 		a, err := c.Get(ctx, "/prometheus/api/v1/metadata?metric=duramen_build_info")
 		return err == nil && strings.Contains(a.Body, `"type":"gauge"`) && strings.Contains(a.Body, `"help":"`)
@@ -174,7 +175,8 @@ func TestDashboardQueriesReturnData(t *testing.T) {
 				}
 			}
 		}
-		require.Less(t, len(emptyPanels), len(d.Panels)/4, "%s: too many panels are empty on an idle server: %v", file, emptyPanels)
+		require.Less(t, len(emptyPanels), len(d.Panels)/4, "%s: too many panels are empty on an idle server: %v",
+			file, emptyPanels)
 	}
 }
 

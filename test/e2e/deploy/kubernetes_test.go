@@ -85,7 +85,8 @@ func TestKubernetesManifests(t *testing.T) {
 	zones := map[string]bool{}
 	for _, o := range objects {
 		if want := podSelector(t, o); want != nil {
-			matches := slices.ContainsFunc(slices.Collect(maps.Values(pods)), func(l map[string]string) bool { return hasLabels(l, want) })
+			matches := slices.ContainsFunc(slices.Collect(maps.Values(pods)),
+				func(l map[string]string) bool { return hasLabels(l, want) })
 			require.True(t, matches, "%s %s has selector %v, which matches no pod", o.Kind, o.Metadata.Name, want)
 		}
 		if o.Kind != "Deployment" && o.Kind != "StatefulSet" {
@@ -103,7 +104,8 @@ func TestKubernetesManifests(t *testing.T) {
 		if o.Kind == "StatefulSet" {
 			require.True(t, services[o.Spec.ServiceName], name)
 		}
-		require.Equal(t, new(bool), spec.EnableServiceLinks, "%s: service links must be disabled, because their DURAMEN_* variables are not settings", name)
+		require.Equal(t, new(bool), spec.EnableServiceLinks,
+			"%s: service links must be disabled, because their DURAMEN_* variables are not settings", name)
 		require.True(t, spec.SecurityContext.RunAsNonRoot, name)
 		c := spec.Containers[0]
 		require.True(t, c.SecurityContext.ReadOnlyRootFilesystem, name)
@@ -116,7 +118,8 @@ func TestKubernetesManifests(t *testing.T) {
 				value = name + "-0"
 			case e.Name == "DURAMEN_RING_INSTANCE_ZONE":
 				zones[value] = true
-				require.Equal(t, "OnDelete", o.Spec.UpdateStrategy.Type, "%s: zones must be restarted one at a time", name)
+				require.Equal(t, "OnDelete", o.Spec.UpdateStrategy.Type,
+					"%s: zones must be restarted one at a time", name)
 			}
 			if strings.HasPrefix(e.Name, "DURAMEN_") {
 				environment = append(environment, e.Name+"="+value)

@@ -55,7 +55,9 @@ func TestAlertsUseExistingMetrics(t *testing.T) {
 // TestGrafanaProvisioningFilesAreValid checks that each file is valid YAML and has the top-level
 // keys that Grafana requires.
 func TestGrafanaProvisioningFilesAreValid(t *testing.T) {
-	for file, key := range map[string]string{"datasources/duramen.yml": "datasources", "dashboards/duramen.yml": "providers"} {
+	for file, key := range map[string]string{
+		"datasources/duramen.yml": "datasources", "dashboards/duramen.yml": "providers",
+	} {
 		data, err := os.ReadFile(filepath.Join(repoRoot, "deploy/grafana/provisioning", file))
 		require.NoError(t, err)
 		var content map[string]any

@@ -34,9 +34,11 @@ func lookPathOrSkip(t *testing.T, name string) string {
 }
 
 func TestSystemdUnit(t *testing.T) {
-	checkSettings(t, []string{"-config.file=" + repoPath(t, "deploy/systemd/duramen.yaml"), "-data-dir=/var/lib/duramen"}, nil)
-	cmd := exec.CommandContext(t.Context(), lookPathOrSkip(t, "systemd-analyze"), "security", "--offline=true", "--threshold=25",
-		repoPath(t, "deploy/systemd/duramen.service"))
+	checkSettings(t, []string{
+		"-config.file=" + repoPath(t, "deploy/systemd/duramen.yaml"), "-data-dir=/var/lib/duramen",
+	}, nil)
+	cmd := exec.CommandContext(t.Context(), lookPathOrSkip(t, "systemd-analyze"), "security", "--offline=true",
+		"--threshold=25", repoPath(t, "deploy/systemd/duramen.service"))
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 }

@@ -19,7 +19,8 @@ const alertingPage = "docs/tutorials/first-alert.md"
 func TestRuleFiresAlertmanagerNotification(t *testing.T) {
 	alertmanager.Binary(t)
 	s := newProcedure(t, alertingPage, "message")
-	am := alertmanager.StartWith(t, s.config("https://chat.example.net/alerts", alertmanager.Receiver, "group_wait: 10s", "group_wait: 0s"))
+	am := alertmanager.StartWith(t,
+		s.config("https://chat.example.net/alerts", alertmanager.Receiver, "group_wait: 10s", "group_wait: 0s"))
 	rules := s.config("for: 1m", "for: 0s", "- name: machines", "- name: machines\n    interval: 1s")
 	require.NoError(t, os.MkdirAll(s.work, 0o755))
 	require.NoError(t, os.WriteFile(filepath.Join(s.work, "rules.yml"), []byte(rules), 0o600))
@@ -29,6 +30,7 @@ func TestRuleFiresAlertmanagerNotification(t *testing.T) {
 	notification := am.Messages()[0]
 	require.Equal(t, "firing", notification.Status)
 	require.Equal(t, "a:9100 is down.", notification.Annotations["summary"])
-	require.True(t, strings.HasSuffix(notification.GeneratorURL, "/query?g0.expr=up+%3D%3D+0&tenant=anonymous"), notification.GeneratorURL)
+	require.True(t, strings.HasSuffix(notification.GeneratorURL, "/query?g0.expr=up+%3D%3D+0&tenant=anonymous"),
+		notification.GeneratorURL)
 	require.Contains(t, s.step(), `"alertname":"TargetDown"`)
 }

@@ -45,11 +45,13 @@ func matchValue(path string, want, got any) string {
 		return matchArray(path, w, g)
 	case float64:
 		const minTimestamp = 1e9
-		if g, ok := got.(float64); ok && (g == w || g >= minTimestamp && w >= minTimestamp || strings.HasSuffix(path, "duration_seconds")) {
+		if g, ok := got.(float64); ok &&
+			(g == w || g >= minTimestamp && w >= minTimestamp || strings.HasSuffix(path, "duration_seconds")) {
 			return ""
 		}
 	case string:
-		if g, ok := got.(string); ok && (matchText(w, g) == "" || ulidPattern.MatchString(w) && ulidPattern.MatchString(g)) {
+		if g, ok := got.(string); ok &&
+			(matchText(w, g) == "" || ulidPattern.MatchString(w) && ulidPattern.MatchString(g)) {
 			return ""
 		}
 	default:

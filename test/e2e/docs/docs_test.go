@@ -120,7 +120,9 @@ func (w *environment) start(t *testing.T, p *page) {
 		return
 	}
 	w.duramen = processtest.Duramen(t, duramenBinary, filepath.Join(w.dir, "duramen"), "-ingester.min-free-bytes=1")
-	if slices.ContainsFunc(p.blocks, func(b block) bool { return b.language == "sh" && strings.Contains(b.text, documentedPrometheusAddr) }) {
+	if slices.ContainsFunc(p.blocks, func(b block) bool {
+		return b.language == "sh" && strings.Contains(b.text, documentedPrometheusAddr)
+	}) {
 		w.prometheus = processtest.Prometheus(t, filepath.Join(w.dir, "prometheus"), "scrape_configs: []\n")
 	}
 	require.NoError(t, os.MkdirAll(filepath.Join(w.dir, "bin"), 0o755))
@@ -141,7 +143,9 @@ func (w *environment) writeSeed(t *testing.T, s seed) {
 	require.NoError(t, err)
 	value, err := strconv.ParseFloat(s.value, 64)
 	require.NoError(t, err)
-	ts := prompb.TimeSeries{Labels: prompb.FromLabels(lset, nil), Samples: []prompb.Sample{{Timestamp: client.Now(), Value: value}}}
+	ts := prompb.TimeSeries{
+		Labels: prompb.FromLabels(lset, nil), Samples: []prompb.Sample{{Timestamp: client.Now(), Value: value}},
+	}
 	raw, err := (&prompb.WriteRequest{Timeseries: []prompb.TimeSeries{ts}}).Marshal()
 	require.NoError(t, err)
 	c := client.Duramen(w.duramen.URL, s.tenant)

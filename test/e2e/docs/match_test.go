@@ -30,7 +30,8 @@ func TestMatchJSON(t *testing.T) {
 		{`{"a":1`, `{}`, false},
 		{`{}`, `no JSON`, false},
 	} {
-		require.Equal(t, tt.equal, matchJSON(tt.want, tt.got) == "", "%s %s: %s", tt.want, tt.got, matchJSON(tt.want, tt.got))
+		require.Equal(t, tt.equal, matchJSON(tt.want, tt.got) == "", "%s %s: %s",
+			tt.want, tt.got, matchJSON(tt.want, tt.got))
 	}
 }
 
@@ -56,7 +57,8 @@ func TestReadPage(t *testing.T) {
 		require.NoError(t, os.WriteFile(path, []byte(text), 0o644))
 		return readPage(path, "page.md")
 	}
-	p, err := write("<!-- seeded: team-a up{job=\"node\"} 1 -->\n\n```sh\necho 1\n```\n\n<!-- not compared: why -->\n```json\n1\n```\n" +
+	p, err := write("<!-- seeded: team-a up{job=\"node\"} 1 -->\n\n```sh\necho 1\n```\n\n<!-- not compared: why -->\n" +
+		"```json\n1\n```\n" +
 		"Text.\n<!-- not run: it kills -->\n```sh\nkill\n```\n<!-- other -->\n")
 	require.NoError(t, err)
 	require.Equal(t, []seed{{"team-a", `up{job="node"}`, "1"}}, p.seeds)

@@ -100,7 +100,10 @@ func TestMoveBucketToS3(t *testing.T) {
 	s.write(20)
 	s.flush()
 	copyStep := s.steps[0]
-	url := []string{"s3://metrics/?endpoint=s3.example.net:9000", "s3://" + bucketName + "/?insecure=true&endpoint=" + server.Address()}
+	url := []string{
+		"s3://metrics/?endpoint=s3.example.net:9000",
+		"s3://" + bucketName + "/?insecure=true&endpoint=" + server.Address(),
+	}
 	s.step(url...)
 	s.write(10)
 	s.step()
@@ -130,7 +133,8 @@ func TestUpgrade(t *testing.T) {
 	s := newProcedure(t, upgradePage, "upgrade")
 	s.startNode("")
 	s.write(20)
-	require.Equal(t, "configuration is valid\n", s.step(), "the configuration check must work while the old version is running")
+	require.Equal(t, "configuration is valid\n", s.step(),
+		"the configuration check must work while the old version is running")
 	s.stop()
 	s.startNode("")
 	s.requireAll(20)

@@ -89,7 +89,8 @@ func (p *page) applyDirective(next *block, comment string) error {
 	if m == nil {
 		for _, keyword := range []string{"not run", "not compared", "seeded", "run in"} {
 			if strings.Contains(comment, keyword) {
-				return fmt.Errorf("malformed directive %s: must be one line of the form <!-- %s: … -->", comment, keyword)
+				return fmt.Errorf("malformed directive %s: must be one line of the form <!-- %s: … -->",
+					comment, keyword)
 			}
 		}
 		return nil

@@ -123,7 +123,8 @@ func (s *procedure) step(replace ...string) string {
 func (s *procedure) failingStep(code int) string {
 	s.t.Helper()
 	b := s.next("sh")
-	return s.run(s.t, fmt.Sprintf("%s:%d", s.page, b.line), fmt.Sprintf("{ %s; } 2>&1 || test $? = %d", strings.TrimSpace(b.text), code))
+	return s.run(s.t, fmt.Sprintf("%s:%d", s.page, b.line),
+		fmt.Sprintf("{ %s; } 2>&1 || test $? = %d", strings.TrimSpace(b.text), code))
 }
 
 // config returns the next block of the procedure, which must be YAML. The arguments are replacement

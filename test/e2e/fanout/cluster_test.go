@@ -148,7 +148,8 @@ func (n *node) serve(t *testing.T) {
 	require.NoError(t, err)
 	n.address = l.Addr().String()
 	server := grpc.NewServer(
-		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(tenant.StreamInterceptor), grpc.WaitForHandlers(true),
+		grpc.ForceServerCodecV2(rpcframe.Codec{}), grpc.StreamInterceptor(tenant.StreamInterceptor),
+		grpc.WaitForHandlers(true),
 	)
 	n.reads.Register(server)
 	n.server = server
@@ -247,7 +248,10 @@ func (c *cluster) write(t *testing.T, entries []entry, metadata ...ingesterapi.M
 			b.Floats, b.Histograms = append(b.Floats, e.floats...), append(b.Histograms, e.histograms...)
 			b.Exemplars = append(b.Exemplars, e.exemplars...)
 			b.Series = append(b.Series, ingesterapi.Series{
-				Labels: e.lset, FloatsEnd: len(b.Floats), HistogramsEnd: len(b.Histograms), ExemplarsEnd: len(b.Exemplars),
+				Labels:        e.lset,
+				FloatsEnd:     len(b.Floats),
+				HistogramsEnd: len(b.Histograms),
+				ExemplarsEnd:  len(b.Exemplars),
 			})
 		}
 		b.Metadata = metadata

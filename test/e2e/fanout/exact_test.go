@@ -107,7 +107,8 @@ func (a queryResult) add(lset labels.Labels, it chunkenc.Iterator, mint, maxt in
 }
 
 func readSamples(
-	ctx context.Context, from tiered.Recent, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
+	ctx context.Context, from tiered.Recent, view ingesterapi.PinnedManifest, mint, maxt int64,
+	matchers ...*labels.Matcher,
 ) (queryResult, error) {
 	q, _, err := from.ChunkQuerier(ctx, tenantID, view, mint, maxt)
 	if err != nil {
@@ -187,7 +188,9 @@ func (c *cluster) compare(t *testing.T, r *rand.Rand) (found int) {
 	})
 	require.NoError(t, err)
 	require.Equal(t, want, got, "samples of %s from %d to %d", matchers, mint, maxt)
-	got, err = retry(func() (queryResult, error) { return c.readChunks(t.Context(), ingestersOnly, mint, maxt, matchers...) })
+	got, err = retry(func() (queryResult, error) {
+		return c.readChunks(t.Context(), ingestersOnly, mint, maxt, matchers...)
+	})
 	require.NoError(t, err)
 	require.Equal(t, want, got, "chunks of %s from %d to %d", matchers, mint, maxt)
 	for _, s := range want {
@@ -229,7 +232,8 @@ func TestFanoutMatchesSingleIngester(t *testing.T) {
 		}
 		stopped.serve(t)
 		require.Eventually(t, func() bool { // Wait until the client has reconnected.
-			_, err := c.client.Reader(stopped.address, stopped.storageID()).Plan(t.Context(), tenantID, ingestersOnly, begin, begin+1)
+			_, err := c.client.Reader(stopped.address, stopped.storageID()).Plan(t.Context(), tenantID,
+				ingestersOnly, begin, begin+1)
 			return err == nil
 		}, 10*time.Second, 10*time.Millisecond)
 	}
@@ -284,7 +288,8 @@ func TestFanoutLabelsExemplarsAndMetadata(t *testing.T) {
 		if z >= 0 {
 			c.zone(z)[0].serve(t)
 			require.Eventually(t, func() bool {
-				_, err := c.client.Reader(c.zone(z)[0].address, "").Plan(t.Context(), tenantID, ingestersOnly, begin, begin+1)
+				_, err := c.client.Reader(c.zone(z)[0].address, "").Plan(t.Context(), tenantID,
+					ingestersOnly, begin, begin+1)
 				return err == nil
 			}, 10*time.Second, 10*time.Millisecond)
 		}

@@ -35,7 +35,8 @@ var (
 	interval    = flag.Duration("hostile.interval", time.Hour, "Interval between the samples of a series.")
 	limit       = flag.Int64("hostile.memory", 384<<20, "Memory limit of the server in bytes.")
 	parallel    = flag.Int("hostile.parallel", 32, "Number of concurrent hostile queries.")
-	minDuration = flag.Duration("hostile.duration", 2*time.Second, "Minimum time for which hostile queries are sent. They continue until one is rejected.")
+	minDuration = flag.Duration("hostile.duration", 2*time.Second,
+		"Minimum time for which hostile queries are sent. They continue until one is rejected.")
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -61,7 +62,9 @@ func TestOneTenantQueriesEverything(t *testing.T) {
 	require.NoError(t, err)
 
 	s := &scenario{url: p.URL, responses: map[string]int{}}
-	client := &http.Client{Transport: &http.Transport{MaxConnsPerHost: *parallel + 8, MaxIdleConnsPerHost: *parallel + 8}}
+	client := &http.Client{
+		Transport: &http.Transport{MaxConnsPerHost: *parallel + 8, MaxIdleConnsPerHost: *parallel + 8},
+	}
 	defer client.CloseIdleConnections()
 	small := request{tenant: "small", path: "query", form: url.Values{
 		"query": {"sum(grid_metric_000)"}, "time": {unix(first.Add(36 * time.Hour))},
@@ -89,10 +92,12 @@ func TestOneTenantQueriesEverything(t *testing.T) {
 	after := s.measureLatency(t, client, small, 5)
 	used, err := p.Usage()
 	require.NoError(t, err)
-	t.Logf("%d days × %d series, %d hostile queries at a time, memory limit %d MiB", *days, *series, *parallel, *limit>>20)
+	t.Logf("%d days × %d series, %d hostile queries at a time, memory limit %d MiB",
+		*days, *series, *parallel, *limit>>20)
 	t.Logf("peak RSS %d MiB (idle %d MiB)", used.Peak>>20, idle.Peak>>20)
 	t.Logf("responses to the hostile tenant: %v", s.responses)
-	t.Logf("latency of the other tenant's small query: before %s, under load %s, after %s", latencySummary(baseline), latencySummary(underLoad), latencySummary(after))
+	t.Logf("latency of the other tenant's small query: before %s, under load %s, after %s",
+		latencySummary(baseline), latencySummary(underLoad), latencySummary(after))
 	for _, text := range s.examples {
 		t.Logf("rejected with %s", text)
 	}
@@ -230,7 +235,8 @@ func (s *scenario) measureLatency(t *testing.T, client *http.Client, r request, 
 // do sends a request and reads the entire response. It returns the status code and the first 4 KiB
 // of the body.
 func (s *scenario) do(ctx context.Context, client *http.Client, r request) (status int, body string, err error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.url+"/prometheus/api/v1/"+r.path+"?"+r.form.Encode(), nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet,
+		s.url+"/prometheus/api/v1/"+r.path+"?"+r.form.Encode(), nil)
 	if err != nil {
 		return 0, "", err
 	}

@@ -28,7 +28,8 @@ import (
 )
 
 var (
-	queries = flag.Int("hostile.queries", 40, "Number of generated queries that are expensive although they select few samples.")
+	queries = flag.Int("hostile.queries", 40,
+		"Number of generated queries that are expensive although they select few samples.")
 	senders = flag.Int("hostile.senders", 8, "Number of generated queries that are sent concurrently.")
 	timeout = flag.Duration("hostile.timeout", 4*time.Second, "Query timeout of the server.")
 	trace   = flag.Bool("hostile.trace", false, "Log every generated query and its response.")
@@ -87,9 +88,11 @@ func TestNoQueryCrashesServer(t *testing.T) {
 				responses[status].Add(1)
 				switch used, _ := p.Usage(); {
 				case err != nil, !slices.Contains(allowedStatuses, status), took > stuckThreshold:
-					t.Errorf("%d: %d after %s, peak RSS %d MiB: %s %.2000s: %.300s %.300v", i, status, took, used.Peak>>20, r.path, r.form, body, err)
+					t.Errorf("%d: %d after %s, peak RSS %d MiB: %s %.2000s: %.300s %.300v",
+						i, status, took, used.Peak>>20, r.path, r.form, body, err)
 				case *trace:
-					t.Logf("%d: %d after %s, peak RSS %d MiB: %s %.500s: %.300s", i, status, took, used.Peak>>20, r.path, r.form, body)
+					t.Logf("%d: %d after %s, peak RSS %d MiB: %s %.500s: %.300s",
+						i, status, took, used.Peak>>20, r.path, r.form, body)
 				}
 			}
 		})
@@ -122,7 +125,9 @@ func TestNoQueryCrashesServer(t *testing.T) {
 func pushMany(t *testing.T, server string, start time.Time) {
 	t.Helper()
 	const many, each = 20_000, 2000
-	g, err := seriesgen.New(seriesgen.Config{Seed: 1, Series: many, Start: start.UnixMilli(), Interval: time.Minute, Histograms: true})
+	g, err := seriesgen.New(seriesgen.Config{
+		Seed: 1, Series: many, Start: start.UnixMilli(), Interval: time.Minute, Histograms: true,
+	})
 	require.NoError(t, err)
 	c := client.Duramen(server, "hostile")
 	defer c.CloseIdle()
@@ -141,10 +146,13 @@ func pushDashboard(t *testing.T, server string, start time.Time) request {
 	t.Helper()
 	var w prompb.WriteRequest
 	for i := range 10 {
-		series := prompb.TimeSeries{Labels: []prompb.Label{{Name: "__name__", Value: "visits"}, {Name: "i", Value: strconv.Itoa(i)}}}
+		series := prompb.TimeSeries{
+			Labels: []prompb.Label{{Name: "__name__", Value: "visits"}, {Name: "i", Value: strconv.Itoa(i)}},
+		}
 		for minute := range 5 {
 			at := start.Add(time.Duration(minute) * time.Minute)
-			series.Samples = append(series.Samples, prompb.Sample{Timestamp: at.UnixMilli(), Value: float64(i * minute)})
+			series.Samples = append(series.Samples,
+				prompb.Sample{Timestamp: at.UnixMilli(), Value: float64(i * minute)})
 		}
 		w.Timeseries = append(w.Timeseries, series)
 	}
@@ -169,20 +177,30 @@ func pushDashboard(t *testing.T, server string, start time.Time) request {
 // of binary operators.
 var grammar = map[byte][]string{
 	'v': {
-		"$s", "$s", "$s", "vector(time())", "$v or $v", "$v and $v", "$v unless on ($l) $v", "$v * on ($l) group_left ($l, $l) $v",
-		"$v * ignoring ($l) group_right ($l) $v", "$v + time()", "-$v", "($v) > $n", "sum by ($l) ($v)", "avg without ($l) ($v)",
-		"quantile by ($l) (0.5, $v)", "topk by ($l) ($n, $v)", "bottomk without ($l) ($n, $v)", "limitk by ($l) ($n, $v)",
-		"limit_ratio(0.9, $v)", `count_values("v", $v)`, `count_values by ($l) ("v", $v * time())`, `count_values without ($l) ("$l", $v)`,
-		`label_join($v, "$l", "some text", "$l", "$l", "$l", "$l")`, `label_replace($v, "$l", "$1$1$1$1$1$1$1$1", "$l", "(.*)")`,
+		"$s", "$s", "$s", "vector(time())", "$v or $v", "$v and $v", "$v unless on ($l) $v",
+		"$v * on ($l) group_left ($l, $l) $v",
+		"$v * ignoring ($l) group_right ($l) $v", "$v + time()", "-$v", "($v) > $n", "sum by ($l) ($v)",
+		"avg without ($l) ($v)",
+		"quantile by ($l) (0.5, $v)", "topk by ($l) ($n, $v)", "bottomk without ($l) ($n, $v)",
+		"limitk by ($l) ($n, $v)",
+		"limit_ratio(0.9, $v)", `count_values("v", $v)`, `count_values by ($l) ("v", $v * time())`,
+		`count_values without ($l) ("$l", $v)`,
+		`label_join($v, "$l", "some text", "$l", "$l", "$l", "$l")`,
+		`label_replace($v, "$l", "$1$1$1$1$1$1$1$1", "$l", "(.*)")`,
 		`label_replace($v, "$l", "$0", "$l", "(.*a){50}")`, "info($v)", `info($v, {__name__=~".+"})`, "absent($v)",
-		"absent_over_time($v[$d:$t])", "max_over_time($v[$d:$t])", "sum_over_time($v[$d:$t] offset $d)", "rate($v[$d:$t] @ end())",
-		"quantile_over_time(0.9, $v[$d:$t])", "mad_over_time($s[$d])", "rate($s[$d])", "changes($s[$d])", "predict_linear($s[$d], $n)",
-		"histogram_quantile(0.9, $v)", `histogram_quantiles($v, "$l", time() % 7 / 7, time() % 11 / 11, 0.5)`, "histogram_avg($v)",
-		`sort_by_label($v, "$l")`, "sort_desc($v)", "timestamp($s)", "clamp($v, $n, time())", "scalar($v) * $v", "day_of_year($v)",
+		"absent_over_time($v[$d:$t])", "max_over_time($v[$d:$t])", "sum_over_time($v[$d:$t] offset $d)",
+		"rate($v[$d:$t] @ end())",
+		"quantile_over_time(0.9, $v[$d:$t])", "mad_over_time($s[$d])", "rate($s[$d])", "changes($s[$d])",
+		"predict_linear($s[$d], $n)",
+		"histogram_quantile(0.9, $v)", `histogram_quantiles($v, "$l", time() % 7 / 7, time() % 11 / 11, 0.5)`,
+		"histogram_avg($v)",
+		`sort_by_label($v, "$l")`, "sort_desc($v)", "timestamp($s)", "clamp($v, $n, time())", "scalar($v) * $v",
+		"day_of_year($v)",
 		"$c",
 	},
 	's': {
-		`{__name__=~".+"}`, `{__name__!=""}`, `{pod=~".*-.*"}`, `{pod=~"(.*[a-f].*){5}"}`, "up", "http_requests_total", `{le=~".+"}`,
+		`{__name__=~".+"}`, `{__name__!=""}`, `{pod=~".*-.*"}`, `{pod=~"(.*[a-f].*){5}"}`, "up",
+		"http_requests_total", `{le=~".+"}`,
 		`{__name__=~".+"} offset $d`, `{__name__=~".+"} @ start()`,
 	},
 	'l': {"pod", "job", "instance", "__name__", "le", "v", "made", "namespace"},
@@ -220,7 +238,8 @@ var knownBadQueries = []string{
 	`max_over_time(count_values("v", vector(time()))[1d:1s])`,
 	strings.Repeat("label_join(", 30) + `{__name__=~".+"}` + strings.Repeat(`, "pod", "", "pod", "pod")`, 30),
 	`label_join({__name__=~".+"}, "` + strings.Repeat("long", 50_000) + `", "", "pod")`,
-	`label_replace(label_replace({__name__=~".+"}, "a", "` + strings.Repeat("ab", 350) + `", "", ""), "b", "", "a", "((a|b)*[ab]){900}c")`,
+	`label_replace(label_replace({__name__=~".+"}, "a", "` + strings.Repeat("ab",
+		350) + `", "", ""), "b", "", "a", "((a|b)*[ab]){900}c")`,
 }
 
 // generateRequest returns the i-th hostile request: first the known bad queries, then random ones.

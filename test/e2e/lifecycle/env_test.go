@@ -226,7 +226,8 @@ func (w *testEnv) loseDisk() {
 
 // coverage returns the time range for which the ingester has all samples.
 func (w *testEnv) coverage() ingesterapi.Coverage {
-	q, coverage, err := w.node.ingester.ChunkQuerier(context.Background(), tenantID, ingesterapi.PinnedManifest{Cut: math.MaxInt64}, 0, 0)
+	q, coverage, err := w.node.ingester.ChunkQuerier(context.Background(), tenantID,
+		ingesterapi.PinnedManifest{Cut: math.MaxInt64}, 0, 0)
 	require.NoError(w.t, err)
 	require.NoError(w.t, q.Close())
 	return coverage

@@ -176,8 +176,10 @@ func TestVisibilityWithConcurrentQueries(t *testing.T) {
 // The flags have the same names as in package e2e, so that "make chaos" can pass the same arguments
 // to both.
 var (
-	seedFlag = flag.Uint64("e2e.seed", testseed.Value(), "Seed of the first run against an S3 server. Later runs use consecutive seeds.")
-	duration = flag.Duration("e2e.duration", 0, "How long to repeat runs against an S3 server. 0 performs two short runs.")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(),
+		"Seed of the first run against an S3 server. Later runs use consecutive seeds.")
+	duration = flag.Duration("e2e.duration", 0,
+		"How long to repeat runs against an S3 server. 0 performs two short runs.")
 )
 
 // TestVisibilityOnS3 is like TestVisibility, but uses a real S3 server behind a proxy that injects

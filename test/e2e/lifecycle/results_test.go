@@ -56,7 +56,9 @@ func (d *cacheEnv) ChunkQuerier(ctx context.Context, id string, v ingesterapi.Pi
 // nodeStore reads blocks through the block reader of the current node.
 type nodeStore struct{ w *testEnv }
 
-func (s nodeStore) ChunkQuerier(id string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64) (storage.ChunkQuerier, error) {
+func (s nodeStore) ChunkQuerier(
+	id string, blocks []manifest.Block, hidden *tombstone.Set, mint, maxt int64,
+) (storage.ChunkQuerier, error) {
 	return s.w.node.store.Reader.ChunkQuerier(id, blocks, hidden, mint, maxt)
 }
 
@@ -69,8 +71,10 @@ func (d *cacheEnv) Replicas() int                             { return 1 }
 func newCacheEnv(t *testing.T, w *testEnv) *cacheEnv {
 	log := slog.New(slog.DiscardHandler)
 	d := &cacheEnv{
-		Limits: tenant.StaticLimits(tenant.DefaultValues()), w: w, owner: manifest.NewOwner(w.store.bucket, w.clock.now, log, nil),
-		reg: prometheus.NewRegistry(),
+		Limits: tenant.StaticLimits(tenant.DefaultValues()),
+		w:      w,
+		owner:  manifest.NewOwner(w.store.bucket, w.clock.now, log, nil),
+		reg:    prometheus.NewRegistry(),
 	}
 	var cfg querier.Config
 	setDefaults(&cfg)
@@ -85,7 +89,10 @@ func newCacheEnv(t *testing.T, w *testEnv) *cacheEnv {
 	d.referenceAPI = api(nil)
 	var err error
 	d.compactor, err = compactor.New(compactor.Config{
-		Dir: t.TempDir(), Writer: manifest.CompactorWriter + "life", Concurrency: 2, MaxIndexBytes: plan.DefaultMaxIndexBytes,
+		Dir:           t.TempDir(),
+		Writer:        manifest.CompactorWriter + "life",
+		Concurrency:   2,
+		MaxIndexBytes: plan.DefaultMaxIndexBytes,
 	}, w.store.bucket, d.owner, d, d, w.clock.now, log, nil)
 	require.NoError(t, err)
 	s := d.compactor.Service()
@@ -95,12 +102,15 @@ func newCacheEnv(t *testing.T, w *testEnv) *cacheEnv {
 }
 
 var rangeQueries = []string{
-	`life`, `sum(life)`, `life offset 1h`, `life offset -10m`, `count(life) by (series)`, `life > 5e6`, `absent(life{series="1"})`,
+	`life`, `sum(life)`, `life offset 1h`, `life offset -10m`, `count(life) by (series)`, `life > 5e6`,
+	`absent(life{series="1"})`,
 	`sum(rate(life[10m]))`, `avg by (series) (rate(life[5m]))`, `max_over_time(life[1h])`, `stddev(deriv(life[20m]))`,
 	`topk(2, life)`, `quantile(0.4, life)`, `max_over_time(sum(life)[30m:5m])`, `sum(sum by (series) (rate(life[7m])))`,
 	`sum(rate(life[1h]) / 7) / count(life)`, `timestamp(life)`, `label_replace(life, "n", "$1", "series", "(.)")`,
-	`histogram_quantile(0.4, sum by (le) (label_replace(label_replace(life, "le", "$1", "series", "(.)"), "le", "+Inf", "series", "2")))`,
-	`life @ end()`, `rate({series=~"1|2"}[10m])`, `buckets`, `sum(rate(buckets[10m]))`, `histogram_quantile(0.7, rate(buckets[20m]))`,
+	`histogram_quantile(0.4, sum by (le) (label_replace(label_replace(life, "le", "$1", "series", "(.)"), "le", ` +
+		`"+Inf", "series", "2")))`,
+	`life @ end()`, `rate({series=~"1|2"}[10m])`, `buckets`, `sum(rate(buckets[10m]))`,
+	`histogram_quantile(0.7, rate(buckets[20m]))`,
 	quantileOf("life"), quantileOf("round(life, 1.6e7)"),
 }
 
@@ -137,7 +147,8 @@ func (d *cacheEnv) check() {
 }
 
 func get(api http.Handler, form url.Values, control string) string {
-	r := httptest.NewRequestWithContext(tenant.WithID(context.Background(), tenantID), http.MethodGet, "/api/v1/query_range?"+form.Encode(), nil)
+	r := httptest.NewRequestWithContext(tenant.WithID(context.Background(), tenantID), http.MethodGet,
+		"/api/v1/query_range?"+form.Encode(), nil)
 	r.Header.Set("Cache-Control", control)
 	w := httptest.NewRecorder()
 	api.ServeHTTP(w, r)
@@ -153,9 +164,12 @@ func (d *cacheEnv) pushHistograms() {
 	at := d.w.nowMs() - d.w.rnd.Int64N(3)*d.w.rnd.Int64N(time.Hour.Milliseconds())
 	for i := range int64(1 + d.w.rnd.IntN(20)) {
 		t := at - (20-i)*15_000
-		b.Histograms = append(b.Histograms, ingesterapi.Histogram{T: t, H: tsdbutil.GenerateTestHistogram(t / 10_000 % 1000)})
+		b.Histograms = append(b.Histograms,
+			ingesterapi.Histogram{T: t, H: tsdbutil.GenerateTestHistogram(t / 10_000 % 1000)})
 	}
-	b.Series = []ingesterapi.Series{{Labels: labels.FromStrings("__name__", "buckets"), HistogramsEnd: len(b.Histograms)}}
+	b.Series = []ingesterapi.Series{
+		{Labels: labels.FromStrings("__name__", "buckets"), HistogramsEnd: len(b.Histograms)},
+	}
 	require.NoError(d.w.t, d.w.send(&b, &r))
 	d.w.logStep("push %d histograms", r.Histograms)
 }
@@ -230,7 +244,8 @@ func TestResultsCacheConsistency(t *testing.T) {
 				}
 			}
 			t.Log(from)
-			require.Greater(t, from["cache"], from["engine"]/4, "the cache must serve enough steps for the test to be meaningful")
+			require.Greater(t, from["cache"], from["engine"]/4,
+				"the cache must serve enough steps for the test to be meaningful")
 		})
 	}
 }

@@ -95,5 +95,6 @@ func newS3Store(t testing.TB, seed uint64) (store, *faultproxy.Proxy) {
 func (w *testEnv) checkStore() {
 	r, err := bucketcheck.Check(context.Background(), w.store.bucket, tenantID)
 	require.NoError(w.t, err)
-	require.LessOrEqual(w.t, len(r.Unlisted), w.crashes, "too many blocks missing from the manifest (each crash may leave one): %v", r.Unlisted)
+	require.LessOrEqual(w.t, len(r.Unlisted), w.crashes,
+		"too many blocks missing from the manifest (each crash may leave one): %v", r.Unlisted)
 }

@@ -63,7 +63,8 @@ func openMetrics(series []seriesSource) string {
 		for i := range span / interval {
 			v, ok := s.float(i)
 			if ok && math.Float64bits(v) != value.StaleNaN {
-				fmt.Fprintf(&b, "%s{%s} %v %d\n", s.labels["__name__"], strings.Join(lset, ","), v, (begin+int64(i)*interval)/1000)
+				fmt.Fprintf(&b, "%s{%s} %v %d\n",
+					s.labels["__name__"], strings.Join(lset, ","), v, (begin+int64(i)*interval)/1000)
 			}
 		}
 	}

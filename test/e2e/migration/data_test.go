@@ -41,7 +41,9 @@ type seriesSource struct {
 func sources() (all []seriesSource) {
 	for i := range 4 {
 		all = append(all, seriesSource{
-			labels: map[string]string{"__name__": "requests_total", "job": "api", "instance": fmt.Sprintf("api-%d:80", i), "path": "/ü"},
+			labels: map[string]string{
+				"__name__": "requests_total", "job": "api", "instance": fmt.Sprintf("api-%d:80", i), "path": "/ü",
+			},
 			// The counters must not be near zero at the start of a rate window. Thanos removes
 			// counter resets before it extrapolates, so its result would differ.
 			float: func(n int) (float64, bool) { return float64((n+37)%(100+i)) * float64(i+1), true },

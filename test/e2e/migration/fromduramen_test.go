@@ -67,7 +67,8 @@ func TestCortexReadsDuramenBucket(t *testing.T) {
 	dir := t.TempDir()
 	bucket := filepath.Join(dir, "bucket")
 	duramen := fillDuramen(t, filepath.Join(dir, "duramen"), bucket)
-	listing := startCortexReader(t, filepath.Join(dir, "listing"), bucket, "team-a", "-blocks-storage.bucket-store.bucket-index.enabled=false")
+	listing := startCortexReader(t, filepath.Join(dir, "listing"), bucket, "team-a",
+		"-blocks-storage.bucket-store.bucket-index.enabled=false")
 	require.Equal(t, len(sources()), requireSame(t, duramen, listing, begin, begin+span))
 	eventually(t, func() error { return checkFileCount(filepath.Join(bucket, "team-a", "bucket-index.json.gz"), 1) })
 	indexed := startCortexReader(t, filepath.Join(dir, "cortex"), bucket, "team-a")

@@ -20,7 +20,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-var runThirdParty = flag.Bool("e2e.peers", false, "Run the tests that need Thanos and Cortex. Build both with 'make peers' first.")
+var runThirdParty = flag.Bool("e2e.peers", false,
+	"Run the tests that need Thanos and Cortex. Build both with 'make peers' first.")
 
 // Paths of the duramen and duramenctl binaries, which TestMain builds once for all tests.
 var duramenBinary, ctlBinary string
@@ -80,7 +81,8 @@ func startPrometheus(t *testing.T, dir, external string, args ...string) *proces
 		config = "global:\n  external_labels: " + external + "\n" + config
 	}
 	return processtest.Prometheus(t, dir, config, append([]string{
-		"--web.enable-remote-write-receiver", "--storage.tsdb.min-block-duration=2h", "--storage.tsdb.max-block-duration=2h",
+		"--web.enable-remote-write-receiver", "--storage.tsdb.min-block-duration=2h",
+		"--storage.tsdb.max-block-duration=2h",
 	}, args...)...)
 }
 
@@ -112,7 +114,8 @@ func copyBlocks(from, to string) error {
 func eventually(t *testing.T, ready func() error) {
 	t.Helper()
 	var err error
-	require.Eventually(t, func() bool { err = ready(); return err == nil }, 2*time.Minute, 50*time.Millisecond, "%v", lazyError{&err})
+	require.Eventually(t, func() bool { err = ready(); return err == nil }, 2*time.Minute, 50*time.Millisecond, "%v",
+		lazyError{&err})
 }
 
 // lazyError formats the value that an error variable has when it is printed, rather than when the

@@ -35,7 +35,9 @@ func createBlocks(t *testing.T, dir string, series []seriesSource) (found []loca
 		require.NoError(t, json.Unmarshal(data, &b.meta))
 		found = append(found, b)
 	}
-	slices.SortFunc(found, func(a, b localBlock) int { return int(a.meta["minTime"].(float64) - b.meta["minTime"].(float64)) })
+	slices.SortFunc(found, func(a, b localBlock) int {
+		return int(a.meta["minTime"].(float64) - b.meta["minTime"].(float64))
+	})
 	return found
 }
 
@@ -82,7 +84,9 @@ func writeMimirTenant(t *testing.T, tenantDir string, all []localBlock) {
 				"labels": map[string]any{"__compactor_shard_id__": fmt.Sprintf("%d_of_2", i+1)},
 			}, map[string]any{
 				"level": 2, "sources": []string{all[n].id},
-				"parents": []map[string]any{{"ulid": all[n].id, "minTime": all[n].meta["minTime"], "maxTime": all[n].meta["maxTime"]}},
+				"parents": []map[string]any{
+					{"ulid": all[n].id, "minTime": all[n].meta["minTime"], "maxTime": all[n].meta["maxTime"]},
+				},
 			})
 			require.NoError(t, os.WriteFile(filepath.Join(tenantDir, b.id, "sparse-index-header"), []byte("x"), 0o600))
 			if n == 0 {
@@ -94,7 +98,10 @@ func writeMimirTenant(t *testing.T, tenantDir string, all []localBlock) {
 	}
 	for _, b := range all {
 		b.put(t, tenantDir, map[string]any{
-			"version": 1, "source": "ingester", "files": b.files(t), "labels": map[string]any{"__org_id__": filepath.Base(tenantDir)},
+			"version": 1,
+			"source":  "ingester",
+			"files":   b.files(t),
+			"labels":  map[string]any{"__org_id__": filepath.Base(tenantDir)},
 		}, nil)
 		writeMarker(t, tenantDir, b.id, "deletion-mark.json", map[string]any{
 			"id": b.id, "version": 1, "deletion_time": time.Now().Unix(), "details": "source of compacted block",

@@ -19,23 +19,29 @@ import (
 // regular label, because Thanos returns nothing for a selector with only external labels.
 var selectors = []string{
 	`{__name__=~".+"}`, `requests_total`, `requests_total{instance="api-1:80"}`, `requests_total{instance!="api-1:80"}`,
-	`{job=~"api|sensor"}`, `{job!~"api|sensor",__name__!=""}`, `temperature{room=""}`, `{path="/ü"}`, `latency_seconds`, `nothing`,
+	`{job=~"api|sensor"}`, `{job!~"api|sensor",__name__!=""}`, `temperature{room=""}`, `{path="/ü"}`,
+	`latency_seconds`, `nothing`,
 	`shortlived`, `shortlived{cluster="own"}`, `shortlived{cluster="eu-1"}`, `{cluster=~"eu.*",job="api"}`,
-	`{cluster!="eu-1",__name__=~".+"}`, `{cluster="",__name__=~".+"}`, `{replica="a",job="api"}`, `{replica!="a",__name__=~".+"}`,
+	`{cluster!="eu-1",__name__=~".+"}`, `{cluster="",__name__=~".+"}`, `{replica="a",job="api"}`,
+	`{replica!="a",__name__=~".+"}`,
 	`{replica=~"a|b",room="0"}`, `{tenant_id=~".+",room="1"}`, `{tenant_id="team-a",__name__=~".+"}`,
 	`{tenant_id="",__name__=~".+"}`, `{__org_id__=~".+",job="api"}`, `{__org_id__="",__name__="shortlived"}`,
 }
 
 // expressions are PromQL queries that are evaluated at the time of the last sample in the range.
 var expressions = []string{
-	`sum by (job) (count_over_time({__name__=~".+"}[4h]))`, `sum by (cluster, replica, tenant_id) (rate(requests_total[1h]))`,
-	`count by (__name__) (last_over_time({__name__=~".+"}[4h]))`, `histogram_quantile(0.9, sum(rate(latency_seconds[2h])))`,
+	`sum by (job) (count_over_time({__name__=~".+"}[4h]))`,
+	`sum by (cluster, replica, tenant_id) (rate(requests_total[1h]))`,
+	`count by (__name__) (last_over_time({__name__=~".+"}[4h]))`,
+	`histogram_quantile(0.9, sum(rate(latency_seconds[2h])))`,
 	`max_over_time(temperature[30m])`, `group by (replica) (requests_total)`, `absent(nothing)`,
 }
 
 // labelNames are the labels whose values are queried, both for all series and for some of the
 // selectors.
-var labelNames = []string{"__name__", "job", "instance", "room", "cluster", "replica", "tenant_id", "__org_id__", "path"}
+var labelNames = []string{
+	"__name__", "job", "instance", "room", "cluster", "replica", "tenant_id", "__org_id__", "path",
+}
 
 // queryResults maps the description of each query to the lines of its result. The keys are stored
 // in testdata and must not change.
@@ -126,7 +132,8 @@ func instantQuery(t *testing.T, c *client.Client, expr string, at int64) []strin
 func formatHistogram(h *model.SampleHistogram) string {
 	parts := make([]string, 0, len(h.Buckets))
 	for _, b := range h.Buckets {
-		parts = append(parts, fmt.Sprintf("{%d %v %v %v}", b.Boundaries, float64(b.Lower), float64(b.Upper), float64(b.Count)))
+		parts = append(parts, fmt.Sprintf("{%d %v %v %v}",
+			b.Boundaries, float64(b.Lower), float64(b.Upper), float64(b.Count)))
 	}
 	return fmt.Sprintf("{%v %v %v}", float64(h.Count), float64(h.Sum), parts)
 }
@@ -173,7 +180,9 @@ func queryStringList(t *testing.T, c *client.Client, path string) []string {
 // encodeParams returns the URL parameters that limit an API request to the time range [from, to)
 // and, unless it is empty, to a selector.
 func encodeParams(selector string, from, to int64) string {
-	v := url.Values{"start": {fmt.Sprintf("%.3f", float64(from)/1000)}, "end": {fmt.Sprintf("%.3f", float64(to-1)/1000)}}
+	v := url.Values{
+		"start": {fmt.Sprintf("%.3f", float64(from)/1000)}, "end": {fmt.Sprintf("%.3f", float64(to-1)/1000)},
+	}
 	if selector != "" {
 		v.Set("match[]", selector)
 	}

@@ -17,7 +17,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/client"
 )
 
-var recordFlag = flag.Bool("e2e.record", false, "Regenerate testdata from the buckets and query results of Thanos and Cortex.")
+var recordFlag = flag.Bool("e2e.record", false,
+	"Regenerate testdata from the buckets and query results of Thanos and Cortex.")
 
 // record saves a bucket directory written by Thanos or Cortex, and that system's query results, to
 // testdata. TestOpenRecorded uses these recordings. record does nothing unless -e2e.record is set.

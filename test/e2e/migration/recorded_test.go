@@ -18,7 +18,8 @@ func TestOpenRecorded(t *testing.T) {
 		"thanos-receive": {"metrics", "metrics"}, "thanos-sidecar": {"", "anonymous"}, "cortex": {"team-a", "team-a"},
 	}
 	for name, in := range tenants {
-		require.NoError(t, os.CopyFS(filepath.Join(bucket, in.dir), os.DirFS(filepath.Join("testdata", name, "bucket"))))
+		require.NoError(t, os.CopyFS(filepath.Join(bucket, in.dir),
+			os.DirFS(filepath.Join("testdata", name, "bucket"))))
 	}
 	p := startDuramen(t, filepath.Join(dir, "duramen"), bucket, "-bucket.root-tenant=anonymous")
 	for name, in := range tenants {

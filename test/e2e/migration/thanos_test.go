@@ -30,8 +30,13 @@ func startThanos(t *testing.T, dir, component string, args ...string) (p *proces
 	t.Helper()
 	http, grpc := freeAddress(t), freeAddress(t)
 	return processtest.Start(t, process.Spec{
-		Name: "thanos " + component, Binary: thirdPartyBinary(t, "thanos"), Dir: dir, URL: "http://" + http, Ready: "/-/ready",
-		Args: append([]string{component, "--http-address=" + http, "--grpc-address=" + grpc, "--log.level=warn"}, args...),
+		Name:   "thanos " + component,
+		Binary: thirdPartyBinary(t, "thanos"),
+		Dir:    dir,
+		URL:    "http://" + http,
+		Ready:  "/-/ready",
+		Args: append([]string{component, "--http-address=" + http, "--grpc-address=" + grpc, "--log.level=warn"},
+			args...),
 	}), grpc
 }
 
@@ -39,7 +44,8 @@ func startThanos(t *testing.T, dir, component string, args ...string) (p *proces
 // series. It returns a client for Thanos Query.
 func startThanosReader(t *testing.T, dir, bucket, prefix string) *client.Client {
 	t.Helper()
-	_, grpc := startThanos(t, filepath.Join(dir, "store"), "store", objstoreFlag(t, bucket, prefix), "--data-dir="+filepath.Join(dir, "store", "data"))
+	_, grpc := startThanos(t, filepath.Join(dir, "store"), "store", objstoreFlag(t, bucket, prefix),
+		"--data-dir="+filepath.Join(dir, "store", "data"))
 	p, _ := startThanos(t, filepath.Join(dir, "query"), "query", "--endpoint="+grpc)
 	c := newClient(t, p.URL, "")
 	eventually(t, func() error {

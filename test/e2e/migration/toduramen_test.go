@@ -51,7 +51,8 @@ func TestOpenThanosReceive(t *testing.T) {
 	require.Equal(t, 2*len(sources()), n)
 
 	// The files that Duramen added to the bucket must not affect Thanos.
-	require.NotContains(t, run(t, thirdPartyBinary(t, "thanos"), "tools", "bucket", "verify", objstoreFlag(t, bucket, "metrics")), "level=error")
+	require.NotContains(t, run(t, thirdPartyBinary(t, "thanos"), "tools", "bucket", "verify",
+		objstoreFlag(t, bucket, "metrics")), "level=error")
 	again := startThanosReader(t, filepath.Join(dir, "again"), bucket, "metrics")
 	requireSame(t, again, got, begin, begin+querySpan)
 
@@ -80,10 +81,12 @@ func TestOpenThanosSidecar(t *testing.T) {
 	}
 	want := startThanosReader(t, dir, bucket, "")
 	record(t, "thanos-sidecar", bucket, want)
-	got := openWithDuramen(t, filepath.Join(dir, "duramen"), bucket, "anonymous", 2*len(sources()), "-bucket.root-tenant=anonymous")
+	got := openWithDuramen(t, filepath.Join(dir, "duramen"), bucket, "anonymous", 2*len(sources()),
+		"-bucket.root-tenant=anonymous")
 	n := requireSame(t, want, got, begin, begin+querySpan)
 	require.Equal(t, 2*len(sources()), n)
-	require.NotContains(t, run(t, thirdPartyBinary(t, "thanos"), "tools", "bucket", "verify", objstoreFlag(t, bucket, "")), "level=error")
+	require.NotContains(t,
+		run(t, thirdPartyBinary(t, "thanos"), "tools", "bucket", "verify", objstoreFlag(t, bucket, "")), "level=error")
 	again := startThanosReader(t, filepath.Join(dir, "again"), bucket, "")
 	requireSame(t, again, got, begin, begin+querySpan)
 }
@@ -94,8 +97,8 @@ func TestOpenCortex(t *testing.T) {
 	thirdPartyBinary(t, "cortex")
 	dir := t.TempDir()
 	bucket := filepath.Join(dir, "bucket")
-	cortex := fillCortex(t, filepath.Join(dir, "fill"), bucket, "-compactor.block-ranges=2h,4h", "-compactor.compaction-interval=1s",
-		"-compactor.cleanup-interval=1s")
+	cortex := fillCortex(t, filepath.Join(dir, "fill"), bucket, "-compactor.block-ranges=2h,4h",
+		"-compactor.compaction-interval=1s", "-compactor.cleanup-interval=1s")
 	for _, tenant := range []string{"team-a", "team-b"} {
 		eventually(t, func() error {
 			return checkFileCount(filepath.Join(bucket, tenant, "markers", "*-deletion-mark.json"), 2)
@@ -113,7 +116,8 @@ func TestOpenCortex(t *testing.T) {
 	marked, err := filepath.Glob(filepath.Join(bucket, "team-a", "markers", "*-deletion-mark.json"))
 	require.NoError(t, err)
 	for _, name := range marked {
-		require.NotContains(t, listed, filepath.Base(name)[:26], "the manifest must not list a block that is marked for deletion")
+		require.NotContains(t, listed, filepath.Base(name)[:26],
+			"the manifest must not list a block that is marked for deletion")
 	}
 
 	// A Cortex on the same bucket must see the blocks that Duramen adds, through the bucket index
@@ -141,8 +145,8 @@ func fillThanosReceive(t *testing.T, dir, bucket, prefix string) {
 	t.Helper()
 	write := freeAddress(t)
 	p, _ := startThanos(t, dir, "receive", "--tsdb.path="+filepath.Join(dir, "data"), objstoreFlag(t, bucket, prefix),
-		"--remote-write.address="+write, `--label=replica="a"`, `--label=cluster="eu-1"`, "--tsdb.enable-native-histograms",
-		"--tsdb.retention=1000d")
+		"--remote-write.address="+write, `--label=replica="a"`, `--label=cluster="eu-1"`,
+		"--tsdb.enable-native-histograms", "--tsdb.retention=1000d")
 	for _, tenant := range []string{"team-a", "team-b"} {
 		c := client.Prometheus("http://" + write)
 		c.PushURL = "http://" + write + "/api/v1/receive"

@@ -68,7 +68,11 @@ func Start(spec Spec) (*Process, error) {
 	}
 	defer log.Close()
 
-	p := &Process{Spec: spec, cmd: exec.CommandContext(context.Background(), spec.Binary, spec.Args...), done: make(chan struct{})}
+	p := &Process{
+		Spec: spec,
+		cmd:  exec.CommandContext(context.Background(), spec.Binary, spec.Args...),
+		done: make(chan struct{}),
+	}
 	p.cmd.Dir = spec.Dir
 	p.cmd.Stdout, p.cmd.Stderr = log, log
 	// Pdeathsig kills the child if the test process is killed.
@@ -223,7 +227,8 @@ func FreePort() (int, error) {
 	for range numPorts {
 		port := firstPort + int(int64(os.Getpid())*131+portsTried.Add(1))%numPorts
 		var l net.Listener
-		if l, err = (&net.ListenConfig{}).Listen(context.Background(), "tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port))); err == nil {
+		if l, err = (&net.ListenConfig{}).Listen(context.Background(), "tcp",
+			net.JoinHostPort("127.0.0.1", strconv.Itoa(port))); err == nil {
 			return port, l.Close()
 		}
 	}
@@ -265,8 +270,8 @@ func Tool(name string) (string, error) {
 	}
 	path := filepath.Join(root, "bin", name)
 	if _, err := os.Stat(path); err != nil {
-		return "", fmt.Errorf("%w: run `make tools`, or `make peers` for Thanos and Cortex, or `make victoriametrics` for VictoriaMetrics",
-			err)
+		return "", fmt.Errorf("%w: run `make tools`, or `make peers` for Thanos and Cortex, or `make "+
+			"victoriametrics` for VictoriaMetrics", err)
 	}
 	return path, nil
 }
@@ -313,7 +318,8 @@ func Prometheus(binary, dir, config string, args ...string) (Spec, error) {
 	return Spec{
 		Name: "prometheus", Binary: binary, Dir: dir, URL: "http://" + address, Ready: "/-/ready",
 		Args: append([]string{
-			"--config.file=" + file, "--storage.tsdb.path=" + filepath.Join(dir, "data"), "--web.listen-address=" + address,
+			"--config.file=" + file, "--storage.tsdb.path=" + filepath.Join(dir, "data"),
+			"--web.listen-address=" + address,
 		}, args...),
 	}, nil
 }

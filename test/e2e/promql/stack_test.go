@@ -140,7 +140,10 @@ type bufferedSample struct {
 	fh    *histogram.FloatHistogram
 }
 
-func (l *loadAppender) Append(_ storage.SeriesRef, lset labels.Labels, st, t int64, v float64, h *histogram.Histogram, fh *histogram.FloatHistogram, _ storage.AOptions) (storage.SeriesRef, error) {
+func (l *loadAppender) Append(
+	_ storage.SeriesRef, lset labels.Labels, st, t int64, v float64, h *histogram.Histogram,
+	fh *histogram.FloatHistogram, _ storage.AOptions,
+) (storage.SeriesRef, error) {
 	l.samples = append(l.samples, bufferedSample{lset, st, t, v, h, fh})
 	return 0, nil
 }
@@ -220,14 +223,20 @@ func (q tenantQueryable) Querier(mint, maxt int64) (storage.Querier, error) {
 
 type tenantQuerier struct{ storage.Querier }
 
-func (q tenantQuerier) Select(ctx context.Context, sorted bool, hints *storage.SelectHints, ms ...*labels.Matcher) storage.SeriesSet {
+func (q tenantQuerier) Select(
+	ctx context.Context, sorted bool, hints *storage.SelectHints, ms ...*labels.Matcher,
+) storage.SeriesSet {
 	return q.Querier.Select(tenant.WithID(ctx, tenantID), sorted, hints, ms...)
 }
 
-func (q tenantQuerier) LabelValues(ctx context.Context, name string, hints *storage.LabelHints, ms ...*labels.Matcher) ([]string, annotations.Annotations, error) {
+func (q tenantQuerier) LabelValues(
+	ctx context.Context, name string, hints *storage.LabelHints, ms ...*labels.Matcher,
+) ([]string, annotations.Annotations, error) {
 	return q.Querier.LabelValues(tenant.WithID(ctx, tenantID), name, hints, ms...)
 }
 
-func (q tenantQuerier) LabelNames(ctx context.Context, hints *storage.LabelHints, ms ...*labels.Matcher) ([]string, annotations.Annotations, error) {
+func (q tenantQuerier) LabelNames(
+	ctx context.Context, hints *storage.LabelHints, ms ...*labels.Matcher,
+) ([]string, annotations.Annotations, error) {
 	return q.Querier.LabelNames(tenant.WithID(ctx, tenantID), hints, ms...)
 }

@@ -49,7 +49,8 @@ func TestUpstreamSuite(t *testing.T) {
 	all := 0
 	t.Run("start timestamps", func(t *testing.T) { all = runSuite(t, true, nil) })
 	t.Run("default", func(t *testing.T) {
-		require.Equal(t, all, runSuite(t, false, skippedByDefault)+len(skippedByDefault), "every skipped script must exist")
+		require.Equal(t, all, runSuite(t, false, skippedByDefault)+len(skippedByDefault),
+			"every skipped script must exist")
 	})
 }
 

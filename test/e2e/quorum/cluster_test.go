@@ -76,8 +76,8 @@ func (n *node) start() {
 	cfg.Dir, cfg.InventoryDir, cfg.MinFreeBytes = n.dir, n.dir+"-inventory", 1
 	values := tenant.DefaultValues()
 	var err error
-	n.ingester, err = ingester.New(cfg, bkt, manifest.NewOwner(bkt, time.Now, log, nil), tenant.StaticLimits(values), time.Now,
-		log, prometheus.NewRegistry())
+	n.ingester, err = ingester.New(cfg, bkt, manifest.NewOwner(bkt, time.Now, log, nil), tenant.StaticLimits(values),
+		time.Now, log, prometheus.NewRegistry())
 	require.NoError(n.t, err)
 	n.service = n.ingester.Service()
 	require.NoError(n.t, n.service.Start(context.Background()))

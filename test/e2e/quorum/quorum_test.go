@@ -123,15 +123,16 @@ func (l *load) check() {
 	for name, times := range l.acked {
 		for at := range times {
 			if len(zones[name][at]) < 2 {
-				require.Failf(t, "acknowledged sample is not stored in a quorum of zones", "%s at %d is in zones %v", name, at, zones[name][at])
+				require.Failf(t, "acknowledged sample is not stored in a quorum of zones", "%s at %d is in zones %v",
+					name, at, zones[name][at])
 			}
 			checked++
 		}
 	}
 	require.Greater(t, checked, 3000)
-	t.Logf("%d requests, %d samples acknowledged and stored by a quorum, slowest request %s, %v of %v subrequests failed",
-		l.written, checked, l.longest, l.c.metricSum("duramen_replication_subrequest_failures_total"),
-		l.c.metricSum("duramen_replication_subrequests_total"))
+	t.Logf("%d requests, %d samples acknowledged and stored by a quorum, slowest request %s, %v of %v "+
+		"subrequests failed", l.written, checked, l.longest, l.c.metricSum(
+		"duramen_replication_subrequest_failures_total"), l.c.metricSum("duramen_replication_subrequests_total"))
 }
 
 // TestRollingRestart restarts each ingester in turn, first gracefully and then abruptly. No write
@@ -149,7 +150,8 @@ func TestRollingRestart(t *testing.T) {
 		}
 	})
 	require.Empty(t, l.failed)
-	require.Positive(t, c.metricSum("duramen_distributor_stale_series_total"), "the restarts must invalidate cached series references")
+	require.Positive(t, c.metricSum("duramen_distributor_stale_series_total"),
+		"the restarts must invalidate cached series references")
 }
 
 // TestRingChanges adds ingesters and makes one ingester read-only under load. No write may fail.
@@ -182,7 +184,8 @@ func TestTwoIngestersDown(t *testing.T) {
 	})
 	require.NotEmpty(t, l.failed)
 	for _, text := range l.failed {
-		require.Regexp(t, `^503 no quorum for \d+ of 100 samples: [01] of 3 replicas responded, 2 required; ingester-`, text)
+		require.Regexp(t, `^503 no quorum for \d+ of 100 samples: [01] of 3 replicas responded, 2 required; ingester-`,
+			text)
 	}
 }
 
@@ -216,7 +219,8 @@ func TestRejectionReportsReasonAndReplicas(t *testing.T) {
 		w := &prompb.WriteRequest{}
 		for i, at := range at {
 			w.Timeseries = append(w.Timeseries, prompb.TimeSeries{
-				Labels: prompb.FromLabels(seriesName(i), nil), Samples: []prompb.Sample{{Timestamp: at, Value: float64(at)}},
+				Labels:  prompb.FromLabels(seriesName(i), nil),
+				Samples: []prompb.Sample{{Timestamp: at, Value: float64(at)}},
 			})
 		}
 		resp := c.write(w)
@@ -231,7 +235,9 @@ func TestRejectionReportsReasonAndReplicas(t *testing.T) {
 	// The write returned after a quorum, so wait until the slowest replica has stored the new
 	// sample too.
 	for _, n := range c.nodes {
-		require.Eventually(t, func() bool { return n.storedSamples()[seriesName(0).String()][now+1] }, 5*time.Second, time.Millisecond)
+		require.Eventually(t, func() bool {
+			return n.storedSamples()[seriesName(0).String()][now+1]
+		}, 5*time.Second, time.Millisecond)
 		require.Len(t, n.storedSamples()[seriesName(1).String()], 1)
 	}
 }

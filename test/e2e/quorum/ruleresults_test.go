@@ -30,7 +30,8 @@ func (c *cluster) writeRuleResult(series string, at time.Time, v float64) error 
 func read(t testing.TB, series string, nodes ...*node) (out []string) {
 	var all []storage.ChunkQuerier
 	for _, n := range nodes {
-		q, _, err := n.ingester.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64}, math.MinInt64, math.MaxInt64)
+		q, _, err := n.ingester.ChunkQuerier(t.Context(), tenantID, ingesterapi.PinnedManifest{Cut: math.MinInt64},
+			math.MinInt64, math.MaxInt64)
 		require.NoError(t, err)
 		all = append(all, q)
 	}
@@ -61,8 +62,9 @@ func (c *cluster) restart(n *node) {
 	begin := time.Now()
 	for i := range 2 {
 		at := begin.Add(time.Duration(i) * time.Second)
-		require.Eventually(c.t, func() bool { return c.writeRuleResult("reached", at, 1) == nil && len(read(c.t, "reached", n)) == i+1 },
-			10*time.Second, 10*time.Millisecond)
+		require.Eventually(c.t, func() bool {
+			return c.writeRuleResult("reached", at, 1) == nil && len(read(c.t, "reached", n)) == i+1
+		}, 10*time.Second, 10*time.Millisecond)
 	}
 }
 
@@ -98,7 +100,8 @@ func TestRulerTakeoverKeepsExistingResults(t *testing.T) {
 	requireUnchanged("before")
 	for i := range 10 {
 		require.NoError(t, c.writeRuleResult("r", evalTime(i), stale))
-		require.NoError(t, c.writeRuleResult("r", evalTime(i).Add(10*time.Second), stale), "stale marker from a group with different evaluation times")
+		require.NoError(t, c.writeRuleResult("r", evalTime(i).Add(10*time.Second), stale),
+			"stale marker from a group with different evaluation times")
 		if i == 9 {
 			want = append(want, fmt.Sprint(evalTime(9).Add(10*time.Second).UnixMilli(), " stale"))
 		}
@@ -129,7 +132,8 @@ func TestRulerTakeoverWithLaggingIngester(t *testing.T) {
 	for i := range 10 {
 		if i == 3 {
 			// A quorum does not include the slowest replica, which could still lack the last result.
-			require.Eventually(t, func() bool { return len(read(t, "r", lagging)) == 3 }, 10*time.Second, 10*time.Millisecond)
+			require.Eventually(t, func() bool { return len(read(t, "r", lagging)) == 3 }, 10*time.Second,
+				10*time.Millisecond)
 			lagging.stop(true)
 		}
 		require.NoError(t, c.writeRuleResult("r", evalTime(i), float64(i)))

@@ -70,7 +70,8 @@ func startTarget(t *testing.T) *target {
 	t.Helper()
 	served := &target{}
 	reg := prometheus.NewRegistry()
-	level := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "target_level", Help: "Levels."}, []string{"i", "parity"})
+	level := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "target_level", Help: "Levels."},
+		[]string{"i", "parity"})
 	requests := prometheus.NewCounter(prometheus.CounterOpts{Name: "target_requests_total", Help: "Requests."})
 	seconds := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name: "target_native_seconds", Help: "Durations.", NativeHistogramBucketFactor: 1.1,
@@ -168,7 +169,9 @@ func TestEqualsPrometheus(t *testing.T) {
 	await("both servers have evaluated up to the end", func() bool { return min(newest(own), newest(theirs)) > end })
 
 	// A range selector compares the samples. A subquery also compares where each series ends.
-	for _, expr := range []string{`{__name__=~".+:.+"}[%ds]`, `{__name__=~"ALERTS.*"}[%ds]`, `{__name__=~".+:.+|ALERTS.*"}[%ds:1s]`} {
+	for _, expr := range []string{
+		`{__name__=~".+:.+"}[%ds]`, `{__name__=~"ALERTS.*"}[%ds]`, `{__name__=~".+:.+|ALERTS.*"}[%ds:1s]`,
+	} {
 		var want, got []client.Series
 		expr = fmt.Sprintf(expr, (end-begin)/1000)
 		require.NoError(t, theirs.Query(t.Context(), expr, end, &want))

@@ -33,8 +33,8 @@ func startNotifier(t *testing.T, url string) runningNotifier {
 	var cfg notify.Config
 	cfg.RegisterFlags(flag.NewFlagSet("", flag.PanicOnError))
 	cfg.URLs = secret.URLs(url)
-	n, err := notify.New(cfg, func() string { return "http://duramen.example" }, tenant.StaticLimits(tenant.DefaultValues()),
-		slog.New(slog.NewTextHandler(t.Output(), nil)), nil)
+	n, err := notify.New(cfg, func() string { return "http://duramen.example" },
+		tenant.StaticLimits(tenant.DefaultValues()), slog.New(slog.NewTextHandler(t.Output(), nil)), nil)
 	require.NoError(t, err)
 	s := runningNotifier{n, n.Service()}
 	require.NoError(t, s.svc.Start(t.Context()))
@@ -54,14 +54,18 @@ func TestReceiverIsNotifiedOnce(t *testing.T) {
 		for i := range all {
 			all[i] = &rules.Alert{
 				Labels:      labels.FromStrings("alertname", "Down", "instance", fmt.Sprint(i)),
-				Annotations: labels.FromStrings("summary", "It is down."), FiredAt: now.Add(-time.Second), ValidUntil: now.Add(10 * time.Second),
+				Annotations: labels.FromStrings("summary", "It is down."),
+				FiredAt:     now.Add(-time.Second),
+				ValidUntil:  now.Add(10 * time.Second),
 			}
 			if resolved {
 				all[i].ResolvedAt = now
 			}
 		}
 		// Debian's Alertmanager rejects this label name, but accepts the remaining alerts.
-		all = append(all, &rules.Alert{Labels: labels.FromStrings("alertname", "Odd", "a.b", "c"), FiredAt: now, ValidUntil: now.Add(time.Minute)})
+		all = append(all, &rules.Alert{
+			Labels: labels.FromStrings("alertname", "Odd", "a.b", "c"), FiredAt: now, ValidUntil: now.Add(time.Minute),
+		})
 		s.Notify("team-a", "up == 0", all...)
 	}
 	notified := func(status string) (instances []string) {
@@ -99,7 +103,8 @@ func TestReceiverIsNotifiedOnce(t *testing.T) {
 
 	send(one, true)
 	send(two, true)
-	require.Eventually(t, func() bool { return len(notified("resolved")) == alerts }, 30*time.Second, 100*time.Millisecond)
+	require.Eventually(t, func() bool { return len(notified("resolved")) == alerts }, 30*time.Second,
+		100*time.Millisecond)
 	for range 3 { // Wait long enough for a duplicate notification to arrive.
 		<-tick.C
 	}

@@ -153,7 +153,8 @@ func TestTakeoverAfterRulerIsKilled(t *testing.T) {
 	stopped := time.Now()
 	require.NoError(t, all.Nodes[1].Terminate(processtest.StartTimeout))
 	require.Eventually(t, evaluated(stopped), takeoverTimeout, 50*time.Millisecond)
-	t.Logf("all groups resumed %s after the graceful stop of another ruler", time.Since(stopped).Round(100*time.Millisecond))
+	t.Logf("all groups resumed %s after the graceful stop of another ruler",
+		time.Since(stopped).Round(100*time.Millisecond))
 
 	now := client.Now()
 	for _, selector := range []string{"heartbeat", `ALERTS{alertstate="firing"}`} {
@@ -162,7 +163,8 @@ func TestTakeoverAfterRulerIsKilled(t *testing.T) {
 		require.Len(t, series, groups)
 		for _, s := range series {
 			for i := range s.Values[1:] {
-				require.Equal(t, interval.Milliseconds(), s.Values[i+1].T-s.Values[i].T, "%v after %s", s.Metric, time.UnixMilli(s.Values[i].T))
+				require.Equal(t, interval.Milliseconds(), s.Values[i+1].T-s.Values[i].T, "%v after %s",
+					s.Metric, time.UnixMilli(s.Values[i].T))
 			}
 		}
 	}

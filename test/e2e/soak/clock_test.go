@@ -29,7 +29,9 @@ func (c fastClock) realDuration(d time.Duration) time.Duration { return d / time
 
 // env returns the environment variables that configure this clock in a binary from buildFastBinary.
 func (c fastClock) env() []string {
-	return []string{"SOAK_SPEED=" + strconv.FormatInt(c.speed, 10), "SOAK_EPOCH=" + strconv.FormatInt(c.epoch.UnixNano(), 10)}
+	return []string{
+		"SOAK_SPEED=" + strconv.FormatInt(c.speed, 10), "SOAK_EPOCH=" + strconv.FormatInt(c.epoch.UnixNano(), 10),
+	}
 }
 
 // fastRuntime is the source of a file that is added to the Go runtime. It speeds up the times that
@@ -80,13 +82,15 @@ var fastPatches = map[string][]string{
 		"\treturn time_now()\n", "\treturn fastNow()\n",
 		"gp.bubble.now\n\t}\n\treturn nanotime()", "gp.bubble.now\n\t}\n\treturn nanotime() * fastSpeed",
 		"when := now + ns", "when := now + slow(ns)",
-		"t.modify(when, period, f, arg, 0)\n\tt.init = true", "t.modify(slow(when), slow(period), f, arg, 0)\n\tt.init = true",
+		"t.modify(when, period, f, arg, 0)\n\tt.init = true",
+		"t.modify(slow(when), slow(period), f, arg, 0)\n\tt.init = true",
 		"return t.reset(when, period)", "return t.reset(slow(when), slow(period))",
 	},
 	"runtime/netpoll.go": {"d += nanotime()", "d = slow(d) + nanotime()"},
 	"os/stat_linux.go": {
 		"time.Unix(fs.sys.Mtim.Unix())", "time.Unix(fastTime(fs.sys.Mtim.Unix()))",
-		"func fillFileStatFromSys(", "func fastTime(sec, nsec int64) (int64, int64) // in package runtime\n\nfunc fillFileStatFromSys(",
+		"func fillFileStatFromSys(",
+		"func fastTime(sec, nsec int64) (int64, int64) // in package runtime\n\nfunc fillFileStatFromSys(",
 	},
 	"os/file_posix.go": {
 		"set(1, mtime)", "set(1, time.Unix(0, slowTime(mtime.UnixNano())))",
@@ -116,7 +120,8 @@ func buildFastBinary(ctx context.Context, dir string) (string, error) {
 		text := string(data)
 		for i := 0; i < len(patches); i += 2 {
 			if n := strings.Count(text, patches[i]); n != 1 {
-				return "", fmt.Errorf("patch Go source file %s: found %q %d times, want once; update fastPatches for this Go version", name, patches[i], n)
+				return "", fmt.Errorf("patch Go source file %s: found %q %d times, want once; update fastPatches for "+
+					"this Go version", name, patches[i], n)
 			}
 			text = strings.Replace(text, patches[i], patches[i+1], 1)
 		}

@@ -135,7 +135,8 @@ func (l *soakRun) push(ctx context.Context, r request) error {
 		case err == nil && a.Status == http.StatusGone && l.tenantDeleted.Load():
 			return nil
 		case err == nil && !a.Retryable():
-			return fmt.Errorf("%s, chunk %d, scrape %d: unexpected status %d: %s", l.plan.Tenants()[r.tenant], r.chunk, r.scrape, a.Status, a.Body)
+			return fmt.Errorf("%s, chunk %d, scrape %d: unexpected status %d: %s",
+				l.plan.Tenants()[r.tenant], r.chunk, r.scrape, a.Status, a.Body)
 		}
 		if err := l.wait(ctx, 10*time.Second); err != nil {
 			return err
@@ -199,8 +200,9 @@ func (l *soakRun) verifyPart(part loadverify.Part) error {
 			return err
 		case err == nil && l.clock.now().Sub(begin) < queryTimeout:
 			if len(found) > 0 || len(warnings) > 0 {
-				return fmt.Errorf("wrong result for %+v (retention cutoff between scrapes %d and %d): %d differences, such as %v; warnings: %v",
-					part, outcomes.expiredBefore, outcomes.retainedFrom, len(found), found[:min(3, len(found))], warnings)
+				return fmt.Errorf("wrong result for %+v (retention cutoff between scrapes %d and %d): %d "+
+					"differences, such as %v; warnings: %v", part, outcomes.expiredBefore, outcomes.retainedFrom,
+					len(found), found[:min(3, len(found))], warnings)
 			}
 			return nil
 		}
@@ -246,7 +248,8 @@ func (l *soakRun) verifyAll() (samples int) {
 			_, end := l.plan.Alive(last - 1)
 			for end = min(end, now); from < end; from += scrapes {
 				to := min(from+scrapes, end)
-				require.NoError(l.t, l.verifyPart(loadverify.Part{Tenant: tenant, FirstPod: first, LastPod: last, From: from, To: to}))
+				require.NoError(l.t,
+					l.verifyPart(loadverify.Part{Tenant: tenant, FirstPod: first, LastPod: last, From: from, To: to}))
 				samples += (to - from) * (last - first) * seriesgen.SeriesPerPod
 			}
 		}

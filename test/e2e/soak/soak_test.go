@@ -27,9 +27,10 @@ import (
 
 var (
 	days  = flag.Float64("soak.days", 0, "Number of days to simulate. 0 skips the test.")
-	speed = flag.Int64("soak.speed", 170, "Speed of the simulated clock relative to real time. Use a lower value on a busy machine.")
-	seed  = flag.Uint64("soak.seed", 1, "Seed for all random choices.")
-	size  = flag.Int("soak.series", 500, "Number of active series per tenant.")
+	speed = flag.Int64("soak.speed", 170,
+		"Speed of the simulated clock relative to real time. Use a lower value on a busy machine.")
+	seed = flag.Uint64("soak.seed", 1, "Seed for all random choices.")
+	size = flag.Int("soak.series", 500, "Number of active series per tenant.")
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -104,9 +105,16 @@ func newSoakRun(t *testing.T) *soakRun {
 	}
 	l.retention = [...]time.Duration{l.fractionOfRun(1. / 6), l.fractionOfRun(1. / 2), 10 * l.fractionOfRun(1)}
 	l.plan, err = loadplan.New(loadplan.Config{
-		Seed: *seed, Tenants: []string{"short", "long", "doomed"}, Series: *size, PerRequest: 500, Start: l.clock.epoch.UnixMilli(),
-		Interval: scrapeInterval, Scrapes: int(l.fractionOfRun(1)/scrapeInterval) + 600, Histograms: true, Churn: 0.3,
-		Protocols: []client.Version{client.V1, client.V2},
+		Seed:       *seed,
+		Tenants:    []string{"short", "long", "doomed"},
+		Series:     *size,
+		PerRequest: 500,
+		Start:      l.clock.epoch.UnixMilli(),
+		Interval:   scrapeInterval,
+		Scrapes:    int(l.fractionOfRun(1)/scrapeInterval) + 600,
+		Histograms: true,
+		Churn:      0.3,
+		Protocols:  []client.Version{client.V1, client.V2},
 	})
 	require.NoError(t, err)
 
@@ -119,7 +127,8 @@ func newSoakRun(t *testing.T) *soakRun {
 	require.NoError(t, os.WriteFile(file, []byte(overrides), 0o600))
 	// The fast clock shortens all timeouts in real time, so raise the configurable ones.
 	l.spec, err = process.Duramen(binary, dir, "-limits.overrides-file="+file, "-limits.reload-period=1h",
-		"-limits.retention-grace-period="+duration.Text(l.gracePeriod()), "-manifest.deletion-delay="+duration.Text(deleteDelay),
+		"-limits.retention-grace-period="+duration.Text(l.gracePeriod()),
+		"-manifest.deletion-delay="+duration.Text(deleteDelay),
 		"-manifest.tenant-deletion-grace-period="+duration.Text(l.fractionOfRun(1./12)), "-ingester.min-free-bytes=1",
 		"-server.shutdown-timeout=2h", "-querier.timeout=2h", "-chunkstore.memory.max-wait=1h")
 	require.NoError(t, err)

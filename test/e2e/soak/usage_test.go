@@ -141,7 +141,8 @@ func (w *usageTable) checkLeftovers(tenant int, m *manifest.Manifest, now time.T
 	for _, r := range m.Removed {
 		ago := now.Sub(time.UnixMilli(r.RemovedAt))
 		if _, err := os.Stat(w.bucketPath(m.Tenant + "/" + r.ULID.String())); err == nil && ago > deleteDelay+slack {
-			w.t.Errorf("%s: block %s was removed from the manifest %s ago and is still in the bucket", m.Tenant, r.ULID, ago)
+			w.t.Errorf("%s: block %s was removed from the manifest %s ago and is still in the bucket",
+				m.Tenant, r.ULID, ago)
 		}
 	}
 	known := func(id ulid.ULID) bool {
@@ -162,11 +163,12 @@ func (w *usageTable) checkLeftovers(tenant int, m *manifest.Manifest, now time.T
 // String formats all measurements as a table.
 func (w *usageTable) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%5s %8s %10s %6s %8s %12s %14s %7s %8s %11s\n", "day", "RSS MiB", "goroutines", "files", "disk MiB",
-		"manifest KiB", "requests/hour", "blocks", "objects", "bucket MiB")
+	fmt.Fprintf(&b, "%5s %8s %10s %6s %8s %12s %14s %7s %8s %11s\n", "day", "RSS MiB", "goroutines", "files",
+		"disk MiB", "manifest KiB", "requests/hour", "blocks", "objects", "bucket MiB")
 	for i, f := range w.rows {
-		fmt.Fprintf(&b, "%5.2f %8.0f %10.0f %6.0f %8.1f %12.1f %14.0f %7.0f %8.0f %11.1f\n", w.at[i].Hours()/24, f.rss/(1<<20),
-			f.goroutines, f.files, f.disk/(1<<20), f.manifest/(1<<10), f.requests, f.blocks, f.objects, f.bytes/(1<<20))
+		fmt.Fprintf(&b, "%5.2f %8.0f %10.0f %6.0f %8.1f %12.1f %14.0f %7.0f %8.0f %11.1f\n",
+			w.at[i].Hours()/24, f.rss/(1<<20), f.goroutines, f.files, f.disk/(1<<20), f.manifest/(1<<10), f.requests,
+			f.blocks, f.objects, f.bytes/(1<<20))
 	}
 	return b.String()
 }

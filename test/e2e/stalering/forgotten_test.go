@@ -34,8 +34,11 @@ func TestDistributorCutOffWithForgottenIngester(t *testing.T) {
 		})
 	}
 	s.logf("gossip does not reach %s and %s", forgotten.Name, distributor.Name)
-	s.forEachHost(hosts(three...), func(h *cluster.Host) error { return h.DropGossip(forgotten.Host, distributor.Host) })
-	s.forEachHost(hosts(forgotten, distributor), func(h *cluster.Host) error { return h.DropGossip(hosts(three...)...) })
+	s.forEachHost(hosts(three...), func(h *cluster.Host) error {
+		return h.DropGossip(forgotten.Host, distributor.Host)
+	})
+	s.forEachHost(hosts(forgotten, distributor),
+		func(h *cluster.Host) error { return h.DropGossip(hosts(three...)...) })
 	for _, n := range three {
 		s.waitFor(n.Name+" has forgotten the ingester", startTimeout, func() bool {
 			response, err := f.client(n).Post(t.Context(), "/ring/forget?data-loss=accept&instance="+forgotten.Name)

@@ -48,8 +48,11 @@ func TestLedger(t *testing.T) {
 	foreign[3].Metric["cluster"] = "second"
 	other[3].Values[1].V++
 	for name, more := range map[string][]client.Series{
-		"never sent": result(10, 25, 30), "duplicate sample": result(10, 30, 30), "duplicate series": append(result(10, 30), result(10)...),
-		"other cluster": foreign, "wrong value": other,
+		"never sent":       result(10, 25, 30),
+		"duplicate sample": result(10, 30, 30),
+		"duplicate series": append(result(10, 30), result(10)...),
+		"other cluster":    foreign,
+		"wrong value":      other,
 	} {
 		wrong, _ := l.compare(q, more)
 		require.NotEmpty(t, wrong, name)

@@ -129,7 +129,8 @@ func (l *ledger) compare(q query, result []client.Series) (wrong, missing string
 		for _, p := range s.Values {
 			_, sent := l.sent[q.writer][p.T]
 			if !sent || found[i][p.T] || p.V != sampleValue(q.writer, i, p.T) {
-				return fmt.Sprintf("series %d has %v at %d: sent %t, duplicate %t", i, p.V, p.T, sent, found[i][p.T]), ""
+				return fmt.Sprintf("series %d has %v at %d: sent %t, duplicate %t",
+					i, p.V, p.T, sent, found[i][p.T]), ""
 			}
 			found[i][p.T] = true
 		}

@@ -51,7 +51,9 @@ type load struct {
 func startLoad(ctx context.Context, name string, rnd *rand.Rand) *load {
 	l := &load{
 		ledger: newLedger(name), begin: client.Now(), firstWrong: make(chan string, 1),
-		http: &http.Client{Timeout: requestTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: 8, DisableCompression: true}},
+		http: &http.Client{
+			Timeout: requestTimeout, Transport: &http.Transport{MaxIdleConnsPerHost: 8, DisableCompression: true},
+		},
 	}
 	ctx, l.cancel = context.WithCancel(ctx)
 	for w := range writers {

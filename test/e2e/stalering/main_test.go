@@ -16,7 +16,8 @@ import (
 )
 
 var (
-	seedFlag      = flag.Uint64("e2e.seed", testseed.Value(), "Seed of the first random scenario. Later scenarios use consecutive seeds.")
+	seedFlag = flag.Uint64("e2e.seed", testseed.Value(),
+		"Seed of the first random scenario. Later scenarios use consecutive seeds.")
 	scenarioCount = flag.Int("e2e.stories", 0, "Number of random scenarios to run.")
 	keep          = flag.String("e2e.keep", "", "Directory in which to keep the logs and data of all members.")
 )
@@ -52,5 +53,6 @@ func enterNamespace(t *testing.T) bool {
 	if !cluster.InNamespace() {
 		t.Parallel()
 	}
-	return cluster.RunInNamespace(t, "-e2e.seed="+strconv.FormatUint(*seedFlag, 10), "-e2e.stories="+strconv.Itoa(*scenarioCount), "-e2e.keep="+*keep)
+	return cluster.RunInNamespace(t, "-e2e.seed="+strconv.FormatUint(*seedFlag, 10),
+		"-e2e.stories="+strconv.Itoa(*scenarioCount), "-e2e.keep="+*keep)
 }

@@ -58,7 +58,9 @@ func newRandomScenario(s *scenario) *randomScenario {
 	m.first = s.addCluster("first")
 	// These two members are the gossip seeds. They keep their addresses, so that new members can
 	// always join.
-	members := []*cluster.Node{m.first.addMember("", 0, 6, "querier", "store-gateway"), m.first.addMember("", 0, 7, "distributor")}
+	members := []*cluster.Node{
+		m.first.addMember("", 0, 6, "querier", "store-gateway"), m.first.addMember("", 0, 7, "distributor"),
+	}
 	members = append(members, m.first.addPerZone(0, 0)...)
 	if s.rnd.IntN(2) == 0 {
 		members = append(members, m.first.addPerZone(1, 3)...)
@@ -348,7 +350,8 @@ func (m *randomScenario) partitionZone() bool {
 
 func (m *randomScenario) killZone(candidates ...string) {
 	zone := candidates[m.rnd.IntN(len(candidates))]
-	m.first.kill(slices.DeleteFunc(m.first.presentWithRole("ingester"), func(n *cluster.Node) bool { return n.Zone != zone })...)
+	m.first.kill(slices.DeleteFunc(m.first.presentWithRole("ingester"),
+		func(n *cluster.Node) bool { return n.Zone != zone })...)
 }
 
 func (m *randomScenario) scaleUp() bool {

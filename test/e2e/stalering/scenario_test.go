@@ -27,7 +27,9 @@ const (
 
 // fastDetectionArgs are flags that make members detect failures within seconds, instead of the
 // default half minute.
-var fastDetectionArgs = []string{"-ring.heartbeat-timeout=6s", "-memberlist.heartbeat-interval=1s", "-memberlist.rejoin-interval=6s"}
+var fastDetectionArgs = []string{
+	"-ring.heartbeat-timeout=6s", "-memberlist.heartbeat-interval=1s", "-memberlist.rejoin-interval=6s",
+}
 
 // scenario is a simulated network and the clusters that run in it.
 type scenario struct {
@@ -58,7 +60,12 @@ type testCluster struct {
 func newScenario(t *testing.T, hosts int, seed uint64) *scenario {
 	t.Helper()
 	s := &scenario{
-		t: t, rnd: rand.New(rand.NewPCG(seed, 0)), dir: t.TempDir(), begin: time.Now(), settings: fastDetectionArgs, deadAfter: 8 * time.Second,
+		t:         t,
+		rnd:       rand.New(rand.NewPCG(seed, 0)),
+		dir:       t.TempDir(),
+		begin:     time.Now(),
+		settings:  fastDetectionArgs,
+		deadAfter: 8 * time.Second,
 	}
 	if *keep != "" {
 		s.dir = filepath.Join(*keep, strings.ReplaceAll(t.Name(), "/", "-"))
@@ -97,7 +104,9 @@ func (s *scenario) logf(format string, args ...any) {
 // addCluster creates a cluster without members and starts its load.
 func (s *scenario) addCluster(name string, args ...string) *testCluster {
 	s.t.Helper()
-	c, err := cluster.New(cluster.Config{Binary: duramenBinary, Dir: filepath.Join(s.dir, name), Args: append(slices.Clone(s.settings), args...)})
+	c, err := cluster.New(cluster.Config{
+		Binary: duramenBinary, Dir: filepath.Join(s.dir, name), Args: append(slices.Clone(s.settings), args...),
+	})
 	require.NoError(s.t, err)
 	f := &testCluster{Cluster: c, s: s, load: startLoad(s.t.Context(), name, s.rnd)}
 	s.clusters = append(s.clusters, f)

@@ -32,7 +32,8 @@ func startBrowser() (context.Context, context.CancelFunc, error) {
 		return nil, nil, err
 	}
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.DisableGPU,
-		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true), chromedp.Flag("no-sandbox", os.Geteuid() == 0))
+		chromedp.Flag("disable-quic", true), chromedp.Flag("disable-component-update", true),
+		chromedp.Flag("no-sandbox", os.Geteuid() == 0))
 	allocator, stopAllocator := chromedp.NewExecAllocator(context.Background(), options...)
 	ctx, cancel := chromedp.NewContext(allocator)
 	if err := chromedp.Do(ctx); err != nil {
@@ -166,7 +167,8 @@ const words = () => document.body.innerText + all("*").filter(e => e.shadowRoot)
 func try[T any](p *tab, expression string) (T, error) {
 	ctx, cancel := context.WithTimeout(p.ctx, waitTimeout)
 	defer cancel()
-	return chromedp.Run(ctx, chromedp.Evaluate[T]("(async () => {"+prelude+"return ("+expression+")})()", chromedp.EvalAwaitPromise))
+	return chromedp.Run(ctx,
+		chromedp.Evaluate[T]("(async () => {"+prelude+"return ("+expression+")})()", chromedp.EvalAwaitPromise))
 }
 
 // eval evaluates a JavaScript expression in the page and fails the test on an error.
@@ -189,7 +191,8 @@ func (p *tab) await(description, expression string) time.Duration {
 			return time.Since(begin)
 		}
 		if time.Since(begin) > waitTimeout || p.ctx.Err() != nil {
-			require.FailNow(p.t, "timed out waiting for "+description, "%s\n%v", expression, errors.Join(err, p.ctx.Err()))
+			require.FailNow(p.t, "timed out waiting for "+description, "%s\n%v",
+				expression, errors.Join(err, p.ctx.Err()))
 		}
 		select {
 		case <-p.ctx.Done():
@@ -214,7 +217,8 @@ func (p *tab) settle() {
 		defer p.mu.Unlock()
 		return len(p.open) == 0 && time.Since(p.last) > quiet
 	}, waitTimeout, 10*time.Millisecond, "the page did not stop sending requests")
-	p.await("two frames", `await new Promise(done => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))`)
+	p.await("two frames",
+		`await new Promise(done => requestAnimationFrame(() => requestAnimationFrame(() => done(true))))`)
 }
 
 // click clicks the first element that matches a CSS selector and contains text.
@@ -247,9 +251,11 @@ func (p *tab) enter(text string) {
 // drag drags the mouse across the first graph. from and to are fractions of the graph's width.
 func (p *tab) drag(from, to float64, options ...chromedp.MouseOption) {
 	p.t.Helper()
-	at := eval[[]float64](p, `(r => [r.left, r.width, r.top + r.height / 2])(all(".u-over")[0].getBoundingClientRect())`)
+	at := eval[[]float64](p,
+		`(r => [r.left, r.width, r.top + r.height / 2])(all(".u-over")[0].getBoundingClientRect())`)
 	mouse := func(kind input.DispatchMouseEventType, fraction float64) chromedp.Action[chromedp.Void] {
-		return chromedp.MouseEvent(kind, at[0]+fraction*at[1], at[2], append([]chromedp.MouseOption{chromedp.ButtonLeft, chromedp.ClickCount(1)}, options...)...)
+		return chromedp.MouseEvent(kind, at[0]+fraction*at[1], at[2],
+			append([]chromedp.MouseOption{chromedp.ButtonLeft, chromedp.ClickCount(1)}, options...)...)
 	}
 	require.NoError(p.t, chromedp.Do(p.ctx, mouse(chromedp.MouseMoved, from), mouse(chromedp.MousePressed, from),
 		mouse(chromedp.MouseMoved, (from+to)/2), mouse(chromedp.MouseMoved, to), mouse(chromedp.MouseReleased, to)))

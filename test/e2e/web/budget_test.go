@@ -25,7 +25,8 @@ func TestAssetSizeAndLatencyBudgets(t *testing.T) {
 	p.await("the first tile", `all("article").some(tile => tile.querySelector("canvas, svg"))`)
 	requireWithinBudget(t, "first tile after opening", time.Since(begin), 2*time.Second)
 	p.settle()
-	scripts := `performance.getEntriesByType("resource").filter(e => /assets/.test(e.name)).reduce((sum, e) => sum + e.encodedBodySize, 0)`
+	scripts := `performance.getEntriesByType("resource").filter(e => /assets/.test(e.name)).reduce((sum, e) => sum + ` +
+		`e.encodedBodySize, 0)`
 	first := eval[int](p, scripts)
 	t.Logf("the first page: %d bytes, budget 60,000", first)
 	require.Less(t, first, 60_000)
@@ -38,9 +39,11 @@ func TestAssetSizeAndLatencyBudgets(t *testing.T) {
 	t.Logf("all pages: %d bytes, budget 250,000", all)
 	require.Less(t, all, 250_000)
 
-	p = open(t, server.URL, "/graph?tenant="+shop.Shop+"&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))", desktop)
+	p = open(t, server.URL, "/graph?tenant="+shop.Shop+"&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))",
+		desktop)
 	p.await("the graph", `performance.getEntriesByName("graph").length`)
-	requireWithinBudget(t, "graph after the response", time.Duration(eval[float64](p, `performance.getEntriesByName("graph")[0].duration`)*1e6), 100*time.Millisecond)
+	requireWithinBudget(t, "graph after the response",
+		time.Duration(eval[float64](p, `performance.getEntriesByName("graph")[0].duration`)*1e6), 100*time.Millisecond)
 }
 
 // TestAutocompleteLatency measures the time from a keystroke to the updated suggestions for a
@@ -82,23 +85,34 @@ const hostile = `<img src=x onerror="window.hacked=1">'"--` + "\u202e" + `{{7*7}
 // help texts, queries or rules.
 func TestHostileNamesAreRenderedAsText(t *testing.T) {
 	const tenant = "hostile"
-	r := prompb.WriteRequest{Metadata: []prompb.MetricMetadata{{MetricFamilyName: hostile, Type: prompb.MetricMetadata_GAUGE, Help: hostile}}}
+	r := prompb.WriteRequest{
+		Metadata: []prompb.MetricMetadata{
+			{MetricFamilyName: hostile, Type: prompb.MetricMetadata_GAUGE, Help: hostile},
+		},
+	}
 	for i := range 3 {
 		r.Timeseries = append(r.Timeseries, prompb.TimeSeries{
-			Labels:  []prompb.Label{{Name: "__name__", Value: hostile}, {Name: hostile, Value: fmt.Sprint(hostile, i)}, {Name: "le", Value: hostile}},
+			Labels: []prompb.Label{
+				{Name: "__name__", Value: hostile},
+				{Name: hostile, Value: fmt.Sprint(hostile, i)},
+				{Name: "le", Value: hostile},
+			},
 			Samples: []prompb.Sample{{Timestamp: time.Now().UnixMilli(), Value: float64(i)}},
 		})
 	}
 	push(t, tenant, &r)
 	c := client.Duramen(server.URL, tenant)
 	defer c.CloseIdle()
-	resp, err := c.Get(t.Context(), "/prometheus/api/v1/query?query="+url.QueryEscape(fmt.Sprintf("count({%q}) # %s", hostile, hostile)))
+	resp, err := c.Get(t.Context(),
+		"/prometheus/api/v1/query?query="+url.QueryEscape(fmt.Sprintf("count({%q}) # %s", hostile, hostile)))
 	require.NoError(t, err)
 	require.True(t, resp.OK(), resp.Body)
 	text, _, _ := strings.Cut(hostile, "{{") // The ruler rejects invalid templates.
 	group, err := json.Marshal(map[string]any{"name": hostile, "interval": "5s", "rules": []any{map[string]any{
-		"alert": hostile, "expr": "vector(1) > 0",
-		"labels": map[string]string{"team": text}, "annotations": map[string]string{"summary": text, "runbook": "javascript:" + text},
+		"alert":       hostile,
+		"expr":        "vector(1) > 0",
+		"labels":      map[string]string{"team": text},
+		"annotations": map[string]string{"summary": text, "runbook": "javascript:" + text},
 	}}})
 	require.NoError(t, err)
 	storeRuleGroup(t, server.URL, tenant, string(group))
@@ -117,7 +131,8 @@ func TestHostileNamesAreRenderedAsText(t *testing.T) {
 			p.screenshot("hostile-" + page)
 			require.False(t, eval[bool](p, `"hacked" in window || !!document.querySelector("img[src=x]")`))
 			require.False(t, eval[bool](p, `words().includes("\u202e")`), "the text direction override must be escaped")
-			require.LessOrEqual(t, eval[int64](p, `document.documentElement.scrollWidth`), phone.width, "the page scrolls sideways")
+			require.LessOrEqual(t, eval[int64](p, `document.documentElement.scrollWidth`), phone.width,
+				"the page scrolls sideways")
 		})
 	}
 }

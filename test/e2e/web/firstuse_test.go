@@ -23,9 +23,12 @@ func TestFirstWriteToSharedLink(t *testing.T) {
 	p.screenshot("story-empty")
 
 	now := time.Now()
-	ts := prompb.TimeSeries{Labels: []prompb.Label{{Name: "__name__", Value: "visits_total"}, {Name: "door", Value: "front"}}}
+	ts := prompb.TimeSeries{
+		Labels: []prompb.Label{{Name: "__name__", Value: "visits_total"}, {Name: "door", Value: "front"}},
+	}
 	for at := now.Add(-30 * time.Minute); !at.After(now); at = at.Add(15 * time.Second) {
-		ts.Samples = append(ts.Samples, prompb.Sample{Timestamp: at.UnixMilli(), Value: float64(at.Unix() % 100_000 * (at.Unix() % 7 / 6))})
+		ts.Samples = append(ts.Samples,
+			prompb.Sample{Timestamp: at.UnixMilli(), Value: float64(at.Unix() % 100_000 * (at.Unix() % 7 / 6))})
 	}
 	push(t, tenant, &prompb.WriteRequest{Timeseries: []prompb.TimeSeries{ts}})
 	p.await("a tile", `all("article", "visits_total").some(tile => tile.querySelector("canvas, svg"))`)

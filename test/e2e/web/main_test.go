@@ -98,7 +98,8 @@ func seed(spec process.Spec) (err error) {
 	if server, _, err = process.StartReady(ctx, spec); err != nil {
 		return err
 	}
-	err = errors.Join(pushScenario(ctx, scenario.Begin, scenario.IncidentStart), pushArchiveBlocks(ctx), pushLargeTenant(ctx), server.Terminate(waitTimeout))
+	err = errors.Join(pushScenario(ctx, scenario.Begin, scenario.IncidentStart), pushArchiveBlocks(ctx),
+		pushLargeTenant(ctx), server.Terminate(waitTimeout))
 	if err != nil {
 		return err
 	}
@@ -138,9 +139,12 @@ func pushLargeTenant(ctx context.Context) error {
 
 func pushArchiveBlocks(ctx context.Context) error {
 	c := client.Duramen(server.URL, archive)
-	for _, at := range []time.Time{time.Date(2026, 3, 12, 10, 30, 0, 0, time.UTC), time.Date(2026, 3, 20, 16, 30, 0, 0, time.UTC)} {
+	for _, at := range []time.Time{
+		time.Date(2026, 3, 12, 10, 30, 0, 0, time.UTC), time.Date(2026, 3, 20, 16, 30, 0, 0, time.UTC),
+	} {
 		raw, err := (&prompb.WriteRequest{Timeseries: []prompb.TimeSeries{{
-			Labels: []prompb.Label{{Name: "__name__", Value: "up"}}, Samples: []prompb.Sample{{Timestamp: at.UnixMilli(), Value: 1}},
+			Labels:  []prompb.Label{{Name: "__name__", Value: "up"}},
+			Samples: []prompb.Sample{{Timestamp: at.UnixMilli(), Value: 1}},
 		}}}).Marshal()
 		if err := errors.Join(err, send(ctx, c, raw)); err != nil {
 			return err

@@ -7,9 +7,14 @@ import (
 )
 
 var pages = map[string]string{
-	"metrics": "/?tenant=shop", "query": "/graph?tenant=shop&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))", "table": "/graph?tenant=shop&g0.tab=1&g0.expr=carts",
-	"tenants": "/tenants?open=games", "activity": "/activity", "storage": "/storage?tenant=shop", "cluster": "/cluster",
-	"alerts": "/alerts?tenant=shop&open=team/shop/RequestsRejected",
+	"metrics":  "/?tenant=shop",
+	"query":    "/graph?tenant=shop&g0.expr=sum+by+(handler)+(rate(http_requests_total[5m]))",
+	"table":    "/graph?tenant=shop&g0.tab=1&g0.expr=carts",
+	"tenants":  "/tenants?open=games",
+	"activity": "/activity",
+	"storage":  "/storage?tenant=shop",
+	"cluster":  "/cluster",
+	"alerts":   "/alerts?tenant=shop&open=team/shop/RequestsRejected",
 }
 
 // TestEveryPageFitsEveryScreen checks that no page is wider than the window and that every control
@@ -22,7 +27,8 @@ func TestEveryPageFitsEveryScreen(t *testing.T) {
 				p.setViewport(l)
 				p.settle()
 				p.screenshot(name + "-" + l.name)
-				require.LessOrEqual(t, eval[int64](p, `document.documentElement.scrollWidth`), l.width, "%s: the page scrolls sideways", l.name)
+				require.LessOrEqual(t, eval[int64](p, `document.documentElement.scrollWidth`), l.width,
+					"%s: the page scrolls sideways", l.name)
 				require.Empty(t, eval[[]string](p, `all("button, a, input, select, textarea")
 					.filter(e => !(e.innerText || e.ariaLabel || e.title || e.placeholder || e.labels?.length)).map(e => e.outerHTML)`),
 					"controls without an accessible name")

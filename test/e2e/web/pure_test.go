@@ -17,7 +17,8 @@ import (
 func TestPureFunctions(t *testing.T) {
 	p := open(t, server.URL, "/tenants?tenant=team-a&sort=series", desktop)
 	require.NoError(t, chromedp.Do(p.ctx, chromedp.Func(func(ctx context.Context, target *chromedp.Target) error {
-		_, err := cdp.Call(ctx, target, emulation.SetTimezoneOverride, emulation.SetTimezoneOverrideParams{TimezoneID: "Europe/Lisbon"})
+		_, err := cdp.Call(ctx, target, emulation.SetTimezoneOverride,
+			emulation.SetTimezoneOverrideParams{TimezoneID: "Europe/Lisbon"})
 		return err
 	})))
 	for name, table := range map[string][][2]string{
@@ -42,8 +43,14 @@ func TestPureFunctions(t *testing.T) {
 			{`m.formatRoughDuration(89)`, `"89 s"`},
 			{`m.formatRoughDuration(3000)`, `"50 min"`},
 			{`m.formatRoughDuration(200000)`, `"2 d"`},
-			{`[0.001, 45, 59.9, 90].map(m.formatDurationInWords)`, `["1 ms", "45 seconds", "1 minute", "1 minute 30 seconds"]`},
-			{`[5400, 7185, 86399, 129600].map(m.formatDurationInWords)`, `["1 hour 30 minutes", "2 hours", "1 day", "1 day 12 hours"]`},
+			{
+				`[0.001, 45, 59.9, 90].map(m.formatDurationInWords)`,
+				`["1 ms", "45 seconds", "1 minute", "1 minute 30 seconds"]`,
+			},
+			{
+				`[5400, 7185, 86399, 129600].map(m.formatDurationInWords)`,
+				`["1 hour 30 minutes", "2 hours", "1 day", "1 day 12 hours"]`,
+			},
 			{`m.formatAgo(0)`, `"never"`},
 			{`m.formatAgo(Date.now() - 7200_000)`, `"2 h ago"`},
 		},
@@ -70,7 +77,10 @@ func TestPureFunctions(t *testing.T) {
 			{`Math.round(m.now() - m.parseTime("-3h"))`, `10800`},
 			{`m.parseTime("14:05") <= m.now() && m.now() - m.parseTime("14:05") < 86400 + 3600`, `true`},
 			{`m.formatTime(1782911100, { hour: "2-digit", minute: "2-digit" })`, `"14:05"`},
-			{`(m.setUTC(true), [m.formatTime(1782911100, { hour: "2-digit", minute: "2-digit" }), m.parseTime("2026-07-01 13:05"), m.timeZone()])`, `["13:05",1782911100,"UTC"]`},
+			{
+				`(m.setUTC(true), [m.formatTime(1782911100, { hour: "2-digit", minute: "2-digit" }), ` +
+					`m.parseTime("2026-07-01 13:05"), m.timeZone()])`, `["13:05",1782911100,"UTC"]`,
+			},
 		},
 		"numbers": {
 			{`m.formatCompact(0)`, `"0"`},
@@ -80,7 +90,10 @@ func TestPureFunctions(t *testing.T) {
 			{`m.formatCompact(null)`, `"–"`},
 			{`m.formatCompact(NaN)`, `"NaN"`},
 			{`m.formatCompact(-Infinity)`, `"-Inf"`},
-			{`["+Inf", "-Inf", "NaN", "1e+03"].map(v => m.formatCompact(m.parseValue(v)))`, `["+Inf", "-Inf", "NaN", "1K"]`},
+			{
+				`["+Inf", "-Inf", "NaN", "1e+03"].map(v => m.formatCompact(m.parseValue(v)))`,
+				`["+Inf", "-Inf", "NaN", "1K"]`,
+			},
 			{`m.formatExact(1234567)`, `"1,234,567"`},
 			{`m.formatBytes(999)`, `"999 B"`},
 			{`m.formatBytes(1500)`, `"1.5 kB"`},
@@ -113,16 +126,29 @@ func TestPureFunctions(t *testing.T) {
 		},
 		"metrics": {
 			{
-				`m.metricsOf(["a_bucket", "a_count", "a_sum", "b", "b_count", "b_sum", "c_count", "c_sum", "d_total", "d_created"]).map(x => x.name + " " + x.kind)`,
+				`m.metricsOf(["a_bucket", "a_count", "a_sum", "b", "b_count", "b_sum", "c_count", "c_sum", ` +
+					`"d_total", "d_created"]).map(x => x.name + " " + x.kind)`,
 				`["a classic", "b summary", "c mean", "d_total counter"]`,
 			},
-			{`m.metricsOf(["h", "h_bucket", "h_count", "h_sum", "x_count", "x", "go_info", "n"], { n: [{ type: "histogram" }], x: [{ type: "counter" }] })
-				.map(x => x.name + " " + x.kind)`, `["h native", "x_count counter", "x counter", "go_info info", "n native"]`},
-			{`m.metricsOf(["x_bytes_total"], {}, () => 3)`, `[{"name":"x_bytes_total","kind":"counter","help":"","unit":"bytes","series":3}]`},
-			{`m.defaultQuery({ name: "a", kind: "classic" }, { job: "b" })`, `"sum by (le) (rate(a_bucket{job=\"b\"}[5m]))"`},
+			{
+				`m.metricsOf(["h", "h_bucket", "h_count", "h_sum", "x_count", "x", "go_info", "n"], { n: [{ type: "histogram" }], x: [{ type: "counter" }] })
+				.map(x => x.name + " " + x.kind)`, `["h native", "x_count counter", "x counter", "go_info info", ` +
+					`"n native"]`,
+			},
+			{
+				`m.metricsOf(["x_bytes_total"], {}, () => 3)`,
+				`[{"name":"x_bytes_total","kind":"counter","help":"","unit":"bytes","series":3}]`,
+			},
+			{
+				`m.defaultQuery({ name: "a", kind: "classic" }, { job: "b" })`,
+				`"sum by (le) (rate(a_bucket{job=\"b\"}[5m]))"`,
+			},
 			{`m.defaultQuery({ name: "a b_total", kind: "counter" }, {}, 3600)`, `"sum(rate({\"a b_total\"}[1h]))"`},
 			{`m.defaultQuery({ name: "up", kind: "gauge", series: 1 })`, `"up"`},
-			{`m.breakdownQuery({ name: "a", kind: "classic" }, "my label")`, `"histogram_quantile(0.99, sum by (\"my label\", le) (rate(a_bucket[5m])))"`},
+			{
+				`m.breakdownQuery({ name: "a", kind: "classic" }, "my label")`,
+				`"histogram_quantile(0.99, sum by (\"my label\", le) (rate(a_bucket[5m])))"`,
+			},
 			{`m.formatValue(0.0021, "seconds")`, `"2.1 ms"`},
 			{`m.formatValue(2100, "bytes", true)`, `"2.1 kB/s"`},
 			{`m.formatValue(0.5, m.unitOf("x_ratio"))`, `"50 %"`},
@@ -130,7 +156,10 @@ func TestPureFunctions(t *testing.T) {
 			{`m.unitOf("up")`, `""`},
 			{`[0.25, 0.99].flatMap(q => m.quantiles([{ histograms: [[60, { buckets: [
 				[0, "-Inf", "2", "1"], [0, "2", "+Inf", "1"]] }]] }], q, [60]))`, `[1, 2]`},
-			{`m.quantiles([["1", "1"], ["2", "3"], ["+Inf", "4"]].map(([le, v]) => ({ metric: { le }, values: [[60, v]] })), 0.5, [60, 120])`, `[1.4142135623730951, null]`},
+			{
+				`m.quantiles([["1", "1"], ["2", "3"], ["+Inf", "4"]].map(([le, v]) => ({ metric: { le }, values: ` +
+					`[[60, v]] })), 0.5, [60, 120])`, `[1.4142135623730951, null]`,
+			},
 		},
 		"adding matchers": {
 			{`q.addMatcher("sum by (a) (rate(x[5m]))", "a", "1", "=")`, `"sum by (a) (rate(x{a=\"1\"}[5m]))"`},
@@ -140,7 +169,10 @@ func TestPureFunctions(t *testing.T) {
 			{`q.addMatcher("x and y", "a", "1", "=")`, `"x{a=\"1\"} and y"`},
 			{`q.addMatcher("x / y", "a", "1", "=")`, `"x{a=\"1\"} / y{a=\"1\"}"`},
 			{`q.addMatcher("x * on (b) group_left (c) y", "a", "1", "=")`, `"x{a=\"1\"} * on (b) group_left (c) y"`},
-			{`q.addMatcher("x * on (b) group_left (c) y", "b", "1", "=")`, `"x{b=\"1\"} * on (b) group_left (c) y{b=\"1\"}"`},
+			{
+				`q.addMatcher("x * on (b) group_left (c) y", "b", "1", "=")`,
+				`"x{b=\"1\"} * on (b) group_left (c) y{b=\"1\"}"`,
+			},
 			{`q.addMatcher("x * on (b) group_left (c) y", "c", "1", "=")`, `"x * on (b) group_left (c) y{c=\"1\"}"`},
 			// A matcher cannot filter on a label that the query creates.
 			{`q.addMatcher('label_replace(x, "a", "$1", "b", "(.*)")', "a", "1", "=")`, `null`},
@@ -151,28 +183,49 @@ func TestPureFunctions(t *testing.T) {
 			{`q.groupBy("x", "a")`, `"sum by (a) (x)"`},
 			{`q.groupBy("sum(x)", "a")`, `"sum by (a) (x)"`},
 			{`q.groupBy("sum without (b) (x) / sum(y)", "a")`, `"sum by (a) (x) / sum by (a) (y)"`},
-			{`q.groupBy("histogram_quantile(0.9, sum by (le) (x))", "a")`, `"histogram_quantile(0.9, sum by (le, a) (x))"`},
+			{
+				`q.groupBy("histogram_quantile(0.9, sum by (le) (x))", "a")`,
+				`"histogram_quantile(0.9, sum by (le, a) (x))"`,
+			},
 			{`q.keepLe("histogram_quantile(0.9, sum by (a) (x))")`, `"histogram_quantile(0.9, sum by (le, a) (x))"`},
 		},
 		"query analysis": {
-			{`q.selectors('rate(x{a="1"}[5m]) + y').map(s => [s.metric, s.text, s.window, s.plain])`, `[["x","x{a=\"1\"}","5m",false],["y","y","",true]]`},
-			{`q.selectors('{"my metric", a!~"b.*"}').map(s => [s.metric, s.matchers[0].operator, s.matchers[0].value])`, `[["my metric","!~","b.*"]]`},
+			{
+				`q.selectors('rate(x{a="1"}[5m]) + y').map(s => [s.metric, s.text, s.window, s.plain])`,
+				`[["x","x{a=\"1\"}","5m",false],["y","y","",true]]`,
+			},
+			{
+				`q.selectors('{"my metric", a!~"b.*"}').map(s => [s.metric, s.matchers[0].operator, ` +
+					`s.matchers[0].value])`, `[["my metric","!~","b.*"]]`,
+			},
 			{`q.binaryOperands("(x + y) > 3")`, `{"left":"(x + y)","operator":">","right":"3"}`},
 			{`q.binaryOperands("sum(x + y)")`, `null`},
 			{`q.wrapInRate("sum(x) + count(x)", "x", "5m")`, `"sum(rate(x[5m])) + count(x)"`},
 			{`q.renameMetric("sum(x) / x_y", "x", "z")`, `"sum(z) / x_y"`},
 			{`q.inferUnit("sum(rate(x_bytes_total[5m]))", m.unitOf)`, `{"unit":"bytes","perSecond":true}`},
-			{`q.inferUnit("histogram_quantile(0.9, rate(x_seconds_bucket[5m]))", m.unitOf)`, `{"unit":"seconds","perSecond":false}`},
-			{`q.inferUnit("rate(x_seconds_sum[5m]) / rate(x_seconds_count[5m])", m.unitOf)`, `{"unit":"seconds","perSecond":false}`},
+			{
+				`q.inferUnit("histogram_quantile(0.9, rate(x_seconds_bucket[5m]))", m.unitOf)`,
+				`{"unit":"seconds","perSecond":false}`,
+			},
+			{
+				`q.inferUnit("rate(x_seconds_sum[5m]) / rate(x_seconds_count[5m])", m.unitOf)`,
+				`{"unit":"seconds","perSecond":false}`,
+			},
 			{`q.inferUnit("x_bytes / y_bytes", m.unitOf)`, `{"unit":"","perSecond":false}`},
 			{`q.inferUnit("x_bytes / 1024", m.unitOf)`, `{"unit":"","perSecond":false}`},
 		},
 		"alert thresholds": {
 			{`a.splitThreshold("sum by (a) (rate(x[5m])) == 0")`, `{"expr":"sum by (a) (rate(x[5m]))","bound":0}`},
-			{`a.splitThreshold('(x{a="> 1", b="\\\""} >= 2 * 60 # > 3\n)')`, `{"expr":"x{a=\"> 1\", b=\"\\\"\"}","bound":120}`},
+			{
+				`a.splitThreshold('(x{a="> 1", b="\\\""} >= 2 * 60 # > 3\n)')`,
+				`{"expr":"x{a=\"> 1\", b=\"\\\"\"}","bound":120}`,
+			},
 			{`a.splitThreshold("-0.5 < x")`, `{"expr":"x","bound":-0.5}`},
 			{`a.splitThreshold("time() - x > 5m").bound`, `300`},
-			{`["x > 3 and y > 1", "x > bool 3", "x > y", "3 < x < 5", "(x > 3) or (y > 3)", "absent(x)", "x > 3 unless on (a) y"].filter(x => a.splitThreshold(x).expr !== x)`, `[]`},
+			{
+				`["x > 3 and y > 1", "x > bool 3", "x > y", "3 < x < 5", "(x > 3) or (y > 3)", "absent(x)", "x > 3 ` +
+					`unless on (a) y"].filter(x => a.splitThreshold(x).expr !== x)`, `[]`,
+			},
 		},
 		"URLs": {
 			{`m.currentPage()`, `"tenants"`},
@@ -192,7 +245,8 @@ func TestPureFunctions(t *testing.T) {
 			for _, row := range table {
 				expressions = append(expressions, row[0])
 			}
-			got := eval[[]json.RawMessage](p, `await Promise.all([import("/assets/main.js"), import("/assets/editor.js"), import("/assets/alerts.js")]).then(([m, q, a]) => [`+
+			got := eval[[]json.RawMessage](p, `await Promise.all([import("/assets/main.js"), `+
+				`import("/assets/editor.js"), import("/assets/alerts.js")]).then(([m, q, a]) => [`+
 				strings.Join(expressions, ",\n")+`])`)
 			for i, row := range table {
 				require.JSONEq(t, row[1], string(got[i]), row[0])

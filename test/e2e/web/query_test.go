@@ -26,7 +26,8 @@ func TestQueryPageShowsInfinity(t *testing.T) {
 		eval[[]string](p, `all(".legend td.number").map(e => e.innerText)`))
 
 	p.settle()
-	at := eval[[]float64](p, `(r => [r.x + r.width / 2, r.y + r.height / 2])(all(".u-over")[0].getBoundingClientRect())`)
+	at := eval[[]float64](p,
+		`(r => [r.x + r.width / 2, r.y + r.height / 2])(all(".u-over")[0].getBoundingClientRect())`)
 	require.NoError(t, chromedp.Do(p.ctx, chromedp.MouseEvent(chromedp.MouseMoved, at[0], at[1])))
 	p.await("the tooltip", `all(".tip span").map(e => e.innerText).join() === "+Inf,7,-Inf"`)
 	p.screenshot("query-infinity")
@@ -72,6 +73,7 @@ func TestJSONTab(t *testing.T) {
 	require.Contains(t, eval[string](p, `location.search`), "g0.tab=json")
 
 	large := url.QueryEscape("vector(1)[3h:1s]")
-	require.NoError(t, chromedp.Do(p.ctx, chromedp.Navigate(server.URL+"/graph?tenant=shop&g0.tab=json&g0.expr="+large)))
+	require.NoError(t,
+		chromedp.Do(p.ctx, chromedp.Navigate(server.URL+"/graph?tenant=shop&g0.tab=json&g0.expr="+large)))
 	p.awaitText("Only the first 200,000 of")
 }

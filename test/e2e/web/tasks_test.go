@@ -71,7 +71,8 @@ func TestStopExpensiveQuery(t *testing.T) {
 	params := url.Values{"query": {`sum(quantile_over_time(0.5, (http_requests_total * 1.5)[2h:1s]))`}, "step": {"1"}}
 	params.Set("start", fmt.Sprint(time.Now().Add(-time.Hour).Unix()))
 	params.Set("end", fmt.Sprint(time.Now().Unix()))
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, server.URL+"/prometheus/api/v1/query_range", strings.NewReader(params.Encode()))
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, server.URL+"/prometheus/api/v1/query_range",
+		strings.NewReader(params.Encode()))
 	require.NoError(t, err)
 	r.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	r.Header.Set("X-Scope-OrgID", shop.Shop)
@@ -104,9 +105,13 @@ func TestStopExpensiveQuery(t *testing.T) {
 // TestClusterPageShowsZoneRestartSafety checks the summary of the Cluster page with all zones up
 // and with one zone down.
 func TestClusterPageShowsZoneRestartSafety(t *testing.T) {
-	c, err := cluster.New(cluster.Config{Binary: duramenBinary, Dir: t.TempDir(), Args: []string{"-log.level=warn"}, Members: []cluster.Member{
-		{Name: "node-a-0", Target: "all", Zone: "a"}, {Name: "node-b-0", Target: "all", Zone: "b"}, {Name: "node-c-0", Target: "all", Zone: "c"},
-	}})
+	c, err := cluster.New(cluster.Config{
+		Binary: duramenBinary, Dir: t.TempDir(), Args: []string{"-log.level=warn"}, Members: []cluster.Member{
+			{Name: "node-a-0", Target: "all", Zone: "a"},
+			{Name: "node-b-0", Target: "all", Zone: "b"},
+			{Name: "node-c-0", Target: "all", Zone: "c"},
+		},
+	})
 	require.NoError(t, err)
 	t.Cleanup(c.Close)
 	ctx, cancel := context.WithTimeout(t.Context(), 3*waitTimeout)

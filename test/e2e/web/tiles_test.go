@@ -18,7 +18,8 @@ import (
 func series(name string, end time.Time, age time.Duration, value func(float64) float64) prompb.TimeSeries {
 	ts := prompb.TimeSeries{Labels: []prompb.Label{{Name: "__name__", Value: name}}}
 	for d := time.Duration(0); d <= age; d += 15 * time.Second {
-		ts.Samples = append(ts.Samples, prompb.Sample{Timestamp: end.Add(d - age).UnixMilli(), Value: value(d.Seconds())})
+		ts.Samples = append(ts.Samples,
+			prompb.Sample{Timestamp: end.Add(d - age).UnixMilli(), Value: value(d.Seconds())})
 	}
 	return ts
 }
@@ -108,10 +109,14 @@ func TestStartPageLayout(t *testing.T) {
 
 	// The arrow keys skip headings, and stop at the last tile of a shorter row.
 	for _, step := range [][2]string{
-		{kb.ArrowDown, "shop_carts"}, {kb.ArrowRight, "shop_orders"}, {kb.ArrowDown, "visitors"}, {kb.ArrowUp, "shop_carts"},
+		{kb.ArrowDown, "shop_carts"},
+		{kb.ArrowRight, "shop_orders"},
+		{kb.ArrowDown, "visitors"},
+		{kb.ArrowUp, "shop_carts"},
 	} {
 		p.press(step[0])
-		p.await("the focus on "+step[1], fmt.Sprintf(`document.activeElement.closest(".tile")?.ariaLabel === %q`, step[1]))
+		p.await("the focus on "+step[1],
+			fmt.Sprintf(`document.activeElement.closest(".tile")?.ariaLabel === %q`, step[1]))
 	}
 
 	// Only the rows near the window exist, so the last row must appear after scrolling.

@@ -69,7 +69,8 @@ func Binary(t testing.TB) string {
 			return path
 		}
 	}
-	const missing = "Alertmanager is not installed; run apt-get install -y --no-install-recommends prometheus-alertmanager"
+	const missing = "Alertmanager is not installed; run apt-get install -y --no-install-recommends " +
+		"prometheus-alertmanager"
 	if os.Getenv("CI") != "" {
 		t.Fatal(missing)
 	}

@@ -38,7 +38,9 @@ func (s *scenario) values(at int64, threshold float64, series ...*script) (found
 
 // above completes r as a rule that alerts on series above threshold. text returns the expected
 // expansion of the templated annotations for a value.
-func (s *scenario) above(r rule, threshold float64, text func(value string) map[string]string, series ...*script) *rule {
+func (s *scenario) above(
+	r rule, threshold float64, text func(value string) map[string]string, series ...*script,
+) *rule {
 	r.result = func(at int64, _ map[string]state) []alert {
 		found := s.values(at, threshold, series...)
 		for i := range found {
@@ -75,8 +77,9 @@ func newScenario(begin int64, tick time.Duration, takeovers bool) *scenario {
 // change. Its input series has labels that the rule's labels and the labels of ALERTS must
 // override.
 func (s *scenario) addLifecycle() {
-	series := s.series(map[string]string{"of": "life", "alertname": "other", "alertstate": "very_critical", "severity": "low"},
-		step{0, 3}, step{2, 11}, step{4, 15}, step{9, 19}, step{14, 9})
+	series := s.series(map[string]string{
+		"of": "life", "alertname": "other", "alertstate": "very_critical", "severity": "low",
+	}, step{0, 3}, step{2, 11}, step{4, 15}, step{9, 19}, step{14, 9})
 	s.groups = append(s.groups, &group{name: "life", ticks: 1, rules: []*rule{s.above(rule{
 		name: "Life", expr: `level{of="life"} > 10`, ticks: 4, labels: map[string]string{"severity": "page"},
 		annotations: map[string]string{"summary": "The value is {{ $value }} {{ .Value }}.", "plain": "It lives."},
@@ -97,7 +100,8 @@ func (s *scenario) addReactivation() {
 
 // addNeverFiring adds an alert that only becomes pending, and an alert that is never active.
 func (s *scenario) addNeverFiring() {
-	series := s.series(map[string]string{"of": "pending"}, step{0, 3}, step{2, 11}, step{10, 9}, step{18, 12}, step{29, 9})
+	series := s.series(map[string]string{"of": "pending"}, step{0, 3}, step{2, 11}, step{10, 9},
+		step{18, 12}, step{29, 9})
 	s.groups = append(s.groups, &group{name: "never fires", ticks: 1, rules: []*rule{
 		s.above(rule{name: "Pending", expr: `level{of="pending"} > 10`, ticks: 12}, 10, plain, series),
 		s.above(rule{name: "Never", expr: `level{of="pending"} > 99`}, 99, plain, series),
@@ -114,11 +118,11 @@ func (s *scenario) addShortFor() {
 	zero := s.above(rule{
 		name: "Zero", expr: `level{of="short"} > 10`, labels: map[string]string{"kind": "{{ $labels.of | toUpper }}"},
 		annotations: map[string]string{
-			"numbers": `{{ humanize 1234567.0 }} {{ humanize1024 2048.0 }} {{ humanizeDuration 3725.5 }} {{ humanizePercentage 0.125 }} ` +
-				`{{ humanizeTimestamp 1700000000.0 }}`,
+			"numbers": `{{ humanize 1234567.0 }} {{ humanize1024 2048.0 }} {{ humanizeDuration 3725.5 }} {{ ` +
+				`humanizePercentage 0.125 }} {{ humanizeTimestamp 1700000000.0 }}`,
 			"queries": `{{ define "each" }}{{ .arg0 }}:{{ range .arg1 }} {{ label "id" . }}={{ value . }}{{ end }}{{ end }}` +
-				`{{ template "each" (args "found" (query "level{of='templates'}" | sortByLabel "id")) }}, ` +
-				`then {{ query "level{of='templates',id='2'}" | first | value }}`,
+				`{{ template "each" (args "found" (query "level{of='templates'}" | sortByLabel "id")) }}, then {{ ` +
+				`query "level{of='templates',id='2'}" | first | value }}`,
 		},
 	}, 10, func(string) map[string]string {
 		return map[string]string{
@@ -137,9 +141,10 @@ func (s *scenario) addShortFor() {
 	small := s.above(rule{
 		name: "Small", expr: `level{of="short"} > 13`, ticks: 1, annotations: map[string]string{
 			"texts": `{{ title "the door" }} {{ toUpper "is" }} {{ toLower "OPEN" }} {{ stripPort "10.1.2.3:9100" }} ` +
-				`{{ stripDomain "a.example.org:80" }} {{ reReplaceAll "(o+)" "<$1>" "foo bor" }} {{ if match "^a.*z$" "abcz" }}yes{{ end }} ` +
-				`{{ parseDuration "1h30m" }}`,
-			"optional": `{{ $externalLabels.none }}{{ .ExternalLabels.none }}{{ range query "level{of='templates'}" }}{{ strvalue . }}{{ end }}` +
+				`{{ stripDomain "a.example.org:80" }} {{ reReplaceAll "(o+)" "<$1>" "foo bor" }} {{ if match ` +
+				`"^a.*z$" "abcz" }}yes{{ end }} {{ parseDuration "1h30m" }}`,
+			"optional": `{{ $externalLabels.none }}{{ .ExternalLabels.none }}{{ range query "level{of='templates'}" ` +
+				`}}{{ strvalue . }}{{ end }}` +
 				`{{ safeHtml "" }}{{ pathPrefix }}`,
 			// Tmpl is omitted because Prometheus rejects it too.
 			"links": `{{ $externalURL }} {{ .ExternalURL }} {{ graphLink "up" }} {{ tableLink "up" }}`,
@@ -159,11 +164,7 @@ func (s *scenario) addShortFor() {
 // After a takeover, the last evaluation is repeated, and a rule then sees the results of the rules
 // below it. The reader above is therefore omitted if takeovers is true.
 func (s *scenario) addRuleOrder(takeovers bool) {
-	first := s.above(rule{name: "First", expr: `level{of="order"} > 10`, ticks: 4, labels: map[string]string{"foo": "bar"}}, 10, plain,
-		s.series(map[string]string{"of": "order", "variant": "one"}, step{0, 1}, step{2, 11}, step{50, 9}),
-		s.series(map[string]string{"of": "order", "variant": "two"}, step{0, 1}, step{6, 11}, step{16, 9}),
-		s.series(map[string]string{"of": "order", "variant": "three"}, step{0, 1}, step{15, 11}, step{40, 9}),
-	)
+	first := s.above(rule{name: "First", expr: `level{of="order"} > 10`, ticks: 4, labels: map[string]string{"foo": "bar"}}, 10, plain, s.series(map[string]string{"of": "order", "variant": "one"}, step{0, 1}, step{2, 11}, step{50, 9}), s.series(map[string]string{"of": "order", "variant": "two"}, step{0, 1}, step{6, 11}, step{16, 9}), s.series(map[string]string{"of": "order", "variant": "three"}, step{0, 1}, step{15, 11}, step{40, 9}))
 	reader := func(name string) *rule {
 		r := &rule{
 			name: name, expr: `count by (alertname, foo) (ALERTS{alertname="First",alertstate="firing"}) > 1`,
@@ -200,7 +201,8 @@ func (s *scenario) addDuplicateLabels() {
 	a := s.series(map[string]string{"of": "twice", "variant": "a"}, step{0, 1}, step{3, 11}, step{19, 1})
 	b := s.series(map[string]string{"of": "twice", "variant": "b"}, step{0, 1}, step{8, 12}, step{13, 1})
 	s.groups = append(s.groups, &group{name: "twice", ticks: 1, rules: []*rule{
-		s.above(rule{name: "Twice", expr: `level{of="twice"} > 10`, labels: map[string]string{"variant": "same"}}, 10, plain, a, b),
+		s.above(rule{name: "Twice", expr: `level{of="twice"} > 10`, labels: map[string]string{"variant": "same"}}, 10,
+			plain, a, b),
 		s.above(rule{name: "Beside", expr: `level{of="twice"} > 10`}, 10, plain, a, b),
 	}})
 }

@@ -55,7 +55,8 @@ func (w *runner) checkSamples(ctx context.Context, g *group, r *rule, history []
 			at   map[int64]map[string]string
 		}{{"", written}, {":" + model.Duration(g.interval(w.tick)).String(), shown}} {
 			var series []client.Series
-			if err := c.Query(ctx, fmt.Sprintf("%s{alertname=%q}[%dms%s]", view, r.name, end-begin+1, one.step), end, &series); err != nil {
+			if err := c.Query(ctx, fmt.Sprintf("%s{alertname=%q}[%dms%s]", view, r.name, end-begin+1, one.step), end,
+				&series); err != nil {
 				return err
 			}
 			for _, s := range series {
@@ -131,9 +132,11 @@ func (w *runner) checkObservations(g *group, r *rule, history []state, b toleran
 			for now+1 < len(history) && history[now+1].evalTime <= s.requestedAt {
 				now++
 			}
-			return count, fmt.Errorf("%s returned at %d (tick %.2f), last evaluation %d:\n%s\nwant the state of evaluation %d:\n%s\nor of the previous evaluation:\n%s",
-				s.view, s.requestedAt, float64(s.requestedAt-w.begin)/float64(w.tick.Milliseconds()), s.evaluated, s.text,
-				history[now].evalTime, texts[s.view][now], texts[s.view][max(0, now-1)])
+			return count,
+				fmt.Errorf("%s returned at %d (tick %.2f), last evaluation %d:\n%s\nwant the state of evaluation "+
+					"%d:\n%s\nor of the previous evaluation:\n%s", s.view, s.requestedAt,
+					float64(s.requestedAt-w.begin)/float64(w.tick.Milliseconds()), s.evaluated, s.text,
+					history[now].evalTime, texts[s.view][now], texts[s.view][max(0, now-1)])
 		}
 	}
 	return count, nil
@@ -148,7 +151,8 @@ func (w *runner) checkMessages(all []message, expected []*episode, end int64, b 
 		starts, ends := m.StartsAt.UnixMilli(), m.EndsAt.UnixMilli()
 		i := slices.IndexFunc(expected, func(e *episode) bool {
 			return e.labels == key(m.Labels) &&
-				(e.firedAt == starts || b.takeovers && e.firedAt <= starts && (e.resolvedAt == 0 || starts < e.resolvedAt))
+				(e.firedAt == starts ||
+					b.takeovers && e.firedAt <= starts && (e.resolvedAt == 0 || starts < e.resolvedAt))
 		})
 		isResolved, problem := ends <= m.at, ""
 		switch {
@@ -167,12 +171,14 @@ func (w *runner) checkMessages(all []message, expected []*episode, end int64, b 
 			problem = fmt.Sprintf("invalid generator URL %q", m.GeneratorURL)
 		}
 		if problem != "" {
-			problems = append(problems, fmt.Sprintf("%s: %s %s, from %d to %d, arrived at %d", problem, key(m.Labels), key(m.Annotations), starts, ends, m.at))
+			problems = append(problems, fmt.Sprintf("%s: %s %s, from %d to %d, arrived at %d",
+				problem, key(m.Labels), key(m.Annotations), starts, ends, m.at))
 		}
 	}
 	for _, e := range expected {
 		if problem := e.check(firing[e], resolved[e], end, b); problem != "" {
-			problems = append(problems, fmt.Sprintf("%s, from %d to %d: %s", e.labels, e.firedAt, e.resolvedAt, problem))
+			problems = append(problems,
+				fmt.Sprintf("%s, from %d to %d: %s", e.labels, e.firedAt, e.resolvedAt, problem))
 		}
 	}
 	if len(problems) > 0 {
@@ -237,16 +243,19 @@ func (e *episode) check(firing, resolved []message, end int64, b tolerances) str
 	}
 	var problems []string
 	for i := range e.firing {
-		if len(evalTimes) <= len(e.firing[i]) && fits(e.firing[i], len(evalTimes), func(n int) bool { return evalTimes[n] == e.firing[i][n] }) &&
+		if len(evalTimes) <= len(e.firing[i]) && fits(e.firing[i], len(evalTimes),
+			func(n int) bool { return evalTimes[n] == e.firing[i][n] }) &&
 			fits(e.resolved[i], len(arrivals), func(n int) bool {
 				took := arrivals[n] - e.resolved[i][n]
 				return took >= 0 && (b.late == 0 || took <= b.late.Milliseconds())
 			}) {
 			return ""
 		}
-		problems = append(problems, fmt.Sprintf("should be sent at %d and as resolved at %d", e.firing[i], e.resolved[i]))
+		problems = append(problems,
+			fmt.Sprintf("should be sent at %d and as resolved at %d", e.firing[i], e.resolved[i]))
 	}
-	return fmt.Sprintf("was sent for %d, and as resolved at %d, but %s", evalTimes, arrivals, strings.Join(problems, ", or "))
+	return fmt.Sprintf("was sent for %d, and as resolved at %d, but %s",
+		evalTimes, arrivals, strings.Join(problems, ", or "))
 }
 
 func (e *episode) checkTakeovers(evalTimes, arrivals []int64, end int64, b tolerances) string {

@@ -114,7 +114,8 @@ const marker = "evaluated"
 func (g *group) definition(tick time.Duration) string {
 	rules := []map[string]any{{"record": marker, "expr": "vector(1)", "labels": map[string]string{"of": g.name}}}
 	for _, r := range g.rules {
-		rules = append(rules, map[string]any{"alert": r.name, "expr": r.expr, "labels": r.labels, "annotations": r.annotations})
+		rules = append(rules,
+			map[string]any{"alert": r.name, "expr": r.expr, "labels": r.labels, "annotations": r.annotations})
 		if r.ticks > 0 {
 			rules[len(rules)-1]["for"] = model.Duration(ticksToDuration(tick, r.ticks)).String()
 		}

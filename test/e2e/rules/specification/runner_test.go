@@ -42,7 +42,8 @@ func startAlertmanager(t *testing.T) *alertmanager {
 	am.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		now := client.Now()
 		var request []message
-		if err := json.NewDecoder(r.Body).Decode(&request); err != nil || r.Method != http.MethodPost || r.URL.Path != "/api/v2/alerts" {
+		if err := json.NewDecoder(r.Body).Decode(&request); err != nil || r.Method != http.MethodPost ||
+			r.URL.Path != "/api/v2/alerts" {
 			t.Errorf("%s %s is not a valid Alertmanager request: %v", r.Method, r.URL, err)
 		}
 		am.mu.Lock()
@@ -166,7 +167,8 @@ func (w *runner) store(t *testing.T) {
 	t.Helper()
 	for _, g := range w.groups {
 		_, c := w.server()
-		resp, err := c.Post(t.Context(), "/prometheus/config/v1/rules/"+url.PathEscape("specification"), g.definition(w.tick))
+		resp, err := c.Post(t.Context(), "/prometheus/config/v1/rules/"+url.PathEscape("specification"),
+			g.definition(w.tick))
 		require.NoError(t, err)
 		require.Equal(t, http.StatusAccepted, resp.Status, resp.Body)
 	}
@@ -175,7 +177,9 @@ func (w *runner) store(t *testing.T) {
 // watch polls the state of rules and alerts through all views until ctx is canceled.
 func (w *runner) watch(ctx context.Context, pause time.Duration) error {
 	for {
-		for _, observe := range []func(context.Context, *client.Client) error{w.observeRules, w.observeAlerts, w.observeSamples} {
+		for _, observe := range []func(context.Context, *client.Client) error{
+			w.observeRules, w.observeAlerts, w.observeSamples,
+		} {
 			up, c := w.server()
 			if err := observe(up, c); err != nil && up.Err() == nil {
 				return err
@@ -284,7 +288,8 @@ func (w *runner) observeSamples(ctx context.Context, c *client.Client) error {
 		byRule := map[string]map[string]string{}
 		for _, one := range resp {
 			name := one.Metric["alertname"]
-			byRule[name] = with(byRule[name], map[string]string{key(one.Metric): strconv.FormatFloat(one.Value.V, 'f', -1, 64)})
+			byRule[name] = with(byRule[name],
+				map[string]string{key(one.Metric): strconv.FormatFloat(one.Value.V, 'f', -1, 64)})
 		}
 		for _, r := range w.rules() {
 			s.text = key(with(byRule[r.name]))

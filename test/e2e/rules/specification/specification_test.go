@@ -20,7 +20,8 @@ import (
 	"github.com/duramendb/duramen/test/e2e/processtest"
 )
 
-var fullTick = flag.Duration("specification.tick", 0, "run the full scenario with 80 ticks of this duration; the specification uses 15s")
+var fullTick = flag.Duration("specification.tick", 0,
+	"run the full scenario with 80 ticks of this duration; the specification uses 15s")
 
 const (
 	// The short form of the test covers all cases except for behavior that takes minutes. The full

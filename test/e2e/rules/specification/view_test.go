@@ -20,7 +20,8 @@ func describeRule(group string, interval float64, r apiRule) string {
 		failed = " with an error"
 	}
 	return fmt.Sprintf("%s rule %s of %s, each %gs: %s for %gs, labels %s, annotations %s: %s%s, %s, %s",
-		r.Type, r.Name, group, interval, r.Query, r.Duration, key(r.Labels), key(r.Annotations), r.Health, failed, r.State, describeAlerts(r.Alerts))
+		r.Type, r.Name, group, interval, r.Query, r.Duration, key(r.Labels), key(r.Annotations), r.Health, failed,
+		r.State, describeAlerts(r.Alerts))
 }
 
 func describeAlerts(alerts []apiAlert) string {
@@ -30,7 +31,8 @@ func describeAlerts(alerts []apiAlert) string {
 		if err != nil {
 			return err.Error()
 		}
-		texts = append(texts, fmt.Sprintf("%s %s is %g since %d, %s", key(a.Labels), a.State, v, a.ActiveAt.UnixMilli(), key(a.Annotations)))
+		texts = append(texts, fmt.Sprintf("%s %s is %g since %d, %s",
+			key(a.Labels), a.State, v, a.ActiveAt.UnixMilli(), key(a.Annotations)))
 	}
 	slices.Sort(texts)
 	return fmt.Sprintf("%d alerts: %s", len(texts), strings.Join(texts, "; "))
@@ -41,11 +43,23 @@ func (s state) describe(view string, g *group, r *rule, tick time.Duration) stri
 	samples := map[string]string{}
 	var alerts []apiAlert
 	shown := apiRule{
-		Type: "alerting", Name: r.name, Query: r.expr, Duration: ticksToDuration(tick, r.ticks).Seconds(), Labels: with(r.labels),
-		Annotations: with(r.annotations), Health: "ok", State: "inactive",
+		Type:        "alerting",
+		Name:        r.name,
+		Query:       r.expr,
+		Duration:    ticksToDuration(tick, r.ticks).Seconds(),
+		Labels:      with(r.labels),
+		Annotations: with(r.annotations),
+		Health:      "ok",
+		State:       "inactive",
 	}
 	for _, a := range s.active {
-		one := apiAlert{Labels: a.labels, Annotations: with(a.annotations), State: "pending", Value: fmt.Sprint(a.value), ActiveAt: time.UnixMilli(a.activeAt)}
+		one := apiAlert{
+			Labels:      a.labels,
+			Annotations: with(a.annotations),
+			State:       "pending",
+			Value:       fmt.Sprint(a.value),
+			ActiveAt:    time.UnixMilli(a.activeAt),
+		}
 		if a.firing {
 			one.State = "firing"
 		}
