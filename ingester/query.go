@@ -30,7 +30,8 @@ import (
 // The error is of kind Unavailable while the ingester is starting, stopping or reopening the
 // tenant. It is of kind Gone for a tenant that is marked for deletion. It is of kind Corrupt if the
 // time range overlaps a quarantined block that is not known to be in the bucket.
-func (i *Ingester) ChunkQuerier(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
+func (i *Ingester) ChunkQuerier(
+	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Coverage, error) {
 	empty := storage.NoopChunkedQuerier()
 	inst, mint, held, err := i.planRead(ctx, tenantID, pinned, mint, maxt)

@@ -118,7 +118,8 @@ func zonesOf(cfg Config, ingesters []Member) (zones []zone) {
 			zones = append(zones, zone{name: name, hash: hashString(name)})
 		}
 		z, number := &zones[len(zones)-1], ordinalInZone(cfg, m)
-		p := zoneMember{ordinal: number, hash: ordinalHash(number), slot: int32(i), writable: m.Writable()} //nolint:gosec // the number of ingesters is small
+		//nolint:gosec // the number of ingesters is small
+		p := zoneMember{ordinal: number, hash: ordinalHash(number), slot: int32(i), writable: m.Writable()}
 		z.allMembers = append(z.allMembers, p)
 		if p.writable {
 			z.members = append(z.members, p)

@@ -44,7 +44,9 @@ func (f files) rebuild(t *testing.T, change func([]entry) []entry) {
 			if last != nil {
 				last.Length = uint32(offset) - last.Offset //nolint:gosec // small
 			}
-			e.chunks = append(e.chunks, seriesindex.Chunk{MinTime: m.MinTime, MaxTime: m.MaxTime, Offset: uint32(offset)}) //nolint:gosec // small
+			//nolint:gosec // small
+			e.chunks = append(e.chunks,
+				seriesindex.Chunk{MinTime: m.MinTime, MaxTime: m.MaxTime, Offset: uint32(offset)})
 			last = &e.chunks[len(e.chunks)-1]
 		}
 		entries = append(entries, e)

@@ -485,7 +485,8 @@ func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 // append writes data to the cache file f, skipping the byte ranges that the file already has. off
 // is the offset of data within the piece of the object that f caches. The caller must hold writeMu.
 func (d *Disk) append(file fileHandle, f *partFile, off int64, data []byte) error {
-	buf := d.buffers.Get().(*[recordHeader + maxExtentBytes]byte) //nolint:forcetypeassert // the pool holds nothing else
+	//nolint:forcetypeassert // the pool holds nothing else
+	buf := d.buffers.Get().(*[recordHeader + maxExtentBytes]byte)
 	defer d.buffers.Put(buf)
 
 	extents := f.loadExtents(file)

@@ -132,7 +132,8 @@ func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 	}
 
 	if r.buf == nil {
-		r.buf = r.d.buffers.Get().(*[recordHeader + maxExtentBytes]byte) //nolint:forcetypeassert // the pool holds nothing else
+		//nolint:forcetypeassert // the pool holds nothing else
+		r.buf = r.d.buffers.Get().(*[recordHeader + maxExtentBytes]byte)
 	}
 	if r.checked != x {
 		r.checked = nil

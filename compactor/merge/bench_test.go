@@ -26,7 +26,8 @@ func BenchmarkDeletions(b *testing.B) {
 		}
 	}
 	for k, s := range w.series {
-		block, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(5000, uint64(k)), MaxTime: 2000}, s) //nolint:gosec // small
+		//nolint:gosec // small
+		block, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(5000, uint64(k)), MaxTime: 2000}, s)
 		require.NoError(b, err)
 		w.blocks = append(w.blocks, block)
 	}

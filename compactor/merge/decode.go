@@ -69,7 +69,8 @@ func (m *merger) mergeSamples(p []inputChunk) error {
 		r := blockreader.NewRecord(c.Chunk)
 		m.result.ChunksEncoded++
 		m.countFloats(c.Chunk.Encoding(), c.Chunk.NumSamples())
-		m.expected.add(m.hash, c.MinTime, c.MaxTime, uint64(c.Chunk.NumSamples()), r.Sum()) //nolint:gosec // not negative
+		//nolint:gosec // not negative
+		m.expected.add(m.hash, c.MinTime, c.MaxTime, uint64(c.Chunk.NumSamples()), r.Sum())
 		if err := m.out.chunk(r, c.MinTime, c.MaxTime); err != nil {
 			return err
 		}

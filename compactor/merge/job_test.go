@@ -189,7 +189,8 @@ func TestCounterResetHints(t *testing.T) {
 		},
 	}}
 	for i, s := range w.series {
-		b, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(5000, uint64(i)), MaxTime: 100}, s) //nolint:gosec // small
+		//nolint:gosec // small
+		b, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(5000, uint64(i)), MaxTime: 100}, s)
 		require.NoError(t, err)
 		w.blocks = append(w.blocks, b)
 	}
@@ -230,7 +231,8 @@ func TestStartTimestamps(t *testing.T) {
 		{{Labels: lset, Chunks: []blockgen.Chunk{chunk(10, 25, 30), chunk(40, 50)}}},
 	}}
 	for i, s := range w.series {
-		b, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(5000, uint64(i)), MaxTime: 100}, s) //nolint:gosec // small
+		//nolint:gosec // small
+		b, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(5000, uint64(i)), MaxTime: 100}, s)
 		require.NoError(t, err)
 		b.Entry.Samples = 5
 		w.blocks = append(w.blocks, b)

@@ -131,7 +131,8 @@ func (o *output) chunk(r blockreader.Record, mint, maxt int64) error {
 	o.metas = append(o.metas, chunks.Meta{Ref: chunks.ChunkRef(ref), MinTime: mint, MaxTime: maxt})
 	o.places = append(o.places, seriesindex.Chunk{
 		MinTime: mint, MaxTime: maxt,
-		Segment: uint32(n), Offset: uint32(off), Length: uint32(len(r.All)), //nolint:gosec // SegmentBytes is far below 4 GiB
+		//nolint:gosec // SegmentBytes is far below 4 GiB
+		Segment: uint32(n), Offset: uint32(off), Length: uint32(len(r.All)),
 	})
 	return nil
 }

@@ -43,7 +43,8 @@ func replicas(t testing.TB) *fixture {
 		w.series[1] = append(w.series[1], blockgen.Series{Labels: lset, Chunks: short})
 	}
 	for i, s := range w.series {
-		b, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(5000, uint64(i)), MaxTime: 2000}, s) //nolint:gosec // small
+		//nolint:gosec // small
+		b, err := blockgen.Build(blockgen.Options{ULID: blockgen.ULID(5000, uint64(i)), MaxTime: 2000}, s)
 		require.NoError(t, err)
 		w.blocks = append(w.blocks, b)
 	}

@@ -70,7 +70,8 @@ func newMerged(t *testing.T, deletions ...string) *mergedFixture {
 	slot := w.now.UnixMilli()/7_200_000*7_200_000 - 4*7_200_000
 	for i := range 2 {
 		b, err := blockgen.Build(blockgen.Options{
-			ULID: blockgen.ULID(slot+7_200_000, uint64(i)), MinTime: slot, MaxTime: slot + 7_200_000, SeriesIndex: true, //nolint:gosec // small
+			//nolint:gosec // small
+			ULID: blockgen.ULID(slot+7_200_000, uint64(i)), MinTime: slot, MaxTime: slot + 7_200_000, SeriesIndex: true,
 		}, replicaSeries(t, slot, i))
 		require.NoError(t, err)
 		require.NoError(t, b.Put(t.Context(), w.bkt, tenant))

@@ -356,7 +356,8 @@ func (b *salvager) reread(f *blockreader.File, off int64) (r blockreader.Record,
 		sum := uint32(0)
 		for end := body; end+crc32.Size <= len(data); end++ {
 			if end > body+2 && sum == binary.BigEndian.Uint32(data[end:]) {
-				length := binary.AppendUvarint(nil, uint64(end-body-chunks.ChunkEncodingSize)) //nolint:gosec // positive
+				//nolint:gosec // positive
+				length := binary.AppendUvarint(nil, uint64(end-body-chunks.ChunkEncodingSize))
 				return blockreader.Record{All: append(length, data[body:end+crc32.Size]...), Body: len(length)}, nil
 			}
 			sum = crc32.Update(sum, blockreader.Castagnoli(), data[end:end+1])

@@ -55,8 +55,10 @@ func BenchmarkSelect(b *testing.B) {
 	i := fillBench(b)
 	w := startWire(b, i, nil)
 	readers := map[string]interface {
-		Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
-			matchers ...*labels.Matcher) (ingesterapi.Selection, error)
+		Select(
+			ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
+			hints *storage.SelectHints, matchers ...*labels.Matcher,
+		) (ingesterapi.Selection, error)
 	}{"local": NewLocalReader(i), "wire": w}
 	for _, name := range []string{"local", "wire"} {
 		for _, fn := range []string{"", seriesHintFunc} {
@@ -79,8 +81,10 @@ func BenchmarkSelect(b *testing.B) {
 }
 
 func benchRead(b *testing.B, r interface {
-	Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
-		matchers ...*labels.Matcher) (ingesterapi.Selection, error)
+	Select(
+		ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
+		hints *storage.SelectHints, matchers ...*labels.Matcher,
+	) (ingesterapi.Selection, error)
 }, fn string,
 ) (n, samples int) {
 	hints := &storage.SelectHints{Start: math.MinInt64, End: math.MaxInt64, Func: fn}

@@ -154,8 +154,10 @@ func readSet(set storage.ChunkSeriesSet) (receivedSet, error) {
 
 // selectAll runs a Select, reads all series and closes the selection.
 func selectAll(ctx context.Context, r interface {
-	Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
-		matchers ...*labels.Matcher) (ingesterapi.Selection, error)
+	Select(
+		ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
+		hints *storage.SelectHints, matchers ...*labels.Matcher,
+	) (ingesterapi.Selection, error)
 }, view ingesterapi.PinnedManifest, mint, maxt int64, matchers ...*labels.Matcher,
 ) (receivedSet, ingesterapi.Coverage, error) {
 	s, err := r.Select(ctx, "a", view, mint, maxt, nil, matchers...)

@@ -62,7 +62,8 @@ func openBlockFiles(dir string) (f *blockFiles, err error) {
 
 	c := blockreader.Cursor{B: f.index[at+4:]}
 	for range binary.BigEndian.Uint32(f.index[at:]) {
-		f.symbols = append(f.symbols, uint32(len(f.index)-len(c.B))) //nolint:gosec // The symbol table is within the first 4 GiB.
+		//nolint:gosec // The symbol table is within the first 4 GiB.
+		f.symbols = append(f.symbols, uint32(len(f.index)-len(c.B)))
 		n := c.Uvarint()
 		if c.Err != nil || n > uint64(len(c.B)) {
 			return nil, blockreader.ErrEnd
@@ -115,7 +116,8 @@ func (f *blockFiles) readSeries(ref storage.SeriesRef, b *labels.ScratchBuilder)
 func (f *blockFiles) symbol(n uint64) string {
 	b := f.index[f.symbols[n]:]
 	length, used := binary.Uvarint(b)
-	return unsafe.String(unsafe.SliceData(b[used:]), int(length)) //nolint:gosec // openBlockFiles has checked the bounds.
+	//nolint:gosec // openBlockFiles has checked the bounds.
+	return unsafe.String(unsafe.SliceData(b[used:]), int(length))
 }
 
 // readEntry returns the data of the entry at offset off in file, after verifying its checksum. An

@@ -30,7 +30,8 @@ func (q *blockQuerier) Close() error { return errors.Join(q.index.Close(), q.Chu
 // selectSeries returns the matching series of the block, sorted by labels, with their chunks that
 // overlap the time range of hints. lastLabels is shared by all blocks of one query, so that a
 // series that is in several blocks allocates its labels only once.
-func (q *blockQuerier) selectSeries(ctx context.Context, hints *storage.SelectHints, lastLabels *labels.Labels, matchers []*labels.Matcher,
+func (q *blockQuerier) selectSeries(
+	ctx context.Context, hints *storage.SelectHints, lastLabels *labels.Labels, matchers []*labels.Matcher,
 ) storage.ChunkSeriesSet {
 	if q.files == nil {
 		return q.Select(ctx, true, hints, matchers...)
@@ -155,7 +156,8 @@ func (c *blockChunkIterator) Next() bool {
 
 	at := &c.chunks[c.next]
 	c.current = chunks.Meta{
-		Ref:     chunks.ChunkRef(chunks.NewBlockChunkRef(uint64(at.Segment-1), uint64(at.Offset))), //nolint:gosec // Both were read as 32-bit values.
+		//nolint:gosec // Both were read as 32-bit values.
+		Ref:     chunks.ChunkRef(chunks.NewBlockChunkRef(uint64(at.Segment-1), uint64(at.Offset))),
 		MinTime: at.MinTime, MaxTime: at.MaxTime,
 	}
 	if c.current.Chunk, c.err = c.read(at); c.err != nil {
@@ -171,7 +173,8 @@ func (c *blockChunkIterator) read(at *blockreader.Chunk) (chunkenc.Chunk, error)
 	if at.Segment > len(c.block.files.segments) {
 		return nil, blockreader.ErrEnd
 	}
-	record, err := readEntry(c.block.files.segments[at.Segment-1], uint64(at.Offset), chunks.ChunkEncodingSize) //nolint:gosec // It was read as a 32-bit value.
+	//nolint:gosec // It was read as a 32-bit value.
+	record, err := readEntry(c.block.files.segments[at.Segment-1], uint64(at.Offset), chunks.ChunkEncodingSize)
 	if err != nil {
 		return nil, err
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"go/ast"
 	"go/parser"
+	"go/scanner"
 	"go/token"
 	"io/fs"
 	"os"
@@ -18,12 +19,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Maximum line lengths in characters. The target is 120, but a table, a help text or a URL may need
-// more.
-const (
-	maxLine     = 160
-	maxTestLine = 220
-)
+// maxLine is the maximum line length in columns, with four columns per tab. Lines in raw string
+// literals are exempt, because fixtures and command examples cannot always be wrapped.
+const maxLine = 120
 
 // maxFileLines is the maximum length of a Go file. A longer file almost always covers more than one
 // concept.
@@ -81,21 +79,37 @@ func TestLinesAndFilesStayShort(t *testing.T) {
 		if !strings.HasSuffix(path, ".go") || isGenerated(data) {
 			return
 		}
-		n, limit := 0, maxLine
-		if strings.HasSuffix(path, "_test.go") {
-			limit = maxTestLine
-		}
+
+		n, exempt := 0, rawStringLines(data)
 		for line := range strings.Lines(string(data)) {
 			n++
 			width := utf8.RuneCountInString(strings.ReplaceAll(strings.TrimRight(line, "\n"), "\t", "    "))
-			if width > limit {
-				t.Errorf("%s:%d has %d characters, limit is %d", path, n, width, limit)
+			if width > maxLine && !exempt[n] {
+				t.Errorf("%s:%d has %d columns, limit is %d", path, n, width, maxLine)
 			}
 		}
 		if n > maxFileLines {
 			t.Errorf("%s has %d lines: split it by concept", path, n)
 		}
 	})
+}
+
+// rawStringLines returns the numbers of the lines of Go source code that contain part of a raw string
+// literal.
+func rawStringLines(source []byte) map[int]bool {
+	file := token.NewFileSet().AddFile("", -1, len(source))
+	var s scanner.Scanner
+	s.Init(file, source, nil, 0)
+
+	lines := map[int]bool{}
+	for pos, tok, text := s.Scan(); tok != token.EOF; pos, tok, text = s.Scan() {
+		if tok == token.STRING && text[0] == '`' {
+			for i := range strings.Count(text, "\n") + 1 {
+				lines[file.Line(pos)+i] = true
+			}
+		}
+	}
+	return lines
 }
 
 // TestNoGlobalRegistration forbids init functions and global registries for metrics, flags, loggers

@@ -102,7 +102,8 @@ func (c *cost) walk(e parser.Expr, g grid, held int64) (created createdLabels) {
 	}
 
 	for child := range parser.ChildrenIter(e) {
-		created = created.merge(c.walk(child.(parser.Expr), g, held)) //nolint:forcetypeassert // All children of an expression are expressions.
+		//nolint:forcetypeassert // All children of an expression are expressions.
+		created = created.merge(c.walk(child.(parser.Expr), g, held))
 	}
 
 	switch n := e.(type) {

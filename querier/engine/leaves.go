@@ -87,7 +87,8 @@ func (q *Querier) selectLeaf(ctx context.Context, l *leaf.Leaf) storage.SeriesSe
 		}
 		rows, err := l.Evaluate(ctx,
 			leaf.Source{Select: selectSeries, Hold: q.use.holdRow, Spend: q.use.spend, AcquireCPU: acquireCore})
-		if err == context.DeadlineExceeded { //nolint:errorlint // A wrapped timeout from the storage is more informative.
+		//nolint:errorlint // A wrapped timeout from the storage is more informative.
+		if err == context.DeadlineExceeded {
 			err = promql.ErrQueryTimeout("expression evaluation") // Use the error of the Prometheus engine.
 		}
 		if err != nil {

@@ -76,12 +76,16 @@ type Member interface {
 	) (ingesterapi.Coverage, error)
 	// Select opens a stream of matching series. The stream ends when ctx is done or when the caller
 	// closes it.
-	Select(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.SelectHints,
-		matchers ...*labels.Matcher) (ingesterapi.Selection, error)
+	Select(
+		ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
+		hints *storage.SelectHints, matchers ...*labels.Matcher,
+	) (ingesterapi.Selection, error)
 	LabelValues(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, name string,
 		hints *storage.LabelHints, matchers ...*labels.Matcher) ([]string, ingesterapi.Coverage, error)
-	LabelNames(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, hints *storage.LabelHints,
-		matchers ...*labels.Matcher) ([]string, ingesterapi.Coverage, error)
+	LabelNames(
+		ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64,
+		hints *storage.LabelHints, matchers ...*labels.Matcher,
+	) ([]string, ingesterapi.Coverage, error)
 	Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher) (
 		[]exemplar.QueryResult, error)
 	Metadata(ctx context.Context, tenantID, family string) ([]ingesterapi.Metadata, error)

@@ -237,7 +237,8 @@ func (l *Leaf) setFunction(c *parser.Call) bool {
 	for _, arg := range c.Args {
 		switch n := arg.(type) {
 		case *parser.MatrixSelector:
-			l.selector = n.VectorSelector.(*parser.VectorSelector) //nolint:forcetypeassert // The parser guarantees the type.
+			//nolint:forcetypeassert // The parser guarantees the type.
+			l.selector = n.VectorSelector.(*parser.VectorSelector)
 			// Prometheus' functions use the unrounded range.
 			if l.window = n.Range.Milliseconds(); n.Range%time.Millisecond != 0 {
 				return false

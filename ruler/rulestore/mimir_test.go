@@ -23,7 +23,8 @@ func message(fields ...any) (m []byte) {
 		number := protowire.Number(fields[i].(int)) //nolint:forcetypeassert,gosec // the test controls the arguments
 		switch v := fields[i+1].(type) {
 		case int:
-			m = protowire.AppendVarint(protowire.AppendTag(m, number, protowire.VarintType), uint64(v)) //nolint:gosec // the test controls the arguments
+			//nolint:gosec // the test controls the arguments
+			m = protowire.AppendVarint(protowire.AppendTag(m, number, protowire.VarintType), uint64(v))
 		case string:
 			m = protowire.AppendString(protowire.AppendTag(m, number, protowire.BytesType), v)
 		case []byte:

@@ -193,7 +193,8 @@ func (b *Bucket) mapError(ctx context.Context, err error) error {
 		}
 	}
 
-	if bare, isBare := err.(minio.ErrorResponse); isBare { //nolint:errorlint // wrapped errors already have their own message
+	//nolint:errorlint // wrapped errors already have their own message
+	if bare, isBare := err.(minio.ErrorResponse); isBare {
 		err = responseError{bare}
 	}
 	if cause := ctx.Err(); cause != nil && !errors.Is(err, cause) {
@@ -284,7 +285,8 @@ func retry[T any](ctx context.Context, b *Bucket, do func() (T, error)) (T, erro
 		}
 
 		b.m.retries.Inc()
-		timer := time.NewTimer(time.Duration((0.5 + rand.Float64()) * float64(b.backoff<<(attempt-1)))) //nolint:gosec // jitter needs no secure randomness
+		//nolint:gosec // jitter needs no secure randomness
+		timer := time.NewTimer(time.Duration((0.5 + rand.Float64()) * float64(b.backoff<<(attempt-1))))
 		select {
 		case <-timer.C:
 		case <-ctx.Done():

@@ -35,7 +35,8 @@ func (c *clock) advance(d time.Duration) { c.t = c.t.Add(d) }
 // id returns the ULID of the n-th block of a test.
 func id(n int) ulid.ULID {
 	var u ulid.ULID
-	if err := u.SetTime(uint64(start.UnixMilli()) - uint64(1000*hour) + uint64(n)); err != nil { //nolint:gosec // positive
+	//nolint:gosec // positive
+	if err := u.SetTime(uint64(start.UnixMilli()) - uint64(1000*hour) + uint64(n)); err != nil {
 		panic(err)
 	}
 	u[15] = byte(n)

@@ -54,7 +54,8 @@ func (p *testBucket) add() ulid.ULID {
 	p.t.Helper()
 	p.n++
 	id := ulid.MustNew(ulid.Now(), ulid.DefaultEntropy())
-	content := func(name string) []byte { return bytes.Repeat([]byte(id.String()+name), 20+int(p.n)) } //nolint:gosec // small
+	//nolint:gosec // small
+	content := func(name string) []byte { return bytes.Repeat([]byte(id.String()+name), 20+int(p.n)) }
 	var files []block.File
 	for _, name := range []string{block.SegmentName(1), block.SegmentName(2), block.IndexName} {
 		data := content(name)
@@ -63,7 +64,8 @@ func (p *testBucket) add() ulid.ULID {
 	}
 	p.put(block.Key(tenantID, id, "duramen.idx"), content("side"))
 	m := &block.Meta{
-		BlockMeta: tsdb.BlockMeta{ULID: id, MinTime: int64(p.n), MaxTime: int64(p.n) + 1, Version: 1}, //nolint:gosec // small
+		//nolint:gosec // small
+		BlockMeta: tsdb.BlockMeta{ULID: id, MinTime: int64(p.n), MaxTime: int64(p.n) + 1, Version: 1},
 		Duramen:   &block.Duramen{Writer: "w", Version: 1},
 		Thanos:    &block.Thanos{Version: 1, Files: append(files, block.File{Name: block.MetaName})},
 	}

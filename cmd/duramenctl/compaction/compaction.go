@@ -106,12 +106,13 @@ func PlanCommand() cli.Command {
 		Name:    "plan",
 		Args:    "[flags] TENANT",
 		Summary: "show the pending compaction jobs and skipped blocks of a tenant",
-		Long: `The plan is computed from the latest manifest in the bucket, the time and the flags. The flags supply the values that
-a running compactor gets from its configuration and the ring. The command changes nothing and contacts no server.
-Skipped blocks that need operator action are marked with "!".
+		Long: `The plan is computed from the latest manifest in the bucket, the time and the flags. The flags
+supply the values that a running compactor gets from its configuration and the ring. The command
+changes nothing and contacts no server. Skipped blocks that need operator action are marked with
+"!".
 
-With -url, the command queries a running compactor instead. The output then also shows running jobs, failed jobs and
-their retry times. All other flags except -format are ignored.`,
+With -url, the command queries a running compactor instead. The output then also shows running jobs,
+failed jobs and their retry times. All other flags except -format are ignored.`,
 		Example: `duramenctl plan -bucket=./data/bucket -at=+3h -retention=1y team-a
 duramenctl plan -url=http://localhost:9009 team-a`,
 		Flags: func(f *flag.FlagSet) {
@@ -208,11 +209,11 @@ func StatusCommand() cli.Command {
 	var maxAge time.Duration
 	return cli.Command{
 		Name: "status", Args: "[flags] TENANT", Summary: "show the compaction lag, deletions and data loss of a tenant",
-		Long: `Shows the state of a tenant in the bucket: the compaction lag and its causes, unfinished ranges and days, deletions and
-the blocks that they are not yet applied to, quarantined corrupt blocks, lost samples, and whether the tenant is marked
-for deletion. The flags supply the values that a running compactor gets from its configuration and the ring.
-Exit code 3 means that the manifest is corrupt, a range has been due for longer than -max-age, or blocks need operator
-action.`,
+		Long: `Shows the state of a tenant in the bucket: the compaction lag and its causes, unfinished ranges and
+days, deletions and the blocks that they are not yet applied to, quarantined corrupt blocks, lost
+samples, and whether the tenant is marked for deletion. The flags supply the values that a running
+compactor gets from its configuration and the ring. Exit code 3 means that the manifest is corrupt,
+a range has been due for longer than -max-age, or blocks need operator action.`,
 		Example: `duramenctl status -bucket=./data/bucket -max-age=6h -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.registerFlags(f)
@@ -314,7 +315,9 @@ func (st *status) write(w cli.Text) {
 	if st.Blocks > 0 {
 		reach = fmt.Sprintf(", from %s to %s", target.FormatMinute(st.MinTime), target.FormatMinute(st.MaxTime))
 	}
-	w.Linef("\ntotal: %s in %d blocks, %s samples%s", unitfmt.Bytes(st.SizeBytes), st.Blocks, unitfmt.Count(int64(st.Samples)), reach) //nolint:gosec // a count
+	//nolint:gosec // a count
+	w.Linef("\ntotal: %s in %d blocks, %s samples%s",
+		unitfmt.Bytes(st.SizeBytes), st.Blocks, unitfmt.Count(int64(st.Samples)), reach)
 
 	done := 0
 	for _, d := range st.Deletions {

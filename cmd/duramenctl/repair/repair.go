@@ -39,12 +39,12 @@ func Command() cli.Command {
 	var s settings
 	return cli.Command{
 		Name: "repair", Args: "[flags] TENANT [ULID...]", Summary: "replace corrupt blocks with their recoverable data",
-		Long: `Reads the given blocks completely, or all blocks in the tenant's manifest. For each corrupt block, prints the faults
-and how much data is readable or lost. With -apply, replaces the block with a new one, as a running compactor would.
-The new block holds the readable data and any data restored from the blocks that it was compacted from.
-A block that is missing from the bucket is left unchanged: restore it from a backup, or drop it with -apply
--accept-loss and its ULID. A repair needs twice the index size on the local disk.
-Exit code 3 means that samples are lost, or would be lost with -apply.`,
+		Long: `Reads the given blocks completely, or all blocks in the tenant's manifest. For each corrupt block,
+prints the faults and how much data is readable or lost. With -apply, replaces the block with a new
+one, as a running compactor would. The new block holds the readable data and any data restored from
+the blocks that it was compacted from. A block that is missing from the bucket is left unchanged:
+restore it from a backup, or drop it with -apply -accept-loss and its ULID. A repair needs twice the
+index size on the local disk. Exit code 3 means that samples are lost, or would be lost with -apply.`,
 		Example: `duramenctl repair -bucket=./data/bucket team-a
 duramenctl repair -bucket=./data/bucket -apply team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C
 duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`,

@@ -36,7 +36,8 @@ func (s *procedure) startAndAwaitSeries(tenant string, n int) {
 	have := 0
 	require.Eventually(s.t, func() bool {
 		var series []map[string]string
-		path := "/api/v1/series?start=2024-01-08T00:00:00Z&end=2024-01-08T04:00:00Z&match[]=%7B__name__%3D~%22.%2B%22%7D"
+		path := "/api/v1/series?start=2024-01-08T00:00:00Z&end=2024-01-08T04:00:00Z" +
+			"&match[]=%7B__name__%3D~%22.%2B%22%7D"
 		if err := c.GetAPI(s.t.Context(), path, &series); err != nil {
 			s.t.Log(err)
 		}
