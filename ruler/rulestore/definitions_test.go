@@ -180,7 +180,8 @@ func TestInvalidGroupsAreRejected(t *testing.T) {
 		"name: g\ninterval: often":       "not a valid duration string",
 		"name: g\n---\nname: h":          "unexpected second YAML document",
 		"name: g\nrules:\n- {alert: A, expr: up, annotations: {a: '{{ x }}'}}": "function \"x\" not defined",
-		"name: g\nalign_evaluation_time_on_interval: true":                     "align_evaluation_time_on_interval is not supported",
+		"name: g\nalign_evaluation_time_on_interval: true": "" +
+			"align_evaluation_time_on_interval is not supported",
 	} {
 		a.requireError("POST", "/api/v1/rules/n", body, 400, want)
 	}
