@@ -43,7 +43,7 @@ func poolOf(j *plan.Job) pool {
 }
 
 var (
-	errNotOwner = errors.New("another instance now owns the tenant")
+	errNotOwner = errors.New("another compactor is now responsible for the tenant")
 	// errStale means that the job is no longer needed.
 	errStale         = errors.New("compaction job is no longer needed for the tenant's current blocks")
 	errTenantDeleted = fmt.Errorf("%w: the tenant is marked for deletion", errStale)
@@ -368,7 +368,7 @@ func (c *Compactor) checkOutputs(ctx context.Context, tenantID string, outputs [
 		}
 		_, err := c.bkt.Stat(ctx, block.Key(tenantID, id, block.MetaName))
 		if errors.Is(err, bucket.ErrNotFound) {
-			return fmt.Errorf("%w: output block %s was deleted as an orphan", errStale, id)
+			return fmt.Errorf("%w: output block %s was deleted as an orphan before it could be added to the manifest", errStale, id)
 		}
 		if err != nil {
 			return errkind.Wrap(errkind.Unavailable, err)

@@ -67,9 +67,7 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Total number of blocks removed from a manifest because all their samples were older than the tenant's "+
 				"retention. A sudden increase means that a retention period was shortened."),
 		expiredEarly: counter("duramen_compactor_expired_early_blocks_total",
-			"Total number of blocks past the tenant's retention that were removed before the end of "+
-				"limits.retention_grace_period. Any increase means that the disk of the bucket is nearly full, and "+
-				"that a retention set by mistake cannot be undone."),
+			"Total number of expired blocks removed before the end of limits.retention_grace_period because the bucket's disk was nearly full. Increasing the retention cannot bring these blocks back."),
 	}
 
 	c.registerGauges(reg)
@@ -132,8 +130,7 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 			"increase means that compaction is falling behind and needs a higher compactor.concurrency or more "+
 			"compactors.", nil, func(t *tenantState) int { return len(t.jobs) })
 	sum("duramen_compactor_pending_deletions",
-		"Number of series deletions that are hidden from queries but not yet applied to all blocks. A sustained "+
-			"increase means that block rewrites are falling behind.", nil,
+		"Number of series deletion requests whose samples are hidden from queries but not yet erased from all blocks. A sustained increase means that block rewrites are falling behind.", nil,
 		func(t *tenantState) int { return t.sum.PendingDeletions })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",

@@ -165,7 +165,7 @@ func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest
 	defer c.mu.Unlock()
 	t.failures[key] = &failure{retryAt: now.Add(restoreInterval)}
 	if rewritten { // The reconciler may not have noticed yet that the file is back.
-		c.log.Warn("missing meta.json of a block rewritten", "tenant", t.id, "block", b.ULID)
+		c.log.Warn("recreated the missing meta.json of a block", "tenant", t.id, "block", b.ULID)
 		t.failures[failureKey{job: jobID}] = &failure{retryAt: now.Add(restoreInterval)}
 	}
 	return nil

@@ -173,7 +173,7 @@ func (d *Distributor) reclaimCaches(minute uint32) {
 	stillFull := d.budget.Reclaim(minute) && d.budget.Full()
 	if stillFull && tenantcache.Expired(d.fullCacheLogged.Load(), minute, fullCacheLogMinutes) {
 		d.fullCacheLogged.Store(minute)
-		d.log.Warn("series cache is full, uncached series cost more CPU", "limit_bytes", d.budget.Limit(),
+		d.log.Warn("series cache is full, so writes of uncached series use more CPU", "limit_bytes", d.budget.Limit(),
 			"flag", "-distributor.series-cache-bytes")
 	}
 }

@@ -231,7 +231,7 @@ var (
 	// errTruncating means that a batch must wait until a head compaction has finished. See
 	// checkTruncation.
 	errTruncating = errors.New(
-		"samples span more than one hour and cannot be appended during head truncation; retry later")
+		"cannot append a batch that spans more than one hour while the TSDB head is being truncated; retry later")
 	// errFutureSamples means that far-future samples in the head blocked current samples. The
 	// tenant is reopened with an empty head, and the client should retry.
 	errFutureSamples = errors.New("samples far in the future are being moved out of the head so that current samples " +

@@ -412,7 +412,7 @@ func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
 		// A full disk fails every refresh, so only the first of consecutive failures is logged.
 		err := errors.Join(errs...)
 		if err != nil && !s.refreshFailing {
-			s.ing.log.Warn("updating the inventory of local files failed", "err", err)
+			s.ing.log.Warn("failed to update the file list used to detect lost TSDB files", "err", err)
 		}
 		s.refreshFailing = err != nil
 	}

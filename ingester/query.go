@@ -160,7 +160,7 @@ func (inst *tsdbInstance) checkQuarantine(mint, maxt int64) error {
 	for _, q := range inst.blocks.Lost() {
 		if maxt >= q.MinTime && mint < q.MaxTime {
 			return errkind.New(errkind.Corrupt,
-				"local block %s of tenant %s is corrupt and is not known to be in the bucket: %s",
+				"local block %s of tenant %s is corrupt and may not have been uploaded to the bucket: %s",
 				q.ULID, inst.tenant.id, q.Reason)
 		}
 	}

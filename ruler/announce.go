@@ -88,7 +88,7 @@ func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) er
 		if err == nil {
 			a.ownUpTo, a.ingested, a.moved = file.EvaluatedUpTo, file.IngestedUpTo, file.Held
 		} else if !errors.Is(err, fs.ErrNotExist) {
-			log.Warn("failed to read rule evaluation progress, recent evaluations will be repeated", "err", err)
+			log.Warn("failed to read the times of the last rule evaluations, recent evaluations will be repeated", "err", err)
 		}
 	}
 
@@ -151,7 +151,7 @@ func (r *Ruler) announce() {
 	if now.Sub(a.savedAt) >= saveInterval {
 		a.savedAt = now
 		if err := a.save(r.cfg.Dir); err != nil {
-			r.log.Warn("failed to save rule evaluation progress", "err", err)
+			r.log.Warn("failed to save the times of the last rule evaluations", "err", err)
 		}
 	}
 }

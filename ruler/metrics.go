@@ -30,9 +30,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of writes of rule results in which samples were discarded. Recorded series then have gaps, "+
 				"and the rule's last error gives the reason."),
 		behind: gauge("duramen_ruler_evaluation_lag_seconds",
-			"Time in seconds for which the oldest pending rule group evaluation has been due. If there are several "+
-				"tenants, the tenant with the largest lag is excluded, because it is notified by a separate alert. "+
-				"Lag delays alerts, and evaluations are skipped after 10 minutes."),
+			"Delay in seconds of the most overdue rule group evaluation. Evaluations are skipped after 10 minutes. With several tenants, the most delayed tenant is excluded, because a separate alert covers it."),
 		evaluated: counter("duramen_ruler_evaluations_total",
 			"Total number of completed rule group evaluations. If it stops increasing while there are rule groups, "+
 				"alerts are delayed."),

@@ -127,7 +127,7 @@ func fetchMeta(ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.
 
 	m, err := ParseMeta(data)
 	if err == nil && m.ULID != id {
-		err = errkind.New(errkind.Corrupt, "meta.json belongs to block %s", m.ULID)
+		err = errkind.New(errkind.Corrupt, "meta.json belongs to block %s, not to the requested block", m.ULID)
 	}
 	if err != nil {
 		// Rule out a truncated download before reporting the object as corrupt.

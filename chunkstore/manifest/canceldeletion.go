@@ -42,7 +42,7 @@ func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) 
 			return nil
 		case found.RemainderOf != 0:
 			return errkind.New(errkind.Unprocessable,
-				"the samples of deletion %d are already erased and cannot be restored", id)
+				"the samples of deletion request %d are already erased and cannot be restored", id)
 		}
 
 		cancelled := *found

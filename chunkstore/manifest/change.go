@@ -135,8 +135,7 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 	for id := range c.KeepUntil {
 		if !e.actions[id].removes() {
 			return nil, errkind.New(errkind.Invalid,
-				"block %s has a keep-until time to delay its deletion, but the change does not remove it from "+
-					"the manifest", id)
+				"invalid manifest change: block %s has a deletion time but is not being removed", id)
 		}
 	}
 	return e, nil

@@ -149,11 +149,10 @@ func (m *Manifest) normalize() {
 // IDs.
 func (m *Manifest) validate() error {
 	if m.Tenant == "" || m.Version == 0 || m.SwapID == "" {
-		return errors.New("tenant, version or swap ID is missing from the manifest")
+		return errors.New("manifest lacks a required field: tenant, version or swap ID (the unique ID of the write)")
 	}
 	if m.SourcesIn >= m.Version {
-		return fmt.Errorf("the source block lists omitted from manifest version %d must be in an earlier version, "+
-			"not in version %d", m.Version, m.SourcesIn)
+		return fmt.Errorf("manifest version %d refers to version %d for its compaction history, but must refer to an earlier version", m.Version, m.SourcesIn)
 	}
 
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))
@@ -181,10 +180,10 @@ func (m *Manifest) validate() error {
 
 	for i, l := range m.Lost {
 		if l.MinTime >= l.MaxTime {
-			return fmt.Errorf("time range of lost samples from %d to %d is empty", l.MinTime, l.MaxTime)
+			return fmt.Errorf("invalid record of lost samples: time range from %d to %d is empty", l.MinTime, l.MaxTime)
 		}
 		if i > 0 && compareLost(m.Lost[i-1], l) >= 0 {
-			return fmt.Errorf("time range of lost samples from %d to %d is out of order", l.MinTime, l.MaxTime)
+			return fmt.Errorf("records of lost samples are not sorted: time range from %d to %d is out of order", l.MinTime, l.MaxTime)
 		}
 	}
 	return errors.Join(m.validateDeletions(), m.TenantDeletion.validate())
@@ -300,13 +299,13 @@ func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) erro
 		if base == nil {
 			var err error
 			if base, err = read(m.SourcesIn); err != nil {
-				return fmt.Errorf("read block sources from an earlier manifest version: %w", err)
+				return fmt.Errorf("read compaction history from an earlier manifest version: %w", err)
 			}
 			positions = base.positions()
 		}
 		at, listed := positions[b.ULID]
 		if !listed {
-			return errkind.New(errkind.Corrupt, "manifest version %d does not list the sources of block %s",
+			return errkind.New(errkind.Corrupt, "manifest version %d should record which blocks were compacted into block %s, but does not",
 				base.Version, b.ULID)
 		}
 		b.Sources = base.Blocks[at].Sources

@@ -76,14 +76,14 @@ func (d *Deletion) validate() error {
 	case len(d.Selectors) == 0 || slices.Contains(d.Selectors, ""):
 		return errkind.New(errkind.Invalid, "deletion %d has no selector", d.ID)
 	case d.MinTime > d.MaxTime:
-		return errkind.New(errkind.Invalid, "deletion %d: min time %d is after max time %d", d.ID, d.MinTime, d.MaxTime)
+		return errkind.New(errkind.Invalid, "deletion request %d: min time %d is after max time %d", d.ID, d.MinTime, d.MaxTime)
 	case d.MaxTime > d.CreatedAt:
 		return errkind.New(errkind.Invalid, "deletion %d: max time %d is after the creation time %d",
 			d.ID, d.MaxTime, d.CreatedAt)
 	}
 	for _, erased := range d.Erased {
 		if erased.MinTime < d.MinTime || erased.MinTime > erased.MaxTime || erased.MaxTime > d.MaxTime {
-			return errkind.New(errkind.Invalid, "deletion %d: invalid erased interval from %d to %d",
+			return errkind.New(errkind.Invalid, "deletion request %d has an invalid range of already erased samples: %d to %d",
 				d.ID, erased.MinTime, erased.MaxTime)
 		}
 	}
@@ -157,7 +157,7 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 	d.Selectors = slices.Clone(d.Selectors)
 	d.MaxTime = min(d.MaxTime, d.CreatedAt)
 	if err := d.validate(); err != nil {
-		return Deletion{}, fmt.Errorf("record deletion in manifest of tenant %s: %w", tenantID, err)
+		return Deletion{}, fmt.Errorf("record deletion request in manifest of tenant %s: %w", tenantID, err)
 	}
 
 	var recorded Deletion

@@ -168,7 +168,7 @@ func (o *Owner) Annotate(ctx context.Context, tenantID string, annotations ...An
 	}
 	for _, n := range annotations {
 		if err := validateSeriesIndex(n.ULID, n.SeriesIndexBytes, n.DirectoryBytes); err != nil {
-			return fmt.Errorf("annotate blocks in manifest of tenant %s: %w", tenantID, err)
+			return fmt.Errorf("update block metadata in manifest of tenant %s: %w", tenantID, err)
 		}
 	}
 

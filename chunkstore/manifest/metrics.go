@@ -36,10 +36,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	return &metrics{
 		swaps: counters("duramen_manifest_writes_total",
-			"Total number of attempts to write a new manifest version, by outcome. The outcome is success, conflict "+
-				"(another process wrote the version first), recovered (the write returned an error but had "+
-				"succeeded), failed (usually an object storage error) or outdated (the version was based on an old "+
-				"manifest and was deleted, for example after a long pause of the process or its clock).", "outcome",
+			`Total number of attempts to update a tenant's manifest (its list of blocks). The outcome is "success", "conflict" (another process wrote first), "recovered" (succeeded despite an error), "failed" (usually an object storage error) or "outdated" (discarded because newer versions existed).`, "outcome",
 			swapSuccess, swapRecovered, swapConflict, swapFailed, swapOutdated),
 		added: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_blocks_added_total",

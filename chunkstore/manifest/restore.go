@@ -12,7 +12,7 @@ import (
 
 // ErrReadable is returned by Owner.Restore if the newest manifest version is intact and the restore
 // was not forced. The returned error is of kind Invalid.
-var ErrReadable = errors.New("the newest manifest version is readable")
+var ErrReadable = errors.New("the newest manifest version is readable and needs no restore")
 
 // Restore writes the contents of m as a new manifest version, numbered after the highest version in
 // the bucket. It is used to recover from a corrupt manifest. If the newest version is readable,

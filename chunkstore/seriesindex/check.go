@@ -51,8 +51,7 @@ func (c *Checker) Page(number int, p *Page) error {
 	}
 	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||
 		actual.MinTime != e.MinTime || actual.MaxTime != e.MaxTime {
-		return fmt.Errorf("%w: page has %d series and %d chunks of %d bytes from %d to %d, directory lists %d series "+
-			"and %d chunks of %d bytes from %d to %d", errInconsistent, actual.Series, actual.Chunks, actual.ChunkBytes,
+		return fmt.Errorf("%w: a page has %d series and %d chunks (%d bytes, time %d to %d), but the table of contents lists %d series and %d chunks (%d bytes, time %d to %d)", errInconsistent, actual.Series, actual.Chunks, actual.ChunkBytes,
 			actual.MinTime, actual.MaxTime, e.Series, e.Chunks, e.ChunkBytes, e.MinTime, e.MaxTime)
 	}
 
@@ -127,14 +126,13 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 			used[column.ref(s)] = true
 		}
 		if used[0] && !inRuns(l.absent, number) {
-			return fmt.Errorf("%w: directory does not list the page as having series without label %s",
+			return fmt.Errorf("%w: a page has series without label %s, but the table of contents does not record that",
 				errInconsistent, column.name)
 		}
 		for j, value := range column.values {
 			at, ok := v.find(value)
 			if !ok || !inRuns(v.runs[v.starts[at]:v.starts[at+1]], number) || !used[j+1] {
-				return fmt.Errorf("%w: value %q of label %s is not listed for this page in the series index "+
-					"directory, or has no series", errInconsistent, value, column.name)
+				return fmt.Errorf("%w: value %q of label %s is stored in an index page, but is unused or missing from the table of contents", errInconsistent, value, column.name)
 			}
 			c.confirmed++
 		}
@@ -161,7 +159,7 @@ func (c *Checker) End() error {
 		for i := range v.names {
 			runs := v.runs[v.starts[i]:v.starts[i+1]]
 			if len(runs) == 0 {
-				return fmt.Errorf("%w: value %q of label %s does not occur in any page",
+				return fmt.Errorf("%w: value %q of label %s is in the table of contents, but no series has it",
 					errInconsistent, v.names[i], l.name)
 			}
 			for _, r := range runs {
@@ -171,7 +169,7 @@ func (c *Checker) End() error {
 	}
 
 	if claimed != c.confirmed {
-		return fmt.Errorf("%w: directory lists %d pairs of label value and page, but the pages contain %d",
+		return fmt.Errorf("%w: the table of contents lists label values for pages that lack them (%d entries, expected %d)",
 			errInconsistent, claimed, c.confirmed)
 	}
 	return nil

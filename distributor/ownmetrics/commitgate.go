@@ -73,5 +73,5 @@ func (a gatedAppender) Commit() error {
 }
 
 func (a gatedAppender) abandoned() error {
-	return errkind.New(errkind.Unavailable, "wait for the write of rule results: %w", context.Cause(a.ctx))
+	return errkind.New(errkind.Unavailable, "stopped waiting for rule results to be written: %w", context.Cause(a.ctx))
 }

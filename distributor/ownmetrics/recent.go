@@ -87,7 +87,7 @@ func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.
 		names[n.Name] = true
 	case *parser.MatrixSelector:
 		if n.Range > maxRange {
-			return nil, fmt.Errorf("the range of %s is longer than %s", n, maxRange)
+			return nil, fmt.Errorf("range selector %s must not be longer than %s", n, maxRange)
 		}
 	case *parser.SubqueryExpr:
 		return nil, fmt.Errorf("subquery %s is not supported", n)
@@ -123,7 +123,7 @@ func (r *Recent) Service(all, fallback prometheus.Gatherer, instance func() stri
 				hanging = false
 			case <-time.After(gatherTimeout):
 				if !hanging {
-					log.Warn("metrics collection hangs; built-in alerts use only the health checks")
+					log.Warn("collecting this process's metrics timed out; built-in alerts use only the health checks")
 				}
 				hanging = true
 				families, _ = fallback.Gather()

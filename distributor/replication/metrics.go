@@ -44,12 +44,11 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 	gauge := func(name, help string, value func() float64) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_replication_" + name, Help: help}, value)
 	}
-	gauge("inflight_bytes", "Memory in bytes used by subrequests that await a response from an ingester. Near the "+
-		"limit, writes are rejected with 503.", func() float64 { return float64(r.inflight.Load()) })
+	gauge("inflight_bytes", "Memory in bytes used by writes that await a response from an ingester. Near the limit, writes are rejected with 503.", func() float64 { return float64(r.inflight.Load()) })
 	gauge("series_cache_bytes", "Memory in bytes used by the replicator's series caches. It grows with the number of "+
 		"active series.", func() float64 { return float64(r.caches.Bytes()) })
 	gauge("series_cache_entries",
-		"Number of series in the replicator's caches, across all tenants. It grows with the number of active series.",
+		"Number of series whose target ingesters are cached, across all tenants. It grows with the number of active series.",
 		func() float64 {
 			_, series := r.caches.Count()
 			return float64(series)
@@ -59,13 +58,10 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 			"Total number of batches that failed because some samples did not reach a quorum of replicas. An "+
 				"increase usually means that ingesters in two zones are unavailable."),
 		late: vec("late_responses_total",
-			"Total number of ingester responses that arrived after the write request had completed, by result. The "+
-				"results failed and stale (unknown series reference) mean that the replica is missing samples.",
+			`Total number of ingester responses that arrived after the write request had completed, by result. If the result is "failed" or "stale", that ingester did not store all samples.`,
 			"result"),
 		retries: vec("retries_total",
-			"Total number of retries, by reason. The value failed counts subrequests that were resent to reach a "+
-				"quorum, and moved counts batches that were rerouted after a ring change. An increase means that "+
-				"ingesters are unavailable.", "reason"),
+			`Total number of retried writes to ingesters, by reason: "failed" (resent to reach a quorum) or "moved" (rerouted after a ring change). An increase means that ingesters are unavailable.`, "reason"),
 		unaccounted: counter("unaccounted_responses_total",
 			"Total number of ingester responses that did not account for every sample exactly once. Any increase is "+
 				"a bug. The subrequest is treated as failed."),
@@ -77,8 +73,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 			"Total number of subrequests sent, by ingester. A subrequest is the part of a write request that goes to "+
 				"one ingester.", "member"),
 		fails: vec("subrequest_failures_total",
-			"Total number of failed subrequests, by ingester. An increase means that the ingester is down, slow or "+
-				"unreachable.", "member"),
+			"Total number of failed writes to ingesters, by ingester. An increase means that the ingester is down, slow or unreachable.", "member"),
 		evictions: counter("series_cache_evictions_total",
 			"Total number of inactive series evicted from the replicator's series caches. An increase means that the "+
 				"caches reached their memory limit."),

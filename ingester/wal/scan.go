@@ -97,7 +97,7 @@ func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool)
 
 	for _, n := range numbers {
 		if n-next > maxMissingSegments {
-			return fmt.Errorf("log %s is missing %d segments, starting at segment %d", log, n-next, next)
+			return fmt.Errorf("WAL %s is missing %d segments, starting at segment %d", log, n-next, next)
 		}
 		for ; next < n; next++ {
 			t.segments = append(t.segments, segmentScan{

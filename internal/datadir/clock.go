@@ -43,7 +43,7 @@ func (d *Dir) RecordClock(ctx context.Context, clock *wallclock.Clock, log *slog
 	record := func() {
 		_ = clock.Check(time.Now()) // Check logs the error.
 		if err := d.write(clockName, clock.History()); err != nil {
-			log.Warn("failed to save clock history", "err", err)
+			log.Warn("failed to save the clock readings used to detect clock skew", "err", err)
 		}
 	}
 

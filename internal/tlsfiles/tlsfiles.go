@@ -49,7 +49,7 @@ func (c *ClientConfig) Validate() error {
 		return errors.New("cert_file and key_file must be set together")
 	}
 	if !c.Enabled && (c.CertFile != "" || c.CAFile != "" || c.ServerName != "") {
-		return errors.New("enabled must be true if cert_file, ca_file or server_name is set")
+		return errors.New("cert_file, ca_file and server_name require TLS; set enabled: true")
 	}
 	return nil
 }

@@ -108,7 +108,7 @@ func (c *Clock) Check(now time.Time) error {
 		c.log.Error("clock skew detected, age-based deletion is paused", "reason", reason)
 		c.gauge.Set(1)
 	case reason == "" && c.reason != "":
-		c.log.Info("system clock is trusted again, age-based deletion resumes", "previous_reason", c.reason)
+		c.log.Info("clock skew resolved, deletion of expired data resumes", "previous_reason", c.reason)
 		c.gauge.Set(0)
 	}
 	if c.reason = reason; reason != "" {

@@ -44,8 +44,7 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 		return nil, err
 	}
 	if limit := a.limits.MaxDeletions(tenantID); limit > 0 && len(m.Deletions) >= limit {
-		return nil, errkind.New(errkind.Unprocessable, "tenant %s has %d deletions that are pending or younger than "+
-			"%s, and the limit is %d (max_deletions)", tenantID, len(m.Deletions), manifest.RememberDeletions, limit)
+		return nil, errkind.New(errkind.Unprocessable, "tenant %s has %d deletion requests that are pending or newer than %s, and the limit is %d (max_deletions)", tenantID, len(m.Deletions), manifest.RememberDeletions, limit)
 	}
 
 	recorded, err := a.deleter.Delete(r.Context(), tenantID, d)
@@ -155,7 +154,7 @@ func (a *API) cancelDeletion(r *http.Request, tenantID string) (any, error) {
 		return nil, err
 	}
 	if !slices.ContainsFunc(m.Deletions, func(d manifest.Deletion) bool { return d.ID == id }) {
-		return nil, errkind.New(errkind.NotFound, "tenant %s has no deletion %d", tenantID, id)
+		return nil, errkind.New(errkind.NotFound, "tenant %s has no deletion request with ID %d", tenantID, id)
 	}
 
 	if err := a.deleter.CancelDeletion(r.Context(), tenantID, id); err != nil {

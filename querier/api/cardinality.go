@@ -108,7 +108,7 @@ func (a *API) labelValuesCardinality(r *http.Request, tenantID string) (any, err
 	names := r.Form["label_names[]"]
 	if len(names) == 0 || slices.Contains(names, "") {
 		return nil, errkind.New(errkind.Invalid,
-			"label_names[] must name a label; repeat the parameter for several labels")
+			"label_names[] must not be empty; repeat the parameter for several labels")
 	}
 	found, limit, err := a.cardinality(r, tenantID, names)
 	if err != nil {

@@ -230,8 +230,7 @@ func (c *cost) check(maxSteps int64) error {
 				"reduce the range", excerpt(c.visitsOf), c.visits, float64(maxVisits))
 	case c.groups > maxGroups:
 		return errkind.New(errkind.Unprocessable,
-			"a regular expression of label_replace is too complex: instructions times capture groups is %d, which "+
-				"exceeds the limit of %d; use (?:…) for groups that need no capture", c.groups, maxGroups)
+			"a regular expression of label_replace is too complex: its cost (size multiplied by capture groups) is %d, which exceeds the limit of %d; use (?:…) for groups that need no capture", c.groups, maxGroups)
 	}
 	return nil
 }

@@ -128,7 +128,7 @@ func (c *regexCost) err() error {
 			"operators; at most %d are accepted", c.operators, maxRegexOperators)
 	case c.growth > maxRegexGrowth:
 		return errkind.New(errkind.Invalid,
-			"repetitions expand the regular expressions by %d instructions when compiled; at most %d are accepted",
+			"regular expressions are too large: repetitions such as x{100} add %d compiled instructions; at most %d are accepted",
 			c.growth, maxRegexGrowth)
 	}
 	return nil

@@ -35,10 +35,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Number of running queries, including federation and series and label listings. At "+
 				"querier.max_concurrent, further queries wait."),
 		large: gauge("running_large_queries",
-			"Number of running queries that hold a large slot, which is a concurrency slot with a higher memory "+
-				"limit. At one eighth of querier.max_concurrent, further large queries wait."),
+			"Number of running queries that were granted a higher memory limit. The maximum is one eighth of querier.max_concurrent; further such queries wait."),
 		reads: gauge("running_remote_reads",
-			"Number of running remote reads. At 10, further remote reads wait."),
+			"Number of running remote read requests. At most 10 run concurrently, and the rest wait."),
 		waiting: gauge("queued_queries",
 			"Number of queries and remote reads that are waiting for a concurrency slot."),
 		rules: gauge("running_rule_queries",
@@ -65,16 +64,13 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full "+
 				"(max_queued_queries)."),
 		tooLarge: counter("too_large_queries",
-			"Total number of queries rejected because they exceeded even the higher memory or cost limits for large "+
-				"queries (see querier.memory_fraction)."),
+			"Total number of queries rejected because they need more memory or computation than any single query may use (see querier.memory_fraction)."),
 		memoryAborts: counter("memory_aborts",
 			"Total number of queries aborted with HTTP 422 because they were the largest query when the process "+
 				"neared its memory limit."),
 		withoutLeaves: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_repeated_evaluations_total",
-			Help: "Total number of queries that the Prometheus engine evaluated again because the optimized " +
-				"evaluation (querier.enable-array-evaluation) could not produce the result, by reason. Each " +
-				"repetition wastes CPU; more than 1% of queries is high.",
+			Help: "Total number of queries that fell back from the optimized evaluation (querier.enable-array-evaluation) to the Prometheus engine, by reason. Fallbacks waste CPU; more than 1% of queries is high.",
 		}, []string{"reason"}),
 		steps: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_range_steps_total",

@@ -119,8 +119,7 @@ func (s *session) check(held ingesterapi.Coverage) error {
 		return nil
 	}
 	return errkind.New(errkind.Unavailable,
-		"the ingester deleted local blocks after the query was planned (complete only from %s, deleted up to "+
-			"manifest version %d)", formatTime(held.Floor), held.DeletedVersion)
+		"the ingester deleted local blocks after the query started (data before %s; manifest version %d lists them)", formatTime(held.Floor), held.DeletedVersion)
 }
 
 // stream is one ingester's response to a Select. Its first series has already been received, so

@@ -17,9 +17,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	return &metrics{
 		replans: counter("replans",
-			"Total number of times that a query was planned again because an ingester had deleted local blocks that "+
-				"the querier's version of the manifest did not list yet. A high rate means that manifests are "+
-				"refreshed late."),
+			"Total number of query retries caused by an outdated list of the tenant's blocks (the manifest). A high rate means that queriers refresh manifests too late."),
 		lost: counter("lost_range_warnings",
 			"Total number of queries that were given a warning because their time range overlaps samples that are "+
 				"known to be lost."),

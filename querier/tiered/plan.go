@@ -126,8 +126,7 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 			return out, fmt.Errorf("close ingester querier for tenant %s: %w", tenantID, err)
 		}
 		return out, errkind.New(errkind.Unavailable,
-			"query tenant %s: ingesters deleted blocks that the manifest does not list yet (ingesters hold all "+
-				"samples only from timestamp %d, deleted up to manifest version %d); %w", tenantID, coverage.Floor,
+			"query tenant %s: the querier's block list is outdated: ingesters deleted local blocks before timestamp %d, so manifest version %d is required; %w", tenantID, coverage.Floor,
 			coverage.DeletedVersion, errOutdatedPlan)
 	}
 
@@ -191,7 +190,7 @@ func (s *Storage) plan(
 	}
 	for _, r := range m.LostIn(mint, maxt) {
 		p.lost = true
-		p.warnings.Add(fmt.Errorf("samples from %s to %s may be missing: they were lost: %s",
+		p.warnings.Add(fmt.Errorf("samples from %s to %s may be missing because of data loss: %s",
 			formatTime(r.MinTime), formatTime(r.MaxTime), r.Reason))
 	}
 	p.deletions, err = s.manifests.deletions(m, mint, maxt)

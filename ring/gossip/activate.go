@@ -83,7 +83,7 @@ func (n *Node) activateLater(ctx context.Context) {
 		err = n.becomeActive(ctx)
 	}
 	if err != nil && ctx.Err() == nil {
-		n.log.Error("activation failed, member stays JOINING", "err", err)
+		n.log.Error("ingester could not become ACTIVE in the ring and stays JOINING", "err", err)
 	}
 }
 
@@ -282,7 +282,7 @@ func (n *Node) introduce(ctx context.Context) error {
 			return nil // There is no other member.
 		case noQuorumReason == "" && !untried:
 			if len(missing) > 0 {
-				n.log.Warn("member becomes ACTIVE although some members could not be reached", "members", missing)
+				n.log.Warn("ingester becomes ACTIVE although some ring members could not be reached", "members", missing)
 			}
 			return service.Wait(ctx, max(introduceMergeIntervals*n.cfg.GossipInterval, introduceSaveDelay))
 		}

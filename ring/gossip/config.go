@@ -74,7 +74,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"first key encrypts, and all keys decrypt. To rotate, append the new key on all members, then move it to "+
 			"the front on all members, then remove the old key. If empty, gossip is not encrypted.")
 	duration.Var(f, &c.HeartbeatInterval, "memberlist.heartbeat-interval", 5*time.Second,
-		"Interval between the heartbeats of a member. With more than 50 members it is at least 100 ms per member.")
+		"Interval between the heartbeats of a ring member. In a ring of more than 50 members, the minimum is 100ms times the number of members.")
 	duration.Var(f, &c.RejoinInterval, "memberlist.rejoin-interval", 30*time.Second,
 		"Interval between attempts to reconnect to missing members in memberlist.join. Attempts never stop. While no "+
 			"other member is reachable, the interval is at most 1s.")
@@ -137,7 +137,7 @@ func parseKeys(text string) ([][]byte, error) {
 	for i, part := range strings.FieldsFunc(text, func(r rune) bool { return strings.ContainsRune(", \t\r\n", r) }) {
 		key, err := base64.StdEncoding.DecodeString(part)
 		if err != nil {
-			return nil, fmt.Errorf("key %d is not base64", i+1)
+			return nil, fmt.Errorf("encryption key %d is not valid base64", i+1)
 		}
 		if err := memberlist.ValidateKey(key); err != nil {
 			return nil, fmt.Errorf("key %d has %d bytes; use 16, 24 or 32", i+1, len(key))

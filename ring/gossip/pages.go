@@ -154,7 +154,7 @@ func (n *Node) ServeForget(w http.ResponseWriter, r *http.Request) {
 	case id == "":
 		err = errkind.New(errkind.Invalid, "missing parameter instance: set it to the ID of the member to forget")
 	case loss != "" && loss != "accept":
-		err = errkind.New(errkind.Invalid, "invalid parameter data-loss %q: must be accept or omitted", loss)
+		err = errkind.New(errkind.Invalid, `invalid parameter data-loss %q: the only valid value is "accept"`, loss)
 	default:
 		err = n.Forget(r.Context(), id, loss == "accept")
 	}

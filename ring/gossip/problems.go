@@ -151,13 +151,13 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 		return errkind.New(errkind.Unprocessable,
 			"member %q has already uploaded all samples and left; its entry expires after a week", id)
 	case id == n.instance.ID || r.Alive(m, now):
-		return errkind.New(errkind.Unprocessable, "member %q is alive; stop it first", id)
+		return errkind.New(errkind.Unprocessable, "member %q is alive; stop it first, then remove it from the ring", id)
 	}
 
 	tombstone, reasons := r.Forget(id, now)
 	if len(reasons) > 0 && !acceptLoss {
 		return errkind.New(errkind.Unprocessable,
-			"member %q may hold samples that are not in the bucket: %s. To forget it anyway, set data-loss=accept",
+			"member %q may hold samples that are not in the bucket: %s. To remove it from the ring anyway, set data-loss=accept",
 			id, strings.Join(reasons, "; "))
 	}
 	if tombstone.LossAccepted = len(reasons) > 0; tombstone.LossAccepted {

@@ -128,7 +128,7 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 func (n *Node) addLossUntilNow(reason string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
 	n.log.Error(
-		"disk may be missing samples, queries use the other zones until they have uploaded the affected time range",
+		"disk may be missing samples; queries read that time range from other zones until it is in the bucket",
 		append(args, "reason", reason, "storage", n.member.StorageID, "before",
 			time.UnixMilli(n.id.LostBefore).UTC())...)
 }

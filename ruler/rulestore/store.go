@@ -135,8 +135,7 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 		}
 	}
 	return nil, errkind.New(errkind.Unavailable,
-		"the latest version of the tenant's rules was deleted from the bucket between listing and reading, %d "+
-			"times in a row", listAttempts)
+		"read rules: the latest version was deleted from the bucket before it could be read, %d times in a row", listAttempts)
 }
 
 // newestOf returns the latest rules of a tenant. The argument listed is the highest version that a

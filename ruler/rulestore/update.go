@@ -157,7 +157,7 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 		case errors.Is(err, bucket.ErrNotFound):
 			return nil, errkind.Transient(putErr)
 		case err != nil:
-			return nil, fmt.Errorf("%w (after the upload of the rules failed: %w)", err, putErr)
+			return nil, fmt.Errorf("check whether the rules were saved: %w (upload error: %w)", err, putErr)
 		case existing.WriteID != next.writeID:
 			s.metrics.writes.WithLabelValues(outcomeConflict).Inc()
 			s.remember(&existing.Set)

@@ -345,7 +345,7 @@ func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 
 	if err != nil && !replacing {
 		if !g.warned {
-			g.log.Warn("bucket identity not written yet; using the bucket without an ID object and retrying later",
+			g.log.Warn("failed to store a unique ID in the bucket; continuing without it and retrying later",
 				"bucket", g.Name(), "err", err)
 		}
 		g.warned = true
@@ -360,7 +360,7 @@ func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 
 var (
 	errEmpty = errors.New(
-		"bucket is empty although this instance has been used before, check that it is the correct bucket")
+		"bucket is empty although this instance has run before; check that the correct bucket is configured")
 	errFound = errors.New("found")
 )
 

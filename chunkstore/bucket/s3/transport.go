@@ -257,7 +257,7 @@ func checkResponse(kind string, resp *http.Response) error {
 	case kind == deleteObjects:
 		return checkDocument(resp, "DeleteResult", maxPageBytes)
 	case (kind == putObject || kind == uploadPart) && resp.Header.Get("ETag") == "":
-		return fmt.Errorf("%w: status %s without an ETag", ErrNotS3, resp.Status)
+		return fmt.Errorf("%w: status %s without an ETag header", ErrNotS3, resp.Status)
 	default:
 		return nil
 	}
@@ -271,7 +271,7 @@ func checkDocument(resp *http.Response, root string, limit int64) error {
 		return fmt.Errorf("read response: %w", err)
 	}
 	if int64(len(data)) > limit {
-		return fmt.Errorf("%w: status %s with more than %d bytes", ErrNotS3, resp.Status, limit)
+		return fmt.Errorf("%w: status %s with a body of more than %d bytes", ErrNotS3, resp.Status, limit)
 	}
 
 	var document struct{ XMLName xml.Name }
@@ -281,7 +281,7 @@ func checkDocument(resp *http.Response, root string, limit int64) error {
 		return fmt.Errorf("%w: status %s with a body that is not XML", ErrNotS3, resp.Status)
 	}
 	if document.XMLName.Local != root {
-		return fmt.Errorf("%w: status %s with <%s>, not <%s>", ErrNotS3, resp.Status, document.XMLName.Local, root)
+		return fmt.Errorf("%w: status %s with XML root element <%s>, expected <%s>", ErrNotS3, resp.Status, document.XMLName.Local, root)
 	}
 
 	if err := resp.Body.Close(); err != nil {

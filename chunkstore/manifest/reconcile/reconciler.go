@@ -357,13 +357,13 @@ func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDel
 	withinLimit := func() bool { n++; return n <= maxLoggedBlocks }
 	for id, d := range p.foreign {
 		if _, again := known[id]; !again && withinLimit() {
-			r.log.Error("another system is deleting a block listed in the manifest, compaction of the tenant is paused",
+			r.log.Error("another system is deleting a block that is still in use, compaction of the tenant is paused",
 				"tenant", tenantID, "block", id, "evidence", d.evidence)
 		}
 	}
 	for id, reason := range p.corrupt {
 		if withinLimit() {
-			r.log.Error("objects of a listed block are missing from the bucket, queries that read the block will fail",
+			r.log.Error("objects of a block are missing from the bucket, queries that read the block will fail",
 				"tenant", tenantID, "block", id, "reason", reason)
 		}
 	}

@@ -269,10 +269,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		ensured: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_lookups_total",
-			Help: "Total number of series index lookups for queried blocks without a known usable series index. The " +
-				"outcome is found (already in the bucket), built (from the block's TSDB index, normal for imported " +
-				"blocks), corrupt (the TSDB index is corrupt and queries of the block fail) or failed (bucket or " +
-				"disk error).",
+			Help: `Total number of attempts to find or build the series index that queries need to read a block. The outcome is "found" (in the bucket), "built" (from the TSDB index, normal for imported blocks), "corrupt" (queries of the block fail) or "failed" (bucket or disk error).`,
 		}, []string{"outcome"}),
 		uploadFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_upload_failures_total",

@@ -58,7 +58,7 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	case to.Version == 0:
 		return nil
 	case from.Version == 0:
-		return fmt.Errorf("%w: the destination is at version %d, but the source has no manifest",
+		return fmt.Errorf("%w: the destination has manifest version %d, but the source has no manifest",
 			errDiverged, to.Version)
 	case to.Version > from.Version:
 		return fmt.Errorf("%w: the destination is at version %d, but the source is at version %d",

@@ -288,7 +288,7 @@ func newStatus(ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, mad
 // problems returns one error for each condition that needs operator action.
 func (st *status) problems(maxAge time.Duration) (wrong []error) {
 	if age := st.Plan.Age(); age > maxAge {
-		wrong = append(wrong, fmt.Errorf("a time range of tenant %s has been due for compaction for %v",
+		wrong = append(wrong, fmt.Errorf("compaction of tenant %s is overdue by %v",
 			st.Tenant, age.Round(time.Minute)))
 	}
 	for i := range st.Plan.Skips {
