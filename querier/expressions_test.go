@@ -51,7 +51,7 @@ func TestEngineAppliesLimitsWithoutHTTP(t *testing.T) {
 		strings.Repeat("-",
 			engine.MaxOperators+1) + "x": "operators, parentheses and square brackets; at most 2000 are accepted",
 		`x{a=~"(b.){1000}", c=~"(b.){1000}", ` + strings.Repeat(`d=~"(b.){1000}",`,
-			70) + `}`: "repetitions expand the regular expressions",
+			70) + `}`: "too large: repetitions",
 	} {
 		_, err := q.NewInstantQuery(t.Context(), q.Queryable(), nil, query, now)
 		require.ErrorContains(t, err, wantErr)

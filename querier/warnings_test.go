@@ -34,7 +34,7 @@ func TestLostRangesCauseWarning(t *testing.T) {
 	}, &querytest.Manifests{Latest: m}, noLimits, clock, slog.New(slog.NewTextHandler(&log, nil)))
 	require.NoError(t, err)
 	h := q.Handler("/prometheus")
-	const warning = `"samples from 2026-02-28T21:00:00Z to 2026-02-28T23:00:00Z may be missing: they were lost: ` +
+	const warning = `"samples from 2026-02-28T21:00:00Z to 2026-02-28T23:00:00Z may be missing because of data loss: ` +
 		`block 01ABC was corrupt"`
 	wantWarnings := 0
 	for _, c := range []struct {
@@ -107,7 +107,7 @@ func TestLostRecentSamplesCauseWarning(t *testing.T) {
 	manifests := &querytest.Manifests{Latest: m}
 	q := newQuerier(t, rec, &querytest.Store{TB: t}, manifests)
 	h := q.Handler("/prometheus")
-	const warning = "they were lost: the WAL was corrupt"
+	const warning = "because of data loss: the WAL was corrupt"
 	w := querytest.Do(t, h, http.MethodGet, "query", querytest.Form("query=m", "time="+querytest.Ago(150*time.Minute)))
 	require.Contains(t, w.Body.String(), warning)
 	require.Zero(t, manifests.Calls, "the manifest must not be refreshed")

@@ -176,7 +176,7 @@ func TestDecodeErrorMessages(t *testing.T) {
 		"checksum does not match":                       strings.Replace(data, "acme", "acne", 1),
 		"unknown field": with(strings.Replace(data[strings.IndexByte(data, '\n')+1:],
 			`"swap_id"`, `"tombstones":[],"swap_id"`, 1)),
-		"is missing":                     with(`{}`),
+		"lacks a required field":         with(`{}`),
 		"unexpected data after the JSON": with(data[strings.IndexByte(data, '\n')+1:] + "{}"),
 	} {
 		_, err := Decode([]byte(object))

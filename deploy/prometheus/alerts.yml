@@ -268,7 +268,7 @@ groups:
           summary: "{{ $value }} blocks have missing objects in the bucket of {{ $labels.instance }}."
           description: >-
             A manifest lists these blocks, but some of their objects no longer exist. Queries that read the blocks fail.
-            Search the log for "objects of a listed block are missing", and restore the objects from a backup.
+            Search the log for "objects of a block are missing", and restore the objects from a backup.
 
       - alert: DuramenBlocksDeletedExternally
         expr: duramen_reconcile_foreign_deletions > 0

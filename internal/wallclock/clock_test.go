@@ -30,7 +30,7 @@ func TestTrustChangesAreLoggedOnce(t *testing.T) {
 		time.Sleep(day)
 		require.NoError(t, c.Check(time.Now()))
 		require.False(t, c.Ahead(time.Now()))
-		require.Equal(t, 1, strings.Count(log.String(), "trusted again"))
+		require.Equal(t, 1, strings.Count(log.String(), "clock skew resolved"))
 		require.Equal(t, time.Now().Round(0), c.History().Trusted.Wall)
 	})
 }

@@ -71,7 +71,7 @@ func TestUpgradeWithUnmountedBucket(t *testing.T) {
 	require.Less(t, n.push("/api/v1/push", "", "recent", 8, time.Now()).status, 300)
 	require.Equal(t, http.StatusOK, n.do(http.MethodPost, "/ingester/flush?wait=true", nil).status)
 	require.Equal(t, http.StatusOK, n.do(http.MethodGet, "/healthz", nil).status)
-	require.Contains(t, n.log.String(), "identity not written yet")
+	require.Contains(t, n.log.String(), "failed to store a unique ID in the bucket")
 	n.stop()
 	require.NoFileExists(t, idFile)
 	require.NoFileExists(t, filepath.Join(bucketDir, identity.Key))

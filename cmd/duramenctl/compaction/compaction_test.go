@@ -115,7 +115,7 @@ func TestStatus(t *testing.T) {
 	require.Equal(t, cli.ExitCheckFailed, code)
 	require.Contains(t, out, "! oversized, 2026-07-07 08:00 - 10:00, 3 blocks: ")
 	require.Contains(t, out, "total: 300 GiB in 24 blocks, 11.5M samples, from 2026-07-06 00:00 to 2026-07-07 12:00\n")
-	require.Contains(t, errs, "a time range of tenant team-a has been due for compaction for 13h0m0s")
+	require.Contains(t, errs, "compaction of tenant team-a is overdue by 13h0m0s")
 	require.Contains(t, errs, "compaction skips 3 blocks of tenant team-a: oversized")
 	code, _, errs = invoke(t, StatusCommand(), "-bucket="+dir, at, "-max-age=24h",
 		"-max-index-bytes=1000000000000", "team-a")

@@ -47,7 +47,7 @@ func TestRecoverFromCorruptWAL(t *testing.T) {
 	require.Greater(t, len(have), 30, "samples before and after the corruption must survive")
 	require.Eventually(t, func() bool { s.values(); return warning != "" }, 30*time.Second, 50*time.Millisecond,
 		"queries must warn about the data loss recorded in the manifest")
-	require.Contains(t, warning, "may be missing: they were lost")
+	require.Contains(t, warning, "may be missing because of data loss")
 	require.Less(t, len(have), 60)
 	s.write(3)
 	require.Len(t, s.values(), len(have)+3)

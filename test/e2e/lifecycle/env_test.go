@@ -93,7 +93,7 @@ func (w *testEnv) send(b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
 	for {
 		r.Reset()
 		err := w.node.ingester.Push(context.Background(), tenantID, b, r)
-		if err == nil || !strings.Contains(err.Error(), "during head truncation") {
+		if err == nil || !strings.Contains(err.Error(), "head is being truncated") {
 			return err
 		}
 	}
