@@ -98,10 +98,7 @@ func (m *metrics) count(r *merge.Result) {
 func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_compactor_oldest_uncompacted_range_age_seconds",
-		Help: "Compaction lag in seconds: the longest time that any tenant's blocks have been due for compaction, or " +
-			"that checks of a tenant's blocks have been failing. It is 0 if there is no backlog. More than a few " +
-			"hours means that compaction is falling behind or a job is blocked. /compactor shows the cause. Queries " +
-			"stay correct but become slower.",
+		Help: "Compaction lag in seconds: the longest time that any tenant's compaction has been overdue or failing, or 0 if there is no backlog. More than a few hours means that compaction is falling behind or blocked, which slows queries. /compactor shows the cause.",
 	}, func() float64 { return c.lag().Seconds() })
 
 	// sum registers a gauge that sums a value over the tenants of this process.
@@ -134,12 +131,7 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		func(t *tenantState) int { return t.sum.PendingDeletions })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
-			"Number of blocks that compaction skips, by reason. The reasons include foreign_compactor (another "+
-				"system compacts the same bucket), oversized (the tenant has too many series), excluded (a block is "+
-				"corrupt) and failed (a job failed permanently). /compactor shows the remedy. The reason expiring "+
-				"applies to blocks that retention will remove soon. Its sudden increase means that a retention "+
-				"period was shortened or the clock is wrong. No data is lost until limits.retention_grace_period "+
-				"has passed.", prometheus.Labels{"reason": string(reason)},
+			"Number of blocks that compaction skips, by reason. Reasons include foreign_compactor (another system compacts the bucket), oversized (too many series), excluded (corrupt block), failed (a job failed permanently) and expiring (retention deletes the block after limits.retention_grace_period). A sudden increase in expiring blocks means a shortened retention or a wrong clock. /compactor shows the remedy.", prometheus.Labels{"reason": string(reason)},
 			func(t *tenantState) int { return t.sum.skipped[reason] })
 	}
 }

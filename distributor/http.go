@@ -211,7 +211,7 @@ func (r *request) checkFuture(now time.Time) error {
 	}
 	if r.d.clustered && !r.d.clock.Confirmed(now) {
 		return errkind.New(errkind.Unavailable,
-			"sample timestamps are ahead of the server clock, which no other ring member has confirmed yet")
+			"sample timestamps are in the future; retry after the server has checked its clock against other instances")
 	}
 	return nil
 }

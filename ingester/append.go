@@ -178,7 +178,7 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	}
 	if !inst.logsRecorded {
 		if err := inst.recordLogs(); err != nil {
-			return inst.fail(fmt.Errorf("update the inventory of local files: %w", err))
+			return inst.fail(fmt.Errorf("record the list of expected WAL segments: %w", err))
 		}
 	}
 

@@ -89,7 +89,7 @@ func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.restart(inst, inst.flushAndClose) {
-		t.ing.log.Warn("samples far in the future cause current samples to be rejected as too old, compacting the head",
+		t.ing.log.Warn("compacting the head because far-future samples in it make current samples too old to accept",
 			"tenant", t.id, "newest", time.UnixMilli(inst.maxTime.Load()).UTC())
 	}
 }

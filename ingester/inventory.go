@@ -379,7 +379,7 @@ func (inst *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
 // files). The previous record stays valid, so the caller can continue.
 func (t *tenantDB) logRefreshFailure(err error) {
 	if err != nil {
-		t.ing.log.Warn("updating the inventory of local files failed", "tenant", t.id, "err", err)
+		t.ing.log.Warn("updating the list of expected WAL segments and blocks failed", "tenant", t.id, "err", err)
 	}
 }
 
@@ -412,7 +412,7 @@ func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
 		// A full disk fails every refresh, so only the first of consecutive failures is logged.
 		err := errors.Join(errs...)
 		if err != nil && !s.refreshFailing {
-			s.ing.log.Warn("failed to update the file list used to detect lost TSDB files", "err", err)
+			s.ing.log.Warn("updating the list of expected WAL segments and blocks failed", "err", err)
 		}
 		s.refreshFailing = err != nil
 	}

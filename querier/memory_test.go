@@ -56,7 +56,7 @@ func TestQueryIsRetriedWithLargeSlot(t *testing.T) {
 		{
 			"too many samples", 50, 2 * 50 * 50 * sampleBytes, 422, 1,
 			"query processing would load too many samples into memory in query execution: the limit is 2500 samples " +
-				"(querier.memory_fraction), although querier.max_samples is 50000000",
+				"samples, although querier.max_samples is 50000000",
 		},
 		{
 			"too many series", 50, 2 * 50 * seriesBytes, 422, 1,

@@ -97,7 +97,7 @@ var ErrNoSeriesIndex = errors.New("block has no series index")
 // ErrDiffers indicates that the bucket holds a complete block with the same ULID as the local
 // block, but with different files, time range or counts. Blocks are immutable, so one of the two
 // copies is corrupt. Neither copy is modified, so that an operator can inspect both.
-var ErrDiffers = errors.New("block differs from the complete one in the bucket")
+var ErrDiffers = errors.New("the bucket already has a different block with the same ULID")
 
 // FetchMeta reads a block's meta.json from the bucket. It returns ErrNoMeta if the file does not
 // exist, an errkind.Corrupt error if the file is invalid, and an errkind.Unavailable error if the

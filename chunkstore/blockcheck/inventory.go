@@ -146,7 +146,7 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 			found = append(found, u)
 			continue
 		case err != nil:
-			return nil, fmt.Errorf("check coverage of block %s of tenant %s: %w", id, tenantID, err)
+			return nil, fmt.Errorf("read metadata of block %s of tenant %s: %w", id, tenantID, err)
 		case m.Thanos != nil && m.Thanos.Downsample.Resolution > 0:
 			continue
 		}

@@ -186,7 +186,7 @@ func (w *seriesWalk) checkLabels(off int64, d *blockreader.Cursor) (name func() 
 }
 
 // errSymbol indicates that a series refers to a symbol that is not in the symbol table.
-var errSymbol = errors.New("symbol does not exist")
+var errSymbol = errors.New("series refers to a symbol that is not in the symbol table")
 
 func (w *seriesWalk) pair(n, v uint64) (name, value string, err error) {
 	if n >= w.symbols.count || v >= w.symbols.count {

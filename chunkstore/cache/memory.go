@@ -53,7 +53,7 @@ type load[V any] struct {
 }
 
 // errLoadPanicked is returned to the waiters of a load whose function panicked.
-var errLoadPanicked = errors.New("concurrent cache load panicked")
+var errLoadPanicked = errors.New("another request panicked while loading the same cache entry")
 
 // NewMemory returns an empty cache that holds at most budget bytes. size must return the heap bytes
 // that a value retains, and the cache adds a fixed overhead per entry. name is the value of the

@@ -37,7 +37,7 @@ func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) 
 		found := d.next.findDeletion(id)
 		switch {
 		case id == 0 || id >= d.next.NextDeletion:
-			return errkind.New(errkind.NotFound, "deletion %d does not exist", id)
+			return errkind.New(errkind.NotFound, "deletion request %d does not exist", id)
 		case found == nil:
 			return nil
 		case found.RemainderOf != 0:

@@ -96,7 +96,7 @@ func decode(data []byte) (*Manifest, error) {
 	m.normalize()
 	if format < 5 && slices.ContainsFunc(m.Deletions,
 		func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
-		return nil, fmt.Errorf("manifest format %d does not support erased intervals in series deletions", format)
+		return nil, fmt.Errorf("manifest has deletion request fields that its format version %d does not support", format)
 	}
 	return m.withoutSources(), m.validate()
 }
@@ -166,11 +166,10 @@ func (m *Manifest) validate() error {
 		}
 		seen[b.ULID] = struct{}{}
 		if b.AddedVersion > m.Version {
-			return fmt.Errorf("block %s is recorded as added in the later version %d, but a manifest cannot refer to "+
-				"versions after itself", b.ULID, b.AddedVersion)
+			return fmt.Errorf("invalid manifest: block %s was added in version %d, which is newer than the manifest", b.ULID, b.AddedVersion)
 		}
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
-			return fmt.Errorf("block %s has applied series deletion %d, which does not exist yet",
+			return fmt.Errorf("invalid manifest: block %s refers to unknown deletion request %d",
 				b.ULID, b.DeletedThrough)
 		}
 		if i > 0 && compareBlocks(m.Blocks[i-1], *b) > 0 {
@@ -197,7 +196,7 @@ func (m *Manifest) validateDeletions() error {
 		}
 		switch {
 		case d.ID == 0 || d.ID >= m.NextDeletion:
-			return fmt.Errorf("deletion ID %d must be positive and below the next ID %d", d.ID, m.NextDeletion)
+			return fmt.Errorf("deletion request ID %d must be positive and below the next free ID %d", d.ID, m.NextDeletion)
 		case i > 0 && m.Deletions[i-1].ID >= d.ID:
 			return fmt.Errorf("deletion %d is out of order in the manifest's list of series deletions", d.ID)
 		}

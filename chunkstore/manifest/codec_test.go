@@ -195,19 +195,19 @@ func TestDecodeErrorMessages(t *testing.T) {
 	_, err = Decode(encode(t, later))
 	require.ErrorContains(t, err, "later version")
 	for want, change := range map[string]func(*Manifest){
-		"which does not exist yet":                               func(m *Manifest) { m.Blocks[0].DeletedThrough = 5 },
-		"deletion ID 3 must be positive and below the next ID 3": func(m *Manifest) { m.NextDeletion = 3 },
-		"deletion ID 0 must be positive and below the next ID 5": func(m *Manifest) { m.Deletions[0].ID = 0 },
-		"deletion 2 is out of order":                             func(m *Manifest) { m.Deletions[1].ID = 2 },
-		"has no selector":                                        func(m *Manifest) { m.Deletions[0].Selectors = nil },
-		"after max time":                                         func(m *Manifest) { m.Deletions[1].MinTime = 8 },
-		"after the creation time":                                func(m *Manifest) { m.Deletions[0].MaxTime++ },
+		"which does not exist yet":                                   func(m *Manifest) { m.Blocks[0].DeletedThrough = 5 },
+		"request ID 3 must be positive and below the next free ID 3": func(m *Manifest) { m.NextDeletion = 3 },
+		"request ID 0 must be positive and below the next free ID 5": func(m *Manifest) { m.Deletions[0].ID = 0 },
+		"deletion 2 is out of order":                                 func(m *Manifest) { m.Deletions[1].ID = 2 },
+		"has no selector":                                            func(m *Manifest) { m.Deletions[0].Selectors = nil },
+		"after max time":                                             func(m *Manifest) { m.Deletions[1].MinTime = 8 },
+		"must not be after its creation time":                        func(m *Manifest) { m.Deletions[0].MaxTime++ },
 		"times: requested at 21": func(m *Manifest) {
 			m.TenantDeletion.RequestedAt = 21
 		},
 		"grace period until 20, finish": func(m *Manifest) { m.TenantDeletion.FinishedAt = 9 },
 		"totals: 4 blocks, -1 bytes":    func(m *Manifest) { m.TenantDeletion.Bytes = -1 },
-		"expired for -1 ms":             func(m *Manifest) { m.Blocks[0].ExpiredFor = -1 },
+		"passed retention is -1 ms":     func(m *Manifest) { m.Blocks[0].ExpiredFor = -1 },
 		"index size": func(m *Manifest) {
 			m.Blocks[0].IndexBytes = m.Blocks[0].SizeBytes + 1
 		},

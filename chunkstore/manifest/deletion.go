@@ -74,11 +74,11 @@ func (b *Block) createdNoLaterThan(t int64) bool {
 func (d *Deletion) validate() error {
 	switch {
 	case len(d.Selectors) == 0 || slices.Contains(d.Selectors, ""):
-		return errkind.New(errkind.Invalid, "deletion %d has no selector", d.ID)
+		return errkind.New(errkind.Invalid, "deletion request %d has no series selector", d.ID)
 	case d.MinTime > d.MaxTime:
 		return errkind.New(errkind.Invalid, "deletion request %d: min time %d is after max time %d", d.ID, d.MinTime, d.MaxTime)
 	case d.MaxTime > d.CreatedAt:
-		return errkind.New(errkind.Invalid, "deletion %d: max time %d is after the creation time %d",
+		return errkind.New(errkind.Invalid, "deletion request %d: max time %d must not be after its creation time %d",
 			d.ID, d.MaxTime, d.CreatedAt)
 	}
 	for _, erased := range d.Erased {

@@ -81,7 +81,7 @@ func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Ve
 		}
 	}
 	return nil, Version{}, errkind.New(errkind.Unavailable,
-		"newest listed version disappeared before it was read, %d times in a row", listAttempts)
+		"latest manifest version was deleted between listing and reading it (%d attempts)", listAttempts)
 }
 
 // findNewest returns the newest manifest version in the bucket. The caller must hold the tenant
@@ -183,7 +183,7 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
 		err = errkind.New(errkind.Corrupt,
-			"object contains version %d of tenant %s, which is not the manifest that its key names",
+			"manifest does not match its object name: it contains version %d of tenant %s",
 			m.Version, m.Tenant)
 	}
 	if err != nil {

@@ -57,7 +57,7 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 	}
 	if !won {
 		return nil, errkind.New(errkind.Unavailable,
-			"version %d was written concurrently by another process", next.Version)
+			"manifest version %d was written concurrently by another process", next.Version)
 	}
 
 	c.current.Store(next)

@@ -11,7 +11,7 @@ import (
 
 // errInconsistent is returned if a page of a series index does not match its description in the
 // index's table of contents, although both pass their checksums.
-var errInconsistent = errors.New("series index page is inconsistent with the directory (table of contents)")
+var errInconsistent = errors.New("series index does not match its table of contents")
 
 // Checker verifies that the pages of a series index match the directory, the index's table of
 // contents. Queries rely on the directory to select pages, so an inconsistency can make them miss
@@ -46,7 +46,7 @@ func (c *Checker) Page(number int, p *Page) error {
 	for _, s := range actual.Spans {
 		covers := func(l Span) bool { return l.Segment == s.Segment && l.Start <= s.Start && s.End <= l.End }
 		if !slices.ContainsFunc(e.Spans, covers) {
-			return fmt.Errorf("%w: chunk lies outside the byte ranges listed for its page", errInconsistent)
+			return fmt.Errorf("%w: a chunk is outside the listed byte ranges", errInconsistent)
 		}
 	}
 	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||
@@ -78,7 +78,7 @@ func (c *Checker) checkSeries(number int, p *Page) error {
 		lset := p.Labels(i, &b)
 		switch {
 		case lset.Get(labels.MetricName) != m.Name:
-			return fmt.Errorf("%w: series %s is in a page of metric %q", errInconsistent, lset, m.Name)
+			return fmt.Errorf("%w: series %s is stored under the wrong metric name %q", errInconsistent, lset, m.Name)
 		case labels.StableHash(lset) != p.Hash(i):
 			return fmt.Errorf("%w: series %s has an incorrect hash", errInconsistent, lset)
 		case prev != nil && labels.Compare(prev.lset, lset) >= 0:

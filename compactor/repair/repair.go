@@ -44,7 +44,7 @@ const (
 // ErrBlockMissing means that the manifest lists a block that has no data in the bucket, and that
 // the blocks from which it was compacted cannot restore all of it. The error kind is NotFound.
 // Restore the objects from a backup, or retry with Request.AcceptLoss.
-var ErrBlockMissing = errkind.New(errkind.NotFound, "neither index nor chunks are in the bucket")
+var ErrBlockMissing = errkind.New(errkind.NotFound, "the block's index and chunks are missing from the bucket")
 
 // Config holds the settings for repairing corrupt blocks.
 type Config struct {
@@ -247,7 +247,7 @@ func (j *job) readAll(ctx context.Context) error {
 
 // errChanged means that two passes over the block returned different data, so some data was
 // corrupted in transit.
-var errChanged = errkind.New(errkind.Unavailable, "readable data of the block changed between two reads")
+var errChanged = errkind.New(errkind.Unavailable, "two reads of the block returned different data")
 
 // remaining yields the series that are still readable in the corrupt block, as input for the new
 // block. The block was already read once to produce the repair report. If this second read finds

@@ -289,7 +289,7 @@ groups:
           summary: "{{ $value }} blocks in the bucket of {{ $labels.instance }} are not in a manifest."
           description: >-
             The blocks were excluded with reason {{ $labels.reason }}. They stay in the bucket, but queries do not read
-            them. Search the log for "block in the bucket not adopted" to find each block and the cause.
+            them. Search the log for "block in the bucket not added" to find each block and the cause.
 
       - alert: DuramenBucketScanFailing
         expr: >-

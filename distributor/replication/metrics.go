@@ -45,8 +45,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_replication_" + name, Help: help}, value)
 	}
 	gauge("inflight_bytes", "Memory in bytes used by writes that await a response from an ingester. Near the limit, writes are rejected with 503.", func() float64 { return float64(r.inflight.Load()) })
-	gauge("series_cache_bytes", "Memory in bytes used by the replicator's series caches. It grows with the number of "+
-		"active series.", func() float64 { return float64(r.caches.Bytes()) })
+	gauge("series_cache_bytes", "Memory in bytes used to cache series for replication to ingesters. It grows with the number of active series.", func() float64 { return float64(r.caches.Bytes()) })
 	gauge("series_cache_entries",
 		"Number of series whose target ingesters are cached, across all tenants. It grows with the number of active series.",
 		func() float64 {
@@ -63,12 +62,9 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		retries: vec("retries_total",
 			`Total number of retried writes to ingesters, by reason: "failed" (resent to reach a quorum) or "moved" (rerouted after a ring change). An increase means that ingesters are unavailable.`, "reason"),
 		unaccounted: counter("unaccounted_responses_total",
-			"Total number of ingester responses that did not account for every sample exactly once. Any increase is "+
-				"a bug. The subrequest is treated as failed."),
+			"Total number of ingester write responses whose sample counts did not match the request. Such a response counts as a failure. Any increase is a bug."),
 		staleRing: counter("stale_ring_responses_total",
-			"Total number of ingester responses that were ignored because this process still routed writes to an "+
-				"ingester that was removed from the ring. A steady increase means that gossip does not reach "+
-				"this process."),
+			"Total number of ingester responses that were ignored because this distributor's ring still contained a removed ingester. A steady increase means that gossip does not reach this distributor."),
 		sends: vec("subrequests_total",
 			"Total number of subrequests sent, by ingester. A subrequest is the part of a write request that goes to "+
 				"one ingester.", "member"),

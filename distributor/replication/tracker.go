@@ -11,7 +11,7 @@ import (
 
 // errUndecided means that the result of a write was requested before enough replicas had responded
 // to determine the outcome of every sample. It indicates a bug.
-var errUndecided = errors.New("internal error: replication result requested for an undecided sample")
+var errUndecided = errors.New("internal error: write result was read before enough replicas had responded")
 
 // item is the unit for which the quorum tracker counts replica responses. It is normally one series
 // of a batch together with its samples. A series with very many samples is split into several

@@ -209,7 +209,7 @@ func (m *Membership) leave(ctx context.Context) error {
 	floor := m.ingester.LeaveFloor()
 	for now := m.now().UnixMilli(); now < floor; now = m.now().UnixMilli() {
 		if err := service.Wait(ctx, time.Duration(floor-now)*time.Millisecond); err != nil {
-			return fmt.Errorf("leave the ring: wait for samples with future timestamps up to %s: %w",
+			return fmt.Errorf("leave the ring: wait until %s, when no stored sample is in the future: %w",
 				time.UnixMilli(floor).UTC().Format(time.RFC3339), err)
 		}
 	}

@@ -49,7 +49,7 @@ func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQ
 	o.opening.blocks = append(o.opening.blocks, direct)
 	if block.Meta().Stats.NumTombstones == 0 {
 		if direct.files, err = o.mapped.get(block); err != nil {
-			return nil, fmt.Errorf("map block %s: %w", block, err)
+			return nil, fmt.Errorf("memory-map block %s: %w", block, err)
 		}
 	}
 	return storage.NoopChunkedQuerier(), nil

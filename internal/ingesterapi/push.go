@@ -191,7 +191,7 @@ func (r *PushResult) Reset() {
 
 // ErrUnaccounted means that a PushResult does not report exactly one outcome for each sample of its
 // batch.
-var ErrUnaccounted = errors.New("push result does not account for every sample")
+var ErrUnaccounted = errors.New("sample counts in the ingester's response do not match the write request")
 
 // Check verifies that the push result r reports exactly one outcome for each sample of batch b, and
 // returns ErrUnaccounted otherwise. A sample must be stored, be rejected, or belong to a series

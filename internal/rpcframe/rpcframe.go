@@ -34,7 +34,7 @@ func (Codec) Name() string { return "duramen-frame" }
 func (Codec) Marshal(v any) (mem.BufferSlice, error) {
 	f, ok := v.(*Frame)
 	if !ok {
-		return nil, fmt.Errorf("message of type %T is not a frame", v)
+		return nil, fmt.Errorf("gRPC message has type %T, expected *Frame", v)
 	}
 	sum := binary.LittleEndian.AppendUint32(nil, crc32.Checksum(*f, castagnoli))
 	return mem.BufferSlice{mem.SliceBuffer(*f), mem.SliceBuffer(sum)}, nil
@@ -44,7 +44,7 @@ func (Codec) Marshal(v any) (mem.BufferSlice, error) {
 func (Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	f, ok := v.(*Frame)
 	if !ok {
-		return fmt.Errorf("message of type %T is not a frame", v)
+		return fmt.Errorf("gRPC message has type %T, expected *Frame", v)
 	}
 	all := data.Materialize()
 	n := len(all) - crc32.Size

@@ -19,8 +19,8 @@ func TestCodecRoundTrip(t *testing.T) {
 		require.Equal(t, want, string(got))
 	}
 	_, err := Codec{}.Marshal("text")
-	require.ErrorContains(t, err, "message of type string is not a frame")
-	require.ErrorContains(t, Codec{}.Unmarshal(nil, new(string)), "is not a frame")
+	require.ErrorContains(t, err, "message has type string, expected *Frame")
+	require.ErrorContains(t, Codec{}.Unmarshal(nil, new(string)), "expected *Frame")
 }
 
 func TestCodecDetectsCorruption(t *testing.T) {

@@ -92,7 +92,7 @@ func (e *Engine) rejectTooLarge(l *lane, err error) error {
 	e.metrics.tooLarge.Inc()
 	limit := e.maxSamples(l)
 	if errors.As(err, new(promql.ErrTooManySamples)) && limit < e.cfg.MaxSamples {
-		err = fmt.Errorf("%w: the limit is %d samples (querier.memory_fraction), although querier.max_samples is %d",
+		err = fmt.Errorf("%w: querier.memory_fraction allows only %d samples, although querier.max_samples is %d",
 			err, limit, e.cfg.MaxSamples)
 	}
 	return errkind.Wrap(errkind.Unprocessable, Cause(err))

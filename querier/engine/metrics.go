@@ -41,8 +41,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		waiting: gauge("queued_queries",
 			"Number of queries and remote reads that are waiting for a concurrency slot."),
 		rules: gauge("running_rule_queries",
-			"Number of running rule queries. At one quarter of querier.max_concurrent (at least 4), further rule "+
-				"queries wait."),
+			"Number of running rule queries. The limit is 25% of querier.max_concurrent, but at least 4. Further rule queries wait."),
 		waitingRules: gauge("queued_rule_queries",
 			"Number of rule queries that are waiting for a concurrency slot. If it stays above 0, rules are "+
 				"evaluated late because they are slow or there are too few rulers."),
@@ -57,9 +56,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of query retries because a read from an ingester was interrupted. The ingester became "+
 				"unreachable or deleted blocks that the query plan relied on."),
 		memoryRetries: counter("memory_retries",
-			"Total number of queries that were retried with the higher memory limit for large queries because they "+
-				"exceeded the regular per-query memory limit. If large queries also wait, increase the memory or "+
-				"querier.memory_fraction."),
+			"Total number of queries that exceeded the regular memory limit and were retried with a higher limit. If these retries have to wait, add memory or increase querier.memory_fraction."),
 		queueFull: counter("queue_full",
 			"Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full "+
 				"(max_queued_queries)."),

@@ -72,7 +72,7 @@ func (r *row) Labels() labels.Labels { return r.labels }
 
 // errReadTwice is the error for a second iteration over a result series. The first iteration
 // releases its values.
-var errReadTwice = errors.New("a result series of the optimized PromQL evaluator can be read only once")
+var errReadTwice = errors.New("internal error: a query result series was read twice")
 
 // Iterator implements storage.Series.
 func (r *row) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {

@@ -12,7 +12,7 @@ var ErrRetry = errors.New("read from ingesters was interrupted")
 // errOutdatedPlan indicates that a query must start over with a newer manifest. Ingesters have
 // deleted local blocks that the query's manifest version does not list yet, so the query would miss
 // their samples.
-var errOutdatedPlan = errors.New("retry the query with a newer manifest")
+var errOutdatedPlan = errors.New("the query used an outdated list of blocks and must be retried")
 
 // MaxAttempts limits how often a query is executed or planned. Even a second plan is rare.
 const MaxAttempts = 5

@@ -22,8 +22,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of queries that were given a warning because their time range overlaps samples that are "+
 				"known to be lost."),
 		manifestRefreshes: counter("manifest_refreshes",
-			"Total number of manifest refreshes from the bucket, by polling or by a query. The rate grows with the "+
-				"number of queried tenants."),
+			"Total number of times that a tenant's manifest (its list of blocks) was refreshed from the bucket. The rate grows with the number of queried tenants."),
 		manifestRefreshFailures: counter("manifest_refresh_failures",
 			"Total number of failed manifest refreshes. After a failure, queries use the manifest in memory for up "+
 				"to 30 minutes and do not see blocks that other processes add."),

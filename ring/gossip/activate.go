@@ -116,7 +116,7 @@ func (n *Node) reactivate(ctx context.Context) {
 			if err == nil || ctx.Err() != nil {
 				break
 			}
-			n.log.Error("reactivation failed, member stays JOINING and retries", "err", err)
+			n.log.Error("rejoining the ring failed, staying in state JOINING and retrying", "err", err)
 			if service.Wait(ctx, reactivateRetry) != nil {
 				return
 			}
@@ -164,7 +164,7 @@ func (n *Node) postpone(ctx context.Context, reason string) error {
 	n.setProblem(problemInactive, reason, logAfter)
 	n.mtx.Unlock()
 	if err := service.Wait(ctx, n.cfg.GossipInterval); err != nil {
-		return fmt.Errorf("become ACTIVE: %s: %w", reason, err)
+		return fmt.Errorf("wait to become ACTIVE in the ring: %s: %w", reason, err)
 	}
 	return nil
 }

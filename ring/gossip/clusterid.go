@@ -65,7 +65,7 @@ func (n *Node) checkSameCluster(other string) error {
 		return nil
 	}
 	if other == "" {
-		return errors.New("remote member has no cluster ID yet")
+		return errors.New("cannot gossip with the remote member because it has no cluster ID yet")
 	}
 	if own != "" {
 		n.metrics.dropped.WithLabelValues(reasonCluster).Inc()

@@ -106,7 +106,7 @@ func (c *Config) Validate() error {
 		errs = append(errs, fmt.Errorf("encryption_keys: %w", err))
 	}
 	if min(c.HeartbeatInterval, c.RejoinInterval) < minInterval {
-		errs = append(errs, fmt.Errorf("heartbeat_interval is %s and rejoin_interval is %s; use at least %s",
+		errs = append(errs, fmt.Errorf("heartbeat_interval is %s and rejoin_interval is %s; both must be at least %s",
 			duration.Text(c.HeartbeatInterval), duration.Text(c.RejoinInterval), minInterval))
 	}
 	return errors.Join(errs...)

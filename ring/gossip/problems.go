@@ -190,7 +190,7 @@ func (n *Node) forgetProven(now time.Time) {
 		if len(reasons) > 0 {
 			continue
 		}
-		n.log.Warn("unreachable member forgotten because all of its samples are in the bucket", "member", e.ID(),
+		n.log.Warn("unreachable ingester removed from the ring; all of its samples are in the bucket", "member", e.ID(),
 			"epoch", tombstone.Epoch, "last_heartbeat", time.UnixMilli(e.Member.Heartbeat).UTC())
 		n.merge(ring.ForgetEntry(tombstone))
 	}

@@ -45,7 +45,7 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 		floor, cleared := n.member.Floor, n.id.ClearedEpoch
 		n.learnFromOwnEntry(e)
 		if superseded {
-			n.log.Warn("this instance was forgotten by the cluster (removed from the ring), rejoining",
+			n.log.Warn("other members removed this instance from the ring, rejoining",
 				"epoch", e.Epoch())
 			n.leaveActiveState()
 			n.raiseEpoch(e.Epoch())
@@ -327,7 +327,7 @@ func (n *Node) clearLoss() {
 	if !n.recordDiskResult(n.saveIdentity(func(id *identity) { id.LostBefore, id.LostTailOnly = 0, false })) {
 		return
 	}
-	n.log.Info("data loss cleared, the other zones have uploaded the lost time range",
+	n.log.Info("other zones have uploaded the time range that this ingester lost, so queries can use it again",
 		"before", time.UnixMilli(before).UTC())
 	n.member.Floor = max(n.member.Floor, before)
 	n.announce()

@@ -19,7 +19,7 @@ func (s *Syncer) CheckPeers() error {
 	snapshot := s.node.Ring()
 	for _, m := range memberrpc.Recipients(s.node.Ring()) {
 		if reason := s.unreachable(snapshot, m); reason != "" {
-			errs = append(errs, fmt.Errorf("%s (%s, %s) %s", m.ID, m.Address, m.State, reason))
+			errs = append(errs, fmt.Errorf("ring member %s (%s, %s) %s", m.ID, m.Address, m.State, reason))
 		}
 	}
 	return health.AsWarning(errors.Join(errs...))

@@ -23,10 +23,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		writes: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_rulestore_writes_total",
-			Help: "Total number of attempts to store a new version of a tenant's rules, by outcome: stored " +
-				"(success), retried after a conflict with another writer (conflict), error (failed), or undone and " +
-				"retried after a long process pause (outdated). An increase of failed indicates object storage " +
-				"problems, and an increase of outdated indicates stalled processes.",
+			Help: "Total number of attempts to store a tenant's rules, by outcome. The outcomes are stored, failed (object storage error), conflict (another writer was faster) and outdated (this process stalled during the write). The last two are retried.",
 		}, []string{"outcome"}),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_rulestore_corrupt_total",

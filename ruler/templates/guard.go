@@ -35,7 +35,7 @@ import (
 // ErrMeterAll means that a rule has so many alerts that even its cheap annotation templates, which
 // normally run without resource limits, could use too much memory. The caller must load the group
 // again with Options.MeterAll set and repeat the evaluation.
-var ErrMeterAll = errors.New("annotations are too large to expand without resource limits")
+var ErrMeterAll = errors.New("alert annotations may use too much memory and must be expanded with resource limits")
 
 // Options configures the template expansion for one rule group. The function fields are called at
 // each evaluation.

@@ -99,7 +99,7 @@ func rangeLength(contentRange string, contentLength, off, last int64) (int64, er
 	var first, end, size int64
 	_, err := fmt.Sscanf(contentRange, "bytes %d-%d/%d", &first, &end, &size)
 	if err != nil || first != off || end != min(last, size-1) || contentLength >= 0 && contentLength != end-first+1 {
-		return 0, fmt.Errorf("%w to a request for bytes %d-%d: Content-Range %q with a length of %d",
+		return 0, fmt.Errorf("%w: requested bytes %d-%d, but got Content-Range %q and Content-Length %d",
 			ErrNotS3, off, last, contentRange, contentLength)
 	}
 	return end - first + 1, nil

@@ -54,16 +54,12 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"after an interrupted upload or compaction).", "type", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
-			Help: "Number of blocks in the bucket that no manifest lists and that bucket scans did not add to one, " +
-				"by reason. Blocks with reason uncovered_output or invalid_meta may contain samples that queries do " +
-				"not return. The log identifies these blocks.",
+			Help: "Number of blocks in the bucket that queries ignore because no manifest (a tenant's block list) includes them, by reason. The reasons uncovered_output and invalid_meta may mean that queries miss samples. The log identifies these blocks.",
 		}, []string{"reason"}),
 		corrupt: gauge("duramen_reconcile_corrupt_blocks",
 			"Number of blocks in manifests that have missing objects. Queries that read these blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
-			"Number of blocks written by Duramen and listed in a manifest that another system has deleted or marked "+
-				"for deletion, and whose samples are in no other block. A value above 0 means that a Cortex, Mimir "+
-				"or Thanos compactor is running on the bucket and must be stopped."),
+			"Number of Duramen blocks that another system has deleted or marked for deletion although they hold the only copy of their samples. If it is above 0, stop the Cortex, Mimir or Thanos compactor that is running on the bucket."),
 		failing: gauge("duramen_reconcile_failing_tenants",
 			"Number of tenants whose last bucket scan failed. While scans fail, a tenant's manifest is not "+
 				"reconciled with the bucket."),

@@ -369,7 +369,7 @@ func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDel
 	}
 	for id, reason := range p.needsReview {
 		if withinLimit() {
-			r.log.Warn("block in the bucket not adopted into the manifest, so queries do not read it",
+			r.log.Warn("block in the bucket not added to the tenant's manifest, so queries do not read it",
 				"tenant", tenantID, "block", id, "reason", reason)
 		}
 	}

@@ -114,10 +114,7 @@ type querierConfig struct {
 func (c *querierConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Config.RegisterFlags(f)
 	f.Var(settings.NewList(&c.StoreGatewayAddresses), "querier.store-gateway-addresses",
-		"Static list of store-gateways (host:port) that read blocks for this querier. Separate addresses with commas "+
-			"or repeat the flag. Each name counts as one store-gateway, even if it resolves to several IP addresses. "+
-			"If empty, the querier reads blocks itself, except that a cluster member without the store-gateway role "+
-			"uses the store-gateways of the ring.")
+		"Store-gateways (host:port) that read blocks for this querier. Separate addresses with commas or repeat the flag. A name with several IP addresses counts as one store-gateway. If empty, cluster members without the store-gateway role use the store-gateways in the ring. Other instances read blocks themselves.")
 }
 
 func (c *querierConfig) Validate() error {

@@ -89,7 +89,7 @@ duramenctl bucket copy -from=./data/bucket -to=/mnt/backup/bucket -dry-run team-
 func (s *copyFlags) validate(tenants []string) error {
 	switch {
 	case !slices.Contains([]string{verifySent, verifySizes, verifyAll}, s.verify):
-		return cli.Usagef("-verify must be sent, sizes or all, got %q", s.verify)
+		return cli.Usagef(`-verify must be "sent", "sizes" or "all", got %q`, s.verify)
 	case s.parallel < 1 || s.parallel > maxParallel:
 		return cli.Usagef("-parallel must be between 1 and %d, got %d", maxParallel, s.parallel)
 	case s.from == "" || s.to == "":

@@ -61,14 +61,14 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 		return fmt.Errorf("%w: the destination has manifest version %d, but the source has no manifest",
 			errDiverged, to.Version)
 	case to.Version > from.Version:
-		return fmt.Errorf("%w: the destination is at version %d, but the source is at version %d",
+		return fmt.Errorf("%w: the destination's manifest (version %d) is newer than the source's (version %d)",
 			errDiverged, to.Version, from.Version)
 	}
 
 	same, err := c.srcManifests.ReadVersion(ctx, from.Tenant, to.Version)
 	switch {
 	case err == nil && same.SwapID != to.SwapID:
-		return fmt.Errorf("%w: version %d differs between the two buckets", errDiverged, to.Version)
+		return fmt.Errorf("%w: manifest version %d differs between the two buckets", errDiverged, to.Version)
 	case err == nil:
 		return nil
 	case !errors.Is(err, bucket.ErrNotFound):
@@ -80,8 +80,7 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	for _, b := range to.Blocks {
 		srcBlock, listed := from.Find(b.ULID)
 		if listed && (srcBlock.AddedVersion != b.AddedVersion || srcBlock.AddedAt != b.AddedAt) || !from.Knows(b.ULID) {
-			return fmt.Errorf("%w: destination version %d lists block %s, which the source never had or added at a "+
-				"different time", errDiverged, to.Version, b.ULID)
+			return fmt.Errorf("%w: manifest version %d of the destination lists block %s, which was not copied from the source", errDiverged, to.Version, b.ULID)
 		}
 	}
 	return nil

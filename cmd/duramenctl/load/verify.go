@@ -35,15 +35,14 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&s.prefix, "prefix", "/prometheus",
 		"Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
 	f.StringVar(&s.ledger, "ledger", "",
-		"Ledger file in which \"duramenctl load\" recorded the outcome of each request. Without it, pass\nthe same "+
-			"flags as to the load command, with absolute times. All samples then count as\nacknowledged.")
+		"File in which \"duramenctl load\" recorded the outcome of each request. If unset, all samples\nare expected to exist, and you must repeat the flags of the load command with absolute times.")
 	f.StringVar(&s.via, "via", "both",
 		"API to read the samples with: query (values as PromQL returns them), remote-read (exact\nbits), or both.")
 	f.IntVar(&s.read.Connections, "connections", 2, "Number of concurrent read requests.")
 	f.IntVar(&s.read.PerQuery, "samples-per-query", 200_000,
 		"Approximate number of samples per read request. Limits memory use in client and server.")
 	duration.Var(f, &s.read.Margin, "margin", time.Hour,
-		"Time before and after the run that is searched for unexpected samples.")
+		"Extra time range to search for unexpected samples, before and after the generated samples.")
 	f.IntVar(&s.show, "show", 20,
 		"Maximum number of differences to print. With TENANT, maximum number of faults per block.")
 	s.blocks.RegisterFlags(f)
