@@ -38,7 +38,7 @@ func TestValidateReportsInvalidSetting(t *testing.T) {
 		"short key": {func(c *Config) {
 			c.EncryptionKeys = secret.Text(testKey(32, "a") + "," + testKey(15, "b"))
 		}, "key 2 has 15 bytes"},
-		"garbled key": {func(c *Config) { c.EncryptionKeys = "not base64!" }, "key 1 is not base64"},
+		"garbled key": {func(c *Config) { c.EncryptionKeys = "not base64!" }, "key 1 is not valid base64"},
 		"interval":    {func(c *Config) { c.RejoinInterval = 0 }, "rejoin_interval is 0s"},
 	} {
 		t.Run(name, func(t *testing.T) {

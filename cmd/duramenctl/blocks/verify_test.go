@@ -60,11 +60,11 @@ func TestVerifyAccountsForSamples(t *testing.T) {
 
 	stray := addBlock(t, bkt, "a", 11).ULID
 	out, err = verifyTenant(t, dir, "a", "table", now)
-	require.NotContains(t, err.Error(), "not in any listed block")
+	require.NotContains(t, err.Error(), "that queries cannot see")
 	require.Contains(t, out, "a/"+stray.String()+": written ")
 	require.Contains(t, out, ", not yet added to the manifest\n")
 	out, err = verifyTenant(t, dir, "a", "table", now.Add(2*time.Hour))
-	require.ErrorContains(t, err, "1 blocks in the bucket have samples that are not in any listed block")
+	require.ErrorContains(t, err, "1 blocks in the bucket have samples that queries cannot see")
 	require.ErrorIs(t, err, cli.ErrCheckFailed)
 	require.Contains(t, out,
 		"a/"+stray.String()+": not in the manifest, and 1 of its source blocks are not in any listed block\n")
@@ -73,7 +73,7 @@ func TestVerifyAccountsForSamples(t *testing.T) {
 	// replacement never appeared.
 	swap(manifest.Change{Unlist: []ulid.ULID{ids["a"][3]}})
 	out, err = verifyTenant(t, dir, "a", "json", now.Add(2*time.Hour))
-	require.ErrorContains(t, err, "2 blocks in the bucket have samples that are not in any listed block")
+	require.ErrorContains(t, err, "2 blocks in the bucket have samples that queries cannot see")
 	require.Contains(t, out,
 		`{"block":"`+ids["a"][3].String()+`","removed":true,"sources":["`+ids["a"][3].String()+`"],`)
 

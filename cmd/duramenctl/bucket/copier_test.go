@@ -527,7 +527,7 @@ func TestTenantWithoutManifest(t *testing.T) {
 	dst.add()
 	_, err = newCopier(src, dst, options{}).copyTenant(t.Context(), tenantID)
 	require.ErrorIs(t, err, errDiverged)
-	require.ErrorContains(t, err, "the destination is at version 1, but the source has no manifest")
+	require.ErrorContains(t, err, "the destination has manifest version 1, but the source has no manifest")
 }
 
 func TestCopyRejectsCorruptManifest(t *testing.T) {
