@@ -11,7 +11,7 @@ import (
 
 // errInconsistent is returned if a page of a series index does not match its description in the
 // index's table of contents, although both pass their checksums.
-var errInconsistent = errors.New("series index is inconsistent")
+var errInconsistent = errors.New("series index does not match its table of contents")
 
 // Checker verifies that the pages of a series index match the directory, the index's table of
 // contents. Queries rely on the directory to select pages, so an inconsistency can make them miss
