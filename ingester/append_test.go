@@ -104,7 +104,7 @@ func TestTooOldRejectionReportsAgeAndWindow(t *testing.T) {
 	require.Equal(t, 2, r.Rejected[0].Floats)
 	require.Equal(t, old, r.Rejected[0].Timestamp)
 	require.Contains(t, r.Rejected[0].Detail, "4h older")
-	require.Contains(t, r.Rejected[0].Detail, "window is 3h")
+	require.Contains(t, r.Rejected[0].Detail, "window is 3h (limit out_of_order_time_window)")
 }
 
 func TestInvalidHistogramDoesNotRejectOtherSamples(t *testing.T) {
@@ -149,7 +149,7 @@ func TestSeriesLimit(t *testing.T) {
 	require.Equal(t, 1, r.Floats)
 	require.Equal(t, []ingesterapi.Rejection{{
 		Series: 0, Reason: ingesterapi.ReasonSeriesLimit, Floats: 2, Timestamp: t0, Samples: []int32{0, 1},
-		Detail: "series limit exceeded: limit is 2, tenant has 2 active series",
+		Detail: "series limit exceeded: limit is 2, tenant has 2 active series (limit max_global_series_per_user)",
 	}}, r.Rejected)
 	require.Zero(t, r.Refs[0])
 	f.limits.change(func(l *testLimits) { l.series = 1 })

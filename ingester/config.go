@@ -94,10 +94,9 @@ type Config struct {
 // RegisterFlags registers the ingester's flags with f, and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	c.WALSync, c.WALCompression = SyncInterval, compression.None
-	f.Func("ingester.wal-sync",
+	f.StringVar((*string)(&c.WALSync), "ingester.wal-sync", string(c.WALSync),
 		`When to sync the WAL to disk: "interval" (once per second; a power failure loses up to one second) or `+
-			`"commit" (before each write is acknowledged). A process crash loses no data in either mode. (default `+
-			`"interval")`, func(s string) error { c.WALSync = SyncMode(s); return nil })
+			`"commit" (before each write is acknowledged). A process crash loses no data in either mode.`)
 	f.StringVar(&c.WALCompression, "ingester.wal-compression", c.WALCompression,
 		"WAL compression: none, snappy or zstd. Compression reduces disk writes and uses about 30% more CPU "+
 			"per sample.")
@@ -213,7 +212,8 @@ func (g *seriesLimiter) PreCreation(labels.Labels) error {
 
 	limit := g.limits.MaxSeries(g.tenant)
 	if have := h.NumSeries(); limit > 0 && have >= uint64(limit) {
-		return fmt.Errorf("%w: limit is %d, tenant has %d active series", errSeriesLimit, limit, have)
+		return fmt.Errorf("%w: limit is %d, tenant has %d active series (limit max_global_series_per_user)",
+			errSeriesLimit, limit, have)
 	}
 	return nil
 }

@@ -253,7 +253,8 @@ func (p *pusher) rejectionReason(t int64, err error) (ingesterapi.Reason, string
 	case errors.Is(err, storage.ErrTooOldSample), errors.Is(err, storage.ErrOutOfBounds):
 		return ingesterapi.ReasonTooOld,
 			fmt.Sprintf("sample is %s older than the tenant's newest sample (timestamp %d); the out-of-order "+
-				"window is %s", duration.Text(time.Duration(newest-t)*time.Millisecond), newest, window)
+				"window is %s (limit out_of_order_time_window)",
+				duration.Text(time.Duration(newest-t)*time.Millisecond), newest, window)
 	case errors.Is(err, storage.ErrOutOfOrderSample):
 		return ingesterapi.ReasonOutOfOrder,
 			"sample is older than the newest sample of its series; the out-of-order window is " + window

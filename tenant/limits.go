@@ -207,6 +207,9 @@ type overridesFile struct {
 func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
 	var file overridesFile
 	if err := settings.Decode(data, &file); err != nil {
+		if errors.As(err, new(*yaml.TypeError)) {
+			err = fmt.Errorf(`%w; tenants must be listed under the top-level key "overrides:"`, err)
+		}
 		return nil, err
 	}
 

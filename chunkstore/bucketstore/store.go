@@ -62,8 +62,9 @@ func Open(
 	}()
 
 	budgets := cfg.Memory.Budgets()
-	log.Info("memory budgets", "limit", budgets.Limit, "source", budgets.Source, "directories", budgets.Directories,
-		"pages", budgets.Pages, "chunks", budgets.Pool.Bytes, "chunks_per_query", budgets.Pool.QueryBytes)
+	log.Info("memory budgets", "limit_bytes", budgets.Limit, "source", budgets.Source,
+		"directories_bytes", budgets.Directories, "pages_bytes", budgets.Pages,
+		"chunks_bytes", budgets.Pool.Bytes, "chunks_per_query_bytes", budgets.Pool.QueryBytes)
 
 	var disk *cache.Disk
 	if cfg.DiskCache.MaxBytes != 0 {

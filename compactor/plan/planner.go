@@ -105,7 +105,7 @@ func (p *planner) exclude(b *manifest.Block, day span) bool {
 		p.skip(SkipExcluded, why, true, b)
 		p.hold(b)
 	case p.expires(max(day.maxt, b.MaxTime)):
-		p.skip(SkipExpiring, fmt.Sprintf("the blocks expire soon under the retention of %v",
+		p.skip(SkipExpiring, fmt.Sprintf("the blocks are past or near the end of the retention period of %v",
 			duration.Text(p.limits.Retention)), false, b)
 	case !day.contains(b.MinTime, b.MaxTime):
 		p.skip(SkipSpansDays,

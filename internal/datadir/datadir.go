@@ -5,6 +5,7 @@
 package datadir
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -60,8 +61,10 @@ func lockDir(path string) (*os.File, error) {
 		holder, _ := io.ReadAll(io.LimitReader(f, 64)) // The PID is only used in the error message.
 		_ = f.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
+			// The file is empty if another program, such as Prometheus, holds the lock.
+			pid := cmp.Or(strings.TrimSpace(string(holder)), "pid unknown")
 			return nil, fmt.Errorf("data directory %s is in use by another process (%s, lock file %s); stop that "+
-				"process or use a different -data-dir", path, strings.TrimSpace(string(holder)), name)
+				"process or use a different -data-dir", path, pid, name)
 		}
 		return nil, fmt.Errorf("lock data directory %s: %w", path, err)
 	}

@@ -110,7 +110,7 @@ type Config struct {
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Backend, "bucket.backend", Filesystem,
 		`Object storage backend. Use "filesystem" for a local directory, or "s3" for Amazon S3 and `+
-			`S3-compatible servers.`)
+			`S3-compatible servers. The bucket.s3 settings have no effect unless this is "s3".`)
 	f.BoolVar(&c.SingleWriter, "bucket.single-writer", false,
 		"Declare that only one process ever writes to the bucket. Required for object stores that do not support "+
 			"conditional writes (put-if-absent). On such a store, a second writer would cause blocks to be lost from "+

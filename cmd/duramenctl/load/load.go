@@ -262,13 +262,13 @@ func (s *loadFlags) printReport(env cli.Env, r *loadgen.Report, before procstat.
 	fmt.Fprintf(out, "samples    %d acknowledged, %d rejected, %d unknown\n", r.Acknowledged, r.Rejected, r.Unknown)
 	fmt.Fprintf(out, "took       %s, %s samples/s\n",
 		r.Took.Round(time.Millisecond), unitfmt.Count(int64(r.PerSecond())))
-	fmt.Fprintf(out, "requests   %d, %d retries; status codes:", r.Requests, r.Retries)
+	fmt.Fprintf(out, "requests   %d, %d retries", r.Requests, r.Retries)
 	for _, status := range slices.Sorted(maps.Keys(r.Statuses)) {
-		name := fmt.Sprint(status)
+		name := fmt.Sprint("status ", status)
 		if status == 0 {
-			name = "none"
+			name = "no response"
 		}
-		fmt.Fprintf(out, " %s × %d", name, r.Statuses[status])
+		fmt.Fprintf(out, "; %d with %s", r.Statuses[status], name)
 	}
 	ms := func(q float64) float64 { return float64(r.Latency.Quantile(q)) / 1e6 }
 	fmt.Fprintf(out, "\nlatency    p50 %.1f ms, p90 %.1f ms, p99 %.1f ms, max %.1f ms\n",

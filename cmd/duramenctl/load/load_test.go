@@ -69,7 +69,7 @@ func TestLoad(t *testing.T) {
 	require.EqualValues(t, 20, r.requests.Load())
 	for _, want := range []string{
 		"1 tenants × 200 series × 10 scrapes = 2.00k samples", "2000 acknowledged, 0 rejected, 0 unknown",
-		"204 × 20", "p99 ",
+		"; 20 with status 204", "p99 ",
 		"process    CPU ", "duramenctl verify -url=" + r.URL + " -samples-per-request=100 -series=200 -from=2",
 	} {
 		require.Contains(t, out, want)
