@@ -183,7 +183,7 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
 		err = errkind.New(errkind.Corrupt,
-			"manifest does not match its object name: it contains version %d of tenant %s",
+			"object contains version %d of tenant %s, but its name specifies another version or tenant",
 			m.Version, m.Tenant)
 	}
 	if err != nil {
