@@ -154,7 +154,8 @@ func (a *API) singleNodeMember() ClusterMember {
 	return m
 }
 
-// singleNodeHealth returns the health summary of a single node, which has no ring to compute it.
+// singleNodeHealth returns the health summary of a single-node deployment. In a cluster, the ring
+// computes this summary instead.
 func singleNodeHealth(m ClusterMember) ring.Health {
 	if m.Health == nil {
 		return ring.Health{

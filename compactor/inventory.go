@@ -200,9 +200,9 @@ func rangeOf(b *manifest.Block) ingesterapi.TimeRange {
 	return ingesterapi.TimeRange{MinTime: b.MinTime, MaxTime: b.MaxTime}
 }
 
-// listed returns the inventory entry for block b, including its compaction state. It starts from
-// the state that the compaction plan gives the block, and adds job failures and corruption that the
-// compactor has reported.
+// listed describes block b and its compaction state for the tenant's block list. The "fate"
+// argument is the state according to the compaction planner. listed adds any job failure or
+// corruption that the compactor has reported.
 func (k *InventoryInput) listed(b *manifest.Block, fate plan.Disposition) ListedBlock {
 	if f := k.View.Failures[fate.Job]; f.LastError != "" {
 		fate.Reason += "; the job failed and will be retried: " + f.LastError

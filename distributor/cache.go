@@ -270,9 +270,9 @@ func (t *tenantCache) cacheForResult(c *cache, tsdbEpoch uint64) *cache {
 	return nil
 }
 
-// replace installs an empty series cache for the given versions (epochs) of the tenant's limits and
-// TSDB. It does nothing if another request has already replaced the cache named old. It returns
-// false if t is closed.
+// replace swaps the tenant's outdated series cache for an empty one. The two epoch arguments
+// identify the tenant limits and the TSDB for which the new cache is valid. replace does nothing if
+// another request has already replaced the outdated cache. It returns false if t is closed.
 func (t *tenantCache) replace(old *cache, limitsEpoch, tsdbEpoch uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -115,8 +115,9 @@ func (r *request) makeKeys() {
 	}
 }
 
-// lookup looks up each series of the request in the series cache, and records whether it is pushed
-// by reference, pushed with labels, or dropped. Cache misses are collected in r.uncached.
+// lookup looks up each series of the request in the series cache. It records whether the series is
+// sent to the ingester by its cached numeric ID, sent with its full labels, or dropped. Cache
+// misses are collected in r.uncached.
 func (r *request) lookup() {
 	r.cache.rlock()
 	defer r.cache.runlock()

@@ -21,13 +21,14 @@ import (
 // cancelCheckInterval is the number of series or label values between two checks of the context.
 const cancelCheckInterval = 4096
 
-// Cardinality returns statistics about the labels of the matching series in a tenant's head. If
-// names is empty, it counts the values of all labels. Otherwise it counts the series for each value
-// of the named labels. The lists of each label are truncated to limit elements, unless limit is 0.
-// The totals are always exact.
+// Cardinality returns label cardinality statistics for the matching series in a tenant's head.
+//
+// If no label names are given, it counts the distinct values of every label. Otherwise it counts
+// the series per value of each given label. A nonzero limit truncates the list returned for each
+// label, but the totals stay exact.
 //
 // The error is of kind Unavailable while the ingester is starting, stopping or reopening the
-// tenant.
+// tenant's TSDB.
 func (i *Ingester) Cardinality(
 	ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher,
 ) (

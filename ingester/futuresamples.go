@@ -94,10 +94,12 @@ func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	}
 }
 
-// flushAndClose compacts the whole head, closes the TSDB and discards its WAL. The next head
-// accepts in-order samples from one hour before the current time. After an error or a crash at any
-// step, all samples are still in the WAL or in blocks, and the next blocked sample triggers another
-// attempt.
+// flushAndClose resets a TSDB in which samples with future timestamps cause current samples to be
+// rejected. It compacts the whole head into blocks, closes the TSDB and discards the WAL. Once
+// reopened, the TSDB accepts in-order samples that are up to one hour old.
+//
+// An error or a crash loses no samples, because they are always in the WAL or in blocks. The next
+// rejected sample triggers another attempt.
 func (inst *tsdbInstance) flushAndClose(ctx context.Context) error {
 	_, err := inst.compactHead(ctx, inst.maxTime.Load())
 	if err = errors.Join(err, inst.closeClean()); err != nil {

@@ -7,9 +7,9 @@ import (
 	"github.com/duramendb/duramen/internal/health"
 )
 
-// lowSpaceFraction determines when the health check warns about low disk space. It warns if less
-// than this fraction of the volume is left before writes are rejected. With the default
-// -ingester.min-free-bytes, a large volume warns when it is 95% full.
+// lowSpaceFraction sets how early the health check warns about low disk space. The warning starts
+// when writing this fraction of the volume would reach the limit at which writes are rejected. With
+// the default -ingester.min-free-bytes, a large volume warns when it is 95% full.
 const lowSpaceFraction = 0.05
 
 // CheckSpace is the health check of the data volume. It fails while writes are rejected for lack of

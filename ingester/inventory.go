@@ -244,11 +244,8 @@ func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 }
 
 // inventoryRecord builds the list of blocks that the tenant's directory must contain, which is used
-// to detect data loss. The WAL is added separately, by addLogs.
-//
-// If a block in the previous record has disappeared although retention did not delete it, the block
-// stays in the result, so that the next open detects the loss. vanished reports whether there is
-// such a block.
+// to detect data loss. The WAL is added separately, by addLogs. The second result reports whether a
+// block from the previous list has disappeared unexpectedly.
 func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryRecord, vanished bool) {
 	r = &inventoryRecord{
 		LogID:          inst.logID,
@@ -267,6 +264,8 @@ func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *invento
 		r.Blocks = append(r.Blocks, inventoryBlock{meta.ULID, meta.MinTime, meta.MaxTime, shipped})
 	}
 
+	// Keep a block that has disappeared although retention did not delete it, so that the next open
+	// of the TSDB detects the loss.
 	for _, old := range previous.Blocks {
 		present := slices.ContainsFunc(r.Blocks, func(b inventoryBlock) bool { return b.ULID == old.ULID })
 		if !present && !inst.blocks.WasReleased(old.ULID) {

@@ -142,10 +142,10 @@ func recordLoss(
 	return nil
 }
 
-// lostRange returns a time range that contains all samples that a corrupt WAL range may have held.
-// It covers all timestamps that were acceptable while the segment was written, given the
-// out-of-order window. It also covers the head's current range from mint to maxt, because a client
-// may have been sending old samples.
+// lostRange estimates the time range of the samples that were lost to the WAL corruption d. The
+// range includes every timestamp that the ingester would have accepted while the corrupt segment
+// was written. The "window" argument is the out-of-order window, and mint and maxt are the head's
+// time range.
 func lostRange(d *wal.Corruption, window time.Duration, mint, maxt int64) (manifest.LostRange, error) {
 	if d.MaxTime != 0 {
 		return manifest.LostRange{MinTime: d.MinTime, MaxTime: d.MaxTime, Reason: d.Reason}, nil
@@ -163,6 +163,7 @@ func lostRange(d *wal.Corruption, window time.Duration, mint, maxt int64) (manif
 		Reason: fmt.Sprintf("%d bytes of WAL directory %s are unreadable in segment %d, backup in %s",
 			d.Bytes, d.Log, d.Segment, filepath.Base(d.Backup)),
 	}
+	// Also cover the head's time range, because a client may have been sending old samples.
 	if mint <= maxt {
 		l.MinTime, l.MaxTime = min(l.MinTime, mint-window.Milliseconds()), max(l.MaxTime, maxt+1)
 	}

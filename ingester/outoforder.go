@@ -67,11 +67,9 @@ func (p *pusher) handleOOO() error {
 	return nil
 }
 
-// resolveOOORefs prepares the out-of-order samples of a push for lookup in the TSDB. It finds the
-// series reference of each sample in p.ooo, and adds the samples in retry, which are left from an
-// earlier round. The result is sorted by series and time, and keeps the batch order of equal
-// samples. If a series was sent by reference and has left the head, the client must resend it with
-// labels.
+// resolveOOORefs looks up the TSDB series reference of each out-of-order sample in the push. It
+// returns these samples together with the samples to retry from an earlier attempt, stably sorted
+// by series and time.
 func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	index, err := p.instance.db.Head().Index()
 	if err != nil {
@@ -94,6 +92,8 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 			if ref = storage.SeriesRef(p.r.Refs[at.series]); ref == 0 && refGetter != nil {
 				ref, _ = refGetter.GetRef(s.Labels, s.Labels.Hash())
 			}
+			// If a series was sent by reference and has left the head, the client must resend it
+			// with labels.
 			if s.Ref != 0 && errors.Is(index.Series(ref, &builder, nil), storage.ErrNotFound) {
 				ref = 0
 				if err := p.markCollected(int(at.series)); err != nil {
@@ -194,9 +194,9 @@ func sameSeriesAndTime(a, b oooSample) bool {
 	return a.ref == b.ref && a.t == b.t && (a.ref != 0 || a.series == b.series)
 }
 
-// appendOOO appends the given samples out of order and commits them. If several samples have the
-// same series and timestamp, it appends only the first. If that succeeds, it returns the remaining
-// ones, so that the next round compares them with the stored value.
+// appendOOO appends the given out-of-order samples to the TSDB and commits them. If several samples
+// have the same series and timestamp, only the first is appended. The others are returned, so that
+// the caller can compare them with the stored value.
 func (p *pusher) appendOOO(pending []oooSample) (retry []oooSample, err error) {
 	if len(pending) == 0 {
 		return nil, nil

@@ -118,23 +118,24 @@ func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingeste
 	return inst, from, held, nil
 }
 
-// lowestUnlisted returns the timestamp of the oldest local sample that a query cannot read from the
-// bucket if it uses the given manifest version. Such a sample is in the head, or in a block that
-// this version may not list.
+// lowestUnlisted returns the timestamp of the oldest sample that a query must read from this
+// ingester rather than from the bucket. Such a sample is in the head, or in a block that the
+// query's version of the manifest (the tenant's list of blocks) may not include yet.
 //
-// The head must be read before the blocks, because a concurrent head compaction loads the new block
-// before it truncates the head. The caller opens the querier afterwards, so it finds the samples in
-// either place. An older sample that arrives in the meantime was not acknowledged before the query
-// started.
-//
-// A block that is deleted before the querier opens is also detected. shipper.LocalBlocks records
-// each deletion in advance, and ChunkQuerier reads that record after it has opened the querier.
+// The caller must open its querier after this call.
 func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
+	// Read the head before the blocks, because a concurrent head compaction loads the new block
+	// before it truncates the head. The querier, which is opened afterwards, finds the samples in
+	// either place. An older sample that arrives in the meantime was not acknowledged before the
+	// query started.
 	head := inst.db.Head()
 	lowest := head.MinTime() // math.MaxInt64 if the head is empty
 	if head.MaxOOOTime() != math.MinInt64 {
 		lowest = min(lowest, head.MinOOOTime())
 	}
+	// A block that is deleted before the querier opens is also detected. shipper.LocalBlocks
+	// records each deletion in advance, and ChunkQuerier reads that record after it has opened the
+	// querier.
 	for _, b := range inst.db.Blocks() {
 		if v, ok := inst.blocks.ListedVersion(b.Meta().ULID); !ok || v > version {
 			lowest = min(lowest, b.MinTime())

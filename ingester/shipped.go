@@ -33,8 +33,9 @@ func (i *Ingester) ShippedUpTo() int64 {
 	return max(0, lowest)
 }
 
-// refreshShippedUpTo returns the tenant's oldest unshipped timestamp. It recomputes the value if
-// the TSDB is open.
+// refreshShippedUpTo returns the timestamp of the tenant's oldest sample that has not been uploaded
+// to the bucket. It recomputes the timestamp if the TSDB is open, and otherwise returns the last
+// known value.
 func (t *tenantDB) refreshShippedUpTo() int64 {
 	if inst := t.tryAcquire(); inst != nil {
 		oldest := inst.oldestUnshipped()

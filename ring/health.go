@@ -249,13 +249,14 @@ func (v *healthEvaluator) checkRoles() {
 	}
 }
 
-// locationsOf finds where a role is available, in order to detect single points of failure. known
-// is true if any member in the ring has the role.
+// locationsOf finds the zones in which a role, such as querier, is available. It is used to detect
+// single points of failure. The first result reports whether any ring member has the role.
+// Unavailable instances are added to v.otherProblems.
 //
-// places has one key for each zone with an available instance, and for each available instance
-// without a zone. The key is the start of a health message, such as "zone a has". The value is true
-// if that zone also has ingesters. Unavailable instances are added to v.otherProblems.
+// The returned map has one entry per location, which is a zone or an instance without a zone. The
+// value is true for a zone that also has ingesters.
 func (v *healthEvaluator) locationsOf(role Role) (known bool, places map[string]bool) {
+	// Each key is worded as the start of a health message, such as "zone a has".
 	places = map[string]bool{}
 	for i := range v.ring.members {
 		m := &v.ring.members[i]

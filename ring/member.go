@@ -103,9 +103,9 @@ type Member struct {
 	Reachable bool `json:"-"`
 }
 
-// heartbeatLag returns how much longer than the heartbeat timeout the member may have kept running
-// after its last known heartbeat, in milliseconds. It is 0 in a small cluster. In a large cluster,
-// gossip can lose heartbeats, so it is three heartbeat intervals.
+// heartbeatLag returns a safety margin, in milliseconds, for estimating when a silent member
+// stopped running. The margin is added to the heartbeat timeout. It is three heartbeat intervals in
+// a large cluster, where gossip can lose heartbeats, and 0 in a small cluster.
 func (m *Member) heartbeatLag() int64 { return 3 * m.Interval }
 
 // Has reports whether the member runs the given role.

@@ -135,9 +135,10 @@ func (l *layout) shardZones(seed uint64, shardSize int) []zone {
 }
 
 // shardOf returns a copy of the zone that contains only the ingesters of a tenant's shuffle shard.
-// It selects size ingesters by rendezvous hashing with the tenant's seed. For each selected
-// ingester that is not writable, the next best ingester is added as a substitute. A substitute
-// receives only the series of the ingester that it replaces, so a restart moves few series.
+// The given number of ingesters is selected by rendezvous hashing with the tenant's seed.
+//
+// If a selected ingester cannot accept writes, the next best ingester is added as its substitute.
+// The substitute receives only that ingester's series, so a restart moves few series.
 func (z zone) shardOf(seed uint64, size int) zone {
 	members := slices.Clone(z.allMembers)
 	slices.SortFunc(members, func(a, b zoneMember) int { return cmp.Compare(mix(seed^b.hash), mix(seed^a.hash)) })

@@ -6,9 +6,11 @@ import (
 	"time"
 )
 
-// Retention periods of ring entries that are no longer updated. A process that was partitioned for
-// longer can reintroduce the entry of an ingester that has left. That ingester then appears
-// unreachable until an operator removes it from the ring.
+// These constants set how long a ring entry is kept after its last update.
+//
+// If a network partition lasts longer than that, an isolated process can bring back the entry of an
+// ingester that has left. The ingester then appears unreachable until an operator removes it from
+// the ring.
 const (
 	// leftRetention is how long tombstones and the entries of LEFT ingesters are kept. They are few
 	// and small.

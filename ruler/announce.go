@@ -97,10 +97,12 @@ func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) er
 	return nil
 }
 
-// applyHolds returns the evaluation progress that this ruler may announce, at most upTo. A rule
-// group that has moved to another ruler, or that ran before a restart, holds the progress back for
-// a while, so that its next owner resumes at the right evaluation. Expired entries for moved groups
-// are removed.
+// applyHolds limits the time up to which this ruler tells other rulers that its rules have been
+// evaluated. The result is at most upTo.
+//
+// After a rule group moves to another ruler, or this ruler restarts, the reported time must not
+// advance for a while. The group's next owner uses that time to resume at the right evaluation.
+// applyHolds also discards the expired limits of moved groups.
 func (a *announcedProgress) applyHolds(upTo, now time.Time) time.Time {
 	a.moved = slices.DeleteFunc(a.moved, func(h progressHold) bool { return !now.Before(h.Until) })
 	for _, h := range append(slices.Clone(a.moved), a.previous) {

@@ -83,9 +83,11 @@ func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {
 	return true
 }
 
-// inputRules returns the positions, within their rule group, of the rules whose output series expr
-// reads. p must contain the rules of a single group. If there are more than maxInputs such rules,
-// the second result is true, which means that expr is treated as depending on every rule.
+// inputRules finds the rules that expr depends on because it reads their output series. It returns
+// their positions in the rule group. p must contain the rules of a single group.
+//
+// If there are more than maxInputs such rules, the second result is true. The caller must then
+// assume that expr depends on every rule.
 func (p producers) inputRules(expr parser.Expr) (indexes []int32, all bool) {
 	for rule := range p.readBy(expr) {
 		if i := int32(rule.ruleIndex); !slices.Contains(indexes, i) {

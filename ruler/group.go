@@ -195,8 +195,9 @@ func (g *group) release(t *task) {
 	}
 }
 
-// change schedules a switch to the definition def. The switch happens once the evaluations before
-// def.ChangedAt are complete. change returns false if the group has already stopped.
+// change schedules an update of the rule group to a new definition. The update takes effect after
+// all evaluations that were due before def.ChangedAt have finished. change returns false if the
+// group has already stopped.
 func (g *group) change(def definition) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -232,9 +233,8 @@ func (g *group) deletedDefinition() definition {
 	}}
 }
 
-// summarize computes the rule group's evaluation progress from the progress of its rules. Rules
-// that keep failing are ignored, unless all rules do. Their health already shows the failure, and
-// they must not make the whole group count as late. The caller must hold g.mu.
+// summarize updates the time up to which the whole rule group has been evaluated, which is that of
+// its slowest rule. The caller must hold g.mu.
 func (g *group) summarize() {
 	allBroken := !slices.ContainsFunc(g.tasks, func(t *task) bool { return !t.broken() })
 	var evaluated time.Time
@@ -243,6 +243,8 @@ func (g *group) summarize() {
 	for _, t := range g.tasks {
 		g.avgDuration += min(t.avgDuration, handOffDelay)
 		failing = failing || t.retry.failures > 0
+		// Ignore rules that keep failing, unless all rules do. Their health already shows the
+		// failure, and they must not make the whole group count as late.
 		if t.broken() && !allBroken {
 			continue
 		}

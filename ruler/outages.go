@@ -233,9 +233,9 @@ func (o *outageTracker) update(now time.Time, reports []writestatus.Report) (wai
 	return waiting
 }
 
-// updateUptime detects a write outage that affected all tenants. It records an outage if no
-// distributor has accepted writes continuously since the last successful poll. uptime is the
-// longest uptime of all distributors. The caller must hold o.mu.
+// updateUptime detects and records a period in which all distributors were down. The uptime
+// argument is the longest current uptime of any distributor. If that uptime began after the last
+// successful poll, the gap is a write outage for all tenants. The caller must hold o.mu.
 func (o *outageTracker) updateUptime(now time.Time, uptime time.Duration) (out outage, detected bool) {
 	o.all = dropExpired(o.all, now)
 	if o.down = uptime == 0; o.down {
@@ -325,10 +325,12 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 	}
 }
 
-// progressBeforeStart returns the last time before this process started at which writes are known
-// to have worked. It is derived from the saved or announced rule evaluation progress, which does
-// not advance during a write outage. The result is zero for a new installation, whose first start
-// must not be mistaken for the end of an outage.
+// progressBeforeStart returns the last time, before this process started, at which writes are known
+// to have worked. It uses the time up to which rules had been evaluated, because rule evaluation
+// pauses during a write outage.
+//
+// It returns zero for a new installation, so that the first start is not mistaken for the end of an
+// outage.
 func (r *Ruler) progressBeforeStart() time.Time {
 	peersUpTo := r.cluster.EvaluatedUpTo()
 	if !r.savedProgress.IsZero() {

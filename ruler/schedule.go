@@ -57,15 +57,14 @@ func (s schedule) next(done, now, oldest time.Time) (evalTime time.Time, skipped
 	return evalTime, 0
 }
 
-// takeOver returns the evaluation time at which a ruler resumes a rule group after a change of
-// ownership or a restart, and the number of pending evaluations that are too old to run.
+// takeOver returns the evaluation time at which a ruler resumes a rule group, after a restart or
+// after taking the group over from another ruler. It also returns the number of missed evaluations
+// that are too old to run.
 //
-// The argument done is the time before which all evaluations are complete, or zero if that is
-// unknown. The argument changed is when the group's current definition took effect, and oldest is
-// the earliest time that may still be evaluated.
-//
-// The ruler resumes by repeating the last completed evaluation. The duplicate samples are dropped,
-// but the repetition restores the group's set of series and alerts.
+// The time arguments are:
+//   - done: all evaluations before this time are complete; zero if unknown
+//   - changed: when the group's current definition took effect
+//   - oldest: the earliest time that may still be evaluated.
 func (s schedule) takeOver(done, changed, now, oldest time.Time) (first time.Time, skipped int) {
 	if done.After(now) {
 		done = now // done was recorded by a clock that was ahead.
@@ -73,6 +72,8 @@ func (s schedule) takeOver(done, changed, now, oldest time.Time) (first time.Tim
 
 	first = oldest
 	if !done.IsZero() {
+		// Repeat the last completed evaluation. Its samples are dropped as duplicates, but the
+		// repetition restores the group's set of series and alerts.
 		first = s.last(done.Add(-1))
 		if missed := s.first(later(done, changed)); missed.Before(oldest) {
 			skipped = int(oldest.Sub(missed) / s.interval)

@@ -91,8 +91,8 @@ func (t *task) broken() bool {
 	return t.timeouts >= maxTimeouts || t.retry.duration() >= maxFailingTime
 }
 
-// written returns the rule's write progress. The results of all evaluations before that time have
-// been stored or dropped.
+// written returns the time up to which the rule's results have been written. The results of all
+// earlier evaluations have been either stored or dropped.
 func (t *task) written() time.Time {
 	if t.unwrittenFrom.IsZero() || t.writeRetry.duration() >= maxFailingTime {
 		return t.done

@@ -65,12 +65,12 @@ type Tenant struct {
 // that grows from 1 to 10 series from ranking first.
 const minGrowthBase = 100
 
-// Aggregate merges the usage reports of all instances, keyed by instance ID, into one entry per
-// tenant. The ring r is nil on a single node. Tenant IDs that are passed as trailing arguments get
-// an entry even if no report mentions them.
+// Aggregate merges the usage reports of all instances into one entry per tenant. The reports are
+// keyed by instance ID, and r is nil on a single node. Tenants passed as trailing arguments get an
+// entry even if no report mentions them.
 //
-// The result since is the time of the earlier series count (Tenant.SeriesBefore) from which growth
-// is computed, in milliseconds since the Unix epoch.
+// Series growth is measured against a past count, Tenant.SeriesBefore. The second result is the
+// time of that count, in milliseconds since the Unix epoch.
 func Aggregate(
 	r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named ...string,
 ) (_ []*Tenant, since int64) {

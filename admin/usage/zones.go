@@ -10,8 +10,9 @@ import (
 // zone holds the reports of the ingesters of one zone.
 type zone []Report
 
-// since returns the earliest time for which all ingesters of the zone have a series count, in
-// milliseconds since the Unix epoch.
+// since returns the time at which the zone's history of series counts becomes complete, in
+// milliseconds since the Unix epoch. This is the latest start of the history of any of its
+// ingesters.
 func (z zone) since() (latest int64) {
 	for _, report := range z {
 		latest = max(latest, report.Since)
@@ -35,12 +36,13 @@ func (c weightedZones) each(fn func(u ingester.TenantUsage, weight float64)) {
 }
 
 // selectZones chooses the availability zones whose ingester reports are summed to compute tenant
-// usage.
+// usage. It returns two sets of zones.
 //
-// The result current is used for the present usage. It holds the zones in which every ingester
-// responded or, if there is no such zone, all zones with a response. The result earlier is used for
-// the past series count from which growth is computed. It omits zones with a recently started
-// ingester, whose missing history would look like growth.
+// The first set is for the present usage. It holds the zones in which every ingester responded. If
+// there is no such zone, it holds all zones with a response.
+//
+// The second set is for the past series count, from which growth is computed. It omits zones with a
+// recently started ingester, whose missing history would look like growth.
 func selectZones(r *ring.Ring, reports map[string]Report) (current, earlier weightedZones) {
 	if r == nil {
 		for _, report := range reports {

@@ -43,13 +43,16 @@ func SegmentsOf(files map[string]int64) (s Segments) {
 	}
 }
 
-// OpenSeriesIndex reads the directory (table of contents) of a block's series index from the bucket
-// and checks that it matches the block. It compares the time range, the series and chunk counts if
-// b has them, and the chunk file sizes unless segments is nil. It takes two or three small requests
-// and does not read the rest of the index.
+// OpenSeriesIndex reads the table of contents of a block's series index (duramen.idx) from the
+// bucket, and checks that the index belongs to block b. It needs only two or three small requests.
 //
-// If the series index is missing, corrupt or does not match, the error is ErrNoSeriesIndex. A
-// bucket failure is an errkind.Unavailable error.
+// These values must match:
+//   - the time range;
+//   - the numbers of series and chunks, if b records them;
+//   - the sizes of the chunk files, if segments is not nil.
+//
+// The error is ErrNoSeriesIndex if the index is missing, corrupt or does not match. It is of kind
+// Unavailable if the bucket fails.
 func OpenSeriesIndex(
 	ctx context.Context, bkt bucket.Bucket, tenantID string, b manifest.Block, segments Segments,
 ) (SeriesIndex, *seriesindex.Directory, error) {

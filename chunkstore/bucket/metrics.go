@@ -48,8 +48,8 @@ func newMetrics(now func() time.Time, reg prometheus.Registerer) *metrics {
 	}
 }
 
-// count adds n operations, the bytes transferred by c, and an optional failure to the per-kind and
-// per-tenant counters.
+// count updates the bucket metrics for the finished call c, which counts as n operations. It
+// records the operations, the bytes transferred and any failure, both by object kind and by tenant.
 func (m *metrics) count(c call, n int, failed bool) {
 	m.vecs.add(c, n, failed, c.op.name(), string(c.kind))
 	if c.tenant != "" {
@@ -117,8 +117,9 @@ type tenantUse struct {
 	last time.Time
 }
 
-// touch records an operation of a tenant and returns its ID, or returns "" if the tenant has no
-// counters. At most once per sweepInterval, it also deletes the counters of idle tenants.
+// touch marks a tenant's bucket metrics as recently used. It returns the tenant ID, or "" if the
+// tenant has no metrics. At most once per sweepInterval, it also deletes the metrics of idle
+// tenants.
 func (t *tenantMetrics) touch(id string, now time.Time) string {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -21,17 +21,16 @@ type Interval struct {
 	MaxTime int64 `json:"max_time"`
 }
 
-// CancelDeletion cancels a series deletion, which makes its samples visible again unless a
-// compactor has already erased them.
+// CancelDeletion cancels a request to delete series. The samples become visible again, unless a
+// compactor has already erased them from the blocks.
 //
-// Ingesters keep their own copies of uploaded blocks for hours, and queries would return erased
-// samples from these copies. To prevent this, each erased time range is recorded as a new deletion,
-// called a remainder. A remainder applies only to the ingesters' data, including blocks that they
-// upload later.
+// Erased samples must stay hidden, although ingesters keep copies of them for hours. CancelDeletion
+// therefore adds a new deletion request, called a remainder, for each erased time range. A
+// remainder applies only to the ingesters' data, including blocks that they upload later.
 //
-// Cancelling a deletion that is no longer in the manifest succeeds. The error is of kind NotFound
-// if the deletion never existed, and of kind Unprocessable if it is a remainder. Other errors are
-// as for Add.
+// Cancelling a request that is no longer in the manifest succeeds. The error is of kind NotFound if
+// the request never existed, and of kind Unprocessable if it is a remainder. Other errors are as
+// for Add.
 func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) error {
 	return o.edit(ctx, tenantID, fmt.Sprintf("cancel deletion %d", id), func(d *draft) error {
 		found := d.next.findDeletion(id)

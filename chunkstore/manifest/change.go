@@ -84,8 +84,8 @@ func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint6
 	return version, nil
 }
 
-// changeEdit validates a Change and applies it to the next manifest version before that version is
-// written.
+// changeEdit is a pending update of a tenant's manifest (its list of blocks). It validates a Change
+// and applies it to the new manifest before that is written to the bucket.
 type changeEdit struct {
 	Change
 	actions map[ulid.ULID]blockAction // Has an entry for every block in the change.
@@ -252,8 +252,8 @@ func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 	return nil
 }
 
-// checkOutput verifies that the compacted block b claims no data beyond its input blocks. Its time
-// range and its source block ULIDs must all come from the inputs.
+// checkOutput verifies that b, the output of a compaction, is consistent with the input blocks. Its
+// time range must lie within theirs, and each ULID in b.Sources must be a source of an input block.
 func checkOutput(b *Block, inputs []Block) error {
 	sources, mint, maxt := Coverage{}, int64(math.MaxInt64), int64(math.MinInt64)
 	for i := range inputs {

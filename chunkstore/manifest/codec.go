@@ -257,9 +257,9 @@ func (m *Manifest) nextSourcesIn() uint64 {
 	return m.Version
 }
 
-// withoutSources returns m in the form that is written to the bucket. To save space, this form
-// omits the Block.Sources lists that the earlier manifest version m.SourcesIn already stores. It
-// does not modify m.
+// withoutSources returns the compact form of m that is written to the bucket. This form omits a
+// block's Sources list if an earlier manifest version already stores it. m.SourcesIn is the number
+// of that version. m is not modified.
 func (m *Manifest) withoutSources() *Manifest {
 	if m.SourcesIn == 0 {
 		return m

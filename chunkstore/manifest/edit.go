@@ -192,7 +192,8 @@ func (o *Owner) Annotate(ctx context.Context, tenantID string, annotations ...An
 	return err
 }
 
-// apply updates b with the annotation and reports whether b changed.
+// apply copies the fields that n updates, such as the no-compact reason, into the block entry b. It
+// reports whether b changed.
 func (n *Annotation) apply(b *Block) (changed bool) {
 	if n.SeriesIndexBytes != 0 && (b.SeriesIndexBytes != n.SeriesIndexBytes || b.DirectoryBytes != n.DirectoryBytes) {
 		b.SeriesIndexBytes, b.DirectoryBytes, changed = n.SeriesIndexBytes, n.DirectoryBytes, true

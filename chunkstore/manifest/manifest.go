@@ -316,8 +316,8 @@ func (k *blockIndex) knows(id ulid.ULID) bool {
 // present. The shard "" stands for all of its series.
 type Coverage map[ulid.ULID][]string
 
-// Add records that the data of b's source blocks, the level 1 blocks that b was compacted from, is
-// present.
+// Add marks the original blocks that b was compacted from (b.Sources) as covered, which means that
+// their samples are present in b.
 func (c Coverage) Add(b *Block) {
 	for _, source := range b.Sources {
 		c[source] = append(c[source], b.Shard)

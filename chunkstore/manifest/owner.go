@@ -255,9 +255,9 @@ func (o *Owner) Tenants(ctx context.Context) ([]string, error) {
 	return nil, err
 }
 
-// Check is a health check that returns the last error of Tenants if at least two consecutive calls
+// Check is a health check that fails if the last two attempts to list the tenants in the bucket
 // have failed. While tenants cannot be listed, no blocks are compacted, expired or imported. Check
-// sends no request.
+// itself does not access the bucket.
 func (o *Owner) Check() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()

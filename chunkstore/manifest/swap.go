@@ -21,7 +21,8 @@ type request struct {
 	abandoned bool       // True if the caller has stopped waiting. Guarded by queue.mu.
 }
 
-// queue holds the edits of one tenant that wait for the next manifest version.
+// queue holds the pending changes to one tenant's manifest (its list of blocks). They are written
+// together as the next version of the manifest.
 type queue struct {
 	mu      sync.Mutex
 	waiting []*request
@@ -34,8 +35,8 @@ func (q *queue) push(rs ...*request) {
 	q.waiting = slices.DeleteFunc(append(q.waiting, rs...), func(r *request) bool { return r.abandoned })
 }
 
-// abandon removes r from the queue. If r is part of a write in progress, it may still be applied,
-// but it is not queued again if that write fails.
+// abandon withdraws the manifest update r from the queue. If r is already being written to the
+// bucket, it may still take effect, but it is not retried if that write fails.
 func (q *queue) abandon(r *request) {
 	q.mu.Lock()
 	r.abandoned = true
@@ -184,12 +185,9 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 	return false, nil
 }
 
-// verifyHistory checks that the manifest version just written from d has taken effect. A process
-// that was paused for a long time can write a version whose number was used and deleted long ago.
-// Higher versions then exist that do not contain its edits. In that case verifyHistory returns nil
-// results, and the caller must apply the edits again.
-//
-// The parameter first holds the results of applying the edits to d.
+// verifyHistory checks that the newest version of the tenant's manifest contains the edits that
+// this process has just written. If not, it returns nil results, and the caller must apply the
+// edits again. The "first" argument holds the results of the original attempt, which produced d.
 func (o *Owner) verifyHistory(
 	ctx context.Context, c *tenantState, d *draft, edits []edit, first []error,
 ) (results []error, entries []Version, _ error) {
@@ -201,6 +199,8 @@ func (o *Owner) verifyHistory(
 	}
 
 	newest, results := d.next, first
+	// A process that was paused for a long time can write a version whose number was used and
+	// deleted long ago. Higher versions then exist that do not contain its edits.
 	if n := len(entries); n > 0 && entries[n-1].Number > d.next.Version {
 		if newest, _, err = o.newestListed(ctx, c); err != nil {
 			return nil, nil, o.invalidateIfCorrupt(c, err)
@@ -231,12 +231,12 @@ func (o *Owner) verifyHistory(
 	return results, entries, nil
 }
 
-// forked reports whether a manifest version was written too late, reusing the number of an old
-// version that had been deleted, so that no later version builds on it. This is the case if at
-// least keepVersions higher versions exist and the next higher version has an earlier modification
-// time.
+// forked reports whether the given manifest version is a dead end that no later version builds on.
+// This happens if a delayed writer reuses the number of an old version that was already deleted.
 func forked(entries []Version, version uint64) bool {
 	i := slices.IndexFunc(entries, func(e Version) bool { return e.Number == version })
+	// Such a version has at least keepVersions higher versions, and was written after its
+	// successor.
 	return i >= 0 && i+keepVersions < len(entries) && entries[i+1].Written.Before(entries[i].Written)
 }
 

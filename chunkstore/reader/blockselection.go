@@ -122,16 +122,17 @@ func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 // size. cache.Ranges may hold up to an eighth more than the requested bytes.
 func chunkMemory(bytes, chunks int64) int64 { return bytes + bytes/8 + chunks*refBytes }
 
-// pick finds the block's series that match the query, by reading the series index pages that
-// findCandidates selected. fits must be true if the whole query fits in its memory reservation. In
-// that case, a small query that matches only on the metric name starts fetching its chunks at the
-// same time.
+// pick reads the block's index and records the series that match the query. It reads only the index
+// pages that findCandidates selected. The "fits" argument must be true if the whole query fits in
+// its reserved memory, which allows chunks to be prefetched.
 func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 	for rest := b.candidates; len(rest) > 0; {
 		n := b.pages.batch(rest, b.sel.batch)
 		numbers := rest[:n]
 		rest = rest[n:]
 		pages, err := b.pages.read(ctx, numbers, func() {
+			// A small query that matches only on the metric name fetches its chunks while the pages
+			// are read.
 			onlyBatch := len(rest) == 0 && len(b.picked) == 0
 			allChunks := b.sel.readsChunks() && b.sel.hints.ShardCount == 0 && b.sel.hints.Limit == 0
 			if fits && onlyBatch && allChunks && nameOnly(b.matchers) && b.spanBytes() <= maxSpeculativeBytes {

@@ -339,8 +339,9 @@ func (b *blockSelection) spanBytes() int64 {
 	return total
 }
 
-// cursor provides access to the series index pages that have matching series in one block. Pages
-// that did not fit in memory are read again, in batches.
+// cursor gives a query access to its matching series in one block. The block's index stores series
+// in batches, called pages. If a page did not fit in memory when the series were selected, the
+// cursor reads it again.
 type cursor struct {
 	b *blockSelection
 	// loaded holds the decoded pages for b.picked[from:from+len(loaded)].

@@ -401,10 +401,14 @@ func renumber(pages, moved []uint32) []uint32 {
 	return pages
 }
 
-// appendFooter appends the fixed-size footer of a series index to b. The footer lets a reader
-// locate and verify the index's table of contents. packed, raw and sum are the compressed size,
-// uncompressed size and checksum of the table's main part. directory is the table's total size,
-// including the footer. A checksum of these four numbers and Magic follow.
+// appendFooter appends the fixed-size footer of a series index file to b. The footer lets a reader
+// locate and verify the file's table of contents. It consists of, in order:
+//   - packed: the compressed size of the table's main part
+//   - raw: the uncompressed size of that part
+//   - sum: the checksum of that part
+//   - directory: the total size of the table, including the footer
+//   - a checksum of these four numbers
+//   - the Magic string.
 func appendFooter(b []byte, packed, raw, sum, directory uint32) []byte {
 	begin := len(b)
 	for _, v := range []uint32{packed, raw, sum, directory} {

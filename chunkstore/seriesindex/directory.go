@@ -86,8 +86,8 @@ type labelEntry struct {
 	decoded *labelSection
 }
 
-// labelSection holds the sorted values of one label name. Value i occurs in the pages
-// runs[starts[i]:starts[i+1]].
+// labelSection holds the sorted values of one label name, and maps each value to the index pages
+// (batches of series) in which it occurs. The pages of value i are runs[starts[i]:starts[i+1]].
 type labelSection struct {
 	names  []string
 	starts []uint32
@@ -101,9 +101,12 @@ func DirectorySize(tail []byte) (int64, error) {
 	return int64(f.directory), err
 }
 
-// footer is the decoded end of a series index, which locates the index's table of contents. packed,
-// raw and sum are the compressed size, uncompressed size and checksum of the table's main part.
-// directory is the table's total size.
+// footer is the decoded footer of a series index file. It locates the file's table of contents. Its
+// fields are:
+//   - packed: the compressed size of the table's main part
+//   - raw: the uncompressed size of that part
+//   - sum: the checksum of that part
+//   - directory: the total size of the table.
 type footer struct{ packed, raw, sum, directory uint32 }
 
 func parseFooter(tail []byte) (footer, error) {

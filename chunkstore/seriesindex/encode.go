@@ -116,9 +116,9 @@ func appendString(b []byte, s string) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(s))), s...)
 }
 
-// scanner decodes the binary encoding of a series index. The first error is sticky and all later
-// reads return zero values, so callers can check for an error once at the end. A length that sizes
-// an allocation must be read with count.
+// scanner decodes the binary encoding of a series index. After an error, all reads return zero
+// values, so callers can check for an error once at the end. Callers must use the count method to
+// read any length for which they allocate memory.
 type scanner struct {
 	b   []byte
 	err error

@@ -88,9 +88,9 @@ func dayOf(b *manifest.Block) dayKey {
 	return dayKey{aligned(b.MinTime, dayLength), groupKey{labelsKey(b.Labels), b.Shard}}
 }
 
-// pending explains why a block has no compaction job yet although nothing blocks it: it either
-// waits for more blocks or has no block to be merged with. ofDay is the number of compactable
-// blocks with the same day, external labels and shard.
+// pending explains why a block that is eligible for compaction has no job yet. Either more blocks
+// are expected, or there is no other block to merge it with. ofDay is the number of eligible blocks
+// with the same day, external labels and shard.
 func (p *planner) pending(b *manifest.Block, ofDay int) Disposition {
 	slot, day := aligned(b.MinTime, rangeLength), aligned(b.MinTime, dayLength)
 	window := p.limits.OutOfOrderTimeWindow

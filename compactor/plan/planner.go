@@ -143,10 +143,11 @@ func (p *planner) expires(maxt int64) bool {
 	return retention > 0 && maxt <= p.now-retention+min(dayLength, retention/4)
 }
 
-// planDay plans the compaction of one day's blocks that have the same external labels and shard. It
-// normally merges them into one block. It merges each two-hour range separately instead if more
-// uploads are expected for the day, if there are too many blocks for one job, or if the job for the
-// whole day must not run.
+// planDay plans the compaction of one day's blocks that have the same external labels and shard.
+// Normally, they are merged into one block. Each two-hour range is merged separately instead if:
+//   - more uploads are expected for the day,
+//   - there are too many blocks for one job, or
+//   - the job for the whole day has to be skipped.
 func (p *planner) planDay(g *group) {
 	if !p.complete(g.span, p.limits.OutOfOrderTimeWindow) {
 		p.planRanges(g, false)

@@ -92,10 +92,9 @@ func (p *planner) rangeWork(slot span, blocks []*manifest.Block, dayComplete boo
 	return p.lateWork(slot, blocks, base, dayComplete)
 }
 
-// lateWork decides how to compact blocks that arrived after their time range had already been
-// compacted into the block base. It returns nil if no compaction is due yet. While more uploads are
-// expected for the day, small amounts of late data are not merged into base, because the later
-// compaction of the whole day includes them.
+// lateWork plans the compaction of late blocks, which arrived after their time range had already
+// been compacted. The "base" argument is the output of that earlier compaction. lateWork returns
+// nil if no compaction is due yet.
 func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Block, dayComplete bool) *work {
 	late := slices.DeleteFunc(slices.Clone(blocks), func(b *manifest.Block) bool { return b == base })
 	slices.SortStableFunc(late, func(a, b *manifest.Block) int { return cmp.Compare(a.AddedAt, b.AddedAt) })
@@ -116,6 +115,8 @@ func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Bloc
 	if since, much := thresholdTime(late, base.Samples/lateLargeDivisor); much {
 		return all(since, "late data exceeds 1/%d of block %s", lateLargeDivisor, base.ULID)
 	}
+	// While more uploads are expected for the day, small amounts of late data are not merged into
+	// base, because the later compaction of the whole day includes them.
 	if dayComplete {
 		since, some := thresholdTime(late, base.Samples/lateModerateDivisor)
 		if since = max(since, saturatingAdd(base.AddedAt, lateWait)); some && p.now >= since {
@@ -152,10 +153,12 @@ func (p *planner) settledAt(blocks []*manifest.Block, after, quiet int64) int64 
 	return min(saturatingAdd(newest, quiet), saturatingAdd(first, lateMaxWait))
 }
 
-// overlapWork limits the number of overlapping blocks, because each of them slows down queries. If
-// more than lateOverlaps blocks overlap, it returns a compaction that merges the late-arriving
-// blocks with each other. Otherwise it returns nil. The optional argument base is the already
-// compacted block, which counts as overlapping but is not rewritten.
+// overlapWork plans a compaction that merges late-arriving blocks with each other, because
+// overlapping blocks slow down queries. It returns nil unless more than lateOverlaps blocks
+// overlap.
+//
+// The optional last argument is the block that was already compacted for this time range. It counts
+// as overlapping but is not rewritten.
 func overlapWork(s span, late []*manifest.Block, base ...*manifest.Block) *work {
 	late = slices.SortedFunc(slices.Values(late), compareBlocks)
 	all := slices.SortedFunc(slices.Values(slices.Concat(base, late)), compareBlocks)

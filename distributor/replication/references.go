@@ -39,8 +39,8 @@ func (t *seriesCache) tsdbEpochOf(m *member) tsdbEpoch {
 	return known
 }
 
-// stateOf returns a pointer to the state of the tenant's TSDB on member m. The caller must hold the
-// write lock.
+// stateOf returns the cache's record of the tenant's TSDB on ingester m, and creates the record if
+// necessary. The caller must hold the cache's write lock.
 func (t *seriesCache) stateOf(m *member) *tsdbEpoch {
 	for int(m.number) >= len(t.tsdbEpochs) {
 		t.tsdbEpochs = append(t.tsdbEpochs, tsdbEpoch{})
@@ -128,9 +128,9 @@ func (p *push) dropCreated() {
 	}
 }
 
-// dropRejected removes the series that every ingester has rejected from the series cache, and
-// clears their references in res. As a result, series above the series limit use no cache memory,
-// and need not be resent with labels in every request.
+// dropRejected removes a series from the distributor's series cache if every ingester has rejected
+// it. It also clears the ID of that series in res.Refs. As a result, series above the tenant's
+// series limit use no cache memory, and do not force a resend with full labels in every request.
 func (p *push) dropRejected(res *ingesterapi.PushResult) {
 	if len(res.Rejected) == 0 || len(p.labeled) == 0 {
 		return

@@ -291,11 +291,11 @@ func (p *push) updateCache() error {
 	return nil
 }
 
-// entryFor adds a series that arrived with labels to the series cache, and returns the handle of
-// its entry, or 0 if the cache is full. If the distributor is resending a series that is already
-// cached, the existing entry is reused. The caller must hold the cache's write lock.
+// entryFor returns the ID of the series cache entry for l, and adds an entry if necessary. It
+// returns 0 if the cache is full. The caller must hold the cache's write lock.
 func (p *push) entryFor(l labeledSeries) handle {
 	t := p.cache
+	// If the distributor is resending a series that is already cached, reuse its entry.
 	if previous := &p.b.Previous; previous.TSDBEpoch == t.epoch && len(previous.Refs) == len(p.b.Series) {
 		h := handle(previous.Refs[l.series])
 		if e, _ := t.find(h); e != nil {

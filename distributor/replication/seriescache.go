@@ -105,8 +105,8 @@ func newSeriesCache(id string, rf int, account *tenantcache.Account) *seriesCach
 	return &seriesCache{id: id, rf: rf, account: account, sweepAt: minSweep, epoch: rand.Uint64() | 1}
 }
 
-// find returns the entry for h and its replicas, or nil if h is unknown. The caller must hold t.mu.
-// The results are valid until the lock is released.
+// find returns the cached series with the ID h and the ingesters that store it, or nil if h is
+// unknown. The caller must hold t.mu. The results are valid until the lock is released.
 func (t *seriesCache) find(h handle) (*entry, []replica) {
 	entryIndex := h.entryIndex()
 	at := int(entryIndex / slabSize)

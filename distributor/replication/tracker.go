@@ -183,11 +183,12 @@ func (l *tracker) recordRetry(items []int32) {
 	}
 }
 
-// decide marks an item (the samples of one series in the batch) as finished if enough replicas have
-// responded to determine the outcome of all its samples. An item with only metadata or exemplars
-// needs no quorum, so it is also finished once no response is pending.
+// decide marks one series of the batch as finished once a quorum of replicas has determined, for
+// each of its samples, whether the sample was stored or rejected.
 func (l *tracker) decide(it *item) {
 	done := true
+	// A series with only metadata or exemplars needs no quorum, so it is also finished once no
+	// response is pending.
 	if it.samples() == 0 {
 		done = int(it.responses) >= l.quorum || it.responses+it.failed == it.replicas
 	} else {

@@ -188,8 +188,8 @@ func (m *Membership) stopping(error) error {
 	return nil
 }
 
-// leave uploads all samples and then announces LEFT. The ingester serves queries until leave
-// returns.
+// leave removes the ingester from the ring gracefully. It uploads all samples to the bucket and
+// then sets the ingester's ring state to LEFT. The ingester serves queries until leave returns.
 func (m *Membership) leave(ctx context.Context) error {
 	m.log.Info("leaving the ring")
 	for {

@@ -169,9 +169,8 @@ func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 	}
 }
 
-// finish checks that the TSDB has loaded every block, syncs the volume, and releases the WAL
-// backup. The sync is necessary because samples written before a crash may exist only in the page
-// cache. If a client retries these samples, the ingester acknowledges them as duplicates.
+// finish completes the opening of a TSDB. It checks that every block was loaded, syncs the volume
+// to disk, and releases the WAL backup.
 func (r *Result) finish(o Options, backup string) error {
 	missing, err := BlockDirs(o.Dir)
 	if err != nil {
@@ -189,6 +188,8 @@ func (r *Result) finish(o Options, backup string) error {
 	if r.Report.Quarantined, err = listQuarantined(o.Dir); err != nil {
 		return err
 	}
+	// Samples written before a crash may exist only in the page cache. They must reach the disk
+	// now, because the ingester acknowledges retries of them as duplicates.
 	if err := wal.SyncVolume(o.Dir); err != nil {
 		return err
 	}

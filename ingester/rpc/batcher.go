@@ -44,8 +44,7 @@ type queueKey struct {
 	inOrderOnly bool
 }
 
-// queuedSection is a section, one client's batch of samples, that is waiting to be pushed to the
-// ingester.
+// queuedSection is a batch of samples from one client that is waiting to be pushed to the ingester.
 type queuedSection struct {
 	queueKey
 

@@ -76,8 +76,9 @@ const (
 	forgottenSeparator = '\n'
 )
 
-// forgottenFrame encodes the IDs of the members that were removed from the ring as a message for
-// the push stream. The message looks like a response, but its sequence number matches no batch.
+// forgottenFrame encodes a message for the gRPC write stream that lists the members that were
+// removed from the ring. The message has the format of a write response, with a sequence number
+// that no write request uses.
 func forgottenFrame(ids []string) rpcframe.Frame {
 	frame := rpcframe.AppendText(binary.AppendUvarint(nil, math.MaxUint64), forgottenKind)
 	return append(frame, strings.Join(ids, string(forgottenSeparator))...)

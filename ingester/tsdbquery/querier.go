@@ -17,12 +17,12 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// Opener opens queriers for one TSDB. The TSDB must use OpenBlock as its BlockChunkQuerierFunc. The
-// zero value is ready to use.
+// Opener opens queriers for one TSDB that read blocks and merge series three times as fast as
+// Prometheus' own. The TSDB must use OpenBlock as its BlockChunkQuerierFunc. The zero value is
+// ready to use.
 //
-// The TSDB chooses the blocks for a query and reads the head, because only the TSDB knows about
-// running compactions and deletions. This package reads the blocks and merges the series, for which
-// Prometheus needs three times as long.
+// The TSDB still chooses the blocks for a query and reads the head, because only the TSDB knows
+// about running compactions and deletions.
 type Opener struct {
 	mapped mappedBlocks
 

@@ -70,13 +70,9 @@ func linkTree(from, to string) error {
 	})
 }
 
-// loadBackups returns the WAL corruption that earlier repairs have reported in the WAL backups in
-// dir.
-//
-// A backup without a report is left over from an interrupted TSDB open, and loadBackups removes it.
-// There is one exception. If the backup has a segment that the WAL no longer has, Prometheus
-// deleted that segment during its own repair. loadBackups then reports the loss and keeps the
-// backup.
+// loadBackups returns the corruption reports that earlier WAL repairs saved with their WAL backups
+// in dir. It also deletes backups that are left over from an interrupted TSDB open, unless they
+// show that data was lost.
 func loadBackups(dir string) (out []Corruption, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -93,6 +89,9 @@ func loadBackups(dir string) (out []Corruption, err error) {
 		var corruptions []Corruption
 		err := fsutil.ReadJSON(report, &corruptions)
 		if errors.Is(err, fs.ErrNotExist) {
+			// A backup without a report is left over from an interrupted open. If it has a segment
+			// that the WAL no longer has, Prometheus deleted that segment during its own repair. In
+			// that case, report the loss and keep the backup.
 			if corruptions, err = findDeletedSegments(dir, backup); err != nil {
 				return nil, err
 			}

@@ -381,9 +381,9 @@ func (s *Semaphore) before(t *tenant, class int, other *tenant, otherClass int) 
 		cmp.Compare(t.waiting[class][0].arrival, other.waiting[otherClass][0].arrival)) < 0
 }
 
-// exhaustedClass reports which limit keeps a request from being granted. It returns the request
-// class (all requests, or slow requests) that has too little free capacity, or -1 if the request
-// fits.
+// exhaustedClass checks whether the semaphore has room for a request, and returns -1 if it does.
+// Otherwise it returns the request class whose limit would be exceeded. One class covers all
+// requests, and the other covers only slow requests.
 func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	for c := range class + 1 {
 		if s.held[c]+weight > s.bound(t, c, weight) {
@@ -393,9 +393,11 @@ func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	return -1
 }
 
-// bound returns the limit on the total weight in use that applies if tenant t requests weight in
-// the given class. The limit is the full capacity if t holds little or nothing, and excludes
-// Config.Reserve otherwise. It is 0 if t would exceed Config.TenantCapacity.
+// bound returns how much of the semaphore's capacity may be in use, in the given request class,
+// after tenant t is granted a request of the given weight.
+//
+// A tenant that currently uses little or no capacity may fill the semaphore completely. Other
+// tenants must leave Config.Reserve free. The result is 0 if t would exceed Config.TenantCapacity.
 func (s *Semaphore) bound(t *tenant, class int, weight int64) int64 {
 	switch held := t.held[class]; {
 	case held == 0:

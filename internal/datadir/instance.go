@@ -24,10 +24,11 @@ type instance struct {
 	ZoneOrdinal *ZoneOrdinal `json:"place,omitempty"`
 }
 
-// openInstance loads instance.json, or creates it durably.
+// openInstance loads instance.json, which holds the unique ID of the data directory. It creates the
+// file durably if it is missing.
 //
-// If the file is corrupt, a cluster member recovers its storage ID from the ring's state file, and
-// a single node generates a new ID. The zone and ordinal are saved again when the ingester joins.
+// If the file is corrupt, the ID is recovered from the saved ring state. Without such state, as on
+// a single node, a new ID is generated.
 func (d *Dir) openInstance(log *slog.Logger) error {
 	name, i := filepath.Join(d.path, instanceName), &d.instance
 	err := fsutil.ReadJSON(name, i)
@@ -41,6 +42,7 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 	case err != nil && !errors.Is(err, fsutil.ErrCorrupt):
 		return fmt.Errorf("read instance identity file: %w", err)
 	default:
+		// The zone and ordinal are saved again when the ingester joins the ring.
 		*i = instance{}
 		// This file may also be corrupt or missing.
 		_ = fsutil.ReadJSON(filepath.Join(d.path, "ring", "member.json"), i)

@@ -51,7 +51,8 @@ func (r Result) Healthy() bool { return r.State == OK || r.State == Warning }
 // AsWarning marks the error of a check as a Warning. It returns nil if err is nil.
 func AsWarning(err error) error { return withState(Warning, err) }
 
-// AsPending marks the error of a check as Pending. It returns nil if err is nil.
+// AsPending wraps the error of a health check so that StateOf reports the state Pending for it. It
+// returns nil if err is nil.
 func AsPending(err error) error { return withState(Pending, err) }
 
 // StateOf converts the error returned by a check to a State.

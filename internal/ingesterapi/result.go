@@ -14,12 +14,10 @@ import (
 // Batch.
 const maxSeries, maxSamples = MaxSectionBytes / 2, MaxSectionBytes
 
-// Part extracts the outcome of the series b.Series[from:to] from r, the push result of the whole
-// batch b. Indexes in the returned result are relative to that range.
+// Part returns the push result for a subset of the batch b, the series b.Series[from:to]. r must be
+// the result for the whole batch. Indexes in the returned result are relative to the subset.
 //
-// The returned result shares memory with r, and Part modifies r in two ways. It zeroes the entries
-// of r.Refs for series that were sent without labels. It also subtracts the stored exemplars that
-// it attributes to the range, because r counts exemplars only for the whole batch.
+// The returned result shares memory with r. Part also modifies r.Refs and r.Exemplars.
 func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 	floats, histograms, exemplars := b.Start(from)
 	endFloats, endHistograms, endExemplars := b.Start(to)
@@ -27,9 +25,12 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 		TSDBEpoch: r.TSDBEpoch, Floats: endFloats - floats, Histograms: endHistograms - histograms,
 		Exemplars: min(r.Exemplars, endExemplars-exemplars),
 	}
+	// r counts stored exemplars only for the whole batch, so subtract those attributed to this
+	// subset.
 	r.Exemplars -= p.Exemplars
 
 	for i := from; i < to; i++ {
+		// Only series that were sent with labels get a reference in the result.
 		if b.Series[i].Ref != 0 {
 			r.Refs[i] = 0
 		} else {

@@ -221,11 +221,11 @@ func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 	return nil
 }
 
-// chunkSource holds the chunks of one source of a series, such as a replica, that have not been
-// merged yet. Each chunk is stored as a Run. The field taken counts the leading Runs that belong to
-// the group of overlapping chunks that is currently being merged.
+// chunkSource is one input of a chunk merge, such as one replica of a series. It holds the input's
+// chunks that have not been merged yet, one Run per chunk.
 type chunkSource struct {
-	runs         []Run
+	runs []Run
+	// taken is the number of leading runs that are in the group of overlapping chunks being merged.
 	taken        int
 	providedLast bool // True if the previous output Run was a run of this source, or identical to one.
 }
@@ -316,13 +316,14 @@ func (m merger) identicalRun() (r Run, same bool) {
 	return r, true
 }
 
-// appendDecoders appends one storage.Series to dst that decodes the given chunks of one source.
-// Conflicting values are resolved by majority, and using a single series gives the source one vote.
-// Chunks that overlap each other are appended as separate series, but stored blocks never contain
-// such chunks.
+// appendDecoders wraps the chunks of one source, such as a replica, in a storage.Series and appends
+// it to dst. Using one series per source gives each source one vote when conflicting values are
+// resolved by majority.
 func appendDecoders(dst []storage.Series, taken []Run) []storage.Series {
 	for start := 0; start < len(taken); {
 		end := start + 1
+		// Chunks that overlap each other go into separate series. Stored blocks never contain such
+		// chunks.
 		for end < len(taken) && taken[end].MinTime > taken[end-1].MaxTime {
 			end++
 		}

@@ -436,14 +436,14 @@ func (it *iterator) AtST() int64 {
 // with the remaining sources.
 func (it *iterator) Err() error { return it.err }
 
-// electStartTimestamp chooses the start timestamp of a merged sample. Only the sources that hold
-// the sample's value are considered, which are the sources whose won field equals the argument won.
-// The most common start timestamp wins, and the latest breaks a tie. A start timestamp of zero
-// means unknown and is ignored, because some ingestion paths drop start timestamps.
+// electStartTimestamp chooses the start timestamp of a merged sample by majority. Only the sources
+// that supplied the sample's chosen value may vote. In a tie, the latest start timestamp wins.
 func electStartTimestamp(group []*source, won uint64) (best int64) {
 	bestVotes := 0
 	for _, src := range group {
 		st := src.it.AtST()
+		// A source supplied the chosen value if src.won equals won. A start timestamp of zero means
+		// unknown and gets no vote, because some ingestion paths drop start timestamps.
 		if src.won != won || st == 0 || bestVotes > 0 && st == best {
 			continue
 		}

@@ -392,8 +392,8 @@ func (f *feed) isAhead(s *Set, target *series) bool {
 	return labels.Compare(target.lset, f.from) >= 0
 }
 
-// seek makes the server restart the stream of chunks at the target series. The restarted stream
-// also includes the series with the same labels in the call's other series sets.
+// seek asks the server to continue streaming chunks from the target series on. If the gRPC call
+// carries several series sets, all of them restart at the target's labels.
 func (f *feed) seek(s *Set, target *series) {
 	if f.reading {
 		f.call.client.metrics.seeks.Inc()

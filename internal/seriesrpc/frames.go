@@ -84,12 +84,12 @@ type Opened struct {
 // ChunkMode specifies whether and when a server sends the chunks of the selected series.
 type ChunkMode int
 
-// Chunk modes.
+// These modes select when the server sends the chunks of a series.
 //   - NoChunks sends only labels, for listing series.
-//   - ChunksAtOnce sends each series together with all of its chunks. A failed call cannot be
-//     replaced.
-//   - ChunksLater sends chunks when the client reads them. Any order works, but merge order is the
-//     most efficient.
+//   - ChunksAtOnce sends each series together with all of its chunks. A failed call cannot fail
+//     over to another server.
+//   - ChunksLater sends chunks when the client reads them. The client may read the series in any
+//     order, but sorted order is the most efficient.
 const (
 	NoChunks ChunkMode = iota
 	ChunksAtOnce
@@ -136,7 +136,8 @@ type remoteError struct {
 
 func (e *remoteError) Error() string { return e.text }
 
-// Unwrap returns Service.Sentinel if the server's error wrapped it, and nil otherwise.
+// Unwrap returns the service's sentinel error (Service.Sentinel) if the original error on the
+// server wrapped that sentinel. Otherwise it returns nil.
 func (e *remoteError) Unwrap() error { return e.sentinel }
 
 func unexpectedFrame(kind byte) error {

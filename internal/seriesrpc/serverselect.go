@@ -331,8 +331,8 @@ type consumedSeries struct {
 	series      storage.ChunkSeries
 }
 
-// head is the most recently sent series of a set, together with the number of series sent from the
-// set.
+// head tracks how far the server has streamed one series set. It holds the last series sent and the
+// number of series sent so far.
 type head struct {
 	lset   labels.Labels
 	series storage.ChunkSeries

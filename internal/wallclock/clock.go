@@ -193,7 +193,8 @@ func (h History) undoesJump(off time.Duration) bool {
 	return h.Jump > 0 && (off+h.Jump).Abs() <= maxSkew && h.Trusted.Wall.Sub(h.JumpedAt) <= day
 }
 
-// trust returns the history with now as its newest trusted reading.
+// trust accepts the given clock reading as correct, and returns the updated history. If the clock
+// has jumped forward since the last accepted reading, the history records the jump.
 func (h History) trust(now Reading) History {
 	switch off := now.ahead(h.Trusted); {
 	case h.Trusted.Wall.IsZero():

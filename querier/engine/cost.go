@@ -401,8 +401,9 @@ type growth struct {
 	buf     []byte
 }
 
-// newGrowth starts the running estimate of a query's per-series costs. The estimate initially
-// covers only the series that the expression can create without selecting any, as vector(1) does.
+// newGrowth returns a cost estimate for a query that has not selected any series yet. The estimate
+// grows with each selected series. Initially, it counts only the series that the expression creates
+// itself, as vector(1) does.
 func newGrowth(c *cost) growth {
 	g := growth{cost: *c, series: 1, groups: make([]map[uint64]struct{}, len(c.groupBuffers))}
 	if c.seriesPerStep {
@@ -449,7 +450,8 @@ func (g *growth) checkMatching() error {
 	return nil
 }
 
-// matchSteps returns the regex work of label_replace for the series so far.
+// matchSteps estimates the regex matching work that the query's label_replace calls need for the
+// series selected so far.
 func (g *growth) matchSteps() float64 {
 	return g.cost.matching.copies*float64(g.longest) + g.cost.matching.bytes*float64(g.series)
 }

@@ -98,8 +98,8 @@ func New(
 	return e
 }
 
-// newPromQLEngine returns a Prometheus engine whose queries may hold the given number of bytes in
-// samples. If bytes is 0, only Config.MaxSamples applies.
+// newPromQLEngine returns a Prometheus engine that limits the memory that each query may use for
+// samples. The argument is that limit in bytes. If it is 0, only Config.MaxSamples applies.
 func (e *Engine) newPromQLEngine(bytes int64) *promql.Engine {
 	return promql.NewEngine(promql.EngineOpts{
 		Logger:                   e.log,
@@ -125,8 +125,9 @@ func (e *Engine) Activity() *activity.Queries { return e.activity }
 // Features returns the registry of the enabled PromQL features.
 func (e *Engine) Features() features.Collector { return e.features }
 
-// Queryable returns the samples of all tenants, for reads outside of any Query. A querier takes the
-// tenant from the context of its first call. It takes no concurrency slot and has no memory limit.
+// Queryable returns a Prometheus queryable for code that reads samples directly, without starting a
+// Query. Such reads have no concurrency limit and no memory limit. Each querier reads the data of
+// one tenant, which it takes from the context of its first call.
 func (e *Engine) Queryable() storage.SampleAndChunkQueryable { return queryable{e} }
 
 // queryable creates a separate Query for each querier.

@@ -32,8 +32,7 @@ func hasHistograms(r *samplemerge.Run) bool {
 	return r.Chunk != nil && r.Chunk.Encoding() != chunkenc.EncXOR
 }
 
-// reset prepares the window for a new series. Samples with timestamps before the argument from are
-// ignored.
+// reset prepares the window for a new series. The "from" argument is the lowest timestamp to read.
 func (w *mixedWindow) reset(runs []samplemerge.Run, from int64) {
 	w.drop(math.MaxInt64)
 	w.runs = samplemerge.SamplesOfRuns(runs, from, math.MaxInt64, w.runs)
@@ -97,8 +96,8 @@ func (w *mixedWindow) addHistogram() {
 	w.histograms = append(w.histograms, promql.HPoint{T: t, H: h})
 }
 
-// newest returns the latest sample in the window: a float in f, or a histogram in h. If the latest
-// sample is a histogram or the window is empty, f.F is the staleness marker.
+// newest returns the latest sample in the window. A float is returned in f and a histogram in h. If
+// there is no float to return, f.F is set to the staleness marker.
 func (w *mixedWindow) newest() (f promql.FPoint, h promql.HPoint) {
 	f.F = noValue()
 	if n := len(w.floats); n > 0 {

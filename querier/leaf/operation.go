@@ -25,8 +25,9 @@ type operation struct {
 	helper    promql.EvalNodeHelper
 }
 
-// splitOperations removes the outer per-value operations from e. It returns the remaining inner
-// expression, and the operations in the order in which they must be applied.
+// splitOperations separates e into an inner expression and the element-wise operations around it.
+// For example, abs(x) * 2 yields x and the operations abs and "* 2". The operations are returned in
+// the order in which they must be applied.
 func splitOperations(e parser.Expr) (parser.Expr, []*operation) {
 	var o *operation
 	switch n := e.(type) {
@@ -80,7 +81,7 @@ func (o *operation) setNumber(e parser.Expr) (ok bool) {
 	return ok
 }
 
-// operators lists the arithmetic and comparison operators that an operation supports.
+// operators lists the PromQL operators that this package can apply between a series and a constant.
 var operators = []parser.ItemType{
 	parser.ADD, parser.SUB, parser.MUL, parser.DIV, parser.MOD, parser.POW, parser.ATAN2,
 	parser.EQLC, parser.NEQ, parser.GTR, parser.LSS, parser.GTE, parser.LTE,

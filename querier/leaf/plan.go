@@ -56,8 +56,8 @@ type Leaf struct {
 	rows   *Rows   // result computed by the reader, kept until Evaluate returns it
 }
 
-// reading describes how a subexpression turns the samples of each series into one value per step,
-// for example with rate over a 5m window. Subexpressions for which it is equal can share that work.
+// reading describes how the samples of a series are turned into one value per query step, for
+// example by rate over a 5m window. Subexpressions with equal reading structs can share that work.
 type reading struct {
 	grid grid
 	// window is the length of the time window of each step: the selector's range, or else the
@@ -190,8 +190,9 @@ var aggregations = []parser.ItemType{
 	parser.SUM, parser.AVG, parser.MIN, parser.MAX, parser.COUNT, parser.GROUP, parser.STDDEV, parser.STDVAR,
 }
 
-// leaf prepares e for optimized evaluation. It returns nil unless e is a selector, optionally
-// inside a supported range function, aggregation and per-value operations.
+// leaf prepares the expression e for this package's optimized evaluator, or returns nil if e is not
+// supported. A supported expression is a selector that may be wrapped in a range function, an
+// aggregation and element-wise operations, such as sum(rate(x[5m])) * 2.
 func (p *planner) leaf(e parser.Expr, g grid, inSubquery bool) *Leaf {
 	e, after := splitOperations(e)
 	l := &Leaf{reading: reading{grid: g, window: p.lookback}, after: after}
@@ -258,7 +259,8 @@ func (l *Leaf) setFunction(c *parser.Call) bool {
 	return l.selector != nil
 }
 
-// times returns the inclusive time range, in milliseconds, of the samples that the leaf reads.
+// times returns the inclusive time range, in milliseconds, of the samples that are needed to
+// evaluate the subexpression.
 func (l *Leaf) times() (mint, maxt int64) {
 	return l.grid.start - l.offset - l.window + 1, l.grid.at(l.grid.steps()-1) - l.offset
 }

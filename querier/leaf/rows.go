@@ -12,8 +12,8 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// Rows is the result of evaluating a Leaf. It holds one row per output series, and each row has at
-// most one value per step.
+// Rows is the result of a PromQL subexpression that this package has evaluated. It holds one row
+// per output series, and each row has at most one value per query step.
 type Rows struct {
 	grid   grid
 	labels []labels.Labels

@@ -207,8 +207,8 @@ func (e *evaluator) apply(row []float64, lset labels.Labels, annos *annotations.
 	return values, nil
 }
 
-// call evaluates Prometheus' function for one window of the series in e.in. ok is false if the
-// function returns no sample.
+// call applies the PromQL range function, as implemented by Prometheus, to one window of samples of
+// the current series. ok is false if the function returns no sample.
 func (e *evaluator) call(points []promql.FPoint, at int64, annos *annotations.Annotations) (v float64, ok bool) {
 	e.in[0].Floats, e.helper.Ts = points, at
 	out, stepAnnos := e.leaf.function(e.leaf.constants, e.in, e.leaf.call.Args, &e.helper)

@@ -44,24 +44,25 @@ func ExtractTimedAnnotations(annos annotations.Annotations) (timed []TimedAnnota
 	return timed, true
 }
 
-// AddTo adds an annotation from a sub-range of a query to annos, the annotations of the whole
-// query. The sub-range ended at the time upTo, and s holds the steps of the whole query. Like
-// Prometheus' engine, AddTo merges the annotation again for each later step, so that the count in
-// its text matches an uncached evaluation.
+// AddTo adds a PromQL annotation from one part of a range query to annos, the annotations of the
+// whole query. upTo is the end time of that part, and s holds the steps of the whole query.
 func (d TimedAnnotation) AddTo(annos *annotations.Annotations, upTo int64, s Steps) {
 	var alone annotations.Annotations
 	anno := cloneAnnotation(d.annotation) // merging modifies the annotation
+	// Like Prometheus' engine, merge the annotation again for each later step, so that the count in
+	// its text matches an uncached evaluation.
 	for range 1 + min((s.End-upTo)/s.Step, countedSteps) {
 		alone.Add(anno)
 	}
 	annos.Merge(alone)
 }
 
-// NeedsFirstStep reports whether the first step that the annotation applies to must be evaluated
-// and merged once more, so that the count in its text matches an uncached evaluation. Prometheus'
-// engine counts the first affected step of an evaluation only half. That needs correcting if one of
-// the given annotations from other sub-ranges starts earlier.
+// NeedsFirstStep reports whether the first query step that raised this PromQL annotation must be
+// evaluated again. This keeps the occurrence count in the annotation's text the same as without the
+// result cache. The "existing" argument holds the annotations from the query's other time ranges.
 func (d TimedAnnotation) NeedsFirstStep(s Steps, existing []TimedAnnotation) bool {
+	// Prometheus' engine counts the first affected step of an evaluation only half. That needs
+	// correcting if an annotation from another time range starts earlier.
 	return d.Mint+countedSteps*s.Step > s.End && slices.ContainsFunc(existing,
 		func(o TimedAnnotation) bool { return o.Mint < d.Mint })
 }

@@ -34,9 +34,10 @@ type change struct {
 	to uint64
 }
 
-// NewContent returns the fingerprint of the stored data that consists of the given sample sources,
-// such as blocks, in any order. The fingerprint at a timestamp is the sum of the IDs of the sources
-// that cover it.
+// NewContent computes a fingerprint of the data that a query reads, so that the result cache can
+// detect changes. Each part is a source of samples, such as a block, and their order does not
+// matter. The fingerprint at a timestamp is the sum of the IDs of the parts that cover that
+// timestamp.
 func NewContent(parts []Part) Content {
 	all := make(Content, 0, 2*len(parts))
 	for _, p := range parts {

@@ -14,7 +14,8 @@ var ErrRetry = errors.New("read from ingesters was interrupted")
 // their samples.
 var errOutdatedPlan = errors.New("the query used an outdated list of blocks and must be retried")
 
-// MaxAttempts limits how often a query is executed or planned. Even a second plan is rare.
+// MaxAttempts limits how many times one query may select its blocks and ingesters or be executed.
+// Most queries need only one attempt.
 const MaxAttempts = 5
 
 // Attempt describes one execution of a query. The caller creates a new Attempt for each retry.

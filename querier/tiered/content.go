@@ -21,9 +21,9 @@ func (q *Querier) Cacheable() bool {
 	return q.cacheable && !slices.ContainsFunc(q.stable, func(s StableQuerier) bool { return !s.Cacheable() })
 }
 
-// maxIntervals limits the time range of ingester data that is fingerprinted for the result cache.
-// Ingesters count their writes per time interval, and this many intervals cover about two weeks.
-// Beyond that, comparing the counts costs more than the cache saves.
+// maxIntervals limits how much ingester data a query may span and still use the result cache. To
+// detect outdated results, the cache compares the ingesters' write counts for each time interval.
+// Beyond this many intervals (about two weeks), the comparison costs more than the cache saves.
 const maxIntervals = 4096
 
 // Content returns a fingerprint, by time range, of the data that the query reads. The result cache

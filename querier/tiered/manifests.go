@@ -173,13 +173,13 @@ func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*to
 	return set.InRange(mint, maxt), nil
 }
 
-// pin returns the manifest version that a query uses to find its blocks. It uses the manifest in
-// memory if that was refreshed within freshnessPeriod and no newer version was announced. Otherwise
-// it refreshes the manifest.
+// pin returns the tenant's manifest (its list of blocks) for a query to use. It returns the cached
+// manifest if that is recent and no newer version is known. Otherwise it reloads the manifest from
+// the bucket.
 //
-// If the refresh fails, pin falls back to a manifest that is at most maxManifestAge old. The
-// argument since is a logical time, and a manifest that was refreshed before it is never returned.
-// If there is no usable manifest, pin returns the error of the bucket.
+// If the reload fails, pin falls back to a cached manifest that is at most maxManifestAge old, or
+// else returns the error. It never returns a manifest that was last reloaded before the logical
+// timestamp in the "since" argument.
 func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequence) (*manifest.Manifest, error) {
 	now := v.now()
 	k := v.recordQuery(tenantID, now)
@@ -255,8 +255,9 @@ func (v *manifestTracker) behindWarning(tenantID string) error {
 	return nil
 }
 
-// failing reports whether a refresh has failed within refreshBackoff, or has been running for
-// longer than refreshWait.
+// failing reports whether reloading the tenant's manifest from the bucket is currently failing.
+// That is the case if a reload failed within the last refreshBackoff, or if the current reload has
+// taken longer than refreshWait.
 func (k manifestState) failing(now time.Time) bool {
 	return !k.failed.IsZero() && now.Sub(k.failed) <= refreshBackoff ||
 		!k.refreshStart.IsZero() && now.Sub(k.refreshStart) > refreshWait

@@ -197,9 +197,9 @@ func (s *Storage) plan(
 	return p, err
 }
 
-// pin returns the manifest version with which a query reads samples from blocks. The timestamp cut,
-// at which ingesters take over, is used in errors. pin fails if the tenant has blocks but no
-// manifest.
+// pin returns the tenant's manifest (its list of blocks) for a query to use. It fails if the tenant
+// has blocks in the bucket but no manifest. The "cut" argument, the end of the time range read from
+// blocks, appears only in error messages.
 func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since sequence) (*manifest.Manifest, error) {
 	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
 	ctx, cancel := beforeDeadline(ctx)

@@ -72,12 +72,12 @@ func (s *Storage) NewQuerier(mint, maxt int64, accountant Accountant, cacheable 
 	return &Querier{storage: s, mint: mint, maxt: maxt, accountant: accountant, cacheable: cacheable}
 }
 
-// Plan selects the blocks and ingesters that one attempt of the query reads, and opens their
-// queriers. It reports whether it made a new selection, which it does on the first call and once
-// for each retry. If ingesters report that the manifest is outdated, Plan starts over with a fresh
-// manifest. After an error, the next call tries again.
+// Plan selects the blocks and ingesters to read for one attempt of the query, and opens their
+// queriers. It returns true if it made a new selection, and false if it kept the previous
+// selection. After an error, the next call tries again.
 //
-// Reads use the latest selection, and call Plan themselves if there is none.
+// If the ingesters report that the query's list of blocks is outdated, Plan reloads the list and
+// starts over. The read methods use the latest selection, and call Plan if there is none.
 func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err error) {
 	id, err := tenant.FromContext(ctx)
 	switch {

@@ -23,13 +23,12 @@ const (
 	reactivateRetry = 5 * time.Second
 )
 
-// Activate moves the member from JOINING to ACTIVE. It blocks until the member has joined the
-// cluster and, for an ingester, owns an ordinal. Meanwhile, NotActive returns the reason for the
-// wait.
+// Activate changes this member's ring state from JOINING to ACTIVE. It blocks until the member has
+// joined the cluster and, if it is an ingester, has claimed a position in the ring. While Activate
+// blocks, NotActive returns the reason. Activate fails if ctx ends or a disk write fails.
 //
-// For the first ingester of a new cluster, Activate returns early, and the member becomes ACTIVE in
-// the background once a second member appears. Activate returns an error if ctx ends or a disk
-// write fails.
+// The first ingester of a new cluster does not wait. It becomes ACTIVE in the background once a
+// second member appears.
 func (n *Node) Activate(ctx context.Context) error {
 	select {
 	case <-n.joined:
@@ -63,8 +62,9 @@ func (n *Node) isFirst(ctx context.Context) bool {
 	return first && n.size() < 2 && n.expectsPeers(ctx)
 }
 
-// activateLater completes Activate for the first member of a cluster once a second member appears.
-// It returns when that is done or ctx ends.
+// activateLater waits for a second member to join a new cluster, and then sets this member's ring
+// state to ACTIVE. It acts only on the first member of a cluster, for which Activate returns early.
+// It stops waiting when ctx ends.
 func (n *Node) activateLater(ctx context.Context) {
 	select {
 	case <-n.activationDeferred:

@@ -180,9 +180,9 @@ func (n *Node) noteUncleanStop() {
 	n.id.BootID = n.instance.BootID
 }
 
-// resetIfLeft makes this instance start as a new ring member if its previous run uploaded all
-// samples and left the ring. It must not resume its old position, because another ingester may have
-// taken its ordinal (number within the zone). The caller must hold n.mtx.
+// resetIfLeft makes this instance start as a new ring member if it left the ring gracefully before
+// the restart. It must not resume its old position in the ring, because another ingester may have
+// taken that position. The caller must hold n.mtx.
 func (n *Node) resetIfLeft(now time.Time) {
 	e, ok := n.table.Get(n.instance.ID)
 	if !ok || e.Forgotten != nil || e.Member.State != ring.Left || e.Member.StorageID != n.id.StorageID ||

@@ -28,20 +28,21 @@ func (n *Node) stretchedInterval() time.Duration {
 	return 0
 }
 
-// beatInterval returns the time between the last announcement and the next heartbeat. It uses the
-// announced interval, because other members rely on it. The caller must hold n.mtx.
+// beatInterval returns how long this member waits before it sends its next heartbeat. If the member
+// has advertised a longer interval than the configured one, the advertised interval applies,
+// because other members rely on it. The caller must hold n.mtx.
 func (n *Node) beatInterval() time.Duration {
 	return max(n.cfg.HeartbeatInterval, time.Duration(n.member.Interval)*time.Millisecond)
 }
 
-// markReachable records in each entry whether the member responds to memberlist's probes, and
-// returns the entries. It does so only in a large cluster, where heartbeats are too rare to decide
-// whether a member is alive. A member that announces a longer heartbeat interval is treated as part
-// of a large cluster.
+// markReachable sets the Reachable field of the ring entries from the results of memberlist's
+// probes, and returns the entries. Probes are used only in a large cluster, where heartbeats are
+// too rare to show whether a member is alive.
 func (n *Node) markReachable(entries []ring.Entry) []ring.Entry {
 	large := len(entries) > maxSmallCluster
 	for i := range entries {
 		m := &entries[i].Member
+		// A member that advertises a longer heartbeat interval counts as part of a large cluster.
 		if entries[i].Forgotten != nil || !large && m.Interval == 0 {
 			continue
 		}

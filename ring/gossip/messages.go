@@ -108,8 +108,9 @@ func (d *delegate) LocalState(bool) []byte {
 // MergeRemoteState implements memberlist.Delegate. It merges the ring table of another member.
 func (d *delegate) MergeRemoteState(state []byte, _ bool) { d.n.receive(state) }
 
-// receive decodes a message from another member, forwards its manifest announcement and merges its
-// ring entries.
+// receive handles a gossip message from another member. It merges the message's ring entries into
+// the local ring. If the message reports a new version of a tenant's manifest (its list of blocks),
+// receive passes that report on.
 func (n *Node) receive(msg []byte) {
 	m, ok := n.decode(msg)
 	if !ok {
@@ -141,8 +142,9 @@ func (n *Node) receive(msg []byte) {
 	}
 }
 
-// broadcast queues a ring entry for gossip, replacing an older entry of the same instance. isChange
-// is true if the entry is more than a heartbeat. In a large cluster, such an entry has priority.
+// broadcast queues a ring entry for gossip, replacing any queued entry of the same instance.
+// isChange must be false for a plain heartbeat and true for any other update. In a large cluster,
+// such updates are sent before heartbeats.
 func (n *Node) broadcast(e ring.Entry, isChange bool) {
 	msg := n.encode(message{Entries: []receivedEntry{{Entry: e}}})
 	if len(msg) > maxPacketBytes-len(n.cfg.ClusterLabel)-packetOverhead {

@@ -47,10 +47,12 @@ func lowestFreeOrdinal(r *ring.Ring, zone, self string) int {
 	}
 }
 
-// claimOrdinal chooses and announces a free ordinal (the number that determines which series an
-// ingester stores) if the instance ID does not end in one. If another ingester with priority
-// chooses the same ordinal before this ingester has been ACTIVE, it moves on to the next free
-// ordinal.
+// claimOrdinal picks a free ordinal for this ingester and gossips it. The ordinal is the ingester's
+// number within its zone, and determines which series it stores. claimOrdinal does nothing if the
+// instance ID already ends in a number.
+//
+// If two ingesters pick the same ordinal, the ingester with lower priority picks again, unless it
+// has been ACTIVE before.
 func (n *Node) claimOrdinal(ctx context.Context) error {
 	if !n.claimsOrdinal {
 		return nil

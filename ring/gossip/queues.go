@@ -24,12 +24,12 @@ func newQueues(members func() int) *queues {
 	return &queues{entries: queue(), changes: queue(), manifests: queue()}
 }
 
-// fill returns the queued gossip messages for one packet of limit bytes. Each message costs
-// overhead extra bytes.
-//
-// The order of the queues rotates, so that no queue starves. Changes of a member's state go first
-// in half of the packets, and manifest announcements in one of eight.
+// fill returns as many queued gossip messages as fit into one packet. limit is the packet size and
+// overhead is the extra size per message, both in bytes. The queues take turns going first, so that
+// no queue starves.
 func (q *queues) fill(overhead, limit int) (messages [][]byte) {
+	// Changes of a member's state go first in half of the packets. Notifications of new manifest
+	// versions go first in one packet of eight.
 	order := []*memberlist.TransmitLimitedQueue{q.entries, q.manifests}
 	switch packet := q.packets.Add(1); {
 	case packet%2 == 0:

@@ -20,13 +20,14 @@ import (
 // with a new address, and a dead process can be distinguished from its successor.
 const runSeparator = "#"
 
-// receiveOwnEntry handles a gossiped ring entry that has this member's own instance ID, before the
-// entry is merged. The caller must hold n.mtx.
+// receiveOwnEntry handles gossip about this member itself. It is called before the ring entry e is
+// merged into the local ring. The caller must hold n.mtx.
 //
-// Usually the entry is an echo of this member's announcement. A tombstone means that the member was
-// removed from the ring and must rejoin. The entry can also come from an earlier run on a lost
-// disk, or from another process with the same ID. runTasks distinguishes these two cases, because
-// that requires network probes.
+// The entry is one of the following:
+//   - An echo of this member's own gossip, which is the usual case.
+//   - A tombstone. The member was removed from the ring and must rejoin.
+//   - An entry that this instance sent before it lost its disk.
+//   - An entry from another process that uses the same instance ID.
 func (n *Node) receiveOwnEntry(e *ring.Entry) {
 	if n.member.ID == "" {
 		return
@@ -65,6 +66,7 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 	if f := n.conflicting; f != nil && (f.Epoch > e.Epoch() || f.Epoch == e.Epoch() && f.Counter >= e.Member.Counter) {
 		return // An entry that is at least as new is already being resolved.
 	}
+	// Telling a lost disk from a duplicate ID requires network probes, so leave it to runTasks.
 	m := e.Member
 	n.conflicting = &m
 	n.wake()
@@ -138,14 +140,13 @@ func (n *Node) addLossUntilNow(reason string, args ...any) {
 // ring entries forever. After the limit, resolveConflict treats them as a duplicate instance ID.
 const maxRollbacks = 3
 
-// detectRollback reports whether m, a gossiped ring entry of this instance, shows that the local
-// disk was restored from a snapshot. If so, it records and announces the data loss. The caller must
-// hold n.mtx.
-//
-// The disk was restored if m comes from an earlier run on the same disk, but is newer than the last
-// announcement that the disk has recorded. A querier that notices the mismatch first sends the
-// entry to this member.
+// detectRollback reports whether the local disk was restored from an older snapshot. If so, it
+// records the data loss and informs the cluster. m is a ring entry of this instance that was
+// received from another member. The caller must hold n.mtx.
 func (n *Node) detectRollback(m *ring.Member) bool {
+	// The disk was restored if m comes from an earlier process on the same disk, but is newer than
+	// the last entry that the disk has recorded. If a querier notices the mismatch first, it sends
+	// the entry to this member.
 	aheadInEpoch := m.RunID == n.previous.RunID && m.Epoch == n.previous.Epoch && m.SavedCounter > n.previous.Counter
 	otherRunOfDisk := m.StorageID == n.member.StorageID && m.RunID != n.member.RunID && !m.Fresh
 	aheadOfDisk := m.Epoch > n.knownEpoch || aheadInEpoch
@@ -261,9 +262,9 @@ func (n *Node) findDuplicate() string {
 	return ""
 }
 
-// otherRuns returns the other memberlist nodes with this instance ID that gossip considers alive.
-// It excludes nodes at this process's own address. Such a run has ended, and a late probe response
-// must not be mistaken for a sign that it is alive.
+// otherRuns returns the other live memberlist nodes that use the same instance ID as this process.
+// It excludes nodes at this process's own address. Those are earlier processes that have exited,
+// even if a late probe response makes them look alive.
 func (n *Node) otherRuns() []memberlist.Node {
 	return slices.DeleteFunc(n.nodes.all(), func(node memberlist.Node) bool {
 		return node.Name == n.name || node.Address() == n.address || instanceOf(node.Name) != n.instance.ID
@@ -278,10 +279,10 @@ func instanceOf(name string) string {
 	return name
 }
 
-// noteReplaced detects that another ingester has restarted with a new disk, but does not know that
-// it lost the samples on the old disk. old and e are its previous and new ring entries. The
-// previous entry is queued for sending to that ingester, which then reports the loss. The caller
-// must hold n.mtx.
+// noteReplaced handles an ingester that has restarted with a new disk and is unaware that it lost
+// samples. It queues the ingester's previous ring entry to be sent to that ingester, which then
+// reports the loss. The arguments are the previous and the new ring entry. The caller must hold
+// n.mtx.
 func (n *Node) noteReplaced(old, e *ring.Entry) {
 	a, b := &old.Member, &e.Member
 	if old.Forgotten == nil && e.Forgotten == nil && e.ID() != n.instance.ID && a.StorageID != b.StorageID &&

@@ -34,8 +34,8 @@ func (r *HTTPResponse) CopyTo(w http.ResponseWriter) {
 	_, _ = io.WriteString(w, r.Body) // A write error means that the client has disconnected.
 }
 
-// HTTPHandler adapts an HTTP handler to a Handler. The parameters of the call become the form values
-// of a request with the given HTTP method.
+// HTTPHandler wraps an HTTP handler so that other ring members can call it by RPC. The HTTP handler
+// receives a request with the given method, whose form values are the RPC parameters.
 func HTTPHandler(httpMethod string, handler http.HandlerFunc) Handler[HTTPResponse] {
 	return func(ctx context.Context, params url.Values) (HTTPResponse, error) {
 		r, err := http.NewRequestWithContext(ctx, httpMethod, "/", http.NoBody)

@@ -50,8 +50,9 @@ func (s *Syncer) CheckZones() error {
 	}
 }
 
-// unreachable returns why this process cannot reach a member, or "". A starting member does not
-// listen yet, so it counts as unreachable only if its heartbeats stop.
+// unreachable returns the reason why this process cannot reach the ring member m, or "" if there is
+// no problem. Connection failures are ignored while m is starting, because it does not accept
+// connections yet.
 func (s *Syncer) unreachable(snapshot *ring.Ring, m ring.Member) string {
 	now := time.Now()
 	switch {

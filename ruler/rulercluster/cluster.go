@@ -26,8 +26,8 @@ type Cluster struct {
 	unreachableSince time.Time
 }
 
-// New returns a Cluster. On a single node, node is nil and storageID, the ULID of the data
-// directory, provides the creation time.
+// New returns a Cluster. The node argument is nil in a single-node deployment. In that case, the
+// deployment's creation time is taken from storageID, the ULID of the data directory.
 func New(node *gossip.Node, members *memberrpc.Node, storageID string) *Cluster {
 	return &Cluster{node: node, members: members, storageID: storageID}
 }

@@ -66,7 +66,8 @@ func HandleRulesChanged(members *memberrpc.Node, changed func(tenantID string, v
 	})
 }
 
-// HandleRuler makes the group states and the progress of a local ruler available to all instances.
+// HandleRuler registers the RPC handlers through which other instances query the local ruler. They
+// return the state of its rule groups and the time up to which the groups have been evaluated.
 func HandleRuler(members *memberrpc.Node, r *ruler.Ruler) {
 	memberrpc.Handle(members, ruleGroupsMethod, func(_ context.Context, params url.Values) ([]ruler.GroupState, error) {
 		return r.Groups(params.Get("tenant")), nil

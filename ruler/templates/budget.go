@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// These constants limit one template, one expansion of a template, and one evaluation of a rule.
-// The labels and the annotations of a rule each get a full rule budget, so expensive annotations
-// cannot change the labels that identify an alert.
+// These constants limit the resources that alert templates may use: per template, per expansion and
+// per rule evaluation. The limits per rule apply separately to labels and to annotations. Otherwise
+// expensive annotations could make a label template fail, which would change the alert's identity.
 const (
 	maxText    = 64 << 10 // bytes of a template, of its output, and of each intermediate value
 	maxNesting = 1000     // nesting depth of control structures and parentheses

@@ -61,9 +61,9 @@ type Guard struct {
 	rules   map[ruleKey]*ruleTemplates
 }
 
-// ruleKey identifies an alerting rule by its name and labels, which are available in the context of
-// its query. Rules with the same key cannot be distinguished, so the templates of all of them are
-// expanded, even if only one rule needs the output.
+// ruleKey identifies an alerting rule by its name and labels, which Prometheus passes in the
+// context of the rule's query. If several rules have the same key, evaluating any of them expands
+// the templates of all of them.
 type ruleKey struct {
 	name   string
 	labels uint64 // hash of the rule's labels
@@ -179,14 +179,14 @@ type outputs struct {
 	texts  map[string][]string
 }
 
-// Query wraps the query function with which the group's rules are evaluated, so that it also
-// expands their expensive templates within resource limits. The returned function is not safe for
-// concurrent use, so concurrent evaluations must each call Query.
+// Query wraps the query function of a rule group. When an alerting rule's query returns, the
+// wrapper expands the rule's expensive templates for all alerts, within resource limits.
 //
-// The templates are expanded for all alerts as soon as the expression of an alerting rule has a
-// result. If a query in a label template fails with a retryable error, the function returns that
-// error, because an error message in a label would create a different alert. If the rule has too
-// many alerts, the error has the kind errkind.Unprocessable.
+// The wrapper fails with errkind.Unprocessable if the rule has too many alerts. It also fails if a
+// query in a label template has a retryable error, because an error message in a label would create
+// a different alert.
+//
+// The wrapper is not safe for concurrent use. Call Query once for each concurrent evaluation.
 func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 	var out outputs
 	return func(ctx context.Context, query string, at time.Time) (promql.Vector, error) {

@@ -243,11 +243,8 @@ func (g *Guard) checkDue(sinceLastCheck time.Duration) bool {
 	}
 }
 
-// announcedID returns the bucket ID that this process publishes to the other cluster members.
-//
-// An ID stored on disk is published even while the bucket is rejected or unreachable, so that a
-// member that starts in the meantime does not accept an empty bucket. If this process started
-// without a stored ID and disagrees with the cluster, it publishes nothing.
+// announcedID returns the bucket ID that this process gossips to the other cluster members, or ""
+// if there is none. Members compare these IDs to detect a wrong or emptied bucket.
 func (g *Guard) announcedID() string {
 	if g.cfg.Remember == nil {
 		id, mismatch := g.State()
@@ -256,10 +253,13 @@ func (g *Guard) announcedID() string {
 		}
 		return id
 	}
+	// An ID stored on disk is published even while the bucket is rejected or unreachable, so that a
+	// member that starts in the meantime does not accept an empty bucket.
 	id := g.cfg.Known
 	if s := g.state.Load(); s != nil {
 		id = s.known
 	}
+	// Publish nothing if this process started without a stored ID and disagrees with the cluster.
 	if clusterID, _ := g.clusterID(); g.fresh && clusterID != "" && clusterID != id {
 		return ""
 	}
@@ -419,9 +419,11 @@ func (g *Guard) forget() {
 	g.known, g.saved = "", false
 }
 
-// mismatchError returns the error that rejects a bucket with an unexpected ID. The parameter found
-// describes the ID in the bucket. The expected ID is clusterID, announced by the cluster member
-// named in the parameter by, or g.known if clusterID is empty.
+// mismatchError returns the error for a bucket that does not have the expected ID.
+//
+// The "found" argument describes the ID in the bucket. clusterID is the ID that the cluster
+// expects, and "by" names the member that reported it. If clusterID is empty, the error gives the
+// ID that this process used before.
 func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
 	if clusterID != "" {

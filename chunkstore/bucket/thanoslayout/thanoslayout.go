@@ -42,8 +42,9 @@ func inBlock(key string) bool {
 	return found && IsBlockFolder(folder)
 }
 
-// storedKey translates key to the key in the underlying bucket. ok is false if key addresses a root
-// block without the tenant prefix, because such keys do not exist in this view.
+// storedKey maps a key such as <tenant>/<ulid>/index to <ulid>/index, because Thanos stores blocks
+// at the root of the bucket. Other keys are unchanged. ok is false for a block key that has no
+// tenant prefix, because callers must see each block only under the tenant.
 func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 	if rest, found := strings.CutPrefix(key, b.tenantPrefix); found && inBlock(rest) {
 		return rest, true

@@ -141,8 +141,8 @@ func makePlan(s *planInput) *plan {
 	return p
 }
 
-// reachedAge reports whether at least the duration age has passed since t. If not, it records in
-// p.nextDue when that will be the case, so that the tenant is scanned again in time.
+// reachedAge reports whether the time t is at least the given duration in the past. If not, it
+// updates p.nextDue so that the tenant is scanned again once that duration has passed.
 func (p *plan) reachedAge(t time.Time, age time.Duration) bool {
 	if p.now.Sub(t) >= age {
 		return true
@@ -159,8 +159,8 @@ func (p *plan) markedFor(id ulid.ULID, age time.Duration) bool {
 	return f != nil && !f.markedAt.IsZero() && p.reachedAge(f.markedAt, age)
 }
 
-// lacksObjects reports whether objects of the listed block b are missing from the directory or are
-// smaller than the manifest records. f may be nil.
+// lacksObjects reports whether block b is incomplete in the bucket: files are missing from its
+// directory f, or are smaller than the tenant's manifest records. A nil f counts as incomplete.
 func (f *blockDir) lacksObjects(b *manifest.Block) bool {
 	if f == nil {
 		return true
@@ -170,8 +170,8 @@ func (f *blockDir) lacksObjects(b *manifest.Block) bool {
 	return !ok || !contiguous || segments == 0 && b.Chunks > 0 || meta.Size+f.dataBytes() < b.SizeBytes
 }
 
-// coverage determines whether a block is redundant. It tracks the source blocks (the original level
-// 1 blocks) whose samples are either contained in other blocks or were deleted on purpose.
+// coverage determines whether a block is redundant. It tracks the original, uncompacted blocks
+// whose samples are accounted for, because they are in other blocks or were deleted on purpose.
 type coverage struct {
 	manifest.Coverage
 

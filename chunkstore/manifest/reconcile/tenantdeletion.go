@@ -8,10 +8,13 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tenantdeletion"
 )
 
-// scanDeletedTenant synchronizes the tenant's deletion mark with its manifest and advances a
-// pending deletion. It reports whether the tenant is being deleted. The regular scan must then be
-// skipped, because no data may be deleted during the grace period, and the purge deletes everything
-// afterwards. The caller must hold t.mu.
+// scanDeletedTenant performs the next step of a tenant's deletion, if one was requested. It also
+// keeps the deletion marker in the bucket consistent with the tenant's manifest. The caller must
+// hold t.mu.
+//
+// It returns true while the tenant is being deleted. The caller must then skip its regular cleanup
+// of the tenant, because no data may be removed during the grace period, and all data is removed
+// afterwards.
 func (r *Reconciler) scanDeletedTenant(
 	ctx context.Context, tenantID string, t *tenantState, now scanTime, marks map[string]tenantdeletion.Mark,
 ) (bool, error) {

@@ -189,8 +189,8 @@ func (m *Ensurer) join(key blockKey, b manifest.Block) (*job, error) {
 	return j, nil
 }
 
-// run executes a job, publishes the result to its waiters and records the series index sizes in the
-// manifest.
+// run finds or builds the series index of block b and passes the result to the callers that wait
+// for job j. It then records the size of the index in the tenant's manifest (its list of blocks).
 func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	ctx, cancel := context.WithTimeout(m.ctx, jobTimeout)
 	defer cancel()

@@ -132,8 +132,8 @@ func buildIngesterMembership(a *App) (*service.Service, error) {
 	return a.membership.Service(), nil
 }
 
-// join blocks until this instance is ACTIVE in the ring. For an ingester, it then records the zone
-// and ordinal in the data directory.
+// join blocks until this instance is ACTIVE in the ring. An ingester then saves its ring position
+// (its zone and its number within the zone) in the data directory.
 func (a *App) join(ctx context.Context) error {
 	address, httpAddress := a.addresses()
 	// Update fills in a missing host.
