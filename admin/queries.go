@@ -13,8 +13,9 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// Methods that list and stop the queries of queriers and rulers. For running queries, the parameter
-// "id" selects the queries with that ID. stopQueriesMethod returns the number of stopped queries.
+// RPC methods that list and stop the queries of other queriers and rulers. The "id" parameter
+// restricts a call to the running queries with that ID. stopQueriesMethod returns the number of
+// stopped queries.
 const (
 	runningQueriesMethod memberrpc.Method[[]activity.Running] = "running-queries"
 	topQueriesMethod     memberrpc.Method[[]activity.Heavy]   = "heavy-queries"

@@ -149,7 +149,8 @@ type InventoryInput struct {
 	Unshipped []IngesterData
 }
 
-// NewInventory returns the inventory of a tenant for the time range [from, to).
+// NewInventory returns an overview of where a tenant's data in the time range [from, to) is stored,
+// in the bucket and on ingesters.
 func NewInventory(k InventoryInput, from, to int64) *Inventory {
 	if k.View != nil {
 		k.Limits = k.View.Limits
@@ -309,8 +310,8 @@ func (k *InventoryInput) removed() []Removal {
 	return all
 }
 
-// gaps returns the periods between two samples for which neither the bucket nor any ingester has
-// data.
+// gaps returns the holes in a tenant's data: time ranges for which neither the bucket nor any
+// ingester has samples. It ignores the time before the first and after the last sample.
 func gaps(m *manifest.Manifest, held []IngesterData) []ingesterapi.TimeRange {
 	var covered []ingesterapi.TimeRange
 	for i := range m.Blocks {

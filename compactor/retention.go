@@ -89,16 +89,17 @@ func (c *Compactor) markExpired(
 	return c.known(m), nil
 }
 
-// expiry computes the updates to each block's ExpiredFor field, which records how long the block
-// has been past the retention. The argument retained is the oldest timestamp within the retention,
-// and elapsed is the time since the fields were last written.
+// expiry computes how long each block has been past the retention period, and returns the updates
+// to the blocks' ExpiredFor fields. The second result reports whether the updates must be written
+// now.
 //
-// The result due is true if the updates must be written now. That is the case if a block has just
-// expired, is no longer expired, or has reached the end of the grace period. It is also the case
-// after every 1/expirySteps of the grace period.
+// The argument retained is the oldest timestamp to keep. The argument elapsed is the time since the
+// fields were last written.
 func expiry(
 	m *manifest.Manifest, retained int64, elapsed, grace time.Duration,
 ) (notes []manifest.Annotation, due bool) {
+	// A write is due after every 1/expirySteps of the grace period. It is also due if a block has
+	// just expired, is no longer expired, or has reached the end of the grace period.
 	due = elapsed >= grace/expirySteps
 	limit := max(1, grace.Milliseconds())
 	for i := range m.Blocks {
@@ -120,17 +121,15 @@ func expiry(
 	return notes, due
 }
 
-// makeRoom selects expired blocks to remove before their grace period ends, because the bucket's
-// disk is nearly full. It picks the candidates that expired first, until their sizes add up to the
-// missing number of bytes.
-//
-// Blocks of any tenant that were already removed for this reason count as free space, although
-// their objects are deleted only later. After a restart their sizes are unknown, so each recently
-// dropped block of this tenant is assumed to be as large as the first candidate.
+// makeRoom selects blocks to delete early because the bucket's disk is nearly full. The candidates
+// are past the retention period but still within the grace period. It picks the blocks that expired
+// first, until their sizes add up to the missing number of bytes.
 func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, missing int64) []*manifest.Block {
 	now := c.now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// Blocks of any tenant that were already removed to make room count as free space, although
+	// their objects are deleted only later.
 	if now.After(c.freedUntil) {
 		c.freedBytes = 0
 	}
@@ -138,6 +137,8 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 	slices.SortFunc(early, func(a, b *manifest.Block) int {
 		return cmp.Or(cmp.Compare(b.ExpiredFor, a.ExpiredFor), cmp.Compare(a.MaxTime, b.MaxTime))
 	})
+	// After a restart, the sizes of these blocks are unknown. Assume that each recently dropped
+	// block of this tenant is as large as the first candidate.
 	for i := range m.Removed {
 		if r := &m.Removed[i]; c.freedBytes == 0 && r.Dropped &&
 			now.Sub(time.UnixMilli(r.RemovedAt)) < c.cfg.ObjectDeleteDelay {

@@ -171,7 +171,8 @@ type TenantSize struct {
 	Bytes   int64  `json:"bytes"`
 }
 
-// Sizes returns the size of every tenant of this process, in unspecified order.
+// Sizes returns the number and total size of the blocks of each tenant that this compactor handles,
+// in unspecified order.
 func (c *Compactor) Sizes() []TenantSize {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -35,10 +35,11 @@ func (g *floodGuard) add(bytes, samples int, now time.Time) {
 	g.samples += int64(samples)
 }
 
-// estimate estimates the number of samples in a rate-limited request from its compressed size, so
-// that the request can be rejected without being decoded. bytes is -1 if the size is unknown.
-// exceeded is false if the tenant has not used up countedBytesPerSecond, in which case the caller
-// decodes the request instead.
+// estimate guesses the number of samples in a rate-limited request from its compressed size, which
+// is -1 if unknown. This avoids decoding a request only to count its discarded samples.
+//
+// The second result reports whether the tenant has exceeded its decoding allowance,
+// countedBytesPerSecond. If it is false, the caller must decode the request and count the samples.
 func (g *floodGuard) estimate(bytes int64, now time.Time) (samples int, exceeded bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -22,8 +22,9 @@ func (f format) String() string {
 	return "1.0"
 }
 
-// disposition states whether a series of a write request is sent to the ingester by its cached
-// reference, sent with its labels, or dropped.
+// disposition is the way in which one series of a write request is forwarded to the ingester. The
+// series is sent with its full labels, is sent with a cached numeric ID in place of the labels, or
+// is dropped.
 type disposition uint8
 
 const (

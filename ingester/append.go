@@ -535,7 +535,9 @@ type seenTable struct {
 	epoch   uint32
 }
 
-// seenEntry is an entry of a seenTable. It is in use only if its epoch equals the table's epoch.
+// seenEntry is a hash table slot that holds the last timestamp appended to one series. The slot
+// counts as empty unless its epoch equals that of the table, so the table can be cleared by
+// incrementing a counter.
 type seenEntry struct {
 	ref   storage.SeriesRef
 	t     int64

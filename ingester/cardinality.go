@@ -111,7 +111,8 @@ func (c *cardinalityCounter) countAll(names []string) (out []ingesterapi.LabelCa
 	return out, nil
 }
 
-// summarize computes the totals of a label from its complete lists, and then truncates the lists.
+// summarize counts the distinct values and the series of a label. It then truncates the label's
+// lists of values and value hashes to the requested limit.
 func (c *cardinalityCounter) summarize(label ingesterapi.LabelCardinality) ingesterapi.LabelCardinality {
 	label.ValueCount = uint64(len(label.Hashes))
 	for _, v := range label.Values {

@@ -70,9 +70,9 @@ func (p *pusher) storeExemplars() error {
 	return nil
 }
 
-// appendExemplars appends the exemplars of entry i of the batch, and returns how many were
-// accepted. If noSamples is set, an unknown reference is reported as stale, so that the client
-// resends the entry with labels.
+// appendExemplars appends the exemplars of the i-th series of the batch, and returns how many were
+// accepted. noSamples means that the batch has only exemplars for this series. In that case, if the
+// TSDB no longer knows the series ID, the client is requested to resend the series with its labels.
 func (p *pusher) appendExemplars(
 	app storage.ExemplarAppender, i int, es []ingesterapi.Exemplar, noSamples bool,
 ) (accepted int) {

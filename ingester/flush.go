@@ -259,13 +259,9 @@ func (inst *tsdbInstance) setMinValidTime(t int64) {
 	inst.db.Head().SetMinValidTime(inst.minValidTime)
 }
 
-// checkTruncation keeps a commit from racing with a running head truncation. It returns
-// errTruncating if committing samples with timestamps from lowest to highest could hide some of
-// them from queries. The caller must hold appendMu.
-//
-// A head truncation raises the head's minimum time to the oldest chunk that its garbage collection
-// saw, but at most to one hour before the newest sample. Samples that are committed after the
-// garbage collection are therefore only safe if they all lie within one hour.
+// checkTruncation returns errTruncating if it is unsafe to commit samples because the head is being
+// truncated. The truncation could hide some of them from queries. The arguments are the lowest and
+// highest timestamp to commit. The caller must hold appendMu.
 func (inst *tsdbInstance) checkTruncation(lowest, highest int64) error {
 	if !inst.compacting.Load() || lowest > highest {
 		return nil
@@ -273,6 +269,9 @@ func (inst *tsdbInstance) checkTruncation(lowest, highest int64) error {
 	if inst.db.Head().MinTime() >= inst.minValidTime { // The truncation has started.
 		lowest, highest = min(lowest, inst.lowestSinceCompaction), max(highest, inst.maxTime.Load())
 	}
+	// A head truncation raises the head's minimum time to the oldest chunk that its garbage
+	// collection saw, but at most to one hour before the newest sample. Samples that are committed
+	// after the garbage collection are therefore only safe if they all lie within one hour.
 	if highest-lowest <= blockRange.Milliseconds()/2 {
 		return nil
 	}

@@ -82,7 +82,8 @@ type inventoryBlock struct {
 	Shipped bool      `json:"shipped"`
 }
 
-// sameContent reports whether two records differ at most in RecordedAt.
+// sameContent reports whether two records of a tenant's expected files are equal, ignoring the time
+// at which they were recorded.
 func (r *inventoryRecord) sameContent(other *inventoryRecord) bool {
 	return maps.Equal(r.Logs, other.Logs) && maps.Equal(r.Segments, other.Segments) &&
 		slices.Equal(r.Blocks, other.Blocks) &&

@@ -105,12 +105,12 @@ func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 	return nil
 }
 
-// recordLoss adds the time range that each WAL corruption may have affected to the tenant's
-// manifest, so that queries over it return a warning. It then puts a marker file into the backup of
-// the corrupt WAL, so that the range is recorded only once.
+// recordLoss records which time ranges may have lost samples through WAL corruption, so that
+// queries over them return a warning. The ranges are stored in the tenant's manifest in the bucket.
+// Each corruption is recorded only once.
 //
-// window is the out-of-order window. mint and maxt are the inclusive bounds of the head, and mint
-// exceeds maxt if the head is empty.
+// window is the out-of-order window. mint and maxt are the inclusive bounds of the head. For an
+// empty head, mint is greater than maxt.
 func recordLoss(
 	ctx context.Context, catalog Catalog, tenantID string, corruptions []wal.Corruption,
 	window time.Duration, mint, maxt int64,
@@ -129,6 +129,7 @@ func recordLoss(
 		backups[d.Backup] = errors.Join(backups[d.Backup], err)
 	}
 
+	// A marker file in the backup of the corrupt WAL keeps the range from being recorded again.
 	for backup, err := range backups {
 		if err == nil {
 			err = fsutil.WriteFile(filepath.Join(backup, lossRecordedFile),

@@ -61,8 +61,8 @@ func (s *metadataStore) put(ms []ingesterapi.Metadata, limit int, now time.Time)
 	return dropped
 }
 
-// addMetadataEntry inserts d at the front of the entries of its family, and removes expired
-// entries.
+// addMetadataEntry inserts d at the front of a metric family's list of metadata entries. It removes
+// expired entries and returns the updated list.
 func addMetadataEntry(known []metadataEntry, d metadataEntry) []metadataEntry {
 	if len(known) == 1 && known[0].Metadata == d.Metadata { // This is by far the most common case.
 		known[0].seenAt = d.seenAt

@@ -34,15 +34,17 @@ type oooSample struct {
 // More are needed only if Commit drops a sample that Append has accepted.
 const maxOOORounds = 3
 
-// handleOOO processes the samples that could not be appended in order, after all other samples are
-// committed. A sample that is already stored counts as a success. A sample is rejected if a
-// different value is stored at its timestamp. The remaining samples are appended out of order.
+// handleOOO stores the out-of-order samples of a write. It runs after the in-order samples are
+// committed. A duplicate of a stored sample counts as a success. A sample is rejected if a
+// different value is stored at its timestamp.
 //
-// In a batch with InOrderOnly, a sample is not stored if its series has a sample at the same or a
-// later time. It counts as a success if it equals the stored sample or is a stale marker, and is
-// rejected otherwise. The remaining samples are the newest of their series but too old for the
-// head's in-order window, such as the results of a rule that is hours behind.
+// If the batch has InOrderOnly set, handleOOO stores a sample only if it is the newest of its
+// series.
 func (p *pusher) handleOOO() error {
+	// With InOrderOnly, a sample is not stored if its series has a sample at the same or a later
+	// time. It counts as a success if it equals the stored sample or is a stale marker, and is
+	// rejected otherwise. The remaining samples are the newest of their series but too old for the
+	// head's in-order window, such as the results of a rule that is hours behind.
 	var retry []oooSample
 	for round := 0; len(p.ooo) > 0 || len(retry) > 0; round++ {
 		pending, err := p.resolveOOORefs(retry)
@@ -120,9 +122,10 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	return out, nil
 }
 
-// markCollected handles a series that was sent by reference and has since been garbage collected
-// from the head. It reports the reference as stale, so that the client resends the whole series
-// with labels. If some samples of the series were already handled, it fails the whole push instead.
+// markCollected handles a write to a series that has been garbage collected from the head. The
+// write identifies the series only by its numeric ID, so markCollected requests that the client
+// resend the series with its labels. If some samples of the series were already processed, it fails
+// the whole push instead.
 func (p *pusher) markCollected(series int) error {
 	handled := p.b.Series[series].FloatsEnd + p.b.Series[series].HistogramsEnd
 	if series > 0 {
@@ -326,9 +329,9 @@ func (inst *tsdbInstance) openLookup(lo, hi int64) (*sampleLookup, error) {
 
 func (k *sampleLookup) close() { _ = k.tracked.Close() }
 
-// find compares s with the stored sample at the same timestamp. It identifies the series by ref or,
-// if ref is 0, by lset. lset may be empty if ref is set. In that case, find returns
-// errSeriesCollected if the series has left the head.
+// find compares the sample s with the sample that the TSDB has stored at the same timestamp. It
+// looks up the series by ref, and falls back to the labels lset if ref is 0 or no longer in the
+// head. If that fallback is needed and lset is empty, find returns errSeriesCollected.
 func (k *sampleLookup) find(ref storage.SeriesRef, lset labels.Labels, s sample) (lookupResult, error) {
 	if ref == 0 {
 		return k.findByLabels(lset, s)

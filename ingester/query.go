@@ -13,23 +13,23 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// ChunkQuerier returns a querier for the samples that a query cannot read from the bucket. pinned
-// describes the part that the query does read from the bucket: the samples before the time
-// pinned.Cut, in the blocks that manifest version pinned.Version lists. The querier returns at
-// least all other local samples. mint and maxt are inclusive, in milliseconds. An unknown tenant
-// gets an empty querier.
+// ChunkQuerier returns a querier for a tenant's local samples in [mint, maxt], in milliseconds. An
+// unknown tenant gets an empty querier.
 //
-// The second result describes which blocks the ingester has deleted locally. Before it uses the
-// querier, the caller must check with Coverage.Fits that the query reads these blocks from the
-// bucket.
+// The querier may omit samples that the caller reads from the bucket. These are the samples before
+// the time pinned.Cut, in the blocks that version pinned.Version of the tenant's manifest lists.
+// The second result describes the blocks that the ingester has already deleted locally. Before
+// using the querier, the caller must call Coverage.Fits to check that it reads these blocks from
+// the bucket.
 //
-// The caller must close the querier. Until then, it blocks head compactions, block deletions and
-// the closing of the TSDB. The querier is not safe for concurrent use, but its chunks may be
-// decoded concurrently. Strings and chunks are valid until Close.
+// The caller must close the querier. An open querier delays head compaction, block deletion and the
+// closing of the TSDB. It is not safe for concurrent use, but its chunks may be decoded
+// concurrently. Strings and chunks are valid until Close.
 //
-// The error is of kind Unavailable while the ingester is starting, stopping or reopening the
-// tenant. It is of kind Gone for a tenant that is marked for deletion. It is of kind Corrupt if the
-// time range overlaps a quarantined block that is not known to be in the bucket.
+// Errors have these kinds:
+//   - Unavailable: the ingester is starting, stopping or reopening the tenant's TSDB.
+//   - Gone: the tenant is marked for deletion.
+//   - Corrupt: the time range overlaps a quarantined block that may not be in the bucket.
 func (i *Ingester) ChunkQuerier(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Coverage, error) {

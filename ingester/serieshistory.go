@@ -94,10 +94,11 @@ type TenantUsage struct {
 	LastWrite int64 `json:"last_write"`
 }
 
-// Usage returns the active series and the ingestion rate of each tenant. For comparison,
-// TenantUsage.SeriesBefore holds an earlier series count, from roughly the duration ago in the
-// past. The result since is the exact time of that count. Usage does not open closed TSDBs, and
-// omits tenants for which all values are zero.
+// Usage returns the number of active series and the ingestion rate of each tenant. To show growth,
+// it also returns an earlier series count for each tenant. The argument selects roughly how old
+// that count is, and the first result is its exact time.
+//
+// Usage does not open closed TSDBs, and omits tenants for which all values are zero.
 func (i *Ingester) Usage(ago time.Duration) (since time.Time, all []TenantUsage) {
 	now := i.now()
 	since, before := i.history.countsAgo(now, ago)

@@ -133,8 +133,9 @@ func validateID(id string) error {
 	return nil
 }
 
-// counter returns the sequence number that orders the entries from one run (epoch) of an instance.
-// For a tombstone that supersedes all entries of that run, it returns the maximum value.
+// counter returns the sequence number of a ring entry. Among the entries that an instance publishes
+// between two restarts, a higher number is newer. A tombstone without a number of its own gets the
+// maximum value, so that it overrides all of these entries.
 func (e *Entry) counter() uint64 {
 	switch {
 	case e.Forgotten == nil:

@@ -306,8 +306,9 @@ func (v *healthEvaluator) describeZones() string {
 	}
 }
 
-// describeTolerance returns the part of the summary that states which operations fail or whether a
-// zone can be restarted. It includes up to two reasons.
+// describeTolerance returns a sentence for the cluster health summary. The sentence states which
+// operations are failing or, if none are, whether it is safe to restart a zone. It includes up to
+// two reasons.
 func (v *healthEvaluator) describeTolerance(spare int) string {
 	reasons := v.reasons
 	if len(reasons) == 0 {

@@ -34,8 +34,9 @@ func (z *zone) owner(partition uint64) int {
 	return highestScore(z.members, partition, true)
 }
 
-// highestScore returns the index of the member with the highest rendezvous score for a partition
-// hash. If writableOnly is true, it skips members that do not accept writes.
+// highestScore uses rendezvous hashing to choose the member that stores a partition (a fixed subset
+// of the series). It returns the index of that member. If writableOnly is true, it skips members
+// that do not accept writes.
 func highestScore(members []zoneMember, partition uint64, writableOnly bool) int {
 	best, top := 0, uint64(0)
 	for i := range members {

@@ -127,8 +127,9 @@ func (r *Ring) lossCleared(lost *Member) bool {
 	return len(otherZones) >= r.RF()-1
 }
 
-// LossCleared reports whether the other zones have uploaded the samples that m may have lost, so
-// that m can reset LostBefore. Queries use the zone again without waiting for that reset.
+// LossCleared reports whether the data loss of ingester m no longer matters, because the other
+// zones have uploaded their replicas of the lost samples. If so, m can reset its LostBefore field.
+// Queries use the zone of m again even before that reset.
 func (r *Ring) LossCleared(m Member) bool { return m.LostBefore > 0 && r.lossCleared(&m) }
 
 // Floor returns the time, in Unix milliseconds, before which queries must read the bucket because

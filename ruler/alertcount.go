@@ -40,9 +40,9 @@ func (c *tenantCounts) add(tenantID string, n int) (sum int) {
 	return sum
 }
 
-// admitAlerts adds the n results of an alerting rule's expression to the tenant's alert count. It
-// returns an error if the tenant would exceed its limit. Queries of recording rules and of
-// templates are not counted.
+// admitAlerts enforces the tenant's limit on the number of alerts. It counts the n series that the
+// query expr returned as alerts, and returns an error if they exceed the limit. It ignores the
+// queries of recording rules and of templates.
 func (e *evaluation) admitAlerts(ctx context.Context, expr string, n int) error {
 	if rule := rules.FromOriginContext(ctx); rule.Kind != rules.KindAlerting || rule.Query != expr {
 		return nil

@@ -113,7 +113,8 @@ func (a *announcedProgress) applyHolds(upTo, now time.Time) time.Time {
 	return upTo
 }
 
-// save writes the progress to dir. It does nothing if dir is empty or the progress is unknown.
+// save writes the time up to which rules have been evaluated to a file in dir, so that it survives
+// a restart. It does nothing if dir is "" or that time is unknown.
 func (a *announcedProgress) save(dir string) error {
 	if dir == "" || a.ownUpTo.IsZero() {
 		return nil

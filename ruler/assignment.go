@@ -26,8 +26,9 @@ const (
 	syncInterval = 5 * time.Second
 )
 
-// Service returns the service that evaluates the rule groups. When it stops, it cancels the running
-// evaluations, and then announces and saves the final progress.
+// Service returns the service that evaluates the rule groups. On shutdown, the service cancels the
+// running evaluations. It then publishes the time up to which rules have been evaluated, and saves
+// that time to disk.
 func (r *Ruler) Service() *service.Service {
 	return service.NewService("ruler", service.Phases{
 		Starting: func(context.Context) error {
@@ -87,8 +88,8 @@ func (r *Ruler) poll(ctx context.Context, results chan<- pollResult) error {
 	}
 }
 
-// assign keeps the running rule groups in line with the polled rules and with ring ownership until
-// ctx is canceled.
+// assign starts, updates and stops rule groups when their definitions change or the ring assigns
+// them to another ruler. It runs until ctx is canceled.
 func (r *Ruler) assign(ctx context.Context, results <-chan pollResult) error {
 	tick := time.NewTicker(syncInterval)
 	defer tick.Stop()

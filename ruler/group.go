@@ -219,9 +219,9 @@ func (g *group) change(def definition) bool {
 	return true
 }
 
-// deletedDefinition returns a definition without rules, which replaces the current definition when
-// the rule group is deleted. It takes effect one millisecond from now, so that the stale markers
-// are later than the samples of an evaluation that has just run.
+// deletedDefinition returns an empty version of the rule group, for use when the group is deleted.
+// Switching to it marks the group's series as stale. It takes effect one millisecond from now, so
+// that the stale markers come after the samples of an evaluation that has just run.
 func (g *group) deletedDefinition() definition {
 	g.mu.Lock()
 	defer g.mu.Unlock()

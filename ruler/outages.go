@@ -150,10 +150,10 @@ func (o *outageTracker) ingestedUpTo(now time.Time) time.Time {
 	return upTo
 }
 
-// horizon returns the time against which the age of a tenant's overdue rule evaluations is
-// measured, to decide whether they are too old to run. It is normally the current time. It stays at
-// the start of a write outage until the rule groups have had time to catch up, so that waiting does
-// not cause skipped evaluations.
+// horizon returns the time to use as "now" when deciding whether a tenant's missed rule evaluations
+// are too old to run. It is normally the current time. During a write outage and the catch-up
+// period after it, the result is held back to as early as the start of the outage. Evaluations are
+// therefore not skipped merely because they had to wait.
 func (o *outageTracker) horizon(tenantID string, now time.Time) time.Time {
 	if tenantID == o.exemptTenant {
 		return now

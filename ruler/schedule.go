@@ -33,9 +33,9 @@ func (s schedule) last(t time.Time) time.Time {
 // first returns the earliest evaluation time that is not before t.
 func (s schedule) first(t time.Time) time.Time { return s.last(t.Add(s.interval - 1)) }
 
-// oldest returns the earliest overdue evaluation time that a rule group may still catch up on.
-// Earlier evaluations are skipped. Set slow for a group that cannot keep up with its interval,
-// which may lag less.
+// oldest returns the time of the oldest missed evaluation that a rule group may still run. Older
+// evaluations are skipped. The slow argument marks a group that cannot keep up with its interval.
+// Such a group gets a shorter catch-up period.
 func (s schedule) oldest(now time.Time, slow bool) time.Time {
 	if slow {
 		return s.first(now.Add(-slowCatchUpIntervals * s.interval))

@@ -91,12 +91,13 @@ func openSeriesIndex(
 	return s, d, err
 }
 
-// ReadDirectory reads the table of contents at the end of a series index, and returns it with its
-// size. The parameter size is the size of the file, and first is the number of trailing bytes to
-// read initially. A larger table needs a second read. The function read must return n bytes at
-// offset off.
+// ReadDirectory reads the table of contents at the end of a series index file. It returns the table
+// and its length in bytes. Corrupt data is reported as seriesindex.ErrCorrupt.
 //
-// Corrupt data is reported as seriesindex.ErrCorrupt. Errors from read are returned unchanged.
+// The arguments are:
+//   - size: the length of the file.
+//   - first: a guess of the table's length. If it is too small, a second read is needed.
+//   - read: a function that returns n bytes at offset off. Its errors are returned unchanged.
 func ReadDirectory(
 	size, first int64, read func(off, n int64) ([]byte, error),
 ) (d *seriesindex.Directory, directoryBytes int64, err error) {

@@ -207,7 +207,8 @@ func (c *checker) comparePostings(f *blockreader.File, t blockreader.TOC, series
 	}
 }
 
-// differingNames returns the sorted names whose sums differ between a and b.
+// differingNames returns the sorted label names whose checksums differ between a and b, including
+// names that occur in only one of them.
 func differingNames(a, b pairSums) (names []string) {
 	for name, t := range a {
 		if o := b[name]; o == nil || *o != *t {
@@ -273,8 +274,8 @@ type postingsWalk struct {
 	name, value string // label of the previous entry
 }
 
-// next checks the next table entry and its postings list. A returned blockreader.CorruptionError
-// refers to the table, not the list.
+// next checks the next entry of the postings offset table, and the postings list that the entry
+// points to. It returns a blockreader.CorruptionError only if the table itself is corrupt.
 func (w *postingsWalk) next() error {
 	off := w.table.Off
 	keys, err := w.table.Uvarint()

@@ -223,8 +223,8 @@ func (s *segmentWalk) checkChunk(
 	return m.Offset + int64(len(r.All)), nil
 }
 
-// checkSamples compares a chunk's samples with the time ranges in the index and in meta.json. If
-// counts is true, it adds the samples to the summary.
+// checkSamples checks that a chunk's samples lie within the time ranges in the index and in
+// meta.json. If the counts argument is true, it also adds the samples to the block's statistics.
 func (s *segmentWalk) checkSamples(
 	found blockreader.Samples, m blockreader.Chunk, counts bool, fault func(string, ...any),
 ) {

@@ -46,8 +46,8 @@ type seriesSums struct {
 
 func (s *seriesSums) begin(lset labels.Labels) { s.buf = lset.Bytes(s.buf) }
 
-// addChunk adds a chunk to the current series. segment is 1-based, and end is the end offset of the
-// chunk's record.
+// addChunk adds the location and time range of a chunk to the checksum of the current series. The
+// chunk occupies the bytes [offset, end) of a segment file. Segment files are numbered from 1.
 func (s *seriesSums) addChunk(segment int, offset, end, mint, maxt int64) {
 	for _, n := range []int64{int64(segment), offset, end, mint, maxt} {
 		s.buf = binary.LittleEndian.AppendUint64(s.buf, uint64(n)) //nolint:gosec // bits

@@ -58,8 +58,9 @@ func (r *diskReader) read(off int64, dst []byte) (missing []Span) {
 	return missing
 }
 
-// readPart copies the cached bytes of the range s into dst and returns the ranges that are not
-// cached. s must lie within the piece of the object that one cache file covers.
+// readPart copies the byte range s of an object from the disk cache into dst. It returns the
+// subranges that are not cached. Large objects are cached in several files, and s must not span
+// more than one file.
 func (r *diskReader) readPart(s Span, dst []byte) (missing []Span) {
 	if !r.openPart(s.Offset) {
 		return []Span{s}

@@ -143,9 +143,9 @@ func (r *Ranges) fromDisk(obj Object, spans []Span, refetch bool) (into []region
 	return into, missing
 }
 
-// fill copies bytes from the disk cache into the given buffers and returns the byte ranges that are
-// not cached. If refetch is true, it removes the buffers' ranges from the cache instead. It calls
-// progress after each buffer, because they can total hundreds of megabytes.
+// fill copies an object's bytes from the disk cache into the given buffers. It returns the byte
+// ranges that are not cached. If refetch is true, it evicts the requested ranges and returns all of
+// them as not cached.
 func (r *Ranges) fill(obj Object, into []region, refetch bool, progress func()) (missing []part) {
 	disk := r.disk.reader(obj)
 	defer disk.close()
@@ -164,6 +164,7 @@ func (r *Ranges) fill(obj Object, into []region, refetch bool, progress func()) 
 			missing = append(missing, part{s, to.bytes(s)})
 		}
 		r.metrics.fromDisk.Add(float64(found))
+		// Report progress after each buffer, because the buffers can total hundreds of megabytes.
 		progress()
 	}
 	return missing
@@ -196,7 +197,8 @@ func (r *Ranges) fetch(ctx context.Context, obj Object, f fetch, refetch bool) e
 	return nil
 }
 
-// get sends the bucket range request f and writes the requested bytes to the disk cache.
+// get downloads the byte range f of an object from the bucket, and stores the needed parts of it in
+// the disk cache.
 func (r *Ranges) get(ctx context.Context, obj Object, f fetch) error {
 	err := r.gets.Acquire(ctx, 1)
 	if err == nil {

@@ -50,20 +50,21 @@ type Change struct {
 	KeepUntil map[ulid.ULID]int64
 }
 
-// Swap atomically applies a change to the tenant's manifest and returns a version that contains the
-// change. The removed blocks and the sources of dropped blocks are recorded in Manifest.Removed, so
-// that neither Add nor a bucket scan can bring their samples back.
+// Swap atomically adds blocks to and removes blocks from the tenant's manifest (its list of
+// blocks). It returns a manifest version that contains the change. Removed blocks are remembered,
+// so that they cannot be added again. For blocks in Change.Drop, the same applies to the blocks
+// that they were compacted from.
 //
-// Swap returns ErrConflict if the change cannot be applied to the newest version:
-//   - a block to remove is not listed, or a block to add is already known
-//   - a source of a replaced block would be lost
-//   - a compactor output covers more sources or more time than its inputs
-//   - an applied deletion has been cancelled
-//   - the change would alter the set of samples that deletions hide from queries
+// Swap returns ErrConflict if the change does not fit the newest manifest:
+//   - A block to remove is not in the manifest, or a block to add is already known.
+//   - The samples of a replaced block would be lost.
+//   - A compacted block covers more source blocks or more time than its inputs.
+//   - A series deletion request that the change applies has been cancelled.
+//   - The change would alter which samples are hidden by series deletion requests.
 //
-// After a conflict, the caller must plan again from the newest version. The reconciler deletes the
-// unused output blocks. Other errors are as for Add, and leave it unknown whether the change was
-// applied. It is safe to retry, because a change that has already been applied succeeds.
+// After a conflict, the caller must plan again from the newest manifest. Unused new blocks are
+// deleted in the background. Other errors are as for Add, and the change may have been applied
+// despite them. Retrying is safe, because a change that was already applied succeeds.
 func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint64, error) {
 	e, err := newChangeEdit(change)
 	if err != nil {
@@ -205,9 +206,10 @@ func (e *changeEdit) alreadyApplied(k *blockIndex) bool {
 	return true
 }
 
-// check verifies that the change neither loses nor invents samples, and that it is consistent with
-// the manifest's series deletions. The parameter out lists the blocks to remove. The parameter
-// after describes the data in the remaining blocks, and check extends it with the added blocks.
+// check verifies that replacing blocks in the manifest m neither loses nor invents samples, and
+// that it respects the series deletion requests in m. The "out" argument lists the blocks to
+// remove. The "after" argument describes the blocks that remain, and check adds the new blocks to
+// it.
 func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 	for i := range e.Add {
 		after.Add(&e.Add[i])
@@ -314,9 +316,11 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 	}
 }
 
-// recordRemoved records a removed block in the manifest version under construction. If the block is
-// already recorded, the entry can only be upgraded to Dropped. The caller must have cloned
-// d.next.Removed. k is the index of d.next, and is kept up to date.
+// recordRemoved adds r to the list of removed blocks in the next version of the manifest. If the
+// block is already in that list, recordRemoved only marks it as dropped if r is dropped.
+//
+// The caller must have cloned d.next.Removed. k is the lookup table for the blocks of d.next, and
+// is updated too.
 func (d *draft) recordRemoved(r RemovedBlock, k *blockIndex) {
 	wasDropped, remembered := k.removed[r.ULID]
 	if !remembered {

@@ -52,10 +52,11 @@ func header(format int, payload []byte) []byte {
 		format, crc32.Checksum(payload, castagnoli), len(payload))
 }
 
-// Decode parses a manifest that Encode wrote in the current or an older format. It returns an error
-// of kind Corrupt if the data was modified or contains unknown fields. If SourcesIn is set in the
-// result, the caller must call AddSources to load the block sources that are stored in that
-// version.
+// Decode parses an encoded manifest in the current or an older format. It returns an error of kind
+// Corrupt if the data was modified or contains unknown fields.
+//
+// To save space, a manifest may refer to an earlier version for its Block.Sources fields.
+// Manifest.SourcesIn is then set, and the caller must load these fields with AddSources.
 func Decode(data []byte) (*Manifest, error) {
 	m, err := decode(data)
 	if err != nil {

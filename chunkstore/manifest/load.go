@@ -163,9 +163,9 @@ func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Man
 	return m, err
 }
 
-// readOnce reads and decodes a manifest version. It also loads any Block.Sources lists that are
-// stored in an earlier version. If only that step fails, it returns the incomplete manifest
-// together with the error.
+// readOnce reads and decodes one version of a tenant's manifest (its list of blocks). To save
+// space, a version may refer to an earlier version for the Block.Sources fields, and readOnce loads
+// these too. If only that step fails, it returns both the incomplete manifest and the error.
 func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	key := Key(tenantID, version)
 	body, err := o.bkt.Get(ctx, key)
@@ -312,8 +312,9 @@ const (
 	pollDivisor = 12
 )
 
-// PollInterval returns how long to wait between polls of a tenant that last changed sinceChange
-// ago. The interval is a twelfth of sinceChange, clamped to [busy, idle].
+// PollInterval returns how long to wait before checking a tenant for changes again. Tenants that
+// change rarely are checked less often. The result is a twelfth of the time since the last change,
+// limited to the range [busy, idle].
 func PollInterval(sinceChange, busy, idle time.Duration) time.Duration {
 	return max(busy, min(sinceChange/pollDivisor, idle))
 }
@@ -349,9 +350,9 @@ func (o *Owner) pollStateFor(tenantID string) *pollState {
 	return s
 }
 
-// MarkCompared records that the tenant's bucket directory has been compared with its manifest. Any
-// block that is still unlisted was left out on purpose, so FindUnlistedBlock no longer reports
-// blocks for the tenant.
+// MarkCompared records that a scan has compared the tenant's blocks in the bucket with its manifest
+// (its list of blocks). Afterwards, FindUnlistedBlock reports nothing for this tenant, because the
+// scan has added every block that belongs in the manifest.
 func (o *Owner) MarkCompared(tenantID string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -300,8 +300,9 @@ func (p blockPages) key(number int) pageKey {
 // are decoded on first use.
 func (p blockPages) updateDirectorySize() { p.l.directories.UpdateSize(blockKey{p.tenant, p.id}) }
 
-// batch returns how many series index pages, counted from the start of the slice numbers, can be
-// read together within limit bytes of memory. It always includes the first page.
+// batch returns how many of the given series index pages fit into limit bytes of memory, so that
+// they can be read together. It counts from the first page, which is included even if it exceeds
+// the limit.
 func (p blockPages) batch(numbers []int, limit int64) int {
 	bytes := int64(0)
 	for n, number := range numbers {

@@ -349,8 +349,8 @@ type cursor struct {
 	loaded []*seriesindex.Page
 }
 
-// find locates the series index page that contains the block's n-th matching series, where n is
-// ordinal. It returns the page's index in b.picked.
+// find returns the index in b.picked of the series index page that contains a given series. The
+// ordinal argument is the position of that series among the block's matching series.
 func (c *cursor) find(ordinal int) int {
 	picked := c.b.picked
 	return sort.Search(len(picked), func(i int) bool { return picked[i].first > ordinal }) - 1

@@ -124,16 +124,16 @@ func (b *Builder) fail(err error) error {
 	return b.err
 }
 
-// openPage returns the unfinished index page to which series of the given metric are added, and
-// creates it if necessary. Series usually arrive grouped by metric. If a label name sorts before
-// __name__, metrics interleave, and several pages stay unfinished until their total size exceeds
-// maxOpenBytes.
+// openPage returns the index page (a group of series of one metric) that is being filled for the
+// given metric. It starts a new page if there is none.
 func (b *Builder) openPage(metric string) (*pageBuilder, error) {
 	if p, ok := b.open[metric]; ok {
 		b.metric = p.metric
 		return p, nil
 	}
 
+	// Series usually arrive grouped by metric. If a label name sorts before __name__, metrics
+	// interleave, and several pages stay unfinished until their total size exceeds maxOpenBytes.
 	used := 0
 	for _, p := range b.open {
 		used += p.bytes
@@ -295,9 +295,11 @@ func (b *Builder) sortPages() []uint32 {
 	return moved
 }
 
-// encodeCore encodes the part of the index's table of contents that every query needs: the lists of
-// metrics, pages and label names. The values of each label are compressed separately and appended
-// to *sections. The slice named moved maps page numbers in write order to the final page numbers.
+// encodeCore encodes the main part of the series index's table of contents. This part lists the
+// metrics, the pages (groups of series) and the label names, which every query needs. The values of
+// each label are compressed separately and appended to *sections.
+//
+// moved[i] is the final number of the i-th page that was written.
 func (b *Builder) encodeCore(segments []int64, moved []uint32, sections *[]byte) []byte {
 	out := binary.AppendUvarint(nil, version)
 	out = binary.AppendVarint(out, b.mint)

@@ -61,7 +61,9 @@ func (c *Checker) Page(number int, p *Page) error {
 	return c.checkLabels(number, p)
 }
 
-// checkSeries verifies the metric name, hash and order of each series in a page.
+// checkSeries verifies one page (a group of series of one metric) of a series index. Each series
+// must have the page's metric name and a correct label hash, and the series must be sorted by
+// labels.
 func (c *Checker) checkSeries(number int, p *Page) error {
 	m := c.d.metricOf(number)
 	last, continues := c.last[m.Name]
@@ -98,7 +100,7 @@ func (c *Checker) checkSeries(number int, p *Page) error {
 	return nil
 }
 
-// metricOf returns the metric that the given page belongs to.
+// metricOf returns the metric whose series are stored in the index page with the given number.
 func (d *Directory) metricOf(number int) Metric {
 	return d.metrics[sort.Search(len(d.metrics), func(i int) bool { return d.metrics[i].First > number })-1]
 }

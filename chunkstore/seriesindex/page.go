@@ -18,7 +18,8 @@ type Page struct {
 	bytes   int64
 }
 
-// pageColumn holds the values of one label name for all series of a page.
+// pageColumn holds the values of one label name for all series in a Page, the group of series that
+// a series index stores together.
 type pageColumn struct {
 	name   string
 	values []string

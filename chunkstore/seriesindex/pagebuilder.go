@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// column collects the values of one label name while a page is built. For each series, refs holds
-// the index into values plus one, or 0 if the series does not have the label.
+// column collects the values of one label name for a group of series (an index page). If series i
+// has the label, its value is values[refs[i]-1]. Otherwise refs[i] is 0.
 type column struct {
 	name   string
 	values []string
@@ -15,8 +15,8 @@ type column struct {
 	refs   []uint16
 }
 
-// pageBuilder collects the series of one page. The series must belong to one metric and be added in
-// label order.
+// pageBuilder builds one page of a series index. A page is a group of series that have the same
+// metric name. Series must be added in label order.
 type pageBuilder struct {
 	metric  string
 	columns map[string]*column
@@ -65,8 +65,9 @@ func (p *pageBuilder) finishSeries(hash uint64, chunks []Chunk) {
 	p.bytes += 32*len(chunks) + 16 + 2*len(p.columns)
 }
 
-// sortedColumns returns the page's columns sorted by label name. Each column has sorted values and
-// a reference for every series.
+// sortedColumns returns the label data of the index page, as one column per label name, sorted by
+// name. It also sorts the values in each column, and pads the column so that it has an entry for
+// every series.
 func (p *pageBuilder) sortedColumns() []*column {
 	out := make([]*column, 0, len(p.columns))
 	for _, c := range p.columns {
@@ -93,7 +94,8 @@ func (c *column) sortValues() {
 	c.values = sorted
 }
 
-// someAbsent reports whether any series of the page lacks the label.
+// someAbsent reports whether at least one series in the index page lacks the label that c
+// describes.
 func (c *column) someAbsent() bool { return slices.Contains(c.refs, 0) }
 
 // encode appends the uncompressed encoding of the page to b. Chunk times are stored relative to

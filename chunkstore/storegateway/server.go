@@ -142,8 +142,9 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 	})
 }
 
-// newHandler returns a handler that validates the request, opens a session for its blocks and calls
-// respond.
+// newHandler returns the gRPC handler for one store-gateway method. The handler validates the
+// request, opens the requested blocks for reading, and calls the respond function to send the
+// result.
 func (s *Server) newHandler(
 	method string,
 	respond func(context.Context, *seriesrpc.ServerCall, *request, reader.Session, []*labels.Matcher) error,

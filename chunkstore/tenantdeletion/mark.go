@@ -165,9 +165,9 @@ type MarkCache struct {
 // NewMarkCache returns an empty cache.
 func NewMarkCache(bkt bucket.Bucket) *MarkCache { return &MarkCache{bkt: bkt} }
 
-// Refresh returns all deletion marks under MarkPrefix, keyed by tenant ID. The caller must not
-// modify the map. Refresh costs one listing, plus one read for each new or changed mark. Errors are
-// of kind Unavailable and leave the cache unchanged.
+// Refresh reads the markers of all tenants that are marked for deletion, and returns them by tenant
+// ID. The caller must not modify the map. Refresh costs one bucket listing, plus one read for each
+// new or changed marker. Errors are of kind Unavailable and leave the cache unchanged.
 func (c *MarkCache) Refresh(ctx context.Context) (map[string]Mark, error) {
 	known, unread := map[string]Mark{}, map[string]bucket.Object{}
 	err := c.bkt.List(ctx, MarkPrefix, true, func(o bucket.Object) error {

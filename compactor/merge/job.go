@@ -157,7 +157,7 @@ type Progress struct {
 	now Snapshot
 }
 
-// Snapshot is the state of a Progress at one point in time.
+// Snapshot describes how far a running block merge has advanced at one point in time.
 type Snapshot struct {
 	Phase string `json:"phase"`
 	// BytesTotal is the number of input bytes that the merge needs, and BytesRead is the number

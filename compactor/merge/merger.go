@@ -261,10 +261,12 @@ func (m *merger) untouched(p *inputChunk) bool {
 	})
 }
 
-// follows reports whether the counter reset hint of a histogram chunk stays valid when the chunk is
-// copied. The hint refers to the preceding chunk, so the previous output chunk must also be the
-// preceding chunk in at least one input block. p holds the identical copies of the chunk. follows
-// also records their positions for the next call.
+// follows reports whether a histogram chunk can keep its counter reset hint when it is copied to
+// the output. The hint is relative to the preceding chunk. It stays valid if the chunk has the same
+// predecessor in the output as in one of the input blocks.
+//
+// p holds the identical copies of the chunk from the input blocks. Their positions are recorded for
+// the next call.
 func (m *merger) follows(p []inputChunk) (follows bool) {
 	for i := range p {
 		in := p[i].in

@@ -160,7 +160,8 @@ func describeDeletions(deletions []manifest.Deletion) string {
 	return text
 }
 
-// rewriteDue reports whether the block should be rewritten now to apply the deletions.
+// rewriteDue reports whether block b should be rewritten now to erase the samples that the given
+// series deletion requests cover.
 func (p *planner) rewriteDue(b *manifest.Block, deletions []manifest.Deletion) bool {
 	delay := p.limits.RewriteDelay.Milliseconds()
 	if delay <= 0 || slices.ContainsFunc(deletions, func(d manifest.Deletion) bool { return d.Urgent }) {

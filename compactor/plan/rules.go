@@ -202,8 +202,8 @@ func baseOf(blocks []*manifest.Block, kind func(*manifest.Block) bool) *manifest
 
 func isMerged(b *manifest.Block) bool { return b.Level > 1 }
 
-// isDay reports whether a block spans more than one two-hour range or is the output of a day
-// compaction.
+// isDay reports whether b counts as a daily block rather than a two-hour block. A daily block
+// crosses a two-hour boundary, or was written by compacting the blocks of a whole day.
 func isDay(b *manifest.Block) bool {
 	slot := aligned(b.MinTime, rangeLength)
 	return !slot.contains(b.MinTime, b.MaxTime) || b.Level > 2 && b.FromCompactor()

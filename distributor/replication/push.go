@@ -120,8 +120,8 @@ func (p *push) waitForRing(ctx context.Context) bool {
 	return true
 }
 
-// send sends new subrequests or retries failed ones. The caller must not hold p.mu, because a
-// response may arrive before send returns.
+// send sends each ingester its part of a write, either for the first time or as a retry. The caller
+// must not hold p.mu, because a response may arrive before send returns.
 func (p *push) send(subrequests []*subrequest) {
 	p.mu.Lock()
 	p.refCount += len(subrequests)

@@ -49,9 +49,9 @@ func (t *seriesCache) stateOf(m *member) *tsdbEpoch {
 	return &t.tsdbEpochs[m.number]
 }
 
-// setFailedIn records whether the last request to the ingester of s failed for this tenant, so that
-// later writes can skip a failing replica. placementEpoch is the version of the tenant's series
-// placement in which the request failed, or 0 after a success.
+// setFailedIn records whether the tenant's request s to an ingester failed, so that later writes
+// can skip a failing ingester. After a success, placementEpoch must be 0. After a failure, it must
+// be the version of the series-to-ingester mapping that the request used.
 func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
 	if s.tsdbEpoch.failedIn == placementEpoch {
 		return

@@ -168,8 +168,8 @@ const (
 	maxItemExemplars  = 4 << 10
 )
 
-// labeledSeries is a series of the batch that the distributor sent with its labels, because it had
-// no cached reference for the series.
+// labeledSeries identifies a series of a write that is sent with its full labels. Labels are needed
+// if the distributor has not cached the numeric ID that normally replaces them.
 type labeledSeries struct {
 	series    int32
 	partition uint16

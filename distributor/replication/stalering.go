@@ -18,12 +18,11 @@ func (r *Replicator) signalStaleRing() {
 }
 
 // checkForgotten returns an error if a write was routed with an outdated ring that still contains a
-// removed ingester. routedBy is that ring. forgotten lists the members that were removed from the
-// ring according to the responding replica.
+// removed ingester. routedBy is that ring. The slice forgotten lists the removed members, as
+// reported in a replica's response.
 //
-// Queriers do not read from a removed ingester. If it counted towards the quorum, only one readable
-// zone might hold the acknowledged samples. The response therefore must not count until this
-// process and the replica agree on the ring.
+// Queriers do not read from a removed ingester, so it must not count toward the write quorum.
+// Otherwise, acknowledged samples might be readable in only one zone.
 func (r *Replicator) checkForgotten(routedBy *ring.Ring, forgotten []string) error {
 	for _, id := range forgotten {
 		if m, ok := routedBy.Get(id); ok && m.Has(ring.RoleIngester) && m.Writable() {

@@ -50,8 +50,8 @@ type cached[C Cache] struct {
 	closing chan struct{} // nil while the cache is in use; closed once the slot is removed
 }
 
-// New returns an empty set of caches that use budget. evicted receives the number of entries that
-// each call of Budget.Reclaim has dropped.
+// New returns an empty set of per-tenant caches that share the given memory budget. When
+// Budget.Reclaim frees memory, the "evicted" callback is called with the number of dropped entries.
 func New[C Cache](
 	budget *Budget, create func(tenantID string, account *Account) C, evicted func(n float64),
 ) *Caches[C] {

@@ -157,8 +157,8 @@ func (c *batcher) pushWaiting(q queueKey) bool {
 }
 
 // countCombinable returns how many of the queued batches, starting with the first, can be combined
-// into one append. Together they must fit into maxBatchBytes, and their series references must stem
-// from the same open of the TSDB.
+// into one append. Their total size must not exceed maxBatchBytes. Batches from before and after a
+// reopening of the TSDB are not combined, because reopening invalidates series IDs.
 func countCombinable(sections []*queuedSection) int {
 	size, epoch := 0, uint64(0)
 	for i, s := range sections {

@@ -50,13 +50,12 @@ type Server struct {
 	draining chan struct{} // closed by Drain
 }
 
-// NewServer returns a Server that stores received samples in pusher. self is this ingester's ring
-// membership, or nil outside of a cluster. With it, the server rejects streams that are meant for a
-// different ingester, and rejects writes while the ingester is not writable. traces may be nil to
-// disable tracing.
+// NewServer returns a Server that passes received samples to pusher. It starts no goroutines.
+// Register the Server with a gRPC server that uses the rpcframe codec.
 //
-// NewServer starts no goroutines. Register the server with a gRPC server that uses the rpcframe
-// codec.
+// The argument self describes this ingester in the ring, and is nil outside of a cluster. The
+// Server uses it to reject streams that are meant for another ingester, and to reject writes while
+// this ingester is not writable. A nil traces argument disables tracing.
 func NewServer(
 	pusher Pusher, self Self, traces *tracing.Provider, log *slog.Logger, reg prometheus.Registerer,
 ) *Server {

@@ -199,9 +199,9 @@ func (l *LocalBlocks) err() error {
 	return l.writeErr
 }
 
-// setListed records that the given manifest version lists a block. at is the time of that version
-// by the clock of its writer, or zero if unknown. If the block is already listed by the same or an
-// earlier version, nothing changes.
+// setListed records that a local block has been uploaded and appears in the given version of the
+// tenant's manifest (its list of blocks). Only the earliest such version is kept. The argument at
+// is the timestamp that the writer of that version recorded, or zero if it is unknown.
 func (l *LocalBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -211,12 +211,9 @@ func (l *LocalBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
 	l.listed[id] = listing{version: version, at: at, seen: l.now()}
 }
 
-// updateListings determines which local blocks have been uploaded, according to the manifest m. A
-// block counts as uploaded if m lists it as a current block, a removed block, or a source of a
-// compacted block.
-//
-// A quarantined block counts as uploaded only after it has been recorded on disk like a deleted
-// block, because an operator may remove its directory at any time.
+// updateListings determines which local blocks have been uploaded, according to the tenant's
+// manifest m (its list of blocks in the bucket). A block that has since been compacted or removed
+// in the bucket still counts as uploaded.
 func (l *LocalBlocks) updateListings(m *manifest.Manifest, blocks []*tsdb.Block) {
 	known := make(map[ulid.ULID]listing, len(m.Blocks))
 	record := func(id ulid.ULID, version uint64, at int64) {
@@ -250,6 +247,8 @@ func (l *LocalBlocks) updateListings(m *manifest.Manifest, blocks []*tsdb.Block)
 		listed[id] = g
 	}
 
+	// An operator may remove the directory of a quarantined block at any time. Such a block
+	// therefore counts as uploaded only after it has been recorded on disk like a deleted block.
 	for _, q := range l.quarantined {
 		end := q.MaxTime
 		if b, ok := m.Find(q.ULID); ok {

@@ -46,7 +46,7 @@ func KeepBackup(backup string, corruptions []Corruption) error {
 	return errors.Join(fsutil.WriteJSON(filepath.Join(backup, reportName), corruptions), SyncVolume(backup))
 }
 
-// ReleaseBackup removes a backup unless KeepBackup has made it permanent.
+// ReleaseBackup deletes a WAL backup directory, unless it was marked as permanent with KeepBackup.
 func ReleaseBackup(backup string) error {
 	if fsutil.Exists(filepath.Join(backup, reportName)) {
 		return nil

@@ -275,8 +275,9 @@ func newRecordReader(f io.ReaderAt, pos, size int64) *wlog.Reader {
 		bufio.NewReaderSize(io.NewSectionReader(f, pos, size-pos), 4*logPageSize), bytes.NewReader(padding)))
 }
 
-// skipFragment returns the end offset of the fragment at pos, and whether it is padding. Padding,
-// and a fragment with an impossible length, end at the next page boundary.
+// skipFragment returns the offset at which the WAL record fragment at pos ends, and whether the
+// fragment is padding. If it is padding or has an invalid length, the result is the start of the
+// next WAL page.
 func skipFragment(f io.ReaderAt, pos int64) (end int64, padding bool, err error) {
 	var header [logHeaderSize]byte
 	if _, err := f.ReadAt(header[:], pos); err != nil && !errors.Is(err, io.EOF) {

@@ -154,9 +154,9 @@ func (w *Syncer) Close() error {
 	return w.volume.Close()
 }
 
-// Run syncs the WAL volume once per second until ctx is canceled, and then a last time. If
-// SyncerOptions.OnCommit is set, commits are already synced, so Run only syncs the directories that
-// SyncerOptions.Observe returns.
+// Run syncs the WAL volume to disk once per second, and once more when ctx is canceled. If every
+// commit is already synced (SyncerOptions.OnCommit), Run syncs only the extra directories that the
+// SyncerOptions.Observe callback returns.
 func (w *Syncer) Run(ctx context.Context) error {
 	ticks := w.ticks
 	if ticks == nil {
@@ -176,7 +176,8 @@ func (w *Syncer) Run(ctx context.Context) error {
 	return nil
 }
 
-// periodicSync runs one sync that includes the directories returned by SyncerOptions.Observe.
+// periodicSync syncs the WAL volume to disk once. If the SyncerOptions.Observe callback is set, the
+// sync also covers the tenant directories that the callback returns.
 func (w *Syncer) periodicSync() {
 	var dirs []string
 	synced := func() {}

@@ -187,8 +187,9 @@ func (s *Semaphore) TryAcquire(r Request) (release func(), ok bool) {
 	return s.releaser(r.Tenant, class, weight), true
 }
 
-// classify returns the class of r, which depends on whether r.Slow is set, and the weight to
-// acquire. The weight is clamped to the capacity that requests of this class may use.
+// classify returns whether r is a slow or a regular request (its class), and how much of the
+// semaphore's capacity it needs (its weight). The weight is at least 1, and at most the capacity
+// available to the class.
 func (s *Semaphore) classify(r Request) (class int, weight int64) {
 	if r.Slow {
 		class = slowRequest

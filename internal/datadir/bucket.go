@@ -29,8 +29,8 @@ func (d *Dir) initBucketFile() error {
 }
 
 // BucketID returns the unique ID of the bucket that this data directory was used with, or "" if
-// there is none. The result lost is true if the file that stores the ID is missing or corrupt. The
-// directory may then have been used with an unknown bucket.
+// there is none. The second result is true if the file that stores the ID is missing or corrupt. In
+// that case, it is unknown which bucket was used.
 func (d *Dir) BucketID(log *slog.Logger) (id string, lost bool, _ error) {
 	var b bucketFile
 	err := fsutil.ReadJSON(filepath.Join(d.path, bucketFileName), &b)

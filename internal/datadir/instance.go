@@ -64,7 +64,8 @@ type ZoneOrdinal struct {
 	Ordinal int    `json:"ordinal"`
 }
 
-// String describes the position for error messages.
+// String formats the ingester's zone and its number within the zone for error messages, such as
+// "ordinal 3 of zone a".
 func (p ZoneOrdinal) String() string {
 	if p.Zone == "" {
 		return fmt.Sprintf("ordinal %d without a zone", p.Ordinal)

@@ -124,7 +124,8 @@ func (m *Monitor) CheckOne(ctx context.Context, name string) Result {
 	return Result{Name: name, State: Failing, Error: "unknown check"}
 }
 
-// check waits for a run of c and records the result. Concurrent callers share one run.
+// check runs the health check c, waits for it up to the timeout, and records the result. Concurrent
+// callers share one run.
 func (m *Monitor) check(ctx context.Context, c *checker, timeout time.Duration) Result {
 	r := m.start(c, timeout)
 	timer := time.NewTimer(timeout)

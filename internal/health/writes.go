@@ -94,7 +94,8 @@ func (w Write) End(tenant string, err error) {
 	}
 }
 
-// RecordFailure records a write that failed through a fault of the server before it reached Begin.
+// RecordFailure records a write that failed with a server-side error. Use it for writes that fail
+// before Begin is called.
 func (t *WriteTracker) RecordFailure(tenant string, err error) {
 	now := time.Now()
 	t.mu.Lock()

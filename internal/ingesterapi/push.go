@@ -227,14 +227,14 @@ func (r *PushResult) Check(b *Batch) error {
 	return nil
 }
 
-// check reports whether the rejection is consistent with batch b. The rejected samples must belong
-// to the rejection's series, and that series must not also be listed for resending in the slice
-// stale. The map seen holds the samples of earlier rejections, so that no sample is rejected twice.
-// check adds the samples of f to it.
+// check validates f, an ingester's report of rejected samples, against the batch b that was sent.
+// It returns false if a sample does not belong to the reported series or was already rejected. The
+// map seen tracks the rejected samples across calls.
 func (f *Rejection) check(b *Batch, stale []int, seen map[int32]struct{}) bool {
 	if f.Series < 0 || f.Series >= len(b.Series) || len(f.Samples) != f.Floats+f.Histograms {
 		return false
 	}
+	// A series must not be both rejected and listed for resending.
 	if _, ok := slices.BinarySearch(stale, f.Series); ok {
 		return false
 	}

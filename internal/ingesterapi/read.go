@@ -72,8 +72,9 @@ type CommitCounts struct {
 // min 22 s.
 func StoredInterval(t int64) int64 { return t >> storedBits }
 
-// StoredFrom returns the start time, in milliseconds since the Unix epoch, of the numbered interval
-// in which ingesters count writes (see CommitCounts). It is the inverse of StoredInterval.
+// StoredFrom converts an interval number to the interval's start time, in milliseconds since the
+// Unix epoch. Ingesters divide time into fixed intervals and count the writes to each, so that
+// queriers can detect outdated cached results. StoredInterval is the inverse.
 func StoredFrom(interval int64) int64 { return interval << storedBits }
 
 const storedBits = 18

@@ -29,7 +29,8 @@ type Run struct {
 	follows bool
 }
 
-// ChunkBytes returns the total size in bytes of the chunks that the Run references.
+// ChunkBytes returns the size in bytes of the chunk data behind r, which is one chunk or a group of
+// overlapping chunks.
 func (r *Run) ChunkBytes() int {
 	if r.Chunk != nil {
 		return len(r.Chunk.Bytes())
@@ -37,7 +38,8 @@ func (r *Run) ChunkBytes() int {
 	return r.bytes
 }
 
-// samplesRead returns the total number of samples in the chunks that the Run references.
+// samplesRead returns the number of samples in the chunk data behind r, which is one chunk or a
+// group of overlapping chunks.
 func (r *Run) samplesRead() int {
 	if r.Chunk != nil {
 		return r.Chunk.NumSamples()
@@ -45,7 +47,8 @@ func (r *Run) samplesRead() int {
 	return r.samples
 }
 
-// Iterator returns an iterator over the samples of the Run.
+// Iterator returns an iterator over the samples of r. If r consists of overlapping chunks, the
+// iterator merges them.
 func (r *Run) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	if r.Chunk != nil {
 		return r.Chunk.Iterator(reuse)
@@ -53,13 +56,12 @@ func (r *Run) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	return Series(r.sources...).Iterator(reuse)
 }
 
-// ChunkSeries merges the chunks of one series from distinct sources. It is a
-// storage.VerticalChunkSeriesMergeFunc.
+// ChunkSeries merges several copies of one series, such as replicas, into one. It is a
+// storage.VerticalChunkSeriesMergeFunc. If the copies have different values at a timestamp, the
+// majority wins, as in Series. Unlike in Prometheus, identical chunks each have a vote.
 //
-// Overlapping chunks that differ are decoded, merged by the rules of Series and encoded again.
-// Reading the result through Samples or a Lister avoids the encoding step. Unlike Prometheus'
-// compacting merger, ChunkSeries does not drop duplicate chunks before it resolves conflicts, so
-// two identical chunks outvote a third.
+// Overlapping chunks that differ are decoded, merged and encoded again. To skip the encoding, read
+// the result through Samples or a Lister.
 func ChunkSeries(sources ...storage.ChunkSeries) storage.ChunkSeries {
 	switch len(sources) {
 	case 0:
@@ -291,9 +293,9 @@ func (m merger) run() Run {
 	return r
 }
 
-// identicalRun checks whether the current group of overlapping chunks can be used without decoding.
-// That is the case if the group has only one element, or if each of its sources holds the same
-// single chunk. It then returns that element and true.
+// identicalRun reports whether the current group of overlapping chunks needs no merging. That is
+// the case if the group has only one element, or if every source contributes an identical chunk. If
+// so, it also returns that element.
 func (m merger) identicalRun() (r Run, same bool) {
 	found := false
 	for _, s := range m {

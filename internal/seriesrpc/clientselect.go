@@ -43,8 +43,8 @@ type Select struct {
 	cancel context.CancelFunc
 }
 
-// NewSelect returns a Select with the given number of series sets. It also returns the context to
-// use for its calls, which Close cancels.
+// NewSelect returns the client side of a series query that yields the given number of series sets.
+// The query's gRPC calls must use the returned context, which Close cancels.
 func NewSelect(ctx context.Context, sets int, chunks ChunkMode) (*Select, context.Context) {
 	s := &Select{chunks: chunks, sets: make([]*Set, sets)}
 	for i := range s.sets {
@@ -54,7 +54,8 @@ func NewSelect(ctx context.Context, sets int, chunks ChunkMode) (*Select, contex
 	return s, ctx
 }
 
-// Sets returns the series sets. Each set must be attached to a call with Open before it is read.
+// Sets returns the series sets of the query. Before a set is read, Open must have started the gRPC
+// call that fills it.
 func (s *Select) Sets() []*Set { return s.sets }
 
 // Close cancels all calls. Reading a set afterwards returns an error.

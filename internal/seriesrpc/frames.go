@@ -96,9 +96,10 @@ const (
 	ChunksLater
 )
 
-// command is a control message that the client sends during a series query. The first command
-// selects when the server sends chunks (ChunkMode). In the mode ChunksLater, each further command
-// makes the server restart its stream of chunks at the given series of the given series set.
+// command is a control message from the client to the server during a series query. The first
+// command sets Chunks, which selects when the server sends chunk data. If it selects ChunksLater,
+// the client can send further commands to seek. The server then continues with the chunks of the
+// series that Set and Series identify.
 type command struct {
 	Chunks ChunkMode `json:"chunks,omitempty"`
 	Set    int       `json:"set,omitempty"`

@@ -76,14 +76,9 @@ func (a *ServerCall) receiveCommand() (c command, err error) {
 	return c, nil
 }
 
-// seriesWriter streams several sorted series sets to a client that merges them. It runs in a single
-// goroutine.
-//
-// It sends series in the order in which the client's merge needs them, so neither side buffers more
-// than one series per set. To find that order, it performs the same merge. It first sends the first
-// series of each set, called the set's head. It then repeatedly consumes the heads with the lowest
-// labels and sends the next series of these sets. Chunks are sent in the order in which their
-// series were consumed, and take priority over further series.
+// seriesWriter streams several sorted series sets to a client that merges them. It sends the series
+// in the order in which the client needs them, so neither side buffers more than one series per
+// set. It runs in a single goroutine.
 type seriesWriter struct {
 	call     *ServerCall
 	sets     []storage.ChunkSeriesSet
@@ -91,6 +86,10 @@ type seriesWriter struct {
 	chunks   ChunkMode
 	commands chan command
 
+	// The writer finds the client's order by performing the same merge. It starts by sending the
+	// first series of each set, called the set's head. It then repeatedly consumes the heads with
+	// the lowest labels and sends the next series of these sets. Chunks are sent in the order in
+	// which their series were consumed, and take priority over further series.
 	heads  []head // Most recently sent series of each set.
 	ahead  []int  // Sets whose head is not consumed yet, in descending order of labels and set number.
 	next   []int  // Sets whose head was consumed and that must advance next.

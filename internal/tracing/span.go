@@ -180,7 +180,8 @@ func (s Span) Parent() (p Parent) {
 	return p
 }
 
-// metadataKey is the gRPC metadata key that carries a Parent.
+// metadataKey is the gRPC metadata key that passes the trace ID and the parent span ID to another
+// process.
 const metadataKey = "duramen-trace-bin"
 
 // Outgoing adds the current span of ctx to the metadata of an outgoing gRPC call. The server

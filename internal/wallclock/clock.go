@@ -32,7 +32,7 @@ import (
 // it used to compute the age, and must skip the deletion on error. A nil Check trusts every time.
 type Check func(now time.Time) error
 
-// Trusts reports whether the check accepts the clock reading now. It may be called on a nil Check.
+// Trusts reports whether the given time passes the clock skew check. A nil Check trusts every time.
 func (d Check) Trusts(now time.Time) bool { return d == nil || d(now) == nil }
 
 // maxObservationAge is how long an observation of another clock stays valid.
@@ -89,9 +89,9 @@ func (c *Clock) Observe(name string, theirs, now time.Time, sample bool) {
 	}
 }
 
-// Check returns an error if the clock reading now must not be trusted. It has the signature of the
-// type Check. It also updates the history, the metric and the log, so it must be called
-// periodically.
+// Check returns an error if the system clock may be wrong. The argument is a result of time.Now.
+// Check must be called periodically, because it also updates the clock's history and reports clock
+// skew in a metric and in the log.
 func (c *Clock) Check(now time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -219,20 +219,10 @@ type Observation struct {
 	Sample bool
 }
 
-// Judge decides whether the clock reading now can be trusted. It returns the updated history and
-// the reason for distrust, which is "" for a trusted reading. built is the build time of the
-// binary, or zero if it is unknown.
-//
-// A reading is suspect if it conflicts with the history or the build time. It is also rejected
-// while at least two other clocks disagree with it and fewer agree. A suspect clock becomes trusted
-// in either of two cases:
-//   - It has run steadily for ten minutes, at least one other clock agrees, and no more clocks
-//     disagree than agree.
-//   - Nothing contradicts it, and it has run steadily for as long as its suspected error, between
-//     ten minutes and one day.
-//
-// A sample timestamp contradicts the clock only if it differs by more than half of the suspected
-// error, so slightly delayed samples are ignored.
+// Judge decides whether the system clock can be trusted. It compares the current reading with
+// earlier readings (h), with other clocks (observations), and with the build time of the binary,
+// which may be zero if unknown. It returns the updated history and the reason for distrust, or ""
+// if the clock is trusted.
 func Judge(h History, now Reading, built time.Time, observations []Observation) (History, string) {
 	if now.Up >= h.Latest.Up { // Otherwise, this is a late call with an older reading.
 		if jump := now.ahead(h.Latest); jump > day || jump < -maxSkew {
@@ -258,12 +248,21 @@ func Judge(h History, now Reading, built time.Time, observations []Observation) 
 		case !w.Sample:
 			against++
 			contradict++
+		// A sample timestamp contradicts the clock only if it differs by more than half of the
+		// suspected error, so slightly delayed samples are ignored.
 		case off.Abs() > suspected.Abs()/2:
 			contradict++
 		}
 		details = append(details, fmt.Sprintf("%s is %s", w.Name, formatOffset(off)))
 	}
 
+	// A reading is suspect if it conflicts with the history or the build time. It is also rejected
+	// while at least two other clocks disagree with it and fewer agree. A suspect clock becomes
+	// trusted in either of two cases:
+	//   - It has run steadily for ten minutes, at least one other clock agrees, and no more clocks
+	//     disagree than agree.
+	//   - Nothing contradicts it, and it has run steadily for as long as its suspected error,
+	//     between ten minutes and one day.
 	switch {
 	case reason == "" && against >= 2 && against > agree:
 		reason = "other clocks disagree with it"

@@ -16,8 +16,9 @@ import (
 // in the cardinality API, as in Mimir.
 const defaultCardinalityLimit, maxCardinalityLimit = 20, 500
 
-// maxValuesPerLabel limits the values of one label that an ingester returns. Above this limit, a
-// cluster estimates the number of distinct values with a standard error of 0.3%.
+// maxValuesPerLabel is the maximum number of values per label that an ingester returns for a
+// cardinality request. If a label has more values, their number across all ingesters is an estimate
+// with a standard error of 0.3%.
 const maxValuesPerLabel = 100_000
 
 // cardinality parses a request to Mimir's cardinality API, waits for a concurrency slot and queries

@@ -248,8 +248,9 @@ func (a *API) runtimeInfo(_ *http.Request, tenantID string) (any, error) {
 	}, nil
 }
 
-// assumedConfig returns the response to status/config. The scrape interval of clients is unknown, so
-// it is Prometheus' default.
+// assumedConfig returns the Prometheus configuration that the status/config endpoint reports.
+// Duramen does not know how often its clients scrape, so it reports Prometheus' default scrape
+// interval.
 func (a *API) assumedConfig() config.Config {
 	return config.Config{GlobalConfig: config.GlobalConfig{
 		ScrapeInterval:     config.DefaultGlobalConfig.ScrapeInterval,

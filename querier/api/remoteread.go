@@ -57,7 +57,8 @@ func (a *API) remoteRead(w http.ResponseWriter, r *http.Request) {
 	panic(http.ErrAbortHandler)
 }
 
-// serveRead decodes and admits a remote read request, and writes the response to out.
+// serveRead handles a remote read request. It decodes the request, waits for a concurrency slot,
+// and writes the response to out.
 func (a *API) serveRead(out *readResponse, r *http.Request) error {
 	req, err := decodeReadRequest(r.Body)
 	if err != nil {
@@ -312,9 +313,9 @@ func (r *readResponse) flush() error {
 // but contains only one.
 const truncatedFrame = "\x02\x00\x00\x00\x00\x00"
 
-// markTruncated appends truncatedFrame to an incomplete streamed response, so that no client
-// mistakes it for a complete one. The caller also aborts the connection, but an HTTP/1.0 client or
-// proxy treats that as the regular end of the body.
+// markTruncated appends an invalid frame to a streamed remote read response that is incomplete, so
+// that the client detects the failure. Aborting the connection is not enough, because an HTTP/1.0
+// client or proxy treats that as the normal end of the body.
 func (r *readResponse) markTruncated() {
 	if !r.complete && r.sent > 0 && r.w.Header().Get("Content-Length") == "" {
 		_, _ = r.w.Write([]byte(truncatedFrame)) // The client may have disconnected.

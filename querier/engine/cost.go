@@ -321,8 +321,9 @@ func (l labelSize) max(m labelSize) labelSize {
 	return labelSize{max(l.copies, m.copies), max(l.bytes, m.bytes)}
 }
 
-// createdLabels maps the names of the labels that functions create to their sizes. All other labels
-// keep the size that they had when they were selected.
+// createdLabels holds the estimated size of each label that PromQL functions such as label_replace
+// create, by label name. Labels that are not in the map have the same size as in the selected
+// series.
 type createdLabels map[string]labelSize
 
 func (m createdLabels) size(name string) labelSize {

@@ -130,7 +130,8 @@ func (e *Engine) Features() features.Collector { return e.features }
 // one tenant, which it takes from the context of its first call.
 func (e *Engine) Queryable() storage.SampleAndChunkQueryable { return queryable{e} }
 
-// queryable creates a separate Query for each querier.
+// queryable adapts an Engine to Prometheus' storage interface. Each querier that it returns counts
+// as a separate query.
 type queryable struct{ engine *Engine }
 
 func (a queryable) Querier(mint, maxt int64) (storage.Querier, error) {

@@ -50,7 +50,7 @@ func (q *Query) admit(ctx context.Context, l *lane, tenantID string) error {
 	return q.slot.exchange(ctx, false, false)
 }
 
-// Release returns the concurrency slot of an admitted query.
+// Release frees the concurrency slot that the query acquired with Admit.
 func (q *Query) Release() { q.slot.release() }
 
 // AdmitRemoteRead waits for one of the slots that limit concurrent remote reads. mint is the oldest

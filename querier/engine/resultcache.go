@@ -194,9 +194,9 @@ func (n *partialEvaluation) add(ctx context.Context, run resultcache.Steps) bool
 	return err == nil
 }
 
-// evaluate evaluates the query for the steps from start to end. Annotations that name the steps
-// they apply to are returned separately from the result's warnings, because they must be merged
-// across sub-ranges. The result is nil if the evaluation fails or if that merge is not possible.
+// evaluate runs one part of a range query, from start to end. It returns PromQL annotations that
+// mention timestamps separately, so that the caller can merge them with the annotations of other
+// parts. The result is nil if the evaluation fails or the annotations cannot be merged.
 func (n *partialEvaluation) evaluate(
 	ctx context.Context, start, end int64,
 ) (*promql.Result, []resultcache.TimedAnnotation) {
@@ -219,8 +219,9 @@ func (n *partialEvaluation) close() {
 	}
 }
 
-// extractTimedAnnotations removes the annotations that carry step times from warnings and returns
-// them. It returns false if there are such annotations and they cannot be merged across sub-ranges.
+// extractTimedAnnotations removes the PromQL annotations that mention timestamps from the given
+// set, and returns them. If a query is evaluated in parts, these annotations must be merged across
+// the parts. The second result is false if that is not possible.
 func (r *cachedQuery) extractTimedAnnotations(warnings annotations.Annotations) ([]resultcache.TimedAnnotation, bool) {
 	dated, ok := resultcache.ExtractTimedAnnotations(warnings)
 	return dated, ok && (r.mergeableAnnotations || len(dated) == 0)

@@ -57,11 +57,13 @@ type Rings interface {
 	Exchange(ctx context.Context, m ring.Member) error
 }
 
-// Members provides clients for the ingesters in the ring. Member is called for every request and
-// must not connect by itself. Failing reports whether an ingester was unreachable or unresponsive
-// and has not recovered yet.
+// Members provides clients for the ingesters in the ring.
 type Members interface {
+	// Member returns the client for an ingester. It is called for every request, so it must not
+	// connect by itself.
 	Member(m ring.Member) Member
+	// Failing reports whether an ingester was unreachable or unresponsive and has not recovered
+	// yet.
 	Failing(m ring.Member) bool
 }
 
@@ -241,15 +243,17 @@ func (f *Fanout) open(
 	}
 }
 
-// covers reports whether this process already knows all ring members that an ingester knows, so
-// that no ring exchange is needed. The arguments are the ring digests (hashes of the membership) of
-// the ingester and of this process. The digest of this process is remembered as known.
+// covers reports whether this process knows all ring members that an ingester knows. If so, it does
+// not need to fetch the ingester's ring. The arguments are hashes of the ingester's member list and
+// of the local member list.
 func (f *Fanout) covers(theirs, ours uint64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.digests) >= maxDigests {
 		clear(f.digests)
 	}
+	// Remember the local hash, so that an ingester that still has this member list is recognized
+	// later.
 	f.digests[ours] = true
 	return theirs == 0 || f.digests[theirs]
 }

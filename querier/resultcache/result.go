@@ -71,9 +71,10 @@ func (u *Usage) Add(v Usage) {
 	u.Matched += v.Matched
 }
 
-// maxMergeGap is the largest gap, in milliseconds, across which two outdated step ranges are merged
-// into one evaluation. Looking up the series again costs as much as reading a few hours of their
-// samples.
+// maxMergeGap limits how many cached results are recomputed to save an evaluation. If two time
+// ranges of a query must be evaluated and are at most this many milliseconds apart, they are
+// evaluated as one range. A second evaluation would repeat the series lookup, which costs as much
+// as reading a few hours of samples.
 const maxMergeGap = int64(time.Hour / time.Millisecond)
 
 // Outdated returns the sub-ranges of the query steps s that must be evaluated, because the cached

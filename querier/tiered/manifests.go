@@ -111,13 +111,14 @@ func (v *manifestTracker) nextSequence() sequence {
 	return v.lastSequence
 }
 
-// cut returns the timestamp that divides a query between blocks and ingesters. Ingesters alone
-// serve all samples at or after it. The result departures is a hash of the ingesters that are known
-// to have left the ring. A query for older samples needs a manifest that was refreshed after the
-// logical time in the last result.
+// cut returns the timestamp at which a query switches from blocks to ingesters. Samples at or after
+// it are read only from ingesters. If stable is true, the timestamp advances only every 30 minutes,
+// because each advance invalidates cached query results.
 //
-// If stable is true, the timestamp advances only every 30 minutes. Each advance moves samples from
-// ingesters to blocks, which invalidates cached results for their time range.
+// The other results are:
+//   - departures: a hash of the ingesters that are known to have left the ring.
+//   - since: a logical timestamp. To read older samples, the query needs a manifest (list of
+//     blocks) that was refreshed after this timestamp.
 func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departures uint64, since sequence) {
 	cut = v.now().Add(-recentRange).UnixMilli()
 	if stable {
@@ -209,10 +210,12 @@ func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequen
 	}
 }
 
-// peek returns the manifest for a query that reads only from ingesters. Such a query needs the
-// manifest only to hide deleted series and to warn about lost samples, so peek waits at most
-// refreshWait for the bucket. If the refresh fails, it returns the manifest in memory, or an empty
-// manifest. The warning is not nil if the result may lack deletions.
+// peek returns the tenant's manifest (its list of blocks and series deletions) for a query that
+// reads only from ingesters. Such a query needs the manifest only to hide deleted series and to
+// warn about lost samples, so peek waits at most refreshWait for the bucket.
+//
+// If the bucket cannot be read, peek returns the cached manifest or an empty one. It also returns a
+// warning if the query might show deleted series as a result.
 func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifest.Manifest, warning error) {
 	now := v.now()
 	k := v.recordQuery(tenantID, now)

@@ -249,10 +249,12 @@ const (
 	storeTier
 )
 
-// readBoth calls read concurrently for ingesters and for blocks, and returns both results.
-// Ingesters are read on the calling goroutine, which is the only goroutine that may use their
-// querier. If reading blocks panics, the callback failed turns the panic into an error result, so
-// that the query fails and not the process.
+// readBoth runs the read function on the ingesters and on the blocks concurrently, and returns both
+// results. Ingesters are read on the calling goroutine, because no other goroutine may use their
+// querier.
+//
+// A panic while reading blocks fails only the query. It is converted to an error, which the
+// "failed" callback turns into a result.
 func readBoth[A any](
 	ctx context.Context, t tiers, read func(tier, storage.ChunkQuerier) A, failed func(error) A,
 ) (recent, store A) {

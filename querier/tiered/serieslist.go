@@ -54,9 +54,9 @@ func (q *Querier) listIndexed(
 	return found, set.Warnings(), set.Err()
 }
 
-// maxDeletionSelectors determines how a series listing checks for deleted series. Up to this many
-// deletion selectors are queried one by one. If there are more, the samples of all listed series
-// are read in a single Select.
+// maxDeletionSelectors limits the number of Select calls that a series API request makes to filter
+// out deleted series. It normally makes one call per selector of the deletion requests. If there
+// are more selectors than this, it reads the samples of all matching series in a single call.
 const maxDeletionSelectors = 8
 
 // withoutDeleted removes the series whose samples in the range of hints are all deleted. Indexes do

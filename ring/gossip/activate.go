@@ -325,10 +325,11 @@ func (n *Node) unreachedQuorum(informed map[string]string) string {
 	return ""
 }
 
-// countWitnessZones returns how many zones know this new ingester, and how many must know it before
-// it may accept writes. A zone counts if one of its ingesters is in informed, the IDs of the
-// members that have received this ingester's ring entry. If establishedOnly is true, other new
-// ingesters are ignored. The caller must hold n.mtx.
+// countWitnessZones returns how many zones know that this new ingester has joined, and how many
+// must know before it may accept writes. A zone knows if one of its ingesters has received this
+// ingester's ring entry. The slice informed lists the IDs of these receivers.
+//
+// If establishedOnly is true, other new ingesters are ignored. The caller must hold n.mtx.
 func (n *Node) countWitnessZones(informed []string, establishedOnly bool) (met, need int) {
 	r := n.Ring()
 	zones, witnessed := map[string]bool{}, map[string]bool{}

@@ -202,14 +202,9 @@ func (n *Node) takeClusterID(ctx context.Context) error {
 	return nil
 }
 
-// bootstrapBlocker prevents a split brain when a new cluster starts. It returns why this new
-// ingester must not become ACTIVE yet, or "" if it may proceed.
-//
-// If the ingester would complete the cluster's first write quorum, it must wait until more than
-// half of the join list is reachable. The unreachable members could otherwise start a second
-// cluster. An ingester whose instance ID does not end in an ordinal must wait even if it would not
-// complete the quorum. The check is repeated after the ingester has sent its entry to the other
-// members, so of two ingesters that start together, at least one sees the other.
+// bootstrapBlocker returns the reason why this new ingester must not become ACTIVE yet, or "" if it
+// may proceed. A new cluster starts only when more than half of the addresses in -memberlist.join
+// are reachable. Otherwise the unreachable members could start a second cluster (a split brain).
 func (n *Node) bootstrapBlocker() string {
 	n.mtx.Lock()
 	r := n.Ring()
@@ -222,6 +217,10 @@ func (n *Node) bootstrapBlocker() string {
 			dataZones[r.ZoneOf(m)] = true
 		}
 	}
+	// The ingester must wait if it would complete the cluster's first write quorum. If its instance
+	// ID does not end in an ordinal, it must wait even if it would not complete the quorum. The
+	// check is repeated after the ingester has sent its entry to the other members, so of two
+	// ingesters that start together, at least one sees the other.
 	exempt := n.cfg.NewClusterID == nil || !n.isIngester || n.id.Served || len(activeZones) >= r.Quorum() ||
 		len(dataZones) < r.Quorum() && !n.claimsOrdinal
 	n.mtx.Unlock()

@@ -53,9 +53,9 @@ type identity struct {
 	BootID string `json:"boot,omitempty"`
 }
 
-// addLoss records that samples with timestamps earlier than the argument before, in Unix
-// milliseconds, may be missing from this disk. It does nothing if that argument is 0. tailOnly
-// means that only the last unsynced samples were lost, in a machine crash.
+// addLoss records that this ingester's disk may be missing samples older than the given time, in
+// Unix milliseconds. It does nothing if the time is 0. tailOnly means that a machine crash lost
+// only the most recent samples, which were not yet synced to disk.
 func (id *identity) addLoss(before int64, tailOnly bool) {
 	if before == 0 {
 		return
@@ -77,8 +77,8 @@ type tableFile struct {
 }
 
 // heartbeat is the on-disk record of an ingester's latest heartbeat. It is written before the
-// heartbeat is announced, so a restore from a snapshot older than one heartbeat interval can be
-// detected.
+// heartbeat is gossiped. If the ring has a newer heartbeat than the disk, the disk was therefore
+// restored from an old snapshot.
 type heartbeat struct {
 	RunID   string `json:"life"`
 	Epoch   uint64 `json:"epoch"`
@@ -265,7 +265,8 @@ func (n *Node) saveTable() error {
 	return nil
 }
 
-// heartbeat announces this member's entry again. An ingester first records the heartbeat on disk.
+// heartbeat gossips this member's ring entry again to show that the member is alive. An ingester
+// first records the heartbeat on disk.
 func (n *Node) heartbeat() {
 	n.mtx.Lock()
 	next := heartbeat{n.member.RunID, n.member.Epoch, n.member.Counter + 1}

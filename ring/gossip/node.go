@@ -337,9 +337,8 @@ func (n *Node) starting(ctx context.Context) error {
 	return nil
 }
 
-// stopping saves the node's state and shuts down gossip. A member without samples announces LEFT.
-// An ingester that holds samples keeps its state in the ring, because the samples remain on its
-// disk.
+// stopping saves the node's state and shuts down gossip. A member that stores no samples leaves the
+// ring. An ingester with samples stays in the ring, because the samples remain on its disk.
 func (n *Node) stopping(error) error {
 	list := n.list.Load()
 	if list == nil {

@@ -82,10 +82,12 @@ func (n *Node) learnProgress(earlier *ring.Member) {
 	}
 }
 
-// learnFromOwnEntry restores state from e, the ring entry or tombstone of an earlier run of this
-// instance. That state is the time before which queries must read the bucket, the rule evaluation
-// progress, and any data loss. If the earlier run used another disk that may hold samples, it
-// records these samples as lost. The caller must hold n.mtx.
+// learnFromOwnEntry restores this instance's state from the ring entry e, which dates from before a
+// restart. The entry may be a tombstone. The state includes known data loss, how far rules have
+// been evaluated, and the time before which samples are only in the bucket.
+//
+// If the instance used a different disk before the restart, any samples that may remain on that
+// disk are recorded as lost. The caller must hold n.mtx.
 func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 	m := &e.Member
 	// Keep the old floor: this member may have returned with an empty disk, so older samples are only in the bucket.
@@ -191,10 +193,10 @@ func (n *Node) runTasks(ctx context.Context) {
 	}
 }
 
-// resolveConflict handles a received entry that has this instance ID but was not written by this
-// run. If the entry belongs to another live process, the process whose data directory registered
-// first keeps the ID. The other process stops announcing itself. If the entry is from a finished
-// run, this member supersedes it with a higher epoch.
+// resolveConflict handles a ring entry that has this process's instance ID but was written by
+// another process. If both processes are running, the one whose data directory joined the ring
+// first keeps the ID, and the other stays out of the ring. If the other process has exited, this
+// process replaces the entry with its own.
 func (n *Node) resolveConflict() {
 	n.mtx.Lock()
 	conflicting := n.conflicting
@@ -292,9 +294,9 @@ func (n *Node) noteReplaced(old, e *ring.Entry) {
 	}
 }
 
-// sendReplaced informs ingesters that restarted with a new disk of their data loss, by sending each
-// the ring entry of its old disk. It uses TCP and retries failed deliveries, because no other
-// member may still have these entries.
+// sendReplaced notifies ingesters that restarted with a new disk that they have lost data. It sends
+// each of them the ring entry that it had with its old disk. This member may hold the last copy of
+// that entry, so sendReplaced uses TCP and retries failed deliveries.
 func (n *Node) sendReplaced() {
 	n.mtx.Lock()
 	waiting := n.replaced
@@ -317,9 +319,9 @@ func (n *Node) sendReplaced() {
 	}
 }
 
-// clearLoss stops announcing this ingester's data loss once the other zones have uploaded the
-// affected time range. From then on, queries read that range from the bucket, and can use this
-// ingester's zone again. The caller must hold n.mtx.
+// clearLoss removes the data loss marker from this ingester's ring entry, once the other zones have
+// uploaded their replicas of the lost samples. Queries then read these samples from the bucket, and
+// can use this ingester's zone again. The caller must hold n.mtx.
 func (n *Node) clearLoss() {
 	if n.member.LostBefore == 0 || !n.Ring().LossCleared(n.member) {
 		return

@@ -29,7 +29,8 @@ const (
 // alerts of the request.
 var errRejected = errors.New("alert rejected as invalid")
 
-// errTooLarge means that a proxy rejected the size of the request. No alert of the request arrived.
+// errTooLarge means that a proxy in front of the Alertmanager rejected a request as too large. None
+// of the request's alerts were delivered.
 var errTooLarge = errors.New("alertmanager request too large")
 
 // errUnreachable means that there was no response, or that a proxy could not reach the Alertmanager.

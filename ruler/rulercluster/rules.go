@@ -54,8 +54,8 @@ func (c *Cluster) Groups(ctx context.Context, tenantID string) (states []ruler.G
 	return states, unreachable
 }
 
-// HandleRulesChanged registers the function that receives the broadcasts of all instances, including
-// this one.
+// HandleRulesChanged registers a callback for notifications that a tenant's rules have changed. The
+// callback receives the notifications of all instances, including this one.
 func HandleRulesChanged(members *memberrpc.Node, changed func(tenantID string, version uint64)) {
 	memberrpc.Handle(members, rulesChangedMethod, func(_ context.Context, params url.Values) (struct{}, error) {
 		version, err := strconv.ParseUint(params.Get("version"), 10, 64)

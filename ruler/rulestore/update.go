@@ -184,10 +184,11 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 	return next, nil
 }
 
-// isFollowed checks that a rules version that was just written is part of the version history, by
-// verifying that the next version was derived from it. A process that was paused for a long time
-// can write a version number that had already been used and deleted. Later versions then lack its
-// change, so isFollowed deletes the outdated version and returns false.
+// isFollowed reports whether the next version of a tenant's rules is based on the version that this
+// process has just written. If not, the write was lost, and isFollowed deletes the written version.
+//
+// A write can be lost after a long pause of the process. Its version number may have been used and
+// deleted in the meantime, so later versions lack the change.
 func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 	successor, err := s.readObject(ctx, set.Tenant, set.Version+1)
 	if err == nil && successor.After == set.writeID {

@@ -111,8 +111,8 @@ func (a *costBudget) chargeCall(name string, args []reflect.Value) error {
 	return a.spend(cost, 0)
 }
 
-// chargeResult charges the value that a function returned to the budget. It returns an error if the
-// value is too large.
+// chargeResult counts the size of a template function's result against the template's time and
+// memory limits. It returns an error if the result is too large.
 func (a *costBudget) chargeResult(value reflect.Value) error {
 	for value.Kind() == reflect.Interface {
 		value = value.Elem()

@@ -32,8 +32,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// checkTimeout limits the duration of an identity check, so that a hanging request does not block
-// later checks.
+// checkTimeout limits one attempt to verify the bucket's unique ID, so that a hanging request does
+// not block later attempts.
 const checkTimeout = 10 * time.Second
 
 // ErrMismatch indicates that the bucket is not the one that this process or its cluster has used
@@ -100,14 +100,15 @@ type Guard struct {
 	failed atomic.Pointer[checkFailure] // The error of the last check, or nil if it completed.
 }
 
-// checkFailure records an identity check that could not be completed, for example because the
+// checkFailure records a failed attempt to verify the bucket's unique ID, for example because the
 // bucket was unreachable.
 type checkFailure struct {
 	ended time.Time
 	err   error
 }
 
-// checkResult is the result of a completed identity check.
+// checkResult is the result of comparing the unique ID stored in the bucket with the ID that this
+// process expects.
 type checkResult struct {
 	id    string    // The bucket's identity, or "" if it has none.
 	known string    // The expected identity after the check.
@@ -164,8 +165,8 @@ func (g *Guard) Verify(ctx context.Context) error {
 	return mismatch
 }
 
-// setState stores the result of a check. If the bucket changes between accepted and rejected, it
-// updates the gauge and logs the change.
+// setState stores the result of verifying the bucket's unique ID. It logs and updates the mismatch
+// metric when the ID starts or stops matching.
 func (g *Guard) setState(s *checkResult) {
 	before := g.state.Swap(s)
 	switch wasRejected := before != nil && before.err != nil; {
@@ -224,14 +225,14 @@ func (g *Guard) Run(ctx context.Context) error {
 	}
 }
 
-// checkDue reports whether Run must check the bucket now, given the time since the last check.
-// Checks repeat while the bucket is rejected, is unreachable or has no identity. A check is due
-// immediately if the cluster announces a different identity. A process that cannot create an
-// identity does not check the bucket before it first uses it.
+// checkDue reports whether it is time to verify the bucket's unique ID again. Verification is
+// repeated periodically while the ID is wrong, unreadable or missing. It is due immediately if
+// other cluster members report a different ID.
 func (g *Guard) checkDue(sinceLastCheck time.Duration) bool {
 	s, failed := g.state.Load(), g.failed.Load() != nil
 	clusterID, _ := g.clusterID()
 	switch {
+	// A process that cannot create an identity does not check the bucket before its first use.
 	case s == nil && !g.cfg.Create && !failed:
 		return false
 	case s == nil || s.err != nil || failed:

@@ -17,13 +17,14 @@ import (
 // valid tenant ID.
 const Key = "~duramen/identity.json"
 
-// maxObjectBytes limits how much of the identity object is read. The object normally has about 80
-// bytes.
+// maxObjectBytes is the maximum number of bytes to read from the object that stores the bucket's
+// unique ID. The object normally has about 80 bytes.
 const maxObjectBytes = 4 << 10
 
 var validID = regexp.MustCompile(`^[a-zA-Z0-9-]{1,64}$`)
 
-// object is the JSON format of the identity object. Unknown fields are ignored.
+// object is the JSON format of the object that stores the bucket's unique ID. Unknown fields are
+// ignored.
 type object struct {
 	ID string `json:"id"`
 	// CreatedAt is in milliseconds since the Unix epoch. It is informational only.
@@ -74,8 +75,8 @@ func read(ctx context.Context, bkt bucket.Bucket) ([]byte, error) {
 	return data, nil
 }
 
-// Create writes a random identity to a bucket and returns it. If the bucket already has an
-// identity, Create returns the existing identity.
+// Create gives a bucket a random unique ID, stores it in the bucket and returns it. If the bucket
+// already has an ID, Create returns that ID.
 func Create(ctx context.Context, bkt bucket.Bucket, now time.Time) (string, error) {
 	id := rand.Text()
 	putErr := bkt.PutIfAbsent(ctx, Key, encode(id, now))

@@ -273,7 +273,8 @@ func (p *plan) planManifestChange() {
 	}
 }
 
-// recordForeignDeletion records that another system has deleted or marked a listed Duramen block.
+// recordForeignDeletion records that another system, such as Mimir or Thanos, has deleted a block
+// or marked it for deletion. It is called for blocks that Duramen wrote and still uses.
 func (p *plan) recordForeignDeletion(id ulid.ULID) {
 	since, gone := p.gone[id]
 	d := foreignDeletion{since, "meta.json is missing, which is the first file that Cortex, Mimir and Thanos delete"}

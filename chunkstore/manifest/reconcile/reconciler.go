@@ -99,9 +99,9 @@ type tenantState struct {
 	failed, deleting, isBlock bool
 }
 
-// New returns a Reconciler, which does nothing until its Service is started. owner must be the
-// Owner through which this process changes manifests, so that these changes trigger bucket index
-// writes.
+// New returns a Reconciler, which does nothing until its Service is started. This process must make
+// all manifest changes through the given manifest.Owner. The Reconciler watches it to update the
+// bucket index after each change.
 func New(
 	cfg Config, bkt bucket.Bucket, owner *manifest.Owner, now func() time.Time, log *slog.Logger,
 	reg prometheus.Registerer,
@@ -217,7 +217,8 @@ func (r *Reconciler) currentScanTime(ctx context.Context) (scanTime, error) {
 	return scanTime{now, skewed}, nil
 }
 
-// scanTenant reconciles one tenant if it is due, and records the result.
+// scanTenant compares a tenant's manifest (its list of blocks) with the bucket and resolves the
+// differences, if a scan of the tenant is due. It also records the result.
 func (r *Reconciler) scanTenant(
 	ctx context.Context, tenantID string, now scanTime, marks map[string]tenantdeletion.Mark,
 ) {

@@ -126,13 +126,16 @@ func (a *App) clusterBucket() (id, by string) {
 	return firstIngesterBucket(a.ring.Ring(), a.instanceID)
 }
 
-// firstIngesterBucket decides which bucket is correct if ingesters are configured with different
-// buckets. It returns the bucket ID and the name of the live ingester that joined the ring first.
-// Other ingesters that have not announced a bucket ID are ignored. Both results are empty if the
-// first ingester is this instance, whose ID is the argument self.
+// firstIngesterBucket returns the bucket ID of the live ingester that joined the ring first, and
+// that ingester's name. If ingesters are configured with different buckets, this bucket counts as
+// the correct one.
+//
+// The argument self is the ID of this instance. If this instance joined first, both results are
+// empty.
 func firstIngesterBucket(snapshot *ring.Ring, self string) (id, by string) {
 	var first ring.Member
 	for _, m := range snapshot.Members(ring.RoleIngester) {
+		// Ignore other ingesters that have not published a bucket ID.
 		if m.ID != self && m.BucketID == "" {
 			continue
 		}

@@ -178,10 +178,11 @@ func buildStore(a *App) (_ *service.Service, err error) {
 }
 
 // diskCacheMinFree returns the number of bytes that the disk cache must leave free on its volume.
-// The result is twice the free space below which the ingester rejects writes, so that the cache
-// shrinks first. If that threshold is not configured, its default of several GiB is used only if
-// this process runs an ingester.
+// The ingester rejects writes below a certain amount of free space. The result is twice that
+// amount, so that the cache shrinks before writes fail.
 func diskCacheMinFree(cfg *Config, dataDir string) int64 {
+	// The ingester's default threshold of several GiB applies only if this process runs an
+	// ingester.
 	if !cfg.hasRole(roleIngester) {
 		return 2 * int64(cfg.Ingester.MinFreeBytes)
 	}

@@ -86,8 +86,9 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	return nil
 }
 
-// copyManifests writes the source's latest manifest version to the destination. It first copies the
-// recent older versions whose blocks have all been copied.
+// copyManifests copies the recent versions of a tenant's manifest (its list of blocks) from the
+// source bucket to the destination, oldest first. It skips an older version if that version lists a
+// block that was not copied.
 func (c *copier) copyManifests(ctx context.Context, from, to *manifest.Manifest) error {
 	for n := max(from.Version-min(from.Version, keepVersions-1), to.Version+1, 1); n < from.Version; n++ {
 		m, err := c.srcManifests.ReadVersion(ctx, from.Tenant, n)
