@@ -357,9 +357,10 @@ func (c *Compactor) swap(ctx context.Context, tenantID string, change manifest.C
 	}
 }
 
-// checkOutputs verifies that a compaction's output blocks still exist before they are added to the
-// manifest. It checks only blocks older than sweptAfter, which the bucket cleanup may have deleted
-// as orphans. Blocks can get that old if the machine was suspended after the merge.
+// checkOutputs verifies that a compaction's output blocks are still in the bucket before they are
+// added to the tenant's manifest. If the machine was suspended after the compaction, the bucket
+// cleanup may have deleted them as orphans. Blocks younger than sweptAfter are safe from the
+// cleanup and are not checked.
 func (c *Compactor) checkOutputs(ctx context.Context, tenantID string, outputs []manifest.Block) error {
 	for i := range outputs {
 		id := outputs[i].ULID

@@ -147,9 +147,9 @@ func (c *Compactor) lag() (longest time.Duration) {
 	return longest
 }
 
-// lag returns the tenant's compaction lag, the longest time for which any of its blocks have been
-// due for compaction. If the periodic checks of the tenant's blocks have been failing for longer,
-// it returns that duration. The caller must hold Compactor.mu.
+// lag returns how far compaction is behind for the tenant. This is the longer of two durations: how
+// long a block has been waiting for compaction, and how long the scans of the tenant's blocks have
+// been failing. The caller must hold Compactor.mu.
 func (t *tenantState) lag(now time.Time) (lag time.Duration) {
 	if t.sum.oldest != 0 {
 		lag = max(0, now.Sub(time.UnixMilli(t.sum.oldest)))

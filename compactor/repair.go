@@ -171,10 +171,9 @@ func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest
 	return nil
 }
 
-// restore starts the repair of a block with missing objects. If the blocks from which it was
-// compacted are still in the bucket, restore returns a CorruptInput error, which makes the caller
-// rebuild the block from them. The repair cannot wait until a merge reads the block, because the
-// source blocks are eventually deleted.
+// restore triggers the repair of a block whose files are missing from the bucket. If the block's
+// compaction inputs still exist, it returns a CorruptInput error, which makes the caller rebuild
+// the block from them. The repair is urgent, because these inputs are eventually deleted.
 func (c *Compactor) restore(ctx context.Context, m *manifest.Manifest, job *plan.Job) error {
 	b, listed := m.Find(job.Blocks[0])
 	if !listed {

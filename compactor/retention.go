@@ -13,9 +13,9 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// expirySteps is how many times during the retention grace period the compactor saves, in the
-// manifest, how long each block has been expired. A restart loses the time since the last save,
-// which extends the grace period by at most 1/expirySteps.
+// expirySteps is the number of checkpoints within the grace period that precedes the deletion of an
+// expired block. At each checkpoint, the compactor saves how much of the period has elapsed. A
+// restart therefore extends the period by at most 1/expirySteps.
 const expirySteps = 12
 
 // expire enforces retention. It marks blocks whose samples are all older than the tenant's

@@ -136,10 +136,8 @@ func (c *Compactor) listTenants(ctx context.Context) error {
 	return err
 }
 
-// due returns the tenants whose blocks must now be checked for compaction work. It first starts
-// tracking newly discovered tenants, and stops tracking idle tenants that another process now
-// compacts. Jobs that are still running for another process's tenant end without changing the
-// manifest.
+// due returns the tenants whose blocks must now be checked for compaction work. It also updates the
+// set of tenants that this compactor is responsible for.
 func (c *Compactor) due(now time.Time) (due []*tenantState) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -150,6 +148,8 @@ func (c *Compactor) due(now time.Time) (due []*tenantState) {
 	}
 	clear(c.changed)
 	for id, t := range c.tenants {
+		// Stop tracking an idle tenant that another process now compacts. Jobs that are still
+		// running for such a tenant end without changing the manifest.
 		if _, here := c.cluster.Owner(id); !here && len(t.running) == 0 {
 			delete(c.tenants, id)
 		} else if !now.Before(t.nextScan) {

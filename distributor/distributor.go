@@ -214,8 +214,9 @@ type rateBucket struct {
 	at     time.Time // time of the last refill; zero before the first request
 }
 
-// take removes n tokens and returns 0 if the balance is positive. Otherwise it removes nothing and
-// returns the time until the balance is positive again.
+// take tries to remove n tokens from the token bucket, and returns 0 on success. It succeeds
+// whenever the balance is positive, even if the balance then becomes negative. On failure, it
+// returns how long the caller must wait for a positive balance.
 func (b *rateBucket) take(now time.Time, rate, burst float64, n int) (wait time.Duration) {
 	if rate <= 0 {
 		return 0

@@ -80,7 +80,9 @@ func (h *hasher) refKeys(dst []key, r *remotewrite.Request, symbols []key) []key
 	return dst
 }
 
-// refKey returns the cache key of one series with the given symbol references. See refKeys.
+// refKey returns the series cache key for one series of a remote write 2.0 request. refs holds the
+// series' labels as indexes into the request's symbol table, and symbols holds the hash of each
+// symbol. See refKeys for the hash function.
 func (h *hasher) refKey(refs []uint32, symbols []key) key {
 	var previous key // the key of the preceding rounds
 	for {

@@ -220,8 +220,8 @@ func (r *request) store(ctx context.Context) error {
 }
 
 // pushBatch sends batch b to the ingester, and adds the stored and rejected samples to the
-// request's totals. If b is a retry of some series, origin[i] is the index in r.Batch of series i
-// of b. origin is nil if b is r.Batch.
+// request's totals. b is either the request's whole batch or a retry of some of its series. For a
+// retry, origin maps the series indexes of b to those of the whole batch. Otherwise origin is nil.
 func (r *request) pushBatch(
 	ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult, origin []int32,
 ) error {

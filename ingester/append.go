@@ -19,8 +19,8 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// truncationWait limits how long a push waits for a head compaction to finish. The requests queued
-// behind that push fill a buffer that all tenants share.
+// truncationWait limits how long a push waits for a head compaction to finish. The wait must be
+// short, because later pushes meanwhile pile up in a buffer that all tenants share.
 const truncationWait = time.Second
 
 // Push stores a batch of samples for one tenant, and writes the outcome to r. r is valid only if
@@ -564,12 +564,12 @@ func (s *seenTable) clear() {
 	}
 }
 
-// find returns the hash table entry of the series ref. If the series is not in the table, find
-// returns an unused entry, which the caller may fill. An unused entry is recognized by its outdated
-// epoch field, and is valid only until another entry is filled.
+// find returns the hash table entry for a series. If the series is not in the table, find returns a
+// free entry, which the caller may fill. A free entry is valid only until another entry is filled.
 func (s *seenTable) find(ref storage.SeriesRef) *seenEntry {
 	mask := uint64(len(s.entries) - 1)
 	for i := uint64(ref) * 0x9E3779B97F4A7C15 >> 20 & mask; ; i = (i + 1) & mask {
+		// An entry is free if its epoch differs from that of the table.
 		if e := &s.entries[i]; e.epoch != s.epoch || e.ref == ref {
 			return e
 		}

@@ -25,8 +25,9 @@ type gcLimiter struct {
 	previous int // GC percentage to restore, or 0 if it is unchanged
 }
 
-// begin lowers the GC percentage until every caller has called its end function. Each end function
-// must be called exactly once.
+// begin makes the garbage collector run more often, to reduce peak memory. The caller must call the
+// returned function exactly once. The previous GC setting is restored when the last concurrent
+// caller has done so.
 func (t *gcLimiter) begin() (end func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -160,8 +160,8 @@ func (f *inventoryFile) read() (r inventoryRecord, err error) {
 	return r, nil
 }
 
-// store durably writes r, the list of files that the tenant's directory must contain. From then on,
-// the list is periodically updated from the open TSDB inst.
+// store durably writes r, the list of files that the tenant's directory must contain. It also
+// enables periodic updates of that list from the given open TSDB.
 func (f *inventoryFile) store(inst *tsdbInstance, r *inventoryRecord) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -193,11 +193,12 @@ func (f *inventoryFile) detach() *inventoryRecord {
 	return last
 }
 
-// prepareRefresh starts updating the tenant's inventory record, the list of WAL segments and blocks
-// that its directory must contain. If the record is out of date, it writes a temporary file and
-// returns a function that renames it into place. The caller must sync the volume before it calls
-// that function. After a power failure, the record could otherwise list WAL data that never reached
-// the disk.
+// prepareRefresh prepares an update of the on-disk list of WAL segments and blocks that the
+// tenant's directory must contain. It writes the new list to a temporary file and returns a
+// function that renames the file into place. The function is nil if no update is needed.
+//
+// The caller must sync the volume before it calls the function. Otherwise, after a power failure,
+// the list could name WAL data that never reached the disk.
 func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 	f.mu.Lock()
 	inst, written := f.instance, f.written

@@ -116,9 +116,9 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Co
 	return losses, nil
 }
 
-// hasShrunkSegment reports whether a segment of the given WAL directory is smaller than the size
-// recorded in r. It ignores missing segments, because a checkpoint may have replaced them, which
-// only the WAL repair can determine.
+// hasShrunkSegment reports whether any segment in the given WAL directory is smaller than its size
+// recorded in r. Missing segments are ignored, because a checkpoint may have replaced them. The WAL
+// repair checks for that case.
 func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
 	for path, size := range r.Segments {
 		if filepath.Dir(path) != log {
@@ -146,9 +146,9 @@ func (t *tenantDB) rescueHead(inst *tsdbInstance) {
 	}
 }
 
-// writeLossReport records the given data losses on disk. It stores them as a report in a new backup
-// of the tenant's WAL, so that every later open of the TSDB reports them until an operator removes
-// the backup.
+// writeLossReport saves a report of lost data in a new WAL backup directory of the tenant. The
+// losses are reported each time the tenant's TSDB is opened, until an operator removes that
+// directory.
 func (t *tenantDB) writeLossReport(losses []wal.Corruption) error {
 	backup, err := wal.NewBackup(t.dir)
 	if err != nil {

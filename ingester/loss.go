@@ -87,8 +87,9 @@ func (i *Ingester) recordPendingLoss(ctx context.Context, inst *tsdbInstance) er
 	return err
 }
 
-// checkUnrecordedLoss rejects a query over lost samples until the manifest has recorded the loss.
-// Without that record, the query would return incomplete data without a warning.
+// checkUnrecordedLoss returns an error if the ingester has lost samples in [mint, maxt] and has not
+// yet recorded the loss in the bucket. Queriers need that record to warn that a result is
+// incomplete, so queries must fail until it exists.
 func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 	if !inst.lossUnrecorded.Load() {
 		return nil

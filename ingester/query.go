@@ -67,9 +67,9 @@ type releasingQuerier struct {
 
 func (q *releasingQuerier) Close() error { return q.closeOnce() }
 
-// Plan reports from which time on the ingester still has a tenant's samples, without reading any
-// series. A querier uses the result to check that the bucket and the ingester together cover a
-// query. The result and the errors are the same as for ChunkQuerier.
+// Plan returns the time from which the ingester still has all of a tenant's samples. A querier uses
+// it to check that there is no gap between the data in the bucket and in the ingester. Plan reads
+// no series, and returns the same errors as ChunkQuerier.
 func (i *Ingester) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Coverage, error,
 ) {

@@ -56,9 +56,9 @@ func (h *seriesHistory) record(now time.Time, count func() map[string]uint32) {
 	}
 }
 
-// countsAgo returns the number of active series that each tenant had at the time now minus ago, and
-// the time at which they were counted. It uses the last count before that time, or the oldest count
-// if the history is shorter. It omits tenants that had no series then.
+// countsAgo returns each tenant's number of active series as of the given duration ago, and the
+// time at which these counts were taken. If the history does not reach back that far, it returns
+// the oldest counts. Tenants that had no series are omitted.
 func (h *seriesHistory) countsAgo(now time.Time, ago time.Duration) (at time.Time, series map[string]uint32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

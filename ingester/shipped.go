@@ -15,13 +15,13 @@ import (
 // uploaded yet. It means that all samples are in the bucket.
 const everythingShipped = math.MaxInt64
 
-// ShippedUpTo returns a timestamp before which all accepted samples are in the bucket, in
-// milliseconds since the Unix epoch. It returns the current time if all samples are in the bucket,
-// and 0 while a tenant with a WAL from an earlier run is not open yet. The result decreases if an
-// old sample arrives.
+// ShippedUpTo returns the time, in Unix milliseconds, before which all accepted samples have been
+// uploaded to the bucket. If nothing is left to upload, that is the current time. The result can
+// decrease when an old sample arrives. It is 0 until the WALs from the previous run have been
+// opened.
 //
-// ShippedUpTo inspects open tenants, and uses the last known value for all other tenants. It takes
-// about one microsecond per tenant, so a cluster member can call it every few seconds.
+// A call takes about one microsecond per tenant, because tenants whose TSDB is closed use their
+// last known value.
 func (i *Ingester) ShippedUpTo() int64 {
 	if errors.Is(i.checkServing(), errStarting) {
 		return 0

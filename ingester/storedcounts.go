@@ -19,10 +19,11 @@ func (c *storedCounts) counter(interval int64) *atomic.Uint32 {
 	return &c[uint64(interval)%uint64(len(c))]
 }
 
-// countCommit increments the counter of each time interval to which the last commit added samples,
-// which invalidates cached query results for these intervals. It must run after the samples have
-// become visible and before they are acknowledged. A query that reads the counters before the
-// samples then never caches a result that lacks a counted sample.
+// countCommit invalidates cached query results for the time intervals to which the last commit
+// added samples. It does so by incrementing a counter per interval.
+//
+// It must be called after the samples become visible to queries, and before the write is
+// acknowledged. Otherwise a cached result could lack these samples and still appear valid.
 func (p *pusher) countCommit() {
 	counts := &p.instance.storedCounts
 	if first := ingesterapi.StoredInterval(p.lowest); first == ingesterapi.StoredInterval(p.highest) {

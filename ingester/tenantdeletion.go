@@ -213,8 +213,9 @@ func (t *tenantDB) setDeletionMarker(marked bool) error {
 	}
 }
 
-// flushDeletedTenants uploads the samples of all tenants that are marked for deletion, so that they
-// are complete in the bucket if the deletion is canceled.
+// flushDeletedTenants uploads the in-memory samples of tenants that are marked for deletion. An
+// operator may still cancel such a deletion, and the bucket must then have all of the tenant's
+// data.
 func (i *Ingester) flushDeletedTenants(ctx context.Context) {
 	for id := range *i.tenantDeletions.pending.Load() {
 		t := i.tenants.get(id)

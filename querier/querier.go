@@ -25,7 +25,7 @@ type Manifests interface {
 	api.Deleter
 }
 
-// Limits provides the per-tenant limits of all layers.
+// Limits combines the per-tenant limits that the query API, the query engine and the storage need.
 type Limits interface {
 	api.Limits
 	engine.Limits
@@ -41,7 +41,8 @@ type Querier struct {
 	storage *tiered.Storage
 }
 
-// New validates cfg and assembles the layers. It starts no goroutine.
+// New validates cfg and returns a Querier, which consists of the storage, the query engine and the
+// HTTP API. It starts no goroutine.
 func New(
 	cfg Config, recent tiered.Recent, extras api.Extras, store tiered.Store, manifests Manifests, limits Limits,
 	now func() time.Time, log *slog.Logger, reg prometheus.Registerer,

@@ -105,10 +105,9 @@ func (r *Ring) countLiveZones(now time.Time) int {
 	return len(zones)
 }
 
-// peerBlocker checks one ingester of another zone before an unreachable member is removed from the
-// ring. It returns why that ingester cannot confirm that the member's samples are in the bucket, or
-// "" if it can. The ingester must be alive and must not have lost data. It must also have uploaded
-// its samples up to the timestamp need, unless it registered after the member's lastHeartbeat.
+// peerBlocker checks whether an ingester in another zone has uploaded its replicas of an
+// unreachable member's samples. That is required before the member is removed from the ring. It
+// returns "" if the ingester does not block the removal, and the reason otherwise.
 func (r *Ring) peerBlocker(other *Member, lastHeartbeat, need int64, now time.Time) string {
 	zone := zoneOf(r.cfg, other)
 	switch {
@@ -116,6 +115,8 @@ func (r *Ring) peerBlocker(other *Member, lastHeartbeat, need int64, now time.Ti
 		return fmt.Sprintf("%s in zone %s has lost data", other.ID, zone)
 	case !r.Alive(*other, now):
 		return fmt.Sprintf("%s in zone %s is also unreachable", other.ID, zone)
+	// The ingester must have uploaded its samples up to the required time, unless it registered
+	// after the unreachable member's last heartbeat.
 	case other.Registered <= lastHeartbeat && other.ShippedUpTo < need:
 		return fmt.Sprintf("%s in zone %s has uploaded samples up to %s, but must reach %s",
 			other.ID, zone, formatTime(other.ShippedUpTo), formatTime(need))

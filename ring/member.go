@@ -114,8 +114,9 @@ func (m *Member) Has(role Role) bool { return slices.Contains(m.Roles, role) }
 // Writable reports whether the member accepts new samples according to its announced state.
 func (m *Member) Writable() bool { return m.State == Active && m.Ordinal >= 0 }
 
-// HoldsData reports whether the member may hold samples that exist nowhere else. It is false until
-// the data directory first becomes ACTIVE, and after the member has uploaded all samples and left.
+// HoldsData reports whether the member may hold samples that exist nowhere else. It is false for a
+// new member that has never been ACTIVE, and for a member that has uploaded all samples and left
+// the ring.
 func (m *Member) HoldsData() bool {
 	switch m.State {
 	case Left:

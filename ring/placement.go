@@ -257,7 +257,8 @@ func (p *Placement) Version() uint64 { return p.layout.version }
 // affect series placement, such as Heartbeat, may be older than in the current ring.
 func (p *Placement) Ingesters() []Member { return p.layout.ingesters }
 
-// Partition returns the partition of the series whose labels.StableHash is stableHash.
+// Partition returns the partition (hash bucket) that a series belongs to, given the
+// labels.StableHash of the series.
 func (p *Placement) Partition(stableHash uint64) uint16 {
 	return uint16(mix(p.seed^mix(stableHash)) >> 48)
 }

@@ -16,15 +16,12 @@ const (
 	NoQuorum
 )
 
-// QuorumOutcome returns the outcome of writing one sample to the given number of replicas. The
-// counts are the replicas that stored the sample, rejected it permanently, failed or were
-// unreachable (transient), and have not responded yet (pending). Replicas in none of these counts
-// are treated as transient failures.
+// QuorumOutcome decides whether the replicated write of one sample has succeeded. It returns
+// Undecided as long as further responses can change the outcome.
 //
-// A sample that fewer than a quorum stored is Rejected only if a quorum gave a final response. As a
-// result, an invalid sample does not block the client until a failed zone recovers, and a missing
-// response is never treated as a rejection. The outcome is decided as soon as no further response
-// can change it.
+// The first four arguments count the replicas that stored the sample, rejected it permanently,
+// failed temporarily, and have not responded yet. Any remaining replicas count as temporary
+// failures.
 func QuorumOutcome(stored, rejected, transient, pending, replicas, quorum int) Outcome {
 	pending = min(max(pending, 0), replicas-stored-rejected-transient)
 	switch {
@@ -34,6 +31,9 @@ func QuorumOutcome(stored, rejected, transient, pending, replicas, quorum int) O
 		return NoQuorum
 	case stored+pending >= quorum:
 		return Undecided // The pending replicas can still complete a quorum.
+	// The sample is rejected only if a quorum gave a final response. An invalid sample thus does
+	// not block the client until a failed zone recovers, and a missing response is never treated as
+	// a rejection.
 	case stored+rejected >= quorum:
 		return Rejected
 	default:

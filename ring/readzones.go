@@ -96,20 +96,16 @@ func (r *Ring) MaxUnavailableZones() int {
 	return r.Quorum() - 1 - max(0, r.RF()-len(r.ReadZones()))
 }
 
-// lossCleared reports whether the samples that an ingester may have lost are now in the bucket, so
-// that queries can use its zone again. Every acknowledged sample has a replica in another zone. The
-// result is therefore true once all other zones have uploaded their samples past the time of the
-// loss, plus a margin for out-of-order samples.
-//
-// If another zone has also lost a disk, samples may be missing from both, and an operator must
-// accept the loss. That does not apply if the other zone lost only its last unsynced samples in a
-// crash. Such samples cannot be recovered, so waiting would not help.
+// lossCleared reports whether queries can use a zone again after one of its ingesters has lost
+// data. Every acknowledged sample has a replica in another zone. The zone is therefore usable once
+// all other zones have uploaded the affected time range to the bucket.
 func (r *Ring) lossCleared(lost *Member) bool {
 	if r.Quorum() < 2 {
 		return false
 	}
 
 	zone, otherZones := zoneOf(r.cfg, lost), map[string]bool{}
+	// The margin allows for out-of-order samples.
 	need := lost.LostBefore + r.shippingMargin().Milliseconds()
 	for i := range r.members {
 		m := &r.members[i]
@@ -117,6 +113,9 @@ func (r *Ring) lossCleared(lost *Member) bool {
 		if name == zone || !m.Has(RoleIngester) {
 			continue
 		}
+		// If another zone has also lost a disk, samples may be missing from both, and an operator
+		// must accept the loss. That does not apply if the other zone lost only its last unsynced
+		// samples in a crash. Such samples cannot be recovered, so waiting would not help.
 		if m.LostBefore > 0 && !m.LostTailOnly || m.HoldsData() && m.ShippedUpTo < need {
 			return false
 		}
@@ -132,9 +131,10 @@ func (r *Ring) lossCleared(lost *Member) bool {
 // Queries use the zone of m again even before that reset.
 func (r *Ring) LossCleared(m Member) bool { return m.LostBefore > 0 && r.lossCleared(&m) }
 
-// Floor returns the time, in Unix milliseconds, before which queries must read the bucket because
-// ingesters have left the ring or lost their disks. It is the maximum of FloorOf over all entries,
-// ignoring values that are more than 13 hours old. It is math.MinInt64 if there is no such value.
+// Floor returns the time, in Unix milliseconds, before which queries must read samples from the
+// bucket. Ingesters may lack the earlier samples, because an ingester has left the ring or lost its
+// disk. Such times are ignored once they are more than 13 hours old. Floor returns math.MinInt64 if
+// there is no restriction.
 func (r *Ring) Floor(now time.Time) int64 {
 	floor, since := int64(math.MinInt64), now.Add(-floorRetention).UnixMilli()
 	for i := range r.entries {

@@ -47,9 +47,8 @@ func Merge(into *Table, now time.Time, entries ...Entry) (changed []Entry) {
 	return changed
 }
 
-// seenTime returns the time at which a member was last known to be alive, for Member.Seen. That is
-// normally now, the time at which its entry e arrived. If the table has no previous entry (old is
-// nil), e may have been relayed long after it was written, so its heartbeat time is used instead.
+// seenTime returns the time at which a member was last known to be alive, given its newly received
+// ring entry e and its previous entry. The result is normally the current time.
 func seenTime(e, old *Entry, now int64) int64 {
 	if e.Forgotten != nil {
 		return 0
@@ -57,6 +56,8 @@ func seenTime(e, old *Entry, now int64) int64 {
 	if old != nil && old.Forgotten == nil {
 		return now
 	}
+	// The first entry of a member may have been relayed long after it was written, so use its
+	// heartbeat time.
 	return min(now, e.Member.Heartbeat)
 }
 

@@ -56,13 +56,13 @@ type progressFile struct {
 	Held          []progressHold `json:"held,omitempty"`
 }
 
-// takeoverStart returns the time from which this ruler resumes a newly assigned rule group. All
-// earlier evaluations are known to be complete. peersUpTo is the earliest evaluation progress that
-// the other rulers have announced.
-//
-// The result is zero if this ruler's own progress is unknown. The ruler may have lost its disk, and
-// may itself have been the group's previous owner.
+// takeoverStart returns the evaluation time at which this ruler resumes a rule group that it takes
+// over. All earlier evaluations are known to be complete. peersUpTo is the time up to which all
+// other rulers have evaluated their rules. The result is zero if this ruler does not know how far
+// its own evaluations had advanced.
 func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
+	// Without its own progress, this ruler cannot rely on that of its peers. It may have lost its
+	// disk, and may itself have been the group's previous owner.
 	if a.upTo.IsZero() || peersUpTo.IsZero() {
 		return a.upTo
 	}
@@ -196,8 +196,9 @@ func (g *group) lag(now time.Time) (_ time.Duration, held bool) {
 	return max(0, now.Sub(g.schedule.first(g.done))), g.hold.reason != ""
 }
 
-// upTo returns the rule group's evaluation progress, at most limit. The results of all earlier
-// evaluations have been stored or dropped. Rules that keep failing are ignored.
+// upTo returns the time before which all evaluations of the rule group are finished, meaning that
+// their results were stored or dropped. It ignores rules that keep failing. The result is capped at
+// limit.
 func (g *group) upTo(limit time.Time) time.Time {
 	g.mu.Lock()
 	defer g.mu.Unlock()

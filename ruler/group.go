@@ -166,9 +166,9 @@ func ruleIdentity(rule rules.Rule) string {
 	return rule.Name() + rule.Labels().String()
 }
 
-// inherit copies the evaluation state from the previous version of a rule after its group was
-// edited. The argument changed is the time of the edit. If the expression is the same, the new
-// version also runs the evaluations that were overdue at that time.
+// inherit carries a rule's evaluation state over from its previous version when the rule group is
+// edited. If the expression is unchanged, the new version also runs the evaluations that were
+// overdue at the time of the edit.
 func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 	t.taskState = old.taskState
 	overdue := oldSchedule.first(old.done).Before(changed)

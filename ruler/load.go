@@ -28,11 +28,11 @@ type definition struct {
 // changed returns the time from which the definition is effective.
 func (d definition) changed() time.Time { return time.UnixMilli(d.ChangedAt) }
 
-// newDefinition returns the definition of the tenant's rule group at index i. If its ChangedAt is
-// more than a minute in the future, the clock of the instance that stored it was ahead, and the
-// definition is effective immediately.
+// newDefinition returns the definition of the tenant's rule group at index i.
 func newDefinition(all *tenantRules, i int, now time.Time) definition {
 	group := &all.set.Groups[i]
+	// A ChangedAt time in the future means that the clock of the instance that stored the group was
+	// ahead. The definition then takes effect immediately.
 	if time.UnixMilli(group.ChangedAt).After(now.Add(time.Minute)) {
 		group = new(*group)
 		group.ChangedAt = 0

@@ -114,7 +114,8 @@ func (o *outageTracker) check(tenantID string, evalTime, queryTime, now time.Tim
 	return hold{}
 }
 
-// unconfirmed reports whether a write outage may be in progress. The caller must hold o.mu.
+// unconfirmed reports whether the ruler lacks recent confirmation that the distributors accept
+// writes, in which case an outage may be in progress. The caller must hold o.mu.
 func (o *outageTracker) unconfirmed(now time.Time) bool {
 	return !o.confirmed.IsZero() && (o.down || !o.polled || now.Sub(o.confirmed) > maxStatusAge)
 }
@@ -130,9 +131,9 @@ func (o *outageTracker) confirmedUpTo(now time.Time) time.Time {
 	return now
 }
 
-// ingestedUpTo returns the time up to which ingestion is complete for all tenants, so that no
-// earlier rule evaluation has to wait for delayed samples. It returns zero if that time is unknown.
-// Unlike the evaluation progress, it is not held back by failing rules.
+// ingestedUpTo returns the time up to which the samples of all tenants have been ingested, or zero
+// if that time is unknown. Rule evaluations before that time need not wait for delayed samples.
+// Failing rules have no effect on the result.
 func (o *outageTracker) ingestedUpTo(now time.Time) time.Time {
 	o.mu.RLock()
 	defer o.mu.RUnlock()

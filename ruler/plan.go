@@ -88,8 +88,8 @@ func (g *group) waitsForBacklog() bool {
 	return g.hold.reason != "" && !g.hold.suspected && g.hold.outageEnd.After(g.created.Add(-maxStatusAge))
 }
 
-// planTask returns the evaluation or write retry that the group's rule at index i can start now, or
-// nil.
+// planTask returns the next piece of work for the group's rule at index i: either an evaluation, or
+// a retry of writing earlier results. It returns nil if nothing can start now.
 func (g *group) planTask(i int, s *scan) *evaluation {
 	t := g.tasks[i]
 	if t.busy {

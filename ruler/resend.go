@@ -72,9 +72,9 @@ func (r *Ruler) handleLateGroups(now time.Time) {
 	}
 }
 
-// lateSince returns the time since which the group has been overdue, and the reason. It returns the
-// zero time if the group is overdue by less than lateAlertDelay. The bounded wait after a write
-// outage does not count as overdue.
+// lateSince returns since when the rule group's evaluation has been overdue, and why. It returns
+// the zero time if the delay is shorter than lateAlertDelay. Time spent waiting for delayed samples
+// after a write outage does not count.
 func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -237,10 +237,8 @@ func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
 	return overrides, errors.Join(errs...)
 }
 
-// with returns a new snapshot of all limits in which the given overrides apply. A tenant keeps its
-// epoch (the version number of its limits) if its limits are unchanged. A tenant that was removed
-// from the file stays in the map, with the default limits and a new epoch. An epoch therefore never
-// identifies two different sets of limits.
+// with returns a new snapshot of all tenants' limits, with the given per-tenant overrides applied.
+// Each tenant whose limits change gets a new version number (epoch).
 func (s *limitsState) with(overrides map[string]Values) *limitsState {
 	next := &limitsState{defaults: s.defaults, tenants: make(map[string]*tenantLimits, len(overrides)), epoch: s.epoch}
 	put := func(id string, v Values) {
@@ -252,6 +250,8 @@ func (s *limitsState) with(overrides map[string]Values) *limitsState {
 		next.tenants[id] = current
 	}
 
+	// A tenant that was removed from the file stays in the map, with the default limits and a new
+	// epoch. An epoch therefore never identifies two different sets of limits.
 	for id := range s.tenants {
 		if _, ok := overrides[id]; !ok {
 			put(id, s.defaults.Values)

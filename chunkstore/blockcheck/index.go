@@ -224,8 +224,9 @@ func differingNames(a, b pairSums) (names []string) {
 	return names
 }
 
-// checkPostings checks the postings offset table and every postings list, and returns the sums of
-// their (label, series) pairs. ok is false if the table could not be read completely.
+// checkPostings checks the postings offset table and every postings list of a TSDB index. It
+// returns a checksum of the postings for each label name, to be compared with the series entries.
+// ok is false if the table could not be read completely.
 func (c *checker) checkPostings(f, lists *blockreader.File, t blockreader.TOC) (sums pairSums, ok bool, err error) {
 	table, err := f.Section(t.PostingsTable, t.End)
 	if err != nil {

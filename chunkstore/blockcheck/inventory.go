@@ -164,9 +164,9 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 	return found, nil
 }
 
-// covered returns the blocks that the manifest accounts for. The first result holds the source
-// blocks (original level 1 blocks) whose data is in a listed block. The second holds the blocks
-// whose samples were deleted intentionally.
+// covered returns two sets of blocks whose absence from the tenant's manifest is not a data loss.
+// The first set holds the original (level 1) blocks whose samples are in a listed block. The second
+// set holds the blocks that were deleted on purpose.
 func (inv *Inventory) covered() (covered manifest.Coverage, dropped map[ulid.ULID]struct{}) {
 	covered, dropped = manifest.Coverage{}, map[ulid.ULID]struct{}{}
 	for i := range inv.Manifest.Blocks {

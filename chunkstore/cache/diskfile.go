@@ -127,9 +127,9 @@ func covering(extents []extent, off, length int64) (x *extent, n int64) {
 	return x, next - off
 }
 
-// recordHeader is the size of the header of a cache file record. The header holds the checksum, the
-// offset in the part and the data length, each as a little-endian uint32. A record's data never
-// crosses a multiple of maxExtentBytes.
+// recordHeader is the header size of a record in a disk cache file. The header holds three
+// little-endian uint32 values: the checksum, the data's offset within the cached part of the
+// object, and the data's length. A record's data never crosses a multiple of maxExtentBytes.
 const recordHeader = 12
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -152,9 +152,9 @@ func appendRecord(dst []byte, off int64, data []byte) ([]byte, extent) {
 	return append(dst, data...), x
 }
 
-// scanPartFile reads the record headers of a cache file of size bytes. It returns the extents and
-// the end offset of the last complete record. Any data after that offset is a partial write from a
-// crash. scanPartFile does not verify checksums.
+// scanPartFile reads the record headers of a disk cache file with the given size. It returns the
+// cached byte ranges, and the offset at which the last complete record ends. Any data after that
+// offset is a partial write from a crash. Checksums are not verified.
 func scanPartFile(file io.ReaderAt, size int64) (extents []extent, end int64) {
 	extents = []extent{}
 	var header [recordHeader]byte

@@ -7,7 +7,7 @@ import (
 	"os"
 )
 
-// errChecksum indicates that the data of a cached extent does not match its checksum.
+// errChecksum indicates that data in the disk cache does not match its checksum.
 var errChecksum = errors.New("checksum mismatch")
 
 // diskReader reads several ranges of one object from the disk cache. It keeps the last part file

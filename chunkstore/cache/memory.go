@@ -217,7 +217,8 @@ func (m *Memory[K, V]) join(key K) (v V, l *load[V], own bool) {
 	return v, l, true
 }
 
-// load runs fn, caches a successful result, and wakes the callers that wait for l.
+// load calls fn to produce the value for key, and caches the value on success. It then wakes the
+// other goroutines that are waiting for the same key.
 func (m *Memory[K, V]) load(ctx context.Context, key K, l *load[V], fn func(context.Context) (V, error)) (V, error) {
 	defer func() {
 		l.abandoned = l.err != nil && ctx.Err() != nil

@@ -219,8 +219,8 @@ func (r *Ranges) get(ctx context.Context, obj Object, f fetch) error {
 	return nil
 }
 
-// receive sends the bucket range request f and copies the response into f's destination buffers.
-// Bytes in the gaps between the buffers are discarded.
+// receive reads one byte range of obj from the bucket and copies it into the buffers in f.parts. It
+// discards bytes that belong to none of these buffers.
 func (r *Ranges) receive(ctx context.Context, obj Object, f fetch) error {
 	body, err := r.bkt.GetRange(ctx, obj.Key, f.Offset, f.Length)
 	if err != nil {

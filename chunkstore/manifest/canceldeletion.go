@@ -10,9 +10,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxErasedGap is the largest gap across which two time ranges of erased samples are recorded as
-// one range. Consecutive blocks are a scrape interval apart, so a series deletion would otherwise
-// record one range per block.
+// maxErasedGap keeps the list of time ranges that a series deletion has erased short. Two ranges
+// are merged if the gap between them is at most this long. Without merging, there would be one
+// range per block, because consecutive blocks are a scrape interval apart.
 const maxErasedGap = 5 * time.Minute
 
 // Interval is a range of timestamps in milliseconds since the Unix epoch. Both ends are inclusive.
@@ -63,9 +63,9 @@ func (d *draft) addRemainders(cancelled *Deletion) {
 	}
 }
 
-// recordErased records the time ranges in which a compaction has erased samples, so that cancelling
-// a series deletion later does not restore them. ids are the deletions that the compaction applied,
-// and inputs are its input blocks.
+// recordErased records, for each series deletion request in ids, the time ranges that a compaction
+// of the input blocks has physically erased. If the request is canceled later, the samples in these
+// ranges stay deleted.
 func (d *draft) recordErased(ids []uint64, inputs []Block) {
 	if len(ids) == 0 {
 		return

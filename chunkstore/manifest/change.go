@@ -356,15 +356,15 @@ func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) e
 	return nil
 }
 
-// deletedThrough returns the ID up to which series deletions no longer apply to a block that is
-// being added. This is normally output.DeletedThrough. For a compacted block, the ID also skips
-// later deletions that affect none of the input blocks. Otherwise, these deletions would start to
-// hide samples that they never covered.
+// deletedThrough returns the Block.DeletedThrough value for a block that is being added to the
+// manifest. Queries on the block ignore series deletion requests with IDs up to this value.
 func (m *Manifest) deletedThrough(output *Block, inputs []Block) uint64 {
 	through := output.DeletedThrough
 	if !output.FromCompactor() || m.NextDeletion == 0 {
 		return through
 	}
+	// For a compacted block, also skip later deletions that affect none of the input blocks. These
+	// deletions would otherwise start to hide samples that they never covered.
 	for i := range m.Deletions {
 		d := &m.Deletions[i]
 		if d.ID <= through {

@@ -237,9 +237,10 @@ const (
 	minSourcesToOmit = 1000
 )
 
-// nextSourcesIn returns the earlier manifest version that m's successor refers to for its
-// Block.Sources lists, instead of repeating them. It returns 0 if the successor must store all
-// lists itself.
+// nextSourcesIn returns the SourcesIn value for the manifest version that follows m. To save space,
+// a version can omit the lists of compaction inputs (Block.Sources) and point to an earlier version
+// that has them. The result is the number of that earlier version, or 0 if the lists must be stored
+// in full.
 func (m *Manifest) nextSourcesIn() uint64 {
 	if (m.Version+1)%allSourcesEvery == 0 {
 		return 0

@@ -112,7 +112,8 @@ func (m *Manifest) DeletionsOf(blocks ...*Block) (found []Deletion) {
 
 func compareID(d Deletion, id uint64) int { return cmp.Compare(d.ID, id) }
 
-// PendingDeletions returns the deletions that still affect a listed block.
+// PendingDeletions returns the series deletion requests that have not yet been applied to all of
+// the tenant's blocks.
 func (m *Manifest) PendingDeletions() []Deletion {
 	blocks := make([]*Block, len(m.Blocks))
 	for i := range m.Blocks {

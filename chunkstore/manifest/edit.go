@@ -25,8 +25,8 @@ func conflict(format string, args ...any) error {
 // leave the draft unchanged.
 type edit func(d *draft) error
 
-// draft is a manifest version under construction. Edits modify next, which starts as a copy of
-// base.
+// draft is the next version of a tenant's manifest while it is being built. Changes are made to the
+// "next" field, which starts as a copy of the "base" field.
 type draft struct {
 	base, next *Manifest
 	at         int64 // Creation time in milliseconds since the Unix epoch.
@@ -35,7 +35,7 @@ type draft struct {
 	added, replaced, dropped int // Block counts for the metrics.
 }
 
-// draft starts a draft of the version that follows m.
+// draft returns an editable copy of m, which will become the next version of the tenant's manifest.
 func (m *Manifest) draft(at int64, swapID string) *draft {
 	next := *m
 	next.Version, next.SwapID, next.SourcesIn = m.Version+1, swapID, m.nextSourcesIn()
@@ -139,8 +139,8 @@ func addEdit(b Block, added *AddResult) edit {
 	}
 }
 
-// Annotation is an update of the metadata of a listed block. It does not change the block's
-// samples.
+// Annotation describes a change to the metadata of a block in the tenant's manifest. It does not
+// change the block's samples, and is unrelated to PromQL or alert annotations.
 type Annotation struct {
 	ULID ulid.ULID
 	// SeriesIndexBytes and DirectoryBytes replace the Block fields of the same name. If both are 0,

@@ -93,16 +93,17 @@ func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, erro
 	return o.follow(ctx, c, c.current.Load(), o.now())
 }
 
-// canProbe reports whether the newest manifest version can be found by reading successive version
-// numbers after the cached version. If not, the caller must list the versions. Probing is unsafe if
-// the cached version is too old or the clock went backwards. It is also unsafe during a tenant
-// deletion, which deletes all versions except the last at once.
+// canProbe reports whether it is safe to find the tenant's newest manifest without listing the
+// bucket, by reading versions n+1, n+2 and so on after the cached version n. This is unsafe if
+// these versions may already have been deleted.
 func (o *Owner) canProbe(c *tenantState) bool {
+	// A tenant deletion deletes all versions except the last at once.
 	if m := c.current.Load(); m != nil && m.Deleting() {
 		return false
 	}
 	// Round(0) strips the monotonic clock, which stops while the machine is suspended.
 	age := o.now().Round(0).Sub(c.confirmed.Round(0))
+	// The cached version must be recent, and the clock must not have gone backwards.
 	return c.current.Load() != nil && !c.confirmed.IsZero() && age >= 0 && age <= maxCachedAge
 }
 
@@ -255,13 +256,13 @@ const maxAddDelay = time.Minute
 // errFound stops a bucket listing early.
 var errFound = errors.New("found")
 
-// FindUnlistedBlock looks for a block in the bucket directory of a tenant that has no manifest. It
-// returns the ID of a block whose upload completed at least a minute ago, or the zero ULID if there
-// is none. Such a block was written by another product, or the tenant's manifests were lost. A
-// query would return incomplete results until the reconciler has scanned the directory.
+// FindUnlistedBlock checks whether a tenant without a manifest (its list of blocks) nevertheless
+// has blocks in the bucket. Queries would miss such blocks. They exist if another product wrote
+// them, or if the manifest was lost.
 //
-// FindUnlistedBlock lists the directory. After MarkCompared has been called for the tenant, it
-// returns the zero ULID without a request. A bucket failure is an error of kind Unavailable.
+// It returns the ID of one block that was uploaded at least a minute ago, or the zero ULID if there
+// is none. Once MarkCompared has been called for the tenant, it returns the zero ULID without
+// listing the bucket. A bucket failure is an errkind.Unavailable error.
 func (o *Owner) FindUnlistedBlock(ctx context.Context, tenantID string) (ulid.ULID, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return ulid.ULID{}, err

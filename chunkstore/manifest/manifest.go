@@ -258,9 +258,9 @@ func (m *Manifest) Knows(id ulid.ULID) bool {
 	return known
 }
 
-// blockStatus returns the result that Owner.Add reports for a block that m already accounts for,
-// because the block is listed, was compacted into a listed block, or was removed. known is false if
-// the block is new to m.
+// blockStatus checks whether the manifest already knows a block. A block is known if it is listed,
+// was compacted into a listed block, or was removed. For a known block, status is the result that
+// Owner.Add must return.
 func (m *Manifest) blockStatus(id ulid.ULID) (status AddResult, known bool) {
 	if b, ok := m.Find(id); ok {
 		return AddResult{Version: b.AddedVersion}, true
@@ -275,8 +275,8 @@ func (m *Manifest) blockStatus(id ulid.ULID) (status AddResult, known bool) {
 	return AddResult{Version: m.Version, Covered: removed}, removed
 }
 
-// blockIndex indexes the listed blocks, sources and removed blocks of a manifest by ULID. It avoids
-// a linear search per block when many blocks are looked up.
+// blockIndex looks up the blocks of a manifest by ULID, without a linear search. It covers the live
+// blocks, the blocks from which they were compacted, and the removed blocks.
 type blockIndex struct {
 	positions map[ulid.ULID]int // Index into Manifest.Blocks.
 	coverage  Coverage

@@ -62,9 +62,9 @@ type pickedPage struct {
 	series []uint16          // Indexes of the matching series within the page.
 }
 
-// sortedSeries is one output series of a block whose series had to be sorted. ordinals holds its
-// position among the block's matching series before sorting. There are several positions if adding
-// the block's external labels gave different series the same labels.
+// sortedSeries is a series of a block after sorting by labels. ordinals holds the index that the
+// series had before sorting. It holds several indexes if adding the block's external labels made
+// several series identical.
 type sortedSeries struct {
 	lset     labels.Labels
 	ordinals []int

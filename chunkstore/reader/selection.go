@@ -357,8 +357,8 @@ func (s *session) resume(ctx context.Context) error {
 	return nil
 }
 
-// checkLimits returns an error if the given number of series or chunk bytes exceeds the tenant's
-// limit. Both arguments are lower bounds for the query.
+// checkLimits returns an error if a query exceeds the tenant's limit on fetched series or chunk
+// bytes. The arguments are the minimum amounts that the query is known to read.
 func (s *session) checkLimits(series, bytes int64) error {
 	reject := func(unit string, n, limit int64, setting string) error {
 		s.l.metrics.rejected.WithLabelValues(setting).Inc()

@@ -98,8 +98,8 @@ func (c *column) sortValues() {
 // describes.
 func (c *column) someAbsent() bool { return slices.Contains(c.refs, 0) }
 
-// encode appends the uncompressed encoding of the page to b. Chunk times are stored relative to
-// mint, the block's minimum time.
+// encode appends the uncompressed encoding of an index page (a batch of series) to b. Chunk times
+// are stored relative to mint, the block's minimum time.
 func (p *pageBuilder) encode(b []byte, columns []*column, mint int64) []byte {
 	b = binary.AppendUvarint(b, uint64(len(p.hashes)))
 	b = binary.AppendUvarint(b, uint64(len(columns)))

@@ -203,8 +203,8 @@ func (s *session) outgoing(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, tenant.MetadataKey, s.tenant)
 }
 
-// task is one request to a store-gateway. It identifies the store-gateway and the blocks to read by
-// their indexes in the session's lists.
+// task is one request to a store-gateway for a set of blocks. The store-gateway and the blocks are
+// given as indexes into the lists that the query holds.
 type task struct {
 	member int
 	blocks []int

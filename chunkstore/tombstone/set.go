@@ -80,8 +80,8 @@ func newSet(deletions []manifest.Deletion, selectors []selector) *Set {
 	return s
 }
 
-// maxValues is the maximum number of label values under which one deletion selector is indexed in
-// Set.byValue.
+// maxValues limits the size of Set.byValue, the index that finds deletion selectors by label value.
+// One selector is indexed under at most this many values.
 const maxValues = 1000
 
 // requiredLabel returns a label name and a list of distinct values, such that every series that

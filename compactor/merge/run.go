@@ -250,7 +250,7 @@ func (j *run) account(r *Result) error {
 	return nil
 }
 
-// complete verifies the output and uploads its meta.json.
+// complete verifies the output block of a compaction and uploads its meta.json.
 func (j *run) complete(m *merger) error {
 	meta, err := block.NewMeta(j.describe(m))
 	if err != nil {

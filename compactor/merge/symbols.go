@@ -128,8 +128,8 @@ func mergeSymbols(inputs []*input, limit int64) (symbols []string, err error) {
 	}
 }
 
-// prepareDeletions compiles the job's deletions and determines which of them apply to each input.
-// It reports whether any deletion applies.
+// prepareDeletions parses the series deletion requests of a compaction job, and determines which
+// requests apply to each input block. It reports whether any request applies.
 func (j *run) prepareDeletions(m *merger) (some bool, err error) {
 	m.deletions = j.job.Deletions
 	m.deleted, err = tombstone.New(m.deletions)
@@ -155,10 +155,9 @@ func (m *merger) hiddenOf(in *input, dst tombstones.Intervals) tombstones.Interv
 	return dst
 }
 
-// usedSymbols determines which label names and values must be kept in the output index. A symbol
-// that only deleted series use must not remain there. The result has one element per symbol, which
-// is true if a series that may survive the deletions uses it. This takes an extra pass over the
-// series of all inputs.
+// usedSymbols reports, for each symbol (label name or value), whether the output index needs it.
+// Symbols that occur only in deleted series must be left out of the index. Finding them takes an
+// extra pass over the series of all input blocks.
 func (m *merger) usedSymbols(ctx context.Context) ([]bool, error) {
 	used := make([]bool, len(m.symbols))
 	var hidden tombstones.Intervals

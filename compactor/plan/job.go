@@ -42,7 +42,8 @@ func (p *planner) job(w *work) *Job {
 	return j
 }
 
-// identity returns the job ID, which is a hash of the input ULIDs and the deletion IDs.
+// identity returns the ID of a compaction job. It is a hash of the IDs of the input blocks and of
+// the series deletion requests that the job applies.
 func (j *Job) identity() string {
 	h := sha256.New()
 	for _, id := range j.Blocks {

@@ -116,8 +116,8 @@ func (p *planner) exclude(b *manifest.Block, day span) bool {
 	return true
 }
 
-// hold adds the time range of block b to the plan as blocked (StateHeld). The block is due for
-// compaction but cannot be compacted, so it counts toward the compaction lag.
+// hold records in the compaction plan that block b is due for compaction but cannot be compacted.
+// The block's time range gets the state StateHeld and counts toward the compaction lag.
 func (p *planner) hold(b *manifest.Block) {
 	slot := aligned(b.MinTime, rangeLength)
 	slot.maxt = max(slot.maxt, b.MaxTime)
@@ -200,8 +200,8 @@ func (p *planner) addWork(w *work, slot span, blocks []*manifest.Block) (added b
 	return state == StateReady
 }
 
-// forceRanges plans a merge for each two-hour range with more than one block. It is used for a day
-// that has too many blocks for one job. It reports whether it added any job.
+// forceRanges splits up the compaction of a day that has too many blocks for one job. It plans one
+// job for each two-hour range that has more than one block, and reports whether it added any job.
 func (p *planner) forceRanges(g *group, since int64) bool {
 	before := len(p.plan.Jobs)
 	for slot, blocks := range byRange(g.blocks) {

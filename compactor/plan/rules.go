@@ -10,10 +10,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/manifest"
 )
 
-// These constants control when late-arriving blocks are merged into the already compacted block of
-// their time range, called the base. Each such merge rewrites the whole base, so small amounts of
-// late data wait longer. Late data is merged immediately only if it exceeds a quarter of the base,
-// so that the merge writes at most five times as much as the late data.
+// These constants control when late-arriving blocks are merged into an already compacted block,
+// called the base. Each merge rewrites the whole base, so the less late data there is, the longer
+// the compactor waits. An immediate merge writes at most five times as much as the late data.
 const (
 	lateLargeDivisor    = 4   // merge immediately above 1/4 of the base
 	lateModerateDivisor = 100 // merge once a day above 1/100 of the base
@@ -50,8 +49,8 @@ type work struct {
 	deletions []manifest.Deletion // deletions that affect the inputs; nil if not yet looked up
 }
 
-// dayWork returns the compaction for the blocks of a day for which no more regular uploads are
-// expected. It returns nil if no compaction is due.
+// dayWork decides how to compact the blocks of one past day, for which no more regular uploads from
+// ingesters are expected. It returns nil if no compaction is due.
 func (p *planner) dayWork(g *group) *work {
 	if len(g.blocks) < 2 {
 		return nil
@@ -132,16 +131,14 @@ func (p *planner) lateWork(s span, blocks []*manifest.Block, base *manifest.Bloc
 	return overlapWork(s, late, base)
 }
 
-// settledAt returns the time until which compaction should wait for more late-arriving blocks. That
-// is the arrival time of the newest block plus the duration quiet, but at most lateMaxWait after
-// the first arrival.
-//
-// Only blocks that were added to the manifest later than the argument after, and not by the
-// compactor, count as arrivals. If there are none, or if Limits.DontWait is set, the result is
-// math.MinInt64.
+// settledAt returns the time until which compaction should wait in case more late blocks arrive.
+// The wait ends once no block has arrived for quiet milliseconds, or at the latest lateMaxWait
+// after the first late block. It returns math.MinInt64 if there is no need to wait.
 func (p *planner) settledAt(blocks []*manifest.Block, after, quiet int64) int64 {
 	first, newest := int64(math.MaxInt64), int64(math.MinInt64)
 	for _, b := range blocks {
+		// A block is late if it was added to the manifest after the given time, and not by the
+		// compactor.
 		if b.AddedAt > after && !b.FromCompactor() {
 			first, newest = min(first, b.AddedAt), max(newest, b.AddedAt)
 		}
@@ -175,9 +172,9 @@ func overlapWork(s span, late []*manifest.Block, base ...*manifest.Block) *work 
 	}
 }
 
-// thresholdTime returns the time at which the late-arriving blocks first held more than limit
-// samples in total. The boolean is false if they hold no more than that. The blocks must be sorted
-// by AddedAt, the time at which they were added to the manifest.
+// thresholdTime returns the arrival time of the block with which the total sample count of the
+// given blocks exceeds limit. It returns false if the total stays within the limit. The blocks must
+// be sorted by arrival time (AddedAt).
 func thresholdTime(late []*manifest.Block, limit uint64) (addedAt int64, _ bool) {
 	sum := uint64(0)
 	for _, b := range late {

@@ -24,16 +24,17 @@ type Parents struct {
 	Deletions []manifest.Deletion
 }
 
-// FindParents returns the blocks from which b was compacted that are still in the bucket, and the
-// deletions that were applied to b. Parent blocks are kept for two hours after the compaction, and
-// longer while objects of b are missing. FindParents checks only metadata and object listings, so a
-// parent may still turn out to be corrupt.
+// FindParents returns the data from which block b can be rebuilt: its compaction inputs that are
+// still in the bucket, and the series deletions that were applied to it. It does not read the
+// samples, so an input may still turn out to be corrupt. The current time is given in Unix
+// milliseconds.
 //
-// It returns no parents if a deletion that was applied to b may no longer be in the manifest,
-// because a repair must not restore deleted samples. now is in milliseconds since the Unix epoch.
+// Compaction inputs are kept for two hours, and longer while objects of b are missing.
 func FindParents(
 	ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, b *manifest.Block, now int64,
 ) (found Parents, _ error) {
+	// A repair must not restore deleted samples. Return no parents if a deletion that was applied
+	// to b may no longer be in the manifest.
 	if deletionsForgotten(m, b, now) {
 		return found, nil
 	}

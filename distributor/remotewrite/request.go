@@ -96,8 +96,8 @@ type Request struct {
 	remaining int
 }
 
-// Reset clears r and prepares it to decode body. The parameter remaining is the number of bytes
-// that decoding may allocate at first. If it needs more, it calls memory.Grant.
+// Reset clears r and prepares it to decode body. The decoder may allocate the given number of
+// bytes, and must request any further memory by calling memory.Grant.
 func (r *Request) Reset(body []byte, remaining int, memory Memory) {
 	r.Batch.Reset()
 	*r = Request{

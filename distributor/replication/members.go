@@ -35,10 +35,9 @@ type Limits interface {
 
 // snapshot is an immutable list of the ingesters in one version of the ring.
 //
-// It assigns each ingester a member number that stays the same across ring versions, unlike the
-// ingester's index in the ring. The series cache identifies ingesters by this number, so its
-// entries stay valid when other ingesters join or leave. The number of an ingester that has left is
-// reused.
+// Each ingester has a number that does not change when other ingesters join or leave. The series
+// cache refers to ingesters by this number, so its entries survive ring changes. A number is reused
+// after its ingester has left.
 type snapshot struct {
 	ring    *ring.Ring
 	members []*member // indexed by member number; nil if the number is unused

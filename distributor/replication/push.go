@@ -172,8 +172,8 @@ func (p *push) fillResult(res *ingesterapi.PushResult) error {
 	return nil
 }
 
-// end detaches the push from the caller's batch and releases its completed subrequests. In-flight
-// subrequests continue in the background.
+// end finishes a replicated write. It drops the pointer to the caller's batch and frees the
+// completed requests to ingesters. Requests that are still in flight continue in the background.
 func (p *push) end() {
 	p.mu.Lock()
 	p.ended, p.b = true, nil

@@ -6,9 +6,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// tsdbEpoch records which open of a tenant's TSDB is current on one ingester. The ingester reports
-// a new epoch each time it opens the TSDB, which invalidates all cached series references for that
-// ingester.
+// tsdbEpoch detects that an ingester has reopened a tenant's TSDB. Reopening invalidates the cached
+// series references (numeric IDs that replace the labels) for that ingester. The ingester signals
+// this by reporting a new number, the epoch.
 type tsdbEpoch struct {
 	epoch uint64 // as reported by the member; 0 if unknown
 	short uint32 // number of epoch changes, across all members that have had this number
@@ -19,8 +19,8 @@ type tsdbEpoch struct {
 	failedIn uint32
 }
 
-// accepts reports whether the series reference cached in r is still valid, that is, whether the
-// ingester has not reopened the TSDB since it returned the reference.
+// accepts reports whether the ingester's numeric series ID that is cached in r is still valid. The
+// ID becomes invalid when the ingester reopens the tenant's TSDB.
 func (e *tsdbEpoch) accepts(r *replica) bool {
 	return r.ref != 0 && r.shortTSDBEpoch == e.short && e.epoch != 0
 }
@@ -112,8 +112,8 @@ func (t *seriesCache) updateRefs(s *subrequest, res *ingesterapi.PushResult) {
 	}
 }
 
-// dropCreated removes the series cache entries that a failed write has added. The caller of Push
-// never learns of these entries, so each retry would otherwise add another entry per series.
+// dropCreated removes the series cache entries that a failed write has added. A failed write does
+// not return the IDs of these entries, so they could never be used, and each retry would add more.
 func (p *push) dropCreated() {
 	if len(p.created) == 0 {
 		return

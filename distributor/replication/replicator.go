@@ -63,9 +63,9 @@ func DefaultConfig() Config {
 	return Config{SeriesCacheBytes: 256 << 20, MaxInflightBytes: 512 << 20, PushTimeout: 2 * time.Second}
 }
 
-// Replicator stores batches on a quorum of each series' replicas. The distributor uses it like a
-// single ingester. The series references that it returns are handles into its own series caches. A
-// Replicator is safe for concurrent use and starts no goroutines.
+// Replicator writes each series to a quorum of the ingesters that own it. To the distributor, it
+// looks like a single ingester. The numeric series IDs that it returns refer to its own cache, not
+// to an ingester. A Replicator is safe for concurrent use and starts no goroutines.
 type Replicator struct {
 	cfg    Config
 	rings  RingProvider

@@ -371,9 +371,9 @@ func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 	p.add(i, usable[:n], uint8(len(replicas)-n))
 }
 
-// add adds the samples of series i to the subrequest for each of the given replicas. A replica for
-// which no series reference is cached receives the labels. A series with very many samples is split
-// into several parts. skipped is the number of failing replicas that do not receive the series.
+// add appends the samples of series i to the outgoing request for each of the given replicas. It
+// sends the ingester's numeric ID for the series if that is cached, and the labels otherwise. The
+// skipped argument counts further replicas that are left out because they are failing.
 func (p *push) add(i int32, replicas []replica, skipped uint8) {
 	s := &p.b.Series[i]
 	f, h, x := p.b.Start(int(i))
@@ -382,6 +382,7 @@ func (p *push) add(i int32, replicas []replica, skipped uint8) {
 		floatsEnd: int32(f), histogramsEnd: int32(h), exemplarsEnd: int32(x),
 	}
 
+	// A series with very many samples is split into several parts.
 	for first := true; first || int(it.floatsEnd) < s.FloatsEnd || int(it.histogramsEnd) < s.HistogramsEnd ||
 		int(it.exemplarsEnd) < s.ExemplarsEnd; first = false {
 		it.floats, it.histograms, it.exemplars = it.floatsEnd, it.histogramsEnd, it.exemplarsEnd

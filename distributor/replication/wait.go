@@ -105,9 +105,9 @@ func permanent(err error) bool {
 	return kind == errkind.Invalid || kind == errkind.TooLarge || kind == errkind.Gone
 }
 
-// anyResponse reports whether the write may count as delivered. It returns false only if the write
-// has just metadata or exemplars and no ingester received it. Such a write needs no quorum, but the
-// client should retry it in that case.
+// anyResponse detects a lost write that has only metadata or exemplars. Such a write needs no
+// quorum, but the client should retry it if no ingester responded. anyResponse returns false in
+// that case, and true in all other cases.
 func (p *push) anyResponse() bool {
 	empty := true
 	for i := range p.tracker.items {

@@ -118,8 +118,8 @@ func (c *Client) Peer(address, identity string) *Peer {
 	return &Peer{client: c, address: address, identity: identity, method: PushMethod, inOrder: inOrder}
 }
 
-// Peer pushes batches to an ingester in another process. It uses one stream per gRPC method, so
-// that a tenant's batches arrive in order.
+// Peer pushes batches of samples to an ingester in another process. It uses one stream per gRPC
+// method, so that a tenant's batches arrive in order.
 type Peer struct {
 	client            *Client
 	address, identity string

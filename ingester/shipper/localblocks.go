@@ -114,8 +114,8 @@ func OpenLocalBlocks(
 	return l, l.write(State{Floor: now().UnixMilli()})
 }
 
-// Corruption returns the error from decoding the file that records deleted blocks, or nil if the
-// file was intact. After such an error, OpenLocalBlocks has replaced the file, and queries read all
+// Corruption returns an error if the file that tracks deleted local blocks was found corrupt, and
+// nil otherwise. OpenLocalBlocks replaces a corrupt file with one that makes queries read all
 // earlier samples from the bucket.
 func (l *LocalBlocks) Corruption() error { return l.corruption }
 
@@ -192,7 +192,7 @@ func (l *LocalBlocks) RaiseFloor(floor int64) error {
 	return l.write(State{Floor: floor, DeletedVersion: l.state.DeletedVersion})
 }
 
-// err returns the error of the last attempt to write the state before a deletion, or nil.
+// err returns the error, if any, from the last write of the file that tracks deleted local blocks.
 func (l *LocalBlocks) err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -300,12 +300,12 @@ func (l *LocalBlocks) ListedVersion(id ulid.ULID) (uint64, bool) {
 	return g.version, ok
 }
 
-// Deleted returns the State that describes all local deletions. Every accepted sample at or after
-// Floor is still stored locally. No block that was added to the manifest after DeletedVersion has
-// been deleted.
+// Deleted reports which of the tenant's samples the ingester may have deleted from its local disk.
+// Samples at or after State.Floor are still stored locally. So are blocks that were added to the
+// tenant's manifest after version State.DeletedVersion.
 //
-// The caller must call Deleted after it has opened its querier. The State is written before a block
-// is deleted, so the result then covers every block that the querier cannot see.
+// The caller must open its querier before it calls Deleted. Each deletion is recorded before it
+// happens, so the result includes every block that the querier cannot see.
 func (l *LocalBlocks) Deleted() State {
 	l.mu.Lock()
 	defer l.mu.Unlock()

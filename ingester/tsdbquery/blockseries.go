@@ -16,8 +16,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 )
 
-// blockQuerier reads series and chunks directly from the files of a local block. The embedded
-// Prometheus querier serves label names and values, and blocks with tombstones.
+// blockQuerier reads series and chunks directly from the files of a local block. It delegates label
+// queries to the embedded Prometheus querier. If the block has tombstones, it delegates all
+// queries.
 type blockQuerier struct {
 	storage.ChunkQuerier
 	block *tsdb.Block

@@ -20,8 +20,8 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// replayReserve is the disk space in bytes that a replay needs in addition to the chunks, for new
-// segments and a preallocated head chunk file.
+// replayReserve is the extra disk space, in bytes, that a WAL replay needs for new WAL segments and
+// a preallocated head chunk file. It does not include the space for the replayed chunks.
 const replayReserve = 1 << 20
 
 // RepairOptions configure Repair.

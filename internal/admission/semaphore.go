@@ -197,7 +197,8 @@ func (s *Semaphore) classify(r Request) (class int, weight int64) {
 	return class, min(max(r.Weight, 1), s.capacity[class])
 }
 
-// releaser returns an idempotent function that releases the weight and then serves queued requests.
+// releaser returns a function that gives the acquired weight back to the semaphore and admits
+// waiting requests. Calling the function again has no effect.
 func (s *Semaphore) releaser(tenantID string, class int, weight int64) func() {
 	return sync.OnceFunc(func() {
 		s.mu.Lock()
@@ -328,14 +329,13 @@ func (s *Semaphore) grant() {
 	}
 }
 
-// next picks the queued request to serve next and returns its tenant and request class. The tenant
+// next picks the queued request to serve next, and returns its tenant and request class. The tenant
 // is nil if no request can be served.
-//
-// If the first request in fair order does not fit yet, later requests must not take the capacity
-// that it needs. They may only use capacity that is unavailable to it anyway, such as
-// Config.Reserve.
 func (s *Semaphore) next() (next *tenant, class int) {
 	var claimed [classes]int64 // per class, capacity up to this bound is kept for earlier waiters
+	// If the first request in fair order does not fit yet, later requests must not take the
+	// capacity that it needs. They may only use capacity that is unavailable to it anyway, such as
+	// Config.Reserve.
 	for {
 		next = nil
 		for _, t := range s.tenants {

@@ -18,9 +18,9 @@ type bucketFile struct {
 	ID string `json:"id"`
 }
 
-// initBucketFile writes a bucket.json without a bucket ID, to record that a new data directory has
-// not been used with any bucket. If the first start cannot reach the bucket, the next start then
-// still knows that an empty bucket is expected and is not a sign of data loss.
+// initBucketFile marks a new data directory as never used with a bucket, by writing a bucket.json
+// without a bucket ID. Later starts therefore know that an empty bucket is not a sign of data loss,
+// even if the first start could not reach the bucket.
 func (d *Dir) initBucketFile() error {
 	if _, err := os.Stat(filepath.Join(d.path, bucketFileName)); !errors.Is(err, os.ErrNotExist) {
 		return err

@@ -96,8 +96,8 @@ func (b *Batch) Start(i int) (float, histogram, exemplar int) {
 	return s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd
 }
 
-// Series identifies a series in a Batch and marks the end of its samples. The same series may occur
-// more than once in a batch.
+// Series identifies one series in a Batch, and records the index at which its samples end in the
+// batch's sample slices. The same series may occur more than once in a batch.
 type Series struct {
 	// Ref is the series reference that an earlier push returned for the same TSDBEpoch. If it is 0,
 	// Labels identifies the series.

@@ -114,13 +114,12 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	return dst
 }
 
-// float encodes one float sample. If entry is entryRefFloat, the sample is the first of a series
-// that is identified by reference, and refDelta is the difference from the previous series'
-// reference.
-//
-// The value encoding is lossless. A small non-negative integer is written as a uvarint. Any other
-// value is written without the low-order zero bytes of its IEEE 754 representation.
+// float encodes one float sample without loss of precision. entry is the kind of entry to write.
+// refDelta is used only for the kind entryRefFloat, which starts a new series. It is the difference
+// between the numeric IDs of this series and the previous series.
 func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
+	// A small non-negative integer is written as a uvarint. Any other value is written without the
+	// low-order zero bytes of its IEEE 754 representation.
 	v, whole, n := math.Float64bits(f.V), int64(f.V), 0
 	if f.V >= maxVarintValue || whole < 0 || float64(whole) != f.V || whole == 0 && v != 0 {
 		n = 8 - min(6, bits.TrailingZeros64(v)/8)

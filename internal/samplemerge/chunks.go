@@ -355,7 +355,8 @@ func (t *trimmed) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(t.ChunkSeries, t.mint, t.maxt, reuse)
 }
 
-// Cost returns the cost of the untrimmed series. See the function Cost.
+// Cost returns the number of sources (replicas or blocks) of the wrapped series, and the bytes of
+// chunk data that it holds in memory.
 func (t *trimmed) Cost() (sources, held int) { return Cost(t.ChunkSeries) }
 
 // trim returns the part of r that lies in [mint, maxt]. r must overlap that range.

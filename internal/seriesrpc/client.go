@@ -128,7 +128,8 @@ type serverError struct{ error }
 // Unwrap returns the server's error.
 func (e serverError) Unwrap() error { return e.error }
 
-// receive returns the next frame, which is never empty. The caller must pass any error to fail.
+// receive returns the next message from the server, which is never empty. The caller must pass any
+// error to Call.fail.
 func (c *Call) receive() ([]byte, error) {
 	var frame rpcframe.Frame
 	if err := c.stream.RecvMsg(&frame); err != nil {

@@ -138,15 +138,15 @@ func (w *seriesWriter) run(ctx context.Context) error {
 	}
 }
 
-// wait blocks until the current response message has been sent. If the channel sent is nil, it
-// blocks until the client's next command arrives instead.
-//
-// If the client is slow, wait releases the memory of prefetched data, even before the first chunk
-// is read. This prevents a deadlock: a query makes several calls, and could otherwise hold memory
-// in one call while it waits for memory in another.
+// wait blocks until the current response message has been sent to the client. If no message is
+// being sent (sent == nil), it waits for the client's next command instead. If the client is slow,
+// wait frees the memory of prefetched chunks.
 func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 	server := w.call.server
 	var yieldAfter, stalledAfter <-chan time.Time
+	// Free the prefetched data of a slow client, even before the first chunk is read. This prevents
+	// a deadlock: a query makes several calls, and could otherwise hold memory in one call while it
+	// waits for memory in another.
 	if w.yield != nil {
 		yieldAfter = time.After(server.YieldTimeout)
 	}
@@ -287,8 +287,8 @@ func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 	return frame, nil
 }
 
-// compareHeads orders two series sets, given by number, by the labels of their most recently sent
-// series. The set number breaks a tie.
+// compareHeads compares the series sets at indexes a and b by the labels of the last series sent
+// from each set. If the labels are equal, the lower index comes first.
 func (w *seriesWriter) compareHeads(a, b int) int {
 	return cmp.Or(labels.Compare(w.heads[a].lset, w.heads[b].lset), a-b)
 }
@@ -323,8 +323,8 @@ func (w *seriesWriter) appendChunks(frame []byte) ([]byte, error) {
 	return frame, nil
 }
 
-// consumedSeries is an entry in the list that determines the order in which the server sends the
-// chunks of series. It identifies a series by its series set and its index within that set.
+// consumedSeries is one entry in the ordered list of series whose chunks the server sends to the
+// client. It identifies the series by its series set and its index within that set.
 type consumedSeries struct {
 	set, number int
 	series      storage.ChunkSeries

@@ -279,8 +279,9 @@ func Judge(h History, now Reading, built time.Time, observations []Observation) 
 		now.Wall.UTC().Format(time.RFC3339), reason, strings.Join(details, ", "))
 }
 
-// checkHistory compares a reading with the build time and the last trusted reading. If they
-// conflict, it returns the reason and the suspected clock error.
+// checkHistory checks that the current wall clock time is plausible, given the build time of the
+// binary and the last trusted time. If it is not, checkHistory returns the reason and how far the
+// clock appears to be off.
 func checkHistory(h History, now Reading, built time.Time) (reason string, off time.Duration) {
 	if off = now.Wall.Sub(built); !built.IsZero() && off < -maxSkew {
 		return "it is earlier than the build time of this binary", off

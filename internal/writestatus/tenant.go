@@ -88,8 +88,8 @@ func (t *Tracker) Status(now time.Time) Tenant {
 	return t.status
 }
 
-// rotate starts a new period for measuring the clients' progress if the time ms, in Unix
-// milliseconds, lies after the current period. The caller must hold t.mu.
+// rotate advances the fixed time window in which the tracker records the newest sample timestamp,
+// so that the window contains ms (Unix milliseconds). The caller must hold t.mu.
 func (t *Tracker) rotate(ms int64) {
 	switch n := ms / window; n - t.window {
 	case 0, -1: // Concurrent requests can finish slightly out of order.

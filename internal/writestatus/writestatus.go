@@ -50,8 +50,8 @@ func (u *Uptime) Observe(now time.Time) {
 	u.last = now
 }
 
-// At returns how long the process has been able to accept writes at the time now. It returns 0 if
-// there was no recent observation.
+// At returns how long the process has been continuously able to accept writes. It returns 0 if that
+// ability was last observed more than maxObservationGap ago.
 func (u *Uptime) At(now time.Time) time.Duration {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -20,13 +20,14 @@ import (
 // context, and adapter retrieves it. No other code uses this key.
 type queryKey struct{}
 
-// adapter is the promql.QueryEngine and the storage.SampleAndChunkQueryable of Prometheus' handlers.
-// It directs each call to the engine.Query of the request.
+// adapter connects Prometheus' HTTP handlers to Duramen's query engine. It implements
+// promql.QueryEngine and storage.SampleAndChunkQueryable by forwarding each call to the
+// engine.Query of the current request.
 type adapter struct{ engine *engine.Engine }
 
-// query returns the per-request query state that admission stored in ctx. A request without a
-// tenant skips admission. It gets a new, empty state, and its first read fails with a
-// missing-tenant error.
+// query returns the engine.Query that was stored in ctx when the request was admitted. A request
+// without a tenant has none. It gets a new Query, whose first read fails with a missing-tenant
+// error.
 func (a adapter) query(ctx context.Context) *engine.Query {
 	if query, ok := ctx.Value(queryKey{}).(*engine.Query); ok {
 		return query

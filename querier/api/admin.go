@@ -22,7 +22,8 @@ const (
 	maxSelectorBytes = 16 << 10
 )
 
-// deletionPath is the path prefix of a single deletion. The deletion ID follows it.
+// deletionPath is the URL path prefix for one series deletion request. The ID of the request
+// follows it.
 const deletionPath = "admin/tsdb/deletions/"
 
 // deleteSeries handles admin/tsdb/delete_series. It records a deletion of the samples in [start,
@@ -92,8 +93,9 @@ func (a *API) parseDeletion(r *http.Request, now int64) (manifest.Deletion, erro
 	}, nil
 }
 
-// cleanTombstones handles admin/tsdb/clean_tombstones. It marks all deletions as urgent, so that
-// the compactor applies them without the usual delay. It does not wait for the compactor.
+// cleanTombstones handles admin/tsdb/clean_tombstones. It marks all series deletion requests as
+// urgent, so that the compactor applies them without the usual delay. It does not wait for the
+// compactor.
 func (a *API) cleanTombstones(r *http.Request, tenantID string) (any, error) {
 	if _, err := a.storage.NewestManifest(r.Context(), tenantID); err != nil {
 		return nil, err
@@ -117,8 +119,8 @@ type listedDeletion struct {
 	PendingBlocks int `json:"pending_blocks"`
 }
 
-// listDeletions handles admin/tsdb/deletions. It returns the deletions in the tenant's newest
-// manifest.
+// listDeletions handles admin/tsdb/deletions. It returns the tenant's current series deletion
+// requests.
 func (a *API) listDeletions(r *http.Request, tenantID string) (any, error) {
 	m, err := a.storage.NewestManifest(r.Context(), tenantID)
 	if err != nil {

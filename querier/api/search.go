@@ -9,8 +9,9 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// errSearchMetadata rejects the include_metadata parameter, because Prometheus would serve it from
-// one cache for all tenants.
+// errSearchMetadata is returned for a search request with the include_metadata parameter. The
+// parameter is not supported, because Prometheus' handler would share one metadata cache among all
+// tenants.
 var errSearchMetadata = errors.New(
 	`invalid parameter "include_metadata": not supported; use /api/v1/metadata for types and help texts`)
 

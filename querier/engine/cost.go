@@ -196,8 +196,9 @@ func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels 
 	return created
 }
 
-// addAggregation adds the estimated working memory of a PromQL aggregation, such as the buffers of
-// topk. It returns the map passed as created, extended by the label that count_values adds.
+// addAggregation adds the working memory of a PromQL aggregation, such as the buffers of topk, to
+// the query's cost estimate. It returns the labels that the query has created so far, including the
+// label that a count_values aggregation adds.
 func (c *cost) addAggregation(n *parser.AggregateExpr, created createdLabels) createdLabels {
 	switch n.Op { //nolint:exhaustive // Other aggregations keep one value per group.
 	case parser.COUNT_VALUES:
@@ -356,15 +357,16 @@ func (m createdLabels) merge(other createdLabels) createdLabels {
 
 var templateReference = regexp.MustCompile(`\$(?:\$|([\pL\p{Nd}_]+)|\{([\pL\p{Nd}_]+)\})`)
 
-// maxSourceCopies returns how many times longer than the source label the output of label_replace
-// can be, ignoring literal text. For example, the replacement "$1$1" yields 2. References to nested
-// capture groups add up, because they repeat the same bytes. References to sibling groups do not.
+// maxSourceCopies returns the maximum number of times that a label_replace call can copy a byte of
+// the source label into its output. For example, the replacement "$1$1" yields 2.
 func maxSourceCopies(template string, re *syntax.Regexp) int {
 	references := map[string]int{}
 	for _, found := range templateReference.FindAllStringSubmatch(template, -1) {
 		references[found[1]+found[2]]++
 	}
 
+	// References to nested capture groups add up, because they repeat the same bytes. References to
+	// sibling groups do not.
 	var deepest func(re *syntax.Regexp) int
 	deepest = func(re *syntax.Regexp) (n int) {
 		for _, sub := range re.Sub {

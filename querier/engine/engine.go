@@ -1,8 +1,11 @@
 // Package engine runs queries within the limits of the process and the tenant.
 //
-// It checks the cost of a PromQL expression, admits the query, tracks its memory, evaluates it with
-// the Prometheus engine and package leaf, caches its result and retries it if necessary. All state
-// of one query is in a Query. Package tiered provides the samples, and package api serves HTTP.
+// It estimates the cost of a PromQL expression, waits for a concurrency slot, and evaluates the
+// expression while tracking its memory. It also caches results and retries queries. The Query type
+// holds all state of one query.
+//
+// Package tiered provides the samples, package leaf speeds up simple subexpressions, and package
+// api serves HTTP.
 package engine
 
 import (

@@ -90,13 +90,14 @@ func (g *memoryGuard) enter(ctx context.Context, e *evaluation) (_ context.Conte
 	}
 }
 
-// weight returns an upper estimate of the bytes that the evaluation may hold: the selected series,
-// plus one sample per series and step. If every step can create new series, the Prometheus engine
-// reserves a full row of samples for each of them.
+// weight returns an upper estimate of the memory that a PromQL evaluation may use, in bytes. It
+// counts the selected series, plus one sample per series and step.
 func (e *evaluation) weight() int64 {
 	held := e.held.Load()
 	steps := float64(e.cost.steps)
 	series := float64(held/seriesBytes + 1)
+	// If every step can create new series, the Prometheus engine reserves a full row of samples for
+	// each of them.
 	if e.cost.seriesPerStep {
 		series *= steps
 	}

@@ -13,8 +13,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Querier is the storage.Querier of a Query. It wraps a tiered.Querier and adds retries, series and
-// memory limits, and the evaluation of subexpressions by package leaf.
+// Querier is the storage.Querier for one query. It reads from ingesters and blocks through a
+// tiered.Querier. It adds retries, series and memory limits, and faster evaluation of simple PromQL
+// subexpressions (see package leaf).
 type Querier struct {
 	query      *Query
 	tiers      *tiered.Querier
@@ -149,7 +150,8 @@ func (q *Querier) LabelNames(
 	return names, warnings, err
 }
 
-// HasDeletions reports whether a series deletion overlaps the time range of the last selection.
+// HasDeletions reports whether a series deletion request overlaps the time range from which series
+// were last selected.
 func (q *Querier) HasDeletions() bool { return q.tiers.HasDeletions() }
 
 // Close implements storage.Querier. Further calls do nothing.

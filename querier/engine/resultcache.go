@@ -227,7 +227,7 @@ func (r *cachedQuery) extractTimedAnnotations(warnings annotations.Annotations) 
 	return dated, ok && (r.mergeableAnnotations || len(dated) == 0)
 }
 
-// isSmall reports whether matrix fits into the memory limit of a small query.
+// isSmall reports whether a query result fits within the engine's lowest per-query memory limit.
 func (r *cachedQuery) isSmall(matrix promql.Matrix) bool {
 	limit := r.state.engine.memoryClasses.small
 	return limit == 0 || int64(matrix.TotalSamples())*sampleBytes <= limit && checkResponseSize(matrix, limit) == nil

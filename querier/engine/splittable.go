@@ -58,9 +58,9 @@ func isSplittable(text string, e parser.Expr) bool {
 	return selects && splittable
 }
 
-// hasMergeableAnnotations reports whether the histogram_quantile annotations of e can be merged
-// across sub-ranges. This is the case if e has exactly one such call, and the call is evaluated
-// once per step.
+// hasMergeableAnnotations reports whether the PromQL annotations from histogram_quantile can be
+// combined if a range query for e is split by time. This requires that e calls histogram_quantile
+// exactly once, and not within a subquery or a step-invariant expression.
 func hasMergeableAnnotations(e parser.Expr) bool {
 	const name = "histogram_quantile"
 	calls := strings.Count(e.String(), name)

@@ -94,7 +94,7 @@ func (it *watchedIterator) spend(n int64) {
 // SampleBudget limits the memory of a response that holds all of its samples at once.
 type SampleBudget struct{ use memoryUse }
 
-// NewSampleBudget returns an unused budget of the size that the query's current slot allows.
+// NewSampleBudget returns a new SampleBudget whose limit is the query's current memory limit.
 func (q *Query) NewSampleBudget() *SampleBudget {
 	return &SampleBudget{memoryUse{maxBytes: q.slot.memoryLimit()}}
 }

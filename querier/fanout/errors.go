@@ -31,7 +31,8 @@ type quorumError struct {
 
 func (e *quorumError) Error() string { return e.text }
 
-// noQuorum returns a quorumError that lists each missing zone and the reason why it is missing.
+// noQuorum returns the error for a query that cannot reach a quorum of ingester zones. The message
+// lists each unavailable zone with the reason.
 func noQuorum(r *ring.Ring, c candidates, failed []missing) error {
 	all := slices.Concat(c.missing, failed)
 	slices.SortStableFunc(all, func(a, b missing) int { return strings.Compare(a.zone, b.zone) })
@@ -83,10 +84,9 @@ func isPermanent(err error) bool {
 	}
 }
 
-// interruptedStreamError wraps the error that interrupted an ingester's response stream. Unless the
-// query was rejected, canceled or timed out, the result wraps tiered.ErrRetry, because a retry can
-// use another zone. The error keeps its kind, except that a retryable Internal or Canceled error
-// becomes Unavailable.
+// interruptedStreamError wraps an error that interrupted an ingester's response stream. The result
+// normally wraps tiered.ErrRetry, so that the query is retried and can use another zone. There is
+// no retry if the query itself was rejected, was canceled or timed out.
 func interruptedStreamError(member string, err error) error {
 	ended := !errors.Is(err, ingesterapi.ErrUnreachable) &&
 		(errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded))

@@ -13,14 +13,14 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// gatherCurrent sends a request about the current state of the ingesters, such as metadata, to a
-// quorum of zones. The request has no time range, so a zone that lost a disk earlier still counts
-// as complete. op names the operation in errors. Set lightweight if ingesters normally respond
-// almost immediately, so that a slow request is hedged.
+// gatherCurrent requests data without a time range, such as metric metadata, from the ingesters in
+// a quorum of zones. op names the operation in errors. The lightweight flag marks a request that is
+// normally fast, so that a slow request is hedged by sending it to another zone.
 func gatherCurrent[T any](
 	ctx context.Context, f *Fanout, tenantID, op string, lightweight bool,
 	call func(context.Context, member) (T, error),
 ) (gathered[T], error) {
+	// The request has no time range, so a zone that lost a disk earlier still counts as complete.
 	got, err := gatherWithRetry(ctx, f, request[T]{op: op, mint: math.MaxInt64, lightweight: lightweight, call: call})
 	if err != nil {
 		return got, fmt.Errorf("get %s of tenant %s: %w", op, tenantID, err)

@@ -184,9 +184,9 @@ func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (
 	return got, err
 }
 
-// quorumFailed returns the error for a request that can no longer reach a quorum. If all failed
-// zones were merely at their read limit, the error has the kind errkind.Limited, as with a single
-// ingester.
+// quorumFailed returns the error for a request that can no longer reach a quorum of ingester zones.
+// The error is errkind.Limited if every failure was caused by an ingester's read limit, and
+// errkind.Unavailable otherwise.
 func (g *gathering[T]) quorumFailed(r *ring.Ring) error {
 	g.f.metrics.noQuorum.Inc()
 	err := noQuorum(r, g.c, g.failed)
@@ -295,7 +295,8 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 	return nil
 }
 
-// finish returns the responses of a quorum of complete zones, and abandons all other zones.
+// finish returns the responses from a quorum of zones in which every ingester has responded. It
+// abandons the requests to all other zones.
 func (g *gathering[T]) finish() gathered[T] {
 	var ends []context.CancelFunc
 	got := gathered[T]{tailLoss: g.tailLoss, end: func() {

@@ -106,11 +106,12 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 	return got, err
 }
 
-// check returns an error if an ingester may no longer hold the samples that it held when the query
-// started. That is the case if it has since deleted local blocks that the query needs. It is also
-// the case if its view of the ring has changed, because it may have restarted from an older copy of
-// its disk.
+// check returns an error if an ingester may have lost samples since the query started. This is the
+// case if the ingester has deleted local blocks that the query needs, or if its view of the ring
+// has changed.
 func (s *session) check(held ingesterapi.Coverage) error {
+	// A changed view of the ring may mean that the ingester restarted from an older copy of its
+	// disk.
 	if !slices.Contains(s.digests, held.RingDigest) {
 		return errkind.New(errkind.Unavailable,
 			"the ingester's view of the ring changed after the query was planned, so it may lack samples")

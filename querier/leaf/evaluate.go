@@ -79,8 +79,8 @@ func (l *Leaf) Evaluate(ctx context.Context, source Source) (*Rows, error) {
 	return rows, nil
 }
 
-// evaluate reads the series that l selects once, and computes the results of all subexpressions
-// that share these series (l.shared).
+// evaluate computes the results of all PromQL subexpressions in l.shared. They use the same series,
+// so the series are read only once.
 func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 	e := &evaluation{
 		leaf: l, hold: source.Hold, acquireCPU: source.AcquireCPU, cost: readcost.Of(ctx), steps: l.grid.steps(),

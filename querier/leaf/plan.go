@@ -78,10 +78,12 @@ type Plan struct {
 // the same label name.
 const placeholderLabel = "__leaf__"
 
-// NewPlan finds the subexpressions of s that can be evaluated as a Leaf, and replaces each with a
-// placeholder selector. Prometheus' engine must already have prepared s. subqueryStep is the
-// default step of subqueries, in milliseconds. If s contains no leaf, NewPlan returns nil and does
-// not modify s.
+// NewPlan finds the PromQL subexpressions in s that this package can evaluate faster than
+// Prometheus' engine, and replaces each with a placeholder selector. If there are none, it returns
+// nil and leaves s unchanged.
+//
+// Prometheus' engine must already have prepared s. subqueryStep is the default step of subqueries,
+// in milliseconds.
 func NewPlan(s *parser.EvalStmt, subqueryStep int64) *Plan {
 	p := planner{
 		lookback: s.LookbackDelta.Milliseconds(), subqueryStep: subqueryStep, leaves: map[*labels.Matcher]*Leaf{},

@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// result accumulates the output series of one Leaf during an evaluation.
+// result accumulates the output series of one PromQL subexpression (a Leaf) while it is evaluated.
 type result struct {
 	leaf          *Leaf
 	extraMatchers []*labels.Matcher // matchers of the leaf that the reader's selector does not apply

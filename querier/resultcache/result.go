@@ -77,13 +77,13 @@ func (u *Usage) Add(v Usage) {
 // as reading a few hours of samples.
 const maxMergeGap = int64(time.Hour / time.Millisecond)
 
-// Outdated returns the sub-ranges of the query steps s that must be evaluated, because the cached
-// result does not cover them or their samples have changed. The argument now is the fingerprint of
-// the current data. The second result lists the cached annotations that still apply to the other
-// steps.
+// Outdated returns the parts of a range query that cannot be served from this cached result,
+// because they are not cached or their samples have changed. s holds the query's steps, and the
+// Content argument describes the currently stored data. Outdated also returns the cached PromQL
+// annotations that are still valid.
 //
-// The sub-ranges are sorted and aligned with the cached steps. There are gaps between them, except
-// where a long sub-range was split (see SplitsLongRanges).
+// The parts are sorted and aligned with the cached steps. They are adjacent only where a long part
+// was split (see SplitsLongRanges).
 func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnnotation) {
 	add := func(mint, maxt int64) {
 		if run := s.within(mint, maxt); run.Start <= run.End {

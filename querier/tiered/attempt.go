@@ -9,9 +9,9 @@ import (
 // deletes local blocks that the query needs. Implementations of Recent wrap ErrRetry.
 var ErrRetry = errors.New("read from ingesters was interrupted")
 
-// errOutdatedPlan indicates that a query must start over with a newer manifest. Ingesters have
-// deleted local blocks that the query's manifest version does not list yet, so the query would miss
-// their samples.
+// errOutdatedPlan means that a query must restart with a newer manifest (the tenant's list of
+// blocks). An ingester has uploaded a block and deleted its local copy, but the query's manifest is
+// too old to list that block.
 var errOutdatedPlan = errors.New("the query used an outdated list of blocks and must be retried")
 
 // MaxAttempts limits how many times one query may select its blocks and ingesters or be executed.

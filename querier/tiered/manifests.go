@@ -102,8 +102,8 @@ func newManifestTracker(source Manifests, now func() time.Time, m *metrics) *man
 	return &manifestTracker{source: source, now: now, metrics: m, tenants: map[string]*manifestState{}}
 }
 
-// nextSequence advances the logical clock and returns its value. Every refresh that starts
-// afterwards has a higher value.
+// nextSequence increments and returns the counter that orders manifest reloads relative to other
+// events. Every reload that starts after this call gets a higher number.
 func (v *manifestTracker) nextSequence() sequence {
 	v.mu.Lock()
 	defer v.mu.Unlock()

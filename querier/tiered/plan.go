@@ -44,9 +44,9 @@ type plan struct {
 	lost     bool // true if samples in the time range are known to be lost
 }
 
-// makePlan divides the query range [mint, maxt] between blocks and ingesters. Ingesters serve all
-// samples from the timestamp cut onward, and the blocks for the older part are selected from the
-// manifest m. It is a pure function. m may be nil only if there is no older part.
+// makePlan splits the query range [mint, maxt] at the given cut time. Ingesters serve the samples
+// from that time onward. Older samples come from blocks, which makePlan selects from the tenant's
+// manifest m. m may be nil only if no older samples are needed. makePlan has no side effects.
 func makePlan(m *manifest.Manifest, cut, mint, maxt int64) plan {
 	p := plan{view: ingesterapi.PinnedManifest{Cut: cut}}
 	if m == nil {

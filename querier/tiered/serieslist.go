@@ -59,9 +59,9 @@ func (q *Querier) listIndexed(
 // are more selectors than this, it reads the samples of all matching series in a single call.
 const maxDeletionSelectors = 8
 
-// withoutDeleted removes the series whose samples in the range of hints are all deleted. Indexes do
-// not reflect deletions, so it reads the samples of the series that a deletion matches. If more
-// than maxDeletionSelectors selectors match, it reads all listed series in one selection instead.
+// withoutDeleted filters out the series whose samples in the queried time range have all been
+// deleted. Indexes still contain such series, so it must read the samples of each series that a
+// deletion request matches.
 func (q *Querier) withoutDeleted(
 	ctx context.Context, listed []storage.Series, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) ([]storage.Series, error) {
@@ -77,6 +77,7 @@ func (q *Querier) withoutDeleted(
 	}
 
 	selectors := deletions.SelectorsOf(affected)
+	// With too many selectors, read all listed series in one selection instead.
 	if len(selectors) > maxDeletionSelectors {
 		selectors = [][]*labels.Matcher{nil}
 	}

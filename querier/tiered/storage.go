@@ -141,18 +141,20 @@ func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int
 	return s.manifests.deletions(m, mint, maxt)
 }
 
-// NewestManifest reads the tenant's newest manifest from the bucket. It returns an error of kind
-// Gone if the tenant is marked for deletion: a series deletion recorded in that state would take
-// effect if the tenant were restored.
+// NewestManifest reads the tenant's newest manifest (its list of blocks and series deletions) from
+// the bucket. It returns an errkind.Gone error if the tenant is marked for deletion.
 func (s *Storage) NewestManifest(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
 	m, err := s.manifests.source.Refresh(ctx, tenantID)
 	if err == nil {
+		// A series deletion that was recorded for a deleted tenant would take effect if the tenant
+		// were restored.
 		err = checkNotDeleted(tenantID, m)
 	}
 	return m, err
 }
 
-// CheckUnlisted returns an error if a tenant without a manifest has blocks in the bucket.
+// CheckUnlisted returns an error if a tenant has blocks in the bucket but no manifest (list of
+// blocks). Queries would miss these blocks.
 func (s *Storage) CheckUnlisted(ctx context.Context, tenantID string) error {
 	return s.manifests.checkUnlisted(ctx, tenantID)
 }

@@ -257,14 +257,9 @@ const (
 	introduceSaveDelay = time.Second
 )
 
-// introduce makes a new ingester known to the cluster before it accepts writes. It sends the
-// ingester's ring entry to every live member, and returns when enough zones have the entry that
-// every query contacts an ingester that knows it.
-//
-// A querier that does not know the new ingester would treat the rest of its zone as complete and
-// miss acknowledged samples. A querier that was unreachable during the introduction notices from
-// the ring hash in query responses that its ring is outdated. introduce therefore does not wait for
-// unreachable members. While it waited for a crashed ingester, writes would lack two replicas.
+// introduce announces a new ingester to every live member before the ingester accepts writes. A
+// querier that is unaware of the new ingester would miss its samples. introduce returns once enough
+// zones are informed that every query reaches an informed ingester.
 func (n *Node) introduce(ctx context.Context) error {
 	informed := map[string]string{n.address: n.instance.ID} // instance IDs by gossip address
 	tried := map[string]bool{}
@@ -280,6 +275,9 @@ func (n *Node) introduce(ctx context.Context) error {
 		switch {
 		case noQuorumReason == "" && len(missing) == 0 && len(informed) == 1:
 			return nil // There is no other member.
+		// Do not wait for unreachable members. While this ingester waited for a crashed ingester,
+		// writes would lack two replicas. A querier that missed the announcement notices from the
+		// ring hash in query responses that its ring is outdated.
 		case noQuorumReason == "" && !untried:
 			if len(missing) > 0 {
 				n.log.Warn("ingester becomes ACTIVE although some ring members could not be reached", "members", missing)
@@ -303,19 +301,18 @@ func (n *Node) introduce(ctx context.Context) error {
 	}
 }
 
-// unreachedQuorum checks whether enough zones know this new ingester for every query to find it.
-// informed maps the addresses of the members that have received its ring entry to their IDs. The
-// result is a message for operators, or "" if enough zones are informed.
-//
-// The check is made twice, with and without the ingesters that are new themselves. Otherwise new
-// ingesters on one side of a network partition could inform only each other, while queriers on the
-// other side reach a quorum of old ingesters that know none of them.
+// unreachedQuorum checks that a new ingester is known in enough zones, so that no query can
+// overlook it. It returns "" if so, and otherwise a message for operators. informed holds the IDs
+// of the members that know the new ingester, keyed by address.
 func (n *Node) unreachedQuorum(informed map[string]string) string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
 	n.publish()
 
 	informedIDs := slices.Collect(maps.Values(informed))
+	// Check twice, with and without the ingesters that are new themselves. Otherwise new ingesters
+	// on one side of a network partition could inform only each other, while queriers on the other
+	// side reach a quorum of old ingesters that know none of them.
 	for _, establishedOnly := range []bool{true, false} {
 		if met, need := n.countWitnessZones(informedIDs, establishedOnly); met < need {
 			return fmt.Sprintf("ingesters in %d zones know this ingester; %d zones are required so that every "+

@@ -57,8 +57,9 @@ func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
 	return d.n.checkSameCluster(other)
 }
 
-// checkSameCluster returns an error if other differs from this member's cluster ID. A member
-// without a cluster ID does not adopt the ID of an incoming connection here. See chooseCluster.
+// checkSameCluster returns an error unless a remote member's cluster ID equals the ID of this
+// member. It never adopts the remote ID, even if this member has none yet. That is left to
+// chooseCluster.
 func (n *Node) checkSameCluster(other string) error {
 	own := n.Cluster()
 	if other == own {

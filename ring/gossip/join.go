@@ -92,12 +92,13 @@ type joinResult struct {
 	missing   []string       // addresses and names that did not respond
 }
 
-// joinMissing tries to connect to each address that is not yet a gossip member, from the join list
-// and from earlier runs. While the cluster ID is unknown, it connects to all addresses. It calls
-// the callback joined once a connection has reached a member other than this process.
+// joinMissing connects to peers that are not yet in this member's gossip cluster. It tries the
+// configured join addresses and the addresses saved by earlier runs. It calls the given callback
+// when it has reached another member.
 func (n *Node) joinMissing(ctx context.Context, joined func()) *joinResult {
 	own := n.Cluster()
 	seen := map[string]bool{}
+	// Skip the current gossip members. While the cluster ID is unknown, connect to all addresses.
 	if own != "" {
 		for _, node := range n.nodes.all() {
 			seen[node.Address()] = true

@@ -190,8 +190,8 @@ func (n *Node) Service() *service.Service { return n.service }
 // Ring returns this process's current view of the ring. It is never nil.
 func (n *Node) Ring() *ring.Ring { return n.ring.Load() }
 
-// Changed returns a channel that is closed at the next change of series placement. To avoid missing
-// a change, call Changed before Ring.
+// Changed returns a channel that is closed when the assignment of series to ingesters next changes.
+// To avoid missing a change, call Changed first and Node.Ring second.
 func (n *Node) Changed() <-chan struct{} {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -205,9 +205,11 @@ func (n *Node) Self() ring.Member {
 	return n.member
 }
 
-// Update applies fn to this member's ring entry and gossips the result. The node manages some
-// fields itself and ignores changes to them: the fields that identify the member, Epoch, Counter,
-// Fresh and LostBefore. Update does nothing before the service has started or after it has stopped.
+// Update calls fn to modify this member's ring entry, and gossips the result. It does nothing
+// unless the node's service is running.
+//
+// fn cannot change the fields that the node manages itself: Epoch, Counter, Fresh, LostBefore and
+// the fields that identify the member.
 func (n *Node) Update(fn func(m *ring.Member)) {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
@@ -229,8 +231,8 @@ func (n *Node) Update(fn func(m *ring.Member)) {
 	n.announce()
 }
 
-// Identity returns ring.Member.Identity for this member, which identifies its data by storage ID,
-// instance ID and zone.
+// Identity returns a string that identifies the data of this ring member. It is derived from the ID
+// of the data directory, the instance ID and the zone. See ring.Member.Identity.
 func (n *Node) Identity() string {
 	m := ring.Member{ID: n.instance.ID, Zone: n.instance.Zone, StorageID: n.instance.StorageID}
 	return m.Identity()

@@ -53,8 +53,8 @@ type Request struct {
 // RingSource returns the current snapshot of the ring.
 type RingSource interface{ Ring() *ring.Ring }
 
-// Node is the endpoint of this instance. It sends requests to members and serves their requests.
-// It is safe for concurrent use once all handlers are registered.
+// Node sends RPC requests to other cluster members, and serves their requests to this instance. It
+// is safe for concurrent use once all handlers are registered.
 type Node struct {
 	self     string
 	rings    RingSource // nil on a single node

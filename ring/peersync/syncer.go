@@ -30,10 +30,12 @@ func New(self string, node *gossip.Node, conns *grpcpool.Pool, exchange Exchange
 	return &Syncer{self: self, node: node, conns: conns, exchange: exchange}
 }
 
-// Run maintains the connections and the ring until ctx is done.
+// Run keeps the connections to other members and the local copy of the ring up to date, until ctx
+// is done.
 //
-// A value on misdirected means that a write reached the wrong ingester. A value on stale means that
-// an ingester has a different ring. Both trigger a ring exchange, and both channels may be nil.
+// A signal on either channel makes Run exchange ring state with other members. The misdirected
+// channel signals that a write reached the wrong ingester. The stale channel signals that an
+// ingester has a different ring. Both channels may be nil.
 func (s *Syncer) Run(ctx context.Context, misdirected, stale <-chan struct{}) error {
 	var refresh sync.WaitGroup
 	defer refresh.Wait()

@@ -138,9 +138,9 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 		"read rules: the latest version was deleted from the bucket before it could be read, %d times in a row", listAttempts)
 }
 
-// newestOf returns the latest rules of a tenant. The argument listed is the highest version that a
-// bucket listing found, or 0 if it found none. If that version is already in memory, it is not read
-// again. The error wraps bucket.ErrNotFound if the version has been deleted.
+// newestOf returns the latest version of a tenant's rules, from memory if possible and otherwise
+// from the bucket. The caller passes the highest version number that it saw in a bucket listing, or
+// 0 if it saw none. The error wraps bucket.ErrNotFound if that version has since been deleted.
 func (s *Store) newestOf(ctx context.Context, tenantID string, listed uint64) (*Set, error) {
 	s.mu.Lock()
 	known, newest := s.known[tenantID], s.announced[tenantID]

@@ -32,9 +32,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ErrMeterAll means that a rule has so many alerts that even its cheap annotation templates, which
-// normally run without resource limits, could use too much memory. The caller must load the group
-// again with Options.MeterAll set and repeat the evaluation.
+// ErrMeterAll means that a rule has too many alerts to expand their annotation templates without
+// resource limits. Simple templates normally run without such limits. The caller must reload the
+// rule group with Options.MeterAll set, and repeat the evaluation.
 var ErrMeterAll = errors.New("alert annotations may use too much memory and must be expanded with resource limits")
 
 // Options configures the template expansion for one rule group. The function fields are called at
@@ -78,11 +78,12 @@ type ruleTemplates struct {
 	simpleBytes int
 }
 
-// New analyzes the templates of a rule group. It returns a Guard and the rewritten group that
-// Prometheus must load. In that group, each potentially expensive template is replaced with a
-// lookup of the output that the Guard computes within resource limits. Equal definitions produce
-// equal results in every process. The original group is not modified, and is the version that users
-// must be shown.
+// New prepares a rule group so that its templates run within resource limits. It returns a Guard,
+// which expands the expensive templates, and a copy of the group for Prometheus to load. In the
+// copy, each expensive template is replaced with a lookup of the Guard's output.
+//
+// The result is deterministic. The original group is not modified, and is the version to show to
+// users.
 func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGroup) {
 	g := &Guard{options: options, offset: definition.QueryOffset, rules: map[ruleKey]*ruleTemplates{}}
 	funcs := functions(context.Background(), time.Time{}, nil, options.ExternalURL)

@@ -162,7 +162,7 @@ func (s *Section) peek() (v uint64, n int64, err error) {
 	return v, int64(used), nil
 }
 
-// Close reads the rest of the section and verifies its checksum.
+// Close reads the rest of this section of the TSDB index and verifies the section's checksum.
 func (s *Section) Close() error {
 	for s.Off < s.End {
 		if _, err := s.Bytes(min(s.f.stream.windowSize, s.End-s.Off)); err != nil {

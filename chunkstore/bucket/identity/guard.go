@@ -200,8 +200,9 @@ const (
 	retryInterval = 5 * time.Second
 )
 
-// Run announces the expected bucket identity to the cluster until ctx is done. It also rechecks the
-// bucket while it is rejected, is unreachable or has no identity.
+// Run periodically publishes the ID of the expected bucket to the other cluster members, until ctx
+// is done. It also repeats the check of the bucket's ID as long as the bucket has the wrong ID, has
+// no ID or is unreachable.
 func (g *Guard) Run(ctx context.Context) error {
 	tick := time.NewTicker(announceInterval)
 	defer tick.Stop()
@@ -365,8 +366,9 @@ var (
 	errFound = errors.New("found")
 )
 
-// checkNotEmpty returns errEmpty if this or an earlier call has found no tenant in the bucket. The
-// result is sticky, because this process may have uploaded any later objects itself.
+// checkNotEmpty returns errEmpty if the bucket has no tenant directory. Once it has found the
+// bucket empty, it always returns errEmpty. Objects that appear later prove nothing about the
+// bucket, because this process may have uploaded them itself.
 func (g *Guard) checkNotEmpty(ctx context.Context) error {
 	if g.empty {
 		return errEmpty
@@ -387,8 +389,8 @@ func (g *Guard) checkNotEmpty(ctx context.Context) error {
 	return err
 }
 
-// remember makes id the expected identity and stores it on disk. If storing fails, the error is
-// logged and the next check retries.
+// remember records id as the ID that the bucket is expected to have, and stores it on disk. If the
+// write fails, the error is logged and the next check of the bucket retries it.
 func (g *Guard) remember(id string) {
 	if g.known != id && g.known != "" {
 		g.log.Warn("accepted a new bucket identity in place of the previous identity", "bucket", g.Name(),
@@ -406,9 +408,9 @@ func (g *Guard) remember(id string) {
 	g.saved = true
 }
 
-// forget discards the expected bucket ID after it turned out to differ from the cluster's. It does
-// so only if this process started without a stored ID, and so took the ID from a bucket that may be
-// the wrong one.
+// forget discards this process's expected bucket ID, which has turned out to differ from the ID
+// that the cluster uses. It only discards an ID that was first read from the bucket during this
+// run, because that bucket may be the wrong one.
 func (g *Guard) forget() {
 	if !g.fresh || g.cfg.Remember == nil || g.known == "" {
 		return

@@ -137,8 +137,8 @@ func (b *Bucket) List(ctx context.Context, prefix string, recursive bool, fn fun
 	}
 }
 
-// skipBlocks wraps a listing callback so that it skips root blocks and the hidden objects stored
-// under <tenant>/<ulid>/.
+// skipBlocks wraps a bucket listing callback so that it does not receive the objects of blocks. It
+// skips block directories at the bucket root and directly under the tenant's directory.
 func (b *Bucket) skipBlocks(fn func(bucket.Object) error) func(bucket.Object) error {
 	return func(o bucket.Object) error {
 		if rest, inFolder := strings.CutPrefix(o.Key, b.tenantPrefix); inBlock(o.Key) || inFolder && inBlock(rest) {

@@ -105,8 +105,8 @@ func (l *listing) enter(id ulid.ULID) {
 	l.current = id
 }
 
-// blockNames are the object names that identify a block directory, in addition to chunk segment
-// names.
+// blockNames are the file names whose presence shows that a bucket directory holds a block. Chunk
+// segment files also show this.
 var blockNames = []string{
 	block.MetaName, block.IndexName, block.SeriesIndexName, block.DeletionMarkName, block.NoCompactMarkName,
 }

@@ -205,10 +205,12 @@ func (c coverage) covers(b *manifest.Block) bool {
 // one shard is accepted as sufficient.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
-// adopt selects the blocks to add to the manifest and records them in c. The remaining blocks are
-// redundant and are returned as covered. Among blocks with the same data, it prefers more source
-// blocks, then a higher compaction level, then the newer block. It sorts the argument in place.
+// adopt decides which of the given blocks to add to the tenant's manifest, and records them in c.
+// The second result holds the redundant blocks, whose data other blocks already contain. adopt
+// sorts its argument in place.
 func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Block) {
+	// Among blocks with the same data, prefer more source blocks, then a higher compaction level,
+	// then the newer block.
 	slices.SortFunc(blocks, func(a, b manifest.Block) int {
 		return cmp.Or(cmp.Compare(len(b.Sources), len(a.Sources)), cmp.Compare(b.Level, a.Level),
 			b.ULID.Compare(a.ULID))
@@ -391,8 +393,9 @@ func (p *plan) changesManifest() bool {
 	return len(c.Add)+len(c.Replace)+len(c.Unlist)+len(c.Forget) > 0
 }
 
-// needsRescan reports whether the tenant must be scanned again in the next round, even if it is
-// idle. This is the case if this scan changes or postpones anything, or found corrupt blocks.
+// needsRescan reports whether the tenant's bucket directory must be scanned again soon, even if the
+// tenant is idle. This is the case if the current scan changed something, postponed a change, or
+// found corrupt blocks.
 func (p *plan) needsRescan() bool {
 	return p.withheld || p.changesManifest() ||
 		len(p.corrupt)+len(p.noCompact)+len(p.unmarked)+len(p.obsolete)+len(p.orphans) > 0

@@ -351,11 +351,12 @@ func (r *Reconciler) recordResult(tenantID string, t *tenantState, p *plan, err 
 		"tenant", tenantID, "err", err)
 }
 
-// logFindings logs up to maxLoggedBlocks blocks that an operator should check. It skips the blocks
-// in the map named known, whose deletion by another system the previous scan has already found.
+// logFindings logs the problem blocks that a bucket scan has found, up to maxLoggedBlocks.
 func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDeletion, p *findings) {
 	n := 0
 	withinLimit := func() bool { n++; return n <= maxLoggedBlocks }
+	// The known map holds the deletions by other systems that the previous scan has already found.
+	// They are not logged again.
 	for id, d := range p.foreign {
 		if _, again := known[id]; !again && withinLimit() {
 			r.log.Error("another system is deleting a block that is still in use, compaction of the tenant is paused",
@@ -413,8 +414,8 @@ func (r *Reconciler) findings(tenantID string) findings {
 	return findings{}
 }
 
-// IncompleteBlocks returns the tenant's listed blocks that had missing objects in the last scan, each
-// with a description of the problem. It returns nil before the first scan.
+// IncompleteBlocks returns the blocks that are in the tenant's manifest but had files missing in
+// the last bucket scan. Each map value describes the problem. It returns nil before the first scan.
 func (r *Reconciler) IncompleteBlocks(tenantID string) map[ulid.ULID]string {
 	return r.findings(tenantID).corrupt
 }

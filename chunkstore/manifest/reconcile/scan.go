@@ -247,8 +247,8 @@ func (s *scan) writeDeletionMarks(ctx context.Context, removed []manifest.Remove
 	return g.Wait()
 }
 
-// deleteRemoved deletes the objects of the blocks that the newest manifest still records as
-// removed.
+// deleteRemoved deletes the files of blocks that were removed from the tenant's manifest (its list
+// of live blocks). It skips a block if the newest manifest no longer records that removal.
 func (s *scan) deleteRemoved(ctx context.Context, ids []ulid.ULID) error {
 	return s.deleteBlocks(ctx, ids, deletedRemoved, func(m *manifest.Manifest, id ulid.ULID) (bool, error) {
 		return slices.ContainsFunc(m.Removed, func(r manifest.RemovedBlock) bool { return r.ULID == id }), nil
@@ -269,9 +269,10 @@ func (s *scan) deleteOrphans(ctx context.Context, ids []ulid.ULID) error {
 	})
 }
 
-// deleteBlocks deletes the objects of up to deletionsPerScan blocks. It refreshes the manifest
-// before each deletion, and skips the block if it is listed or if canDelete returns false. reason
-// is used in the metric and the log.
+// deleteBlocks deletes up to deletionsPerScan of the given blocks from the bucket. Before each
+// deletion, it reloads the tenant's manifest (its list of live blocks). It keeps a block that the
+// manifest lists, or for which canDelete returns false. The reason argument appears in the metric
+// and the log.
 func (s *scan) deleteBlocks(
 	ctx context.Context, ids []ulid.ULID, reason string, canDelete func(*manifest.Manifest, ulid.ULID) (bool, error),
 ) error {

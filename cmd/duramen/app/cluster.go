@@ -25,8 +25,8 @@ import (
 	"github.com/duramendb/duramen/ring/peersync"
 )
 
-// buildRing builds the gossip node that makes this process a ring member. The member is JOINING
-// until the membership component activates it.
+// buildRing creates the gossip node through which this process joins the ring. The process starts
+// in the JOINING state, and a later startup step makes it ACTIVE.
 func buildRing(a *App) (*service.Service, error) {
 	hostname, _ := os.Hostname() // Without a host name, instance.ID requires ring.instance_id.
 	listen := a.cfg.Server.GRPCListenAddress
