@@ -200,9 +200,9 @@ func describeMembers(known []gossip.RingMember, recipients []ring.Member) (membe
 	return members
 }
 
-// conditionOf returns a function that classifies a ring member by its health response, as input for
-// ring.Ring.Health. A member that is starting does not respond yet and is recognized by its ring
-// state.
+// conditionOf returns the callback for ring.Ring.Health. The callback classifies a ring member as
+// healthy, starting, unreachable or rejecting writes, based on the member's health report and its
+// ring state.
 func conditionOf(members []ClusterMember) func(ring.Member) ring.Condition {
 	return func(m ring.Member) ring.Condition {
 		i := slices.IndexFunc(members, func(c ClusterMember) bool { return c.Member == m.ID })

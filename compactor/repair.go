@@ -291,7 +291,8 @@ type failureKey struct {
 	action blockAction
 }
 
-// blockAction is an action on a single block whose attempts are tracked in the retry table.
+// blockAction identifies an operation on a single block. The compactor counts failures per block
+// and operation to schedule retries.
 type blockAction int
 
 const (
@@ -318,8 +319,8 @@ func (f failures) wait(k failureKey, now time.Time) time.Duration {
 	return 0
 }
 
-// add records a failure and returns its entry. The entry allows an immediate retry until the caller
-// changes retryAt.
+// add counts one more failure for k and returns the updated record. It sets no backoff. To delay
+// the retry, the caller must set the record's retryAt field.
 func (f failures) add(k failureKey, now time.Time) *failure {
 	if f[k] == nil {
 		f[k] = &failure{}
@@ -451,9 +452,9 @@ func (c *Compactor) finish(ctx context.Context, a *jobRun, err error) {
 	}
 }
 
-// backOff records the error of a failed job and returns the log level for the failure and the delay
-// before the retry. If the failure is permanent, it also excludes the job from compaction plans for
-// that delay.
+// backOff records the error of a failed compaction job. It returns the level at which to log the
+// failure, and the delay before the retry. A job that is too large or keeps producing invalid
+// output is also left out of compaction planning during the delay.
 func (f *failure) backOff(o outcome, err error) (slog.Level, time.Duration) {
 	f.err = err.Error()
 	pause := min(firstRetry<<min(f.count-1, 10), lastRetry)

@@ -252,11 +252,12 @@ func (t *tenantCache) cache(limitsEpoch uint64) *cache {
 	}
 }
 
-// cacheForResult returns the cache in which to store the series references that an ingester has
-// returned, or nil if they are outdated. c is the cache that the request used.
+// cacheForResult returns the cache that should store the series references (numeric series IDs)
+// from an ingester's response. It returns nil if the references are outdated. c is the cache that
+// the request used.
 //
-// A reference is valid only until the TSDB is reopened, and tsdbEpoch identifies the open that
-// assigned it. If the TSDB was reopened since c was filled, an empty cache replaces c.
+// References become invalid when the ingester reopens the TSDB, which changes tsdbEpoch. In that
+// case, a new, empty cache replaces c.
 func (t *tenantCache) cacheForResult(c *cache, tsdbEpoch uint64) *cache {
 	if c.tsdbEpoch == tsdbEpoch {
 		return c

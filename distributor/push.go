@@ -264,8 +264,9 @@ func (r *request) pushBatch(
 	return nil
 }
 
-// cacheRefs caches the references of the series that were pushed with labels, and records which
-// metadata was pushed. series maps a series index of b to its index in the request.
+// cacheRefs updates the series cache after a push. It stores the series references (numeric IDs
+// that replace the labels in later pushes) from res, and records which metadata was pushed. The
+// series callback maps the index of a series in b to its index in the request.
 func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, series func(int) int) {
 	r.tenant.restarts.Store(res.Restarts)
 	if len(r.uncached)+r.newMetadata == 0 && b == &r.Batch {

@@ -214,8 +214,9 @@ type sampleIndex struct {
 	appended      bool // true if an earlier Append has accepted the sample
 }
 
-// pusher holds the state of one push. Each tsdbInstance reuses one pusher and its buffers, so that
-// a push of floats by reference allocates nothing per sample. See BenchmarkPush.
+// pusher holds the state of one push to a tenant's TSDB. Each TSDB reuses one pusher and its
+// buffers, so that appending float samples to series with a known reference does not allocate per
+// sample. See BenchmarkPush.
 type pusher struct {
 	instance *tsdbInstance
 	b        *ingesterapi.Batch
@@ -306,8 +307,9 @@ func (p *pusher) openAppender() {
 	p.appendedBefore, p.wblFailuresBefore = p.instance.counters.Appended(), p.instance.counters.WBLFailures()
 }
 
-// appendSeries appends the samples of entry i of the batch, merging floats and histograms by
-// timestamp. floats and histograms are the indexes of the entry's first samples.
+// appendSeries appends the float and histogram samples of series i of the batch in timestamp order.
+// The floats and histograms arguments are the positions of the series' first samples in
+// Batch.Floats and Batch.Histograms.
 func (p *pusher) appendSeries(i, floats, histograms int) error {
 	s := &p.b.Series[i]
 	if s.Ref != 0 && p.b.TSDBEpoch != p.instance.tsdbEpoch {

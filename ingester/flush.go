@@ -284,10 +284,11 @@ func rangeEnd(t int64) int64 {
 	return t - (t%width+width)%width + width - 1 // The remainder of a negative t is negative.
 }
 
-// takeOOOPending reports whether the head has out-of-order samples to compact, and clears that
-// flag. It takes appendMu because a push sets the flag before it commits. Clearing the flag in
-// between would hide the samples of that commit.
+// takeOOOPending reports whether the head has out-of-order samples to compact, and clears the
+// oooPending flag.
 func (inst *tsdbInstance) takeOOOPending() bool {
+	// A push sets the flag and then commits, both under appendMu. If the flag were cleared between
+	// these two steps, the samples of that commit would be missed.
 	inst.appendMu.Lock()
 	defer inst.appendMu.Unlock()
 	inst.lowestSinceCompaction = math.MaxInt64

@@ -28,10 +28,10 @@ const farFutureQuietPeriod = 2 * time.Minute
 // isFarFuture reports whether the timestamp t is more than maxClockSkew after now.
 func isFarFuture(t int64, now time.Time) bool { return t > now.Add(maxClockSkew).UnixMilli() }
 
-// flushEnd returns the timestamp up to which a flush compacts the head into blocks. That is
-// normally the current time, because more samples will arrive for later timestamps. If the head has
-// samples far in the future, the flush includes them, because they would otherwise stay in memory
-// for a long time.
+// flushEnd returns the timestamp up to which a flush compacts the head into blocks. It normally
+// does not exceed the current time, because samples for later timestamps are still to come. Samples
+// far in the future are an exception: they are flushed too, or they would stay in memory for a long
+// time.
 func (inst *tsdbInstance) flushEnd(now time.Time) int64 {
 	if highest := inst.maxTime.Load(); isFarFuture(highest, now) || highest < now.UnixMilli() {
 		return highest
@@ -58,9 +58,9 @@ func (p *pusher) checkFuture(t int64) error {
 		now.UTC().Format(time.RFC3339)), time.Minute)
 }
 
-// blockedByFutureSamples reports whether Prometheus rejected a sample at t only because the head
-// contains far-future samples. Prometheus measures the age of a sample from the newest sample. The
-// caller must hold appendMu.
+// blockedByFutureSamples reports whether the TSDB rejected a sample at time t as too old only
+// because the head contains samples far in the future. This can happen because the TSDB measures
+// age relative to its newest sample. The caller must hold appendMu.
 func (inst *tsdbInstance) blockedByFutureSamples(t int64, appendErr error) bool {
 	if !errors.Is(appendErr, storage.ErrTooOldSample) && !errors.Is(appendErr, storage.ErrOutOfBounds) &&
 		!errors.Is(appendErr, storage.ErrOutOfOrderSample) {

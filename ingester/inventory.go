@@ -109,8 +109,9 @@ func logEnd(dir string) (logPosition, error) {
 	return logPosition{Segment: last, Bytes: info.Size()}, nil
 }
 
-// logID returns the ID of a tenant's WAL directory. If the directory has no ID, logID writes a new
-// one, which recovery.Open then syncs. The ID is empty if a power failure has truncated the file.
+// logID returns the random ID that is stored in a file in the tenant's WAL directory. It creates
+// the file if necessary, and leaves the fsync to recovery.Open. The ID is empty if a power failure
+// has truncated the file.
 func logID(tenantDir string) (string, error) {
 	path := filepath.Join(tenantDir, wal.DirName, logIDName)
 	id, err := os.ReadFile(path)
@@ -277,9 +278,9 @@ func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *invento
 	return r, vanished
 }
 
-// addLogs adds the current segment sizes of the WAL and the out-of-order WAL to r, the list of
-// files that the tenant's directory must contain. It never records a smaller size than the previous
-// record, so that a truncated WAL is detected at the next open.
+// addLogs adds the segment files of the WAL and the out-of-order WAL, with their sizes, to r, the
+// list of the tenant's expected files. A recorded size never decreases, so that a truncated segment
+// is detected when the TSDB is next opened.
 func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 	if r.Logs, err = inst.logEnds(previous.Logs); err != nil {
 		return err
@@ -365,9 +366,9 @@ func (inst *tsdbInstance) recordFlush() {
 	inst.tenant.logRefreshFailure(inst.tenant.inventory.store(inst, r))
 }
 
-// finalRecord returns the list of files that the tenant's directory must contain after the TSDB has
-// been closed cleanly. If all samples are in blocks, the list omits the WAL, so that the WAL can be
-// deleted.
+// finalRecord returns the list of files that the tenant's directory must contain after a clean
+// shutdown of its TSDB. If all samples are already in blocks, the list omits the WAL, which can
+// then be deleted.
 func (inst *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
 	last := inst.tenant.inventory.detach()
 	if r, _ = inst.inventoryRecord(last); r.OldestInMemory != everythingShipped {

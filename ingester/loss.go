@@ -26,10 +26,11 @@ const lossRecordedFile = "recorded"
 // recordLossTimeout limits how long startup waits for the manifest to record one tenant's loss.
 const recordLossTimeout = 5 * time.Second
 
-// reportLoss announces that samples were found to be lost when the TSDB was opened, before the
-// tenant serves queries. In a cluster, it calls Config.ReportLoss, so that queries read the
-// affected time range from other zones. Without replication, it also schedules recording that range
-// in the tenant's manifest.
+// reportLoss reports the samples that were lost to WAL corruption. It runs when the TSDB is opened,
+// before the tenant serves queries.
+//
+// In a cluster, it calls Config.ReportLoss, so that queries read the affected time range from other
+// zones. Without replication, the range is also recorded later in the tenant's manifest.
 func (inst *tsdbInstance) reportLoss() error {
 	cfg := &inst.tenant.ing.cfg
 	var before int64

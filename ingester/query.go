@@ -144,9 +144,10 @@ func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
 	return lowest
 }
 
-// localState returns the time from which the ingester still has all of the tenant's samples, and
-// the manifest versions that it knows of. A querier uses the result to check that its own manifest
-// version lists all blocks that were deleted locally.
+// localState describes which of the tenant's samples this ingester still holds, given that it
+// deletes local blocks some time after uploading them. The result includes manifest version
+// numbers. A querier uses them to check that its copy of the manifest (the list of blocks in the
+// bucket) includes the deleted blocks.
 func (inst *tsdbInstance) localState() ingesterapi.Coverage {
 	deleted := inst.blocks.Deleted()
 	return ingesterapi.Coverage{

@@ -128,16 +128,18 @@ func (i *Ingester) FlushAll(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// LeaveFloor returns the timestamp, in milliseconds, before which queries must read the bucket once
-// this ingester has left the ring. It is later than all samples on this ingester, and not earlier
-// than the current time. Closed tenants are skipped, because they have only older samples. Unless
-// clock skew is suspected, samples far in the future are ignored, because leaving cannot wait until
-// their time.
+// LeaveFloor returns a millisecond timestamp that is later than this ingester's samples and not
+// before the current time. Once the ingester has left the ring, queries must read the samples
+// before that timestamp from the bucket.
 func (i *Ingester) LeaveFloor() int64 {
 	now := i.now()
 	end, trusted := now.UnixMilli(), i.cfg.ClockCheck.Trusts(now)
+	// Closed tenants have only older samples, so they are skipped.
 	for inst := range i.tenants.openInstances() {
 		for _, t := range []int64{inst.maxTime.Load(), inst.db.Head().MaxOOOTime()} {
+			// Ignore samples far in the future, because the ingester cannot delay leaving until
+			// then. If clock skew is suspected, they may not really be in the future, so they
+			// count.
 			if !trusted || !isFarFuture(t, now) {
 				end = max(end, t+1)
 			}

@@ -95,7 +95,8 @@ func (d *tenantDeletions) predatesDeletion(t *tenantDB) bool {
 	return at != 0 && t.state != tenantOpening && fsutil.Exists(t.dir) && createdAt(t.dir) <= at
 }
 
-// CheckTenantDeletions triggers an immediate read of the deletion marks in the background.
+// CheckTenantDeletions makes the ingester check the bucket now for tenants that are marked for
+// deletion. The check runs in the background.
 func (i *Ingester) CheckTenantDeletions() { wake(i.deletionWake) }
 
 // loadDeletionMarkers restores at startup which tenants are being deleted, from the marker files in
@@ -154,9 +155,9 @@ func (i *Ingester) checkUploadAllowed(ctx context.Context, t *tenantDB) error {
 	return nil
 }
 
-// readDeletionMarks reads the deletion marks from the bucket, and rejects the requests of the
-// marked tenants from then on. It also updates the marker files on disk, for a restart while the
-// bucket is unavailable.
+// readDeletionMarks reads from the bucket which tenants are marked for deletion. The ingester then
+// rejects their requests. The marks are also saved on local disk, so that they still apply after a
+// restart during a bucket outage.
 func (i *Ingester) readDeletionMarks(ctx context.Context) error {
 	d := i.tenantDeletions
 	d.mu.Lock()

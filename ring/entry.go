@@ -54,7 +54,7 @@ type Tombstone struct {
 	LossAccepted bool `json:"loss_accepted,omitempty"`
 }
 
-// MemberEntry returns the ring entry that announces m.
+// MemberEntry wraps m in an Entry, the form in which a member is gossiped and stored in the ring.
 func MemberEntry(m Member) Entry { return Entry{Member: m} }
 
 // ForgetEntry returns the ring entry that removes the member named in t.

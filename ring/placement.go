@@ -253,8 +253,8 @@ func (p *Placement) Seed() uint64 { return p.seed }
 // Version returns the Ring.Version for which the placement was computed.
 func (p *Placement) Version() uint64 { return p.layout.version }
 
-// Ingesters returns the list of ingesters into which Replicas.Members indexes. Fields that do not
-// affect series placement, such as Heartbeat, may be older than in the current ring.
+// Ingesters returns all ingesters. The numbers in Replicas.Members are indexes into this slice.
+// Fields that do not affect series placement, such as Heartbeat, may be out of date.
 func (p *Placement) Ingesters() []Member { return p.layout.ingesters }
 
 // Partition returns the partition (hash bucket) that a series belongs to, given the

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// floorRetention is how long queries read recent samples from the bucket because an ingester has
-// left the ring (see Member.Floor). It is longer than the local block retention of ingesters.
-// Queriers read older data from the bucket in any case.
+// floorRetention is how long the ring remembers that queries must read a departed ingester's
+// samples from the bucket (see Member.Floor). It exceeds the time for which ingesters keep local
+// blocks. After that, queriers read these samples from the bucket anyway.
 const floorRetention = 13 * time.Hour
 
 // Zone lists the ingesters that a query must read in one zone, and the time ranges that the zone
@@ -27,9 +27,9 @@ type Zone struct {
 	TailLossFrom int64
 }
 
-// ReadZones returns the zones that hold samples that are not yet in the bucket, sorted by name.
-// Data loss on an ingester that has left still counts against its zone, because the ingester could
-// not upload the lost samples.
+// ReadZones returns the ingester zones that hold samples which are not yet in the bucket, sorted by
+// name. A zone stays marked as incomplete if one of its ingesters lost data and then left the ring,
+// because the lost samples were never uploaded.
 func (r *Ring) ReadZones() []Zone {
 	var zones []Zone
 	add := func(m *Member) {
@@ -86,12 +86,12 @@ func (r *Ring) RecentlyForgot(zone string, now time.Time) bool {
 	})
 }
 
-// MaxUnavailableZones returns how many of the ReadZones may fail without making a query incomplete.
-// A negative result means that the ring knows too few zones to serve any query, because unknown
-// zones may hold samples that the known zones lack.
+// MaxUnavailableZones returns how many ingester zones may be down while queries still return
+// complete results. Every acknowledged sample is in a quorum of zones, so this is normally
+// quorum-1.
 //
-// An acknowledged sample is in a quorum of zones, so quorum-1 zones may be unavailable. Zones that
-// this process does not know count as unavailable.
+// If ReadZones returns fewer zones than the replication factor, the missing zones count as down. A
+// negative result means that no query can be served.
 func (r *Ring) MaxUnavailableZones() int {
 	return r.Quorum() - 1 - max(0, r.RF()-len(r.ReadZones()))
 }
@@ -145,13 +145,11 @@ func (r *Ring) Floor(now time.Time) int64 {
 	return floor
 }
 
-// FloorOf returns the time, in Unix milliseconds, before which queries must read the samples of the
-// ingester in e from the bucket, because the ingester may no longer have them. It returns 0 if
-// there is no such time.
-//
-// Such a time exists if the ingester left or was removed from the ring, even if it has rejoined
-// since. It also exists if the ingester lost a disk and the other zones have uploaded the lost time
-// range.
+// FloorOf returns the timestamp before which an ingester may no longer have its samples, so that
+// queries must read them from the bucket. The result is in Unix milliseconds, and is 0 unless one
+// of these events occurred:
+//   - The ingester left or was removed from the ring, even if it has rejoined since.
+//   - The ingester lost a disk, and the other zones have uploaded the lost time range.
 func (r *Ring) FloorOf(e *Entry) int64 {
 	m := &e.Member
 	switch {

@@ -156,9 +156,9 @@ func (r *Ring) Owner(role Role, key string) (Member, bool) {
 	return *best, true
 }
 
-// Ingesters returns all ingesters that have not left, sorted by zone, ordinal and ID. The index of
-// an ingester is called its slot, and is the same in all rings with the same Version. The slice
-// must not be modified.
+// Ingesters returns all ingesters that have not left the ring, sorted by zone, number within the
+// zone, and ID. Rings with the same Version have each ingester at the same index, which is called
+// its slot. The slice must not be modified.
 func (r *Ring) Ingesters() []Member { return r.layout.ingesters }
 
 // Placement returns the mapping from a tenant's series to ingesters. shardSize is the number of

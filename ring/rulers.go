@@ -2,9 +2,9 @@ package ring
 
 import "time"
 
-// rulerTakeoverDelay bounds how long the remaining rulers need to take over the rule groups of a
-// dead ruler. It covers the heartbeat timeout, the reassignment of the groups, and the next
-// announcement of progress.
+// rulerTakeoverDelay is the longest time that the remaining rulers need to take over the rule
+// groups of a dead ruler. It includes the heartbeat timeout, the reassignment of the groups, and
+// the time until the new owners publish how far they have evaluated them.
 const rulerTakeoverDelay = 5 * time.Minute
 
 // EvaluatedUpTo returns the time before which all other rulers have completed their rule

@@ -59,12 +59,9 @@ func (e *evaluation) admitAlerts(ctx context.Context, expr string, n int) error 
 	return nil
 }
 
-// countAlerts updates the tenant's alert count after an evaluation of rule.
-//
-// Prometheus keeps resolved alerts for 15 minutes in order to resend them. If a label contains {{
-// $value }}, every evaluation resolves an alert, and resolved alerts accumulate. If the tenant has
-// used more than half of its limit, resolved alerts are therefore sent at most once and then
-// removed.
+// countAlerts updates the tenant's alert count after an alerting rule was evaluated. If the tenant
+// has used more than half of its alert limit, resolved alerts are sent at most once and then
+// dropped.
 func (e *evaluation) countAlerts(rule *rules.AlertingRule) {
 	n := rule.ActiveAlertsCount()
 	sum := e.alerts.add(e.tenant, n-e.task.results.alerts)
@@ -74,6 +71,8 @@ func (e *evaluation) countAlerts(rule *rules.AlertingRule) {
 		return
 	}
 
+	// Prometheus keeps resolved alerts for 15 minutes in order to resend them. If a label contains
+	// the sample value, every evaluation resolves an alert, so resolved alerts accumulate.
 	rule.ForEachActiveAlert(func(alert *rules.Alert) {
 		if !alert.ResolvedAt.IsZero() && (e.suppressNotify || !alert.LastSentAt.Before(alert.ResolvedAt)) {
 			alert.ResolvedAt = time.Unix(0, 0) // The next evaluation removes the alert.

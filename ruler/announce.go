@@ -69,14 +69,15 @@ func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
 	return earlier(a.upTo, peersUpTo)
 }
 
-// hold records the progress of a group that is moving to another ruler. The progress remains part
-// of the announcement for holdTime, so that the new owner can resume from it.
+// hold records the time up to which a rule group was evaluated before it moved to another ruler.
+// This ruler keeps including that time in the evaluation progress that it publishes for holdTime,
+// so that the new ruler can resume from there.
 func (a *announcedProgress) hold(upTo, now time.Time) {
 	a.moved = append(a.moved, progressHold{upTo, now.Add(holdTime)})
 }
 
-// load restores the progress that was saved in dir before the last restart. An unreadable file is
-// logged and treated as missing.
+// load reads from dir the time up to which rules were evaluated before the last restart. An
+// unreadable file is logged and treated as missing.
 func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) error {
 	if dir != "" {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -159,8 +160,9 @@ func (r *Ruler) announce() {
 	}
 }
 
-// updateGauges updates the metrics for the number of groups, the number of waiting groups and the
-// evaluation lag. A group that waits after a write outage does not count as lagging.
+// updateGauges updates the metrics for the number of rule groups, the number of postponed groups
+// and the evaluation lag. A group that is postponed because of a write outage does not count as
+// lagging.
 func (r *Ruler) updateGauges(now time.Time) {
 	waiting, tenants := 0, map[string]time.Duration{}
 	for _, g := range r.groups {

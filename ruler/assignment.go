@@ -135,8 +135,8 @@ func groupKey(tenantID string, group *rulestore.Group) string {
 	return tenantID + "\x00" + group.Namespace + "\x00" + group.Name
 }
 
-// updateRules stores the result of a poll. Tenants that are missing from the result are removed
-// only if the poll was complete.
+// updateRules updates the ruler's in-memory rule groups after a poll of the rule store. A tenant
+// that is missing from the result is removed, unless the poll was incomplete.
 func (r *Ruler) updateRules(result pollResult) {
 	for tenantID, set := range result.sets {
 		if known := r.rules[tenantID]; known == nil || known.set != set {

@@ -25,7 +25,8 @@ type producer struct {
 	ruleIndex int
 }
 
-// add indexes all rules of group, whose groupKey is key.
+// add indexes the rules of a group by the metric names that they write. The key argument identifies
+// the group (see groupKey).
 func (p producers) add(group *rulefmt.RuleGroup, key string) {
 	for i := range group.Rules {
 		names := []string{group.Rules[i].Record}

@@ -186,8 +186,8 @@ func (t *task) inherit(old *task, oldSchedule schedule, changed time.Time) {
 	}
 }
 
-// release subtracts the alerts and unwritten samples of a removed rule from the counts to which the
-// tenant's limits apply.
+// release frees the tenant quota that a removed rule was using. It subtracts the rule's alerts and
+// buffered samples from the tenant's totals.
 func (g *group) release(t *task) {
 	g.alerts.add(g.tenant, -t.results.alerts)
 	for _, b := range t.results.unwritten {

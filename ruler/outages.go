@@ -79,8 +79,9 @@ type hold struct {
 }
 
 // check decides whether a rule evaluation must be postponed because a write outage may have delayed
-// its input samples. The evaluation is scheduled for evalTime and queries samples at queryTime. The
-// callback inputs returns the keys of the other rule groups whose results the rule reads, and is
+// its input samples. The evaluation is scheduled for evalTime and queries samples at queryTime.
+//
+// The inputs callback must return the keys of the other rule groups that the rule depends on. It is
 // called without o.mu held.
 func (o *outageTracker) check(tenantID string, evalTime, queryTime, now time.Time, inputs func() []string) hold {
 	if tenantID == o.exemptTenant {
@@ -183,8 +184,8 @@ func (o *outageTracker) assumeConfirmed(t time.Time) {
 	}
 }
 
-// setIdle suspends or resumes the polling of distributors. idle must be true only if no tenant has
-// rules that could wait.
+// setIdle suspends or resumes polling the distributors for write outages. Polling may be suspended
+// only if no tenant has rules that an outage could postpone.
 func (o *outageTracker) setIdle(idle bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -180,14 +180,13 @@ func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 	return evalTime, evalTime
 }
 
-// checkInputs reports whether the rule at index i must wait for a rule whose results it reads,
-// before its evaluation at evalTime. It needs the same evaluation time from rules earlier in the
-// group, and the previous evaluation time from rules later in the group.
+// checkInputs reports whether rule i of the group must wait before it is evaluated at evalTime,
+// because a rule whose results it reads is not up to date. An input rule earlier in the group must
+// have completed evalTime. An input rule later in the group must have completed the evaluation
+// before that.
 //
-// A rule does not wait for an input rule that keeps failing. If both are failing, the cause is
-// probably the same, so the dependent rule is retried only right after the input rule has failed
-// again. retryNow signals that moment. Otherwise the dependent rule could recover first and store
-// results computed without its input.
+// A healthy rule does not wait for an input rule that keeps failing. If both rules are failing,
+// retryNow reports whether rule i should be retried now.
 func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) {
 	t := g.tasks[i]
 	n := len(t.inputs)
@@ -208,6 +207,9 @@ func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) 
 			return true, false
 		case t.retry.failures == 0:
 		case j > i: // Waiting for a rule below could deadlock, because that rule may wait for this one.
+		// Both rules are failing, probably for the same reason. Retry this rule only right after
+		// its input has failed again. Otherwise it could recover first and store results computed
+		// without its input.
 		case input.retry.last.After(t.retry.last):
 			retryNow = true
 		default:

@@ -111,8 +111,9 @@ func (g *group) resendAlerts(now time.Time) {
 	}
 }
 
-// outdatedRules returns the failing or late alerting rules whose alerts must be resent now, and the
-// time until which the resent alerts are valid.
+// outdatedRules returns the alerting rules whose evaluation is failing or overdue, and whose alerts
+// must be resent now so that they do not expire in Alertmanager. It also returns the new expiry
+// time for these alerts.
 func (g *group) outdatedRules(now time.Time) (outdated []*rules.AlertingRule, until time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

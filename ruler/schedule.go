@@ -43,9 +43,11 @@ func (s schedule) oldest(now time.Time, slow bool) time.Time {
 	return s.first(now.Add(-max(catchUpTime, catchUpIntervals*s.interval)))
 }
 
-// next returns the next evaluation time of a rule. The argument done is the time before which all
-// evaluations are complete, and oldest is the earliest time that may still be evaluated. The second
-// result is the number of evaluations that are skipped because they are too old.
+// next returns the next evaluation time of a rule, and the number of evaluations that are skipped
+// because they are too old.
+//
+// The done argument is the time up to which the rule has been evaluated, exclusive. The oldest
+// argument is the earliest evaluation time that is still allowed.
 func (s schedule) next(done, now, oldest time.Time) (evalTime time.Time, skipped int) {
 	evalTime = s.first(done)
 	if evalTime.After(now.Add(s.interval)) {

@@ -44,8 +44,8 @@ func (c *checker) newSegmentWalk(count int) *segmentWalk {
 	return s
 }
 
-// expect checks the next chunk that the index refers to. It returns the end offset of the chunk's
-// record, or 0 if that is unknown.
+// expect verifies that the block's chunk files contain the chunk m, which is the next chunk that
+// the index refers to. It returns the file offset at which the chunk ends, or 0 if that is unknown.
 func (s *segmentWalk) expect(m blockreader.Chunk, series func() string) (end int64, err error) {
 	s.c.sum.Chunks++
 	s.seen.samples = 0
@@ -134,8 +134,8 @@ func (s *segmentWalk) finish() error {
 	return s.checkUnreferenced(s.f.Size)
 }
 
-// finishAll checks the remaining data, which no series refers to, up to the end of the last
-// segment.
+// finishAll checks the rest of the block's chunk files, after the last chunk that the index refers
+// to.
 func (s *segmentWalk) finishAll() error {
 	err := s.finish()
 	for err == nil && s.current < len(s.files) {

@@ -108,9 +108,9 @@ func (c *checker) checkSeriesIndex(indexValid bool) error {
 	return nil
 }
 
-// checkPages decodes all series in the block's series index and returns a checksum per metric, for
-// comparison with the TSDB index. The index's pages (compressed batches of series) must fill the
-// file up to offset end. ok is false if any page is unreadable.
+// checkPages verifies the pages (compressed batches of series) of a block's series index. It
+// returns a checksum per metric, for comparison with the TSDB index. The end argument is the file
+// offset at which the last page must end. ok is false if any page is unreadable.
 func (c *checker) checkPages(
 	f *blockreader.File, d *seriesindex.Directory, dec *seriesindex.Decoder, end int64,
 ) (sums seriesSums, ok bool, err error) {

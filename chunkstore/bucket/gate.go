@@ -36,8 +36,8 @@ const (
 	gateStatThenPut // open, with PutIfAbsent emulated by Stat and Put
 )
 
-// NewGate returns a Gate that wraps b and has not probed it yet. singleWriter must be true only if
-// no other process ever writes to b.
+// NewGate wraps b in a Gate, which verifies that the bucket supports conditional writes. NewGate
+// itself sends no request. singleWriter must be true only if no other process ever writes to b.
 func NewGate(b Bucket, singleWriter bool, log *slog.Logger) *Gate {
 	return &Gate{Bucket: b, singleWriter: singleWriter, log: log, putLock: semaphore.NewWeighted(1)}
 }

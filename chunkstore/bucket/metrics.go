@@ -141,8 +141,8 @@ func (t *tenantMetrics) touch(id string, now time.Time) string {
 	return use.id
 }
 
-// ensure starts tracking the tenant that owns c.key, if necessary, and sets c.tenant. It is called
-// after a put or a successful get.
+// ensure starts per-tenant metrics for the tenant whose object the bucket call c accessed, unless
+// they exist already. It also sets c.tenant. It is called after a put or a successful get.
 func (t *tenantMetrics) ensure(c *call) {
 	id, _ := classify(c.key)
 	if c.tenant != "" || id == "" {

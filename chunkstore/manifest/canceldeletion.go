@@ -51,8 +51,9 @@ func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) 
 	})
 }
 
-// addRemainders keeps the already erased samples of a cancelled series deletion hidden, because
-// ingesters may still have copies of them. It adds one new deletion for each erased time range.
+// addRemainders handles the cancellation of a series deletion request that has already erased some
+// samples from blocks. Ingesters may still have copies of these samples, which must not reappear in
+// queries. It therefore adds a new deletion request for each erased time range.
 func (d *draft) addRemainders(cancelled *Deletion) {
 	for _, erased := range cancelled.Erased {
 		d.next.Deletions = append(d.next.Deletions, Deletion{

@@ -193,7 +193,8 @@ func (e *changeEdit) apply(d *draft) error {
 	return nil
 }
 
-// alreadyApplied reports whether the manifest version indexed by k already contains the change.
+// alreadyApplied reports whether a manifest already reflects all block additions and removals of
+// this change. k is the lookup table for that manifest's blocks.
 func (e *changeEdit) alreadyApplied(k *blockIndex) bool {
 	for id, f := range e.actions {
 		_, isListed := k.positions[id]

@@ -55,7 +55,7 @@ func (d *draft) applyAll(edits []edit) []error {
 	return results
 }
 
-// finish returns the new manifest version, or the base version if no edit changed the draft.
+// finish returns the edited manifest, or the original manifest if no edit changed anything.
 func (d *draft) finish() *Manifest {
 	if !d.changed {
 		return d.base
@@ -101,13 +101,13 @@ type AddResult struct {
 	Covered bool
 }
 
-// Add adds a fully uploaded block to the tenant's manifest and sets its AddedAt and AddedVersion.
-// On success, the manifest lists the block, or AddResult.Covered reports that the block is no
-// longer needed. Adding the same block again returns the same result. Calls that arrive while a
-// version is being written are batched into the next version.
+// Add adds a fully uploaded block to the tenant's manifest (its list of blocks), and sets the
+// block's AddedAt and AddedVersion fields. If the block is no longer needed, Add sets
+// AddResult.Covered instead. Add is idempotent. Concurrent calls are batched into one manifest
+// write.
 //
-// After an error, the block may or may not be listed, and the caller must retry. An invalid block
-// is an error of kind Invalid. Other errors are as for Current.
+// After an error, the block may or may not have been added, and the caller must retry. An invalid
+// block causes an errkind.Invalid error. See [Owner.Current] for the other errors.
 func (o *Owner) Add(ctx context.Context, tenantID string, b Block) (AddResult, error) {
 	b, err := b.normalized()
 	if err != nil {

@@ -200,9 +200,9 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	return m, nil
 }
 
-// readSources returns a manifest from which the Block.Sources lists that are missing in m can be
-// copied. This is the cached manifest if possible, and otherwise the earlier version with the
-// number sourcesIn.
+// readSources returns a manifest that has the Block.Sources lists which m omits. A stored manifest
+// may omit these lists and refer to an earlier version, sourcesIn, instead. readSources uses the
+// cached manifest if possible, and otherwise reads that version from the bucket.
 func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) (*Manifest, error) {
 	if known := o.Known(m.Tenant); known != nil && sourcesIn <= known.Version && known.Version < m.Version {
 		return known, nil
@@ -320,8 +320,8 @@ func PollInterval(sinceChange, busy, idle time.Duration) time.Duration {
 	return max(busy, min(sinceChange/pollDivisor, idle))
 }
 
-// LastAddedAt returns the latest AddedAt of the listed blocks, in milliseconds since the Unix
-// epoch. It returns 0 if no block is listed.
+// LastAddedAt returns when the most recently added block entered the manifest, in milliseconds
+// since the Unix epoch. It returns 0 if the manifest has no blocks.
 func (m *Manifest) LastAddedAt() int64 {
 	last := int64(0)
 	for i := range m.Blocks {

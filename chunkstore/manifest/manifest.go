@@ -26,9 +26,11 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Prefixes of Block.Writer for blocks that Duramen wrote. A compactor's block enters a manifest
-// only through Owner.Swap, which replaces the compaction's input blocks. If such a block is in the
-// bucket but in no manifest, that replacement did not succeed.
+// Prefixes of Block.Writer, which identify the Duramen component that wrote a block.
+//
+// A compactor's block is added to the tenant's manifest only by Owner.Swap, which also removes the
+// compaction's input blocks. A compactor's block that is in the bucket but in no manifest is
+// therefore from an unfinished compaction.
 const (
 	IngesterWriter  = "ingester/"
 	CompactorWriter = "compactor/"
@@ -229,7 +231,7 @@ type TenantDeletion struct {
 	Bytes  int64 `json:"bytes,omitempty"`
 }
 
-// Find returns the listed block with the given ULID. It returns false if the block is not listed.
+// Find returns the block with the given ULID, or false if the manifest does not contain it.
 func (m *Manifest) Find(id ulid.ULID) (*Block, bool) {
 	for i := range m.Blocks {
 		if m.Blocks[i].ULID == id {
@@ -250,9 +252,11 @@ func (m *Manifest) LostIn(mint, maxt int64) (found []LostRange) {
 	return found
 }
 
-// Knows reports whether m already accounts for the block with the given ID. This is the case if the
-// block is listed, was compacted into a listed block that is not split by shard, or is recorded as
-// removed.
+// Knows reports whether the manifest has a record of the block with the given ID. That is true in
+// three cases:
+//   - The block is in the manifest's list of blocks.
+//   - It was compacted into an unsharded block in that list.
+//   - It is recorded as removed.
 func (m *Manifest) Knows(id ulid.ULID) bool {
 	_, known := m.blockStatus(id)
 	return known
@@ -324,8 +328,9 @@ func (c Coverage) Add(b *Block) {
 	}
 }
 
-// Holds reports whether the given shard of a source block's series is contained in one of the
-// recorded blocks. A block that was not split into shards contains every shard.
+// Holds reports whether one of the blocks recorded in c contains the data of a source block (an
+// original, uncompacted block). Compaction may split a block's series into shards, and only the
+// given shard is checked. An unsplit block contains every shard.
 func (c Coverage) Holds(source ulid.ULID, shard string) bool {
 	return slices.Contains(c[source], "") || slices.Contains(c[source], shard)
 }

@@ -202,9 +202,11 @@ func (o *Owner) loaded(tenantID string) *tenantState {
 	return o.tenants[tenantID]
 }
 
-// Refresh returns the tenant's newest manifest in the bucket. It usually costs one small request if
-// nothing has changed, and concurrent calls share requests. Errors are as for Current. After an
-// error of kind Corrupt, Current also fails.
+// Refresh reads the tenant's newest manifest (its list of blocks) from the bucket. If nothing has
+// changed, this usually costs one small request. Concurrent calls share requests.
+//
+// Refresh returns the same errors as [Owner.Current]. If it finds a corrupt manifest, later calls
+// to Owner.Current fail too.
 func (o *Owner) Refresh(ctx context.Context, tenantID string) (*Manifest, error) {
 	c, err := o.acquire(tenantID)
 	if err != nil {

@@ -68,8 +68,9 @@ func (o *Owner) submit(ctx context.Context, tenantID string, e edit) error {
 	}
 }
 
-// writeBatch writes all queued edits in one manifest version and returns the result of r. It writes
-// nothing if an earlier batch already included r. The caller must hold the tenant lock.
+// writeBatch writes all of a tenant's queued manifest edits to the bucket as one new manifest
+// version. It returns the outcome of the caller's own edit, r. If an earlier batch already included
+// that edit, it writes nothing. The caller must hold the tenant lock.
 func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) error {
 	select {
 	case err := <-r.done:
@@ -271,12 +272,13 @@ func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 	}
 }
 
-// obsoleteKeys returns the object keys of the old manifest versions that can be deleted. entries
-// must be in ascending order. An old version is kept if a retained version may refer to it for its
-// Block.Sources lists.
+// obsoleteKeys returns the object keys of the old manifest versions that can be deleted. The
+// entries must be sorted by version.
 func obsoleteKeys(tenantID string, entries []Version) (keys []string) {
 	kept := uint64(0) // The lowest version retained so far.
 	for i, e := range slices.Backward(entries) {
+		// Newer versions may omit their Block.Sources lists and refer to this version for them.
+		// Keep it as long as such a version is retained.
 		hasSources := e.Number%allSourcesEvery == 0 && kept-e.Number < allSourcesEvery
 		if versions.Replaced(entries, i, keepVersions) && !hasSources {
 			keys = append(keys, Key(tenantID, e.Number))

@@ -277,9 +277,9 @@ func (s *session) eachBlock(ctx context.Context, fn func(ctx context.Context, i 
 	return g.Wait()
 }
 
-// share returns how many bytes of the session's memory reservation a Select or label query may use,
-// given that it needs n bytes. The result is n unless the reservation is too small for all of the
-// session's calls, in which case each call is scaled down proportionally.
+// share returns how many bytes a Select or label call may use if it requests n bytes. All calls of
+// a query share one memory reservation. The result is n if the reservation is large enough for all
+// of them, and is scaled down proportionally otherwise.
 func (s *session) share(n int64) int64 {
 	if s.held >= s.wanted {
 		return n
@@ -287,12 +287,12 @@ func (s *session) share(n int64) int64 {
 	return int64(float64(s.held) * (float64(n) / float64(s.wanted)))
 }
 
-// reserve grows the session's memory reservation by n bytes for a Select or label query, up to the
-// per-query limit. If the shared pool cannot grant the bytes immediately, the session gives up its
-// whole reservation and waits for the new total, which avoids deadlocks. The caller must call
-// release, even if reserve fails.
+// reserve adds n bytes to the query's memory reservation, up to the per-query limit. It may block
+// until the memory is available. The caller must call session.release, even if reserve fails.
 func (s *session) reserve(ctx context.Context, n int64) error {
 	s.wanted += n
+	// If the pool cannot grant the extra bytes now, return the whole reservation and wait for the
+	// new total. Waiting while holding memory could deadlock.
 	if s.held > 0 && !s.tryHold(s.wanted-s.held) {
 		s.Yield()
 	}
@@ -337,8 +337,8 @@ func (s *session) Yield() {
 	s.freeAll()
 }
 
-// resume acquires memory from the pool if the session needs memory and holds none. It blocks until
-// the memory is available.
+// resume blocks until the query has reserved the memory that it needs from the shared pool. It does
+// nothing if the query already has a reservation or needs no memory.
 func (s *session) resume(ctx context.Context) error {
 	if s.held > 0 || s.wanted == 0 {
 		return nil
@@ -403,8 +403,9 @@ func (sel *selection) checkEstimate() error {
 	return sel.s.checkLimits(maxSeries, bytes)
 }
 
-// retain counts n bytes of per-series bookkeeping, which cannot be freed until the query ends. It
-// returns an error if the total exceeds half of the memory reserved for this Select call.
+// retain adds n bytes to the memory that a Select call uses to track its series. This memory is
+// held until the query ends. retain returns an error if the total exceeds half of the call's memory
+// reservation.
 func (sel *selection) retain(n int64) error {
 	if kept, got := sel.retained.Add(n), sel.s.share(sel.want); kept > got/2 {
 		sel.s.l.metrics.rejected.WithLabelValues("query_fraction").Inc()

@@ -359,9 +359,10 @@ func (b *Builder) appendPageTable(out []byte) []byte {
 	return out
 }
 
-// appendLabel encodes one label name for the index's table of contents. It appends the label's
-// header to out, and the compressed list of its values and their pages to *sections. That list is
-// empty for __name__, because metric names are stored separately.
+// appendLabel encodes one label for the table of contents of the series index. It appends the
+// label's header to the out buffer. It appends to *sections a compressed list of the label's
+// values, each with the index pages that contain it. The list is empty for __name__, because metric
+// names are stored separately.
 func (b *Builder) appendLabel(out []byte, l *labelBuilder, moved []uint32, sections *[]byte) []byte {
 	bytes := 0
 	for value := range l.values {

@@ -97,8 +97,9 @@ func (m *merger) walk(ctx context.Context, fn func(same []*input) error) error {
 	}
 }
 
-// appendSmallest finds the input blocks whose current series has the lowest labels, which is the
-// next series to merge. It appends these inputs to the second slice and returns that slice.
+// appendSmallest finds the next series to merge, which is the one with the lowest labels. It
+// returns the input blocks that are positioned at that series. The same argument is the buffer for
+// the result.
 func appendSmallest(inputs, same []*input) []*input {
 	for _, in := range inputs {
 		if in.done {

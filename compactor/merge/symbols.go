@@ -143,8 +143,9 @@ func (j *run) prepareDeletions(m *merger) (some bool, err error) {
 	return some, err
 }
 
-// hiddenOf returns the deleted intervals of the current series in one input, reusing dst.
-// m.matching must hold the deletions that match the series.
+// hiddenOf returns the time intervals that must be deleted from the current series of the given
+// input block. It reuses the memory of dst. The caller must first set m.matching to the deletion
+// requests that match the series.
 func (m *merger) hiddenOf(in *input, dst tombstones.Intervals) tombstones.Intervals {
 	dst = dst[:0]
 	for _, i := range m.matching {

@@ -260,8 +260,8 @@ func (p *planner) newestForeignBlock() (youngest *manifest.Block) {
 	return youngest
 }
 
-// recent reports whether the block was created within foreignQuiet of the current time, according
-// to the timestamp in its ULID. A timestamp in the far future does not count as recent.
+// recent reports whether the block was created in the last 24 hours (foreignQuiet), according to
+// the timestamp in its ULID. A timestamp up to 24 hours in the future also counts as recent.
 func (p *planner) recent(b *manifest.Block) bool {
 	at, quiet := int64(b.ULID.Time()), foreignQuiet.Milliseconds()
 	return at > p.now-quiet && at < p.now+quiet

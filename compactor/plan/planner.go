@@ -267,8 +267,8 @@ type skipKey struct {
 	detail string
 }
 
-// skip records blocks that are not compacted. Blocks with the same reason and detail share one
-// Skip.
+// skip records in the compaction plan that the given blocks are not compacted, and why. Blocks with
+// the same reason and detail text are grouped into one entry.
 func (p *planner) skip(reason Reason, detail string, blocking bool, blocks ...*manifest.Block) {
 	key := skipKey{reason, detail}
 	s, ok := p.skips[key]
@@ -370,9 +370,9 @@ func saturatingAdd(a, b int64) int64 {
 func (s span) contains(mint, maxt int64) bool { return s.mint <= mint && maxt <= s.maxt }
 
 // complete reports whether ingesters are expected to upload no more blocks for the time range s.
-// Late samples are accepted for the duration window after the range ends, so that time must have
-// passed. In addition, all ingesters must have reported their upload of the range, or the timeout
-// shipGrace must have expired.
+// Two conditions must hold:
+//   - The window in which late samples are accepted has passed since the end of the range.
+//   - All ingesters have reported uploading the range, or the shipGrace timeout has also expired.
 func (p *planner) complete(s span, window time.Duration) bool {
 	over := saturatingAdd(s.maxt, window.Milliseconds())
 	return p.now >= over && (p.limits.ShippedUpTo >= s.maxt || p.now >= saturatingAdd(over, shipGrace.Milliseconds()))

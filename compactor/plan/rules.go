@@ -75,8 +75,8 @@ func (p *planner) dayWork(g *group) *work {
 	return w
 }
 
-// rangeWork returns the compaction for the blocks of a two-hour range for which no more regular
-// uploads are expected. It returns nil if no compaction is due.
+// rangeWork plans the compaction of the blocks in one two-hour range, after the ingesters have
+// finished uploading that range. It returns nil if no compaction is due.
 func (p *planner) rangeWork(slot span, blocks []*manifest.Block, dayComplete bool) *work {
 	if len(blocks) < 2 {
 		return nil
@@ -206,8 +206,8 @@ func isDay(b *manifest.Block) bool {
 	return !slot.contains(b.MinTime, b.MaxTime) || b.Level > 2 && b.FromCompactor()
 }
 
-// secondAddedAt returns the earliest time at which the manifest listed two of the given blocks.
-// From that time on, there was something to merge.
+// secondAddedAt returns the time at which the second of the given blocks was added to the tenant's
+// manifest. A compaction needs two blocks, so this is when it first became possible.
 func secondAddedAt(blocks []*manifest.Block) int64 {
 	added := make([]int64, len(blocks))
 	for i, b := range blocks {

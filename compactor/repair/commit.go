@@ -100,9 +100,11 @@ func writeNoCompactMarks(ctx context.Context, bkt bucket.Bucket, r *Report) erro
 	return nil
 }
 
-// RewriteMeta recreates the missing meta.json of a block from its manifest entry, provided that the
-// other objects have the total size recorded in the manifest. It reports whether it attempted the
-// write. If it returns false without an error, the block either has a meta.json or needs Run.
+// RewriteMeta recreates a block's missing meta.json from the block's entry in the tenant's
+// manifest. It reports whether it attempted the write.
+//
+// It writes nothing if meta.json exists, or if the sizes of the block's other files do not match
+// the entry. In the latter case, the block needs a full repair with [Run].
 func RewriteMeta(ctx context.Context, bkt bucket.Bucket, tenant string, b manifest.Block) (bool, error) {
 	files, err := blockcheck.InBucket(bkt, tenant, b.ULID).List(ctx)
 	if err != nil {

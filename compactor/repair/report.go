@@ -15,8 +15,8 @@ import (
 
 const reportVersion = 1
 
-// Size limits of a report. Faults and series beyond them are only counted, and time ranges are
-// merged.
+// These constants limit the size of a block repair report. Beyond the limits, faults and series are
+// counted but not listed, and time ranges are merged into fewer ranges.
 const (
 	maxFaults = 50 // per file
 	maxNamed  = 1000

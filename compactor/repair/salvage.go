@@ -106,10 +106,11 @@ func (b *salvager) checkMemory(bytes int64) error {
 	return b.ctx.Err()
 }
 
-// readable yields each series of the corrupt block that has intact chunks, together with these
-// chunks. It also calls observe for every series, even if all its chunks are lost, so that the
-// caller can report the loss. observe receives the time ranges of the lost chunks and the counts of
-// the readable data.
+// readable iterates over the series of the corrupt block and yields their intact chunks. A series
+// without intact chunks is skipped.
+//
+// The observe callback lets the caller report the data loss. It is called for every series, skipped
+// or not, with the time ranges of the lost chunks and the amount of readable data.
 func (b *salvager) readable(observe func(s series, lost []Range, read Count)) iter.Seq2[merge.SalvagedSeries, error] {
 	return func(yield func(merge.SalvagedSeries, error) bool) {
 		b.segments, b.rereads = nil, 0 // A Stream only moves forward, and every pass must produce the same result.

@@ -136,9 +136,9 @@ const (
 	tagTimestamp = 2<<3 | wireVarint
 )
 
-// decodeFloat decodes the Sample message whose length prefix starts at b[i], and appends it to the
-// current series. It returns the index after the message. declared is the prefix of sampleTypes
-// that the protocol version defines. decodeFloat is on the hot path.
+// decodeFloat decodes the length-prefixed Sample message at b[i] and appends it to the current
+// series. It returns the offset after the message. The declared argument lists the wire types of
+// the Sample fields in this protocol version. decodeFloat is on the hot path.
 func (r *Request) decodeFloat(b []byte, i int, declared []int) (int, error) {
 	i, end, err := delimited(b, i)
 	if err != nil {

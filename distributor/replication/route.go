@@ -176,9 +176,11 @@ type labeledSeries struct {
 }
 
 // route splits the batch into one subrequest per ingester, so that each series goes to all of its
-// replicas. The distributor may identify a series by a cached reference instead of labels. If that
-// reference is unknown, or a replica needs the labels, the series is sent to no replica. It is
-// reported as stale, and the distributor resends it with labels.
+// replicas.
+//
+// A series may carry only a reference (a cached numeric ID) instead of labels. Such a series is
+// skipped if the reference is unknown or a replica needs the labels. It is then reported as stale,
+// and the distributor resends it with labels.
 func (p *push) route() error {
 	r := p.r
 	v := r.snapshot()
@@ -310,9 +312,8 @@ func (p *push) entryFor(l labeledSeries) handle {
 	return h
 }
 
-// routeLabeled adds each series that arrived with labels to the subrequests for its ingesters. All
-// replicas receive the labels, even if a series reference is cached for them. That reference may be
-// outdated, and the distributor resends a series only once.
+// routeLabeled routes the series that the distributor identified by labels instead of by a series
+// reference (a cached numeric ID). It adds each series to the subrequests for its ingesters.
 func (p *push) routeLabeled() error {
 	var numbers [maxReplicas]uint32
 	var replicas [maxReplicas]replica
@@ -324,6 +325,8 @@ func (p *push) routeLabeled() error {
 		for k, number := range found {
 			replicas[k].member = number
 		}
+		// Send the labels to all replicas, even if a reference is cached. That reference may be
+		// outdated, and the distributor resends a series only once.
 		p.add(l.series, replicas[:len(found)], 0)
 	}
 	return nil

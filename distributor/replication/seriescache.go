@@ -121,9 +121,8 @@ func (t *seriesCache) find(h handle) (*entry, []replica) {
 	return e, s.replicasOf(entryIndex, t.rf)
 }
 
-// prefetch loads the memory that find reads for h into the CPU cache. Prefetching a group of
-// handles overlaps their memory latency, whereas consecutive calls of find wait for each load in
-// turn.
+// prefetch loads the entry of the series h into the CPU cache, to speed up a later call to
+// seriesCache.find. If many entries are prefetched in a row, the CPU loads them in parallel.
 func (t *seriesCache) prefetch(h handle) uint32 {
 	entryIndex := h.entryIndex()
 	if at := int(entryIndex / slabSize); at < len(t.slabs) && t.slabs[at] != nil {
@@ -212,8 +211,9 @@ func (t *seriesCache) drop(entryIndex uint32) {
 	}
 }
 
-// dropExpired removes the series that were not written for more than maxAge minutes, and returns
-// their number. It scans only the entries in t.slabs[from:to]. The caller must hold the write lock.
+// dropExpired evicts the series that have received no write for more than maxAge minutes, and
+// returns how many it evicted. It scans only one part of the cache, t.slabs[from:to]. The caller
+// must hold the write lock.
 func (t *seriesCache) dropExpired(from, to int, minute uint32, maxAge int32) (dropped int) {
 	for at := from; at < min(to, len(t.slabs)); at++ {
 		s := t.slabs[at]

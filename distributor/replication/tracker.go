@@ -76,10 +76,11 @@ func (l *tracker) reset() {
 	clear(l.rejected)
 }
 
-// recordResponse counts one ingester's response towards the quorum of each series that it was sent.
-// b is the batch that the ingester received, and res must account for every sample of b. items
-// holds the tracker's index for each series of b, followed by the index for each metadata entry.
-// recordResponse is on the hot path.
+// recordResponse counts one ingester's response towards the write quorum of each series in the
+// batch b. The response res must report an outcome for every sample of b. recordResponse is on the
+// hot path.
+//
+// The items argument maps the series of b, and then its metadata entries, to indexes in l.items.
 func (l *tracker) recordResponse(items []int32, b *ingesterapi.Batch, res *ingesterapi.PushResult) {
 	for n := range res.Rejected {
 		l.recordRejection(items[res.Rejected[n].Series], b, &res.Rejected[n])
@@ -126,9 +127,9 @@ func (l *tracker) markStale(it *item) {
 	l.settle(it)
 }
 
-// resendSkipping makes the distributor resend, with labels, the series that lack a quorum and were
-// not sent to one of their replicas because it was failing. That replica may have recovered, and
-// could complete the quorum.
+// resendSkipping gives series that have not reached a write quorum another chance if one of their
+// replicas was skipped as unhealthy. It marks these series so that the distributor resends them
+// with labels. The skipped replica may have recovered and could complete the quorum.
 func (l *tracker) resendSkipping() {
 	for i := range l.items {
 		if it := &l.items[i]; it.skipsReplica && !it.decided {
@@ -296,10 +297,11 @@ type rejectionKey struct {
 	reason ingesterapi.Reason
 }
 
-// fillResultBySample is the slow path of fillResult, for a series of which some replica rejected
-// samples. It determines for each sample whether a quorum stored it, and adds the outcome to res.
-// indexes maps a series and a rejection reason to their entry in res.Rejected. A late response can
-// only change an outcome from rejected to stored.
+// fillResultBySample adds the outcome of one series to res, checking for each sample whether a
+// quorum stored it. It is the slow path of fillResult, used if a replica rejected some of the
+// series' samples. A replica that responds later can only turn a rejected sample into a stored one.
+//
+// The indexes map locates the entry in res.Rejected for each series and rejection reason.
 func (l *tracker) fillResultBySample(
 	it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, indexes map[rejectionKey]int,
 ) (err error) {

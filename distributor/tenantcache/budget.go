@@ -36,9 +36,9 @@ func (b *Budget) Used() int64 { return b.used.Load() }
 // Full reports whether caches must stop growing.
 func (b *Budget) Full() bool { return b.used.Load() >= b.limit }
 
-// Reclaim evicts the series that were unused for EvictMinutes from all caches, if the budget is
-// full. An eviction pass reads every entry, so at most one pass runs per minute. Reclaim reports
-// whether it ran a pass. The caller must not hold the lock of any cache.
+// Reclaim frees memory if the budget is used up. It evicts from all caches the series that have
+// been unused for EvictMinutes, and reports whether it ran. It runs at most once per minute,
+// because it scans every entry. The caller must not hold the lock of any cache.
 func (b *Budget) Reclaim(minute uint32) bool {
 	if !b.Full() || !firstInMinute(&b.reclaimed, minute) {
 		return false
@@ -58,12 +58,12 @@ func (b *Budget) register(evict func(minute uint32)) {
 	b.evictors = append(b.evictors, evict)
 }
 
-// firstInMinute limits a periodic task to one run per minute. last holds the minute of the previous
-// run. If the task is due, firstInMinute updates last and returns true. A minute that is one less
-// than last comes from a slow request and is ignored. An even earlier minute means that the clock
-// was set back, so the task is due.
+// firstInMinute reports whether a task that runs at most once per minute is due. The last argument
+// stores the minute of the previous run, and is updated if the task is due.
 func firstInMinute(last *atomic.Uint32, minute uint32) bool {
 	seen := last.Load()
+	// If the minute is one behind the stored minute, the caller is a slow request and is ignored.
+	// If it is further behind, the clock was set back, so the task is due.
 	return seen != minute && seen != minute+1 && last.CompareAndSwap(seen, minute)
 }
 

@@ -305,8 +305,9 @@ type Local struct{ batcher *batcher }
 // NewLocal returns a Local that pushes to pusher. It starts no goroutines.
 func NewLocal(pusher Pusher, log *slog.Logger) *Local { return &Local{newBatcher(pusher, log)} }
 
-// Send is like Peer.Send, but for the local ingester. The push is not started after the deadline of
-// ctx. Once it has started, done is called only when it finishes.
+// Send pushes a batch to the ingester in this process, with the same contract as Peer.Send. The
+// deadline of ctx can only prevent the push from starting. A started push runs to completion before
+// the done callback is called.
 func (l *Local) Send(
 	ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
 ) {

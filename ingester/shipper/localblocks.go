@@ -73,8 +73,8 @@ type State struct {
 	DeletedVersion uint64 `json:"deleted_version"`
 }
 
-// listing records the manifest version and the time at which an uploaded block was first known to
-// be in the tenant's manifest.
+// listing records when an uploaded block was first seen in the tenant's manifest (its list of
+// blocks in the bucket), and in which version of the manifest.
 type listing struct {
 	// version is the first manifest version that is known to list the block.
 	version uint64

@@ -39,9 +39,9 @@ func NewBackup(dir string) (backup string, err error) {
 	return backup, nil
 }
 
-// KeepBackup writes a report of the corruption into a WAL backup, which keeps the backup from being
-// deleted automatically. Every later call of Repair returns this corruption until an operator
-// removes the backup.
+// KeepBackup protects the backup of a corrupt WAL from automatic deletion, by writing a report of
+// the corruption into the backup directory. [Repair] keeps reporting that corruption until an
+// operator removes the backup.
 func KeepBackup(backup string, corruptions []Corruption) error {
 	return errors.Join(fsutil.WriteJSON(filepath.Join(backup, reportName), corruptions), SyncVolume(backup))
 }

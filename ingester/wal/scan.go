@@ -81,8 +81,9 @@ func scanLogs(ctx context.Context, dir string, deep bool) (*tenantLogs, error) {
 	return t, t.scan(ctx, wlog.WblDirName, -1, deep)
 }
 
-// scan appends the segments of one log to t, starting with the segment numbered first. If first is
-// -1, it starts with the lowest existing segment.
+// scan checks the segments of one WAL directory for corruption and appends the results to
+// t.segments. The first argument after the log name is the number of the segment to start at, or -1
+// to start at the oldest segment.
 func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool) error {
 	dir := filepath.Join(t.dir, log)
 	numbers, err := SegmentNumbers(dir)

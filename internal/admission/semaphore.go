@@ -307,8 +307,9 @@ func (s *Semaphore) hold(t *tenant, class int, weight int64) {
 	s.cfg.Held.Add(float64(weight))
 }
 
-// take grants weight to tenant t. It also advances the tenant's virtual time by that weight, which
-// moves the tenant back in the fair queuing order.
+// take assigns weight units of the semaphore's capacity to tenant t. For fair queuing, it adds the
+// same amount to the tenant's virtual time, so that tenants that have used less capacity are served
+// first.
 func (s *Semaphore) take(t *tenant, class int, weight int64) {
 	s.virtualTime = max(s.virtualTime, t.virtualTime)
 	t.virtualTime += weight

@@ -17,9 +17,9 @@ const (
 	clockInterval = time.Minute
 )
 
-// ClockHistory returns the wall clock history that the previous run saved. If the file is missing
-// or corrupt, the newest modification time in the tenant directories serves as the last trusted
-// time.
+// ClockHistory returns the record of the wall clock that the previous run saved, which is used to
+// detect clock jumps across restarts. If the file is missing or corrupt, the newest modification
+// time in the tenant directories is taken as the last known correct time.
 func (d *Dir) ClockHistory() (h wallclock.History) {
 	name := filepath.Join(d.path, clockName)
 	if fsutil.ReadJSON(name, &h) == nil {
@@ -37,8 +37,9 @@ func (d *Dir) ClockHistory() (h wallclock.History) {
 	return h
 }
 
-// RecordClock checks the clock and saves its history for the next start. It does so immediately,
-// once a minute, and a last time when ctx is done.
+// RecordClock periodically checks the wall clock for skew and saves the clock's history to disk,
+// for use after a restart. It runs immediately, then once a minute, and a last time when ctx is
+// done.
 func (d *Dir) RecordClock(ctx context.Context, clock *wallclock.Clock, log *slog.Logger) error {
 	record := func() {
 		_ = clock.Check(time.Now()) // Check logs the error.

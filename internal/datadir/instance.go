@@ -103,8 +103,9 @@ func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir 
 		previous, len(unshipped), strings.Join(unshipped[:min(3, len(unshipped))], ", "), requested)
 }
 
-// SetZoneOrdinal durably records the ring position of the ingester. A nil position means that all
-// samples are in the bucket, so the directory may be reused in any position.
+// SetZoneOrdinal durably records the ingester's position in the ring: its zone and its number
+// within that zone. Pass nil once all samples are in the bucket. An ingester in any position may
+// then reuse the data directory.
 func (d *Dir) SetZoneOrdinal(p *ZoneOrdinal) error {
 	next := d.instance
 	next.ZoneOrdinal = p

@@ -66,10 +66,11 @@ type CommitCounts struct {
 	Counts []uint32
 }
 
-// StoredInterval returns the number of the time interval that contains the timestamp t, given in
-// milliseconds. Ingesters count writes per interval (see CommitCounts), so a late sample
-// invalidates the cached query results for its whole interval. An interval is 2^18 ms long, about 4
-// min 22 s.
+// StoredInterval returns the index of the fixed time interval that contains the millisecond
+// timestamp t. Each interval is 2^18 ms long, about 4 min 22 s.
+//
+// Ingesters count writes per interval (see CommitCounts), so that the result cache can detect which
+// time ranges have changed. A late sample therefore invalidates its whole interval.
 func StoredInterval(t int64) int64 { return t >> storedBits }
 
 // StoredFrom converts an interval number to the interval's start time, in milliseconds since the
@@ -139,8 +140,8 @@ type Cardinality struct {
 	Labels []LabelCardinality
 }
 
-// LabelCardinality describes the values of one label. The lists are in no order, and each has at most
-// as many elements as the request allows.
+// LabelCardinality holds cardinality statistics for the values of one label. Its slices are
+// unsorted, and are truncated to the limit given in the request.
 type LabelCardinality struct {
 	Name string
 	// ValueCount is the number of distinct values.

@@ -121,8 +121,8 @@ func (c *Cost) Wait(on WaitReason) (end func()) {
 	}
 }
 
-// Work records that one more goroutine starts to work for the query. The caller must call the
-// returned function when that work ends.
+// Work starts measuring the time that a goroutine spends working on the query. The caller must call
+// the returned function when that work ends.
 func (c *Cost) Work() (end func()) {
 	if c == nil {
 		return func() {}
@@ -153,7 +153,8 @@ type Times struct {
 	Worked time.Duration
 }
 
-// Times returns the query's times so far, including any ongoing wait and work.
+// Times returns how long the query has worked and waited so far, including work and waits that are
+// still in progress.
 func (c *Cost) Times() (t Times) {
 	if c == nil {
 		return t

@@ -255,9 +255,9 @@ func (it *iterator) unanimous() bool {
 	return true
 }
 
-// elect resolves a conflict between sources that have samples at the current timestamp, following
-// the rules documented at Series. It makes the winning value the current sample and moves a source
-// with that value to the front of it.group.
+// elect picks the current sample if several sources, such as replicas, have a sample at the same
+// timestamp. See [Series] for the rules that select the winning value. Afterwards, the first source
+// in the group field holds that value.
 func (it *iterator) elect() chunkenc.ValueType {
 	for _, src := range it.group {
 		src.load()

@@ -77,8 +77,8 @@ func (m *mergedSets) Next() bool {
 	return true
 }
 
-// add inserts a set into m.ahead in sorted order. The fast path handles the common case that the
-// set has the same labels as the last entry.
+// add inserts a series set into m.ahead, which is sorted by the labels of each set's current
+// series. Equal labels are common, so add first compares the set with the last entry.
 func (m *mergedSets) add(s *setCursor) {
 	n := len(m.ahead)
 	if n == 0 || labels.Equal(m.ahead[n-1].labels, s.labels) {

@@ -176,11 +176,10 @@ func (w *seriesWriter) wait(ctx context.Context, sent <-chan error) error {
 	}
 }
 
-// seek handles the client's request to restart the stream of chunks at a given series. If another
-// series set has a series with the same labels, the stream restarts at the first of them. After a
-// failover, the client can request a series that this server has not reached yet. The restart is
-// then deferred until it has.
+// seek handles the client's request to restart the stream of chunks at a given series.
 func (w *seriesWriter) seek(c command) error {
+	// After a failover, the client can request a series that this server has not reached yet. Defer
+	// the restart until the server reaches it.
 	if slices.Contains(w.ahead, c.Set) && c.Series == w.heads[c.Set].count-1 {
 		w.reading, w.pendingSeek = false, &c
 		return nil
@@ -192,6 +191,7 @@ func (w *seriesWriter) seek(c command) error {
 		return status.Errorf(codes.InvalidArgument,
 			"client requested chunks of unknown series %d of set %d", c.Series, c.Set)
 	}
+	// If several sets have a series with these labels, restart at the first of them.
 	for w.at > 0 && labels.Equal(w.order[w.at-1].series.Labels(), w.order[w.at].series.Labels()) {
 		w.at--
 	}
@@ -232,9 +232,9 @@ func (w *seriesWriter) nextFrame() ([]byte, error) {
 	return frame, nil
 }
 
-// mergeStep performs one step of the merge that determines the order in which series are sent. It
-// appends to frame the next series of each set whose previous series was consumed. Among the
-// current series of all sets, it then marks the ones with the lowest labels as consumed.
+// mergeStep performs one step of a k-way merge of the series sets, which sends series in label
+// order. It advances the sets that the previous step selected, and appends their new series to
+// frame. It then selects the sets whose current series has the lowest labels.
 func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 	w.fresh = w.fresh[:0]
 	for _, n := range w.next {

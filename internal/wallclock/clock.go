@@ -71,18 +71,18 @@ func (c *Clock) reading(now time.Time) Reading {
 	return Reading{Wall: now.Round(0), Up: now.Sub(c.began)}
 }
 
-// Observe records the time of another clock, such as a cluster member's, for comparison with the
-// local clock. name identifies that clock, theirs is its time, and now is the local time at the
-// same moment. sample must be true if theirs is the timestamp of a metric sample.
-//
-// An observation replaces the previous observation with the same name. As an exception, a sample
-// timestamp does not replace an observation from the last hour that is closer to the local clock.
+// Observe records the time reported by an external clock, such as a cluster member's, in order to
+// detect local clock skew. The external clock is identified by name. It showed the time theirs when
+// the local clock showed the time now. The sample argument must be true if the external time is the
+// timestamp of a metric sample.
 func (c *Clock) Observe(name string, theirs, now time.Time, sample bool) {
 	r := c.reading(now)
 	obs := Observation{Name: name, Reading: Reading{Wall: theirs.Round(0), Up: r.Up}, Sample: sample}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old, known := c.observations[name]
+	// Keep the latest observation of each clock. As an exception, a sample timestamp does not
+	// replace an observation from the last hour that is closer to the local clock.
 	if !sample || !known || r.Up-old.Up > maxObservationAge ||
 		r.ahead(obs.Reading).Abs() <= r.ahead(old.Reading).Abs() {
 		c.observations[name] = obs
@@ -187,8 +187,8 @@ type History struct {
 	JumpedAt time.Time     `json:"jumped_at,omitzero"`
 }
 
-// undoesJump reports whether a clock change by the offset off reverses a forward jump that happened
-// within the last day. Such a change is a correction of the clock, not a new error.
+// undoesJump reports whether a change of the clock by the given offset corrects an earlier error.
+// That is the case if it reverses a forward jump from the last 24 hours.
 func (h History) undoesJump(off time.Duration) bool {
 	return h.Jump > 0 && (off+h.Jump).Abs() <= maxSkew && h.Trusted.Wall.Sub(h.JumpedAt) <= day
 }
@@ -207,8 +207,9 @@ func (h History) trust(now Reading) History {
 	return h
 }
 
-// Observation is a reading of another clock, such as that of a cluster member or of object storage.
-// Its Up field is the local uptime at which the reading was received.
+// Observation is the time reported by an external clock, such as that of a cluster member or of
+// object storage. It is used to detect local clock skew. Reading.Up is the uptime of this process
+// when the report arrived.
 type Observation struct {
 	Name string
 	Reading

@@ -100,9 +100,10 @@ func (t *Tracker) rotate(ms int64) {
 	}
 }
 
-// Merge combines the reports of all distributors by tenant. The result has an outage only for the
-// time in which no distributor accepted the tenant's writes: one broken distributor or one failing
-// client must not stop a tenant's rules. AcceptingSince and LastAccepted are not set.
+// Merge combines the write status reports of all distributors into one status per tenant. A period
+// counts as an outage only if no distributor accepted the tenant's writes. Outages postpone rule
+// evaluation, which a single broken distributor or client must not cause. The AcceptingSince and
+// LastAccepted fields of the result are left zero.
 func Merge(reports []Report) map[string]Tenant {
 	merged := map[string]Tenant{}
 	for _, report := range reports {

@@ -21,10 +21,11 @@ const defaultCardinalityLimit, maxCardinalityLimit = 20, 500
 // with a standard error of 0.3%.
 const maxValuesPerLabel = 100_000
 
-// cardinality parses a request to Mimir's cardinality API, waits for a concurrency slot and queries
-// the ingesters. It supports only count_method=inmemory. Counting only the series that still
-// receive samples would require reading every series, so that method is rejected instead of
-// approximated.
+// cardinality runs a request to the Mimir-compatible cardinality API. It parses the request, waits
+// for a concurrency slot and queries the ingesters.
+//
+// Only count_method=inmemory is supported. Counting just the series that still receive samples
+// would require reading every series.
 func (a *API) cardinality(
 	r *http.Request, tenantID string, names []string,
 ) (found ingesterapi.Cardinality, limit int, err error) {

@@ -29,9 +29,11 @@ type slotPool struct {
 	rejected prometheus.Counter
 }
 
-// acquire waits for a concurrency slot until ctx is done. Set slow if the query reads object
-// storage. The error has kind Limited if the tenant's queue is full, Unavailable if the deadline
-// expires, and Canceled if ctx is canceled.
+// acquire blocks until the query gets a concurrency slot. The slow argument must be true if the
+// query reads object storage.
+//
+// It fails with errkind.Limited if the tenant's queue is full, errkind.Unavailable if the deadline
+// of ctx expires, and errkind.Canceled if ctx is canceled.
 func (p *slotPool) acquire(ctx context.Context, tenantID string, slow bool) (release func(), err error) {
 	_, span := tracing.Start(ctx, "querier.wait_for_slot")
 	defer span.End()

@@ -84,10 +84,11 @@ func estimateCost(s *parser.EvalStmt, subqueryStep time.Duration) *cost {
 	return c
 }
 
-// walk adds the estimated cost of the expression e, evaluated at the timestamps g, and of its
-// subexpressions. The argument held is the number of steps that the Prometheus engine keeps in
-// memory for e and its enclosing expressions. The result describes the labels that functions such
-// as label_replace create within e.
+// walk recursively adds the estimated cost of evaluating the expression e at the timestamps g. It
+// returns the labels that functions such as label_replace create within e.
+//
+// The held argument is the number of steps that the Prometheus engine keeps in memory for e and its
+// enclosing expressions.
 func (c *cost) walk(e parser.Expr, g grid, held int64) (created createdLabels) {
 	switch n := e.(type) {
 	case *parser.StepInvariantExpr:
@@ -154,8 +155,8 @@ func (c *cost) addWindows(call *parser.Call, g grid) {
 	}
 }
 
-// addFunction adds the estimated cost of a PromQL function call. It returns the map passed as
-// created, extended by any label that the function adds to its series.
+// addFunction adds the estimated cost of a PromQL function call to c. If the function creates a
+// label, as label_replace does, that label is added to the given map. It returns the updated map.
 func (c *cost) addFunction(n *parser.Call, created createdLabels) createdLabels {
 	arg := func(i int) string { return stringLiteral(n.Args[i]) }
 	switch n.Func.Name {
@@ -234,9 +235,9 @@ func (c *cost) check(maxSteps int64) error {
 	return nil
 }
 
-// checkMemory returns a memoryLimitError if the expression needs more than limit bytes before it
-// selects any series. A limit of 0 means no limit. It also returns an error if the regular
-// expressions of label_replace are too expensive.
+// checkMemory rejects a query before it runs if the expression alone, without any series, needs
+// more than limit bytes. The error is then a memoryLimitError. A limit of 0 means no limit.
+// checkMemory also rejects overly expensive regular expressions in label_replace.
 func (c *cost) checkMemory(limit int64) error {
 	g := newGrowth(c)
 	if err := g.checkMatching(); err != nil {
@@ -334,9 +335,9 @@ func (m createdLabels) size(name string) labelSize {
 	return labelSize{copies: 1}
 }
 
-// set records that a PromQL function creates the named label with the estimated size l, and returns
-// the map. If the label is already recorded, the larger size is kept, because a series may keep its
-// previous value.
+// set records the estimated size of a label that a PromQL function creates, and returns the updated
+// map. If the label is already in the map, the larger size is kept, because a function such as
+// label_replace may leave the old value in place.
 func (m createdLabels) set(name string, l labelSize) createdLabels {
 	if m == nil {
 		m = createdLabels{}

@@ -32,9 +32,9 @@ type cachedQuery struct {
 	part func(start, end time.Time) (promql.Query, error)
 }
 
-// withCache wraps a range query so that it uses the result cache. The callback prepares the same
-// query for a sub-range. The query is returned unwrapped if the cache is disabled, or if evaluating
-// it in sub-ranges could change its result.
+// withCache wraps a range query so that it uses the result cache. The callback must create the same
+// query for a part of the time range. withCache returns the original query if the cache is
+// disabled, or if splitting the time range could change the result.
 func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (promql.Query, error)) promql.Query {
 	e := q.engine
 	s, ok := whole.Statement().(*parser.EvalStmt)

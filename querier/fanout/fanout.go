@@ -50,8 +50,8 @@ const (
 	maxDigests = 10_000
 )
 
-// Rings provides this process's view of the ring. Ring never returns nil. Exchange synchronizes the
-// ring state with the member m, after which Ring includes the members that either side knew.
+// Rings provides this process's view of the ring. The Ring method never returns nil. The Exchange
+// method synchronizes with member m, so that the local view also includes all members known to m.
 type Rings interface {
 	Ring() *ring.Ring
 	Exchange(ctx context.Context, m ring.Member) error
@@ -347,14 +347,15 @@ func (f *Fanout) Check(context.Context) error {
 	return errkind.New(errkind.Unavailable, "no quorum of ingesters for queries: %s", strings.Join(problems, "; "))
 }
 
-// departures returns a hash of the set of ingesters whose former samples are now only in the
-// bucket. A change of the hash means that queries must refresh the manifest to find these samples.
+// departures returns a hash that changes whenever an ingester's samples become available only from
+// the bucket. Queries must then refresh the tenant's manifest (its list of blocks) to find these
+// samples.
 //
-// The set consists of ingesters that left the ring, were removed from it, or lost a disk whose time
-// range the other zones have since uploaded. The hash includes the time up to which each ingester's
-// samples moved to the bucket, because an instance may rejoin and leave again. The ring keeps these
-// entries for longer than queries depend on them.
+// That happens if an ingester leaves the ring, is removed from it, or lost data that other zones
+// have since uploaded.
 func departures(r *ring.Ring) (sum uint64) {
+	// The ring keeps these entries for longer than queries depend on them. The hash includes the
+	// timestamp as well as the ID, because an instance may rejoin and leave again.
 	for _, e := range r.Entries() {
 		if floor := r.FloorOf(&e); floor != 0 {
 			sum += xxhash.Sum64String(fmt.Sprint(e.ID(), " ", floor))

@@ -18,10 +18,10 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// session is the storage.ChunkQuerier of one query over the ingesters. It keeps the manifest
-// version and the ring snapshot from the start of the query. Each call contacts a quorum of zones
-// from that snapshot, so an ingester that fails between two calls is replaced by another zone. A
-// session is not safe for concurrent use.
+// session is the storage.ChunkQuerier that reads from the ingesters for one query. All its calls
+// use the same ring snapshot and the same version of the tenant's manifest (its list of blocks).
+// Each call picks a quorum of zones anew, so another zone can take over if an ingester fails
+// between calls. A session is not safe for concurrent use.
 type session struct {
 	f          *Fanout
 	tenantID   string

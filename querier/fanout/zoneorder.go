@@ -28,14 +28,14 @@ type candidates struct {
 // missing names an ingester zone that cannot return a complete response to a query, and the reason.
 type missing struct{ zone, why string }
 
-// orderZones decides in which order to call the zones of r for a query that starts at mint. Zones
-// whose ingesters are all healthy come first. Among equally healthy zones, the preferred zones or
-// the zone of this process come first, and the rest rotate.
+// orderZones returns the ingester zones to query, best first, for a query that starts at mint.
+// Healthy zones come first. Ties go to the preferred zones or the local zone, and the remaining
+// zones are used round-robin.
 //
-// A zone that may have lost samples after mint is excluded, even if its ingesters respond. Any
-// acknowledged sample is then in a quorum of the other zones or in the bucket. If tailLoss is set,
-// a zone that lost only its last unsynced samples, as after a power failure, is used as a last
-// resort. The query result then carries a warning.
+// A zone that may have lost samples after mint is left out. This is safe, because every
+// acknowledged sample is also in the other zones or in the bucket. If the tailLoss argument is
+// true, a zone that lost only the unsynced end of its WAL is kept as a last resort. A query that
+// uses it gets a warning.
 func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred []string, rotation uint64) candidates {
 	zones, maxUnavailable := r.ReadZones(), r.MaxUnavailableZones()
 	c := candidates{need: len(zones) - maxUnavailable}

@@ -161,8 +161,9 @@ func (p *planner) walk(e *parser.Expr, g grid, inSubquery bool) {
 	}
 }
 
-// inspectsArguments is the set of PromQL functions whose result depends on the syntax of their
-// arguments, not only on the values. Their arguments must not be replaced with placeholders.
+// inspectsArguments is the set of PromQL functions that look at the syntax of their arguments, as
+// absent does with label matchers. The planner must not replace their arguments with precomputed
+// results.
 var inspectsArguments = map[string]bool{
 	"absent": true, "absent_over_time": true, "info": true, "start_timestamp": true, "timestamp": true,
 }
@@ -229,9 +230,9 @@ func (p *planner) leaf(e parser.Expr, g grid, inSubquery bool) *Leaf {
 	return l
 }
 
-// setFunction makes c the leaf's range function and reports whether c is supported. One argument
-// must be a range selector whose range is a whole number of milliseconds. All other arguments must
-// be constants.
+// setFunction sets the PromQL call c, such as rate(x[5m]), as the function that l evaluates. It
+// reports whether the call is supported. One argument must be a range selector whose range is a
+// whole number of milliseconds. All other arguments must be constants.
 func (l *Leaf) setFunction(c *parser.Call) bool {
 	l.call, l.function = c, promql.FunctionCalls[c.Func.Name]
 	if l.function == nil || inspectsArguments[c.Func.Name] {

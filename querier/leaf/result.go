@@ -80,8 +80,9 @@ func (r *result) add(lset labels.Labels, row []float64, histograms []*histogram.
 	return r.aggregation.add(lset, row, histograms)
 }
 
-// finish completes the aggregation, if any, and stores the output series in the Leaf, from which
-// Leaf.Evaluate returns them.
+// finish completes the result of a PromQL subexpression after all input series have been processed.
+// It finalizes the aggregation, if any, and stores the output series in r.leaf for Leaf.Evaluate to
+// return.
 func (r *result) finish(warnings annotations.Annotations) (err error) {
 	r.rows.warnings.Merge(warnings)
 	r.leaf.rows = r.rows
@@ -105,10 +106,12 @@ func (r *result) finish(warnings annotations.Annotations) (err error) {
 // of the series unchanged.
 var keepsName = map[string]bool{"first_over_time": true, "last_over_time": true}
 
-// dropName removes the metric name and the other metadata labels from lset. It returns a
-// fallbackError if two series could end up with the same labels. To detect this, the map seen
-// collects the hashes of the label sets returned so far. The map may be nil if all series have the
-// same metric name, because duplicates are then impossible.
+// dropName removes the metric name and the other metadata labels from lset. If two series could end
+// up with the same labels, it returns a fallbackError, so that Prometheus' engine evaluates the
+// query instead.
+//
+// The seen map collects the hashes of earlier results to detect such duplicates. It may be nil if
+// all series have the same metric name.
 func dropName(lset labels.Labels, seen map[uint64]struct{}) (labels.Labels, error) {
 	short := lset.DropReserved(schema.IsMetadataLabel)
 	if seen == nil {

@@ -28,8 +28,8 @@ type evaluator struct {
 	helper promql.EvalNodeHelper
 }
 
-// newEvaluator returns an evaluator for the subexpression l. It ignores samples with timestamps
-// before the argument from.
+// newEvaluator returns an evaluator for the PromQL subexpression l. The from argument is the
+// timestamp of the oldest sample that the evaluator may use.
 func newEvaluator(ctx context.Context, l *Leaf, from int64) *evaluator {
 	e := &evaluator{ctx: ctx, leaf: l, in: make(promql.Matrix, 1)}
 	e.window.from, e.window.keepStale = from, l.call == nil

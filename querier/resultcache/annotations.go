@@ -17,13 +17,13 @@ type TimedAnnotation struct {
 	annotation error // never modified
 }
 
-// countedSteps is the number of final query steps that must be evaluated to reproduce the sample
-// count in the histogram_quantile monotonicity annotation. Prometheus' engine doubles that count at
-// every step, because it merges the annotation with itself. Contributions from earlier steps are
-// therefore shifted out of the 64-bit integer.
+// countedSteps works around a Prometheus bug, so that cached results have the same annotations as
+// uncached results. The monotonicity annotation of histogram_quantile includes a sample count,
+// which the engine wrongly doubles at every step. The count is a 64-bit integer that overflows, so
+// only the last 64 steps affect it and need to be evaluated.
 //
-// If the engine is fixed to count correctly, countedSteps and NeedsFirstStep become unnecessary,
-// and AddTo only has to merge.
+// If the bug is fixed, countedSteps and NeedsFirstStep become unnecessary, and AddTo only has to
+// merge annotations.
 const countedSteps = 64
 
 // ExtractTimedAnnotations removes the annotations that record step times from annos and returns

@@ -22,10 +22,10 @@ type Part struct {
 	ID uint64
 }
 
-// Content is a fingerprint of a tenant's stored samples for each point in time, which shows where a
-// cached result is outdated. If two Contents have the same fingerprint at a timestamp, the samples
-// at that timestamp are equal. It is stored as the sorted list of the timestamps at which the
-// fingerprint changes.
+// Content maps each timestamp to a fingerprint of the tenant's samples at that time. Equal
+// fingerprints mean equal samples, so comparing two Content values shows which time ranges of a
+// cached result are outdated. The slice has one element for each timestamp at which the fingerprint
+// changes, in ascending order.
 type Content []change
 
 // change records that the fingerprint has the value to from the timestamp at onward.

@@ -64,9 +64,10 @@ func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 	return texts
 }
 
-// reuseText avoids encoding points as JSON again. The arguments old and text are the previously
-// cached points and their JSON encoding. reuseText returns the part of that encoding that matches
-// the first points of the new result, and the points that still need encoding.
+// reuseText reuses the JSON encoding of a cached result, so that unchanged points need not be
+// encoded again. The old argument holds the cached points, and the text argument holds their JSON.
+// It returns the JSON for the unchanged points at the start of the new result, and the points that
+// still need encoding.
 func reuseText(points, old []promql.FPoint, text []byte) (_ []byte, rest []promql.FPoint) {
 	skipped, _ := slices.BinarySearchFunc(old, points[0], func(a, b promql.FPoint) int { return cmp.Compare(a.T, b.T) })
 	old = old[skipped:]

@@ -127,10 +127,12 @@ func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnno
 	return parts, valid
 }
 
-// SplitsLongRanges reports whether a long outdated range of the steps s is evaluated in up to three
-// parts instead of at once. This is done if the result has annotations that apply to a range of
-// steps. One annotation for the whole range would become invalid whenever the query range moves
-// forward, whereas the annotation of the middle part stays reusable.
+// SplitsLongRanges reports whether the uncached parts of a range query should be evaluated in up to
+// three pieces each. That is the case if the query is long and its cached result has PromQL
+// annotations that mention a time range.
+//
+// Such an annotation is reusable only while the query covers its whole time range. After a split,
+// the annotation of the middle piece stays reusable when the query moves forward in time.
 func (a *Result) SplitsLongRanges(s Steps) bool {
 	return len(a.TimedAnnotations) > 0 && s.End-s.Start > 6*s.minSplitLength()
 }

@@ -14,9 +14,12 @@ import (
 // samples in its time range were lost.
 func (q *Querier) HasWarnings() bool { return len(q.tiers.warnings) > 0 }
 
-// Cacheable reports whether the query's result may be cached. That is the case if the fingerprint
-// from Content describes all series that ingesters have returned so far. Any read can make it
-// false, so call it after the last read. It may be called after Close.
+// Cacheable reports whether the query's result may be cached. The cache detects outdated results
+// with a fingerprint of the stored data (see Querier.Content), so that fingerprint must cover all
+// series that the ingesters returned.
+//
+// Call Cacheable after the last read, because any read can change the result to false. It may be
+// called after Close.
 func (q *Querier) Cacheable() bool {
 	return q.cacheable && !slices.ContainsFunc(q.stable, func(s StableQuerier) bool { return !s.Cacheable() })
 }

@@ -53,12 +53,13 @@ var (
 		"deleted samples may be shown: could not read the list of deletions from the bucket since this process started")
 )
 
-// manifestTracker keeps the manifests of queried tenants up to date. It refreshes a manifest when a
-// newer version is announced, and every pollInterval. If run is not running, the queries perform
-// the periodic refresh.
+// manifestTracker keeps the manifests (block lists) of queried tenants up to date. It refreshes a
+// manifest every pollInterval, and when another process reports a newer version. Without the
+// background loop (see manifestTracker.run), queries perform the periodic refresh. It is safe for
+// concurrent use.
 //
-// A tenant without a manifest is refreshed only by its own queries, so that arbitrary tenant IDs
-// cause no background requests. A manifestTracker is safe for concurrent use.
+// A tenant that has no manifest is not polled, so that queries for arbitrary tenant IDs cause no
+// background requests.
 type manifestTracker struct {
 	source  Manifests
 	now     func() time.Time
@@ -134,9 +135,9 @@ func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departur
 	return cut, v.departures, since
 }
 
-// recordCoverage records that ingesters no longer hold samples that a query expected from them,
-// because they deleted local blocks or left the ring. Later queries then refresh the manifest and
-// read these samples from the bucket.
+// recordCoverage records that some samples have moved from the ingesters to the bucket, because
+// ingesters deleted local blocks or left the ring. Later queries then refresh the tenant's manifest
+// (its list of blocks) to find these samples.
 func (v *manifestTracker) recordCoverage(tenantID string, coverage ingesterapi.Coverage) {
 	now := v.nextSequence()
 	v.update(tenantID, func(k *manifestState) {
@@ -372,8 +373,8 @@ func (v *manifestTracker) poll(ctx context.Context) {
 	_ = refreshes.Wait() // The goroutines never return an error.
 }
 
-// due returns the tenants to poll, most recently queried first. It also removes idle tenants whose
-// manifest is too old to be used.
+// due returns the tenants whose manifests should be refreshed in the background, most recently
+// queried first. It also stops tracking idle tenants whose cached manifest has expired.
 func (v *manifestTracker) due() (tenants []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -1,9 +1,12 @@
 // Package tiered reads a tenant's samples from two tiers: ingesters and blocks in the bucket.
 //
-// A Querier pins one manifest version, divides its time range between the tiers and merges their
-// series. It returns every acknowledged sample exactly once, or an error. Admission, memory limits
-// and the retry of failed reads belong to package engine. See ingesterapi.PinnedManifest for the
-// contract with ingesters, and package chunkstore/reader for the blocks.
+// A Querier divides its time range between the tiers and merges their series. It uses one version
+// of the tenant's manifest (its list of blocks) for the whole query. It returns every acknowledged
+// sample exactly once, or an error.
+//
+// Package engine handles concurrency limits, memory limits and retries. See
+// ingesterapi.PinnedManifest for the contract with ingesters, and package chunkstore/reader for the
+// blocks.
 package tiered
 
 import (
@@ -21,20 +24,22 @@ import (
 	"github.com/duramendb/duramen/internal/wallclock"
 )
 
-// Recent reads samples from ingesters. The argument view describes which samples the query reads
-// from blocks, and Recent must return the rest. That is every sample at or after view.Cut, and
-// every older sample that is in no block of manifest version view.Version. It may return more,
-// because the merge removes duplicates.
+// Recent reads from the ingesters the samples that a query does not get from blocks in the bucket.
+// Its querier must return:
+//   - every sample at or after the timestamp view.Cut, and
+//   - every older sample that is missing from the blocks in version view.Version of the tenant's
+//     manifest.
 //
-// One goroutine uses and closes the returned querier. The returned Coverage reports whether the
-// ingesters still hold all required samples.
+// Extra samples are harmless, because duplicates are removed later. The returned Coverage reports
+// whether the ingesters still hold all required samples. A single goroutine uses and closes the
+// querier.
 type Recent interface {
 	ChunkQuerier(ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64) (
 		storage.ChunkQuerier, ingesterapi.Coverage, error)
 }
 
-// ReplicatedRecent is an optional interface of an ingester reader ([Recent]) that can choose
-// between replicas. Storage uses it for queries whose result will be cached.
+// ReplicatedRecent is an optional extension of [Recent] that reads from the same ingester replicas
+// for every query, if possible. It is used for queries whose result will be cached.
 type ReplicatedRecent interface {
 	// StableChunkQuerier is like Recent.ChunkQuerier, but prefers the same replicas for every query of
 	// a tenant. A cached result stays valid only while the same replicas report the same write counts.

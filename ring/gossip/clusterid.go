@@ -81,13 +81,11 @@ func clusterFromJoinError(err error) (cluster string, ok bool) {
 	return strings.TrimSpace(strings.SplitN(id, "\n", 2)[0]), ok
 }
 
-// chooseCluster decides which cluster this member belongs to, based on the cluster IDs that the
-// addresses in its join list have reported. It reports whether the member's cluster ID changed.
+// chooseCluster selects this member's cluster ID from the IDs that the addresses in
+// -memberlist.join have reported. It reports whether the member's cluster ID changed.
 //
-// It adopts an ID that at least half of the addresses report, or that matches the ID in the bucket.
-// One address out of several is not enough, because another cluster may have reused the address. A
-// member that already has an ID keeps it, unless it took the ID from the bucket and has not met
-// another member since.
+// An ID is accepted if at least half of the addresses report it, or if it matches the ID in the
+// bucket. Fewer addresses are not enough, because another cluster may have reused an address.
 func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 	own, id := n.Cluster(), ""
 	for other, count := range result.byCluster {
@@ -117,6 +115,8 @@ func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 	}
 
 	problem, found := "", false
+	// A member that already has an ID keeps it, unless it took the ID from the bucket and has not
+	// met another member since.
 	switch {
 	case n.Cluster() != own || id == "" || own != "" && !(confirmed && alone):
 	case !confirmed:

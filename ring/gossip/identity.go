@@ -101,7 +101,7 @@ func readFile[T any](n *Node, name string) (v T, err error) {
 	return v, nil
 }
 
-// load reads the member's state from disk and starts a new epoch.
+// load reads this ring member's saved state from disk and increases its epoch (restart counter).
 func (n *Node) load() error {
 	if err := os.MkdirAll(n.dir, 0o755); err != nil {
 		return fmt.Errorf("create ring directory: %w", err)

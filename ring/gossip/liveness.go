@@ -6,9 +6,11 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// Gossip delivers about 50 entries per second to a member, regardless of the size of the cluster.
-// In a large cluster, heartbeats are therefore too rare and too unreliable to decide liveness alone.
-// memberlist's failure detector decides as well: it sends one probe per member and second.
+// These constants control how dead members are detected, depending on the cluster size.
+//
+// Gossip delivers only about 50 ring entries per second to each member, so heartbeats arrive too
+// rarely in a large cluster. A large cluster therefore also uses memberlist's failure detector, in
+// which each member sends one probe per second.
 const (
 	// maxSmallCluster is the largest cluster in which heartbeats alone decide liveness.
 	maxSmallCluster = 50

@@ -48,8 +48,9 @@ func (r *receivedEntry) UnmarshalJSON(data []byte) error {
 	return nil
 }
 
-// clusterTag returns the hash of the cluster ID that precedes each message. It is 0 while the ID is
-// unknown, so only members without a cluster ID accept the message.
+// clusterTag returns the hash of the cluster ID. Every gossip message starts with this hash, so
+// that members can drop messages from other clusters. A member that has no cluster ID yet uses 0,
+// which only other such members accept.
 func (n *Node) clusterTag() uint64 {
 	if id := n.Cluster(); id != "" {
 		return xxhash.Sum64String(id)
@@ -185,8 +186,9 @@ func (n *Node) AnnounceManifest(tenantID string, version uint64) {
 	n.broadcastManifest(tenantID, version)
 }
 
-// broadcastManifest queues a manifest announcement if version is newer than the tenant's last known
-// version. It reports whether it queued the announcement.
+// broadcastManifest gossips to the other members that a new version of the tenant's manifest (its
+// list of blocks) exists. It reports whether it queued a message. It queues none if this or a newer
+// version is already known.
 func (n *Node) broadcastManifest(tenantID string, version uint64) bool {
 	n.manifestMtx.Lock()
 	defer n.manifestMtx.Unlock()

@@ -427,8 +427,8 @@ func (n *Node) runDueTasks() {
 	}
 }
 
-// announce gossips a new version of this member's ring entry. It sends nothing while announcements
-// are suspended because an older process uses the same instance ID. The caller must hold n.mtx.
+// announce gossips a new version of this member's ring entry. It sends nothing while an older
+// process is using the same instance ID. The caller must hold n.mtx.
 func (n *Node) announce() {
 	n.last.beat = n.now()
 	n.writable.Store(n.notAnnounced == "" && n.member.State != ring.Joining)
@@ -486,8 +486,8 @@ func movesPlacement(old, e *ring.Entry) bool {
 		a.LostBefore != b.LostBefore
 }
 
-// publish builds a ring from the table and makes it visible through Ring. The caller must hold
-// n.mtx.
+// publish rebuilds the ring snapshot that Node.Ring returns from the gossiped member entries. The
+// caller must hold n.mtx.
 func (n *Node) publish() {
 	n.unpublished, n.last.publish = false, n.now()
 	old := n.Ring()

@@ -78,7 +78,8 @@ func (n *Node) Problems() []string {
 	return texts
 }
 
-// checkProblems updates the problems that depend on the whole ring. The caller must hold n.mtx.
+// checkProblems looks for cluster-wide faults, such as a wrong replication factor or zone setup,
+// and updates the problems that this member reports. The caller must hold n.mtx.
 func (n *Node) checkProblems(now time.Time) {
 	n.setProblem(problemReplicationFactor, n.replicationFactorProblem(now), 0)
 	n.setProblem(problemZones, zonesProblem(n.Ring()), zonesGracePeriod)
@@ -170,8 +171,8 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 }
 
 // forgetProven removes dead ingesters from the ring once all of their samples are known to be in
-// the bucket. It does nothing while clock skew is detected. Every member runs it, and all produce
-// equivalent tombstones.
+// the bucket. It does nothing while clock skew is detected. Every ring member runs it
+// independently, which is safe because they all gossip equivalent removal records.
 func (n *Node) forgetProven(now time.Time) {
 	if n.cfg.Clock != nil && n.cfg.Clock.Check(now) != nil {
 		return

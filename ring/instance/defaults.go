@@ -11,12 +11,12 @@ import (
 // IDs.
 const defaultGRPCPort = "9095"
 
-// ID returns the instance ID of this process. If the argument configured is not empty, it is
-// returned as is.
+// ID returns the instance ID of this process. A configured ID takes precedence over the default,
+// which is the host name.
 //
-// The default is the host name. A non-default gRPC port is appended, because it distinguishes
-// processes on the same host. Port 0 selects a different port at every start, so a suffix of
-// storageID, the ID of the data directory, is appended instead.
+// To distinguish processes on the same host, a non-default gRPC port is appended to the host name.
+// Port 0 stands for a random port, so in that case the end of the data directory's ID (storageID)
+// is appended instead.
 func ID(configured, hostname, grpcListenAddress, storageID string) (string, error) {
 	if configured != "" {
 		return configured, nil

@@ -66,16 +66,16 @@ func (l Ingester) fraction(tenantID string) float64 {
 // ingesters times a few zones.
 const fractionSteps = 1 << 20
 
-// Epoch returns a value that changes whenever the tenant's limits or this ingester's fraction of
-// them change.
+// Epoch returns a version number for the tenant's limits on this ingester. It changes whenever the
+// configured limits change, or the fraction of the tenant's series that this ingester stores.
 func (l Ingester) Epoch(tenantID string) uint64 {
 	fraction := uint64(l.fraction(tenantID) * (fractionSteps - 1))
 	return l.Limits.Epoch(tenantID)*fractionSteps + fraction
 }
 
-// Distributor provides the tenant limits that one distributor enforces. It replaces the
-// cluster-wide ingestion rate with this instance's fraction of it. A change of that fraction does
-// not change Epoch, the version of the limits, so it does not invalidate the series cache.
+// Distributor provides the tenant limits that one distributor enforces. The cluster-wide ingestion
+// rate limit is divided among the distributors. Scaling the distributors does not change the
+// version number of the limits (Epoch), so caches that depend on the limits stay valid.
 type Distributor struct {
 	*tenant.Limits
 

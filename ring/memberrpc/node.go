@@ -67,11 +67,11 @@ func New(self string, rings RingSource, conns *grpcpool.Pool) *Node {
 	return &Node{self: self, rings: rings, conns: conns, handlers: map[string]Handler[any]{}}
 }
 
-// NewStandalone returns the endpoint of a single node. Its instance ID is empty, and it serves
-// every call itself.
+// NewStandalone returns a Node for a process that runs without a cluster. The Node has an empty
+// instance ID and handles every call locally.
 func NewStandalone() *Node { return New("", nil, nil) }
 
-// Self returns the instance ID, or "" on a single node.
+// Self returns the instance ID of this process, or "" if it runs without a cluster.
 func (n *Node) Self() string { return n.self }
 
 // Ring returns the current snapshot of the ring, or nil on a single node.

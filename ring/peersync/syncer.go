@@ -46,9 +46,11 @@ func (s *Syncer) Run(ctx context.Context, misdirected, stale <-chan struct{}) er
 // Ring returns the current snapshot of the ring.
 func (s *Syncer) Ring() *ring.Ring { return s.node.Ring() }
 
-// syncInterval is how often the gRPC connection pool is checked for members that have left or
-// restarted, in addition to the check after each ring change. It is also the minimum pause between
-// two ring exchanges that failed writes trigger.
+// syncInterval is the interval between checks for gRPC connections to members that have left or
+// restarted. The check also runs after each ring change.
+//
+// syncInterval also limits how often failed writes can trigger a synchronization of the ring with
+// another member.
 const syncInterval = time.Second
 
 // syncConnections closes the connections to instances that have left the ring, until ctx is done.

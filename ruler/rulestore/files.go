@@ -161,8 +161,9 @@ func (f *Files) reload() {
 	}
 }
 
-// names returns the sorted names of all files that match a pattern now or did before, and one error
-// for each pattern that is invalid or names a missing file.
+// names returns the sorted names of the rule files that match the configured glob patterns,
+// together with the files that were loaded earlier. It returns one error for each invalid pattern
+// and for each literal path that does not exist.
 func (f *Files) names() (names []string, errs []error) {
 	for _, pattern := range f.patterns {
 		found, err := filepath.Glob(pattern)

@@ -101,9 +101,9 @@ func (j *Joined) Sets(ctx context.Context) (map[string]*Set, error) {
 	return joined, errors.Join(errs...)
 }
 
-// join merges the sets of one tenant. If the parts are unchanged, it returns the same *Set as
-// before. The merged version is the sum of the parts' versions, so it increases whenever one of
-// them does.
+// join merges a tenant's rule groups from several sources into one Set. If no input has changed, it
+// returns the same pointer as before. The result's version is the sum of the input versions, so it
+// increases whenever an input's version does.
 func (j *Joined) join(tenantID string, parts []*Set) *Set {
 	parts = slices.DeleteFunc(parts, func(s *Set) bool { return s.Version == 0 })
 	switch len(parts) {

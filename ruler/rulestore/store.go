@@ -200,7 +200,8 @@ func (s *Store) forget(tenantID string, version uint64) {
 	}
 }
 
-// read reads one version of a tenant's rules from the bucket and records it as known.
+// read fetches one version of a tenant's rules from the bucket and passes it to the Store's
+// in-memory cache.
 func (s *Store) read(ctx context.Context, tenantID string, version uint64) (*Set, error) {
 	o, err := s.readObject(ctx, tenantID, version)
 	if err != nil {

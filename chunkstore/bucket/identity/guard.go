@@ -181,8 +181,8 @@ func (g *Guard) setState(s *checkResult) {
 }
 
 // admit returns an error if the bucket does not have the expected ID. It implements bucket.Admit.
-// It reuses the last result if that is a rejection or is at most maxAge old, and otherwise reads
-// the ID again.
+// The result is cached: a match is reused for maxAge, and a rejection is reused regardless of its
+// age.
 func (g *Guard) admit(ctx context.Context, maxAge time.Duration) error {
 	if s := g.state.Load(); s != nil && (s.err != nil || g.now().Sub(s.began) <= maxAge) {
 		return s.err
@@ -326,18 +326,20 @@ func (g *Guard) clusterID() (id, by string) {
 	return g.cfg.Cluster()
 }
 
-// create writes a new random ID to the bucket if Config.Create allows it, and returns the ID.
+// create writes a new random ID to the bucket and returns the ID. It does nothing unless
+// Config.Create is set.
 //
-// If the write fails, for example because the bucket is full, create logs a warning and returns "".
-// The bucket is then used without an ID, and a later check retries. An empty bucket is treated the
-// same way if Config.Used is set, because it may be the wrong bucket. If replacing is true, the
-// operator is switching buckets, and a failure is returned as an error instead.
+// A failure, such as a full bucket, is normally only logged. create then returns "", and the bucket
+// is used without an ID until a later attempt succeeds. If the replacing argument is true, the
+// operator is switching buckets, and the failure is returned as an error.
 func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 	if !g.cfg.Create {
 		return "", nil
 	}
 	var id string
 	var err error
+	// This process has used a bucket before, so an empty bucket may be the wrong one. Treat it like
+	// a failed write.
 	if g.cfg.Used && g.known == "" {
 		err = g.checkNotEmpty(ctx)
 	}

@@ -154,9 +154,10 @@ var errStopListing = errors.New("stop listing")
 // ulidUpperBound sorts after every ULID, because the first character of a ULID is at most "7".
 const ulidUpperBound = "8"
 
-// merge calls fn in key order for the union of two listings of the underlying bucket. The first
-// contains the objects of root blocks whose stored keys start with rootPrefix, and is buffered in
-// memory. The second contains all other objects whose keys start with prefix.
+// merge lists objects as if the blocks at the root of a Thanos bucket were in the tenant's
+// directory. It combines two listings of the underlying bucket and calls fn in key order:
+//   - the files of root-level blocks under rootPrefix, which are buffered in memory
+//   - all other objects under prefix.
 func (b *Bucket) merge(
 	ctx context.Context, prefix, rootPrefix string, recursive bool, fn func(bucket.Object) error,
 ) error {

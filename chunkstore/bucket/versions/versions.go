@@ -57,11 +57,12 @@ func List(ctx context.Context, bkt bucket.Bucket, prefix string) (list []Version
 // that have just listed it can still read it.
 const ReplaceableAfter = 2 * time.Hour
 
-// Replaced reports whether the version list[i] is obsolete and can be deleted. list must be in
-// ascending order, and keep is the number of newest versions that are always retained. An older
-// version can be deleted if its successor was written at least ReplaceableAfter before the newest
-// version. Only the object store's timestamps are compared, so a wrong local clock cannot cause an
-// early deletion.
+// Replaced reports whether the stored version list[i] is obsolete and can be deleted. The list must
+// be sorted from oldest to newest. The keep argument is the number of newest versions that are
+// never deleted.
 func Replaced(list []Version, i, keep int) bool {
+	// The successor must be at least ReplaceableAfter older than the newest version. Only the
+	// object store's timestamps are compared, so a wrong local clock cannot cause an early
+	// deletion.
 	return i < len(list)-keep && list[len(list)-1].Written.Sub(list[i+1].Written) >= ReplaceableAfter
 }

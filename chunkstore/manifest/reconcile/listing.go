@@ -95,9 +95,9 @@ func listBlocks(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string)
 	return l, nil
 }
 
-// enter is called when a bucket listing reaches the directory named id. It discards the previous
-// directory if that had no block files. This saves memory, because other programs also name
-// directories by ULID and may have millions of them.
+// enter records that a bucket listing has reached the directory with the given ULID. It forgets the
+// previous directory if that contained no block files. This saves memory, because other programs
+// may keep millions of ULID-named directories in the bucket.
 func (l *listing) enter(id ulid.ULID) {
 	if f := l.dirs[l.current]; f != nil && !f.isBlock {
 		delete(l.dirs, l.current)

@@ -44,8 +44,9 @@ const (
 	foreignActiveFor = 24 * time.Hour
 )
 
-// Reasons why a block in the bucket is not listed in the manifest. They are values of the reason
-// label of duramen_reconcile_excluded_blocks, as are all verdicts except verdictComplete.
+// Reasons why a block in the bucket is left out of the tenant's manifest (its list of queryable
+// blocks). They appear in the reason label of duramen_reconcile_excluded_blocks. That label also
+// takes the verdict constants, except for verdictComplete.
 const (
 	excludedCovered  = "covered"  // Its samples are in listed blocks, were dropped, or belong to a deleted tenant.
 	excludedMarked   = "marked"   // The block or its tenant is marked for deletion.
@@ -200,9 +201,9 @@ func (c coverage) covers(b *manifest.Block) bool {
 	})
 }
 
-// replaced reports whether b can be removed from the manifest because the blocks recorded in c
-// contain the data of all of its source blocks. If another system split a source block into shards,
-// one shard is accepted as sufficient.
+// replaced reports whether block b is redundant and can be removed from the tenant's manifest. That
+// is the case if the blocks recorded in c contain the data of every block that b was compacted
+// from. If Mimir or another system split such a block into shards, one of the shards is enough.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
 // adopt decides which of the given blocks to add to the tenant's manifest, and records them in c.
@@ -291,9 +292,9 @@ func (p *plan) recordForeignDeletion(id ulid.ULID) {
 	}
 }
 
-// exclusionReason returns why a block that was found in the bucket must not be added to the
-// manifest, or "" if it is eligible. The caller must still use coverage.adopt to check that an
-// eligible block is not redundant.
+// exclusionReason returns the reason why a block found in the bucket must not be added to the
+// tenant's manifest, or "" if there is none. Before adding the block, the caller must also call
+// coverage.adopt, which checks that other blocks do not already contain its data.
 func (p *plan) exclusionReason(c *candidate, f *blockDir, covered coverage) string {
 	marked := !f.markedAt.IsZero()
 	switch {

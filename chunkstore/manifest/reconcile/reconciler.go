@@ -153,9 +153,12 @@ func (r *Reconciler) scanLoop(ctx context.Context) error {
 	}
 }
 
-// Scan reconciles the tenants that this process owns and that are due. Their start times are
-// distributed evenly over the given duration. An error in one tenant is logged and counted, and
-// does not stop the scan. Scan returns only errors that affect all tenants.
+// Scan compares the manifests (block lists) with the bucket's contents and repairs differences. It
+// covers the tenants that are assigned to this process and due for a scan, and staggers them evenly
+// over the given duration.
+//
+// An error in one tenant is only logged and counted. Scan returns only errors that affect all
+// tenants.
 func (r *Reconciler) Scan(ctx context.Context, spread time.Duration) error {
 	now, err := r.currentScanTime(ctx)
 	if err != nil {
@@ -420,10 +423,12 @@ func (r *Reconciler) IncompleteBlocks(tenantID string) map[ulid.ULID]string {
 	return r.findings(tenantID).corrupt
 }
 
-// ForeignDeletions returns the tenant's listed Duramen blocks that another system has deleted or
-// marked for deletion within the last 24 hours, according to the last scan. The values describe the
-// evidence. The blocks stay listed, and the tenant must not be compacted while the result is not
-// empty.
+// ForeignDeletions returns the Duramen blocks that another system, such as Thanos, has deleted or
+// marked for deletion in the last 24 hours. The map values describe the evidence that the last
+// bucket scan found.
+//
+// These blocks stay in the tenant's manifest. The tenant must not be compacted while the result is
+// not empty.
 func (r *Reconciler) ForeignDeletions(tenantID string) map[ulid.ULID]string {
 	now, found := r.now(), map[ulid.ULID]string{}
 	for id, d := range r.findings(tenantID).foreign {

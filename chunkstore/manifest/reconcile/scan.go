@@ -168,9 +168,10 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	return p, nil
 }
 
-// confirmGone double-checks the removed blocks that the manifest is about to stop tracking
-// (c.Forget). A block whose meta.json still exists is taken out of c.Forget. For the other blocks,
-// it deletes the leftover marker files under <tenant>/markers/.
+// confirmGone verifies that deleted blocks are really gone from the bucket before the tenant's
+// manifest drops its record of them. c.Forget lists these blocks. If a block's meta.json still
+// exists, the block is removed from c.Forget. Otherwise, its leftover marker files under
+// <tenant>/markers/ are deleted.
 func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	var forget []ulid.ULID
 	for _, id := range c.Forget {

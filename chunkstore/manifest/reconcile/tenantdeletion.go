@@ -49,10 +49,11 @@ func (r *Reconciler) scanDeletedTenant(
 	return false, err
 }
 
-// resolveMark handles a tenant that has a deletion marker file in the bucket, although its manifest
-// records no pending deletion. If Duramen wrote the marker, it is left over from a cancelled or
-// finished deletion. If Cortex or Mimir wrote it, it is a new deletion request. resolveMark returns
-// the resulting manifest.
+// resolveMark handles a tenant deletion marker file for which the tenant's manifest has no pending
+// deletion request. It returns the up-to-date manifest.
+//
+// A marker written by Cortex or Mimir starts a new tenant deletion. A marker written by Duramen is
+// only a leftover of a canceled or finished deletion.
 func (r *Reconciler) resolveMark(
 	ctx context.Context, tenantID string, m *manifest.Manifest, mark tenantdeletion.Mark,
 ) (*manifest.Manifest, error) {
@@ -71,8 +72,9 @@ func (r *Reconciler) resolveMark(
 	return r.owner.Current(ctx, tenantID)
 }
 
-// advanceDeletion restores a missing deletion mark, and purges the tenant once the grace period has
-// ended and its writers have stopped.
+// advanceDeletion performs the next step in deleting a tenant. It rewrites the tenant's deletion
+// marker file if that is missing. Once the grace period has ended and writes have stopped, it
+// deletes the tenant's data from the bucket.
 func (r *Reconciler) advanceDeletion(
 	ctx context.Context, tenantID string, t *tenantState, m *manifest.Manifest, marked bool, now scanTime,
 ) error {
