@@ -88,8 +88,9 @@ func (t *Tracker) Status(now time.Time) Tenant {
 	return t.status
 }
 
-// rotate advances the fixed time window in which the tracker records the newest sample timestamp,
-// so that the window contains ms (Unix milliseconds). The caller must hold t.mu.
+// rotate advances the tracker's time window so that it contains ms, a time in Unix milliseconds.
+// For each window, the tracker records the timestamp up to which clients have delivered their
+// samples. The caller must hold t.mu.
 func (t *Tracker) rotate(ms int64) {
 	switch n := ms / window; n - t.window {
 	case 0, -1: // Concurrent requests can finish slightly out of order.
