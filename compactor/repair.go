@@ -62,8 +62,9 @@ func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corru
 	return nil
 }
 
-// swapper adapts the Compactor to the repair.Manifests interface. The manifest update of a block
-// repair then gets the same ownership checks and retries as the updates of other jobs.
+// swapper implements repair.Manifests, through which a repaired block replaces the corrupt block in
+// the tenant's manifest. It makes the update through the Compactor, which checks that it still owns
+// the tenant and retries failures, as for any other job.
 type swapper struct {
 	*manifest.Owner
 
@@ -145,8 +146,8 @@ func (c *Compactor) restoreJobs(
 	return jobs, failed
 }
 
-// restoreMeta rewrites the meta.json of a block if it is the only missing object. On success it
-// postpones the block's repair job.
+// restoreMeta recreates the meta.json of a block if that is the block's only missing object. If it
+// does so, it postpones the job that would repair the whole block.
 func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest.Block, jobID string) error {
 	now, key := c.now(), failureKey{block: b.ULID, action: rewriteMeta}
 	c.mu.Lock()

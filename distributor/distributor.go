@@ -81,10 +81,10 @@ type Pusher interface {
 	Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 }
 
-// CachingPusher is a Pusher that has its own series cache, such as the replicator of a cluster. The
-// distributor then uses the Pusher's memory limit for both caches and ignores
-// Config.SeriesCacheBytes. One shared limit is needed because a series is only cheap to write if
-// both caches contain it.
+// CachingPusher is a Pusher (the destination of the distributor's writes) that has its own series
+// cache. The distributor's series cache then shares the Pusher's memory limit, and
+// Config.SeriesCacheBytes is ignored. The limit is shared because a series is cheap to write only
+// if both caches contain it.
 type CachingPusher interface {
 	Pusher
 	SeriesCacheBudget() *tenantcache.Budget

@@ -198,9 +198,10 @@ func (d *Distributor) observeClientClock(r *request, req *http.Request, now time
 	}
 }
 
-// checkFuture returns an Unavailable error if the request had samples too far in the future while
-// the local clock may be behind. The client then retries the request instead of dropping these
-// samples. The retry also repeats the samples that were stored, which is harmless.
+// checkFuture handles samples that appear to be too far in the future because the server's clock
+// may be behind. It returns a retryable error (kind Unavailable), so that the client resends these
+// samples instead of dropping them. The client also resends the samples that were stored, which is
+// harmless.
 func (r *request) checkFuture(now time.Time) error {
 	if !r.hasFutureSamples || r.d.clock == nil {
 		return nil

@@ -195,8 +195,9 @@ func (r *request) labelLimits() labelLimits {
 	return labelLimits{l.MaxLabelNamesPerSeries(id), l.MaxLabelNameLength(id), l.MaxLabelValueLength(id)}
 }
 
-// store sends the request's samples to the ingester. If the ingester no longer recognizes some
-// cached series references, store sends the affected series once more with their labels.
+// store sends the request's samples to the ingester. Known series are sent with a cached numeric ID
+// instead of their labels. If the ingester no longer recognizes an ID, store resends that series
+// once with its labels.
 func (r *request) store(ctx context.Context) error {
 	if err := r.pushBatch(ctx, &r.Batch, &r.result, nil); err != nil {
 		return err
@@ -300,9 +301,8 @@ func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, s
 	}
 }
 
-// buildRetryBatch fills r.retryBatch with the series whose cached references the ingester did not
-// recognize, so that they can be sent again. The series keep their order and carry labels instead
-// of references.
+// buildRetryBatch fills r.retryBatch with the series that must be resent with their labels, because
+// the ingester did not recognize their cached numeric IDs. The series keep their order.
 func (r *request) buildRetryBatch() error {
 	limits := r.labelLimits()
 	b, retry := &r.Batch, &r.retryBatch

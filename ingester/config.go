@@ -194,13 +194,14 @@ type Limits interface {
 	OutOfOrderTimeWindow(tenant string) time.Duration
 }
 
-// seriesLimiter rejects new series that would exceed the tenant's limit. Prometheus calls it for
-// each new series, including during WAL replay. It allows all series until head is set after the
-// replay, so that a lowered limit never drops accepted samples.
+// seriesLimiter rejects new series that would exceed the tenant's series limit. Prometheus calls it
+// for each new series. It allows all series during WAL replay, so that lowering the limit never
+// drops samples that were already accepted.
 type seriesLimiter struct {
 	tenant string
 	limits Limits
-	head   atomic.Pointer[tsdb.Head]
+	// head is nil until the WAL replay has finished.
+	head atomic.Pointer[tsdb.Head]
 }
 
 // PreCreation implements tsdb.SeriesLifecycleCallback.

@@ -217,18 +217,15 @@ func (inst *tsdbInstance) compactHead(ctx context.Context, upTo int64) (created 
 	return created, nil
 }
 
-// compactRange compacts the in-order samples of the head's oldest block range into one block, but
-// no samples after upTo. It reports whether more ranges may need compaction.
-//
-// No in-order sample may enter the range once the compaction has started to read it. compactRange
-// therefore chooses the range and raises the head's minimum valid time under appendMu, while no
-// appender is open. Later samples for the range go to the WBL and into a separate block, so they
-// are still accepted within the out-of-order window.
-//
-// The start of the range is also read under the lock, because a running push may lower it when it
-// commits. The compaction needs no isolation, because all samples in the range are committed.
+// compactRange compacts the oldest block range of the TSDB head into one block. It includes only
+// in-order samples with timestamps up to upTo. It reports whether more ranges may need compaction.
 func (inst *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
 	head := inst.db.Head()
+	// No in-order sample may enter the range once the compaction has started to read it. The range
+	// is therefore chosen, and the head's minimum valid time raised, while no appender is open.
+	// Later samples for the range go to the WBL and into a separate block, so they are still
+	// accepted within the out-of-order window. The start of the range is also read under the lock,
+	// because a running push may lower it when it commits.
 	inst.appendMu.Lock()
 	mint := head.MinTime()
 	maxt := min(upTo, rangeEnd(mint))
@@ -240,6 +237,7 @@ func (inst *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
 	inst.lowestSinceCompaction = math.MaxInt64
 	inst.appendMu.Unlock()
 
+	// The compaction needs no isolation, because all samples in the range are committed.
 	if err := inst.db.CompactHead(tsdb.NewRangeHeadWithIsolationDisabled(head, mint, maxt)); err != nil {
 		return false, err
 	}

@@ -72,16 +72,16 @@ func (inst *tsdbInstance) blockedByFutureSamples(t int64, appendErr error) bool 
 		t >= now.Add(-max(window, blockRange/2)).UnixMilli()
 }
 
-// resetHead lets a tenant accept current samples again after samples far in the future have made
-// them look too old. The maximum time of a head never decreases, so resetHead compacts the head
-// into blocks and reopens the TSDB with an empty head. The caller must hold appendMu.
-//
-// resetHead deletes no samples, so it also runs while clock skew is suspected, which can last for
-// hours after a clock correction on a single node. It does nothing if future samples are still
-// arriving during that time. The local clock may then be behind, and the next such sample would
-// cause the same problem again.
+// resetHead recovers a tenant from samples with timestamps far in the future. Such samples raise
+// the maximum time of the TSDB head, so that current samples are rejected as too old. That time
+// never decreases, so resetHead compacts the head into blocks and reopens the TSDB with an empty
+// head. The caller must hold appendMu.
 func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	now := t.ing.now()
+	// A reset deletes no samples, so it may run while clock skew is suspected, which can last for
+	// hours after a clock correction on a single node. It is skipped only if future samples are
+	// also still arriving. The local clock may then be behind, and the next such sample would cause
+	// the same problem again.
 	if now.Sub(inst.lastFarFuture).Abs() < farFutureQuietPeriod && !t.ing.cfg.ClockCheck.Trusts(now) {
 		return
 	}

@@ -145,9 +145,8 @@ func (i *Ingester) openForRetention(ctx context.Context, t *tenantDB) {
 	inst.release()
 }
 
-// shipAll uploads the blocks of all open tenants that are not backing off after a failure. The
-// shipper also looks up each local block in the manifest, which determines the blocks that may be
-// deleted. Prometheus deletes them at its next reload, within a minute.
+// shipAll uploads the new blocks of all open tenants to the bucket. It skips tenants that are
+// backing off after a failed upload.
 func (i *Ingester) shipAll(ctx context.Context) {
 	var g errgroup.Group
 	g.SetLimit(shipConcurrency)
@@ -164,6 +163,8 @@ func (i *Ingester) shipAll(ctx context.Context) {
 			if i.now().Before(inst.blocks.NextShip()) {
 				return nil
 			}
+			// Shipping also looks up each local block in the manifest, to determine which blocks
+			// may be deleted. Prometheus deletes them at its next reload, within a minute.
 			if err := i.ship(ctx, inst); err != nil && ctx.Err() == nil {
 				i.log.Warn("block upload failed", "tenant", t.id, "err", err, "kind", errkind.Of(err).String())
 			}

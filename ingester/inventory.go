@@ -352,9 +352,9 @@ func (inst *tsdbInstance) recordLogs() (err error) {
 	return err
 }
 
-// recordFlush removes the WAL from the tenant's inventory (the list of expected files) if a flush
-// has moved all samples into blocks. An operator may then delete the WAL, even after a crash,
-// without the ingester reporting data loss.
+// recordFlush records that the tenant's WAL is no longer needed, provided that a flush has moved
+// all samples into blocks. An operator can then delete the WAL, even after a crash, and the
+// ingester does not report the missing files as data loss.
 func (inst *tsdbInstance) recordFlush() {
 	inst.appendMu.Lock()
 	defer inst.appendMu.Unlock()
@@ -385,11 +385,11 @@ func (t *tenantDB) logRefreshFailure(err error) {
 	}
 }
 
-// prepareInventoryRefresh keeps the inventory records (the lists of expected WAL segments and
-// blocks) of open tenants up to date. Each call prepares new records for the next maxRefreshes
-// tenants. It returns the directories that must be synced, and a function that installs the records
-// after that sync. It is the Observe callback of the wal.Syncer, and only the Syncer's goroutine
-// may call it.
+// prepareInventoryRefresh starts updating the lists of files that each open tenant must have on
+// disk, which are used to detect data loss. Each call handles up to maxRefreshes tenants. The
+// caller must sync the returned directories, and then call the returned function to save the lists.
+//
+// Only the goroutine of the wal.Syncer may call it, as its Observe callback.
 func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
 	if len(s.toRefresh) == 0 {
 		s.toRefresh = slices.DeleteFunc(s.all(), func(t *tenantDB) bool { return t.currentState() != tenantOpen })

@@ -90,10 +90,11 @@ func (i *Ingester) acquireForRead(ctx context.Context, tenantID string) (*tsdbIn
 	return t.acquire(ctx)
 }
 
-// planRead determines which part of the range from mint to maxt this ingester must serve. It
-// returns the tenant's TSDB and the start of that part. The query reads earlier samples from the
-// bucket, as described by pinned. The caller must release the TSDB, which is nil for an unknown
-// tenant and after an error.
+// planRead determines which part of a query's time range this ingester must serve. It returns the
+// tenant's TSDB and the first timestamp to read. The querier reads older samples from the bucket,
+// using the block list that the pinned argument identifies.
+//
+// The caller must release the TSDB. The TSDB is nil after an error or if the tenant is unknown.
 func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	inst *tsdbInstance, from int64, held ingesterapi.Coverage, err error,
 ) {

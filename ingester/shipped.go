@@ -96,8 +96,9 @@ func UnshippedOnDisk(dir string) ([]string, error) {
 // may still succeed.
 func (i *Ingester) SetReadOnly(readOnly bool) { i.readOnly.Store(readOnly) }
 
-// Unshipped returns the sorted IDs of the tenants whose samples may not all be in the bucket, and
-// the number of running pushes. The list may miss the samples of these pushes.
+// Unshipped returns the sorted IDs of the tenants that may have samples that are not uploaded to
+// the bucket yet. It also returns the number of write requests in progress, whose tenants may be
+// missing from the list.
 func (i *Ingester) Unshipped() (tenants []string, pushes int) {
 	// Read the count first. The samples of a push that has finished by then are visible in its
 	// tenant.

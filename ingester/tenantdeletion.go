@@ -84,14 +84,13 @@ func (d *tenantDeletions) finishedAt(tenantID string) int64 {
 	return m.FinishedAt()
 }
 
-// predatesDeletion reports whether a tenant's directory belongs to a deleted tenant, rather than to
-// a new tenant with the same ID. That is the case if the directory was created before the deletion
-// finished. It returns false while the TSDB is being opened, because a new directory may not have
-// its creation time yet.
+// predatesDeletion reports whether a tenant's directory is left over from a deleted tenant with the
+// same ID. That is the case if the directory was created before the tenant deletion finished.
 func (d *tenantDeletions) predatesDeletion(t *tenantDB) bool {
 	at := d.finishedAt(t.id)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	// While the TSDB is being opened, a new directory may not have a recorded creation time yet.
 	return at != 0 && t.state != tenantOpening && fsutil.Exists(t.dir) && createdAt(t.dir) <= at
 }
 

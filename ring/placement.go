@@ -71,8 +71,8 @@ type zone struct {
 	shardSize  int          // number of leading members that form the shuffle shard; the rest are substitutes
 }
 
-// zoneMember describes an ingester's position in its zone and its slot, the index into
-// Ring.Ingesters.
+// zoneMember is an ingester in a zone's member list. It holds the ingester's number within the zone
+// (ordinal) and its index in Ring.Ingesters (slot).
 type zoneMember struct {
 	ordinal  int
 	hash     uint64
@@ -263,10 +263,10 @@ func (p *Placement) Partition(stableHash uint64) uint16 {
 	return uint16(mix(p.seed^mix(stableHash)) >> 48)
 }
 
-// Replicas returns the ingesters that store a partition (a hash bucket of the tenant's series). It
-// selects one ingester per zone by rendezvous hashing, so that ingesters with the same ordinal
-// store the same series in every zone. If there are more zones than replicas, it selects the zones
-// in the same way.
+// Replicas returns the ingesters that store a partition, which is a hash bucket of the tenant's
+// series. It selects one ingester per zone by rendezvous hashing. Ingesters with the same number in
+// different zones therefore store the same series. If there are more zones than replicas, the zones
+// are also selected by rendezvous hashing.
 func (p *Placement) Replicas(partition uint16) Replicas {
 	l := p.layout
 	if l.err != nil {

@@ -74,8 +74,9 @@ func build(cfg Config, entries []Entry, now time.Time, last *layout) *Ring {
 	return r
 }
 
-// Version returns a hash of the series placement. Rings with the same version map every series to
-// the same ingesters and order Ingesters in the same way. Heartbeats do not change the version.
+// Version returns a hash of the assignment of series to ingesters. Two rings with the same version
+// send every series to the same ingesters, and their Ingesters methods return the same order.
+// Heartbeats do not change the version.
 func (r *Ring) Version() uint64 { return r.layout.version }
 
 // RF returns the replication factor.
@@ -173,13 +174,16 @@ func (r *Ring) Placement(tenant string, shardSize int) *Placement {
 // address can reject the request.
 func (m *Member) Identity() string { return m.StorageID + " of " + m.ID + " in zone " + m.Zone }
 
-// Digest returns a hash of this ring's view of where samples are stored. Queriers compare it with
-// the digests of ingesters to detect that their own ring is outdated. It covers which ingesters may
-// hold samples, which have lost data, and which time ranges must be read from the bucket because an
-// ingester has left.
+// Digest returns a hash of the ring's information about where samples are stored. A querier detects
+// that its ring is outdated by comparing its digest with the digests of the ingesters.
 //
-// Heartbeats and most state changes do not change the digest. A restart does, which lets queriers
-// notice a disk that was restored from a snapshot before the ingester itself does.
+// The hash covers:
+//   - which ingesters may hold samples,
+//   - which ingesters have lost data,
+//   - which time ranges must be read from the bucket because an ingester has left.
+//
+// Heartbeats and most state changes do not affect the digest. An ingester restart changes it, so
+// that queriers can notice early that the ingester's disk was restored from a snapshot.
 func (r *Ring) Digest() uint64 { return r.digest }
 
 func digestOf(entries []Entry) uint64 {

@@ -7,10 +7,10 @@ import "time"
 // the time until the new owners publish how far they have evaluated them.
 const rulerTakeoverDelay = 5 * time.Minute
 
-// EvaluatedUpTo returns the time before which all other rulers have completed their rule
-// evaluations. self is the instance ID of the calling ruler. The result is the zero time if no
-// other ruler has announced its progress. A dead ruler holds the result back until the remaining
-// rulers have had time to take over its rule groups.
+// EvaluatedUpTo returns the time up to which all other rulers have evaluated their rules, or the
+// zero time if none of them has reported one. The self argument is the instance ID of the calling
+// ruler. A dead ruler still counts until the remaining rulers have had time to take over its rule
+// groups.
 func (r *Ring) EvaluatedUpTo(self string) time.Time {
 	var latest, earliest int64
 	for i := range r.members {

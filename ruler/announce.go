@@ -23,8 +23,9 @@ const (
 	holdTime = 3 * time.Minute
 )
 
-// announcedProgress is the evaluation progress that this ruler publishes to the other rulers. A
-// ruler that takes over a rule group uses it to decide where to resume.
+// announcedProgress tracks the time up to which this ruler has evaluated its rules, which it
+// publishes to the other rulers. A ruler that takes over a rule group uses that time to decide
+// where to resume.
 type announcedProgress struct {
 	upTo    time.Time // All evaluations before upTo are complete. It is zero if the progress is unknown.
 	ownUpTo time.Time // progress of the groups that this ruler currently owns
@@ -40,16 +41,18 @@ type announcedProgress struct {
 	moved    []progressHold // progress of groups that have moved to other rulers
 }
 
-// progressHold keeps a ruler from announcing evaluation progress beyond the time UpTo, and expires
-// at the time Until. It stands in for rule groups that are not running in this process, so that
-// their next owner resumes them at the right evaluation.
+// progressHold temporarily caps the time up to which a ruler reports its rules as evaluated. The
+// cap accounts for rule groups that are not running in this process, such as a group that is moving
+// to another ruler. It lets the group's next owner resume without skipping evaluations.
 type progressHold struct {
-	UpTo  time.Time `json:"up_to"`
+	// UpTo is the latest time that the ruler may report.
+	UpTo time.Time `json:"up_to"`
+	// Until is the time at which the cap expires.
 	Until time.Time `json:"until"`
 }
 
-// progressFile is the content of progress.json, which preserves the ruler's progress across
-// restarts.
+// progressFile is the content of progress.json. The file records the time up to which this ruler
+// has evaluated its rules, so that it can resume from there after a restart.
 type progressFile struct {
 	EvaluatedUpTo time.Time      `json:"evaluated_up_to"` // progress of the groups that the ruler owned
 	IngestedUpTo  time.Time      `json:"ingested_up_to,omitzero"`
@@ -124,8 +127,9 @@ func (a *announcedProgress) save(dir string) error {
 	return fsutil.WriteJSON(filepath.Join(dir, "progress.json"), file)
 }
 
-// announce publishes the progress of this ruler's groups to the other rulers, and saves it every
-// saveInterval. It also updates the gauges and resends the alerts of late groups.
+// announce publishes to the other rulers the time up to which this ruler has evaluated its rules.
+// It saves that time to disk every saveInterval. It also updates the ruler's gauges, and resends
+// the alerts of rule groups that are behind schedule.
 func (r *Ruler) announce() {
 	now, a := r.now(), &r.announced
 	r.handleLateGroups(now)

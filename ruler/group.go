@@ -87,12 +87,12 @@ type progress struct {
 	resentAt    time.Time
 }
 
-// newGroup creates the evaluation state of a rule group that this ruler takes over. The argument
-// done is the time before which all evaluations are complete, and schedule.takeOver determines
-// where the group resumes. Evaluation times before notBefore are ignored.
+// newGroup creates the evaluation state of a rule group that this ruler takes over. The done
+// argument is the time up to which the group has already been evaluated. The group never resumes
+// earlier than notBefore.
 //
-// Set alone only if no other ruler can have evaluated the group in the meantime. Evaluations that
-// are too old to run are then recorded as missed.
+// The alone argument must be true only if no other ruler can have evaluated the group since that
+// time. If it is true, evaluations that are too old to catch up on are recorded as missed.
 func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Time, alone bool) *group {
 	now := d.now()
 	g := &group{

@@ -14,8 +14,8 @@ import (
 	"github.com/duramendb/duramen/ruler/templates"
 )
 
-// definition is one version of a rule group, effective from its ChangedAt. The definition of a
-// deleted group has no rules.
+// definition is one version of a rule group's configuration. It takes effect at the time in its
+// ChangedAt field. A deleted group is represented by a definition without rules.
 type definition struct {
 	*rulestore.Group
 

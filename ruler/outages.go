@@ -174,8 +174,8 @@ func (o *outageTracker) horizon(tenantID string, now time.Time) time.Time {
 	return horizon
 }
 
-// assumeConfirmed sets the time up to which writes were accepted before this process started. It has
-// no effect after the first successful poll.
+// assumeConfirmed tells the tracker to assume that ingestion worked up to time t. It supplies an
+// initial value at startup, and has no effect once the distributors have been polled successfully.
 func (o *outageTracker) assumeConfirmed(t time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -192,9 +192,9 @@ func (o *outageTracker) setIdle(idle bool) {
 	o.idle = idle
 }
 
-// skipPoll reports whether polling the distributors for write outages is suspended, because no
-// tenant has rules that would wait. If so, it also resets the tracker, so that the suspension is
-// not mistaken for an outage.
+// skipPoll reports whether the ruler can skip polling the distributors for failed writes. The poll
+// is unnecessary if no rule would be postponed by a write outage. In that case, skipPoll also
+// resets the tracker, so that the gap between polls is not mistaken for an outage.
 func (o *outageTracker) skipPoll() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -204,9 +204,9 @@ func (o *outageTracker) skipPoll() bool {
 	return o.idle
 }
 
-// update records write outages from the status reports that the distributors returned to a poll.
-// The argument now is the start time of the poll. It reports whether rules may have to wait because
-// of an outage.
+// update records the write outages (periods in which samples could not be ingested) that the
+// distributors have reported. It returns true if rule evaluations may have to wait because of an
+// outage. The now argument is the time at which the reports were requested.
 func (o *outageTracker) update(now time.Time, reports []writestatus.Report) (waiting bool) {
 	var uptime time.Duration
 	for _, report := range reports {
@@ -293,8 +293,10 @@ func (o *outageTracker) setProgress(progress map[string]time.Time) {
 	o.progress = progress
 }
 
-// watchWrites polls the write status of the distributors until ctx is canceled. While rules may be
-// waiting, it also requests the status of each tenant and the progress of all rule groups.
+// watchWrites polls the distributors until ctx is canceled, to detect periods in which samples
+// cannot be ingested. Rule evaluations wait during such an outage. While they may be waiting,
+// watchWrites also fetches the write status of each tenant and how far each rule group has been
+// evaluated.
 func (r *Ruler) watchWrites(ctx context.Context) error {
 	for waiting := false; ; {
 		var reports []writestatus.Report

@@ -81,9 +81,9 @@ func (g *group) plan() (*evaluation, time.Time) {
 	}
 }
 
-// waitsForBacklog reports whether the rule group is waiting for a write outage that was still in
-// progress when this ruler took the group over. In that case, no other ruler can have run the
-// overdue evaluations, so their notifications are not duplicates and need not be suppressed.
+// waitsForBacklog reports whether the rule group is still paused by an ingestion outage that was in
+// progress when this ruler took the group over. If so, the previous ruler cannot have run the
+// overdue evaluations. Their alerts can therefore be sent without causing duplicate notifications.
 func (g *group) waitsForBacklog() bool {
 	return g.hold.reason != "" && !g.hold.suspected && g.hold.outageEnd.After(g.created.Add(-maxStatusAge))
 }

@@ -38,11 +38,11 @@ const addSlash = `{const l=location;if(!l.pathname.endsWith("/")&&document.refer
 // must be served directly below the root.
 func Page() http.Handler { return newFile("index.html", read("index.html"), policy) }
 
-// StartPage serves the HTML document at the root.
+// StartPage returns the handler that serves the UI's HTML document at the root path.
 //
-// A proxy that strips the prefix /duramen forwards both /duramen and /duramen/ as /, but relative
-// links work only from the second URL. Only the browser can distinguish them, so the document has
-// a script that adds the slash. The script is inline because the assets cannot be loaded yet.
+// The document has a script that adds a missing trailing slash to the browser's URL. Behind a
+// reverse proxy, relative links work from /duramen/ but not from /duramen, and the server sees both
+// paths as /. The script is inline because a link to a script file would break in the same way.
 func StartPage() http.Handler {
 	document := bytes.Replace(read("index.html"), []byte("<title>"),
 		[]byte("<script>"+addSlash+"</script>\n<title>"), 1)

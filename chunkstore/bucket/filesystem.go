@@ -212,9 +212,8 @@ func (b *Filesystem) PutIfAbsent(ctx context.Context, key string, data []byte) e
 	return nil
 }
 
-// create writes r to a temporary file and calls publish, a rename or link, to store the file under
-// key. The object is durable when create succeeds. If publish fails because the key exists, create
-// still syncs the directories, because the caller may go on to depend on the existing object.
+// create durably stores the contents of r under the given key. It writes a temporary file, and then
+// calls the publish function to rename or link the file into place.
 func (b *Filesystem) create(
 	ctx context.Context, key string, r io.Reader, size int64, publish func(temp, key string) error,
 ) error {
@@ -254,6 +253,8 @@ func (b *Filesystem) create(
 			return err
 		}
 
+		// Sync the directories even if the key already existed, because the caller may go on to
+		// depend on the existing object.
 		for ; ; dir = path.Dir(dir) {
 			// If the directory is missing, it was deleted concurrently together with the object.
 			if syncErr := b.syncDir(dir); syncErr != nil && !errors.Is(syncErr, fs.ErrNotExist) {

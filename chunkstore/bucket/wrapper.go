@@ -48,9 +48,9 @@ func observe(b Bucket, now func() time.Time, reg prometheus.Registerer) *wrapper
 	return &wrapper{Bucket: b, m: newMetrics(now, reg), now: now}
 }
 
-// Guard returns a Bucket that calls admit before each operation on b. It calls admit again before
-// reporting a missing object or an empty listing, because an emptied or replaced bucket produces
-// the same results.
+// Guard returns a Bucket that runs a safety check, the admit function, before each operation on b.
+// It repeats the check before reporting a missing object or an empty listing, because these results
+// could also mean that the bucket was emptied or replaced.
 func Guard(b Bucket, admit Admit) Bucket { return &wrapper{Bucket: b, admit: admit} }
 
 func (b *wrapper) Get(ctx context.Context, key string) (io.ReadCloser, error) {

@@ -183,9 +183,9 @@ func softLimit(goLimit int64, cgroup func() (uint64, error)) (limit int64, ok bo
 	return int64(n / 10 * 9), true
 }
 
-// reserveDivisor determines the fraction of the memory pool (1/8) that only tenants with little
-// reserved memory may use. A reservation lasts as long as its query, so one tenant's long queries
-// could otherwise block another tenant's small query until they finish.
+// reserveDivisor sets aside 1/8 of the memory pool for tenants that currently use little memory. A
+// query holds its memory until it finishes, so one tenant's long queries could otherwise block
+// another tenant's small query.
 const reserveDivisor = 8
 
 // PoolConfig holds the limits of a Pool.

@@ -107,10 +107,11 @@ func (f *partFile) loadExtents(file io.ReaderAt) []extent {
 	return f.extents
 }
 
-// covering looks up length bytes at offset off among the cached byte ranges of a file. On a hit, it
-// returns the range that contains off and reaches farthest, and the number of bytes that it
-// supplies. On a miss, it returns nil and the number of bytes until the next cached range, at most
-// length.
+// covering finds the cached byte range (extent) that contains the given offset. If several do, it
+// picks the one that ends last. The result n is how many of the requested bytes the extent holds.
+//
+// If the offset is not cached, the extent is nil, and n is the number of requested bytes before the
+// next cached range.
 func covering(extents []extent, off, length int64) (x *extent, n int64) {
 	next := off + length
 	for i := range extents {
@@ -141,9 +142,9 @@ func checksum(offset uint32, data []byte) uint32 {
 	return crc32.Update(crc32.Checksum(b[:], castagnoli), castagnoli, data)
 }
 
-// appendRecord encodes data as a cache file record and appends it to dst. off is the offset of data
-// within the piece of the object that the file caches. The returned location has its file offset
-// (extent.at) relative to the start of the record.
+// appendRecord encodes data as a record of a cache file and appends it to dst. Each file caches one
+// part of an object, and off is the position of the data within that part. The returned extent
+// locates the data relative to the start of the record, not of the file.
 func appendRecord(dst []byte, off int64, data []byte) ([]byte, extent) {
 	x := extent{at: recordHeader, offset: uint32(off), length: uint32(len(data)), crc: checksum(uint32(off), data)}
 	for _, v := range []uint32{x.crc, x.offset, x.length} {

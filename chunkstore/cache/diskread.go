@@ -10,9 +10,9 @@ import (
 // errChecksum indicates that data in the disk cache does not match its checksum.
 var errChecksum = errors.New("checksum mismatch")
 
-// diskReader reads several ranges of one object from the disk cache. It keeps the last part file
-// open and the last verified extent buffered, because the next range is usually nearby. A
-// diskReader is not safe for concurrent use and must be closed.
+// diskReader reads several byte ranges of one object from the disk cache. Consecutive ranges are
+// usually close together, so it keeps the last cache file open and the last verified data in a
+// buffer. It is not safe for concurrent use and must be closed.
 type diskReader struct {
 	d   *Disk
 	obj Object
@@ -125,8 +125,9 @@ func (r *diskReader) closePart() {
 	r.part, r.file, r.extents, r.hit, r.checked = nil, nil, nil, false, nil
 }
 
-// fill verifies the checksum of the cached byte range x and copies its bytes into dst. Copying
-// starts at off, which is relative to the piece of the object that the open file caches.
+// fill verifies the checksum of the cached byte range x and copies its bytes into dst. Each cache
+// file covers one fixed-size part of an object. The off argument is the first byte to copy, counted
+// from the start of that part.
 func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 	if len(dst) == int(x.length) {
 		return r.readExtent(x, dst)

@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// RememberRemoved is the minimum time for which a removed block stays in Manifest.Removed.
+// RememberRemoved is the minimum time for which a tenant's manifest keeps a record of a block that
+// was removed from it. See Manifest.Removed.
 const RememberRemoved = 48 * time.Hour
 
 // Change describes the blocks that Owner.Swap adds to and removes from a manifest. A change is

@@ -283,12 +283,11 @@ func (m *Manifest) LacksSources() bool {
 	return slices.ContainsFunc(m.Blocks, func(b Block) bool { return len(b.Sources) == 0 })
 }
 
-// AddSources completes a decoded manifest. To save space, a stored manifest may omit the
-// Block.Sources lists that the earlier version m.SourcesIn contains, and AddSources copies them
-// from there.
+// AddSources fills in the source block lists (Block.Sources) of a decoded manifest. To save space,
+// a stored manifest may omit these lists and refer to an earlier version that has them.
 //
-// It calls the function read at most once. That function must return the requested version, or any
-// complete version between the requested version and m.
+// AddSources loads that version by calling the read function at most once. The function may instead
+// return a later version, up to m, if that version has all of its source lists.
 func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) error {
 	var positions map[ulid.ULID]int
 	var base *Manifest

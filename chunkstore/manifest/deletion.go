@@ -46,17 +46,16 @@ type Deletion struct {
 	CancelledIn uint64 `json:"cancelled_in,omitempty"`
 }
 
-// Affects reports whether block b may hold samples that d deletes. It uses only block metadata and
-// does not evaluate the selectors.
-//
-// The time ranges must overlap, and d must not have been applied to b yet. A block that Duramen did
-// not write is affected only if one of its source blocks was created no later than d. If
-// d.RemainderOf is set, d affects only blocks that ingesters uploaded after the original deletion
-// was cancelled.
+// Affects reports whether the series deletion request d still has to be applied to block b. It uses
+// only block metadata, such as the time range, and does not evaluate the series selectors.
 func (d *Deletion) Affects(b *Block) bool {
+	// The remainder of a cancelled deletion affects only blocks that ingesters uploaded after the
+	// cancellation.
 	if d.RemainderOf != 0 && !(b.FromIngester() && b.AddedVersion >= d.CancelledIn) {
 		return false
 	}
+	// A block that Duramen did not write is affected only if one of its source blocks was created
+	// no later than the request.
 	return d.ID > b.DeletedThrough && b.Overlaps(d.MinTime, d.MaxTime) &&
 		(b.FromIngester() || b.FromCompactor() || b.createdNoLaterThan(d.CreatedAt))
 }
@@ -90,9 +89,8 @@ func (d *Deletion) validate() error {
 	return nil
 }
 
-// DeletionsOf returns the deletions that affect at least one of the blocks, sorted by ID. The
-// caller owns the returned slice. For each block, DeletionsOf skips the deletions that have already
-// been applied to it.
+// DeletionsOf returns the series deletion requests that still have to be applied to at least one of
+// the blocks, sorted by ID. The caller owns the returned slice.
 func (m *Manifest) DeletionsOf(blocks ...*Block) (found []Deletion) {
 	affected := make([]bool, len(m.Deletions))
 	for _, b := range blocks {
@@ -218,9 +216,9 @@ func (d *draft) removeDeletions(ids ...uint64) {
 	d.next.normalize()
 }
 
-// MarkDeletionsUrgent sets Urgent on the deletions with the given IDs, so that compactors apply
-// them without the usual delay. If no IDs are given, it marks all deletions. Deletions that affect
-// no block are skipped. Errors are as for Add.
+// MarkDeletionsUrgent makes compactors apply the given series deletion requests without the usual
+// delay. If no IDs are given, it applies to all requests of the tenant. Requests that affect no
+// block are skipped. It returns the same errors as the Add method.
 func (o *Owner) MarkDeletionsUrgent(ctx context.Context, tenantID string, ids ...uint64) error {
 	ids = slices.Clone(ids) // The edit may outlive the call.
 	return o.edit(ctx, tenantID, "mark deletions urgent", func(d *draft) error {

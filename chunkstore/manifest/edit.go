@@ -155,13 +155,13 @@ type Annotation struct {
 	WasExpiredFor, ExpiredFor int64
 }
 
-// errUnlisted indicates that none of the blocks to annotate is listed. Returning it from an edit
-// makes the Owner check for a newer manifest version.
+// errUnlisted indicates that Annotate found none of its blocks in the cached manifest. The cache
+// may be outdated, so the error triggers a check for a newer manifest version.
 var errUnlisted = errors.New("block is not listed in the manifest")
 
-// Annotate updates the metadata of listed blocks in a single manifest version. It writes no version
-// if nothing changes, and it ignores blocks that are not listed. If two annotations set the same
-// field of a block, the later annotation wins. Errors are as for Add.
+// Annotate atomically updates the metadata of blocks in the tenant's manifest. Blocks that are not
+// in the manifest are ignored, and nothing is written if nothing changes. If two annotations set
+// the same field of a block, the later one wins. It returns the same errors as the Add method.
 func (o *Owner) Annotate(ctx context.Context, tenantID string, annotations ...Annotation) error {
 	if len(annotations) == 0 {
 		return nil

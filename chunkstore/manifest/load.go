@@ -107,9 +107,9 @@ func (o *Owner) canProbe(c *tenantState) bool {
 	return c.current.Load() != nil && !c.confirmed.IsZero() && age >= 0 && age <= maxCachedAge
 }
 
-// follow brings a cached manifest up to date. It reads and caches the versions after m one by one,
-// and returns the newest. The result is recorded as up to date as of the time began, at which the
-// lookup started.
+// follow brings a tenant's cached manifest up to date. It reads and caches the versions after m one
+// by one, and returns the newest. The began argument is the start time of the lookup, and is
+// recorded as the time at which the cache was last known to be current.
 func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began time.Time) (*Manifest, error) {
 	c.current.Store(m)
 	for {

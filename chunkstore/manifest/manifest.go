@@ -335,9 +335,9 @@ func (c Coverage) Holds(source ulid.ULID, shard string) bool {
 	return slices.Contains(c[source], "") || slices.Contains(c[source], shard)
 }
 
-// HoldsPart reports whether the given shard of a source block's series is contained in one of the
-// recorded blocks. Unlike in Holds, a request for all series (shard "") is satisfied by any shard.
-// The total number of shards is unknown, so completeness cannot be checked.
+// HoldsPart reports whether the given shard of a source block was compacted into one of the blocks
+// in c. An empty shard name matches any shard, whereas the Holds method takes it to mean the whole
+// block. HoldsPart cannot check that all shards are present, because their total number is unknown.
 func (c Coverage) HoldsPart(source ulid.ULID, shard string) bool {
 	return c.Holds(source, shard) || shard == "" && len(c[source]) > 0
 }

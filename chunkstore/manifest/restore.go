@@ -14,13 +14,12 @@ import (
 // was not forced. The returned error is of kind Invalid.
 var ErrReadable = errors.New("the newest manifest version is readable and needs no restore")
 
-// Restore writes the contents of m as a new manifest version, numbered after the highest version in
-// the bucket. It is used to recover from a corrupt manifest. If the newest version is readable,
-// Restore returns ErrReadable unless force is set. The write is conditional, so Restore fails
-// instead of overwriting a concurrent restore or update.
+// Restore recovers from a corrupt manifest (a tenant's list of blocks) by writing m as the newest
+// version. If the current version is not corrupt, Restore returns ErrReadable unless the force
+// argument is true. Restore never overwrites a concurrent update, and fails instead.
 //
-// A block keeps its AddedAt and AddedVersion if AddedVersion is set and does not exceed the new
-// version.
+// Each block in m keeps its AddedAt and AddedVersion fields, unless AddedVersion is unset or higher
+// than the new version.
 func (o *Owner) Restore(ctx context.Context, tenantID string, m Manifest, force bool) (*Manifest, error) {
 	c, err := o.acquire(tenantID)
 	if err != nil {

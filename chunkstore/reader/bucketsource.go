@@ -235,9 +235,11 @@ func (l *BucketSource) readDirectory(
 	})
 }
 
-// readChecked reads a byte range of an object and returns the result of parse. If data is not nil,
-// it is used instead of the first read. If parse fails, the range is read once more, bypassing the
-// cache. If fresh is true, the first read bypasses the cache and there is no retry.
+// readChecked reads a byte range of an object and decodes it with the parse function. If decoding
+// fails, it retries once, bypassing the cache.
+//
+// A caller that already has the bytes can pass them in the data argument to skip the first read.
+// The fresh argument bypasses the cache from the start and disables the retry.
 func readChecked[T any](
 	ctx context.Context, p blockPages, obj cache.Object, span cache.Span, data []byte, fresh bool,
 	parse func([]byte) (T, error),

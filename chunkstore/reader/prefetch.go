@@ -371,8 +371,9 @@ func (c *cursor) page(ctx context.Context, at int) (*seriesindex.Page, error) {
 	return c.loaded[at-c.from], nil
 }
 
-// load reads as many of the query's series index pages as fit in one batch, starting with
-// b.picked[at].
+// load reads the next batch of pages from a block's series index. The batch starts at the given
+// position in the list of pages that the query needs, and has as many pages as the batch size
+// allows.
 func (c *cursor) load(ctx context.Context, at int) error {
 	b := c.b
 	c.loaded = nil // Release the previous batch before loading the next.

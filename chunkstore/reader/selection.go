@@ -299,8 +299,8 @@ func (s *session) reserve(ctx context.Context, n int64) error {
 	return s.resume(ctx)
 }
 
-// release undoes a call of reserve for n bytes. The session returns its memory to the shared pool
-// only after all calls of reserve have been undone.
+// release records that the query no longer needs n bytes that it had reserved. The memory returns
+// to the shared pool only after all of the query's reservations have been released.
 func (s *session) release(n int64) {
 	if s.wanted -= n; s.wanted == 0 {
 		s.freeAll()
@@ -327,9 +327,9 @@ func (s *session) freeAll() {
 	s.free, s.held = nil, 0
 }
 
-// Yield discards the index data and chunks that the session has fetched, and returns its memory
-// reservation to the shared pool. Callers use it while they pause. Later reads wait for memory and
-// fetch the data again.
+// Yield frees the memory of a paused query for use by other queries. It discards the index data and
+// chunks that the query has fetched. When the query continues, it waits for memory and fetches the
+// data again.
 func (s *session) Yield() {
 	for _, sel := range s.selections {
 		sel.drop()

@@ -171,7 +171,7 @@ func (s *scanner) runs(dst []pageRun, pages int) []pageRun {
 	return dst
 }
 
-// pageSet is a set of pages, indexed by page number.
+// pageSet is a set of pages of a series index. Element i is true if page i is in the set.
 type pageSet []bool
 
 func (s pageSet) add(runs ...pageRun) {

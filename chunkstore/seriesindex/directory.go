@@ -276,10 +276,10 @@ func (d *Directory) Bytes() int64 { return d.bytes + d.decoded.Load() }
 // Metrics returns the block's metrics, sorted by name. The caller must not modify the result.
 func (d *Directory) Metrics() []Metric { return d.metrics }
 
-// Subset returns a reduced table of contents that describes only the given index pages, renumbered
-// from 0 in the given order. The result can decode these pages but has no metrics or labels. A
-// query can keep it without keeping all of d in memory, because only the PageEntry.Spans slices are
-// shared.
+// Subset returns a reduced copy of the series index's table of contents, so that a query need not
+// keep the whole table in memory. The copy describes only the given pages, renumbered from 0. It
+// can decode these pages, but cannot look up metrics or labels. Only the PageEntry.Spans slices are
+// shared with d.
 func (d *Directory) Subset(numbers []int) *Directory {
 	out := &Directory{MinTime: d.MinTime, MaxTime: d.MaxTime, Segments: slices.Clone(d.Segments), Ordered: d.Ordered}
 	out.pages = make([]pageEntry, len(numbers))

@@ -115,8 +115,9 @@ func (p *pageBuilder) encode(b []byte, columns []*column, mint int64) []byte {
 	return p.encodeChunks(b, mint)
 }
 
-// Widths in bytes of the per-series indexes into a label's list of values in an encoded page. No
-// indexes are stored if all series of the page have the same value.
+// A page of the series index stores each label value once, and a series refers to its value by
+// position. These constants are the possible sizes of that position in bytes. The size is 0 if all
+// series of the page have the same value.
 const (
 	refsNone  = 0
 	refsByte  = 1

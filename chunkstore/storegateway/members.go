@@ -72,9 +72,9 @@ func score(m Member, block ulid.ULID) uint64 {
 	return d.Sum64()
 }
 
-// assignBlocks selects a store-gateway for each block and returns their indexes in members. Each
-// block goes to the first store-gateway in its rendezvous hashing order that does not have too many
-// blocks yet. The result is deterministic.
+// assignBlocks selects a store-gateway for each block, and returns the index of each selected
+// store-gateway in the members slice. It uses rendezvous hashing, but skips store-gateways that
+// already have too many blocks. The result is deterministic.
 func assignBlocks(members []Member, blocks []manifest.Block) []int {
 	capacity := int(math.Ceil(loadFactor * float64(len(blocks)) / float64(len(members))))
 	load := make([]int, len(members))

@@ -70,7 +70,8 @@ type MarkDetails struct {
 	Bytes      int64 `json:"bytes,omitempty"`
 }
 
-// NewMark returns the deletion mark that corresponds to a manifest's deletion record.
+// NewMark returns the marker object that flags a tenant as deleted in the bucket. It takes the
+// details from d, the record of the deletion in the tenant's manifest.
 func NewMark(d manifest.TenantDeletion) Mark {
 	return Mark{
 		DeletionTime: d.RequestedAt / 1000, FinishedTime: (d.FinishedAt + 999) / 1000,

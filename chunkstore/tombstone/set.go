@@ -33,7 +33,7 @@ type Set struct {
 	unindexed []int
 }
 
-// selector is a parsed series selector of a deletion.
+// selector is a parsed series selector from a request to delete series.
 type selector struct {
 	// deletion is an index into Set.deletions.
 	deletion int

@@ -34,8 +34,8 @@ type Disposition struct {
 	By int64 `json:"by,omitempty"`
 }
 
-// Dispositions returns the disposition of each block, in the order of m.Blocks. The manifest and
-// the limits must be the ones that the plan was made from.
+// Dispositions returns how the compactor will treat each block and why, in the order of m.Blocks.
+// The arguments must be the same manifest and limits from which the plan was made.
 func (p *Plan) Dispositions(m *manifest.Manifest, l Limits) []Disposition {
 	known := make(map[ulid.ULID]Disposition, len(m.Blocks))
 	paused := "" // the reason why all compaction is paused, if it is

@@ -79,8 +79,8 @@ const (
 	chunkBytes  = 10
 )
 
-// churn is the series churn that index size estimates assume. The value 4 means that a quarter of
-// the series in each two-hour range are new.
+// churn is the rate of series churn that is assumed when estimating the size of a block's index.
+// The value 4 means that 1 in 4 series is new in each two-hour range.
 const churn = 4
 
 // estimateIndex estimates the index size in bytes of the block that results from merging the

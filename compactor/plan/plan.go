@@ -209,8 +209,9 @@ const DefaultMaxInputs = 60
 // blocks. The delay lets one rewrite apply several deletions.
 const DefaultRewriteDelay = time.Hour
 
-// Limits holds all inputs of Make other than the manifest and the time. The zero value is valid. It
-// assumes unknown upload progress and unlimited retention.
+// Limits holds the settings and cluster state that the Make function needs to plan a tenant's
+// compaction. The zero value is valid. It means that retention is unlimited, and that it is unknown
+// how far the ingesters have uploaded their blocks.
 type Limits struct {
 	// ShippedUpTo is the upload progress of the slowest ACTIVE ingester, in milliseconds since the
 	// Unix epoch. All accepted samples older than this are in the bucket. The caller must read it

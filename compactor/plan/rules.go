@@ -185,8 +185,8 @@ func thresholdTime(late []*manifest.Block, limit uint64) (addedAt int64, _ bool)
 	return 0, false
 }
 
-// baseOf returns the block into which late-arriving blocks are merged: the block with the most
-// samples that satisfies the predicate. It returns nil if no block satisfies it.
+// baseOf chooses the block into which late-arriving blocks are merged. Among the blocks that the
+// filter function accepts, it returns the one with the most samples, or nil if there is none.
 func baseOf(blocks []*manifest.Block, kind func(*manifest.Block) bool) *manifest.Block {
 	var base *manifest.Block
 	for _, b := range blocks {

@@ -105,14 +105,16 @@ type Result struct {
 	Report   *Report
 }
 
-// Run writes a new block with all readable data of a corrupt block. If samples are unreadable, it
-// restores them from the parent blocks. Run does not change the manifest, so the caller must call
-// Commit afterwards.
+// Run writes a new block with all readable data of a corrupt block. It restores unreadable samples
+// from the blocks that the corrupt block was compacted from. The caller must then call Commit to
+// replace the corrupt block in the tenant's manifest.
 //
-// An error of kind Unavailable means that the bucket or the disk failed. The caller may retry with
-// a new ULID, and the orphan cleanup deletes the partial output. ErrBlockMissing means that the
-// block has no data in the bucket. *merge.TooLarge means that the repair exceeds its memory limit
-// and must be run with a higher one. Any other error means that the block cannot be repaired.
+// Errors have the following meanings:
+//   - Kind Unavailable: the bucket or the disk failed. The caller may retry with a new ULID. The
+//     partial output is cleaned up later.
+//   - ErrBlockMissing: the block has no data in the bucket.
+//   - *merge.TooLarge: the repair needs a higher memory limit.
+//   - Any other error: the block cannot be repaired.
 func Run(ctx context.Context, cfg Config, bkt bucket.Bucket, r Request) (*Result, error) {
 	j := newJob(cfg, bkt, r)
 	res := &Result{Report: j.report}

@@ -78,9 +78,9 @@ func (r *Replicator) snapshot() *snapshot {
 	return r.current.Load()
 }
 
-// newSnapshot builds the list of ingesters for a new version of the ring. old is the previous
-// snapshot, or nil. Ingesters that appear in both keep their member numbers, by which the series
-// cache identifies them. The caller must hold r.snapshotMu.
+// newSnapshot builds the list of ingesters for a new version of the ring. An ingester that was in
+// the previous snapshot keeps its index in the list, because the series cache refers to ingesters
+// by index. The previous snapshot may be nil. The caller must hold r.snapshotMu.
 func (r *Replicator) newSnapshot(old *snapshot, latest *ring.Ring) *snapshot {
 	v, ingesters := &snapshot{ring: latest}, latest.Ingesters()
 	if old != nil {

@@ -25,9 +25,9 @@ func (e *tsdbEpoch) accepts(r *replica) bool {
 	return r.ref != 0 && r.shortTSDBEpoch == e.short && e.epoch != 0
 }
 
-// tsdbEpochOf returns the last known epoch of the tenant's TSDB on ingester m, which determines
-// whether cached series references are valid. The epoch is 0 (unknown) if m has not responded since
-// it joined or restarted. The caller must hold t.mu.
+// tsdbEpochOf returns the last known epoch of the tenant's TSDB on ingester m. The epoch identifies
+// one run of the TSDB, and cached series IDs are valid only for that run. It is 0 if m has not
+// responded since it joined or restarted. The caller must hold t.mu.
 func (t *seriesCache) tsdbEpochOf(m *member) tsdbEpoch {
 	if m == nil || int(m.number) >= len(t.tsdbEpochs) {
 		return tsdbEpoch{}

@@ -63,9 +63,9 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 	return s
 }
 
-// add copies the samples of one series from batch b into this request to an ingester. The item
-// locates the samples in b, and i is its index in the quorum tracker. The series is sent by its
-// reference ref, or with its labels if ref is 0. add is on the hot path.
+// add copies the samples of one series from batch b into this request to an ingester. The series is
+// identified by its numeric reference, or by its labels if ref is 0. The item argument locates the
+// samples in b, and i is the item's index in the quorum tracker. This is a hot path.
 func (s *subrequest) add(i int32, it *item, b *ingesterapi.Batch, ref uint64) {
 	lset := labels.EmptyLabels()
 	s.items = append(s.items, i)
@@ -208,10 +208,9 @@ func (p *push) route() error {
 	return p.routeMetadata()
 }
 
-// routeKnown is the fast path of routing. It adds each cached series whose list of ingesters is up
-// to date to the subrequests for these ingesters. Series with labels go to p.labeled, series
-// affected by a ring change go to p.unplaced, and unknown references are reported as stale. It
-// takes only the cache's read lock.
+// routeKnown is the fast path for assigning the series of a write to ingesters. It handles the
+// series whose ingesters are already in the series cache, and takes only the cache's read lock. It
+// sets all other series aside for slower handling.
 func (p *push) routeKnown() {
 	t := p.cache
 	t.mu.RLock()
@@ -233,6 +232,7 @@ func (p *push) routeKnown() {
 		}
 		for i := int32(from); i < int32(to); i++ {
 			if series[i].Ref == 0 {
+				// The series was sent with labels instead of a reference.
 				p.labeled = append(p.labeled, labeledSeries{series: i})
 				continue
 			}
@@ -243,8 +243,10 @@ func (p *push) routeKnown() {
 			}
 			switch {
 			case e == nil:
+				// The reference is unknown, so the series must be resent with labels.
 				p.tracker.stale = append(p.tracker.stale, i)
 			case e.placementEpoch != p.placement.epoch:
+				// The ring has changed, so the ingesters of the series must be recomputed.
 				p.unplaced = append(p.unplaced, i)
 			default:
 				if e.seen.Load() != p.minute {
@@ -256,9 +258,9 @@ func (p *push) routeKnown() {
 	}
 }
 
-// updateCache is the part of routing that needs the series cache's write lock. It recomputes the
-// ingesters of cached series after a ring change, and routes these series. It also adds the series
-// that arrived with labels to the cache, if there is room.
+// updateCache is the slow path for assigning series to ingesters, and takes the series cache's
+// write lock. It reassigns the cached series that are affected by a ring change. It also adds new
+// series to the cache, if there is room.
 func (p *push) updateCache() error {
 	t := p.cache
 	t.mu.Lock()
@@ -332,9 +334,9 @@ func (p *push) routeLabeled() error {
 	return nil
 }
 
-// addByRef adds series i to the subrequest of each replica, identified by the series reference that
-// is cached for that ingester. If a reference is missing, it falls back to addWithMissingRefs.
-// addByRef is on the hot path.
+// addByRef adds series i to the request for each of its ingesters. Instead of the labels, it sends
+// the numeric ID (reference) that each ingester has assigned to the series. If an ID is not cached,
+// it falls back to addWithMissingRefs. This is a hot path.
 func (p *push) addByRef(i int32, replicas []replica) {
 	for k := range replicas {
 		if at := &replicas[k]; !p.tsdbs[at.member].accepts(at) {
@@ -345,12 +347,10 @@ func (p *push) addByRef(i int32, replicas []replica) {
 	p.add(i, replicas, 0)
 }
 
-// addWithMissingRefs routes a series for which at least one replica has no cached reference.
-// Normally it marks the series as stale, so that the distributor resends it with labels.
-//
-// A replica that is down never returns a reference, and would make its series stale in every
-// request. Such a replica is skipped if the remaining replicas form a quorum. It still receives a
-// subrequest, which may be empty, and is no longer skipped once a subrequest succeeds.
+// addWithMissingRefs handles a series whose reference (the numeric ID that replaces its labels) is
+// unknown for at least one replica. Normally it makes the distributor resend the series with
+// labels. If the replica is down and the remaining replicas form a quorum, it skips that replica
+// instead.
 func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 	var usable [maxReplicas]replica
 	n := 0
@@ -361,6 +361,9 @@ func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 			usable[n] = *at
 			n++
 		case tsdb.failedIn == p.placement.epoch:
+			// A replica that is down never returns a reference, so every request would have to be
+			// resent with labels. Skip it for this series, but still send it a subrequest, which
+			// may be empty. Once a subrequest succeeds, the replica is no longer skipped.
 			p.subrequestFor(at.member)
 		default:
 			p.tracker.stale = append(p.tracker.stale, i)

@@ -137,8 +137,8 @@ func (s *slab) replicasOf(entryIndex uint32, rf int) []replica {
 	return s.replicas[from : from+rf : from+rf]
 }
 
-// add creates an entry and returns its handle, or 0 if there is no room. The caller must hold the
-// write lock.
+// add creates an entry in the series cache and returns its ID, or 0 if the cache has no room. The
+// caller must hold the write lock.
 func (t *seriesCache) add(partition uint16, minute uint32) handle {
 	if t.lastEntryEpoch == ^uint32(0) {
 		t.reset()
@@ -162,9 +162,9 @@ func (t *seriesCache) add(partition uint16, minute uint32) handle {
 	return makeHandle(at*slabSize+slot, e.epoch)
 }
 
-// makeRoom ensures that the series cache has a free entry, in the slab (group of entries) that
-// t.partial lists last. It returns false if the cache would have to grow but has reached its memory
-// limit.
+// makeRoom ensures that the series cache has a free entry. It returns false if the cache is full
+// and has reached its memory limit. Entries are allocated in groups called slabs. On success, the
+// last slab in t.partial has the free entry.
 func (t *seriesCache) makeRoom(minute uint32) bool {
 	if t.used >= t.sweepAt {
 		t.dropExpired(0, len(t.slabs), minute, tenantcache.UnseenMinutes)

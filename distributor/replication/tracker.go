@@ -225,8 +225,9 @@ func (l *tracker) forEachSample(it *item, f func(sample int32, stored, rejected 
 	}
 }
 
-// worstUndecided collects the details for a quorum error. Among the series that still lack a
-// quorum, it returns the one with the fewest replica responses, and their total number of samples.
+// worstUndecided returns details for the error message of a write that did not reach a quorum. The
+// first result is the series with the fewest replica responses. The second is the total number of
+// samples without a quorum.
 func (l *tracker) worstUndecided() (worst *item, samples int) {
 	for i := range l.items {
 		it := &l.items[i]

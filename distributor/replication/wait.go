@@ -146,9 +146,9 @@ func (p *push) outcome() error {
 	return errkind.New(errkind.Unavailable, "%s; %s", text, strings.Join(p.failedMembers(), "; "))
 }
 
-// permanentError returns the non-retryable error of an ingester that kept the write from reaching a
-// quorum. It returns nil if a retry could still succeed, because another required ingester has not
-// responded yet or has failed only temporarily.
+// permanentError returns an ingester's error if non-retryable errors make it impossible for the
+// write to reach a quorum. It returns nil while the write can still succeed, which is the case if a
+// needed ingester has not responded yet or has failed only temporarily.
 func (p *push) permanentError() (err error) {
 	for _, s := range p.subrequests {
 		switch {

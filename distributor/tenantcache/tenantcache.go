@@ -37,10 +37,11 @@ type Caches[C Cache] struct {
 	byTenant map[string]*cached[C]
 }
 
-// cached is the slot for one tenant's cache in Caches. Caches.mu guards seen and closing.
+// cached is the entry for one tenant's cache in Caches. Its seen and closing fields are guarded by
+// Caches.mu.
 //
-// Creating and closing a cache call code in other packages, which takes other locks, such as the
-// locks of metric vectors. Caches.mu is therefore never held during either operation.
+// Caches.mu must not be held while a cache is created or closed, because both operations take locks
+// in other packages, such as the locks of metric vectors.
 type cached[C Cache] struct {
 	create sync.Once
 	ready  atomic.Bool // true once cache is set

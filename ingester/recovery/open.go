@@ -126,15 +126,17 @@ func (r *Result) open(ctx context.Context, o Options) error {
 	return nil
 }
 
-// replay opens the Prometheus TSDB, which replays the WAL. The WAL has already been repaired at
-// this point. If Prometheus finds corruption anyway, replay keeps the backup of the WAL and opens
-// the TSDB a second time, because Prometheus skips the out-of-order WAL after its own repair.
+// replay opens the Prometheus TSDB, which replays the WAL. The caller must have repaired the WAL.
+// If Prometheus finds corruption anyway, replay keeps a backup of the WAL and reports the data
+// loss.
 func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error {
 	options := *o.TSDB
 	if !r.Exemplars {
 		options.MaxExemplars = 0 // Most tenants have no exemplars. The storage is allocated when the first one arrives.
 	}
 
+	// Prometheus skips the out-of-order WAL after it has repaired the WAL itself. In that case, the
+	// TSDB must be opened a second time.
 	for attempt := 1; ; attempt++ {
 		if err := ctx.Err(); err != nil {
 			return err

@@ -222,10 +222,13 @@ func (p *Peer) unreachable(err error) error {
 	return errkind.New(errkind.Unavailable, "ingester %s: %w", p.address, err)
 }
 
-// appendHeader appends the header that precedes each encoded batch of samples on the gRPC stream.
-// The header has the batch's sequence number, four bytes that setTimeout fills in later, the TSDB
-// epoch to which the series references belong, the tracing span if it is sampled, and the tenant
-// ID.
+// appendHeader appends the header that precedes each batch of samples on the gRPC stream to an
+// ingester. The header consists of:
+//   - the sequence number of the batch,
+//   - four bytes for the timeout, which setTimeout fills in later,
+//   - the ID of the TSDB run (epoch) that issued the series IDs in the batch,
+//   - the parent trace span, if the request is traced,
+//   - the tenant ID.
 func appendHeader(ctx context.Context, frame []byte, number uint64, tenantID string, tsdbEpoch uint64) []byte {
 	frame = append(binary.AppendUvarint(frame, number), 0, 0, 0, 0)
 	frame = binary.LittleEndian.AppendUint64(frame, tsdbEpoch)

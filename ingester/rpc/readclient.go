@@ -96,10 +96,11 @@ func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.P
 	return call.Held, nil
 }
 
-// Select returns the series that match all matchers. It returns the samples that the query does not
-// read from the bucket, as described by pinned (a manifest version and a boundary time). hints may
-// be nil. If it is set, its time range applies, which may be narrower than [mint, maxt]. If
-// hints.Func is "series", the series have no chunks.
+// Select reads the series that match all matchers from a remote ingester. The pinned argument
+// describes which samples the querier reads from the bucket, so that the ingester can omit them.
+//
+// The hints argument is optional and may narrow the time range. If hints.Func is "series", no
+// chunks are returned.
 //
 // The ingester delays the tenant's head compactions while it streams the series. Labels are copied,
 // but chunks point into the received gRPC messages.

@@ -244,9 +244,9 @@ func (p *serverStream) check(section *queuedSection, err error) error {
 	return p.server.self.CheckWritable()
 }
 
-// encodeResponse encodes the ingester's response to the batch of samples with the given sequence
-// number. The number is followed by the name of the error kind, the retry delay in milliseconds and
-// the error text. On success, the name is empty and the encoded result follows.
+// encodeResponse encodes the ingester's response to one batch of samples. The response starts with
+// the batch's sequence number. On success, a zero byte and the encoded result follow. On failure,
+// the error kind, the retry delay in milliseconds and the error text follow.
 func encodeResponse(number uint64, r *ingesterapi.PushResult, err error) (frame rpcframe.Frame) {
 	frame = binary.AppendUvarint(nil, number)
 	if err == nil {

@@ -83,13 +83,9 @@ type listing struct {
 	at, seen time.Time
 }
 
-// OpenLocalBlocks returns the LocalBlocks of the tenant in dir, and reads the file that records
-// which blocks were deleted. retention is the minimum age of a block's newest sample before the
-// block may be deleted. No block is deleted while clock reports clock skew.
-//
-// If the file is missing or corrupt, queries must read all samples before the current time from the
-// bucket. The disk may have been replaced, and the bucket may then hold blocks that are unknown to
-// this ingester. The ingester still returns local samples that are not in the bucket.
+// OpenLocalBlocks returns the tracker of a tenant's local blocks, and loads its state from a file
+// in dir. The retention argument is how old a block's newest sample must be before the block may be
+// deleted. No block is deleted while clock skew is detected.
 func OpenLocalBlocks(
 	dir string, now func() time.Time, clock wallclock.Check, retention time.Duration,
 ) (*LocalBlocks, error) {
@@ -111,6 +107,10 @@ func OpenLocalBlocks(
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+	// The state file is missing or corrupt. The disk may have been replaced, so the bucket may hold
+	// blocks that this ingester does not know about. Queries must therefore read all samples before
+	// the current time from the bucket. The ingester still returns local samples that are not in
+	// the bucket.
 	return l, l.write(State{Floor: now().UnixMilli()})
 }
 
@@ -158,7 +158,8 @@ func (l *LocalBlocks) Deletable(blocks []*tsdb.Block) map[ulid.ULID]struct{} {
 	return out
 }
 
-// WasReleased reports whether Deletable has recently allowed the deletion of a block.
+// WasReleased reports whether the local block was recently approved for deletion by the Deletable
+// method. This distinguishes a deliberate deletion from data loss.
 func (l *LocalBlocks) WasReleased(id ulid.ULID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -180,9 +181,9 @@ func (l *LocalBlocks) write(next State) error {
 	return fsutil.WriteJSON(l.path, next)
 }
 
-// RaiseFloor durably records that queries must read the samples before the timestamp floor from the
-// bucket. It never lowers that boundary. The ingester calls it if uploaded blocks are missing from
-// the local disk.
+// RaiseFloor durably records that queries must read samples older than the given timestamp from the
+// bucket. It does nothing if a later timestamp is already recorded. The ingester calls it if
+// uploaded blocks are missing from the local disk.
 func (l *LocalBlocks) RaiseFloor(floor int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -270,8 +271,9 @@ func (l *LocalBlocks) updateListings(m *manifest.Manifest, blocks []*tsdb.Block)
 	l.listed = listed
 }
 
-// SetQuarantined records the tenant's corrupt local blocks. Each of them counts as lost (see Lost)
-// until Ship finds it in the manifest and directs queries for its time range to the bucket.
+// SetQuarantined records which local blocks of the tenant are corrupt. Such a block is reported as
+// lost (see Lost) until Ship finds that it had already been uploaded. From then on, queries read
+// its time range from the bucket.
 func (l *LocalBlocks) SetQuarantined(blocks []recovery.QuarantinedBlock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

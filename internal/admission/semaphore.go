@@ -29,8 +29,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// slowReserve keeps a quarter of the capacity (1/slowReserve) away from slow requests, which depend
-// on a service that may hang. See Request.Slow.
+// slowReserve sets aside 1/4 of a semaphore's capacity that slow requests may not use. A slow
+// request depends on a service that may hang, such as object storage. See Request.Slow.
 const slowReserve = 4
 
 // Config sets the capacity of a Semaphore and the order in which it serves waiting requests.
@@ -359,11 +359,11 @@ func (s *Semaphore) next() (next *tenant, class int) {
 	}
 }
 
-// mayPass reports whether the first queued request of tenant t in the given class may overtake
-// earlier requests that still wait for capacity. claimed holds, per class, the capacity that is
-// kept for these earlier requests. The request may overtake them only if it is allowed to use
-// capacity beyond that amount.
+// mayPass reports whether tenant t's next request in the given class may overtake earlier requests
+// that are still waiting. Overtaking must not take capacity that these requests need. The claimed
+// argument holds that capacity for each request class.
 func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
+	// The request may overtake only if it is allowed to use capacity beyond the claimed amount.
 	for c := range class + 1 {
 		if s.bound(t, c, t.waiting[class][0].weight) <= claimed[c] {
 			return false

@@ -40,10 +40,10 @@ type Batch struct {
 	Previous PreviousRefs
 }
 
-// PreviousRefs lists series references that an ingester no longer recognized, for a batch that
-// resends these series with their labels. The replicator, which forwards batches to the ingesters,
-// caches series by reference and needs the old references to update its cache. Ingesters ignore
-// them.
+// PreviousRefs lists outdated series references (numeric IDs that are sent instead of labels). If
+// an ingester does not recognize a reference, the distributor resends the series with its labels
+// and attaches the old reference. The replication layer needs it to update its series cache.
+// Ingesters ignore it.
 type PreviousRefs struct {
 	TSDBEpoch uint64
 	Refs      []uint64 // one per series of the batch, or none

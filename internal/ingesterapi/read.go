@@ -26,10 +26,9 @@ type PinnedManifest struct {
 	Cut int64
 }
 
-// Coverage describes which data an ingester still has, given that it deletes local blocks after
-// uploading them. The ingester sends it with each read response. The querier then calls Fits to
-// check that no samples fall into a gap between the bucket blocks that it reads and the ingester's
-// data.
+// Coverage describes which samples an ingester still has on its disk. Ingesters delete local blocks
+// after uploading them, so each read response includes a Coverage. The querier uses its Fits method
+// to check that the ingester and the blocks in the bucket together leave no gap.
 type Coverage struct {
 	// Floor is the time, in milliseconds since the Unix epoch, from which the ingester still has
 	// every sample that it accepted.
@@ -52,10 +51,10 @@ type Coverage struct {
 	Stored []CommitCounts
 }
 
-// CommitCounts lets a querier detect whether cached query results are still valid. It divides
-// sample time into fixed intervals, and counts how often an ingester's TSDB has committed samples
-// in each interval. If two responses have the same count for an interval, the samples in that
-// interval did not change in between. The TSDB contributes no samples before the interval From.
+// CommitCounts lets a querier detect whether cached query results are still valid. It divides the
+// time axis into fixed intervals, and counts an ingester's TSDB commits that added samples to each
+// interval. If the count of an interval is unchanged, so are its samples. The From field identifies
+// the first interval for which the TSDB returns samples.
 type CommitCounts struct {
 	// Life is the TSDB's epoch, a random number that changes at every start.
 	Life uint64

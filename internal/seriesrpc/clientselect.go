@@ -71,12 +71,12 @@ func (s *Select) Close() {
 	}
 }
 
-// Open starts a call like Client.Open and attaches it to the sets with the given indexes. It may be
-// called concurrently for disjoint sets.
+// Open starts a gRPC call that supplies the series for some of the Select's series sets, given by
+// index. It may be called concurrently for different sets.
 //
-// If the call fails later, the reading goroutine invokes onFailure. onFailure must either open
-// replacement calls for the sets or return an error, which terminates the Select. If onFailure is
-// nil, the call's error terminates the Select.
+// If the call fails later, the goroutine that reads the series invokes onFailure. That function
+// must either open replacement calls or return an error, which ends the Select. If onFailure is
+// nil, any failure ends the Select.
 func (s *Select) Open(
 	ctx context.Context, c *Client, address, method string, request any, sets []int, onFailure func(error) error,
 ) (Opened, error) {

@@ -120,7 +120,7 @@ func (a *ServerCall) sendJSON(kind byte, v any) error {
 	return a.send(append([]byte{kind}, data...))
 }
 
-// SendValue sends a response that consists of the header opened and the gob encoding of v. If v is
+// SendValue sends a response that consists of the given header and the gob encoding of v. If v is
 // nil, it sends only the header.
 func (a *ServerCall) SendValue(opened Opened, v any) error {
 	if err := a.sendJSON(frameOpened, opened); err != nil || v == nil {

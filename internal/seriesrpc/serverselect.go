@@ -22,10 +22,11 @@ import (
 // errStalled is the reason for aborting a response that the client has stopped reading.
 var errStalled = errors.New("client stopped reading the response")
 
-// SendSeries streams the series sets to the client, with chunks in the mode that the client
-// requests. Each set must be sorted by labels. If yield is not nil, it is called when the client
-// has not read for Server.YieldTimeout, and should release the memory that the sets have
-// prefetched.
+// SendSeries streams the series sets to the client, which chooses whether and when chunks are
+// included. Each set must be sorted by labels.
+//
+// The optional yield function should free the data that the sets have prefetched. It is called if
+// the client stops reading for Server.YieldTimeout.
 func (a *ServerCall) SendSeries(ctx context.Context, opened Opened, sets []storage.ChunkSeriesSet, yield func()) error {
 	opened.Sets = len(sets)
 	if err := a.sendJSON(frameOpened, opened); err != nil {

@@ -126,9 +126,10 @@ func (c *Clock) Ahead(now time.Time) bool {
 	return !c.history.Trusted.Wall.IsZero() && c.reading(now).ahead(c.history.Trusted) > maxSkew
 }
 
-// Confirmed reports whether another clock has agreed with the local clock within the last hour. It
-// also returns true if no other clock was observed in that time and the process has run for at
-// least ten minutes. Sample timestamps do not count as clocks.
+// Confirmed reports whether the local clock can be assumed to be correct. That is true if an
+// external clock has agreed with it within the last hour. If no external clock was available in
+// that hour, it is true once the process has run for ten minutes. Sample timestamps do not count as
+// an external clock.
 func (c *Clock) Confirmed(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

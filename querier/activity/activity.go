@@ -95,9 +95,11 @@ func New(now func() time.Time) *Queries {
 	}
 }
 
-// Begin registers a running query. The caller must call end exactly once when the query has
-// finished. The returned context carries a readcost.Cost, and Stop cancels it with the cause
-// ErrStopped. The time of the calling goroutine counts as work for the query until end is called.
+// Begin registers a running query. The caller must call the returned function exactly once, when
+// the query has finished. The time until then counts as the query's working time.
+//
+// The returned context carries a readcost.Cost. The Stop method cancels this context with the cause
+// ErrStopped.
 func (q *Queries) Begin(ctx context.Context, r Request) (_ context.Context, end func()) {
 	if r.ID == "" {
 		r.ID = strconv.FormatUint(rand.Uint64(), 16)

@@ -18,8 +18,8 @@ type hourlyTotals[K comparable, V any] struct {
 	sums    map[K]*sum[V]
 }
 
-// sum holds the query costs of one key, split into intervals by the end time of the queries. The
-// newest interval is last.
+// sum holds the total cost of a group of recent queries, such as all queries of one tenant. The
+// total is divided into time buckets, oldest first. A query counts in the bucket in which it ended.
 type sum[V any] struct {
 	last      V // describes the latest query
 	at        time.Time

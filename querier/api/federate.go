@@ -148,18 +148,18 @@ func lastSample(it chunkenc.Iterator) (s promql.Sample, ok bool, err error) {
 	return s, ok, it.Err()
 }
 
-// toMetricFamilies groups samples into metric families, sorted by name. Within a family, it keeps
-// the order of samples.
-//
-// Floats are untyped, because labels do not determine a type. A name with both floats and
-// histograms gets one family for each, which the Prometheus parsers accept. Histograms with
-// exponential buckets are omitted unless native is true.
+// toMetricFamilies groups samples into metric families, sorted by name. Within a family, the
+// samples keep their order. Native histograms with exponential buckets are included only if the
+// native argument is true.
 func toMetricFamilies(samples []promql.Sample, native bool) []*dto.MetricFamily {
 	type entry struct {
 		name   string
 		typ    dto.MetricType
 		sample *promql.Sample
 	}
+	// Float samples are exposed as untyped, because labels do not determine a type. A metric name
+	// with both floats and histograms gets one family for each, which the Prometheus parsers
+	// accept.
 	entries := make([]entry, 0, len(samples))
 	for i := range samples {
 		s := &samples[i]

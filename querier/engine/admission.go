@@ -92,9 +92,9 @@ type lane struct {
 	small, large  *promql.Engine // engines with the sample limit of each memory class
 }
 
-// newLane returns the concurrency slots and memory limits for one class of queries. Up to n queries
-// run concurrently, and the memory argument is their combined limit in bytes. If it is 0, memory is
-// unlimited and there are no separate slots for large queries.
+// newLane creates the concurrency and memory limits for one class of queries (API or rule queries).
+// At most n queries run concurrently, and together they may use the given number of bytes. A memory
+// limit of 0 means unlimited, in which case large queries get no separate concurrency limit.
 func (e *Engine) newLane(n int, memory int64, queries *slotPool, large func(n int) *slotPool) lane {
 	l := lane{memoryClasses: newMemoryClasses(memory, n), queries: queries}
 	l.large = e.newPromQLEngine(l.memoryClasses.large)
@@ -137,9 +137,9 @@ func (p *slot) memoryLimit() int64 {
 	}
 }
 
-// exchange releases the query's concurrency slot and waits for a slot of another type. Set slow if
-// the query reads object storage, and large if it needs the higher memory limit. The query holds no
-// slot while it waits.
+// exchange moves a query to a different concurrency limit. It releases the query's current slot
+// first, and then waits for a new slot. The slow argument marks a query that reads object storage.
+// The large argument marks a query that needs the higher memory limit.
 func (p *slot) exchange(ctx context.Context, slow, large bool) (err error) {
 	p.release()
 	pool := p.lane.queries

@@ -304,8 +304,8 @@ const (
 )
 
 // labelSize is an upper bound for the size of a label that a function such as label_join creates.
-// The size depends on the input series: it is copies times the length of the series' longest label
-// value, plus bytes.
+// The bound is copies*n + bytes, where n is the length of the longest label value of the input
+// series.
 type labelSize struct{ copies, bytes float64 }
 
 func (l labelSize) plus(m labelSize) labelSize {

@@ -16,9 +16,9 @@ import (
 // it arrives before the query's result.
 const estimateTimeout = 5 * time.Second
 
-// EstimateReads returns how much all selectors of a range query would read from blocks. It does not
-// count the samples in ingesters. It takes a concurrency slot, as the query would. A start at the
-// Unix epoch is treated as missing.
+// EstimateReads estimates how much data a range query would read from blocks, excluding samples in
+// ingesters. It counts toward the query concurrency limit like a real query. A start time equal to
+// the Unix epoch is treated as unset and causes an error.
 func (e *Engine) EstimateReads(
 	ctx context.Context, tenantID, expr string, start, end time.Time, step time.Duration,
 ) (all reader.Estimate, err error) {

@@ -95,7 +95,8 @@ func countOperators(query string) (n int) {
 // regexCost accumulates the cost of the regular expressions in a request.
 type regexCost struct{ bytes, operators, growth int }
 
-// add accounts for one pattern. An invalid pattern adds no growth, because it is never compiled.
+// add adds the size and complexity of one regular expression to the totals. An invalid expression
+// is never compiled, so it adds nothing to the estimated size of the compiled programs.
 func (c *regexCost) add(pattern string) {
 	c.bytes += len(pattern)
 	for i := 0; i < len(pattern); i++ {

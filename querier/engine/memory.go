@@ -159,9 +159,9 @@ func (u *memoryUse) HoldSeries(series storage.ChunkSeries) error {
 	return u.holdRow(series.Labels(), int64(sources)*sourceBytes+int64(held))
 }
 
-// holdRow adds the memory of one series to the query's usage: the labels lset plus the given number
-// of bytes. It enforces the memory limit but not the series limit, so it also suits computed
-// series.
+// holdRow adds one series to the query's memory usage, counting its labels plus the given number of
+// bytes. It enforces the memory limit but not the limit on fetched series, so it can also be used
+// for series that the query computes.
 func (u *memoryUse) holdRow(lset labels.Labels, bytes int64) error {
 	u.growth.add(lset)
 	if err := u.growth.checkMatching(); err != nil {

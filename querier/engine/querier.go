@@ -45,9 +45,9 @@ func (q *Query) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) {
 	return chunkQuerier{q.NewQuerier(mint, maxt)}, nil
 }
 
-// plan selects the blocks and ingesters to read, unless that was already done for the current
-// attempt of the query. If the query is not running inside Query.Retry, plan retries failures
-// itself.
+// plan selects the blocks and ingesters that the query reads. It does so only once per attempt of
+// the query. Failures are retried with Query.Retry, unless the caller is already running inside
+// that method.
 func (q *Querier) plan(ctx context.Context) error {
 	query := q.query
 	if query.attempt == nil {

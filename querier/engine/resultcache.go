@@ -238,9 +238,9 @@ func (r *cachedQuery) isCacheable(s *cacheInputs, matrix promql.Matrix) bool {
 	return !s.incomplete && s.content != nil && r.isSmall(matrix)
 }
 
-// store adds a range query result to the cache if it is cacheable, and returns the value for the
-// response. For a result with many float samples, the value also carries their JSON encoding.
-// Samples that the previous cache entry has already encoded are not encoded again.
+// store adds a range query result to the cache if it is cacheable, and returns the value to send to
+// the client. A large result is returned together with the JSON encoding of its samples. That
+// encoding is reused from the previous cache entry where possible.
 func (r *cachedQuery) store(
 	s *cacheInputs, old *resultcache.Result, matrix promql.Matrix, warnings annotations.Annotations,
 	dated []resultcache.TimedAnnotation,

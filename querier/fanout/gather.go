@@ -233,8 +233,8 @@ func (g *gathering[T]) callNextZone() bool {
 	return true
 }
 
-// wait handles the next response. If the hedge timer fires first, wait calls one additional zone
-// for each slow zone.
+// wait waits for the next response from an ingester and handles it. If none arrives within the
+// hedging delay, wait may send the request to one additional zone for each slow zone.
 func (g *gathering[T]) wait() error {
 	select {
 	case <-g.ctx.Done():

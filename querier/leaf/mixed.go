@@ -109,10 +109,9 @@ func (w *mixedWindow) newest() (f promql.FPoint, h promql.HPoint) {
 	return f, h
 }
 
-// applyMixed evaluates the selector or range function at every query step, for a series that may
-// contain native histograms. Float results are stored in the slice row, and histogram results are
-// returned, indexed by step. The histogram slice is nil if there are none. The returned count is
-// the number of steps with a result.
+// applyMixed evaluates a selector or range function at every query step, for a series that may
+// contain native histograms. It stores the float results in the row argument. It returns the number
+// of steps that have a result, and the histogram results indexed by step (nil if there are none).
 func (e *evaluator) applyMixed(
 	row []float64, runs []samplemerge.Run, lset labels.Labels, annos *annotations.Annotations,
 ) (values int, histograms []*histogram.FloatHistogram, err error) {

@@ -100,8 +100,9 @@ func NewPlan(s *parser.EvalStmt, subqueryStep int64) *Plan {
 // for times that do not fit into int64 nanoseconds.
 func millis(t time.Time) int64 { return t.UnixNano() / int64(time.Millisecond) }
 
-// Leaf returns the subexpression that NewPlan replaced with a placeholder selector, given the
-// matchers of that selector. It returns nil for an ordinary selector, or if p is nil.
+// Leaf looks up a subexpression by its placeholder. NewPlan replaces each subexpression that this
+// package evaluates with a placeholder selector, and the argument holds the matchers of that
+// selector. Leaf returns nil for an ordinary selector, or if p is nil.
 func (p *Plan) Leaf(matchers []*labels.Matcher) *Leaf {
 	if p == nil || len(matchers) != 1 {
 		return nil

@@ -67,11 +67,12 @@ func (d TimedAnnotation) NeedsFirstStep(s Steps, existing []TimedAnnotation) boo
 		func(o TimedAnnotation) bool { return o.Mint < d.Mint })
 }
 
-// stillValid reports whether the cached annotation can be reused for a query with the steps s. The
-// annotation's steps must lie within s and must not overlap the sub-ranges that are evaluated again
-// (runs). They must also precede the last countedSteps steps, which determine the count in its
-// text.
+// stillValid reports whether a cached PromQL annotation can be reused for a range query with the
+// steps s. The runs argument lists the time ranges that are being evaluated again, which
+// invalidates any annotation that overlaps them.
 func (d TimedAnnotation) stillValid(s Steps, runs []Steps) bool {
+	// The annotation must lie within the query range. It must also end before the last countedSteps
+	// steps, because these steps determine the count in its text.
 	return s.Start <= d.Mint && d.Maxt+countedSteps*s.Step <= s.End &&
 		!slices.ContainsFunc(runs, func(run Steps) bool { return run.Start <= d.Maxt && d.Mint <= run.End })
 }

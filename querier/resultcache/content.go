@@ -28,7 +28,8 @@ type Part struct {
 // changes, in ascending order.
 type Content []change
 
-// change records that the fingerprint has the value to from the timestamp at onward.
+// change is a point on the time axis at which the fingerprint of a tenant's stored samples changes.
+// It holds the timestamp and the new fingerprint.
 type change struct {
 	at int64
 	to uint64
@@ -58,8 +59,8 @@ func NewContent(parts []Part) Content {
 	return all[:n]
 }
 
-// fingerprintAt returns the fingerprint at time t, and the last timestamp up to which it is known
-// to stay the same.
+// fingerprintAt returns the fingerprint of the stored samples at timestamp t. It also returns the
+// last timestamp up to which that fingerprint is known to stay the same.
 func (c Content) fingerprintAt(t int64) (fingerprint uint64, maxt int64) {
 	next, found := slices.BinarySearchFunc(c, t, func(c change, t int64) int { return cmp.Compare(c.at, t) })
 	if found {

@@ -53,9 +53,11 @@ type Result struct {
 	Changed []Times
 }
 
-// Usage is a query's consumption of the resources that per-query limits apply to. The sum over the
-// sub-ranges of a query is normally at least the usage of the whole query. It can be less if series
-// churn, because the whole query allocates space for every series at every step.
+// Usage records how much of each limited resource a query used, such as series and memory.
+//
+// If a query is evaluated in several time ranges, the sum of their usages is normally an upper
+// bound for the whole query. With series churn, the sum can be too low, because a single evaluation
+// would allocate space for every series at every step.
 type Usage struct {
 	Series  int     // number of selected series
 	Bytes   int64   // memory for the selected series and for function results
@@ -137,8 +139,9 @@ func (a *Result) SplitsLongRanges(s Steps) bool {
 	return len(a.TimedAnnotations) > 0 && s.End-s.Start > 6*s.minSplitLength()
 }
 
-// minSplitLength returns the minimum length, in milliseconds, of the parts into which a long
-// outdated step range is split for evaluation. Shorter parts cost more than they save.
+// minSplitLength returns the shortest time range, in milliseconds, that is worth evaluating
+// separately. It applies when a long, outdated part of a cached result is split up to be evaluated
+// again.
 func (s Steps) minSplitLength() int64 { return max(maxMergeGap, countedSteps*s.Step) }
 
 // mergeNearby sorts the given step ranges and merges the ranges that overlap or are separated by a

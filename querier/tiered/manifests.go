@@ -75,8 +75,9 @@ type manifestTracker struct {
 	departedAt sequence
 }
 
-// sequence is a logical clock. It shows whether a manifest refresh started after an ingester
-// reported that samples had moved to the bucket, in which case the manifest lists these samples.
+// sequence is a counter that orders two kinds of events: refreshes of a tenant's manifest (its list
+// of blocks), and reports from ingesters that samples have moved to the bucket. If a refresh
+// started after such a report, the refreshed manifest includes the moved samples.
 type sequence uint64
 
 // manifestState is the refresh state of one tenant's manifest. A zero time means never.

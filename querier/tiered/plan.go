@@ -21,8 +21,9 @@ import (
 )
 
 // recentRange is how far back queries read from ingesters alone, without blocks. Ingesters keep 12
-// hours. The margin of one hour lets them delete local blocks without affecting running queries.
-// Cacheable queries round the boundary down by up to 30 minutes, which uses half of the margin.
+// hours of samples, which leaves a margin of one hour for deleting local blocks without affecting
+// running queries. To keep cached results valid, a cacheable query may read up to 30 minutes
+// further back from ingesters.
 const recentRange = 11 * time.Hour
 
 // plan describes which part of a query's time range is read from blocks and which part from
@@ -158,10 +159,9 @@ func (q *Querier) openRecent(
 	return recent, coverage, nil
 }
 
-// plan decides which blocks a query over [mint, maxt] reads. Ingesters serve all samples from the
-// timestamp cut onward. A query that starts earlier needs a manifest that was refreshed after the
-// logical time passed as since. Other queries need no manifest, so they work while the bucket is
-// unavailable. In both cases, known series deletions and warnings about lost samples apply.
+// plan decides which blocks a query over [mint, maxt] reads. The cut argument is the timestamp from
+// which the query reads ingesters instead of blocks. Every plan includes the known series deletions
+// and the warnings about lost samples.
 func (s *Storage) plan(
 	ctx context.Context, tenantID string, cut, mint, maxt int64, since sequence,
 ) (p plan, err error) {
@@ -170,12 +170,15 @@ func (s *Storage) plan(
 		warning error
 	)
 	if mint < cut {
+		// Reading blocks requires a manifest that was refreshed after the logical time "since".
 		if m, err = s.pin(ctx, tenantID, cut, since); err != nil {
 			return p, err
 		}
 		warning = s.manifests.behindWarning(tenantID)
 		p = makePlan(m, cut, mint, maxt)
 	} else {
+		// A query of recent samples does not require a manifest, so it works while the bucket is
+		// unavailable.
 		p = makePlan(nil, cut, mint, maxt)
 		m, warning = s.manifests.peek(ctx, tenantID)
 	}

@@ -124,8 +124,8 @@ func (n *Node) reactivate(ctx context.Context) {
 	}
 }
 
-// becomeActive waits until nothing blocks activation, introduces a new ingester to the other
-// members, and then announces ACTIVE.
+// becomeActive changes this member's state in the ring to ACTIVE, after waiting until all
+// preconditions are met. A new ingester first makes itself known to the other members.
 func (n *Node) becomeActive(ctx context.Context) error {
 	for introduced := false; ; {
 		reason := n.bootstrapBlocker()
@@ -216,9 +216,9 @@ func (n *Node) activationBlocker() string {
 	return ""
 }
 
-// saveActivated records on disk that this data directory may hold samples from now on, so that the
-// member is no longer treated as new and empty. If served is true, it also records that the member
-// has become ACTIVE. The caller must hold n.mtx.
+// saveActivated records on disk that this ring member may hold samples from now on, so that it is
+// no longer treated as new and empty. If the served argument is true, it also records that the
+// member has reached the ACTIVE state. The caller must hold n.mtx.
 func (n *Node) saveActivated(served bool) error {
 	err := n.saveIdentity(func(id *identity) {
 		id.Activated, id.Served = true, id.Served || served

@@ -137,10 +137,11 @@ func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 // receive from one cluster before it may adopt that cluster's ID.
 const minCalls = 3
 
-// clusterOfCallers infers the cluster ID from incoming gossip connections. It returns the ID that
-// more than half of them carried, or "" if there is none. It is used only if no member in the join
-// list has a cluster ID. That happens if the list names no ingesters, so that the ingesters connect
-// to the listed members instead.
+// clusterOfCallers returns the cluster ID that a majority of incoming gossip connections carried,
+// or "" if there is no such majority.
+//
+// It is a fallback for when none of the configured join addresses provides a cluster ID. This
+// happens if these addresses include no ingester.
 func (n *Node) clusterOfCallers() (id string) {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

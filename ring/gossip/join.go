@@ -271,7 +271,7 @@ func (s *nodes) NotifyLeave(node *memberlist.Node) {
 	delete(s.byName, node.Name)
 }
 
-// live reports whether memberlist considers the process that announced m alive.
+// live reports whether memberlist considers the process of ring member m alive.
 func (s *nodes) live(m *ring.Member) bool {
 	s.mtx.Lock()
 	defer s.mtx.Unlock()

@@ -292,11 +292,11 @@ func (n *Node) Isolated() bool {
 const staleHeartbeatAge = 5 * time.Minute
 
 // StaleIngesters returns the writable ingesters whose last heartbeat arrived more than 5 minutes
-// ago.
+// ago. The caller must try to synchronize the ring with them over gRPC.
 //
-// The caller must try to exchange the ring with them over gRPC. An ingester that is cut off only
-// from gossip still accepts writes. The cluster would otherwise remove it from the ring, on the
-// wrong assumption that it has accepted no samples since its last heartbeat.
+// Such an ingester may be cut off from gossip but still accept writes. Without the synchronization,
+// the cluster would remove it from the ring and overlook the samples that it accepted after its
+// last heartbeat.
 func (n *Node) StaleIngesters() (stale []ring.Member) {
 	since := n.now().Add(-staleHeartbeatAge).UnixMilli()
 	for _, m := range n.Ring().Ingesters() {

@@ -72,11 +72,11 @@ func (n *Node) receiveOwnEntry(e *ring.Entry) {
 	n.wake()
 }
 
-// learnProgress copies the time up to which this ruler had evaluated its rules from the ring entry
-// of its previous run, unless the current run has already reported progress. Another ruler that
-// takes over the rule groups in the meantime needs that time to resume them. The caller must hold
+// learnProgress restores, after a restart, the time up to which this ruler had evaluated its rules.
+// Other rulers need that time to resume the rule groups that they take over. The caller must hold
 // n.mtx.
 func (n *Node) learnProgress(earlier *ring.Member) {
+	// Use the ring entry from before the restart only if this process has not reported a time yet.
 	if n.member.EvaluatedUpTo == 0 && n.member.Has(ring.RoleRuler) {
 		n.member.EvaluatedUpTo = earlier.EvaluatedUpTo
 	}
@@ -126,9 +126,9 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 	}
 }
 
-// addLossUntilNow records that this disk may be missing any sample accepted under this instance ID
-// so far, including samples with future timestamps. The caller must hold n.mtx and announce the
-// change.
+// addLossUntilNow records that any sample that this ingester has accepted so far may be missing
+// from its disk. This includes samples with future timestamps. The caller must hold n.mtx, and must
+// gossip the change to the other ring members.
 func (n *Node) addLossUntilNow(reason string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
 	n.log.Error(
@@ -137,9 +137,9 @@ func (n *Node) addLossUntilNow(reason string, args ...any) {
 			time.UnixMilli(n.id.LostBefore).UTC())...)
 }
 
-// maxRollbacks limits how often one process reacts to evidence that its disk was restored from a
-// snapshot. Two live processes with copies of the same disk would otherwise supersede each other's
-// ring entries forever. After the limit, resolveConflict treats them as a duplicate instance ID.
+// maxRollbacks is how often a process may conclude that its disk was restored from a snapshot.
+// After that, it assumes that another process is using the same instance ID. Without the limit, two
+// running processes with copies of one disk would overwrite each other's ring entry forever.
 const maxRollbacks = 3
 
 // detectRollback reports whether the local disk was restored from an older snapshot. If so, it
@@ -336,16 +336,16 @@ func (n *Node) clearLoss() {
 	n.announce()
 }
 
-// ReportLoss announces to the cluster that this ingester may have lost samples, for example because
-// of WAL corruption. The argument is a time in Unix milliseconds, and all lost samples are older.
-// Queries use the other zones for that time range until these zones have uploaded it. The
-// announcement persists across restarts.
-//
-// ReportLoss does nothing if the time range is already announced as lost or is already read from
-// the bucket. An announced loss of only the last unsynced samples does not count.
+// ReportLoss notifies the cluster that this ingester may have lost samples, for example because of
+// WAL corruption. The argument is a time in Unix milliseconds, and all lost samples are older.
+// Queries read that time range from the other zones until these zones have uploaded it to the
+// bucket. The report persists across restarts.
 func (n *Node) ReportLoss(before int64) error {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()
+	// There is nothing to report if the range is already read from the bucket or is already
+	// reported as lost. An earlier report that covers only the last unsynced samples is not
+	// sufficient.
 	known := before <= n.member.Floor || before <= n.member.LostBefore && !n.member.LostTailOnly
 	if n.member.ID == "" || n.stopped || known {
 		return nil

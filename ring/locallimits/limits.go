@@ -61,9 +61,9 @@ func (l Ingester) fraction(tenantID string) float64 {
 	return cmp.Or(l.rings.Ring().Placement(tenantID, shard).Share(l.self), 1)
 }
 
-// fractionSteps converts an ingester's fraction of a tenant's series to an integer, so that Epoch
-// changes whenever the fraction does. It exceeds the number of distinct fractions, which is 65,536
-// ingesters times a few zones.
+// fractionSteps is the scale factor that converts an ingester's fraction of a tenant's series to an
+// integer. The Epoch method uses that integer to detect changes, so different fractions must give
+// different integers. The value allows for 65,536 ingesters in each of a few zones.
 const fractionSteps = 1 << 20
 
 // Epoch returns a version number for the tenant's limits on this ingester. It changes whenever the

@@ -46,9 +46,11 @@ func (s *Syncer) exchangeWith(ctx context.Context, ingesters []ring.Member) {
 // arrives.
 const gossipCheckInterval = 30 * time.Second
 
-// refreshMembers exchanges the ring with ingesters over gRPC if gossip appears not to deliver it.
-// There are three triggers: the wrong ingester responded to a write, the replicator reported a
-// stale ring, or no gossip has arrived from some ingesters for a long time.
+// refreshMembers synchronizes the ring with ingesters over gRPC whenever gossip appears not to
+// work. It does so if:
+//   - a write reached a different ingester than intended,
+//   - the write path reports that the ring seems outdated, or
+//   - no gossip has arrived from some ingesters for a long time.
 func (s *Syncer) refreshMembers(ctx context.Context, misdirected, stale <-chan struct{}) {
 	gossipCheck := time.NewTicker(gossipCheckInterval)
 	defer gossipCheck.Stop()

@@ -90,8 +90,9 @@ func unevaluated(groups []group) (unowned []group) {
 	return unowned
 }
 
-// join pairs each rule group in set with its state, and sorts the result. If set is nil, it returns
-// the groups that have a state.
+// join pairs the definition of each rule group with its evaluation state, sorted by namespace and
+// name. If there are no definitions (the set argument is nil), it returns one group for each
+// reported state.
 func join(set *rulestore.Set, states []ruler.GroupState) []group {
 	type key struct{ namespace, name string }
 	newest := make(map[key]*ruler.GroupState, len(states))
@@ -120,8 +121,9 @@ func join(set *rulestore.Set, states []ruler.GroupState) []group {
 	return groups
 }
 
-// rules returns the rules of the group in order, each paired with its state. If the state is from
-// another version of the definition, states are matched to rules by name and type, in order.
+// rules returns the rules of the group in order, each paired with its evaluation state. If the
+// group has been edited since the state was reported, each rule gets the first unused state with
+// the same name and type.
 func (g *group) rules() []rule {
 	var states []ruler.RuleState
 	if g.state != nil {

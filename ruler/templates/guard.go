@@ -119,10 +119,12 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 	return g, group
 }
 
-// rewrite returns the label or annotation templates that Prometheus loads in place of the
-// originals. Cheap templates stay unchanged until their total estimated output, returned as size,
-// reaches budget bytes. Every other template is compiled to run with resource limits, and is
-// replaced with a template that fetches its output through the query function.
+// rewrite applies resource limits to the label or annotation templates of an alerting rule. It
+// returns the templates to pass to Prometheus, in which each expensive template is replaced with a
+// stub. The stub calls the "query" template function to run the original template with limits.
+//
+// Cheap templates stay unchanged as long as their estimated output fits in the budget, in bytes.
+// The size result is the amount of the budget that they use.
 func rewrite(
 	alert, kind string, texts map[string]string, budget int, funcs texttemplate.FuncMap,
 ) (rewritten map[string]string, programs []*program, size int) {

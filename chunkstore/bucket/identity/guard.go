@@ -132,8 +132,9 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 	return g
 }
 
-// Verify checks the bucket's identity now. The error wraps ErrMismatch if the identity is wrong. A
-// check usually costs one request, and concurrent calls share checks.
+// Verify checks now that the bucket has not been replaced, by reading the random ID stored in it.
+// The error wraps ErrMismatch if the ID is not the expected one. A check usually costs one request,
+// and concurrent calls may share a check.
 func (g *Guard) Verify(ctx context.Context) error {
 	called := g.now()
 	if err := g.checking.Acquire(ctx, 1); err != nil {
@@ -268,9 +269,10 @@ func (g *Guard) announcedID() string {
 	return id
 }
 
-// check reads the bucket's identity, creates it if necessary, and compares it with the expected
-// identity. mismatch is the reason why the bucket must be rejected. err means that the check could
-// not be completed. The caller must hold g.checking.
+// check verifies that the bucket is the expected one, by comparing the random ID stored in the
+// bucket with the known ID. It creates the ID in a new bucket. The mismatch result is non-nil if
+// the bucket is the wrong one, and err is non-nil if the check itself failed. The caller must hold
+// g.checking.
 func (g *Guard) check(ctx context.Context) (id string, mismatch, err error) {
 	id, err = Find(ctx, g.inner)
 	if err != nil {

@@ -95,9 +95,9 @@ func Create(ctx context.Context, bkt bucket.Bucket, now time.Time) (string, erro
 	return found, nil
 }
 
-// Copy copies the identity object of src to dst, so that dst can replace src. It never overwrites
-// an existing identity in dst. It returns the resulting identities of both buckets. They differ if
-// dst already had its own identity, and from is "" if src has none.
+// Copy copies the ID that identifies bucket src to bucket dst, so that dst can take the place of
+// src. It never overwrites an existing ID in dst. It returns the IDs that src and dst have
+// afterwards, with "" for a bucket that has none.
 func Copy(ctx context.Context, src, dst bucket.Bucket) (from, to string, err error) {
 	data, err := read(ctx, src)
 	if errors.Is(err, bucket.ErrNotFound) {

@@ -192,8 +192,8 @@ func newCoverage(removed []manifest.RemovedBlock, blocks ...manifest.Block) cove
 	return c
 }
 
-// covers reports whether block b is redundant, because all of its samples are in the blocks
-// recorded in c or were deleted on purpose.
+// covers reports whether block b is redundant. That is the case if each of its samples is also in
+// another block in c, or was deleted on purpose.
 func (c coverage) covers(b *manifest.Block) bool {
 	return c.Holds(b.ULID, b.Shard) || !slices.ContainsFunc(b.Sources, func(source ulid.ULID) bool {
 		_, gone := c.dropped[source]
@@ -349,9 +349,10 @@ func (p *plan) sweep() {
 	}
 }
 
-// sweepRemoved selects the next cleanup step for a block that was removed from the manifest. The
-// steps are to write its deletion mark, to delete its objects, and finally to delete its entry from
-// Manifest.Removed. f is nil if the bucket listing shows no object of the block.
+// sweepRemoved plans the next cleanup step for a block that was removed from the tenant's manifest.
+// Cleanup has three steps: write a deletion mark, delete the block's objects, and drop the block
+// from Manifest.Removed. The argument f holds the block's objects in the bucket, and is nil if
+// there are none.
 func (p *plan) sweepRemoved(r manifest.RemovedBlock, f *blockDir, needed map[ulid.ULID]struct{}) {
 	removed := time.UnixMilli(r.RemovedAt)
 	_, isSource := needed[r.ULID]

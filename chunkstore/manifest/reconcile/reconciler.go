@@ -275,9 +275,9 @@ func (r *Reconciler) scanTenant(
 	r.recordResult(tenantID, t, p, err)
 }
 
-// nextScan returns when the tenant's bucket directory must be scanned again. The zero time means in
-// the next round. Tenants are scanned less often the longer they have had no new blocks, but no
-// later than when a postponed action, such as a block deletion, becomes due.
+// nextScan returns when the tenant's directory in the bucket must be scanned again. The zero time
+// means as soon as possible. The interval grows while the tenant has no new blocks. It is shortened
+// if a postponed action, such as a block deletion, becomes due earlier.
 func (r *Reconciler) nextScan(listedAt time.Time, p *plan) time.Time {
 	if p.needsRescan() {
 		return time.Time{}

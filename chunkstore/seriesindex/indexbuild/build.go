@@ -186,9 +186,9 @@ func (m *Ensurer) uploadOrKeep(ctx context.Context, key string, s block.SeriesIn
 	return nil
 }
 
-// keep records that a series index whose upload failed stays on the local disk, provided that it
-// fits within Config.KeepBytes. It returns the disk space that other such indexes already use, and
-// whether this index fits.
+// keep reserves local disk space for a series index that could not be uploaded. It returns false if
+// the total size of such indexes would exceed Config.KeepBytes. It also returns the number of bytes
+// that were in use before the call.
 func (m *Ensurer) keep(key string, s block.SeriesIndex) (used int64, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

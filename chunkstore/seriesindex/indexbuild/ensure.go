@@ -140,14 +140,15 @@ func (m *Ensurer) Close() error {
 	return os.RemoveAll(m.cfg.Dir)
 }
 
-// Ensure finds or builds the series index of block b and returns its sizes. It implements
-// reader.IndexEnsurer. If an existing series index has the sizes recorded in b, Ensure assumes that
-// the caller found it unusable and rebuilds it.
+// Ensure makes sure that block b has a usable series index, and returns the sizes of that index. It
+// builds and uploads the index if necessary. If the upload fails, the index stays on the local disk
+// until a later upload succeeds, and must be read through the Bucket method.
 //
-// Concurrent callers share one build per block, and at most maxBuilds builds run at a time. Ensure
-// returns when ctx is canceled, but a build that has started continues because the next query will
-// need it. If the upload fails, the series index stays on the local disk until a later upload
-// succeeds, and must be read through Bucket.
+// Callers use Ensure only if the index that b describes is missing or unusable. An existing index
+// with the sizes recorded in b is therefore rebuilt.
+//
+// Concurrent callers share one build per block, and at most maxBuilds builds run at a time.
+// Canceling ctx does not stop a running build, because the next query will need its result.
 //
 // If the block's TSDB index is corrupt, the error has kind Corrupt and names the block. If the
 // block was deleted, the error wraps bucket.ErrNotFound. Bucket failures and a full disk have kind

@@ -14,8 +14,8 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// buildCompactor builds the compactor. It must run after the manifest reconciler, which compares
-// manifests with the bucket, and the local ingester, if any, have been built.
+// buildCompactor builds the compactor. Two components must be built first: the local ingester, if
+// there is one, and the reconciler that compares the tenants' block lists with the bucket.
 func buildCompactor(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Compactor
 	cfg.Dir = filepath.Join(a.dataDir.Path(), "compactor")

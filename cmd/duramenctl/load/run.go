@@ -64,8 +64,8 @@ func (r *runFlags) register(f *flag.FlagSet) {
 	f.StringVar(&r.protocol, "protocol", "both", "Remote write version: 1, 2, or both to alternate between them.")
 }
 
-// given returns the flags that define the load run and are set on the command line. Each flag
-// appears in names as "-name" and in args as "-name=value".
+// given returns the load generation flags that the user set on the command line. The first result
+// lists them in the form "-name", and the second in the form "-name=value".
 func (r *runFlags) given() (names, args []string) {
 	r.set.Visit(func(f *flag.Flag) {
 		if slices.Contains(runFlagNames, f.Name) {

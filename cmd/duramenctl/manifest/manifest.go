@@ -168,10 +168,10 @@ func writeLost(w cli.Text, lost []manifest.LostRange) {
 	}
 }
 
-// blockNotes returns the NOTES column of "manifest show" for block b. The column lists uncommon
-// properties, such as external labels or the time at which an expired block will be removed. That
-// time is computed from written, the write time of the manifest version, and grace, the tenant's
-// retention grace period.
+// blockNotes returns the NOTES column of the "manifest show" command for block b. The column lists
+// uncommon properties, such as external labels or the removal time of an expired block. The written
+// argument is when the manifest was written, and the grace argument is the tenant's retention grace
+// period.
 func blockNotes(b *manifest.Block, written time.Time, grace time.Duration) string {
 	var parts []string
 	if b.ExpiredFor > 0 {
