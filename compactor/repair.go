@@ -454,8 +454,8 @@ func (c *Compactor) finish(ctx context.Context, a *jobRun, err error) {
 }
 
 // backOff records the error of a failed compaction job. It returns the level at which to log the
-// failure, and the delay before the retry. A job that is too large or keeps producing invalid
-// output is also left out of compaction planning during the delay.
+// failure, and the delay before the retry. If the job is too large or keeps failing with an
+// internal error, it is also left out of compaction planning during the delay.
 func (f *failure) backOff(o outcome, err error) (slog.Level, time.Duration) {
 	f.err = err.Error()
 	pause := min(firstRetry<<min(f.count-1, 10), lastRetry)

@@ -82,8 +82,8 @@ func scanLogs(ctx context.Context, dir string, deep bool) (*tenantLogs, error) {
 }
 
 // scan checks the segments of one WAL directory for corruption and appends the results to
-// t.segments. The first argument after the log name is the number of the segment to start at, or -1
-// to start at the oldest segment.
+// t.segments. It starts at the segment with the given number, or at the oldest segment if that
+// number is -1.
 func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool) error {
 	dir := filepath.Join(t.dir, log)
 	numbers, err := SegmentNumbers(dir)

@@ -200,8 +200,8 @@ func (s *Store) forget(tenantID string, version uint64) {
 	}
 }
 
-// read fetches one version of a tenant's rules from the bucket and passes it to the Store's
-// in-memory cache.
+// read fetches one version of a tenant's rules from the bucket and keeps it in memory. If a newer
+// version is already in memory, it returns that version instead.
 func (s *Store) read(ctx context.Context, tenantID string, version uint64) (*Set, error) {
 	o, err := s.readObject(ctx, tenantID, version)
 	if err != nil {
