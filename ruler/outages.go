@@ -174,7 +174,7 @@ func (o *outageTracker) horizon(tenantID string, now time.Time) time.Time {
 	return horizon
 }
 
-// assumeConfirmed tells the tracker to assume that ingestion worked up to time t. It supplies an
+// assumeConfirmed makes the tracker assume that ingestion worked up to time t. It supplies an
 // initial value at startup, and has no effect once the distributors have been polled successfully.
 func (o *outageTracker) assumeConfirmed(t time.Time) {
 	o.mu.Lock()

@@ -104,9 +104,8 @@ func (inv *Inventory) Removed(id ulid.ULID) bool {
 	return slices.ContainsFunc(inv.Manifest.Removed, func(r manifest.RemovedBlock) bool { return r.ULID == id })
 }
 
-// Uncovered describes a block in the bucket that the tenant's manifest (its list of blocks) does
-// not include, although some of its samples exist in no listed block. Queries cannot see these
-// samples.
+// Uncovered describes a block in the bucket that is missing from the tenant's manifest (its list of
+// blocks) and is not redundant. Some of its samples are in none of the listed blocks.
 type Uncovered struct {
 	Block ulid.ULID `json:"block"`
 	// Removed is true if the manifest records the block as removed, although its samples were meant

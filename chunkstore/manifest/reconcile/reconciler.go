@@ -276,8 +276,8 @@ func (r *Reconciler) scanTenant(
 }
 
 // nextScan returns when the tenant's directory in the bucket must be scanned again. The zero time
-// means as soon as possible. The interval grows while the tenant has no new blocks. It is shortened
-// if a postponed action, such as a block deletion, becomes due earlier.
+// means in the next round of scans. The interval grows while the tenant has no new blocks. It is
+// shortened if a postponed action, such as a block deletion, becomes due earlier.
 func (r *Reconciler) nextScan(listedAt time.Time, p *plan) time.Time {
 	if p.needsRescan() {
 		return time.Time{}

@@ -144,11 +144,11 @@ func (m *Ensurer) Close() error {
 // builds and uploads the index if necessary. If the upload fails, the index stays on the local disk
 // until a later upload succeeds, and must be read through the Bucket method.
 //
-// Callers use Ensure only if the index that b describes is missing or unusable. An existing index
-// with the sizes recorded in b is therefore rebuilt.
+// Ensure assumes that the caller has already tried the index that b describes. An existing index
+// with the sizes recorded in b is therefore treated as unusable and rebuilt.
 //
-// Concurrent callers share one build per block, and at most maxBuilds builds run at a time.
-// Canceling ctx does not stop a running build, because the next query will need its result.
+// Concurrent callers share one build per block, and at most maxBuilds builds run at a time. If ctx
+// is canceled, Ensure returns, but a running build continues because the next query will need it.
 //
 // If the block's TSDB index is corrupt, the error has kind Corrupt and names the block. If the
 // block was deleted, the error wraps bucket.ErrNotFound. Bucket failures and a full disk have kind
