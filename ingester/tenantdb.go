@@ -425,8 +425,8 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 	}
 }
 
-// closeIdle closes the TSDB and deletes its WAL, provided that no request uses it and the function
-// idle returns true. The next startup then need not open the TSDB.
+// closeIdle closes an idle tenant's TSDB and deletes its WAL, so that the next startup need not
+// open it. It does nothing if a request is using the TSDB, or if the idle callback returns false.
 func (t *tenantDB) closeIdle(inst *tsdbInstance, idle func() bool) error {
 	t.mu.Lock()
 	if t.instance != inst || t.state != tenantOpen || t.handles > 0 || t.stopped || !idle() {

@@ -137,8 +137,9 @@ func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
 	}
 }
 
-// checkUploadAllowed returns an error if the tenant's blocks must not be uploaded. That is the case
-// if the tenant was deleted, or if the deletion marks have never been read successfully.
+// checkUploadAllowed returns an error if the tenant's blocks must not be uploaded because the
+// tenant was deleted. It also fails if the ingester has not yet been able to read the list of
+// deleted tenants from the bucket.
 func (i *Ingester) checkUploadAllowed(ctx context.Context, t *tenantDB) error {
 	if i.tenantDeletions.cache == nil {
 		return nil

@@ -217,8 +217,9 @@ func (r *Ring) everySeriesHasQuorum(accepting []bool) bool {
 	return true
 }
 
-// checkRoles finds the non-ingester roles that have no available instance, and the roles that
-// depend on a single zone. A member without a zone counts as its own failure domain.
+// checkRoles checks the availability of the roles other than ingester, such as distributor and
+// querier. It records the roles that have no available instance, and the roles that run in only one
+// zone. An instance without a zone counts as a zone of its own.
 func (v *healthEvaluator) checkRoles() {
 	alone := map[string][]string{}
 	v.spareRoles = math.MaxInt

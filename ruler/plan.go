@@ -307,7 +307,8 @@ func (g *group) finishWrite(t *task, out outcome, now time.Time) {
 	}
 }
 
-// cancelRetries cancels the running evaluations of failing rules, which may hang until their timeout.
+// cancelRetries cancels the running evaluations of rules whose previous attempt failed. Such
+// evaluations might otherwise hang until they time out.
 func (g *group) cancelRetries() {
 	for _, t := range g.tasks {
 		if t.busy && t.retry.failures > 0 {

@@ -7,10 +7,11 @@ import (
 	"github.com/duramendb/duramen/internal/admission"
 )
 
-// A rule group has goroutines only while it evaluates, because the stacks of 10,000 idle goroutines
-// would use 40 MB. The group's timer starts a worker when an evaluation is due. If one rule takes
-// longer than handOffDelay, the timer starts another worker, up to maxWorkers, so that the group's
-// other rules can continue.
+// These constants control the worker goroutines of a rule group. A worker starts when an evaluation
+// is due. If one rule takes longer than handOffDelay, another worker starts, up to maxWorkers, so
+// that the group's other rules can continue.
+//
+// An idle group has no goroutine, because 10,000 idle goroutines would use 40 MB.
 const (
 	handOffDelay = time.Second
 	maxWorkers   = 4

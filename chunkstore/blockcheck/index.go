@@ -332,8 +332,8 @@ func (w *postingsWalk) checkList(off, at int64) error {
 	return nil
 }
 
-// checkRefs checks the length and order of the series references in one postings list and adds them
-// to w.sums.
+// checkRefs verifies that one postings list has the declared length and is sorted. It also adds the
+// list's series references to the checksums in w.sums.
 func (w *postingsWalk) checkRefs(s *blockreader.Section, label string) error {
 	at := s.Off
 	n, err := s.Uint32()

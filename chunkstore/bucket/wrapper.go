@@ -30,8 +30,8 @@ const (
 	MaxAdmissionAgeMissing = time.Minute
 )
 
-// wrapper is a Bucket that adds admission checks, or metrics and tracing, to every operation. Guard
-// and Observe both return a wrapper.
+// wrapper is a Bucket that intercepts every operation on another Bucket. The wrapper that Guard
+// returns can reject operations. The wrapper that Observe returns records metrics and traces.
 type wrapper struct {
 	Bucket
 

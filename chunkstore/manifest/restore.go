@@ -64,7 +64,8 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 	return next, nil
 }
 
-// buildRestored returns a validated copy of m that can be stored as the given version.
+// buildRestored prepares a restored or rebuilt manifest for writing to the bucket. It returns a
+// validated copy of m with the given version number.
 func (o *Owner) buildRestored(tenantID string, version uint64, m Manifest) (*Manifest, error) {
 	m.Tenant, m.Version, m.SwapID, m.SourcesIn = tenantID, version, rand.Text(), 0
 	m.Lost, m.Blocks = slices.Clone(m.Lost), slices.Clone(m.Blocks)

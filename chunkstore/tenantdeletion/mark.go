@@ -91,9 +91,9 @@ func (m *Mark) FinishedAt() int64 {
 	return m.FinishedTime * 1000
 }
 
-// DecodeMark parses a deletion mark written by Duramen, Cortex or Mimir. For invalid data, it
-// returns the zero Mark. That counts as an unfinished deletion, because the existence of the object
-// is enough to request one.
+// DecodeMark parses a tenant deletion marker file written by Duramen, Cortex or Mimir. For invalid
+// data, it returns the zero Mark, which means that the deletion is still pending. The file's
+// existence alone requests the deletion.
 func DecodeMark(data []byte) Mark {
 	var m Mark
 	if json.Unmarshal(data, &m) != nil || m.DeletionTime < 0 || m.FinishedTime < 0 {

@@ -255,7 +255,8 @@ func (m *merger) countFloats(e chunkenc.Encoding, n int) {
 	}
 }
 
-// untouched reports whether no deletion overlaps the chunk.
+// untouched reports whether the chunk lies outside all time ranges that are being deleted from its
+// series.
 func (m *merger) untouched(p *inputChunk) bool {
 	return !slices.ContainsFunc(m.hidden[p.in.number], func(i tombstones.Interval) bool {
 		return i.Mint <= p.MaxTime && p.MinTime <= i.Maxt

@@ -175,9 +175,9 @@ func (p *planner) rewriteDue(b *manifest.Block, deletions []manifest.Deletion) b
 		func(d manifest.Deletion) bool { return saturatingAdd(d.CreatedAt, delay) <= p.now })
 }
 
-// foreignQuiet is how long compaction stays paused after a foreign compactor (Cortex, Mimir or
-// Thanos) wrote its newest block. Foreign compactors look for work at least once an hour, and a
-// tenant has new work every two hours.
+// foreignQuiet is how long compaction stays paused after a Cortex, Mimir or Thanos compactor last
+// wrote a block. A compactor that is still running would write another block well within this time,
+// because it runs at least hourly and has new input every two hours.
 const foreignQuiet = 24 * time.Hour
 
 // yieldToForeign removes all jobs from the plan while another system deletes or compacts the

@@ -162,8 +162,8 @@ func (p *push) permanentError() (err error) {
 	return err
 }
 
-// failedMembers lists the ingesters whose missing response kept samples from reaching a quorum,
-// each with its zone and error. The list is used in the error for the client.
+// failedMembers describes the ingesters that prevented a write from reaching a quorum, for the
+// error message to the client. Each string has the ingester's ID, zone and error.
 func (p *push) failedMembers() (out []string) {
 	for _, s := range p.subrequests {
 		succeeded := s.err == nil && !s.inflight

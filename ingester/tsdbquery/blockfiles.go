@@ -20,9 +20,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 )
 
-// blockFiles holds the memory-mapped index and chunk files of one local block. It keeps the offset
-// of every symbol, at a cost of four bytes each, so that a label lookup takes constant time.
-// Prometheus' reader skips 16 symbols per lookup on average.
+// blockFiles holds the memory-mapped index and chunk files of one local block. It stores the offset
+// of every symbol (four bytes each), so that a label lookup takes constant time. In contrast,
+// Prometheus' index reader scans 16 symbols per lookup on average.
 type blockFiles struct {
 	index    []byte
 	symbols  []uint32 // offset of each symbol in index

@@ -50,9 +50,9 @@ func NewServer(service Service, log *slog.Logger, prefix string, reg prometheus.
 	}
 }
 
-// Handler serves one call. If it returns a gRPC status error, the server cannot serve this client
-// at all, and the client treats the server as unreachable. Any other error is sent to the client
-// together with its kind.
+// Handler serves one RPC. It should return a gRPC status error only if the server cannot serve this
+// client at all, because the client then treats the server as unreachable. Any other error is
+// passed to the client with its errkind.Kind.
 type Handler func(ctx context.Context, a *ServerCall) error
 
 // Register registers the service and the given methods with r.

@@ -312,8 +312,8 @@ func overrideStatus[N ~int](m *metrics, _ N) func(N, error) (code int, override 
 	}
 }
 
-// prometheusKinds maps Prometheus error numbers to the kind label of the error metric. Unlisted
-// numbers map to errkind.Internal.
+// prometheusKinds maps the error types of the Prometheus HTTP API to error kinds, which the error
+// metric uses as label values. All other types count as errkind.Internal.
 var prometheusKinds = map[int]errkind.Kind{
 	int(v1.ErrorTimeout):       errkind.Unavailable,
 	int(v1.ErrorCanceled):      errkind.Canceled,

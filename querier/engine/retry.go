@@ -14,23 +14,17 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Retry runs a query by calling do, and repeats the call if the query failed for one of these
-// reasons:
-//   - The query exceeded the regular memory limit. It is retried once, with the limit for large
-//     queries.
-//   - A block was missing from the bucket, probably because the query used an old manifest. The
-//     query is retried with a fresh manifest. If that manifest still lists the block, the error has
-//     kind Corrupt.
+// Retry runs a query by calling the do callback, and retries it after these failures:
+//   - The query exceeded the regular memory limit. It is retried once, with a higher limit.
+//   - A block was missing from the bucket. The query is retried with a fresh manifest (list of
+//     blocks). If that still lists the block, Retry returns an errkind.Corrupt error.
 //   - A read from ingesters was interrupted. The next attempt can use other ingesters.
 //
-// mint is the oldest timestamp that the query reads. If it is old enough to require the bucket,
-// Retry first waits for one of the concurrency slots that may read the bucket. mayRetry must return
-// false once a part of the response has been sent. If mayRetry is nil, a retry is always allowed.
-//
-// A nested call of Retry calls do once, and leaves retries to the outer call. No other code repeats
-// a query, although tiered.Querier.Plan may select blocks and ingesters again before any data is
-// read.
+// mint is the oldest timestamp that the query reads. The optional mayRetry callback must return
+// false once a part of the response has been sent.
 func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do func() error) (err error) {
+	// In a nested call, leave retries to the outer call. No other code repeats a query, although
+	// tiered.Querier.Plan may select blocks and ingesters again before any data is read.
 	if q.attempt != nil {
 		return do()
 	}
@@ -41,6 +35,8 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 
 	id, _ := tenant.FromContext(ctx)
 	e, slot := q.engine, q.slot
+	// If mint is old enough to require the bucket, first wait for one of the concurrency slots that
+	// may read the bucket.
 	if slow := e.storage.NeedsBucket(id, mint); slow && slot != nil && !slot.slow {
 		if err := slot.exchange(ctx, true, false); err != nil {
 			return err

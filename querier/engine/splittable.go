@@ -74,9 +74,10 @@ func hasMergeableAnnotations(e parser.Expr) bool {
 	return calls == 1
 }
 
-// orderDependsOnRange reports whether the order of an expression's series depends on the queried
-// time range. For example, an aggregation orders its groups by their first input series. Selectors
-// return series sorted by labels, and operators that are evaluated step by step guarantee no order.
+// orderDependsOnRange reports whether an expression may return its series in a different order if
+// it is evaluated over a different time range. For example, this is true for sum, which orders its
+// groups by their first input series. It is false for a selector, whose series are sorted by
+// labels, and for operators that guarantee no order anyway.
 func orderDependsOnRange(e parser.Expr) bool {
 	switch n := e.(type) {
 	case *parser.AggregateExpr:

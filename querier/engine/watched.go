@@ -36,7 +36,8 @@ func (s watchedSeries) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	return it
 }
 
-// watchedIterator is the iterator of a watchedSeries.
+// watchedIterator wraps a sample iterator to check for query cancellation and to track memory
+// usage.
 type watchedIterator struct {
 	chunkenc.Iterator
 	ctx    context.Context //nolint:containedctx // The iterator does not outlive the query.

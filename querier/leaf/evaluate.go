@@ -105,8 +105,8 @@ func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 	return err
 }
 
-// evaluation holds the state of one pass over the series of a selector. The pass computes the
-// results of all leaf expressions that share the selector's series.
+// evaluation holds the state of one pass over the series of a PromQL selector. If several
+// subexpressions of a query need these series, the same pass computes all their results.
 type evaluation struct {
 	leaf *Leaf // the leaf whose selector is read
 	// from is the time before which samples are ignored.

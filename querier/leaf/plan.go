@@ -169,8 +169,8 @@ var inspectsArguments = map[string]bool{
 	"absent": true, "absent_over_time": true, "info": true, "start_timestamp": true, "timestamp": true,
 }
 
-// subquery returns the timestamps at which the inner expression of n is evaluated, given that n
-// itself is evaluated at g.
+// subquery returns the timestamps at which a subquery's inner expression is evaluated. g holds the
+// timestamps at which the subquery itself is evaluated.
 func (p *planner) subquery(n *parser.SubqueryExpr, g grid) grid {
 	offset, step := n.OriginalOffset.Milliseconds(), n.Step.Milliseconds()
 	if n.Step == 0 {

@@ -137,8 +137,8 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 	return sets, errors.Join(errs...)
 }
 
-// announcedTenants returns the tenants whose rules another process has reported as changed. The map
-// has the form of a bucket listing, from tenant ID to version, with every version set to 0.
+// announcedTenants returns the tenants whose rules another process has reported as changed. The
+// keys of the map are the tenant IDs. The values stand for rule versions, and are always 0.
 func (s *Store) announcedTenants() map[string]uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -115,8 +115,8 @@ func (s *Store) Get(ctx context.Context, tenantID string) (*Set, error) {
 	return set, nil
 }
 
-// listAttempts is the maximum number of listings of a tenant's versions if the latest listed
-// version has been deleted by the time it is read.
+// listAttempts limits the attempts to find and read the latest version of a tenant's rules. A retry
+// is needed if that version is deleted between the bucket listing and the read.
 const listAttempts = 3
 
 // newest lists the versions of a tenant's rules in the bucket and returns the latest version.

@@ -53,8 +53,9 @@ func List(ctx context.Context, bkt bucket.Bucket, prefix string) (list []Version
 	return list, errkind.Transient(err)
 }
 
-// ReplaceableAfter is how long a version is kept after its successor was written, so that readers
-// that have just listed it can still read it.
+// ReplaceableAfter is how long an old version of a versioned object stays in the bucket after the
+// next version was written. The delay lets a reader that has just listed the old version still
+// fetch it.
 const ReplaceableAfter = 2 * time.Hour
 
 // Replaced reports whether the stored version list[i] is obsolete and can be deleted. The list must

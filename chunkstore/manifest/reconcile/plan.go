@@ -154,7 +154,7 @@ func (p *plan) reachedAge(t time.Time, age time.Duration) bool {
 	return false
 }
 
-// markedFor reports whether the block has had a deletion mark for at least age.
+// markedFor reports whether the block has been marked for deletion for at least the given duration.
 func (p *plan) markedFor(id ulid.ULID, age time.Duration) bool {
 	f := p.listing.dirs[id]
 	return f != nil && !f.markedAt.IsZero() && p.reachedAge(f.markedAt, age)
