@@ -28,6 +28,7 @@ const (
 	// failure. Five minutes is short compared with the local retention of 12 hours, and long enough
 	// that thousands of tenants do not overload a recovering object store.
 	MinBackoff = 5 * time.Second
+	// MaxBackoff is the upper bound of that delay.
 	MaxBackoff = 5 * time.Minute
 )
 

@@ -128,7 +128,7 @@ func (s *Server) serve() error {
 func (s *Server) Drain() {
 	s.draining.Store(true)
 	if s.cfg.ShutdownDelay > 0 {
-		time.Sleep(s.cfg.ShutdownDelay)
+		time.Sleep(s.cfg.ShutdownDelay) //nolint:forbidigo // The delay is a setting, not a wait for a condition.
 	}
 
 	ctx, cancel := context.WithTimeout(context.Background(), s.cfg.ShutdownTimeout)

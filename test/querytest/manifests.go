@@ -36,7 +36,7 @@ func (f *Manifests) known() *manifest.Manifest {
 	return f.Latest
 }
 
-// Unlisted implements querier.Manifests.
+// FindUnlistedBlock implements querier.Manifests.
 func (f *Manifests) FindUnlistedBlock(context.Context, string) (ulid.ULID, error) {
 	return f.UnlistedBlock, f.Err
 }
@@ -129,7 +129,7 @@ type FixedManifest struct {
 	Manifest *manifest.Manifest
 }
 
-// Unlisted implements querier.Manifests.
+// FindUnlistedBlock implements querier.Manifests.
 func (FixedManifest) FindUnlistedBlock(context.Context, string) (ulid.ULID, error) {
 	return ulid.ULID{}, nil
 }

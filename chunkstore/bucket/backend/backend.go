@@ -58,7 +58,7 @@ func New(cfg Config, defaultDir string, log *slog.Logger, reg prometheus.Registe
 		b, s.close = server, server.Close
 	} else {
 		if cfg.S3.BucketName != "" {
-			log.Warn("S3 settings have no effect because bucket.backend is not s3",
+			log.Warn("ignoring S3 settings because bucket.backend is not s3",
 				"backend", cfg.Backend, "s3_bucket_name", cfg.S3.BucketName)
 		}
 		files, err := bucket.NewFilesystem(cmp.Or(cfg.Filesystem.Directory, defaultDir))

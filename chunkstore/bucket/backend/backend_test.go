@@ -59,7 +59,7 @@ func TestFilesystem(t *testing.T) {
 	cfg.Filesystem.Directory, cfg.S3.BucketName = other, "metrics"
 	moved := open(t, cfg, dir, &log)
 	require.Empty(t, buckettest.Keys(t, moved, "", true))
-	require.Contains(t, log.String(), "S3 settings have no effect")
+	require.Contains(t, log.String(), "ignoring S3 settings")
 
 	require.NoError(t, s.Check())
 	require.NoError(t, os.RemoveAll(dir))

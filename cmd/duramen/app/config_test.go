@@ -426,7 +426,7 @@ func TestEveryDurationAcceptsDays(t *testing.T) {
 		}
 		for _, bare := range []string{"24", "-24"} {
 			require.ErrorContains(t, newLayers().ApplyArgs([]string{"-" + s.Flag + "=" + bare}),
-				"use a duration such as", s.Path)
+				"must be a duration such as", s.Path)
 		}
 	}
 }
