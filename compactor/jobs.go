@@ -369,7 +369,8 @@ func (c *Compactor) checkOutputs(ctx context.Context, tenantID string, outputs [
 		}
 		_, err := c.bkt.Stat(ctx, block.Key(tenantID, id, block.MetaName))
 		if errors.Is(err, bucket.ErrNotFound) {
-			return fmt.Errorf("%w: output block %s was deleted as an orphan before it could be added to the manifest", errStale, id)
+			return fmt.Errorf("%w: output block %s was deleted as an orphan before it could be added to the manifest",
+				errStale, id)
 		}
 		if err != nil {
 			return errkind.Wrap(errkind.Unavailable, err)

@@ -67,7 +67,8 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Total number of blocks removed from a manifest because all their samples were older than the tenant's "+
 				"retention. A sudden increase means that a retention period was shortened."),
 		expiredEarly: counter("duramen_compactor_expired_early_blocks_total",
-			"Total number of expired blocks removed before the end of limits.retention_grace_period because the bucket's disk was nearly full. Increasing the retention cannot bring these blocks back."),
+			"Total number of expired blocks removed before the end of limits.retention_grace_period because the "+
+				"bucket's disk was nearly full. Increasing the retention cannot bring these blocks back."),
 	}
 
 	c.registerGauges(reg)
@@ -98,7 +99,9 @@ func (m *metrics) count(r *merge.Result) {
 func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_compactor_oldest_uncompacted_range_age_seconds",
-		Help: "Compaction lag in seconds: the longest time that any tenant's compaction has been overdue or failing, or 0 if there is no backlog. More than a few hours means that compaction is falling behind or blocked, which slows queries. /compactor shows the cause.",
+		Help: "Compaction lag in seconds: the longest time that any tenant's compaction has been overdue or failing, " +
+			"or 0 if there is no backlog. More than a few hours means that compaction is falling behind or blocked, " +
+			"which slows queries. /compactor shows the cause.",
 	}, func() float64 { return c.lag().Seconds() })
 
 	// sum registers a gauge that sums a value over the tenants of this process.
@@ -127,11 +130,16 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 			"increase means that compaction is falling behind and needs a higher compactor.concurrency or more "+
 			"compactors.", nil, func(t *tenantState) int { return len(t.jobs) })
 	sum("duramen_compactor_pending_deletions",
-		"Number of series deletion requests whose samples are hidden from queries but not yet erased from all blocks. A sustained increase means that block rewrites are falling behind.", nil,
+		"Number of series deletion requests whose samples are hidden from queries but not yet erased from all "+
+			"blocks. A sustained increase means that block rewrites are falling behind.", nil,
 		func(t *tenantState) int { return t.sum.PendingDeletions })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
-			"Number of blocks that compaction skips, by reason. Reasons include foreign_compactor (another system compacts the bucket), oversized (too many series), excluded (corrupt block), failed (a job failed permanently) and expiring (retention deletes the block after limits.retention_grace_period). A sudden increase in expiring blocks means a shortened retention or a wrong clock. /compactor shows the remedy.", prometheus.Labels{"reason": string(reason)},
+			"Number of blocks that compaction skips, by reason. Reasons include foreign_compactor (another system "+
+				"compacts the bucket), oversized (too many series), excluded (corrupt block), failed (a job failed "+
+				"permanently) and expiring (retention deletes the block after limits.retention_grace_period). A "+
+				"sudden increase in expiring blocks means a shortened retention or a wrong clock. /compactor shows "+
+				"the remedy.", prometheus.Labels{"reason": string(reason)},
 			func(t *tenantState) int { return t.sum.skipped[reason] })
 	}
 }

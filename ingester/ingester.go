@@ -234,7 +234,8 @@ var (
 		"cannot append a batch that spans more than one hour while the TSDB head is being truncated; retry later")
 	// errFutureSamples means that far-future samples in the head blocked current samples. The
 	// tenant is reopened with an empty head, and the client should retry.
-	errFutureSamples = errors.New("current samples cannot be accepted until far-future samples are flushed from the head; retry later")
+	errFutureSamples = errors.New(
+		"current samples cannot be accepted until far-future samples are flushed from the head; retry later")
 	// errWBL means that Prometheus failed to write to the WBL, the log for out-of-order samples.
 	// Prometheus only logs that failure.
 	errWBL = errors.New("write to the out-of-order WAL failed")

@@ -55,8 +55,8 @@ func TestQueryIsRetriedWithLargeSlot(t *testing.T) {
 		{"too many samples for a small slot", 50, 8 * 50 * 61 * sampleBytes / 2, 200, 1, ""},
 		{
 			"too many samples", 50, 2 * 50 * 50 * sampleBytes, 422, 1,
-			"query processing would load too many samples into memory in query execution: querier.memory_fraction allows " +
-				"only 2500 samples, although querier.max_samples is 50000000",
+			"query processing would load too many samples into memory in query execution: querier.memory_fraction " +
+				"allows only 2500 samples, although querier.max_samples is 50000000",
 		},
 		{
 			"too many series", 50, 2 * 50 * seriesBytes, 422, 1,

@@ -92,7 +92,8 @@ func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) er
 		if err == nil {
 			a.ownUpTo, a.ingested, a.moved = file.EvaluatedUpTo, file.IngestedUpTo, file.Held
 		} else if !errors.Is(err, fs.ErrNotExist) {
-			log.Warn("failed to read the times of the last rule evaluations, recent evaluations will be repeated", "err", err)
+			log.Warn("failed to read the times of the last rule evaluations, recent evaluations will be repeated",
+				"err", err)
 		}
 	}
 

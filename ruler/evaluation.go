@@ -200,7 +200,8 @@ func (e *evaluation) writeAlertState(ctx context.Context, out *outcome) (err err
 	case len(state.unwritten) == 0:
 		return nil
 	case e.deferWrite:
-		err = errkind.New(errkind.Unavailable, "writing the ALERTS series was postponed because an earlier write failed")
+		err = errkind.New(errkind.Unavailable,
+			"writing the ALERTS series was postponed because an earlier write failed")
 	default:
 		var samples promql.Vector
 		for _, b := range state.unwritten {

@@ -212,7 +212,8 @@ func (u *upload) compare(remote *Meta) error {
 		return errkind.Wrap(errkind.Corrupt, ErrDiffers)
 	}
 	if !maps.Equal(remote.Thanos.Labels, u.meta.Thanos.Labels) { // Thanos is not nil, because the file lists matched.
-		return errkind.New(errkind.Invalid, "%w: the block in the bucket has external labels %v, which differ from the local block's",
+		return errkind.New(errkind.Invalid,
+			"%w: the block in the bucket has external labels %v, which differ from the local block's",
 			ErrDiffers, remote.Thanos.Labels)
 	}
 	return nil

@@ -57,7 +57,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"of the container limit (cgroup v1 or v2), GOMEMLIMIT and physical memory is used. It does not limit the "+
 			"memory of the whole process.")
 	f.Float64Var(&c.DirectoriesFraction, "chunkstore.memory.directories-fraction", 0.05,
-		"Fraction of the memory limit for caching the table of contents of each block's index. Queries use it to locate the series of a metric.")
+		"Fraction of the memory limit for caching the table of contents of each block's index. Queries use it to "+
+			"locate the series of a metric.")
 	f.Float64Var(&c.PagesFraction, "chunkstore.memory.pages-fraction", 0.10,
 		"Fraction of the memory limit for caching decoded pages of the blocks' series indexes. A page holds the "+
 			"labels and chunk locations of a batch of series.")
@@ -302,7 +303,8 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		p.rejected.WithLabelValues("timeout").Inc()
 		return nil, &errkind.Error{
 			Kind: errkind.Limited, RetryAfter: p.cfg.MaxWait,
-			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of chunk buffers: other queries are using the pool of %d bytes", p.cfg.MaxWait, n, p.cfg.Bytes),
+			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of chunk buffers: "+
+				"other queries are using the pool of %d bytes", p.cfg.MaxWait, n, p.cfg.Bytes),
 		}
 	}
 }

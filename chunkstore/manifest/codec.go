@@ -97,7 +97,8 @@ func decode(data []byte) (*Manifest, error) {
 	m.normalize()
 	if format < 5 && slices.ContainsFunc(m.Deletions,
 		func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
-		return nil, fmt.Errorf("manifest has deletion request fields that its format version %d does not support", format)
+		return nil, fmt.Errorf("manifest has deletion request fields that its format version %d does not support",
+			format)
 	}
 	return m.withoutSources(), m.validate()
 }
@@ -153,7 +154,8 @@ func (m *Manifest) validate() error {
 		return errors.New("manifest lacks a required field: tenant, version or swap ID (the unique ID of the write)")
 	}
 	if m.SourcesIn >= m.Version {
-		return fmt.Errorf("manifest version %d refers to version %d for its compaction history, but must refer to an earlier version", m.Version, m.SourcesIn)
+		return fmt.Errorf("manifest version %d refers to version %d for its compaction history, but must refer to an "+
+			"earlier version", m.Version, m.SourcesIn)
 	}
 
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))
@@ -167,7 +169,8 @@ func (m *Manifest) validate() error {
 		}
 		seen[b.ULID] = struct{}{}
 		if b.AddedVersion > m.Version {
-			return fmt.Errorf("invalid manifest: block %s was added in version %d, which is newer than the manifest", b.ULID, b.AddedVersion)
+			return fmt.Errorf("invalid manifest: block %s was added in version %d, which is newer than the manifest",
+				b.ULID, b.AddedVersion)
 		}
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
 			return fmt.Errorf("invalid manifest: block %s refers to unknown deletion request %d",
@@ -183,7 +186,8 @@ func (m *Manifest) validate() error {
 			return fmt.Errorf("invalid record of lost samples: time range from %d to %d is empty", l.MinTime, l.MaxTime)
 		}
 		if i > 0 && compareLost(m.Lost[i-1], l) >= 0 {
-			return fmt.Errorf("records of lost samples are not sorted: time range from %d to %d is out of order", l.MinTime, l.MaxTime)
+			return fmt.Errorf("records of lost samples are not sorted: time range from %d to %d is out of order",
+				l.MinTime, l.MaxTime)
 		}
 	}
 	return errors.Join(m.validateDeletions(), m.TenantDeletion.validate())
@@ -197,7 +201,8 @@ func (m *Manifest) validateDeletions() error {
 		}
 		switch {
 		case d.ID == 0 || d.ID >= m.NextDeletion:
-			return fmt.Errorf("deletion request ID %d must be positive and below the next free ID %d", d.ID, m.NextDeletion)
+			return fmt.Errorf("deletion request ID %d must be positive and below the next free ID %d",
+				d.ID, m.NextDeletion)
 		case i > 0 && m.Deletions[i-1].ID >= d.ID:
 			return fmt.Errorf("deletion %d is out of order in the manifest's list of series deletions", d.ID)
 		}
@@ -305,7 +310,8 @@ func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) erro
 		}
 		at, listed := positions[b.ULID]
 		if !listed {
-			return errkind.New(errkind.Corrupt, "manifest version %d should record which blocks were compacted into block %s, but does not",
+			return errkind.New(errkind.Corrupt,
+				"manifest version %d should record which blocks were compacted into block %s, but does not",
 				base.Version, b.ULID)
 		}
 		b.Sources = base.Blocks[at].Sources

@@ -195,13 +195,17 @@ func TestDecodeErrorMessages(t *testing.T) {
 	_, err = Decode(encode(t, later))
 	require.ErrorContains(t, err, "newer than the manifest")
 	for want, change := range map[string]func(*Manifest){
-		"unknown deletion request 5":                                 func(m *Manifest) { m.Blocks[0].DeletedThrough = 5 },
+		"unknown deletion request 5": func(m *Manifest) {
+			m.Blocks[0].DeletedThrough = 5
+		},
 		"request ID 3 must be positive and below the next free ID 3": func(m *Manifest) { m.NextDeletion = 3 },
 		"request ID 0 must be positive and below the next free ID 5": func(m *Manifest) { m.Deletions[0].ID = 0 },
 		"deletion 2 is out of order":                                 func(m *Manifest) { m.Deletions[1].ID = 2 },
-		"has no series selector":                                     func(m *Manifest) { m.Deletions[0].Selectors = nil },
-		"after max time":                                             func(m *Manifest) { m.Deletions[1].MinTime = 8 },
-		"must not be after its creation time":                        func(m *Manifest) { m.Deletions[0].MaxTime++ },
+		"has no series selector": func(m *Manifest) {
+			m.Deletions[0].Selectors = nil
+		},
+		"after max time":                      func(m *Manifest) { m.Deletions[1].MinTime = 8 },
+		"must not be after its creation time": func(m *Manifest) { m.Deletions[0].MaxTime++ },
 		"times: requested at 21": func(m *Manifest) {
 			m.TenantDeletion.RequestedAt = 21
 		},

@@ -75,14 +75,16 @@ func (d *Deletion) validate() error {
 	case len(d.Selectors) == 0 || slices.Contains(d.Selectors, ""):
 		return errkind.New(errkind.Invalid, "deletion request %d has no series selector", d.ID)
 	case d.MinTime > d.MaxTime:
-		return errkind.New(errkind.Invalid, "deletion request %d: min time %d is after max time %d", d.ID, d.MinTime, d.MaxTime)
+		return errkind.New(errkind.Invalid, "deletion request %d: min time %d is after max time %d",
+			d.ID, d.MinTime, d.MaxTime)
 	case d.MaxTime > d.CreatedAt:
 		return errkind.New(errkind.Invalid, "deletion request %d: max time %d must not be after its creation time %d",
 			d.ID, d.MaxTime, d.CreatedAt)
 	}
 	for _, erased := range d.Erased {
 		if erased.MinTime < d.MinTime || erased.MinTime > erased.MaxTime || erased.MaxTime > d.MaxTime {
-			return errkind.New(errkind.Invalid, "deletion request %d has an invalid range of already erased samples: %d to %d",
+			return errkind.New(errkind.Invalid,
+				"deletion request %d has an invalid range of already erased samples: %d to %d",
 				d.ID, erased.MinTime, erased.MaxTime)
 		}
 	}

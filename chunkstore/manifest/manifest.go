@@ -150,8 +150,8 @@ func (b *Block) validate() error {
 
 func validateSeriesIndex(id ulid.ULID, size, directory int64) error {
 	if directory < 0 || directory > size || (directory == 0) != (size == 0) {
-		return errkind.New(errkind.Invalid, "block %s: invalid table of contents size %d for a series index of %d bytes",
-			id, directory, size)
+		return errkind.New(errkind.Invalid,
+			"block %s: invalid table of contents size %d for a series index of %d bytes", id, directory, size)
 	}
 	return nil
 }

@@ -36,8 +36,10 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	return &metrics{
 		swaps: counters("duramen_manifest_writes_total",
-			`Total number of attempts to update a tenant's manifest (its list of blocks). The outcome is "success", "conflict" (another process wrote first), "recovered" (succeeded despite an error), "failed" (usually an object storage error) or "outdated" (discarded because newer versions existed).`, "outcome",
-			swapSuccess, swapRecovered, swapConflict, swapFailed, swapOutdated),
+			`Total number of attempts to update a tenant's manifest (its list of blocks). The outcome is "success", `+
+				`"conflict" (another process wrote first), "recovered" (succeeded despite an error), "failed" `+
+				`(usually an object storage error) or "outdated" (discarded because newer versions existed).`,
+			"outcome", swapSuccess, swapRecovered, swapConflict, swapFailed, swapOutdated),
 		added: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_blocks_added_total",
 			Help: "Total number of blocks added to manifests. If it does not increase for hours under write load, " +

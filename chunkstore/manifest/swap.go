@@ -176,7 +176,8 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 	case errors.Is(err, errAbsent):
 		return false, errkind.Transient(putErr) // The put may still complete. The next attempt then finds the version.
 	case err != nil:
-		return false, o.invalidateIfCorrupt(c, fmt.Errorf("check whether a failed upload was stored: %w (upload error: %w)", err, putErr))
+		return false, o.invalidateIfCorrupt(c,
+			fmt.Errorf("check whether a failed upload was stored: %w (upload error: %w)", err, putErr))
 	case stored.SwapID == next.SwapID:
 		o.metrics.swaps.WithLabelValues(swapRecovered).Inc()
 		return true, nil

@@ -225,7 +225,8 @@ func (l *BucketSource) readDirectory(
 	return readChecked(ctx, p, obj, span, nil, fresh, func(data []byte) (*directory, error) {
 		size, err := seriesindex.DirectorySize(data)
 		if err == nil && size != int64(len(data)) {
-			err = fmt.Errorf("%w: table of contents of the series index has %d bytes, expected %d", ErrCorrupt, size, len(data))
+			err = fmt.Errorf("%w: table of contents of the series index has %d bytes, expected %d",
+				ErrCorrupt, size, len(data))
 		}
 		if err != nil {
 			return nil, err

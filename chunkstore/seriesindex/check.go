@@ -51,8 +51,10 @@ func (c *Checker) Page(number int, p *Page) error {
 	}
 	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||
 		actual.MinTime != e.MinTime || actual.MaxTime != e.MaxTime {
-		return fmt.Errorf("%w: a page has %d series and %d chunks (%d bytes, time %d to %d), but the table of contents lists %d series and %d chunks (%d bytes, time %d to %d)", errInconsistent, actual.Series, actual.Chunks, actual.ChunkBytes,
-			actual.MinTime, actual.MaxTime, e.Series, e.Chunks, e.ChunkBytes, e.MinTime, e.MaxTime)
+		return fmt.Errorf("%w: a page has %d series and %d chunks (%d bytes, time %d to %d), but the table of "+
+			"contents lists %d series and %d chunks (%d bytes, time %d to %d)", errInconsistent, actual.Series,
+			actual.Chunks, actual.ChunkBytes, actual.MinTime, actual.MaxTime, e.Series, e.Chunks, e.ChunkBytes,
+			e.MinTime, e.MaxTime)
 	}
 
 	if err := c.checkSeries(number, p); err != nil {
@@ -134,7 +136,8 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 		for j, value := range column.values {
 			at, ok := v.find(value)
 			if !ok || !inRuns(v.runs[v.starts[at]:v.starts[at+1]], number) || !used[j+1] {
-				return fmt.Errorf("%w: value %q of label %s is stored in an index page, but is unused or missing from the table of contents", errInconsistent, value, column.name)
+				return fmt.Errorf("%w: value %q of label %s is stored in an index page, but is unused or missing "+
+					"from the table of contents", errInconsistent, value, column.name)
 			}
 			c.confirmed++
 		}
@@ -171,8 +174,8 @@ func (c *Checker) End() error {
 	}
 
 	if claimed != c.confirmed {
-		return fmt.Errorf("%w: the table of contents lists label values for pages that lack them (%d entries, expected %d)",
-			errInconsistent, claimed, c.confirmed)
+		return fmt.Errorf("%w: the table of contents lists label values for pages that lack them (%d entries, "+
+			"expected %d)", errInconsistent, claimed, c.confirmed)
 	}
 	return nil
 }

@@ -19,7 +19,8 @@ const maxSweeps = 4
 
 // errBusy indicates that the tenant still had objects after maxSweeps attempts. It is of kind
 // Unavailable, because the next purge continues the work.
-var errBusy = errkind.New(errkind.Unavailable, "deletion is incomplete because new objects keep appearing in the tenant's bucket directory")
+var errBusy = errkind.New(errkind.Unavailable,
+	"deletion is incomplete because new objects keep appearing in the tenant's bucket directory")
 
 // Purge deletes a tenant's data from the bucket if its deletion grace period has ended at now. Only
 // the newest manifest version and the deletion mark remain, as a record of the time and size of the

@@ -244,7 +244,8 @@ func verifyTimes(metas []chunks.Meta, times []timedValue, it chunkenc.Iterator) 
 		it = c.Chunk.Iterator(it)
 		for it.Next() != chunkenc.ValNone {
 			if n == len(times) || times[n].t != it.AtT() {
-				return fmt.Errorf("verify merged chunks: sample %d of %d has unexpected timestamp %d", n, len(times), it.AtT())
+				return fmt.Errorf("verify merged chunks: sample %d of %d has unexpected timestamp %d",
+					n, len(times), it.AtT())
 			}
 			n++
 		}

@@ -44,10 +44,13 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 	gauge := func(name, help string, value func() float64) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_replication_" + name, Help: help}, value)
 	}
-	gauge("inflight_bytes", "Memory in bytes used by writes that await a response from an ingester. Near the limit, writes are rejected with 503.", func() float64 { return float64(r.inflight.Load()) })
-	gauge("series_cache_bytes", "Memory in bytes used to cache series for replication to ingesters. It grows with the number of active series.", func() float64 { return float64(r.caches.Bytes()) })
+	gauge("inflight_bytes", "Memory in bytes used by writes that await a response from an ingester. Near the limit, "+
+		"writes are rejected with 503.", func() float64 { return float64(r.inflight.Load()) })
+	gauge("series_cache_bytes", "Memory in bytes used to cache series for replication to ingesters. It grows with "+
+		"the number of active series.", func() float64 { return float64(r.caches.Bytes()) })
 	gauge("series_cache_entries",
-		"Number of series whose target ingesters are cached, across all tenants. It grows with the number of active series.",
+		"Number of series whose target ingesters are cached, across all tenants. It grows with the number of "+
+			"active series.",
 		func() float64 {
 			_, series := r.caches.Count()
 			return float64(series)
@@ -57,19 +60,23 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 			"Total number of batches that failed because some samples did not reach a quorum of replicas. An "+
 				"increase usually means that ingesters in two zones are unavailable."),
 		late: vec("late_responses_total",
-			`Total number of ingester responses that arrived after the write request had completed, by result. If the result is "failed" or "stale", that ingester did not store all samples.`,
-			"result"),
+			`Total number of ingester responses that arrived after the write request had completed, by result. If `+
+				`the result is "failed" or "stale", that ingester did not store all samples.`, "result"),
 		retries: vec("retries_total",
-			`Total number of retried writes to ingesters, by reason: "failed" (resent to reach a quorum) or "moved" (rerouted after a ring change). An increase means that ingesters are unavailable.`, "reason"),
+			`Total number of retried writes to ingesters, by reason: "failed" (resent to reach a quorum) or "moved" `+
+				`(rerouted after a ring change). An increase means that ingesters are unavailable.`, "reason"),
 		unaccounted: counter("unaccounted_responses_total",
-			"Total number of ingester write responses whose sample counts did not match the request. Such a response counts as a failure. Any increase is a bug."),
+			"Total number of ingester write responses whose sample counts did not match the request. Such a response "+
+				"counts as a failure. Any increase is a bug."),
 		staleRing: counter("stale_ring_responses_total",
-			"Total number of ingester responses that were ignored because this distributor's ring still contained a removed ingester. A steady increase means that gossip does not reach this distributor."),
+			"Total number of ingester responses that were ignored because this distributor's ring still contained a "+
+				"removed ingester. A steady increase means that gossip does not reach this distributor."),
 		sends: vec("subrequests_total",
 			"Total number of subrequests sent, by ingester. A subrequest is the part of a write request that goes to "+
 				"one ingester.", "member"),
 		fails: vec("subrequest_failures_total",
-			"Total number of failed writes to ingesters, by ingester. An increase means that the ingester is down, slow or unreachable.", "member"),
+			"Total number of failed writes to ingesters, by ingester. An increase means that the ingester is down, "+
+				"slow or unreachable.", "member"),
 		evictions: counter("series_cache_evictions_total",
 			"Total number of inactive series evicted from the replicator's series caches. An increase means that the "+
 				"caches reached their memory limit."),

@@ -269,7 +269,8 @@ func (m *Membership) LoadPrepared() error {
 	defer m.mtx.Unlock()
 	m.preparedAt = max(1, marker.SinceMs)
 	m.ingester.SetReadOnly(true)
-	m.log.Info("ingester starts read-only because prepare-shutdown was requested before the restart", "since", marker.SinceMs)
+	m.log.Info("ingester starts read-only because prepare-shutdown was requested before the restart",
+		"since", marker.SinceMs)
 	return nil
 }
 

@@ -337,7 +337,8 @@ func (f *feed) readItem() error {
 		set, number := d.Number(len(f.sets)-1), d.Number(math.MaxInt)
 		if d.Err() == nil &&
 			(f.into != nil || number >= f.sets[set].seen || !f.seekPending && number <= f.sets[set].passed) {
-			return fmt.Errorf("malformed response: chunks of series %d (series set %d) arrived out of order", number, set)
+			return fmt.Errorf("malformed response: chunks of series %d (series set %d) arrived out of order",
+				number, set)
 		}
 		if d.Err() == nil {
 			f.into, f.series, f.chunks = f.sets[set], number, nil

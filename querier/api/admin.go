@@ -45,7 +45,9 @@ func (a *API) deleteSeries(r *http.Request, tenantID string) (any, error) {
 		return nil, err
 	}
 	if limit := a.limits.MaxDeletions(tenantID); limit > 0 && len(m.Deletions) >= limit {
-		return nil, errkind.New(errkind.Unprocessable, "tenant %s has %d deletion requests that are pending or newer than %s, and the limit is %d (max_deletions)", tenantID, len(m.Deletions), manifest.RememberDeletions, limit)
+		return nil, errkind.New(errkind.Unprocessable,
+			"tenant %s has %d deletion requests that are pending or newer than %s, and the limit is %d (max_deletions)",
+			tenantID, len(m.Deletions), manifest.RememberDeletions, limit)
 	}
 
 	recorded, err := a.deleter.Delete(r.Context(), tenantID, d)

@@ -53,7 +53,8 @@ func (a *API) remoteRead(w http.ResponseWriter, r *http.Request) {
 	}
 	// The client sees only a truncated response, so log the reason.
 	id, _ := tenant.FromContext(r.Context())
-	a.log.Warn("remote read failed after part of the response was sent", "tenant", id, "kind", kind.String(), "err", err)
+	a.log.Warn("remote read failed after part of the response was sent", "tenant", id,
+		"kind", kind.String(), "err", err)
 	panic(http.ErrAbortHandler)
 }
 

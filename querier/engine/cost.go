@@ -223,14 +223,16 @@ func (c *cost) check(maxSteps int64) error {
 	switch {
 	case c.steps > maxSteps:
 		return errkind.New(errkind.Unprocessable,
-			"query too expensive: %s is evaluated at %d steps, but the limit is %d (querier.memory_fraction, querier.max_samples); increase the step or reduce the range",
-			excerpt(c.stepsOf), c.steps, maxSteps)
+			"query too expensive: %s is evaluated at %d steps, but the limit is %d (querier.memory_fraction, "+
+				"querier.max_samples); increase the step or reduce the range", excerpt(c.stepsOf), c.steps, maxSteps)
 	case c.visits > maxVisits:
 		return errkind.New(errkind.Unprocessable,
-			"query too expensive: %s reads %.0f subquery steps per series, but the limit is %.0f; increase the step or reduce the range", excerpt(c.visitsOf), c.visits, float64(maxVisits))
+			"query too expensive: %s reads %.0f subquery steps per series, but the limit is %.0f; increase the step "+
+				"or reduce the range", excerpt(c.visitsOf), c.visits, float64(maxVisits))
 	case c.groups > maxGroups:
 		return errkind.New(errkind.Unprocessable,
-			"a regular expression of label_replace is too complex: its cost (size multiplied by capture groups) is %d, which exceeds the limit of %d; use (?:…) for groups that need no capture", c.groups, maxGroups)
+			"a regular expression of label_replace is too complex: its cost (size multiplied by capture groups) is "+
+				"%d, which exceeds the limit of %d; use (?:…) for groups that need no capture", c.groups, maxGroups)
 	}
 	return nil
 }

@@ -129,8 +129,8 @@ func (c *regexCost) err() error {
 			"operators; at most %d are accepted", c.operators, maxRegexOperators)
 	case c.growth > maxRegexGrowth:
 		return errkind.New(errkind.Invalid,
-			"regular expressions are too large: repetitions such as x{100} add %d compiled instructions; at most %d are accepted",
-			c.growth, maxRegexGrowth)
+			"regular expressions are too large: repetitions such as x{100} add %d compiled instructions; at most %d "+
+				"are accepted", c.growth, maxRegexGrowth)
 	}
 	return nil
 }

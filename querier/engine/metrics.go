@@ -35,13 +35,15 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Number of running queries, including federation and series and label listings. At "+
 				"querier.max_concurrent, further queries wait."),
 		large: gauge("running_large_queries",
-			"Number of running queries that were granted a higher memory limit. The maximum is one eighth of querier.max_concurrent; further such queries wait."),
+			"Number of running queries that were granted a higher memory limit. The maximum is one eighth of "+
+				"querier.max_concurrent; further such queries wait."),
 		reads: gauge("running_remote_reads",
 			"Number of running remote read requests. At most 10 run concurrently, and the rest wait."),
 		waiting: gauge("queued_queries",
 			"Number of queries and remote reads that are waiting for a concurrency slot."),
 		rules: gauge("running_rule_queries",
-			"Number of running rule queries. The limit is 25% of querier.max_concurrent, but at least 4. Further rule queries wait."),
+			"Number of running rule queries. The limit is 25% of querier.max_concurrent, but at least 4. Further "+
+				"rule queries wait."),
 		waitingRules: gauge("queued_rule_queries",
 			"Number of rule queries that are waiting for a concurrency slot. If it stays above 0, rules are "+
 				"evaluated late because they are slow or there are too few rulers."),
@@ -56,18 +58,22 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of query retries because a read from an ingester was interrupted. The ingester became "+
 				"unreachable or deleted blocks that the query plan relied on."),
 		memoryRetries: counter("memory_retries",
-			"Total number of queries that exceeded the regular memory limit and were retried with a higher limit. If these retries have to wait, add memory or increase querier.memory_fraction."),
+			"Total number of queries that exceeded the regular memory limit and were retried with a higher limit. If "+
+				"these retries have to wait, add memory or increase querier.memory_fraction."),
 		queueFull: counter("queue_full",
 			"Total number of queries and remote reads rejected with HTTP 429 because the tenant's queue was full "+
 				"(max_queued_queries)."),
 		tooLarge: counter("too_large_queries",
-			"Total number of queries rejected because they need more memory or computation than any single query may use (see querier.memory_fraction)."),
+			"Total number of queries rejected because they need more memory or computation than any single query may "+
+				"use (see querier.memory_fraction)."),
 		memoryAborts: counter("memory_aborts",
 			"Total number of queries aborted with HTTP 422 because they were the largest query when the process "+
 				"neared its memory limit."),
 		withoutLeaves: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_repeated_evaluations_total",
-			Help: "Total number of queries that fell back from the optimized evaluation (querier.enable-array-evaluation) to the Prometheus engine, by reason. Fallbacks waste CPU; more than 1% of queries is high.",
+			Help: "Total number of queries that fell back from the optimized evaluation " +
+				"(querier.enable-array-evaluation) to the Prometheus engine, by reason. Fallbacks waste CPU; more " +
+				"than 1% of queries is high.",
 		}, []string{"reason"}),
 		steps: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_range_steps_total",

@@ -282,7 +282,8 @@ func (f *Fanout) syncRing(ctx context.Context, m ring.Member, theirs uint64) err
 	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	if err := f.rings.Exchange(ctx, m); err != nil {
-		return errkind.New(errkind.Unavailable, "%w: synchronize the ring with the ingester: %w", ingesterapi.ErrUnreachable, err)
+		return errkind.New(errkind.Unavailable, "%w: synchronize the ring with the ingester: %w",
+			ingesterapi.ErrUnreachable, err)
 	}
 
 	if f.rings.Ring().Digest() != ours {
@@ -418,7 +419,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		staleRings: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_stale_rings_total",
-			Help: "Total number of times that a query found this process's copy of the ring outdated and selected ingesters again. A steady increase means that gossip does not reach this process.",
+			Help: "Total number of times that a query found this process's copy of the ring outdated and selected " +
+				"ingesters again. A steady increase means that gossip does not reach this process.",
 		}),
 	}
 }

@@ -119,8 +119,8 @@ func (s *session) check(held ingesterapi.Coverage) error {
 	if held.Fits(s.view, s.mint) {
 		return nil
 	}
-	return errkind.New(errkind.Unavailable,
-		"the ingester deleted local blocks after the query started (data before %s; manifest version %d lists them)", formatTime(held.Floor), held.DeletedVersion)
+	return errkind.New(errkind.Unavailable, "the ingester deleted local blocks after the query started (data before "+
+		"%s; manifest version %d lists them)", formatTime(held.Floor), held.DeletedVersion)
 }
 
 // stream is one ingester's response to a Select. Its first series has already been received, so

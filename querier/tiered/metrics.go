@@ -16,13 +16,14 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		return f.NewCounter(prometheus.CounterOpts{Name: "duramen_querier_" + name + "_total", Help: help})
 	}
 	return &metrics{
-		replans: counter("replans",
-			"Total number of query retries caused by an outdated list of the tenant's blocks (the manifest). A high rate means that queriers refresh manifests too late."),
+		replans: counter("replans", "Total number of query retries caused by an outdated list of the tenant's blocks "+
+			"(the manifest). A high rate means that queriers refresh manifests too late."),
 		lost: counter("lost_range_warnings",
 			"Total number of queries that were given a warning because their time range overlaps samples that are "+
 				"known to be lost."),
 		manifestRefreshes: counter("manifest_refreshes",
-			"Total number of times that a tenant's manifest (its list of blocks) was refreshed from the bucket. The rate grows with the number of queried tenants."),
+			"Total number of times that a tenant's manifest (its list of blocks) was refreshed from the bucket. The "+
+				"rate grows with the number of queried tenants."),
 		manifestRefreshFailures: counter("manifest_refresh_failures",
 			"Total number of failed manifest refreshes. After a failure, queries use the manifest in memory for up "+
 				"to 30 minutes and do not see blocks that other processes add."),

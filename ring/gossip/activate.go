@@ -280,7 +280,8 @@ func (n *Node) introduce(ctx context.Context) error {
 		// ring hash in query responses that its ring is outdated.
 		case noQuorumReason == "" && !untried:
 			if len(missing) > 0 {
-				n.log.Warn("ingester becomes ACTIVE although some ring members could not be reached", "members", missing)
+				n.log.Warn("ingester becomes ACTIVE although some ring members could not be reached",
+					"members", missing)
 			}
 			return service.Wait(ctx, max(introduceMergeIntervals*n.cfg.GossipInterval, introduceSaveDelay))
 		}

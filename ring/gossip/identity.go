@@ -176,7 +176,8 @@ func (n *Node) noteUncleanStop() {
 	if n.instance.BootID != "" && n.id.BootID != "" && n.id.BootID != n.instance.BootID && n.id.Activated {
 		n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), true)
 		n.log.Warn(
-			"machine crash may have lost unsynced samples; queries read the affected time range from other zones", "before", time.UnixMilli(n.id.LostBefore).UTC())
+			"machine crash may have lost unsynced samples; queries read the affected time range from other zones",
+			"before", time.UnixMilli(n.id.LostBefore).UTC())
 	}
 	n.id.BootID = n.instance.BootID
 }

@@ -158,8 +158,8 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 	tombstone, reasons := r.Forget(id, now)
 	if len(reasons) > 0 && !acceptLoss {
 		return errkind.New(errkind.Unprocessable,
-			"member %q may hold samples that are not in the bucket: %s. To remove it from the ring anyway, set data-loss=accept",
-			id, strings.Join(reasons, "; "))
+			"member %q may hold samples that are not in the bucket: %s. To remove it from the ring anyway, set "+
+				"data-loss=accept", id, strings.Join(reasons, "; "))
 	}
 	if tombstone.LossAccepted = len(reasons) > 0; tombstone.LossAccepted {
 		tombstone.Counter = 0 // Cover the whole epoch, including announcements that this member has not received.

@@ -32,7 +32,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"ends in a dash and a number, such as ingester-2, the number is its ordinal within its zone. Ingesters "+
 			"with the same ordinal hold the same series.")
 	f.StringVar(&c.InstanceZone, "ring.instance-zone", "",
-		"Zone of this instance, such as an availability zone or a rack. Each replica of a series goes to a different zone, so there must be at least as many zones as replicas. Set it on all ingesters or on none. Without zones, replicas are placed by the number at the end of the instance ID.")
+		"Zone of this instance, such as an availability zone or a rack. Each replica of a series goes to a different "+
+			"zone, so there must be at least as many zones as replicas. Set it on all ingesters or on none. Without "+
+			"zones, replicas are placed by the number at the end of the instance ID.")
 	f.StringVar(&c.InstanceAddr, "ring.instance-addr", "",
 		"Address (host or host:port) at which other members reach the gRPC server of this instance. Defaults to the "+
 			"host of server.grpc_listen_address or, if that has no specific host, to the host advertised for gossip.")

@@ -135,7 +135,8 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 		}
 	}
 	return nil, errkind.New(errkind.Unavailable,
-		"read rules: the latest version was deleted from the bucket before it could be read, %d times in a row", listAttempts)
+		"read rules: the latest version was deleted from the bucket before it could be read, %d times in a row",
+		listAttempts)
 }
 
 // newestOf returns the latest version of a tenant's rules, from memory if possible and otherwise

@@ -123,7 +123,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"are also uploaded there. If empty, all blocks are stored in per-tenant directories, as in Cortex and "+
 			"Mimir. Set it before the first start.")
 	f.StringVar(&c.AcceptNewIdentity, "bucket.accept-new-identity", "",
-		"Allows an instance with existing data to start with a different or empty bucket. Set it to the ID of the previous bucket, which the startup error shows. It applies only once and is safe to leave set.")
+		"Allows an instance with existing data to start with a different or empty bucket. Set it to the ID of the "+
+			"previous bucket, which the startup error shows. It applies only once and is safe to leave set.")
 	f.StringVar(&c.Filesystem.Directory, "bucket.filesystem.directory", "",
 		"Directory of the filesystem bucket. Must be on a local disk. If empty, the bucket subdirectory of the data "+
 			"directory is used.")

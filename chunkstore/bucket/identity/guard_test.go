@@ -210,7 +210,8 @@ func TestFullBucketIsUsedWithoutIdentity(t *testing.T) {
 	require.Equal(t, "x", buckettest.Get(t, g, "t/a"))
 	require.NoError(t, g.Verify(t.Context()))
 	require.Empty(t, p.storedID)
-	require.Equal(t, 1, strings.Count(p.log.String(), "failed to store a unique ID in the bucket"), "the warning must be logged once")
+	require.Equal(t, 1, strings.Count(p.log.String(), "failed to store a unique ID in the bucket"),
+		"the warning must be logged once")
 	full.SetPlan(nil)
 	require.False(t, g.checkDue(retryInterval))
 	require.True(t, g.checkDue(checkInterval))

@@ -281,7 +281,8 @@ func checkDocument(resp *http.Response, root string, limit int64) error {
 		return fmt.Errorf("%w: status %s with a body that is not XML", ErrNotS3, resp.Status)
 	}
 	if document.XMLName.Local != root {
-		return fmt.Errorf("%w: status %s with XML root element <%s>, expected <%s>", ErrNotS3, resp.Status, document.XMLName.Local, root)
+		return fmt.Errorf("%w: status %s with XML root element <%s>, expected <%s>",
+			ErrNotS3, resp.Status, document.XMLName.Local, root)
 	}
 
 	if err := resp.Body.Close(); err != nil {

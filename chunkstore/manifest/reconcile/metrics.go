@@ -54,12 +54,16 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"after an interrupted upload or compaction).", "type", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
-			Help: "Number of blocks in the bucket that queries ignore because no manifest (a tenant's block list) includes them, by reason. The reasons uncovered_output and invalid_meta may mean that queries miss samples. The log identifies these blocks.",
+			Help: "Number of blocks in the bucket that queries ignore because no manifest (a tenant's block list) " +
+				"includes them, by reason. The reasons uncovered_output and invalid_meta may mean that queries miss " +
+				"samples. The log identifies these blocks.",
 		}, []string{"reason"}),
 		corrupt: gauge("duramen_reconcile_corrupt_blocks",
 			"Number of blocks in manifests that have missing objects. Queries that read these blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
-			"Number of Duramen blocks that another system has deleted or marked for deletion although they hold the only copy of their samples. If it is above 0, stop the Cortex, Mimir or Thanos compactor that is running on the bucket."),
+			"Number of Duramen blocks that another system has deleted or marked for deletion although they hold the "+
+				"only copy of their samples. If it is above 0, stop the Cortex, Mimir or Thanos compactor that is "+
+				"running on the bucket."),
 		failing: gauge("duramen_reconcile_failing_tenants",
 			"Number of tenants whose last bucket scan failed. While scans fail, a tenant's manifest is not "+
 				"reconciled with the bucket."),

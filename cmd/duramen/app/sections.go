@@ -114,7 +114,9 @@ type querierConfig struct {
 func (c *querierConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Config.RegisterFlags(f)
 	f.Var(settings.NewList(&c.StoreGatewayAddresses), "querier.store-gateway-addresses",
-		"Store-gateways (host:port) that read blocks for this querier. Separate addresses with commas or repeat the flag. A name with several IP addresses counts as one store-gateway. If empty, cluster members without the store-gateway role use the store-gateways in the ring. Other instances read blocks themselves.")
+		"Store-gateways (host:port) that read blocks for this querier. Separate addresses with commas or repeat the "+
+			"flag. A name with several IP addresses counts as one store-gateway. If empty, cluster members without "+
+			"the store-gateway role use the store-gateways in the ring. Other instances read blocks themselves.")
 }
 
 func (c *querierConfig) Validate() error {

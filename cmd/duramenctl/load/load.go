@@ -150,8 +150,8 @@ func (s *loadFlags) execute(ctx context.Context, env cli.Env, now time.Time) err
 	}
 	fmt.Fprintf(env.Stdout, "to verify the stored samples, run:\n  duramenctl verify %s\n", args)
 	if report.Rejected+report.Unknown > 0 {
-		return cli.CheckFailed(fmt.Errorf("%d samples were rejected and %d were dropped after failed attempts to send them",
-			report.Rejected, report.Unknown))
+		return cli.CheckFailed(fmt.Errorf("%d samples were rejected and %d were dropped after failed attempts "+
+			"to send them", report.Rejected, report.Unknown))
 	}
 	return nil
 }

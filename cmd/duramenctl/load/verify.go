@@ -35,7 +35,8 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&s.prefix, "prefix", "/prometheus",
 		"Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
 	f.StringVar(&s.ledger, "ledger", "",
-		"File in which \"duramenctl load\" recorded the outcome of each request. If unset, all samples\nare expected to exist, and you must repeat the flags of the load command with absolute times.")
+		"File in which \"duramenctl load\" recorded the outcome of each request. If unset, all samples\nare expected "+
+			"to exist, and you must repeat the flags of the load command with absolute times.")
 	f.StringVar(&s.via, "via", "both",
 		"API to read the samples with: query (values as PromQL returns them), remote-read (exact\nbits), or both.")
 	f.IntVar(&s.read.Connections, "connections", 2, "Number of concurrent read requests.")

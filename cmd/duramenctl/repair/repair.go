@@ -52,7 +52,9 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 			s.RegisterFlags(f)
 			f.StringVar(&s.cfg.Merge.Scratch, "scratch", os.TempDir(), "Directory for temporary files.")
 			f.BoolVar(&s.apply, "apply", false, "Write the repaired blocks and replace the corrupt blocks with them.")
-			f.BoolVar(&s.accept, "accept-loss", false, "Remove the given blocks from the manifest if they are missing from the bucket. Their samples\nare lost.")
+			f.BoolVar(&s.accept, "accept-loss", false,
+				"Remove the given blocks from the manifest if they are missing from the bucket. Their "+
+					"samples\nare lost.")
 			bytesize.Var(f, &s.cfg.Merge.MaxSymbolBytes, "max-memory-bytes", merge.DefaultSymbolBytes,
 				"Memory limit for label names and values. Each takes about 200 bytes plus twice its length.\nA block "+
 					"that needs more is not repaired.")
