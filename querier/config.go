@@ -137,10 +137,10 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
 	f.Float64Var(&c.MemoryFraction, "querier.memory-fraction", 0.3,
 		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for the series and samples of running queries. "+
-			"Half is divided equally among the querier.max_concurrent concurrency slots. A query that needs more "+
-			"memory waits for a large slot. The large slots share the other half, and there is one for every 8 "+
-			"regular slots. A query that exceeds the memory of a large slot fails with HTTP 422. Rule queries get an "+
-			"additional 25% of this memory. 0 disables the limit, so that only querier.max_samples applies.")
+			"Small queries share one half equally. Larger queries take turns using the other half: one runs at a "+
+			"time for every 8 of querier.max_concurrent. A query that needs more than its part of that half fails "+
+			"with HTTP 422. Rule queries get an additional 25%. 0 disables the limit, so that only "+
+			"querier.max_samples applies.")
 	duration.Var(f, &c.LookbackDelta, "querier.lookback-delta", 5*time.Minute,
 		"Maximum age of the sample that an instant vector selector returns for a series.")
 	f.IntVar(&c.MaxConcurrent, "querier.max-concurrent", 20,

@@ -66,8 +66,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Fraction of the memory limit for buffering chunks that queries read from the bucket or the disk cache. "+
 			"Queries wait if all buffers are in use.")
 	f.Float64Var(&c.QueryFraction, "chunkstore.memory.query-fraction", 0.25,
-		"Fraction of the chunk buffers that one query may hold at a time. A query that needs more is rejected "+
-			"with HTTP 422.")
+		"Fraction of the memory for reading chunks (chunkstore.memory.chunks_fraction) that one query may hold at a "+
+			"time. A query that needs more is rejected with HTTP 422.")
 	duration.Var(f, &c.MaxWait, "chunkstore.memory.max-wait", 20*time.Second,
 		"Maximum time that a query waits for chunk buffers before it is rejected with HTTP 429. If 0, the query "+
 			"waits until it is canceled or times out.")

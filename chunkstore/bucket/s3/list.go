@@ -172,7 +172,8 @@ func (b *Bucket) deleteBatch(ctx context.Context, keys []string) error {
 	}
 
 	for key := range pending {
-		errs = append(errs, fmt.Errorf("%s: %w: deletion was not confirmed by the server, so the object may still exist", key, ErrNotS3))
+		errs = append(errs, fmt.Errorf(
+			"%s: %w: deletion was not confirmed by the server, so the object may still exist", key, ErrNotS3))
 	}
 	if err := ctx.Err(); err != nil && len(errs) > 0 {
 		return err

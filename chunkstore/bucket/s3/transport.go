@@ -271,7 +271,8 @@ func checkDocument(resp *http.Response, root string, limit int64) error {
 		return fmt.Errorf("read response: %w", err)
 	}
 	if int64(len(data)) > limit {
-		return fmt.Errorf("%w: the response (status %s) is too large, with a body of more than %d bytes", ErrNotS3, resp.Status, limit)
+		return fmt.Errorf("%w: the response (status %s) is too large, with a body of more than %d bytes",
+			ErrNotS3, resp.Status, limit)
 	}
 
 	var document struct{ XMLName xml.Name }
