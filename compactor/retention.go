@@ -13,9 +13,9 @@ import (
 	"github.com/duramendb/duramen/internal/fsutil"
 )
 
-// expirySteps is the number of checkpoints within the grace period that precedes the deletion of an
-// expired block. At each checkpoint, the compactor saves how much of the period has elapsed. A
-// restart therefore extends the period by at most 1/expirySteps.
+// expirySteps is how many times the compactor saves its countdown to the deletion of an expired
+// block. The countdown runs for a grace period and resumes from the saved value after a restart. A
+// restart therefore delays the deletion by at most 1/expirySteps of the grace period.
 const expirySteps = 12
 
 // expire enforces retention. It marks blocks whose samples are all older than the tenant's

@@ -8,8 +8,8 @@ import (
 	"github.com/duramendb/duramen/internal/perminute"
 )
 
-// maxKeptExample limits the length in bytes of a rejection example that is kept in memory or
-// logged.
+// maxKeptExample is the maximum length in bytes of the text that the distributor logs or keeps in
+// memory as an example of rejected samples.
 const maxKeptExample = 300
 
 // TenantRejections summarizes the recently rejected requests and samples of one tenant.

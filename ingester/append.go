@@ -537,9 +537,9 @@ type seenTable struct {
 	epoch   uint32
 }
 
-// seenEntry is a hash table slot that holds the last timestamp appended to one series. The slot
-// counts as empty unless its epoch equals that of the table, so the table can be cleared by
-// incrementing a counter.
+// seenEntry is a hash table slot that holds the last timestamp appended to one series. The slot is
+// in use only if its epoch field equals a counter in the table. Incrementing that counter therefore
+// clears the whole table.
 type seenEntry struct {
 	ref   storage.SeriesRef
 	t     int64

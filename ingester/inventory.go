@@ -302,9 +302,9 @@ func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 	return nil
 }
 
-// logEnds returns the current end positions of the tenant's WAL and out-of-order WAL. If a WAL ends
-// before its previously recorded position, logEnds returns the recorded position. The next open
-// then detects that the WAL was removed or truncated.
+// logEnds returns the current end positions of the tenant's WAL and out-of-order WAL. It never
+// returns a position before the one in the recorded argument. This lets the ingester detect a
+// removed or truncated WAL the next time it opens the TSDB.
 func (inst *tsdbInstance) logEnds(recorded map[string]logPosition) (map[string]logPosition, error) {
 	ends := map[string]logPosition{}
 	maps.Copy(ends, recorded)

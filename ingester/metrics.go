@@ -112,8 +112,8 @@ func endPushSpan(span tracing.Span, tenantID string, r *ingesterapi.PushResult, 
 	span.End()
 }
 
-// lockAppend acquires appendMu. If it must wait for another push or for a head compaction, it
-// records the wait as a span.
+// lockAppend locks appendMu. If another write request or a head compaction holds the lock,
+// lockAppend records the waiting time as a tracing span.
 func (inst *tsdbInstance) lockAppend(ctx context.Context) {
 	if inst.appendMu.TryLock() {
 		return

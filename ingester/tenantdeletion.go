@@ -45,7 +45,8 @@ func deletionMarker(dir string) string { return filepath.Join(dir, "doomed") }
 // directory, in milliseconds since the Unix epoch.
 func createdAtFile(dir string) string { return filepath.Join(dir, "since") }
 
-// tenantDeletions caches the tenant deletion marks. It is safe for concurrent use.
+// tenantDeletions tracks which tenants are being deleted, by caching their deletion marker files
+// from the bucket. It is safe for concurrent use.
 type tenantDeletions struct {
 	cache *tenantdeletion.MarkCache // nil if there is no bucket
 

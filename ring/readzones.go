@@ -27,9 +27,11 @@ type Zone struct {
 	TailLossFrom int64
 }
 
-// ReadZones returns the ingester zones that hold samples which are not yet in the bucket, sorted by
-// name. A zone stays marked as incomplete if one of its ingesters lost data and then left the ring,
-// because the lost samples were never uploaded.
+// ReadZones returns the ingester zones that queries must consider for samples that are not yet in
+// the bucket. The zones are sorted by name.
+//
+// If an ingester has lost samples, its zone is marked as having incomplete data. The mark remains
+// after that ingester leaves the ring, because the lost samples were never uploaded.
 func (r *Ring) ReadZones() []Zone {
 	var zones []Zone
 	add := func(m *Member) {

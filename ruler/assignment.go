@@ -58,8 +58,9 @@ type pollResult struct {
 	complete bool // true if Sets returned no error
 }
 
-// poll reads the rules from the Source, periodically and after each signaled change, and sends them
-// to results. It runs in its own goroutine because a read can be slow.
+// poll loads the rule definitions and sends them to the results channel. It does so periodically,
+// and whenever the ruler is notified that rules have changed. It runs in its own goroutine because
+// loading can be slow.
 func (r *Ruler) poll(ctx context.Context, results chan<- pollResult) error {
 	var lastChange time.Time // when a change was last signaled
 	for {

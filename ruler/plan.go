@@ -12,8 +12,8 @@ import (
 
 // The caller of any group method in this file must hold the group's lock.
 
-// scan holds the state of one search through a rule group for a rule that can be evaluated now. It
-// collects the reasons why rules must wait, and when to search again.
+// scan holds the state of one pass over a rule group, in which the ruler looks for the next rule to
+// evaluate. It records why rules are not ready yet and when the ruler should look again.
 type scan struct {
 	now, horizon time.Time
 	// changeAt is when the next definition takes effect, or zero if there is none.

@@ -14,8 +14,9 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// Admit returns an error if bucket operations must not proceed, for example because the bucket was
-// emptied or replaced. It may reuse the result of an earlier check that is at most maxAge old.
+// Admit is a function that checks whether the bucket is safe to use. It returns an error if, for
+// example, the bucket was emptied or replaced. It may return a cached result that is at most maxAge
+// old.
 type Admit func(ctx context.Context, maxAge time.Duration) error
 
 const (

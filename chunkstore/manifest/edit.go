@@ -46,7 +46,8 @@ func (m *Manifest) draft(at int64, swapID string) *draft {
 	return &draft{base: m, at: at, next: &next}
 }
 
-// applyAll applies the edits in order and returns the result of each edit.
+// applyAll applies a sequence of changes to this draft of a tenant's manifest (its list of blocks).
+// It returns one error per change, which is nil if the change succeeded.
 func (d *draft) applyAll(edits []edit) []error {
 	results := make([]error, len(edits))
 	for i, apply := range edits {
@@ -159,9 +160,9 @@ type Annotation struct {
 // may be outdated, so the error triggers a check for a newer manifest version.
 var errUnlisted = errors.New("block is not listed in the manifest")
 
-// Annotate atomically updates the metadata of blocks in the tenant's manifest. Blocks that are not
-// in the manifest are ignored, and nothing is written if nothing changes. If two annotations set
-// the same field of a block, the later one wins. It returns the same errors as the Add method.
+// Annotate atomically updates the metadata of blocks in the tenant's manifest (its list of blocks).
+// It ignores blocks that are not listed, and writes nothing if nothing changes. If two updates set
+// the same field of a block, the later update wins. Annotate returns the same errors as Owner.Add.
 func (o *Owner) Annotate(ctx context.Context, tenantID string, annotations ...Annotation) error {
 	if len(annotations) == 0 {
 		return nil

@@ -87,11 +87,12 @@ func (o *Owner) buildRestored(tenantID string, version uint64, m Manifest) (*Man
 	return &m, m.validate()
 }
 
-// NewestReadable returns the newest manifest version that can be decoded, and the highest version
-// number in the bucket. If no version is readable, it returns an empty manifest with version 0. The
-// blocks may lack their sources, which can be recovered from each block's meta.json.
+// NewestReadable returns the newest version of a tenant's manifest (its list of blocks) that can
+// still be decoded. If there is none, it returns an empty manifest with version 0. It also returns
+// the highest version number in the bucket.
 //
-// The result may be outdated. It must be used only to restore a manifest.
+// The result may be outdated, so use it only to restore a manifest. A block's entry may lack the
+// IDs of the blocks that it was compacted from. The block's meta.json still has these IDs.
 func (o *Owner) NewestReadable(ctx context.Context, tenantID string) (m *Manifest, newest uint64, err error) {
 	entries, err := o.Versions(ctx, tenantID)
 	if err != nil {

@@ -359,10 +359,9 @@ func (b *Builder) appendPageTable(out []byte) []byte {
 	return out
 }
 
-// appendLabel encodes one label for the table of contents of the series index. It appends the
-// label's header to the out buffer. It appends to *sections a compressed list of the label's
-// values, each with the index pages that contain it. The list is empty for __name__, because metric
-// names are stored separately.
+// appendLabel encodes the lookup data for one label name in the series index (Duramen's own
+// per-block index). It appends a short header to the out buffer, and a compressed list of the
+// label's values to *sections.
 func (b *Builder) appendLabel(out []byte, l *labelBuilder, moved []uint32, sections *[]byte) []byte {
 	bytes := 0
 	for value := range l.values {
@@ -374,6 +373,8 @@ func (b *Builder) appendLabel(out []byte, l *labelBuilder, moved []uint32, secti
 	out = binary.AppendUvarint(out, uint64(bytes))
 	out = appendRuns(out, renumber(l.absent, moved))
 
+	// The list maps each value to the index pages that contain it. It is empty for __name__,
+	// because metric names are stored separately.
 	var section, packed []byte
 	if l.name != labels.MetricName {
 		prev := ""

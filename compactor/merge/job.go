@@ -51,7 +51,8 @@ type Job struct {
 	Shard string
 }
 
-// Salvage provides the readable data of a corrupt block as an input for a merge.
+// Salvage holds the data that can still be read from a corrupt block, so that a compaction can
+// write it to a new block.
 type Salvage struct {
 	// Symbols holds all label names and values, sorted.
 	Symbols []string

@@ -16,8 +16,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/tombstone"
 )
 
-// merger merges the series of the input blocks and writes them to a sink. It is not safe for
-// concurrent use.
+// merger merges the series of a compaction's input blocks and writes the result to the compaction's
+// output. It is not safe for concurrent use.
 type merger struct {
 	inputs    []*input
 	symbols   []string

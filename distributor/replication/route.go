@@ -295,8 +295,9 @@ func (p *push) updateCache() error {
 	return nil
 }
 
-// entryFor returns the ID of the series cache entry for l, and adds an entry if necessary. It
-// returns 0 if the cache is full. The caller must hold the cache's write lock.
+// entryFor looks up a series in the distributor's cache of recently written series, and returns the
+// ID of its entry. It adds an entry if necessary, or returns 0 if the cache is full. The caller
+// must hold the cache's write lock.
 func (p *push) entryFor(l labeledSeries) handle {
 	t := p.cache
 	// If the distributor is resending a series that is already cached, reuse its entry.

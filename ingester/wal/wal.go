@@ -109,9 +109,9 @@ func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err er
 	return r, logs.reserveRefs(inHeadChunks)
 }
 
-// RecordLoss reports WAL corruption that may have destroyed acknowledged samples. It logs the
-// corruption, adds it to r.Lost, and keeps the WAL backup for an operator to inspect. It does
-// nothing if lost is empty.
+// RecordLoss records WAL corruption that may have destroyed acknowledged samples. It logs each
+// corruption, appends it to r.Lost, and keeps a backup of the corrupt WAL for an operator to
+// inspect. It does nothing if called without arguments.
 func (r *Result) RecordLoss(lost ...Corruption) error {
 	if len(lost) == 0 {
 		return nil

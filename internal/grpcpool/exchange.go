@@ -10,10 +10,11 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// RegisterExchange registers a gRPC method that receives one request frame and returns one response
-// frame. Clients call it with Pool.Exchange. The handle function owns the request bytes. Its
-// context ends when the client stops waiting, and its error is returned to the client as a gRPC
-// error.
+// RegisterExchange registers a gRPC method whose request and response are each a single byte slice.
+// Clients call the method with Pool.Exchange.
+//
+// The handle function serves each call and may keep the request bytes. Its context ends when the
+// client stops waiting. If it returns an error, the client receives a gRPC error.
 func RegisterExchange(
 	r grpc.ServiceRegistrar, service, name string, handle func(ctx context.Context, request []byte) ([]byte, error),
 ) {

@@ -54,8 +54,8 @@ func NewSelect(ctx context.Context, sets int, chunks ChunkMode) (*Select, contex
 	return s, ctx
 }
 
-// Sets returns the series sets of the query. Before a set is read, Open must have started the gRPC
-// call that fills it.
+// Sets returns the series sets that receive the results of this remote query. Do not iterate over a
+// set until Open has started the gRPC call for that set.
 func (s *Select) Sets() []*Set { return s.sets }
 
 // Close cancels all calls. Reading a set afterwards returns an error.
@@ -407,7 +407,7 @@ func (f *feed) seek(s *Set, target *series) {
 	f.call.sendCommand(command{Set: s.number, Series: target.number})
 }
 
-// series is a storage.ChunkSeries that belongs to a Set.
+// series is one series in the response to a remote query. It implements storage.ChunkSeries.
 type series struct {
 	set    *Set
 	number int // Index within the set.

@@ -26,7 +26,8 @@ type sum[V any] struct {
 	intervals []intervalSum
 }
 
-// intervalSum is the number and total cost of the queries that ended in one interval.
+// intervalSum holds the count and the total resource usage of the queries that finished during one
+// time interval.
 type intervalSum struct {
 	number int64
 	times  int64

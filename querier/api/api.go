@@ -37,9 +37,10 @@ import (
 	"github.com/duramendb/duramen/querier/tiered"
 )
 
-// prometheusRoutes are the paths under /api/v1/ that the Prometheus handlers serve, plus remote
-// read. "*" matches one segment. API.endpoints lists the other routes. The remaining Prometheus
-// routes, such as snapshots and remote write, return 404.
+// prometheusRoutes lists the paths under /api/v1/ that are served by Prometheus' own API handlers,
+// and the remote read path. A "*" matches one path segment. API.endpoints lists the paths that
+// Duramen implements itself. Prometheus paths in neither list, such as snapshots and remote write,
+// return 404.
 var prometheusRoutes = []string{
 	"query", "query_range", "query_exemplars", "series", "labels", "label/*/values", "format_query",
 	"parse_query", "features",

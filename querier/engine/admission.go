@@ -106,8 +106,9 @@ func (e *Engine) newLane(n int, memory int64, queries *slotPool, large func(n in
 	return l
 }
 
-// slot is the concurrency slot that one query holds. It also determines the query's memory limit.
-// It is not safe for concurrent use.
+// slot is one query's place among the limited number of queries that may run concurrently. The
+// query's memory limit depends on the type of slot that it holds. A slot is not safe for concurrent
+// use.
 type slot struct {
 	lane        *lane
 	tenantID    string

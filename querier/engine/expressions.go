@@ -117,7 +117,8 @@ func (c *regexCost) add(pattern string) {
 	}
 }
 
-// err returns an error of kind Invalid if any limit is exceeded.
+// err returns a bad-request error (errkind.Invalid) if the regular expressions of a request are too
+// long or too complex in total.
 func (c *regexCost) err() error {
 	switch {
 	case c.bytes > maxRegexBytes:

@@ -160,7 +160,8 @@ func (r *retryingQuery) Exec(ctx context.Context) *promql.Result {
 	return result
 }
 
-// evaluate executes the query once, under the supervision of the memoryGuard.
+// evaluate executes the query once, without retries. While the query runs, the engine monitors
+// memory usage and may abort the query.
 func (r *retryingQuery) evaluate(ctx context.Context, estimate *cost) *promql.Result {
 	ctx, span := tracing.Start(ctx, "querier.eval")
 	defer span.End()

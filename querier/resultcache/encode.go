@@ -39,9 +39,10 @@ func manyFloats(matrix promql.Matrix) bool {
 	return points > manyPoints*len(matrix)
 }
 
-// EncodePoints returns the JSON encoding of the points of each series. To save time, it copies the
-// text of points that the previous cached result has already encoded. It returns nil if the matrix
-// contains histograms or has too few points per series to benefit.
+// EncodePoints returns the points of each series in matrix, encoded as JSON. To save time, it
+// reuses JSON from the old argument, an earlier result of the same query. It returns nil if the
+// matrix contains histograms, or if the series are too short for caching their JSON to be
+// worthwhile.
 func EncodePoints(matrix promql.Matrix, old *Result) [][]byte {
 	if !manyFloats(matrix) {
 		return nil

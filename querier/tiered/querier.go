@@ -125,8 +125,8 @@ func (q *Querier) currentPlan(ctx context.Context) (tiers, error) {
 // to return, or math.MinInt64 if there is no limit.
 func (q *Querier) RetentionStart() int64 { return q.tiers.retentionStart }
 
-// HasDeletions reports whether a series deletion overlaps the query's time range, according to the
-// manifest that the last call of Plan used.
+// HasDeletions reports whether a request to delete series overlaps the query's time range. It
+// considers the deletion requests that were known at the last call of the Plan method.
 func (q *Querier) HasDeletions() bool { return !q.tiers.deletions.Empty() }
 
 // Close closes the ingester and block queriers. Further calls do nothing.

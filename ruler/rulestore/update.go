@@ -113,8 +113,9 @@ func (s *Store) DeleteTenant(ctx context.Context, tenantID string) error {
 	return err
 }
 
-// checkLimits returns an error if the change from old to next increases a count beyond its limit. A
-// tenant that is already above a lowered limit can still edit and remove rules.
+// checkLimits returns an error if an update would give a tenant too many rule groups, or a group
+// too many rules. Only increases are rejected, so a tenant that already exceeds a limit can still
+// edit and remove rules.
 func (s *Store) checkLimits(tenantID string, old, next []Group) error {
 	if limit := s.limits.MaxRuleGroupsPerTenant(tenantID); limit > 0 && len(next) > limit && len(next) > len(old) {
 		return errkind.New(errkind.Unprocessable,
@@ -184,11 +185,12 @@ func (s *Store) write(ctx context.Context, old *Set, groups []Group) (*Set, erro
 	return next, nil
 }
 
-// isFollowed reports whether the next version of a tenant's rules is based on the version that this
-// process has just written. If not, the write was lost, and isFollowed deletes the written version.
+// isFollowed checks that an update of a tenant's rules was not lost to concurrent updates. It
+// reports whether the next stored version of the rules builds on the version that this process has
+// just written. If not, it deletes this process's version.
 //
-// A write can be lost after a long pause of the process. Its version number may have been used and
-// deleted in the meantime, so later versions lack the change.
+// An update can be lost if the process pauses for a long time before writing. Meanwhile, another
+// process may have used the same version number, written newer versions and deleted the old one.
 func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 	successor, err := s.readObject(ctx, set.Tenant, set.Version+1)
 	if err == nil && successor.After == set.writeID {

@@ -50,8 +50,8 @@ func growthFactor(function string) (times int, bounded bool) {
 // simpleFormat matches printf formats that print each argument once and with little padding.
 var simpleFormat = regexp.MustCompile(`^([^%]|%%|%[-+# 0]?[0-9]?(\.[0-9])?[a-zA-Z])*$`)
 
-// inputSize returns the number of bytes that a template can print from the labels and value of an
-// alert.
+// inputSize estimates the size in bytes of an alert's labels and value when they are printed as
+// text in a template.
 func inputSize(s promql.Sample) int {
 	size := s.Metric.ByteSize() + maxScalarSize
 	if s.H != nil {

@@ -79,8 +79,9 @@ func (a *costBudget) check(value any) (any, error) {
 	return value, a.chargeResult(reflect.ValueOf(value))
 }
 
-// chargeCall charges a function call to the budget before it runs. It rejects the call if its
-// result could use too much memory.
+// chargeCall estimates the cost of a template function call before the call runs, and deducts it
+// from the template's resource budget. It returns an error if the budget is exhausted or the call
+// could use too much memory.
 func (a *costBudget) chargeCall(name string, args []reflect.Value) error {
 	total := 0
 	for _, arg := range args {

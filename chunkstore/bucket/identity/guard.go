@@ -443,9 +443,9 @@ func (g *Guard) mismatchError(found, clusterID, by string) error {
 		g.known, g.cfg.Setting, g.known)
 }
 
-// State returns the result of the last completed check without sending a request. id is the
-// bucket's identity, or "" if it has none or was not checked yet. mismatch is nil unless the bucket
-// is rejected.
+// State reports whether the bucket was the expected one when it was last checked. It does not
+// contact the bucket. The id result is the unique ID stored in the bucket, or "" if there is none
+// or no check has completed. The mismatch result is non-nil if the bucket failed the check.
 func (g *Guard) State() (id string, mismatch error) {
 	s := g.state.Load()
 	if s == nil {

@@ -104,8 +104,9 @@ func (c *candidate) reject(v verdict, reason string, args ...any) *candidate {
 	return c
 }
 
-// checkRequiredFiles verifies that the index and the chunk segments exist, for a block whose
-// meta.json has no file list. It also takes the block's size from the listing.
+// checkRequiredFiles marks a block as incomplete if its index or a chunk segment file is missing
+// from the bucket. It also adds up the block's size from the files found. It is used for blocks
+// whose meta.json does not list their files.
 func (c *candidate) checkRequiredFiles(f *blockDir) {
 	segments, contiguous := f.segments()
 	if f.files[block.IndexName].Size == 0 {
