@@ -80,7 +80,8 @@ func (a *API) reportHealth(ctx context.Context, params url.Values) (ProcessHealt
 	return h, nil
 }
 
-// failure returns the error of the first of the named checks that is not healthy, or "".
+// failure looks for a failing health check among the checks with the given names. It returns the
+// error message of the first such check, or "" if all are healthy.
 func (h *ProcessHealth) failure(names ...string) string {
 	for _, c := range h.Checks {
 		if !c.Healthy() && slices.Contains(names, c.Name) {

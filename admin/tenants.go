@@ -21,8 +21,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// tenantUsageMethod requests the usage report of an instance. The parameter "since" is the duration
-// over which the growth of active series is measured.
+// tenantUsageMethod is the RPC method that fetches the per-tenant resource usage from an instance.
+// Its "since" parameter is the duration over which the growth of active series is measured.
 const tenantUsageMethod memberrpc.Method[usage.Report] = "tenant-use"
 
 func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Report, error) {
@@ -57,7 +57,8 @@ func (a *API) reportTenantUsage(_ context.Context, params url.Values) (usage.Rep
 	return report, nil
 }
 
-// sinceParameter parses the "since" parameter. The default is one hour.
+// sinceParameter parses the URL parameter "since", the duration over which the growth of active
+// series is measured. The default is one hour.
 func sinceParameter(params url.Values) (time.Duration, error) {
 	lookback, err := duration.Parse(cmp.Or(params.Get("since"), "1h"))
 	if err != nil || lookback <= 0 || lookback > 24*time.Hour {

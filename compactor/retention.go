@@ -65,9 +65,10 @@ func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest
 	return c.drop(ctx, m, early, 1)
 }
 
-// markExpired records in the manifest which blocks are past the tenant's retention, and for how
-// long. It removes no blocks. It clears the record of a block that is within the retention again,
-// for example after a clock correction.
+// markExpired marks the blocks that are past the tenant's retention period, and records how long
+// ago they expired. The marks are stored in the tenant's manifest (its list of blocks), and no
+// block is removed. If a block is no longer expired, for example after a clock correction, its mark
+// is cleared.
 func (c *Compactor) markExpired(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, retained int64, grace time.Duration,
 ) (*manifest.Manifest, error) {

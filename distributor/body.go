@@ -157,8 +157,8 @@ func overloaded(format string, args ...any) error {
 	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: retryAfter, Err: fmt.Errorf(format, args...)}
 }
 
-// retryAfterSeconds returns the value of a Retry-After header in whole seconds, at least 1. It adds
-// a random jitter of up to wait, but at most 30 seconds.
+// retryAfterSeconds converts a delay to the value of a Retry-After header, in whole seconds and at
+// least 1. Random jitter may double the delay, but never adds more than 30 seconds.
 func retryAfterSeconds(wait time.Duration) int {
 	s := max(wait, retryAfter).Seconds()
 	return int(math.Ceil(s + rand.Float64()*min(s, 30)))

@@ -271,9 +271,11 @@ func (t *tenantCache) cacheForResult(c *cache, tsdbEpoch uint64) *cache {
 	return nil
 }
 
-// replace swaps the tenant's outdated series cache for an empty one. The two epoch arguments
-// identify the tenant limits and the TSDB for which the new cache is valid. replace does nothing if
-// another request has already replaced the outdated cache. It returns false if t is closed.
+// replace swaps the tenant's outdated series cache for an empty one, unless another request has
+// already done so. It returns false if t is closed.
+//
+// limitsEpoch and tsdbEpoch are version numbers of the tenant's limits and TSDB. The new cache is
+// valid only for these versions.
 func (t *tenantCache) replace(old *cache, limitsEpoch, tsdbEpoch uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -220,9 +220,11 @@ func (r *request) store(ctx context.Context) error {
 	return nil
 }
 
-// pushBatch sends batch b to the ingester, and adds the stored and rejected samples to the
-// request's totals. b is either the request's whole batch or a retry of some of its series. For a
-// retry, origin maps the series indexes of b to those of the whole batch. Otherwise origin is nil.
+// pushBatch sends the samples in b to the ingesters, and adds the numbers of stored and rejected
+// samples to the totals of the write request.
+//
+// On the first attempt, origin is nil. On a retry, b contains only some of the series, and
+// origin[i] is the index that series i had in the first attempt.
 func (r *request) pushBatch(
 	ctx context.Context, b *ingesterapi.Batch, res *ingesterapi.PushResult, origin []int32,
 ) error {

@@ -32,8 +32,8 @@ type Limits interface {
 	tiered.Limits
 }
 
-// Querier is the assembled read path. It provides the HTTP handlers of api.API and the rule
-// evaluation of engine.Engine. It is safe for concurrent use.
+// Querier serves the HTTP query API and evaluates the queries of rules. Its methods come from the
+// embedded API and Engine. It is safe for concurrent use.
 type Querier struct {
 	*api.API
 	*engine.Engine

@@ -147,12 +147,11 @@ func (e *Entry) counter() uint64 {
 	}
 }
 
-// Newer reports whether ring entry a supersedes entry b of the same instance.
+// Newer reports whether a is more recent than b. Both must be ring entries of the same instance.
 //
-// It compares the epochs, which increase with each restart, and then the counters, which increase
-// with each announcement. If both are equal, a tombstone supersedes an announcement. A remaining
-// tie can only come from two processes with the same instance ID. The encoded bytes break that tie,
-// so that all members choose the same entry.
+// The entry with the higher epoch (which increases with each restart) is newer. Within an epoch,
+// the entry with the higher update counter is newer. Ties are broken deterministically, so that all
+// ring members choose the same entry.
 func Newer(a, b *Entry) bool {
 	if a.Epoch() != b.Epoch() {
 		return a.Epoch() > b.Epoch()
@@ -160,9 +159,11 @@ func Newer(a, b *Entry) bool {
 	if a.counter() != b.counter() {
 		return a.counter() > b.counter()
 	}
+	// At the same epoch and counter, a tombstone supersedes a live entry.
 	if (a.Forgotten != nil) != (b.Forgotten != nil) {
 		return a.Forgotten != nil
 	}
+	// A remaining tie can only come from two processes with the same instance ID.
 	return bytes.Compare(a.bytes(), b.bytes()) > 0
 }
 

@@ -25,10 +25,11 @@ type definition struct {
 	deleted     bool
 }
 
-// changed returns the time from which the definition is effective.
+// changed returns the time at which this version of the rule group takes effect.
 func (d definition) changed() time.Time { return time.UnixMilli(d.ChangedAt) }
 
-// newDefinition returns the definition of the tenant's rule group at index i.
+// newDefinition returns the tenant's i-th rule group, together with the version of the tenant's
+// rules that it comes from.
 func newDefinition(all *tenantRules, i int, now time.Time) definition {
 	group := &all.set.Groups[i]
 	// A ChangedAt time in the future means that the clock of the instance that stored the group was

@@ -91,8 +91,8 @@ func Open(
 	return s, nil
 }
 
-// Close waits for running series index builds and releases the Store's resources. The disk cache's
-// files are kept.
+// Close releases the Store's resources. It first waits for background tasks that are building an
+// index for a block. Files that the Store has cached on disk are kept.
 func (s *Store) Close() error {
 	var errs []error
 	for _, fn := range slices.Backward(s.closers) {

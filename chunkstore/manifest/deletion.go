@@ -12,16 +12,16 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// RememberDeletions is the minimum time for which a series deletion stays in the manifest, so that
-// it also applies to blocks that an ingester uploads late.
+// RememberDeletions is the minimum time for which a request to delete series is kept, so that the
+// request also applies to blocks that an ingester uploads late.
 const RememberDeletions = 30 * 24 * time.Hour
 
 // Deletion is a request to delete the samples of matching series in [MinTime, MaxTime]. Queries
 // hide the samples immediately, and compactors erase them from the blocks later.
 //
-// A deletion covers only samples that existed when it was requested. It does not affect blocks that
-// are backfilled later. It does affect blocks that ingesters upload later, because ingesters keep
-// deleted samples until the upload.
+// The request covers only samples that existed when it was made. This includes samples that were
+// still in ingesters at the time and are uploaded later. It excludes blocks that are backfilled
+// later.
 type Deletion struct {
 	// ID identifies the deletion within its tenant. IDs start at 1 and are never reused.
 	ID uint64 `json:"id"`

@@ -16,10 +16,10 @@ var ErrReadable = errors.New("the newest manifest version is readable and needs 
 
 // Restore recovers from a corrupt manifest (a tenant's list of blocks) by writing m as the newest
 // version. If the current version is not corrupt, Restore returns ErrReadable unless the force
-// argument is true. Restore never overwrites a concurrent update, and fails instead.
+// argument is true. If another writer updates the manifest concurrently, Restore fails.
 //
-// Each block in m keeps its AddedAt and AddedVersion fields, unless AddedVersion is unset or higher
-// than the new version.
+// Each block in m records when and in which manifest version it was added. Restore keeps this
+// information if the recorded version is set and is not higher than the new version.
 func (o *Owner) Restore(ctx context.Context, tenantID string, m Manifest, force bool) (*Manifest, error) {
 	c, err := o.acquire(tenantID)
 	if err != nil {

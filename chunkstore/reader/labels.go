@@ -186,8 +186,9 @@ func (q *labelQuery) ifExternalMatch(ctx context.Context, fn func()) error {
 	})
 }
 
-// eachPage calls fn for each page of the block's series index that has matching series, passing the
-// positions of these series in the page. It stops when fn returns false.
+// eachPage finds the series of a block that match the query. The block's series index stores series
+// in batches called pages. eachPage calls fn for each page that has matches, with the positions of
+// the matches in that page. It stops when fn returns false.
 func (q *labelQuery) eachPage(ctx context.Context, fn func(page *seriesindex.Page, at []int) bool) error {
 	rest, err := q.pages.dir.Candidates(q.s.l.dec, math.MinInt64, math.MaxInt64, q.matchers...)
 	q.pages.updateDirectorySize()

@@ -371,9 +371,8 @@ func (c *cursor) page(ctx context.Context, at int) (*seriesindex.Page, error) {
 	return c.loaded[at-c.from], nil
 }
 
-// load reads the next batch of pages from a block's series index. The batch starts at the given
-// position in the list of pages that the query needs, and has as many pages as the batch size
-// allows.
+// load reads the next pages (groups of series) that the query needs from a block's series index. It
+// starts at the page c.b.picked[at], and reads as many pages as fit into one batch.
 func (c *cursor) load(ctx context.Context, at int) error {
 	b := c.b
 	c.loaded = nil // Release the previous batch before loading the next.

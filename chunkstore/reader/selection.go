@@ -222,8 +222,8 @@ func (sel *selection) releaseData() {
 	}
 }
 
-// nameOnly reports whether all matchers are on __name__. The table of contents of a series index is
-// enough to evaluate such matchers, without reading individual series.
+// nameOnly reports whether all matchers are on __name__. Such matchers can be evaluated against a
+// block's list of metric names, without reading individual series.
 func nameOnly(matchers []*labels.Matcher) bool {
 	return !slices.ContainsFunc(matchers, func(m *labels.Matcher) bool { return m.Name != labels.MetricName })
 }

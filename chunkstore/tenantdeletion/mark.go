@@ -156,8 +156,8 @@ func CheckNotDeleting(ctx context.Context, bkt bucket.Bucket, tenantID string) e
 	return err
 }
 
-// MarkCache caches the deletion marks of all tenants, so that unchanged marks are not read again.
-// It is not safe for concurrent use.
+// MarkCache caches tenant deletion marks, the objects in the bucket that record that a tenant is
+// being deleted. It avoids downloading unchanged marks again. It is not safe for concurrent use.
 type MarkCache struct {
 	bkt   bucket.Bucket
 	known map[string]Mark

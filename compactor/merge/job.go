@@ -257,9 +257,9 @@ func (e *TooLarge) Error() string {
 // Unwrap returns an error that carries the error kind.
 func (e *TooLarge) Unwrap() error { return errkind.New(errkind.Unprocessable, "too large") }
 
-// OutputMismatch is the error for a merge whose inputs were readable but whose output failed
-// verification. It indicates a bug or faulty hardware, so it needs investigation and not just a
-// retry. The output is discarded. The error kind is Internal.
+// OutputMismatch is the error returned if a newly compacted block fails verification although its
+// input blocks were readable. The new block is discarded. This indicates a bug or faulty hardware,
+// so it is classified as an internal error and an operator should investigate.
 type OutputMismatch struct {
 	// Reasons describes the differences, the most significant first.
 	Reasons []string

@@ -178,7 +178,7 @@ func (j *job) run(ctx context.Context, res *Result) error {
 	return nil
 }
 
-// check runs a full check of the block and records the faults in the report.
+// check verifies the whole block that is being repaired, and records any corruption in j.report.
 func (j *job) check(ctx context.Context) (err error) {
 	d, r := &j.Corrupt, j.report
 	src := blockcheck.InBucket(j.bkt, j.Tenant, d.ULID)

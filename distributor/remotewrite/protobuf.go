@@ -86,17 +86,17 @@ type field struct {
 	Span
 }
 
-// readField reads the protobuf field at b[i] and returns it with the index after it. declared holds
-// the wire types of the message's fields, starting with field 1. Undeclared fields are skipped.
-//
-// Like the generated decoders, readField rejects an unmatched end-group tag, and a field number
-// whose lower 32 bits are less than 1.
+// readField decodes the protobuf field that starts at b[i], and returns the field and the offset of
+// the next one. declared[n-1] is the expected wire type of field number n. Unknown fields are
+// skipped.
 func readField(b []byte, i int, declared []int) (f field, next int, err error) {
 	tag, next := uvarint(b, i)
 	f = field{number: int32(tag >> 3), typ: int(tag & 7), start: i}
 	switch {
 	case next < 0:
 		return f, 0, malformed(i, badVarint)
+	// Like generated protobuf code, reject an unmatched end-group tag, and a field number whose
+	// lower 32 bits are less than 1.
 	case f.typ == wireEndGroup:
 		return f, 0, malformed(i, "unmatched end-group tag")
 	case f.number <= 0:

@@ -137,8 +137,8 @@ func (r *Replicator) Push(
 	return err
 }
 
-// Close makes new pushes fail and waits for running pushes. It also waits until all in-flight
-// subrequests have completed or reached lateTimeout.
+// Close rejects new writes and waits for the writes in progress. It also waits until every
+// outstanding request to an ingester has completed or timed out (see lateTimeout).
 func (r *Replicator) Close() error {
 	r.mu.Lock()
 	r.closed = true

@@ -298,11 +298,12 @@ type rejectionKey struct {
 	reason ingesterapi.Reason
 }
 
-// fillResultBySample adds the outcome of one series to res, checking for each sample whether a
-// quorum stored it. It is the slow path of fillResult, used if a replica rejected some of the
-// series' samples. A replica that responds later can only turn a rejected sample into a stored one.
+// fillResultBySample counts each sample of one series in res as either stored or rejected,
+// according to a quorum of replicas. It is the slow path of fillResult, used if a replica rejected
+// some of the samples. Responses that arrive later cannot invalidate a sample that was counted as
+// stored.
 //
-// The indexes map locates the entry in res.Rejected for each series and rejection reason.
+// The indexes argument maps a series and a rejection reason to a position in res.Rejected.
 func (l *tracker) fillResultBySample(
 	it *item, b *ingesterapi.Batch, res *ingesterapi.PushResult, indexes map[rejectionKey]int,
 ) (err error) {

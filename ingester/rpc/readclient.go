@@ -265,8 +265,9 @@ func (l *LocalReader) LabelNames(
 	})
 }
 
-// labels runs query on a temporary querier. It copies the returned strings, because they may point
-// into a memory-mapped file.
+// labels opens a querier, calls the query function to get label names or values, and closes the
+// querier. It returns copies of the strings, because the originals may point into a memory-mapped
+// file.
 func (l *LocalReader) labels(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 	query func(q storage.ChunkQuerier) ([]string, error),

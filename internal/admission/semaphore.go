@@ -383,9 +383,9 @@ func (s *Semaphore) before(t *tenant, class int, other *tenant, otherClass int) 
 		cmp.Compare(t.waiting[class][0].arrival, other.waiting[otherClass][0].arrival)) < 0
 }
 
-// exhaustedClass checks whether the semaphore has room for a request, and returns -1 if it does.
-// Otherwise it returns the request class whose limit would be exceeded. One class covers all
-// requests, and the other covers only slow requests.
+// exhaustedClass reports which of the semaphore's two limits a request would exceed: the limit for
+// all requests, or the limit for slow requests. It returns the index of that limit, or -1 if the
+// request fits.
 func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	for c := range class + 1 {
 		if s.held[c]+weight > s.bound(t, c, weight) {
@@ -395,8 +395,9 @@ func (s *Semaphore) exhaustedClass(t *tenant, class int, weight int64) int {
 	return -1
 }
 
-// bound returns how much of the semaphore's capacity may be in use, in the given request class,
-// after tenant t is granted a request of the given weight.
+// bound returns the limit that applies when tenant t requests the given weight: the total usage of
+// all tenants must not exceed it. The class argument selects the limit for all requests or the
+// limit for slow requests.
 //
 // A tenant that currently uses little or no capacity may fill the semaphore completely. Other
 // tenants must leave Config.Reserve free. The result is 0 if t would exceed Config.TenantCapacity.

@@ -96,7 +96,7 @@ func (m *Monitor) repeat(ctx context.Context, c *checker) {
 	}
 }
 
-// Close cancels the runs in progress and waits for them.
+// Close cancels the health checks that are running and waits for them to return.
 func (m *Monitor) Close() {
 	m.cancel()
 	m.runs.Wait()

@@ -8,10 +8,11 @@ import (
 	"github.com/prometheus/prometheus/storage"
 )
 
-// ErrUnreachable means that an ingester did not deliver a complete response. The connection was
-// refused or broke, the response was truncated, or the ingester was unresponsive. Errors that wrap
-// it have the kind errkind.Unavailable. A querier may continue without that ingester if enough
-// replicas remain. Any other error is the ingester's own response.
+// ErrUnreachable means that an ingester did not deliver a complete response, for example because
+// the connection failed or the ingester was unresponsive. It is not used for errors that the
+// ingester itself returns. A querier may continue without the ingester if enough replicas remain.
+//
+// Errors that wrap ErrUnreachable are classified as errkind.Unavailable.
 var ErrUnreachable = errors.New("ingester is unreachable")
 
 // PinnedManifest describes how a query is split between the bucket and the ingesters. A query uses
@@ -79,10 +80,10 @@ func StoredFrom(interval int64) int64 { return interval << storedBits }
 
 const storedBits = 18
 
-// Fits reports whether the ingester's data and the blocks in the query's manifest version together
-// contain all samples from mint on. It returns false if the ingester has already deleted samples
-// that the query does not read from the bucket. The query must then be retried with a newer
-// manifest and a later boundary between bucket and ingesters.
+// Fits reports whether a query will see all samples from mint on. A query reads older samples from
+// a fixed list of blocks in the bucket, and newer samples from ingesters. Fits returns false if the
+// ingester has already deleted samples that the query does not read from blocks. The query must
+// then be retried with a newer list of blocks, and must read blocks up to a later time.
 func (h Coverage) Fits(pinned PinnedManifest, mint int64) bool {
 	if mint >= pinned.Cut {
 		return h.Floor <= mint

@@ -122,7 +122,8 @@ func (d *Decoder) Number(limit int) int {
 	return int(v)
 }
 
-// Bytes reads n bytes. The result aliases the frame.
+// Bytes returns the next n bytes of the message being decoded. The bytes are not copied, so the
+// result shares memory with the message.
 func (d *Decoder) Bytes(n int) []byte {
 	if n < 0 || n > len(d.rest) {
 		d.Fail()

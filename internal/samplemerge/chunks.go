@@ -58,10 +58,10 @@ func (r *Run) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 
 // ChunkSeries merges several copies of one series, such as replicas, into one. It is a
 // storage.VerticalChunkSeriesMergeFunc. If the copies have different values at a timestamp, the
-// majority wins, as in Series. Unlike in Prometheus, identical chunks each have a vote.
+// most common value wins. Unlike in Prometheus, identical chunks are counted once per copy.
 //
-// Overlapping chunks that differ are decoded, merged and encoded again. To skip the encoding, read
-// the result through Samples or a Lister.
+// Overlapping chunks that differ are decoded, merged and encoded again. Callers that need only
+// samples can avoid the encoding by using [Samples] or a [Lister].
 func ChunkSeries(sources ...storage.ChunkSeries) storage.ChunkSeries {
 	switch len(sources) {
 	case 0:

@@ -281,8 +281,8 @@ func (f *feed) step() error {
 	return nil
 }
 
-// fail closes the failed gRPC call and tries to fail over to another server. If that is not
-// possible, it terminates the Select and returns the error.
+// fail closes the failed gRPC call and tries to continue reading series from another server. If
+// that is not possible, the whole Select call fails, and the error is returned.
 func (f *feed) fail(err error) error {
 	err = f.call.fail(err)
 	f.call.close()

@@ -17,12 +17,12 @@ var selectingRoutes = map[string]bool{
 	"metric_names": true, "label_names": true, // under search/
 }
 
-// admit registers a request as a running query and waits for a concurrency slot, if the route needs
-// one. The form of r must have been parsed. The context of the returned request carries the
-// engine.Query.
+// admit registers an HTTP request as a running query and waits until the concurrency limit allows
+// it to run. Routes that select no series skip both steps. The caller must have called r.ParseForm.
+// The context of the returned request contains the new engine.Query.
 //
-// If the error is nil, the caller must call release after it has sent the response, because the
-// response occupies the query's memory until then.
+// If the error is nil, the caller must call release after it has sent the response. Until then, the
+// response counts as memory used by the query.
 func (a *API) admit(r *http.Request, route string) (admitted *http.Request, release func(), err error) {
 	id, err := tenant.FromContext(r.Context())
 	if err != nil || !selectingRoutes[route] {

@@ -122,7 +122,8 @@ func (e *Engine) Parser() parser.Parser { return BoundedParser(e.parser) }
 // BoundedParser returns a parser like p that rejects expressions which CheckExpressions rejects.
 func BoundedParser(p parser.Parser) parser.Parser { return boundedParser{p} }
 
-// boundedParser calls CheckExpressions before it parses an expression.
+// boundedParser is a PromQL parser that first rejects expressions that are too large or complex,
+// using CheckExpressions.
 type boundedParser struct{ parser.Parser }
 
 // ParseExpr implements parser.Parser.

@@ -293,11 +293,12 @@ func (f *Fanout) syncRing(ctx context.Context, m ring.Member, theirs uint64) err
 	return nil
 }
 
-// avoid makes queries prefer other zones over the zone of the given ingester for avoidDuration.
-// It also removes expired entries, so that ingesters that left the ring do not accumulate.
+// avoid makes queries prefer other zones over the zone of the given ingester, for the time set by
+// avoidDuration.
 func (f *Fanout) avoid(member string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	// Remove expired entries, so that ingesters that left the ring do not accumulate.
 	maps.DeleteFunc(f.avoidedSince, func(_ string, since time.Time) bool { return time.Since(since) >= avoidDuration })
 	f.avoidedSince[member] = time.Now()
 }

@@ -79,8 +79,8 @@ func (l *Leaf) Evaluate(ctx context.Context, source Source) (*Rows, error) {
 	return rows, nil
 }
 
-// evaluate computes the results of all PromQL subexpressions in l.shared. They use the same series,
-// so the series are read only once.
+// evaluate computes the result of this PromQL subexpression and of the other subexpressions that
+// select the same series (l.shared). The series are read only once for all of them.
 func (l *Leaf) evaluate(ctx context.Context, source Source) error {
 	e := &evaluation{
 		leaf: l, hold: source.Hold, acquireCPU: source.AcquireCPU, cost: readcost.Of(ctx), steps: l.grid.steps(),

@@ -70,8 +70,8 @@ func (a *aggregation) addHistograms(g *group, lset labels.Labels, row []*histogr
 	return a.source.Spend(int64(grown))
 }
 
-// addHistogram adds h to s. n is the number of series in the group that have a float or a histogram
-// at this step so far, including h.
+// addHistogram adds h to s, the running sum of one aggregation group at one query step. n is the
+// number of samples (floats and histograms) that the group has received at that step, including h.
 func (a *aggregation) addHistogram(s *histogramSum, n float64, h *histogram.FloatHistogram, lset labels.Labels) error {
 	if s.count++; n > 1 && s.sum == nil {
 		return nil

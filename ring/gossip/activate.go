@@ -233,7 +233,8 @@ func (n *Node) saveActivated(served bool) error {
 	return nil
 }
 
-// activate saves and announces the ACTIVE state. The caller must hold n.mtx.
+// activate changes this ring member's state to ACTIVE, saves the change, and gossips it to the
+// other members. The caller must hold n.mtx.
 func (n *Node) activate() error {
 	if err := n.saveActivated(true); err != nil {
 		return err

@@ -220,8 +220,8 @@ func (n *Node) rememberPeers() {
 	}
 }
 
-// expectsPeers reports whether the join list has an address other than this member's. A name that
-// does not resolve counts as another member.
+// expectsPeers reports whether the memberlist.join setting lists an address other than this
+// process's own. A DNS name that does not resolve counts as another address.
 func (n *Node) expectsPeers(ctx context.Context) bool {
 	for _, name := range n.cfg.Join {
 		addresses, err := resolveAll(ctx, name)

@@ -25,7 +25,8 @@ type Syncer struct {
 	exchange ExchangeFunc
 }
 
-// New returns the Syncer of the member with the instance ID self.
+// New returns a Syncer, which exchanges the local copy of the ring with other members over gRPC.
+// The self argument is the instance ID of this process.
 func New(self string, node *gossip.Node, conns *grpcpool.Pool, exchange ExchangeFunc) *Syncer {
 	return &Syncer{self: self, node: node, conns: conns, exchange: exchange}
 }

@@ -11,7 +11,8 @@ import (
 	"github.com/duramendb/duramen/ruler"
 )
 
-// Methods through which instances exchange the state of rules.
+// RPC methods that instances use to notify rulers of rule changes and to fetch the state of rule
+// groups.
 const (
 	// rulesChangedMethod announces that a new version of a tenant's rules was stored.
 	rulesChangedMethod memberrpc.Method[struct{}] = "rules changed"

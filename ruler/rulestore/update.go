@@ -61,10 +61,11 @@ func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group
 	return r.set, err
 }
 
-// applyBatch applies several pending updates to the latest version of a tenant's rules, and writes
-// the result as one new version. It starts over whenever another writer stores a version first. It
-// stores the outcome of each update in its request. The returned error applies to all requests that
-// have no error of their own.
+// applyBatch applies several updates to a tenant's rules and stores the result as one new version.
+// If another writer stores a version first, applyBatch starts over.
+//
+// The result or error of each update is recorded in the corresponding element of batch. If
+// applyBatch itself returns an error, the remaining updates have failed too.
 func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*request) error {
 	for {
 		old, err := s.newest(ctx, tenantID)

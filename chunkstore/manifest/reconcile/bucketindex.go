@@ -132,8 +132,9 @@ func (r *Reconciler) publish(ctx context.Context, tenantID string) error {
 	return r.writeIndex(ctx, t, m)
 }
 
-// writeIndex writes the tenant's bucket index if the manifest has changed since the last write, or
-// if the index is due for a refresh. The caller must hold t.mu.
+// writeIndex writes the tenant's bucket index, the file from which Cortex and Mimir discover
+// blocks. It skips the write if the existing index is recent and the tenant's list of blocks m has
+// not changed since. The caller must hold t.mu.
 func (r *Reconciler) writeIndex(ctx context.Context, t *tenantState, m *manifest.Manifest) error {
 	now, refresh := r.now(), indexRefresh
 	if now.Sub(time.UnixMilli(m.LastAddedAt())) >= idleAfter {

@@ -188,9 +188,9 @@ func (s *loadFlags) open(now time.Time) (j *loadledger.Journal, l *loadledger.Le
 // errorPrintInterval is the minimum time between two printed errors of failed requests.
 const errorPrintInterval = 5 * time.Second
 
-// sendPlan sends the remaining remote-write requests of a load test, and prints the progress. The
-// optional journal records the outcome of each request. The optional ledger holds the earlier
-// outcomes if an interrupted test is resumed.
+// sendPlan sends the remote-write requests of a load test and prints the progress. If journal is
+// not nil, the outcome of each request is written to it. To resume an interrupted test, pass the
+// outcomes of the earlier run in the ledger argument.
 func (s *loadFlags) sendPlan(
 	ctx context.Context, env cli.Env, plan *loadplan.Plan, journal *loadledger.Journal, ledger *loadledger.Ledger,
 ) (loadgen.Report, error) {
