@@ -16,8 +16,8 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// These are the names of the health checks whose failure changes the cluster health summary, for
-// example by showing that an ingester rejects writes.
+// These constants name the health checks that affect the cluster health summary. For example, a
+// failed check can make the summary show that an ingester rejects writes.
 const (
 	CheckIngester       = "ingester"
 	CheckDiskSpace      = "disk space"

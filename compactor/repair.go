@@ -222,8 +222,9 @@ func (c *Compactor) exclude(t *tenantState, id ulid.ULID, action blockAction, d 
 	t.failures[failureKey{block: id, action: action}] = &failure{retryAt: c.now().Add(d), err: reason, excluded: true}
 }
 
-// repairInput repairs the corrupt input block id, or excludes it from compaction if it cannot be
-// repaired. It returns the final error of the job.
+// repairInput repairs a corrupt block that made a compaction job fail. If the block cannot be
+// repaired, it is excluded from compaction. repairInput returns the error to record for the failed
+// job, even if the repair succeeds.
 func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULID, cause error) error {
 	if _, here := c.cluster.Owner(t.id); !here {
 		return errNotOwner

@@ -67,7 +67,8 @@ type tenantState struct {
 	dontWait bool   // true from an operator's run request until no jobs remain
 }
 
-// tenant returns the state of a tenant, creating it if necessary. The caller must hold c.mu.
+// tenant returns the compactor's record of a tenant's running jobs and failures. It creates the
+// record on first use. The caller must hold c.mu.
 func (c *Compactor) tenant(id string) *tenantState {
 	t := c.tenants[id]
 	if t == nil {
@@ -79,7 +80,7 @@ func (c *Compactor) tenant(id string) *tenantState {
 	return t
 }
 
-// scanLoop scans each tenant when it is due, until ctx is done.
+// scanLoop periodically scans each tenant's blocks in the bucket, until ctx is done.
 func (c *Compactor) scanLoop(ctx context.Context) error {
 	if c.cfg.Interval == 0 {
 		<-ctx.Done()

@@ -198,10 +198,9 @@ func (d *Distributor) observeClientClock(r *request, req *http.Request, now time
 	}
 }
 
-// checkFuture handles samples that appear to be too far in the future because the server's clock
-// may be behind. It returns a retryable error (kind Unavailable), so that the client resends these
-// samples instead of dropping them. The client also resends the samples that were stored, which is
-// harmless.
+// checkFuture returns a retryable error if a request has samples with future timestamps and the
+// server's clock may be behind. Such samples may be valid, so the client should resend them instead
+// of dropping them. The retry also repeats samples that were already stored, which is harmless.
 func (r *request) checkFuture(now time.Time) error {
 	if !r.hasFutureSamples || r.d.clock == nil {
 		return nil

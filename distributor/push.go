@@ -267,9 +267,9 @@ func (r *request) pushBatch(
 	return nil
 }
 
-// cacheRefs updates the series cache after a push. It stores the series references (numeric IDs
-// that replace the labels in later pushes) from res, and records which metadata was pushed. The
-// series callback maps the index of a series in b to its index in the request.
+// cacheRefs caches the series references that an ingester returned in res. A series reference is a
+// numeric ID that replaces the labels in later pushes. cacheRefs also records which metadata was
+// pushed. The callback argument maps a series' index in the batch b to its index in the request.
 func (r *request) cacheRefs(b *ingesterapi.Batch, res *ingesterapi.PushResult, series func(int) int) {
 	r.tenant.restarts.Store(res.Restarts)
 	if len(r.uncached)+r.newMetadata == 0 && b == &r.Batch {

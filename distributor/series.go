@@ -47,11 +47,11 @@ func (r *request) buildLabels(i int, limits labelLimits) (lset labels.Labels, p 
 	return lset, nil, r.malformed(err)
 }
 
-// build returns a label set that shares no memory with the request body.
+// build copies ls into a label set that shares no memory with the request body.
 //
-// A remote write 2.0 request can reference a symbol any number of times, so a small body can expand
-// to very large labels. The total size of a request's labels is therefore limited to the size that
-// a 1.0 body may have.
+// It returns an error if the request's labels together exceed the maximum request size. The check
+// is needed because remote write 2.0 can reference a string any number of times, so a small body
+// can expand to very large labels.
 func (r *request) build(ls []labels.Label) (labels.Labels, error) {
 	r.builder.Reset()
 	n := 0

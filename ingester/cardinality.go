@@ -144,7 +144,8 @@ func postingsLength(p index.Postings) (n uint64) {
 	return n
 }
 
-// countMatching computes the statistics by reading the labels of each matching series.
+// countMatching computes label cardinality statistics for the series that satisfy the matchers. It
+// reads the labels of each such series from the TSDB head.
 func (c *cardinalityCounter) countMatching(
 	names []string, matchers []*labels.Matcher,
 ) (out []ingesterapi.LabelCardinality, err error) {

@@ -257,9 +257,9 @@ func (inst *tsdbInstance) setMinValidTime(t int64) {
 	inst.db.Head().SetMinValidTime(inst.minValidTime)
 }
 
-// checkTruncation returns errTruncating if it is unsafe to commit samples because the head is being
-// truncated. The truncation could hide some of them from queries. The arguments are the lowest and
-// highest timestamp to commit. The caller must hold appendMu.
+// checkTruncation returns errTruncating if a running truncation of the TSDB head could hide newly
+// committed samples from queries. The arguments are the lowest and highest timestamps of the
+// samples to commit. The caller must hold appendMu.
 func (inst *tsdbInstance) checkTruncation(lowest, highest int64) error {
 	if !inst.compacting.Load() || lowest > highest {
 		return nil

@@ -111,10 +111,10 @@ func (inst *tsdbInstance) flushAndClose(ctx context.Context) error {
 	return inst.tenant.discardWAL()
 }
 
-// markOutOfOrder lets the TSDB in dir accept in-order samples at the given timestamp again,
-// although it has blocks with later samples. Prometheus accepts in-order samples only after the end
-// of its newest block, but ignores out-of-order blocks. markOutOfOrder therefore marks every block
-// that ends after the timestamp as out-of-order.
+// markOutOfOrder marks every block in dir that ends after the given timestamp as an out-of-order
+// block. This lets the TSDB accept in-order samples from that timestamp on. Prometheus requires
+// in-order samples to be newer than all of its blocks, but leaves out-of-order blocks out of this
+// check.
 func markOutOfOrder(dir string, from int64) error {
 	blocks, err := recovery.BlockDirs(dir)
 	if err != nil {

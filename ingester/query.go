@@ -157,8 +157,9 @@ func (inst *tsdbInstance) localState() ingesterapi.Coverage {
 	}
 }
 
-// checkQuarantine returns an error if the time range overlaps a quarantined block that is not known
-// to be in the bucket.
+// checkQuarantine returns an error if a query over [mint, maxt] could miss samples because a local
+// block is corrupt and was quarantined. Blocks that are known to have been uploaded to the bucket
+// cause no error.
 func (inst *tsdbInstance) checkQuarantine(mint, maxt int64) error {
 	for _, q := range inst.blocks.Lost() {
 		if maxt >= q.MinTime && mint < q.MaxTime {

@@ -121,8 +121,8 @@ func (z *zone) owners() []uint16 {
 	return owners
 }
 
-// shardZones returns the zones reduced to the ingesters in a tenant's shuffle shard. It returns nil
-// if the shard includes all ingesters.
+// shardZones returns the ingesters in a tenant's shuffle shard, grouped by zone. It returns nil if
+// the shard includes all ingesters.
 func (l *layout) shardZones(seed uint64, shardSize int) []zone {
 	each := (shardSize + l.rf - 1) / l.rf
 	if !slices.ContainsFunc(l.zones, func(z zone) bool { return len(z.members) > each }) {

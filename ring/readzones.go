@@ -147,9 +147,9 @@ func (r *Ring) Floor(now time.Time) int64 {
 	return floor
 }
 
-// FloorOf returns the timestamp before which an ingester may no longer have its samples, so that
-// queries must read them from the bucket. The result is in Unix milliseconds, and is 0 unless one
-// of these events occurred:
+// FloorOf returns the timestamp from which queries can rely on the ingester e to still have its
+// samples. Queries must read older samples from the bucket. The result is in Unix milliseconds, and
+// is 0 unless one of these events occurred:
 //   - The ingester left or was removed from the ring, even if it has rejoined since.
 //   - The ingester lost a disk, and the other zones have uploaded the lost time range.
 func (r *Ring) FloorOf(e *Entry) int64 {

@@ -38,8 +38,8 @@ type Ring struct {
 	digest    uint64
 }
 
-// New returns the ring for the entries of a Table. Its cost is about that of sorting the entries,
-// because replica sets are computed on first use.
+// New builds a ring from a list of member entries, such as those of a Table. It takes about as long
+// as sorting the entries, because replica sets are only computed on first use.
 func New(cfg Config, entries []Entry, now time.Time) *Ring {
 	return build(cfg.withDefaults(), entries, now, nil)
 }

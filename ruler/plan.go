@@ -230,8 +230,8 @@ func (g *group) inputGroups(t *task) []string {
 	return t.inputGroups
 }
 
-// begin marks the rule t as running and returns its evaluation for evalTime. The caller must pass
-// the outcome to finish.
+// begin marks the rule t as running and prepares its evaluation at evalTime. The caller must run
+// the evaluation and pass the outcome to group.finish.
 func (g *group) begin(t *task, evalTime time.Time, s *scan) *evaluation {
 	t.busy = true
 	g.busy++
@@ -307,7 +307,7 @@ func (g *group) finishWrite(t *task, out outcome, now time.Time) {
 	}
 }
 
-// cancelRetries cancels the running evaluations of rules whose previous attempt failed. Such
+// cancelRetries cancels every running rule evaluation that is a retry of a failed attempt. Such
 // evaluations might otherwise hang until they time out.
 func (g *group) cancelRetries() {
 	for _, t := range g.tasks {

@@ -20,12 +20,13 @@ import (
 // is restored. The value is Prometheus' default.
 const outageTolerance = time.Hour
 
-// restore finishes the first evaluation of an alerting rule after a restart or takeover. It gives
-// the alerts the state that ALERTS_FOR_STATE records, so that they fire and resolve when they would
-// have without the interruption. It then repeats the evaluation and returns the samples.
+// restore recovers the state of a rule's alerts from the ALERTS_FOR_STATE series, so that a restart
+// or a move to another ruler does not change when they fire and resolve. It must be called after
+// the rule's first evaluation. It repeats that evaluation with the restored state and returns the
+// resulting samples.
 //
-// Unlike rules.Group.RestoreForState, it returns retryable storage errors, keeps subsecond
-// precision, and restores alerts that are active only because of keep_firing_for.
+// Unlike Prometheus' rules.Group.RestoreForState, restore returns retryable storage errors, keeps
+// subsecond precision, and restores alerts that are active only because of keep_firing_for.
 func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (promql.Vector, error) {
 	if rule.ActiveAlertsCount() == 0 && rule.KeepFiringFor() == 0 {
 		rule.SetRestored(true)

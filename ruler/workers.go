@@ -17,8 +17,9 @@ const (
 	maxWorkers   = 4
 )
 
-// start runs the group in the background until it is stopped or deleted, and then calls done once.
-// Canceling ctx does not stop an idle group.
+// start evaluates the rule group in the background until the group is stopped or deleted, and then
+// calls the done callback once. Canceling ctx does not stop a group that is waiting for its next
+// evaluation.
 func (g *group) start(ctx context.Context, done func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

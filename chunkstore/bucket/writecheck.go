@@ -27,7 +27,8 @@ func NewWriteCheck(b Bucket) *WriteCheck {
 	return &WriteCheck{bucket: b, key: probePrefix + rand.Text(), passed: time.Now()}
 }
 
-// Run writes and deletes a small object, unless that succeeded within CheckInterval.
+// Run checks that the bucket is writable by writing and deleting a small object. It does nothing if
+// the last successful check was less than CheckInterval ago.
 func (c *WriteCheck) Run(ctx context.Context) error {
 	if time.Since(c.passed) < CheckInterval {
 		return nil

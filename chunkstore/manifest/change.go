@@ -104,7 +104,7 @@ const (
 	actionForget
 )
 
-// removes reports whether the action removes the block from Manifest.Blocks.
+// removes reports whether f takes a block out of the tenant's list of blocks (Manifest.Blocks).
 func (f blockAction) removes() bool {
 	return f == actionReplace || f == actionDrop || f == actionUnlist
 }

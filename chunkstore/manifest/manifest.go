@@ -320,8 +320,8 @@ func (k *blockIndex) knows(id ulid.ULID) bool {
 // present. The shard "" stands for all of its series.
 type Coverage map[ulid.ULID][]string
 
-// Add marks the original blocks that b was compacted from (b.Sources) as covered, which means that
-// their samples are present in b.
+// Add records in c that block b contains the samples of its source blocks. The source blocks
+// (b.Sources) are the original blocks that b was compacted from.
 func (c Coverage) Add(b *Block) {
 	for _, source := range b.Sources {
 		c[source] = append(c[source], b.Shard)
@@ -335,9 +335,11 @@ func (c Coverage) Holds(source ulid.ULID, shard string) bool {
 	return slices.Contains(c[source], "") || slices.Contains(c[source], shard)
 }
 
-// HoldsPart reports whether the given shard of a source block was compacted into one of the blocks
-// in c. An empty shard name matches any shard, whereas the Holds method takes it to mean the whole
-// block. HoldsPart cannot check that all shards are present, because their total number is unknown.
+// HoldsPart reports whether c covers data from the given source block. If Mimir or another system
+// split that block into shards, the shard argument selects the shard to look for.
+//
+// If the shard argument is empty, any one shard is enough, whereas Holds would require the whole
+// block. HoldsPart cannot check that all shards are covered, because their total number is unknown.
 func (c Coverage) HoldsPart(source ulid.ULID, shard string) bool {
 	return c.Holds(source, shard) || shard == "" && len(c[source]) > 0
 }

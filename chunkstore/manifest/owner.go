@@ -317,14 +317,16 @@ func (o *Owner) release(c *tenantState) {
 	}
 }
 
-// evict removes an unused tenant from the cache. The caller must hold o.mu.
+// evict drops an unused tenant's manifest (its list of blocks) from memory. The caller must hold
+// o.mu.
 func (o *Owner) evict(c *tenantState) {
 	o.weight -= c.weight
 	o.recent.Remove(c.element)
 	delete(o.tenants, c.tenant)
 }
 
-// lock acquires the tenant lock, or returns the context's error if ctx is done first.
+// lock acquires the lock on one tenant's cached manifest (its list of blocks). It returns the
+// context's error if ctx is done first.
 func (c *tenantState) lock(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return err

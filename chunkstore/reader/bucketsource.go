@@ -120,9 +120,10 @@ func (l *BucketSource) readObject(
 	return out, nil
 }
 
-// classifyShortRead determines why a read returned too few bytes. If the object has the wrong size,
-// it returns ErrCorrupt. Otherwise the bucket sent an incomplete response, and the result wraps
-// only err and any Stat error.
+// classifyShortRead determines why a read from the bucket returned too few bytes. If the stored
+// object has the wrong size, the returned error wraps ErrCorrupt. If the size is correct or cannot
+// be checked, the error does not wrap ErrCorrupt, because the response may just have been cut off.
+// The returned error always wraps err.
 func (l *BucketSource) classifyShortRead(ctx context.Context, obj cache.Object, err error) error {
 	switch info, statErr := l.bkt.Stat(ctx, obj.Key); {
 	case statErr != nil:

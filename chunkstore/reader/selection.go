@@ -18,7 +18,8 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// selection holds the state of one Select call across all blocks of a session.
+// selection holds the matchers, time range and memory usage of one Select call. All blocks that the
+// call reads share it.
 type selection struct {
 	s          *session
 	ctx        context.Context //nolint:containedctx // Context of the Select call. Iterators cannot take one.

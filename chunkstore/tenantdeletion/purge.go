@@ -136,8 +136,9 @@ func (p *purge) sweep(ctx context.Context) (n int, _ error) {
 	return n, nil
 }
 
-// finalize updates the deletion mark to show that the deletion has finished, and deletes all
-// manifest versions except the newest.
+// finalize completes the deletion of a tenant. It records the completion in the tenant's deletion
+// marker file. It then deletes all but the newest version of the tenant's manifest (its list of
+// blocks).
 func (p *purge) finalize(ctx context.Context) error {
 	m, err := p.owner.Refresh(ctx, p.tenant)
 	if err != nil || m.TenantDeletion == nil || m.TenantDeletion.FinishedAt == 0 {

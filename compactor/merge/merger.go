@@ -97,9 +97,9 @@ func (m *merger) walk(ctx context.Context, fn func(same []*input) error) error {
 	}
 }
 
-// appendSmallest finds the next series to merge, which is the one with the lowest labels. It
-// returns the input blocks that are positioned at that series. The same argument is the buffer for
-// the result.
+// appendSmallest returns the input blocks that contain the next series to merge. That series is the
+// first in label order among the current series of all inputs. The result is built in the slice
+// named "same", which the caller passes in empty.
 func appendSmallest(inputs, same []*input) []*input {
 	for _, in := range inputs {
 		if in.done {

@@ -68,8 +68,9 @@ type output struct {
 	seriesIndex block.SeriesIndex
 }
 
-// newOutput creates the output of the job. The caller must call abandon on the result, even if
-// newOutput returns an error.
+// newOutput returns a writer for the block that the compaction job produces. The writer keeps its
+// local files in dir. The caller must call the writer's abandon method, even if newOutput returns
+// an error.
 func (j *run) newOutput(dir string) (*output, error) {
 	o := &output{
 		ctx: j.ctx, cfg: j.cfg, bkt: j.bkt, prefix: block.Prefix(j.tenant, j.job.ULID), dir: dir, progress: j.progress,
@@ -215,7 +216,8 @@ func (o *output) put(name string, body func() io.Reader, size int64) error {
 	return o.retry(o.ctx, func() error { return block.Put(o.ctx, o.bkt, o.prefix+name, body(), size) })
 }
 
-// finish uploads the last segment, the index and the series index. It does not write meta.json.
+// finish uploads the remaining files of the new block: the last chunk segment, the TSDB index and
+// Duramen's additional series index. It does not write meta.json.
 func (o *output) finish() error {
 	if err := o.flush(); err != nil {
 		return err

@@ -24,12 +24,13 @@ type Parents struct {
 	Deletions []manifest.Deletion
 }
 
-// FindParents returns the data from which block b can be rebuilt: its compaction inputs that are
-// still in the bucket, and the series deletions that were applied to it. It does not read the
-// samples, so an input may still turn out to be corrupt. The current time is given in Unix
-// milliseconds.
+// FindParents returns what is needed to rebuild the corrupt block b. The result lists the blocks
+// that b was compacted from, if they are still in the bucket, and the series deletion requests that
+// were applied to b. FindParents reads no samples, so the listed blocks may be corrupt too. The
+// "now" argument is in Unix milliseconds.
 //
-// Compaction inputs are kept for two hours, and longer while objects of b are missing.
+// After a compaction, its input blocks stay in the bucket for two hours. They stay longer if files
+// of b are missing.
 func FindParents(
 	ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, b *manifest.Block, now int64,
 ) (found Parents, _ error) {
@@ -61,11 +62,12 @@ func FindParents(
 	return found, nil
 }
 
-// deletionsForgotten reports whether a series deletion that was applied to block b may no longer be
-// recorded in the manifest. Rebuilding b from the blocks that it was compacted from could then
-// bring deleted samples back. The manifest keeps each deletion for manifest.RememberDeletions, so
-// only blocks with older samples can be affected.
+// deletionsForgotten reports whether rebuilding block b from its compaction inputs could bring
+// deleted samples back. This can happen if a series deletion request was applied to b, but the
+// tenant's manifest no longer records that request.
 func deletionsForgotten(m *manifest.Manifest, b *manifest.Block, now int64) bool {
+	// The manifest keeps each deletion request for manifest.RememberDeletions, so only blocks with
+	// older samples can be affected.
 	if b.MinTime >= now-manifest.RememberDeletions.Milliseconds() {
 		return false
 	}

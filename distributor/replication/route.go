@@ -87,8 +87,8 @@ func (s *subrequest) add(i int32, it *item, b *ingesterapi.Batch, ref uint64) {
 		b.Exemplars[it.exemplars:it.exemplarsEnd])
 }
 
-// send sends the subrequest to its member. The caller must not hold a lock. s.batch must not be
-// modified until handleResponse is called.
+// send sends one ingester's share of a write to that ingester. The caller must not hold a lock.
+// s.batch must not be modified until handleResponse is called.
 func (s *subrequest) send() {
 	r, p := s.push.r, s.push
 	s.to.sends.Inc()

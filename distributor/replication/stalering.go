@@ -18,11 +18,11 @@ func (r *Replicator) signalStaleRing() {
 }
 
 // checkForgotten returns an error if a write was routed with an outdated ring that still contains a
-// removed ingester. routedBy is that ring. The slice forgotten lists the removed members, as
-// reported in a replica's response.
+// removed ingester. The routedBy argument is the ring that was used. The "forgotten" argument lists
+// the IDs of removed members, as reported in a replica's response.
 //
-// Queriers do not read from a removed ingester, so it must not count toward the write quorum.
-// Otherwise, acknowledged samples might be readable in only one zone.
+// Queriers do not read from a removed ingester, so that ingester must not count toward the write
+// quorum. Otherwise, acknowledged samples might be readable in only one zone.
 func (r *Replicator) checkForgotten(routedBy *ring.Ring, forgotten []string) error {
 	for _, id := range forgotten {
 		if m, ok := routedBy.Get(id); ok && m.Has(ring.RoleIngester) && m.Writable() {

@@ -138,8 +138,9 @@ func (l *tracker) resendSkipping() {
 	}
 }
 
-// recordRejection records that one ingester rejected some samples of the series at index i of the
-// tracker. The sample indexes in r refer to b, the batch that this ingester received.
+// recordRejection records that one ingester rejected some samples of a series. i is the index of
+// that series in l.items. b is the batch that the ingester received, and r identifies the rejected
+// samples by their positions in b.
 func (l *tracker) recordRejection(i int32, b *ingesterapi.Batch, r *ingesterapi.Rejection) {
 	if l.rejected == nil {
 		l.rejected = map[int32]*rejection{}

@@ -31,10 +31,10 @@ type Opener struct {
 	opening *tsdbQuerier // the querier that Open is building; nil for other callers of the TSDB
 }
 
-// OpenBlock is the hook (a tsdb.BlockChunkQuerierFunc) that lets this package read local blocks
-// directly, bypassing Prometheus' block querier. During a call of Opener.Open, it registers the
-// block for direct reading and returns an empty querier to Prometheus. For the head, or outside of
-// such a call, it returns Prometheus' own querier.
+// OpenBlock is a Prometheus TSDB hook (a tsdb.BlockChunkQuerierFunc) that lets this package read
+// local blocks directly. While Opener.Open is running, OpenBlock registers block b for direct
+// reading and gives Prometheus an empty querier. At other times, and always for the head, OpenBlock
+// returns Prometheus' standard querier.
 func (o *Opener) OpenBlock(b tsdb.BlockReader, mint, maxt int64) (storage.ChunkQuerier, error) {
 	q, err := tsdb.NewBlockChunkQuerier(b, mint, maxt)
 	block, ok := b.(*tsdb.Block)

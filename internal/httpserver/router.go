@@ -35,7 +35,8 @@ type Route struct {
 // Middleware wraps a handler.
 type Middleware func(next http.Handler) http.Handler
 
-// RouterOptions holds the policies that the router applies to its routes.
+// RouterOptions holds the checks and middleware, such as tenant resolution and tracing, that the
+// router applies to HTTP requests.
 type RouterOptions struct {
 	// Started reports whether all components are running. Tenanted and NeedsStart routes require it.
 	Started func() bool

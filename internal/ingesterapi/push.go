@@ -40,10 +40,10 @@ type Batch struct {
 	Previous PreviousRefs
 }
 
-// PreviousRefs lists outdated series references (numeric IDs that are sent instead of labels). If
-// an ingester does not recognize a reference, the distributor resends the series with its labels
-// and attaches the old reference. The replication layer needs it to update its series cache.
-// Ingesters ignore it.
+// PreviousRefs lists series references that an ingester no longer recognizes. A series reference is
+// a numeric ID that is sent instead of the labels. When the distributor resends such series with
+// their labels, it attaches the old references so that package replication can update its cached
+// series. Ingesters ignore PreviousRefs.
 type PreviousRefs struct {
 	TSDBEpoch uint64
 	Refs      []uint64 // one per series of the batch, or none

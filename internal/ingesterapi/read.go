@@ -180,7 +180,8 @@ func Matchers(ms []*labels.Matcher) []Matcher {
 	return out
 }
 
-// ParseMatchers is the inverse of Matchers. An error means that the request is invalid.
+// ParseMatchers converts label matchers from their RPC representation to Prometheus matchers. An
+// error means that the request is invalid.
 func ParseMatchers(ms []Matcher) ([]*labels.Matcher, error) {
 	out := make([]*labels.Matcher, len(ms))
 	for i, m := range ms {

@@ -29,8 +29,8 @@ type Run struct {
 	follows bool
 }
 
-// ChunkBytes returns the size in bytes of the chunk data behind r, which is one chunk or a group of
-// overlapping chunks.
+// ChunkBytes returns the total size in bytes of the encoded chunks in r. A Run holds either one
+// chunk or a group of overlapping chunks.
 func (r *Run) ChunkBytes() int {
 	if r.Chunk != nil {
 		return len(r.Chunk.Bytes())
@@ -268,7 +268,8 @@ func (m merger) next() bool {
 	return found
 }
 
-// run combines the group of overlapping chunks that merger.next has selected into one Run.
+// run returns the current group of overlapping chunks as a single Run. The caller must first call
+// merger.next to select the group.
 func (m merger) run() Run {
 	r, same := m.identicalRun()
 	r.follows = false

@@ -98,7 +98,8 @@ type buckets struct {
 	count int64  // Sum of the deltas so far.
 }
 
-// next returns the index and the count bits of the next non-empty bucket.
+// next returns the index and the count of the next non-empty histogram bucket. For a float
+// histogram, the count is encoded with math.Float64bits.
 func (b *buckets) next() (index int64, bits uint64, ok bool) {
 	for {
 		for b.left == 0 {

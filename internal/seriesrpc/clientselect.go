@@ -71,12 +71,13 @@ func (s *Select) Close() {
 	}
 }
 
-// Open starts a gRPC call that supplies the series for some of the Select's series sets, given by
-// index. It may be called concurrently for different sets.
+// Open starts a gRPC call that streams series from a server into s. The "sets" argument lists the
+// indexes of the series sets that this call fills. Open may be called concurrently for different
+// sets.
 //
-// If the call fails later, the goroutine that reads the series invokes onFailure. That function
-// must either open replacement calls or return an error, which ends the Select. If onFailure is
-// nil, any failure ends the Select.
+// If the call fails after Open has returned, the goroutine that reads the series invokes onFailure.
+// The callback must either open replacement calls or return an error, which makes all of s fail. If
+// onFailure is nil, any failed call makes all of s fail.
 func (s *Select) Open(
 	ctx context.Context, c *Client, address, method string, request any, sets []int, onFailure func(error) error,
 ) (Opened, error) {

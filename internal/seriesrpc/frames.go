@@ -49,8 +49,9 @@ const (
 	frameError     = 5 // A wireError as JSON. It is always the last frame.
 )
 
-// Item types. A response message of type frameSeries is a sequence of items, each of which starts
-// with one of these bytes.
+// A response that streams series (frameSeries) is encoded as a sequence of items, such as label
+// sets and chunks. These constants are the values of an item's first byte, which identifies its
+// type.
 const (
 	itemSeries    = 1 // A label set, and the sets for which it is the next series.
 	itemEnd       = 2 // End of a set, with its series count and warnings.

@@ -324,8 +324,9 @@ func (w *seriesWriter) appendChunks(frame []byte) ([]byte, error) {
 	return frame, nil
 }
 
-// consumedSeries is one entry in the ordered list of series whose chunks the server sends to the
-// client. It identifies the series by its series set and its index within that set.
+// consumedSeries is a series whose chunks the server sends to the client. One call can return
+// several series sets, so the series is identified by the index of its set and its position in that
+// set.
 type consumedSeries struct {
 	set, number int
 	series      storage.ChunkSeries

@@ -56,8 +56,8 @@ type TenantUse struct {
 	Use
 }
 
-// Tenants returns the query cost of the last hour, keyed by tenant. If tenant is not empty, the
-// result contains only that tenant.
+// Tenants returns the time and resources that each tenant's queries used in the last hour, keyed by
+// tenant ID. If the tenant argument is not empty, the result contains only that tenant.
 func (q *Queries) Tenants(tenant string) map[string]TenantUse {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -83,8 +83,9 @@ func (h *hourlyTotals[K, V]) expire(now time.Time) {
 	})
 }
 
-// evict makes room for a new key. If expiry frees no key, evict removes the 25% of keys with the
-// lowest total query duration.
+// evict makes room for a new entry in the hourly query statistics. It first removes expired
+// entries. If h is still full, evict removes the 25% of entries with the lowest total query
+// duration.
 func (h *hourlyTotals[K, V]) evict(now time.Time) {
 	if h.expire(now); len(h.sums) < h.maxKeys {
 		return

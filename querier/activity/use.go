@@ -31,7 +31,8 @@ type Use struct {
 	CachedPages    int64 `json:"cached_pages"`
 }
 
-// UseOf returns the time and resources that c has recorded for a query so far.
+// UseOf returns a snapshot of the time and resources that a query has used so far, read from the
+// query's counters in c.
 func UseOf(c *readcost.Cost) Use {
 	t := c.Times()
 	u := Use{

@@ -23,8 +23,9 @@ const queryIDHeader = "X-Duramen-Query"
 
 var queryIDPattern = regexp.MustCompile(`^[0-9a-f-]{16,64}$`)
 
-// describeRequest returns the description of a request for the activity tracker. The form of r must
-// have been parsed. Invalid times are ignored here, because the handler of the route rejects them.
+// describeRequest summarizes the HTTP request r for the list of running and recent queries. The
+// caller must have called r.ParseForm. Invalid time parameters are ignored here, because the
+// endpoint's handler rejects them.
 func (a *API) describeRequest(r *http.Request, tenantID, route string) activity.Request {
 	out := activity.Request{
 		Tenant: tenantID, Kind: route,

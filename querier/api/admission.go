@@ -48,7 +48,8 @@ func (a *API) admit(r *http.Request, route string) (admitted *http.Request, rele
 	}, nil
 }
 
-// queryOptions returns the options of a request whose form has been parsed.
+// queryOptions extracts the query engine options, such as the series limit, from the parameters and
+// headers of r. The caller must have called r.ParseForm.
 func queryOptions(r *http.Request) engine.Options {
 	stats := r.Form.Get("stats")
 	limit, _ := strconv.Atoi(r.Form.Get("limit")) // The Prometheus handler rejects an invalid limit.

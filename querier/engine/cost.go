@@ -445,8 +445,9 @@ func (g *growth) add(lset labels.Labels) {
 	}
 }
 
-// checkMatching returns an error if label_replace would do too much regex work for the series so
-// far. The Prometheus engine does not check for cancellation during this work.
+// checkMatching returns an error if running the query's label_replace regular expressions on the
+// series selected so far would take too many steps. The limit is needed because Prometheus' engine
+// cannot be canceled while it runs these expressions.
 func (g *growth) checkMatching() error {
 	if steps := g.matchSteps(); steps > maxVisits {
 		return errkind.New(errkind.Unprocessable,

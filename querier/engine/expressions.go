@@ -92,7 +92,7 @@ func countOperators(query string) (n int) {
 	return n
 }
 
-// regexCost accumulates the cost of the regular expressions in a request.
+// regexCost adds up the size and complexity of the regular expressions in one query request.
 type regexCost struct{ bytes, operators, growth int }
 
 // add adds the size and complexity of one regular expression to the totals. An invalid expression

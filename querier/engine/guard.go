@@ -48,7 +48,8 @@ type evaluation struct {
 	cancel context.CancelCauseFunc
 }
 
-// abortedError is the context cause of a query that the memoryGuard has aborted.
+// abortedError is the cancellation cause (see context.Cause) of a query that was aborted to free
+// memory.
 type abortedError struct{ used, limit, weight int64 }
 
 func (e abortedError) Error() string {

@@ -67,8 +67,8 @@ func (e memoryLimitError) Error() string {
 	return text
 }
 
-// maxSamples returns the highest number of samples that any query of the class l (API or rule
-// queries) may hold in memory.
+// maxSamples returns the maximum number of samples that one query may hold in memory. API queries
+// and rule queries have separate limits, and the argument selects which limit applies.
 func (e *Engine) maxSamples(l *lane) int { return sampleLimit(l.memoryClasses.large, e.cfg.MaxSamples) }
 
 // withinLimits reports whether the resource usage u is within the series, memory, sample and regex

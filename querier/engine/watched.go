@@ -95,7 +95,8 @@ func (it *watchedIterator) spend(n int64) {
 // SampleBudget limits the memory of a response that holds all of its samples at once.
 type SampleBudget struct{ use memoryUse }
 
-// NewSampleBudget returns a new SampleBudget whose limit is the query's current memory limit.
+// NewSampleBudget returns a tracker for the memory that the query's samples use. The tracker's
+// limit is the query's current memory limit.
 func (q *Query) NewSampleBudget() *SampleBudget {
 	return &SampleBudget{memoryUse{maxBytes: q.slot.memoryLimit()}}
 }

@@ -188,8 +188,8 @@ func (p *planner) subquery(n *parser.SubqueryExpr, g grid) grid {
 	return grid{start, g.at(g.steps()-1) - offset, step}
 }
 
-// aggregations lists the aggregation operators that a Leaf supports, which are the ones without a
-// parameter.
+// aggregations lists the PromQL aggregation operators that this package can evaluate. Operators
+// that take a parameter, such as topk, are not supported.
 var aggregations = []parser.ItemType{
 	parser.SUM, parser.AVG, parser.MIN, parser.MAX, parser.COUNT, parser.GROUP, parser.STDDEV, parser.STDVAR,
 }

@@ -8,9 +8,9 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// maxWindowPoints limits the number of samples, 16 bytes each, in one window, because the query's
-// memory limit does not cover windows. A query with a larger window falls back to Prometheus'
-// engine, which accounts for the samples.
+// maxWindowPoints is the maximum number of samples that are buffered for one range selector window,
+// such as [5m]. Each sample takes 16 bytes, which do not count toward the query's memory limit. A
+// query that needs more samples falls back to Prometheus' engine, which does count them.
 const maxWindowPoints = 1 << 20
 
 // window is a time range that slides forward over the float samples of a series. It decodes chunks

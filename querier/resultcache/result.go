@@ -73,10 +73,10 @@ func (u *Usage) Add(v Usage) {
 	u.Matched += v.Matched
 }
 
-// maxMergeGap limits how many cached results are recomputed to save an evaluation. If two time
-// ranges of a query must be evaluated and are at most this many milliseconds apart, they are
-// evaluated as one range. A second evaluation would repeat the series lookup, which costs as much
-// as reading a few hours of samples.
+// maxMergeGap is the largest gap, in milliseconds, between two uncached time ranges of a query that
+// are evaluated together as one range. The cached results in the gap are then recomputed. This is
+// cheaper than a second evaluation, whose series lookup costs as much as reading a few hours of
+// samples.
 const maxMergeGap = int64(time.Hour / time.Millisecond)
 
 // Outdated returns the parts of a range query that cannot be served from this cached result,

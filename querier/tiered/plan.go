@@ -160,9 +160,9 @@ func (q *Querier) openRecent(
 	return recent, coverage, nil
 }
 
-// plan decides which blocks a query over [mint, maxt] reads. The cut argument is the timestamp from
-// which the query reads ingesters instead of blocks. Every plan includes the known series deletions
-// and the warnings about lost samples.
+// plan decides which blocks a query over [mint, maxt] reads. Samples older than the timestamp "cut"
+// come from blocks, and the rest come from ingesters. The result always includes the known series
+// deletion requests and any warnings about lost samples, even if no blocks are read.
 func (s *Storage) plan(
 	ctx context.Context, tenantID string, cut, mint, maxt int64, since sequence,
 ) (p plan, err error) {

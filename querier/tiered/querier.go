@@ -110,8 +110,8 @@ func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err e
 	return true, nil
 }
 
-// currentPlan returns the open ingester and block queriers of the current query attempt. It opens
-// them if Plan has not been called yet.
+// currentPlan returns the queriers that read this query's samples from ingesters and from blocks.
+// If Plan has not been called yet, currentPlan calls it to open them.
 func (q *Querier) currentPlan(ctx context.Context) (tiers, error) {
 	attempt := q.attempt
 	if !q.planned {

@@ -324,11 +324,12 @@ func (n *Node) unreachedQuorum(informed map[string]string) string {
 	return ""
 }
 
-// countWitnessZones returns how many zones know that this new ingester has joined, and how many
-// must know before it may accept writes. A zone knows if one of its ingesters has received this
-// ingester's ring entry. The slice informed lists the IDs of these receivers.
+// countWitnessZones counts the zones that have learned of this new ingester. It also returns the
+// count that is required before this ingester may accept writes.
 //
-// If establishedOnly is true, other new ingesters are ignored. The caller must hold n.mtx.
+// The "informed" argument lists the members that have received this ingester's ring entry. A zone
+// counts if one of its ingesters is in that list. If establishedOnly is true, other new ingesters
+// are ignored. The caller must hold n.mtx.
 func (n *Node) countWitnessZones(informed []string, establishedOnly bool) (met, need int) {
 	r := n.Ring()
 	zones, witnessed := map[string]bool{}, map[string]bool{}

@@ -304,7 +304,7 @@ func (s *Store) enqueue(tenantID string, r *request) (q *queue, leave func()) {
 	}
 }
 
-// take removes all waiting requests from q and returns them.
+// take empties the queue q and returns the rule change requests that were waiting in it.
 func (s *Store) take(q *queue) []*request {
 	s.mu.Lock()
 	defer s.mu.Unlock()

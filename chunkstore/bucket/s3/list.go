@@ -90,8 +90,9 @@ func entry(e minio.ObjectInfo) bucket.Object {
 	return bucket.Object{Key: e.Key, Size: e.Size, LastModified: e.LastModified}
 }
 
-// flush sorts the buffered page and passes its entries to fn. S3 orders objects and common prefixes
-// together across pages, but returns them as two separate lists within a page.
+// flush sorts one page of an S3 listing by key and passes each entry to the callback l.fn. Sorting
+// is needed because S3 returns the objects and the common prefixes of a page as two separate lists.
+// The pages themselves arrive in key order.
 func (l *listing) flush(ctx context.Context) error {
 	slices.SortFunc(l.page, func(a, b bucket.Object) int { return strings.Compare(a.Key, b.Key) })
 	defer func() { l.page = l.page[:0] }()

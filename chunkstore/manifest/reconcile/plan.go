@@ -44,9 +44,10 @@ const (
 	foreignActiveFor = 24 * time.Hour
 )
 
-// Reasons why a block in the bucket is left out of the tenant's manifest (its list of queryable
-// blocks). They appear in the reason label of duramen_reconcile_excluded_blocks. That label also
-// takes the verdict constants, except for verdictComplete.
+// These constants are the reasons why a block in the bucket is left out of the tenant's manifest
+// (its list of queryable blocks). They are values of the "reason" label of
+// duramen_reconcile_excluded_blocks. Every verdict constant except verdictComplete can also appear
+// in that label.
 const (
 	excludedCovered  = "covered"  // Its samples are in listed blocks, were dropped, or belong to a deleted tenant.
 	excludedMarked   = "marked"   // The block or its tenant is marked for deletion.
@@ -109,7 +110,8 @@ type plan struct {
 	findings
 }
 
-// findings holds the results of a tenant's scan that are reported in metrics and logs.
+// findings holds the excluded, corrupt and externally deleted blocks that a scan found among one
+// tenant's blocks in the bucket. They are reported in metrics and logs.
 type findings struct {
 	excluded map[string]int // Number of unlisted blocks in the bucket, by reason.
 	// needsReview holds the excluded blocks that an operator should check. corrupt holds the listed
@@ -201,9 +203,9 @@ func (c coverage) covers(b *manifest.Block) bool {
 	})
 }
 
-// replaced reports whether block b is redundant and can be removed from the tenant's manifest. That
-// is the case if the blocks recorded in c contain the data of every block that b was compacted
-// from. If Mimir or another system split such a block into shards, one of the shards is enough.
+// replaced reports whether other blocks, which are recorded in c, have made block b redundant. They
+// must contain the data of every source block that b was compacted from. If Mimir or another system
+// split a source block into shards, one of the shards is enough.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
 // adopt decides which of the given blocks to add to the tenant's manifest, and records them in c.

@@ -62,8 +62,8 @@ func buildFanout(a *App) (*service.Service, error) {
 	return nil, nil
 }
 
-// readMembers provides the read connection to each ingester of the ring. It calls the local
-// ingester directly.
+// readMembers provides a client for querying each ingester in the ring. The client for the ingester
+// in this process uses function calls instead of the network.
 type readMembers struct {
 	client *rpc.ReadClient
 	peers  *grpcpool.Pool

@@ -150,7 +150,8 @@ func (u *uploader) addToManifest(ctx context.Context, l localBlock, b manifest.B
 	return fmt.Sprintf("uploaded, added in manifest version %d", added.Version), nil
 }
 
-// check reads a local block completely. It returns an error if the block has tombstones or faults.
+// check verifies a local block before its upload by reading all of its data. It returns an error if
+// the block has tombstones or is corrupt.
 func (u *uploader) check(ctx context.Context, l localBlock) error {
 	stones, _, err := tombstones.ReadTombstones(l.dir)
 	if err != nil {
