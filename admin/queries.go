@@ -68,8 +68,8 @@ type topQueriesResponse struct {
 // defaultTopQueries is the default of the "limit" parameter of GET /api/v1/queries/heavy.
 const defaultTopQueries = 50
 
-// TopQueries is the ScopedHandler of GET /api/v1/queries/heavy. It lists the most expensive recent
-// queries of all queriers and rulers.
+// TopQueries handles GET /api/v1/queries/heavy. It lists the most expensive recent queries of all
+// queriers and rulers.
 func (a *API) TopQueries(ctx context.Context, r *http.Request, tenantID string) (any, error) {
 	limit := defaultTopQueries
 	if text := r.FormValue("limit"); text != "" {

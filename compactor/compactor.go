@@ -157,12 +157,12 @@ func (c *Compactor) noteChange(tenantID string, _ uint64) {
 	}
 }
 
-// Run triggers the compaction of a tenant now. It retries all failed jobs immediately, and compacts
-// late-arriving blocks without the usual wait for more of them. If wait is true, Run returns once
-// no runnable job remains. Otherwise it returns as soon as the jobs are planned.
+// Run starts compacting a tenant's blocks now. It skips the usual delays before retrying failed
+// jobs and before compacting late blocks. If the wait argument is true, Run returns once no
+// runnable job remains. Otherwise it returns as soon as the jobs are planned.
 //
-// The error kind is NotFound if the tenant never had a block. It is Misdirected if another process
-// compacts the tenant, and the message then names that process.
+// Run returns an errkind.NotFound error if the tenant never had a block. If another process is
+// responsible for the tenant, Run returns an errkind.Misdirected error that names that process.
 func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (TenantStatus, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return TenantStatus{}, errkind.Wrap(errkind.Invalid, err)

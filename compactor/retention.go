@@ -122,9 +122,10 @@ func expiry(
 	return notes, due
 }
 
-// makeRoom selects blocks to delete early because the bucket's disk is nearly full. The candidates
-// are past the retention period but still within the grace period. It picks the blocks that expired
-// first, until their sizes add up to the missing number of bytes.
+// makeRoom selects expired blocks to delete ahead of schedule because the bucket's disk is nearly
+// full. Normally, a block is kept for a grace period after its retention ends. makeRoom picks the
+// longest-expired blocks first, until enough bytes would be freed. The missing argument is the
+// number of bytes needed.
 func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, missing int64) []*manifest.Block {
 	now := c.now()
 	c.mu.Lock()

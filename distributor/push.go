@@ -14,8 +14,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// prefetchBlock is the number of series whose cache slots are prefetched together. It is large
-// enough to hide memory latency, and small enough for the slots to stay in the L1 cache.
+// prefetchBlock is the number of series whose hash table slots are prefetched into the CPU cache
+// together, before the series are looked up. It is large enough to hide memory latency, and small
+// enough for the slots to stay in the L1 cache.
 const prefetchBlock = 16
 
 // process validates the series and samples of a decoded request and pushes the valid ones.

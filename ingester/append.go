@@ -423,8 +423,10 @@ func (p *pusher) sampleFields(at sampleIndex) (
 	return s.T, s.ST, s.V, nil, nil
 }
 
-// handleAppendError defers a sample to the out-of-order path or rejects it, depending on the error
-// of Append. It returns the error if the whole push must fail.
+// handleAppendError handles the TSDB's error for one appended sample. If the sample is too old, out
+// of order or a duplicate, it is saved for a second attempt as an out-of-order sample. Other
+// invalid samples are rejected individually. An unexpected error is returned and fails the whole
+// write request.
 func (p *pusher) handleAppendError(at sampleIndex, err error) error {
 	if errors.Is(err, storage.ErrOutOfOrderSample) || errors.Is(err, storage.ErrTooOldSample) ||
 		errors.Is(err, storage.ErrOutOfBounds) || errors.Is(err, storage.ErrDuplicateSampleForTimestamp) {

@@ -67,9 +67,9 @@ type releasingQuerier struct {
 
 func (q *releasingQuerier) Close() error { return q.closeOnce() }
 
-// Plan returns the time from which the ingester still has all of a tenant's samples. A querier uses
-// it to check that there is no gap between the data in the bucket and in the ingester. Plan reads
-// no series, and returns the same errors as ChunkQuerier.
+// Plan returns the earliest time from which this ingester's data for a tenant is complete. Older
+// samples must be read from the bucket. A querier uses the result to check that there is no gap
+// between the two sources. Plan reads no series, and returns the same errors as ChunkQuerier.
 func (i *Ingester) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Coverage, error,
 ) {

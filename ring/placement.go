@@ -102,13 +102,14 @@ func newLayout(cfg Config, members []Member) *layout {
 	return l
 }
 
-// zonesOf groups the ingesters by zone for series placement. The input must be sorted by zone. It
-// skips ingesters that have never been ACTIVE or have no unique ordinal (number within the zone),
-// and omits zones without a writable ingester.
+// zonesOf groups ingesters by zone, in preparation for assigning series to them. The input must be
+// sorted by zone. Zones in which no ingester accepts writes are omitted.
 func zonesOf(cfg Config, ingesters []Member) (zones []zone) {
 	owners := ordinalOwners(cfg, ingesters)
 	for i := range ingesters {
 		m := &ingesters[i]
+		// Skip ingesters that have never been ACTIVE or have no unique ordinal (number within the
+		// zone).
 		if m.Ordinal < 0 || m.State == Joining && m.Fresh || owners[zoneOrdinalOf(cfg, m)].ID != m.ID {
 			continue
 		}

@@ -219,9 +219,10 @@ func (g *group) change(def definition) bool {
 	return true
 }
 
-// deletedDefinition returns an empty version of the rule group, for use when the group is deleted.
-// Switching to it marks the group's series as stale. It takes effect one millisecond from now, so
-// that the stale markers come after the samples of an evaluation that has just run.
+// deletedDefinition returns a definition of this rule group that has no rules. When the group is
+// deleted, the ruler switches to this definition, which marks the group's series as stale. The
+// definition takes effect one millisecond from now, so that the stale markers follow the latest
+// samples.
 func (g *group) deletedDefinition() definition {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -85,7 +85,8 @@ type tenantLimits struct {
 	alertRelabeling []*relabel.Config
 }
 
-// newTenantLimits parses the structured settings in v, which must have passed Validate.
+// newTenantLimits prepares one tenant's limits for use by parsing the external labels and alert
+// relabeling rules in v. The caller must already have validated v.
 func newTenantLimits(v Values, epoch uint64) *tenantLimits {
 	t := &tenantLimits{Values: v, epoch: epoch}
 	t.externalLabels, _ = v.ExternalLabels.parse()

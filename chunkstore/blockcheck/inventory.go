@@ -40,12 +40,12 @@ type Manifests interface {
 	Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error)
 }
 
-// TakeInventory lists all objects of a tenant and then reads the tenant's manifest. The two steps
-// are not atomic. If a block in the manifest has no objects in the listing, it is either lost or
-// was changed concurrently, so the caller must check it again.
+// TakeInventory compares a tenant's objects in the bucket with the tenant's manifest (its list of
+// blocks). It lists the objects first and reads the manifest afterwards. A concurrent change can
+// therefore make a block appear lost, so the caller must check such blocks again.
 //
-// If the manifest is corrupt, TakeInventory returns an errkind.Corrupt error together with an
-// inventory that has an empty manifest.
+// If the manifest is corrupt, TakeInventory returns an errkind.Corrupt error. It still returns an
+// inventory, in which the manifest is empty.
 func TakeInventory(ctx context.Context, bkt bucket.Bucket, manifests Manifests, tenantID string) (*Inventory, error) {
 	inv := &Inventory{Blocks: map[ulid.ULID]*Objects{}}
 	err := bkt.List(ctx, tenantID+"/", true, func(o bucket.Object) error {

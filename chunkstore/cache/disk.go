@@ -413,8 +413,9 @@ func (d *Disk) ready() bool {
 	}
 }
 
-// Write caches data, the bytes of obj at offset off, on a best-effort basis. Concurrent writes are
-// serialized one part at a time. Write calls progress after each part.
+// Write stores a byte range of a bucket object in the disk cache, on a best-effort basis. The range
+// starts at offset off in the object. Write splits the data into pieces and calls the progress
+// function after each piece. Concurrent calls take turns, one piece at a time.
 func (d *Disk) Write(obj Object, off int64, data []byte, progress func()) {
 	if !d.ready() {
 		d.metrics.dropped.Add(float64(len(data)))

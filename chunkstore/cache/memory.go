@@ -52,7 +52,8 @@ type load[V any] struct {
 	abandoned bool
 }
 
-// errLoadPanicked is returned to the waiters of a load whose function panicked.
+// errLoadPanicked is returned to callers that were waiting for another goroutine to load a cache
+// entry, if that goroutine panicked.
 var errLoadPanicked = errors.New("another request panicked while loading the same cache entry")
 
 // NewMemory returns an empty cache that holds at most budget bytes. size must return the heap bytes
@@ -114,7 +115,8 @@ func (m *Memory[K, V]) Peek(key K) (v V, ok bool) {
 	return m.lookup(key, true)
 }
 
-// find is like Peek but does not count as an access.
+// find returns the cached value for key, if any. Unlike Peek, it does not mark the entry as
+// recently used.
 func (m *Memory[K, V]) find(key K) (v V, ok bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

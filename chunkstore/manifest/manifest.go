@@ -252,11 +252,11 @@ func (m *Manifest) LostIn(mint, maxt int64) (found []LostRange) {
 	return found
 }
 
-// Knows reports whether the manifest has a record of the block with the given ID. That is true in
-// three cases:
-//   - The block is in the manifest's list of blocks.
-//   - It was compacted into an unsharded block in that list.
-//   - It is recorded as removed.
+// Knows reports whether the manifest (a tenant's list of blocks) has any record of the given block.
+// That is true in three cases:
+//   - The block is currently listed.
+//   - The block was compacted into a listed block that is not split into shards.
+//   - The block is recorded as removed.
 func (m *Manifest) Knows(id ulid.ULID) bool {
 	_, known := m.blockStatus(id)
 	return known

@@ -267,8 +267,8 @@ func (s *session) Close() error {
 	return nil
 }
 
-// eachBlock calls fn concurrently with the index of each block. The first error cancels the context
-// of the other calls and is returned.
+// eachBlock calls fn concurrently for each block of the query, passing the block's position in the
+// list. If a call fails, eachBlock cancels the other calls and returns the first error.
 func (s *session) eachBlock(ctx context.Context, fn func(ctx context.Context, i int) error) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(s.l.cfg.ParallelBlocks)

@@ -92,8 +92,8 @@ func (m *merger) encodeMerged(p []inputChunk, floats chunkenc.Encoding) (metas [
 	return m.encode(samplemerge.Series(m.sources(p)...), floats)
 }
 
-// loadRecords reads the chunks, verifies their checksums and copies them to m.bytes, so that they
-// stay valid across further reads.
+// loadRecords reads the raw bytes of the given chunks and verifies their checksums. It copies the
+// bytes to m.bytes, so that later reads from the input blocks do not overwrite them.
 func (m *merger) loadRecords(p []inputChunk) error {
 	m.bytes = m.bytes[:0]
 	for i := range p {
@@ -206,9 +206,9 @@ func appendMerged(dst, a, b []timedValue) []timedValue {
 	return append(append(dst, a...), b...)
 }
 
-// sources converts overlapping chunks to one storage.Series per input block, without deleted
-// samples. Conflicting values are resolved by majority, so the chunks of one block are merged first
-// to give each block only one vote.
+// sources decodes overlapping chunks of one series and returns one storage.Series per input block,
+// without deleted samples. If blocks disagree on a sample's value, the majority wins later in the
+// merge. Combining each block's chunks here gives each block exactly one vote.
 func (m *merger) sources(p []inputChunk) (series []storage.Series) {
 	for len(p) > 0 {
 		n, in := 0, p[0].in

@@ -301,8 +301,9 @@ const (
 // The zero value does not retry.
 type retrier struct{ began time.Time }
 
-// retry calls try until it succeeds, the retry budget is used up, or ctx is done. A not-found error
-// is final, unless it is for an object that was just uploaded.
+// retry calls the try function until it succeeds, the time allowed for retries runs out, or ctx is
+// done. It does not retry a not-found error from the bucket, unless the missing object was just
+// uploaded.
 func (p retrier) retry(ctx context.Context, try func() error) error {
 	var failed time.Time // time of the first failure
 	for pause := firstBackoff; ; pause = min(2*pause, maxBackoff) {

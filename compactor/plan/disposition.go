@@ -34,8 +34,9 @@ type Disposition struct {
 	By int64 `json:"by,omitempty"`
 }
 
-// Dispositions returns how the compactor will treat each block and why, in the order of m.Blocks.
-// The arguments must be the same manifest and limits from which the plan was made.
+// Dispositions explains, for each block in m.Blocks and in the same order, how the compactor will
+// treat the block and why. The arguments must be the same as the ones that were passed to Make to
+// create p.
 func (p *Plan) Dispositions(m *manifest.Manifest, l Limits) []Disposition {
 	known := make(map[ulid.ULID]Disposition, len(m.Blocks))
 	paused := "" // the reason why all compaction is paused, if it is

@@ -261,8 +261,8 @@ func (l Limits) withDefaults() Limits {
 	return l
 }
 
-// textRows is the maximum number of jobs, and of ranges, that Text prints. It keeps the output to
-// about one screen.
+// textRows limits how many jobs and how many time ranges are printed when a compaction plan is
+// formatted as text. It keeps the output to about one screen.
 const textRows = 20
 
 // Text writes a human-readable summary of the plan to b. It shows the compaction backlog, the

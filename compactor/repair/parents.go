@@ -80,8 +80,9 @@ func deletionsForgotten(m *manifest.Manifest, b *manifest.Block, now int64) bool
 	return known < b.DeletedThrough
 }
 
-// loadParent returns the manifest entry for block id if b was compacted from that block. It returns
-// nil if it was not, or if that block is missing or incomplete in the bucket.
+// loadParent checks whether the block with the given ID was an input of the compaction that
+// produced block b. If so, it returns the input block's metadata. It returns nil if the block was
+// not an input, or is missing or incomplete in the bucket.
 func loadParent(
 	ctx context.Context, bkt bucket.Bucket, m *manifest.Manifest, b *manifest.Block, id ulid.ULID,
 ) (*manifest.Block, error) {

@@ -68,7 +68,8 @@ func New(ctx context.Context) (context.Context, *Cost) {
 	return context.WithValue(ctx, key{}, c), c
 }
 
-// Of returns the Cost carried by ctx, or nil if there is none.
+// Of returns the Cost in ctx, which accumulates the read statistics of the current query. It
+// returns nil if ctx has no Cost.
 func Of(ctx context.Context) *Cost {
 	c, _ := ctx.Value(key{}).(*Cost)
 	return c

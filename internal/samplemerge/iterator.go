@@ -407,8 +407,9 @@ func owned[H histogram.Histogram | histogram.FloatHistogram](h, reuse *H) *H {
 	return &shallow
 }
 
-// hintFor returns the counter reset hint to report for the current histogram, given the hint in its
-// source.
+// hintFor returns the counter reset hint for the current histogram of the merged series. The
+// sourceHint argument is the hint that the histogram had before merging, which may no longer be
+// correct.
 func (it *iterator) hintFor(sourceHint histogram.CounterResetHint) histogram.CounterResetHint {
 	switch {
 	case len(it.group) > 1:

@@ -120,8 +120,8 @@ func (a *ServerCall) sendJSON(kind byte, v any) error {
 	return a.send(append([]byte{kind}, data...))
 }
 
-// SendValue sends a response that consists of the given header and the gob encoding of v. If v is
-// nil, it sends only the header.
+// SendValue sends the response to an RPC that returns a single value. It first sends the opened
+// argument as a header, and then v in gob encoding. If v is nil, it sends only the header.
 func (a *ServerCall) SendValue(opened Opened, v any) error {
 	if err := a.sendJSON(frameOpened, opened); err != nil || v == nil {
 		return err

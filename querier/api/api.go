@@ -99,7 +99,8 @@ type Limits interface {
 	MaxDeletions(tenantID string) int
 }
 
-// Config holds the settings of an API. See querier.Config for the fields of the same name.
+// Config holds the settings of the query HTTP API. Fields that also exist in querier.Config are
+// documented there.
 type Config struct {
 	Timeout, LookbackDelta, EvaluationInterval time.Duration
 

@@ -41,10 +41,12 @@ func extractLeaves(q promql.Query, subqueryStep time.Duration) *leaves {
 	return &leaves{plan, mint, maxt}
 }
 
-// needsFallback reports whether a failed query must be repeated with the Prometheus engine alone,
-// without the optimized evaluator (package leaf). That is necessary if the optimized evaluator
-// could not compute the exact result. It is also necessary after a PromQL error, so that the
-// message refers to the original expression. The reason is a metric label value.
+// needsFallback reports whether a query that failed in the optimized evaluator (package leaf) must
+// be rerun in the standard Prometheus engine. If so, it also returns a reason for use as a metric
+// label value.
+//
+// A rerun is needed if the optimized evaluator could not compute the exact result. It is also
+// needed after a PromQL error, so that the error message quotes the user's original expression.
 func needsFallback(err error) (reason string, fallback bool) {
 	if err == nil {
 		return "", false

@@ -102,9 +102,10 @@ func (r *cachedQuery) Exec(ctx context.Context) *promql.Result {
 	return result
 }
 
-// refresh evaluates the steps of a cached result that are missing or outdated, and returns the
-// merged result. It returns nil if the whole query must be evaluated instead. That is the case if a
-// full evaluation is no more work, or if a problem occurs that the full evaluation must report.
+// refresh brings a cached query result up to date by evaluating only the steps that are missing or
+// outdated. It returns nil if the caller must evaluate the whole query instead. This happens if
+// reusing the cached result would save too little work, or if an error or a limit requires a full
+// evaluation.
 func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultcache.Result) *promql.Result {
 	mint, maxt := r.steps.Start-r.back, r.steps.End+r.ahead
 	if limit := r.state.engine.limits.MaxQueryLength(r.key.Tenant); limit > 0 &&

@@ -290,8 +290,9 @@ func (q *Querier) CheckLength(ctx context.Context, hints *storage.SelectHints) e
 	return checkLength(q.storage.limits, id, q.storage.cfg.LookbackDelta, q.mint, q.maxt, hints)
 }
 
-// SelectUntrimmed returns the merged series of ingesters and blocks, in any order. Chunks may have
-// samples outside [mint, maxt] and before RetentionStart, which the caller must skip.
+// SelectUntrimmed returns the matching series from ingesters and blocks, merged but not sorted. It
+// does not trim chunks, so the caller must skip samples that are outside [mint, maxt] or older than
+// the tenant's retention period (see RetentionStart).
 func (q *Querier) SelectUntrimmed(
 	ctx context.Context, mint, maxt int64, matchers []*labels.Matcher,
 ) storage.ChunkSeriesSet {

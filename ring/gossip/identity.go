@@ -197,9 +197,9 @@ func (n *Node) resetIfLeft(now time.Time) {
 	n.clusterID.Store(new(string)) // The member may now join a different cluster.
 }
 
-// saveIdentity applies change to the member's persistent state and writes that state to disk. Only
-// if the write succeeds does it update n.id and the data loss fields of the member's ring entry.
-// The caller must hold n.mtx.
+// saveIdentity modifies the state that this ring member keeps across restarts. It applies the
+// change function to a copy of the state and writes the copy to disk. If the write fails, the state
+// in memory is unchanged. The caller must hold n.mtx.
 func (n *Node) saveIdentity(change func(id *identity)) error {
 	next := n.id
 	change(&next)

@@ -39,8 +39,9 @@ type postedGroup struct {
 	Align           bool           `yaml:"align_evaluation_time_on_interval"`
 }
 
-// checkSupported returns an error if the group uses a Cortex or Mimir feature that Duramen lacks.
-// Ignoring the field would evaluate the group differently than its author expects.
+// checkSupported returns an error if a rule group sets a Cortex or Mimir option that Duramen does
+// not support. Silently ignoring such an option would produce results that the rule's author does
+// not expect.
 func (g *postedGroup) checkSupported() error {
 	switch {
 	case len(g.SourceTenants) > 0:
@@ -182,10 +183,12 @@ type postedGroups struct {
 	Groups    []postedGroup `yaml:"groups"`
 }
 
-// ParseNamespaces parses a rule file in the format of Prometheus or mimirtool. In mimirtool's
-// format, each YAML document names its namespace. Otherwise the namespace is empty. The groups are
-// validated as in the rule configuration API. Errors have the kind Invalid, and list every problem
-// with its position.
+// ParseNamespaces parses and validates a rule file in the format of Prometheus or mimirtool. In
+// mimirtool's format, each YAML document names the namespace of its rule groups. Groups in
+// Prometheus' format get an empty namespace.
+//
+// Validation is the same as in the rule configuration API. If it fails, the errkind.Invalid error
+// lists every problem with its position in the file.
 func ParseNamespaces(content []byte, expressions parser.Parser) (found []Group, _ error) {
 	strict, located := yaml.NewDecoder(bytes.NewReader(content)), yaml.NewDecoder(bytes.NewReader(content))
 	strict.KnownFields(true)

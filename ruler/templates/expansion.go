@@ -88,8 +88,8 @@ func (e *expansion) expand(ctx context.Context, p *program, alert promql.Sample)
 	return text
 }
 
-// query runs a PromQL query on behalf of the template p, and counts its cost against the given
-// budget.
+// query runs a PromQL query that an alert template has requested through its "query" function. It
+// deducts the query's cost from the template's resource budget.
 func (e *expansion) query(
 	ctx context.Context, p *program, own *costBudget, expr string, at time.Time,
 ) (promql.Vector, error) {

@@ -36,8 +36,8 @@ func encode(id string, at time.Time) []byte {
 	return append(data, '\n')
 }
 
-// decode parses an identity object and returns its ID, which consists of letters, digits and
-// dashes.
+// decode parses the JSON file that uniquely identifies a bucket, and returns the ID in that file. A
+// valid ID consists of letters, digits and dashes.
 func decode(data []byte) (string, error) {
 	var o object
 	if err := json.Unmarshal(data, &o); err != nil {

@@ -120,7 +120,8 @@ func (r *Reconciler) publishLoop(ctx context.Context) error {
 	}
 }
 
-// publish refreshes the tenant's manifest and writes the bucket index if it is out of date.
+// publish rewrites a tenant's bucket index (the block list that Cortex and Mimir read) if the index
+// is out of date. It first reloads Duramen's own list of the tenant's blocks.
 func (r *Reconciler) publish(ctx context.Context, tenantID string) error {
 	t := r.state(tenantID)
 	t.mu.Lock()

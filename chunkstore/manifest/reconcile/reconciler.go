@@ -1,19 +1,22 @@
-// Package reconcile keeps each tenant's manifest consistent with the objects in the bucket.
+// Package reconcile keeps each tenant's manifest (its list of blocks) consistent with the objects
+// in the bucket.
 //
-// Uploading a block and listing it in the manifest are separate writes, so the two can diverge. An
-// ingester can fail between them, which leaves samples that no query reads. An interrupted upload
-// or compaction leaves objects that are never deleted. Cortex, Mimir or Thanos can add, compact or
-// delete blocks without updating the manifest.
+// Uploading a block and adding it to the manifest are separate writes, so the two can diverge. If
+// an ingester fails between the writes, queries do not see the block. An interrupted upload or
+// compaction leaves unused objects behind. Cortex, Mimir or Thanos (called peers in this package)
+// can add, compact or delete blocks without updating the manifest.
 //
-// The Reconciler periodically lists each tenant's directory and repairs these faults. It adopts
-// complete unlisted blocks, which means that it adds them to the manifest. It deletes removed and
+// The Reconciler periodically lists each tenant's directory and repairs these differences. It adds
+// complete blocks that the manifest lacks, which is called adopting them. It deletes removed and
 // orphaned blocks after a delay, and purges deleted tenants. It also writes the bucket index and
-// the deletion marks that Cortex, Mimir and Thanos read. The code calls these systems peers.
+// the deletion marks that peers read.
 //
-// The invariant is that reconciliation never deletes a listed block and never brings dropped
-// samples back. An object's absence from a listing is not taken as proof that it is gone. An age
-// must be reached on both the local clock and the object store's clock. A block that cannot be
-// verified is reported and left in place.
+// Reconciliation must never delete a block that is in the manifest, and must never restore deleted
+// samples. It therefore follows these rules:
+//   - An object that is missing from a bucket listing may still exist.
+//   - A delay has passed only if both the local clock and the object store's clock show that it
+//     has.
+//   - A block that cannot be verified is reported and left in place.
 //
 // New creates a Reconciler. Rebuild reconstructs a corrupt or lost manifest from the blocks in the
 // bucket.

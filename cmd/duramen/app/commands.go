@@ -18,8 +18,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Execute performs the action of a command and writes the output to stdout. It must not be called
-// for the action Run.
+// Execute handles a command line that does not start the server. It prints the help, the version or
+// the configuration to stdout, or checks the configuration. It must not be called if cmd.Action is
+// Run.
 func Execute(cmd *Command, stdout io.Writer) error {
 	switch cmd.Action {
 	case Help:
