@@ -31,8 +31,8 @@ const (
 	otherPool             // days, rewrites and repairs
 )
 
-// rangeLength is the time range of an ingester block. Compaction jobs that cover at most this range
-// run in their own worker pool, rangePool.
+// rangeLength is the time span of a block that an ingester uploads. Compaction jobs that span at
+// most this duration run in a separate worker pool, rangePool.
 const rangeLength = 2 * time.Hour
 
 func poolOf(j *plan.Job) pool {

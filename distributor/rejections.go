@@ -34,9 +34,9 @@ type RejectionSummary struct {
 	Example string `json:"example"`
 }
 
-// rejectionLog records the rejections of one tenant. It keeps one counter and one example per
-// reason. Its size is bounded because there are only about 20 reasons. Requests without rejections
-// do not access it. It is safe for concurrent use.
+// rejectionLog records why a tenant's writes were rejected. It keeps one counter and one example
+// for each of about 20 reasons, so its size is bounded. It is safe for concurrent use, and is
+// accessed only by requests that have rejections.
 type rejectionLog struct {
 	limited perminute.Counter
 

@@ -132,8 +132,8 @@ func (c *cardinalityCounter) summarize(label ingesterapi.LabelCardinality) inges
 	return label
 }
 
-// postingsLength returns the number of series in p. That takes constant time for the head's
-// postings of one label value.
+// postingsLength returns the number of series in p. It takes constant time if p has a Len method,
+// as the head's postings for a single label value do. Otherwise, it consumes p.
 func postingsLength(p index.Postings) (n uint64) {
 	if list, ok := p.(interface{ Len() int }); ok {
 		return uint64(list.Len())

@@ -184,8 +184,8 @@ func (f *inventoryFile) current() *inventoryRecord {
 	return cmp.Or(f.written, &inventoryRecord{})
 }
 
-// detach stops the periodic updates of the tenant's list of expected files, before the TSDB is
-// closed. It returns the list that was last written.
+// detach stops the periodic updates of the saved list of a tenant's TSDB files, which is used to
+// detect data loss. It is called before the TSDB is closed, and returns the last saved list.
 func (f *inventoryFile) detach() *inventoryRecord {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -82,9 +82,9 @@ func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	return r.Blocks, err
 }
 
-// findLosses compares the tenant's directory with r, the list of expected files. It returns one
-// entry for each WAL that is shorter than recorded, and for each missing block that was not
-// uploaded.
+// findLosses detects lost data by comparing the tenant's directory with r, a saved list of the
+// expected files. It reports each WAL that is shorter than recorded, and each block that
+// disappeared before it was uploaded.
 func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Corruption, err error) {
 	// The record lags, so a lost log may also have held any sample that was accepted later.
 	oldest := min(r.OldestInMemory, r.RecordedAt-(headSpan+t.ing.limits.OutOfOrderTimeWindow(t.id)).Milliseconds())

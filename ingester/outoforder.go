@@ -311,8 +311,8 @@ type sampleLookup struct {
 	it      chunkenc.Iterator
 }
 
-// openLookup returns a sampleLookup for timestamps from lo to hi, inclusive. The caller must close
-// it promptly, because head compactions wait for it.
+// openLookup returns a reader for looking up individual stored samples with timestamps in [lo, hi].
+// The caller must close the reader promptly, because it blocks head compaction.
 func (inst *tsdbInstance) openLookup(lo, hi int64) (*sampleLookup, error) {
 	q, err := inst.db.Querier(lo, hi)
 	if err != nil {

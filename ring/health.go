@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// Condition is the observed health of a member. It complements the State that the member announces
-// itself.
+// Condition is the health of a ring member as other members observe it. In contrast, State is what
+// the member reports about itself.
 type Condition uint8
 
 // The conditions of a member.

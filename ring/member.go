@@ -103,9 +103,9 @@ type Member struct {
 	Reachable bool `json:"-"`
 }
 
-// heartbeatLag returns a safety margin, in milliseconds, for estimating when a silent member
-// stopped running. The margin is added to the heartbeat timeout. It is three heartbeat intervals in
-// a large cluster, where gossip can lose heartbeats, and 0 in a small cluster.
+// heartbeatLag returns extra time, in milliseconds, to add to the heartbeat timeout when estimating
+// when an unreachable member stopped running. In a large cluster, gossip can lose heartbeats, so
+// the result is three heartbeat intervals. In a small cluster, it is 0.
 func (m *Member) heartbeatLag() int64 { return 3 * m.Interval }
 
 // Has reports whether the member runs the given role.

@@ -283,8 +283,8 @@ func (p *Placement) Replicas(partition uint16) Replicas {
 	return Replicas{Members: l.cache.table[at : at+width : at+width]}
 }
 
-// virtualPrefix starts the names of virtual zones. If no zones are configured, the ring distributes
-// the ingesters over virtual zones according to their numbers (ordinals).
+// virtualPrefix is the name prefix of virtual zones. If no availability zones are configured, the
+// ring makes up zones, and assigns each ingester to one of them by its ordinal number.
 const virtualPrefix = "virtual-"
 
 // zoneOf returns the member's configured zone. An ingester without one is assigned a virtual zone

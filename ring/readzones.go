@@ -12,8 +12,8 @@ import (
 // blocks. After that, queriers read these samples from the bucket anyway.
 const floorRetention = 13 * time.Hour
 
-// Zone lists the ingesters that a query must read in one zone, and the time ranges that the zone
-// may be missing.
+// Zone lists the ingesters that a query must read in one availability zone. It also describes the
+// time ranges in which these ingesters may have lost samples.
 type Zone struct {
 	Name string
 	// Members are all ingesters of the zone, including dead ones, that may hold samples that are

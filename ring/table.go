@@ -96,7 +96,7 @@ func (t *Table) Expire(now time.Time) int {
 	return before - len(t.entries)
 }
 
-// Expired reports whether the retention period of e has passed, so that Table.Expire would remove
+// Expired reports whether the ring entry e is obsolete and old enough for Table.Expire to remove
 // it.
 func Expired(e *Entry, now time.Time) bool {
 	switch {

@@ -27,7 +27,8 @@ type tenantCounts struct {
 	byTenant map[string]int
 }
 
-// add adds n, which may be negative, to the tenant's count and returns the new count.
+// add changes a per-tenant total, such as the number of alerts, by n and returns the new total. n
+// may be negative.
 func (c *tenantCounts) add(tenantID string, n int) (sum int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -73,8 +73,8 @@ func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
 }
 
 // hold records the time up to which a rule group was evaluated before it moved to another ruler.
-// This ruler keeps including that time in the evaluation progress that it publishes for holdTime,
-// so that the new ruler can resume from there.
+// For a limited period (holdTime), this ruler still counts the group when it reports to other
+// rulers how far it has evaluated. The group's new ruler uses that report to resume without a gap.
 func (a *announcedProgress) hold(upTo, now time.Time) {
 	a.moved = append(a.moved, progressHold{upTo, now.Add(holdTime)})
 }

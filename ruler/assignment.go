@@ -156,9 +156,9 @@ func (r *Ruler) updateRules(result pollResult) {
 	r.outages.setIdle(idle)
 }
 
-// syncGroups starts the rule groups that this ruler has been assigned and passes changed
-// definitions to the running groups. It also ends deleted groups, and stops the groups that have
-// moved to another ruler.
+// syncGroups makes the running rule groups match the groups that are assigned to this ruler. It
+// starts new groups and updates changed groups. It stops groups that were deleted or have moved to
+// another ruler.
 func (r *Ruler) syncGroups(ctx context.Context) {
 	r.outages.assumeConfirmed(r.progressBeforeStart())
 	created := r.cluster.CreatedAt()

@@ -329,12 +329,12 @@ func (r *Ruler) watchWrites(ctx context.Context) error {
 	}
 }
 
-// progressBeforeStart returns the last time, before this process started, at which writes are known
-// to have worked. It uses the time up to which rules had been evaluated, because rule evaluation
-// pauses during a write outage.
+// progressBeforeStart estimates when writes last worked before this process started. Rule
+// evaluation pauses while writes fail, so the estimate is the time up to which rules had been
+// evaluated.
 //
-// It returns zero for a new installation, so that the first start is not mistaken for the end of an
-// outage.
+// It returns the zero time for a new installation, so that the first start is not mistaken for the
+// end of an outage.
 func (r *Ruler) progressBeforeStart() time.Time {
 	peersUpTo := r.cluster.EvaluatedUpTo()
 	if !r.savedProgress.IsZero() {

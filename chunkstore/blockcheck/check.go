@@ -72,12 +72,13 @@ func ChunkSum(series uint64, mint, maxt int64, samples uint64, sum uint32) uint6
 	return mix(h ^ samples<<32 ^ uint64(sum))
 }
 
-// Check reads a whole block and calls report for each fault in the order found. Corruption is not
-// an error. Check returns an error only if src fails or ctx is canceled, and the summary is then
-// incomplete.
+// Check reads a whole block and calls the report callback for each corruption that it finds, in
+// order. It returns an error only if src fails or ctx is canceled. In that case, the returned
+// Summary is incomplete.
 //
-// Check uses at most about 60 MiB plus the series index directory, regardless of the block's size.
-// A missing series index is not a fault, because queries rebuild it on demand.
+// The block's series index (an extra lookup file) may be missing, because queries rebuild it on
+// demand. Check needs memory for that file's table of contents, plus at most about 60 MiB for a
+// block of any size.
 func Check(ctx context.Context, src Source, id ulid.ULID, o Options, report func(Fault)) (*Summary, error) {
 	sum := &Summary{MinTime: math.MaxInt64, MaxTime: math.MinInt64}
 	c := &checker{

@@ -35,7 +35,8 @@ type Objects struct {
 	Newest time.Time
 }
 
-// Manifests loads the current manifest of a tenant. It is implemented by manifest.Owner.
+// Manifests loads a tenant's current manifest (its list of blocks). It is implemented by
+// manifest.Owner.
 type Manifests interface {
 	Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error)
 }

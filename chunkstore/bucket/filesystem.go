@@ -84,8 +84,8 @@ func NewFilesystem(dir string) (_ *Filesystem, err error) {
 	return b, nil
 }
 
-// removeStaleTempFiles deletes temporary files left by crashed processes. On success, this process
-// holds a shared lock on b.lock.
+// removeStaleTempFiles deletes temporary files left by crashed processes. It then takes a shared
+// lock on the lock file, which shows other processes that the bucket is in use.
 func (b *Filesystem) removeStaleTempFiles() error {
 	age := tempMaxAge
 	if err := unix.Flock(int(b.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {

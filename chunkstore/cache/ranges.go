@@ -170,8 +170,8 @@ func (r *Ranges) fill(obj Object, into []region, refetch bool, progress func()) 
 	return missing
 }
 
-// fetch performs the bucket range request f and fills its destination buffers. Unless refetch is
-// true, it shares an identical request that is already in flight.
+// fetch reads the byte range described by f from object storage into the buffers of f. If an
+// identical read is already in flight, fetch copies that result instead, unless refetch is true.
 func (r *Ranges) fetch(ctx context.Context, obj Object, f fetch, refetch bool) error {
 	if refetch {
 		return r.get(ctx, obj, f)

@@ -103,9 +103,8 @@ func decode(data []byte) (*Manifest, error) {
 	return m.withoutSources(), m.validate()
 }
 
-// headerFormat validates the header line against the payload and returns the format version. A
-// payload has exactly one valid header per format, so a byte-wise comparison detects any
-// corruption.
+// headerFormat validates the header line of a manifest file (a tenant's list of blocks) and returns
+// the file's format version. The length and checksum in the header must match the payload.
 func headerFormat(head, payload []byte) (format int, _ error) {
 	var length int
 	var sum uint32
@@ -117,6 +116,8 @@ func headerFormat(head, payload []byte) (format int, _ error) {
 		return 0, fmt.Errorf("payload has %d bytes instead of %d", len(payload), length)
 	case n == 3 && sum != crc32.Checksum(payload, castagnoli):
 		return 0, errors.New("checksum does not match")
+	// A payload has exactly one valid header per format, so comparing the bytes detects any
+	// corruption.
 	case !bytes.Equal(head, header(format, payload)):
 		return 0, errors.New("invalid header line in the manifest")
 	}

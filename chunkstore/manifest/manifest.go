@@ -124,7 +124,7 @@ func (b Block) normalized() (Block, error) {
 	return b, nil
 }
 
-// validate returns an error of kind Invalid if b is not a valid manifest entry.
+// validate returns an errkind.Invalid error if a field of b is missing or out of range.
 func (b *Block) validate() error {
 	switch {
 	case b.ULID == ulid.ULID{}:
@@ -279,8 +279,9 @@ func (m *Manifest) blockStatus(id ulid.ULID) (status AddResult, known bool) {
 	return AddResult{Version: m.Version, Covered: removed}, removed
 }
 
-// blockIndex looks up the blocks of a manifest by ULID, without a linear search. It covers the live
-// blocks, the blocks from which they were compacted, and the removed blocks.
+// blockIndex looks up blocks by ULID in a tenant's manifest (its list of blocks), without a linear
+// search. Besides the current blocks, it covers their compaction sources and the blocks that were
+// removed.
 type blockIndex struct {
 	positions map[ulid.ULID]int // Index into Manifest.Blocks.
 	coverage  Coverage

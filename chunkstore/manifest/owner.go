@@ -66,9 +66,9 @@ type Owner struct {
 // used.
 func (o *Owner) SetClockCheck(check wallclock.Check) { o.clockCheck = check }
 
-// OnChange registers fn to be called after each manifest version that this Owner writes. Several
-// callbacks can be registered. fn must not block or call the Owner. OnChange must be called before
-// the Owner is used.
+// OnChange registers fn to be called whenever this Owner has written a new version of a tenant's
+// manifest (its list of blocks). Several callbacks can be registered. fn must not block or call the
+// Owner. OnChange must be called before the Owner is used.
 func (o *Owner) OnChange(fn func(tenantID string, version uint64)) {
 	o.onChange = append(o.onChange, fn)
 }
@@ -89,8 +89,9 @@ func (o *Owner) NoteVersion(tenantID string, version uint64) {
 	}
 }
 
-// NewestVersion returns the tenant's highest manifest version that is cached or was passed to
-// NoteVersion. It returns 0 if the tenant's manifest is not cached.
+// NewestVersion returns the highest known version number of the tenant's manifest (its list of
+// blocks). This includes versions that other processes wrote, as recorded by NoteVersion. It
+// returns 0 if this process has not cached the tenant's manifest.
 func (o *Owner) NewestVersion(tenantID string) uint64 {
 	c := o.loaded(tenantID)
 	if c == nil {
@@ -186,8 +187,8 @@ func (o *Owner) withLock(
 	return m, nil
 }
 
-// Known returns the tenant's cached manifest, or nil if none is cached. It never waits for the
-// bucket.
+// Known returns the cached copy of the tenant's manifest (its list of blocks), or nil if there is
+// none. It never waits for object storage.
 func (o *Owner) Known(tenantID string) *Manifest {
 	if c := o.loaded(tenantID); c != nil {
 		return c.current.Load()

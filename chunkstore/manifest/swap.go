@@ -35,8 +35,9 @@ func (q *queue) push(rs ...*request) {
 	q.waiting = slices.DeleteFunc(append(q.waiting, rs...), func(r *request) bool { return r.abandoned })
 }
 
-// abandon withdraws the manifest update r from the queue. If r is already being written to the
-// bucket, it may still take effect, but it is not retried if that write fails.
+// abandon withdraws r, a queued change to a tenant's manifest (its list of blocks). If the change
+// is already being written to the bucket, it may still take effect, but a failed write is not
+// retried.
 func (q *queue) abandon(r *request) {
 	q.mu.Lock()
 	r.abandoned = true
@@ -260,8 +261,8 @@ const (
 	pruneAfter = versions.ReplaceableAfter
 )
 
-// prune deletes the manifest versions that no reader can still need. A failure is logged, and the
-// next write retries.
+// prune deletes old versions of the tenant's manifest (its list of blocks) from the bucket once no
+// reader can need them. A failure is only logged, because the next manifest write prunes again.
 func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 	keys := obsoleteKeys(tenantID, entries)
 	// The timestamps of a filesystem bucket come from the local clock.

@@ -62,9 +62,9 @@ type pickedPage struct {
 	series []uint16          // Indexes of the matching series within the page.
 }
 
-// sortedSeries is a series of a block after sorting by labels. ordinals holds the index that the
-// series had before sorting. It holds several indexes if adding the block's external labels made
-// several series identical.
+// sortedSeries is an element of a list of a block's series that is sorted by labels. The ordinals
+// field holds the position of the series before sorting. If adding the block's external labels
+// makes several series identical, they share one element, which holds all of their positions.
 type sortedSeries struct {
 	lset     labels.Labels
 	ordinals []int

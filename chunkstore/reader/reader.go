@@ -31,8 +31,8 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// Reader merges the series of blocks that it reads from a Source. It is safe for concurrent use and
-// starts no goroutines.
+// Reader queries several TSDB blocks and merges their series. A Source supplies the series of each
+// block. Reader is safe for concurrent use and starts no goroutines.
 type Reader struct{ source Source }
 
 // New returns a Reader that reads blocks from source.
@@ -212,7 +212,8 @@ type Session interface {
 	Close() error
 }
 
-// IndexEnsurer builds the series index of a block that has no usable one.
+// IndexEnsurer builds a block's series index if that file is missing or unusable. The series index
+// is an extra file that queries use to find series in the block.
 type IndexEnsurer interface {
 	// Ensure builds and uploads the series index of b and returns its sizes. It is called if the
 	// manifest has no sizes for the series index. It is also called if the index is missing,

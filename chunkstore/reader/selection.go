@@ -278,9 +278,9 @@ func (s *session) eachBlock(ctx context.Context, fn func(ctx context.Context, i 
 	return g.Wait()
 }
 
-// share returns how many bytes a Select or label call may use if it requests n bytes. All calls of
-// a query share one memory reservation. The result is n if the reservation is large enough for all
-// of them, and is scaled down proportionally otherwise.
+// share returns how many bytes of a query's reserved memory one storage call, such as Select, may
+// use. The call requests n bytes. If the reserved memory does not cover all calls of the query,
+// each request is scaled down proportionally.
 func (s *session) share(n int64) int64 {
 	if s.held >= s.wanted {
 		return n

@@ -77,8 +77,8 @@ func (r *request) validate() ([]*labels.Matcher, error) {
 	return matchers, errkind.Wrap(errkind.Invalid, err)
 }
 
-// Yielder is implemented by sessions that can release their prefetched data and fetch it again
-// later.
+// Yielder is an optional interface of reader.Session, which reads blocks for one query. Yield frees
+// the data that the session has prefetched. The session fetches that data again when it is needed.
 type Yielder interface{ Yield() }
 
 // Server serves the blocks of a reader.Source to queriers over gRPC. It is safe for concurrent use.

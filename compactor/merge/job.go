@@ -23,7 +23,7 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Job describes the inputs and the output of one merge.
+// Job describes one compaction: the blocks to merge and the block to produce.
 type Job struct {
 	// ULID is the ID of the output block. The bucket must not contain any object of this block.
 	ULID ulid.ULID

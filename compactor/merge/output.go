@@ -210,8 +210,9 @@ func (o *output) wait() error {
 	return err
 }
 
-// put uploads one object and confirms that it exists. Retries do not affect objects uploaded
-// earlier. Each call of body must return a new reader for the whole content.
+// put uploads one file of the output block and confirms that it exists in the bucket. After a
+// failure, only this file is retried. The body function must return a new reader for the whole
+// content on each call.
 func (o *output) put(name string, body func() io.Reader, size int64) error {
 	return o.retry(o.ctx, func() error { return block.Put(o.ctx, o.bkt, o.prefix+name, body(), size) })
 }
@@ -280,8 +281,9 @@ func (o *output) putFile(name string) error {
 	return nil
 }
 
-// abandon waits for a pending upload and closes the local files. It is called after both success
-// and failure.
+// abandon releases the resources used to write the output block. It cancels and waits for any
+// pending upload, and closes the local files. It is called whether the compaction succeeded or
+// failed.
 func (o *output) abandon() {
 	o.cancel()
 	_ = o.wait()

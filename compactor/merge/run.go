@@ -216,10 +216,9 @@ func (j *run) symbols(m *merger) error {
 	return err
 }
 
-// account checks that the merge has lost nothing: every input series, chunk and sample must have
-// been written, deduplicated or deleted. It also compares the counts of each input block with its
-// manifest entry. It skips entries without counts, which belong to blocks from old versions of
-// other programs.
+// account checks that a compaction has lost no data. Every input series, chunk and sample must have
+// been written, deduplicated or deleted. It also checks the counts read from each input block
+// against those in the tenant's manifest (its list of blocks).
 func (j *run) account(r *Result) error {
 	var reasons []string
 	if sum := r.OutputSamples + r.Duplicates + r.Deleted; r.InputSamples != sum {
@@ -238,6 +237,7 @@ func (j *run) account(r *Result) error {
 	}
 
 	for _, in := range j.inputs {
+		// Blocks from old versions of other programs have no recorded counts to compare with.
 		if in.salvage != nil || in.Samples == 0 && in.Series == 0 {
 			continue
 		}

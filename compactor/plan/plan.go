@@ -66,7 +66,8 @@ const (
 	SkipExpiring Reason = "expiring"
 )
 
-// Reasons returns all skip reasons, from the most to the least severe.
+// Reasons returns all reasons for which a block can be left out of compaction, from the most to the
+// least severe.
 func Reasons() []Reason {
 	return []Reason{
 		SkipTenantDeletion, SkipForeignCompactor, SkipOversized, SkipExcluded, SkipFailed, SkipNoCompact, SkipSpansDays,
@@ -109,8 +110,8 @@ func (p *Plan) Uncompacted() int {
 	return n
 }
 
-// Age returns how long the oldest uncompacted range has been due for compaction. It returns 0 if no
-// range is due.
+// Age returns how far compaction is behind, measured from the time at which the oldest pending
+// compaction became due. It returns 0 if no compaction is overdue.
 func (p *Plan) Age() time.Duration {
 	if p.OldestUncompacted == 0 {
 		return 0

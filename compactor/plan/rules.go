@@ -172,9 +172,9 @@ func overlapWork(s span, late []*manifest.Block, base ...*manifest.Block) *work 
 	}
 }
 
-// thresholdTime returns the arrival time of the block with which the total sample count of the
-// given blocks exceeds limit. It returns false if the total stays within the limit. The blocks must
-// be sorted by arrival time (AddedAt).
+// thresholdTime returns the time at which the given blocks, counted in order of arrival, first held
+// more than limit samples in total. It returns false if they never did. The blocks must be sorted
+// by arrival time (AddedAt).
 func thresholdTime(late []*manifest.Block, limit uint64) (addedAt int64, _ bool) {
 	sum := uint64(0)
 	for _, b := range late {

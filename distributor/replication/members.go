@@ -63,8 +63,8 @@ type member struct {
 	fails    prometheus.Counter
 }
 
-// snapshot returns the snapshot of the current ring. It builds a new snapshot if the ring has
-// changed.
+// snapshot returns an immutable list of the ingesters that are currently in the ring. The list is
+// cached, and is rebuilt when the ring changes.
 func (r *Replicator) snapshot() *snapshot {
 	if v := r.current.Load(); v != nil && v.ring.Version() == r.rings.Ring().Version() {
 		return v
@@ -139,9 +139,8 @@ type placement struct {
 	ring     *ring.Placement
 }
 
-// replicas appends to dst the numbers of the ingesters that store the series of a hash partition.
-// The numbers are indexes into snapshot.members. It returns an error if too few ingesters are
-// writable.
+// replicas finds the ingesters that store a partition (a group of series, by hash), and appends
+// their indexes in snapshot.members to dst. It returns an error if too few ingesters accept writes.
 func (p *placement) replicas(dst []uint32, partition uint16) ([]uint32, error) {
 	found := p.ring.Replicas(partition)
 	if found.Err != nil {

@@ -64,9 +64,10 @@ func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
 	}
 }
 
-// updateRefs updates the cached series references from an ingester's response to subrequest s. It
-// stores the references of series that were sent with labels, and clears references that the
-// ingester did not recognize. It also records whether the ingester has reopened the TSDB.
+// updateRefs updates the cached series references (numeric IDs that replace the labels) from an
+// ingester's response to the write s. It stores newly returned references and clears references
+// that the ingester did not recognize. It also records whether the ingester has reopened its TSDB,
+// which invalidates older references.
 func (t *seriesCache) updateRefs(s *subrequest, res *ingesterapi.PushResult) {
 	unchanged := !s.needsRefs && len(res.Stale) == 0 && res.TSDBEpoch == s.tsdbEpoch.epoch
 	if res.TSDBEpoch == 0 || unchanged {

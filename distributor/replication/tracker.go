@@ -70,17 +70,18 @@ type tracker struct {
 // samples as unknown. It must be called after all series of the batch have been added.
 func (l *tracker) begin(quorum int) { l.quorum, l.undecided = quorum, len(l.items) }
 
-// reset empties the tracker and keeps its memory.
+// reset clears the recorded state of a write request, and keeps the allocated buffers for reuse.
 func (l *tracker) reset() {
 	l.items, l.stale = l.items[:0], l.stale[:0]
 	clear(l.rejected)
 }
 
 // recordResponse counts one ingester's response towards the write quorum of each series in the
-// batch b. The response res must report an outcome for every sample of b. recordResponse is on the
-// hot path.
+// batch b. The response must report an outcome for every sample of b. This function is on the hot
+// path.
 //
-// The items argument maps the series of b, and then its metadata entries, to indexes in l.items.
+// The items argument holds indexes into l.items: one for each series of b, followed by one for each
+// metadata entry.
 func (l *tracker) recordResponse(items []int32, b *ingesterapi.Batch, res *ingesterapi.PushResult) {
 	for n := range res.Rejected {
 		l.recordRejection(items[res.Rejected[n].Series], b, &res.Rejected[n])
@@ -292,8 +293,8 @@ func (l *tracker) fillResult(b *ingesterapi.Batch, res *ingesterapi.PushResult) 
 	return nil
 }
 
-// rejectionKey identifies one entry of PushResult.Rejected, which groups samples by series and
-// reason.
+// rejectionKey is the key by which rejected samples are grouped in PushResult.Rejected: their
+// series and the reason for the rejection.
 type rejectionKey struct {
 	series int32
 	reason ingesterapi.Reason

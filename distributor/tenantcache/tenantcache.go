@@ -27,7 +27,8 @@ type Cache interface {
 	Close()
 }
 
-// Caches holds one series cache per tenant. It is safe for concurrent use.
+// Caches holds a separate cache of recently written series for each tenant. It is safe for
+// concurrent use.
 type Caches[C Cache] struct {
 	account *Account
 	create  func(tenantID string, account *Account) C

@@ -99,8 +99,8 @@ func RegisterMembers(r grpc.ServiceRegistrar, self Self) {
 }
 
 // ExchangeMembers sends the local list of ring members to the member at address, and returns that
-// member's list. Both are encoded as by Self.LocalState. The call does not check which member
-// responds, because merging a list verifies that it comes from the same cluster.
+// member's list. Both lists use the encoding of Self.LocalState. The responder's identity is not
+// checked here, because a list from another cluster is rejected later, when it is merged.
 func ExchangeMembers(ctx context.Context, conns *grpcpool.Pool, address string, local []byte) ([]byte, error) {
 	remote, err := conns.Exchange(ctx, address, MembersMethod, local)
 	if err != nil {

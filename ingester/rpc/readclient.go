@@ -39,11 +39,12 @@ func NewReadClient(conns *grpcpool.Pool, reg prometheus.Registerer) *ReadClient 
 	return &ReadClient{seriesrpc.NewClient(readService(), conns, "duramen_ingester_client_read_", reg)}
 }
 
-// Reader returns a Reader for the ingester at address. It connects on first use.
+// Reader returns a client for querying the ingester at address. The client connects on first use.
 //
-// identity is the expected ring.Member.Identity, or "" to accept any ingester. An ingester with a
-// different identity is treated as unreachable. For example, an ingester that restarted with an
-// empty disk can be queried before the ring shows the change, and would return incomplete results.
+// The identity argument is the ring.Member.Identity that the ingester must have, or "" to accept
+// any ingester. On a mismatch, the ingester is treated as unreachable. This prevents incomplete
+// results from an ingester that has restarted with an empty disk, while the ring does not yet show
+// the change.
 func (c *ReadClient) Reader(address, identity string) *Reader {
 	return &Reader{c.rpc, address, identity}
 }

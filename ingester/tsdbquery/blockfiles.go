@@ -143,8 +143,8 @@ func readEntry(file []byte, off, prefix uint64) ([]byte, error) {
 	return rest[:n:n], nil
 }
 
-// mappedBlocks caches the mapped files of the blocks that were queried. The garbage collector
-// unmaps the files of a block after the TSDB and all queries have released it.
+// mappedBlocks caches the memory-mapped files of the local blocks that were queried. The files of a
+// block are unmapped during garbage collection, once neither the TSDB nor a query uses the block.
 type mappedBlocks struct {
 	mu    sync.Mutex
 	files map[weak.Pointer[tsdb.Block]]*blockFiles

@@ -146,7 +146,8 @@ func (w *Syncer) Open() (err error) {
 	return nil
 }
 
-// Close closes the directory that Open has opened. Committed must not be called afterwards.
+// Close releases the directory handle that is used to sync the WALs to disk. The Committed method
+// must not be called afterwards.
 func (w *Syncer) Close() error {
 	if w.volume == nil {
 		return nil

@@ -101,10 +101,12 @@ type Conn struct {
 	release func()
 }
 
-// Get returns the connection to address for one call. The caller must call Release when the call
-// ends. If the peer sends no data for Config.SilenceTimeout before then, the pool marks it as
-// unreachable. Get returns ErrClosed, ErrFailing if the peer is known to be down, or an error for
-// an invalid address.
+// Get returns the connection to address, for use in one gRPC call. The caller must call Release
+// when that call ends. If the peer sends no data for Config.SilenceTimeout during the call, the
+// pool marks the peer as unreachable.
+//
+// Get returns ErrClosed if the pool is closed, and ErrFailing if the peer is known to be down. It
+// also fails if the address is invalid.
 func (p *Pool) Get(address string) (*Conn, error) {
 	c, err := p.Open(address)
 	if err != nil {

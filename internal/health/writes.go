@@ -121,8 +121,8 @@ func (t *WriteTracker) recordSuccess(tenant string) {
 }
 
 // Check is the health check of the write path. It returns an error if a write has been running for
-// 30 seconds or if writes keep failing. It must be called periodically, because detecting a stalled
-// write can take two additional calls.
+// 30 seconds or if writes keep failing. It must be called periodically, because it detects a
+// stalled write by comparing with earlier calls. Detection can take two additional calls.
 func (t *WriteTracker) Check() error {
 	now := time.Now()
 	t.mu.Lock()

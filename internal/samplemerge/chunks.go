@@ -80,8 +80,8 @@ func (c mergedChunkSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(c, math.MinInt64, math.MaxInt64, reuse)
 }
 
-// Cost returns the total number of merged sources, such as replicas, and the bytes of chunk data
-// that they hold in memory.
+// Cost returns the number of sources, such as replicas, from which the series is merged. It also
+// returns the bytes of chunk data that these sources hold in memory.
 func (c mergedChunkSeries) Cost() (sources, held int) {
 	for _, s := range c {
 		n, bytes := Cost(s)
@@ -341,8 +341,9 @@ func appendDecoders(dst []storage.Series, taken []Run) []storage.Series {
 	return dst
 }
 
-// Trim returns a view of s with only the samples in [mint, maxt]. Its iterator re-encodes chunks
-// that cross a boundary. Reading the result through Samples or a Lister avoids the encoding step.
+// Trim returns a view of s with only the samples in [mint, maxt]. The view's chunk iterator
+// re-encodes chunks that cross mint or maxt. To avoid that cost, read the view with this package's
+// Samples or Lister.
 func Trim(s storage.ChunkSeries, mint, maxt int64) storage.ChunkSeries {
 	return &trimmed{s, mint, maxt}
 }

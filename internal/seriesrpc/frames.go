@@ -163,8 +163,8 @@ func (l *setList) append(dst []byte, list []int) []byte {
 	return dst
 }
 
-// decode reads a list of series set numbers. The argument sets is the total number of sets, and
-// every decoded number must be below it. The result is valid until the next call.
+// decode reads the indexes of the series sets to which one series in a query response belongs. Each
+// index must be less than the sets argument. The result is valid until the next call.
 func (l *setList) decode(d *rpcframe.Decoder, sets int) []int {
 	n := d.Number(sets)
 	if n == 0 {

@@ -8,7 +8,8 @@ import (
 // from other settings.
 type AutoBool string
 
-// Auto is the value of an AutoBool that the operator has not set.
+// Auto is the AutoBool value that means "derive true or false from other settings". It applies if
+// the operator has chosen neither.
 const Auto = "auto"
 
 // Or returns the configured boolean. If the value is "auto", it returns the argument instead.

@@ -32,8 +32,8 @@ import (
 // response is 204 No Content.
 type endpointFunc func(r *http.Request, tenantID string) (data any, err error)
 
-// unwrapped marks data that is sent without the {"status", "data"} envelope, as in the Mimir
-// endpoints that Prometheus lacks.
+// unwrapped marks response data that is sent without the {"status", "data"} envelope of the
+// Prometheus API. Mimir-specific endpoints use this format.
 type unwrapped struct{ data any }
 
 // targets returns the response of a Prometheus server that has no scrape targets.

@@ -36,7 +36,8 @@ type Limits interface {
 	MaxQueuedQueries(tenantID string) int
 }
 
-// Config holds the settings of an Engine. See querier.Config for the fields of the same name.
+// Config holds the settings of an Engine. Fields that also exist in querier.Config are documented
+// there.
 type Config struct {
 	Timeout, LookbackDelta time.Duration
 	// SubqueryStep is the step of subqueries that do not specify one.

@@ -27,8 +27,8 @@ const (
 	gcCyclesToFree = 2
 )
 
-// memoryGuard aborts the largest query when the process nears its memory limit. It is the last
-// defense against memory use that the estimates miss.
+// memoryGuard aborts the largest query when the process nears its memory limit. It is a last resort
+// for queries that use more memory than was estimated for them.
 type memoryGuard struct {
 	minWeight int64 // queries of up to this weight are never aborted
 	log       *slog.Logger

@@ -194,10 +194,9 @@ func (u *memoryUse) Checkpoint() (restore func()) {
 	return func() { u.series, u.bytes = series, bytes }
 }
 
-// LimitLabelHints lowers the limit of a label names or values request, so that the storage does not
-// build a list that is far larger than the query's remaining memory. The new limit allows one
-// string too many, so that an oversized list fails in HoldStrings instead of being truncated
-// silently. hints may be nil.
+// LimitLabelHints caps the number of label names or values that the storage returns, so that the
+// list cannot be far larger than the query's remaining memory. An oversized list still fails the
+// query instead of being truncated silently. hints may be nil.
 func (u *memoryUse) LimitLabelHints(hints *storage.LabelHints) *storage.LabelHints {
 	if u.maxBytes == 0 {
 		return hints
@@ -206,6 +205,7 @@ func (u *memoryUse) LimitLabelHints(hints *storage.LabelHints) *storage.LabelHin
 	if hints != nil {
 		narrowed = *hints
 	}
+	// Allow one string more than fits, so that HoldStrings rejects an oversized list.
 	if limit := int(max(u.maxBytes-u.bytes, 0)/stringBytes) + 1; narrowed.Limit <= 0 || narrowed.Limit > limit {
 		narrowed.Limit = limit
 	}

@@ -110,9 +110,9 @@ func mergeMetadata(lists [][]ingesterapi.Metadata) (all []ingesterapi.Metadata) 
 	return all
 }
 
-// topListFactor is how many times more entries HeadStats requests from each ingester than it
-// returns in its top-N lists. The margin is needed because an entry of the overall top N may rank
-// lower on an individual ingester.
+// topListFactor enlarges the top-N lists that HeadStats requests from each ingester: to return N
+// entries, it requests N*topListFactor. The margin is needed because an entry of the overall top N
+// may rank lower on an individual ingester.
 const topListFactor = 3
 
 // replicaWeight returns the factor by which a sum over all responses must be multiplied, so that a

@@ -50,8 +50,8 @@ const (
 	maxDigests = 10_000
 )
 
-// Rings provides this process's view of the ring. The Ring method never returns nil. The Exchange
-// method synchronizes with member m, so that the local view also includes all members known to m.
+// Rings provides this process's view of the hash ring. Its Ring method never returns nil. Its
+// Exchange method contacts ring member m, and adds all members that m knows to the local view.
 type Rings interface {
 	Ring() *ring.Ring
 	Exchange(ctx context.Context, m ring.Member) error

@@ -52,8 +52,9 @@ func (d *decoder) appendRun(dst []promql.FPoint, r *samplemerge.Run) (_ []promql
 	return dst, err
 }
 
-// append decodes the committed samples of the chunk c and appends them to dst. It returns
-// errNotFloats, errCorruptChunk, or the error of the chunk's iterator.
+// append decodes the float samples of the chunk c and appends them to dst. For a head chunk, it
+// omits samples that are not yet committed. On failure, it returns errNotFloats, errCorruptChunk,
+// or the error of the chunk's iterator.
 func (d *decoder) append(dst []promql.FPoint, c chunkenc.Chunk) ([]promql.FPoint, error) {
 	if c.Encoding() != chunkenc.EncXOR {
 		return dst, errNotFloats

@@ -7,8 +7,9 @@ import (
 	"github.com/prometheus/prometheus/util/annotations"
 )
 
-// histogramSum accumulates the native histograms of one aggregation group at one step. Its sum
-// stays nil if a float was added first, because a mix of floats and histograms has no result.
+// histogramSum adds up the native histograms of one PromQL aggregation group at one query step. If
+// the group has already received a float, the sum stays nil, because PromQL gives no result for a
+// mix of floats and histograms.
 type histogramSum struct {
 	sum, compensation *histogram.FloatHistogram // compensation is the Kahan compensation term of sum
 	count             float64

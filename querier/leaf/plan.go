@@ -67,8 +67,9 @@ type reading struct {
 	noBuckets      bool   // decode only the count and sum of histograms
 }
 
-// Plan holds the leaves of one PromQL statement, that is, the subexpressions that NewPlan replaced
-// with placeholder selectors.
+// Plan holds the subexpressions of a PromQL query that this package evaluates instead of the
+// Prometheus engine. They are called leaves. NewPlan replaces each leaf in the query with a
+// placeholder selector.
 type Plan struct {
 	leaves map[*labels.Matcher]*Leaf // keyed by the matcher of the placeholder selector
 }

@@ -69,8 +69,8 @@ func (w *window) entered() []promql.FPoint { return w.points[max(w.prevEnd, w.be
 // left returns the samples that were in the previous window but are not in the current window.
 func (w *window) left() []promql.FPoint { return w.points[w.prevBegin:min(w.begin, w.prevEnd)] }
 
-// read discards the samples that have left the window. It then decodes r, the next time range of
-// the series, and appends its samples to w.points.
+// read decodes r, the next time range of the series, and appends its samples to w.points. To make
+// room, it first discards the samples that the sliding window has already passed.
 func (w *window) read(r *samplemerge.Run) (err error) {
 	if w.begin > 0 {
 		w.points = w.points[:copy(w.points, w.points[w.begin:])]

@@ -28,8 +28,8 @@ type Part struct {
 // changes, in ascending order.
 type Content []change
 
-// change is a point on the time axis at which the fingerprint of a tenant's stored samples changes.
-// It holds the timestamp and the new fingerprint.
+// change is one step of a timeline that maps sample timestamps to a fingerprint of the data stored
+// for them. It holds the timestamp at which a new fingerprint begins, and that fingerprint.
 type change struct {
 	at int64
 	to uint64

@@ -79,13 +79,13 @@ func (u *Usage) Add(v Usage) {
 // samples.
 const maxMergeGap = int64(time.Hour / time.Millisecond)
 
-// Outdated returns the parts of a range query that cannot be served from this cached result,
-// because they are not cached or their samples have changed. s holds the query's steps, and the
-// Content argument describes the currently stored data. Outdated also returns the cached PromQL
-// annotations that are still valid.
+// Outdated returns the sub-ranges of a range query that must be evaluated because this cached
+// result lacks them or their samples have changed. It also returns the cached PromQL annotations
+// that are still valid. The argument s holds the query's steps, and the "now" argument describes
+// the currently stored data.
 //
-// The parts are sorted and aligned with the cached steps. They are adjacent only where a long part
-// was split (see SplitsLongRanges).
+// The sub-ranges are sorted and aligned with the cached steps. There is a gap between any two,
+// unless they come from splitting one long range (see SplitsLongRanges).
 func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnnotation) {
 	add := func(mint, maxt int64) {
 		if run := s.within(mint, maxt); run.Start <= run.End {

@@ -18,7 +18,8 @@ var errOutdatedPlan = errors.New("the query used an outdated list of blocks and 
 // Most queries need only one attempt.
 const MaxAttempts = 5
 
-// Attempt describes one execution of a query. The caller creates a new Attempt for each retry.
+// Attempt describes one execution of a query. The caller creates a new Attempt each time it retries
+// the query.
 type Attempt struct {
 	// Number starts at 1. Querier.Plan increments it each time it replaces an outdated plan.
 	Number int

@@ -249,12 +249,12 @@ const (
 	storeTier
 )
 
-// readBoth runs the read function on the ingesters and on the blocks concurrently, and returns both
-// results. Ingesters are read on the calling goroutine, because no other goroutine may use their
-// querier.
+// readBoth queries the ingesters and the blocks in object storage concurrently, by calling the read
+// callback for each. It returns both results. Ingesters are read on the calling goroutine, because
+// no other goroutine may use their querier.
 //
-// A panic while reading blocks fails only the query. It is converted to an error, which the
-// "failed" callback turns into a result.
+// A panic while reading blocks does not crash the process. The "failed" callback receives it as an
+// error, and provides the result for the blocks.
 func readBoth[A any](
 	ctx context.Context, t tiers, read func(tier, storage.ChunkQuerier) A, failed func(error) A,
 ) (recent, store A) {

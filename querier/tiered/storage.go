@@ -47,8 +47,9 @@ type ReplicatedRecent interface {
 		StableQuerier, ingesterapi.Coverage, error)
 }
 
-// StableQuerier is an ingester querier that prefers the same replicas for every query of a tenant,
-// so that cached results stay valid. ReplicatedRecent returns it.
+// StableQuerier reads from ingesters, and prefers the same replicas for every query of a tenant.
+// Reading the same replicas keeps cached query results valid. The ReplicatedRecent interface
+// provides such queriers.
 type StableQuerier interface {
 	storage.ChunkQuerier
 	// Cacheable reports whether the result may be cached. That requires that the ingesters' write

@@ -169,8 +169,8 @@ func (n *Node) postpone(ctx context.Context, reason string) error {
 	return nil
 }
 
-// NotActive returns the reason why the member is not ready, such as the condition that Activate is
-// waiting for. It returns "" if the member is ready.
+// NotActive returns the reason why this process is not yet a ready member of the ring, for example
+// that it has not joined the cluster. It returns "" if the process is ready.
 func (n *Node) NotActive() string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

@@ -176,8 +176,9 @@ func (b *broadcast) Invalidates(other memberlist.Broadcast) bool {
 	return ok && o.name == b.name
 }
 
-// OnManifest registers fn to be called when another member announces a newer version of a tenant's
-// manifest. fn must not block. OnManifest must be called before the service starts.
+// OnManifest registers fn to be called when another ring member reports a newer version of a
+// tenant's manifest (its list of blocks). fn must not block. OnManifest must be called before the
+// Node starts.
 func (n *Node) OnManifest(fn func(tenantID string, version uint64)) { n.onManifest = fn }
 
 // AnnounceManifest gossips that this process has written a new version of a tenant's manifest. It

@@ -88,9 +88,9 @@ func ForDistributor(limits *tenant.Limits, rings RingSource, role ring.Role) Dis
 	return Distributor{limits, rings, role}
 }
 
-// IngestionRate returns the tenant's rate limit divided by the number of live members that have
-// this instance's role, or 0 for unlimited. It assumes that writes are spread evenly over the
-// distributors, and rules over the rulers.
+// IngestionRate returns this instance's part of the tenant's ingestion rate limit, or 0 for
+// unlimited. The limit is divided equally among the live instances with the same role, either
+// distributors or rulers. This assumes that their load is spread evenly.
 func (l Distributor) IngestionRate(tenantID string) float64 {
 	rate := l.Limits.IngestionRate(tenantID)
 	if rate == 0 {

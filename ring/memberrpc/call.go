@@ -38,9 +38,9 @@ type Unreachable struct {
 	Reason string `json:"reason"`
 }
 
-// CallAll concurrently calls the members that Recipients selects, including this instance, and waits
-// up to 5 seconds. On a single node it calls only this instance. Both results are sorted by
-// instance ID.
+// CallAll calls method concurrently on the ring members that have one of the given roles (see
+// Recipients), including this instance. Without a ring, it calls only this instance. It waits up to
+// 5 seconds, and returns the responses and the members that failed, both sorted by instance ID.
 func CallAll[T any](
 	ctx context.Context, n *Node, method Method[T], params url.Values, roles ...ring.Role,
 ) (responses []Response[T], missing []Unreachable) {

@@ -175,8 +175,8 @@ func (r *ruleTemplates) join(other *ruleTemplates) {
 	r.simpleBytes = max(r.simpleBytes, other.simpleBytes)
 }
 
-// outputs holds the expanded template texts of one rule evaluation, by template key and alert
-// index.
+// outputs holds the texts produced by expanding an alerting rule's templates in one evaluation.
+// There is one text for each template and alert.
 type outputs struct {
 	alerts map[string]int // index of each alert, by the quoted labels of its series
 	texts  map[string][]string

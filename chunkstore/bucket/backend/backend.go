@@ -1,7 +1,8 @@
-// Package backend opens the object store that the configuration selects, either a local directory
-// or S3. New returns a Store with metrics, tracing and the conditional put probe, and sends no
-// request before the first operation. ParseURL builds a Config from a command-line argument.
-// Package bucket documents the guarantees of a store.
+// Package backend opens the configured object store, which is either a local directory or S3.
+//
+// New returns a Store with metrics and tracing, and sends no request itself. Before its first
+// conditional put, the Store tests that the object store supports such writes. ParseURL builds a
+// Config from a command-line argument. See package bucket for the guarantees that a store provides.
 package backend
 
 import (
@@ -225,7 +226,8 @@ func ParseURL(text string) (Config, error) {
 	return cfg, nil
 }
 
-// applyQuery sets the flag that corresponds to each query parameter of a bucket URL.
+// applyQuery applies the query string of a bucket URL to the configuration. Each parameter sets the
+// flag with the corresponding name.
 func applyQuery(flags *flag.FlagSet, scheme, query string) error {
 	parameters, err := url.ParseQuery(query)
 	if err != nil {

@@ -79,8 +79,8 @@ func (x *bucketIndex) encode() ([]byte, error) {
 	return packed.Bytes(), err
 }
 
-// scheduleIndexWrite queues a write of the tenant's bucket index after this process has changed the
-// manifest. It does not block.
+// scheduleIndexWrite queues an update of the tenant's Cortex-style bucket index. It is called after
+// this process has changed the tenant's manifest (its list of blocks), and does not block.
 func (r *Reconciler) scheduleIndexWrite(tenantID string, _ uint64) {
 	r.mu.Lock()
 	r.changed[tenantID] = struct{}{}

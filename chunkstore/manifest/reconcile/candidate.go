@@ -31,8 +31,8 @@ const (
 	verdictDownsampled verdict = "downsampled"
 )
 
-// candidate is a block that is in the bucket, but is neither listed in the manifest nor recorded as
-// removed.
+// candidate is a block that exists in the bucket but is unknown to the tenant's manifest (its list
+// of current and removed blocks).
 type candidate struct {
 	verdict verdict
 	reason  string // Human-readable reason why the block is not adopted.

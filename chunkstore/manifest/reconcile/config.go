@@ -11,8 +11,8 @@ import (
 	"github.com/duramendb/duramen/internal/wallclock"
 )
 
-// Config configures the Reconciler. The function fields are set by the application, not by the
-// operator.
+// Config holds the settings of a Reconciler, which keeps each tenant's list of blocks consistent
+// with the bucket. The callback fields are set in code, not in the configuration file.
 type Config struct {
 	// Owns reports whether this process reconciles the tenant. If it is nil, this process
 	// reconciles all tenants. Owns is called at the start of each scan. A tenant should have one

@@ -111,8 +111,8 @@ var blockNames = []string{
 	block.MetaName, block.IndexName, block.SeriesIndexName, block.DeletionMarkName, block.NoCompactMarkName,
 }
 
-// add records one listed object. It ignores objects that belong to no block, except for the tenant
-// deletion mark.
+// add records one object from a listing of the tenant's directory in the bucket. Objects that
+// belong to no block are ignored, except for the file that marks the tenant for deletion.
 func (l *listing) add(tenantID string, o bucket.Object) {
 	_, id, name, inFolder := block.ParseKey(o.Key)
 	if id != l.current {

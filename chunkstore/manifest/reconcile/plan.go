@@ -208,9 +208,9 @@ func (c coverage) covers(b *manifest.Block) bool {
 // split a source block into shards, one of the shards is enough.
 func (c coverage) replaced(b *manifest.Block) bool { return len(b.Sources) > 0 && c.HoldsAll(b) }
 
-// adopt decides which of the given blocks to add to the tenant's manifest, and records them in c.
-// The second result holds the redundant blocks, whose data other blocks already contain. adopt
-// sorts its argument in place.
+// adopt decides which of the given blocks to add to the tenant's manifest (its list of blocks). It
+// returns the blocks to add, and then the redundant blocks, whose data is already accounted for. As
+// side effects, adopt updates c with the blocks to add and sorts its argument in place.
 func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Block) {
 	// Among blocks with the same data, prefer more source blocks, then a higher compaction level,
 	// then the newer block.

@@ -28,7 +28,8 @@ type RebuildOptions struct {
 	Force bool
 }
 
-// RebuildResult describes the outcome of Rebuild.
+// RebuildResult describes the outcome of Rebuild, which recreates a tenant's manifest (its list of
+// blocks) from the contents of the bucket.
 type RebuildResult struct {
 	// Manifest is the rebuilt manifest. Its Version is 0 after a dry run.
 	Manifest *manifest.Manifest `json:"manifest"`
@@ -105,7 +106,8 @@ func rebuild(
 	return r, err
 }
 
-// inspectBlocks calls inspectBlock concurrently for each block directory.
+// inspectBlocks checks the given block directories concurrently, by comparing each meta.json with
+// the objects that exist. It returns the results by block ID.
 func inspectBlocks(
 	ctx context.Context, bkt bucket.Bucket, tenantID string, dirs map[ulid.ULID]*blockDir,
 ) (map[ulid.ULID]*candidate, error) {

@@ -301,7 +301,8 @@ func (r *Reconciler) nextScan(listedAt time.Time, p *plan) time.Time {
 	return next
 }
 
-// state returns the tenant's state and creates it if necessary.
+// state returns the information that r keeps about a tenant between bucket scans. It creates an
+// empty record on first use.
 func (r *Reconciler) state(tenantID string) *tenantState {
 	r.mu.Lock()
 	defer r.mu.Unlock()

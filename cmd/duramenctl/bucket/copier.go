@@ -48,8 +48,8 @@ const (
 	errCorruptManifest contentError = "corrupt manifest"
 )
 
-// errSourceChanged means that a block was removed from the source manifest while it was being
-// copied. The copy of the tenant then restarts.
+// errSourceChanged means that a block was removed from the source bucket's list of blocks while the
+// block was being copied. Copying then restarts for that tenant.
 var errSourceChanged = errors.New("the source changed during the copy")
 
 // Values of the -verify flag. Object sizes are compared in every mode.

@@ -84,8 +84,8 @@ func (o *Output) Write(env cli.Env, v any, text func(w cli.Text), problems ...er
 	return cmp.Or(err, cli.CheckFailed(errors.Join(problems...)))
 }
 
-// Bucket bundles an open bucket with access to its manifests and the output settings of the running
-// command.
+// Bucket holds what a duramenctl command needs to work on object storage: the open bucket, access
+// to the tenants' manifests (lists of blocks), and the output settings.
 type Bucket struct {
 	*backend.Store
 	Output
