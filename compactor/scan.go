@@ -244,7 +244,8 @@ func (c *Compactor) forgetDeletions(ctx context.Context, m *manifest.Manifest) (
 	return c.known(m), nil
 }
 
-// known returns the latest cached manifest of m's tenant, or m if none is cached.
+// known returns the latest cached version of m, a tenant's list of blocks. It returns m itself if
+// no version is cached.
 func (c *Compactor) known(m *manifest.Manifest) *manifest.Manifest {
 	if known := c.manifests.Known(m.Tenant); known != nil {
 		return known

@@ -55,10 +55,12 @@ func (r *request) reserve(n int64) error {
 	return nil
 }
 
-// Grant reserves n more bytes of memory for decoding the request, and counts them against the limit
-// for in-flight requests. It returns an error if decoding needs too much memory. That check is
-// necessary because a malicious body can encode a series in only two bytes. Grant implements
+// Grant reserves at least n more bytes of memory for decoding the request, and returns the reserved
+// amount. The bytes count against the memory limit for in-flight requests. Grant implements
 // remotewrite.Memory.
+//
+// Grant returns an error if decoding needs too much memory. This protects against a malicious body
+// that expands into a huge number of series, each encoded in only two bytes.
 func (r *request) Grant(n int) (int, error) {
 	const step = 256 << 10
 	n = max(n, step)

@@ -240,9 +240,9 @@ func newTenantCache(bytes *tenantcache.Account) *tenantCache {
 	return t
 }
 
-// cache returns the tenant's current series cache. limitsEpoch is the current version of the
-// tenant's limits. If the cache was filled under other limits, it is first replaced with an empty
-// one.
+// cache returns the cache of the series that the tenant has sent recently. limitsEpoch is the
+// current version of the tenant's limits. If the limits have changed since the cache was filled,
+// the cache is first replaced with an empty one.
 func (t *tenantCache) cache(limitsEpoch uint64) *cache {
 	for {
 		c := t.current.Load()

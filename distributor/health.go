@@ -81,9 +81,9 @@ type limitHits struct {
 	unlogged     int // samples rejected since the last log line
 }
 
-// add records that the limit rejected some samples. due reports whether enough time has passed to
-// log the rejections again. If so, unlogged is the number of samples rejected since the previous
-// log line.
+// add records that a tenant limit rejected the given number of samples. The due result reports
+// whether enough time has passed to log the rejections again. If so, the unlogged result is the
+// number of samples rejected since the previous log line.
 func (h *limitHits) add(samples int, now time.Time) (unlogged int, due bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

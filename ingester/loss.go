@@ -15,8 +15,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// headSpan is the time range that a head covers before it is compacted. It is therefore also the
-// maximum age of an in-order sample when it is written to the WAL.
+// headSpan is the time range that a TSDB head covers before it is compacted. An in-order sample is
+// therefore at most this old at the moment it is written to the WAL.
 const headSpan = 3 * time.Hour
 
 // lossRecordedFile is the name of a marker file in the backup of a corrupt WAL. The file is created

@@ -69,9 +69,9 @@ func (p *pusher) handleOOO() error {
 	return nil
 }
 
-// resolveOOORefs looks up the TSDB series reference of each out-of-order sample in the push. It
-// returns these samples together with the samples to retry from an earlier attempt, stably sorted
-// by series and time.
+// resolveOOORefs looks up the storage.SeriesRef of each out-of-order sample in the write request.
+// It returns these samples, stably sorted by series and time. The result also includes the samples
+// in the retry argument, which are left from an earlier attempt.
 func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	index, err := p.instance.db.Head().Index()
 	if err != nil {

@@ -23,7 +23,9 @@ type seriesHistory struct {
 	counts map[string][]uint32
 }
 
-// record calls count and stores the result, unless the last record is less than HistoryStep old.
+// record appends each tenant's current number of series to the history. It gets the numbers by
+// calling the count function. It does nothing if the previous numbers were recorded less than
+// HistoryStep ago.
 func (h *seriesHistory) record(now time.Time, count func() map[string]uint32) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -125,7 +127,8 @@ func (t *tenantDB) activeSeries() uint64 {
 	return inst.db.Head().NumSeries()
 }
 
-// recordSeriesCounts adds the current number of active series of all tenants to the history.
+// recordSeriesCounts adds each tenant's current number of active series to i.history, which tracks
+// these numbers over time.
 func (i *Ingester) recordSeriesCounts() {
 	i.history.record(i.now(), func() map[string]uint32 {
 		series := map[string]uint32{}

@@ -98,12 +98,12 @@ func (t *tenantDB) currentState() tenantState {
 	return t.state
 }
 
-// HeadStats returns cardinality statistics of a tenant's head. Each list contains the limit largest
-// entries. All values are zero for an unknown tenant. The values may be up to 30 seconds old,
-// because the TSDB caches them for the same limit.
+// HeadStats returns cardinality statistics of a tenant's TSDB head. The limit argument is the
+// maximum length of each top-N list. All values are zero for an unknown tenant. The values may be
+// up to 30 seconds old, because the TSDB caches them.
 //
-// The error is of kind Unavailable while the ingester is starting, stopping or reopening the
-// tenant.
+// HeadStats returns an errkind.Unavailable error while the ingester is starting, stopping or
+// reopening the tenant's TSDB.
 func (i *Ingester) HeadStats(ctx context.Context, tenantID string, limit int) (ingesterapi.HeadStats, error) {
 	inst, err := i.acquireForRead(ctx, tenantID)
 	if err != nil || inst == nil {

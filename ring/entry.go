@@ -134,8 +134,9 @@ func validateID(id string) error {
 }
 
 // counter returns the sequence number of a ring entry. Among the entries that an instance publishes
-// between two restarts, a higher number is newer. A tombstone without a number of its own gets the
-// maximum value, so that it overrides all of these entries.
+// between two restarts, a higher number is newer. If e is a tombstone (it marks the instance as
+// removed) and has no number, counter returns the maximum value, so that the removal takes
+// precedence.
 func (e *Entry) counter() uint64 {
 	switch {
 	case e.Forgotten == nil:

@@ -247,8 +247,8 @@ func (l *layout) placement(tenant string, shardSize int) *Placement {
 	return p
 }
 
-// Seed returns the tenant's hash seed. It makes identical series of different tenants map to
-// different partitions.
+// Seed returns the tenant's seed for hashing series to ingesters. Each tenant has its own seed, so
+// that identical series of different tenants do not all go to the same ingesters.
 func (p *Placement) Seed() uint64 { return p.seed }
 
 // Version returns the Ring.Version for which the placement was computed.

@@ -89,11 +89,11 @@ func (r *Ring) RecentlyForgot(zone string, now time.Time) bool {
 }
 
 // MaxUnavailableZones returns how many ingester zones may be down while queries still return
-// complete results. Every acknowledged sample is in a quorum of zones, so this is normally
-// quorum-1.
+// complete results. Every acknowledged sample is stored in a quorum of zones, so the result is
+// normally one less than the quorum.
 //
-// If ReadZones returns fewer zones than the replication factor, the missing zones count as down. A
-// negative result means that no query can be served.
+// If fewer zones are available for queries (see ReadZones) than the replication factor requires,
+// the result is reduced by the difference. A negative result means that no query can be served.
 func (r *Ring) MaxUnavailableZones() int {
 	return r.Quorum() - 1 - max(0, r.RF()-len(r.ReadZones()))
 }
@@ -135,8 +135,7 @@ func (r *Ring) LossCleared(m Member) bool { return m.LostBefore > 0 && r.lossCle
 
 // Floor returns the time, in Unix milliseconds, before which queries must read samples from the
 // bucket. Ingesters may lack the earlier samples, because an ingester has left the ring or lost its
-// disk. Such times are ignored once they are more than 13 hours old. Floor returns math.MinInt64 if
-// there is no restriction.
+// disk. If there is no such time within the last 13 hours, Floor returns math.MinInt64.
 func (r *Ring) Floor(now time.Time) int64 {
 	floor, since := int64(math.MinInt64), now.Add(-floorRetention).UnixMilli()
 	for i := range r.entries {

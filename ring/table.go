@@ -28,9 +28,9 @@ type Table struct {
 // NewTable returns an empty table.
 func NewTable() *Table { return &Table{entries: map[string]*Entry{}} }
 
-// Merge adds entries to a table and returns the entries that were new or superseded an older entry.
-// Tables that merge the same entries, in any order and any number of times, have the same content.
-// now is used only to set Member.Seen.
+// Merge adds entries, each describing one ring member, to a table. It returns the entries that were
+// new or replaced an older entry. The resulting table does not depend on the order of the entries,
+// or on how often they are merged. The now argument is used only to set Member.Seen.
 func Merge(into *Table, now time.Time, entries ...Entry) (changed []Entry) {
 	for i := range entries {
 		e := &entries[i]

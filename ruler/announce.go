@@ -59,10 +59,10 @@ type progressFile struct {
 	Held          []progressHold `json:"held,omitempty"`
 }
 
-// takeoverStart returns the evaluation time at which this ruler resumes a rule group that it takes
-// over. All earlier evaluations are known to be complete. peersUpTo is the time up to which all
-// other rulers have evaluated their rules. The result is zero if this ruler does not know how far
-// its own evaluations had advanced.
+// takeoverStart returns the time from which this ruler must evaluate a rule group that it takes
+// over from another ruler. All earlier evaluations are known to be complete. peersUpTo is the time
+// up to which all other rulers have evaluated their rules. The result is the zero time if this
+// ruler does not know up to which time it has evaluated its own rules.
 func (a *announcedProgress) takeoverStart(peersUpTo time.Time) time.Time {
 	// Without its own progress, this ruler cannot rely on that of its peers. It may have lost its
 	// disk, and may itself have been the group's previous owner.

@@ -52,7 +52,7 @@ func (r *Ruler) Service() *service.Service {
 	})
 }
 
-// pollResult is the result of one call to Source.Sets.
+// pollResult holds the rule groups of each tenant, as loaded by one call to Source.Sets.
 type pollResult struct {
 	sets     map[string]*rulestore.Set
 	complete bool // true if Sets returned no error

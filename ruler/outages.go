@@ -293,9 +293,11 @@ func (o *outageTracker) setProgress(progress map[string]time.Time) {
 	o.progress = progress
 }
 
-// watchWrites polls the distributors until ctx is canceled, to detect periods in which samples
-// cannot be ingested. Rule evaluations wait during such an outage. While they may be waiting,
-// watchWrites also fetches the write status of each tenant and how far each rule group has been
+// watchWrites polls the distributors to detect outages in which samples cannot be ingested. It runs
+// until ctx is canceled.
+//
+// Rule evaluations are postponed during an outage. As long as any may be postponed, watchWrites
+// also fetches the write status of each tenant and the time up to which each rule group has been
 // evaluated.
 func (r *Ruler) watchWrites(ctx context.Context) error {
 	for waiting := false; ; {

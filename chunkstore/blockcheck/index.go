@@ -225,8 +225,9 @@ func differingNames(a, b pairSums) (names []string) {
 }
 
 // checkPostings checks the postings offset table and every postings list of a TSDB index. It
-// returns a checksum of the postings for each label name, to be compared with the series entries.
-// ok is false if the table could not be read completely.
+// returns one checksum of the postings per label name, so that the caller can compare the postings
+// with the series section of the index. The ok result is false if the offset table could not be
+// read completely.
 func (c *checker) checkPostings(f, lists *blockreader.File, t blockreader.TOC) (sums pairSums, ok bool, err error) {
 	table, err := f.Section(t.PostingsTable, t.End)
 	if err != nil {

@@ -204,8 +204,9 @@ func DuplicateSources(m *manifest.Manifest) []ulid.ULID {
 	return slices.Compact(found)
 }
 
-// CompareEntry returns a fault for each field in which a block's meta.json and its manifest entry
-// differ. metaBytes is the size of meta.json.
+// CompareEntry compares a block's meta.json with the block's entry in the tenant's manifest (its
+// list of blocks). It returns one Fault for each field that differs. metaBytes is the size of
+// meta.json.
 func CompareEntry(m *block.Meta, metaBytes int64, entry manifest.Block) (faults []Fault) {
 	own := m.ManifestBlock(metaBytes)
 	compare := func(field string, meta, listed any) {

@@ -76,7 +76,8 @@ func (g *Gate) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 	return g.Bucket.PutIfAbsent(ctx, key, data)
 }
 
-// statThenPut emulates PutIfAbsent. It is atomic only with respect to other calls on the same Gate.
+// statThenPut emulates PutIfAbsent by checking that the key does not exist and then writing the
+// object. The two steps are atomic only with respect to other statThenPut calls on g.
 func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
 	if err := g.putLock.Acquire(ctx, 1); err != nil {
 		return fmt.Errorf("put %s if absent: %w", key, err)

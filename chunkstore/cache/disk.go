@@ -88,16 +88,17 @@ func (c *DiskConfig) Validate() error {
 	return nil
 }
 
-// Disk is a size-limited cache of object byte ranges on a local disk. Its content survives restarts
-// and crashes, and every read verifies a checksum. Disk is safe for concurrent use.
+// Disk caches byte ranges of bucket objects on a local disk, up to a size limit. Its content
+// survives restarts and crashes, and every read verifies a checksum. Disk is safe for concurrent
+// use.
 //
 // Reads and writes never return errors. If the disk is full, corrupt or missing, or the cache is
-// still loading, reads are cache misses. The methods block on disk I/O, so Ranges calls them
-// through runWithTimeout.
+// still loading, reads are cache misses. The methods block on disk I/O, so the Ranges type calls
+// them with a timeout (see runWithTimeout).
 //
-// Objects are divided into parts of partBytes. Each cached part has one file, to which byte ranges
-// (extents) are appended. Files are evicted with the same policy as in Memory, so a large scan does
-// not evict frequently read data. See docs/decisions/0022 for measured hit rates.
+// Objects are divided into parts of partBytes bytes. Each cached part has one file, to which byte
+// ranges (extents) are appended. Files are evicted with the same policy as in the Memory cache, so
+// a large scan does not evict frequently read data. See docs/decisions/0022 for measured hit rates.
 type Disk struct {
 	dir     string
 	minFree int64

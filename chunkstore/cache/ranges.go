@@ -343,8 +343,9 @@ func allocRegions(spans []Span) []region {
 	return out
 }
 
-// sliceSpans returns the data of each requested byte range, as a slice of the buffers that
-// allocRegions created for these ranges.
+// sliceSpans returns the bytes of each span (a byte range of an object) without copying them. The
+// results point into the given regions, which must be the buffers that allocRegions created for
+// these spans.
 func sliceSpans(in []region, spans []Span) [][]byte {
 	out := make([][]byte, len(spans))
 	for i, s := range spans {

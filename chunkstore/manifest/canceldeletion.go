@@ -64,9 +64,9 @@ func (d *draft) addRemainders(cancelled *Deletion) {
 	}
 }
 
-// recordErased records, for each series deletion request in ids, the time ranges that a compaction
-// of the input blocks has physically erased. If the request is canceled later, the samples in these
-// ranges stay deleted.
+// recordErased records the time ranges in which a compaction of the input blocks has permanently
+// removed samples. ids lists the series deletion requests that the compaction applied. If such a
+// request is canceled later, the samples in these ranges stay deleted.
 func (d *draft) recordErased(ids []uint64, inputs []Block) {
 	if len(ids) == 0 {
 		return

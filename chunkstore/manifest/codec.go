@@ -283,8 +283,9 @@ func (m *Manifest) withoutSources() *Manifest {
 	return &w
 }
 
-// LacksSources reports whether any block's Sources, the list of level 1 blocks that it was
-// compacted from, is empty. This can be the case in a manifest returned by Owner.NewestReadable.
+// LacksSources reports whether any block in m has an empty Sources field. That field normally lists
+// the original, uncompacted blocks that the block's data came from. It can be empty if m was
+// returned by Owner.NewestReadable.
 func (m *Manifest) LacksSources() bool {
 	return slices.ContainsFunc(m.Blocks, func(b Block) bool { return len(b.Sources) == 0 })
 }

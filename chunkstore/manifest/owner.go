@@ -172,7 +172,8 @@ func (o *Owner) Current(ctx context.Context, tenantID string) (*Manifest, error)
 	})
 }
 
-// withLock calls fn while it holds the tenant lock. operation describes fn in error messages.
+// withLock calls fn while holding the lock on one tenant's manifest. The operation argument is the
+// verb that error messages start with.
 func (o *Owner) withLock(
 	ctx context.Context, c *tenantState, operation string, fn func() (*Manifest, error),
 ) (*Manifest, error) {

@@ -20,20 +20,22 @@ func (m *Manifest) tenantDeletionFinished() bool {
 	return m.TenantDeletion != nil && m.TenantDeletion.FinishedAt != 0
 }
 
-// PredatesTenantDeletion reports whether b holds data of a deleted tenant, as opposed to a new
-// tenant that reuses the ID. This is the case if b was created before the deletion finished and has
-// no samples after the end of the grace period.
+// PredatesTenantDeletion reports whether block b is left over from a deleted tenant. It
+// distinguishes such blocks from those of a new tenant that reuses the ID. A block is left over if
+// it was created before the deletion finished and has no samples later than the deletion's grace
+// period.
 func (m *Manifest) PredatesTenantDeletion(b *Block) bool {
 	return m.tenantDeletionFinished() &&
 		ulid.Time(b.ULID.Time()).UnixMilli() < m.TenantDeletion.FinishedAt && b.MaxTime <= m.TenantDeletion.GraceUntil
 }
 
-// MarkTenantDeleted records a request to delete the tenant and returns the stored record. From then
-// on, queries for the tenant must be rejected. UndeleteTenant can cancel the request during the
-// grace period. If the tenant is already being deleted, the original times are kept.
+// MarkTenantDeleted records a request to delete the tenant and returns the stored request. From
+// then on, queries for the tenant must be rejected. UndeleteTenant can cancel the request during
+// the grace period. If the tenant is already being deleted, the times of the earlier request are
+// kept.
 //
-// While clock skew is detected, the error is of kind Unavailable. A grace period based on a slow
-// clock could end as soon as the clock is corrected. Other errors are as for Add.
+// MarkTenantDeleted returns an errkind.Unavailable error while the local clock appears to be wrong,
+// because correcting a slow clock could end the grace period at once. See Add for the other errors.
 func (o *Owner) MarkTenantDeleted(ctx context.Context, tenantID string, grace time.Duration) (TenantDeletion, error) {
 	if o.clockCheck != nil {
 		if err := o.clockCheck(o.now()); err != nil {

@@ -96,8 +96,8 @@ func (b *blockSelection) findCandidates() (err error) {
 	return nil
 }
 
-// estimateMemory returns a conservative estimate of the bytes that the query needs for this block,
-// separately for the series index pages and for the chunks.
+// estimateMemory returns a conservative estimate of the memory that the query needs to read this
+// block. It returns the bytes for index data and the bytes for chunks separately.
 func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 	for _, number := range b.candidates {
 		e := b.pages.dir.Page(number)

@@ -17,7 +17,8 @@ import (
 // splits the matching series into consecutive batches, called windows, and keeps only the current
 // and the next window. If all chunks fit in memory, there is a single window.
 //
-// Only the session's goroutine may call its methods. The fetches run in background goroutines.
+// Only the goroutine that runs the query's read session may call the methods. The downloads run in
+// background goroutines.
 type prefetcher struct {
 	b    *blockSelection
 	size int64 // Memory limit for one window, in bytes.

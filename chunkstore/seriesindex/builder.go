@@ -41,8 +41,9 @@ type builtPage struct {
 	metric string
 }
 
-// labelBuilder collects the values of one label name and, for each value, the index pages that have
-// series with that value. Pages are numbered in write order until Finish renumbers them.
+// labelBuilder collects the values of one label name while a series index is written. The index
+// stores series in groups called pages, and labelBuilder records which pages contain each value.
+// Pages are numbered in the order in which they are written, until Finish renumbers them.
 type labelBuilder struct {
 	name   string
 	values map[string]*valueBuilder

@@ -30,7 +30,8 @@ type lastSeries struct {
 	pages int // Number of the metric's pages checked so far.
 }
 
-// NewChecker returns a Checker for the series index whose table of contents is d.
+// NewChecker returns a Checker that verifies the consistency of one series index file. d is the
+// table of contents of that file.
 func NewChecker(d *Directory, dec *Decoder) *Checker {
 	return &Checker{d: d, dec: dec, last: map[string]lastSeries{}}
 }
@@ -102,7 +103,8 @@ func (c *Checker) checkSeries(number int, p *Page) error {
 	return nil
 }
 
-// metricOf returns the metric whose series are stored in the index page with the given number.
+// metricOf returns the metric to which the given page of the series index belongs. A page is a part
+// of the index file that holds series of one metric name.
 func (d *Directory) metricOf(number int) Metric {
 	return d.metrics[sort.Search(len(d.metrics), func(i int) bool { return d.metrics[i].First > number })-1]
 }

@@ -57,7 +57,8 @@ func (p *pageBuilder) addLabel(name, value string) {
 	c.refs = append(c.refs, ref)
 }
 
-// finishSeries completes the series whose labels were passed to addLabel.
+// finishSeries records the hash and the chunks of the series that is being added. The caller must
+// first pass each label of the series to addLabel.
 func (p *pageBuilder) finishSeries(hash uint64, chunks []Chunk) {
 	p.hashes = append(p.hashes, hash)
 	p.counts = append(p.counts, len(chunks))

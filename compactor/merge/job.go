@@ -269,7 +269,8 @@ func (e *OutputMismatch) Error() string {
 	return "output does not match the inputs: " + strings.Join(e.Reasons, "; ")
 }
 
-// Unwrap returns an error that carries the error kind.
+// Unwrap returns an errkind.Internal error, so that callers classify an OutputMismatch as an
+// internal error.
 func (e *OutputMismatch) Unwrap() error {
 	return errkind.New(errkind.Internal, "output samples do not match the input samples")
 }

@@ -184,9 +184,9 @@ func (p *planner) planRanges(g *group, dayComplete bool) {
 	}
 }
 
-// addWork adds the candidate compaction w to the plan as a job. If the job must not run, for
-// example because its index would be too large, addWork records its input blocks as skipped
-// instead. It reports whether it added the job.
+// addWork adds a job for the candidate compaction w to the compaction plan, and reports whether it
+// did so. If the job must not run, for example because the resulting index would be too large,
+// addWork records the input blocks as skipped instead.
 func (p *planner) addWork(w *work, slot span, blocks []*manifest.Block) (added bool) {
 	w.inputs = w.inputs[:min(len(w.inputs), p.limits.MaxInputs)]
 	j, state := p.job(w), StateReady
@@ -228,8 +228,8 @@ func (p *planner) addRange(s span, state State, since int64, blocks ...*manifest
 	p.plan.Ranges = append(p.plan.Ranges, entry)
 }
 
-// finish sorts the jobs, time ranges and skipped blocks of the plan, and sets
-// Plan.OldestUncompacted.
+// finish is the last step of compaction planning. It sorts the plan's jobs, time ranges and skipped
+// blocks, and sets Plan.OldestUncompacted.
 func (p *planner) finish() {
 	merge := func(j *Job) int {
 		if j.Kind == KindRewrite {

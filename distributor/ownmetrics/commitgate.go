@@ -22,8 +22,8 @@ type CommitGate struct {
 	commits sync.WaitGroup
 }
 
-// NewCommitGate returns a CommitGate, which makes commits return when their context ends. The
-// caller must call Wait after the last commit.
+// NewCommitGate returns a CommitGate, which lets a blocked Appender.Commit call return as soon as
+// its context is canceled. The caller must call Wait after the last commit.
 func NewCommitGate() *CommitGate { return &CommitGate{slot: make(chan struct{}, 1)} }
 
 // Wrap returns an Appendable whose Commit returns when the appender's context ends, even if next is

@@ -12,8 +12,8 @@ import (
 // Message2 is the value of the proto parameter in the Content-Type header of remote write 2.0.
 const Message2 = "io.prometheus.write.v2.Request"
 
-// FirstSymbolNotEmpty is the error text for a symbol table that does not start with the empty
-// string, as the remote write 2.0 specification requires.
+// FirstSymbolNotEmpty is the error text for a remote write 2.0 request whose first symbol is not
+// the empty string. The specification forbids such a request.
 const FirstSymbolNotEmpty = "first symbol must be the empty string"
 
 // Wire types of the fields of each remote write 2.0 message, starting with field 1.

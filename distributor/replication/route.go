@@ -378,9 +378,10 @@ func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 	p.add(i, usable[:n], uint8(len(replicas)-n))
 }
 
-// add appends the samples of series i to the outgoing request for each of the given replicas. It
-// sends the ingester's numeric ID for the series if that is cached, and the labels otherwise. The
-// skipped argument counts further replicas that are left out because they are failing.
+// add appends the samples of series i to the outgoing request for each of the given replicas. If
+// the numeric ID that an ingester assigned to the series is cached, it is sent in place of the
+// labels. The skipped argument is the number of failing ingesters that the caller left out of the
+// replicas slice.
 func (p *push) add(i int32, replicas []replica, skipped uint8) {
 	s := &p.b.Series[i]
 	f, h, x := p.b.Start(int(i))

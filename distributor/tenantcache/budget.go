@@ -7,14 +7,16 @@ import (
 
 // EvictMinutes is how long a series must be unused before it can be evicted from a full cache.
 //
-// Scrapes are cyclic, so the least recently used series is the next one to be needed. Evicting it
-// to admit another series would turn every lookup into a miss. A full cache therefore keeps its
-// active series, and new series are sent with labels until there is room.
+// Plain LRU eviction would not work. Scrapes repeat in a cycle, so the least recently used series
+// is the next one to be needed, and every lookup would miss. A full cache therefore keeps its
+// active series, and new series stay uncached until there is room.
 const EvictMinutes = 5
 
-// Budget is the memory limit that all series caches of a process share. It is safe for concurrent use.
+// Budget is the memory limit that all series caches of a process share. It is safe for concurrent
+// use.
 //
-// A cache may grow while the budget is not full, so the usage can exceed the limit by one growth step.
+// A cache may grow whenever the total usage is below the limit, so its last allocation can take the
+// usage above the limit.
 type Budget struct {
 	limit     int64
 	used      atomic.Int64
@@ -84,7 +86,7 @@ func (a *Account) Add(n int64) {
 	a.budget.used.Add(n)
 }
 
-// Used returns the bytes of cache memory that are recorded in this account.
+// Used returns how many bytes of memory the caches that share this Account currently use.
 func (a *Account) Used() int64 { return a.used.Load() }
 
 // Full reports whether all caches together, including the caches of other accounts, have reached

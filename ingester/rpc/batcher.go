@@ -57,8 +57,9 @@ type queuedSection struct {
 	done      func(*ingesterapi.PushResult, error) // the result is valid only during the call
 }
 
-// size returns the size in bytes of the queued batch of samples. That is its encoded size, or its
-// estimated memory size if it comes from this process.
+// size returns the size in bytes of a batch of samples that is waiting in the queue. For an encoded
+// batch, this is the length of the encoding. A batch that was created in this process is not
+// encoded, so its memory size is estimated.
 func (s *queuedSection) size() int {
 	if s.batch == nil {
 		return len(s.data)

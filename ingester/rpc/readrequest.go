@@ -50,8 +50,8 @@ func newReadRequest(pinned ingesterapi.PinnedManifest, mint, maxt int64, sets ..
 	return r
 }
 
-// matchers parses the request's matcher sets. It also returns the first set, which is the only one
-// for most methods.
+// matchers parses the request's sets of label matchers. For convenience, it also returns the first
+// set separately, because most types of read request have only one set.
 func (r *readRequest) matchers() (sets [][]*labels.Matcher, first []*labels.Matcher, err error) {
 	for _, set := range r.Matchers {
 		matchers, err := ingesterapi.ParseMatchers(set)

@@ -34,9 +34,10 @@ const (
 	maxReleased = 64
 )
 
-// LocalBlocks tracks which local blocks of one tenant are listed in the manifest, and decides which
-// of them may be deleted. It durably records the deletions as a State, from which queriers learn
-// the time range that they must read from the bucket. It is safe for concurrent use.
+// LocalBlocks decides which of a tenant's blocks may be deleted from the ingester's disk. To do so,
+// it tracks which of them are in the tenant's manifest (the list of blocks in the bucket). It saves
+// a durable record of the deleted blocks (see State), so that queriers know which time range they
+// must read from the bucket. LocalBlocks is safe for concurrent use.
 type LocalBlocks struct {
 	path      string
 	now       func() time.Time

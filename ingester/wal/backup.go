@@ -70,9 +70,11 @@ func linkTree(from, to string) error {
 	})
 }
 
-// loadBackups returns the corruption reports that earlier WAL repairs saved with their WAL backups
-// in dir. It also deletes backups that are left over from an interrupted TSDB open, unless they
-// show that data was lost.
+// loadBackups returns the corruption that earlier WAL repairs found. It reads the report that each
+// repair saved in dir together with a backup of the WAL.
+//
+// A backup without a report is left over from an interrupted attempt to open the TSDB. Such a
+// backup is deleted, unless it shows that data was lost.
 func loadBackups(dir string) (out []Corruption, err error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {

@@ -36,7 +36,8 @@ type RepairOptions struct {
 	Log        *slog.Logger
 }
 
-// Result describes the logs of a tenant as Repair found them.
+// Result describes what Repair found in a tenant's write-ahead logs, such as corruption and lost
+// data.
 type Result struct {
 	// Backup is the directory that holds the logs as they were before the repair. The caller must pass
 	// it to ReleaseBackup after a successful replay.

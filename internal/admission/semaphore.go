@@ -264,8 +264,8 @@ func (s *Semaphore) withdraw(tenantID string, class int, w *waiter) bool {
 
 // The methods below must be called with s.mu held.
 
-// tenant returns the entry of the tenant that makes a new request, and creates the entry if
-// necessary.
+// tenant returns the semaphore's queueing state for the given tenant, and creates that state if
+// necessary. It is called when the tenant makes a new request.
 func (s *Semaphore) tenant(id string) *tenant {
 	t, ok := s.tenants[id]
 	if !ok {

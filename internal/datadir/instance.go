@@ -73,12 +73,13 @@ func (p ZoneOrdinal) String() string {
 	return fmt.Sprintf("ordinal %d of zone %s", p.Ordinal, p.Zone)
 }
 
-// CheckZoneOrdinal returns an error if the ingester's ring position (its zone and its number in
-// that zone) has changed while its disk holds samples that may not be in the bucket. Queriers would
-// miss these samples, because they would not look for them in the new position.
+// CheckZoneOrdinal prevents an ingester from changing its ring position while its disk holds
+// samples that may not be uploaded yet. The position consists of the zone and the ordinal (the
+// ingester's number in that zone). After such a change, queriers would look for these samples on
+// the wrong ingester, so CheckZoneOrdinal returns an error.
 //
-// A negative ordinal means that the ordinal is assigned later. listUnshipped must return the
-// tenants in a directory that have samples which are not uploaded yet.
+// A negative ordinal means that none is assigned yet. The listUnshipped callback must return the
+// tenants that have samples in dir that are not uploaded yet.
 func (d *Dir) CheckZoneOrdinal(zone string, ordinal int, listUnshipped func(dir string) ([]string, error)) error {
 	previous := d.instance.ZoneOrdinal
 	if previous == nil || previous.Zone == zone && (ordinal < 0 || ordinal == previous.Ordinal) {

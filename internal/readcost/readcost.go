@@ -62,7 +62,8 @@ type Cost struct {
 
 type key struct{}
 
-// New creates a Cost and returns it together with a context that carries it.
+// New starts tracking the resource usage of one query. It returns the Cost that accumulates the
+// usage, and a context that carries this Cost.
 func New(ctx context.Context) (context.Context, *Cost) {
 	c := &Cost{began: time.Now()}
 	return context.WithValue(ctx, key{}, c), c

@@ -100,9 +100,9 @@ func Cost(s storage.ChunkSeries) (sources, held int) {
 	return 1, 0
 }
 
-// List merges sources like ChunkSeries, but reads their chunks immediately. It is meant for sources
-// that are already in memory. The result keeps only one copy of identical chunks, so the duplicates
-// can be garbage collected.
+// List merges several copies of a series into one. Unlike ChunkSeries, it reads their chunks
+// immediately, so it is meant for series that are already in memory. The result keeps only one copy
+// of identical chunks, so the duplicates can be garbage collected.
 func List(sources ...storage.ChunkSeries) (storage.ChunkSeries, error) {
 	runs, err := new(Lister).Append(nil, mergedChunkSeries(sources))
 	return &runSeries{sources[0].Labels(), runs}, err
@@ -294,9 +294,9 @@ func (m merger) run() Run {
 	return r
 }
 
-// identicalRun reports whether the current group of overlapping chunks needs no merging. That is
-// the case if the group has only one element, or if every source contributes an identical chunk. If
-// so, it also returns that element.
+// identicalRun checks whether the overlapping chunks that are about to be merged are all copies of
+// one chunk, at most one copy per source. If so, no merging is needed, and it returns that chunk
+// and true. A single Run that overlaps nothing is returned in the same way.
 func (m merger) identicalRun() (r Run, same bool) {
 	found := false
 	for _, s := range m {
@@ -320,8 +320,8 @@ func (m merger) identicalRun() (r Run, same bool) {
 }
 
 // appendDecoders wraps the chunks of one source, such as a replica, in a storage.Series and appends
-// it to dst. Using one series per source gives each source one vote when conflicting values are
-// resolved by majority.
+// that series to dst. If sources disagree about a sample's value, the merge later picks the most
+// common value. Wrapping a source's chunks together ensures that the source is counted only once.
 func appendDecoders(dst []storage.Series, taken []Run) []storage.Series {
 	for start := 0; start < len(taken); {
 		end := start + 1

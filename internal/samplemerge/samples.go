@@ -56,7 +56,8 @@ func SamplesOfRuns(runs []Run, mint, maxt int64, reuse chunkenc.Iterator) chunke
 	return it
 }
 
-// newRunIterator returns an empty runIterator, reusing reuse if possible.
+// newRunIterator returns a sample iterator for [mint, maxt] that has no chunks yet. If the reuse
+// argument is a *runIterator, it is reset and returned to avoid an allocation.
 func newRunIterator(reuse chunkenc.Iterator, mint, maxt int64) *runIterator {
 	it, ok := reuse.(*runIterator)
 	if !ok {

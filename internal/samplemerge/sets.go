@@ -21,7 +21,8 @@ func Sets(sets []storage.ChunkSeriesSet, limit int) storage.ChunkSeriesSet {
 	return m
 }
 
-// mergedSets is the storage.ChunkSeriesSet that Sets returns.
+// mergedSets merges several sorted series sets into one, combining series that have the same
+// labels. It implements storage.ChunkSeriesSet.
 type mergedSets struct {
 	sets     []storage.ChunkSeriesSet
 	at       []*setCursor // Sets positioned at the current series.

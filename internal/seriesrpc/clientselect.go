@@ -43,8 +43,9 @@ type Select struct {
 	cancel context.CancelFunc
 }
 
-// NewSelect returns the client side of a series query that yields the given number of series sets.
-// The query's gRPC calls must use the returned context, which Close cancels.
+// NewSelect creates the client-side state of a remote query for series. The sets argument is the
+// number of series sets in the result. The query's gRPC calls must use the returned context, which
+// is canceled by Select.Close.
 func NewSelect(ctx context.Context, sets int, chunks ChunkMode) (*Select, context.Context) {
 	s := &Select{chunks: chunks, sets: make([]*Set, sets)}
 	for i := range s.sets {

@@ -180,8 +180,9 @@ func setNode(f *flag.Flag, node *yaml.Node, path string) error {
 	return nil
 }
 
-// Structured is a flag.Value that also accepts a mapping or a list in a YAML file. Set receives it as
-// YAML in flow style, which is how a command line would spell it.
+// Structured is a flag.Value whose value in the configuration file may be a YAML mapping or list.
+// The Set method receives the value in YAML flow style, such as {a: b}, just as from the command
+// line.
 type Structured interface {
 	flag.Value
 	AcceptsYAML()

@@ -38,7 +38,8 @@ func newHourlyTotals[K comparable, V any](maxKeys int) hourlyTotals[K, V] {
 	return hourlyTotals[K, V]{maxKeys, map[K]*sum[V]{}}
 }
 
-// add records the cost of a query that ended at now.
+// add adds the resource usage of a finished query to the last hour's totals for key. The now
+// argument is the time at which the query ended.
 func (h *hourlyTotals[K, V]) add(key K, query V, now time.Time, use Use) {
 	number := now.UnixNano() / int64(intervalLength)
 	s := h.sums[key]

@@ -128,7 +128,8 @@ type API struct {
 	started time.Time
 }
 
-// New returns an API. It adds its own features to the feature registry of e.
+// New returns the Prometheus-compatible HTTP query API. It registers the features that the API
+// supports in e.Features().
 func New(
 	cfg Config, e *engine.Engine, store *tiered.Storage, promQL parser.Parser, extras Extras,
 	deleter Deleter, limits Limits,

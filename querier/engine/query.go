@@ -36,7 +36,8 @@ type Query struct {
 	cache      *cacheInputs    // nil unless this is a range query that qualifies for the result cache
 }
 
-// NewQuery returns a query that holds no concurrency slot yet.
+// NewQuery returns a new Query with the given options. The query does not count against the limit
+// on concurrent queries yet.
 func (e *Engine) NewQuery(opts Options) *Query { return &Query{engine: e, opts: opts} }
 
 // Admit waits for a concurrency slot until ctx is done. If Admit returns nil, the caller must call

@@ -13,9 +13,9 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// gatherCurrent requests data without a time range, such as metric metadata, from the ingesters in
-// a quorum of zones. op names the operation in errors. The lightweight flag marks a request that is
-// normally fast, so that a slow request is hedged by sending it to another zone.
+// gatherCurrent requests data that has no time range, such as metric metadata, from the ingesters
+// in a quorum of zones. op names the operation in errors. Set the lightweight argument if the
+// request is normally fast. If such a request is slow, it is also sent to another zone.
 func gatherCurrent[T any](
 	ctx context.Context, f *Fanout, tenantID, op string, lightweight bool,
 	call func(context.Context, member) (T, error),

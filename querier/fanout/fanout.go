@@ -155,9 +155,9 @@ func (f *Fanout) Close() error {
 	return nil
 }
 
-// combineHeld merges the ingesters' reports of which samples they still hold into one report for
-// the query. It also accounts for ingesters that have left the ring, whose samples are now only in
-// the bucket.
+// combineHeld determines which data a query must read from the bucket because ingesters no longer
+// hold it. It combines the information in the replies of all queried ingesters. It also accounts
+// for ingesters that have left the ring, whose samples are now only in the bucket.
 func (f *Fanout) combineHeld(r *ring.Ring, replies []ingesterapi.Coverage) ingesterapi.Coverage {
 	all := ingesterapi.Coverage{Floor: r.Floor(f.now()), Departures: departures(r)}
 	for _, held := range replies {
@@ -349,12 +349,12 @@ func (f *Fanout) Check(context.Context) error {
 	return errkind.New(errkind.Unavailable, "no quorum of ingesters for queries: %s", strings.Join(problems, "; "))
 }
 
-// departures returns a hash that changes whenever an ingester's samples become available only from
-// the bucket. Queries must then refresh the tenant's manifest (its list of blocks) to find these
-// samples.
+// departures returns a hash that changes whenever the samples of an ingester can no longer be read
+// from that ingester, but only from the bucket. After a change, queries must reload the tenant's
+// manifest (its list of blocks) to find these samples.
 //
-// That happens if an ingester leaves the ring, is removed from it, or lost data that other zones
-// have since uploaded.
+// The hash changes if an ingester leaves the ring or is removed from it. It also changes if an
+// ingester has lost data and other zones have uploaded their copies.
 func departures(r *ring.Ring) (sum uint64) {
 	// The ring keeps these entries for longer than queries depend on them. The hash includes the
 	// timestamp as well as the ID, because an instance may rejoin and leave again.

@@ -99,8 +99,8 @@ func (a *aggregation) labelsOf(lset labels.Labels) labels.Labels {
 	return a.builder.Labels()
 }
 
-// add merges one series' float values into the group, with the same arithmetic as Prometheus'
-// engine.
+// add includes one series in this group of a PromQL aggregation, such as sum or avg. row holds one
+// float value per query step. The arithmetic is the same as in Prometheus' engine.
 func (g *group) add(op parser.ItemType, row []float64) error {
 	value, count, extra := g.value[:len(row)], g.count[:len(row)], g.extra[:len(row)]
 	for i, f := range row {

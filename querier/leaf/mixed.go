@@ -26,8 +26,7 @@ type mixedWindow struct {
 	noBuckets  bool // decode only the count and sum of histograms
 }
 
-// hasHistograms reports whether r, one time range of a series, consists of a native histogram
-// chunk.
+// hasHistograms reports whether r holds a native histogram chunk.
 func hasHistograms(r *samplemerge.Run) bool {
 	return r.Chunk != nil && r.Chunk.Encoding() != chunkenc.EncXOR
 }

@@ -44,8 +44,9 @@ func newResult(l *Leaf, source Source) *result {
 	return r
 }
 
-// selects reports whether a series matches the selector of this result's subexpression. The check
-// is needed because several subexpressions may share the series of one broader selector.
+// selects reports whether a series belongs to the PromQL subexpression that r is computed for.
+// Several subexpressions may share one storage read with a broader selector, so each must filter
+// the series with its own remaining matchers.
 func (r *result) selects(lset labels.Labels) bool {
 	for _, m := range r.extraMatchers {
 		if !m.Matches(lset.Get(m.Name)) {

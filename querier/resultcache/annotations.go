@@ -26,8 +26,9 @@ type TimedAnnotation struct {
 // merge annotations.
 const countedSteps = 64
 
-// ExtractTimedAnnotations removes the annotations that record step times from annos and returns
-// them. ok is false if the times of such an annotation cannot be read.
+// ExtractTimedAnnotations finds the PromQL annotations whose message includes the time range in
+// which they occurred. It removes them from annos and returns them. The ok result is false if such
+// a time range cannot be read.
 func ExtractTimedAnnotations(annos annotations.Annotations) (timed []TimedAnnotation, ok bool) {
 	for text, anno := range annos {
 		if !errors.Is(anno, annotations.HistogramQuantileForcedMonotonicityInfo) {

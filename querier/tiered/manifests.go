@@ -44,8 +44,8 @@ const (
 	maxTrackedTenants = 20_000
 )
 
-// These warnings are added to queries that could not read the newest manifest, and may therefore
-// miss series deletions.
+// These warnings are added to a query that could not read the tenant's newest manifest (its list of
+// blocks and deletion requests). The result of such a query may include series that were deleted.
 var (
 	errManifestBehind = errors.New(
 		"recently deleted series may be shown: could not read the newest list of deletions from the bucket")
@@ -335,8 +335,8 @@ func (v *manifestTracker) recordQuery(tenantID string, now time.Time) manifestSt
 	return *k
 }
 
-// update calls f with the tenant's state while holding v.mu. It does nothing if the tenant is not
-// tracked.
+// update calls f with the information that v keeps about the tenant's manifest (its list of
+// blocks). It holds v.mu during the call, and does nothing for an unknown tenant.
 func (v *manifestTracker) update(tenantID string, f func(*manifestState)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -140,8 +140,9 @@ func (s *Storage) NeedsBucket(tenantID string, mint int64) bool {
 	return mint < cut
 }
 
-// Deletions returns the tenant's series deletions that overlap [mint, maxt]. If the bucket is
-// unavailable, it uses the manifest in memory.
+// Deletions returns the tenant's requests to delete series, limited to requests that overlap [mint,
+// maxt]. They are read from the tenant's manifest (its list of blocks and deletion requests). If
+// the bucket is unavailable, Deletions uses a cached copy of the manifest.
 func (s *Storage) Deletions(ctx context.Context, tenantID string, mint, maxt int64) (*tombstone.Set, error) {
 	m, _ := s.manifests.peek(ctx, tenantID)
 	return s.manifests.deletions(m, mint, maxt)

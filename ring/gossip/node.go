@@ -231,8 +231,8 @@ func (n *Node) Update(fn func(m *ring.Member)) {
 	n.announce()
 }
 
-// Identity returns a string that identifies the data of this ring member. It is derived from the ID
-// of the data directory, the instance ID and the zone. See ring.Member.Identity.
+// Identity returns a string that changes if this ring member gets a different data directory,
+// instance ID or zone. See ring.Member.Identity.
 func (n *Node) Identity() string {
 	m := ring.Member{ID: n.instance.ID, Zone: n.instance.Zone, StorageID: n.instance.StorageID}
 	return m.Identity()

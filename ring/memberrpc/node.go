@@ -32,7 +32,8 @@ const (
 	maxResponseBytes = 16 << 20
 )
 
-// Method names a call whose response has type T. The name is part of the wire format.
+// Method is the name of an RPC between cluster members. T is the type of its response. The name is
+// sent over the network, so changing it breaks compatibility.
 type Method[T any] string
 
 // Handler serves a Method on this instance.

@@ -16,14 +16,16 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Update changes the rule groups of a tenant, and returns once the new version is visible to all
-// readers. The callback receives a copy of the current groups and returns the new groups. It is
-// called again if another writer stores a version first. If it returns an error, Update returns
-// that error unchanged. Updates that arrive while a version is being written are batched into the
+// Update changes the rule groups of a tenant. It stores them as a new version, and returns once
+// that version is visible to all readers. Updates that arrive during a write are batched into the
 // next version.
 //
-// An error of the kind Unprocessable names an exceeded limit, and the kind Gone means that the
-// tenant is being deleted. After an error of the kind Unavailable, or if ctx was canceled, the
+// The change callback receives a copy of the current groups and returns the new groups. It is
+// called again if another writer stores a version first. If the callback fails, Update returns its
+// error unchanged.
+//
+// An errkind.Unprocessable error means that a limit was exceeded. An errkind.Gone error means that
+// the tenant is being deleted. After an errkind.Unavailable error, or if ctx was canceled, the
 // change may or may not have been applied.
 func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group) ([]Group, error)) (*Set, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {

@@ -96,7 +96,7 @@ func (r Record) Data() []byte {
 // Sum returns the stored checksum.
 func (r Record) Sum() uint32 { return binary.BigEndian.Uint32(r.All[len(r.All)-crc32.Size:]) }
 
-// Intact reports whether the stored checksum matches the record's content.
+// Intact reports whether the checksum at the end of this chunk record matches the chunk's bytes.
 func (r Record) Intact() bool {
 	end := len(r.All) - crc32.Size
 	return Intact(r.All[r.Body:end], r.All[end:])
@@ -162,7 +162,8 @@ func (r Record) Samples() (Samples, error) {
 	return found, nil
 }
 
-// decodeChunk summarizes a chunk of any encoding with the Prometheus decoders.
+// decodeChunk returns the sample counts and the time range of a chunk. It uses the Prometheus
+// decoders, so it supports every chunk encoding.
 func decodeChunk(enc chunkenc.Encoding, data []byte) (found Samples, err error) {
 	defer func() {
 		if p := recover(); p != nil { // The decoders may panic on malformed data that has a valid checksum.
@@ -276,8 +277,9 @@ func (b *bitReader) peek() uint64 {
 	return binary.BigEndian.Uint64(tail[:]) << (b.at % 8)
 }
 
-// deltaOfDelta decodes a non-zero timestamp delta-of-delta. w must be the result of peek, with its
-// top bit set.
+// deltaOfDelta decodes the delta-of-delta of the next timestamp in an XOR chunk. w must hold the
+// next bits of the stream, as returned by peek. The top bit of w must be set, which marks a
+// non-zero value.
 func (b *bitReader) deltaOfDelta(w uint64) uint64 {
 	prefix, size := 4, 64
 	switch {

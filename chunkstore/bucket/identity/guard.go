@@ -181,9 +181,9 @@ func (g *Guard) setState(s *checkResult) {
 	}
 }
 
-// admit returns an error if the bucket does not have the expected ID. It implements bucket.Admit.
-// The result is cached: a match is reused for maxAge, and a rejection is reused regardless of its
-// age.
+// admit returns an error if the bucket has been replaced, that is, if the ID stored in it is not
+// the expected one. It implements bucket.Admit. To save requests, admit reuses the result of the
+// last check if that check failed or is at most maxAge old.
 func (g *Guard) admit(ctx context.Context, maxAge time.Duration) error {
 	if s := g.state.Load(); s != nil && (s.err != nil || g.now().Sub(s.began) <= maxAge) {
 		return s.err

@@ -31,8 +31,8 @@ type Version struct {
 // Key returns the object key of the version with the given number. prefix must end in a slash.
 func Key(prefix string, number uint64) string { return fmt.Sprintf("%s%0*d", prefix, digits, number) }
 
-// ParseKey returns the version number in an object key. It returns false if key is not a valid
-// version key under prefix.
+// ParseKey is the inverse of Key: it extracts the version number from an object key. It returns
+// false unless key consists of prefix and a positive, zero-padded number.
 func ParseKey(prefix, key string) (uint64, bool) {
 	if len(key) != len(prefix)+digits {
 		return 0, false

@@ -252,9 +252,9 @@ func (m *Ensurer) removeKept(key string) error {
 	return os.RemoveAll(m.path(key))
 }
 
-// Bucket returns a view of the bucket that also serves range reads of series indexes that are on
-// the local disk because their upload failed. Callers of Ensure must read the series index through
-// this view.
+// Bucket returns a wrapper of the bucket through which callers of Ensure must read series index
+// files. If the upload of such a file has failed, the wrapper serves range reads from the copy on
+// the local disk.
 func (m *Ensurer) Bucket() bucket.Bucket { return overlay{m.bkt, m} }
 
 // overlay is a bucket that serves GetRange from the local disk for series indexes that are not

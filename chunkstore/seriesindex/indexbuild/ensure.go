@@ -140,19 +140,19 @@ func (m *Ensurer) Close() error {
 	return os.RemoveAll(m.cfg.Dir)
 }
 
-// Ensure makes sure that block b has a usable series index, and returns the sizes of that index. It
-// builds and uploads the index if necessary. If the upload fails, the index stays on the local disk
-// until a later upload succeeds, and must be read through the Bucket method.
+// Ensure builds and uploads a series index (the file that queries use to look up series) for block
+// b, unless a usable one exists. It returns the sizes of the index. If the upload fails, the index
+// stays on the local disk until a later upload succeeds, and must be read through m.Bucket().
 //
-// Ensure assumes that the caller has already tried the index that b describes. An existing index
-// with the sizes recorded in b is therefore treated as unusable and rebuilt.
+// The caller must first try the index whose sizes are recorded in b. Ensure assumes that this
+// attempt failed, so it rebuilds an existing index that has those sizes.
 //
 // Concurrent callers share one build per block, and at most maxBuilds builds run at a time. If ctx
 // is canceled, Ensure returns, but a running build continues because the next query will need it.
 //
-// If the block's TSDB index is corrupt, the error has kind Corrupt and names the block. If the
-// block was deleted, the error wraps bucket.ErrNotFound. Bucket failures and a full disk have kind
-// Unavailable.
+// If the block's TSDB index is corrupt, Ensure returns an errkind.Corrupt error that names the
+// block. If the block was deleted, the error wraps bucket.ErrNotFound. Bucket failures and a full
+// disk cause an errkind.Unavailable error.
 func (m *Ensurer) Ensure(ctx context.Context, tenant string, b manifest.Block) (block.SeriesIndex, error) {
 	j, err := m.join(blockKey{tenant, b.ULID}, b)
 	if err != nil {

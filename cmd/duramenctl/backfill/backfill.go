@@ -124,8 +124,9 @@ func (s *uploadFlags) upload(ctx context.Context, b *target.Bucket, dirs []strin
 	return u.finish(ctx)
 }
 
-// Upload uploads the blocks in dir for the tenant server.Tenant, like "blocks upload". It then
-// waits up to wait until the server returns samples from them.
+// Upload uploads the blocks in dir for the tenant server.Tenant, like the "blocks upload" command.
+// It then waits until queries to the server return samples from these blocks. The wait argument
+// limits how long it waits.
 func Upload(ctx context.Context, b *target.Bucket, server *cli.Server, wait time.Duration, dir string) error {
 	return (&uploadFlags{server: *server, wait: wait}).upload(ctx, b, []string{dir})
 }

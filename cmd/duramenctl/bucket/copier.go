@@ -136,8 +136,9 @@ func (c *copier) copyTenant(ctx context.Context, tenantID string) (p plan, err e
 	return p, nil
 }
 
-// copyRules copies the tenant's rule groups if they differ in the destination. The destination
-// numbers its rule versions independently of the source.
+// copyRules copies the tenant's rule groups to the destination bucket, unless that bucket already
+// has the same groups. The version number of the stored rules is not copied, because each bucket
+// has its own numbering.
 func (c *copier) copyRules(ctx context.Context, tenantID string) error {
 	rules := func(b bucket.Bucket) *rulestore.Store {
 		return rulestore.New(b, tenant.StaticLimits(tenant.Values{}), nil, time.Now, slog.New(slog.DiscardHandler), nil)
@@ -295,9 +296,9 @@ func (c *copier) checkSource(ctx context.Context, j job) error {
 	return nil
 }
 
-// classifyNotFound determines why an object of a block is missing in the source bucket. If the
-// latest manifest still lists the block, the block is incomplete and the result is errIncomplete.
-// Otherwise the block was removed during the copy and the result is errSourceChanged. Errors other
+// classifyNotFound determines why a file of a block is missing from the source bucket. It returns
+// errIncomplete if the tenant's latest manifest (its list of blocks) still includes the block.
+// Otherwise the block was removed during the copy, and it returns errSourceChanged. Errors other
 // than bucket.ErrNotFound are returned unchanged.
 func (c *copier) classifyNotFound(ctx context.Context, j job, err error) error {
 	if !errors.Is(err, bucket.ErrNotFound) {
