@@ -144,7 +144,8 @@ func (a *API) syncRing(ctx context.Context, responses []memberrpc.Response[Proce
 	return a.proc.Gossip.Digest() != before
 }
 
-// singleNodeMember describes this process if it runs as a single node.
+// singleNodeMember returns this process's entry in the cluster's member list. It is used in
+// single-node mode, where there is no ring to read the entry from.
 func (a *API) singleNodeMember() ClusterMember {
 	m := ClusterMember{
 		State: ring.Active, Version: a.proc.Version, Ownership: 1, Alive: true, LastSeen: time.Now().UnixMilli(),

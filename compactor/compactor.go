@@ -47,7 +47,8 @@ type Limits interface {
 	OutOfOrderTimeWindow(tenantID string) time.Duration
 }
 
-// Cluster provides the compactor with tenant ownership and the state of the ingesters.
+// Cluster lets the compactor look up which process compacts a tenant, up to what time the ingesters
+// have uploaded their samples, and the replication factor.
 type Cluster interface {
 	// Owner returns the name of the process that compacts the tenant, and whether that is this
 	// process. If no owner is known, the name is empty and every process compacts the tenant.

@@ -201,9 +201,9 @@ func rangeOf(b *manifest.Block) ingesterapi.TimeRange {
 	return ingesterapi.TimeRange{MinTime: b.MinTime, MaxTime: b.MaxTime}
 }
 
-// listed describes block b and its compaction state for the tenant's block list. The "fate"
-// argument is the state according to the compaction planner. listed adds any job failure or
-// corruption that the compactor has reported.
+// listed builds the entry for block b in the listing that is shown to operators. The entry includes
+// the block's compaction state, which the planner supplies in the "fate" argument. Any known
+// corruption of the block or failure of its compaction job is included too.
 func (k *InventoryInput) listed(b *manifest.Block, fate plan.Disposition) ListedBlock {
 	if f := k.View.Failures[fate.Job]; f.LastError != "" {
 		fate.Reason += "; the job failed and will be retried: " + f.LastError

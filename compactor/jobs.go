@@ -254,8 +254,9 @@ func (c *Compactor) mergeWatched(ctx context.Context, cancel context.CancelCause
 	return c.doJob(ctx, a)
 }
 
-// doJob checks that the job is still planned for the latest manifest, merges the inputs, and
-// replaces them with the output in the manifest. Queries see no change before that replacement.
+// doJob runs one compaction job, unless the job has become obsolete. It merges the input blocks
+// into a new block, which then replaces them in the tenant's manifest (its list of blocks). Queries
+// see no change before that replacement.
 func (c *Compactor) doJob(ctx context.Context, a *jobRun) error {
 	id := a.tenant.id
 	if _, here := c.cluster.Owner(id); !here {

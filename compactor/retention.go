@@ -90,12 +90,11 @@ func (c *Compactor) markExpired(
 	return c.known(m), nil
 }
 
-// expiry computes how long each block has been past the retention period, and returns the updates
-// to the blocks' ExpiredFor fields. The second result reports whether the updates must be written
-// now.
+// expiry computes how long each block has been past the retention period. It returns the new values
+// for the blocks' ExpiredFor fields, and whether these values must be saved now.
 //
-// The argument retained is the oldest timestamp to keep. The argument elapsed is the time since the
-// fields were last written.
+// The "retained" argument is the oldest timestamp to keep, and "elapsed" is the time since the
+// values were last saved.
 func expiry(
 	m *manifest.Manifest, retained int64, elapsed, grace time.Duration,
 ) (notes []manifest.Annotation, due bool) {

@@ -171,9 +171,9 @@ func (c *cache) rebuild(s *shard, minute uint32, maxAge int32, slots int) {
 	c.bytes.Add(int64(len(s.entries)-len(old)) * entryBytes)
 }
 
-// evict frees memory by dropping the series that were not written for tenantcache.EvictMinutes, and
-// returns their number. minute is the current time in minutes since the Unix epoch. A shard keeps
-// its size unless the remaining entries fit into a smaller table.
+// evict frees memory by removing cached series that have received no samples for
+// tenantcache.EvictMinutes. It returns the number of series removed. The "minute" argument is the
+// current time in minutes since the Unix epoch.
 func (c *cache) evict(minute uint32) (dropped int) {
 	for i := range c.shards {
 		s := &c.shards[i]
@@ -183,6 +183,7 @@ func (c *cache) evict(minute uint32) (dropped int) {
 		if kept == 0 {
 			c.clearShard(s)
 		} else if kept < s.used {
+			// The shard keeps its size unless the remaining entries fit into a smaller table.
 			c.rebuild(s, minute, tenantcache.EvictMinutes, min(len(s.entries), 2*kept))
 		}
 		s.mu.Unlock()

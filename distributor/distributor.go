@@ -74,9 +74,10 @@ func (c *Config) SeriesCacheLimit(memoryLimit int64) int64 {
 	return cmp.Or(c.SeriesCacheBytes, memoryLimit/4)
 }
 
-// Pusher stores batches of samples. If Push returns nil, r accounts for every sample of b. If Push
-// returns an error, it is unknown which samples were stored, and the client must retry. After Push
-// returns, the Pusher may retain the label sets and histograms of b, but no other part of it.
+// Pusher stores batches of samples. If Push returns nil, the PushResult reports the outcome for
+// every sample in the batch. If Push returns an error, it is unknown which samples were stored, and
+// the client must retry. After Push returns, the Pusher may retain only the batch's label sets and
+// histograms.
 type Pusher interface {
 	Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error
 }

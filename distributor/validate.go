@@ -161,8 +161,8 @@ const maxExample = 1024
 // rejections holds the rejected samples of one request, with one entry per reason.
 type rejections []Rejection
 
-// add records that samples of a series were rejected for reason. It calls example only for the
-// first rejection with that reason.
+// add counts samples of one series as rejected for the given reason. The "example" function
+// supplies an error message, and is called only for the first rejection with each reason.
 func (r *rejections) add(reason ingesterapi.Reason, samples, series int, example func() string) {
 	if samples == 0 {
 		return

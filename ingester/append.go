@@ -549,7 +549,7 @@ type seenEntry struct {
 	stale bool // true if the last sample is a float stale marker
 }
 
-// reserve clears the table and sizes it for n series.
+// reserve empties this hash table and sizes it to hold the last timestamps of n series.
 func (s *seenTable) reserve(n int) {
 	size := 64
 	for size < 2*n {

@@ -56,7 +56,7 @@ func (i *Ingester) Cardinality(
 	return out, err
 }
 
-// cardinalityCounter holds the state of one call of Cardinality.
+// cardinalityCounter accumulates the label cardinality statistics for one call of Cardinality.
 type cardinalityCounter struct {
 	ctx     context.Context //nolint:containedctx // The struct lives for one call.
 	head    tsdb.IndexReader

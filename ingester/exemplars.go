@@ -70,9 +70,8 @@ func (p *pusher) storeExemplars() error {
 	return nil
 }
 
-// appendExemplars appends the exemplars of the i-th series of the batch, and returns how many were
-// accepted. noSamples means that the batch has only exemplars for this series. In that case, if the
-// TSDB no longer knows the series ID, the client is requested to resend the series with its labels.
+// appendExemplars appends the exemplars of the batch's i-th series to the TSDB, and returns how
+// many were accepted. noSamples must be true if the batch has only exemplars for this series.
 func (p *pusher) appendExemplars(
 	app storage.ExemplarAppender, i int, es []ingesterapi.Exemplar, noSamples bool,
 ) (accepted int) {
@@ -89,6 +88,7 @@ func (p *pusher) appendExemplars(
 		case errors.Is(err, storage.ErrExemplarLabelLength):
 			p.dropExemplars(dropInvalid, 1)
 		case noSamples && s.Ref != 0: // The series has left the head, or has a new reference.
+			// Request that the client resend the series with its labels.
 			p.r.Refs[i] = 0
 			p.r.Stale = append(p.r.Stale, i)
 			return accepted

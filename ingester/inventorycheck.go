@@ -15,9 +15,10 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// matchesInventory reports whether the directory of a tenant without a WAL still contains all files
-// in its inventory record, the list of expected files. If so, no data was lost, and the tenant need
-// not be opened at startup.
+// matchesInventory reports whether the tenant's directory still contains all blocks that are
+// expected there, and no WAL is expected. The expected files are listed in a stored record, the
+// inventory. If the result is true, no data was lost, and the tenant's TSDB need not be opened at
+// startup.
 func (t *tenantDB) matchesInventory() bool {
 	r, err := t.inventory.read()
 	return err == nil && len(r.Logs) == 0 && fsutil.Exists(t.dir) && !slices.ContainsFunc(r.Blocks, t.lacksBlock)

@@ -106,11 +106,11 @@ func (s *metadataStore) reset() {
 	s.families = nil
 }
 
-// Metadata returns the metadata of one metric family or, if family is empty, of all of a tenant's
-// families sorted by name. Within a family, the latest entry comes first. The result contains only
-// metadata received since the tenant was opened. Metadata does not open a closed tenant.
+// Metadata returns the metric metadata that a tenant has sent since its TSDB was last opened. It
+// does not open a closed TSDB. If the "family" argument is not empty, only that metric family is
+// returned. Results are sorted by family name, with the latest entry of each family first.
 //
-// The error is of kind Unavailable while the ingester is starting or stopping.
+// Metadata returns an errkind.Unavailable error while the ingester is starting or stopping.
 func (i *Ingester) Metadata(_ context.Context, tenantID, family string) ([]ingesterapi.Metadata, error) {
 	t, err := i.tenantForRead(tenantID)
 	if err != nil || t == nil {

@@ -280,9 +280,12 @@ func (s *tenantSet) remove(t *tenantDB) error {
 	return os.RemoveAll(to)
 }
 
-// createDir creates the tenant's directory and records its creation time. It does nothing if the
-// directory already has files. An empty directory, which a crash may leave, counts as new. A
-// directory without a creation time counts as older than any deletion.
+// createDir creates the tenant's data directory and records its creation time. That time shows
+// whether the data predates a deletion of the tenant. If the time is missing, the data is assumed
+// to predate it.
+//
+// createDir does nothing if the directory already has files. It treats an empty directory, which a
+// crash may leave, as new.
 func (t *tenantDB) createDir() error {
 	entries, err := os.ReadDir(t.dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

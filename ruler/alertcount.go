@@ -19,7 +19,8 @@ const (
 	maxUnwritten = 2 * maxAlerts
 )
 
-// tenantCounts holds a count for each tenant. It is safe for concurrent use.
+// tenantCounts counts alerts or buffered samples per tenant, so that callers can enforce a limit.
+// It is safe for concurrent use.
 type tenantCounts struct {
 	limit int // per-tenant limit, enforced by the callers
 

@@ -257,9 +257,9 @@ func (e *evaluation) write(ctx context.Context, samples promql.Vector) (err erro
 	return err
 }
 
-// withStaleMarkers marks series as stale that the previous evaluation of a rule returned but the
-// current one did not. It appends the stale markers to samples, with the given timestamp. It also
-// returns the label sets of the current series, for the next evaluation.
+// withStaleMarkers appends staleness markers to the samples of a rule evaluation. It adds one
+// marker for each series that was in the previous evaluation's result but is now absent. The second
+// result holds the current label sets, which the caller passes as "previous" next time.
 func withStaleMarkers(samples promql.Vector, previous []labels.Labels, at time.Time) (promql.Vector, []labels.Labels) {
 	series, present := make([]labels.Labels, len(samples)), make(map[uint64]bool, len(samples))
 	for i, s := range samples {

@@ -192,13 +192,14 @@ func (o *outageTracker) setIdle(idle bool) {
 	o.idle = idle
 }
 
-// skipPoll reports whether the ruler can skip polling the distributors for failed writes. The poll
-// is unnecessary if no rule would be postponed by a write outage. In that case, skipPoll also
-// resets the tracker, so that the gap between polls is not mistaken for an outage.
+// skipPoll reports whether the ruler can skip polling the distributors for failed writes. The ruler
+// polls in order to postpone rule evaluations during a write outage, so it can skip the poll if no
+// rule would be postponed.
 func (o *outageTracker) skipPoll() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.idle {
+		// Reset the tracker, so that the gap between polls is not mistaken for an outage.
 		o.confirmed, o.polled = time.Time{}, true
 	}
 	return o.idle

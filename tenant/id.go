@@ -77,8 +77,8 @@ func WithID(ctx context.Context, id string) context.Context {
 	return context.WithValue(ctx, contextKey{}, id)
 }
 
-// FromContext returns the tenant ID in ctx. If there is none, it returns an error of kind
-// Unauthenticated that wraps ErrMissingID.
+// FromContext returns the tenant ID in ctx. If there is none, it returns an errkind.Unauthenticated
+// error that wraps ErrMissingID.
 func FromContext(ctx context.Context) (string, error) {
 	if id, ok := ctx.Value(contextKey{}).(string); ok {
 		return id, nil

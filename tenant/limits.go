@@ -75,7 +75,7 @@ type limitsState struct {
 	epoch    uint64 // highest epoch assigned so far
 }
 
-// tenantLimits holds the limits of one tenant, and the epoch that identifies this version of them.
+// tenantLimits holds the limits of one tenant, together with their version number (epoch).
 type tenantLimits struct {
 	Values
 	epoch uint64

@@ -7,7 +7,8 @@ import (
 	"strings"
 )
 
-// Totals holds the usage summed over all tenants.
+// Totals holds the series count, ingestion and discard rates, and storage size, summed over all
+// tenants.
 type Totals struct {
 	Tenants            int     `json:"tenants"`
 	Series             uint64  `json:"series"`

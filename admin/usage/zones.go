@@ -7,7 +7,7 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// zone holds the reports of the ingesters of one zone.
+// zone holds the usage statistics that the ingesters of one availability zone have reported.
 type zone []Report
 
 // since returns the time at which the zone's history of series counts becomes complete, in

@@ -267,8 +267,8 @@ type MetaOptions struct {
 	Files []File
 }
 
-// NewMeta returns the meta.json for a new block. It returns an error if the shard is not in the
-// format of Mimir or Cortex.
+// NewMeta returns the content of meta.json for a new block. It returns an error if d.Shard is set
+// but is not a valid Mimir or Cortex compactor shard ID.
 func NewMeta(d MetaOptions) (*Meta, error) {
 	m := &Meta{BlockMeta: d.TSDB}
 	m.Version = metaVersion
@@ -279,8 +279,8 @@ func NewMeta(d MetaOptions) (*Meta, error) {
 	return m, m.validate()
 }
 
-// setSections replaces the "duramen" and "thanos" sections. files lists the block's objects,
-// excluding meta.json.
+// setSections replaces the "duramen" and "thanos" sections of a block's meta.json. The "files"
+// argument lists the block's files other than meta.json.
 func (m *Meta) setSections(writer string, external map[string]string, files []File) {
 	m.Duramen = &Duramen{Writer: writer, Version: duramenVersion}
 	m.Thanos = &Thanos{

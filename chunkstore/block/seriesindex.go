@@ -63,8 +63,9 @@ func OpenSeriesIndex(
 	return s, d, nil
 }
 
-// tailBytes is the size of the first read from the end of a series index. For most blocks that
-// ingesters write, it covers the index's whole table of contents.
+// tailBytes is how many bytes are read from the end of a block's series index file to find the
+// file's table of contents. For most blocks written by ingesters, this one read returns the whole
+// table.
 const tailBytes = 64 << 10
 
 func openSeriesIndex(

@@ -207,8 +207,8 @@ func (c *checker) comparePostings(f *blockreader.File, t blockreader.TOC, series
 	}
 }
 
-// differingNames returns the sorted label names whose checksums differ between a and b, including
-// names that occur in only one of them.
+// differingNames compares two maps from label name to checksum. It returns, sorted, the names that
+// have different checksums or occur in only one map.
 func differingNames(a, b pairSums) (names []string) {
 	for name, t := range a {
 		if o := b[name]; o == nil || *o != *t {

@@ -165,9 +165,9 @@ func (inv *Inventory) Uncovered(ctx context.Context, bkt bucket.Bucket, tenantID
 	return found, nil
 }
 
-// covered returns two sets of blocks whose absence from the tenant's manifest is not a data loss.
-// The first set holds the original (level 1) blocks whose samples are in a listed block. The second
-// set holds the blocks that were deleted on purpose.
+// covered returns the blocks that may be absent from the tenant's manifest (its list of blocks)
+// without indicating data loss. The first result holds the uncompacted blocks whose samples are
+// contained in a block on that list. The second holds the blocks that were deleted on purpose.
 func (inv *Inventory) covered() (covered manifest.Coverage, dropped map[ulid.ULID]struct{}) {
 	covered, dropped = manifest.Coverage{}, map[ulid.ULID]struct{}{}
 	for i := range inv.Manifest.Blocks {

@@ -147,8 +147,9 @@ func (s *segmentWalk) finishAll() error {
 	return err
 }
 
-// checkUnreferenced checks the range [s.pos, to) of the current segment, which no series refers to.
-// If the index is readable, the range must be empty.
+// checkUnreferenced checks a gap in the current chunk file: the bytes from s.pos up to the given
+// offset, which no series refers to. It reports a fault for bytes that do not form a chunk. It also
+// reports valid chunks in the gap, unless the block's index is unreadable.
 func (s *segmentWalk) checkUnreferenced(to int64) error {
 	from, n := s.pos, 0
 	s.pos = max(s.pos, min(to, s.f.Size))

@@ -100,9 +100,9 @@ const (
 	sweepInterval = 10 * time.Minute
 )
 
-// tenantMetrics tracks the tenants that have per-tenant counters. A tenant gets counters only after
-// a put under its prefix or a successful get. Otherwise, clients could exhaust memory by sending
-// queries with arbitrary tenant IDs.
+// tenantMetrics tracks which tenants have their own counters of bucket operations. A tenant gets
+// counters only after one of its objects is uploaded or successfully read. Otherwise, clients could
+// exhaust memory by sending queries with arbitrary tenant IDs.
 type tenantMetrics struct {
 	vecs counterVecs
 

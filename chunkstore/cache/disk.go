@@ -203,8 +203,8 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// Loaded returns a channel that is closed once the files from earlier runs are available for
-// reading.
+// Loaded returns a channel that is closed once the cache files written before this process started
+// are available for reading.
 func (d *Disk) Loaded() <-chan struct{} { return d.loaded }
 
 // Close releases the cache directory. Concurrent and later reads are cache misses. If the disk

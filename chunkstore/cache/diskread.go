@@ -112,8 +112,8 @@ func (r *diskReader) openPart(off int64) bool {
 	return true
 }
 
-// closePart closes the open cache file, if any. If data was read from the file, it is marked as
-// recently used.
+// closePart closes the open cache file, if any. It marks the file as recently used if any data was
+// read from it.
 func (r *diskReader) closePart() {
 	if r.part == nil {
 		return
@@ -125,9 +125,9 @@ func (r *diskReader) closePart() {
 	r.part, r.file, r.extents, r.hit, r.checked = nil, nil, nil, false, nil
 }
 
-// fill verifies the checksum of the cached byte range x and copies its bytes into dst. Each cache
-// file covers one fixed-size part of an object. The off argument is the first byte to copy, counted
-// from the start of that part.
+// fill copies bytes from the cached byte range x into dst, after verifying the checksum of x.
+// Copying starts at the offset off. Like x.offset, it is relative to the start of the object part
+// that the cache file covers.
 func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 	if len(dst) == int(x.length) {
 		return r.readExtent(x, dst)

@@ -318,11 +318,11 @@ func (e *changeEdit) write(d *draft, gone []Block) {
 	}
 }
 
-// recordRemoved adds r to the list of removed blocks in the next version of the manifest. If the
-// block is already in that list, recordRemoved only marks it as dropped if r is dropped.
+// recordRemoved notes the removal of a block in d.next, the next version of the tenant's manifest
+// (its list of blocks). It also updates the lookup table k. If the removal is already noted, the
+// existing record is kept, but its Dropped flag is set if r.Dropped is true.
 //
-// The caller must have cloned d.next.Removed. k is the lookup table for the blocks of d.next, and
-// is updated too.
+// The caller must have cloned d.next.Removed.
 func (d *draft) recordRemoved(r RemovedBlock, k *blockIndex) {
 	wasDropped, remembered := k.removed[r.ULID]
 	if !remembered {

@@ -237,7 +237,8 @@ func Key(tenantID string, version uint64) string { return versions.Key(Prefix(te
 // that of a manifest version of the tenant.
 func ParseKey(tenantID, key string) (uint64, bool) { return versions.ParseKey(Prefix(tenantID), key) }
 
-// Version describes a manifest version in a bucket listing.
+// Version describes one stored version of a tenant's manifest (its list of blocks). Each version is
+// a separate object in the bucket.
 type Version = versions.Version
 
 // Versions lists the tenant's manifest versions in the bucket, in ascending order.
@@ -340,8 +341,8 @@ type pollState struct {
 	version             uint64
 }
 
-// pollStateFor returns the tenant's pollState and creates it if necessary. The caller must hold
-// o.mu.
+// pollStateFor returns the record of when a tenant's manifest (its list of blocks) was last checked
+// for changes. It creates the record if necessary. The caller must hold o.mu.
 func (o *Owner) pollStateFor(tenantID string) *pollState {
 	s := o.pollStates[tenantID]
 	if s == nil {

@@ -79,8 +79,9 @@ func (o *Owner) notifyChange(m *Manifest) {
 	}
 }
 
-// NoteVersion records that another process has written the given manifest version, so that
-// NewestVersion reports it. It does nothing if the tenant's manifest is not cached.
+// NoteVersion records that another process has written the given version of a tenant's manifest
+// (its list of blocks). NewestVersion then returns at least that version. NoteVersion does nothing
+// if the manifest is not cached.
 func (o *Owner) NoteVersion(tenantID string, version uint64) {
 	if c := o.loaded(tenantID); c != nil {
 		for old := c.announced.Load(); old < version && !c.announced.CompareAndSwap(old, version); {
@@ -149,12 +150,13 @@ func NewOwner(bkt bucket.Bucket, now func() time.Time, log *slog.Logger, reg pro
 	}
 }
 
-// Current returns the tenant's cached manifest, and loads it from the bucket if it is not cached.
-// Use Refresh to see changes made by other processes. A tenant without a manifest has version 0 and
-// no blocks.
+// Current returns a tenant's manifest (its list of blocks) from the cache, or from the bucket if it
+// is not cached. Use Refresh to see changes made by other processes. A tenant without a manifest
+// has version 0 and no blocks.
 //
-// The error is of kind Corrupt if the manifest cannot be decoded, and of kind Unavailable if the
-// bucket fails. Errors are not cached, so the next call tries again.
+// Current returns an errkind.Corrupt error if the manifest cannot be decoded, and an
+// errkind.Unavailable error if the bucket fails. Errors are not cached, so the next call tries
+// again.
 func (o *Owner) Current(ctx context.Context, tenantID string) (*Manifest, error) {
 	c, err := o.acquire(tenantID)
 	if err != nil {

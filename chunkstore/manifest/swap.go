@@ -14,7 +14,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// request is an edit that waits to be written to a tenant's manifest.
+// request is a pending change to a tenant's manifest (its list of blocks), with a channel for the
+// result.
 type request struct {
 	edit      edit
 	done      chan error // Buffered, and receives at most one result.

@@ -78,7 +78,8 @@ func NewBucketSource(
 	}, nil
 }
 
-// Close empties the in-memory caches and releases the decoder.
+// Close empties the in-memory caches of index data and releases the decoder that decompresses this
+// data.
 func (l *BucketSource) Close() error {
 	l.directories.Purge()
 	l.pages.Purge()
@@ -138,8 +139,9 @@ func (l *BucketSource) classifyShortRead(ctx context.Context, obj cache.Object, 
 // errTimeout marks an error that timeoutError has already wrapped.
 var errTimeout = errors.New("did not respond in time")
 
-// timeoutError adds the bucket's name to a deadline error. It leaves other errors unchanged,
-// including timeouts while waiting for memory.
+// timeoutError adds the bucket's name to err if a bucket read exceeded its deadline. Other errors
+// are returned unchanged. That includes a deadline that expired while the query was waiting for
+// memory.
 func (l *BucketSource) timeoutError(err error) error {
 	if !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, errTimeout) || errkind.Of(err) == errkind.Limited {
 		return err
@@ -194,9 +196,9 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 	})
 }
 
-// markCorrupt schedules a rebuild of a block's corrupt series index. d is the table of contents
-// that was read from that index. If the cache holds a different one, the index has already been
-// replaced and markCorrupt does nothing.
+// markCorrupt records that a block's series index file (duramen.idx) is corrupt and must be
+// rebuilt. It does nothing if the file has been replaced since the caller read d, the file's table
+// of contents.
 func (l *BucketSource) markCorrupt(key blockKey, d *directory) {
 	if known, ok := l.directories.Peek(key); ok && known.version != d.version {
 		return

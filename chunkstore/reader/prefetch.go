@@ -320,8 +320,8 @@ func (b *blockSelection) segment(number uint32) cache.Object {
 	return cache.Object{Key: segmentKey(p.tenant, p.id, number), Size: p.dir.Segments[number]}
 }
 
-// spans returns the byte ranges of the block's chunk files that the query may need, according to
-// the table of contents of the series index.
+// spans returns the byte ranges of the block's chunk files that the query may need. The ranges come
+// from the index's table of contents, so no series have to be read.
 func (b *blockSelection) spans() []seriesindex.Span {
 	var out []seriesindex.Span
 	for _, number := range b.candidates {
@@ -350,8 +350,9 @@ type cursor struct {
 	loaded []*seriesindex.Page
 }
 
-// find returns the index in b.picked of the series index page that contains a given series. The
-// ordinal argument is the position of that series among the block's matching series.
+// find locates the index page (a batch of series) that contains one of the block's matching series,
+// and returns the page's position in c.b.picked. The "ordinal" argument is the position of that
+// series among all matches in the block.
 func (c *cursor) find(ordinal int) int {
 	picked := c.b.picked
 	return sort.Search(len(picked), func(i int) bool { return picked[i].first > ordinal }) - 1

@@ -109,8 +109,8 @@ func (d *Directory) metricOf(number int) Metric {
 	return d.metrics[sort.Search(len(d.metrics), func(i int) bool { return d.metrics[i].First > number })-1]
 }
 
-// checkLabels verifies that a query for any label value in the given index page would find that
-// page. The index's table of contents must list the page under each of these values.
+// checkLabels verifies that queries can find the series in p, one page of the index. For each label
+// value that occurs in p, the index's table of contents must point to p.
 func (c *Checker) checkLabels(number int, p *Page) error {
 	for i := range p.columns {
 		column := &p.columns[i]
@@ -151,8 +151,9 @@ func inRuns(runs []pageRun, page int) bool {
 	return slices.ContainsFunc(runs, func(r pageRun) bool { return r.from <= uint32(page) && uint32(page) < r.to })
 }
 
-// End completes the check after the last call of Page. It returns an error if the index's table of
-// contents lists a label value for a page that does not contain the value.
+// End finishes verifying a series index file, after each page (batch of series) has been passed to
+// Checker.Page. It returns an error if the file's table of contents lists a label value for a page
+// that lacks that value.
 func (c *Checker) End() error {
 	claimed := uint64(0)
 	for _, l := range c.d.labels {

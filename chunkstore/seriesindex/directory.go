@@ -273,7 +273,8 @@ func (s *scanner) labels(d *Directory, sections []byte) {
 // Candidates or LabelValues decodes the values of a label for the first time.
 func (d *Directory) Bytes() int64 { return d.bytes + d.decoded.Load() }
 
-// Metrics returns the block's metrics, sorted by name. The caller must not modify the result.
+// Metrics returns one entry for each metric name in the block, sorted by name. The caller must not
+// modify the result.
 func (d *Directory) Metrics() []Metric { return d.metrics }
 
 // Subset returns a reduced copy of the series index's table of contents, so that a query need not
@@ -341,8 +342,8 @@ func (d *Directory) label(name string) *labelEntry {
 	return d.labels[i]
 }
 
-// decode returns the values of a label and the index pages in which each value occurs. It
-// decompresses them on first use and caches the result.
+// decode returns all values of one label name. For each value, the result lists the index pages
+// (batches of series) that contain it. This data is decompressed on first use and then cached.
 func (d *Directory) decode(dec *Decoder, l *labelEntry) (*labelSection, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

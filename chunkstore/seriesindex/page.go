@@ -225,7 +225,8 @@ func (p *Page) Hash(i int) uint64 { return p.hashes[i] }
 // modify the result.
 func (p *Page) Chunks(i int) []Chunk { return p.chunks[p.starts[i]:p.starts[i+1]] }
 
-// Labels returns the labels of series i. It uses b as scratch space.
+// Labels returns the labels of the i-th series in this page of the index. The builder b is used as
+// scratch space.
 func (p *Page) Labels(i int, b *labels.ScratchBuilder) labels.Labels {
 	p.BuildLabels(i, b)
 	return b.Labels()

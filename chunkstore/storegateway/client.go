@@ -313,8 +313,8 @@ func (a *failover) pick(block int) (member int, err error) {
 		id, a.s.tenant, errors.Join(errs...))
 }
 
-// recordFailure records that a task's store-gateway failed. It returns an error if the failure is
-// not retryable, because another store-gateway would fail in the same way.
+// recordFailure records that a store-gateway failed to read the blocks in t. It returns nil if the
+// read can be retried on another store-gateway, and an error if a retry would fail in the same way.
 func (a *failover) recordFailure(t task, err error) error {
 	f := &failure{a.s.members[t.member], err}
 	if errkind.Of(err) != errkind.Unavailable || errors.Is(err, reader.ErrGone) ||

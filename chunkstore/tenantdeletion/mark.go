@@ -102,8 +102,8 @@ func DecodeMark(data []byte) Mark {
 	return m
 }
 
-// readMark reads the deletion mark at key and reports whether it exists. Errors are of kind
-// Unavailable.
+// readMark reads the object at key that marks a tenant as deleted, and reports whether that object
+// exists. All errors are classified as errkind.Unavailable.
 func readMark(ctx context.Context, bkt bucket.Bucket, key string) (Mark, bool, error) {
 	body, err := bkt.Get(ctx, key)
 	if errors.Is(err, bucket.ErrNotFound) {

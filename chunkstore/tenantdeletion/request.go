@@ -55,8 +55,9 @@ const (
 	StateDeleted  = "deleted"  // The deletion has finished. Any remaining data is new.
 )
 
-// Delete requests the deletion of a tenant and returns the new status. It is idempotent. After a
-// bucket or manifest error, the request may be partly recorded, and the caller must retry.
+// Delete requests the deletion of a tenant and returns the status of that deletion. It is
+// idempotent. If it fails with a storage error, the request may be only partly recorded, and the
+// caller must retry.
 func (r *Requests) Delete(ctx context.Context, tenantID string) (Status, error) {
 	// Update the manifest before the mark. The reconciler treats a Duramen mark without a manifest
 	// record as left over from a cancellation.
@@ -95,7 +96,8 @@ func (r *Requests) Undelete(ctx context.Context, tenantID string) (Status, error
 	return r.Status(ctx, tenantID)
 }
 
-// Status returns the progress of the tenant's deletion, according to the newest manifest.
+// Status reports how far the deletion of a tenant has progressed. This is recorded in the newest
+// version of the tenant's manifest (its list of blocks).
 func (r *Requests) Status(ctx context.Context, tenantID string) (Status, error) {
 	m, err := r.owner.Refresh(ctx, tenantID)
 	if err != nil {

@@ -111,7 +111,7 @@ func (j *run) do() (*Result, error) {
 	return result, err
 }
 
-// runIn executes the job, using the empty directory dir for scratch files.
+// runIn executes the compaction job, using the empty directory dir for scratch files.
 func (j *run) runIn(dir string) (*Result, error) {
 	if err := j.open(dir); err != nil {
 		return nil, j.confirmCorruption(err)

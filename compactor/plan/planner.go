@@ -50,8 +50,8 @@ type planner struct {
 	skips    map[skipKey]*Skip
 }
 
-// group is the largest set of blocks that one job may merge: the blocks of one day with the same
-// external labels and shard.
+// group is a set of blocks that may be compacted together. They belong to the same day and have the
+// same external labels. If Mimir or Cortex split them by series, they also have the same shard ID.
 type group struct {
 	span   span
 	blocks []*manifest.Block // in manifest order

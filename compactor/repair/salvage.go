@@ -208,8 +208,8 @@ func (b *salvager) fromIndex(yield func(series, error) bool) {
 	yield(series{}, err)
 }
 
-// indexSymbols returns the symbol table of the index. It returns an error that satisfies
-// isCorruption if the table is corrupt.
+// indexSymbols reads the symbol table of the block's TSDB index. If the table is corrupt, it
+// returns an error for which isCorruption is true.
 func (b *salvager) indexSymbols(f *blockreader.File, toc blockreader.TOC) ([]string, error) {
 	s, err := f.Section(toc.Symbols, toc.Series)
 	if err != nil {

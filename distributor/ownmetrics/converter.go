@@ -124,7 +124,8 @@ func (s *converter) dropStale() {
 	maps.DeleteFunc(s.lastSeen, func(_ string, last *int64) bool { return *last != s.at })
 }
 
-// write appends a series with one sample to the request.
+// write appends a series with the single sample v to the write request that s is building. Any
+// error is stored in s.err.
 func write[T string | []byte](s *converter, lset T, v float64) {
 	if s.err != nil {
 		return

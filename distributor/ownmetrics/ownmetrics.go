@@ -135,8 +135,9 @@ func (w *writer) markAllStale(ctx context.Context, last time.Time) {
 	}
 }
 
-// write sends one request with the samples that the add callback produces. The request also has
-// staleness markers for the series that were written before and are now missing.
+// write stores this process's own metrics by sending one write request to the distributor. It calls
+// the "add" function to fill the request with samples. Series that were written earlier and are now
+// absent get staleness markers.
 func (w *writer) write(ctx context.Context, at time.Time, add func()) error {
 	result, err := w.distributor.Write(ctx, Tenant, "self_monitoring", func(r *remotewrite.Request) error {
 		w.series.begin(r, at.UnixMilli())

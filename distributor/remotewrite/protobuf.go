@@ -76,8 +76,8 @@ func delimited(b []byte, i int) (from, to int, err error) {
 	return from, from + int(n), nil
 }
 
-// field is a decoded protobuf field. For a numeric field, the member named bits holds the value.
-// For a length-delimited field, Span holds the position of the value in the request body.
+// field is a decoded protobuf field. A numeric value is stored in field.bits. A length-delimited
+// value is not copied, and field.Span holds its position in the request body.
 type field struct {
 	number int32 // 0 for an unknown field
 	typ    int

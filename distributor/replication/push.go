@@ -134,9 +134,8 @@ func (p *push) send(subrequests []*subrequest) {
 	}
 }
 
-// recordResponse records one ingester's response or error. It wakes the goroutine that waits for
-// the quorum if that goroutine has to finish the write or schedule a retry. The caller must hold
-// p.mu.
+// recordResponse records one ingester's response to a replicated write, or its error. The caller
+// must hold p.mu.
 func (p *push) recordResponse(s *subrequest, res *ingesterapi.PushResult, err error) {
 	if s.err = err; err == nil {
 		p.tracker.recordResponse(s.items, &s.batch, res)
@@ -145,6 +144,8 @@ func (p *push) recordResponse(s *subrequest, res *ingesterapi.PushResult, err er
 		s.attempts++
 		p.tracker.recordFailure(s.items)
 	}
+	// Wake the goroutine that waits for the quorum if it has to finish the write or schedule a
+	// retry.
 	lastInflight := p.refCount == 2 // Only this subrequest and the attempt itself hold references.
 	if err != nil || p.tracker.undecided == 0 || lastInflight {
 		select {
@@ -188,8 +189,8 @@ func (p *push) end() {
 	p.unref()
 }
 
-// unref drops one reference to the push. The last call cancels the push's context and returns the
-// push to the pool.
+// unref decrements the reference count of this replicated write. When the count reaches zero, unref
+// cancels the write's context and recycles p.
 func (p *push) unref() {
 	p.mu.Lock()
 	p.refCount--

@@ -58,7 +58,7 @@ type Config struct {
 	PushTimeout time.Duration
 }
 
-// DefaultConfig returns the configuration that is used in production.
+// DefaultConfig returns the Replicator settings that are used in production.
 func DefaultConfig() Config {
 	return Config{SeriesCacheBytes: 256 << 20, MaxInflightBytes: 512 << 20, PushTimeout: 2 * time.Second}
 }

@@ -142,7 +142,8 @@ func (s *subrequest) handleResponse(res *ingesterapi.PushResult, err error) {
 	p.unref()
 }
 
-// release returns the subrequest to the pool. It must not be used afterwards.
+// release recycles s, the part of a write request that goes to one ingester. The caller must not
+// use s afterwards.
 func (s *subrequest) release() {
 	r := s.push.r
 	if cap(s.batch.Floats) > maxPooledFloats || cap(s.batch.Series) > maxPooledFloats {

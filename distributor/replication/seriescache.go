@@ -32,10 +32,10 @@ const (
 	slabOverheadBytes = 144
 )
 
-// handle is the series reference that the Replicator returns to the distributor. The upper 32 bits
-// are the index of the series cache entry. The lower 32 bits are a generation number (entry.epoch)
-// that changes when the entry is reused, so the handle of an evicted series never matches another
-// series.
+// handle is a numeric ID that the distributor can use in place of a series' labels. The upper 32
+// bits are the position of the series in the Replicator's cache. The lower 32 bits are a generation
+// number (entry.epoch) that changes when that position is reused. The handle of an evicted series
+// therefore never matches another series.
 type handle uint64
 
 func makeHandle(entryIndex, entryEpoch uint32) handle {

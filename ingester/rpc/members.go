@@ -86,8 +86,8 @@ func forgottenFrame(ids []string) rpcframe.Frame {
 
 const membersService, exchangeName = "duramen.Members", "Exchange"
 
-// MembersMethod is the full name of the gRPC method with which two members exchange their ring
-// tables. The call has one frame in each direction and no tenant.
+// MembersMethod is the full name of the gRPC method with which two instances exchange their lists
+// of ring members. Each side sends one message. The call carries no tenant ID.
 const MembersMethod = "/" + membersService + "/" + exchangeName
 
 // RegisterMembers registers the handler for MembersMethod, which exchanges ring tables with self.

@@ -31,9 +31,9 @@ const bufferBytes = 64 << 20
 // reading from that client's stream.
 const maxUnread = 1 << 20
 
-// Server receives push streams and stores their batches in an ingester. If bufferBytes of received
-// data are waiting for the ingester, it stops reading, which applies backpressure to the clients.
-// It is safe for concurrent use.
+// Server receives batches of samples from distributors over gRPC streams and stores them in an
+// ingester. It stops reading while bufferBytes of received data are waiting to be stored, which
+// applies backpressure to the distributors. It is safe for concurrent use.
 type Server struct {
 	self    Self // nil if the ingester is not in a cluster
 	batcher *batcher
@@ -122,7 +122,7 @@ func (s *Server) serve(stream grpc.ServerStream, inOrderOnly bool) error {
 	return err
 }
 
-// serverStream is the server side of a push stream.
+// serverStream is the ingester's end of a gRPC stream over which a distributor sends samples.
 type serverStream struct {
 	server      *Server
 	stream      grpc.ServerStream

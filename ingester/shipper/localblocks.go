@@ -328,7 +328,8 @@ func (l *LocalBlocks) Unshipped(blocks []*tsdb.Block) []*tsdb.Block {
 	return out
 }
 
-// updateBackoff resets the backoff after a successful Ship, and doubles it after a failed one.
+// updateBackoff sets the delay before the next attempt to upload blocks. The delay is reset if err
+// is nil, and doubled otherwise.
 func (l *LocalBlocks) updateBackoff(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

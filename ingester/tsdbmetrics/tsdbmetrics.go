@@ -123,7 +123,8 @@ func findCollector(reg *prometheus.Registry, probe prometheus.Collector) (promet
 	return nil, errNoSuchMetric
 }
 
-// Find returns the metric in reg that has the same name and help text as probe.
+// Find looks up a metric that other code has registered in reg. The caller identifies the metric by
+// passing a collector, probe, with the same name and help text.
 func Find(reg *prometheus.Registry, probe prometheus.Collector) (prometheus.Metric, error) {
 	c, err := findCollector(reg, probe)
 	if err != nil {

@@ -17,9 +17,9 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// Opener opens queriers for one TSDB that read blocks and merge series three times as fast as
-// Prometheus' own. The TSDB must use OpenBlock as its BlockChunkQuerierFunc. The zero value is
-// ready to use.
+// Opener opens queriers for one TSDB. These queriers read blocks and merge series three times as
+// fast as the Prometheus implementation. The TSDB must use OpenBlock as its BlockChunkQuerierFunc.
+// The zero value is ready to use.
 //
 // The TSDB still chooses the blocks for a query and reads the head, because only the TSDB knows
 // about running compactions and deletions.

@@ -9,8 +9,9 @@ import (
 	"github.com/prometheus/prometheus/tsdb/wlog"
 )
 
-// Corruption describes an unreadable byte range in a WAL segment, or other missing data of a
-// tenant. It is stored as JSON in the report of a backup.
+// Corruption describes local data that a tenant has lost: either an unreadable byte range in a WAL
+// segment, or missing files. When a corrupt WAL is backed up before a repair, this description is
+// saved with the backup as JSON.
 type Corruption struct {
 	// Log is the log's directory, relative to the tenant's directory: "wal", "wbl" or, for example,
 	// "wal/checkpoint.00000012".

@@ -59,8 +59,9 @@ type corruptRange struct {
 	tail     bool // true if no readable record follows in the segment
 }
 
-// scanLogs reads all logs of the tenant in dir without changing them. It always verifies the
-// checksums. If deep is set, it also decodes each record as the replay will.
+// scanLogs checks a tenant's WAL, last checkpoint and out-of-order WAL for corruption, without
+// changing them. It always verifies the checksums. If the "deep" argument is true, it also decodes
+// each record.
 func scanLogs(ctx context.Context, dir string, deep bool) (*tenantLogs, error) {
 	t := &tenantLogs{dir: dir, refs: newRefReader()}
 	first := 0
@@ -81,9 +82,9 @@ func scanLogs(ctx context.Context, dir string, deep bool) (*tenantLogs, error) {
 	return t, t.scan(ctx, wlog.WblDirName, -1, deep)
 }
 
-// scan checks the segments of one WAL directory for corruption and appends the results to
-// t.segments. It starts at the segment with the given number, or at the oldest segment if that
-// number is -1.
+// scan checks the segment files of one WAL directory for corruption, and records one result per
+// file in t.segments. The "first" argument is the number of the first segment to check, or -1 to
+// start at the oldest one.
 func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool) error {
 	dir := filepath.Join(t.dir, log)
 	numbers, err := SegmentNumbers(dir)

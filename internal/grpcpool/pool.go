@@ -232,8 +232,8 @@ func (p *Pool) Reset(address string) {
 	}
 }
 
-// Keep closes the unused connections to all addresses for which keep returns false. The keep
-// function must not call the pool.
+// Keep closes each unused connection unless the callback returns true for its address. The callback
+// must not call methods of the pool.
 func (p *Pool) Keep(keep func(address string) bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -43,14 +43,15 @@ type checker struct {
 	state   State // the last state other than Pending; empty before the first
 }
 
-// run is one execution of a check. Concurrent callers share it.
+// run is one execution of a health check. Callers that need the check at the same time share one
+// run.
 type run struct {
 	began time.Time
 	done  chan struct{}
 	err   error // set before done is closed
 }
 
-// NewMonitor returns a monitor of the checks. The caller must call Close.
+// NewMonitor returns a Monitor that runs the given health checks. The caller must call Close.
 func NewMonitor(checks []Check, log *slog.Logger) *Monitor {
 	status := prometheus.NewGaugeVec(prometheus.GaugeOpts{
 		Name: "duramen_health_check_status",

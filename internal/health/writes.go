@@ -73,7 +73,9 @@ func (t *WriteTracker) Begin() Write {
 	return Write{t, generation, time.Now()}
 }
 
-// Pause stops tracking a write that has no outcome yet, for example before it waits for the client.
+// Pause stops tracking a write request without recording a success or failure. Call it before
+// waiting for the client, for example, so that the health check does not report the write as
+// stalled.
 func (w Write) Pause() { w.tracker.inFlight[w.generation].Add(-1) }
 
 // End records the outcome of the write. Errors that the client caused do not count as failures.

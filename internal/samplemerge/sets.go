@@ -33,7 +33,8 @@ type mergedSets struct {
 	err      error
 }
 
-// setCursor is an input set together with its current series.
+// setCursor holds one of the series sets that are being merged, and the series at which that set is
+// positioned.
 type setCursor struct {
 	set    storage.ChunkSeriesSet
 	series storage.ChunkSeries

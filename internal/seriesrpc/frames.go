@@ -24,8 +24,8 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// Service describes a gRPC service that uses this protocol. Its client and server must use the same
-// Service.
+// Service describes a gRPC service that streams series with this package's protocol. A client and
+// its server must be configured with the same Service value.
 type Service struct {
 	// Name is the gRPC service name. Each protocol version uses a different name.
 	Name string

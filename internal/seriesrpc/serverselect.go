@@ -65,7 +65,8 @@ func (a *ServerCall) SendSeries(ctx context.Context, opened Opened, sets []stora
 	return w.run(ctx)
 }
 
-// receiveCommand waits for the next command from the client. It returns gRPC status errors.
+// receiveCommand waits for the client's next control message on the gRPC stream and decodes it. Any
+// error that it returns is a gRPC status error.
 func (a *ServerCall) receiveCommand() (c command, err error) {
 	var frame rpcframe.Frame
 	if err := a.stream.RecvMsg(&frame); err != nil {

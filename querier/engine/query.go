@@ -51,7 +51,7 @@ func (q *Query) admit(ctx context.Context, l *lane, tenantID string) error {
 	return q.slot.exchange(ctx, false, false)
 }
 
-// Release frees the concurrency slot that the query acquired with Admit.
+// Release stops counting the query against the limit on concurrent queries. It undoes Admit.
 func (q *Query) Release() { q.slot.release() }
 
 // AdmitRemoteRead waits for one of the slots that limit concurrent remote reads. mint is the oldest

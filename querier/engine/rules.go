@@ -29,9 +29,9 @@ const (
 	minRuleSlots = 4
 )
 
-// newRuleSlotPool returns a pool of n slots for rule queries. Tenants share the slots fairly, and
-// the last slot is reserved for a tenant that holds none. The queue needs no limit, because the
-// number of rule groups bounds it.
+// newRuleSlotPool returns a semaphore that lets n rule queries run at once. Tenants share these n
+// slots fairly, and the last free slot is reserved for a tenant with no running rule query. The
+// queue of waiting queries needs no limit, because the number of rule groups bounds its length.
 func newRuleSlotPool(n int, m *metrics) *slotPool {
 	return &slotPool{name: "rule queries", rejected: m.queueFull, Semaphore: admission.New(admission.Config{
 		Capacity: int64(n), Reserve: min(1, int64(n-1)), LeastHeldFirst: true, Held: m.rules, Waiting: m.waitingRules,

@@ -243,9 +243,9 @@ func (f *Fanout) open(
 	}
 }
 
-// covers reports whether this process knows all ring members that an ingester knows. If so, it does
-// not need to fetch the ingester's ring. The arguments are hashes of the ingester's member list and
-// of the local member list.
+// covers reports whether this process already knows every ring member that an ingester knows. If
+// so, there is no need to fetch that ingester's copy of the ring. The "theirs" argument is a hash
+// of the ingester's member list, and "ours" is a hash of the local list.
 func (f *Fanout) covers(theirs, ours uint64) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()

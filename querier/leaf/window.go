@@ -63,7 +63,8 @@ func (w *window) move(after, to int64) ([]promql.FPoint, error) {
 	return points[begin:end:end], nil
 }
 
-// entered returns the samples that are in the current window but were not in the previous window.
+// entered returns the samples that entered the range selector's time window when it moved to the
+// current query step.
 func (w *window) entered() []promql.FPoint { return w.points[max(w.prevEnd, w.begin):w.end] }
 
 // left returns the samples that were in the previous window but are not in the current window.

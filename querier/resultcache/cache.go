@@ -63,9 +63,9 @@ func (c *Cache) Get(key Key) *Result {
 	return t.elements[key].Value.(*entry).result //nolint:forcetypeassert // The list holds only entries.
 }
 
-// Put stores a result and removes any earlier result for key. One result may use at most 10% of the
-// cache. A larger result is stored without its pre-encoded JSON, or is not stored if it is still
-// too large.
+// Put caches the query result a under key, and removes any earlier result for that key. One result
+// may use at most 10% of the cache. If a result is larger, Put omits its pre-encoded JSON. If it is
+// still too large, it is not cached.
 func (c *Cache) Put(key Key, a *Result) {
 	e := &entry{key, a, a.bytes() + 2*int64(len(key.Query))}
 	if e.bytes > c.maxBytes/10 && a.Texts != nil {

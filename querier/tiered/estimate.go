@@ -15,7 +15,7 @@ type estimator interface {
 }
 
 // Estimate returns how much data a Select with these matchers would read from blocks. It returns
-// zero if the query reads no blocks or the Store cannot estimate.
+// zero if the query reads no blocks, or if the block store does not support estimates.
 func (q *Querier) Estimate(ctx context.Context, matchers ...*labels.Matcher) (reader.Estimate, error) {
 	from, err := q.currentPlan(ctx)
 	blocks, ok := from.store.(estimator)

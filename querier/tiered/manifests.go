@@ -360,7 +360,7 @@ func (v *manifestTracker) run(ctx context.Context) error {
 	}
 }
 
-// poll refreshes the manifests of all tenants that are due.
+// poll reloads the manifest (the list of blocks) of each tenant that is due for a periodic refresh.
 func (v *manifestTracker) poll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
 	defer cancel()

@@ -158,7 +158,8 @@ func (n *Node) becomeActive(ctx context.Context) error {
 	}
 }
 
-// postpone records reason as the cause of the delayed activation and waits for one gossip interval.
+// postpone records why this instance cannot become ACTIVE in the ring yet, and then waits for one
+// gossip interval.
 func (n *Node) postpone(ctx context.Context, reason string) error {
 	n.mtx.Lock()
 	n.setProblem(problemInactive, reason, logAfter)

@@ -15,7 +15,7 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Names of the files in the member's ring directory.
+// Names of the files in which an instance saves its ring state on the local disk.
 const (
 	identityName  = "member.json"
 	tableName     = "members.json"

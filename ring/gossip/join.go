@@ -140,8 +140,8 @@ func (n *Node) joinMissing(ctx context.Context, joined func()) *joinResult {
 	return result
 }
 
-// joinAll performs a full state exchange with each address, with limited concurrency. It calls
-// onResult for each attempt. The calls are serialized.
+// joinAll exchanges the full gossip state with the peer at each address, contacting a limited
+// number of peers at a time. It calls onResult after each attempt, but never concurrently.
 func (n *Node) joinAll(ctx context.Context, addresses []string, onResult func(address string, err error)) {
 	var group errgroup.Group
 	group.SetLimit(parallelJoins)

@@ -82,9 +82,10 @@ func (n *Node) learnProgress(earlier *ring.Member) {
 	}
 }
 
-// learnFromOwnEntry restores this instance's state from the ring entry e, which dates from before a
-// restart. The entry may be a tombstone. The state includes known data loss, how far rules have
-// been evaluated, and the time before which samples are only in the bucket.
+// learnFromOwnEntry restores this instance's state after a restart, from the entry that the ring
+// still holds for it. It restores any known data loss, the time up to which rules have been
+// evaluated, and the time before which samples are only in the bucket. The entry may be a
+// tombstone, which marks the instance as removed from the ring.
 //
 // If the instance used a different disk before the restart, any samples that may remain on that
 // disk are recorded as lost. The caller must hold n.mtx.

@@ -83,7 +83,8 @@ func (n *Node) Ring() *ring.Ring {
 	return n.rings.Ring()
 }
 
-// Handle registers the handler of a method. It must be called before n sends or serves a request.
+// Handle registers the handler for an RPC method that ring members can call on each other. Handle
+// must be called before the node sends or serves any request.
 func Handle[T any](n *Node, method Method[T], handler Handler[T]) {
 	n.handlers[string(method)] = func(ctx context.Context, params url.Values) (any, error) {
 		return handler(ctx, params)

@@ -26,8 +26,9 @@ type Cluster struct {
 	unreachableSince time.Time
 }
 
-// New returns a Cluster. The node argument is nil in a single-node deployment. In that case, the
-// deployment's creation time is taken from storageID, the ULID of the data directory.
+// New returns the ruler's view of the cluster. In a single-node deployment, the "node" argument is
+// nil. storageID is the ULID of the data directory, and its timestamp serves as the creation time
+// of a single-node deployment.
 func New(node *gossip.Node, members *memberrpc.Node, storageID string) *Cluster {
 	return &Cluster{node: node, members: members, storageID: storageID}
 }

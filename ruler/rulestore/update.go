@@ -286,7 +286,8 @@ type queue struct {
 	users   int
 }
 
-// enqueue adds r to the tenant's queue. The caller must call leave when it is done.
+// enqueue adds r to the tenant's queue of pending changes to its rule groups. The caller must call
+// the returned function when it has finished with the queue.
 func (s *Store) enqueue(tenantID string, r *request) (q *queue, leave func()) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

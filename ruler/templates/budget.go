@@ -85,8 +85,8 @@ func (a *costBudget) query() error {
 	return a.err
 }
 
-// fail records that a limit was exceeded, unless an error is already recorded. It returns the first
-// error.
+// fail records that a template expansion exceeded a resource limit. Only the first such error is
+// kept, and fail always returns that error.
 func (a *costBudget) fail(format string, args ...any) error {
 	if a.err == nil {
 		a.err = fmt.Errorf(format, args...)

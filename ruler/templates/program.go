@@ -39,10 +39,10 @@ type program struct {
 	forbiddenMethod string // a disallowed method that the template calls, if any
 }
 
-// analyze decides whether a template needs resource limits. If it does, analyze returns the
-// compiled template. If the template is provably cheap, it returns nil and an upper bound for the
-// output size. A template that does not parse counts as cheap, so that Prometheus reports the
-// error.
+// analyze decides whether an alert template must be expanded under resource limits. For such a
+// template, it returns the compiled program. For a provably cheap template, it returns nil and an
+// upper bound for the output size. A template with a syntax error counts as cheap, so that
+// Prometheus' own code reports the error.
 func analyze(alert, text string, funcs texttemplate.FuncMap) (*program, int) {
 	if len(text) > maxText || !strings.Contains(text, "{{") {
 		return nil, len(text)

@@ -31,9 +31,9 @@ type Source interface {
 	ReadAt(ctx context.Context, name string, p []byte, off int64) error
 }
 
-// File is one file of a Stream. A slice returned by its methods is valid only until the next call
-// on any file of the same stream. Each error is either a CorruptionError or an error from the
-// Source.
+// File is one of the block files that a Stream reads sequentially. All files of a Stream share a
+// buffer, so a returned slice is valid only until the next method call on any of them. Each error
+// is either a CorruptionError or a read error from the underlying Source.
 type File struct {
 	Name string
 	Size int64
@@ -100,9 +100,9 @@ func (f *File) At(off, n int64) ([]byte, error) {
 // UpTo returns up to n bytes at offset off, stopping at offset limit.
 func (f *File) UpTo(off, n, limit int64) ([]byte, error) { return f.At(off, max(0, min(n, limit-off))) }
 
-// move is the slow path of File.At, for bytes that are not buffered. It advances the stream's
-// buffer to offset off. If the bytes lie before the buffer or do not fit into it, it reads them
-// with a separate request.
+// move returns n bytes of f at offset off, and is the slow path of File.At for bytes that are not
+// buffered. Normally it advances the stream's buffer to that offset. Bytes that lie before the
+// buffer or do not fit into it are read with a separate request.
 func (s *Stream) move(f *File, off, n int64) ([]byte, error) {
 	switch c := s.current; {
 	case off < 0 || n < 0 || n > f.Size-off:

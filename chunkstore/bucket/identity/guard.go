@@ -426,11 +426,10 @@ func (g *Guard) forget() {
 	g.known, g.saved = "", false
 }
 
-// mismatchError returns the error for a bucket that does not have the expected ID.
-//
-// The "found" argument describes the ID in the bucket. clusterID is the ID that the cluster
-// expects, and "by" names the member that reported it. If clusterID is empty, the error gives the
-// ID that this process used before.
+// mismatchError returns the error for a bucket whose stored unique ID is not the expected one. The
+// "found" argument describes the stored ID. The expected ID is clusterID, as reported by the ring
+// member named in the "by" argument. If clusterID is empty, the expected ID is the one that this
+// process used before.
 func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
 	if clusterID != "" {

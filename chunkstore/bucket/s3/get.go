@@ -130,8 +130,9 @@ func (b *Bucket) stat(ctx context.Context, key string) (bucket.Object, error) {
 	})
 }
 
-// confirmMissing sends a GET to find the cause of a 404 response to HEAD, which has no body with an
-// error code. It always returns an error.
+// confirmMissing finds out why a HEAD request returned 404. A HEAD response has no body and
+// therefore no S3 error code, so confirmMissing repeats the request as a GET. It always returns an
+// error.
 func (b *Bucket) confirmMissing(ctx context.Context, key string) error {
 	r, err := b.getRange(ctx, key, 0, 1, "")
 	if err != nil {

@@ -20,7 +20,8 @@ import (
 // order. 20 digits can hold any uint64.
 const digits = 20
 
-// Version describes one version object in a bucket listing.
+// Version describes one stored version of a document, such as a tenant's list of blocks. Each
+// version is a separate numbered object in the bucket.
 type Version struct {
 	Number uint64 `json:"version"`
 	// Written is the object's modification time, according to the object store's clock.

@@ -48,8 +48,9 @@ type candidate struct {
 // the future, but the writer's clock may be wrong.
 const futureTolerance = 24 * time.Hour
 
-// inspectBlock classifies a block by comparing its meta.json with the objects in its directory. It
-// returns an error only if the bucket fails.
+// inspectBlock determines whether a block in the bucket is complete and usable, by comparing its
+// meta.json with the objects in its directory. Problems with the block are described in the result.
+// An error means that a bucket request failed.
 func inspectBlock(
 	ctx context.Context, bkt bucket.Bucket, tenantID string, id ulid.ULID, f *blockDir,
 ) (*candidate, error) {

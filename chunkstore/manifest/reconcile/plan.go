@@ -130,8 +130,9 @@ type foreignDeletion struct {
 	evidence string
 }
 
-// makePlan decides which blocks to add to or remove from a tenant's manifest, and which blocks to
-// delete from the bucket. It does no I/O.
+// makePlan decides how to bring a tenant's manifest (its list of blocks) and the bucket's content
+// into agreement. It selects blocks to list, to stop listing and to delete from the bucket. It does
+// no I/O.
 func makePlan(s *planInput) *plan {
 	p := &plan{planInput: s}
 	p.excluded, p.needsReview, p.foreign = map[string]int{}, map[ulid.ULID]string{}, map[ulid.ULID]foreignDeletion{}
@@ -229,7 +230,8 @@ func (c coverage) adopt(blocks []manifest.Block) (adopted, covered []manifest.Bl
 	return adopted, covered
 }
 
-// planManifestChange selects the blocks to add to and remove from the manifest.
+// planManifestChange selects the blocks to add to and remove from the tenant's manifest, the list
+// of blocks that queries read.
 func (p *plan) planManifestChange() {
 	covered := newCoverage(p.manifest.Removed)
 	var leaving []*manifest.Block

@@ -241,7 +241,8 @@ func (m *Ensurer) upload(ctx context.Context, key string, s block.SeriesIndex) e
 	return err
 }
 
-// removeKept deletes the local copy of a series index, if there is one.
+// removeKept deletes a block's series index file (duramen.idx) from the local disk, if the file
+// exists.
 func (m *Ensurer) removeKept(key string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -42,8 +42,8 @@ const (
 	corruptRetryDelay = 10 * time.Minute
 )
 
-// Config specifies the local disk space that an Ensurer uses. The fields are set by the calling
-// code and are not operator settings.
+// Config specifies the local disk space that an Ensurer uses to build index files for blocks. The
+// fields are set by the calling code and are not operator settings.
 type Config struct {
 	// Dir is a directory for the exclusive use of the Ensurer, which deletes its contents. It holds
 	// the TSDB index and series index of each running build, and series indexes whose upload
@@ -63,8 +63,9 @@ type Annotator interface {
 	Annotate(ctx context.Context, tenant string, annotations ...manifest.Annotation) error
 }
 
-// Ensurer builds missing series indexes on demand. It is safe for concurrent use. Ensure starts
-// background goroutines, and Close stops them.
+// Ensurer builds a series index on demand for blocks that lack one. A series index is an additional
+// index file, laid out for reading from object storage. An Ensurer is safe for concurrent use. Its
+// Ensure method starts background goroutines, and Close stops them.
 type Ensurer struct {
 	cfg       Config
 	bkt       bucket.Bucket

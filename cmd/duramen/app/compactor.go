@@ -14,8 +14,9 @@ import (
 	"github.com/duramendb/duramen/ring"
 )
 
-// buildCompactor builds the compactor. Two components must be built first: the local ingester, if
-// there is one, and the reconciler that compares the tenants' block lists with the bucket.
+// buildCompactor creates the compactor service. It must be called after a.reconciler is built,
+// because the reconciler reports problems in the bucket to the compactor. If this process runs an
+// ingester, the ingester must also be built first.
 func buildCompactor(a *App) (_ *service.Service, err error) {
 	cfg := a.cfg.Compactor
 	cfg.Dir = filepath.Join(a.dataDir.Path(), "compactor")

@@ -85,7 +85,8 @@ func Parse(args, environ []string) (*Command, error) {
 	return &Command{Action: action, Config: l.cfg}, nil
 }
 
-// action returns the action that the command flags select.
+// action returns the Action that the command-line flags request, such as printing the help or the
+// version. The default is Run.
 func (l *layers) action() Action {
 	for _, a := range []Action{"h", Help, Version, Check, Print} {
 		if l.Commands.Lookup(string(a)).Value.String() == "true" {

@@ -60,7 +60,8 @@ duramenctl blocks list -config=duramen.yaml -format=json team-a`,
 	}
 }
 
-// Values of Status.State. The help of "blocks list" describes them.
+// States of a block in the bucket, as stored in Status.State. The help text of "duramenctl blocks
+// list" explains each state.
 const (
 	Listed     = "listed"
 	Incomplete = "incomplete"

@@ -267,9 +267,9 @@ func (c *checker) write(r *report) error {
 	})
 }
 
-// uploadGracePeriod is how long an uploaded block may be absent from the manifest before Verify
-// reports it as a problem. An upload normally adds its block to the manifest within seconds, and is
-// retried if that fails.
+// uploadGracePeriod is how long an uploaded block may be absent from the tenant's manifest (its
+// list of blocks) before Verify reports a problem. A block is normally listed within seconds of its
+// upload, and failed attempts to list it are retried.
 const uploadGracePeriod = time.Hour
 
 // Verify implements "duramenctl verify TENANT", with the tenant ID in arg. It checks all blocks of

@@ -167,7 +167,8 @@ func formatTime(ms int64) string {
 	return model.Time(ms).Time().UTC().Format("2006-01-02T15:04:05.999Z07:00")
 }
 
-// describe returns a one-line summary of the run.
+// describe returns a one-line summary of a load test: its numbers of tenants, series and samples,
+// and its time range.
 func describe(plan *loadplan.Plan) string {
 	cfg := plan.Config()
 	return fmt.Sprintf("run %s: %d tenants × %d series × %d scrapes = %s samples, %s to %s every %s",

@@ -161,8 +161,9 @@ func verdict(r *loadverify.Report) error {
 	}
 }
 
-// open returns the configuration of the load run to verify and the outcomes of its write requests,
-// as recorded in the -ledger file. Without that file, all requests count as acknowledged.
+// open returns the configuration of the load test to verify, and the outcome of each of its write
+// requests. Both are read from the file named by the -ledger flag. Without that flag, all write
+// requests are assumed to have succeeded.
 func (s *verifyFlags) open(env cli.Env, now time.Time) (loadplan.Config, loadverify.Outcomes, error) {
 	if s.ledger == "" {
 		cfg, err := s.run.config(s.server.Tenant, now)
