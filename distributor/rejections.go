@@ -49,7 +49,8 @@ type reasonStats struct {
 	example string
 }
 
-// record adds the rejections of one request to the log.
+// record counts the rejected samples of one write request by reason, and keeps the latest example
+// for each reason.
 func (l *rejectionLog) record(rejected []Rejection, now time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -22,8 +22,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// oooSample is a sample of the batch that could not be appended in order. ref is 0 if its series is
-// not in the head.
+// oooSample is an incoming sample that could not be appended to the TSDB head in timestamp order.
+// The ref field is 0 if the head does not contain the sample's series.
 type oooSample struct {
 	sampleIndex
 	ref storage.SeriesRef

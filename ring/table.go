@@ -61,7 +61,7 @@ func seenTime(e, old *Entry, now int64) int64 {
 	return min(now, e.Member.Heartbeat)
 }
 
-// Get returns the entry of the instance with the given ID, or false if there is none.
+// Get returns the ring's record of the instance with the given ID, or false if there is none.
 func (t *Table) Get(id string) (Entry, bool) {
 	e := t.entries[id]
 	if e == nil {

@@ -84,8 +84,8 @@ func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {
 	return true
 }
 
-// inputRules finds the rules that expr depends on because it reads their output series. It returns
-// their positions in the rule group. p must contain the rules of a single group.
+// inputRules finds the rules whose output series expr reads, and returns their positions in the
+// rule group. p must contain the rules of a single group.
 //
 // If there are more than maxInputs such rules, the second result is true. The caller must then
 // assume that expr depends on every rule.

@@ -261,7 +261,8 @@ func (c *checker) checkCounts() {
 	}
 }
 
-// CollectFaults runs Check and returns up to limit faults as a slice.
+// CollectFaults verifies the integrity of a block, like [Check], and returns the problems found as
+// a slice. The limit argument is the maximum length of the slice.
 func CollectFaults(ctx context.Context, src Source, id ulid.ULID, limit int) (faults []Fault, sum *Summary, err error) {
 	sum, err = Check(ctx, src, id, Options{}, func(f Fault) {
 		if len(faults) < limit {
@@ -325,8 +326,8 @@ func (s bucketSource) List(ctx context.Context) (map[string]int64, error) {
 	return files, err
 }
 
-// maxReadAttempts is the maximum number of attempts to read a range. Bucket backends retry failed
-// requests, but reading a response body can still fail.
+// maxReadAttempts is the maximum number of attempts to read a byte range of a file. The object
+// storage client already retries failed requests, but not failures while reading a response body.
 const maxReadAttempts = 3
 
 func (s bucketSource) ReadAt(ctx context.Context, name string, p []byte, off int64) (err error) {

@@ -265,9 +265,9 @@ func (m *Manifest) nextSourcesIn() uint64 {
 	return m.Version
 }
 
-// withoutSources returns the compact form of m that is written to the bucket. This form omits a
-// block's Sources list if an earlier manifest version already stores it. m.SourcesIn is the number
-// of that version. m is not modified.
+// withoutSources returns a smaller form of m for writing to the bucket, without modifying m. It
+// omits each block's list of compaction sources if that list is already stored in the earlier
+// manifest version m.SourcesIn.
 func (m *Manifest) withoutSources() *Manifest {
 	if m.SourcesIn == 0 {
 		return m

@@ -59,9 +59,9 @@ func (o *Owner) load(ctx context.Context, c *tenantState) (*Manifest, error) {
 	return m, err
 }
 
-// newestListed lists the tenant's manifest versions in the bucket and returns the newest one, with
-// its object metadata. If that object is already cached, it is not read again. The caller must hold
-// the tenant lock.
+// newestListed finds the newest version of a tenant's manifest (its list of blocks) by listing the
+// bucket. It returns the manifest and the metadata of its file. The file is downloaded only if it
+// is not cached. The caller must hold the tenant's lock.
 func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Version, error) {
 	for range listAttempts {
 		entries, err := o.Versions(ctx, c.tenant)

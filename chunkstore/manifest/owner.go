@@ -30,12 +30,11 @@ const (
 	tenantWeight = 4
 )
 
-// Owner reads, caches and updates the manifests of all tenants in one bucket. Any number of Owners
-// in any number of processes can share a bucket, because each version number can be created only
-// once.
+// Owner reads, caches and updates the manifests of all tenants in one bucket. A manifest is a
+// versioned list of a tenant's blocks. Several Owners, even in different processes, can safely
+// share a bucket, because only one writer can create each version.
 //
-// Owner is safe for concurrent use. It starts no goroutines and does all work in the calling
-// goroutine.
+// Owner is safe for concurrent use. It starts no goroutines.
 type Owner struct {
 	bkt     bucket.Bucket
 	now     func() time.Time

@@ -333,9 +333,9 @@ func (p blockPages) wrapError(err error) error {
 	return objectError(p.tenant, p.id, p.dir.object.Key, err)
 }
 
-// read returns the decoded series index pages with the given page numbers. It fetches all uncached
-// pages in one read. If any page is uncached and beforeFetch is not nil, read calls beforeFetch
-// first.
+// read returns the requested pages (groups of series) of a block's series index, decoded. Pages
+// that are not cached are fetched together in one read. The optional beforeFetch callback runs
+// before that read, and is not called if all pages are cached.
 func (p blockPages) read(ctx context.Context, numbers []int, beforeFetch func()) ([]*seriesindex.Page, error) {
 	pages := make([]*seriesindex.Page, len(numbers))
 	var missing []int

@@ -71,7 +71,8 @@ func (w *prefetcher) begin(gate chan struct{}) {
 	}
 }
 
-// spawn runs fn in a goroutine. The session waits for the goroutine in Close.
+// spawn runs the read operation fn in a goroutine, and returns a handle for canceling or awaiting
+// it. Closing the query's reader also waits for the goroutine.
 func (w *prefetcher) spawn(fn func(context.Context, *fetch) error) *fetch {
 	s := w.b.sel.s
 	ctx, cancel := context.WithCancel(w.b.sel.ctx)
@@ -330,8 +331,8 @@ func (b *blockSelection) spans() []seriesindex.Span {
 	return out
 }
 
-// spanBytes returns the total size of the chunk file ranges that the query may need from this
-// block, according to the table of contents of the series index.
+// spanBytes returns how many bytes of this block's chunk files the query may need. The result is
+// based on index metadata, not on individual series.
 func (b *blockSelection) spanBytes() int64 {
 	total := int64(0)
 	for _, r := range runsOf(b.spans()) {

@@ -1,13 +1,13 @@
-// Package tenantdeletion deletes all data of a tenant from the bucket on request.
+// Package tenantdeletion deletes all data of a tenant from the bucket on request. The data is kept
+// for a grace period, during which the request can be cancelled.
 //
-// A deletion is recorded in the tenant's manifest, which is authoritative. It is also published as
-// a deletion mark, an object in the format that Cortex and Mimir use, from which ingesters and
-// these systems learn of it. No data is deleted before the grace period ends, and until then the
-// request can be cancelled.
+// The authoritative record of a request is in the tenant's manifest (its list of blocks). The
+// request is also written to the bucket as a deletion mark, a file in the format of Cortex and
+// Mimir. Ingesters, Cortex and Mimir learn of the deletion from that file.
 //
-// Requests implements the API that starts, cancels and inspects a deletion. MarkCache tracks the
-// marks of all tenants. Purge deletes the data after the grace period. Every step is idempotent and
-// can be retried after a failure.
+// The Requests type starts, cancels and inspects deletions. MarkCache tracks the marks of all
+// tenants. Purge deletes the data after the grace period. Every step is idempotent and can be
+// retried after a failure.
 package tenantdeletion
 
 import (

@@ -71,8 +71,8 @@ type purge struct {
 	purgeExternal func(ctx context.Context, tenantID string) error
 }
 
-// run deletes all of the tenant's objects except manifest versions, and then records in the
-// manifest that the deletion has finished.
+// run deletes all of the tenant's objects from the bucket, except for its manifest (list of blocks)
+// files. It then records in the manifest that the deletion has finished.
 func (p *purge) run(ctx context.Context, m *manifest.Manifest) error {
 	// The sweep deletes a legacy mark in the tenant's directory. Write the global mark first, so
 	// that requests stay rejected.

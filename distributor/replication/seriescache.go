@@ -71,14 +71,15 @@ type slab struct {
 	used     uint64 // bit i is set if entries[i] holds a series
 }
 
-// seriesCache remembers, for each series of one tenant, which ingesters store the series and the
-// series reference that each of them has assigned. Entries are looked up by a [handle], which the
-// distributor caches. A cache hit does not allocate.
+// seriesCache remembers which ingesters store each series of one tenant. It also holds the numeric
+// ID that each ingester has assigned to the series, which is sent instead of the labels. A cache
+// hit does not allocate.
 //
-// The cache stores no labels and has no index by labels. If an ingester needs labels, the series is
-// reported as stale and the distributor resends it. A series that is added twice has two entries,
-// and the unused entry expires. After a ring change, the ingesters of each series are recomputed
-// when the series is next written.
+// The cache stores no labels. Callers look up a series by the [handle] that they received when the
+// series was added. If an ingester needs the labels again, the distributor must resend the series.
+//
+// Adding a series twice creates two entries, and the unused entry expires. After a ring change, the
+// ingesters of a series are recomputed on its next write.
 type seriesCache struct {
 	id          string
 	rf          int

@@ -131,17 +131,18 @@ type Peer struct {
 	stream  *clientStream // stream for the next section, or nil if none is open
 }
 
-// Send pushes a batch for tenantID and calls done exactly once with the result or an error. The
-// result is valid only during the call. done may run before Send returns. Otherwise it runs on a
-// goroutine that also delivers other responses, so it delays them while it runs. done may call
-// Send.
+// Send sends a batch of a tenant's samples to the ingester. It calls the done callback exactly
+// once, with the result or an error. The result is valid only until the callback returns. The
+// callback may run before Send returns, and may itself call Send. A slow callback delays other
+// responses.
 //
-// Send never blocks, so the caller must limit the amount of data in flight. If the peer is failing
-// or ctx has ended, the push fails immediately. If ctx ends later, done receives an error and the
-// batch may or may not have been stored.
+// Send never blocks, so the caller must limit the amount of data in flight. Sending fails
+// immediately if the ingester is known to be failing or ctx is done. If ctx is done later, the
+// callback receives an error and the batch may or may not have been stored.
 //
-// Errors from the ingester keep their errkind. Transport errors are errkind.Unavailable. A batch
-// whose encoding exceeds ingesterapi.MaxSectionBytes fails with errkind.TooLarge.
+// Errors from the ingester keep their classification (see package errkind). Transport errors are
+// errkind.Unavailable. A batch whose encoding exceeds ingesterapi.MaxSectionBytes fails with
+// errkind.TooLarge.
 func (p *Peer) Send(
 	ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
 ) {

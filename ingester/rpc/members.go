@@ -36,9 +36,9 @@ type Self interface {
 	MergeRemoteState(state []byte)
 }
 
-// targetKey is the gRPC metadata key under which a client names the ingester that it wants to
-// reach, by disk, instance ID and zone. Another ingester that has taken over the address rejects
-// the call.
+// targetKey is the gRPC metadata key that identifies the ingester for which a call is intended. The
+// value consists of a disk ID, an instance ID and a zone. If a different ingester now has that
+// network address, it rejects the call.
 const targetKey = "duramen-meant"
 
 // withTarget names the intended ingester in the outgoing gRPC metadata, so that another ingester at

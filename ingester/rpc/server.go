@@ -95,8 +95,8 @@ func (s *Server) stream(name string, inOrderOnly bool) grpc.StreamDesc {
 // Wait blocks until all pushes have finished. Call it after the gRPC server has stopped.
 func (s *Server) Wait() { s.batcher.working.Wait() }
 
-// serve handles one push stream. It returns after the client has stopped sending and all responses
-// have been sent.
+// serve handles one gRPC stream on which a client sends batches of samples. It returns after the
+// client has stopped sending and all responses have been sent.
 func (s *Server) serve(stream grpc.ServerStream, inOrderOnly bool) error {
 	if err := checkTarget(stream.Context(), s.self); err != nil {
 		return err

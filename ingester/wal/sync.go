@@ -136,9 +136,9 @@ func (w *Syncer) Forget(tenantDir string) {
 	delete(w.failed, tenantDir)
 }
 
-// Open opens the directory that Syncer uses to sync the volume. It must be called before the first
-// commit. The kernel reports a failed write-back once to each open file, but not to files that are
-// opened later.
+// Open opens the directory through which the Syncer flushes the WAL's file system to disk. It must
+// be called before the first TSDB commit, because the kernel reports a failed disk write only to
+// files that were already open at the time.
 func (w *Syncer) Open() (err error) {
 	if w.volume, err = os.Open(w.opts.Dir); err != nil {
 		return fmt.Errorf("open WAL volume: %w", err)

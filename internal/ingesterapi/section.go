@@ -37,8 +37,8 @@ const (
 	kindMask = 7
 )
 
-// Flags in the first byte of an encoded sample. They use the upper five bits, because the low three
-// bits hold the entry kind.
+// Flags in the first byte of an encoded sample. They use only the upper five bits. The lower three
+// bits identify the type of the encoded item, such as a float or a histogram.
 const (
 	flagTime    = 1 << 3 // the timestamp differs from that of the previous sample
 	flagStart   = 1 << 4 // the start timestamp differs from that of the previous sample
@@ -58,11 +58,11 @@ type SectionEncoder struct {
 	symbols map[string]int
 }
 
-// Append appends the wire encoding of batch b, called a section, to dst. The encoding does not
-// include b.TSDBEpoch.
+// Append encodes batch b for sending to an ingester, and appends the result to dst. The field
+// b.TSDBEpoch is not encoded.
 //
-// Append is on the hot path. Once its table of label strings has grown large enough, it allocates
-// only to grow dst.
+// Append is on the hot path. It reuses the encoder's buffers, so after the first calls it normally
+// allocates only to grow dst.
 func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	e.buf, e.t, e.st = dst, 0, 0
 	f, h, x, ref := 0, 0, 0, uint64(0)

@@ -1,6 +1,6 @@
-// Package tracing samples requests, records their spans, and exports the spans to an OpenTelemetry
-// collector via OTLP. A Provider starts a trace with Request or Task, and the code below it adds
-// spans through the context with Start. Requests never wait for the collector. The package does not
+// Package tracing traces a fraction of requests and exports the spans to an OpenTelemetry collector
+// via OTLP. Provider.Request and Provider.Task start a trace and store it in a context. Start adds
+// a span to the trace in a context. Requests never wait for the collector. The package does not
 // modify OpenTelemetry's global state.
 package tracing
 

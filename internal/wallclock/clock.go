@@ -145,7 +145,8 @@ func (c *Clock) Confirmed(now time.Time) bool {
 	return !observed && r.Up >= maxSkew
 }
 
-// History returns the state that the caller must store and pass to New after a restart.
+// History returns the past clock readings that are used to detect clock jumps. The caller must
+// store them and pass them to New after a restart.
 func (c *Clock) History() History {
 	c.mu.Lock()
 	defer c.mu.Unlock()

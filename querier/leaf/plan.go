@@ -83,8 +83,8 @@ const placeholderLabel = "__leaf__"
 // Prometheus' engine, and replaces each with a placeholder selector. If there are none, it returns
 // nil and leaves s unchanged.
 //
-// Prometheus' engine must already have prepared s. subqueryStep is the default step of subqueries,
-// in milliseconds.
+// s must be the statement of a query that was created by Prometheus' engine. subqueryStep is the
+// default step of subqueries, in milliseconds.
 func NewPlan(s *parser.EvalStmt, subqueryStep int64) *Plan {
 	p := planner{
 		lookback: s.LookbackDelta.Milliseconds(), subqueryStep: subqueryStep, leaves: map[*labels.Matcher]*Leaf{},

@@ -60,9 +60,9 @@ type batch struct {
 	done        chan struct{} // closed once the batch has been evaluated
 }
 
-// recoverError converts a panic into a fallbackError in *err. It is deferred around calls of
-// Prometheus' functions, so that Prometheus' engine evaluates the query again and reports the
-// failure itself.
+// recoverError recovers from a panic and stores it in *err as a fallbackError. That error causes
+// the query to be evaluated again by the standard Prometheus engine, which then reports the failure
+// itself. Defer recoverError before calling Prometheus code.
 func recoverError(err *error) {
 	if p := recover(); p != nil {
 		*err = fallbackError{"panic", fmt.Errorf("%v\n%s", p, debug.Stack())}

@@ -179,7 +179,8 @@ func (a *Result) Join(s Steps, pieces []Piece) promql.Matrix {
 	return join(append(all, Piece{s, a.Matrix}))
 }
 
-// join concatenates the points of each series across pieces, which must be in time order.
+// join combines partial results of a range query into one result, by concatenating the points of
+// each series. The partial results must be in time order.
 func join(pieces []Piece) (out promql.Matrix) {
 	for {
 		var next *labels.Labels

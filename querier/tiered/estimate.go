@@ -8,8 +8,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/reader"
 )
 
-// estimator is an optional interface of a Store's querier. It predicts how much a Select would
-// read.
+// estimator is an optional interface for queriers that read blocks. It predicts how much data a
+// Select call would read.
 type estimator interface {
 	Estimate(ctx context.Context, matchers ...*labels.Matcher) (reader.Estimate, error)
 }

@@ -80,7 +80,8 @@ type manifestTracker struct {
 // started after such a report, the refreshed manifest includes the moved samples.
 type sequence uint64
 
-// manifestState is the refresh state of one tenant's manifest. A zero time means never.
+// manifestState records when one tenant's manifest (its list of blocks) was last queried and
+// reloaded. A zero time means that the event has not happened yet.
 type manifestState struct {
 	queried      time.Time
 	refreshed    time.Time // start of the last successful refresh
@@ -114,13 +115,12 @@ func (v *manifestTracker) nextSequence() sequence {
 }
 
 // cut returns the timestamp at which a query switches from blocks to ingesters. Samples at or after
-// it are read only from ingesters. If stable is true, the timestamp advances only every 30 minutes,
-// because each advance invalidates cached query results.
+// it are read only from ingesters. If the stable argument is true, the timestamp advances only
+// every 30 minutes, because each advance invalidates cached query results.
 //
-// The other results are:
-//   - departures: a hash of the ingesters that are known to have left the ring.
-//   - since: a logical timestamp. To read older samples, the query needs a manifest (list of
-//     blocks) that was refreshed after this timestamp.
+// The departures result is a hash of the ingesters that are known to have left the ring. The since
+// result is the value of an event counter. A query that reads blocks must use a list of blocks that
+// was reloaded after that event.
 func (v *manifestTracker) cut(tenantID string, stable bool) (cut int64, departures uint64, since sequence) {
 	cut = v.now().Add(-recentRange).UnixMilli()
 	if stable {

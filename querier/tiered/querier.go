@@ -229,7 +229,8 @@ func (q *Querier) mergeLabels(
 	return all, warnings, nil
 }
 
-// copyStrings returns a copy of values whose strings share one allocation.
+// copyStrings returns a deep copy of values. It uses a single allocation for the bytes of all
+// strings.
 func copyStrings(values []string) []string {
 	if values == nil {
 		return nil

@@ -133,8 +133,8 @@ func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 	return found
 }
 
-// minCalls is the number of incoming gossip connections that a member without a cluster ID must
-// receive from one cluster before it may adopt that cluster's ID.
+// minCalls applies to a new member that infers its cluster ID from incoming gossip connections. At
+// least this many connections must carry the same ID before the member uses that ID.
 const minCalls = 3
 
 // clusterOfCallers returns the cluster ID that a majority of incoming gossip connections carried,

@@ -213,7 +213,8 @@ func (n *Notifier) outgoingLabels(tenantID string, lset labels.Labels) (_ labels
 	return b.Labels(), keep
 }
 
-// enqueue adds notifications to the tenant's queue for every Alertmanager behind urls.
+// enqueue queues a tenant's alert notifications for every Alertmanager instance that the given URLs
+// resolve to.
 func (n *Notifier) enqueue(tenantID string, urls []*url.URL, notifications []notification) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

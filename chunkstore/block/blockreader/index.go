@@ -100,7 +100,8 @@ func (f *File) Section(off, limit int64) (*Section, error) {
 	return s, nil
 }
 
-// NextOffset returns the file offset just after the section's checksum.
+// NextOffset returns the offset in the TSDB index file just after this section and its trailing
+// checksum.
 func (s *Section) NextOffset() int64 { return s.End + crc32.Size }
 
 // Bytes returns the next n bytes.

@@ -1,7 +1,7 @@
-// Package app assembles a Duramen process from its components. It holds the configuration (Config,
-// Parse), the wiring table, which lists the components of each role in start order, and the HTTP
-// route table. New builds the components, and App.Run starts and stops them. The logic of each
-// component lives in its own package.
+// Package app assembles a Duramen process from its components. It defines the configuration
+// (Config, Parse), the components that each role runs, their start order, and the HTTP routes. New
+// builds the components, and App.Run starts and stops them. The logic of each component lives in
+// its own package.
 package app
 
 import (

@@ -15,9 +15,10 @@ import (
 // versions that manifest.Owner keeps.
 const keepVersions = 5
 
-// loadManifests returns the tenant's latest manifests in the source and the destination bucket. A
-// missing manifest has version 0. If the destination has manifest versions that did not come from
-// the source, loadManifests returns errDiverged, unless -replace-diverged is set.
+// loadManifests returns the tenant's latest manifest (list of blocks) from both the source and the
+// destination bucket. A missing manifest is returned as version 0. If the destination's manifest
+// was changed independently of the source, loadManifests returns errDiverged, unless the
+// -replace-diverged flag is set.
 func (c *copier) loadManifests(ctx context.Context, tenantID string) (from, to *manifest.Manifest, err error) {
 	if from, err = c.srcManifests.Refresh(ctx, tenantID); err != nil {
 		return nil, nil, fmt.Errorf("source: %w", markCorrupt(err))

@@ -162,7 +162,8 @@ func endTime(cfg loadplan.Config) int64 {
 	return cfg.Start + int64(cfg.Scrapes)*cfg.Interval.Milliseconds()
 }
 
-// formatTime formats a timestamp in milliseconds so that -from and -to parse it without loss.
+// formatTime formats a millisecond timestamp so that it can be passed to the -from and -to flags
+// without loss of precision.
 func formatTime(ms int64) string {
 	return model.Time(ms).Time().UTC().Format("2006-01-02T15:04:05.999Z07:00")
 }

@@ -168,13 +168,14 @@ func writeLost(w cli.Text, lost []manifest.LostRange) {
 	}
 }
 
-// blockNotes returns the NOTES column of the "manifest show" command for block b. The column lists
-// uncommon properties, such as external labels or the removal time of an expired block. The written
-// argument is when the manifest was written, and the grace argument is the tenant's retention grace
-// period.
+// blockNotes returns the NOTES column for block b in the output of the "manifest show" command. The
+// column lists uncommon properties, such as external labels or the time at which an expired block
+// will be removed.
 func blockNotes(b *manifest.Block, written time.Time, grace time.Duration) string {
 	var parts []string
 	if b.ExpiredFor > 0 {
+		// written is the time at which the manifest was written, and grace is the tenant's
+		// retention grace period.
 		removeAt := written.UnixMilli() + max(0, grace.Milliseconds()-b.ExpiredFor)
 		parts = append(parts, "past retention, kept until "+target.FormatTime(removeAt))
 	}
