@@ -237,8 +237,8 @@ func (k *InventoryInput) listed(b *manifest.Block, fate plan.Disposition) Listed
 	return l
 }
 
-// warnings returns messages about possible data loss that the manifest does not record yet: corrupt
-// blocks on an ingester's disk or in the bucket.
+// warnings returns messages about corrupt blocks on an ingester's disk or in the bucket. The
+// samples in these blocks may be lost, but have not been recorded as lost yet.
 func (k *InventoryInput) warnings(held []IngesterData) []string {
 	warnings := []string{}
 	for _, h := range held {

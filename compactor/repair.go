@@ -115,10 +115,11 @@ const (
 // errRepaired means that a corrupt input block was repaired, so the job must be planned again.
 var errRepaired = errors.New("a corrupt input block was repaired")
 
-// restoreJobs returns a repair job for each block that has missing objects in the bucket, oldest
-// first. If only meta.json is missing, restoreJobs rewrites it immediately, because its absence
-// could be mistaken for a deletion by another system. Other kinds of corruption are repaired when a
-// merge encounters them.
+// restoreJobs returns a repair job for each block that has files missing from the bucket, oldest
+// block first. Other kinds of corruption are repaired later, when a compaction encounters them.
+//
+// If a block lacks only meta.json, restoreJobs rewrites that file immediately. Otherwise the block
+// could appear to have been deleted by another system.
 func (c *Compactor) restoreJobs(
 	ctx context.Context, t *tenantState, m *manifest.Manifest, excluded map[ulid.ULID]string,
 ) (jobs []plan.Job, failed error) {

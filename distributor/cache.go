@@ -253,12 +253,12 @@ func (t *tenantCache) cache(limitsEpoch uint64) *cache {
 	}
 }
 
-// cacheForResult returns the cache that should store the series references (numeric series IDs)
-// from an ingester's response. It returns nil if the references are outdated. c is the cache that
-// the request used.
+// cacheForResult returns the cache in which to store the numeric series IDs that an ingester
+// returned for a write request. Normally that is c, the cache that the request used. It returns nil
+// if the IDs are already outdated.
 //
-// References become invalid when the ingester reopens the TSDB, which changes tsdbEpoch. In that
-// case, a new, empty cache replaces c.
+// Series IDs become invalid when the ingester reopens its TSDB, which the response indicates with a
+// different tsdbEpoch. In that case, a new, empty cache replaces c.
 func (t *tenantCache) cacheForResult(c *cache, tsdbEpoch uint64) *cache {
 	if c.tsdbEpoch == tsdbEpoch {
 		return c

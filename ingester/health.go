@@ -7,9 +7,10 @@ import (
 	"github.com/duramendb/duramen/internal/health"
 )
 
-// lowSpaceFraction sets how early the health check warns about low disk space. The warning starts
-// when writing this fraction of the volume would reach the limit at which writes are rejected. With
-// the default -ingester.min-free-bytes, a large volume warns when it is 95% full.
+// lowSpaceFraction is the safety margin for the low disk space warning, as a fraction of the
+// volume's size. The ingester rejects writes when free space falls to -ingester.min-free-bytes, and
+// starts to warn this much earlier. By default, the warning for a large volume starts when it is
+// about 95% full.
 const lowSpaceFraction = 0.05
 
 // CheckSpace is the health check of the data volume. It fails while writes are rejected for lack of

@@ -16,9 +16,9 @@ import (
 // discardedDir returns the directory that holds a tenant's discarded WAL until it is deleted.
 func discardedDir(dir string) string { return filepath.Join(dir, "discarded") }
 
-// discardWAL moves the WAL of a tenant whose samples are all in blocks out of the TSDB directory,
-// for deletion. It first removes the WAL from the inventory (the list of expected files), so that
-// the missing WAL is not reported as data loss.
+// discardWAL moves a tenant's WAL out of the TSDB directory so that it can be deleted. All of the
+// tenant's samples must already be in blocks. The WAL is first removed from the ingester's list of
+// expected files, so that its absence is not reported as data loss.
 func (t *tenantDB) discardWAL() error {
 	r, err := t.inventory.read()
 	if err == nil && len(r.Logs) > 0 { // Usually, closeClean has removed them already.

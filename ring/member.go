@@ -111,7 +111,8 @@ func (m *Member) heartbeatLag() int64 { return 3 * m.Interval }
 // Has reports whether the member runs the given role.
 func (m *Member) Has(role Role) bool { return slices.Contains(m.Roles, role) }
 
-// Writable reports whether the member accepts new samples according to its announced state.
+// Writable reports whether the member's ring entry shows that it accepts new samples. It does not
+// check that the member is reachable.
 func (m *Member) Writable() bool { return m.State == Active && m.Ordinal >= 0 }
 
 // HoldsData reports whether the member may hold samples that exist nowhere else. It is false for a

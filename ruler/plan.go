@@ -180,13 +180,11 @@ func (g *group) nextEvalTime(t *task, s *scan) (evalTime, due time.Time) {
 	return evalTime, evalTime
 }
 
-// checkInputs reports whether rule i of the group must wait before it is evaluated at evalTime,
-// because a rule whose results it reads is not up to date. An input rule earlier in the group must
-// have completed evalTime. An input rule later in the group must have completed the evaluation
-// before that.
+// checkInputs reports whether the group's i-th rule must wait for its inputs before it is evaluated
+// at evalTime. An input is another rule in the group whose results this rule reads.
 //
-// A healthy rule does not wait for an input rule that keeps failing. If both rules are failing,
-// retryNow reports whether rule i should be retried now.
+// A healthy rule does not wait for an input that keeps failing. If the rule and its input are both
+// failing, retryNow reports whether it is time to retry the rule.
 func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) {
 	t := g.tasks[i]
 	n := len(t.inputs)
@@ -201,6 +199,8 @@ func (g *group) checkInputs(i int, evalTime time.Time) (blocked, retryNow bool) 
 		}
 		input := g.tasks[j]
 		next := g.schedule.first(input.written())
+		// An input earlier in the group must have been evaluated at evalTime. An input later in the
+		// group must have been evaluated at the previous evaluation time.
 		switch {
 		case j == i, next.After(evalTime), j > i && next.Equal(evalTime):
 		case !input.broken():

@@ -141,8 +141,9 @@ func (t *tenantMetrics) touch(id string, now time.Time) string {
 	return use.id
 }
 
-// ensure starts per-tenant metrics for the tenant whose object the bucket call c accessed, unless
-// they exist already. It also sets c.tenant. It is called after a put or a successful get.
+// ensure enables per-tenant bucket metrics for the tenant that owns the object accessed by
+// operation c. It also stores the tenant's ID in c.tenant. It is called after a put or a successful
+// get.
 func (t *tenantMetrics) ensure(c *call) {
 	id, _ := classify(c.key)
 	if c.tenant != "" || id == "" {

@@ -93,7 +93,8 @@ type changeEdit struct {
 	actions map[ulid.ULID]blockAction // Has an entry for every block in the change.
 }
 
-// blockAction is the operation that a Change performs on one block.
+// blockAction describes how an update of a tenant's manifest (its list of blocks) affects one
+// block.
 type blockAction uint8
 
 const (

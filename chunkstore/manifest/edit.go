@@ -103,9 +103,9 @@ type AddResult struct {
 }
 
 // Add adds a fully uploaded block to the tenant's manifest (its list of blocks), and sets the
-// block's AddedAt and AddedVersion fields. If the block is no longer needed, Add sets
-// AddResult.Covered instead. Add is idempotent. Concurrent calls are batched into one manifest
-// write.
+// block's AddedAt and AddedVersion fields. If the block was already compacted into another block or
+// was removed, Add skips it and sets AddResult.Covered. Add is idempotent. Concurrent calls are
+// batched into one manifest write.
 //
 // After an error, the block may or may not have been added, and the caller must retry. An invalid
 // block causes an errkind.Invalid error. See [Owner.Current] for the other errors.

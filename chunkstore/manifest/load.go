@@ -384,8 +384,8 @@ func (o *Owner) Poll(ctx context.Context, tenantID string) (*Manifest, error) {
 	return o.Refresh(ctx, tenantID)
 }
 
-// recordPoll updates the tenant's poll schedule after m was confirmed as the newest version at the
-// given time.
+// recordPoll records that a check of the bucket at the given time found m to be the tenant's newest
+// manifest (its list of blocks). The record determines when the bucket is checked again.
 func (o *Owner) recordPoll(tenantID string, m *Manifest, at time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

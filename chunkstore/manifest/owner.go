@@ -104,7 +104,8 @@ func (o *Owner) NewestVersion(tenantID string) uint64 {
 	return newest
 }
 
-// tenantState holds an Owner's cached manifest and pending edits for one tenant.
+// tenantState holds the cached copy of one tenant's manifest (its list of blocks), and the changes
+// to that manifest that are waiting to be written.
 type tenantState struct {
 	tenant string
 

@@ -150,11 +150,8 @@ func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error
 	}
 }
 
-// create tries to store a new manifest version with a conditional put. It reports false if another
-// writer stored a version with that number first.
-//
-// A put may have succeeded even though it returned an error. After an error, create therefore reads
-// the stored version and checks whether it has the random SwapID of this attempt.
+// create uploads a new version of a tenant's manifest (its list of blocks). It returns false if
+// another writer has already stored a version with the same number.
 func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won bool, _ error) {
 	data, err := Encode(next)
 	if err != nil {
@@ -167,6 +164,8 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 		return true, nil
 	}
 
+	// The upload may have succeeded despite the error. To find out, read the stored version and
+	// compare its random SwapID with the one of this attempt.
 	stored, err := o.read(ctx, c.tenant, next.Version)
 	switch {
 	case errors.Is(err, errAbsent) && errors.Is(putErr, bucket.ErrExists):

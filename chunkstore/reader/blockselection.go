@@ -118,8 +118,9 @@ func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 	return pages, chunks
 }
 
-// chunkMemory returns the memory needed to hold the given number of chunks with the given total
-// size. cache.Ranges may hold up to an eighth more than the requested bytes.
+// chunkMemory estimates the memory needed to hold chunks, given their total size and their count.
+// It adds one eighth to the size, because the cache that reads the chunks may hold that much more
+// data than was requested.
 func chunkMemory(bytes, chunks int64) int64 { return bytes + bytes/8 + chunks*refBytes }
 
 // pick reads the block's index and records the series that match the query. It reads only the index

@@ -236,8 +236,8 @@ type Limits interface {
 // block's other objects.
 var ErrCorrupt = errors.New("object is corrupt")
 
-// errNoSeriesIndex is returned if a block's series index was deleted from the bucket after its
-// table of contents had been read.
+// errNoSeriesIndex is returned if a block's series index (an extra index file that Duramen writes)
+// was deleted from the bucket while it was in use.
 var errNoSeriesIndex = errors.New("series index no longer exists")
 
 // ErrClosed is returned if a querier or session is used after Close.

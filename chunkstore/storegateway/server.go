@@ -47,8 +47,8 @@ const (
 	methodLabels = "Labels" // Returns the values of a label, or all label names if the request has no label name.
 )
 
-// request is the JSON request of both store-gateway methods. The tenant ID is sent in the gRPC
-// metadata.
+// request is the JSON body of a series or label query that is sent to a store-gateway. The tenant
+// ID is sent separately, in the gRPC metadata.
 type request struct {
 	// Blocks are the manifest entries of the blocks to read, without their Sources.
 	Blocks []manifest.Block `json:"blocks"`

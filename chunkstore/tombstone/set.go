@@ -140,7 +140,7 @@ func (s *Set) filter(wanted func(*manifest.Deletion) bool) *Set {
 	}
 }
 
-// Empty reports whether the set contains no deletions.
+// Empty reports whether the set contains no series deletion requests.
 func (s *Set) Empty() bool { return s == nil }
 
 // SelectorsOf returns the matchers of each deletion selector that matches at least one of the

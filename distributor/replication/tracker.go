@@ -178,8 +178,9 @@ func (l *tracker) recordFailure(items []int32) {
 	}
 }
 
-// recordRetry undoes recordFailure when a failed request to an ingester is sent again. items holds
-// the tracker's indexes of the series in that request.
+// recordRetry records that a failed write to an ingester is being retried, by decrementing the
+// failure count of each series in that write. The items argument identifies these series by their
+// index in l.items.
 func (l *tracker) recordRetry(items []int32) {
 	for _, i := range items {
 		l.items[i].failed--

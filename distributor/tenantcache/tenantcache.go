@@ -38,8 +38,8 @@ type Caches[C Cache] struct {
 	byTenant map[string]*cached[C]
 }
 
-// cached is the entry for one tenant's cache in Caches. Its seen and closing fields are guarded by
-// Caches.mu.
+// cached wraps one tenant's cache with the bookkeeping that the Caches collection needs. The fields
+// "seen" and "closing" are guarded by Caches.mu.
 //
 // Caches.mu must not be held while a cache is created or closed, because both operations take locks
 // in other packages, such as the locks of metric vectors.

@@ -57,8 +57,9 @@ func New(reg *prometheus.Registry) (*Metrics, error) {
 	return m, errors.Join(exemplarsErr, chunksErr, m.FindWBL(false))
 }
 
-// FindWBL looks up the counter of failed WBL writes, which exists only after the TSDB has had an
-// out-of-order window. If required is false, a missing counter is not an error.
+// FindWBL looks up the TSDB's counter of failed writes to the WBL (the WAL for out-of-order
+// samples). The counter exists only once out-of-order ingestion has been enabled. A missing counter
+// is an error only if the required argument is true.
 func (m *Metrics) FindWBL(required bool) error {
 	if m.wblFailed != nil {
 		return nil

@@ -48,7 +48,8 @@ type Result struct {
 // Healthy reports whether the result allows /healthz to return 200.
 func (r Result) Healthy() bool { return r.State == OK || r.State == Warning }
 
-// AsWarning marks the error of a check as a Warning. It returns nil if err is nil.
+// AsWarning wraps the error of a health check so that it is reported as a warning instead of a
+// failure. It returns nil if err is nil.
 func AsWarning(err error) error { return withState(Warning, err) }
 
 // AsPending wraps the error of a health check so that StateOf reports the state Pending for it. It

@@ -35,7 +35,8 @@ type Check func(now time.Time) error
 // Trusts reports whether the given time passes the clock skew check. A nil Check trusts every time.
 func (d Check) Trusts(now time.Time) bool { return d == nil || d(now) == nil }
 
-// maxObservationAge is how long an observation of another clock stays valid.
+// maxObservationAge is how long a time reported by another machine is used to check the local clock
+// for skew.
 const maxObservationAge = time.Hour
 
 // Clock decides whether the wall clock of this process can be trusted. It holds the clock's history

@@ -315,8 +315,9 @@ func overrideStatus[N ~int](m *metrics, _ N) func(N, error) (code int, override 
 	}
 }
 
-// prometheusKinds maps the error types of the Prometheus HTTP API to error kinds, which the error
-// metric uses as label values. All other types count as errkind.Internal.
+// prometheusKinds maps the error types of the Prometheus HTTP API to Duramen's own error
+// categories, which are used as metric label values. Error types that are not listed count as
+// errkind.Internal.
 var prometheusKinds = map[int]errkind.Kind{
 	int(v1.ErrorTimeout):       errkind.Unavailable,
 	int(v1.ErrorCanceled):      errkind.Canceled,

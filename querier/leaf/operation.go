@@ -71,7 +71,8 @@ func splitOperations(e parser.Expr) (parser.Expr, []*operation) {
 	return e, append(before, o)
 }
 
-// setNumber makes e the scalar operand of o. It returns false unless e is a constant or time().
+// setNumber sets the operation's scalar operand, such as the 2 in x * 2, to the expression e. It
+// returns false if e is neither a constant nor a call of time().
 func (o *operation) setNumber(e parser.Expr) (ok bool) {
 	if call, isCall := e.(*parser.Call); isCall && call.Func.Name == "time" {
 		o.time = true

@@ -105,8 +105,9 @@ func newManifestTracker(source Manifests, now func() time.Time, m *metrics) *man
 	return &manifestTracker{source: source, now: now, metrics: m, tenants: map[string]*manifestState{}}
 }
 
-// nextSequence increments and returns the counter that orders manifest reloads relative to other
-// events. Every reload that starts after this call gets a higher number.
+// nextSequence returns the next value of a counter that serves as a logical clock. Callers compare
+// these values to determine whether a reload of a tenant's block list started after some event.
+// Every reload that starts after this call gets a higher value.
 func (v *manifestTracker) nextSequence() sequence {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -219,7 +219,7 @@ func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since seq
 		"query samples before %s from the bucket: read manifest of tenant %s: %w", formatTime(cut), tenantID, err))
 }
 
-// checkNotDeleted returns an error of kind Gone if the tenant is marked for deletion.
+// checkNotDeleted returns an errkind.Gone error if the tenant is marked for deletion.
 func checkNotDeleted(tenantID string, m *manifest.Manifest) error {
 	if !m.Deleting() {
 		return nil

@@ -64,10 +64,10 @@ func (id *identity) addLoss(before int64, tailOnly bool) {
 	id.LostBefore = max(id.LostBefore, before)
 }
 
-// tableFile is the on-disk copy of the ring, which preserves two kinds of information while all
-// members are down. The first is the disk that each member used, so that a replaced disk is
-// detected. The second is the time ranges that queries must read from the bucket because an
-// ingester left or crashed.
+// tableFile is the on-disk copy of the ring. It preserves the following information even if all
+// members are down at once:
+//   - The disk that each member used, so that a replaced disk is detected.
+//   - The time ranges that queries must read from the bucket because an ingester left or crashed.
 type tableFile struct {
 	// Cluster is the ID of the cluster to which the entries belong.
 	Cluster string       `json:"cluster,omitempty"`

@@ -1,12 +1,12 @@
-// Package gossip maintains this process's membership in the cluster and exchanges ring entries with
-// the other members, using hashicorp/memberlist. Package ring defines the entries and computes
-// series placement from them. A member writes only its own entry, except for the tombstone that
-// removes a forgotten member.
+// Package gossip maintains this process's membership in the cluster. It uses hashicorp/memberlist
+// to exchange ring entries, each of which describes one member. Package ring defines the entries
+// and uses them to assign series to ingesters. A member writes only its own entry, unless it is
+// marking another member as removed.
 //
-// [New] creates a [Node]. After its service has started, the node gossips in state JOINING until
-// [Node.Activate] makes it ACTIVE. [Node.Ring] returns the current ring, and [Node.Update] changes
-// the node's own entry. The node persists its identity and the ring table, which lets it detect
-// replaced or rolled-back disks and duplicate instance IDs.
+// [New] creates a [Node], which represents this process. Once started, the node is in state JOINING
+// until [Node.Activate] makes it ACTIVE. [Node.Ring] returns the current ring, and [Node.Update]
+// changes the node's own entry. The node saves its identity and a copy of the ring on disk, so that
+// it can detect replaced or rolled-back disks and duplicate instance IDs.
 package gossip
 
 import (

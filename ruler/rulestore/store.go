@@ -101,9 +101,9 @@ func (s *Store) NoteVersion(tenantID string, version uint64) {
 	s.announced[tenantID] = max(s.announced[tenantID], version)
 }
 
-// Get returns the latest rules of a tenant from the bucket. If the tenant has no rules, the Set has
-// no groups. If the bucket is unavailable, Get returns an error of the kind Unavailable, together
-// with the last known Set or nil.
+// Get reads the latest rule groups of a tenant from the bucket. If the tenant has no rules, the
+// result is empty. If the bucket is unavailable, Get returns an errkind.Unavailable error along
+// with the last known rule groups, if any.
 func (s *Store) Get(ctx context.Context, tenantID string) (*Set, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err

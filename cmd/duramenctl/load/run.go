@@ -157,7 +157,8 @@ func (r *runFlags) args(cfg loadplan.Config) string {
 	return strings.Join(append(args, "-from="+formatTime(cfg.Start), "-to="+formatTime(endTime(cfg))), " ")
 }
 
-// endTime returns the exclusive end of the run in milliseconds since the Unix epoch.
+// endTime returns the time at which the load test ends (exclusive), in milliseconds since the Unix
+// epoch.
 func endTime(cfg loadplan.Config) int64 {
 	return cfg.Start + int64(cfg.Scrapes)*cfg.Interval.Milliseconds()
 }
