@@ -220,8 +220,8 @@ func conditionOf(members []ClusterMember) func(ring.Member) ring.Condition {
 	}
 }
 
-// addFailingChecks adds the failed health checks of all members to the reasons in the cluster
-// health response, and raises the overall severity level accordingly.
+// addFailingChecks lists the failed health checks of all cluster members in c.Reasons. If any check
+// has failed, it raises c.Level, the overall severity, accordingly.
 func (c *ClusterHealth) addFailingChecks() {
 	var faults, names []string
 	members := map[string][]string{} // member IDs by fault

@@ -9,8 +9,7 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// These are the remote calls that forward an HTTP request to the compactor that is responsible for
-// a tenant.
+// Names of the RPC methods that forward an HTTP request to the compactor responsible for a tenant.
 const (
 	compactorStatusMethod memberrpc.Method[memberrpc.HTTPResponse] = "compactor status"
 	compactorRunMethod    memberrpc.Method[memberrpc.HTTPResponse] = "compactor run"
@@ -47,7 +46,8 @@ func (a *API) ServeCompactorStatus(w http.ResponseWriter, r *http.Request) {
 	a.forwardToOwner(compactorStatusMethod, a.proc.Compactor.ServeStatus).ServeHTTP(w, r)
 }
 
-// ServeCompactorRun serves POST /compactor/run. It requires a local compactor.
+// ServeCompactorRun serves POST /compactor/run by forwarding the request to the compactor
+// responsible for the tenant. This process must itself run a compactor.
 func (a *API) ServeCompactorRun(w http.ResponseWriter, r *http.Request) {
 	a.forwardToOwner(compactorRunMethod, a.proc.Compactor.ServeRun).ServeHTTP(w, r)
 }

@@ -208,9 +208,9 @@ func (c *Compactor) Run(ctx context.Context, tenantID string, wait bool) (Tenant
 	return t.status(c.now()), nil
 }
 
-// Stop cancels the running jobs of a tenant that is marked for deletion and reports whether all of
-// them have ended. If it returns false, the caller must call it again later. A job that starts
-// afterwards sees the deletion mark in the manifest and does nothing.
+// Stop cancels the running compaction jobs of a tenant that is being deleted, and reports whether
+// all of them have ended. If it returns false, the caller must call it again later. Jobs that start
+// afterwards detect that the tenant is marked for deletion and do nothing.
 func (c *Compactor) Stop(tenantID string) (stopped bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

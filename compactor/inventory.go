@@ -337,8 +337,8 @@ func gaps(m *manifest.Manifest, held []IngesterData) []ingesterapi.TimeRange {
 	return found
 }
 
-// addJobs adds the running and waiting compaction jobs to the inventory. It omits jobs outside the
-// requested time range.
+// addJobs adds the running and waiting compaction jobs to the report v. It includes a job only if
+// the "in" function accepts the job's time range.
 func (v *Inventory) addJobs(p *plan.Plan, view *View, in func(ingesterapi.TimeRange) bool) {
 	runs := map[string]bool{}
 	for _, r := range view.Running {

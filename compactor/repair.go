@@ -18,10 +18,11 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// repairBlock replaces a corrupt block in the manifest with its recoverable data and reports the
-// loss. An error of kind Unavailable is retryable. manifest.ErrConflict means that another process
-// has already replaced or removed the block. Any other error means that the block cannot be
-// repaired.
+// repairBlock replaces a corrupt block with a new block that holds the recoverable data, and
+// reports the lost data.
+//
+// An errkind.Unavailable error is retryable. manifest.ErrConflict means that another process has
+// already replaced or removed the block. Any other error means that the block cannot be repaired.
 func (c *Compactor) repairBlock(ctx context.Context, m *manifest.Manifest, corrupt manifest.Block, cause error) error {
 	now := c.now()
 	id, err := newBlockID(now)
@@ -147,8 +148,8 @@ func (c *Compactor) restoreJobs(
 	return jobs, failed
 }
 
-// restoreMeta recreates the meta.json of a block if that is the block's only missing object. If it
-// does so, it postpones the job that would repair the whole block.
+// restoreMeta recreates the meta.json of a block if no other file of the block is missing. After
+// recreating the file, it postpones the job that would repair the whole block.
 func (c *Compactor) restoreMeta(ctx context.Context, t *tenantState, b *manifest.Block, jobID string) error {
 	now, key := c.now(), failureKey{block: b.ULID, action: rewriteMeta}
 	c.mu.Lock()

@@ -18,10 +18,12 @@ import (
 // restart therefore delays the deletion by at most 1/expirySteps of the grace period.
 const expirySteps = 12
 
-// expire enforces retention. It marks blocks whose samples are all older than the tenant's
-// retention, and drops blocks that have been marked for the whole grace period. If the disk of the
-// bucket is nearly full, it also drops blocks early, provided that an earlier scan marked them. It
-// returns the latest known manifest, even on error.
+// expire enforces the tenant's retention period in two steps. First it marks a block as expired if
+// all of its samples are too old. After a grace period, it removes the block from the tenant's
+// manifest (its list of live blocks). It returns the latest known manifest, even on error.
+//
+// If the bucket is on a nearly full local disk, blocks marked by an earlier call may be removed
+// before the grace period ends.
 func (c *Compactor) expire(ctx context.Context, t *tenantState, before *manifest.Manifest) (*manifest.Manifest, error) {
 	retained, grace := int64(math.MinInt64), c.limits.RetentionGracePeriod(t.id)
 	if retention := c.limits.RetentionPeriod(t.id); retention > 0 {
@@ -155,8 +157,9 @@ func (c *Compactor) makeRoom(m *manifest.Manifest, early []*manifest.Block, miss
 	return early[:n]
 }
 
-// drop removes expired blocks from the manifest. The update succeeds only if each block has been
-// marked as expired for at least minExpiredFor milliseconds.
+// drop removes blocks that are past retention from the tenant's manifest (its list of live blocks).
+// The update succeeds only if each block has been marked as expired for at least minExpiredFor
+// milliseconds.
 func (c *Compactor) drop(
 	ctx context.Context, m *manifest.Manifest, expired []*manifest.Block, minExpiredFor int64,
 ) (*manifest.Manifest, error) {

@@ -293,7 +293,8 @@ func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 	return l
 }
 
-// recordScan stores the result of a scan in the tenant's state and wakes the workers.
+// recordScan stores the outcome of checking a tenant for compaction work: the planned jobs or the
+// error. It then wakes the workers that run the jobs.
 func (c *Compactor) recordScan(t *tenantState, m *manifest.Manifest, p *plan.Plan, err error) {
 	now, level := c.now(), slog.LevelDebug
 	var s summary

@@ -42,7 +42,8 @@ func (k key) notEmpty() key {
 	return k
 }
 
-// labelKeys appends the cache key of each series in a remote write 1.0 request to dst. It is on the
+// labelKeys hashes the encoded labels of each series in a remote write 1.0 request, and appends the
+// hashes to dst. The hashes serve as keys for the distributor's series cache. labelKeys is on the
 // hot path.
 func (h *hasher) labelKeys(dst []key, r *remotewrite.Request) []key {
 	for _, s := range r.Labels {

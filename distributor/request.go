@@ -70,8 +70,8 @@ type request struct {
 	buffers
 }
 
-// buffers holds the memory that a pooled request keeps for reuse. The code that fills a slice is
-// responsible for truncating it first.
+// buffers holds the slices that are reused from one write request to the next. They may still hold
+// old data, so code must truncate a slice before filling it.
 type buffers struct {
 	compressed []byte
 	body       []byte

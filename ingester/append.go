@@ -198,8 +198,8 @@ func (inst *tsdbInstance) append(ctx context.Context, b *ingesterapi.Batch, r *i
 	return err
 }
 
-// fail makes this TSDB reject all further writes after a failed WAL write, and starts reopening it.
-// Later writes to the same WAL could not be trusted. The caller must hold appendMu.
+// fail handles a failed WAL write. It makes the TSDB reject all further writes, because the WAL can
+// no longer be trusted, and starts to reopen the TSDB. The caller must hold appendMu.
 func (inst *tsdbInstance) fail(err error) error {
 	inst.broken = err
 	inst.tenant.fail(inst, err)
@@ -258,8 +258,8 @@ func (p *pusher) begin(b *ingesterapi.Batch, r *ingesterapi.PushResult) {
 // maxPooledSamples limits the capacity of the buffers that a pusher keeps between batches.
 const maxPooledSamples = 256 << 10
 
-// end rolls back an open appender, drops all references to the batch, and releases oversized
-// buffers.
+// end cleans up after a push, so that p can be reused. It rolls back the TSDB appender if one is
+// still open, clears the pointers to the pushed samples, and frees oversized buffers.
 func (p *pusher) end() {
 	if p.app != nil {
 		if err := p.app.Rollback(); err != nil && p.instance.broken == nil {

@@ -39,8 +39,9 @@ func (inst *tsdbInstance) flushEnd(now time.Time) int64 {
 	return now.UnixMilli()
 }
 
-// checkFuture returns an error if t is far in the future, which means that the distributor's clock
-// is wrong. If the ingester has detected skew in its own clock, it accepts all timestamps.
+// checkFuture returns an error if the sample timestamp t is far in the future. Such a timestamp
+// indicates that the distributor's clock is wrong. The check is skipped while the ingester's own
+// clock is known to be skewed.
 func (p *pusher) checkFuture(t int64) error {
 	if t <= p.futureLimit {
 		return nil

@@ -107,10 +107,11 @@ func (i *Ingester) idle(inst *tsdbInstance, now time.Time) bool {
 	return now.Sub(time.UnixMilli(inst.lastAppend.Load())).Abs() >= i.cfg.IdleTimeout
 }
 
-// canClose reports whether an idle tenant's TSDB can be closed to free memory. All of its samples
-// must be in uploaded blocks, and no block may be due for deletion. If so, canClose records when
-// the TSDB must be reopened to delete its oldest block. It is called while no request uses the
-// TSDB.
+// canClose reports whether an idle tenant's TSDB can be closed to free memory. That requires that
+// all samples are in uploaded blocks and that no local block is due for deletion. No request may
+// use the TSDB during the call.
+//
+// Before returning true, canClose schedules the TSDB to be reopened when its oldest block expires.
 func (i *Ingester) canClose(inst *tsdbInstance) bool {
 	blocks := inst.db.Blocks()
 	now := i.now()
@@ -129,8 +130,8 @@ func (i *Ingester) canClose(inst *tsdbInstance) bool {
 	return true
 }
 
-// openForRetention opens a closed tenant whose oldest local block has expired. Prometheus deletes
-// the block at its next reload. The tenant then becomes idle and is closed again.
+// openForRetention reopens a tenant's closed TSDB if its oldest local block is past retention. The
+// TSDB deletes that block when it next reloads its blocks. Later, the idle TSDB is closed again.
 func (i *Ingester) openForRetention(ctx context.Context, t *tenantDB) {
 	at := t.retentionAt.Load()
 	if at == 0 || i.now().UnixMilli() < at {

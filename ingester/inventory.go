@@ -109,9 +109,9 @@ func logEnd(dir string) (logPosition, error) {
 	return logPosition{Segment: last, Bytes: info.Size()}, nil
 }
 
-// logID returns the random ID that is stored in a file in the tenant's WAL directory. It creates
-// the file if necessary, and leaves the fsync to recovery.Open. The ID is empty if a power failure
-// has truncated the file.
+// logID returns the random ID that identifies a tenant's WAL. The ID is stored in a file in the WAL
+// directory, and is empty if a power failure has truncated that file. If the file is missing, logID
+// creates it without an fsync, which recovery.Open performs later.
 func logID(tenantDir string) (string, error) {
 	path := filepath.Join(tenantDir, wal.DirName, logIDName)
 	id, err := os.ReadFile(path)

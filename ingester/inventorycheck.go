@@ -132,9 +132,10 @@ func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
 	return false
 }
 
-// rescueHead handles a WAL that was removed while the TSDB is open. The TSDB would otherwise
-// continue to write to the removed files. rescueHead compacts the head into blocks and reopens the
-// tenant with a new WAL. If the compaction fails, the next open reports the loss.
+// rescueHead saves a tenant's in-memory samples if the WAL files were deleted while the TSDB is
+// open. The TSDB would otherwise keep writing to the deleted files. rescueHead compacts the head
+// into blocks and reopens the TSDB with a new WAL. If the compaction fails, the data loss is
+// reported when the TSDB is next opened.
 func (t *tenantDB) rescueHead(inst *tsdbInstance) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -108,11 +108,11 @@ func (inst *tsdbInstance) checkUnrecordedLoss(mint, maxt int64) error {
 }
 
 // recordLoss records which time ranges may have lost samples through WAL corruption, so that
-// queries over them return a warning. The ranges are stored in the tenant's manifest in the bucket.
-// Each corruption is recorded only once.
+// queries over them return a warning. The ranges are stored in the bucket, in the tenant's manifest
+// (its list of blocks). Each corruption is recorded only once.
 //
-// window is the out-of-order window. mint and maxt are the inclusive bounds of the head. For an
-// empty head, mint is greater than maxt.
+// The "window" argument is the out-of-order window. mint and maxt are the inclusive bounds of the
+// head. For an empty head, mint is greater than maxt.
 func recordLoss(
 	ctx context.Context, catalog Catalog, tenantID string, corruptions []wal.Corruption,
 	window time.Duration, mint, maxt int64,

@@ -76,8 +76,8 @@ func addMetadataEntry(known []metadataEntry, d metadataEntry) []metadataEntry {
 	return known[:min(len(known), maxEntriesPerFamily)]
 }
 
-// list returns the metadata of one family or, if family is empty, of all families sorted by name.
-// Within a family, the latest entry comes first.
+// list returns the metadata of the named metric family. If the name is empty, it returns the
+// metadata of all families, sorted by name. Within a family, the latest entry comes first.
 func (s *metadataStore) list(family string) []ingesterapi.Metadata {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -30,8 +30,9 @@ type oooSample struct {
 	t   int64
 }
 
-// maxOOORounds limits how often handleOOO tries to append a sample. One round is normally enough.
-// More are needed only if Commit drops a sample that Append has accepted.
+// maxOOORounds is the maximum number of attempts to append an out-of-order sample. One attempt is
+// normally enough. More are needed only if the TSDB accepts the sample in Append but drops it in
+// Commit.
 const maxOOORounds = 3
 
 // handleOOO stores the out-of-order samples of a write. It runs after the in-order samples are

@@ -145,10 +145,12 @@ func (inst *tsdbInstance) lowestUnlisted(version uint64) int64 {
 	return lowest
 }
 
-// localState describes which of the tenant's samples this ingester still holds, given that it
-// deletes local blocks some time after uploading them. The result includes manifest version
-// numbers. A querier uses them to check that its copy of the manifest (the list of blocks in the
-// bucket) includes the deleted blocks.
+// localState describes which of the tenant's samples this ingester still holds. Older samples are
+// only in the bucket, because the ingester deletes local blocks some time after uploading them.
+//
+// The result also has version numbers of the tenant's manifest (its list of blocks in the bucket).
+// With them, a querier can check that its own copy of the manifest lists the locally deleted
+// blocks.
 func (inst *tsdbInstance) localState() ingesterapi.Coverage {
 	deleted := inst.blocks.Deleted()
 	return ingesterapi.Coverage{

@@ -96,11 +96,11 @@ type TenantUsage struct {
 	LastWrite int64 `json:"last_write"`
 }
 
-// Usage returns the number of active series and the ingestion rate of each tenant. To show growth,
-// it also returns an earlier series count for each tenant. The argument selects roughly how old
-// that count is, and the first result is its exact time.
+// Usage returns the number of active series and the ingestion rate of each tenant. It does not open
+// closed TSDBs, and omits tenants for which all values are zero.
 //
-// Usage does not open closed TSDBs, and omits tenants for which all values are zero.
+// To show growth, each entry also has a past series count. The "ago" argument sets the approximate
+// age of that count, and the "since" result is the time at which it was taken.
 func (i *Ingester) Usage(ago time.Duration) (since time.Time, all []TenantUsage) {
 	now := i.now()
 	since, before := i.history.countsAgo(now, ago)

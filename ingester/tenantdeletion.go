@@ -99,9 +99,9 @@ func (d *tenantDeletions) predatesDeletion(t *tenantDB) bool {
 // deletion. The check runs in the background.
 func (i *Ingester) CheckTenantDeletions() { wake(i.deletionWake) }
 
-// loadDeletionMarkers restores at startup which tenants are being deleted, from the marker files in
-// their local directories. The requests of these tenants are rejected until the authoritative
-// deletion marks in the bucket have been read.
+// loadDeletionMarkers runs at startup and finds the tenants whose local directory has a deletion
+// marker file. The ingester rejects requests for these tenants until it has read their actual
+// deletion status from the bucket.
 func (i *Ingester) loadDeletionMarkers() {
 	pending := map[string]tenantdeletion.Mark{}
 	for _, t := range i.tenants.all() {

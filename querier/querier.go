@@ -19,7 +19,8 @@ import (
 	"github.com/duramendb/duramen/querier/tiered"
 )
 
-// Manifests reads the manifests of tenants and records series deletions in them.
+// Manifests gives the querier access to each tenant's manifest, the list of its blocks in the
+// bucket. Requests to delete series are also recorded there.
 type Manifests interface {
 	tiered.Manifests
 	api.Deleter

@@ -60,7 +60,7 @@ func (p producers) readBy(expr parser.Expr) iter.Seq[producer] {
 	}
 }
 
-// mayMatch reports whether the selector can match series that the rule writes under the given
+// mayMatch reports whether the selector could select the output series of rule p, given their
 // metric name. It compares only the labels that the rule sets to a constant, because the other
 // labels are not known before evaluation.
 func (p producer) mayMatch(name string, selector []*labels.Matcher) bool {

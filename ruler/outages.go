@@ -133,8 +133,8 @@ func (o *outageTracker) confirmedUpTo(now time.Time) time.Time {
 }
 
 // ingestedUpTo returns the time up to which the samples of all tenants have been ingested, or zero
-// if that time is unknown. Rule evaluations before that time need not wait for delayed samples.
-// Failing rules have no effect on the result.
+// if that time is unknown. Rules can be evaluated for earlier times without waiting for delayed
+// samples. The result does not depend on whether rule evaluations succeed.
 func (o *outageTracker) ingestedUpTo(now time.Time) time.Time {
 	o.mu.RLock()
 	defer o.mu.RUnlock()
@@ -184,8 +184,9 @@ func (o *outageTracker) assumeConfirmed(t time.Time) {
 	}
 }
 
-// setIdle suspends or resumes polling the distributors for write outages. Polling may be suspended
-// only if no tenant has rules that an outage could postpone.
+// setIdle suspends (true) or resumes (false) the polling that detects write outages on the
+// distributors. An outage postpones rule evaluations, so polling may be suspended only if no tenant
+// has rules that could be postponed.
 func (o *outageTracker) setIdle(idle bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

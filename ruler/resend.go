@@ -72,9 +72,9 @@ func (r *Ruler) handleLateGroups(now time.Time) {
 	}
 }
 
-// lateSince returns since when the rule group's evaluation has been overdue, and why. It returns
-// the zero time if the delay is shorter than lateAlertDelay. Time spent waiting for delayed samples
-// after a write outage does not count.
+// lateSince returns the time at which the rule group's evaluation became overdue, and the reason.
+// It returns the zero time if the delay is shorter than lateAlertDelay. After a write outage, the
+// group may wait for delayed samples, and that wait does not count as a delay.
 func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -1,7 +1,7 @@
 // Package ruler evaluates recording and alerting rules. Each rule group is owned by one ruler in
-// the cluster, which runs the group's evaluations in order and once each. If the owner fails, the
-// next owner catches up on the missed evaluations. Alert state is restored from the
-// ALERTS_FOR_STATE series, so the ruler stores nothing but its progress.
+// the cluster, which runs each scheduled evaluation once, in chronological order. If the owner
+// fails, the next owner catches up on the missed evaluations. The ruler stores only the time up to
+// which it has evaluated rules. Alert state is restored from the ALERTS_FOR_STATE series.
 //
 // New creates a Ruler, Ruler.Service runs it, and Ruler.Groups returns the state of its rule
 // groups. Rule definitions come from package rulestore, and package notify sends the alerts.

@@ -147,8 +147,9 @@ func (c *checker) checkPadding(f *blockreader.File, from, to, align int64) error
 	return err
 }
 
-// checkSections checks that [from, to) consists of 4-byte aligned sections with valid checksums.
-// Older Prometheus releases wrote label indices in such sections, which are no longer read.
+// checkSections checks that the byte range [from, to) of a TSDB index consists of 4-byte aligned
+// sections with valid checksums. It does not interpret their contents. Older Prometheus releases
+// stored label indices, now unused, in such sections.
 func (c *checker) checkSections(f *blockreader.File, part string, from, to int64) error {
 	for from < to {
 		at := min(to, blockreader.AlignUp(from, 4))

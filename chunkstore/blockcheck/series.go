@@ -51,7 +51,8 @@ func (c *checker) checkAllSeries(f *blockreader.File, table *symbols, segs *segm
 	return nil
 }
 
-// checkSeries checks the series entry at off and returns the offset at which to continue.
+// checkSeries validates one series entry of a TSDB index, which starts at the byte offset "off". It
+// returns the offset at which checking should continue.
 func (w *seriesWalk) checkSeries(off, limit int64) (end int64, err error) {
 	content, end, err := w.f.Series(off, limit)
 	var d blockreader.CorruptionError

@@ -179,9 +179,9 @@ func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (cont
 	return ctx, c, nil
 }
 
-// end records the metrics of a bucket operation, ends its trace span, and normally returns err. If
-// an object was not found because the whole bucket was emptied or replaced, end returns an error
-// that reports this cause instead of ErrNotFound. See Admit.
+// end records the metrics of a bucket operation, ends its trace span, and returns err. As an
+// exception, it replaces ErrNotFound with a more specific error if the whole bucket was emptied or
+// replaced. The Admit function detects that case.
 func (b *wrapper) end(ctx context.Context, c call, err error) error {
 	if b.admit != nil && errors.Is(err, ErrNotFound) {
 		if admitErr := b.admit(ctx, MaxAdmissionAgeMissing); admitErr != nil {

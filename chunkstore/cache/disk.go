@@ -484,8 +484,9 @@ func (d *Disk) writePart(obj Object, off int64, data []byte) bool {
 	return true
 }
 
-// append writes data to the cache file f, skipping the byte ranges that the file already has. off
-// is the offset of data within the piece of the object that f caches. The caller must hold writeMu.
+// append writes data to the cache file f, skipping the byte ranges that the file already has. Each
+// cache file covers one part of a bucket object, and the offset "off" is relative to the start of
+// that part. The caller must hold writeMu.
 func (d *Disk) append(file fileHandle, f *partFile, off int64, data []byte) error {
 	//nolint:forcetypeassert // the pool holds nothing else
 	buf := d.buffers.Get().(*[recordHeader + maxExtentBytes]byte)

@@ -351,8 +351,9 @@ func (l *list[K, V]) last() *entry[K, V] {
 // older one when the recent one is full. The caller must synchronize access.
 type evictedKeys[K comparable] struct{ recent, older map[K]struct{} }
 
-// add remembers that key was evicted. Once the set of recent keys has reached the limit, it
-// replaces the set of older keys, so that memory use stays bounded.
+// add remembers that key was evicted from the cache. To bound memory use, keys are kept in two
+// generations of up to "limit" keys each. When the newer generation is full, the older one is
+// discarded.
 func (e *evictedKeys[K]) add(key K, limit int) {
 	if e.recent == nil || len(e.recent) >= max(limit, 1) {
 		e.older, e.recent = e.recent, map[K]struct{}{}

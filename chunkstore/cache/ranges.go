@@ -85,8 +85,8 @@ func (r *Ranges) Read(ctx context.Context, obj Object, spans []Span) ([][]byte, 
 	return r.read(ctx, obj, spans, false)
 }
 
-// Refetch is like Read but always reads from the bucket and replaces the cached bytes. Callers use
-// it if the bytes returned by Read failed validation.
+// Refetch reads the given byte ranges of obj from the bucket, even if they are cached, and replaces
+// the cached bytes. Callers use it if the bytes returned by Read failed validation.
 func (r *Ranges) Refetch(ctx context.Context, obj Object, spans []Span) ([][]byte, error) {
 	return r.read(ctx, obj, spans, true)
 }

@@ -51,21 +51,20 @@ type Change struct {
 	KeepUntil map[ulid.ULID]int64
 }
 
-// Swap atomically adds blocks to and removes blocks from the tenant's manifest (its list of
-// blocks). It returns a manifest version that contains the change. Removed blocks are remembered,
-// so that they cannot be added again. For blocks in Change.Drop, the same applies to the blocks
-// that they were compacted from.
+// Swap atomically adds and removes blocks in the tenant's manifest (its list of blocks). It returns
+// the number of a manifest version that contains the change. A removed block can never be added
+// again. If the block is in Change.Drop, neither can the blocks from which it was compacted.
 //
-// Swap returns ErrConflict if the change does not fit the newest manifest:
+// Swap returns ErrConflict if the change cannot be applied to the newest manifest:
 //   - A block to remove is not in the manifest, or a block to add is already known.
 //   - The samples of a replaced block would be lost.
 //   - A compacted block covers more source blocks or more time than its inputs.
-//   - A series deletion request that the change applies has been cancelled.
+//   - The change applies a series deletion request, but that request has been cancelled.
 //   - The change would alter which samples are hidden by series deletion requests.
 //
-// After a conflict, the caller must plan again from the newest manifest. Unused new blocks are
-// deleted in the background. Other errors are as for Add, and the change may have been applied
-// despite them. Retrying is safe, because a change that was already applied succeeds.
+// After a conflict, the caller must compute a new change from the newest manifest. Unused new
+// blocks are deleted in the background. Other errors are the same as for Add, and the change may
+// have been applied despite them. Retrying is safe, because repeating an applied change succeeds.
 func (o *Owner) Swap(ctx context.Context, tenantID string, change Change) (uint64, error) {
 	e, err := newChangeEdit(change)
 	if err != nil {

@@ -15,7 +15,8 @@ import (
 // that wrap it are of kind Unprocessable, because retrying the same change does not help.
 var ErrConflict = errors.New("change conflicts with the manifest")
 
-// conflict returns an error of kind Unprocessable that wraps ErrConflict.
+// conflict returns an error for a change that cannot be applied to a tenant's current list of
+// blocks. The error wraps ErrConflict and is classified as errkind.Unprocessable.
 func conflict(format string, args ...any) error {
 	return errkind.New(errkind.Unprocessable, "%w: %w", ErrConflict, fmt.Errorf(format, args...))
 }

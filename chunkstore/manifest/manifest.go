@@ -201,8 +201,8 @@ type LostRange struct {
 	Reason string `json:"reason"`
 }
 
-// RemovedBlock records that a block was removed from the manifest. It prevents the block from being
-// added again while its objects are still in the bucket.
+// RemovedBlock records that a block was removed from a tenant's manifest (its list of live blocks).
+// The record prevents the block from being added again while its files are still in the bucket.
 type RemovedBlock struct {
 	ULID ulid.ULID `json:"ulid"`
 	// RemovedAt is the time of the removal, in milliseconds since the Unix epoch.

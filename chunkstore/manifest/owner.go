@@ -135,8 +135,9 @@ type tenantState struct {
 	weight  int
 }
 
-// NewOwner returns an Owner with an empty cache. now is the clock for timestamps such as
-// Block.AddedAt and for the age of cached manifests.
+// NewOwner returns an Owner, which reads, caches and updates the tenants' manifests (their lists of
+// blocks) in bkt. The cache starts empty. The "now" function is the clock for recorded timestamps
+// and for the age of cache entries.
 func NewOwner(bkt bucket.Bucket, now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Owner {
 	return &Owner{
 		bkt:        bkt,

@@ -274,8 +274,9 @@ func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 	}
 }
 
-// obsoleteKeys returns the object keys of the old manifest versions that can be deleted. The
-// entries must be sorted by version.
+// obsoleteKeys returns the object keys of the old versions of a tenant's manifest (its list of
+// blocks) that can be deleted. The "entries" argument lists the stored versions and must be sorted
+// by version number.
 func obsoleteKeys(tenantID string, entries []Version) (keys []string) {
 	kept := uint64(0) // The lowest version retained so far.
 	for i, e := range slices.Backward(entries) {

@@ -114,10 +114,11 @@ func (o *Owner) DropAllBlocks(ctx context.Context, tenantID string) error {
 	})
 }
 
-// FinishTenantDeletion records in the tenant's manifest that all of its data has been deleted, so
-// that the tenant ID can be used again. It also clears the manifest's records of removed blocks,
-// data loss and series deletion requests. It returns ErrConflict if the tenant is not marked for
-// deletion or still has blocks.
+// FinishTenantDeletion records that all data of a tenant has been deleted, so that the tenant ID
+// can be used again. The record goes into the tenant's manifest (its list of blocks). Earlier
+// records of removed blocks, data loss and series deletion requests are cleared.
+//
+// It returns ErrConflict if the tenant is not marked for deletion or still has blocks.
 func (o *Owner) FinishTenantDeletion(ctx context.Context, tenantID string) error {
 	return o.edit(ctx, tenantID, "finish tenant deletion", func(d *draft) error {
 		t := d.next.TenantDeletion

@@ -132,8 +132,8 @@ func (sel *selection) run() error {
 	return nil
 }
 
-// isIndexError reports whether err indicates a corrupt or missing series index. After such an
-// error, the index is rebuilt the next time that the block is opened.
+// isIndexError reports whether err indicates that a block's series index file is corrupt or
+// missing. Such a file is rebuilt the next time that the block is opened.
 func isIndexError(err error) bool {
 	return errors.Is(err, ErrCorrupt) || errors.Is(err, errNoSeriesIndex)
 }
@@ -300,8 +300,8 @@ func (s *session) reserve(ctx context.Context, n int64) error {
 	return s.resume(ctx)
 }
 
-// release records that the query no longer needs n bytes that it had reserved. The memory returns
-// to the shared pool only after all of the query's reservations have been released.
+// release records that the query no longer needs n bytes of its reserved memory. Other queries can
+// use the memory only after this query has released all of its bytes.
 func (s *session) release(n int64) {
 	if s.wanted -= n; s.wanted == 0 {
 		s.freeAll()
@@ -338,8 +338,8 @@ func (s *session) Yield() {
 	s.freeAll()
 }
 
-// resume blocks until the query has reserved the memory that it needs from the shared pool. It does
-// nothing if the query already has a reservation or needs no memory.
+// resume reserves the memory that the query needs, and blocks until the pool that all queries share
+// has enough. It does nothing if the query already has a reservation or needs no memory.
 func (s *session) resume(ctx context.Context) error {
 	if s.held > 0 || s.wanted == 0 {
 		return nil

@@ -151,7 +151,8 @@ func (b *Builder) openPage(metric string) (*pageBuilder, error) {
 	return p, nil
 }
 
-// intern records a label and returns copies of its name and value that the Builder owns.
+// intern records a label and returns the Builder's own copies of the label's name and value. Each
+// distinct label is copied only once.
 func (b *Builder) intern(name, value string) (ownName, ownValue string) {
 	l := b.labels[name]
 	if l == nil {

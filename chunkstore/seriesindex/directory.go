@@ -45,7 +45,8 @@ type pageEntry struct {
 	sum uint32
 }
 
-// Metric is a metric name and the range of pages that hold its series, [First, First+Pages).
+// Metric locates the series of one metric name in a series index file. The file is divided into
+// numbered pages, and the series are in pages [First, First+Pages).
 type Metric struct {
 	Name         string
 	First, Pages int

@@ -21,8 +21,8 @@ import (
 // index can be rebuilt from its block.
 var ErrCorrupt = errors.New("series index is corrupt")
 
-// version is the format version of the series index. Readers accept only this version, so an older
-// or newer series index is rebuilt.
+// version is the format version of the series index files that this package writes. Readers accept
+// only this version, so a file with any other version is rebuilt.
 const version = 1
 
 const (

@@ -232,8 +232,8 @@ func (p *Page) Labels(i int, b *labels.ScratchBuilder) labels.Labels {
 	return b.Labels()
 }
 
-// BuildLabels resets b and adds the labels of series i. It lets callers reuse memory with
-// ScratchBuilder.Overwrite.
+// BuildLabels resets b and fills it with the labels of the page's i-th series. Callers can then use
+// b.Overwrite to obtain the labels without allocating new memory.
 func (p *Page) BuildLabels(i int, b *labels.ScratchBuilder) {
 	b.Reset()
 	for c := range p.columns {

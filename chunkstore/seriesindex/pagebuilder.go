@@ -66,9 +66,9 @@ func (p *pageBuilder) finishSeries(hash uint64, chunks []Chunk) {
 	p.bytes += 32*len(chunks) + 16 + 2*len(p.columns)
 }
 
-// sortedColumns returns the label data of the index page, as one column per label name, sorted by
-// name. It also sorts the values in each column, and pads the column so that it has an entry for
-// every series.
+// sortedColumns returns the labels of the series added so far, as one column of values per label
+// name. The columns are sorted by name. It also sorts the distinct values of each column, and pads
+// the column so that it has an entry for every series.
 func (p *pageBuilder) sortedColumns() []*column {
 	out := make([]*column, 0, len(p.columns))
 	for _, c := range p.columns {
@@ -95,8 +95,8 @@ func (c *column) sortValues() {
 	c.values = sorted
 }
 
-// someAbsent reports whether at least one series in the index page lacks the label that c
-// describes.
+// someAbsent reports whether any series lacks this column's label. A column holds the values of one
+// label for a group of series.
 func (c *column) someAbsent() bool { return slices.Contains(c.refs, 0) }
 
 // encode appends the uncompressed encoding of an index page (a batch of series) to b. Chunk times
@@ -149,8 +149,9 @@ func (c *column) encode(b []byte) []byte {
 	return b
 }
 
-// encodeChunks appends the chunk metadata one field at a time, which compresses well. Most chunks
-// directly follow the previous chunk in the file, and most have the same duration.
+// encodeChunks appends the positions and time ranges of the chunks to b. It writes one field for
+// all chunks before the next field. That compresses well, because most chunks are adjacent in their
+// file and have the same duration.
 func (p *pageBuilder) encodeChunks(b []byte, mint int64) []byte {
 	var last Chunk
 	for i, c := range p.chunks {

@@ -103,8 +103,8 @@ func NewServer(source reader.Source, now func() time.Time, log *slog.Logger, reg
 	}
 }
 
-// Wait blocks until all goroutines started by calls have exited. Call it after the gRPC server has
-// stopped.
+// Wait blocks until all goroutines started by RPC handlers have exited. Call it after the gRPC
+// server has stopped.
 func (s *Server) Wait() { s.rpc.Wait() }
 
 // Register registers the store-gateway service with r.

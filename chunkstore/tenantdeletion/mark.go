@@ -166,9 +166,10 @@ type MarkCache struct {
 // NewMarkCache returns an empty cache.
 func NewMarkCache(bkt bucket.Bucket) *MarkCache { return &MarkCache{bkt: bkt} }
 
-// Refresh reads the markers of all tenants that are marked for deletion, and returns them by tenant
-// ID. The caller must not modify the map. Refresh costs one bucket listing, plus one read for each
-// new or changed marker. Errors are of kind Unavailable and leave the cache unchanged.
+// Refresh reloads the tenant deletion markers from the bucket into the cache, and returns them by
+// tenant ID. The caller must not modify the map. Refresh costs one bucket listing, plus one read
+// for each new or changed marker. On failure, it leaves the cache unchanged and returns a retryable
+// error (errkind.Unavailable).
 func (c *MarkCache) Refresh(ctx context.Context) (map[string]Mark, error) {
 	known, unread := map[string]Mark{}, map[string]bucket.Object{}
 	err := c.bkt.List(ctx, MarkPrefix, true, func(o bucket.Object) error {

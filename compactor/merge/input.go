@@ -97,8 +97,8 @@ func (in *input) corruption(file string, off int64, format string, args ...any) 
 	return &CorruptInput{ULID: in.ULID, File: file, Offset: off, Err: fmt.Errorf(format, args...)}
 }
 
-// readError converts err to a CorruptInput if it indicates corrupt data or a missing object. It
-// returns other errors unchanged.
+// readError classifies an error from reading an input block of a compaction. Corrupt data and
+// missing objects are reported as a CorruptInput error. Other errors are returned unchanged.
 func (in *input) readError(file string, off int64, err error) error {
 	var d blockreader.CorruptionError
 	switch {

@@ -174,8 +174,8 @@ type Snapshot struct {
 	Samples uint64 `json:"samples"`
 }
 
-// PhaseIndex is the merge phase that finishes the index on the local disk. The progress counters do
-// not advance while the index is built.
+// PhaseIndex is the phase of a compaction that completes the new block's index on the local disk.
+// The compaction's progress counters do not advance during this phase.
 const PhaseIndex = "index"
 
 // Snapshot returns the current progress.

@@ -165,8 +165,8 @@ func (o *output) indexSize() (int64, error) {
 	return size, nil
 }
 
-// checkSpace returns an error if the index is too large or the disk has too little space to finish
-// it.
+// checkSpace returns an error if the new block's index is too large, or if the local disk has too
+// little space to write the rest of the index.
 func (o *output) checkSpace() error {
 	size, err := o.indexSize()
 	if err != nil {
@@ -346,8 +346,8 @@ func (j *run) check(meta []byte, expected blockTotals) (reasons []string, err er
 	return reasons, nil
 }
 
-// compareUploaded checks that each output object in the bucket has the size and hash that were
-// uploaded.
+// compareUploaded downloads each file of the newly compacted block, and checks that its size and
+// hash match the data that was uploaded.
 func (j *run) compareUploaded() error {
 	for _, s := range j.out.uploaded {
 		key := block.Key(j.tenant, j.job.ULID, s.name)

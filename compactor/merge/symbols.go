@@ -144,7 +144,7 @@ func (j *run) prepareDeletions(m *merger) (some bool, err error) {
 }
 
 // hiddenOf returns the time intervals that must be deleted from the current series of the given
-// input block. It reuses the memory of dst. The caller must first set m.matching to the deletion
+// input block. It reuses the memory of dst. Before the call, m.matching must hold the deletion
 // requests that match the series.
 func (m *merger) hiddenOf(in *input, dst tombstones.Intervals) tombstones.Intervals {
 	dst = dst[:0]

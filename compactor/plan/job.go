@@ -112,11 +112,11 @@ func estimateIndex(inputs []*manifest.Block, replicas int) int64 {
 	return max(lowerBound, largestRange+(sum-largestRange)/churn+chunks)
 }
 
-// planRewrites adds jobs that rewrite single blocks to remove deleted samples. It ignores blocks
-// that are inputs of a merge, because the merge removes these samples too.
+// planRewrites adds jobs that rewrite single blocks to remove deleted samples. It skips blocks that
+// are about to be compacted, because compaction removes these samples too.
 //
-// Rewrites are not urgent, because queries hide deleted samples immediately. Waiting lets one
-// rewrite apply several deletions, and a recent block is merged soon anyway.
+// A rewrite can safely be delayed, because queries hide deleted samples immediately. The delay lets
+// one rewrite apply several deletion requests, and a recent block is compacted soon anyway.
 func (p *planner) planRewrites() {
 	if len(p.manifest.Deletions) == 0 {
 		return

@@ -166,8 +166,8 @@ const (
 	StateDone State = "done"
 )
 
-// Range summarizes the blocks of one two-hour range or one day that have the same external labels
-// and shard.
+// Range summarizes a group of blocks that are compacted together. The blocks lie in the same
+// two-hour period or day, and have the same external labels and shard.
 type Range struct {
 	MinTime int64             `json:"min_time"`
 	MaxTime int64             `json:"max_time"`

@@ -369,10 +369,10 @@ func saturatingAdd(a, b int64) int64 {
 
 func (s span) contains(mint, maxt int64) bool { return s.mint <= mint && maxt <= s.maxt }
 
-// complete reports whether ingesters are expected to upload no more blocks for the time range s.
-// Two conditions must hold:
-//   - The window in which late samples are accepted has passed since the end of the range.
-//   - All ingesters have reported uploading the range, or the shipGrace timeout has also expired.
+// complete reports whether all blocks that ingesters will upload for the time range s should have
+// arrived. First, the window for late samples must have passed since the end of s. After that, the
+// range is complete once all ingesters have reported uploading it, or after a further wait of
+// shipGrace.
 func (p *planner) complete(s span, window time.Duration) bool {
 	over := saturatingAdd(s.maxt, window.Milliseconds())
 	return p.now >= over && (p.limits.ShippedUpTo >= s.maxt || p.now >= saturatingAdd(over, shipGrace.Milliseconds()))

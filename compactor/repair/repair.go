@@ -201,7 +201,8 @@ func (j *job) check(ctx context.Context) (err error) {
 	return nil
 }
 
-// readAll determines which data of the block is readable and completes the report.
+// readAll reads the corrupt block to find out which data is recoverable. It records the lost data
+// in the repair report.
 func (j *job) readAll(ctx context.Context) error {
 	if err := j.check(ctx); err != nil {
 		return err

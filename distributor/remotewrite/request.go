@@ -209,9 +209,10 @@ func (r *Request) decodeHistogram(b []byte, from int, m histogramMessage) error 
 	return r.AddHistogram(h)
 }
 
-// extendSpan keeps the encoded labels of a series in one contiguous range of r.Buf. s is the range
-// of the labels found so far, and r.Buf[from:to] is the next label field. The result covers both.
-// If the two are not adjacent, they are copied to the end of r.Buf.
+// extendSpan adds one label to the encoded labels of a series, which must stay contiguous in r.Buf.
+// s is the byte range of the labels found so far, and r.Buf[from:to] is the new label. If the two
+// ranges are not adjacent, they are copied to the end of r.Buf. extendSpan returns the combined
+// range.
 func (r *Request) extendSpan(s Span, from, to int) (Span, error) {
 	if s.Len() == 0 {
 		return Span{uint32(from), uint32(to)}, nil

@@ -104,9 +104,9 @@ func New(
 	return r
 }
 
-// SeriesCacheBudget returns the memory limit that the series caches of the replicator and the
-// distributor share. The distributor triggers the eviction from both caches when the limit is
-// reached.
+// SeriesCacheBudget returns the memory budget that two series caches share: the replicator's and
+// the distributor's. When the budget is used up, the distributor triggers eviction from both
+// caches.
 func (r *Replicator) SeriesCacheBudget() *tenantcache.Budget { return r.budget }
 
 // Push stores b on a quorum of each series' replicas. If Push returns nil, res accounts for every

@@ -316,8 +316,8 @@ func (p *push) entryFor(l labeledSeries) handle {
 	return h
 }
 
-// routeLabeled routes the series that the distributor identified by labels instead of by a series
-// reference (a cached numeric ID). It adds each series to the subrequests for its ingesters.
+// routeLabeled adds each series that carries its full labels to the requests for the ingesters that
+// store it. It does not handle series that carry only a reference (a cached numeric ID).
 func (p *push) routeLabeled() error {
 	var numbers [maxReplicas]uint32
 	var replicas [maxReplicas]replica

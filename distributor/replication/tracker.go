@@ -228,9 +228,9 @@ func (l *tracker) forEachSample(it *item, f func(sample int32, stored, rejected 
 	}
 }
 
-// worstUndecided returns details for the error message of a write that did not reach a quorum. The
-// first result is the series with the fewest replica responses. The second is the total number of
-// samples without a quorum.
+// worstUndecided returns details for the error message of a write that did not reach a quorum. It
+// returns the series with the fewest replica responses, and the total number of samples without a
+// quorum.
 func (l *tracker) worstUndecided() (worst *item, samples int) {
 	for i := range l.items {
 		it := &l.items[i]

@@ -1,6 +1,7 @@
 // Package membership maintains the ring entry of an ingester after it has become ACTIVE. It
-// announces the ingester's upload progress and implements scale-down, in which the ingester becomes
-// READ_ONLY, uploads all of its samples and leaves the ring.
+// publishes in the ring the time up to which the ingester has uploaded its samples. It also
+// implements scale-down, in which the ingester becomes READ_ONLY, uploads all of its samples and
+// leaves the ring.
 //
 // [New] returns a [Membership], whose Service runs the background work. [Membership.Prepare],
 // [Membership.Cancel] and the HTTP handler control a scale-down. The package accesses the ingester
@@ -347,8 +348,9 @@ func (m *Membership) Status() Status {
 	return s
 }
 
-// ServeHTTP handles /ingester/prepare-shutdown. POST calls Prepare and DELETE calls Cancel. On
-// success, all methods, including GET, respond with the Status as JSON.
+// ServeHTTP handles /ingester/prepare-shutdown. A POST request prepares the ingester for
+// scale-down, and a DELETE request cancels the preparation. Every successful request, including
+// GET, returns the current Status as JSON.
 func (m *Membership) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var err error
 	switch r.Method {

@@ -90,7 +90,9 @@ const membersService, exchangeName = "duramen.Members", "Exchange"
 // of ring members. Each side sends one message. The call carries no tenant ID.
 const MembersMethod = "/" + membersService + "/" + exchangeName
 
-// RegisterMembers registers the handler for MembersMethod, which exchanges ring tables with self.
+// RegisterMembers registers the gRPC handler with which two processes exchange their lists of ring
+// members. The handler merges the caller's list into the "self" argument and returns the merged
+// list.
 func RegisterMembers(r grpc.ServiceRegistrar, self Self) {
 	grpcpool.RegisterExchange(r, membersService, exchangeName, func(_ context.Context, remote []byte) ([]byte, error) {
 		self.MergeRemoteState(remote) // Merge first, because the remote table may change this member's own entry.

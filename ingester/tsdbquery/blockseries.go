@@ -169,7 +169,8 @@ func (c *blockChunkIterator) Next() bool {
 	return c.err == nil
 }
 
-// read returns a chunk that refers to the mapped segment file, after verifying its checksum.
+// read verifies the checksum of the given chunk and returns the chunk. Its data is not copied, and
+// points into the block's memory-mapped segment file.
 func (c *blockChunkIterator) read(at *blockreader.Chunk) (chunkenc.Chunk, error) {
 	if at.Segment > len(c.block.files.segments) {
 		return nil, blockreader.ErrEnd

@@ -68,7 +68,8 @@ type syncRound struct {
 
 func newSyncRound() *syncRound { return &syncRound{tenants: map[string]struct{}{}} }
 
-// NewSyncer returns a Syncer. The caller must call Open before the first commit, and then Run.
+// NewSyncer returns a Syncer, which flushes WAL writes to disk. The caller must call Open before
+// the first TSDB commit, and must call Run after Open.
 func NewSyncer(opts SyncerOptions, log *slog.Logger, reg prometheus.Registerer) *Syncer {
 	return &Syncer{
 		opts: opts, log: log, syncfs: syncfs,

@@ -86,8 +86,8 @@ func (b *Batch) Add(ref uint64, lset labels.Labels, floats []Float, histograms [
 	s.FloatsEnd, s.HistogramsEnd, s.ExemplarsEnd = len(b.Floats), len(b.Histograms), len(b.Exemplars)
 }
 
-// Start returns the indexes of the first float, histogram and exemplar of series i in the batch's
-// slices.
+// Start returns where the data of series i begins in the batch. The results are indexes into the
+// batch's slices of floats, histograms and exemplars.
 func (b *Batch) Start(i int) (float, histogram, exemplar int) {
 	if i == 0 {
 		return 0, 0, 0

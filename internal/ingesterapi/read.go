@@ -73,9 +73,11 @@ type CommitCounts struct {
 // time ranges have changed. A late sample therefore invalidates its whole interval.
 func StoredInterval(t int64) int64 { return t >> storedBits }
 
-// StoredFrom converts an interval number to the interval's start time, in milliseconds since the
-// Unix epoch. Ingesters divide time into fixed intervals and count the writes to each, so that
-// queriers can detect outdated cached results. StoredInterval is the inverse.
+// StoredFrom returns the start time of the interval with the given number, in milliseconds since
+// the Unix epoch. StoredInterval is the inverse.
+//
+// Ingesters divide time into numbered intervals of equal length and count the writes to each.
+// Queriers use the counts to detect outdated cached results.
 func StoredFrom(interval int64) int64 { return interval << storedBits }
 
 const storedBits = 18

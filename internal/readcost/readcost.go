@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// Counter identifies one of the quantities that a Cost counts.
+// Counter identifies one of the resource usage counters that are kept for each query.
 type Counter int
 
 // The counters of a Cost.

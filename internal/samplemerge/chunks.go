@@ -15,10 +15,11 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// Run is one piece of a series that is merged from several sources, such as replicas. It covers one
-// chunk or one group of overlapping chunks, and overlaps no other Run. If all of these chunks are
-// identical, Chunk holds that chunk and it can be used as is. If Chunk is nil, the samples must be
-// merged or trimmed when they are read.
+// Run is one time range of a series that is merged from several sources, such as replicas. It
+// consists of one chunk or of a group of overlapping chunks. Runs do not overlap each other.
+//
+// If the Chunk field is set, all chunks of the Run are identical to it, and it can be used as is.
+// Otherwise the samples must be merged or trimmed when they are read.
 type Run struct {
 	chunks.Meta
 	sources []storage.Series
@@ -224,7 +225,7 @@ func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 }
 
 // chunkSource is one input of a chunk merge, such as one replica of a series. It holds the input's
-// chunks that have not been merged yet, one Run per chunk.
+// chunks that have not been merged yet. Each chunk is wrapped in its own Run value.
 type chunkSource struct {
 	runs []Run
 	// taken is the number of leading runs that are in the group of overlapping chunks being merged.

@@ -138,8 +138,8 @@ func (it *iterator) Seek(t milliseconds) chunkenc.ValueType {
 	return it.gather()
 }
 
-// start advances each source to its first sample. It sorts the sources once instead of on each
-// insert, because there may be hundreds.
+// start begins the merge by advancing each input iterator to its first sample. It sorts the inputs
+// by timestamp only once, at the end, because there may be hundreds.
 func (it *iterator) start() chunkenc.ValueType {
 	for i := range it.sources {
 		it.push(&it.sources[i], it.sources[i].it.Next())
@@ -182,8 +182,8 @@ func (it *iterator) push(src *source, typ chunkenc.ValueType) {
 	}
 }
 
-// earliest returns the source whose pending sample has the lowest timestamp, or nil if no source
-// has a pending sample.
+// earliest returns the input iterator whose next sample has the lowest timestamp, or nil if no
+// input has a sample waiting to be merged.
 func (it *iterator) earliest() *source {
 	if len(it.ahead) == 0 {
 		return nil
@@ -317,7 +317,8 @@ func (it *iterator) votes(src *source) int {
 	return n
 }
 
-// load decodes the source's current histogram into its scratch space.
+// load decodes the current histogram sample of this input iterator into a reusable buffer, and sets
+// s.value from it.
 func (s *source) load() {
 	s.value = histogramValue{}
 	switch s.typ {
@@ -437,8 +438,9 @@ func (it *iterator) AtST() int64 {
 // with the remaining sources.
 func (it *iterator) Err() error { return it.err }
 
-// electStartTimestamp chooses the start timestamp of a merged sample by majority. Only the sources
-// that supplied the sample's chosen value may vote. In a tie, the latest start timestamp wins.
+// electStartTimestamp chooses the start timestamp of a sample that several inputs, such as
+// replicas, have supplied. Each input that has the winning sample value votes for its own start
+// timestamp. In a tie, the latest start timestamp wins.
 func electStartTimestamp(group []*source, won uint64) (best int64) {
 	bestVotes := 0
 	for _, src := range group {

@@ -39,8 +39,8 @@ type Service struct {
 	Tier readcost.WaitReason
 }
 
-// Frame types, stored in the first byte of each frame from the server. The client's frames have no
-// type byte. It sends a request and then commands, all as JSON.
+// Types of the frames (messages) that the server sends. The type is the first byte of each frame.
+// Frames from the client are plain JSON without a type byte: first a request, then commands.
 const (
 	frameOpened    = 1 // An Opened header as JSON.
 	frameSeries    = 2 // A sequence of items, as listed below.
@@ -257,7 +257,9 @@ func appendChunk(dst []byte, m chunks.Meta, data []byte) []byte {
 	return append(dst, data...)
 }
 
-// decodeChunk decodes the chunk that follows an itemChunk byte. The chunk data aliases the frame.
+// decodeChunk decodes the time range, encoding and data of one chunk from a server response. The
+// caller must already have read the itemChunk tag that precedes them. The returned chunk shares
+// memory with the decoder's buffer.
 func decodeChunk(d *rpcframe.Decoder) (m chunks.Meta, err error) {
 	m.MinTime = d.Varint()
 	m.MaxTime = int64(uint64(m.MinTime) + d.Uvarint())

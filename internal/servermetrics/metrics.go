@@ -16,8 +16,8 @@ type Metrics struct {
 	Panics   prometheus.Counter
 }
 
-// New registers the metrics of a server, with the prefix duramen_<name>_. Requests has all the
-// given labels, followed by "code". Duration has only the first label.
+// New registers the metrics of a server, with the prefix duramen_<name>_. The request counter has
+// all the given labels, followed by "code". The duration histogram has only the first label.
 func New(reg prometheus.Registerer, name string, labels ...string) *Metrics {
 	f := promauto.With(reg)
 	return &Metrics{

@@ -34,7 +34,8 @@ type Layers struct {
 	Commands *flag.FlagSet
 }
 
-// ApplyFile applies a YAML file. It does nothing if name is empty.
+// ApplyFile reads the named YAML configuration file and applies its values to the settings. It does
+// nothing if name is empty.
 func (l *Layers) ApplyFile(name string) error {
 	if name == "" {
 		return nil

@@ -125,7 +125,8 @@ func Apply(f *flag.FlagSet, section string, node *yaml.Node, path string) error 
 
 func flagName(path string) string { return strings.ReplaceAll(path, "_", "-") }
 
-// keysOf returns the valid YAML keys of a section: its settings and its subsections.
+// keysOf returns the YAML keys that are valid directly under the given section of the configuration
+// file. The keys are derived from the flag names in f.
 func keysOf(f *flag.FlagSet, section string) (keys []string) {
 	f.VisitAll(func(f *flag.Flag) {
 		rest := f.Name

@@ -72,7 +72,8 @@ func (q *Queries) Tenants(tenant string) map[string]TenantUse {
 	return found
 }
 
-// orders maps each sort order of MergeHeavy to the value that it sorts by, in descending order.
+// orders lists the sort orders for the most expensive queries. It maps the name of each order to a
+// function that returns the sort key. Larger keys come first.
 var orders = map[string]func(*Heavy) float64{
 	"cpu":      func(h *Heavy) float64 { return h.CPUSeconds },
 	"seconds":  func(h *Heavy) float64 { return h.Seconds },

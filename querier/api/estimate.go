@@ -7,9 +7,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/reader"
 )
 
-// Estimate returns how much the range query in the parameters of r would read from blocks, summed
-// over all selectors. It does not count the samples in ingesters. It takes a concurrency slot, as
-// the query would.
+// Estimate returns how much data a range query would read from blocks, summed over all selectors.
+// The query is given by the parameters of r. Samples in ingesters are not counted. The call counts
+// toward the limit on concurrent queries.
 func (a *API) Estimate(r *http.Request, tenantID string) (reader.Estimate, error) {
 	req := a.describeRequest(r, tenantID, "estimate")
 	start, end, step := time.UnixMilli(req.Start), time.UnixMilli(req.End),

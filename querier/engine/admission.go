@@ -118,7 +118,8 @@ type slot struct {
 	releaseFunc func()
 }
 
-// release returns the slot to its pool, if a slot is held.
+// release gives up the query's concurrency slot, so that another query can run. It does nothing if
+// no slot is held.
 func (p *slot) release() {
 	if p.releaseFunc != nil {
 		p.releaseFunc()

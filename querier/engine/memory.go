@@ -217,7 +217,8 @@ func (u *memoryUse) used() resultcache.Usage {
 	return resultcache.Usage{Series: u.series, Bytes: u.bytes + u.growth.bytes(), Matched: u.growth.matchSteps()}
 }
 
-// spend adds n bytes to the usage. It returns a memoryLimitError if the limit is exceeded.
+// spend adds n bytes to the memory usage of a query. It returns a memoryLimitError if the query now
+// exceeds its memory limit.
 func (u *memoryUse) spend(n int64) error {
 	u.bytes += n
 	derived := u.growth.bytes()

@@ -32,9 +32,10 @@ type cachedQuery struct {
 	part func(start, end time.Time) (promql.Query, error)
 }
 
-// withCache wraps a range query so that it uses the result cache. The callback must create the same
-// query for a part of the time range. withCache returns the original query if the cache is
-// disabled, or if splitting the time range could change the result.
+// withCache wraps a range query so that it uses the result cache. It returns the query unchanged if
+// the cache is disabled, or if splitting the time range could change the result.
+//
+// The "part" function must create the same query for a shorter time range.
 func (q *Query) withCache(whole promql.Query, part func(start, end time.Time) (promql.Query, error)) promql.Query {
 	e := q.engine
 	s, ok := whole.Statement().(*parser.EvalStmt)

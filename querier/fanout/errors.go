@@ -70,8 +70,9 @@ func plural(n int, noun string) string {
 // formatTime formats a timestamp in Unix milliseconds as RFC 3339 in UTC.
 func formatTime(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 
-// isPermanent reports whether err rejects the query itself, so that trying another ingester is
-// pointless. An errkind.Limited error is not permanent, because other ingesters may have capacity.
+// isPermanent reports whether err means that the query itself was rejected, so that trying another
+// ingester is pointless. An error from an overloaded ingester (errkind.Limited) is not permanent,
+// because other ingesters may have capacity.
 func isPermanent(err error) bool {
 	if errors.Is(err, ingesterapi.ErrUnreachable) {
 		return false

@@ -208,10 +208,11 @@ func (o *operation) apply(row []float64, g grid) {
 	}
 }
 
-// applyFunction applies a PromQL function such as abs in place to all values of one series. It
-// passes the values as the samples of one vector, so that Prometheus' implementation is called only
-// once.
+// applyFunction applies a PromQL function, such as abs, to all values of one series and overwrites
+// them with the results.
 func (o *operation) applyFunction(row []float64) {
+	// Pass the values as the samples of one vector, so that Prometheus' implementation of the
+	// function is called only once.
 	in := o.arguments[0][:0]
 	for _, f := range row {
 		if !isNoValue(f) {

@@ -119,8 +119,9 @@ type planner struct {
 	all                    []*Leaf
 }
 
-// walk replaces each subexpression of *e that this package can evaluate with a placeholder
-// selector. g holds the timestamps at which *e is evaluated.
+// walk finds the subexpressions of *e that this package can evaluate without the Prometheus engine.
+// It replaces each of them with a placeholder vector selector. g holds the timestamps at which *e
+// is evaluated.
 func (p *planner) walk(e *parser.Expr, g grid, inSubquery bool) {
 	if g.steps() == 0 {
 		return

@@ -179,11 +179,11 @@ func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*to
 
 // pin returns the tenant's manifest (its list of blocks) for a query to use. It returns the cached
 // manifest if that is recent and no newer version is known. Otherwise it reloads the manifest from
-// the bucket.
+// the bucket. If the reload fails, pin falls back to a cached manifest that is at most
+// maxManifestAge old, or else returns the error.
 //
-// If the reload fails, pin falls back to a cached manifest that is at most maxManifestAge old, or
-// else returns the error. It never returns a manifest that was last reloaded before the logical
-// timestamp in the "since" argument.
+// The "since" argument is a logical timestamp. A manifest that was cached before that point is
+// always reloaded, with no fallback.
 func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequence) (*manifest.Manifest, error) {
 	now := v.now()
 	k := v.recordQuery(tenantID, now)

@@ -23,9 +23,9 @@ const (
 )
 
 // identity is the state that a ring member keeps on disk across restarts, such as its restart
-// counter (epoch) and any known data loss. Changes must be written to disk before they are
-// gossiped. Otherwise an epoch could be reused after a crash, and a ring entry of the earlier run
-// could supersede the current entry.
+// counter and any known data loss. Changes must be written to disk before they are gossiped.
+// Otherwise the member could reuse a counter value after a crash, and its ring entry from before
+// the crash could replace the current one.
 type identity struct {
 	StorageID string `json:"storage_id"`
 	// Epoch is the highest epoch used so far.

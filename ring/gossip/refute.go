@@ -15,9 +15,9 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// runSeparator separates the instance ID from the ID of the process run in a memberlist node name.
-// Each restart thus gets a new node name. memberlist then sees no conflict if an instance restarts
-// with a new address, and a dead process can be distinguished from its successor.
+// runSeparator separates the two parts of a memberlist node name: the instance ID and an ID that
+// changes on each restart. Because the name changes, memberlist sees no conflict if an instance
+// restarts with a new address. A dead process can also be distinguished from its successor.
 const runSeparator = "#"
 
 // receiveOwnEntry handles gossip about this member itself. It is called before the ring entry e is
@@ -241,8 +241,8 @@ func (n *Node) resolveConflict() {
 	n.raiseEpoch(conflicting.Epoch)
 }
 
-// keepsInstanceID reports whether a has priority over b if both use the same instance ID. The
-// earlier registration wins.
+// keepsInstanceID resolves a conflict between two ring members that use the same instance ID. It
+// reports whether the first member keeps the ID. The member that registered earlier wins.
 func keepsInstanceID(a, b *ring.Member) bool {
 	return cmp.Or(cmp.Compare(a.Registered, b.Registered), cmp.Compare(a.StorageID, b.StorageID),
 		cmp.Compare(a.Address, b.Address)) < 0

@@ -47,11 +47,11 @@ func (s *Syncer) Run(ctx context.Context, misdirected, stale <-chan struct{}) er
 // Ring returns the current snapshot of the ring.
 func (s *Syncer) Ring() *ring.Ring { return s.node.Ring() }
 
-// syncInterval is the interval between checks for gRPC connections to members that have left or
-// restarted. The check also runs after each ring change.
+// syncInterval is how often stale gRPC connections are looked for. A connection is stale if its
+// ring member has left or restarted. The check also runs after each ring change.
 //
-// syncInterval also limits how often failed writes can trigger a synchronization of the ring with
-// another member.
+// A failed write can trigger an exchange of ring state with another member. syncInterval is also
+// the minimum time between two such exchanges.
 const syncInterval = time.Second
 
 // syncConnections closes the connections to instances that have left the ring, until ctx is done.

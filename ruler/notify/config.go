@@ -101,7 +101,8 @@ func (c *Config) loadClient() (config.HTTPClientConfig, error) {
 	return *client, nil
 }
 
-// queryPagePath is the default generator URL template, relative to the external URL.
+// queryPagePath is the default template for an alert's generator URL, the link to the alert's
+// expression. The path is relative to the external URL.
 const queryPagePath = "/query?g0.expr={expr}&tenant={tenant}"
 
 // alertsPagePath is the generator URL template for alerts that the ruler itself raises, which have

@@ -118,8 +118,9 @@ func New(
 	return n, nil
 }
 
-// Service returns the notifier's service. When it stops, it tries for up to stopTimeout to deliver
-// the queued alerts. Callers of Notify must be stopped first.
+// Service returns the service that runs the notifier. During shutdown, the service keeps trying to
+// deliver the queued alerts for up to stopTimeout. All callers of Notify must be stopped before
+// this service.
 func (n *Notifier) Service() *service.Service {
 	return service.NewService("notifier", service.Phases{Stopping: func(error) error {
 		n.mu.Lock()

@@ -79,8 +79,8 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 // warns about it.
 const startGracePeriod = 15 * time.Second
 
-// unevaluated returns the rule groups that no ruler has reported, excluding groups that changed
-// within startGracePeriod.
+// unevaluated returns the rule groups that no ruler claims to be evaluating. It omits groups that
+// changed within the last startGracePeriod, because a ruler may not have started them yet.
 func unevaluated(groups []group) (unowned []group) {
 	for _, g := range groups {
 		if g.state == nil && time.Since(time.UnixMilli(g.definition.ChangedAt)) > startGracePeriod {

@@ -71,9 +71,9 @@ func pathNames(path string) ([]string, error) {
 	return names, nil
 }
 
-// findByPath returns the index of the rule group that the path elements in names identify, or -1.
-// Some clients and proxies do not escape the slashes in a name, so every split into namespace and
-// group name is tried.
+// findByPath returns the index of the rule group that a URL path identifies, or -1. The "names"
+// argument holds the path's segments. Some clients and proxies do not escape the slashes in a name,
+// so findByPath tries every way to split the segments into a namespace and a group name.
 func findByPath(groups []Group, names []string) int {
 	for end := 1; end < len(names); end++ {
 		if at := find(groups, strings.Join(names[:end], "/"), strings.Join(names[end:], "/")); at >= 0 {

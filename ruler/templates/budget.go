@@ -45,9 +45,10 @@ const (
 	sampleSize = 400
 )
 
-// costBudget tracks the time, memory and queries that template expansion may still use. Time is
-// computed from estimated costs and not read from a clock. The output of a template, and thus the
-// identity of an alert, is therefore the same on every ruler and under any load.
+// costBudget tracks how much time and memory, and how many queries, the expansion of alert
+// templates may still use. Time is estimated instead of measured, so that a template gives the same
+// output on every ruler and under any load. This matters because templated labels identify an
+// alert.
 type costBudget struct {
 	parent  *costBudget // optional enclosing budget that is also charged
 	time    time.Duration

@@ -61,9 +61,9 @@ type Guard struct {
 	rules   map[ruleKey]*ruleTemplates
 }
 
-// ruleKey identifies an alerting rule by its name and labels, which Prometheus passes in the
-// context of the rule's query. If several rules have the same key, evaluating any of them expands
-// the templates of all of them.
+// ruleKey identifies an alerting rule by its name and labels. Prometheus passes both in the context
+// of the rule's query. Keys need not be unique: evaluating one rule expands the templates of all
+// rules with the same key.
 type ruleKey struct {
 	name   string
 	labels uint64 // hash of the rule's labels
@@ -218,7 +218,8 @@ func (g *Guard) Query(next rules.QueryFunc) rules.QueryFunc {
 	}
 }
 
-// expand expands the resource-limited templates of a rule for each alert in vector.
+// expand expands a rule's label and annotation templates for each alert in vector. It covers only
+// the templates that must run with time and memory limits.
 func (g *Guard) expand(
 	ctx context.Context, texts *ruleTemplates, vector promql.Vector, at time.Time, next rules.QueryFunc,
 ) (outputs, error) {

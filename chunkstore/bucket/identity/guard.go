@@ -70,14 +70,13 @@ type Config struct {
 	Setting string
 }
 
-// Guard is a bucket.Bucket that rejects all operations unless the underlying bucket has the
-// expected identity, a random ID stored in the bucket. A rejection is an error of kind Unavailable
-// that wraps ErrMismatch.
+// Guard is a bucket.Bucket that protects against using the wrong bucket. It rejects all operations
+// unless a random ID stored in the underlying bucket has the expected value. The error is retryable
+// (errkind.Unavailable) and wraps ErrMismatch. Guard is safe for concurrent use.
 //
-// Guard checks the identity before the first operation, before a conditional put, and after an
-// empty listing. It also checks at most once a minute if an object is not found. If a check cannot
-// read the identity, the result of the last completed check is kept. Guard is safe for concurrent
-// use.
+// Guard checks the ID before the first operation, before a conditional put, and after an empty
+// listing. A missing object also triggers a check, at most once a minute. If the ID cannot be read,
+// the result of the previous check still applies.
 type Guard struct {
 	bucket.Bucket // Wraps inner with the identity check.
 

@@ -14,7 +14,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// verdict classifies a block that is in the bucket but not in the manifest.
+// verdict classifies a block that exists in the bucket but is missing from the tenant's manifest
+// (its list of live blocks).
 type verdict string
 
 const (
@@ -99,7 +100,8 @@ func inspectBlock(
 	return c, nil
 }
 
-// reject records why the block cannot be added to the manifest, and returns c.
+// reject records why a block found in the bucket cannot be added to the tenant's manifest (its list
+// of live blocks). It returns c.
 func (c *candidate) reject(v verdict, reason string, args ...any) *candidate {
 	c.verdict, c.reason = v, fmt.Sprintf(reason, args...)
 	return c

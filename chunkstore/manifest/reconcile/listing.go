@@ -79,9 +79,9 @@ func (f *blockDir) dataBytes() (sum int64) {
 	return sum
 }
 
-// listBlocks lists the objects under prefix and groups them by block. prefix is either the tenant's
-// directory or the directory of one block. In the latter case, the result lacks the block's marker
-// files under <tenant>/markers/.
+// listBlocks lists the objects under prefix and groups them by block. The prefix must be the
+// directory of the tenant or of one block. Marker files under <tenant>/markers/ are included only
+// if the whole tenant is listed.
 func listBlocks(ctx context.Context, bkt bucket.Bucket, tenantID, prefix string) (*listing, error) {
 	l := &listing{dirs: map[ulid.ULID]*blockDir{}}
 	err := bkt.List(ctx, prefix, true, func(o bucket.Object) error {
@@ -105,8 +105,8 @@ func (l *listing) enter(id ulid.ULID) {
 	l.current = id
 }
 
-// blockNames are the file names whose presence shows that a bucket directory holds a block. Chunk
-// segment files also show this.
+// blockNames lists the file names that identify a bucket directory as a block. A directory with
+// chunk segment files also counts as a block.
 var blockNames = []string{
 	block.MetaName, block.IndexName, block.SeriesIndexName, block.DeletionMarkName, block.NoCompactMarkName,
 }

@@ -163,8 +163,9 @@ func (p *plan) markedFor(id ulid.ULID, age time.Duration) bool {
 	return f != nil && !f.markedAt.IsZero() && p.reachedAge(f.markedAt, age)
 }
 
-// lacksObjects reports whether block b is incomplete in the bucket: files are missing from its
-// directory f, or are smaller than the tenant's manifest records. A nil f counts as incomplete.
+// lacksObjects reports whether block b is incomplete in its bucket directory f. A block is
+// incomplete if files are missing, or if their total size is less than b.SizeBytes. A nil f also
+// counts as incomplete.
 func (f *blockDir) lacksObjects(b *manifest.Block) bool {
 	if f == nil {
 		return true

@@ -327,8 +327,9 @@ func (r *Reconciler) retainTenants(tenants []string) {
 	r.updateGauges()
 }
 
-// recordResult stores the result of a tenant's scan and reports it in metrics and logs. p is nil if
-// the tenant is being deleted or if the scan failed early.
+// recordResult stores the result of comparing a tenant's list of blocks with the contents of the
+// bucket, and reports it in metrics and logs. p is nil if the tenant is being deleted or if the
+// comparison failed early.
 func (r *Reconciler) recordResult(tenantID string, t *tenantState, p *plan, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

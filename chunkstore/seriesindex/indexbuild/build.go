@@ -109,8 +109,9 @@ func (m *Ensurer) build(
 	return s, nil
 }
 
-// buildOnce downloads the block's TSDB index to a temporary file and builds the series index from
-// it.
+// buildOnce makes one attempt to build a block's series index, an index file that is laid out for
+// object storage. The input is the block's TSDB index, which buildOnce downloads to a temporary
+// file.
 func (m *Ensurer) buildOnce(
 	ctx context.Context, key blockKey, b manifest.Block, o objectSizes,
 ) (s block.SeriesIndex, err error) {
@@ -203,8 +204,8 @@ func (m *Ensurer) keep(key string, s block.SeriesIndex) (used int64, ok bool) {
 	return used, true
 }
 
-// removeDeleted removes the local series indexes of blocks that were deleted from the bucket. No
-// query will need them again.
+// removeDeleted removes the locally stored series index files of blocks that were deleted from the
+// bucket. No query will need these files again.
 func (m *Ensurer) removeDeleted(ctx context.Context) {
 	m.mu.Lock()
 	keys := slices.Collect(maps.Keys(m.kept))

@@ -57,8 +57,8 @@ type Config struct {
 	KeepBytes int64
 }
 
-// Annotator records the sizes of a series index in the tenant's manifest. manifest.Owner implements
-// it.
+// Annotator updates a tenant's manifest (its list of blocks) with the size of a block's series
+// index file. It is implemented by manifest.Owner.
 type Annotator interface {
 	Annotate(ctx context.Context, tenant string, annotations ...manifest.Annotation) error
 }
@@ -228,8 +228,9 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 
 func indexKey(key blockKey) string { return block.Key(key.tenant, key.id, block.SeriesIndexName) }
 
-// ensure looks for a usable series index in the bucket and then on the local disk. If there is
-// none, it builds one. It then tries to upload a series index that exists only locally.
+// ensure makes sure that block b has a usable series index, the index file that queries read from
+// object storage. It looks in the bucket first and on the local disk second, and builds the file if
+// neither has it. If the file exists only locally, ensure tries to upload it.
 func (m *Ensurer) ensure(ctx context.Context, key blockKey, b manifest.Block, j *job) (s block.SeriesIndex, err error) {
 	o, err := m.listObjects(ctx, key)
 	if err != nil {

@@ -69,8 +69,9 @@ const (
 	Removed    = "removed"
 )
 
-// Status describes one block as seen in the tenant's manifest and in the bucket. If the manifest
-// does not list the block, ULID is the only field of Block that is set.
+// Status describes one block, combining its entry in the tenant's manifest (the list of live
+// blocks) with its state in the bucket. If the block has no such entry, the Block field holds only
+// the ULID.
 type Status struct {
 	Tenant string `json:"tenant"`
 	State  string `json:"state"`

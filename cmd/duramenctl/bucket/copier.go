@@ -406,8 +406,8 @@ func fromDestination(err error) error {
 	return fmt.Errorf("destination: %s", err.Error())
 }
 
-// byteCounter is an io.Writer that calls the function with the length of each write and discards
-// the data.
+// byteCounter adapts a function to an io.Writer. Each Write passes the number of bytes to the
+// function and discards the data.
 type byteCounter func(n int64)
 
 func (c byteCounter) Write(p []byte) (int, error) {

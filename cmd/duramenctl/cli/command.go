@@ -197,7 +197,8 @@ type markedError struct{ err, mark error }
 func (m markedError) Error() string   { return m.err.Error() }
 func (m markedError) Unwrap() []error { return []error{m.err, m.mark} }
 
-// CheckFailed wraps err so that it matches ErrCheckFailed. It returns nil if err is nil.
+// CheckFailed marks err as a problem that a command's check has found, so that errors.Is matches it
+// with ErrCheckFailed. It returns nil if err is nil.
 func CheckFailed(err error) error {
 	if err == nil {
 		return nil
