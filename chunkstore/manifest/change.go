@@ -52,8 +52,9 @@ type Change struct {
 }
 
 // Swap atomically adds and removes blocks in the tenant's manifest (its list of blocks). It returns
-// the number of a manifest version that contains the change. A removed block can never be added
-// again. If the block is in Change.Drop, neither can the blocks from which it was compacted.
+// the number of a manifest version that contains the change. The manifest remembers removed blocks,
+// so that they cannot be added again. For a block in Change.Drop, it also remembers the blocks from
+// which that block was compacted.
 //
 // Swap returns ErrConflict if the change cannot be applied to the newest manifest:
 //   - A block to remove is not in the manifest, or a block to add is already known.

@@ -274,9 +274,9 @@ func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 	}
 }
 
-// obsoleteKeys returns the object keys of the old versions of a tenant's manifest (its list of
-// blocks) that can be deleted. The "entries" argument lists the stored versions and must be sorted
-// by version number.
+// obsoleteKeys decides which old versions of a tenant's manifest (its list of blocks) can be
+// deleted, and returns their object keys. The "entries" argument lists the stored versions and must
+// be sorted by version number.
 func obsoleteKeys(tenantID string, entries []Version) (keys []string) {
 	kept := uint64(0) // The lowest version retained so far.
 	for i, e := range slices.Backward(entries) {
