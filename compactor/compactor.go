@@ -114,8 +114,8 @@ func New(
 	return c, nil
 }
 
-// Service returns the service that scans tenants and runs jobs. It becomes ready immediately, even
-// if the bucket is unavailable.
+// Service returns the service that looks for blocks to compact in each tenant and runs the
+// compactions. The service becomes ready immediately, even if the bucket is unavailable.
 func (c *Compactor) Service() *service.Service {
 	return service.NewService("compactor", service.Phases{Starting: c.starting, Running: c.running})
 }

@@ -357,8 +357,8 @@ func (v *Inventory) addJobs(p *plan.Plan, view *View, in func(ingesterapi.TimeRa
 	}
 }
 
-// omit shortens the inventory by removing its n oldest blocks from v.Blocks. Their sizes are added
-// to the totals in v.Omitted.
+// omit shortens a report of a tenant's blocks by removing the n oldest blocks from v.Blocks. It
+// keeps only their totals, in v.Omitted.
 func (v *Inventory) omit(n int) {
 	if n <= 0 {
 		return

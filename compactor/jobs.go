@@ -229,7 +229,8 @@ func stallTimeout(at merge.Snapshot) time.Duration {
 	return stallTime
 }
 
-// mergeWatched runs doJob and cancels it with errStalled if it stops making progress.
+// mergeWatched runs a compaction job. If the job stops making progress, it is canceled with
+// errStalled as the cause.
 func (c *Compactor) mergeWatched(ctx context.Context, cancel context.CancelCauseFunc, a *jobRun) error {
 	watching, ended := context.WithCancel(ctx)
 	watched := make(chan struct{})

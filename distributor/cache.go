@@ -55,7 +55,7 @@ type cache struct {
 	shards                 [cacheShards]shard
 }
 
-// shard is an independently locked hash table within a cache.
+// shard is one part of the distributor's cache of series IDs. It is a hash table with its own lock.
 type shard struct {
 	mu      sync.RWMutex
 	entries []entry // length is a power of two, or 0
@@ -99,7 +99,8 @@ func (c *cache) find(k key) *entry {
 	return nil
 }
 
-// put adds or updates the entry of a series. A new series is skipped if there is no room for it.
+// put caches ref, the numeric ID that replaces a series' labels in pushes, under the key k. It does
+// nothing if the series is new and the cache is full.
 func (c *cache) put(k key, ref uint64, tag, minute uint32) {
 	s := &c.shards[k.shard()]
 	s.mu.Lock()

@@ -226,8 +226,8 @@ func (r *request) filter() error {
 	return nil
 }
 
-// originOf maps index j in the batch, which may have been filtered, to the index of the same series
-// in the request body.
+// originOf returns the position in the remote write request of the j-th series that is forwarded to
+// the ingester. The positions differ if some series were filtered out.
 func (r *request) originOf(j int) int {
 	if r.filtered {
 		return int(r.origin[j])

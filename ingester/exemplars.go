@@ -106,11 +106,11 @@ func (p *pusher) dropExemplars(reason string, n int) {
 
 // Exemplars returns the exemplars of all series that match at least one of the matcher sets,
 // grouped by series. mint and maxt are inclusive, in milliseconds. Only the newest exemplars are
-// stored, up to the tenant's limit. The result is empty for an unknown tenant, and stays valid
-// indefinitely.
+// stored, up to the tenant's limit. The result is empty for an unknown tenant. The caller may
+// retain the result.
 //
-// The error is of kind Unavailable while the ingester is starting, stopping or reopening the
-// tenant.
+// It returns an errkind.Unavailable error while the ingester is starting, stopping or reopening the
+// tenant's TSDB.
 func (i *Ingester) Exemplars(ctx context.Context, tenantID string, mint, maxt int64, matchers ...[]*labels.Matcher,
 ) ([]exemplar.QueryResult, error) {
 	inst, err := i.acquireForRead(ctx, tenantID)

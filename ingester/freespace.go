@@ -43,8 +43,8 @@ func newFreeSpaceGuard(root string, minFree uint64, now func() time.Time) *freeS
 	return &freeSpaceGuard{root: root, minFree: int64(minFree), now: now, space: fsutil.Space}
 }
 
-// check returns an error of kind Unavailable if the volume has too little free space. It queries
-// the file system at most once per second.
+// check returns an errkind.Unavailable error if the ingester's disk has too little free space. It
+// queries the file system at most once per second.
 func (f *freeSpaceGuard) check() error {
 	now := f.now()
 	f.mu.Lock()

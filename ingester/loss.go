@@ -19,8 +19,9 @@ import (
 // therefore at most this old at the moment it is written to the WAL.
 const headSpan = 3 * time.Hour
 
-// lossRecordedFile is the name of a marker file in the backup of a corrupt WAL. The file is created
-// once the time range of the lost samples has been recorded in the tenant's manifest.
+// lossRecordedFile is the name of a marker file in the backup of a corrupt WAL. The marker shows
+// that the data loss has been reported: the time range of the lost samples is stored in the
+// tenant's manifest (its list of blocks).
 const lossRecordedFile = "recorded"
 
 // recordLossTimeout limits how long startup waits for the manifest to record one tenant's loss.

@@ -227,8 +227,8 @@ func (t *tenantDB) broadcast() {
 	}
 }
 
-// endTransition sets the state that results from opening or closing the TSDB, and wakes all
-// waiters.
+// endTransition is called when an attempt to open or close the tenant's TSDB has finished. It sets
+// the tenant's new state and wakes all goroutines that are waiting for it.
 func (t *tenantDB) endTransition(s tenantState, inst *tsdbInstance, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -243,7 +243,8 @@ func (t *tenantDB) endTransition(s tenantState, inst *tsdbInstance, err error) {
 	}
 }
 
-// open opens the TSDB in the background while the state is tenantOpening.
+// open opens the tenant's TSDB. It runs in the background, and changes the tenant's state from
+// tenantOpening to tenantOpen, or to tenantClosed on failure.
 func (t *tenantDB) open(ctx context.Context) {
 	// An open TSDB holds its file descriptors for hours, so it must not use up the last ones.
 	var inst *tsdbInstance
@@ -393,8 +394,9 @@ func (t *tenantDB) waitReopened(ctx context.Context) {
 	_ = t.await(ctx, func() bool { return t.state != tenantReopening }) // The next acquire reports any error.
 }
 
-// reopen runs in the background while the state is tenantReopening. It closes the old TSDB, and
-// then retries the open until it succeeds or the ingester stops.
+// reopen closes the tenant's TSDB and opens it again. It retries until the TSDB opens or the
+// ingester stops. It runs in the background, and the tenant's state is tenantReopening in the
+// meantime.
 func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) error) {
 	t.mu.Lock()
 	_ = t.await(context.Background(), func() bool { return t.handles == 0 })

@@ -66,7 +66,7 @@ func newTenantDeletions(bkt bucket.Bucket) *tenantDeletions {
 	return d
 }
 
-// checkNotDeleted returns an error of kind Gone if the tenant is marked for deletion.
+// checkNotDeleted returns an errkind.Gone error (HTTP 410) if the tenant is marked for deletion.
 func (d *tenantDeletions) checkNotDeleted(tenantID string) error {
 	if m, ok := (*d.pending.Load())[tenantID]; ok {
 		return tenantdeletion.Gone(tenantID, time.Unix(m.DeletionTime, 0))

@@ -169,7 +169,8 @@ func (v *healthEvaluator) unavailableReason(m Member) string {
 	}
 }
 
-// checkWrites determines whether writes succeed and how many more zones may fail.
+// checkWrites determines whether enough ingesters are healthy for the cluster to accept writes. It
+// also computes how many more zones can fail before writes start to fail.
 func (v *healthEvaluator) checkWrites() {
 	l := v.ring.layout
 	accepting := make([]bool, len(l.ingesters))

@@ -46,9 +46,9 @@ type layout struct {
 	cache *placementCache
 }
 
-// placementCache holds the lazily computed mappings from series to ingesters, both the default
-// mapping and the shuffle shards of tenants. Successive rings share the cache as long as their
-// ingesters are unchanged.
+// placementCache caches which ingesters store which series. It holds the default mapping, and a
+// mapping for each tenant that uses shuffle sharding (a subset of the ingesters). Mappings are
+// computed on first use, and are kept across ring updates that leave the ingesters unchanged.
 type placementCache struct {
 	once  sync.Once
 	table []int32 // the replica slots of each partition, in partition order
@@ -140,9 +140,9 @@ func zoneOrdinalOf(cfg Config, m *Member) zoneOrdinal {
 	return zoneOrdinal{zone: zoneOf(cfg, m), number: ordinalInZone(cfg, m)}
 }
 
-// ordinalOwners returns the ingester that owns each ordinal (number within a zone), and thus the
-// series assigned to that number. If several ingesters announce the same ordinal, the one that
-// registered first owns it.
+// ordinalOwners maps each ordinal to the ingester that owns it. An ordinal is an ingester's number
+// within its zone, and determines which series the ingester stores. If several ingesters claim the
+// same ordinal, the one that registered first owns it.
 func ordinalOwners(cfg Config, ingesters []Member) map[zoneOrdinal]*Member {
 	owners := map[zoneOrdinal]*Member{}
 	for i := range ingesters {

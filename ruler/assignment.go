@@ -27,8 +27,8 @@ const (
 )
 
 // Service returns the service that evaluates the rule groups. On shutdown, the service cancels the
-// running evaluations. It then publishes the time up to which rules have been evaluated, and saves
-// that time to disk.
+// running evaluations. It then records how far rule evaluation has advanced: it sends that
+// timestamp to the other rulers and saves it to disk.
 func (r *Ruler) Service() *service.Service {
 	return service.NewService("ruler", service.Phases{
 		Starting: func(context.Context) error {

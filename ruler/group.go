@@ -87,12 +87,11 @@ type progress struct {
 	resentAt    time.Time
 }
 
-// newGroup creates the evaluation state of a rule group that this ruler takes over. The done
-// argument is the time up to which the group has already been evaluated. The group never resumes
-// earlier than notBefore.
+// newGroup creates the evaluation state for a rule group when this ruler becomes its owner.
+// Evaluation resumes where it last stopped (the done argument), but never earlier than notBefore.
 //
-// The alone argument must be true only if no other ruler can have evaluated the group since that
-// time. If it is true, evaluations that are too old to catch up on are recorded as missed.
+// If the alone argument is true, evaluations that are too old to catch up on are recorded as
+// missed. Pass true only if no other ruler can have run them.
 func newGroup(d *deps, tenantID string, def definition, done, notBefore time.Time, alone bool) *group {
 	now := d.now()
 	g := &group{

@@ -44,7 +44,8 @@ var orders = map[string]func(t *Tenant) float64{
 	"tenant":               func(*Tenant) float64 { return 0 }, // Sort breaks ties by tenant ID.
 }
 
-// Orders returns the names of the sort orders that Sort accepts.
+// Orders returns the names of the criteria by which Sort can sort tenant usage, in alphabetical
+// order.
 func Orders() []string { return slices.Sorted(maps.Keys(orders)) }
 
 // Sort sorts tenants in descending order of the named value, and breaks ties by tenant ID. order

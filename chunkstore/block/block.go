@@ -90,8 +90,9 @@ var ErrNoMeta = errors.New("block has no meta.json")
 // block must be uploaded again from its source. If no other copy exists, the block is lost.
 var ErrIncomplete = errors.New("block is incomplete")
 
-// ErrNoSeriesIndex indicates that a block's series index is missing, is corrupt, has an unknown
-// format, or belongs to another block. The series index can be rebuilt from the block's TSDB index.
+// ErrNoSeriesIndex indicates that a block has no usable series index, the additional file that
+// queries use to find series. The file is missing, is corrupt, has an unknown format, or belongs to
+// another block. It can be rebuilt from the block's TSDB index.
 var ErrNoSeriesIndex = errors.New("block has no series index")
 
 // ErrDiffers indicates that the bucket holds a complete block with the same ULID as the local

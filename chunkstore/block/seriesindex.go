@@ -155,12 +155,13 @@ func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, s
 	return nil
 }
 
-// BuildSeriesIndex builds a block's series index from its local TSDB index file and writes it to
-// the empty file out. It memory-maps and scans indexFile. Only the ULID, time range and counts of b
-// are used.
+// BuildSeriesIndex builds a block's series index, an additional file that queries use to find
+// series. It memory-maps the block's TSDB index at the path indexFile, and writes the result to
+// out, which must be an empty file.
 //
-// If the TSDB index is corrupt or its counts differ from b, the error is of kind errkind.Corrupt.
-// Other errors come from the disk or from ctx.
+// Only the ULID, time range and counts in b are used. If the TSDB index is corrupt or does not
+// match these counts, an errkind.Corrupt error is returned. Other errors come from the disk or from
+// ctx.
 func BuildSeriesIndex(
 	ctx context.Context, out *os.File, indexFile string, b manifest.Block, segments Segments,
 ) (SeriesIndex, error) {

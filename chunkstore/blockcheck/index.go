@@ -310,8 +310,8 @@ func (w *postingsWalk) next() error {
 	return w.checkList(off, int64(listOff)) //nolint:gosec // checkList validates the offset
 }
 
-// checkList checks the postings list at file offset at. off is the offset of the table entry that
-// refers to the list.
+// checkList validates one postings list in a TSDB index. The "at" argument is the file offset of
+// the list. The "off" argument is the file offset of its entry in the postings offset table.
 func (w *postingsWalk) checkList(off, at int64) error {
 	label := formatLabel(w.name, w.value)
 	if want := blockreader.AlignUp(w.at, 4); at != want || at > w.end {

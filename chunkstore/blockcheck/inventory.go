@@ -100,7 +100,8 @@ func (inv *Inventory) Unlisted() (ids []ulid.ULID) {
 	return ids
 }
 
-// Removed reports whether the manifest records the block as removed.
+// Removed reports whether the tenant's manifest (its list of blocks) marks the given block as
+// removed.
 func (inv *Inventory) Removed(id ulid.ULID) bool {
 	return slices.ContainsFunc(inv.Manifest.Removed, func(r manifest.RemovedBlock) bool { return r.ULID == id })
 }

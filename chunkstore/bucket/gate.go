@@ -97,11 +97,12 @@ func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
 // tenant IDs cannot contain "~".
 const probePrefix = "~duramen/probe/"
 
-// Probe checks that the bucket supports PutIfAbsent, which manifest updates depend on. It tries to
-// create the same test object twice, and then tries to delete the object.
+// Probe checks that the bucket supports conditional writes (PutIfAbsent), which are needed to
+// update a tenant's list of blocks safely. It tries to create the same test object twice, and then
+// tries to delete the object.
 //
-// If the second put succeeds, Probe returns ErrUnconditional, and the caller must not write to the
-// bucket. Any other error means that a request failed and the test was inconclusive.
+// If the second write succeeds, Probe returns ErrUnconditional, and the caller must not write to
+// the bucket. Any other error means that a request failed and the test was inconclusive.
 func Probe(ctx context.Context, b Bucket) error {
 	key := probePrefix + rand.Text()
 	// The key is random, so ErrExists can only mean that this put succeeded and its first response

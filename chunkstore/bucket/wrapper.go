@@ -31,8 +31,8 @@ const (
 	MaxAdmissionAgeMissing = time.Minute
 )
 
-// wrapper is a Bucket that intercepts every operation on another Bucket. The wrapper that Guard
-// returns can reject operations. The wrapper that Observe returns records metrics and traces.
+// wrapper is a Bucket that intercepts every operation on another Bucket. The Guard function uses it
+// to reject operations, and the Observe function uses it to record metrics and traces.
 type wrapper struct {
 	Bucket
 
@@ -150,8 +150,8 @@ type call struct {
 	cost   *readcost.Cost // cost counters of the query that issued the operation
 }
 
-// begin checks that the bucket may be used (see Admit), and starts the trace span and timer of an
-// operation.
+// begin is called before each bucket operation. It returns an error if access to the bucket is
+// currently not allowed. Otherwise, it starts the operation's trace span and timer.
 func (b *wrapper) begin(ctx context.Context, op operation, keys ...string) (context.Context, call, error) {
 	c := call{op: op}
 	if len(keys) > 0 {

@@ -211,8 +211,8 @@ type Pool struct {
 	rejected *prometheus.CounterVec
 }
 
-// NewPool returns a pool with no reservations. If cfg.QueryBytes is 0 or exceeds cfg.Bytes,
-// cfg.Bytes is used instead.
+// NewPool returns a Pool that limits the memory that queries use to buffer chunks. The per-query
+// limit, cfg.QueryBytes, is set to the total limit, cfg.Bytes, if it is 0 or larger than the total.
 func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 	if cfg.QueryBytes <= 0 || cfg.QueryBytes > cfg.Bytes {
 		cfg.QueryBytes = cfg.Bytes

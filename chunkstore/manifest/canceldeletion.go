@@ -24,13 +24,10 @@ type Interval struct {
 // CancelDeletion cancels a request to delete series. The samples become visible again, unless a
 // compactor has already erased them from the blocks.
 //
-// Erased samples must stay hidden, although ingesters keep copies of them for hours. CancelDeletion
-// therefore adds a new deletion request, called a remainder, for each erased time range. A
-// remainder applies only to the ingesters' data, including blocks that they upload later.
-//
-// Cancelling a request that is no longer in the manifest succeeds. The error is of kind NotFound if
-// the request never existed, and of kind Unprocessable if it is a remainder. Other errors are as
-// for Add.
+// It returns an errkind.NotFound error if the request never existed. It succeeds if the request
+// existed but has since been removed. It returns an errkind.Unprocessable error for a request that
+// an earlier cancellation created to keep erased samples hidden. Other errors are the same as for
+// the Add method.
 func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) error {
 	return o.edit(ctx, tenantID, fmt.Sprintf("cancel deletion %d", id), func(d *draft) error {
 		found := d.next.findDeletion(id)
@@ -46,6 +43,9 @@ func (o *Owner) CancelDeletion(ctx context.Context, tenantID string, id uint64) 
 
 		cancelled := *found
 		d.removeDeletions(id)
+		// Erased samples must stay hidden, although ingesters keep copies of them for hours. Add a
+		// new deletion request, called a remainder, for each erased time range. A remainder applies
+		// only to the ingesters' data, including blocks that they upload later.
 		d.addRemainders(&cancelled)
 		return nil
 	})

@@ -26,8 +26,8 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// compressionThreshold is the JSON size in bytes from which a manifest is compressed. Smaller
-// manifests stay human-readable.
+// compressionThreshold is the minimum JSON size, in bytes, at which a manifest (a tenant's list of
+// blocks) is stored compressed. Smaller manifests stay human-readable.
 const compressionThreshold = 64 << 10
 
 // Encode serializes m for object storage. The result is a header line with the format version,
@@ -290,11 +290,12 @@ func (m *Manifest) LacksSources() bool {
 	return slices.ContainsFunc(m.Blocks, func(b Block) bool { return len(b.Sources) == 0 })
 }
 
-// AddSources fills in the source block lists (Block.Sources) of a decoded manifest. To save space,
-// a stored manifest may omit these lists and refer to an earlier version that has them.
+// AddSources fills in Block.Sources for each block in m, a tenant's decoded list of blocks. To save
+// space, a stored manifest may omit this field and refer to an earlier version that has it.
 //
-// AddSources loads that version by calling the read function at most once. The function may instead
-// return a later version, up to m, if that version has all of its source lists.
+// AddSources loads that version through the read callback, which it calls at most once. The
+// callback may return a newer version than requested, provided that it is not newer than m and that
+// its Block.Sources fields are complete.
 func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) error {
 	var positions map[ulid.ULID]int
 	var base *Manifest

@@ -38,8 +38,8 @@ const (
 // bucket.ErrNotFound.
 var errAbsent = errors.New("manifest version not found")
 
-// load lists the tenant's manifest versions, caches the newest version and returns it. The caller
-// must hold the tenant lock.
+// load finds the newest version of a tenant's manifest (its list of blocks) by listing the bucket.
+// It caches and returns that version. The caller must hold the tenant's lock.
 func (o *Owner) load(ctx context.Context, c *tenantState) (*Manifest, error) {
 	began := o.now()
 	m, found, err := o.newestListed(ctx, c)
@@ -107,9 +107,9 @@ func (o *Owner) canProbe(c *tenantState) bool {
 	return c.current.Load() != nil && !c.confirmed.IsZero() && age >= 0 && age <= maxCachedAge
 }
 
-// follow brings a tenant's cached manifest up to date. It reads and caches the versions after m one
-// by one, and returns the newest. The began argument is the start time of the lookup, and is
-// recorded as the time at which the cache was last known to be current.
+// follow updates the cached copy of a tenant's manifest (its list of blocks). It reads the versions
+// after m one by one, and returns the newest. The cached copy is then marked as up to date as of
+// the given time, which must be the start of the lookup.
 func (o *Owner) follow(ctx context.Context, c *tenantState, m *Manifest, began time.Time) (*Manifest, error) {
 	c.current.Store(m)
 	for {
@@ -164,9 +164,9 @@ func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Man
 	return m, err
 }
 
-// readOnce reads and decodes one version of a tenant's manifest (its list of blocks). To save
-// space, a version may refer to an earlier version for the Block.Sources fields, and readOnce loads
-// these too. If only that step fails, it returns both the incomplete manifest and the error.
+// readOnce reads and decodes one version of a tenant's manifest (its list of blocks). If that
+// version omits the Block.Sources fields to save space, readOnce copies them from an earlier
+// version. If only this copying fails, it returns the incomplete manifest together with the error.
 func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	key := Key(tenantID, version)
 	body, err := o.bkt.Get(ctx, key)
@@ -200,9 +200,9 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	return m, nil
 }
 
-// readSources returns a manifest that has the Block.Sources lists which m omits. A stored manifest
-// may omit these lists and refer to an earlier version, sourcesIn, instead. readSources uses the
-// cached manifest if possible, and otherwise reads that version from the bucket.
+// readSources returns an earlier version of the manifest m (a tenant's list of blocks), from which
+// the caller can copy the Block.Sources fields that m omits. It returns the cached version if that
+// has the fields. Otherwise, it reads version number sourcesIn from the bucket.
 func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) (*Manifest, error) {
 	if known := o.Known(m.Tenant); known != nil && sourcesIn <= known.Version && known.Version < m.Version {
 		return known, nil
@@ -314,9 +314,9 @@ const (
 	pollDivisor = 12
 )
 
-// PollInterval returns how long to wait before checking a tenant for changes again. Tenants that
-// change rarely are checked less often. The result is a twelfth of the time since the last change,
-// limited to the range [busy, idle].
+// PollInterval returns how long to wait before checking a tenant's list of blocks for changes
+// again. Tenants that change rarely are checked less often. The interval is a twelfth of the time
+// since the last change. The busy argument is its minimum, and the idle argument is its maximum.
 func PollInterval(sinceChange, busy, idle time.Duration) time.Duration {
 	return max(busy, min(sinceChange/pollDivisor, idle))
 }

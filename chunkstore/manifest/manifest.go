@@ -308,8 +308,9 @@ func (m *Manifest) positions() map[ulid.ULID]int {
 	return positions
 }
 
-// knows reports whether the manifest already accounts for a block, because the block is listed, was
-// compacted into a listed block, or was removed. It is a faster equivalent of Manifest.Knows.
+// knows reports whether a block is known to the tenant's manifest (its list of blocks). A known
+// block is in the list, was compacted into a block in the list, or is marked as removed. It is a
+// faster equivalent of Manifest.Knows.
 func (k *blockIndex) knows(id ulid.ULID) bool {
 	_, listed := k.positions[id]
 	_, removed := k.removed[id]

@@ -207,9 +207,9 @@ func (l *BucketSource) markCorrupt(key blockKey, d *directory) {
 	l.directories.Discard(key)
 }
 
-// readDirectory reads and parses the table of contents at the end of a block's series index. If the
-// data is corrupt, it is read once more, bypassing the cache. If fresh is true, the first read
-// bypasses the cache and there is no retry.
+// readDirectory reads and parses the table of contents at the end of a block's series index file.
+// If the data is corrupt, it retries once, directly from the bucket instead of the local cache. If
+// the fresh argument is true, it reads directly from the bucket at once and does not retry.
 func (l *BucketSource) readDirectory(
 	ctx context.Context, tenant string, b manifest.Block, index block.SeriesIndex, fresh bool,
 ) (*directory, error) {

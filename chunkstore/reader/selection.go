@@ -71,8 +71,9 @@ func (s *session) Select(
 	return sets, nil
 }
 
-// run finds the matching series of all blocks. It determines which pages of each block's series
-// index may match, reserves memory for them, and then scans these pages.
+// run finds the matching series in all blocks of a query. Each block has an index that stores its
+// series in batches, called pages. run determines which pages may contain a match, reserves memory
+// for them, and then scans them.
 func (sel *selection) run() error {
 	s, cost := sel.s, readcost.Of(sel.ctx)
 	cost.Add(readcost.Blocks, int64(len(s.blocks)))

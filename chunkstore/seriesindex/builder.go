@@ -280,8 +280,8 @@ func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 	return b.offset, b.offset - begin, b.z.Close()
 }
 
-// sortPages sorts the pages by metric name, keeping the write order within each metric. It returns
-// a table that maps old page numbers to new page numbers.
+// sortPages sorts the pages of the index (batches of series) by metric name. Pages of the same
+// metric keep their order. It returns the new number of each page, indexed by the old number.
 func (b *Builder) sortPages() []uint32 {
 	order := make([]uint32, len(b.pages))
 	for i := range order {

@@ -87,8 +87,8 @@ type labelEntry struct {
 	decoded *labelSection
 }
 
-// labelSection holds the sorted values of one label name, and maps each value to the index pages
-// (batches of series) in which it occurs. The pages of value i are runs[starts[i]:starts[i+1]].
+// labelSection is the inverted index for one label name. It holds the label's sorted values, and
+// maps each value to the pages (batches of series) that contain it.
 type labelSection struct {
 	names  []string
 	starts []uint32

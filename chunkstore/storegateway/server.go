@@ -61,7 +61,8 @@ type request struct {
 	LabelName   []byte                `json:"label_name,omitempty"`
 }
 
-// validate checks the request and returns its parsed matchers.
+// validate checks that a read request to the store-gateway names at least one block, and no block
+// twice. It returns the request's parsed label matchers.
 func (r *request) validate() ([]*labels.Matcher, error) {
 	if len(r.Blocks) == 0 {
 		return nil, errkind.New(errkind.Invalid, "request contains no blocks")

@@ -131,7 +131,8 @@ func WriteMark(ctx context.Context, bkt bucket.Bucket, tenantID string, m Mark) 
 	return nil
 }
 
-// RemoveMark deletes the tenant's deletion mark from both MarkKey and LegacyMarkKey.
+// RemoveMark deletes the object that marks a tenant for deletion from the bucket. It covers both
+// possible locations of that object, MarkKey and LegacyMarkKey.
 func RemoveMark(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
 	if err := bkt.Delete(ctx, MarkKey(tenantID), LegacyMarkKey(tenantID)); err != nil {
 		return fmt.Errorf("remove deletion mark of tenant %s: %w", tenantID, errkind.Transient(err))

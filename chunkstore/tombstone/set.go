@@ -40,8 +40,9 @@ type selector struct {
 	matchers []*labels.Matcher
 }
 
-// New returns a Set of the given deletions, or nil if there are none. A selector that cannot be
-// parsed is an error of kind Corrupt, because selectors are validated before they are stored.
+// New returns a Set of the given series deletion requests, or nil if there are none. It returns an
+// errkind.Corrupt error if a selector cannot be parsed, because only valid selectors are ever
+// stored.
 func New(deletions []manifest.Deletion) (*Set, error) {
 	if len(deletions) == 0 {
 		return nil, nil
@@ -109,7 +110,7 @@ func requiredLabel(matchers []*labels.Matcher) (name string, values []string) {
 	return name, values
 }
 
-// ForBlock returns the subset of deletions that affect block b, or nil if there are none.
+// ForBlock returns the series deletion requests in s that affect block b, or nil if there are none.
 func (s *Set) ForBlock(b *manifest.Block) *Set {
 	return s.filter(func(d *manifest.Deletion) bool { return d.Affects(b) })
 }
@@ -177,9 +178,9 @@ func (s *Set) Intervals(lset labels.Labels) (out tombstones.Intervals) {
 	return out
 }
 
-// Matching appends to dst the indexes of the deletions whose selectors match lset, regardless of
-// their time ranges. The indexes refer to the slice passed to New. The appended indexes are sorted
-// and unique.
+// Matching finds the series deletion requests whose selectors match lset, regardless of their time
+// ranges. It appends their positions in the slice that was passed to New to dst, in ascending order
+// and without duplicates.
 func (s *Set) Matching(lset labels.Labels, dst []int) []int {
 	first := len(dst)
 	s.forEachMatch(lset, func(i int) { dst = append(dst, s.selectors[i].deletion) })

@@ -78,8 +78,9 @@ func (m *merger) mergeSamples(p []inputChunk) error {
 	return nil
 }
 
-// encodeMerged merges the chunks and encodes the result. Every chunk has already been decoded
-// successfully, so a failure is reported as an OutputMismatch and not as a corrupt input.
+// encodeMerged merges the samples of the given chunks and encodes them as new chunks. A failure is
+// returned as an OutputMismatch error, which does not blame the input blocks, because their chunks
+// have already been decoded successfully.
 func (m *merger) encodeMerged(p []inputChunk, floats chunkenc.Encoding) (metas []chunks.Meta, err error) {
 	defer func() {
 		if e := recover(); e != nil {

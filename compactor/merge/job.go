@@ -1,9 +1,9 @@
-// Package merge executes one compaction job. Run merges several blocks in a bucket into one block
-// that contains each of their samples once. It reads the whole output back and verifies it before
-// it writes the meta.json that completes the block.
+// Package merge executes one compaction job. Its entry point, Run, merges several blocks in a
+// bucket into one block without duplicate samples. Run then reads the new block back and verifies
+// it. Only after that does it write meta.json, which marks the block as complete.
 //
-// The package does not change the tenant's manifest. Its callers, packages compactor and repair, do
-// that.
+// The package does not update the tenant's manifest (its list of blocks). The calling packages,
+// compactor and repair, do that.
 package merge
 
 import (

@@ -36,7 +36,7 @@ const (
 // Span is the half-open index range [From, To) in Request.Buf or Request.Refs.
 type Span struct{ From, To uint32 }
 
-// Len returns the number of bytes or references in s.
+// Len returns the number of elements in the index range s.
 func (s Span) Len() int { return int(s.To - s.From) }
 
 // Exemplar is a decoded exemplar whose labels have not been parsed yet.

@@ -261,5 +261,6 @@ func AppendLabels2(dst []labels.Label, r *Request, s Span) ([]labels.Label, erro
 	return dst, nil
 }
 
-// Symbol returns the symbol with index ref, which must be in range. The string points into r.Buf.
+// Symbol returns the string at index ref in the symbol table of a remote write 2.0 request. The
+// index must be valid. The string shares its memory with r.Buf.
 func Symbol(r *Request, ref uint32) string { return view(r.Buf, r.Symbols[ref]) }

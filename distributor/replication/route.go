@@ -64,10 +64,11 @@ func (p *push) subrequestFor(number uint32) *subrequest {
 }
 
 // add copies the samples of one series from batch b into this request to an ingester. The series is
-// identified by its numeric reference, or by its labels if ref is 0. The item argument locates the
-// samples in b, and i is the item's index in the quorum tracker. This is a hot path.
+// identified by ref, a numeric ID that replaces its labels, or by its labels if ref is 0. This is a
+// hot path.
 func (s *subrequest) add(i int32, it *item, b *ingesterapi.Batch, ref uint64) {
 	lset := labels.EmptyLabels()
+	// The item locates the series' samples in b, and i is the item's index in the quorum tracker.
 	s.items = append(s.items, i)
 	s.bytes += seriesBytes + floatBytes*int64(it.floatsEnd-it.floats)
 	if ref == 0 {

@@ -55,8 +55,8 @@ type entry struct {
 	replicas       uint8
 }
 
-// replica describes one ingester that stores a cached series. It holds the ingester's index in the
-// ring snapshot, and the series reference that the ingester has assigned.
+// replica describes one of the ingesters that store a series. It holds the ingester's position in
+// the ring's list of ingesters, and the numeric ID that the ingester has assigned to the series.
 type replica struct {
 	ref            uint64
 	member         uint32

@@ -128,9 +128,9 @@ func (l *tracker) markStale(it *item) {
 	l.settle(it)
 }
 
-// resendSkipping gives series that have not reached a write quorum another chance if one of their
-// replicas was skipped as unhealthy. It marks these series so that the distributor resends them
-// with labels. The skipped replica may have recovered and could complete the quorum.
+// resendSkipping marks a series for resending if it has not reached a write quorum and one of its
+// replicas was skipped as unhealthy. That replica may have recovered and could complete the quorum.
+// The distributor resends marked series with their full labels.
 func (l *tracker) resendSkipping() {
 	for i := range l.items {
 		if it := &l.items[i]; it.skipsReplica && !it.decided {
@@ -187,8 +187,8 @@ func (l *tracker) recordRetry(items []int32) {
 	}
 }
 
-// decide marks one series of the batch as finished once a quorum of replicas has determined, for
-// each of its samples, whether the sample was stored or rejected.
+// decide marks one series of a write as finished if the outcome of all its samples is known. The
+// outcome of a sample, stored or rejected, is determined by a quorum of replicas.
 func (l *tracker) decide(it *item) {
 	done := true
 	// A series with only metadata or exemplars needs no quorum, so it is also finished once no

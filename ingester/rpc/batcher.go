@@ -332,7 +332,8 @@ func (l *Local) Send(
 	l.batcher.put(s)
 }
 
-// Close waits until all batches have completed. Send must not be called afterwards.
+// Close waits until the ingester has processed all samples that were passed to Send. Send must not
+// be called afterwards.
 func (l *Local) Close() error {
 	l.batcher.working.Wait()
 	return nil

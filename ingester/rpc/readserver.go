@@ -80,7 +80,7 @@ func newReadSlots(limit int, held prometheus.Gauge) *admission.Semaphore {
 // server has stopped.
 func (s *ReadServer) Wait() { s.rpc.Wait() }
 
-// readCall holds the state of a read call that is being served.
+// readCall holds the state of one gRPC request that reads data from this ingester.
 type readCall struct {
 	*seriesrpc.ServerCall
 	readRequest

@@ -244,11 +244,12 @@ func (p *serverStream) check(section *queuedSection, err error) error {
 	return p.server.self.CheckWritable()
 }
 
-// encodeResponse encodes the ingester's response to one batch of samples. The response starts with
-// the batch's sequence number. On success, a zero byte and the encoded result follow. On failure,
-// the error kind, the retry delay in milliseconds and the error text follow.
+// encodeResponse encodes the ingester's response to one batch of samples. The response holds the
+// batch's sequence number, followed by the result r or, on failure, by the error.
 func encodeResponse(number uint64, r *ingesterapi.PushResult, err error) (frame rpcframe.Frame) {
 	frame = binary.AppendUvarint(nil, number)
+	// On success, a zero byte and the encoded result follow the sequence number. On failure, the
+	// name of the errkind.Kind, the retry delay in milliseconds and the error text follow.
 	if err == nil {
 		var encoded []byte
 		if encoded, err = ingesterapi.AppendResult(append(frame, 0), r); err == nil {

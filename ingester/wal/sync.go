@@ -129,8 +129,8 @@ func (w *Syncer) Committed(ctx context.Context, tenantDir string) error {
 	return errkind.Wrap(errkind.Unavailable, err)
 }
 
-// Forget clears the sync error of a tenant. The caller must call it before the first commit after
-// it has reopened the tenant.
+// Forget clears the error that was recorded when syncing a tenant's WAL to disk failed. Call it
+// after reopening the tenant's TSDB and before committing new samples.
 func (w *Syncer) Forget(tenantDir string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -109,7 +109,8 @@ const (
 	classes
 )
 
-// tenant holds the capacity in use and the queued requests of one tenant.
+// tenant is the semaphore's state for one tenant: how much of the semaphore the tenant holds, and
+// which of its requests are waiting.
 type tenant struct {
 	held    [classes]int64
 	waiting [classes][]*waiter // in arrival order

@@ -62,7 +62,8 @@ func New(cfg Config, log *slog.Logger, reg prometheus.Registerer) (*Server, erro
 	return &Server{cfg: cfg, log: log, server: grpc.NewServer(options...)}, nil
 }
 
-// GRPC returns the underlying server. Services must register with it before the start.
+// GRPC returns the underlying gRPC server. gRPC services must be registered with it before s is
+// started.
 func (s *Server) GRPC() *grpc.Server { return s.server }
 
 // OnDrain registers a function that ends long-lived streams when the shutdown begins.

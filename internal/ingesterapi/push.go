@@ -61,8 +61,8 @@ func (b *Batch) Reset() {
 	}
 }
 
-// Add appends a series to the batch and copies its samples. The series is identified by ref, the
-// reference that an ingester returned for it earlier, or else by its labels. Label sets and
+// Add appends a series to the batch and copies its samples. The series is identified by ref, a
+// numeric ID that an ingester assigned to it earlier, or by its labels if ref is 0. Label sets and
 // histograms are shared, not copied. Add is on the hot path and is optimized for a series with a
 // single float sample.
 func (b *Batch) Add(ref uint64, lset labels.Labels, floats []Float, histograms []Histogram, exemplars []Exemplar) {
@@ -151,9 +151,9 @@ type Metadata struct {
 	Family, Type, Help, Unit string
 }
 
-// PushResult is the outcome of pushing a Batch to an ingester. If Push returned no error, each
-// sample has one of three outcomes. It was stored, it is listed in Rejected, or its series is
-// listed in Stale and must be resent with labels.
+// PushResult is the outcome of pushing a Batch to an ingester. If Push returned no error, every
+// sample was stored, with two exceptions. Rejected lists the rejected samples. Stale lists the
+// series whose numeric ID was no longer valid, which must be resent with their labels.
 type PushResult struct {
 	// TSDBEpoch is the current epoch of the tenant's TSDB. Series references are valid until it
 	// changes.

@@ -14,8 +14,8 @@ import (
 // Batch.
 const maxSeries, maxSamples = MaxSectionBytes / 2, MaxSectionBytes
 
-// Part returns the push result for a subset of the batch b, the series b.Series[from:to]. r must be
-// the result for the whole batch. Indexes in the returned result are relative to the subset.
+// Part extracts the result for the series b.Series[from:to] from r, the result of pushing the whole
+// batch b. Indexes in the returned result are relative to that subslice.
 //
 // The returned result shares memory with r. Part also modifies r.Refs and r.Exemplars.
 func (r *PushResult) Part(b *Batch, from, to int) PushResult {

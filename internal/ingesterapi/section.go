@@ -114,9 +114,9 @@ func (e *SectionEncoder) Append(dst []byte, b *Batch) []byte {
 	return dst
 }
 
-// float encodes one float sample without loss of precision. entry is the kind of entry to write.
-// refDelta is used only for the kind entryRefFloat, which starts a new series. It is the difference
-// between the numeric IDs of this series and the previous series.
+// float appends one float sample to the output, without loss of precision. The entry argument is
+// the tag byte that precedes the sample. The tag entryRefFloat starts a new series. Only in that
+// case is refDelta written: the numeric ID of this series minus that of the previous series.
 func (e *SectionEncoder) float(entry byte, refDelta int64, f *Float) {
 	// A small non-negative integer is written as a uvarint. Any other value is written without the
 	// low-order zero bytes of its IEEE 754 representation.
@@ -165,8 +165,9 @@ func (e *SectionEncoder) labels(lset labels.Labels) {
 	})
 }
 
-// symbol encodes a string, such as a label name or value. The first occurrence in a batch is
-// written in full. Later occurrences are written as the string's number, counted from 1.
+// symbol encodes a string, such as a label name or value. To save space, each distinct string is
+// written in full only once per batch of samples, and is given a number, starting at 1. Repetitions
+// are written as that number.
 func (e *SectionEncoder) symbol(s string) {
 	if n, ok := e.symbols[s]; ok {
 		e.buf = binary.AppendUvarint(e.buf, uint64(n))
@@ -179,8 +180,9 @@ func (e *SectionEncoder) symbol(s string) {
 	e.buf = rpcframe.AppendText(append(e.buf, 0), s)
 }
 
-// SectionDecoder decodes sections, the wire format of batches. The zero value is ready to use. It
-// reuses its buffers across sections and is not safe for concurrent use.
+// SectionDecoder decodes batches of samples that are sent to an ingester. One encoded batch is
+// called a section. The zero value is ready to use. A SectionDecoder reuses its buffers and is not
+// safe for concurrent use.
 type SectionDecoder struct {
 	rpcframe.Decoder
 	t, st      int64

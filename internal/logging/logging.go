@@ -26,7 +26,7 @@ type Config struct {
 	Format string `yaml:"format"`
 }
 
-// RegisterFlags registers the flags of the section and sets c to the defaults.
+// RegisterFlags registers the logging flags with f and sets c to the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.Level, "log.level", "info",
 		"Minimum level of log messages: debug, info, warn or error. POST /log-level changes it at run time.")

@@ -191,8 +191,8 @@ func (it *iterator) earliest() *source {
 	return it.ahead[len(it.ahead)-1]
 }
 
-// gather advances the merge to the next timestamp. It moves all sources that have a sample at that
-// timestamp from it.ahead to it.group, and selects the value to return.
+// gather advances the merging iterator to the next timestamp. It collects all inputs that have a
+// sample at that timestamp, chooses one of their values, and returns the type of that value.
 func (it *iterator) gather() chunkenc.ValueType {
 	src := it.earliest()
 	if it.err != nil || src == nil {

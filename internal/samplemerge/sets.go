@@ -79,10 +79,11 @@ func (m *mergedSets) Next() bool {
 	return true
 }
 
-// add inserts a series set into m.ahead, which is sorted by the labels of each set's current
-// series. Equal labels are common, so add first compares the set with the last entry.
+// add inserts a series set into the sorted list of sets that are waiting to be merged. The list is
+// ordered by the labels of each set's current series.
 func (m *mergedSets) add(s *setCursor) {
 	n := len(m.ahead)
+	// Equal labels are common, so compare with the last entry before searching.
 	if n == 0 || labels.Equal(m.ahead[n-1].labels, s.labels) {
 		m.ahead = append(m.ahead, s)
 		return

@@ -118,9 +118,9 @@ func (c *Clock) Check(now time.Time) error {
 	return nil
 }
 
-// Ahead reports whether the clock has jumped forward by more than ten minutes since it was last
-// trusted. After Check fails, callers use it to distinguish a clock that is ahead from a clock that
-// is behind.
+// Ahead reports whether the system clock has jumped forward by more than ten minutes since it was
+// last considered correct. If Check reports a wrong clock, Ahead distinguishes a clock that is
+// ahead from one that is behind.
 func (c *Clock) Ahead(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -283,9 +283,9 @@ func Judge(h History, now Reading, built time.Time, observations []Observation) 
 		now.Wall.UTC().Format(time.RFC3339), reason, strings.Join(details, ", "))
 }
 
-// checkHistory checks that the current wall clock time is plausible, given the build time of the
-// binary and the last trusted time. If it is not, checkHistory returns the reason and how far the
-// clock appears to be off.
+// checkHistory checks that the system clock is plausible. It compares the clock with the build time
+// of the binary, and with the last clock reading that was considered correct. If the clock is
+// implausible, it returns the reason and the apparent offset.
 func checkHistory(h History, now Reading, built time.Time) (reason string, off time.Duration) {
 	if off = now.Wall.Sub(built); !built.IsZero() && off < -maxSkew {
 		return "it is earlier than the build time of this binary", off

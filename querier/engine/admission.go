@@ -93,12 +93,13 @@ type lane struct {
 }
 
 // newLane creates the concurrency and memory limits for one class of queries (API or rule queries).
-// At most n queries run concurrently, and together they may use the given number of bytes. A memory
-// limit of 0 means unlimited, in which case large queries get no separate concurrency limit.
+// At most n queries run concurrently. The memory argument is the number of bytes that they may use
+// together, or 0 for no limit.
 func (e *Engine) newLane(n int, memory int64, queries *slotPool, large func(n int) *slotPool) lane {
 	l := lane{memoryClasses: newMemoryClasses(memory, n), queries: queries}
 	l.large = e.newPromQLEngine(l.memoryClasses.large)
 	l.small = l.large
+	// Without a memory limit, large queries get no separate concurrency limit.
 	if l.memoryClasses.small > 0 {
 		l.small = e.newPromQLEngine(l.memoryClasses.small)
 		l.largeQueries = large(l.memoryClasses.largeSlots)

@@ -463,8 +463,9 @@ func (g *growth) matchSteps() float64 {
 	return g.cost.matching.copies*float64(g.longest) + g.cost.matching.bytes*float64(g.series)
 }
 
-// bytes returns the estimated memory for labels that functions create and for the buffers of
-// operations such as topk, given the series selected so far.
+// bytes estimates the extra memory that a query needs for the series that it has selected so far.
+// The estimate covers labels created by PromQL functions, and the buffers of aggregations such as
+// topk.
 func (g *growth) bytes() int64 {
 	total := g.cost.labels.copies*float64(g.longest) + g.cost.labels.bytes*float64(g.series)
 	for i, t := range g.cost.groupBuffers {

@@ -167,9 +167,10 @@ type processMemory struct {
 	collected  uint64 // completed GC cycles
 }
 
-// nearLimit reports whether the process exceeds limit, or has so much live memory that the garbage
-// collector runs continuously. It tolerates an excess of about 3%, because the runtime's memory
-// limit is only accurate to a few percent.
+// nearLimit reports whether the process is running out of memory. That is the case if live memory
+// exceeds 90% of limit, where the garbage collector runs continuously. It is also the case if total
+// usage exceeds limit by more than about 3%. This margin allows for the inaccuracy of the Go
+// runtime's memory limit.
 func (m processMemory) nearLimit(limit int64) bool {
 	return m.used > limit/32*33 || m.live > limit/10*9
 }

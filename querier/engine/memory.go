@@ -137,8 +137,8 @@ type memoryUse struct {
 	cost              *readcost.Cost
 }
 
-// CountSeries counts a series. It returns an error of kind Unprocessable if the series limit is
-// exceeded.
+// CountSeries counts one more series as selected by the query. It returns an errkind.Unprocessable
+// error if the query now exceeds max_fetched_series_per_query.
 func (u *memoryUse) CountSeries(storage.ChunkSeries) error {
 	u.cost.Add(readcost.Series, 1)
 	if u.series++; u.maxSeries > 0 && u.series > u.maxSeries {

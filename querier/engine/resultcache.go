@@ -171,7 +171,8 @@ type partialEvaluation struct {
 	merged      annotations.Annotations // annotations with step times, merged as a full evaluation would report them
 }
 
-// add evaluates a contiguous run of steps and stores the result. It reports whether it succeeded.
+// add evaluates the range query for the given consecutive steps, and appends the result to
+// n.pieces. It returns false if the evaluation fails.
 func (n *partialEvaluation) add(ctx context.Context, run resultcache.Steps) bool {
 	result, found := n.evaluate(ctx, run.Start, run.End)
 	if result == nil {

@@ -187,9 +187,9 @@ func (f *Fanout) StableChunkQuerier(
 	return f.open(ctx, tenantID, view, mint, maxt, xxhash.Sum64String(tenantID))
 }
 
-// open selects a quorum of ingesters for a query. It returns a querier over these ingesters and a
-// report of which samples they hold. The rotation argument determines the order in which zones are
-// tried: calls with the same nonzero value use the same order.
+// open selects a quorum of ingesters for a query. It returns a querier over these ingesters, and a
+// summary of the samples that they hold. Calls with the same nonzero rotation argument try the
+// zones in the same order.
 func (f *Fanout) open(
 	ctx context.Context, tenantID string, view ingesterapi.PinnedManifest, mint, maxt int64, rotation uint64,
 ) (

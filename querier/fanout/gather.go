@@ -55,7 +55,8 @@ type request[T any] struct {
 	lightweight bool
 }
 
-// gathered holds the responses of all ingesters in a quorum of zones.
+// gathered holds the ingesters' responses to one read request. It includes every ingester in enough
+// zones to form a quorum.
 type gathered[T any] struct {
 	ring      *ring.Ring
 	zones     []string

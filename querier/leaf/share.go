@@ -6,10 +6,10 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// assignReaders lets subexpressions share one read of their series. For example,
-// rate(x{job="a"}[5m]) can filter the results of rate(x[5m]) instead of reading the series again.
-// Both must have the same function, window and steps, and the first must have all matchers of the
-// second.
+// assignReaders lets similar subexpressions of a query share one read from storage. For example,
+// rate(x{job="a"}[5m]) is computed by filtering the results of rate(x[5m]). This requires the same
+// function, window and steps. The narrower selector must also include every matcher of the wider
+// one.
 func assignReaders(all []*Leaf) {
 	slices.SortStableFunc(all, func(a, b *Leaf) int {
 		return len(a.selector.LabelMatchers) - len(b.selector.LabelMatchers)

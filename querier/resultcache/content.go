@@ -75,8 +75,8 @@ func (c Content) fingerprintAt(t int64) (fingerprint uint64, maxt int64) {
 	return fingerprint, c[next].at - 1
 }
 
-// Changed returns the sorted time ranges in which the stored samples differ between the
-// fingerprints c and other. Only the given time range is compared.
+// Changed compares two fingerprints of the stored data, c and other, and returns the sorted time
+// ranges in which they differ. It ignores differences outside the given time range.
 func (c Content) Changed(other Content, within Times) (changed []Times) {
 	for t := within.Mint; t <= within.Maxt; {
 		a, maxt := c.fingerprintAt(t)

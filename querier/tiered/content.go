@@ -14,12 +14,12 @@ import (
 // samples in its time range were lost.
 func (q *Querier) HasWarnings() bool { return len(q.tiers.warnings) > 0 }
 
-// Cacheable reports whether the query's result may be cached. The cache detects outdated results
-// with a fingerprint of the stored data (see Querier.Content), so that fingerprint must cover all
-// series that the ingesters returned.
+// Cacheable reports whether the query's result may be cached. Caching is safe only if a later
+// change to the series that the ingesters returned can be detected. Changes are detected by
+// comparing fingerprints of the stored data (see Querier.Content).
 //
-// Call Cacheable after the last read, because any read can change the result to false. It may be
-// called after Close.
+// Call Cacheable after the last read, because any read can make the query uncacheable. Calling it
+// after Close is allowed.
 func (q *Querier) Cacheable() bool {
 	return q.cacheable && !slices.ContainsFunc(q.stable, func(s StableQuerier) bool { return !s.Cacheable() })
 }

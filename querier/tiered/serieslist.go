@@ -54,9 +54,9 @@ func (q *Querier) listIndexed(
 	return found, set.Warnings(), set.Err()
 }
 
-// maxDeletionSelectors limits the number of Select calls that a series API request makes to filter
-// out deleted series. It normally makes one call per selector of the deletion requests. If there
-// are more selectors than this, it reads the samples of all matching series in a single call.
+// maxDeletionSelectors bounds the work of hiding deleted series from a series API response.
+// Normally, each selector of a series deletion request needs one extra Select call. If there are
+// more selectors than this limit, a single call reads the samples of all matching series instead.
 const maxDeletionSelectors = 8
 
 // withoutDeleted filters out the series whose samples in the queried time range have all been

@@ -130,8 +130,8 @@ func New(
 	}
 }
 
-// Run polls the manifests of recently queried tenants until ctx is done. Without Run, queries
-// refresh the manifests themselves.
+// Run keeps the cached block lists (manifests) of recently queried tenants up to date until ctx is
+// done. If Run is not called, queries refresh these lists themselves.
 func (s *Storage) Run(ctx context.Context) error { return s.manifests.run(ctx) }
 
 // NeedsBucket reports whether a query that starts at mint is expected to read from the bucket.

@@ -304,9 +304,11 @@ func (n *Node) introduce(ctx context.Context) error {
 	}
 }
 
-// unreachedQuorum checks that a new ingester is known in enough zones, so that no query can
-// overlook it. It returns "" if so, and otherwise a message for operators. informed holds the IDs
-// of the members that know the new ingester, keyed by address.
+// unreachedQuorum checks whether the news that this ingester has joined the ring has reached enough
+// zones. Until it has, a query could overlook this ingester. The result is "" on success, and
+// otherwise a message for operators.
+//
+// The informed argument maps the address of each ring member that has received the news to its ID.
 func (n *Node) unreachedQuorum(informed map[string]string) string {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

@@ -81,11 +81,12 @@ func clusterFromJoinError(err error) (cluster string, ok bool) {
 	return strings.TrimSpace(strings.SplitN(id, "\n", 2)[0]), ok
 }
 
-// chooseCluster selects this member's cluster ID from the IDs that the addresses in
-// -memberlist.join have reported. It reports whether the member's cluster ID changed.
+// chooseCluster decides which cluster this member belongs to, based on the cluster IDs reported by
+// the peers in -memberlist.join. It returns true if the member's cluster ID changed.
 //
-// An ID is accepted if at least half of the addresses report it, or if it matches the ID in the
-// bucket. Fewer addresses are not enough, because another cluster may have reused an address.
+// An ID is accepted if at least half of the peers report it, or if it matches the ID stored in the
+// bucket. A minority of peers is not trusted, because their addresses may now belong to another
+// cluster.
 func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 	own, id := n.Cluster(), ""
 	for other, count := range result.byCluster {

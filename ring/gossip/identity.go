@@ -222,18 +222,18 @@ func (n *Node) takeEpoch(above uint64) error {
 	return err
 }
 
-// raiseEpoch gossips this member's ring entry with an epoch (restart counter) higher than the given
-// one, in order to supersede a tombstone or an outdated entry of this instance. The caller must
-// hold n.mtx.
+// raiseEpoch raises this instance's epoch (restart counter) above the given value, and gossips the
+// updated ring entry. The higher epoch makes other members discard any outdated entry or removal
+// record of this instance. The caller must hold n.mtx.
 func (n *Node) raiseEpoch(epoch uint64) {
 	if n.recordDiskResult(n.takeEpoch(epoch)) {
 		n.announce()
 	}
 }
 
-// recordDiskResult records the result of writing the member's state to disk. An error is shown to
-// operators as a problem until a later write succeeds. It reports whether err is nil. The caller
-// must hold n.mtx.
+// recordDiskResult takes the result of saving this ring member's state to disk, and reports whether
+// err is nil. A failure stays visible to operators until a later save succeeds. The caller must
+// hold n.mtx.
 func (n *Node) recordDiskResult(err error) bool {
 	problem := ""
 	if err != nil {

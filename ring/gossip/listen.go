@@ -101,8 +101,8 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	return &connection{Conn: conn, release: context.AfterFunc(t.ctx, func() { _ = conn.Close() })}, nil
 }
 
-// connection is an outgoing gossip connection that is also closed when the transport's context
-// ends.
+// connection is an outgoing gossip connection. It is closed automatically when the gossip
+// transport's context is canceled.
 type connection struct {
 	net.Conn
 

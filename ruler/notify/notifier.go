@@ -235,8 +235,8 @@ func (n *Notifier) enqueue(tenantID string, urls []*url.URL, notifications []not
 	}
 }
 
-// queueFor returns the queue for k. If the queue does not exist, it creates the queue and starts a
-// goroutine that drains it. The caller must hold n.mu.
+// queueFor returns the alert queue for the tenant and Alertmanager endpoint in k. On first use, it
+// creates the queue and starts a goroutine that sends the queued alerts. The caller must hold n.mu.
 func (n *Notifier) queueFor(k queueKey, s *target) *queue {
 	q := n.queues[k]
 	if q == nil {

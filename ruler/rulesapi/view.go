@@ -121,9 +121,9 @@ func join(set *rulestore.Set, states []ruler.GroupState) []group {
 	return groups
 }
 
-// rules returns the rules of the group in order, each paired with its evaluation state. If the
-// group has been edited since the state was reported, each rule gets the first unused state with
-// the same name and type.
+// rules returns the group's rules in their defined order, each paired with the evaluation state
+// that a ruler reported for it. If the group was edited after that report, rules and states are
+// paired by rule name and type instead of by position.
 func (g *group) rules() []rule {
 	var states []ruler.RuleState
 	if g.state != nil {

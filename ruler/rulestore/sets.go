@@ -39,11 +39,12 @@ type pollState struct {
 // any other method.
 func (s *Store) EnableLocalCache(dir string) { s.polls.cachePath = filepath.Join(dir, "rules.zst") }
 
-// Sets returns the latest rules of all tenants, as specified by ruler.Source. If all rules of a
-// tenant were removed, or the tenant is being deleted, its Set has no groups.
+// Sets returns the latest rule groups of each tenant, keyed by tenant ID. It implements
+// ruler.Source. If all rules of a tenant were removed, or the tenant is being deleted, its Set has
+// no groups.
 //
-// A call costs two bucket listings, or one if no tenant has rules, plus one read for each new
-// version.
+// A call lists the bucket twice, or once if no tenant has rules. It also reads each version of a
+// tenant's rules that it has not seen before.
 func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	p := &s.polls
 	select {

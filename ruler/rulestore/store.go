@@ -84,8 +84,8 @@ func New(
 	}
 }
 
-// OnChange registers fn to be called after each version that this Store writes. fn must not block.
-// OnChange must be called before any other method.
+// OnChange registers fn to be called whenever this Store has written a new version of a tenant's
+// rules. fn must not block. OnChange must be called before any other method.
 func (s *Store) OnChange(fn func(tenantID string, version uint64)) {
 	s.onChange = append(s.onChange, fn)
 }

@@ -279,7 +279,7 @@ type request struct {
 	err error
 }
 
-// queue holds the pending updates of one tenant in this process.
+// queue holds the changes to one tenant's rules that this process has yet to write to the bucket.
 type queue struct {
 	lock    chan struct{} // held by the caller that writes the current batch
 	waiting []*request    // waiting and users are guarded by Store.mu

@@ -232,7 +232,8 @@ func (p *program) run(data any, all texttemplate.FuncMap, a *costBudget) (text s
 	return out.text.String(), nil
 }
 
-// limitedWriter collects the output of a template and charges it to a budget.
+// limitedWriter collects the output of a template, and counts it against the resource limits for
+// template expansion.
 type limitedWriter struct {
 	text   strings.Builder
 	budget *costBudget

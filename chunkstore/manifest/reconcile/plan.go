@@ -385,8 +385,9 @@ func (p *plan) sweepRemoved(r manifest.RemovedBlock, f *blockDir, needed map[uli
 	}
 }
 
-// mayBeLastCopy reports whether the removed block r may be the only intact copy of its samples,
-// because the compacted block that replaced it has missing objects.
+// mayBeLastCopy reports whether block r, which is awaiting deletion, may be the only intact copy of
+// its samples. That is the case if r was compacted into a block that has files missing from the
+// bucket.
 func (p *plan) mayBeLastCopy(r manifest.RemovedBlock) bool {
 	return !r.Dropped && slices.ContainsFunc(p.suspects, func(id ulid.ULID) bool {
 		b, listed := p.manifest.Find(id)

@@ -168,10 +168,9 @@ func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	return p, nil
 }
 
-// confirmGone verifies that deleted blocks are really gone from the bucket before the tenant's
-// manifest drops its record of them. c.Forget lists these blocks. If a block's meta.json still
-// exists, the block is removed from c.Forget. Otherwise, its leftover marker files under
-// <tenant>/markers/ are deleted.
+// confirmGone verifies that the deleted blocks in c.Forget are really gone from the bucket, before
+// all records of them are dropped. It takes a block out of c.Forget if its meta.json still exists.
+// For the other blocks, it deletes leftover marker files under <tenant>/markers/.
 func (s *scan) confirmGone(ctx context.Context, c *manifest.Change) error {
 	var forget []ulid.ULID
 	for _, id := range c.Forget {

@@ -171,7 +171,8 @@ func (m *Ensurer) Ensure(ctx context.Context, tenant string, b manifest.Block) (
 	}
 }
 
-// join registers the caller as a waiter on the block's job. It starts a job if there is none.
+// join returns the background job that finds or builds the series index of block b, and starts the
+// job if there is none. It counts the caller as waiting for that job.
 func (m *Ensurer) join(key blockKey, b manifest.Block) (*job, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -81,9 +81,9 @@ func (a *App) checkBucket(ctx context.Context) error {
 	return a.verifyBucket(ctx)
 }
 
-// verifyBucket checks that the ID stored in the bucket is the expected ID, which detects a wrong or
-// replaced bucket. If this process writes manifests, it also tests that the bucket supports
-// conditional writes.
+// verifyBucket detects a wrong or replaced bucket by comparing the ID stored in the bucket with the
+// expected ID. If this process updates the tenants' block lists (manifests), it also tests that the
+// bucket supports conditional writes.
 func (a *App) verifyBucket(ctx context.Context) error {
 	err := a.guardedBucket.Verify(ctx)
 	if err == nil && a.writesManifests() {
