@@ -92,7 +92,8 @@ type labelEntry struct {
 type labelSection struct {
 	names  []string
 	starts []uint32
-	runs   []pageRun
+	// The pages of value i are runs[starts[i]:starts[i+1]].
+	runs []pageRun
 }
 
 // DirectorySize returns the size in bytes of the directory, the table of contents at the end of a
