@@ -30,8 +30,8 @@ type key struct{ hi, lo uint64 }
 
 func (k key) shard() int { return int(k.hi >> 60) }
 
-// entry is the cached state of one series. All fields except seen must only be modified under the
-// shard's write lock.
+// entry holds the data that the distributor caches about one series. The field named seen is
+// updated atomically. Modifying any other field requires the write lock of the cache shard.
 type entry struct {
 	key key
 	// ref is the Pusher's reference for the series. It is 0 if the labels were rejected, or if tag

@@ -66,8 +66,8 @@ func (d *draft) finish() *Manifest {
 	return d.next
 }
 
-// version returns the number of the manifest version that contains all edits applied so far. This
-// is the new version if an edit changed anything, and the current version otherwise.
+// version returns the version number that the manifest (a tenant's list of blocks) will have after
+// the edits made so far. If the edits changed nothing, this is the current version number.
 func (d *draft) version() uint64 {
 	if d.changed {
 		return d.next.Version

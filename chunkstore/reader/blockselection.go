@@ -70,8 +70,9 @@ type sortedSeries struct {
 	ordinals []int
 }
 
-// findCandidates determines which pages of the block's series index the query must read. It uses
-// only the index's table of contents, so some of these pages may have no matching series.
+// findCandidates determines which pages (groups of series) of the block's series index the query
+// must read. It decides from a summary of each page, so some of the chosen pages may turn out to
+// have no matching series.
 func (b *blockSelection) findCandidates() (err error) {
 	defer func() { err = b.pages.wrapError(err) }()
 	defer recoverDecodePanic(&err)
@@ -261,8 +262,9 @@ func (b *blockSelection) oneMetric() bool {
 	return false
 }
 
-// collectLabels appends the label sets of the matching series in a series index page to b.sorted,
-// for later sorting. It returns the additional memory that they take.
+// collectLabels appends the labels of the matching series in one page (a group of series in the
+// block's index) to b.sorted, for later sorting. It returns the number of additional bytes of
+// memory used.
 func (b *blockSelection) collectLabels(page *seriesindex.Page, p pickedPage) (bytes int64) {
 	var scratch labels.ScratchBuilder
 	builder := labels.NewBuilder(labels.EmptyLabels())

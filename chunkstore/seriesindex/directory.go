@@ -33,8 +33,8 @@ type PageEntry struct {
 	memory int64
 }
 
-// Memory returns a conservative estimate of the size of the decoded page in bytes. Page.Bytes is
-// more accurate once the page is decoded.
+// Memory returns a conservative estimate of the bytes needed to hold this page (a group of series
+// in the index) after decoding. Once the page is decoded, Page.Bytes is more accurate.
 func (e *PageEntry) Memory() int64 { return e.memory }
 
 type pageEntry struct {
@@ -72,8 +72,8 @@ type Directory struct {
 	decoded atomic.Int64 // Memory size of the decoded label sections.
 }
 
-// labelEntry describes one label name in the table of contents of a series index. It holds the
-// label's compressed list of values, which is decoded on first use.
+// labelEntry holds one label name of a block and the compressed list of that label's values. The
+// list is decoded on first use.
 type labelEntry struct {
 	name       string
 	values     int

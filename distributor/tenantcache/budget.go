@@ -89,6 +89,6 @@ func (a *Account) Add(n int64) {
 // Used returns how many bytes of memory the caches that share this Account currently use.
 func (a *Account) Used() int64 { return a.used.Load() }
 
-// Full reports whether all caches together, including the caches of other accounts, have reached
-// the shared memory limit.
+// Full reports whether the memory limit that all tenants' caches share has been reached. It
+// considers the total usage, not only the usage tracked by this Account.
 func (a *Account) Full() bool { return a.budget.Full() }

@@ -189,10 +189,10 @@ func (c *connection) setFailing(failing bool, reason string) {
 	}
 }
 
-// checkSilence detects a peer that has stopped responding. If a response is pending and the peer
-// has sent no data for a while, it sends a probe request. If the peer sends nothing for the whole
-// Config.SilenceTimeout, it closes the TCP connection. A new connection succeeds as soon as the
-// peer is back, whereas the old one might wait for TCP retransmission timers.
+// checkSilence detects a peer that has stopped responding. If a response is pending and no data has
+// arrived for a while, checkSilence sends a probe request. If no data arrives for
+// Config.SilenceTimeout, it closes the TCP connection. Reconnecting is faster than waiting for TCP
+// retransmissions on the old connection.
 func (c *connection) checkSilence(ctx context.Context, now time.Time) {
 	if c.probeRequested.Swap(false) {
 		c.probe(ctx)

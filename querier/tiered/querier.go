@@ -359,8 +359,9 @@ func (q *Querier) Select(
 	return q.selectSamples(ctx, sorted, hints, matchers)
 }
 
-// selectSamples returns the matching series as samples. It accounts for each series as held in
-// memory, because the caller keeps the series until it has read their samples.
+// selectSamples returns the matching series with decoded samples instead of chunks. Each series
+// counts toward the query's memory usage, because the caller keeps the series until it has read
+// their samples.
 func (q *Querier) selectSamples(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) storage.SeriesSet {

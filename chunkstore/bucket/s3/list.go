@@ -50,8 +50,8 @@ type listing struct {
 	callbackErr error  // error returned by fn
 }
 
-// resume continues an S3 listing after the last key that was passed to the caller's callback. If
-// the callback returns an error, resume stores that error in l.callbackErr and returns nil.
+// resume continues an S3 listing after the last key that was processed. If the caller's callback
+// returns an error, resume stores that error in l.callbackErr and returns nil.
 func (l *listing) resume(ctx context.Context) error {
 	pages, seen := 0, 0
 	entries := l.b.client.ListObjectsIter(context.WithValue(ctx, pagesKey{}, &pages),

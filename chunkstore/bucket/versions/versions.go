@@ -29,7 +29,8 @@ type Version struct {
 	Bytes   int64     `json:"bytes"`
 }
 
-// Key returns the object key of the version with the given number. prefix must end in a slash.
+// Key returns the object storage key for one version of a versioned object. The key is the prefix
+// followed by the zero-padded version number. The prefix must end in a slash.
 func Key(prefix string, number uint64) string { return fmt.Sprintf("%s%0*d", prefix, digits, number) }
 
 // ParseKey is the inverse of Key: it extracts the version number from an object key. It returns

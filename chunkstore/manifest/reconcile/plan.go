@@ -196,8 +196,8 @@ func newCoverage(removed []manifest.RemovedBlock, blocks ...manifest.Block) cove
 	return c
 }
 
-// covers reports whether block b is redundant. That is the case if each of its samples is also in
-// another block in c, or was deleted on purpose.
+// covers reports whether block b is redundant, given the set of blocks that c describes. A block is
+// redundant if each of its samples is also in one of these blocks or was deleted on purpose.
 func (c coverage) covers(b *manifest.Block) bool {
 	return c.Holds(b.ULID, b.Shard) || !slices.ContainsFunc(b.Sources, func(source ulid.ULID) bool {
 		_, gone := c.dropped[source]
