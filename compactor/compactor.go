@@ -1,6 +1,6 @@
 // Package compactor maintains the blocks of each tenant in the bucket. It merges blocks, enforces
-// retention, rewrites blocks without deleted samples, and repairs corrupt blocks. Each change takes
-// effect through one atomic update of the tenant's manifest, after the output has been verified. A
+// retention, erases deleted samples, and repairs corrupt blocks. New blocks are verified first, and
+// then take effect through one atomic update of the tenant's manifest (its list of blocks). A
 // failure affects only one job of one tenant and is shown in that tenant's status.
 //
 // New creates a Compactor, and Compactor.Service runs it. Package plan decides which jobs to run,

@@ -180,8 +180,8 @@ func (c *Compactor) work(ctx context.Context, a *jobRun) {
 	c.mu.Unlock()
 }
 
-// runJob executes a job and repairs an input that turns out to be corrupt. The job is canceled if
-// it stalls or the tenant is marked for deletion.
+// runJob runs a compaction job. If an input block turns out to be corrupt, runJob repairs that
+// block. The job is canceled if it stalls or the tenant is marked for deletion.
 func (c *Compactor) runJob(ctx context.Context, a *jobRun) (err error) {
 	defer c.recoverPanic("job panicked", a.tenant.id, &err)
 	ctx, cancel := context.WithCancelCause(ctx)

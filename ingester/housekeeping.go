@@ -66,8 +66,9 @@ func (i *Ingester) housekeep(ctx context.Context) {
 	}
 }
 
-// compactIfDue compacts the oldest block ranges of a full head, or the whole head of an idle
-// tenant.
+// compactIfDue compacts a tenant's TSDB head into blocks if necessary. If the tenant is idle, it
+// compacts the whole head. Otherwise it compacts the oldest samples once the head spans more than
+// three hours.
 func (i *Ingester) compactIfDue(ctx context.Context, inst *tsdbInstance) {
 	now := i.now()
 	idle := i.idle(inst, now) && inst.oldestInMemory() != everythingShipped

@@ -20,8 +20,8 @@ const (
 	maxEpoch = 1 << 53
 )
 
-// Entry is the record of one instance in the ring table. It holds either the member's own
-// announcement or a tombstone for a member that was forgotten (removed from the ring).
+// Entry is the ring's record of one instance. It holds either the state that the instance last
+// gossiped about itself, or a tombstone if the instance was removed from the ring.
 type Entry struct {
 	// Member is the announcement. If Forgotten is set, only Member.ID is filled in.
 	Member Member

@@ -227,7 +227,8 @@ type Placement struct {
 	zones  []zone // the tenant's shuffle shard, or nil if the tenant uses all ingesters and the shared replica table
 }
 
-// placement returns the tenant's placement from the cache, and computes it on a miss.
+// placement returns the mapping of a tenant's series to ingesters. The result is cached per tenant
+// and shard size.
 func (l *layout) placement(tenant string, shardSize int) *Placement {
 	key := tenantKey{tenant: tenant, shardSize: max(shardSize, 0)}
 	l.cache.mtx.Lock()

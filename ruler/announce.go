@@ -102,12 +102,12 @@ func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) er
 	return nil
 }
 
-// applyHolds limits the time up to which this ruler tells other rulers that its rules have been
-// evaluated. The result is at most upTo.
+// applyHolds returns the time that this ruler should report to other rulers as "all rules are
+// evaluated up to here". The result is normally upTo.
 //
-// After a rule group moves to another ruler, or this ruler restarts, the reported time must not
-// advance for a while. The group's next owner uses that time to resume at the right evaluation.
-// applyHolds also discards the expired limits of moved groups.
+// For a while after a restart, or after a rule group has moved to another ruler, the result can be
+// earlier. The next ruler of a group resumes from the reported time, and would otherwise skip
+// evaluations.
 func (a *announcedProgress) applyHolds(upTo, now time.Time) time.Time {
 	a.moved = slices.DeleteFunc(a.moved, func(h progressHold) bool { return !now.Before(h.Until) })
 	for _, h := range append(slices.Clone(a.moved), a.previous) {

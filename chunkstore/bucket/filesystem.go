@@ -438,7 +438,8 @@ func (b *Filesystem) walk(ctx context.Context, dir, prefix string, recursive boo
 	return nil
 }
 
-// sortName returns the name by which a directory entry sorts in key order.
+// sortName returns the name of a directory entry, with a slash appended if the entry is a
+// directory. Sorting by these names gives the same order as sorting object keys.
 func sortName(e fs.DirEntry) string {
 	if e.IsDir() {
 		return e.Name() + "/"

@@ -317,9 +317,9 @@ func (k *blockIndex) knows(id ulid.ULID) bool {
 	return listed || removed || k.coverage.Holds(id, "")
 }
 
-// Coverage records which source blocks (the original level 1 blocks) are contained in a set of
-// possibly compacted blocks. It maps each source block's ULID to the shards of its series that are
-// present. The shard "" stands for all of its series.
+// Coverage records which original (level 1) blocks have been compacted into, or are part of, a set
+// of blocks. Compaction can split a block's series into shards, so the map lists the shards that
+// are present for each original block. The shard "" means that all series are present.
 type Coverage map[ulid.ULID][]string
 
 // Add records in c that block b contains the samples of its source blocks. The source blocks

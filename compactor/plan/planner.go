@@ -90,7 +90,8 @@ func (p *planner) group() []*group {
 	return ordered
 }
 
-// exclude reports whether the block must not be merged. If so, it records a skip with the reason.
+// exclude reports whether block b must be left out of compaction. If so, it adds the block and the
+// reason to the list of skipped blocks.
 func (p *planner) exclude(b *manifest.Block, day span) bool {
 	why, excluded := p.limits.Excluded[b.ULID]
 	switch {

@@ -28,15 +28,18 @@ type Manifests interface {
 
 // Commit replaces a corrupt block with the repaired block that Run has written. It takes these
 // steps:
-//  1. It uploads the repair report, and marks the corrupt block as no-compact for other systems.
-//  2. It records the time ranges of lost samples in the manifest, so that queries return a warning.
-//  3. It replaces the corrupt block in the manifest, or only removes it if nothing was readable.
+//  1. It uploads the repair report, and marks the corrupt block so that other systems do not
+//     compact it.
+//  2. It records the time ranges of lost samples in the tenant's manifest (its list of blocks), so
+//     that queries return a warning.
+//  3. It replaces the corrupt block in the manifest, or only removes the block if nothing was
+//     readable.
 //
-// The objects of the corrupt block are kept for cfg.CorruptBlockRetention.
+// The files of the corrupt block are kept for cfg.CorruptBlockRetention.
 //
-// Commit may be retried after an error. manifest.ErrConflict means that another process has already
-// replaced or removed the block. The caller then has nothing to do, because the bucket cleanup
-// deletes the unused output of Run.
+// Commit may be retried after an error. If it returns manifest.ErrConflict, another process has
+// already replaced or removed the block. The caller need not clean up, because the unused repaired
+// block is deleted automatically.
 func Commit(ctx context.Context, cfg Config, bkt bucket.Bucket, manifests Manifests, res *Result) (err error) {
 	r := res.Report
 	old := r.Block.ULID

@@ -176,8 +176,8 @@ func (t *seriesCache) placementFor(v *snapshot, shard int) *placement {
 }
 
 // placeEntry recomputes which ingesters store the cached series e after a ring change, using the
-// new mapping p. The cached series reference of an ingester that still stores the series is kept.
-// The caller must hold the cache's write lock.
+// new mapping p. If an ingester still stores the series, the series ID that it assigned stays
+// cached. The caller must hold the cache's write lock.
 func (t *seriesCache) placeEntry(e *entry, replicas []replica, p *placement) error {
 	if e.placementEpoch == p.epoch {
 		return nil

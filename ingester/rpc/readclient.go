@@ -61,7 +61,8 @@ type Reader struct {
 	identity string
 }
 
-// outgoing adds the tenant ID and the expected ingester identity to the outgoing gRPC metadata.
+// outgoing adds the tenant ID to the outgoing gRPC metadata. It also adds which ingester the call
+// is intended for, so that a different ingester at the same address rejects the call.
 func (r *Reader) outgoing(ctx context.Context, tenantID string) context.Context {
 	return withTarget(metadata.AppendToOutgoingContext(ctx, tenant.MetadataKey, tenantID), r.identity)
 }

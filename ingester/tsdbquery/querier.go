@@ -79,7 +79,7 @@ func (o *Opener) Open(db *tsdb.DB, mint, maxt int64) (storage.ChunkQuerier, erro
 	return q, nil
 }
 
-// MappedBlocks returns the number of blocks whose files are currently mapped.
+// MappedBlocks returns the number of blocks whose files are currently memory-mapped.
 func (o *Opener) MappedBlocks() int {
 	o.mapped.mu.Lock()
 	defer o.mapped.mu.Unlock()

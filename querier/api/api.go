@@ -363,9 +363,9 @@ func writeError(w http.ResponseWriter, status int, errorType, text string) {
 	})
 }
 
-// These are the default Retry-After durations. They are needed because the Prometheus handlers set
-// no header for storage errors. retryLimited applies if a limit is exceeded. retryUnavailable
-// applies if a quorum or the bucket is unavailable, and equals the duration for writes.
+// Default values of the Retry-After header, which the Prometheus handlers do not set for storage
+// errors. retryLimited is used if a limit is exceeded. retryUnavailable is used if too many
+// ingesters or the bucket are unavailable. Failed writes use the same delay as retryUnavailable.
 const (
 	retryLimited     = 5 * time.Second
 	retryUnavailable = 2 * time.Second

@@ -59,8 +59,8 @@ func NewContent(parts []Part) Content {
 	return all[:n]
 }
 
-// fingerprintAt returns the fingerprint of the stored samples at timestamp t. It also returns the
-// last timestamp up to which that fingerprint is known to stay the same.
+// fingerprintAt returns a hash that changes whenever the samples stored for timestamp t change. It
+// also returns the end of the time range, starting at t, that has the same hash.
 func (c Content) fingerprintAt(t int64) (fingerprint uint64, maxt int64) {
 	next, found := slices.BinarySearchFunc(c, t, func(c change, t int64) int { return cmp.Compare(c.at, t) })
 	if found {

@@ -6,7 +6,8 @@ import (
 
 // ErrRetry indicates that a response from the ingesters was incomplete, and that executing the
 // query again may succeed. This happens if an ingester becomes unreachable during the read, or
-// deletes local blocks that the query needs. Implementations of Recent wrap ErrRetry.
+// deletes local blocks that the query needs. Implementations of the [Recent] interface, which reads
+// from ingesters, wrap this error.
 var ErrRetry = errors.New("read from ingesters was interrupted")
 
 // errOutdatedPlan means that a query must restart with a newer manifest (the tenant's list of

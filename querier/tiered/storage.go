@@ -105,8 +105,8 @@ type Config struct {
 	ClockCheck wallclock.Check
 }
 
-// Storage creates queriers that merge samples from ingesters and blocks, and keeps the manifests of
-// queried tenants up to date. It is safe for concurrent use.
+// Storage creates queriers that merge samples from ingesters and from blocks in the bucket. It also
+// keeps the list of blocks of each queried tenant up to date. It is safe for concurrent use.
 type Storage struct {
 	cfg       Config
 	recent    Recent

@@ -369,9 +369,9 @@ var (
 	errFound = errors.New("found")
 )
 
-// checkNotEmpty returns errEmpty if the bucket has no tenant directory. Once it has found the
-// bucket empty, it always returns errEmpty. Objects that appear later prove nothing about the
-// bucket, because this process may have uploaded them itself.
+// checkNotEmpty returns errEmpty if the bucket has no tenant directory. After that, it always
+// returns errEmpty. This process may have uploaded any later objects itself, so they do not show
+// that the bucket is the expected one.
 func (g *Guard) checkNotEmpty(ctx context.Context) error {
 	if g.empty {
 		return errEmpty

@@ -53,16 +53,19 @@ type ExcludedBlock struct {
 	Missing bool `json:"missing"`
 }
 
-// Rebuild reconstructs a tenant's manifest from the blocks in the bucket. It is used if the newest
-// manifest version is corrupt or all versions are lost.
+// Rebuild reconstructs a tenant's manifest (its versioned list of blocks) by scanning the bucket.
+// It is used if the newest manifest version is corrupt or all versions are lost.
 //
-// The new manifest lists every complete block, except blocks that are marked for deletion,
-// downsampled, recorded as removed in the last readable version, or uploaded late for a deleted
-// tenant. A compacted block takes precedence over its sources. Rebuild costs one listing and one
-// small read per block. It does not read block contents, so the blocks should be checked afterwards.
+// The new manifest lists every complete block, and prefers a compacted block to its sources. It
+// omits blocks that are:
+//   - marked for deletion,
+//   - downsampled,
+//   - recorded as removed in the last readable manifest version, or
+//   - uploaded after the tenant was deleted.
 //
-// The cluster can keep running. Attempts to add a block fail until the rebuild is done, and are
-// retried.
+// Rebuild costs one listing and one small read per block. It does not read block contents, so the
+// blocks should be checked afterwards. The cluster can keep running. Attempts to add a block fail
+// until the rebuild is done, and are retried.
 func Rebuild(
 	ctx context.Context, bkt bucket.Bucket, owner *manifest.Owner, tenantID string, o RebuildOptions,
 ) (*RebuildResult, error) {

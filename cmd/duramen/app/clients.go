@@ -118,11 +118,12 @@ const (
 	nonGoBytes = 32 << 20
 )
 
-// limitGoMemory sets the Go memory limit of a dedicated store-gateway from its memory budgets.
-// Without a limit, the heap could grow to twice the live data.
+// limitGoMemory sets the Go runtime's memory limit in a process that runs only the store-gateway.
+// The limit is derived from the store-gateway's memory settings. Without a limit, the heap could
+// grow to twice the live data.
 //
-// It does nothing if GOMEMLIMIT is set, or if the process has another role, whose memory use the
-// budgets do not cover.
+// It does nothing if GOMEMLIMIT is set. It also does nothing if the process runs other components,
+// because these settings do not cover their memory.
 func (a *App) limitGoMemory() {
 	if !a.cfg.onlyStoreGateway() || os.Getenv("GOMEMLIMIT") != "" {
 		return

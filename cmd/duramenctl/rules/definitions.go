@@ -48,9 +48,9 @@ func fetchGroups(ctx context.Context, server *cli.Server) (all []rulestore.Group
 	return all, nil
 }
 
-// send sends a write request to the ruler configuration API. names holds the namespace and,
-// optionally, the group. If the server rejects this particular change, the error matches
-// cli.ErrCheckFailed, and the caller may continue with other changes.
+// send sends a request that changes rules to the ruler configuration API. The names arguments are
+// the namespace and, optionally, the rule group. If the server rejects only this change, the error
+// matches cli.ErrCheckFailed, and the caller may continue with other changes.
 func send(ctx context.Context, server *cli.Server, method, body string, names ...string) error {
 	path := []string{definitionsPath}
 	for _, name := range names {
