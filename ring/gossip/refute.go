@@ -295,9 +295,9 @@ func (n *Node) noteReplaced(old, e *ring.Entry) {
 	}
 }
 
-// sendReplaced notifies an ingester of its data loss after it has restarted with a new disk. The
-// notification is the ingester's ring entry from before the disk was replaced. No other member may
-// still have that entry, so sendReplaced uses TCP and retries failed deliveries.
+// sendReplaced notifies ingesters of their data loss after they have restarted with a new disk. The
+// notification is the ingester's ring entry from before the disk was replaced. This member may hold
+// the last copy of that entry, so sendReplaced uses TCP and retries failed deliveries.
 func (n *Node) sendReplaced() {
 	n.mtx.Lock()
 	waiting := n.replaced

@@ -61,7 +61,7 @@ type ExcludedBlock struct {
 //   - marked for deletion,
 //   - downsampled,
 //   - recorded as removed in the last readable manifest version, or
-//   - uploaded after the tenant was deleted.
+//   - late uploads of data from before a deletion of the tenant.
 //
 // Rebuild costs one listing and one small read per block. It does not read block contents, so the
 // blocks should be checked afterwards. The cluster can keep running. Attempts to add a block fail
