@@ -89,10 +89,11 @@ func waitFor(ctx context.Context, wakeup <-chan struct{}, d time.Duration) error
 	return nil
 }
 
-// take assigns the next compaction job to a worker of pool p. It picks the tenant that has waited
-// longest for a worker, and that tenant's first runnable job. If there is no job, it returns a
-// channel that is closed when new jobs may be available, and the time until a failed job can be
-// retried.
+// take assigns the next compaction job to a worker in the given worker pool. It picks the first
+// runnable job of the tenant that has waited longest for a worker.
+//
+// If no job can run, take returns a nil job. The worker must then wait until the jobsChanged
+// channel is closed or the pause duration has passed, and call take again.
 func (c *Compactor) take(p pool) (_ *jobRun, jobsChanged <-chan struct{}, pause time.Duration) {
 	now := c.now()
 	pause = longestWait

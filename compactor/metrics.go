@@ -144,7 +144,7 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	}
 }
 
-// lag returns the largest compaction lag of all tenants.
+// lag returns how far compaction is behind schedule for the tenant that is furthest behind.
 func (c *Compactor) lag() (longest time.Duration) {
 	now := c.now()
 	c.mu.Lock()

@@ -19,8 +19,8 @@ type View struct {
 	Running  []RunningJob          `json:"running"`
 }
 
-// View returns this compactor's state for a tenant, or nil if this compactor does not track the
-// tenant.
+// View returns a snapshot of a tenant's compaction status, including its running and failed jobs.
+// It returns nil if this compactor does not track the tenant.
 func (c *Compactor) View(tenantID string) *View {
 	c.mu.Lock()
 	t := c.tenants[tenantID]

@@ -23,9 +23,11 @@ const (
 	tagStale = ^uint32(0)
 )
 
-// key identifies a series in the cache. It is a seeded 128-bit hash of the encoded labels: the raw
-// label bytes in remote write 1.0, or the symbols in 2.0. Each version uses its own seeds. Series
-// with equal keys are assumed to have equal labels. The zero key marks an empty slot.
+// key identifies a series in the distributor's cache of recently written series. It is a seeded
+// 128-bit hash of the series' labels as the request encodes them. Remote write 1.0 and 2.0 encode
+// labels differently, and use different seeds.
+//
+// Series with equal keys are assumed to have equal labels. The zero key marks an empty cache slot.
 type key struct{ hi, lo uint64 }
 
 func (k key) shard() int { return int(k.hi >> 60) }
@@ -222,9 +224,11 @@ func (c *cache) close() {
 	}
 }
 
-// tenantCache holds the current series cache of a tenant. It replaces the cache with an empty one
-// when the tenant's limits change or its TSDB is reopened, because the cached validation results or
-// series references are then invalid.
+// tenantCache holds the cache of a tenant's recently written series. For each series, the cache
+// stores the result of label validation and the numeric IDs that ingesters assigned to the series.
+//
+// The cache is replaced with an empty one when these values become invalid. This happens when the
+// tenant's limits change or an ingester reopens the tenant's TSDB.
 type tenantCache struct {
 	bytes *tenantcache.Account
 	// restarts is the latest PushResult.Restarts. It is mixed into the cached metadata hashes, so

@@ -23,16 +23,17 @@ import (
 // short, because later pushes meanwhile pile up in a buffer that all tenants share.
 const truncationWait = time.Second
 
-// Push stores a batch of samples for one tenant, and writes the outcome to r. r is valid only if
-// Push returns nil.
+// Push stores a batch of samples for one tenant, and writes the outcome to r. The content of r is
+// valid only if Push returns nil. Push keeps references to the label sets and histograms in b, but
+// the caller may reuse the rest of b afterwards.
 //
-// After an error, the caller must treat the whole batch as not stored, although some samples may be
-// stored. A retry is always safe, because a sample that is already stored counts as a success. Push
-// reads b only until it returns, but it retains the label sets and histograms.
-//
-// The error is of kind Unavailable while the ingester is starting, stopping or out of disk space,
-// and after a failed WAL write of the tenant. It is of kind Invalid for an invalid tenant ID, and
-// of kind Gone for a tenant that is marked for deletion.
+// After an error, the caller must treat the whole batch as failed, even though some samples may
+// have been stored. A retry is always safe, because a sample that is already stored counts as a
+// success. Errors include:
+//   - errkind.Unavailable if the ingester is starting, stopping or out of disk space, or if a write
+//     to the tenant's WAL has failed.
+//   - errkind.Invalid if the tenant ID is invalid.
+//   - errkind.Gone if the tenant is marked for deletion.
 //
 // Push is safe for concurrent use. Pushes for the same tenant are serialized.
 func (i *Ingester) Push(ctx context.Context, tenantID string, b *ingesterapi.Batch, r *ingesterapi.PushResult) error {
@@ -238,8 +239,8 @@ type pusher struct {
 	futureLimit                       int64 // later timestamps are too far in the future
 }
 
-// rejectionKey identifies an entry of the push result. Each entry holds the samples of one series
-// that were rejected for one reason.
+// rejectionKey groups the rejected samples in the response to a write. Samples are reported
+// together if they belong to the same series and were rejected for the same reason.
 type rejectionKey struct {
 	series int32
 	reason ingesterapi.Reason
@@ -532,8 +533,9 @@ func (p *pusher) undoRejections(series int) {
 	}
 }
 
-// seenTable maps each series in the open appender to its last timestamp. It is an open-addressing
-// hash table. Incrementing the epoch clears it, so a push neither allocates nor scans the table.
+// seenTable is a hash table that holds the last timestamp of each series written to the current
+// TSDB appender. It uses open addressing. Incrementing the epoch field invalidates all entries at
+// once, so the table can be reused without allocating or clearing memory.
 type seenTable struct {
 	entries []seenEntry // length is a power of two; at most half full
 	epoch   uint32

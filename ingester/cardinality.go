@@ -73,8 +73,8 @@ func (c *cardinalityCounter) checkCanceled() error {
 	return nil
 }
 
-// countAll computes the statistics for all series. It uses the lengths of the postings lists, and
-// reads no series.
+// countAll computes label cardinality statistics over all series in the TSDB head. It uses only the
+// lengths of the postings lists, and reads no series.
 func (c *cardinalityCounter) countAll(names []string) (out []ingesterapi.LabelCardinality, err error) {
 	named := len(names) > 0
 	if !named {

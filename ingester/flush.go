@@ -128,8 +128,9 @@ type flushResponse struct {
 	Errors  map[string]string `json:"errors,omitempty"`
 }
 
-// ship uploads all local blocks of a tenant and adds them to the manifest. Calls for the same
-// tenant are serialized. Closing the TSDB cancels the upload.
+// ship uploads all local blocks of a tenant and adds them to the tenant's manifest (its list of
+// blocks in the bucket). Calls for the same tenant are serialized. Closing the tenant's TSDB
+// cancels the upload.
 func (i *Ingester) ship(ctx context.Context, inst *tsdbInstance) error {
 	if err := i.checkUploadAllowed(ctx, inst.tenant); err != nil {
 		return err

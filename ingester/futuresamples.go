@@ -28,10 +28,12 @@ const farFutureQuietPeriod = 2 * time.Minute
 // isFarFuture reports whether the timestamp t is more than maxClockSkew after now.
 func isFarFuture(t int64, now time.Time) bool { return t > now.Add(maxClockSkew).UnixMilli() }
 
-// flushEnd returns the timestamp up to which a flush compacts the head into blocks. It normally
-// does not exceed the current time, because samples for later timestamps are still to come. Samples
-// far in the future are an exception: they are flushed too, or they would stay in memory for a long
-// time.
+// flushEnd returns the timestamp up to which a flush writes the TSDB head to blocks. This is
+// normally the newest sample's timestamp or the current time, whichever is earlier. The flush stops
+// at the current time because more samples will arrive for later timestamps.
+//
+// If the newest sample is far in the future, the whole head is flushed instead. That sample would
+// otherwise stay in memory for a long time.
 func (inst *tsdbInstance) flushEnd(now time.Time) int64 {
 	if highest := inst.maxTime.Load(); isFarFuture(highest, now) || highest < now.UnixMilli() {
 		return highest

@@ -246,7 +246,8 @@ var (
 	errSeriesLimit = errors.New("series limit exceeded")
 )
 
-// unavailable wraps err in an error of kind Unavailable with a retry delay.
+// unavailable marks err as temporary (errkind.Unavailable), and tells the client to retry after the
+// given delay.
 func unavailable(err error, retryAfter time.Duration) error {
 	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: retryAfter, Err: err}
 }

@@ -117,9 +117,9 @@ func (t *tenantDB) findLosses(r *inventoryRecord, logID string) (losses []wal.Co
 	return losses, nil
 }
 
-// hasShrunkSegment reports whether any segment in the given WAL directory is smaller than its size
-// recorded in r. Missing segments are ignored, because a checkpoint may have replaced them. The WAL
-// repair checks for that case.
+// hasShrunkSegment reports whether a segment file in the given WAL directory is now smaller than it
+// was when r was recorded. Missing segments are ignored, because a checkpoint may have replaced
+// them. The WAL repair code checks for missing segments separately.
 func (t *tenantDB) hasShrunkSegment(r *inventoryRecord, log string) bool {
 	for path, size := range r.Segments {
 		if filepath.Dir(path) != log {

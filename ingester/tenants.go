@@ -204,12 +204,13 @@ func (s *tenantSet) stop() error {
 // first used.
 const firstUseFileName = "born.json"
 
-// readFirstUse returns the time at which the ingester's directory was first used, in milliseconds
-// since the Unix epoch. On first use, it records the current time.
+// readFirstUse returns the time at which the ingester's data directory was first used, in
+// milliseconds since the Unix epoch. The time is stored in a file, which is set to the current time
+// if it is missing or corrupt.
 //
-// For a tenant without a local directory, queries must read all samples before this time from the
-// bucket, because the ingester may have accepted them on a previous disk. If the file is corrupt,
-// the directory counts as new, which only causes unnecessary bucket reads.
+// The ingester may have accepted earlier samples on a previous disk. Queries must therefore read
+// those samples from the bucket, even for a tenant that has no data on this disk. Resetting the
+// time is safe, and only causes extra bucket reads.
 func (s *tenantSet) readFirstUse() (int64, error) {
 	var state struct {
 		BornMs int64 `json:"born_ms"`

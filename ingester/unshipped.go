@@ -8,12 +8,13 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// TenantUnshipped describes the samples and blocks of a tenant that are not known to be in the
-// bucket. It does not open a closed tenant, because all samples of a closed tenant are in the
-// bucket.
+// TenantUnshipped describes the samples and blocks of a tenant that may not have been uploaded to
+// the bucket yet. If the tenant's TSDB is closed, it stays closed, because all of its samples are
+// already uploaded.
 //
-// The error is of kind Unavailable while the ingester is starting or stopping, or while the tenant
-// is being opened. It is of kind Gone for a tenant that is marked for deletion.
+// TenantUnshipped returns an errkind.Unavailable error while the ingester is starting or stopping,
+// or while the TSDB is being opened. It returns an errkind.Gone error if the tenant is marked for
+// deletion.
 func (i *Ingester) TenantUnshipped(tenantID string) (ingesterapi.Unshipped, error) {
 	u := ingesterapi.Unshipped{Blocks: []ingesterapi.LocalBlock{}, Corrupt: []ingesterapi.LocalBlock{}}
 	t, err := i.tenantForRead(tenantID)

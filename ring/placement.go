@@ -24,7 +24,8 @@ const (
 	maxPlacements = 10_000
 )
 
-// Replicas is the set of ingesters that store one partition of a tenant's series.
+// Replicas is a set of ingesters that store copies of the same series. A tenant's series are
+// divided into partitions by hash, and each partition has one such set.
 type Replicas struct {
 	// Members holds indexes into Ring.Ingesters (slots), at most one per zone. The slice must not
 	// be modified.

@@ -3,7 +3,8 @@ package ring
 // Outcome is the result of a replicated write for one sample.
 type Outcome uint8
 
-// The outcomes of a write. Only Undecided can change when more replicas respond.
+// These are the possible outcomes of writing a sample to its replicas. All outcomes except
+// Undecided are final, even if more replicas respond later.
 const (
 	// Undecided means that more responses are needed.
 	Undecided Outcome = iota

@@ -128,9 +128,10 @@ func (r *Ring) lossCleared(lost *Member) bool {
 	return len(otherZones) >= r.RF()-1
 }
 
-// LossCleared reports whether the data loss of ingester m no longer matters, because the other
-// zones have uploaded their replicas of the lost samples. If so, m can reset its LostBefore field.
-// Queries use the zone of m again even before that reset.
+// LossCleared reports whether the samples that ingester m lost are available again, because the
+// ingesters in other zones have uploaded their copies to the bucket. If so, m can stop reporting
+// the loss in its LostBefore field. Queries resume reading from m's zone without waiting for that
+// update.
 func (r *Ring) LossCleared(m Member) bool { return m.LostBefore > 0 && r.lossCleared(&m) }
 
 // Floor returns the time, in Unix milliseconds, before which queries must read samples from the

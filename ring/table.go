@@ -70,7 +70,7 @@ func (t *Table) Get(id string) (Entry, bool) {
 	return *e, true
 }
 
-// Len returns the number of entries, including tombstones.
+// Len returns the number of ring entries, including the tombstones that mark removed members.
 func (t *Table) Len() int { return len(t.entries) }
 
 // Entries returns all entries sorted by ID. The caller owns the slice, but must not modify the data
@@ -83,9 +83,9 @@ func (t *Table) Entries() []Entry {
 	return entries
 }
 
-// Expire removes the entries whose retention period has passed and returns their number. Expiry
-// depends only on the entry, so an expired entry that another member gossips again is removed
-// again.
+// Expire removes the ring entries that are too old to keep, and returns how many it removed.
+// Another member may gossip a removed entry back. The next call then removes it again, because the
+// decision depends only on the entry and the current time.
 func (t *Table) Expire(now time.Time) int {
 	before := len(t.entries)
 	for id, e := range t.entries {

@@ -93,8 +93,8 @@ func (g *group) lateSince(now time.Time) (since time.Time, reason string) {
 		cmp.Or(g.reason, g.hold.reason, reasonNotRun))
 }
 
-// resendAlerts resends the firing alerts of rules that are failing or waiting. Alertmanager would
-// otherwise consider the alerts resolved after a few minutes.
+// resendAlerts resends the firing alerts of rules whose evaluation is failing or delayed. Without
+// this, Alertmanager would consider the alerts resolved after a few minutes.
 func (g *group) resendAlerts(now time.Time) {
 	outdated, until := g.outdatedRules(now)
 	for _, rule := range outdated {

@@ -76,18 +76,19 @@ func (e *evaluation) restore(ctx context.Context, rule *rules.AlertingRule) (pro
 	return e.evaluate(ctx, e.evalTime)
 }
 
-// findKeptAlerts reconstructs, after a restart, the alerts that must still fire because of
-// keep_firing_for. It searches for the label sets in the map wanted, and returns the alerts keyed
-// by their labels. The rule must already have been evaluated at e.evalTime.
+// findKeptAlerts recovers, after a restart, the alerts that must still fire because of
+// keep_firing_for. The wanted argument holds the label sets to search for. The result is keyed by
+// label set. The rule must already have been evaluated at e.evalTime.
 //
-// No sample records an alert's annotations or when its condition ended. The rule is therefore
-// evaluated at earlier evaluation times, newest first, until all alerts are found or
-// keep_firing_for is exceeded. Evaluating is also the only way to add an alert to a
-// rules.AlertingRule. The caller must repair the state of the alerts afterwards.
+// The search evaluates the rule at past timestamps, which changes the state of the rule's alerts.
+// The caller must correct that state afterwards.
 func (e *evaluation) findKeptAlerts(
 	ctx context.Context, rule *rules.AlertingRule, wanted map[string]bool,
 ) (map[string]rules.Alert, error) {
 	found, deadline := map[string]rules.Alert{}, e.now().Add(e.queryTimeout())
+	// No sample records an alert's annotations or when its condition ended. Evaluating is also the
+	// only way to add an alert to a rules.AlertingRule. Therefore step back through earlier
+	// evaluation times until all alerts are found or keep_firing_for is exceeded.
 	for evalTime := e.evalTime; ; {
 		rule.ForEachActiveAlert(func(alert *rules.Alert) {
 			key := alert.Labels.String()

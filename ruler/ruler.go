@@ -197,8 +197,9 @@ func (r *Ruler) RulesChanged() {
 	}
 }
 
-// Progress returns, for each rule group of this ruler, the time before which all its results are
-// stored. The map keys are opaque outside this package.
+// Progress reports how far this ruler has evaluated each of its rule groups. Each map value is a
+// time: all of the group's results before that time have been stored. The keys identify the groups,
+// and callers must not parse them.
 func (r *Ruler) Progress() map[string]time.Time {
 	r.mu.Lock()
 	groups := maps.Clone(r.groups)

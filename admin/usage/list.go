@@ -48,8 +48,9 @@ var orders = map[string]func(t *Tenant) float64{
 // order.
 func Orders() []string { return slices.Sorted(maps.Keys(orders)) }
 
-// Sort sorts tenants in descending order of the named value, and breaks ties by tenant ID. order
-// must be one of Orders. A leading "-" reverses the result.
+// Sort sorts tenants by one usage statistic, largest first, and breaks ties by tenant ID. The order
+// argument names the statistic and must be listed in Orders. Prefixing the name with "-" reverses
+// the sort order.
 func Sort(all []*Tenant, order string) {
 	order, reversed := strings.CutPrefix(order, "-")
 	value := orders[order]

@@ -16,8 +16,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Report is the per-tenant usage that one instance reports. Each role of the instance fills in its
-// own fields.
+// Report holds the resource usage of each tenant, as seen by one process. Each component that runs
+// in the process, such as the ingester or the querier, fills in its own fields.
 type Report struct {
 	// Since is the time at which the SeriesBefore values in Written were counted, in milliseconds
 	// since the Unix epoch.

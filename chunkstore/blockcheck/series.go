@@ -15,7 +15,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/block/blockreader"
 )
 
-// maxLabelsBytes is the length to which the labels of a series are truncated in a Fault.
+// maxLabelsBytes is the maximum length of a series' labels in the report of a problem in a block.
+// Longer label sets are truncated.
 const maxLabelsBytes = 500
 
 // seriesWalk holds the state for checking the series entries of an index in order.

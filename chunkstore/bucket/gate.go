@@ -93,8 +93,8 @@ func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
 	return g.Put(ctx, key, bytes.NewReader(data), int64(len(data)))
 }
 
-// probePrefix is the key prefix of test objects. It cannot collide with a tenant directory because
-// tenant IDs cannot contain "~".
+// probePrefix is the key prefix of the objects that are written to test that the bucket works
+// correctly. It cannot collide with a tenant directory, because tenant IDs cannot contain "~".
 const probePrefix = "~duramen/probe/"
 
 // Probe checks that the bucket supports conditional writes (PutIfAbsent), which are needed to

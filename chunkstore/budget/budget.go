@@ -255,7 +255,8 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 	return p
 }
 
-// QueryBytes returns the maximum size of one reservation.
+// QueryBytes returns the maximum number of bytes of memory that a query can reserve from the pool
+// at once.
 func (p *Pool) QueryBytes() int64 { return p.cfg.QueryBytes }
 
 // Acquire reserves n bytes and returns an idempotent function that releases them. If the pool is

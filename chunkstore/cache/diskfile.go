@@ -128,9 +128,13 @@ func covering(extents []extent, off, length int64) (x *extent, n int64) {
 	return x, next - off
 }
 
-// recordHeader is the header size of a record in a disk cache file. The header holds three
-// little-endian uint32 values: the checksum, the data's offset within the cached part of the
-// object, and the data's length. A record's data never crosses a multiple of maxExtentBytes.
+// recordHeader is the size in bytes of the header that precedes each piece of data in a disk cache
+// file. The header holds three little-endian uint32 values:
+//   - a checksum
+//   - the offset of the data, relative to the part of the bucket object that the file caches
+//   - the length of the data.
+//
+// Data is split into separate pieces at every offset that is a multiple of maxExtentBytes.
 const recordHeader = 12
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

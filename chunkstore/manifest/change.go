@@ -359,8 +359,9 @@ func (e *changeEdit) checkDeletion(d *Deletion, output *Block, inputs []Block) e
 	return nil
 }
 
-// deletedThrough returns the Block.DeletedThrough value for a block that is being added to the
-// manifest. Queries on the block ignore series deletion requests with IDs up to this value.
+// deletedThrough returns the highest ID of the series deletion requests that queries can ignore
+// when they read a new block. Requests are numbered in ascending order. The output argument is the
+// new block, and inputs holds the blocks that it was compacted from.
 func (m *Manifest) deletedThrough(output *Block, inputs []Block) uint64 {
 	through := output.DeletedThrough
 	if !output.FromCompactor() || m.NextDeletion == 0 {

@@ -84,8 +84,8 @@ func (d *draft) addBlock(b Block) {
 	d.added++
 }
 
-// edit applies e to the tenant's manifest and waits for the result. operation describes the edit in
-// error messages.
+// edit applies the change e to the tenant's manifest (its list of blocks) and waits for the result.
+// The operation argument names the change in error messages.
 func (o *Owner) edit(ctx context.Context, tenantID, operation string, e edit) error {
 	if err := o.submit(ctx, tenantID, e); err != nil {
 		return fmt.Errorf("%s in manifest of tenant %s: %w", operation, tenantID, err)

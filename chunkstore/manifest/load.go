@@ -132,9 +132,9 @@ func (o *Owner) markNewest(c *tenantState, m *Manifest, at time.Time) {
 	o.recordPoll(c.tenant, m, at)
 }
 
-// invalidateIfCorrupt drops the tenant's cached manifest if err is of kind Corrupt, and returns
-// err. Reads then fail until the manifest is repaired. An older cached version would hide the
-// corruption.
+// invalidateIfCorrupt drops the cached copy of a tenant's manifest (its list of blocks) if err
+// reports corrupt data. Reads then fail until the manifest is repaired, whereas the cached copy
+// would hide the corruption. It always returns err unchanged.
 func (o *Owner) invalidateIfCorrupt(c *tenantState, err error) error {
 	if errkind.Of(err) == errkind.Corrupt {
 		o.metrics.corrupt.Inc()
@@ -361,12 +361,14 @@ func (o *Owner) MarkCompared(tenantID string) {
 	o.pollStateFor(tenantID).compared = true
 }
 
-// Poll is a rate-limited Refresh for callers that follow many tenants. It refreshes the manifest
-// every ten minutes while blocks are being added, and backs off to every two hours for an idle
-// tenant. All callers share one schedule per tenant.
+// Poll returns a tenant's manifest (its list of blocks), but only rarely reloads it from the
+// bucket. It is meant for callers that watch many tenants. The reload interval grows from ten
+// minutes, while blocks are being added, to two hours for an idle tenant. All callers share one
+// schedule per tenant.
 //
-// Between refreshes, Poll returns the cached manifest, which includes all changes made by this
-// process. It returns nil if the manifest has been evicted from memory. Errors are as for Current.
+// Between reloads, Poll returns the cached manifest, which includes all changes made by this
+// process. The result is nil if that copy has been evicted from memory. See [Owner.Current] for the
+// errors.
 func (o *Owner) Poll(ctx context.Context, tenantID string) (*Manifest, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err

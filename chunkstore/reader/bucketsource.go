@@ -136,7 +136,8 @@ func (l *BucketSource) classifyShortRead(ctx context.Context, obj cache.Object, 
 	}
 }
 
-// errTimeout marks an error that timeoutError has already wrapped.
+// errTimeout is part of the error chain of a bucket read that timed out. The timeoutError function
+// checks for it to avoid wrapping the same error twice.
 var errTimeout = errors.New("did not respond in time")
 
 // timeoutError adds the bucket's name to err if a bucket read exceeded its deadline. Other errors
@@ -281,7 +282,8 @@ func (l *BucketSource) countFailure(err error) error {
 	return err
 }
 
-// pageKey is the cache key of a page in one specific version of a block's series index.
+// pageKey is the cache key for one page (a group of consecutive series) of a block's series index.
+// It includes the version of the index file, so that pages of different versions are never mixed.
 type pageKey struct {
 	key     string // Object key of the series index.
 	version [seriesindex.FooterSize]byte

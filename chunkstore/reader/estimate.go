@@ -6,9 +6,9 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Estimate is the expected amount of block data that a Select reads. It tends to be too high,
-// because the series index groups series into pages and a page is counted in full even if only some
-// of its series match.
+// Estimate is the amount of block data that a Select call is expected to read. It tends to be too
+// high. The index stores series in groups, and a whole group is counted even if only some of its
+// series match.
 type Estimate struct {
 	Blocks int `json:"blocks"`
 	// UnknownBlocks is the number of Blocks for which no estimate is available without further

@@ -74,9 +74,9 @@ type blockQuery struct {
 	pages    blockPages        // pages.dir is nil if no series of the block can match.
 }
 
-// open prepares a query of block i. It evaluates the matchers on external labels, which are the
-// same for all series of the block. If they match, it loads the table of contents of the block's
-// series index.
+// open prepares to query the block s.blocks[i]. It first tests the matchers against the block's
+// external labels, which apply to all series in the block. Only if these labels match does it load
+// the table of contents of the block's index.
 func (s *session) open(ctx context.Context, i int, matchers []*labels.Matcher) (q blockQuery, err error) {
 	b := s.blocks[i]
 	q = blockQuery{

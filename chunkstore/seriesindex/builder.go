@@ -201,8 +201,9 @@ func (b *Builder) flush(p *pageBuilder) error {
 	return b.write(packed)
 }
 
-// newPageEntry returns the table-of-contents entry for an index page with the given series count
-// and chunks. The caller must set Offset and Length.
+// newPageEntry summarizes one page (a group of consecutive series) for the index's table of
+// contents. The arguments are the page's number of series and its chunks. The caller must set
+// Offset and Length in the result.
 func newPageEntry(series int, chunks []Chunk) PageEntry {
 	e := PageEntry{Series: uint32(series), Chunks: uint32(len(chunks))}
 	for i, c := range chunks {

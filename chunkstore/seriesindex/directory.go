@@ -12,7 +12,8 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Span is the byte range [Start, End) of the chunk file with the number Segment.
+// Span is the byte range [Start, End) within one of a block's chunk files. Segment is the number of
+// that file.
 type Span struct{ Segment, Start, End uint32 }
 
 // PageEntry describes one page (a compressed batch of series) in the table of contents of a series

@@ -285,9 +285,10 @@ func (a *failover) plan(blocks []int) ([]task, error) {
 	return tasks, nil
 }
 
-// pick returns the index of the store-gateway to try next for a block. The first attempt uses the
-// store-gateway that the block is assigned to. Retries follow the block's rendezvous hashing order
-// and skip store-gateways that have failed.
+// pick returns the index of the store-gateway from which to request a block next. The first attempt
+// goes to the store-gateway that the block is assigned to. A retry goes to the highest-ranked
+// store-gateway that has not yet failed for this block. The ranking comes from rendezvous hashing
+// of the block ID.
 func (a *failover) pick(block int) (member int, err error) {
 	failures := a.failed[block]
 	if len(failures) == 0 && len(a.s.members) > 0 {

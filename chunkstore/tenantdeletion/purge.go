@@ -13,8 +13,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxSweeps limits how often one purge lists and deletes the tenant's objects if new objects keep
-// appearing.
+// maxSweeps is the maximum number of passes in one attempt to erase a deleted tenant's data. Each
+// pass lists and deletes the tenant's objects. Another pass is needed if new objects have appeared.
 const maxSweeps = 4
 
 // errBusy indicates that the tenant still had objects after maxSweeps attempts. It is of kind

@@ -144,8 +144,9 @@ func (s *Set) filter(wanted func(*manifest.Deletion) bool) *Set {
 // Empty reports whether the set contains no series deletion requests.
 func (s *Set) Empty() bool { return s == nil }
 
-// SelectorsOf returns the matchers of each deletion selector that matches at least one of the
-// series. Identical selectors are returned once. The caller must not modify the matchers.
+// SelectorsOf finds the series deletion requests that apply to any of the given series. It returns
+// the matching selectors of these requests, each as a list of matchers, without duplicates. The
+// caller must not modify the matchers.
 func (s *Set) SelectorsOf(series []labels.Labels) (out [][]*labels.Matcher) {
 	seen := map[int]bool{}
 	for _, lset := range series {

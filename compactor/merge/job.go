@@ -254,7 +254,8 @@ func (e *TooLarge) Error() string {
 	return fmt.Sprintf("output is too large: %s takes %d bytes, the limit is %d", e.Subject, e.Bytes, e.Max)
 }
 
-// Unwrap returns an error that carries the error kind.
+// Unwrap returns an errkind.Unprocessable error, so that callers treat an exceeded size limit as a
+// failure that retrying cannot fix.
 func (e *TooLarge) Unwrap() error { return errkind.New(errkind.Unprocessable, "too large") }
 
 // OutputMismatch is the error returned if a newly compacted block fails verification although its

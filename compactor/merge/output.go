@@ -155,8 +155,8 @@ func (o *output) series(lset labels.Labels) error {
 	return nil
 }
 
-// indexSize returns the current size of the index file. It returns TooLarge if the size exceeds
-// MaxIndexBytes.
+// indexSize returns the current size in bytes of the output block's index file. It returns a
+// *TooLarge error if the size exceeds the configured MaxIndexBytes.
 func (o *output) indexSize() (int64, error) {
 	size := fileBytes(filepath.Join(o.dir, block.IndexName))
 	if limit := o.cfg.MaxIndexBytes; limit > 0 && size > limit {

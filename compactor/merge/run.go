@@ -138,7 +138,8 @@ func (j *run) runIn(dir string) (*Result, error) {
 	return r, j.complete(m)
 }
 
-// open opens all inputs and checks that the scratch disk has enough space for the output.
+// open opens the input blocks of the compaction, and checks that the local disk has enough space
+// for the output.
 func (j *run) open(dir string) error {
 	// Each stream holds two windows: one is read while the next is fetched.
 	perInput := j.cfg.ReadBytes / int64(len(j.job.Inputs)) / 2

@@ -89,9 +89,11 @@ func dayOf(b *manifest.Block) dayKey {
 	return dayKey{aligned(b.MinTime, dayLength), groupKey{labelsKey(b.Labels), b.Shard}}
 }
 
-// pending explains why a block that is eligible for compaction has no job yet. Either more blocks
-// are expected, or there is no other block to merge it with. ofDay is the number of eligible blocks
-// with the same day, external labels and shard.
+// pending explains why a block has no compaction job, although it is eligible for compaction.
+// Either the compactor is waiting for more blocks, or there is no other block to merge it with.
+//
+// The ofDay argument is the number of eligible blocks that have the same day, external labels and
+// shard as b, including b itself.
 func (p *planner) pending(b *manifest.Block, ofDay int) Disposition {
 	slot, day := aligned(b.MinTime, rangeLength), aligned(b.MinTime, dayLength)
 	window := p.limits.OutOfOrderTimeWindow

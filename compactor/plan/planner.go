@@ -137,8 +137,9 @@ func (p *planner) blocks() []*manifest.Block {
 	return blocks
 }
 
-// expires reports whether data that ends at maxt expires so soon that compacting it would be wasted
-// work. The margin is one day or a quarter of the retention, whichever is shorter.
+// expires reports whether compacting a block would be wasted work, because retention will soon
+// delete it. maxt is the end of the block's time range. "Soon" means within one day or a quarter of
+// the retention period, whichever is shorter.
 func (p *planner) expires(maxt int64) bool {
 	retention := p.limits.Retention.Milliseconds()
 	return retention > 0 && maxt <= p.now-retention+min(dayLength, retention/4)
@@ -268,8 +269,9 @@ type skipKey struct {
 	detail string
 }
 
-// skip records in the compaction plan that the given blocks are not compacted, and why. Blocks with
-// the same reason and detail text are grouped into one entry.
+// skip records in the compaction plan that the given blocks will not be compacted, and why. Blocks
+// that share both the reason and the detail text are reported together. The blocking argument is
+// true if the blocks are already due for compaction, so that an operator must act.
 func (p *planner) skip(reason Reason, detail string, blocking bool, blocks ...*manifest.Block) {
 	key := skipKey{reason, detail}
 	s, ok := p.skips[key]

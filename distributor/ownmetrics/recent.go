@@ -95,10 +95,11 @@ func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.
 	return names, nil
 }
 
-// Service returns a service that scrapes this process's metrics into r every 15 seconds. It
-// normally uses the first gatherer, which has all metrics. If a collector hangs, as in a deadlock,
-// it uses the fallback gatherer instead, which must never block. instance returns the value of the
-// instance label.
+// Service returns a service that collects this process's own metrics every 15 seconds and stores
+// them in r. The instance function supplies the value of the "instance" label.
+//
+// Metrics normally come from the gatherer named all. While that gatherer hangs, for example in a
+// deadlock, they come from the fallback gatherer, which must never block.
 func (r *Recent) Service(all, fallback prometheus.Gatherer, instance func() string, log *slog.Logger) *service.Service {
 	return service.NewService("recent metrics", service.Phases{Running: func(ctx context.Context) error {
 		target := labels.FromStrings(model.JobLabel, Tenant, model.InstanceLabel, instance())

@@ -113,8 +113,9 @@ func (t *seriesCache) updateRefs(s *subrequest, res *ingesterapi.PushResult) {
 	}
 }
 
-// dropCreated removes the series cache entries that a failed write has added. A failed write does
-// not return the IDs of these entries, so they could never be used, and each retry would add more.
+// dropCreated removes the series that a failed write added to the distributor's series cache. Cache
+// entries are looked up by ID, and only a successful write returns the IDs. The entries would
+// therefore be unusable, and each retry would add more.
 func (p *push) dropCreated() {
 	if len(p.created) == 0 {
 		return

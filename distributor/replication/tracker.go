@@ -35,7 +35,7 @@ type item struct {
 	hasRejections bool // true if any replica rejected any of the samples
 }
 
-// samples returns the number of float and histogram samples in the item.
+// samples returns the number of float and histogram samples in this part of the write request.
 func (it *item) samples() int {
 	return int(it.floatsEnd - it.floats + it.histogramsEnd - it.histograms)
 }

@@ -22,13 +22,16 @@ type Writer struct{ distributor *distributor.Distributor }
 func New(d *distributor.Distributor) *Writer { return &Writer{d} }
 
 // Appendable returns the storage for a tenant's rule results. Each Appender buffers samples and
-// writes them in one request on Commit. A sample never replaces or precedes a stored sample of its
-// series.
+// writes them in one request on Commit. A new sample is stored only if it is later than all stored
+// samples of its series.
 //
-// Commit returns nil once a quorum of replicas has stored the results. A retryable error means that
-// the results may not be stored. Any other error means that some or all results were discarded and
-// the rest were stored. That error wraps storage.ErrOutOfOrderSample if the only cause is that the
-// series already have a later sample, or a different sample at the same time.
+// The result of Commit is one of the following:
+//   - nil if a quorum of replicas has stored the samples.
+//   - A retryable error if it is unknown whether the samples were stored.
+//   - Any other error if some or all samples were discarded. The remaining samples were stored.
+//
+// The error wraps storage.ErrOutOfOrderSample if every discarded sample conflicted with a stored
+// one. A conflict is a later sample in the same series, or a different value at the same timestamp.
 func (r *Writer) Appendable(tenantID string) storage.Appendable { return appendable{r, tenantID} }
 
 type appendable struct {

@@ -171,8 +171,8 @@ func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 	}
 }
 
-// finish completes the opening of a TSDB. It checks that every block was loaded, syncs the volume
-// to disk, and releases the WAL backup.
+// finish runs the last steps of opening a TSDB. It checks that every block was loaded, and syncs
+// the file system to disk. It then releases the backup of the WAL, which is no longer needed.
 func (r *Result) finish(o Options, backup string) error {
 	missing, err := BlockDirs(o.Dir)
 	if err != nil {

@@ -306,9 +306,9 @@ type Local struct{ batcher *batcher }
 // NewLocal returns a Local that pushes to pusher. It starts no goroutines.
 func NewLocal(pusher Pusher, log *slog.Logger) *Local { return &Local{newBatcher(pusher, log)} }
 
-// Send pushes a batch to the ingester in this process, with the same contract as Peer.Send. The
-// deadline of ctx can only prevent the push from starting. A started push runs to completion before
-// the done callback is called.
+// Send writes a batch of samples to the ingester that runs in this process, and passes the result
+// to the done callback. It is the in-process equivalent of [Peer.Send]. Once the write has started,
+// it runs to completion even if the deadline of ctx passes.
 func (l *Local) Send(
 	ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
 ) {

@@ -82,9 +82,9 @@ func fetch[T any](ctx context.Context, r *Reader, method, tenantID string, reque
 	return v, held, nil
 }
 
-// Plan reports from which time on the ingester still has the tenant's samples, without reading any
-// series. A querier uses the result to check that the bucket and the ingester together cover a
-// query.
+// Plan asks the ingester for the start of the time range for which it still has the tenant's
+// samples. It reads no series. A querier uses the result to check that the bucket and the ingester
+// together cover the time range of a query.
 func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (
 	ingesterapi.Coverage, error,
 ) {

@@ -167,10 +167,12 @@ func (l *LocalBlocks) WasReleased(id ulid.ULID) bool {
 	return slices.Contains(l.released, id)
 }
 
-// oldEnough reports whether the block has been in the manifest for minListedDuration, so that its
-// local copy may be deleted. The duration must have passed both since the manifest's timestamp and
-// since this process first saw the block there, because the two clocks may differ.
+// oldEnough reports whether the local copy of an uploaded block is old enough to be deleted. The
+// block must have been in the tenant's manifest (its list of blocks) for at least
+// minListedDuration.
 func (g listing) oldEnough(now time.Time) bool {
+	// Check both when this process first saw the block in the manifest and the manifest's own
+	// timestamp, because the two times may come from different clocks.
 	return now.Sub(g.seen) >= minListedDuration && (g.at.IsZero() || now.Sub(g.at) >= minListedDuration)
 }
 

@@ -60,7 +60,7 @@ type Syncer struct {
 	failed map[string]error // sync errors by tenant directory, kept until Forget
 }
 
-// syncRound is a group of commits that one sync makes durable.
+// syncRound is a group of WAL commits that are flushed to disk together by one file system sync.
 type syncRound struct {
 	tenants map[string]struct{} // directories of the tenants that committed since the previous sync started
 	done    bool                // true once a sync has taken this round; guarded by Syncer.syncLock
@@ -201,8 +201,8 @@ func (w *Syncer) periodicSync() {
 	}
 }
 
-// sync makes all earlier commits durable. If that fails, it passes the tenants that may have lost
-// samples to OnError and returns false. The caller must hold syncLock.
+// sync flushes all earlier WAL commits to disk. On failure, it calls the OnError callback with the
+// tenants that may have lost samples, and returns false. The caller must hold syncLock.
 func (w *Syncer) sync() (ok bool) {
 	w.mu.Lock()
 	round := w.next

@@ -29,8 +29,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 )
 
-// slowReserve sets aside 1/4 of a semaphore's capacity that slow requests may not use. A slow
-// request depends on a service that may hang, such as object storage. See Request.Slow.
+// slowReserve is the divisor for the share of a semaphore's capacity that slow requests may not
+// use: 4 means a quarter. A request is slow if it depends on a service that may hang, such as
+// object storage. See Request.Slow.
 const slowReserve = 4
 
 // Config sets the capacity of a Semaphore and the order in which it serves waiting requests.

@@ -105,8 +105,9 @@ func (k Kind) GRPCCode() codes.Code { return mapping[k].grpc }
 // Retry reports whether sending the same request again is safe and may succeed.
 func (k Kind) Retry() bool { return mapping[k].retry }
 
-// Error is an error with a Kind. If RetryAfter is positive, the caller should wait that long before
-// it retries.
+// Error is an error with a category (its Kind), such as Invalid or Unavailable. The category
+// determines the HTTP or gRPC status code. If RetryAfter is positive, the caller should wait that
+// long before retrying.
 type Error struct {
 	Kind       Kind
 	RetryAfter time.Duration

@@ -21,8 +21,8 @@ const (
 	backgroundTimeout = 12 * time.Second
 )
 
-// Monitor runs checks on request and in the background. It logs every change of state and exports
-// the states as a metric. It is safe for concurrent use.
+// Monitor runs health checks, both on request and in the background. It exports the status of each
+// check as a metric, and logs every change of status. It is safe for concurrent use.
 type Monitor struct {
 	status   *prometheus.GaugeVec
 	log      *slog.Logger

@@ -59,7 +59,7 @@ type streak struct {
 	lastErr     error
 }
 
-// Write is the handle of one in-flight write request in a WriteTracker.
+// Write represents one remote write request that a WriteTracker has recorded as in progress.
 type Write struct {
 	tracker    *WriteTracker
 	generation uint32

@@ -2,7 +2,8 @@ package ingesterapi
 
 import "github.com/oklog/ulid/v2"
 
-// Unshipped describes a tenant's data on an ingester that is not known to be in the bucket.
+// Unshipped describes the data of a tenant that an ingester may not have uploaded to the bucket
+// yet.
 type Unshipped struct {
 	// Memory is the time range of the samples that are not in a block yet. It is zero if there are
 	// none.

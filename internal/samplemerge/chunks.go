@@ -109,8 +109,8 @@ func List(sources ...storage.ChunkSeries) (storage.ChunkSeries, error) {
 	return &runSeries{sources[0].Labels(), runs}, err
 }
 
-// runSeries is a merged series whose chunks have already been read and grouped into Runs, time
-// ranges that do not overlap.
+// runSeries is the result of merging several copies of one series. Its chunks have already been
+// read. They are divided into groups (Runs) whose time ranges do not overlap.
 type runSeries struct {
 	labels labels.Labels
 	runs   []Run
@@ -122,8 +122,9 @@ func (l *runSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return encode(l, math.MinInt64, math.MaxInt64, reuse)
 }
 
-// Cost returns 1 as the number of sources, because the series is already merged, and the bytes of
-// chunk data that the series holds in memory.
+// Cost estimates how expensive the series is to read. It returns the number of input series that
+// must be merged, and the bytes of chunk data held in memory. The number of inputs is always 1,
+// because this series is already merged.
 func (l *runSeries) Cost() (sources, held int) {
 	for i := range l.runs {
 		held += l.runs[i].ChunkBytes()

@@ -396,8 +396,8 @@ func (f *feed) isAhead(s *Set, target *series) bool {
 	return labels.Compare(target.lset, f.from) >= 0
 }
 
-// seek asks the server to continue streaming chunks from the target series on. If the gRPC call
-// carries several series sets, all of them restart at the target's labels.
+// seek asks the server to move its stream of chunks to the given series and to continue from there.
+// If several series sets share the gRPC call, they all move to the labels of that series.
 func (f *feed) seek(s *Set, target *series) {
 	if f.reading {
 		f.call.client.metrics.seeks.Inc()

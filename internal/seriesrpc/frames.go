@@ -205,7 +205,7 @@ func (e *labelsEncoder) append(f []byte, lset labels.Labels) []byte {
 	return f
 }
 
-// labelsDecoder decodes the label sets that a labelsEncoder wrote to one frame.
+// labelsDecoder decodes the label sets in one gRPC message. It is the counterpart of labelsEncoder.
 type labelsDecoder struct {
 	prev    []labels.Label // The strings alias the frame.
 	builder labels.ScratchBuilder

@@ -234,11 +234,12 @@ func (w *seriesWriter) nextFrame() ([]byte, error) {
 	return frame, nil
 }
 
-// mergeStep performs one step of a k-way merge of the series sets, which sends series in label
-// order. It advances the sets that the previous step selected, and appends their new series to
-// frame. It then selects the sets whose current series has the lowest labels.
+// mergeStep appends the next series of a query response to frame, an outgoing gRPC message.
+// Repeated calls perform a k-way merge of several sorted series sets.
 func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 	w.fresh = w.fresh[:0]
+	// Advance the sets that the previous call selected. Their new series are appended to frame
+	// below.
 	for _, n := range w.next {
 		set, h := w.sets[n], &w.heads[n]
 		if !set.Next() {
@@ -273,6 +274,7 @@ func (w *seriesWriter) mergeStep(frame []byte) ([]byte, error) {
 		left = left[same:]
 	}
 
+	// Select the sets whose current series has the lowest labels. The next call advances them.
 	w.next = w.next[:0]
 	if w.chunks == ChunksAtOnce { // The chunks of all consumed series were already sent.
 		w.order, w.at = w.order[:0], 0

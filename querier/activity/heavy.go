@@ -18,7 +18,8 @@ const (
 	maxTenants = 10_000
 )
 
-// heavyKey identifies a distinct query. The costs of executions with the same key are summed.
+// heavyKey identifies a query in the statistics of expensive queries. All executions with the same
+// key count as one query, and their costs are summed.
 type heavyKey struct{ tenant, kind, query string }
 
 func keyOf(r *Request) heavyKey { return heavyKey{r.Tenant, r.Kind, r.Query} }

@@ -54,7 +54,7 @@ func UseOf(c *readcost.Cost) Use {
 	return u
 }
 
-// Add adds each value of o to the corresponding value of u.
+// Add adds the query time and resource usage recorded in o to the totals in u.
 func (u *Use) Add(o Use) {
 	u.Seconds += o.Seconds
 	u.CPUSeconds += o.CPUSeconds

@@ -1,11 +1,11 @@
-// Package fanout reads recent samples from the ingesters of a cluster. It sends each request to all
-// ingesters in a quorum of zones, replaces a zone that fails or is slow with another zone, and
-// merges the responses. Without a quorum, it returns an error rather than a partial result.
+// Package fanout reads recent samples from the ingesters of a cluster. It chooses a quorum of
+// zones, queries every ingester in those zones, and merges the responses. If a zone fails or is
+// slow, another zone is queried instead. If too few zones respond, the query fails rather than
+// returning a partial result.
 //
-// New returns a Fanout, and Fanout.ChunkQuerier opens a query. Package tiered chooses the manifest
-// version of a query, and decides how to proceed if the ingesters' data does not match it. See
-// package ring for zones and quorum, and ingesterapi.PinnedManifest for the samples that an
-// ingester must return.
+// New returns a Fanout, and Fanout.ChunkQuerier opens a query. Package tiered combines the result
+// with older samples from the bucket, and handles any gap between the two. See package ring for
+// zones and quorum, and ingesterapi.PinnedManifest for the samples that an ingester must return.
 package fanout
 
 import (

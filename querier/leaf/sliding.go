@@ -21,8 +21,8 @@ type kernel interface {
 	value(w *window, points []promql.FPoint, start, end int64) (v float64, ok bool)
 }
 
-// newKernel returns the optimized implementation of the leaf's range function, or nil if there is
-// none.
+// newKernel returns an optimized implementation of the PromQL range function that l calls, such as
+// rate. It returns nil if the function has no optimized implementation.
 func newKernel(l *Leaf) kernel {
 	switch l.call.Func.Name {
 	case "rate":

@@ -67,7 +67,8 @@ func (w *window) move(after, to int64) ([]promql.FPoint, error) {
 // current query step.
 func (w *window) entered() []promql.FPoint { return w.points[max(w.prevEnd, w.begin):w.end] }
 
-// left returns the samples that were in the previous window but are not in the current window.
+// left returns the samples that dropped out of the range selector's time window when it last moved
+// forward.
 func (w *window) left() []promql.FPoint { return w.points[w.prevBegin:min(w.begin, w.prevEnd)] }
 
 // read decodes r, the next time range of the series, and appends its samples to w.points. To make

@@ -317,7 +317,8 @@ func (v *manifestTracker) checkUnlisted(ctx context.Context, tenantID string) er
 	return nil
 }
 
-// recordQuery records that the tenant was queried at now, and returns a copy of its state.
+// recordQuery records the time of a tenant's latest query. It returns a copy of the tenant's
+// manifestState, which tells when the tenant's cached list of blocks was last refreshed.
 func (v *manifestTracker) recordQuery(tenantID string, now time.Time) manifestState {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -376,8 +377,9 @@ func (v *manifestTracker) poll(ctx context.Context) {
 	_ = refreshes.Wait() // The goroutines never return an error.
 }
 
-// due returns the tenants whose manifests should be refreshed in the background, most recently
-// queried first. It also stops tracking idle tenants whose cached manifest has expired.
+// due returns the tenants whose cached manifest (list of blocks) needs a background refresh. The
+// most recently queried tenant comes first. As a side effect, due stops tracking idle tenants whose
+// cached manifest has expired.
 func (v *manifestTracker) due() (tenants []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -71,8 +71,8 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 	return m
 }
 
-// stateDead is the state label value for a member that is not alive, regardless of its announced
-// state.
+// stateDead is the value of the "state" metric label for a ring member that is considered dead. It
+// replaces the state that the member last reported, such as ACTIVE.
 const stateDead = "DEAD"
 
 // observe updates the gauges that are derived from the ring. It must not be called concurrently.

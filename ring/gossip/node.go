@@ -427,8 +427,8 @@ func (n *Node) runDueTasks() {
 	}
 }
 
-// announce gossips a new version of this member's ring entry. It sends nothing while an older
-// process is using the same instance ID. The caller must hold n.mtx.
+// announce gossips this member's current state and a new heartbeat to the rest of the cluster. It
+// sends nothing while an older process is using the same instance ID. The caller must hold n.mtx.
 func (n *Node) announce() {
 	n.last.beat = n.now()
 	n.writable.Store(n.notAnnounced == "" && n.member.State != ring.Joining)

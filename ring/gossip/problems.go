@@ -134,10 +134,11 @@ func zonesProblem(r *ring.Ring) string {
 	}
 }
 
-// Forget removes a dead member from the ring by gossiping a tombstone. Unless acceptLoss is true,
-// it requires proof that all acknowledged samples of the member are in the bucket, and the error
-// explains why the proof fails. A live member is never forgotten. A forgotten member that returns
-// later joins the ring again.
+// Forget removes a dead member from the ring by gossiping a tombstone. It refuses to remove a live
+// member. A removed member that comes back later joins the ring again.
+//
+// If the member may hold acknowledged samples that are not yet in the bucket, Forget returns an
+// error that explains why. Set acceptLoss to remove the member anyway.
 func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 	now := n.now()
 	n.mtx.Lock()

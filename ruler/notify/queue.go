@@ -44,7 +44,8 @@ type notification struct {
 func (w *notification) key() string { return w.text[:w.keyLen] }
 func (w *notification) size() int   { return len(w.text) + notificationOverhead }
 
-// newNotification encodes the alert a with the outgoing labels lset.
+// newNotification encodes an alert as JSON for Alertmanager. It uses the labels in lset instead of
+// the alert's own labels.
 func newNotification(a *rules.Alert, lset labels.Labels, generatorURL string, now time.Time) (notification, error) {
 	since, ends, until := a.FiredAt, a.ValidUntil, a.ValidUntil
 	if !a.ResolvedAt.IsZero() {

@@ -54,8 +54,9 @@ func newEndpoint(u *url.URL, address string) *endpoint {
 	return &endpoint{url: u, address: address, inFlight: make(chan struct{}, maxRequests)}
 }
 
-// targetFor returns the target for u, and creates it if necessary. It starts a DNS lookup if the
-// target's addresses are older than lookupInterval. The caller must hold n.mu.
+// targetFor returns the target that tracks the addresses of the Alertmanager URL u, and creates it
+// if necessary. It starts a background DNS lookup if the last lookup is older than lookupInterval.
+// The caller must hold n.mu.
 func (n *Notifier) targetFor(u *url.URL) *target {
 	s, ok := n.targets[u.String()]
 	if !ok { // Targets are never removed. Their number is bounded by the URLs that operators configure.
@@ -76,8 +77,8 @@ func (n *Notifier) targetFor(u *url.URL) *target {
 	return s
 }
 
-// resolve looks up the addresses of a target and updates its endpoints. If the lookup fails, the
-// previous endpoints are kept.
+// resolve looks up the host of an Alertmanager URL in DNS, and updates the list of addresses that
+// alerts are sent to. If the lookup fails, the previous addresses are kept.
 func (n *Notifier) resolve(ctx context.Context, s *target) {
 	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()

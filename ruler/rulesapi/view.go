@@ -33,7 +33,8 @@ type group struct {
 	state           *ruler.GroupState
 }
 
-// rule pairs the definition of a rule with its evaluation state. Either may be nil.
+// rule pairs the definition of a recording or alerting rule with its evaluation state. Either field
+// may be nil.
 type rule struct {
 	definition   *rulefmt.Rule
 	state        *ruler.RuleState

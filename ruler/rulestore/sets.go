@@ -25,7 +25,8 @@ import (
 // concurrently.
 const readConcurrency = 16
 
-// pollState is the state that Store.Sets keeps between calls.
+// pollState holds the data that Store.Sets keeps from one poll of the bucket to the next, mainly
+// the last known rules of each tenant.
 type pollState struct {
 	lock      chan struct{} // serializes calls to Sets
 	marks     *tenantdeletion.MarkCache

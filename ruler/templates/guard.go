@@ -119,12 +119,12 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 	return g, group
 }
 
-// rewrite applies resource limits to the label or annotation templates of an alerting rule. It
-// returns the templates to pass to Prometheus, in which each expensive template is replaced with a
-// stub. The stub calls the "query" template function to run the original template with limits.
+// rewrite returns a copy of an alerting rule's label or annotation templates that Prometheus can
+// safely expand. Each expensive template is replaced with a stub. The stub calls the "query"
+// template function, which runs the original template with resource limits.
 //
-// Cheap templates stay unchanged as long as their estimated output fits in the budget, in bytes.
-// The size result is the amount of the budget that they use.
+// The budget argument limits the total estimated output, in bytes, of the templates that stay
+// unchanged. The size result is the number of bytes that were counted against this limit.
 func rewrite(
 	alert, kind string, texts map[string]string, budget int, funcs texttemplate.FuncMap,
 ) (rewritten map[string]string, programs []*program, size int) {

@@ -1,9 +1,9 @@
 // Package blockreader reads a Prometheus TSDB block sequentially with bounded memory. NewStream
-// reads the block's files one window at a time. The methods of File decode index sections, series
-// entries and chunk records from the stream.
+// reads the block's files piece by piece. The methods of File decode the index and the chunks from
+// these pieces.
 //
 // Invalid data is reported as a CorruptionError, and the caller decides how to handle it. Package
-// blockcheck builds a full consistency check on this package.
+// blockcheck uses this package to check the consistency of a whole block.
 package blockreader
 
 import (

@@ -200,9 +200,9 @@ const (
 	retryInterval = 5 * time.Second
 )
 
-// Run periodically publishes the ID of the expected bucket to the other cluster members, until ctx
-// is done. It also repeats the check of the bucket's ID as long as the bucket has the wrong ID, has
-// no ID or is unreachable.
+// Run keeps checking that this process uses the correct bucket, until ctx is done. A bucket is
+// recognized by a unique ID that is stored in it. Run repeats the check while that ID is wrong,
+// missing or unreadable. It also periodically sends the expected ID to the other cluster members.
 func (g *Guard) Run(ctx context.Context) error {
 	tick := time.NewTicker(announceInterval)
 	defer tick.Stop()

@@ -297,9 +297,11 @@ func (p *plan) recordForeignDeletion(id ulid.ULID) {
 	}
 }
 
-// exclusionReason returns the reason why a block found in the bucket must not be added to the
-// tenant's manifest, or "" if there is none. Before adding the block, the caller must also call
-// coverage.adopt, which checks that other blocks do not already contain its data.
+// exclusionReason explains why a block found in the bucket must not be added to the tenant's
+// manifest (its list of blocks). It returns "" if it finds no reason.
+//
+// It does not check whether other blocks already contain the same data. The caller must check that
+// with coverage.adopt before adding the block.
 func (p *plan) exclusionReason(c *candidate, f *blockDir, covered coverage) string {
 	marked := !f.markedAt.IsZero()
 	switch {

@@ -102,9 +102,11 @@ type tenantState struct {
 	failed, deleting, isBlock bool
 }
 
-// New returns a Reconciler, which does nothing until its Service is started. This process must make
-// all manifest changes through the given manifest.Owner. The Reconciler watches it to update the
-// bucket index after each change.
+// New returns a Reconciler, which keeps each tenant's manifest (its list of blocks) consistent with
+// the objects in the bucket. The Reconciler does nothing until its Service is started.
+//
+// This process must make all manifest changes through the given manifest.Owner. That is how the
+// Reconciler learns of a change and updates the Cortex-compatible bucket index.
 func New(
 	cfg Config, bkt bucket.Bucket, owner *manifest.Owner, now func() time.Time, log *slog.Logger,
 	reg prometheus.Registerer,
@@ -123,8 +125,9 @@ func New(
 	return r, nil
 }
 
-// Service returns the service that runs periodic scans and writes bucket indexes. It is ready
-// without waiting for the first scan.
+// Service returns the background service that periodically scans the bucket and writes each
+// tenant's Cortex-compatible bucket index. The service becomes ready without waiting for the first
+// scan.
 func (r *Reconciler) Service() *service.Service {
 	return service.NewService("reconciler", service.Phases{Running: r.running})
 }
@@ -385,7 +388,8 @@ func (r *Reconciler) logFindings(tenantID string, known map[ulid.ULID]foreignDel
 	}
 }
 
-// updateGauges sets the gauges to the totals over all tenants. The caller must hold r.mu.
+// updateGauges updates the Reconciler's gauge metrics, such as the number of corrupt blocks, with
+// the totals over all tenants. The caller must hold r.mu.
 func (r *Reconciler) updateGauges() {
 	excluded, corrupt, foreign, failing, deleting := map[string]int{}, 0, 0, 0, 0
 	for _, t := range r.tenants {

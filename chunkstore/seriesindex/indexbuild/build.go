@@ -223,8 +223,8 @@ func (m *Ensurer) removeDeleted(ctx context.Context) {
 	}
 }
 
-// upload uploads a series index from the local disk to the bucket and verifies the size of the
-// object.
+// upload copies a block's series index (an additional index designed for object storage) from the
+// local disk to the bucket. It then verifies the size of the uploaded object.
 func (m *Ensurer) upload(ctx context.Context, key string, s block.SeriesIndex) error {
 	f, err := os.Open(m.path(key))
 	if err != nil {

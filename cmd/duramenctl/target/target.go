@@ -199,7 +199,7 @@ type Summary struct {
 	MaxTime   int64  `json:"max_time"`
 }
 
-// Summarize returns the totals of all blocks in m.
+// Summarize returns the number, total size, sample count and time range of the blocks that m lists.
 func Summarize(m *manifest.Manifest) Summary {
 	s := Summary{Tenant: m.Tenant, Version: m.Version, Blocks: len(m.Blocks)}
 	for i := range m.Blocks { // Blocks are sorted by MinTime.
