@@ -113,9 +113,9 @@ func (t *seriesCache) updateRefs(s *subrequest, res *ingesterapi.PushResult) {
 	}
 }
 
-// dropCreated removes the series that a failed write added to the distributor's series cache. Cache
-// entries are looked up by ID, and only a successful write returns the IDs. The entries would
-// therefore be unusable, and each retry would add more.
+// dropCreated removes the entries that a failed write added to the distributor's series cache. The
+// caller can use an entry only if it knows the entry's ID, and a failed write returns no IDs.
+// Without this cleanup, each retry would leave more unusable entries behind.
 func (p *push) dropCreated() {
 	if len(p.created) == 0 {
 		return
