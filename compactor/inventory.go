@@ -262,8 +262,8 @@ func (k *InventoryInput) warnings(held []IngesterData) []string {
 	return warnings
 }
 
-// removed returns the blocks that were removed from the manifest, grouped by the time and reason of
-// their removal. The most recent removal comes first.
+// removed returns the blocks that were removed from the tenant's manifest (its list of blocks),
+// grouped by the time and reason of their removal. The most recent removal comes first.
 func (k *InventoryInput) removed() []Removal {
 	sources, swaps := map[ulid.ULID]*manifest.Block{}, map[int64]*manifest.Block{}
 	for i := range k.Manifest.Blocks {

@@ -340,8 +340,9 @@ const (
 	sweptAfter = 12 * time.Hour
 )
 
-// swap applies a change to the tenant's manifest, retrying transient errors for as long as this
-// process owns the tenant. Retries are safe because repeating an applied change succeeds.
+// swap applies a change to the tenant's manifest (its list of blocks). It retries transient errors
+// a limited number of times, and stops if the tenant is reassigned to another compactor. Retries
+// are safe because applying a change is idempotent.
 func (c *Compactor) swap(ctx context.Context, tenantID string, change manifest.Change) error {
 	for try := 0; ; try++ {
 		if _, here := c.cluster.Owner(tenantID); !here {

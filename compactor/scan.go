@@ -253,9 +253,10 @@ func (c *Compactor) known(m *manifest.Manifest) *manifest.Manifest {
 	return m
 }
 
-// planLimits returns the tenant's settings and the ingesters' upload progress, which the compaction
-// planner needs. It must be called before the manifest is read. Otherwise the upload progress could
-// cover blocks that the manifest does not list yet.
+// planLimits returns the inputs of the compaction planner: the tenant's settings, and the time up
+// to which ingesters have uploaded their samples. It must be called before the tenant's manifest
+// (its list of blocks) is read. Otherwise the planner could assume that a time range is fully
+// uploaded while some of its blocks are missing from the list.
 func (c *Compactor) planLimits(t *tenantState) plan.Limits {
 	l := plan.Limits{
 		ShippedUpTo:          c.cluster.ShippedUpTo(),

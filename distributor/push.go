@@ -47,8 +47,8 @@ func (r *request) process(ctx context.Context, now time.Time) error {
 	return r.store(ctx)
 }
 
-// takeRate charges n samples to the tenant's rate limit. It returns a Limited error if the limit is
-// exceeded.
+// takeRate counts n samples against the tenant's ingestion rate limit. It returns an
+// errkind.Limited error if the limit is exceeded.
 func (r *request) takeRate(now time.Time, n int) error {
 	rate := r.d.limits.IngestionRate(r.tenant.id)
 	wait := r.rate().take(now, rate, float64(r.d.limits.IngestionBurstSize(r.tenant.id)), n)

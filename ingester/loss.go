@@ -24,7 +24,8 @@ const headSpan = 3 * time.Hour
 // tenant's manifest (its list of blocks).
 const lossRecordedFile = "recorded"
 
-// recordLossTimeout limits how long startup waits for the manifest to record one tenant's loss.
+// recordLossTimeout is the timeout, at startup, for writing the time range of a tenant's lost
+// samples to its manifest (its list of blocks in the bucket).
 const recordLossTimeout = 5 * time.Second
 
 // reportLoss reports the samples that were lost to WAL corruption. It runs when the TSDB is opened,
@@ -56,9 +57,9 @@ func (inst *tsdbInstance) reportLoss() error {
 	return nil
 }
 
-// recordLossAtStart records the time range of a tenant's lost samples in its manifest before the
-// ingester serves queries, so that queries over that range return a warning. If that fails, it is
-// retried with each block upload.
+// recordLossAtStart writes the time range of a tenant's lost samples to its manifest (its list of
+// blocks), so that queries over that range return a warning. It runs before the ingester serves
+// queries. A failed write is retried with each block upload.
 func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
 	if !inst.lossUnrecorded.Load() {
 		return

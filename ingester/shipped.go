@@ -91,9 +91,9 @@ func UnshippedOnDisk(dir string) ([]string, error) {
 	return slices.DeleteFunc(tenantDirs(entries), func(id string) bool { return isIdle(filepath.Join(dir, id)) }), nil
 }
 
-// SetReadOnly makes the ingester reject or accept new writes. Rejected writes fail with an error of
-// kind Unavailable. Queries, head compactions and uploads continue. A write that is already running
-// may still succeed.
+// SetReadOnly makes the ingester reject or accept new writes. Rejected writes fail with an
+// errkind.Unavailable error. Queries, head compactions and uploads continue. A write that is
+// already running may still succeed.
 func (i *Ingester) SetReadOnly(readOnly bool) { i.readOnly.Store(readOnly) }
 
 // Unshipped returns the sorted IDs of the tenants that may have samples that are not uploaded to

@@ -62,8 +62,8 @@ func (s *tenantSet) get(id string) *tenantDB {
 	return s.byID[id]
 }
 
-// getOrCreate returns the tenant with the given ID, and adds it if it is new. Its directory is
-// created when it is first opened.
+// getOrCreate returns the tenant with the given ID, and adds it to the set if it is new. The
+// tenant's directory is not created until its TSDB is first opened.
 func (s *tenantSet) getOrCreate(id string) (*tenantDB, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -200,7 +200,8 @@ func versionOf(cfg Config, ingesters []Member) uint64 {
 	return mix(h.Sum64() + uint64(cfg.ReplicationFactor)) //nolint:gosec // positive
 }
 
-// noQuorumError returns the error for writes if fewer zones than a quorum have a writable ingester.
+// noQuorumError returns the error that writes fail with when too few zones have a writable ingester
+// to form a quorum.
 func (l *layout) noQuorumError(cfg Config) error {
 	var have, notWritable []string
 	for _, z := range l.zones {

@@ -79,8 +79,8 @@ func (a *announcedProgress) hold(upTo, now time.Time) {
 	a.moved = append(a.moved, progressHold{upTo, now.Add(holdTime)})
 }
 
-// load reads from dir the time up to which rules were evaluated before the last restart. An
-// unreadable file is logged and treated as missing.
+// load restores the time up to which this ruler had evaluated its rules before the last restart. It
+// reads that time from a file in dir. An unreadable file is logged and treated as missing.
 func (a *announcedProgress) load(dir string, now time.Time, log *slog.Logger) error {
 	if dir != "" {
 		if err := os.MkdirAll(dir, 0o755); err != nil {

@@ -68,8 +68,8 @@ type outageTracker struct {
 	progress map[string]time.Time // by group key, see Ruler.Progress
 }
 
-// hold describes why a rule evaluation must be postponed during or after a write outage. The zero
-// value means that the evaluation may run.
+// hold describes why a rule evaluation must be postponed: samples cannot be written at present, or
+// such an outage has only just ended. The zero value means that the evaluation may run.
 type hold struct {
 	reason string
 	// outageEnd is the end of the outage, or the current time while it lasts.

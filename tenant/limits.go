@@ -238,8 +238,8 @@ func parseOverrides(data []byte, defaults Values) (map[string]Values, error) {
 	return overrides, errors.Join(errs...)
 }
 
-// with returns a new snapshot of all tenants' limits, with the given per-tenant overrides applied.
-// Each tenant whose limits change gets a new version number (epoch).
+// The with method returns a new snapshot of all tenants' limits that uses the given per-tenant
+// overrides. If a tenant's limits change, they get a new version number (epoch).
 func (s *limitsState) with(overrides map[string]Values) *limitsState {
 	next := &limitsState{defaults: s.defaults, tenants: make(map[string]*tenantLimits, len(overrides)), epoch: s.epoch}
 	put := func(id string, v Values) {

@@ -10,9 +10,8 @@ import (
 // zone holds the usage statistics that the ingesters of one availability zone have reported.
 type zone []Report
 
-// since returns the time at which the zone's history of series counts becomes complete, in
-// milliseconds since the Unix epoch. This is the latest start of the history of any of its
-// ingesters.
+// since returns the earliest time for which all ingesters of the zone have recorded series counts,
+// in milliseconds since the Unix epoch.
 func (z zone) since() (latest int64) {
 	for _, report := range z {
 		latest = max(latest, report.Since)

@@ -234,8 +234,9 @@ func (c *checker) checkULIDs(meta []byte) {
 	}
 }
 
-// checkCounts compares the statistics in meta.json with the counted values. It is skipped if part
-// of the block was unreadable, which has already been reported.
+// checkCounts verifies that the numbers of series, chunks and samples in meta.json match the
+// block's contents. It does nothing if part of the block was unreadable, because the counts are
+// then incomplete and that fault has already been reported.
 func (c *checker) checkCounts() {
 	m := c.sum.Meta
 	if m == nil || c.incomplete {

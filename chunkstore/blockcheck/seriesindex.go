@@ -37,8 +37,9 @@ func CompareSeriesIndex(sum *Summary, entry manifest.Block) (faults []Fault) {
 	return faults
 }
 
-// seriesSums holds a checksum of the series and chunks of each metric. It is used to compare the
-// TSDB index with the series index.
+// seriesSums holds one checksum per metric name, computed over the metric's series and chunks. The
+// checksums are used to verify that a block's additional index (duramen.idx) matches its TSDB
+// index.
 type seriesSums struct {
 	series pairSums
 	buf    []byte // encoded labels and chunks of the current series

@@ -247,9 +247,9 @@ func (d *Disk) run(ctx context.Context, maxBytes, free int64) {
 	}
 }
 
-// load adds the existing cache files to the index, using their modification times as the order of
-// use. It removes files in obsolete formats and files that exceed maxBytes. If ctx is canceled,
-// load stops removing files and leaves the index empty.
+// load registers the files that are already in the cache directory, using their modification times
+// as the LRU order. It deletes files in obsolete formats, and evicts the oldest files if the total
+// size exceeds maxBytes. If ctx is canceled, load stops deleting files and the cache starts empty.
 func (d *Disk) load(ctx context.Context, maxBytes, free int64) {
 	d.writeMu.Lock()
 	defer d.writeMu.Unlock()

@@ -107,11 +107,12 @@ func (f *partFile) loadExtents(file io.ReaderAt) []extent {
 	return f.extents
 }
 
-// covering finds the cached byte range (extent) that contains the given offset. If several do, it
-// picks the one that ends last. The result n is how many of the requested bytes the extent holds.
+// covering finds the cached byte range (extent) x that contains the given offset. If several ranges
+// contain it, x is the one that ends last. n is the number of requested bytes that can be read from
+// x.
 //
-// If the offset is not cached, the extent is nil, and n is the number of requested bytes before the
-// next cached range.
+// If the offset is not cached, x is nil, and n is the number of requested bytes before the next
+// cached range.
 func covering(extents []extent, off, length int64) (x *extent, n int64) {
 	next := off + length
 	for i := range extents {

@@ -160,8 +160,9 @@ func (r *diskReader) readExtent(x *extent, whole []byte) error {
 	return nil
 }
 
-// updateWeight recalculates how much a cache file counts against the size limit, once the file has
-// been scanned. It evicts files if the cache is then too large.
+// updateWeight recalculates how many bytes one file counts against the size limit of the disk
+// cache. It is called after the file's contents have been scanned. If the cache now exceeds the
+// limit, files are evicted.
 func (d *Disk) updateWeight(key fileKey) {
 	d.writeMu.Lock()
 	defer d.writeMu.Unlock()

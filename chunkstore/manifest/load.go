@@ -84,8 +84,8 @@ func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Ve
 		"latest manifest version was deleted between listing and reading it (%d attempts)", listAttempts)
 }
 
-// findNewest returns the newest manifest version in the bucket. The caller must hold the tenant
-// lock.
+// findNewest returns the newest version of the tenant's manifest (its list of blocks) in the
+// bucket. The caller must hold the lock of c.
 func (o *Owner) findNewest(ctx context.Context, c *tenantState) (*Manifest, error) {
 	if !o.canProbe(c) {
 		return o.load(ctx, c)

@@ -46,9 +46,9 @@ func (q *queue) abandon(r *request) {
 	q.push()
 }
 
-// submit queues e for the tenant's next manifest version and waits for the result. Edits that
-// arrive while a version is being written are batched into the following version. The caller that
-// gets the tenant lock writes the batch.
+// submit applies the edit e to the tenant's manifest (its list of blocks) and waits for the result.
+// Concurrent edits are queued and written together as one new manifest version. The first waiting
+// goroutine to acquire the tenant's lock performs that write.
 func (o *Owner) submit(ctx context.Context, tenantID string, e edit) error {
 	c, err := o.acquire(tenantID)
 	if err != nil {
@@ -188,9 +188,10 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 	return false, nil
 }
 
-// verifyHistory checks that the newest version of the tenant's manifest contains the edits that
-// this process has just written. If not, it returns nil results, and the caller must apply the
-// edits again. The "first" argument holds the results of the original attempt, which produced d.
+// verifyHistory checks that the edits that this process has just written appear in the newest
+// version of the tenant's manifest (its list of blocks). If they do not, it returns nil results,
+// and the caller must apply the edits again. The argument d holds the version just written, and
+// "first" holds each edit's result from that write.
 func (o *Owner) verifyHistory(
 	ctx context.Context, c *tenantState, d *draft, edits []edit, first []error,
 ) (results []error, entries []Version, _ error) {

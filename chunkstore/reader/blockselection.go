@@ -124,9 +124,10 @@ func (b *blockSelection) estimateMemory() (pages, chunks int64) {
 // data than was requested.
 func chunkMemory(bytes, chunks int64) int64 { return bytes + bytes/8 + chunks*refBytes }
 
-// pick reads the block's index and records the series that match the query. It reads only the index
-// pages that findCandidates selected. The "fits" argument must be true if the whole query fits in
-// its reserved memory, which allows chunks to be prefetched.
+// pick finds the series of one block that match the query, and stores them in b. It reads only the
+// parts of the block's index that may contain matches (see findCandidates). The "fits" argument
+// reports whether the whole query fits in the memory reserved for it. Only then may pick prefetch
+// chunks.
 func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 	for rest := b.candidates; len(rest) > 0; {
 		n := b.pages.batch(rest, b.sel.batch)
@@ -158,7 +159,8 @@ func (b *blockSelection) pick(ctx context.Context, fits bool) error {
 	return nil
 }
 
-// pickAll records the series that match the query in each of the given series index pages.
+// pickAll searches the given pages (groups of series in the block's index) for series that match
+// the query, and stores the matches in b.
 func (b *blockSelection) pickAll(ctx context.Context, numbers []int, pages []*seriesindex.Page) error {
 	defer readcost.Of(ctx).Work()()
 	for i, page := range pages {

@@ -39,7 +39,8 @@ type window struct {
 	*fetch
 }
 
-// fetch is a background read of chunk data. runs and err may be read only after done is closed.
+// fetch is a background read of chunk data. The result fields (runs and err) may be read only after
+// the done channel is closed.
 type fetch struct {
 	cancel context.CancelFunc
 	done   chan struct{}
@@ -62,8 +63,9 @@ func (w *prefetcher) beginEarly(spans []seriesindex.Span) {
 	})
 }
 
-// begin starts prefetching the block's chunks, from the series that the query read last or else
-// from the first series. gate is a semaphore that limits concurrent fetches across blocks.
+// begin starts prefetching the block's chunks. It starts at the series that the query read most
+// recently, or at the first series if the query has read none. The gate argument is a semaphore
+// that limits concurrent fetches across blocks.
 func (w *prefetcher) begin(gate chan struct{}) {
 	w.gate = gate
 	if w.current == nil {

@@ -188,8 +188,8 @@ func (sel *selection) divideMemory() {
 	}
 }
 
-// start begins prefetching the first chunks of all blocks concurrently. Otherwise, each block would
-// be fetched only when the query reaches it.
+// start begins prefetching the first chunks that a query needs from each of its blocks. The blocks
+// are fetched concurrently, so that the query does not have to wait for them one after another.
 func (sel *selection) start() {
 	if sel.started {
 		return

@@ -8,8 +8,9 @@ import (
 	"github.com/prometheus/prometheus/model/labels"
 )
 
-// Page is a decoded page of a series index. It holds series of one metric in label order. A Page is
-// immutable and safe for concurrent use.
+// Page is a group of series that is stored and decoded as one unit in a block's series index
+// (duramen.idx). The series belong to one metric and are sorted by labels. A Page is immutable and
+// safe for concurrent use.
 type Page struct {
 	columns []pageColumn
 	hashes  []uint64
@@ -35,8 +36,9 @@ func (c *pageColumn) ref(i int) uint16 {
 	return c.refs[i]
 }
 
-// DecodePage verifies and decodes the page with the given number. packed holds the page's
-// compressed bytes, as located by its PageEntry.
+// DecodePage verifies and decodes one page (a group of series) of the index, identified by its
+// number. The "packed" argument must hold the page's compressed bytes. The page's PageEntry gives
+// their location in the index file.
 func (d *Directory) DecodePage(dec *Decoder, number int, packed []byte) (*Page, error) {
 	e := &d.pages[number]
 	raw, err := dec.unpack("a page", packed, e.raw, e.sum)

@@ -45,10 +45,10 @@ func (s StaticMembers) StoreGateways() []Member {
 	return members
 }
 
-// loadFactor limits how unevenly a query's blocks are spread: a store-gateway gets at most this
-// multiple of the mean number of blocks. Without a limit, a query over 30 daily blocks would wait
-// for one store-gateway with about 1.5 times the mean. The cost is that about 10% of the blocks go
-// to a store-gateway that has not cached them.
+// loadFactor limits how unevenly a query's blocks are spread across store-gateways. Each
+// store-gateway gets at most loadFactor times the mean number of blocks. Without this limit, the
+// busiest one would get about 1.5 times the mean for a query over 30 blocks, and would delay the
+// query. In exchange, about 10% of the blocks go to a store-gateway that has not cached them.
 const loadFactor = 1.25
 
 // preference returns the member indexes in the order in which they should be tried for a block. It

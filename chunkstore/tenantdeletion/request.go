@@ -124,8 +124,8 @@ func (r *Requests) Status(ctx context.Context, tenantID string) (Status, error) 
 // body is a Status.
 func (r *Requests) DeleteHandler() http.Handler { return handler(r.Delete) }
 
-// UndeleteHandler serves POST /compactor/undelete_tenant. It responds with 200 if the deletion was
-// cancelled, and with 410 if it can no longer be cancelled.
+// UndeleteHandler serves POST /compactor/undelete_tenant, which cancels the pending deletion of a
+// tenant. It responds with 200 on success, and with 410 if it is too late to cancel.
 func (r *Requests) UndeleteHandler() http.Handler { return handler(r.Undelete) }
 
 // StatusHandler serves GET /compactor/delete_tenant_status. The response body is a Status.

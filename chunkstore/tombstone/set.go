@@ -1,8 +1,8 @@
-// Package tombstone applies the series deletions in a manifest to the data that is read from blocks
-// and ingesters.
+// Package tombstone hides deleted samples in the data that is read from blocks and ingesters.
+// Requests to delete series are stored in the tenant's manifest (its list of blocks).
 //
-// New parses the selectors of the deletions into a Set. Set.ForBlock and Set.InRange narrow it to
-// the relevant deletions. Set.Intervals returns the deleted time ranges of one series, and
+// New parses the selectors of these requests into a Set. Set.ForBlock and Set.InRange narrow a Set
+// to the relevant requests. Set.Intervals returns the deleted time ranges of one series, and
 // Set.FilterChunks removes the deleted samples from a series set. A selector that cannot be parsed
 // is an error, because ignoring it would expose deleted samples.
 package tombstone

@@ -26,8 +26,8 @@ type timedValue struct {
 }
 
 // mergeSamples is the slow path for overlapping chunks of one series. It decodes the chunks, merges
-// their samples and encodes new chunks. Different values at the same timestamp are resolved by a
-// vote, in which each input block counts once.
+// their samples and encodes new chunks. If the input blocks have different values for a timestamp,
+// the value found in the most blocks wins.
 func (m *merger) mergeSamples(p []inputChunk) error {
 	slices.SortStableFunc(p, func(a, b inputChunk) int { return cmp.Compare(a.in.number, b.in.number) })
 	if err := m.loadRecords(p); err != nil {

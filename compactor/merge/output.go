@@ -177,8 +177,8 @@ func (o *output) checkSpace() error {
 	return fsutil.RequireSpace(o.dir, size, o.cfg.MinFreeBytes)
 }
 
-// flush waits for the previous segment upload and then starts uploading the current segment in the
-// background.
+// flush starts uploading the buffered chunk segment file in the background. It first waits for the
+// upload of the previous file to finish.
 func (o *output) flush() error {
 	if len(o.segment) == 0 {
 		return nil

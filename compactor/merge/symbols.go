@@ -82,10 +82,10 @@ const (
 	numberBytes = 4
 )
 
-// mergeSymbols returns the sorted union of the input blocks' symbols (label names and values). For
-// each input, it also builds the table that maps the input's symbol numbers to positions in the
-// union. Positions sort like the strings, so series can be compared without string comparisons. It
-// returns TooLarge if the symbols would take more than limit bytes of memory.
+// mergeSymbols returns the sorted union of the input blocks' symbols (label names and values). It
+// also records the position of each input symbol in that union, so that series can be compared by
+// position instead of by string. It returns a *TooLarge error if the symbols would take more than
+// limit bytes of memory.
 func mergeSymbols(inputs []*input, limit int64) (symbols []string, err error) {
 	cursors := make([]*symbolCursor, len(inputs))
 	held := int64(0)

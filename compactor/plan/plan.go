@@ -206,8 +206,8 @@ const DefaultMaxIndexBytes = 32 << 30
 // limit bounds the job's memory use. It fits one day of two-hour blocks from five replicas.
 const DefaultMaxInputs = 60
 
-// DefaultRewriteDelay is the default time between a series deletion and the rewrite of the affected
-// blocks. The delay lets one rewrite apply several deletions.
+// DefaultRewriteDelay is the default time between a request to delete series and the rewrite of the
+// affected blocks. The delay lets one rewrite apply several such requests.
 const DefaultRewriteDelay = time.Hour
 
 // Limits holds the settings and cluster state that the Make function needs to plan a tenant's

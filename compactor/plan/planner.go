@@ -57,8 +57,9 @@ type group struct {
 	blocks []*manifest.Block // in manifest order
 }
 
-// groupKey holds the external labels and the shard of a block. Blocks of the same day may be merged
-// only if their keys are equal.
+// groupKey determines which blocks may be compacted together. Two blocks that cover the same day
+// may be merged only if they have the same external labels and hold the same shard (subset of the
+// series).
 type groupKey struct{ labels, shard string }
 
 // group partitions the blocks into groups that may be merged: blocks with the same day, external
@@ -202,8 +203,9 @@ func (p *planner) addWork(w *work, slot span, blocks []*manifest.Block) (added b
 	return state == StateReady
 }
 
-// forceRanges splits up the compaction of a day that has too many blocks for one job. It plans one
-// job for each two-hour range that has more than one block, and reports whether it added any job.
+// forceRanges plans smaller compaction jobs when one day of data has too many blocks for a single
+// job. Each two-hour range with more than one block gets its own job. It reports whether it added
+// any job.
 func (p *planner) forceRanges(g *group, since int64) bool {
 	before := len(p.plan.Jobs)
 	for slot, blocks := range byRange(g.blocks) {

@@ -116,8 +116,9 @@ func (r *Report) Marshal() ([]byte, error) {
 	return append(data, '\n'), nil
 }
 
-// LostRanges returns the lost time ranges to record in the manifest. Queries that overlap them
-// return a warning.
+// LostRanges returns the time ranges in which the repair could not recover all samples. They are
+// meant to be stored in the tenant's manifest (its list of blocks), so that queries that overlap
+// them return a warning.
 func (r *Report) LostRanges() (lost []manifest.LostRange) {
 	for _, x := range r.Ranges {
 		lost = append(lost, manifest.LostRange{
@@ -151,7 +152,8 @@ func (r *Report) restoredFrom(parents []manifest.Block) {
 	}
 }
 
-// losses accumulates the chunks that an index lists but that are unreadable.
+// losses accumulates the number and the time ranges of the chunks that could not be recovered from
+// a corrupt block.
 type losses struct {
 	chunks uint64
 	ranges []Range

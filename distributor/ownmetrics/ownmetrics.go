@@ -87,8 +87,8 @@ func (w *writer) running(ctx context.Context) error {
 	}
 }
 
-// scrape gathers the metrics and writes them with the timestamp at. It logs only the first of
-// consecutive failures.
+// scrape gathers this process's own metrics and stores them as samples with the given timestamp. If
+// several scrapes in a row fail, only the first failure is logged.
 func (w *writer) scrape(ctx context.Context, at time.Time) {
 	ctx, cancel := context.WithTimeout(ctx, interval)
 	defer cancel()

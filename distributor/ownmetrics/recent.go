@@ -190,8 +190,8 @@ func (r *Recent) append(lset labels.Labels, p promql.FPoint) {
 	s.Floats = append(s.Floats, p)
 }
 
-// Covers reports whether Query can evaluate expr at the given time. That requires expr to be the
-// expression of a built-in alert, and the time to be recent enough for the samples in memory.
+// Covers reports whether Recent.Query can evaluate expr at the given time. This is true if expr is
+// the expression of a built-in alert and the samples kept in memory reach back far enough.
 func (r *Recent) Covers(expr string, at time.Time) bool {
 	return r.expressions[expr] && time.Since(at) <= maxLag
 }

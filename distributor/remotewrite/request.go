@@ -130,7 +130,7 @@ func (r *Request) requestMemory() error {
 // timestamp, exists only in remote write 2.0.
 var sampleTypes = []int{wireFixed64, wireVarint, wireVarint}
 
-// Tags (field number<<3 | wire type) of the fields that nearly every sample has.
+// Protobuf tags (field number<<3 | wire type) of a sample's value and timestamp fields.
 const (
 	tagValue     = 1<<3 | wireFixed64
 	tagTimestamp = 2<<3 | wireVarint

@@ -93,8 +93,9 @@ func decodeSeries2(r *Request, b []byte, i int) error {
 	return r.EndSeries(lset)
 }
 
-// decodePackedRefs appends a packed list of symbol references to r.Refs. The length prefix of the
-// list starts at b[i]. It returns the index after the list.
+// decodePackedRefs decodes a packed protobuf field of remote write 2.0 symbol references and
+// appends them to r.Refs. The field's length prefix starts at b[i]. It returns the offset in b that
+// follows the field.
 func decodePackedRefs(r *Request, b []byte, i int) (int, error) {
 	i, end, err := delimited(b, i)
 	if err == nil {

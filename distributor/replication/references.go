@@ -39,8 +39,8 @@ func (t *seriesCache) tsdbEpochOf(m *member) tsdbEpoch {
 	return known
 }
 
-// stateOf returns the cache's record of the tenant's TSDB on ingester m, and creates the record if
-// necessary. The caller must hold the cache's write lock.
+// stateOf returns the record that tracks which incarnation of the tenant's TSDB is open on ingester
+// m. It creates the record if necessary. The caller must hold the write lock of t.
 func (t *seriesCache) stateOf(m *member) *tsdbEpoch {
 	for int(m.number) >= len(t.tsdbEpochs) {
 		t.tsdbEpochs = append(t.tsdbEpochs, tsdbEpoch{})

@@ -45,8 +45,8 @@ func makeHandle(entryIndex, entryEpoch uint32) handle {
 func (h handle) entryIndex() uint32 { return uint32(h >> 32) }
 func (h handle) entryEpoch() uint32 { return uint32(h) }
 
-// entry is the cached state of one series. All fields except seen must only be modified under the
-// cache's write lock.
+// entry caches how one series is replicated to ingesters. The caller must hold the write lock of
+// the seriesCache to modify any field other than the atomic field "seen".
 type entry struct {
 	epoch          uint32 // 0 if the slot is free
 	placementEpoch uint32 // epoch of the placement that the replicas were computed for; 0 if none
@@ -122,8 +122,9 @@ func (t *seriesCache) find(h handle) (*entry, []replica) {
 	return e, s.replicasOf(entryIndex, t.rf)
 }
 
-// prefetch loads the entry of the series h into the CPU cache, to speed up a later call to
-// seriesCache.find. If many entries are prefetched in a row, the CPU loads them in parallel.
+// prefetch reads the data for the series with handle h, only to load that memory into the CPU
+// cache. This speeds up a later call to seriesCache.find. If many series are prefetched in a row,
+// the CPU loads them in parallel.
 func (t *seriesCache) prefetch(h handle) uint32 {
 	entryIndex := h.entryIndex()
 	if at := int(entryIndex / slabSize); at < len(t.slabs) && t.slabs[at] != nil {

@@ -80,7 +80,8 @@ type Account struct {
 // b.
 func (b *Budget) NewAccount() *Account { return &Account{budget: b} }
 
-// Add records that n bytes were allocated, or freed if n is negative.
+// Add records that a tenant's cache has allocated n bytes of memory. A negative n records freed
+// memory.
 func (a *Account) Add(n int64) {
 	a.used.Add(n)
 	a.budget.used.Add(n)

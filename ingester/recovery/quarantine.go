@@ -194,9 +194,10 @@ func newBlockMeta(id ulid.ULID, sum *blockcheck.Summary) *tsdb.BlockMeta {
 	return meta
 }
 
-// readBlockRange returns the time range of a possibly corrupt block. It prefers the range in
-// meta.json. Otherwise it returns the aligned block range that contains the oldest readable sample.
-// If no sample is readable, the range spans all int64 values.
+// readBlockRange returns the time range of a possibly corrupt block. It uses the range in meta.json
+// if that file is valid. Otherwise it rounds the time of the oldest readable sample down to a
+// multiple of blockRange, and returns one blockRange starting there. If no sample is readable, the
+// range spans all int64 values.
 func readBlockRange(ctx context.Context, blockDir string, id ulid.ULID, blockRange int64) (mint, maxt int64) {
 	var meta tsdb.BlockMeta
 	if fsutil.ReadJSON(filepath.Join(blockDir, block.MetaName), &meta) == nil && meta.MinTime < meta.MaxTime {

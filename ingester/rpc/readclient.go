@@ -220,8 +220,9 @@ type LocalReader struct{ Readable }
 // NewLocalReader returns a LocalReader for ingester.
 func NewLocalReader(ingester Readable) *LocalReader { return &LocalReader{ingester} }
 
-// Select is like Reader.Select. The ingester delays the tenant's head compactions until the
-// selection is closed.
+// Select returns the tenant's matching series from the ingester in this process, like Reader.Select
+// does for a remote ingester. The caller must close the result, because the tenant's head
+// compactions are delayed while it is open.
 func (l *LocalReader) Select(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 	hints *storage.SelectHints,

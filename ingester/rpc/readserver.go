@@ -181,7 +181,8 @@ func (s *ReadServer) opened(held ingesterapi.Coverage) seriesrpc.Opened {
 	return seriesrpc.Opened{Held: held}
 }
 
-// reply sends value as the response if err is nil. Otherwise it returns err.
+// reply sends the given value to the client as the response to a read call. If err is not nil,
+// reply sends nothing and returns err.
 func (s *ReadServer) reply(r *readCall, held ingesterapi.Coverage, value any, err error) error {
 	if err != nil {
 		return err

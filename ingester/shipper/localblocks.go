@@ -115,9 +115,9 @@ func OpenLocalBlocks(
 	return l, l.write(State{Floor: now().UnixMilli()})
 }
 
-// Corruption returns an error if the file that tracks deleted local blocks was found corrupt, and
-// nil otherwise. OpenLocalBlocks replaces a corrupt file with one that makes queries read all
-// earlier samples from the bucket.
+// Corruption returns an error if OpenLocalBlocks found a corrupt state file, and nil otherwise.
+// That file tracks which uploaded blocks were deleted from the local disk. After such corruption,
+// queries read all older samples from the bucket, because local blocks may be missing.
 func (l *LocalBlocks) Corruption() error { return l.corruption }
 
 // Deletable returns the local blocks that are older than the retention and have been listed in the
@@ -203,9 +203,9 @@ func (l *LocalBlocks) err() error {
 	return l.writeErr
 }
 
-// setListed records that a local block has been uploaded and appears in the given version of the
-// tenant's manifest (its list of blocks). Only the earliest such version is kept. The argument at
-// is the timestamp that the writer of that version recorded, or zero if it is unknown.
+// setListed records that an uploaded local block appears in the given version of the tenant's
+// manifest (its list of blocks). If the block appears in several versions, only the earliest is
+// remembered. The "at" argument is the creation time stored in that version, or zero if unknown.
 func (l *LocalBlocks) setListed(id ulid.ULID, version uint64, at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

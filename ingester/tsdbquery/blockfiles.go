@@ -120,9 +120,9 @@ func (f *blockFiles) symbol(n uint64) string {
 	return unsafe.String(unsafe.SliceData(b[used:]), int(length))
 }
 
-// readEntry returns the data of the entry at offset off in file, after verifying its checksum. An
-// entry consists of a length, the data and a checksum. prefix is the number of leading data bytes
-// that the length does not count.
+// readEntry reads the record at offset off in a TSDB index or chunk file, verifies its checksum,
+// and returns its data. A record consists of a length field, the data and a checksum. The prefix
+// argument is the number of bytes at the start of the data that the length field excludes.
 func readEntry(file []byte, off, prefix uint64) ([]byte, error) {
 	if off >= uint64(len(file)) {
 		return nil, blockreader.ErrEnd

@@ -295,7 +295,8 @@ func skipFragment(f io.ReaderAt, pos int64) (end int64, padding bool, err error)
 	return end, padding, nil
 }
 
-// refReader decodes WAL records and tracks the highest series references in them.
+// refReader decodes WAL records and tracks the highest series ID (the TSDB's series reference) that
+// occurs in them.
 type refReader struct {
 	// defined is the highest reference in a series record. used is the highest reference in a
 	// record of samples, exemplars or chunk markers.

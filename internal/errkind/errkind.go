@@ -120,7 +120,8 @@ func (e *Error) Error() string { return e.Err.Error() }
 // Unwrap returns the wrapped error.
 func (e *Error) Unwrap() error { return e.Err }
 
-// New returns an error of kind k. It formats the message like fmt.Errorf, including %w.
+// New returns an error that belongs to the category k, which determines its HTTP and gRPC status
+// codes. The message is formatted as by fmt.Errorf, including support for %w.
 func New(k Kind, format string, args ...any) error {
 	return &Error{Kind: k, Err: fmt.Errorf(format, args...)}
 }
@@ -143,9 +144,10 @@ func Transient(err error) error {
 	return Wrap(Unavailable, err)
 }
 
-// Of returns the kind of the outermost Error in err's chain. If there is no such Error, it returns
-// Canceled for context.Canceled, Unavailable for context.DeadlineExceeded, and Internal for all
-// other errors.
+// Of returns the category (Kind) of err, which determines its HTTP and gRPC status codes. The
+// outermost *Error in err's chain supplies the category. If the chain has none, Of returns Canceled
+// for context.Canceled, Unavailable for context.DeadlineExceeded, and Internal for all other
+// errors.
 func Of(err error) Kind {
 	var e *Error
 	switch {

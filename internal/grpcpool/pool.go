@@ -181,7 +181,8 @@ func (c *Conn) Expect() {
 	}
 }
 
-// Received records that a response announced with Expect is no longer pending.
+// Received decrements the number of responses that the connection is waiting for. It is the
+// counterpart of Expect.
 func (c *Conn) Received() { c.shared.pending.Add(-1) }
 
 // Failing reports whether the peer of this connection is unreachable or unresponsive.

@@ -69,7 +69,8 @@ func (s *Server) GRPC() *grpc.Server { return s.server }
 // OnDrain registers a function that ends long-lived streams when the shutdown begins.
 func (s *Server) OnDrain(drain func()) { s.drains = append(s.drains, drain) }
 
-// OnStopped registers a function that waits for background work of calls after the server has stopped.
+// OnStopped registers a function to be called after the server has stopped. The function should
+// block until any background work started by gRPC handlers has finished.
 func (s *Server) OnStopped(wait func()) { s.waits = append(s.waits, wait) }
 
 // Service returns the service that runs the server. It must be called only once.

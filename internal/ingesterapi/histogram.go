@@ -9,8 +9,9 @@ import (
 	"github.com/duramendb/duramen/internal/rpcframe"
 )
 
-// appendHistogram appends the encoding of a histogram, without its timestamps. As in memory, bucket
-// counts are integer deltas or floats.
+// appendHistogram appends the wire encoding of a native histogram to dst, without any timestamps.
+// Bucket counts are encoded as deltas for an integer histogram, and as absolute values for a float
+// histogram.
 func appendHistogram(dst []byte, s *Histogram) []byte {
 	if h := s.H; h != nil {
 		dst = appendLayout(dst, h.CounterResetHint, h.Schema, h.Sum, h.ZeroThreshold, h.PositiveSpans,

@@ -67,8 +67,8 @@ func (r *PushResult) Part(b *Batch, from, to int) PushResult {
 	return p
 }
 
-// AppendResult appends the wire encoding of r to dst. Rejections are rare, so they are encoded with
-// package gob.
+// AppendResult appends the wire encoding of r to dst. The details of rejected samples are rarely
+// present, so they are simply encoded with package gob.
 func AppendResult(dst []byte, r *PushResult) ([]byte, error) {
 	dst = binary.LittleEndian.AppendUint64(dst, r.TSDBEpoch)
 	for _, n := range [...]int{r.Floats, r.Histograms, r.Exemplars, len(r.Refs)} {

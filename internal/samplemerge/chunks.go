@@ -39,8 +39,8 @@ func (r *Run) ChunkBytes() int {
 	return r.bytes
 }
 
-// samplesRead returns the number of samples in the chunk data behind r, which is one chunk or a
-// group of overlapping chunks.
+// samplesRead returns the number of samples in the chunks that r represents. A Run represents
+// either one chunk or a group of overlapping chunks.
 func (r *Run) samplesRead() int {
 	if r.Chunk != nil {
 		return r.Chunk.NumSamples()
@@ -238,8 +238,8 @@ type chunkSource struct {
 // processes them in time order, one group of overlapping chunks at a time.
 type merger []chunkSource
 
-// append merges all remaining chunks of the sources and appends the result to dst, with one Run for
-// each group of overlapping chunks.
+// append merges the remaining chunks of all input series and appends the result to dst. Each group
+// of overlapping chunks becomes one element of dst.
 func (m merger) append(dst []Run) []Run {
 	for m.next() {
 		dst = append(dst, m.run())

@@ -227,7 +227,8 @@ func (s *Set) addSeries(lset labels.Labels) error {
 	return nil
 }
 
-// end marks the set as complete after verifying the series count that the server sent.
+// end handles the end of a streamed series set. The argument is the number of series that the
+// server reports having sent. If the client received a different number, end returns an error.
 func (s *Set) end(series uint64) error {
 	if uint64(s.seen) != series {
 		return fmt.Errorf("incomplete response: received %d of %d series", s.seen, series)

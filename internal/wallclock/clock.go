@@ -39,8 +39,9 @@ func (d Check) Trusts(now time.Time) bool { return d == nil || d(now) == nil }
 // for skew.
 const maxObservationAge = time.Hour
 
-// Clock decides whether the wall clock of this process can be trusted. It holds the clock's history
-// and recent observations of other clocks. It is safe for concurrent use.
+// Clock detects whether the system time is wrong. It compares the current time with earlier
+// readings of the system clock, and with times recently reported by other clocks. It is safe for
+// concurrent use.
 type Clock struct {
 	began time.Time // Process start time, including a monotonic clock reading.
 	built time.Time
@@ -73,9 +74,11 @@ func (c *Clock) reading(now time.Time) Reading {
 }
 
 // Observe records the time reported by an external clock, such as a cluster member's, in order to
-// detect local clock skew. The external clock is identified by name. It showed the time theirs when
-// the local clock showed the time now. The sample argument must be true if the external time is the
-// timestamp of a metric sample.
+// detect local clock skew. The arguments are:
+//   - name: identifies the external clock.
+//   - theirs: the time on the external clock.
+//   - now: the local time at the same moment.
+//   - sample: true if the external time is the timestamp of a metric sample.
 func (c *Clock) Observe(name string, theirs, now time.Time, sample bool) {
 	r := c.reading(now)
 	obs := Observation{Name: name, Reading: Reading{Wall: theirs.Round(0), Up: r.Up}, Sample: sample}

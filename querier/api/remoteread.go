@@ -252,7 +252,8 @@ func (a *API) streamChunks(ctx context.Context, state *engine.Query, out *readRe
 	return out.flush()
 }
 
-// streamQuery streams the series of the query with the given index in the request.
+// streamQuery streams the result of one query of a remote read request. The index argument is the
+// position of that query in the request.
 func (a *API) streamQuery(
 	ctx context.Context, state *engine.Query, frames io.Writer, index int64, query *prompb.Query, pool *sync.Pool,
 ) error {

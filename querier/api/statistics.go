@@ -31,8 +31,9 @@ type storageStatistics struct {
 // Builtin implements stats.QueryStats.
 func (storageStatistics) Builtin() stats.BuiltinStats { return stats.BuiltinStats{} }
 
-// renderStatistics returns the statistics for a value of the "stats" parameter. For all values
-// except statsStorage, it uses the Prometheus renderer.
+// renderStatistics returns the query statistics that the client requested with the "stats" HTTP
+// parameter. If the parameter equals statsStorage, it returns the query's resource usage. Otherwise
+// it returns the same statistics as Prometheus.
 func renderStatistics(ctx context.Context, s *stats.Statistics, param string) stats.QueryStats {
 	if param == statsStorage {
 		return storageStatistics{activity.UseOf(readcost.Of(ctx))}

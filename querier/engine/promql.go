@@ -15,7 +15,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// NewInstantQuery prepares a PromQL instant query that runs as part of q.
+// NewInstantQuery prepares a PromQL instant query for execution. The query reads its samples
+// through q.
 func (q *Query) NewInstantQuery(
 	ctx context.Context, opts promql.QueryOpts, qs string, ts time.Time,
 ) (promql.Query, error) {

@@ -160,7 +160,8 @@ func (r *cachedQuery) refresh(ctx context.Context, s *cacheInputs, old *resultca
 	}
 }
 
-// partialEvaluation evaluates sub-ranges of a cachedQuery and collects their results.
+// partialEvaluation evaluates the parts of a range query that cannot be served from the result
+// cache, and collects their results.
 type partialEvaluation struct {
 	query       *cachedQuery
 	inputs      *cacheInputs

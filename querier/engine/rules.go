@@ -94,8 +94,8 @@ func ruleGroup(ctx context.Context) string {
 	return group["file"] + "/" + group["name"]
 }
 
-// readErrorPrefix starts the message of the Prometheus engine for a failed storage read. That error
-// has no distinct type.
+// readErrorPrefix is the prefix of the error message that the Prometheus engine returns if a
+// storage read fails. That error has no distinct type, so it can only be recognized by its text.
 const readErrorPrefix = "expanding series: "
 
 // errorKind classifies an error of the Prometheus engine. A storage error without a kind is treated

@@ -36,8 +36,8 @@ func (r *Rows) add(lset labels.Labels, values []float64, histograms []*histogram
 		values), append(r.histograms, histograms)
 }
 
-// Series returns the rows as a series set for Prometheus' engine. Each series can be iterated only
-// once, so that its memory can be freed early.
+// Series returns the computed values in r as a series set for the Prometheus engine. Each series
+// can be iterated only once, so that its memory can be freed early.
 func (r *Rows) Series() storage.SeriesSet { return &rowSet{rows: r, at: -1} }
 
 // rowSet implements storage.SeriesSet for Rows.

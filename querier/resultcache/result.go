@@ -139,9 +139,9 @@ func (a *Result) SplitsLongRanges(s Steps) bool {
 	return len(a.TimedAnnotations) > 0 && s.End-s.Start > 6*s.minSplitLength()
 }
 
-// minSplitLength returns the shortest time range, in milliseconds, that is worth evaluating
-// separately. It applies when a long, outdated part of a cached result is split up to be evaluated
-// again.
+// minSplitLength returns the minimum length, in milliseconds, of the sub-ranges into which an
+// outdated part of a cached query result is split for re-evaluation. Shorter sub-ranges are not
+// worth evaluating separately.
 func (s Steps) minSplitLength() int64 { return max(maxMergeGap, countedSteps*s.Step) }
 
 // mergeNearby sorts the given step ranges and merges the ranges that overlap or are separated by a
@@ -167,9 +167,10 @@ type Piece struct {
 	Matrix promql.Matrix
 }
 
-// Join builds the query result for all steps of s from newly evaluated sub-ranges and the cached
-// result. The sub-ranges in pieces must be in time order, and the cached result fills the remaining
-// steps. The returned matrix shares only labels and histograms with its inputs.
+// Join combines a cached query result with freshly evaluated sub-ranges (the pieces argument) into
+// one matrix that covers all steps of s. The sub-ranges must be in time order. Steps outside them
+// are taken from the cached result. The returned matrix shares only labels and histograms with its
+// inputs.
 func (a *Result) Join(s Steps, pieces []Piece) promql.Matrix {
 	var all []Piece // in time order
 	for _, p := range pieces {

@@ -296,8 +296,9 @@ func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manife
 	return m, nil
 }
 
-// checkUnlisted returns an error if a tenant without a manifest has blocks in the bucket. A query
-// result without these blocks would be incomplete.
+// checkUnlisted is called for a tenant that has no manifest (the list of blocks that queries read).
+// It returns an error if the bucket nevertheless holds blocks of that tenant, because query results
+// would be incomplete without them.
 func (v *manifestTracker) checkUnlisted(ctx context.Context, tenantID string) error {
 	now := v.now()
 	if age := now.Sub(v.recordQuery(tenantID, now).seenEmpty); age >= 0 && age <= freshnessPeriod {

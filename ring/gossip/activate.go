@@ -218,7 +218,7 @@ func (n *Node) activationBlocker() string {
 }
 
 // saveActivated records on disk that this ring member may hold samples from now on, so that it is
-// no longer treated as new and empty. If the served argument is true, it also records that the
+// no longer treated as new and empty. If the "served" argument is true, it also records that the
 // member has reached the ACTIVE state. The caller must hold n.mtx.
 func (n *Node) saveActivated(served bool) error {
 	err := n.saveIdentity(func(id *identity) {

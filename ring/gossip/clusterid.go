@@ -138,11 +138,12 @@ func (n *Node) chooseCluster(ctx context.Context, result *joinResult) bool {
 // least this many connections must carry the same ID before the member uses that ID.
 const minCalls = 3
 
-// clusterOfCallers returns the cluster ID that a majority of incoming gossip connections carried,
-// or "" if there is no such majority.
+// clusterOfCallers infers the cluster ID from the members that have connected to this node. It
+// returns the ID sent by a majority of the incoming gossip connections, or "" if there is no such
+// majority.
 //
-// It is a fallback for when none of the configured join addresses provides a cluster ID. This
-// happens if these addresses include no ingester.
+// It is a fallback for when none of the configured join addresses belongs to an ingester, so that
+// joining yields no cluster ID.
 func (n *Node) clusterOfCallers() (id string) {
 	n.mtx.Lock()
 	defer n.mtx.Unlock()

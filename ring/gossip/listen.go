@@ -178,8 +178,8 @@ type logAdapter struct {
 	metrics *metrics
 }
 
-// droppedLines maps memberlist's log texts about dropped packets and streams to the reason label of
-// the metric.
+// droppedLines lists the memberlist log messages that indicate a dropped packet or stream. Each
+// message fragment is paired with the "reason" label value under which the drop is counted.
 var droppedLines = []struct{ text, reason string }{
 	{"with unacceptable label", reasonLabel},
 	{"Decrypt packet failed", reasonKey},

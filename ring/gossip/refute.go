@@ -144,8 +144,8 @@ func (n *Node) addLossUntilNow(reason string, args ...any) {
 const maxRollbacks = 3
 
 // detectRollback reports whether the local disk was restored from an older snapshot. If so, it
-// records the data loss and informs the cluster. m is a ring entry of this instance that was
-// received from another member. The caller must hold n.mtx.
+// records the data loss and informs the cluster. The argument m is this instance's own ring entry,
+// as another member remembers it. The caller must hold n.mtx.
 func (n *Node) detectRollback(m *ring.Member) bool {
 	// The disk was restored if m comes from an earlier process on the same disk, but is newer than
 	// the last entry that the disk has recorded. If a querier notices the mismatch first, it sends

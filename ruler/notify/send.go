@@ -131,8 +131,8 @@ func (n *Notifier) dropQueue(k queueKey, q *queue) {
 	}
 }
 
-// post sends a batch of notifications in one HTTP request, to the Alertmanager and for the tenant
-// that k identifies.
+// post sends a batch of alert notifications in one HTTP request. The key k identifies the
+// destination Alertmanager and the tenant.
 func (n *Notifier) post(ctx context.Context, k queueKey, batch []*notification) error {
 	client, err := k.endpoint.httpClient(n.connect)
 	if err != nil {

@@ -46,8 +46,9 @@ func encode(o object) ([]byte, error) {
 	return compress(data)
 }
 
-// decode parses an object written by encode. Errors have the kind Corrupt, or Unavailable if a
-// newer release wrote the object.
+// decode parses a tenant's stored rule groups, as serialized by the encode function. It returns an
+// errkind.Corrupt error for invalid data, and an errkind.Unavailable error if the data is in the
+// format of a newer release.
 func decode(data []byte) (o object, _ error) {
 	data, err := decompress(data, maxSetBytes)
 	if err == nil {

@@ -57,7 +57,8 @@ type costBudget struct {
 	err     error // first exceeded limit; all later operations fail with it
 }
 
-// spend charges time and memory to the budget. If it returns an error, the expansion must stop.
+// spend counts the given time and memory against the limits for expanding an alert template. If it
+// returns an error, the expansion must stop.
 func (a *costBudget) spend(cost time.Duration, size int) error {
 	a.time -= cost
 	a.bytes -= size
@@ -73,8 +74,8 @@ func (a *costBudget) spend(cost time.Duration, size int) error {
 	return a.err
 }
 
-// query counts one PromQL query of a template against the budget. It returns an error if the query
-// limit is exceeded.
+// query counts one PromQL query that an alert template runs. It returns an error if the limit on
+// the number of queries is exceeded.
 func (a *costBudget) query() error {
 	a.queries--
 	if a.parent != nil && a.err == nil {

@@ -27,7 +27,8 @@ const (
 	checkFunction     = "duramen_check" // receives the result of a method call with arguments
 )
 
-// program is a parsed template that is instrumented to charge its cost to a budget while it runs.
+// program is a parsed alert template, instrumented so that the time and memory it uses count
+// against resource limits while it runs.
 type program struct {
 	key      string
 	template *texttemplate.Template

@@ -327,12 +327,12 @@ func (g *Guard) clusterID() (id, by string) {
 	return g.cfg.Cluster()
 }
 
-// create writes a new random ID to the bucket and returns the ID. It does nothing unless
-// Config.Create is set.
+// create stores a new random ID in the bucket, so that the bucket can be recognized later, and
+// returns the ID. It does nothing unless Config.Create is set.
 //
-// A failure, such as a full bucket, is normally only logged. create then returns "", and the bucket
-// is used without an ID until a later attempt succeeds. If the replacing argument is true, the
-// operator is switching buckets, and the failure is returned as an error.
+// If the write fails, create logs the failure and returns "" and no error. The bucket is used
+// without an ID until a later attempt succeeds. The failure is returned only if the "replacing"
+// argument is true, which means that the operator is switching buckets.
 func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 	if !g.cfg.Create {
 		return "", nil

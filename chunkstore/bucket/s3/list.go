@@ -144,9 +144,9 @@ func (b *Bucket) Delete(ctx context.Context, keys ...string) error {
 	return nil
 }
 
-// deleteBatch sends one delete request. It succeeds only if the response confirms every key as
-// deleted or missing. The check is needed because minio-go ignores some per-key errors and keys
-// that the response omits.
+// deleteBatch deletes the given objects with one S3 request. It returns an error unless the
+// response confirms that every object was deleted or did not exist. It checks this itself because
+// minio-go ignores some per-object errors, and does not notice if the response omits an object.
 func (b *Bucket) deleteBatch(ctx context.Context, keys []string) error {
 	pending := make(map[string]minio.ObjectInfo, len(keys))
 	for _, key := range keys {

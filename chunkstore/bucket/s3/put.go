@@ -120,9 +120,10 @@ func hashOf(data []byte) string {
 	return hex.EncodeToString(h[:])
 }
 
-// readPart waits for n bytes of upload buffer and reads the next n bytes of r. If last is true, it
-// also checks that r has no more data. On success, the caller must call release to return the
-// buffer.
+// readPart reads the next n bytes of r into memory for an upload. It first waits until they fit
+// within the memory limit that all uploads share. If the argument "last" is true, it also checks
+// that r has no more data. On success, the caller must call the returned release function when it
+// is done with the data.
 func (b *Bucket) readPart(
 	ctx context.Context, r io.Reader, n int64, last bool,
 ) (data []byte, release func(), err error) {

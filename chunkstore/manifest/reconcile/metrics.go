@@ -11,7 +11,8 @@ const (
 	scanFailed = "failed"
 )
 
-// Label values of duramen_reconcile_deleted_blocks_total.
+// Reasons for deleting a block from the bucket, used as label values of
+// duramen_reconcile_deleted_blocks_total.
 const (
 	deletedRemoved = "removed"
 	deletedOrphan  = "orphan"

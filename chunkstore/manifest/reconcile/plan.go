@@ -397,7 +397,8 @@ func (p *plan) mayBeLastCopy(r manifest.RemovedBlock) bool {
 	})
 }
 
-// changesManifest reports whether the plan modifies the manifest.
+// changesManifest reports whether applying p would add, replace or remove any entry in the tenant's
+// manifest (its list of blocks).
 func (p *plan) changesManifest() bool {
 	c := &p.change
 	return len(c.Add)+len(c.Replace)+len(c.Unlist)+len(c.Forget) > 0

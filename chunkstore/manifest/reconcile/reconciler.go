@@ -415,8 +415,8 @@ func (r *Reconciler) updateGauges() {
 	r.metrics.deleting.Set(float64(deleting))
 }
 
-// findings returns the problems, such as corrupt blocks, that the last scan found for the tenant.
-// The returned maps are immutable.
+// findings returns the problems, such as corrupt blocks, that the last scan of the bucket found for
+// the tenant. The caller must not modify the returned maps.
 func (r *Reconciler) findings(tenantID string) findings {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -153,8 +153,8 @@ type localBlocks struct {
 	problems []error      // one error per unreadable block
 }
 
-// findBlocks returns the blocks in dirs. Each directory is either a block or contains blocks.
-// Duplicates and blocks that Prometheus has already compacted are omitted.
+// findBlocks returns the TSDB blocks in dirs. Each directory is either a block or contains blocks.
+// It omits duplicates, and obsolete blocks that Prometheus has already merged into another block.
 func findBlocks(dirs []string) (f localBlocks, _ error) {
 	note := func(format string, args ...any) { f.notes = append(f.notes, fmt.Sprintf(format, args...)) }
 	// replaced holds the parents of the blocks found. Prometheus deletes such blocks shortly after

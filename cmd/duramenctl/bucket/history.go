@@ -51,9 +51,10 @@ func markCorrupt(err error) error {
 	return err
 }
 
-// checkAncestor checks that the destination bucket has no changes of its own. The destination's
-// manifest (to) must equal the source's manifest (from) or an earlier version of it. Otherwise
-// checkAncestor returns errDiverged.
+// checkAncestor checks that the destination of a bucket copy has not been modified independently of
+// the source. It compares their manifests (versioned lists of blocks). It returns errDiverged
+// unless the destination's manifest ("to") equals the source's manifest ("from") or an earlier
+// version of it.
 func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest) error {
 	switch {
 	case to.Version == 0:

@@ -111,7 +111,8 @@ func (r *runFlags) config(tenantID string, now time.Time) (loadplan.Config, erro
 	return cfg, nil
 }
 
-// setTimes sets cfg.Start and cfg.Scrapes from -to and either -from or -samples.
+// setTimes sets the start time and the number of scrapes in cfg. It computes them from the -to flag
+// and either the -from flag or the -samples flag.
 func (r *runFlags) setTimes(cfg *loadplan.Config, now time.Time) error {
 	to, err := cli.ParseTime(r.to, now)
 	if err != nil {

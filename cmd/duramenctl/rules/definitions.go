@@ -144,8 +144,8 @@ func printUnique(w io.Writer, mark string, g, other *rulestore.Group) {
 	}
 }
 
-// maxConcurrentChanges is the number of changes sent to the server concurrently. The server batches
-// concurrent changes into one write.
+// maxConcurrentChanges is the maximum number of rule group changes that are sent to the server
+// concurrently. The server batches concurrent changes into one write.
 const maxConcurrentChanges = 50
 
 // apply sends changes to the server and prints a summary. If the server rejects a change, apply
