@@ -92,8 +92,9 @@ func (a *API) ServeCluster(w http.ResponseWriter, r *http.Request) {
 	errkind.WriteJSON(w, http.StatusOK, cluster)
 }
 
-// collectHealth requests the health of all members. It also returns the ring snapshot from before
-// the requests, or nil on a single node. The caller must still compute cluster.Health.
+// collectHealth requests the health of every instance in the cluster. The returned snapshot is the
+// hash ring as it was before the requests, or nil on a single node. The overall status,
+// cluster.Health, is left for the caller to compute.
 func (a *API) collectHealth(ctx context.Context) (
 	cluster ClusterHealth, snapshot *ring.Ring, responses []memberrpc.Response[ProcessHealth],
 ) {
@@ -124,10 +125,11 @@ func (a *API) collectHealth(ctx context.Context) (
 	return cluster, snapshot, responses
 }
 
-// syncRing updates the local view of the hash ring from each ingester that reported a different
-// ring digest (a hash of its view). It reports whether the local view changed. Without this update,
-// an instance that gossip does not reach could report a healthy cluster although an ingester has
-// lost its disk.
+// syncRing brings this instance's copy of the hash ring up to date, and reports whether the copy
+// changed. It exchanges ring data with each ingester whose health response shows a different ring.
+//
+// Without this step, an instance that is cut off from gossip could miss an ingester's disk loss and
+// report a healthy cluster.
 func (a *API) syncRing(ctx context.Context, responses []memberrpc.Response[ProcessHealth]) bool {
 	if a.proc.Gossip == nil {
 		return false

@@ -59,7 +59,8 @@ type jobRun struct {
 	stop     context.CancelCauseFunc // nil until the job has begun; guarded by Compactor.mu
 }
 
-// workLoop runs the jobs of one pool sequentially, alternating between tenants, until ctx is done.
+// workLoop is the main loop of one compaction worker in the worker pool p. It runs one job at a
+// time, alternating between tenants, until ctx is done.
 func (c *Compactor) workLoop(ctx context.Context, p pool) error {
 	for ctx.Err() == nil {
 		if a, jobsChanged, pause := c.take(p); a != nil {
@@ -361,10 +362,12 @@ func (c *Compactor) swap(ctx context.Context, tenantID string, change manifest.C
 	}
 }
 
-// checkOutputs verifies that a compaction's output blocks are still in the bucket before they are
-// added to the tenant's manifest. If the machine was suspended after the compaction, the bucket
-// cleanup may have deleted them as orphans. Blocks younger than sweptAfter are safe from the
-// cleanup and are not checked.
+// checkOutputs verifies that a compaction's output blocks are still in the bucket. It runs before
+// they are added to the tenant's manifest (its list of blocks).
+//
+// A periodic cleanup deletes old blocks that are not in the manifest, so the outputs can disappear
+// while the machine is suspended. Blocks younger than sweptAfter are safe from the cleanup and are
+// not checked.
 func (c *Compactor) checkOutputs(ctx context.Context, tenantID string, outputs []manifest.Block) error {
 	for i := range outputs {
 		id := outputs[i].ULID

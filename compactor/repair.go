@@ -417,7 +417,8 @@ func classify(ctx context.Context, err error) outcome {
 	}
 }
 
-// finish records the outcome of a job and schedules its retry.
+// finish records the outcome of a compaction or repair job. If the job failed, finish logs the
+// error and schedules a retry.
 func (c *Compactor) finish(ctx context.Context, a *jobRun, err error) {
 	o, now, t := classify(ctx, err), c.now(), a.tenant
 	c.metrics.jobs.WithLabelValues(string(a.job.Kind), string(o)).Inc()

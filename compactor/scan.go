@@ -220,9 +220,9 @@ func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest
 	return m, p, errors.Join(failed, expireErr, forgetErr, restoreErr)
 }
 
-// forgetDeletions removes the records of finished series deletions from the manifest. A record is
-// removed once the deletion has been applied to all blocks and is older than
-// manifest.RememberDeletions.
+// forgetDeletions removes finished series deletion requests from the tenant's manifest, which lists
+// its blocks and deletion requests. A request is removed once it has been applied to all blocks and
+// is older than manifest.RememberDeletions.
 func (c *Compactor) forgetDeletions(ctx context.Context, m *manifest.Manifest) (*manifest.Manifest, error) {
 	oldest, pending := c.now().Add(-manifest.RememberDeletions).UnixMilli(), map[uint64]struct{}{}
 	for _, d := range m.PendingDeletions() {

@@ -132,8 +132,8 @@ type RunningJob struct {
 	Progress  merge.Snapshot `json:"progress"`
 }
 
-// Status returns the status of at most limit tenants of this process, the largest compaction lag
-// first.
+// Status returns the compaction status of the tenants that this compactor handles. Tenants whose
+// compaction is furthest behind come first. The limit argument caps the number of tenants.
 func (c *Compactor) Status(limit int) Status {
 	now := c.now()
 	c.mu.Lock()

@@ -106,8 +106,9 @@ func (r *request) read(ctx context.Context, body io.Reader, length int64) error 
 	}
 }
 
-// readError classifies an error from reading the request body. Transient failures, such as a slow
-// or lost connection, get a kind that makes the client retry.
+// readError wraps an error from reading the request body, so that it maps to a suitable HTTP
+// status. Transient failures, such as a slow or lost connection, map to a status that makes the
+// client retry.
 func readError(ctx context.Context, err error) error {
 	var (
 		netErr net.Error

@@ -88,8 +88,8 @@ func (c *cache) prefetch(k key) uint64 {
 	return s[k.lo&uint64(len(s)-1)].key.lo
 }
 
-// find returns the entry for k, or nil if there is none. The caller must hold the read locks (see
-// rlock). The entry is valid until the locks are released.
+// find looks up the series with key k in the series cache, and returns nil if it is not cached. The
+// caller must have locked the cache with rlock. The result is valid until the cache is unlocked.
 func (c *cache) find(k key) *entry {
 	s := &c.shards[k.shard()]
 	if len(s.entries) == 0 {

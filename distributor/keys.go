@@ -8,9 +8,9 @@ import (
 	"github.com/duramendb/duramen/distributor/remotewrite"
 )
 
-// hasher computes the cache keys of series. Its seeds are random per process, so that an attacker
-// cannot construct collisions. Each pair of seeds hashes one kind of input, so that keys from
-// remote write 1.0 and 2.0 are independent.
+// hasher computes the keys of the distributor's series cache by hashing the labels of a series. Its
+// seeds are random per process, so that an attacker cannot construct collisions. Remote write 1.0
+// and 2.0 use separate seeds, so that their keys are independent.
 type hasher struct {
 	labels       [2]maphash.Seed // raw label bytes in remote write 1.0
 	symbols      [2]maphash.Seed // one symbol in remote write 2.0

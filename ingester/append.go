@@ -445,8 +445,9 @@ func (p *pusher) handleAppendError(at sampleIndex, err error) error {
 }
 
 // commit commits the open appender and counts its samples as stored. Prometheus' Commit can
-// silently drop samples that Append has accepted. If that happens, commit passes all of the samples
-// to handleOOO, which looks up each one to find out whether it was stored.
+// silently drop samples that Append has accepted. If any were dropped, commit instead queues all of
+// the appender's samples for handleOOO, the out-of-order path. That method checks individually
+// whether each sample was stored.
 func (p *pusher) commit() error {
 	if p.app == nil {
 		return nil

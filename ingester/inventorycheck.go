@@ -31,13 +31,12 @@ func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 		!fsutil.Exists(filepath.Join(t.dir, recovery.QuarantineDirName, name))
 }
 
-// checkInventory detects data that was deleted from the tenant's directory. Before the TSDB is
-// opened, it compares the directory with the inventory record, the list of expected WAL segments
-// and blocks. It returns the blocks in that list.
+// checkInventory detects WAL segments and blocks that have disappeared from the tenant's local
+// directory. It runs before the TSDB is opened, and compares the directory with a saved list of its
+// expected contents. It returns the blocks in that list.
 //
-// If a missing block was already uploaded, queries are directed to the bucket for its time range.
-// For any other missing data, checkInventory writes the same kind of loss report as for a corrupt
-// WAL, which recovery.Open then returns.
+// If a missing block was already uploaded, queries read its time range from the bucket. Any other
+// missing data is recorded in a data loss report, which recovery.Open later returns.
 func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	r, err := t.inventory.read()
 	if errors.Is(err, fsutil.ErrCorrupt) {

@@ -76,9 +76,10 @@ func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
 	}
 }
 
-// recordPendingLoss records the time ranges of the tenant's lost samples in its manifest, so that
-// queries over them return a warning. It does nothing if they are already recorded, or if other
-// replicas have the samples.
+// recordPendingLoss records the time ranges in which this ingester lost samples of the tenant, so
+// that queries over these ranges return a warning. The ranges are stored in the tenant's manifest,
+// next to its list of blocks. It does nothing if they are already recorded, or if other replicas
+// have the samples.
 func (i *Ingester) recordPendingLoss(ctx context.Context, inst *tsdbInstance) error {
 	if !inst.lossUnrecorded.Load() {
 		return nil

@@ -91,8 +91,9 @@ func (i *Ingester) acquireForRead(ctx context.Context, tenantID string) (*tsdbIn
 }
 
 // planRead determines which part of a query's time range this ingester must serve. It returns the
-// tenant's TSDB and the first timestamp to read. The querier reads older samples from the bucket,
-// using the block list that the pinned argument identifies.
+// tenant's TSDB and the first timestamp to read from it. The querier reads older samples from the
+// bucket. The PinnedManifest argument identifies the version of the tenant's block list that the
+// querier uses for this.
 //
 // The caller must release the TSDB. The TSDB is nil after an error or if the tenant is unknown.
 func (i *Ingester) planRead(ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64) (

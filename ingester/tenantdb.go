@@ -144,8 +144,8 @@ type tsdbInstance struct {
 }
 
 // acquire returns the tenant's TSDB and keeps it open until the caller calls release. If the TSDB
-// is closed, acquire opens it and waits until it is open or ctx is canceled. Errors are of kind
-// Unavailable.
+// is closed, acquire opens it and waits until it is open or ctx is canceled. Errors are classified
+// as errkind.Unavailable.
 func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

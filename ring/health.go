@@ -251,12 +251,13 @@ func (v *healthEvaluator) checkRoles() {
 	}
 }
 
-// locationsOf finds the zones in which a role, such as querier, is available. It is used to detect
-// single points of failure. The first result reports whether any ring member has the role.
-// Unavailable instances are added to v.otherProblems.
+// locationsOf finds the locations in which a role, such as querier, is available, in order to
+// detect single points of failure. A location is a zone, or a single instance that has no zone. The
+// returned map has one entry per location, and the value is true for a zone that also has
+// ingesters.
 //
-// The returned map has one entry per location, which is a zone or an instance without a zone. The
-// value is true for a zone that also has ingesters.
+// The boolean result reports whether any ring member has the role. Unavailable instances are added
+// to v.otherProblems.
 func (v *healthEvaluator) locationsOf(role Role) (known bool, places map[string]bool) {
 	// Each key is worded as the start of a health message, such as "zone a has".
 	places = map[string]bool{}

@@ -58,7 +58,7 @@ type evaluation struct {
 	throttled bool
 }
 
-// outcome describes how an evaluation attempt ended.
+// outcome describes how one attempt to evaluate a rule ended.
 type outcome struct {
 	// retry is non-nil if the evaluation must be retried. It is the cause of the failure.
 	retry error

@@ -41,9 +41,9 @@ func newDefinition(all *tenantRules, i int, now time.Time) definition {
 	return definition{Group: group, version: all.set.Version, tenantRules: all}
 }
 
-// load sets the rule group's definition and builds its rules, without any evaluation state. An
-// expression that does not parse is passed to the querier unchanged, so that only the affected rule
-// fails.
+// load builds the group's recording and alerting rules from def. The new rules have no evaluation
+// history. An invalid PromQL expression does not prevent loading; only the affected rule fails,
+// when it is evaluated.
 func (g *group) load(def definition) {
 	g.definition, g.externalLabels = def, g.limits.ExternalLabels(g.tenant)
 	queryOffset := func() time.Duration { return g.limits.RuleQueryOffset(g.tenant) }

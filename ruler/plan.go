@@ -32,10 +32,11 @@ func (s *scan) wakeAt(t time.Time) {
 	}
 }
 
-// plan returns the next rule evaluation that the group can start. It also applies edits of the
-// group that have become effective. If no rule can run, plan returns nil and the time at which to
-// call it again. That time is zero if the rules are waiting only for a running evaluation to
-// finish.
+// plan returns the next rule evaluation that the rule group can start. It also applies pending
+// changes to the group's definition once they are due.
+//
+// If no rule can run now, plan returns nil and the time at which to try again. A zero time means
+// that the caller must wait for a running evaluation to finish.
 func (g *group) plan() (*evaluation, time.Time) {
 	for {
 		now := g.now()

@@ -47,8 +47,8 @@ type task struct {
 	taskState
 }
 
-// taskState is the evaluation state of a rule that is preserved when its group is edited: the
-// progress, the retry backoff and the earlier results.
+// taskState is the part of a rule's state that survives an edit of its rule group. It includes the
+// time up to which the rule has been evaluated, the retry backoff and earlier results.
 type taskState struct {
 	done      time.Time // all evaluations before this time are complete or skipped
 	evaluated time.Time // last evaluation time that was run, even if the rule was invalid

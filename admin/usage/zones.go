@@ -19,8 +19,8 @@ func (z zone) since() (latest int64) {
 	return latest
 }
 
-// weightedZones is a set of zones whose usage is summed. Multiplying the sum by weight counts each
-// replicated series once.
+// weightedZones is a set of zones whose usage figures, such as active series, are added up. The sum
+// is multiplied by weight to correct for replication, so that each series counts only once.
 type weightedZones struct {
 	zones  []zone
 	weight float64

@@ -183,8 +183,11 @@ const (
 	maxTime = 1<<63 - 1
 )
 
-// checkChunk checks one chunk record and returns its end offset, or 0 if its length is unreliable.
-// series is nil for an unreferenced chunk, whose samples are checked but not counted.
+// checkChunk verifies one chunk in a chunk file and returns the offset at which it ends. The offset
+// is 0 if the chunk is corrupt and its length cannot be trusted.
+//
+// The series callback names the chunk's series in fault reports. It is nil if no series refers to
+// the chunk. The samples of such a chunk are checked but not counted.
 func (s *segmentWalk) checkChunk(
 	f *blockreader.File, m blockreader.Chunk, series func() string,
 ) (end int64, err error) {

@@ -21,8 +21,9 @@ type WriteCheck struct {
 	passed time.Time
 }
 
-// NewWriteCheck returns a check of b. Its first write is due after CheckInterval, because Probe has
-// tested the bucket at startup.
+// NewWriteCheck returns a WriteCheck, which periodically tests whether the bucket b accepts writes.
+// The first test is due only after CheckInterval, because Probe has already tested the bucket at
+// startup.
 func NewWriteCheck(b Bucket) *WriteCheck {
 	return &WriteCheck{bucket: b, key: probePrefix + rand.Text(), passed: time.Now()}
 }

@@ -44,11 +44,14 @@ type Store struct {
 	closers []func() error
 }
 
-// Open returns a Store that reads blocks from bkt. It does not access the bucket yet.
+// Open returns a Store that reads blocks from bkt. It does not access the bucket yet. The annotator
+// argument may be nil.
 //
-// dir must be a local directory that is used only by this Store. It holds series indexes while they
-// are being built, and the disk cache unless cfg sets another directory. annotator may be nil. The
-// caller must close all sessions of Store.Source before closing the Store.
+// dir must be a local directory that only this Store uses. It holds index files while they are
+// being built and, by default, the disk cache.
+//
+// Before closing the Store, the caller must close all read sessions that it opened through
+// Store.Source.
 func Open(
 	cfg Config, dir string, bkt bucket.Bucket, annotator indexbuild.Annotator, limits reader.Limits,
 	now func() time.Time,

@@ -195,8 +195,8 @@ func (e *changeEdit) apply(d *draft) error {
 	return nil
 }
 
-// alreadyApplied reports whether a manifest already reflects all block additions and removals of
-// this change. k is the lookup table for that manifest's blocks.
+// alreadyApplied reports whether all block additions and removals of this change have already been
+// made. It checks them against k, a lookup table for the tenant's manifest (its list of blocks).
 func (e *changeEdit) alreadyApplied(k *blockIndex) bool {
 	for id, f := range e.actions {
 		_, isListed := k.positions[id]
@@ -277,8 +277,9 @@ func checkOutput(b *Block, inputs []Block) error {
 	return nil
 }
 
-// write applies the validated change to d, the manifest version under construction. The parameter
-// gone lists the blocks to remove.
+// write applies this change to d, a draft of the next version of the tenant's manifest (its list of
+// blocks). The change must already be validated. The []Block argument lists the blocks that it
+// removes.
 func (e *changeEdit) write(d *draft, gone []Block) {
 	if !e.NothingErased {
 		d.recordErased(e.Applied, gone)

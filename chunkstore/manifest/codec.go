@@ -52,11 +52,12 @@ func header(format int, payload []byte) []byte {
 		format, crc32.Checksum(payload, castagnoli), len(payload))
 }
 
-// Decode parses an encoded manifest in the current or an older format. It returns an error of kind
-// Corrupt if the data was modified or contains unknown fields.
+// Decode parses a stored manifest (a tenant's list of blocks) in the current or an older format. It
+// returns an errkind.Corrupt error if the data is corrupt or contains unknown fields.
 //
-// To save space, a manifest may refer to an earlier version for its Block.Sources fields.
-// Manifest.SourcesIn is then set, and the caller must load these fields with AddSources.
+// To save space, a manifest may omit its Block.Sources fields and refer to an earlier version that
+// has them. In that case Manifest.SourcesIn is set, and the caller must load the fields with
+// AddSources.
 func Decode(data []byte) (*Manifest, error) {
 	m, err := decode(data)
 	if err != nil {

@@ -36,8 +36,8 @@ const (
 	CompactorWriter = "compactor/"
 )
 
-// Block is the manifest entry of one TSDB block. It has enough metadata to plan queries and
-// compactions without reading the bucket.
+// Block describes one TSDB block in a tenant's manifest (its list of blocks). It has enough
+// metadata to plan queries and compactions without reading the block itself.
 type Block struct {
 	ULID ulid.ULID `json:"ulid"`
 	// MinTime and MaxTime are the block's half-open time range [MinTime, MaxTime), in milliseconds

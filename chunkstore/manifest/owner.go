@@ -294,9 +294,9 @@ func (o *Owner) acquire(tenantID string) (*tenantState, error) {
 	return c, nil
 }
 
-// release ends a use of the tenant's state that began with acquire, and recalculates the size of
-// its cached manifest. If the cache is over its limit, release evicts the least recently used
-// tenants that are not in use.
+// release is the counterpart of acquire: it signals that the caller has finished using the tenant's
+// cached manifest (its list of blocks). It also updates the size of the manifest cache. If the
+// cache is over its limit, release evicts the least recently used tenants that are not in use.
 func (o *Owner) release(c *tenantState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -80,9 +80,9 @@ func (o *Owner) UndeleteTenant(ctx context.Context, tenantID string) error {
 	})
 }
 
-// DropAllBlocks permanently removes all blocks from the manifest of a tenant that is being deleted.
-// It returns ErrConflict if no deletion was requested, or if the grace period has not ended
-// according to the Owner's clock.
+// DropAllBlocks permanently empties the manifest (the list of blocks) of a tenant that is being
+// deleted. It returns ErrConflict if the tenant is not marked for deletion, or if the deletion's
+// grace period has not ended according to the local clock.
 func (o *Owner) DropAllBlocks(ctx context.Context, tenantID string) error {
 	return o.edit(ctx, tenantID, "drop all blocks", func(d *draft) error {
 		t := d.next.TenantDeletion

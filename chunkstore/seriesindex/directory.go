@@ -53,8 +53,9 @@ type Metric struct {
 	First, Pages int
 }
 
-// Directory is the table of contents at the end of a series index. It lists the pages, and the
-// metric and label values that occur in each page. It is safe for concurrent use.
+// Directory is the table of contents at the end of a block's series index file. The file stores
+// series in compressed batches called pages. The Directory lists these pages, with the metric names
+// and label values that occur in each. It is safe for concurrent use.
 type Directory struct {
 	// MinTime and MaxTime are the block's half-open time range [MinTime, MaxTime), in milliseconds.
 	MinTime, MaxTime int64
@@ -300,7 +301,8 @@ func (d *Directory) Subset(numbers []int) *Directory {
 // Pages returns the number of pages.
 func (d *Directory) Pages() int { return len(d.pages) }
 
-// Page returns the directory entry of the page with the given number.
+// Page returns the metadata of the page with the given number. A page is a batch of series in the
+// index that is compressed and read as a unit.
 func (d *Directory) Page(number int) *PageEntry { return &d.pages[number].PageEntry }
 
 // LabelNames returns all label names in the block, sorted.

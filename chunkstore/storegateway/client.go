@@ -71,8 +71,8 @@ func (c *Client) Session(tenantID string, blocks []manifest.Block, mint, maxt in
 	return s
 }
 
-// session is a reader.Session that distributes its blocks over store-gateways. Each Select and each
-// label query makes its own gRPC calls.
+// session reads blocks for one query by distributing them over store-gateways. It implements
+// reader.Session. Each Select and each label query makes its own gRPC calls.
 type session struct {
 	client     *Client
 	tenant     string
@@ -203,8 +203,8 @@ func (s *session) outgoing(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, tenant.MetadataKey, s.tenant)
 }
 
-// task is one request to a store-gateway for a set of blocks. The store-gateway and the blocks are
-// given as indexes into the lists that the query holds.
+// task is one request to a store-gateway to read a set of blocks. Its fields are indexes into the
+// query's list of store-gateways and list of blocks.
 type task struct {
 	member int
 	blocks []int

@@ -140,8 +140,9 @@ func RemoveMark(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
 	return nil
 }
 
-// Gone returns the error of kind Gone that rejects requests for a tenant that is being deleted.
-// since is the time of the deletion request.
+// Gone returns the error with which requests are rejected while their tenant is being deleted. The
+// error is classified as errkind.Gone. The since argument is the time at which the deletion was
+// requested.
 func Gone(tenantID string, since time.Time) error {
 	return errkind.New(errkind.Gone, "tenant %s is being deleted, as requested at %s", tenantID,
 		since.UTC().Format(time.RFC3339))

@@ -238,8 +238,9 @@ func (e *CorruptInput) Unwrap() error {
 	return errkind.Wrap(kind, e.Err)
 }
 
-// TooLarge is the error for a merge whose output would exceed a size limit. The partial output is
-// unusable, and the caller should merge fewer blocks. The error kind is Unprocessable.
+// TooLarge is the error for a compaction whose output block would exceed a size limit. The partial
+// output is unusable, and the caller should merge fewer blocks. The error is classified as
+// errkind.Unprocessable.
 type TooLarge struct {
 	// Subject describes the item that is too large. Bytes is its size and Max is the limit, both in
 	// bytes. Max is 0 if the index format imposes the limit.

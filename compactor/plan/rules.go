@@ -11,8 +11,9 @@ import (
 )
 
 // These constants control when late-arriving blocks are merged into an already compacted block,
-// called the base. Each merge rewrites the whole base, so the less late data there is, the longer
-// the compactor waits. An immediate merge writes at most five times as much as the late data.
+// called the base. Each merge rewrites the whole base, which is wasteful for a small amount of late
+// data. The compactor therefore merges immediately if the late data exceeds a quarter of the base,
+// and waits longer for smaller amounts.
 const (
 	lateLargeDivisor    = 4   // merge immediately above 1/4 of the base
 	lateModerateDivisor = 100 // merge once a day above 1/100 of the base

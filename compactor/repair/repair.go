@@ -248,8 +248,8 @@ func (j *job) readAll(ctx context.Context) error {
 	return nil
 }
 
-// errChanged means that two passes over the block returned different data, so some data was
-// corrupted in transit.
+// errChanged means that reading the same block twice returned different data. Blocks are immutable,
+// so one of the reads was corrupted in transit.
 var errChanged = errkind.New(errkind.Unavailable, "two reads of the block returned different data")
 
 // remaining yields the series that are still readable in the corrupt block, as input for the new

@@ -72,8 +72,8 @@ func isCorruption(err error) bool {
 	return errors.As(err, &d)
 }
 
-// readSymbols collects all label names and values in b.symbols. It returns the number of series and
-// chunks that the indexes list.
+// readSymbols collects the label names and values of the block under repair, and stores them sorted
+// in b.symbols. It returns the number of series and chunks that it found.
 func (b *salvager) readSymbols() (total Count, _ error) {
 	symbols, size := map[string]struct{}{}, int64(0)
 	for s, err := range b.each {

@@ -109,8 +109,9 @@ func (s *converter) sample(name string, m *dto.Metric, v float64, extra ...strin
 	write(s, b, v)
 }
 
-// end adds a staleness marker for each known series that is missing from this scrape. It returns
-// the first error since begin.
+// end finishes a scrape of the process's own metrics. It adds a staleness marker for each
+// previously seen series that is missing from this scrape. It returns the first error that occurred
+// during the scrape.
 func (s *converter) end() error {
 	for lset, last := range s.lastSeen {
 		if *last != s.at {

@@ -136,9 +136,12 @@ const (
 	tagTimestamp = 2<<3 | wireVarint
 )
 
-// decodeFloat decodes the length-prefixed Sample message at b[i] and appends it to the current
-// series. It returns the offset after the message. The declared argument lists the wire types of
-// the Sample fields in this protocol version. decodeFloat is on the hot path.
+// decodeFloat decodes one float sample of a remote write request and appends it to the current
+// series. It reads the length-prefixed protobuf message at b[i] and returns the offset after that
+// message. It is on the hot path.
+//
+// The []int argument lists the protobuf wire type that each Sample field must have in the request's
+// protocol version.
 func (r *Request) decodeFloat(b []byte, i int, declared []int) (int, error) {
 	i, end, err := delimited(b, i)
 	if err != nil {

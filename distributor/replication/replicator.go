@@ -109,20 +109,21 @@ func New(
 // caches.
 func (r *Replicator) SeriesCacheBudget() *tenantcache.Budget { return r.budget }
 
-// Push stores b on a quorum of each series' replicas. If Push returns nil, res accounts for every
-// sample in one of three ways:
+// Push writes each series of the batch b to a quorum of its replicas. If Push returns nil, res
+// reports one of three outcomes for every sample:
 //   - The sample is stored on a quorum of replicas.
 //   - The sample was rejected by so many replicas that it can never reach a quorum.
-//   - The sample's series is stale, and the caller must resend the series with labels.
+//   - The reference of its series (a numeric ID that replaces the labels) is stale. The caller must
+//     resend the series with labels.
 //
-// A series has no reference in res if the series cache is full.
+// If the series cache is full, res has no reference for a new series.
 //
 // If Push returns an error, it is unknown which samples were stored, and a retry is safe. The error
-// has the kind Unavailable if there is no quorum or too many bytes are in flight.
+// is classified as errkind.Unavailable if there is no quorum or too many bytes are in flight.
 //
-// Push returns as soon as the outcome of every sample is known. Slower replicas still receive their
-// subrequests, for up to lateTimeout. After Push returns, the Replicator retains the label sets and
-// histograms of b, but no other part of it.
+// Push returns as soon as the outcome of every sample is known. Writes to slower replicas continue
+// for up to lateTimeout. After Push returns, the Replicator retains the label sets and histograms
+// of b, but no other part of it.
 func (r *Replicator) Push(
 	ctx context.Context, tenantID string, b *ingesterapi.Batch, res *ingesterapi.PushResult,
 ) error {

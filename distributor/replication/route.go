@@ -350,10 +350,10 @@ func (p *push) addByRef(i int32, replicas []replica) {
 	p.add(i, replicas, 0)
 }
 
-// addWithMissingRefs handles a series whose reference (the numeric ID that replaces its labels) is
-// unknown for at least one replica. Normally it makes the distributor resend the series with
-// labels. If the replica is down and the remaining replicas form a quorum, it skips that replica
-// instead.
+// addWithMissingRefs routes a series that cannot be sent to all of its replicas by reference (a
+// numeric ID that replaces the labels), because a reference is missing. Normally it marks the
+// series to be resent with labels. However, if the affected replicas are down and the rest form a
+// quorum, it sends the series only to the rest.
 func (p *push) addWithMissingRefs(i int32, replicas []replica) {
 	var usable [maxReplicas]replica
 	n := 0

@@ -136,7 +136,7 @@ func (c *Caches[C]) All() (caches []C) {
 	return caches
 }
 
-// Bytes returns the total memory of the caches in c.
+// Bytes returns the total memory that the per-tenant caches in c use.
 func (c *Caches[C]) Bytes() int64 { return c.account.Used() }
 
 // Count returns the number of tenants and the total number of entries in their caches.

@@ -76,9 +76,12 @@ type Membership struct {
 	announcedAt time.Time // when ShippedUpTo was last announced
 }
 
-// New returns a Membership for an ingester. It does no I/O until LoadPrepared is called or the
-// service starts. The shutdown marker file is stored in dir. onLeft is called when the ingester
-// leaves the ring, so that its next start is treated as that of a new ingester.
+// New returns a Membership, which manages an ingester's participation in the hash ring. It does no
+// I/O until LoadPrepared is called or the service starts. The shutdown marker file is stored in
+// dir.
+//
+// onLeft is called when the ingester leaves the ring. Its purpose is to make the ingester join as a
+// new member after a restart.
 func New(dir string, ingester Ingester, member Member, onLeft func() error, now func() time.Time,
 	log *slog.Logger,
 ) *Membership {

@@ -38,12 +38,14 @@ type ReadServer struct {
 	rejected  prometheus.Counter
 }
 
-// NewReadServer returns a ReadServer that serves queries from ingester. self is the ingester's ring
-// membership, with which the server rejects calls that are meant for a different ingester. It is
-// nil outside of a cluster.
+// NewReadServer returns a ReadServer that serves queries from the given ingester's data. It starts
+// no goroutines.
 //
-// NewReadServer starts no goroutines. Register the server with a gRPC server that uses the rpcframe
-// codec and has an interceptor that puts the tenant ID into the context.
+// The self argument identifies this ingester in the ring, so that the server can reject calls meant
+// for a different ingester. Pass nil outside of a cluster.
+//
+// The ReadServer must be registered with a gRPC server that uses the rpcframe codec. That gRPC
+// server also needs an interceptor that puts the tenant ID into the context.
 func NewReadServer(ingester Readable, self Self, log *slog.Logger, reg prometheus.Registerer) *ReadServer {
 	const prefix = "duramen_ingester_server_read_"
 	s := &ReadServer{

@@ -286,7 +286,7 @@ func (l *LocalBlocks) SetQuarantined(blocks []recovery.QuarantinedBlock) {
 	}
 }
 
-// Lost returns the quarantined blocks that are not known to be in the bucket.
+// Lost returns the corrupt local blocks that were quarantined and have no known copy in the bucket.
 func (l *LocalBlocks) Lost() []recovery.QuarantinedBlock {
 	l.mu.Lock()
 	defer l.mu.Unlock()

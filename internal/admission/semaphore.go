@@ -374,8 +374,9 @@ func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
 	return true
 }
 
-// before defines the fair queuing order. It compares the first queued requests of two tenants, each
-// in the given request class, and reports whether the request of t must be served first.
+// before reports whether tenant t must be served before the second tenant. It defines the order of
+// the fair queue. Each tenant has one queue per class of request, and the int arguments select the
+// two queues whose first requests are compared.
 func (s *Semaphore) before(t *tenant, class int, other *tenant, otherClass int) bool {
 	held := 0
 	if s.cfg.LeastHeldFirst {

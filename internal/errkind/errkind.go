@@ -85,8 +85,9 @@ var mapping = [...]struct {
 // String returns the name of the kind as it appears in metrics and logs.
 func (k Kind) String() string { return mapping[k].name }
 
-// Named returns the Kind whose String method returns name. It returns Internal for an unknown name,
-// which a newer version may send.
+// Named returns the error category with the given name. It is the inverse of Kind.String. It
+// returns Internal for an unknown name, such as one received from a process that runs a newer
+// release.
 func Named(name string) Kind {
 	for k := range Kind(len(mapping)) {
 		if mapping[k].name == name {

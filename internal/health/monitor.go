@@ -103,7 +103,8 @@ func (m *Monitor) Close() {
 	m.runs.Wait()
 }
 
-// CheckAll runs all checks concurrently and returns their results in order. It takes at most 3 seconds.
+// CheckAll runs all health checks concurrently and returns one result per check, always in the same
+// order. It takes at most 3 seconds.
 func (m *Monitor) CheckAll(ctx context.Context) []Result {
 	results := make([]Result, len(m.checkers))
 	var checks sync.WaitGroup

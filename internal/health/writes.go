@@ -51,7 +51,7 @@ type WriteTracker struct {
 	streak   streak
 }
 
-// streak is a sequence of failed writes without a long gap.
+// streak describes a series of write failures that occurred close together in time.
 type streak struct {
 	failures    int
 	first, last time.Time

@@ -47,9 +47,9 @@ func (s *chunkSamples) Iterator(reuse chunkenc.Iterator) chunkenc.Iterator {
 	return it
 }
 
-// SamplesOfRuns returns an iterator over the samples in [mint, maxt] of a series. It is like
-// Samples, but takes a series that a Lister has already split into Runs (single chunks or groups of
-// overlapping chunks).
+// SamplesOfRuns returns an iterator over the samples in [mint, maxt] of one series. Unlike Samples,
+// it takes chunks that are already grouped: each Run is a single chunk or a group of chunks that
+// overlap in time.
 func SamplesOfRuns(runs []Run, mint, maxt int64, reuse chunkenc.Iterator) chunkenc.Iterator {
 	it := newRunIterator(reuse, mint, maxt)
 	it.runs = append(it.runs, runs...)

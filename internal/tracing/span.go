@@ -38,8 +38,8 @@ type active struct {
 	root   *root
 }
 
-// root holds the root span and the span count, which all spans of one request or background task
-// share.
+// root holds the data that all spans of one request or background task share: the root span and the
+// number of spans.
 type root struct {
 	span    trace.Span
 	started atomic.Int64

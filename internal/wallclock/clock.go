@@ -32,7 +32,8 @@ import (
 // it used to compute the age, and must skip the deletion on error. A nil Check trusts every time.
 type Check func(now time.Time) error
 
-// Trusts reports whether the given time passes the clock skew check. A nil Check trusts every time.
+// Trusts reports whether now, a reading of the local clock, passes the clock skew check. It always
+// returns true for a nil Check.
 func (d Check) Trusts(now time.Time) bool { return d == nil || d(now) == nil }
 
 // maxObservationAge is how long a time reported by another machine is used to check the local clock

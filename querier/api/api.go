@@ -287,8 +287,8 @@ func (a *API) newPrometheusAPI() *v1.API {
 }
 
 // overrideStatus returns the hook with which the Prometheus API maps errors to HTTP status codes.
-// An error with an errkind.Kind gets the status of that kind. Other errors keep the status that
-// Prometheus chose. The hook also counts every error.
+// If package errkind has classified an error, that classification determines the status. Other
+// errors keep the status that Prometheus chose. The hook also counts every error.
 //
 // The unnamed argument exists only for type inference: N is Prometheus' unexported error number
 // type, which cannot be written out here.

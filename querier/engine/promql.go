@@ -52,9 +52,9 @@ func (q *Query) source() storage.Queryable {
 	return q
 }
 
-// prepare creates a retryable PromQL query for the expression qs. The callback must create the
-// query on the Prometheus engine that it is given. The first attempt uses the engine with the
-// regular memory limit, and a retry may use one with a higher limit.
+// prepare creates a retryable PromQL query for the expression qs. For each attempt, the callback
+// receives a Prometheus engine and must create the query on it. The first attempt has the regular
+// memory limit, and a retry may get an engine with a higher limit.
 func (q *Query) prepare(qs string, prepare prepareFunc) (promql.Query, error) {
 	queryLane := &q.engine.lane
 	if p := q.slot; p != nil { // The API, or the code that stored the rule, has already checked the expression.

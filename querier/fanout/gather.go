@@ -130,12 +130,13 @@ type gathering[T any] struct {
 	retryAfter time.Duration
 }
 
-// gather sends q to all ingesters in a quorum of zones, and returns the responses of the first
-// zones that are complete. If an ingester fails, gather calls another zone immediately. If an
-// ingester is slow to serve a lightweight request, gather hedges with another zone. If too few
-// zones remain, the error wraps a quorumError.
+// gather sends the request q to the ingesters, and returns their responses once a quorum of zones
+// has responded. A zone counts only if all of its ingesters have responded.
 //
-// Abandoned calls are canceled, and Fanout.Close waits for their goroutines.
+// If an ingester fails, gather immediately tries another zone. For lightweight requests, it also
+// does so if an ingester is slow. If too few zones remain for a quorum, the error wraps a
+// quorumError. Calls that are no longer needed are canceled, and Fanout.Close waits for their
+// goroutines.
 func gather[T any](ctx context.Context, f *Fanout, r *ring.Ring, q request[T]) (got gathered[T], err error) {
 	g := &gathering[T]{
 		request:   q,

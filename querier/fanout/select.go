@@ -152,9 +152,9 @@ func (s *stream) At() storage.ChunkSeries           { return s.Series.At() }
 func (s *stream) Err() error                        { return s.parent.err }
 func (s *stream) Warnings() annotations.Annotations { return s.Series.Warnings() }
 
-// selection is the series set that session.Select returns. It merges the streams of all ingesters
-// in a quorum by series labels as they arrive, and removes duplicate chunks of replicas. It is not
-// safe for concurrent use.
+// selection is the series set that session.Select returns. It merges the sorted series streams from
+// a quorum of ingesters while they are being received, and removes the duplicate chunks that
+// replication causes. It is not safe for concurrent use.
 type selection struct {
 	storage.ChunkSeriesSet // the merged streams, before chunks are deduplicated
 

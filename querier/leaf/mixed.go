@@ -41,7 +41,8 @@ func (w *mixedWindow) reset(runs []samplemerge.Run, from int64) {
 	w.typ = w.samples.Next()
 }
 
-// drop removes the samples up to and including the given timestamp from the window.
+// drop removes all float and histogram samples at or before the given timestamp from the sliding
+// window of a range function.
 func (w *mixedWindow) drop(after int64) {
 	n := 0
 	for n < len(w.floats) && w.floats[n].T <= after {

@@ -56,8 +56,9 @@ type Leaf struct {
 	rows   *Rows   // result computed by the reader, kept until Evaluate returns it
 }
 
-// reading describes how the samples of a series are turned into one value per query step, for
-// example by rate over a 5m window. Subexpressions with equal reading structs can share that work.
+// A reading describes how the samples of a series become one value per query step, for example by
+// rate over a 5m window. If this description is the same for two PromQL subexpressions, they can
+// share the computation.
 type reading struct {
 	grid grid
 	// window is the length of the time window of each step: the selector's range, or else the
@@ -74,9 +75,9 @@ type Plan struct {
 	leaves map[*labels.Matcher]*Leaf // keyed by the matcher of the placeholder selector
 }
 
-// placeholderLabel is the label name in the placeholder selectors that NewPlan inserts.
-// Placeholders are recognized by the address of their matcher, because a user's query may contain
-// the same label name.
+// placeholderLabel is the label name used in placeholder selectors. NewPlan substitutes such a
+// selector for each PromQL subexpression that this package evaluates itself. A user's query may
+// contain the same label name, so placeholders are recognized by their matcher pointer instead.
 const placeholderLabel = "__leaf__"
 
 // NewPlan finds the PromQL subexpressions in s that this package can evaluate faster than

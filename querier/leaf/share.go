@@ -27,7 +27,8 @@ func assignReaders(all []*Leaf) {
 	}
 }
 
-// lacks reports whether the leaf's selector has no matcher equal to m.
+// lacks reports whether the matcher m is missing from the series selector of this PromQL
+// subexpression.
 func (l *Leaf) lacks(m *labels.Matcher) bool {
 	for _, o := range l.selector.LabelMatchers {
 		if m.Value == o.Value && m.Name == o.Name && m.Type == o.Type {

@@ -29,17 +29,10 @@ func (q *Querier) Cacheable() bool {
 // Beyond this many intervals (about two weeks), the comparison costs more than the cache saves.
 const maxIntervals = 4096
 
-// Content returns a fingerprint, by time range, of the data that the query reads. The result cache
-// compares fingerprints to find the steps that it must evaluate again. Content returns nil if the
-// range of the ingester data is too long (see maxIntervals).
-//
-// Blocks are identified by their ULIDs, so a compaction changes the fingerprint. This is necessary
-// because compacting some blocks can resolve conflicting samples differently than merging all of
-// them at query time.
-//
-// Ingester data is identified by the number of writes per time interval. Every read quorum contains
-// an ingester that acknowledged each write, so there is no new sample if all counts of one quorum
-// are unchanged. Times outside the retention period have no content.
+// Content returns fingerprints of the data that the query reads, one per time range. The result
+// cache compares fingerprints to find the query steps that it must evaluate again. Times outside
+// the retention period have no fingerprint. Content returns nil if the time range read from
+// ingesters is too long (see maxIntervals).
 func (q *Querier) Content() resultcache.Content {
 	from, parts := max(q.mint, q.tiers.retentionStart), []resultcache.Part(nil)
 	add := func(mint, maxt int64, id uint64) {
@@ -47,6 +40,9 @@ func (q *Querier) Content() resultcache.Content {
 			resultcache.Part{Times: resultcache.Times{Mint: max(mint, from), Maxt: min(maxt, q.maxt)}, ID: id})
 	}
 
+	// Blocks are identified by their ULIDs, so a compaction changes the fingerprint. This is
+	// necessary because compacting some blocks can resolve conflicting samples differently than
+	// merging all of them at query time.
 	for i := range q.tiers.blocks {
 		b := &q.tiers.blocks[i]
 		// Include DeletedThrough, because the manifest drops a deletion after it was applied to all
@@ -64,6 +60,9 @@ func (q *Querier) Content() resultcache.Content {
 
 	// Do not stop at the current time, because the clocks of ingesters may be ahead.
 	last := ingesterapi.StoredInterval(q.maxt)
+	// Ingester data is identified by the number of writes per time interval. Every read quorum
+	// contains an ingester that acknowledged each write, so there is no new sample if all counts of
+	// one quorum are unchanged.
 	stored := map[int64]uint64{}
 	for _, s := range q.tiers.stored {
 		if last-s.From >= maxIntervals {

@@ -13,7 +13,8 @@ import (
 // ListsSeries reports whether hints, which may be nil, request only the labels of series.
 func ListsSeries(hints *storage.SelectHints) bool { return hints != nil && hints.Func == "series" }
 
-// list returns the labels of the matching series, without series whose samples are all deleted.
+// list returns the label sets of the matching series. It omits a series if deletion requests cover
+// all of its samples.
 func (q *Querier) list(
 	ctx context.Context, sortSeries bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 ) storage.SeriesSet {

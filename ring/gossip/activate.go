@@ -259,9 +259,9 @@ const (
 	introduceSaveDelay = time.Second
 )
 
-// introduce announces a new ingester to every live member before the ingester accepts writes. A
-// querier that is unaware of the new ingester would miss its samples. introduce returns once enough
-// zones are informed that every query reaches an informed ingester.
+// introduce announces this new ingester to the other ring members. It must run before the ingester
+// accepts writes, because a querier that is unaware of the ingester would miss its samples. It
+// blocks until every possible read quorum includes an ingester that has received the announcement.
 func (n *Node) introduce(ctx context.Context) error {
 	informed := map[string]string{n.address: n.instance.ID} // instance IDs by gossip address
 	tried := map[string]bool{}

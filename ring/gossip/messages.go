@@ -181,8 +181,9 @@ func (b *broadcast) Invalidates(other memberlist.Broadcast) bool {
 // Node starts.
 func (n *Node) OnManifest(fn func(tenantID string, version uint64)) { n.onManifest = fn }
 
-// AnnounceManifest gossips that this process has written a new version of a tenant's manifest. It
-// does not block. Delivery is not guaranteed, so readers must also poll the bucket.
+// AnnounceManifest notifies the other instances by gossip that this process has written a new
+// version of a tenant's manifest (its list of blocks). It does not block. Delivery is not
+// guaranteed, so the other instances must also poll the bucket.
 func (n *Node) AnnounceManifest(tenantID string, version uint64) {
 	n.broadcastManifest(tenantID, version)
 }

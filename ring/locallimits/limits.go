@@ -24,7 +24,8 @@ type Ingester struct {
 	self  string
 }
 
-// ForIngester returns the limits of the ingester with the instance ID self.
+// ForIngester returns the per-tenant limits as they apply to a single ingester. The self argument
+// is that ingester's instance ID.
 func ForIngester(limits *tenant.Limits, rings RingSource, self string) Ingester {
 	return Ingester{limits, rings, self}
 }
@@ -61,9 +62,10 @@ func (l Ingester) fraction(tenantID string) float64 {
 	return cmp.Or(l.rings.Ring().Placement(tenantID, shard).Share(l.self), 1)
 }
 
-// fractionSteps is the scale factor that converts an ingester's fraction of a tenant's series to an
-// integer. The Epoch method uses that integer to detect changes, so different fractions must give
-// different integers. The value allows for 65,536 ingesters in each of a few zones.
+// fractionSteps scales a fraction to an integer. The fraction is the part of a tenant's series that
+// one ingester stores, and the Epoch method detects changes by comparing the integers. The scale is
+// large enough to keep different fractions distinct with up to 65,536 ingesters in each of a few
+// zones.
 const fractionSteps = 1 << 20
 
 // Epoch returns a version number for the tenant's limits on this ingester. It changes whenever the

@@ -79,9 +79,11 @@ type queueKey struct {
 	endpoint *endpoint
 }
 
-// New validates cfg, loads the client file and returns a Notifier. It starts no goroutines.
-// defaultURL returns the external URL to use if cfg.ExternalURL is empty. It is called only after
-// the HTTP server has started listening.
+// New validates cfg, loads the HTTP client settings for Alertmanager, and returns a Notifier. It
+// starts no goroutines.
+//
+// If cfg.ExternalURL is empty, the Notifier gets its external URL from defaultURL. That function is
+// called only after the HTTP server has started listening.
 func New(
 	cfg Config, defaultURL func() string, limits Limits, log *slog.Logger, reg prometheus.Registerer,
 ) (*Notifier, error) {

@@ -1,7 +1,9 @@
-// Package rulercluster connects a ruler to the other instances. It assigns rule groups through the
-// ring, and exchanges rule changes, group states and the write status through ring/memberrpc. It
-// also works on a single node, where this instance owns every group. See ruler.Cluster for the
-// contract.
+// Package rulercluster connects a ruler to the other instances of a cluster. It uses the hash ring
+// to decide which ruler evaluates each rule group. Through ring/memberrpc, it exchanges rule
+// changes, the state of rule groups, and the status of incoming sample writes.
+//
+// On a single node, the local ruler evaluates every group. See ruler.Cluster for the interface that
+// this package implements.
 package rulercluster
 
 import (

@@ -33,9 +33,10 @@ type Limits interface {
 	MaxRulesPerRuleGroup(tenantID string) int
 }
 
-// Store keeps the rules of all tenants in a bucket. Any number of Stores in any number of processes
-// may share a bucket, because a conditional write ensures that each version is created only once. A
-// Store starts no goroutine that outlives a call, and is safe for concurrent use.
+// Store keeps the alerting and recording rules of all tenants in a bucket. Each change writes a new
+// version of the tenant's rules. Any number of Stores may share a bucket, even across processes,
+// because a conditional write lets only one of them create each version. A Store starts no
+// goroutine that outlives a call, and is safe for concurrent use.
 type Store struct {
 	bkt         bucket.Bucket
 	limits      Limits

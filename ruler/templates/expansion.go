@@ -28,9 +28,9 @@ type expansion struct {
 	unavailable map[*program]error
 }
 
-// run expands each template for each alert, and stores the output in the map texts, by template key
-// and alert index. It returns an error if ctx is canceled, or if a query in a label template fails
-// with a retryable error.
+// run expands an alerting rule's templates for each alert. It stores each output in
+// texts[templateKey][alertIndex]. It returns an error if ctx is canceled, or if a query in a label
+// template fails with a retryable error.
 func (e *expansion) run(ctx context.Context, alerts promql.Vector, texts map[string][]string) error {
 	e.budget = costBudget{time: ruleTime, bytes: ruleBytes, queries: ruleQueries}
 	e.unavailable = map[*program]error{}

@@ -73,8 +73,9 @@ func (a *costBudget) meter(name string, f any) any {
 	return reflect.MakeFunc(reflect.FuncOf(in, out, t.IsVariadic()), metered).Interface()
 }
 
-// check counts the result of a method call in a template against the resource budget, and returns
-// the result unchanged. It returns an error if a limit is exceeded.
+// check enforces the resource limits of alert templates on a value that a method call in a template
+// returned. It deducts the cost of the value from the budget, and returns the value unchanged. It
+// returns an error if a limit is exceeded.
 func (a *costBudget) check(value any) (any, error) {
 	return value, a.chargeResult(reflect.ValueOf(value))
 }

@@ -108,12 +108,12 @@ func (r Record) Seal() {
 	binary.BigEndian.PutUint32(r.All[end:], crc32.Checksum(r.All[r.Body:end], Castagnoli()))
 }
 
-// WithoutResetHint returns the record with its histogram counter reset hint set to unknown. Callers
-// must use it if the chunk will follow a different chunk than in its original block, because the
-// hint is then invalid. Readers detect resets by comparing samples instead, as they do across
-// blocks.
-//
+// WithoutResetHint returns this chunk record with its histogram counter reset hint set to unknown.
 // If the record has to change, it is copied into buf. Otherwise, r is returned.
+//
+// The hint is relative to the preceding chunk of the series. Callers must therefore clear it if
+// they write the chunk after a different predecessor. Without a hint, readers detect resets by
+// comparing samples.
 func (r Record) WithoutResetHint(buf []byte) Record {
 	at := 2 // The hint follows the 2-byte sample count.
 	switch r.Encoding() {

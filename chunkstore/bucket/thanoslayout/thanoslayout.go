@@ -43,8 +43,8 @@ func inBlock(key string) bool {
 }
 
 // storedKey maps a key such as <tenant>/<ulid>/index to <ulid>/index, because Thanos stores blocks
-// at the root of the bucket. Other keys are unchanged. ok is false for a block key that has no
-// tenant prefix, because callers must see each block only under the tenant.
+// at the root of the bucket. Other keys are unchanged. If the input is a block key without the
+// tenant prefix, ok is false. This keeps a block from being visible under two keys.
 func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 	if rest, found := strings.CutPrefix(key, b.tenantPrefix); found && inBlock(rest) {
 		return rest, true

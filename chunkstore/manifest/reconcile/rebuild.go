@@ -44,7 +44,8 @@ type RebuildResult struct {
 	Excluded []ExcludedBlock `json:"excluded"`
 }
 
-// ExcludedBlock is a block that Rebuild left out of the manifest, with the reason.
+// ExcludedBlock names a block that was left out when Rebuild recreated a tenant's manifest (its
+// list of blocks), and gives the reason.
 type ExcludedBlock struct {
 	ULID   ulid.ULID `json:"ulid"`
 	Reason string    `json:"reason"`

@@ -61,9 +61,10 @@ const (
 	maxLoggedBlocks = 10
 )
 
-// Reconciler periodically compares each tenant's bucket directory with its manifest and repairs
-// differences. Several Reconcilers can work on one bucket at the same time, because manifest
-// changes are atomic and all Reconcilers select the same objects for deletion.
+// Reconciler keeps each tenant's manifest (its list of blocks) consistent with the objects in the
+// bucket. It periodically compares the two and repairs differences. Several Reconcilers can work on
+// one bucket at the same time, because manifest updates are atomic and all Reconcilers select the
+// same objects for deletion.
 type Reconciler struct {
 	cfg     Config
 	bkt     bucket.Bucket
@@ -79,7 +80,8 @@ type Reconciler struct {
 	wakeup  chan struct{}
 }
 
-// tenantState holds the Reconciler's state for one tenant between scans.
+// tenantState holds the results of the last scan of one tenant's bucket directory, and the time of
+// the next scan.
 type tenantState struct {
 	mu sync.Mutex // Held during a scan and during a bucket index write.
 	// The following fields are guarded by mu.

@@ -36,8 +36,8 @@ type scan struct {
 	t      *tenantState
 }
 
-// run updates the tenant's manifest and then cleans up the bucket. The returned plan holds the
-// updated manifest.
+// run updates the tenant's manifest (its list of blocks) to match the bucket, and then deletes
+// obsolete and orphaned blocks. The result includes the updated manifest.
 func (s *scan) run(ctx context.Context) (*plan, error) {
 	p, err := s.updateManifest(ctx)
 	if err != nil || p.listing.isBlock {

@@ -16,13 +16,14 @@ import (
 
 // buildBucket opens the object storage bucket.
 //
-// On an ingester or compactor, startup fails if the bucket is not the one that was used before. It
-// also fails if the bucket does not support conditional writes, which manifests depend on, unless
-// bucket.single_writer is set.
+// On an ingester or compactor, it runs two checks, and startup fails if either fails. The bucket
+// must be the same one that was used before. It must also support conditional writes, unless
+// bucket.single_writer is set. Updates of a tenant's manifest (its list of blocks) depend on such
+// writes.
 //
-// An unavailable or full bucket does not prevent startup, because writes and recent queries do not
-// need it. The identity check is then repeated before the first bucket operation, and the probe
-// before the first manifest write.
+// An unavailable or full bucket does not prevent startup, because ingestion and queries of recent
+// data do not need it. In that case, the first check is repeated before the first bucket operation,
+// and the second before the first manifest update.
 func buildBucket(a *App) (_ *service.Service, err error) {
 	identityCfg, err := a.bucketIdentity()
 	if err != nil {

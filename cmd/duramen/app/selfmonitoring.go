@@ -13,7 +13,8 @@ import (
 	"github.com/duramendb/duramen/internal/service"
 )
 
-// selfMonitoringConfig is the own_metrics section of the configuration.
+// selfMonitoringConfig configures how Duramen stores the metrics about itself. It is the
+// own_metrics section of the configuration file.
 type selfMonitoringConfig struct {
 	Enabled bool `yaml:"enabled"`
 }

@@ -84,12 +84,13 @@ type plan struct {
 	existingBytes   int64
 }
 
-// copier copies tenants from one bucket to another.
+// copier copies the data of tenants from one bucket to another. The copy is consistent even if the
+// source receives writes.
 //
-// The copy is consistent even if the source receives writes. The copier first reads the tenant's
-// latest manifest. It then copies the listed blocks, which are immutable, and writes each meta.json
-// last. Finally, it writes the manifest. If a block is deleted from the source in the meantime, the
-// copier restarts the tenant with the newer manifest.
+// The copier first reads the tenant's latest manifest (its list of blocks). It then copies these
+// blocks, which are immutable, and writes each block's meta.json last. Finally, it writes the
+// manifest. If a block is deleted from the source in the meantime, the copier starts over with the
+// tenant's newer manifest.
 type copier struct {
 	src, dst                   bucket.Bucket
 	srcManifests, dstManifests *manifest.Owner

@@ -29,8 +29,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// settings holds the flags shared by both commands. They supply the values that a running compactor
-// gets from its configuration and the ring.
+// settings holds the flags that the "duramenctl compaction" subcommands share. The flags supply the
+// values that a real compactor would get from its configuration and the hash ring.
 type settings struct {
 	target.Flags
 
