@@ -203,9 +203,9 @@ func describeMembers(known []gossip.RingMember, recipients []ring.Member) (membe
 	return members
 }
 
-// conditionOf returns the callback for ring.Ring.Health. The callback classifies a ring member as
-// healthy, starting, unreachable or rejecting writes, based on the member's health report and its
-// ring state.
+// conditionOf returns a function that classifies a ring member as healthy, starting, unreachable or
+// rejecting writes. The function uses the member's health report and its state in the ring. It is
+// meant to be passed to ring.Ring.Health.
 func conditionOf(members []ClusterMember) func(ring.Member) ring.Condition {
 	return func(m ring.Member) ring.Condition {
 		i := slices.IndexFunc(members, func(c ClusterMember) bool { return c.Member == m.ID })

@@ -87,8 +87,8 @@ type TenantList struct {
 // /api/v1/tenants.
 const defaultTenants, maxTenants = 100, 10_000
 
-// Tenants is the ScopedHandler of GET /api/v1/tenants. It returns the cluster-wide usage of one
-// tenant, or of all tenants if tenantID is empty.
+// Tenants handles GET /api/v1/tenants. It returns the cluster-wide usage of one tenant, or of all
+// tenants if tenantID is empty.
 func (a *API) Tenants(ctx context.Context, r *http.Request, tenantID string) (any, error) {
 	order := cmp.Or(r.FormValue("sort"), "series")
 	limit, err := strconv.Atoi(cmp.Or(r.FormValue("limit"), strconv.Itoa(defaultTenants)))

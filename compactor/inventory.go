@@ -133,7 +133,8 @@ type IngesterData struct {
 	ingesterapi.Unshipped
 }
 
-// InventoryInput holds the information from which NewInventory builds an Inventory.
+// InventoryInput holds the arguments of NewInventory, which summarizes a tenant's data. They come
+// from the tenant's block list in the bucket, from its compactor and from the ingesters.
 type InventoryInput struct {
 	// Manifest must be read after the ingesters and the compactor were queried. A block uploaded in
 	// between then appears in both and is counted once.

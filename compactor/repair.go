@@ -318,7 +318,8 @@ type failure struct {
 	excluded bool
 }
 
-// wait returns the time until the next attempt is allowed, or 0 if it is allowed now.
+// wait returns how long to wait before retrying the failed operation identified by k, or 0 if it
+// may run now.
 func (f failures) wait(k failureKey, now time.Time) time.Duration {
 	if known := f[k]; known != nil {
 		return max(0, known.retryAt.Sub(now))

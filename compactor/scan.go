@@ -186,10 +186,10 @@ func (c *Compactor) scan(ctx context.Context, t *tenantState) {
 	}
 }
 
-// planTenant performs the maintenance of a tenant, such as retention, and plans its compaction
-// jobs. It returns the latest known manifest, or nil if none is known, and the plan, or nil if
-// there is nothing to plan. A failing step does not prevent the remaining steps, and all errors are
-// joined.
+// planTenant runs a tenant's maintenance steps, such as retention, and plans its compaction jobs.
+// It returns the tenant's latest manifest (its list of blocks) and the plan. The manifest is nil if
+// none is known, and the plan is nil if there is nothing to plan. If a step fails, the remaining
+// steps still run, and all errors are returned joined.
 func (c *Compactor) planTenant(ctx context.Context, t *tenantState) (_ *manifest.Manifest, _ *plan.Plan, err error) {
 	defer c.recoverPanic("scan panicked", t.id, &err)
 	limits := c.planLimits(t)

@@ -45,12 +45,13 @@ type entry struct {
 	seen atomic.Uint32 // minute of the last lookup
 }
 
-// cache maps the series of one tenant to the series references that the ingester has assigned. On a
-// hit, the distributor skips building and validating labels, and the ingester skips its lookup by
-// labels. A cache must be replaced when the tenant's limits change or its TSDB is reopened.
+// cache maps the series of one tenant to the numeric IDs (series references) that the ingester has
+// assigned to them. On a hit, the distributor skips building and validating labels, and the
+// ingester skips its lookup by labels. A cache must be replaced when the tenant's limits change or
+// its TSDB is reopened.
 //
 // The cache is a sharded hash table with linear probing. Entries are removed only when a shard is
-// rebuilt, which happens when the shard grows and when the caches reach their memory limit.
+// rebuilt, either to grow it or to free memory.
 type cache struct {
 	limitsEpoch, tsdbEpoch uint64
 	bytes                  *tenantcache.Account

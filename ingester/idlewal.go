@@ -66,8 +66,8 @@ func createWALDir(dir string) error {
 	return os.RemoveAll(discardedDir(dir))
 }
 
-// isIdle reports whether the tenant in dir has no WAL. All of its samples are in the bucket then,
-// so the ingester need not open it at startup.
+// isIdle reports whether the tenant directory dir has no WAL. Such a tenant has all of its samples
+// in the bucket, so the ingester need not open its TSDB at startup.
 func isIdle(dir string) bool {
 	return !fsutil.Exists(filepath.Join(dir, wal.DirName)) && !fsutil.Exists(discardedDir(dir))
 }

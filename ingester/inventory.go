@@ -246,9 +246,9 @@ func (f *inventoryFile) prepareRefresh() (replace func() error, err error) {
 	}, nil
 }
 
-// inventoryRecord builds the list of blocks that the tenant's directory must contain, which is used
-// to detect data loss. The WAL is added separately, by addLogs. The second result reports whether a
-// block from the previous list has disappeared unexpectedly.
+// inventoryRecord lists the blocks that the tenant's directory must contain, so that data loss can
+// be detected later. The second result reports whether a block from the previous list has
+// disappeared unexpectedly. The caller adds the WAL segments to the list with addLogs.
 func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *inventoryRecord, vanished bool) {
 	r = &inventoryRecord{
 		LogID:          inst.logID,
@@ -278,9 +278,8 @@ func (inst *tsdbInstance) inventoryRecord(previous *inventoryRecord) (r *invento
 	return r, vanished
 }
 
-// addLogs adds the segment files of the WAL and the out-of-order WAL, with their sizes, to r, the
-// list of the tenant's expected files. A recorded size never decreases, so that a truncated segment
-// is detected when the TSDB is next opened.
+// addLogs records in r the names and sizes of the tenant's WAL segments, including the out-of-order
+// WAL. When the TSDB is next opened, the record is used to detect missing or truncated segments.
 func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 	if r.Logs, err = inst.logEnds(previous.Logs); err != nil {
 		return err
@@ -295,6 +294,8 @@ func (inst *tsdbInstance) addLogs(r, previous *inventoryRecord) (err error) {
 			path := wlog.SegmentName(name, number)
 			// A checkpoint may have removed it.
 			if info, err := os.Stat(filepath.Join(inst.tenant.dir, path)); err == nil {
+				// A recorded size never decreases, so that the truncation of a segment remains
+				// detectable.
 				r.Segments[path] = max(info.Size(), previous.Segments[path])
 			}
 		}

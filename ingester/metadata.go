@@ -30,7 +30,8 @@ type metadataStore struct {
 	families map[string][]metadataEntry
 }
 
-// metadataEntry is one variant of the metadata of a metric family.
+// metadataEntry is one combination of type, help text and unit that was received for a metric
+// family. A family can have several entries.
 type metadataEntry struct {
 	ingesterapi.Metadata
 	seenAt int64 // time when it was last received, in milliseconds since the Unix epoch

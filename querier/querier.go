@@ -58,9 +58,10 @@ func New(
 	return &Querier{API: a, Engine: e, storage: s}, nil
 }
 
-// Service returns the background service of the querier. It polls the manifests of queried tenants,
-// and aborts the largest query if the process nears its memory limit. Without the service, queries
-// refresh manifests themselves and are never aborted.
+// Service returns the background service of the querier. The service polls the bucket for changes
+// to each queried tenant's manifest (its list of blocks). It also aborts the largest query if the
+// process nears its memory limit. If the service is not running, queries reload manifests
+// themselves and are never aborted.
 func (q *Querier) Service() *service.Service {
 	return service.NewService("querier", service.Phases{Running: func(ctx context.Context) error {
 		group, ctx := errgroup.WithContext(ctx)

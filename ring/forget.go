@@ -105,9 +105,9 @@ func (r *Ring) countLiveZones(now time.Time) int {
 	return len(zones)
 }
 
-// peerBlocker checks whether an ingester in another zone has uploaded its replicas of an
-// unreachable member's samples. That is required before the member is removed from the ring. It
-// returns "" if the ingester does not block the removal, and the reason otherwise.
+// peerBlocker returns the reason why the ingester "other" prevents the removal of an unreachable
+// member from the ring, or "" if it does not. Before the removal, ingesters in the other zones must
+// have uploaded their replicas of the unreachable member's samples.
 func (r *Ring) peerBlocker(other *Member, lastHeartbeat, need int64, now time.Time) string {
 	zone := zoneOf(r.cfg, other)
 	switch {

@@ -192,8 +192,8 @@ func (r *Ruler) updateGauges(now time.Time) {
 	r.metrics.behind.Set(second.Seconds())
 }
 
-// lag returns how long the group's oldest pending evaluation has been due, and whether the group is
-// waiting because of a write outage.
+// lag returns how far the rule group's evaluation is behind schedule. The second result reports
+// whether evaluation is paused because of an outage in which samples could not be written.
 func (g *group) lag(now time.Time) (_ time.Duration, held bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -287,7 +287,8 @@ func (g *group) recordSkipped(from, to time.Time, reason string) {
 	g.skippedUpTo, g.unlogged = to, true
 }
 
-// logSkipped logs newly skipped evaluations, at most once per catchUpTime.
+// logSkipped logs the rule evaluations that the group has skipped since the last such message. It
+// logs at most once per catchUpTime.
 func (g *group) logSkipped(now time.Time) {
 	g.mu.Lock()
 	if !g.unlogged || now.Sub(g.loggedAt) < catchUpTime {

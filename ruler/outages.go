@@ -254,8 +254,8 @@ func (o *outageTracker) updateUptime(now time.Time, uptime time.Duration) (out o
 	return out, detected
 }
 
-// updateTenants records the write outages of individual tenants, and returns the newly detected
-// outages by tenant ID. The caller must hold o.mu.
+// updateTenants records, for each tenant, the outages during which its samples could not be
+// written. It returns the newly detected outages by tenant ID. The caller must hold o.mu.
 func (o *outageTracker) updateTenants(now time.Time, tenants map[string]writestatus.Tenant) map[string]outage {
 	o.tenants = tenants
 	added := map[string]outage{}
@@ -279,10 +279,11 @@ func (o *outageTracker) updateTenants(now time.Time, tenants map[string]writesta
 	return added
 }
 
-// dropExpired removes the write outages that are too old to affect rule evaluation. If the clock
-// was set back, an outage may end in the future. Its end is then set to the current time, so that
-// rules do not wait indefinitely.
+// dropExpired filters a list of outages (periods in which samples could not be written). It removes
+// the outages that are too old to affect rule evaluation.
 func dropExpired(known []outage, now time.Time) []outage {
+	// If the clock was set back, an outage may end in the future. End it now, so that rules do not
+	// wait indefinitely.
 	for i := range known {
 		known[i].end = earlier(known[i].end, now)
 	}

@@ -293,8 +293,9 @@ func (g *group) finish(e *evaluation, out outcome) {
 	}
 }
 
-// finishWrite updates the backoff for writing a rule's ALERTS and ALERTS_FOR_STATE samples,
-// depending on whether unwritten samples remain after an evaluation.
+// finishWrite updates a rule's write retry state after an evaluation. If all of the rule's ALERTS
+// and ALERTS_FOR_STATE samples have been written, it resets the retry backoff. If writing them
+// failed, it increases the backoff.
 func (g *group) finishWrite(t *task, out outcome, now time.Time) {
 	g.metrics.missed.Add(float64(out.dropped))
 	t.unwrittenFrom = time.Time{}

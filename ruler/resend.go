@@ -33,12 +33,8 @@ type lateGroups struct {
 	reason string    // name of that group and the cause of its delay
 }
 
-// handleLateGroups resends the firing alerts of rules that cannot be evaluated, logs skipped
-// evaluations, and alerts the tenants whose rule groups are overdue.
-//
-// One alert covers all groups of a tenant, because an outage would otherwise cause thousands of
-// notifications. Every ruler sends the same alert, so no single ruler can resolve it. The alert
-// expires once all rulers stop sending it.
+// handleLateGroups handles rule groups whose evaluation is behind schedule. It resends their firing
+// alerts, logs skipped evaluations, and sends each affected tenant an alert about the delay.
 func (r *Ruler) handleLateGroups(now time.Time) {
 	late := map[string]*lateGroups{}
 	for _, g := range r.groups {
@@ -62,6 +58,9 @@ func (r *Ruler) handleLateGroups(now time.Time) {
 		return
 	}
 	r.lateAlertSentAt = now
+	// One alert covers all groups of a tenant, because an outage would otherwise cause thousands of
+	// notifications. Every ruler sends the same alert, so no single ruler can resolve it. The alert
+	// expires once all rulers stop sending it.
 	for tenantID, l := range late {
 		r.notifier.Notify(tenantID, "", &rules.Alert{
 			State: rules.StateFiring, ActiveAt: l.since, FiredAt: now, ValidUntil: now.Add(3 * resendDelay),

@@ -29,11 +29,12 @@ const (
 	maxBackoff = 30 * time.Second
 )
 
-// task holds one rule of a group and the rule's own evaluation progress. If rule is nil, the task
-// only writes stale markers for the series of rules that were removed from the group.
+// task holds one rule of a rule group and the time up to which that rule has been evaluated. If the
+// "rule" field is nil, the task only writes stale markers for the series of rules that were removed
+// from the group.
 //
-// The group's mutex guards all fields. The exception is the field results, which belongs to the
-// evaluating goroutine while busy is set.
+// The group's mutex guards all fields, with one exception: while "busy" is true, "results" belongs
+// to the goroutine that evaluates the rule.
 type task struct {
 	rule rules.Rule
 	// inputs are the indexes of the tasks whose results the rule reads. readsAll stands for all tasks.

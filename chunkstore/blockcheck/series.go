@@ -236,7 +236,7 @@ type symbols struct {
 	cache map[int][]string // cached symbols by page number
 }
 
-// page locates a run of consecutive symbols in the index file.
+// page records where a group of consecutive symbols starts in the symbol table of a TSDB index.
 type page struct {
 	first uint64 // number of the first symbol
 	off   int64  // file offset of the first symbol

@@ -62,9 +62,10 @@ func (s *seriesSums) end(metric string) {
 	s.series.add(metric, xxhash.Sum64(s.buf), 0)
 }
 
-// checkSeriesIndex checks that the series index is intact and is consistent with itself, meta.json
-// and the TSDB index. If indexValid is false, the TSDB index or chunks have faults, and the
-// comparison with them is skipped.
+// checkSeriesIndex verifies a block's series index, an additional index file next to the TSDB
+// index. The file must be intact, internally consistent, and agree with meta.json and the TSDB
+// index. Pass false as indexValid if the TSDB index or chunks are corrupt, to skip the comparison
+// with them.
 func (c *checker) checkSeriesIndex(indexValid bool) error {
 	size, ok := c.files[block.SeriesIndexName]
 	if !ok {

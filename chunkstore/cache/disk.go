@@ -512,8 +512,8 @@ func (d *Disk) append(file fileHandle, f *partFile, off int64, data []byte) erro
 	return nil
 }
 
-// Drop removes the cached data of obj that overlaps the byte range s, in units of whole cache
-// files. Callers use it if the cached bytes failed validation.
+// Drop deletes every cache file that holds part of the byte range s of the object obj. Call it if
+// data read from the cache turns out to be corrupt.
 func (d *Disk) Drop(obj Object, s Span) {
 	if !d.ready() {
 		return

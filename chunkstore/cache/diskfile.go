@@ -78,7 +78,8 @@ type partFile struct {
 	extents []extent // nil until the file is read for the first time
 }
 
-// extent locates one checksummed byte range of a bucket object in a cache file.
+// extent describes one byte range of an object that is cached on disk: its position in the cache
+// file, its length and its checksum.
 type extent struct {
 	at     int64  // offset of the data in the file
 	offset uint32 // offset of the data in the part

@@ -10,9 +10,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxErasedGap keeps the list of time ranges that a series deletion has erased short. Two ranges
-// are merged if the gap between them is at most this long. Without merging, there would be one
-// range per block, because consecutive blocks are a scrape interval apart.
+// maxErasedGap is the largest gap across which two time ranges of deleted samples are merged into
+// one. A series deletion request records these ranges as it erases samples. Without merging, it
+// would record one range per block, because consecutive blocks are a scrape interval apart.
 const maxErasedGap = 5 * time.Minute
 
 // Interval is a range of timestamps in milliseconds since the Unix epoch. Both ends are inclusive.

@@ -144,8 +144,8 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 	return e, nil
 }
 
-// apply validates the block additions and removals against d, the manifest version under
-// construction, and applies them. If apply returns an error, d is unchanged.
+// apply validates a set of block additions and removals, and applies them to d, the draft of a
+// tenant's next block list. If apply returns an error, d is unchanged.
 func (e *changeEdit) apply(d *draft) error {
 	m, k := d.next, d.next.buildIndex()
 	if e.alreadyApplied(k) {

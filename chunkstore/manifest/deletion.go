@@ -135,7 +135,8 @@ func (m *Manifest) PendingBlocks(id uint64) (blocks []ulid.ULID) {
 	return blocks
 }
 
-// findDeletion returns a pointer into m.Deletions, or nil if no deletion has the given ID.
+// findDeletion returns the series deletion request with the given ID, or nil if there is none. The
+// result points into m.Deletions.
 func (m *Manifest) findDeletion(id uint64) *Deletion {
 	if i, ok := slices.BinarySearchFunc(m.Deletions, id, compareID); ok {
 		return &m.Deletions[i]

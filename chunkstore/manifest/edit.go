@@ -21,9 +21,9 @@ func conflict(format string, args ...any) error {
 	return errkind.New(errkind.Unprocessable, "%w: %w", ErrConflict, fmt.Errorf(format, args...))
 }
 
-// edit is a function that modifies a draft of the next manifest version. An edit must be
-// idempotent, because it is applied again if a write is retried. An edit that returns an error must
-// leave the draft unchanged.
+// edit is a function that modifies the draft of a tenant's next manifest (its list of blocks). An
+// edit must be idempotent, because it is applied again if a write is retried. An edit that returns
+// an error must leave the draft unchanged.
 type edit func(d *draft) error
 
 // draft is the next version of a tenant's manifest while it is being built. Changes are made to the

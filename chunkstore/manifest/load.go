@@ -34,8 +34,8 @@ const (
 	listAttempts = 3
 )
 
-// errAbsent indicates that a manifest version does not exist. It is returned together with
-// bucket.ErrNotFound.
+// errAbsent indicates that the requested version of a tenant's manifest (its list of blocks) does
+// not exist. An error that wraps errAbsent also wraps bucket.ErrNotFound.
 var errAbsent = errors.New("manifest version not found")
 
 // load finds the newest version of a tenant's manifest (its list of blocks) by listing the bucket.

@@ -330,9 +330,10 @@ func (c Coverage) Add(b *Block) {
 	}
 }
 
-// Holds reports whether one of the blocks recorded in c contains the data of a source block (an
-// original, uncompacted block). Compaction may split a block's series into shards, and only the
-// given shard is checked. An unsplit block contains every shard.
+// Holds reports whether the data of the given source block is present in one of the blocks that the
+// Coverage tracks. A source block is an original, uncompacted block. Compaction may split its
+// series into shards, and Holds looks only for the given shard. An unsplit block contains every
+// shard.
 func (c Coverage) Holds(source ulid.ULID, shard string) bool {
 	return slices.Contains(c[source], "") || slices.Contains(c[source], shard)
 }

@@ -109,10 +109,10 @@ func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) erro
 	return <-r.done
 }
 
-// swap applies the edits to the newest manifest and writes the result as a new version. It returns
-// the result of each edit, and the version listing taken after the write. If another writer takes
-// the version number first, swap retries on top of that version until ctx is done. The caller must
-// hold the tenant lock.
+// swap applies the edits to a tenant's newest manifest (its list of blocks) and stores the result
+// as a new version. If another writer creates that version first, swap starts over, until ctx is
+// done. It returns one error or nil per edit, and the versions found in the bucket after the write.
+// The caller must hold the tenant's lock.
 func (o *Owner) swap(ctx context.Context, c *tenantState, edits []edit) ([]error, []Version, error) {
 	for {
 		base := c.current.Load() // If base is outdated, create detects it.

@@ -102,8 +102,8 @@ type labelQuery struct {
 	found map[string]struct{}
 }
 
-// union calls collect for each block and returns the distinct strings found, sorted and truncated
-// to the limit in hints.
+// union gathers label names or values by calling the collect function for each block. It returns
+// the distinct strings, sorted and truncated to hints.Limit.
 func (s *session) union(
 	ctx context.Context, hints *storage.LabelHints, matchers []*labels.Matcher,
 	collect func(context.Context, *labelQuery) error,

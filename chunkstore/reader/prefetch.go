@@ -88,8 +88,8 @@ func (w *prefetcher) spawn(fn func(context.Context, *fetch) error) *fetch {
 	return f
 }
 
-// load starts fetching the chunks of a batch of consecutive series in the background. The batch
-// begins at position from among the block's matching series.
+// load starts fetching the chunks of a batch of consecutive series in the background. The "from"
+// argument is the index of the batch's first series among the block's matching series.
 func (w *prefetcher) load(from int) *window {
 	win, early, gate := &window{from: from}, w.early, w.gate
 	w.early = nil
@@ -196,7 +196,7 @@ func (w *prefetcher) series(ordinal int) (*window, error) {
 	}
 }
 
-// wait blocks until the fetch has finished or the query is canceled.
+// wait blocks until the background read of chunks f has finished or the query is canceled.
 func (w *prefetcher) wait(f *fetch) error {
 	select {
 	case <-f.done:

@@ -162,8 +162,9 @@ func (sel *selection) plan(ctx context.Context, i int) (err error) {
 	return b.findCandidates()
 }
 
-// divideMemory splits the memory reserved for this Select call among the blocks. It sets how many
-// bytes of chunks each block may prefetch, and how much of a series index may be read at once.
+// divideMemory splits the memory reserved for one Select call among the blocks that the call reads.
+// It sets how many bytes of chunks each block may prefetch, and how much index data may be read at
+// once.
 func (sel *selection) divideMemory() {
 	available := max(sel.s.share(sel.want)-sel.pinned.Load()-sel.retained.Load(), 0)
 	total, blocks := int64(0), int64(0)
@@ -203,7 +204,7 @@ func (sel *selection) start() {
 	}
 }
 
-// drop frees the series index pages and chunks that this Select call has in memory, and resets its
+// drop frees the index data and chunks that one Select call holds in memory, and resets the call's
 // memory accounting. The data is fetched again if the query continues.
 func (sel *selection) drop() {
 	sel.releaseData()

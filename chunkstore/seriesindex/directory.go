@@ -273,8 +273,9 @@ func (s *scanner) labels(d *Directory, sections []byte) {
 	}
 }
 
-// Bytes returns a conservative estimate of the directory's current memory size. The size grows when
-// Candidates or LabelValues decodes the values of a label for the first time.
+// Bytes returns a conservative estimate of the memory used by d, the table of contents of a series
+// index. The size grows when Candidates or LabelValues decodes the values of a label for the first
+// time.
 func (d *Directory) Bytes() int64 { return d.bytes + d.decoded.Load() }
 
 // Metrics returns one entry for each metric name in the block, sorted by name. The caller must not

@@ -229,7 +229,8 @@ func (e *CorruptInput) Error() string {
 	return fmt.Sprintf("%s: %v", text, e.Err)
 }
 
-// Unwrap returns the cause, wrapped with the error kind.
+// Unwrap returns the underlying error, classified as errkind.Corrupt. If the corruption is not
+// confirmed, the error is classified as errkind.Unavailable instead, which allows a retry.
 func (e *CorruptInput) Unwrap() error {
 	kind := errkind.Corrupt
 	if e.Unconfirmed {

@@ -370,8 +370,8 @@ func (j *run) compareUploaded() error {
 }
 
 // inspect reads the given input blocks completely and returns a CorruptInput error for the first
-// corrupt block. It skips a block that is being repaired, which is known to be corrupt. The bytes
-// read count as progress of the job.
+// corrupt block. Blocks that are being repaired are skipped, because they are known to be corrupt.
+// The bytes read are included in the compaction job's reported progress.
 func (j *run) inspect(inputs ...*input) error {
 	for _, in := range inputs {
 		if in.salvage != nil {

@@ -266,9 +266,9 @@ func (l Limits) withDefaults() Limits {
 // formatted as text. It keeps the output to about one screen.
 const textRows = 20
 
-// Text writes a human-readable summary of the plan to b. It shows the compaction backlog, the
-// skipped blocks, the next jobs, and the unfinished ranges that have no job. Skips that need
-// operator action are marked with "!".
+// Text writes a human-readable summary of the compaction plan to b. It shows the backlog, the
+// skipped blocks, the next jobs, and the time ranges that are not fully compacted but have no job.
+// Skipped blocks that need operator action are marked with "!".
 func (p *Plan) Text(b *strings.Builder) {
 	fmt.Fprintf(b, "tenant %s, manifest version %d: %d blocks, at %s\n",
 		p.Tenant, p.Version, p.Blocks, formatTime(p.Now))

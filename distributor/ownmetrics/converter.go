@@ -42,8 +42,8 @@ func (s *converter) begin(r *remotewrite.Request, at int64) {
 	s.r, s.at, s.samples, s.err = r, at, 0, nil
 }
 
-// add adds the samples and metadata of a metric family to the request. For histograms, it adds only
-// the classic buckets, sum and count.
+// add appends the samples and metadata of a metric family to the write request that is being built.
+// For histograms, it adds only the classic buckets, sum and count.
 func (s *converter) add(f *dto.MetricFamily) {
 	name := f.GetName()
 	s.addMetadata(f)

@@ -22,8 +22,9 @@ import (
 // labels.
 const MaxBody = math.MaxInt32
 
-// Estimated memory in bytes per element of a Request, including the distributor's cache keys and
-// symbol hashes. The values are only used to limit memory, so they are rounded up.
+// These constants estimate the bytes of memory used by each element of a decoded write request,
+// such as a series or a label. They include the distributor's own data per element (cache keys and
+// symbol hashes). The values are only used to limit memory, so they are rounded up.
 const (
 	costSeries   = 128
 	costFloat    = 24
@@ -96,8 +97,9 @@ type Request struct {
 	remaining int
 }
 
-// Reset clears r and prepares it to decode body. The decoder may allocate the given number of
-// bytes, and must request any further memory by calling memory.Grant.
+// Reset clears r and prepares it to decode the given request body. The "remaining" argument is the
+// number of bytes that decoding may allocate. If the decoder needs more, it must request them with
+// memory.Grant.
 func (r *Request) Reset(body []byte, remaining int, memory Memory) {
 	r.Batch.Reset()
 	*r = Request{

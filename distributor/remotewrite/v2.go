@@ -227,8 +227,9 @@ func decodeMetadata2(m *SeriesMetadata, b []byte, i int) error {
 	return nil
 }
 
-// BadRefError reports invalid label references in a series or exemplar. The error affects only that
-// series or exemplar, not the whole request.
+// BadRefError reports that a series or exemplar in a remote write 2.0 request has invalid label
+// references (indexes into the symbol table). Only that series or exemplar is affected, not the
+// whole request.
 type BadRefError struct {
 	Ref     uint32 // the out-of-range reference; unset if Odd is true
 	Symbols int

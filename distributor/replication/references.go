@@ -25,9 +25,9 @@ func (e *tsdbEpoch) accepts(r *replica) bool {
 	return r.ref != 0 && r.shortTSDBEpoch == e.short && e.epoch != 0
 }
 
-// tsdbEpochOf returns the last known epoch of the tenant's TSDB on ingester m. The epoch identifies
-// one run of the TSDB, and cached series IDs are valid only for that run. It is 0 if m has not
-// responded since it joined or restarted. The caller must hold t.mu.
+// tsdbEpochOf returns the last known epoch of the tenant's TSDB on ingester m. An epoch is a number
+// that changes when the TSDB is reopened, which invalidates cached series IDs. The epoch is 0 if
+// the ingester has not responded since it joined or restarted. The caller must hold t.mu.
 func (t *seriesCache) tsdbEpochOf(m *member) tsdbEpoch {
 	if m == nil || int(m.number) >= len(t.tsdbEpochs) {
 		return tsdbEpoch{}
@@ -49,9 +49,9 @@ func (t *seriesCache) stateOf(m *member) *tsdbEpoch {
 	return &t.tsdbEpochs[m.number]
 }
 
-// setFailedIn records whether the tenant's request s to an ingester failed, so that later writes
-// can skip a failing ingester. After a success, placementEpoch must be 0. After a failure, it must
-// be the version of the series-to-ingester mapping that the request used.
+// setFailedIn records whether the write s to an ingester failed, so that the tenant's later writes
+// can skip a failing ingester. If the write succeeded, pass 0 as placementEpoch. If it failed, pass
+// the version number of the series-to-ingester mapping that the write used.
 func (t *seriesCache) setFailedIn(s *subrequest, placementEpoch uint32) {
 	if s.tsdbEpoch.failedIn == placementEpoch {
 		return

@@ -104,8 +104,9 @@ func (s *subrequest) send() {
 	s.to.peer.Send(p.ctx, p.tenantID, &s.batch, s.done)
 }
 
-// handleResponse processes the response or error of a subrequest. It validates the response,
-// updates the series cache, and passes the result to the push.
+// handleResponse processes one ingester's response to a write, or the error if the write failed. It
+// validates the response, caches the series IDs that the ingester returned, and records the outcome
+// for the client's write request.
 func (s *subrequest) handleResponse(res *ingesterapi.PushResult, err error) {
 	p, r := s.push, s.push.r
 	r.inflight.Add(-s.bytes)

@@ -99,7 +99,7 @@ func (p *push) dueRetries(now time.Time) (due []*subrequest, next time.Time, fin
 	return due, next, finished
 }
 
-// permanent reports whether err means that retrying the same subrequest can never succeed.
+// permanent reports whether a write to an ingester failed with an error that retrying cannot fix.
 func permanent(err error) bool {
 	kind := errkind.Of(err)
 	return kind == errkind.Invalid || kind == errkind.TooLarge || kind == errkind.Gone

@@ -16,7 +16,8 @@ import (
 // ingester with its labels once.
 const UnseenMinutes = 30
 
-// Cache is the cache of one tenant. It records its memory in the Account that it was created with.
+// Cache is the interface of a per-tenant cache whose memory this package limits. An implementation
+// must report its memory usage to the Account that it receives when it is created.
 type Cache interface {
 	// Len returns the number of entries.
 	Len() int
@@ -52,8 +53,8 @@ type cached[C Cache] struct {
 	closing chan struct{} // nil while the cache is in use; closed once the slot is removed
 }
 
-// New returns an empty set of per-tenant caches that share the given memory budget. When
-// Budget.Reclaim frees memory, the "evicted" callback is called with the number of dropped entries.
+// New returns an empty set of per-tenant caches that share the given memory budget. Whenever
+// entries are evicted to free memory, their number is passed to the "evicted" callback.
 func New[C Cache](
 	budget *Budget, create func(tenantID string, account *Account) C, evicted func(n float64),
 ) *Caches[C] {

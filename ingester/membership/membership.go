@@ -96,8 +96,8 @@ func New(dir string, ingester Ingester, member Member, onLeft func() error, now 
 	}
 }
 
-// Service returns the service that runs the Membership. Start it after the member is ACTIVE, and
-// stop it before all other services.
+// Service returns the service that manages the ingester's membership in the ring. Start the service
+// after the ingester is ACTIVE in the ring, and stop it before all other services.
 func (m *Membership) Service() *service.Service {
 	return service.NewService("ingester membership", service.Phases{
 		Starting: m.starting, Running: m.running, Stopping: m.stopping,

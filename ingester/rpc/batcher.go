@@ -251,9 +251,7 @@ func (c *batcher) store(w *combinedPush, sections []*queuedSection) (err error) 
 	return nil
 }
 
-// add appends the samples of one queued write request to the combined batch. If the request comes
-// from this process, add copies its histograms. The TSDB modifies and retains appended histograms,
-// while the sender may still be encoding them for other replicas.
+// add appends the samples of one queued write request to a batch that combines several requests.
 func (w *combinedPush) add(s *queuedSection) error {
 	if s.batch == nil {
 		return w.decoder.Decode(s.data, &w.batch)
@@ -268,6 +266,8 @@ func (w *combinedPush) add(s *queuedSection) error {
 	}
 	w.batch.Metadata = append(w.batch.Metadata, s.batch.Metadata...)
 
+	// The request comes from this process, so copy its histograms. The TSDB modifies and retains
+	// appended histograms, while the sender may still be encoding them for other replicas.
 	for i := range w.batch.Histograms[before:] {
 		h := &w.batch.Histograms[before+i]
 		if h.H != nil {

@@ -41,9 +41,9 @@ type Self interface {
 // network address, it rejects the call.
 const targetKey = "duramen-meant"
 
-// withTarget names the intended ingester in the outgoing gRPC metadata, so that another ingester at
-// the same address rejects the call. identity is a ring.Member.Identity, or "" to accept any
-// ingester.
+// withTarget adds the ID of the intended ingester to the outgoing gRPC metadata, so that a
+// different ingester at the same address rejects the call. The ID is the value of
+// ring.Member.Identity, or "" to accept any ingester.
 func withTarget(ctx context.Context, identity string) context.Context {
 	if identity == "" {
 		return ctx

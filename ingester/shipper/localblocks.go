@@ -305,12 +305,14 @@ func (l *LocalBlocks) ListedVersion(id ulid.ULID) (uint64, bool) {
 	return g.version, ok
 }
 
-// Deleted reports which of the tenant's samples the ingester may have deleted from its local disk.
-// Samples at or after State.Floor are still stored locally. So are blocks that were added to the
-// tenant's manifest after version State.DeletedVersion.
+// Deleted reports which of the tenant's data the ingester may have deleted from its local disk. Two
+// kinds of data are guaranteed to still be on disk:
+//   - samples at or after the time State.Floor
+//   - blocks that were added to the tenant's manifest (its block list) after version
+//     State.DeletedVersion
 //
 // The caller must open its querier before it calls Deleted. Each deletion is recorded before it
-// happens, so the result includes every block that the querier cannot see.
+// happens, so the result then covers every block that the querier cannot see.
 func (l *LocalBlocks) Deleted() State {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -74,9 +74,9 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 	}
 }
 
-// Ship uploads each of the given blocks that the tenant's manifest does not list yet, oldest first,
-// and adds it to the manifest. It records in l which blocks are uploaded. A failed block does not
-// stop the remaining blocks, and the returned error joins all failures.
+// Ship uploads blocks to the bucket, oldest first, and adds them to the tenant's manifest (its list
+// of blocks). It skips blocks that are already listed, and records the uploads in l. If a block
+// fails, Ship continues with the next block and returns all errors joined.
 //
 // The caller should retry after an error, but not before l.NextShip. Calls for the same tenant must
 // not overlap, and the blocks must stay open until Ship returns.

@@ -318,7 +318,8 @@ func (s *Semaphore) take(t *tenant, class int, weight int64) {
 	s.hold(t, class, weight)
 }
 
-// grant serves queued requests in fair order until no eligible request fits.
+// grant hands the semaphore's free capacity to waiting requests in fair order, until no more
+// requests can be admitted.
 func (s *Semaphore) grant() {
 	for s.waiting > 0 && s.held[anyRequest] < s.capacity[anyRequest] {
 		t, class := s.next()

@@ -136,7 +136,8 @@ func Wrap(k Kind, err error) error {
 }
 
 // Transient marks an object storage, disk or network error as Unavailable, so that the caller
-// retries. It returns err unchanged if err is nil, already has a kind, or wraps context.Canceled.
+// retries. It returns err unchanged if err is nil, is already classified with a Kind, or wraps
+// context.Canceled.
 func Transient(err error) error {
 	var kinded *Error
 	if err == nil || errors.As(err, &kinded) || errors.Is(err, context.Canceled) {

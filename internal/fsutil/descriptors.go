@@ -39,8 +39,8 @@ func Descriptors() (open, limit int, err error) {
 // process needs them to accept connections, write blocks and send alerts.
 const descriptorReserve = 32
 
-// RequireDescriptors returns an error if this process has used all descriptors except a small reserve.
-// It returns nil if the system does not report the count.
+// RequireDescriptors returns an error if this process has nearly run out of file descriptors. It
+// returns nil if the operating system does not report how many are in use.
 func RequireDescriptors() error {
 	if open, limit, err := Descriptors(); err == nil && limit-open < descriptorReserve {
 		return fmt.Errorf("too many open files: %d of %d are in use and %d are reserved; raise the limit (ulimit -n)",

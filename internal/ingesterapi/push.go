@@ -193,9 +193,10 @@ func (r *PushResult) Reset() {
 // batch.
 var ErrUnaccounted = errors.New("sample counts in the ingester's response do not match the write request")
 
-// Check verifies that the push result r reports exactly one outcome for each sample of batch b, and
-// returns ErrUnaccounted otherwise. A sample must be stored, be rejected, or belong to a series
-// whose reference the ingester did not recognize (r.Stale). Check sorts r.Stale.
+// Check verifies that an ingester's response r accounts for every sample of batch b exactly once,
+// and returns ErrUnaccounted otherwise. Each sample must be reported as stored, as rejected, or as
+// part of a series whose numeric ID the ingester did not recognize. Check sorts r.Stale, the list
+// of such series.
 func (r *PushResult) Check(b *Batch) error {
 	floats, histograms := r.Floats, r.Histograms
 	slices.Sort(r.Stale)

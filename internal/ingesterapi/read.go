@@ -28,8 +28,8 @@ type PinnedManifest struct {
 }
 
 // Coverage describes which samples an ingester still has on its disk. Ingesters delete local blocks
-// after uploading them, so each read response includes a Coverage. The querier uses its Fits method
-// to check that the ingester and the blocks in the bucket together leave no gap.
+// after uploading them, so each read response includes a Coverage. The querier calls Coverage.Fits
+// to check that every sample is available either from the ingester or from the bucket.
 type Coverage struct {
 	// Floor is the time, in milliseconds since the Unix epoch, from which the ingester still has
 	// every sample that it accepted.

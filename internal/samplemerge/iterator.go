@@ -213,8 +213,8 @@ func (it *iterator) gather() chunkenc.ValueType {
 	}
 }
 
-// single makes the sample of src the current sample. It is used if no other source has a sample at
-// that timestamp.
+// single makes the current sample of the input iterator src the next output of the merge. It
+// handles the case in which no other input has a sample at the same timestamp.
 func (it *iterator) single(src *source) chunkenc.ValueType {
 	it.follows = src.won == it.output
 	it.output++
@@ -374,9 +374,9 @@ func (s *source) compare(other *source) int {
 // At returns the current float sample.
 func (it *iterator) At() (int64, float64) { return it.group[0].it.At() }
 
-// AtHistogram returns the current integer histogram. The counter reset hint is kept only if the
-// previous output sample is also the previous sample in the source. Otherwise the hint would refer
-// to a different sample.
+// AtHistogram returns the current integer histogram. A counter reset hint describes a sample
+// relative to its predecessor, so the hint is dropped if merging gave the sample a different
+// predecessor.
 func (it *iterator) AtHistogram(reuse *histogram.Histogram) (int64, *histogram.Histogram) {
 	t, h := it.group[0].it.AtHistogram(reuse)
 	if want := it.hintFor(h.CounterResetHint); h.CounterResetHint != want {

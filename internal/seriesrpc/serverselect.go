@@ -298,8 +298,8 @@ func (w *seriesWriter) compareHeads(a, b int) int {
 	return cmp.Or(labels.Compare(w.heads[a].lset, w.heads[b].lset), a-b)
 }
 
-// appendChunks appends chunks of the current series until the frame is full or the series ends. It
-// skips chunks without samples.
+// appendChunks appends chunks of the current series to frame, one message of a streamed response.
+// It stops when the message is full or the series ends, and skips chunks without samples.
 func (w *seriesWriter) appendChunks(frame []byte) ([]byte, error) {
 	if w.it == nil {
 		next := w.order[w.at]

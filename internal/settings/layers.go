@@ -133,8 +133,8 @@ func (l *Layers) nextLayer() {
 	})
 }
 
-// suggestSetting returns the suffix of an error about an unknown name. It suggests a similar name,
-// or else duramen -h.
+// suggestSetting returns a hint to append to the error for an unknown setting. The hint suggests a
+// similar name if there is one, and running "duramen -h" otherwise.
 func suggestSetting(wrong string, names []string) string {
 	return cmp.Or(DidYouMean(wrong, names), "; duramen -h lists all settings")
 }

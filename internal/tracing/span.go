@@ -194,8 +194,8 @@ func Outgoing(ctx context.Context) context.Context {
 	return metadata.AppendToOutgoingContext(ctx, metadataKey, string(parent[:]))
 }
 
-// ContinueCall is like Continue, but takes the Parent from the metadata of the incoming gRPC call
-// in ctx.
+// ContinueCall starts a span for an incoming gRPC call, as part of the caller's trace. It is like
+// Continue, but reads the parent span from the gRPC metadata in ctx.
 func (p *Provider) ContinueCall(ctx context.Context, name string) (context.Context, Span) {
 	var parent Parent
 	if sent := metadata.ValueFromIncomingContext(ctx, metadataKey); len(sent) == 1 && len(sent[0]) == len(parent) {

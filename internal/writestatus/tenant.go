@@ -75,7 +75,8 @@ func (t *Tracker) Failed(began, now time.Time) {
 	}
 }
 
-// Status returns the status at the time now. It omits an outage that ended more than MaxWait ago.
+// Status reports the tenant's most recent write outage, and the timestamp up to which its clients
+// have delivered their samples. An outage that ended more than MaxWait ago is omitted.
 func (t *Tracker) Status(now time.Time) Tenant {
 	ms := now.UnixMilli()
 	t.mu.Lock()
@@ -88,9 +89,9 @@ func (t *Tracker) Status(now time.Time) Tenant {
 	return t.status
 }
 
-// rotate advances the tracker's time window so that it contains ms, a time in Unix milliseconds.
-// For each window, the tracker records the timestamp up to which clients have delivered their
-// samples. The caller must hold t.mu.
+// rotate makes the time window that contains ms (Unix milliseconds) the current window. The tracker
+// divides time into fixed windows, and records for the last two how far clients have delivered
+// their samples. The caller must hold t.mu.
 func (t *Tracker) rotate(ms int64) {
 	switch n := ms / window; n - t.window {
 	case 0, -1: // Concurrent requests can finish slightly out of order.

@@ -95,10 +95,11 @@ func New(now func() time.Time) *Queries {
 	}
 }
 
-// Begin registers a running query. The caller must call the returned function exactly once, when
-// the query has finished. The time until then counts as the query's working time.
+// Begin adds a query to the list of running queries. The caller must call the returned function
+// exactly once, when the query has finished.
 //
-// The returned context carries a readcost.Cost. The Stop method cancels this context with the cause
+// The returned context carries a readcost.Cost, which accumulates the query's running time and
+// resource usage. If the query is aborted with Queries.Stop, the context is canceled with the cause
 // ErrStopped.
 func (q *Queries) Begin(ctx context.Context, r Request) (_ context.Context, end func()) {
 	if r.ID == "" {

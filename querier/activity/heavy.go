@@ -24,9 +24,8 @@ type heavyKey struct{ tenant, kind, query string }
 
 func keyOf(r *Request) heavyKey { return heavyKey{r.Tenant, r.Kind, r.Query} }
 
-// Heavy is an entry in the list of the most expensive queries. It sums the cost of all executions
-// of one query in the last hour. The time range and origin in Request come from the latest
-// execution.
+// Heavy is an entry in the list of the most expensive queries. It sums the resource usage of all
+// executions of one query in the last hour. The embedded Request describes the latest execution.
 type Heavy struct {
 	Request
 	Last int64 `json:"last"` // end time of the latest execution, in Unix milliseconds

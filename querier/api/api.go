@@ -345,8 +345,9 @@ func (a *API) respondError(w http.ResponseWriter, err error) {
 	writeError(w, kind.HTTPStatus(), cmp.Or(errorTypes[kind], "internal"), err.Error())
 }
 
-// countError counts a failed request and returns the kind of err. It sets the Retry-After header in
-// h if err specifies a delay.
+// countError increments the metric of failed requests and returns the category of err, which
+// determines the HTTP status. If err specifies a retry delay, countError sets the Retry-After
+// header in h.
 func (a *API) countError(h http.Header, err error) errkind.Kind {
 	kind := errkind.Of(err)
 	a.metrics.errors.WithLabelValues(kind.String()).Inc()

@@ -41,8 +41,9 @@ func renderStatistics(ctx context.Context, s *stats.Statistics, param string) st
 	return v1.DefaultStatsRenderer(ctx, s, param)
 }
 
-// statisticsWarning returns the warning of Prometheus for an invalid value of the "stats"
-// parameter, or nil. The Prometheus API omits this warning if it has a custom statistics renderer.
+// statisticsWarning returns the warning that Prometheus gives for an invalid "stats" query
+// parameter, or nil if the value is valid. It is needed because Prometheus' API code omits the
+// warning when a custom statistics renderer is installed.
 func statisticsWarning(param string) error {
 	switch param {
 	case "", statsTrue, statsAll, statsStorage:

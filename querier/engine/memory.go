@@ -149,8 +149,8 @@ func (u *memoryUse) CountSeries(storage.ChunkSeries) error {
 	return nil
 }
 
-// HoldSeries counts a series and its memory. It returns an error if the series limit or the memory
-// limit is exceeded.
+// HoldSeries counts a series against the query's series limit, and its size against the query's
+// memory limit. It returns an error if either limit is exceeded.
 func (u *memoryUse) HoldSeries(series storage.ChunkSeries) error {
 	if err := u.CountSeries(series); err != nil || u.maxBytes == 0 && u.total == nil {
 		return err

@@ -45,12 +45,12 @@ func (q *Query) ChunkQuerier(mint, maxt int64) (storage.ChunkQuerier, error) {
 	return chunkQuerier{q.NewQuerier(mint, maxt)}, nil
 }
 
-// plan selects the blocks and ingesters that the query reads. It does so only once per attempt of
-// the query. Failures are retried with Query.Retry, unless the caller is already running inside
-// that method.
+// plan selects the blocks and ingesters that the query reads. Later calls reuse the selection until
+// the query is retried.
 func (q *Querier) plan(ctx context.Context) error {
 	query := q.query
 	if query.attempt == nil {
+		// The caller is not running inside Query.Retry, so failures must be retried here.
 		return query.Retry(ctx, q.mint, nil, func() error { return q.plan(ctx) })
 	}
 	isNew, err := q.tiers.Plan(ctx, query.attempt)

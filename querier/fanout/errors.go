@@ -22,8 +22,9 @@ var errTooSlow = fmt.Errorf("ingester request timed out: %w", ingesterapi.ErrUnr
 // clients receive the same delay.
 const retryAfter = 2 * time.Second
 
-// quorumError means that too few zones returned a complete response. It does not wrap the errors of
-// individual ingesters, because they must not determine how the query's failure is classified.
+// quorumError means that a query failed because too few zones of ingesters returned a complete
+// response. It deliberately does not wrap the errors of individual ingesters, so that one
+// ingester's error cannot determine the status code of the query.
 type quorumError struct {
 	text     string
 	tailLoss bool // an excluded zone lost only its last unsynced samples and could still be queried

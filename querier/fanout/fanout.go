@@ -303,13 +303,14 @@ func (f *Fanout) avoid(member string) {
 	f.avoidedSince[member] = time.Now()
 }
 
-// penalty returns a score that moves an ingester's zone back in the query order, or 0 for a healthy
-// ingester. A failing connection, or a recent interrupted or slow response, weighs more than a
-// missed heartbeat in the ring, because the next query would probably hit the same problem.
+// penalty scores how unhealthy ingester m is, where 0 means healthy. Queries prefer the zones whose
+// ingesters have the lowest scores.
 func (f *Fanout) penalty(r *ring.Ring, m ring.Member) int {
 	f.mu.Lock()
 	avoided := time.Since(f.avoidedSince[m.ID]) < avoidDuration
 	f.mu.Unlock()
+	// A failing connection, or a recent interrupted or slow response, weighs more than a missed
+	// heartbeat, because the next query would probably hit the same problem.
 	switch {
 	case avoided || f.members.Failing(m):
 		return 1000

@@ -297,8 +297,8 @@ func (g *gathering[T]) handleResponse(resp response[T]) error {
 	return nil
 }
 
-// finish returns the responses from a quorum of zones in which every ingester has responded. It
-// abandons the requests to all other zones.
+// finish returns the ingesters' responses from as many zones as the quorum requires. A zone counts
+// only if all of its ingesters have responded. The requests to the other zones are abandoned.
 func (g *gathering[T]) finish() gathered[T] {
 	var ends []context.CancelFunc
 	got := gathered[T]{tailLoss: g.tailLoss, end: func() {

@@ -167,8 +167,9 @@ type selection struct {
 	err      error
 }
 
-// Select returns the matching series from a quorum of zones, with the untrimmed chunks that overlap
-// the time range. The series are always sorted by labels, and are valid until Close.
+// Select returns the matching series from the ingesters in a quorum of zones. Chunks are returned
+// whole, so they may contain samples outside the query's time range. The series are always sorted
+// by labels, and are valid until Close.
 func (s *session) Select(
 	ctx context.Context, _ bool, hints *storage.SelectHints, matchers ...*labels.Matcher,
 ) storage.ChunkSeriesSet {

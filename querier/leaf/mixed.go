@@ -96,8 +96,8 @@ func (w *mixedWindow) addHistogram() {
 	w.histograms = append(w.histograms, promql.HPoint{T: t, H: h})
 }
 
-// newest returns the latest sample in the window. A float is returned in f and a histogram in h. If
-// there is no float to return, f.F is set to the staleness marker.
+// newest returns the latest sample in the time window, in f if it is a float and in h if it is a
+// histogram. If the sample is a histogram or the window is empty, f.F is the staleness marker.
 func (w *mixedWindow) newest() (f promql.FPoint, h promql.HPoint) {
 	f.F = noValue()
 	if n := len(w.floats); n > 0 {

@@ -129,13 +129,13 @@ func (a *Result) Outdated(s Steps, now Content) (runs []Steps, valid []TimedAnno
 	return parts, valid
 }
 
-// SplitsLongRanges reports whether the uncached parts of a range query should be evaluated in up to
-// three pieces each. That is the case if the query is long and its cached result has PromQL
-// annotations that mention a time range.
-//
-// Such an annotation is reusable only while the query covers its whole time range. After a split,
-// the annotation of the middle piece stays reusable when the query moves forward in time.
+// SplitsLongRanges reports whether each uncached time range of a query should be evaluated in up to
+// three pieces, to improve later cache hits. It returns true for a long query whose cached result
+// has PromQL annotations (warnings or infos) that mention a time range.
 func (a *Result) SplitsLongRanges(s Steps) bool {
+	// Such an annotation is reusable only while the query covers its whole time range. After a
+	// split, the annotation of the middle piece stays reusable when the query moves forward in
+	// time.
 	return len(a.TimedAnnotations) > 0 && s.End-s.Start > 6*s.minSplitLength()
 }
 

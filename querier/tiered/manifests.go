@@ -252,8 +252,9 @@ func (v *manifestTracker) behind(tenantID string) bool {
 	return m != nil && m.Version < v.source.NewestVersion(tenantID)
 }
 
-// behindWarning returns errManifestBehind if a newer manifest version was announced but cannot be
-// read.
+// behindWarning returns the query warning errManifestBehind if the querier's copy of the tenant's
+// manifest (its list of blocks) is known to be outdated and the newer version cannot be read.
+// Otherwise it returns nil.
 func (v *manifestTracker) behindWarning(tenantID string) error {
 	if now := v.now(); v.behind(tenantID) && v.recordQuery(tenantID, now).failing(now) {
 		return errManifestBehind
@@ -269,7 +270,8 @@ func (k manifestState) failing(now time.Time) bool {
 		!k.refreshStart.IsZero() && now.Sub(k.refreshStart) > refreshWait
 }
 
-// refresh reads the tenant's newest manifest from the bucket and records the outcome.
+// refresh reads the tenant's newest manifest (its list of blocks) from the bucket, and records
+// whether the read succeeded.
 func (v *manifestTracker) refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error) {
 	began, at := v.now(), v.nextSequence()
 	v.update(tenantID, func(k *manifestState) {

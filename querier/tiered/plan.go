@@ -45,9 +45,9 @@ type plan struct {
 	lost     bool // true if samples in the time range are known to be lost
 }
 
-// makePlan splits the query range [mint, maxt] at the given cut time. Ingesters serve the samples
-// from that time onward. Older samples come from blocks, which makePlan selects from the tenant's
-// manifest m. m may be nil only if no older samples are needed. makePlan has no side effects.
+// makePlan decides where a query over [mint, maxt] reads its samples. Samples at or after the time
+// "cut" come from ingesters. Older samples come from the blocks listed in the tenant's manifest m,
+// which may be nil only if no older samples are needed. makePlan has no side effects.
 func makePlan(m *manifest.Manifest, cut, mint, maxt int64) plan {
 	p := plan{view: ingesterapi.PinnedManifest{Cut: cut}}
 	if m == nil {

@@ -53,9 +53,10 @@ type identity struct {
 	BootID string `json:"boot,omitempty"`
 }
 
-// addLoss records that this ingester's disk may be missing samples older than the given time, in
-// Unix milliseconds. It does nothing if the time is 0. tailOnly means that a machine crash lost
-// only the most recent samples, which were not yet synced to disk.
+// addLoss records that this ingester may have lost samples from its disk. The "before" argument is
+// an upper bound on their timestamps, in Unix milliseconds, or 0 if nothing was lost. The tailOnly
+// argument is true if the loss is limited to writes that were not yet synced when the machine
+// crashed.
 func (id *identity) addLoss(before int64, tailOnly bool) {
 	if before == 0 {
 		return
@@ -182,9 +183,9 @@ func (n *Node) noteUncleanStop() {
 	n.id.BootID = n.instance.BootID
 }
 
-// resetIfLeft makes this instance start as a new ring member if it left the ring gracefully before
-// the restart. It must not resume its old position in the ring, because another ingester may have
-// taken that position. The caller must hold n.mtx.
+// resetIfLeft makes this instance join as a new ring member if it left the ring gracefully before
+// it was restarted. Its old position in the ring cannot be reused, because another ingester may
+// have taken it. The caller must hold n.mtx.
 func (n *Node) resetIfLeft(now time.Time) {
 	e, ok := n.table.Get(n.instance.ID)
 	if !ok || e.Forgotten != nil || e.Member.State != ring.Left || e.Member.StorageID != n.id.StorageID ||

@@ -183,8 +183,8 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 	return n, nil
 }
 
-// Service returns the service that runs the node. Once started, the node gossips in state JOINING
-// until Activate is called.
+// Service returns the service that gossips with the other ring members. After the service starts,
+// this member stays in the JOINING state until Activate is called.
 func (n *Node) Service() *service.Service { return n.service }
 
 // Ring returns this process's current view of the ring. It is never nil.
@@ -445,9 +445,9 @@ func (n *Node) announce() {
 	n.merge(ring.MemberEntry(n.member))
 }
 
-// merge adds received ring entries to the local table and gossips the ones that are new. If an
-// entry changes where series are stored, it also updates the snapshot that Ring returns
-// immediately. The caller must hold n.mtx.
+// merge applies ring entries received from other members to the local copy of the ring, and gossips
+// the new entries onward. A change that affects where series are stored is visible through
+// Node.Ring immediately. The caller must hold n.mtx.
 func (n *Node) merge(entries ...ring.Entry) {
 	for _, e := range entries {
 		old, known := n.table.Get(e.ID())

@@ -57,7 +57,8 @@ type Joined struct {
 	cache map[string]*joinedSet
 }
 
-// joinedSet is a cached merged Set, together with the sets that it was merged from.
+// joinedSet caches the result of merging a tenant's rule groups from several sources, together with
+// the inputs of that merge.
 type joinedSet struct {
 	parts []*Set
 	set   *Set
@@ -101,9 +102,9 @@ func (j *Joined) Sets(ctx context.Context) (map[string]*Set, error) {
 	return joined, errors.Join(errs...)
 }
 
-// join merges a tenant's rule groups from several sources into one Set. If no input has changed, it
-// returns the same pointer as before. The result's version is the sum of the input versions, so it
-// increases whenever an input's version does.
+// join merges a tenant's rule groups from several sources into one Set. If no input has changed
+// since the previous call, it returns the same Set again. The version number of the result is the
+// sum of the inputs' version numbers, so it increases with any of them.
 func (j *Joined) join(tenantID string, parts []*Set) *Set {
 	parts = slices.DeleteFunc(parts, func(s *Set) bool { return s.Version == 0 })
 	switch len(parts) {

@@ -139,8 +139,9 @@ func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 	return sets, errors.Join(errs...)
 }
 
-// announcedTenants returns the tenants whose rules another process has reported as changed. The
-// keys of the map are the tenant IDs. The values stand for rule versions, and are always 0.
+// announcedTenants returns the IDs of the tenants whose rules another process has reported as
+// changed. The result maps each ID to the version number 0, as a placeholder for the unknown
+// version of the rules.
 func (s *Store) announcedTenants() map[string]uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()

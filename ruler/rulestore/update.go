@@ -231,9 +231,9 @@ func (s *Store) prune(ctx context.Context, tenantID string, list []versions.Vers
 	}
 }
 
-// Purge permanently deletes all rules of a tenant. It leaves one empty version, so that version
-// numbers keep increasing if the tenant is used again. Purge is idempotent, and several processes
-// may call it concurrently.
+// Purge permanently deletes all rules of a tenant. Rules are stored as numbered versions, and Purge
+// leaves one empty version so that the numbering continues if the tenant is used again. Purge is
+// idempotent, and several processes may call it concurrently.
 func (s *Store) Purge(ctx context.Context, tenantID string) error {
 	for {
 		list, err := versions.List(ctx, s.bkt, tenantPrefix(tenantID))

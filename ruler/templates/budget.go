@@ -6,8 +6,9 @@ import (
 )
 
 // These constants limit the resources that alert templates may use: per template, per expansion and
-// per rule evaluation. The limits per rule apply separately to labels and to annotations. Otherwise
-// expensive annotations could make a label template fail, which would change the alert's identity.
+// per rule evaluation. A rule's labels and its annotations have separate budgets. With a shared
+// budget, expensive annotations could make a label template fail, and the changed label would
+// create a different alert.
 const (
 	maxText    = 64 << 10 // bytes of a template, of its output, and of each intermediate value
 	maxNesting = 1000     // nesting depth of control structures and parentheses

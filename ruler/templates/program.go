@@ -12,8 +12,8 @@ import (
 	"github.com/prometheus/prometheus/model/histogram"
 )
 
-// declarations is the prefix that Prometheus adds to every template. It must be identical, because
-// the column numbers in error messages include it.
+// declarations is the text that Prometheus prepends to every alert template. It must match
+// Prometheus' text exactly, because its length affects the column numbers in error messages.
 const declarations = "{{$labels := .Labels}}{{$externalLabels := .ExternalLabels}}{{$externalURL := " +
 	".ExternalURL}}{{$value := .Value}}"
 

@@ -52,9 +52,9 @@ func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 	return key, !inBlock(key)
 }
 
-// rootKeyError returns the error for a key that names a block at the top level of the bucket.
-// Callers must access such blocks under the prefix of the tenant that owns them. The error wraps
-// cause.
+// rootKeyError returns the error for an attempt to access a block at the top level of the bucket
+// without a tenant prefix. Such blocks must be accessed under the prefix of the tenant that owns
+// them. The result wraps the given cause.
 func (b *Bucket) rootKeyError(cause error, key string) error {
 	return fmt.Errorf("%w: %s: blocks at the bucket root belong to tenant %s",
 		cause, key, strings.TrimSuffix(b.tenantPrefix, "/"))

@@ -43,8 +43,8 @@ func ParseKey(prefix, key string) (uint64, bool) {
 	return number, err == nil && number > 0 && Key(prefix, number) == key
 }
 
-// List returns the versions under prefix in ascending order, and ignores other objects. Errors are
-// of kind Unavailable.
+// List returns the numbered versions of an object that are stored under prefix, in ascending order.
+// It ignores other objects. Errors are marked as retryable (errkind.Unavailable).
 func List(ctx context.Context, bkt bucket.Bucket, prefix string) (list []Version, _ error) {
 	err := bkt.List(ctx, prefix, false, func(o bucket.Object) error {
 		if n, ok := ParseKey(prefix, o.Key); ok {

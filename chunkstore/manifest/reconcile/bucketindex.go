@@ -91,7 +91,8 @@ func (r *Reconciler) scheduleIndexWrite(tenantID string, _ uint64) {
 	}
 }
 
-// publishLoop writes the bucket indexes that scheduleIndexWrite has queued, until ctx is done.
+// publishLoop writes the bucket index (a Cortex-style summary of a tenant's blocks) for each tenant
+// that scheduleIndexWrite has queued. It runs until ctx is done.
 func (r *Reconciler) publishLoop(ctx context.Context) error {
 	pause := publishDelay
 	for {

@@ -175,8 +175,9 @@ func (f *blockDir) lacksObjects(b *manifest.Block) bool {
 	return !ok || !contiguous || segments == 0 && b.Chunks > 0 || meta.Size+f.dataBytes() < b.SizeBytes
 }
 
-// coverage determines whether a block is redundant. It tracks the original, uncompacted blocks
-// whose samples are accounted for, because they are in other blocks or were deleted on purpose.
+// coverage is used to decide whether a block in the bucket is redundant. It tracks which original,
+// uncompacted blocks are no longer needed. Such a block's samples either exist in other blocks or
+// were deleted on purpose.
 type coverage struct {
 	manifest.Coverage
 
@@ -404,9 +405,9 @@ func (p *plan) changesManifest() bool {
 	return len(c.Add)+len(c.Replace)+len(c.Unlist)+len(c.Forget) > 0
 }
 
-// needsRescan reports whether the tenant's bucket directory must be scanned again soon, even if the
-// tenant is idle. This is the case if the current scan changed something, postponed a change, or
-// found corrupt blocks.
+// needsRescan reports whether the tenant's objects in the bucket must be scanned again soon, even
+// if the tenant is idle. That is the case if the current scan changed something, postponed a
+// change, or found corrupt blocks.
 func (p *plan) needsRescan() bool {
 	return p.withheld || p.changesManifest() ||
 		len(p.corrupt)+len(p.noCompact)+len(p.unmarked)+len(p.obsolete)+len(p.orphans) > 0

@@ -209,8 +209,9 @@ type scanTime struct {
 	clockSkewed bool // If true, nothing is deleted based on its age.
 }
 
-// currentScanTime returns the earlier of the local time and the object store's time. An object is
-// therefore deleted only if it is old enough according to both clocks.
+// currentScanTime returns the current time for deciding whether bucket objects are old enough to
+// delete. It uses the earlier of the local time and the object store's time, so that an object must
+// be old enough according to both clocks.
 func (r *Reconciler) currentScanTime(ctx context.Context) (scanTime, error) {
 	now := r.now()
 	skewed := !r.cfg.ClockCheck.Trusts(now)

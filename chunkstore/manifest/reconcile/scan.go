@@ -27,7 +27,8 @@ const (
 	deletionsPerScan = 1000
 )
 
-// scan is a single reconciliation of one tenant. The caller must hold t.mu while it runs.
+// scan holds the state for comparing a tenant's manifest (its list of blocks) with the objects in
+// the bucket and resolving the differences. The tenant's lock, t.mu, must be held during the scan.
 type scan struct {
 	*Reconciler
 

@@ -59,8 +59,9 @@ func (a *App) writesManifests() bool {
 // probeTimeout is how long startup waits for an unresponsive bucket.
 const probeTimeout = 10 * time.Second
 
-// probeBucket verifies the bucket during startup. It returns an error only if the bucket is
-// unsuitable or ctx is done. It logs any other failure and lets the process start.
+// probeBucket verifies the bucket during startup. It fails only if the bucket lacks conditional
+// writes, is not the bucket that this process expects, or ctx is done. Any other error is logged,
+// and the process starts anyway.
 func (a *App) probeBucket(ctx context.Context) error {
 	probe, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

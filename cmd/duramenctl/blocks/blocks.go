@@ -83,9 +83,9 @@ type Status struct {
 	ObjectBytes int64 `json:"object_bytes"`
 }
 
-// Compare compares a tenant's manifest with the objects in the bucket and returns the status of
-// each block. The blocks in the manifest come first, in manifest order. The remaining blocks
-// follow, sorted by ULID.
+// Compare compares a tenant's manifest (its list of blocks) with the objects in the bucket, and
+// returns the status of each block. Listed blocks come first, in the manifest's order. Unlisted
+// blocks follow, sorted by ULID.
 func Compare(inv *blockcheck.Inventory) (found []Status) {
 	add := func(state, note string, b manifest.Block) {
 		r := Status{Tenant: inv.Manifest.Tenant, State: state, Note: note, Block: b}

@@ -249,7 +249,8 @@ type status struct {
 	TenantDeletion *manifest.TenantDeletion `json:"tenant_deletion,omitempty"`
 }
 
-// deletion is a series deletion together with the blocks to which it has not been applied yet.
+// deletion is a request to delete series, together with the blocks to which the request has not
+// been applied yet.
 type deletion struct {
 	manifest.Deletion
 
