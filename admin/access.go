@@ -8,7 +8,8 @@ import (
 	"github.com/duramendb/duramen/tenant"
 )
 
-// Access decides which requests may see all tenants or destroy data.
+// Access decides which HTTP requests may use admin operations, such as viewing all tenants or
+// deleting data.
 type Access struct {
 	// IsOperator reports whether the admin API is enabled for a request.
 	IsOperator func(*http.Request) bool
@@ -61,8 +62,9 @@ func (a Access) Scope(handler ScopedHandler) http.Handler {
 	})
 }
 
-// Require returns a handler that responds with status 403 if needsAdmin returns true for a request
-// that is not from an operator. The error message begins with action, for example "deleting data".
+// Require wraps next so that only operators can make the requests for which needsAdmin returns
+// true. Other clients get status 403. The error message begins with the "action" argument, for
+// example "deleting data".
 func (a Access) Require(action string, needsAdmin func(*http.Request) bool, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !a.IsOperator(r) && needsAdmin(r) {

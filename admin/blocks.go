@@ -76,9 +76,10 @@ func (a *API) inventory(r *http.Request) (*Inventory, error) {
 	return &Inventory{Inventory: compactor.NewInventory(known, from, to), Missing: missing}, nil
 }
 
-// collectBlockState requests a tenant's state from all ingesters and compactors, and also returns
-// the members that did not respond. Only one compactor owns the tenant. If that compactor
-// responded, unreachable compactors are not reported.
+// collectBlockState asks the ingesters which of a tenant's data they have not uploaded yet, and the
+// compactors for the tenant's compaction status. It also returns the instances that did not
+// respond. Unreachable compactors are omitted if the one compactor responsible for the tenant did
+// respond.
 func (a *API) collectBlockState(ctx context.Context, id string) (compactor.InventoryInput, []memberrpc.Unreachable) {
 	cluster, params := a.proc.Cluster, url.Values{"tenant": {id}}
 	known := compactor.InventoryInput{DeletionDelay: a.proc.DeletionDelay, Limits: plan.Limits{

@@ -103,7 +103,8 @@ type checkCache struct {
 	results []health.Result
 }
 
-// get returns the cached results. If they have expired, it calls run first.
+// get returns the cached health check results. If they have expired, it first refreshes them by
+// calling the "run" function.
 func (c *checkCache) get(ctx context.Context, run func(context.Context) []health.Result) []health.Result {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -82,7 +82,8 @@ func (t *Totals) add(b *manifest.Block) {
 // DispositionCorrupt is the state of a block with missing or unreadable objects.
 const DispositionCorrupt plan.DispositionState = "corrupt"
 
-// ListedBlock describes one block of the manifest and its compaction state.
+// ListedBlock describes one block in a tenant's manifest (its list of live blocks), including the
+// block's compaction state.
 type ListedBlock struct {
 	plan.Disposition
 	ingesterapi.TimeRange
@@ -107,8 +108,8 @@ type ListedBlock struct {
 	Shard      string            `json:"shard,omitempty"`
 }
 
-// Removal describes blocks that were removed from the manifest at the same time and for the same
-// reason.
+// Removal describes blocks that were removed from a tenant's manifest (its list of live blocks) at
+// the same time and for the same reason.
 type Removal struct {
 	RemovedAt int64 `json:"removed_at"`
 	// ObjectsUntil is the earliest time at which the objects of the blocks are deleted.

@@ -286,8 +286,8 @@ func (c *Compactor) repairInput(ctx context.Context, t *tenantState, id ulid.ULI
 	return cause
 }
 
-// failures is the retry table of a tenant. It records which jobs and block actions failed, how
-// often, and when to retry them. It is guarded by Compactor.mu.
+// failures tracks a tenant's failed compaction jobs and failed operations on single blocks. For
+// each, it records the number of failures and when to retry. It is guarded by Compactor.mu.
 type failures map[failureKey]*failure
 
 // failureKey identifies an operation whose failures are tracked for retries. The operation is

@@ -145,8 +145,8 @@ func (s *shard) probe(k key) *entry {
 	}
 }
 
-// unexpired counts the entries that were used within the last maxAge minutes. The caller must hold
-// s.mu.
+// unexpired counts the series in this cache shard that were used within the last maxAge minutes.
+// The caller must hold s.mu.
 func (s *shard) unexpired(minute uint32, maxAge int32) (n int) {
 	for i := range s.entries {
 		if e := &s.entries[i]; e.key != (key{}) && !tenantcache.Expired(e.seen.Load(), minute, maxAge) {
@@ -213,8 +213,8 @@ func (c *cache) len() (entries int) {
 	return entries
 }
 
-// close frees the cache. Requests that still use the cache get only misses, and their inserts are
-// ignored.
+// close frees the memory of the series cache. Requests that are still running can keep using it:
+// their lookups miss and their inserts are ignored.
 func (c *cache) close() {
 	for i := range c.shards {
 		s := &c.shards[i]

@@ -61,19 +61,18 @@ func (h *hasher) symbolHashes(dst []key, r *remotewrite.Request) []key {
 	return dst
 }
 
-// maxRefs is the number of remote write 2.0 symbol references that refKey hashes at a time when it
-// computes the cache key of a series. It corresponds to 32 labels. Longer label sets are hashed in
-// several rounds.
+// maxRefs is the size of the batches in which refKey hashes the labels of a remote write 2.0
+// series. It counts symbol references, two per label, so one batch covers 32 labels.
 const maxRefs = 64
 
-// refKeys appends the cache key of each series in a remote write 2.0 request to dst. symbols holds
-// the 128-bit hash of each string in the request's symbol table. A key combines the hashes of the
-// series' label names and values, in order. A series with a reference outside the symbol table gets
-// the zero key. refKeys is on the hot path.
+// refKeys computes a cache key for each series in a remote write 2.0 request, and appends the keys
+// to dst. The "symbols" argument holds the 128-bit hash of each string in the request's symbol
+// table. A series that refers to a nonexistent symbol gets the zero key.
 //
-// The hashes are combined with the NH hash of UMAC (J. Black et al., CRYPTO 1999), which takes a
-// third of the time of hashing the label bytes. Each half of the key is a sum of products with
-// random keys for each position. Both halves collide with a probability of 2^-128.
+// This is a hot path. A key combines the hashes of the series' label names and values, in order,
+// which takes a third of the time of hashing the label bytes. The algorithm is the NH hash of UMAC
+// (J. Black et al., CRYPTO 1999): each half of the key is a sum of products with random numbers
+// that differ per position. Two keys collide with a probability of 2^-128.
 func (h *hasher) refKeys(dst []key, r *remotewrite.Request, symbols []key) []key {
 	for _, s := range r.Labels {
 		dst = append(dst, h.refKey(r.Refs[s.From:s.To], symbols))

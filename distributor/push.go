@@ -95,8 +95,8 @@ func (r *request) decode() error {
 	return nil
 }
 
-// makeKeys computes the cache key of each series. For remote write 2.0, it also computes the
-// metadata hashes.
+// makeKeys hashes the labels of each series in the request to get its key in the series cache. For
+// remote write 2.0, it also hashes the metadata of each series.
 func (r *request) makeKeys() {
 	if r.format == format1 {
 		r.keys = r.d.hasher.labelKeys(r.keys[:0], &r.Request)

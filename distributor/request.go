@@ -106,9 +106,9 @@ func (d *Distributor) newRequest(f format) *request {
 	return r
 }
 
-// release frees the memory that the request has reserved from the limit for in-flight requests, and
-// returns r to the pool. Afterwards r and its data must not be used, except for label sets and
-// histograms that a Pusher retained.
+// release returns r to the pool, and stops counting its memory against the limit for in-flight
+// requests. Afterwards, r and its data must not be used. Only label sets and histograms that were
+// passed on to a Pusher remain valid.
 func (r *request) release() {
 	d := r.d
 	d.inflight.Add(-r.reserved)

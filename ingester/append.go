@@ -215,9 +215,9 @@ type sampleIndex struct {
 	appended      bool // true if an earlier Append has accepted the sample
 }
 
-// pusher holds the state of one push to a tenant's TSDB. Each TSDB reuses one pusher and its
-// buffers, so that appending float samples to series with a known reference does not allocate per
-// sample. See BenchmarkPush.
+// pusher holds the state of one write request to a tenant's TSDB. Each TSDB reuses one pusher and
+// its buffers. As a result, appending a float sample to a series whose numeric ID is known does not
+// allocate. See BenchmarkPush.
 type pusher struct {
 	instance *tsdbInstance
 	b        *ingesterapi.Batch
@@ -497,8 +497,8 @@ func (p *pusher) markStored(at sampleIndex) {
 	}
 }
 
-// reject records in the push result that a sample was rejected. The first detail for each series
-// and reason is kept.
+// reject records in the push result that a sample was rejected. Rejections are grouped by series
+// and reason, and each group keeps only the first "detail" message.
 func (p *pusher) reject(at sampleIndex, reason ingesterapi.Reason, detail string) {
 	key := rejectionKey{at.series, reason}
 	i, ok := p.rejections[key]

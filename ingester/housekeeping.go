@@ -101,10 +101,11 @@ func (i *Ingester) compactIfDue(ctx context.Context, inst *tsdbInstance) {
 	}
 }
 
-// idle reports whether the tenant has received no push for Config.IdleTimeout. Opening the TSDB
-// counts as a push, so that dashboard queries do not cause it to be opened and closed repeatedly.
-// The comparison uses the absolute difference, because the clock may have been set back.
+// idle reports whether the tenant has received no writes for Config.IdleTimeout. Opening the TSDB
+// also restarts the timeout. Otherwise, dashboard queries would repeatedly reopen a TSDB that is
+// then closed as idle.
 func (i *Ingester) idle(inst *tsdbInstance, now time.Time) bool {
+	// Use the absolute difference, because the clock may have been set back.
 	return now.Sub(time.UnixMilli(inst.lastAppend.Load())).Abs() >= i.cfg.IdleTimeout
 }
 

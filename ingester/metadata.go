@@ -21,10 +21,9 @@ const (
 	metadataTTL = time.Hour
 )
 
-// metadataStore holds the latest metadata of a tenant's metric families. Unlike samples, metadata
-// is stored only in memory. It is lost on a restart or when the tenant is closed, until clients
-// resend it. They do that every minute or, with remote write 2.0, with the next sample of each
-// series.
+// metadataStore holds the latest metadata of a tenant's metric families. Metadata is kept only in
+// memory, so it is lost on a restart or when the tenant's TSDB is closed. Remote write 1.0 clients
+// resend metadata every minute, and 2.0 clients resend it with the next sample of each series.
 type metadataStore struct {
 	mu       sync.Mutex
 	families map[string][]metadataEntry

@@ -123,10 +123,10 @@ func (p *pusher) resolveOOORefs(retry []oooSample) ([]oooSample, error) {
 	return out, nil
 }
 
-// markCollected handles a write to a series that has been garbage collected from the head. The
-// write identifies the series only by its numeric ID, so markCollected requests that the client
-// resend the series with its labels. If some samples of the series were already processed, it fails
-// the whole push instead.
+// markCollected asks the client to resend a series with its labels. This is needed if the client
+// sent only the numeric ID of a series that the TSDB head has since garbage collected. If some
+// samples of the series were already processed, markCollected returns an error that fails the whole
+// push.
 func (p *pusher) markCollected(series int) error {
 	handled := p.b.Series[series].FloatsEnd + p.b.Series[series].HistogramsEnd
 	if series > 0 {
@@ -330,9 +330,10 @@ func (inst *tsdbInstance) openLookup(lo, hi int64) (*sampleLookup, error) {
 
 func (k *sampleLookup) close() { _ = k.tracked.Close() }
 
-// find compares the sample s with the sample that the TSDB has stored at the same timestamp. It
-// looks up the series by ref, and falls back to the labels lset if ref is 0 or no longer in the
-// head. If that fallback is needed and lset is empty, find returns errSeriesCollected.
+// find compares s with the sample that the TSDB has stored for the same series and timestamp.
+//
+// The series is looked up by ref. If ref is 0 or no longer in the head, the series is looked up by
+// its labels, lset. If lset is empty in that case, find returns errSeriesCollected.
 func (k *sampleLookup) find(ref storage.SeriesRef, lset labels.Labels, s sample) (lookupResult, error) {
 	if ref == 0 {
 		return k.findByLabels(lset, s)
@@ -362,7 +363,8 @@ func (k *sampleLookup) find(ref storage.SeriesRef, lset labels.Labels, s sample)
 	return k.findByLabels(k.builder.Labels(), s)
 }
 
-// findInChunk compares s with the samples of one head chunk.
+// findInChunk looks in one head chunk for a sample with the same timestamp as s. The result tells
+// whether there is one, and whether it equals s.
 func (k *sampleLookup) findInChunk(m chunks.Meta, s sample) (lookupResult, error) {
 	chunk, iterable, err := k.chunks.ChunkOrIterable(m)
 	if errors.Is(err, storage.ErrNotFound) {

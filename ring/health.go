@@ -29,7 +29,7 @@ const (
 // Level is the severity of the cluster's health status.
 type Level string
 
-// The health levels, with the values that the HTTP API uses.
+// These constants are the levels of cluster health. The HTTP API returns these strings.
 const (
 	LevelOK   Level = "ok"
 	LevelWarn Level = "warn" // Requests succeed, but fault tolerance is reduced.

@@ -254,7 +254,8 @@ func (l *layout) placement(tenant string, shardSize int) *Placement {
 // that identical series of different tenants do not all go to the same ingesters.
 func (p *Placement) Seed() uint64 { return p.seed }
 
-// Version returns the Ring.Version for which the placement was computed.
+// Version returns the version of the ring from which this assignment of series to ingesters was
+// computed. See Ring.Version.
 func (p *Placement) Version() uint64 { return p.layout.version }
 
 // Ingesters returns all ingesters. The numbers in Replicas.Members are indexes into this slice.

@@ -166,12 +166,11 @@ func (e *evaluation) query(ctx context.Context, expr string, at time.Time) (prom
 	}
 }
 
-// notify sends the alerts that have fired or resolved since they were last sent, and resends the
-// remaining non-pending alerts after resendDelay.
-//
-// A firing alert is valid for four resend periods. If the evaluation is late, the validity starts
-// at the current time. Otherwise Alertmanager would consider the alert resolved.
+// notify sends a rule's newly firing and newly resolved alerts to Alertmanager. Alerts that were
+// already sent are sent again after resendDelay. Pending alerts are never sent.
 func (e *evaluation) notify(rule *rules.AlertingRule) {
+	// A firing alert is valid for four resend periods. For a late evaluation, these count from the
+	// current time, so that Alertmanager does not treat the alert as already resolved.
 	period, validFrom := max(e.group.Interval(), resendDelay), e.evalTime
 	if now := e.now(); now.Sub(e.evalTime) > period {
 		validFrom = now

@@ -123,7 +123,7 @@ func (exprText) PromQLExpr() {}
 
 // newLibraryMetrics returns the metrics that Prometheus' rules.Group requires. They are not
 // registered, because they would add ten series per rule group and the ruler's own metrics are more
-// useful. All groups share one child of each metric vector.
+// useful. In each metric vector, all rule groups share a single series.
 func newLibraryMetrics() *rules.Metrics {
 	sharedLabel := prometheus.ConstrainedLabels{{Name: "rule_group", Constraint: func(string) string { return "" }}}
 	counter := func() *prometheus.CounterVec {

@@ -124,6 +124,7 @@ func (b *backoff) fail(now time.Time) {
 	b.last, b.next = now, now.Add(longest/2+rand.N(longest/2))
 }
 
-// duration returns how long the operation has been failing, from the first to the last consecutive
-// failure. Time spent waiting for a write outage is excluded.
+// duration returns how long the retried operation has been failing, from the first to the last
+// consecutive failure. It excludes time that the ruler spent waiting for the cluster to accept
+// writes again.
 func (b *backoff) duration() time.Duration { return b.last.Sub(b.first) }

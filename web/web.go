@@ -34,8 +34,9 @@ const policy = "default-src 'none'; script-src 'self'; style-src 'self'; style-s
 const addSlash = `{const l=location;if(!l.pathname.endsWith("/")&&document.referrer!==l.href.split("#")[0])` +
 	`l.replace(l.origin+l.pathname+"/"+l.search+l.hash)}`
 
-// Page serves the HTML document of every page except the start page. Its links are relative, so it
-// must be served directly below the root.
+// Page returns a handler that serves the HTML document shared by all web UI pages other than the
+// start page. The document uses relative links, so its URL must be exactly one path segment below
+// the root.
 func Page() http.Handler { return newFile("index.html", read("index.html"), policy) }
 
 // StartPage returns the handler that serves the UI's HTML document at the root path.

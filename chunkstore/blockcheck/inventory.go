@@ -16,7 +16,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// Inventory pairs a tenant's manifest with a listing of the tenant's objects in the bucket.
+// Inventory holds a tenant's manifest (its list of live blocks) together with a listing of the
+// objects that the tenant actually has in the bucket.
 type Inventory struct {
 	Manifest *manifest.Manifest
 	// Blocks groups the objects by block. It includes blocks that the manifest does not list.

@@ -28,8 +28,8 @@ type Gate struct {
 	putLock      *semaphore.Weighted // serializes the Stat and Put pairs that emulate PutIfAbsent
 }
 
-// The states of a Gate, which record whether the bucket was found to support conditional puts. Once
-// the state is gateOpen or gateStatThenPut, it does not change again.
+// These constants are the states of a Gate, which record whether the bucket is known to support
+// conditional puts (create only if absent). A Gate starts closed. Both open states are final.
 const (
 	gateClosed int32 = iota
 	gateOpen

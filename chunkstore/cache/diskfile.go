@@ -89,7 +89,9 @@ type extent struct {
 
 func (x *extent) end() int64 { return int64(x.offset) + int64(x.length) }
 
-// weight returns the number of bytes that the file counts against a cache of size cacheBytes.
+// weight returns how many bytes of the disk cache's capacity the file uses up. This can exceed the
+// file's size, to account for the memory that tracks its contents. cacheBytes is the total
+// capacity.
 func (f *partFile) weight(cacheBytes int64) int64 {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -148,8 +148,8 @@ func (r *diskReader) fill(x *extent, off int64, dst []byte) error {
 	return nil
 }
 
-// readExtent reads the cached byte range x from disk into the given buffer and verifies its
-// checksum.
+// readExtent reads the cached byte range x from disk into the given buffer, and verifies the
+// checksum of the data.
 func (r *diskReader) readExtent(x *extent, whole []byte) error {
 	if n, err := r.file.ReadAt(whole, x.at); n < len(whole) && !errors.Is(err, io.EOF) {
 		return err

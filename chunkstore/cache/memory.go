@@ -137,7 +137,7 @@ func (m *Memory[K, V]) lookup(key K, recordAccess bool) (v V, ok bool) {
 	return e.value, true
 }
 
-// put caches v under key, which must not be in the cache.
+// put adds v to the cache. The cache must not already contain key.
 func (m *Memory[K, V]) put(key K, v V) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

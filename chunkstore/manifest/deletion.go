@@ -68,8 +68,8 @@ func (b *Block) createdNoLaterThan(t int64) bool {
 	return slices.ContainsFunc(b.Sources, before) || len(b.Sources) == 0 && before(b.ULID)
 }
 
-// validate checks the selectors and time ranges of d. It does not check the ID or parse the
-// selectors.
+// validate checks that a request to delete series has non-empty selectors and consistent time
+// ranges. It does not check the request's ID or the syntax of the selectors.
 func (d *Deletion) validate() error {
 	switch {
 	case len(d.Selectors) == 0 || slices.Contains(d.Selectors, ""):
@@ -185,9 +185,11 @@ func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deleti
 	return recorded, nil
 }
 
-// ForgetDeletions removes completed deletions from the manifest. It returns ErrConflict if one of
-// the deletions still affects a listed block or is newer than RememberDeletions. Unknown IDs are
-// ignored. Other errors are as for Add.
+// ForgetDeletions removes completed series deletion requests from the tenant's manifest. Unknown
+// IDs are ignored.
+//
+// It returns ErrConflict if a request still applies to one of the tenant's blocks, or was created
+// less than RememberDeletions ago. See Add for the other errors.
 func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uint64) error {
 	if len(ids) == 0 {
 		return nil

@@ -154,8 +154,9 @@ func (o *Owner) ReadVersion(ctx context.Context, tenantID string, version uint64
 	return m, nil
 }
 
-// read reads a manifest version from the bucket, or returns errAbsent. It retries once if the data
-// is corrupt, because the corruption may have happened in transit.
+// read downloads one version of the tenant's manifest (its list of blocks). It returns errAbsent if
+// that version does not exist. It retries once if the data is corrupt, because the corruption may
+// have happened in transit.
 func (o *Owner) read(ctx context.Context, tenantID string, version uint64) (*Manifest, error) {
 	m, err := o.readOnce(ctx, tenantID, version)
 	if errkind.Of(err) == errkind.Corrupt {
@@ -241,7 +242,7 @@ func ParseKey(tenantID, key string) (uint64, bool) { return versions.ParseKey(Pr
 // a separate object in the bucket.
 type Version = versions.Version
 
-// Versions lists the tenant's manifest versions in the bucket, in ascending order.
+// Versions lists the stored versions of the tenant's manifest (its list of blocks), oldest first.
 func (o *Owner) Versions(ctx context.Context, tenantID string) ([]Version, error) {
 	list, err := versions.List(ctx, o.bkt, Prefix(tenantID))
 	if err != nil {
@@ -250,8 +251,8 @@ func (o *Owner) Versions(ctx context.Context, tenantID string) ([]Version, error
 	return list, nil
 }
 
-// maxAddDelay is the time that a writer is given to add a block to the manifest after the upload
-// completes.
+// maxAddDelay is the time allowed between uploading a block and adding it to the tenant's manifest
+// (its list of blocks).
 const maxAddDelay = time.Minute
 
 // errFound stops a bucket listing early.

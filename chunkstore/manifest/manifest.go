@@ -241,8 +241,8 @@ func (m *Manifest) Find(id ulid.ULID) (*Block, bool) {
 	return nil, false
 }
 
-// LostIn returns the recorded time ranges of lost samples that overlap the closed interval [mint,
-// maxt], in manifest order.
+// LostIn returns the time ranges in which the tenant is known to have lost samples, limited to
+// those that overlap the closed interval [mint, maxt]. The ranges have the same order as in m.Lost.
 func (m *Manifest) LostIn(mint, maxt int64) (found []LostRange) {
 	for _, l := range m.Lost {
 		if l.MinTime <= maxt && mint < l.MaxTime {

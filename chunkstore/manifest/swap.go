@@ -235,8 +235,9 @@ func (o *Owner) verifyHistory(
 	return results, entries, nil
 }
 
-// forked reports whether the given manifest version is a dead end that no later version builds on.
-// This happens if a delayed writer reuses the number of an old version that was already deleted.
+// forked reports whether a version of a tenant's manifest (its list of blocks) is a dead end,
+// meaning that later versions do not include its changes. This happens if a delayed writer reuses
+// the number of an old version that was already deleted.
 func forked(entries []Version, version uint64) bool {
 	i := slices.IndexFunc(entries, func(e Version) bool { return e.Number == version })
 	// Such a version has at least keepVersions higher versions, and was written after its

@@ -250,8 +250,8 @@ func (b *blockSelection) inShard(page *seriesindex.Page, i int) bool {
 	return hash%count == b.sel.hints.ShardIndex
 }
 
-// oneMetric reports whether all series index pages that the query reads from this block belong to
-// the same metric name.
+// oneMetric reports whether the query reads series of only one metric name from this block. It
+// decides this from the pages (groups of series) that the query reads from the series index.
 func (b *blockSelection) oneMetric() bool {
 	if len(b.candidates) == 0 {
 		return true

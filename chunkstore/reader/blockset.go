@@ -257,9 +257,9 @@ type allLabels struct {
 	known map[uint64]labels.Labels
 }
 
-// intern returns a previously seen label set that equals lset. If there is none, it retains and
-// returns lset, and isNew is true. hash is the hash of the series before external labels were
-// added.
+// intern deduplicates label sets. It returns a previously seen label set that equals lset. If there
+// is none, it stores and returns lset, with isNew set to true. The "hash" argument is the hash of
+// the series' labels without the block's external labels.
 func (a *allLabels) intern(hash uint64, lset labels.Labels) (shared labels.Labels, isNew bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()

@@ -21,12 +21,11 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// BucketSource is a Source that reads blocks directly from object storage. It caches parts of the
-// blocks' series indexes in memory and object ranges on disk. Each query reserves its memory from a
-// shared pool.
+// BucketSource is a Source that reads blocks directly from object storage. It caches index data in
+// memory, and downloaded byte ranges on disk. Each query reserves its memory from a shared pool.
 //
-// BucketSource is safe for concurrent use. Only its sessions start goroutines, and they wait for
-// them in Close.
+// BucketSource is safe for concurrent use. It has no background goroutines. Goroutines that are
+// started for a query have exited once the query's session is closed.
 type BucketSource struct {
 	cfg            Config
 	bkt            bucket.Bucket

@@ -55,7 +55,8 @@ type run struct {
 	data []byte
 }
 
-// beginEarly speculatively fetches byte ranges of chunk files before the matching series are known.
+// beginEarly starts to download byte ranges of chunk files that a query is likely to need, before
+// it is known which series match the query.
 func (w *prefetcher) beginEarly(spans []seriesindex.Span) {
 	w.early = w.spawn(func(ctx context.Context, f *fetch) error {
 		f.runs = runsOf(spans)

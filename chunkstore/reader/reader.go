@@ -167,7 +167,8 @@ func (v *querier) chunkErrorWrapper(number int) func(chunks.Meta, error) error {
 // block.
 var ErrGone = errors.New("block object is missing from the bucket")
 
-// Source provides the series of blocks, separately for each block. The caller merges them.
+// Source reads series from blocks. It returns the series of each block separately, and the caller
+// merges the results.
 type Source interface {
 	// Session returns a Session for one query over the given blocks of a tenant and the time range
 	// [mint, maxt], in milliseconds since the Unix epoch. It does no I/O. The caller must close the

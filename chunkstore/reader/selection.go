@@ -139,8 +139,8 @@ func isIndexError(err error) bool {
 	return errors.Is(err, ErrCorrupt) || errors.Is(err, errNoSeriesIndex)
 }
 
-// retryWithNewIndex calls fn and retries it once if it fails because of a corrupt or missing series
-// index.
+// retryWithNewIndex calls fn. If fn fails because a block's series index is corrupt or missing, it
+// calls fn once more.
 func retryWithNewIndex(fn func() error) error {
 	if err := fn(); !isIndexError(err) {
 		return err

@@ -298,11 +298,11 @@ func (b *Builder) sortPages() []uint32 {
 	return moved
 }
 
-// encodeCore encodes the main part of the series index's table of contents. This part lists the
-// metrics, the pages (groups of series) and the label names, which every query needs. The values of
+// encodeCore encodes the main part of the series index's table of contents. Every query needs this
+// part, which lists the metrics, the pages (groups of series) and the label names. The values of
 // each label are compressed separately and appended to *sections.
 //
-// moved[i] is the final number of the i-th page that was written.
+// The "moved" argument maps the order in which pages were written to their final page numbers.
 func (b *Builder) encodeCore(segments []int64, moved []uint32, sections *[]byte) []byte {
 	out := binary.AppendUvarint(nil, version)
 	out = binary.AppendVarint(out, b.mint)

@@ -40,7 +40,7 @@ func (d *Directory) Candidates(dec *Decoder, mint, maxt int64, matchers ...*labe
 	return out, nil
 }
 
-// metricPages returns the index pages that hold the series of all metrics whose name matches m.
+// metricPages returns the pages (groups of series) of the series index whose metric name matches m.
 func (d *Directory) metricPages(_ *Decoder, m *labels.Matcher) (pageSet, error) {
 	out := make(pageSet, len(d.pages))
 	add := func(x Metric) { out.add(pageRun{uint32(x.First), uint32(x.First + x.Pages)}) }

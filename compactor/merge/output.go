@@ -38,8 +38,9 @@ type uploadedObject struct {
 	sum  uint64
 }
 
-// output writes the output block of a merge. It uploads chunk segments as they fill up. It writes
-// the index and the series index to the scratch directory and uploads them at the end.
+// output writes the block that a compaction produces. Chunk segment files are uploaded as they fill
+// up. The TSDB index and Duramen's additional series index are written to a scratch directory and
+// uploaded at the end.
 type output struct {
 	ctx      context.Context //nolint:containedctx // lives as long as the job
 	cfg      Config
@@ -390,9 +391,9 @@ func (j *run) inspect(inputs ...*input) error {
 	return nil
 }
 
-// blockTotals holds the numbers of series, chunks and samples of a block, and a checksum of its
-// content as in blockcheck.Summary. The merger computes the totals from the inputs, and the output
-// must have the same totals when it is read back.
+// blockTotals summarizes a block by its numbers of series, chunks and samples, and a checksum of
+// its content (see blockcheck.Summary). Compaction computes the expected totals from the input
+// blocks. It then reads the new block back to verify that the totals match.
 type blockTotals struct{ series, chunks, samples, sum uint64 }
 
 func (a *blockTotals) add(series uint64, mint, maxt int64, samples uint64, sum uint32) {

@@ -92,7 +92,8 @@ type Request struct {
 	Now time.Time
 }
 
-// Result describes the outcome of Run. It is the input of Commit.
+// Result describes the outcome of repairing a block. Run returns a Result, which the caller then
+// passes to Commit.
 type Result struct {
 	// Block is the manifest entry of the new block, which is complete and verified in the bucket.
 	// It is the zero value after a dry run or if no block was written.

@@ -8,7 +8,8 @@ import (
 	"github.com/duramendb/duramen/internal/ingesterapi"
 )
 
-// Label values of the metrics for late responses and for retries.
+// These constants are metric label values. The "late" values give the outcome of a late ingester
+// response. The "retry" values give the reason why a write was retried.
 const (
 	lateStored   = "stored"
 	lateRejected = "rejected"

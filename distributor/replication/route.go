@@ -41,9 +41,9 @@ type subrequest struct {
 	done func(*ingesterapi.PushResult, error) // s.handleResponse, bound once to avoid an allocation per send
 }
 
-// subrequestFor returns the subrequest that collects the series for one ingester. number is the
-// ingester's index in the ring snapshot. A new subrequest is started if there is none or the
-// current one is full.
+// subrequestFor returns the subrequest that collects the series to be sent to one ingester. It
+// starts a new subrequest if there is none or the current one is full. The "number" argument is the
+// ingester's index in the ring snapshot.
 func (p *push) subrequestFor(number uint32) *subrequest {
 	if s := p.filling[number]; s != nil && s.bytes < fullSubrequest {
 		return s

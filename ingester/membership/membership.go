@@ -154,8 +154,9 @@ func (m *Membership) tick(ctx context.Context) {
 	}
 }
 
-// flushAll compacts and uploads the ingester's samples, and records the result for Status. If ctx
-// has ended, it keeps and returns the previous result.
+// flushAll compacts the ingester's samples into blocks and uploads the blocks. It saves any error
+// for the Status method to report. If ctx is done, flushAll returns the result of the previous
+// flush instead.
 func (m *Membership) flushAll(ctx context.Context) error {
 	err := m.ingester.FlushAll(ctx)
 	m.mtx.Lock()

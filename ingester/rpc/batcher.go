@@ -157,9 +157,9 @@ func (c *batcher) pushWaiting(q queueKey) bool {
 	}
 }
 
-// countCombinable returns how many of the queued batches, starting with the first, can be combined
-// into one append. Their total size must not exceed maxBatchBytes. Batches from before and after a
-// reopening of the TSDB are not combined, because reopening invalidates series IDs.
+// countCombinable returns how many sample batches at the front of the queue can be written to the
+// TSDB together. Their total size must not exceed maxBatchBytes. Reopening the TSDB invalidates
+// series IDs, so batches from before and after a reopening are never combined.
 func countCombinable(sections []*queuedSection) int {
 	size, epoch := 0, uint64(0)
 	for i, s := range sections {
@@ -200,8 +200,8 @@ func (c *batcher) push(sections []*queuedSection) {
 	}
 }
 
-// combinedPush holds the reusable buffers for merging the batches of several write requests into
-// one append.
+// combinedPush holds reusable buffers for merging the samples of several write requests, so that
+// they can be written to the TSDB together.
 type combinedPush struct {
 	decoder ingesterapi.SectionDecoder
 	batch   ingesterapi.Batch
@@ -303,7 +303,8 @@ func traceContext(sections []*queuedSection) context.Context {
 // safe for concurrent use.
 type Local struct{ batcher *batcher }
 
-// NewLocal returns a Local that pushes to pusher. It starts no goroutines.
+// NewLocal returns a client for the ingester in the same process. The client passes samples to
+// pusher. NewLocal starts no goroutines.
 func NewLocal(pusher Pusher, log *slog.Logger) *Local { return &Local{newBatcher(pusher, log)} }
 
 // Send writes a batch of samples to the ingester that runs in this process, and passes the result

@@ -227,7 +227,7 @@ func (p *Peer) unreachable(err error) error {
 // ingester. The header consists of:
 //   - the sequence number of the batch,
 //   - four bytes for the timeout, which setTimeout fills in later,
-//   - the ID of the TSDB run (epoch) that issued the series IDs in the batch,
+//   - tsdbEpoch, which lets the ingester detect series IDs from before its TSDB was reopened,
 //   - the parent trace span, if the request is traced,
 //   - the tenant ID.
 func appendHeader(ctx context.Context, frame []byte, number uint64, tenantID string, tsdbEpoch uint64) []byte {

@@ -315,8 +315,8 @@ func newRefReader() refReader {
 	return refReader{dec: record.NewDecoder(labels.NewSymbolTable(), slog.New(slog.DiscardHandler))}
 }
 
-// read decodes rec as Prometheus' replay does. It returns an error if the replay would stop at this
-// record. Like the replay, it skips records of unknown types.
+// read decodes one WAL record in the same way as Prometheus' WAL replay. It returns an error if the
+// replay would stop at this record. Records of unknown types are skipped.
 func (r *refReader) read(rec []byte) (err error) {
 	switch r.dec.Type(rec) {
 	case record.Series:
@@ -347,7 +347,8 @@ func (r *refReader) read(rec []byte) (err error) {
 	return err
 }
 
-// updateMaxRef raises highest to the largest series reference in items.
+// updateMaxRef sets *highest to the largest series reference (numeric series ID) in items, unless
+// *highest is already larger.
 func updateMaxRef[T any](highest *uint64, items []T, ref func(*T) chunks.HeadSeriesRef) {
 	for i := range items {
 		*highest = max(*highest, uint64(ref(&items[i])))

@@ -88,15 +88,16 @@ func NewSyncer(opts SyncerOptions, log *slog.Logger, reg prometheus.Registerer) 
 	}
 }
 
-// Committed notifies the Syncer that the tenant in tenantDir has committed samples. The caller must
-// call it before it acknowledges the samples. That also applies if all samples were duplicates,
+// Committed tells the Syncer that samples were written to the WAL in tenantDir. It must be called
+// before the write is acknowledged to the client. That includes writes of only duplicate samples,
 // because the first copy may not be on disk yet.
 //
-// If SyncerOptions.OnCommit is set, Committed returns when the commit is on disk. Concurrent
-// callers share one sync. Otherwise it only schedules the next periodic sync.
+// By default, Committed only marks the WAL for the next periodic sync. If SyncerOptions.OnCommit is
+// set, it waits until the samples are on disk, and concurrent callers share one sync.
 //
-// An error is of kind Unavailable. It means that the samples may not be on disk and must not be
-// acknowledged. Unless ctx was canceled, OnError has been called.
+// If Committed returns an error, the samples may not be on disk and must not be acknowledged. The
+// error is an errkind.Unavailable error. Unless ctx was canceled, the OnError callback has been
+// called.
 func (w *Syncer) Committed(ctx context.Context, tenantDir string) error {
 	w.mu.Lock()
 	round := w.next

@@ -127,7 +127,8 @@ func New(k Kind, format string, args ...any) error {
 	return &Error{Kind: k, Err: fmt.Errorf(format, args...)}
 }
 
-// Wrap attaches kind k to err without changing the message. It returns nil if err is nil.
+// Wrap tags err with the error category k, such as Invalid or Unavailable, without changing the
+// message. It returns nil if err is nil.
 func Wrap(k Kind, err error) error {
 	if err == nil {
 		return nil

@@ -91,8 +91,8 @@ func SyncDir(name string) error {
 	return nil
 }
 
-// Space returns the number of bytes that this process can still write to the volume that contains
-// dir, and the total size of the volume. Errors have the kind errkind.Unavailable.
+// Space returns the free and total bytes of the volume that contains dir. The free bytes are those
+// that this process can still write. Errors are classified as errkind.Unavailable.
 func Space(dir string) (free, size int64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {

@@ -172,9 +172,9 @@ func (p *Pool) release(c *connection) {
 // Get or Open.
 func (c *Conn) Release() { c.release() }
 
-// Expect records that a response from the peer is pending. While it is, a peer that sends no data
-// for Config.SilenceTimeout is marked as unreachable. Each call must be matched by a call to
-// Received.
+// Expect records that the caller is waiting for a response on this connection. If the peer sends no
+// data for Config.SilenceTimeout during the wait, it is marked as unreachable. The caller must call
+// Received once for each call to Expect.
 func (c *Conn) Expect() {
 	if c.shared.pending.Add(1) == 1 {
 		c.shared.markReceived()

@@ -152,7 +152,8 @@ func (it *runIterator) open(t int64) chunkenc.ValueType {
 	return chunkenc.ValNone
 }
 
-// bound returns the type of the current sample. It ends the iteration if the sample is after maxt.
+// bound enforces the iterator's upper time limit. It returns the value type of the current sample.
+// If that sample is after maxt, bound ends the iteration and returns ValNone.
 func (it *runIterator) bound() chunkenc.ValueType {
 	if it.at.AtT() > it.maxt {
 		it.typ, it.at, it.next = chunkenc.ValNone, nil, len(it.runs)

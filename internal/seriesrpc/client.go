@@ -33,8 +33,8 @@ type Client struct {
 	metrics *clientMetrics
 }
 
-// NewClient returns a Client that uses the connections in conns. The caller remains responsible for
-// closing conns. prefix is prepended to the client's metric names.
+// NewClient returns a Client that sends requests over the connection pool conns. The caller remains
+// responsible for closing the pool. The names of the client's metrics start with the given prefix.
 func NewClient(service Service, conns *grpcpool.Pool, prefix string, reg prometheus.Registerer) *Client {
 	return &Client{service: service, conns: conns, metrics: newClientMetrics(prefix, reg)}
 }

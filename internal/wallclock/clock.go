@@ -200,8 +200,8 @@ func (h History) undoesJump(off time.Duration) bool {
 	return h.Jump > 0 && (off+h.Jump).Abs() <= maxSkew && h.Trusted.Wall.Sub(h.JumpedAt) <= day
 }
 
-// trust accepts the given clock reading as correct, and returns the updated history. If the clock
-// has jumped forward since the last accepted reading, the history records the jump.
+// trust returns a copy of h in which now is the latest clock reading known to be correct. If the
+// wall clock has jumped forward since the previous such reading, the copy also records the jump.
 func (h History) trust(now Reading) History {
 	switch off := now.ahead(h.Trusted); {
 	case h.Trusted.Wall.IsZero():

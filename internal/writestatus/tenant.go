@@ -102,10 +102,11 @@ func (t *Tracker) rotate(ms int64) {
 	}
 }
 
-// Merge combines the write status reports of all distributors into one status per tenant. A period
-// counts as an outage only if no distributor accepted the tenant's writes. Outages postpone rule
-// evaluation, which a single broken distributor or client must not cause. The AcceptingSince and
-// LastAccepted fields of the result are left zero.
+// Merge combines the reports of all distributors to find each tenant's write outage. An outage is a
+// period in which no distributor accepted the tenant's writes. A single broken distributor or
+// client must not count as an outage, because rulers postpone rule evaluation during one.
+//
+// The AcceptingSince and LastAccepted fields of the result are left zero.
 func Merge(reports []Report) map[string]Tenant {
 	merged := map[string]Tenant{}
 	for _, report := range reports {

@@ -1,8 +1,9 @@
-// Package api serves the Prometheus HTTP API for one tenant per request.
+// Package api serves the Prometheus HTTP API. Each request applies to one tenant.
 //
-// The handlers of Prometheus serve queries, series and labels. This package validates and admits
-// their requests, and implements remote read, federation, cardinality, status and series deletion
-// itself. API.Handler and API.Federate are the entry points. Package engine runs the queries.
+// Requests for queries, series and labels are validated, subjected to admission control, and then
+// passed to Prometheus' own handlers. Remote read, federation, cardinality, status and series
+// deletion are implemented here. API.Handler and API.Federate are the entry points. Package engine
+// runs the queries.
 package api
 
 import (
@@ -80,7 +81,8 @@ type Extras interface {
 		ingesterapi.Cardinality, error)
 }
 
-// Deleter records series deletions in a tenant's manifest.
+// Deleter stores requests to delete series. They are kept in the tenant's manifest, along with its
+// list of blocks.
 type Deleter interface {
 	// Delete records a deletion and returns it with its ID.
 	Delete(ctx context.Context, tenant string, d manifest.Deletion) (manifest.Deletion, error)
@@ -339,7 +341,7 @@ var errorTypes = map[errkind.Kind]string{
 	errkind.Unavailable:   "unavailable",
 }
 
-// respondError counts an error and writes it in the format of the Prometheus API.
+// respondError records err in the error metrics and writes it as a Prometheus API error response.
 func (a *API) respondError(w http.ResponseWriter, err error) {
 	kind := a.countError(w.Header(), err)
 	writeError(w, kind.HTTPStatus(), cmp.Or(errorTypes[kind], "internal"), err.Error())

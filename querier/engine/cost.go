@@ -386,9 +386,9 @@ func maxSourceCopies(template string, re *syntax.Regexp) int {
 	return references["0"] + deepest(re)
 }
 
-// groupBuffer describes, for the memory estimate, a PromQL operation such as topk that allocates a
-// buffer for each aggregation group. A buffer has k entries, or one entry per input series if there
-// are fewer than k series.
+// groupBuffer is used to estimate the memory of a PromQL aggregation, such as topk, that allocates
+// a buffer for each group. A buffer has k entries, or one entry per input series if there are fewer
+// than k series.
 type groupBuffer struct {
 	k, size   float64  // entries per group, and bytes per entry
 	labels    []string // grouping labels, sorted
@@ -457,8 +457,8 @@ func (g *growth) checkMatching() error {
 	return nil
 }
 
-// matchSteps estimates the regex matching work that the query's label_replace calls need for the
-// series selected so far.
+// matchSteps estimates how many regular expression matching steps the query's label_replace calls
+// will take. The estimate is based on the series that the query has selected so far.
 func (g *growth) matchSteps() float64 {
 	return g.cost.matching.copies*float64(g.longest) + g.cost.matching.bytes*float64(g.series)
 }

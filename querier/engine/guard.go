@@ -136,8 +136,8 @@ func (g *memoryGuard) run(ctx context.Context) error {
 	}
 }
 
-// abortLargest aborts the running query with the highest estimated memory use, unless that estimate
-// is at most g.minWeight. It reports whether it aborted a query.
+// abortLargest aborts the running query with the highest estimated memory use, and reports whether
+// it aborted one. Small queries, estimated at g.minWeight bytes or less, are never aborted.
 func (g *memoryGuard) abortLargest(used, limit int64) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()

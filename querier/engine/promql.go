@@ -25,7 +25,8 @@ func (q *Query) NewInstantQuery(
 	})
 }
 
-// NewRangeQuery prepares a PromQL range query that runs as part of q.
+// NewRangeQuery prepares a PromQL range query for execution, like the method of the same name in
+// Prometheus' engine. The range query reads its data through q.
 func (q *Query) NewRangeQuery(
 	ctx context.Context, opts promql.QueryOpts, qs string, start, end time.Time, step time.Duration,
 ) (promql.Query, error) {

@@ -231,7 +231,8 @@ func (r *cachedQuery) extractTimedAnnotations(warnings annotations.Annotations) 
 	return dated, ok && (r.mergeableAnnotations || len(dated) == 0)
 }
 
-// isSmall reports whether a query result fits within the engine's lowest per-query memory limit.
+// isSmall reports whether a query result fits within the memory limit for small queries, which is
+// the lowest of the engine's per-query limits.
 func (r *cachedQuery) isSmall(matrix promql.Matrix) bool {
 	limit := r.state.engine.memoryClasses.small
 	return limit == 0 || int64(matrix.TotalSamples())*sampleBytes <= limit && checkResponseSize(matrix, limit) == nil

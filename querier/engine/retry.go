@@ -85,8 +85,8 @@ func (q *Query) Retry(ctx context.Context, mint int64, mayRetry func() bool, do 
 // not in the bucket.
 func isBlockMissing(err error) bool { return errors.Is(Cause(err), reader.ErrGone) }
 
-// MarkStopped replaces err with the cancellation error of Prometheus if the query was stopped
-// through the activity API. Otherwise it returns err.
+// MarkStopped returns Prometheus' "query was canceled" error if the query failed because a user
+// stopped it through the API for running queries. Otherwise it returns err unchanged.
 func MarkStopped(ctx context.Context, err error) error {
 	if err == nil || !errors.Is(context.Cause(ctx), activity.ErrStopped) {
 		return err

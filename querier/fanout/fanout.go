@@ -367,7 +367,8 @@ func departures(r *ring.Ring) (sum uint64) {
 	return sum
 }
 
-// Values of the reason label of duramen_fanout_missing_zones_total.
+// These constants are the reasons why a zone's ingesters can be missing from a query. They are the
+// values of the "reason" label of duramen_fanout_missing_zones_total.
 const (
 	reasonUnreachable = "unreachable"
 	reasonLostDisk    = "lost_disk"

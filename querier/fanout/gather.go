@@ -322,7 +322,8 @@ func (g *gathering[T]) finish() gathered[T] {
 	return got
 }
 
-// abandon cancels the calls to a zone and releases its responses.
+// abandon marks a zone as failed for this query. It cancels the requests to the zone's ingesters
+// and frees the responses received from them.
 func (g *gathering[T]) abandon(z *zoneCall[T]) {
 	z.failed = true
 	z.end()

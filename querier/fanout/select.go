@@ -106,9 +106,9 @@ func gatherInSession[T any](ctx context.Context, s *session, q request[T]) (got 
 	return got, err
 }
 
-// check returns an error if an ingester may have lost samples since the query started. This is the
-// case if the ingester has deleted local blocks that the query needs, or if its view of the ring
-// has changed.
+// check returns an error if an ingester may no longer have all samples that the query needs. That
+// can happen if, since the query started, the ingester has deleted local blocks or its view of the
+// ring has changed.
 func (s *session) check(held ingesterapi.Coverage) error {
 	// A changed view of the ring may mean that the ingester restarted from an older copy of its
 	// disk.

@@ -62,9 +62,9 @@ type Source struct {
 	AcquireCPU func(context.Context) (end func(), err error)
 }
 
-// Evaluate computes the result of the subexpression l from the series in source. Other
-// subexpressions of the query that select the same series are computed in the same pass, and keep
-// their result for their own Evaluate call.
+// Evaluate computes the result of the PromQL subexpression l from the series in source. If other
+// subexpressions of the query select the same series, they are computed in the same pass. Their
+// results are stored until Evaluate is called on them.
 //
 // The calling goroutine lists the series and chunks and collects the results. Up to GOMAXPROCS
 // worker goroutines decode and evaluate the series. All workers exit before Evaluate returns.
@@ -191,8 +191,8 @@ func (e *evaluation) newBatch() *batch {
 	return &batch{}
 }
 
-// start waits for an idle worker and registers the batch of series b as running. The caller must
-// call the returned function, which evaluates the batch.
+// start waits until a worker is free to evaluate the batch of series b, and marks the batch as
+// running. The caller must call the returned function, which performs the evaluation.
 func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 	if need := len(b.ends) * e.steps; cap(b.rows) < need {
 		b.rows = make([]float64, need)

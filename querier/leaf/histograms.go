@@ -19,7 +19,7 @@ type histogramSum struct {
 	mixed          bool // the group also had floats when it became incompatible
 }
 
-// hasHistograms reports whether any histogram has been added at this step.
+// hasHistograms reports whether any native histogram has been added to this sum.
 func (s *histogramSum) hasHistograms() bool { return s.count > 0 || s.incompatible }
 
 // bytes returns the memory used by the accumulated histograms.

@@ -31,7 +31,8 @@ func hasHistograms(r *samplemerge.Run) bool {
 	return r.Chunk != nil && r.Chunk.Encoding() != chunkenc.EncXOR
 }
 
-// reset prepares the window for a new series. The "from" argument is the lowest timestamp to read.
+// reset empties the sliding window of samples and points it at a new series. Samples before the
+// "from" timestamp are skipped.
 func (w *mixedWindow) reset(runs []samplemerge.Run, from int64) {
 	w.drop(math.MaxInt64)
 	w.runs = samplemerge.SamplesOfRuns(runs, from, math.MaxInt64, w.runs)

@@ -36,9 +36,9 @@ func (g grid) steps() int {
 
 func (g grid) at(step int) int64 { return g.start + int64(step)*g.step }
 
-// Leaf is a PromQL subexpression over a single selector, such as sum(rate(x[5m])), that this
-// package evaluates as a faster replacement for Prometheus' engine. It includes the timestamps at
-// which the engine needs the result.
+// Leaf is a PromQL subexpression over a single selector, such as sum(rate(x[5m])), together with
+// the timestamps at which to evaluate it. This package evaluates such subexpressions faster than
+// Prometheus' engine does.
 type Leaf struct {
 	reading
 	selector *parser.VectorSelector

@@ -56,8 +56,8 @@ func (r *result) selects(lset labels.Labels) bool {
 	return true
 }
 
-// add adds one input series to the result. row holds its value at each query step. add never
-// modifies row, but retains it if the expression has no aggregation.
+// add adds one input series to the result. The "row" argument holds the series' value at each query
+// step. That slice is never modified, but it is retained if the expression has no aggregation.
 func (r *result) add(lset labels.Labels, row []float64, histograms []*histogram.FloatHistogram) (err error) {
 	if histograms == nil || slices.ContainsFunc(row, isValue) {
 		r.warnIfNotCounter(lset)

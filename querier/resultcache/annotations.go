@@ -17,10 +17,12 @@ type TimedAnnotation struct {
 	annotation error // never modified
 }
 
-// countedSteps works around a Prometheus bug, so that cached results have the same annotations as
-// uncached results. The monotonicity annotation of histogram_quantile includes a sample count,
-// which the engine wrongly doubles at every step. The count is a 64-bit integer that overflows, so
-// only the last 64 steps affect it and need to be evaluated.
+// countedSteps is the number of final query steps that must be evaluated for a cached result to get
+// the same annotations as an uncached result.
+//
+// This works around a Prometheus bug. The monotonicity annotation of histogram_quantile includes a
+// sample count, which the engine wrongly doubles at every step. The count overflows its 64 bits, so
+// only the last 64 steps affect it.
 //
 // If the bug is fixed, countedSteps and NeedsFirstStep become unnecessary, and AddTo only has to
 // merge annotations.

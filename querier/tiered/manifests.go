@@ -245,8 +245,8 @@ func (v *manifestTracker) peek(ctx context.Context, tenantID string) (m *manifes
 	return &manifest.Manifest{Tenant: tenantID}, errManifestUnknown
 }
 
-// behind reports whether another process has announced a newer manifest version than the version in
-// memory.
+// behind reports whether this process's copy of the tenant's manifest (its list of blocks) is known
+// to be outdated, because another process has reported a newer version.
 func (v *manifestTracker) behind(tenantID string) bool {
 	m := v.source.Known(tenantID)
 	return m != nil && m.Version < v.source.NewestVersion(tenantID)

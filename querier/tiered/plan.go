@@ -89,12 +89,11 @@ func (t tiers) Close() error {
 	return err
 }
 
-// open divides the query's time range between ingesters and blocks, and opens a querier for each.
-// It contacts the ingesters first, because they report whether they still hold all samples that are
-// expected from them. If they do not, open returns errOutdatedPlan.
+// open divides the query's time range between ingesters and blocks, and opens a querier for each
+// part. Samples outside the tenant's retention period are excluded. If the "fresh" argument is
+// true, open first reloads the tenant's manifest (its list of blocks) from the bucket.
 //
-// If fresh is true, the manifest is refreshed from the bucket first. Samples outside the tenant's
-// retention period are excluded.
+// open returns errOutdatedPlan if the ingesters no longer hold all samples of their part.
 func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tiers, err error) {
 	s, out := q.storage, tiers{recent: storage.NoopChunkedQuerier(), retentionStart: q.storage.RetentionStart(tenantID)}
 	mint, maxt := max(q.mint, out.retentionStart), q.maxt
@@ -112,6 +111,8 @@ func (q *Querier) open(ctx context.Context, tenantID string, fresh bool) (_ tier
 		return out, err
 	}
 
+	// Contact the ingesters first, because they report whether they still hold the expected
+	// samples.
 	var coverage ingesterapi.Coverage
 	if out.recent, coverage, err = q.openRecent(ctx, tenantID, out.view, mint, maxt); err != nil {
 		return out, fmt.Errorf("query ingesters for tenant %s: %w", tenantID, err)

@@ -57,9 +57,9 @@ func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
 	return d.n.checkSameCluster(other)
 }
 
-// checkSameCluster returns an error unless a remote member's cluster ID equals the ID of this
-// member. It never adopts the remote ID, even if this member has none yet. That is left to
-// chooseCluster.
+// checkSameCluster returns an error unless a remote member has the same cluster ID as the local
+// member. The check never changes the local cluster ID, even if it is still unset. Only
+// chooseCluster adopts the ID of another member.
 func (n *Node) checkSameCluster(other string) error {
 	own := n.Cluster()
 	if other == own {

@@ -339,8 +339,8 @@ func (n *Node) starting(ctx context.Context) error {
 	return nil
 }
 
-// stopping saves the node's state and shuts down gossip. A member that stores no samples leaves the
-// ring. An ingester with samples stays in the ring, because the samples remain on its disk.
+// stopping saves the node's state and shuts down gossip. The node leaves the ring, unless it is an
+// ingester that still has samples on its disk.
 func (n *Node) stopping(error) error {
 	list := n.list.Load()
 	if list == nil {

@@ -51,7 +51,7 @@ type ForgottenMember struct {
 	ring.Tombstone
 }
 
-// RingPage returns the ring as this member sees it.
+// RingPage returns the data for the ring status page, which shows the ring as this member sees it.
 func (n *Node) RingPage() RingPage {
 	now, r := n.now(), n.Ring()
 	page := RingPage{

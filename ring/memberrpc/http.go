@@ -27,7 +27,7 @@ func (r *HTTPResponse) Write(text []byte) (int, error) {
 	return len(text), nil
 }
 
-// CopyTo sends the recorded response to a client.
+// CopyTo writes the headers, status code and body of r to w.
 func (r *HTTPResponse) CopyTo(w http.ResponseWriter) {
 	maps.Copy(w.Header(), r.Headers)
 	w.WriteHeader(r.Status)

@@ -93,10 +93,11 @@ type queue struct {
 
 func newQueue() *queue { return &queue{entries: map[string]*list.Element{}, batchSize: maxBatch} }
 
-// put adds a notification and replaces any queued notification for the same alert. If the queue is
-// full, a notification that an alert has fired or resolved evicts periodic resends of other alerts.
-// A new notification for which there is no room is dropped. put returns the number of dropped
-// notifications.
+// put queues a notification, replacing any queued notification for the same alert. It returns the
+// number of notifications that were dropped because the queue is full.
+//
+// State changes (an alert fired or resolved) take priority: put drops queued periodic resends to
+// make room for them. If there is still no room, the new notification is dropped.
 func (q *queue) put(w notification) (dropped int) {
 	if old, ok := q.entries[w.key()]; ok {
 		previous := old.Value.(*notification)

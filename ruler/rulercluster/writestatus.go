@@ -55,7 +55,8 @@ func (c *Cluster) GroupProgress(ctx context.Context) map[string]time.Time {
 	return progress
 }
 
-// HandleWriteStatus makes the write status of a local distributor available to all rulers.
+// HandleWriteStatus registers an RPC handler through which rulers can ask whether the distributor
+// in this process is accepting writes.
 func HandleWriteStatus(members *memberrpc.Node, report func(withTenants bool) writestatus.Report) {
 	memberrpc.Handle(members,
 		writeStatusMethod, func(_ context.Context, params url.Values) (writestatus.Report, error) {

@@ -76,8 +76,8 @@ func (a *API) view(ctx context.Context, tenantID string) (v view, err error) {
 	return v, nil
 }
 
-// startGracePeriod is how long a new or changed rule group may go without a ruler before the API
-// warns about it.
+// startGracePeriod is how long the API waits for a ruler to pick up a new or changed rule group.
+// After that, the API warns that no ruler is evaluating the group.
 const startGracePeriod = 15 * time.Second
 
 // unevaluated returns the rule groups that no ruler claims to be evaluating. It omits groups that
@@ -185,8 +185,8 @@ func (g *group) labels(r rule) labels.Labels {
 	return rules.FromMaps(g.definition.Labels, r.definition.Labels)
 }
 
-// progress returns the evaluation progress of the group. interval is the default evaluation
-// interval.
+// progress summarizes the state of a rule group, such as how far its evaluation lags and how many
+// rules fail. The "interval" argument is used if the group sets no evaluation interval.
 func (g *group) progress(interval time.Duration) groupProgress {
 	p := groupProgress{Namespace: g.namespace, Name: g.name}
 	for _, r := range g.rules() {

@@ -67,7 +67,8 @@ func analyze(alert, text string, funcs texttemplate.FuncMap) (*program, int) {
 	return p, 0
 }
 
-// compile parses a template and inserts the calls that charge its cost to a budget.
+// compile parses an alert template, and inserts function calls into it that enforce resource limits
+// when the template is executed.
 func compile(alert, text string, funcs texttemplate.FuncMap) (*program, error) {
 	empty := texttemplate.New("__alert_" + alert).Option("missingkey=zero").Funcs(funcs)
 	parsed, err := empty.Parse(declarations + text)

@@ -168,8 +168,8 @@ func (s *Stream) loadWindow(f *File, off int64) (*fetch, error) {
 	return now, now.err
 }
 
-// newFetch prepares, but does not start, a read of one buffer's worth of f at offset off. The
-// offset must be within the file.
+// newFetch prepares a read that fills one buffer with data from file f at offset off. It does not
+// start the read. The offset must be within the file.
 func (s *Stream) newFetch(f *File, off int64) *fetch {
 	end := f.Size
 	if s.current == nil && f.Size <= s.windowSize {

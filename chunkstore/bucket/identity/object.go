@@ -13,8 +13,8 @@ import (
 	"github.com/duramendb/duramen/chunkstore/bucket"
 )
 
-// Key is the key of the object that stores a bucket's identity, a random ID. Its prefix is not a
-// valid tenant ID.
+// Key is the name of the object that stores the random ID that identifies a bucket. The name cannot
+// collide with tenant data, because "~duramen" is not a valid tenant ID.
 const Key = "~duramen/identity.json"
 
 // maxObjectBytes is the maximum number of bytes to read from the object that stores the bucket's

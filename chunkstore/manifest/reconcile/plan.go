@@ -122,9 +122,9 @@ type findings struct {
 	foreign map[ulid.ULID]foreignDeletion
 }
 
-// foreignDeletion records that another system has deleted a listed Duramen block or marked it for
-// deletion. Duramen cannot be the cause, because it removes a block from the manifest before it
-// marks or deletes the block.
+// foreignDeletion records that another system has deleted one of Duramen's blocks, or marked it for
+// deletion, while the tenant's manifest (its list of live blocks) still lists it. Duramen itself
+// always removes a block from that list first.
 type foreignDeletion struct {
 	since    time.Time // When the block was marked or first found missing.
 	evidence string

@@ -19,7 +19,8 @@ import (
 // marks.
 const metaFetches = 8
 
-// RebuildOptions controls whether Rebuild writes a new manifest version.
+// RebuildOptions controls whether Rebuild saves the manifest (a tenant's list of blocks) that it
+// has reconstructed.
 type RebuildOptions struct {
 	// AcceptLostTombstones confirms that block removals and series deletions made after the last
 	// readable version will be lost. If it is false, Rebuild performs a dry run.

@@ -217,7 +217,8 @@ func (s *scan) report(c *manifest.Change) {
 	}
 }
 
-// annotate records new no-compact marks in the manifest.
+// annotate records in the tenant's manifest (its list of blocks) which blocks are newly excluded
+// from compaction by a no-compact marker file in the bucket.
 func (s *scan) annotate(ctx context.Context, p *plan) error {
 	var annotations []manifest.Annotation
 	for _, id := range p.noCompact {
@@ -270,10 +271,10 @@ func (s *scan) deleteOrphans(ctx context.Context, ids []ulid.ULID) error {
 	})
 }
 
-// deleteBlocks deletes up to deletionsPerScan of the given blocks from the bucket. Before each
-// deletion, it reloads the tenant's manifest (its list of live blocks). It keeps a block that the
-// manifest lists, or for which canDelete returns false. The reason argument appears in the metric
-// and the log.
+// deleteBlocks deletes the given blocks from the bucket, at most deletionsPerScan per call. Before
+// each deletion, it reloads the tenant's manifest (its list of live blocks). A block is skipped if
+// it is listed there, or if canDelete returns false. The "reason" argument is used in metrics and
+// logs.
 func (s *scan) deleteBlocks(
 	ctx context.Context, ids []ulid.ULID, reason string, canDelete func(*manifest.Manifest, ulid.ULID) (bool, error),
 ) error {

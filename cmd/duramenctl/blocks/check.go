@@ -298,9 +298,11 @@ func (o *CheckOptions) Verify(ctx context.Context, env cli.Env, arg string, now 
 	})
 }
 
-// reportUncovered prints the blocks whose samples are invisible to queries, because the manifest
-// lists neither the block nor another block with its samples. If such a block is older than
-// uploadGracePeriod, the error matches cli.ErrCheckFailed.
+// reportUncovered prints the blocks in the bucket that hold samples that queries cannot see.
+// Queries only read the blocks that are listed in the tenant's manifest.
+//
+// A new block may simply not be listed yet. reportUncovered therefore returns cli.ErrCheckFailed
+// only if a printed block is older than uploadGracePeriod.
 func reportUncovered(ctx context.Context, b *target.Bucket, inv *blockcheck.Inventory, now time.Time) error {
 	m := inv.Manifest
 	uncovered, err := inv.Uncovered(ctx, b, m.Tenant)

@@ -116,12 +116,13 @@ func newOwner(b bucket.Bucket) *manifest.Owner {
 // because a block stays in the bucket for hours after its removal from the manifest.
 const maxRestarts = 3
 
-// copyTenant copies the blocks, manifest and rules of one tenant. After an error or a crash,
-// calling it again resumes the copy and skips existing objects. The destination is consistent at
-// all times.
+// copyTenant copies a tenant's blocks, manifest (list of blocks) and rules to the destination
+// bucket. The destination is consistent at all times. After an error or a crash, another call
+// resumes the copy and skips existing objects.
 //
-// The error joins one errIncomplete or errDiffers per affected block. An error that is not a
-// contentError comes from a bucket or from ctx.
+// Problems with individual blocks are returned as one joined error, with an errIncomplete or
+// errDiffers for each block. Any error other than a contentError means that a bucket operation
+// failed or ctx is done.
 func (c *copier) copyTenant(ctx context.Context, tenantID string) (p plan, err error) {
 	for range maxRestarts {
 		if p, err = c.copyOnce(ctx, tenantID); !errors.Is(err, errSourceChanged) {
@@ -153,7 +154,8 @@ func (c *copier) copyRules(ctx context.Context, tenantID string) error {
 	return err
 }
 
-// copyOnce makes one attempt to copy the blocks and the manifest of a tenant.
+// copyOnce makes one attempt to copy a tenant's blocks and its manifest (the list of those blocks)
+// to the destination bucket.
 func (c *copier) copyOnce(ctx context.Context, tenantID string) (p plan, err error) {
 	from, to, err := c.loadManifests(ctx, tenantID)
 	if from != nil {

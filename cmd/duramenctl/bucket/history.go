@@ -11,8 +11,8 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// keepVersions is the maximum number of recent manifest versions to copy. It equals the number of
-// versions that manifest.Owner keeps.
+// keepVersions is how many recent versions of a tenant's manifest (its list of blocks) are copied
+// at most. It equals the number of versions that manifest.Owner keeps in the bucket.
 const keepVersions = 5
 
 // loadManifests returns the tenant's latest manifest (list of blocks) from both the source and the

@@ -156,9 +156,11 @@ func (s *loadFlags) execute(ctx context.Context, env cli.Env, now time.Time) err
 	return nil
 }
 
-// open returns the configuration of the load run. If -ledger is set, it also opens that file as a
-// journal, to which the outcome of each request is written. With -resume, the returned ledger holds
-// the outcomes that the file already records. Otherwise the ledger is nil.
+// open returns the configuration of a load test. If the -ledger flag names a file, open also
+// returns a Journal that writes the outcome of each request to that file.
+//
+// The returned Ledger is nil unless -resume is set. It holds the outcomes that were recorded before
+// the test was resumed.
 func (s *loadFlags) open(now time.Time) (j *loadledger.Journal, l *loadledger.Ledger, cfg loadplan.Config, err error) {
 	if s.resume {
 		if s.ledger == "" {

@@ -226,8 +226,8 @@ func (c *versionDiff) write(w cli.Text) {
 	writeLost(w, c.Lost)
 }
 
-// diffBucket prints the differences between the tenant's latest manifest version and the objects in
-// the bucket.
+// diffBucket prints the differences between the blocks that the tenant's latest manifest lists and
+// the objects that are actually in the bucket.
 func diffBucket(ctx context.Context, b *target.Bucket, tenantID string) error {
 	inv, err := blockcheck.TakeInventory(ctx, b, b.Manifests, tenantID)
 	if err != nil {

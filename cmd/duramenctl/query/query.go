@@ -176,8 +176,8 @@ type queryRange struct {
 	step       time.Duration
 }
 
-// defaultPoints is the default number of points per series in a range query. It is chosen to fit on
-// one page.
+// defaultPoints is the default number of points per series in a range query. It keeps the printed
+// output of a series to about one page.
 const defaultPoints = 60
 
 // request returns the API path, the parameters and the time range for the query expr. It builds a

@@ -202,9 +202,10 @@ func (p *backfiller) load(ctx context.Context, namespace, name string) error {
 	return p.check()
 }
 
-// check returns an error if a rule cannot be backfilled with range queries. That is the case if the
-// rule uses start(), end(), step() or range(), whose values differ in a range query. It is also the
-// case if the rule reads its own output or the output of a later rule in the group.
+// check returns an error if a rule cannot be backfilled with range queries. There are two such
+// cases:
+//   - The rule uses start(), end(), step() or range(), whose values differ in a range query.
+//   - The rule reads its own output, or the output of a later rule in its group.
 func (p *backfiller) check() (err error) {
 	for i, r := range p.rules {
 		rule := r.Rules()[0]
