@@ -22,7 +22,8 @@ const (
 	stopQueriesMethod    memberrpc.Method[int]                = "stop-queries"
 )
 
-// registerQueryHandlers serves the requests of other members about the queries of this instance.
+// registerQueryHandlers registers the RPC handlers that let other cluster members list and stop the
+// queries of this instance.
 func (a *API) registerQueryHandlers() {
 	queries := a.proc.Queries
 	memberrpc.Handle(a.proc.Members,

@@ -77,8 +77,9 @@ func (s swapper) Swap(ctx context.Context, tenantID string, change manifest.Chan
 	return 0, s.c.swap(ctx, tenantID, change)
 }
 
-// ProblemSource reports problems with the blocks in a tenant's manifest. It is implemented by the
-// reconciler, which compares manifests with bucket listings.
+// ProblemSource reports problems with a tenant's blocks in the bucket. It is implemented by the
+// reconciler, which compares each tenant's manifest (its list of blocks) with the bucket's
+// contents.
 type ProblemSource interface {
 	// IncompleteBlocks returns the blocks with missing objects, each with a description. It returns
 	// nil until the tenant has been checked.

@@ -155,7 +155,8 @@ func (r *request) tooLarge(form string, n int64) error {
 		form, n, r.maxBytes)
 }
 
-// overloaded returns an Unavailable error that makes the client retry after a short delay.
+// overloaded returns an errkind.Unavailable error, which makes the remote-write client retry after
+// a short delay.
 func overloaded(format string, args ...any) error {
 	return &errkind.Error{Kind: errkind.Unavailable, RetryAfter: retryAfter, Err: fmt.Errorf(format, args...)}
 }

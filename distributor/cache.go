@@ -134,8 +134,9 @@ func (c *cache) put(k key, ref uint64, tag, minute uint32) {
 	e.seen.Store(minute)
 }
 
-// probe returns the entry for k, or the empty slot where k would be inserted. The loop terminates
-// because a shard is never completely full.
+// probe looks up k in the shard's hash table by linear probing. It returns the entry for k, or the
+// empty slot where k would be inserted. The search always ends, because the table is never
+// completely full.
 func (s *shard) probe(k key) *entry {
 	mask := uint64(len(s.entries) - 1)
 	for i := k.lo & mask; ; i = (i + 1) & mask {

@@ -140,7 +140,8 @@ type Distributor struct {
 	uptime   writestatus.Uptime
 }
 
-// New validates cfg and returns a Distributor that sends batches to push. reg may be nil.
+// New validates cfg and returns a Distributor that forwards incoming samples to the given Pusher.
+// reg may be nil.
 func New(
 	cfg Config, push Pusher, limits Limits, log *slog.Logger, reg prometheus.Registerer,
 ) (*Distributor, error) {
@@ -169,7 +170,9 @@ func New(
 	return d, nil
 }
 
-// reclaimCaches makes room for new series if the caches are full, and warns if they stay full.
+// reclaimCaches tries to free memory in the per-tenant series caches if they have reached their
+// shared limit. It logs a warning if they remain full. minute is the current time in minutes since
+// the Unix epoch.
 func (d *Distributor) reclaimCaches(minute uint32) {
 	stillFull := d.budget.Reclaim(minute) && d.budget.Full()
 	if stillFull && tenantcache.Expired(d.fullCacheLogged.Load(), minute, fullCacheLogMinutes) {

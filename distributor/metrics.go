@@ -7,8 +7,8 @@ import (
 	"github.com/duramendb/duramen/internal/gaugefunc"
 )
 
-// metrics holds the distributor's metrics. Series with a tenant label are deleted when the state of
-// an idle tenant is closed.
+// metrics holds the distributor's metrics. Series with a tenant label are deleted when the
+// distributor removes that tenant from memory for being idle.
 type metrics struct {
 	requests *prometheus.CounterVec
 	seconds  prometheus.Histogram

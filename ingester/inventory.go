@@ -176,8 +176,8 @@ func (f *inventoryFile) store(inst *tsdbInstance, r *inventoryRecord) error {
 	return nil
 }
 
-// current returns the list of expected files that was last written for the tenant's open TSDB. It
-// returns an empty record if the TSDB is not open.
+// current returns the most recently saved list of the files that the tenant's TSDB directory must
+// contain. The list is empty if the TSDB is not open.
 func (f *inventoryFile) current() *inventoryRecord {
 	f.mu.Lock()
 	defer f.mu.Unlock()

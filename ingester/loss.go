@@ -148,10 +148,10 @@ func recordLoss(
 	return nil
 }
 
-// lostRange estimates the time range of the samples that were lost to the WAL corruption d. The
-// range includes every timestamp that the ingester would have accepted while the corrupt segment
-// was written. The "window" argument is the out-of-order window, and mint and maxt are the head's
-// time range.
+// lostRange estimates the time range of the samples that were lost because a WAL segment is
+// corrupt. The range covers every timestamp that the ingester would have accepted while it was
+// writing that segment. The "window" argument is the out-of-order window, and [mint, maxt] is the
+// time range of the TSDB head.
 func lostRange(d *wal.Corruption, window time.Duration, mint, maxt int64) (manifest.LostRange, error) {
 	if d.MaxTime != 0 {
 		return manifest.LostRange{MinTime: d.MinTime, MaxTime: d.MaxTime, Reason: d.Reason}, nil

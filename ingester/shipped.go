@@ -63,8 +63,9 @@ func (inst *tsdbInstance) oldestUnshipped() int64 {
 	return oldest
 }
 
-// oldestInMemory returns the lowest timestamp that may not be in a block yet, or everythingShipped
-// if there is none.
+// oldestInMemory returns a lower bound for the timestamps of the samples that exist only in the
+// TSDB head and not yet in a block. If there are no such samples, it returns the constant
+// everythingShipped.
 func (inst *tsdbInstance) oldestInMemory() int64 {
 	head, oldest := inst.db.Head(), int64(everythingShipped)
 	// A head compaction clears oooPending before its block exists, and sets it again if it fails.

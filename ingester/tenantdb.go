@@ -482,9 +482,9 @@ func (inst *tsdbInstance) close() error {
 	return inst.db.Close()
 }
 
-// closeClean closes the TSDB and marks the shutdown as clean, which speeds up the next start. It
-// also saves the list of the tenant's files, so that missing files can be detected later. It saves
-// neither the mark nor the list if a write or sync has failed.
+// closeClean closes the TSDB and records on disk that the shutdown was clean, which speeds up the
+// next start. It also saves a list of the tenant's files, so that missing files can be detected
+// later. Both records are skipped if a write or sync has failed.
 func (inst *tsdbInstance) closeClean() error {
 	record, recordErr := inst.finalRecord()
 	err := inst.close()

@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// floorRetention is how long the ring remembers that queries must read a departed ingester's
-// samples from the bucket (see Member.Floor). It exceeds the time for which ingesters keep local
-// blocks. After that, queriers read these samples from the bucket anyway.
+// floorRetention is how long the ring keeps the record that directs queries to the bucket for the
+// samples of an ingester that has left (see Member.Floor). It is longer than ingesters keep local
+// blocks, so by the time the record expires, queries read these samples from the bucket anyway.
 const floorRetention = 13 * time.Hour
 
 // Zone lists the ingesters that a query must read in one availability zone. It also describes the

@@ -41,9 +41,10 @@ type announcedProgress struct {
 	moved    []progressHold // progress of groups that have moved to other rulers
 }
 
-// progressHold temporarily caps the time up to which a ruler reports its rules as evaluated. The
-// cap accounts for rule groups that are not running in this process, such as a group that is moving
-// to another ruler. It lets the group's next owner resume without skipping evaluations.
+// progressHold prevents skipped evaluations while a rule group is not running here, for example
+// because it is moving to another ruler. Each ruler publishes the time up to which it has evaluated
+// its rules, and a group's next owner resumes from that time. A progressHold temporarily keeps the
+// published time from advancing past a limit.
 type progressHold struct {
 	// UpTo is the latest time that the ruler may report.
 	UpTo time.Time `json:"up_to"`

@@ -29,7 +29,8 @@ func Sum(all []*Tenant) (sum Totals) {
 	return sum
 }
 
-// orders maps each sort order to the value that it compares. Larger values sort first.
+// orders maps the name of each way to sort the tenant list to a function that returns a tenant's
+// sort key. Tenants with larger keys come first.
 var orders = map[string]func(t *Tenant) float64{
 	"series": func(t *Tenant) float64 { return float64(t.Series) },
 	"series_used": func(t *Tenant) float64 {

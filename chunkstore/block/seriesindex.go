@@ -131,9 +131,9 @@ func ReadDirectory(
 	return d, directoryBytes, err
 }
 
-// CheckDirectory returns an error if d, the table of contents of a series index, does not match
-// block b or refers to data outside of the index file. If segments is nil, chunk file sizes are not
-// compared.
+// CheckDirectory verifies d, the table of contents of a block's series index file. It returns an
+// error if d does not match block b or points outside of the file. If segments is not nil, the
+// chunk file sizes recorded in d must also equal those in segments.
 func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, segments Segments) error {
 	mismatch := func(field string, got, want any) error {
 		return fmt.Errorf("series index has %s %v, expected %v", field, got, want)

@@ -115,7 +115,8 @@ type checker struct {
 	indexListed         bool // true if meta.json lists the index with a size
 }
 
-// fault reports a fault in the named file. off is -1 if the fault concerns the whole file.
+// fault reports corruption in the named file of the block. off is the byte offset of the
+// corruption, or -1 if the whole file is affected.
 func (c *checker) fault(name string, off int64, series, format string, args ...any) {
 	c.sum.Faults++
 	c.report(Fault{File: name, Offset: off, Series: series, Text: fmt.Sprintf(format, args...)})

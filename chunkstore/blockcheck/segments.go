@@ -78,8 +78,9 @@ func (s *segmentWalk) expect(m blockreader.Chunk, series func() string) (end int
 	return end, err
 }
 
-// nextSegment finishes the current segment and advances to the next. wanted is the segment number
-// that the index refers to.
+// nextSegment finishes checking the current chunk file and opens the next. The "wanted" argument is
+// the number of the chunk file that the block's index refers to. If no files remain, that file is
+// reported as missing.
 func (s *segmentWalk) nextSegment(wanted int) error {
 	if err := s.finish(); err != nil {
 		return err

@@ -142,7 +142,8 @@ func (b *InMemory) find(ctx context.Context, key string) (memoryObject, error) {
 	return o, nil
 }
 
-// snapshot returns the sorted entries of a listing, with each common prefix included once.
+// snapshot returns the objects whose keys start with prefix, sorted by key. If recursive is false,
+// each subdirectory is returned as a single entry in place of the objects in it.
 func (b *InMemory) snapshot(prefix string, recursive bool) []Object {
 	b.mu.RLock()
 	defer b.mu.RUnlock()

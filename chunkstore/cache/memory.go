@@ -361,7 +361,7 @@ func (e *evictedKeys[K]) add(key K, limit int) {
 	e.recent[key] = struct{}{}
 }
 
-// take removes key from the set and reports whether it was present.
+// take removes key from the set of recently evicted cache keys and reports whether it was present.
 func (e *evictedKeys[K]) take(key K) bool {
 	_, recently := e.recent[key]
 	_, before := e.older[key]

@@ -59,8 +59,8 @@ type flightKey struct {
 	parts string // encoded offsets and lengths of the requested parts
 }
 
-// NewRanges returns a Ranges that reads from bkt and caches the data in disk. If disk is nil,
-// nothing is cached.
+// NewRanges returns a reader for byte ranges of the objects in bkt. It stores the data in the given
+// disk cache. If the disk argument is nil, nothing is cached.
 func NewRanges(bkt bucket.Bucket, disk *Disk, reg prometheus.Registerer) *Ranges {
 	return &Ranges{
 		bkt: bkt, disk: disk, metrics: newRangesMetrics(reg),

@@ -110,8 +110,8 @@ func (f blockAction) removes() bool {
 	return f == actionReplace || f == actionDrop || f == actionUnlist
 }
 
-// newChangeEdit validates c and prepares it for being applied to a manifest. It checks, for
-// example, that no block appears twice. Errors are of kind Invalid.
+// newChangeEdit validates c, a change to a tenant's list of blocks, and prepares it to be applied.
+// It returns an errkind.Invalid error if c is malformed, for example if a block appears twice.
 func newChangeEdit(c Change) (*changeEdit, error) {
 	e := &changeEdit{Change: c, actions: map[ulid.ULID]blockAction{}}
 	e.Add = make([]Block, len(c.Add))
@@ -209,10 +209,11 @@ func (e *changeEdit) alreadyApplied(k *blockIndex) bool {
 	return true
 }
 
-// check verifies that replacing blocks in the manifest m neither loses nor invents samples, and
-// that it respects the series deletion requests in m. The "out" argument lists the blocks to
-// remove. The "after" argument describes the blocks that remain, and check adds the new blocks to
-// it.
+// check verifies that a replacement of blocks, such as a compaction, neither loses nor invents
+// samples. The replacement must also respect the series deletion requests in the manifest m.
+//
+// The "out" argument lists the blocks to remove, and the "after" argument describes the blocks that
+// remain. As a side effect, the new blocks are added to "after".
 func (e *changeEdit) check(m *Manifest, out []Block, after Coverage) error {
 	for i := range e.Add {
 		after.Add(&e.Add[i])

@@ -75,8 +75,8 @@ func (d *draft) version() uint64 {
 	return d.base.Version
 }
 
-// addBlock appends b to the manifest version under construction and sets its AddedAt and
-// AddedVersion.
+// addBlock adds b to the new version of the tenant's manifest (its list of blocks). It records in
+// the block's entry when and in which version the block was added.
 func (d *draft) addBlock(b Block) {
 	b.AddedAt, b.AddedVersion = d.at, d.next.Version
 	d.next.Blocks = append(d.next.Blocks, b)
@@ -194,8 +194,8 @@ func (o *Owner) Annotate(ctx context.Context, tenantID string, annotations ...An
 	return err
 }
 
-// apply copies the fields that n updates, such as the no-compact reason, into the block entry b. It
-// reports whether b changed.
+// apply updates the metadata of block b with the values in n, such as the reason why the block must
+// not be compacted. It reports whether b changed.
 func (n *Annotation) apply(b *Block) (changed bool) {
 	if n.SeriesIndexBytes != 0 && (b.SeriesIndexBytes != n.SeriesIndexBytes || b.DirectoryBytes != n.DirectoryBytes) {
 		b.SeriesIndexBytes, b.DirectoryBytes, changed = n.SeriesIndexBytes, n.DirectoryBytes, true

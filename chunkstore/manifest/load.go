@@ -215,8 +215,8 @@ func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) 
 	return found, err
 }
 
-// checkObjectSize returns an error of kind Unavailable unless the object in the bucket has exactly
-// n bytes.
+// checkObjectSize verifies that a download of n bytes was complete, by comparing n with the size of
+// the object in the bucket. It returns an errkind.Unavailable error if the sizes differ.
 func (o *Owner) checkObjectSize(ctx context.Context, key string, n int) error {
 	e, err := o.bkt.Stat(ctx, key)
 	if err != nil {

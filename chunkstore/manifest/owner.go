@@ -200,7 +200,8 @@ func (o *Owner) Known(tenantID string) *Manifest {
 	return nil
 }
 
-// loaded returns the tenant's cached state, or nil if there is none.
+// loaded returns the in-memory cache entry for a tenant's manifest (its list of blocks), or nil if
+// there is none. Unlike acquire, it never creates an entry.
 func (o *Owner) loaded(tenantID string) *tenantState {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -274,8 +275,8 @@ func (o *Owner) Check() error {
 	return o.listErr
 }
 
-// acquire returns the tenant's state and creates it if necessary. The state cannot be evicted until
-// the caller passes it to release.
+// acquire returns the in-memory cache entry for a tenant's manifest (its list of blocks), creating
+// the entry if necessary. The entry is not evicted until the caller passes it to release.
 func (o *Owner) acquire(tenantID string) (*tenantState, error) {
 	if err := tenant.ValidateID(tenantID); err != nil {
 		return nil, err

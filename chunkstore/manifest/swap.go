@@ -29,7 +29,8 @@ type queue struct {
 	waiting []*request
 }
 
-// push appends requests to the queue and removes all abandoned requests from it.
+// push queues requests to update a tenant's manifest (its list of blocks). It also drops every
+// queued request whose caller has stopped waiting.
 func (q *queue) push(rs ...*request) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

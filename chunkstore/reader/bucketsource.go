@@ -166,8 +166,9 @@ type directory struct {
 	version [seriesindex.FooterSize]byte
 }
 
-// directory returns the table of contents of a block's series index from the memory cache, or reads
-// it with one request. If the series index is missing or corrupt, it is rebuilt first.
+// directory returns the table of contents of a block's series index, the extra index file that
+// Duramen stores with each block. If the table is not cached in memory, it is read from the bucket.
+// A missing or corrupt index file is rebuilt first.
 func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.Block) (*directory, error) {
 	key := blockKey{tenant, b.ULID}
 	return l.directories.Get(ctx, key, func(ctx context.Context) (*directory, error) {

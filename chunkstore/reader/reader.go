@@ -249,9 +249,9 @@ func isCorruption(err error) bool {
 	return errors.Is(err, ErrCorrupt) || errors.Is(err, seriesindex.ErrCorrupt) || errors.Is(err, cache.ErrSpan)
 }
 
-// objectError adds context to an error from reading a block: the tenant, block ID, object key and
-// an error kind such as errkind.Corrupt. If the object is missing, the result wraps ErrGone. Any
-// other error that already has a kind is returned unchanged.
+// objectError wraps an error from reading a block. It adds the tenant, the block ID, the object key
+// and an error category such as errkind.Corrupt. If the object is missing, the result wraps
+// ErrGone. Otherwise, an error that already has a category is returned unchanged.
 func objectError(tenant string, id ulid.ULID, key string, err error) error {
 	var kinded *errkind.Error
 	gone, kind := errors.Is(err, bucket.ErrNotFound), errkind.Unavailable

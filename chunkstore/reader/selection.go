@@ -310,8 +310,8 @@ func (s *session) release(n int64) {
 	}
 }
 
-// tryHold grows the session's memory reservation by the given number of bytes without blocking, and
-// reports whether it succeeded.
+// tryHold tries to reserve additional bytes of memory for the query without blocking. It reports
+// whether it succeeded.
 func (s *session) tryHold(more int64) bool {
 	if s.held+more > s.l.pool.QueryBytes() {
 		return false

@@ -244,10 +244,10 @@ func (b *Builder) write(p []byte) error {
 	return nil
 }
 
-// Finish writes the remaining series and the directory, the table of contents at the end of the
-// index. segments holds the size in bytes of each of the block's chunk files, in order. Finish
-// returns the sizes in bytes of the whole index and of its directory. The Builder cannot be used
-// afterwards.
+// Finish completes the index by writing the remaining series and the table of contents. segments
+// holds the size in bytes of each of the block's chunk files, ordered by file number. Finish
+// returns the sizes in bytes of the whole index and of its table of contents. The Builder cannot be
+// used afterwards.
 func (b *Builder) Finish(segments []int64) (size, directory int64, err error) {
 	if b.err != nil {
 		return 0, 0, b.err

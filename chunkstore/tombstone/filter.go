@@ -21,7 +21,8 @@ func (s *Set) FilterChunks(set storage.ChunkSeriesSet) storage.ChunkSeriesSet {
 	return &chunkSeriesSet{set, s}
 }
 
-// chunkSeriesSet removes the samples that a Set deletes from each series.
+// chunkSeriesSet wraps a storage.ChunkSeriesSet and filters out the samples that series deletion
+// requests cover.
 type chunkSeriesSet struct {
 	storage.ChunkSeriesSet
 

@@ -180,9 +180,9 @@ func (p *planner) rewriteDue(b *manifest.Block, deletions []manifest.Deletion) b
 // because it runs at least hourly and has new input every two hours.
 const foreignQuiet = 24 * time.Hour
 
-// yieldToForeign removes all jobs from the plan while another system deletes or compacts the
-// tenant's blocks. Two compactors would merge the same blocks twice, and each would delete blocks
-// that the other needs.
+// yieldToForeign removes all compaction jobs from the plan if another system, such as Mimir, is
+// deleting or compacting the tenant's blocks. Otherwise, both systems would merge the same blocks,
+// and each would delete blocks that the other needs.
 func (p *planner) yieldToForeign() {
 	merged := p.newestForeignBlock()
 	if merged != nil {

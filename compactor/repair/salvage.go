@@ -39,8 +39,8 @@ type series struct {
 	chunks []blockreader.Chunk
 }
 
-// salvager reads the intact data of a corrupt block. It skips corrupt data silently, because
-// blockcheck has already reported it.
+// salvager reads the data that is still intact in a corrupt block. It silently skips the corrupt
+// parts, because package blockcheck has already reported them.
 type salvager struct {
 	ctx    context.Context //nolint:containedctx // lives as long as the repair
 	bkt    bucket.Bucket
@@ -98,7 +98,8 @@ func (b *salvager) readSymbols() (total Count, _ error) {
 	return total, nil
 }
 
-// checkMemory returns an error if bytes exceeds the memory limit or the context is done.
+// checkMemory returns an error if the given number of bytes exceeds the memory limit for repairing
+// a block, or if the repair's context is done.
 func (b *salvager) checkMemory(bytes int64) error {
 	if bytes > b.maxMemory {
 		return &merge.TooLarge{Subject: "the in-memory data of the corrupt block", Bytes: bytes, Max: b.maxMemory}

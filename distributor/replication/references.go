@@ -131,8 +131,11 @@ func (p *push) dropCreated() {
 }
 
 // dropRejected removes a series from the distributor's series cache if every ingester has rejected
-// it. It also clears the ID of that series in res.Refs. As a result, series above the tenant's
-// series limit use no cache memory, and do not force a resend with full labels in every request.
+// it. It also clears the series' numeric ID in res.Refs.
+//
+// This keeps series that exceed the tenant's series limit from using cache memory. It also keeps
+// later requests from using an ID that no ingester knows, which would force a resend with full
+// labels each time.
 func (p *push) dropRejected(res *ingesterapi.PushResult) {
 	if len(res.Rejected) == 0 || len(p.labeled) == 0 {
 		return

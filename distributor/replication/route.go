@@ -436,8 +436,8 @@ func (p *push) routeMetadata() error {
 	return nil
 }
 
-// hashOf returns the FNV-1a hash of a metric family name. The hash is unseeded, because all
-// distributors must choose the same partition for a family.
+// hashOf returns the FNV-1a hash of a metric family name. The hash uses no random seed, because all
+// distributors must route a family to the same ingesters.
 func hashOf(family string) uint64 {
 	h := uint64(14695981039346656037)
 	for i := range len(family) {

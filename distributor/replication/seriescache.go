@@ -164,9 +164,11 @@ func (t *seriesCache) add(partition uint16, minute uint32) handle {
 	return makeHandle(at*slabSize+slot, e.epoch)
 }
 
-// makeRoom ensures that the series cache has a free entry. It returns false if the cache is full
-// and has reached its memory limit. Entries are allocated in groups called slabs. On success, the
-// last slab in t.partial has the free entry.
+// makeRoom ensures that the series cache has room for one more series. It returns false if the
+// cache is full and may not allocate more memory.
+//
+// Cache entries are allocated in fixed-size groups called slabs. On success, the last slab listed
+// in t.partial has a free entry.
 func (t *seriesCache) makeRoom(minute uint32) bool {
 	if t.used >= t.sweepAt {
 		t.dropExpired(0, len(t.slabs), minute, tenantcache.UnseenMinutes)

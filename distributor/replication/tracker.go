@@ -48,11 +48,11 @@ type rejection struct {
 	detail   string
 }
 
-// tracker determines the outcome of every sample in a push from the responses of its replicas. It
-// does no I/O and does not read the clock. It is not safe for concurrent use.
+// tracker decides from the ingesters' responses whether each sample of a write succeeded. It does
+// no I/O and does not read the clock. It is not safe for concurrent use.
 //
-// The tracker counts responses per item, because all samples of an item have the same outcome
-// unless a replica rejects some. Only rejected samples are tracked individually.
+// Responses are counted per series, because all samples of a series normally have the same outcome.
+// A sample is tracked individually only if an ingester rejects it.
 type tracker struct {
 	quorum    int
 	items     []item
@@ -163,8 +163,8 @@ func (l *tracker) recordRejection(i int32, b *ingesterapi.Batch, r *ingesterapi.
 	}
 }
 
-// recordFailure records that a request to one ingester failed. items holds the tracker's indexes of
-// the series in that request. The request may be retried.
+// recordFailure records that a write request to one ingester failed. The items argument identifies
+// the series of that request by their indexes in l.items. The request may still be retried.
 func (l *tracker) recordFailure(items []int32) {
 	for _, i := range items {
 		it := &l.items[i]

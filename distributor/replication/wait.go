@@ -105,9 +105,9 @@ func permanent(err error) bool {
 	return kind == errkind.Invalid || kind == errkind.TooLarge || kind == errkind.Gone
 }
 
-// anyResponse detects a lost write that has only metadata or exemplars. Such a write needs no
-// quorum, but the client should retry it if no ingester responded. anyResponse returns false in
-// that case, and true in all other cases.
+// anyResponse returns false if a write contains only metadata or exemplars and no ingester has
+// responded to it. Such a write needs no quorum, but without any response it may be lost, so the
+// client should retry. For all other writes, anyResponse returns true.
 func (p *push) anyResponse() bool {
 	empty := true
 	for i := range p.tracker.items {

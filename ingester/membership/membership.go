@@ -40,8 +40,8 @@ const (
 	leaveInterval = time.Second
 )
 
-// Ingester is the part of this process's ingester that Membership uses. Package ingester documents
-// the methods.
+// Ingester is the interface through which Membership controls the ingester in the same process. See
+// package ingester for the documentation of the methods.
 type Ingester interface {
 	ShippedUpTo() int64
 	SetReadOnly(readOnly bool)
@@ -132,9 +132,9 @@ func (m *Membership) running(ctx context.Context) error {
 	}
 }
 
-// tick does the periodic work. If the ingester is being scaled down, it uploads the remaining
-// samples. It also publishes the ingester's upload progress in the ring if announceInterval has
-// passed.
+// tick periodically publishes in the ring the time up to which the ingester has uploaded its
+// samples. It normally does so once per announceInterval. During a scale-down, every tick first
+// uploads the remaining samples and then publishes the time.
 func (m *Membership) tick(ctx context.Context) {
 	m.mtx.Lock()
 	prepared := m.preparedAt != 0

@@ -217,7 +217,7 @@ type Readable interface {
 // for concurrent use.
 type LocalReader struct{ Readable }
 
-// NewLocalReader returns a LocalReader for ingester.
+// NewLocalReader returns a LocalReader that reads directly from an ingester in the same process.
 func NewLocalReader(ingester Readable) *LocalReader { return &LocalReader{ingester} }
 
 // Select returns the tenant's matching series from the ingester in this process, like Reader.Select

@@ -296,8 +296,9 @@ func (l *LocalBlocks) Lost() []recovery.QuarantinedBlock {
 	})
 }
 
-// ListedVersion returns the first manifest version that is known to list the block or a block
-// compacted from it. It returns false if there is no such version.
+// ListedVersion returns the earliest version of the tenant's manifest (its list of blocks in the
+// bucket) that is known to include the given block's data. That data may have been compacted into
+// another block. The second result is false if no such version is known.
 func (l *LocalBlocks) ListedVersion(id ulid.ULID) (uint64, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -333,8 +333,9 @@ func (s *Semaphore) grant() {
 	}
 }
 
-// next picks the queued request to serve next, and returns its tenant and request class. The tenant
-// is nil if no request can be served.
+// next chooses which waiting request to serve next. Requests are queued by tenant and request
+// class, so it returns these two values to identify the queue. The tenant is nil if no request can
+// be served.
 func (s *Semaphore) next() (next *tenant, class int) {
 	var claimed [classes]int64 // per class, capacity up to this bound is kept for earlier waiters
 	// If the first request in fair order does not fit yet, later requests must not take the
@@ -362,9 +363,9 @@ func (s *Semaphore) next() (next *tenant, class int) {
 	}
 }
 
-// mayPass reports whether tenant t's next request in the given class may overtake earlier requests
-// that are still waiting. Overtaking must not take capacity that these requests need. The claimed
-// argument holds that capacity for each request class.
+// mayPass reports whether a waiting request may be served ahead of earlier requests without taking
+// capacity that they need. The request is the first in the queue of tenant t for the given request
+// class. claimed[i] is the capacity of class i that is reserved for the earlier requests.
 func (s *Semaphore) mayPass(t *tenant, class int, claimed [classes]int64) bool {
 	// The request may overtake only if it is allowed to use capacity beyond the claimed amount.
 	for c := range class + 1 {

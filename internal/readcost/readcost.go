@@ -138,14 +138,15 @@ func (c *Cost) Work() (end func()) {
 	return func() { change(-1) }
 }
 
-// addWorkers changes the number of active workers at time now. c.mu must be held.
+// addWorkers adds delta to the number of goroutines that are working on the query, and updates the
+// accounting of their working time. The caller must hold c.mu.
 func (c *Cost) addWorkers(delta int, now time.Time) {
 	c.workers += delta
 	c.worked -= time.Duration(delta) * now.Sub(c.began)
 }
 
-// Times is a snapshot of a query's current wait reason and of the time that it has spent waiting
-// and working.
+// Times is a snapshot of how long a query has spent waiting and working, and of what it is
+// currently waiting for.
 type Times struct {
 	Total   time.Duration // Time since New was called.
 	Waiting WaitReason

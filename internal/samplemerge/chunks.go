@@ -132,9 +132,11 @@ func (l *runSeries) Cost() (sources, held int) {
 	return 1, held
 }
 
-// Lister splits a merged chunk series into Runs, each of which is one chunk or one group of
-// overlapping chunks. It reuses its buffers between series. The zero value is ready to use. A
-// Lister is not safe for concurrent use.
+// Lister groups the chunks of a series by time overlap. Each group, called a Run, is either a
+// single chunk or several chunks that overlap.
+//
+// A Lister reuses its buffers between series and is not safe for concurrent use. The zero value is
+// ready to use.
 type Lister struct {
 	Cost *readcost.Cost // Receives the number of samples read. May be nil.
 

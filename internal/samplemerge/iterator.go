@@ -149,7 +149,8 @@ func (it *iterator) start() chunkenc.ValueType {
 	return it.gather()
 }
 
-// advance moves src to its first sample after the current timestamp and returns the sample's type.
+// advance moves src, one of the inputs being merged, to its first sample after the merged
+// iterator's current timestamp. It returns the sample's type, or ValNone if src is exhausted.
 func (it *iterator) advance(src *source) chunkenc.ValueType {
 	for {
 		src.typ = src.it.Next()

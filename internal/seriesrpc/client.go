@@ -122,7 +122,7 @@ func (c *Call) sendCommand(cmd command) {
 	_ = c.send(data)
 }
 
-// serverError wraps an error that the server sent in an error frame.
+// serverError wraps an error that the server reported in its response stream.
 type serverError struct{ error }
 
 // Unwrap returns the server's error.

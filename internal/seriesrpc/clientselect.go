@@ -59,7 +59,8 @@ func NewSelect(ctx context.Context, sets int, chunks ChunkMode) (*Select, contex
 // set until Open has started the gRPC call for that set.
 func (s *Select) Sets() []*Set { return s.sets }
 
-// Close cancels all calls. Reading a set afterwards returns an error.
+// Close cancels all gRPC calls that s has started. After Close, reading any series set of s returns
+// an error.
 func (s *Select) Close() {
 	if s.err == nil {
 		s.err = errkind.Wrap(errkind.Canceled, errClosed)

@@ -50,9 +50,9 @@ func NewServer(service Service, log *slog.Logger, prefix string, reg prometheus.
 	}
 }
 
-// Handler serves one RPC. It should return a gRPC status error only if the server cannot serve this
-// client at all, because the client then treats the server as unreachable. Any other error is
-// passed to the client with its errkind.Kind.
+// Handler serves one RPC. An ordinary error is passed to the client together with its category
+// (errkind.Kind). A gRPC status error makes the client treat the server as unreachable, so a
+// Handler should return such an error only if it cannot serve this client at all.
 type Handler func(ctx context.Context, a *ServerCall) error
 
 // Register registers the service and the given methods with r.

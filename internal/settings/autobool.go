@@ -12,7 +12,7 @@ type AutoBool string
 // the operator has chosen neither.
 const Auto = "auto"
 
-// Or returns the configured boolean. If the value is "auto", it returns the argument instead.
+// Or returns b as a bool if b is "true" or "false". If b is "auto", it returns its argument.
 func (b AutoBool) Or(automatic bool) bool { return b == "true" || b != "false" && automatic }
 
 // String implements flag.Value.

@@ -55,8 +55,9 @@ type Clock struct {
 	reason       string // Why the last reading was not trusted, or "" if it was.
 }
 
-// New returns a Clock for a process that starts at now. h is the history that the previous process
-// stored. built is the build time of the binary, or zero if it is unknown. reg may be nil.
+// New returns a Clock, which detects a wrong system time. The "now" argument is the start time of
+// this process, and h holds the clock readings that its previous run saved. The "built" argument is
+// the build time of the binary, or zero if unknown. reg may be nil.
 func New(h History, now, built time.Time, log *slog.Logger, reg prometheus.Registerer) *Clock {
 	return &Clock{
 		began: now, built: built, log: log, history: h, observations: map[string]Observation{},

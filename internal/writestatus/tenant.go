@@ -34,9 +34,9 @@ type Tenant struct {
 	DeliveredUpTo int64 `json:"delivered_up_to,omitempty"`
 }
 
-// Tracker records the successful and failed writes of one tenant on one distributor, to detect
-// write outages and the clients' progress afterwards. The zero value is ready to use, and is safe
-// for concurrent use.
+// Tracker records the successful and failed writes of one tenant on one distributor. The records
+// show when writes were failing, and how far clients have caught up since. The zero value is ready
+// to use. A Tracker is safe for concurrent use.
 type Tracker struct {
 	mu                        sync.Mutex
 	status                    Tenant

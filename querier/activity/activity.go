@@ -161,7 +161,8 @@ func (n *running) matches(tenant, id string) bool {
 	return (tenant == "" || tenant == n.Tenant) && (id == "" || id == n.ID)
 }
 
-// queryState returns the value of Running.State for a query with the given cost.
+// queryState returns the state to display for a running query, such as "queued" or "evaluating".
+// The state depends on what the query is waiting for, which is recorded in c.
 func queryState(c *readcost.Cost) string {
 	switch c.Times().Waiting {
 	case readcost.ConcurrencySlot:

@@ -62,7 +62,8 @@ func (h *hourlyTotals[K, V]) add(key K, query V, now time.Time, use Use) {
 	s.last, s.at = query, now
 }
 
-// expire removes the intervals that ended more than an hour ago.
+// expire limits the sum to the last hour. The sum is stored as one subtotal per time interval, and
+// the subtotals of older intervals are removed.
 func (s *sum[V]) expire(now time.Time) {
 	oldest := now.Add(-time.Hour).UnixNano() / int64(intervalLength)
 	s.intervals = slices.DeleteFunc(s.intervals, func(p intervalSum) bool { return p.number < oldest })
@@ -76,7 +77,8 @@ func (s *sum[V]) total() (times int64, use Use) {
 	return times, use
 }
 
-// expire removes the costs that are older than an hour, and the keys that have no costs left.
+// expire drops the query costs that were recorded more than an hour ago. A key is removed once all
+// of its costs have been dropped.
 func (h *hourlyTotals[K, V]) expire(now time.Time) {
 	maps.DeleteFunc(h.sums, func(_ K, s *sum[V]) bool {
 		s.expire(now)

@@ -235,8 +235,8 @@ func setConnDeadline(w http.ResponseWriter, r *http.Request, after time.Duration
 	return func() { _ = controller.SetWriteDeadline(time.Time{}) }
 }
 
-// matchRoute returns the route pattern of a path under /api/v1/, and the route's name in metrics.
-// The name is derived from the last fixed segment.
+// matchRoute maps a request path below /api/v1/ to its route pattern and to a short name for use in
+// metric labels. For example, "label/job/values" yields "label/*/values" and "label_values".
 func matchRoute(path string) (pattern, name string) {
 	isSegment := func(segment string, ok bool) bool { return ok && segment != "" && !strings.Contains(segment, "/") }
 	if value, ok := strings.CutPrefix(path, "label/"); isSegment(strings.CutSuffix(value, "/values")) && ok {
@@ -330,8 +330,8 @@ var prometheusKinds = map[int]errkind.Kind{
 	int(v1.ErrorNotAcceptable): errkind.Invalid,
 }
 
-// errorTypes maps error kinds to the errorType field of the Prometheus API. Unlisted kinds map to
-// "internal".
+// errorTypes maps Duramen's error categories to the errorType field of a Prometheus API response.
+// All other categories are reported as "internal".
 var errorTypes = map[errkind.Kind]string{
 	errkind.Invalid:       "bad_data",
 	errkind.NotFound:      "not_found",

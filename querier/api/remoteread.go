@@ -142,8 +142,9 @@ type readSelection struct {
 	matchers   []*labels.Matcher
 }
 
-// parseSelection converts a remote read query. As in Prometheus, its hints can narrow the time
-// range but not widen it. If both times of the hints are 0, they are treated as unset.
+// parseSelection extracts the matchers, time range and hints from a remote read query. As in
+// Prometheus, the hints can narrow the time range but not widen it. A hinted range whose start and
+// end are both 0 is ignored.
 func parseSelection(query *prompb.Query) (readSelection, error) {
 	matchers, err := remote.FromLabelMatchers(query.Matchers)
 	if err != nil {
@@ -325,8 +326,9 @@ func (r *readResponse) markTruncated() {
 	}
 }
 
-// wrapWriteError adds an error kind to a failed write. The kind is Unavailable if the client read
-// too slowly, and Canceled if it disconnected.
+// wrapWriteError categorizes an error from writing a response to the client. The result is an
+// errkind.Unavailable error if the client read too slowly, and an errkind.Canceled error if the
+// client disconnected.
 func wrapWriteError(err error) error {
 	switch {
 	case err == nil:

@@ -237,8 +237,8 @@ func (c *cost) check(maxSteps int64) error {
 	return nil
 }
 
-// checkMemory rejects a query before it runs if the expression alone, without any series, needs
-// more than limit bytes. The error is then a memoryLimitError. A limit of 0 means no limit.
+// checkMemory estimates how much memory a query needs even if it selects no series. It returns a
+// memoryLimitError if the estimate exceeds the limit, in bytes. A limit of 0 means no limit.
 // checkMemory also rejects overly expensive regular expressions in label_replace.
 func (c *cost) checkMemory(limit int64) error {
 	g := newGrowth(c)

@@ -76,7 +76,8 @@ func lex(text string) func(yield func(parser.Item) bool) {
 	}
 }
 
-// countOperators returns the number of tokens in query that can add a level of nesting.
+// countOperators counts the operators, opening parentheses and opening square brackets in a PromQL
+// query. Each of these can add a level of nesting to the parsed expression.
 func countOperators(query string) (n int) {
 	braces := false
 	for item := range lex(query) {

@@ -98,8 +98,9 @@ func ruleGroup(ctx context.Context) string {
 // storage read fails. That error has no distinct type, so it can only be recognized by its text.
 const readErrorPrefix = "expanding series: "
 
-// errorKind classifies an error of the Prometheus engine. A storage error without a kind is treated
-// as Unavailable, because disk and network errors may be temporary.
+// errorKind maps an error from Prometheus' PromQL engine to one of Duramen's error categories. A
+// storage error that has no category yet maps to errkind.Unavailable, because disk and network
+// errors may be temporary.
 func errorKind(err error) errkind.Kind {
 	switch inner := Cause(err); {
 	case errors.As(inner, new(*errkind.Error)), errors.Is(inner, context.Canceled), errors.Is(inner,

@@ -69,8 +69,9 @@ func (s *session) LabelNames(
 	})
 }
 
-// list returns the sorted, distinct label names or values from a quorum of zones. If the hints set
-// a limit, each ingester returns an arbitrary subset of that size, like a Prometheus head.
+// list returns the sorted, distinct label names or label values from the ingesters in a quorum of
+// zones. If the query's hints set a limit, each ingester returns an arbitrary subset of that size,
+// as a Prometheus TSDB head does.
 func (s *session) list(
 	ctx context.Context, op string, call func(context.Context, member) ([]string, ingesterapi.Coverage, error),
 ) ([]string, annotations.Annotations, error) {

@@ -37,9 +37,9 @@ type decoder struct {
 	plain reflect.Type
 }
 
-// appendRun decodes the samples of r, one time range of a series, and appends them to dst. It
-// returns errNotFloats if r contains histograms or start timestamps, and a fallbackError if r
-// cannot be decoded.
+// appendRun appends to dst the float samples of r, which is one chunk or a group of overlapping
+// chunks. It returns errNotFloats if r contains histograms or start timestamps. If r is corrupt, it
+// returns a fallbackError, so that Prometheus' engine evaluates the query instead.
 func (d *decoder) appendRun(dst []promql.FPoint, r *samplemerge.Run) (_ []promql.FPoint, err error) {
 	if r.Chunk != nil {
 		dst, err = d.append(dst, r.Chunk)

@@ -32,8 +32,9 @@ func (s *histogramSum) bytes() (n int) {
 	return n
 }
 
-// addHistograms adds one series' histograms to g, step by step and with the same rules as
-// Prometheus' engine.
+// addHistograms adds the native histograms of one series to the aggregation group g, following the
+// rules of Prometheus' engine. row holds the series' histogram at each evaluation step, or nil for
+// a step without a histogram.
 func (a *aggregation) addHistograms(g *group, lset labels.Labels, row []*histogram.FloatHistogram) (err error) {
 	defer recoverError(&err)
 	grown := 0

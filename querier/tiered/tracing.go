@@ -12,8 +12,8 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// endPlanSpan ends the trace span of query planning, after recording the plan p and any error in
-// it.
+// endPlanSpan records the query plan p and any error in the trace span that covers query planning,
+// and then ends the span.
 func endPlanSpan(span tracing.Span, tenantID string, p plan, err error) {
 	span.String("tenant", tenantID)
 	span.Int("boundary_ms", p.view.Cut)

@@ -62,9 +62,9 @@ func (n *Node) isFirst(ctx context.Context) bool {
 	return first && n.size() < 2 && n.expectsPeers(ctx)
 }
 
-// activateLater waits for a second member to join a new cluster, and then sets this member's ring
-// state to ACTIVE. It acts only on the first member of a cluster, for which Activate returns early.
-// It stops waiting when ctx ends.
+// activateLater sets the first member of a new cluster to ACTIVE in the ring once a second member
+// has joined. Activate leaves this step to activateLater so that it does not have to wait. On all
+// other members, activateLater does nothing. It stops waiting when ctx ends.
 func (n *Node) activateLater(ctx context.Context) {
 	select {
 	case <-n.activationDeferred:

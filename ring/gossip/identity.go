@@ -244,7 +244,7 @@ func (n *Node) recordDiskResult(err error) bool {
 	return err == nil
 }
 
-// saveTable writes the ring table, the cluster ID and the peer addresses to disk.
+// saveTable writes this member's copy of the ring, the cluster ID and the peer addresses to disk.
 func (n *Node) saveTable() error {
 	n.mtx.Lock()
 	n.urgent, n.unsaved, n.unsavedHeartbeats, n.last.save = false, false, false, n.now()

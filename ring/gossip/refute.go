@@ -248,8 +248,8 @@ func keepsInstanceID(a, b *ring.Member) bool {
 		cmp.Compare(a.Address, b.Address)) < 0
 }
 
-// pings is the number of probes sent to a process with the same instance ID before it is considered
-// dead. A single packet may be lost.
+// pings is how many times a member probes another process that uses the member's own instance ID
+// before considering that process dead. One probe is not enough, because a packet may be lost.
 const pings = 3
 
 // findDuplicate returns the address of another live process with this instance ID, or "" if none
@@ -282,10 +282,10 @@ func instanceOf(name string) string {
 	return name
 }
 
-// noteReplaced handles an ingester that has restarted with a new disk and is unaware that it lost
-// samples. It queues the ingester's previous ring entry to be sent to that ingester, which then
-// reports the loss. The arguments are the previous and the new ring entry. The caller must hold
-// n.mtx.
+// noteReplaced detects that another ingester has restarted with a new disk and has not reported the
+// loss of its samples. The arguments are that ingester's previous and new ring entries. The
+// previous entry is queued to be sent to the ingester, so that it learns of the loss and reports
+// it. The caller must hold n.mtx.
 func (n *Node) noteReplaced(old, e *ring.Entry) {
 	a, b := &old.Member, &e.Member
 	if old.Forgotten == nil && e.Forgotten == nil && e.ID() != n.instance.ID && a.StorageID != b.StorageID &&

@@ -56,8 +56,9 @@ func (g *postedGroup) checkSupported() error {
 	return nil
 }
 
-// parseGroup parses and validates one rule group in YAML, as Prometheus does. Errors have the kind
-// TooLarge, or the kind Invalid and describe each problem with its position.
+// parseGroup parses and validates one rule group in YAML, as Prometheus does. An oversized group
+// causes an errkind.TooLarge error. An invalid group causes an errkind.Invalid error that lists
+// each problem with its position.
 func parseGroup(body []byte, expressions parser.Parser) (rulefmt.RuleGroup, error) {
 	var g postedGroup
 	var nodes rulefmt.RuleGroupNode

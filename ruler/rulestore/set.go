@@ -103,9 +103,9 @@ func find(groups []Group, namespace, name string) int {
 	return slices.IndexFunc(groups, func(g Group) bool { return g.Namespace == namespace && g.Name == name })
 }
 
-// revise prepares the rule groups for a new version of a tenant's rules. It returns a copy of the
-// slice next, sorted by namespace. Groups that are the same as in the previous version keep their
-// ChangedAt time, and new or modified groups get changedAt.
+// revise returns a copy of the rule groups in the "next" argument, sorted by namespace and with
+// their ChangedAt times set. A group that is identical in the "old" argument keeps its previous
+// time. A new or modified group gets the time changedAt.
 func revise(old, next []Group, changedAt int64) []Group {
 	type key struct{ namespace, name string }
 	before := make(map[key]*Group, len(old))

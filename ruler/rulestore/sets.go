@@ -35,9 +35,9 @@ type pollState struct {
 	last      map[string]*Set // result of the last poll; never modified
 }
 
-// EnableLocalCache makes Sets save the latest rules in the directory dir. After a restart, Sets
-// returns the saved rules while the bucket is unavailable. EnableLocalCache must be called before
-// any other method.
+// EnableLocalCache makes the Store keep a copy of the latest rules in the directory dir. If the
+// bucket is unavailable after a restart, [Store.Sets] returns that copy. EnableLocalCache must be
+// called before any other method.
 func (s *Store) EnableLocalCache(dir string) { s.polls.cachePath = filepath.Join(dir, "rules.zst") }
 
 // Sets returns the latest rule groups of each tenant, keyed by tenant ID. It implements

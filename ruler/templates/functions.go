@@ -28,9 +28,8 @@ const (
 )
 
 // functions returns Prometheus' template functions, plus the text/template builtins that can
-// produce large values. Prometheus' expander keeps its functions in an unexported field, which is
-// read by reflection. A copy of the roughly forty functions would eventually diverge from
-// Prometheus.
+// produce large values. Prometheus does not export its functions, so they are obtained by
+// reflection. This avoids keeping a copy of about forty functions, which would become outdated.
 func functions(ctx context.Context, at time.Time, query template.QueryFunc, externalURL *url.URL) texttemplate.FuncMap {
 	expander := template.NewTemplateExpander(ctx, "", "", nil, model.Time(timestamp.FromTime(at)),
 		query, externalURL, nil)

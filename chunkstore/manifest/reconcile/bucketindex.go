@@ -57,8 +57,9 @@ type indexMark struct {
 	DeletionTime int64     `json:"deletion_time"`
 }
 
-// makeIndex builds the bucket index for a manifest. It omits expired blocks, because Cortex and
-// Mimir do not know the tenant's retention in Duramen.
+// makeIndex converts a tenant's manifest (its list of blocks) to the bucket index format of Cortex
+// and Mimir. It omits blocks that are past retention, because those systems do not know the
+// retention period configured in Duramen.
 func makeIndex(m *manifest.Manifest, now time.Time) *bucketIndex {
 	x := &bucketIndex{Version: 1, Blocks: []indexBlock{}, DeletionMarks: []indexMark{}, UpdatedAt: now.Unix()}
 	for i := range m.Blocks {

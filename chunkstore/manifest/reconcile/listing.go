@@ -156,7 +156,8 @@ func (l *listing) add(tenantID string, o bucket.Object) {
 	f.hasLocalMark = f.hasLocalMark || inFolder
 }
 
-// dir returns the entry for a block and creates it if necessary.
+// dir returns the record of the files found in a block's bucket directory. It adds an empty record
+// to the listing if the block has none yet.
 func (l *listing) dir(id ulid.ULID) *blockDir {
 	f := l.dirs[id]
 	if f == nil {
@@ -197,8 +198,9 @@ const (
 	maxReasonBytes = 200
 )
 
-// noCompactReason returns the value for Block.NoCompact from the no-compact mark at key. If the
-// mark is missing or malformed, it returns a generic reason.
+// noCompactReason reads a block's no-compact marker file from the given key and returns the reason
+// why the block must not be compacted. If the file is missing or malformed, it returns a generic
+// reason.
 func noCompactReason(ctx context.Context, bkt bucket.Bucket, key string) (string, error) {
 	reason := "marked by a peer"
 	body, err := bkt.Get(ctx, key)

@@ -69,8 +69,8 @@ var excludedReasons = []string{
 	excludedRemoved, excludedKept,
 }
 
-// planInput is the state from which makePlan decides how to reconcile one tenant. It mainly
-// consists of the tenant's manifest and a listing of its blocks in the bucket.
+// planInput is the data that makePlan needs to find differences between a tenant's manifest (its
+// list of blocks) and the blocks that are actually in the bucket.
 type planInput struct {
 	manifest   *manifest.Manifest
 	listing    *listing
@@ -86,7 +86,8 @@ type planInput struct {
 	deleteDelay time.Duration
 }
 
-// plan holds the manifest changes and bucket operations that one scan of a tenant must perform.
+// plan holds the actions that bring a tenant's manifest (its list of blocks) and the contents of
+// the bucket into agreement.
 type plan struct {
 	*planInput
 
@@ -324,8 +325,8 @@ func (p *plan) exclusionReason(c *candidate, f *blockDir, covered coverage) stri
 	}
 }
 
-// sweep selects the blocks to delete from the bucket. These are leftovers of failed uploads or
-// compactions, and blocks that were removed from the manifest.
+// sweep selects the blocks to delete from the bucket: leftovers of failed uploads or compactions,
+// and blocks that were removed from the tenant's manifest (its list of live blocks).
 func (p *plan) sweep() {
 	// The sources of unlisted blocks. If such a source was dropped, its removal record must stay,
 	// or the block could be adopted.

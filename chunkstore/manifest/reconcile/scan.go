@@ -87,10 +87,12 @@ func (s *scan) updateManifest(ctx context.Context) (*plan, error) {
 	}
 }
 
-// gather collects the state needed to reconcile a tenant. It lists the tenant's bucket directory,
-// refreshes the manifest, and inspects the blocks that the manifest does not record. The listing
-// must come first. Otherwise, a block added between the two steps would wrongly appear to be
-// missing from the manifest.
+// gather collects the data needed to compare a tenant's manifest (its list of blocks) with the
+// bucket. It lists the tenant's directory, reloads the manifest, and inspects the blocks that are
+// not in the manifest.
+//
+// The directory must be listed before the manifest is reloaded. Otherwise, a block added between
+// the two steps would wrongly appear to be missing from the manifest.
 func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	l, err := listBlocks(ctx, s.bkt, s.tenant, s.tenant+"/")
 	if err != nil {
@@ -134,9 +136,9 @@ func (s *scan) gather(ctx context.Context) (*planInput, error) {
 	return in, nil
 }
 
-// makePlan decides which manifest changes and block deletions the tenant needs. A bucket listing
-// can omit objects, so blocks that appear incomplete are first checked with direct requests. If a
-// meta.json is really missing, the decision is made again with that information.
+// makePlan decides how to bring a tenant's manifest (its list of blocks) and the bucket into
+// agreement. A bucket listing can omit objects, so a block that appears incomplete is checked with
+// direct requests. If its meta.json is really missing, the plan is recomputed.
 func (s *scan) makePlan(ctx context.Context, in *planInput) (*plan, error) {
 	p := makePlan(in)
 	in.gone = map[ulid.ULID]time.Time{}

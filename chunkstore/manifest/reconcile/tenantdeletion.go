@@ -49,8 +49,9 @@ func (r *Reconciler) scanDeletedTenant(
 	return false, err
 }
 
-// resolveMark handles a tenant deletion marker file for which the tenant's manifest has no pending
-// deletion request. It returns the up-to-date manifest.
+// resolveMark handles a tenant that has a deletion marker file in the bucket although Duramen is
+// not currently deleting the tenant. It returns the tenant's up-to-date manifest (its list of
+// blocks).
 //
 // A marker written by Cortex or Mimir starts a new tenant deletion. A marker written by Duramen is
 // only a leftover of a canceled or finished deletion.

@@ -223,8 +223,9 @@ func listBlockObjects(ctx context.Context, bkt bucket.Bucket, tenantID string) (
 	return found, err
 }
 
-// copyBlocks copies blocks concurrently. A contentError in one block does not stop the remaining
-// blocks, but any other error does.
+// copyBlocks copies blocks concurrently. If the content of a block is faulty (a contentError), the
+// other blocks are still copied and the error is returned at the end. Any other error stops the
+// copy.
 func (c *copier) copyBlocks(ctx context.Context, jobs []job) error {
 	var mu sync.Mutex
 	var problems []error

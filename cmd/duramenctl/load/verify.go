@@ -141,7 +141,8 @@ func (s *verifyFlags) verifyRun(ctx context.Context, env cli.Env, now time.Time)
 	return nil
 }
 
-// verdict returns an error that summarizes the kinds of differences in r.
+// verdict returns the error with which a failed verification ends. The error states whether written
+// samples are missing or wrong, whether the server returned unexpected samples, or both.
 func verdict(r *loadverify.Report) error {
 	lacks, all := int64(0), int64(0)
 	for _, t := range r.Methods {
