@@ -63,8 +63,8 @@ type API struct {
 	checks checkCache
 }
 
-// New returns the API of a process. It also registers handlers with p.Members, through which other
-// members collect the status of this process.
+// New returns the admin API for the process p. It also registers the RPC handlers that other
+// cluster members call to collect the status of this process.
 func New(p Process) *API {
 	a := &API{proc: p}
 	memberrpc.Handle(p.Members, healthMethod, a.reportHealth)

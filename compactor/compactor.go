@@ -60,9 +60,9 @@ type Cluster interface {
 	Replicas() int
 }
 
-// Compactor compacts the blocks of the tenants that this process owns. It is safe for several
-// compactors to work on the same tenant. If two of them merge the same inputs, only one output
-// enters the manifest, and the other is deleted as an orphan.
+// Compactor compacts the blocks of the tenants that are assigned to this process. It is safe for
+// several compactors to work on the same tenant. If two compactors merge the same blocks, only one
+// output is added to the tenant's list of blocks. The unused output is deleted later.
 type Compactor struct {
 	cfg       Config
 	bkt       bucket.Bucket

@@ -94,8 +94,8 @@ func (m *metrics) count(r *merge.Result) {
 	m.conflicts.Add(float64(r.Conflicts))
 }
 
-// registerGauges registers the gauges that are computed at scrape time, so that the lag keeps
-// growing even if the compactor is stuck.
+// registerGauges registers the compactor's gauges for compaction lag and backlog. They are computed
+// at scrape time, so that the reported lag keeps growing even if the compactor is stuck.
 func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 	gaugefunc.Register(reg, prometheus.GaugeOpts{
 		Name: "duramen_compactor_oldest_uncompacted_range_age_seconds",

@@ -157,8 +157,9 @@ func (s *shard) unexpired(minute uint32, maxAge int32) (n int) {
 	return n
 }
 
-// rebuild moves the unexpired entries of s to a new table with at least the given number of slots.
-// The caller must hold the shard's write lock.
+// rebuild replaces the hash table of the cache shard s with a new table, and drops expired entries.
+// The new table has at least the given number of slots. The caller must hold the shard's write
+// lock.
 func (c *cache) rebuild(s *shard, minute uint32, maxAge int32, slots int) {
 	old := s.entries
 	s.entries = make([]entry, 1<<bits.Len(uint(max(minEntries, slots)-1)))

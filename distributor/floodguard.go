@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// countedBytesPerSecond limits the work spent on a tenant that is above its rate limit. Rejected
-// requests are decoded to count their samples, but only up to this many compressed bytes per
-// second.
+// countedBytesPerSecond limits the work spent on a tenant that is above its rate limit. The
+// distributor decodes the tenant's rejected requests only to count the discarded samples. It
+// decodes at most this many compressed bytes per second for that purpose.
 const countedBytesPerSecond = 1 << 20
 
 // floodGuard limits the CPU and memory that a tenant above its rate limit can consume. It is safe

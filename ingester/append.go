@@ -488,7 +488,8 @@ func (p *pusher) commit() error {
 	return nil
 }
 
-// markStored counts a sample as stored in the push result.
+// markStored increments the number of stored floats or histograms that the ingester reports for the
+// current write.
 func (p *pusher) markStored(at sampleIndex) {
 	if at.histogram {
 		p.r.Histograms++

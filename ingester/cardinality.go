@@ -27,8 +27,8 @@ const cancelCheckInterval = 4096
 // the series per value of each given label. A nonzero limit truncates the list returned for each
 // label, but the totals stay exact.
 //
-// The error is of kind Unavailable while the ingester is starting, stopping or reopening the
-// tenant's TSDB.
+// It returns a retryable error (errkind.Unavailable) while the ingester is starting, stopping or
+// reopening the tenant's TSDB.
 func (i *Ingester) Cardinality(
 	ctx context.Context, tenantID string, names []string, limit int, matchers ...*labels.Matcher,
 ) (

@@ -36,9 +36,9 @@ type metadataEntry struct {
 	seenAt int64 // time when it was last received, in milliseconds since the Unix epoch
 }
 
-// put stores the metadata in ms. It returns the number of entries that it dropped because the store
-// already has limit families. put retains the strings, so they must not point into a request
-// buffer.
+// put stores the given metric metadata and returns the number of dropped entries. An entry is
+// dropped if it would raise the number of metric families above the limit. put retains the strings
+// in ms, so they must not point into a request buffer.
 func (s *metadataStore) put(ms []ingesterapi.Metadata, limit int, now time.Time) (dropped int) {
 	if len(ms) == 0 {
 		return 0

@@ -113,9 +113,9 @@ func (i *Ingester) Unshipped() (tenants []string, pushes int) {
 	return tenants, pushes
 }
 
-// FlushAll flushes and uploads all tenants that have unshipped samples, up to the current time.
-// Samples slightly in the future stay in the head, and Unshipped reports their tenants. A failed
-// tenant does not stop the remaining tenants, and the returned error joins all failures.
+// FlushAll writes the samples of all tenants to blocks and uploads them to the bucket. Samples with
+// a timestamp in the future stay in the head, so Unshipped still lists their tenants. If one tenant
+// fails, FlushAll continues with the next, and returns all errors joined.
 func (i *Ingester) FlushAll(ctx context.Context) error {
 	var errs []error
 	tenants, _ := i.Unshipped()

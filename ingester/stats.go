@@ -53,11 +53,11 @@ func (i *Ingester) TenantStats() []TenantStats {
 	return out
 }
 
-// UserStats returns the number of active series and the ingestion rates of a tenant. It does not
-// open a closed tenant, which has no active series.
+// UserStats returns the number of active series and the ingestion rates of a tenant. If the
+// tenant's TSDB is closed, the tenant has no active series, and the TSDB stays closed.
 //
-// The error is of kind Unavailable while the ingester is starting or stopping, and of kind Gone for
-// a tenant that is marked for deletion.
+// UserStats returns an errkind.Unavailable error while the ingester is starting or stopping, and an
+// errkind.Gone error if the tenant is marked for deletion.
 func (i *Ingester) UserStats(_ context.Context, tenantID string) (ingesterapi.UserStats, error) {
 	t, err := i.tenantForRead(tenantID)
 	if err != nil || t == nil {

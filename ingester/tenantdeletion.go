@@ -112,8 +112,9 @@ func (i *Ingester) loadDeletionMarkers() {
 	i.tenantDeletions.pending.Store(&pending)
 }
 
-// tenantDeletionLoop periodically reads the deletion marks and applies them. While the bucket is
-// unavailable, the last known marks stay in effect.
+// tenantDeletionLoop periodically checks the bucket for tenants that are marked for deletion, and
+// applies these deletions on this ingester. While the bucket is unavailable, the result of the last
+// successful check stays in effect.
 func (i *Ingester) tenantDeletionLoop(ctx context.Context) error {
 	if i.tenantDeletions.cache == nil {
 		return nil
@@ -201,8 +202,8 @@ func (i *Ingester) readDeletionMarks(ctx context.Context) error {
 	return nil
 }
 
-// setDeletionMarker creates or removes the tenant's deletion marker file. It does nothing if the
-// tenant has no directory.
+// setDeletionMarker creates or removes the local file that marks the tenant for deletion. It does
+// nothing if the tenant has no directory on this ingester.
 func (t *tenantDB) setDeletionMarker(marked bool) error {
 	name := deletionMarker(t.dir)
 	switch {

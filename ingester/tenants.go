@@ -52,8 +52,8 @@ func newTenantSet(ing *Ingester) *tenantSet {
 	}
 }
 
-// spawn runs f in a goroutine that stop waits for. The caller must hold a tenant's lock, and must
-// have checked that this tenant is not stopped.
+// spawn runs f in a new goroutine. The stop method waits for that goroutine to finish. The caller
+// must hold a tenant's lock, and must have checked that this tenant is not stopped.
 func (s *tenantSet) spawn(f func(ctx context.Context)) { s.work.Go(func() { f(s.ctx) }) }
 
 func (s *tenantSet) get(id string) *tenantDB {

@@ -57,10 +57,11 @@ type Tombstone struct {
 // MemberEntry wraps m in an Entry, the form in which a member is gossiped and stored in the ring.
 func MemberEntry(m Member) Entry { return Entry{Member: m} }
 
-// ForgetEntry returns the ring entry that removes the member named in t.
+// ForgetEntry returns a ring entry that holds the tombstone t. Merging this entry into a ring
+// removes the member with the ID t.ID.
 func ForgetEntry(t Tombstone) Entry { return Entry{Member: Member{ID: t.ID}, Forgotten: &t} }
 
-// ID returns the ID of the instance that the entry describes.
+// ID returns the instance ID of the ring member that e describes.
 func (e *Entry) ID() string { return e.Member.ID }
 
 // Epoch returns the epoch of the entry. An instance increases its epoch with each start, so an

@@ -167,8 +167,8 @@ func mix(x uint64) uint64 {
 	return x ^ x>>31
 }
 
-// hashString returns the FNV-1a hash of s, passed through mix. FNV alone distributes the upper bits
-// poorly for short strings.
+// hashString returns a hash of s. It computes FNV-1a and then scrambles the bits, because FNV alone
+// distributes the upper bits poorly for short strings.
 func hashString(s string) uint64 {
 	h := uint64(14695981039346656037)
 	for i := range len(s) {

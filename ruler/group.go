@@ -157,7 +157,8 @@ func (g *group) apply(def definition) {
 	g.summarize()
 }
 
-// ruleIdentity returns the key by which rules.Group.CopyState matches rules.
+// ruleIdentity returns a key made of a rule's name and labels. Prometheus uses the same key to
+// carry a rule's state over to a reloaded group (see rules.Group.CopyState).
 func ruleIdentity(rule rules.Rule) string {
 	if rule == nil {
 		return ""

@@ -91,10 +91,10 @@ func (g *group) load(def definition) {
 	g.schedule = scheduleOf(g.rules)
 }
 
-// File returns the file name that a rule group has in Prometheus' rules package. That package
-// derives the group's offset within its interval from the file name and the group name. The name
-// includes the tenant, so that identical groups of different tenants are not evaluated at the same
-// moment.
+// File returns the file name to pass to Prometheus' rules package for the rule groups of a
+// namespace. Prometheus staggers evaluations by a hash of the file name and the group name. The
+// file name therefore includes the tenant, so that identical groups of different tenants do not run
+// at the same moment.
 func File(tenantID, namespace string) string { return tenantID + "/" + namespace }
 
 // scheduleOf returns the evaluation schedule that Prometheus' rules package computes for g.

@@ -42,7 +42,7 @@ const (
 	clusterStartupTime = 30 * time.Second
 )
 
-// outage is a period in which writes were not accepted.
+// outage is a period in which the cluster did not accept writes of samples.
 type outage struct{ start, end time.Time }
 
 // outageTracker records recent write outages, and decides which rule evaluations must wait because
@@ -237,9 +237,10 @@ func (o *outageTracker) update(now time.Time, reports []writestatus.Report) (wai
 	return waiting
 }
 
-// updateUptime detects and records a period in which all distributors were down. The uptime
-// argument is the longest current uptime of any distributor. If that uptime began after the last
-// successful poll, the gap is a write outage for all tenants. The caller must hold o.mu.
+// updateUptime detects and records a write outage in which all distributors were down. The caller
+// polls the distributors and passes the longest uptime among them. If even that distributor came up
+// after the last successful poll, the time in between counts as an outage for all tenants. The
+// caller must hold o.mu.
 func (o *outageTracker) updateUptime(now time.Time, uptime time.Duration) (out outage, detected bool) {
 	o.all = dropExpired(o.all, now)
 	if o.down = uptime == 0; o.down {

@@ -129,8 +129,8 @@ type alertState struct {
 	since float64
 }
 
-// wasFiring reports whether the alert was firing at its last stored sample. The argument hold is
-// the rule's "for" duration.
+// wasFiring reports whether the alert was firing at the time of its last stored sample. The hold
+// parameter is the "for" duration of the alerting rule.
 func (s alertState) wasFiring(hold time.Duration) bool {
 	return time.UnixMilli(s.t).Sub(time.Unix(int64(s.since), 0)) >= hold
 }

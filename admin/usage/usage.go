@@ -66,11 +66,11 @@ type Tenant struct {
 const minGrowthBase = 100
 
 // Aggregate merges the usage reports of all instances into one entry per tenant. The reports are
-// keyed by instance ID, and r is nil on a single node. Tenants passed as trailing arguments get an
-// entry even if no report mentions them.
+// keyed by instance ID. The ring r is nil on a single node. Tenants passed as trailing arguments
+// get an entry even if no report mentions them.
 //
-// Series growth is measured against a past count, Tenant.SeriesBefore. The second result is the
-// time of that count, in milliseconds since the Unix epoch.
+// Each entry also has an earlier series count (Tenant.SeriesBefore) to show growth. The second
+// result is the time at which that count was taken, in milliseconds since the Unix epoch.
 func Aggregate(
 	r *ring.Ring, reports map[string]Report, limits *tenant.Limits, named ...string,
 ) (_ []*Tenant, since int64) {

@@ -43,8 +43,8 @@ const (
 // each block marker.
 const MarksFolder = "markers/"
 
-// MarkKey returns the key of a block marker's copy in the tenant's markers directory:
-// <tenant>/markers/<ulid>-<name>.
+// MarkKey returns the object key <tenant>/markers/<ulid>-<name>. This key holds a copy of one of
+// the block's marker files, such as its deletion mark.
 func MarkKey(tenant string, id ulid.ULID, name string) string {
 	return fmt.Sprintf("%s/%s%s-%s", tenant, MarksFolder, id, name)
 }

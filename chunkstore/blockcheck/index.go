@@ -175,7 +175,8 @@ func formatLabel(name, value string) string { return fmt.Sprintf("%s=%q", name, 
 // have equal sums with a probability of 2^-64.
 type pairSums map[string]*pairSum
 
-// pairSum is the count and hash sum of the (label, series) pairs of one label name.
+// pairSum is an order-independent checksum of which series have which values of one label name. It
+// holds the number of (label, series) pairs and the sum of their hashes.
 type pairSum struct{ count, sum uint64 }
 
 func (p pairSums) add(name string, pair, ref uint64) {

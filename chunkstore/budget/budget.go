@@ -23,8 +23,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// maxFractionSum is the largest fraction of the memory limit that the two series index caches and
-// the chunk buffers may use together.
+// maxFractionSum is the largest fraction of the process's memory limit that may be configured for
+// reading blocks. It bounds the sum of three settings: the sizes of two index caches, and the
+// memory for the chunks that queries fetch.
 const maxFractionSum = 0.90
 
 // minPoolBytes is the minimum size of the chunk buffer pool. It fits two reads of 8 MiB, the

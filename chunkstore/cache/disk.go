@@ -230,7 +230,8 @@ func (d *Disk) close() error {
 	return d.lock.Close()
 }
 
-// run loads the existing files and then checks the volume's free space periodically until ctx is
+// run is the background loop of the disk cache. It first loads the cache files that are already on
+// disk. It then periodically shrinks the cache if the volume is low on free space, until ctx is
 // canceled.
 func (d *Disk) run(ctx context.Context, maxBytes, free int64) {
 	d.load(ctx, maxBytes, free)
@@ -337,7 +338,8 @@ func (d *Disk) disabled() bool {
 	return d.hanging.Load() > 0 || time.Now().UnixNano() < d.disabledUntil.Load()
 }
 
-// disableTemporarily bypasses the cache for disableDuration.
+// disableTemporarily turns the disk cache off for disableDuration, so that reads go directly to the
+// bucket.
 func (d *Disk) disableTemporarily() {
 	old, until := d.disabledUntil.Load(), time.Now().Add(disableDuration).UnixNano()
 	if old < until { // A later deadline means that the cache is closed.

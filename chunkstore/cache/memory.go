@@ -201,8 +201,9 @@ func (m *Memory[K, V]) Purge() {
 	m.evicted = evictedKeys[K]{}
 }
 
-// join returns the cached value for key and a nil load on a hit. On a miss, it returns the
-// in-flight load for key, creating it if necessary. own is true if the caller must run the load.
+// join looks up key, and lets concurrent callers share the work of loading a missing value. On a
+// cache hit, it returns the value and l is nil. On a miss, l represents the pending load of the
+// value. The first caller to miss gets own == true and must perform that load.
 func (m *Memory[K, V]) join(key K) (v V, l *load[V], own bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

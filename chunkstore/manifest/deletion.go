@@ -211,8 +211,8 @@ func (o *Owner) ForgetDeletions(ctx context.Context, tenantID string, ids ...uin
 	})
 }
 
-// removeDeletions removes the series deletions with the given IDs from the manifest version under
-// construction.
+// removeDeletions removes the series deletion requests with the given IDs from d, an edited copy of
+// a tenant's manifest (its list of blocks and deletion requests).
 func (d *draft) removeDeletions(ids ...uint64) {
 	before := len(d.next.Deletions)
 	d.next.Deletions = slices.DeleteFunc(slices.Clone(d.next.Deletions),

@@ -57,7 +57,8 @@ func (d *draft) applyAll(edits []edit) []error {
 	return results
 }
 
-// finish returns the edited manifest, or the original manifest if no edit changed anything.
+// finish returns the tenant's manifest (its list of blocks) with all edits applied. If the edits
+// changed nothing, it returns the original manifest.
 func (d *draft) finish() *Manifest {
 	if !d.changed {
 		return d.base
@@ -157,8 +158,9 @@ type Annotation struct {
 	WasExpiredFor, ExpiredFor int64
 }
 
-// errUnlisted indicates that Annotate found none of its blocks in the cached manifest. The cache
-// may be outdated, so the error triggers a check for a newer manifest version.
+// errUnlisted indicates that none of the blocks passed to Annotate is in the cached copy of the
+// tenant's manifest (its list of blocks). That copy may be outdated, so the error triggers a check
+// for a newer version in the bucket.
 var errUnlisted = errors.New("block is not listed in the manifest")
 
 // Annotate atomically updates the metadata of blocks in the tenant's manifest (its list of blocks).

@@ -234,8 +234,8 @@ func Prefix(tenantID string) string { return tenantID + "/duramen/manifest/" }
 // Key returns the object key of a manifest version.
 func Key(tenantID string, version uint64) string { return versions.Key(Prefix(tenantID), version) }
 
-// ParseKey returns the manifest version number in an object key. It returns false if the key is not
-// that of a manifest version of the tenant.
+// ParseKey extracts the version number from the object key of a tenant's manifest (its list of
+// blocks). It returns false for any other key.
 func ParseKey(tenantID, key string) (uint64, bool) { return versions.ParseKey(Prefix(tenantID), key) }
 
 // Version describes one stored version of a tenant's manifest (its list of blocks). Each version is

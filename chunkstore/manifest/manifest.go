@@ -28,9 +28,9 @@ import (
 
 // Prefixes of Block.Writer, which identify the Duramen component that wrote a block.
 //
-// A compactor's block is added to the tenant's manifest only by Owner.Swap, which also removes the
-// compaction's input blocks. A compactor's block that is in the bucket but in no manifest is
-// therefore from an unfinished compaction.
+// The prefix helps to recognize the output of an unfinished compaction. A compaction finishes when
+// Owner.Swap replaces its inputs with its output in the tenant's manifest (its list of blocks). If
+// a compactor wrote a block that no manifest lists, that compaction has not finished.
 const (
 	IngesterWriter  = "ingester/"
 	CompactorWriter = "compactor/"
@@ -108,8 +108,9 @@ func compareBlocks(a, b Block) int {
 	return cmp.Or(cmp.Compare(a.MinTime, b.MinTime), a.ULID.Compare(b.ULID))
 }
 
-// normalized validates b and returns a copy that can be stored in a manifest. The copy has its own
-// Sources slice, which defaults to the block's ULID.
+// normalized validates b and returns a copy to store in the tenant's list of blocks. The copy does
+// not share the Sources slice (the blocks that b was compacted from) with b. If Sources is empty,
+// the copy lists the block's own ULID.
 func (b Block) normalized() (Block, error) {
 	if err := b.validate(); err != nil {
 		return Block{}, err
@@ -262,9 +263,9 @@ func (m *Manifest) Knows(id ulid.ULID) bool {
 	return known
 }
 
-// blockStatus checks whether the manifest already knows a block. A block is known if it is listed,
-// was compacted into a listed block, or was removed. For a known block, status is the result that
-// Owner.Add must return.
+// blockStatus reports whether a block was already added to the tenant's list of blocks. This
+// includes a block that has since been compacted into a listed block, or is recorded as removed. If
+// known is true, status is the result that Owner.Add must return for the block.
 func (m *Manifest) blockStatus(id ulid.ULID) (status AddResult, known bool) {
 	if b, ok := m.Find(id); ok {
 		return AddResult{Version: b.AddedVersion}, true

@@ -60,9 +60,9 @@ type Owner struct {
 	clockCheck wallclock.Check                         // Set before first use.
 }
 
-// SetClockCheck sets the clock skew check that must pass before the Owner prunes old manifest
-// versions or starts the grace period of a tenant deletion. It must be called before the Owner is
-// used.
+// SetClockCheck sets the function that detects clock skew. While the clock is skewed, the Owner
+// does not delete old versions of a tenant's manifest (its list of blocks), and does not start the
+// grace period of a tenant deletion. SetClockCheck must be called before the Owner is used.
 func (o *Owner) SetClockCheck(check wallclock.Check) { o.clockCheck = check }
 
 // OnChange registers fn to be called whenever this Owner has written a new version of a tenant's

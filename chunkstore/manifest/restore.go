@@ -10,8 +10,9 @@ import (
 	"github.com/duramendb/duramen/internal/errkind"
 )
 
-// ErrReadable is returned by Owner.Restore if the newest manifest version is intact and the restore
-// was not forced. The returned error is of kind Invalid.
+// ErrReadable is returned by Owner.Restore if there is nothing to restore, because the newest
+// version of the tenant's manifest (its list of blocks) is intact. A forced restore skips this
+// check. Restore classifies the error as errkind.Invalid.
 var ErrReadable = errors.New("the newest manifest version is readable and needs no restore")
 
 // Restore recovers from a corrupt manifest (a tenant's list of blocks) by writing m as the newest

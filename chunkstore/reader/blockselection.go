@@ -233,9 +233,10 @@ func overlap(chunks []seriesindex.Chunk, mint, maxt int64) (n int, bytes int64) 
 	return n, bytes
 }
 
-// inShard reports whether series i of a series index page belongs to the query shard requested in
-// the select hints. The hash includes external labels, so a series belongs to the same shard in
-// every block.
+// inShard reports whether a series belongs to the query shard requested in the select hints. The
+// series is at position i of the given index page (a batch of series). The shard is computed from
+// all labels, including the block's external labels, so a series is in the same shard in every
+// block.
 func (b *blockSelection) inShard(page *seriesindex.Page, i int) bool {
 	count := b.sel.hints.ShardCount
 	if count == 0 {

@@ -119,8 +119,8 @@ func (s *blockSeries) Iterator(reuse chunks.Iterator) chunks.Iterator {
 	return it
 }
 
-// blockChunks iterates in time order over the chunks of a block series that overlap the query
-// range. The first call to Next loads the chunks.
+// blockChunks iterates in time order over the chunks of one series in one block. It skips chunks
+// outside the query's time range. The first call to Next loads the chunks.
 type blockChunks struct {
 	chunks.Iterator // Nil until the first call to Next.
 

@@ -169,7 +169,9 @@ func (q *labelQuery) addMatchingValues(name string) error {
 	return nil
 }
 
-// ifExternalMatch calls fn if the block has external labels and at least one matching series.
+// ifExternalMatch calls fn if the block's external labels belong in the result of a label query.
+// This is the case if the block has external labels and at least one of its series matches the
+// query.
 func (q *labelQuery) ifExternalMatch(ctx context.Context, fn func()) error {
 	if q.external.IsEmpty() {
 		return nil

@@ -147,8 +147,9 @@ func (v *querier) Select(
 	return samplemerge.Sets(sets, wanted.Limit)
 }
 
-// chunkErrorWrapper returns a function that converts a chunk decoding error in the given block into
-// a Corrupt error with the chunk's location.
+// chunkErrorWrapper returns a function that wraps errors from decoding the chunks of the block
+// v.blocks[number]. The wrapped error reports corruption (errkind.Corrupt), and includes the
+// chunk's file and offset.
 func (v *querier) chunkErrorWrapper(number int) func(chunks.Meta, error) error {
 	return func(meta chunks.Meta, err error) error {
 		if errkind.Of(err) == errkind.Internal {

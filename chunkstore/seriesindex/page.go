@@ -269,8 +269,9 @@ func (p *Page) LabelNames(indexes []int, fn func(string)) {
 	}
 }
 
-// Select appends the indexes of the series that satisfy all matchers to dst, in label order. It
-// evaluates each matcher once per distinct label value in the page.
+// Select finds the series in p (one batch of a block's series) that satisfy all matchers. It
+// appends their positions in p to dst, in label order. Each matcher is evaluated only once per
+// distinct label value.
 func (p *Page) Select(dst []int, matchers []*labels.Matcher) []int {
 	type filter struct {
 		column *pageColumn

@@ -61,8 +61,9 @@ type Mark struct {
 	object bucket.Object // The listing entry from which a MarkCache read the mark.
 }
 
-// MarkDetails holds the Duramen-specific fields of a Mark, which mirror manifest.TenantDeletion.
-// Times are in milliseconds since the Unix epoch.
+// MarkDetails holds the Duramen-specific fields of the bucket object that marks a tenant for
+// deletion. The values are copied from manifest.TenantDeletion. Times are in milliseconds since the
+// Unix epoch.
 type MarkDetails struct {
 	GraceUntil int64 `json:"grace_until"`
 	FinishedAt int64 `json:"finished_at,omitempty"`
@@ -82,8 +83,8 @@ func NewMark(d manifest.TenantDeletion) Mark {
 // Finished reports whether the deletion of the tenant has finished.
 func (m *Mark) Finished() bool { return m.FinishedTime != 0 }
 
-// FinishedAt returns when the deletion finished, in milliseconds since the Unix epoch, or 0 if it
-// has not finished.
+// FinishedAt returns when the deletion of the tenant finished, in milliseconds since the Unix
+// epoch, or 0 if it has not finished.
 func (m *Mark) FinishedAt() int64 {
 	if m.Duramen != nil && m.Duramen.FinishedAt != 0 {
 		return m.Duramen.FinishedAt

@@ -17,8 +17,8 @@ import (
 // pass lists and deletes the tenant's objects. Another pass is needed if new objects have appeared.
 const maxSweeps = 4
 
-// errBusy indicates that the tenant still had objects after maxSweeps attempts. It is of kind
-// Unavailable, because the next purge continues the work.
+// errBusy indicates that a deleted tenant still has objects in the bucket after maxSweeps attempts
+// to remove them all. The error is retryable, because a later attempt continues the work.
 var errBusy = errkind.New(errkind.Unavailable,
 	"deletion is incomplete because new objects keep appearing in the tenant's bucket directory")
 
@@ -106,8 +106,9 @@ func (p *purge) run(ctx context.Context, m *manifest.Manifest) error {
 	return errBusy
 }
 
-// sweep lists and deletes the tenant's objects except manifest versions, starting with the
-// meta.json files. It returns the number of deleted objects.
+// sweep makes one pass over the tenant's objects in the bucket and deletes them, meta.json files
+// first. It keeps only the manifest files, which hold the tenant's list of blocks. It returns the
+// number of deleted objects.
 func (p *purge) sweep(ctx context.Context) (n int, _ error) {
 	var metas, rest []string
 	err := p.bkt.List(ctx, p.tenant+"/", true, func(o bucket.Object) error {

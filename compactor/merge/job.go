@@ -69,7 +69,7 @@ type SalvagedSeries struct {
 	Records []blockreader.Record
 }
 
-// Result describes the output of a successful merge.
+// Result describes the output of successfully merging blocks.
 type Result struct {
 	// Block is the manifest entry of the output block, with AddedAt and AddedVersion unset. It is
 	// the zero value if Empty is true.
@@ -152,7 +152,7 @@ type Config struct {
 	MinFreeBytes int64
 }
 
-// Progress tracks the progress of a running merge. It is safe for concurrent use.
+// Progress tracks how far a running merge of blocks has advanced. It is safe for concurrent use.
 type Progress struct {
 	mu  sync.Mutex
 	now Snapshot

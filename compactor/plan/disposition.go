@@ -79,7 +79,8 @@ func (p *Plan) Dispositions(m *manifest.Manifest, l Limits) []Disposition {
 	return dispositions
 }
 
-// dayKey identifies a group of blocks that may be merged: the same day, external labels and shard.
+// dayKey identifies a group of blocks that may be merged, because they belong to the same day and
+// have the same external labels and shard.
 type dayKey struct {
 	day span
 	groupKey

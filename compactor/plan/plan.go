@@ -37,7 +37,7 @@ const (
 	KindRewrite Kind = "rewrite"
 )
 
-// Kinds returns all job kinds that a plan can contain.
+// Kinds returns all types of compaction jobs.
 func Kinds() []Kind { return []Kind{KindRange, KindDay, KindLate, KindRewrite} }
 
 // Reason identifies why the planner skips blocks. The set of values is fixed because they are used

@@ -126,7 +126,7 @@ func (p *planner) hold(b *manifest.Block) {
 	p.addRange(slot, StateHeld, max(slot.maxt, b.AddedAt), b)
 }
 
-// blocks returns the blocks of the manifest, sorted by minimum time and ULID.
+// blocks returns all of the tenant's blocks, sorted by minimum time and ULID.
 func (p *planner) blocks() []*manifest.Block {
 	blocks := make([]*manifest.Block, len(p.manifest.Blocks))
 	for i := range p.manifest.Blocks {

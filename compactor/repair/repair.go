@@ -41,9 +41,9 @@ const (
 	chunkBytes  = 32
 )
 
-// ErrBlockMissing means that the manifest lists a block that has no data in the bucket, and that
-// the blocks from which it was compacted cannot restore all of it. The error kind is NotFound.
-// Restore the objects from a backup, or retry with Request.AcceptLoss.
+// ErrBlockMissing means that a block's data is missing from the bucket, and cannot be fully rebuilt
+// from the blocks that it was compacted from. Restore the objects from a backup, or retry with
+// Request.AcceptLoss. The error is classified as errkind.NotFound.
 var ErrBlockMissing = errkind.New(errkind.NotFound, "the block's index and chunks are missing from the bucket")
 
 // Config holds the settings for repairing corrupt blocks.

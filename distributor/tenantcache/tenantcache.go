@@ -67,8 +67,9 @@ func New[C Cache](
 	return c
 }
 
-// Get returns the cache of a tenant, and creates it if necessary. Once a minute, Get also closes the
-// caches of idle tenants.
+// Get returns the given tenant's own cache, and creates one if the tenant has none. The minute
+// argument is the current time in minutes. The first call in each minute also closes the caches of
+// idle tenants.
 func (c *Caches[C]) Get(tenantID string, minute uint32) C {
 	if firstInMinute(&c.swept, minute) {
 		c.closeIdle(minute)

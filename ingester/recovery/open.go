@@ -40,7 +40,8 @@ type Options struct {
 	SyncFailed bool
 }
 
-// Result is an open TSDB together with the findings of Open. The caller must close DB.
+// Result holds the TSDB that Open has opened, and a report of any corruption found while opening
+// it. The caller must close DB.
 type Result struct {
 	DB *tsdb.DB
 	// Epoch is a random, non-zero number that identifies this open. Series references are valid

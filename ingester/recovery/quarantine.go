@@ -54,10 +54,10 @@ func BlockDirs(dir string) (map[ulid.ULID]string, error) {
 	return out, nil
 }
 
-// quarantineCorruptBlocks checks each block in dir, and moves unreadable blocks to the quarantine
-// directory. Otherwise one corrupt block would prevent Prometheus from opening the TSDB, and
-// Prometheus would silently skip a block without a valid meta.json. blockRange is the duration of a
-// local block in milliseconds.
+// quarantineCorruptBlocks moves the unreadable blocks in dir to the quarantine directory.
+// Prometheus does not handle such blocks well: a corrupt block prevents it from opening the TSDB,
+// and it silently skips a block without a valid meta.json. blockRange is the duration of a local
+// block in milliseconds.
 func quarantineCorruptBlocks(ctx context.Context, dir string, blockRange int64, deep bool, log *slog.Logger) error {
 	blocks, err := BlockDirs(dir)
 	if err != nil {

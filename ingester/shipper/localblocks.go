@@ -176,9 +176,11 @@ func (g listing) oldEnough(now time.Time) bool {
 	return now.Sub(g.seen) >= minListedDuration && (g.at.IsZero() || now.Sub(g.at) >= minListedDuration)
 }
 
-// write stores the record of deleted blocks in memory and then on disk. After an error, the file
-// may hold the old or the new record. Memory keeps the new record, which is the safe choice because
-// it only makes queries read more from the bucket.
+// write saves next, the record of which blocks were deleted from the local disk. It updates the
+// copy in memory first, and then the file.
+//
+// After an error, the file may hold the old or the new record, but memory holds the new record.
+// This is safe, because the new record only makes queries read more from the bucket.
 func (l *LocalBlocks) write(next State) error {
 	l.state = next
 	return fsutil.WriteJSON(l.path, next)
@@ -320,7 +322,9 @@ func (l *LocalBlocks) Deleted() State {
 	return l.state
 }
 
-// Unshipped returns the blocks that the manifest is not known to list, in the order given.
+// Unshipped returns the given blocks that may still need to be uploaded, in their original order. A
+// block counts as uploaded once it is known to be in the tenant's manifest (its list of blocks in
+// the bucket).
 func (l *LocalBlocks) Unshipped(blocks []*tsdb.Block) []*tsdb.Block {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -19,7 +19,7 @@ import (
 	"github.com/duramendb/duramen/internal/tracing"
 )
 
-// syncPeriod is the interval between periodic syncs.
+// syncPeriod is how often the WAL is synced to disk in the background.
 const syncPeriod = time.Second
 
 // SyncerOptions configure a Syncer.
@@ -157,9 +157,10 @@ func (w *Syncer) Close() error {
 	return w.volume.Close()
 }
 
-// Run syncs the WAL volume to disk once per second, and once more when ctx is canceled. If every
-// commit is already synced (SyncerOptions.OnCommit), Run syncs only the extra directories that the
-// SyncerOptions.Observe callback returns.
+// Run syncs the WAL volume to disk once per second, and a last time when ctx is canceled.
+//
+// If SyncerOptions.OnCommit is set, each commit already syncs the WAL. In that case, Run syncs only
+// the directories returned by the SyncerOptions.Observe callback.
 func (w *Syncer) Run(ctx context.Context) error {
 	ticks := w.ticks
 	if ticks == nil {

@@ -54,8 +54,9 @@ type Result struct {
 	log *slog.Logger
 }
 
-// Repair scans the logs and head chunks in a tenant's directory, and repairs them so that Prometheus
-// can replay them without a repair of its own. The TSDB must be closed.
+// Repair checks and repairs the WAL, the out-of-order WAL and the head chunk files in a tenant's
+// directory. Afterwards, Prometheus can replay them without running its own repair. The TSDB must
+// be closed.
 //
 // Repair returns an error if the volume has too little free space for the replay.
 func Repair(ctx context.Context, dir string, o RepairOptions) (r *Result, err error) {

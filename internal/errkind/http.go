@@ -15,8 +15,8 @@ func SetRetryAfter(h http.Header, err error) {
 	}
 }
 
-// WriteError writes an HTTP response with the status of err's kind and the JSON body {"error":
-// message}.
+// WriteError sends err as an HTTP response with the JSON body {"error": message}. The status code
+// depends on the error's category (its Kind), such as NotFound or Unavailable.
 func WriteError(w http.ResponseWriter, err error) {
 	SetRetryAfter(w.Header(), err)
 	WriteJSON(w, Of(err).HTTPStatus(), map[string]string{"error": err.Error()})

@@ -242,7 +242,7 @@ func (c *connection) probe(ctx context.Context) {
 	})
 }
 
-// close closes the connection and makes watch return.
+// close closes the gRPC connection, which also stops the goroutine that watches its state.
 func (c *connection) close() {
 	c.cancel()
 	_ = c.client.Close() // An error only means that the client is already closed.

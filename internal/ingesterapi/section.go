@@ -23,8 +23,9 @@ const (
 	maxRetainedSymbols = 64 << 10
 )
 
-// Entry kinds. A section, the wire encoding of a Batch, is a sequence of entries. The low three
-// bits of an entry's first byte hold its kind.
+// Record types in the wire encoding of a Batch of samples. An encoded batch is a sequence of
+// records (entries), each holding an item such as a series or a sample. The low three bits of a
+// record's first byte hold its type.
 const (
 	entryRef       = iota // a series by reference
 	entryRefFloat         // a series by reference, and its first float

@@ -184,7 +184,8 @@ func (l *Lister) append(dst []Run, s storage.ChunkSeries) ([]Run, error) {
 	return dst, nil
 }
 
-// read adds the chunks of all sources of s to l.sources, trimmed to [mint, maxt].
+// read appends the chunks of the series s to l.sources, trimmed to [mint, maxt]. If s merges
+// several sources, such as replicas, each source is appended separately.
 func (l *Lister) read(s storage.ChunkSeries, mint, maxt int64) error {
 	from := len(l.runs)
 	add := func(r Run) {

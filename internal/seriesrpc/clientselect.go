@@ -200,9 +200,9 @@ func (s *Set) read(target *series) ([]chunks.Meta, error) {
 	return nil, s.sel.err
 }
 
-// isBehind reports whether the set is still catching up after a failover. The replacement server
-// starts again from the first series, and has not yet resent all series that the failed server had
-// sent.
+// isBehind reports whether s is still receiving series that it already has. This happens after a
+// server fails during a response, because the replacement server starts again from the first
+// series.
 func (s *Set) isBehind() bool { return s.seen < s.received }
 
 // addSeries records a series received from the server and verifies that series arrive in label
@@ -389,8 +389,9 @@ func (f *feed) readChunk() error {
 	return nil
 }
 
-// isAhead reports whether the server has yet to send the chunks of the target series. If not, the
-// client must make the server restart the chunk stream at that series.
+// isAhead reports whether the chunks of the target series are still to come in the server's
+// response stream. If the stream has already passed them, the client must request a restart of the
+// stream at that series.
 func (f *feed) isAhead(s *Set, target *series) bool {
 	if s.passed >= 0 {
 		return s.passed < target.number

@@ -138,8 +138,8 @@ type remoteError struct {
 
 func (e *remoteError) Error() string { return e.text }
 
-// Unwrap returns the service's sentinel error (Service.Sentinel) if the original error on the
-// server wrapped that sentinel. Otherwise it returns nil.
+// Unwrap lets errors.Is recognize one particular error, Service.Sentinel, across an RPC. It returns
+// that error if the original error on the server wrapped it, and nil otherwise.
 func (e *remoteError) Unwrap() error { return e.sentinel }
 
 func unexpectedFrame(kind byte) error {

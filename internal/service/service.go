@@ -47,8 +47,8 @@ type Phases struct {
 	Stopping func(cause error) error
 }
 
-// Service runs the functions of its Phases once and in order, in its own goroutine. Stop waits for
-// that goroutine.
+// Service manages the lifecycle of a component. It runs the component's lifecycle functions (see
+// Phases) in order in one goroutine, and cannot be restarted. Stop waits for that goroutine.
 type Service struct {
 	name   string
 	phases Phases

@@ -103,8 +103,8 @@ type exporter struct {
 	loggedAt  time.Time
 }
 
-// starting loads the CA certificates and starts the batch processor. It does not wait for a
-// connection to the collector.
+// starting loads the CA certificates and starts exporting trace spans in batches. It does not wait
+// for a connection to the OpenTelemetry collector.
 func (e *exporter) starting(ctx context.Context) error {
 	options, err := e.cfg.options()
 	if err != nil {

@@ -31,9 +31,9 @@ type Report struct {
 	Tenants map[string]Tenant `json:"tenants,omitempty"`
 }
 
-// Uptime measures how long a process has been able to accept writes. A gap between observations
-// restarts the measurement, so it also detects a process that was frozen. The zero value is ready to
-// use, and is safe for concurrent use.
+// Uptime measures how long a process has been able to accept writes without interruption. The
+// process must update it regularly. A long gap between updates restarts the measurement, because
+// the process may have been frozen. The zero value is ready to use, and is safe for concurrent use.
 type Uptime struct {
 	mu          sync.Mutex
 	since, last time.Time

@@ -25,9 +25,9 @@ type queryKey struct{}
 // engine.Query of the current request.
 type adapter struct{ engine *engine.Engine }
 
-// query returns the engine.Query that was stored in ctx when the request was admitted. A request
-// without a tenant has none. It gets a new Query, whose first read fails with a missing-tenant
-// error.
+// query returns the engine.Query of the current HTTP request, which is stored in ctx. If the
+// request has no tenant, ctx holds no Query. In that case, the method returns a new Query whose
+// first read fails with a missing-tenant error.
 func (a adapter) query(ctx context.Context) *engine.Query {
 	if query, ok := ctx.Value(queryKey{}).(*engine.Query); ok {
 		return query

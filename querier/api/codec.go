@@ -9,9 +9,9 @@ import (
 	"github.com/duramendb/duramen/querier/resultcache"
 )
 
-// codec produces the same bytes as the JSON codec of Prometheus. For a resultcache.EncodedMatrix,
-// it copies the already encoded points, because formatting floats is the largest cost of a mostly
-// cached query.
+// codec encodes API responses exactly as Prometheus' JSON codec does, but is faster for cached
+// query results. Such a result (resultcache.EncodedMatrix) already holds its points as JSON, so
+// codec copies them. Formatting the floats again would be the largest cost of the query.
 type codec struct{ v1.JSONCodec }
 
 // Encode implements v1.Codec.

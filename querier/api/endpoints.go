@@ -258,7 +258,8 @@ func (a *API) assumedConfig() config.Config {
 	}}
 }
 
-// registerFeatures adds the features of this API to r, under the names that Prometheus uses.
+// registerFeatures records in r which optional Prometheus features, such as native histograms, this
+// API supports. It uses Prometheus' names for the features.
 func registerFeatures(r features.Collector, startTimestamps, admin bool) {
 	for _, name := range []string{
 		"label_values_match", "query_stats", "query_warnings", "time_range_labels", "time_range_series",

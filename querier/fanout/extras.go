@@ -115,8 +115,9 @@ func mergeMetadata(lists [][]ingesterapi.Metadata) (all []ingesterapi.Metadata) 
 // may rank lower on an individual ingester.
 const topListFactor = 3
 
-// replicaWeight returns the factor by which a sum over all responses must be multiplied, so that a
-// series with replicas in several zones counts once.
+// replicaWeight returns the factor that corrects a total, such as a series count, for replication.
+// Adding up the ingesters' responses counts a series once per replica. Multiplying that sum by the
+// factor counts each series once.
 func (g gathered[T]) replicaWeight() float64 {
 	return g.ring.ReplicaWeight(len(g.ring.ReadZones()), len(g.zones))
 }

@@ -29,7 +29,8 @@ type member struct {
 	entry ring.Member
 }
 
-// request describes a call that gather sends to all ingesters in a quorum of zones.
+// request describes a read RPC that the gather function sends to ingesters. The RPC goes to every
+// ingester in enough zones to form a quorum.
 type request[T any] struct {
 	op string // name of the operation, for error messages
 	// mint is the start of the query's time range, in milliseconds. A zone that lost samples after

@@ -29,13 +29,14 @@ type candidates struct {
 type missing struct{ zone, why string }
 
 // orderZones returns the ingester zones to query, best first, for a query that starts at mint.
-// Healthy zones come first. Ties go to the preferred zones or the local zone, and the remaining
-// zones are used round-robin.
+// Healthy zones come first. Among equally healthy zones, the preferred zones (by default, the local
+// zone) come first, and the rest are used round-robin.
 //
-// A zone that may have lost samples after mint is left out. This is safe, because every
-// acknowledged sample is also in the other zones or in the bucket. If the tailLoss argument is
-// true, a zone that lost only the unsynced end of its WAL is kept as a last resort. A query that
-// uses it gets a warning.
+// A zone that may have lost samples in the query's time range is left out. This is safe, because
+// every acknowledged sample is also in another zone or in the bucket.
+//
+// The tailLoss argument makes an exception for a zone that lost only the unsynced end of its WAL in
+// a crash. Such a zone is ordered last, and a query that reads from it gets a warning.
 func (f *Fanout) orderZones(r *ring.Ring, mint int64, tailLoss bool, preferred []string, rotation uint64) candidates {
 	zones, maxUnavailable := r.ReadZones(), r.MaxUnavailableZones()
 	c := candidates{need: len(zones) - maxUnavailable}

@@ -220,8 +220,8 @@ func (e *evaluation) start(ctx context.Context, b *batch) (evaluate func()) {
 	}
 }
 
-// collect waits for the oldest running batch of series, adds its values to the results, and
-// recycles the batch.
+// collect waits until the oldest batch of series in progress has been evaluated. It then adds the
+// batch's values to the results, and keeps its buffers for reuse.
 func (e *evaluation) collect() error {
 	b := e.running[0]
 	waited := e.cost.Wait(readcost.Evaluation)

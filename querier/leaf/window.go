@@ -31,8 +31,8 @@ type window struct {
 	useReference       bool // set by a kernel if Prometheus' own function must compute this window
 }
 
-// reset prepares the window for a new series, whose samples are given as consecutive time ranges
-// (runs).
+// reset prepares the sliding window of samples for a new series. Each element of runs holds the
+// samples of one time range of that series, in time order.
 func (w *window) reset(runs []samplemerge.Run) {
 	w.runs, w.points, w.begin, w.end = runs, w.points[:0], 0, 0
 	w.resets, w.passed = w.resets[:0], 0

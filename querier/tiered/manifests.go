@@ -154,8 +154,8 @@ func (v *manifestTracker) recordCoverage(tenantID string, coverage ingesterapi.C
 	}
 }
 
-// deletions returns the series deletions in m that overlap [mint, maxt]. It returns nil if m has no
-// deletions.
+// deletions returns the tenant's series deletion requests that overlap [mint, maxt]. It returns nil
+// if m records no deletion requests at all.
 func (v *manifestTracker) deletions(m *manifest.Manifest, mint, maxt int64) (*tombstone.Set, error) {
 	if len(m.Deletions) == 0 {
 		return nil, nil

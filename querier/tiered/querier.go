@@ -152,8 +152,8 @@ func (q *Querier) Close() error {
 	return err
 }
 
-// storeContext returns the context for a call to the store. It expires shortly before ctx does, and
-// is canceled by Close.
+// storeContext returns the context for reading blocks from object storage. The context expires
+// shortly before ctx does, and is canceled when q is closed.
 func (q *Querier) storeContext(ctx context.Context) context.Context {
 	ctx, cancel := beforeDeadline(ctx)
 	q.cancels = append(q.cancels, cancel)
@@ -304,9 +304,11 @@ func (q *Querier) SelectUntrimmed(
 	return q.selectBoth(ctx, false, hints, matchers, q.accountant.CountSeries)
 }
 
-// selectBoth returns the merged series of ingesters and blocks. The set fails if either source
-// fails, or if the callback count rejects a series. The maximum query length is not checked here,
-// because requests to the series API are exempt from that limit even if they have to read samples.
+// selectBoth selects series from both ingesters and blocks, and merges them. The returned set fails
+// if either source fails, or if the count function returns an error for a series.
+//
+// selectBoth does not enforce the limit on the length of a query's time range. It also serves the
+// series API, which is exempt from that limit.
 func (q *Querier) selectBoth(
 	ctx context.Context, sorted bool, hints *storage.SelectHints, matchers []*labels.Matcher,
 	count func(storage.ChunkSeries) error,

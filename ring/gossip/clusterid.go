@@ -159,7 +159,8 @@ func (n *Node) clusterOfCallers() (id string) {
 	return id
 }
 
-// setCluster adopts id as the cluster ID. The caller must hold n.mtx.
+// setCluster makes this member part of the cluster with the given ID. If it belonged to a different
+// cluster before, it discards the members that it knew. The caller must hold n.mtx.
 func (n *Node) setCluster(id string) {
 	// The known members belong to another cluster.
 	if own := cmp.Or(n.Cluster(), n.leftCluster); own != "" && own != id {

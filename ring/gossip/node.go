@@ -259,8 +259,8 @@ func (n *Node) Digest() uint64 { return n.Ring().Digest() }
 // LocalState returns the encoded ring table, which another member can pass to MergeRemoteState.
 func (n *Node) LocalState() []byte { return (&delegate{n: n}).LocalState(false) }
 
-// MergeRemoteState merges the LocalState of another member and publishes the updated ring. It has
-// the effect of a full gossip state exchange, and serves members that gossip does not reach.
+// MergeRemoteState updates the local ring with the state that another member's LocalState method
+// returned. It lets two members synchronize their rings if gossip between them does not work.
 func (n *Node) MergeRemoteState(state []byte) {
 	n.receive(state)
 	n.mtx.Lock()

@@ -8,8 +8,9 @@ import (
 
 // queues holds the messages that wait to be gossiped. It is safe for concurrent use.
 //
-// In a large cluster there are more messages than fit into packets. Separate queues keep heartbeats
-// from delaying changes of state, and manifest announcements from delaying either.
+// In a large cluster there are more messages than fit into packets. There are therefore three
+// queues, so that one type of message cannot delay another. They hold heartbeats, changes of a
+// member's state, and notifications that a tenant's list of blocks has changed.
 type queues struct {
 	entries   *memberlist.TransmitLimitedQueue // the newest entry of each member
 	changes   *memberlist.TransmitLimitedQueue // copies of the entries that change the placement

@@ -138,9 +138,10 @@ func (n *Node) addLossUntilNow(reason string, args ...any) {
 			time.UnixMilli(n.id.LostBefore).UTC())...)
 }
 
-// maxRollbacks is how often a process may conclude that its disk was restored from a snapshot.
-// After that, it assumes that another process is using the same instance ID. Without the limit, two
-// running processes with copies of one disk would overwrite each other's ring entry forever.
+// maxRollbacks limits how often a process takes back its ring entry after the cluster reports a
+// newer version of it. The first few times, the process assumes that its own disk was restored from
+// a snapshot. After that, it assumes that another process has the same instance ID. Without the
+// limit, two such processes would overwrite each other's entry forever.
 const maxRollbacks = 3
 
 // detectRollback reports whether the local disk was restored from an older snapshot. If so, it

@@ -13,8 +13,8 @@ import (
 	"github.com/duramendb/duramen/ring/memberrpc"
 )
 
-// These are the remote calls with which rulers detect a write outage, and check whether other rule
-// groups have caught up after it.
+// RPC methods that rulers use to handle a period in which the cluster accepted no writes. The first
+// detects such an outage. The second reports how far another ruler has evaluated its rule groups.
 const (
 	// writeStatusMethod goes to distributors and returns a writestatus.Report.
 	writeStatusMethod memberrpc.Method[writestatus.Report] = "write status"

@@ -128,8 +128,8 @@ func (f *Files) current() *Set {
 	return f.set
 }
 
-// reload checks all rule files. If any rules may have changed, it publishes a new Set and calls the
-// OnChange callbacks.
+// reload checks all rule files for changes. If any rules may have changed, it replaces the current
+// set of rule groups and calls the callbacks registered with OnChange.
 func (f *Files) reload() {
 	names, errs := f.names()
 	changed := false

@@ -78,9 +78,9 @@ func (s *Store) Sets(ctx context.Context) (map[string]*Set, error) {
 	return maps.Clone(sets), err
 }
 
-// poll reads the latest rules of all tenants from the bucket. If a listing fails, it returns a nil
-// map. If only some tenants cannot be read, the map has their previous rules and the error names
-// these tenants.
+// poll reads the latest rules of all tenants from the bucket, and returns them by tenant ID. If the
+// bucket cannot be listed, the map is nil. If reading fails only for some tenants, these tenants
+// keep their previous rules in the map, and the error names them.
 func (s *Store) poll(ctx context.Context) (map[string]*Set, error) {
 	newest := s.announcedTenants()
 	err := s.bkt.List(ctx, Prefix, true, func(o bucket.Object) error {

@@ -190,7 +190,8 @@ func (s *Store) remember(set *Set) *Set {
 	return set
 }
 
-// forget removes the in-memory records of a version that does not exist in the bucket.
+// forget drops the given version of a tenant's rules from memory. It is called if that version
+// turns out not to exist in the bucket.
 func (s *Store) forget(tenantID string, version uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -69,8 +69,8 @@ type ruleKey struct {
 	labels uint64 // hash of the rule's labels
 }
 
-// ruleTemplates holds the label and annotation templates of a rule that this package expands with
-// resource limits.
+// ruleTemplates holds the label and annotation templates of one alerting rule. This package expands
+// these templates in place of Prometheus, so that it can limit their resource use.
 type ruleTemplates struct {
 	labels, annotations []*program
 	// simpleBytes is the maximum total size of the annotations that Prometheus expands, for an
@@ -163,8 +163,8 @@ func rewrite(
 	return rewritten, programs, size
 }
 
-// join adds the annotation templates of another rule with the same name and labels, because the
-// Guard cannot distinguish such rules during evaluation.
+// join adds the annotation templates of another rule to r. It is used for rules that have the same
+// name and labels, because such rules cannot be told apart when their templates are expanded.
 func (r *ruleTemplates) join(other *ruleTemplates) {
 	// Rules with the same key have the same labels.
 	for _, p := range other.annotations {

@@ -115,7 +115,8 @@ type checkResult struct {
 	err   error     // Why the bucket is rejected, or nil if it is accepted.
 }
 
-// New returns a Guard that wraps b. It sends no request until the first operation or check.
+// New wraps b in a Guard, which detects if the bucket has been swapped or emptied. New itself does
+// not access the bucket.
 func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, reg prometheus.Registerer) *Guard {
 	g := &Guard{
 		inner: b, cfg: cfg, now: now, log: log,
@@ -411,9 +412,9 @@ func (g *Guard) remember(id string) {
 	g.saved = true
 }
 
-// forget discards this process's expected bucket ID, which has turned out to differ from the ID
-// that the cluster uses. It only discards an ID that was first read from the bucket during this
-// run, because that bucket may be the wrong one.
+// forget discards the ID by which this process recognizes its bucket. It is called if the rest of
+// the cluster uses a different ID, which suggests that this process first saw the wrong bucket. An
+// ID that was saved before the process started is never discarded.
 func (g *Guard) forget() {
 	if !g.fresh || g.cfg.Remember == nil || g.known == "" {
 		return

@@ -120,8 +120,9 @@ func (c *candidate) checkRequiredFiles(f *blockDir) {
 	c.block.SizeBytes += f.dataBytes() // So far, SizeBytes counts only meta.json.
 }
 
-// checkPlausible rejects a block whose meta.json is inconsistent, has tombstones or names another
-// tenant. meta.json has no checksum, so corruption can only be detected this way.
+// checkPlausible marks the block as rejected if its meta.json has inconsistent values, reports
+// tombstones, or belongs to another tenant. meta.json has no checksum, so such checks are the only
+// way to detect that it is corrupt.
 func (c *candidate) checkPlausible(tenantID string, m *block.Meta, written time.Time) {
 	b, s := &c.block, m.Stats
 	writtenAt := max(written.UnixMilli(), ulid.Time(b.ULID.Time()).UnixMilli())

@@ -320,9 +320,10 @@ func (r *Reconciler) state(tenantID string) *tenantState {
 	return t
 }
 
-// retainTenants discards the state of all tenants that are not in the given list. It sorts the list
-// in place. A bucket listing is not sorted by tenant ID, because its keys end in a slash.
+// retainTenants discards the in-memory scan state of every tenant that is not in the given list. It
+// sorts the list in place.
 func (r *Reconciler) retainTenants(tenants []string) {
+	// A bucket listing is not sorted by tenant ID, because its keys end in a slash.
 	slices.Sort(tenants)
 	r.mu.Lock()
 	defer r.mu.Unlock()

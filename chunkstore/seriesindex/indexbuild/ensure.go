@@ -102,8 +102,8 @@ type job struct {
 	retryAt time.Time // If the block is corrupt, the time at which the cached error expires.
 }
 
-// New returns an Ensurer for the blocks in bkt. annotator may be nil. New does not access the
-// bucket or the disk.
+// New returns an Ensurer, which builds missing series index files for the blocks in bkt. The
+// annotator argument may be nil. New does not access the bucket or the disk.
 func New(
 	cfg Config, bkt bucket.Bucket, annotator Annotator, now func() time.Time, log *slog.Logger,
 	reg prometheus.Registerer,

@@ -239,7 +239,8 @@ func (s *loadFlags) sendPlan(
 	return sender.Run(ctx)
 }
 
-// samplesAlreadySent returns the number of samples that a resumed run does not need to send again.
+// samplesAlreadySent returns the number of samples that an interrupted load test has already sent,
+// according to its progress file (the ledger). The resumed test skips these samples.
 func samplesAlreadySent(plan *loadplan.Plan, ledger *loadledger.Ledger) int64 {
 	if ledger == nil {
 		return 0

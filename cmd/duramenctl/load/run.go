@@ -30,8 +30,8 @@ type runFlags struct {
 	protocol string
 }
 
-// runFlagNames lists the flags that define the synthetic samples of a load run. They must not be
-// set if that definition is read from the ledger file of an earlier run.
+// runFlagNames lists the flags that define the synthetic samples of a load test. These flags must
+// not be set if the definition comes from the ledger, a file that records an earlier test.
 var runFlagNames = []string{
 	"tenant", "tenants", "seed", "series", "from", "to", "interval", "samples", "histograms", "churn",
 	"samples-per-request", "protocol",

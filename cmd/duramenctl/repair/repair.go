@@ -164,8 +164,8 @@ func (c *command) fault(ctx context.Context, b *manifest.Block) (string, error) 
 	return faults[0].String(), nil
 }
 
-// repairBlock repairs one block, or only simulates the repair without -apply, and prints the
-// report.
+// repairBlock repairs one block and prints a report. Unless the -apply flag is set, the repair is
+// only a dry run.
 func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *manifest.Block, cause string) error {
 	cfg, now := c.settings.cfg, time.Now()
 	parents, err := repair.FindParents(ctx, c, m, b, now.UnixMilli())

@@ -94,7 +94,8 @@ type Bucket struct {
 	Env       cli.Env
 }
 
-// WithBucket opens the bucket given by -bucket or -config, calls do with it, and closes it.
+// WithBucket opens the bucket given by the -bucket or -config flag, passes it to the callback, and
+// closes it afterwards.
 func (s *Flags) WithBucket(env cli.Env, do func(b *Bucket) error) (err error) {
 	bkt, err := s.open(env)
 	if err != nil {
