@@ -328,8 +328,9 @@ func (f failures) wait(k failureKey, now time.Time) time.Duration {
 	return 0
 }
 
-// add counts one more failure for k and returns the updated record. It sets no backoff. To delay
-// the retry, the caller must set the record's retryAt field.
+// add increments the failure count for the key k and returns the updated record. By default, the
+// failed operation may be retried immediately. To delay the retry, the caller must set the record's
+// retryAt field.
 func (f failures) add(k failureKey, now time.Time) *failure {
 	if f[k] == nil {
 		f[k] = &failure{}

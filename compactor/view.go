@@ -6,9 +6,9 @@ import (
 	"github.com/duramendb/duramen/compactor/plan"
 )
 
-// View holds the state of a tenant's compaction that is not stored in the bucket: planner limits,
-// blocks with missing objects, and failed and running jobs. Another process can pass View.Limits to
-// plan.Make to get the same compaction plan as the tenant's compactor.
+// View holds the compactor's in-memory state for one tenant. This covers the limits for planning
+// compactions, the blocks with missing objects, and the failed and running jobs. Another process
+// can reproduce the compactor's plan by passing View.Limits to plan.Make.
 type View struct {
 	Limits plan.Limits `json:"limits"`
 	// Incomplete maps each block with missing objects to a description of the missing objects. It

@@ -135,7 +135,9 @@ func (r *request) lookup() {
 	}
 }
 
-// lookupOne looks up series i in the cache. The caller must hold the cache's read locks.
+// lookupOne looks up series i of a write request in the cache of recently written series. The
+// result states whether to drop the series, send its labels, or send only its cached numeric ID.
+// The caller must hold the cache's read locks.
 func (r *request) lookupOne(i int) disposition {
 	e := r.cache.find(r.keys[i])
 	if e == nil || r.keys[i] == (key{}) || e.ref == 0 && e.tag == tagStale {
@@ -159,8 +161,8 @@ func (r *request) lookupOne(i int) disposition {
 	return byRef
 }
 
-// buildMissing builds the labels of the series that are not in the cache. It rejects series with
-// invalid labels and caches the rejection.
+// buildMissing parses the labels of the request's series that were not found in the cache of
+// recently written series. It rejects series with invalid labels and caches the rejection.
 func (r *request) buildMissing() error {
 	r.d.metrics.hits.Add(float64(r.cacheHits))
 	if r.cacheHits > 0 {

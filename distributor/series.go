@@ -113,9 +113,10 @@ func (r *request) rejectSeries(i int, reason ingesterapi.Reason) {
 	})
 }
 
-// needsFilter reports whether some series or samples may have to be removed from the batch before
-// it is pushed. That is the case if it has rejected or empty series, or timestamps out of range.
-// Histograms and exemplars also count, because they have not been validated yet.
+// needsFilter reports whether a write request may contain data that must be removed before it is
+// sent to ingesters. Such data is a rejected series, an empty series or a sample with an
+// out-of-range timestamp. The result is always true for a request with histograms or exemplars,
+// because they have not been validated yet.
 func (r *request) needsFilter() bool {
 	b := &r.Batch
 	if len(b.Histograms)+len(r.Exemplars) > 0 {

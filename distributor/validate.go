@@ -154,8 +154,9 @@ var labelReasons = []ingesterapi.Reason{
 	ingesterapi.ReasonLabelValueTooLong,
 }
 
-// maxExample limits the length in bytes of one rejection example in a response. Prometheus logs
-// only the first 512 bytes.
+// maxExample is the maximum length, in bytes, of the text that describes one rejected sample or
+// series in a write response. Longer texts would be of little use, because Prometheus logs only the
+// first 512 bytes.
 const maxExample = 1024
 
 // rejections holds the rejected samples of one request, with one entry per reason.

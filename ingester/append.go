@@ -299,8 +299,8 @@ func (p *pusher) run() error {
 	return p.storeExemplars()
 }
 
-// openAppender starts a new appender, and records the TSDB's counters so that commit can detect
-// dropped samples.
+// openAppender starts a new TSDB appender. It also saves the current values of the TSDB's counters.
+// The commit method compares against them to detect samples that Prometheus dropped silently.
 func (p *pusher) openAppender() {
 	p.app = p.instance.db.AppenderV2(context.Background())
 	p.seen.clear()
@@ -367,8 +367,9 @@ func (p *pusher) appendSeries(i, floats, histograms int) error {
 	return nil
 }
 
-// appendSample appends one sample in order, and returns the reference of its series. The error is
-// either Prometheus' reason for not accepting the sample, or a failure of the whole push.
+// appendSample appends one sample to the TSDB, without allowing out-of-order ingestion. It returns
+// the TSDB's reference for the series. An error can mean either that only this sample was rejected,
+// or that the whole push has failed.
 func (p *pusher) appendSample(ref storage.SeriesRef, lset labels.Labels, at sampleIndex) (storage.SeriesRef, error) {
 	t, st, v, h, fh := p.sampleFields(at)
 	if err := p.checkFuture(t); err != nil {

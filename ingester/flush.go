@@ -27,11 +27,13 @@ type FlushResult struct {
 	Blocks []ulid.ULID `json:"blocks"`
 }
 
-// Flush compacts a tenant's head into blocks, up to the current time. If wait is set, it returns
-// after all local blocks are uploaded and listed in the manifest. Otherwise the upload starts in
-// the background. It is safe to retry Flush.
+// Flush compacts a tenant's head into blocks, up to the current time, and uploads them. If the wait
+// argument is true, Flush returns after all local blocks are in the bucket and in the tenant's
+// manifest (its list of blocks). Otherwise the upload runs in the background. It is safe to retry
+// Flush.
 //
-// The error is of kind NotFound for an unknown tenant, and of kind Unavailable if the upload fails.
+// It returns an errkind.NotFound error for an unknown tenant, and an errkind.Unavailable error if
+// the upload fails.
 func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (FlushResult, error) {
 	res := FlushResult{Tenant: tenantID, Blocks: []ulid.ULID{}}
 	if err := i.checkServing(); err != nil {

@@ -145,8 +145,9 @@ func (p *pusher) markCollected(series int) error {
 	return nil
 }
 
-// filterStored looks up the given samples in the TSDB. It counts duplicates as stored and rejects
-// conflicting samples. It returns the samples that still need to be appended.
+// filterStored returns the samples that are not yet in the TSDB and still need to be appended. A
+// sample that is already stored with the same value counts as successfully written. A sample that
+// conflicts with a stored one is rejected.
 func (p *pusher) filterStored(pending []oooSample) (missing []oooSample, err error) {
 	if len(pending) == 0 {
 		return nil, nil
@@ -381,9 +382,9 @@ func (k *sampleLookup) findInChunk(m chunks.Meta, s sample) (lookupResult, error
 	return k.compareAt(k.it, s)
 }
 
-// findByLabels compares s with the stored sample of the series lset at the same timestamp. It uses
-// a regular querier, which is slower than a lookup by reference but covers both the head and the
-// blocks.
+// findByLabels checks whether the series lset already has a sample at the timestamp of s, and
+// whether the values are equal. It uses a regular TSDB querier. That is slower than a lookup by
+// series reference, but covers both the head and the blocks.
 func (k *sampleLookup) findByLabels(lset labels.Labels, s sample) (lookupResult, error) {
 	if lset.IsEmpty() {
 		return foundNone, errkind.Wrap(errkind.Unavailable, errSeriesCollected)

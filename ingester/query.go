@@ -16,20 +16,22 @@ import (
 // ChunkQuerier returns a querier for a tenant's local samples in [mint, maxt], in milliseconds. An
 // unknown tenant gets an empty querier.
 //
-// The querier may omit samples that the caller reads from the bucket. These are the samples before
-// the time pinned.Cut, in the blocks that version pinned.Version of the tenant's manifest lists.
-// The second result describes the blocks that the ingester has already deleted locally. Before
-// using the querier, the caller must call Coverage.Fits to check that it reads these blocks from
-// the bucket.
+// The argument named "pinned" describes the data that the caller reads from the bucket. It holds a
+// version of the tenant's manifest (its list of blocks) and a time, Cut. The querier may omit
+// samples in the listed blocks that are older than Cut.
+//
+// The second result describes the blocks that the ingester has already deleted locally. The caller
+// must get these blocks from the bucket, and must verify this with Coverage.Fits before using the
+// querier.
 //
 // The caller must close the querier. An open querier delays head compaction, block deletion and the
-// closing of the TSDB. It is not safe for concurrent use, but its chunks may be decoded
+// closing of the TSDB. The querier is not safe for concurrent use, but its chunks may be decoded
 // concurrently. Strings and chunks are valid until Close.
 //
-// Errors have these kinds:
-//   - Unavailable: the ingester is starting, stopping or reopening the tenant's TSDB.
-//   - Gone: the tenant is marked for deletion.
-//   - Corrupt: the time range overlaps a quarantined block that may not be in the bucket.
+// Errors are classified as follows:
+//   - errkind.Unavailable: the ingester is starting, stopping or reopening the tenant's TSDB.
+//   - errkind.Gone: the tenant is marked for deletion.
+//   - errkind.Corrupt: the time range overlaps a corrupt local block that may not be in the bucket.
 func (i *Ingester) ChunkQuerier(
 	ctx context.Context, tenantID string, pinned ingesterapi.PinnedManifest, mint, maxt int64,
 ) (storage.ChunkQuerier, ingesterapi.Coverage, error) {

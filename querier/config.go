@@ -124,8 +124,8 @@ func (c *Config) newParser() parser.Parser {
 	})
 }
 
-// RuleParser returns a parser equal to that of Querier.Parser. It allows validating rules without a
-// Querier.
+// RuleParser returns a PromQL parser with the same settings as the parser for queries. It allows
+// rules to be validated without creating a Querier.
 func (c *Config) RuleParser() parser.Parser { return engine.BoundedParser(c.newParser()) }
 
 // RegisterFlags registers the settings with f and sets their defaults. Settings that Prometheus

@@ -304,8 +304,9 @@ func zoneOf(cfg Config, m *Member) string {
 	return virtualPrefix + strconv.Itoa(m.Ordinal%cfg.ReplicationFactor)
 }
 
-// ordinalInZone returns the member's number within its effective zone, which determines the series
-// that it owns. Each virtual zone numbers its members from 0.
+// ordinalInZone returns an ingester's number within its zone. This number determines which series
+// the ingester owns. Ingesters without a configured zone are spread over virtual zones, and are
+// numbered from 0 within each.
 func ordinalInZone(cfg Config, m *Member) int {
 	if m.Zone != "" || m.Ordinal < 0 {
 		return m.Ordinal
@@ -313,9 +314,9 @@ func ordinalInZone(cfg Config, m *Member) int {
 	return m.Ordinal / cfg.ReplicationFactor
 }
 
-// ZoneOf returns the member's configured zone. For an ingester without one, it returns a virtual
-// zone that is derived from the ingester's number (ordinal). It returns "" if the member has
-// neither.
+// ZoneOf returns the availability zone of a ring member. An ingester without a configured zone gets
+// a virtual zone, which is derived from its instance number (ordinal). ZoneOf returns "" if the
+// member has neither a configured nor a virtual zone.
 func (r *Ring) ZoneOf(m Member) string { return zoneOf(r.cfg, &m) }
 
 // Share returns the fraction of the tenant's series, from 0 to 1, that the ingester with the given

@@ -69,10 +69,10 @@ func (r *Ring) ReadZones() []Zone {
 	return zones
 }
 
-// ReplicaWeight returns the factor that removes replication from a sum over ingesters, such as
-// their number of series. total is the number of zones in the cluster, and counted is the number of
-// zones that the sum covers. For example, the factor is 1/2 for a sum over two of three zones with
-// replication factor 3.
+// ReplicaWeight returns the factor by which to multiply a sum over ingesters, such as their number
+// of series, so that replicas are counted only once. The cluster has "total" zones, and the sum
+// covers "counted" of them. For example, with replication factor 3, a sum over two of three zones
+// gets the factor 1/2.
 func (r *Ring) ReplicaWeight(total, counted int) float64 {
 	replicas := min(max(1, total), r.RF())
 	return float64(total) / float64(max(1, counted)) / float64(replicas)
@@ -99,8 +99,8 @@ func (r *Ring) MaxUnavailableZones() int {
 }
 
 // lossCleared reports whether queries can use a zone again after one of its ingesters has lost
-// data. Every acknowledged sample has a replica in another zone. The zone is therefore usable once
-// all other zones have uploaded the affected time range to the bucket.
+// data. That is safe once all other zones have uploaded the affected time range to the bucket,
+// because every acknowledged sample has a replica in another zone.
 func (r *Ring) lossCleared(lost *Member) bool {
 	if r.Quorum() < 2 {
 		return false

@@ -45,8 +45,8 @@ func New(cfg Config, entries []Entry, now time.Time) *Ring {
 }
 
 // Next returns a new ring with the configuration of r and the given entries. It is cheaper than
-// New, because it reuses the mapping from series to ingesters if no ingester was added or removed,
-// or changed its disk, state, zone or address.
+// New, because it can reuse the mapping from series to ingesters. The mapping is rebuilt only if an
+// ingester was added or removed, or if an ingester's disk, state, zone or address changed.
 func (r *Ring) Next(entries []Entry, now time.Time) *Ring {
 	return build(r.cfg, entries, now, r.layout)
 }
@@ -135,9 +135,9 @@ func (r *Ring) HeartbeatFresh(m Member, now time.Time) bool {
 	return m.State != Left && m.Seen >= now.Add(-r.cfg.HeartbeatTimeout).UnixMilli()
 }
 
-// Owner uses rendezvous hashing to assign key to one of the members that Members returns for role.
-// It returns false if there is no such member. If a member joins, only the keys that it takes over
-// change their owner.
+// Owner assigns a key to one of the ring members with the given role, using rendezvous hashing. The
+// candidates are the result of Ring.Members. Owner returns false if there are none. When a member
+// joins, keys move only to that member.
 func (r *Ring) Owner(role Role, key string) (Member, bool) {
 	var best *Member
 	var highest uint64

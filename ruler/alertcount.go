@@ -42,9 +42,9 @@ func (c *tenantCounts) add(tenantID string, n int) (sum int) {
 	return sum
 }
 
-// admitAlerts enforces the tenant's limit on the number of alerts. It counts the n series that the
-// query expr returned as alerts, and returns an error if they exceed the limit. It ignores the
-// queries of recording rules and of templates.
+// admitAlerts enforces the tenant's limit on the number of alerts across all rules. It is called
+// after the query expr has returned n series, each of which would become an alert. It returns an
+// error if the limit would be exceeded. Queries of recording rules and of templates are ignored.
 func (e *evaluation) admitAlerts(ctx context.Context, expr string, n int) error {
 	if rule := rules.FromOriginContext(ctx); rule.Kind != rules.KindAlerting || rule.Query != expr {
 		return nil

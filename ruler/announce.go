@@ -166,9 +166,9 @@ func (r *Ruler) announce() {
 	}
 }
 
-// updateGauges updates the metrics for the number of rule groups, the number of postponed groups
-// and the evaluation lag. A group that is postponed because of a write outage does not count as
-// lagging.
+// updateGauges updates the metrics for the number of rule groups and their evaluation lag. Groups
+// whose evaluation is postponed because of a write outage are counted in a separate metric, and do
+// not count as lagging.
 func (r *Ruler) updateGauges(now time.Time) {
 	waiting, tenants := 0, map[string]time.Duration{}
 	for _, g := range r.groups {

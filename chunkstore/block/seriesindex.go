@@ -44,15 +44,15 @@ func SegmentsOf(files map[string]int64) (s Segments) {
 }
 
 // OpenSeriesIndex reads the table of contents of a block's series index (duramen.idx) from the
-// bucket, and checks that the index belongs to block b. It needs only two or three small requests.
+// bucket. It needs only two or three small requests.
 //
-// These values must match:
+// To verify that the index belongs to block b, it compares:
 //   - the time range;
 //   - the numbers of series and chunks, if b records them;
-//   - the sizes of the chunk files, if segments is not nil.
+//   - the sizes of the chunk files, if the segments argument is not nil.
 //
-// The error is ErrNoSeriesIndex if the index is missing, corrupt or does not match. It is of kind
-// Unavailable if the bucket fails.
+// It returns ErrNoSeriesIndex if the index is missing, corrupt or does not match, and an
+// errkind.Unavailable error if the bucket fails.
 func OpenSeriesIndex(
 	ctx context.Context, bkt bucket.Bucket, tenantID string, b manifest.Block, segments Segments,
 ) (SeriesIndex, *seriesindex.Directory, error) {

@@ -62,9 +62,9 @@ type Options struct {
 	Shallow bool
 }
 
-// ChunkSum hashes one chunk for Summary.Sum, the fingerprint of a block's content. series is the
-// stable hash of the series' labels, mint and maxt are the chunk's time range in the index, and sum
-// is the chunk's stored checksum.
+// ChunkSum hashes one chunk. The hashes of all chunks form the fingerprint of a block's content,
+// Summary.Sum. The "series" argument is the stable hash of the series' labels, and "sum" is the
+// chunk's stored checksum. mint and maxt are the chunk's time range in the index.
 func ChunkSum(series uint64, mint, maxt int64, samples uint64, sum uint32) uint64 {
 	h := mix(series)
 	h = mix(h ^ uint64(mint)) //nolint:gosec // bits
@@ -147,8 +147,8 @@ func (c *checker) run() (err error) {
 	return nil
 }
 
-// classifyFiles adds the block's total size and extra files to the summary. It returns the highest
-// chunk segment number.
+// classifyFiles records the block's total size and the names of unexpected files in the check
+// result. It returns the highest number among the block's chunk files.
 func (c *checker) classifyFiles() (segments int) {
 	for name, size := range c.files {
 		c.sum.Bytes += size

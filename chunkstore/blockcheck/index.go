@@ -18,8 +18,8 @@ import (
 // latency and small enough to keep memory use low.
 const windowBytes = 4 << 20
 
-// countingSource is a Source that reports the number of bytes read and fails once the context is
-// canceled.
+// countingSource wraps the Source from which a block's files are read. It reports the number of
+// bytes read to a callback, and fails once the context is canceled.
 type countingSource struct {
 	Source
 

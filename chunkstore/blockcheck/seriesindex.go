@@ -16,9 +16,10 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// CompareSeriesIndex compares the actual sizes of a block's series index, as measured by Check,
-// with the sizes in the block's manifest entry. It returns one fault per difference. It returns nil
-// if the entry has no sizes or the series index is missing, because queries rebuild it on demand.
+// CompareSeriesIndex verifies the sizes that the tenant's manifest (its list of blocks) records for
+// a block's series index. It compares them with the actual sizes in sum, and returns one fault per
+// difference. It returns nil if no sizes are recorded. A missing series index is not a fault
+// either, because queries rebuild it on demand.
 func CompareSeriesIndex(sum *Summary, entry manifest.Block) (faults []Fault) {
 	size, ok := sum.Files[block.SeriesIndexName]
 	if !ok || entry.SeriesIndexBytes == 0 {

@@ -1,7 +1,7 @@
 // Package budget limits the memory used for reading blocks. MemoryLimit detects the memory limit of
-// the process, and Config.Budgets divides it among the caches and the chunk buffers. Queries
-// reserve chunk buffer bytes from a Pool before they read. The Pool only accounts for bytes and
-// allocates no memory.
+// the process. Config.Budgets divides that limit between index caches and the buffers into which
+// queries read chunks. Before a query reads chunks, it reserves bytes from a Pool. The Pool only
+// counts bytes and allocates no memory.
 package budget
 
 import (
@@ -107,7 +107,8 @@ func (c *Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// Budgets holds the sizes in bytes of the caches and the chunk buffer pool.
+// Budgets holds the memory limits, in bytes, for reading blocks from the bucket. They cover cached
+// index data and the buffers into which queries read chunks.
 type Budgets struct {
 	// Limit is the memory limit from which the sizes were calculated. Source describes where the
 	// limit came from.

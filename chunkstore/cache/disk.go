@@ -348,10 +348,11 @@ func (d *Disk) disableTemporarily() {
 }
 
 // runWithTimeout runs the disk operation op in a goroutine and reports whether it finished within
-// diskTimeout. Each call of progress by op restarts the timeout.
+// diskTimeout. A long operation can restart the timeout by calling the function that is passed to
+// it.
 //
 // After a timeout, op keeps running, so the caller must not reuse the memory that op accesses. The
-// cache stays disabled until op returns and for disableDuration afterwards.
+// disk cache is disabled until disableDuration after op returns.
 //
 // A panic in op is logged. It is also raised again in the caller, unless the timeout has expired.
 func (d *Disk) runWithTimeout(op func(progress func())) bool {

@@ -288,7 +288,7 @@ type region struct {
 	data   []byte
 }
 
-// bytes returns the buffer for s, which must lie within r.
+// bytes returns the part of r's buffer that holds the byte range s. The range must lie within r.
 func (r region) bytes(s Span) []byte {
 	from := s.Offset - r.offset
 	return r.data[from : from+s.Length : from+s.Length]

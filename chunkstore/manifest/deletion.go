@@ -144,13 +144,14 @@ func (m *Manifest) findDeletion(id uint64) *Deletion {
 	return nil
 }
 
-// Delete records a series deletion in the tenant's manifest and returns the stored entry. It
-// assigns the ID, sets CreatedAt to the current time if it is 0, and caps MaxTime at CreatedAt.
-// Queries that use the new manifest version no longer return the deleted samples.
+// Delete records a request to delete series in the tenant's manifest (its list of blocks). Queries
+// that use the updated manifest no longer return the deleted samples.
 //
-// If a deletion with the same selectors, time range and CreatedAt exists, Delete returns the
-// existing entry. A call that sets CreatedAt can therefore be retried safely. Errors are as for
-// Add.
+// Delete returns the request as stored. It assigns an ID, defaults CreatedAt to the current time,
+// and caps MaxTime at CreatedAt. It returns the same errors as Owner.Add.
+//
+// If a request with the same selectors, time range and CreatedAt exists, Delete returns that
+// request. Retries are therefore safe if the caller sets CreatedAt.
 func (o *Owner) Delete(ctx context.Context, tenantID string, d Deletion) (Deletion, error) {
 	if d.CreatedAt == 0 {
 		d.CreatedAt = o.now().UnixMilli()

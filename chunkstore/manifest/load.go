@@ -231,7 +231,7 @@ func (o *Owner) checkObjectSize(ctx context.Context, key string, n int) error {
 // Prefix returns the object key prefix of a tenant's manifest versions.
 func Prefix(tenantID string) string { return tenantID + "/duramen/manifest/" }
 
-// Key returns the object key of a manifest version.
+// Key returns the object storage key of one version of a tenant's manifest (its list of blocks).
 func Key(tenantID string, version uint64) string { return versions.Key(Prefix(tenantID), version) }
 
 // ParseKey extracts the version number from the object key of a tenant's manifest (its list of
@@ -332,8 +332,9 @@ func (m *Manifest) LastAddedAt() int64 {
 	return last
 }
 
-// pollState records when a tenant's manifest was last polled and last changed, and whether it was
-// compared with the blocks in the bucket. It is kept even if the manifest is evicted from memory.
+// pollState records when a tenant's manifest (its list of blocks) was last polled and when it last
+// changed. It also records whether the list was compared with the blocks in the bucket. This state
+// is kept even if the manifest is evicted from memory.
 type pollState struct {
 	compared bool // True once the manifest has been compared with the blocks in the bucket.
 	// polledAt is when the newest version was last confirmed, or the zero time if it never was.

@@ -71,9 +71,10 @@ func (o *Owner) submit(ctx context.Context, tenantID string, e edit) error {
 	}
 }
 
-// writeBatch writes all of a tenant's queued manifest edits to the bucket as one new manifest
-// version. It returns the outcome of the caller's own edit, r. If an earlier batch already included
-// that edit, it writes nothing. The caller must hold the tenant lock.
+// writeBatch applies all queued edits to a tenant's manifest (its list of blocks), and writes the
+// result to the bucket as one new version. It returns the outcome of the caller's own edit, r. If
+// an earlier call already applied that edit, it writes nothing. The caller must hold the tenant's
+// lock.
 func (o *Owner) writeBatch(ctx context.Context, c *tenantState, r *request) error {
 	select {
 	case err := <-r.done:
@@ -246,8 +247,9 @@ func forked(entries []Version, version uint64) bool {
 	return i >= 0 && i+keepVersions < len(entries) && entries[i+1].Written.Before(entries[i].Written)
 }
 
-// deleteFork deletes a manifest version that was written too late, after higher versions already
-// existed. A failed delete is harmless, because readers only use the highest version.
+// deleteFork deletes a version of a tenant's manifest (its list of blocks) that was written after
+// higher versions already existed. A failed delete is harmless, because readers use only the
+// highest version.
 func (o *Owner) deleteFork(ctx context.Context, tenantID string, forked, newest *Manifest) {
 	o.metrics.swaps.WithLabelValues(swapOutdated).Inc()
 	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))

@@ -15,7 +15,7 @@ func (m *Manifest) Deleting() bool {
 	return m.TenantDeletion != nil && m.TenantDeletion.FinishedAt == 0
 }
 
-// tenantDeletionFinished reports whether the manifest records a finished deletion of the tenant.
+// tenantDeletionFinished reports whether the tenant was deleted and that deletion has finished.
 func (m *Manifest) tenantDeletionFinished() bool {
 	return m.TenantDeletion != nil && m.TenantDeletion.FinishedAt != 0
 }
@@ -59,9 +59,9 @@ func (o *Owner) MarkTenantDeleted(ctx context.Context, tenantID string, grace ti
 	return deletion, nil
 }
 
-// UndeleteTenant cancels a deletion requested with MarkTenantDeleted. It returns ErrConflict if the
-// tenant's blocks have already been dropped or the deletion has finished. It succeeds if no
-// deletion was requested.
+// UndeleteTenant cancels the deletion of a tenant that was requested with MarkTenantDeleted. It
+// returns ErrConflict if it is too late, because the tenant's blocks have been dropped or the
+// deletion has finished. It returns nil if no deletion was requested.
 func (o *Owner) UndeleteTenant(ctx context.Context, tenantID string) error {
 	return o.edit(ctx, tenantID, "undelete tenant", func(d *draft) error {
 		t := d.next.TenantDeletion

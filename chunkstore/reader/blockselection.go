@@ -171,8 +171,9 @@ func (b *blockSelection) pickAll(ctx context.Context, numbers []int, pages []*se
 	return nil
 }
 
-// pickSeries records the series that match the query in one series index page, and checks the query
-// limits. It keeps the page in memory if the query's memory reservation has room.
+// pickSeries finds and records the query's matching series in one page (a batch of series) of the
+// block's series index. It returns an error if the query exceeds a limit. The page stays in memory
+// for later use if the query has enough reserved memory.
 func (b *blockSelection) pickSeries(number int, page *seriesindex.Page) (err error) {
 	defer func() { err = b.pages.wrapError(err) }()
 	defer recoverDecodePanic(&err)

@@ -77,7 +77,8 @@ type Config struct {
 
 const defaultParallelBlocks = 64
 
-// querier is a storage.ChunkQuerier that merges the per-block results of one Session.
+// querier is a storage.ChunkQuerier that reads a tenant's blocks from the bucket and merges their
+// series.
 type querier struct {
 	tenant     string
 	blocks     []manifest.Block // Blocks that overlap [mint, maxt].
@@ -162,10 +163,11 @@ func (v *querier) chunkErrorWrapper(number int) func(chunks.Meta, error) error {
 	}
 }
 
-// ErrGone is returned, with kind Unavailable, if an object of a queried block is not in the bucket.
-// The block may have been removed from the manifest since the query was planned. The caller should
-// reload the manifest and retry once, and must fail the query if the manifest still lists the
-// block.
+// ErrGone is returned if a file of a queried block is missing from the bucket. The block may have
+// been deleted after the query started. The caller should reload the tenant's manifest (its list of
+// blocks) and retry once. If the block is still listed, the query must fail.
+//
+// The returned error is classified as errkind.Unavailable.
 var ErrGone = errors.New("block object is missing from the bucket")
 
 // Source reads series from blocks. It returns the series of each block separately, and the caller

@@ -378,9 +378,9 @@ func (s *session) checkLimits(series, bytes int64) error {
 	return nil
 }
 
-// checkEstimate rejects a query before any series are read if it is certain to exceed the tenant's
-// limit on series or chunk bytes. It takes lower bounds from the table of contents of each block's
-// series index. This is possible only if all matchers are on __name__.
+// checkEstimate rejects a query early if it is certain to exceed the tenant's limit on series or
+// chunk bytes. It reads no series, only the table of contents of each block's series index. The
+// check applies only if all matchers are on __name__.
 func (sel *selection) checkEstimate() error {
 	if sel.hints.ShardCount > 0 || sel.hints.Limit > 0 {
 		return nil

@@ -149,8 +149,9 @@ func Gone(tenantID string, since time.Time) error {
 		since.UTC().Format(time.RFC3339))
 }
 
-// CheckNotDeleting returns an error of kind Gone if the tenant has an unfinished deletion mark. It
-// sends one request to the bucket. If that fails, the error is of kind Unavailable.
+// CheckNotDeleting returns an errkind.Gone error if the tenant is marked for deletion and the
+// deletion has not finished. It sends one request to the bucket, and returns an errkind.Unavailable
+// error if that request fails.
 func CheckNotDeleting(ctx context.Context, bkt bucket.Bucket, tenantID string) error {
 	mark, found, err := readMark(ctx, bkt, MarkKey(tenantID))
 	if err == nil && found && !mark.Finished() {

@@ -22,8 +22,11 @@ type Requests struct {
 	onChange func()
 }
 
-// NewRequests returns a Requests that gives each new deletion the grace period grace. onChange is
-// called after a deletion mark may have changed. It must not block and may be nil.
+// NewRequests returns a Requests, which handles requests to delete tenants. The grace argument is
+// the delay before a deleted tenant's data is removed.
+//
+// The optional onChange callback is called whenever a tenant may have been marked or unmarked for
+// deletion. The callback must not block.
 func NewRequests(bkt bucket.Bucket, owner *manifest.Owner, grace time.Duration, onChange func()) *Requests {
 	if onChange == nil {
 		onChange = func() {}
@@ -75,9 +78,9 @@ func (r *Requests) Delete(ctx context.Context, tenantID string) (Status, error) 
 	return r.Status(ctx, tenantID)
 }
 
-// Undelete cancels the deletion of a tenant and returns the new status. The error is of kind Gone
-// if the purge has started or finished. Undelete is idempotent, and the caller must retry after any
-// other error.
+// Undelete cancels the deletion of a tenant and returns the new status. It returns an errkind.Gone
+// error if the removal of the tenant's data has already started. After any other error, the caller
+// must retry, which is safe because Undelete is idempotent.
 func (r *Requests) Undelete(ctx context.Context, tenantID string) (Status, error) {
 	_, err := r.owner.Refresh(ctx, tenantID) // Another process may have requested the deletion.
 	if err == nil {

@@ -118,8 +118,8 @@ func appendSmallest(inputs, same []*input) []*input {
 	return same
 }
 
-// series merges the current series of the given inputs, which must all be positioned at the same
-// series.
+// series merges the chunks of one series from several input blocks, and writes the result to the
+// output block. All given inputs must be positioned at that series.
 func (m *merger) series(same []*input) error {
 	m.lset = m.labels(same[0].refs) // The index writer retains the previous label set, so its memory cannot be reused.
 	m.hash = labels.StableHash(m.lset)

@@ -99,7 +99,8 @@ type Plan struct {
 	OldestUncompacted int64 `json:"oldest_uncompacted"`
 }
 
-// Uncompacted returns the number of ranges that are due for compaction and not yet compacted.
+// Uncompacted returns the number of time ranges whose blocks are due for compaction but not yet
+// compacted.
 func (p *Plan) Uncompacted() int {
 	n := 0
 	for i := range p.Ranges {

@@ -106,9 +106,9 @@ func loadParent(
 	return &entry, nil
 }
 
-// write creates the repaired block from the readable data of the corrupt block. If samples were
-// lost, it also merges in the parent blocks, from which the corrupt block was compacted, to restore
-// them.
+// write creates the repaired block from the readable data of a corrupt block. To restore lost
+// samples, it also merges in the parent blocks, which were the inputs of the compaction that
+// produced the corrupt block.
 func (j *job) write(ctx context.Context, res *Result) error {
 	parents := j.Parents.Inputs
 	if j.report.Lossless {

@@ -253,9 +253,9 @@ func (j *job) readAll(ctx context.Context) error {
 // so one of the reads was corrupted in transit.
 var errChanged = errkind.New(errkind.Unavailable, "two reads of the block returned different data")
 
-// remaining yields the series that are still readable in the corrupt block, as input for the new
-// block. The block was already read once to produce the repair report. If this second read finds
-// different counts, remaining ends with errChanged.
+// remaining yields the series that are still readable in a corrupt block, as input for the repaired
+// block. This is the second pass over the corrupt block. If its counts differ from the counts of
+// the first pass, the iteration ends with errChanged.
 func (j *job) remaining(yield func(merge.SalvagedSeries, error) bool) {
 	var secondPass Count
 	for s, err := range j.salvager.readable(func(_ series, _ []Range, read Count) { secondPass.add(read) }) {

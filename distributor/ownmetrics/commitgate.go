@@ -26,9 +26,9 @@ type CommitGate struct {
 // its context is canceled. The caller must call Wait after the last commit.
 func NewCommitGate() *CommitGate { return &CommitGate{slot: make(chan struct{}, 1)} }
 
-// Wrap returns an Appendable whose Commit returns when the appender's context ends, even if next is
-// still blocked. The error then has the kind errkind.Unavailable, and the samples may still be
-// stored later.
+// Wrap returns an Appendable that forwards samples to the given one, but whose Commit can be
+// interrupted. If the appender's context ends while the underlying commit is blocked, Commit
+// returns an errkind.Unavailable error. The samples may still be stored later.
 func (g *CommitGate) Wrap(next storage.Appendable) storage.Appendable {
 	return gatedAppendable{g, next}
 }

@@ -74,8 +74,9 @@ func NewRecent(groups []rulefmt.RuleGroup) (*Recent, error) {
 	return r, nil
 }
 
-// selectorCollector is a parser.Visitor that records the metric names in an expression. It returns
-// an error for expressions that Recent cannot evaluate.
+// selectorCollector is a parser.Visitor that records the metric names in a PromQL expression. It
+// returns an error if the expression is not supported by the Recent type, which stores recent
+// self-monitoring samples.
 type selectorCollector map[string]bool
 
 func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.Visitor, error) {

@@ -244,9 +244,12 @@ func (e *BadRefError) Error() string {
 	return fmt.Sprintf("label reference %d is outside the table of %d symbols", e.Ref, e.Symbols)
 }
 
-// AppendLabels2 resolves the symbol references in r.Refs[s.From:s.To] and appends the labels to
-// dst. It returns a *BadRefError if the references are invalid. The labels are neither sorted nor
-// validated. Their strings point into r.Buf and must not be retained.
+// AppendLabels2 decodes labels from a remote write 2.0 request and appends them to dst. The labels
+// are given as symbol references in r.Refs[s.From:s.To]. Invalid references result in a
+// *BadRefError.
+//
+// The labels are neither sorted nor validated. Their strings point into r.Buf and must not be
+// retained.
 func AppendLabels2(dst []labels.Label, r *Request, s Span) ([]labels.Label, error) {
 	refs := r.Refs[s.From:s.To]
 	if len(refs)%2 != 0 {

@@ -63,9 +63,10 @@ func DefaultConfig() Config {
 	return Config{SeriesCacheBytes: 256 << 20, MaxInflightBytes: 512 << 20, PushTimeout: 2 * time.Second}
 }
 
-// Replicator writes each series to a quorum of the ingesters that own it. To the distributor, it
-// looks like a single ingester. The numeric series IDs that it returns refer to its own cache, not
-// to an ingester. A Replicator is safe for concurrent use and starts no goroutines.
+// Replicator writes each series to a quorum of the ingesters that own the series. It offers the
+// distributor the same interface as a single ingester. Like an ingester, it returns a numeric ID
+// for each series, but these IDs are valid only for the Replicator. It is safe for concurrent use
+// and starts no goroutines.
 type Replicator struct {
 	cfg    Config
 	rings  RingProvider

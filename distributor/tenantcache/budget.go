@@ -77,8 +77,8 @@ type Account struct {
 	used   atomic.Int64
 }
 
-// NewAccount returns an Account that tracks the memory of one kind of cache and counts it against
-// b.
+// NewAccount returns an Account, which tracks the memory usage of one type of cache. That usage
+// counts against the shared memory limit b.
 func (b *Budget) NewAccount() *Account { return &Account{budget: b} }
 
 // Add records that a tenant's cache has allocated n bytes of memory. A negative n records freed

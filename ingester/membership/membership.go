@@ -56,10 +56,12 @@ type Member interface {
 	Update(fn func(m *ring.Member))
 }
 
-// Membership publishes an ingester's upload progress in the ring and handles scale-down, in which
-// the ingester uploads all samples and then leaves the ring. Its service must start after the
-// member is ACTIVE. It must stop before all other services, because a leaving ingester still serves
-// queries. Membership is safe for concurrent use.
+// Membership publishes in the ring how far an ingester has uploaded its samples. It also handles
+// scale-down, in which the ingester uploads all samples and then leaves the ring. It is safe for
+// concurrent use.
+//
+// Start Membership after the ingester is ACTIVE in the ring. Stop it before all other services,
+// because a leaving ingester still serves queries.
 type Membership struct {
 	ingester   Ingester
 	member     Member
@@ -304,8 +306,9 @@ func (m *Membership) Prepare() error {
 	return nil
 }
 
-// Cancel reverts Prepare and makes the ingester ACTIVE again. It is idempotent. It returns an error
-// once the ingester is leaving the ring.
+// Cancel aborts a scale-down that was started with Prepare, so that the ingester is ACTIVE and
+// accepts writes again. It is idempotent. It returns an error if the ingester is already leaving
+// the ring.
 func (m *Membership) Cancel() error {
 	m.mtx.Lock()
 	defer m.mtx.Unlock()

@@ -209,5 +209,6 @@ func MarkClean(dir string) error {
 	return nil
 }
 
-// IsUnclean reports whether the TSDB in dir was opened and MarkClean has not been called since.
+// IsUnclean reports whether the TSDB in dir lacks a clean shutdown, that is, whether MarkClean has
+// not been called since the TSDB was last opened.
 func IsUnclean(dir string) bool { return fsutil.Exists(filepath.Join(dir, openMarkerName)) }

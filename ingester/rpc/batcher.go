@@ -209,9 +209,9 @@ type combinedPush struct {
 	result  ingesterapi.PushResult
 }
 
-// store merges the queued batches into one, pushes it to the ingester, and fills in the result of
-// each. The push uses the latest of their deadlines. store converts a panic into an error, so that
-// it does not crash the process or affect other tenants.
+// store combines several queued write requests of one tenant into a single push to the ingester,
+// and sets the result of each request. The push uses the latest deadline among the requests. A
+// panic is returned as an error, so that it cannot crash the process or affect other tenants.
 func (c *batcher) store(w *combinedPush, sections []*queuedSection) (err error) {
 	tenantID := sections[0].tenant
 	defer func() {

@@ -273,7 +273,8 @@ type clientStream struct {
 }
 
 // sentSection is a batch of samples that was queued for sending to an ingester and awaits a
-// response. The goroutine that removes it from clientStream.pending must call its done callback.
+// response. It is stored in clientStream.pending. The goroutine that removes a batch from there
+// must call the batch's "done" callback.
 type sentSection struct {
 	frame    rpcframe.Frame
 	deadline time.Time
@@ -461,8 +462,9 @@ func (s *clientStream) complete(number uint64, r *ingesterapi.PushResult, err er
 	}
 }
 
-// simplifyGRPCError reduces a gRPC status error to its code and message. It maps FailedPrecondition
-// to errWrongIngester.
+// simplifyGRPCError reduces a gRPC status error to its code and message. The code
+// FailedPrecondition means that the request reached the wrong ingester, and becomes
+// errWrongIngester.
 func simplifyGRPCError(err error) error {
 	s, ok := status.FromError(err)
 	switch {

@@ -98,8 +98,9 @@ func (r *Reader) Plan(ctx context.Context, tenantID string, pinned ingesterapi.P
 	return call.Held, nil
 }
 
-// Select reads the series that match all matchers from a remote ingester. The pinned argument
-// describes which samples the querier reads from the bucket, so that the ingester can omit them.
+// Select reads the series that match all matchers from a remote ingester. The ingester may omit
+// samples that the querier reads from the bucket. The argument named "pinned" identifies these
+// samples.
 //
 // The hints argument is optional and may narrow the time range. If hints.Func is "series", no
 // chunks are returned.

@@ -276,9 +276,9 @@ func (l *LocalBlocks) updateListings(m *manifest.Manifest, blocks []*tsdb.Block)
 	l.listed = listed
 }
 
-// SetQuarantined records which local blocks of the tenant are corrupt. Such a block is reported as
-// lost (see Lost) until Ship finds that it had already been uploaded. From then on, queries read
-// its time range from the bucket.
+// SetQuarantined records which local blocks of the tenant are corrupt. The Lost method reports each
+// of them as lost data, unless Ship has found that the block was already uploaded. In that case,
+// queries read the block's time range from the bucket.
 func (l *LocalBlocks) SetQuarantined(blocks []recovery.QuarantinedBlock) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -350,8 +350,8 @@ func (l *LocalBlocks) updateBackoff(err error) {
 	l.nextAttempt = l.now().Add(l.backoff)
 }
 
-// NextShip returns the earliest time at which a failed Ship should be retried. It returns the zero
-// time if the last Ship succeeded.
+// NextShip returns the earliest time at which to retry a failed block upload (a call of Ship). It
+// returns the zero time if the last call succeeded.
 func (l *LocalBlocks) NextShip() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()

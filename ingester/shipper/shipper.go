@@ -38,9 +38,10 @@ type Catalog interface {
 	Add(ctx context.Context, tenant string, b manifest.Block) (manifest.AddResult, error)
 }
 
-// Shipper uploads local blocks to the bucket and adds them to the manifest. It stores no state on
-// disk, because the manifest alone records which blocks are shipped. A restart at any point
-// therefore repeats at most one upload. It is safe for concurrent use with different tenants.
+// Shipper uploads local blocks to the bucket and adds them to the tenant's manifest (its list of
+// blocks). The manifest is the only record of finished uploads, so Shipper stores no state on disk.
+// A restart at any point repeats at most one upload. Calls for different tenants may run
+// concurrently.
 type Shipper struct {
 	// Upload copies the block in dir to the bucket, meta.json last. It must be idempotent. New sets it
 	// to block.Upload, and tests replace it.

@@ -117,8 +117,9 @@ func loadBackups(dir string) (out []Corruption, err error) {
 	return out, nil
 }
 
-// findDeletedSegments compares the tenant's WAL and out-of-order WAL with their backup. For each of
-// them, it returns the first segment that exists only in the backup.
+// findDeletedSegments looks for WAL segments that exist in the backup directory but are missing
+// from dir. It returns at most two: the first missing segment of the regular WAL, and that of the
+// out-of-order WAL.
 func findDeletedSegments(dir, backup string) (lost []Corruption, err error) {
 	for _, log := range []string{DirName, wlog.WblDirName} {
 		numbers, err := SegmentNumbers(filepath.Join(backup, log))

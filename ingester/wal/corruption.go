@@ -33,12 +33,12 @@ type Corruption struct {
 	Backup string `json:"aside,omitempty"`
 }
 
-// WritePeriod estimates when the corrupt segment was written, from the modification times of the
-// files in the backup. The period starts with the last write to the previous segment, and ends with
-// the last write to the corrupt segment.
+// WritePeriod estimates the period in which a corrupt WAL segment was written. It uses the file
+// modification times in the backup copy of the WAL. The period runs from the last write to the
+// previous segment until the last write to the corrupt segment.
 //
 // If the corrupt segment is missing, the period ends when the backup was made. If there is no
-// previous segment, begin equals end.
+// previous segment, both returned times are equal.
 func (d *Corruption) WritePeriod() (begin, end time.Time, err error) {
 	backup, err := os.Stat(d.Backup)
 	if err != nil {

@@ -101,9 +101,9 @@ type Semaphore struct {
 	virtualTime int64 // highest tenant.virtualTime at which a request was granted
 }
 
-// Request classes. Each class has its own capacity limit. Every request counts against anyRequest,
-// the total capacity. A slow request (see Request.Slow) also counts against the smaller limit for
-// slow requests.
+// These constants are the request classes, each with its own capacity limit. Every request counts
+// against the limit of anyRequest. Requests that are marked as slow (Request.Slow) also count
+// against the smaller limit of slowRequest.
 const (
 	anyRequest = iota
 	slowRequest

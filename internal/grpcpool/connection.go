@@ -128,13 +128,14 @@ func (h *countingConn) Write(p []byte) (int, error) {
 // which a peer that sends no data counts as unreachable.
 func (c *connection) markReceived() { c.lastReceived.Store(int64(time.Since(c.pool.began))) }
 
-// silentFor returns how long the peer has sent no data, measured from the last call to
+// silentFor returns the time since data was last received from the peer, as recorded by
 // markReceived.
 func (c *connection) silentFor(now time.Time) time.Duration {
 	return now.Sub(c.pool.began) - time.Duration(c.lastReceived.Load())
 }
 
-// watch keeps c.failing up to date until the connection is closed.
+// watch monitors the gRPC connection until it is closed. It records in c.failing whether the peer
+// is currently unreachable.
 func (c *connection) watch(ctx context.Context) {
 	silence := c.pool.cfg.SilenceTimeout
 	last := time.Now()

@@ -65,7 +65,8 @@ func NewMonitor(checks []Check, log *slog.Logger) *Monitor {
 	return m
 }
 
-// Collector returns the status metric. Collecting it runs no check, so a scrape never waits for one.
+// Collector returns the metric that exports the state of each health check. Collecting it runs no
+// checks, so a slow check cannot delay a scrape.
 func (m *Monitor) Collector() prometheus.Collector { return m.status }
 
 // Run runs the checks in the background until ctx is done.
@@ -176,7 +177,8 @@ func (m *Monitor) start(c *checker, timeout time.Duration) *run {
 	return r
 }
 
-// record updates the metric, and logs the result if the state has changed.
+// record exports the result of a health check as a metric. It also logs the result if the check's
+// state has changed.
 func (m *Monitor) record(c *checker, r Result) {
 	if r.State == Pending {
 		return

@@ -78,7 +78,8 @@ func (t *WriteTracker) Begin() Write {
 // stalled.
 func (w Write) Pause() { w.tracker.inFlight[w.generation].Add(-1) }
 
-// End records the outcome of the write. Errors that the client caused do not count as failures.
+// End records whether a write request succeeded, for use by the write health check. Errors that the
+// client caused do not count as failures.
 func (w Write) End(tenant string, err error) {
 	t := w.tracker
 	w.Pause()

@@ -306,8 +306,8 @@ func (it *iterator) elect() chunkenc.ValueType {
 	return it.typ
 }
 
-// votes returns the number of sources, including src, that have the same value as src at the
-// current timestamp.
+// votes counts how many of the series being merged have the same value as src at the current
+// timestamp. The count includes src.
 func (it *iterator) votes(src *source) int {
 	n := 0
 	for _, other := range it.group {
@@ -347,8 +347,9 @@ func (s *source) stale() bool {
 	return value.IsStaleNaN(v)
 }
 
-// compare orders the current values of two sources. Staleness markers sort first, and values are
-// then ordered by type and by bits. It returns zero if the values are identical.
+// compare orders the current sample values of two series that are being merged. Staleness markers
+// sort first. Other values are ordered by sample type and then by their bit pattern. The result is
+// zero if the values are identical.
 func (s *source) compare(other *source) int {
 	if s.typ == chunkenc.ValFloat && other.typ == chunkenc.ValFloat {
 		_, a := s.it.At()

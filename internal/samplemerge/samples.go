@@ -9,8 +9,9 @@ import (
 	"github.com/duramendb/duramen/internal/readcost"
 )
 
-// SampleSet converts a chunk series set into a sample series set, applying Samples to each series.
-// It adds the number of samples in the chunks read to cost, which may be nil.
+// SampleSet converts a set of series of chunks into a set of series of samples, by calling the
+// Samples function for each series. If the cost argument is not nil, it accumulates the number of
+// samples in the chunks that are read.
 func SampleSet(set storage.ChunkSeriesSet, mint, maxt int64, cost *readcost.Cost) storage.SeriesSet {
 	return &sampleSet{set, mint, maxt, cost}
 }
@@ -113,8 +114,8 @@ func (it *runIterator) Seek(t milliseconds) chunkenc.ValueType {
 	return it.open(t)
 }
 
-// open moves on to the following chunks and positions the iterator at the first sample at or after
-// t.
+// open advances through the remaining chunks to the first sample with a timestamp of at least t. It
+// returns the sample's type, or ValNone if there is no such sample.
 func (it *runIterator) open(t int64) chunkenc.ValueType {
 	it.typ = chunkenc.ValNone
 	for it.err == nil {

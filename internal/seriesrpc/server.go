@@ -67,8 +67,8 @@ func (s *Server) Register(r grpc.ServiceRegistrar, methods map[string]Handler) {
 	r.RegisterService(desc, s)
 }
 
-// Wait blocks until all goroutines started by calls have exited. Call it after the gRPC server has
-// stopped.
+// Wait blocks until all goroutines that were started to serve RPCs have exited. Call it after the
+// gRPC server has stopped.
 func (s *Server) Wait() { s.working.Wait() }
 
 func (s *Server) handle(stream grpc.ServerStream, handler Handler) error {

@@ -22,11 +22,11 @@ import (
 // errStalled is the reason for aborting a response that the client has stopped reading.
 var errStalled = errors.New("client stopped reading the response")
 
-// SendSeries streams the series sets to the client, which chooses whether and when chunks are
-// included. Each set must be sorted by labels.
+// SendSeries streams the series sets to the client. The client chooses whether and when it receives
+// their chunks. Each set must be sorted by labels.
 //
-// The optional yield function should free the data that the sets have prefetched. It is called if
-// the client stops reading for Server.YieldTimeout.
+// If the client stops reading for Server.YieldTimeout, the optional yield callback is called. The
+// callback should free any data that the sets have prefetched.
 func (a *ServerCall) SendSeries(ctx context.Context, opened Opened, sets []storage.ChunkSeriesSet, yield func()) error {
 	opened.Sets = len(sets)
 	if err := a.sendJSON(frameOpened, opened); err != nil {

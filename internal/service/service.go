@@ -151,8 +151,8 @@ func (s *Service) setState(state State) {
 	s.mu.Unlock()
 }
 
-// run executes the three phases in order and records the outcome. Start launches it in a goroutine,
-// and Stop waits for it.
+// run calls the service's Starting, Running and Stopping functions in turn and records the outcome.
+// The Start method launches run in a goroutine, and the Stop method waits for that goroutine.
 func (s *Service) run(ctx context.Context) {
 	defer s.cancel()
 	var cause error

@@ -23,8 +23,8 @@ import (
 	"github.com/duramendb/duramen/internal/duration"
 )
 
-// Set sets the flag with the given name. source is the name under which the user supplied the
-// value, such as an environment variable. It appears in errors.
+// Set sets the flag with the given name. The source argument is used in error messages to show
+// where the value came from, for example the name of an environment variable.
 func Set(f *flag.FlagSet, name, value, source string) error {
 	known := f.Lookup(name)
 	if known == nil {
@@ -81,9 +81,10 @@ func Decode(data []byte, into any) error {
 }
 
 // Apply sets flags from a YAML mapping. For example, the key http_listen_address in the section
-// "server" sets -server.http-listen-address. The empty section is the root. path is the position of
-// node in the document, and appears in errors. Apply returns all errors joined, each with its line
-// number.
+// "server" sets -server.http-listen-address. Pass "" as the section for top-level keys.
+//
+// Apply returns all errors joined, each with its line number. The path argument names the position
+// of node in the document, for error messages.
 func Apply(f *flag.FlagSet, section string, node *yaml.Node, path string) error {
 	switch {
 	case node.Kind == yaml.DocumentNode:

@@ -111,8 +111,8 @@ func (s Span) Rename(name string) {
 	}
 }
 
-// Fail marks the span as failed and records the message and kind of err. It does nothing if err is
-// nil.
+// Fail marks the span as failed, and records the error's message and its category (see package
+// errkind). It does nothing if err is nil.
 func (s Span) Fail(err error) {
 	if s.a == nil || err == nil {
 		return

@@ -195,8 +195,8 @@ type History struct {
 	JumpedAt time.Time     `json:"jumped_at,omitzero"`
 }
 
-// undoesJump reports whether a change of the clock by the given offset corrects an earlier error.
-// That is the case if it reverses a forward jump from the last 24 hours.
+// undoesJump reports whether changing the system clock by the given offset would reverse a forward
+// jump from the last 24 hours. Such a change is a correction, not a new clock error.
 func (h History) undoesJump(off time.Duration) bool {
 	return h.Jump > 0 && (off+h.Jump).Abs() <= maxSkew && h.Trusted.Wall.Sub(h.JumpedAt) <= day
 }

@@ -85,7 +85,8 @@ func parseMillis(text string, fallback int64) int64 {
 	return fallback
 }
 
-// timedWriter adds the time spent writing the response to the cost of the query.
+// timedWriter measures the time spent writing a query's response, and adds that time to the query's
+// statistics.
 type timedWriter struct {
 	http.ResponseWriter
 	cost *readcost.Cost

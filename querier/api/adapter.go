@@ -52,7 +52,8 @@ func (a adapter) Querier(mint, maxt int64) (storage.Querier, error) {
 	return &lazyQuerier{adapter: a, mint: mint, maxt: maxt}, nil
 }
 
-// ChunkQuerier is used only by Prometheus' remote read handler, which API.remoteRead replaces.
+// ChunkQuerier always returns errors.ErrUnsupported. Only Prometheus' remote read handler would
+// call it, and Duramen uses its own handler, API.remoteRead.
 func (adapter) ChunkQuerier(int64, int64) (storage.ChunkQuerier, error) {
 	return nil, errors.ErrUnsupported
 }

@@ -248,8 +248,8 @@ func matchRoute(path string) (pattern, name string) {
 	return path, path[strings.LastIndexByte(path, '/')+1:]
 }
 
-// newPrometheusAPI returns the Prometheus API on top of the engine. The nil arguments are used only
-// by routes that Handler never passes to it.
+// newPrometheusAPI returns Prometheus' own HTTP API, backed by Duramen's query engine. Only some of
+// its routes are served, so the dependencies of the other routes are nil.
 func (a *API) newPrometheusAPI() *v1.API {
 	api := v1.NewAPI(
 		adapter{a.engine}, adapter{a.engine},

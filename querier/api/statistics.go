@@ -22,8 +22,9 @@ const (
 	statsStorage = "storage"
 )
 
-// storageStatistics is the response for stats=storage. It has the storage cost of a query and no
-// statistics of the Prometheus engine.
+// storageStatistics holds the statistics that are returned for a query with the parameter
+// stats=storage. They describe the query's reads from storage, and omit the usual statistics of the
+// Prometheus engine.
 type storageStatistics struct {
 	Storage activity.Use `json:"storage"`
 }

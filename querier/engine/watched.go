@@ -101,8 +101,8 @@ func (q *Query) NewSampleBudget() *SampleBudget {
 	return &SampleBudget{memoryUse{maxBytes: q.slot.memoryLimit()}}
 }
 
-// Watch returns a set whose iterators charge each sample to the budget. They fail when the budget
-// is exhausted or ctx is done.
+// Watch wraps a series set so that every sample read from it counts against the sample limit b. The
+// iterators of the returned set fail when the limit is exceeded or ctx is done.
 func (b *SampleBudget) Watch(ctx context.Context, set storage.SeriesSet) storage.SeriesSet {
 	return watchedSet{set, ctx, &b.use}
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/duramendb/duramen/internal/samplemerge"
 )
 
-// mixedWindow is a sliding time window over a series that contains native histograms and possibly
-// floats. It holds only the samples of the current window. It advances the iterator in the same way
-// as Prometheus' engine, because the counter reset hints of the histograms depend on that.
+// mixedWindow is a sliding time window over the samples of one series, which may mix native
+// histograms and floats. It must advance the series iterator exactly as Prometheus' engine does.
+// Otherwise the histograms would get different counter reset hints.
 type mixedWindow struct {
 	runs       chunkenc.Iterator // reused for each series
 	samples    chunkenc.Iterator

@@ -202,9 +202,9 @@ func (s *Storage) plan(
 	return p, err
 }
 
-// pin returns the tenant's manifest (its list of blocks) for a query to use. It fails if the tenant
-// has blocks in the bucket but no manifest. The "cut" argument, the end of the time range read from
-// blocks, appears only in error messages.
+// pin returns the version of the tenant's manifest (its list of blocks) that a query will use. It
+// fails if the tenant has blocks in the bucket but no manifest. The "cut" argument is the time
+// before which the query reads samples from blocks. It is used only in error messages.
 func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since sequence) (*manifest.Manifest, error) {
 	defer readcost.Of(ctx).Wait(readcost.BlocksReady)()
 	ctx, cancel := beforeDeadline(ctx)

@@ -88,8 +88,8 @@ func (n *Node) activateLater(ctx context.Context) {
 }
 
 // leaveActiveState moves an ACTIVE ingester back to JOINING after the other members have removed it
-// from the ring. Queriers no longer read from it, so it must make itself known to them again before
-// it accepts writes. The caller must hold n.mtx and announce the change.
+// from the ring. The ingester must not accept writes until queriers know about it again, or its
+// samples would be missing from queries. The caller must hold n.mtx, and must gossip the new state.
 func (n *Node) leaveActiveState() {
 	if !n.isIngester || n.member.State != ring.Active {
 		return

@@ -181,9 +181,9 @@ func (n *Node) announceCluster() {
 	}
 }
 
-// takeClusterID takes the cluster ID from the bucket if this ingester has not learned it from
-// another member. The first ingesters of a cluster get the same ID because they share the bucket.
-// Members with other roles learn the ID from ingesters.
+// takeClusterID reads the cluster's unique ID from the bucket, unless this ingester has already
+// learned the ID through gossip. The first ingesters of a new cluster thus agree on the ID, because
+// they share the bucket. Members that are not ingesters learn the ID from ingesters.
 func (n *Node) takeClusterID(ctx context.Context) error {
 	if n.cfg.NewClusterID == nil || !n.isIngester {
 		return nil

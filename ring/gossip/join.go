@@ -205,8 +205,8 @@ func resolveAll(ctx context.Context, name string) ([]string, error) {
 	return addresses, nil
 }
 
-// rememberPeers records the gossip addresses of the current members, so that they can be reached
-// even if the join list is stale.
+// rememberPeers records the gossip addresses of the current ring members, so that they can be
+// reached even if the configured join addresses are out of date.
 func (n *Node) rememberPeers() {
 	members := n.nodes.all()
 	n.mtx.Lock()

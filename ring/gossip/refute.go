@@ -195,10 +195,10 @@ func (n *Node) runTasks(ctx context.Context) {
 	}
 }
 
-// resolveConflict handles a ring entry that has this process's instance ID but was written by
-// another process. If both processes are running, the one whose data directory joined the ring
-// first keeps the ID, and the other stays out of the ring. If the other process has exited, this
-// process replaces the entry with its own.
+// resolveConflict handles the case that another process has registered in the ring with this
+// process's instance ID. If the other process has exited, this process takes over the ring entry.
+// If both are running, the ID goes to the process whose data directory was used in the ring first.
+// The losing process stays out of the ring.
 func (n *Node) resolveConflict() {
 	n.mtx.Lock()
 	conflicting := n.conflicting

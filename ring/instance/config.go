@@ -24,7 +24,7 @@ type Config struct {
 	ring.Config `yaml:",inline"`
 }
 
-// RegisterFlags registers the flags of the section and sets c to the defaults.
+// RegisterFlags registers the flags for c and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.StringVar(&c.InstanceID, "ring.instance-id", "",
 		"Instance ID of this ring member. It must be unique and must not change across restarts. Defaults to the "+

@@ -85,7 +85,8 @@ type Distributor struct {
 	role  ring.Role // RoleDistributor, or RoleRuler for a ruler without a distributor role
 }
 
-// ForDistributor returns the limits of an instance that writes samples in the given role.
+// ForDistributor returns the per-tenant limits as they apply to one instance that writes samples.
+// The role argument is the role that the instance has in the ring.
 func ForDistributor(limits *tenant.Limits, rings RingSource, role ring.Role) Distributor {
 	return Distributor{limits, rings, role}
 }

@@ -135,8 +135,8 @@ func inspectBlocks(
 	return candidates, g.Wait()
 }
 
-// selectBlocks returns the blocks of the rebuilt manifest, and records the other blocks in
-// r.Excluded.
+// selectBlocks chooses the blocks to include when a tenant's manifest (its list of blocks) is
+// rebuilt from the contents of the bucket. It records the omitted blocks in r.Excluded.
 func (r *RebuildResult) selectBlocks(l *listing, candidates map[ulid.ULID]*candidate) []manifest.Block {
 	exclude := func(id ulid.ULID, missing bool, reason string, args ...any) {
 		r.Excluded = append(r.Excluded, ExcludedBlock{id, fmt.Sprintf(reason, args...), missing})

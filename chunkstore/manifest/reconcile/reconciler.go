@@ -145,8 +145,8 @@ func (r *Reconciler) running(ctx context.Context) error {
 	return g.Wait()
 }
 
-// scanLoop calls Scan periodically until ctx is done. The pauses have 20% jitter, so that processes
-// that start together do not stay synchronized.
+// scanLoop scans the bucket periodically until ctx is done. The interval has 20% jitter, so that
+// processes that start together do not scan at the same time.
 func (r *Reconciler) scanLoop(ctx context.Context) error {
 	pause, spread := min(r.cfg.ReconcileInterval, firstScanDelay), time.Duration(0)
 	for {
@@ -202,7 +202,7 @@ func (r *Reconciler) Scan(ctx context.Context, spread time.Duration) error {
 	return nil
 }
 
-// scanTime is the time against which a scan measures the age of objects.
+// scanTime is the time that a bucket scan treats as "now" when it computes the age of objects.
 type scanTime struct {
 	time.Time
 

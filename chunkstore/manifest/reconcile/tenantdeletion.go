@@ -9,12 +9,12 @@ import (
 )
 
 // scanDeletedTenant performs the next step of a tenant's deletion, if one was requested. It also
-// keeps the deletion marker in the bucket consistent with the tenant's manifest. The caller must
-// hold t.mu.
+// keeps the deletion marker in the bucket consistent with the tenant's manifest (its list of
+// blocks). The caller must hold t.mu.
 //
-// It returns true while the tenant is being deleted. The caller must then skip its regular cleanup
-// of the tenant, because no data may be removed during the grace period, and all data is removed
-// afterwards.
+// It returns true while the tenant is being deleted. The caller must then skip its regular cleanup,
+// because the data must stay intact during the deletion's grace period. After that period, the
+// deletion itself removes all data.
 func (r *Reconciler) scanDeletedTenant(
 	ctx context.Context, tenantID string, t *tenantState, now scanTime, marks map[string]tenantdeletion.Mark,
 ) (bool, error) {

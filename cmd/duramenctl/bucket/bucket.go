@@ -174,8 +174,9 @@ type copyRun struct {
 	src, dst bucket.Bucket
 }
 
-// copyTenants copies the given tenants in order, or all tenants if the list is empty. It continues
-// with the next tenant after a contentError, and stops at any other error.
+// copyTenants copies the data of the given tenants to the destination bucket. An empty list means
+// all tenants. If a tenant's stored data prevents the copy (a contentError), it continues with the
+// next tenant. Any other error stops the copy.
 func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 	named, found := len(tenants) > 0, false // found is true once a tenant with a manifest has been seen in the source.
 	// Problems holds errors in the bucket contents that prevent a tenant from being copied. missing

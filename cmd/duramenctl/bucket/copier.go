@@ -318,8 +318,9 @@ func (c *copier) classifyNotFound(ctx context.Context, j job, err error) error {
 	return fmt.Errorf("%w: %w", errSourceChanged, err)
 }
 
-// copyObject copies one object unless the destination already has it. An existing object is
-// compared by size. Its contents are also compared if it is meta.json or the mode is verifyAll.
+// copyObject copies one file of a block, unless the destination bucket already has an equal file.
+// Files are normally compared only by size. Contents are also compared for meta.json, and for all
+// files if the user requested full verification.
 func (c *copier) copyObject(ctx context.Context, j job, name string) error {
 	key, size := block.Key(j.tenant, j.id, name), j.src[name]
 	dstSize, ok := j.dst[name]

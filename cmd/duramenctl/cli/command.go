@@ -47,7 +47,8 @@ type Env struct {
 	Width          int  // width of Stdout in columns, or 0 if it is not a terminal
 }
 
-// ProcessEnv returns the Env of the current process.
+// ProcessEnv returns an Env with the standard output, standard error and terminal properties of the
+// current process.
 func ProcessEnv() Env {
 	env := Env{Stdout: os.Stdout, Stderr: os.Stderr}
 	if size, err := unix.IoctlGetWinsize(int(os.Stdout.Fd()), unix.TIOCGWINSZ); err == nil {

@@ -110,7 +110,8 @@ type removedBlock struct {
 	CoveredBy []ulid.ULID `json:"covered_by,omitempty"`
 }
 
-// compare returns the changes from manifest a to manifest b.
+// compare returns the changes between two versions of a tenant's manifest (its list of blocks),
+// going from a to b.
 func compare(a, b *manifest.Manifest) versionDiff {
 	c := versionDiff{
 		Tenant: a.Tenant, From: a.Version, To: b.Version,
