@@ -120,7 +120,8 @@ func errorKind(err error) errkind.Kind {
 // that are too expensive to parse.
 func (e *Engine) Parser() parser.Parser { return BoundedParser(e.parser) }
 
-// BoundedParser returns a parser like p that rejects expressions which CheckExpressions rejects.
+// BoundedParser wraps the PromQL parser p so that it rejects expressions that would be too
+// expensive to parse. See CheckExpressions for the limits.
 func BoundedParser(p parser.Parser) parser.Parser { return boundedParser{p} }
 
 // boundedParser is a PromQL parser that first rejects expressions that are too large or complex,
