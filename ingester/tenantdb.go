@@ -452,9 +452,9 @@ func (t *tenantDB) closeIdle(inst *tsdbInstance, idle func() bool) error {
 	return err
 }
 
-// stop closes the tenant's TSDB permanently and rejects new requests. It first waits for requests
-// in progress, and for any attempt to open the TSDB. Samples that are not in a block remain in the
-// WAL.
+// stop closes the tenant's TSDB permanently. New requests are rejected immediately. Before closing,
+// stop waits for requests in progress and for any attempt to open the TSDB. Samples that are not in
+// a block remain in the WAL.
 func (t *tenantDB) stop() error {
 	t.mu.Lock()
 	t.stopped = true
