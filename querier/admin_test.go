@@ -263,7 +263,7 @@ func TestDeletionLimits(t *testing.T) {
 	}
 	w := querytest.Do(t, h, http.MethodPost, "admin/tsdb/delete_series", querytest.Form("match[]=up"))
 	require.Equal(t, http.StatusUnprocessableEntity, w.Code)
-	require.Contains(t, w.Body.String(), "tenant t1 has 2 deletions")
+	require.Contains(t, w.Body.String(), "tenant t1 has 2 deletion requests")
 	require.Contains(t, w.Body.String(), "the limit is 2 (max_deletions)")
 	limits.deletions = 3
 	require.Equal(t, http.StatusNoContent,

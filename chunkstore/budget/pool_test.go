@@ -133,9 +133,9 @@ func TestPoolKeepsReserveForOtherTenants(t *testing.T) {
 		small, err := p.Acquire(t.Context(), "small", 100)
 		require.NoError(t, err)
 		again, err := p.Acquire(t.Context(), "small", 1)
-		require.ErrorContains(t, err, "waited 1s")
+		require.ErrorContains(t, err, "timed out after 1s")
 		require.Nil(t, again)
-		require.ErrorContains(t, <-got, "waited 1s")
+		require.ErrorContains(t, <-got, "timed out after 1s")
 		go func() {
 			_, err := p.Acquire(t.Context(), "large", 200)
 			got <- err

@@ -99,7 +99,7 @@ func TestReadsUnderFaults(t *testing.T) {
 		},
 		{
 			"a short range", getRange, faultproxy.Times(maxAttempts, faultproxy.ShortAfter(10, none)), "",
-			ErrNotS3, "length of 10",
+			ErrNotS3, "Content-Length 10",
 		},
 		{
 			"a short range that ends properly", getRange,
