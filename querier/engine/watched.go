@@ -101,8 +101,8 @@ func (q *Query) NewSampleBudget() *SampleBudget {
 	return &SampleBudget{memoryUse{maxBytes: q.slot.memoryLimit()}}
 }
 
-// Watch wraps a series set so that every sample read from it counts against the sample limit b. The
-// iterators of the returned set fail when the limit is exceeded or ctx is done.
+// Watch wraps a series set so that the samples read from it count against the memory budget b. The
+// iterators of the returned set fail when the budget is exceeded or ctx is done.
 func (b *SampleBudget) Watch(ctx context.Context, set storage.SeriesSet) storage.SeriesSet {
 	return watchedSet{set, ctx, &b.use}
 }

@@ -82,7 +82,8 @@ func (o *operation) setNumber(e parser.Expr) (ok bool) {
 	return ok
 }
 
-// operators lists the PromQL operators that this package can apply between a series and a constant.
+// operators lists the PromQL operators that this package can apply between a series and a constant
+// or time().
 var operators = []parser.ItemType{
 	parser.ADD, parser.SUB, parser.MUL, parser.DIV, parser.MOD, parser.POW, parser.ATAN2,
 	parser.EQLC, parser.NEQ, parser.GTR, parser.LSS, parser.GTE, parser.LTE,
