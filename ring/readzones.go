@@ -92,8 +92,8 @@ func (r *Ring) RecentlyForgot(zone string, now time.Time) bool {
 // complete results. Every acknowledged sample is stored in a quorum of zones, so the result is
 // normally one less than the quorum.
 //
-// If fewer zones are available for queries (see ReadZones) than the replication factor requires,
-// the result is reduced by the difference. A negative result means that no query can be served.
+// If the ring knows fewer zones (see ReadZones) than the replication factor requires, the result is
+// reduced by the difference. A negative result means that no query can be served.
 func (r *Ring) MaxUnavailableZones() int {
 	return r.Quorum() - 1 - max(0, r.RF()-len(r.ReadZones()))
 }

@@ -45,8 +45,9 @@ func New(cfg Config, entries []Entry, now time.Time) *Ring {
 }
 
 // Next returns a new ring with the configuration of r and the given entries. It is cheaper than
-// New, because it can reuse the mapping from series to ingesters. The mapping is rebuilt only if an
-// ingester was added or removed, or if an ingester's disk, state, zone or address changed.
+// New, because it can reuse the mapping from series to ingesters. The mapping is rebuilt if an
+// ingester was added, removed or restarted, or if an ingester's disk, state, zone, ordinal or
+// address changed.
 func (r *Ring) Next(entries []Entry, now time.Time) *Ring {
 	return build(r.cfg, entries, now, r.layout)
 }

@@ -82,10 +82,10 @@ func (g *group) plan() (*evaluation, time.Time) {
 	}
 }
 
-// waitsForBacklog reports whether the rule group is paused by an ingestion outage that began before
-// this ruler became responsible for the group. In that case, the group's previous ruler was paused
-// too. This ruler can therefore send the alerts of the overdue evaluations without duplicating
-// notifications.
+// waitsForBacklog reports whether the rule group is paused by an ingestion outage that was still in
+// progress when this ruler became responsible for the group. In that case, the group's previous
+// ruler was paused too. This ruler can therefore send the alerts of the overdue evaluations without
+// duplicating notifications.
 func (g *group) waitsForBacklog() bool {
 	return g.hold.reason != "" && !g.hold.suspected && g.hold.outageEnd.After(g.created.Add(-maxStatusAge))
 }

@@ -445,9 +445,9 @@ func (n *Node) announce() {
 	n.merge(ring.MemberEntry(n.member))
 }
 
-// merge applies ring entries received from other members to the local copy of the ring, and gossips
-// the new entries onward. A change that affects where series are stored is visible through
-// Node.Ring immediately. The caller must hold n.mtx.
+// merge applies ring entries, either received or created by this member, to the local copy of the
+// ring. It gossips the entries that are new. A change that affects where series are stored is
+// visible through Node.Ring immediately. The caller must hold n.mtx.
 func (n *Node) merge(entries ...ring.Entry) {
 	for _, e := range entries {
 		old, known := n.table.Get(e.ID())

@@ -64,8 +64,7 @@ func (l Ingester) fraction(tenantID string) float64 {
 
 // fractionSteps scales a fraction to an integer. The fraction is the part of a tenant's series that
 // one ingester stores, and the Epoch method detects changes by comparing the integers. The scale is
-// large enough to keep different fractions distinct with up to 65,536 ingesters in each of a few
-// zones.
+// large enough to keep different fractions distinct with several hundred ingesters per zone.
 const fractionSteps = 1 << 20
 
 // Epoch returns a version number for the tenant's limits on this ingester. It changes whenever the

@@ -67,7 +67,8 @@ func (s *Store) Update(ctx context.Context, tenantID string, change func([]Group
 // If another writer stores a version first, applyBatch starts over.
 //
 // The result or error of each update is recorded in the corresponding element of batch. If
-// applyBatch itself returns an error, the remaining updates have failed too.
+// applyBatch itself returns an error, that error applies to every update that has no error of its
+// own.
 func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*request) error {
 	for {
 		old, err := s.newest(ctx, tenantID)

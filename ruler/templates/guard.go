@@ -121,7 +121,8 @@ func New(definition rulefmt.RuleGroup, options Options) (*Guard, rulefmt.RuleGro
 
 // rewrite returns a copy of an alerting rule's label or annotation templates that Prometheus can
 // safely expand. Each expensive template is replaced with a stub. The stub calls the "query"
-// template function, which runs the original template with resource limits.
+// template function to fetch the original template's output, which the Guard has already computed
+// within resource limits.
 //
 // The budget argument limits the total estimated output, in bytes, of the templates that stay
 // unchanged. The size result is the number of bytes that were counted against this limit.
