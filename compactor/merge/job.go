@@ -174,8 +174,8 @@ type Snapshot struct {
 	Samples uint64 `json:"samples"`
 }
 
-// PhaseIndex is the phase of a compaction that completes the new block's index on the local disk.
-// The compaction's progress counters do not advance during this phase.
+// PhaseIndex is the phase of a compaction that completes the new block's index on the local disk
+// and uploads it. The compaction's progress counters do not advance while the index is built.
 const PhaseIndex = "index"
 
 // Snapshot returns the current progress.

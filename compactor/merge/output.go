@@ -282,9 +282,9 @@ func (o *output) putFile(name string) error {
 	return nil
 }
 
-// abandon releases the resources used to write the output block. It cancels and waits for any
-// pending upload, and closes the local files. It is called whether the compaction succeeded or
-// failed.
+// abandon releases the resources used to write the output block. It aborts the index writer, waits
+// for any pending upload, and closes the local files. It is called whether the compaction succeeded
+// or failed.
 func (o *output) abandon() {
 	o.cancel()
 	_ = o.wait()

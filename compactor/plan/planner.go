@@ -138,9 +138,9 @@ func (p *planner) blocks() []*manifest.Block {
 	return blocks
 }
 
-// expires reports whether compacting a block would be wasted work, because retention will soon
-// delete it. maxt is the end of the block's time range. "Soon" means within one day or a quarter of
-// the retention period, whichever is shorter.
+// expires reports whether retention will soon delete data that ends at maxt, so that compacting it
+// would be wasted work. "Soon" means within one day or a quarter of the retention period, whichever
+// is shorter.
 func (p *planner) expires(maxt int64) bool {
 	retention := p.limits.Retention.Milliseconds()
 	return retention > 0 && maxt <= p.now-retention+min(dayLength, retention/4)
