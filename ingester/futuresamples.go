@@ -97,9 +97,9 @@ func (t *tenantDB) resetHead(inst *tsdbInstance) {
 	}
 }
 
-// flushAndClose resets a TSDB in which samples with future timestamps cause current samples to be
-// rejected. It compacts the whole head into blocks, closes the TSDB and discards the WAL. Once
-// reopened, the TSDB accepts in-order samples that are up to one hour old.
+// flushAndClose resets a TSDB whose head has far-future samples or whose WAL was deleted. It
+// compacts the whole head into blocks, closes the TSDB and discards the WAL. Once reopened, the
+// TSDB accepts in-order samples that are up to one hour old.
 //
 // An error or a crash loses no samples, because they are always in the WAL or in blocks. The next
 // rejected sample triggers another attempt.

@@ -20,8 +20,8 @@ const everythingShipped = math.MaxInt64
 // decrease when an old sample arrives. It is 0 until the WALs from the previous run have been
 // opened.
 //
-// A call takes about one microsecond per tenant, because tenants whose TSDB is closed use their
-// last known value.
+// A call takes about one microsecond per tenant. Tenants whose TSDB is closed use their last known
+// value.
 func (i *Ingester) ShippedUpTo() int64 {
 	if errors.Is(i.checkServing(), errStarting) {
 		return 0
@@ -113,8 +113,8 @@ func (i *Ingester) Unshipped() (tenants []string, pushes int) {
 	return tenants, pushes
 }
 
-// FlushAll writes the samples of all tenants to blocks and uploads them to the bucket. Samples with
-// a timestamp in the future stay in the head, so Unshipped still lists their tenants. If one tenant
+// FlushAll writes the samples of all tenants to blocks and uploads them to the bucket. Samples
+// slightly in the future stay in the head, so Unshipped still lists their tenants. If one tenant
 // fails, FlushAll continues with the next, and returns all errors joined.
 func (i *Ingester) FlushAll(ctx context.Context) error {
 	var errs []error

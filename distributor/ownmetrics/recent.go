@@ -192,7 +192,7 @@ func (r *Recent) append(lset labels.Labels, p promql.FPoint) {
 }
 
 // Covers reports whether Recent.Query can evaluate expr at the given time. This is true if expr is
-// the expression of a built-in alert and the samples kept in memory reach back far enough.
+// the expression of a built-in alert and the time is at most maxLag in the past.
 func (r *Recent) Covers(expr string, at time.Time) bool {
 	return r.expressions[expr] && time.Since(at) <= maxLag
 }

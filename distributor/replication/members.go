@@ -36,8 +36,8 @@ type Limits interface {
 // snapshot is an immutable list of the ingesters in one version of the ring.
 //
 // Each ingester has a number that does not change when other ingesters join or leave. The
-// distributor's per-series cache identifies ingesters by these numbers, so cached data stays valid
-// when the ring changes. After an ingester has left, its number may be reused.
+// Replicator's series cache identifies ingesters by these numbers, so cached data stays valid when
+// the ring changes. After an ingester has left, its number may be reused.
 type snapshot struct {
 	ring    *ring.Ring
 	members []*member // indexed by member number; nil if the number is unused

@@ -113,7 +113,7 @@ func (t *seriesCache) updateRefs(s *subrequest, res *ingesterapi.PushResult) {
 	}
 }
 
-// dropCreated removes the entries that a failed write added to the distributor's series cache. The
+// dropCreated removes the entries that a failed write added to the Replicator's series cache. The
 // caller can use an entry only if it knows the entry's ID, and a failed write returns no IDs.
 // Without this cleanup, each retry would leave more unusable entries behind.
 func (p *push) dropCreated() {
@@ -130,7 +130,7 @@ func (p *push) dropCreated() {
 	}
 }
 
-// dropRejected removes a series from the distributor's series cache if every ingester has rejected
+// dropRejected removes a series from the Replicator's series cache if every ingester has rejected
 // it. It also clears the series' numeric ID in res.Refs.
 //
 // This keeps series that exceed the tenant's series limit from using cache memory. It also keeps

@@ -298,9 +298,9 @@ func (p *push) updateCache() error {
 	return nil
 }
 
-// entryFor looks up a series in the distributor's cache of recently written series, and returns the
-// ID of its entry. It adds an entry if necessary, or returns 0 if the cache is full. The caller
-// must hold the cache's write lock.
+// entryFor adds a series that arrived with labels to the Replicator's series cache. It returns the
+// ID of the entry, or 0 if the cache is full. A series that is being resent keeps its entry. The
+// caller must hold the cache's write lock.
 func (p *push) entryFor(l labeledSeries) handle {
 	t := p.cache
 	// If the distributor is resending a series that is already cached, reuse its entry.

@@ -308,8 +308,8 @@ type Local struct{ batcher *batcher }
 func NewLocal(pusher Pusher, log *slog.Logger) *Local { return &Local{newBatcher(pusher, log)} }
 
 // Send writes a batch of samples to the ingester that runs in this process, and passes the result
-// to the done callback. It is the in-process equivalent of [Peer.Send]. Once the write has started,
-// it runs to completion even if the deadline of ctx passes.
+// to the done callback. It is the in-process equivalent of [Peer.Send]. A write is not started
+// after the deadline of ctx. Once it has started, done is called only when it finishes.
 func (l *Local) Send(
 	ctx context.Context, tenantID string, b *ingesterapi.Batch, done func(*ingesterapi.PushResult, error),
 ) {

@@ -198,7 +198,7 @@ func (l *LocalBlocks) RaiseFloor(floor int64) error {
 	return l.write(State{Floor: floor, DeletedVersion: l.state.DeletedVersion})
 }
 
-// err returns the error, if any, from the last write of the file that tracks deleted local blocks.
+// err returns the error, if any, from the last attempt to record a block deletion on disk.
 func (l *LocalBlocks) err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
