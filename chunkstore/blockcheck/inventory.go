@@ -42,9 +42,9 @@ type Manifests interface {
 	Refresh(ctx context.Context, tenantID string) (*manifest.Manifest, error)
 }
 
-// TakeInventory compares a tenant's objects in the bucket with the tenant's manifest (its list of
-// blocks). It lists the objects first and reads the manifest afterwards. A concurrent change can
-// therefore make a block appear lost, so the caller must check such blocks again.
+// TakeInventory lists a tenant's objects in the bucket, and then reads the tenant's manifest (its
+// list of blocks). The two steps are not atomic. A concurrent change can therefore make a block
+// appear lost, so the caller must check such blocks again.
 //
 // If the manifest is corrupt, TakeInventory returns an errkind.Corrupt error. It still returns an
 // inventory, in which the manifest is empty.

@@ -94,8 +94,8 @@ func Open(
 	return s, nil
 }
 
-// Close releases the Store's resources. It first waits for background tasks that are building an
-// index for a block. Files that the Store has cached on disk are kept.
+// Close releases the Store's resources. It cancels background tasks that are building an index for
+// a block, and waits for them to exit. Files that the Store has cached on disk are kept.
 func (s *Store) Close() error {
 	var errs []error
 	for _, fn := range slices.Backward(s.closers) {

@@ -122,8 +122,8 @@ func (m *Manifest) PendingDeletions() []Deletion {
 	return m.DeletionsOf(blocks...)
 }
 
-// PendingBlocks returns the blocks to which the series deletion request with the given ID has not
-// been applied yet, in manifest order. It returns nil if the request is complete or unknown.
+// PendingBlocks returns the blocks to which the series deletion request with the given ID still has
+// to be applied, in manifest order. It returns nil if the request is complete or unknown.
 func (m *Manifest) PendingBlocks(id uint64) (blocks []ulid.ULID) {
 	if d := m.findDeletion(id); d != nil {
 		for i := range m.Blocks {

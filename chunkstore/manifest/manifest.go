@@ -348,9 +348,9 @@ func (c Coverage) HoldsPart(source ulid.ULID, shard string) bool {
 	return c.Holds(source, shard) || shard == "" && len(c[source]) > 0
 }
 
-// HoldsAll reports whether the blocks in c contain all the data of block b, judging by the source
-// blocks that b was compacted from. If b holds only one shard (a subset of the series), c only
-// needs to contain that shard of each source block. See HoldsPart for details.
+// HoldsAll reports whether the blocks in c contain data from every source block that b was
+// compacted from. If b holds only one shard (a subset of the series), c must contain that shard of
+// each source block. Otherwise, any one shard is enough, as in HoldsPart.
 func (c Coverage) HoldsAll(b *Block) bool {
 	return !slices.ContainsFunc(b.Sources, func(source ulid.ULID) bool { return !c.HoldsPart(source, b.Shard) })
 }

@@ -38,8 +38,8 @@ func (q *queue) push(rs ...*request) {
 }
 
 // abandon withdraws r, a queued change to a tenant's manifest (its list of blocks). If the change
-// is already being written to the bucket, it may still take effect, but a failed write is not
-// retried.
+// is already being written to the bucket, it may still take effect. It is not queued again if that
+// write fails.
 func (q *queue) abandon(r *request) {
 	q.mu.Lock()
 	r.abandoned = true

@@ -198,8 +198,8 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 }
 
 // markCorrupt records that a block's series index file (duramen.idx) is corrupt and must be
-// rebuilt. It does nothing if the file has been replaced since the caller read d, the file's table
-// of contents.
+// rebuilt. d is the table of contents that the caller read from that file. If the cache holds a
+// different one, the file has already been replaced and markCorrupt does nothing.
 func (l *BucketSource) markCorrupt(key blockKey, d *directory) {
 	if known, ok := l.directories.Peek(key); ok && known.version != d.version {
 		return

@@ -13,8 +13,9 @@ import (
 	"github.com/duramendb/duramen/chunkstore/seriesindex"
 )
 
-// labelPageBytes is the memory that a query for label names or values reserves for each block. It
-// is enough for one or two pages, the units in which a block's series index is read.
+// labelPageBytes is the memory that a query for label names or values reserves for each block that
+// it reads concurrently. It is enough for one or two pages, the units in which a block's series
+// index is read.
 const labelPageBytes = 256 << 10
 
 // LabelValues implements Session. As in Prometheus, it ignores sample timestamps and returns values
