@@ -356,7 +356,7 @@ func (o *Owner) pollStateFor(tenantID string) *pollState {
 
 // MarkCompared records that a scan has compared the tenant's blocks in the bucket with its manifest
 // (its list of blocks). Afterwards, FindUnlistedBlock reports nothing for this tenant, because the
-// scan has added every block that belongs in the manifest.
+// blocks that are still unlisted were left out on purpose.
 func (o *Owner) MarkCompared(tenantID string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -75,7 +75,7 @@ func (w *prefetcher) begin(gate chan struct{}) {
 }
 
 // spawn runs the read operation fn in a goroutine, and returns a handle for canceling or awaiting
-// it. Closing the query's reader also waits for the goroutine.
+// it. Closing the query's session also waits for the goroutine.
 func (w *prefetcher) spawn(fn func(context.Context, *fetch) error) *fetch {
 	s := w.b.sel.s
 	ctx, cancel := context.WithCancel(w.b.sel.ctx)

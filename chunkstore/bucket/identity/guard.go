@@ -183,7 +183,7 @@ func (g *Guard) setState(s *checkResult) {
 
 // admit returns an error if the bucket has been replaced, that is, if the ID stored in it is not
 // the expected one. It implements bucket.Admit. To save requests, admit reuses the result of the
-// last check if that check failed or is at most maxAge old.
+// last check if that check found a mismatch or is at most maxAge old.
 func (g *Guard) admit(ctx context.Context, maxAge time.Duration) error {
 	if s := g.state.Load(); s != nil && (s.err != nil || g.now().Sub(s.began) <= maxAge) {
 		return s.err
