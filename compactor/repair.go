@@ -115,7 +115,7 @@ const (
 )
 
 // errRepaired means that a corrupt input block was repaired, so the job must be planned again.
-var errRepaired = errors.New("a corrupt input block was repaired")
+var errRepaired = errors.New("compaction job must be planned again because a corrupt input block was repaired")
 
 // restoreJobs returns a repair job for each block that has files missing from the bucket, oldest
 // block first. Other kinds of corruption are repaired later, when a compaction encounters them.

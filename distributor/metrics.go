@@ -39,8 +39,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 	}
 	gauge("inflight_bytes", "Memory in bytes used by in-flight write requests. Near -distributor.max-inflight-bytes, "+
 		"writes are rejected with 503.", func() float64 { return float64(d.inflight.Load()) })
-	gauge("series_cache_budget_bytes", "Memory limit in bytes for all series caches of the write path. It changes "+
-		"only on restart.", func() float64 { return float64(d.budget.Limit()) })
+	gauge("series_cache_budget_bytes", "Memory limit in bytes for the caches of recently written series that speed up write requests. It changes only on restart.", func() float64 { return float64(d.budget.Limit()) })
 	gauge("series_cache_budget_used_bytes",
 		"Memory in bytes used by all series caches of the write path. At the limit, new series are not cached and "+
 			"cost more CPU.", func() float64 { return float64(d.budget.Used()) })

@@ -415,7 +415,7 @@ func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
 		// A full disk fails every refresh, so only the first of consecutive failures is logged.
 		err := errors.Join(errs...)
 		if err != nil && !s.refreshFailing {
-			s.ing.log.Warn("updating the list of expected WAL segments and blocks failed", "err", err)
+			s.ing.log.Warn("failed to update the list of WAL segments and blocks that is used to detect lost files", "err", err)
 		}
 		s.refreshFailing = err != nil
 	}

@@ -61,9 +61,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of metadata entries that were dropped because the tenant's limit of metric families was "+
 				"reached. The metadata API does not return these families."),
 		pushSeconds: f.NewHistogram(prometheus.HistogramOpts{
-			Name: "duramen_ingester_push_duration_seconds",
-			Help: "Duration of appending one batch in seconds, including the WAL sync. An increase means a slow " +
-				"disk or contention for a tenant's append lock.",
+			Name:    "duramen_ingester_push_duration_seconds",
+			Help:    "Time in seconds to append the samples of one write request, including the WAL sync. An increase means a slow disk, or that writes of the same tenant wait for each other.",
 			Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9),
 		}),
 		openTenants: f.NewGauge(prometheus.GaugeOpts{

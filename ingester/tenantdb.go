@@ -364,7 +364,7 @@ func (t *tenantDB) fail(inst *tsdbInstance, cause error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.restart(inst, func(context.Context) error { return inst.close() }) {
-		t.ing.log.Error("WAL write failed, reopening tenant", "tenant", t.id, "err", cause)
+		t.ing.log.Error("WAL write failed, reopening tenant's TSDB", "tenant", t.id, "err", cause)
 		t.ing.metrics.reopens.Inc()
 	}
 }
@@ -403,7 +403,7 @@ func (t *tenantDB) reopen(ctx context.Context, closeOld func(context.Context) er
 	t.mu.Unlock()
 
 	if err := closeOld(ctx); err != nil {
-		t.ing.log.Warn("closing the TSDB of a tenant before reopening it failed", "tenant", t.id, "err", err)
+		t.ing.log.Warn("failed to close a tenant's TSDB before reopening it", "tenant", t.id, "err", err)
 	}
 
 	for backoff := time.Second; ; backoff = min(2*backoff, reopenBackoffMax) {

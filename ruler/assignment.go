@@ -67,7 +67,7 @@ func (r *Ruler) poll(ctx context.Context, results chan<- pollResult) error {
 		sets, err := r.source.Sets(ctx)
 		next := pollInterval
 		if err != nil && ctx.Err() == nil {
-			r.log.Warn("failed to read some rules", "err", err)
+			r.log.Warn("failed to read some rule definitions, retrying", "err", err)
 			next = retryInterval
 		}
 

@@ -57,10 +57,7 @@ type Values struct {
 // RegisterFlags registers one flag for each value and sets v to the defaults.
 func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.Float64Var(&v.IngestionRate, "limits.ingestion-rate", 0,
-		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are "+
-			"rejected with 429 and Retry-After. In a cluster, each distributor enforces its fraction of the limit, "+
-			"so balance clients across distributors. Rule results have a separate limit of the same size, and are "+
-			"written later if they exceed it.")
+		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are rejected with 429 and Retry-After. In a cluster, the limit is divided among the distributors, so spread clients evenly across them. Samples from rules are counted separately against the same value, and are delayed if they exceed it.")
 	f.IntVar(&v.IngestionBurstSize, "limits.ingestion-burst-size", 0,
 		"Ingestion burst size per tenant, in samples. 0 means 10 seconds of the ingestion rate. A request that is "+
 			"larger than the remaining burst is still accepted, and later requests are rejected until the rate has "+
@@ -212,10 +209,10 @@ func (v *Values) Validate() error {
 		"must be positive, such as 1m, or 0s for no offset")
 
 	if _, err := v.AlertmanagerURLs.Parse(); err != nil {
-		errs = append(errs, fmt.Errorf("alertmanager_urls is %s; %w", v.AlertmanagerURLs, err))
+		errs = append(errs, fmt.Errorf("alertmanager_urls is %s, which is invalid: %w", v.AlertmanagerURLs, err))
 	}
 	if _, err := v.ExternalLabels.parse(); err != nil {
-		errs = append(errs, fmt.Errorf("external_labels is %q; %w", v.ExternalLabels, err))
+		errs = append(errs, fmt.Errorf("external_labels is %q, which is invalid: %w", v.ExternalLabels, err))
 	}
 	if _, err := v.AlertRelabelConfigs.parse(); err != nil {
 		errs = append(errs, fmt.Errorf("alert_relabel_configs is invalid: %w", err))

@@ -108,7 +108,7 @@ func ReadMeta(dir string) (*Meta, error) {
 // content, such as a missing ULID, a negative time range or an unknown version.
 func ParseMeta(data []byte) (*Meta, error) {
 	if len(data) > MaxMetaBytes {
-		return nil, errkind.New(errkind.Corrupt, "meta.json has more than %d bytes", MaxMetaBytes)
+		return nil, errkind.New(errkind.Corrupt, "the block's meta.json is too large: it has more than %d bytes", MaxMetaBytes)
 	}
 
 	var m Meta

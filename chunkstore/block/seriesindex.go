@@ -58,7 +58,7 @@ func OpenSeriesIndex(
 ) (SeriesIndex, *seriesindex.Directory, error) {
 	s, d, err := openSeriesIndex(ctx, bkt, Key(tenantID, b.ULID, SeriesIndexName), b, segments, tailBytes)
 	if err != nil {
-		return SeriesIndex{}, nil, fmt.Errorf("series index of block %s: %w", b.ULID, err)
+		return SeriesIndex{}, nil, fmt.Errorf("open series index of block %s: %w", b.ULID, err)
 	}
 	return s, d, nil
 }
@@ -136,7 +136,7 @@ func ReadDirectory(
 // chunk file sizes recorded in d must also equal those in segments.
 func CheckDirectory(d *seriesindex.Directory, s SeriesIndex, b manifest.Block, segments Segments) error {
 	mismatch := func(field string, got, want any) error {
-		return fmt.Errorf("series index has %s %v, expected %v", field, got, want)
+		return fmt.Errorf("index does not match its block: series index has %s %v, expected %v", field, got, want)
 	}
 	switch counted := b.Series > 0 || b.Chunks > 0; {
 	case d.MinTime != b.MinTime || d.MaxTime != b.MaxTime:

@@ -88,7 +88,7 @@ func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
 	case err == nil:
 		return fmt.Errorf("put %s if absent: %w", key, ErrExists)
 	case !errors.Is(err, ErrNotFound):
-		return fmt.Errorf("put %s if absent: %w", key, err)
+		return fmt.Errorf("upload object %s if absent: %w", key, err)
 	}
 	return g.Put(ctx, key, bytes.NewReader(data), int64(len(data)))
 }

@@ -232,8 +232,7 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 			Capacity: cfg.Bytes, Reserve: min(cfg.Bytes/reserveDivisor, cfg.Bytes-cfg.QueryBytes),
 			Held: f.NewGauge(prometheus.GaugeOpts{
 				Name: "duramen_chunk_pool_used_bytes",
-				Help: "Number of chunk buffer bytes reserved by running queries. Further queries wait when the limit " +
-					"is reached.",
+				Help: "Memory in bytes that running queries have reserved for buffering chunks read from blocks. Further queries wait when the limit is reached.",
 			}),
 			Waiting: f.NewGauge(prometheus.GaugeOpts{
 				Name: "duramen_chunk_pool_waiting_queries",

@@ -249,7 +249,7 @@ func (r *Ranges) receive(ctx context.Context, obj Object, f fetch) error {
 	// Read to EOF to detect an oversized response and to allow the connection to be reused.
 	switch n, err := io.CopyN(io.Discard, body, 1); {
 	case n > 0:
-		return fmt.Errorf("%w: response is longer than requested", ErrShort)
+		return fmt.Errorf("%w: the bucket's response is longer than requested", ErrShort)
 	case !errors.Is(err, io.EOF):
 		return err
 	}

@@ -138,7 +138,7 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 	for id := range c.KeepUntil {
 		if !e.actions[id].removes() {
 			return nil, errkind.New(errkind.Invalid,
-				"invalid manifest change: block %s has a deletion time but is not being removed", id)
+				"invalid change to the tenant's block list: block %s has a deletion time but is not being removed from the list", id)
 		}
 	}
 	return e, nil

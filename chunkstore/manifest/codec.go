@@ -42,7 +42,7 @@ func Encode(m *Manifest) ([]byte, error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("encode manifest %d of tenant %s: %w", m.Version, m.Tenant, err)
+		return nil, fmt.Errorf("encode version %d of the block manifest of tenant %s: %w", m.Version, m.Tenant, err)
 	}
 	return append(header(formatVersion, payload), payload...), nil
 }
@@ -114,13 +114,13 @@ func headerFormat(head, payload []byte) (format int, _ error) {
 	case n >= 1 && (format < oldestFormat || format > formatVersion):
 		return 0, fmt.Errorf("unsupported format %d, must be between %d and %d", format, oldestFormat, formatVersion)
 	case n == 3 && length != len(payload):
-		return 0, fmt.Errorf("payload has %d bytes instead of %d", len(payload), length)
+		return 0, fmt.Errorf("block manifest is corrupt: payload has %d bytes instead of %d", len(payload), length)
 	case n == 3 && sum != crc32.Checksum(payload, castagnoli):
-		return 0, errors.New("checksum does not match")
+		return 0, errors.New("block manifest is corrupt: checksum does not match")
 	// A payload has exactly one valid header per format, so comparing the bytes detects any
 	// corruption.
 	case !bytes.Equal(head, header(format, payload)):
-		return 0, errors.New("invalid header line in the manifest")
+		return 0, errors.New("invalid header line in the manifest (the tenant's block list)")
 	}
 	return format, nil
 }
@@ -156,8 +156,7 @@ func (m *Manifest) validate() error {
 		return errors.New("manifest lacks a required field: tenant, version or swap ID (the unique ID of the write)")
 	}
 	if m.SourcesIn >= m.Version {
-		return fmt.Errorf("manifest version %d refers to version %d for its compaction history, but must refer to an "+
-			"earlier version", m.Version, m.SourcesIn)
+		return fmt.Errorf("invalid block manifest: version %d refers to version %d for its compaction history, but must refer to an earlier version", m.Version, m.SourcesIn)
 	}
 
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))
@@ -188,7 +187,7 @@ func (m *Manifest) validate() error {
 			return fmt.Errorf("invalid record of lost samples: time range from %d to %d is empty", l.MinTime, l.MaxTime)
 		}
 		if i > 0 && compareLost(m.Lost[i-1], l) >= 0 {
-			return fmt.Errorf("records of lost samples are not sorted: time range from %d to %d is out of order",
+			return fmt.Errorf("invalid block manifest: records of lost samples are not sorted: time range from %d to %d is out of order",
 				l.MinTime, l.MaxTime)
 		}
 	}
@@ -206,7 +205,7 @@ func (m *Manifest) validateDeletions() error {
 			return fmt.Errorf("deletion request ID %d must be positive and below the next free ID %d",
 				d.ID, m.NextDeletion)
 		case i > 0 && m.Deletions[i-1].ID >= d.ID:
-			return fmt.Errorf("deletion %d is out of order in the manifest's list of series deletions", d.ID)
+			return fmt.Errorf("series deletion request %d is out of order in the tenant's block manifest, which must list requests by increasing ID", d.ID)
 		}
 	}
 	return nil

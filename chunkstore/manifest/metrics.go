@@ -42,8 +42,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"outcome", swapSuccess, swapRecovered, swapConflict, swapFailed, swapOutdated),
 		added: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_blocks_added_total",
-			Help: "Total number of blocks added to manifests. If it does not increase for hours under write load, " +
-				"blocks are not being uploaded.",
+			Help: "Total number of blocks added to the tenants' manifests (block lists). If it does not increase for hours under write load, blocks are not being uploaded.",
 		}),
 		removed: counters("duramen_manifest_blocks_removed_total",
 			"Total number of blocks removed from manifests, by reason. The reason is replaced (other blocks contain "+

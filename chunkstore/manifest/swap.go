@@ -253,7 +253,7 @@ func forked(entries []Version, version uint64) bool {
 func (o *Owner) deleteFork(ctx context.Context, tenantID string, forked, newest *Manifest) {
 	o.metrics.swaps.WithLabelValues(swapOutdated).Inc()
 	err := o.bkt.Delete(ctx, Key(tenantID, forked.Version))
-	o.log.Warn("discarded a manifest update because newer versions already exist",
+	o.log.Warn("discarded an update of the tenant's manifest (block list) because newer versions already exist",
 		"tenant", tenantID, "version", forked.Version, "newest", newest.Version, "err", err)
 }
 

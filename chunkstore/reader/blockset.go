@@ -190,7 +190,7 @@ func (b *blockSelection) chunks(dst []chunks.Meta, ordinal int) ([]chunks.Meta, 
 			chunk, err = readChecked(b.sel.ctx, b.pages, b.segment(ref.Segment), span, nil, true, decode)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("chunk at byte %d: %w", ref.Offset, err)
+			return nil, fmt.Errorf("read chunk at byte %d of the chunk file: %w", ref.Offset, err)
 		}
 		dst = append(dst, chunks.Meta{
 			Ref:     chunks.ChunkRef(chunks.NewBlockChunkRef(uint64(ref.Segment), uint64(ref.Offset))),

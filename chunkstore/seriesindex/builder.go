@@ -75,7 +75,7 @@ func NewBuilder(w io.Writer, mint, maxt int64) (*Builder, error) {
 	return b, b.write([]byte(Magic))
 }
 
-var errOrder = errors.New("series are not in label order")
+var errOrder = errors.New("cannot build the index because series are not in label order")
 
 // Add adds a series and its chunks to the index. Series must be unique and must be added in label
 // order, as in a TSDB index. Add copies the labels and chunks.
@@ -84,7 +84,7 @@ func (b *Builder) Add(lset labels.Labels, chunks []Chunk) error {
 		return b.err
 	}
 	if b.series > 0 && labels.Compare(b.last, lset) >= 0 {
-		return b.fail(fmt.Errorf("%w: %s after %s", errOrder, lset, b.last))
+		return b.fail(fmt.Errorf("%w: series %s was added after %s", errOrder, lset, b.last))
 	}
 	for _, c := range chunks {
 		if c.Length == 0 || c.MaxTime < c.MinTime || c.Segment >= maxSegments {

@@ -278,5 +278,5 @@ func (e *OutputMismatch) Error() string {
 // Unwrap returns an errkind.Internal error, so that callers classify an OutputMismatch as an
 // internal error.
 func (e *OutputMismatch) Unwrap() error {
-	return errkind.New(errkind.Internal, "output samples do not match the input samples")
+	return errkind.New(errkind.Internal, "compaction output samples do not match the input samples")
 }

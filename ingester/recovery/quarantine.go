@@ -168,7 +168,7 @@ func checkBlock(ctx context.Context, blockDir string, id ulid.ULID, deep bool, l
 	}
 
 	if meta.ULID != id {
-		return fmt.Errorf("%s contains the ID of another block, %s", block.MetaName, meta.ULID)
+		return fmt.Errorf("the block's %s contains the ID of another block, %s", block.MetaName, meta.ULID)
 	}
 	if meta.MinTime >= meta.MaxTime {
 		return fmt.Errorf("%s has an invalid time range: maxTime %d must be greater than minTime %d",

@@ -65,7 +65,7 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 		bkt: bkt, catalog: catalog, Upload: block.Upload, writer: writer, tracing: tracer, now: now, log: log,
 		shipped: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ingester_shipper_uploads_total",
-			Help: "Total number of local blocks that were uploaded and added to the manifest.",
+			Help: "Total number of local blocks that were uploaded to the bucket and added to their tenant's manifest (block list).",
 		}),
 		failures: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ingester_shipper_upload_failures_total",
@@ -86,7 +86,7 @@ func (s *Shipper) Ship(ctx context.Context, tenantID string, l *LocalBlocks, blo
 	l.updateBackoff(err)
 	if err != nil {
 		s.failures.Inc()
-		return fmt.Errorf("ship blocks of tenant %s: %w", tenantID, err)
+		return fmt.Errorf("upload blocks of tenant %s: %w", tenantID, err)
 	}
 	return nil
 }

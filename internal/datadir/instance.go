@@ -40,7 +40,7 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 			return err
 		}
 	case err != nil && !errors.Is(err, fsutil.ErrCorrupt):
-		return fmt.Errorf("read instance identity file: %w", err)
+		return fmt.Errorf("read the file that stores the data directory's unique ID: %w", err)
 	default:
 		// The zone and ordinal are saved again when the ingester joins the ring.
 		*i = instance{}

@@ -19,7 +19,7 @@ var (
 	errCorruptChunk = errors.New("float chunk is corrupt")
 	// errNotFloats means that a chunk is not a plain XOR chunk, because it holds histograms or
 	// start timestamps.
-	errNotFloats = errors.New("chunk is not an XOR float chunk")
+	errNotFloats = errors.New("cannot decode samples as floats: chunk is not an XOR float chunk")
 )
 
 // maxSampleBytes is an upper bound for the encoded size of one sample in an XOR chunk. The

@@ -313,8 +313,7 @@ func (v *manifestTracker) checkUnlisted(ctx context.Context, tenantID string) er
 		return err
 	case id != ulid.ULID{}:
 		return errkind.New(errkind.Unavailable,
-			"no manifest exists, but block %s is in the bucket; wait for the next bucket scan to create the manifest "+
-				"(manifest.reconcile_interval)", id)
+			"the tenant has no manifest (block list) yet, although block %s is in the bucket; wait for the next bucket scan to create the manifest (manifest.reconcile_interval)", id)
 	}
 	v.update(tenantID, func(k *manifestState) { k.seenEmpty = now })
 	return nil

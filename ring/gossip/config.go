@@ -141,7 +141,7 @@ func parseKeys(text string) ([][]byte, error) {
 			return nil, fmt.Errorf("encryption key %d is not valid base64", i+1)
 		}
 		if err := memberlist.ValidateKey(key); err != nil {
-			return nil, fmt.Errorf("key %d has %d bytes; use 16, 24 or 32", i+1, len(key))
+			return nil, fmt.Errorf("encryption key %d has %d bytes; use 16, 24 or 32 bytes", i+1, len(key))
 		}
 		keys = append(keys, key)
 	}

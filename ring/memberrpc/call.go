@@ -104,7 +104,7 @@ func Call[T any](
 // callRemote sends a request to another process. The error gives the reason, but not the member ID.
 func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, params url.Values) ([]byte, error) {
 	if m.Address == "" {
-		return nil, errors.New("the member runs an older version that does not support this request")
+		return nil, errors.New("the ring member runs an older version of Duramen that does not support this request")
 	}
 
 	// A new member does not listen yet. A failed call would put the shared connection into backoff, and

@@ -163,7 +163,7 @@ func (s *Store) readGroup(w http.ResponseWriter, r *http.Request, tenantID strin
 			"rule group exceeds the limit of %d bytes; split it into smaller groups", maxGroupBytes)
 	}
 	if err != nil {
-		return rulefmt.RuleGroup{}, errkind.New(errkind.Invalid, "read rule group: %w", err)
+		return rulefmt.RuleGroup{}, errkind.New(errkind.Invalid, "read rule group from the request body: %w", err)
 	}
 	return parseGroup(body, s.expressions)
 }

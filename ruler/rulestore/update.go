@@ -206,7 +206,7 @@ func (s *Store) isFollowed(ctx context.Context, set *Set) (bool, error) {
 
 	s.metrics.writes.WithLabelValues(outcomeOutdated).Inc()
 	err = s.bkt.Delete(ctx, versions.Key(tenantPrefix(set.Tenant), set.Version))
-	s.log.Warn("rule update was overtaken by newer updates while this process was stalled, retrying",
+	s.log.Warn("rule group update did not take effect because another process stored newer updates first, retrying",
 		"tenant", set.Tenant, "version", set.Version, "err", err)
 	return false, nil // If the deletion failed, the version is harmless because it is never the latest.
 }

@@ -138,7 +138,7 @@ func (b *Bucket) confirmMissing(ctx context.Context, key string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(fmt.Errorf("%w: HEAD returned 404 but GET found the object", ErrNotS3), r.Close())
+	return errors.Join(fmt.Errorf("%w: the S3 server is inconsistent: HEAD returned 404 but GET found the object", ErrNotS3), r.Close())
 }
 
 // body reads an object from an S3 response. Read returns an error if the context is canceled or the

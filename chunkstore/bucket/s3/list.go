@@ -102,7 +102,7 @@ func (l *listing) flush(ctx context.Context) error {
 			return err
 		}
 		if o.Key < l.last {
-			return fmt.Errorf("%w: listing is not sorted: %q is followed by %q", ErrNotS3, l.last, o.Key)
+			return fmt.Errorf("%w: S3 object listing is not sorted: %q is followed by %q", ErrNotS3, l.last, o.Key)
 		}
 		if o.Key == l.last || l.skip(o.Key) {
 			continue // A listing that resumes after a common prefix returns that prefix again.

@@ -69,7 +69,7 @@ func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error
 		err = fmt.Errorf("%w: %w", bucket.ErrUnconditional, err)
 	}
 	if err != nil {
-		return fmt.Errorf("put %s if absent: %w", key, b.mapError(ctx, err))
+		return fmt.Errorf("upload object %s if absent: %w", key, b.mapError(ctx, err))
 	}
 	return nil
 }
@@ -150,7 +150,7 @@ func (b *Bucket) readPart(
 	if err == nil && last {
 		var more int64
 		if more, err = io.CopyN(io.Discard, r, 1); more > 0 {
-			err = errors.New("body is longer than the declared size")
+			err = errors.New("upload body is longer than the declared size")
 		} else if errors.Is(err, io.EOF) {
 			err = nil
 		}

@@ -90,7 +90,7 @@ func newTLSConfig(cfg Config) (*tls.Config, error) {
 	if cfg.TLSCertFile != "" {
 		pair, err := tls.LoadX509KeyPair(cfg.TLSCertFile, cfg.TLSKeyFile)
 		if err != nil {
-			return nil, fmt.Errorf("tls_cert_file %s, tls_key_file %s: %w", cfg.TLSCertFile, cfg.TLSKeyFile, err)
+			return nil, fmt.Errorf("load the S3 client certificate from tls_cert_file %s, tls_key_file %s: %w", cfg.TLSCertFile, cfg.TLSKeyFile, err)
 		}
 		c.Certificates = []tls.Certificate{pair}
 	}
@@ -279,7 +279,7 @@ func checkDocument(resp *http.Response, root string, limit int64) error {
 	if err := xml.Unmarshal(data, &document); err != nil {
 		// Omit err. If an error message contains "EOF", minio-go reports a closed connection
 		// instead.
-		return fmt.Errorf("%w: status %s with a body that is not XML", ErrNotS3, resp.Status)
+		return fmt.Errorf("%w: the S3 endpoint returned status %s with a body that is not XML", ErrNotS3, resp.Status)
 	}
 	if document.XMLName.Local != root {
 		return fmt.Errorf("%w: status %s with XML root element <%s>, expected <%s>",

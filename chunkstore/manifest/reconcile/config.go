@@ -59,9 +59,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"costs 72 requests per tenant and day. Use 0 while Cortex or Mimir queriers read this bucket, because "+
 			"they reject an index that is older than 1h.")
 	duration.Var(f, &c.TenantDeletionGracePeriod, "manifest.tenant-deletion-grace-period", 24*time.Hour,
-		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and "+
-			"queries are rejected and its data is kept. A change applies only to later deletion requests, and to "+
-			"deletion marks from Cortex or Mimir that are found later.")
+		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and queries are rejected and its data is kept. Changing this setting does not affect deletions that Duramen has already recorded.")
 }
 
 // Validate checks the settings and returns all problems as one joined error.

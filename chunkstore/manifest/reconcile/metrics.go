@@ -46,9 +46,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"outcome failed means that object storage failed or the manifest is unreadable. The log identifies "+
 				"the tenant.", "outcome", scanDone, scanFailed),
 		adopted: counters("duramen_reconcile_adopted_blocks_total",
-			"Total number of blocks that were found in the bucket and added to a manifest, by writer. The writer is "+
-				"duramen (Duramen uploaded the block but did not add it to the manifest) or foreign (another system "+
-				"wrote the block).", "writer", "duramen", "foreign"),
+			`Total number of blocks that a bucket scan found missing from their tenant's manifest (block list) and added to it. The writer label is "duramen" for blocks that Duramen uploaded, or "foreign" for blocks from another system.`, "writer", "duramen", "foreign"),
 		deleted: counters("duramen_reconcile_deleted_blocks_total",
 			"Total number of blocks whose objects were deleted from the bucket, by type. The type is removed (the "+
 				"block had been removed from the manifest) or orphan (the block was never in a manifest, for example "+

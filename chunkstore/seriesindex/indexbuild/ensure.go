@@ -222,7 +222,7 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	defer cancel()
 	annotation := manifest.Annotation{ULID: key.id, SeriesIndexBytes: s.Bytes, DirectoryBytes: s.DirectoryBytes}
 	if err := m.annotator.Annotate(ctx, key.tenant, annotation); err != nil && m.ctx.Err() == nil {
-		m.log.Warn("recording series index sizes in the manifest failed", "tenant", key.tenant,
+		m.log.Warn("failed to record the size of a block's series index in the tenant's manifest (block list)", "tenant", key.tenant,
 			"block", key.id, "err", err)
 	}
 }
@@ -279,8 +279,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"outcome"}),
 		uploadFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_upload_failures_total",
-			Help: "Total number of failed uploads of series indexes that were built on demand. Queries still work " +
-				"while the local disk has room for these indexes.",
+			Help: "Total number of failed uploads of block index files (series indexes) that were built on demand for a query. Queries still work while the local disk has room for these files.",
 		}),
 		kept: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_seriesindex_pending_upload_bytes",

@@ -51,19 +51,15 @@ func (s *copyFlags) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&s.to, "to", "",
 		"Destination `bucket`. A missing directory is created. An S3 bucket must already exist.")
 	f.StringVar(&s.verify, "verify", verifySent,
-		"Verification mode. Object sizes are always compared. \"sent\" also reads back each copied\nobject. \"all\" "+
-			"also compares the objects that already exist in the destination with the\nsource. \"sizes\" reads "+
-			"nothing back.")
+		"How to verify the copy. \"sizes\" only compares object sizes. \"sent\" also reads back each\ncopied object. \"all\" also compares the content of objects that were already in the\ndestination.")
 	f.IntVar(&s.parallel, "parallel", 4, "Number of blocks to copy concurrently.")
 	f.BoolVar(&s.dryRun, "dry-run", false, "Print the amount of data to copy without copying it.")
 	f.BoolVar(&s.replaceDiverged, "replace-diverged", false,
-		"Replace the destination's manifest if it has diverged from the source. Blocks that exist\nonly in the "+
-			"destination are no longer queried. Stop all writers to the destination first.")
+		"Overwrite a tenant's manifest (block list) in the destination if it has diverged from the\nsource. Blocks that exist only in the destination are then no longer queried. Stop all\nwriters to the destination first.")
 	f.BoolVar(&s.newIdentity, "new-identity", false,
-		"Do not copy the bucket identity, the unique ID by which a cluster recognizes its bucket.\nSet this if the "+
-			"copy is for a separate cluster.")
+		"Do not copy the bucket ID, which a cluster uses to recognize its own bucket.\nSet this if the copy is for a separate cluster.")
 	f.BoolVar(&s.acceptIncomplete, "accept-incomplete", false,
-		"Copy a tenant's manifest even if some of its blocks have missing objects in the source.")
+		"Copy a tenant's manifest (block list) even if files of some listed blocks are missing from\nthe source bucket.")
 }
 
 func copyCommand() cli.Command {
@@ -71,13 +67,13 @@ func copyCommand() cli.Command {
 	return cli.Command{
 		Name: "copy", Args: "-from=BUCKET -to=BUCKET [flags] [TENANT...]",
 		Summary: "copy some or all tenants from one bucket to another",
-		Long: `Copies the blocks in each tenant's latest manifest and then the manifest itself, so the
+		Long: `Copies each tenant's blocks first and its manifest (the list of its blocks) last, so the
 destination never references missing data. The source may receive writes during the copy.
 Run the command again to resume after an interruption or to copy new data.
 
-If all tenants are copied and the destination has no bucket identity yet, it receives the identity
-of the source, so that the nodes of the source cluster can start on it. Use -new-identity if the
-copy is for a second cluster, such as a test cluster. Two clusters with the same identity merge
+Each bucket stores a unique ID. If all tenants are copied and the destination has no ID yet, it gets
+the source's ID, so that the source cluster can switch to the copy. Use -new-identity if the
+copy is for a second cluster, such as a test cluster. Two clusters with the same bucket ID merge
 if their members contact each other.`,
 		Example: `duramenctl bucket copy -from=./data/bucket -to='s3://metrics/?endpoint=minio:9000&insecure=true'
 duramenctl bucket copy -from=./data/bucket -to=/mnt/backup/bucket -dry-run team-a team-b`,

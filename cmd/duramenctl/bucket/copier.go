@@ -50,7 +50,7 @@ const (
 
 // errSourceChanged means that a block was removed from the source bucket's list of blocks while the
 // block was being copied. Copying then restarts for that tenant.
-var errSourceChanged = errors.New("the source changed during the copy")
+var errSourceChanged = errors.New("the tenant's blocks in the source bucket changed during the copy")
 
 // Values of the -verify flag. Object sizes are compared in every mode.
 const (

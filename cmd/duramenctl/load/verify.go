@@ -35,8 +35,7 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&s.prefix, "prefix", "/prometheus",
 		"Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
 	f.StringVar(&s.ledger, "ledger", "",
-		"File in which \"duramenctl load\" recorded the outcome of each request. If unset, all samples\nare expected "+
-			"to exist, and you must repeat the flags of the load command with absolute times.")
+		"File in which \"duramenctl load\" recorded the outcome of each request. Without it, every\ngenerated sample must exist. In that case, pass the same flags as to \"duramenctl load\",\nwith absolute times.")
 	f.StringVar(&s.via, "via", "both",
 		"API to read the samples with: query (values as PromQL returns them), remote-read (exact\nbits), or both.")
 	f.IntVar(&s.read.Connections, "connections", 2, "Number of concurrent read requests.")
@@ -45,7 +44,7 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	duration.Var(f, &s.read.Margin, "margin", time.Hour,
 		"Extra time range to search for unexpected samples, before and after the generated samples.")
 	f.IntVar(&s.show, "show", 20,
-		"Maximum number of differences to print. With TENANT, maximum number of faults per block.")
+		"Maximum number of differences to print. If a TENANT argument is given, this limits the\nnumber of faults printed per block instead.")
 	s.blocks.RegisterFlags(f)
 	f.BoolVar(&s.blocks.Shallow, "shallow", false,
 		"With TENANT, compare only the manifest, meta.json and object sizes. Do not read the index\nand chunks.")

@@ -32,8 +32,7 @@ duramenctl manifest rebuild -bucket=./data/bucket -accept-lost-tombstones team-a
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
 			f.BoolVar(&o.AcceptLostTombstones, "accept-lost-tombstones", false,
-				"Write the rebuilt manifest instead of only showing it. Deleted data can reappear, because\nrecords "+
-					"of deletions and data loss after the last readable manifest version are lost.")
+				"Write the rebuilt manifest (block list) instead of only showing it. Deleted series can\nreappear, because deletion requests made after the last readable manifest version are lost.\nRecords of data loss from that period are also lost.")
 			f.BoolVar(&o.Force, "force", false, "Rebuild the manifest even if its latest version is readable.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {

@@ -98,7 +98,7 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 		return err
 	}
 	if m.Version == 0 {
-		return fmt.Errorf("tenant %s has no manifest in %s", c.tenant, c.Name())
+		return fmt.Errorf("tenant %s has no manifest in %s, so no blocks are listed for repair", c.tenant, c.Name())
 	}
 
 	named := len(ids) > 0
@@ -144,7 +144,7 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 		return cli.CheckFailed(fmt.Errorf("samples of %d blocks cannot be recovered; nothing was written", c.lossy))
 	}
 	if c.lossy > 0 {
-		return cli.CheckFailed(fmt.Errorf("samples of %d blocks are lost", c.lossy))
+		return cli.CheckFailed(fmt.Errorf("repair could not recover all data: some samples of %d blocks are lost", c.lossy))
 	}
 	return nil
 }

@@ -187,7 +187,7 @@ func (c change) apply(ctx context.Context, server *cli.Server) error {
 		return send(ctx, server, http.MethodDelete, "", c.old.Namespace, c.old.Name)
 	}
 	if err := send(ctx, server, http.MethodPost, groupYAML(c.new), c.new.Namespace); err != nil {
-		return fmt.Errorf("group %q in namespace %q: %w", c.new.Name, c.new.Namespace, err)
+		return fmt.Errorf("upload rule group %q in namespace %q: %w", c.new.Name, c.new.Namespace, err)
 	}
 	return nil
 }
