@@ -145,7 +145,7 @@ func (m *Meta) validate() error {
 	}
 	for _, f := range m.Thanos.Files {
 		if f.Name == "" || !filepath.IsLocal(f.Name) || f.SizeBytes < 0 {
-			return fmt.Errorf("invalid file entry %q with size %d", f.Name, f.SizeBytes)
+			return fmt.Errorf("invalid file entry %q with size %d: needs a path inside the block and a non-negative size", f.Name, f.SizeBytes)
 		}
 	}
 	return nil

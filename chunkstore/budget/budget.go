@@ -240,7 +240,7 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 			}),
 			WaitSeconds: f.NewHistogram(prometheus.HistogramOpts{
 				Name:    "duramen_chunk_pool_wait_duration_seconds",
-				Help:    "Time that queries waited to reserve chunk buffers.",
+				Help:    "Time that queries waited for memory to hold the chunks that they read from blocks.",
 				Buckets: prometheus.ExponentialBuckets(0.001, 4, 9),
 			}),
 		}),

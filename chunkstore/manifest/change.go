@@ -129,7 +129,7 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 	for f, blocks := range ids {
 		for _, id := range blocks {
 			if e.actions[id] != 0 {
-				return nil, errkind.New(errkind.Invalid, "block %s appears twice in the change to the manifest", id)
+				return nil, errkind.New(errkind.Invalid, "block %s appears twice in one update of the tenant's block list; it may appear only once", id)
 			}
 			e.actions[id] = f
 		}

@@ -153,7 +153,7 @@ func (m *Manifest) normalize() {
 // IDs.
 func (m *Manifest) validate() error {
 	if m.Tenant == "" || m.Version == 0 || m.SwapID == "" {
-		return errors.New("manifest lacks a required field: tenant, version or swap ID (the unique ID of the write)")
+		return errors.New("block manifest lacks a required field: tenant, version or swap ID (the unique ID of the write)")
 	}
 	if m.SourcesIn >= m.Version {
 		return fmt.Errorf("invalid block manifest: version %d refers to version %d for its compaction history, but must refer to an earlier version", m.Version, m.SourcesIn)
@@ -219,7 +219,7 @@ func (d *TenantDeletion) validate() error {
 		return fmt.Errorf("invalid tenant deletion times: requested at %d, grace period until %d, finished at %d",
 			d.RequestedAt, d.GraceUntil, d.FinishedAt)
 	case d.Blocks < 0 || d.Bytes < 0:
-		return fmt.Errorf("invalid tenant deletion totals: %d blocks, %d bytes", d.Blocks, d.Bytes)
+		return fmt.Errorf("invalid tenant deletion totals: %d blocks, %d bytes; neither may be negative", d.Blocks, d.Bytes)
 	default:
 		return nil
 	}

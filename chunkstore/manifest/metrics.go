@@ -45,9 +45,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Total number of blocks added to the tenants' manifests (block lists). If it does not increase for hours under write load, blocks are not being uploaded.",
 		}),
 		removed: counters("duramen_manifest_blocks_removed_total",
-			"Total number of blocks removed from manifests, by reason. The reason is replaced (other blocks contain "+
-				"the samples) or dropped (the samples are no longer queryable because of retention, a deletion, or a "+
-				"deletion mark from Cortex, Mimir or Thanos).", "reason", removedReplaced, removedDropped),
+			`Total number of blocks removed from tenants' manifests (block lists), by reason. "replaced" means that other blocks contain the samples. "dropped" means that the samples were deleted by retention, a deletion request, or a deletion mark from Cortex, Mimir or Thanos.`, "reason", removedReplaced, removedDropped),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_corrupt_total",
 			Help: "Total number of manifest reads that failed because the manifest is corrupt. Only the recent data " +

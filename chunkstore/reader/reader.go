@@ -242,7 +242,7 @@ var ErrCorrupt = errors.New("object is corrupt")
 
 // errNoSeriesIndex is returned if a block's series index (an extra index file that Duramen writes)
 // was deleted from the bucket while it was in use.
-var errNoSeriesIndex = errors.New("series index no longer exists")
+var errNoSeriesIndex = errors.New("the block's series index no longer exists in the bucket")
 
 // ErrClosed is returned if a querier or session is used after Close.
 var ErrClosed = errors.New("querier is closed")
@@ -282,7 +282,7 @@ func recoverDecodePanic(err *error) {
 	}
 }
 
-func panicError(p any) error { return fmt.Errorf("%w: decoder panicked: %v", ErrCorrupt, p) }
+func panicError(p any) error { return fmt.Errorf("%w: block decoder panicked: %v", ErrCorrupt, p) }
 
 func isContextError(err error) bool {
 	return errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded)

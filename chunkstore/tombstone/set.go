@@ -53,7 +53,7 @@ func New(deletions []manifest.Deletion) (*Set, error) {
 		for _, text := range deletions[i].Selectors {
 			matchers, err := p.ParseMetricSelector(text)
 			if err != nil {
-				return nil, errkind.New(errkind.Corrupt, "parse selector %q of deletion %d: %w",
+				return nil, errkind.New(errkind.Corrupt, "parse selector %q of deletion request %d: %w",
 					text, deletions[i].ID, err)
 			}
 			selectors = append(selectors, selector{i, matchers})

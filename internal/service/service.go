@@ -84,7 +84,7 @@ func (s *Service) Start(ctx context.Context) error {
 	s.mu.Lock()
 	if s.state != New {
 		defer s.mu.Unlock()
-		return fmt.Errorf("start %s: service is %s", s.name, s.state)
+		return fmt.Errorf("cannot start %s: service is %s and can be started only once", s.name, s.state)
 	}
 	runCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	s.state, s.cancel = Starting, cancel

@@ -25,8 +25,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of times that a tenant's manifest (its list of blocks) was refreshed from the bucket. The "+
 				"rate grows with the number of queried tenants."),
 		manifestRefreshFailures: counter("manifest_refresh_failures",
-			"Total number of failed manifest refreshes. After a failure, queries use the manifest in memory for up "+
-				"to 30 minutes and do not see blocks that other processes add."),
+			"Total number of failed reloads of a tenant's manifest (block list) from the bucket. After a failure, queries use the cached list for up to 30 minutes and may miss new blocks."),
 		manifestStale: counter("manifest_too_old",
 			"Total number of queries rejected because the manifest could not be refreshed for 30 minutes. Samples in "+
 				"the bucket cannot be queried until the bucket is reachable again."),

@@ -422,7 +422,7 @@ func (n *Node) runDueTasks() {
 	}
 	if save {
 		if err := n.saveTable(); err != nil {
-			n.log.Error("saving the ring table failed", "err", err)
+			n.log.Error("saving the ring table (member list) to disk failed", "err", err)
 		}
 	}
 }

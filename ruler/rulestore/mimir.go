@@ -45,7 +45,7 @@ func ReadMimirGroups(
 
 		g, err := decodeMimirGroup(data)
 		if err != nil {
-			err = fmt.Errorf("%s: group %q of namespace %q: %w", o.Key, g.Name, g.Namespace, err)
+			err = fmt.Errorf("%s: decode group %q of namespace %q: %w", o.Key, g.Name, g.Namespace, err)
 		}
 		return fn(parts[0], g, err)
 	})

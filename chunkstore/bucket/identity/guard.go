@@ -299,7 +299,7 @@ func (g *Guard) check(ctx context.Context) (id string, mismatch, err error) {
 	if id != g.known {
 		second, err := Find(ctx, g.inner)
 		if err == nil && second != id {
-			err = fmt.Errorf("two reads of the bucket's ID object returned different identities, %s and %q", id, second)
+			err = fmt.Errorf("two reads of the bucket's ID object should match but returned different identities, %s and %q", id, second)
 		}
 		if err != nil {
 			return "", nil, err
@@ -406,7 +406,7 @@ func (g *Guard) remember(id string) {
 		return
 	}
 	if err := g.cfg.Remember(id); err != nil {
-		g.log.Error("failed to store bucket identity on disk", "bucket", g.Name(), "identity", id, "err", err)
+		g.log.Error("failed to store the bucket ID on the local disk", "bucket", g.Name(), "identity", id, "err", err)
 		return
 	}
 	g.saved = true

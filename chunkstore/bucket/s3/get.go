@@ -31,7 +31,7 @@ func (b *Bucket) get(ctx context.Context, key string) (io.ReadCloser, error) {
 		return nil, err
 	}
 	if info.Size < 0 {
-		return nil, errors.Join(fmt.Errorf("%w: object without a length (no Content-Length header)", ErrNotS3),
+		return nil, errors.Join(fmt.Errorf("%w: the response returned an object without a length (no Content-Length header)", ErrNotS3),
 			r.Close())
 	}
 	return &body{ReadCloser: r, ctx: ctx, b: b, key: key, etag: info.ETag, remaining: info.Size}, nil
@@ -124,7 +124,7 @@ func (b *Bucket) stat(ctx context.Context, key string) (bucket.Object, error) {
 			return bucket.Object{}, b.confirmMissing(ctx, key)
 		}
 		if err == nil && info.Size < 0 {
-			err = fmt.Errorf("%w: object without a length (no Content-Length header)", ErrNotS3)
+			err = fmt.Errorf("%w: the response describes an object without a length (no Content-Length header)", ErrNotS3)
 		}
 		return bucket.Object{Key: key, Size: info.Size, LastModified: info.LastModified}, err
 	})
@@ -164,7 +164,7 @@ func (r *body) Read(p []byte) (int, error) {
 	r.off, r.remaining = r.off+int64(n), r.remaining-int64(n)
 	switch {
 	case r.remaining < 0:
-		err = fmt.Errorf("%w: body is %d bytes too long", ErrNotS3, -r.remaining)
+		err = fmt.Errorf("%w: response body is %d bytes too long", ErrNotS3, -r.remaining)
 	case errors.Is(err, io.EOF) && r.remaining > 0:
 		err = fmt.Errorf("%d bytes are missing from the response body: %w", r.remaining, io.ErrUnexpectedEOF)
 	case err == nil, errors.Is(err, io.EOF):

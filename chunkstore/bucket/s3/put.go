@@ -144,7 +144,7 @@ func (b *Bucket) readPart(
 	data = make([]byte, n)
 	got, err := io.ReadFull(r, data)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		err = fmt.Errorf("body ends %d bytes early: %w", n-int64(got), io.ErrUnexpectedEOF)
+		err = fmt.Errorf("upload body ends %d bytes early: %w", n-int64(got), io.ErrUnexpectedEOF)
 	}
 
 	if err == nil && last {

@@ -58,7 +58,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"samples. The log identifies these blocks.",
 		}, []string{"reason"}),
 		corrupt: gauge("duramen_reconcile_corrupt_blocks",
-			"Number of blocks in manifests that have missing objects. Queries that read these blocks fail."),
+			"Number of queryable blocks that have objects missing from the bucket. Queries that read these blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
 			"Number of Duramen blocks that another system has deleted or marked for deletion although they hold the "+
 				"only copy of their samples. If it is above 0, stop the Cortex, Mimir or Thanos compactor that is "+

@@ -167,7 +167,7 @@ func (m *Ensurer) Ensure(ctx context.Context, tenant string, b manifest.Block) (
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		j.waiters--
-		return block.SeriesIndex{}, fmt.Errorf("series index of block %s of tenant %s: %w", b.ULID, tenant, ctx.Err())
+		return block.SeriesIndex{}, fmt.Errorf("wait for the series index of block %s of tenant %s: %w", b.ULID, tenant, ctx.Err())
 	}
 }
 
@@ -177,7 +177,7 @@ func (m *Ensurer) join(key blockKey, b manifest.Block) (*job, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed {
-		return nil, errkind.New(errkind.Unavailable, "series index of block %s of tenant %s: shutting down",
+		return nil, errkind.New(errkind.Unavailable, "cannot build the series index of block %s of tenant %s: shutting down",
 			key.id, key.tenant)
 	}
 
@@ -199,7 +199,7 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	defer cancel()
 	s, err := m.ensure(ctx, key, b, j)
 	if err != nil {
-		err = fmt.Errorf("series index of block %s of tenant %s: %w", key.id, key.tenant, err)
+		err = fmt.Errorf("find or build the series index of block %s of tenant %s: %w", key.id, key.tenant, err)
 	}
 
 	m.mu.Lock()

@@ -192,7 +192,7 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 		case errors.As(err, new(contentError)) && ctx.Err() == nil:
 			problems = append(problems, err)
 		case err != nil:
-			return errors.Join(append(problems, fmt.Errorf("%w (run the command again to resume)", err))...)
+			return errors.Join(append(problems, fmt.Errorf("copy stopped: %w (run the command again to resume)", err))...)
 		case p.from == 0 && p.unlisted > 0:
 			problems = append(problems, fmt.Errorf("tenant %s has %d blocks but no manifest in %s and was not copied",
 				id, p.unlisted, c.src.Name()))
@@ -210,7 +210,7 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 	if copiedAll && !c.newIdentity && !c.dryRun {
 		from, to, err := identity.Copy(ctx, c.src, c.dst)
 		if err != nil {
-			return fmt.Errorf("copy bucket identity: %w (run the command again to resume)", err)
+			return fmt.Errorf("copy the bucket ID to the destination: %w (run the command again to resume)", err)
 		}
 		if from != "" && to != from {
 			_, err = fmt.Fprintf(c.env.Stdout,

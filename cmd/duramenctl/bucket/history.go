@@ -60,7 +60,7 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	case to.Version == 0:
 		return nil
 	case from.Version == 0:
-		return fmt.Errorf("%w: the destination has manifest version %d, but the source has no manifest",
+		return fmt.Errorf("%w: the destination has manifest version %d, but the source has no manifest (block list) for this tenant",
 			errDiverged, to.Version)
 	case to.Version > from.Version:
 		return fmt.Errorf("%w: the destination's manifest (version %d) is newer than the source's (version %d)",

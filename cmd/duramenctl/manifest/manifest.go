@@ -69,9 +69,9 @@ func readVersion(
 			return nil, nil, errors.Join(err, olderErr)
 		}
 		if older.Version == 0 {
-			err = fmt.Errorf("%w; no other version is readable", err)
+			err = fmt.Errorf("%w; no other version of the tenant's block manifest is readable", err)
 		} else {
-			err = fmt.Errorf("%w; the latest readable version is %d", err, older.Version)
+			err = fmt.Errorf("%w; the latest readable version is %d (an older copy of the tenant's block list)", err, older.Version)
 		}
 	}
 	return nil, versions, cli.CheckFailed(err)

@@ -70,7 +70,7 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 			case len(args) == 0:
 				return cli.Usagef("a tenant is required")
 			case s.accept && (!s.apply || len(args) == 1):
-				return cli.Usagef("-accept-loss requires -apply and the ULIDs of the blocks")
+				return cli.Usagef("-accept-loss requires -apply and the ULIDs of the blocks as arguments")
 			}
 			tenantID, ids, err := target.ParseBlockArgs(args)
 			if err != nil {

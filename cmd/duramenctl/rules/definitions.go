@@ -115,7 +115,7 @@ func planChanges(have, want []rulestore.Group, prune, pruneAll bool) (changes []
 func printChanges(w io.Writer, changes []change) error {
 	var diffErr error
 	for _, c := range changes {
-		diffErr = fmt.Errorf("%d rule groups differ from the server", len(changes))
+		diffErr = fmt.Errorf("%d rule groups differ from the server's stored rules", len(changes))
 		mark, g := "~", c.new
 		if c.old == nil {
 			mark = "+"
@@ -174,7 +174,7 @@ func apply(ctx context.Context, w io.Writer, server *cli.Server, changes []chang
 			})
 		}
 		if err := g.Wait(); err != nil {
-			return fmt.Errorf("%w (run the command again to resume)", err)
+			return fmt.Errorf("updating rule groups stopped: %w (run the command again to resume)", err)
 		}
 	}
 
