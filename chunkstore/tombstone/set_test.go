@@ -84,7 +84,7 @@ func TestSubsets(t *testing.T) {
 func TestNewRejectsInvalidSelector(t *testing.T) {
 	_, err := New([]manifest.Deletion{deletion(1, 0, 1, "up"), deletion(7, 0, 1, "up", "sum(up)")})
 	require.Equal(t, errkind.Corrupt, errkind.Of(err))
-	require.ErrorContains(t, err, `selector "sum(up)" of deletion 7`)
+	require.ErrorContains(t, err, `selector "sum(up)" of deletion request 7`)
 }
 
 // TestIndexedMatchingEqualsLinearScan compares Matching and Intervals with a check of every

@@ -257,7 +257,7 @@ func TestFailureToStoreIdentityIsRetried(t *testing.T) {
 	p.Remember = func(string) error { return errors.New("disk full") }
 	g := p.guard(bucket.NewInMemory(), time.Now)
 	require.NoError(t, g.Verify(t.Context()))
-	require.Contains(t, p.log.String(), "failed to store bucket identity on disk")
+	require.Contains(t, p.log.String(), "failed to store the bucket ID on the local disk")
 	g.cfg.Remember = keep
 	require.NoError(t, g.Verify(t.Context()))
 	require.NotEmpty(t, p.storedID)

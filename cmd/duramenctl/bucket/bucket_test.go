@@ -151,7 +151,7 @@ func TestNothingToCopy(t *testing.T) {
 	code, out, errs := invoke(t, "-from="+from, "-to="+to)
 	require.Equal(t, cli.ExitFailed, code)
 	require.Contains(t, errs,
-		from+" does not look like a bucket: no tenant in it has a manifest (for a data directory, use its")
+		from+" does not look like a bucket: no tenant in it has a manifest (block list); for a data directory, use its")
 	require.Empty(t, out)
 
 	data := t.TempDir() // the parent directory of the bucket
