@@ -27,7 +27,7 @@ const (
 
 // errRejected means that an Alertmanager rejected an invalid alert. It has accepted the valid
 // alerts of the request.
-var errRejected = errors.New("Alertmanager rejected an alert as invalid")
+var errRejected = errors.New("the Alertmanager rejected an alert as invalid")
 
 // errTooLarge means that a proxy in front of the Alertmanager rejected a request as too large. None
 // of the request's alerts were delivered.
