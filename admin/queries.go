@@ -103,7 +103,7 @@ func (a *API) StopQuery(ctx context.Context, r *http.Request, tenantID string) (
 
 	switch {
 	case stopped > 0:
-		a.proc.QueryLog.Info("query stopped by request", "id", id, "queries", stopped)
+		a.proc.QueryLog.Info("running query canceled through the API", "id", id, "queries", stopped)
 		return map[string]int{"stopped": stopped}, nil
 	case len(missing) > 0:
 		return nil, errkind.New(errkind.Unavailable,

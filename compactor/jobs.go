@@ -45,7 +45,7 @@ func poolOf(j *plan.Job) pool {
 var (
 	errNotOwner = errors.New("another compactor is now responsible for the tenant")
 	// errStale means that the job is no longer needed.
-	errStale         = errors.New("compaction job is no longer needed for the tenant's current blocks")
+	errStale         = errors.New("compaction job is no longer needed because the tenant's blocks have changed")
 	errTenantDeleted = fmt.Errorf("%w: the tenant is marked for deletion", errStale)
 	errStalled       = errkind.New(errkind.Unavailable, "compaction job stalled: no progress within the timeout")
 )

@@ -143,7 +143,7 @@ func recordLoss(
 		errs = append(errs, err)
 	}
 	if err := errors.Join(errs...); err != nil {
-		return fmt.Errorf("record lost samples in the manifest: %w", err)
+		return fmt.Errorf("record the time range of lost samples in the tenant's block manifest: %w", err)
 	}
 	return nil
 }

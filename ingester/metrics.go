@@ -76,8 +76,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"outcome"),
 		corruptTenants: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_corrupt_tenants",
-			Help: "Number of open tenants with a corrupt WAL or a quarantined block. Any value above 0 requires " +
-				"operator action.",
+			Help: "Number of tenants on this ingester with a corrupt WAL or a quarantined (corrupt) block. Any value above 0 requires operator action.",
 		}),
 	}
 

@@ -274,7 +274,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 	if t.blocks == nil {
 		blocks, err := shipper.OpenLocalBlocks(t.dir, ing.now, ing.cfg.ClockCheck, ing.cfg.LocalRetentionPeriod)
 		if err != nil {
-			return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
+			return nil, fmt.Errorf("open the TSDB of tenant %s: %w", t.id, err)
 		}
 		if err := blocks.Corruption(); err != nil {
 			ing.log.Warn(
@@ -286,7 +286,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 
 	walID, err := logID(t.dir)
 	if err != nil {
-		return nil, fmt.Errorf("open tenant %s: %w", t.id, err)
+		return nil, fmt.Errorf("open the TSDB of tenant %s: %w", t.id, err)
 	}
 	recordedBlocks, err := t.checkInventory(walID)
 	if err != nil {

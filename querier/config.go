@@ -157,12 +157,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"promql-delayed-name-removal. Functions over several metrics then no longer fail because of duplicate "+
 			"label sets.")
 	f.BoolVar(&c.EnableArrayEvaluation, "querier.enable-array-evaluation", true,
-		"Evaluate common subexpressions, such as sum by (job) (rate(x[5m])), with an optimized evaluator that uses "+
-			"all CPU cores. The results are identical. If false, the Prometheus engine evaluates every query alone.")
+		"Evaluate common subexpressions, such as sum by (job) (rate(x[5m])), with an optimized evaluator that uses all CPU cores. The results are identical. If false, the Prometheus engine evaluates all expressions.")
 	f.Float64Var(&c.ResultCacheShare, "querier.result-cache-share", 0.05,
-		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. A "+
-			"repeated query evaluates only the steps whose samples have changed, including late and deleted samples. "+
-			"The request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")
+		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. A repeated query evaluates only the steps that are affected by new or deleted samples. The request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")
 	c.RemoteReadSampleLimit, c.RemoteReadConcurrentLimit, c.RemoteReadMaxBytesInFrame = 50_000_000, 10, 40<<20
 }
 

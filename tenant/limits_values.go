@@ -59,9 +59,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.Float64Var(&v.IngestionRate, "limits.ingestion-rate", 0,
 		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are rejected with 429 and Retry-After. In a cluster, the limit is divided among the distributors, so spread clients evenly across them. Samples from rules are counted separately against the same value, and are delayed if they exceed it.")
 	f.IntVar(&v.IngestionBurstSize, "limits.ingestion-burst-size", 0,
-		"Ingestion burst size per tenant, in samples. 0 means 10 seconds of the ingestion rate. A request that is "+
-			"larger than the remaining burst is still accepted, and later requests are rejected until the rate has "+
-			"made up for it.")
+		"Ingestion burst size per tenant, in samples. 0 means 10 seconds of the ingestion rate. One request may exceed the remaining burst. Later requests are then rejected until the average rate is back within the limit.")
 	bytesize.Var(f, &v.MaxRequestBytes, "limits.max-request-bytes", 100<<20,
 		"Maximum size in bytes of a write request after decompression. Larger requests are rejected with 413 before "+
 			"they are decompressed.")
@@ -146,10 +144,7 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 			"limits.retention_grace_period. Increasing the period makes samples visible again if they have not been "+
 			"deleted yet.")
 	duration.Var(f, &v.RetentionGracePeriod, "limits.retention-grace-period", 72*time.Hour,
-		"Grace period before blocks beyond limits.retention_period are deleted from object storage. It allows a "+
-			"wrong retention period or clock to be corrected without data loss. 0 means no grace period. Only time "+
-			"during which a compactor is running counts. The grace period ends early if a bucket on the local "+
-			"filesystem is nearly full.")
+		"Grace period before blocks beyond limits.retention_period are deleted from object storage. It allows a wrong retention period or clock to be corrected without data loss. 0 means no grace period. Only time during which a compactor is running counts. With a filesystem bucket, blocks are deleted earlier if the disk is nearly full.")
 	f.IntVar(&v.MaxDeletions, "limits.max-deletions", 1000,
 		"Maximum number of series deletion requests per tenant. Requests count if they are not yet applied to all "+
 			"blocks, or are from the last 30 days. 0 means no limit. Additional requests are rejected with 422. "+

@@ -130,7 +130,7 @@ func (b *Filesystem) Name() string { return "filesystem " + b.dir }
 func (b *Filesystem) Check() error {
 	opened, err := b.root.Stat(".")
 	if err != nil {
-		return fmt.Errorf("bucket directory %s: %w", b.dir, err)
+		return fmt.Errorf("cannot access bucket directory %s: %w", b.dir, err)
 	}
 	found, err := os.Stat(b.dir)
 	if err != nil {

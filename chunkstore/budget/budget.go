@@ -305,8 +305,7 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		p.rejected.WithLabelValues("timeout").Inc()
 		return nil, &errkind.Error{
 			Kind: errkind.Limited, RetryAfter: p.cfg.MaxWait,
-			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of chunk buffers: "+
-				"other queries are using the pool of %d bytes", p.cfg.MaxWait, n, p.cfg.Bytes),
+			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of chunk buffers: other queries are using the pool of %d bytes of query memory", p.cfg.MaxWait, n, p.cfg.Bytes),
 		}
 	}
 }

@@ -94,7 +94,7 @@ func (r *Ranges) Refetch(ctx context.Context, obj Object, spans []Span) ([][]byt
 func (r *Ranges) read(ctx context.Context, obj Object, spans []Span, refetch bool) ([][]byte, error) {
 	for _, s := range spans {
 		if s.Offset < 0 || s.Length < 0 || s.Offset > obj.Size || s.Length > obj.Size-s.Offset {
-			return nil, fmt.Errorf("read %s, offset %d, length %d: %w of %d bytes",
+			return nil, fmt.Errorf("cannot read %s, offset %d, length %d: %w of %d bytes",
 				obj.Key, s.Offset, s.Length, ErrSpan, obj.Size)
 		}
 	}

@@ -210,7 +210,7 @@ func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) 
 	}
 	found, err := o.read(ctx, m.Tenant, sourcesIn)
 	if errors.Is(err, errAbsent) { // Do not return errAbsent, because m itself exists.
-		return nil, errkind.New(errkind.Corrupt, "manifest version %d is missing", sourcesIn)
+		return nil, errkind.New(errkind.Corrupt, "version %d of the tenant's block manifest is missing from the bucket", sourcesIn)
 	}
 	return found, err
 }

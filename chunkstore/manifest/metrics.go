@@ -48,8 +48,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			`Total number of blocks removed from tenants' manifests (block lists), by reason. "replaced" means that other blocks contain the samples. "dropped" means that the samples were deleted by retention, a deletion request, or a deletion mark from Cortex, Mimir or Thanos.`, "reason", removedReplaced, removedDropped),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_manifest_corrupt_total",
-			Help: "Total number of manifest reads that failed because the manifest is corrupt. Only the recent data " +
-				"of an affected tenant can be queried.",
+			Help: "Total number of reads of a tenant's manifest (block list) that failed because it is corrupt. Only the recent data of an affected tenant can be queried.",
 		}),
 	}
 }

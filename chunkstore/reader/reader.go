@@ -317,9 +317,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		refetches: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_refetches_total",
-			Help: "Total number of reads that were retried because the data was truncated or failed validation. The " +
-				"data was corrupted in transit, in the disk cache or, if failures of kind corrupt also increase, in " +
-				"the bucket.",
+			Help: "Total number of reads that were retried because the data was truncated or failed validation. The data was corrupted in transit or in the disk cache. If reads also fail as corrupt, the object in the bucket is corrupt.",
 		}),
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_rejected_queries_total",

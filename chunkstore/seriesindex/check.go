@@ -47,7 +47,7 @@ func (c *Checker) Page(number int, p *Page) error {
 	for _, s := range actual.Spans {
 		covers := func(l Span) bool { return l.Segment == s.Segment && l.Start <= s.Start && s.End <= l.End }
 		if !slices.ContainsFunc(e.Spans, covers) {
-			return fmt.Errorf("%w: a chunk is outside the listed byte ranges", errInconsistent)
+			return fmt.Errorf("%w: a chunk is outside the byte ranges that the series index lists for it", errInconsistent)
 		}
 	}
 	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||

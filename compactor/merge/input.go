@@ -199,7 +199,7 @@ func (in *input) advanceSalvage() error {
 	})
 	if len(in.refs) != 2*s.Labels.Len() {
 		return errkind.New(errkind.Unavailable,
-			"two reads of the corrupt block returned different labels for series %s", s.Labels)
+			"repair failed because two reads of the corrupt block returned different labels for series %s", s.Labels)
 	}
 	in.count()
 	return nil

@@ -107,7 +107,7 @@ func Value(m prometheus.Metric, buf *dto.Metric) int64 {
 	return int64(buf.GetCounter().GetValue() + buf.GetGauge().GetValue())
 }
 
-var errNoSuchMetric = errors.New("metric is not registered")
+var errNoSuchMetric = errors.New("metric is not registered by the Prometheus TSDB")
 
 // findCollector returns the collector in reg that has the same descriptor as probe. It relies on
 // the registry returning the existing collector for a duplicate registration. That avoids a Gather

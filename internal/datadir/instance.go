@@ -111,7 +111,7 @@ func (d *Dir) SetZoneOrdinal(p *ZoneOrdinal) error {
 	next := d.instance
 	next.ZoneOrdinal = p
 	if err := d.write(instanceName, next); err != nil {
-		return fmt.Errorf("save the ingester's zone and ordinal: %w", err)
+		return fmt.Errorf("save the ingester's zone and ordinal (its number in the zone): %w", err)
 	}
 	d.instance = next
 	return nil

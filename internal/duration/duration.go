@@ -22,7 +22,7 @@ func Parse(s string) (time.Duration, error) {
 	}
 	d, err := time.ParseDuration(s)
 	if err != nil {
-		return 0, fmt.Errorf("%q is not %s", s, Expected)
+		return 0, fmt.Errorf("invalid duration %q: must be %s", s, Expected)
 	}
 	return d, nil
 }

@@ -68,7 +68,7 @@ func parseLevel(name string) (slog.Level, error) {
 			return level, nil
 		}
 	}
-	return 0, fmt.Errorf("%q; must be debug, info, warn or error", name)
+	return 0, fmt.Errorf("%q; must be debug, info, warn or error (the supported log levels)", name)
 }
 
 func levelName(level slog.Level) string { return strings.ToLower(level.String()) }

@@ -157,7 +157,7 @@ func setNode(f *flag.Flag, node *yaml.Node, path string) error {
 	case node.Kind != yaml.ScalarNode && isStructured:
 		var err error
 		if value, err = flowText(node); err != nil {
-			return fmt.Errorf("line %d: %s: %w", node.Line, path, err)
+			return fmt.Errorf("line %d: invalid value for %s: %w", node.Line, path, err)
 		}
 	case node.Kind == yaml.SequenceNode && isList:
 		parts := make([]string, len(node.Content))

@@ -49,8 +49,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		exported: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_tracing_exported_spans_total",
-			Help: "Total number of spans that the trace collector accepted. It does not increase for requests that " +
-				"are not sampled.",
+			Help: "Total number of spans that the trace collector accepted. Only sampled requests produce spans.",
 		}),
 		dropped: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_tracing_dropped_spans_total",

@@ -54,8 +54,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of query retries with a fresh manifest because a block listed in the previous manifest was "+
 				"missing from the bucket. A high rate means that blocks are deleted manually or too early."),
 		interruptedReads: counter("interrupted_responses",
-			"Total number of query retries because a read from an ingester was interrupted. The ingester became "+
-				"unreachable or deleted blocks that the query plan relied on."),
+			"Total number of query retries because a read from an ingester was interrupted. The ingester became unreachable or deleted blocks that the query was about to read."),
 		memoryRetries: counter("memory_retries",
 			"Total number of queries that exceeded the regular memory limit and were retried with a higher limit. If "+
 				"these retries have to wait, add memory or increase querier.memory_fraction."),

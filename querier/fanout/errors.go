@@ -103,6 +103,6 @@ func interruptedStreamError(member string, err error) error {
 	return &errkind.Error{
 		Kind:       kind,
 		RetryAfter: errkind.RetryAfter(err),
-		Err:        fmt.Errorf("%w: ingester %s: %w", tiered.ErrRetry, member, err),
+		Err:        fmt.Errorf("%w: response from ingester %s was interrupted: %w", tiered.ErrRetry, member, err),
 	}
 }

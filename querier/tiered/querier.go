@@ -86,7 +86,7 @@ func (q *Querier) Plan(ctx context.Context, attempt *Attempt) (isNew bool, err e
 	case q.closed:
 		return false, ErrClosed
 	case q.tenantID != "" && q.tenantID != id:
-		return false, fmt.Errorf("query tenant %s: %w", id, errOtherTenant)
+		return false, fmt.Errorf("cannot query tenant %s: %w", id, errOtherTenant)
 	// Keep the plan within one attempt. If a block was missing, also keep a plan that already uses
 	// a fresh manifest, because a new plan would be the same.
 	case q.planned && (attempt.Number == 1 || attempt == q.attempt || !attempt.Interrupted && q.attempt.FreshManifest):

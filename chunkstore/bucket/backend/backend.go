@@ -239,7 +239,7 @@ func applyQuery(flags *flag.FlagSet, scheme, query string) error {
 		case "single_writer", "root_tenant":
 			section = "bucket."
 		case "prefix":
-			return fmt.Errorf("prefix: must be given as the URL path, as in s3://name/prefix")
+			return fmt.Errorf("prefix: must be given as the URL path, as in s3://name/prefix, not as a query parameter")
 		case "bucket_name":
 			return fmt.Errorf("bucket_name: must be given as the URL host, as in s3://name")
 		case "access_key_id", "secret_access_key", "session_token":

@@ -138,7 +138,7 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 func (g *Guard) Verify(ctx context.Context) error {
 	called := g.now()
 	if err := g.checking.Acquire(ctx, 1); err != nil {
-		return fmt.Errorf("check bucket identity of %s: %w", g.Name(), err)
+		return fmt.Errorf("verify that bucket %s has the expected ID: %w", g.Name(), err)
 	}
 	defer g.checking.Release(1)
 
@@ -173,7 +173,7 @@ func (g *Guard) setState(s *checkResult) {
 	switch wasRejected := before != nil && before.err != nil; {
 	case s.err != nil && !wasRejected:
 		g.mismatch.Set(1)
-		g.log.Error("bucket identity mismatch, all reads and uploads are rejected", "bucket", g.Name(), "err", s.err)
+		g.log.Error("bucket identity mismatch: the bucket does not have the ID that this instance expects, all reads and uploads are rejected", "bucket", g.Name(), "err", s.err)
 	case s.err == nil && wasRejected:
 		g.mismatch.Set(0)
 		g.log.Info("bucket identity matches again: the bucket has the expected ID, resuming reads and uploads",
@@ -397,7 +397,7 @@ func (g *Guard) checkNotEmpty(ctx context.Context) error {
 // write fails, the error is logged and the next check of the bucket retries it.
 func (g *Guard) remember(id string) {
 	if g.known != id && g.known != "" {
-		g.log.Warn("accepted a new bucket identity in place of the previous identity", "bucket", g.Name(),
+		g.log.Warn("accepted a new bucket ID, which replaces the ID that this instance had recorded", "bucket", g.Name(),
 			"identity", id, "previous", g.known)
 	}
 	g.saved = g.saved && g.known == id

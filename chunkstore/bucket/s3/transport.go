@@ -249,7 +249,7 @@ func checkResponse(kind string, resp *http.Response) error {
 		// minio-go performs the same check, but on failure it drains the body regardless of its
 		// size.
 		if _, err := minio.ToObjectInfo("", "", resp.Header); err != nil {
-			return fmt.Errorf("%w: status %s: %w", ErrNotS3, resp.Status, err)
+			return fmt.Errorf("%w: status %s with invalid object headers: %w", ErrNotS3, resp.Status, err)
 		}
 		return nil
 	case kind == listObjects:

@@ -64,8 +64,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"only copy of their samples. If it is above 0, stop the Cortex, Mimir or Thanos compactor that is "+
 				"running on the bucket."),
 		failing: gauge("duramen_reconcile_failing_tenants",
-			"Number of tenants whose last bucket scan failed. While scans fail, a tenant's manifest is not "+
-				"reconciled with the bucket."),
+			"Number of tenants whose last bucket scan failed. While scans fail, the tenant's manifest (block list) is not updated to match the bucket."),
 		deleting: gauge("duramen_reconcile_deleting_tenants",
 			"Number of tenants that are marked for deletion and not yet purged. This includes tenants marked by "+
 				"Cortex or Mimir. A deletion can be cancelled until its grace period ends."),

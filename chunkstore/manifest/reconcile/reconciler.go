@@ -221,7 +221,7 @@ func (r *Reconciler) currentScanTime(ctx context.Context) (scanTime, error) {
 		o, err = r.bkt.Stat(ctx, clockKey)
 	}
 	if err != nil {
-		return scanTime{}, fmt.Errorf("read object storage time: %w", errkind.Transient(err))
+		return scanTime{}, fmt.Errorf("read the current time from object storage: %w", errkind.Transient(err))
 	}
 	if o.LastModified.Before(now) {
 		now = o.LastModified

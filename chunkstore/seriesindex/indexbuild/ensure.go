@@ -283,8 +283,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		kept: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_seriesindex_pending_upload_bytes",
-			Help: "Size of the series indexes that are on the local disk because their upload failed. At the limit " +
-				"of 2 GiB, further blocks without a series index cannot be queried.",
+			Help: "Size of the series indexes (per-block lookup files for queries) that are on the local disk because their upload failed. At the limit of 2 GiB, further blocks without a series index cannot be queried.",
 		}),
 	}
 	for _, o := range []string{"found", "built", "corrupt", "failed"} {

@@ -129,7 +129,7 @@ func (c *querierConfig) Validate() error {
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf(
-				"store_gateway_addresses has %q: %w; must be host:port, such as gateway-1:9095", address, err))
+				"store_gateway_addresses has the invalid address %q: %w; must be host:port, such as gateway-1:9095", address, err))
 		}
 	}
 	return errors.Join(errs...)

@@ -56,7 +56,7 @@ func (s *uploadFlags) addLabel(text string) error {
 	_, duplicate := s.labels[name]
 	switch {
 	case !ok || value == "":
-		return fmt.Errorf("%q must have the form name=value", text)
+		return fmt.Errorf("label %q must have the form name=value", text)
 	case !model.UTF8Validation.IsValidLabelName(name) || !model.LabelValue(value).IsValid():
 		return fmt.Errorf("%q is not a valid label", text)
 	case strings.HasPrefix(name, model.ReservedLabelPrefix):

@@ -194,7 +194,7 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 		case err != nil:
 			return errors.Join(append(problems, fmt.Errorf("copy stopped: %w (run the command again to resume)", err))...)
 		case p.from == 0 && p.unlisted > 0:
-			problems = append(problems, fmt.Errorf("tenant %s has %d blocks but no manifest in %s and was not copied",
+			problems = append(problems, fmt.Errorf("tenant %s has %d blocks but no manifest in %s and was not copied, because only blocks that a manifest lists are copied",
 				id, p.unlisted, c.src.Name()))
 		case p.from == 0 && named:
 			missing = append(missing, fmt.Errorf("tenant %s has no manifest in %s", id, c.src.Name()))

@@ -46,7 +46,7 @@ func (s *settings) registerFlags(f *flag.FlagSet) {
 		"Time up to which all ingesters have uploaded their blocks, as shown on the ring page.\nIf unset, the blocks "+
 			"of a time range are assumed to be uploaded two hours after its end.")
 	duration.Var(f, &s.limits.OutOfOrderTimeWindow, "out-of-order-time-window", 3*time.Hour,
-		"Maximum age of a sample that the server accepts, relative to the tenant's newest sample.")
+		"Maximum age of a sample that ingesters accept, relative to the tenant's newest sample.")
 	duration.Var(f, &s.limits.Retention, "retention", 0, "Retention period of the tenant. 0 means forever.")
 	duration.Var(f, &s.limits.RetentionGracePeriod, "retention-grace-period",
 		tenant.DefaultValues().RetentionGracePeriod,

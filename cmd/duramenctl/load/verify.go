@@ -77,7 +77,7 @@ duramenctl verify -seed=1 -series=10000 -from=2026-07-30T11:50:00Z -to=2026-07-3
 				return cli.Usagef("expected at most one tenant ID as argument")
 			case len(args) == 1 && s.ledger != "":
 				return cli.Usagef(
-					"-ledger cannot be combined with a tenant argument: verify either a load run or a tenant's blocks")
+					"-ledger cannot be combined with a tenant argument: verify either the samples of a load test (-ledger) or a tenant's blocks")
 			case len(args) == 1:
 				s.blocks.Show = s.show
 				return s.blocks.Verify(ctx, env, args[0], time.Now())

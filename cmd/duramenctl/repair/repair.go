@@ -64,11 +64,11 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			switch {
 			case s.cfg.Merge.MaxSymbolBytes <= 0:
-				return cli.Usagef("-max-memory-bytes: %d must be greater than zero", s.cfg.Merge.MaxSymbolBytes)
+				return cli.Usagef("-max-memory-bytes must be greater than zero, got %d", s.cfg.Merge.MaxSymbolBytes)
 			case s.cfg.CorruptBlockRetention < 0:
 				return cli.Usagef("-keep: %s must not be negative", s.cfg.CorruptBlockRetention)
 			case len(args) == 0:
-				return cli.Usagef("a tenant is required")
+				return cli.Usagef("a tenant ID is required as argument")
 			case s.accept && (!s.apply || len(args) == 1):
 				return cli.Usagef("-accept-loss requires -apply and the ULIDs of the blocks as arguments")
 			}
@@ -119,7 +119,7 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 			continue // The block was compacted or removed in the meantime.
 		}
 		if !ok {
-			return fmt.Errorf("block %s is not in the manifest of tenant %s", id, c.tenant)
+			return fmt.Errorf("block %s is not in the manifest (block list) of tenant %s", id, c.tenant)
 		}
 
 		cause, err := c.fault(ctx, b)
