@@ -205,7 +205,7 @@ func (m *Manifest) validateDeletions() error {
 			return fmt.Errorf("deletion request ID %d must be positive and below the next free ID %d",
 				d.ID, m.NextDeletion)
 		case i > 0 && m.Deletions[i-1].ID >= d.ID:
-			return fmt.Errorf("series deletion request %d is out of order in the tenant's block manifest, which must list requests by increasing ID", d.ID)
+			return fmt.Errorf("invalid block manifest: series deletion %d is out of order; deletion requests must be sorted by ID", d.ID)
 		}
 	}
 	return nil

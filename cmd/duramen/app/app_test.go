@@ -211,7 +211,7 @@ func TestDataDirectoryIsLocked(t *testing.T) {
 	require.NoError(t, os.Remove(filepath.Join(dir, "instance.json")))
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "instance.json"), 0o700))
 	_, err = New(testConfig(dir), io.Discard)
-	require.ErrorContains(t, err, "read instance identity file")
+	require.ErrorContains(t, err, "read the file that stores the data directory's unique ID")
 	require.NoError(t, os.Remove(filepath.Join(dir, "instance.json")))
 	n = startNode(t, testConfig(dir))
 	require.NotEqual(t, first, n.dataDir.StorageID(), "the failed start released the lock")
