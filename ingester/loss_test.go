@@ -88,7 +88,8 @@ func TestLostRangeOfCheckpointOrMissingSegment(t *testing.T) {
 	_, err := lostRange(&wal.Corruption{Log: wal.DirName, Backup: filepath.Join(backup, "gone")}, 0, 1, 0)
 	require.ErrorIs(t, err, os.ErrNotExist)
 	require.ErrorContains(t, recordLoss(t.Context(), &testCatalog{}, "acme",
-		[]wal.Corruption{{Backup: filepath.Join(backup, "gone")}}, 0, 1, 0), "record lost samples in the manifest")
+		[]wal.Corruption{{Backup: filepath.Join(backup, "gone")}}, 0, 1, 0),
+		"record the time range of lost samples in the tenant's block manifest")
 }
 
 var _ Catalog = (*manifest.Owner)(nil)

@@ -24,7 +24,7 @@ func TestParseAcceptsPrometheusAndGoSyntax(t *testing.T) {
 	}
 	for _, text := range []string{"", "3", "24", "1.5d", "d", "1h2d", "300y", "1 d", "-"} {
 		_, err := Parse(text)
-		require.ErrorContains(t, err, "is not a duration such as 30s, 12h or 90d", text)
+		require.ErrorContains(t, err, ": must be a duration such as 30s, 12h or 90d", text)
 	}
 }
 
@@ -59,6 +59,6 @@ func TestFlag(t *testing.T) {
 	require.Equal(t, "1w", f.Lookup("keep").DefValue)
 	require.NoError(t, f.Parse([]string{"-keep=24d"}))
 	require.Equal(t, 24*day, d)
-	require.ErrorContains(t, f.Parse([]string{"-keep=24"}), `"24" is not a duration`)
+	require.ErrorContains(t, f.Parse([]string{"-keep=24"}), `invalid duration "24": must be a duration`)
 	require.Equal(t, 24*day, d)
 }
