@@ -31,7 +31,7 @@ func checkCommand() cli.Command {
 	var o CheckOptions
 	return cli.Command{
 		Name: "check", Args: "[flags] [TENANT [ULID...]]", Summary: "check blocks for corruption",
-		Long: `Reads every block in each tenant's manifest (block list). Verifies checksums, decodes all samples, and
+		Long: `Reads all blocks in each manifest (a tenant's block list). Verifies checksums, decodes samples, and
 checks that the index, chunks, series index, meta.json and manifest are consistent. Each fault is
 printed with its file, offset and series.
 
