@@ -38,8 +38,7 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Total number of scans of a tenant's blocks for compaction work. If it stops increasing, no compaction "+
 				"or retention runs."),
 		scanFailures: counter("duramen_compactor_scan_failures_total",
-			"Total number of failed scans of a tenant's blocks. A scan fails if the bucket is unavailable or the "+
-				"manifest is unreadable."),
+			"Total number of failed scans of a tenant's blocks. A scan fails if the bucket is unavailable or the tenant's manifest (block list) is unreadable."),
 		jobs: vec("duramen_compactor_jobs_total",
 			"Total number of finished compaction jobs, by kind and outcome. Harmless outcomes are stale (the job was "+
 				"no longer needed), moved (another instance now compacts the tenant) and stopped (shutdown). "+
@@ -64,8 +63,7 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Total number of repair attempts for corrupt blocks, by outcome. Any increase means that the bucket has "+
 				"corrupt objects. The log and the repair report list the lost data.", "outcome"),
 		expired: counter("duramen_compactor_expired_blocks_total",
-			"Total number of blocks removed from a manifest because all their samples were older than the tenant's "+
-				"retention. A sudden increase means that a retention period was shortened."),
+			"Total number of blocks dropped because all their samples were older than the tenant's retention. A sudden increase means that a retention period was shortened."),
 		expiredEarly: counter("duramen_compactor_expired_early_blocks_total",
 			"Total number of expired blocks removed before the end of limits.retention_grace_period because the "+
 				"bucket's disk was nearly full. Increasing the retention cannot bring these blocks back."),
@@ -117,8 +115,7 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		})
 	}
 	sum("duramen_compactor_failing_tenants",
-		"Number of tenants whose manifest could not be read or updated in the last scan, because the bucket is "+
-			"unavailable or the manifest is corrupt. /compactor and the log show the tenants.",
+		"Number of tenants whose manifest (block list) the compactor could not read or update in its last scan. Either the bucket is unavailable or the manifest is corrupt. The /compactor page and the log show the tenants.",
 		nil, func(t *tenantState) int {
 			if t.failedAt.IsZero() {
 				return 0

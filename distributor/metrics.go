@@ -90,8 +90,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			"Total number of inactive series evicted from the distributor's series caches. An increase means that "+
 				"the caches reached their memory limit."),
 		unaccounted: counter("unaccounted_pushes_total",
-			"Total number of writes in which some samples were reported as neither stored nor rejected. Any increase "+
-				"is a bug. The client retries the request."),
+			"Total number of write requests in which ingesters reported some samples as neither stored nor rejected. Any increase is a bug. The client retries the request."),
 	}
 }
 

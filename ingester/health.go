@@ -55,7 +55,7 @@ func (i *Ingester) CheckBlocks() error {
 		if tenants == 0 {
 			return nil
 		}
-		return fmt.Errorf("%s (tenants: %d); see the log", problem, tenants)
+		return fmt.Errorf("%s (tenants: %d); see the log for the affected tenants and the cause", problem, tenants)
 	}
 	err := errors.Join(
 		describe("head compaction failed", uncompacted),

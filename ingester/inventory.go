@@ -126,7 +126,7 @@ func logID(tenantDir string) (string, error) {
 // expected files) in dir. It creates dir if necessary.
 func inventoryTenants(dir string) (ids []string, err error) {
 	if err := os.MkdirAll(dir, 0o777); err != nil {
-		return nil, fmt.Errorf("create the directory for the inventory of local files: %w", err)
+		return nil, fmt.Errorf("create the directory for the records of each tenant's expected WAL segments and blocks: %w", err)
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {

@@ -159,7 +159,7 @@ func lostRange(d *wal.Corruption, window time.Duration, mint, maxt int64) (manif
 
 	begin, end, err := d.WritePeriod()
 	if err != nil {
-		return manifest.LostRange{}, fmt.Errorf("find the time range of corrupt %s segment %d: %w",
+		return manifest.LostRange{}, fmt.Errorf("find the time range of samples lost in corrupt %s segment %d: %w",
 			d.Log, d.Segment, err)
 	}
 

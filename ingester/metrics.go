@@ -151,8 +151,7 @@ func newCollector(ing *Ingester) *collector {
 		logs: desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenants. More than "+
 			"three hours of data means that head compaction is not running."),
 		volumeFree: desc("volume_free_bytes",
-			"Free space on the ingester's volume in bytes. Writes are rejected below "+
-				"duramen_ingester_volume_min_free_bytes."),
+			"Free space on the ingester's volume in bytes. Writes are rejected if it falls below duramen_ingester_volume_min_free_bytes."),
 		volume:  desc("volume_size_bytes", "Size of the ingester's volume in bytes."),
 		minFree: desc("volume_min_free_bytes", "Free space in bytes below which the ingester rejects writes."),
 	}

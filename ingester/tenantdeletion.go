@@ -259,7 +259,7 @@ func (s *tenantSet) remove(t *tenantDB) error {
 	t.mu.Unlock()
 
 	if err := t.stop(); err != nil {
-		s.ing.log.Warn("closing deleted tenant failed", "tenant", t.id, "err", err)
+		s.ing.log.Warn("closing the TSDB of a deleted tenant failed", "tenant", t.id, "err", err)
 	}
 
 	to := filepath.Join(s.ing.cfg.Dir, deletedPrefix+t.id)

@@ -80,7 +80,7 @@ func (g *Gate) PutIfAbsent(ctx context.Context, key string, data []byte) error {
 // object. The two steps are atomic only with respect to other statThenPut calls on g.
 func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
 	if err := g.putLock.Acquire(ctx, 1); err != nil {
-		return fmt.Errorf("put %s if absent: %w", key, err)
+		return fmt.Errorf("upload object %s if it does not exist yet: %w", key, err)
 	}
 	defer g.putLock.Release(1)
 

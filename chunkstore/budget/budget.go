@@ -54,9 +54,7 @@ type Config struct {
 // memory for the ingester's TSDB heads, the PromQL engine and uncollected garbage.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.LimitBytes, "chunkstore.memory.limit-bytes", 0,
-		"Memory limit in bytes from which the chunkstore's cache and buffer sizes are calculated. If 0, the smallest "+
-			"of the container limit (cgroup v1 or v2), GOMEMLIMIT and physical memory is used. It does not limit the "+
-			"memory of the whole process.")
+		"Amount of memory in bytes used to size the caches and buffers for reading blocks. It does not limit the memory of the whole process. If 0, it is the smallest of the container limit (cgroup v1 or v2), GOMEMLIMIT and physical memory.")
 	f.Float64Var(&c.DirectoriesFraction, "chunkstore.memory.directories-fraction", 0.05,
 		"Fraction of the memory limit for caching the table of contents of each block's index. Queries use it to "+
 			"locate the series of a metric.")
@@ -236,7 +234,7 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 			}),
 			Waiting: f.NewGauge(prometheus.GaugeOpts{
 				Name: "duramen_chunk_pool_waiting_queries",
-				Help: "Number of queries waiting for chunk buffers.",
+				Help: "Number of queries that are waiting for memory to read chunks from object storage.",
 			}),
 			WaitSeconds: f.NewHistogram(prometheus.HistogramOpts{
 				Name:    "duramen_chunk_pool_wait_duration_seconds",
@@ -246,8 +244,7 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 		}),
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_chunk_pool_rejected_reservations_total",
-			Help: "Total number of chunk buffer reservations that were not granted. The reason is size (above the " +
-				"per-query limit), timeout (waited too long) or canceled (the query was canceled).",
+			Help: "Total number of times that a query was denied memory for reading chunks, by reason: size (above the per-query limit), timeout (waited too long) or canceled (the query was canceled).",
 		}, []string{"reason"}),
 	}
 	for _, reason := range []string{"size", "timeout", "canceled"} {

@@ -166,7 +166,7 @@ func (m *Manifest) validate() error {
 			return err
 		}
 		if _, twice := seen[b.ULID]; twice {
-			return fmt.Errorf("block %s is listed twice", b.ULID)
+			return fmt.Errorf("block %s is listed twice in the tenant's block manifest", b.ULID)
 		}
 		seen[b.ULID] = struct{}{}
 		if b.AddedVersion > m.Version {

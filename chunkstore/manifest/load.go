@@ -185,7 +185,7 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
 		err = errkind.New(errkind.Corrupt,
-			"object contains version %d of tenant %s, but its name specifies another version or tenant",
+			"object contains version %d of tenant %s, but its name specifies another manifest version or tenant",
 			m.Version, m.Tenant)
 	}
 	if err != nil {
@@ -223,7 +223,7 @@ func (o *Owner) checkObjectSize(ctx context.Context, key string, n int) error {
 		return errkind.Transient(err)
 	}
 	if e.Size != int64(n) {
-		return errkind.New(errkind.Unavailable, "received %d of %d bytes", n, e.Size)
+		return errkind.New(errkind.Unavailable, "incomplete download of the block manifest: received %d of %d bytes", n, e.Size)
 	}
 	return nil
 }

@@ -138,7 +138,7 @@ func (b *Block) validate() error {
 		return errkind.New(errkind.Invalid, "block %s: size is %d bytes, must not be negative", b.ULID, b.SizeBytes)
 	case b.ExpiredFor < 0:
 		return errkind.New(errkind.Invalid,
-			"block %s: time since it passed retention is %d ms, must not be negative", b.ULID, b.ExpiredFor)
+			"block %s has an invalid manifest entry: time since it passed retention is %d ms, must not be negative", b.ULID, b.ExpiredFor)
 	case b.IndexBytes < 0 || b.IndexBytes > b.SizeBytes:
 		return errkind.New(errkind.Invalid, "block %s: index size %d must be between 0 and the block size %d",
 			b.ULID, b.IndexBytes, b.SizeBytes)

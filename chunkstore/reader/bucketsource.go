@@ -137,7 +137,7 @@ func (l *BucketSource) classifyShortRead(ctx context.Context, obj cache.Object, 
 
 // errTimeout is part of the error chain of a bucket read that timed out. The timeoutError function
 // checks for it to avoid wrapping the same error twice.
-var errTimeout = errors.New("did not respond in time")
+var errTimeout = errors.New("did not respond in time to a read request")
 
 // timeoutError adds the bucket's name to err if a bucket read exceeded its deadline. Other errors
 // are returned unchanged. That includes a deadline that expired while the query was waiting for

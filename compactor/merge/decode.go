@@ -259,7 +259,7 @@ func verifyTimes(metas []chunks.Meta, times []timedValue, it chunkenc.Iterator) 
 		}
 	}
 	if n != len(times) {
-		return fmt.Errorf("chunks have %d samples, expected %d", n, len(times))
+		return fmt.Errorf("verify merged chunks: chunks have %d samples, expected %d", n, len(times))
 	}
 	return nil
 }

@@ -66,7 +66,7 @@ func NewRecent(groups []rulefmt.RuleGroup) (*Recent, error) {
 				err = parser.Walk(selectorCollector(r.names), expr, nil)
 			}
 			if err != nil {
-				return nil, fmt.Errorf("built-in alert %s: %w", rule.Alert, err)
+				return nil, fmt.Errorf("built-in alert %s has an invalid expression: %w", rule.Alert, err)
 			}
 			r.expressions[expr.String()] = true
 		}
@@ -91,7 +91,7 @@ func (names selectorCollector) Visit(node parser.Node, _ []parser.Node) (parser.
 			return nil, fmt.Errorf("range selector %s must not be longer than %s", n, maxRange)
 		}
 	case *parser.SubqueryExpr:
-		return nil, fmt.Errorf("subquery %s is not supported", n)
+		return nil, fmt.Errorf("subquery %s is not supported in built-in alerts", n)
 	}
 	return names, nil
 }

@@ -65,7 +65,7 @@ var (
 	// errUnreachable means that the connection to the ingester is failing.
 	errUnreachable = errors.New("connection to ingester is down")
 	// errWrongIngester means that the address now belongs to a different ingester.
-	errWrongIngester = errors.New("address belongs to a different ingester")
+	errWrongIngester = errors.New("address belongs to a different ingester than the ring lists for it")
 	// errClientClosed means that this process is shutting down.
 	errClientClosed = errors.New("ingester client is closed")
 	// errDraining means that the ingester's process is shutting down.

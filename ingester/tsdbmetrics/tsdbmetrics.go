@@ -40,7 +40,7 @@ func New(reg *prometheus.Registry) (*Metrics, error) {
 	}
 	samples, ok := c.(*prometheus.CounterVec)
 	if !ok {
-		return nil, fmt.Errorf("metric of appended samples has unexpected type %T", c)
+		return nil, fmt.Errorf("the TSDB metric that counts appended samples has unexpected type %T", c)
 	}
 
 	m := &Metrics{

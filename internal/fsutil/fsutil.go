@@ -61,7 +61,7 @@ func ReadJSON(name string, v any) error {
 		return err
 	}
 	if err := json.Unmarshal(data, v); err != nil {
-		return fmt.Errorf("%w: %s (%d bytes): %w", ErrCorrupt, name, len(data), err)
+		return fmt.Errorf("%w: %s (%d bytes) is not valid JSON: %w", ErrCorrupt, name, len(data), err)
 	}
 	return nil
 }

@@ -89,7 +89,7 @@ func (s *Select) Open(
 	}
 	if call.Sets != len(sets) {
 		defer call.close()
-		return Opened{}, call.fail(fmt.Errorf("server returned %d series sets, expected %d", call.Sets, len(sets)))
+		return Opened{}, call.fail(fmt.Errorf("invalid gRPC response: server returned %d series sets, expected %d", call.Sets, len(sets)))
 	}
 
 	f := &feed{sel: s, call: call, replace: onFailure, labels: newLabelsDecoder(), reading: s.chunks == ChunksAtOnce}

@@ -51,8 +51,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Time that queries and remote reads waited for a concurrency slot, in seconds.",
 		}),
 		missingBlocks: counter("missing_blocks",
-			"Total number of query retries with a fresh manifest because a block listed in the previous manifest was "+
-				"missing from the bucket. A high rate means that blocks are deleted manually or too early."),
+			"Total number of queries retried because a block was listed in the tenant's manifest (block list) but missing from the bucket. A high rate means that blocks are deleted manually or too early."),
 		interruptedReads: counter("interrupted_responses",
 			"Total number of query retries because a read from an ingester was interrupted. The ingester became unreachable or deleted blocks that the query was about to read."),
 		memoryRetries: counter("memory_retries",

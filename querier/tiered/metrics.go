@@ -19,8 +19,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		replans: counter("replans", "Total number of query retries caused by an outdated list of the tenant's blocks "+
 			"(the manifest). A high rate means that queriers refresh manifests too late."),
 		lost: counter("lost_range_warnings",
-			"Total number of queries that were given a warning because their time range overlaps samples that are "+
-				"known to be lost."),
+			"Total number of queries that returned a warning because samples in their time range are known to be lost."),
 		manifestRefreshes: counter("manifest_refreshes",
 			"Total number of times that a tenant's manifest (its list of blocks) was refreshed from the bucket. The "+
 				"rate grows with the number of queried tenants."),

@@ -47,8 +47,7 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 		}),
 		dropped: factory.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_ring_dropped_messages_total",
-			Help: "Total number of dropped gossip messages, by reason. The reasons cluster, cluster_label and " +
-				"encryption_key mean that the sender belongs to another cluster or uses a different key.",
+			Help: `Total number of dropped gossip messages, by reason. If the reason is "cluster", "cluster_label" or "encryption_key", the sender belongs to another cluster or uses a different encryption key.`,
 		}, []string{"reason"}),
 		problems: factory.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_ring_problem",

@@ -332,7 +332,7 @@ func (n *Node) clearLoss() {
 	if !n.recordDiskResult(n.saveIdentity(func(id *identity) { id.LostBefore, id.LostTailOnly = 0, false })) {
 		return
 	}
-	n.log.Info("other zones have uploaded the time range that this ingester lost, so queries can use it again",
+	n.log.Info("other zones have uploaded the time range that this ingester lost, so queries can use this ingester again",
 		"before", time.UnixMilli(before).UTC())
 	n.member.Floor = max(n.member.Floor, before)
 	n.announce()

@@ -186,7 +186,7 @@ func checkResponse(resp *http.Response) error {
 		return fmt.Errorf("status %s: redirects are not followed; configure the final URL instead: %q", resp.Status,
 			location)
 	case resp.StatusCode >= http.StatusBadGateway && resp.StatusCode <= http.StatusGatewayTimeout:
-		return fmt.Errorf("%w: status %s: %s", errUnreachable, resp.Status, body)
+		return fmt.Errorf("%w: request failed with HTTP status %s: %s", errUnreachable, resp.Status, body)
 	case fromProxy:
 		return fmt.Errorf("status %s with an HTML page, probably from a proxy: %s", resp.Status, body)
 	case resp.StatusCode/100 == 2:

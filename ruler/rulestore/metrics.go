@@ -23,9 +23,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		writes: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_rulestore_writes_total",
-			Help: "Total number of attempts to store a tenant's rules, by outcome. The outcomes are success, failed " +
-				"(object storage error), conflict (another writer was faster) and outdated (this process stalled " +
-				"during the write). The last two are retried.",
+			Help: `Total number of attempts to store a tenant's rules, by outcome: "success", "failed" (object storage error), "conflict" (concurrent update, retried) or "outdated" (the write took too long, retried).`,
 		}, []string{"outcome"}),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_rulestore_corrupt_total",

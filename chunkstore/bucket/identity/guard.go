@@ -420,7 +420,7 @@ func (g *Guard) forget() {
 		return
 	}
 	if err := g.cfg.Remember(""); err != nil {
-		g.log.Error("failed to remove previous bucket identity from disk", "bucket", g.Name(), "err", err)
+		g.log.Error("failed to remove the saved bucket ID from local disk; it differs from the bucket ID that the cluster uses", "bucket", g.Name(), "err", err)
 		return
 	}
 	g.known, g.saved = "", false

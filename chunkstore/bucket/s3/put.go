@@ -33,7 +33,7 @@ func (b *Bucket) Put(ctx context.Context, key string, r io.Reader, size int64) e
 func (b *Bucket) put(ctx context.Context, key string, r io.Reader, size int64) error {
 	switch {
 	case size < 0:
-		return fmt.Errorf("size %d must not be negative", size)
+		return fmt.Errorf("object size %d must not be negative", size)
 	case size > b.cfg.PartSizeBytes:
 		return b.putMultipart(ctx, key, r, size)
 	}

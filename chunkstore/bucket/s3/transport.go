@@ -257,7 +257,7 @@ func checkResponse(kind string, resp *http.Response) error {
 	case kind == deleteObjects:
 		return checkDocument(resp, "DeleteResult", maxPageBytes)
 	case (kind == putObject || kind == uploadPart) && resp.Header.Get("ETag") == "":
-		return fmt.Errorf("%w: status %s without an ETag header", ErrNotS3, resp.Status)
+		return fmt.Errorf("%w: upload returned status %s without an ETag header", ErrNotS3, resp.Status)
 	default:
 		return nil
 	}

@@ -44,13 +44,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"blocks that are missing from the manifest, including blocks from Cortex, Mimir and Thanos, and deletes "+
 			"objects that are no longer needed. 0 disables scans for all tenants.")
 	duration.Var(f, &c.IdleReconcileInterval, "manifest.idle-reconcile-interval", 24*time.Hour,
-		"Maximum interval between bucket scans for an idle tenant. The interval is a twelfth of the time since the "+
-			"tenant's last block was added, up to this limit. 0 scans idle tenants as often as active tenants. Use 0 "+
-			"if Cortex, Mimir or Thanos occasionally write blocks to the bucket. Each scan costs at least one request.")
+		"Maximum interval between scans of the bucket for an idle tenant's blocks. Scans become less frequent the longer a tenant has no new block, up to this limit. 0 scans idle tenants as often as active tenants. Use 0 if Cortex, Mimir or Thanos occasionally write blocks to the bucket.")
 	duration.Var(f, &c.DeletionDelay, "manifest.deletion-delay", 2*time.Hour,
-		"Delay between the removal of a block from the manifest and the deletion of its objects. The effective "+
-			"minimum is 1h. If Cortex, Mimir or Thanos read the same bucket, set it higher than the time they take "+
-			"to act on deletion marks.")
+		"Delay between the removal of a block from the tenant's manifest (block list) and the deletion of its objects. Values below 1h are treated as 1h. If Cortex, Mimir or Thanos read the same bucket, set it higher than the time they take to act on deletion marks.")
 	f.BoolVar(&c.BucketIndex, "manifest.bucket-index", true,
 		"Write bucket-index.json.gz for each tenant. Cortex and Mimir read this file to find a tenant's blocks.")
 	duration.Var(f, &c.IdleBucketIndexInterval, "manifest.idle-bucket-index-interval", 24*time.Hour,

@@ -42,9 +42,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	m := &metrics{
 		scans: counters("duramen_reconcile_tenant_scans_total",
-			"Total number of scans that compared a tenant's bucket directory with its manifest, by outcome. The "+
-				"outcome failed means that object storage failed or the manifest is unreadable. The log identifies "+
-				"the tenant.", "outcome", scanDone, scanFailed),
+			"Total number of scans that compared a tenant's blocks in the bucket with its manifest (block list), by outcome. A scan fails if object storage is unavailable or the manifest is unreadable. The log identifies the tenant.", "outcome", scanDone, scanFailed),
 		adopted: counters("duramen_reconcile_adopted_blocks_total",
 			`Total number of blocks that a bucket scan found missing from their tenant's manifest (block list) and added to it. The writer label is "duramen" for blocks that Duramen uploaded, or "foreign" for blocks from another system.`, "writer", "duramen", "foreign"),
 		deleted: counters("duramen_reconcile_deleted_blocks_total",

@@ -88,7 +88,7 @@ func (c *checker) run(ctx context.Context, tenantID string, ids []ulid.ULID) err
 			return err
 		}
 		if err == nil && inv.Manifest.Version == 0 && len(inv.Blocks) > 0 {
-			err = fmt.Errorf("tenant %s has %d blocks in the bucket but no manifest", id, len(inv.Blocks))
+			err = fmt.Errorf("tenant %s has %d blocks in the bucket but no manifest (the block list that queries use)", id, len(inv.Blocks))
 		}
 		if err != nil {
 			c.problems = append(c.problems, err)

@@ -57,14 +57,14 @@ func (s *loadFlags) registerFlags(f *flag.FlagSet) {
 	f.IntVar(&s.send.Attempts, "attempts", 0,
 		"Maximum number of attempts per request. 0 means no limit. Retries are safe.")
 	duration.Var(f, &s.send.Spread, "spread", 10*time.Minute,
-		"Maximum time by which one connection may get ahead of another, measured in sample timestamps.")
+		"Limit on how far one connection may run ahead of the others, as a difference between the timestamps of the samples that they send.")
 	duration.Var(f, &s.timeout, "timeout", time.Minute, "Timeout of a single request.")
 	f.StringVar(&s.ledger, "ledger", "",
 		"File in which to record the outcome of each request, for \"duramenctl verify\". The file\nmust not exist, "+
 			"unless -resume is set.")
 	f.BoolVar(&s.resume, "resume", false, "Resume the interrupted load run that is recorded in the -ledger file.")
 	f.IntVar(&s.pid, "pid", 0,
-		"Process ID of the server. If set, the command reports the server's CPU and memory usage.")
+		"Process ID of the Duramen server under test. If set, the command reports the server's CPU and memory usage.")
 }
 
 // Command returns the "load" command.

@@ -95,7 +95,7 @@ duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 			duration.Var(f, &grace, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod,
 				"Time for which blocks are kept after they exceed the retention period. Set it to the tenant's\n"+
 					"limits.retention_grace_period to show when expired blocks are removed.")
-			f.Uint64Var(&number, "version", 0, "Manifest version to show. 0 means the latest version.")
+			f.Uint64Var(&number, "version", 0, "Version of the tenant's manifest (block list) to show. 0 means the latest version.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			tenantID, more, err := target.ParseBlockArgs(args)

@@ -59,7 +59,7 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 				"Memory limit for label names and values. Each takes about 200 bytes plus twice its length.\nA block "+
 					"that needs more is not repaired.")
 			duration.Var(f, &s.cfg.CorruptBlockRetention, "keep", repair.DefaultKeep,
-				"Time for which the objects of a corrupt block are kept.")
+				"Time for which the objects of a corrupt block are kept in the bucket after the block is replaced.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			switch {

@@ -69,7 +69,7 @@ duramenctl rules backfill -bucket=./data/bucket -from=2026-07-01 -to=2026-07-15 
 				"Tenant ID. For a single node, use its tenancy.default-tenant.")
 			f.StringVar(&from, "from", "", "Start `time` of the backfill, such as -30d or 2026-07-01.")
 			f.StringVar(&to, "to", "-11h1m",
-				"End `time` of the backfill (exclusive). The default is the latest allowed time.")
+				"End `time` of the backfill (exclusive). It must be more than 11 hours in the past.")
 			duration.Var(f, &wait, "wait", time.Minute,
 				"Maximum time to wait for the uploaded blocks of a rule to become queryable.")
 		},
