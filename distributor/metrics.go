@@ -37,8 +37,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 	gauge := func(name, help string, value func() float64) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_distributor_" + name, Help: help}, value)
 	}
-	gauge("inflight_bytes", "Memory in bytes used by in-flight write requests. Near -distributor.max-inflight-bytes, "+
-		"writes are rejected with 503.", func() float64 { return float64(d.inflight.Load()) })
+	gauge("inflight_bytes", "Memory in bytes used by in-flight write requests. When it approaches -distributor.max-inflight-bytes, writes are rejected with HTTP 503.", func() float64 { return float64(d.inflight.Load()) })
 	gauge("series_cache_budget_bytes", "Memory limit in bytes for the caches of recently written series that speed up write requests. It changes only on restart.", func() float64 { return float64(d.budget.Limit()) })
 	gauge("series_cache_budget_used_bytes",
 		"Memory in bytes used by all series caches of the write path. At the limit, new series are not cached and "+
@@ -79,8 +78,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			"Total number of invalid exemplars and metadata entries that were dropped. The request does not fail "+
 				"because of them.", "type"),
 		hits: counter("series_cache_hits_total",
-			"Total number of written series that were found in the series cache, so that a numeric ID could replace "+
-				"their labels. A lower hit ratio means that writes cost more CPU."),
+			"Total number of written series that were found in the distributor's series cache. A lower hit ratio means that writes cost more CPU."),
 		misses: counter("series_cache_misses_total",
 			"Total number of series that were not in the series cache. A steady increase means series churn or a "+
 				"cache that is too small."),

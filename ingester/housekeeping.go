@@ -61,7 +61,7 @@ func (i *Ingester) housekeep(ctx context.Context) {
 		inst.release()
 
 		if err := t.closeIdle(inst, func() bool { return i.canClose(inst) }); err != nil {
-			i.log.Error("closing idle tenant failed", "tenant", t.id, "err", err)
+			i.log.Error("closing idle tenant's TSDB failed", "tenant", t.id, "err", err)
 		}
 	}
 }

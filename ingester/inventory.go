@@ -130,7 +130,7 @@ func inventoryTenants(dir string) (ids []string, err error) {
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return nil, fmt.Errorf("list the tenants in the inventory of local files: %w", err)
+		return nil, fmt.Errorf("read the directory that records each tenant's expected local files: %w", err)
 	}
 	for _, e := range entries {
 		if id, ok := strings.CutSuffix(e.Name(), inventorySuffix); ok && tenant.ValidateID(id) == nil {

@@ -146,9 +146,7 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 	duration.Var(f, &v.RetentionGracePeriod, "limits.retention-grace-period", 72*time.Hour,
 		"Grace period before blocks beyond limits.retention_period are deleted from object storage. It allows a wrong retention period or clock to be corrected without data loss. 0 means no grace period. Only time during which a compactor is running counts. With a filesystem bucket, blocks are deleted earlier if the disk is nearly full.")
 	f.IntVar(&v.MaxDeletions, "limits.max-deletions", 1000,
-		"Maximum number of series deletion requests per tenant. Requests count if they are not yet applied to all "+
-			"blocks, or are from the last 30 days. 0 means no limit. Additional requests are rejected with 422. "+
-			"Every query must match its series against each deletion request.")
+		"Maximum number of series deletion requests per tenant. Further requests are rejected with HTTP 422. A request counts for 30 days, or longer if it is not yet applied to all blocks. Each request adds work to every query. 0 means no limit.")
 	f.Var(&v.AlertmanagerURLs, "limits.alertmanager-urls",
 		"Alertmanager URLs for a tenant's alerts, in the same format as ruler.alertmanager_urls. If empty, "+
 			"ruler.alertmanager_urls is used.")

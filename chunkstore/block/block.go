@@ -175,7 +175,7 @@ func verifySize(ctx context.Context, bkt bucket.Bucket, key string, size int64) 
 		return errkind.Transient(err)
 	}
 	if size >= 0 && o.Size != size {
-		return errkind.New(errkind.Corrupt, "%w: %s has %d bytes, expected %d", ErrIncomplete, key, o.Size, size)
+		return errkind.New(errkind.Corrupt, "%w: object %s has %d bytes, expected %d", ErrIncomplete, key, o.Size, size)
 	}
 	return nil
 }

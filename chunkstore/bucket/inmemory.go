@@ -201,7 +201,7 @@ func newBody(ctx context.Context, key string, r io.ReaderAt, off, length int64, 
 // is canceled.
 func copyExactly(ctx context.Context, w io.Writer, r io.Reader, size int64) error {
 	if size < 0 {
-		return fmt.Errorf("size %d must not be negative", size)
+		return fmt.Errorf("upload size %d must not be negative", size)
 	}
 
 	r = ContextReader{ctx, r}
@@ -210,7 +210,7 @@ func copyExactly(ctx context.Context, w io.Writer, r io.Reader, size int64) erro
 		return err
 	}
 	if n < size {
-		return fmt.Errorf("body has %d bytes, expected %d: %w", n, size, io.ErrUnexpectedEOF)
+		return fmt.Errorf("upload body has %d bytes, expected %d: %w", n, size, io.ErrUnexpectedEOF)
 	}
 
 	switch more, err := io.CopyN(io.Discard, r, 1); {

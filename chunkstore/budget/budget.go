@@ -68,8 +68,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Fraction of the memory for reading chunks (chunkstore.memory.chunks_fraction) that one query may hold at a "+
 			"time. A query that needs more is rejected with HTTP 422.")
 	duration.Var(f, &c.MaxWait, "chunkstore.memory.max-wait", 20*time.Second,
-		"Maximum time that a query waits for chunk buffers before it is rejected with HTTP 429. If 0, the query "+
-			"waits until it is canceled or times out.")
+		"Maximum time that a query waits for memory to read chunks before it is rejected with HTTP 429. If 0, the query waits until it is canceled or times out.")
 }
 
 // Validate returns the joined errors of all invalid settings.
@@ -221,8 +220,7 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 	f := promauto.With(reg)
 	f.NewGauge(prometheus.GaugeOpts{
 		Name: "duramen_chunk_pool_limit_bytes",
-		Help: "Maximum number of chunk buffer bytes that all queries together may reserve. Calculated from the " +
-			"memory limit at startup.",
+		Help: "Maximum memory in bytes that all queries together may reserve for reading chunks. Calculated from the memory limit at startup.",
 	}).Set(float64(cfg.Bytes))
 	p := &Pool{
 		cfg: cfg,
@@ -292,8 +290,7 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		return release, nil
 	case ctx.Err() != nil:
 		p.rejected.WithLabelValues("canceled").Inc()
-		err = fmt.Errorf("wait for %d bytes of chunk buffers: other queries are using the pool of %d bytes "+
-			"(chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
+		err = fmt.Errorf("wait for %d bytes of memory to read chunks: other queries are using the pool of %d bytes (chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
 		if errors.Is(err, context.DeadlineExceeded) {
 			return nil, &errkind.Error{Kind: errkind.Limited, Err: err}
 		}

@@ -64,7 +64,7 @@ func newRangesMetrics(reg prometheus.Registerer) *rangesMetrics {
 		}),
 		fromDisk: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_disk_bytes_total",
-			Help: "Total number of bytes that range reads got from the disk cache instead of the bucket.",
+			Help: "Total number of bytes of bucket objects that were served from the disk cache instead of being downloaded.",
 		}),
 	}
 }
@@ -91,8 +91,7 @@ func newDiskMetrics(reg prometheus.Registerer, disabled func() bool) *diskMetric
 		}),
 		disabled: gaugefunc.Register(reg, prometheus.GaugeOpts{
 			Name: "duramen_cache_disk_disabled",
-			Help: "Whether the disk cache is temporarily disabled (1) because the disk failed repeatedly or is not " +
-				"responding, or in use (0).",
+			Help: "1 if the disk cache is temporarily disabled because the disk failed repeatedly or is not responding, 0 otherwise.",
 		}, func() float64 {
 			if disabled() {
 				return 1

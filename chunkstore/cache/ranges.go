@@ -31,7 +31,7 @@ var ErrShort = errors.New("object has an unexpected size")
 var ErrSpan = errors.New("requested byte range is outside of the object")
 
 // ErrLocked is returned by OpenDisk if another process uses the cache directory.
-var ErrLocked = errors.New("directory is in use by another process")
+var ErrLocked = errors.New("cache directory is in use by another process")
 
 const (
 	// maxRequestsPerRead limits the concurrent bucket requests of one Ranges.Read call.

@@ -13,7 +13,7 @@ import (
 
 // ErrConflict indicates that a change cannot be applied to the newest version of a manifest. Errors
 // that wrap it are of kind Unprocessable, because retrying the same change does not help.
-var ErrConflict = errors.New("change conflicts with the manifest")
+var ErrConflict = errors.New("change conflicts with the manifest (the tenant's current block list)")
 
 // conflict returns an error for a change that cannot be applied to a tenant's current list of
 // blocks. The error wraps ErrConflict and is classified as errkind.Unprocessable.
@@ -161,7 +161,7 @@ type Annotation struct {
 // errUnlisted indicates that none of the blocks passed to Annotate is in the cached copy of the
 // tenant's manifest (its list of blocks). That copy may be outdated, so the error triggers a check
 // for a newer version in the bucket.
-var errUnlisted = errors.New("block is not listed in the manifest")
+var errUnlisted = errors.New("block is not listed in the manifest (the tenant's block list)")
 
 // Annotate atomically updates the metadata of blocks in the tenant's manifest (its list of blocks).
 // It ignores blocks that are not listed, and writes nothing if nothing changes. If two updates set

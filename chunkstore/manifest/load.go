@@ -81,7 +81,7 @@ func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Ve
 		}
 	}
 	return nil, Version{}, errkind.New(errkind.Unavailable,
-		"latest manifest version was deleted between listing and reading it (%d attempts)", listAttempts)
+		"load the tenant's block list: the latest manifest version was deleted between listing and reading it (%d attempts)", listAttempts)
 }
 
 // findNewest returns the newest version of the tenant's manifest (its list of blocks) in the

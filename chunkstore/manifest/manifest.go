@@ -129,7 +129,7 @@ func (b Block) normalized() (Block, error) {
 func (b *Block) validate() error {
 	switch {
 	case b.ULID == ulid.ULID{}:
-		return errkind.New(errkind.Invalid, "block has no ULID")
+		return errkind.New(errkind.Invalid, "invalid manifest entry: block has no ULID")
 	case b.MinTime > b.MaxTime:
 		return errkind.New(errkind.Invalid, "block %s: min time %d is after max time %d", b.ULID, b.MinTime, b.MaxTime)
 	case b.Level < 1:
@@ -152,7 +152,7 @@ func (b *Block) validate() error {
 func validateSeriesIndex(id ulid.ULID, size, directory int64) error {
 	if directory < 0 || directory > size || (directory == 0) != (size == 0) {
 		return errkind.New(errkind.Invalid,
-			"block %s: invalid table of contents size %d for a series index of %d bytes", id, directory, size)
+			"block %s: invalid table of contents size of %d bytes for a series index file of %d bytes", id, directory, size)
 	}
 	return nil
 }

@@ -175,7 +175,7 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 		// listing.
 		c.confirmed = time.Time{}
 		return false, errkind.New(errkind.Unavailable,
-			"manifest version %d existed but was deleted before it could be read: %w", next.Version, putErr)
+			"update the tenant's block list: another process wrote manifest version %d first, but that version was deleted before it could be read: %w", next.Version, putErr)
 	case errors.Is(err, errAbsent):
 		return false, errkind.Transient(putErr) // The put may still complete. The next attempt then finds the version.
 	case err != nil:
@@ -275,7 +275,7 @@ func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 		return
 	}
 	if err := o.bkt.Delete(ctx, keys...); err != nil {
-		o.log.Warn("failed to delete old manifest versions", "tenant", tenantID, "versions", len(keys), "err", err)
+		o.log.Warn("failed to delete old versions of the tenant's block manifest", "tenant", tenantID, "versions", len(keys), "err", err)
 	}
 }
 

@@ -181,7 +181,7 @@ func (l *BucketSource) directory(ctx context.Context, tenant string, b manifest.
 			if err == nil || !errors.Is(err, ErrGone) && !errors.Is(err, ErrCorrupt) {
 				return d, err
 			}
-			l.log.Warn("series index is missing or corrupt, rebuilding it", "tenant", tenant,
+			l.log.Warn("series index is missing or corrupt, rebuilding it from the block", "tenant", tenant,
 				"block", b.ULID, "err", err)
 		}
 

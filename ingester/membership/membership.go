@@ -167,7 +167,7 @@ func (m *Membership) flushAll(ctx context.Context) error {
 		return m.lastErr
 	}
 	if err != nil {
-		m.log.Warn("flush for shutdown failed, retrying", "err", err)
+		m.log.Warn("uploading the ingester's samples before shutdown failed, retrying", "err", err)
 	}
 	m.lastErr = err
 	return err
@@ -216,7 +216,7 @@ func (m *Membership) leave(ctx context.Context) error {
 	floor := m.ingester.LeaveFloor()
 	for now := m.now().UnixMilli(); now < floor; now = m.now().UnixMilli() {
 		if err := service.Wait(ctx, time.Duration(floor-now)*time.Millisecond); err != nil {
-			return fmt.Errorf("leave the ring: wait until %s, when no stored sample is in the future: %w",
+			return fmt.Errorf("interrupted while waiting to leave the ring until %s, because the ingester has samples with future timestamps: %w",
 				time.UnixMilli(floor).UTC().Format(time.RFC3339), err)
 		}
 	}

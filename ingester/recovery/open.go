@@ -156,7 +156,7 @@ func (r *Result) replay(ctx context.Context, o Options, logs *wal.Result) error 
 		case tsdbmetrics.Value(repairs, &dto.Metric{}) == 0:
 			return nil
 		case attempt > 1:
-			err = errkind.New(errkind.Corrupt, "WAL replay failed after a repair")
+			err = errkind.New(errkind.Corrupt, "WAL replay failed after a repair of the corrupt WAL")
 		default:
 			err = logs.RecordLoss(wal.Corruption{
 				Log: wal.DirName, Reason: "Prometheus repaired the WAL during replay and deleted unreadable data",

@@ -104,7 +104,7 @@ func (t *tenantLogs) scan(ctx context.Context, log string, first int, deep bool)
 		for ; next < n; next++ {
 			t.segments = append(t.segments, segmentScan{
 				log: log, index: next, path: wlog.SegmentName(dir, next), missing: true,
-				corrupt: []corruptRange{{reason: errors.New("segment file is missing")}},
+				corrupt: []corruptRange{{reason: errors.New("WAL segment file is missing")}},
 			})
 		}
 

@@ -143,7 +143,7 @@ func (w *Syncer) Forget(tenantDir string) {
 // files that were already open at the time.
 func (w *Syncer) Open() (err error) {
 	if w.volume, err = os.Open(w.opts.Dir); err != nil {
-		return fmt.Errorf("open WAL volume: %w", err)
+		return fmt.Errorf("open the data directory for syncing WALs to disk: %w", err)
 	}
 	return nil
 }

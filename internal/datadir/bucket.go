@@ -35,9 +35,9 @@ func (d *Dir) BucketID(log *slog.Logger) (id string, lost bool, _ error) {
 	var b bucketFile
 	err := fsutil.ReadJSON(filepath.Join(d.path, bucketFileName), &b)
 	if errors.Is(err, fsutil.ErrCorrupt) {
-		log.Warn("bucket identity file is corrupt, reading the identity from the bucket", "err", err)
+		log.Warn("local file with the expected bucket ID is corrupt, using the ID stored in the bucket", "err", err)
 	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return "", false, fmt.Errorf("read bucket identity file: %w", err)
+		return "", false, fmt.Errorf("read the local file with the expected bucket ID: %w", err)
 	}
 	return b.ID, err != nil, nil
 }

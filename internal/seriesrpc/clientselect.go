@@ -27,7 +27,7 @@ var (
 	errClosed = errors.New("series set was read after its query was closed")
 	// errSeriesMismatch is returned if a replacement server sends different series for a block than
 	// the failed server did. Blocks are immutable, so one of the servers is wrong.
-	errSeriesMismatch = errors.New("two servers returned different series for the same block")
+	errSeriesMismatch = errors.New("two servers returned different series for the same block, so the results of one of them are wrong")
 )
 
 // Select is the client side of a series query. It holds series sets that are filled by one or more

@@ -206,7 +206,7 @@ func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequen
 		return v.source.Current(ctx, tenantID)
 	case !k.refreshed.IsZero() && age > maxManifestAge && errkind.Of(err) == errkind.Unavailable:
 		v.metrics.manifestStale.Inc()
-		return nil, fmt.Errorf("manifest was last refreshed %s ago, which exceeds the limit of %s: %w",
+		return nil, fmt.Errorf("the tenant's block manifest was last refreshed %s ago, which exceeds the limit of %s: %w",
 			age.Round(time.Second), maxManifestAge, err)
 	default:
 		return nil, err

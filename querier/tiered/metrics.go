@@ -26,7 +26,6 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		manifestRefreshFailures: counter("manifest_refresh_failures",
 			"Total number of failed reloads of a tenant's manifest (block list) from the bucket. After a failure, queries use the cached list for up to 30 minutes and may miss new blocks."),
 		manifestStale: counter("manifest_too_old",
-			"Total number of queries rejected because the manifest could not be refreshed for 30 minutes. Samples in "+
-				"the bucket cannot be queried until the bucket is reachable again."),
+			"Total number of queries rejected because the tenant's block list could not be refreshed from the bucket for 30 minutes. Samples in the bucket cannot be queried until the bucket is reachable again."),
 	}
 }

@@ -110,7 +110,7 @@ func (n *Node) callRemote(ctx context.Context, m ring.Member, method string, par
 	// A new member does not listen yet. A failed call would put the shared connection into backoff, and
 	// queries would then fail fast on a member that has become ready.
 	if m.State == ring.Joining && m.Fresh && time.Since(time.UnixMilli(m.Registered)).Abs() < newMemberGrace {
-		return nil, errors.New("the member is starting and does not accept requests yet")
+		return nil, errors.New("the ring member is starting and does not accept requests yet")
 	}
 
 	request, err := json.Marshal(Request{Member: m.ID, Method: method, Params: params})

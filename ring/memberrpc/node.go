@@ -124,7 +124,7 @@ func (n *Node) serve(ctx context.Context, method string, params url.Values) ([]b
 func encodeResponse(method string, value any) ([]byte, error) {
 	body, err := json.Marshal(value)
 	if err == nil && len(body) > maxResponseBytes {
-		err = fmt.Errorf("the %s response has %d bytes, which is above the limit of %d",
+		err = fmt.Errorf("response to the %s request is too large: %d bytes, which is above the limit of %d",
 			method, len(body), maxResponseBytes)
 	}
 	return body, err

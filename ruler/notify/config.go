@@ -61,7 +61,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 func (c *Config) Validate() error {
 	var errs []error
 	if _, err := c.URLs.Parse(); err != nil {
-		errs = append(errs, fmt.Errorf("alertmanager_urls is %s; %w", c.URLs, err))
+		errs = append(errs, fmt.Errorf("alertmanager_urls has the invalid value %s: %w", c.URLs, err))
 	}
 	if c.Timeout <= 0 {
 		errs = append(errs, fmt.Errorf("notification_timeout is %s; must be a positive duration such as 10s",

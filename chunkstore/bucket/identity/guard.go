@@ -154,7 +154,7 @@ func (g *Guard) Verify(ctx context.Context) error {
 	defer cancel()
 	id, mismatch, err := g.check(checkCtx)
 	if err != nil {
-		err = fmt.Errorf("check bucket identity of %s: %w", g.Name(), err)
+		err = fmt.Errorf("check that %s is still the same bucket by reading its stored ID: %w", g.Name(), err)
 		if ctx.Err() == nil {
 			g.failed.Store(&checkFailure{g.now(), err})
 		}
@@ -358,7 +358,7 @@ func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 		return "", nil
 	}
 	if err == nil {
-		g.log.Info("bucket identity written: stored a random ID in the bucket to detect if it is replaced",
+		g.log.Info("bucket identity written: stored a random ID in the bucket, so that a swapped or emptied bucket can be detected",
 			"bucket", g.Name(), "identity", id)
 	}
 	return id, err

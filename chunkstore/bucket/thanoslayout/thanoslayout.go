@@ -56,7 +56,7 @@ func (b *Bucket) storedKey(key string) (_ string, ok bool) {
 // without a tenant prefix. Such blocks must be accessed under the prefix of the tenant that owns
 // them. The result wraps the given cause.
 func (b *Bucket) rootKeyError(cause error, key string) error {
-	return fmt.Errorf("%w: %s: blocks at the bucket root belong to tenant %s",
+	return fmt.Errorf("%w: key %s lacks the tenant prefix: blocks at the bucket root belong to tenant %s",
 		cause, key, strings.TrimSuffix(b.tenantPrefix, "/"))
 }
 

@@ -40,9 +40,7 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.ReconcileInterval, "manifest.reconcile-interval", 10*time.Minute,
-		"Interval at which the bucket directory of each active tenant is compared with its manifest. A scan adds "+
-			"blocks that are missing from the manifest, including blocks from Cortex, Mimir and Thanos, and deletes "+
-			"objects that are no longer needed. 0 disables scans for all tenants.")
+		"Interval between scans that compare each active tenant's objects in the bucket with its manifest (block list). A scan adds unlisted blocks, including those from Cortex, Mimir and Thanos, and deletes objects that are no longer needed. 0 disables scans for all tenants.")
 	duration.Var(f, &c.IdleReconcileInterval, "manifest.idle-reconcile-interval", 24*time.Hour,
 		"Maximum interval between scans of the bucket for an idle tenant's blocks. Scans become less frequent the longer a tenant has no new block, up to this limit. 0 scans idle tenants as often as active tenants. Use 0 if Cortex, Mimir or Thanos occasionally write blocks to the bucket.")
 	duration.Var(f, &c.DeletionDelay, "manifest.deletion-delay", 2*time.Hour,
@@ -50,10 +48,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.BucketIndex, "manifest.bucket-index", true,
 		"Write bucket-index.json.gz for each tenant. Cortex and Mimir read this file to find a tenant's blocks.")
 	duration.Var(f, &c.IdleBucketIndexInterval, "manifest.idle-bucket-index-interval", 24*time.Hour,
-		"Interval at which bucket-index.json.gz is rewritten for a tenant that has had no new blocks for a day. The "+
-			"index of an active tenant is rewritten every 20m. 0 uses that interval for idle tenants too, which "+
-			"costs 72 requests per tenant and day. Use 0 while Cortex or Mimir queriers read this bucket, because "+
-			"they reject an index that is older than 1h.")
+		"Interval at which the Cortex/Mimir bucket index (bucket-index.json.gz) is rewritten for a tenant without new blocks for a day. 0 means every 20m, as for active tenants. Set it to 0 if Cortex or Mimir queriers read this bucket, because they reject an index older than 1h.")
 	duration.Var(f, &c.TenantDeletionGracePeriod, "manifest.tenant-deletion-grace-period", 24*time.Hour,
 		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and queries are rejected and its data is kept. Changing this setting does not affect deletions that Duramen has already recorded.")
 }

@@ -51,9 +51,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"after an interrupted upload or compaction).", "type", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
-			Help: "Number of blocks in the bucket that queries ignore because no manifest (a tenant's block list) " +
-				"includes them, by reason. The reasons uncovered_output and invalid_meta may mean that queries miss " +
-				"samples. The log identifies these blocks.",
+			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block list, by reason. Queries may miss samples if the reason is invalid_meta (invalid meta.json) or uncovered_output (a leftover compaction result). The log identifies these blocks.",
 		}, []string{"reason"}),
 		corrupt: gauge("duramen_reconcile_corrupt_blocks",
 			"Number of queryable blocks that have objects missing from the bucket. Queries that read these blocks fail."),
@@ -69,7 +67,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		purged: counter("duramen_reconcile_deleted_tenants_total",
 			"Total number of tenants whose data was permanently deleted from the bucket on request."),
 		lastScan: gauge("duramen_reconcile_last_scan_timestamp_seconds",
-			"Unix timestamp of the last completed scan of all tenants owned by this process."),
+			"Unix timestamp at which this process last finished scanning the bucket for the blocks of all tenants assigned to it."),
 		peerFiles: counter("duramen_reconcile_bucket_indexes_written_total",
 			"Total number of bucket indexes written for Cortex and Mimir. By default, their queriers reject an index "+
 				"that is older than one hour."),

@@ -68,7 +68,7 @@ func (r *Reconciler) resolveMark(
 	if err != nil {
 		return nil, err
 	}
-	r.log.Warn("tenant marked for deletion by another system", "tenant", tenantID,
+	r.log.Warn("tenant marked for deletion by another system that uses this bucket, such as Cortex or Mimir", "tenant", tenantID,
 		"grace_until", time.UnixMilli(d.GraceUntil).UTC())
 	return r.owner.Current(ctx, tenantID)
 }
@@ -95,7 +95,7 @@ func (r *Reconciler) advanceDeletion(
 		return nil
 	}
 	if r.cfg.Stop != nil && !r.cfg.Stop(tenantID) {
-		r.log.Info("tenant purge is waiting for writes to stop", "tenant", tenantID)
+		r.log.Info("tenant purge is waiting for writes to stop before it deletes the tenant's data", "tenant", tenantID)
 		return nil
 	}
 	finished, err := tenantdeletion.Purge(ctx, r.bkt, r.owner, tenantID, now.Time, r.cfg.PurgeExternalObjects, r.log)

@@ -147,7 +147,7 @@ func (m *Ensurer) download(ctx context.Context, key string, size int64, name str
 	}
 	n, err := io.Copy(f, body)
 	if err == nil && n != size {
-		err = fmt.Errorf("received %d of %d bytes of %s", n, size, key)
+		err = fmt.Errorf("incomplete download: received %d of %d bytes of %s", n, size, key)
 	}
 	return errors.Join(err, f.Close())
 }

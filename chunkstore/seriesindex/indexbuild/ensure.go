@@ -167,7 +167,7 @@ func (m *Ensurer) Ensure(ctx context.Context, tenant string, b manifest.Block) (
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		j.waiters--
-		return block.SeriesIndex{}, fmt.Errorf("wait for the series index of block %s of tenant %s: %w", b.ULID, tenant, ctx.Err())
+		return block.SeriesIndex{}, fmt.Errorf("wait for the series index of block %s of tenant %s to be loaded or built: %w", b.ULID, tenant, ctx.Err())
 	}
 }
 

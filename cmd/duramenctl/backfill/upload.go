@@ -318,7 +318,7 @@ func (u *uploader) querySample(ctx context.Context, series labels.Labels, at int
 		return err
 	}
 	if len(body.Data.Result) == 0 {
-		return fmt.Errorf("%w: %s returned no sample for %s at %s",
+		return fmt.Errorf("%w: the server at %s returned no sample for the uploaded series %s at %s",
 			errNotQueryable, u.server.URL, series, target.FormatTime(at))
 	}
 	return nil

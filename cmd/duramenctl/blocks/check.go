@@ -42,10 +42,9 @@ duramenctl blocks check -bucket=./data/bucket team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`
 		Flags: func(f *flag.FlagSet) {
 			o.RegisterFlags(f)
 			f.BoolVar(&o.Shallow, "shallow", false,
-				"Compare only the manifest, meta.json and object sizes. Do not read the index and chunks.")
+				"Check only that the tenant's block list, meta.json files and object sizes agree. Do not read\nthe index and chunks.")
 			f.BoolVar(&o.Unlisted, "unlisted", false,
-				"Also check blocks that are not in a manifest. A block that is still being uploaded is\n"+
-					"reported as faulty.")
+				"Also check blocks that are not in their tenant's manifest (block list). A block that is still\nbeing uploaded is reported as faulty.")
 			f.IntVar(&o.Show, "show", 20, "Maximum number of faults to print per block. All faults are counted.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {

@@ -294,7 +294,7 @@ func (c *copier) checkSource(ctx context.Context, j job) error {
 	for _, f := range files {
 		if size, ok := j.src[f.Name]; !ok || size != f.SizeBytes {
 			return c.classifyNotFound(ctx, j,
-				fmt.Errorf("%w: %s has %d bytes instead of %d", bucket.ErrNotFound, f.Name, size, f.SizeBytes))
+				fmt.Errorf("%w: source file %s has %d bytes instead of %d", bucket.ErrNotFound, f.Name, size, f.SizeBytes))
 		}
 	}
 	return nil

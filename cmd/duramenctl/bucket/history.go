@@ -135,7 +135,7 @@ func (c *copier) putManifest(ctx context.Context, m manifest.Manifest) error {
 	case readErr != nil:
 		return errors.Join(err, readErr)
 	case stored.SwapID != m.SwapID:
-		return fmt.Errorf("%w: another writer created version %d in the destination during the copy",
+		return fmt.Errorf("%w: another writer created version %d of the tenant's block manifest in the destination during the copy",
 			errDiverged, m.Version)
 	}
 	return nil

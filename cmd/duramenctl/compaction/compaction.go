@@ -209,11 +209,11 @@ func StatusCommand() cli.Command {
 	var maxAge time.Duration
 	return cli.Command{
 		Name: "status", Args: "[flags] TENANT", Summary: "show the compaction lag, deletions and data loss of a tenant",
-		Long: `Shows the state of a tenant in the bucket: the compaction lag and its causes, unfinished ranges and
-days, deletions and the blocks that they are not yet applied to, quarantined corrupt blocks, lost
-samples, and whether the tenant is marked for deletion. The flags supply the values that a running
-compactor gets from its configuration and the ring. Exit code 3 means that the manifest is corrupt,
-a range has been due for longer than -max-age, or blocks need operator action.`,
+		Long: `Shows the state of a tenant in the bucket: compaction lag and its causes, time ranges that await
+compaction, deletion requests that are not yet applied to all blocks, quarantined corrupt blocks, lost
+samples, and whether the tenant is marked for deletion. Use the flags to supply the settings
+of your running compactor. Exit code 3 means that the tenant's block list is corrupt,
+compaction has been overdue for longer than -max-age, or blocks need operator action.`,
 		Example: `duramenctl status -bucket=./data/bucket -max-age=6h -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.registerFlags(f)

@@ -47,7 +47,7 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 		"Maximum number of differences to print. If a TENANT argument is given, this limits the\nnumber of faults printed per block instead.")
 	s.blocks.RegisterFlags(f)
 	f.BoolVar(&s.blocks.Shallow, "shallow", false,
-		"With TENANT, compare only the manifest, meta.json and object sizes. Do not read the index\nand chunks.")
+		"When checking the blocks of TENANT, compare only its block list, meta.json files and object\nsizes. Do not read the index and chunks.")
 }
 
 // VerifyCommand returns the "verify" command, which checks either the samples of a load run or the

@@ -60,7 +60,7 @@ func readVersion(
 	m, err := b.Manifests.ReadVersion(ctx, tenantID, wanted)
 	switch {
 	case errors.Is(err, bucket.ErrNotFound):
-		return nil, nil, fmt.Errorf("tenant %s has no manifest version %d in %s", tenantID, wanted, b.Name())
+		return nil, nil, fmt.Errorf("tenant %s has no block manifest with version %d in %s", tenantID, wanted, b.Name())
 	case errkind.Of(err) != errkind.Corrupt:
 		return m, versions, err
 	case number == 0:

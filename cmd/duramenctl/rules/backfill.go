@@ -146,7 +146,7 @@ func (p *backfiller) load(ctx context.Context, namespace, name string) error {
 
 	for _, record := range p.only {
 		if !slices.ContainsFunc(g.Rules, func(r rulefmt.Rule) bool { return r.Alert == "" && r.Record == record }) {
-			return fmt.Errorf("the group has no recording rule %q", record)
+			return fmt.Errorf("the rule group has no recording rule %q", record)
 		}
 	}
 
@@ -180,7 +180,7 @@ func (p *backfiller) load(ctx context.Context, namespace, name string) error {
 		}
 	}
 	if options.Interval <= 0 {
-		return errors.New("the server has not reported the evaluation interval of the group yet; try again")
+		return errors.New("the ruler has not reported the evaluation interval of the rule group yet; try again")
 	}
 
 	for _, r := range g.Rules {
