@@ -274,7 +274,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 func (c *Config) Validate() error {
 	errs := []error{c.Repair.Validate()}
 	if c.Concurrency < 2 {
-		errs = append(errs, fmt.Errorf("compaction concurrency is %d; must be at least 2", c.Concurrency))
+		errs = append(errs, fmt.Errorf("concurrency is %d; must be at least 2", c.Concurrency))
 	}
 	if c.Interval != 0 && c.Interval < time.Second {
 		errs = append(errs, fmt.Errorf("interval is %v; must be at least 1s, such as 5m, or 0 to disable",

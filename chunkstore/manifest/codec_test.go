@@ -195,7 +195,7 @@ func TestDecodeErrorMessages(t *testing.T) {
 	_, err = Decode(encode(t, later))
 	require.ErrorContains(t, err, "newer than the manifest")
 	for want, change := range map[string]func(*Manifest){
-		"unknown deletion request 5": func(m *Manifest) {
+		"unknown series deletion request 5": func(m *Manifest) {
 			m.Blocks[0].DeletedThrough = 5
 		},
 		"request ID 3 must be positive and below the next free ID 3": func(m *Manifest) { m.NextDeletion = 3 },

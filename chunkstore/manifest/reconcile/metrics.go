@@ -51,7 +51,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				"after an interrupted upload or compaction).", "type", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
-			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block list, by reason. Queries may miss samples if the reason is invalid_meta (invalid meta.json) or uncovered_output (a leftover compaction result). The log identifies these blocks.",
+			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block list, by reason. Queries may miss samples if the reason is invalid_meta (invalid meta.json) or uncovered_output (a compacted block with samples that no listed block has). The log identifies these blocks.",
 		}, []string{"reason"}),
 		corrupt: gauge("duramen_reconcile_corrupt_blocks",
 			"Number of queryable blocks that have objects missing from the bucket. Queries that read these blocks fail."),

@@ -28,6 +28,6 @@ func TestBackfillRejectsUnknownRuleName(t *testing.T) {
 
 	require.NoError(t, load())
 	require.NoError(t, load("up:sum"))
-	require.EqualError(t, load("up:sum", "up:smu"), `the group has no recording rule "up:smu"`)
-	require.EqualError(t, load("up:sum", "Down"), `the group has no recording rule "Down"`)
+	require.EqualError(t, load("up:sum", "up:smu"), `the rule group has no recording rule "up:smu"`)
+	require.EqualError(t, load("up:sum", "Down"), `the rule group has no recording rule "Down"`)
 }
