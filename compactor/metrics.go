@@ -38,9 +38,13 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Total number of scans of a tenant's blocks for compaction work. If it stops increasing, no compaction "+
 				"or retention runs."),
 		scanFailures: counter("duramen_compactor_scan_failures_total",
-			"Total number of failed scans of a tenant's blocks. A scan fails if the bucket is unavailable or the tenant's manifest (block list) is unreadable."),
+			"Total number of failed scans of a tenant's blocks. A scan fails if the bucket is unavailable or the "+
+				"tenant's manifest (block list) is unreadable."),
 		jobs: vec("duramen_compactor_jobs_total",
-			"Total number of finished compaction jobs, by kind and outcome. The outcomes stale (job no longer needed), moved (tenant reassigned) and stopped (shutdown) are harmless. Failures are conflict (two compactors on one tenant), unavailable (bucket or disk error), corrupt or repaired (corrupt input block), too_large (too many series) and fault (bug or hardware error; report it).", "kind", "outcome"),
+			"Total number of finished compaction jobs, by kind and outcome. The outcomes stale (job no longer "+
+				"needed), moved (tenant reassigned) and stopped (shutdown) are harmless. Failures are conflict (two "+
+				"compactors on one tenant), unavailable (bucket or disk error), corrupt or repaired (corrupt input "+
+				"block), too_large (too many series) and fault (bug or hardware error; report it).", "kind", "outcome"),
 		jobSeconds: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "duramen_compactor_job_duration_seconds",
 			Help: "Duration of compaction jobs in seconds, including failed jobs. It grows with block size and " +
@@ -59,7 +63,8 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Total number of repair attempts for corrupt blocks, by outcome. Any increase means that the bucket has "+
 				"corrupt objects. The log and the repair report list the lost data.", "outcome"),
 		expired: counter("duramen_compactor_expired_blocks_total",
-			"Total number of blocks dropped because all their samples were older than the tenant's retention. A sudden increase means that a retention period was shortened."),
+			"Total number of blocks dropped because all their samples were older than the tenant's retention. A "+
+				"sudden increase means that a retention period was shortened."),
 		expiredEarly: counter("duramen_compactor_expired_early_blocks_total",
 			"Total number of expired blocks removed before the end of limits.retention_grace_period because the "+
 				"bucket's disk was nearly full. Increasing the retention cannot bring these blocks back."),
@@ -111,7 +116,9 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		})
 	}
 	sum("duramen_compactor_failing_tenants",
-		"Number of tenants whose manifest (block list) the compactor could not read or update in its last scan. Either the bucket is unavailable or the manifest is corrupt. The /compactor page and the log show the tenants.",
+		"Number of tenants whose manifest (block list) the compactor could not read or update in its last scan. "+
+			"Either the bucket is unavailable or the manifest is corrupt. The /compactor page and the log show "+
+			"the tenants.",
 		nil, func(t *tenantState) int {
 			if t.failedAt.IsZero() {
 				return 0

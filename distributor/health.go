@@ -40,7 +40,8 @@ func (d *Distributor) CheckLimits() error {
 		if tenants == 0 {
 			return nil
 		}
-		return fmt.Errorf("samples are being rejected because the limit %s is exceeded (affected tenants: %d); see the Tenants page of the web UI", limit, tenants)
+		return fmt.Errorf("samples are being rejected because the limit %s is exceeded (affected tenants: %d); see "+
+			"the Tenants page of the web UI", limit, tenants)
 	}
 	return health.AsWarning(errors.Join(describe("ingestion_rate", rateLimited),
 		describe("max_global_series_per_user", seriesLimited)))

@@ -37,8 +37,11 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 	gauge := func(name, help string, value func() float64) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_distributor_" + name, Help: help}, value)
 	}
-	gauge("inflight_bytes", "Memory in bytes used by in-flight write requests. When it approaches -distributor.max-inflight-bytes, writes are rejected with HTTP 503.", func() float64 { return float64(d.inflight.Load()) })
-	gauge("series_cache_budget_bytes", "Memory limit in bytes for the caches of recently written series that speed up write requests. It changes only on restart.", func() float64 { return float64(d.budget.Limit()) })
+	gauge("inflight_bytes",
+		"Memory in bytes used by in-flight write requests. When it approaches -distributor.max-inflight-bytes, "+
+			"writes are rejected with HTTP 503.", func() float64 { return float64(d.inflight.Load()) })
+	gauge("series_cache_budget_bytes", "Memory limit in bytes for the caches of recently written series that speed "+
+		"up write requests. It changes only on restart.", func() float64 { return float64(d.budget.Limit()) })
 	gauge("series_cache_budget_used_bytes",
 		"Memory in bytes used by all series caches of the write path. At the limit, new series are not cached and "+
 			"cost more CPU.", func() float64 { return float64(d.budget.Used()) })
@@ -78,17 +81,20 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			"Total number of invalid exemplars and metadata entries that were dropped. The request does not fail "+
 				"because of them.", "type"),
 		hits: counter("series_cache_hits_total",
-			"Total number of written series that were found in the distributor's series cache. A lower hit ratio means that writes cost more CPU."),
+			"Total number of written series that were found in the distributor's series cache. A lower hit ratio "+
+				"means that writes cost more CPU."),
 		misses: counter("series_cache_misses_total",
 			"Total number of series that were not in the series cache. A steady increase means series churn or a "+
 				"cache that is too small."),
 		stale: counter("stale_series_total",
-			"Total number of series that were resent with full labels because an ingester no longer recognized the numeric ID that is sent in place of the labels. It increases when an ingester reopens a TSDB."),
+			"Total number of series that were resent with full labels because an ingester no longer recognized the "+
+				"numeric ID that is sent in place of the labels. It increases when an ingester reopens a TSDB."),
 		evictions: counter("series_cache_evictions_total",
 			"Total number of inactive series evicted from the distributor's series caches. An increase means that "+
 				"the caches reached their memory limit."),
 		unaccounted: counter("unaccounted_pushes_total",
-			"Total number of write requests in which ingesters reported some samples as neither stored nor rejected. Any increase is a bug. The client retries the request."),
+			"Total number of write requests in which ingesters reported some samples as neither stored nor rejected. "+
+				"Any increase is a bug. The client retries the request."),
 	}
 }
 

@@ -249,7 +249,8 @@ func (inst *tsdbInstance) compactRange(upTo int64) (more bool, err error) {
 	defer inst.appendMu.Unlock()
 	inst.setMinValidTime(maxt + 1) // Truncation also sets this bound, and may have lowered it.
 	if head.MinTime() <= mint {
-		return false, fmt.Errorf("head compaction of [%d, %d] did not advance the head's minimum time, so the compacted samples are still in memory", mint, maxt)
+		return false, fmt.Errorf("head compaction of [%d, %d] did not advance the head's minimum time, so the "+
+			"compacted samples are still in memory", mint, maxt)
 	}
 	return true, nil
 }

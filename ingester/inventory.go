@@ -126,7 +126,8 @@ func logID(tenantDir string) (string, error) {
 // expected files) in dir. It creates dir if necessary.
 func inventoryTenants(dir string) (ids []string, err error) {
 	if err := os.MkdirAll(dir, 0o777); err != nil {
-		return nil, fmt.Errorf("create the directory for the records of each tenant's expected WAL segments and blocks: %w", err)
+		return nil, fmt.Errorf(
+			"create the directory for the records of each tenant's expected WAL segments and blocks: %w", err)
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -415,7 +416,8 @@ func (s *tenantSet) prepareInventoryRefresh() (dirs []string, write func()) {
 		// A full disk fails every refresh, so only the first of consecutive failures is logged.
 		err := errors.Join(errs...)
 		if err != nil && !s.refreshFailing {
-			s.ing.log.Warn("failed to update the list of WAL segments and blocks that is used to detect lost files", "err", err)
+			s.ing.log.Warn("failed to update the list of WAL segments and blocks that is used to detect lost files",
+				"err", err)
 		}
 		s.refreshFailing = err != nil
 	}

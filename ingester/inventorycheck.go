@@ -40,7 +40,8 @@ func (t *tenantDB) lacksBlock(b inventoryBlock) bool {
 func (t *tenantDB) checkInventory(logID string) ([]inventoryBlock, error) {
 	r, err := t.inventory.read()
 	if errors.Is(err, fsutil.ErrCorrupt) {
-		t.ing.log.Warn("saved list of the tenant's local files is corrupt, skipping the check for missing files and lost samples",
+		t.ing.log.Warn(
+			"saved list of the tenant's local files is corrupt, skipping the check for missing files and lost samples",
 			"tenant", t.id, "err", err)
 		return nil, nil
 	}

@@ -72,7 +72,9 @@ func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
 		err = i.recordPendingLoss(ctx, inst)
 	}
 	if err != nil {
-		i.log.Error("recording lost samples in the manifest failed, will retry; until then, queries do not warn about the gap", "tenant", inst.tenant.id, "err", err)
+		i.log.Error(
+			"recording lost samples in the manifest failed, will retry; until then, queries do not warn about the gap",
+			"tenant", inst.tenant.id, "err", err)
 	}
 }
 

@@ -61,8 +61,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of metadata entries that were dropped because the tenant's limit of metric families was "+
 				"reached. The metadata API does not return these families."),
 		pushSeconds: f.NewHistogram(prometheus.HistogramOpts{
-			Name:    "duramen_ingester_push_duration_seconds",
-			Help:    "Time in seconds to append the samples of one write request, including the WAL sync. An increase means a slow disk, or that writes of the same tenant wait for each other.",
+			Name: "duramen_ingester_push_duration_seconds",
+			Help: "Time in seconds to append the samples of one write request, including the WAL sync. An " +
+				"increase means a slow disk, or that writes of the same tenant wait for each other.",
 			Buckets: prometheus.ExponentialBuckets(0.0005, 4, 9),
 		}),
 		openTenants: f.NewGauge(prometheus.GaugeOpts{
@@ -76,7 +77,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"outcome"),
 		corruptTenants: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ingester_corrupt_tenants",
-			Help: "Number of tenants on this ingester with a corrupt WAL or a quarantined (corrupt) block. Any value above 0 requires operator action.",
+			Help: "Number of tenants on this ingester with a corrupt WAL or a quarantined (corrupt) block. Any value " +
+				"above 0 requires operator action.",
 		}),
 	}
 
@@ -151,7 +153,8 @@ func newCollector(ing *Ingester) *collector {
 		logs: desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenants. More than "+
 			"three hours of data means that head compaction is not running."),
 		volumeFree: desc("volume_free_bytes",
-			"Free space on the ingester's volume in bytes. Writes are rejected if it falls below duramen_ingester_volume_min_free_bytes."),
+			"Free space on the ingester's volume in bytes. Writes are rejected if it falls below "+
+				"duramen_ingester_volume_min_free_bytes."),
 		volume:  desc("volume_size_bytes", "Size of the ingester's volume in bytes."),
 		minFree: desc("volume_min_free_bytes", "Free space in bytes below which the ingester rejects writes."),
 	}

@@ -278,7 +278,8 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		}
 		if err := blocks.Corruption(); err != nil {
 			ing.log.Warn(
-				"the ingester's record of which local blocks it has deleted is corrupt; older samples will be read from the bucket",
+				"the ingester's record of which local blocks it has deleted is corrupt; older samples will be read "+
+					"from the bucket",
 				"tenant", t.id, "err", err)
 		}
 		t.blocks = blocks

@@ -227,7 +227,8 @@ func (i *Ingester) flushDeletedTenants(ctx context.Context) {
 			continue
 		}
 		if _, err := i.Flush(ctx, id, true); err != nil && ctx.Err() == nil {
-			i.log.Warn("failed to upload the in-memory samples of a tenant that is marked for deletion", "tenant", id, "err", err)
+			i.log.Warn("failed to upload the in-memory samples of a tenant that is marked for deletion",
+				"tenant", id, "err", err)
 		}
 	}
 }

@@ -136,11 +136,16 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
 	f.Float64Var(&c.MemoryFraction, "querier.memory-fraction", 0.3,
-		"Fraction of the memory limit (chunkstore.memory.limit_bytes) that running queries may use for series and samples. Half is shared equally by small queries. The other half is divided into querier.max_concurrent / 8 slots for large queries. A query that does not fit in a slot fails with HTTP 422. Rule queries get an additional 25%. 0 leaves querier.max_samples as the only limit.")
+		"Fraction of the memory limit (chunkstore.memory.limit_bytes) that running queries may use for series and "+
+			"samples. Half is shared equally by small queries. The other half is divided into querier.max_concurrent "+
+			"/ 8 slots for large queries. A query that does not fit in a slot fails with HTTP 422. Rule queries get "+
+			"an additional 25%. 0 leaves querier.max_samples as the only limit.")
 	duration.Var(f, &c.LookbackDelta, "querier.lookback-delta", 5*time.Minute,
 		"Maximum age of the sample that an instant vector selector returns for a series.")
 	f.IntVar(&c.MaxConcurrent, "querier.max-concurrent", 20,
-		"Maximum number of concurrent queries, including federation, series and label requests. Further queries are queued. At most 75% of the slots can read object storage. If there are 8 or more slots, one tenant can use at most 87.5% of them. Rule queries have their own slots: 25% of this value, but at least 4.")
+		"Maximum number of concurrent queries, including federation, series and label requests. Further queries are "+
+			"queued. At most 75% of the slots can read object storage. If there are 8 or more slots, one tenant can "+
+			"use at most 87.5% of them. Rule queries have their own slots: 25% of this value, but at least 4.")
 	f.BoolVar(&c.EnablePromQLExperimentalFunctions, "querier.enable-promql-experimental-functions", false,
 		"Enable the experimental PromQL functions of Prometheus. They may change or be removed.")
 	f.BoolVar(&c.EnablePromQLExtendedRangeSelectors, "querier.enable-promql-extended-range-selectors", false,
@@ -154,9 +159,12 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"promql-delayed-name-removal. Functions over several metrics then no longer fail because of duplicate "+
 			"label sets.")
 	f.BoolVar(&c.EnableArrayEvaluation, "querier.enable-array-evaluation", true,
-		"Evaluate common subexpressions, such as sum by (job) (rate(x[5m])), with an optimized evaluator that uses all CPU cores. The results are identical. If false, the Prometheus engine evaluates all expressions.")
+		"Evaluate common subexpressions, such as sum by (job) (rate(x[5m])), with an optimized evaluator that uses "+
+			"all CPU cores. The results are identical. If false, the Prometheus engine evaluates all expressions.")
 	f.Float64Var(&c.ResultCacheShare, "querier.result-cache-share", 0.05,
-		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. A repeated query evaluates only the steps that are affected by new or deleted samples. The request header Cache-Control: no-store bypasses the cache. 0 disables the cache.")
+		"Fraction of the memory limit (chunkstore.memory.limit_bytes) for cached results of range queries. A "+
+			"repeated query evaluates only the steps that are affected by new or deleted samples. The request header "+
+			"Cache-Control: no-store bypasses the cache. 0 disables the cache.")
 	c.RemoteReadSampleLimit, c.RemoteReadConcurrentLimit, c.RemoteReadMaxBytesInFrame = 50_000_000, 10, 40<<20
 }
 

@@ -106,8 +106,8 @@ func (e *Entry) UnmarshalJSON(data []byte) error {
 		return err
 	}
 	if w.Ordinal < NoOrdinal || w.Ordinal > MaxOrdinal {
-		return fmt.Errorf("invalid ring entry of %q: ordinal %d must be between %d and %d (the ordinal is the ingester's number in its zone)",
-			w.ID, w.Ordinal, NoOrdinal, MaxOrdinal)
+		return fmt.Errorf("invalid ring entry of %q: ordinal %d must be between %d and %d (the ordinal is the "+
+			"ingester's number in its zone)", w.ID, w.Ordinal, NoOrdinal, MaxOrdinal)
 	}
 	if w.Epoch > maxEpoch || w.Forgotten != nil && w.Forgotten.Epoch > maxEpoch {
 		return fmt.Errorf("invalid ring entry of %q: epoch must be at most %d", w.ID, maxEpoch)

@@ -232,7 +232,9 @@ func (o *outageTracker) update(now time.Time, reports []writestatus.Report) (wai
 		o.log.Info("rule evaluation is waiting for ingestion to catch up", "from", ended.start, "to", ended.end)
 	}
 	for id, out := range newOutages {
-		o.log.Warn("tenant writes failed, rule evaluation is paused for the tenant to avoid results from incomplete data", "tenant", id, "from", out.start)
+		o.log.Warn(
+			"tenant writes failed, rule evaluation is paused for the tenant to avoid results from incomplete data",
+			"tenant", id, "from", out.start)
 	}
 	return waiting
 }

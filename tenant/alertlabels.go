@@ -50,7 +50,8 @@ func (s LabelSet) parse() (labels.Labels, error) {
 		for pair := range strings.SplitSeq(text, ",") {
 			name, value, ok := strings.Cut(pair, "=")
 			if !ok {
-				return labels.EmptyLabels(), errors.New(`label has no "=": use name=value pairs such as a=1,b=2, or a YAML mapping`)
+				return labels.EmptyLabels(),
+					errors.New(`label has no "=": use name=value pairs such as a=1,b=2, or a YAML mapping`)
 			}
 			pairs[strings.TrimSpace(name)] = value
 		}

@@ -108,7 +108,8 @@ func ReadMeta(dir string) (*Meta, error) {
 // content, such as a missing ULID, a negative time range or an unknown version.
 func ParseMeta(data []byte) (*Meta, error) {
 	if len(data) > MaxMetaBytes {
-		return nil, errkind.New(errkind.Corrupt, "the block's meta.json is too large: it has more than %d bytes", MaxMetaBytes)
+		return nil, errkind.New(errkind.Corrupt,
+			"the block's meta.json is too large: it has more than %d bytes", MaxMetaBytes)
 	}
 
 	var m Meta
@@ -145,7 +146,8 @@ func (m *Meta) validate() error {
 	}
 	for _, f := range m.Thanos.Files {
 		if f.Name == "" || !filepath.IsLocal(f.Name) || f.SizeBytes < 0 {
-			return fmt.Errorf("invalid file entry %q with size %d: needs a path inside the block and a non-negative size", f.Name, f.SizeBytes)
+			return fmt.Errorf("invalid file entry %q with size %d: needs a path inside the block and a "+
+				"non-negative size", f.Name, f.SizeBytes)
 		}
 	}
 	return nil

@@ -123,7 +123,8 @@ func (b *wrapper) List(ctx context.Context, prefix string, recursive bool, fn fu
 
 	if err = b.end(ctx, c, err); err == nil && objects == 0 && b.admit != nil {
 		if err = b.admit(ctx, -1); err != nil {
-			err = fmt.Errorf("list %q: no objects found, and the bucket could not be verified as the expected one: %w", prefix, err)
+			err = fmt.Errorf("list %q: no objects found, and the bucket could not be verified as the expected one: %w",
+				prefix, err)
 		}
 	}
 	return err

@@ -54,7 +54,9 @@ type Config struct {
 // memory for the ingester's TSDB heads, the PromQL engine and uncollected garbage.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	bytesize.Var(f, &c.LimitBytes, "chunkstore.memory.limit-bytes", 0,
-		"Amount of memory in bytes used to size the caches and buffers for reading blocks. It does not limit the memory of the whole process. If 0, it is the smallest of the container limit (cgroup v1 or v2), GOMEMLIMIT and physical memory.")
+		"Amount of memory in bytes used to size the caches and buffers for reading blocks. It does not limit the "+
+			"memory of the whole process. If 0, it is the smallest of the container limit (cgroup v1 or v2), "+
+			"GOMEMLIMIT and physical memory.")
 	f.Float64Var(&c.DirectoriesFraction, "chunkstore.memory.directories-fraction", 0.05,
 		"Fraction of the memory limit for caching the table of contents of each block's index. Queries use it to "+
 			"locate the series of a metric.")
@@ -68,7 +70,8 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"Fraction of the memory for reading chunks (chunkstore.memory.chunks_fraction) that one query may hold at a "+
 			"time. A query that needs more is rejected with HTTP 422.")
 	duration.Var(f, &c.MaxWait, "chunkstore.memory.max-wait", 20*time.Second,
-		"Maximum time that a query waits for memory to read chunks before it is rejected with HTTP 429. If 0, the query waits until it is canceled or times out.")
+		"Maximum time that a query waits for memory to read chunks before it is rejected with HTTP 429. If 0, the "+
+			"query waits until it is canceled or times out.")
 }
 
 // Validate returns the joined errors of all invalid settings.
@@ -220,7 +223,8 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 	f := promauto.With(reg)
 	f.NewGauge(prometheus.GaugeOpts{
 		Name: "duramen_chunk_pool_limit_bytes",
-		Help: "Maximum memory in bytes that all queries together may reserve for reading chunks. Calculated from the memory limit at startup.",
+		Help: "Maximum memory in bytes that all queries together may reserve for reading chunks. Calculated from the " +
+			"memory limit at startup.",
 	}).Set(float64(cfg.Bytes))
 	p := &Pool{
 		cfg: cfg,
@@ -228,7 +232,8 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 			Capacity: cfg.Bytes, Reserve: min(cfg.Bytes/reserveDivisor, cfg.Bytes-cfg.QueryBytes),
 			Held: f.NewGauge(prometheus.GaugeOpts{
 				Name: "duramen_chunk_pool_used_bytes",
-				Help: "Memory in bytes that running queries have reserved for buffering chunks read from blocks. Further queries wait when the limit is reached.",
+				Help: "Memory in bytes that running queries have reserved for buffering chunks read from blocks. " +
+					"Further queries wait when the limit is reached.",
 			}),
 			Waiting: f.NewGauge(prometheus.GaugeOpts{
 				Name: "duramen_chunk_pool_waiting_queries",
@@ -242,7 +247,8 @@ func NewPool(cfg PoolConfig, reg prometheus.Registerer) *Pool {
 		}),
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_chunk_pool_rejected_reservations_total",
-			Help: "Total number of times that a query was denied memory for reading chunks, by reason: size (above the per-query limit), timeout (waited too long) or canceled (the query was canceled).",
+			Help: "Total number of times that a query was denied memory for reading chunks, by reason: size (above " +
+				"the per-query limit), timeout (waited too long) or canceled (the query was canceled).",
 		}, []string{"reason"}),
 	}
 	for _, reason := range []string{"size", "timeout", "canceled"} {
@@ -290,7 +296,8 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		return release, nil
 	case ctx.Err() != nil:
 		p.rejected.WithLabelValues("canceled").Inc()
-		err = fmt.Errorf("wait for %d bytes of memory to read chunks: other queries are using the pool of %d bytes (chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
+		err = fmt.Errorf("wait for %d bytes of memory to read chunks: other queries are using the pool of %d bytes "+
+			"(chunkstore.memory.*): %w", n, p.cfg.Bytes, ctx.Err())
 		if errors.Is(err, context.DeadlineExceeded) {
 			return nil, &errkind.Error{Kind: errkind.Limited, Err: err}
 		}
@@ -299,7 +306,8 @@ func (p *Pool) Acquire(ctx context.Context, tenant string, n int64) (release fun
 		p.rejected.WithLabelValues("timeout").Inc()
 		return nil, &errkind.Error{
 			Kind: errkind.Limited, RetryAfter: p.cfg.MaxWait,
-			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of chunk buffers: other queries are using the pool of %d bytes of query memory", p.cfg.MaxWait, n, p.cfg.Bytes),
+			Err: fmt.Errorf("timed out after %s (chunkstore.memory.max_wait) waiting for %d bytes of chunk buffers: "+
+				"other queries are using the pool of %d bytes of query memory", p.cfg.MaxWait, n, p.cfg.Bytes),
 		}
 	}
 }

@@ -64,7 +64,8 @@ func newRangesMetrics(reg prometheus.Registerer) *rangesMetrics {
 		}),
 		fromDisk: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_cache_ranges_disk_bytes_total",
-			Help: "Total number of bytes of bucket objects that were served from the disk cache instead of being downloaded.",
+			Help: "Total number of bytes of bucket objects that were served from the disk cache instead of being " +
+				"downloaded.",
 		}),
 	}
 }
@@ -91,7 +92,8 @@ func newDiskMetrics(reg prometheus.Registerer, disabled func() bool) *diskMetric
 		}),
 		disabled: gaugefunc.Register(reg, prometheus.GaugeOpts{
 			Name: "duramen_cache_disk_disabled",
-			Help: "1 if the disk cache is temporarily disabled because the disk failed repeatedly or is not responding, 0 otherwise.",
+			Help: "1 if the disk cache is temporarily disabled because the disk failed repeatedly or is not " +
+				"responding, 0 otherwise.",
 		}, func() float64 {
 			if disabled() {
 				return 1

@@ -129,7 +129,8 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 	for f, blocks := range ids {
 		for _, id := range blocks {
 			if e.actions[id] != 0 {
-				return nil, errkind.New(errkind.Invalid, "block %s appears twice in one update of the tenant's block list; it may appear only once", id)
+				return nil, errkind.New(errkind.Invalid,
+					"block %s appears twice in one update of the tenant's block list; it may appear only once", id)
 			}
 			e.actions[id] = f
 		}
@@ -138,7 +139,8 @@ func newChangeEdit(c Change) (*changeEdit, error) {
 	for id := range c.KeepUntil {
 		if !e.actions[id].removes() {
 			return nil, errkind.New(errkind.Invalid,
-				"invalid change to the tenant's block list: block %s has a deletion time but is not being removed from the list", id)
+				"invalid change to the tenant's block list: block %s has a deletion time but is not being removed "+
+					"from the list", id)
 		}
 	}
 	return e, nil

@@ -98,8 +98,8 @@ func decode(data []byte) (*Manifest, error) {
 	m.normalize()
 	if format < 5 && slices.ContainsFunc(m.Deletions,
 		func(d Deletion) bool { return d.Erased != nil || d.RemainderOf != 0 }) {
-		return nil, fmt.Errorf("invalid block manifest: it has deletion request fields that its format version %d does not support",
-			format)
+		return nil, fmt.Errorf("invalid block manifest: it has deletion request fields that its format version %d "+
+			"does not support", format)
 	}
 	return m.withoutSources(), m.validate()
 }
@@ -112,7 +112,8 @@ func headerFormat(head, payload []byte) (format int, _ error) {
 	n, _ := fmt.Sscanf(string(head), "duramen-manifest %d crc32c=%08x bytes=%d\n", &format, &sum, &length)
 	switch {
 	case n >= 1 && (format < oldestFormat || format > formatVersion):
-		return 0, fmt.Errorf("block manifest file has unsupported format %d, must be between %d and %d", format, oldestFormat, formatVersion)
+		return 0, fmt.Errorf("block manifest file has unsupported format %d, must be between %d and %d",
+			format, oldestFormat, formatVersion)
 	case n == 3 && length != len(payload):
 		return 0, fmt.Errorf("block manifest is corrupt: payload has %d bytes instead of %d", len(payload), length)
 	case n == 3 && sum != crc32.Checksum(payload, castagnoli):
@@ -153,10 +154,12 @@ func (m *Manifest) normalize() {
 // IDs.
 func (m *Manifest) validate() error {
 	if m.Tenant == "" || m.Version == 0 || m.SwapID == "" {
-		return errors.New("block manifest lacks a required field: tenant, version or swap ID (the unique ID of the write)")
+		return errors.New(
+			"block manifest lacks a required field: tenant, version or swap ID (the unique ID of the write)")
 	}
 	if m.SourcesIn >= m.Version {
-		return fmt.Errorf("invalid block manifest: version %d refers to version %d for its compaction history, but must refer to an earlier version", m.Version, m.SourcesIn)
+		return fmt.Errorf("invalid block manifest: version %d refers to version %d for its compaction history, but "+
+			"must refer to an earlier version", m.Version, m.SourcesIn)
 	}
 
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))
@@ -170,25 +173,27 @@ func (m *Manifest) validate() error {
 		}
 		seen[b.ULID] = struct{}{}
 		if b.AddedVersion > m.Version {
-			return fmt.Errorf("invalid block manifest: block %s claims to be added in manifest version %d, which is newer than the manifest itself",
-				b.ULID, b.AddedVersion)
+			return fmt.Errorf("invalid block manifest: block %s claims to be added in manifest version %d, which is "+
+				"newer than the manifest itself", b.ULID, b.AddedVersion)
 		}
 		if b.DeletedThrough > 0 && b.DeletedThrough >= m.NextDeletion {
 			return fmt.Errorf("invalid manifest: block %s refers to unknown series deletion request %d",
 				b.ULID, b.DeletedThrough)
 		}
 		if i > 0 && compareBlocks(m.Blocks[i-1], *b) > 0 {
-			return fmt.Errorf("invalid manifest: block %s is out of order in the manifest's block list, which must be sorted", b.ULID)
+			return fmt.Errorf(
+				"invalid manifest: block %s is out of order in the manifest's block list, which must be sorted", b.ULID)
 		}
 	}
 
 	for i, l := range m.Lost {
 		if l.MinTime >= l.MaxTime {
-			return fmt.Errorf("block manifest has an invalid record of lost samples: time range from %d to %d is empty", l.MinTime, l.MaxTime)
+			return fmt.Errorf("block manifest has an invalid record of lost samples: time range from %d to %d is empty",
+				l.MinTime, l.MaxTime)
 		}
 		if i > 0 && compareLost(m.Lost[i-1], l) >= 0 {
-			return fmt.Errorf("invalid block manifest: records of lost samples are not sorted: time range from %d to %d is out of order",
-				l.MinTime, l.MaxTime)
+			return fmt.Errorf("invalid block manifest: records of lost samples are not sorted: time range from %d to "+
+				"%d is out of order", l.MinTime, l.MaxTime)
 		}
 	}
 	return errors.Join(m.validateDeletions(), m.TenantDeletion.validate())
@@ -205,7 +210,8 @@ func (m *Manifest) validateDeletions() error {
 			return fmt.Errorf("deletion request ID %d must be positive and below the next free ID %d",
 				d.ID, m.NextDeletion)
 		case i > 0 && m.Deletions[i-1].ID >= d.ID:
-			return fmt.Errorf("invalid block manifest: series deletion %d is out of order; deletion requests must be sorted by ID", d.ID)
+			return fmt.Errorf("invalid block manifest: series deletion %d is out of order; deletion requests must be "+
+				"sorted by ID", d.ID)
 		}
 	}
 	return nil
@@ -219,7 +225,8 @@ func (d *TenantDeletion) validate() error {
 		return fmt.Errorf("invalid tenant deletion times: requested at %d, grace period until %d, finished at %d",
 			d.RequestedAt, d.GraceUntil, d.FinishedAt)
 	case d.Blocks < 0 || d.Bytes < 0:
-		return fmt.Errorf("invalid tenant deletion totals: %d blocks, %d bytes; neither may be negative", d.Blocks, d.Bytes)
+		return fmt.Errorf("invalid tenant deletion totals: %d blocks, %d bytes; neither may be negative",
+			d.Blocks, d.Bytes)
 	default:
 		return nil
 	}
@@ -307,7 +314,8 @@ func (m *Manifest) AddSources(read func(version uint64) (*Manifest, error)) erro
 		if base == nil {
 			var err error
 			if base, err = read(m.SourcesIn); err != nil {
-				return fmt.Errorf("read compaction history from an earlier version of the tenant's block manifest: %w", err)
+				return fmt.Errorf("read compaction history from an earlier version of the tenant's block manifest: %w",
+					err)
 			}
 			positions = base.positions()
 		}

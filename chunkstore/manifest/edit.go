@@ -216,7 +216,8 @@ func (n *Annotation) apply(b *Block) (changed bool) {
 // Recording a range that is already covered changes nothing. Errors are as for Add.
 func (o *Owner) RecordLostRange(ctx context.Context, tenantID string, lost LostRange) error {
 	if lost.MinTime >= lost.MaxTime {
-		return errkind.New(errkind.Invalid, "cannot record lost samples of tenant %s: time range from %d to %d is empty",
+		return errkind.New(errkind.Invalid,
+			"cannot record lost samples of tenant %s: time range from %d to %d is empty",
 			tenantID, lost.MinTime, lost.MaxTime)
 	}
 	return o.edit(ctx, tenantID, "record lost samples", func(d *draft) error {

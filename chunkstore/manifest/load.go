@@ -81,7 +81,8 @@ func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Ve
 		}
 	}
 	return nil, Version{}, errkind.New(errkind.Unavailable,
-		"load the tenant's block list: the latest manifest version was deleted between listing and reading it (%d attempts)", listAttempts)
+		"load the tenant's block list: the latest manifest version was deleted between listing and reading it "+
+			"(%d attempts)", listAttempts)
 }
 
 // findNewest returns the newest version of the tenant's manifest (its list of blocks) in the
@@ -210,7 +211,8 @@ func (o *Owner) readSources(ctx context.Context, m *Manifest, sourcesIn uint64) 
 	}
 	found, err := o.read(ctx, m.Tenant, sourcesIn)
 	if errors.Is(err, errAbsent) { // Do not return errAbsent, because m itself exists.
-		return nil, errkind.New(errkind.Corrupt, "version %d of the tenant's block manifest is missing from the bucket", sourcesIn)
+		return nil, errkind.New(errkind.Corrupt,
+			"version %d of the tenant's block manifest is missing from the bucket", sourcesIn)
 	}
 	return found, err
 }
@@ -223,7 +225,8 @@ func (o *Owner) checkObjectSize(ctx context.Context, key string, n int) error {
 		return errkind.Transient(err)
 	}
 	if e.Size != int64(n) {
-		return errkind.New(errkind.Unavailable, "incomplete download of the block manifest: received %d of %d bytes", n, e.Size)
+		return errkind.New(errkind.Unavailable,
+			"incomplete download of the block manifest: received %d of %d bytes", n, e.Size)
 	}
 	return nil
 }

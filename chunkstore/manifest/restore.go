@@ -57,7 +57,8 @@ func (o *Owner) restore(ctx context.Context, c *tenantState, m Manifest, force b
 	}
 	if !won {
 		return nil, errkind.New(errkind.Unavailable,
-			"cannot restore the tenant's block list: manifest version %d was written concurrently by another process", next.Version)
+			"cannot restore the tenant's block list: manifest version %d was written concurrently by another process",
+			next.Version)
 	}
 
 	c.current.Store(next)

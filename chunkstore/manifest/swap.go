@@ -175,12 +175,14 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 		// listing.
 		c.confirmed = time.Time{}
 		return false, errkind.New(errkind.Unavailable,
-			"update the tenant's block list: another process wrote manifest version %d first, but that version was deleted before it could be read: %w", next.Version, putErr)
+			"update the tenant's block list: another process wrote manifest version %d first, but that version was "+
+				"deleted before it could be read: %w", next.Version, putErr)
 	case errors.Is(err, errAbsent):
 		return false, errkind.Transient(putErr) // The put may still complete. The next attempt then finds the version.
 	case err != nil:
 		return false, o.invalidateIfCorrupt(c,
-			fmt.Errorf("cannot determine whether the block manifest was stored despite an upload error: %w (upload error: %w)", err, putErr))
+			fmt.Errorf("cannot determine whether the block manifest was stored despite an upload error: %w "+
+				"(upload error: %w)", err, putErr))
 	case stored.SwapID == next.SwapID:
 		o.metrics.swaps.WithLabelValues(swapRecovered).Inc()
 		return true, nil
@@ -275,7 +277,8 @@ func (o *Owner) prune(ctx context.Context, tenantID string, entries []Version) {
 		return
 	}
 	if err := o.bkt.Delete(ctx, keys...); err != nil {
-		o.log.Warn("failed to delete old versions of the tenant's block manifest", "tenant", tenantID, "versions", len(keys), "err", err)
+		o.log.Warn("failed to delete old versions of the tenant's block manifest", "tenant", tenantID,
+			"versions", len(keys), "err", err)
 	}
 }
 

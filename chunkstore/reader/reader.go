@@ -317,7 +317,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		refetches: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_refetches_total",
-			Help: "Total number of reads that were retried because the data was truncated or failed validation. The data was corrupted in transit or in the disk cache. If reads also fail as corrupt, the object in the bucket is corrupt.",
+			Help: "Total number of reads that were retried because the data was truncated or failed validation. The " +
+				"data was corrupted in transit or in the disk cache. If reads also fail as corrupt, the object in " +
+				"the bucket is corrupt.",
 		}),
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_rejected_queries_total",

@@ -47,14 +47,16 @@ func (c *Checker) Page(number int, p *Page) error {
 	for _, s := range actual.Spans {
 		covers := func(l Span) bool { return l.Segment == s.Segment && l.Start <= s.Start && s.End <= l.End }
 		if !slices.ContainsFunc(e.Spans, covers) {
-			return fmt.Errorf("%w: a chunk is outside the byte ranges that the series index lists for it", errInconsistent)
+			return fmt.Errorf("%w: a chunk is outside the byte ranges that the series index lists for it",
+				errInconsistent)
 		}
 	}
 	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||
 		actual.MinTime != e.MinTime || actual.MaxTime != e.MaxTime {
-		return fmt.Errorf("%w: a page has %d series and %d chunks (%d bytes, time %d to %d), but the table of contents lists %d series and %d chunks (%d bytes, time %d to %d) for that index page", errInconsistent, actual.Series,
-			actual.Chunks, actual.ChunkBytes, actual.MinTime, actual.MaxTime, e.Series, e.Chunks, e.ChunkBytes,
-			e.MinTime, e.MaxTime)
+		return fmt.Errorf("%w: a page has %d series and %d chunks (%d bytes, time %d to %d), but the table of "+
+			"contents lists %d series and %d chunks (%d bytes, time %d to %d) for that index page", errInconsistent,
+			actual.Series, actual.Chunks, actual.ChunkBytes, actual.MinTime, actual.MaxTime, e.Series, e.Chunks,
+			e.ChunkBytes, e.MinTime, e.MaxTime)
 	}
 
 	if err := c.checkSeries(number, p); err != nil {
@@ -137,7 +139,8 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 		for j, value := range column.values {
 			at, ok := v.find(value)
 			if !ok || !inRuns(v.runs[v.starts[at]:v.starts[at+1]], number) || !used[j+1] {
-				return fmt.Errorf("%w: value %q of label %s is stored in an index page, but no series in that page has it or the table of contents does not list it", errInconsistent, value, column.name)
+				return fmt.Errorf("%w: value %q of label %s is stored in an index page, but no series in that page "+
+					"has it or the table of contents does not list it", errInconsistent, value, column.name)
 			}
 			c.confirmed++
 		}

@@ -71,7 +71,8 @@ func (j *run) prepare() error {
 	ids := map[ulid.ULID]bool{j.job.ULID: true}
 	for i, b := range j.job.Inputs {
 		if ids[b.ULID] {
-			return errkind.New(errkind.Invalid, "block %s appears twice in the job; the input blocks of a compaction must be distinct", b.ULID)
+			return errkind.New(errkind.Invalid,
+				"block %s appears twice in the job; the input blocks of a compaction must be distinct", b.ULID)
 		}
 		ids[b.ULID] = true
 		j.mint, j.maxt = min(j.mint, b.MinTime), max(j.maxt, b.MaxTime)

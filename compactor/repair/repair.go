@@ -251,7 +251,8 @@ func (j *job) readAll(ctx context.Context) error {
 
 // errChanged means that reading the same block twice returned different data. Blocks are immutable,
 // so one of the reads was corrupted in transit.
-var errChanged = errkind.New(errkind.Unavailable, "two reads of the block returned different data; the data may have been corrupted in transit")
+var errChanged = errkind.New(errkind.Unavailable,
+	"two reads of the block returned different data; the data may have been corrupted in transit")
 
 // remaining yields the series that are still readable in a corrupt block, as input for the repaired
 // block. This is the second pass over the corrupt block. If its counts differ from the counts of

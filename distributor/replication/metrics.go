@@ -45,7 +45,8 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 	gauge := func(name, help string, value func() float64) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_replication_" + name, Help: help}, value)
 	}
-	gauge("inflight_bytes", "Memory in bytes used by writes that await a response from an ingester. When this memory is nearly exhausted, writes are rejected with HTTP 503.", func() float64 { return float64(r.inflight.Load()) })
+	gauge("inflight_bytes", "Memory in bytes used by writes that await a response from an ingester. When this memory "+
+		"is nearly exhausted, writes are rejected with HTTP 503.", func() float64 { return float64(r.inflight.Load()) })
 	gauge("series_cache_bytes", "Memory in bytes used to cache series for replication to ingesters. It grows with "+
 		"the number of active series.", func() float64 { return float64(r.caches.Bytes()) })
 	gauge("series_cache_entries",
@@ -78,7 +79,8 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 			"Total number of failed writes to ingesters, by ingester. An increase means that the ingester is down, "+
 				"slow or unreachable.", "member"),
 		evictions: counter("series_cache_evictions_total",
-			"Total number of inactive series evicted from the caches that map series to ingesters. An increase means that the caches reached their memory limit."),
+			"Total number of inactive series evicted from the caches that map series to ingesters. An increase means "+
+				"that the caches reached their memory limit."),
 	}
 }
 

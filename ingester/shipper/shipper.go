@@ -65,7 +65,8 @@ func New(bkt bucket.Bucket, catalog Catalog, writer string, tracer *tracing.Prov
 		bkt: bkt, catalog: catalog, Upload: block.Upload, writer: writer, tracing: tracer, now: now, log: log,
 		shipped: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ingester_shipper_uploads_total",
-			Help: "Total number of local blocks that were uploaded to the bucket and added to their tenant's manifest (block list).",
+			Help: "Total number of local blocks that were uploaded to the bucket and added to their tenant's " +
+				"manifest (block list).",
 		}),
 		failures: promauto.With(reg).NewCounter(prometheus.CounterOpts{
 			Name: "duramen_ingester_shipper_upload_failures_total",

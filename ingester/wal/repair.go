@@ -180,7 +180,7 @@ func readHeadChunks(dir string) (highestSeries uint64, err error) {
 	) error {
 		highestSeries = max(highestSeries, uint64(series))
 		if outOfOrder {
-			return errors.New("head chunk unexpectedly contains out-of-order samples")
+			return errors.New("head chunk contains out-of-order samples")
 		}
 		return nil
 	})

@@ -46,7 +46,8 @@ func (d *Dir) openInstance(log *slog.Logger) error {
 		*i = instance{}
 		// This file may also be corrupt or missing.
 		_ = fsutil.ReadJSON(filepath.Join(d.path, "ring", "member.json"), i)
-		log.Warn("file that stores the ID and zone of this data directory is corrupt, rewriting it", "file", name, "err", err, "storage", i.StorageID)
+		log.Warn("file that stores the ID and zone of this data directory is corrupt, rewriting it", "file", name,
+			"err", err, "storage", i.StorageID)
 	}
 
 	i.StorageID = cmp.Or(i.StorageID, ulid.Make().String())

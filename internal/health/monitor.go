@@ -139,7 +139,8 @@ func (m *Monitor) check(ctx context.Context, c *checker, timeout time.Duration) 
 	case <-r.done:
 		err = r.err
 	case <-timer.C:
-		err = fmt.Errorf("timed out: the health check has not returned for %s", time.Since(r.began).Round(time.Millisecond))
+		err = fmt.Errorf("timed out: the health check has not returned for %s",
+			time.Since(r.began).Round(time.Millisecond))
 	case <-ctx.Done():
 		// A client that disconnects must not change the recorded state.
 		return Result{Name: c.Name, State: Pending, Error: context.Cause(ctx).Error()}

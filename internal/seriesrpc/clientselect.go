@@ -27,7 +27,8 @@ var (
 	errClosed = errors.New("series set was read after its query was closed")
 	// errSeriesMismatch is returned if a replacement server sends different series for a block than
 	// the failed server did. Blocks are immutable, so one of the servers is wrong.
-	errSeriesMismatch = errors.New("two servers returned different series for the same block, so the results of one of them are wrong")
+	errSeriesMismatch = errors.New(
+		"two servers returned different series for the same block, so the results of one of them are wrong")
 )
 
 // Select is the client side of a series query. It holds series sets that are filled by one or more
@@ -89,7 +90,8 @@ func (s *Select) Open(
 	}
 	if call.Sets != len(sets) {
 		defer call.close()
-		return Opened{}, call.fail(fmt.Errorf("invalid gRPC response: server returned %d series sets, expected %d", call.Sets, len(sets)))
+		return Opened{}, call.fail(fmt.Errorf("invalid gRPC response: server returned %d series sets, expected %d",
+			call.Sets, len(sets)))
 	}
 
 	f := &feed{sel: s, call: call, replace: onFailure, labels: newLabelsDecoder(), reading: s.chunks == ChunksAtOnce}

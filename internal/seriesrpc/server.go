@@ -158,7 +158,8 @@ func newServerMetrics(prefix string, reg prometheus.Registerer) *serverMetrics {
 		}),
 		released: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "released_buffers_total",
-			Help: "Total number of times that this instance dropped prefetched chunks because a querier read too slowly. The dropped data must be read again. An increase indicates busy queriers.",
+			Help: "Total number of times that this instance dropped prefetched chunks because a querier read too " +
+				"slowly. The dropped data must be read again. An increase indicates busy queriers.",
 		}),
 		stalled: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "stalled_total",

@@ -25,7 +25,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"route"}),
 		errors: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_errors_total",
-			Help: `Total number of Prometheus API requests that failed, by type of error. Errors with kind="corrupt" or kind="internal" need investigation.`,
+			Help: `Total number of Prometheus API requests that failed, by type of error. Errors with kind="corrupt" ` +
+				`or kind="internal" need investigation.`,
 		}, []string{"kind"}),
 	}
 }

@@ -334,7 +334,8 @@ func wrapWriteError(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, os.ErrDeadlineExceeded):
-		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("send remote read response: the client reads too slowly: %w", err))
+		return errkind.Wrap(errkind.Unavailable,
+			fmt.Errorf("send remote read response: the client reads too slowly: %w", err))
 	default:
 		return errkind.Wrap(errkind.Canceled, fmt.Errorf("the client disconnected: %w", err))
 	}

@@ -35,7 +35,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Number of running queries, including federation and series and label listings. At "+
 				"querier.max_concurrent, further queries wait."),
 		large: gauge("running_large_queries",
-			"Number of running queries that needed more than the default memory share and were granted a higher limit. At most querier.max_concurrent / 8 of them run at a time; the others wait."),
+			"Number of running queries that needed more than the default memory share and were granted a higher "+
+				"limit. At most querier.max_concurrent / 8 of them run at a time; the others wait."),
 		reads: gauge("running_remote_reads",
 			"Number of running remote read requests. At most 10 run concurrently, and the rest wait."),
 		waiting: gauge("queued_queries",
@@ -51,9 +52,11 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			Help: "Time that queries and remote reads waited for a concurrency slot, in seconds.",
 		}),
 		missingBlocks: counter("missing_blocks",
-			"Total number of queries retried because a block was listed in the tenant's manifest (block list) but missing from the bucket. A high rate means that blocks are deleted manually or too early."),
+			"Total number of queries retried because a block was listed in the tenant's manifest (block list) but "+
+				"missing from the bucket. A high rate means that blocks are deleted manually or too early."),
 		interruptedReads: counter("interrupted_responses",
-			"Total number of query retries because a read from an ingester was interrupted. The ingester became unreachable or deleted blocks that the query was about to read."),
+			"Total number of query retries because a read from an ingester was interrupted. The ingester became "+
+				"unreachable or deleted blocks that the query was about to read."),
 		memoryRetries: counter("memory_retries",
 			"Total number of queries that exceeded the regular memory limit and were retried with a higher limit. If "+
 				"these retries have to wait, add memory or increase querier.memory_fraction."),

@@ -120,7 +120,9 @@ func (s *session) check(held ingesterapi.Coverage) error {
 	if held.Fits(s.view, s.mint) {
 		return nil
 	}
-	return errkind.New(errkind.Unavailable, "the ingester deleted local blocks after the query started (data before %s), so the query must read them from the bucket (block manifest version %d)", formatTime(held.Floor), held.DeletedVersion)
+	return errkind.New(errkind.Unavailable,
+		"the ingester deleted local blocks after the query started (data before %s), so the query must read them "+
+			"from the bucket (block manifest version %d)", formatTime(held.Floor), held.DeletedVersion)
 }
 
 // stream is one ingester's response to a Select. Its first series has already been received, so

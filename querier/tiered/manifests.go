@@ -206,8 +206,8 @@ func (v *manifestTracker) pin(ctx context.Context, tenantID string, since sequen
 		return v.source.Current(ctx, tenantID)
 	case !k.refreshed.IsZero() && age > maxManifestAge && errkind.Of(err) == errkind.Unavailable:
 		v.metrics.manifestStale.Inc()
-		return nil, fmt.Errorf("the tenant's block manifest was last refreshed %s ago, which exceeds the limit of %s: %w",
-			age.Round(time.Second), maxManifestAge, err)
+		return nil, fmt.Errorf("the tenant's block manifest was last refreshed %s ago, which exceeds the "+
+			"limit of %s: %w", age.Round(time.Second), maxManifestAge, err)
 	default:
 		return nil, err
 	}
@@ -313,7 +313,8 @@ func (v *manifestTracker) checkUnlisted(ctx context.Context, tenantID string) er
 		return err
 	case id != ulid.ULID{}:
 		return errkind.New(errkind.Unavailable,
-			"the tenant has no manifest (block list) yet, although block %s is in the bucket; wait for the next bucket scan to create the manifest (manifest.reconcile_interval)", id)
+			"the tenant has no manifest (block list) yet, although block %s is in the bucket; wait for the next "+
+				"bucket scan to create the manifest (manifest.reconcile_interval)", id)
 	}
 	v.update(tenantID, func(k *manifestState) { k.seenEmpty = now })
 	return nil

@@ -217,7 +217,8 @@ func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since seq
 		return m, nil
 	}
 	return nil, errkind.Transient(fmt.Errorf(
-		"query samples before %s from the bucket: read block manifest of tenant %s: %w", formatTime(cut), tenantID, err))
+		"query samples before %s from the bucket: read block manifest of tenant %s: %w",
+		formatTime(cut), tenantID, err))
 }
 
 // checkNotDeleted returns an errkind.Gone error if the tenant is marked for deletion.

@@ -278,7 +278,8 @@ func (n *Node) heartbeat() {
 	var err error
 	if n.isIngester {
 		if err = fsutil.WriteJSON(filepath.Join(n.dir, heartbeatName), next); err != nil {
-			n.log.Error("writing the heartbeat file failed, so this ingester cannot send a new heartbeat to the ring", "err", err)
+			n.log.Error("writing the heartbeat file failed, so this ingester cannot send a new heartbeat to the ring",
+				"err", err)
 		}
 	}
 

@@ -33,7 +33,9 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 	m := &metrics{
 		members: factory.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_ring_members",
-			Help: "Number of ring members by role and state, as seen by this instance. DEAD members have no recent heartbeat. In rings of more than 50 members, a member is DEAD only if it also fails gossip probes. If instances keep reporting different values, the network is partitioned.",
+			Help: "Number of ring members by role and state, as seen by this instance. DEAD members have no recent " +
+				"heartbeat. In rings of more than 50 members, a member is DEAD only if it also fails gossip probes. " +
+				"If instances keep reporting different values, the network is partitioned.",
 		}, []string{"role", "state"}),
 		oldest: factory.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_ring_oldest_heartbeat_seconds",
@@ -47,7 +49,8 @@ func newMetrics(reg prometheus.Registerer, n *Node) *metrics {
 		}),
 		dropped: factory.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_ring_dropped_messages_total",
-			Help: `Total number of dropped gossip messages, by reason. If the reason is "cluster", "cluster_label" or "encryption_key", the sender belongs to another cluster or uses a different encryption key.`,
+			Help: `Total number of dropped gossip messages, by reason. If the reason is "cluster", "cluster_label" ` +
+				`or "encryption_key", the sender belongs to another cluster or uses a different encryption key.`,
 		}, []string{"reason"}),
 		problems: factory.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_ring_problem",

@@ -149,7 +149,8 @@ func New(cfg Config, rings ring.Config, self Instance, dir string, now func() ti
 		return nil, err
 	}
 	if self.ID == "" || self.StorageID == "" {
-		return nil, errors.New("create ring member: instance ID and storage ID (the ID of the data directory) must not be empty")
+		return nil, errors.New(
+			"create ring member: instance ID and storage ID (the ID of the data directory) must not be empty")
 	}
 
 	n := &Node{

@@ -151,7 +151,8 @@ func (n *Node) Forget(_ context.Context, id string, acceptLoss bool) error {
 		return errkind.New(errkind.NotFound, "member %q not found in the ring", id)
 	case m.State == ring.Left:
 		return errkind.New(errkind.Unprocessable,
-			"member %q does not need to be removed: it has uploaded all samples and left, and its ring entry expires after a week", id)
+			"member %q does not need to be removed: it has uploaded all samples and left, and its ring entry expires "+
+				"after a week", id)
 	case id == n.instance.ID || r.Alive(m, now):
 		return errkind.New(errkind.Unprocessable, "member %q is alive; stop it first, then remove it from the ring", id)
 	}

@@ -133,7 +133,8 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 func (n *Node) addLossUntilNow(reason string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
 	n.log.Error(
-		"this ingester's disk may be missing samples; queries read the affected time range from other zones until it is uploaded to the bucket",
+		"this ingester's disk may be missing samples; queries read the affected time range from other zones until it "+
+			"is uploaded to the bucket",
 		append(args, "reason", reason, "storage", n.member.StorageID, "before",
 			time.UnixMilli(n.id.LostBefore).UTC())...)
 }
@@ -332,7 +333,8 @@ func (n *Node) clearLoss() {
 	if !n.recordDiskResult(n.saveIdentity(func(id *identity) { id.LostBefore, id.LostTailOnly = 0, false })) {
 		return
 	}
-	n.log.Info("other zones have uploaded the time range that this ingester lost, so queries can use this ingester again",
+	n.log.Info(
+		"other zones have uploaded the time range that this ingester lost, so queries can use this ingester again",
 		"before", time.UnixMilli(before).UTC())
 	n.member.Floor = max(n.member.Floor, before)
 	n.announce()

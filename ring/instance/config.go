@@ -36,7 +36,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"zone, so there must be at least as many zones as replicas. Set it on all ingesters or on none. Without "+
 			"zones, replicas are placed by the number at the end of the instance ID.")
 	f.StringVar(&c.InstanceAddr, "ring.instance-addr", "",
-		"Address (host or host:port) at which other members reach the gRPC server of this instance. Defaults to the host of server.grpc_listen_address. If the server listens on all interfaces, the host advertised for gossip is used.")
+		"Address (host or host:port) at which other members reach the gRPC server of this instance. Defaults to the "+
+			"host of server.grpc_listen_address. If the server listens on all interfaces, the host advertised for "+
+			"gossip is used.")
 	c.Config.RegisterFlags(f)
 }
 

@@ -44,7 +44,8 @@ func (s *Syncer) CheckZones() error {
 	case len(down) > 0:
 		return health.AsWarning(fmt.Errorf("ingesters are unreachable in zone %s", strings.Join(down, ", zone ")))
 	case known < snapshot.RF(): // A lost zone is still missing after its ingesters were removed from the ring.
-		return health.AsWarning(fmt.Errorf("only %d of %d zones have ingesters, so samples have fewer replicas than configured", known, snapshot.RF()))
+		return health.AsWarning(fmt.Errorf(
+			"only %d of %d zones have ingesters, so samples have fewer replicas than configured", known, snapshot.RF()))
 	default:
 		return nil
 	}

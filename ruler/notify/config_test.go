@@ -15,7 +15,10 @@ import (
 func TestValidate(t *testing.T) {
 	for _, tt := range []struct{ name, value, wantErr string }{
 		{"ruler.alertmanager-urls", "http://a:9093,https://b", ""},
-		{"ruler.alertmanager-urls", "a:9093", "alertmanager_urls has the invalid value <secret>: URL 1 of 1 must start with http"},
+		{
+			"ruler.alertmanager-urls", "a:9093",
+			"alertmanager_urls has the invalid value <secret>: URL 1 of 1 must start with http",
+		},
 		{"ruler.notification-timeout", "0s", "notification_timeout is 0s; must be a positive duration"},
 		{"ruler.external-url", "metrics.example.net", `external_url is "metrics.example.net"; must be an absolute URL`},
 		{"ruler.generator-url", "https://g/explore?left={expr_json}&orgId={tenant}", ""},

@@ -62,7 +62,8 @@ func decode(data []byte) (o object, _ error) {
 			"rules are stored in format %d by a newer release; this release supports up to format %d",
 			o.Format, formatVersion)
 	case o.Format < 1 || o.WriteID == "" || o.Tenant == "" || o.Version == 0:
-		return object{}, errkind.New(errkind.Corrupt, "stored rule groups are corrupt: a required field (format, tenant, version or write ID) is missing")
+		return object{}, errkind.New(errkind.Corrupt,
+			"stored rule groups are corrupt: a required field (format, tenant, version or write ID) is missing")
 	}
 	o.writeID = o.WriteID
 	return o, nil

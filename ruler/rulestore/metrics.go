@@ -23,7 +23,9 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		writes: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_rulestore_writes_total",
-			Help: `Total number of attempts to store a tenant's rules, by outcome: "success", "failed" (object storage error), "conflict" (concurrent update, retried) or "outdated" (the write took too long, retried).`,
+			Help: `Total number of attempts to store a tenant's rules, by outcome: "success", "failed" (object ` +
+				`storage error), "conflict" (concurrent update, retried) or "outdated" (the write took too ` +
+				`long, retried).`,
 		}, []string{"outcome"}),
 		corrupt: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_rulestore_corrupt_total",

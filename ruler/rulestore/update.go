@@ -228,7 +228,8 @@ func (s *Store) prune(ctx context.Context, tenantID string, list []versions.Vers
 		return
 	}
 	if err := s.bkt.Delete(ctx, old...); err != nil {
-		s.log.Warn("failed to delete old versions of the tenant's rules from the bucket", "tenant", tenantID, "versions", len(old), "err", err)
+		s.log.Warn("failed to delete old versions of the tenant's rules from the bucket", "tenant", tenantID,
+			"versions", len(old), "err", err)
 	}
 }
 

@@ -113,7 +113,9 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		`Object storage backend. Use "filesystem" for a local directory, or "s3" for Amazon S3 and `+
 			`S3-compatible servers. The bucket.s3 settings have no effect unless this is "s3".`)
 	f.BoolVar(&c.SingleWriter, "bucket.single-writer", false,
-		"Declare that only one process ever writes to the bucket. Required for object stores that do not support conditional writes (put-if-absent). On such a store, a second writer would cause blocks to disappear from queries.")
+		"Declare that only one process ever writes to the bucket. Required for object stores that do not support "+
+			"conditional writes (put-if-absent). On such a store, a second writer would cause blocks to disappear "+
+			"from queries.")
 	f.StringVar(&c.Prefix, "bucket.prefix", "",
 		"Key prefix for all objects, such as teams/metrics. Use it to share a bucket with other applications. It "+
 			"corresponds to storage_prefix in Mimir and prefix in Thanos. Set it before the first start.")

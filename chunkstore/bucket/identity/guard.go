@@ -173,7 +173,9 @@ func (g *Guard) setState(s *checkResult) {
 	switch wasRejected := before != nil && before.err != nil; {
 	case s.err != nil && !wasRejected:
 		g.mismatch.Set(1)
-		g.log.Error("bucket identity mismatch: the bucket does not have the ID that this instance expects, all reads and uploads are rejected", "bucket", g.Name(), "err", s.err)
+		g.log.Error(
+			"bucket identity mismatch: the bucket does not have the ID that this instance expects, all reads and "+
+				"uploads are rejected", "bucket", g.Name(), "err", s.err)
 	case s.err == nil && wasRejected:
 		g.mismatch.Set(0)
 		g.log.Info("bucket identity matches again: the bucket has the expected ID, resuming reads and uploads",
@@ -299,7 +301,8 @@ func (g *Guard) check(ctx context.Context) (id string, mismatch, err error) {
 	if id != g.known {
 		second, err := Find(ctx, g.inner)
 		if err == nil && second != id {
-			err = fmt.Errorf("two reads of the bucket's ID object should match but returned different identities, %s and %q", id, second)
+			err = fmt.Errorf("two reads of the bucket's ID object should match but returned different "+
+				"identities, %s and %q", id, second)
 		}
 		if err != nil {
 			return "", nil, err
@@ -358,8 +361,9 @@ func (g *Guard) create(ctx context.Context, replacing bool) (string, error) {
 		return "", nil
 	}
 	if err == nil {
-		g.log.Info("bucket identity written: stored a random ID in the bucket, so that a swapped or emptied bucket can be detected",
-			"bucket", g.Name(), "identity", id)
+		g.log.Info(
+			"bucket identity written: stored a random ID in the bucket, so that a swapped or emptied bucket can "+
+				"be detected", "bucket", g.Name(), "identity", id)
 	}
 	return id, err
 }
@@ -397,8 +401,8 @@ func (g *Guard) checkNotEmpty(ctx context.Context) error {
 // write fails, the error is logged and the next check of the bucket retries it.
 func (g *Guard) remember(id string) {
 	if g.known != id && g.known != "" {
-		g.log.Warn("accepted a new bucket ID, which replaces the ID that this instance had recorded", "bucket", g.Name(),
-			"identity", id, "previous", g.known)
+		g.log.Warn("accepted a new bucket ID, which replaces the ID that this instance had recorded",
+			"bucket", g.Name(), "identity", id, "previous", g.known)
 	}
 	g.saved = g.saved && g.known == id
 	g.known, g.warned = id, false
@@ -420,7 +424,9 @@ func (g *Guard) forget() {
 		return
 	}
 	if err := g.cfg.Remember(""); err != nil {
-		g.log.Error("failed to remove the saved bucket ID from local disk; it differs from the bucket ID that the cluster uses", "bucket", g.Name(), "err", err)
+		g.log.Error(
+			"failed to remove the saved bucket ID from local disk; it differs from the bucket ID that the cluster uses",
+			"bucket", g.Name(), "err", err)
 		return
 	}
 	g.known, g.saved = "", false

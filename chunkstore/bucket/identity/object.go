@@ -41,7 +41,10 @@ func encode(id string, at time.Time) []byte {
 func decode(data []byte) (string, error) {
 	var o object
 	if err := json.Unmarshal(data, &o); err != nil {
-		return "", fmt.Errorf(`decode %s: %w; this object must hold the bucket's unique ID, so replace the object with {"id": "…"}, copying the ID from the local file bucket.json of an instance that uses this bucket`, Key, err)
+		return "",
+			fmt.Errorf(`decode %s: %w; this object must hold the bucket's unique ID, so replace the object with `+
+				`{"id": "…"}, copying the ID from the local file bucket.json of an instance that uses this bucket`,
+				Key, err)
 	}
 	if !validID.MatchString(o.ID) {
 		return "", fmt.Errorf("decode %s: id must consist of 1 to 64 letters, digits and dashes", Key)

@@ -31,8 +31,8 @@ func (b *Bucket) get(ctx context.Context, key string) (io.ReadCloser, error) {
 		return nil, err
 	}
 	if info.Size < 0 {
-		return nil, errors.Join(fmt.Errorf("%w: the response returned an object without a length (no Content-Length header)", ErrNotS3),
-			r.Close())
+		return nil, errors.Join(fmt.Errorf(
+			"%w: the response returned an object without a length (no Content-Length header)", ErrNotS3), r.Close())
 	}
 	return &body{ReadCloser: r, ctx: ctx, b: b, key: key, etag: info.ETag, remaining: info.Size}, nil
 }
@@ -124,7 +124,8 @@ func (b *Bucket) stat(ctx context.Context, key string) (bucket.Object, error) {
 			return bucket.Object{}, b.confirmMissing(ctx, key)
 		}
 		if err == nil && info.Size < 0 {
-			err = fmt.Errorf("%w: the response describes an object without a length (no Content-Length header)", ErrNotS3)
+			err = fmt.Errorf("%w: the response describes an object without a length (no Content-Length header)",
+				ErrNotS3)
 		}
 		return bucket.Object{Key: key, Size: info.Size, LastModified: info.LastModified}, err
 	})
@@ -138,7 +139,8 @@ func (b *Bucket) confirmMissing(ctx context.Context, key string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(fmt.Errorf("%w: the S3 server is inconsistent: HEAD returned 404 but GET found the object", ErrNotS3), r.Close())
+	return errors.Join(fmt.Errorf("%w: the S3 server is inconsistent: HEAD returned 404 but GET found the object",
+		ErrNotS3), r.Close())
 }
 
 // body reads an object from an S3 response. Read returns an error if the context is canceled or the

@@ -143,7 +143,8 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		requests: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_s3_requests_total",
-			Help: `Total number of requests sent to the S3 server, including retries. The "request" label is the S3 API operation. The "status" label is the HTTP status class, or "error" if no response was received.`,
+			Help: `Total number of requests sent to the S3 server, including retries. The "request" label is the S3 ` +
+				`API operation. The "status" label is the HTTP status class, or "error" if no response was received.`,
 		}, []string{"request", "status"}),
 		retries: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_s3_retries_total",

@@ -40,17 +40,27 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.ReconcileInterval, "manifest.reconcile-interval", 10*time.Minute,
-		"Interval between scans that compare each active tenant's objects in the bucket with its manifest (block list). A scan adds unlisted blocks, including those from Cortex, Mimir and Thanos, and deletes objects that are no longer needed. 0 disables scans for all tenants.")
+		"Interval between scans that compare each active tenant's objects in the bucket with its manifest (block "+
+			"list). A scan adds unlisted blocks, including those from Cortex, Mimir and Thanos, and deletes objects "+
+			"that are no longer needed. 0 disables scans for all tenants.")
 	duration.Var(f, &c.IdleReconcileInterval, "manifest.idle-reconcile-interval", 24*time.Hour,
-		"Maximum interval between scans of the bucket for an idle tenant's blocks. Scans become less frequent the longer a tenant has no new block, up to this limit. 0 scans idle tenants as often as active tenants. Use 0 if Cortex, Mimir or Thanos occasionally write blocks to the bucket.")
+		"Maximum interval between scans of the bucket for an idle tenant's blocks. Scans become less frequent the "+
+			"longer a tenant has no new block, up to this limit. 0 scans idle tenants as often as active tenants. "+
+			"Use 0 if Cortex, Mimir or Thanos occasionally write blocks to the bucket.")
 	duration.Var(f, &c.DeletionDelay, "manifest.deletion-delay", 2*time.Hour,
-		"Delay between the removal of a block from the tenant's manifest (block list) and the deletion of its objects. Values below 1h are treated as 1h. If Cortex, Mimir or Thanos read the same bucket, set it higher than the time they take to act on deletion marks.")
+		"Delay between the removal of a block from the tenant's manifest (block list) and the deletion of its "+
+			"objects. Values below 1h are treated as 1h. If Cortex, Mimir or Thanos read the same bucket, set it "+
+			"higher than the time they take to act on deletion marks.")
 	f.BoolVar(&c.BucketIndex, "manifest.bucket-index", true,
 		"Write bucket-index.json.gz for each tenant. Cortex and Mimir read this file to find a tenant's blocks.")
 	duration.Var(f, &c.IdleBucketIndexInterval, "manifest.idle-bucket-index-interval", 24*time.Hour,
-		"Interval at which the Cortex/Mimir bucket index (bucket-index.json.gz) is rewritten for a tenant without new blocks for a day. 0 means every 20m, as for active tenants. Set it to 0 if Cortex or Mimir queriers read this bucket, because they reject an index older than 1h.")
+		"Interval at which the Cortex/Mimir bucket index (bucket-index.json.gz) is rewritten for a tenant without "+
+			"new blocks for a day. 0 means every 20m, as for active tenants. Set it to 0 if Cortex or Mimir queriers "+
+			"read this bucket, because they reject an index older than 1h.")
 	duration.Var(f, &c.TenantDeletionGracePeriod, "manifest.tenant-deletion-grace-period", 24*time.Hour,
-		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and queries are rejected and its data is kept. Changing this setting does not affect deletions that Duramen has already recorded.")
+		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and "+
+			"queries are rejected and its data is kept. Changing this setting does not affect deletions that Duramen "+
+			"has already recorded.")
 }
 
 // Validate checks the settings and returns all problems as one joined error.

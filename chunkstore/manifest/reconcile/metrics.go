@@ -42,32 +42,42 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	m := &metrics{
 		scans: counters("duramen_reconcile_tenant_scans_total",
-			"Total number of scans that compared a tenant's blocks in the bucket with its manifest (block list), by outcome. A scan fails if object storage is unavailable or the manifest is unreadable. The log identifies the tenant.", "outcome", scanDone, scanFailed),
+			"Total number of scans that compared a tenant's blocks in the bucket with its manifest (block list), by "+
+				"outcome. A scan fails if object storage is unavailable or the manifest is unreadable. The log "+
+				"identifies the tenant.", "outcome", scanDone, scanFailed),
 		adopted: counters("duramen_reconcile_adopted_blocks_total",
-			`Total number of blocks that a bucket scan found missing from their tenant's manifest (block list) and added to it. The writer label is "duramen" for blocks that Duramen uploaded, or "foreign" for blocks from another system.`, "writer", "duramen", "foreign"),
+			`Total number of blocks that a bucket scan found missing from their tenant's manifest (block list) and `+
+				`added to it. The writer label is "duramen" for blocks that Duramen uploaded, or "foreign" for `+
+				`blocks from another system.`, "writer", "duramen", "foreign"),
 		deleted: counters("duramen_reconcile_deleted_blocks_total",
 			"Total number of blocks whose objects were deleted from the bucket, by type. The type is removed (the "+
 				"block had been removed from the manifest) or orphan (the block was never in a manifest, for example "+
 				"after an interrupted upload or compaction).", "type", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
-			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block list, by reason. Queries may miss samples if the reason is invalid_meta (invalid meta.json) or uncovered_output (a compacted block with samples that no listed block has). The log identifies these blocks.",
+			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block " +
+				"list, by reason. Queries may miss samples if the reason is invalid_meta (invalid meta.json) or " +
+				"uncovered_output (a compacted block with samples that no listed block has). The log identifies " +
+				"these blocks.",
 		}, []string{"reason"}),
 		corrupt: gauge("duramen_reconcile_corrupt_blocks",
-			"Number of queryable blocks that have objects missing from the bucket. Queries that read these blocks fail."),
+			"Number of queryable blocks that have objects missing from the bucket. Queries that read these "+
+				"blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
 			"Number of Duramen blocks that another system has deleted or marked for deletion although they hold the "+
 				"only copy of their samples. If it is above 0, stop the Cortex, Mimir or Thanos compactor that is "+
 				"running on the bucket."),
 		failing: gauge("duramen_reconcile_failing_tenants",
-			"Number of tenants whose last bucket scan failed. While scans fail, the tenant's manifest (block list) is not updated to match the bucket."),
+			"Number of tenants whose last bucket scan failed. While scans fail, the tenant's manifest (block list) "+
+				"is not updated to match the bucket."),
 		deleting: gauge("duramen_reconcile_deleting_tenants",
 			"Number of tenants that are marked for deletion and not yet purged. This includes tenants marked by "+
 				"Cortex or Mimir. A deletion can be cancelled until its grace period ends."),
 		purged: counter("duramen_reconcile_deleted_tenants_total",
 			"Total number of tenants whose data was permanently deleted from the bucket on request."),
 		lastScan: gauge("duramen_reconcile_last_scan_timestamp_seconds",
-			"Unix timestamp at which this process last finished scanning the bucket for the blocks of all tenants assigned to it."),
+			"Unix timestamp at which this process last finished scanning the bucket for the blocks of all tenants "+
+				"assigned to it."),
 		peerFiles: counter("duramen_reconcile_bucket_indexes_written_total",
 			"Total number of bucket indexes written for Cortex and Mimir. By default, their queriers reject an index "+
 				"that is older than one hour."),

@@ -207,8 +207,9 @@ func (s *scan) report(c *manifest.Change) {
 			writer = "duramen"
 		}
 		s.metrics.adopted.WithLabelValues(writer).Inc()
-		s.log.Info("block adopted: found in the bucket and added to the manifest (the tenant's block list)", "tenant", s.tenant, "block", b.ULID,
-			"writer", b.Writer, "level", b.Level, "mint", b.MinTime, "maxt", b.MaxTime, "bytes", b.SizeBytes)
+		s.log.Info("block adopted: found in the bucket and added to the manifest (the tenant's block list)",
+			"tenant", s.tenant, "block", b.ULID, "writer", b.Writer, "level", b.Level, "mint", b.MinTime,
+			"maxt", b.MaxTime, "bytes", b.SizeBytes)
 	}
 	for action, ids := range map[string][]ulid.ULID{"replaced": c.Replace, "unlisted": c.Unlist} {
 		for _, id := range ids {

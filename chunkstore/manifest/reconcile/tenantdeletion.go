@@ -68,8 +68,8 @@ func (r *Reconciler) resolveMark(
 	if err != nil {
 		return nil, err
 	}
-	r.log.Warn("tenant marked for deletion by another system that uses this bucket, such as Cortex or Mimir", "tenant", tenantID,
-		"grace_until", time.UnixMilli(d.GraceUntil).UTC())
+	r.log.Warn("tenant marked for deletion by another system that uses this bucket, such as Cortex or Mimir",
+		"tenant", tenantID, "grace_until", time.UnixMilli(d.GraceUntil).UTC())
 	return r.owner.Current(ctx, tenantID)
 }
 

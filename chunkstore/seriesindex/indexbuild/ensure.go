@@ -167,7 +167,8 @@ func (m *Ensurer) Ensure(ctx context.Context, tenant string, b manifest.Block) (
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		j.waiters--
-		return block.SeriesIndex{}, fmt.Errorf("wait for the series index of block %s of tenant %s to be loaded or built: %w", b.ULID, tenant, ctx.Err())
+		return block.SeriesIndex{}, fmt.Errorf(
+			"wait for the series index of block %s of tenant %s to be loaded or built: %w", b.ULID, tenant, ctx.Err())
 	}
 }
 
@@ -177,8 +178,8 @@ func (m *Ensurer) join(key blockKey, b manifest.Block) (*job, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed {
-		return nil, errkind.New(errkind.Unavailable, "cannot build the series index of block %s of tenant %s: shutting down",
-			key.id, key.tenant)
+		return nil, errkind.New(errkind.Unavailable,
+			"cannot build the series index of block %s of tenant %s: shutting down", key.id, key.tenant)
 	}
 
 	maps.DeleteFunc(m.jobs, func(_ blockKey, j *job) bool { return !j.retryAt.IsZero() && !m.now().Before(j.retryAt) })
@@ -222,8 +223,8 @@ func (m *Ensurer) run(key blockKey, b manifest.Block, j *job) {
 	defer cancel()
 	annotation := manifest.Annotation{ULID: key.id, SeriesIndexBytes: s.Bytes, DirectoryBytes: s.DirectoryBytes}
 	if err := m.annotator.Annotate(ctx, key.tenant, annotation); err != nil && m.ctx.Err() == nil {
-		m.log.Warn("failed to record the size of a block's series index in the tenant's manifest (block list)", "tenant", key.tenant,
-			"block", key.id, "err", err)
+		m.log.Warn("failed to record the size of a block's series index in the tenant's manifest (block list)",
+			"tenant", key.tenant, "block", key.id, "err", err)
 	}
 }
 
@@ -273,15 +274,20 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		ensured: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_lookups_total",
-			Help: `Total number of attempts to find or build a block's series index, an extra index file that queries need. The outcome is "found" (in the bucket), "built" (from the TSDB index, normal for imported blocks), "corrupt" (queries of the block fail) or "failed" (bucket or disk error).`,
+			Help: `Total number of attempts to find or build a block's series index, an extra index file that ` +
+				`queries need. The outcome is "found" (in the bucket), "built" (from the TSDB index, normal for ` +
+				`imported blocks), "corrupt" (queries of the block fail) or "failed" (bucket or disk error).`,
 		}, []string{"outcome"}),
 		uploadFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_upload_failures_total",
-			Help: "Total number of failed uploads of block index files (series indexes) that were built on demand for a query. Queries still work while the local disk has room for these files.",
+			Help: "Total number of failed uploads of block index files (series indexes) that were built on demand " +
+				"for a query. Queries still work while the local disk has room for these files.",
 		}),
 		kept: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_seriesindex_pending_upload_bytes",
-			Help: "Size of the series indexes (per-block lookup files for queries) that are on the local disk because their upload failed. At the limit of 2 GiB, further blocks without a series index cannot be queried.",
+			Help: "Size of the series indexes (per-block lookup files for queries) that are on the local disk " +
+				"because their upload failed. At the limit of 2 GiB, further blocks without a series index cannot " +
+				"be queried.",
 		}),
 	}
 	for _, o := range []string{"found", "built", "corrupt", "failed"} {

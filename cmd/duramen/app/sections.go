@@ -114,7 +114,10 @@ type querierConfig struct {
 func (c *querierConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Config.RegisterFlags(f)
 	f.Var(settings.NewList(&c.StoreGatewayAddresses), "querier.store-gateway-addresses",
-		"Store-gateways (host:port) that read blocks for this querier. Separate addresses with commas or repeat the flag. A name with several IP addresses counts as one store-gateway. If empty, the querier uses the store-gateways in the ring. However, it reads blocks itself if it is a store-gateway or is not in a cluster.")
+		"Store-gateways (host:port) that read blocks for this querier. Separate addresses with commas or repeat the "+
+			"flag. A name with several IP addresses counts as one store-gateway. If empty, the querier uses the "+
+			"store-gateways in the ring. However, it reads blocks itself if it is a store-gateway or is not "+
+			"in a cluster.")
 }
 
 func (c *querierConfig) Validate() error {
@@ -129,7 +132,8 @@ func (c *querierConfig) Validate() error {
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf(
-				"store_gateway_addresses has the invalid address %q: %w; must be host:port, such as gateway-1:9095", address, err))
+				"store_gateway_addresses has the invalid address %q: %w; must be host:port, such as gateway-1:9095",
+				address, err))
 		}
 	}
 	return errors.Join(errs...)

@@ -153,8 +153,8 @@ func list(ctx context.Context, b *target.Bucket, tenantID string) error {
 		found := Compare(inv)
 		for i := range found {
 			if found[i].State == Incomplete {
-				problems = append(problems,
-					fmt.Errorf("tenant %s: block %s is in the manifest but has missing objects in the bucket", id, found[i].ULID))
+				problems = append(problems, fmt.Errorf(
+					"tenant %s: block %s is in the manifest but has missing objects in the bucket", id, found[i].ULID))
 			}
 		}
 		blocks = slices.Concat(blocks, found)

@@ -42,9 +42,11 @@ duramenctl blocks check -bucket=./data/bucket team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`
 		Flags: func(f *flag.FlagSet) {
 			o.RegisterFlags(f)
 			f.BoolVar(&o.Shallow, "shallow", false,
-				"Check only that the tenant's block list, meta.json files and object sizes agree. Do not read\nthe index and chunks.")
+				"Check only that the tenant's block list, meta.json files and object sizes agree. Do not read\nthe "+
+					"index and chunks.")
 			f.BoolVar(&o.Unlisted, "unlisted", false,
-				"Also check blocks that are not in their tenant's manifest (block list). A block that is still\nbeing uploaded is reported as faulty.")
+				"Also check blocks that are not in their tenant's manifest (block list). A block that is still\n"+
+					"being uploaded is reported as faulty.")
 			f.IntVar(&o.Show, "show", 20, "Maximum number of faults to print per block. All faults are counted.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
@@ -87,7 +89,8 @@ func (c *checker) run(ctx context.Context, tenantID string, ids []ulid.ULID) err
 			return err
 		}
 		if err == nil && inv.Manifest.Version == 0 && len(inv.Blocks) > 0 {
-			err = fmt.Errorf("tenant %s has %d blocks in the bucket but no manifest (the block list that queries use)", id, len(inv.Blocks))
+			err = fmt.Errorf("tenant %s has %d blocks in the bucket but no manifest (the block list that queries use)",
+				id, len(inv.Blocks))
 		}
 		if err != nil {
 			c.problems = append(c.problems, err)
@@ -325,7 +328,8 @@ func reportUncovered(ctx context.Context, b *target.Bucket, inv *blockcheck.Inve
 	var problems []error
 	if overdue > 0 {
 		problems = append(problems,
-			fmt.Errorf("%d blocks in the bucket have samples that queries cannot see, because no block in the manifest (the tenant's list of queryable blocks) has them", overdue))
+			fmt.Errorf("%d blocks in the bucket have samples that queries cannot see, because no block in the "+
+				"manifest (the tenant's list of queryable blocks) has them", overdue))
 	}
 
 	return b.Write(map[string]any{

@@ -51,15 +51,20 @@ func (s *copyFlags) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&s.to, "to", "",
 		"Destination `bucket`. A missing directory is created. An S3 bucket must already exist.")
 	f.StringVar(&s.verify, "verify", verifySent,
-		"How to verify the copy. \"sizes\" only compares object sizes. \"sent\" also reads back each\ncopied object. \"all\" also compares the content of objects that were already in the\ndestination.")
+		"How to verify the copy. \"sizes\" only compares object sizes. \"sent\" also reads back each\ncopied object. "+
+			"\"all\" also compares the content of objects that were already in the\ndestination.")
 	f.IntVar(&s.parallel, "parallel", 4, "Number of blocks to copy concurrently.")
 	f.BoolVar(&s.dryRun, "dry-run", false, "Print the amount of data to copy without copying it.")
 	f.BoolVar(&s.replaceDiverged, "replace-diverged", false,
-		"Overwrite a tenant's manifest (block list) in the destination if it has diverged from the\nsource. Blocks that exist only in the destination are then no longer queried. Stop all\nwriters to the destination first.")
+		"Overwrite a tenant's manifest (block list) in the destination if it has diverged from the\nsource. Blocks "+
+			"that exist only in the destination are then no longer queried. Stop all\nwriters to the "+
+			"destination first.")
 	f.BoolVar(&s.newIdentity, "new-identity", false,
-		"Do not copy the bucket ID, which a cluster uses to recognize its own bucket.\nSet this if the copy is for a separate cluster.")
+		"Do not copy the bucket ID, which a cluster uses to recognize its own bucket.\nSet this if the copy is for a "+
+			"separate cluster.")
 	f.BoolVar(&s.acceptIncomplete, "accept-incomplete", false,
-		"Copy a tenant's manifest (block list) even if files of some listed blocks are missing from\nthe source bucket.")
+		"Copy a tenant's manifest (block list) even if files of some listed blocks are missing from\nthe "+
+			"source bucket.")
 }
 
 func copyCommand() cli.Command {
@@ -192,10 +197,12 @@ func (c *copyRun) copyTenants(ctx context.Context, tenants []string) error {
 		case errors.As(err, new(contentError)) && ctx.Err() == nil:
 			problems = append(problems, err)
 		case err != nil:
-			return errors.Join(append(problems, fmt.Errorf("copy stopped: %w (run the command again to resume)", err))...)
+			return errors.Join(append(problems,
+				fmt.Errorf("copy stopped: %w (run the command again to resume)", err))...)
 		case p.from == 0 && p.unlisted > 0:
-			problems = append(problems, fmt.Errorf("tenant %s has %d blocks but no manifest in %s and was not copied, because only blocks that a manifest lists are copied",
-				id, p.unlisted, c.src.Name()))
+			problems = append(problems,
+				fmt.Errorf("tenant %s has %d blocks but no manifest in %s and was not copied, because only blocks "+
+					"that a manifest lists are copied", id, p.unlisted, c.src.Name()))
 		case p.from == 0 && named:
 			missing = append(missing, fmt.Errorf("tenant %s has no manifest in %s", id, c.src.Name()))
 		default:

@@ -60,8 +60,8 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	case to.Version == 0:
 		return nil
 	case from.Version == 0:
-		return fmt.Errorf("%w: the destination has manifest version %d, but the source has no manifest (block list) for this tenant",
-			errDiverged, to.Version)
+		return fmt.Errorf("%w: the destination has manifest version %d, but the source has no manifest (block list) "+
+			"for this tenant", errDiverged, to.Version)
 	case to.Version > from.Version:
 		return fmt.Errorf("%w: the destination's manifest (version %d) is newer than the source's (version %d)",
 			errDiverged, to.Version, from.Version)
@@ -70,7 +70,8 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	same, err := c.srcManifests.ReadVersion(ctx, from.Tenant, to.Version)
 	switch {
 	case err == nil && same.SwapID != to.SwapID:
-		return fmt.Errorf("%w: manifest version %d differs between the two buckets (the manifest is the tenant's block list)", errDiverged, to.Version)
+		return fmt.Errorf("%w: manifest version %d differs between the two buckets (the manifest is the tenant's "+
+			"block list)", errDiverged, to.Version)
 	case err == nil:
 		return nil
 	case !errors.Is(err, bucket.ErrNotFound):
@@ -135,8 +136,8 @@ func (c *copier) putManifest(ctx context.Context, m manifest.Manifest) error {
 	case readErr != nil:
 		return errors.Join(err, readErr)
 	case stored.SwapID != m.SwapID:
-		return fmt.Errorf("%w: another writer created version %d of the tenant's block manifest in the destination during the copy",
-			errDiverged, m.Version)
+		return fmt.Errorf("%w: another writer created version %d of the tenant's block manifest in the destination "+
+			"during the copy", errDiverged, m.Version)
 	}
 	return nil
 }

@@ -91,7 +91,8 @@ func (s *settings) withPlan(
 		case err != nil:
 			return err
 		case m.Version == 0:
-			return fmt.Errorf("tenant %s has no manifest in %s (the manifest lists the tenant's blocks)", tenantID, b.Name())
+			return fmt.Errorf("tenant %s has no manifest in %s (the manifest lists the tenant's blocks)",
+				tenantID, b.Name())
 		}
 		return do(b, m, plan.Make(m, at, s.limits))
 	})

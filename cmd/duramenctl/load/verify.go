@@ -35,7 +35,8 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&s.prefix, "prefix", "/prometheus",
 		"Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
 	f.StringVar(&s.ledger, "ledger", "",
-		"File in which \"duramenctl load\" recorded the outcome of each request. Without it, every\ngenerated sample must exist. In that case, pass the same flags as to \"duramenctl load\",\nwith absolute times.")
+		"File in which \"duramenctl load\" recorded the outcome of each request. Without it, every\ngenerated sample "+
+			"must exist. In that case, pass the same flags as to \"duramenctl load\",\nwith absolute times.")
 	f.StringVar(&s.via, "via", "both",
 		"API to read the samples with: query (values as PromQL returns them), remote-read (exact\nbits), or both.")
 	f.IntVar(&s.read.Connections, "connections", 2, "Number of concurrent read requests.")
@@ -44,10 +45,12 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	duration.Var(f, &s.read.Margin, "margin", time.Hour,
 		"Extra time range to search for unexpected samples, before and after the generated samples.")
 	f.IntVar(&s.show, "show", 20,
-		"Maximum number of differences to print. If a TENANT argument is given, this limits the\nnumber of faults printed per block instead.")
+		"Maximum number of differences to print. If a TENANT argument is given, this limits the\nnumber of faults "+
+			"printed per block instead.")
 	s.blocks.RegisterFlags(f)
 	f.BoolVar(&s.blocks.Shallow, "shallow", false,
-		"When checking the blocks of TENANT, compare only its block list, meta.json files and object\nsizes. Do not read the index and chunks.")
+		"When checking the blocks of TENANT, compare only its block list, meta.json files and object\nsizes. Do not "+
+			"read the index and chunks.")
 }
 
 // VerifyCommand returns the "verify" command, which checks either the samples of a load run or the
@@ -77,7 +80,8 @@ duramenctl verify -seed=1 -series=10000 -from=2026-07-30T11:50:00Z -to=2026-07-3
 				return cli.Usagef("expected at most one tenant ID as argument")
 			case len(args) == 1 && s.ledger != "":
 				return cli.Usagef(
-					"-ledger cannot be combined with a tenant argument: verify either the samples of a load test (-ledger) or a tenant's blocks")
+					"-ledger cannot be combined with a tenant argument: verify either the samples of a load test " +
+						"(-ledger) or a tenant's blocks")
 			case len(args) == 1:
 				s.blocks.Show = s.show
 				return s.blocks.Verify(ctx, env, args[0], time.Now())

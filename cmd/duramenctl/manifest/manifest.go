@@ -71,7 +71,8 @@ func readVersion(
 		if older.Version == 0 {
 			err = fmt.Errorf("%w; no other version of the tenant's block manifest is readable", err)
 		} else {
-			err = fmt.Errorf("%w; the latest readable version is %d (an older copy of the tenant's block list)", err, older.Version)
+			err = fmt.Errorf("%w; the latest readable version is %d (an older copy of the tenant's block list)",
+				err, older.Version)
 		}
 	}
 	return nil, versions, cli.CheckFailed(err)
@@ -95,7 +96,8 @@ duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 			duration.Var(f, &grace, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod,
 				"Time for which blocks are kept after they exceed the retention period. Set it to the tenant's\n"+
 					"limits.retention_grace_period to show when expired blocks are removed.")
-			f.Uint64Var(&number, "version", 0, "Version of the tenant's manifest (block list) to show. 0 means the latest version.")
+			f.Uint64Var(&number, "version", 0,
+				"Version of the tenant's manifest (block list) to show. 0 means the latest version.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			tenantID, more, err := target.ParseBlockArgs(args)

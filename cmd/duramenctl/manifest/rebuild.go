@@ -32,8 +32,11 @@ duramenctl manifest rebuild -bucket=./data/bucket -accept-lost-tombstones team-a
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
 			f.BoolVar(&o.AcceptLostTombstones, "accept-lost-tombstones", false,
-				"Write the rebuilt manifest (block list) instead of only showing it. Deleted series can\nreappear, because deletion requests made after the last readable manifest version are lost.\nRecords of data loss from that period are also lost.")
-			f.BoolVar(&o.Force, "force", false, "Rebuild the tenant's manifest (block list) even if its latest version is readable.")
+				"Write the rebuilt manifest (block list) instead of only showing it. Deleted series can\nreappear, "+
+					"because deletion requests made after the last readable manifest version are lost.\nRecords of "+
+					"data loss from that period are also lost.")
+			f.BoolVar(&o.Force, "force", false,
+				"Rebuild the tenant's manifest (block list) even if its latest version is readable.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			tenantID, err := target.ParseTenantArg(args)

@@ -53,9 +53,11 @@ duramenctl repair -bucket=./data/bucket -apply -accept-loss team-a 01KAH2V5X4S3P
 			f.StringVar(&s.cfg.Merge.Scratch, "scratch", os.TempDir(), "Directory for temporary files.")
 			f.BoolVar(&s.apply, "apply", false, "Write the repaired blocks and replace the corrupt blocks with them.")
 			f.BoolVar(&s.accept, "accept-loss", false,
-				"Remove the given blocks from the tenant's block list if they are missing from the bucket.\nTheir samples are lost.")
+				"Remove the given blocks from the tenant's block list if they are missing from the bucket.\nTheir "+
+					"samples are lost.")
 			bytesize.Var(f, &s.cfg.Merge.MaxSymbolBytes, "max-memory-bytes", merge.DefaultSymbolBytes,
-				"Memory limit for the label names and values of a block. Each name or value takes about 200\nbytes plus twice its length. A block that needs more is not repaired.")
+				"Memory limit for the label names and values of a block. Each name or value takes about 200\nbytes "+
+					"plus twice its length. A block that needs more is not repaired.")
 			duration.Var(f, &s.cfg.CorruptBlockRetention, "keep", repair.DefaultKeep,
 				"Time for which the objects of a corrupt block are kept in the bucket after the block is replaced.")
 		},
@@ -139,10 +141,12 @@ func (c *command) run(ctx context.Context, ids []ulid.ULID) error {
 		}
 	}
 	if c.lossy > 0 && !c.settings.apply {
-		return cli.CheckFailed(fmt.Errorf("samples of %d blocks cannot be recovered; nothing was written to the bucket", c.lossy))
+		return cli.CheckFailed(fmt.Errorf("samples of %d blocks cannot be recovered; nothing was written to the bucket",
+			c.lossy))
 	}
 	if c.lossy > 0 {
-		return cli.CheckFailed(fmt.Errorf("repair could not recover all data: some samples of %d blocks are lost", c.lossy))
+		return cli.CheckFailed(fmt.Errorf("repair could not recover all data: some samples of %d blocks are lost",
+			c.lossy))
 	}
 	return nil
 }

@@ -108,7 +108,8 @@ func parsePeriod(from, to string, now time.Time) (begin, end time.Time, err erro
 		end, err = cli.ParseTime(to, now)
 	}
 	if latest := backfill.QueryableBefore(now); err == nil && (end.After(latest) || !begin.Before(end)) {
-		err = fmt.Errorf("invalid time range: the start must be before the end, and the end must not be after %s, because queries read the last 11 hours only from ingesters", latest.UTC().Format(time.DateTime))
+		err = fmt.Errorf("invalid time range: the start must be before the end, and the end must not be after %s, "+
+			"because queries read the last 11 hours only from ingesters", latest.UTC().Format(time.DateTime))
 	}
 	if err != nil {
 		err = cli.Usagef("-from, -to: %w", err)

@@ -215,7 +215,8 @@ func Summarize(m *manifest.Manifest) Summary {
 // NoBucketError returns the error for a location in which no tenant has a manifest. The usual cause
 // is that the user passed the wrong directory.
 func NoBucketError(name string) error {
-	return fmt.Errorf(`%s does not look like a bucket: no tenant in it has a manifest (block list); for a data directory, use its "bucket" subdirectory`, name)
+	return fmt.Errorf(`%s does not look like a bucket: no tenant in it has a manifest (block list); for a data `+
+		`directory, use its "bucket" subdirectory`, name)
 }
 
 // ParseTenantArg checks that args consists of exactly one valid tenant ID and returns that ID.
