@@ -59,7 +59,7 @@ func (r *runFlags) register(f *flag.FlagSet) {
 		" series of each pod as native histograms: with integer and float\ncounts, and with exponential and "+
 		"custom buckets.")
 	f.Float64Var(&r.cfg.Churn, "churn", 0,
-		"Fraction of the pods that are replaced per hour of sample time, such as 0.3.")
+		"Fraction of the simulated pods that are replaced by new ones (with new series) in each simulated hour, such as 0.3.")
 	f.IntVar(&r.cfg.PerRequest, "samples-per-request", 2000, "Number of samples per request.")
 	f.StringVar(&r.protocol, "protocol", "both", "Remote write version: 1, 2, or both to alternate between them.")
 }

@@ -38,7 +38,7 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 		"File in which \"duramenctl load\" recorded the outcome of each request. Without it, every\ngenerated sample "+
 			"must exist. In that case, pass the same flags as to \"duramenctl load\",\nwith absolute times.")
 	f.StringVar(&s.via, "via", "both",
-		"API to read the samples with: query (values as PromQL returns them), remote-read (exact\nbits), or both.")
+		`API used to read the samples back: "query", "remote-read" or "both".`)
 	f.IntVar(&s.read.Connections, "connections", 2, "Number of concurrent read requests.")
 	f.IntVar(&s.read.PerQuery, "samples-per-query", 200_000,
 		"Approximate number of samples per read request. Limits memory use in client and server.")
