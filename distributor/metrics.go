@@ -87,8 +87,7 @@ func newMetrics(reg prometheus.Registerer, d *Distributor) *metrics {
 			"Total number of series that were not in the series cache. A steady increase means series churn or a "+
 				"cache that is too small."),
 		stale: counter("stale_series_total",
-			"Total number of series that were resent with full labels because an ingester no longer recognized the "+
-				"numeric ID that is sent in place of the labels. It increases when an ingester reopens a TSDB."),
+			"Total number of series resent with full labels because an ingester did not recognize their numeric IDs. Distributors normally send an ID instead of the labels. An ingester forgets the IDs when it reopens a TSDB."),
 		evictions: counter("series_cache_evictions_total",
 			"Total number of inactive series evicted from the distributor's series caches. An increase means that "+
 				"the caches reached their memory limit."),

@@ -278,8 +278,7 @@ func (t *tenantDB) openTSDB(ctx context.Context) (*tsdbInstance, error) {
 		}
 		if err := blocks.Corruption(); err != nil {
 			ing.log.Warn(
-				"the ingester's record of which local blocks it has deleted is corrupt; older samples will be read "+
-					"from the bucket",
+				"corrupt record of deleted local blocks; queries will read older samples from the bucket instead of this ingester",
 				"tenant", t.id, "err", err)
 		}
 		t.blocks = blocks

@@ -30,9 +30,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of writes of rule results in which samples were discarded. Recorded series then have gaps, "+
 				"and the rule's last error gives the reason."),
 		behind: gauge("duramen_ruler_evaluation_lag_seconds",
-			"Delay in seconds of the most overdue rule group evaluation. Evaluations that are 10 minutes overdue are "+
-				"skipped. If there are several tenants, the value ignores the tenant with the largest delay, which "+
-				"has its own alert."),
+			"Delay in seconds of the most overdue rule group evaluation. If there are several tenants, the most delayed tenant is excluded because it has its own alert."),
 		evaluated: counter("duramen_ruler_evaluations_total",
 			"Total number of completed rule group evaluations. If it stops increasing while there are rule groups, "+
 				"alerts are delayed."),

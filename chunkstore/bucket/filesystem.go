@@ -207,7 +207,7 @@ func (b *Filesystem) PutIfAbsent(ctx context.Context, key string, data []byte) e
 		err = ErrExists
 	}
 	if err != nil {
-		return fmt.Errorf("put %s if absent: %w", key, err)
+		return fmt.Errorf("upload object %s if it does not exist yet: %w", key, err)
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ func gatherCurrent[T any](
 	// The request has no time range, so a zone that lost a disk earlier still counts as complete.
 	got, err := gatherWithRetry(ctx, f, request[T]{op: op, mint: math.MaxInt64, lightweight: lightweight, call: call})
 	if err != nil {
-		return got, fmt.Errorf("get %s of tenant %s: %w", op, tenantID, err)
+		return got, fmt.Errorf("get %s of tenant %s from the ingesters: %w", op, tenantID, err)
 	}
 	return got, nil
 }

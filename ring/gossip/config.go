@@ -74,8 +74,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"first key encrypts, and all keys decrypt. To rotate, append the new key on all members, then move it to "+
 			"the front on all members, then remove the old key. If empty, gossip is not encrypted.")
 	duration.Var(f, &c.HeartbeatInterval, "memberlist.heartbeat-interval", 5*time.Second,
-		"Interval between the heartbeats of a ring member. In a ring of more than 50 members, the minimum is 100ms "+
-			"times the number of members.")
+		"Interval between the heartbeats of a ring member. Rings of more than 50 members use an interval of at least 100ms times the number of members.")
 	duration.Var(f, &c.RejoinInterval, "memberlist.rejoin-interval", 30*time.Second,
 		"Interval between attempts to reconnect to missing members in memberlist.join. Attempts never stop. While no "+
 			"other member is reachable, the interval is at most 1s.")

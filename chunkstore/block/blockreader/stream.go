@@ -20,7 +20,7 @@ func (d CorruptionError) Error() string { return string(d) }
 
 const (
 	// ErrEnd indicates that the requested data extends past the end of a file or section.
-	ErrEnd = CorruptionError("unexpected end of data")
+	ErrEnd = CorruptionError("unexpected end of data in a block file")
 	// ErrChecksum indicates that data does not match its stored checksum.
 	ErrChecksum = CorruptionError("checksum mismatch")
 )

@@ -425,7 +425,7 @@ func (g *Guard) forget() {
 	}
 	if err := g.cfg.Remember(""); err != nil {
 		g.log.Error(
-			"failed to remove the saved bucket ID from local disk; it differs from the bucket ID that the cluster uses",
+			"this process may have started with the wrong bucket: the bucket ID saved on its disk differs from the cluster's, and removing the saved ID failed",
 			"bucket", g.Name(), "err", err)
 		return
 	}

@@ -285,9 +285,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		kept: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_seriesindex_pending_upload_bytes",
-			Help: "Size of the series indexes (per-block lookup files for queries) that are on the local disk " +
-				"because their upload failed. At the limit of 2 GiB, further blocks without a series index cannot " +
-				"be queried.",
+			Help: "Size in bytes of series indexes (per-block lookup files) kept on the local disk after a failed upload. Once this reaches 2 GiB, blocks that still need a series index cannot be queried.",
 		}),
 	}
 	for _, o := range []string{"found", "built", "corrupt", "failed"} {

@@ -114,10 +114,7 @@ type querierConfig struct {
 func (c *querierConfig) RegisterFlags(f *flag.FlagSet) {
 	c.Config.RegisterFlags(f)
 	f.Var(settings.NewList(&c.StoreGatewayAddresses), "querier.store-gateway-addresses",
-		"Store-gateways (host:port) that read blocks for this querier. Separate addresses with commas or repeat the "+
-			"flag. A name with several IP addresses counts as one store-gateway. If empty, the querier uses the "+
-			"store-gateways in the ring. However, it reads blocks itself if it is a store-gateway or is not "+
-			"in a cluster.")
+		"Comma-separated host:port addresses of the store-gateways that read blocks for this querier. If empty, the store-gateways in the ring are used, except that a standalone querier or one that is also a store-gateway reads blocks itself.")
 }
 
 func (c *querierConfig) Validate() error {

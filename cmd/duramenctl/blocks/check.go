@@ -328,8 +328,7 @@ func reportUncovered(ctx context.Context, b *target.Bucket, inv *blockcheck.Inve
 	var problems []error
 	if overdue > 0 {
 		problems = append(problems,
-			fmt.Errorf("%d blocks in the bucket have samples that queries cannot see, because no block in the "+
-				"manifest (the tenant's list of queryable blocks) has them", overdue))
+			fmt.Errorf("%d blocks in the bucket have samples that queries cannot see: these samples are missing from the blocks in the tenant's manifest (its list of queryable blocks)", overdue))
 	}
 
 	return b.Write(map[string]any{

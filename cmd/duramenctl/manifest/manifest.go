@@ -52,7 +52,7 @@ func readVersion(
 	wanted := number
 	if number == 0 {
 		if len(versions) == 0 {
-			return nil, nil, cli.CheckFailed(fmt.Errorf("tenant %s has no manifest in %s", tenantID, b.Name()))
+			return nil, nil, cli.CheckFailed(fmt.Errorf("no block list found: tenant %s has no manifest in %s", tenantID, b.Name()))
 		}
 		wanted = versions[len(versions)-1].Number
 	}
