@@ -135,11 +135,7 @@ func (c *Compactor) registerGauges(reg prometheus.Registerer) {
 		func(t *tenantState) int { return t.sum.PendingDeletions })
 	for _, reason := range plan.Reasons() {
 		sum("duramen_compactor_skipped_blocks",
-			"Number of blocks that compaction skips, by reason. Reasons include foreign_compactor (another system "+
-				"compacts the bucket), oversized (too many series), excluded (corrupt block), failed (a job failed "+
-				"permanently) and expiring (retention deletes the block after limits.retention_grace_period). A "+
-				"sudden increase in expiring blocks means a shortened retention or a wrong clock. /compactor shows "+
-				"the remedy.", prometheus.Labels{"reason": string(reason)},
+			"Number of blocks that compaction skips, by reason. The /compactor page shows the remedy. A sudden increase for the reason expiring (soon to be deleted by retention) indicates a shortened retention period or a wrong clock.", prometheus.Labels{"reason": string(reason)},
 			func(t *tenantState) int { return t.sum.skipped[reason] })
 	}
 }

@@ -123,7 +123,7 @@ func (b *wrapper) List(ctx context.Context, prefix string, recursive bool, fn fu
 
 	if err = b.end(ctx, c, err); err == nil && objects == 0 && b.admit != nil {
 		if err = b.admit(ctx, -1); err != nil {
-			err = fmt.Errorf("list %q: no objects found, and the bucket could not be verified as the expected one: %w",
+			err = fmt.Errorf("list %q: no objects found, and the check for a swapped or emptied bucket failed: %w",
 				prefix, err)
 		}
 	}

@@ -81,8 +81,7 @@ func (o *Owner) newestListed(ctx context.Context, c *tenantState) (*Manifest, Ve
 		}
 	}
 	return nil, Version{}, errkind.New(errkind.Unavailable,
-		"load the tenant's block list: the latest manifest version was deleted between listing and reading it "+
-			"(%d attempts)", listAttempts)
+		"load the tenant's block list: gave up after %d attempts, because each time its latest version was deleted from the bucket before it could be read", listAttempts)
 }
 
 // findNewest returns the newest version of the tenant's manifest (its list of blocks) in the

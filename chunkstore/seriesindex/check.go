@@ -178,8 +178,7 @@ func (c *Checker) End() error {
 	}
 
 	if claimed != c.confirmed {
-		return fmt.Errorf("%w: the table of contents lists label values for pages that lack them (%d entries, "+
-			"expected %d)", errInconsistent, claimed, c.confirmed)
+		return fmt.Errorf("%w: the table of contents lists label values for index pages that do not contain them (%d entries, expected %d)", errInconsistent, claimed, c.confirmed)
 	}
 	return nil
 }

@@ -45,8 +45,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 	gauge := func(name, help string, value func() float64) {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_replication_" + name, Help: help}, value)
 	}
-	gauge("inflight_bytes", "Memory in bytes used by writes that await a response from an ingester. When this memory "+
-		"is nearly exhausted, writes are rejected with HTTP 503.", func() float64 { return float64(r.inflight.Load()) })
+	gauge("inflight_bytes", "Memory in bytes used by writes that await a response from an ingester. Near the limit, new writes are rejected with HTTP 503.", func() float64 { return float64(r.inflight.Load()) })
 	gauge("series_cache_bytes", "Memory in bytes used to cache series for replication to ingesters. It grows with "+
 		"the number of active series.", func() float64 { return float64(r.caches.Bytes()) })
 	gauge("series_cache_entries",

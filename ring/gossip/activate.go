@@ -44,7 +44,7 @@ func (n *Node) Activate(ctx context.Context) error {
 	}
 
 	if n.isFirst(ctx) {
-		n.log.Info("first member of the cluster, waiting for another member before becoming ACTIVE")
+		n.log.Info("this instance is the first member of the cluster, waiting for another member before becoming ACTIVE in the ring")
 		close(n.activationDeferred)
 		return nil
 	}

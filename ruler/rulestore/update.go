@@ -76,7 +76,7 @@ func (s *Store) applyBatch(ctx context.Context, tenantID string, batch []*reques
 			err = tenantdeletion.CheckNotDeleting(ctx, s.bkt, tenantID)
 		}
 		if err != nil {
-			return fmt.Errorf("change rules of tenant %s: %w", tenantID, err)
+			return fmt.Errorf("update the stored rules of tenant %s: %w", tenantID, err)
 		}
 
 		groups, changedAt := old.Groups, s.now().UnixMilli()

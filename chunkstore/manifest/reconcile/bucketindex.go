@@ -157,7 +157,7 @@ func (r *Reconciler) writeIndex(ctx context.Context, t *tenantState, m *manifest
 		if !errors.Is(err, context.Canceled) {
 			r.metrics.peerFailures.Inc()
 		}
-		return fmt.Errorf("write %s of tenant %s: %w", indexName, m.Tenant, err)
+		return fmt.Errorf("write %s of tenant %s to the bucket: %w", indexName, m.Tenant, err)
 	}
 	t.indexVersion, t.indexWritten = m.Version, now
 	r.metrics.peerFiles.Inc()

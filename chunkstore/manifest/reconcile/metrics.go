@@ -50,15 +50,10 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 				`added to it. The writer label is "duramen" for blocks that Duramen uploaded, or "foreign" for `+
 				`blocks from another system.`, "writer", "duramen", "foreign"),
 		deleted: counters("duramen_reconcile_deleted_blocks_total",
-			"Total number of blocks whose objects were deleted from the bucket, by type. The type is removed (the "+
-				"block had been removed from the manifest) or orphan (the block was never in a manifest, for example "+
-				"after an interrupted upload or compaction).", "type", deletedRemoved, deletedOrphan),
+			`Total number of blocks deleted from the bucket, by type. Type "removed" counts blocks that had been removed from the tenant's block list. Type "orphan" counts blocks that were never listed, such as interrupted uploads.`, "type", deletedRemoved, deletedOrphan),
 		excluded: f.NewGaugeVec(prometheus.GaugeOpts{
 			Name: "duramen_reconcile_excluded_blocks",
-			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block " +
-				"list, by reason. Queries may miss samples if the reason is invalid_meta (invalid meta.json) or " +
-				"uncovered_output (a compacted block with samples that no listed block has). The log identifies " +
-				"these blocks.",
+			Help: "Number of blocks in the bucket that queries ignore because they are not in their tenant's block list, by reason. The reasons invalid_meta and uncovered_output mean that queries may miss samples. The log identifies these blocks.",
 		}, []string{"reason"}),
 		corrupt: gauge("duramen_reconcile_corrupt_blocks",
 			"Number of queryable blocks that have objects missing from the bucket. Queries that read these "+
