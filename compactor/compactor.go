@@ -267,9 +267,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"to a tenant's blocks by this process also trigger a check. If 0, checks run only on POST "+
 			"/compactor/run. Use 0 while a Cortex, Mimir or Thanos compactor works on the same bucket.")
 	bytesize.Var(f, &c.MaxIndexBytes, "compactor.max-index-bytes", plan.DefaultMaxIndexBytes,
-		"Maximum index size of a compacted block, in bytes. It is checked against an estimate and again while the "+
-			"index is written. Blocks that would produce a larger index are not compacted. The index format is "+
-			"limited to 64 GiB.")
+		"Maximum index size of a compacted block, in bytes. Blocks that would produce a larger index are not compacted. The index format is limited to 64 GiB.")
 	c.MaxSymbolBytes, c.RewriteDelay = merge.DefaultSymbolBytes, plan.DefaultRewriteDelay
 	c.Repair.RegisterFlags(f)
 }

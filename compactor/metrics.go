@@ -52,9 +52,7 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			Buckets: prometheus.ExponentialBuckets(0.1, 4, 9), // 100 ms to 109 min
 		}, []string{"kind"}),
 		samples: vec("duramen_compactor_samples_total",
-			"Total number of samples processed by compaction, by kind. The kind is input (read), output (written), "+
-				"duplicate (dropped because another replica has the sample) or deleted (removed by a series "+
-				"deletion). If duplicate does not increase, replicas are not being deduplicated.", "kind"),
+			"Total number of samples processed by compaction, by kind: input (read), output (written), duplicate (dropped as a copy from another replica) or deleted (removed by a series deletion).", "kind"),
 		conflicts: counter("duramen_compactor_conflicting_samples_total",
 			"Total number of timestamps at which compacted blocks had different values for the same series. One "+
 				"value is kept. Conflicts occur if several remote-write clients send the same series, such as a "+

@@ -211,7 +211,7 @@ func (i *Ingester) Check(context.Context) error {
 	}
 	probe := filepath.Join(i.cfg.Dir, ".check")
 	if err := os.WriteFile(probe, []byte("writable\n"), 0o666); err != nil {
-		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("write to the ingester directory: %w", err))
+		return errkind.Wrap(errkind.Unavailable, fmt.Errorf("write a test file to the ingester's data directory: %w", err))
 	}
 	return nil
 }
@@ -241,7 +241,7 @@ var (
 	errWBL = errors.New("write to the out-of-order WAL failed")
 	// errSeriesCollected means that a series left the head while a push appended to it by
 	// reference. The client should retry.
-	errSeriesCollected = errors.New("series was removed from the head during the write")
+	errSeriesCollected = errors.New("series was removed from the head during the write; retry the write")
 	// errSeriesLimit means that a new series would exceed the tenant's limit of active series.
 	errSeriesLimit = errors.New("series limit exceeded")
 )

@@ -171,7 +171,7 @@ func (t *tenantDB) acquire(ctx context.Context) (*tsdbInstance, error) {
 		span.End()
 		if err != nil {
 			return nil, errkind.Wrap(errkind.Unavailable,
-				fmt.Errorf("wait for the TSDB of the tenant to open: %w", err))
+				fmt.Errorf("stopped waiting for the tenant's TSDB to open: %w", err))
 		}
 	}
 }

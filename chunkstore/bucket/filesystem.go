@@ -307,7 +307,7 @@ func (b *Filesystem) Delete(ctx context.Context, keys ...string) error {
 		}
 		// A missing directory was removed concurrently or never existed.
 		if syncErr := b.syncDir(dir); syncErr != nil && !errors.Is(mapNotFound(syncErr), ErrNotFound) {
-			err = errors.Join(err, fmt.Errorf("delete from %s: %w", dir, syncErr))
+			err = errors.Join(err, fmt.Errorf("sync directory %s after deleting objects: %w", dir, syncErr))
 		}
 	}
 	return err

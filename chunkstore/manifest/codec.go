@@ -92,7 +92,7 @@ func decode(data []byte) (*Manifest, error) {
 		return nil, err
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
-		return nil, errors.New("unexpected data after the JSON payload")
+		return nil, errors.New("unexpected data after the JSON payload of the block manifest")
 	}
 
 	m.normalize()

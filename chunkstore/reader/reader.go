@@ -303,8 +303,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	return &metrics{
 		pages: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_pages_total",
-			Help: "Total number of series index pages (batches of series in a block's index) that queries scanned. " +
-				"An increase at a constant query rate indicates less selective matchers.",
+			Help: "Total number of index pages (batches of series in a block) that queries scanned. Broad label matchers scan more pages.",
 		}),
 		series: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_series_total",

@@ -53,8 +53,7 @@ func (c *Checker) Page(number int, p *Page) error {
 	}
 	if actual.Series != e.Series || actual.Chunks != e.Chunks || actual.ChunkBytes != e.ChunkBytes ||
 		actual.MinTime != e.MinTime || actual.MaxTime != e.MaxTime {
-		return fmt.Errorf("%w: a page has %d series and %d chunks (%d bytes, time %d to %d), but the table of "+
-			"contents lists %d series and %d chunks (%d bytes, time %d to %d) for that index page", errInconsistent,
+		return fmt.Errorf("%w: an index page has %d series and %d chunks (%d bytes, time %d to %d), but should have %d series and %d chunks (%d bytes, time %d to %d)", errInconsistent,
 			actual.Series, actual.Chunks, actual.ChunkBytes, actual.MinTime, actual.MaxTime, e.Series, e.Chunks,
 			e.ChunkBytes, e.MinTime, e.MaxTime)
 	}

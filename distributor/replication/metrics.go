@@ -57,8 +57,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		})
 	return &metrics{
 		noQuorum: counter("no_quorum_total",
-			"Total number of batches that failed because some samples did not reach a quorum of replicas. An "+
-				"increase usually means that ingesters in two zones are unavailable."),
+			"Total number of write batches that failed because some samples did not reach a quorum of ingesters. An increase usually means that ingesters in two zones are unavailable."),
 		late: vec("late_responses_total",
 			`Total number of ingester responses that arrived after the write request had completed, by result. If `+
 				`the result is "failed" or "stale", that ingester did not store all samples.`, "result"),

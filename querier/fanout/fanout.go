@@ -411,9 +411,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"reason"}),
 		noQuorum: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_no_quorum_total",
-			Help: "Total number of attempts to query ingesters in which too few zones responded. A query retries for " +
-				"two seconds and then fails. An increase means that more zones are unavailable than the replication " +
-				"factor tolerates.",
+			Help: "Total number of attempts to query ingesters that failed because too few zones responded to form a quorum. A query retries for two seconds before it fails.",
 		}),
 		interrupted: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_interrupted_responses_total",

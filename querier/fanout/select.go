@@ -115,7 +115,7 @@ func (s *session) check(held ingesterapi.Coverage) error {
 	// disk.
 	if !slices.Contains(s.digests, held.RingDigest) {
 		return errkind.New(errkind.Unavailable,
-			"the ingester's view of the ring changed after the query was planned, so it may lack samples")
+			"the ingester's view of the ring changed after the query was planned, so the ingester's response may lack samples")
 	}
 	if held.Fits(s.view, s.mint) {
 		return nil

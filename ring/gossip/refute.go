@@ -133,8 +133,7 @@ func (n *Node) learnFromOwnEntry(e *ring.Entry) {
 func (n *Node) addLossUntilNow(reason string, args ...any) {
 	n.id.addLoss(n.now().Add(tenant.MaxFutureTolerance).UnixMilli(), false)
 	n.log.Error(
-		"this ingester's disk may be missing samples; queries read the affected time range from other zones until it "+
-			"is uploaded to the bucket",
+		"this ingester's disk may be missing samples; queries read the affected time range from other zones until those samples are uploaded to the bucket",
 		append(args, "reason", reason, "storage", n.member.StorageID, "before",
 			time.UnixMilli(n.id.LostBefore).UTC())...)
 }

@@ -55,7 +55,7 @@ func (b *Bucket) GetRange(ctx context.Context, key string, off, length int64) (i
 
 	r, err := retry(ctx, b, func() (io.ReadCloser, error) { return b.getRange(ctx, key, off, length, "") })
 	if err != nil {
-		return nil, fmt.Errorf("get range of %s from S3: %w", key, err)
+		return nil, fmt.Errorf("read a byte range of object %s from S3: %w", key, err)
 	}
 	return r, nil
 }

@@ -69,7 +69,7 @@ func (b *Bucket) PutIfAbsent(ctx context.Context, key string, data []byte) error
 		err = fmt.Errorf("%w: %w", bucket.ErrUnconditional, err)
 	}
 	if err != nil {
-		return fmt.Errorf("upload object %s if absent: %w", key, b.mapError(ctx, err))
+		return fmt.Errorf("conditional upload (put-if-absent) of object %s failed: %w", key, b.mapError(ctx, err))
 	}
 	return nil
 }

@@ -274,9 +274,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	m := &metrics{
 		ensured: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_lookups_total",
-			Help: `Total number of attempts to find or build a block's series index, an extra index file that ` +
-				`queries need. The outcome is "found" (in the bucket), "built" (from the TSDB index, normal for ` +
-				`imported blocks), "corrupt" (queries of the block fail) or "failed" (bucket or disk error).`,
+			Help: `Total number of attempts to find or build a block's series index (an extra index file that queries need), by outcome: found, built, corrupt or failed.`,
 		}, []string{"outcome"}),
 		uploadFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_upload_failures_total",

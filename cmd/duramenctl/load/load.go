@@ -57,8 +57,7 @@ func (s *loadFlags) registerFlags(f *flag.FlagSet) {
 	f.IntVar(&s.send.Attempts, "attempts", 0,
 		"Maximum number of attempts per request. 0 means no limit. Retries are safe.")
 	duration.Var(f, &s.send.Spread, "spread", 10*time.Minute,
-		"Limit on how far one connection may run ahead of the others, as a difference between the timestamps of the "+
-			"samples that they send.")
+		"Maximum difference between the sample timestamps sent by the fastest and the slowest connection.")
 	duration.Var(f, &s.timeout, "timeout", time.Minute, "Timeout of a single request.")
 	f.StringVar(&s.ledger, "ledger", "",
 		"File in which to record the outcome of each request, for \"duramenctl verify\". The file\nmust not exist, "+

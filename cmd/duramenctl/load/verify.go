@@ -35,8 +35,7 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&s.prefix, "prefix", "/prometheus",
 		"Path prefix of the query API, before /api/v1/. Use an empty prefix for Prometheus.")
 	f.StringVar(&s.ledger, "ledger", "",
-		"File in which \"duramenctl load\" recorded the outcome of each request. Without it, every\ngenerated sample "+
-			"must exist. In that case, pass the same flags as to \"duramenctl load\",\nwith absolute times.")
+		"File in which \"duramenctl load\" recorded the outcome of each request. If unset, every\ngenerated sample must exist, and you must pass the same flags as to \"duramenctl load\",\nwith absolute times.")
 	f.StringVar(&s.via, "via", "both",
 		`API used to read the samples back: "query", "remote-read" or "both".`)
 	f.IntVar(&s.read.Connections, "connections", 2, "Number of concurrent read requests.")
