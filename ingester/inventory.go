@@ -127,7 +127,7 @@ func logID(tenantDir string) (string, error) {
 func inventoryTenants(dir string) (ids []string, err error) {
 	if err := os.MkdirAll(dir, 0o777); err != nil {
 		return nil, fmt.Errorf(
-			"create the directory for the records of each tenant's expected WAL segments and blocks: %w", err)
+			"create the directory for the file lists that are used to detect lost WAL segments and blocks: %w", err)
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {

@@ -136,10 +136,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.MaxSamples, "querier.max-samples", 50_000_000,
 		"Maximum number of samples that one query may hold in memory. A query that exceeds it fails with HTTP 422.")
 	f.Float64Var(&c.MemoryFraction, "querier.memory-fraction", 0.3,
-		"Fraction of the memory limit (chunkstore.memory.limit_bytes) that running queries may use for series and "+
-			"samples. Half is shared equally by small queries. The other half is divided into querier.max_concurrent "+
-			"/ 8 slots for large queries. A query that does not fit in a slot fails with HTTP 422. Rule queries get "+
-			"an additional 25%. 0 leaves querier.max_samples as the only limit.")
+		"Fraction of chunkstore.memory.limit_bytes that running queries may use for series and samples. Small queries share one half. The other half is split equally among up to querier.max_concurrent / 8 large queries. A query that needs more fails with HTTP 422. Rule queries get an additional 25%. If 0, only querier.max_samples applies.")
 	duration.Var(f, &c.LookbackDelta, "querier.lookback-delta", 5*time.Minute,
 		"Maximum age of the sample that an instant vector selector returns for a series.")
 	f.IntVar(&c.MaxConcurrent, "querier.max-concurrent", 20,

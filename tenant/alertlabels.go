@@ -100,7 +100,7 @@ func (c RelabelConfigs) parse() ([]*relabel.Config, error) {
 			return nil, fmt.Errorf("relabeling rule %d is empty", i+1)
 		}
 		if err := config.Validate(model.UTF8Validation); err != nil {
-			return nil, fmt.Errorf("relabeling rule %d: %w", i+1, err)
+			return nil, fmt.Errorf("invalid relabeling rule %d: %w", i+1, err)
 		}
 	}
 	return configs, nil

@@ -206,7 +206,7 @@ func (m *Membership) leave(ctx context.Context) error {
 			break
 		}
 		if err := service.Wait(ctx, leaveInterval); err != nil {
-			return fmt.Errorf("leave the ring: %d tenants have samples that are not in the bucket: %w",
+			return fmt.Errorf("cannot leave the ring: %d tenants have samples that are not yet uploaded to the bucket: %w",
 				len(tenants), errors.Join(failure, err))
 		}
 	}

@@ -43,7 +43,7 @@ const descriptorReserve = 32
 // returns nil if the operating system does not report how many are in use.
 func RequireDescriptors() error {
 	if open, limit, err := Descriptors(); err == nil && limit-open < descriptorReserve {
-		return fmt.Errorf("too many open files: %d of %d are in use and %d are reserved; raise the limit (ulimit -n)",
+		return fmt.Errorf("too many open files: %d of %d are in use and %d must stay free; raise the limit (ulimit -n)",
 			open, limit, descriptorReserve)
 	}
 	return nil

@@ -158,8 +158,7 @@ func newServerMetrics(prefix string, reg prometheus.Registerer) *serverMetrics {
 		}),
 		released: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "released_buffers_total",
-			Help: "Total number of times that this instance dropped prefetched chunks because a querier read too " +
-				"slowly. The dropped data must be read again. An increase indicates busy queriers.",
+			Help: "Total number of times that this instance dropped prefetched chunks because a querier was too slow to receive them. Dropped chunks must be fetched again.",
 		}),
 		stalled: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "stalled_total",

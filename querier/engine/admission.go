@@ -47,7 +47,7 @@ func (p *slotPool) acquire(ctx context.Context, tenantID string, slow bool) (rel
 	case errors.As(err, &full):
 		p.rejected.Inc()
 		return nil, &errkind.Error{Kind: errkind.Limited, RetryAfter: queueFullRetryAfter, Err: fmt.Errorf(
-			"tenant %s has %d %s in the queue, and the limit is %d (max_queued_queries)",
+			"queue is full: tenant %s has %d %s in the queue, and the limit is %d (max_queued_queries)",
 			tenantID, full.Waiting, p.name, full.Limit)}
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, errkind.New(errkind.Unavailable, "timed out in the queue for %s: %w", p.name, err)

@@ -35,8 +35,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Number of running queries, including federation and series and label listings. At "+
 				"querier.max_concurrent, further queries wait."),
 		large: gauge("running_large_queries",
-			"Number of running queries that needed more than the default memory share and were granted a higher "+
-				"limit. At most querier.max_concurrent / 8 of them run at a time; the others wait."),
+			"Number of running queries that were granted extra memory because they exceeded the default per-query share. At most querier.max_concurrent / 8 such queries run at a time."),
 		reads: gauge("running_remote_reads",
 			"Number of running remote read requests. At most 10 run concurrently, and the rest wait."),
 		waiting: gauge("queued_queries",

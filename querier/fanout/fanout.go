@@ -405,9 +405,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		missing: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_fanout_missing_zones_total",
-			Help: "Total number of times that a query could not use a zone, by reason: unreachable (an ingester in " +
-				"the zone failed) or lost_disk (the zone lost samples in the query's time range). While this counter " +
-				"increases, queries may fail if another zone goes down.",
+			Help: `Total number of times that a query could not use the ingesters of a zone. The reason is "unreachable" (an ingester failed) or "lost_disk" (the zone lost samples in the queried time range).`,
 		}, []string{"reason"}),
 		noQuorum: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_no_quorum_total",

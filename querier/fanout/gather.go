@@ -241,7 +241,7 @@ func (g *gathering[T]) callNextZone() bool {
 func (g *gathering[T]) wait() error {
 	select {
 	case <-g.ctx.Done():
-		return fmt.Errorf("%s: wait for ingesters: %w", g.op, context.Cause(g.ctx))
+		return fmt.Errorf("%s: stopped waiting for responses from ingesters: %w", g.op, context.Cause(g.ctx))
 	case a := <-g.responses:
 		return g.handleResponse(a)
 	case <-g.hedge.C:

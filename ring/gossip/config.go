@@ -54,11 +54,7 @@ const (
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.Var(settings.NewList(&c.Join), "memberlist.join",
-		"Addresses of cluster members to join, as host or host:port. Separate them with commas or repeat the flag. "+
-			"Names are resolved at every attempt, and all of their addresses are tried. The list may include this "+
-			"member. A new cluster accepts writes only after more than half of the addresses have joined, so do not "+
-			"list members that do not exist yet. If this is empty and the replication factor is at most 1, the "+
-			"process runs as a single node.")
+		"Addresses of cluster members to join, as host or host:port. Separate them with commas or repeat the flag. The list may include this member. All IP addresses of a DNS name are tried. List only members that exist: a new cluster accepts writes only after more than half of the addresses have joined. If the list is empty and the replication factor is at most 1, the process runs as a single node.")
 	f.StringVar(&c.BindAddress, "memberlist.bind-address", ":"+defaultPort,
 		"TCP and UDP address to listen on for gossip, as IP:port, or :port for all interfaces. A single node does "+
 			"not gossip.")

@@ -240,8 +240,7 @@ func (s *Store) readOnce(ctx context.Context, tenantID string, version uint64) (
 	o, err := decode(data)
 	if err == nil && (o.Tenant != tenantID || o.Version != version) {
 		err = errkind.New(errkind.Corrupt,
-			"stored rules do not match their object name: they are version %d of tenant %s, but the name specifies "+
-				"another version or tenant", o.Version, o.Tenant)
+			"stored rules do not match their object name: the object unexpectedly contains version %d of the rules of tenant %s", o.Version, o.Tenant)
 	}
 	if err != nil {
 		return object{}, fmt.Errorf("read %s: %w", key, err)

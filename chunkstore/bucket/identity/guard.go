@@ -138,7 +138,7 @@ func New(cfg Config, b bucket.Bucket, now func() time.Time, log *slog.Logger, re
 func (g *Guard) Verify(ctx context.Context) error {
 	called := g.now()
 	if err := g.checking.Acquire(ctx, 1); err != nil {
-		return fmt.Errorf("verify that bucket %s has the expected ID: %w", g.Name(), err)
+		return fmt.Errorf("check the ID stored in bucket %s to verify that the bucket was not replaced: %w", g.Name(), err)
 	}
 	defer g.checking.Release(1)
 
@@ -174,8 +174,7 @@ func (g *Guard) setState(s *checkResult) {
 	case s.err != nil && !wasRejected:
 		g.mismatch.Set(1)
 		g.log.Error(
-			"bucket identity mismatch: the bucket does not have the ID that this instance expects, all reads and "+
-				"uploads are rejected", "bucket", g.Name(), "err", s.err)
+			"bucket identity mismatch: the bucket may have been replaced or emptied, because it does not have the ID that this instance expects; all reads and uploads are rejected", "bucket", g.Name(), "err", s.err)
 	case s.err == nil && wasRejected:
 		g.mismatch.Set(0)
 		g.log.Info("bucket identity matches again: the bucket has the expected ID, resuming reads and uploads",

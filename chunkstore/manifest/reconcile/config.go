@@ -54,9 +54,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.BoolVar(&c.BucketIndex, "manifest.bucket-index", true,
 		"Write bucket-index.json.gz for each tenant. Cortex and Mimir read this file to find a tenant's blocks.")
 	duration.Var(f, &c.IdleBucketIndexInterval, "manifest.idle-bucket-index-interval", 24*time.Hour,
-		"Interval at which the Cortex/Mimir bucket index (bucket-index.json.gz) is rewritten for a tenant without "+
-			"new blocks for a day. 0 means every 20m, as for active tenants. Set it to 0 if Cortex or Mimir queriers "+
-			"read this bucket, because they reject an index older than 1h.")
+		"How often to rewrite the Cortex/Mimir bucket index (bucket-index.json.gz) of an idle tenant. A tenant is idle after a day without new blocks. 0 means every 20m, as for active tenants. Use 0 if Cortex or Mimir queriers read this bucket, because they reject an index older than 1h.")
 	duration.Var(f, &c.TenantDeletionGracePeriod, "manifest.tenant-deletion-grace-period", 24*time.Hour,
 		"Grace period during which a tenant deletion can be cancelled. During this time, the tenant's writes and "+
 			"queries are rejected and its data is kept. Changing this setting does not affect deletions that Duramen "+

@@ -77,8 +77,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of bucket indexes written for Cortex and Mimir. By default, their queriers reject an index "+
 				"that is older than one hour."),
 		peerFailures: counter("duramen_reconcile_compatibility_file_failures_total",
-			"Total number of failed writes of bucket indexes and block deletion marks. The writes are retried. "+
-				"Failures affect only Cortex, Mimir and Thanos readers, which see outdated blocks."),
+			"Total number of failed writes of the bucket indexes and block deletion marks that only Cortex, Mimir and Thanos read. Those systems see an outdated list of blocks until a retry succeeds."),
 	}
 	for _, reason := range excludedReasons {
 		m.excluded.WithLabelValues(reason)

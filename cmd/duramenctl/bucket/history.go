@@ -83,8 +83,7 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	for _, b := range to.Blocks {
 		srcBlock, listed := from.Find(b.ULID)
 		if listed && (srcBlock.AddedVersion != b.AddedVersion || srcBlock.AddedAt != b.AddedAt) || !from.Knows(b.ULID) {
-			return fmt.Errorf("%w: manifest version %d of the destination lists block %s, which was not copied "+
-				"from the source", errDiverged, to.Version, b.ULID)
+			return fmt.Errorf("%w: version %d of the destination's block manifest lists block %s, which was not copied from the source", errDiverged, to.Version, b.ULID)
 		}
 	}
 	return nil

@@ -201,7 +201,7 @@ func (c *command) repairBlock(ctx context.Context, m *manifest.Manifest, b *mani
 		// If this machine was suspended, a server may have deleted the new block as an orphan.
 		if !res.Empty && !res.OnlyMeta {
 			if _, err := c.Stat(ctx, block.Key(c.tenant, res.Block.ULID, block.MetaName)); err != nil {
-				return fmt.Errorf("check new block %s: %w; run the repair again", res.Block.ULID, err)
+				return fmt.Errorf("could not check new block %s: %w; run the repair again", res.Block.ULID, err)
 			}
 		}
 		if err := repair.Commit(ctx, cfg, c, c.Manifests, res); err != nil {
