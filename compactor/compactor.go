@@ -259,9 +259,7 @@ type Config struct {
 // RegisterFlags registers the flags and sets the defaults.
 func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	f.IntVar(&c.Concurrency, "compactor.concurrency", 2,
-		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one core and up to 512 MiB of "+
-			"memory, plus up to 2 GiB for label names and values. Half of the workers only compact two-hour blocks, "+
-			"so that long jobs do not delay this work.")
+		"Maximum number of concurrent compaction jobs, at least 2. Each job uses one core and up to 512 MiB of memory, plus up to 2 GiB for label names and values. Half of the capacity is reserved for compacting two-hour blocks.")
 	duration.Var(f, &c.Interval, "compactor.interval", 5*time.Minute,
 		"Interval at which the compactor checks each tenant's blocks for compaction, rewrites and retention. Changes "+
 			"to a tenant's blocks by this process also trigger a check. If 0, checks run only on POST "+

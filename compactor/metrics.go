@@ -41,10 +41,7 @@ func newMetrics(reg prometheus.Registerer, c *Compactor) *metrics {
 			"Total number of failed scans of a tenant's blocks. A scan fails if the bucket is unavailable or the "+
 				"tenant's manifest (block list) is unreadable."),
 		jobs: vec("duramen_compactor_jobs_total",
-			"Total number of finished compaction jobs, by kind and outcome. The outcomes stale (job no longer "+
-				"needed), moved (tenant reassigned) and stopped (shutdown) are harmless. Failures are conflict (two "+
-				"compactors on one tenant), unavailable (bucket or disk error), corrupt or repaired (corrupt input "+
-				"block), too_large (too many series) and fault (bug or hardware error; report it).", "kind", "outcome"),
+			"Total number of finished compaction jobs, by kind and outcome. Harmless outcomes: stale (no longer needed), moved (tenant reassigned), stopped (shutdown). Failures: conflict (two compactors on one tenant), unavailable (bucket or disk error), corrupt or repaired (corrupt input block), too_large (too many series), fault (bug or hardware error).", "kind", "outcome"),
 		jobSeconds: f.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "duramen_compactor_job_duration_seconds",
 			Help: "Duration of compaction jobs in seconds, including failed jobs. It grows with block size and " +

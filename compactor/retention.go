@@ -86,7 +86,7 @@ func (c *Compactor) markExpired(
 		return m, nil
 	}
 	if err := c.manifests.Annotate(ctx, m.Tenant, notes...); err != nil {
-		return m, fmt.Errorf("mark expired blocks: %w", err)
+		return m, fmt.Errorf("update the manifest to mark blocks that are past the retention period: %w", err)
 	}
 	t.expiryElapsed = 0
 	return c.known(m), nil

@@ -383,7 +383,7 @@ func (inst *tsdbInstance) finalRecord() (r *inventoryRecord, err error) {
 // files). The previous record stays valid, so the caller can continue.
 func (t *tenantDB) logRefreshFailure(err error) {
 	if err != nil {
-		t.ing.log.Warn("updating the list of expected WAL segments and blocks failed", "tenant", t.id, "err", err)
+		t.ing.log.Warn("failed to update the list of local WAL segments and blocks that is used to detect data loss", "tenant", t.id, "err", err)
 	}
 }
 

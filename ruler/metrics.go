@@ -35,15 +35,12 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of completed rule group evaluations. If it stops increasing while there are rule groups, "+
 				"alerts are delayed."),
 		missed: counter("duramen_ruler_missed_evaluations_total",
-			"Total number of rule group evaluations that were skipped because they were overdue for too long or a "+
-				"rule kept failing. Recorded series then have gaps. The log and the state of the rule group list the "+
-				"skipped evaluations."),
+			"Total number of rule group evaluations that were skipped because they were overdue for too long or a rule kept failing. Skipped evaluations leave gaps in the results of recording rules."),
 		retries: counter("duramen_ruler_retries_total",
 			"Total number of rule evaluations and result writes that failed with a temporary error and are retried. "+
 				"An increase indicates that queries or writes are unavailable."),
 		resentAlerts: counter("duramen_ruler_resent_alerts_total",
-			"Total number of firing alerts that were resent without an evaluation, so that Alertmanager does not "+
-				"resolve them. An increase indicates that rules cannot be evaluated."),
+			"Total number of firing alerts that were resent to keep Alertmanager from resolving them while their rules could not be evaluated."),
 		duration: with.NewHistogram(prometheus.HistogramOpts{
 			Name: "duramen_ruler_evaluation_duration_seconds",
 			Help: "Duration of rule group evaluations in seconds. If an evaluation takes longer than the interval " +

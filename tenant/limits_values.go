@@ -57,10 +57,7 @@ type Values struct {
 // RegisterFlags registers one flag for each value and sets v to the defaults.
 func (v *Values) RegisterFlags(f *flag.FlagSet) {
 	f.Float64Var(&v.IngestionRate, "limits.ingestion-rate", 0,
-		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are "+
-			"rejected with 429 and Retry-After. In a cluster, the limit is divided among the distributors, so spread "+
-			"clients evenly across them. Samples from rules are counted separately against the same value, and are "+
-			"delayed if they exceed it.")
+		"Ingestion rate limit per tenant, in samples per second. 0 means no limit. Requests above the limit are rejected with 429 and Retry-After. Each distributor enforces an equal fraction of the limit. Samples that rules produce have a separate limit of the same size.")
 	f.IntVar(&v.IngestionBurstSize, "limits.ingestion-burst-size", 0,
 		"Ingestion burst size per tenant, in samples. 0 means 10 seconds of the ingestion rate. One request may "+
 			"exceed the remaining burst. Later requests are then rejected until the average rate is back "+

@@ -342,7 +342,7 @@ func (b *Filesystem) checkAccess(ctx context.Context, key string) error {
 		return err
 	}
 	if inTempDir(key) {
-		return fmt.Errorf("%w %q: %s is reserved for temporary files", ErrInvalidKey, key, tempDir)
+		return fmt.Errorf("%w %q: the directory %s is reserved for temporary files", ErrInvalidKey, key, tempDir)
 	}
 	if err := ctx.Err(); err != nil {
 		return err

@@ -185,7 +185,7 @@ func (o *Owner) readOnce(ctx context.Context, tenantID string, version uint64) (
 	m, err := Decode(data)
 	if err == nil && (m.Tenant != tenantID || m.Version != version) {
 		err = errkind.New(errkind.Corrupt,
-			"object contains version %d of tenant %s, but its name specifies another manifest version or tenant",
+			"manifest object contains version %d of tenant %s, which does not match the version and tenant in the object's name",
 			m.Version, m.Tenant)
 	}
 	if err != nil {

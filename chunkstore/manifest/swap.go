@@ -181,8 +181,7 @@ func (o *Owner) create(ctx context.Context, c *tenantState, next *Manifest) (won
 		return false, errkind.Transient(putErr) // The put may still complete. The next attempt then finds the version.
 	case err != nil:
 		return false, o.invalidateIfCorrupt(c,
-			fmt.Errorf("cannot determine whether the block manifest was stored despite an upload error: %w "+
-				"(upload error: %w)", err, putErr))
+			fmt.Errorf("uploading the tenant's block manifest returned an error, and checking whether it was stored also failed: %w (upload error: %w)", err, putErr))
 	case stored.SwapID == next.SwapID:
 		o.metrics.swaps.WithLabelValues(swapRecovered).Inc()
 		return true, nil

@@ -88,7 +88,7 @@ func (b *Builder) Add(lset labels.Labels, chunks []Chunk) error {
 	}
 	for _, c := range chunks {
 		if c.Length == 0 || c.MaxTime < c.MinTime || c.Segment >= maxSegments {
-			return b.fail(fmt.Errorf("series %s has an invalid chunk: %+v", lset, c))
+			return b.fail(fmt.Errorf("cannot build series index: series %s has an invalid chunk: %+v", lset, c))
 		}
 		for int(c.Segment) >= len(b.ends) {
 			b.ends = append(b.ends, 0)

@@ -85,7 +85,7 @@ func (c *Checker) checkSeries(number int, p *Page) error {
 		case lset.Get(labels.MetricName) != m.Name:
 			return fmt.Errorf("%w: series %s is stored under the wrong metric name %q", errInconsistent, lset, m.Name)
 		case labels.StableHash(lset) != p.Hash(i):
-			return fmt.Errorf("%w: series %s has an incorrect hash", errInconsistent, lset)
+			return fmt.Errorf("%w: series %s has an incorrect hash stored for its labels", errInconsistent, lset)
 		case prev != nil && labels.Compare(prev.lset, lset) >= 0:
 			return fmt.Errorf("%w: series %s is out of order after %s", errInconsistent, lset, prev.lset)
 		}

@@ -418,8 +418,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		staleRings: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_fanout_stale_rings_total",
-			Help: "Total number of times that a query found this process's copy of the ring outdated and selected " +
-				"ingesters again. A steady increase means that gossip does not reach this process.",
+			Help: "Total number of times that a query had to select ingesters again because the local copy of the ring was outdated. A steady increase means that this process receives no gossip updates.",
 		}),
 	}
 }

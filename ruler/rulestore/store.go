@@ -136,7 +136,7 @@ func (s *Store) newest(ctx context.Context, tenantID string) (*Set, error) {
 		}
 	}
 	return nil, errkind.New(errkind.Unavailable,
-		"read rules: the latest version was deleted from the bucket before it could be read, %d times in a row",
+		"cannot read rules: the latest version of the tenant's rules was deleted from the bucket before it could be read, %d times in a row",
 		listAttempts)
 }
 

@@ -44,9 +44,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 			"list). A scan adds unlisted blocks, including those from Cortex, Mimir and Thanos, and deletes objects "+
 			"that are no longer needed. 0 disables scans for all tenants.")
 	duration.Var(f, &c.IdleReconcileInterval, "manifest.idle-reconcile-interval", 24*time.Hour,
-		"Maximum interval between scans of the bucket for an idle tenant's blocks. Scans become less frequent the "+
-			"longer a tenant has no new block, up to this limit. 0 scans idle tenants as often as active tenants. "+
-			"Use 0 if Cortex, Mimir or Thanos occasionally write blocks to the bucket.")
+		"Maximum interval between bucket scans for an idle tenant (one without new blocks). If 0, idle tenants are scanned as often as active tenants. Use 0 if Cortex, Mimir or Thanos occasionally write blocks to the bucket.")
 	duration.Var(f, &c.DeletionDelay, "manifest.deletion-delay", 2*time.Hour,
 		"Delay between the removal of a block from the tenant's manifest (block list) and the deletion of its "+
 			"objects. Values below 1h are treated as 1h. If Cortex, Mimir or Thanos read the same bucket, set it "+

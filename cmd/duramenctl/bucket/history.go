@@ -63,7 +63,7 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 		return fmt.Errorf("%w: the destination has manifest version %d, but the source has no manifest (block list) "+
 			"for this tenant", errDiverged, to.Version)
 	case to.Version > from.Version:
-		return fmt.Errorf("%w: the destination's manifest (version %d) is newer than the source's (version %d)",
+		return fmt.Errorf("%w: the destination's manifest (version %d) is newer than the source's (version %d), so the tenant's block list cannot be copied",
 			errDiverged, to.Version, from.Version)
 	}
 

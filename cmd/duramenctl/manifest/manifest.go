@@ -71,7 +71,7 @@ func readVersion(
 		if older.Version == 0 {
 			err = fmt.Errorf("%w; no other version of the tenant's block manifest is readable", err)
 		} else {
-			err = fmt.Errorf("%w; the latest readable version is %d (an older copy of the tenant's block list)",
+			err = fmt.Errorf("%w; the latest readable version is %d (view that version of the tenant's block manifest instead)",
 				err, older.Version)
 		}
 	}
