@@ -41,8 +41,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		waiting: gauge("queued_queries",
 			"Number of queries and remote reads that are waiting for a concurrency slot."),
 		rules: gauge("running_rule_queries",
-			"Number of running rule queries. The limit is 25% of querier.max_concurrent, but at least 4. Further "+
-				"rule queries wait."),
+			"Number of running queries from rule evaluations. Up to 25% of querier.max_concurrent (at least 4) can run at once; the rest wait."),
 		waitingRules: gauge("queued_rule_queries",
 			"Number of rule queries that are waiting for a concurrency slot. If it stays above 0, rules are "+
 				"evaluated late because they are slow or there are too few rulers."),
