@@ -68,7 +68,7 @@ func (i *Ingester) Flush(ctx context.Context, tenantID string, wait bool) (Flush
 
 	err = i.ship(ctx, inst) // Upload here instead of in the background loop, so that the request's trace includes it.
 	if n := len(inst.blocks.Unshipped(inst.db.Blocks())); err == nil && n > 0 {
-		err = fmt.Errorf("%d local blocks are not uploaded to the bucket yet", n)
+		err = fmt.Errorf("flush incomplete: %d local blocks are not uploaded to the bucket yet", n)
 	}
 	if err != nil {
 		return res, errkind.Wrap(errkind.Unavailable, fmt.Errorf("flush tenant %s: %w", tenantID, err))

@@ -84,7 +84,7 @@ func New(cfg Config, bkt bucket.Bucket, catalog Catalog, limits Limits, now func
 		return nil, err
 	}
 	if cfg.Dir == "" || cfg.InventoryDir == "" {
-		return nil, errors.New("ingester: Dir and InventoryDir must be set")
+		return nil, errors.New("invalid ingester config: the directories Dir and InventoryDir must be set")
 	}
 
 	i := &Ingester{

@@ -52,7 +52,7 @@ func (inst *tsdbInstance) reportLoss() error {
 		return nil
 	}
 	if err := cfg.ReportLoss(before); err != nil {
-		return fmt.Errorf("report lost samples to the ring: %w", err)
+		return fmt.Errorf("notify other ring members that this ingester lost samples: %w", err)
 	}
 	return nil
 }
@@ -73,7 +73,7 @@ func (i *Ingester) recordLossAtStart(ctx context.Context, inst *tsdbInstance) {
 	}
 	if err != nil {
 		i.log.Error(
-			"recording lost samples in the manifest failed, will retry; until then, queries do not warn about the gap",
+			"failed to record a data loss in the tenant's block manifest, will retry; until then, queries do not warn about the missing samples",
 			"tenant", inst.tenant.id, "err", err)
 	}
 }

@@ -150,8 +150,7 @@ func newCollector(ing *Ingester) *collector {
 		age: desc("oldest_unshipped_block_age_seconds",
 			"Age in seconds of the oldest local block that is not known to be in the bucket, or 0 if there is none. "+
 				"A value above a few minutes means that uploads are failing."),
-		logs: desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenants. More than "+
-			"three hours of data means that head compaction is not running."),
+		logs: desc("wal_bytes", "Size in bytes of the WALs and head chunk files of all open tenant TSDBs. Steady growth for more than three hours suggests that head compaction is not running."),
 		volumeFree: desc("volume_free_bytes",
 			"Free space on the ingester's volume in bytes. Writes are rejected if it falls below "+
 				"duramen_ingester_volume_min_free_bytes."),

@@ -140,9 +140,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.LookbackDelta, "querier.lookback-delta", 5*time.Minute,
 		"Maximum age of the sample that an instant vector selector returns for a series.")
 	f.IntVar(&c.MaxConcurrent, "querier.max-concurrent", 20,
-		"Maximum number of concurrent queries, including federation, series and label requests. Further queries are "+
-			"queued. At most 75% of the slots can read object storage. If there are 8 or more slots, one tenant can "+
-			"use at most 87.5% of them. Rule queries have their own slots: 25% of this value, but at least 4.")
+		"Maximum number of concurrent queries, including federation, series and label requests. Further queries are queued. At most 75% of this number can read object storage at once. Rule queries have a separate limit: 25% of this number, but at least 4.")
 	f.BoolVar(&c.EnablePromQLExperimentalFunctions, "querier.enable-promql-experimental-functions", false,
 		"Enable the experimental PromQL functions of Prometheus. They may change or be removed.")
 	f.BoolVar(&c.EnablePromQLExtendedRangeSelectors, "querier.enable-promql-extended-range-selectors", false,

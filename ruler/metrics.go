@@ -27,8 +27,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Number of rule groups that are waiting because writes are not accepted, or because remote-write clients "+
 				"are still resending samples after an outage. The alerts of these groups are delayed."),
 		discarded: counter("duramen_ruler_discarded_writes_total",
-			"Total number of writes of rule results in which samples were discarded. Recorded series then have gaps, "+
-				"and the rule's last error gives the reason."),
+			"Total number of times that the ruler wrote rule results and samples were discarded, which leaves gaps in recorded series. The rule's last error gives the reason."),
 		behind: gauge("duramen_ruler_evaluation_lag_seconds",
 			"Delay in seconds of the most overdue rule group evaluation. If there are several tenants, the most delayed tenant is excluded because it has its own alert."),
 		evaluated: counter("duramen_ruler_evaluations_total",

@@ -137,9 +137,7 @@ func (v *Values) registerQueryFlags(f *flag.FlagSet) {
 		"Maximum time range that a selector in a query can cover, not counting querier.lookback_delta. 0 means no "+
 			"limit. Longer queries are rejected with 422. The limit does not apply to series and label requests.")
 	f.IntVar(&v.MaxQueuedQueries, "limits.max-queued-queries", 200,
-		"Maximum number of queued queries per tenant. The same limit applies separately to remote reads. 0 means no "+
-			"limit. Additional requests are rejected with 429 and Retry-After. Tenants are scheduled fairly, "+
-			"regardless of their queue lengths.")
+		"Maximum number of queued queries per tenant. Additional queries are rejected with 429 and Retry-After. Remote reads have a separate queue of the same size. 0 means no limit.")
 	duration.Var(f, &v.RetentionPeriod, "limits.retention-period", 0,
 		"Retention period of samples. 0 means that samples are kept forever. Queries do not return older samples, "+
 			"with millisecond precision. The compactor deletes blocks that contain only older samples after "+

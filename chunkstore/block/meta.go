@@ -132,7 +132,7 @@ func ParseMeta(data []byte) (*Meta, error) {
 func (m *Meta) validate() error {
 	switch {
 	case m.Version != metaVersion:
-		return fmt.Errorf("unsupported version %d, expected %d", m.Version, metaVersion)
+		return fmt.Errorf("meta.json has unsupported version %d, expected %d", m.Version, metaVersion)
 	case m.ULID == ulid.ULID{}:
 		return errors.New("ULID is missing")
 	case m.MinTime > m.MaxTime:

@@ -86,9 +86,9 @@ func (g *Gate) statThenPut(ctx context.Context, key string, data []byte) error {
 
 	switch _, err := g.Stat(ctx, key); {
 	case err == nil:
-		return fmt.Errorf("put %s if absent: %w", key, ErrExists)
+		return fmt.Errorf("cannot create object %s: %w", key, ErrExists)
 	case !errors.Is(err, ErrNotFound):
-		return fmt.Errorf("upload object %s if absent: %w", key, err)
+		return fmt.Errorf("check whether object %s exists before uploading it: %w", key, err)
 	}
 	return g.Put(ctx, key, bytes.NewReader(data), int64(len(data)))
 }

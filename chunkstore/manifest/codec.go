@@ -207,7 +207,7 @@ func (m *Manifest) validateDeletions() error {
 		}
 		switch {
 		case d.ID == 0 || d.ID >= m.NextDeletion:
-			return fmt.Errorf("deletion request ID %d must be positive and below the next free ID %d",
+			return fmt.Errorf("invalid block manifest: deletion request ID %d must be positive and below the next free ID %d",
 				d.ID, m.NextDeletion)
 		case i > 0 && m.Deletions[i-1].ID >= d.ID:
 			return fmt.Errorf("invalid block manifest: series deletion %d is out of order; deletion requests must be "+
@@ -222,7 +222,7 @@ func (d *TenantDeletion) validate() error {
 	case d == nil:
 		return nil
 	case d.RequestedAt <= 0 || d.GraceUntil < d.RequestedAt || d.FinishedAt != 0 && d.FinishedAt < d.RequestedAt:
-		return fmt.Errorf("invalid tenant deletion times: requested at %d, grace period until %d, finished at %d",
+		return fmt.Errorf("invalid tenant deletion times (missing or out of order): requested at %d, grace period until %d, finished at %d",
 			d.RequestedAt, d.GraceUntil, d.FinishedAt)
 	case d.Blocks < 0 || d.Bytes < 0:
 		return fmt.Errorf("invalid tenant deletion totals: %d blocks, %d bytes; neither may be negative",

@@ -129,7 +129,7 @@ func (l *BucketSource) classifyShortRead(ctx context.Context, obj cache.Object, 
 	case statErr != nil:
 		return fmt.Errorf("%w (and %w)", err, statErr)
 	case info.Size != obj.Size:
-		return fmt.Errorf("%w: size is %d bytes, expected %d: %w", ErrCorrupt, info.Size, obj.Size, err)
+		return fmt.Errorf("%w: the object's size is %d bytes, expected %d: %w", ErrCorrupt, info.Size, obj.Size, err)
 	default:
 		return err
 	}

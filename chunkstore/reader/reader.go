@@ -316,9 +316,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}),
 		refetches: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_reader_refetches_total",
-			Help: "Total number of reads that were retried because the data was truncated or failed validation. The " +
-				"data was corrupted in transit or in the disk cache. If reads also fail as corrupt, the object in " +
-				"the bucket is corrupt.",
+			Help: "Total number of block reads that were retried because the data was truncated or failed validation, for example after corruption in transit or in the disk cache.",
 		}),
 		rejected: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_rejected_queries_total",
@@ -326,8 +324,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"limit"}),
 		failures: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_reader_failures_total",
-			Help: "Total number of failed reads of block objects, by error kind. The kind corrupt indicates a " +
-				"corrupt block.",
+			Help: `Total number of failed reads of block files from object storage, by type of error. The type "corrupt" means that a block is corrupt.`,
 		}, []string{"kind"}),
 	}
 }

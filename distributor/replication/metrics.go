@@ -68,8 +68,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 			"Total number of ingester write responses whose sample counts did not match the request. Such a response "+
 				"counts as a failure. Any increase is a bug."),
 		staleRing: counter("stale_ring_responses_total",
-			"Total number of ingester responses that were ignored because this distributor's ring still contained a "+
-				"removed ingester. A steady increase means that gossip does not reach this distributor."),
+			"Total number of ingester responses that were ignored because this distributor's copy of the ring was outdated and still listed a removed ingester. A steady increase means that ring updates do not reach this distributor."),
 		sends: vec("subrequests_total",
 			"Total number of subrequests sent, by ingester. A subrequest is the part of a write request that goes to "+
 				"one ingester.", "member"),

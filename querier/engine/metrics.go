@@ -65,8 +65,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of queries rejected because they need more memory or computation than any single query may "+
 				"use (see querier.memory_fraction)."),
 		memoryAborts: counter("memory_aborts",
-			"Total number of queries aborted with HTTP 422 because they were the largest query when the process "+
-				"neared its memory limit."),
+			"Total number of queries aborted with HTTP 422 to free memory. When the process nears its memory limit, it aborts the largest query."),
 		withoutLeaves: f.NewCounterVec(prometheus.CounterOpts{
 			Name: "duramen_querier_repeated_evaluations_total",
 			Help: "Total number of queries that fell back from the optimized evaluation " +

@@ -298,8 +298,7 @@ func (g *Guard) check(ctx context.Context) (id string, mismatch, err error) {
 	if id != g.known {
 		second, err := Find(ctx, g.inner)
 		if err == nil && second != id {
-			err = fmt.Errorf("two reads of the bucket's ID object should match but returned different "+
-				"identities, %s and %q", id, second)
+			err = fmt.Errorf("the ID stored in the bucket changed between two consecutive reads, from %s to %q", id, second)
 		}
 		if err != nil {
 			return "", nil, err
@@ -436,7 +435,7 @@ func (g *Guard) forget() {
 func (g *Guard) mismatchError(found, clusterID, by string) error {
 	const causes = "possible causes are an unmounted volume, an emptied bucket or a wrong bucket name; check %s"
 	if clusterID != "" {
-		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses identity %s; "+causes, ErrMismatch, g.Name(),
+		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses the bucket with ID %s; "+causes, ErrMismatch, g.Name(),
 			found, by, clusterID, g.cfg.Setting)
 	}
 	return errkind.New(errkind.Unavailable, "%w: %s: %s, but the previously used identity is %s; "+causes+

@@ -43,9 +43,7 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 			"password authentication, so keep the address on a private network or require client certificates "+
 			"(server.grpc_tls.client_ca_file).")
 	duration.Var(f, &c.ShutdownDelay, "server.shutdown-delay", 0,
-		"Time to keep serving requests after SIGTERM. During this time /ready returns 503 and each response closes "+
-			"its connection. To restart without failed requests, set it above the time that your load balancer needs "+
-			"to notice, such as 10s.")
+		"Time to keep serving requests after SIGTERM, while /ready returns 503. To restart without failed requests, allow enough time for your load balancer to stop sending traffic, such as 10s.")
 	duration.Var(f, &c.ShutdownTimeout, "server.shutdown-timeout", 30*time.Second,
 		"Maximum time to wait for running requests during shutdown. Their connections are closed afterwards.")
 	f.StringVar(&c.WebConfigFile, "server.web-config-file", "",
@@ -59,10 +57,7 @@ func (c *serverConfig) RegisterFlags(f *flag.FlagSet) {
 			"matching host names are also exempt from the DNS rebinding protection.")
 	c.EnableAdminAPI = settings.Auto
 	f.Var(&c.EnableAdminAPI, "server.enable-admin-api",
-		`Enable the admin API: deleting series and tenants, removing an ingester from the ring with data loss, and `+
-			`viewing all tenants. If disabled, these requests get status 403. "auto" enables it only if `+
-			`server.http_listen_address and the host of the request URL are both loopback. Set it to false behind a `+
-			`proxy on the same host, or every client of the proxy may be able to delete data.`)
+		`Enable the admin API, which can delete series and tenants, force the removal of an ingester, and list all tenants. "auto" enables it only if server.http_listen_address and the requested host are both loopback addresses. Set it to false behind a proxy on the same host, or the proxy's clients may be able to delete data.`)
 	c.GRPCTLS.RegisterFlags("server.grpc-tls", f)
 }
 

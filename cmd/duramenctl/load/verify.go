@@ -44,8 +44,7 @@ func (s *verifyFlags) registerFlags(f *flag.FlagSet) {
 	duration.Var(f, &s.read.Margin, "margin", time.Hour,
 		"Extra time range to search for unexpected samples, before and after the generated samples.")
 	f.IntVar(&s.show, "show", 20,
-		"Maximum number of differences to print. If a TENANT argument is given, this limits the\nnumber of faults "+
-			"printed per block instead.")
+		"Maximum number of sample mismatches to print. When checking the blocks of TENANT, the\nmaximum number of errors to print per block.")
 	s.blocks.RegisterFlags(f)
 	f.BoolVar(&s.blocks.Shallow, "shallow", false,
 		"When checking the blocks of TENANT, compare only its block list, meta.json files and object\nsizes. Do not "+
