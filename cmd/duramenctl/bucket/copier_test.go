@@ -535,7 +535,7 @@ func TestCopyRejectsCorruptManifest(t *testing.T) {
 		"source":      func(src, _ *testBucket) { src.put(manifest.Key(tenantID, 1), []byte("broken")) },
 		"destination": func(_, dst *testBucket) { dst.put(manifest.Key(tenantID, 1), []byte("broken")) },
 		"source: corrupt manifest: refresh manifest of tenant " + tenantID + ": read " + manifest.Key(tenantID,
-			2) + ": object contains version 1 of": func(src, _ *testBucket) {
+			2) + ": manifest object contains version 1 of": func(src, _ *testBucket) {
 			src.put(manifest.Key(tenantID, 2), []byte(contents(t, src)[manifest.Key(tenantID, 1)]))
 		},
 	} {
