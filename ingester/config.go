@@ -109,10 +109,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 	duration.Var(f, &c.ShipInterval, "ingester.ship-interval", time.Minute,
 		"Interval between checks for local blocks to upload.")
 	f.BoolVar(&c.StartTimestamps, "ingester.start-timestamps", false,
-		"Store the start timestamps of remote write 2.0, and use them in rate, irate, increase, resets and "+
-			"start_timestamp. Equivalent to the Prometheus features st-storage and use-start-timestamps. The WAL and "+
-			"blocks then use encodings that Prometheus before 3.14 and other block readers may not support. If "+
-			"false, start timestamps are counted and dropped.")
+		"Store the start timestamps of remote write 2.0 and use them in PromQL functions such as rate, like the Prometheus features st-storage and use-start-timestamps. Prometheus before 3.14 and other tools may be unable to read the resulting WAL and blocks.")
 }
 
 // Validate returns an error that lists every invalid setting and its valid values.

@@ -95,9 +95,7 @@ func (v *Values) RegisterFlags(f *flag.FlagSet) {
 		"Maximum number of exemplars per tenant that are kept in memory, at about 100 bytes each. 0 disables "+
 			"exemplar storage. At the limit, new exemplars replace the oldest and are not rejected.")
 	f.IntVar(&v.IngestionTenantShardSize, "limits.ingestion-tenant-shard-size", 0,
-		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all "+
-			"ingesters. The value is rounded up to an equal number per zone. A smaller shard makes a small tenant "+
-			"cheaper, and keeps an overloaded tenant from affecting the other ingesters.")
+		"Number of ingesters across all zones that store a tenant's series (shuffle sharding). 0 means all ingesters. The value is rounded up so that each zone has the same number.")
 	v.registerQueryFlags(f)
 	v.registerRuleFlags(f)
 }

@@ -138,8 +138,7 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 		for j, value := range column.values {
 			at, ok := v.find(value)
 			if !ok || !inRuns(v.runs[v.starts[at]:v.starts[at+1]], number) || !used[j+1] {
-				return fmt.Errorf("%w: value %q of label %s is stored in an index page, but no series in that page "+
-					"has it or the table of contents does not list it", errInconsistent, value, column.name)
+				return fmt.Errorf("%w: value %q of label %s is stored in a page of the series index, but is unused by that page's series or missing from the table of contents", errInconsistent, value, column.name)
 			}
 			c.confirmed++
 		}

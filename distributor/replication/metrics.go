@@ -46,8 +46,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		gaugefunc.Register(reg, prometheus.GaugeOpts{Name: "duramen_replication_" + name, Help: help}, value)
 	}
 	gauge("inflight_bytes", "Memory in bytes used by writes that await a response from an ingester. Near the limit, new writes are rejected with HTTP 503.", func() float64 { return float64(r.inflight.Load()) })
-	gauge("series_cache_bytes", "Memory in bytes used to cache series for replication to ingesters. It grows with "+
-		"the number of active series.", func() float64 { return float64(r.caches.Bytes()) })
+	gauge("series_cache_bytes", "Memory in bytes that the distributor uses to cache the series that it sends to ingesters. It grows with the number of active series.", func() float64 { return float64(r.caches.Bytes()) })
 	gauge("series_cache_entries",
 		"Number of series whose target ingesters are cached, across all tenants. It grows with the number of "+
 			"active series.",

@@ -216,8 +216,7 @@ func (m *Membership) leave(ctx context.Context) error {
 	floor := m.ingester.LeaveFloor()
 	for now := m.now().UnixMilli(); now < floor; now = m.now().UnixMilli() {
 		if err := service.Wait(ctx, time.Duration(floor-now)*time.Millisecond); err != nil {
-			return fmt.Errorf("interrupted while waiting to leave the ring until %s, because the ingester has "+
-				"samples with future timestamps: %w", time.UnixMilli(floor).UTC().Format(time.RFC3339), err)
+			return fmt.Errorf("interrupted while waiting to leave the ring; the ingester must stay until %s because it holds samples with future timestamps: %w", time.UnixMilli(floor).UTC().Format(time.RFC3339), err)
 		}
 	}
 

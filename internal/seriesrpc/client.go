@@ -220,7 +220,7 @@ func (c *Call) ReadValue(v any) error {
 		rest := bytes.NewReader(data)
 		err := gob.NewDecoder(rest).Decode(v)
 		if err == nil && rest.Len() > 0 {
-			err = fmt.Errorf("%d unexpected bytes after the response", rest.Len())
+			err = fmt.Errorf("malformed gRPC message: %d unexpected bytes after the response", rest.Len())
 		}
 		if err != nil {
 			// Do not wrap err, because fail would treat io.EOF as the end of the stream.
@@ -255,9 +255,7 @@ func newClientMetrics(prefix string, reg prometheus.Registerer) *clientMetrics {
 	m := &clientMetrics{
 		calls: f.NewCounterVec(prometheus.CounterOpts{
 			Name: prefix + "calls_total",
-			Help: "Total number of read calls to other instances, by outcome. The outcome is opened (the response " +
-				"started), rejected (the server returned an error) or unreachable (no response or an incomplete one, " +
-				"because of a server or network failure).",
+			Help: `Total number of read calls to other instances, by outcome: "opened" (the response started), "rejected" (the server returned an error) or "unreachable" (server or network failure).`,
 		}, []string{"outcome"}),
 		seeks: f.NewCounter(prometheus.CounterOpts{
 			Name: prefix + "seeks_total",

@@ -32,8 +32,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 	}
 	return &metrics{
 		running: gauge("running_queries",
-			"Number of running queries, including federation and series and label listings. At "+
-				"querier.max_concurrent, further queries wait."),
+			"Number of running queries, including federation, series and label requests. When it reaches querier.max_concurrent, further queries wait."),
 		large: gauge("running_large_queries",
 			"Number of running queries that were granted extra memory because they exceeded the default per-query share. At most querier.max_concurrent / 8 such queries run at a time."),
 		reads: gauge("running_remote_reads",

@@ -121,8 +121,7 @@ func (s *session) check(held ingesterapi.Coverage) error {
 		return nil
 	}
 	return errkind.New(errkind.Unavailable,
-		"the ingester deleted local blocks after the query started (data before %s), so the query must read them "+
-			"from the bucket (block manifest version %d)", formatTime(held.Floor), held.DeletedVersion)
+		"after the query started, the ingester deleted its local copy of uploaded data before %s; the query must read that data from the bucket, using version %d or later of the tenant's block list", formatTime(held.Floor), held.DeletedVersion)
 }
 
 // stream is one ingester's response to a Select. Its first series has already been received, so

@@ -216,7 +216,7 @@ func (s *Storage) pin(ctx context.Context, tenantID string, cut int64, since seq
 		return m, nil
 	}
 	return nil, errkind.Transient(fmt.Errorf(
-		"query samples before %s from the bucket: read block manifest of tenant %s: %w",
+		"cannot query samples before %s from the bucket: failed to read the manifest (block list) of tenant %s: %w",
 		formatTime(cut), tenantID, err))
 }
 

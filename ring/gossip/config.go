@@ -59,9 +59,7 @@ func (c *Config) RegisterFlags(f *flag.FlagSet) {
 		"TCP and UDP address to listen on for gossip, as IP:port, or :port for all interfaces. A single node does "+
 			"not gossip.")
 	f.StringVar(&c.AdvertiseAddress, "memberlist.advertise-address", "",
-		"Gossip address advertised to other members, as IP, hostname or IP:port. If empty, the bind address is used. "+
-			"If that covers all interfaces, the first private IP is used, or loopback if the machine has no "+
-			"other address.")
+		"Gossip address advertised to other members, as IP, hostname or IP:port. Defaults to the bind address, or to the first private IP when binding to all interfaces.")
 	f.StringVar(&c.ClusterLabel, "memberlist.cluster-label", "duramen",
 		"Label that all members of a cluster must share. Messages with a different label are dropped and counted, "+
 			"which prevents two clusters from merging by accident. The label does not provide authentication.")

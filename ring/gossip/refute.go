@@ -333,7 +333,7 @@ func (n *Node) clearLoss() {
 		return
 	}
 	n.log.Info(
-		"other zones have uploaded the time range that this ingester lost, so queries can use this ingester again",
+		"queries can use this ingester again, because ingesters in other zones have uploaded their replicas of the samples that it lost",
 		"before", time.UnixMilli(before).UTC())
 	n.member.Floor = max(n.member.Floor, before)
 	n.announce()

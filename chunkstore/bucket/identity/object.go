@@ -42,8 +42,7 @@ func decode(data []byte) (string, error) {
 	var o object
 	if err := json.Unmarshal(data, &o); err != nil {
 		return "",
-			fmt.Errorf(`decode %s: %w; this object must hold the bucket's unique ID, so replace the object with `+
-				`{"id": "…"}, copying the ID from the local file bucket.json of an instance that uses this bucket`,
+			fmt.Errorf(`decode %s: %w; overwrite this object with {"id": "<bucket ID>"}. To find the ID, see the local file bucket.json on any instance that uses this bucket`,
 				Key, err)
 	}
 	if !validID.MatchString(o.ID) {

@@ -278,8 +278,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		}, []string{"outcome"}),
 		uploadFailures: f.NewCounter(prometheus.CounterOpts{
 			Name: "duramen_seriesindex_upload_failures_total",
-			Help: "Total number of failed uploads of block index files (series indexes) that were built on demand " +
-				"for a query. Queries still work while the local disk has room for these files.",
+			Help: "Total number of failed uploads to the bucket of series index files that were built for a query. Queries still work while the local disk has room for these files.",
 		}),
 		kept: f.NewGauge(prometheus.GaugeOpts{
 			Name: "duramen_seriesindex_pending_upload_bytes",

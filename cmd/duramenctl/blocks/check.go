@@ -144,7 +144,7 @@ func (c *checker) run(ctx context.Context, tenantID string, ids []ulid.ULID) err
 	}
 
 	if c.bad > 0 {
-		c.problems = append(c.problems, fmt.Errorf("%d of %d blocks have faults", c.bad, c.blocks))
+		c.problems = append(c.problems, fmt.Errorf("integrity check failed: %d of %d blocks have faults", c.bad, c.blocks))
 	}
 	return cli.CheckFailed(errors.Join(c.problems...))
 }

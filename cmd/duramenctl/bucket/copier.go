@@ -430,7 +430,7 @@ func digest(ctx context.Context, bkt bucket.Bucket, key string, size int64) ([]b
 	h := sha256.New()
 	n, err := io.Copy(h, body)
 	if err == nil && n != size {
-		err = fmt.Errorf("received %d of %d bytes of %s", n, size, key)
+		err = fmt.Errorf("incomplete download: received %d of %d bytes of %s", n, size, key)
 	}
 	return h.Sum(nil), errors.Join(err, body.Close())
 }

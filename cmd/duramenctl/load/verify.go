@@ -60,8 +60,8 @@ func VerifyCommand() cli.Command {
 		Args:    "[flags] [TENANT]",
 		Summary: "verify the blocks of a tenant, or the samples of a load run",
 		Long: `With TENANT and a bucket, checks all blocks of the tenant, like "duramenctl blocks check". Also
-checks that the samples of each block outside the manifest are contained in a listed block or were
-deleted on purpose.
+checks that blocks missing from the tenant's block list contain only samples that are in a listed
+block or were deleted on purpose.
 
 Without TENANT, reads the samples of a "duramenctl load" run back from the server and compares them
 with the samples that were sent:

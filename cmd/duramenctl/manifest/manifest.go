@@ -94,8 +94,7 @@ duramenctl manifest show -config=duramen.yaml -version=7 -format=json team-a`,
 		Flags: func(f *flag.FlagSet) {
 			s.RegisterFlags(f)
 			duration.Var(f, &grace, "retention-grace-period", tenant.DefaultValues().RetentionGracePeriod,
-				"Time for which blocks are kept after they exceed the retention period. Set it to the tenant's\n"+
-					"limits.retention_grace_period to show when expired blocks are removed.")
+				"Time for which blocks are kept after they exceed the retention period. Set it to the tenant's\nlimits.retention_grace_period, so that the printed removal times are correct.")
 			f.Uint64Var(&number, "version", 0,
 				"Version of the tenant's manifest (block list) to show. 0 means the latest version.")
 		},
