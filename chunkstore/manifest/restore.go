@@ -13,7 +13,7 @@ import (
 // ErrReadable is returned by Owner.Restore if there is nothing to restore, because the newest
 // version of the tenant's manifest (its list of blocks) is intact. A forced restore skips this
 // check. Restore classifies the error as errkind.Invalid.
-var ErrReadable = errors.New("nothing to repair: the tenant's block list is not corrupt: the newest manifest version is readable")
+var ErrReadable = errors.New("the tenant's block list is not corrupt: the newest manifest version is readable")
 
 // Restore recovers from a corrupt manifest (a tenant's list of blocks) by writing m as the newest
 // version. If the current version is not corrupt, Restore returns ErrReadable unless the force

@@ -30,7 +30,7 @@ func TestStatelessProcessFollowsCluster(t *testing.T) {
 		"a process that has not used the bucket must not check it")
 	require.True(t, g.checkDue(0))
 	requireMismatch(t, g.Verify(t.Context()), "found no identity",
-		"ingester a uses identity X", "bucket.s3.bucket_name")
+		"ingester a uses the bucket with ID X", "bucket.s3.bucket_name")
 	id, err := Create(t.Context(), b, time.Now())
 	require.NoError(t, err)
 	requireMismatch(t, g.Verify(t.Context()), "found identity "+id)
@@ -57,7 +57,7 @@ func TestIngesterBucketDiffersFromCluster(t *testing.T) {
 	require.NotEmpty(t, wrongID)
 	announced = rightID
 	require.Empty(t, g.announcedID(), "a new identity must not be announced against the cluster's")
-	requireMismatch(t, g.Verify(t.Context()), "ingester a uses identity "+rightID)
+	requireMismatch(t, g.Verify(t.Context()), "ingester a uses the bucket with ID "+rightID)
 	require.Empty(t, g.announcedID())
 	require.Empty(t, p.storedID)
 	require.NoError(t, p.guard(right, time.Now).Verify(t.Context()))
@@ -65,10 +65,10 @@ func TestIngesterBucketDiffersFromCluster(t *testing.T) {
 
 	announced = wrongID
 	g = p.guard(right, time.Now)
-	requireMismatch(t, g.Verify(t.Context()), "ingester a uses identity "+wrongID)
+	requireMismatch(t, g.Verify(t.Context()), "ingester a uses the bucket with ID "+wrongID)
 	require.Equal(t, rightID, g.announcedID(), "a stored identity must still be announced")
 	requireMismatch(t, p.guard(wrong, time.Now).Verify(t.Context()), "found identity "+wrongID,
-		"the previously used identity is "+rightID)
+		"the previously used bucket has ID "+rightID)
 	require.Equal(t, rightID, p.storedID)
 
 	// A new ingester must not write an identity to an empty bucket if the cluster announces an
@@ -91,7 +91,7 @@ func TestNewMemberRejectsEmptyBucketDuringOutage(t *testing.T) {
 		require.Error(t, g.Verify(t.Context()), name)
 		reader := Config{Cluster: func() (string, string) { return g.announcedID(), "ingester a" }}
 		err := New(reader, empty, time.Now, slog.New(slog.DiscardHandler), nil).Verify(t.Context())
-		requireMismatch(t, err, "ingester a uses identity "+ingester.storedID)
+		requireMismatch(t, err, "ingester a uses the bucket with ID "+ingester.storedID)
 	}
 }
 

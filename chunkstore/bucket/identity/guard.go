@@ -438,7 +438,7 @@ func (g *Guard) mismatchError(found, clusterID, by string) error {
 		return errkind.New(errkind.Unavailable, "%w: %s: %s, but %s uses the bucket with ID %s; "+causes, ErrMismatch, g.Name(),
 			found, by, clusterID, g.cfg.Setting)
 	}
-	return errkind.New(errkind.Unavailable, "%w: %s: %s, but the previously used identity is %s; "+causes+
+	return errkind.New(errkind.Unavailable, "%w: %s: %s, but the previously used bucket has ID %s; "+causes+
 		" and restore the previous bucket, or accept this bucket with bucket.accept_new_identity=%s",
 		ErrMismatch, g.Name(), found,
 		g.known, g.cfg.Setting, g.known)

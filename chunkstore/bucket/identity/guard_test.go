@@ -273,7 +273,7 @@ func TestCorruptReadIsNotMismatch(t *testing.T) {
 	for range 2 {
 		g := p.guard(&corruptingBucket{Bucket: inner, from: id, to: id[:25] + "-"}, time.Now)
 		err := g.Verify(t.Context())
-		require.ErrorContains(t, err, "returned different identities")
+		require.ErrorContains(t, err, "changed between two consecutive reads")
 		require.NotErrorIs(t, err, ErrMismatch)
 		require.NoError(t, g.Verify(t.Context()))
 		require.Equal(t, id, p.storedID)
