@@ -131,7 +131,7 @@ func inventoryTenants(dir string) (ids []string, err error) {
 	}
 	entries, err := os.ReadDir(dir)
 	if err != nil {
-		return nil, fmt.Errorf("read the directory that records each tenant's expected local files: %w", err)
+		return nil, fmt.Errorf("read the directory of inventory files (lists of each tenant's WAL segments and blocks): %w", err)
 	}
 	for _, e := range entries {
 		if id, ok := strings.CutSuffix(e.Name(), inventorySuffix); ok && tenant.ValidateID(id) == nil {

@@ -45,8 +45,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Total number of samples that were permanently rejected, by reason. An increase means that clients are "+
 				"losing data.", "reason"),
 		silentDrops: counter("silent_drops_total",
-			"Total number of samples that the TSDB accepted and then silently dropped. The ingester stores these "+
-				"samples again or rejects them. Any increase is a bug and should be reported."),
+			"Total number of samples that the TSDB dropped without returning an error. The ingester detects this and retries or rejects the samples. Any increase is a bug and should be reported."),
 		exemplars: counter("ingested_exemplars_total",
 			"Total number of ingested exemplars, including duplicates of stored exemplars. When a tenant's exemplar "+
 				"storage is full, new exemplars replace the oldest."),

@@ -24,8 +24,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 		groups: gauge("duramen_ruler_groups",
 			"Number of rule groups that this ruler evaluates. If it is 0 on all rulers, no alerts are sent."),
 		waiting: gauge("duramen_ruler_waiting_groups",
-			"Number of rule groups that are waiting because writes are not accepted, or because remote-write clients "+
-				"are still resending samples after an outage. The alerts of these groups are delayed."),
+			"Number of rule groups whose evaluation is paused by an ingestion outage, or until remote-write clients have caught up after one. The alerts of these groups are delayed."),
 		discarded: counter("duramen_ruler_discarded_writes_total",
 			"Total number of times that the ruler wrote rule results and samples were discarded, which leaves gaps in recorded series. The rule's last error gives the reason."),
 		behind: gauge("duramen_ruler_evaluation_lag_seconds",

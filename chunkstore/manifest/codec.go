@@ -158,8 +158,7 @@ func (m *Manifest) validate() error {
 			"block manifest lacks a required field: tenant, version or swap ID (the unique ID of the write)")
 	}
 	if m.SourcesIn >= m.Version {
-		return fmt.Errorf("invalid block manifest: version %d refers to version %d for its compaction history, but "+
-			"must refer to an earlier version", m.Version, m.SourcesIn)
+		return fmt.Errorf("invalid block manifest: manifest version %d claims that its compaction history is stored in version %d, which is not an earlier version", m.Version, m.SourcesIn)
 	}
 
 	seen := make(map[ulid.ULID]struct{}, len(m.Blocks))

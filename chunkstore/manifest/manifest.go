@@ -153,7 +153,7 @@ func (b *Block) validate() error {
 func validateSeriesIndex(id ulid.ULID, size, directory int64) error {
 	if directory < 0 || directory > size || (directory == 0) != (size == 0) {
 		return errkind.New(errkind.Invalid,
-			"block %s: invalid table of contents size of %d bytes for a series index file of %d bytes",
+			"block %s: the series index has an invalid table of contents size: %d bytes in a file of %d bytes",
 			id, directory, size)
 	}
 	return nil

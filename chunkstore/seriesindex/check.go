@@ -132,7 +132,7 @@ func (c *Checker) checkLabels(number int, p *Page) error {
 			used[column.ref(s)] = true
 		}
 		if used[0] && !inRuns(l.absent, number) {
-			return fmt.Errorf("%w: a page has series without label %s, but the table of contents does not record that",
+			return fmt.Errorf("%w: an index page has series that lack label %s, but the table of contents claims that all its series have the label",
 				errInconsistent, column.name)
 		}
 		for j, value := range column.values {

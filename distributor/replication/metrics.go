@@ -58,8 +58,7 @@ func newMetrics(reg prometheus.Registerer, r *Replicator) *metrics {
 		noQuorum: counter("no_quorum_total",
 			"Total number of write batches that failed because some samples did not reach a quorum of ingesters. An increase usually means that ingesters in two zones are unavailable."),
 		late: vec("late_responses_total",
-			`Total number of ingester responses that arrived after the write request had completed, by result. If `+
-				`the result is "failed" or "stale", that ingester did not store all samples.`, "result"),
+			`Total number of ingester responses that arrived after the distributor had already answered the write request, by result. The results "failed" and "stale" mean that the ingester did not store all samples.`, "result"),
 		retries: vec("retries_total",
 			`Total number of retried writes to ingesters, by reason: "failed" (resent to reach a quorum) or "moved" `+
 				`(rerouted after a ring change). An increase means that ingesters are unavailable.`, "reason"),

@@ -52,7 +52,7 @@ func (p *slotPool) acquire(ctx context.Context, tenantID string, slow bool) (rel
 	case errors.Is(err, context.DeadlineExceeded):
 		return nil, errkind.New(errkind.Unavailable, "timed out in the queue for %s: %w", p.name, err)
 	default:
-		return nil, errkind.New(errkind.Canceled, "request canceled in the queue for %s: %w",
+		return nil, errkind.New(errkind.Canceled, "request canceled while waiting in the queue for %s: %w",
 			p.name, context.Cause(ctx))
 	}
 }

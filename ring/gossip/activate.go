@@ -228,7 +228,7 @@ func (n *Node) saveActivated(served bool) error {
 		}
 	})
 	if err != nil {
-		return fmt.Errorf("become ACTIVE in the ring: %w", err)
+		return fmt.Errorf("set the ingester's ring state to ACTIVE: %w", err)
 	}
 	n.member.Fresh = false
 	return nil

@@ -59,9 +59,7 @@ func newMetrics(reg prometheus.Registerer) *metrics {
 			"Number of queryable blocks that have objects missing from the bucket. Queries that read these "+
 				"blocks fail."),
 		foreign: gauge("duramen_reconcile_foreign_deletions",
-			"Number of Duramen blocks that another system has deleted or marked for deletion although they hold the "+
-				"only copy of their samples. If it is above 0, stop the Cortex, Mimir or Thanos compactor that is "+
-				"running on the bucket."),
+			"Number of blocks that another system has deleted or marked for deletion, although Duramen still needs them. If the value is above 0, stop the Cortex, Mimir or Thanos compactor that is running on the bucket."),
 		failing: gauge("duramen_reconcile_failing_tenants",
 			"Number of tenants whose last bucket scan failed. While scans fail, the tenant's manifest (block list) "+
 				"is not updated to match the bucket."),

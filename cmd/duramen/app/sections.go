@@ -164,8 +164,7 @@ type tenancyConfig struct {
 func (c *tenancyConfig) RegisterFlags(f *flag.FlagSet) {
 	c.HeaderRequired = settings.Auto
 	f.Var(&c.HeaderRequired, "tenancy.header-required",
-		`Reject requests without the X-Scope-OrgID header with status 401. If false, they belong to `+
-			`tenancy.default_tenant. "auto" means true in a cluster and false on a single node.`)
+		`Reject requests without the X-Scope-OrgID header with status 401. If false, such requests use the tenant in tenancy.default_tenant. "auto" means true in a cluster and false on a single node.`)
 	f.StringVar(&c.DefaultTenant, "tenancy.default-tenant", tenant.Anonymous,
 		`Tenant ID of requests without the X-Scope-OrgID header. Set it to "fake" to use the bucket of a Cortex `+
 			`installation that ran without authentication.`)

@@ -70,8 +70,7 @@ func (c *copier) checkAncestor(ctx context.Context, from, to *manifest.Manifest)
 	same, err := c.srcManifests.ReadVersion(ctx, from.Tenant, to.Version)
 	switch {
 	case err == nil && same.SwapID != to.SwapID:
-		return fmt.Errorf("%w: manifest version %d differs between the two buckets (the manifest is the tenant's "+
-			"block list)", errDiverged, to.Version)
+		return fmt.Errorf("%w: version %d of the tenant's manifest (block list) differs between the source and the destination", errDiverged, to.Version)
 	case err == nil:
 		return nil
 	case !errors.Is(err, bucket.ErrNotFound):

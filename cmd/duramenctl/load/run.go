@@ -41,8 +41,7 @@ func (r *runFlags) register(f *flag.FlagSet) {
 	r.set = f
 	f.Uint64Var(&r.cfg.Seed, "seed", 1, "Seed for the generated label values and sample values.")
 	f.IntVar(&r.tenants, "tenants", 1,
-		"Number of tenants. With more than one, the tenant IDs are the value of -tenant (or \"load\")\nfollowed by "+
-			"-0, -1 and so on.")
+		"Number of tenants to simulate. If more than 1, the tenant IDs are NAME-0, NAME-1 and so on,\nwhere NAME is the value of -tenant, or \"load\" by default.")
 	f.IntVar(&r.cfg.Series, "series", 10_000, "Number of active series per tenant. Must be a multiple of "+
 		strconv.Itoa(seriesgen.SeriesPerPod)+", the number of series per pod.")
 	f.StringVar(&r.from, "from", "-10m",
