@@ -47,7 +47,7 @@ duramenctl blocks check -bucket=./data/bucket team-a 01KAH2V5X4S3P8Y4QW4Q5B6Z7C`
 			f.BoolVar(&o.Unlisted, "unlisted", false,
 				"Also check blocks that are not in their tenant's manifest (block list). A block that is still\n"+
 					"being uploaded is reported as faulty.")
-			f.IntVar(&o.Show, "show", 20, "Maximum number of faults to print per block. All faults are counted.")
+			f.IntVar(&o.Show, "show", 20, "Maximum number of integrity errors to print per block. All of them are counted.")
 		},
 		Run: func(ctx context.Context, env cli.Env, args []string) error {
 			tenantID, ids, err := target.ParseBlockArgs(args)
