@@ -397,7 +397,7 @@ func (g *Guard) checkNotEmpty(ctx context.Context) error {
 // write fails, the error is logged and the next check of the bucket retries it.
 func (g *Guard) remember(id string) {
 	if g.known != id && g.known != "" {
-		g.log.Warn("accepted a new bucket ID, which replaces the ID that this instance had recorded",
+		g.log.Warn("switched to a different bucket: accepted a new bucket ID, as allowed by bucket.accept_new_identity",
 			"bucket", g.Name(), "identity", id, "previous", g.known)
 	}
 	g.saved = g.saved && g.known == id
